@@ -16,8 +16,8 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/pki"
 )
 
-// Servers that are admitted at the same time do not get the same address, nor
-// one token twice.
+// TestConcurrentAdmissions checks that servers admitted concurrently cannot share an address or a
+// single-use token.
 func TestAdmissionsMeet(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -39,8 +39,8 @@ func TestAdmissionsMeet(t *testing.T) {
 		addresses [2]string
 		want      error
 	}{
-		{"at one address", [2]string{a.token(time.Hour), a.token(time.Hour)}, [2]string{w.prefix + "201", w.prefix + "201"}, catalog.ErrExists},
-		{"by one token", [2]string{token, token}, [2]string{w.prefix + "202", w.prefix + "203"}, admission.ErrToken},
+		{"same address", [2]string{a.token(time.Hour), a.token(time.Hour)}, [2]string{w.prefix + "201", w.prefix + "201"}, catalog.ErrExists},
+		{"same token", [2]string{token, token}, [2]string{w.prefix + "202", w.prefix + "203"}, admission.ErrToken},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			var errs [2]error
@@ -63,12 +63,13 @@ func TestAdmissionsMeet(t *testing.T) {
 	}
 	for _, address := range []string{w.prefix + "204", "fd00::1", "s5", "s5.example.org"} {
 		if !record.ValidAddress(address) {
-			t.Errorf("address %q is refused", address)
+			t.Errorf("address %q was rejected", address)
 		}
 	}
 }
 
-// A server with networks of machines admits only whom they let in.
+// TestAdmissionWithNetworks checks that a server is rejected if its address is inside a machine
+// network's subnet.
 func TestAdmissionWithNetworks(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -88,12 +89,13 @@ func TestAdmissionWithNetworks(t *testing.T) {
 			Meta: &argonv1.Meta{Name: "s" + host}, Roles: record.AllRoles(), Address: w.prefix + host, ApiPort: 7440, DataPort: 7441, PeerPort: 7442, EtcdPort: 7443,
 		}})
 		if (err == nil) != admitted {
-			t.Errorf("at %s%s: %v", w.prefix, host, err)
+			t.Errorf("admit %s%s: %v", w.prefix, host, err)
 		}
 	}
 }
 
-// A token for several servers lets just as many in, also when more ask at once.
+// TestMultiUseToken checks that a token for N servers admits exactly N, even if more join
+// concurrently.
 func TestTokenForSeveral(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -127,18 +129,19 @@ func TestTokenForSeveral(t *testing.T) {
 		}
 	}
 	if in != 3 {
-		t.Errorf("%d servers were let in: %v", in, errs)
+		t.Errorf("admitted %d servers, want 3: %v", in, errs)
 	}
 	list, err := a.member.Admission.ListTokens(t.Context())
 	if err != nil || len(list) != 1 || list[0].GetId() != rec.GetId() || len(list[0].GetAdmitted()) != 3 || list[0].GetUsedBy() == "" {
-		t.Errorf("listed: %v, %v", list, err)
+		t.Errorf("ListTokens = %v, %v", list, err)
 	}
 	if err := a.member.Admission.CheckToken(t.Context(), token); !errors.Is(err, admission.ErrToken) {
-		t.Errorf("a token that was used up: %v", err)
+		t.Errorf("check exhausted token: got %v, want ErrToken", err)
 	}
 }
 
-// Tokens are listed for a while after their time, and then forgotten.
+// TestExpiredTokenRetention checks that expired tokens are listed for the retention period and then
+// deleted.
 func TestOldTokens(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -154,12 +157,12 @@ func TestOldTokens(t *testing.T) {
 	a.wrong.Store(int64(admission.TokenRetention))
 	a.token(time.Hour)
 	if n := listed(); n != 2 {
-		t.Errorf("%d tokens in the week after the first one's time", n)
+		t.Errorf("got %d tokens within the first token's retention period, want 2", n)
 	}
 	a.wrong.Store(int64(admission.TokenRetention + 2*time.Hour))
 	a.token(time.Hour)
 	if n := listed(); n != 2 {
-		t.Errorf("%d tokens a week after the first one's time", n)
+		t.Errorf("got %d tokens after the first token's retention period, want 2", n)
 	}
 }
 

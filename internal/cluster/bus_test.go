@@ -19,7 +19,7 @@ type unixDialer string
 
 func (d unixDialer) Dial(string, string) (net.Conn, error) { return net.Dial("unix", string(d)) }
 
-// TestBusBetweenServers: servers let each other into the bus by their certificates.
+// TestBusBetweenServers checks that servers authenticate their bus routes with their certificates.
 func TestBusBetweenServers(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -52,7 +52,7 @@ func TestBusBetweenServers(t *testing.T) {
 	if _, err := copies[0].Subscribe("who", func(m *nats.Msg) { _ = m.Respond([]byte("me")) }); err != nil {
 		t.Fatal(err)
 	}
-	w.until("an answer from the other server", func() error {
+	w.until("a reply from the other server", func() error {
 		_, err := copies[1].Request("who", nil, timeout)
 		return err
 	})

@@ -10,8 +10,9 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/pki"
 )
 
-// A server whose clock is far ahead forgets what has expired, but no
-// revocation: the certificate is still good by the others' clocks.
+// TestRevocationsSurviveClockSkew checks that a server whose clock is far ahead prunes expired
+// certificates but keeps revocations, because the other servers still consider a revoked
+// certificate unexpired.
 func TestRevocationsSurviveClocks(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -51,6 +52,6 @@ func TestRevocationsSurviveClocks(t *testing.T) {
 		known[c.GetClient()] = c
 	}
 	if known["alice"].GetRevoked() == nil || known["bob"] != nil || known["carol"] == nil {
-		t.Errorf("what is known 40 days ahead: %v", list)
+		t.Errorf("client certificates after a 40-day clock jump: %v", list)
 	}
 }

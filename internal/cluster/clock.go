@@ -8,9 +8,10 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/certs"
 )
 
-// CheckClock fails with ErrClock while nobody could speak to this server: a host's
-// clock may be wrong after its start until it is set. A certificate that has ended is no
-// sign of that: this server may have been off for long, and Start gets another one.
+// CheckClock returns ErrClock if the local time is before the server's or the CA's certificate
+// becomes valid, or after the CA's expires, so that no peer could connect. A host's clock may be
+// wrong between boot and the first synchronization. An expired server certificate does not indicate
+// a wrong clock: the server may have been off for a long time, and Start renews the certificate.
 func (m *Member) CheckClock() error {
 	creds := m.credentials()
 	if creds == nil {
@@ -19,7 +20,7 @@ func (m *Member) CheckClock() error {
 	now, ca, own := m.opts.Now(), creds.Bundle().CA(), creds.Bundle().Certificate.Leaf
 	for _, cert := range []*x509.Certificate{ca, own} {
 		if now.Before(cert.NotBefore) || now.After(ca.NotAfter) {
-			return fmt.Errorf("%w: it is %s here, and the certificate of %q is valid from %s to %s: set the clock", certs.ErrClock,
+			return fmt.Errorf("%w: local time is %s, but the certificate of %q is valid from %s to %s: set the clock", certs.ErrClock,
 				now.UTC().Format(time.RFC3339), cert.Subject.CommonName, cert.NotBefore.UTC().Format(time.RFC3339), cert.NotAfter.UTC().Format(time.RFC3339))
 		}
 	}

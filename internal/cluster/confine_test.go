@@ -20,8 +20,8 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/recovery"
 )
 
-// A server that never votes does its work, and whoever has broken into it gets neither the cluster's
-// keys nor a vote.
+// TestConfinedServer checks that a confined server works normally, and that an intruder on it can
+// obtain neither the cluster's keys nor a vote.
 func TestServerThatNeverVotes(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -34,9 +34,9 @@ func TestServerThatNeverVotes(t *testing.T) {
 	b.settle()
 	b.works()
 	if !b.member.Confined() || a.member.Confined() {
-		t.Fatal("the certificates do not say who votes")
+		t.Fatal("only the server without the vote role should have a confined certificate")
 	}
-	w.until("its lease", func() error {
+	w.until("the confined server's lease", func() error {
 		if !a.view.State().Leases.Has(b.member.ID()) {
 			return errNotYet
 		}
@@ -49,26 +49,27 @@ func TestServerThatNeverVotes(t *testing.T) {
 		t.Fatal(err)
 	}
 	for what, try := range map[string]func() error{
-		"the authority's key": func() error { _, err := store.GetSecret(t.Context(), pki.CAKeySecret); return err },
-		"a token":             func() error { _, _, err := b.member.Admission.CreateToken(t.Context(), 1, time.Hour); return err },
-		"a vote": func() error {
+		"read the CA key": func() error { _, err := store.GetSecret(t.Context(), pki.CAKeySecret); return err },
+		"create a token":  func() error { _, _, err := b.member.Admission.CreateToken(t.Context(), 1, time.Hour); return err },
+		"grant itself the vote role": func() error {
 			_, err := store.Servers.Update(t.Context(), b.member.ID(), func(s *argonv1.Server) error { record.SetRole(s, record.RoleVote, true); return nil })
 			return err
 		},
-		"another server's record": func() error {
+		"update another server's record": func() error {
 			_, err := store.Servers.Update(t.Context(), a.member.ID(), func(s *argonv1.Server) error { s.Version = "0"; return nil })
 			return err
 		},
-		"another server's lease": func() error { _, err := direct.Revoke(t.Context(), clientv3.LeaseID(lease.Kvs[0].Lease)); return err },
-		"a member of its own":    func() error { _, err := direct.MemberAdd(t.Context(), []string{"https://127.0.0.1:1"}); return err },
-		"all of etcd's data":     func() error { return etcd.SaveSnapshot(t.Context(), direct, t.TempDir()+"/snapshot") },
+		"revoke another server's lease": func() error { _, err := direct.Revoke(t.Context(), clientv3.LeaseID(lease.Kvs[0].Lease)); return err },
+		"add an etcd member":            func() error { _, err := direct.MemberAdd(t.Context(), []string{"https://127.0.0.1:1"}); return err },
+		"save an etcd snapshot":         func() error { return etcd.SaveSnapshot(t.Context(), direct, t.TempDir()+"/snapshot") },
 	} {
 		if err := try(); err == nil || !strings.Contains(err.Error(), "vote") {
 			t.Errorf("%s: got %v, want a refusal", what, err)
 		}
 	}
 
-	// Its copies have no keys, and still make a cluster where all voters are gone.
+	// The server's catalog copies contain no keys, but can still restore the cluster if all voters
+	// are lost.
 	if err := b.member.Backups.TakeCopy(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -82,7 +83,7 @@ func TestServerThatNeverVotes(t *testing.T) {
 	}
 	for _, c := range copies {
 		if raw, err := os.ReadFile(c.Path); err != nil || bytes.Contains(raw, key[30:90]) {
-			t.Errorf("%s has the authority's key in it, or can't be read: %v", c.Path, err)
+			t.Errorf("%s contains the CA key or is unreadable: %v", c.Path, err)
 		}
 	}
 	b.down()
@@ -92,7 +93,7 @@ func TestServerThatNeverVotes(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, err := r.Carry(t.Context()); (err == nil) != gone {
-			t.Errorf("voters gone %v: %v", gone, err)
+			t.Errorf("recover with VotersGone=%v: %v", gone, err)
 		}
 		if err := r.Close(); err != nil {
 			t.Fatal(err)
@@ -104,7 +105,8 @@ func TestServerThatNeverVotes(t *testing.T) {
 	b.works()
 }
 
-// What a server is for can be changed: its certificate follows, and then its vote.
+// TestVoteRoleChange checks that changing a server's vote role updates first its certificate and
+// then its etcd membership.
 func TestServerComesToVote(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -121,9 +123,9 @@ func TestServerComesToVote(t *testing.T) {
 		if err != nil && !errors.Is(err, catalog.ErrConflict) {
 			t.Fatal(err)
 		}
-		w.until("its certificate", func() error {
+		w.until("a certificate for the new role", func() error {
 			if c.member.Confined() != never {
-				return fmt.Errorf("it is still one of a server that votes: %v", never)
+				return fmt.Errorf("certificate is unchanged, want confined = %v", never)
 			}
 			return nil
 		})
@@ -136,7 +138,8 @@ func TestServerComesToVote(t *testing.T) {
 	c.works()
 }
 
-// A voter whose view is behind does not take a server that has just joined for one that was removed.
+// TestNewServerIsNotRefused checks that a voter with a stale view does not mistake a newly joined
+// server for a removed one.
 func TestNewServerIsNotRefused(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -148,7 +151,7 @@ func TestNewServerIsNotRefused(t *testing.T) {
 	b := w.join()
 	a.member.confinement.View.Store(behind)
 	a.loops.Go(func() {
-		time.Sleep(300 * time.Millisecond) // the request comes first, as a rule
+		time.Sleep(300 * time.Millisecond) // The request usually arrives first.
 		_ = behind.Run(a.ctx)
 	})
 	if err := etcd.SaveSnapshot(t.Context(), b.member.Client(), t.TempDir()+"/snapshot"); err != nil {

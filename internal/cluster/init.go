@@ -18,8 +18,9 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/pki"
 )
 
-// Init makes this server the first of a new cluster, and leaves it running.
-// ErrConfigured. If it fails, the directory is as it was.
+// Init creates a new cluster with this server as its first member, and leaves the server running.
+// It returns ErrConfigured if the server already belongs to a cluster. On failure, the data
+// directory is left unchanged.
 func (m *Member) Init(ctx context.Context, req *argonv1.InitRequest) (*argonv1.InitResponse, error) {
 	m.setup.Lock()
 	defer m.setup.Unlock()
@@ -33,26 +34,26 @@ func (m *Member) Init(ctx context.Context, req *argonv1.InitRequest) (*argonv1.I
 	res, err := m.init(ctx, req, address)
 	if err != nil {
 		m.seat.Stop()
-		return nil, errors.Join(fmt.Errorf("make cluster %q: %w", req.GetClusterName(), err), m.dir.Clear())
+		return nil, errors.Join(fmt.Errorf("create cluster %q: %w", req.GetClusterName(), err), m.dir.Clear())
 	}
 	return res, nil
 }
 
-// mayBegin tells at which address the server may become part of a cluster. asked
-// is what the request says, empty for what the server was started with. It needs
-// setup held.
+// setupAddress checks that the server may create or join a cluster, and returns the address to use.
+// asked is the address in the request; if it is empty, the address that the server was started with
+// applies. The caller holds m.setup.
 func (m *Member) mayBegin(asked string) (address string, err error) {
 	if id := m.about(); id.ServerID != "" {
-		return "", fmt.Errorf("%w: it is server %s of cluster %s: to use the host for another, choose another directory with --dir", ErrConfigured, id.ServerName, id.ClusterName)
+		return "", fmt.Errorf("%w: this is server %s of cluster %s: to use the host for another cluster, choose another directory with --dir", ErrConfigured, id.ServerName, id.ClusterName)
 	}
 	switch started := m.opts.Address; {
 	case asked != "" && started != "" && asked != started:
-		return "", fmt.Errorf("this server was started with --address %s: leave out --address %s here, or start it without", started, asked)
+		return "", fmt.Errorf("this server was started with --address %s: omit --address %s here, or restart the server without --address", started, asked)
 	case asked == "":
 		asked = started
 	}
 	if !record.ValidAddress(asked) {
-		return "", fmt.Errorf("address %q: others cannot reach this server there: give another --address", asked)
+		return "", fmt.Errorf("invalid address %q: use an --address that other servers can reach", asked)
 	}
 	return asked, nil
 }
@@ -116,7 +117,8 @@ func fillCatalog(ctx context.Context, p *etcd.Session, caKey crypto.Signer, serv
 	return store, store.Servers.Create(ctx, server)
 }
 
-// settle makes the server part of its cluster.
+// commitIdentity saves the server's identity and marks setup as complete, which makes the server a
+// member of the cluster.
 func (m *Member) settle(p *etcd.Session) error {
 	if err := m.dir.SaveIdentity(p.Identity); err != nil {
 		return err
@@ -130,7 +132,7 @@ func (m *Member) settle(p *etcd.Session) error {
 	return nil
 }
 
-// newServer is what this server's record begins as.
+// newServer returns the initial catalog record of this server.
 func (m *Member) newServer(address, name, zone string, witness bool) *argonv1.Server {
 	s := &argonv1.Server{
 		Meta:    &argonv1.Meta{Name: name},
@@ -145,8 +147,7 @@ func (m *Member) newServer(address, name, zone string, witness bool) *argonv1.Se
 	return s
 }
 
-// The defaults of the settings, in seconds.
-// withDefaults fills what an operator left open.
+// withDefaults returns a copy of s with defaults for the unset settings.
 func withDefaults(s *argonv1.Settings) *argonv1.Settings {
 	all := &argonv1.Settings{}
 	proto.Merge(all, s)

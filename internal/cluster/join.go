@@ -13,10 +13,10 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/pki"
 )
 
-// Join makes this server part of a cluster, and leaves it running. The
-// member's API is believed only if it shows the authority that the token pins.
-// ErrConfigured, ErrToken. If it fails before the member has admitted the
-// server, the directory is as it was.
+// Join adds this server to an existing cluster, and leaves the server running. It trusts the
+// member's API only if the member presents the CA pinned by the token. It returns ErrConfigured if
+// the server already belongs to a cluster, and ErrToken if the token is invalid. If Join fails
+// before the server is admitted, the data directory is left unchanged.
 func (m *Member) Join(ctx context.Context, req *argonv1.JoinRequest) (*argonv1.JoinResponse, error) {
 	m.setup.Lock()
 	defer m.setup.Unlock()
@@ -35,15 +35,15 @@ func (m *Member) Join(ctx context.Context, req *argonv1.JoinRequest) (*argonv1.J
 	if err != nil {
 		return nil, errors.Join(err, m.dir.Clear())
 	}
-	// The server is a member now, whatever happens next.
+	// The server is now a member, even if it fails to start.
 	if err := m.start(ctx); err != nil {
-		return nil, fmt.Errorf("server %s has joined, but cannot reach the catalog yet: check that ports %d and %d of the servers can be reached: %w",
+		return nil, fmt.Errorf("server %s joined but cannot reach the catalog yet: check that ports %d and %d are reachable on all servers: %w",
 			res.GetServer().GetMeta().GetName(), m.opts.Ports.Peer, m.opts.Ports.Etcd, err)
 	}
 	return res, nil
 }
 
-// join asks a member to admit this server and keeps what it answers.
+// join requests admission from a member and saves the response.
 func (m *Member) join(ctx context.Context, req *argonv1.JoinRequest, address string, tok admission.Token) (*argonv1.JoinResponse, error) {
 	key, request, err := pki.NewRequest()
 	if err != nil {
@@ -62,7 +62,7 @@ func (m *Member) join(ctx context.Context, req *argonv1.JoinRequest, address str
 	}
 	creds, err := admission.SaveResponse(m.dir, res, key, tok)
 	if err != nil {
-		return nil, fmt.Errorf("%s admitted this server as %s, but it cannot use the answer: remove it there with `argon server rm`, then join with a new token: %w",
+		return nil, fmt.Errorf("%s admitted this server as %s, but the response is unusable: remove the server with `argon server rm`, then join with a new token: %w",
 			req.GetAddress(), res.GetServer().GetMeta().GetName(), err)
 	}
 	if err := m.dir.SaveSuccessions(res.GetCluster()); err != nil {

@@ -22,12 +22,12 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/internal/loop"
 )
 
-// app serves a copy of a program on each server, and returns their clients.
+// app serves the cluster services for one app instance on each server, and returns their clients.
 func (w *world) app() []*client.Client {
 	w.t.Helper()
 	parts, err := w.all[0].member.running()
 	if err == nil {
-		// What a program keeps that is not in the catalog goes.
+		// The data of an app without a catalog record would be deleted.
 		err = parts.Store.Apps.Create(w.t.Context(), &argonv1.App{Meta: &argonv1.Meta{Id: "p", Name: "p"}})
 	}
 	if err != nil {
@@ -57,9 +57,9 @@ func (w *world) app() []*client.Client {
 	return copies
 }
 
-// killKeys ends one member of the programs' etcd after the other, the one that leads each
-// second time, as a crash does, and now and then two at once: that it has ended may not have
-// been noticed when the next one's turn comes. They are started again, as after a crash.
+// killAppEtcdMembers crashes the members of the app etcd in turn, choosing the leader in every
+// second round. Two members are sometimes down at once, because a crash may not have been detected
+// when the next round starts. The members are restarted as after a real crash.
 func (w *world) killKeys(rounds int) {
 	for i := range rounds {
 		time.Sleep(700 * time.Millisecond)
@@ -74,7 +74,7 @@ func (w *world) killKeys(rounds int) {
 				e.Embedded.Server.HardStop()
 			}
 		})
-		w.until("the member is back", func() error {
+		w.until("the member to restart", func() error {
 			if id, failed := victim.member.keys.ID(); id == 0 || failed {
 				return errNotYet
 			}
@@ -85,7 +85,8 @@ func (w *world) killKeys(rounds int) {
 
 const killings = 8
 
-// faulty is a program on three servers, whose keys lose their members.
+// startFaultyApp starts an app on three servers and kills app etcd members in the background.
+// killed is closed after the last round.
 func faulty(t *testing.T) (copies []*client.Client, killed <-chan struct{}) {
 	t.Helper()
 	w := newWorld(t)
@@ -107,7 +108,7 @@ func faulty(t *testing.T) (copies []*client.Client, killed <-chan struct{}) {
 	return copies, done
 }
 
-// TestKeysWhileMembersAreKilled: all that programs are promised holds meanwhile.
+// TestAppEtcdWhileMembersAreKilled checks that all guarantees to apps hold while members crash.
 func TestKeysWhileMembersAreKilled(t *testing.T) {
 	copies, killed := faulty(t)
 	var all sync.WaitGroup
@@ -117,8 +118,8 @@ func TestKeysWhileMembersAreKilled(t *testing.T) {
 	all.Wait()
 }
 
-// keysAreLinearizable: what the copies of a program see of a key, by HTTP and by etcd's
-// API, is what one register could have shown.
+// keysAreLinearizable checks that the history of a key, accessed by an app's instances through the
+// HTTP and etcd APIs, is linearizable.
 func keysAreLinearizable(t *testing.T, copies []*client.Client, killed <-chan struct{}) {
 	var first int64
 	for first == 0 {
@@ -151,7 +152,7 @@ type register interface {
 	write(ctx context.Context, value uint64, expect int64) catalogtest.Output
 }
 
-// swap reads and writes the register until the killing is over.
+// swap reads and compare-and-swaps the register until the until channel is closed.
 func swap(ctx context.Context, h *catalogtest.History, r register, who uint64, until <-chan struct{}) {
 	id := h.Client()
 	for round := uint64(1); !loop.IsClosed(until); round++ {
@@ -165,7 +166,7 @@ func swap(ctx context.Context, h *catalogtest.History, r register, who uint64, u
 		if out.Unknown {
 			id = h.Client()
 		}
-		time.Sleep(20 * time.Millisecond) // the checker's work grows fast
+		time.Sleep(20 * time.Millisecond) // The checker's cost grows quickly with the length of the history.
 	}
 }
 
@@ -213,8 +214,8 @@ func output(value []byte, revision int64, err error) catalogtest.Output {
 	return out
 }
 
-// locksDoNotOverlap: one copy at a time has a lock, and each has
-// a higher number than the one before.
+// locksDoNotOverlap checks that only one instance holds a lock at a time, and that lock numbers
+// increase.
 func locksDoNotOverlap(t *testing.T, copies []*client.Client, killed <-chan struct{}) {
 	var mu sync.Mutex
 	var last *client.Lock
@@ -228,11 +229,11 @@ func locksDoNotOverlap(t *testing.T, copies []*client.Client, killed <-chan stru
 					l, err := c.Lock(ctx, "x")
 					cancel()
 					if err != nil {
-						continue // the etcd was away
+						continue // etcd was unavailable.
 					}
 					mu.Lock()
 					if held++; last != nil && (last.Context().Err() == nil || l.Number <= last.Number) {
-						t.Errorf("lock %d is held while %d is, or after it", l.Number, last.Number)
+						t.Errorf("lock %d overlaps lock %d or has no higher number", l.Number, last.Number)
 					}
 					last = l
 					mu.Unlock()
@@ -249,8 +250,8 @@ func locksDoNotOverlap(t *testing.T, copies []*client.Client, killed <-chan stru
 	t.Logf("the lock was held %d times", held)
 }
 
-// queueLosesNothing: each task that was put into a queue is done, and ended by one worker only,
-// though some are too slow.
+// queueLosesNothing checks that every queued task is completed by exactly one worker, even though
+// some workers exceed their timeout.
 func queueLosesNothing(t *testing.T, copies []*client.Client, killed <-chan struct{}) {
 	var mu sync.Mutex
 	added, perhaps, ended := map[string]bool{}, map[string]bool{}, map[string]int{}
@@ -315,7 +316,7 @@ func queueLosesNothing(t *testing.T, copies []*client.Client, killed <-chan stru
 	}
 	for task, times := range ended {
 		if times > 1 {
-			t.Errorf("task %s was ended %d times", task, times)
+			t.Errorf("task %s was completed %d times", task, times)
 		}
 	}
 	t.Logf("%d tasks", len(added))

@@ -35,7 +35,7 @@ func (w *world) joinConfined(voter *testServer) *testServer {
 	return s
 }
 
-// appClient returns the client that a container of the program has on this server.
+// appClient returns the etcd client that an instance of the app would use on this server.
 func (s *testServer) appClient(appID string) *clientv3.Client {
 	s.w.t.Helper()
 	p, err := appetcd.Open(s.w.t.Context(), s.keys(), appID)
@@ -68,7 +68,7 @@ func TestConfinedServerReachesOnlyItsApps(t *testing.T) {
 			Assignment: &argonv1.Assignment{ServerId: on.member.ID()},
 		}))
 	}
-	raw := confined.keys() // the first use starts the programs' etcd
+	raw := confined.keys() // The first use starts the app etcd.
 	foreign := voter.appClient("foreign")
 	must(errorOf(foreign.Put(ctx, "k", "secret")))
 	must(errorOf(foreign.Grant(ctx, 600)))
@@ -84,10 +84,10 @@ func TestConfinedServerReachesOnlyItsApps(t *testing.T) {
 	must(errorOf(own.KeepAliveOnce(ctx, lease.ID)))
 	must(errorOf(own.Get(ctx, "", clientv3.WithPrefix())))
 	if res := <-own.Watch(ctx, "k", clientv3.WithRev(put.Header.Revision)); len(res.Events) != 1 {
-		t.Errorf("watch of an assigned program: %v", res.Err())
+		t.Errorf("watch of an assigned app: %v", res.Err())
 	}
 	if seen, err := raw.Leases(ctx); err != nil || len(seen.Leases) != 1 {
-		t.Errorf("listed leases %v, %v; want only the program's own", seen, err)
+		t.Errorf("listed leases %v, %v; want only the app's own", seen, err)
 	}
 
 	const ownKey, foreignKey = "data/own/keys/k", "data/foreign/keys/k"
@@ -108,7 +108,7 @@ func TestConfinedServerReachesOnlyItsApps(t *testing.T) {
 		"get from own key on":      errorOf(raw.Get(ctx, ownKey, clientv3.WithFromKey())),
 		"get past own data":        errorOf(raw.Get(ctx, ownKey, clientv3.WithRange("data/z"))),
 		"get a longer ID":          errorOf(raw.Get(ctx, "data/own", clientv3.WithPrefix())),
-		"list programs":            errorOf(raw.Get(ctx, "app/own", clientv3.WithRange("q"))),
+		"list apps":                errorOf(raw.Get(ctx, "app/own", clientv3.WithRange("q"))),
 		"stream a range":           errorOf(rangeStream.Recv()),
 		"watch":                    errorOf(watch(foreignKey, 1)),
 		"compare":                  errorOf(raw.Txn(ctx).If(clientv3.Compare(clientv3.Value(foreignKey), ">", "s")).Commit()),
@@ -116,9 +116,9 @@ func TestConfinedServerReachesOnlyItsApps(t *testing.T) {
 		"put":                      errorOf(raw.Put(ctx, foreignKey, "x")),
 		"delete":                   errorOf(raw.Delete(ctx, foreignKey)),
 		"lift own quota":           errorOf(raw.Delete(ctx, "full/own")),
-		"block all programs":       errorOf(raw.Put(ctx, appetcd.FullKey, "")),
+		"block all apps":           errorOf(raw.Put(ctx, appetcd.FullKey, "")),
 		"take a foreign number":    txn(clientv3.OpPut("app/own", "1"), clientv3.OpPut("apps", "1")),
-		"register a program":       errorOf(appetcd.Open(ctx, raw, "new")),
+		"register an app":          errorOf(appetcd.Open(ctx, raw, "new")),
 		"attach a foreign lease":   errorOf(raw.Put(ctx, ownKey, "x", clientv3.WithLease(foreignLease))),
 		"grant outside own number": errorOf(raw.Grant(ctx, 60)),
 		"inspect a lease":          errorOf(raw.TimeToLive(ctx, foreignLease)),
@@ -139,7 +139,7 @@ func TestConfinedServerReachesOnlyItsApps(t *testing.T) {
 	must(voter.view.Sync(ctx))
 	must(errorOf(voter.appClient("own").Put(ctx, "k", "2")))
 	if res, err := stream.Recv(); status.Code(err) != codes.PermissionDenied {
-		t.Errorf("watch after the program has left the server: got %v, %v; want PermissionDenied", res, err)
+		t.Errorf("watch after the app has left the server: got %v, %v; want PermissionDenied", res, err)
 	}
 }
 
@@ -147,7 +147,7 @@ func TestVoterLimitsRequestCost(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
 	voter := newWorld(t).first()
-	// The keys of a program without a record would be swept.
+	// The keys of an app without a record would be swept.
 	if err := voter.member.Store().Apps.Create(ctx, &argonv1.App{Meta: &argonv1.Meta{Id: "p", Name: "p"}}); err != nil {
 		t.Fatal(err)
 	}
@@ -239,8 +239,8 @@ func TestLargeRequestsAreSpacedInTheRaftLog(t *testing.T) {
 	}
 }
 
-// socketSays makes a GET request to a container's socket, and reports whether a line of the
-// response contains want.
+// socketResponseContains makes a GET request to an instance's services socket, and reports whether
+// a line of the response contains want.
 func (s *testServer) socketSays(appID, path, want string) bool {
 	t := s.w.t
 	t.Helper()

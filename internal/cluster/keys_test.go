@@ -23,10 +23,10 @@ func (s *testServer) keys() *clientv3.Client {
 	return cli
 }
 
-// keepKeys waits until these servers, and no others, are the members of the programs' etcd.
+// waitForAppEtcdMembers waits until the members of the app etcd are exactly the given servers.
 func (w *world) keepKeys(asked *testServer, servers ...*testServer) {
 	w.t.Helper()
-	w.until("who keeps the programs' keys", func() error {
+	w.until("the expected app etcd members", func() error {
 		c, err := asked.member.Store().Cluster(w.t.Context())
 		if err != nil {
 			return err
@@ -44,17 +44,17 @@ func (w *world) keepKeys(asked *testServer, servers ...*testServer) {
 	})
 }
 
-// TestKeysFollowVoters: the programs' etcd begins at its first use, has the catalog's voters
-// as members, and keeps what is in it while those change.
+// TestAppEtcdFollowsVoters checks that the app etcd starts on first use, has the catalog's voters
+// as its members, and keeps its data when the voters change.
 func TestKeysFollowVoters(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	a := w.first()
 	if a.member.keys.Running() {
-		t.Error("it runs before anybody wants it")
+		t.Error("app etcd is running before its first use")
 	}
 	if a.keys(); !loop.IsClosed(a.member.keys.Ready()) {
-		t.Error("it is recorded before it is ready: if it were stopped now, it might never be")
+		t.Error("app etcd was recorded before it was ready; if stopped now, it might never become ready")
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), timeout)
 	defer cancel()
@@ -76,11 +76,11 @@ func TestKeysFollowVoters(t *testing.T) {
 			return err
 		})
 	}
-	has(d, "by a server that does not vote")
+	has(d, "read on a non-voting server")
 	a.down()
 	w.votes(b, b, c, d)
 	w.keepKeys(b, b, c, d)
-	has(d, "after the first one was lost")
+	has(d, "read after losing the first server")
 	for _, s := range []*testServer{b, c, d} {
 		s.down()
 	}
@@ -88,7 +88,7 @@ func TestKeysFollowVoters(t *testing.T) {
 		s.open()
 		go s.up()
 	}
-	w.until("all are back", func() error {
+	w.until("all servers to restart", func() error {
 		for _, s := range []*testServer{b, c, d} {
 			if s.member.Store() == nil {
 				return errNotYet
@@ -97,5 +97,5 @@ func TestKeysFollowVoters(t *testing.T) {
 		return nil
 	})
 	w.keepKeys(b, b, c, d)
-	has(c, "after all were started again")
+	has(c, "read after restarting all servers")
 }

@@ -8,10 +8,10 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/identity"
 )
 
-// maxIntroducedName bounds the name that a server gives itself, in bytes.
+// maxIntroducedName is the maximum length in bytes of the name in a server's introduction.
 const maxIntroducedName = 253
 
-// remember keeps where the servers are for when the catalog can't be read.
+// saveEndpoints persists the servers' endpoints for use when the catalog is unavailable.
 func (m *Member) remember(servers []identity.Endpoint) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -47,9 +47,9 @@ func (m *Member) recordedAsConfined(serverID string) bool {
 	return st != nil && record.Confined(st.Servers.Get(serverID))
 }
 
-// learn takes up where a server has shown that it is. If an operator has named the server, its
-// certificate alone decides whether it is confined: it may have been given the vote role while
-// this server was off.
+// learnEndpoint records the endpoint that a server has announced. If an operator named the server,
+// its certificate alone decides whether it is confined, because it may have been given the vote
+// role while this server was off.
 func (m *Member) learn(news identity.Endpoint, byOperator bool) error {
 	if len(news.Name) > maxIntroducedName {
 		return fmt.Errorf("server %s has a name of %d bytes (limit %d)", news.ServerID, len(news.Name), maxIntroducedName)
@@ -67,7 +67,7 @@ func (m *Member) learn(news identity.Endpoint, byOperator bool) error {
 	if err := m.rememberLocked(all); err != nil {
 		return err
 	}
-	m.opts.Log.Info("a server of this cluster has shown where it is", "server", news.Name, "address", news.Address)
+	m.opts.Log.Info("learned server address", "server", news.Name, "address", news.Address)
 	if news.Confined {
 		return nil // It is not an etcd endpoint, so there is nothing to reconnect to.
 	}
@@ -81,8 +81,8 @@ func (m *Member) learn(news identity.Endpoint, byOperator bool) error {
 	return nil
 }
 
-// endpointsLocked are where this server looks for etcd: at those that it
-// remembers, and at itself if it runs one. It needs mu held.
+// endpointsLocked returns the etcd endpoints to connect to: the saved ones, and this server's own
+// if it runs etcd. The caller holds m.mu.
 func (m *Member) endpointsLocked() []string {
 	all := slices.Clone(m.identity.Endpoints)
 	if own := identity.URL(m.identity.Address, m.identity.Ports.Etcd); m.RunsEtcd() && !slices.Contains(all, own) {
@@ -91,7 +91,8 @@ func (m *Member) endpointsLocked() []string {
 	return all
 }
 
-// whenLearned is closed when another server is known to be elsewhere.
+// endpointsChanged returns a channel that is closed when a new endpoint of another unconfined
+// server is learned.
 func (m *Member) whenLearned() <-chan struct{} {
 	m.mu.Lock()
 	defer m.mu.Unlock()

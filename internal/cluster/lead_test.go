@@ -11,30 +11,31 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/lease"
 )
 
-// Exactly one server leads, and another one does when that one is gone.
+// TestLeaderFailover checks that there is exactly one leader, and that another server takes over
+// when it fails.
 func TestLead(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	a, b, c := w.first(), w.join(), w.join()
 	w.votes(a, a, b, c)
 	if id := leader(w, b); id != a.member.ID() {
-		t.Errorf("%s leads", id)
+		t.Errorf("leader is %s, want the first server", id)
 	}
 	a.down()
-	w.until("another leads", func() error {
+	w.until("a new leader", func() error {
 		if id := b.member.Election.LeaderID(t.Context()); id == "" || id == a.member.ID() {
 			return errNotYet
 		}
 		return nil
 	})
 	if x, y := leader(w, b), leader(w, c); x != y {
-		t.Errorf("%s leads, and %s", x, y)
+		t.Errorf("servers disagree on the leader: %s and %s", x, y)
 	}
 }
 
 func leader(w *world, s *testServer) (id string) {
 	w.t.Helper()
-	w.until("somebody leads", func() error {
+	w.until("a leader", func() error {
 		if id = s.member.Election.LeaderID(w.t.Context()); id == "" {
 			return errNotYet
 		}
@@ -43,7 +44,8 @@ func leader(w *world, s *testServer) (id string) {
 	return id
 }
 
-// The lead goes with that of etcd: it waits for no lease to end, and who had it stops.
+// TestLeaderFollowsEtcd checks that cluster leadership follows etcd leadership without waiting for
+// a lease to expire, and that the previous leader steps down.
 func TestLeadFollowsEtcd(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -52,7 +54,7 @@ func TestLeadFollowsEtcd(t *testing.T) {
 	w.electEtcd(b)
 	w.reigns(b)
 
-	// A leader that has lost its power, and whose lease lasts for an hour.
+	// Simulate a leader that lost power and whose lease lasts for an hour.
 	hour, err := a.member.Client().Grant(t.Context(), 3600)
 	if err != nil {
 		t.Fatal(err)
@@ -64,32 +66,32 @@ func TestLeadFollowsEtcd(t *testing.T) {
 	w.reigns(c)
 }
 
-// electEtcd has a server's etcd lead the others.
+// electEtcd transfers etcd leadership to the given server.
 func (w *world) electEtcd(next *testServer) {
 	w.t.Helper()
 	id, _ := next.member.seat.ID()
-	w.until("etcd is led by "+next.member.Name(), func() error {
+	w.until("etcd leadership on "+next.member.Name(), func() error {
 		ctx, cancel := context.WithTimeout(w.t.Context(), etcd.MemberTimeout)
 		defer cancel()
 		for _, s := range w.all {
 			if e := s.member.seat.Leading(); e != nil && s == next {
 				return nil
 			} else if e != nil {
-				_ = e.Embedded.Server.MoveLeader(ctx, e.ID(), id) // it is looked at again
+				_ = e.Embedded.Server.MoveLeader(ctx, e.ID(), id) // The result is checked on the next attempt.
 			}
 		}
 		return errNotYet
 	})
 }
 
-// reigns waits until a server does the leader's work, and no other.
+// waitForLeader waits until the given server is the only one that runs the leader's loops.
 func (w *world) reigns(leader *testServer) {
 	w.t.Helper()
-	w.until(leader.member.Name()+" leads alone", func() error {
+	w.until(leader.member.Name()+" to be the only leader", func() error {
 		for _, s := range w.all {
 			if s.reigns.Load() != (s == leader) {
-				w.electEtcd(leader) // a busy machine may have had another election
-				return fmt.Errorf("%s leads: %v", s.member.Name(), s != leader)
+				w.electEtcd(leader) // An overloaded host may have caused another election.
+				return fmt.Errorf("%s is leader: %v", s.member.Name(), s != leader)
 			}
 		}
 		return nil

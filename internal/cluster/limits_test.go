@@ -43,7 +43,7 @@ func TestEtcdPortsLimitConfinedServers(t *testing.T) {
 	voter := w.server()
 	voter.member.confinement.PortLimits.Bytes = maxBytes
 	voter.create()
-	voter.keys() // starts the programs' etcd
+	voter.keys() // This starts the app etcd.
 	confined := w.joinConfined(voter)
 	served := func(ctx context.Context, conn *grpc.ClientConn) bool {
 		return status.Code(conn.Invoke(ctx, "/no/method", &etcdserverpb.StatusRequest{}, &etcdserverpb.StatusResponse{})) == codes.Unimplemented
@@ -75,7 +75,7 @@ func TestEtcdPortsLimitConfinedServers(t *testing.T) {
 		}
 	}
 
-	confined.down() // its own requests would count too
+	confined.down() // Its own requests would count too.
 	for _, port := range ports {
 		conn := confined.dialEtcd(voter, port)
 		padded := metadata.AppendToOutgoingContext(t.Context(), "padding", strings.Repeat("0", padding))

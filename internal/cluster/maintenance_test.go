@@ -19,34 +19,34 @@ import (
 
 const mib = 1 << 20
 
-// random is user data that nothing makes smaller.
+// randomCloudInit returns n bytes of incompressible user data.
 func random(n int) *argonv1.CloudInit {
 	b := make([]byte, n)
 	_, _ = rand.Read(b)
 	return &argonv1.CloudInit{UserData: b}
 }
 
-// machine makes one with user data of n bytes.
+// createMachine creates a machine with n bytes of user data.
 func (s *testServer) machine(name string, n int) (*argonv1.Machine, error) {
 	m := &argonv1.Machine{Meta: &argonv1.Meta{Name: name}, Spec: &argonv1.MachineSpec{CloudInit: random(n)}}
 	return m, s.member.Store().Machines.Create(s.w.t.Context(), m)
 }
 
-// TestCatalogKeepsRoom: changes of one record never fill the catalog, however
-// many there are; new records do at nine tenths, when all else goes on; and what
-// was removed makes room again.
+// TestCatalogQuota checks that repeated updates of one record never fill the catalog, that new
+// records are rejected at 90% of the quota while other writes continue, and that deleting records
+// frees space.
 func TestCatalogKeepsRoom(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	w.quota = 24 * mib
 	s := w.first()
 	store, ctx := s.member.Store(), t.Context()
-	pace := func() { time.Sleep(maintenance.Interval / 50) } // so small a catalog could be filled between two looks
+	pace := func() { time.Sleep(maintenance.Interval / 50) } // A catalog this small could fill up between two maintenance passes.
 	m, err := s.machine("changed", 60_000)
 	if err != nil {
 		t.Fatal(err)
 	}
-	for i := range 1000 { // more than etcd itself would take
+	for i := range 1000 { // This writes more than etcd's own quota.
 		_, err = store.Machines.Update(ctx, m.GetMeta().GetId(), func(m *argonv1.Machine) error {
 			was := m.GetSpec().GetCloudInit().GetContentId()
 			m.Spec.CloudInit = random(60_000)
@@ -54,7 +54,7 @@ func TestCatalogKeepsRoom(t *testing.T) {
 			return nil
 		})
 		if err != nil {
-			t.Fatalf("change %d: %v", i, err)
+			t.Fatalf("update %d: %v", i, err)
 		}
 		pace()
 	}
@@ -65,7 +65,7 @@ func TestCatalogKeepsRoom(t *testing.T) {
 			made = append(made, m)
 		}
 		if len(made)*60_000 > 2*int(w.quota) {
-			t.Fatal("nothing was refused")
+			t.Fatal("no create was rejected")
 		}
 		pace()
 	}
@@ -73,7 +73,7 @@ func TestCatalogKeepsRoom(t *testing.T) {
 		t.Fatalf("machine %d: %v", len(made), err)
 	}
 	if load, err := s.member.Maintenance.CatalogLoad(ctx); err != nil || load.GetUsedBytes() < load.GetQuotaBytes()/2 {
-		t.Errorf("it is full at %v, %v", load, err)
+		t.Errorf("catalog reported full at %v, %v", load, err)
 	}
 	s.works()
 	for _, m := range made[:len(made)/2] {
@@ -90,22 +90,22 @@ func TestCatalogKeepsRoom(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	w.until("there is room again", func() error {
+	w.until("free space in the catalog", func() error {
 		_, err := s.machine("again", 60_000)
 		return err
 	})
-	// The event is written after the room was given.
-	w.until("both events are there", func() error {
+	// The event is written after the space becomes available.
+	w.until("both events", func() error {
 		list, err := store.Events.List(ctx, 2, catalog.EventFilter{Kind: "catalog"})
 		if err == nil && (len(list) != 2 || list[0].GetReason() != "catalog-full" || list[1].GetReason() != "catalog-has-room") {
-			err = fmt.Errorf("there are %v", list)
+			err = fmt.Errorf("got events %v", list)
 		}
 		return err
 	})
 }
 
-// TestFullEtcdRecovers: an etcd that takes no writes any more, because of
-// something that no longer is, takes them again by itself.
+// TestFullEtcdRecovers checks that an etcd that has run out of space automatically accepts writes
+// again after the data is deleted.
 func TestFullEtcdRecovers(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -123,13 +123,14 @@ func TestFullEtcdRecovers(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.works()
-	w.until("something new", func() error {
+	w.until("a successful create", func() error {
 		_, err := s.machine("new", 60_000)
 		return err
 	})
 }
 
-// What was removed from a full catalog makes room, though nobody writes anything after it.
+// TestQuietCatalogRecovers checks that deleting from a full catalog frees space even if no write
+// follows.
 func TestQuietCatalogRecovers(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -157,8 +158,8 @@ func TestQuietCatalogRecovers(t *testing.T) {
 	told("catalog-has-room")
 }
 
-// TestDefragmentation: one voter after the other, the leader last, makes its file
-// small; no lease is lost meanwhile, and the catalog answers.
+// TestDefragmentation checks that the voters defragment their databases one at a time, the leader
+// last, while the catalog stays available and no lease is lost.
 func TestDefragmentation(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -189,9 +190,9 @@ func TestDefragmentation(t *testing.T) {
 		})
 	}
 	passes := map[*testServer]func(context.Context) error{}
-	w.until("small files", func() error {
+	w.until("defragmented databases", func() error {
 		large := 0
-		a.works() // etcd counts pages as free when it has written after that
+		a.works() // etcd counts pages as free only after a later write.
 		for _, s := range w.all {
 			if e := s.member.seat.Leading(); e != nil {
 				if passes[s] == nil {
@@ -206,7 +207,7 @@ func TestDefragmentation(t *testing.T) {
 			}
 		}
 		if large > 0 {
-			return fmt.Errorf("%d files are large", large)
+			return fmt.Errorf("%d databases are still large", large)
 		}
 		return nil
 	})
@@ -218,7 +219,7 @@ func TestDefragmentation(t *testing.T) {
 	}
 }
 
-// size is that of the server's etcd's file.
+// dbSize returns the size of the server's etcd database file.
 func (s *testServer) size() (size int64) {
 	s.member.seat.Inspect(func(e *etcd.Server) { size = e.Embedded.Server.Backend().Size() })
 	return size

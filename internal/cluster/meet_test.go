@@ -55,8 +55,8 @@ func TestIntroductionFollowsNoRedirects(t *testing.T) {
 	}
 }
 
-// A voter's other ports have the same certificate as its catalog, so an endpoint that a confined
-// server chooses could lead catalog requests to them.
+// A voter's other ports use the same certificate as its catalog, so an endpoint that a confined
+// server chooses could redirect catalog requests to them.
 func TestConfinedServerIsNoEtcdEndpoint(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -69,7 +69,7 @@ func TestConfinedServerIsNoEtcdEndpoint(t *testing.T) {
 			t.Errorf("after %s: got endpoints %v, want %v", after, got, want)
 		}
 	}
-	w.until("the voter remembers both servers", func() error {
+	w.until("the voter to save both endpoints", func() error {
 		if len(voter.member.about().Servers) < 2 {
 			return errNotYet
 		}
@@ -90,7 +90,7 @@ func TestDemotedServerIsNoEtcdEndpoint(t *testing.T) {
 	w := newWorld(t)
 	voter := w.first()
 	hostile := w.joinConfined(voter)
-	w.until("the voter remembers both servers", func() error {
+	w.until("the voter to save both endpoints", func() error {
 		if len(voter.member.about().Servers) < 2 {
 			return errNotYet
 		}

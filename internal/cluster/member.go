@@ -36,54 +36,57 @@ import (
 	"github.com/argon-cluster/argon/internal/host/boottime"
 )
 
-// Errors that callers decide by.
+// Errors that callers can test for with errors.Is.
 var (
-	// ErrConfigured: the directory belongs to a cluster already.
-	ErrConfigured = errors.New("this server is part of a cluster already")
-	// ErrNotRunning: Start comes first, or Stop came.
+	// ErrConfigured is returned when the data directory already belongs to a cluster.
+	ErrConfigured = errors.New("this server is already part of a cluster")
+	// ErrNotRunning is returned before Start and after Stop.
 	ErrNotRunning = errors.New("this server has not started")
 )
 
-// Options are what a Member is made with.
+// Options configures a Member.
 type Options struct {
-	// Dir is the server's directory.
+	// Dir is the server's data directory.
 	Dir string
-	// Address is what other servers reach this one at: an IP address or a name,
-	// without a port. Empty: what it was last, for a member of a cluster; what
-	// init or join is told, for one that may become one. A member with another
-	// address than before says so to the cluster.
+	// Address is the IP address or host name, without a port, at which other servers reach this
+	// one. If it is empty, a cluster member uses its previous address, and an unconfigured server
+	// uses the address passed to Init or Join. A member whose address has changed announces the new
+	// one to the cluster.
 	Address string
-	// Ports cannot be changed once the server is part of a cluster; zero then
-	// means what it was made with.
+	// Ports cannot be changed once the server is part of a cluster. From then on, a zero port means
+	// the port that the server was set up with.
 	Ports identity.Ports
-	// Capacity and Version go into the server's record at init and join.
+	// Capacity and Version are stored in the server's record by Init and Join.
 	Capacity *argonv1.Resources
 	Version  string
 	Log      *slog.Logger
-	// Heartbeat and Election are etcd's times; 0: 100 ms and 500 ms. A lost
-	// leader of etcd is replaced in one to two Elections, and leases are
-	// prolonged by one; an Election is at least five Heartbeats.
+	// Heartbeat and Election are etcd's heartbeat interval and election timeout. They default to
+	// 100 ms and 500 ms. A failed etcd leader is replaced within one to two election timeouts, and
+	// leases are extended by one. Election must be at least five times Heartbeat.
 	Heartbeat, Election time.Duration
-	// CatalogQuota is how large the catalog may become, in bytes, the same on
-	// all servers; 0: 1 GiB.
+	// CatalogQuota is the maximum size of the catalog in bytes. It must be the same on all servers,
+	// and defaults to 1 GiB.
 	CatalogQuota int64
-	// Networks reports whether machines here can be in networks, if others reach this
-	// server at an address; nil: they can't.
+	// Networks reports whether this server supports machine networks when other servers reach it at
+	// the given address. Nil means that it does not.
 	Networks func(address string) bool
-	// HostAddresses are those of this host, with their subnets; nil: they are not known.
+	// HostAddresses returns this host's addresses with their subnets. Nil means that they are
+	// unknown.
 	HostAddresses func() []string
-	// Encryption is by what this server encrypts for networks; nil: it can't.
+	// Encryption returns this server's network encryption parameters. Nil means that it does not
+	// support encryption.
 	Encryption func() *argonv1.Encryption
-	// NoRoom reports whether the directory's file system is full; nil: it never is.
+	// DiskFull reports whether the data directory's file system is full. Nil means that it never
+	// is.
 	NoRoom func() bool
-	// Now is the wall clock, for certificates and tokens; nil: the real one.
+	// Now is the wall clock, used for certificates and tokens. It defaults to time.Now.
 	Now func() time.Time
-	// Boottime is the clock that leases are counted on; nil: CLOCK_BOOTTIME.
+	// Boottime is the clock that times leases. It defaults to CLOCK_BOOTTIME.
 	Boottime func() time.Duration
 }
 
-// Member is this server as a part of its cluster, or as one that may become
-// one. Safe for concurrent use.
+// Member represents this server's membership in a cluster, including the unconfigured state before
+// Init or Join. It is safe for concurrent use.
 type Member struct {
 	// Open sets these components. Those of their methods that need the catalog return ErrNotRunning
 	// before Start and after Stop.
@@ -99,27 +102,27 @@ type Member struct {
 
 	opts Options
 	dir  identity.Dir
-	// servers is how many the cluster has, as far as is known.
+	// servers is the last known number of servers in the cluster.
 	servers atomic.Int64
 
-	// setup is held during init, join, Start and Stop.
+	// setup is held during Init, Join, Start and Stop.
 	setup sync.Mutex
 
 	mu       sync.Mutex
 	identity *identity.Server
 	creds    *pki.Credentials
 	parts    *etcd.Session
-	// learnedNews is closed when another server is found elsewhere.
+	// endpointsChangedCh is closed when a new endpoint of another server is learned.
 	learnedNews chan struct{}
 
-	// seat is the one in the catalog's etcd, keys that in the programs'.
+	// catalogEtcd and appEtcd are this server's members of the catalog etcd and the app etcd.
 	seat, keys etcd.Member
-	// confinement guards both.
+	// confinement is the access policy of both etcds.
 	confinement access.Policy
 }
 
-// Open reads who the server is. It starts nothing. It fails if the directory
-// was made by a newer version, is damaged, or was made with other ports.
+// Open loads the server's identity without starting anything. It fails if the data directory was
+// written by a newer version, is corrupt, or was set up with different ports.
 func Open(opts Options) (*Member, error) {
 	if opts.Heartbeat == 0 {
 		opts.Heartbeat = 100 * time.Millisecond
@@ -212,7 +215,7 @@ func (m *Member) credentials() *pki.Credentials {
 	return m.creds
 }
 
-// checkPorts refuses a change of what others know.
+// checkPorts rejects ports that differ from those known to the other servers.
 func checkPorts(id *identity.Server, ports identity.Ports) error {
 	for _, p := range []struct {
 		flag      string
@@ -224,7 +227,7 @@ func checkPorts(id *identity.Server, ports identity.Ports) error {
 		{"etcd", ports.Etcd, id.Ports.Etcd},
 	} {
 		if p.now != 0 && p.now != p.made {
-			return fmt.Errorf("this server was made with %s port %d, which cannot be changed to %d: start it with --%s-port %d; for other ports remove it from the cluster and join it anew", p.flag, p.made, p.now, p.flag, p.made)
+			return fmt.Errorf("this server was set up with %s port %d, which cannot be changed to %d: start it with --%s-port %d, or remove it from the cluster and join it again to use other ports", p.flag, p.made, p.now, p.flag, p.made)
 		}
 	}
 	return nil
@@ -237,14 +240,14 @@ func (m *Member) Configured() bool {
 	return m.identity != nil
 }
 
-// ID is the server's id; empty while it is unconfigured.
+// ID returns the server's ID, or an empty string if the server is unconfigured.
 func (m *Member) ID() string { return m.about().ServerID }
 
-// Name is the server's name; empty while it is unconfigured.
+// Name returns the server's name, or an empty string if the server is unconfigured.
 func (m *Member) Name() string { return m.about().ServerName }
 
-// Address is the server's address and ports; those of the options while it is
-// unconfigured.
+// Address returns the server's address and ports. For an unconfigured server, they come from the
+// options.
 func (m *Member) Address() (string, identity.Ports) {
 	if !m.Configured() {
 		return m.opts.Address, m.opts.Ports
@@ -253,10 +256,10 @@ func (m *Member) Address() (string, identity.Ports) {
 	return id.Address, id.Ports
 }
 
-// Readdress keeps another address for the next start.
+// Readdress saves a new address that takes effect at the next start.
 func (m *Member) Readdress(address string) error {
 	if !record.ValidAddress(address) {
-		return fmt.Errorf("address %q: others cannot reach this server there", address)
+		return fmt.Errorf("invalid address %q: other servers cannot reach it", address)
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -281,16 +284,16 @@ func (m *Member) about() identity.Server {
 	return *m.identity
 }
 
-// Start starts etcd if this server votes, and opens the catalog; it waits for
-// a majority until ctx ends. ErrUnconfigured, ErrRemoved, catalog.ErrSchema. It
-// does nothing if the member runs, as it does after Init and Join.
+// Start starts etcd if this server is a voter, and opens the catalog. It waits for quorum until ctx
+// is done. Errors include ErrUnconfigured, ErrRemoved and catalog.ErrSchema. Start does nothing if
+// the member is already running, as it is after Init and Join.
 func (m *Member) Start(ctx context.Context) error {
 	m.setup.Lock()
 	defer m.setup.Unlock()
 	return m.start(ctx)
 }
 
-// start needs setup held.
+// start implements Start. The caller holds m.setup.
 func (m *Member) start(ctx context.Context) (err error) {
 	m.mu.Lock()
 	id, creds, running := m.identity, m.creds, m.parts != nil
@@ -301,7 +304,7 @@ func (m *Member) start(ctx context.Context) (err error) {
 	if id == nil {
 		return identity.ErrUnconfigured
 	}
-	// Only now: what listens before has found that the address is this host's.
+	// Save the address only now, after the listeners have confirmed that it belongs to this host.
 	if err := m.dir.SaveIdentity(id); err != nil {
 		return err
 	}
@@ -340,8 +343,8 @@ func (m *Member) start(ctx context.Context) (err error) {
 	return nil
 }
 
-// startKnownEtcd starts the etcd that this server has the data of, with what is
-// known of where the others are.
+// startExistingEtcd starts etcd from this server's existing data, using the last known addresses of
+// the other members.
 func (m *Member) startKnownEtcd(ctx context.Context) error {
 	id := m.about()
 	urls := map[string]string{}
@@ -354,11 +357,11 @@ func (m *Member) startKnownEtcd(ctx context.Context) error {
 	return m.seat.Start(ctx, m.etcdConfig(&id))
 }
 
-// open opens the catalog as soon as a majority answers, and checks that this
-// server belongs to it. Meanwhile it looks for the others, which may have moved.
+// open opens the catalog as soon as there is quorum, and checks that this server is a member. While
+// it waits, it searches for the other servers, whose addresses may have changed.
 //
-// news is from before etcd was told where they are: what is learned while etcd starts would be
-// missed otherwise, and nobody says it twice.
+// news must be obtained from endpointsChanged before etcd is given the peer addresses. Otherwise an
+// endpoint learned while etcd starts would be missed, and it is announced only once.
 func (m *Member) open(ctx context.Context, p *etcd.Session, news <-chan struct{}) error {
 	seeking, found := context.WithCancel(ctx)
 	var seeker sync.WaitGroup
@@ -392,8 +395,8 @@ func (m *Member) open(ctx context.Context, p *etcd.Session, news <-chan struct{}
 	}
 }
 
-// restartLoneEtcd starts an etcd that has no leader anew, so that it looks for the
-// others where they are now.
+// restartLeaderlessEtcd restarts etcd if it has no leader, so that it contacts the other members at
+// their current addresses.
 func (m *Member) restartLoneEtcd(ctx context.Context) error {
 	if !m.seat.Leaderless() {
 		return nil
@@ -402,9 +405,8 @@ func (m *Member) restartLoneEtcd(ctx context.Context) error {
 	return m.startKnownEtcd(ctx)
 }
 
-// Stop closes the catalog and stops etcd. It does not give the lease up:
-// guests may outlive the daemon. Whoever uses Store, Client or the loops must
-// have ended.
+// Stop closes the catalog and stops etcd. It does not release the lease, because guests may outlive
+// the daemon. All users of Store, Client and the background loops must have stopped first.
 func (m *Member) Stop() error {
 	m.setup.Lock()
 	defer m.setup.Unlock()
@@ -421,15 +423,15 @@ func (m *Member) Stop() error {
 	return err
 }
 
-// Crash stops the catalog's etcd without handing its lead to another member, for simulations. Stop
-// must follow.
+// Crash stops the catalog's etcd without transferring leadership, for simulations. The caller must
+// call Stop afterwards.
 func (m *Member) Crash() {
 	if e := m.seat.Leading(); e != nil {
 		e.Embedded.Server.HardStop()
 	}
 }
 
-// running is what there is between Start and Stop. ErrNotRunning.
+// activeSession returns the session that exists between Start and Stop, or ErrNotRunning.
 func (m *Member) running() (*etcd.Session, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -439,7 +441,7 @@ func (m *Member) running() (*etcd.Session, error) {
 	return m.parts, nil
 }
 
-// Store is the catalog; nil unless the member runs.
+// Store returns the catalog, or nil if the member is not running.
 func (m *Member) Store() *catalog.Store {
 	if p, err := m.running(); err == nil {
 		return p.Store
@@ -447,7 +449,7 @@ func (m *Member) Store() *catalog.Store {
 	return nil
 }
 
-// Client is the client of etcd; nil unless the member runs.
+// Client returns the etcd client, or nil if the member is not running.
 func (m *Member) Client() *clientv3.Client {
 	if p, err := m.running(); err == nil {
 		return p.Client
@@ -455,7 +457,7 @@ func (m *Member) Client() *clientv3.Client {
 	return nil
 }
 
-// NewClient makes another client of etcd, with connections of its own. The caller closes it.
+// NewClient creates an etcd client with its own connections. The caller must close it.
 func (m *Member) NewClient() (*clientv3.Client, error) {
 	p, err := m.running()
 	if err != nil {
@@ -487,8 +489,8 @@ func (m *Member) Server(ctx context.Context) (*argonv1.Server, error) {
 	return p.Store.Servers.Get(ctx, p.Identity.ServerID)
 }
 
-// ServerTLS is for this server's listeners: TLS 1.3, client certificates of
-// this cluster only. Call it after the server was configured; nil before.
+// ServerTLS returns the TLS configuration for this server's listeners. It requires TLS 1.3 and
+// accepts only client certificates of this cluster. It returns nil if the server is unconfigured.
 func (m *Member) ServerTLS(clients tls.ClientAuthType, protocols ...string) *tls.Config {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -498,9 +500,9 @@ func (m *Member) ServerTLS(clients tls.ClientAuthType, protocols ...string) *tls
 	return m.creds.ServerTLS(clients, protocols)
 }
 
-// KeyPin is the SHA-256 of this server's public key, in base64: what tools that
-// know no authority can check a server by (RFC 7469, section 2.4). Empty before
-// the server was configured.
+// KeyPin returns the base64 SHA-256 of this server's public key, with which tools that lack the CA
+// can verify the server (RFC 7469, section 2.4). It returns an empty string if the server is
+// unconfigured.
 func (m *Member) KeyPin() string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -511,8 +513,8 @@ func (m *Member) KeyPin() string {
 	return base64.StdEncoding.EncodeToString(sum[:])
 }
 
-// ClientTLS is for connections to one server of the cluster: it accepts no
-// other at that address. nil before the server was configured.
+// ClientTLS returns the TLS configuration for connecting to the given server. It rejects any other
+// server at that address. It returns nil if this server is unconfigured.
 func (m *Member) ClientTLS(serverID string, protocols ...string) *tls.Config {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -522,8 +524,8 @@ func (m *Member) ClientTLS(serverID string, protocols ...string) *tls.Config {
 	return m.creds.ClientTLS(serverID, protocols)
 }
 
-// PeerTLS is for both ends of connections between servers of the cluster: each accepts any
-// other one that is not confined, and nobody else. nil before the server was configured.
+// PeerTLS returns the TLS configuration for both ends of a connection between servers. It accepts
+// only servers of the cluster that are not confined. It returns nil if this server is unconfigured.
 func (m *Member) PeerTLS() *tls.Config {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -544,18 +546,18 @@ func (m *Member) etcdConfig(id *identity.Server) etcd.Config {
 	return c
 }
 
-// RunsEtcd reports whether this server keeps a part of the catalog now.
+// RunsEtcd reports whether this server is currently running a member of the catalog etcd.
 func (m *Member) RunsEtcd() bool { return m.seat.Running() }
 
-// KeepsCatalog reports whether this server has a copy of the catalog, as one that
-// votes or learns to.
+// HasCatalogReplica reports whether this server has a replica of the catalog, as a voter or a
+// learner.
 func (m *Member) KeepsCatalog() bool {
 	id, _ := m.seat.ID()
 	return id != 0
 }
 
-// Known is how many servers of the cluster this one remembers.
-// One that has just joined knows only where they are.
+// KnownServers returns the number of cluster servers that this server knows of. A server that has
+// just joined knows only their etcd endpoints.
 func (m *Member) Known() int { return max(len(m.about().Servers), len(m.about().Endpoints)) }
 
 // Confined reports whether this server lacks the vote role.
@@ -568,8 +570,9 @@ func (m *Member) Confined() bool {
 // Pending returns the limit on unauthenticated connections that all ports of this server share.
 func (m *Member) Pending() *peerlimit.Pending { return m.confinement.Pending }
 
-// Removed is closed when a voter has refused this server as one that was removed; nil unless the member runs.
-// Manager.Run sees to that, but needs a view, which such a server may never get.
+// Removed returns a channel that is closed when a voter rejects this server as removed from the
+// cluster. It returns nil if the member is not running. Manager.Run also detects removal, but it
+// needs a view, which a removed server may never get.
 func (m *Member) Removed() <-chan struct{} {
 	if p, err := m.running(); err == nil {
 		return p.Credentials.Removed.Done

@@ -46,13 +46,13 @@ func TestJoin(t *testing.T) {
 	stranger := admission.NewToken(sha256Of(t, a)).String()
 	c := w.server()
 	for _, tt := range []struct{ name, token, server, want string }{
-		{"no token", "hello", "s3", "not a token"},
-		{"damaged", damaged, "s3", "damaged"},
-		{"used", used, "s3", "used already"},
+		{"no token", "hello", "s3", "not an Argon join token"},
+		{"damaged", damaged, "s3", "malformed"},
+		{"used", used, "s3", "already used"},
 		{"expired", expired, "s3", "expired"},
-		{"of another cluster", foreign, "s3", "another cluster"},
-		{"made up", stranger, "s3", "not one of this cluster"},
-		{"a name twice", a.token(time.Hour), "s2", "exists"},
+		{"token of another cluster", foreign, "s3", "another cluster"},
+		{"unknown token", stranger, "s3", "unknown to this cluster"},
+		{"duplicate name", a.token(time.Hour), "s2", "exists"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			err := c.joinWith(tt.token, tt.server)
@@ -60,19 +60,19 @@ func TestJoin(t *testing.T) {
 				t.Fatalf("got %v, want %q", err, tt.want)
 			}
 			if left, _ := os.ReadDir(c.options.Dir); len(left) > 0 {
-				t.Errorf("left in the directory: %v", left)
+				t.Errorf("files left in the data directory: %v", left)
 			}
 		})
 	}
 	if list, err := a.member.Store().Servers.List(t.Context()); err != nil || len(list) != 2 {
 		t.Errorf("%d servers, %v", len(list), err)
 	}
-	// And none of that stands in its way.
+	// The failed attempts do not prevent a successful join.
 	if err := c.joinWith(a.token(time.Hour), "s3"); err != nil {
 		t.Fatal(err)
 	}
 	if err := c.joinWith(a.token(time.Hour), "s4"); !errors.Is(err, ErrConfigured) {
-		t.Errorf("a second join: %v", err)
+		t.Errorf("second join: got %v, want ErrConfigured", err)
 	}
 }
 
@@ -96,11 +96,11 @@ func TestDirectories(t *testing.T) {
 		make func() error
 		want string
 	}{
-		{"of a newer version", func() error {
+		{"newer version", func() error {
 			return os.WriteFile(file, []byte(strings.Replace(string(good), `"schema": 1`, `"schema": 99`, 1)), 0o600)
-		}, "its layout is 99"},
-		{"damaged", func() error { return os.WriteFile(file, good[:len(good)/2], 0o600) }, "is damaged"},
-		{"without its identity", func() error { return os.Remove(file) }, "no server.json"},
+		}, "layout version 99"},
+		{"damaged", func() error { return os.WriteFile(file, good[:len(good)/2], 0o600) }, "is corrupt"},
+		{"missing identity", func() error { return os.Remove(file) }, "no server.json"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			if err := tt.make(); err != nil {
@@ -117,15 +117,15 @@ func TestDirectories(t *testing.T) {
 	moved := a.options
 	moved.Address = w.prefix + "200"
 	if m, err := Open(moved); err != nil {
-		t.Errorf("another address: %v", err)
+		t.Errorf("open with a new address: %v", err)
 	} else if address, _ := m.Address(); address != moved.Address {
-		t.Errorf("it is at %s", address)
+		t.Errorf("address = %s, want the new one", address)
 	}
 	moved.Ports.Peer = 9999
 	if _, err := Open(moved); err == nil || !strings.Contains(err.Error(), "--peer-port 7442") {
-		t.Errorf("another port: %v", err)
+		t.Errorf("open with a new port: %v", err)
 	}
-	// A catalog of a newer version is left alone.
+	// A catalog with a newer schema is not opened.
 	a.open()
 	a.up()
 	key := "/argon/schema"
@@ -139,12 +139,12 @@ func TestDirectories(t *testing.T) {
 	a.down()
 	a.open()
 	if err := a.member.Start(t.Context()); !errors.Is(err, catalog.ErrSchema) {
-		t.Errorf("a newer catalog: %v", err)
+		t.Errorf("start with a newer schema: got %v, want ErrSchema", err)
 	}
 }
 
-// Voters grow with the servers, a lost one is replaced, and the cluster works
-// on through that.
+// TestVotersFollowServers checks that the number of voters grows with the cluster, that a lost
+// voter is replaced, and that the cluster stays available throughout.
 func TestVotersFollowServers(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -160,12 +160,12 @@ func TestVotersFollowServers(t *testing.T) {
 	a.works()
 	w.votes(a, a, c, d)
 
-	// It comes back, and finds that it votes no more.
+	// The server returns and finds that it is no longer a voter.
 	b.open()
 	b.up()
 	b.works()
 	w.votes(b, a, c, d)
-	w.until("the old voter's data is gone", func() error {
+	w.until("the former voter to delete its data", func() error {
 		if id, _ := b.member.seat.ID(); id != 0 || identity.Exists(b.member.dir.CatalogData()) {
 			return errNotYet
 		}
@@ -173,14 +173,14 @@ func TestVotersFollowServers(t *testing.T) {
 	})
 	e := w.join()
 	w.votes(e, a, b, c, d, e)
-	// The first server is no special one.
+	// The cluster does not depend on the first server.
 	a.down()
 	for _, s := range []*testServer{b, c, d, e} {
 		s.works()
 	}
 }
 
-// All voters stop, and start again in another order.
+// TestQuorumIsLostAndReturns stops a quorum of voters and restarts them in a different order.
 func TestQuorumIsLostAndReturns(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -191,7 +191,7 @@ func TestQuorumIsLostAndReturns(t *testing.T) {
 		c.down()
 		ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 		if _, err := b.member.Store().Servers.Get(ctx, b.member.ID()); err == nil {
-			t.Error("one voter of three answers alone")
+			t.Error("read succeeded with one of three voters")
 		}
 		cancel()
 		c.open()
@@ -204,7 +204,7 @@ func TestQuorumIsLostAndReturns(t *testing.T) {
 	}
 }
 
-// A voter that waits for the others in vain can be stopped.
+// TestStopWithoutAQuorum checks that a voter can be stopped while it waits for quorum.
 func TestStopWithoutAQuorum(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -221,15 +221,15 @@ func TestStopWithoutAQuorum(t *testing.T) {
 	select {
 	case err := <-ended:
 		if err == nil {
-			t.Error("one voter of three starts alone")
+			t.Error("Start succeeded with one of three voters")
 		}
 	case <-time.After(timeout):
-		t.Fatal("it does not stop")
+		t.Fatal("Start did not return")
 	}
 }
 
-// A server that was killed while its etcd was about to join must not make a
-// cluster of its own.
+// TestHalfJoinedEtcd checks that a server that was killed just before its etcd joined does not
+// bootstrap a cluster of its own.
 func TestHalfJoinedEtcd(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -242,14 +242,14 @@ func TestHalfJoinedEtcd(t *testing.T) {
 	b.up()
 	b.works()
 	if id, _ := b.member.seat.ID(); id != 0 {
-		t.Errorf("it runs etcd member %x", id)
+		t.Errorf("server runs etcd member %x, want none", id)
 	}
 	c := w.join()
 	w.votes(a, a, b, c)
 }
 
-// A voter's etcd ends, and can't be started again at once. It comes back with
-// what it had: one that forgot its votes could give them twice.
+// TestVoterKeepsItsData checks that a voter keeps its data when its etcd stops and cannot be
+// restarted immediately. A member that forgot its Raft votes could vote twice in one term.
 func TestVoterKeepsItsData(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -273,7 +273,7 @@ func TestVoterKeepsItsData(t *testing.T) {
 	}
 	for range 2 {
 		if err := b.member.Membership.FollowCatalog(t.Context(), parts, b.view.State()); err == nil {
-			t.Error("it starts though its port is in use")
+			t.Error("etcd started although its port is in use")
 		}
 	}
 	_ = busy.Close()
@@ -281,13 +281,13 @@ func TestVoterKeepsItsData(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !identity.Exists(mark) {
-		t.Error("it has lost its data")
+		t.Error("etcd data was deleted")
 	}
 	w.votes(a, a, b, c)
 }
 
-// The only voter is removed while it runs: it goes on until another votes in its
-// place.
+// TestOnlyVoterIsRemoved checks that the only voter, when removed while running, keeps serving
+// until another server replaces it.
 func TestOnlyVoterIsRemoved(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -316,7 +316,7 @@ func TestOnlyVoterIsRemoved(t *testing.T) {
 	}
 }
 
-// handshake connects and says what came of it.
+// handshake performs a TLS handshake between the two configurations and returns the client's error.
 func handshake(t *testing.T, server, client *tls.Config) error {
 	t.Helper()
 	ln, err := tls.Listen("tcp", "127.0.0.1:0", server)
@@ -342,7 +342,7 @@ func handshake(t *testing.T, server, client *tls.Config) error {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	// In TLS 1.3 a refused client certificate shows at the first read.
+	// In TLS 1.3, a rejected client certificate is reported on the first read.
 	_, err = io.ReadFull(tls.Client(conn, client), make([]byte, 1))
 	return err
 }
@@ -361,12 +361,12 @@ func TestTLS(t *testing.T) {
 		server, client *tls.Config
 		good           bool
 	}{
-		{"servers of one cluster", clients(a), b.member.ClientTLS(a.member.ID()), true},
-		{"another server at the address", clients(a), b.member.ClientTLS(b.member.ID()), false},
-		{"another cluster's server answers", clients(x), b.member.ClientTLS(x.member.ID()), false},
-		{"another cluster's server calls", clients(a), x.member.ClientTLS(""), false},
-		{"somebody without a certificate", clients(a), nobody, false},
-		{"an old version of TLS", clients(a), old, false},
+		{"same cluster", clients(a), b.member.ClientTLS(a.member.ID()), true},
+		{"wrong server at the address", clients(a), b.member.ClientTLS(b.member.ID()), false},
+		{"server from another cluster", clients(x), b.member.ClientTLS(x.member.ID()), false},
+		{"client from another cluster", clients(a), x.member.ClientTLS(""), false},
+		{"client without a certificate", clients(a), nobody, false},
+		{"old TLS version", clients(a), old, false},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			if err := handshake(t, tt.server, tt.client); (err == nil) != tt.good {
@@ -408,9 +408,9 @@ func TestClientCertificate(t *testing.T) {
 		t.Fatal(err)
 	}
 	if seen.Kind != pki.KindClient || seen.ID != "alice" {
-		t.Errorf("seen as %+v", seen)
+		t.Errorf("peer identity = %+v", seen)
 	}
-	// An administrator is no server: not to etcd, either.
+	// etcd does not accept an administrator's certificate as a server's.
 	papers, creds := *a.member.creds.Bundle(), &pki.Credentials{Superseded: pki.NewSignal()}
 	papers.Certificate = own
 	creds.Current.Store(&papers)
@@ -422,11 +422,12 @@ func TestClientCertificate(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 	defer cancel()
 	if _, err := cli.Get(ctx, "/argon/schema"); err == nil {
-		t.Error("an administrator's certificate reads the catalog's keys")
+		t.Error("an administrator's certificate could read the catalog directly")
 	}
 }
 
-// The deadline never passes what others grant, and a lost lease is replaced.
+// TestLease checks that the local deadline never exceeds the granted lease, and that a lost lease
+// is replaced.
 func TestLease(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -445,7 +446,7 @@ func TestLease(t *testing.T) {
 	a.mu.Lock()
 	for i, until := range a.leases {
 		if latest := boottime.Now() + 3*time.Second; until > latest {
-			t.Errorf("renewal %d: until %v, now is %v", i, until, boottime.Now())
+			t.Errorf("renewal %d: deadline %v is too late at %v", i, until, boottime.Now())
 		}
 		if i > 0 && until < a.leases[i-1] {
 			t.Errorf("renewal %d moves the deadline back", i)
@@ -467,9 +468,8 @@ func TestLease(t *testing.T) {
 	})
 }
 
-// A restart is announced: the lease lasts over it, and the guard is told of a
-// shorter one before that takes its place. What the wall clock does meanwhile
-// changes nothing.
+// TestHoldLease checks that an announced restart extends the lease, and that the supervisor learns
+// of the shorter lease before it replaces the extended one. Wall clock steps have no effect.
 func TestHoldLease(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -480,13 +480,13 @@ func TestHoldLease(t *testing.T) {
 		}
 		return int(a.view.State().Leases.Get(a.member.ID()).GetTtl().AsDuration() / time.Second)
 	}
-	w.until("the usual lease", func() error {
+	w.until("the default lease", func() error {
 		if ttl() != 3 {
 			return errNotYet
 		}
 		return nil
 	})
-	a.wrong.Store(int64(-24 * time.Hour)) // somebody sets the clock
+	a.wrong.Store(int64(-24 * time.Hour)) // Step the wall clock.
 	var until time.Duration
 	before := boottime.Now()
 	if err := a.member.Lease.Hold(t.Context(), 15*time.Second, func(u time.Duration) { until = u }); err != nil {
@@ -496,9 +496,9 @@ func TestHoldLease(t *testing.T) {
 		t.Errorf("held until %v, want %v to %v", until, early, late)
 	}
 	if got := ttl(); got != 15 {
-		t.Errorf("the others know of a lease of %d s", got)
+		t.Errorf("published lease TTL = %d s, want 15", got)
 	}
-	// The next daemon.
+	// Simulate the restarted daemon.
 	a.wrong.Store(int64(24 * time.Hour))
 	ctx, cancel := context.WithCancel(t.Context())
 	limited := errors.New("not limited")
@@ -508,7 +508,7 @@ func TestHoldLease(t *testing.T) {
 			limited = fmt.Errorf("limited to %v, want at most %v", u, latest)
 		}
 		if got := ttl(); got != 15 {
-			limited = fmt.Errorf("the others know of a lease of %d s before the guard does", got)
+			limited = fmt.Errorf("lease TTL of %d s was published before the supervisor was notified", got)
 		}
 		return nil
 	}, func(time.Duration) { cancel() })
@@ -516,11 +516,12 @@ func TestHoldLease(t *testing.T) {
 		t.Error(err)
 	}
 	if got := ttl(); got != 3 {
-		t.Errorf("the others know of a lease of %d s at the end", got)
+		t.Errorf("final published lease TTL = %d s, want 3", got)
 	}
 }
 
-// Another lease time counts at once, and after a longer one, not before the guard knows.
+// TestLeaseTTLChange checks that a new lease TTL takes effect immediately. A shorter TTL takes
+// effect only after the supervisor has been notified.
 func TestLeaseTimeIsChanged(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -530,7 +531,7 @@ func TestLeaseTimeIsChanged(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		w.until("a lease of the new time", func() error {
+		w.until("a lease with the new TTL", func() error {
 			if a.view.State().Leases.Get(a.member.ID()).GetTtl().AsDuration() != want {
 				return errNotYet
 			}
@@ -539,21 +540,22 @@ func TestLeaseTimeIsChanged(t *testing.T) {
 	}
 }
 
-// What an operator says is kept, what he leaves open has a default.
+// TestSettings checks that explicit settings are kept and that unset ones get defaults.
 func TestSettings(t *testing.T) {
 	seconds := func(n int) *durationpb.Duration { return durationpb.New(time.Duration(n) * time.Second) }
 	said := &argonv1.Settings{Lease: seconds(5), ReplicaGrace: seconds(6), VoterGrace: seconds(7), ScrubInterval: seconds(8), ScrubOff: true, CpuOvercommit: 9, Balance: argonv1.Balance_BALANCE_OFF}
 	if got := withDefaults(said); !proto.Equal(got, said) {
-		t.Errorf("%v became %v", said, got)
+		t.Errorf("withDefaults(%v) = %v", said, got)
 	}
 	if got, want := withDefaults(nil), (&argonv1.Settings{Lease: seconds(3), ReplicaGrace: seconds(600), VoterGrace: seconds(60)}); !proto.Equal(got, want) {
-		t.Errorf("nothing became %v", got)
+		t.Errorf("withDefaults(nil) = %v", got)
 	}
 }
 
-// A server that has just joined can tell whether its cluster is small, before it reads all of the catalog.
+// TestKnownAfterJoin checks that a newly joined server knows the cluster's size before it reads the
+// whole catalog.
 func TestKnownAfterJoin(t *testing.T) {
 	if m := (&Member{identity: &identity.Server{Endpoints: make([]string, 19)}}); m.Known() != 19 {
-		t.Errorf("it knows %d servers", m.Known())
+		t.Errorf("known servers = %d, want 19", m.Known())
 	}
 }

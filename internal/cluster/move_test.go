@@ -11,7 +11,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/identity"
 )
 
-// move starts a server that is down at another address.
+// move restarts a server at a new address.
 func (s *testServer) move(host int) {
 	s.w.t.Helper()
 	s.down()
@@ -20,10 +20,11 @@ func (s *testServer) move(host int) {
 	s.up()
 }
 
-// knownAt waits until a server's record and etcd's members say where it is.
+// waitForAddresses waits until the server records and etcd's member list have the servers' current
+// addresses.
 func (w *world) knownAt(asked *testServer, servers ...*testServer) {
 	w.t.Helper()
-	w.until("the addresses", func() error {
+	w.until("the new addresses", func() error {
 		ctx := w.t.Context()
 		list, err := asked.member.Client().MemberList(ctx)
 		if err != nil {
@@ -44,16 +45,15 @@ func (w *world) knownAt(asked *testServer, servers ...*testServer) {
 				return err
 			}
 			if want := s.options.Address; rec.GetAddress() != want || rec.GetMemberId() != 0 && at[rec.GetMemberId()] != identity.URL(want, s.options.Ports.Peer) {
-				return fmt.Errorf("%s is at %s and recorded at %s, as a member at %s", rec.GetMeta().GetName(), want, rec.GetAddress(), at[rec.GetMemberId()])
+				return fmt.Errorf("%s is at %s, but its record has %s and its etcd member has %s", rec.GetMeta().GetName(), want, rec.GetAddress(), at[rec.GetMemberId()])
 			}
 		}
 		return nil
 	})
 }
 
-// One server after the other comes back at another address: a voter, one that
-// does not vote, the first one. Each says so, and those that were away meanwhile
-// find it.
+// TestServersMove restarts servers at new addresses one at a time, including a voter, a non-voter
+// and the first server. Each announces its address, and servers that were down at the time find it.
 func TestServersMove(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -69,7 +69,7 @@ func TestServersMove(t *testing.T) {
 		}
 	}
 	w.votes(d, a, b, c)
-	// Any majority of them, all at their new addresses, carries the cluster.
+	// Any quorum of voters at their new addresses keeps the cluster available.
 	for _, s := range []*testServer{a, b, c} {
 		s.down()
 		for _, other := range w.all {
@@ -81,18 +81,18 @@ func TestServersMove(t *testing.T) {
 		s.up()
 		s.works()
 	}
-	// And all at once: etcd's log, which has the moves before, does not lead it
-	// back.
+	// Move all servers at once. Replaying the earlier moves from etcd's log must not restore the
+	// old addresses.
 	w.moveAll(121, a, b, c, d)
 	d.meet(a, b, c)
 	w.knownAtLast(a, b, c, d)
 }
 
-// knownAtLast waits for servers that are starting.
+// waitForRestart waits until the servers have started and their addresses are recorded.
 func (w *world) knownAtLast(servers ...*testServer) {
 	w.t.Helper()
 	for _, s := range servers {
-		w.until("the catalog is there again", func() error {
+		w.until("the catalog to reopen", func() error {
 			_, err := s.member.running()
 			return err
 		})
@@ -101,7 +101,7 @@ func (w *world) knownAtLast(servers ...*testServer) {
 	w.knownAt(servers[0], servers...)
 }
 
-// moveAll starts servers at other addresses, none of which knows another one's.
+// moveAll restarts servers at new addresses, so that none knows the address of another.
 func (w *world) moveAll(host int, servers ...*testServer) {
 	w.t.Helper()
 	for _, s := range servers {
@@ -115,7 +115,7 @@ func (w *world) moveAll(host int, servers ...*testServer) {
 	}
 }
 
-// meet leads a server to others.
+// introduceTo introduces a server to the others.
 func (s *testServer) meet(others ...*testServer) {
 	s.w.t.Helper()
 	var addresses []string
@@ -124,11 +124,12 @@ func (s *testServer) meet(others ...*testServer) {
 	}
 	met, err := s.member.Discovery.Meet(s.w.t.Context(), addresses)
 	if err != nil || len(met) != len(others) {
-		s.w.t.Fatalf("met %v, %v", met, err)
+		s.w.t.Fatalf("introduced to %v, %v", met, err)
 	}
 }
 
-// All servers move at once, twice. One is told where the others are.
+// TestAllServersMove changes all addresses at once, twice. Only one server is given the new
+// addresses of the others.
 func TestAllServersMove(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -145,8 +146,8 @@ func TestAllServersMove(t *testing.T) {
 	}
 }
 
-// The only voter moves: those that can't find it are told by itself. Then both
-// move, and each is told where one other is.
+// TestOnlyVoterMoves checks that the only voter announces its new address to servers that cannot
+// find it. Then both servers move, and one is given the other's address.
 func TestOnlyVoterMoves(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -160,7 +161,7 @@ func TestOnlyVoterMoves(t *testing.T) {
 	w.knownAtLast(b, a)
 }
 
-// knows checks what a voter's own etcd believes of where the members are.
+// checkPeerURLs compares the peer URLs in a voter's own etcd with at.
 func (s *testServer) knows(at map[uint64]string) (err error) {
 	s.member.seat.Inspect(func(e *etcd.Server) {
 		if e == nil {
@@ -168,7 +169,7 @@ func (s *testServer) knows(at map[uint64]string) (err error) {
 		}
 		for _, m := range e.Embedded.Server.Cluster().Members() {
 			if at[uint64(m.ID)] != m.PeerURLs[0] {
-				err = fmt.Errorf("to %s member %x is at %v", s.member.Name(), uint64(m.ID), m.PeerURLs)
+				err = fmt.Errorf("%s has member %x at %v", s.member.Name(), uint64(m.ID), m.PeerURLs)
 				return
 			}
 		}
@@ -176,8 +177,8 @@ func (s *testServer) knows(at map[uint64]string) (err error) {
 	return err
 }
 
-// Etcd's log says where a member was before. At its start etcd does not take that
-// for where it is.
+// TestLogReplayKeepsNewAddress checks that replaying etcd's log at startup does not restore a
+// member's previous address.
 func TestLogDoesNotLeadBack(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -196,7 +197,7 @@ func TestLogDoesNotLeadBack(t *testing.T) {
 	select {
 	case <-server.ReadyNotify():
 	case <-time.After(timeout):
-		t.Fatal("it does not start")
+		t.Fatal("etcd did not become ready")
 	}
 	members := server.Cluster().Members()
 	if want := identity.URL(a.options.Address, 7442); len(members) != 1 || members[0].PeerURLs[0] != want {

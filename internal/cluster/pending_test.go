@@ -49,7 +49,7 @@ func TestFloodOfUnauthenticatedConnections(t *testing.T) {
 	voter := newWorld(t).server()
 	voter.member.confinement.Pending = pending
 	voter.create()
-	voter.startMesh() // also starts the programs' etcd
+	voter.startMesh() // This also starts the app etcd.
 	dial := func(port int) net.Conn {
 		conn, err := net.Dial("tcp", net.JoinHostPort(voter.options.Address, strconv.Itoa(port)))
 		mustSucceed(t, err)

@@ -8,8 +8,8 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/secret"
 )
 
-// A cluster that is recovered goes on with the key of its secrets, if the server has that; without
-// it, it will make another one.
+// TestRecoverWithSecrets checks that a recovered cluster keeps its secret encryption key if the
+// server has it. Otherwise the key ID is cleared, so that a new key is generated.
 func TestRecoverWithSecrets(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -31,7 +31,7 @@ func TestRecoverWithSecrets(t *testing.T) {
 		a.down()
 		a.recover("")
 		if c, err := a.member.Store().Cluster(t.Context()); err != nil || c.GetSecretKeyId() != want {
-			t.Errorf("its key is %q, %v, want %q", c.GetSecretKeyId(), err, want)
+			t.Errorf("secret key ID = %q, %v; want %q", c.GetSecretKeyId(), err, want)
 		}
 	}
 }

@@ -13,7 +13,7 @@ import (
 // Introduce implements rpc.Local.
 func (s *server) Introduce(who ops.Caller, req *argonv1.IntroduceRequest) (*argonv1.IntroduceResponse, error) {
 	if who.Kind != ops.Server {
-		return nil, fmt.Errorf("%s is no server", who.ID)
+		return nil, fmt.Errorf("caller %s is not a server", who.ID)
 	}
 	return s.member.Discovery.Introduce(pki.Identity{Kind: pki.KindServer, ID: who.ID, Serial: who.Serial, Confined: who.ConfinedCert}, req)
 }
@@ -23,16 +23,16 @@ func (s *server) Meet(ctx context.Context, addresses []string) ([]*argonv1.Serve
 	return s.member.Discovery.Meet(ctx, addresses)
 }
 
-// Readdress implements rpc.Local: the next daemon, which follows at once, serves at
-// the new address and tells the cluster.
+// Readdress implements rpc.Local. It restarts the daemon, which then serves at the new address and
+// announces it to the cluster.
 func (s *server) Readdress(ctx context.Context, address string) error {
 	switch {
 	case address == s.Address:
 		return nil
 	case s.started != "":
-		return fmt.Errorf("this server was started with --address %s, which counts: start it with --address %s, or without", s.started, address)
+		return fmt.Errorf("this server was started with --address %s, which takes precedence; restart it with --address %s or without the flag", s.started, address)
 	}
-	// Tried before anything is given up.
+	// Verify that the new address is usable before changing anything.
 	ports, err := s.listenAt(ctx, address)
 	if err != nil {
 		return err
@@ -41,12 +41,12 @@ func (s *server) Readdress(ctx context.Context, address string) error {
 	if err := s.member.Readdress(address); err != nil {
 		return err
 	}
-	s.Log.Info("this daemon ends for one at another address", "address", address)
-	s.restart() // calls under way, this one too, are let finish
+	s.Log.Info("restarting daemon to change its address", "address", address)
+	s.restart() // In-flight calls, including this one, are allowed to finish.
 	return nil
 }
 
-// SetDataAddress implements rpc.Local: by the restart all others connect anew.
+// SetDataAddress implements rpc.Local. It restarts the daemon, which makes all peers reconnect.
 func (s *server) SetDataAddress(ctx context.Context, address string) error {
 	if err := dataport.CheckAddress(ctx, address, s.Address); err != nil {
 		return err
@@ -56,9 +56,9 @@ func (s *server) SetDataAddress(ctx context.Context, address string) error {
 		return nil
 	})
 	if err != nil {
-		return fmt.Errorf("write this server's record: %w", err)
+		return fmt.Errorf("update server record: %w", err)
 	}
-	s.Log.Info("this daemon ends for one with another data address", "address", address)
-	s.restart() // calls under way, this one too, are let finish
+	s.Log.Info("restarting daemon to change its data address", "address", address)
+	s.restart() // In-flight calls, including this one, are allowed to finish.
 	return nil
 }

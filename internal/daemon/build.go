@@ -56,10 +56,11 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// meetTimeout is how long a volume may pause while it waits for the other volumes of a group snapshot.
+// groupSnapshotTimeout is how long a volume may pause while it waits for the other volumes of a
+// group snapshot.
 const meetTimeout = 5 * time.Second
 
-// memberParts are those of a server that is part of a cluster.
+// memberParts holds the components that exist only once the server has joined a cluster.
 type memberParts struct {
 	serverID  string
 	store     *catalog.Store
@@ -75,21 +76,21 @@ type memberParts struct {
 	ports     *network.Ports
 	networks  *agentnetwork.Reconciler
 	closed    *publish.Closed
-	// transport brings guests' states to other servers.
+	// transport transfers guest state to other servers.
 	transport *transport.Transport
 	agent     *agent.Agent
-	// containers run copies of programs; nil: none.
+	// containers runs app instances. It is nil if this server runs none.
 	containers *container.Engine
 	apps       *app.Services
 	appEtcd    func(context.Context) (*clientv3.Client, error)
 	secrets    *secrets.Manager
 	gate       *lease.Gate
 	data       *dataport.Port
-	// dataAddress is where the data port is served, too; empty: nowhere else.
+	// dataAddress is an optional additional address for the data port.
 	dataAddress string
 }
 
-// build makes the parts of a member whose catalog is open. Nothing runs yet.
+// build constructs the components of a member whose catalog is open. It does not start them.
 func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 	id := s.member.ID()
 	m = &memberParts{serverID: id, store: s.member.Store(), gate: lease.NewGate(boottime.Now)}
@@ -138,7 +139,7 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 	store := &mirror.Store{
 		ServerID: id, ClusterID: clusterID, Replicas: m.replicas, Connect: m.peers.DialData,
 		Catalog: storage.Records{Store: m.store}, View: storage.View{View: m.view}, Group: meeting, Note: storage.Notes(m.events, m.view), Log: s.Log,
-		Servers: func() int { return m.view.State().Servers.Len() }, // whoever attaches knows the volume from there
+		Servers: func() int { return m.view.State().Servers.Len() }, // The view is loaded by the time a volume is attached.
 	}
 	files, err := s.openLocal(m)
 	if err != nil {
@@ -186,7 +187,7 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 	return m, nil
 }
 
-// newPorts makes what serves the published ports.
+// newPorts constructs the component that serves published ports.
 func (s *server) newPorts(m *memberParts, guestPorts *publish.Guests) *network.Ports {
 	return network.NewPorts(network.Options{
 		Address: s.Address, ServerID: s.member.ID(),
@@ -206,7 +207,7 @@ func (s *server) newPorts(m *memberParts, guestPorts *publish.Guests) *network.P
 	})
 }
 
-// newTransport makes what brings guests' states to other servers.
+// newTransport constructs the component that transfers guest state to other servers.
 func (s *server) newTransport(m *memberParts) *transport.Transport {
 	return transport.New(transport.Options{
 		Dial: func(ctx context.Context, serverID string) (net.Conn, error) {
@@ -228,7 +229,7 @@ func (s *server) newMeter(m *memberParts, volumes *metrics.Volumes) *meter.Meter
 	return meter.New(m.serverID, s.guests, m.view.State, volumes)
 }
 
-// newReport makes what keeps this server's record true.
+// newReporter constructs the component that keeps this server's record up to date.
 func (s *server) newReport(m *memberParts) *serverstatus.Reporter {
 	return &serverstatus.Reporter{
 		ServerID: s.member.ID(), Store: m.store, View: m.view, Events: m.events,
@@ -258,21 +259,22 @@ func (s *server) newReport(m *memberParts) *serverstatus.Reporter {
 	}
 }
 
-// close ends what does not end by itself.
+// close closes the components that do not stop with their context.
 func (m *memberParts) close(log *slog.Logger) {
 	m.transport.Close()
 	m.apps.Close()
 	m.peers.Close()
 	if err := m.replicas.Close(); err != nil {
-		log.Warn("closing the replicas", "err", err)
+		log.Warn("failed to close replicas", "err", err)
 	}
 }
 
-// renewed tells the guard and the agent how long guests may run.
+// onLeaseRenewed returns a callback that passes each new lease deadline to the supervisor and the
+// agent.
 func (m *memberParts) renewed(ctx context.Context, s *server) func(time.Duration) {
 	return func(until time.Duration) {
 		if err := s.Guard.SetDeadline(ctx, until); err != nil {
-			s.Log.Error("the guard was not told of the lease", "err", err)
+			s.Log.Error("failed to send lease deadline to supervisor", "err", err)
 		}
 		m.networks.LeaseRenewed(until)
 		if left, held := m.gate.Renewed(until); held {
@@ -288,13 +290,14 @@ func (s *server) openLocal(m *memberParts) (*local.Store, error) {
 	})
 }
 
-// newDataPort leads what other servers send to the replicas and to the guests.
+// newDataPort constructs the data port, which routes connections from other servers to replicas and
+// guests.
 func (s *server) newDataPort(m *memberParts, clusterID string) *dataport.Port {
 	replicas := func(ctx context.Context, conn *tls.Conn, serverID string) {
 		server := m.view.State().Servers.Get(serverID)
 		peer := mirror.Peer{ServerID: serverID, MayInspect: server != nil && !record.Confined(server)}
 		if err := m.mirror.Serve(ctx, conn, peer); err != nil {
-			s.Log.Debug("a holder's connection ended", "server", serverID, "err", err)
+			s.Log.Debug("connection from primary closed", "server", serverID, "err", err)
 		}
 	}
 	serve := map[string]dataport.Handler{
@@ -313,7 +316,7 @@ func (s *server) newDataPort(m *memberParts, clusterID string) *dataport.Port {
 	})
 }
 
-// rpcParts are what the API's handlers get to see.
+// rpcParts returns the components that the API handlers use.
 func (s *server) rpcParts(m *memberParts) *ops.Parts {
 	return &ops.Parts{
 		ServerID: s.member.ID(), Store: m.store, View: m.view, Ledgers: placement.NewLedgers(m.view), Lost: m.observer.Lost,

@@ -12,8 +12,8 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/identity"
 )
 
-// A join that fails after this server was admitted leaves a member, which serves
-// as one; a join that fails before leaves nothing, and can be tried again.
+// A join that fails after the server was admitted leaves it configured as a member. A join that
+// fails earlier leaves no state and can be retried.
 func TestHalfJoined(t *testing.T) {
 	member, err := cluster.Open(cluster.Options{
 		Dir: t.TempDir(), Address: fmt.Sprintf("127.%d.%d.1", 64+rand.IntN(128), rand.IntN(256)),
@@ -24,7 +24,7 @@ func TestHalfJoined(t *testing.T) {
 	}
 	s := &server{member: member, listening: make(chan struct{}), configured: make(chan struct{}), ready: make(chan struct{}), stopped: make(chan struct{})}
 	close(s.listening)
-	failed := errors.New("the catalog can't be reached yet")
+	failed := errors.New("catalog is not reachable yet")
 	join := func(do func() error) error {
 		_, err := configure(t.Context(), s, "", "", func(string) (*argonv1.JoinResponse, error) { return nil, errors.Join(do(), failed) })
 		return err

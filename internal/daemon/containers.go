@@ -12,10 +12,10 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// This file: what runs copies of programs.
+// This file constructs the components that run app instances.
 
-// engineOf runs containers. A copy's have one directory, one after the other: what it has printed
-// stays.
+// newEngine constructs the container engine. Successive containers of an instance share one
+// directory, so that its logs are preserved.
 func engineOf(p paths, runner proc.Runner) (*container.Engine, error) {
 	keeper, err := helpers.Shim(p.dir)
 	if err != nil {
@@ -30,7 +30,7 @@ func engineOf(p paths, runner proc.Runner) (*container.Engine, error) {
 	}), nil
 }
 
-// newContainers makes what the agent runs copies of programs with.
+// newContainers constructs the driver and engine with which the agent runs app instances.
 func (s *server) newContainers(m *memberParts) (hypervisor.Hypervisor, *container.Engine, error) {
 	engine, err := engineOf(s.paths, s.runner)
 	if err != nil {

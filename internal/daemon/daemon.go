@@ -34,70 +34,69 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/disks"
 )
 
-// Options are what a server is started with.
+// Options configures a server.
 type Options struct {
-	// Dir keeps what survives a reboot, RunDir the sockets.
+	// Dir holds persistent state, and RunDir holds the sockets.
 	Dir, RunDir string
-	// Address is the one that other servers reach this one at; empty: what it was
-	// last, or what is found when the server becomes part of a cluster.
+	// Address is the address at which other servers reach this one. If empty, the last address is
+	// used, or one is detected when the server creates or joins a cluster.
 	Address string
-	// The TCP ports; 0: 7440, 7441, 7442, 7443.
+	// The TCP ports. Zero selects the defaults: 7440, 7441, 7442 and 7443.
 	APIPort, DataPort, PeerPort, EtcdPort int
 
 	Version string
 	// Hypervisor runs guests.
 	Hypervisor hypervisor.Hypervisor
-	// Guard ends the guests when the deadline passes.
+	// Supervisor kills the guests when the deadline passes.
 	Guard Guard
-	// StopTimeout is how long an orderly stop may wait for machines that move
-	// away or shut down. 0: they are not waited for.
+	// StopTimeout is how long a graceful stop waits for machines to migrate or shut down. Zero
+	// means no wait.
 	StopTimeout time.Duration
-	// StartLimit is how many machines are started at once; 0: there is no limit.
+	// StartLimit is the maximum number of machines starting concurrently. Zero means unlimited.
 	StartLimit int
-	// Containment says what ends and limits guests here, Confinement what they
-	// run as; for the server's record.
+	// Containment describes how guests are killed and limited, and Confinement which users they run
+	// as. Both are reported in the server's record.
 	Containment, Confinement string
-	// ClosedNetwork says why guests open no connections of their own; empty: they
-	// do.
+	// NoOutboundReason explains why guests have no outbound network access. It is empty if they do.
 	ClosedNetwork string
-	// smallCluster is up to how many servers each holds the whole catalog; 0: the
-	// constant of that name.
+	// smallCluster is the cluster size up to which every server holds the whole catalog. Zero
+	// selects the default.
 	smallCluster int
-	// relays is how many a cluster has that is too small to need any.
+	// relays is the number of relays to run in a cluster that is too small to need any.
 	relays int
-	// users are whom guests run as, and keeper keeps sockets; without them, the
-	// daemon's user, and nobody.
+	// users assigns the guests' users, and fdStore keeps sockets open across restarts. If they are
+	// unset, guests run as the daemon's user and no sockets are stored.
 	users  confine.Users
 	keeper storage.FDStore
-	// runner runs copies of programs, guests all that runs here; nil: this server runs none.
+	// runner runs app instances, and guests covers all workloads on this server. They are nil if
+	// the server runs none.
 	runner, guests proc.Runner
 	Log            *slog.Logger
 }
 
-// ErrRestart ends a server whose place another one takes at once: its guests run
-// on.
-var ErrRestart = errors.New("the daemon is restarted")
+// ErrRestart is the cancellation cause for a daemon that is about to be replaced. Its guests keep
+// running.
+var ErrRestart = errors.New("daemon is restarting")
 
-// Final reports whether a server that ended with err would end so each time it is
-// started, until somebody has done what err says.
+// IsFatal reports whether err would recur at every start until an operator resolves it.
 func Final(err error) bool {
 	return errors.Is(err, identity.ErrRemoved) || errors.Is(err, pki.ErrSuperseded) || errors.Is(err, identity.ErrLayout) || errors.Is(err, catalog.ErrSchema)
 }
 
-// Guard is the parent process that outlives the daemon.
+// Supervisor is the parent process that outlives the daemon.
 type Guard interface {
-	// SetDeadline says until when, by CLOCK_BOOTTIME, guests may run.
+	// SetDeadline sets the CLOCK_BOOTTIME time until which guests may run.
 	SetDeadline(ctx context.Context, until time.Duration) error
-	// LimitDeadline moves it back if it is later.
+	// LimitDeadline lowers the deadline to until if it is currently later.
 	LimitDeadline(ctx context.Context, until time.Duration) error
-	// Ready says that the daemon has started: a later end is a crash.
+	// Ready reports that the daemon has started. Any later exit counts as a crash.
 	Ready(ctx context.Context) error
-	// Status tells the service manager in one line what the server does, or waits
-	// for. serving: it has started.
+	// Status sends a one-line status to the service manager. serving indicates that startup is
+	// complete.
 	Status(ctx context.Context, serving bool, text string) error
 }
 
-// The ports of a server unless told otherwise.
+// Default ports.
 const (
 	DefaultAPIPort  = 7440
 	DefaultDataPort = 7441
@@ -105,7 +104,7 @@ const (
 	DefaultEtcdPort = 7443
 )
 
-// DefaultRunDir is where a server with this directory has its sockets.
+// DefaultRunDir returns the socket directory for a server with the given data directory.
 func DefaultRunDir(dir string) string {
 	if filepath.Clean(dir) == "/var/lib/argon" {
 		return "/run/argon"
@@ -115,15 +114,15 @@ func DefaultRunDir(dir string) string {
 
 func (o *Options) runDir() string { return cmp.Or(o.RunDir, DefaultRunDir(o.Dir)) }
 
-// Run runs a server until ctx ends, or until it cannot go on. Guests go on
-// running after it. What it needs and may come by itself it waits for (start.go).
-// Errors at the start say what to do: a port in use, a directory of another cluster.
+// Run runs a server until ctx is done or a fatal error occurs. Guests keep running after it
+// returns. Run waits out transient startup failures (see start.go). Other startup errors, such as a
+// port in use or a directory that belongs to another cluster, explain how to fix the problem.
 func Run(ctx context.Context, o Options) error {
 	o.RunDir = o.runDir()
 	g, err := stand(ctx, &o)
-	defer func() { _ = g.lock.Close() }() // nil refuses it
+	defer func() { _ = g.lock.Close() }() // Close is safe on a nil file.
 	if ctx.Err() != nil {
-		return nil // it was stopped while it waited
+		return nil // Stopped while waiting to start.
 	}
 	if err != nil {
 		return err
@@ -141,7 +140,7 @@ func Run(ctx context.Context, o Options) error {
 	}
 	s.nics = hostnic.New(hostnic.Options{ServerID: s.member.ID, Notes: s.paths.nics(), Log: o.Log})
 	if err := s.nics.Restore(ctx); err != nil {
-		o.Log.Error("this host's network cards are not as they should be", "err", err)
+		o.Log.Error("failed to restore NIC configuration", "err", err)
 	}
 	err = s.run(ctx)
 	if errors.Is(err, identity.ErrRemoved) {
@@ -150,37 +149,37 @@ func Run(ctx context.Context, o Options) error {
 	return err
 }
 
-// server is one running server.
+// server holds the state of a running server.
 type server struct {
 	Options
 	paths  paths
 	member *cluster.Member
-	// What the host has, and how it does.
+	// Host resources and their monitors.
 	resources host.Resources
 	busy      host.Busy
 	disks     *disks.Disks
 	ballast   *host.Ballast
 	metrics   *metrics.Server
 	nics      *hostnic.NICs
-	// listening is closed once the ports are there, configured once this server
-	// is part of a cluster, ready once its parts are there, stopped once they are
-	// not to come.
+	// listening is closed once the ports are open, configured once this server belongs to a
+	// cluster, ready once its components are available, and stopped once they have stopped or
+	// failed to start.
 	listening, configured, ready, stopped chan struct{}
-	ports                                 *listeners // see listening
-	// started is the address that the server was started with; empty if it was
-	// left open. restart ends this daemon, so that another one follows.
+	ports                                 *listeners // valid once listening is closed
+	// explicitAddress is the address that the server was started with, or empty if none was given.
+	// restart stops this daemon so that the supervisor starts a new one.
 	started string
 	restart func()
 
-	// configuring lets one Init or Join at a time through.
+	// configuring serializes Init and Join.
 	configuring sync.Mutex
 	mu          sync.Mutex
 	parts       *ops.Parts
 	peers       rpc.Peers
 }
 
-// run listens on every port first, so that one in use is told at the start;
-// where the address is not known yet, Init and Join do.
+// run serves until ctx is done. It opens every port first, so that a port in use is reported at
+// startup. If the address is not known yet, Init or Join opens the ports.
 func (s *server) run(ctx context.Context) error {
 	admin, err := listenUnix(ctx, s.paths.adminSocket())
 	if err != nil {
@@ -226,13 +225,13 @@ func (s *server) run(ctx context.Context) error {
 	g.Go(func() error { return s.tellCondition(ctx) })
 	if !isClosed(s.configured) {
 		if err := s.Guard.Ready(ctx); err != nil {
-			s.Log.Error("the guard was not told of the start", "err", err)
+			s.Log.Error("failed to notify supervisor of readiness", "err", err)
 		}
 	}
 	return g.Wait()
 }
 
-// publicTLS turns callers away while there is no certificate to show them.
+// publicTLS returns a TLS configuration that rejects clients until the server has a certificate.
 func (s *server) publicTLS() *tls.Config {
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13,
@@ -248,7 +247,7 @@ func (s *server) publicTLS() *tls.Config {
 	}
 }
 
-// identify says who a TLS connection is from.
+// identify returns the caller of a TLS connection.
 func (s *server) identify(state tls.ConnectionState) (ops.Caller, error) {
 	id, err := pki.PeerIdentity(state)
 	if err != nil {
@@ -287,7 +286,7 @@ func (s *server) Peers() rpc.Peers {
 	return s.peers
 }
 
-const waitsForQuorum = "waits for a majority of the cluster's voters: start the others"
+const waitsForQuorum = "waiting for quorum; start the other voters"
 
 // Condition implements rpc.Local.
 func (s *server) Condition() (state argonv1.ClusterState, detail string) {
@@ -295,7 +294,7 @@ func (s *server) Condition() (state argonv1.ClusterState, detail string) {
 	case !isClosed(s.configured):
 		return argonv1.ClusterState_CLUSTER_STATE_UNCONFIGURED, ""
 	case !isClosed(s.ready):
-		return argonv1.ClusterState_CLUSTER_STATE_STARTING, "this server " + waitsForQuorum
+		return argonv1.ClusterState_CLUSTER_STATE_STARTING, "this server is " + waitsForQuorum
 	}
 	return argonv1.ClusterState_CLUSTER_STATE_READY, ""
 }
@@ -309,8 +308,8 @@ func isClosed(c <-chan struct{}) bool {
 	}
 }
 
-// begin is configure's change; it needs configuring held. What it listens on is
-// there before others are told of it.
+// applyMembership performs the Init or Join for configure. It opens the ports before their address
+// is announced to other servers. The caller must hold s.configuring.
 func begin[R any](ctx context.Context, s *server, asked, towards string, do func(address string) (*R, error)) (*R, error) {
 	if isClosed(s.listening) {
 		res, err := do(asked)
@@ -338,8 +337,8 @@ func begin[R any](ctx context.Context, s *server, asked, towards string, do func
 	return res, err
 }
 
-// noteMember lets the rest start. A join may fail after this server was admitted:
-// it is a member then, and goes on trying to be one that works.
+// markConfigured lets the member components start if the server has been admitted. A join can fail
+// after admission; the server is then a member and keeps retrying its startup.
 func (s *server) noteMember() {
 	if s.member.Configured() && !isClosed(s.configured) {
 		close(s.configured)
@@ -368,9 +367,8 @@ func (s *server) Join(ctx context.Context, req *argonv1.JoinRequest) (*argonv1.J
 	})
 }
 
-// configure makes this server part of a cluster, at the address that was asked
-// for or that is found on the way towards another server, and waits until it
-// serves as one.
+// configure makes this server a cluster member and waits until it is ready. It uses the requested
+// address or, if that is empty, the local address on the route to the server at peerAddress.
 func configure[R any](ctx context.Context, s *server, asked, towards string, do func(address string) (*R, error)) (*R, error) {
 	s.configuring.Lock()
 	defer s.configuring.Unlock()
@@ -382,8 +380,8 @@ func configure[R any](ctx context.Context, s *server, asked, towards string, do 
 	case <-s.ready:
 		return res, nil
 	case <-s.stopped:
-		return nil, errors.New("this server is part of the cluster now, but has stopped: see its log, then start it again")
+		return nil, errors.New("this server joined the cluster but then stopped; check its log and start it again")
 	case <-ctx.Done():
-		return nil, fmt.Errorf("this server is part of the cluster now, and still starting: %w", ctx.Err())
+		return nil, fmt.Errorf("this server joined the cluster but is still starting: %w", ctx.Err())
 	}
 }

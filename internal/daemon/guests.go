@@ -20,12 +20,12 @@ import (
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
-// RunUnderGuard runs a server whose guests are QEMUs and whose parent process
-// is a guard; see Run. qemuBinary is empty for the one that is installed.
+// RunSupervised is like Run for a server that runs its guests in QEMU and whose parent process is a
+// supervisor. If qemuBinary is empty, the installed QEMU is used.
 func RunUnderGuard(ctx context.Context, o Options, qemuBinary string) error {
 	g, err := supervisor.Connect(ctx)
 	if err != nil {
-		return fmt.Errorf("connecting to the guard: %w", err)
+		return fmt.Errorf("connect to supervisor: %w", err)
 	}
 	defer g.Close()
 	o.RunDir, o.Guard = o.runDir(), g
@@ -38,7 +38,7 @@ func RunUnderGuard(ctx context.Context, o Options, qemuBinary string) error {
 		return err
 	})
 	if ctx.Err() != nil {
-		return nil // it was stopped while it waited
+		return nil // Stopped while waiting to start.
 	}
 	if err != nil {
 		return err
@@ -49,9 +49,9 @@ func RunUnderGuard(ctx context.Context, o Options, qemuBinary string) error {
 	}
 	o.Containment, o.Confinement = about.Text, o.users.Describe()
 	o.ClosedNetwork = confine.CloseLoopback(about.Groups, o.serversPorts())
-	o.Log.Info("guests are contained by " + o.Containment + "; " + o.Confinement)
+	o.Log.Info("guest containment: " + o.Containment + "; " + o.Confinement)
 	if o.ClosedNetwork != "" {
-		o.Log.Warn("guests open no connections of their own, or they would reach what listens on this host's loopback addresses: " + o.ClosedNetwork)
+		o.Log.Warn("outbound network access is disabled for guests because the host's loopback addresses cannot be blocked: " + o.ClosedNetwork)
 	}
 	copies, machines := proc.Split(g, app.ProcessPrefix)
 	runs := qemu.New(qemu.Options{
@@ -63,7 +63,7 @@ func RunUnderGuard(ctx context.Context, o Options, qemuBinary string) error {
 
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	stop := cancelWhen(g.Lost(), ctx.Done(), func() { cancel(errors.New("the guard is gone")) })
+	stop := cancelWhen(g.Lost(), ctx.Done(), func() { cancel(errors.New("supervisor exited")) })
 	defer stop()
 	err = Run(ctx, o)
 	if cause := context.Cause(ctx); cause != nil && !errors.Is(cause, context.Canceled) && !errors.Is(cause, ErrRestart) {
@@ -72,8 +72,8 @@ func RunUnderGuard(ctx context.Context, o Options, qemuBinary string) error {
 	return err
 }
 
-// cancelWhen calls cancel when lost is closed; the returned function waits for
-// what does so.
+// cancelWhen calls cancel when lost is closed. The returned function stops the watching goroutine
+// and waits for it.
 func cancelWhen(lost, done <-chan struct{}, cancel func()) func() {
 	ended, stop := make(chan struct{}), make(chan struct{})
 	go func() {
@@ -91,7 +91,7 @@ func cancelWhen(lost, done <-chan struct{}, cancel func()) func() {
 	}
 }
 
-// findUsers finds out whom guests run as.
+// findUsers determines the users that guests run as.
 func findUsers(p paths, g *supervisor.Client) (confine.Users, error) {
 	var unable error
 	if !g.Knows("user") {
@@ -99,19 +99,19 @@ func findUsers(p paths, g *supervisor.Client) (confine.Users, error) {
 	}
 	ways := []string{p.runDir, filepath.Dir(p.machine("x")), filepath.Dir(p.nbd("x"))}
 	if rel, err := filepath.Rel(p.dir, p.runDir); err == nil && !strings.HasPrefix(rel, "..") {
-		ways = append(ways, p.dir) // all else in it is private by itself
+		ways = append(ways, p.dir) // Everything else in it has private permissions.
 	}
 	return confine.Find(unable, p.runDir, ways...)
 }
 
-// serversPorts are those that servers have for each other and for administrators: all have the
-// same, as a rule.
+// clusterPorts returns the ports that servers expose to each other and to administrators. They are
+// normally the same on all servers.
 func (o *Options) serversPorts() loopback.Ports {
 	return loopback.Ports{
 		TCP: []uint16{
 			uint16(cmp.Or(o.APIPort, DefaultAPIPort)), uint16(cmp.Or(o.DataPort, DefaultDataPort)),
 			uint16(cmp.Or(o.PeerPort, DefaultPeerPort)), uint16(cmp.Or(o.EtcdPort, DefaultEtcdPort)),
-			DefaultAPIPort, DefaultDataPort, DefaultPeerPort, DefaultEtcdPort, // other servers may use these
+			DefaultAPIPort, DefaultDataPort, DefaultPeerPort, DefaultEtcdPort, // Other servers may use the defaults.
 			etcd.AppPeerPort, etcd.AppPort, bus.Port,
 		},
 		UDP: []uint16{layout.Port, layout.WireGuardPort, layout.InnerPort},

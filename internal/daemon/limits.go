@@ -10,7 +10,7 @@ import (
 	"github.com/argon-cluster/argon/internal/rpc"
 )
 
-// The limits of one confined server at this server's ports (docs/decisions/0066).
+// Limits for each confined server at this server's ports (docs/decisions/0066).
 const (
 	// maxAPIConnections allows for a burst of first requests, each of which dials a connection.
 	maxAPIConnections = 1024

@@ -19,32 +19,31 @@ import (
 )
 
 const (
-	// headerTimeout bounds how long the head of a request may take.
+	// headerTimeout bounds the time to read a request's headers.
 	headerTimeout = 10 * time.Second
-	// closeTimeout bounds how long calls under way may go on when the server
-	// stops.
+	// closeTimeout bounds how long in-flight calls may continue during shutdown.
 	closeTimeout = 2 * time.Second
 )
 
-// listenTCP says what a port in use means.
+// listenTCP listens on a TCP port and adds advice to common errors.
 func listenTCP(ctx context.Context, what, address string, port int) (net.Listener, error) {
 	at := net.JoinHostPort(address, strconv.Itoa(port))
 	ln, err := new(net.ListenConfig).Listen(ctx, "tcp", at)
 	switch {
 	case errors.Is(err, syscall.EADDRINUSE):
-		return nil, fmt.Errorf("%s port %s is in use: stop what uses it, or choose another with --%s-port", what, at, what)
+		return nil, fmt.Errorf("%s port %s is in use; stop the process that uses it or choose another port with --%s-port", what, at, what)
 	case errors.Is(err, syscall.EADDRNOTAVAIL):
 		return nil, fmt.Errorf("%s is not an address of this host: choose one with --address", address)
 	case err != nil:
-		return nil, fmt.Errorf("listening on %s port %s: %w", what, at, err)
+		return nil, fmt.Errorf("listen on %s port %s: %w", what, at, err)
 	}
 	return ln, nil
 }
 
-// listeners are what others reach a server at.
+// listeners are a server's network listeners.
 type listeners struct{ api, data net.Listener }
 
-// listenAt opens the ports at an address.
+// listenAt opens the API and data ports at address.
 func (s *server) listenAt(ctx context.Context, address string) (*listeners, error) {
 	api, err := listenTCP(ctx, "api", address, s.APIPort)
 	if err != nil {
@@ -57,7 +56,7 @@ func (s *server) listenAt(ctx context.Context, address string) (*listeners, erro
 	return &listeners{api, data}, nil
 }
 
-// use has the ports served. Only once.
+// setListeners publishes the listeners so that they are served. It must be called only once.
 func (s *server) use(l *listeners) {
 	s.ports = l
 	close(s.listening)
@@ -68,13 +67,12 @@ func (l *listeners) close() {
 	_ = l.data.Close()
 }
 
-// listenUnix makes a socket that only its owner may use. Linux gives it the mode
-// that the descriptor has when it is bound: others may go through the directory
-// it is in (runtime/confine). The caller holds the directory's lock, so one that is
-// there is a leftover.
+// listenUnix creates a socket that only its owner can use. Other users can traverse the directory
+// (see package confine), so the mode is set on the descriptor before bind, from which Linux copies
+// it. The caller holds the directory lock, so any existing socket is stale.
 func listenUnix(ctx context.Context, path string) (net.Listener, error) {
 	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
-		return nil, fmt.Errorf("removing the old socket: %w", err)
+		return nil, fmt.Errorf("remove stale socket: %w", err)
 	}
 	private := net.ListenConfig{Control: func(_, _ string, c syscall.RawConn) error {
 		var chmodErr error
@@ -83,13 +81,13 @@ func listenUnix(ctx context.Context, path string) (net.Listener, error) {
 	}}
 	ln, err := private.Listen(ctx, "unix", path)
 	if err != nil {
-		return nil, fmt.Errorf("listening on the admin socket: %w", err)
+		return nil, fmt.Errorf("listen on admin socket: %w", err)
 	}
 	return ln, nil
 }
 
-// newHTTPServer serves streams both ways: HTTP/2, also without TLS (on the
-// unix socket), and HTTP/1.1 for simple callers.
+// newHTTPServer returns a server that speaks HTTP/2 for bidirectional streams, including without
+// TLS on the Unix socket, and HTTP/1.1 for simple clients.
 func newHTTPServer(h http.Handler, logger *slog.Logger) *http.Server {
 	var protocols http.Protocols
 	protocols.SetHTTP1(true)
@@ -105,15 +103,16 @@ func newHTTPServer(h http.Handler, logger *slog.Logger) *http.Server {
 	}
 }
 
-// quiet: what goes wrong with a single connection is seldom news.
+// debugWriter logs HTTP server errors at debug level, because errors on a single connection are
+// rarely significant.
 type quiet struct{ log *slog.Logger }
 
 func (q quiet) Write(p []byte) (int, error) {
-	q.log.Debug("a connection failed", "err", string(p))
+	q.log.Debug("connection failed", "err", string(p))
 	return len(p), nil
 }
 
-// serve serves until ctx ends; calls under way get a little time to finish.
+// serve serves until ctx is done, then gives in-flight calls closeTimeout to finish.
 func serve(ctx context.Context, s *http.Server, ln net.Listener) error {
 	stopped := make(chan struct{})
 	stop := context.AfterFunc(ctx, func() {

@@ -15,9 +15,9 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops/clusterops"
 )
 
-// runMember runs what only a member of a cluster has. The order of the end is
-// that of what needs what: first the agent, which detaches volumes from
-// replicas here and elsewhere, then what it needs for that.
+// runMember runs the components of a cluster member. They stop in dependency order: first the
+// agent, which detaches volumes from local and remote replicas, and then the components that it
+// needs to do so.
 func (s *server) runMember(ctx context.Context, data net.Listener) error {
 	background := context.WithoutCancel(ctx)
 	if err := s.await(ctx, func() error { return s.member.Start(ctx) }); err != nil {
@@ -51,8 +51,7 @@ func (s *server) runMember(ctx context.Context, data net.Listener) error {
 	stop := context.AfterFunc(ctx, func() {
 		defer close(leaving)
 		defer endAbove()
-		// Not when another daemon follows, nor when this one has failed: guests
-		// run on then.
+		// Guests keep running if the daemon is restarting or has failed.
 		if errors.Is(context.Cause(ctx), context.Canceled) {
 			m.agent.Leave(above, s.StopTimeout)
 		}
@@ -69,26 +68,26 @@ func (s *server) runMember(ctx context.Context, data net.Listener) error {
 	return errors.Join(err, ignoreCancel(base.Wait()))
 }
 
-// restartTime is how long the next daemon may take until it holds the lease.
+// restartTime is how long the next daemon has to take over the lease.
 const restartTime = 15 * time.Second
 
-// holdLease keeps the guests' right to run over a restart. If that fails, the
-// lease that there is may be long enough.
+// holdLease extends the lease so that guests keep running across a restart. If that fails, the
+// current lease may still be long enough.
 func (s *server) holdLease(ctx context.Context, m *memberParts) {
 	if err := s.member.Lease.Hold(ctx, restartTime, m.renewed(ctx, s)); err != nil {
-		s.Log.Warn("the lease was not made longer for the restart", "err", err)
+		s.Log.Warn("failed to extend lease for restart", "err", err)
 	}
 }
 
-// limitLease tells the guard that guests may run no longer than by a lease of the
-// usual length, and the kernel that this server answers for their addresses no longer.
+// limitLease returns a callback that caps two deadlines at the end of a normal-length lease: the
+// supervisor's for running guests, and the kernel's for answering for their addresses.
 func (s *server) limitLease(ctx context.Context, m *memberParts) func(time.Duration) error {
 	return func(until time.Duration) error {
 		return errors.Join(s.Guard.LimitDeadline(ctx, until), m.networks.LimitLease(until))
 	}
 }
 
-// runAbove runs what stops first.
+// runLoops runs the components that stop first.
 func (s *server) runAbove(ctx context.Context, m *memberParts) error {
 	if err := s.waitForCatalog(ctx, m.view); err != nil {
 		return ignoreCancel(err)
@@ -122,7 +121,7 @@ func (s *server) runAbove(ctx context.Context, m *memberParts) error {
 	return g.Wait()
 }
 
-// lead runs what only the leader does.
+// lead runs the leader-only loops.
 func (s *server) lead(ctx context.Context, m *memberParts) error {
 	defer s.metrics.Lead(func() int { return len(clusterops.Warnings(ctx, s.Parts())) })()
 	g, ctx := errgroup.WithContext(ctx)
@@ -144,7 +143,7 @@ func (s *server) lead(ctx context.Context, m *memberParts) error {
 // stopMember closes the catalog and stops etcd.
 func (s *server) stopMember() {
 	if err := s.member.Stop(); err != nil {
-		s.Log.Warn("leaving the catalog", "err", err)
+		s.Log.Warn("failed to close catalog", "err", err)
 	}
 }
 

@@ -23,7 +23,7 @@ func TestPortInUse(t *testing.T) {
 	if err == nil || !strings.Contains(err.Error(), "in use") || !strings.Contains(err.Error(), "--api-port") {
 		t.Errorf("got %v", err)
 	}
-	// TEST-NET-1, RFC 5737: never an address of this host.
+	// TEST-NET-1 (RFC 5737) is never a local address.
 	if _, err = listenTCP(t.Context(), "api", "192.0.2.1", port); err == nil || !strings.Contains(err.Error(), "--address") {
 		t.Errorf("got %v", err)
 	}
@@ -59,20 +59,20 @@ func TestDirectory(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := p.lock(); err == nil || !strings.Contains(err.Error(), "another server") {
-		t.Errorf("a second lock: %v", err)
+		t.Errorf("second lock: %v", err)
 	}
 	if err := lock.Close(); err != nil {
 		t.Fatal(err)
 	}
 	again, err := p.lock()
 	if err != nil {
-		t.Errorf("after the first ended: %v", err)
+		t.Errorf("lock after release: %v", err)
 	}
 	_ = again.Close()
 
 	long := paths{dir: dir, runDir: filepath.Join(dir, strings.Repeat("x", 100))}
 	if err := long.make(); err == nil || !strings.Contains(err.Error(), "too long") {
-		t.Errorf("a long directory: %v", err)
+		t.Errorf("long directory: %v", err)
 	}
 }
 

@@ -11,19 +11,20 @@ import (
 	"github.com/argon-cluster/argon/internal/agent/guestfiles"
 )
 
-// maxSocketPath is what a unix socket's address holds, less one for the end.
+// maxSocketPath is the maximum length of a Unix socket path, excluding the terminating NUL.
 const maxSocketPath = 103
 
-// localDir is where local volumes lie: on the disk that replicas are on, beside them.
+// localDir is the directory for local volumes. It is on the same disk as the replicas, next to
+// them.
 const localDir = "local"
 
-// paths are where a server keeps things.
+// paths locates a server's files.
 type paths struct {
-	dir    string // survives a reboot
+	dir    string // persistent state
 	runDir string // sockets
 }
 
-// LogDir is where the server with this data directory keeps its log.
+// LogDir returns the log directory of the server with the given data directory.
 func LogDir(dir string) string { return filepath.Join(dir, "log") }
 
 func (p paths) adminSocket() string  { return filepath.Join(p.runDir, "admin.sock") }
@@ -45,36 +46,36 @@ func (p paths) nbd(volumeID string) string {
 	return filepath.Join(p.runDir, "volumes", volumeID+".nbd")
 }
 
-// make makes the directories, readable by their owner only.
+// create creates the directories, accessible only to their owner.
 func (p paths) make() error {
 	longest := filepath.Join(p.machine("01ARZ3NDEKTSV4RRFFQ69G5FAV-999999"), "console.sock")
 	if n := len(longest); n > maxSocketPath {
-		return fmt.Errorf("the directory %s is too long for the sockets in it: choose one of at most %d characters", p.runDir, len(p.runDir)-(n-maxSocketPath))
+		return fmt.Errorf("directory path %s is too long for its sockets; use at most %d characters", p.runDir, len(p.runDir)-(n-maxSocketPath))
 	}
 	for _, d := range []string{p.dir, p.runDir, p.volumes(), p.spool(), p.leftovers(), filepath.Dir(p.machine("x")), filepath.Dir(p.nbd("x"))} {
 		if err := os.MkdirAll(d, 0o700); err != nil {
-			return fmt.Errorf("making the server's directory: %w", err)
+			return fmt.Errorf("create server directory: %w", err)
 		}
 	}
 	return nil
 }
 
-// errInUse: the directory is locked.
-var errInUse = errors.New("another server uses the directory")
+// errInUse is returned when the directory is locked.
+var errInUse = errors.New("another server is using the directory")
 
-// lock keeps a second server away from the same directory. It ends with the
-// process, or with Close.
+// lock prevents a second server from using the directory. The lock is released when the file is
+// closed or the process exits.
 func (p paths) lock() (*os.File, error) {
 	f, err := os.OpenFile(filepath.Join(p.dir, "lock"), os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
-		return nil, fmt.Errorf("locking the server's directory: %w", err)
+		return nil, fmt.Errorf("open directory lock: %w", err)
 	}
 	if err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
 		_ = f.Close()
 		if errors.Is(err, unix.EWOULDBLOCK) {
-			return nil, fmt.Errorf("%w %s: stop it, or choose another with --dir", errInUse, p.dir)
+			return nil, fmt.Errorf("%w %s; stop it or choose another directory with --dir", errInUse, p.dir)
 		}
-		return nil, fmt.Errorf("locking the directory %s: %w", p.dir, err)
+		return nil, fmt.Errorf("lock directory %s: %w", p.dir, err)
 	}
 	return f, nil
 }

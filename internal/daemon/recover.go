@@ -15,21 +15,22 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/recovery"
 )
 
-// Stopped is the directory of a server that does not run, and can't be started
-// before Close.
+// Stopped is the locked directory of a stopped server. The server cannot start until Close is
+// called.
 type Stopped struct {
 	dir  string
 	lock *os.File
 }
 
-// OpenStopped fails if a server uses the directory. makeIt: it may be a new one.
+// OpenStopped locks a server's directory and fails if it is in use. If create is true, a missing
+// directory is created.
 func OpenStopped(dir string, makeIt bool) (*Stopped, error) {
 	if makeIt {
 		if err := os.MkdirAll(dir, 0o700); err != nil {
-			return nil, fmt.Errorf("making the server's directory: %w", err)
+			return nil, fmt.Errorf("create server directory: %w", err)
 		}
 	} else if _, err := os.Stat(dir); err != nil {
-		return nil, fmt.Errorf("directory %s: %w: choose that of a server with --dir", dir, err)
+		return nil, fmt.Errorf("open directory %s: %w; specify a server's directory with --dir", dir, err)
 	}
 	lock, err := paths{dir: dir}.lock()
 	if err != nil {
@@ -38,11 +39,12 @@ func OpenStopped(dir string, makeIt bool) (*Stopped, error) {
 	return &Stopped{dir: dir, lock: lock}, nil
 }
 
-// Close lets a server use it again.
+// Close unlocks the directory.
 func (s *Stopped) Close() error { return s.lock.Close() }
 
-// PrepareRecovery reads what a cluster can be made of anew. name and address are
-// for a directory of no server yet; without an address it is found. votersGone is as in recovery.RecoverOptions.
+// PrepareRecovery reads the state from which a cluster can be recovered. name and address apply to
+// a directory that does not belong to a server yet; an empty address is detected automatically. For
+// votersGone, see recovery.RecoverOptions.
 func (s *Stopped) PrepareRecovery(ctx context.Context, file, name, address, version string, votersGone bool) (*recovery.Recovery, error) {
 	m, err := cluster.Open(cluster.Options{Dir: s.dir})
 	if err != nil && !errors.Is(err, pki.ErrSuperseded) {
@@ -59,7 +61,7 @@ func (s *Stopped) PrepareRecovery(ctx context.Context, file, name, address, vers
 	})
 }
 
-// Rejoin makes the server part of the present incarnation of its cluster.
+// Rejoin joins the server to the current incarnation of its cluster.
 func (s *Stopped) Rejoin(ctx context.Context, address, token, version string) (*argonv1.Server, string, error) {
 	return recovery.Rejoin(ctx, s.dir, address, token, version, time.Now())
 }

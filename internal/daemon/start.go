@@ -21,9 +21,10 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/disks"
 )
 
-// This file: what a server has before it serves, and how it waits for what it lacks.
+// This file acquires a server's startup prerequisites and waits for those that are temporarily
+// unavailable.
 
-// ground is what a server stands on. lock keeps others away from its directory.
+// prerequisites holds what a server needs before it can serve, including the lock on its directory.
 type ground struct {
 	paths     paths
 	lock      *os.File
@@ -31,16 +32,15 @@ type ground struct {
 	disks     *disks.Disks
 	ballast   *host.Ballast
 	member    *cluster.Member
-	// started is the address that the server was started with; empty if it was
-	// left open.
+	// explicitAddress is the address that the server was started with, or empty if none was given.
 	started string
 }
 
-// leastRoom must be free in the server's directory for etcd to start.
+// minFreeBytes is the free space that etcd needs in the server's directory in order to start.
 const leastRoom = 8 << 20
 
-// stand finds all of it, and waits where it must. The caller closes the lock, also
-// after an error.
+// acquirePrerequisites acquires all prerequisites, waiting where necessary. The caller must close
+// the lock, even after an error.
 func stand(ctx context.Context, o *Options) (*ground, error) {
 	g := &ground{paths: paths{dir: o.Dir, runDir: o.RunDir}, started: o.Address}
 	for _, step := range []func() error{
@@ -60,19 +60,20 @@ func stand(ctx context.Context, o *Options) (*ground, error) {
 	return g, o.placeMember(ctx, g)
 }
 
-// hasRoom fails while there is no room to start with, not even what is kept.
+// checkFreeSpace fails if there is too little free space to start, even after releasing the
+// ballast.
 func hasRoom(dir string, b *host.Ballast) error {
 	if err := b.Look(); err != nil {
 		return err
 	}
 	free, _, err := host.RoomIn(dir)
 	if err == nil && free < leastRoom {
-		err = fmt.Errorf("the file system of %s has %d MiB free, a server needs %d: free some: %w", dir, free>>20, leastRoom>>20, unix.ENOSPC)
+		err = fmt.Errorf("file system of %s has %d MiB free but a server needs %d MiB; free up space: %w", dir, free>>20, leastRoom>>20, unix.ENOSPC)
 	}
 	return err
 }
 
-// open finds out who this server is.
+// open loads this server's identity.
 func (o *Options) open(g *ground) (*cluster.Member, error) {
 	capacity, _, err := g.resources.Measure()
 	if err != nil {
@@ -88,9 +89,9 @@ func (o *Options) open(g *ground) (*cluster.Member, error) {
 	})
 }
 
-// placeMember fills in what the options leave open: a member of a cluster has the
-// ports that it was made with, and the address that it had last. The address of one
-// that is none yet may stay open.
+// resolveEndpoints fills in the address and ports that the options leave unset. A cluster member
+// uses its original ports and its last address. For a server that is not a member yet, the address
+// may remain unset.
 func (o *Options) placeMember(ctx context.Context, g *ground) (err error) {
 	if !g.member.Configured() {
 		o.APIPort = cmp.Or(o.APIPort, DefaultAPIPort)
@@ -101,7 +102,7 @@ func (o *Options) placeMember(ctx context.Context, g *ground) (err error) {
 		return err
 	}
 	address, ports := g.member.Address()
-	o.tell(ctx, false, "waits for its address "+address)
+	o.tell(ctx, false, "waiting for address "+address)
 	if o.Address == "" {
 		if o.Address, err = discovery.AwaitAddress(ctx, address, o.Log); err != nil {
 			return err
@@ -117,10 +118,10 @@ func (o *Options) placeMember(ctx context.Context, g *ground) (err error) {
 	return nil
 }
 
-// awaitPause is between two attempts.
+// awaitPause is the delay between attempts.
 const awaitPause = time.Second
 
-// await tries until it succeeds, or fails as time does not repair, or ctx ends.
+// await calls try until it succeeds, fails with a permanent error, or ctx is done.
 func (o *Options) await(ctx context.Context, try func() error) error {
 	told := ""
 	for {
@@ -130,8 +131,8 @@ func (o *Options) await(ctx context.Context, try func() error) error {
 		}
 		if told != err.Error() {
 			told = err.Error()
-			o.Log.Warn("this server waits until it can start", "for", err)
-			o.tell(ctx, false, "waits: "+told)
+			o.Log.Warn("waiting to start", "for", err)
+			o.tell(ctx, false, "waiting: "+told)
 		}
 		select {
 		case <-time.After(awaitPause):
@@ -141,31 +142,30 @@ func (o *Options) await(ctx context.Context, try func() error) error {
 	}
 }
 
-// mayPass reports whether what an error tells of can be over without anything that
-// is done to the server: another one is still ending, a disk is full or read-only,
-// the clock is not set yet.
+// isTransient reports whether err can clear without any change to the server: a previous daemon is
+// still exiting, a disk is full or read-only, or the clock has not been set yet.
 func mayPass(err error) bool {
 	return slices.ContainsFunc([]error{errInUse, certs.ErrClock, unix.ENOSPC, unix.EDQUOT, unix.EROFS}, func(one error) bool { return errors.Is(err, one) })
 }
 
-// tell tells the service manager.
+// reportStatus sends a status line to the service manager.
 func (o *Options) tell(ctx context.Context, serving bool, text string) {
 	if err := o.Guard.Status(ctx, serving, text); err != nil && ctx.Err() == nil {
-		o.Log.Warn("the guard was not told of the server's state", "err", err)
+		o.Log.Warn("failed to send status to supervisor", "err", err)
 	}
 }
 
-// tellCondition tells the service manager that the server serves, and then what it
-// waits for. It serves before it has a majority: a host's start must not depend on
-// other hosts.
+// reportCondition notifies the service manager that the server is serving, and then reports what it
+// is waiting for. The server counts as serving before it has quorum, because a host's boot must not
+// depend on other hosts.
 func (s *server) tellCondition(ctx context.Context) error {
 	for _, step := range []struct {
 		text  string
 		until <-chan struct{}
 	}{
-		{"serves; it is not part of a cluster yet: run `argon init` or `argon join`", s.configured},
-		{"serves; " + waitsForQuorum, s.ready},
-		{"serves its cluster", nil},
+		{"serving; not part of a cluster yet: run `argon init` or `argon join`", s.configured},
+		{"serving; " + waitsForQuorum, s.ready},
+		{"serving as a cluster member", nil},
 	} {
 		if step.until != nil && isClosed(step.until) {
 			continue

@@ -19,7 +19,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/identity"
 )
 
-// managerGuard keeps what the service manager would be told.
+// statusRecorder is a Supervisor that records the status lines for the service manager.
 type managerGuard struct {
 	Guard
 	told chan string
@@ -30,7 +30,7 @@ func (g managerGuard) Status(_ context.Context, serving bool, text string) error
 	return nil
 }
 
-// A server waits while its clock is wrong, either way, and goes on when it is set.
+// A server waits while its clock is wrong in either direction, and continues once the clock is set.
 func TestWaitsForItsClock(t *testing.T) {
 	o := cluster.Options{
 		Dir: t.TempDir(), Address: fmt.Sprintf("127.%d.%d.1", 64+rand.IntN(128), rand.IntN(256)),
@@ -41,7 +41,7 @@ func TestWaitsForItsClock(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := made.CheckClock(); err != nil {
-		t.Errorf("of no cluster yet: %v", err)
+		t.Errorf("CheckClock before Init: %v", err)
 	}
 	if _, err := made.Init(t.Context(), &argonv1.InitRequest{ClusterName: "test", ServerName: "s1"}); err != nil {
 		t.Fatal(err)
@@ -55,7 +55,7 @@ func TestWaitsForItsClock(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for name, by := range map[string]time.Duration{"as after a reset": -20 * 365 * 24 * time.Hour, "far ahead": 50 * 365 * 24 * time.Hour} {
+	for name, by := range map[string]time.Duration{"far behind": -20 * 365 * 24 * time.Hour, "far ahead": 50 * 365 * 24 * time.Hour} {
 		wrong.Store(int64(by))
 		guard := managerGuard{told: make(chan string, 1)}
 		server := &Options{Guard: guard, Log: slog.New(slog.DiscardHandler)}
@@ -63,11 +63,11 @@ func TestWaitsForItsClock(t *testing.T) {
 		go func() { done <- server.await(t.Context(), m.CheckClock) }()
 		select {
 		case told := <-guard.told:
-			if !strings.HasPrefix(told, "false waits: ") || !strings.Contains(told, "set the clock") {
-				t.Errorf("%s: told %q", name, told)
+			if !strings.HasPrefix(told, "false waiting: ") || !strings.Contains(told, "set the clock") {
+				t.Errorf("%s: status = %q", name, told)
 			}
 		case err := <-done:
-			t.Fatalf("%s: it did not wait: %v", name, err)
+			t.Fatalf("%s: await returned without waiting: %v", name, err)
 		}
 		wrong.Store(0)
 		if err := <-done; err != nil {
@@ -89,7 +89,7 @@ func TestMayPass(t *testing.T) {
 		{identity.ErrRemoved, false},
 		{identity.ErrLayout, false},
 	} {
-		if got := mayPass(fmt.Errorf("making it: %w", errors.Join(tt.err, errors.New("and more")))); got != tt.want {
+		if got := mayPass(fmt.Errorf("wrapped: %w", errors.Join(tt.err, errors.New("another error")))); got != tt.want {
 			t.Errorf("%v: %v", tt.err, got)
 		}
 	}

@@ -26,7 +26,7 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor/fake"
 )
 
-// freeGuard ends nobody's guests.
+// nopSupervisor is a Supervisor that does nothing.
 type freeGuard struct{}
 
 func (freeGuard) SetDeadline(context.Context, time.Duration) error   { return nil }
@@ -34,19 +34,20 @@ func (freeGuard) LimitDeadline(context.Context, time.Duration) error { return ni
 func (freeGuard) Ready(context.Context) error                        { return nil }
 func (freeGuard) Status(context.Context, bool, string) error         { return nil }
 
-// realServer is a whole server in this process, whose guests are none.
+// realServer is a complete in-process server with a fake hypervisor.
 type realServer struct {
 	*client.Client
 	address string
 	guests  *fake.Hypervisor
 	stop    func()
-	// teller is the name of the server that it has last begun to follow the catalog at.
+	// upstream is the name of the server from which this one most recently started following the
+	// catalog.
 	teller atomic.Value
 }
 
 func startServer(t *testing.T, address string, relays int) *realServer {
 	t.Helper()
-	dir, err := os.MkdirTemp("", "argon-whole-") // short, for the sockets' paths
+	dir, err := os.MkdirTemp("", "argon-whole-") // Keep the socket paths short.
 	must(t, err)
 	s := &realServer{address: address, guests: &fake.Hypervisor{}}
 	ctx, cancel := context.WithCancel(context.Background())
@@ -77,7 +78,7 @@ func (s *realServer) noteTeller(_ []string, a slog.Attr) slog.Attr {
 	return a
 }
 
-// realCluster is servers s1, s2 and so on.
+// realCluster is a cluster of servers named s1, s2 and so on.
 type realCluster struct {
 	t             *testing.T
 	prefix, token string
@@ -85,7 +86,7 @@ type realCluster struct {
 	servers       []*realServer
 }
 
-// startCluster makes one with its first server.
+// startCluster creates a cluster and returns it with its first server.
 func startCluster(t *testing.T, relays int) (*realCluster, *realServer) {
 	t.Helper()
 	c := &realCluster{t: t, prefix: fmt.Sprintf("127.%d.%d.", 64+rand.IntN(128), rand.IntN(256)), relays: relays}
@@ -106,7 +107,7 @@ func (c *realCluster) join(roles ...argonv1.Role) *realServer {
 	return s
 }
 
-// called calls until a server answers, or gives an answer that is as wanted.
+// callUntil retries an RPC until the server is available and the response satisfies wanted.
 func called[Req, Res any](t *testing.T, call func(context.Context, *connect.Request[Req]) (*connect.Response[Res], error), req *Req, wanted func(*Res) bool) *Res {
 	t.Helper()
 	for {
@@ -128,8 +129,9 @@ func called[Req, Res any](t *testing.T, call func(context.Context, *connect.Requ
 
 func any1[M any](*M) bool { return true }
 
-// TestServerWithItsPart: of four servers three vote. The fourth holds what concerns it,
-// answers every call all the same, runs a machine, and when it is lost others do.
+// TestServerWithPartialCatalog uses four servers, three of which vote. The fourth holds only the
+// records that concern it but still answers every call. It runs a machine, which restarts elsewhere
+// when the server is lost.
 func TestServerWithItsPart(t *testing.T) {
 	c, first := startCluster(t, 0)
 	c.join()
@@ -148,16 +150,16 @@ func TestServerWithItsPart(t *testing.T) {
 	called(t, last.Machines.GetMachine, &argonv1.GetMachineRequest{Name: "here"}, runs("s4"))
 	called(t, last.Machines.GetMachine, &argonv1.GetMachineRequest{Name: "there"}, runs("s1"))
 	if len(last.guests.Guests()) != 1 {
-		t.Errorf("%d guests run on the fourth server", len(last.guests.Guests()))
+		t.Errorf("fourth server runs %d guests, want 1", len(last.guests.Guests()))
 	}
 	status := called(t, last.Cluster.Status, &argonv1.StatusRequest{}, any1)
 	if status.GetServer().GetMeta().GetName() != "s4" || status.GetMachinesTotal() != 2 {
-		t.Errorf("it says that it is server %s of a cluster with %d machines", status.GetServer().GetMeta().GetName(), status.GetMachinesTotal())
+		t.Errorf("status reports server %s and %d machines", status.GetServer().GetMeta().GetName(), status.GetMachinesTotal())
 	}
 	for i := range 6 {
 		called(t, last.Volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: fmt.Sprint("v", i), SizeBytes: 1 << 20, Replicas: 1}, any1)
 	}
-	// own asks a server for the volumes that concern the fourth one.
+	// own queries s for the volumes that concern the fourth server.
 	own := func(s *realServer) (names []string) {
 		all := called(t, s.Volumes.ListVolumes, &argonv1.ListVolumesRequest{}, any1).GetVolumes()
 		for _, v := range all {
@@ -169,22 +171,22 @@ func TestServerWithItsPart(t *testing.T) {
 			}
 		}
 		if len(all) != 8 || len(names) == 8 {
-			t.Fatalf("of %d volumes %q concern the fourth server", len(all), names)
+			t.Fatalf("found %d volumes, and %q concern the fourth server", len(all), names)
 		}
 		return names
 	}
-	// It holds everything while a call of its own needs that, and for a minute or two where
-	// the voters were too busy to tell it anything. The controller may move a replica meanwhile,
-	// so the expected list is read again each time.
+	// The server holds the whole catalog while one of its own calls needs it, and for a minute or
+	// two if the voters were too busy to send it updates. The controller may move a replica in the
+	// meantime, so the expected list is reread on each iteration.
 	deadline := time.Now().Add(4 * time.Minute)
 	for got, want := volumesKnown(t, last), own(last); !slices.Equal(got, want); got, want = volumesKnown(t, last), own(first) {
 		if time.Now().After(deadline) {
-			t.Fatalf("the fourth server knows the volumes %q, want %q", got, want)
+			t.Fatalf("fourth server holds volumes %q, want %q", got, want)
 		}
 		time.Sleep(100 * time.Millisecond)
 	}
 	if got := volumesKnown(t, first); len(got) != 8 {
-		t.Errorf("a voter knows the volumes %q", got)
+		t.Errorf("voter holds volumes %q, want all 8", got)
 	}
 
 	last.stop()
@@ -193,7 +195,8 @@ func TestServerWithItsPart(t *testing.T) {
 	})
 }
 
-// runs reports whether a machine does on a server; empty: on any.
+// runningOn returns a predicate that reports whether a machine is running on the named server, or
+// on any server if on is empty.
 func runs(on string) func(*argonv1.GetMachineResponse) bool {
 	return func(r *argonv1.GetMachineResponse) bool {
 		m := r.GetMachine().GetMachine()
@@ -201,16 +204,17 @@ func runs(on string) func(*argonv1.GetMachineResponse) bool {
 	}
 }
 
-// A relay tells a server what to run, over the network. When it is lost a voter does, and no guest stops.
+// A server receives its assignments from a relay over the network. If the relay is lost, a voter
+// takes over and no guest stops.
 func TestRelay(t *testing.T) {
 	c, first := startCluster(t, 1)
-	relay := c.join(argonv1.Role_ROLE_COMPUTE, argonv1.Role_ROLE_VOTE) // no volume is lost with it
+	relay := c.join(argonv1.Role_ROLE_COMPUTE, argonv1.Role_ROLE_VOTE) // No storage role, so no volume is lost with the relay.
 	called(t, first.Servers.ListServers, &argonv1.ListServersRequest{}, func(r *argonv1.ListServersResponse) bool {
 		return slices.ContainsFunc(r.GetServers(), (*argonv1.ServerView).GetRelay)
 	})
 	c.join(argonv1.Role_ROLE_COMPUTE, argonv1.Role_ROLE_STORE)
 	c.join(argonv1.Role_ROLE_COMPUTE, argonv1.Role_ROLE_STORE)
-	var at int // either will do: one that a busy relay has kept waiting shuns it for minutes
+	var at int // Either follower will do. A follower that timed out on a busy relay avoids it for minutes.
 	called(t, first.Servers.ListServers, &argonv1.ListServersRequest{}, func(*argonv1.ListServersResponse) bool {
 		at = slices.IndexFunc(c.servers, func(s *realServer) bool { return s.teller.Load() == "s2" })
 		return at >= 0
@@ -229,11 +233,11 @@ func TestRelay(t *testing.T) {
 	relay.stop()
 	run("after")
 	if !slices.Contains(follower.guests.Guests(), guest) {
-		t.Error("a guest has ended with the relay")
+		t.Error("guest stopped when the relay was lost")
 	}
 }
 
-// voting counts the voters.
+// countVoters returns the number of voters.
 func voting(r *argonv1.ListServersResponse) int {
 	n := 0
 	for _, s := range r.GetServers() {
@@ -244,7 +248,7 @@ func voting(r *argonv1.ListServersResponse) int {
 	return n
 }
 
-// volumesKnown are those whose records a server holds itself.
+// volumesKnown returns the names of the volumes whose records the server holds locally.
 func volumesKnown(t *testing.T, s *realServer) []string {
 	t.Helper()
 	stream, err := s.Servers.Diagnose(t.Context(), connect.NewRequest(&argonv1.DiagnoseRequest{Records: true}))

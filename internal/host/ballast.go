@@ -16,17 +16,17 @@ import (
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
-// KeepFree is how much of a file system stays free for the catalog and the logs, in
-// bytes: neither volumes nor images take it.
+// ReservedBytes is the space on a file system that is reserved for the catalog and the logs.
+// Volumes and images may not use it.
 const KeepFree = 64 << 20
 
-// Ballast is a file that takes room from everybody else, and gives it to the
-// catalog when the file system of the server's directory is full: etcd ends the
-// whole process when it can't write. Safe for concurrent use.
+// Ballast is a preallocated file that reserves disk space for the catalog. It is deleted when the
+// file system of the server's directory fills up, because etcd terminates the whole process if it
+// cannot write. It is safe for concurrent use.
 type Ballast struct {
 	dir string
 	log *slog.Logger
-	// size is how large the file is.
+	// size is the size of the file in bytes.
 	size    uint64
 	changed chan struct{}
 
@@ -35,21 +35,22 @@ type Ballast struct {
 }
 
 const (
-	// ballastBytes is the usual size; a small file system gives a part of its own.
+	// ballastBytes is the default size. On a small file system the size is capped at
+	// 1/ballastDivisor of the total.
 	ballastBytes = 48 << 20
 	ballastPart  = 16
-	// The file is given up when less is free than its size divided by shortPart,
-	// and made when roomyTimes its size is. Given up, it leaves no more room than
-	// volumes keep free (KeepFree): they don't take it.
+	// The file is released when free space drops below its size divided by releaseDivisor, and
+	// recreated when free space reaches recreateFactor times its size. Releasing it leaves at most
+	// ReservedBytes free, so volumes cannot consume the released space.
 	shortPart  = 3
 	roomyTimes = 3
-	// ballastTick is how often the file system is looked at: it costs a system call.
+	// ballastTick is the interval between free space checks. Each costs one system call.
 	ballastTick = 250 * time.Millisecond
 )
 
-// OpenBallast makes the file where there is room, and gives it up where there is
-// none. A file that is missing was given up, or never had room: until it has, the
-// file system counts as full.
+// OpenBallast creates the ballast file if there is enough free space, and releases it if the file
+// system is full. A missing file was either released or never fit, so the file system counts as
+// full until the file can be created.
 func OpenBallast(dir string, log *slog.Logger) (*Ballast, error) {
 	b := &Ballast{dir: dir, log: log, changed: make(chan struct{}, 1)}
 	_, total, err := RoomIn(dir)
@@ -64,35 +65,34 @@ func OpenBallast(dir string, log *slog.Logger) (*Ballast, error) {
 
 func (b *Ballast) path() string { return filepath.Join(b.dir, "ballast") }
 
-// RoomIn is what is free in a directory's file system, and how large that is.
+// DiskSpace returns the free and total bytes of the file system that contains dir.
 func RoomIn(dir string) (free, total uint64, err error) {
 	var st unix.Statfs_t
 	if err := unix.Statfs(dir, &st); err != nil {
-		return 0, 0, fmt.Errorf("finding out the free space of %s: %w", dir, err)
+		return 0, 0, fmt.Errorf("get free space of %s: %w", dir, err)
 	}
 	block := uint64(st.Bsize)
 	return st.Bavail * block, st.Blocks * block, nil
 }
 
-// FreeIn is what volumes and images may take of that: not what is kept for the catalog
-// and the logs.
+// AvailableSpace is like DiskSpace but returns only the free space that volumes and images may use,
+// which excludes ReservedBytes.
 func FreeIn(dir string) (free, total uint64, err error) {
 	free, total, err = RoomIn(dir)
 	return free - min(free, KeepFree), total, err
 }
 
-// Short reports whether the file system is full, and the catalog lives on what was
-// kept for it.
+// Full reports whether the file system is full and the catalog is using its reserve.
 func (b *Ballast) Short() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.short
 }
 
-// Changed has something when Short says something else than before.
+// Changed returns a channel that is signaled when the result of Full changes.
 func (b *Ballast) Changed() <-chan struct{} { return b.changed }
 
-// Problem says it in one line; empty: there is room.
+// Problem returns a one-line description of a full file system, or "" if it is not full.
 func (b *Ballast) Problem() string {
 	if !b.Short() {
 		return ""
@@ -100,7 +100,7 @@ func (b *Ballast) Problem() string {
 	return fmt.Sprintf("the file system of %s is full", b.dir)
 }
 
-// Run looks until ctx ends.
+// Run calls Check periodically until ctx is done.
 func (b *Ballast) Run(ctx context.Context) error {
 	failed := ""
 	for {
@@ -108,7 +108,7 @@ func (b *Ballast) Run(ctx context.Context) error {
 			failed = ""
 		} else if err.Error() != failed {
 			failed = err.Error()
-			b.log.Error("room for the catalog is not kept", "err", err)
+			b.log.Error("failed to reserve disk space for the catalog", "err", err)
 		}
 		select {
 		case <-time.After(backoff.OnBeat(ballastTick)):
@@ -118,7 +118,7 @@ func (b *Ballast) Run(ctx context.Context) error {
 	}
 }
 
-// Look gives the file up, or makes it, if it is time.
+// Check releases or recreates the ballast file according to the current free space.
 func (b *Ballast) Look() error {
 	free, _, err := RoomIn(b.dir)
 	if err != nil {
@@ -127,16 +127,16 @@ func (b *Ballast) Look() error {
 	switch was := b.Short(); nextForBallast(was, free, b.size) {
 	case giveUp:
 		if err := os.Remove(b.path()); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return fmt.Errorf("giving up what was kept of the disk: %w", err)
+			return fmt.Errorf("remove ballast file: %w", err)
 		}
 		b.set(true)
-		b.log.Error("the disk is full: what was kept for the catalog is given to it; free some space", "dir", b.dir, "bytes", b.size)
+		b.log.Error("disk is full; released the space reserved for the catalog; free up disk space", "dir", b.dir, "bytes", b.size)
 	case take:
 		if err := b.fill(); err != nil {
 			return err
 		}
 		b.set(false)
-		b.log.Info("there is room on the disk", "dir", b.dir, "free", free)
+		b.log.Info("disk space is available", "dir", b.dir, "free", free)
 	}
 	return nil
 }
@@ -151,12 +151,12 @@ func (b *Ballast) set(short bool) {
 	}
 }
 
-// fill makes the file. A file system that can't keep room keeps none; that it is
-// full is told all the same.
+// fill allocates the ballast file. On a file system without fallocate nothing is reserved, but a
+// full disk is still reported.
 func (b *Ballast) fill() error {
 	f, err := os.OpenFile(b.path(), os.O_WRONLY|os.O_CREATE, 0o600)
 	if err != nil {
-		return fmt.Errorf("keeping room on the disk: %w", err)
+		return fmt.Errorf("create ballast file: %w", err)
 	}
 	defer f.Close()
 	err = unix.Fallocate(int(f.Fd()), 0, 0, int64(b.size))
@@ -164,7 +164,7 @@ func (b *Ballast) fill() error {
 	case errors.Is(err, unix.EOPNOTSUPP):
 		return os.Remove(b.path())
 	case err != nil:
-		return errors.Join(fmt.Errorf("keeping %d bytes of the disk: %w", b.size, err), os.Remove(b.path()))
+		return errors.Join(fmt.Errorf("allocate %d bytes of ballast: %w", b.size, err), os.Remove(b.path()))
 	}
 	return nil
 }
@@ -177,7 +177,7 @@ const (
 	take
 )
 
-// nextForBallast decides by what is free.
+// nextBallastStep decides whether to release or recreate the ballast, given the free space.
 func nextForBallast(short bool, free, size uint64) ballastStep {
 	switch {
 	case !short && free < size/shortPart:

@@ -16,28 +16,28 @@ func TestNextForBallast(t *testing.T) {
 		free  uint64
 		want  ballastStep
 	}{
-		"there is room":           {false, 1 << 30, leaveIt},
-		"little is left":          {false, size / 2, leaveIt},
-		"full":                    {false, size/3 - 1, giveUp},
-		"to the last block":       {false, 0, giveUp},
-		"full still":              {true, 0, leaveIt},
-		"what was given is there": {true, size, leaveIt},
-		"volumes keep so much":    {true, KeepFree + size, leaveIt},
-		"there is room again":     {true, 3 * size, take},
+		"plenty of space":                 {false, 1 << 30, leaveIt},
+		"low on space":                    {false, size / 2, leaveIt},
+		"full":                            {false, size/3 - 1, giveUp},
+		"no free blocks":                  {false, 0, giveUp},
+		"still full":                      {true, 0, leaveIt},
+		"only the released space is free": {true, size, leaveIt},
+		"only the reserve is free":        {true, KeepFree + size, leaveIt},
+		"space recovered":                 {true, 3 * size, take},
 	} {
 		if got := nextForBallast(tt.short, tt.free, size); got != tt.want {
 			t.Errorf("%s: got %v, want %v", name, got, tt.want)
 		}
 	}
 	if size/shortPart+size > KeepFree {
-		t.Error("volumes would take what is given up")
+		t.Error("volumes could consume the released ballast")
 	}
 }
 
-// A real file system is filled to the last block, and emptied again.
+// TestBallast fills a real file system completely and then empties it.
 func TestBallast(t *testing.T) {
 	if os.Geteuid() != 0 {
-		t.Skip("needs root, to mount a file system")
+		t.Skip("requires root to mount a file system")
 	}
 	dir := t.TempDir()
 	if err := unix.Mount("tmpfs", dir, "tmpfs", 0, "size=64m"); err != nil {
@@ -55,10 +55,10 @@ func TestBallast(t *testing.T) {
 		}
 		free, _, err := RoomIn(dir)
 		if err != nil || free < atLeast || b.Short() != short || (b.Problem() != "") != short {
-			t.Errorf("%s: %d free, short %v, %q, %v", what, free, b.Short(), b.Problem(), err)
+			t.Errorf("%s: free=%d, full=%v, problem=%q, err=%v", what, free, b.Short(), b.Problem(), err)
 		}
 	}
-	is("at the start", false, 0)
+	is("initial", false, 0)
 	free, _, _ := RoomIn(dir)
 	if want := uint64(64<<20 - 4<<20); free != want {
 		t.Errorf("%d free, want %d", free, want)
@@ -75,13 +75,13 @@ func TestBallast(t *testing.T) {
 	is("full", true, b.size)
 	again, err := OpenBallast(dir, slog.New(slog.DiscardHandler))
 	if err != nil || !again.Short() {
-		t.Errorf("after a restart: short %v, %v", again.Short(), err)
+		t.Errorf("after restart: full=%v, err=%v", again.Short(), err)
 	}
 	if err := f.Truncate(1 << 20); err != nil {
 		t.Fatal(err)
 	}
 	is("emptied", false, 0)
 	if st, err := os.Stat(b.path()); err != nil || uint64(st.Size()) != b.size {
-		t.Errorf("the file is not there again: %v", err)
+		t.Errorf("ballast file was not recreated: %v", err)
 	}
 }

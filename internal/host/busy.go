@@ -9,24 +9,24 @@ import (
 	"time"
 )
 
-// busyOver is the time that Busy looks back over: what came before counts less and less.
+// averagingWindow is the time constant of the moving averages in this package. Older samples decay.
 const busyOver = 10 * time.Minute
 
-// Busy tells how busy this host's processors have been lately. The zero value is ready. Safe
-// for concurrent use.
+// CPUUsage tracks a moving average of the host's CPU utilization. The zero value is ready to use.
+// It is safe for concurrent use.
 type Busy struct {
 	mu         sync.Mutex
-	work, all  uint64 // as counted by the kernel, when it was asked last
+	work, all  uint64 // kernel tick counters at the previous sample
 	asked      time.Time
 	percentage float64
 }
 
-// Percent is from 0 to 100, of all processors together. Ask now and then: it is the average
-// since the last time that goes in. Within the first moments it is 0.
+// Percent takes a sample and returns the average utilization across all CPUs, from 0 to 100. Call
+// it periodically: each sample covers the time since the previous call. The average starts at 0.
 func (b *Busy) Percent(now time.Time) (uint32, error) {
 	text, err := os.ReadFile("/proc/stat")
 	if err != nil {
-		return 0, fmt.Errorf("finding out how busy the processors are: %w", err)
+		return 0, fmt.Errorf("read CPU usage: %w", err)
 	}
 	work, all, err := parseStat(string(text))
 	if err != nil {
@@ -42,18 +42,18 @@ func (b *Busy) Percent(now time.Time) (uint32, error) {
 	return uint32(b.percentage + 0.5), nil
 }
 
-// parseStat reads the first line of /proc/stat, see proc_stat(5): what processors have worked,
-// and that with what they have waited, in ticks.
+// parseStat parses the first line of /proc/stat (see proc_stat(5)). It returns the busy time and
+// the total time, including idle and iowait, in ticks.
 func parseStat(text string) (work, all uint64, err error) {
 	line, _, _ := strings.Cut(text, "\n")
 	fields := strings.Fields(line)
 	if len(fields) < 8 || fields[0] != "cpu" {
-		return 0, 0, fmt.Errorf("finding out how busy the processors are: /proc/stat begins with %q", line)
+		return 0, 0, fmt.Errorf("parse /proc/stat: unexpected first line %q", line)
 	}
 	for i, f := range fields[1:8] { // user nice system idle iowait irq softirq
 		n, err := strconv.ParseUint(f, 10, 64)
 		if err != nil {
-			return 0, 0, fmt.Errorf("finding out how busy the processors are: /proc/stat: %w", err)
+			return 0, 0, fmt.Errorf("parse /proc/stat: %w", err)
 		}
 		if all += n; i != 3 && i != 4 {
 			work += n

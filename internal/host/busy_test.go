@@ -12,19 +12,19 @@ func TestParseStat(t *testing.T) {
 	}
 	for _, bad := range []string{"", "cpu 1 2 3", "cpu a b c d e f g", "intr 1 2 3 4 5 6 7 8"} {
 		if _, _, err := parseStat(bad); err == nil {
-			t.Errorf("%q was read", bad)
+			t.Errorf("parseStat(%q) succeeded, want an error", bad)
 		}
 	}
 }
 
-// A host that was busy all the time is busy, however short the time is that was looked at.
+// TestCPUUsage checks that the average starts at 0 and does not exceed 100.
 func TestBusy(t *testing.T) {
 	var b Busy
 	now := time.Now()
 	if n, err := b.Percent(now); n != 0 || err != nil {
 		t.Fatalf("%d, %v", n, err)
 	}
-	b.work, b.all = 0, 0 // since the host has started
+	b.work, b.all = 0, 0 // Sample the whole time since boot.
 	n, err := b.Percent(now.Add(2 * busyOver))
 	if err != nil || n > 100 {
 		t.Errorf("%d, %v", n, err)

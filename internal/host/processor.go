@@ -6,8 +6,8 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// Processor is the level of x86-64 that this host's processors have, and what they are called.
-// Unspecified for others.
+// Processor returns the x86-64 microarchitecture level and the brand name of the host's CPUs. The
+// level is unspecified on other architectures.
 func Processor() (argonv1.CpuLevel, string) {
 	level := cpuid.CPU.X64Level()
 	if level == 0 {

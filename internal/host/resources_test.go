@@ -17,7 +17,7 @@ func TestMeminfo(t *testing.T) {
 	}
 	for _, bad := range []string{"", "MemTotal: x kB", "MemTotal: 99999999999999999999 kB"} {
 		if _, _, err := parseMeminfo([]byte(bad)); err == nil {
-			t.Errorf("%q was taken", bad)
+			t.Errorf("parseMeminfo(%q) succeeded, want an error", bad)
 		}
 	}
 	dir := t.TempDir()
@@ -28,17 +28,17 @@ func TestMeminfo(t *testing.T) {
 	capacity, used, err := has.Measure()
 	if err != nil || capacity.GetCpus() == 0 || capacity.GetMemoryBytes() == 0 || capacity.GetDiskBytes() == 0 ||
 		used.GetMemoryBytes() > capacity.GetMemoryBytes() || used.GetDiskBytes() > capacity.GetDiskBytes() {
-		t.Errorf("of %v are used %v, %v", capacity, used, err)
+		t.Errorf("capacity %v, used %v, err %v", capacity, used, err)
 	}
 	file, largest := filepath.Join(dir, "file"), int64(capacity.GetLargestFileBytes())
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if err := os.Truncate(file, largest); err != nil {
-		t.Errorf("a file can have %d bytes: %v", largest, err)
+		t.Errorf("truncate to the reported maximum of %d bytes: %v", largest, err)
 	}
 	if err := os.Truncate(file, largest+1<<20); err == nil {
-		t.Errorf("a file can have more than %d bytes", largest)
+		t.Errorf("truncate beyond the reported maximum of %d bytes succeeded", largest)
 	}
 }
 

@@ -2,23 +2,23 @@ package host
 
 import "time"
 
-// Rates tells how fast each of several counters has grown lately. The zero value is ready. Not safe
-// for concurrent use.
+// Rates tracks the moving average rates of several counters. The zero value is ready to use. It is
+// not safe for concurrent use.
 type Rates struct{ seen map[string]counted }
 
 type counted struct {
 	count     uint64
-	first, at time.Time // when it was seen for the first and for the last time
+	first, at time.Time // times of the first and the latest sample
 	rate      float64
 }
 
-// PerSecond takes counters, by any name, and returns by how much each grew in a second, on average
-// over busyOver or since it was seen first.
+// PerSecond samples the named counters and returns the rate per second of each, averaged over
+// averagingWindow or since the counter was first seen.
 func (r *Rates) PerSecond(now time.Time, counts map[string]uint64) map[string]float64 {
 	next, rates := map[string]counted{}, map[string]float64{}
 	for id, n := range counts {
 		was, known := r.seen[id]
-		if !known || n < was.count { // it was started again
+		if !known || n < was.count { // The counter is new or was reset.
 			next[id] = counted{count: n, first: now, at: now}
 			continue
 		}
@@ -33,12 +33,12 @@ func (r *Rates) PerSecond(now time.Time, counts map[string]uint64) map[string]fl
 	return rates
 }
 
-// Work tells how busy each of several workloads has kept the processors lately. The zero value is
-// ready. Not safe for concurrent use.
+// WorkloadCPU tracks a moving average of the CPU usage of several workloads. The zero value is
+// ready to use. It is not safe for concurrent use.
 type Work struct{ rates Rates }
 
-// Percent takes how long processors have worked for each, by any name, and returns in hundredths of
-// one how busy they were with it, on average over busyOver or since it was seen first.
+// Percent samples the cumulative CPU time of the named workloads. It returns their usage as a
+// percentage of one CPU, averaged over averagingWindow or since the workload was first seen.
 func (w *Work) Percent(now time.Time, used map[string]time.Duration) map[string]uint32 {
 	counts, percent := map[string]uint64{}, map[string]uint32{}
 	for id, u := range used {

@@ -5,7 +5,8 @@ import (
 	"time"
 )
 
-// What works all the time on two processors shows it at once; when it rests, that shows in time.
+// A workload that saturates two CPUs is reported immediately, and its average decays once it is
+// idle.
 func TestWork(t *testing.T) {
 	var w Work
 	now, used := time.Now(), time.Hour
@@ -15,21 +16,21 @@ func TestWork(t *testing.T) {
 		return percent, known
 	}
 	if _, known := look(0, 0); known {
-		t.Error("known at first sight")
+		t.Error("usage reported after the first sample")
 	}
 	for range 3 {
 		if got, _ := look(5*time.Second, 10*time.Second); got != 200 {
-			t.Errorf("at work: %d %%", got)
+			t.Errorf("busy: %d%%, want 200%%", got)
 		}
 	}
 	if got, _ := look(15*time.Second, 0); got != 100 {
-		t.Errorf("half of the time at rest: %d %%", got)
+		t.Errorf("idle half the time: %d%%, want 100%%", got)
 	}
 	if got, _ := look(2*busyOver, 0); got != 0 {
-		t.Errorf("long at rest: %d %%", got)
+		t.Errorf("idle for a long time: %d%%, want 0%%", got)
 	}
 	used = 0
 	if _, known := look(time.Second, time.Second); known {
-		t.Error("another one of the same name is known at first sight")
+		t.Error("usage reported after the first sample of a restarted workload")
 	}
 }

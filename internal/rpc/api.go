@@ -15,11 +15,11 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
 )
 
-// MaxMessage bounds one message, in bytes. Streams carry images in pieces of
-// at most 1 MiB.
+// MaxMessage is the maximum size of a message in bytes. Streams carry images in chunks of at most 1
+// MiB.
 const MaxMessage = 4 << 20
 
-// vncPath is where browsers open a machine's display.
+// vncPath is the path at which browsers open a machine's display.
 const vncPath = "/vnc"
 
 // Local is the server that the API runs on. It is safe for concurrent use.
@@ -32,24 +32,24 @@ type Local interface {
 	Peers() Peers
 }
 
-// API answers every call of this server's API. Safe for concurrent use.
+// API serves all of this server's API calls. It is safe for concurrent use.
 type API struct {
 	local Local
 	log   *slog.Logger
 
 	freezer *volumeops.Freezer
-	// backups has the IDs of the confined servers that are receiving a copy of the catalog.
+	// backups holds the IDs of the confined servers that are receiving a copy of the catalog.
 	backups sync.Map
 	// followers counts the FollowCatalog streams of each confined server.
 	followers peerlimit.Counter
 }
 
-// New makes the API of a server.
+// New returns the API of a server.
 func New(local Local, log *slog.Logger) *API {
 	return &API{local: local, log: log, freezer: volumeops.NewFreezer()}
 }
 
-// Handler is the API for [ForSocket] or [ForTLS].
+// Handler returns the API's HTTP handler, which must be wrapped with [ForSocket] or [ForTLS].
 func (a *API) Handler() http.Handler {
 	mux := http.NewServeMux()
 	options := []connect.HandlerOption{

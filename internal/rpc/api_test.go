@@ -38,8 +38,8 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// world is the API of server "a" over a real catalog. Its agents and
-// controllers are the test itself.
+// world runs the API of server "a" against a real catalog. The test plays the part of the agents
+// and controllers.
 type world struct {
 	t     *testing.T
 	etcd  *catalogtest.Etcd
@@ -63,13 +63,13 @@ type world struct {
 	secrets  argonv1connect.SecretServiceClient
 }
 
-// fakeLocal is a server whose parts a test sets.
+// fakeLocal is a Local whose parts are set by the test.
 type fakeLocal struct {
 	mu    sync.Mutex
 	parts *ops.Parts
 	peers Peers
 	logs  string
-	// first is the server that Init makes a cluster of.
+	// first is the server that Init returns.
 	first *argonv1.Server
 }
 
@@ -106,12 +106,12 @@ func (l *fakeLocal) Introduce(who ops.Caller, _ *argonv1.IntroduceRequest) (*arg
 }
 
 func (l *fakeLocal) Meet(context.Context, []string) ([]*argonv1.ServerEndpoint, error) {
-	return nil, errors.New("nobody answers there")
+	return nil, errors.New("no server responded")
 }
 
 func (l *fakeLocal) Readdress(_ context.Context, address string) error {
 	if address == "192.0.2.1" {
-		return errors.New("it is not an address of this host")
+		return errors.New("not an address of this host")
 	}
 	return nil
 }
@@ -182,7 +182,7 @@ func (w *world) must(err error) {
 	}
 }
 
-// serve makes the clients of a handler.
+// serve starts a server for h and creates the clients.
 func (w *world) serve(h http.Handler) {
 	s := httptest.NewUnstartedServer(h)
 	s.EnableHTTP2 = true
@@ -204,8 +204,8 @@ func (w *world) serve(h http.Handler) {
 	w.secrets = argonv1connect.NewSecretServiceClient(c, s.URL)
 }
 
-// agents carries out what the agents and controllers would, at each change of
-// the catalog: it makes and removes replicas, and removes machines.
+// agents simulates the agents and controllers on every catalog change. It creates and removes
+// replicas, and removes machines.
 func (w *world) agents() {
 	ctx, cancel := context.WithCancel(context.Background())
 	var done sync.WaitGroup
@@ -243,8 +243,8 @@ func (w *world) agentsPass(ctx context.Context, st *catalog.State) {
 	}
 }
 
-// carryOut does what a holder and the agents would with the wishes in a record,
-// except scrubs and detaching, which take their time.
+// reconcileVolume applies a volume's desired state as the primary and the agents would, except for
+// scrubs and detaches, which are slow.
 func carryOut(v *argonv1.Volume) {
 	var all []uint32
 	for _, r := range v.GetReplicas() {
@@ -309,7 +309,7 @@ type fakeVolumes struct {
 	err    error
 	closed chan struct{}
 	facts  ops.ReplicaFacts
-	// disks are what volumes hold, and snapshots what those held, by their ids.
+	// disks and snapshots hold the contents of volumes and snapshots, by ID.
 	disks     map[string]*fakeDisk
 	snapshots map[string]fakeView
 }
@@ -348,11 +348,11 @@ func (c fakeConnection) Close() {
 	}
 }
 
-// fakeDisk is a device in memory.
+// fakeDisk is an in-memory device.
 type fakeDisk struct {
 	mu   sync.Mutex
 	data []byte
-	// fails is what the n-th change from now fails with.
+	// fails is the error returned once the next after requests have succeeded.
 	fails error
 	after int
 }
@@ -375,7 +375,7 @@ func (d *fakeDisk) Submit(r *volume.Request) {
 	r.Done(nil)
 }
 
-// fakeView is a snapshot: regions that differ from zeros are taken for written.
+// fakeView is a snapshot in which nonzero regions count as written.
 type fakeView struct{ data, before []byte }
 
 func (v fakeView) ReadAt(p []byte, off int64) error { copy(p, v.data[off:]); return nil }
@@ -393,8 +393,7 @@ func (v fakeView) Changed(since uint64, off, n, grain int64, bits []byte) error 
 
 func allZero(p []byte) bool { return bytes.Equal(p, make([]byte, len(p))) }
 
-// fakeConsoles has one guest, of machine "M": it says "hello" and then what it
-// is told.
+// fakeConsoles has one console, for machine "M". It prints "hello" and then echoes its input.
 type fakeConsoles struct{}
 
 func (fakeConsoles) Open(_ context.Context, machineID string) (io.ReadWriteCloser, error) {
@@ -405,7 +404,7 @@ func (fakeConsoles) Open(_ context.Context, machineID string) (io.ReadWriteClose
 	return &fakeConsole{PipeReader: r, w: w, first: bytes.NewReader([]byte("hello"))}, nil
 }
 
-// Kept has what machine "N" printed last.
+// Kept returns the last output of machine "N".
 func (fakeConsoles) Kept(machineID string) ([]byte, error) {
 	if machineID != "N" {
 		return nil, os.ErrNotExist
@@ -475,7 +474,7 @@ func TestVolumes(t *testing.T) {
 	wantError(t, err, connect.CodeNotFound, "none")
 	thin, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "thin", SizeBytes: 1 << 40})
 	if err != nil || len(thin.GetWarnings()) != 1 || !strings.Contains(thin.GetWarnings()[0], "may grow to 1.0 TiB") {
-		t.Errorf("a volume larger than the disks: %v, %v", thin, err)
+		t.Errorf("volume larger than the disks: %v, %v", thin, err)
 	}
 	_, err = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "large", SizeBytes: 17 << 40})
 	wantError(t, err, connect.CodeResourceExhausted, "file system")
@@ -514,7 +513,7 @@ func TestConnect(t *testing.T) {
 		t.Fatalf("no URI: %v", stream.Err())
 	}
 	cancel()
-	<-fake.closed // the connection goes with its caller
+	<-fake.closed // The connection is closed when its caller disconnects.
 
 	fake.err = errors.New("volume data is attached on server b")
 	stream, err = w.volumes.ConnectVolume(t.Context(), connect.NewRequest(&argonv1.ConnectVolumeRequest{Name: "data"}))
@@ -549,15 +548,15 @@ func TestPromote(t *testing.T) {
 	wantError(t, err, connect.CodeUnavailable, "connection refused")
 }
 
-// wantError fails unless err has the code and the words; code 0: no error.
-// wantError is for errors of handlers: they have a reason.
+// wantError checks that a handler error has the given code, a matching reason and a message that
+// contains substr. A code of 0 expects no error.
 func wantError(t *testing.T, err error, code connect.Code, says string) {
 	t.Helper()
-	if opErr := (*ops.Error)(nil); errors.As(err, &opErr) { // not through a handler
+	if opErr := (*ops.Error)(nil); errors.As(err, &opErr) { // The error did not pass through a handler.
 		err = toConnect(opErr)
 	}
 	if reason := client.DetailOf(err).GetReason(); code != 0 && errcode.FromReason(reason) != code {
-		t.Errorf("%v: its reason is %v", err, reason)
+		t.Errorf("%v: unexpected reason %v", err, reason)
 	}
 	wantCode(t, err, code, says)
 }
@@ -576,6 +575,6 @@ func wantCode(t *testing.T, err error, code connect.Code, says string) {
 		return
 	}
 	if strings.Contains(coded.Message(), "\n") {
-		t.Errorf("more than one line: %q", coded.Message())
+		t.Errorf("message has more than one line: %q", coded.Message())
 	}
 }

@@ -7,7 +7,8 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// A bus needs no more than a name. What it was filled in with is taken again, and changes nothing.
+// A bus requires only a name. Resubmitting the spec with its defaults filled in is accepted and
+// changes nothing.
 func TestBusIsFilledIn(t *testing.T) {
 	w := newWorld(t)
 	withKeys(w)
@@ -15,12 +16,12 @@ func TestBusIsFilledIn(t *testing.T) {
 	w.must(err)
 	s := made.GetApp().GetApp().GetSpec()
 	if v := s.GetVolumes(); !s.GetSingleton() || len(v) != 1 || v[0].GetName() != "bus-default" || v[0].GetSizeBytes() != 10<<30 || len(s.GetTemplate().GetNetworks()) > 0 {
-		t.Errorf("it is %v", s)
+		t.Errorf("spec = %v", s)
 	}
 	again, err := call(t, w.apps.SetApp, &argonv1.SetAppRequest{Name: "default", Spec: s})
 	w.must(err)
 	if n := again.GetApp().GetApp().GetRevision(); n != 1 {
-		t.Errorf("the same again is revision %d", n)
+		t.Errorf("revision after resubmitting the same spec = %d, want 1", n)
 	}
 }
 
@@ -48,7 +49,7 @@ func TestNoBus(t *testing.T) {
 	} {
 		_, err := call(t, w.apps.CreateApp, &argonv1.CreateAppRequest{Name: "b", Spec: busSpec(change)})
 		if err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%v, not %s", err, want)
+			t.Errorf("got %v, want %s", err, want)
 		}
 	}
 }

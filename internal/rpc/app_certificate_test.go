@@ -27,7 +27,7 @@ func TestConfinedServerActsOnlyForItsCopies(t *testing.T) {
 		_, err := call(t, b.apps.SignAppCertificate, &argonv1.SignAppCertificateRequest{MachineId: id})
 		wantError(t, err, want, "")
 		if account := apps.AccountOn(w.view.State(), id, "B"); (account != "") != (want == 0) {
-			t.Errorf("copy %s: a tunnel from server B gets NATS account %q", id, account)
+			t.Errorf("instance %s: a tunnel from server B gets NATS account %q", id, account)
 		}
 	}
 }

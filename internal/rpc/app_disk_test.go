@@ -10,8 +10,8 @@ import (
 	"github.com/argon-cluster/argon/internal/image"
 )
 
-// What can't boot a program's disk is refused before a machine is made, and so is what no disk can
-// be made of.
+// A spec that cannot boot an app disk is rejected before the machine is created, and so is a source
+// from which no app disk can be built.
 func TestAppDisk(t *testing.T) {
 	w := newWorld(t)
 	for name, format := range map[string]image.Format{"app-disk": image.AppDisk, "debian": image.QCOW2, "app": image.App} {

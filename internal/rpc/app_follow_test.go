@@ -15,7 +15,7 @@ import (
 	"github.com/argon-cluster/argon/internal/host/logfile"
 )
 
-// talking are copies that print where they are.
+// loggingInstances fakes instances that log the name of their server.
 type talking struct {
 	ops.Copies
 	at string
@@ -38,8 +38,8 @@ func (p appPeer) Apps(string) (argonv1connect.AppServiceClient, error) {
 	return p.apps, nil
 }
 
-// Who follows a program hears its copies also when they have gone elsewhere, and those that are
-// made later; and no more when it is removed.
+// Following an app's log continues when an instance moves to another server, includes instances
+// created later, and ends when the app is removed.
 func TestFollowCopies(t *testing.T) {
 	w := newWorld(t)
 	there := *w.parts
@@ -63,7 +63,7 @@ func TestFollowCopies(t *testing.T) {
 	hears := func(number uint32, want string) {
 		t.Helper()
 		if !stream.Receive() || stream.Msg().GetInstance() != number || string(stream.Msg().GetLine()) != want {
-			t.Fatalf("heard %v, %v; want %q of copy %d", stream.Msg(), stream.Err(), want, number)
+			t.Fatalf("received %v, %v; want %q from instance %d", stream.Msg(), stream.Err(), want, number)
 		}
 	}
 	hears(1, "on a")
@@ -86,6 +86,6 @@ func TestFollowCopies(t *testing.T) {
 	w.must(w.view.Sync(t.Context()))
 	w.must(w.store.Apps.Delete(t.Context(), w.view.State().Apps.Get("G")))
 	if stream.Receive() || stream.Err() != nil {
-		t.Errorf("it goes on: %v, %v", stream.Msg(), stream.Err())
+		t.Errorf("stream did not end cleanly: %v, %v", stream.Msg(), stream.Err())
 	}
 }

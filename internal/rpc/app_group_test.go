@@ -74,6 +74,6 @@ func TestMessagingGroupNeedsConsent(t *testing.T) {
 		}
 	}
 	if revision := get("shop").GetRevision(); revision != 1 {
-		t.Errorf("a change of consent replaced the copies: revision %d", revision)
+		t.Errorf("a change of consent replaced the instances: revision %d", revision)
 	}
 }

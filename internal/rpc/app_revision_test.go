@@ -67,10 +67,10 @@ func TestCopyOnLostServerIsNotCounted(t *testing.T) {
 	w.must(w.view.Sync(t.Context()))
 	st := w.view.State().Clone()
 	if got := appops.AppView(st, g).GetHealthy(); got != 1 {
-		t.Errorf("%d healthy copies, want 1", got)
+		t.Errorf("%d healthy instances, want 1", got)
 	}
 	st.Leases.Delete("A")
 	if got := appops.AppView(st, g).GetHealthy(); got != 0 {
-		t.Errorf("%d healthy copies after the server's lease expired, want 0", got)
+		t.Errorf("%d healthy instances after the server's lease expired, want 0", got)
 	}
 }

@@ -30,7 +30,8 @@ func dbSpec() *argonv1.AppSpec {
 	}
 }
 
-// worldWithApp has the program "db", whose only copy "db" runs on server a with the volume "data".
+// worldWithApp returns a world with the app "db", whose only instance "db" runs on server a with
+// the volume "data".
 func worldWithApp(t *testing.T) (w *world, volumeID string) {
 	w = newWorld(t)
 	withKeys(w)
@@ -54,8 +55,8 @@ func worldWithApp(t *testing.T) (w *world, volumeID string) {
 	return w, volumeID
 }
 
-// Every method of MachineService that names a machine rejects a program's copy, unless it only
-// reads the record. New methods are found by reflection.
+// Every method of MachineService that names a machine rejects an app instance, unless it only reads
+// the record. New methods are found by reflection.
 func TestMachineMethodsRejectCopies(t *testing.T) {
 	w, _ := worldWithApp(t)
 	server := httptest.NewUnstartedServer(ForSocket(New(w.local, w.parts.Log).Handler()))

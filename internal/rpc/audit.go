@@ -14,14 +14,15 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
-// This file writes down who has asked for what. Of a request it keeps only the name of what that is
-// about, and of a failure nothing: both may hold secrets.
+// This file writes the audit log. An entry records only the name of the request's subject and
+// whether the call failed, because requests and error messages may contain secrets.
 
-// auditWithin bounds how long a call waits for that. Some calls are for a cluster whose catalog is away.
+// auditTimeout bounds how long a call waits for its audit entry to be written. Some calls must work
+// while the catalog is unavailable.
 const auditWithin = time.Second
 
-// audit records a call of an administrator or a client, unless it only looks. The server's log has
-// it, too: also when the catalog does not take it.
+// audit records a call by an administrator or a client, unless it is read-only. The entry also goes
+// to the server's log, even if the catalog write fails.
 func (a *API) audit(ctx context.Context, procedure string, request any, failed error) {
 	c, p := ops.CallerFrom(ctx), a.local.Parts()
 	if p == nil || c.Kind != ops.Admin && c.Kind != ops.Client || !audited(procedure) || p.View.State() == nil {
@@ -30,7 +31,7 @@ func (a *API) audit(ctx context.Context, procedure string, request any, failed e
 	who := ops.CallerName(p.View.State(), p.EntryServer(ctx), c)
 	e := &argonv1.Event{
 		Severity: argonv1.Severity_SEVERITY_INFO, Kind: record.AuditKind, ServerId: p.EntryServer(ctx),
-		Reason: path.Base(procedure), Message: "asked by " + who,
+		Reason: path.Base(procedure), Message: "requested by " + who,
 	}
 	if m, ok := request.(proto.Message); ok {
 		e.SubjectName = subjectOf(m.ProtoReflect())
@@ -45,7 +46,8 @@ func (a *API) audit(ctx context.Context, procedure string, request any, failed e
 	a.log.Info("audit", "call", e.GetReason(), "name", e.GetSubjectName(), "by", who, "failed", failed != nil, "recorded", recorded)
 }
 
-// subjectOf is the name of what a request is about, fit to be printed; empty if it has none.
+// subjectOf returns the escaped name of the object that a request refers to, or "" if there is
+// none.
 func subjectOf(request protoreflect.Message) string {
 	for _, name := range []protoreflect.Name{"name", "machine", "volume", "client", "server", "header"} {
 		switch f := request.Descriptor().Fields().ByName(name); {

@@ -11,7 +11,8 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// Changes and consoles are recorded with who asked, page by page and apart from events. Looking is not.
+// Mutations and console sessions are audited with their caller, but reads are not. The audit log is
+// paginated and separate from the events.
 func TestAudit(t *testing.T) {
 	w, ctx := newWorld(t), t.Context()
 	alice := w.asClient("1", "alice")
@@ -34,10 +35,10 @@ func TestAudit(t *testing.T) {
 		e := res.Msg.GetEvents()[0]
 		got, req.PageToken = append(got, e.GetReason()+" "+e.GetSubjectName()+" "+e.GetMessage()), res.Msg.GetNextPageToken()
 	}
-	if want := []string{`RemoveMachine db\n asked by client alice; failed`, "Console web asked by client alice"}; !slices.Equal(got, want) {
+	if want := []string{`RemoveMachine db\n requested by client alice; failed`, "Console web requested by client alice"}; !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 	if mixed, err := w.store.Events.List(ctx, 0, catalog.EventFilter{Kind: record.AuditKind}); err != nil || len(mixed) > 0 {
-		t.Errorf("among the events: %v, %v", mixed, err)
+		t.Errorf("audit entries among the events: %v, %v", mixed, err)
 	}
 }

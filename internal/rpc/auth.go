@@ -15,7 +15,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops/clusterops"
 )
 
-// ForSocket marks every call as the local administrator's.
+// ForSocket attributes every call to the local administrator.
 func ForSocket(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		h.ServeHTTP(w, r.WithContext(ops.WithCaller(r.Context(), ops.Caller{Kind: ops.Admin})))
@@ -23,23 +23,23 @@ func ForSocket(h http.Handler) http.Handler {
 }
 
 const (
-	// maxAdmission bounds what somebody without a certificate may send, in bytes,
-	// and admissionWithin how long that may take.
+	// maxAdmission limits the request size in bytes for a caller without a certificate, and
+	// admissionTimeout limits the time to send the request.
 	maxAdmission    = 64 << 10
 	admissionWithin = 20 * time.Second
 )
 
-// ForTLS marks every call with who its certificate says it is from. The TLS
-// layer has checked the certificate against the cluster's authority. Who has
-// none can ask for admission, briefly, or fetch what a new server needs, with a
-// token, and a server for a new certificate; nothing else of theirs is read.
+// ForTLS attributes every call to the identity in its client certificate, which the TLS layer has
+// verified against the cluster CA. A caller without a certificate may only request admission,
+// download the installer with a token or, as a server, renew its certificate. Those requests are
+// limited in size and duration, and all others are rejected unread.
 func ForTLS(h http.Handler, identify func(tls.ConnectionState) (ops.Caller, error)) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		var c ops.Caller
 		if r.TLS != nil && len(r.TLS.PeerCertificates) > 0 {
 			var err error
 			if c, err = identify(*r.TLS); err != nil {
-				http.Error(w, "the certificate is not one of this cluster", http.StatusForbidden)
+				http.Error(w, "certificate does not belong to this cluster", http.StatusForbidden)
 				return
 			}
 			if c, err = vouchedFor(c, r.Header.Get(vouched)); err != nil {
@@ -53,38 +53,38 @@ func ForTLS(h http.Handler, identify func(tls.ConnectionState) (ops.Caller, erro
 				return
 			}
 			r.Body = http.MaxBytesReader(w, r.Body, maxAdmission)
-			// That it can't be set shows in nothing worse than a slow call.
+			// If the deadline cannot be set, the worst outcome is a slow call.
 			_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(admissionWithin))
 		}
 		h.ServeHTTP(w, r.WithContext(ops.WithCaller(r.Context(), c)))
 	})
 }
 
-// forNobody reports whether what is asked for needs no certificate.
+// allowsAnonymous reports whether path may be requested without a certificate.
 func forNobody(path string) bool {
 	return permissionOf(path).GetAudience() == argonv1.Audience_AUDIENCE_ANYONE || strings.HasPrefix(path, clusterops.InstallPath)
 }
 
-// refuse answers a request without reading it, in the words of its protocol.
+// refuse rejects a request without reading it, using the error format of its protocol.
 func refuse(w http.ResponseWriter, r *http.Request, err *connect.Error) {
 	if answer := connect.NewErrorWriter(); answer.IsSupported(r) {
-		_ = answer.Write(w, r, err) // the caller is gone
+		_ = answer.Write(w, r, err) // This fails only if the caller has disconnected.
 		return
 	}
 	http.Error(w, err.Message(), webStatus(err.Code()))
 }
 
 func errNobody() *ops.Error {
-	return ops.Errorf(ops.ReasonNoCertificate, "a client certificate is needed: make one with `argon client create` on a server")
+	return ops.Errorf(ops.ReasonNoCertificate, "client certificate required; create one with `argon client create` on a server")
 }
 
-// stillKnown reports whether the records have the server with this certificate.
+// stillKnown reports whether the catalog has the calling server with this certificate serial.
 func stillKnown(st *catalog.State, c ops.Caller) bool {
 	s := st.Servers.Get(c.ID)
 	return s != nil && s.GetCertificateSerial() == c.Serial
 }
 
-// interceptor authorizes each call and gives each error its code.
+// interceptor authorizes each call and maps each error to its Connect code.
 type interceptor struct{ api *API }
 
 func (i interceptor) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {

@@ -77,8 +77,8 @@ func TestWhoMayCall(t *testing.T) {
 	}
 }
 
-// Servers that wait for a majority meet all the same: without it they may not find
-// each other.
+// Servers that are waiting for quorum can still exchange introductions, which they may need in
+// order to find each other.
 func TestIntroductionsNeedNoCatalog(t *testing.T) {
 	api := New(&fakeLocal{}, slog.New(slog.DiscardHandler))
 	for _, c := range []struct {
@@ -90,7 +90,7 @@ func TestIntroductionsNeedNoCatalog(t *testing.T) {
 	}
 }
 
-// A server that joined a moment ago is known, whatever the view shows.
+// A server that has just joined is recognized even if the view is stale.
 func TestNewServerMayCall(t *testing.T) {
 	w := newWorld(t)
 	late := *w.parts
@@ -111,7 +111,7 @@ func TestNewServerMayCall(t *testing.T) {
 	wantError(t, api.authorize(ctx, argonv1connect.MachineServiceConsoleProcedure), 0, "")
 }
 
-// strangers serves the API to callers without a certificate.
+// anonymousServer serves the API to callers without a certificate.
 func (w *world) strangers() *httptest.Server {
 	s := httptest.NewUnstartedServer(ForTLS(New(w.local, slog.New(slog.DiscardHandler)).Handler(), func(tls.ConnectionState) (ops.Caller, error) {
 		return ops.Caller{}, errors.New("no certificate was sent")
@@ -122,7 +122,7 @@ func (w *world) strangers() *httptest.Server {
 	return s
 }
 
-// procedures are all there are, and what a caller says to call them.
+// procedures returns every procedure with the content type needed to call it.
 func procedures() map[string]string {
 	all := map[string]string{}
 	protoregistry.GlobalFiles.RangeFilesByPackage("argon.v1", func(file protoreflect.FileDescriptor) bool {
@@ -145,14 +145,14 @@ func contentType(m protoreflect.MethodDescriptor) string {
 	return "application/json"
 }
 
-// Without a certificate nothing can be called but what brings its own credential, and nothing of what is
-// sent is waited for.
+// Without a certificate, only procedures that carry their own credential can be called. Other calls
+// are rejected without waiting for the request body.
 func TestStrangers(t *testing.T) {
 	w := newWorld(t)
 	s := w.strangers()
 	all := procedures()
 	if all[argonv1connect.MachineServiceConsoleProcedure] == "" || len(all) < 40 {
-		t.Fatalf("only %d procedures are known", len(all))
+		t.Fatalf("found only %d procedures", len(all))
 	}
 	all["/vnc"], all["/nothing"] = "", ""
 	for procedure, contentType := range all {
@@ -176,7 +176,7 @@ func TestStrangers(t *testing.T) {
 	}
 }
 
-// A stranger's request for admission is bounded.
+// The size of an anonymous admission request is limited.
 func TestAdmissionIsBounded(t *testing.T) {
 	w := newWorld(t)
 	s := w.strangers()

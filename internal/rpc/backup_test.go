@@ -40,7 +40,7 @@ func TestConfinedServerGetsOneBackupAtATime(t *testing.T) {
 	first, err := begin()
 	w.must(err)
 	if _, err := begin(); err == nil {
-		t.Error("a second backup began during the first")
+		t.Error("a second backup started during the first")
 	}
 	close(held.release)
 	for first.Receive() {

@@ -20,18 +20,19 @@ func (w *world) showBalance(asIfRun bool) *argonv1.ShowBalanceResponse {
 	return res
 }
 
-// What is pinned is shown as that, and neither counts as moved nor takes the place of what does move.
+// A pinned machine is reported as skipped. It does not count as moved and does not displace a
+// machine that can move.
 func TestBalanceIsOfWhatWillMove(t *testing.T) {
 	w := newWorld(t)
 	w.runs("pinned-1", sized(1024, argonv1.RebalancePolicy_REBALANCE_POLICY_NEVER))
 	w.runs("pinned-2", sized(1024, argonv1.RebalancePolicy_REBALANCE_POLICY_NEVER))
 	shown := w.showBalance(false)
 	if moves := shown.GetMoves(); len(moves) != 1 || moves[0].GetSkipReason() != "it is pinned" || shown.GetScoreAfter() != shown.GetScore() {
-		t.Errorf("all is pinned: %v", shown)
+		t.Errorf("all machines pinned: %v", shown)
 	}
 	ran, err := call(t, w.cluster.RunBalance, &argonv1.RunBalanceRequest{})
 	if err != nil || len(ran.GetMoves()) > 0 || w.showBalance(false).GetRunning() != nil {
-		t.Errorf("all is pinned, and there is to move %v, %v", ran, err)
+		t.Errorf("all machines pinned: RunBalance = %v, %v; want no moves", ran, err)
 	}
 
 	w.runs("free", sized(2048, argonv1.RebalancePolicy_REBALANCE_POLICY_UNSPECIFIED))
@@ -39,7 +40,7 @@ func TestBalanceIsOfWhatWillMove(t *testing.T) {
 		shown = w.showBalance(asIfRun)
 		if moves := shown.GetMoves(); len(moves) != 1 || moves[0].GetMachineName() != "free" || moves[0].GetSkipReason() != "" != stays ||
 			shown.GetScoreAfter() >= shown.GetScore() || shown.GetRunning() != nil {
-			t.Errorf("as if run: %v: %v", asIfRun, shown)
+			t.Errorf("AssumeRequested=%v: %v", asIfRun, shown)
 		}
 	}
 
@@ -47,9 +48,9 @@ func TestBalanceIsOfWhatWillMove(t *testing.T) {
 	w.parts.Lost = func() map[string]time.Time { return map[string]time.Time{"B": since} }
 	ran, err = call(t, w.cluster.RunBalance, &argonv1.RunBalanceRequest{})
 	if err != nil || len(ran.GetMoves()) != 1 || ran.GetMoves()[0].GetMachineName() != "free" || !strings.Contains(ran.GetBlockedReason(), "server b is lost") {
-		t.Errorf("there is to move %v, %v", ran, err)
+		t.Errorf("RunBalance = %v, %v", ran, err)
 	}
 	if shown = w.showBalance(false); shown.GetRunning() == nil || shown.GetBlockedReason() != ran.GetBlockedReason() || shown.GetMoves()[0].GetSkipReason() != "" {
-		t.Errorf("after the order: %v", shown)
+		t.Errorf("after RunBalance: %v", shown)
 	}
 }

@@ -10,7 +10,8 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
-// TestSetNetwork: what changes of a LAN leaves nobody out who is in it, and is in nobody's way.
+// TestSetNetwork checks that a change to a bridged network cannot exclude or conflict with
+// addresses in use.
 func TestSetNetwork(t *testing.T) {
 	w := newWorld(t)
 	w.office("web@shop", "desk@office")
@@ -27,7 +28,7 @@ func TestSetNetwork(t *testing.T) {
 	}
 	res, err := call(t, w.networks.CreateNetwork, &argonv1.CreateNetworkRequest{Name: "lab", Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Bridged{Bridged: lab}}})
 	if w.must(err); strings.Contains(res.String(), "secret") {
-		t.Errorf("it tells the router's password: %v", res)
+		t.Errorf("response leaks the BGP password: %v", res)
 	}
 	for name, at := range map[string]string{"low": "192.0.2.20", "high": "192.0.2.105"} {
 		_, err := call(t, w.machines.CreateMachine, joins(name, "lab="+at))
@@ -42,24 +43,24 @@ func TestSetNetwork(t *testing.T) {
 		want          argonv1.ErrorReason
 		says          string
 	}{
-		{"without a machine's address", "lab", &argonv1.Bridged{Range: "192.0.2.100-192.0.2.104"}, "bridged.range", ops.ReasonInUse, "machine high has 192.0.2.105"},
-		{"with one that follows", "lab", &argonv1.Bridged{Range: "192.0.2.50-192.0.2.110"}, "bridged.range", ops.ReasonInUse, "floating-ip near has 192.0.2.50"},
-		{"outside of its subnet", "lab", &argonv1.Bridged{Range: "192.0.2.100-192.0.3.110"}, "bridged.range", ops.ReasonInvalid, "192.0.3.110 is not in"},
+		{"range excludes a machine's address", "lab", &argonv1.Bridged{Range: "192.0.2.100-192.0.2.104"}, "bridged.range", ops.ReasonInUse, "machine high has 192.0.2.105"},
+		{"range includes a floating IP", "lab", &argonv1.Bridged{Range: "192.0.2.50-192.0.2.110"}, "bridged.range", ops.ReasonInUse, "floating-ip near has 192.0.2.50"},
+		{"range outside the subnet", "lab", &argonv1.Bridged{Range: "192.0.2.100-192.0.3.110"}, "bridged.range", ops.ReasonInvalid, "192.0.3.110 is not in"},
 		{"no range", "lab", nil, "bridged.range", ops.ReasonInvalid, "which are free"},
-		{"a gateway outside", "lab", &argonv1.Bridged{Gateway: "192.0.3.1"}, "bridged.gateway", ops.ReasonInvalid, "192.0.3.1 is not in"},
-		{"a machine's", "lab", &argonv1.Bridged{Gateway: "192.0.2.20"}, "bridged.gateway", ops.ReasonInUse, "machine low has 192.0.2.20"},
-		{"one that follows", "lab", &argonv1.Bridged{Gateway: "192.0.2.50"}, "bridged.gateway", ops.ReasonInUse, "floating-ip near is 192.0.2.50"},
-		{"no router, which an address needs", "lab", nil, "bridged.bgp_peer", ops.ReasonInUse, "floating-ip far"},
+		{"gateway outside the subnet", "lab", &argonv1.Bridged{Gateway: "192.0.3.1"}, "bridged.gateway", ops.ReasonInvalid, "192.0.3.1 is not in"},
+		{"gateway is a machine's address", "lab", &argonv1.Bridged{Gateway: "192.0.2.20"}, "bridged.gateway", ops.ReasonInUse, "machine low has 192.0.2.20"},
+		{"gateway is a floating IP", "lab", &argonv1.Bridged{Gateway: "192.0.2.50"}, "bridged.gateway", ops.ReasonInUse, "floating-ip near is 192.0.2.50"},
+		{"remove a BGP peer that a floating IP needs", "lab", nil, "bridged.bgp_peer", ops.ReasonInUse, "floating-ip far"},
 		{"no AS", "lab", &argonv1.Bridged{BgpPeer: &argonv1.BgpPeer{Address: "192.0.2.1"}}, "bridged.bgp_peer", ops.ReasonInvalid, "which AS"},
-		{"another bridge", "lab", &argonv1.Bridged{Bridge: "br0"}, "bridged.bridge", ops.ReasonInvalid, "can't be changed"},
-		{"another kind", "shop", &argonv1.Bridged{Gateway: "192.0.2.1"}, "bridged.gateway", ops.ReasonInvalid, "--bridge"},
-		{"addresses from others", "office", &argonv1.Bridged{Gateway: "192.0.2.1"}, "bridged.gateway", ops.ReasonInvalid, "from others"},
-		{"no network", "none", nil, "bridged.gateway", ops.ReasonNotFound, "none"},
-		{"more addresses", "lab", &argonv1.Bridged{Range: "192.0.2.90-192.0.2.120"}, "bridged.range", 0, ""},
-		{"a password too long", "lab", &argonv1.Bridged{BgpPeer: &argonv1.BgpPeer{Password: strings.Repeat("x", 81)}}, "bridged.bgp_peer.password", ops.ReasonInvalid, "80 bytes"},
-		{"too far", "lab", &argonv1.Bridged{BgpPeer: &argonv1.BgpPeer{Hops: 256}}, "bridged.bgp_peer.hops", ops.ReasonInvalid, "255 hops"},
-		{"another router", "lab", &argonv1.Bridged{BgpPeer: &argonv1.BgpPeer{Address: "2001:db8::1"}}, "bridged.bgp_peer.address", 0, ""},
-		{"another AS", "lab", &argonv1.Bridged{BgpPeer: &argonv1.BgpPeer{As: 64513}}, "bridged.bgp_peer.as", 0, ""},
+		{"change the bridge", "lab", &argonv1.Bridged{Bridge: "br0"}, "bridged.bridge", ops.ReasonInvalid, "can't be changed"},
+		{"not a bridged network", "shop", &argonv1.Bridged{Gateway: "192.0.2.1"}, "bridged.gateway", ops.ReasonInvalid, "--bridge"},
+		{"externally managed addresses", "office", &argonv1.Bridged{Gateway: "192.0.2.1"}, "bridged.gateway", ops.ReasonInvalid, "from others"},
+		{"unknown network", "none", nil, "bridged.gateway", ops.ReasonNotFound, "none"},
+		{"extend the range", "lab", &argonv1.Bridged{Range: "192.0.2.90-192.0.2.120"}, "bridged.range", 0, ""},
+		{"password too long", "lab", &argonv1.Bridged{BgpPeer: &argonv1.BgpPeer{Password: strings.Repeat("x", 81)}}, "bridged.bgp_peer.password", ops.ReasonInvalid, "80 bytes"},
+		{"too many hops", "lab", &argonv1.Bridged{BgpPeer: &argonv1.BgpPeer{Hops: 256}}, "bridged.bgp_peer.hops", ops.ReasonInvalid, "255 hops"},
+		{"change the peer address", "lab", &argonv1.Bridged{BgpPeer: &argonv1.BgpPeer{Address: "2001:db8::1"}}, "bridged.bgp_peer.address", 0, ""},
+		{"change the AS", "lab", &argonv1.Bridged{BgpPeer: &argonv1.BgpPeer{As: 64513}}, "bridged.bgp_peer.as", 0, ""},
 		{"no gateway", "lab", nil, "bridged.gateway", 0, ""},
 	} {
 		_, err := call(t, w.networks.SetNetwork, &argonv1.SetNetworkRequest{
@@ -73,11 +74,11 @@ func TestSetNetwork(t *testing.T) {
 	n, err := w.store.Networks.ByName(t.Context(), "lab")
 	w.must(err)
 	if got := n.GetSpec().GetBridged(); got.GetRange() != "192.0.2.90-192.0.2.120" || got.GetGateway() != "" || got.GetBgpPeer().String() != peer.String() || got.GetBridge() != "br1" {
-		t.Errorf("it has become %v", got)
+		t.Errorf("bridged spec = %v", got)
 	}
 }
 
-// TestRenameNetwork: the old name is free, and machines are where they were.
+// TestRenameNetwork checks that a rename frees the old name and keeps the machines attached.
 func TestRenameNetwork(t *testing.T) {
 	w := newWorld(t)
 	w.office("web@shop")
@@ -87,17 +88,17 @@ func TestRenameNetwork(t *testing.T) {
 	}
 	for to, want := range map[string]argonv1.ErrorReason{"office": ops.ReasonExists, "user": ops.ReasonInvalid, "a b": ops.ReasonInvalid} {
 		if err := rename("shop", to); whyNot(err) != want {
-			t.Errorf("it is called %s: %v, want %v", to, err, want)
+			t.Errorf("rename to %s: %v, want %v", to, err, want)
 		}
 	}
 	w.must(rename("shop", "shop"))
 	w.must(rename("shop", "store"))
 	res, err := call(t, w.networks.GetNetwork, &argonv1.GetNetworkRequest{Name: "store"})
 	if err != nil || len(res.GetMembers()) != 1 {
-		t.Errorf("in store there are %v, %v", res.GetMembers(), err)
+		t.Errorf("members after rename: %v, %v", res.GetMembers(), err)
 	}
 	if err := rename("shop", "other"); whyNot(err) != ops.ReasonNotFound {
-		t.Errorf("what is called store now: %v", err)
+		t.Errorf("rename by the old name: %v", err)
 	}
 	_, err = call(t, w.networks.CreateNetwork, &argonv1.CreateNetworkRequest{Name: "shop"})
 	w.must(err)

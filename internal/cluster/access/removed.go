@@ -15,15 +15,17 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/internal/loop"
 )
 
-// This file: a server that was removed gets nothing from a voter's etcds, whatever its certificate says, and
-// also on streams that it has opened before. The refusal is how it finds out (docs/decisions/0053).
+// This file denies a removed server all access to a voter's etcds, regardless of its certificate
+// and including streams that are already open. The rejection is how the server learns that it was
+// removed (docs/decisions/0053).
 
 // RevokedSerial replaces the certificate serial number in the record of a server that is being removed
 // by force. The server is then refused everywhere, as if it had no record.
 const RevokedSerial = "revoked"
 
-// membersOnly are the guards that keep removed servers out of an etcd of self. That one is let in: it has the
-// files anyway, and to look for newer records it would ask itself again and again.
+// membersOnly returns the interceptors that reject removed servers. self is the ID of the server
+// that runs the etcd. It is always allowed, because it has the data files anyway and because
+// fetching newer records would make it call itself recursively.
 func (c *Policy) membersOnly(self string) []grpc.ServerOption {
 	unary := func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
 		if who, _ := caller(ctx); who != self {
@@ -46,7 +48,8 @@ func (c *Policy) membersOnly(self string) []grpc.ServerOption {
 	return []grpc.ServerOption{grpc.ChainUnaryInterceptor(unary), grpc.ChainStreamInterceptor(stream)}
 }
 
-// CheckMember refuses a server that the newest records don't know. One that has just joined is in those.
+// CheckMember rejects a server that is absent from the latest records. It brings the view up to
+// date first, so a server that has just joined is accepted.
 func (c *Policy) CheckMember(ctx context.Context, serverID string) error {
 	if c.Knows(ctx, serverID) {
 		return nil
@@ -57,8 +60,8 @@ func (c *Policy) CheckMember(ctx context.Context, serverID string) error {
 	return etcd.ErrRemovedServer
 }
 
-// Knows reports whether a server is in this voter's records. One that is still a member of the catalog's
-// etcd is known too: it may have to see to its successor.
+// Knows reports whether a server is in this voter's records. A server that is still a member of the
+// catalog etcd also counts, because it may have to hand over to its successor.
 func (c *Policy) Knows(ctx context.Context, serverID string) bool {
 	st := c.State()
 	if st != nil && st.Servers.Has(serverID) {
@@ -72,20 +75,20 @@ func (c *Policy) Knows(ctx context.Context, serverID string) bool {
 	if c.isEtcdMember(serverID) {
 		return true
 	}
-	if st != nil || loop.IsClosed(server.StoppingNotify()) { // etcd panics when it is read after its end
+	if st != nil || loop.IsClosed(server.StoppingNotify()) { // etcd panics if it is read after it has stopped.
 		return false
 	}
-	// A voter that has just started has no view yet, and the others need it all the same.
+	// A voter that has just started has no view yet, but the other servers already need it.
 	res, err := server.KV().Range(ctx, catalog.ServerKey(serverID), nil, mvcc.RangeOptions{Limit: 1})
 	return err == nil && len(res.KVs) > 0
 }
 
-// isEtcdMember reports whether a server is a member of the catalog's etcd, as this voter knows it.
+// isEtcdMember reports whether a server is a member of the catalog etcd, according to this voter.
 func (c *Policy) isEtcdMember(serverID string) bool {
 	return c.etcd.Load().HasMember(serverID)
 }
 
-// memberStream ends with the first message after its server was removed.
+// memberStream is a stream that fails on the first message after the calling server is removed.
 type memberStream struct {
 	grpc.ServerStream
 	end         context.CancelFunc
@@ -101,7 +104,7 @@ func (s memberStream) RecvMsg(m any) error {
 	}
 	err := s.confinement.CheckMember(s.Context(), s.who)
 	if s.renewals && errors.Is(err, etcd.ErrRemovedServer) {
-		return rpctypes.ErrGRPCLeaseNotFound // it then asks for another lease, and is told why it gets none
+		return rpctypes.ErrGRPCLeaseNotFound // The server then requests a new lease and gets the real reason.
 	}
 	return err
 }
@@ -109,7 +112,7 @@ func (s memberStream) RecvMsg(m any) error {
 // SendMsg implements grpc.ServerStream.
 func (s memberStream) SendMsg(m any) error {
 	if err := s.confinement.CheckMember(s.Context(), s.who); err != nil {
-		s.end() // etcd would keep a watch open that it can't send on
+		s.end() // Otherwise etcd keeps a watch open that it cannot send on.
 		return err
 	}
 	return s.ServerStream.SendMsg(m)

@@ -25,7 +25,7 @@ type Admitter struct {
 	session func() (*etcd.Session, error)
 	now     func() time.Time
 	log     *slog.Logger
-	// admitting is taken while another server is admitted.
+	// admitting is a semaphore that serializes admissions.
 	admitting chan struct{}
 }
 
@@ -35,13 +35,12 @@ func NewAdmitter(session func() (*etcd.Session, error), now func() time.Time, lo
 	return &Admitter{session: session, now: now, log: log, admitting: make(chan struct{}, 1)}
 }
 
-// admitTries bounds how often an admission is begun anew because others were
-// admitted at the same time.
+// maxAdmitAttempts limits the attempts at an admission that conflicts with concurrent admissions.
 const admitTries = 20
 
-// Admit lets a server join: the member's side of Join. The token notes it in the
-// transaction that makes the server's record, so it lets no more servers in than
-// it is for. ErrToken; catalog.ErrExists if the name or the address is taken.
+// Admit is the member's side of Join. It records the token's use in the transaction that creates
+// the server's record, so a token cannot admit more servers than it allows. It returns ErrToken if
+// the token is invalid, and catalog.ErrExists if the name or the address is taken.
 func (a *Admitter) Admit(ctx context.Context, req *argonv1.AdmitRequest) (*argonv1.AdmitResponse, error) {
 	p, err := a.session()
 	if err != nil {
@@ -51,12 +50,13 @@ func (a *Admitter) Admit(ctx context.Context, req *argonv1.AdmitRequest) (*argon
 	if err != nil {
 		return nil, err
 	}
-	// Admissions meet at one record. Of hundreds at once, each would make all others begin anew.
+	// All admissions write one common record. With hundreds in parallel, each commit would force
+	// all others to retry.
 	select {
 	case a.admitting <- struct{}{}:
 		defer func() { <-a.admitting }()
 	case <-ctx.Done():
-		return nil, fmt.Errorf("wait for the servers that join before this one: %w", ctx.Err())
+		return nil, fmt.Errorf("wait for earlier admissions: %w", ctx.Err())
 	}
 	for try := 1; ; try++ {
 		res, err := a.TryAdmit(ctx, p, tok, req)
@@ -66,12 +66,12 @@ func (a *Admitter) Admit(ctx context.Context, req *argonv1.AdmitRequest) (*argon
 		if err != nil {
 			return nil, err
 		}
-		a.log.Info("a server was admitted", "server", res.GetServer().GetMeta().GetName(), "id", res.GetServer().GetMeta().GetId())
+		a.log.Info("admitted server", "server", res.GetServer().GetMeta().GetName(), "id", res.GetServer().GetMeta().GetId())
 		return res, nil
 	}
 }
 
-// TryAdmit is one try.
+// TryAdmit makes a single admission attempt.
 func (a *Admitter) TryAdmit(ctx context.Context, p *etcd.Session, tok Token, req *argonv1.AdmitRequest) (*argonv1.AdmitResponse, error) {
 	now := a.now()
 	rec, err := tokenRecord(ctx, p, tok, now)
@@ -107,7 +107,8 @@ func (a *Admitter) TryAdmit(ctx context.Context, p *etcd.Session, tok Token, req
 	if err := CheckConflicts(server, servers); err != nil {
 		return nil, err
 	}
-	// After the servers: who makes a network changes the oldest one's record, too.
+	// List networks after servers. Creating a network also updates the oldest server's record, so a
+	// concurrent creation causes a conflict.
 	networks, err := p.Store.Networks.List(ctx)
 	if err != nil {
 		return nil, err
@@ -125,7 +126,8 @@ func (a *Admitter) TryAdmit(ctx context.Context, p *etcd.Session, tok Token, req
 	}
 	pki.RecordCertificate(server, cert, record.CAIDs(c))
 	admit(rec, server.GetMeta().GetId())
-	// Addresses are unique: two admissions at once meet at the oldest record.
+	// Writing the oldest server's record makes concurrent admissions conflict, which keeps
+	// addresses unique.
 	txn := p.Store.Txn().Put(rec)
 	if len(servers) > 0 {
 		txn.Put(servers[0])
@@ -145,23 +147,23 @@ func (a *Admitter) TryAdmit(ctx context.Context, p *etcd.Session, tok Token, req
 	}, nil
 }
 
-// candidate is the record of a server that joins: only what it may say about
-// itself is taken over.
+// candidate builds the record of a joining server, copying only the fields that the server may set
+// itself.
 func candidate(s *argonv1.Server) (*argonv1.Server, error) {
 	if !record.ValidAddress(s.GetAddress()) {
-		return nil, fmt.Errorf("address %q: others cannot reach the server there: start it with --address", s.GetAddress())
+		return nil, fmt.Errorf("invalid address %q: start the server with an --address that other servers can reach", s.GetAddress())
 	}
 	if data := s.GetDataAddress(); data != "" && !record.ValidAddress(data) {
-		return nil, fmt.Errorf("invalid data address %q: give another with --data-address", data)
+		return nil, fmt.Errorf("invalid data address %q: specify another with --data-address", data)
 	}
 	ports := []uint32{s.GetApiPort(), s.GetDataPort(), s.GetPeerPort(), s.GetEtcdPort()}
 	for i, p := range ports {
 		if p == 0 || p > 65535 {
-			return nil, fmt.Errorf("port %d of server %q: give 1 to 65535", p, s.GetMeta().GetName())
+			return nil, fmt.Errorf("invalid port %d for server %q (want 1-65535)", p, s.GetMeta().GetName())
 		}
 		for _, other := range ports[:i] {
 			if p == other {
-				return nil, fmt.Errorf("port %d of server %q is given twice: choose another", p, s.GetMeta().GetName())
+				return nil, fmt.Errorf("duplicate port %d for server %q: choose another", p, s.GetMeta().GetName())
 			}
 		}
 	}
@@ -175,22 +177,23 @@ func candidate(s *argonv1.Server) (*argonv1.Server, error) {
 	}, nil
 }
 
-// checkLoopback refuses a loopback address, at which other servers would connect to themselves.
-// A cluster on a single host may use them: there the admitting server's own address is one too.
+// checkLoopback rejects a loopback address, at which other servers would connect to themselves. A
+// single-host cluster may use loopback addresses, and is recognized by the admitting server having
+// one too.
 func checkLoopback(s *argonv1.Server, own string) error {
 	for _, address := range []string{s.GetAddress(), s.GetDataAddress()} {
 		if record.Loopback(address) && !record.Loopback(own) {
-			return fmt.Errorf("other servers cannot reach the loopback address %s: give another with --address or --data-address", address)
+			return fmt.Errorf("other servers cannot reach the loopback address %s: specify another with --address or --data-address", address)
 		}
 	}
 	return nil
 }
 
-// CheckConflicts refuses a server with the name or at the address of another.
+// CheckConflicts returns an error if s has the same name or address as another server.
 func CheckConflicts(s *argonv1.Server, servers []*argonv1.Server) error {
 	for _, other := range servers {
 		if other.GetMeta().GetName() == s.GetMeta().GetName() {
-			return fmt.Errorf("server %q %w: choose another name with --name, or remove that one with `argon server rm`", s.GetMeta().GetName(), catalog.ErrExists)
+			return fmt.Errorf("server %q %w: choose another name with --name, or remove the existing server with `argon server rm`", s.GetMeta().GetName(), catalog.ErrExists)
 		}
 		if data := s.GetDataAddress(); data != "" && other.GetDataPort() == s.GetDataPort() &&
 			(record.SameAddress(other.GetAddress(), data) || record.SameAddress(other.GetDataAddress(), data)) {
@@ -198,7 +201,7 @@ func CheckConflicts(s *argonv1.Server, servers []*argonv1.Server) error {
 		}
 		if record.SameAddress(other.GetAddress(), s.GetAddress()) && (other.GetPeerPort() == s.GetPeerPort() || other.GetEtcdPort() == s.GetEtcdPort() ||
 			other.GetApiPort() == s.GetApiPort() || other.GetDataPort() == s.GetDataPort()) {
-			return fmt.Errorf("address %s is that of server %s: remove that one with `argon server rm`, or use another address or other ports: %w",
+			return fmt.Errorf("address %s belongs to server %s: remove that server with `argon server rm`, or use another address or other ports: %w",
 				s.GetAddress(), other.GetMeta().GetName(), catalog.ErrExists)
 		}
 	}
@@ -211,11 +214,11 @@ func checkNetworks(s *argonv1.Server, networks []*argonv1.Network) error {
 	for _, address := range record.HostAddresses(s) {
 		for _, n := range networks {
 			if lan := record.Range(n); lan.Contains(address) {
-				return fmt.Errorf("address %s of its host is one of %s, which network %s gives to machines: give the host another, or remove that network", address, lan, n.GetMeta().GetName())
+				return fmt.Errorf("host address %s is in %s, the address range of network %s: change the host's address, or remove the network", address, lan, n.GetMeta().GetName())
 			}
 			for _, subnet := range record.Subnets(n) {
 				if n.GetSpec().GetBridged() == nil && subnet.Contains(address) {
-					return fmt.Errorf("address %s of its host is in %s, the subnet of network %s: give the host another, or remove that network", address, subnet, n.GetMeta().GetName())
+					return fmt.Errorf("host address %s is in %s, the subnet of network %s: change the host's address, or remove the network", address, subnet, n.GetMeta().GetName())
 				}
 			}
 		}
@@ -223,8 +226,8 @@ func checkNetworks(s *argonv1.Server, networks []*argonv1.Network) error {
 	return nil
 }
 
-// checkTunnels refuses a server that has an address of IPv6 where the others have some of IPv4,
-// or the other way round: networks of machines lead from one kind to the same kind only.
+// checkTunnels rejects a server whose address family differs from that of the other servers,
+// because network tunnels cannot connect IPv4 to IPv6.
 func checkTunnels(s *argonv1.Server, servers []*argonv1.Server, networks []*argonv1.Network) error {
 	address, err := netip.ParseAddr(s.GetAddress())
 	hasTunnels := slices.ContainsFunc(networks, func(n *argonv1.Network) bool { return len(record.Subnets(n)) > 0 })
@@ -234,7 +237,7 @@ func checkTunnels(s *argonv1.Server, servers []*argonv1.Server, networks []*argo
 	for _, other := range servers {
 		theirs, err := netip.ParseAddr(other.GetAddress())
 		if err == nil && !other.GetWitness() && theirs.Unmap().Is4() != address.Unmap().Is4() {
-			return fmt.Errorf("address %s can't have tunnels to server %s, which is at %s: start the server with an --address of the same kind", address, other.GetMeta().GetName(), theirs)
+			return fmt.Errorf("cannot tunnel from address %s to server %s at %s: start the server with an --address of the same IP family", address, other.GetMeta().GetName(), theirs)
 		}
 	}
 	return nil

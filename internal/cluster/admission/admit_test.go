@@ -8,8 +8,8 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// Where machines have networks, no server joins at an address in one, and none that knows
-// of no networks.
+// TestCheckNetworks checks that a server cannot join with an address that a machine network
+// assigns.
 func TestCheckNetworks(t *testing.T) {
 	shop := &argonv1.Network{Meta: &argonv1.Meta{Name: "shop"}, Spec: &argonv1.NetworkSpec{
 		Kind: &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{Subnets: []string{"10.128.0.0/16"}}},
@@ -28,7 +28,7 @@ func TestCheckNetworks(t *testing.T) {
 		{"10.128.3.4", []*argonv1.Network{shop}, "network shop"},
 		{"::ffff:10.128.3.4", []*argonv1.Network{shop}, "network shop"},
 		{"192.0.2.11", []*argonv1.Network{shop, lan}, ""},
-		{"192.0.2.120", []*argonv1.Network{shop, lan}, "network office gives to machines"},
+		{"192.0.2.120", []*argonv1.Network{shop, lan}, "address range of network office"},
 	} {
 		err := checkNetworks(&argonv1.Server{Address: tt.address, Roles: record.AllRoles()}, tt.networks)
 		if (err == nil) != (tt.want == "") || err != nil && !strings.Contains(err.Error(), tt.want) {
@@ -37,7 +37,8 @@ func TestCheckNetworks(t *testing.T) {
 	}
 }
 
-// Servers that have networks of machines between them have addresses of one kind.
+// TestCheckTunnels checks that servers connected by overlay networks must use the same address
+// family.
 func TestCheckTunnels(t *testing.T) {
 	shop := &argonv1.Network{Spec: &argonv1.NetworkSpec{
 		Kind: &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{Subnets: []string{"10.128.0.0/16"}}},

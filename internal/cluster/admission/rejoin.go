@@ -12,16 +12,16 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/pki"
 )
 
-// formerSelf is the record of the server that asks for admission and shows that it
-// was part of an earlier incarnation; nil if it shows nothing. The record may be
-// one that there is not any more, or not yet: then it has no revision.
+// previousRecord returns the record of a joining server that presents a certificate from an earlier
+// incarnation of the cluster, or nil if it presents none. If the catalog has no record of that
+// server, the result has only an ID and no revision.
 func formerSelf(req *argonv1.AdmitRequest, c *argonv1.Cluster, servers []*argonv1.Server) (*argonv1.Server, error) {
 	if req.GetFormerCertificatePem() == "" {
 		return nil, nil
 	}
 	cert, err := pki.ParseCertificate([]byte(req.GetFormerCertificatePem()))
 	if err != nil {
-		return nil, fmt.Errorf("the certificate of an earlier incarnation: %w", err)
+		return nil, fmt.Errorf("parse certificate from earlier incarnation: %w", err)
 	}
 	who, err := verifyFormer(cert, c)
 	if err != nil {
@@ -29,14 +29,14 @@ func formerSelf(req *argonv1.AdmitRequest, c *argonv1.Cluster, servers []*argonv
 	}
 	csr, err := x509.ParseCertificateRequest(req.GetCertificateRequest())
 	if err != nil || !pki.SamePublicKey(csr.PublicKey, cert.PublicKey) {
-		return nil, errors.New("the certificate of an earlier incarnation is of another key than the request")
+		return nil, errors.New("certificate from earlier incarnation does not match the key of the request")
 	}
 	for _, s := range servers {
 		if s.GetMeta().GetId() != who.ID {
 			continue
 		}
 		if s.GetCertificateSerial() != who.Serial {
-			return nil, fmt.Errorf("server %s has come back already with another certificate: remove it with `argon server rm` and join anew", s.GetMeta().GetName())
+			return nil, fmt.Errorf("server %s has already rejoined with another certificate: remove it with `argon server rm` and join again", s.GetMeta().GetName())
 		}
 		return s, nil
 	}
@@ -47,7 +47,7 @@ func verifyFormer(cert *x509.Certificate, c *argonv1.Cluster) (pki.Identity, err
 	for _, text := range c.GetFormerCaCertificatesPem() {
 		ca, err := pki.ParseCertificate([]byte(text))
 		if err != nil {
-			return pki.Identity{}, fmt.Errorf("an authority of an earlier incarnation: %w", err)
+			return pki.Identity{}, fmt.Errorf("parse CA certificate of earlier incarnation: %w", err)
 		}
 		if who, err := pki.VerifyServer(cert, ca); err == nil {
 			return who, nil
@@ -56,7 +56,8 @@ func verifyFormer(cert *x509.Certificate, c *argonv1.Cluster) (pki.Identity, err
 	return pki.Identity{}, fmt.Errorf("the server was not part of an earlier incarnation of cluster %s: empty its directory and use `argon join`", c.GetName())
 }
 
-// returned is the record of a server that comes back: who it was, where it is now.
+// rejoinedRecord returns the record of a rejoining server, which combines its previous identity
+// with its current address.
 func returned(former, now *argonv1.Server) *argonv1.Server {
 	if former.GetMeta().GetRevision() == 0 {
 		now.Meta.Id = former.GetMeta().GetId()

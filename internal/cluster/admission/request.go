@@ -25,17 +25,17 @@ const (
 	admitTimeout = 20 * time.Second
 )
 
-// SaveResponse checks the certificate that a member sent and writes it.
+// SaveResponse verifies the certificate in an admission response and saves the credentials.
 func SaveResponse(d identity.Dir, res *argonv1.AdmitResponse, key crypto.Signer, tok Token) (*pki.Credentials, error) {
 	ca, err := pki.ParseCertificate([]byte(res.GetCluster().GetCaCertificatePem()))
 	if err != nil {
-		return nil, fmt.Errorf("the certificate authority: %w", err)
+		return nil, fmt.Errorf("parse CA certificate: %w", err)
 	}
 	if pki.FingerprintOf(ca) != tok.Fingerprint {
-		return nil, errors.New("the certificate authority is not the one that the token names")
+		return nil, errors.New("CA certificate does not match the token's fingerprint")
 	}
 	if len(res.GetEtcdEndpoints()) == 0 {
-		return nil, errors.New("no server keeps the catalog")
+		return nil, errors.New("admission response lists no etcd endpoints")
 	}
 	keyPEM, err := pki.EncodeKey(key)
 	if err != nil {
@@ -43,7 +43,7 @@ func SaveResponse(d identity.Dir, res *argonv1.AdmitResponse, key crypto.Signer,
 	}
 	own, err := pki.ParseCertificate([]byte(res.GetCertificatePem()))
 	if err != nil {
-		return nil, fmt.Errorf("this server's certificate: %w", err)
+		return nil, fmt.Errorf("parse server certificate: %w", err)
 	}
 	if _, err := pki.VerifyServer(own, ca); err != nil {
 		return nil, err
@@ -53,12 +53,12 @@ func SaveResponse(d identity.Dir, res *argonv1.AdmitResponse, key crypto.Signer,
 		return nil, err
 	}
 	if who := creds.Bundle().Identity; who.ID != res.GetServer().GetMeta().GetId() {
-		return nil, fmt.Errorf("the certificate is for server %s", who.ID)
+		return nil, fmt.Errorf("certificate was issued for another server, %s", who.ID)
 	}
 	return creds, nil
 }
 
-// Request calls a member whose authority a token pins.
+// Request asks the member at address for admission, trusting only the CA that the token pins.
 func Request(ctx context.Context, address string, tok Token, req *argonv1.AdmitRequest) (*argonv1.AdmitResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, admitTimeout)
 	defer cancel()
@@ -67,8 +67,8 @@ func Request(ctx context.Context, address string, tok Token, req *argonv1.AdmitR
 		TLSHandshakeTimeout: dialTimeout,
 		TLSClientConfig: &tls.Config{
 			MinVersion: tls.VersionTLS13,
-			// VerifyConnection does it: the token names the authority, and the
-			// address may be any of the cluster.
+			// VerifyConnection verifies the peer instead, because the token pins the CA and the
+			// address may be that of any server.
 			InsecureSkipVerify: true,
 			VerifyConnection:   tok.verify,
 		},
@@ -84,12 +84,11 @@ func Request(ctx context.Context, address string, tok Token, req *argonv1.AdmitR
 	return res.Msg, nil
 }
 
-// verify lets a connection be only if the peer is a server of the cluster
-// whose authority has the token's fingerprint.
+// verify accepts a connection only if the peer is a server whose CA has the token's fingerprint.
 func (t Token) verify(state tls.ConnectionState) error {
 	i := indexFingerprint(state.PeerCertificates, t.Fingerprint)
 	if i < 0 {
-		return fmt.Errorf("%w: it is of another cluster than this server", errOtherCluster)
+		return fmt.Errorf("%w: token and server belong to different clusters", errOtherCluster)
 	}
 	if _, err := pki.VerifyServer(state.PeerCertificates[0], state.PeerCertificates[i]); err != nil {
 		return err
@@ -97,7 +96,7 @@ func (t Token) verify(state tls.ConnectionState) error {
 	return pki.RequireVoteRole(state) // A confined server could use the token itself.
 }
 
-var errOtherCluster = errors.New("the token does not fit")
+var errOtherCluster = errors.New("token does not match the server's CA")
 
 func indexFingerprint(chain []*x509.Certificate, fingerprint [32]byte) int {
 	for i, cert := range chain {
@@ -108,17 +107,17 @@ func indexFingerprint(chain []*x509.Certificate, fingerprint [32]byte) int {
 	return -1
 }
 
-// admissionError says in one line why a member did not admit this server.
+// admissionError converts a failed admission request to a one-line error.
 func admissionError(address string, err error) error {
 	var answer *connect.Error
 	var network *net.OpError
 	switch {
 	case errors.Is(err, errOtherCluster):
-		return fmt.Errorf("join at %s: %w: it is a token of another cluster: check the address, or make a token there", address, ErrToken)
+		return fmt.Errorf("join at %s: %w: token belongs to another cluster: check the address, or create a token on that cluster", address, ErrToken)
 	case errors.Is(err, pki.ErrPeerConfined):
-		return fmt.Errorf("join at %s: %w: give the address of a voter", address, pki.ErrPeerConfined)
+		return fmt.Errorf("join at %s: %w: specify the address of a voter", address, pki.ErrPeerConfined)
 	case errors.As(err, &network):
-		return fmt.Errorf("join at %s: no server answers there: check the address, and that `argon server` runs: %w", address, network)
+		return fmt.Errorf("join at %s: server is unreachable: check the address and that `argon server` is running: %w", address, network)
 	case errors.As(err, &answer) && connect.IsWireError(err):
 		return connect.NewError(answer.Code(), fmt.Errorf("join at %s: %s", address, answer.Message()))
 	default:

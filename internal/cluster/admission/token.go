@@ -22,19 +22,19 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/pki"
 )
 
-// ErrToken: the token is no token, or is not good any more.
+// ErrToken is returned for a token that is malformed or no longer valid.
 var ErrToken = errors.New("token refused")
 
 const (
 	tokenVersion = "argon1"
-	// tokenIDBytes and tokenSecretBytes are random.
+	// tokenIDBytes and tokenSecretBytes are the lengths of a token's random parts.
 	tokenIDBytes     = 5
 	tokenSecretBytes = 24
 )
 
-// Token lets servers join, one unless its record says more. Its text is
-// "argon1.<id>.<secret>.<fingerprint>": the id in hex; the secret and the
-// SHA-256 of the authority's certificate in URL-safe base64 without padding.
+// Token is a join token. It admits one server unless its record allows more. Its text form is
+// "argon1.<id>.<secret>.<fingerprint>". The ID is in hex. The secret and the SHA-256 of the CA
+// certificate are in unpadded URL-safe base64.
 type Token struct {
 	id          string
 	secret      []byte
@@ -45,7 +45,7 @@ type Token struct {
 func NewToken(fingerprint [sha256.Size]byte) Token {
 	t := Token{secret: make([]byte, tokenSecretBytes), Fingerprint: fingerprint}
 	id := make([]byte, tokenIDBytes)
-	// Since Go 1.24 Read does not fail.
+	// Read never fails since Go 1.24.
 	_, _ = rand.Read(id)
 	_, _ = rand.Read(t.secret)
 	t.id = hex.EncodeToString(id)
@@ -61,55 +61,56 @@ func (t Token) String() string {
 	}, ".")
 }
 
-// ParseToken reads a token's text. ErrToken.
+// ParseToken parses a token's text form. It returns ErrToken if the text is malformed.
 func ParseToken(text string) (Token, error) {
-	const advice = "copy it whole from the output of `argon token create`"
+	const advice = "copy the complete token from the output of `argon token create`"
 	parts := strings.Split(strings.TrimSpace(text), ".")
 	if len(parts) != 4 || parts[0] != tokenVersion {
-		return Token{}, fmt.Errorf("%w: it is not a token of Argon: %s", ErrToken, advice)
+		return Token{}, fmt.Errorf("%w: not an Argon join token: %s", ErrToken, advice)
 	}
 	id, err := hex.DecodeString(parts[1])
 	if err != nil || len(id) != tokenIDBytes {
-		return Token{}, fmt.Errorf("%w: its id is damaged: %s", ErrToken, advice)
+		return Token{}, fmt.Errorf("%w: malformed ID: %s", ErrToken, advice)
 	}
 	strict := base64.RawURLEncoding.Strict()
 	secret, err := strict.DecodeString(parts[2])
 	if err != nil || len(secret) != tokenSecretBytes {
-		return Token{}, fmt.Errorf("%w: its secret is damaged: %s", ErrToken, advice)
+		return Token{}, fmt.Errorf("%w: malformed secret: %s", ErrToken, advice)
 	}
 	fingerprint, err := strict.DecodeString(parts[3])
 	if err != nil || len(fingerprint) != sha256.Size {
-		return Token{}, fmt.Errorf("%w: its fingerprint is damaged: %s", ErrToken, advice)
+		return Token{}, fmt.Errorf("%w: malformed fingerprint: %s", ErrToken, advice)
 	}
 	t := Token{id: hex.EncodeToString(id), secret: secret, Fingerprint: [sha256.Size]byte(fingerprint)}
-	if t.String() != strings.TrimSpace(text) { // both decoders forgive more than one spelling
-		return Token{}, fmt.Errorf("%w: it is damaged: %s", ErrToken, advice)
+	if t.String() != strings.TrimSpace(text) { // Both decoders accept non-canonical encodings.
+		return Token{}, fmt.Errorf("%w: malformed encoding: %s", ErrToken, advice)
 	}
 	return t, nil
 }
 
-// secretHash is what the catalog keeps of a secret. The secret is 192 random
-// bits, so a plain hash is enough.
+// secretHash returns the hash of the secret that the catalog stores. The secret has 192 random
+// bits, so a plain hash is sufficient.
 func (t Token) secretHash() []byte {
 	h := sha256.Sum256(t.secret)
 	return h[:]
 }
 
-// check says why a token that was shown is not good. Who does not know the
-// secret learns nothing about the token.
+// check validates the token against its record. A caller without the secret learns nothing about
+// the token.
 func (t Token) check(rec *argonv1.Token, now time.Time) error {
 	switch {
 	case subtle.ConstantTimeCompare(t.secretHash(), rec.GetSecretHash()) != 1:
-		return fmt.Errorf("%w: it is not one of this cluster, or was deleted: make one with `argon token create`", ErrToken)
+		return fmt.Errorf("%w: unknown to this cluster or deleted: create one with `argon token create`", ErrToken)
 	case rec.GetUsedBy() != "":
-		return fmt.Errorf("%w: it was used already: make another with `argon token create`", ErrToken)
+		return fmt.Errorf("%w: already used: create another with `argon token create`", ErrToken)
 	case !now.Before(rec.GetExpires().AsTime()):
-		return fmt.Errorf("%w: it expired at %s: make another with `argon token create`", ErrToken, rec.GetExpires().AsTime().UTC().Format(time.RFC3339))
+		return fmt.Errorf("%w: expired at %s: create another with `argon token create`", ErrToken, rec.GetExpires().AsTime().UTC().Format(time.RFC3339))
 	}
 	return nil
 }
 
-// admit notes a server that the token lets in. It is used up by the last one.
+// recordTokenUse adds an admitted server to the token's record, and marks the token as used once
+// its limit is reached.
 func admit(rec *argonv1.Token, serverID string) {
 	rec.Admitted = append(rec.Admitted, serverID)
 	if len(rec.GetAdmitted()) >= int(rec.GetServers()) {
@@ -117,14 +118,15 @@ func admit(rec *argonv1.Token, serverID string) {
 	}
 }
 
-// grantRoles limits a joining server to the roles that its token allows. A server that has asked for
-// none gets the token's roles, unless it is a witness or returns to an existing record. ErrToken.
+// grantRoles limits a joining server to the roles that its token allows. A server that requested no
+// roles gets the token's roles, unless it is a witness or rejoins with an existing record. It
+// returns ErrToken if the token does not allow the roles.
 func grantRoles(s *argonv1.Server, tok *argonv1.Token, asked []argonv1.Role, returning bool) error {
 	if allowed := tok.GetRoles(); len(allowed) > 0 {
 		has := record.Roles(s)
 		granted := slices.DeleteFunc(slices.Clone(has), func(r argonv1.Role) bool { return !slices.Contains(allowed, r) })
 		if fixed := len(asked) > 0 || s.GetWitness() || returning; len(granted) == 0 || fixed && len(granted) < len(has) {
-			return fmt.Errorf("%w: it allows only the roles %s: ask for those with --roles, or make another with `argon token create`", ErrToken, record.RoleList(allowed))
+			return fmt.Errorf("%w: it allows only the roles %s: request those with --roles, or create another with `argon token create`", ErrToken, record.RoleList(allowed))
 		}
 		if len(granted) < len(has) {
 			record.SetRoles(s, granted)
@@ -136,7 +138,7 @@ func grantRoles(s *argonv1.Server, tok *argonv1.Token, asked []argonv1.Role, ret
 	return nil
 }
 
-// CheckToken says why a token does not let a server join. ErrToken.
+// CheckToken returns ErrToken, with the reason, if the token cannot admit a server.
 func (a *Admitter) CheckToken(ctx context.Context, text string) error {
 	p, err := a.session()
 	if err != nil {
@@ -150,7 +152,7 @@ func (a *Admitter) CheckToken(ctx context.Context, text string) error {
 	return err
 }
 
-// tokenRecord is the record of a token that is good. ErrToken.
+// tokenRecord returns the record of a token. It returns ErrToken if the token is invalid.
 func tokenRecord(ctx context.Context, p *etcd.Session, tok Token, now time.Time) (*argonv1.Token, error) {
 	rec, err := p.Store.Tokens.Get(ctx, tok.id)
 	if errors.Is(err, catalog.ErrNotFound) {
@@ -162,15 +164,16 @@ func tokenRecord(ctx context.Context, p *etcd.Session, tok Token, now time.Time)
 	return rec, tok.check(rec, now)
 }
 
-// CreateToken makes a token that lets some servers join within ttl, with at most the given
-// roles; none allows all. The text is not kept: only the hash of its secret is.
+// CreateToken creates a token that admits the given number of servers within ttl, with at most the
+// given roles. An empty list allows all roles. Only the hash of the secret is stored, so the
+// returned text cannot be retrieved later.
 func (a *Admitter) CreateToken(ctx context.Context, servers uint32, ttl time.Duration, roles ...argonv1.Role) (string, *argonv1.Token, error) {
 	p, err := a.session()
 	if err != nil {
 		return "", nil, err
 	}
 	if ttl <= 0 {
-		return "", nil, fmt.Errorf("a token for %v: give a time above zero", ttl)
+		return "", nil, fmt.Errorf("invalid token TTL %v (must be positive)", ttl)
 	}
 	now := a.now()
 	if err := dropOldTokens(ctx, p, now); err != nil {
@@ -186,15 +189,15 @@ func (a *Admitter) CreateToken(ctx context.Context, servers uint32, ttl time.Dur
 		Roles:      roles,
 	}
 	if err := p.Store.Tokens.Create(ctx, rec); err != nil {
-		return "", nil, fmt.Errorf("create a token: %w", err)
+		return "", nil, fmt.Errorf("create token: %w", err)
 	}
 	return t.String(), withoutHash(rec), nil
 }
 
-// TokenRetention is how long a token that expired is still listed.
+// TokenRetention is how long an expired token remains listed.
 const TokenRetention = 7 * 24 * time.Hour
 
-// dropOldTokens forgets tokens, used or not, that expired long ago.
+// dropOldTokens deletes used and unused tokens that expired at least TokenRetention ago.
 func dropOldTokens(ctx context.Context, p *etcd.Session, now time.Time) error {
 	list, err := p.Store.Tokens.List(ctx)
 	if err != nil {
@@ -212,7 +215,7 @@ func dropOldTokens(ctx context.Context, p *etcd.Session, now time.Time) error {
 	return nil
 }
 
-// ListTokens lists all tokens, used and expired ones too, the oldest first.
+// ListTokens lists all tokens, including used and expired ones, oldest first.
 func (a *Admitter) ListTokens(ctx context.Context) ([]*argonv1.Token, error) {
 	p, err := a.session()
 	if err != nil {
@@ -231,7 +234,7 @@ func (a *Admitter) ListTokens(ctx context.Context) ([]*argonv1.Token, error) {
 	return list, nil
 }
 
-// DeleteToken makes a token useless. catalog.ErrNotFound.
+// DeleteToken revokes a token. It returns catalog.ErrNotFound if the token does not exist.
 func (a *Admitter) DeleteToken(ctx context.Context, id string) error {
 	p, err := a.session()
 	if err != nil {
@@ -244,7 +247,7 @@ func (a *Admitter) DeleteToken(ctx context.Context, id string) error {
 	return p.Store.Tokens.Delete(ctx, rec)
 }
 
-// withoutHash keeps the hash out of what is shown.
+// withoutHash clears the secret hash, so that the record can be shown to callers.
 func withoutHash(rec *argonv1.Token) *argonv1.Token {
 	rec.SecretHash = nil
 	return rec

@@ -12,7 +12,7 @@ func TestTokenRoundTrip(t *testing.T) {
 		tok := NewToken([32]byte(rapid.SliceOfN(rapid.Byte(), 32, 32).Draw(t, "fingerprint")))
 		got, err := ParseToken("  " + tok.String() + "\n")
 		if err != nil || got.String() != tok.String() {
-			t.Fatalf("%s came back as %s, %v", tok, got, err)
+			t.Fatalf("ParseToken(%s) = %s, %v", tok, got, err)
 		}
 	})
 }
@@ -25,7 +25,7 @@ func FuzzParseToken(f *testing.F) {
 	f.Fuzz(func(t *testing.T, text string) {
 		tok, err := ParseToken(text)
 		if err == nil && tok.String() != strings.TrimSpace(text) {
-			t.Errorf("%q was read as %s", text, tok)
+			t.Errorf("%q was parsed as %s", text, tok)
 		}
 	})
 }

@@ -30,7 +30,7 @@ const (
 
 var (
 	errBacklog          = exhausted("the container has more than %d MiB of unread responses", MaxBacklogBytes>>20)
-	errTooManyLeases    = exhausted("too many leases (limit: %d per container, %d per program)", MaxLeases, maxAppLeases)
+	errTooManyLeases    = exhausted("too many leases (limit: %d per container, %d per app)", MaxLeases, maxAppLeases)
 	errTooManyWatches   = exhausted("too many watches (limit: %d per container)", MaxWatches)
 	errWatchKeyTooLong  = exhausted("watch key is longer than %d bytes", maxWatchKeyBytes)
 	errWatchStreams     = exhausted("too many watch streams (limit: %d per container)", MaxWatchStreams)
@@ -122,7 +122,7 @@ func (l limitedKV) Txn(ctx context.Context, r *etcdserverpb.TxnRequest, o ...grp
 	return limited(ctx, l.budget, l.KVClient.Txn, r, o)
 }
 
-// reserveLease counts a lease that is about to be granted. list returns the program's live leases.
+// reserveLease counts a lease that is about to be granted. list returns the app's live leases.
 func (b *budget) reserveLease(id int64, list func() ([]*etcdserverpb.LeaseStatus, error)) error {
 	b.leaseMu.Lock()
 	defer b.leaseMu.Unlock()

@@ -68,7 +68,7 @@ func footprintOf(request any) *footprint {
 	return f
 }
 
-// walk calls visit with a request and, for a transaction, with all that is nested in it.
+// walk calls visit with a request and, for a transaction, with everything nested in it.
 func walk(request any, visit func(any)) {
 	visit(request)
 	txn, ok := request.(*etcdserverpb.TxnRequest)
@@ -124,8 +124,8 @@ func (f *footprint) repeatsReads() bool {
 	return false
 }
 
-// CheckCost rejects a request that would make the etcd member with this store load too much
-// of the programs' data. It accepts requests of every other kind. Errors are gRPC statuses.
+// CheckCost rejects a request that would make the etcd member with this store load too much app
+// data. It accepts requests of every other kind. Errors are gRPC statuses.
 func CheckCost(ctx context.Context, store mvcc.ReadView, request any) error {
 	f := footprintOf(request)
 	switch {
@@ -152,7 +152,7 @@ func CheckCost(ctx context.Context, store mvcc.ReadView, request any) error {
 	return nil
 }
 
-// measure returns the bytes that a read loads. It stops once they exceed room.
+// measure returns the number of bytes that a read loads. It stops once the count exceeds remaining.
 func measure(ctx context.Context, store mvcc.ReadView, r *etcdserverpb.RangeRequest, room int) (loaded int, err error) {
 	options := mvcc.RangeOptions{Limit: valuePage, Rev: min(r.GetRevision(), store.Rev())}
 	if r.GetKeysOnly() && r.GetSortTarget() != etcdserverpb.RangeRequest_VALUE {

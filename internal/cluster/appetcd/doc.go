@@ -1,14 +1,13 @@
-// Package appetcd gives each program an etcd of its own, inside one that all programs share.
+// Package appetcd gives each app a private view of one etcd that all apps share. It namespaces each
+// app's keys and leases, implements etcd's services within that namespace, and enforces quotas.
 //
-// What lives here: the names and numbers by which programs' keys and leases are kept
-// apart, etcd's services as one program sees them, and how much each may keep. What must
-// not: the members of the shared etcd (internal/cluster/membership), and whatever is built on keys,
-// such as queues (internal/app/services).
+// Membership of the shared etcd belongs in internal/cluster/membership. Features built on keys,
+// such as queues, belong in internal/app/services.
 //
-// The shared etcd holds:
+// The shared etcd has this layout:
 //
-//	programs          the last number that was given to a program
-//	program/ID        the number of one
-//	data/ID/SPACE/…   what it keeps
-//	full, full/ID     nobody, or one program, may put anything more
+//	apps              the last number assigned to an app
+//	app/ID            the number of an app
+//	data/ID/SPACE/…   the data of an app
+//	full, full/ID     present while puts are blocked for all apps, or for one
 package appetcd

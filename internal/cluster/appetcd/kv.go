@@ -12,7 +12,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// kvServer is etcd's KV service in a space.
+// kvServer implements etcd's KV service within a Space.
 type kvServer struct {
 	etcdserverpb.UnimplementedKVServer
 	*Space
@@ -82,7 +82,7 @@ func (k *kvServer) DeleteRange(ctx context.Context, r *etcdserverpb.DeleteRangeR
 	return res, err
 }
 
-// Txn lets a full program still delete and read.
+// Txn allows reads and deletes even if the app is over its quota.
 func (k *kvServer) Txn(ctx context.Context, r *etcdserverpb.TxnRequest) (*etcdserverpb.TxnResponse, error) {
 	r, puts, err := k.translateTxn(r)
 	if err != nil {
@@ -103,7 +103,8 @@ func (k *kvServer) Txn(ctx context.Context, r *etcdserverpb.TxnRequest) (*etcdse
 	return res, nil
 }
 
-// Compact only says that it was done: history is everybody's, and goes by itself.
+// Compact reports success without compacting. The history is shared by all apps and is compacted
+// automatically.
 func (k *kvServer) Compact(ctx context.Context, r *etcdserverpb.CompactionRequest) (*etcdserverpb.CompactionResponse, error) {
 	res, err := k.outside.Range(ctx, &etcdserverpb.RangeRequest{Key: k.prefix})
 	if err != nil {
@@ -115,7 +116,8 @@ func (k *kvServer) Compact(ctx context.Context, r *etcdserverpb.CompactionReques
 	return &etcdserverpb.CompactionResponse{Header: res.Header}, nil
 }
 
-// grow does what makes more of what is kept, if the program may keep more.
+// applyWithinQuota runs an operation that adds data, unless the app or the shared etcd is over its
+// quota.
 func (k *kvServer) grow(ctx context.Context, op *etcdserverpb.RequestOp) (*etcdserverpb.ResponseOp, *etcdserverpb.ResponseHeader, error) {
 	res, err := k.outside.Txn(ctx, &etcdserverpb.TxnRequest{Compare: k.room, Success: []*etcdserverpb.RequestOp{op}})
 	if err != nil {
@@ -143,7 +145,7 @@ func (s *Space) translatePut(r *etcdserverpb.PutRequest) (err error) {
 	return err
 }
 
-// translateTxn tells, too, whether something may be put by it.
+// translateTxn maps a transaction into the space, and reports whether it contains a put.
 func (s *Space) translateTxn(r *etcdserverpb.TxnRequest) (out *etcdserverpb.TxnRequest, puts bool, err error) {
 	out = &etcdserverpb.TxnRequest{Success: r.Success, Failure: r.Failure}
 	for _, c := range r.Compare {
@@ -180,7 +182,7 @@ func (s *Space) translateOp(op *etcdserverpb.RequestOp) (puts bool, err error) {
 	return puts, err
 }
 
-// translateCompare makes a new one: clients use theirs again.
+// translateCompare returns a translated copy of c, because clients reuse their comparisons.
 func (s *Space) translateCompare(c *etcdserverpb.Compare) (out *etcdserverpb.Compare, err error) {
 	out = &etcdserverpb.Compare{Result: c.Result, Target: c.Target, TargetUnion: c.TargetUnion}
 	if out.Key, out.RangeEnd, err = s.interval(c.Key, c.RangeEnd); err != nil {

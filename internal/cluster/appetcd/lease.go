@@ -14,8 +14,8 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// leaseServer is etcd's Lease service in a space. A program's leases are the same in all
-// of its spaces.
+// leaseServer implements etcd's Lease service within a Space. All spaces of an app share the same
+// leases.
 type leaseServer struct {
 	etcdserverpb.UnimplementedLeaseServer
 	*Space
@@ -25,7 +25,7 @@ type leaseServer struct {
 func (l *leaseServer) LeaseGrant(ctx context.Context, r *etcdserverpb.LeaseGrantRequest) (*etcdserverpb.LeaseGrantResponse, error) {
 	chosen := r.ID != 0
 	if r.ID < 0 || r.ID >= 1<<leaseBits {
-		return nil, status.Errorf(codes.InvalidArgument, "lease %d: choose an id below %d, or none", r.ID, int64(1)<<leaseBits)
+		return nil, status.Errorf(codes.InvalidArgument, "invalid lease ID %d: use an ID below %d, or 0 to have one assigned", r.ID, int64(1)<<leaseBits)
 	}
 	for {
 		id := r.ID
@@ -65,7 +65,7 @@ func (l *leaseServer) LeaseRevoke(ctx context.Context, r *etcdserverpb.LeaseRevo
 	return l.outside.LeaseRevoke(ctx, &etcdserverpb.LeaseRevokeRequest{ID: id})
 }
 
-// existing translates the id of a lease that there should be.
+// translateExisting translates the ID of a lease that is expected to exist.
 func (l *leaseServer) existing(id int64) (int64, error) {
 	if id == 0 {
 		return 0, rpctypes.ErrGRPCLeaseNotFound
@@ -89,7 +89,7 @@ func (l *leaseServer) LeaseKeepAlive(stream grpc.BidiStreamingServer[etcdserverp
 	return relay(stream, outside, func(r *etcdserverpb.LeaseKeepAliveRequest) error {
 		id, err := l.existing(r.ID)
 		if err != nil {
-			id = l.leases // nobody's: etcd says that it has ended, and the stream goes on
+			id = l.leases // This ID is never granted, so etcd reports it as expired and the stream stays open.
 		}
 		r.ID = id
 		return nil
@@ -134,7 +134,7 @@ func (l *leaseServer) LeaseLeases(ctx context.Context, _ *etcdserverpb.LeaseLeas
 		return nil, err
 	}
 	defer release()
-	// The list covers all programs. Their leases must not make it fail for this program.
+	// The list covers all apps. Their leases must not make it fail for this app.
 	res, err := l.outside.LeaseLeases(ctx, &etcdserverpb.LeaseLeasesRequest{}, grpc.MaxCallRecvMsgSize(math.MaxInt32))
 	if err != nil {
 		return nil, err

@@ -16,15 +16,15 @@ const (
 	lastNumber   = "apps"
 	numberPrefix = "app/"
 	dataPrefix   = "data/"
-	// FullKey is there while nobody may put anything more.
+	// FullKey exists while puts are blocked for all apps.
 	FullKey       = "full"
 	fullKeyPrefix = "full/"
-	// maxNumber is what is left of a lease's id, which is positive.
+	// maxNumber is the largest app number that fits in the upper bits of a positive lease ID.
 	maxNumber = 1<<(63-leaseBits) - 1
 )
 
-// App is one container's handle on the data of its program. All spaces of a Program share the
-// limits of that container.
+// App is one container's handle on the data of its app. All spaces of an App share the limits of
+// that container.
 type App struct {
 	etcd   *clientv3.Client
 	id     string
@@ -32,21 +32,22 @@ type App struct {
 	budget *budget
 }
 
-// Open finds a program in the shared etcd, or makes it known there.
+// Open looks up an app in the shared etcd, registering it if necessary.
 func Open(ctx context.Context, etcd *clientv3.Client, appID string) (*App, error) {
 	if appID == "" || strings.Contains(appID, "/") {
-		return nil, fmt.Errorf("program %q: that is no id", appID)
+		return nil, fmt.Errorf("invalid app ID %q", appID)
 	}
 	p := &App{etcd: etcd, id: appID, budget: newBudget()}
 	for p.number == 0 {
 		if err := p.enter(ctx); err != nil {
-			return nil, fmt.Errorf("find what program %s keeps: %w", appID, err)
+			return nil, fmt.Errorf("open key space of app %s: %w", appID, err)
 		}
 	}
 	return p, nil
 }
 
-// enter reads the program's number, or takes one, unless another one is faster.
+// loadOrRegister reads the app's number or, if it has none, tries to register one. The attempt may
+// lose to a concurrent registration.
 func (p *App) enter(ctx context.Context) error {
 	own := numberPrefix + p.id
 	res, err := p.etcd.Txn(ctx).Then(clientv3.OpGet(own), clientv3.OpGet(lastNumber)).Commit()
@@ -65,13 +66,13 @@ func (p *App) enter(ctx context.Context) error {
 		next++
 	}
 	if next > maxNumber {
-		return errors.New("there have been too many programs: their numbers are used up")
+		return errors.New("app numbers are exhausted")
 	}
 	_, err = clientv3.RetryKVClient(p.etcd).Txn(ctx, registration(p.id, next), grpc.WaitForReady(true))
-	return clientv3.ContextError(ctx, err) // the next round reads what counts
+	return clientv3.ContextError(ctx, err) // The next call reads the result.
 }
 
-// registration is the transaction that gives a program a number. It succeeds only if the program
+// registration returns the transaction that assigns a number to an app. It succeeds only if the app
 // has none and the number is the next one, which Scope relies on.
 func registration(appID string, number int64) *etcdserverpb.TxnRequest {
 	isNext := absent(lastNumber)
@@ -90,7 +91,7 @@ func registration(appID string, number int64) *etcdserverpb.TxnRequest {
 func parseNumber(b []byte) (int64, error) {
 	n, err := strconv.ParseInt(string(b), 10, 64)
 	if err != nil || n <= 0 || n > maxNumber {
-		return 0, fmt.Errorf("a program's number is damaged: %q", b)
+		return 0, fmt.Errorf("invalid stored app number %q", b)
 	}
 	return n, nil
 }
@@ -99,7 +100,7 @@ func parseNumber(b []byte) (int64, error) {
 // buffers. Above MaxBacklogBytes, requests fail and watches are canceled.
 func (p *App) Backlog() *Gauge { return &p.budget.backlog }
 
-// Space is a part of what the program keeps.
+// Space returns the named partition of the app's keys.
 func (p *App) Space(name string) *Space {
 	prefix := dataPrefix + p.id + "/" + name + "/"
 	return &Space{
@@ -108,8 +109,8 @@ func (p *App) Space(name string) *Space {
 	}
 }
 
-// Always is the same space for what must go on when the program keeps as much as it may, and
-// hardly takes room.
+// WithoutQuota returns a copy of the space that is exempt from quotas. It is for small writes that
+// must succeed even when the app is over its quota.
 func (s *Space) Always() *Space {
 	same := *s
 	same.room, same.essential = nil, true
@@ -120,26 +121,26 @@ func absent(key string) *etcdserverpb.Compare {
 	return &etcdserverpb.Compare{Key: []byte(key), Target: etcdserverpb.Compare_CREATE, TargetUnion: &etcdserverpb.Compare_CreateRevision{}}
 }
 
-// Remove forgets a program and all that it kept. None of its copies may run.
+// Remove deletes an app's registration and all its data. No instance of the app may be running.
 func Remove(ctx context.Context, etcd *clientv3.Client, appID string) error {
 	_, err := etcd.Txn(ctx).Then(
 		clientv3.OpDelete(dataPrefix+appID+"/", clientv3.WithPrefix()),
 		clientv3.OpDelete(numberPrefix+appID), clientv3.OpDelete(fullKeyPrefix+appID),
 	).Commit()
 	if err != nil {
-		return fmt.Errorf("remove what program %s kept: %w", appID, err)
+		return fmt.Errorf("delete keys of app %s: %w", appID, err)
 	}
 	return nil
 }
 
-// Exist reports whether a program has stored any key without a lease. Keys with one, such as locks
-// and presence records, end with their container anyway.
+// Exist reports whether an app has stored any key without a lease. Leased keys, such as locks and
+// presence records, expire with their container anyway.
 func Exist(ctx context.Context, etcd *clientv3.Client, appID string) (bool, error) {
 	prefix := dataPrefix + appID + "/"
 	allLeased := clientv3.Compare(clientv3.LeaseValue(prefix), "!=", clientv3.NoLease).WithPrefix()
 	res, err := etcd.Txn(ctx).If(allLeased).Else(clientv3.OpGet(prefix, clientv3.WithPrefix(), clientv3.WithCountOnly())).Commit()
 	if err != nil {
-		return false, fmt.Errorf("count the keys of program %s: %w", appID, err)
+		return false, fmt.Errorf("count keys of app %s: %w", appID, err)
 	}
 	return !res.Succeeded && res.Responses[0].GetResponseRange().GetCount() > 0, nil
 }

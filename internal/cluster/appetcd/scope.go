@@ -14,15 +14,15 @@ import (
 )
 
 // Scope is the part of the shared etcd that a confined server may use: the keys and leases of the
-// programs that are assigned to it. It maps the ID of each program to the program's number, which
-// is 0 if the program has none yet.
+// apps that are assigned to it. It maps the ID of each app to the app's number, which is 0 if the
+// app has none yet.
 type Scope map[string]int64
 
-// NumberOf returns the number of a program, or 0 if it has none yet. A number never changes.
+// NumberOf returns the number of an app, or 0 if it has none yet. A number never changes.
 func NumberOf(ctx context.Context, store mvcc.ReadView, appID string) (int64, error) {
 	res, err := store.Range(ctx, []byte(numberPrefix+appID), nil, mvcc.RangeOptions{})
 	if err != nil {
-		return 0, fmt.Errorf("read the number of program %s: %w", appID, err)
+		return 0, fmt.Errorf("read number of app %s: %w", appID, err)
 	}
 	if len(res.KVs) == 0 {
 		return 0, nil
@@ -30,15 +30,15 @@ func NumberOf(ctx context.Context, store mvcc.ReadView, appID string) (int64, er
 	return parseNumber(res.KVs[0].Value)
 }
 
-// Check returns an error unless all that a message of etcd's API touches is in the scope. It
-// rejects every kind of message that programs do not need.
+// Check returns an error unless everything that an etcd API message touches is in the scope. It
+// rejects every kind of message that apps do not need.
 func (s Scope) Check(message any) (err error) {
 	if txn, ok := message.(*etcdserverpb.TxnRequest); ok && s.isRegistration(txn) {
 		return nil
 	}
 	walk(message, func(part any) {
 		if err == nil && !s.allows(part) {
-			err = fmt.Errorf("%T is outside the keys and leases of the programs assigned to the server", part)
+			err = fmt.Errorf("%T is outside the keys and leases of the apps assigned to the server", part)
 		}
 	})
 	return err
@@ -67,13 +67,13 @@ func (s Scope) allows(part any) bool {
 	case *etcdserverpb.WatchRequest:
 		create := r.GetCreateRequest()
 		return create == nil || s.hasData(create.GetKey(), create.GetRangeEnd())
-	case *etcdserverpb.WatchResponse: // a watch is within one program, so one event is enough
+	case *etcdserverpb.WatchResponse: // A watch is within one app, so checking one event is enough.
 		return len(r.GetEvents()) == 0 || s.hasData(r.GetEvents()[0].GetKv().GetKey(), nil)
 	}
 	return false
 }
 
-// FilterLeases removes the leases of other programs from a response.
+// FilterLeases removes the leases of other apps from a response.
 func (s Scope) FilterLeases(res *etcdserverpb.LeaseLeasesResponse) {
 	res.Leases = slices.DeleteFunc(res.GetLeases(), func(l *etcdserverpb.LeaseStatus) bool { return !s.hasLease(l.GetID()) })
 }
@@ -92,7 +92,7 @@ func (s Scope) hasLease(id int64) bool {
 	return false
 }
 
-// hasData reports whether a key or a range lies within the data of one program in the scope.
+// hasData reports whether a key or a range lies within the data of one app in the scope.
 func (s Scope) hasData(key, end []byte) bool {
 	rest, isData := strings.CutPrefix(string(key), dataPrefix)
 	id, _, complete := strings.Cut(rest, "/")
@@ -103,7 +103,7 @@ func (s Scope) hasData(key, end []byte) bool {
 	return len(end) == 0 || bytes.HasPrefix(end, []byte(prefix)) || string(end) == clientv3.GetPrefixRangeEnd(prefix)
 }
 
-// canRead is hasData, plus the bookkeeping keys that Open and every write look at.
+// canRead is like hasData, but also allows the bookkeeping keys that Open and every write read.
 func (s Scope) canRead(key, end []byte) bool {
 	if s.hasData(key, end) {
 		return true
@@ -114,8 +114,8 @@ func (s Scope) canRead(key, end []byte) bool {
 	return len(end) == 0 && (name == lastNumber || name == FullKey || ofApp)
 }
 
-// isRegistration reports whether txn is exactly the transaction that gives a number to a program
-// in the scope. Its comparisons ensure that the number is new.
+// isRegistration reports whether txn is exactly the transaction that assigns a number to an app in
+// the scope. Its comparisons ensure that the number is new.
 func (s Scope) isRegistration(txn *etcdserverpb.TxnRequest) bool {
 	if len(txn.GetSuccess()) == 0 {
 		return false

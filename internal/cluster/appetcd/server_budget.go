@@ -17,8 +17,8 @@ import (
 // holds each confined server to the sum of its containers' budgets (docs/decisions/0069).
 
 const (
-	// MaxLeasesAtVoter is the number of live leases at which a voter refuses to grant a confined server
-	// another one for the same program. It leaves a reserve above the limit that containers see.
+	// MaxLeasesAtVoter is the number of live leases at which a voter refuses to grant a confined
+	// server another one for the same app. It leaves a reserve above the limit that containers see.
 	MaxLeasesAtVoter = 2 * maxAppLeases
 	// leaseRecount is how long a count of the live leases is used.
 	leaseRecount = time.Second
@@ -75,7 +75,8 @@ func (s *ServerStream) Request(history backend.Backend, r *etcdserverpb.WatchCre
 	s.catchUp += loaded
 }
 
-// Response releases what a response ends or delivers, and completes it as WatchCost.Response does.
+// Response releases the budget of the watches that a response ends and of the history that it
+// delivers. It then completes the response as WatchCost.Response does.
 func (s *ServerStream) Response(ctx context.Context, store mvcc.ReadView, r *etcdserverpb.WatchResponse) error {
 	s.count.response(r)
 	s.mu.Lock()
@@ -98,22 +99,22 @@ func (s *ServerStream) Close() {
 	s.closed, s.catchUp = true, 0
 }
 
-// LeaseCount limits the leases of each program at one member of the shared etcd. It counts the
-// member's live leases, so the limit holds across voters and restarts. The zero value is ready, and
-// safe for concurrent use.
+// LeaseCount limits the leases of each app at one member of the shared etcd. It counts the member's
+// live leases, so the limit holds across voters and restarts. The zero value is ready, and safe for
+// concurrent use.
 type LeaseCount struct {
 	mu      sync.Mutex
 	counted time.Time
-	// byApp maps a program's number to its live leases plus the grants since they were counted.
+	// byApp maps an app's number to its live leases plus the grants since they were counted.
 	byApp map[int64]int
 }
 
-// LeaseLister lists the live leases of all programs.
+// LeaseLister lists the live leases of all apps.
 type LeaseLister interface {
 	LeaseLeases(context.Context, *etcdserverpb.LeaseLeasesRequest) (*etcdserverpb.LeaseLeasesResponse, error)
 }
 
-// Reserve counts a lease that is about to be granted, unless its program already has limit leases.
+// Reserve counts a lease that is about to be granted, unless its app already has limit leases.
 // Errors are gRPC statuses.
 func (c *LeaseCount) Reserve(ctx context.Context, member LeaseLister, id int64, limit int) error {
 	c.mu.Lock()

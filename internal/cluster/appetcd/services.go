@@ -10,14 +10,14 @@ import (
 	"go.uber.org/zap"
 )
 
-// Services are those of etcd that a space has.
+// Services holds the etcd gRPC services of a Space.
 type Services struct {
 	KV    etcdserverpb.KVServer
 	Lease etcdserverpb.LeaseServer
 	Watch etcdserverpb.WatchServer
 }
 
-// Services are for clients outside this process.
+// Services returns the space's services for clients outside this process.
 func (s *Space) Services() Services { return s.services(false) }
 
 func (s *Space) services(inProcess bool) Services {
@@ -28,10 +28,11 @@ func (s *Space) services(inProcess bool) Services {
 	}
 }
 
-// leaseTimeout is how long a lease's first renewal is waited for.
+// leaseTimeout is the timeout for a lease's first keep-alive.
 const leaseTimeout = time.Second
 
-// Client uses them without a connection. It ends with ctx, or when it is closed.
+// Client returns an in-process etcd client for the space. The client stops when ctx is done or when
+// it is closed.
 func (s *Space) Client(ctx context.Context) *clientv3.Client {
 	all := s.services(true)
 	c := clientv3.NewCtxClient(ctx, clientv3.WithZapLogger(zap.NewNop()))

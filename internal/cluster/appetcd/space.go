@@ -9,23 +9,24 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// leaseBits is how much of a lease's id is the program's to choose or to see. What is
-// above is the program's number, so that no program can name the lease of another.
+// leaseBits is the number of low bits of a lease ID that an app can choose and see. The upper bits
+// hold the app's number, so that no app can refer to another app's lease.
 const leaseBits = 40
 
-// Space is some of what one program keeps; whoever uses it sees nothing else. Its methods
-// translate between the names and numbers inside and those of the shared etcd. They write
-// to the messages they are given.
+// Space is an isolated partition of one app's keys. Its methods translate keys and lease IDs
+// between the app's view and the shared etcd, modifying the messages in place.
 type Space struct {
 	etcd *clientv3.Client
-	// prefix is what its keys begin with outside, end the first name after all of them.
+	// prefix is the prefix of the space's keys in the shared etcd, and end is the first key after
+	// that range.
 	prefix, end []byte
-	// leases is the program's number, where it stands in the ids of its leases.
+	// leaseBase is the app's number, shifted to its position in a lease ID.
 	leases int64
-	// room are the conditions under which something may be put.
+	// quotaChecks are the comparisons that must succeed for a put to be allowed.
 	room   []*etcdserverpb.Compare
 	budget *budget
-	// essential exempts the space from the limits on leases. It holds the copy's membership.
+	// essential exempts the space from the limits on leases. Such a space holds the instance's
+	// membership.
 	essential bool
 	// maxKeyBytes limits the keys that are written. Zero means no limit.
 	maxKeyBytes int
@@ -41,7 +42,7 @@ func (s *Space) WithKeyLimit(n int) *Space {
 
 func (s *Space) key(inside []byte) []byte { return slices.Concat(s.prefix, inside) }
 
-// interval translates the keys of a request, which may be all from one on.
+// interval translates a request's key range. An end of "\x00" means all keys from key onwards.
 func (s *Space) interval(key, end []byte) (outKey, outEnd []byte, err error) {
 	if len(key) == 0 {
 		return nil, nil, rpctypes.ErrGRPCEmptyKey
@@ -55,7 +56,7 @@ func (s *Space) interval(key, end []byte) (outKey, outEnd []byte, err error) {
 	return s.key(key), s.key(end), nil
 }
 
-// lease translates an id; 0 is no lease.
+// lease translates an app's lease ID to the shared etcd. The ID 0 means no lease.
 func (s *Space) lease(inside int64) (int64, error) {
 	if inside == 0 {
 		return 0, nil
@@ -68,7 +69,7 @@ func (s *Space) lease(inside int64) (int64, error) {
 
 func insideLease(outside int64) int64 { return outside & (1<<leaseBits - 1) }
 
-// inside translates what was read; nil stays nil.
+// localize translates key-value pairs from the shared etcd to the app's view. It skips nil entries.
 func (s *Space) inside(kvs ...*mvccpb.KeyValue) {
 	for _, kv := range kvs {
 		if kv != nil {

@@ -11,7 +11,8 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/appetcd"
 )
 
-// What a program has left goes, and nothing of others, nor of one that may be there.
+// TestSweep checks that Sweep deletes a removed app's keys, but not those of an existing app or of
+// one whose lookup failed.
 func TestSweep(t *testing.T) {
 	etcd := catalogtest.Start(t)
 	for _, app := range []string{"gone", "here", "unsure"} {
@@ -19,7 +20,7 @@ func TestSweep(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	errUnsure := errors.New("nobody answers")
+	errUnsure := errors.New("lookup failed")
 	err := appetcd.Sweep(t.Context(), etcd, func(_ context.Context, id string) (bool, error) {
 		if id == "unsure" {
 			return false, errUnsure

@@ -11,15 +11,15 @@ import (
 )
 
 const (
-	// AppQuota is how much one program may keep, in bytes.
+	// AppQuota is the storage quota of one app in bytes.
 	AppQuota = 64 << 20
-	// keyCost is what a key takes beside its name and its value.
+	// keyCost is the overhead in bytes of a key, in addition to its name and value.
 	keyCost = 128
-	// smallPage and largePage are what a page of keys should have, in bytes.
+	// smallPage and largePage bound the target size in bytes of a page of keys.
 	smallPage, largePage = 1 << 20, 8 << 20
 )
 
-// SetFull says whether the shared etcd takes anything more from programs.
+// SetFull blocks or unblocks puts for all apps.
 func SetFull(ctx context.Context, etcd *clientv3.Client, full bool) error {
 	return mark(ctx, etcd, FullKey, full)
 }
@@ -31,12 +31,12 @@ func mark(ctx context.Context, etcd *clientv3.Client, key string, full bool) (er
 		_, err = etcd.Delete(ctx, key)
 	}
 	if err != nil {
-		return fmt.Errorf("write down who may keep more: %w", err)
+		return fmt.Errorf("update quota marker: %w", err)
 	}
 	return nil
 }
 
-// accounts are how much each program keeps.
+// usageTracker tracks the bytes that each app stores.
 type accounts struct {
 	etcd *clientv3.Client
 	most int64
@@ -44,28 +44,28 @@ type accounts struct {
 	full map[string]bool
 }
 
-// Account lets no program keep more than so many bytes, until ctx ends. Only one process
-// does so. It looks at each change once, after it was made: a program can exceed its limit
-// by what it writes in that moment.
+// EnforceQuota limits each app to quota bytes until ctx is done. Only one process may run it. It
+// observes each change after the commit, so an app can exceed its quota by the amount that it
+// writes in the meantime.
 func Account(ctx context.Context, etcd *clientv3.Client, most int64) error {
 	a := &accounts{etcd: etcd, most: most, used: map[string]int64{}, full: map[string]bool{}}
 	revision, err := a.count(ctx)
 	if err != nil {
-		return fmt.Errorf("count what programs keep: %w", err)
+		return fmt.Errorf("measure app usage: %w", err)
 	}
 	for app := range a.used {
 		if err := a.judge(ctx, app); err != nil {
 			return err
 		}
 	}
-	for app := range a.full { // of programs that are gone
+	for app := range a.full { // This clears the markers of removed apps.
 		if err := a.judge(ctx, app); err != nil {
 			return err
 		}
 	}
 	for res := range etcd.Watch(ctx, dataPrefix, clientv3.WithPrefix(), clientv3.WithRev(revision+1), clientv3.WithPrevKV()) {
 		if err := res.Err(); err != nil {
-			return fmt.Errorf("follow what programs keep: %w", err)
+			return fmt.Errorf("watch app usage: %w", err)
 		}
 		changed := map[string]bool{}
 		for _, e := range res.Events {
@@ -83,7 +83,7 @@ func Account(ctx context.Context, etcd *clientv3.Client, most int64) error {
 		}
 	}
 	if ctx.Err() == nil {
-		return errors.New("follow what programs keep: it ended")
+		return errors.New("watch app usage: watch closed")
 	}
 	return nil
 }
@@ -100,7 +100,8 @@ func size(kv *mvccpb.KeyValue) int64 {
 	return int64(len(kv.Key) + len(kv.Value) + keyCost)
 }
 
-// judge marks a program that keeps too much, until it keeps a good deal less.
+// updateMarker marks an app as full when it exceeds its quota, and clears the marker when usage
+// falls to 90% of the quota.
 func (a *accounts) judge(ctx context.Context, app string) error {
 	used, was := a.used[app], a.full[app]
 	if used <= 0 {
@@ -119,7 +120,7 @@ func (a *accounts) judge(ctx context.Context, app string) error {
 	return nil
 }
 
-// count reads everything, page by page, as of one revision.
+// count measures the usage of all apps at a single revision, reading one page at a time.
 func (a *accounts) count(ctx context.Context) (revision int64, err error) {
 	marks, err := a.etcd.Get(ctx, fullKeyPrefix, clientv3.WithPrefix(), clientv3.WithKeysOnly())
 	if err != nil {

@@ -28,8 +28,8 @@ func open(t *testing.T, etcd *clientv3.Client, app string) *clientv3.Client {
 	return c
 }
 
-// TestQuota: a program that keeps too much can't put more until it has deleted some, also
-// after the one who counts has changed; another one can.
+// TestQuota checks that an app over its quota cannot put until it deletes data, even across a
+// restart of the quota enforcer, and that other apps are unaffected.
 func TestQuota(t *testing.T) {
 	etcd := catalogtest.Start(t)
 	a, b := open(t, etcd, "a"), open(t, etcd, "b")
@@ -53,43 +53,43 @@ func TestQuota(t *testing.T) {
 				return
 			}
 		}
-		t.Fatalf("%s: full is not %v", what, full)
+		t.Fatalf("%s: timed out waiting for full = %v", what, full)
 	}
 	if _, err := a.Put(t.Context(), "large", strings.Repeat("x", most)); err != nil {
 		t.Fatal(err)
 	}
 	stop := account()
-	await("counted at the start", true)
+	await("initial count", true)
 	if _, err := b.Put(t.Context(), "x", ""); err != nil {
-		t.Errorf("another program: %v", err)
+		t.Errorf("put by another app: %v", err)
 	}
 	stop()
 	if _, err := a.Delete(t.Context(), "large"); err != nil {
-		t.Errorf("a deletion: %v", err)
+		t.Errorf("delete over quota: %v", err)
 	}
 	stop = account()
-	await("after a deletion while nobody counted", false)
+	await("delete while the enforcer was stopped", false)
 	if _, err := a.Txn(t.Context()).Then(clientv3.OpPut("large", strings.Repeat("x", most))).Commit(); err != nil {
 		t.Fatal(err)
 	}
-	await("counted as it came", true)
+	await("watched put", true)
 	if _, err := a.Put(t.Context(), "large", ""); !errors.Is(err, rpctypes.ErrNoSpace) {
 		t.Error(err)
 	}
 	if _, err := a.Delete(t.Context(), "", clientv3.WithPrefix()); err != nil {
 		t.Error(err)
 	}
-	await("after a deletion", false)
+	await("watched delete", false)
 	if err := appetcd.SetFull(t.Context(), etcd, true); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := b.Put(t.Context(), "x", ""); !errors.Is(err, rpctypes.ErrNoSpace) {
-		t.Errorf("while nobody may put more: %v", err)
+		t.Errorf("put while all apps are blocked: got %v, want ErrNoSpace", err)
 	}
 	stop()
 }
 
-// TestRemove: nothing is left of a program, and whatever another one kept is.
+// TestRemove checks that Remove deletes all of an app's keys and none of another app's.
 func TestRemove(t *testing.T) {
 	etcd := catalogtest.Start(t)
 	for _, name := range []string{"a", "ab"} {
@@ -107,7 +107,7 @@ func TestRemove(t *testing.T) {
 	}
 	for _, id := range []string{"", "a/b"} {
 		if _, err := appetcd.Open(t.Context(), etcd, id); err == nil {
-			t.Errorf("%q is an id", id)
+			t.Errorf("invalid ID %q was accepted", id)
 		}
 	}
 }

@@ -14,7 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// watchServer is etcd's Watch service in a space.
+// watchServer implements etcd's Watch service within a Space.
 type watchServer struct {
 	etcdserverpb.UnimplementedWatchServer
 	*Space
@@ -56,7 +56,7 @@ func (w *watchServer) translate(r *etcdserverpb.WatchRequest, count *watchCount)
 		return nil
 	}
 	if len(c.Key) == 0 {
-		c.Key = []byte{0} // as etcd has it here, and only here
+		c.Key = []byte{0} // etcd accepts an empty key in watches only, and treats it this way.
 	}
 	if c.Key, c.RangeEnd, err = w.interval(c.Key, c.RangeEnd); err == nil {
 		count.request(c, w.prefix)
@@ -64,16 +64,16 @@ func (w *watchServer) translate(r *etcdserverpb.WatchRequest, count *watchCount)
 	return err
 }
 
-// outgoing is for a stream to the shared etcd, which ends when the member that it leads to
-// has lost the others: another one is asked then.
+// requireLeader returns the context for a stream to the shared etcd. The stream ends if its member
+// loses the leader, so that the client retries on another member.
 func outgoing(ctx context.Context) (context.Context, context.CancelFunc) {
 	return context.WithCancel(clientv3.WithRequireLeader(ctx))
 }
 
-// relay carries messages between a program and the shared etcd until one of them ends.
+// relay forwards messages between an app and the shared etcd until either stream ends.
 func relay[Q, A any](app grpc.BidiStreamingServer[Q, A], etcd grpc.BidiStreamingClient[Q, A], out func(*Q) error, in func(*A)) error {
 	refused := make(chan error, 1)
-	// It ends after relay does, when gRPC ends the program's stream: Recv has no other end.
+	// This goroutine outlives relay. Recv returns only when gRPC closes the app's stream.
 	go func() {
 		defer func() { _ = etcd.CloseSend() }()
 		for {
@@ -86,7 +86,7 @@ func relay[Q, A any](app grpc.BidiStreamingServer[Q, A], etcd grpc.BidiStreaming
 				return
 			}
 			if etcd.Send(request) != nil {
-				return // Recv says why
+				return // Recv returns the reason.
 			}
 		}
 	}()
@@ -107,15 +107,16 @@ func relay[Q, A any](app grpc.BidiStreamingServer[Q, A], etcd grpc.BidiStreaming
 	}
 }
 
-// ended is what a program is told of the end of a stream. Clients begin anew when the
-// server is away, but some not when there is no leader, unless they asked for that.
+// streamError converts the error that ended an upstream stream to the error for the app. Clients
+// retry when the server is unavailable, but some do not retry on ErrNoLeader. That error therefore
+// becomes Unavailable, unless the client required a leader.
 func ended(ctx context.Context, err error) error {
 	if errors.Is(err, io.EOF) {
 		return nil
 	}
 	asked, _ := metadata.FromIncomingContext(ctx)
 	if errors.Is(rpctypes.Error(err), rpctypes.ErrNoLeader) && len(asked.Get(rpctypes.MetadataRequireLeaderKey)) == 0 {
-		return status.Error(codes.Unavailable, "the cluster's keys are away for a moment")
+		return status.Error(codes.Unavailable, "app etcd is temporarily unavailable")
 	}
 	return err
 }

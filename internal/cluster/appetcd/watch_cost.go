@@ -46,7 +46,7 @@ func (c *WatchCost) Request(history backend.Backend, r *etcdserverpb.WatchCreate
 	c.pending = append(c.pending, r.GetPrevKv())
 	c.mu.Unlock()
 	r.PrevKv = false
-	// etcd keeps room for a function for each filter, including duplicates and unknown ones.
+	// etcd allocates a function slot for each filter, including duplicates and unknown ones.
 	r.Filters = slices.DeleteFunc(r.Filters, func(f etcdserverpb.WatchCreateRequest_FilterType) bool {
 		return f != etcdserverpb.WatchCreateRequest_NOPUT && f != etcdserverpb.WatchCreateRequest_NODELETE
 	})

@@ -19,9 +19,8 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/pki"
 )
 
-// IssueClient signs the certificate of a remote administrator, and writes down that
-// it did. request is the DER of a PKCS #10 request; life is how long the certificate
-// is good; by is who asks for it.
+// IssueClient signs and records a certificate for a remote administrator. req carries a DER-encoded
+// PKCS #10 request, life is the certificate's lifetime, and by identifies the requester.
 func (i *Issuer) IssueClient(ctx context.Context, req *argonv1.IssueClientCertificateRequest, life time.Duration, by string) (string, error) {
 	p, err := i.Session()
 	if err != nil {
@@ -57,13 +56,13 @@ func (i *Issuer) IssueClient(ctx context.Context, req *argonv1.IssueClientCertif
 	return string(pki.EncodeCertificate(cert)), nil
 }
 
-// clientKept is how much longer than it is good a certificate is remembered: for
-// servers whose clock is behind.
+// clientRetention is how long the record of an expired certificate is kept, for the sake of servers
+// whose clocks are behind.
 const clientKept = 7 * 24 * time.Hour
 
-// dropExpiredClients forgets certificates that nobody takes any more. Not those
-// that were revoked: a server whose clock is ahead would let them in again
-// elsewhere, where they have not expired. There are few.
+// dropExpiredClients deletes the records of expired certificates. It keeps revoked ones, of which
+// there are few. Otherwise a server whose clock is ahead could make them valid again on servers
+// where they have not expired.
 func dropExpiredClients(ctx context.Context, p *etcd.Session, now time.Time) error {
 	list, err := p.Store.Clients.List(ctx)
 	if err != nil {
@@ -81,7 +80,7 @@ func dropExpiredClients(ctx context.Context, p *etcd.Session, now time.Time) err
 	return nil
 }
 
-// CurrentCA is the one that signs for servers now.
+// CurrentCA returns the CA that currently signs server certificates.
 func CurrentCA(ctx context.Context, p *etcd.Session) (*pki.CA, error) {
 	c, err := p.Store.Cluster(ctx)
 	if err != nil {
@@ -111,14 +110,14 @@ func IssueCredentials(ctx context.Context, p *etcd.Session, s *argonv1.Server, n
 	return pki.NewCredentials(pki.EncodeCertificate(ca.Cert), pki.EncodeCertificate(cert), keyPEM)
 }
 
-// LoadCA reads an authority's key; it is kept nowhere but in the catalog.
+// LoadCA loads a CA's private key from the catalog, which is the only place where it is stored.
 func LoadCA(ctx context.Context, p *etcd.Session, certPEM string) (*pki.CA, error) {
 	return pki.FindCA(certPEM, func(name string) ([]byte, error) { return p.Store.GetSecret(ctx, name) })
 }
 
-// Renew signs a new certificate for another server, for the key that it has: the voter's
-// side of Renewer.Run. A certificate that has ended is as good as another:
-// while a server is in the records it belongs to the cluster, however long it was off.
+// Renew signs a new certificate for another server's existing key. It is the voter's side of
+// Renewer.Run. An expired certificate is accepted, because a server belongs to the cluster for as
+// long as it has a record, however long it was off.
 func (i *Issuer) Renew(ctx context.Context, req *argonv1.RenewCertificateRequest) (*argonv1.RenewCertificateResponse, error) {
 	p, err := i.Session()
 	if err != nil {
@@ -126,7 +125,7 @@ func (i *Issuer) Renew(ctx context.Context, req *argonv1.RenewCertificateRequest
 	}
 	was, err := pki.ParseCertificate([]byte(req.GetCertificatePem()))
 	if err != nil {
-		return nil, connect.NewError(connect.CodeInvalidArgument, fmt.Errorf("the present certificate: %w", err))
+		return nil, connect.NewError(connect.CodeInvalidArgument, fmt.Errorf("parse current certificate: %w", err))
 	}
 	who, err := pki.VerifyServerAt(was, was.NotBefore, p.Credentials.Bundle().Trusted...)
 	if err != nil {
@@ -134,7 +133,7 @@ func (i *Issuer) Renew(ctx context.Context, req *argonv1.RenewCertificateRequest
 	}
 	csr, err := x509.ParseCertificateRequest(req.GetCertificateRequest())
 	if err != nil || !pki.SamePublicKey(csr.PublicKey, was.PublicKey) {
-		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("the certificate request is not of the present certificate's key"))
+		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("certificate request does not match the current certificate's key"))
 	}
 	s, err := p.Store.Servers.Get(ctx, who.ID)
 	if err != nil && !errors.Is(err, catalog.ErrNotFound) {

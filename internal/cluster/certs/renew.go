@@ -44,15 +44,15 @@ type Renewer struct {
 	Log      *slog.Logger
 }
 
-// This file: a server's certificate is replaced in time, for the key that it has. One that
-// keeps the catalog signs for itself, the others ask a voter. The new certificate names the
-// one that the server joined with, by which its record knows it, so that nobody has to be
-// told.
+// This file renews a server's certificate before it expires, keeping the same key. A server with a
+// replica of the catalog signs its own certificate, and the others ask a voter. The new certificate
+// carries the serial of the one that the server joined with. The server's record identifies it by
+// that serial, so no other server needs to be notified.
 
 const (
-	// renewLook is the longest time between two looks at the certificate.
+	// renewCheckInterval is the maximum time between checks of the certificate.
 	renewLook = time.Hour
-	// renewTimeout bounds what one voter may take.
+	// renewTimeout is the timeout for a renewal request to one voter.
 	renewTimeout = 10 * time.Second
 )
 
@@ -72,14 +72,13 @@ func renewIn(expires, now time.Time, ran time.Duration) time.Duration {
 	return max(0, left-pki.CertificateLifetime/3)
 }
 
-// Run renews this server's certificate in time, and when the authority was
-// changed, until ctx ends.
+// Run renews this server's certificate before it expires and after a CA change, until ctx is done.
 func (r *Renewer) Run(ctx context.Context, view *catalog.View) error {
 	p, err := r.Session()
 	if err != nil {
 		return err
 	}
-	trouble := loop.ErrorLog{Log: r.Log, Message: "this server's certificate can't be renewed; trying again"}
+	trouble := loop.ErrorLog{Log: r.Log, Message: "failed to renew server certificate; retrying"}
 	begun := r.Boottime()
 	for failures, told := 0, false; ctx.Err() == nil; {
 		changed, now := view.ChangedAmong(catalog.KindServer, catalog.KindCluster), p.Credentials.Bundle()
@@ -91,7 +90,7 @@ func (r *Renewer) Run(ctx context.Context, view *catalog.View) error {
 		if wait == 0 && st != nil {
 			err := r.Renew(ctx)
 			if err == nil {
-				err = r.UpdateRecord(ctx, p, st) // if it fails, Manager.Run does it at the next change
+				err = r.UpdateRecord(ctx, p, st) // If this fails, Manager.Run updates the record at the next change.
 			}
 			if !trouble.Report(ctx, err) {
 				failures, told = 0, false
@@ -102,7 +101,7 @@ func (r *Renewer) Run(ctx context.Context, view *catalog.View) error {
 			_ = renewPauses.Wait(ctx, failures)
 			continue
 		}
-		if wait == 0 { // for the others, whose records change
+		if wait == 0 { // There is no view yet, so wait for the records to change.
 			wait = renewLook
 		}
 		t := time.NewTimer(min(wait, renewLook))
@@ -116,8 +115,8 @@ func (r *Renewer) Run(ctx context.Context, view *catalog.View) error {
 	return nil
 }
 
-// tellUnrenewed makes an event of it once the certificate is about to end, and reports
-// whether it did.
+// warnNotRenewed records a warning event if the certificate is about to expire, and reports whether
+// it did.
 func tellUnrenewed(ctx context.Context, p *etcd.Session, now time.Time, why error) bool {
 	ends := p.Credentials.Bundle().Identity.Expires
 	if ends.Sub(now) >= record.CertificateLate {
@@ -128,12 +127,12 @@ func tellUnrenewed(ctx context.Context, p *etcd.Session, now time.Time, why erro
 	return nil == p.Store.Events.Append(ctx, &argonv1.Event{
 		Severity: argonv1.Severity_SEVERITY_WARNING, Kind: "server", SubjectId: p.Identity.ServerID, ServerId: p.Identity.ServerID,
 		SubjectName: p.Identity.ServerName, Reason: "certificate-not-renewed",
-		Message: fmt.Sprintf("its certificate ends at %s and can't be renewed: %v", ends.UTC().Format(time.DateOnly), why),
+		Message: fmt.Sprintf("certificate expires on %s and cannot be renewed: %v", ends.UTC().Format(time.DateOnly), why),
 	})
 }
 
-// Renew replaces the certificate. What is connected stays so; who connects from now on is
-// shown the new one.
+// Renew replaces the certificate. Existing connections stay open, and new connections use the new
+// certificate.
 func (r *Renewer) Renew(ctx context.Context) error {
 	creds := r.Credentials()
 	next, err := r.certifyAnew(ctx, creds.Bundle())
@@ -145,12 +144,12 @@ func (r *Renewer) Renew(ctx context.Context) error {
 		return err
 	}
 	creds.Current.Store(next)
-	r.Log.Info("this server's certificate was renewed", "until", next.Identity.Expires)
+	r.Log.Info("renewed server certificate", "until", next.Identity.Expires)
 	return nil
 }
 
-// RenewExpired replaces a certificate that has ended: this server was off for long. Nobody
-// lets it in with that one, nor finds it anywhere.
+// RenewExpired renews the certificate if it has expired, as happens after a long downtime. With an
+// expired certificate, the server can neither connect to its peers nor be discovered by them.
 func (r *Renewer) RenewExpired(ctx context.Context, creds *pki.Credentials) error {
 	ends := creds.Bundle().Identity.Expires
 	if !r.Now().After(ends) {
@@ -159,19 +158,20 @@ func (r *Renewer) RenewExpired(ctx context.Context, creds *pki.Credentials) erro
 	if err := r.Renew(ctx); errors.Is(err, identity.ErrRemoved) {
 		return err
 	} else if err != nil {
-		return fmt.Errorf("%w: the certificate ended at %s, and there is no other yet: %w", ErrClock, ends.UTC().Format(time.RFC3339), err)
+		return fmt.Errorf("%w: certificate expired at %s and has not been renewed: %w", ErrClock, ends.UTC().Format(time.RFC3339), err)
 	}
 	return nil
 }
 
-// certifyAnew gets the papers with another certificate for the same key.
+// reissue returns a bundle with a new certificate for the same key.
 func (r *Renewer) certifyAnew(ctx context.Context, was *pki.Bundle) (*pki.Bundle, error) {
 	_, request, err := pki.RequestForCertificate(&was.Certificate)
 	if err != nil {
 		return nil, err
 	}
-	// Without a leader it may be that this server's etcd is no member any more, and about to end. But it may
-	// also be that nobody has a certificate that is good.
+	// If this server's etcd has no leader, it may have been removed and be about to stop, so ask
+	// the voters first. Local signing remains the fallback, because every server's certificate may
+	// have expired.
 	ways := []func(context.Context, *pki.Bundle, []byte) (*x509.Certificate, error){r.certifySelf, r.askRenewal}
 	if r.Catalog.Leaderless() {
 		slices.Reverse(ways)
@@ -186,8 +186,8 @@ func (r *Renewer) certifyAnew(ctx context.Context, was *pki.Bundle) (*pki.Bundle
 	return was.WithCertificate(cert, r.Now())
 }
 
-// certifySelf signs with what this server's etcd has. It needs no majority: where all were
-// off for long there is none before.
+// signLocally signs the certificate with the CA key in this server's etcd. It needs no quorum,
+// because after a long outage of all servers there is none until their certificates are renewed.
 func (r *Renewer) certifySelf(ctx context.Context, was *pki.Bundle, request []byte) (*x509.Certificate, error) {
 	ca, err := pki.FindCA(string(pki.EncodeCertificate(was.CA())), func(name string) ([]byte, error) { return r.Catalog.Secret(ctx, name) })
 	if err != nil {
@@ -199,10 +199,10 @@ func (r *Renewer) certifySelf(ctx context.Context, was *pki.Bundle, request []by
 	return ca.IssueServer(request, self, was.Identity.Serial, r.Now())
 }
 
-// askRenewal asks the voters, one after the other. They know this server by the certificate
-// in the request, not by that of the connection, which may have ended.
+// requestRenewal tries each voter in turn. Voters identify this server by the certificate in the
+// request and not by a TLS client certificate, which may have expired.
 func (r *Renewer) askRenewal(ctx context.Context, was *pki.Bundle, request []byte) (*x509.Certificate, error) {
-	why := errors.New("no voter is known")
+	why := errors.New("no known voters")
 	for _, s := range r.Identity().ShuffledVoters() {
 		cert, err := r.askRenewalOf(ctx, s, was, request)
 		if err == nil || errors.Is(err, identity.ErrRemoved) {
@@ -231,5 +231,5 @@ func (r *Renewer) askRenewalOf(ctx context.Context, s identity.Endpoint, was *pk
 	return pki.ParseCertificate([]byte(res.Msg.GetCertificatePem()))
 }
 
-// ErrClock: by this host's clock the server's certificate is not valid.
+// ErrClock is returned when the server's certificate is not valid according to this host's clock.
 var ErrClock = errors.New("this host's clock or the server's certificate is wrong")

@@ -13,8 +13,8 @@ func TestRenewIn(t *testing.T) {
 		{31 * day, 0, day},
 		{30 * day, 0, 0},
 		{-day, 0, 0},
-		{90*day + time.Minute, 0, 60*day + time.Minute}, // by a clock that is a little ahead
-		{9 * 365 * day, time.Hour, 23 * time.Hour},      // signed by a clock that is far ahead
+		{90*day + time.Minute, 0, 60*day + time.Minute}, // Signed by a clock that is slightly ahead.
+		{9 * 365 * day, time.Hour, 23 * time.Hour},      // Signed by a clock that is far ahead.
 		{9 * 365 * day, 2 * day, 0},
 	} {
 		if got := renewIn(now.Add(tt.left), now, tt.ran); got != tt.want {

@@ -17,14 +17,14 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/pki"
 )
 
-// This file: the cluster gets another authority while it runs. The record says how far that
-// is, and record.AuthorityWaits what is missing for the next step, which the leader takes.
+// This file implements online CA rotation. The cluster record holds the progress, record.CAWaits
+// lists what blocks the next step, and the leader takes that step.
 
-// caLook is the longest time between two looks at whether a step can be taken: a
-// client's certificate ends without a change of any record.
+// caCheckInterval is the maximum time between checks for the next step. Polling is needed because a
+// client certificate expires without any record changing.
 const caLook = time.Minute
 
-// RotateCA begins the change, unless one is under way. It returns the cluster's record.
+// RotateCA starts a CA rotation unless one is in progress, and returns the cluster record.
 func (i *Issuer) RotateCA(ctx context.Context) (*argonv1.Cluster, error) {
 	p, err := i.Session()
 	if err != nil {
@@ -43,7 +43,7 @@ func (i *Issuer) RotateCA(ctx context.Context) (*argonv1.Cluster, error) {
 		return nil, err
 	}
 	certPEM := string(pki.EncodeCertificate(next.Cert))
-	// A key that no record names is forgotten with the next change.
+	// If no record ends up referring to this key, the next rotation deletes it.
 	if err := p.Store.PutSecret(ctx, pki.CAKeySecretOf(certPEM), keyPEM); err != nil {
 		return nil, err
 	}
@@ -60,13 +60,14 @@ func (i *Issuer) RotateCA(ctx context.Context) (*argonv1.Cluster, error) {
 			return
 		}
 		c.CaRotation = &argonv1.CaRotation{Started: timestamppb.New(i.Now()), OtherCaCertificatePem: certPEM}
-		// Without it servers of an earlier incarnation would not learn that there is a later one.
+		// Without this certificate, servers of an earlier incarnation could not learn that a later
+		// one exists.
 		c.SuccessionCertificatesPem = append(c.GetSuccessionCertificatesPem(), string(pki.EncodeCertificate(succession)))
 	})
 }
 
-// clientCA is the one that signs for clients: the next one, as soon as all servers
-// trust it.
+// clientCA returns the certificate of the CA that signs client certificates. During a rotation,
+// that is the new CA as soon as all servers trust it.
 func clientCA(ctx context.Context, p *etcd.Session) (string, error) {
 	c, err := p.Store.Cluster(ctx)
 	if err != nil || c.GetCaRotation() == nil || c.GetCaRotation().GetReplaced() {
@@ -82,14 +83,13 @@ func clientCA(ctx context.Context, p *etcd.Session) (string, error) {
 	return c.GetCaRotation().GetOtherCaCertificatePem(), nil
 }
 
-// LeadCAs takes the steps of a change of the authority until ctx ends. The leader
-// runs it.
+// RunCARotation advances CA rotations until ctx is done. It runs on the leader.
 func (i *Issuer) LeadCAs(ctx context.Context, view *catalog.View) error {
 	p, err := i.Session()
 	if err != nil {
 		return err
 	}
-	trouble := loop.ErrorLog{Log: i.Log, Message: "the authority can't be changed; trying again"}
+	trouble := loop.ErrorLog{Log: i.Log, Message: "failed to advance CA rotation; retrying"}
 	for ctx.Err() == nil {
 		changed := view.ChangedAmong(catalog.KindServer, catalog.KindClient, catalog.KindCluster)
 		if st := view.State(); st != nil && st.Cluster.GetCaRotation() != nil {
@@ -111,9 +111,9 @@ func (i *Issuer) stepCA(ctx context.Context, p *etcd.Session, st *catalog.State)
 	if len(record.CAWaits(was, slices.Collect(st.Servers.Values()), slices.Collect(st.Clients.Values()), i.Now())) > 0 {
 		return nil
 	}
-	reason, message := "authority-replaced", "the new authority signs for servers now"
+	reason, message := "authority-replaced", "the new CA now signs server certificates"
 	if was.GetCaRotation().GetReplaced() {
-		reason, message = "authority-forgotten", "all have certificates of the new authority, and nobody trusts the last one any more"
+		reason, message = "authority-forgotten", "all certificates are from the new CA, and the old CA is no longer trusted"
 		if err := forgetCAs(ctx, p, was); err != nil {
 			return err
 		}
@@ -133,14 +133,14 @@ func (i *Issuer) stepCA(ctx context.Context, p *etcd.Session, st *catalog.State)
 	if err != nil || !done {
 		return err
 	}
-	i.Log.Info("the authority is being changed", "step", reason)
+	i.Log.Info("advanced CA rotation", "step", reason)
 	return p.Store.Events.Append(ctx, &argonv1.Event{
 		Severity: argonv1.Severity_SEVERITY_INFO, Kind: "cluster", SubjectId: was.GetId(), SubjectName: was.GetName(),
 		ServerId: p.Identity.ServerID, Reason: reason, Message: message,
 	})
 }
 
-// forgetCAs removes what is left of all but the present one.
+// deleteOldCAs deletes the keys and client certificate records of all CAs except the current one.
 func forgetCAs(ctx context.Context, p *etcd.Session, c *argonv1.Cluster) error {
 	clients, err := p.Store.Clients.List(ctx)
 	if err != nil {

@@ -13,13 +13,13 @@ import (
 )
 
 const (
-	// maxUsage, maxVolumeStatus and maxEvent bound what a server reports, in bytes.
+	// maxUsage, maxVolumeStatus and maxEvent limit the size of a server's reports, in bytes.
 	maxUsage        = 1 << 20
 	maxVolumeStatus = 16 << 10
 	maxEvent        = 16 << 10
 	// maxEvents bounds the events of one call.
 	maxEvents = 1000
-	// listCost is what listing events takes of the write budget: it scans the event log.
+	// listCost is the write budget charged for listing events, which scans the event log.
 	listCost = 256 << 10
 )
 
@@ -211,5 +211,5 @@ func (c call) startKeys(ctx context.Context, _ *confinedv1.StartAppEtcdRequest) 
 			return &confinedv1.StartAppEtcdResponse{}, c.StartKeys(ctx, c.Store, st)
 		}
 	}
-	return nil, denied("start the programs' etcd without running a program")
+	return nil, denied("start the app etcd without running an app")
 }

@@ -199,7 +199,7 @@ func disksOf(m *argonv1.Machine) []string {
 	return ids
 }
 
-// checkpoint lets a machine's server take a checkpoint that was asked for.
+// checkpoint lets a machine's server take a requested checkpoint.
 func (c checker) checkpoint(was, is, next *argonv1.Checkpoint) error {
 	m := c.st.Machines.Get(was.GetMachineId())
 	switch {

@@ -14,7 +14,8 @@ import (
 const (
 	// maxServer bounds a server's record, in bytes. Every other server receives it.
 	maxServer = 128 << 10
-	// maxLeaveParallel bounds how many machines a stopping server asks to have moved at once.
+	// maxLeaveParallel limits the number of concurrent migrations that a stopping server may
+	// request.
 	maxLeaveParallel = 64
 	// maxCapability is the highest capability value that a server may report.
 	maxCapability = 64
@@ -124,7 +125,7 @@ func validKey(key string) bool {
 	return err == nil && len(raw) == 32 && base64.StdEncoding.EncodeToString(raw) == key
 }
 
-// disks lets a server report its disks, but not undo what an operator has set on them.
+// disks lets a server report its disks, but not change an operator's settings on them.
 func disks(was, is, next *argonv1.Server) error {
 	for _, d := range is.GetDisks() {
 		name := record.DiskName(d)

@@ -28,7 +28,7 @@ func wireGuardKey(fill byte) string {
 }
 
 // fixture has the confined server "me" and the server "other". Each runs a machine with an attached
-// volume and a checkpoint that was asked for. Server "me" also has replicas of other volumes.
+// volume and a requested checkpoint. Server "me" also has replicas of other volumes.
 func fixture() *catalog.State {
 	st := catalog.NewState()
 	meta := func(id string) *argonv1.Meta { return &argonv1.Meta{Id: id, Name: id, Revision: 7} }
@@ -177,9 +177,9 @@ func TestCheckUpdate(t *testing.T) {
 		{"a known CPU model", m("sized", guest(&argonv1.Hardware{CpuModel: "EPYC-Rome"})), ""},
 		{"CPU options in the model", m("sized", guest(&argonv1.Hardware{CpuModel: "host,+vmx"})), "CPU model"},
 		{"more CPUs for the guest", m("sized", guest(&argonv1.Hardware{Cpus: 5})), "CPUs"},
-		{"room for more CPUs", m("sized", guest(&argonv1.Hardware{MaxCpus: 5})), "CPUs"},
+		{"a higher CPU maximum", m("sized", guest(&argonv1.Hardware{MaxCpus: 5})), "CPUs"},
 		{"more memory for the guest", m("sized", guest(&argonv1.Hardware{MemoryBytes: 401 << 20})), "memory"},
-		{"room for more memory", m("sized", guest(&argonv1.Hardware{MaxMemoryBytes: 401 << 20})), "memory"},
+		{"a higher memory maximum", m("sized", guest(&argonv1.Hardware{MaxMemoryBytes: 401 << 20})), "memory"},
 		{"more boot memory", m("sized", guest(&argonv1.Hardware{BootMemoryBytes: 401 << 20})), "memory"},
 		{"resuming from a foreign checkpoint", m("m-me", func(m *machine) { m.Run.Resume = &argonv1.Resume{CheckpointId: "c-other"} }), "run.resume"},
 		{"a missing part", m("m-me", func(m *machine) { m.Run = nil }), "remove a part"},
@@ -204,9 +204,9 @@ func TestCheckUpdate(t *testing.T) {
 		{"adding own replica", v("foreign", func(v *volume) { v.Replicas = append(v.Replicas, &argonv1.Replica{Id: 2, ServerId: "me"}) }), "replicas"},
 		{"a foreign base", v("v-me", func(v *volume) { v.Base = &argonv1.Base{VolumeId: "foreign"} }), "base"},
 		{"removing own volume", v("v-me", func(v *volume) { v.Removing = true }), "removing"},
-		{"growing unasked", v("v-me", func(v *volume) { v.SizeBytes++ }), "size_bytes"},
+		{"unrequested resize", v("v-me", func(v *volume) { v.SizeBytes++ }), "size_bytes"},
 		{"deleting a snapshot", v("v-me", func(v *volume) { v.Snapshots = nil }), "snapshots"},
-		{"rolling back unasked", v("v-me", func(v *volume) { v.RollbackTo = 1 }), "rollback_to"},
+		{"unrequested rollback", v("v-me", func(v *volume) { v.RollbackTo = 1 }), "rollback_to"},
 
 		{"beginning a checkpoint", c("c-me", begin), ""},
 		{"a checkpoint with another spec", c("c-me", func(c *checkpoint) { begin(c); c.Machine.Spec.VolumeIds = []string{"foreign"} }), "differs"},

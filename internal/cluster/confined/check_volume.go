@@ -94,7 +94,7 @@ func (c checker) attach(was, is, next *argonv1.Volume) error {
 	return nil
 }
 
-// primary allows what the server that has a volume attached records (mirror.Apply).
+// primary allows the changes that a volume's primary records (see mirror.Apply).
 func primary(was, is, next *argonv1.Volume) {
 	if is.GetAttachment() == nil {
 		next.Attachment, next.Clean = nil, is.GetClean()
@@ -133,7 +133,7 @@ func primary(was, is, next *argonv1.Volume) {
 	}
 }
 
-// addSnapshot lets the primary ask for one snapshot for each checkpoint that it is taking.
+// addSnapshot lets the primary request one snapshot for each checkpoint that it is taking.
 func (c checker) addSnapshot(was, is, next *argonv1.Volume) {
 	if len(is.GetSnapshots()) != len(was.GetSnapshots())+1 {
 		return
@@ -149,8 +149,9 @@ func (c checker) addSnapshot(was, is, next *argonv1.Volume) {
 	}
 }
 
-// ownReplicas lets a server create, give up and delete the replicas that the controller has put on
-// it. Once a volume has been attached, only its primary adds a replica to the in-sync set.
+// ownReplicas lets a server create, mark out of sync and delete the replicas that the controller
+// has placed on it. Once a volume has been attached, only its primary adds a replica to the in-sync
+// set.
 func (c checker) ownReplicas(was, is, next *argonv1.Volume) {
 	next.Replicas = slices.DeleteFunc(next.Replicas, func(r *argonv1.Replica) bool {
 		return r.GetServerId() == c.caller && record.BeingRemoved(r) && replica(is, r.GetId()) == nil

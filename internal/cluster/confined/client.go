@@ -121,7 +121,7 @@ func (c *Client) AppendEvents(ctx context.Context, events []*argonv1.Event) erro
 	return c.write(ctx, "AppendEvents", &confinedv1.AppendEventsRequest{Events: events}, &confinedv1.AppendEventsResponse{})
 }
 
-// StartAppEtcd has a voter start the programs' etcd, unless one is about to.
+// StartAppEtcd asks a voter to start the app etcd, unless a start is already pending.
 func (c *Client) StartKeys(ctx context.Context) error {
 	return c.write(ctx, "StartAppEtcd", &confinedv1.StartAppEtcdRequest{}, &confinedv1.StartAppEtcdResponse{})
 }

@@ -26,17 +26,18 @@ const (
 	minWrite   = 1 << 10
 )
 
-// maxViewLag is how long a view may have heard nothing from etcd before it is synchronised for a decision.
+// maxViewLag is how long a view may go without contact with etcd before it is synchronised for a
+// decision.
 const maxViewLag = 2 * time.Second
 
-// Backend is the catalog as one voter has it.
+// Backend is one voter's access to the catalog.
 type Backend struct {
 	Store *catalog.Store
 	// View holds the whole catalog. It is nil while the voter starts.
 	View *catalog.View
 	// Leases is the voter's own etcd member.
 	Leases etcdserverpb.LeaseServer
-	// StartAppEtcd chooses the voter that starts the programs' etcd, unless one has been chosen.
+	// StartAppEtcd chooses the voter that starts the app etcd, unless one has been chosen.
 	StartKeys func(context.Context, *catalog.Store, *catalog.State) error
 }
 
@@ -69,7 +70,7 @@ func LogRefusals(log *slog.Logger) func(serverID, method string, err error) {
 	limit := rate.NewLimiter(1, 100)
 	return func(serverID, method string, err error) {
 		if limit.Allow() {
-			log.Warn("a server that never votes was refused at the catalog", "server", serverID, "method", method, "err", err)
+			log.Warn("denied catalog request from confined server", "server", serverID, "method", method, "err", err)
 		}
 	}
 }
@@ -157,7 +158,7 @@ func (g *Gateway) begin(ctx context.Context) (call, error) {
 	return call{Backend: backend, caller: caller, allowance: a.(*allowance), sync: &g.sync}, nil
 }
 
-// spend takes a request out of the caller's budget. It counts as at least minBytes.
+// spend charges a request to the caller's budget. It counts as at least minBytes.
 func (c call) spend(ctx context.Context, req proto.Message, minBytes int) error {
 	if err := c.budget.WaitN(ctx, max(proto.Size(req), minBytes)); err != nil {
 		return status.Errorf(codes.Unavailable, "server %s has exceeded its write rate of %d bytes per second", c.caller, writeRate)

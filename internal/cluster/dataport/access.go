@@ -15,34 +15,36 @@ import (
 // replicas, NATS tunnels and forwarded ports.
 const maxDataConnections = 8192
 
-// allow is AllowServer by what the catalog says now, where the view may be behind:
-// the peer may have joined a moment ago.
+// allow is like AllowServer, but synchronizes the view before it rejects a peer, because the peer
+// may have just joined.
 func allow(ctx context.Context, view *catalog.View, state tls.ConnectionState) (string, error) {
 	id, err := AllowServer(view.State(), state)
 	if err == nil {
 		return id, nil
 	}
 	if err := view.Sync(ctx); err != nil {
-		return "", fmt.Errorf("looking whether the peer is a server of this cluster: %w", err)
+		return "", fmt.Errorf("sync view to check the peer's membership: %w", err)
 	}
 	return AllowServer(view.State(), state)
 }
 
-// barred is AllowServer for a peer that the view has known.
+// revoked reports whether AllowServer now rejects a peer that it accepted earlier. The channel is
+// closed when the view changes.
 func barred(view *catalog.View, state tls.ConnectionState) (bool, <-chan struct{}) {
 	changed := view.Changed()
 	_, err := AllowServer(view.State(), state)
 	return err != nil, changed
 }
 
-// AllowServer refuses whoever is not a server of this cluster any more.
+// AllowServer returns the peer's server ID, or an error if the peer is not currently a server of
+// this cluster.
 func AllowServer(st *catalog.State, state tls.ConnectionState) (string, error) {
 	id, err := pki.PeerIdentity(state)
 	if err != nil {
 		return "", err
 	}
 	if st == nil {
-		return "", errors.New("the catalog was not read yet")
+		return "", errors.New("catalog is not loaded yet")
 	}
 	s := st.Servers.Get(id.ID)
 	if id.Kind != pki.KindServer || s == nil || s.GetCertificateSerial() != id.Serial {

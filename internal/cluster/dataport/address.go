@@ -13,18 +13,20 @@ import (
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
-// linkPause is the delay between attempts to listen on an address that is not assigned yet.
+// listenRetryInterval is the delay between attempts to listen on an address that is not assigned
+// yet.
 const linkPause = time.Second
 
-// Serve serves the data port, at the data address, too, if there is one. That may
-// come later than the server, which does not wait for it.
+// Serve serves the data port on the given listener and, if address is not empty, on that data
+// address too. The data address may be assigned after the server starts, so Serve retries it in the
+// background.
 func (d *Port) Serve(ctx context.Context, ordinary net.Listener, address string, listen func(address string) (net.Listener, error)) error {
 	var link sync.WaitGroup
 	defer link.Wait()
 	if address != "" {
 		ln, err := listen(address)
 		if err != nil {
-			d.log.Warn("nobody reaches this server at its data address yet", "address", address, "err", err)
+			d.log.Warn("cannot listen on data address; retrying", "address", address, "err", err)
 		}
 		link.Go(func() {
 			for err != nil {
@@ -39,24 +41,25 @@ func (d *Port) Serve(ctx context.Context, ordinary net.Listener, address string,
 	return d.run(ctx, ordinary)
 }
 
-// CheckAddress refuses what can't be a data address of this host; empty is none.
+// CheckAddress returns an error if address cannot be this host's data address. An empty address
+// means none, and is valid.
 func CheckAddress(ctx context.Context, address, ordinary string) error {
 	if address == "" {
 		return nil
 	}
 	ip, err := netip.ParseAddr(address)
 	if err != nil || !ip.IsGlobalUnicast() {
-		return fmt.Errorf("data address %q: give an IP address that other servers can reach", address)
+		return fmt.Errorf("invalid data address %q: specify an IP address that other servers can reach", address)
 	}
 	if other, err := netip.ParseAddr(ordinary); err == nil && other.Unmap() == ip.Unmap() {
-		return fmt.Errorf("data address %s is the server's ordinary one: give its address on another link, or none", address)
+		return fmt.Errorf("data address %s is the server's main address: specify an address on another link, or none", address)
 	}
 	ln, err := new(net.ListenConfig).Listen(ctx, "tcp", net.JoinHostPort(address, "0"))
 	if errors.Is(err, syscall.EADDRNOTAVAIL) {
 		return fmt.Errorf("data address %s is not an address of this host", address)
 	}
 	if err != nil {
-		return fmt.Errorf("listening at data address %s: %w", address, err)
+		return fmt.Errorf("listen on data address %s: %w", address, err)
 	}
 	return ln.Close()
 }

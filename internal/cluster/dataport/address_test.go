@@ -8,9 +8,9 @@ import (
 func TestCheckDataAddress(t *testing.T) {
 	for address, says := range map[string]string{
 		"":          "",
-		"eth1":      "give an IP address",
+		"eth1":      "specify an IP address",
 		"127.0.0.1": "other servers can reach",
-		"10.0.0.1":  "is the server's ordinary one",
+		"10.0.0.1":  "is the server's main address",
 		"192.0.2.1": "is not an address of this host",
 	} {
 		err := CheckAddress(t.Context(), address, "10.0.0.1")

@@ -15,17 +15,17 @@ import (
 	"github.com/argon-cluster/argon/internal/host/cork"
 )
 
-// Port is the listener for traffic between servers: each connection names
-// its protocol by ALPN.
+// Port is the listener for traffic between servers. Each connection selects its protocol with ALPN.
 type Port struct {
 	config *tls.Config
-	// allow refuses who is not a server of this cluster any more. It returns
-	// the peer's server id.
+	// allow returns the peer's server ID, or an error if the peer is not currently a server of this
+	// cluster.
 	allow func(context.Context, tls.ConnectionState) (serverID string, err error)
-	// barred reports whether a peer that was let in would not be any more, and when to ask again.
+	// revoked reports whether an accepted peer would now be rejected. changed is closed when the
+	// result may differ.
 	barred func(tls.ConnectionState) (is bool, changed <-chan struct{})
-	// serve has one function per protocol. Each owns its connection, closes
-	// it, and returns soon after ctx ended.
+	// serve has one handler per protocol. A handler owns its connection, closes it, and returns
+	// soon after ctx is done.
 	serve map[string]Handler
 	log   *slog.Logger
 	// limited reports whether maxDataConnections applies to a server.
@@ -62,7 +62,7 @@ func New(o Options) *Port {
 	}
 }
 
-// run serves until ctx ends and all connections are closed.
+// run serves until ctx is done and all connections are closed.
 func (d *Port) run(ctx context.Context, ln net.Listener) error {
 	var conns sync.WaitGroup
 	defer conns.Wait()
@@ -74,9 +74,9 @@ func (d *Port) run(ctx context.Context, ln net.Listener) error {
 		case ctx.Err() != nil || errors.Is(err, net.ErrClosed):
 			return nil
 		case err != nil:
-			d.log.Warn("the data port accepts nothing for a moment", "err", err)
+			d.log.Warn("data port accept failed; retrying", "err", err)
 			select {
-			case <-time.After(100 * time.Millisecond): // too many open files
+			case <-time.After(100 * time.Millisecond): // The usual cause is too many open files.
 			case <-ctx.Done():
 			}
 			continue
@@ -92,14 +92,14 @@ func (d *Port) dispatch(ctx context.Context, pending *peerlimit.PendingConn) {
 	bounded, cancel := context.WithTimeout(ctx, peer.HandshakeTimeout)
 	defer cancel()
 	if err := conn.HandshakeContext(bounded); err != nil {
-		d.log.Debug("a connection to the data port failed", "peer", conn.RemoteAddr(), "err", err)
+		d.log.Debug("data port handshake failed", "peer", conn.RemoteAddr(), "err", err)
 		_ = pending.Close()
 		return
 	}
 	state := conn.ConnectionState()
 	serverID, err := d.allow(bounded, state)
 	if err != nil {
-		d.log.Warn("a connection to the data port was refused", "peer", conn.RemoteAddr(), "err", err)
+		d.log.Warn("rejected data port connection", "peer", conn.RemoteAddr(), "err", err)
 		_, _ = conn.Close(), pending.Close()
 		return
 	}
@@ -114,13 +114,13 @@ func (d *Port) dispatch(ctx context.Context, pending *peerlimit.PendingConn) {
 		d.whileAllowed(ctx, state, func(ctx context.Context) { serve(ctx, conn, serverID) })
 	})
 	if !served {
-		d.log.Warn("a server has too many connections to the data port", "server", serverID, "limit", maxDataConnections)
+		d.log.Warn("too many data port connections from server", "server", serverID, "limit", maxDataConnections)
 		_ = conn.Close()
 	}
 }
 
-// whileAllowed ends what is served to a server when that is removed: one that was broken into does
-// not hang up by itself.
+// whileAllowed runs serve, and cancels it if the peer is removed from the cluster. A compromised
+// server would not disconnect voluntarily.
 func (d *Port) whileAllowed(ctx context.Context, state tls.ConnectionState, serve func(context.Context)) {
 	var watching sync.WaitGroup
 	defer watching.Wait()

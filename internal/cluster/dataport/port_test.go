@@ -21,7 +21,7 @@ func TestRemovedServerIsHungUpOn(t *testing.T) {
 				changed <- struct{}{}
 				synctest.Wait()
 				if ended := ctx.Err() != nil; ended != is {
-					t.Errorf("removed: %v, but its connection has ended: %v", is, ended)
+					t.Errorf("removed = %v, but connection canceled = %v", is, ended)
 				}
 			}
 		})

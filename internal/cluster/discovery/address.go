@@ -16,21 +16,19 @@ import (
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
-// This file finds the address that others reach this server at, where nobody
-// has said it.
+// This file detects the address at which other servers reach this one, when none is configured.
 
 // hostAddress is an address of one of this host's interfaces.
 type hostAddress struct {
 	ip    netip.Addr
 	iface string
-	// up: the interface is, and has a link.
+	// up is set if the interface is up and has a carrier.
 	up bool
 }
 
-// FindAddress is the address that other servers reach this one at, as far as can
-// be told: the one that this host sends from on its way to them. towards is the
-// API of one of them, "host" or "host:port"; empty: none is known yet. It is never
-// loopback.
+// FindAddress guesses the address at which other servers reach this one, using the source address
+// of the route to them. towards is the API address of one of them, as "host" or "host:port", or
+// empty if none is known yet. The result is never a loopback address.
 func FindAddress(ctx context.Context, towards string) (string, error) {
 	all, err := hostAddresses()
 	if err != nil {
@@ -40,8 +38,8 @@ func FindAddress(ctx context.Context, towards string) (string, error) {
 	if towards != "" {
 		routed = append(routed, sourceTowards(ctx, identity.WithPort(towards, identity.DefaultAPIPort)))
 	}
-	// Addresses for documentation (RFC 5737, RFC 3849) are nowhere in
-	// particular: the way to them is the default route.
+	// Documentation addresses (RFC 5737, RFC 3849) have no specific route, so they select the
+	// default route.
 	routed = append(routed, sourceTowards(ctx, "192.0.2.1:9"), sourceTowards(ctx, "[2001:db8::1]:9"))
 	ip, err := pickAddress(all, routed)
 	if err != nil {
@@ -50,9 +48,9 @@ func FindAddress(ctx context.Context, towards string) (string, error) {
 	return ip.String(), nil
 }
 
-// pickAddress takes the first address of routed that others can use: where the
-// kernel would send from, invalid where it knows no way. Without any it takes the
-// only one that there is on an interface that is up, of IPv4 before IPv6.
+// pickAddress returns the first usable address in routed, which holds the kernel's source addresses
+// and invalid entries for missing routes. If there is none, it returns the only usable address on
+// an interface that is up, preferring IPv4 to IPv6.
 func pickAddress(all []hostAddress, routed []netip.Addr) (netip.Addr, error) {
 	for _, ip := range routed {
 		if ip = plain(ip); usable(ip) {
@@ -76,7 +74,7 @@ func pickAddress(all []hostAddress, routed []netip.Addr) (netip.Addr, error) {
 	}
 	switch len(candidates) {
 	case 0:
-		return netip.Addr{}, errors.New("this host has no address that other servers could reach it at, only loopback and link-local ones: give it one, or say which with --address")
+		return netip.Addr{}, errors.New("this host has only loopback and link-local addresses: configure an address that other servers can reach, or specify one with --address")
 	case 1:
 		return candidates[0].ip, nil
 	}
@@ -85,25 +83,25 @@ func pickAddress(all []hostAddress, routed []netip.Addr) (netip.Addr, error) {
 		names = append(names, fmt.Sprintf("%s (%s)", a.ip, a.iface))
 	}
 	slices.Sort(names)
-	return netip.Addr{}, fmt.Errorf("this host has no default route and several addresses, %s: say with --address which one other servers shall use", strings.Join(names, ", "))
+	return netip.Addr{}, fmt.Errorf("this host has no default route and several addresses, %s: specify with --address which one other servers should use", strings.Join(names, ", "))
 }
 
-// plain is an address without the interface that it is of.
+// normalizeAddr unmaps an IPv4-mapped address and removes the zone.
 func plain(ip netip.Addr) netip.Addr { return ip.Unmap().WithZone("") }
 
-// usable reports whether an address can be one that other hosts reach.
+// usable reports whether other hosts could reach an address.
 func usable(ip netip.Addr) bool { return ip.IsValid() && ip.IsGlobalUnicast() }
 
 func hostAddresses() ([]hostAddress, error) {
 	interfaces, err := net.Interfaces()
 	if err != nil {
-		return nil, fmt.Errorf("look at this host's network interfaces: %w", err)
+		return nil, fmt.Errorf("list network interfaces: %w", err)
 	}
 	var all []hostAddress
 	for _, i := range interfaces {
 		addresses, err := i.Addrs()
 		if err != nil {
-			continue // it has gone in between
+			continue // The interface has disappeared.
 		}
 		for _, a := range addresses {
 			if p, err := netip.ParsePrefix(a.String()); err == nil {
@@ -114,8 +112,8 @@ func hostAddresses() ([]hostAddress, error) {
 	return all, nil
 }
 
-// sourceTowards is what this host would send from; invalid if it knows no way.
-// Nothing is sent: the kernel only looks for the way.
+// sourceAddrFor returns the source address that the kernel would use to reach hostPort, or the zero
+// Addr if there is no route. It only performs a route lookup, and sends nothing.
 func sourceTowards(ctx context.Context, hostPort string) netip.Addr {
 	conn, err := new(net.Dialer).DialContext(ctx, "udp", hostPort)
 	if err != nil {
@@ -127,32 +125,33 @@ func sourceTowards(ctx context.Context, hostPort string) netip.Addr {
 }
 
 const (
-	// addressTimeout is how long a member's address may be missing before another
-	// one of the host is taken: a network comes up after the server does.
+	// addressTimeout is how long a member waits for its address before it adopts another address of
+	// the host. The network may come up after the server starts.
 	addressTimeout = 30 * time.Second
 	addressPause   = time.Second
 )
 
-// addressWait is how a member finds that its address has changed.
+// addressWait waits for a member's address to appear, and detects that it has changed.
 type addressWait struct {
 	look func() ([]hostAddress, error)
-	// find finds another one; nil: none will do.
+	// find returns a replacement address. If it is nil, no other address is acceptable.
 	find           func(ctx context.Context) (string, error)
 	timeout, pause time.Duration
 	log            *slog.Logger
 }
 
-// AwaitAddress waits until a member's address is one of this host. Where it stays
-// away, while the host has another one that can be told, the host was given that:
-// it returns the new one. Of a name the name server knows.
+// AwaitAddress waits until a member's address is assigned to this host, and returns it. If the
+// address is still missing after a timeout and the host has an unambiguous other one, AwaitAddress
+// assumes that the host was renumbered and returns the new address. A host name is returned
+// immediately, because DNS resolves it.
 func AwaitAddress(ctx context.Context, own string, log *slog.Logger) (string, error) {
 	w := newAddressWait(log)
 	w.find = func(ctx context.Context) (string, error) { return FindAddress(ctx, "") }
 	return w.await(ctx, own)
 }
 
-// AwaitGivenAddress waits until the address that a member was told to use is one
-// of this host. It takes no other one.
+// AwaitGivenAddress waits until an explicitly configured address is assigned to this host. It never
+// substitutes another address.
 func AwaitGivenAddress(ctx context.Context, given string, log *slog.Logger) error {
 	_, err := newAddressWait(log).await(ctx, given)
 	return err
@@ -164,7 +163,7 @@ func newAddressWait(log *slog.Logger) addressWait {
 
 func (w addressWait) await(ctx context.Context, own string) (string, error) {
 	ip, err := netip.ParseAddr(own)
-	if err != nil || ip.IsLoopback() { // of which a host has more than its interface says
+	if err != nil || ip.IsLoopback() { // A host answers on more loopback addresses than its interface lists.
 		return own, nil
 	}
 	trouble := loop.ErrorLog{Log: w.log, Message: "waiting for this server's address"}
@@ -180,7 +179,7 @@ func (w addressWait) await(ctx context.Context, own string) (string, error) {
 		if w.find != nil && time.Since(began) >= w.timeout {
 			now, err := w.find(ctx)
 			if err == nil {
-				w.log.Info("this server's address is gone; it takes the one that the host has now", "was", own, "address", now)
+				w.log.Info("server address is no longer assigned; using the host's current address", "was", own, "address", now)
 				return now, nil
 			}
 			missing = fmt.Errorf("%w: %w", missing, err)

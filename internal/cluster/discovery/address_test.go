@@ -18,7 +18,7 @@ func TestPickAddress(t *testing.T) {
 	lo := []hostAddress{at("lo", "127.0.0.1"), at("lo", "::1")}
 	from := func(ips ...string) (all []netip.Addr) {
 		for _, ip := range ips {
-			a, _ := netip.ParseAddr(ip) // "": no way
+			a, _ := netip.ParseAddr(ip) // An empty string means no route.
 			all = append(all, a)
 		}
 		return all
@@ -27,22 +27,22 @@ func TestPickAddress(t *testing.T) {
 		name   string
 		all    []hostAddress
 		routed []netip.Addr
-		want   string // an address, or what the error says
+		want   string // The expected address, or a substring of the error.
 	}{
-		{"a default route", append(lo, at("eth0", "10.0.0.1"), at("eth1", "10.9.0.1")), from("10.9.0.1", "fd00::1"), "10.9.0.1"},
-		{"of IPv6 only", append(lo, at("eth0", "fd00::1"), at("eth0", "fd00::2")), from("", "fd00::2"), "fd00::2"},
-		{"the way to whom it joins first", append(lo, at("eth0", "10.0.0.1"), at("eth1", "10.9.0.1")), from("10.0.0.1", "10.9.0.1"), "10.0.0.1"},
-		{"the way leads through a tunnel on this host", append(lo, at("eth0", "10.0.0.1")), from("127.0.0.1", "10.0.0.1"), "10.0.0.1"},
+		{"default route", append(lo, at("eth0", "10.0.0.1"), at("eth1", "10.9.0.1")), from("10.9.0.1", "fd00::1"), "10.9.0.1"},
+		{"IPv6 default route only", append(lo, at("eth0", "fd00::1"), at("eth0", "fd00::2")), from("", "fd00::2"), "fd00::2"},
+		{"route to the join target is preferred", append(lo, at("eth0", "10.0.0.1"), at("eth1", "10.9.0.1")), from("10.0.0.1", "10.9.0.1"), "10.0.0.1"},
+		{"route through a local tunnel", append(lo, at("eth0", "10.0.0.1")), from("127.0.0.1", "10.0.0.1"), "10.0.0.1"},
 		{"no default route", append(lo, at("eth0", "10.61.0.1")), from("", ""), "10.61.0.1"},
 		{"no default route, IPv6 only", append(lo, at("eth0", "fe80::1"), at("eth0", "fd00::1")), from("", ""), "fd00::1"},
 		{"IPv4 and IPv6 without a route", append(lo, at("eth0", "10.61.0.1"), at("eth0", "fd00::1"), at("eth0", "fd00::2")), from(), "10.61.0.1"},
-		{"an interface that is down", append(lo, at("eth0", "10.61.0.1"), down(at("docker0", "172.17.0.1"))), from(), "10.61.0.1"},
-		{"IPv4 in IPv6", append(lo, at("eth0", "::ffff:10.61.0.1")), from(), "10.61.0.1"},
-		{"nothing", lo, from("", ""), "no address that other servers could reach it at"},
-		{"loopback by a route", lo, from("127.0.0.1", "::1"), "no address that other servers could reach it at"},
-		{"link-local only", append(lo, at("eth0", "169.254.7.7"), at("eth0", "fe80::1")), from("169.254.7.7", "fe80::1%eth0"), "no address"},
-		{"two of a kind", append(lo, at("eth1", "10.9.0.1"), at("eth0", "10.0.0.1")), from("", ""), "10.0.0.1 (eth0), 10.9.0.1 (eth1): say with --address"},
-		{"two of IPv6", append(lo, at("eth0", "fd00::1"), at("eth0", "fd00::2")), from("", ""), "--address"},
+		{"interface down", append(lo, at("eth0", "10.61.0.1"), down(at("docker0", "172.17.0.1"))), from(), "10.61.0.1"},
+		{"IPv4-mapped address", append(lo, at("eth0", "::ffff:10.61.0.1")), from(), "10.61.0.1"},
+		{"nothing", lo, from("", ""), "only loopback and link-local addresses"},
+		{"route via loopback", lo, from("127.0.0.1", "::1"), "only loopback and link-local addresses"},
+		{"link-local only", append(lo, at("eth0", "169.254.7.7"), at("eth0", "fe80::1")), from("169.254.7.7", "fe80::1%eth0"), "only loopback and link-local"},
+		{"two IPv4 addresses", append(lo, at("eth1", "10.9.0.1"), at("eth0", "10.0.0.1")), from("", ""), "10.0.0.1 (eth0), 10.9.0.1 (eth1): specify with --address"},
+		{"two IPv6 addresses", append(lo, at("eth0", "fd00::1"), at("eth0", "fd00::2")), from("", ""), "--address"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			got, err := pickAddress(tt.all, tt.routed)
@@ -59,8 +59,8 @@ func TestPickAddress(t *testing.T) {
 	}
 }
 
-// A member whose address is not there waits for it, and takes another one only
-// after a while, and if it is clear which.
+// TestAwaitAddress checks that a member waits for a missing address, and adopts another one only
+// after the timeout and only if the choice is unambiguous.
 func TestAwaitAddress(t *testing.T) {
 	has := func(ips ...string) (all []hostAddress) {
 		for _, ip := range ips {
@@ -73,17 +73,17 @@ func TestAwaitAddress(t *testing.T) {
 		own     string
 		looks   [][]hostAddress
 		timeout time.Duration
-		found   []string // "": nothing clear
+		found   []string // An empty string means that the choice is ambiguous.
 		want    string
 	}{
-		{"it is there", "10.0.0.1", [][]hostAddress{has("10.0.0.1", "10.0.0.2")}, 0, nil, "10.0.0.1"},
-		{"it comes", "10.0.0.1", [][]hostAddress{has(), has("10.0.0.2"), has("10.0.0.2", "10.0.0.1")}, time.Hour, nil, "10.0.0.1"},
-		{"given, and it comes late", "10.0.0.1", [][]hostAddress{has("10.0.0.2"), has("10.0.0.2"), has("10.0.0.1")}, 0, nil, "10.0.0.1"},
-		{"it is another", "10.0.0.1", [][]hostAddress{has("10.0.0.2")}, 0, []string{"10.0.0.2"}, "10.0.0.2"},
-		{"not clear at once", "fd00::1", [][]hostAddress{has("fd00::2")}, 0, []string{"", "", "fd00::2"}, "fd00::2"},
-		{"not clear, and it comes", "fd00::1", [][]hostAddress{has("fd00::2"), has("fd00::1")}, 0, []string{""}, "fd00::1"},
+		{"address present", "10.0.0.1", [][]hostAddress{has("10.0.0.1", "10.0.0.2")}, 0, nil, "10.0.0.1"},
+		{"address appears", "10.0.0.1", [][]hostAddress{has(), has("10.0.0.2"), has("10.0.0.2", "10.0.0.1")}, time.Hour, nil, "10.0.0.1"},
+		{"configured address appears late", "10.0.0.1", [][]hostAddress{has("10.0.0.2"), has("10.0.0.2"), has("10.0.0.1")}, 0, nil, "10.0.0.1"},
+		{"address changed", "10.0.0.1", [][]hostAddress{has("10.0.0.2")}, 0, []string{"10.0.0.2"}, "10.0.0.2"},
+		{"replacement ambiguous at first", "fd00::1", [][]hostAddress{has("fd00::2")}, 0, []string{"", "", "fd00::2"}, "fd00::2"},
+		{"address appears while replacement is ambiguous", "fd00::1", [][]hostAddress{has("fd00::2"), has("fd00::1")}, 0, []string{""}, "fd00::1"},
 		{"loopback", "127.73.0.1", nil, 0, nil, "127.73.0.1"},
-		{"a name", "s1.example.org", nil, 0, nil, "s1.example.org"},
+		{"host name", "s1.example.org", nil, 0, nil, "s1.example.org"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			w := addressWait{
@@ -102,7 +102,7 @@ func TestAwaitAddress(t *testing.T) {
 				timeout: tt.timeout, log: slog.New(slog.DiscardHandler),
 			}
 			if tt.found == nil {
-				w.find = nil // as for an address that was given
+				w.find = nil // This simulates an explicitly configured address.
 			}
 			if got, err := w.await(t.Context(), tt.own); err != nil || got != tt.want {
 				t.Errorf("got %s, %v, want %s", got, err, tt.want)
@@ -113,6 +113,6 @@ func TestAwaitAddress(t *testing.T) {
 	cancel()
 	w := addressWait{look: func() ([]hostAddress, error) { return nil, nil }, timeout: time.Hour, pause: time.Hour, log: slog.New(slog.DiscardHandler)}
 	if _, err := w.await(ctx, "10.0.0.1"); !errors.Is(err, context.Canceled) {
-		t.Errorf("stopped: %v", err)
+		t.Errorf("canceled wait: got %v, want context.Canceled", err)
 	}
 }

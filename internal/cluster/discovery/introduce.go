@@ -38,26 +38,26 @@ type Introducer struct {
 	Log   *slog.Logger
 }
 
-// This file lets servers find each other where the records can't help: they have
-// moved, and who would have to be told can't be reached. A server believes where
-// another one is only from that one itself, by its certificate: it answers there,
-// or it calls and says so. What third ones say are hints of where to look.
+// This file lets servers find each other when the catalog cannot help, because their addresses have
+// changed and the voters are unreachable. A server accepts another server's address only from that
+// server itself, authenticated by its certificate: either it answers at the address, or it calls
+// and announces it. Addresses reported by third parties are only hints of where to look.
 
 const (
-	// introduceTimeout bounds one introduction.
+	// introduceTimeout is the timeout for one introduction.
 	introduceTimeout = 3 * time.Second
-	// seekPause is between two rounds of them while the catalog can't be reached,
-	// introducePause between those of the leader to servers that are lost.
+	// seekInterval is the delay between rounds of introductions while the catalog is unreachable.
+	// introduceInterval is the delay between the leader's rounds of introductions to lost servers.
 	seekPause      = time.Second
 	introducePause = 5 * time.Second
-	// introduceAtOnce bounds how many are under way.
+	// maxConcurrentIntroductions limits the introductions in flight.
 	introduceAtOnce = 8
 	// maxIntroduction bounds a response after decompression, in bytes. A confined server may send it.
 	maxIntroduction = 1 << 20
 )
 
-// Introduce hears from a server where it is, and tells it where others may be. who
-// is whom the connection's certificate names.
+// Introduce records the caller's address, and returns the addresses that this server knows. who is
+// the identity in the connection's certificate.
 func (i *Introducer) Introduce(who pki.Identity, req *argonv1.IntroduceRequest) (*argonv1.IntroduceResponse, error) {
 	id := i.Identity()
 	if id.ServerID == "" {
@@ -65,10 +65,10 @@ func (i *Introducer) Introduce(who pki.Identity, req *argonv1.IntroduceRequest) 
 	}
 	caller := identity.EndpointFromProto(req.GetSelf())
 	if who.Kind != pki.KindServer || who.ID != caller.ServerID || !record.ValidAddress(caller.Address) {
-		return nil, fmt.Errorf("server %q at %q: only a server says where it is, and only of itself", caller.ServerID, caller.Address)
+		return nil, fmt.Errorf("invalid introduction of server %q at %q: a server may announce only its own valid address", caller.ServerID, caller.Address)
 	}
-	// A confined server does not lead to the catalog. Saving its calls would let it keep mu locked
-	// with writes to disk.
+	// A confined server is not a catalog endpoint. Saving its announcements would let it keep the
+	// member's lock held with disk writes.
 	if !who.Confined && !i.RecordedAsConfined(who.ID) {
 		if err := i.Learn(caller, false); err != nil {
 			return nil, err
@@ -81,8 +81,8 @@ func (i *Introducer) Introduce(who pki.Identity, req *argonv1.IntroduceRequest) 
 	return res, nil
 }
 
-// Meet leads this server to others of its cluster, at the addresses of their APIs,
-// and them to it. It fails if one of them does not answer.
+// Meet exchanges addresses with the servers at the given API addresses. It fails if any of them
+// does not respond.
 func (i *Introducer) Meet(ctx context.Context, addresses []string) ([]*argonv1.ServerEndpoint, error) {
 	var met []*argonv1.ServerEndpoint
 	for _, address := range addresses {
@@ -95,8 +95,9 @@ func (i *Introducer) Meet(ctx context.Context, addresses []string) ([]*argonv1.S
 	return met, nil
 }
 
-// introduce tells the server whose API is there where this one is, and takes up
-// where it is. serverID is whom it must be; empty: any of this cluster, at an operator's request.
+// introduce announces this server's address to the server at hostPort, and records that server's
+// address. serverID is the expected peer. It is empty for an operator's request, which accepts any
+// server of this cluster.
 func (i *Introducer) introduce(ctx context.Context, hostPort, serverID string) (*argonv1.IntroduceResponse, error) {
 	id := i.Identity()
 	if id.ServerID == "" {
@@ -124,9 +125,9 @@ func (i *Introducer) introduce(ctx context.Context, hostPort, serverID string) (
 		return nil, introductionError(hostPort, err)
 	}
 	there := identity.EndpointFromProto(res.Msg.GetSelf())
-	// Where it answers is where it is, whatever it calls that itself.
+	// Use the address at which the server responded, regardless of the address that it reports.
 	if there.Address, _, err = net.SplitHostPort(hostPort); err != nil || there.ServerID != who.ID {
-		return nil, fmt.Errorf("at %s answers server %s, and says that it is %s", hostPort, who.ID, there.ServerID)
+		return nil, fmt.Errorf("server at %s has the certificate of %s but claims to be %s", hostPort, who.ID, there.ServerID)
 	}
 	there.Confined = who.Confined
 	return res.Msg, i.Learn(there, serverID == "")
@@ -135,13 +136,13 @@ func (i *Introducer) introduce(ctx context.Context, hostPort, serverID string) (
 func introductionError(hostPort string, err error) error {
 	var network *net.OpError
 	if errors.As(err, &network) || errors.Is(err, context.DeadlineExceeded) {
-		return fmt.Errorf("no server of this cluster answers at %s: check the address, and that `argon server` runs there: %w", hostPort, err)
+		return fmt.Errorf("no server of this cluster responds at %s: check the address and that `argon server` is running there: %w", hostPort, err)
 	}
-	return fmt.Errorf("no server of this cluster answers at %s: %w", hostPort, err)
+	return fmt.Errorf("no server of this cluster responds at %s: %w", hostPort, err)
 }
 
-// Seek introduces this server to those that it remembers and to those that they
-// hint at, until ctx ends.
+// Seek repeatedly introduces this server to the saved servers and to those that they report, until
+// ctx is done.
 func (i *Introducer) Seek(ctx context.Context) {
 	hints := map[string]identity.Endpoint{}
 	for ctx.Err() == nil {
@@ -160,12 +161,12 @@ func (i *Introducer) Seek(ctx context.Context) {
 		calls.SetLimit(introduceAtOnce)
 		for _, w := range hints {
 			calls.Go(func() error {
-				if w.ServerID == "" || w.ServerID == i.Identity().ServerID { // A hint must not pass for an operator's request.
+				if w.ServerID == "" || w.ServerID == i.Identity().ServerID { // A hint must not be mistaken for an operator's request.
 					return nil
 				}
 				res, err := i.introduce(ctx, w.APIAddress(), w.ServerID)
 				if err != nil {
-					i.Log.Debug("a server was not met", "server", w.Name, "address", w.Address, "err", err)
+					i.Log.Debug("introduction failed", "server", w.Name, "address", w.Address, "err", err)
 				}
 				for _, other := range res.GetOthers() {
 					heard <- identity.EndpointFromProto(other)
@@ -181,8 +182,9 @@ func (i *Introducer) Seek(ctx context.Context) {
 	}
 }
 
-// LeadIntroductions introduces this server to those that are lost, until ctx ends:
-// they may not find the catalog because its voters have moved. The leader runs it.
+// IntroduceToLostServers repeatedly introduces this server to lost servers until ctx is done. They
+// may be unable to find the catalog because the voters' addresses have changed. It runs on the
+// leader.
 func (i *Introducer) LeadIntroductions(ctx context.Context, view *catalog.View) error {
 	for ctx.Err() == nil {
 		st := view.State()
@@ -194,7 +196,7 @@ func (i *Introducer) LeadIntroductions(ctx context.Context, view *catalog.View) 
 			}
 			calls.Go(func() error {
 				if _, err := i.introduce(ctx, identity.EndpointOf(s).APIAddress(), id); err != nil {
-					i.Log.Debug("a lost server was not met", "server", s.GetMeta().GetName(), "err", err)
+					i.Log.Debug("introduction to lost server failed", "server", s.GetMeta().GetName(), "err", err)
 				}
 				return nil
 			})

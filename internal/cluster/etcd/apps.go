@@ -12,19 +12,19 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/pki"
 )
 
-// AppPeerPort is the TCP port for its members, AppPort that for its clients.
+// AppPeerPort and AppPort are the app etcd's TCP ports for peers and for clients.
 const AppPeerPort, AppPort = 7444, 7445
 
-// AppQuota is how much all programs may keep, in bytes.
+// AppQuota is the storage quota of all apps together, in bytes.
 const AppQuota = 1 << 30
 
-// AppClient is the client of the programs' etcd, from its first use on.
+// AppClient holds the client of the app etcd, which is created on first use.
 type AppClient struct {
 	mu     sync.Mutex
 	client *clientv3.Client
 }
 
-// Connect returns it, led to the members of now.
+// Connect returns the client, creating it or updating its endpoints as needed.
 func (k *AppClient) Connect(creds *pki.Credentials, endpoints []string) (_ *clientv3.Client, err error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -36,7 +36,7 @@ func (k *AppClient) Connect(creds *pki.Credentials, endpoints []string) (_ *clie
 	return k.client, err
 }
 
-// Follow leads the client to the members of now, if there is one.
+// UpdateEndpoints updates the client's endpoints, if the client exists.
 func (k *AppClient) Follow(endpoints []string) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -45,7 +45,7 @@ func (k *AppClient) Follow(endpoints []string) {
 	}
 }
 
-// Current is the client that there is.
+// Current returns the client, or nil if it has not been created.
 func (k *AppClient) Current() *clientv3.Client {
 	k.mu.Lock()
 	defer k.mu.Unlock()

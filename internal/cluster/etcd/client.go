@@ -24,11 +24,11 @@ type refusalObserver struct{ creds *pki.Credentials }
 // A server without the vote role is confined (docs/decisions/0053 and 0066). No voter's etcd accepts
 // its certificate as a peer's, and it reaches the catalog only through package confined's typed calls.
 
-// ErrConfined refuses a confined server's direct request to the catalog's etcd. It also tells a
-// server that has just lost the vote role to use the typed calls.
+// ErrConfined rejects a confined server's direct request to the catalog's etcd. It also signals to
+// a server that has just lost the vote role that it must use the typed calls.
 var ErrConfined = status.Error(codes.PermissionDenied, "a server without the vote role has no direct access to the catalog's etcd")
 
-// noteConfinement is a grpc.StreamClientInterceptor that notices ErrConfined.
+// observeStream is a grpc.StreamClientInterceptor that detects ErrConfined.
 func (o refusalObserver) noteConfinement(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
 	stream, err := open(ctx, desc, cc, method, opts...)
 	if err != nil {
@@ -51,13 +51,13 @@ func (s notingStream) RecvMsg(m any) error {
 	return err
 }
 
-// pingAfter: gRPC pings a silent connection no earlier.
+// keepAliveTime is the idle time before a keepalive ping. It is the minimum that gRPC allows.
 const pingAfter = 10 * time.Second
 
 const pingTimeout = 3 * time.Second
 
-// NewClient makes a client of etcd that survives the loss of servers. servers counts
-// those of the cluster, and may be nil.
+// NewClient creates an etcd client that fails over between servers. servers holds the number of
+// servers in the cluster, and may be nil.
 func NewClient(creds *pki.Credentials, endpoints []string, servers *atomic.Int64) (*clientv3.Client, error) {
 	config := creds.UnconfinedClientTLS() // A confined server must not pose as etcd.
 	silence := &silenceWatch{config: config, servers: servers, silent: silentFor, answers: answersWithin}
@@ -70,7 +70,7 @@ func NewClient(creds *pki.Credentials, endpoints []string, servers *atomic.Int64
 		Logger:               zap.NewNop(),
 		DialOptions: []grpc.DialOption{
 			grpc.WithConnectParams(grpc.ConnectParams{
-				// A server that returns is used again soon.
+				// Reconnect quickly to a server that comes back.
 				Backoff:           grpcbackoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: 2 * time.Second},
 				MinConnectTimeout: pingTimeout,
 			}),
@@ -81,18 +81,19 @@ func NewClient(creds *pki.Credentials, endpoints []string, servers *atomic.Int64
 		},
 	})
 	if err != nil {
-		return nil, fmt.Errorf("make a client of etcd: %w", err)
+		return nil, fmt.Errorf("create etcd client: %w", err)
 	}
-	// The request that ends a client's idleness reads its endpoints without a lock, and may undo a
-	// SetEndpoints (etcd 3.7). So it is never idle.
+	// In etcd 3.7, the request that takes a client out of the idle state reads the endpoints
+	// without a lock, and may undo a SetEndpoints. The client is therefore never left idle.
 	cli.ActiveConnection().Connect()
 	return cli, nil
 }
 
-// ErrRemovedServer is that refusal.
+// ErrRemovedServer rejects a request from a server that was removed from the cluster.
 var ErrRemovedServer = status.Error(codes.PermissionDenied, identity.ErrRemoved.Error())
 
-// noteRemoval is a grpc.UnaryClientInterceptor that notices ErrRemovedServer and ErrConfined, whoever in this server has asked.
+// observeUnary is a grpc.UnaryClientInterceptor that detects ErrRemovedServer and ErrConfined in
+// any of this server's requests.
 func (o refusalObserver) noteRemoval(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
 	err := invoke(ctx, method, req, reply, cc, opts...)
 	if errors.Is(err, ErrRemovedServer) {

@@ -24,33 +24,31 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/identity"
 )
 
-// dataLockTimeout bounds how long etcd's data is waited for; nobody else should
-// have it.
+// dataLockTimeout is the timeout for locking etcd's database, which no other process should hold.
 const dataLockTimeout = 5 * time.Second
 
-// ReaddressMembers writes into the data of an etcd that does not run where its
-// members are now, by their servers' ids. etcd itself changes that only with a
-// majority, which there is none of while none of them finds another
-// (docs/decisions/). It counts for this member alone: which members there are,
-// and what they agreed on, stays as it is.
+// ReaddressMembers rewrites the members' peer URLs in the data of a stopped etcd. urls is keyed by
+// server ID. etcd itself changes peer URLs only with quorum, which is impossible while the members
+// cannot find each other (docs/decisions/). The change affects only this member, and leaves the
+// membership and the committed data unchanged.
 func ReaddressMembers(data string, urls map[string]string) error {
 	path := datadir.ToBackendFileName(data)
 	if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) {
-		return nil // it has only its log
+		return nil // Only the WAL exists.
 	}
-	// As etcd opens it.
+	// These are the options that etcd uses.
 	db, err := bbolt.Open(path, 0o600, &bbolt.Options{Timeout: dataLockTimeout, NoFreelistSync: true, FreelistType: bbolt.FreelistMapType})
 	if err != nil {
-		return fmt.Errorf("open etcd's data in %s: %w", data, err)
+		return fmt.Errorf("open etcd database in %s: %w", data, err)
 	}
 	err = changeMembers(db, urls, func(at applied) error { return foldLog(data, at) })
 	if err := errors.Join(err, db.Close()); err != nil {
-		return fmt.Errorf("write the voters' addresses into etcd's data in %s: %w", data, err)
+		return fmt.Errorf("update peer URLs in etcd database in %s: %w", data, err)
 	}
 	return nil
 }
 
-// changeMembers calls before, if there is something to change, and changes it.
+// changeMembers updates the members' peer URLs. If any of them changes, it calls before first.
 func changeMembers(db *bbolt.DB, urls map[string]string, before func(applied) error) error {
 	changed := map[string][]byte{}
 	at := applied{members: &raftpb.ConfState{}}
@@ -97,7 +95,7 @@ func changeMembers(db *bbolt.DB, urls map[string]string, before func(applied) er
 	})
 }
 
-// applied is what of the log is in etcd's data.
+// appliedState describes the last Raft entry that was applied to etcd's database.
 type applied struct {
 	index, term uint64
 	members     *raftpb.ConfState
@@ -110,9 +108,9 @@ func number(b []byte) uint64 {
 	return binary.BigEndian.Uint64(b)
 }
 
-// foldLog marks in the log up to where etcd's data has it, as etcd does by itself
-// every few thousand entries. Otherwise etcd reads that part again at its start,
-// and takes the addresses that it finds there for those of now.
+// snapshotWAL writes a snapshot record to the WAL at the applied index, as etcd does every few
+// thousand entries. Otherwise etcd would replay the earlier entries at startup and restore the old
+// addresses in them.
 func foldLog(data string, at applied) error {
 	dir := filepath.Join(data, "member", "wal")
 	log, state, entries, err := openLog(dir)
@@ -120,13 +118,13 @@ func foldLog(data string, at applied) error {
 		log, state, entries, err = openLog(dir)
 	}
 	if err != nil {
-		return fmt.Errorf("read etcd's log: %w", err)
+		return fmt.Errorf("read etcd WAL: %w", err)
 	}
 	known := slices.ContainsFunc(entries, func(e *raftpb.Entry) bool { return e.GetIndex() == at.index && e.GetTerm() == at.term })
 	if !known {
-		return log.Close() // nothing of it would be read again
+		return log.Close() // No applied entry would be replayed.
 	}
-	// What was applied was agreed on, whether or not the log says so yet.
+	// Applied entries are committed, even if the WAL does not record that yet.
 	state.Commit = new(max(state.GetCommit(), at.index))
 	err = log.Save(state, nil)
 	if err == nil {
@@ -135,7 +133,7 @@ func foldLog(data string, at applied) error {
 	return errors.Join(err, log.Close())
 }
 
-// openLog reads etcd's log from its newest mark on.
+// openWAL opens etcd's WAL and reads it from the latest snapshot record.
 func openLog(dir string) (*wal.WAL, *raftpb.HardState, []*raftpb.Entry, error) {
 	marks, err := wal.ValidSnapshotEntries(zap.NewNop(), dir)
 	if err != nil {
@@ -157,8 +155,8 @@ func openLog(dir string) (*wal.WAL, *raftpb.HardState, []*raftpb.Entry, error) {
 	return log, state, entries, nil
 }
 
-// HasData reports whether there is data of an etcd. What one left that was to join others
-// and never did is removed: started with that, it would make a cluster of its own.
+// HasData reports whether the directory contains etcd data. It removes the leftovers of a member
+// that never finished joining, because etcd would bootstrap a new cluster from them.
 func HasData(data string) (bool, error) {
 	if !identity.Exists(data) {
 		return false, nil
@@ -169,8 +167,8 @@ func HasData(data string) (bool, error) {
 	return false, RemoveData(data)
 }
 
-// RemoveData removes an etcd's data; at once, so that half of it is never taken
-// for data.
+// RemoveData removes an etcd data directory atomically, so that a partial directory is never
+// mistaken for valid data.
 func RemoveData(data string) error {
 	old := data + ".removed"
 	if err := os.RemoveAll(old); err != nil {
@@ -185,5 +183,5 @@ func RemoveData(data string) error {
 	if err := identity.Dir(filepath.Dir(data)).Sync(); !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	return nil // there never was any
+	return nil // The parent directory does not exist.
 }

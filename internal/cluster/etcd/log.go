@@ -7,14 +7,14 @@ import (
 	"go.uber.org/zap/zapcore"
 )
 
-// zapToSlog passes on what etcd logs. etcd warns of much that is not news
-// here, so it counts one level lower.
+// zapToSlog forwards etcd's log to slog. It lowers the level of each entry, because many of etcd's
+// warnings are expected here.
 type zapToSlog struct{ log *slog.Logger }
 
 func (z zapToSlog) level(l zapcore.Level) slog.Level {
 	switch {
 	case l >= zapcore.DPanicLevel:
-		return slog.LevelError // etcd ends the process with it
+		return slog.LevelError // etcd exits after such an entry.
 	case l == zapcore.ErrorLevel:
 		return slog.LevelWarn
 	case l == zapcore.WarnLevel:

@@ -12,19 +12,19 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/internal/loop"
 )
 
-// Member is this server's place among the members of one etcd. There are two: the one that
-// keeps the catalog, and the one that keeps what programs do (apps.go).
+// Member is this server's member of one etcd cluster. A server has two: one for the catalog and one
+// for app data (see apps.go).
 type Member struct {
 	log *slog.Logger
-	// Its own lock, since stopping takes time.
+	// The member has its own lock, because stopping etcd is slow.
 	mu sync.Mutex
-	// data is the directory of etcd's data; empty: not known, there was none yet.
+	// data is etcd's data directory, or empty if it is not known yet.
 	data string
-	// etcd is nil where none runs. id is the member whose data there is, 0 if that is not
-	// known.
+	// etcd is nil if etcd is not running. id is the ID of the member that owns the data, or 0 if
+	// that is unknown.
 	etcd *Server
 	id   uint64
-	// trusted are the authorities that etcd was started with, by their short names.
+	// trusted lists the IDs of the CAs that etcd was started with.
 	trusted []string
 }
 
@@ -38,7 +38,7 @@ func (s *Member) Start(ctx context.Context, c Config) error {
 	return s.begin(ctx, c)
 }
 
-// Restart has no moment in which others see that etcd does not run.
+// Restart stops and starts etcd under one lock, so that callers never observe it as stopped.
 func (s *Member) Restart(ctx context.Context, c Config) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -46,7 +46,7 @@ func (s *Member) Restart(ctx context.Context, c Config) error {
 	return s.begin(ctx, c)
 }
 
-// begin needs mu held.
+// startLocked starts etcd. The caller holds s.mu.
 func (s *Member) begin(ctx context.Context, c Config) error {
 	trusted, err := c.Dir.CAIDs()
 	if err != nil {
@@ -67,7 +67,7 @@ func (s *Member) Stop() {
 	s.end()
 }
 
-// end needs mu held.
+// stopLocked stops etcd. The caller holds s.mu.
 func (s *Member) end() {
 	if s.etcd != nil {
 		s.etcd.close()
@@ -87,21 +87,21 @@ func (s *Member) Remove() error {
 	return RemoveData(s.data)
 }
 
-// Secret reads one of the cluster's secrets in this server's own copy of the catalog, which
-// may be behind. It needs no majority.
+// Secret reads a cluster secret from this server's replica of the catalog. It needs no quorum, so
+// the value may be stale.
 func (s *Member) Secret(ctx context.Context, name string) ([]byte, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.etcd == nil || loop.IsClosed(s.etcd.Embedded.Server.StoppingNotify()) { // etcd panics when it is read after its end
-		return nil, errors.New("this server keeps no copy of the catalog")
+	if s.etcd == nil || loop.IsClosed(s.etcd.Embedded.Server.StoppingNotify()) { // etcd panics if it is read after it has stopped.
+		return nil, errors.New("this server has no replica of the catalog")
 	}
 	own := v3client.New(s.etcd.Embedded.Server)
 	value, err := catalog.OwnSecret(ctx, own, name)
-	_ = own.Close() // it has no connection
+	_ = own.Close() // The in-process client has no connection to close.
 	return value, err
 }
 
-// TrustedCAs are the authorities that etcd does; nil: none runs.
+// TrustedCAs returns the IDs of the CAs that etcd trusts, or nil if etcd is not running.
 func (s *Member) TrustedCAs() []string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -111,14 +111,15 @@ func (s *Member) TrustedCAs() []string {
 	return s.trusted
 }
 
-// Running reports whether etcd does.
+// Running reports whether etcd is running.
 func (s *Member) Running() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.etcd != nil
 }
 
-// Ready is closed when etcd serves clients; nil while there is none.
+// Ready returns a channel that is closed when etcd serves clients. It returns nil if etcd is not
+// running.
 func (s *Member) Ready() <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -128,8 +129,8 @@ func (s *Member) Ready() <-chan struct{} {
 	return s.etcd.Embedded.Server.ReadyNotify()
 }
 
-// Failed is closed when etcd has ended by itself; nil, which blocks for ever, while there
-// is none.
+// Failed returns a channel that is closed when etcd stops unexpectedly. It returns nil, which
+// blocks forever, if etcd is not running.
 func (s *Member) Failed() <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -139,8 +140,8 @@ func (s *Member) Failed() <-chan struct{} {
 	return s.etcd.failed
 }
 
-// ID returns which member of etcd this server is, 0 for none, and whether it does not
-// run: it has ended by itself, or could not be started again.
+// ID returns this server's etcd member ID, or 0 if it is not a member. failed is set if etcd
+// stopped unexpectedly or could not be restarted.
 func (s *Member) ID() (id uint64, failed bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -150,7 +151,7 @@ func (s *Member) ID() (id uint64, failed bool) {
 	return s.id, loop.IsClosed(s.etcd.failed)
 }
 
-// Leading is this server's etcd while it leads the others; nil otherwise.
+// Leading returns this server's etcd if it is the Raft leader, and nil otherwise.
 func (s *Member) Leading() *Server {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -160,8 +161,8 @@ func (s *Member) Leading() *Server {
 	return s.etcd
 }
 
-// Term is raft's while this server's etcd leads the others, and 0 otherwise. elected is closed when they
-// have another leader; nil while no etcd runs.
+// Term returns the Raft term if this server's etcd is the leader, and 0 otherwise. elected is
+// closed when the leader changes, and is nil if etcd is not running.
 func (s *Member) Term() (term uint64, elected <-chan struct{}) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

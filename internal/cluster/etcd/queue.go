@@ -13,15 +13,16 @@ import (
 )
 
 const (
-	// writesAtOnce is how many small changes a voter's etcd works on at once: enough to share each sync of
-	// its disk. smallWrite is how many keys such a change has at most.
+	// maxConcurrentWrites is the number of small writes that a voter's etcd processes concurrently.
+	// It is large enough for writes to share each disk sync. maxSmallWriteOps is the maximum number
+	// of operations in a small write.
 	writesAtOnce = 32
 	smallWrite   = 8
 )
 
-// queueWrites has small changes wait before etcd, where that costs nothing. After the loss of a rack
-// thousands come at once. What must not wait behind them passes: leases, the election, and the
-// leader's batches.
+// queueWrites returns an interceptor that queues small writes in front of etcd, where waiting is
+// cheap. Thousands arrive at once after the loss of a rack. Leases, the election and the leader's
+// batches bypass the queue, because they must not wait behind those writes.
 func queueWrites() grpc.UnaryServerInterceptor {
 	turns := make(chan struct{}, writesAtOnce)
 	return func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {

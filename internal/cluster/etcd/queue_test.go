@@ -19,10 +19,10 @@ func TestQueueWrites(t *testing.T) {
 		request any
 		want    int64
 	}{
-		"small changes": {puts(1, 0), writesAtOnce},
-		"batches":       {puts(64, 0), 100},
-		"the election":  {puts(1, 7), 100},
-		"leases":        {&etcdserverpb.LeaseGrantRequest{}, 100},
+		"small writes": {puts(1, 0), writesAtOnce},
+		"batches":      {puts(64, 0), 100},
+		"election":     {puts(1, 7), 100},
+		"leases":       {&etcdserverpb.LeaseGrantRequest{}, 100},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			var in atomic.Int64
@@ -35,7 +35,7 @@ func TestQueueWrites(t *testing.T) {
 				})
 			}
 			if synctest.Wait(); in.Load() != c.want {
-				t.Errorf("%s: etcd has %d of 100, want %d", name, in.Load(), c.want)
+				t.Errorf("%s: %d of 100 requests reached etcd, want %d", name, in.Load(), c.want)
 			}
 		})
 	}

@@ -9,11 +9,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// reserveAhead is how much of the disk is kept for what etcd's file may grow by.
+// reserveAhead is the disk space in bytes that is reserved for the growth of etcd's database.
 const reserveAhead = 16 << 20
 
-// ReserveFile has the file system keep the room that this server's etcd needs: its
-// file has holes, and etcd ends the process when one can't be filled.
+// ReserveFile preallocates disk space for the database of this server's etcd. The file is sparse,
+// and etcd exits the process if a block cannot be allocated.
 func (s *Member) ReserveFile() error {
 	s.mu.Lock()
 	runs, data := s.etcd != nil, s.data
@@ -24,19 +24,19 @@ func (s *Member) ReserveFile() error {
 	path := filepath.Join(data, "member", "snap", "db")
 	f, err := os.OpenFile(path, os.O_WRONLY, 0)
 	if err != nil {
-		return fmt.Errorf("keep room for etcd: %w", err)
+		return fmt.Errorf("reserve disk space for etcd: %w", err)
 	}
 	defer f.Close()
 	var st unix.Stat_t
 	if err := unix.Fstat(int(f.Fd()), &st); err != nil {
-		return fmt.Errorf("keep room for etcd: %w", err)
+		return fmt.Errorf("reserve disk space for etcd: %w", err)
 	}
 	if st.Blocks*512 >= st.Size+reserveAhead/2 {
 		return nil
 	}
 	err = unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_KEEP_SIZE, 0, st.Size+reserveAhead)
 	if err != nil && !errors.Is(err, unix.EOPNOTSUPP) {
-		return fmt.Errorf("keep room for etcd: %w", err)
+		return fmt.Errorf("reserve disk space for etcd: %w", err)
 	}
 	return nil
 }

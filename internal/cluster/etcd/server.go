@@ -31,38 +31,39 @@ import (
 )
 
 const (
-	// etcdOps bounds a transaction: 1,000 records, each of which has a guard for
-	// itself and one for its name. An image may have that many clones.
+	// maxTxnOps limits the size of a transaction. It allows 1,000 records, each with one comparison
+	// for the record and one for its name. An image may have that many clones.
 	etcdOps = 2048
-	// etcdHistory is how long old revisions are kept for watches that lag.
+	// etcdHistory is how long old revisions are retained for lagging watches.
 	etcdHistory = "10m"
-	// etcdSnapshotEntries and CatchUpEntries bound the part of the log
-	// that etcd keeps in memory.
+	// etcdSnapshotEntries and CatchUpEntries limit the Raft log that etcd keeps in memory.
 	etcdSnapshotEntries = 5000
 	CatchUpEntries      = 1000
-	// etcdWindow is how many bytes gRPC may have under way. Left to find that out itself, it answers every
-	// message with a ping, and the ping's answer has silenceWatch ask whether anybody is there.
+	// etcdWindow is gRPC's static flow control window in bytes. With a dynamic window, gRPC follows
+	// every message with a ping, and the ping's acknowledgement makes silenceWatch probe the
+	// server.
 	etcdWindow = 4 << 20
 )
 
-// Config is one etcd member.
+// Config configures one etcd member.
 type Config struct {
-	// Dir has the certificates, data etcd's own.
+	// Dir contains the certificates, and Data is etcd's data directory.
 	Dir       identity.Dir
 	Data      string
 	ClusterID string
 	ServerID  string
 	Address   string
 	Ports     identity.Ports
-	// Peers are all members by name, with this one: "name=url,name=url". They
-	// are used only while etcd has no data yet.
+	// Peers lists all members, including this one, as "name=url,name=url". It is used only while
+	// etcd has no data.
 	Peers string
-	// Joining: the members run already.
+	// Joining is set if the member joins an existing cluster.
 	Joining             bool
 	Heartbeat, Election time.Duration
-	// Quota is the catalog's, in bytes.
+	// Quota is the catalog's quota in bytes.
 	Quota int64
-	// Guards say which servers may do what here; none: all may do everything.
+	// Interceptors authorize the requests of other servers. If it is empty, all requests are
+	// allowed.
 	Guards []grpc.ServerOption
 	// Limits returns the options that limit confined servers at the client port.
 	Limits func(transport.TLSInfo) ([]grpc.ServerOption, error)
@@ -70,28 +71,28 @@ type Config struct {
 	Pending *peerlimit.Pending
 	// Services registers further gRPC services on the client port. May be nil.
 	Services func(*grpc.Server)
-	// Started is told of the member once it runs. May be nil.
+	// Started receives the member once it is running. May be nil.
 	Started *atomic.Pointer[Server]
 }
 
-// Server is the etcd in this process.
+// Server is an etcd server embedded in this process.
 type Server struct {
 	Embedded *embed.Etcd
 	// closePeers closes the peer port.
 	closePeers func()
-	// Local and leases reach this member without a connection. They serve the typed calls.
+	// Local and Leases access this member in process. They serve the typed calls.
 	Local  *catalog.Store
 	Leases etcdserverpb.LeaseServer
-	// stopping ends the streams of clients.
+	// stopping cancels the clients' streams.
 	stopping context.CancelFunc
-	// failed is closed when etcd ended by itself: it was removed from its
-	// cluster, or cannot go on.
+	// failed is closed when etcd stops on its own, because it was removed from its cluster or hit a
+	// fatal error.
 	failed chan struct{}
 	done   chan struct{}
 }
 
-// startEtcd starts etcd with what its directory holds, or from nothing. It
-// does not wait for a majority.
+// startEtcd starts etcd from its existing data, or bootstraps it if there is none. It does not wait
+// for quorum.
 func startEtcd(ctx context.Context, c Config, log *slog.Logger) (*Server, error) {
 	cfg, err := c.embed(ctx, log)
 	if err != nil {
@@ -105,7 +106,7 @@ func startEtcd(ctx context.Context, c Config, log *slog.Logger) (*Server, error)
 	var started atomic.Pointer[Server]
 	steering := newSteering(func() bool { s := started.Load(); return s != nil && s.leads() }, func(ctx context.Context) error {
 		if s := started.Load(); s != nil {
-			return s.Embedded.Server.LinearizableReadNotify(ctx) // all who wait share one question
+			return s.Embedded.Server.LinearizableReadNotify(ctx) // All waiters share one read index request.
 		}
 		return ErrJustStarted
 	})
@@ -123,7 +124,7 @@ func startEtcd(ctx context.Context, c Config, log *slog.Logger) (*Server, error)
 	switch {
 	case errors.Is(err, syscall.EADDRINUSE):
 		stopping()
-		return nil, fmt.Errorf("port %d or %d of %s is in use: stop what uses it, or choose others with --peer-port and --etcd-port", c.Ports.Peer, c.Ports.Etcd, c.Address)
+		return nil, fmt.Errorf("port %d or %d on %s is in use: stop the process that uses it, or choose other ports with --peer-port and --etcd-port", c.Ports.Peer, c.Ports.Etcd, c.Address)
 	case errors.Is(err, syscall.EADDRNOTAVAIL):
 		stopping()
 		return nil, fmt.Errorf("%s is not an address of this host: choose one with --address", c.Address)
@@ -143,10 +144,10 @@ func startEtcd(ctx context.Context, c Config, log *slog.Logger) (*Server, error)
 	return s, nil
 }
 
-// watch notices when etcd ends by itself, and when it is not spoken to.
+// watch detects that etcd has stopped, and periodically closes silent peer streams.
 func (s *Server) watch(log *slog.Logger) {
 	defer close(s.done)
-	trouble := loop.ErrorLog{Log: log, Message: "silent streams between voters are not ended"}
+	trouble := loop.ErrorLog{Log: log, Message: "failed to close silent etcd peer streams"}
 	for {
 		select {
 		case <-time.After(backoff.OnBeat(streamLook)):
@@ -159,25 +160,25 @@ func (s *Server) watch(log *slog.Logger) {
 				close(s.failed)
 				return
 			}
-			log.Warn("etcd has trouble", "err", err)
+			log.Warn("etcd reported an error", "err", err)
 		}
 	}
 }
 
-// ID is the member's id in etcd.
+// ID returns the etcd member ID.
 func (s *Server) ID() uint64 { return uint64(s.Embedded.Server.MemberID()) }
 
-// leads reports whether it leads the other members.
+// isLeader reports whether this member is the Raft leader.
 func (s *Server) leads() bool { return uint64(s.Embedded.Server.Leader()) == s.ID() }
 
-// close stops etcd; its leadership goes to another member if there is one.
+// close stops etcd, transferring leadership to another member if there is one.
 func (s *Server) close() {
 	s.stopping()
 	select {
 	case <-s.Embedded.Server.ReadyNotify():
 	default:
-		// Close waits until clients are served, which without a majority is
-		// never; and only then it stops the server.
+		// Close waits until etcd serves clients before it stops the server, and would block forever
+		// without quorum.
 		s.Embedded.Server.HardStop()
 	}
 	s.Embedded.Close()
@@ -185,8 +186,8 @@ func (s *Server) close() {
 	<-s.done
 }
 
-// endStreams lets etcd's clients go when it stops: their watches would keep
-// it for seconds.
+// endStreams returns an interceptor that cancels client streams when until is done. Otherwise open
+// watches delay etcd's shutdown by seconds.
 func endStreams(until context.Context) grpc.StreamServerInterceptor {
 	return func(srv any, ss grpc.ServerStream, _ *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
 		ctx, cancel := context.WithCancel(ss.Context())
@@ -208,8 +209,8 @@ type endingStream struct {
 
 func (s endingStream) Context() context.Context { return s.ctx }
 
-// embed is the configuration: mutual TLS 1.3 for servers of the cluster only,
-// and as little memory and noise as possible.
+// embed returns etcd's configuration. It requires mutual TLS 1.3, accepts only servers of the
+// cluster, and minimizes memory use and logging.
 func (c Config) embed(ctx context.Context, log *slog.Logger) (*embed.Config, error) {
 	listen, err := listenIP(ctx, c.Address)
 	if err != nil {
@@ -220,9 +221,9 @@ func (c Config) embed(ctx context.Context, log *slog.Logger) (*embed.Config, err
 	cfg.Dir = c.Data
 	cfg.ListenPeerUrls = []url.URL{identity.HTTPSURL(listen, c.Ports.Peer)}
 	cfg.ListenClientUrls = []url.URL{identity.HTTPSURL(listen, c.Ports.Etcd)}
-	// Nobody needs its plain HTTP. But if that has an address of its own, gRPC has one, too, and is then
-	// served by its own server and not through Go's for HTTP, which takes twice the processor time and
-	// lets watches starve (etcd #15402). An abstract socket needs no file.
+	// The HTTP API is unused, but giving it a separate address makes etcd serve gRPC with gRPC's
+	// own server. Serving it through net/http takes twice the CPU time and starves watches (etcd
+	// #15402). An abstract socket needs no file.
 	cfg.ListenClientHttpUrls = []url.URL{{Scheme: "unixs", Host: "@argon-" + catalog.NewID()}}
 	cfg.AdvertisePeerUrls = []url.URL{identity.HTTPSURL(c.Address, c.Ports.Peer)}
 	cfg.AdvertiseClientUrls = []url.URL{identity.HTTPSURL(c.Address, c.Ports.Etcd)}
@@ -236,12 +237,12 @@ func (c Config) embed(ctx context.Context, log *slog.Logger) (*embed.Config, err
 		KeyFile:        c.Dir.KeyFile(),
 		TrustedCAFile:  c.Dir.CAFile(),
 		ClientCertAuth: true,
-		// Not a remote administrator, though the same authority signed.
+		// This rejects remote administrators, whose certificates come from the same CA.
 		AllowedHostnames: []string{pki.ServerHostname},
-		// A server that has another address than its certificate says is still
-		// one: raft's messages say which member they are for.
+		// A server whose address differs from the one in its certificate is still valid. Raft
+		// messages name the member that they are for.
 		ServerName: pki.ServerHostname,
-		// Which of its addresses a server comes from says nothing.
+		// A server may connect from any of its addresses.
 		SkipClientSANVerify: true,
 	}
 	cfg.PeerTLSInfo, cfg.ClientTLSInfo = tls, tls
@@ -259,33 +260,33 @@ func (c Config) embed(ctx context.Context, log *slog.Logger) (*embed.Config, err
 	return cfg, nil
 }
 
-// listenIP is the address to listen on: etcd takes no names.
+// listenIP resolves the listen address, because etcd does not accept host names.
 func listenIP(ctx context.Context, address string) (string, error) {
 	if net.ParseIP(address) != nil {
 		return address, nil
 	}
 	ips, err := net.DefaultResolver.LookupIP(ctx, "ip", address)
 	if err != nil {
-		return "", fmt.Errorf("find the address of this server: %w", err)
+		return "", fmt.Errorf("resolve server address: %w", err)
 	}
 	return ips[0].String(), nil
 }
 
 var ErrJustStarted = status.Error(codes.Unavailable, "this voter has just started")
 
-// MemberTimeout bounds one change of etcd's membership.
+// MemberTimeout is the timeout for one etcd membership change.
 const MemberTimeout = 5 * time.Second
 
-// DefaultCatalogQuota is how large the catalog may become, in bytes.
+// DefaultCatalogQuota is the default maximum size of the catalog in bytes.
 const DefaultCatalogQuota = 1 << 30
 
-// startGain is what a defragmentation must gain that is made when etcd
-// starts, before it serves anybody.
+// bootstrapDefragThreshold is the number of reclaimable bytes at which etcd defragments at startup,
+// before it serves clients.
 const startGain = 64 << 20
 
-// HardQuota is where etcd itself takes no writes any more, also none of leases.
-// It counts a file, which does not become smaller by itself, and the history
-// that is about to be compacted.
+// HardQuota returns the size at which etcd itself rejects all writes, including those of leases. It
+// applies to the database file, which does not shrink automatically and includes history that has
+// not been compacted yet.
 func HardQuota(quota int64) int64 { return 2 * quota }
 
 // HasMember reports whether a server is a member of this etcd. A nil etcd has no members.
@@ -293,5 +294,5 @@ func (e *Server) HasMember(serverID string) bool {
 	return e != nil && slices.ContainsFunc(e.Embedded.Server.Cluster().Members(), func(m *membership.Member) bool { return m.Name == serverID })
 }
 
-// MaxLearners is how many may learn at once; etcd is told the same.
+// MaxLearners is the maximum number of concurrent learners. etcd is configured with the same limit.
 const MaxLearners = 2

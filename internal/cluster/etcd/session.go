@@ -24,7 +24,7 @@ func (p *Session) TypedCalls() *confined.Client {
 	return confined.NewClient(p.Client.ActiveConnection())
 }
 
-// remote is typedCalls for catalog.OpenConfinable.
+// remote adapts TypedCalls for catalog.OpenConfinable.
 func (p *Session) remote() catalog.Remote {
 	if c := p.TypedCalls(); c != nil {
 		return c
@@ -32,7 +32,7 @@ func (p *Session) remote() catalog.Remote {
 	return nil
 }
 
-// RequestAppEtcd has a voter begin the programs' etcd, if none is about to.
+// RequestAppEtcd asks a voter to start the app etcd, unless a start is already pending.
 func (p *Session) RequestAppEtcd(ctx context.Context, st *catalog.State) error {
 	if typed := p.TypedCalls(); typed != nil {
 		return typed.StartKeys(ctx)
@@ -40,14 +40,14 @@ func (p *Session) RequestAppEtcd(ctx context.Context, st *catalog.State) error {
 	return RequestAppEtcd(ctx, p.Store, st)
 }
 
-// Session are what there is between Start and Stop.
+// Session holds the state and clients of a server between Start and Stop.
 type Session struct {
 	Identity    *identity.Server
 	Credentials *pki.Credentials
 	Client      *clientv3.Client
 	Apps        AppClient
 	Store       *catalog.Store
-	// Cluster is as it was at the start.
+	// Cluster is the cluster record as of the start of the session.
 	Cluster *argonv1.Cluster
 }
 
@@ -55,7 +55,7 @@ const openAttempt = 5 * time.Second
 
 const OpenPause = 100 * time.Millisecond
 
-// TryOpenUntil is an attempt that ends early when stop is closed.
+// TryOpenUntil makes one attempt to open the catalog. It returns early if stop is closed.
 func (p *Session) TryOpenUntil(ctx context.Context, stop <-chan struct{}) error {
 	ctx, cancel := context.WithTimeout(ctx, openAttempt)
 	defer cancel()
@@ -74,7 +74,7 @@ func (p *Session) tryOpen(ctx context.Context) error {
 		return err
 	}
 	if c.GetId() != p.Identity.ClusterID {
-		return fmt.Errorf("this server belongs to cluster %s, but its etcd holds cluster %s: restore its directory, or choose another with --dir", p.Identity.ClusterID, c.GetId())
+		return fmt.Errorf("this server belongs to cluster %s, but its etcd contains cluster %s: restore its data directory, or choose another with --dir", p.Identity.ClusterID, c.GetId())
 	}
 	s, err := store.Servers.Get(ctx, p.Identity.ServerID)
 	if err != nil && !errors.Is(err, catalog.ErrNotFound) {
@@ -87,8 +87,8 @@ func (p *Session) tryOpen(ctx context.Context) error {
 	return nil
 }
 
-// CheckMembership is ErrRemoved unless the record, which is nil if there is none, is
-// that of this server as it joined.
+// CheckMembership returns ErrRemoved unless s has the certificate serial that this server joined
+// with. s is nil if there is no record.
 func (p *Session) CheckMembership(s *argonv1.Server) error {
 	if s.GetCertificateSerial() == p.Credentials.Bundle().Identity.Serial {
 		return nil

@@ -12,31 +12,30 @@ import (
 )
 
 const (
-	// silentFor is how long nothing may come after something was sent until it
-	// is asked whether anybody is there.
+	// probeDelay is how long a connection may be silent after a write before the server is probed.
 	silentFor = time.Second
-	// answersWithin is how long the answer to that may take: less than a slow
-	// disk keeps a request, as it needs none.
+	// probeTimeout is the timeout for a probe. It is shorter than a request may take on a slow
+	// disk, because a probe does not touch the disk.
 	answersWithin = 700 * time.Millisecond
 )
 
-// silenceWatch ends connections to servers that hang: their kernel still takes
-// what is sent, and nobody answers. gRPC's own pings notice that after 13
-// seconds, as it allows none more often than every ten; until then it would
-// send each third request there, and every watch that was there would be quiet.
+// silenceWatch closes connections to hung servers, whose kernel still accepts data while the
+// process does not respond. gRPC's keepalive needs 13 seconds to detect that, because it pings at
+// most every ten. Until then, every third request would go to the hung server, and its watches
+// would deliver nothing.
 //
-// That nothing comes back is only a suspicion: an etcd may be slow, or what was
-// sent may need no answer. So a second connection is made to the same address.
-// A server that lives answers its first message, whatever its disk does.
+// Silence alone is not proof, because etcd may be slow or the data may need no response.
+// silenceWatch therefore probes the same address with a second connection. A live server completes
+// the handshake regardless of the state of its disk.
 type silenceWatch struct {
 	config *tls.Config
-	// servers counts those of the cluster; nil: few.
+	// servers holds the number of servers in the cluster. Nil means a small cluster.
 	servers *atomic.Int64
-	// For tests.
+	// delay and timeout are probeDelay and probeTimeout, except in tests.
 	silent, answers time.Duration
 }
 
-// lenient is a time as long as the cluster's size calls for.
+// scaled scales a duration to the size of the cluster.
 func (w *silenceWatch) lenient(d time.Duration) time.Duration {
 	if w.servers == nil {
 		return d
@@ -44,7 +43,7 @@ func (w *silenceWatch) lenient(d time.Duration) time.Duration {
 	return catalog.Lenient(d, int(w.servers.Load()))
 }
 
-// dial makes a connection that is watched, for gRPC.
+// dial is a gRPC dialer that returns a watched connection.
 func (w *silenceWatch) dial(ctx context.Context, address string) (net.Conn, error) {
 	conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)
 	if err != nil {
@@ -57,7 +56,7 @@ func (w *silenceWatch) dial(ctx context.Context, address string) (net.Conn, erro
 	return c, nil
 }
 
-// alive reports whether somebody at an address finishes a handshake.
+// alive reports whether the server at address completes a TLS handshake.
 func (w *silenceWatch) alive(ctx context.Context, address string) bool {
 	ctx, cancel := context.WithTimeout(ctx, w.lenient(w.answers))
 	defer cancel()
@@ -65,29 +64,29 @@ func (w *silenceWatch) alive(ctx context.Context, address string) bool {
 	if err != nil {
 		return false
 	}
-	_ = conn.Close() // nothing was sent
+	_ = conn.Close() // No data was sent.
 	return true
 }
 
-// watchedConn is closed when what was sent is not answered, and nobody is
-// there. Safe for concurrent use, as connections are.
+// watchedConn is a connection that is closed when a write gets no response and the server fails a
+// probe. Like any net.Conn, it is safe for concurrent use.
 type watchedConn struct {
 	net.Conn
 	watch   *silenceWatch
 	address string
-	// asking ends when the connection is closed.
+	// probeCtx is canceled when the connection is closed.
 	asking context.Context
 	cancel context.CancelFunc
 	reads  atomic.Int64
 
 	mu    sync.Mutex
 	timer *time.Timer
-	// unanswered: something was sent after what came last.
+	// unanswered is set if there was a write after the last read.
 	unanswered bool
-	// sent: something was sent after it was last asked whether anybody is there.
+	// sent is set if there was a write after the last probe started.
 	sent   bool
 	closed bool
-	// asked is for the goroutine that asks whether anybody is there.
+	// probes tracks the running probe.
 	asked sync.WaitGroup
 }
 
@@ -122,7 +121,7 @@ func (c *watchedConn) answered() {
 	}
 }
 
-// suspect asks whether anybody is there, and ends the connection if nobody is.
+// probe checks that the server is alive, and closes the connection if it is not.
 func (c *watchedConn) suspect() {
 	reads := c.reads.Load()
 	c.mu.Lock()
@@ -138,15 +137,15 @@ func (c *watchedConn) suspect() {
 	defer c.asked.Done()
 	switch alive := c.watch.alive(c.asking, c.address); {
 	case c.asking.Err() != nil:
-	case alive || c.reads.Load() != reads: // a busy server may answer late, and greet later
+	case alive || c.reads.Load() != reads: // A busy server may respond late, and complete a handshake even later.
 		c.goOn()
 	default:
-		_ = c.Conn.Close() // whoever reads or writes learns of it
+		_ = c.Conn.Close() // Pending reads and writes return the error.
 	}
 }
 
-// goOn watches what was sent meanwhile, or what is sent next: a connection that
-// is quiet is not asked about again and again.
+// rearm restarts the timer if there was a write during the probe. Otherwise the next write restarts
+// it, so that an idle connection is not probed repeatedly.
 func (c *watchedConn) goOn() {
 	c.mu.Lock()
 	defer c.mu.Unlock()

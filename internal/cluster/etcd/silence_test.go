@@ -15,8 +15,7 @@ import (
 	"time"
 )
 
-// listener is a server that finishes handshakes while it lives, and never says
-// anything but that.
+// listener is a server that completes TLS handshakes until it hangs, and never sends anything else.
 type listener struct {
 	net.Listener
 	hangs      atomic.Bool
@@ -50,7 +49,7 @@ func newListener(t *testing.T) *listener {
 			}
 			conns = append(conns, conn)
 			if l.hangs.Load() {
-				continue // the kernel has taken it, and nobody comes
+				continue // The connection is accepted but never served.
 			}
 			if tls.Server(conn, config).Handshake() == nil {
 				l.handshakes <- struct{}{}
@@ -67,7 +66,7 @@ func newListener(t *testing.T) *listener {
 	return l
 }
 
-// connect makes a watched connection, as gRPC does.
+// connect dials a watched connection, as gRPC does.
 func (l *listener) connect(t *testing.T) *tls.Conn {
 	t.Helper()
 	config := &tls.Config{InsecureSkipVerify: true}
@@ -85,8 +84,8 @@ func (l *listener) connect(t *testing.T) *tls.Conn {
 	return c
 }
 
-// TestSilenceEndsAConnection: what was sent to a server that hangs fails, long
-// before anybody else notices.
+// TestHungServerIsDisconnected checks that a connection to a hung server is closed soon after a
+// write.
 func TestSilenceEndsAConnection(t *testing.T) {
 	l := newListener(t)
 	c := l.connect(t)
@@ -95,12 +94,12 @@ func TestSilenceEndsAConnection(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := c.Read(make([]byte, 1)); !errors.Is(err, net.ErrClosed) {
-		t.Errorf("reading what does not come: %v, want that it is closed", err)
+		t.Errorf("read from hung server: got %v, want net.ErrClosed", err)
 	}
 }
 
-// TestSilenceOfTheLiving: a server that is slow, or owes no answer, keeps its
-// connection, and each silence is looked into.
+// TestSilentLiveServerStaysConnected checks that a server that is slow or owes no response keeps
+// its connection, and that every silence triggers a probe.
 func TestSilenceOfTheLiving(t *testing.T) {
 	l := newListener(t)
 	c := l.connect(t)
@@ -108,11 +107,11 @@ func TestSilenceOfTheLiving(t *testing.T) {
 		if _, err := c.Write([]byte("take your time")); err != nil {
 			t.Fatal(err)
 		}
-		<-l.handshakes // it was asked whether anybody is there
+		<-l.handshakes // The server was probed.
 	}
 	l.hangs.Store(true)
 	for {
-		// The last answer may still be on its way.
+		// The last probe's response may still be in flight.
 		if _, err := c.Write([]byte("and now?")); err != nil {
 			break
 		}
@@ -120,7 +119,7 @@ func TestSilenceOfTheLiving(t *testing.T) {
 	}
 }
 
-// TestSilenceAfterClose: nobody is asked any more, and nothing is left.
+// TestSilenceAfterClose checks that Close stops probing and leaks no goroutine.
 func TestSilenceAfterClose(t *testing.T) {
 	l := newListener(t)
 	c := l.connect(t)

@@ -12,23 +12,22 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// This file: voters talk over streams, on which the one that dialled only listens.
-// When a link is cut and comes back, TCP sends again what was lost only after about
-// as long as the cut lasted. Until then that voter does not hear the leader, so the
-// loss of one more server takes the majority away, and every lease begins anew under
-// the next leader. etcd means to end a stream that is silent for 5 s, but does not:
-// it sets the timeout on a dialler that net/http ignores.
+// This file closes stalled Raft streams. Voters communicate over streams on which the dialing side
+// only receives. When a cut link recovers, TCP retransmits the lost data only after a backoff about
+// as long as the outage. Until then the voter does not hear from the leader, so the loss of one
+// more server costs quorum, and the next leader restarts every lease. etcd intends to close a
+// stream that is silent for 5 s, but it sets the timeout on a dialer that net/http ignores.
 
 const (
-	// streamSilence is how long nothing may come on a stream: a good deal more than
-	// the 1.7 s between etcd's own signs of life, and less than a lease.
+	// streamSilence is how long a stream may receive nothing. It is well above etcd's link
+	// heartbeat interval of 1.7 s, and below the lease TTL.
 	streamSilence = 2250 * time.Millisecond
-	// streamLook is how often it is looked.
+	// streamCheckInterval is how often the streams are checked.
 	streamLook = 500 * time.Millisecond
 )
 
-// endSilentStreams ends this process's streams from other members on which nothing
-// comes any more. etcd then dials anew.
+// closeSilentStreams closes this process's streams from other members that no longer receive data.
+// etcd then reconnects.
 func endSilentStreams(members []*membership.Member) error {
 	if len(members) < 2 {
 		return nil
@@ -36,7 +35,7 @@ func endSilentStreams(members []*membership.Member) error {
 	ports := peerPorts(members)
 	open, err := os.ReadDir("/proc/self/fd")
 	if err != nil {
-		return fmt.Errorf("look for silent streams between voters: %w", err)
+		return fmt.Errorf("list etcd peer streams: %w", err)
 	}
 	var failed error
 	for _, f := range open {
@@ -47,12 +46,12 @@ func endSilentStreams(members []*membership.Member) error {
 	return failed
 }
 
-// endIfSilent holds the connection while it is looked at: its number may be another
-// one's at any moment.
+// closeIfSilent duplicates the descriptor before it inspects the connection, because the number may
+// be reused at any moment.
 func endIfSilent(fd int, ports map[int]bool) error {
 	held, err := unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 0)
 	if err != nil {
-		return nil // closed meanwhile
+		return nil // The descriptor has been closed.
 	}
 	defer unix.Close(held)
 	if !ports[remotePort(held)] {
@@ -60,22 +59,23 @@ func endIfSilent(fd int, ports map[int]bool) error {
 	}
 	info, err := unix.GetsockoptTCPInfo(held, unix.IPPROTO_TCP, unix.TCP_INFO)
 	if err != nil {
-		return fmt.Errorf("ask how long a stream between voters has been silent: %w", err)
+		return fmt.Errorf("get TCP_INFO of etcd peer stream: %w", err)
 	}
 	if silent(info) {
-		_ = unix.Shutdown(held, unix.SHUT_RDWR) // it may have ended by itself
+		_ = unix.Shutdown(held, unix.SHUT_RDWR) // The connection may already be closed.
 	}
 	return nil
 }
 
-// silent reports whether it is the other side's turn, and nothing has come for too
-// long. Who sends a snapshot, or waits for an answer, has spoken last.
+// silent reports whether the peer sent the last data and has since been silent for too long. This
+// excludes connections that are sending a snapshot or awaiting a response, on which the local side
+// sent last.
 func silent(info *unix.TCPInfo) bool {
 	heard := time.Duration(info.Last_data_recv) * time.Millisecond
 	return heard >= streamSilence && info.Last_data_sent >= info.Last_data_recv
 }
 
-// remotePort is that of a TCP connection; 0 if it is none.
+// remotePort returns the remote port of a TCP connection, or 0 if fd is not one.
 func remotePort(fd int) int {
 	switch a, _ := unix.Getpeername(fd); a := a.(type) {
 	case *unix.SockaddrInet4:

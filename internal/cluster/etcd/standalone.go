@@ -19,33 +19,33 @@ import (
 	"go.uber.org/zap"
 )
 
-// This file: an etcd that listens nowhere and is alone, to read and write a catalog
-// whose cluster does not run.
+// This file runs a single-member etcd without listeners, to read and write the catalog of a stopped
+// cluster.
 
 const (
-	// loneStart bounds how long it takes to read its log and to elect itself.
+	// standaloneStartTimeout is the time allowed for etcd to replay its log and elect itself.
 	loneStart = time.Minute
-	// What etcd's own configuration has by default.
+	// These settings correspond to etcd's default configuration.
 	loneTickMs, loneElectionTicks = 50, 10
 	loneRequestBytes              = 1 << 20
 	loneFiles                     = 5
-	// revisionBump is how much higher the revision is after a recovery: nobody
-	// may take the new catalog for an older state of the one that was lost.
+	// revisionBump is added to the revision in a recovery, so that no client mistakes the new
+	// catalog for an older state of the lost one.
 	revisionBump = 1_000_000
 )
 
-// Standalone is the only member of its etcd.
+// Standalone is a single-member etcd.
 type Standalone struct {
 	Server *etcdserver.EtcdServer
 	Client *clientv3.Client
 }
 
-// StartStandalone starts it with the data in dir. forced: whoever else is a member
-// there is forgotten, and what is not known to be agreed on is dropped.
+// StartStandalone starts a standalone etcd with the data in dir. If forced is set, all other
+// members are removed, and entries that are not known to be committed are dropped.
 func StartStandalone(ctx context.Context, dir, name, peer string, forced bool) (*Standalone, error) {
 	peers, err := types.NewURLsMap(name + "=" + peer)
 	if err != nil {
-		return nil, fmt.Errorf("etcd's own address: %w", err)
+		return nil, fmt.Errorf("parse etcd peer URL: %w", err)
 	}
 	s, err := etcdserver.NewServer(config.ServerConfig{
 		Name: name, DataDir: dir, PeerURLs: peers[name], ClientURLs: peers[name],
@@ -54,14 +54,14 @@ func StartStandalone(ctx context.Context, dir, name, peer string, forced bool) (
 		SnapshotCount: etcdSnapshotEntries, SnapshotCatchUpEntries: CatchUpEntries,
 		MaxSnapFiles: loneFiles, MaxWALFiles: loneFiles,
 		MaxTxnOps: etcdOps, MaxRequestBytes: loneRequestBytes, MaxLearners: MaxLearners,
-		// Recovery needs room where the cluster had used up its own.
+		// Recovery needs free space even if the cluster had exhausted its quota.
 		QuotaBackendBytes:   2 * HardQuota(DefaultCatalogQuota),
 		BackendFreelistType: bbolt.FreelistMapType,
 		ServerFeatureGate:   features.NewDefaultServerFeatureGate(name, zap.NewNop()),
 		Logger:              zap.NewNop(),
 	})
 	if err != nil {
-		return nil, fmt.Errorf("start etcd with the data in %s: %w", dir, err)
+		return nil, fmt.Errorf("start etcd in %s: %w", dir, err)
 	}
 	s.Start()
 	ctx, cancel := context.WithTimeout(ctx, loneStart)
@@ -71,7 +71,7 @@ func StartStandalone(ctx context.Context, dir, name, peer string, forced bool) (
 		return &Standalone{Server: s, Client: v3client.New(s)}, nil
 	case <-ctx.Done():
 		s.HardStop()
-		return nil, fmt.Errorf("start etcd with the data in %s: %w", dir, ctx.Err())
+		return nil, fmt.Errorf("start etcd in %s: %w", dir, ctx.Err())
 	}
 }
 
@@ -85,27 +85,26 @@ func (e *Standalone) Close() error {
 	return err
 }
 
-// SaveSnapshot writes what one etcd holds into a new file. etcd puts a checksum of
-// its own at the end.
+// SaveSnapshot writes a snapshot of an etcd member to a new file. etcd appends its own checksum.
 func SaveSnapshot(ctx context.Context, cli *clientv3.Client, path string) error {
 	r, err := cli.Snapshot(ctx)
 	if err != nil {
-		return fmt.Errorf("copy the catalog: %w", err)
+		return fmt.Errorf("save catalog snapshot: %w", err)
 	}
 	defer r.Close()
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
-		return fmt.Errorf("copy the catalog: %w", err)
+		return fmt.Errorf("save catalog snapshot: %w", err)
 	}
 	_, err = io.Copy(f, r)
 	if err := errors.Join(err, f.Close()); err != nil {
-		return fmt.Errorf("copy the catalog: %w", err)
+		return fmt.Errorf("save catalog snapshot: %w", err)
 	}
 	return nil
 }
 
-// RestoreSnapshot makes the data of a lone etcd of a snapshot, with a member that
-// no earlier one can be taken for.
+// RestoreSnapshot creates the data directory of a single-member etcd from a snapshot. The new
+// member's ID differs from those of all earlier members.
 func RestoreSnapshot(file, dir, name, peer, incarnation string) error {
 	err := snapshot.NewV3(zap.NewNop()).Restore(snapshot.RestoreConfig{
 		SnapshotPath: file, Name: name, OutputDataDir: dir,
@@ -113,7 +112,7 @@ func RestoreSnapshot(file, dir, name, peer, incarnation string) error {
 		RevisionBump: revisionBump, MarkCompacted: true,
 	})
 	if err != nil {
-		return fmt.Errorf("make etcd's data of the copy of the catalog: %w", err)
+		return fmt.Errorf("restore catalog snapshot: %w", err)
 	}
 	return nil
 }

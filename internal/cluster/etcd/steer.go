@@ -13,26 +13,28 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// This file steers the renewals of a large cluster to the voter whose etcd leads. Any other one hands
-// each of them on by an HTTP request of its own, and makes a TLS connection for each that is under way
-// at the same time: after an election, thousands.
+// This file steers the lease renewals of a large cluster to the etcd leader. A follower forwards
+// each renewal in a separate HTTP request, and opens a TLS connection for each concurrent one.
+// After an election there would be thousands.
 
 const (
-	// RenewalKey marks the stream on which a server renews its lease. It looks for the leader unless it is in a
-	// hurry; one that was just granted its lease knows that there is one.
+	// RenewalKey is the metadata key that marks a lease renewal stream. A normal renewal is steered
+	// to the leader, and an urgent one is not. RenewalGranted means that the lease was just
+	// granted, so a leader is known to exist.
 	RenewalKey                                   = "argon-renewal"
 	RenewalNormal, RenewalGranted, RenewalUrgent = "unhurried", "granted", "in-a-hurry"
-	// handedOn is for how many servers a voter hands renewals on without sending any away, and how many
-	// renewals it has under way at once.
+	// maxForwarded is the number of servers for which a follower forwards renewals without
+	// redirecting any. It also limits the forwarded renewals in flight.
 	handedOn = 32
-	// hurriedRenewals is how many it hands on for a server in a hurry, whose link to the leader may be cut.
+	// urgentRenewals is the number of renewals that a follower always forwards on an urgent stream,
+	// because that server's link to the leader may be cut.
 	hurriedRenewals = 10
 )
 
-// steering is one voter's. Safe for concurrent use.
+// steering holds one voter's renewal steering state. It is safe for concurrent use.
 type steering struct {
 	leads func() bool
-	// led returns when a leader has answered, or with why none did.
+	// awaitLeader returns nil once a leader has responded, or the reason why none did.
 	led     func(context.Context) error
 	streams atomic.Int64
 	turns   chan struct{}
@@ -57,18 +59,20 @@ func (s *steering) stream(srv any, ss grpc.ServerStream, _ *grpc.StreamServerInf
 	return handler(srv, r)
 }
 
-// steered is one server's stream of renewals. etcd receives and sends on it by turns.
+// steeredStream is one server's renewal stream. etcd alternates between receiving and sending on
+// it.
 type steered struct {
 	grpc.ServerStream
 	*steering
 	granted bool
-	// owed is how many more are handed on in any case.
+	// owed is the number of further renewals that are forwarded unconditionally.
 	owed int
-	// keepsTurn undoes that the turn ends with the stream; nil: it has none.
+	// stopRelease cancels the automatic release of the stream's slot when the stream ends. It is
+	// nil if the stream holds no slot.
 	keepsTurn func() bool
 }
 
-// RecvMsg implements grpc.ServerStream. Where it ends the stream, the server asks the next voter.
+// RecvMsg implements grpc.ServerStream. If it ends the stream, the server tries the next voter.
 func (r *steered) RecvMsg(m any) error {
 	if r.keepsTurn != nil && r.keepsTurn() {
 		<-r.turns
@@ -90,10 +94,10 @@ func (r *steered) RecvMsg(m any) error {
 	}
 }
 
-// sendAway ends the stream once there is a leader to be found, unless that has come to be this voter. During
-// an election servers wait here, which costs nothing. To ask around would take the processors from it.
+// redirect ends the stream once a leader exists, unless this voter has become the leader. During an
+// election, servers wait here at no cost. Polling the voters would take CPU time from the election.
 func (r *steered) sendAway() error {
-	if r.granted { // and much of its lease may have gone into that
+	if r.granted { // Much of the lease's TTL may have elapsed during the grant.
 		return io.EOF
 	}
 	for {
@@ -103,7 +107,7 @@ func (r *steered) sendAway() error {
 		case err == nil:
 			return io.EOF
 		case !errors.Is(err, etcderrors.ErrLeaderChanged):
-			return status.Error(codes.Unavailable, "this voter hears of no leader")
+			return status.Error(codes.Unavailable, "this voter has no leader")
 		}
 	}
 }

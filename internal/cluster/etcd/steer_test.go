@@ -13,7 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// endlessRenewals is a server that always has another renewal.
+// endlessRenewals is a stream that always has another renewal.
 type endlessRenewals struct {
 	grpc.ServerStream
 	ctx context.Context
@@ -23,19 +23,19 @@ func (e endlessRenewals) Context() context.Context { return e.ctx }
 func (endlessRenewals) RecvMsg(any) error          { return nil }
 
 func TestSteering(t *testing.T) {
-	const all = 3 * handedOn // more than there are turns
+	const all = 3 * handedOn // This exceeds the number of slots.
 	for name, c := range map[string]struct {
 		leads  bool
 		others int64
 		mark   []string
 		want   int
 	}{
-		"the leader":            {true, 5000, []string{RenewalKey, RenewalNormal}, all},
-		"a small cluster":       {false, 5, []string{RenewalKey, RenewalNormal}, all},
-		"a large one":           {false, 5000, []string{RenewalKey, RenewalNormal}, 0},
-		"a new lease":           {false, 5000, []string{RenewalKey, RenewalGranted}, 0},
-		"a lease about to end":  {false, 5000, []string{RenewalKey, RenewalUrgent}, hurriedRenewals},
-		"an older argon's call": {false, 5000, nil, all},
+		"leader":                           {true, 5000, []string{RenewalKey, RenewalNormal}, all},
+		"small cluster":                    {false, 5, []string{RenewalKey, RenewalNormal}, all},
+		"large cluster":                    {false, 5000, []string{RenewalKey, RenewalNormal}, 0},
+		"new lease":                        {false, 5000, []string{RenewalKey, RenewalGranted}, 0},
+		"lease about to expire":            {false, 5000, []string{RenewalKey, RenewalUrgent}, hurriedRenewals},
+		"older version without the marker": {false, 5000, nil, all},
 	} {
 		s, got := newSteering(func() bool { return c.leads }, func(context.Context) error { return nil }), 0
 		s.streams.Store(c.others)
@@ -47,12 +47,13 @@ func TestSteering(t *testing.T) {
 			return nil
 		})
 		if got != c.want {
-			t.Errorf("%s: %d renewals are taken, want %d", name, got, c.want)
+			t.Errorf("%s: accepted %d renewals, want %d", name, got, c.want)
 		}
 	}
 }
 
-// During an election nobody is sent away, and whom a voter has kept waiting it serves if it has won.
+// TestSteeringInAnElection checks that no server is redirected during an election, and that a voter
+// that wins serves the servers that were waiting on it.
 func TestSteeringInAnElection(t *testing.T) {
 	for name, c := range map[string]struct {
 		answers []error
@@ -60,9 +61,9 @@ func TestSteeringInAnElection(t *testing.T) {
 		want    codes.Code
 		away    bool
 	}{
-		"it wins":      {answers: []error{etcderrors.ErrLeaderChanged}, wins: true},
-		"another wins": {answers: []error{etcderrors.ErrLeaderChanged, nil}, want: codes.Unknown, away: true},
-		"nobody wins":  {answers: []error{etcderrors.ErrTimeout}, want: codes.Unavailable},
+		"this voter wins":    {answers: []error{etcderrors.ErrLeaderChanged}, wins: true},
+		"another voter wins": {answers: []error{etcderrors.ErrLeaderChanged, nil}, want: codes.Unknown, away: true},
+		"no winner":          {answers: []error{etcderrors.ErrTimeout}, want: codes.Unavailable},
 	} {
 		asked := 0
 		s := newSteering(func() bool { return c.wins && asked > 0 }, func(context.Context) error { asked++; return c.answers[asked-1] })
@@ -70,7 +71,7 @@ func TestSteeringInAnElection(t *testing.T) {
 		ctx := metadata.NewIncomingContext(t.Context(), metadata.Pairs(RenewalKey, RenewalNormal))
 		err := s.stream(nil, endlessRenewals{ctx: ctx}, nil, func(_ any, ss grpc.ServerStream) error { return ss.RecvMsg(nil) })
 		if status.Code(err) != c.want || errors.Is(err, io.EOF) != c.away || asked != len(c.answers) {
-			t.Errorf("%s: %v after %d questions", name, err, asked)
+			t.Errorf("%s: got %v after %d leader checks", name, err, asked)
 		}
 	}
 }

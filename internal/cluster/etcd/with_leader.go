@@ -18,22 +18,22 @@ import (
 )
 
 const (
-	// leaderTries is how often a call is made that comes to members without a
-	// leader: often enough to come to each of five, whose turn it may not be.
+	// maxLeaderAttempts limits the attempts at a call that reaches members without a leader. It is
+	// high enough to reach each of five members, even if they are not picked in strict rotation.
 	leaderTries = 10
-	// leaderPause is between two rounds of them: an election may be under way.
+	// leaderRetryInterval is the delay between rounds of attempts, to allow an election to finish.
 	leaderPause = 50 * time.Millisecond
 )
 
-// lost turns the errors of an etcd member that is stopping into ErrGRPCStopped. The client then
-// repeats a read at the next voter, and the catalog repeats a write that is safe to repeat.
+// normalizeStopped converts the errors of a stopping etcd member to ErrGRPCStopped. The client then
+// retries a read at the next voter, and the catalog retries a write that is safe to repeat.
 func lost(err error) error {
 	s, ok := status.FromError(err)
 	if !ok || s.Code() != codes.Unknown {
 		return err
 	}
-	// A member that was removed stops its raft node first, and passes these errors on as they are.
-	// Later its replies are empty, which gRPC takes for another protocol.
+	// A removed member stops its Raft node first, and returns these errors unchanged. Later its
+	// replies are empty, which gRPC reports as a protocol mismatch.
 	for _, text := range []string{raft.ErrStopped.Error(), raft.ErrProposalDropped.Error(), "missing HTTP content-type"} {
 		if strings.Contains(s.Message(), text) {
 			return rpctypes.ErrGRPCStopped
@@ -42,10 +42,10 @@ func lost(err error) error {
 	return err
 }
 
-// withLeader has reads and writes carried out by a member that has a leader. One
-// whose link to the leader is cut would keep them until their time is over; it
-// refuses them instead, having done nothing, and the next one is asked, to which
-// the link may be whole.
+// withLeader is an interceptor that directs reads and writes to a member that has a leader. A
+// member that is cut off from the leader would otherwise hold them until they time out. With this
+// option it rejects them without side effects, and the call is retried on the next member, whose
+// link may be intact.
 func withLeader(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
 	if !strings.HasPrefix(method, "/etcdserverpb.KV/") && !strings.HasPrefix(method, confined.MethodPrefix) {
 		return lost(invoke(ctx, method, req, reply, cc, opts...))

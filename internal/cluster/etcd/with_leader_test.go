@@ -12,7 +12,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// A call that comes to members without a leader is made again, and no other.
+// TestWithLeader checks that a call is retried only if it reached a member without a leader.
 func TestWithLeader(t *testing.T) {
 	other := errors.New("other")
 	for name, c := range map[string]struct {
@@ -21,14 +21,14 @@ func TestWithLeader(t *testing.T) {
 		want    error
 		calls   int
 	}{
-		"the first one has a leader":   {"/etcdserverpb.KV/Txn", []error{nil}, nil, 1},
-		"the third one has":            {"/etcdserverpb.KV/Range", []error{rpctypes.ErrGRPCNoLeader, rpctypes.ErrGRPCNoLeader, nil}, nil, 3},
-		"none has":                     {"/etcdserverpb.KV/Range", nil, rpctypes.ErrGRPCNoLeader, leaderTries},
-		"it may have been carried out": {"/etcdserverpb.KV/Txn", []error{rpctypes.ErrGRPCTimeoutDueToLeaderFail}, rpctypes.ErrGRPCTimeoutDueToLeaderFail, 1},
-		"its raft node has stopped":    {"/etcdserverpb.KV/Range", []error{status.Error(codes.Unknown, "raft: stopped")}, rpctypes.ErrGRPCStopped, 1},
-		"it was removed":               {"/etcdserverpb.KV/Txn", []error{status.Error(codes.Unknown, "raft proposal dropped")}, rpctypes.ErrGRPCStopped, 1},
-		"something else is wrong":      {"/etcdserverpb.KV/Txn", []error{other}, other, 1},
-		"it asks the member itself":    {"/etcdserverpb.Maintenance/Status", []error{rpctypes.ErrGRPCNoLeader}, rpctypes.ErrGRPCNoLeader, 1},
+		"first member has a leader": {"/etcdserverpb.KV/Txn", []error{nil}, nil, 1},
+		"third member has a leader": {"/etcdserverpb.KV/Range", []error{rpctypes.ErrGRPCNoLeader, rpctypes.ErrGRPCNoLeader, nil}, nil, 3},
+		"no member has a leader":    {"/etcdserverpb.KV/Range", nil, rpctypes.ErrGRPCNoLeader, leaderTries},
+		"outcome unknown":           {"/etcdserverpb.KV/Txn", []error{rpctypes.ErrGRPCTimeoutDueToLeaderFail}, rpctypes.ErrGRPCTimeoutDueToLeaderFail, 1},
+		"raft node stopped":         {"/etcdserverpb.KV/Range", []error{status.Error(codes.Unknown, "raft: stopped")}, rpctypes.ErrGRPCStopped, 1},
+		"member removed":            {"/etcdserverpb.KV/Txn", []error{status.Error(codes.Unknown, "raft proposal dropped")}, rpctypes.ErrGRPCStopped, 1},
+		"other error":               {"/etcdserverpb.KV/Txn", []error{other}, other, 1},
+		"member-local call":         {"/etcdserverpb.Maintenance/Status", []error{rpctypes.ErrGRPCNoLeader}, rpctypes.ErrGRPCNoLeader, 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			calls := 0
@@ -36,7 +36,7 @@ func TestWithLeader(t *testing.T) {
 				calls++
 				md, _ := metadata.FromOutgoingContext(ctx)
 				if asked := len(md.Get(rpctypes.MetadataRequireLeaderKey)) > 0; asked != (c.method != "/etcdserverpb.Maintenance/Status") {
-					t.Errorf("a leader is asked for: %v", asked)
+					t.Errorf("require-leader metadata set = %v", asked)
 				}
 				if c.answers == nil {
 					return rpctypes.ErrGRPCNoLeader

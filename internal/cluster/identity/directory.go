@@ -19,11 +19,12 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/pki"
 )
 
-// identitySchema is the layout of server.json that this program writes; it
-// reads no newer one.
+// identitySchema is the version of the server.json format that this binary writes. Newer versions
+// are rejected.
 const identitySchema = 1
 
-// Server is server.json: what a server must know before it reaches etcd.
+// Server is the contents of server.json: the information that a server needs before it can reach
+// etcd.
 type Server struct {
 	Schema      int    `json:"schema"`
 	ClusterID   string `json:"cluster_id"`
@@ -32,14 +33,14 @@ type Server struct {
 	ServerName  string `json:"server_name"`
 	Address     string `json:"address"`
 	Ports       Ports  `json:"ports"`
-	// Endpoints of etcd, as last known: the voters first, then servers that
-	// may have become voters since.
+	// Endpoints lists the last known etcd endpoints: the voters first, followed by servers that may
+	// have become voters since.
 	Endpoints []string `json:"endpoints"`
-	// Servers are those that the endpoints are of, and where they are.
+	// Servers lists the servers behind those endpoints, with their addresses.
 	Servers []Endpoint `json:"servers,omitempty"`
 }
 
-// Dir is what this package keeps on disk.
+// Dir is a server's data directory.
 type Dir string
 
 // Path returns the path of a file in the directory.
@@ -59,21 +60,22 @@ func (d Dir) identityFile() string { return d.Path("server.json") }
 func (d Dir) CatalogData() string { return d.Path("etcd") }
 func (d Dir) unfinished() string  { return d.Path("unfinished") }
 
-// Load reads who this server is; nil if it is not part of a cluster.
+// Load reads the server's identity and credentials. It returns nil for both if the server is not
+// part of a cluster.
 func (d Dir) Load() (*Server, *pki.Credentials, error) {
 	b, err := os.ReadFile(d.identityFile())
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil, d.checkUnconfigured()
 	}
 	if err != nil {
-		return nil, nil, fmt.Errorf("read who this server is: %w", err)
+		return nil, nil, fmt.Errorf("read server identity: %w", err)
 	}
 	id := &Server{}
 	if err := json.Unmarshal(b, id); err != nil {
-		return nil, nil, fmt.Errorf("%s is damaged: %w", d.identityFile(), err)
+		return nil, nil, fmt.Errorf("%s is corrupt: %w", d.identityFile(), err)
 	}
 	if id.Schema != identitySchema {
-		return nil, nil, fmt.Errorf("directory %s %w: its layout is %d, this program knows %d: install the version of argon that it was made with, or a newer one", d, ErrLayout, id.Schema, identitySchema)
+		return nil, nil, fmt.Errorf("directory %s %w: it has layout version %d, but this binary supports %d: install the version of argon that created it, or a newer one", d, ErrLayout, id.Schema, identitySchema)
 	}
 	creds, err := d.loadCredentials()
 	if err != nil {
@@ -82,11 +84,11 @@ func (d Dir) Load() (*Server, *pki.Credentials, error) {
 	return id, creds, d.AddSuccessions(creds)
 }
 
-// checkUnconfigured refuses a directory that has lost its identity: what it
-// holds may be a cluster's only copy.
+// checkUnconfigured rejects a directory that has catalog data but no identity, because that data
+// may be the cluster's only replica.
 func (d Dir) checkUnconfigured() error {
 	if Exists(d.CatalogData()) && !Exists(d.unfinished()) {
-		return fmt.Errorf("directory %s holds a cluster's records but no server.json: restore that file, or choose another directory with --dir", d)
+		return fmt.Errorf("directory %s contains catalog data but no server.json: restore that file, or choose another directory with --dir", d)
 	}
 	return nil
 }
@@ -102,7 +104,7 @@ func (d Dir) loadCredentials() (*pki.Credentials, error) {
 	for i, name := range []string{d.CAFile(), d.CertFile(), d.KeyFile()} {
 		b, err := os.ReadFile(name)
 		if err != nil {
-			return nil, fmt.Errorf("read the server's certificates: %w", err)
+			return nil, fmt.Errorf("read server certificates: %w", err)
 		}
 		files[i] = b
 	}
@@ -113,10 +115,10 @@ func (d Dir) loadCredentials() (*pki.Credentials, error) {
 	return creds, nil
 }
 
-// Begin prepares for init or join: it clears what an earlier one left.
+// Begin prepares the directory for init or join, removing the leftovers of an earlier attempt.
 func (d Dir) Begin() error {
 	if err := os.MkdirAll(string(d), 0o700); err != nil {
-		return fmt.Errorf("make the server's directory: %w", err)
+		return fmt.Errorf("create data directory: %w", err)
 	}
 	if err := d.checkUnconfigured(); err != nil {
 		return err
@@ -125,16 +127,16 @@ func (d Dir) Begin() error {
 		return err
 	}
 	if err := renameio.WriteFile(d.unfinished(), nil, 0o600); err != nil {
-		return fmt.Errorf("write to the server's directory: %w", err)
+		return fmt.Errorf("write to data directory: %w", err)
 	}
 	return nil
 }
 
-// Clear removes all that init and join write.
+// Clear removes everything that init and join write.
 func (d Dir) Clear() error {
 	for _, path := range []string{d.identityFile(), d.CatalogData(), d.CAFile(), d.CertFile(), d.KeyFile(), d.Path(successionFile), d.unfinished()} {
 		if err := os.RemoveAll(path); err != nil {
-			return fmt.Errorf("clear the server's directory: %w", err)
+			return fmt.Errorf("clear data directory: %w", err)
 		}
 	}
 	return nil
@@ -152,46 +154,46 @@ func (d Dir) SaveCredentials(caPEM, certPEM, keyPEM []byte) (*pki.Credentials, e
 		mode fs.FileMode
 	}{{d.CAFile(), caPEM, 0o644}, {d.CertFile(), certPEM, 0o644}, {d.KeyFile(), keyPEM, 0o600}} {
 		if err := renameio.WriteFile(f.path, f.data, f.mode); err != nil {
-			return nil, fmt.Errorf("write the server's certificates: %w", err)
+			return nil, fmt.Errorf("write server certificates: %w", err)
 		}
 	}
 	return creds, nil
 }
 
-// SaveIdentity writes server.json, if it is another one, all or nothing. From then
-// on the server is part of the cluster.
+// SaveIdentity atomically writes server.json if its contents have changed. Once the file exists,
+// the server is part of the cluster.
 func (d Dir) SaveIdentity(id *Server) error {
 	b, err := json.MarshalIndent(id, "", "\t")
 	if err != nil {
-		return fmt.Errorf("encode who this server is: %w", err)
+		return fmt.Errorf("encode server identity: %w", err)
 	}
 	b = append(b, '\n')
 	if is, err := os.ReadFile(d.identityFile()); err == nil && bytes.Equal(is, b) {
-		return nil // a start must not need room on the disk
+		return nil // Starting must not require free disk space.
 	}
 	if err := renameio.WriteFile(d.identityFile(), b, 0o644); err != nil {
-		return fmt.Errorf("write who this server is: %w", err)
+		return fmt.Errorf("write server identity: %w", err)
 	}
 	return d.Sync()
 }
 
-// Finish ends what begin began, once the identity is there.
+// Finish completes the setup that Begin started. Call it after the identity has been saved.
 func (d Dir) Finish() error {
 	if err := os.Remove(d.unfinished()); err != nil {
-		return fmt.Errorf("end the set-up of the server's directory: %w", err)
+		return fmt.Errorf("finish data directory setup: %w", err)
 	}
 	return d.Sync()
 }
 
-// Sync makes names in the directory durable.
+// Sync makes the directory's entries durable.
 func (d Dir) Sync() error {
 	f, err := os.Open(string(d))
 	if err != nil {
-		return fmt.Errorf("open the server's directory: %w", err)
+		return fmt.Errorf("open data directory: %w", err)
 	}
 	defer func() { _ = f.Close() }()
 	if err := unix.Fsync(int(f.Fd())); err != nil {
-		return fmt.Errorf("write the server's directory: %w", err)
+		return fmt.Errorf("sync data directory: %w", err)
 	}
 	return nil
 }
@@ -218,19 +220,19 @@ func NewServer(c *argonv1.Cluster, s *argonv1.Server) *Server {
 // AppData returns the data directory of the app etcd with the given ID.
 func (d Dir) AppData(id string) string { return filepath.Join(d.Path("keys"), id) }
 
-// ErrUnconfigured: init or join comes first.
+// ErrUnconfigured is returned before the server has created or joined a cluster.
 var ErrUnconfigured = errors.New("this server is not part of a cluster: run `argon init` or `argon join`")
 
-// ErrRemoved: the cluster does not know this server any more.
+// ErrRemoved is returned when the server is no longer a member of its cluster.
 var ErrRemoved = errors.New("this server was removed from its cluster")
 
-// ErrLayout: another version of argon has to be installed.
-var ErrLayout = errors.New("is not for this version of argon")
+// ErrLayout is returned when the data directory requires another version of argon.
+var ErrLayout = errors.New("is incompatible with this version of argon")
 
 // RecoveryDir returns the working directory of a recovery or rejoin.
 func (d Dir) RecoveryDir() string { return d.Path("recovering") }
 
-// Certify gives a server a key and its certificate by an authority, in a directory.
+// Certify generates a key for a server, has the CA sign a certificate for it, and saves both in d.
 func Certify(d Dir, ca *pki.CA, s *argonv1.Server, now time.Time) (*pki.Credentials, error) {
 	key, request, err := pki.NewRequest()
 	if err != nil {
@@ -250,7 +252,7 @@ func Certify(d Dir, ca *pki.CA, s *argonv1.Server, now time.Time) (*pki.Credenti
 
 const successionFile = "succession.pem"
 
-// SaveSuccessions keeps what proves the cluster's incarnation.
+// SaveSuccessions saves the succession certificates that prove the cluster's incarnation.
 func (d Dir) SaveSuccessions(c *argonv1.Cluster) error {
 	if len(c.GetSuccessionCertificatesPem()) == 0 {
 		return nil
@@ -262,22 +264,22 @@ func (d Dir) SaveSuccessions(c *argonv1.Cluster) error {
 // without this server.
 func (d Dir) SupersededFile() string { return d.Path("superseded") }
 
-// CheckSuperseded refuses a directory whose server was found to be superseded.
+// CheckSuperseded returns pki.ErrSuperseded if the directory has the superseded marker.
 func (d Dir) CheckSuperseded(id *Server) error {
 	if !Exists(d.SupersededFile()) {
 		return nil
 	}
-	return fmt.Errorf("%w: server %s of cluster %s: bring it back with `argon cluster rejoin`", pki.ErrSuperseded, id.ServerName, id.ClusterName)
+	return fmt.Errorf("%w: server %s of cluster %s: add it again with `argon cluster rejoin`", pki.ErrSuperseded, id.ServerName, id.ClusterName)
 }
 
-// AddSuccessions has new credentials show them.
+// AddSuccessions adds the saved succession certificates to the chain that the credentials present.
 func (d Dir) AddSuccessions(c *pki.Credentials) error {
 	rest, err := os.ReadFile(d.Path(successionFile))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("read the server's certificates: %w", err)
+		return fmt.Errorf("read succession certificates: %w", err)
 	}
 	now := c.Bundle()
 	next, err := pki.NewBundle(now.Certificate, now.Trusted, pki.PEMBlocks(rest), now.Certificate.Leaf.NotBefore)
@@ -288,11 +290,11 @@ func (d Dir) AddSuccessions(c *pki.Credentials) error {
 	return nil
 }
 
-// CAIDs are the short names of those in the directory.
+// CAIDs returns the IDs of the CA certificates in the directory.
 func (d Dir) CAIDs() ([]string, error) {
 	text, err := os.ReadFile(d.CAFile())
 	if err != nil {
-		return nil, fmt.Errorf("read whom this server trusts: %w", err)
+		return nil, fmt.Errorf("read CA certificates: %w", err)
 	}
 	all, err := pki.ParseCertificates(text)
 	return pki.CAIDs(all), err

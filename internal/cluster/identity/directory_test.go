@@ -6,8 +6,8 @@ import (
 	"testing"
 )
 
-// A server whose disk is full must start: who it is is written only if it changes,
-// and then as a file of its own, which takes the place of the old one.
+// TestIdentityIsWrittenWhenItChanges checks that server.json is written only when it changes, so
+// that a server with a full disk can start, and that it is replaced atomically.
 func TestIdentityIsWrittenWhenItChanges(t *testing.T) {
 	d := Dir(t.TempDir())
 	id := &Server{Schema: identitySchema, ServerID: "A"}
@@ -24,18 +24,18 @@ func TestIdentityIsWrittenWhenItChanges(t *testing.T) {
 	}
 	first := file()
 	if !os.SameFile(first, file()) {
-		t.Error("it was written though nothing has changed")
+		t.Error("unchanged identity was rewritten")
 	}
 	id.Address = "10.0.0.1"
 	if os.SameFile(first, file()) {
-		t.Error("it was changed in its place, or not at all")
+		t.Error("changed identity was written in place or not at all")
 	}
 	if entries, err := os.ReadDir(string(d)); err != nil || len(entries) != 1 {
-		t.Errorf("%v are there, %v", entries, err)
+		t.Errorf("directory contains %v, %v; want one file", entries, err)
 	}
 }
 
-// What an init or join that failed late has written goes again.
+// TestClearedDirectory checks that Clear removes the files of an init or join that failed late.
 func TestClearedDirectory(t *testing.T) {
 	d := Dir(t.TempDir())
 	if err := errors.Join(d.Begin(), d.SaveIdentity(&Server{Schema: identitySchema, ServerID: "S"}), d.Clear()); err != nil {

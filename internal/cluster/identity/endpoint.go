@@ -15,24 +15,24 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// Endpoint is where a server is reached, as server.json keeps it for the time
-// in which the catalog can't be.
+// Endpoint is a server's address and ports, as saved in server.json for use while the catalog is
+// unreachable.
 type Endpoint struct {
 	ServerID string `json:"server_id"`
 	Name     string `json:"name"`
 	Address  string `json:"address"`
 	Ports    Ports  `json:"ports"`
-	// Votes: it keeps the catalog.
+	// Votes is set if the server is a voter of the catalog etcd.
 	Votes bool `json:"votes,omitempty"`
 	// Confined is set for a server without the vote role, according to its record or certificate.
 	Confined bool `json:"confined,omitempty"`
 }
 
-// MaxRemembered bounds how many servers that do not vote are remembered.
+// MaxRemembered is the maximum number of non-voters whose endpoints are saved.
 const MaxRemembered = 16
 
-// SelectEndpoints are the servers that lead to the catalog: the voters, then some that
-// may become voters.
+// SelectEndpoints returns the endpoints through which the catalog may be found: the voters,
+// followed by some servers that may become voters.
 func SelectEndpoints(servers []*argonv1.Server) []Endpoint {
 	var voters, others []Endpoint
 	for _, s := range servers {
@@ -56,8 +56,8 @@ func EndpointOf(s *argonv1.Server) Endpoint {
 	}
 }
 
-// EtcdURLs are the places to look for etcd. They exclude confined servers: one could name, or
-// relay to, another port of a voter, such as the programs' etcd, which has the same certificate.
+// EtcdURLs returns the URLs at which to look for etcd. It excludes confined servers, which could
+// name or relay to another port of a voter, such as the app etcd, that has the same certificate.
 func EtcdURLs(servers []Endpoint) []string {
 	var urls []string
 	for _, s := range servers {
@@ -68,9 +68,9 @@ func EtcdURLs(servers []Endpoint) []string {
 	return urls
 }
 
-// MergeEndpoint is what is known after a server has shown where it is; changed is false
-// if that is nothing new. Who was not known before counts as one that does not
-// vote: that it does is for the records to say.
+// MergeEndpoint merges a server's announced endpoint into the known ones, and reports whether
+// anything changed. A previously unknown server is treated as a non-voter, because only the catalog
+// can establish that it votes.
 func MergeEndpoint(known []Endpoint, news Endpoint) (all []Endpoint, changed bool) {
 	i := slices.IndexFunc(known, func(w Endpoint) bool { return w.ServerID == news.ServerID })
 	if i < 0 {
@@ -113,7 +113,7 @@ func URL(host string, port int) string {
 	return u.String()
 }
 
-// DefaultAPIPort is where a member's API is, unless it was told otherwise.
+// DefaultAPIPort is the default TCP port of a server's API.
 const DefaultAPIPort = 7440
 
 // WithPort adds a port to an address that has none.
@@ -124,7 +124,7 @@ func WithPort(address string, port int) string {
 	return net.JoinHostPort(strings.Trim(address, "[]"), strconv.Itoa(port))
 }
 
-// Self is what this server says of itself.
+// Self returns the endpoint that this server announces.
 func (id *Server) Self() Endpoint {
 	return Endpoint{ServerID: id.ServerID, Name: id.ServerName, Address: id.Address, Ports: id.Ports}
 }
@@ -132,7 +132,7 @@ func (id *Server) Self() Endpoint {
 // APIAddress returns the host and port of the server's API.
 func (w Endpoint) APIAddress() string { return net.JoinHostPort(w.Address, strconv.Itoa(w.Ports.API)) }
 
-// Ports are those of a server, on its one address.
+// Ports are the TCP ports of a server, all on the same address.
 type Ports struct {
 	API  int `json:"api"`
 	Data int `json:"data"`
@@ -146,14 +146,14 @@ func SetAddress(s *argonv1.Server, address string, ports Ports) {
 	s.ApiPort, s.DataPort, s.PeerPort, s.EtcdPort = uint32(ports.API), uint32(ports.Data), uint32(ports.Peer), uint32(ports.Etcd)
 }
 
-// ShuffledVoters are those that this server knows, in any order.
+// ShuffledVoters returns the known voters in random order.
 func (id Server) ShuffledVoters() []Endpoint {
 	voters := slices.DeleteFunc(slices.Clone(id.Servers), func(w Endpoint) bool { return !w.Votes })
 	rand.Shuffle(len(voters), func(i, j int) { voters[i], voters[j] = voters[j], voters[i] })
 	return voters
 }
 
-// Client is of a server's API, until done is called.
+// Client returns a client for the server's API. The caller must call done to release it.
 func (w Endpoint) Client(config *tls.Config) (_ argonv1connect.ClusterServiceClient, done func()) {
 	transport := &http.Transport{TLSClientConfig: config, ForceAttemptHTTP2: true}
 	return argonv1connect.NewClusterServiceClient(&http.Client{Transport: transport}, "https://"+w.APIAddress()), transport.CloseIdleConnections

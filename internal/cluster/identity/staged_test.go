@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// TestSettleAgain cuts the change of identity short after each of its steps.
+// TestResumeStaged interrupts the replacement of an identity after each step.
 func TestSettleAgain(t *testing.T) {
 	old := map[string]string{"ca.pem": "old", "etcd": "old", "server.json": "old"}
 	staged := map[string]string{"ca.pem": "new", "succession.pem": "new", "server.json": "new"}
@@ -29,7 +29,7 @@ func TestSettleAgain(t *testing.T) {
 		}
 		return d
 	}
-	// What a crash leaves: some old parts away, or all and some new ones placed.
+	// A crash leaves some old files moved, or all of them moved and some new ones in place.
 	steps := []func(Dir){
 		func(Dir) {},
 		func(d Dir) { d.move(t, "etcd", "before/etcd") },
@@ -59,16 +59,16 @@ func TestSettleAgain(t *testing.T) {
 		}
 		for name := range staged {
 			if b, err := os.ReadFile(d.Path(name)); err != nil || string(b) != "new" {
-				t.Errorf("cut %d: %s is %q: %v", i, name, b, err)
+				t.Errorf("step %d: %s is %q: %v", i, name, b, err)
 			}
 		}
 		for name := range old {
 			if b, err := os.ReadFile(d.Path("before/" + name)); err != nil || string(b) != "old" {
-				t.Errorf("cut %d: kept %s is %q: %v", i, name, b, err)
+				t.Errorf("step %d: backup of %s is %q: %v", i, name, b, err)
 			}
 		}
 		if Exists(d.Path("etcd")) || Exists(d.settled()) {
-			t.Errorf("cut %d: something of before is left", i)
+			t.Errorf("step %d: old or staged files remain", i)
 		}
 	}
 }

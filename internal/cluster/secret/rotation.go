@@ -9,19 +9,19 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// This file says how another key takes the place of the one that secrets are sealed with:
-// functions on records. Each step is one change of the cluster's record, or of a secret, and
-// whatever has ended on the way goes on from the records.
+// This file implements rotation of the secret encryption key as functions of catalog records. Each
+// step is a single update of the cluster record or of one secret, so an interrupted rotation
+// resumes from the records.
 //
-//	Spread  a server has made the next key; the others get it, and say so in their records
-//	Switch  all have it: from now on what is new is sealed with it
-//	Reseal  what was sealed before is sealed anew
-//	Forget  nothing needs the former key: servers remove it
+//	Distribute  a server has generated the next key; the others fetch it and report it in their records
+//	Switch      all servers have the key, and new values are encrypted with it from now on
+//	Reseal      existing values are re-encrypted with the new key
+//	Retire      the former key is no longer in use, and servers delete it
 
-// Step is what is next.
+// Step is the next action in a key rotation.
 type Step uint8
 
-// The steps.
+// The steps of a rotation, in order. Idle means that no rotation is in progress.
 const (
 	Rest Step = iota
 	Spread
@@ -30,20 +30,21 @@ const (
 	Forget
 )
 
-// Rotation is where a change of the key stands.
+// Rotation describes the progress of a key rotation.
 type Rotation struct {
 	Step Step
-	// Lack are the servers that do not have the next key yet. Confined servers never get it.
+	// Pending lists the servers that do not have the next key yet. It excludes confined servers,
+	// which never receive the key.
 	Lack []*argonv1.Server
-	// Old are the secrets that are still sealed with the former one.
+	// Old lists the secrets that are still encrypted with the former key.
 	Old []*argonv1.Secret
 }
 
-// RotationOf finds out where it stands.
+// RotationOf computes the progress of the key rotation from the catalog records.
 func RotationOf(c *argonv1.Cluster, servers iter.Seq[*argonv1.Server], secrets iter.Seq[*argonv1.Secret]) (r Rotation) {
 	next, former := c.GetNextSecretKeyId(), c.GetFormerSecretKeyId()
 	if next == "" && former == "" {
-		return r // as nearly always: nobody need go through all records
+		return r // The common case needs no scan of the records.
 	}
 	for s := range servers {
 		if next != "" && s.GetSecretKeyId() != next && !record.Confined(s) {
@@ -68,16 +69,17 @@ func RotationOf(c *argonv1.Cluster, servers iter.Seq[*argonv1.Server], secrets i
 	return r
 }
 
-// Begin has a key take the place of the cluster's, if no other is about to: but one that nobody has
-// any more. Nothing is sealed with that yet.
+// Begin starts a rotation to the key id, unless a rotation is already in progress. As an exception,
+// it replaces a pending next key whose ID is lost, meaning that no server has it any more. That is
+// safe because nothing is encrypted with the next key yet.
 func Begin(c *argonv1.Cluster, id, lost string) {
 	if c.GetFormerSecretKeyId() == "" && c.GetNextSecretKeyId() == lost {
 		c.NextSecretKeyId = id
 	}
 }
 
-// SwitchTo has new secrets be sealed with the next key, if that is still this one. authority is
-// sealed with it.
+// SwitchTo makes next the key for new secret values, if it is still the cluster's next key. ca is
+// the apps CA, encrypted with next.
 func SwitchTo(c *argonv1.Cluster, next string, ca *argonv1.SecretValue) {
 	if next != "" && c.GetNextSecretKeyId() == next {
 		c.FormerSecretKeyId, c.SecretKeyId, c.NextSecretKeyId = c.GetSecretKeyId(), next, ""
@@ -85,11 +87,12 @@ func SwitchTo(c *argonv1.Cluster, next string, ca *argonv1.SecretValue) {
 	}
 }
 
-// keptForgotten bounds how many keys are named that servers are to remove: one that was away for
-// longer has them still.
+// maxRetiredKeys limits the list of retired keys that servers must delete. A server that was
+// offline for more rotations than this keeps the older keys.
 const keptForgotten = 16
 
-// EndWith has servers remove the former key, if that is still this one.
+// Finish completes the rotation by marking the former key for deletion, if former is still the
+// cluster's former key.
 func EndWith(c *argonv1.Cluster, former string) {
 	if former == "" || c.GetFormerSecretKeyId() != former {
 		return
@@ -98,7 +101,8 @@ func EndWith(c *argonv1.Cluster, former string) {
 	c.FormerSecretKeyId, c.ForgottenSecretKeyIds = "", all[max(0, len(all)-keptForgotten):]
 }
 
-// Needed are the keys that a server is to have, and forgotten those that it is not to have.
+// Needed returns the IDs of the keys that a server must have, and of the retired keys that it must
+// delete.
 func Needed(c *argonv1.Cluster) (needed, forgotten []string) {
 	for _, id := range []string{c.GetSecretKeyId(), c.GetNextSecretKeyId(), c.GetFormerSecretKeyId()} {
 		if id != "" {

@@ -17,7 +17,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// rotating is a cluster whose key changes while all of it may stand still, or see old records.
+// rotationSim simulates a key rotation in a cluster whose servers may stall or see stale records.
 type rotating struct {
 	*rapid.T
 	dir     string
@@ -26,8 +26,8 @@ type rotating struct {
 	secrets map[string]*argonv1.Secret
 	keys    map[string]*Keys
 	says    map[string]string
-	// seen are the cluster's records as they were: a server may see any that is not older than
-	// the last one that it saw.
+	// seen is the history of the cluster record. A server may observe any version that is not older
+	// than the last one it saw.
 	seen []*argonv1.Cluster
 	at   map[string]int
 }
@@ -48,7 +48,7 @@ func (r *rotating) must(err error) {
 	}
 }
 
-// begin is a command that may end at any line, and be given again.
+// begin simulates the rotate command, which may be killed at any point and run again.
 func (r *rotating) begin(*rapid.T) {
 	at := r.any()
 	made, err := r.keys[at].Make()
@@ -58,7 +58,7 @@ func (r *rotating) begin(*rapid.T) {
 	}
 }
 
-// follow is what a server does about a record that it sees.
+// follow simulates a server reconciling its keys with a version of the cluster record.
 func (r *rotating) follow(*rapid.T) {
 	at := r.any()
 	r.at[at] = rapid.IntRange(r.at[at], len(r.seen)-1).Draw(r.T, "record")
@@ -66,7 +66,7 @@ func (r *rotating) follow(*rapid.T) {
 	needed, forgotten := Needed(c)
 	for _, id := range needed {
 		if _, err := r.keys[at].Get(context.Background(), id); err != nil {
-			return // a record of long ago
+			return // The record is stale.
 		}
 	}
 	for _, id := range forgotten {
@@ -77,13 +77,13 @@ func (r *rotating) follow(*rapid.T) {
 	}
 }
 
-// lead is one step of the leader's.
+// leaderStep performs one rotation step as the leader.
 func (r *rotating) lead(*rapid.T) {
 	at := r.any()
 	switch now := RotationOf(r.cluster, maps.Values(r.servers), maps.Values(r.secrets)); now.Step {
 	case Switch:
 		r.change(func(c *argonv1.Cluster) { SwitchTo(c, c.GetNextSecretKeyId(), nil) })
-	case Reseal: // one, and then it may be another leader's turn
+	case Reseal: // Only one secret, because leadership may change in between.
 		r.must(r.keys[at].Reseal(context.Background(), r.cluster.GetFormerSecretKeyId(), r.cluster.GetSecretKeyId(), now.Old[0]))
 	case Forget:
 		r.change(func(c *argonv1.Cluster) { EndWith(c, c.GetFormerSecretKeyId()) })
@@ -118,19 +118,19 @@ func (r *rotating) ask(_ context.Context, key string) ([]byte, error) {
 	return nil, ErrNoKey
 }
 
-// check opens all secrets, by a server that has no key yet.
+// check decrypts all secrets on a server that has no keys yet.
 func (r *rotating) check() {
 	reader := &Keys{Dir: filepath.Join(r.dir, "reader"), Ask: r.ask}
 	defer os.RemoveAll(reader.Dir)
 	for name, s := range r.secrets {
 		if got, err := reader.Open(context.Background(), s, Latest(s)); err != nil || string(got) != r.says[name] {
-			r.Fatalf("secret %s says %q, %v, want %q", name, got, err, r.says[name])
+			r.Fatalf("secret %s = %q, %v; want %q", name, got, err, r.says[name])
 		}
 	}
 }
 
-// Whatever is killed between any two steps, and however late servers hear of them: each secret can
-// always be opened, and in the end there is one key.
+// TestRotation checks that every secret stays readable and that only one key remains at the end,
+// regardless of crashes between steps and of how late servers observe each step.
 func TestRotation(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		r := &rotating{
@@ -146,7 +146,7 @@ func TestRotation(t *testing.T) {
 		rt.Repeat(map[string]func(*rapid.T){
 			"begin": r.begin, "follow": r.follow, "lead": r.lead, "set": r.set, "join": r.join, "": func(*rapid.T) { r.check() },
 		})
-		for range 3*len(r.secrets) + 10 { // nothing is in the way any more
+		for range 3*len(r.secrets) + 10 { // No more faults are injected.
 			for id := range r.servers {
 				r.at[id] = len(r.seen) - 1
 				needed, forgotten := Needed(r.cluster)
@@ -163,7 +163,7 @@ func TestRotation(t *testing.T) {
 		}
 		r.check()
 		if now := RotationOf(r.cluster, maps.Values(r.servers), maps.Values(r.secrets)); now.Step != Rest {
-			rt.Errorf("it does not end: %+v", now)
+			rt.Errorf("rotation did not finish: %+v", now)
 		}
 		for id, keys := range r.keys {
 			for _, old := range r.cluster.GetForgottenSecretKeyIds() {

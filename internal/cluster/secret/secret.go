@@ -1,11 +1,10 @@
-// Package secret seals secrets for the catalog, and opens them.
+// Package secret encrypts and decrypts the secrets stored in the catalog, and manages the
+// encryption keys in a server's data directory. Authorization to set a secret belongs in package
+// rpc, and the decision of who receives one belongs in package daemon.
 //
-// What lives here: the keys that a server has in its directory, and what is sealed with them.
-// What must not: who may set a secret (rpc/), and who gets to see one (daemon/).
-//
-// Every server that may vote has the key that new secrets are sealed with; the catalog has its id only.
-// So who reads a copy of the catalog reads no secret. What was sealed with an earlier key is opened with
-// that, as long as a server has it.
+// Every server that may vote has the current encryption key. The catalog stores only the key's ID,
+// so a copy of the catalog reveals no secrets. A value encrypted with an earlier key stays readable
+// as long as some server has that key.
 package secret
 
 import (
@@ -29,46 +28,46 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// Dir is where a server with this data directory has its keys: each in a file that is called as
-// the key is.
+// Dir returns the key directory within the given data directory. Each key is stored in a file named
+// after its ID.
 func Dir(data string) string { return filepath.Join(data, "secret-keys") }
 
-// keySize is that of AES-256, in bytes.
+// keySize is the size of an AES-256 key in bytes.
 const keySize = 32
 
-// Keys are those of a server. Safe for concurrent use.
+// Keys is a server's store of secret encryption keys. It is safe for concurrent use.
 type Keys struct {
-	// Dir is where they are.
+	// Dir is the directory that contains the key files.
 	Dir string
-	// Ask asks other servers for one that is not here.
+	// Fetch requests a key that is missing locally from the other servers.
 	Ask func(ctx context.Context, id string) ([]byte, error)
 }
 
-// ErrNoKey: nobody who could be asked has the key.
-var ErrNoKey = errors.New("no server that answers has the key that it is sealed with")
+// ErrNoKey is returned when no reachable server has the key.
+var ErrNoKey = errors.New("no reachable server has the encryption key")
 
-// idOf is what a key is called. It tells nothing of the key, and tells it from others.
+// idOf returns the ID of a key. The ID identifies the key without revealing anything about it.
 func idOf(key []byte) string {
 	sum := sha256.Sum256(append([]byte("argon secret key\n"), key...))
 	return hex.EncodeToString(sum[:8])
 }
 
-// Make makes a new key.
+// Generate creates and stores a new key.
 func (k *Keys) Make() (id string, err error) {
 	key := make([]byte, keySize)
 	_, _ = rand.Read(key) // never fails
 	return idOf(key), k.keep(key)
 }
 
-// Forget removes a key that nothing is sealed with, if it is here.
+// Delete removes a key that is no longer in use. A missing key is not an error.
 func (k *Keys) Forget(id string) error {
 	if err := os.Remove(filepath.Join(k.Dir, filepath.Base(id))); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("remove a key of secrets: %w", err)
+		return fmt.Errorf("delete secret encryption key: %w", err)
 	}
 	return nil
 }
 
-// ForgetAll deletes every key from this server.
+// DeleteAll deletes every key from this server.
 func (k *Keys) ForgetAll() error {
 	if err := os.RemoveAll(k.Dir); err != nil {
 		return fmt.Errorf("delete the secret encryption keys: %w", err)
@@ -82,15 +81,15 @@ func (k *Keys) keep(key []byte) error {
 		err = renameio.WriteFile(filepath.Join(k.Dir, idOf(key)), []byte(hex.EncodeToString(key)+"\n"), 0o600)
 	}
 	if err == nil {
-		err = syncDir(k.Dir) // others may forget an earlier one then
+		err = syncDir(k.Dir) // Other servers may delete an earlier key once this one is stored.
 	}
 	if err != nil {
-		return fmt.Errorf("write the key of secrets: %w", err)
+		return fmt.Errorf("write secret encryption key: %w", err)
 	}
 	return nil
 }
 
-// syncDir makes the names in a directory survive a power cut.
+// syncDir makes a directory's entries durable.
 func syncDir(dir string) error {
 	d, err := os.Open(dir)
 	if err != nil {
@@ -99,24 +98,26 @@ func syncDir(dir string) error {
 	return errors.Join(d.Sync(), d.Close())
 }
 
-// Own is a key that is here. fs.ErrNotExist.
+// Local returns a key from local storage. The error wraps fs.ErrNotExist if this server does not
+// have the key.
 func (k *Keys) Own(id string) ([]byte, error) {
 	if b, err := hex.DecodeString(id); err != nil || len(b) != 8 {
-		return nil, fmt.Errorf("%q is no key of secrets: %w", id, fs.ErrNotExist)
+		return nil, fmt.Errorf("invalid secret encryption key ID %q: %w", id, fs.ErrNotExist)
 	}
 	path := filepath.Join(k.Dir, id)
 	text, err := os.ReadFile(path)
 	if err != nil {
-		return nil, fmt.Errorf("read the key of secrets: %w", err)
+		return nil, fmt.Errorf("read secret encryption key: %w", err)
 	}
 	key, err := hex.DecodeString(string(bytes.TrimSpace(text)))
 	if err != nil || len(key) != keySize || idOf(key) != id {
-		return nil, fmt.Errorf("%s is damaged: copy it from another server", path)
+		return nil, fmt.Errorf("key file %s is corrupt: copy it from another server", path)
 	}
 	return key, nil
 }
 
-// Get is a key, which is kept here from then on. ErrNoKey.
+// Get returns a key, fetching it from another server and storing it locally if necessary. It
+// returns ErrNoKey if no reachable server has the key.
 func (k *Keys) Get(ctx context.Context, id string) ([]byte, error) {
 	key, err := k.Own(id)
 	if !errors.Is(err, fs.ErrNotExist) {
@@ -127,12 +128,12 @@ func (k *Keys) Get(ctx context.Context, id string) ([]byte, error) {
 		return nil, err
 	}
 	if len(key) != keySize || idOf(key) != id {
-		return nil, fmt.Errorf("a server has answered with another key than %s: %w", id, ErrNoKey)
+		return nil, fmt.Errorf("fetched key does not match ID %s: %w", id, ErrNoKey)
 	}
 	return key, k.keep(key)
 }
 
-// Add gives a secret another value, sealed with a key.
+// Add encrypts value with the given key and appends it to s as a new version.
 func (k *Keys) Add(ctx context.Context, keyID string, s *argonv1.Secret, value []byte, now time.Time) error {
 	aead, err := k.cipher(ctx, keyID)
 	if err != nil {
@@ -144,7 +145,7 @@ func (k *Keys) Add(ctx context.Context, keyID string, s *argonv1.Secret, value [
 	return nil
 }
 
-// Open is what a secret said in a version.
+// Open decrypts the given version of a secret.
 func (k *Keys) Open(ctx context.Context, s *argonv1.Secret, version uint32) ([]byte, error) {
 	for _, v := range s.GetValues() {
 		if v.GetVersion() != version {
@@ -156,14 +157,15 @@ func (k *Keys) Open(ctx context.Context, s *argonv1.Secret, version uint32) ([]b
 		}
 		value, err := aead.Open(nil, nil, v.GetCiphertext(), place(s, version))
 		if err != nil {
-			return nil, fmt.Errorf("secret %s is damaged: set it again", s.GetMeta().GetName())
+			return nil, fmt.Errorf("secret %s is corrupt: set it again", s.GetMeta().GetName())
 		}
 		return value, nil
 	}
-	return nil, fmt.Errorf("secret %s has no version %d any more: restart what uses it", s.GetMeta().GetName(), version)
+	return nil, fmt.Errorf("secret %s no longer has version %d: restart the workloads that use it", s.GetMeta().GetName(), version)
 }
 
-// Seal seals what is no secret of a user's; as is what it is.
+// Seal encrypts an internal value that is not a user's secret. The label as describes the value and
+// is authenticated as additional data.
 func (k *Keys) Seal(ctx context.Context, keyID, as string, value []byte) (*argonv1.SecretValue, error) {
 	aead, err := k.cipher(ctx, keyID)
 	if err != nil {
@@ -172,7 +174,7 @@ func (k *Keys) Seal(ctx context.Context, keyID, as string, value []byte) (*argon
 	return &argonv1.SecretValue{KeyId: keyID, Ciphertext: aead.Seal(nil, nil, value, []byte(as))}, nil
 }
 
-// Unseal opens it, with a key that is here.
+// Unseal decrypts a value produced by Seal, using only local keys.
 func (k *Keys) Unseal(v *argonv1.SecretValue, as string) ([]byte, error) {
 	key, err := k.Own(v.GetKeyId())
 	if err != nil {
@@ -184,12 +186,12 @@ func (k *Keys) Unseal(v *argonv1.SecretValue, as string) ([]byte, error) {
 	}
 	value, err := aead.Open(nil, nil, v.GetCiphertext(), []byte(as))
 	if err != nil {
-		return nil, fmt.Errorf("%s: it is damaged", as)
+		return nil, fmt.Errorf("decrypt %s: ciphertext is corrupt", as)
 	}
 	return value, nil
 }
 
-// Reseal seals anew what was sealed with a former key.
+// Reseal re-encrypts with keyID all values of s that are encrypted with the former key.
 func (k *Keys) Reseal(ctx context.Context, former, keyID string, s *argonv1.Secret) error {
 	aead, err := k.cipher(ctx, keyID)
 	if err != nil {
@@ -208,7 +210,7 @@ func (k *Keys) Reseal(ctx context.Context, former, keyID string, s *argonv1.Secr
 	return nil
 }
 
-// Latest is the version that counts; 0: there is none.
+// Latest returns the current version of a secret, or 0 if it has none.
 func Latest(s *argonv1.Secret) uint32 {
 	if n := len(s.GetValues()); n > 0 {
 		return s.GetValues()[n-1].GetVersion()
@@ -216,7 +218,8 @@ func Latest(s *argonv1.Secret) uint32 {
 	return 0
 }
 
-// place is what a sealed value is bound to: it can't be put in another one's place.
+// additionalData binds a ciphertext to its secret and version, so that it cannot be substituted for
+// another.
 func place(s *argonv1.Secret, version uint32) []byte {
 	return fmt.Appendf(nil, "%s/%d", s.GetMeta().GetId(), version)
 }

@@ -30,7 +30,7 @@ func TestSealAndOpen(t *testing.T) {
 	}
 	all, err := proto.Marshal(s)
 	if err != nil || bytes.Contains(all, []byte("first")) || bytes.Contains(all, []byte("second")) {
-		t.Errorf("the record tells it: %q, %v", all, err)
+		t.Errorf("record contains plaintext: %q, %v", all, err)
 	}
 	open := func(k *Keys, s *argonv1.Secret, version uint32) string {
 		value, err := k.Open(t.Context(), s, version)
@@ -52,26 +52,26 @@ func TestSealAndOpen(t *testing.T) {
 		version uint32
 		want    string
 	}{
-		{"an earlier value", here, s, 1, "first"},
-		{"the last value", here, s, 2, "second"},
-		{"a value that is gone", here, s, 3, "secret db has no version 3 any more: restart what uses it"},
-		{"one value in the place of another", here, swapped, 1, "secret db is damaged: set it again"},
-		{"one secret in the place of another", here, other, 1, "secret db is damaged: set it again"},
-		{"a server that asks for the key", asks, s, 2, "second"},
-		{"a server that finds nobody with the key", &Keys{Dir: t.TempDir(), Ask: nobody}, s, 2, "secret db: " + ErrNoKey.Error()},
-		{"a server that is given another key", lied, s, 2, "secret db: a server has answered with another key than " + id + ": " + ErrNoKey.Error()},
+		{"earlier version", here, s, 1, "first"},
+		{"latest version", here, s, 2, "second"},
+		{"missing version", here, s, 3, "secret db no longer has version 3: restart the workloads that use it"},
+		{"ciphertext of another version", here, swapped, 1, "secret db is corrupt: set it again"},
+		{"ciphertext of another secret", here, other, 1, "secret db is corrupt: set it again"},
+		{"key fetched from a peer", asks, s, 2, "second"},
+		{"no peer has the key", &Keys{Dir: t.TempDir(), Ask: nobody}, s, 2, "secret db: " + ErrNoKey.Error()},
+		{"peer returns the wrong key", lied, s, 2, "secret db: fetched key does not match ID " + id + ": " + ErrNoKey.Error()},
 	} {
 		if got := open(tt.keys, tt.secret, tt.version); got != tt.want {
 			t.Errorf("%s: %q, want %q", tt.what, got, tt.want)
 		}
 	}
-	asks.Ask = nobody // it has kept the key
+	asks.Ask = nobody // The fetched key is now stored locally.
 	if got := open(asks, s, 2); got != "second" {
-		t.Errorf("once more, it opens %q", got)
+		t.Errorf("second Open = %q", got)
 	}
 	about, err := os.Stat(filepath.Join(asks.Dir, id))
 	if err != nil || about.Mode() != 0o600 {
-		t.Errorf("its key: %v, %v", about, err)
+		t.Errorf("stat key file = %v, %v; want mode 0600", about, err)
 	}
 }
 
@@ -85,7 +85,7 @@ func TestBadKeys(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := k.Own(id); err == nil || errors.Is(err, os.ErrNotExist) {
-		t.Errorf("a damaged key: %v", err)
+		t.Errorf("read corrupt key: error = %v", err)
 	}
 	for _, id := range []string{"", "..", "../secret-keys/" + id, "00"} {
 		if _, err := k.Own(id); !errors.Is(err, os.ErrNotExist) {

@@ -1,8 +1,8 @@
-// Package backoff says how long to wait before something that failed is tried again.
+// Package backoff computes retry delays.
 //
-// What lives here: pauses that grow, and differ by chance, so that many who failed at
-// once do not all come back at once; and those of loops that look at something all the time.
-// What must not: the trying; each loop that tries again has its own reasons to stop.
+// It provides exponential backoff with jitter, so that clients that fail together do not retry
+// together, and aligned delays for polling loops. The retry loops themselves belong to the callers,
+// because each has its own termination conditions.
 package backoff
 
 import (
@@ -11,10 +11,11 @@ import (
 	"time"
 )
 
-// Pauses double from First to Longest. Each is up to a quarter shorter, by chance.
+// Exponential is a backoff policy whose delay doubles from Initial up to Max. Jitter shortens each
+// delay by up to 25%.
 type Pauses struct{ First, Longest time.Duration }
 
-// After is the pause after so many failures in a row, of which there is at least one.
+// After returns the delay after the given number of consecutive failures, which must be at least 1.
 func (p Pauses) After(failures int) time.Duration {
 	pause := p.First
 	for range failures - 1 {
@@ -27,13 +28,13 @@ func (p Pauses) After(failures int) time.Duration {
 	return pause - rand.N(pause/4+1)
 }
 
-// Wait waits for the pause after so many failures in a row, or until ctx ends, whose
-// error it returns.
+// Wait sleeps for the delay that follows the given number of consecutive failures. It returns
+// ctx.Err() if ctx is done first.
 func (p Pauses) Wait(ctx context.Context, failures int) error {
 	return Sleep(ctx, p.After(failures))
 }
 
-// Sleep waits for so long, or until ctx ends, whose error it returns.
+// Sleep sleeps for d. It returns ctx.Err() if ctx is done first.
 func Sleep(ctx context.Context, d time.Duration) error {
 	t := time.NewTimer(d)
 	defer t.Stop()
@@ -45,8 +46,9 @@ func Sleep(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// OnBeat is the pause, of interval at most, until the clock shows a multiple of that. Loops that pause
-// so wake the process together: to wake it costs an idle server more than all that they do.
+// UntilNextTick returns the time until the clock reaches the next multiple of interval, which is at
+// most interval. Polling loops use it to coalesce their wakeups: on an idle server, waking the
+// process costs more than the work of all the loops.
 func OnBeat(interval time.Duration) time.Duration {
 	now := time.Now()
 	return now.Truncate(interval).Add(interval).Sub(now)

@@ -10,8 +10,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// Each pause lies in the last quarter below its double of the first one, up to the
-// longest: so one is never shorter than the one before, until the longest is reached.
+// Each delay is within 25% below its nominal value, which doubles up to the maximum. Delays
+// therefore never shrink until the maximum is reached.
 func TestPausesGrowToALimit(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		p := Pauses{First: time.Duration(rapid.Int64Range(1, int64(time.Minute)).Draw(t, "first"))}
@@ -19,17 +19,17 @@ func TestPausesGrowToALimit(t *testing.T) {
 		want := p.First
 		for n := 1; n < 50; n++ {
 			if got := p.After(n); got > want || got < want-want/4-1 {
-				t.Fatalf("%+v: after %d failures %v, want up to %v", p, n, got, want)
+				t.Fatalf("%+v: After(%d) = %v, want at most %v", p, n, got, want)
 			}
 			want = min(2*want, p.Longest)
 		}
 		if got := p.After(1 << 40); got > p.Longest || got < p.Longest/2 {
-			t.Fatalf("%+v: after very many failures %v", p, got)
+			t.Fatalf("%+v: After(1<<40) = %v, want close to the maximum", p, got)
 		}
 	})
 }
 
-// Who failed at once does not come back at once.
+// Jitter spreads out the retries of clients that failed at the same time.
 func TestPausesDiffer(t *testing.T) {
 	p := Pauses{First: time.Second, Longest: time.Minute}
 	seen := map[time.Duration]bool{}
@@ -37,7 +37,7 @@ func TestPausesDiffer(t *testing.T) {
 		seen[p.After(3)] = true
 	}
 	if len(seen) < 50 {
-		t.Errorf("100 pauses have %d lengths", len(seen))
+		t.Errorf("100 delays have only %d distinct values", len(seen))
 	}
 }
 
@@ -49,13 +49,13 @@ func TestWait(t *testing.T) {
 			t.Error(err)
 		}
 		if took := time.Since(begun); took < 6*time.Second || took > 8*time.Second {
-			t.Errorf("the fourth pause took %v", took)
+			t.Errorf("fourth delay took %v, want 6s to 8s", took)
 		}
 		ctx, cancel := context.WithCancel(t.Context())
 		time.AfterFunc(time.Second, cancel)
 		begun = time.Now()
 		if err := p.Wait(ctx, 9); !errors.Is(err, context.Canceled) || time.Since(begun) != time.Second {
-			t.Errorf("cancelled after a second: %v after %v", err, time.Since(begun))
+			t.Errorf("Wait returned %v after %v, want cancellation after 1s", err, time.Since(begun))
 		}
 	})
 }
@@ -68,7 +68,7 @@ func TestOnBeat(t *testing.T) {
 			time.Sleep(work)
 			pause := OnBeat(interval)
 			if time.Sleep(pause); pause <= 0 || pause > interval || time.Since(began)%interval != 0 {
-				t.Errorf("after %v of work it pauses for %v, until %v", work, pause, time.Since(began))
+				t.Errorf("after %v of work: delay is %v and ends at %v, want the next tick", work, pause, time.Since(began))
 			}
 		}
 	})

@@ -1,7 +1,5 @@
-// Package boottime is the clock that leases are counted on.
-//
-// What lives here: reading CLOCK_BOOTTIME. What must not: timers, and any other
-// clock.
+// Package boottime reads CLOCK_BOOTTIME, the clock on which leases are measured. It provides no
+// timers and no other clocks.
 package boottime
 
 import (
@@ -10,12 +8,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Now is CLOCK_BOOTTIME, the time since this host was started. Nobody can set
-// it, and unlike the monotonic clock it goes on while the host sleeps: the
-// clocks of the other servers do not stop then.
+// Now returns CLOCK_BOOTTIME, the time since the host booted. The clock cannot be set. Unlike the
+// monotonic clock it keeps running while the host is suspended, as the clocks of the other servers
+// do.
 func Now() time.Duration {
 	var t unix.Timespec
-	// It fails only for clocks that do not exist.
+	// ClockGettime fails only for an unknown clock.
 	_ = unix.ClockGettime(unix.CLOCK_BOOTTIME, &t)
 	return time.Duration(t.Nano())
 }

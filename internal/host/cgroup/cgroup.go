@@ -1,14 +1,12 @@
-// Package cgroup keeps the control groups of what a server runs: one for each
-// process with what it starts, below one for all of them.
+// Package cgroup manages the cgroups of a server's workloads. Each process and its descendants get
+// their own cgroup under a common parent.
 //
-// What lives here: finding out which hierarchies of the kernel this process may
-// make groups in, ending all that is in a group, and limits. What must not: which addresses are
-// closed to what is in a group (loopback/), what may have how much (agent/), and
-// when it must end (guard/).
+// The package discovers the hierarchies in which this process may create cgroups, kills the
+// processes in a cgroup and applies limits. Address filtering is in package loopback. The agent
+// chooses the limits, and the supervisor decides when to kill.
 //
-// Version 2 of the kernel's groups is used where there is one, and version 1 for
-// the controllers that only it has: many hosts have both at once. Where neither
-// may be written, there are no groups, and Describe says why.
+// Cgroup v2 is used where available, and v1 for controllers that are only available there, because
+// many hosts mount both. If neither is writable, no cgroups are used and Describe gives the reason.
 package cgroup
 
 import (
@@ -24,45 +22,45 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The controllers that are used.
+// Names of the cgroup controllers in use.
 const (
 	cpu            = "cpu"
 	memory         = "memory"
 	pidsController = "pids"
-	freezer        = "freezer" // version 1 only
+	freezer        = "freezer" // cgroup v1 only
 )
 
-// Options are what a Tree is opened with.
+// Options configures Open.
 type Options struct {
-	// Name is the server's own among all of this host's: its groups from before
-	// are found by it, with what was left in them.
+	// Name identifies the server on this host. Open uses it to find the cgroups and leftover
+	// processes of a previous run.
 	Name string
-	// Mounts and Self are the contents of /proc/self/mountinfo and
-	// /proc/self/cgroup; empty: they are read.
+	// Mounts and Self override the contents of /proc/self/mountinfo and /proc/self/cgroup. If
+	// empty, the files are read.
 	Mounts, Self string
 }
 
-// ServerName is a name for the groups of the server with this directory, which no
-// other server on this host has.
+// ServerName returns a cgroup name, unique on this host, for the server that uses the directory
+// dir.
 func ServerName(dir string) string {
 	h := fnv.New64a()
-	_, _ = h.Write([]byte(dir)) // never fails
+	_, _ = h.Write([]byte(dir)) // Hash writes never fail.
 	return fmt.Sprintf("argon-%016x", h.Sum64())
 }
 
-// Dirs are where a tree's groups are. Another process that has them can end what
-// is in them.
+// Dirs holds the directories of a Tree. Another process can pass them to Join to kill the tree's
+// processes.
 type Dirs struct {
-	// V2 is empty where version 2 is not used.
+	// V2 is empty if cgroup v2 is not used.
 	V2 string `json:"v2,omitempty"`
-	// V1 is by controller.
+	// V1 maps each cgroup v1 controller to its directory.
 	V1 map[string]string `json:"v1,omitempty"`
 }
 
-// Tree is the group that has a group for each process. Safe for concurrent use.
+// Tree is the parent cgroup of the per-process groups. It is safe for concurrent use.
 type Tree struct {
 	dirs Dirs
-	// homes are the groups of version 1 that this process is in.
+	// homes maps each cgroup v1 controller to the cgroup of this process.
 	homes map[string]string
 	// cpu, memory and pids report which controllers are available.
 	cpu, memory, pids bool
@@ -70,14 +68,14 @@ type Tree struct {
 	lock              *os.File
 }
 
-// Open makes the tree, or takes up the one that an earlier process left, whose
-// processes it ends: their guard is gone, and nobody would end them in time.
+// Open creates the tree or adopts one left by an earlier process. It kills any leftover processes,
+// because their supervisor is gone and nothing else would fence them in time.
 func Open(o Options) (*Tree, error) {
 	own, err := find(o)
 	if err != nil {
 		return nil, err
 	}
-	t := &Tree{reason: "no control groups are mounted"}
+	t := &Tree{reason: "no cgroup file system is mounted"}
 	if own.v2 == "" && len(own.v1) == 0 {
 		return t, nil
 	}
@@ -91,7 +89,8 @@ func Open(o Options) (*Tree, error) {
 	return t, nil
 }
 
-// Clean ends and removes what a server of this name left that is gone for good.
+// Clean kills the processes and removes the cgroups left by the named server, which must be
+// permanently gone.
 func Clean(name string) error {
 	own, err := find(Options{})
 	if err != nil {
@@ -115,7 +114,7 @@ func isDir(path string) bool {
 	return err == nil && st.IsDir()
 }
 
-// find finds the groups that this process is in.
+// find returns the cgroups that this process belongs to.
 func find(o Options) (groups, error) {
 	for _, f := range []struct {
 		into *string
@@ -124,7 +123,7 @@ func find(o Options) (groups, error) {
 		if *f.into == "" {
 			data, err := os.ReadFile(f.path)
 			if err != nil {
-				return groups{}, fmt.Errorf("finding out about control groups: %w", err)
+				return groups{}, fmt.Errorf("discover cgroups: %w", err)
 			}
 			*f.into = string(data)
 		}
@@ -132,12 +131,12 @@ func find(o Options) (groups, error) {
 	return ownGroups(parseMounts(o.Mounts), parseSelf(o.Self)), nil
 }
 
-// Join is the tree of another process, to end what is in it.
+// Join returns a handle to another process's tree, for killing the processes in it.
 func Join(d Dirs) *Tree { return &Tree{dirs: d} }
 
-// make makes the groups for all, where that is allowed. A second server
-// of the same name, started by mistake, gets groups of its own: it must not end
-// the processes of the first.
+// create creates the parent cgroups in every hierarchy that permits it. A second server
+// accidentally started with the same name gets separate cgroups, so that it does not kill the
+// processes of the first.
 func (t *Tree) make(own groups, name string) error {
 	for {
 		*t = Tree{dirs: Dirs{V1: map[string]string{}}, homes: map[string]string{}}
@@ -151,7 +150,7 @@ func (t *Tree) make(own groups, name string) error {
 		}
 		lock, err := os.Open(dir)
 		if err != nil {
-			return fmt.Errorf("opening the control group of all: %w", err)
+			return fmt.Errorf("open parent cgroup: %w", err)
 		}
 		err = unix.Flock(int(lock.Fd()), unix.LOCK_EX|unix.LOCK_NB)
 		if err == nil {
@@ -160,18 +159,18 @@ func (t *Tree) make(own groups, name string) error {
 		}
 		_ = lock.Close()
 		if !errors.Is(err, unix.EWOULDBLOCK) || strings.Contains(name, ".") {
-			return fmt.Errorf("locking the control group %s: %w", dir, err)
+			return fmt.Errorf("lock cgroup %s: %w", dir, err)
 		}
 		name = fmt.Sprintf("%s.%d", name, os.Getpid())
 	}
 }
 
-// anyDir is one of the tree's directories; empty if it has none.
+// anyDir returns one of the tree's directories, or "" if it has none.
 func (t *Tree) anyDir() string {
 	return cmp.Or(t.dirs.V2, t.dirs.V1[freezer], t.dirs.V1[memory], t.dirs.V1[cpu], t.dirs.V1[pidsController])
 }
 
-// makeV2 makes the group of version 2, and hands on the controllers that can be.
+// createV2 creates the v2 parent cgroup and enables the available controllers for its children.
 func (t *Tree) makeV2(own, name string) {
 	if own == "" {
 		return
@@ -182,7 +181,7 @@ func (t *Tree) makeV2(own, name string) {
 		return
 	}
 	if _, err := os.Stat(filepath.Join(dir, "cgroup.kill")); err != nil {
-		t.reason = "version 2 has no cgroup.kill: the kernel is older than 5.14"
+		t.reason = "cgroup v2 lacks cgroup.kill (requires Linux 5.14 or later)"
 		_ = os.Remove(dir)
 		return
 	}
@@ -211,10 +210,10 @@ func (t *Tree) limiters() map[string]*bool {
 	return map[string]*bool{cpu: &t.cpu, memory: &t.memory, pidsController: &t.pids}
 }
 
-// vacate moves this process out of its own group into one below, if it is alone
-// there: only a group without processes can hand controllers on. The kernel would
-// take the one for processors all the same, and would then put no process into the
-// groups below. The root is free of that.
+// vacate moves this process into a leaf below its own cgroup, provided that it is the only process
+// there. Only a cgroup without processes can delegate controllers. The kernel would still accept
+// the cpu controller, but would then refuse to add processes to the children. The root cgroup is
+// exempt from this rule.
 func vacate(own, name string) error {
 	if _, err := os.Stat(filepath.Join(own, "cgroup.type")); errors.Is(err, os.ErrNotExist) {
 		return nil
@@ -224,7 +223,7 @@ func vacate(own, name string) error {
 		return err
 	}
 	if !slices.Equal(pids, []int{os.Getpid()}) {
-		return fmt.Errorf("no limits by version 2: other processes are in the group %s", own)
+		return fmt.Errorf("cannot enable cgroup v2 controllers: cgroup %s contains other processes", own)
 	}
 	leaf := filepath.Join(own, name+"-daemon")
 	if err := mkdir(leaf); err != nil {
@@ -233,7 +232,7 @@ func vacate(own, name string) error {
 	return write(leaf, "cgroup.procs", fmt.Sprint(os.Getpid()))
 }
 
-// makeV1 makes the group of one controller of version 1.
+// createV1 creates the parent cgroup for one v1 controller.
 func (t *Tree) makeV1(own, controller, name string) {
 	limits := t.limiters()[controller]
 	if own == "" || limits != nil && *limits {
@@ -250,10 +249,10 @@ func (t *Tree) makeV1(own, controller, name string) {
 	}
 }
 
-// Dirs are where the groups are.
+// Dirs returns the tree's directories.
 func (t *Tree) Dirs() Dirs { return t.dirs }
 
-// Close removes the tree, which has no groups any more.
+// Close removes the tree, which must no longer contain any groups.
 func (t *Tree) Close() {
 	if t.lock != nil {
 		_ = t.lock.Close()
@@ -266,17 +265,17 @@ func (t *Tree) Close() {
 // Limits reports which limits can be set.
 func (t *Tree) Limits() (processors, memory bool) { return t.cpu, t.memory }
 
-// Usable reports whether there are groups at all.
+// Usable reports whether any cgroup hierarchy is available.
 func (t *Tree) Usable() bool { return t.anyDir() != "" }
 
-// Describe says in one line what ends and limits processes.
+// Describe returns a one-line summary of the mechanisms used to kill and limit processes.
 func (t *Tree) Describe() string {
 	var kill string
 	switch {
 	case t.dirs.V2 != "":
-		kill = "control groups, version 2"
+		kill = "cgroup v2"
 	case t.Usable():
-		kill = "control groups, version 1"
+		kill = "cgroup v1"
 	default:
 		return "process groups, no limits: " + t.reason
 	}
@@ -293,12 +292,12 @@ func (t *Tree) Describe() string {
 	case len(limits) == 0 && t.reason != "":
 		return kill + ", no limits: " + t.reason
 	case len(limits) == 0:
-		return kill + ", no limits: the controllers are not there"
+		return kill + ", no limits: controllers unavailable"
 	}
-	return kill + ", limits of " + strings.Join(limits, ", ")
+	return kill + ", limits on " + strings.Join(limits, ", ")
 }
 
-// all lists the tree's directories, that of version 2 first.
+// all returns the tree's directories, with the v2 directory first.
 func (t *Tree) all() []string {
 	var dirs []string
 	if t.dirs.V2 != "" {
@@ -310,13 +309,13 @@ func (t *Tree) all() []string {
 	return dirs
 }
 
-// sweep ends and removes what an earlier process left.
+// sweep kills the processes and removes the groups left by an earlier process.
 func (t *Tree) sweep() error {
 	var names []string
 	for _, dir := range t.all() {
 		entries, err := os.ReadDir(dir)
 		if err != nil {
-			return fmt.Errorf("looking for processes from before: %w", err)
+			return fmt.Errorf("list leftover cgroups: %w", err)
 		}
 		for _, e := range entries {
 			if name := strings.TrimSuffix(e.Name(), ioSuffix); e.IsDir() && !slices.Contains(names, name) {
@@ -327,13 +326,13 @@ func (t *Tree) sweep() error {
 	for _, name := range names {
 		g := &Group{tree: t, name: name}
 		if err := g.End(); err != nil {
-			return fmt.Errorf("ending a process from before: %w", err)
+			return fmt.Errorf("kill leftover process: %w", err)
 		}
 	}
 	return nil
 }
 
-// KillAll kills all that is in any of the groups.
+// KillAll kills every process in every group of the tree.
 func (t *Tree) KillAll() error {
 	if t.dirs.V2 != "" {
 		return write(t.dirs.V2, "cgroup.kill", "1")

@@ -18,7 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-const timeout = 30 * time.Second // a hang, not a measure
+const timeout = 30 * time.Second // Detects hangs; not a performance bound.
 
 const hybrid = `31 23 0:28 / /sys/fs/cgroup rw,relatime - tmpfs tmpfs rw,mode=755
 32 31 0:29 / /sys/fs/cgroup/cpu,cpuacct rw,relatime shared:9 - cgroup cgroup rw,cpu,cpuacct
@@ -33,7 +33,7 @@ func TestOwnGroups(t *testing.T) {
 		mounts, self string
 		want         groups
 	}{
-		"version 2": {
+		"v2": {
 			"25 1 0:26 / /sys/fs/cgroup rw,nosuid shared:4 - cgroup2 cgroup2 rw,nsdelegate\n",
 			"0::/system.slice/argon.service\n",
 			groups{v2: "/sys/fs/cgroup/system.slice/argon.service", v1: map[string]string{}},
@@ -44,16 +44,16 @@ func TestOwnGroups(t *testing.T) {
 				cpu: "/sys/fs/cgroup/cpu,cpuacct", memory: "/sys/fs/cgroup/memory/b/c", freezer: "/sys/fs/cgroup/freezer/a",
 			}},
 		},
-		"a container sees a part": {
+		"subtree mounted in a container": {
 			"25 1 0:26 /docker/x /sys/fs/cgroup ro - cgroup2 cgroup rw\n", "0::/docker/x/y\n",
 			groups{v2: "/sys/fs/cgroup/y", v1: map[string]string{}},
 		},
-		"a group that can't be seen": {
+		"cgroup outside the mount": {
 			"25 1 0:26 /docker/x /sys/fs/cgroup ro - cgroup2 cgroup rw\n", "0::/docker/xy\n", groups{v1: map[string]string{}},
 		},
-		"a blank":           {"25 1 0:26 / /a\\040b rw - cgroup2 cgroup rw\n", "0::/\n", groups{v2: "/a b", v1: map[string]string{}}},
-		"none":              {"25 1 0:26 / /proc rw - proc proc rw\n", "", groups{v1: map[string]string{}}},
-		"what nobody wrote": {"- - -\n\n25 1\n", "::\n0\n:::::\n", groups{v1: map[string]string{}}},
+		"escaped space":   {"25 1 0:26 / /a\\040b rw - cgroup2 cgroup rw\n", "0::/\n", groups{v2: "/a b", v1: map[string]string{}}},
+		"none":            {"25 1 0:26 / /proc rw - proc proc rw\n", "", groups{v1: map[string]string{}}},
+		"malformed input": {"- - -\n\n25 1\n", "::\n0\n:::::\n", groups{v1: map[string]string{}}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if got := ownGroups(parseMounts(c.mounts), parseSelf(c.self)); !reflect.DeepEqual(got, c.want) {
@@ -84,19 +84,19 @@ func TestLimitFiles(t *testing.T) {
 		has    bool
 		want   []limitFile
 	}{
-		"version 2": {Limits{CPUPercent: 150, CPUWeight: 50, MemoryBytes: 1 << 20}, v2, true, []limitFile{
+		"v2": {Limits{CPUPercent: 150, CPUWeight: 50, MemoryBytes: 1 << 20}, v2, true, []limitFile{
 			{"/2", "cpu.max", "150000 100000"}, {"/2", "cpu.weight", "50"}, {"/2", "memory.max", "1048576"},
 		}},
-		"version 2, none": {Limits{}, v2, true, []limitFile{
+		"v2 unlimited": {Limits{}, v2, true, []limitFile{
 			{"/2", "cpu.max", "max 100000"}, {"/2", "cpu.weight", "100"}, {"/2", "memory.max", "max"},
 		}},
-		"version 1": {Limits{CPUPercent: 25, CPUWeight: 200, MemoryBytes: 1 << 20}, v1, true, []limitFile{
+		"v1": {Limits{CPUPercent: 25, CPUWeight: 200, MemoryBytes: 1 << 20}, v1, true, []limitFile{
 			{"/c", "cpu.cfs_period_us", "100000"},
 			{"/c", "cpu.cfs_quota_us", "25000"},
 			{"/c", "cpu.shares", "2048"},
 			{"/m", "memory.limit_in_bytes", "1048576"},
 		}},
-		"version 1, none": {Limits{}, v1, true, []limitFile{
+		"v1 unlimited": {Limits{}, v1, true, []limitFile{
 			{"/c", "cpu.cfs_period_us", "100000"},
 			{"/c", "cpu.cfs_quota_us", "-1"},
 			{"/c", "cpu.shares", "1024"},
@@ -112,7 +112,7 @@ func TestLimitFiles(t *testing.T) {
 	}
 }
 
-// open makes a tree of this test's own, without some kinds of mounts.
+// open creates a tree for this test, ignoring mounts of the file system type without.
 func open(t *testing.T, without string) *Tree {
 	t.Helper()
 	tree, err := Open(Options{Name: treeName(t), Mounts: mountsWithout(t, without)})
@@ -121,7 +121,7 @@ func open(t *testing.T, without string) *Tree {
 	}
 	t.Cleanup(tree.Close)
 	if !tree.Usable() {
-		t.Skip("no control groups to test with: ", tree.Describe())
+		t.Skip("cgroups unavailable: ", tree.Describe())
 	}
 	return tree
 }
@@ -145,14 +145,14 @@ func treeName(t *testing.T) string {
 	return fmt.Sprintf("argon-test-%s-%d", strings.ReplaceAll(t.Name(), "/", "-"), os.Getpid())
 }
 
-// each runs a test with what there is, and with either version alone.
+// forEachVersion runs test with the host's hierarchies, with only v1 and with only v2.
 func each(t *testing.T, test func(t *testing.T, without string)) {
-	t.Run("as it is", func(t *testing.T) { test(t, "") })
-	t.Run("version 1 only", func(t *testing.T) { test(t, "cgroup2") })
-	t.Run("version 2 only", func(t *testing.T) { test(t, "cgroup") })
+	t.Run("host default", func(t *testing.T) { test(t, "") })
+	t.Run("v1 only", func(t *testing.T) { test(t, "cgroup2") })
+	t.Run("v2 only", func(t *testing.T) { test(t, "cgroup") })
 }
 
-// start runs a shell in a group; it prints a line when it is ready.
+// start runs a shell script in g and waits for it to signal readiness by printing a line.
 func start(t *testing.T, g *Group, script string) (*exec.Cmd, string) {
 	t.Helper()
 	cmd := exec.Command("sh", "-c", script)
@@ -189,13 +189,12 @@ func gone(t *testing.T, pid int) {
 			return
 		}
 		if time.Now().After(deadline) {
-			t.Fatalf("process %d lives", pid)
+			t.Fatalf("process %d is still running", pid)
 		}
 	}
 }
 
-// What was forked into a session of its own, and what is stopped, is ended with
-// the rest.
+// Destroy also kills stopped processes and descendants that started their own session.
 func TestEnd(t *testing.T) {
 	each(t, func(t *testing.T, without string) {
 		tree := open(t, without)
@@ -224,7 +223,7 @@ func TestEnd(t *testing.T) {
 		gone(t, cmd.Process.Pid)
 		gone(t, forked)
 		if err := unix.Kill(bystander.Process.Pid, 0); err != nil {
-			t.Errorf("the other group: %v", err)
+			t.Errorf("process in the other group was killed: %v", err)
 		}
 		if err := tree.KillAll(); err != nil {
 			t.Fatal(err)
@@ -236,8 +235,8 @@ func TestEnd(t *testing.T) {
 	})
 }
 
-// Whoever takes up the tree of a guard that is gone, or cleans up, ends its guests; a second
-// one of the same name touches nothing.
+// Adopting or cleaning the tree of a dead supervisor kills its guests. A second supervisor with the
+// same name leaves a live tree alone.
 func TestSweep(t *testing.T) {
 	each(t, func(t *testing.T, without string) {
 		tree := open(t, without)
@@ -252,19 +251,19 @@ func TestSweep(t *testing.T) {
 		}
 		second.Close()
 		if err := unix.Kill(cmd.Process.Pid, 0); err != nil {
-			t.Fatalf("the second guard of this name ended the guests of the first: %v", err)
+			t.Fatalf("second supervisor with the same name killed the guests of the first: %v", err)
 		}
 		if second.anyDir() == tree.anyDir() {
-			t.Error("both have the same groups")
+			t.Error("both trees use the same cgroup")
 		}
-		_ = tree.lock.Close() // the guard is gone
+		_ = tree.lock.Close() // Simulate the supervisor's death.
 		if without == "" {
 			if err := Clean(treeName(t)); err != nil {
 				t.Fatal(err)
 			}
 			gone(t, cmd.Process.Pid)
 			if isDir(tree.anyDir()) {
-				t.Error("its groups are still there")
+				t.Error("cgroups still exist after Clean")
 			}
 			return
 		}
@@ -277,12 +276,12 @@ func TestSweep(t *testing.T) {
 	})
 }
 
-// The limits that the kernel shows are those that were set.
+// The kernel reports the limits that were set.
 func TestSet(t *testing.T) {
 	each(t, func(t *testing.T, without string) {
 		tree := open(t, without)
 		if !tree.cpu || !tree.memory {
-			t.Skip("not all limits can be set here: ", tree.Describe())
+			t.Skip("CPU or memory controller unavailable: ", tree.Describe())
 		}
 		g, err := tree.Make("a")
 		if err != nil {

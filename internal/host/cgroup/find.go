@@ -7,19 +7,17 @@ import (
 	"strings"
 )
 
-// This file finds the groups that this process is in: functions of what /proc
-// says.
+// This file parses /proc to find the cgroups that this process belongs to.
 
-// mount is a hierarchy that is mounted.
+// mount is a mounted cgroup hierarchy.
 type mount struct {
 	v2          bool
-	controllers []string // of version 1
+	controllers []string // cgroup v1 only
 	// root is the part of the hierarchy that is mounted at point.
 	root, point string
 }
 
-// groups are directories, that of version 2 and those of version 1 by
-// controller.
+// groups holds a process's cgroup directories: one for v2, and one per controller for v1.
 type groups struct {
 	v2 string
 	v1 map[string]string
@@ -48,13 +46,13 @@ func parseMounts(mountinfo string) []mount {
 	return mounts
 }
 
-// unescape undoes what mountinfo does to blanks and the like.
+// unescape decodes the octal escapes that mountinfo uses for whitespace and backslashes.
 func unescape(s string) string {
 	return strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`).Replace(s)
 }
 
-// parseSelf reads /proc/self/cgroup (cgroups(7)): the process's paths by
-// controller, that of version 2 under the empty name.
+// parseSelf parses /proc/self/cgroup (cgroups(7)) into a map from controller to path. The v2 path
+// has the empty key.
 func parseSelf(self string) map[string]string {
 	paths := map[string]string{}
 	for line := range strings.Lines(self) {
@@ -69,8 +67,7 @@ func parseSelf(self string) map[string]string {
 	return paths
 }
 
-// ownGroups are the directories of the groups that the process is in, as far as
-// they can be seen.
+// ownGroups returns the directories of the process's cgroups, omitting those that no mount exposes.
 func ownGroups(mounts []mount, paths map[string]string) groups {
 	own := groups{v1: map[string]string{}}
 	for _, m := range mounts {
@@ -92,8 +89,8 @@ func ownGroups(mounts []mount, paths map[string]string) groups {
 	return own
 }
 
-// dir is where a group of the hierarchy is seen; not ok if it is not part of
-// what is mounted.
+// dir returns the directory of the cgroup at path. It returns false if the cgroup is outside the
+// mounted subtree.
 func (m mount) dir(path string) (string, bool) {
 	rel, err := filepath.Rel(m.root, path)
 	if err != nil || rel == ".." || strings.HasPrefix(rel, "../") {
@@ -102,7 +99,7 @@ func (m mount) dir(path string) (string, bool) {
 	return filepath.Join(m.point, rel), true
 }
 
-// offers reports whether a group of version 2 has a controller to hand on.
+// hasController reports whether the v2 cgroup at dir can delegate the controller.
 func offers(dir, controller string) bool {
 	data, err := os.ReadFile(filepath.Join(dir, "cgroup.controllers"))
 	return err == nil && slices.Contains(strings.Fields(string(data)), controller)

@@ -18,25 +18,25 @@ import (
 	"github.com/argon-cluster/argon/internal/host/nbddevice"
 )
 
-// Group is one process's, and of what it starts. Safe for concurrent use.
+// Group is the cgroup of one process and its descendants. It is safe for concurrent use.
 type Group struct {
 	tree *Tree
 	name string
-	v2   *os.File // for who starts processes in it
+	v2   *os.File // Used to start processes in the group.
 }
 
-// Limits are what a process may have at most. 0: no limit, and the usual weight.
+// Limits are a group's resource limits. A zero value means unlimited, or the default weight.
 type Limits struct {
-	// CPUPercent is in hundredths of one processor.
+	// CPUPercent is the CPU quota as a percentage of one CPU.
 	CPUPercent uint32 `json:"cpu_percent,omitempty"`
-	// CPUWeight is 1 to 10000, usually 100.
+	// CPUWeight ranges from 1 to 10000. The default is 100.
 	CPUWeight   uint32 `json:"cpu_weight,omitempty"`
 	MemoryBytes uint64 `json:"memory_bytes,omitempty"`
 	// Pids is the maximum number of processes and threads.
 	Pids uint32 `json:"pids,omitempty"`
 }
 
-// Make makes a group, empty.
+// Create creates an empty group.
 func (t *Tree) Make(name string) (*Group, error) {
 	g := &Group{tree: t, name: name}
 	for _, dir := range g.dirs() {
@@ -47,7 +47,7 @@ func (t *Tree) Make(name string) (*Group, error) {
 	if t.dirs.V2 != "" {
 		var err error
 		if g.v2, err = os.Open(filepath.Join(t.dirs.V2, name)); err != nil {
-			return nil, fmt.Errorf("opening a control group: %w", err)
+			return nil, fmt.Errorf("open cgroup: %w", err)
 		}
 	}
 	return g, nil
@@ -61,15 +61,15 @@ func (g *Group) dirs() []string {
 	return dirs
 }
 
-// Start has a process started in the group: start gets attr to do so, and must
-// fork from the thread that it is called on, which must be locked. The process
-// is in the group from its first instruction on.
+// Start calls start to launch a process in the group. start must use attr and must fork from the
+// calling thread, which the caller must have locked. The process is in the group from its first
+// instruction.
 func (g *Group) Start(attr *syscall.SysProcAttr, start func() error) error {
 	if g.v2 != nil {
 		attr.UseCgroupFD, attr.CgroupFD = true, int(g.v2.Fd())
 	}
-	// Version 1 knows no such thing: the thread goes there itself, and its child
-	// with it.
+	// Cgroup v1 cannot clone into a cgroup, so move this thread there temporarily and let the child
+	// inherit it.
 	tid := strconv.Itoa(unix.Gettid())
 	for controller, dir := range g.tree.dirs.V1 {
 		if err := write(filepath.Join(dir, g.name), "tasks", tid); err != nil {
@@ -80,7 +80,7 @@ func (g *Group) Start(attr *syscall.SysProcAttr, start func() error) error {
 	return start()
 }
 
-// Set sets the limits; those that the host does not know are left out.
+// Set applies the limits, skipping those that the host does not support.
 func (g *Group) Set(l Limits) error {
 	var errs error
 	for _, f := range append(limitFiles(l, g.tree.dirs, g.tree.cpu, g.tree.memory), pidsFiles(l, g.tree.dirs, g.tree.pids)...) {
@@ -89,7 +89,7 @@ func (g *Group) Set(l Limits) error {
 	return errs
 }
 
-// SetProcessors sets the limits of processors only.
+// SetCPU applies only the CPU limits.
 func (g *Group) SetProcessors(l Limits) error {
 	var errs error
 	for _, f := range processorFiles(l, g.tree.dirs, g.tree.cpu) {
@@ -98,14 +98,14 @@ func (g *Group) SetProcessors(l Limits) error {
 	return errs
 }
 
-// limitFile is one file to be written.
+// limitFile is a value to write to a cgroup interface file.
 type limitFile struct{ dir, name, value string }
 
-// cpuPeriod is what a cap on processors is counted in, in microseconds.
+// cpuPeriod is the CPU quota period in microseconds.
 const cpuPeriod = 100_000
 
-// limitFiles says what to write, for each version. What has a controller of
-// version 1 has none of version 2.
+// limitFiles returns the writes that apply the CPU and memory limits. A controller that is bound to
+// v1 is not available in v2.
 func limitFiles(l Limits, d Dirs, hasCPU, hasMemory bool) []limitFile {
 	return append(processorFiles(l, d, hasCPU), memoryFiles(l, d, hasMemory)...)
 }
@@ -165,12 +165,12 @@ func pidsFiles(l Limits, d Dirs, has bool) []limitFile {
 	return []limitFile{{cmp.Or(d.V1[pidsController], d.V2), "pids.max", value}}
 }
 
-// rounds bounds how often a group of version 1 is gone through: what is frozen
-// can't start anything, so once is enough unless freezing takes its time.
+// maxKillRounds bounds the passes over a v1 cgroup. Frozen tasks cannot fork, so one pass is enough
+// unless freezing is slow.
 const rounds = 100
 
-// Kill kills all that is in the group, also what is stopped, was forked or is
-// forking. It kills the processes of the I/O group too.
+// Kill kills every process in the group and its I/O group, including stopped processes, descendants
+// and processes in the middle of a fork.
 func (g *Group) Kill() error {
 	return errors.Join(g.kill(), notGone(g.ioGroup().kill()))
 }
@@ -190,7 +190,7 @@ func (g *Group) kill() error {
 	var err error
 	for range rounds {
 		if g.tree.dirs.V1[freezer] != "" {
-			// A task that can't be frozen now is one that can't fork either.
+			// A task that cannot be frozen right now cannot fork either.
 			_ = write(dir, "freezer.state", "FROZEN")
 		}
 		var pids []int
@@ -207,7 +207,7 @@ func (g *Group) kill() error {
 			return err
 		}
 	}
-	return nil // all have their signal; some take their time
+	return nil // Every process has been signaled, but some are slow to exit.
 }
 
 func ignoreESRCH(err error) error {
@@ -224,39 +224,39 @@ func notGone(err error) error {
 	return err
 }
 
-// DevicesVariable is the environment variable that tells a process in a group to whom its NBD
-// devices have to belong, so that Release takes them. Without it nobody would, and it must have none.
+// DevicesVariable is the environment variable that gives a process in a group the owner tag for its
+// NBD devices, so that Release can detach them. If it is unset, nothing would detach them, so the
+// process must not attach any.
 const DevicesVariable = "ARGON_DEVICES"
 
-// Devices is the variable's value: no other group on this host has it.
+// Devices returns the value for DevicesVariable, which is unique to this group on the host.
 func (g *Group) Devices() string { return filepath.Join(filepath.Base(g.tree.anyDir()), g.name) }
 
-// Release takes away the NBD devices of what is in the group. What was killed and waits for one
-// ends only then, if nobody answers.
+// Release detaches the NBD devices of the group's processes. A killed process that is blocked on an
+// unresponsive device cannot exit until then.
 func (g *Group) Release() error { return nbddevice.Release(g.Devices()) }
 
 const (
-	// endTimeout bounds how long something killed may take to go: what waits in
-	// the kernel for a disk, say, goes when that answers.
+	// destroyTimeout bounds the wait for killed processes to exit. A process blocked in the kernel,
+	// for example on disk I/O, exits only when the operation completes.
 	endTimeout = 10 * time.Second
 	lookEvery  = time.Millisecond
 )
 
-// End kills what is in the group, waits until nothing of it runs any more or has a
-// device, and removes the group.
+// Destroy kills the group's processes, waits until they have exited, releases their devices and
+// removes the group.
 func (g *Group) End() error {
 	if g.v2 != nil {
 		defer g.v2.Close()
 	}
 	for began := time.Now(); ; {
-		// What nobody has waited for yet may keep the directory, which is taken
-		// up again by the next group of this name. So may what is on its way out and
-		// waits for a device.
+		// Zombies, and exiting processes that are blocked on a device, can prevent removal of the
+		// directory. The next group with this name then reuses it.
 		if g.remove() || g.empty() {
 			return g.Release()
 		}
 		if time.Since(began) > endTimeout {
-			return fmt.Errorf("something in the control group %s can't be ended within %v", g.name, endTimeout)
+			return fmt.Errorf("processes in cgroup %s did not exit within %v", g.name, endTimeout)
 		}
 		if err := notGone(g.Kill()); err != nil {
 			return err
@@ -278,7 +278,7 @@ func (g *Group) remove() bool {
 	return all
 }
 
-// empty reports whether nothing in the group runs.
+// empty reports whether the group has no live processes.
 func (g *Group) empty() bool {
 	for _, dir := range append(g.dirs(), g.ioGroup().dirs()...) {
 		pids, err := processes(dir)
@@ -292,7 +292,7 @@ func (g *Group) empty() bool {
 	return true
 }
 
-// runs reports whether a process is more than what its parent has yet to see.
+// isAlive reports whether a process exists and is not a zombie.
 func runs(pid int) bool {
 	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	if err != nil {
@@ -302,11 +302,11 @@ func runs(pid int) bool {
 	return len(after) == 0 || after[0] != "Z" && after[0] != "X"
 }
 
-// processes lists what is in a group, itself only.
+// processes returns the PIDs in the cgroup at dir, excluding its child cgroups.
 func processes(dir string) ([]int, error) {
 	data, err := os.ReadFile(filepath.Join(dir, "cgroup.procs"))
 	if err != nil {
-		return nil, fmt.Errorf("listing the processes of a control group: %w", err)
+		return nil, fmt.Errorf("list cgroup processes: %w", err)
 	}
 	var pids []int
 	for field := range strings.FieldsSeq(string(data)) {
@@ -319,12 +319,12 @@ func processes(dir string) ([]int, error) {
 
 func mkdir(dir string) error {
 	if err := os.Mkdir(dir, 0o755); err != nil && !errors.Is(err, os.ErrExist) {
-		return fmt.Errorf("making a control group: %w", err)
+		return fmt.Errorf("create cgroup: %w", err)
 	}
 	return nil
 }
 
-// write writes a file of a group in one call, which is what the kernel wants.
+// write writes a cgroup interface file with a single write call, as the kernel requires.
 func write(dir, name, value string) error {
 	f, err := os.OpenFile(filepath.Join(dir, name), os.O_WRONLY, 0)
 	if err == nil {
@@ -332,7 +332,7 @@ func write(dir, name, value string) error {
 		err = errors.Join(err, f.Close())
 	}
 	if err != nil {
-		return fmt.Errorf("setting a control group: %w", err)
+		return fmt.Errorf("write cgroup file: %w", err)
 	}
 	return nil
 }

@@ -10,11 +10,12 @@ import (
 	"strings"
 )
 
-// Kills tells whether something in this process's group was killed because the group had no
-// more memory, also when the group can't be seen any more. Close it.
+// OOMKills detects OOM kills in this process's cgroup. It keeps working after the cgroup file
+// system is hidden. The caller must close it.
 type Kills struct{ f *os.File }
 
-// OwnKills finds this process's. Where memory isn't limited, there are none.
+// OpenOOMKills opens the OOM kill counter of this process's cgroup. Without a memory controller,
+// the result never reports a kill.
 func OwnKills() (*Kills, error) {
 	own, err := find(Options{})
 	if err != nil {
@@ -26,13 +27,13 @@ func OwnKills() (*Kills, error) {
 			return &Kills{f}, nil
 		}
 		if !errors.Is(err, os.ErrNotExist) {
-			return nil, fmt.Errorf("finding out about kills: %w", err)
+			return nil, fmt.Errorf("open OOM kill counter: %w", err)
 		}
 	}
 	return &Kills{}, nil
 }
 
-// Any reports whether there was one.
+// Any reports whether an OOM kill has occurred.
 func (k *Kills) Any() bool {
 	if k.f == nil {
 		return false
@@ -50,7 +51,7 @@ func (k *Kills) Any() bool {
 	return false
 }
 
-// Close lets go of it.
+// Close closes the counter file.
 func (k *Kills) Close() error {
 	if k.f == nil {
 		return nil

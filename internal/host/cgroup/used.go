@@ -10,20 +10,20 @@ import (
 	"time"
 )
 
-// Use is what a group takes.
+// Usage is the resource usage of a cgroup.
 type Use struct {
-	// CPU is how long processors have worked for it.
+	// CPU is the cumulative CPU time.
 	CPU time.Duration
-	// MemoryBytes leaves out cached files, which the host takes back when it needs to. 0: not known.
+	// MemoryBytes excludes the page cache, which the host can reclaim. It is 0 if unknown.
 	MemoryBytes uint64
 }
 
-// Used is what the groups of some processes take, all that is in them
-// included. Those that have ended, or whose groups of version 2 can't be seen, are left out.
+// ReadUsage returns the total usage of each given process's cgroup. It omits processes that have
+// exited or whose v2 cgroup is not visible.
 func Used(pids map[string]int) (map[string]Use, error) {
 	mounts, err := os.ReadFile("/proc/self/mountinfo")
 	if err != nil {
-		return nil, fmt.Errorf("finding out about control groups: %w", err)
+		return nil, fmt.Errorf("discover cgroups: %w", err)
 	}
 	parsed, used := parseMounts(string(mounts)), map[string]Use{}
 	for id, pid := range pids {
@@ -34,7 +34,7 @@ func Used(pids map[string]int) (map[string]Use, error) {
 		own := ownGroups(parsed, parseSelf(string(self)))
 		if stat, err := os.ReadFile(filepath.Join(own.v2, "cpu.stat")); own.v2 != "" && err == nil {
 			if d, ok := parseUsage(string(stat)); ok {
-				held, _ := os.ReadFile(filepath.Join(cmp.Or(own.v1[memory], own.v2), "memory.stat")) // none without the controller
+				held, _ := os.ReadFile(filepath.Join(cmp.Or(own.v1[memory], own.v2), "memory.stat")) // Missing without the memory controller.
 				used[id] = Use{CPU: d, MemoryBytes: parseMemory(string(held))}
 			}
 		}
@@ -42,7 +42,8 @@ func Used(pids map[string]int) (map[string]Use, error) {
 	return used, nil
 }
 
-// parseUsage reads cpu.stat (cgroup-v2, "CPU Interface Files"), which has microseconds.
+// parseUsage returns the CPU time from cpu.stat, which is in microseconds (cgroup-v2, "CPU
+// Interface Files").
 func parseUsage(stat string) (time.Duration, bool) {
 	for line := range strings.Lines(stat) {
 		if text, ok := strings.CutPrefix(line, "usage_usec "); ok {
@@ -53,7 +54,7 @@ func parseUsage(stat string) (time.Duration, bool) {
 	return 0, false
 }
 
-// parseMemory reads memory.stat of either version. In version 1 only the totals have the groups below.
+// parseMemory parses a v1 or v2 memory.stat. In v1, only the total_ fields include child cgroups.
 func parseMemory(stat string) uint64 {
 	bytes := map[string]uint64{}
 	for line := range strings.Lines(stat) {

@@ -1,9 +1,8 @@
-// Package cork holds small writes of a connection back, so that several become
-// one system call, and tells a connection that was cut from one that has ended.
+// Package cork provides a connection layer between TCP and TLS that coalesces small writes into one
+// system call and distinguishes a truncated stream from a clean close.
 //
-// What lives here: the connection that lies between TCP and TLS. What must not:
-// when to hold back; whoever writes several things at once knows (mirror/,
-// replica/).
+// The caller decides when to cork, because only it knows which writes form a batch (see packages
+// mirror and replica).
 package cork
 
 import (
@@ -17,17 +16,15 @@ import (
 	"github.com/argon-cluster/argon/internal/host/nonblock"
 )
 
-// size is how much a connection holds back, in bytes, and how much is
-// read at once.
+// bufferSize is the size in bytes of the read buffer and the flush threshold for corked writes.
 const size = 128 << 10
 
-// Conn is a connection below TLS. TLS makes a system call for each record of
-// 16 KiB that it writes, and two for each that it reads; here several become
-// one. Reads are always read ahead. Writes pass through, unless Cork was called:
-// then they are held back until Uncork.
+// Conn is a buffered connection beneath TLS. TLS makes one system call for each 16 KiB record that
+// it writes and two for each that it reads; Conn batches them. Reads are always buffered. Writes
+// pass straight through, except between Cork and Uncork.
 type Conn struct {
 	net.Conn
-	in *bufio.Reader // one goroutine reads, as TLS sees to
+	in *bufio.Reader // TLS ensures that there is only one reader.
 	// handshake replaces in until ReadAhead is called.
 	handshake io.Reader
 
@@ -36,7 +33,7 @@ type Conn struct {
 	hold bool
 }
 
-// New makes a Conn, which owns the connection.
+// New returns a Conn that takes ownership of nc.
 func New(nc net.Conn) *Conn {
 	nc = nonblock.New(nc)
 	return &Conn{Conn: nc, in: bufio.NewReaderSize(nc, size)}
@@ -51,13 +48,13 @@ func NewDeferred(nc net.Conn, handshake io.Reader) *Conn {
 // ReadAhead allocates the read buffer of a Conn from NewDeferred. It must not run during a Read.
 func (c *Conn) ReadAhead() { c.in, c.handshake = bufio.NewReaderSize(c.Conn, size), nil }
 
-// ErrCut: TCP has ended, and TLS had not: the process at the other end died, or
-// gave the connection up.
-var ErrCut = errors.New("the connection was cut")
+// ErrTruncated is returned when the TCP connection ends without a TLS close_notify, because the
+// peer died or aborted the connection.
+var ErrCut = errors.New("connection closed unexpectedly")
 
-// Read reads ahead. crypto/tls takes the end of TCP for that of the stream
-// where it comes between two records; the stream's own end is TLS's
-// close_notify, which TLS reads and this does not see.
+// Read reads through the buffer and converts io.EOF to ErrTruncated. crypto/tls would otherwise
+// treat a TCP close between two records as a clean end of stream. After a clean close, TLS sees
+// close_notify first and never reads the EOF.
 func (c *Conn) Read(p []byte) (n int, err error) {
 	if c.in != nil {
 		n, err = c.in.Read(p)
@@ -70,8 +67,8 @@ func (c *Conn) Read(p []byte) (n int, err error) {
 	return n, err
 }
 
-// Buffered is how many bytes have arrived that were not read. Whoever reads may
-// ask.
+// Buffered returns the number of bytes received but not yet read. Only the reading goroutine may
+// call it.
 func (c *Conn) Buffered() int {
 	if c == nil || c.in == nil {
 		return 0
@@ -79,7 +76,7 @@ func (c *Conn) Buffered() int {
 	return c.in.Buffered()
 }
 
-// Write writes, or holds back.
+// Write writes p, or buffers it while the connection is corked.
 func (c *Conn) Write(p []byte) (int, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -95,8 +92,8 @@ func (c *Conn) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// Of finds the Conn below a TLS connection; nil if there is none. Cork and Uncork
-// of nil do nothing.
+// Of returns the Conn beneath a TLS connection, or nil if there is none. Cork and Uncork are no-ops
+// on a nil Conn.
 func Of(nc net.Conn) *Conn {
 	if t, ok := nc.(*tls.Conn); ok {
 		nc = t.NetConn()
@@ -105,7 +102,7 @@ func Of(nc net.Conn) *Conn {
 	return c
 }
 
-// Cork holds writes back.
+// Cork starts buffering writes.
 func (c *Conn) Cork() {
 	if c == nil {
 		return
@@ -115,7 +112,7 @@ func (c *Conn) Cork() {
 	c.hold = true
 }
 
-// Uncork writes what was held back.
+// Uncork flushes the buffered writes and stops buffering.
 func (c *Conn) Uncork() error {
 	if c == nil {
 		return nil

@@ -12,7 +12,7 @@ import (
 	"github.com/argon-cluster/argon/internal/host/cork"
 )
 
-// counted counts the system calls that would be made.
+// countingConn counts writes, each of which would be a system call.
 type counted struct {
 	net.Conn
 	writes int
@@ -47,12 +47,12 @@ func TestCork(t *testing.T) {
 		}
 	}
 	write(10)
-	calls("without a cork", 1)
+	calls("not corked", 1)
 	c.Cork()
 	for range 5 {
 		write(1000)
 	}
-	calls("held back", 1)
+	calls("corked", 1)
 	if err := c.Uncork(); err != nil {
 		t.Fatal(err)
 	}
@@ -60,20 +60,20 @@ func TestCork(t *testing.T) {
 	if err := c.Uncork(); err != nil {
 		t.Fatal(err)
 	}
-	calls("nothing held back", 2)
+	calls("empty buffer", 2)
 	c.Cork()
 	write(300 << 10)
-	calls("more than it holds", 3)
+	calls("buffer overflow", 3)
 	if err := c.Uncork(); err != nil {
 		t.Fatal(err)
 	}
 	write(1)
-	calls("a cork pulled", 4)
+	calls("after uncork", 4)
 	if err := c.Close(); err != nil {
 		t.Fatal(err)
 	}
 	if !bytes.Equal(<-got, want) {
-		t.Error("what arrived is something else")
+		t.Error("received data differs from written data")
 	}
 }
 
@@ -83,7 +83,7 @@ func TestOf(t *testing.T) {
 	defer far.Close()
 	c := cork.New(near)
 	if cork.Of(tls.Client(c, &tls.Config{})) != c || cork.Of(c) != c {
-		t.Error("not found")
+		t.Error("Of did not return the underlying Conn")
 	}
 	none := cork.Of(tls.Client(far, &tls.Config{}))
 	none.Cork()
@@ -92,16 +92,16 @@ func TestOf(t *testing.T) {
 	}
 }
 
-// What TLS has ended is whole; what TCP has ended is not.
+// A stream closed with TLS close_notify ends cleanly. A bare TCP close is an error.
 func TestCutIsNoEnd(t *testing.T) {
 	for name, tt := range map[string]struct {
 		end  func(*tls.Conn) error
 		want error
 	}{
-		"ended":            {(*tls.Conn).Close, nil},
-		"ended in one way": {(*tls.Conn).CloseWrite, nil},
-		"given up":         {func(c *tls.Conn) error { return c.NetConn().Close() }, cork.ErrCut},
-		"cut in a record": {func(c *tls.Conn) error {
+		"ended":       {(*tls.Conn).Close, nil},
+		"half-closed": {(*tls.Conn).CloseWrite, nil},
+		"aborted":     {func(c *tls.Conn) error { return c.NetConn().Close() }, cork.ErrCut},
+		"truncated mid-record": {func(c *tls.Conn) error {
 			_, err := c.NetConn().Write([]byte{23, 3, 3, 0, 100})
 			return errors.Join(err, c.NetConn().Close())
 		}, cork.ErrCut},
@@ -120,7 +120,7 @@ func TestCutIsNoEnd(t *testing.T) {
 	}
 }
 
-// pair is two ends of a TLS connection.
+// pair returns the two ends of a TLS connection.
 func pair(t *testing.T) (client, server *tls.Conn) {
 	t.Helper()
 	certified := httptest.NewUnstartedServer(nil)

@@ -1,9 +1,8 @@
-// Package install makes a host one that runs a server: the program at its place,
-// systemd's unit, QEMU, kernel settings. A Debian package does the same (scripts/deb.sh).
+// Package install sets up a host to run a server. It installs the binary, the systemd unit, QEMU
+// and the kernel settings, as the Debian package does (scripts/deb.sh).
 //
-// What lives here: files that are written, packages that are added, units that are
-// started. What must not: anything about clusters (internal/cli makes or joins one
-// once the server runs).
+// The package only writes files, installs packages and starts units. It knows nothing about
+// clusters; internal/cli creates or joins one once the server is running.
 package install
 
 import (
@@ -19,17 +18,17 @@ import (
 	"strings"
 )
 
-// Unit has systemd run the server. It names the program as [Program].
+// Unit is the systemd unit for the server. It runs the binary at [BinaryPath].
 //
 //go:embed argon.service
 var Unit string
 
-// Sysctl are the kernel settings.
+// Sysctl holds the kernel settings.
 //
 //go:embed argon.sysctl.conf
 var Sysctl string
 
-// Where things go.
+// Installation paths.
 const (
 	Program        = "/usr/local/bin/argon"
 	unitFile       = "/etc/systemd/system/argon.service"
@@ -37,50 +36,51 @@ const (
 	completionFile = "/usr/local/share/bash-completion/completions/argon"
 )
 
-// Machines are the processors that a server can be installed on: Go's names of
-// them, and what uname calls them.
+// Architectures maps each supported GOARCH to its uname machine name.
 var Machines = map[string]string{"amd64": "x86_64", "arm64": "aarch64"}
 
-// Files are all that Run writes, and what systemd does.
+// Files lists every path that Run creates, directly or through systemd.
 var Files = []string{Program, unitFile, sysctlFile, completionFile, "/etc/systemd/system/multi-user.target.wants/argon.service"}
 
-// packaged is where a Debian package has the unit; it comes with all the rest.
+// packagedUnits lists the paths at which the Debian package installs the unit. If one exists, the
+// package has installed the other files too.
 var packaged = []string{"/usr/lib/systemd/system/argon.service", "/lib/systemd/system/argon.service"}
 
-// need is a program, and the Debian package that has it.
+// dependency is a required executable and the Debian package that provides it.
 type need struct{ program, debian string }
 
 var (
 	needed = []need{{"ip", "iproute2"}}
-	// forWork is what machines and programs run with.
+	// workloadDependencies are required to run machines and apps.
 	forWork = []need{{"qemu-system-x86_64", "qemu-system-x86"}, {"qemu-img", "qemu-utils"}, {"runc", "runc"}, {"mkfs.ext4", "e2fsprogs"}}
 )
 
-// Options say what to install.
+// Options configures Run.
 type Options struct {
-	// Witness: the server runs neither machines nor programs, and needs no QEMU and no runc.
+	// Witness indicates that the server runs no machines or apps, and so needs neither QEMU nor
+	// runc.
 	Witness bool
-	// Completion is a script for bash.
+	// Completion is the bash completion script.
 	Completion string
-	// Say is told each thing that is done, in a line.
+	// Progress is called with a one-line message for each step.
 	Say func(line string)
-	// Output gets what package managers print.
+	// Output receives the output of failed commands, such as the package manager.
 	Output io.Writer
 
-	// root is put before every path of the host. Only tests set it.
+	// root is prefixed to every host path. Only tests set it.
 	root string
 }
 
-// Run installs the program that runs, as root, and starts it as a service. What is
-// there already stays, so it can be run again: after a failure, or with a newer
-// program, which takes over while machines run on. started reports whether the
-// service runs: where systemd does not, as in a chroot, it starts with the host.
+// Run installs the running binary and starts it as a service. It requires root. Run is idempotent,
+// so it can be repeated after a failure or with a newer binary, which takes over while machines
+// keep running. started reports whether the service is running. If systemd is not running, as in a
+// chroot, the service starts at the next boot.
 func Run(ctx context.Context, o Options) (started bool, err error) {
 	if os.Geteuid() != 0 {
-		return false, errors.New("install: only root can: use sudo")
+		return false, errors.New("install: root privileges required; use sudo")
 	}
 	if _, err := exec.LookPath("systemctl"); err != nil {
-		return false, errors.New("install: this host has no systemd: have what starts its services run `argon server`")
+		return false, errors.New("install: no systemd on this host; configure your init system to run `argon server`")
 	}
 	if err := o.addPrograms(ctx); err != nil {
 		return false, err
@@ -92,7 +92,7 @@ func Run(ctx context.Context, o Options) (started bool, err error) {
 	return o.start(ctx, changed)
 }
 
-// addPrograms installs what the server runs, if it is missing.
+// installDependencies installs any missing executables that the server needs.
 func (o Options) addPrograms(ctx context.Context) error {
 	needs := needed
 	if !o.Witness {
@@ -109,30 +109,30 @@ func (o Options) addPrograms(ctx context.Context) error {
 	}
 	list := strings.Join(missing, " ")
 	if _, err := exec.LookPath("apt-get"); err != nil {
-		return fmt.Errorf("install: these Debian packages are missing, and there is no apt-get: install what holds the same: %s", list)
+		return fmt.Errorf("install: apt-get not found; install the equivalents of these Debian packages: %s", list)
 	}
 	o.Say("installing " + list)
 	for _, args := range [][]string{{"update"}, append([]string{"install", "--yes", "--no-install-recommends"}, missing...)} {
 		cmd := exec.CommandContext(ctx, "apt-get", args...)
 		cmd.Env = append(os.Environ(), "DEBIAN_FRONTEND=noninteractive")
 		if err := o.run(cmd); err != nil {
-			return fmt.Errorf("install: adding %s: %w", list, err)
+			return fmt.Errorf("install packages %s: %w", list, err)
 		}
 	}
 	return nil
 }
 
-// putFiles writes program and unit, unless a package has brought them.
+// putFiles writes the binary, unit and configuration files, unless a package has installed them.
 func (o Options) putFiles(ctx context.Context) (changed bool, err error) {
 	for _, unit := range packaged {
 		if _, err := os.Stat(o.root + unit); err == nil {
-			o.Say("argon is installed as a package: its program and unit stay")
+			o.Say("argon is installed as a package; keeping its binary and unit")
 			return false, nil
 		}
 	}
 	program, err := os.ReadFile("/proc/self/exe")
 	if err != nil {
-		return false, fmt.Errorf("install: reading this program: %w", err)
+		return false, fmt.Errorf("install: read own executable: %w", err)
 	}
 	for _, f := range []struct {
 		path    string
@@ -156,7 +156,7 @@ func (o Options) putFiles(ctx context.Context) (changed bool, err error) {
 	return changed, nil
 }
 
-// put writes a file as a whole, if it holds something else.
+// put atomically writes a file unless it already has the given content.
 func put(path string, content []byte, mode os.FileMode) (wrote bool, err error) {
 	if has, err := os.ReadFile(path); err == nil && bytes.Equal(has, content) {
 		return false, nil
@@ -176,14 +176,14 @@ func put(path string, content []byte, mode os.FileMode) (wrote bool, err error) 
 	return true, os.Rename(f.Name(), path)
 }
 
-// start has systemd start the server now and with the host. One that runs gives
-// way to the new program, while its machines run on.
+// start enables and starts the service. A running server hands over to the new binary while its
+// machines keep running.
 func (o Options) start(ctx context.Context, changed bool) (started bool, err error) {
 	if _, err := os.Stat(o.root + "/run/systemd/system"); err != nil {
 		if err := o.systemctl(ctx, "enable", "argon"); err != nil {
 			return false, err
 		}
-		o.Say("the server starts with the host: systemd does not run now")
+		o.Say("systemd is not running; the server will start at the next boot")
 		return false, nil
 	}
 	if changed {
@@ -191,7 +191,7 @@ func (o Options) start(ctx context.Context, changed bool) (started bool, err err
 			return false, err
 		}
 		if sysctl, err := exec.LookPath("sysctl"); err == nil {
-			// In a container they may not be set: the host's hold there.
+			// This can fail in a container, where the host's settings apply.
 			_ = exec.CommandContext(ctx, sysctl, "--quiet", "--load", sysctlFile).Run()
 		}
 	}
@@ -203,7 +203,7 @@ func (o Options) start(ctx context.Context, changed bool) (started bool, err err
 		verb = "reload-or-restart"
 	}
 	if err := o.systemctl(ctx, verb, "argon"); err != nil {
-		return false, fmt.Errorf("%w; `journalctl -u argon` tells more", err)
+		return false, fmt.Errorf("%w; see `journalctl -u argon` for details", err)
 	}
 	return true, nil
 }
@@ -215,7 +215,7 @@ func (o Options) systemctl(ctx context.Context, args ...string) error {
 	return nil
 }
 
-// run runs a program; what it printed is shown if it fails.
+// run runs cmd and copies its output to o.Output if it fails.
 func (o Options) run(cmd *exec.Cmd) error {
 	var printed bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &printed, &printed

@@ -34,7 +34,7 @@ func (h *host) write(path, content string) {
 	}
 }
 
-// install runs the installer and returns the calls that it made, one a line.
+// install runs the installer and returns the commands that it ran, one per line.
 func (h *host) install(witness bool) (started bool, calls string, err error) {
 	h.write("/calls", "")
 	started, err = Run(h.t.Context(), Options{Witness: witness, Completion: "complete", Say: func(string) {}, Output: &h.printed, root: h.root})

@@ -26,13 +26,13 @@ func ParseCursor(text string) (c Cursor, err error) {
 // String encodes the cursor.
 func (c Cursor) String() string { return fmt.Sprintf("%d:%d", c.inode, c.offset) }
 
-// line is a line of a log, without its newline, and the position behind it.
+// line is a log line, without its newline, and the position after it.
 type line struct {
 	text string
 	end  Cursor
 }
 
-// after returns the lines behind a cursor, or all of them if its file has been rotated away.
+// after returns the lines that follow c, or all lines if the cursor's file has been rotated away.
 func after(lines []line, c Cursor) []line {
 	for i, l := range lines {
 		if l.end == c {

@@ -5,15 +5,16 @@ import (
 	"regexp"
 )
 
-// urlKeys finds the credentials of a URL, and its query and fragment. The second form of
-// credentials has a password with an unescaped "/", "?" or "#", as an error about a mistyped URL
-// quotes it; a port followed by a path does not match it.
+// urlSecrets matches a URL's credentials, query and fragment. The second credentials alternative
+// matches a password with an unescaped "/", "?" or "#", as quoted by an error about a mistyped URL.
+// It does not match a port followed by a path.
 var urlKeys = regexp.MustCompile(`(\w+://)(?:[^\s/?#"]*@|[^\s/:"\[]+:\d*[^\d\s/"][^\s"]*@)?([^\s?#"]*)(?:[?#](?:[^\s"\\]|\\[^"])*)?`)
 
-// joinToken finds a join token.
+// joinToken matches a join token.
 var joinToken = regexp.MustCompile(`argon1\.[\w.-]+`)
 
-// WithoutKeys removes join tokens from a text, and credentials, queries and fragments from its URLs.
+// Redact removes join tokens from text, and strips credentials, queries and fragments from its
+// URLs.
 func WithoutKeys(text []byte) []byte {
 	text = joinToken.ReplaceAll(text, []byte("REDACTED"))
 	if !bytes.Contains(text, []byte("://")) {

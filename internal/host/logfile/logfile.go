@@ -1,9 +1,7 @@
-// Package logfile keeps what a server logs in two files that take turns, and reads
-// it back.
+// Package logfile stores a server's log in two rotating files and reads it back.
 //
-// What lives here: the files, how they are written without ever holding up who logs,
-// how they are read and followed. What must not: what is logged (log/slog does that),
-// who may read it (internal/rpc).
+// It writes the files without blocking the logger, and can read and follow them. Log content is
+// produced by log/slog, and access control is in internal/rpc.
 package logfile
 
 import (
@@ -15,20 +13,20 @@ import (
 	"sync"
 )
 
-// Names of the files in their directory.
+// File names within the log directory.
 const (
 	current  = "argon.log"
 	previous = "argon.log.1"
 )
 
-// MaxBytes is how large a file may become before the other's turn comes.
+// MaxBytes is the size at which a log file is rotated.
 const MaxBytes = 8 << 20
 
-// waiting is how many pieces may wait for the disk. What comes then is dropped:
-// whoever logs must not wait.
+// queueLength is the number of writes that can be queued for the disk. Further writes are dropped,
+// because logging must never block.
 const waiting = 1024
 
-// Writer writes on another writer, and to the files. It is safe for concurrent use.
+// Writer writes to both another writer and the log files. It is safe for concurrent use.
 type Writer struct {
 	out    io.Writer
 	dir    string
@@ -38,8 +36,8 @@ type Writer struct {
 	once   sync.Once
 }
 
-// New makes a writer on out and on the files in a directory, which is made when
-// there is something to write. Close it.
+// New returns a Writer that writes to out and to log files in dir, which is created on the first
+// write. The caller must close the Writer.
 func New(dir string, out io.Writer) *Writer { return newWriter(dir, out, MaxBytes) }
 
 func newWriter(dir string, out io.Writer, size int64) *Writer {
@@ -48,8 +46,8 @@ func newWriter(dir string, out io.Writer, size int64) *Writer {
 	return w
 }
 
-// Write implements io.Writer. Its error is that of out: a disk that is full, or
-// hangs, costs lines in the files and nothing else.
+// Write implements io.Writer and returns the result of writing to out. A full or hung disk only
+// causes lines to be dropped from the files.
 func (w *Writer) Write(p []byte) (int, error) {
 	select {
 	case w.pieces <- append([]byte(nil), p...):
@@ -58,38 +56,38 @@ func (w *Writer) Write(p []byte) (int, error) {
 	return w.out.Write(p)
 }
 
-// Close waits until what was written is in the files. Nothing may be written after.
+// Close waits for queued writes to reach the files. Write must not be called after Close.
 func (w *Writer) Close() {
 	w.once.Do(func() { close(w.pieces) })
 	w.done.Wait()
 }
 
-// keep writes to the files.
+// writeLoop drains the queue into the files.
 func (w *Writer) keep() {
 	files := Files{Dir: w.dir, Max: w.max}
 	for p := range w.pieces {
-		_, _ = files.Write(p) // tried again with the next piece
+		_, _ = files.Write(p) // The next write reopens the file after an error.
 	}
 	_ = files.Close()
 }
 
-// Files are the two files. Their writer waits for the disk, which Writer does for others.
-// Not safe for concurrent use.
+// Files writes to the two rotating log files. Unlike Writer, it blocks on the disk. It is not safe
+// for concurrent use.
 type Files struct {
-	// Dir is theirs; it is made when there is something to write.
+	// Dir is the log directory. It is created on the first write.
 	Dir string
-	// Max is how large one may become, in bytes.
+	// Max is the size in bytes at which a file is rotated.
 	Max int64
 
 	f    *os.File
 	size int64
 }
 
-// Write appends whole lines. After an error it can be called again.
+// Write appends p, which must consist of whole lines. It may be called again after an error.
 func (w *Files) Write(p []byte) (int, error) {
 	if w.f == nil {
 		if err := w.open(); err != nil {
-			return 0, fmt.Errorf("write the log: %w", err)
+			return 0, fmt.Errorf("write log: %w", err)
 		}
 	}
 	n, err := w.f.Write(p)
@@ -99,7 +97,7 @@ func (w *Files) Write(p []byte) (int, error) {
 	return n, err
 }
 
-// Close closes the file that is written to.
+// Close closes the current file.
 func (w *Files) Close() error {
 	if w.f == nil {
 		return nil
@@ -109,7 +107,7 @@ func (w *Files) Close() error {
 	return err
 }
 
-// open opens the current file; one that is full becomes the previous one.
+// open opens the current file, rotating it first if it is full.
 func (w *Files) open() error {
 	if err := os.MkdirAll(w.Dir, 0o700); err != nil {
 		return err

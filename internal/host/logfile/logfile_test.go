@@ -23,7 +23,7 @@ func lines(t *testing.T, dir string, q Query) []string {
 	return all
 }
 
-// Two files take turns; the last lines are there, and what they take is bounded.
+// Rotation keeps the most recent lines and bounds disk usage.
 func TestFilesTakeTurns(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "log")
 	var out bytes.Buffer
@@ -34,7 +34,7 @@ func TestFilesTakeTurns(t *testing.T) {
 	w.Close()
 	got := lines(t, dir, Query{})
 	if len(got) < 100 || got[len(got)-1] != "line 299" || strings.Count(out.String(), "\n") != 300 {
-		t.Errorf("%d lines, the last %q; %d bytes on the other writer", len(got), got[len(got)-1], out.Len())
+		t.Errorf("got %d lines ending in %q, and %d bytes on the other writer", len(got), got[len(got)-1], out.Len())
 	}
 	for i, l := range got {
 		if want := fmt.Sprintf("line %d", 300-len(got)+i); l != want {
@@ -42,7 +42,7 @@ func TestFilesTakeTurns(t *testing.T) {
 		}
 	}
 	if last := lines(t, dir, Query{Lines: 2}); !slices.Equal(last, []string{"line 298", "line 299"}) {
-		t.Errorf("the last two are %q", last)
+		t.Errorf("last two lines = %q", last)
 	}
 	for _, name := range []string{current, previous} {
 		about, err := os.Stat(filepath.Join(dir, name))
@@ -52,7 +52,7 @@ func TestFilesTakeTurns(t *testing.T) {
 	}
 }
 
-// A writer goes on where an earlier one has ended.
+// A new Writer appends to the log of the previous one.
 func TestNextRun(t *testing.T) {
 	dir := t.TempDir()
 	for i := range 2 {
@@ -65,7 +65,7 @@ func TestNextRun(t *testing.T) {
 	}
 }
 
-// A disk that takes nothing holds nobody up.
+// An unwritable log directory does not block or fail writes.
 func TestNoRoomForFiles(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "file")
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
@@ -80,7 +80,7 @@ func TestNoRoomForFiles(t *testing.T) {
 	}
 	w.Close()
 	if out.Len() != 4*waiting {
-		t.Errorf("%d bytes arrived", out.Len())
+		t.Errorf("other writer received %d bytes", out.Len())
 	}
 	if got := lines(t, filepath.Join(filepath.Dir(file), "log"), Query{}); got != nil {
 		t.Errorf("got %q", got)
@@ -103,7 +103,7 @@ func TestSince(t *testing.T) {
 	}
 }
 
-// Who follows sees each line once, also where the files take turns meanwhile.
+// Following yields each line exactly once, even across rotations.
 func TestFollow(t *testing.T) {
 	dir := t.TempDir()
 	w := newWriter(dir, io.Discard, 50)

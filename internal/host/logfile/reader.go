@@ -14,33 +14,32 @@ import (
 	"time"
 )
 
-// lookAgain is how often a followed file is looked at.
+// pollInterval is how often a followed file is checked for new data.
 const lookAgain = 100 * time.Millisecond
 
-// maxLine is where a line that does not end is cut, in bytes.
+// maxLine is the length in bytes at which an overlong line is split.
 const maxLine = 64 << 10
 
-// Query says what is read.
+// Query selects the lines to read.
 type Query struct {
-	// Lines is how many of the last ones; 0: all.
+	// Lines limits the result to the last n lines. Zero means all lines.
 	Lines int
-	// Since leaves out what was logged before; zero: nothing.
+	// Since skips lines logged before this time. The zero value skips nothing.
 	Since time.Time
-	// Follow goes on with what is logged from now on, until the context ends.
+	// Follow streams new lines until the context is done.
 	Follow bool
-	// After leaves out the lines up to this position.
+	// After skips the lines up to this position.
 	After Cursor
 }
 
-// Read hands over the lines of the files in a directory, the oldest first, without
-// their newlines. No file is no line. A context that ends while it follows is no
-// error.
+// Read calls send for each line of the log in dir, oldest first and without the newline. Missing
+// files are treated as empty. Read returns nil if ctx is done while following.
 func Read(ctx context.Context, dir string, q Query, send func(line string) error) error {
 	return ReadWithCursors(ctx, dir, q, func(Cursor) error { return nil }, func(text string, _ Cursor) error { return send(text) })
 }
 
-// ReadWithCursors is like Read, and also passes cursors for Query.After: to begun the position
-// before the first line, and to send the position behind each line.
+// ReadWithCursors is like Read but also provides cursors for Query.After. It passes the position
+// before the first line to onStart, and the position after each line to send.
 func ReadWithCursors(ctx context.Context, dir string, q Query, begun func(Cursor) error, send func(string, Cursor) error) error {
 	old, err := readLines(filepath.Join(dir, previous))
 	if err != nil {
@@ -84,8 +83,8 @@ func ReadWithCursors(ctx context.Context, dir string, q Query, begun func(Cursor
 	}
 }
 
-// since leaves out what was logged before a time. A line without one, as a crash
-// writes them, belongs to the line before it.
+// since drops the lines logged before from. A line without a timestamp, such as crash output,
+// belongs to the preceding line.
 func since(lines []line, from time.Time) []line {
 	if from.IsZero() {
 		return lines
@@ -98,7 +97,7 @@ func since(lines []line, from time.Time) []line {
 	return nil
 }
 
-// timeOf is the time that a line begins with, as slog's text has it.
+// timeOf parses the timestamp at the start of a line in slog's text format.
 func timeOf(text string) (time.Time, bool) {
 	rest, ok := strings.CutPrefix(text, "time=")
 	if !ok {
@@ -115,12 +114,12 @@ func readLines(path string) ([]line, error) {
 	return t.read()
 }
 
-// tail reads a file that grows, and goes on with the next one when its turn is over.
+// tail reads a growing file and switches to the new file after a rotation.
 type tail struct {
 	path string
 	f    *os.File
-	rest []byte // a line that has not ended yet
-	// end is the position behind the last byte that was read.
+	rest []byte // incomplete last line
+	// end is the position after the last byte read.
 	end Cursor
 }
 
@@ -131,7 +130,7 @@ func (t *tail) close() {
 	}
 }
 
-// read is what has come since the last time.
+// read returns the lines appended since the previous call.
 func (t *tail) read() ([]line, error) {
 	var lines []line
 	for {
@@ -141,19 +140,19 @@ func (t *tail) read() ([]line, error) {
 				return lines, nil
 			}
 			if err != nil {
-				return nil, fmt.Errorf("read the log: %w", err)
+				return nil, fmt.Errorf("read log: %w", err)
 			}
 			t.f = f
 			var about syscall.Stat_t
 			if err := syscall.Fstat(int(f.Fd()), &about); err != nil {
-				return nil, fmt.Errorf("read the log: %w", err)
+				return nil, fmt.Errorf("read log: %w", err)
 			}
 			t.end = Cursor{inode: about.Ino}
 		}
-		over := t.isOver() // before it is read: what is written meanwhile is read, too
+		over := t.isOver() // Check before reading so that writes just before the rotation are not lost.
 		data, err := io.ReadAll(t.f)
 		if err != nil {
-			return nil, fmt.Errorf("read the log: %w", err)
+			return nil, fmt.Errorf("read log: %w", err)
 		}
 		lines = append(lines, t.split(data)...)
 		if !over {
@@ -163,7 +162,7 @@ func (t *tail) read() ([]line, error) {
 	}
 }
 
-// isOver reports whether another file is written to now.
+// isRotated reports whether the open file is no longer the current log file.
 func (t *tail) isOver() bool {
 	ours, err := t.f.Stat()
 	if err != nil {

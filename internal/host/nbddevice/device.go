@@ -1,8 +1,7 @@
-// Package nbddevice has this host's kernel be a client of an NBD server, as a block device.
+// Package nbddevice exposes an NBD export as a block device through the kernel's NBD client.
 //
-// What lives here: having the kernel's module nbd make, change and end devices. What must not: the
-// handshake with a server, which comes first (nbdclient/), and finding the server again when it
-// has gone (container/disk).
+// It creates, reconfigures and disconnects devices using the nbd kernel module. The preceding
+// handshake is in package nbdclient, and reconnecting to a lost server is in container/disk.
 package nbddevice
 
 import (
@@ -16,14 +15,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Devices are those of an owner. Safe for concurrent use.
+// Devices manages the NBD devices of one owner. It is safe for concurrent use.
 type Devices struct {
 	module *module
 	owner  string
 }
 
-// Open is for who makes devices; owner is any name, for Release. os.ErrNotExist: the module is not
-// loaded. Some kernels would load it when they are asked; whether it is used is the operator's choice.
+// Open returns a handle for creating devices. owner is an arbitrary tag for use with Release. Open
+// returns os.ErrNotExist if the nbd module is not loaded. Some kernels would load it on demand, but
+// whether to use it is the operator's decision.
 func Open(owner string) (*Devices, error) {
 	if _, err := os.Stat("/sys/module/nbd"); err != nil {
 		return nil, err
@@ -35,11 +35,11 @@ func Open(owner string) (*Devices, error) {
 	return &Devices{m, owner}, nil
 }
 
-// Close makes no more devices. Those that there are can't be changed any more.
+// Close releases the handle. Existing devices can no longer be reconfigured.
 func (o *Devices) Close() error { return o.module.close() }
 
-// Device is one that is connected. The kernel disconnects it when nobody has it open or mounted
-// any more; until Close this process has.
+// Device is a connected NBD device. The kernel disconnects it once it is no longer open or mounted.
+// This process keeps it open until Close.
 type Device struct {
 	devices *Devices
 	number  uint32
@@ -47,14 +47,16 @@ type Device struct {
 }
 
 const (
-	// blockSize is the least that is read or written, in bytes: machines' disks have it, too.
+	// blockSize is the logical block size in bytes, the same as for machine disks.
 	blockSize = 512
-	// forEver is how long requests wait for another connection, in seconds.
+	// deadConnTimeout is how long requests wait for a replacement connection, in seconds. It is
+	// effectively infinite.
 	forEver = 1 << 30
 )
 
-// Connect makes a device of a connection to a server that has so many bytes and these flags. The
-// caller's copy of the connection is only to see when it ends.
+// Connect creates a device for a connection to an export with the given size in bytes and
+// transmission flags. The caller may use its copy of the connection only to detect that it has
+// closed.
 func (o *Devices) Connect(conn *os.File, size int64, flags uint16) (*Device, error) {
 	if err := neverFull(conn); err != nil {
 		return nil, err
@@ -68,20 +70,20 @@ func (o *Devices) Connect(conn *os.File, size int64, flags uint16) (*Device, err
 		addSocket(a, conn)
 	})
 	if err != nil {
-		return nil, fmt.Errorf("making an NBD device: %w", err)
+		return nil, fmt.Errorf("create NBD device: %w", err)
 	}
 	d := &Device{devices: o}
 	if d.number, err = indexIn(answers); err != nil {
 		return nil, err
 	}
 	if err := d.hold(); err != nil {
-		return nil, errors.Join(fmt.Errorf("setting up %s: %w", d.Path(), err), d.Close())
+		return nil, errors.Join(fmt.Errorf("set up %s: %w", d.Path(), err), d.Close())
 	}
 	return d, nil
 }
 
-// hold opens the device, and has it end with who has it open: not before, as others look into each
-// new device for a moment.
+// hold opens the device and then enables disconnect-on-close. The flag cannot be set earlier,
+// because other processes briefly open each new device to probe it.
 func (d *Device) hold() (err error) {
 	if d.held, err = os.Open(d.Path()); err != nil {
 		return err
@@ -95,33 +97,34 @@ func (d *Device) hold() (err error) {
 	return d.change(func(a *netlink.AttributeEncoder) { a.Uint64(attrClientFlags, cflagDisconnectOnClose) })
 }
 
-// settings are those of a device's queue.
+// queueSettings are the sysfs settings for a device's request queue.
 var settings = map[string]string{
-	// What was under way on a connection that has ended is asked for again when it is so many
-	// milliseconds old. On one that lives it goes on waiting, and the kernel's log says so.
+	// Requests in flight on a dead connection are resent after this many milliseconds. On a live
+	// connection they keep waiting, and the kernel logs a message.
 	"io_timeout": "5000",
-	// See neverFull.
+	// See growSendBuffer.
 	"max_sectors_kb": "128",
 }
 
-// neverFull gives a connection room for all that can be under way, 128 requests. Else the kernel
-// would wait for it with a lock that it needs to disconnect the device.
+// growSendBuffer makes the socket's send buffer large enough for all 128 requests that can be in
+// flight. Otherwise the kernel could block on the socket while holding a lock that it needs to
+// disconnect the device.
 func neverFull(conn *os.File) error {
 	const room = 64 << 20
 	if err := unix.SetsockoptInt(int(conn.Fd()), unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, room); err != nil {
-		return fmt.Errorf("making room in a connection: %w", err)
+		return fmt.Errorf("set socket send buffer size: %w", err)
 	}
 	return nil
 }
 
-// Path is where it is.
+// Path returns the path of the device node.
 func (d *Device) Path() string { return path(d.number) }
 
 func path(number uint32) string { return fmt.Sprintf("/dev/nbd%d", number) }
 
-// Reconnect gives it another connection. The kernel takes none until it has seen that the last one
-// has ended, and does not say so: the caller has to repeat it. It is an error if the device is not
-// connected any more, by Release or an operator.
+// Reconnect supplies a replacement connection. The kernel silently ignores it until it has noticed
+// that the previous connection is dead, so the caller must retry. Reconnect fails if Release or an
+// operator has disconnected the device.
 func (d *Device) Reconnect(conn *os.File) error {
 	if err := neverFull(conn); err != nil {
 		return err
@@ -129,7 +132,7 @@ func (d *Device) Reconnect(conn *os.File) error {
 	return d.change(func(a *netlink.AttributeEncoder) { addSocket(a, conn) })
 }
 
-// Resize makes it so large, in bytes.
+// Resize sets the device's size in bytes.
 func (d *Device) Resize(size int64) error {
 	return d.change(func(a *netlink.AttributeEncoder) { a.Uint64(attrSizeBytes, uint64(size)) })
 }
@@ -137,19 +140,19 @@ func (d *Device) Resize(size int64) error {
 func (d *Device) change(what func(*netlink.AttributeEncoder)) error {
 	_, err := d.devices.module.tell(cmdReconfigure, func(a *netlink.AttributeEncoder) {
 		a.Uint32(attrIndex, d.number)
-		a.String(attrBackendIdentifier, d.devices.owner) // else it is refused
+		a.String(attrBackendIdentifier, d.devices.owner) // The kernel rejects the request without it.
 		what(a)
 	})
 	if err != nil {
-		return fmt.Errorf("changing %s: %w", d.Path(), err)
+		return fmt.Errorf("reconfigure %s: %w", d.Path(), err)
 	}
 	return nil
 }
 
-// Close disconnects it: what was not written yet fails.
+// Close disconnects the device. Outstanding writes fail.
 func (d *Device) Close() error {
 	err := d.devices.module.disconnect(d.number)
-	if d.held != nil { // until now no other could get its number
+	if d.held != nil { // Keeping it open until now prevented reuse of its number.
 		err = errors.Join(err, d.held.Close())
 	}
 	return err
@@ -157,13 +160,13 @@ func (d *Device) Close() error {
 
 func (m *module) disconnect(number uint32) error {
 	if _, err := m.tell(cmdDisconnect, func(a *netlink.AttributeEncoder) { a.Uint32(attrIndex, number) }); err != nil {
-		return fmt.Errorf("disconnecting %s: %w", path(number), err)
+		return fmt.Errorf("disconnect %s: %w", path(number), err)
 	}
 	return nil
 }
 
-// Release disconnects all devices of an owner that is being killed: processes that wait for them
-// could not end.
+// Release disconnects all devices of an owner that is being killed, because processes blocked on
+// them could not otherwise exit.
 func Release(owner string) error {
 	numbers, err := owned("/sys/block", owner)
 	if err != nil || len(numbers) == 0 {
@@ -179,7 +182,7 @@ func Release(owner string) error {
 	return errors.Join(err, m.close())
 }
 
-// owned are the numbers of an owner's devices, as the directory of block devices lists them.
+// owned returns the numbers of the owner's devices in the sysfs block directory dir.
 func owned(dir, owner string) (numbers []uint32, err error) {
 	files, err := filepath.Glob(filepath.Join(dir, "nbd*", "backend"))
 	if err != nil {
@@ -188,11 +191,11 @@ func owned(dir, owner string) (numbers []uint32, err error) {
 	for _, file := range files {
 		text, err := os.ReadFile(file)
 		if err != nil || strings.TrimSuffix(string(text), "\n") != owner {
-			continue // it is gone, or somebody else's
+			continue // The device is gone or has another owner.
 		}
 		var n uint32
 		if _, err := fmt.Sscanf(filepath.Base(filepath.Dir(file)), "nbd%d", &n); err != nil {
-			return nil, fmt.Errorf("reading the number of an NBD device: %w", err)
+			return nil, fmt.Errorf("parse NBD device number: %w", err)
 		}
 		numbers = append(numbers, n)
 	}

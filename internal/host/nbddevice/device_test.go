@@ -119,7 +119,7 @@ func TestKernelErrorsAreReturned(t *testing.T) {
 		}
 	}
 	if _, err := indexIn([]genetlink.Message{{Data: attribute(t, 2, nlenc.Uint64Bytes(1))}}); err == nil {
-		t.Error("an answer without an index was taken for device 0")
+		t.Error("a reply without an index was accepted as device 0")
 	}
 }
 

@@ -12,7 +12,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// This file: what the module is told, by the names and numbers of linux/nbd-netlink.h.
+// This file implements the netlink interface of the nbd module. Names and numbers are from
+// linux/nbd-netlink.h.
 
 // Commands.
 const (
@@ -38,7 +39,7 @@ const (
 
 const cflagDisconnectOnClose = 1 << 1
 
-// module is a connection to the kernel's.
+// module is a netlink connection to the nbd kernel module.
 type module struct {
 	conn   *genetlink.Conn
 	family uint16
@@ -47,16 +48,17 @@ type module struct {
 func openModule() (*module, error) {
 	conn, err := dialHost()
 	if err != nil {
-		return nil, fmt.Errorf("connecting to the kernel: %w", err)
+		return nil, fmt.Errorf("open netlink socket: %w", err)
 	}
 	family, err := conn.GetFamily("nbd")
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("finding the kernel's module nbd: %w", err), conn.Close())
+		return nil, errors.Join(fmt.Errorf("resolve nbd netlink family: %w", err), conn.Close())
 	}
 	return &module{conn, family.ID}, nil
 }
 
-// dialHost connects in the network of the host's first process: the module answers in no other.
+// dialHost opens a netlink socket in the network namespace of PID 1, the only one in which the
+// module responds.
 func dialHost() (conn *genetlink.Conn, err error) {
 	network, err := os.Open("/proc/1/ns/net")
 	if err != nil {
@@ -65,7 +67,7 @@ func dialHost() (conn *genetlink.Conn, err error) {
 	defer network.Close()
 	var dialing sync.WaitGroup
 	dialing.Go(func() {
-		runtime.LockOSThread() // for good: the thread is of no use to others, and ends
+		runtime.LockOSThread() // Never unlocked: the thread changes namespace and must exit with the goroutine.
 		if err = unix.Setns(int(network.Fd()), unix.CLONE_NEWNET); err == nil {
 			conn, err = genetlink.Dial(nil)
 		}
@@ -76,7 +78,7 @@ func dialHost() (conn *genetlink.Conn, err error) {
 
 func (m *module) close() error { return m.conn.Close() }
 
-// tell has the module do something, and returns when it has.
+// execute sends a command to the module and waits for it to complete.
 func (m *module) tell(command uint8, what func(*netlink.AttributeEncoder)) ([]genetlink.Message, error) {
 	a := netlink.NewAttributeEncoder()
 	what(a)
@@ -85,7 +87,7 @@ func (m *module) tell(command uint8, what func(*netlink.AttributeEncoder)) ([]ge
 		return nil, err
 	}
 	flags := netlink.Request
-	if command != cmdConnect { // which has an answer of its own
+	if command != cmdConnect { // cmdConnect has its own reply.
 		flags |= netlink.Acknowledge
 	}
 	return m.conn.Execute(genetlink.Message{Header: genetlink.Header{Command: command, Version: 1}, Data: data}, m.family, flags)
@@ -101,7 +103,7 @@ func addSocket(a *netlink.AttributeEncoder, conn *os.File) {
 	})
 }
 
-// indexIn finds a device's number in an answer.
+// parseIndex extracts the device number from a netlink reply.
 func indexIn(answers []genetlink.Message) (uint32, error) {
 	for _, m := range answers {
 		a, err := netlink.NewAttributeDecoder(m.Data)
@@ -114,5 +116,5 @@ func indexIn(answers []genetlink.Message) (uint32, error) {
 			}
 		}
 	}
-	return 0, errors.New("the kernel does not say which NBD device it has made")
+	return 0, errors.New("kernel reply has no NBD device index")
 }

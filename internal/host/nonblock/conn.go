@@ -1,8 +1,7 @@
-// Package nonblock reads and writes sockets with as little of the Go scheduler as
-// can be.
+// Package nonblock reads and writes sockets with minimal involvement of the Go scheduler.
 //
-// What lives here: the system calls. What must not: protocols, and files: their
-// system calls wait for disks.
+// It contains only the system calls, and no protocols. It must not be used for files, whose system
+// calls block on the disk.
 package nonblock
 
 import (
@@ -15,15 +14,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// maxVec is how many pieces the kernel takes in one call (IOV_MAX).
+// maxVec is the maximum number of buffers in one system call (IOV_MAX).
 const maxVec = 1024
 
-// Conn is a TCP or unix socket. Before each system call the scheduler usually
-// prepares for a long one, and wakes a thread that watches it if all was quiet
-// before: for a request that takes microseconds that costs more than the call.
-// Sockets here are always non-blocking, so their calls are made without.
+// Conn is a TCP or Unix socket that uses raw system calls. Before an ordinary system call the
+// runtime prepares for it to block, and wakes the sysmon thread if the process was idle. For a
+// request that takes microseconds, this costs more than the call itself. Sockets are always
+// non-blocking, so Conn skips that step.
 //
-// One goroutine reads and one writes at a time.
+// At most one goroutine may read and one may write at a time.
 type Conn struct {
 	net.Conn
 	raw syscall.RawConn
@@ -31,17 +30,17 @@ type Conn struct {
 	out transfer
 }
 
-// transfer is a system call and what came of it.
+// transfer holds the arguments and result of a system call.
 type transfer struct {
-	call func(fd uintptr) bool // once made: a closure for each call would be garbage
+	call func(fd uintptr) bool // created once to avoid allocating a closure per call
 	vec  []unix.Iovec
-	now  bool // do not wait until the socket is ready
+	now  bool // do not wait for the socket to become ready
 	n    int
 	err  syscall.Errno
 }
 
-// New makes a Conn of a socket, which it owns. Anything else comes back as it
-// is.
+// New wraps the socket nc in a Conn that takes ownership of it. If nc is not a socket, New returns
+// it unchanged.
 func New(nc net.Conn) net.Conn {
 	sc, ok := nc.(syscall.Conn)
 	if !ok {
@@ -57,10 +56,11 @@ func New(nc net.Conn) net.Conn {
 	return c
 }
 
-// SyscallConn is the socket.
+// SyscallConn implements syscall.Conn.
 func (c *Conn) SyscallConn() (syscall.RawConn, error) { return c.raw, nil }
 
-// do makes the call; false to wait until the socket is ready and try again.
+// do makes the system call. It returns false if the call should be retried once the socket is
+// ready.
 func (t *transfer) do(call, fd uintptr) bool {
 	for {
 		n, _, err := unix.RawSyscall(call, fd, uintptr(unsafe.Pointer(&t.vec[0])), uintptr(min(len(t.vec), maxVec)))
@@ -75,7 +75,7 @@ func (t *transfer) do(call, fd uintptr) bool {
 	}
 }
 
-// Read reads what is there, at least one byte.
+// Read blocks until at least one byte is available and reads it into p.
 func (c *Conn) Read(p []byte) (int, error) {
 	if len(p) == 0 {
 		return 0, nil
@@ -83,7 +83,7 @@ func (c *Conn) Read(p []byte) (int, error) {
 	t := &c.in
 	t.vec = append(t.vec[:0], vec(p))
 	err := c.raw.Read(t.call)
-	clear(t.vec) // it is not to keep p alive
+	clear(t.vec) // Do not keep p alive.
 	switch {
 	case err != nil:
 		return 0, err
@@ -101,11 +101,11 @@ func (c *Conn) Write(p []byte) (int, error) {
 	return int(n), err
 }
 
-// WriteAll writes all the pieces, with one system call if the socket takes them.
-// The pieces stay as they are.
+// WriteAll writes all buffers, in a single system call if the socket has enough space. It does not
+// modify the buffers.
 func (c *Conn) WriteAll(pieces net.Buffers) (int64, error) { return c.write(pieces, false) }
 
-// WriteNow writes as much of the pieces as the socket takes without waiting.
+// TryWrite writes as much of the buffers as the socket accepts without blocking.
 func (c *Conn) WriteNow(pieces net.Buffers) (int64, error) { return c.write(pieces, true) }
 
 func (c *Conn) write(pieces net.Buffers, now bool) (int64, error) {
@@ -137,7 +137,7 @@ func (c *Conn) write(pieces net.Buffers, now bool) (int64, error) {
 	return done, nil
 }
 
-// advance drops what was written.
+// advance removes the written bytes from t.vec.
 func (t *transfer) advance() {
 	n := uint64(t.n)
 	for len(t.vec) > 0 && n >= t.vec[0].Len {

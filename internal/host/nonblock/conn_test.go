@@ -14,7 +14,7 @@ import (
 	"github.com/argon-cluster/argon/internal/host/nonblock"
 )
 
-// pair is two ends of a unix socket, the near one as a Conn.
+// pair returns the two ends of a Unix socket, with the near end wrapped in a Conn.
 func pair(t *testing.T) (near *nonblock.Conn, far net.Conn) {
 	t.Helper()
 	ln, err := net.Listen("unix", filepath.Join(t.TempDir(), "s"))
@@ -32,12 +32,13 @@ func pair(t *testing.T) (near *nonblock.Conn, far net.Conn) {
 	t.Cleanup(func() { _, _ = nc.Close(), far.Close() })
 	near, ok := nonblock.New(nc).(*nonblock.Conn)
 	if !ok {
-		t.Fatal("a unix socket is not taken for a socket")
+		t.Fatal("New did not wrap a Unix socket")
 	}
 	return near, far
 }
 
-// pieces are n bytes, cut at random, more often than one call takes.
+// randomBuffers returns n random bytes, both whole and split into more buffers than one system call
+// accepts.
 func pieces(n int) (cut net.Buffers, whole []byte) {
 	r := rand.New(rand.NewPCG(1, 2))
 	whole = make([]byte, n)
@@ -54,7 +55,7 @@ func pieces(n int) (cut net.Buffers, whole []byte) {
 
 func TestBothWays(t *testing.T) {
 	near, far := pair(t)
-	cut, whole := pieces(3 << 20) // more than a socket takes at once
+	cut, whole := pieces(3 << 20) // larger than the socket buffer
 	echoed := make(chan error, 1)
 	go func() {
 		_, err := io.CopyN(far, far, int64(len(whole)))
@@ -76,24 +77,24 @@ func TestBothWays(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !bytes.Equal(got, whole) {
-		t.Error("what came back is something else")
+		t.Error("echoed data differs from written data")
 	}
 }
 
-// WriteNow takes what there is room for, and tells how much that was.
+// TryWrite writes as much as fits and returns the byte count.
 func TestWriteNow(t *testing.T) {
 	near, far := pair(t)
 	cut, whole := pieces(3 << 20)
 	n, err := near.WriteNow(cut)
 	if err != nil || n == 0 || n == int64(len(whole)) {
-		t.Fatalf("%d bytes of %d, %v", n, len(whole), err)
+		t.Fatalf("wrote %d of %d bytes, %v; want a partial write", n, len(whole), err)
 	}
 	if more, err := near.WriteNow(cut); more != 0 || err != nil {
-		t.Errorf("%d bytes more, %v", more, err)
+		t.Errorf("wrote %d more bytes to a full socket, %v", more, err)
 	}
 	got := make([]byte, n)
 	if _, err := io.ReadFull(far, got); err != nil || !bytes.Equal(got, whole[:n]) {
-		t.Errorf("what arrived is something else, %v", err)
+		t.Errorf("received data differs from written data, %v", err)
 	}
 }
 
@@ -103,19 +104,19 @@ func TestEnds(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := near.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
-		t.Errorf("after the deadline: %v", err)
+		t.Errorf("read after deadline: %v", err)
 	}
 	_ = near.SetReadDeadline(time.Time{})
 	_ = far.Close()
 	if _, err := near.Read(make([]byte, 1)); err != io.EOF {
-		t.Errorf("after the other end is closed: %v", err)
+		t.Errorf("read after peer closed: %v", err)
 	}
 	if _, err := near.Write([]byte("x")); err == nil {
-		t.Error("written to nobody")
+		t.Error("write to a closed peer succeeded")
 	}
 	_ = near.Close()
 	if _, err := near.Read(make([]byte, 1)); !errors.Is(err, net.ErrClosed) {
-		t.Errorf("after it is closed: %v", err)
+		t.Errorf("read after Close: %v", err)
 	}
 }
 
@@ -124,6 +125,6 @@ func TestNotASocket(t *testing.T) {
 	defer near.Close()
 	defer far.Close()
 	if nonblock.New(near) != near {
-		t.Error("a pipe within memory is taken for a socket")
+		t.Error("New wrapped an in-memory pipe")
 	}
 }

@@ -1,9 +1,9 @@
-// Package proc runs processes, each under an id, with limits, a user and a
-// control group of its own, and ends all that one has started with it.
+// Package proc runs processes, each with its own ID, limits, user and cgroup, and kills a process
+// together with its descendants.
 //
-// What lives here: what a process is run with, the interface of who has some run
-// (Runner), and their parent's side (Processes). What must not: what a process is
-// for (hypervisor/), and until when it may run (guard/).
+// It defines the process specification, the client interface (Runner) and the parent-side
+// implementation (Processes). It does not know what a process is for (see package hypervisor) or
+// how long it may run (see package supervisor).
 package proc
 
 import (
@@ -17,41 +17,40 @@ import (
 	"github.com/argon-cluster/argon/internal/host/cgroup"
 )
 
-// Errors that callers decide by.
+// Sentinel errors.
 var (
-	// ErrExists: a process of this id runs.
-	ErrExists = errors.New("a process of this id runs already")
-	// ErrCannotLimit: this host has nothing to limit processes with.
-	ErrCannotLimit = errors.New("this server can't limit processors")
+	// ErrExists is returned when a process with the same ID is running.
+	ErrExists = errors.New("a process with this ID is already running")
+	// ErrCannotLimit is returned when the host has no mechanism for CPU limits.
+	ErrCannotLimit = errors.New("this server cannot limit CPU usage")
 )
 
-// Process is what to run.
+// Process specifies a process to run.
 type Process struct {
-	// ID names it: one process per id at a time.
+	// ID identifies the process. At most one process runs per ID.
 	ID   string   `json:"id"`
 	Path string   `json:"path"`
 	Args []string `json:"args"`
-	// Dir is its working directory.
+	// Dir is the working directory.
 	Dir string `json:"dir"`
-	// LogPath is the file that its output is appended to.
+	// LogPath is the file to which stdout and stderr are appended.
 	LogPath string `json:"log_path"`
-	// User is whom it runs as, and Groups whose rights it has besides; 0: its
-	// parent's own.
+	// User is the UID to run as, and Groups are the supplementary groups. If User is 0, the process
+	// inherits its parent's credentials.
 	User   uint32        `json:"user,omitempty"`
 	Groups []uint32      `json:"groups,omitempty"`
 	Limits cgroup.Limits `json:"limits,omitzero"`
-	// Files name what its parent keeps, such as sockets: it gets them as descriptors,
-	// from 3 on.
+	// Files names entries in the parent's fd store, such as sockets. The process inherits them as
+	// descriptors 3 and up.
 	Files []string `json:"files,omitempty"`
-	// Namespaces are those that it has for itself.
+	// Namespaces lists the namespaces to create for the process.
 	Namespaces []Namespace `json:"namespaces,omitempty"`
 }
 
-// Namespace is a part of the system that a process may have for itself: see
-// namespaces(7). It is called as in /proc/PID/ns.
+// Namespace is a Linux namespace type, named as in /proc/PID/ns. See namespaces(7).
 type Namespace string
 
-// namespaces are their flags of clone(2).
+// namespaces maps each Namespace to its clone(2) flag.
 var namespaces = map[Namespace]uintptr{
 	"ipc": unix.CLONE_NEWIPC, "mnt": unix.CLONE_NEWNS, "net": unix.CLONE_NEWNET, "pid": unix.CLONE_NEWPID, "uts": unix.CLONE_NEWUTS,
 }
@@ -59,43 +58,43 @@ var namespaces = map[Namespace]uintptr{
 func cloneFlags(list []Namespace) (flags uintptr, err error) {
 	for _, n := range list {
 		if namespaces[n] == 0 {
-			return 0, fmt.Errorf("there is no namespace %q", n)
+			return 0, fmt.Errorf("unknown namespace %q", n)
 		}
 		flags |= namespaces[n]
 	}
 	return flags, nil
 }
 
-// Running is a process that runs.
+// Running identifies a running process.
 type Running struct {
 	ID  string `json:"id"`
 	PID int    `json:"pid"`
 }
 
-// Exit is how a process has ended.
+// Exit describes how a process exited.
 type Exit struct {
 	ID string `json:"id"`
-	// Code is what it returned; -1: a signal has ended it.
+	// Code is the exit code, or -1 if the process was killed by a signal.
 	Code int `json:"code"`
-	// How says it in words, such as "exit status 1" or "signal: killed".
+	// Description is a readable form, such as "exit status 1" or "signal: killed".
 	How string `json:"how"`
 }
 
-// maxExits bounds how many are kept.
+// maxExits is the number of exits that Exits retains.
 const maxExits = 500
 
-// Exits keeps the last ones. The zero value is ready.
+// Exits retains the most recent exits. The zero value is ready to use.
 type Exits struct{ list []Exit }
 
-// Add adds one.
+// Add records an exit.
 func (e *Exits) Add(one Exit) {
 	e.list = append(slices.Clone(e.list[max(0, len(e.list)-maxExits+1):]), one)
 }
 
-// All are those that are kept, the oldest first. Not to be changed.
+// All returns the retained exits, oldest first. The caller must not modify the result.
 func (e *Exits) All() []Exit { return e.list }
 
-// Find returns the last one of an id; nil if that is not known.
+// Find returns the most recent exit for id, or nil if none is known.
 func (e *Exits) Find(id string) *Exit {
 	for _, one := range slices.Backward(e.list) {
 		if one.ID == id {
@@ -105,19 +104,20 @@ func (e *Exits) Find(id string) *Exit {
 	return nil
 }
 
-// Runner has processes run that outlive this one. Safe for concurrent use.
+// Runner runs processes that outlive the calling process. It is safe for concurrent use.
 type Runner interface {
-	// Start runs a process. ErrExists when one of this id runs.
+	// Start runs a process. It returns ErrExists if one with the same ID is running.
 	Start(ctx context.Context, p Process) (pid int, err error)
-	// Kill ends it, with all that it has started, and returns when that is gone.
-	// One that is not there is gone.
+	// Kill kills a process and its descendants and waits until they have exited. An unknown ID is
+	// not an error.
 	Kill(ctx context.Context, id string) error
 	List(ctx context.Context) ([]Running, error)
-	// Limit changes its limits of processors; those of memory stay. ErrCannotLimit
-	// when this host can't.
+	// Limit changes a process's CPU limits and leaves its memory limit unchanged. It returns
+	// ErrCannotLimit if the host does not support CPU limits.
 	Limit(ctx context.Context, id string, l cgroup.Limits) error
-	// Done is closed when it is gone, or is not known.
+	// Done returns a channel that is closed when the process has exited. For an unknown ID it is
+	// already closed.
 	Done(id string) <-chan struct{}
-	// Exit is how the last one of an id has ended; nil if that is not known.
+	// Exit returns the most recent exit for id, or nil if none is known.
 	Exit(id string) *Exit
 }

@@ -17,7 +17,8 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// newProcesses has them in process groups; allowed says whether they may run.
+// newProcesses returns a Processes that uses process groups instead of cgroups. allowed becomes
+// Options.Allowed.
 func newProcesses(t *testing.T, allowed func() error) *Processes {
 	t.Helper()
 	none, err := cgroup.Open(cgroup.Options{Mounts: "nothing"})
@@ -49,22 +50,22 @@ func run(t *testing.T, s *Processes, p Process) error {
 	return err
 }
 
-// What can't be started says why, and leaves its place.
+// A failed start returns the cause and releases the reserved ID.
 func TestDoesNotStart(t *testing.T) {
 	s := newProcesses(t, always)
 	for want, p := range map[string]Process{
-		"executable file not found": {ID: "a", Path: "no-such-program"},
-		`no namespace "moon"`:       {ID: "a", Path: "true", Namespaces: []Namespace{"moon"}},
-		`nothing is kept as "web"`:  {ID: "a", Path: "true", Files: []string{"web"}},
-		"needs an id":               {Path: "true"},
+		"executable file not found":       {ID: "a", Path: "no-such-program"},
+		`unknown namespace "moon"`:        {ID: "a", Path: "true", Namespaces: []Namespace{"moon"}},
+		`no stored file descriptor "web"`: {ID: "a", Path: "true", Files: []string{"web"}},
+		"process ID is required":          {Path: "true"},
 	} {
 		if err := run(t, s, p); err == nil || !strings.Contains(err.Error(), want) || !s.Empty() {
-			t.Errorf("%v, want %q; nothing is there: %v", err, want, s.Empty())
+			t.Errorf("got %v, want %q; Empty() = %v", err, want, s.Empty())
 		}
 	}
 }
 
-// It may not run any more once it is there: it is ended.
+// A process is killed if permission to run is revoked while it starts.
 func TestForbiddenMeanwhile(t *testing.T) {
 	asked, forbidden := 0, errors.New("too late")
 	s := newProcesses(t, func() error {
@@ -78,11 +79,11 @@ func TestForbiddenMeanwhile(t *testing.T) {
 	}
 	s.Close()
 	if exits := s.Exits(); len(exits) != 1 || exits[0] != (Exit{ID: "a", Code: -1, How: "signal: killed"}) {
-		t.Errorf("it ended so: %v", exits)
+		t.Errorf("exits = %v, want one kill", exits)
 	}
 }
 
-// A kill that comes while a process is being started ends it.
+// A process that is killed while it is starting does not survive.
 func TestKilledWhileStarted(t *testing.T) {
 	s := newProcesses(t, always)
 	start, err := s.Reserve("a")
@@ -90,16 +91,16 @@ func TestKilledWhileStarted(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := s.Reserve("a"); !errors.Is(err, ErrExists) {
-		t.Errorf("a second one: %v", err)
+		t.Errorf("second Reserve: got %v, want ErrExists", err)
 	}
 	gone, cancel := context.WithCancel(t.Context())
 	cancel()
 	if err := s.Kill(gone, "a"); !errors.Is(err, context.Canceled) {
-		t.Errorf("it was gone before it was there: %v", err)
+		t.Errorf("Kill did not wait for the pending start: %v", err)
 	}
 	dir := t.TempDir()
 	if _, err := start(Process{ID: "a", Path: "sleep", Args: []string{"3600"}, Dir: dir, LogPath: filepath.Join(dir, "log")}); err == nil {
-		t.Error("it was started")
+		t.Error("start succeeded after Kill")
 	}
 	s.Close()
 }
@@ -110,7 +111,7 @@ func TestExits(t *testing.T) {
 		e.Add(Exit{ID: fmt.Sprint(i % (maxExits + 1)), Code: i})
 	}
 	if got := e.Find(fmt.Sprint(maxExits - 2)); len(e.All()) != maxExits || got == nil || got.Code != 2*maxExits-1 {
-		t.Errorf("%d are kept; the last is %+v", len(e.All()), got)
+		t.Errorf("%d exits retained; most recent is %+v", len(e.All()), got)
 	}
 	if got := e.Find("nobody"); got != nil {
 		t.Errorf("got %+v", got)

@@ -16,61 +16,61 @@ import (
 	"github.com/argon-cluster/argon/internal/host/nofollow"
 )
 
-// Options are what Processes are made with.
+// Options configures Processes.
 type Options struct {
-	// Thread is what they are started from: they end with it.
+	// Thread is the thread that forks the processes. They die when it exits.
 	Thread *Thread
-	// Tree has a control group for each; where it is not usable, there are process
-	// groups.
+	// Tree provides a cgroup for each process. If it is not usable, process groups are used
+	// instead.
 	Tree *cgroup.Tree
-	// Env is their environment.
+	// Env is the environment of every process.
 	Env []string
-	// Allowed returns why nothing may run now. It is asked before a start, and again
-	// once the process is there: none may outlive it.
+	// Allowed returns an error if no process may run at the moment. It is called before a start and
+	// again once the process exists, so that no process outlives its permission to run.
 	Allowed func() error
-	// File returns a copy of what Process.Files names; nil if there is none.
+	// File returns a duplicate of the descriptor named in Process.Files, or nil if there is none.
 	File func(name string) *os.File
-	// Ended is told of each that has ended, with all that it had started.
+	// OnExit is called after a process and all its descendants have exited.
 	Ended func(Exit)
 	Log   *slog.Logger
 }
 
-// Processes are children of this process. Safe for concurrent use.
+// Processes manages children of this process. It is safe for concurrent use.
 type Processes struct {
 	opts Options
 	wg   sync.WaitGroup
 
 	mu     sync.Mutex
-	closed bool // no more starts
+	closed bool // set by Close; rejects further starts
 	byID   map[string]*process
 	exits  Exits
 }
 
-// process is one with what it has started; without a pid it is being started, or
-// has ended and the rest is being ended.
+// process tracks a child and its descendants. pid is 0 while the child is starting, and after it
+// has exited while its descendants are being killed.
 type process struct {
 	pid  int
 	gone chan struct{}
-	// group is nil where there are no control groups.
+	// group is nil if cgroups are unavailable.
 	group *cgroup.Group
-	// releasing is under way while its devices are taken away: the next one of this id has
-	// the same.
+	// releasing tracks the release of the process's devices. It must finish before the ID is
+	// reused, because the next process has the same device owner tag.
 	releasing sync.WaitGroup
-	// doomed: it was to be killed while it was being started.
+	// killRequested is set if Kill was called while the process was starting.
 	doomed bool
 }
 
-// New makes Processes, none yet.
+// New returns an empty Processes.
 func New(o Options) *Processes { return &Processes{opts: o, byID: map[string]*process{}} }
 
-// Reserve makes a place for a process, if it may be started: start does so. From then
-// on it can be killed.
+// Reserve claims id if a process may be started, and returns the function that starts it. Kill
+// takes effect from the time of the reservation.
 func (s *Processes) Reserve(id string) (start func(Process) (pid int, err error), err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
 	case id == "":
-		return nil, errors.New("a process needs an id")
+		return nil, errors.New("process ID is required")
 	case s.byID[id] != nil:
 		return nil, ErrExists
 	}
@@ -82,15 +82,15 @@ func (s *Processes) Reserve(id string) (start func(Process) (pid int, err error)
 	return func(p Process) (int, error) { return s.start(p, one) }, nil
 }
 
-// allowed returns why nothing may run now. The caller holds mu.
+// allowed returns an error if no process may run at the moment. The caller must hold s.mu.
 func (s *Processes) allowed() error {
 	if s.closed {
-		return errors.New("no more processes are started")
+		return errors.New("shutting down; not starting new processes")
 	}
 	return s.opts.Allowed()
 }
 
-// start runs a process in the place that was reserved for it.
+// start runs a process under its reserved ID.
 func (s *Processes) start(p Process, one *process) (pid int, err error) {
 	cmd, err := s.spawn(p, one)
 	s.mu.Lock()
@@ -98,13 +98,13 @@ func (s *Processes) start(p Process, one *process) (pid int, err error) {
 	if err != nil {
 		delete(s.byID, p.ID)
 		close(one.gone)
-		return 0, fmt.Errorf("starting %s: %w", p.ID, err)
+		return 0, fmt.Errorf("start %s: %w", p.ID, err)
 	}
 	one.pid = cmd.Process.Pid
 	s.wg.Go(func() { s.wait(p.ID, one, cmd) })
 	err = s.allowed()
 	if one.doomed {
-		err = fmt.Errorf("%s was killed while it was being started", p.ID)
+		err = fmt.Errorf("%s was killed while starting", p.ID)
 	}
 	if err != nil {
 		s.signal(p.ID, one)
@@ -113,11 +113,11 @@ func (s *Processes) start(p Process, one *process) (pid int, err error) {
 	return one.pid, nil
 }
 
-// spawn starts a process in a control group of its own.
+// spawn starts a process in its own cgroup.
 func (s *Processes) spawn(p Process, one *process) (_ *exec.Cmd, err error) {
 	log, err := nofollow.OpenFile(p.LogPath, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
 	if err != nil {
-		return nil, fmt.Errorf("opening its log: %w", err)
+		return nil, fmt.Errorf("open log file: %w", err)
 	}
 	defer log.Close()
 	cmd := exec.Command(p.Path, p.Args...)
@@ -133,7 +133,7 @@ func (s *Processes) spawn(p Process, one *process) (_ *exec.Cmd, err error) {
 	for _, name := range p.Files {
 		f := s.opts.File(name)
 		if f == nil {
-			return nil, fmt.Errorf("nothing is kept as %q", name)
+			return nil, fmt.Errorf("no stored file descriptor %q", name)
 		}
 		defer f.Close()
 		cmd.ExtraFiles = append(cmd.ExtraFiles, f)
@@ -155,7 +155,7 @@ func (s *Processes) spawn(p Process, one *process) (_ *exec.Cmd, err error) {
 	return cmd, nil
 }
 
-// group makes a process's control group; nil where there are none.
+// group creates a process's cgroup. It returns nil if cgroups are unavailable.
 func (s *Processes) group(p Process) (*cgroup.Group, error) {
 	if !s.opts.Tree.Usable() {
 		return nil, nil
@@ -170,9 +170,9 @@ func (s *Processes) group(p Process) (*cgroup.Group, error) {
 	return group, nil
 }
 
-// wait reaps a process and ends what it left. Its pid may be another's once Wait has
-// returned, so that must not overlap with a signal: first it is only seen to have
-// ended.
+// wait reaps a process and kills its remaining descendants. The PID can be reused as soon as it is
+// reaped, so reaping must not race with a signal. wait therefore first waits for the exit without
+// reaping, and then reaps under s.mu.
 func (s *Processes) wait(id string, one *process, cmd *exec.Cmd) {
 	for {
 		err := unix.Waitid(unix.P_PID, one.pid, nil, unix.WEXITED|unix.WNOWAIT, nil)
@@ -183,12 +183,12 @@ func (s *Processes) wait(id string, one *process, cmd *exec.Cmd) {
 	s.mu.Lock()
 	pid := one.pid
 	one.pid = 0
-	_ = cmd.Wait() // what it says is in the state, too
+	_ = cmd.Wait() // The result is also in cmd.ProcessState.
 	s.mu.Unlock()
-	// What it has started ends with it: only then may it run again.
+	// The descendants must be gone before the ID can be reused.
 	if one.group != nil {
 		if err := one.group.End(); err != nil {
-			s.opts.Log.Error("what a process has started can't be ended", "id", id, "err", err)
+			s.opts.Log.Error("failed to kill descendants of process", "id", id, "err", err)
 		}
 	}
 	one.releasing.Wait()
@@ -197,12 +197,12 @@ func (s *Processes) wait(id string, one *process, cmd *exec.Cmd) {
 	delete(s.byID, id)
 	s.exits.Add(exit)
 	s.mu.Unlock()
-	s.opts.Log.Info("a process has ended", "id", id, "pid", pid, "how", exit.How)
+	s.opts.Log.Info("process exited", "id", id, "pid", pid, "how", exit.How)
 	close(one.gone)
 	s.opts.Ended(exit)
 }
 
-// Kill ends a process and returns when it is gone. One that is not there is gone.
+// Kill kills a process and waits until it has exited. An unknown ID is not an error.
 func (s *Processes) Kill(ctx context.Context, id string) error {
 	s.mu.Lock()
 	one := s.byID[id]
@@ -221,12 +221,12 @@ func (s *Processes) Kill(ctx context.Context, id string) error {
 	case <-one.gone:
 		return nil
 	case <-ctx.Done():
-		return fmt.Errorf("waiting for the end of %s: %w", id, ctx.Err())
+		return fmt.Errorf("wait for %s to exit: %w", id, ctx.Err())
 	}
 }
 
-// KillAll begins to end all, and says how many there were. All groups are killed at
-// once first: a thousand processes must not end one after the other.
+// KillAll signals all processes without waiting and returns their number. It first kills all
+// cgroups at once, so that a thousand processes do not die one after another.
 func (s *Processes) KillAll() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -234,54 +234,54 @@ func (s *Processes) KillAll() int {
 		return 0
 	}
 	if err := s.opts.Tree.KillAll(); err != nil {
-		s.opts.Log.Error("the control groups can't be killed", "err", err)
+		s.opts.Log.Error("failed to kill cgroups", "err", err)
 	}
 	for id, one := range s.byID {
-		if one.pid != 0 { // else start finds out itself
+		if one.pid != 0 { // Otherwise start notices and kills it.
 			s.signal(id, one)
 		}
 	}
 	return len(s.byID)
 }
 
-// signal kills a process and what it has started: all of its control group, and,
-// where there is none or it fails, its process group. Its pid is its own until it
-// was waited for, which the caller excludes by holding mu.
+// signal kills a process and its descendants. It kills the cgroup, and also the process group in
+// case there is no cgroup or that fails. The caller must hold s.mu, which prevents the PID from
+// being reaped and reused.
 func (s *Processes) signal(id string, one *process) {
 	if one.group != nil {
 		if err := one.group.Kill(); err != nil {
-			s.opts.Log.Error("a control group can't be killed", "id", id, "err", err)
+			s.opts.Log.Error("failed to kill cgroup", "id", id, "err", err)
 		}
-		// The caller holds mu, and the kernel may take its time.
+		// Release in the background, because it can be slow and the caller holds s.mu.
 		one.releasing.Go(func() {
 			if err := one.group.Release(); err != nil {
-				s.opts.Log.Error("a killed process's devices can't be taken away", "id", id, "err", err)
+				s.opts.Log.Error("failed to release devices of killed process", "id", id, "err", err)
 			}
 		})
 	}
 	if err := unix.Kill(-one.pid, unix.SIGKILL); err != nil && !errors.Is(err, unix.ESRCH) {
-		s.opts.Log.Error("a process can't be killed", "id", id, "pid", one.pid, "err", err)
+		s.opts.Log.Error("failed to kill process", "id", id, "pid", one.pid, "err", err)
 	}
 }
 
-// Limit changes the limits of processors of a process that runs.
+// Limit changes the CPU limits of a running process.
 func (s *Processes) Limit(id string, l cgroup.Limits) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	one := s.byID[id]
 	if one == nil || one.pid == 0 {
-		return fmt.Errorf("%s does not run", id)
+		return fmt.Errorf("%s is not running", id)
 	}
 	if can, _ := s.opts.Tree.Limits(); !can {
 		if l == (cgroup.Limits{}) {
 			return nil
 		}
-		return fmt.Errorf("%w: it has %s", ErrCannotLimit, s.opts.Tree.Describe())
+		return fmt.Errorf("%w: it uses %s", ErrCannotLimit, s.opts.Tree.Describe())
 	}
 	return one.group.SetProcessors(l)
 }
 
-// List names those that run.
+// List returns the running processes.
 func (s *Processes) List() []Running {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -294,7 +294,8 @@ func (s *Processes) List() []Running {
 	return list
 }
 
-// Done is closed when one is gone, or is not there.
+// Done returns a channel that is closed when the process has exited. For an unknown ID it is
+// already closed.
 func (s *Processes) Done(id string) <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -306,21 +307,21 @@ func (s *Processes) Done(id string) <-chan struct{} {
 	return gone
 }
 
-// Exits are how the last ones have ended.
+// Exits returns the most recent exits.
 func (s *Processes) Exits() []Exit {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.exits.All()
 }
 
-// Empty reports whether nothing is there, not even what is about to start.
+// Empty reports whether there are no processes and no reservations.
 func (s *Processes) Empty() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return len(s.byID) == 0
 }
 
-// Close ends all for good and waits until they are gone.
+// Close prevents further starts, kills all processes and waits until they have exited.
 func (s *Processes) Close() {
 	s.mu.Lock()
 	s.closed = true

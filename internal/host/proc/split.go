@@ -7,8 +7,8 @@ import (
 	"github.com/argon-cluster/argon/internal/host/cgroup"
 )
 
-// Split divides what a runner runs among two that don't know of each other: one has the
-// processes whose ids begin with prefix, which it does not see, and the other has the rest.
+// Split partitions r into two isolated runners. The first owns the processes whose IDs start with
+// prefix, which it adds and strips transparently. The second owns the rest.
 func Split(r Runner, prefix string) (with, without Runner) {
 	return part{r, prefix}, rest{r, prefix}
 }

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// all is a runner that has some run.
+// fakeRunner is a Runner that only records process IDs.
 type all struct {
 	Runner
 	ids []string
@@ -32,7 +32,7 @@ func (a *all) Kill(_ context.Context, id string) error {
 
 func (a *all) Exit(id string) *Exit { return &Exit{ID: id, Code: 3} }
 
-// Two who share a runner see, end and start their own only.
+// Each half of a split runner starts, lists and kills only its own processes.
 func TestSplit(t *testing.T) {
 	shared := &all{}
 	apps, machines := Split(shared, "app-")
@@ -42,20 +42,20 @@ func TestSplit(t *testing.T) {
 		}
 	}
 	if !slices.Equal(shared.ids, []string{"app-a", "a"}) {
-		t.Errorf("there are %q", shared.ids)
+		t.Errorf("IDs = %q", shared.ids)
 	}
 	for i, r := range []Runner{apps, machines} {
 		if got, err := r.List(t.Context()); err != nil || !slices.Equal(got, []Running{{ID: "a", PID: i + 1}}) {
-			t.Errorf("one sees %v, %v", got, err)
+			t.Errorf("List() = %v, %v", got, err)
 		}
 		if got := r.Exit("a"); got.ID != "a" || got.Code != 3 {
-			t.Errorf("one's exit is %+v", got)
+			t.Errorf("Exit() = %+v", got)
 		}
 	}
 	if err := apps.Kill(t.Context(), "a"); err != nil {
 		t.Fatal(err)
 	}
 	if !slices.Equal(shared.ids, []string{"a"}) {
-		t.Errorf("there are %q", shared.ids)
+		t.Errorf("IDs after Kill = %q", shared.ids)
 	}
 }

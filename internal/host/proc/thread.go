@@ -2,16 +2,15 @@ package proc
 
 import "runtime"
 
-// Thread is one thread of the operating system that all children are started
-// from. To the kernel a child's parent is the thread that forked it: with
-// PR_SET_PDEATHSIG a child dies when that thread ends, and Go ends threads when
-// it likes, unless one is locked.
+// Thread is a dedicated OS thread from which all children are forked. The kernel treats the forking
+// thread as the parent, so PR_SET_PDEATHSIG kills a child when that thread exits. The Go runtime
+// may end any thread that is not locked.
 type Thread struct {
 	work chan func()
 	done chan struct{}
 }
 
-// NewThread makes one.
+// NewThread starts a Thread.
 func NewThread() *Thread {
 	t := &Thread{work: make(chan func()), done: make(chan struct{})}
 	go func() {
@@ -31,7 +30,7 @@ func (t *Thread) Do(f func() error) error {
 	return <-result
 }
 
-// Close ends the thread, and with it every child that still runs.
+// Close ends the thread, which kills every child that is still running.
 func (t *Thread) Close() {
 	close(t.work)
 	<-t.done

@@ -1,4 +1,4 @@
-// Package signals reads the names of signals, as images and people write them.
+// Package signals parses signal names as they appear in images and user input.
 package signals
 
 import (
@@ -9,7 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Number is that of SIGTERM, TERM, 15 or RTMIN+3. Empty is SIGTERM.
+// Number parses a signal given as, for example, SIGTERM, TERM, 15 or RTMIN+3. An empty name means
+// SIGTERM.
 func Number(name string) (unix.Signal, error) {
 	if name == "" {
 		return unix.SIGTERM, nil
@@ -21,7 +22,7 @@ func Number(name string) (unix.Signal, error) {
 	if n := unix.SignalNum("SIG" + strings.TrimPrefix(upper, "SIG")); n != 0 {
 		return n, nil
 	}
-	// The names of real-time signals are counted from either end.
+	// Real-time signals are named by their offset from either end of the range.
 	from, rest := 34, strings.TrimPrefix(upper, "SIG")
 	switch {
 	case strings.HasPrefix(rest, "RTMIN"):
@@ -35,11 +36,11 @@ func Number(name string) (unix.Signal, error) {
 	if rest != "" {
 		var err error
 		if offset, err = strconv.Atoi(rest); err != nil {
-			return 0, fmt.Errorf("there is no signal %q", name)
+			return 0, fmt.Errorf("unknown signal %q", name)
 		}
 	}
 	if n := from + offset; n >= 34 && n <= 64 {
 		return unix.Signal(n), nil
 	}
-	return 0, fmt.Errorf("there is no signal %q", name)
+	return 0, fmt.Errorf("unknown signal %q", name)
 }

@@ -8,24 +8,24 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// alarm rings at an instant of CLOCK_BOOTTIME. Go's own timers stand still
-// while the host sleeps, so that they would ring too late after that; this one
-// rings at once when the host wakes.
+// alarm is a timer that fires at an absolute CLOCK_BOOTTIME time. Go's timers pause while the host
+// is suspended and would fire late. An alarm that expired during suspend fires as soon as the host
+// resumes.
 type alarm struct{ file *os.File }
 
 func newAlarm() (*alarm, error) {
 	fd, err := unix.TimerfdCreate(unix.CLOCK_BOOTTIME, unix.TFD_CLOEXEC|unix.TFD_NONBLOCK)
 	if err != nil {
-		return nil, fmt.Errorf("making a timer: %w", err)
+		return nil, fmt.Errorf("create timerfd: %w", err)
 	}
 	return &alarm{os.NewFile(uintptr(fd), "timerfd")}, nil
 }
 
-// set moves it.
+// set reschedules the alarm.
 func (a *alarm) set(at time.Duration) error {
 	conn, err := a.file.SyscallConn()
 	if err != nil {
-		return fmt.Errorf("setting a timer: %w", err)
+		return fmt.Errorf("set timerfd: %w", err)
 	}
 	spec := unix.ItimerSpec{Value: unix.NsecToTimespec(at.Nanoseconds())}
 	var serr error
@@ -35,12 +35,12 @@ func (a *alarm) set(at time.Duration) error {
 		serr = err
 	}
 	if serr != nil {
-		return fmt.Errorf("setting a timer: %w", serr)
+		return fmt.Errorf("set timerfd: %w", serr)
 	}
 	return nil
 }
 
-// wait returns when it has rung, or was closed.
+// wait blocks until the alarm fires or is closed.
 func (a *alarm) wait() error {
 	var expirations [8]byte
 	_, err := a.file.Read(expirations[:])

@@ -20,16 +20,17 @@ import (
 	"github.com/argon-cluster/argon/internal/host/proc"
 )
 
-// ErrNoGuard: this process was not started by a guard, or its guard is gone.
-var ErrNoGuard = errors.New("there is no guard")
+// ErrNoSupervisor is returned when this process was not started by a supervisor or its supervisor
+// has exited.
+var ErrNoGuard = errors.New("no supervisor")
 
-// Client is the daemon's end of the connection. It keeps the deadline, too, and
-// ends the guests itself when the guard hangs. Safe for concurrent use.
+// Client is the daemon's end of the connection. It also tracks the deadline and kills the guests
+// itself if the supervisor hangs. It is safe for concurrent use.
 type Client struct {
 	nc      *net.UnixConn
 	reading sync.WaitGroup
-	fence   *fence // nil: there are no control groups
-	ring    *alarm // the fence's
+	fence   *fence // nil if cgroups are unavailable
+	ring    *alarm // drives fence
 	knows   []string
 	kept    fdStore
 
@@ -38,20 +39,20 @@ type Client struct {
 	mu      sync.Mutex
 	seq     uint64
 	waiting map[uint64]chan answer
-	// running has a channel for each guest that is known to run, closed at
-	// its end.
+	// running holds a channel for each guest that is known to be running. The channel is closed
+	// when the guest exits.
 	running map[string]chan struct{}
 	exits   proc.Exits
 	lost    chan struct{}
 }
 
-// Connect takes up the connection that this process was started with.
+// Connect opens the connection that this process inherited from the supervisor.
 func Connect(ctx context.Context) (*Client, error) {
 	fd, err := strconv.Atoi(os.Getenv(fdName))
 	if err != nil {
 		return nil, fmt.Errorf("%s is not set: %w", fdName, ErrNoGuard)
 	}
-	// Neither of them is for what this process starts.
+	// Child processes must inherit neither the variable nor the descriptor.
 	_ = os.Unsetenv(fdName)
 	unix.CloseOnExec(fd)
 	nc, err := connOf(fd)
@@ -65,7 +66,7 @@ func Connect(ctx context.Context) (*Client, error) {
 	if err != nil {
 		return nil, errors.Join(err, c.Close())
 	}
-	// What runs from before.
+	// Learn which guests are already running.
 	_, err = c.List(ctx)
 	if err == nil {
 		err = c.learnExits(ctx)
@@ -85,7 +86,7 @@ func newClient(nc *net.UnixConn) *Client {
 	return c
 }
 
-// raiseFence makes this process watch the deadline as well.
+// startFence makes this process enforce the deadline too.
 func (c *Client) raiseFence(ctx context.Context) error {
 	about, err := c.About(ctx)
 	if err != nil {
@@ -93,14 +94,14 @@ func (c *Client) raiseFence(ctx context.Context) error {
 	}
 	groups := cgroup.Join(about.Groups)
 	if !groups.Usable() {
-		return nil // only a parent may kill by number
+		return nil // Only the parent can safely kill by PID.
 	}
 	ring, err := newAlarm()
 	if err != nil {
 		return err
 	}
 	c.ring, c.fence = ring, &fence{now: boottime.Now, alarm: ring, after: fenceAfter, kill: func() {
-		_ = groups.KillAll() // that it fails is for the guard to tell, and the watchdog to end
+		_ = groups.KillAll() // On failure, the supervisor reports the error and the watchdog is the fallback.
 	}}
 	c.reading.Go(func() {
 		for ring.wait() == nil {
@@ -110,10 +111,11 @@ func (c *Client) raiseFence(ctx context.Context) error {
 	return nil
 }
 
-// Lost is closed when the guard is gone: nobody would end the guests.
+// Lost returns a channel that is closed when the supervisor is gone, and with it the guarantee that
+// guests are fenced.
 func (c *Client) Lost() <-chan struct{} { return c.lost }
 
-// Close ends the connection.
+// Close closes the connection.
 func (c *Client) Close() error {
 	err := c.nc.Close()
 	if c.fence != nil {
@@ -124,15 +126,15 @@ func (c *Client) Close() error {
 	return err
 }
 
-// Ready says that the daemon has started: from now on it is started again
-// whenever it ends.
+// Ready notifies the supervisor that the daemon has started. From then on, the daemon is restarted
+// whenever it exits.
 func (c *Client) Ready(ctx context.Context) error {
 	_, err := c.call(ctx, request{Op: opReady})
 	return err
 }
 
-// Status tells the service manager in one line what the server does, or waits for.
-// serving: it has started.
+// Status sends a one-line status to the service manager. serving indicates that startup is
+// complete.
 func (c *Client) Status(ctx context.Context, serving bool, text string) error {
 	if !c.Knows("status") {
 		return nil
@@ -141,8 +143,8 @@ func (c *Client) Status(ctx context.Context, serving bool, text string) error {
 	return err
 }
 
-// SetDeadline says until when, by CLOCK_BOOTTIME, guests may run. It never
-// moves back.
+// SetDeadline sets the CLOCK_BOOTTIME time until which guests may run. It never moves the deadline
+// earlier.
 func (c *Client) SetDeadline(ctx context.Context, until time.Duration) error {
 	if c.fence != nil {
 		if err := c.fence.extend(until); err != nil {
@@ -153,8 +155,8 @@ func (c *Client) SetDeadline(ctx context.Context, until time.Duration) error {
 	return err
 }
 
-// LimitDeadline moves the deadline back if it is later. A guard that can't do that
-// never had a reason for a later one.
+// LimitDeadline lowers the deadline to until if it is currently later. A supervisor that does not
+// support this is never given a deadline that would need lowering.
 func (c *Client) LimitDeadline(ctx context.Context, until time.Duration) error {
 	if c.fence != nil {
 		if err := c.fence.lower(until); err != nil {
@@ -168,12 +170,12 @@ func (c *Client) LimitDeadline(ctx context.Context, until time.Duration) error {
 	return err
 }
 
-// Start implements runtime.Runner. ErrDeadline when no guest may run.
+// Start implements proc.Runner. It returns ErrDeadline if no guest may run.
 func (c *Client) Start(ctx context.Context, p proc.Process) (pid int, err error) {
 	if len(p.Files)+len(p.Namespaces) > 0 && !c.Knows("parts") {
 		return 0, fmt.Errorf("guest %s: files and namespaces: %w", p.ID, ErrOlder)
 	}
-	// Known before it runs, or its end could come first.
+	// Track the guest before starting it, or its exit notification could arrive first.
 	gone := c.known(p.ID)
 	a, err := c.call(ctx, request{Op: opStart, Process: &p})
 	if err != nil {
@@ -185,13 +187,13 @@ func (c *Client) Start(ctx context.Context, p proc.Process) (pid int, err error)
 	return a.PID, nil
 }
 
-// Kill implements runtime.Runner.
+// Kill implements proc.Runner.
 func (c *Client) Kill(ctx context.Context, id string) error {
 	_, err := c.call(ctx, request{Op: opKill, ID: id})
 	return err
 }
 
-// Limit implements runtime.Runner.
+// Limit implements proc.Runner.
 func (c *Client) Limit(ctx context.Context, id string, l cgroup.Limits) error {
 	var err error
 	switch {
@@ -201,12 +203,12 @@ func (c *Client) Limit(ctx context.Context, id string, l cgroup.Limits) error {
 		err = fmt.Errorf("%w: %w", proc.ErrCannotLimit, ErrOlder)
 	}
 	if err != nil {
-		return fmt.Errorf("limiting guest %s: %w", id, err)
+		return fmt.Errorf("set limits of guest %s: %w", id, err)
 	}
 	return nil
 }
 
-// About is what the guard has to end and to limit guests with.
+// About returns the supervisor's mechanisms for killing and limiting guests.
 func (c *Client) About(ctx context.Context) (About, error) {
 	if !c.Knows("about") {
 		return About{Text: "process groups, no limits: " + ErrOlder.Error()}, nil
@@ -216,13 +218,13 @@ func (c *Client) About(ctx context.Context) (About, error) {
 		return About{}, err
 	}
 	if a.About == nil {
-		return About{}, errors.New("asking the guard: an empty answer")
+		return About{}, errors.New("supervisor request: empty response")
 	}
 	return *a.About, nil
 }
 
-// Keep has a file kept by the guard under a name, such as a socket that clients
-// connect to while no daemon runs. The next daemon has it, too.
+// Keep stores a file in the supervisor's fd store under name, so that the next daemon inherits it.
+// An example is a socket that must accept connections while no daemon is running.
 func (c *Client) Keep(ctx context.Context, name string, f *os.File) error {
 	err := ErrOlder
 	if c.Knows("keep") {
@@ -232,16 +234,16 @@ func (c *Client) Keep(ctx context.Context, name string, f *os.File) error {
 		err = c.kept.keepCopy(name, f)
 	}
 	if err != nil {
-		return fmt.Errorf("having %s kept: %w", name, err)
+		return fmt.Errorf("store file descriptor %s: %w", name, err)
 	}
 	return nil
 }
 
-// Kept is a copy of what is kept under a name; nil if nothing is. The caller
-// closes it.
+// Kept returns a duplicate of the file stored under name, or nil if there is none. The caller must
+// close it.
 func (c *Client) Kept(name string) *os.File { return c.kept.take(name) }
 
-// Drop ends the keeping.
+// Drop removes a file from the fd store.
 func (c *Client) Drop(ctx context.Context, name string) error {
 	if !c.Knows("keep") {
 		return nil
@@ -251,14 +253,14 @@ func (c *Client) Drop(ctx context.Context, name string) error {
 	return err
 }
 
-// takeKept takes up what earlier daemons had kept.
+// inheritFiles adopts the files that earlier daemons stored.
 func (c *Client) takeKept(names string) error {
 	if names == "" {
 		return nil
 	}
 	var list []string
 	if err := json.Unmarshal([]byte(names), &list); err != nil {
-		return fmt.Errorf("taking up what the guard has kept: %w", err)
+		return fmt.Errorf("parse names of stored file descriptors: %w", err)
 	}
 	for i, name := range list {
 		fd := childFD + 1 + i
@@ -270,11 +272,11 @@ func (c *Client) takeKept(names string) error {
 	return nil
 }
 
-// Knows reports whether the guard, which may be older than this program,
-// understands something that guards did not always.
+// Supports reports whether the supervisor, which may be older than the daemon, supports an optional
+// feature.
 func (c *Client) Knows(what string) bool { return slices.Contains(c.knows, what) }
 
-// List implements runtime.Runner.
+// List implements proc.Runner.
 func (c *Client) List(ctx context.Context) ([]proc.Running, error) {
 	a, err := c.call(ctx, request{Op: opList})
 	if err != nil {
@@ -286,7 +288,7 @@ func (c *Client) List(ctx context.Context) ([]proc.Running, error) {
 	return a.Guests, nil
 }
 
-// learnExits asks how those have ended that did while no daemon ran.
+// loadExits fetches the exits that occurred while no daemon was running.
 func (c *Client) learnExits(ctx context.Context) error {
 	if !c.Knows("exit") {
 		return nil
@@ -300,14 +302,14 @@ func (c *Client) learnExits(ctx context.Context) error {
 	return err
 }
 
-// Exit implements runtime.Runner.
+// Exit implements proc.Runner.
 func (c *Client) Exit(id string) *proc.Exit {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.exits.Find(id)
 }
 
-// Done implements runtime.Runner.
+// Done implements proc.Runner.
 func (c *Client) Done(id string) <-chan struct{} {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -351,33 +353,33 @@ func (c *Client) call(ctx context.Context, r request) (answer, error) {
 	}()
 	line, err := json.Marshal(r)
 	if err != nil {
-		return answer{}, fmt.Errorf("asking the guard: %w", err)
+		return answer{}, fmt.Errorf("encode supervisor request: %w", err)
 	}
 	if len(line) >= maxLine {
-		return answer{}, fmt.Errorf("asking the guard: %d bytes are too many", len(line))
+		return answer{}, fmt.Errorf("supervisor request is too large (%d bytes)", len(line))
 	}
 	c.sending.Lock()
 	err = writeMessage(c.nc, append(line, '\n'), r.file)
 	c.sending.Unlock()
 	if err != nil {
-		return answer{}, fmt.Errorf("asking the guard: %w: %w", ErrNoGuard, err)
+		return answer{}, fmt.Errorf("send supervisor request: %w: %w", ErrNoGuard, err)
 	}
 	select {
 	case a := <-reply:
 		return a, a.err()
 	case <-c.lost:
 		select {
-		case a := <-reply: // its last word
+		case a := <-reply: // The response arrived just before the connection closed.
 			return a, a.err()
 		default:
 			return answer{}, ErrNoGuard
 		}
 	case <-ctx.Done():
-		return answer{}, fmt.Errorf("asking the guard: %w", ctx.Err())
+		return answer{}, fmt.Errorf("wait for supervisor response: %w", ctx.Err())
 	}
 }
 
-// read takes answers and news until the connection ends.
+// read dispatches responses and exit notifications until the connection closes.
 func (c *Client) read() {
 	defer close(c.lost)
 	in := lines(c.nc)

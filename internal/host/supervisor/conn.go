@@ -9,24 +9,22 @@ import (
 	"time"
 )
 
-// conn is the guard's end of the connection to one daemon.
+// conn is the supervisor's end of the connection to one daemon.
 type conn struct {
 	nc      *net.UnixConn
 	guests  *guests
 	fdStore *fdStore
-	// ready is called when the daemon says that it has started.
+	// ready is called when the daemon reports that it has started.
 	ready   func()
 	manager manager
 
 	sending sync.Mutex
 }
 
-// writeTimeout bounds how long a daemon that hangs may hold up the guard's
-// answers; whoever sends them waits for nothing else.
+// writeTimeout bounds how long a hung daemon can block a response. Senders block on nothing else.
 const writeTimeout = time.Second
 
-// serve carries out the daemon's requests until the connection ends. Anything
-// that is no request ends it.
+// serve handles the daemon's requests until the connection closes. An invalid request closes it.
 func (c *conn) serve(ctx context.Context) error {
 	var jobs sync.WaitGroup
 	defer jobs.Wait()
@@ -45,17 +43,17 @@ func (c *conn) serve(ctx context.Context) error {
 			return err
 		}
 		do := c.begin(ctx, r)
-		// A kill waits for the guest's end; a renewal must not wait for that.
+		// A kill waits for the guest to exit, which must not delay a renewal.
 		jobs.Go(do)
 	}
 	if err := in.Err(); err != nil {
-		return fmt.Errorf("reading the daemon's requests: %w", err)
+		return fmt.Errorf("read daemon request: %w", err)
 	}
 	return nil
 }
 
-// begin does what must be done before the next request is read, and returns the
-// rest: a kill that follows a start must find that guest.
+// begin performs the part of a request that must precede the next request, and returns a function
+// for the rest. This ensures that a kill that follows a start finds the guest.
 func (c *conn) begin(ctx context.Context, r request) (rest func()) {
 	if r.Op != opStart {
 		return func() { c.handle(ctx, r) }
@@ -96,8 +94,7 @@ func (c *conn) handle(ctx context.Context, r request) {
 	case opDrop:
 		c.fdStore.drop(r.ID)
 	case opList:
-		// The news that a guest has ended must come after every list that
-		// has it.
+		// A guest's exit notification must follow every list that includes the guest.
 		c.sending.Lock()
 		defer c.sending.Unlock()
 		a.Guests = c.guests.List()
@@ -108,15 +105,15 @@ func (c *conn) handle(ctx context.Context, r request) {
 	c.send(a)
 }
 
-// send sends one line.
+// send writes one response.
 func (c *conn) send(a answer) {
 	c.sending.Lock()
 	defer c.sending.Unlock()
 	c.write(a)
 }
 
-// write is send for whoever holds the lock. If the daemon does not take it, the
-// connection is over, and with it the daemon.
+// write is like send but requires the caller to hold c.sendMu. If the daemon does not accept the
+// response, the connection is closed, which ends the daemon.
 func (c *conn) write(a answer) {
 	line, err := json.Marshal(a)
 	if err == nil {

@@ -1,27 +1,26 @@
-// Package supervisor is the small parent process of a server's daemon and of its
-// guests. It outlives the daemon, starts it again when it ends, and ends the
-// guests when the server's lease does, whatever state the daemon is in.
+// Package supervisor implements the small parent process of a server's daemon and guests. The
+// supervisor outlives the daemon, restarts it when it exits, and kills the guests when the server's
+// lease expires, whatever state the daemon is in.
 //
-// What lives here: both ends of the connection between guard and daemon, and until
-// when guests may run. What must not: how processes are run (runtime/), what a guest
-// is (hypervisor/), what a lease is (cluster/): the guard knows processes and an
-// instant, and keeps nothing on disk.
+// The package contains both ends of the connection between supervisor and daemon, and enforces the
+// deadline until which guests may run. Running processes belongs to package proc, guests to
+// hypervisor and leases to cluster. The supervisor knows only processes and a deadline, and stores
+// nothing on disk.
 //
-// The daemon tells the guard at each renewal of the lease until when guests may
-// run. When that instant has passed and no later one came, the guard kills them
-// all: by their control groups, so that what they forked and what is stopped goes
-// with them, and by their process groups where there are no control groups. If
-// the guard itself ends, the kernel kills daemon and guests (PR_SET_PDEATHSIG): a
-// guest that nobody would end in time must not run. If it hangs, the daemon kills
-// them (fence.go); if neither can, the host's watchdog does (watchdog.go).
+// The daemon sends a new deadline at every lease renewal. If the deadline passes without being
+// extended, the supervisor kills all guests. It kills their cgroups, which covers descendants and
+// stopped processes, or their process groups if cgroups are unavailable. If the supervisor itself
+// exits, the kernel kills the daemon and the guests (PR_SET_PDEATHSIG), because a guest must not
+// run unless it can be fenced in time. If the supervisor hangs, the daemon kills the guests
+// (fence.go). If neither can, the host's watchdog does (watchdog.go).
 package supervisor
 
 import "errors"
 
-// Errors that callers decide by.
+// Sentinel errors.
 var (
-	// ErrDeadline: no guest may run now; the server has no lease.
-	ErrDeadline = errors.New("this server has no lease, so no guest may run")
-	// ErrOlder: the guard does not understand this.
-	ErrOlder = errors.New("the guard is older than the daemon: restart the server as a whole to have a new one")
+	// ErrDeadline is returned when no guest may run because the server has no lease.
+	ErrDeadline = errors.New("guests cannot run because this server has no lease")
+	// ErrUnsupported is returned when the supervisor is too old to support a request.
+	ErrOlder = errors.New("the supervisor is older than the daemon; fully restart the server to upgrade it")
 )

@@ -16,26 +16,25 @@ import (
 	"github.com/argon-cluster/argon/internal/host/fdpass"
 )
 
-// fdStore keeps files by their names, for daemons to come. Safe for concurrent
-// use.
+// fdStore holds named files for future daemons. It is safe for concurrent use.
 type fdStore struct {
 	mu    sync.Mutex
 	files map[string]*os.File
 }
 
-// maxKept bounds how many: each is a descriptor of every daemon.
+// maxStoredFiles limits the store's size, because every daemon inherits each file as a descriptor.
 const maxKept = 4096
 
-// keep takes a file, which it owns from then on.
+// put stores f and takes ownership of it.
 func (s *fdStore) keep(name string, f *os.File) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	old := s.files[name]
 	switch {
 	case name == "":
-		return errors.Join(errors.New("what is kept needs a name"), f.Close())
+		return errors.Join(errors.New("stored file descriptor requires a name"), f.Close())
 	case old == nil && len(s.files) >= maxKept:
-		return errors.Join(fmt.Errorf("%d files are kept already", maxKept), f.Close())
+		return errors.Join(fmt.Errorf("fd store is full (%d files)", maxKept), f.Close())
 	case old != nil:
 		_ = old.Close()
 	}
@@ -46,7 +45,7 @@ func (s *fdStore) keep(name string, f *os.File) error {
 	return nil
 }
 
-// keepCopy is keep for who goes on using the file.
+// putCopy stores a duplicate of f, so the caller can keep using f.
 func (s *fdStore) keepCopy(name string, f *os.File) error {
 	c, err := duplicate(f)
 	if err != nil {
@@ -55,7 +54,7 @@ func (s *fdStore) keepCopy(name string, f *os.File) error {
 	return s.keep(name, c)
 }
 
-// take is a copy; nil if there is nothing of this name.
+// get returns a duplicate of the named file, or nil if there is none.
 func (s *fdStore) take(name string) *os.File {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -70,8 +69,8 @@ func (s *fdStore) take(name string) *os.File {
 	return c
 }
 
-// duplicate copies a descriptor. It leaves the file's mode alone: File.Fd would
-// make a socket block, for all who have it.
+// duplicate duplicates a descriptor without changing its mode. File.Fd would put a socket into
+// blocking mode for every process that shares it.
 func duplicate(f *os.File) (*os.File, error) {
 	var fd int
 	err := withFD(f, func(old int) (err error) {
@@ -79,7 +78,7 @@ func duplicate(f *os.File) (*os.File, error) {
 		return err
 	})
 	if err != nil {
-		return nil, fmt.Errorf("copying a descriptor: %w", err)
+		return nil, fmt.Errorf("duplicate file descriptor: %w", err)
 	}
 	return os.NewFile(uintptr(fd), f.Name()), nil
 }
@@ -105,7 +104,7 @@ func (s *fdStore) drop(name string) {
 	}
 }
 
-// all lists what is kept: the names, as JSON, and the files in their order.
+// all returns the stored names as a JSON array, and the files in the same order.
 func (s *fdStore) all() (names string, files []*os.File) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -113,7 +112,7 @@ func (s *fdStore) all() (names string, files []*os.File) {
 	for _, name := range list {
 		files = append(files, s.files[name])
 	}
-	encoded, _ := json.Marshal(list) // strings always can be
+	encoded, _ := json.Marshal(list) // Marshaling strings cannot fail.
 	return string(encoded), files
 }
 
@@ -126,14 +125,13 @@ func (s *fdStore) close() {
 	s.files = nil
 }
 
-// fileReader reads a connection and sets aside the descriptors that come with
-// it.
+// fileReader reads from a connection and queues the descriptors received with the data.
 type fileReader struct {
 	conn  *net.UnixConn
 	files []*os.File
 }
 
-// maxBeside bounds how many come with one read, and how many may wait.
+// maxPendingFiles limits both the descriptors received per read and the number queued.
 const maxBeside = 16
 
 func (r *fileReader) Read(p []byte) (int, error) {
@@ -141,17 +139,17 @@ func (r *fileReader) Read(p []byte) (int, error) {
 	r.files = append(r.files, m.Files...)
 	switch {
 	case len(m.Files) > 0 && len(r.files) > maxBeside:
-		err = fmt.Errorf("%d descriptors that no request asks to keep", len(r.files))
+		err = fmt.Errorf("received %d file descriptors without a keep request", len(r.files))
 	case errors.Is(err, io.EOF):
-		err = io.EOF // unwrapped, as readers want it
+		err = io.EOF // io.Reader requires an unwrapped EOF.
 	}
 	return m.N, err
 }
 
-// next is the descriptor that came first.
+// next dequeues the oldest received descriptor.
 func (r *fileReader) next() (*os.File, error) {
 	if len(r.files) == 0 {
-		return nil, errors.New("a request to keep nothing")
+		return nil, errors.New("keep request without a file descriptor")
 	}
 	f := r.files[0]
 	r.files = r.files[1:]
@@ -164,8 +162,7 @@ func (r *fileReader) close() {
 	}
 }
 
-// writeMessage writes all of a message, with a file beside its first byte unless
-// it is nil.
+// writeMessage writes a whole message. If file is not nil, it is attached to the first byte.
 func writeMessage(nc *net.UnixConn, b []byte, beside *os.File) error {
 	n := 0
 	if beside != nil {

@@ -12,23 +12,23 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Whoever connects to a socket that is kept waits for the next daemon; nobody is
-// turned away meanwhile.
+// While no daemon runs, connections to a stored socket wait for the next daemon instead of being
+// refused.
 func TestKeptSocket(t *testing.T) {
 	w := newWorld(t, "")
 	w.must("ready")
 	if got := w.ask("serve s"); !strings.Contains(got, "nothing is kept") {
-		t.Fatalf("before anything is kept: %q", got)
+		t.Fatalf("serve before keep: %q", got)
 	}
 	w.must("keep s")
 	for range 2 {
 		daemon := w.must("pid")
-		w.signal(w.cmd.Process.Pid, unix.SIGSTOP) // no new daemon yet
+		w.signal(w.cmd.Process.Pid, unix.SIGSTOP) // Delay the daemon's restart.
 		w.signal(daemon, unix.SIGKILL)
 		w.gone(daemon)
 		nc, err := net.Dial("unix", filepath.Join(w.dir, "s"))
 		if err != nil {
-			t.Fatalf("while no daemon runs: %v", err)
+			t.Fatalf("dial while no daemon is running: %v", err)
 		}
 		w.signal(w.cmd.Process.Pid, unix.SIGCONT)
 		w.must("serve s")
@@ -40,18 +40,18 @@ func TestKeptSocket(t *testing.T) {
 	}
 	w.must("drop s")
 	if _, err := net.Dial("unix", filepath.Join(w.dir, "s")); err == nil {
-		t.Error("a socket that was dropped still takes connections")
+		t.Error("dropped socket still accepts connections")
 	}
 	daemon := w.must("pid")
 	w.signal(daemon, unix.SIGKILL)
 	w.gone(daemon)
 	if got := w.ask("serve s"); !strings.Contains(got, "nothing is kept") {
-		t.Errorf("after the drop: %q", got)
+		t.Errorf("serve after drop: %q", got)
 	}
 }
 
-// A daemon that crashes before it has read an answer resets its connection; the
-// guard says so, and nothing about how it reads.
+// A daemon that crashes with an unread response resets its connection. The supervisor reports the
+// reset rather than an internal read error.
 func TestConnectionThatIsReset(t *testing.T) {
 	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {

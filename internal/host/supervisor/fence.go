@@ -5,13 +5,13 @@ import (
 	"time"
 )
 
-// fence watches over the deadline. The guard has one, and the daemon another, for a
-// guard that stands still: that one needs no answer of the guard's, as it kills the
-// control groups.
+// fence enforces the deadline. The supervisor has one, and the daemon has a second in case the
+// supervisor hangs. The daemon's fence kills the cgroups directly, so it does not depend on the
+// supervisor.
 type fence struct {
 	now   func() time.Duration
 	alarm setter
-	// after is how long the other one gets to do it first.
+	// after is the grace period that lets the other fence act first.
 	after time.Duration
 	kill  func()
 
@@ -19,22 +19,21 @@ type fence struct {
 	deadline time.Duration
 }
 
-// setter is an alarm, as far as a fence uses it.
+// alarmSetter is the part of alarm that a fence uses.
 type setter interface {
 	set(at time.Duration) error
 }
 
-// fenceAfter is what the guard gets before the daemon does it: less than the margin
-// that every lease has.
+// fenceAfter is how long the daemon waits for the supervisor to act first. It is shorter than the
+// safety margin of every lease.
 const fenceAfter = 50 * time.Millisecond
 
-// extend moves the deadline forward; it never goes back.
+// extend moves the deadline later. It never moves it earlier.
 func (f *fence) extend(until time.Duration) error {
 	return f.move(until, func(old time.Duration) bool { return until > old })
 }
 
-// lower moves the deadline back if it is later: the lease that follows a long one is
-// shorter.
+// lower moves the deadline earlier. It is used when a shorter lease follows a long one.
 func (f *fence) lower(until time.Duration) error {
 	return f.move(until, func(old time.Duration) bool { return until < old })
 }
@@ -49,14 +48,14 @@ func (f *fence) move(until time.Duration, moves func(old time.Duration) bool) er
 	return f.alarm.set(until + f.after)
 }
 
-// passed reports whether nothing may run any more.
+// passed reports whether the deadline and the grace period have passed.
 func (f *fence) passed() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.now() >= f.deadline+f.after
 }
 
-// enforce kills all if the deadline has passed.
+// enforce kills all guests if the deadline has passed.
 func (f *fence) enforce() {
 	if f.passed() {
 		f.kill()

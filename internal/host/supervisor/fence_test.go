@@ -22,20 +22,20 @@ import (
 	"github.com/argon-cluster/argon/internal/host/proc"
 )
 
-// waitForEver makes a child that neither ends nor runs a program: until then
-// this process waits for it in the kernel, in the state D of /proc/PID/stat.
+// blockInKernel vforks a child that neither exits nor execs, which leaves this process blocked in
+// the kernel, in state D in /proc/PID/stat.
 func waitForEver() {
 	_, _, errno := unix.RawSyscall6(unix.SYS_CLONE, unix.CLONE_VFORK|uintptr(unix.SIGCHLD), 0, 0, 0, 0, 0)
 	if errno != 0 {
 		os.Exit(1)
 	}
-	for { // only the child gets here
+	for { // Only the child gets here.
 		_, _, _ = unix.RawSyscall(unix.SYS_PAUSE, 0, 0, 0)
 	}
 }
 
-// noGroups makes a guard see no control groups, and oldGroups only those of
-// version 1.
+// noGroups is an environment setting that hides all cgroups from the supervisor. v1OnlyEnv returns
+// one that hides only cgroup v2.
 const noGroups = mountsName + "=nothing"
 
 func oldGroups(t *testing.T) string {
@@ -53,23 +53,23 @@ func oldGroups(t *testing.T) string {
 	return mountsName + "=" + kept.String()
 }
 
-// eachWay runs a test with every means of ending guests that there is.
+// forEachKillMethod runs test with every mechanism for killing guests.
 func eachWay(t *testing.T, test func(t *testing.T, w *world, groups bool)) {
 	for name, env := range map[string][]string{
-		"control groups": nil, "control groups, version 1": {oldGroups(t)}, "process groups": {noGroups},
+		"cgroups": nil, "cgroup v1": {oldGroups(t)}, "process groups": {noGroups},
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := newWorld(t, "", env...)
-			groups := strings.HasPrefix(w.ask("about"), "control groups")
+			groups := strings.HasPrefix(w.ask("about"), "cgroup v")
 			if want := !strings.HasPrefix(name, "process"); groups != want {
-				t.Skip("not to be had here: ", w.ask("about"))
+				t.Skip("not available on this host: ", w.ask("about"))
 			}
 			test(t, w, groups)
 		})
 	}
 }
 
-// child waits until a process has a child, and returns its number.
+// child waits until a process has a child and returns the child's PID.
 func (w *world) child(of int) (pid int) {
 	w.t.Helper()
 	w.until(fmt.Sprintf("process %d has a child", of), func() bool {
@@ -86,7 +86,7 @@ func (w *world) child(of int) (pid int) {
 	return pid
 }
 
-// Whatever state a guest is in when the lease ends, it goes: all of it.
+// A guest and its descendants are killed when the lease expires, whatever state they are in.
 func TestDeadlineEndsWhatIsHardToEnd(t *testing.T) {
 	t.Run("stopped", func(t *testing.T) {
 		eachWay(t, func(_ *testing.T, w *world, _ bool) {
@@ -98,7 +98,7 @@ func TestDeadlineEndsWhatIsHardToEnd(t *testing.T) {
 	t.Run("forked", func(t *testing.T) {
 		eachWay(t, func(t *testing.T, w *world, groups bool) {
 			if !groups {
-				t.Skip("a session of its own is in no process group of ours")
+				t.Skip("a new session escapes the process group")
 			}
 			w.must("deadline 1h")
 			guest := w.must("run a setsid --fork --wait sh -c read<" + w.fifo("never"))
@@ -106,15 +106,15 @@ func TestDeadlineEndsWhatIsHardToEnd(t *testing.T) {
 			w.must("kill a")
 			w.gone(guest)
 			if alive(forked) {
-				t.Error("the guest is gone, what it has forked is not")
+				t.Error("forked child outlived the guest")
 			}
 		})
 	})
-	t.Run("waits in the kernel", func(t *testing.T) {
+	t.Run("blocked in the kernel", func(t *testing.T) {
 		eachWay(t, func(_ *testing.T, w *world, _ bool) {
 			w.must("deadline 1h")
 			guest := w.must("run a env %s=waits %s", roleName, os.Args[0])
-			w.until("it waits", func() bool {
+			w.until("the guest is blocked in the kernel", func() bool {
 				stats, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", guest))
 				for _, path := range stats {
 					stat, _ := os.ReadFile(path)
@@ -130,7 +130,7 @@ func TestDeadlineEndsWhatIsHardToEnd(t *testing.T) {
 	})
 }
 
-// fifo makes a named pipe that nobody writes to.
+// fifo creates a named pipe that is never written to.
 func (w *world) fifo(name string) string {
 	w.t.Helper()
 	path := filepath.Join(w.dir, name)
@@ -140,11 +140,11 @@ func (w *world) fifo(name string) string {
 	return path
 }
 
-// The guard stands still while the lease ends: the daemon ends the guests.
+// If the supervisor is stalled when the lease expires, the daemon kills the guests.
 func TestGuardHangs(t *testing.T) {
 	eachWay(t, func(t *testing.T, w *world, groups bool) {
 		if !groups {
-			t.Skip("nobody but the parent ends process groups")
+			t.Skip("only the parent can kill process groups")
 		}
 		w.must("ready")
 		guest := w.startFor(2*time.Second, "a")
@@ -155,11 +155,11 @@ func TestGuardHangs(t *testing.T) {
 	})
 }
 
-// The guard is killed while a guest has forked: the next guard ends what the
-// kernel left.
+// If the supervisor is killed after a guest has forked, the next supervisor kills the processes
+// that the kernel left running.
 func TestNextGuardEndsWhatIsLeft(t *testing.T) {
 	w := newWorld(t, "")
-	if !strings.HasPrefix(w.ask("about"), "control groups") {
+	if !strings.HasPrefix(w.ask("about"), "cgroup v") {
 		t.Skip(w.ask("about"))
 	}
 	w.must("deadline 1h")
@@ -171,11 +171,12 @@ func TestNextGuardEndsWhatIsLeft(t *testing.T) {
 	w.run("")
 	w.gone(forked)
 	if got := w.ask("list"); got != "" {
-		t.Errorf("%q runs", got)
+		t.Errorf("still running: %q", got)
 	}
 }
 
-// An operator asks for a new daemon: the old one ends in order, guests run on.
+// On an operator's restart request, the old daemon shuts down gracefully and the guests keep
+// running.
 func TestRestart(t *testing.T) {
 	w := newWorld(t, "")
 	w.must("ready")
@@ -184,15 +185,14 @@ func TestRestart(t *testing.T) {
 	w.signal(w.cmd.Process.Pid, unix.SIGHUP)
 	w.gone(daemon)
 	if got := w.ask("list"); got != fmt.Sprintf("a=%d", guest) {
-		t.Errorf("the new daemon finds %q, want a=%d", got, guest)
+		t.Errorf("new daemon lists %q, want a=%d", got, guest)
 	}
 	if _, err := os.Stat(filepath.Join(w.dir, "stopped")); err != nil {
 		t.Errorf("the daemon was not asked to stop: %v", err)
 	}
 }
 
-// The daemon that follows a restart has a shorter lease than the one that held it
-// over the restart.
+// The new daemon after a restart has a shorter lease than the one that covered the restart.
 func TestDeadlineIsLowered(t *testing.T) {
 	w := newWorld(t, "")
 	w.must("deadline 1h")
@@ -208,7 +208,7 @@ func TestCannotLimit(t *testing.T) {
 	w := newWorld(t, "", noGroups)
 	w.must("deadline 1h")
 	w.must("start a")
-	w.must("limit a 0") // asks for nothing
+	w.must("limit a 0") // No limit is requested.
 	if got := w.ask("limit a 30"); !strings.Contains(got, proc.ErrCannotLimit.Error()) {
 		t.Errorf("got %q", got)
 	}
@@ -222,26 +222,25 @@ func TestLimit(t *testing.T) {
 	w.must("deadline 1h")
 	guest := w.must("start a")
 	w.must("limit a 30")
-	if got := w.ask("limit b 30"); !strings.Contains(got, "does not run") {
-		t.Errorf("a guest that is not there: %q", got)
+	if got := w.ask("limit b 30"); !strings.Contains(got, "is not running") {
+		t.Errorf("limit of an unknown guest: %q", got)
 	}
 	self, err := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", guest))
 	if err != nil {
 		t.Fatal(err)
 	}
 	if !strings.Contains(string(self), "/a\n") {
-		t.Errorf("the guest is in\n%s", self)
+		t.Errorf("guest is in the wrong cgroup:\n%s", self)
 	}
 }
 
-// chime is an alarm that a test rings.
+// fakeAlarm never fires. Tests call enforce directly.
 type chime struct{}
 
 func (chime) set(time.Duration) error { return nil }
 
-// The clock that counts goes on while the host sleeps; after that, the alarm
-// rings at once. What the wall clock says in between is nobody's business: it is
-// not asked.
+// The lease clock keeps running while the host is suspended, and the alarm fires immediately on
+// resume. The wall clock is never consulted.
 func TestHostSleeps(t *testing.T) {
 	none, err := cgroup.Open(cgroup.Options{Mounts: "nothing"})
 	if err != nil {
@@ -272,22 +271,22 @@ func TestHostSleeps(t *testing.T) {
 	}
 	g.enforce()
 	if !alive(pid) || !g.fenced() {
-		t.Fatal("the guest was ended within its lease")
+		t.Fatal("guest was killed before its lease expired")
 	}
 	mu.Lock()
-	clock += 8 * time.Hour // a night
+	clock += 8 * time.Hour // Simulate an overnight suspend.
 	mu.Unlock()
 	if g.fenced() {
-		t.Error("a watchdog would be fed while a guest runs without a lease")
+		t.Error("watchdog would be fed while a guest runs without a lease")
 	}
 	g.enforce()
 	(&world{t: t}).gone(pid)
 	if _, err := g.Reserve("b"); !errors.Is(err, ErrDeadline) {
-		t.Errorf("a start after the night: %v", err)
+		t.Errorf("Reserve after suspend: got %v, want ErrDeadline", err)
 	}
 }
 
-// The watchdog is fed while all is well, and told of an end in order.
+// The watchdog is fed during normal operation and disarmed on a graceful shutdown.
 func TestWatchdog(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, "watchdog")
@@ -298,7 +297,7 @@ func TestWatchdog(t *testing.T) {
 	w.must("ready")
 	w.must("deadline 1h")
 	w.must("start a")
-	w.until("it is fed", func() bool {
+	w.until("the watchdog is fed", func() bool {
 		data, err := os.ReadFile(path)
 		return err == nil && len(data) > 1
 	})
@@ -311,11 +310,11 @@ func TestWatchdog(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !bytes.HasSuffix(data, []byte("V")) || bytes.Count(data, []byte("V")) != 1 {
-		t.Errorf("it was fed %q", data)
+		t.Errorf("watchdog received %q", data)
 	}
 }
 
-// When the guard is killed, nobody tells the watchdog that all is well.
+// The watchdog stays armed if the supervisor is killed.
 func TestWatchdogOfADeadGuard(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "watchdog")
 	if err := os.WriteFile(path, nil, 0o600); err != nil {
@@ -326,7 +325,7 @@ func TestWatchdogOfADeadGuard(t *testing.T) {
 	w.signal(w.cmd.Process.Pid, unix.SIGKILL)
 	_ = w.cmd.Wait()
 	if data, err := os.ReadFile(path); err != nil || bytes.Contains(data, []byte("V")) {
-		t.Errorf("it was fed %q: %v", data, err)
+		t.Errorf("watchdog received %q: %v", data, err)
 	}
 }
 
@@ -335,11 +334,11 @@ func TestNoWatchdog(t *testing.T) {
 	cmd.Env = append(os.Environ(), roleName+"=guard", dirName+"="+t.TempDir(), watchdogName+"=/dev/no-such-watchdog")
 	out, err := cmd.CombinedOutput()
 	if err == nil || !strings.Contains(string(out), "/dev/no-such-watchdog") {
-		t.Errorf("a guard without its watchdog: %v\n%s", err, out)
+		t.Errorf("supervisor with a missing watchdog device: %v\n%s", err, out)
 	}
 }
 
-// A guard that cannot keep a guest from running does not feed the watchdog.
+// A supervisor that cannot fence a guest stops feeding the watchdog.
 func TestWatchdogStarves(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "watchdog")
 	if err := os.WriteFile(path, nil, 0o600); err != nil {
@@ -353,12 +352,12 @@ func TestWatchdogStarves(t *testing.T) {
 	close(ended)
 	dog.run(ended, func() bool { return false }, slog.New(slog.DiscardHandler))
 	if data, err := os.ReadFile(path); err != nil || len(data) != 0 {
-		t.Errorf("it was fed %q: %v", data, err)
+		t.Errorf("watchdog received %q: %v", data, err)
 	}
 }
 
-// A start whose answer nobody waits for any more is followed by a kill: whatever is
-// carried out first, nothing runs in the end.
+// An abandoned start request is followed by a kill. Whichever is processed first, nothing is left
+// running.
 func TestKillFindsAStart(t *testing.T) {
 	none, err := cgroup.Open(cgroup.Options{Mounts: "nothing"})
 	if err != nil {
@@ -381,7 +380,7 @@ func TestKillFindsAStart(t *testing.T) {
 	start := c.begin(t.Context(), request{Seq: 1, Op: opStart, Process: &proc.Process{
 		ID: "a", Path: "sleep", Args: []string{"3600"}, Dir: dir, LogPath: filepath.Join(dir, "log"),
 	}})
-	// The kill is first, and does not wait.
+	// The kill runs first and does not wait.
 	gone, cancel := context.WithCancel(t.Context())
 	cancel()
 	c.begin(gone, request{Seq: 2, Op: opKill, ID: "a"})()
@@ -390,11 +389,11 @@ func TestKillFindsAStart(t *testing.T) {
 		time.Sleep(time.Millisecond)
 	}
 	if list := g.List(); len(list) != 0 {
-		t.Errorf("%v run", list)
+		t.Errorf("still running: %v", list)
 	}
 }
 
-// A deadline that is moved back holds for the daemon's own watch, too.
+// Lowering the deadline also applies to the daemon's own fence.
 func TestFenceMovesBack(t *testing.T) {
 	kills := 0
 	ring, err := newAlarm()
@@ -408,6 +407,6 @@ func TestFenceMovesBack(t *testing.T) {
 	}
 	f.enforce()
 	if kills != 1 {
-		t.Errorf("the guests were killed %d times", kills)
+		t.Errorf("guests were killed %d times, want 1", kills)
 	}
 }

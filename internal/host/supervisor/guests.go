@@ -9,19 +9,19 @@ import (
 	"github.com/argon-cluster/argon/internal/host/proc"
 )
 
-// guests are the processes that may run until the deadline. Safe for concurrent use.
+// guests is the set of processes that may run until the deadline. It is safe for concurrent use.
 type guests struct {
 	*proc.Processes
 	*fence
 	opts proc.Options
 }
 
-// newGuests has none yet. o.Allowed and o.Env are its own.
+// newGuests returns an empty set of guests. It overrides o.Allowed and o.Env.
 func newGuests(now func() time.Duration, alarm setter, o proc.Options) *guests {
 	g := &guests{}
 	g.fence = &fence{now: now, alarm: alarm, kill: func() {
 		if n := g.KillAll(); n > 0 {
-			o.Log.Warn("the lease has ended; killing all guests", "guests", n)
+			o.Log.Warn("lease expired; killing all guests", "guests", n)
 		}
 	}}
 	o.Env = guestEnv(os.Environ())
@@ -35,17 +35,18 @@ func newGuests(now func() time.Duration, alarm setter, o proc.Options) *guests {
 	return g
 }
 
-// fenced reports whether no guest runs that should not: what a watchdog is fed for.
+// fenced reports whether no guest is running past the deadline. The watchdog is fed only while this
+// holds.
 func (g *guests) fenced() bool { return !g.passed() || g.Empty() }
 
-// about is what the daemon is told of the control groups.
+// about returns the cgroup information reported to the daemon.
 func (g *guests) about() *About {
 	a := &About{Text: g.opts.Tree.Describe(), Groups: g.opts.Tree.Dirs()}
 	a.CPU, a.Memory = g.opts.Tree.Limits()
 	return a
 }
 
-// guestEnv is the guard's own environment without what is for the daemon.
+// guestEnv returns env without the variables intended for the daemon.
 func guestEnv(env []string) []string {
 	return slices.DeleteFunc(env, func(e string) bool {
 		name, _, _ := strings.Cut(e, "=")

@@ -13,7 +13,7 @@ import (
 	"github.com/argon-cluster/argon/internal/host/proc"
 )
 
-// op is what the daemon asks for.
+// op is the type of a request.
 type op string
 
 const (
@@ -31,7 +31,7 @@ const (
 	opExits    op = "exits"
 )
 
-// request is one line from the daemon; each has one answer, in any order.
+// request is one JSON line from the daemon. Each request gets exactly one response, in any order.
 type request struct {
 	Seq     uint64        `json:"seq"`
 	Op      op            `json:"op"`
@@ -43,22 +43,22 @@ type request struct {
 	Serving bool   `json:"serving,omitempty"`
 	Text    string `json:"text,omitempty"`
 
-	// file comes beside the line.
+	// file is sent as ancillary data with the line.
 	file *os.File
 }
 
-// About is what a guard has to end and to limit guests with.
+// About describes the supervisor's mechanisms for killing and limiting guests.
 type About struct {
-	// Text says it in one line.
+	// Text is a one-line summary.
 	Text string `json:"text"`
-	// CPU and Memory can be limited.
+	// CPU and Memory report which limits are supported.
 	CPU    bool        `json:"cpu"`
 	Memory bool        `json:"memory"`
 	Groups cgroup.Dirs `json:"groups"`
 }
 
-// answer is one line from the guard: to a request, or, without a Seq, the news
-// that a guest has ended.
+// response is one JSON line from the supervisor. It is either the reply to a request or, if Seq is
+// 0, a notification that a guest has exited.
 type answer struct {
 	Seq    uint64         `json:"seq,omitempty"`
 	Error  string         `json:"error,omitempty"`
@@ -66,16 +66,16 @@ type answer struct {
 	PID    int            `json:"pid,omitempty"`
 	Guests []proc.Running `json:"guests,omitempty"`
 	Exited string         `json:"exited,omitempty"`
-	// Exit says how it has, and Exits how those before have.
+	// Exit describes the exit being notified. Exits lists earlier exits.
 	Exit  *proc.Exit  `json:"exit,omitempty"`
 	Exits []proc.Exit `json:"exits,omitempty"`
 	About *About      `json:"about,omitempty"`
 }
 
-// codes are the errors that callers decide by, as they travel.
+// codes maps wire codes to sentinel errors.
 var codes = map[string]error{"deadline": ErrDeadline, "exists": proc.ErrExists, "limit": proc.ErrCannotLimit}
 
-// fail puts an error into an answer.
+// fail records err in the response.
 func (a *answer) fail(err error) {
 	if err == nil {
 		return
@@ -88,7 +88,7 @@ func (a *answer) fail(err error) {
 	}
 }
 
-// err takes it out again.
+// err returns the error recorded in the response.
 func (a *answer) err() error {
 	switch known := codes[a.Code]; {
 	case known != nil:
@@ -99,32 +99,32 @@ func (a *answer) err() error {
 	return nil
 }
 
-// maxLine bounds a line, in bytes: the arguments of a guest are its longest
-// part.
+// maxLine is the maximum line length in bytes. A guest's arguments are the largest part of any
+// message.
 const maxLine = 256 << 10
 
-// lines reads what is sent, a line each.
+// lines returns a scanner that yields one message per line.
 func lines(r io.Reader) *bufio.Scanner {
 	s := bufio.NewScanner(r)
 	s.Buffer(make([]byte, 0, 4096), maxLine)
 	return s
 }
 
-// parseRequest reads a line. Whatever it is, the guard must live on.
+// parseRequest parses and validates a request. No input may crash the supervisor.
 func parseRequest(line []byte) (request, error) {
 	var r request
 	if err := json.Unmarshal(line, &r); err != nil {
-		return r, fmt.Errorf("reading a request: %w", err)
+		return r, fmt.Errorf("decode request: %w", err)
 	}
 	switch {
 	case r.Seq == 0:
-		return r, errors.New("a request without a number")
+		return r, errors.New("request has no sequence number")
 	case r.Op == opStart && r.Process == nil:
-		return r, errors.New("a start without a process")
+		return r, errors.New("start request has no process")
 	}
 	switch r.Op {
 	case opReady, opDeadline, opStart, opKill, opList, opLimit, opAbout, opKeep, opDrop, opLower, opStatus, opExits:
 		return r, nil
 	}
-	return r, fmt.Errorf("a request for %q", r.Op)
+	return r, fmt.Errorf("unknown operation %q", r.Op)
 }

@@ -7,22 +7,22 @@ import (
 	"github.com/coreos/go-systemd/v22/daemon"
 )
 
-// notifyName is the variable that the service manager names its socket by. Neither
-// the daemon nor guests get it: what the manager hears comes from the guard, its
-// main process, so that no guest can speak to it.
+// notifyName is the environment variable that names the service manager's socket. Neither the
+// daemon nor the guests inherit it. All notifications come from the supervisor, the service's main
+// process, so that no guest can send any.
 const notifyName = "NOTIFY_SOCKET"
 
-// manager is the service manager that started the guard, if one did, such as
-// systemd; see sd_notify(3).
+// serviceManager notifies the service manager that started the supervisor, such as systemd, if
+// there is one. See sd_notify(3).
 type manager struct{ log *slog.Logger }
 
 func (m manager) tell(lines ...string) {
 	if _, err := daemon.SdNotify(false, strings.Join(lines, "\n")); err != nil {
-		m.log.Warn("the service manager was not told", "state", lines[0], "err", err)
+		m.log.Warn("failed to notify the service manager", "state", lines[0], "err", err)
 	}
 }
 
-// status says what the server does, or waits for. serving: it has started.
+// status reports the server's current activity. serving indicates that startup is complete.
 func (m manager) status(serving bool, text string) {
 	lines := []string{"STATUS=" + strings.Join(strings.Fields(text), " ")}
 	if serving {
@@ -31,11 +31,11 @@ func (m manager) status(serving bool, text string) {
 	m.tell(lines...)
 }
 
-// reloading tells that another daemon takes the place of the one that runs.
+// reloading reports that the running daemon is being replaced.
 func (m manager) reloading() {
-	m.tell(daemon.SdNotifyReloading, strings.TrimSpace(daemon.SdNotifyMonotonicUsec()), "STATUS=the daemon is replaced")
+	m.tell(daemon.SdNotifyReloading, strings.TrimSpace(daemon.SdNotifyMonotonicUsec()), "STATUS=restarting the daemon")
 }
 
 func (m manager) stopping() {
-	m.tell(daemon.SdNotifyStopping, "STATUS=its machines move away or shut down")
+	m.tell(daemon.SdNotifyStopping, "STATUS=migrating or shutting down machines")
 }

@@ -22,56 +22,58 @@ import (
 	"github.com/argon-cluster/argon/internal/host/proc"
 )
 
-// Options are what a guard is started with.
+// Options configures a supervisor.
 type Options struct {
-	// Daemon is the daemon's program and arguments.
+	// Daemon is the daemon's executable and arguments.
 	Daemon []string
-	// Groups say how the guests' control groups are made.
+	// Groups configures the guests' cgroups.
 	Groups cgroup.Options
-	// Watchdog is the device that resets this host when it is not fed; empty:
-	// none.
+	// Watchdog is the path of the watchdog device, which resets the host unless it is fed. Empty
+	// disables the watchdog.
 	Watchdog string
-	// Restart asks for a new daemon in the place of the one that runs, such as
-	// after an upgrade; guests run on.
+	// Restart receives requests to replace the running daemon, for example after an upgrade. Guests
+	// keep running.
 	Restart <-chan os.Signal
-	// Final is the exit code of a daemon that would end so again: none follows.
+	// FatalExitCode is the exit code with which the daemon reports a permanent failure. The daemon
+	// is then not restarted.
 	Final int
-	// StopTimeout is how long the daemon may take for its machines when it is
-	// stopped, before it detaches its volumes.
+	// StopTimeout is how long a stopping daemon may spend on its machines before it detaches its
+	// volumes.
 	StopTimeout time.Duration
-	// Output gets what the daemon prints; nil: it goes where the guard's does.
+	// Output receives the daemon's output. If nil, the daemon inherits the supervisor's stdout and
+	// stderr.
 	Output io.Writer
 	Log    *slog.Logger
 }
 
-// ExitError says that the daemon could not start at all, or can't go on: its own
-// last words are all that the user needs to see.
+// ExitError reports that the daemon failed to start or failed permanently. The daemon has already
+// printed everything that the user needs to see.
 type ExitError struct{ Code int }
 
-func (e *ExitError) Error() string { return fmt.Sprintf("the daemon ended with code %d", e.Code) }
+func (e *ExitError) Error() string { return fmt.Sprintf("daemon exited with code %d", e.Code) }
 
 const (
-	// fdName is the environment variable that tells the daemon its end of the
-	// connection, and childFD is that.
+	// fdEnv is the environment variable that tells the daemon which descriptor is its end of the
+	// connection. childFD is that descriptor.
 	fdName  = "ARGON_GUARD_FD"
 	childFD = 3
-	// knowsName lists the requests that the guard understands beyond those of its first
-	// version: after an upgrade the daemon is newer than the guard.
+	// featuresEnv lists the features that the supervisor supports beyond those of its first
+	// version. After an upgrade, the daemon is newer than the supervisor.
 	knowsName = "ARGON_GUARD_KNOWS"
 	knows     = "about,limit,user,keep,lower,status,exit,parts"
-	// keptName has the names of what was kept for the daemon, as JSON; the
-	// descriptors follow childFD.
+	// storedFilesEnv holds the names in the fd store as a JSON array. The corresponding descriptors
+	// follow childFD.
 	keptName = "ARGON_GUARD_KEPT"
 
 	// stopTimeout is how long a daemon may take to detach its volumes.
 	stopTimeout = 10 * time.Second
-	// longRun is how long a daemon has to run for its earlier ends to be forgotten.
+	// stableRunTime is how long a daemon must run for the restart backoff to reset.
 	longRun = time.Minute
 )
 
-// Run runs the daemon, again whenever it ends, and its guests, until ctx ends:
-// then it stops the daemon and kills the guests. It returns an *ExitError when
-// the daemon ends before one has ever started, or for good.
+// Run runs the daemon and its guests, restarting the daemon whenever it exits. When ctx is done,
+// Run stops the daemon and kills the guests. It returns an *ExitError if the daemon exits before it
+// has ever become ready, or exits with the fatal exit code.
 func Run(ctx context.Context, o Options) error {
 	groups, err := cgroup.Open(o.Groups)
 	if err != nil {
@@ -87,7 +89,7 @@ func Run(ctx context.Context, o Options) error {
 	g := &guard{opts: o, thread: t, manager: manager{o.Log}}
 	defer context.AfterFunc(ctx, g.manager.stopping)()
 	g.guests = newGuests(boottime.Now, ring, proc.Options{Thread: t, Tree: groups, File: g.fdStore.take, Ended: g.exited, Log: o.Log})
-	o.Log.Info("guests are ended and limited by " + groups.Describe())
+	o.Log.Info("guest process control: " + groups.Describe())
 	var watching sync.WaitGroup
 	watching.Go(func() {
 		for ring.wait() == nil {
@@ -102,7 +104,7 @@ func Run(ctx context.Context, o Options) error {
 	return err
 }
 
-// watched runs the daemon while the watchdog, if there is one, is fed.
+// runWithWatchdog supervises the daemon while feeding the watchdog, if one is configured.
 func (g *guard) watched(ctx context.Context) error {
 	if g.opts.Watchdog == "" {
 		return g.keepDaemon(ctx)
@@ -121,7 +123,7 @@ func (g *guard) watched(ctx context.Context) error {
 	return err
 }
 
-// guard is one running guard.
+// supervisor holds the state of a running supervisor.
 type guard struct {
 	opts    Options
 	thread  *proc.Thread
@@ -131,10 +133,10 @@ type guard struct {
 
 	mu      sync.Mutex
 	current *conn
-	started bool // a daemon has started once
+	started bool // a daemon has become ready at least once
 }
 
-// exited tells the daemon that a guest has ended.
+// exited notifies the daemon that a guest has exited.
 func (g *guard) exited(how proc.Exit) {
 	g.mu.Lock()
 	c := g.current
@@ -156,10 +158,10 @@ func (g *guard) everStarted() bool {
 	return g.started
 }
 
-// pauses are those between the starts of a daemon that keeps ending.
+// restartBackoff is the delay between restarts of a daemon that keeps exiting.
 var pauses = backoff.Pauses{First: 100 * time.Millisecond, Longest: 5 * time.Second}
 
-// keepDaemon runs one daemon after the other.
+// superviseDaemon runs the daemon and restarts it when it exits.
 func (g *guard) keepDaemon(ctx context.Context) error {
 	failures := 0
 	for {
@@ -169,7 +171,7 @@ func (g *guard) keepDaemon(ctx context.Context) error {
 			return nil
 		}
 		if asked {
-			g.opts.Log.Info("the daemon is started anew, as asked")
+			g.opts.Log.Info("restarting daemon on request")
 			continue
 		}
 		exit := (*exec.ExitError)(nil)
@@ -185,19 +187,18 @@ func (g *guard) keepDaemon(ctx context.Context) error {
 			failures = 1
 		}
 		pause := pauses.After(failures)
-		g.manager.status(false, "the daemon has ended; it is started again")
-		g.opts.Log.Error("the daemon has ended; it is started again", "err", err, "pause", pause)
+		g.manager.status(false, "daemon exited; restarting")
+		g.opts.Log.Error("daemon exited; restarting", "err", err, "pause", pause)
 		if backoff.Sleep(ctx, pause) != nil {
 			return nil
 		}
 	}
 }
 
-// errAsked: a new daemon was asked for.
-var errAsked = errors.New("a new daemon was asked for")
+// errRestartRequested is the cancellation cause for a requested daemon restart.
+var errAsked = errors.New("daemon restart requested")
 
-// runDaemonUntilAsked runs a daemon until it ends, a new one is asked for, or ctx
-// ends.
+// runDaemonUntilRestart runs a daemon until it exits, a restart is requested or ctx is done.
 func (g *guard) runDaemonUntilAsked(ctx context.Context) (asked bool, err error) {
 	ctx, stop := context.WithCancelCause(ctx)
 	var waiting sync.WaitGroup
@@ -215,7 +216,7 @@ func (g *guard) runDaemonUntilAsked(ctx context.Context) (asked bool, err error)
 	return errors.Is(context.Cause(ctx), errAsked), err
 }
 
-// runDaemon runs a daemon until it ends, or ctx does.
+// runDaemon runs a daemon until it exits or ctx is done.
 func (g *guard) runDaemon(ctx context.Context) error {
 	ours, theirs, err := socketPair()
 	if err != nil {
@@ -225,19 +226,19 @@ func (g *guard) runDaemon(ctx context.Context) error {
 	cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
 	if g.opts.Output != nil {
 		cmd.Stdout, cmd.Stderr = g.opts.Output, g.opts.Output
-		// What a daemon has started may outlive it, and hold its end of the pipe.
+		// The daemon's children may outlive it and keep the pipe open.
 		cmd.WaitDelay = time.Second
 	}
 	names, files := g.fdStore.all()
-	cmd.ExtraFiles = append([]*os.File{theirs}, files...) // becomes childFD and what follows
+	cmd.ExtraFiles = append([]*os.File{theirs}, files...) // These become childFD and the following descriptors.
 	cmd.Env = append(guestEnv(os.Environ()), fdName+"="+strconv.Itoa(childFD), knowsName+"="+knows, keptName+"="+names)
-	// A group of its own: a terminal's ctrl-C is for the guard, which stops the
-	// daemon in order.
+	// Use a separate process group so that Ctrl-C in a terminal reaches only the supervisor, which
+	// then stops the daemon gracefully.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 	err = g.thread.Do(cmd.Start)
 	_ = theirs.Close()
 	if err != nil {
-		return errors.Join(fmt.Errorf("starting the daemon: %w", err), ours.Close())
+		return errors.Join(fmt.Errorf("start daemon: %w", err), ours.Close())
 	}
 
 	c := &conn{nc: ours, guests: g.guests, fdStore: &g.fdStore, ready: g.ready, manager: g.manager}
@@ -249,13 +250,13 @@ func (g *guard) runDaemon(ctx context.Context) error {
 	serving.Go(func() {
 		err := c.serve(context.WithoutCancel(ctx))
 		select {
-		case <-ended: // and with it the connection
+		case <-ended: // The connection closed because the daemon exited.
 			return
 		default:
 		}
 		if err != nil {
-			// It can't be led any more: a new one can.
-			g.opts.Log.Error("the daemon sends what it should not", "err", err)
+			// The daemon can no longer be controlled, so replace it.
+			g.opts.Log.Error("invalid request from daemon; killing it", "err", err)
 			_ = cmd.Process.Kill()
 		}
 	})
@@ -267,8 +268,8 @@ func (g *guard) runDaemon(ctx context.Context) error {
 	return err
 }
 
-// stopWhenDone asks the daemon to stop when ctx ends, and then insists. SIGHUP
-// tells it that another one follows, which finds the guests that run now.
+// stopWhenDone signals the daemon to stop when ctx is done, and kills it after a timeout. SIGHUP
+// tells the daemon that a successor will adopt the running guests.
 func stopWhenDone(ctx context.Context, p *os.Process, machines time.Duration, ended <-chan struct{}) {
 	select {
 	case <-ctx.Done():
@@ -279,7 +280,7 @@ func stopWhenDone(ctx context.Context, p *os.Process, machines time.Duration, en
 	if errors.Is(context.Cause(ctx), errAsked) {
 		how, machines = unix.SIGHUP, 0
 	}
-	_ = p.Signal(how) // it may have ended already
+	_ = p.Signal(how) // The daemon may already have exited.
 	select {
 	case <-time.After(machines + stopTimeout):
 		_ = p.Kill()
@@ -287,13 +288,14 @@ func stopWhenDone(ctx context.Context, p *os.Process, machines time.Duration, en
 	}
 }
 
-// socketPair makes a connection: the guard's end, and the one to hand down.
+// socketPair creates a connection and returns the supervisor's end and the end that the daemon
+// inherits.
 func socketPair() (*net.UnixConn, *os.File, error) {
 	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
 	if err != nil {
-		return nil, nil, fmt.Errorf("making a connection for the daemon: %w", err)
+		return nil, nil, fmt.Errorf("create daemon socket pair: %w", err)
 	}
-	theirs := os.NewFile(uintptr(fds[1]), "guard connection")
+	theirs := os.NewFile(uintptr(fds[1]), "supervisor connection")
 	ours, err := connOf(fds[0])
 	if err != nil {
 		return nil, nil, errors.Join(err, theirs.Close())
@@ -301,17 +303,17 @@ func socketPair() (*net.UnixConn, *os.File, error) {
 	return ours, theirs, nil
 }
 
-// connOf makes a connection of a socket, which it owns.
+// connOf converts a socket descriptor to a connection and takes ownership of it.
 func connOf(fd int) (*net.UnixConn, error) {
-	f := os.NewFile(uintptr(fd), "guard connection")
+	f := os.NewFile(uintptr(fd), "supervisor connection")
 	defer f.Close()
 	nc, err := net.FileConn(f)
 	if err != nil {
-		return nil, fmt.Errorf("using the connection between guard and daemon: %w", err)
+		return nil, fmt.Errorf("open supervisor connection: %w", err)
 	}
 	unixConn, ok := nc.(*net.UnixConn)
 	if !ok {
-		return nil, errors.Join(errors.New("the connection between guard and daemon is no unix socket"), nc.Close())
+		return nil, errors.Join(errors.New("supervisor connection is not a Unix socket"), nc.Close())
 	}
 	return unixConn, nil
 }

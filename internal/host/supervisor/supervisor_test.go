@@ -25,14 +25,14 @@ import (
 	"github.com/argon-cluster/argon/internal/host/proc"
 )
 
-// The tests run real processes: this program again, as guard or daemon.
+// The tests use real processes: the test binary re-executes itself as the supervisor or the daemon.
 const (
 	roleName = "ARGON_GUARD_TEST_ROLE"
 	dirName  = "ARGON_GUARD_TEST_DIR"
-	// mountsName holds other mounts than there are, watchdogName a watchdog.
+	// mountsName overrides the contents of mountinfo, and watchdogName sets the watchdog device.
 	mountsName   = "ARGON_GUARD_TEST_MOUNTS"
 	watchdogName = "ARGON_GUARD_TEST_WATCHDOG"
-	timeout      = 30 * time.Second // a hang, not a measure
+	timeout      = 30 * time.Second // Detects hangs; not a performance bound.
 	finalCode    = 3
 )
 
@@ -70,12 +70,13 @@ func beGuard() int {
 	return 0
 }
 
-// groupsOf is what a guard's control groups are made by.
+// groupsOf returns the cgroup options for a test supervisor.
 func groupsOf(dir string) cgroup.Options {
 	return cgroup.Options{Name: "argon-test-" + filepath.Base(filepath.Dir(dir)), Mounts: os.Getenv(mountsName)}
 }
 
-// beDaemon carries out what the test writes to its socket, a line each.
+// daemonMain is a fake daemon that executes the commands that the test writes to its socket, one
+// per line.
 func beDaemon() int {
 	dir := os.Getenv(dirName)
 	if code, err := os.ReadFile(filepath.Join(dir, "exit")); err == nil {
@@ -137,22 +138,22 @@ func obey(c *Client, dir string, words []string) string {
 		if pid, err = c.Start(ctx, proc.Process{ID: arg(1), Path: "sleep", Args: []string{"3600"}, Dir: dir, LogPath: filepath.Join(dir, arg(1)+".log")}); err == nil {
 			return strconv.Itoa(pid)
 		}
-	case "run": // a program with arguments
+	case "run": // Run a program with arguments.
 		var pid int
 		if pid, err = c.Start(ctx, proc.Process{ID: arg(1), Path: words[2], Args: words[3:], Dir: dir, LogPath: filepath.Join(dir, arg(1)+".log")}); err == nil {
 			return strconv.Itoa(pid)
 		}
-	case "serves": // a process that is given what is kept
+	case "serves": // Run a process that inherits a stored file.
 		_, err = c.Start(ctx, proc.Process{
 			ID: arg(1), Path: "sh", Args: []string{"-c", "readlink /proc/self/fd/3 /proc/self/ns/uts; exit 7"}, Dir: dir, LogPath: filepath.Join(dir, arg(1)+".log"),
 			Files: []string{words[2]}, Namespaces: []proc.Namespace{"uts"},
 		})
-	case "how": // one has ended
+	case "how": // Report how a process exited.
 		if exit := c.Exit(arg(1)); exit != nil {
 			return fmt.Sprintf("%d, %s", exit.Code, exit.How)
 		}
 		return "unknown"
-	case "keep": // a socket
+	case "keep": // Store a listening socket.
 		var ln net.Listener
 		if ln, err = net.Listen("unix", filepath.Join(dir, arg(1))); err == nil {
 			var f *os.File
@@ -165,7 +166,7 @@ func obey(c *Client, dir string, words []string) string {
 		}
 	case "drop":
 		err = c.Drop(ctx, arg(1))
-	case "serve": // one connection to what is kept
+	case "serve": // Accept one connection on a stored socket.
 		f := c.Kept(arg(1))
 		if f == nil {
 			return "error: nothing is kept"
@@ -214,7 +215,7 @@ func obey(c *Client, dir string, words []string) string {
 	return "ok"
 }
 
-// world is a guard with its processes.
+// harness runs a supervisor and its processes.
 type world struct {
 	t   *testing.T
 	dir string
@@ -228,7 +229,7 @@ func newWorld(t *testing.T, exit string, env ...string) *world {
 	return w
 }
 
-// run starts the guard.
+// run starts the supervisor.
 func (w *world) run(exit string, env ...string) {
 	t := w.t
 	t.Helper()
@@ -245,21 +246,21 @@ func (w *world) run(exit string, env ...string) {
 	}
 	cmd := w.cmd
 	t.Cleanup(func() {
-		// In order, so that no control groups are left.
+		// Shut down gracefully so that no cgroups are left behind.
 		_ = cmd.Process.Signal(unix.SIGCONT)
 		_ = cmd.Process.Signal(unix.SIGTERM)
 		_ = cmd.Wait()
 		if tree, err := cgroup.Open(groupsOf(w.dir)); err == nil {
-			tree.Close() // what a guard that was killed left
+			tree.Close() // Remove anything left by a killed supervisor.
 		}
 	})
 }
 
-// ask has the daemon do something, as soon as there is one.
+// command sends a command to the daemon, waiting for one to be running, and returns the reply.
 func (w *world) ask(format string, args ...any) string {
 	w.t.Helper()
 	var reply string
-	w.until("the daemon answers", func() bool {
+	w.until("the daemon responds", func() bool {
 		nc, err := net.Dial("unix", filepath.Join(w.dir, "control"))
 		if err != nil {
 			return false
@@ -273,7 +274,7 @@ func (w *world) ask(format string, args ...any) string {
 	return strings.TrimSpace(reply)
 }
 
-// must has the daemon do something that must work, and returns a pid.
+// must runs a command that must succeed and returns the PID in the reply, if any.
 func (w *world) must(format string, args ...any) int {
 	w.t.Helper()
 	reply := w.ask(format, args...)
@@ -284,8 +285,8 @@ func (w *world) must(format string, args ...any) int {
 	return pid
 }
 
-// startFor starts a guest whose lease ends soon; a machine may be so slow that
-// it ends before the start.
+// startFor starts a guest with a short lease. It retries because on a slow host the lease may
+// expire before the guest starts.
 func (w *world) startFor(lease time.Duration, id string) (pid int) {
 	w.t.Helper()
 	w.until("the guest is started within its lease", func() bool {
@@ -301,15 +302,15 @@ func (w *world) until(what string, f func() bool) {
 	w.t.Helper()
 	for deadline := time.Now().Add(timeout); !f(); time.Sleep(5 * time.Millisecond) {
 		if time.Now().After(deadline) {
-			w.t.Fatalf("not so after %v: %s", timeout, what)
+			w.t.Fatalf("timed out after %v waiting until %s", timeout, what)
 		}
 	}
 }
 
-// gone waits until a process has ended.
+// waitExited waits until a process has exited.
 func (w *world) gone(pid int) {
 	w.t.Helper()
-	w.until(fmt.Sprintf("process %d has ended", pid), func() bool { return !alive(pid) })
+	w.until(fmt.Sprintf("process %d has exited", pid), func() bool { return !alive(pid) })
 }
 
 func alive(pid int) bool {
@@ -338,29 +339,29 @@ func TestDaemonIsStartedAgainAndGuestsStay(t *testing.T) {
 		w.signal(daemon, unix.SIGKILL)
 		w.gone(daemon)
 		if got := w.ask("list"); got != fmt.Sprintf("a=%d", guest) {
-			t.Fatalf("the new daemon finds %q, want a=%d", got, guest)
+			t.Fatalf("new daemon lists %q, want a=%d", got, guest)
 		}
 	}
-	// The new daemon learns of the end of what it did not start.
+	// The new daemon is notified of the exit of a guest that it did not start.
 	w.signal(guest, unix.SIGKILL)
 	w.must("done a")
 	if got := w.ask("list"); got != "" {
-		t.Errorf("%q runs", got)
+		t.Errorf("still running: %q", got)
 	}
 }
 
 func TestDeadlineEndsGuests(t *testing.T) {
-	t.Run("of a daemon that lives", func(t *testing.T) {
+	t.Run("daemon running", func(t *testing.T) {
 		w := newWorld(t, "")
 		w.gone(w.startFor(time.Second, "a"))
 		w.must("done a")
 		if got := w.ask("start b"); !strings.Contains(got, ErrDeadline.Error()) {
-			t.Errorf("a start without a lease: %q", got)
+			t.Errorf("start without a lease: %q", got)
 		}
 		w.must("deadline 1h")
 		w.must("start b")
 	})
-	for name, halt := range map[string]unix.Signal{"of one that hangs": unix.SIGSTOP, "of one that is gone": unix.SIGKILL} {
+	for name, halt := range map[string]unix.Signal{"daemon hung": unix.SIGSTOP, "daemon killed": unix.SIGKILL} {
 		t.Run(name, func(t *testing.T) {
 			w := newWorld(t, "")
 			w.must("ready")
@@ -371,21 +372,21 @@ func TestDeadlineEndsGuests(t *testing.T) {
 			if halt == unix.SIGSTOP {
 				w.signal(daemon, unix.SIGCONT)
 			}
-			w.must("done a") // the guard has seen it, too
+			w.must("done a") // The supervisor has seen the exit too.
 			if got := w.ask("list"); got != "" {
-				t.Errorf("%q runs", got)
+				t.Errorf("still running: %q", got)
 			}
 		})
 	}
 }
 
-// A renewal that was overtaken must not shorten the lease.
+// A renewal that arrives out of order must not shorten the lease.
 func TestDeadlineNeverMovesBack(t *testing.T) {
 	w := newWorld(t, "")
 	w.must("deadline 1h")
 	guest := w.must("start a")
 	w.must("deadline 1ms")
-	w.must("kill none") // the guard has done what came before
+	w.must("kill none") // Wait for the supervisor to process the earlier requests.
 	w.must("start b")
 	if !alive(guest) {
 		t.Error("a guest was killed before its deadline")
@@ -395,16 +396,16 @@ func TestDeadlineNeverMovesBack(t *testing.T) {
 func TestStartAndKill(t *testing.T) {
 	w := newWorld(t, "")
 	if got := w.ask("start a"); !strings.Contains(got, ErrDeadline.Error()) {
-		t.Errorf("a start before the first lease: %q", got)
+		t.Errorf("start before the first lease: %q", got)
 	}
 	w.must("deadline 1h")
 	a, b := w.must("start a"), w.must("start b")
 	if got := w.ask("start a"); !strings.Contains(got, proc.ErrExists.Error()) {
-		t.Errorf("a second start: %q", got)
+		t.Errorf("duplicate start: %q", got)
 	}
 	w.must("kill a")
 	if alive(a) || !alive(b) {
-		t.Errorf("after the kill of a: a lives: %v, b lives: %v", alive(a), alive(b))
+		t.Errorf("after killing a: a alive=%v, b alive=%v", alive(a), alive(b))
 	}
 	w.must("done a")
 	w.must("start a")
@@ -426,26 +427,26 @@ func TestGuardStops(t *testing.T) {
 	daemon, guest := w.must("pid"), w.must("start a")
 	w.signal(w.cmd.Process.Pid, unix.SIGTERM)
 	if err := w.cmd.Wait(); err != nil {
-		t.Errorf("the guard ended with %v", err)
+		t.Errorf("supervisor exited with %v", err)
 	}
 	if alive(daemon) || alive(guest) {
-		t.Errorf("daemon lives: %v, guest lives: %v", alive(daemon), alive(guest))
+		t.Errorf("daemon alive=%v, guest alive=%v", alive(daemon), alive(guest))
 	}
 	if _, err := os.Stat(filepath.Join(w.dir, "stopped")); err != nil {
 		t.Errorf("the daemon was not asked to stop: %v", err)
 	}
 }
 
-// A daemon that can't start says why once, not for ever.
+// A daemon that cannot start reports its error once instead of being restarted forever.
 func TestDaemonCannotStart(t *testing.T) {
 	w := newWorld(t, "2")
 	err := w.cmd.Wait()
 	if exit := (*exec.ExitError)(nil); !errors.As(err, &exit) || exit.ExitCode() != 2 {
-		t.Errorf("the guard ended with %v, want code 2", err)
+		t.Errorf("supervisor exited with %v, want code 2", err)
 	}
 }
 
-// A daemon that would end so again is not followed by another; its guests end.
+// A daemon that exits with the fatal code is not restarted, and its guests are killed.
 func TestDaemonEndsForGood(t *testing.T) {
 	w := newWorld(t, "")
 	w.must("ready")
@@ -459,14 +460,14 @@ func TestDaemonEndsForGood(t *testing.T) {
 	}
 	err := w.cmd.Wait()
 	if exit := (*exec.ExitError)(nil); !errors.As(err, &exit) || exit.ExitCode() != finalCode {
-		t.Errorf("the guard ended with %v, want code %d", err, finalCode)
+		t.Errorf("supervisor exited with %v, want code %d", err, finalCode)
 	}
 	if alive(guest) {
-		t.Error("its guest lives")
+		t.Error("guest is still running")
 	}
 }
 
-// Garbage ends the daemon that sent it, and nothing else.
+// Malformed input kills only the daemon that sent it.
 func TestGarbage(t *testing.T) {
 	for _, kind := range []string{"garbage", "flood"} {
 		t.Run(kind, func(t *testing.T) {
@@ -480,14 +481,14 @@ func TestGarbage(t *testing.T) {
 			}
 			w.gone(daemon)
 			if got := w.ask("list"); got != fmt.Sprintf("a=%d", guest) {
-				t.Errorf("%q runs, want a=%d", got, guest)
+				t.Errorf("list = %q, want a=%d", got, guest)
 			}
 		})
 	}
 }
 
-// How a process has ended is known to the daemon that sees it, and to the next one,
-// also if none ran then.
+// A process's exit status is available to the current daemon and to the next one, even if no daemon
+// was running at the time.
 func TestExitIsKept(t *testing.T) {
 	w := newWorld(t, "")
 	w.must("ready")
@@ -501,25 +502,25 @@ func TestExitIsKept(t *testing.T) {
 	w.gone(daemon)
 	w.must("done b")
 	if got := w.ask("how b"); got != "-1, signal: killed" {
-		t.Errorf("the next daemon hears %q", got)
+		t.Errorf("next daemon reports exit %q", got)
 	}
 }
 
-// A process is given what its parent keeps, and namespaces of its own.
+// A process inherits stored files and gets its own namespaces.
 func TestFilesAndNamespaces(t *testing.T) {
 	if os.Geteuid() != 0 {
-		t.Skip("needs root: namespaces")
+		t.Skip("requires root to create namespaces")
 	}
 	w := newWorld(t, "")
 	w.must("deadline 1h")
 	w.must("keep web")
-	if got := w.ask("serves a nothing"); !strings.Contains(got, `nothing is kept as "nothing"`) {
-		t.Errorf("a process without its socket: %q", got)
+	if got := w.ask("serves a nothing"); !strings.Contains(got, `no stored file descriptor "nothing"`) {
+		t.Errorf("start with a missing socket: %q", got)
 	}
 	w.must("serves a web")
 	w.must("done a")
 	if got := w.ask("how a"); got != "7, exit status 7" {
-		t.Errorf("it has ended: %q", got)
+		t.Errorf("exit = %q", got)
 	}
 	log, err := os.ReadFile(filepath.Join(w.dir, "a.log"))
 	ours, lerr := os.Readlink("/proc/self/ns/uts")
@@ -528,7 +529,7 @@ func TestFilesAndNamespaces(t *testing.T) {
 	}
 	said := strings.Fields(string(log))
 	if len(said) != 2 || !strings.HasPrefix(said[0], "socket:") || !strings.HasPrefix(said[1], "uts:") || said[1] == ours {
-		t.Errorf("it has %q; our namespace is %s", said, ours)
+		t.Errorf("process printed %q; the test's namespace is %s", said, ours)
 	}
 }
 
@@ -539,7 +540,7 @@ func FuzzParseRequest(f *testing.F) {
 	f.Fuzz(func(t *testing.T, line []byte) {
 		r, err := parseRequest(line)
 		if err == nil && (r.Seq == 0 || r.Op == opStart && r.Process == nil) {
-			t.Errorf("%q was taken for %+v", line, r)
+			t.Errorf("invalid request %q was accepted as %+v", line, r)
 		}
 	})
 }

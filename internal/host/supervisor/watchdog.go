@@ -10,29 +10,30 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// watchdog resets this host unless it is fed: the last resort for guests that
-// nobody could end. It is fed as long as no guest runs without a lease; so when
-// this process hangs or dies, or a guest can't be killed, the host goes.
+// watchdog is a device that resets the host unless it is fed. It is the last resort for fencing
+// guests, and is fed only while no guest runs without a lease. The host therefore resets if this
+// process hangs or dies, or if a guest cannot be killed.
 type watchdog struct {
 	file  *os.File
 	every time.Duration
 }
 
 const (
-	// feedEvery is how often it is fed when it does not say how long it waits.
+	// feedInterval is the feed interval if the driver does not report its timeout, and the maximum
+	// otherwise.
 	feedEvery = time.Second
-	// feedsInTime is how many times it is fed in the time that it waits.
+	// feedsPerTimeout is the number of feeds per watchdog timeout.
 	feedsInTime = 4
-	// disarm, written last, tells the driver that all is well
+	// disarm is the magic close character. Writing it last stops the watchdog
 	// (Documentation/watchdog/watchdog-api.rst).
 	disarm = "V"
 )
 
 func openWatchdog(path string) (*watchdog, error) {
-	// Not for reading: a pipe in its place needs a reader already.
+	// Open write-only. A FIFO used in place of the device must already have a reader.
 	f, err := os.OpenFile(path, os.O_WRONLY|unix.O_CLOEXEC, 0)
 	if err != nil {
-		return nil, fmt.Errorf("opening the watchdog: %w", err)
+		return nil, fmt.Errorf("open watchdog: %w", err)
 	}
 	w := &watchdog{file: f, every: feedEvery}
 	if seconds, err := timeoutOf(f); err == nil && seconds > 0 {
@@ -41,7 +42,7 @@ func openWatchdog(path string) (*watchdog, error) {
 	return w, nil
 }
 
-// timeoutOf asks the driver how long it waits.
+// timeoutOf returns the driver's timeout.
 func timeoutOf(f *os.File) (seconds int, err error) {
 	conn, err := f.SyscallConn()
 	if err != nil {
@@ -51,8 +52,8 @@ func timeoutOf(f *os.File) (seconds int, err error) {
 	return seconds, errors.Join(err, cerr)
 }
 
-// run feeds it until ended is closed, while safe says that it may; then it
-// disarms it, if all is well.
+// run feeds the watchdog whenever safe returns true, until ended is closed. It then disarms the
+// watchdog if safe still returns true.
 func (w *watchdog) run(ended <-chan struct{}, safe func() bool, log *slog.Logger) {
 	defer w.file.Close()
 	tick := time.NewTicker(w.every)
@@ -62,10 +63,10 @@ func (w *watchdog) run(ended <-chan struct{}, safe func() bool, log *slog.Logger
 		ok := safe()
 		if ok {
 			if _, err := w.file.Write([]byte{0}); err != nil {
-				log.Error("the watchdog can't be fed", "err", err)
+				log.Error("failed to feed watchdog", "err", err)
 			}
 		} else if fed {
-			log.Error("a guest runs without a lease; the watchdog is not fed any more")
+			log.Error("guest is running without a lease; no longer feeding the watchdog")
 		}
 		fed = ok
 		select {

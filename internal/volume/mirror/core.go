@@ -10,78 +10,78 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// Config is what a Core is made with.
+// Config configures a Core.
 type Config struct {
 	Epoch uint64
 	Size  int64
-	// Clean: the last attachment ended clean (see Take).
+	// Clean is set if the previous attachment ended cleanly (see Take).
 	Clean bool
-	// Generation is the volume's, EqualBefore when its replicas in sync were
-	// last known to be equal and flushed.
+	// Generation is the volume's current generation. EqualBefore is the generation at which the
+	// in-sync replicas were last known to be equal and flushed.
 	Generation, EqualBefore uint64
-	// ServerID is the holder's. Its replicas are near: it may have two while one moves to another disk.
+	// ServerID is the primary's server. Replicas on it are local; there can be two while a replica
+	// moves to another disk.
 	ServerID string
-	// Continue: what ran on the last attachment goes on with this one, so it
-	// must find every acknowledged write, flushed or not.
+	// Continue means that the previous attachment's workload keeps running on this one, so it must
+	// see every acknowledged write, flushed or not.
 	Continue bool
-	// Timeout is how long an attachment waits for in-sync replicas that do
-	// not answer, once one has that could be the source.
+	// Timeout is how long attach waits for unresponsive in-sync replicas once a possible source has
+	// responded.
 	Timeout time.Duration
-	// DropAfter is how long an in-sync replica may be out of reach before the
-	// holder takes it out of the set. Until then writes wait for it.
+	// DropAfter is how long an in-sync replica may be unreachable before the primary removes it
+	// from the set. Writes wait for it until then.
 	DropAfter time.Duration
-	// StallAfter is how long a replica that is in reach may owe an answer
-	// before it counts as out of reach.
+	// StallAfter is how long a connected replica may leave a request unanswered before it counts as
+	// unreachable.
 	StallAfter time.Duration
-	// A replica whose answers have come more than Late after another's, for SlowAfter, leaves the set. It is copied
-	// to again after SlowRest, and after twice as long each further time (slow.go).
+	// A replica whose responses lag another's by more than LateThreshold for SlowAfter leaves the
+	// in-sync set. It is resynced after SlowBackoff, which doubles with each repetition (slow.go).
 	Late, SlowAfter, SlowRest time.Duration
-	// RetryAfter is the pause before a full disk, or a copy that failed, is
-	// tried again.
+	// RetryAfter is the delay before retrying a write to a full disk or a failed resync.
 	RetryAfter time.Duration
-	// RollEvery is how long writes are stamped with one generation. What was
-	// written since the last roll but one is copied after a failure.
+	// RollEvery is how long writes are stamped with one generation. After a failure, the data
+	// written since the second-to-last roll is resynced.
 	RollEvery time.Duration
-	// FlushHabit is after how many flushes in a row that each followed one write the next is expected (flush.go);
-	// 0: never.
+	// FlushStreak is the number of consecutive flushes, each following a single write, after which
+	// the next flush is predicted (flush.go). Zero disables prediction.
 	FlushHabit int
-	// Grain is the unit in which replicas say what changed and copies move, in
-	// bytes; Chunks how many are under way at once, for each replica copied to,
-	// while nobody uses the volume.
+	// Grain is the unit of change lists and resync copies, in bytes. Chunks is the number of
+	// concurrent copies per resyncing replica while the volume is idle.
 	Grain  int64
 	Chunks int
-	// ScrubPace is how much a scrub compares in a second, in bytes.
+	// ScrubRate is the scrub speed in bytes per second.
 	ScrubPace int64
-	// Break switches rules off, so that tests can see the checker notice.
+	// Break disables protocol rules, so that tests can verify that the checker detects the
+	// violation.
 	Break Breakage
 }
 
-// Breakage is a set of rules to break on purpose. For tests only.
+// Breakage is a set of rules to violate deliberately. It is for tests only.
 type Breakage uint32
 
-// One rule each, see docs/volumes.md.
+// Each constant violates one rule; see docs/volumes.md.
 const (
-	BreakAckBeforeAll      Breakage = 1 << iota // I1: one replica's answer is enough
-	BreakFlushBeforeAll                         // I1, flush
-	BreakStaleSource                            // I2: any replica that answers is a source
+	BreakAckBeforeAll      Breakage = 1 << iota // I1: acknowledge after one replica's response
+	BreakFlushBeforeAll                         // I1: the same for flushes
+	BreakStaleSource                            // I2: accept any responding replica as the source
 	BreakAckBeforeShrink                        // I3: do not wait for the catalog
-	BreakEnterEarly                             // I5: enter the set before the copy is done
-	BreakNoOrder                                // I6: overlapping writes race
-	BreakIgnoreIncarnation                      // I7: a restarted replica stays in the set
-	BreakIgnoreFailure                          // I8: a failed replica stays in the set
-	BreakIgnoreAhead                            // I9: serve though the catalog is behind
-	BreakRollUnfinished                         // roll while writes of the old generation are under way
+	BreakEnterEarly                             // I5: join the set before the resync is done
+	BreakNoOrder                                // I6: let overlapping writes race
+	BreakIgnoreIncarnation                      // I7: keep a restarted replica in the set
+	BreakIgnoreFailure                          // I8: keep a failed replica in the set
+	BreakIgnoreAhead                            // I9: serve although the catalog is behind
+	BreakRollUnfinished                         // roll while writes of the old generation are in flight
 	BreakRollUnflushed                          // roll without a flush
-	BreakSourceOnly                             // copy only what the source says has changed
-	BreakSnapshotUnlocked                       // take snapshots while writes are under way
-	BreakSnapshotUnflushed                      // call a snapshot ready before it is flushed
-	BreakCopyUnverified                         // copy what differs from its recorded checksum
-	BreakSumUnflushed                           // let checksums be recorded of what is not flushed
-	BreakFlushSkipped                           // I1: answer a flush without asking, whatever was written
-	BreakFlushCoversAll                         // I1: count on a flush for writes that were under way
+	BreakSourceOnly                             // resync only the source's changes
+	BreakSnapshotUnlocked                       // take snapshots while writes are in flight
+	BreakSnapshotUnflushed                      // mark a snapshot ready before it is flushed
+	BreakCopyUnverified                         // copy data that does not match its recorded checksum
+	BreakSumUnflushed                           // record checksums of unflushed data
+	BreakFlushSkipped                           // I1: acknowledge every flush without sending it
+	BreakFlushCoversAll                         // I1: assume that a flush covers in-flight writes
 )
 
-// DefaultConfig has the times of a production attachment.
+// DefaultConfig returns the production settings.
 func DefaultConfig() Config {
 	return Config{
 		Timeout:    2 * time.Second,
@@ -103,41 +103,39 @@ type phase uint8
 
 const (
 	opening phase = iota
-	// settling: the source is chosen, the catalog not told yet. Replicas may
-	// differ, and until the choice is recorded the next holder might choose
-	// another: nothing may be read from this one.
+	// In settling, the source has been chosen but not yet recorded in the catalog. Replicas may
+	// differ and the next primary might choose another source, so nothing may be read.
 	settling
 	serving
 	closing
 	ended
 )
 
-// Core is the holder's protocol state machine. Each event method takes the
-// time since some fixed instant, and returns the effects, valid until the next
-// call. Not safe for concurrent use.
+// Core is the primary's protocol state machine. Each event method takes the time since an arbitrary
+// fixed instant and returns effects, which are valid until the next call. Core is not safe for
+// concurrent use.
 //
 // Invariants:
-//   - a request is answered only when every replica whose bit is in
-//     requiredMask has answered it (I1);
-//   - a bit leaves requiredMask only after a proposal without it was
-//     committed (I3), or when the replica never was in the set;
-//   - two operations in flight overlap only if both read (I6).
+//   - A request completes only when every replica in requiredMask has responded to it (I1).
+//   - A replica leaves requiredMask only after a proposal without it was committed (I3), or if it
+//     was never in the set.
+//   - Two in-flight operations overlap only if both are reads (I6).
 type Core struct {
 	cfg   Config
 	now   time.Duration
 	phase phase
 	err   error
 
-	// At most 32; an operation's masks have one bit for each.
+	// There are at most 32 peers, because an operation's masks have one bit for each.
 	peers []*peer
-	set   []Member // as recorded
-	// volume is the record, as far as it is known.
+	set   []Member // the in-sync set in the catalog
+	// volume is the latest known record.
 	volume *argonv1.Volume
 
 	nextID   uint64
 	ops      map[uint64]*op
-	inflight []*op // in the order of their start
-	blocked  []*op // in the order of their arrival, wait for a range
+	inflight []*op // in start order
+	blocked  []*op // waiting for a range lock, in arrival order
 
 	clock    clock
 	flushing flushing
@@ -145,34 +143,34 @@ type Core struct {
 	rollback rollback
 	grow     growing
 	scrub    scrubbing
-	facts    []fact // to be recorded
-	// lastRequest is when a user's request came; 0: none did.
+	facts    []fact // not yet recorded in the catalog
+	// lastRequest is the time of the last client request, or 0 if there was none.
 	lastRequest time.Duration
 
 	proposed  *Proposal
-	barrier   *op // flushes those that stay, before others leave; nil: not begun
+	barrier   *op // flush of the remaining members before others leave; nil until started
 	flushed   bool
-	timeout   time.Duration // when waiting for more answers ends; 0: none came
-	quiet     bool          // closing: everything was flushed
-	untouched bool          // closing: nothing was served in this epoch
+	timeout   time.Duration // deadline for more responses during attach; 0 until the first
+	quiet     bool          // while closing: everything has been flushed
+	untouched bool          // while closing: nothing was served in this epoch
 	noted     map[string]bool
 	counters  Counters
 	effects   []Effect
 }
 
-// Counters are what has happened since the attachment began.
+// Counters holds an attachment's cumulative statistics.
 type Counters struct {
-	// Entered and Left count the replicas that did so with the in-sync set.
+	// Entered and Left count the replicas that joined and left the in-sync set.
 	Entered, Left uint64
-	// Resynced are the bytes that were copied to replicas outside of it.
+	// Resynced is the number of bytes copied to out-of-sync replicas.
 	Resynced uint64
 }
 
-// Counters are those until now.
+// Counters returns the current statistics.
 func (c *Core) Counters() Counters { return c.counters }
 
-// NewCore begins an attachment whose epoch has been taken. v is the record as
-// it was after Take.
+// NewCore returns the Core for an attachment whose epoch has been acquired. v is the record after
+// Take.
 func NewCore(cfg Config, v *argonv1.Volume) *Core {
 	c := &Core{cfg: cfg, ops: map[uint64]*op{}, set: inSyncMembers(v), volume: v, noted: map[string]bool{}}
 	c.flushing.plain = 1
@@ -183,7 +181,7 @@ func NewCore(cfg Config, v *argonv1.Volume) *Core {
 	return c
 }
 
-// Start returns the first effects.
+// Start returns the initial effects.
 func (c *Core) Start(now time.Duration) []Effect {
 	return c.event(now, func() {
 		for _, p := range c.peers {
@@ -192,22 +190,23 @@ func (c *Core) Start(now time.Duration) []Effect {
 	})
 }
 
-// Err is why the attachment ended; nil while it has not, or after a release.
+// Err returns the reason that the attachment ended. It is nil before the end and after a clean
+// release.
 func (c *Core) Err() error { return c.err }
 
-// Ended reports whether the attachment is over.
+// Ended reports whether the attachment has ended.
 func (c *Core) Ended() bool { return c.phase == ended }
 
-// Serving reports whether requests are carried out now.
+// Serving reports whether requests are currently being executed.
 func (c *Core) Serving() bool { return c.phase == serving && !c.rollback.due(c.volume) }
 
-// Trusts reports whether a replica has every acknowledged write now.
+// Trusts reports whether a replica currently has every acknowledged write.
 func (c *Core) Trusts(id uint32) bool {
 	p := c.peer(id)
 	return c.phase == serving && p != nil && p.role == member && p.healthy()
 }
 
-// event runs one step and then whatever the step made possible.
+// event runs one step and then makes all the progress that the step enabled.
 func (c *Core) event(now time.Duration, step func()) []Effect {
 	c.now = max(now, c.now)
 	c.effects = c.effects[:0]
@@ -246,12 +245,13 @@ func (c *Core) emit(e Effect) { c.effects = append(c.effects, e) }
 
 func (c *Core) breaks(b Breakage) bool { return c.cfg.Break&b != 0 }
 
-// tell tells the operator.
+// notify emits an event for the operator.
 func (c *Core) tell(sev argonv1.Severity, reason, format string, args ...any) {
 	c.emit(Effect{Note: &volume.Note{Severity: sev, Reason: reason, Message: fmt.Sprintf(format, args...)}})
 }
 
-// note tells the operator once, until the reason was cleared.
+// notifyOnce emits an event unless one with the same reason and key has been emitted and not
+// cleared.
 func (c *Core) note(sev argonv1.Severity, reason, key, format string, args ...any) {
 	if !c.noted[reason+key] {
 		c.noted[reason+key] = true
@@ -259,7 +259,7 @@ func (c *Core) note(sev argonv1.Severity, reason, key, format string, args ...an
 	}
 }
 
-// Tick lets time-outs happen. Call it several times a second.
+// Tick processes timeouts. It should be called several times a second.
 func (c *Core) Tick(now time.Duration) []Effect {
 	return c.event(now, func() {
 		for _, p := range c.peers {
@@ -271,7 +271,8 @@ func (c *Core) Tick(now time.Duration) []Effect {
 	})
 }
 
-// Idle reports whether time brings about nothing but the next roll: then Tick may come seldom.
+// Idle reports whether the only pending timed work is the next generation roll, so that Tick can be
+// called rarely.
 func (c *Core) Idle() bool {
 	return c.phase == serving && len(c.inflight)+len(c.blocked) == 0 && c.proposed == nil && c.clock.rollingTo == 0 &&
 		!slices.ContainsFunc(c.peers, func(p *peer) bool { return p.role != member || !p.healthy() || p.owes > 0 }) &&
@@ -281,16 +282,16 @@ func (c *Core) Idle() bool {
 // SetRollEvery changes Config.RollEvery.
 func (c *Core) SetRollEvery(every time.Duration) { c.cfg.RollEvery = every }
 
-// Deposed ends the attachment: there is a newer epoch.
+// Deposed ends the attachment because a newer epoch exists.
 func (c *Core) Deposed(now time.Duration, err error) []Effect {
 	return c.event(now, func() { c.end(err, false) })
 }
 
-// RecordChanged tells what the catalog says now.
+// RecordChanged delivers a new version of the volume's record.
 func (c *Core) RecordChanged(now time.Duration, v *argonv1.Volume) []Effect {
 	return c.event(now, func() {
 		if v.GetEpoch() > c.cfg.Epoch {
-			c.end(fmt.Errorf("volume %s is in epoch %d, this holder's was %d: %w", v.GetMeta().GetName(), v.GetEpoch(), c.cfg.Epoch, volume.ErrDeposed), false)
+			c.end(fmt.Errorf("volume %s is in epoch %d, but this primary has epoch %d: %w", v.GetMeta().GetName(), v.GetEpoch(), c.cfg.Epoch, volume.ErrDeposed), false)
 			return
 		}
 		if v.GetEpoch() == c.cfg.Epoch {
@@ -300,8 +301,8 @@ func (c *Core) RecordChanged(now time.Duration, v *argonv1.Volume) []Effect {
 	})
 }
 
-// Detach begins a clean end: no new requests, everything flushed, the record
-// released. Ended is true when it is done.
+// Detach starts a clean shutdown: it rejects new requests, flushes everything and releases the
+// record. Ended returns true once that is complete.
 func (c *Core) Detach(now time.Duration) []Effect {
 	return c.event(now, func() {
 		if c.phase == closing {
@@ -318,7 +319,7 @@ func (c *Core) Detach(now time.Duration) []Effect {
 	})
 }
 
-// refuseBlocked answers the requests that have not begun.
+// refuseBlocked fails the requests that have not started.
 func (c *Core) refuseBlocked(err error) {
 	c.blocked = slices.DeleteFunc(c.blocked, func(o *op) bool {
 		if o.req != nil {
@@ -328,7 +329,7 @@ func (c *Core) refuseBlocked(err error) {
 	})
 }
 
-// tryRelease goes on with a clean end as far as it can.
+// tryRelease advances a clean shutdown as far as possible.
 func (c *Core) tryRelease() {
 	switch {
 	case c.proposed != nil:
@@ -341,15 +342,15 @@ func (c *Core) tryRelease() {
 	}
 }
 
-// end stops everything. What was not answered is answered with ErrClosed;
-// whether it happened is open.
+// end stops the attachment. Outstanding requests fail with ErrClosed and may or may not have taken
+// effect.
 func (c *Core) end(err error, clean bool) {
 	if c.phase == ended {
 		return
 	}
 	c.phase, c.err = ended, err
 	for _, p := range c.peers {
-		// Before any request is answered: its buffer may still be in use.
+		// Drop sessions before completing requests, whose buffers they may still be using.
 		c.emit(Effect{Drop: true, Peer: p.id, Session: p.session, Clean: clean && p.role == member})
 	}
 	for _, o := range append(slices.Clone(c.inflight), c.blocked...) {
@@ -367,7 +368,7 @@ func errOr(err, other error) error {
 	return other
 }
 
-// tryOpen starts to serve once the source is known.
+// tryOpen starts serving once the source is known.
 func (c *Core) tryOpen() {
 	answers := map[uint32]answer{}
 	anyUp := false
@@ -405,9 +406,9 @@ func (c *Core) tryOpen() {
 			p.role, p.incarnation = member, ch.keep[i].Incarnation
 		case c.inSet(p.id):
 			p.role = leaving
-			p.reason = "may differ from the source after the last holder ended"
+			p.reason = "may differ from the source after the previous primary stopped"
 			if p.session == 0 {
-				p.reason = "did not answer when the volume was attached"
+				p.reason = "did not respond when the volume was attached"
 			}
 		}
 	}
@@ -419,8 +420,8 @@ func (c *Core) tryOpen() {
 	c.startBlocked()
 }
 
-// reopen takes back the choice of a source that was lost before the catalog
-// was told: another one may have more.
+// reopen revokes the choice of a source that was lost before the catalog recorded it, because
+// another replica may have more data.
 func (c *Core) reopen() {
 	for _, p := range c.peers {
 		if p.role == member && !p.healthy() {
@@ -439,7 +440,7 @@ func (c *Core) reopen() {
 	c.settleAll()
 }
 
-// brokenAnswers makes choose see what it must not, for tests.
+// brokenAnswers falsifies the input of choose according to Config.Break. It is for tests.
 func (c *Core) brokenAnswers(answers map[uint32]answer) ([]Member, map[uint32]answer) {
 	set := slices.Clone(c.set)
 	for _, p := range c.peers {
@@ -463,7 +464,7 @@ func (c *Core) brokenAnswers(answers map[uint32]answer) ([]Member, map[uint32]an
 	return set, answers
 }
 
-// replicaRecord is what the record says of a replica; nil: nothing.
+// replicaRecord returns a replica's entry in the volume's record, or nil.
 func (c *Core) replicaRecord(id uint32) *argonv1.Replica {
 	for _, r := range c.volume.GetReplicas() {
 		if r.GetId() == id {
@@ -477,16 +478,16 @@ func (c *Core) inSet(id uint32) bool {
 	return slices.ContainsFunc(c.set, func(m Member) bool { return m.ID == id })
 }
 
-// Status is what an operator sees of the attachment.
+// Status returns the attachment's status for operators.
 func (c *Core) Status() *argonv1.VolumeStatus {
 	st := &argonv1.VolumeStatus{Condition: argonv1.VolumeCondition_VOLUME_CONDITION_SERVING}
 	switch {
 	case c.phase == ended:
 		st.Condition, st.Detail = argonv1.VolumeCondition_VOLUME_CONDITION_REFUSED, fmt.Sprint(errOr(c.err, volume.ErrDeposed))
 	case c.phase == opening || c.phase == settling:
-		st.Condition, st.Detail = argonv1.VolumeCondition_VOLUME_CONDITION_WAITING, "for replicas in sync to answer"
+		st.Condition, st.Detail = argonv1.VolumeCondition_VOLUME_CONDITION_WAITING, "for in-sync replicas to respond"
 	case c.anyFull():
-		st.Condition, st.Detail = argonv1.VolumeCondition_VOLUME_CONDITION_FULL, "a replica's disk has no room"
+		st.Condition, st.Detail = argonv1.VolumeCondition_VOLUME_CONDITION_FULL, "a replica's disk is full"
 	}
 	for _, p := range c.peers {
 		if p.role == member && !p.healthy() || p.role == leaving {
@@ -500,7 +501,7 @@ func (c *Core) Status() *argonv1.VolumeStatus {
 	}
 	st.ScrubbedBytes, st.ScrubbedSnapshot = uint64(c.scrub.cursor), c.scrub.view.GetName()
 	if c.rollback.due(c.volume) {
-		st.Condition, st.Detail = argonv1.VolumeCondition_VOLUME_CONDITION_WAITING, "for the rollback to be done"
+		st.Condition, st.Detail = argonv1.VolumeCondition_VOLUME_CONDITION_WAITING, "for the rollback to finish"
 		st.RollbackDoneBytes, st.RollbackTotalBytes = uint64(c.rollback.done), uint64(c.rollback.total)
 	}
 	return st

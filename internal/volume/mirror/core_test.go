@@ -12,7 +12,7 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// aCore serves a volume whose replicas in sync are in reach.
+// servingCore returns a Core that serves v with all in-sync replicas connected.
 func aCore(t *testing.T, v *argonv1.Volume) *Core {
 	t.Helper()
 	v.Attachment = &argonv1.Attachment{ServerId: "a"}
@@ -24,12 +24,12 @@ func aCore(t *testing.T, v *argonv1.Volume) *Core {
 		c.PeerUp(0, m.ID, 1, wire.Info{Incarnation: 1, Health: wire.Good})
 	}
 	if !c.Serving() {
-		t.Fatal("it does not serve")
+		t.Fatal("core is not serving")
 	}
 	return c
 }
 
-// sent is the first message with a verb among effects.
+// sent returns the first effect that sends the given verb.
 func sent(effects []Effect, verb wire.Verb) (Effect, bool) {
 	for _, e := range effects {
 		if e.Send && e.Verb == verb {
@@ -39,8 +39,8 @@ func sent(effects []Effect, verb wire.Verb) (Effect, bool) {
 	return Effect{}, false
 }
 
-// A replica that grew before it is asked for the checksum of what was the last
-// region would have to refuse, and count as failed.
+// A resize waits for outstanding checksum requests. A replica that grew first would have to reject
+// the request for the old last region, and would count as failed.
 func TestGrowthWaitsForChecksums(t *testing.T) {
 	v := aVolume(inSyncState)
 	v.SizeBytes = 512
@@ -50,19 +50,20 @@ func TestGrowthWaitsForChecksums(t *testing.T) {
 	listed, _ := sent(c.RecordChanged(0, v), wire.Changed)
 	asked, ok := sent(c.Reply(0, 1, 1, listed.ID, wire.Info{}, nil), wire.Sums)
 	if !ok {
-		t.Fatal("no scrub began")
+		t.Fatal("scrub did not start")
 	}
 	v = proto.CloneOf(v)
 	v.DesiredSizeBytes = 1 << 20
 	if _, early := sent(c.RecordChanged(0, v), wire.Resize); early {
-		t.Error("the replica was told to grow while it was asked for checksums")
+		t.Error("resize was sent while a checksum request was outstanding")
 	}
 	if _, ok := sent(c.Reply(0, 1, 1, asked.ID, wire.Info{}, nil), wire.Resize); !ok {
-		t.Error("the replica was not told to grow after that")
+		t.Error("resize was not sent after the checksum response")
 	}
 }
 
-// Nobody waits for a growth: the volume serves on, and grows when there is room.
+// A resize on a full disk blocks nothing. The volume keeps serving and grows when space is
+// available.
 func TestGrowthWithoutRoom(t *testing.T) {
 	v := aVolume(inSyncState)
 	c := aCore(t, v)
@@ -76,15 +77,15 @@ func TestGrowthWithoutRoom(t *testing.T) {
 		}
 	}
 	if got := c.Status().GetCondition(); got != argonv1.VolumeCondition_VOLUME_CONDITION_SERVING || told != "growth-delayed" {
-		t.Errorf("the volume is %s, and the operator told of %q", got, told)
+		t.Errorf("got condition %s and event %q, want serving and growth-delayed", got, told)
 	}
 	if _, ok := sent(c.Tick(c.cfg.RetryAfter), wire.Resize); !ok {
-		t.Error("it is not tried again")
+		t.Error("resize was not retried")
 	}
 }
 
-// The next holder knows that a replica was emptied by a base that is no later than
-// the one that it was emptied with.
+// The next primary can detect that a replica was emptied only if its base is no later than the one
+// with which the replica was emptied.
 func TestCopyWaitsForTheRecordOfTheLastOne(t *testing.T) {
 	v := aVolume(inSyncState, behindState)
 	v.Replicas[1].EqualBefore = 2
@@ -92,7 +93,7 @@ func TestCopyWaitsForTheRecordOfTheLastOne(t *testing.T) {
 	c.facts = []fact{{copied: 2, to: 8 << 20, base: 3}}
 	effects := c.PeerUp(0, 2, 1, wire.Info{Incarnation: 1, Health: wire.Failed})
 	if _, early := sent(effects, wire.BeginSync); early {
-		t.Error("a copy began with what the record says no longer")
+		t.Error("resync started from an outdated record")
 	}
 	var p *Proposal
 	for _, e := range effects {
@@ -108,12 +109,11 @@ func TestCopyWaitsForTheRecordOfTheLastOne(t *testing.T) {
 		t.Fatal(err)
 	}
 	if e, ok := sent(c.Committed(0, v), wire.BeginSync); !ok || e.Base != 3 {
-		t.Errorf("a copy began: %v, with base %d, want 3", ok, e.Base)
+		t.Errorf("resync started: %v, with base %d, want 3", ok, e.Base)
 	}
 }
 
-// A copy that cannot go on is tried again every second; the operator reads of it
-// once, and of what comes after it.
+// A failing resync is retried every second, but the failure is reported to the operator only once.
 func TestACopyThatFailsIsToldOnce(t *testing.T) {
 	c := aCore(t, aVolume(inSyncState, behindState))
 	effects := c.PeerUp(0, 2, 1, wire.Info{Incarnation: 1, Health: wire.Failed})
@@ -121,7 +121,7 @@ func TestACopyThatFailsIsToldOnce(t *testing.T) {
 	for now := time.Duration(0); now < 10*c.cfg.RetryAfter; now += c.cfg.RetryAfter {
 		begin, ok := sent(effects, wire.BeginSync)
 		if !ok {
-			t.Fatalf("no copy began after %s", now)
+			t.Fatalf("no resync started after %s", now)
 		}
 		for _, e := range c.Reply(now, 2, 1, begin.ID, wire.Info{}, errors.New("no")) {
 			if e.Note != nil && e.Note.Reason == "resync-failed" {
@@ -131,11 +131,11 @@ func TestACopyThatFailsIsToldOnce(t *testing.T) {
 		effects = c.Tick(now + c.cfg.RetryAfter)
 	}
 	if told != 1 {
-		t.Errorf("told %d times", told)
+		t.Errorf("failure reported %d times, want 1", told)
 	}
 }
 
-// What a disk that hangs may still use is not used by anybody else.
+// A buffer that a hung disk may still access is not reused.
 func TestBuffersOfADiskThatHangs(t *testing.T) {
 	v := aVolume(inSyncState, inSyncState)
 	c := aCore(t, v)
@@ -144,19 +144,19 @@ func TestBuffersOfADiskThatHangs(t *testing.T) {
 	read := &volume.Request{Op: volume.OpRead, Len: n, Data: given}
 	write := &volume.Request{Op: volume.OpWrite, Off: n, Len: n, Data: make([]byte, n)}
 	if e, ok := sent(c.Submit(0, read), wire.Read); !ok || e.Peer != 1 {
-		t.Fatalf("replica %d is asked", e.Peer)
+		t.Fatalf("read was sent to replica %d, want 1", e.Peer)
 	}
 	c.Submit(0, write)
 	again, ok := sent(c.PeerDown(0, 1, 1, true), wire.Read)
 	if !ok || again.Peer != 2 || &again.Data[0] == &given[0] {
-		t.Fatalf("replica %d is asked, to read into the same buffer: %t", again.Peer, ok && &again.Data[0] == &given[0])
+		t.Fatalf("read was retried on replica %d, with the same buffer: %t", again.Peer, ok && &again.Data[0] == &given[0])
 	}
 	again.Data[0] = 7
 	c.Reply(0, 2, 1, again.ID, wire.Info{}, nil)
 	if !read.Kept || read.Data[0] != 7 {
-		t.Errorf("the reader has %d, kept: %t", read.Data[0], read.Kept)
+		t.Errorf("read returned %d, retained: %t", read.Data[0], read.Kept)
 	}
 	if !write.Kept {
-		t.Error("the writer gets its buffer back")
+		t.Error("the write's buffer is not marked as retained")
 	}
 }

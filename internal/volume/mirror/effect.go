@@ -5,42 +5,42 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// Effect is one thing the shell has to do. Exactly one group is set.
+// Effect is one action for the shell to perform. Exactly one group of fields is set.
 type Effect struct {
-	// Send: ask replica Peer, in its session Session, this message. The answer comes
-	// back through Core.Reply with the same ID.
+	// Send sends Message to replica Peer in Session. The response must be passed to Core.Reply with
+	// the same ID.
 	Send    bool
 	Peer    uint32
 	Session uint64
 	ID      uint64
 	wire.Message
 
-	// Dial: keep trying to reach Peer and report PeerUp. Hangup: end the
-	// session with Peer, report PeerDown, dial again. Drop: end it and do not
-	// dial again; Clean: tell the replica that this is a clean close.
+	// Dial keeps trying to connect to Peer and reports PeerUp. Hangup ends the session with Peer,
+	// reports PeerDown and dials again. Drop ends the session without redialing; with Clean, it
+	// marks the close as clean.
 	Dial, Hangup, Drop, Clean bool
 
-	// Complete: answer the request.
+	// Complete completes the request with Err.
 	Complete *volume.Request
 	Err      error
 
-	// Propose: change the record, then call Committed or Deposed.
+	// Propose updates the record and then calls Committed or Deposed.
 	Propose *Proposal
 
-	// Meet: call Met once all volumes of a group have come there, or when they
-	// will not.
+	// Meet waits at a group barrier and calls Met once all volumes have arrived or the wait has
+	// failed.
 	Meet *Rendezvous
 
-	// Grown is the volume's size from now on, in bytes; 0: as it was.
+	// Grown is the volume's new size in bytes, or 0 if it is unchanged.
 	Grown int64
 
-	// Note: something an operator should know.
+	// Note is an event for the operator.
 	Note *volume.Note
 }
 
-// Rendezvous is where volumes wait for each other that are snapshotted together.
+// Rendezvous identifies the barrier at which the volumes of a group snapshot wait for each other.
 type Rendezvous struct {
 	Snapshot uint32
 	Name     string
-	Size     int // how many volumes come
+	Size     int // number of participants
 }

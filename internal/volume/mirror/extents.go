@@ -1,32 +1,31 @@
 package mirror
 
-// extent is a stretch of a volume.
+// extent is a run of data or a hole.
 type extent struct {
 	n    int64
 	hole bool
 }
 
-// maxExtents bounds what is looked up at once.
+// maxExtents bounds the number of extents in one lookup.
 const maxExtents = 512
 
-// Extents implements nbd.Extents, where the holder's own server has a replica
-// in sync; elsewhere nothing is known. See there for what is promised: the
-// replica is trusted before and after it is asked, so that it had every
-// acknowledged write in between.
+// Extents implements nbd.Extents if the primary's own server has an in-sync replica, and otherwise
+// reports nothing. To meet that interface's guarantees, the replica must be trusted both before and
+// after the lookup, so that it had every acknowledged write in between.
 func (a *Attachment) Extents(off, length int64, found func(n int64, hole, zero bool) (more bool)) error {
 	link := a.nearLink()
 	if link == nil {
 		return nil
 	}
 	listed := make(chan []extent, 1)
-	go func() { // it waits for the disk, which may hang
+	go func() { // the lookup may block on a hung disk
 		var list []extent
 		err := link.session.Extents(off, length, func(n int64, hole bool) bool {
 			list = append(list, extent{n, hole})
 			return len(list) < maxExtents
 		})
 		if err != nil {
-			list = nil // whoever reads finds out what is wrong
+			list = nil // a later read will report the error
 		}
 		listed <- list
 	}()
@@ -46,8 +45,8 @@ func (a *Attachment) Extents(off, length int64, found func(n int64, hole, zero b
 	return nil
 }
 
-// nearLink is the link to the replica on this server, nil if that cannot be
-// trusted now.
+// trustedLocalLink returns the link to the replica on this server, or nil if that replica is not
+// currently trusted.
 func (a *Attachment) nearLink() *localLink {
 	a.mu.Lock()
 	defer a.mu.Unlock()

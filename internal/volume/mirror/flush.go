@@ -6,20 +6,23 @@ import (
 	"github.com/argon-cluster/argon/internal/volume"
 )
 
-// This file saves a database's log one of its two trips to the replicas. Who has flushed after each write
-// several times will most likely do so again. So the next write is sent with FUA, and the flush after it
-// finds nothing left to do. A wrong guess costs one sync.
+// This file saves one of the two replica round trips of a database log write. A client that has
+// flushed after each of several writes is likely to do so again. Its next write is therefore sent
+// with FUA, and the following flush has nothing left to do. A wrong prediction costs one sync.
 
-// flushing is what the holder knows of flushes.
+// flushState tracks which changes have been flushed.
 type flushing struct {
-	// plain counts the changes that were sent without FUA. The first covered of them are durable on all
-	// replicas in sync. They differ at first: the last holder may have left some.
+	// plain counts the changes sent without FUA, and covered is how many of them are durable on all
+	// in-sync replicas. They start out different, because the previous primary may have left
+	// unflushed changes.
 	plain, covered uint64
-	// changes counts the user's since its last flush, and streak how many flushes in a row came after just one.
+	// changes counts the client's changes since its last flush. streak counts the consecutive
+	// flushes that followed exactly one change.
 	changes, streak int
 }
 
-// foresee notes a user's request, and reports whether it is a change after which a flush is expected.
+// predictFlush records a client request and reports whether it is a change that is expected to be
+// followed by a flush.
 func (c *Core) foresee(r *volume.Request) bool {
 	f := &c.flushing
 	switch {
@@ -36,14 +39,15 @@ func (c *Core) foresee(r *volume.Request) bool {
 	return false
 }
 
-// allFlushed reports whether every acknowledged change is durable on all replicas in sync, so that a flush need
-// not ask them (I1). While replicas come or go they are always asked.
+// allFlushed reports whether every acknowledged change is durable on all in-sync replicas, so that
+// a flush need not be sent (I1). It returns false while replicas are joining or leaving.
 func (c *Core) allFlushed() bool {
 	return c.Serving() && (c.flushing.covered == c.flushing.plain || c.breaks(BreakFlushSkipped)) &&
 		!slices.ContainsFunc(c.peers, func(p *peer) bool { return p.role != outside && (p.role != member || !p.healthy()) })
 }
 
-// cover has a user's flush note what it makes durable, when it starts. That is not certain of a change under way.
+// trackFlush arranges for a starting client flush to record the changes that it makes durable. It
+// records nothing if a change is in flight, since the flush may not cover that.
 func (c *Core) cover(flush *op) {
 	if slices.ContainsFunc(c.inflight, (*op).plain) && !c.breaks(BreakFlushCoversAll) {
 		return
@@ -56,5 +60,5 @@ func (c *Core) cover(flush *op) {
 	}
 }
 
-// plain reports whether it is a change that takes a flush to be durable.
+// needsFlush reports whether o is a change that is durable only after a flush.
 func (o *op) plain() bool { return o.changes() && !o.fua }

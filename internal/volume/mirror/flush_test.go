@@ -9,13 +9,13 @@ import (
 )
 
 func TestFlushIsForeseen(t *testing.T) {
-	// The user writes (w), flushes (f) and reads (r). A replica is asked the same, for a write with FUA (W), or
-	// for nothing (-).
+	// The client writes (w), flushes (f) and reads (r). The replica receives the same request, a
+	// write with FUA (W), or nothing (-).
 	for name, tt := range map[string]struct{ user, asked string }{
-		"the first flush is always made": {"ff", "f-"},
-		"a log":                          {"wfwfwfwfwfwrf", "wfwfwfwfW-Wr-"},
-		"a wrong guess is made once":     {"wfwfwfwfwwfwf", "wfwfwfwfWwfwf"},
-		"writes in pairs":                {"wwfwwfwwfwwfwwf", "wwfwwfwwfwwfwwf"},
+		"the first flush is always sent":  {"ff", "f-"},
+		"log writes":                      {"wfwfwfwfwfwrf", "wfwfwfwfW-Wr-"},
+		"a wrong prediction happens once": {"wfwfwfwfwwfwf", "wfwfwfwfWwfwf"},
+		"writes in pairs":                 {"wwfwwfwwfwwfwwf", "wwfwwfwwfwwfwwf"},
 	} {
 		c, asked := aCore(t, aVolume(inSyncState)), ""
 		for _, letter := range tt.user {
@@ -30,11 +30,11 @@ func TestFlushIsForeseen(t *testing.T) {
 				letter = 'W'
 			}
 			if asked += string(letter); !slices.ContainsFunc(effects, func(e Effect) bool { return e.Complete == r }) {
-				t.Errorf("%s: no answer after %s", name, asked)
+				t.Errorf("%s: request did not complete after %s", name, asked)
 			}
 		}
 		if asked != tt.asked {
-			t.Errorf("%s: the replica is asked %s, want %s", name, asked, tt.asked)
+			t.Errorf("%s: replica received %s, want %s", name, asked, tt.asked)
 		}
 	}
 }

@@ -5,20 +5,20 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// This file lets the volume grow: first its replicas, then the record, then
-// what requests may reach. So whoever comes next finds replicas that are at
-// least as large as the record says; what is beyond reads as zeros on each.
+// This file grows a volume. It resizes the replicas first, then updates the record, and then
+// accepts requests for the new range. The next primary therefore finds replicas that are at least
+// as large as the record, and any excess reads as zeros on all of them.
 
-// growing is a growth under way.
+// resizeState is the state of a resize.
 type growing struct {
 	under bool
 	to    uint64
-	done  bool // by all replicas in sync
+	done  bool // all in-sync replicas have grown
 }
 
-// tryGrow begins a growth that the record asks for. A replica that begins to be
-// copied to is told of a size; so neither begins during the other. Nor while
-// checksums are asked for: of the last region a replica that has grown has more.
+// tryGrow starts a resize that the record requests. A resize and the start of a resync exclude each
+// other, because BeginSync carries the size. A resize also waits for outstanding checksum requests,
+// because it changes the length of the last region.
 func (c *Core) tryGrow() {
 	g := &c.grow
 	if g.under || c.volume.GetDesiredSizeBytes() <= uint64(c.cfg.Size) || c.anyRole(starting) || c.scrub.busy || c.scrub.repairing > 0 {
@@ -28,7 +28,7 @@ func (c *Core) tryGrow() {
 	c.submit(&op{verb: wire.Resize, who: everyone, len: int64(g.to), then: func(*op) { g.done = true }})
 }
 
-// grown ends a growth that was recorded.
+// grown finishes a resize that has been recorded in the catalog.
 func (c *Core) grown(v *argonv1.Volume, to uint64) {
 	if to == 0 {
 		return
@@ -40,16 +40,16 @@ func (c *Core) grown(v *argonv1.Volume, to uint64) {
 		cp := p.copy
 		switch {
 		case p.role != syncing:
-		case cp.listedTo < old: // lists end where a byte does: begin again
+		case cp.listedTo < old: // change lists must end on a byte boundary, so start over
 			p.run++
 			c.dropBlocked(p)
 			cp.todo, cp.going, cp.listing, cp.listedTo, cp.total = nil, nil, false, 0, 0
 		default:
-			// What is new is equal: it holds nothing, and every write goes there.
+			// The new range is already equal: it is empty, and the replica receives every write.
 			more := make([]byte, wire.BitBytes(c.cfg.Size, c.cfg.Grain)-int64(len(cp.todo)))
 			cp.todo, cp.going, cp.listedTo = append(cp.todo, more...), append(cp.going, more...), c.cfg.Size
 		}
 	}
 	c.emit(Effect{Grown: c.cfg.Size})
-	c.tell(argonv1.Severity_SEVERITY_INFO, "volume-grown", "the volume has %d bytes now", c.cfg.Size)
+	c.tell(argonv1.Severity_SEVERITY_INFO, "volume-grown", "volume resized to %d bytes", c.cfg.Size)
 }

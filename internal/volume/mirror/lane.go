@@ -17,19 +17,21 @@ import (
 )
 
 const (
-	// pingEvery holds while a lane is used. One that rests is pinged in its round.
+	// pingEvery is the ping interval of an active connection. Idle connections are pinged in
+	// rotation.
 	pingEvery = time.Second
-	// silence is how long a replica's server may say nothing, though asked,
-	// before its connection counts as broken; half a second less at times. TCP alone would wait for
-	// minutes when packets just vanish.
+	// responseTimeout is how long a replica's server may stay silent while a response is due before
+	// the connection counts as broken. The effective value can be up to half a second shorter. TCP
+	// alone would take minutes to notice dropped packets.
 	silence = 3 * time.Second
 )
 
-// lane is one connection of a session with a replica on another server.
+// replicaConn is one connection of a session with a remote replica.
 type lane struct {
-	// session is the replica's number for it. 0: that is of an older version, where no lane can join or rest.
+	// session is the replica's ID for the session. It is 0 for older replicas, which support
+	// neither additional nor idle connections.
 	session uint64
-	// load is how many bytes the messages have that are not answered.
+	// load is the total data size of the outstanding messages, in bytes.
 	load atomic.Int64
 
 	nc net.Conn
@@ -37,27 +39,28 @@ type lane struct {
 	// readBy is the read deadline.
 	readBy time.Time
 	wg     sync.WaitGroup
-	done   chan struct{} // closed when the connection is of no use any more
+	done   chan struct{} // closed when the connection has failed
 	queue  chan *Message
-	// written is closed when the writer has ended: no message's data is in
-	// use by it any more, and all that were queued are pending.
+	// written is closed when the writer has exited. It then uses no message data, and every queued
+	// message is in pending.
 	written chan struct{}
 
-	writing sync.Mutex // guards out and what is below
+	writing sync.Mutex // guards out and corked
 	out     *bufio.Writer
 	below   *cork.Conn
 
 	mu      sync.Mutex
-	err     error // why it ended
+	err     error // why the connection ended
 	nextID  uint64
 	pending map[uint64]*Message
-	// used: a message was sent since the last ping. rests: no answer is due, and there is no read deadline.
+	// used is set if a message was sent since the last ping. idle is set while no response is due
+	// and there is no read deadline.
 	used, rests bool
 	pings       *time.Ticker
 }
 
-// newLane seals a replica, or joins a session if that is not 0. It owns the connection from now on. ctx bounds the
-// greeting.
+// newReplicaConn takes ownership of nc and seals a replica, or joins an existing session if session
+// is not 0. ctx bounds the handshake.
 func newLane(ctx context.Context, nc net.Conn, g wire.Greeting, session uint64) (*lane, wire.Info, error) {
 	stop := context.AfterFunc(ctx, func() { _ = nc.SetDeadline(time.Unix(1, 0)) })
 	l := &lane{
@@ -93,7 +96,7 @@ func (l *lane) hello(g wire.Greeting) (wire.Info, error) {
 		return wire.Info{}, fmt.Errorf("seal replica %d: %w", g.ReplicaID, err)
 	}
 	if h.Verb != wire.Hello {
-		return wire.Info{}, fmt.Errorf("seal replica %d: answer of verb %d: %w", g.ReplicaID, h.Verb, wire.ErrFrame)
+		return wire.Info{}, fmt.Errorf("seal replica %d: unexpected response verb %d: %w", g.ReplicaID, h.Verb, wire.ErrFrame)
 	}
 	if h.Status != wire.OK {
 		return wire.Info{}, fmt.Errorf("seal replica %d: %w", g.ReplicaID, h.Err(answer))
@@ -102,13 +105,12 @@ func (l *lane) hello(g wire.Greeting) (wire.Info, error) {
 	return wire.ParseInfo(answer)
 }
 
-// few is how many messages may be unanswered for the next to be sent by whoever
-// has it: that saves waking the writer. With more it is better to let the writer
-// send several at once.
+// maxInlinePending is the number of outstanding messages below which the caller writes the next one
+// itself, to avoid waking the writer. With more, it is better to let the writer batch them.
 const few = 3
 
-// Send hands a message to the writer, or writes it itself. The queue has room
-// for everything that a holder has in flight.
+// Send queues a message for the writer, or writes it directly if now is set. The queue can hold
+// everything that a primary has in flight.
 func (l *lane) Send(m *Message, now bool) {
 	l.load.Add(int64(len(m.Data)))
 	if now && l.sendNow(m) {
@@ -123,8 +125,9 @@ func (l *lane) Send(m *Message, now bool) {
 	l.queue <- m
 }
 
-// sendNow writes a message, unless somebody else writes or there is much to
-// write. The connection may end meanwhile; then the reader answers it.
+// sendNow writes a message directly and reports whether it did. It declines if another goroutine is
+// writing or the connection is busy. If the connection fails meanwhile, the reader completes the
+// message.
 func (l *lane) sendNow(m *Message) bool {
 	if !l.writing.TryLock() {
 		return false
@@ -146,8 +149,8 @@ func (l *lane) sendNow(m *Message) bool {
 	return true
 }
 
-// close ends the lane, and if clean the session. The writer sends what is queued before a clean
-// close; nothing is in flight then.
+// close closes the connection. If clean is set, it first sends the queued messages and closes the
+// session, so nothing is left in flight.
 func (l *lane) close(clean bool) {
 	if clean {
 		finished := make(chan struct{})
@@ -161,8 +164,8 @@ func (l *lane) close(clean bool) {
 	l.wg.Wait()
 }
 
-// fail ends the connection, once. The reader answers what is pending when it
-// ends: until then buffers may be in use.
+// fail closes the connection with err. Only the first call has an effect. The reader completes the
+// pending messages when it exits; their buffers may be in use until then.
 func (l *lane) fail(err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -175,8 +178,7 @@ func (l *lane) fail(err error) {
 	_ = l.nc.Close()
 }
 
-// write sends messages, and pings, until the queue is closed and
-// empty.
+// write sends messages and pings until the queue is closed and empty.
 func (l *lane) write() {
 	defer close(l.written)
 	defer l.pings.Stop()
@@ -200,8 +202,8 @@ func ping() *Message {
 	return &Message{Message: wire.Message{Verb: wire.Ping}, Done: func(wire.Info, error) {}}
 }
 
-// wake has a lane that rests ask whether the other side is there. It never waits: a lane that is locked is used, or
-// ends, which can take seconds.
+// probe sends a ping on an idle connection. It never blocks: if the lock is held, the connection is
+// either in use or closing, which can take seconds.
 func (l *lane) wake() {
 	if !l.mu.TryLock() {
 		return
@@ -212,14 +214,14 @@ func (l *lane) wake() {
 	}
 }
 
-// silent reports whether the lane has ended because nothing came.
+// timedOut reports whether the connection failed because the peer stopped responding.
 func (l *lane) silent() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return errors.Is(l.err, os.ErrDeadlineExceeded)
 }
 
-// rest reports whether the lane begins to rest, in place of the next ping.
+// tryIdle makes an unused connection idle instead of pinging it, and reports whether it did.
 func (l *lane) rest() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -229,13 +231,13 @@ func (l *lane) rest() bool {
 	}
 	l.rests = true
 	l.pings.Stop()
-	_ = l.nc.SetReadDeadline(time.Time{}) // the reader finds a connection that is closed
+	_ = l.nc.SetReadDeadline(time.Time{}) // the reader detects a closed connection
 	return true
 }
 
-// await moves the read deadline, unless the lane rests.
+// extendDeadline extends the read deadline unless the connection is idle.
 func (l *lane) await() error {
-	// Setting a deadline costs more than looking at the clock.
+	// Setting a deadline costs more than reading the clock.
 	now := time.Now()
 	if l.readBy.Sub(now) >= silence-pingEvery/2 {
 		return nil
@@ -249,7 +251,7 @@ func (l *lane) await() error {
 	return l.nc.SetReadDeadline(l.readBy)
 }
 
-// sendAll sends a message and what else is queued, in one system call.
+// sendAll sends m and any other queued messages in one system call.
 func (l *lane) sendAll(m *Message) {
 	l.writing.Lock()
 	defer l.writing.Unlock()
@@ -263,8 +265,8 @@ func (l *lane) sendAll(m *Message) {
 	l.flush()
 }
 
-// send writes one message. After an error the rest of the queue only passes
-// through, to be answered.
+// send writes one message. After an error it only registers the message, so that the reader fails
+// it.
 func (l *lane) send(m *Message) {
 	l.mu.Lock()
 	h := l.expect(m)
@@ -275,7 +277,7 @@ func (l *lane) send(m *Message) {
 	}
 }
 
-// expect notes that a message will be answered. The lock is held.
+// expect registers a message as pending and returns its header. The caller holds l.mu.
 func (l *lane) expect(m *Message) wire.Header {
 	if l.used = l.used || m.Verb != wire.Ping; l.rests {
 		l.rests = false
@@ -287,7 +289,7 @@ func (l *lane) expect(m *Message) wire.Header {
 	return wire.HeaderOf(&m.Message, l.nextID)
 }
 
-// put writes a frame to the buffer, or, if that is full, to the connection.
+// put writes a frame to the buffer, which spills to the connection when full.
 func (l *lane) put(h wire.Header, m *Message) {
 	var head [wire.HeaderSize]byte
 	h.Put(head[:])
@@ -306,7 +308,7 @@ func (l *lane) flush() {
 	}
 }
 
-// read takes answers until the connection ends, and then answers what is left.
+// read processes responses until the connection ends, and then fails the remaining messages.
 func (l *lane) read() {
 	var buf [wire.HeaderSize]byte
 	for {
@@ -316,7 +318,7 @@ func (l *lane) read() {
 		}
 	}
 	<-l.written
-	l.writing.Lock() // whoever still writes is through, and nobody begins
+	l.writing.Lock() // wait for any inline writer; no new one can start
 	l.mu.Lock()
 	left := l.pending
 	l.pending = map[uint64]*Message{}
@@ -340,7 +342,7 @@ func (l *lane) readOne(buf []byte) error {
 	delete(l.pending, h.ID)
 	l.mu.Unlock()
 	if m == nil {
-		return fmt.Errorf("an answer to nothing: %w", wire.ErrFrame)
+		return fmt.Errorf("response to an unknown request: %w", wire.ErrFrame)
 	}
 	l.load.Add(-int64(len(m.Data)))
 	info, status, err := l.payload(h, m)
@@ -355,12 +357,12 @@ func (l *lane) readOne(buf []byte) error {
 	return nil
 }
 
-// payload reads what comes with an answer; status is what the answer says, err
-// that the connection is of no use.
+// payload reads a response's payload. status is the result reported by the replica, and err is a
+// connection failure.
 func (l *lane) payload(h wire.Header, m *Message) (info wire.Info, status, err error) {
 	if h.Status == wire.OK && m.Verb.Reads() {
 		if int(h.Payload) != len(m.Data) {
-			return info, nil, fmt.Errorf("%d bytes where %d were asked for: %w", h.Payload, len(m.Data), wire.ErrFrame)
+			return info, nil, fmt.Errorf("got %d bytes, requested %d: %w", h.Payload, len(m.Data), wire.ErrFrame)
 		}
 		_, err = io.ReadFull(l.in, m.Data)
 		return info, nil, err

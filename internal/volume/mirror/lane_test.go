@@ -17,7 +17,7 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// echo is a server that answers hellos and pings, until it is mute.
+// echo is a server that responds to hellos and pings until it is muted.
 type echo struct {
 	session uint64
 	pings   atomic.Int32
@@ -40,8 +40,8 @@ func (e *echo) connect(context.Context) (net.Conn, error) {
 	return here, nil
 }
 
-// Links that nobody uses ping as often together as one does, and still all find a server that has fallen silent. A
-// replica of an older version hangs up on a holder that rests.
+// Idle links together send as many pings as one would, and all of them still detect a silent
+// server. An older replica disconnects an idle primary, so links to it keep pinging.
 func TestLinksRest(t *testing.T) {
 	const volumes = 20
 	for session, want := range map[uint64]int32{7: 10, 0: 100 * volumes} {
@@ -68,18 +68,18 @@ func TestLinksRest(t *testing.T) {
 				<-l.Done()
 			}
 			if took := time.Since(began); took > 16*time.Second {
-				t.Errorf("all have ended after %s", took)
+				t.Errorf("links took %s to fail", took)
 			}
 		})
 	}
 }
 
-// A stream opens more lanes, which are of one session: what one has written another reads, a new holder ends all, and
-// so does the end of any.
+// A stream opens additional connections in the same session. Data written on one is visible on the
+// others, and all of them end when one fails or a new primary seals the replica.
 func TestLanes(t *testing.T) {
 	for name, end := range map[string]func(*replicaServer){
-		"one is cut": func(s *replicaServer) { _ = s.connections()[1].Close() },
-		"another holder seals": func(s *replicaServer) {
+		"one connection is cut": func(s *replicaServer) { _ = s.connections()[1].Close() },
+		"another primary seals": func(s *replicaServer) {
 			next, _, err := s.link(greeting)
 			if err != nil {
 				s.t.Fatal(err)
@@ -95,22 +95,22 @@ func TestLanes(t *testing.T) {
 			}
 			defer l.Close(false)
 			want, got := make([]byte, testSize), make([]byte, testSize)
-			for len(s.connections()) < 3 { // the third is opened when the second is crowded
+			for len(s.connections()) < 3 { // the third opens when the second is saturated
 				rand.Read(want)
 				if err := errors.Join(stream(l, wire.Write, want), stream(l, wire.Read, got)); err != nil || !bytes.Equal(got, want) {
-					t.Fatalf("it does not read what it wrote: %v", err)
+					t.Fatalf("read does not return the written data: %v", err)
 				}
 			}
 			end(s)
 			if err := stream(l, wire.Write, want); !errors.Is(err, wire.ErrSessionOver) {
-				t.Fatalf("after that: %v", err)
+				t.Fatalf("write after the session ended: got %v, want ErrSessionOver", err)
 			}
 			<-l.Done()
 		})
 	}
 }
 
-// A lane never begins a session, and never joins another one than its own.
+// An additional connection never starts a session, and joins only its own.
 func TestLaneComesLate(t *testing.T) {
 	s := newReplicaServer(t)
 	hello := func(session uint64) wire.Header {
@@ -126,7 +126,7 @@ func TestLaneComesLate(t *testing.T) {
 	}
 	over, present := hello(0).Base, hello(0).Base
 	if h := hello(over); h.Status == wire.OK {
-		t.Error("it has joined by the number of a session that is over")
+		t.Error("joined a session that has ended")
 	}
 	if h := hello(present); h.Status != wire.OK || h.Base != present {
 		t.Errorf("joining session %d: %+v", present, h)
@@ -139,7 +139,7 @@ func (s *replicaServer) connections() []net.Conn {
 	return slices.Clone(s.conns)
 }
 
-// stream reads or writes a whole volume at once.
+// stream reads or writes a whole volume with concurrent requests.
 func stream(l mirror.Link, verb wire.Verb, data []byte) (err error) {
 	const piece = 1 << 20
 	answers := make(chan error, len(data)/piece)

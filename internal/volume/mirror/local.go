@@ -10,33 +10,32 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// Session is a sealed session with a replica on this server. Its errors are those
-// of Message.Done. Safe for concurrent use on ranges that do not overlap.
+// Session is a sealed session with a replica on this server. It returns the same errors as
+// Message.Done. It is safe for concurrent use on non-overlapping ranges.
 type Session interface {
-	// Do carries out a message.
+	// Do executes a message.
 	Do(m *wire.Message) (wire.Info, error)
-	// TryReadAt reads the volume, but only if that does not wait for the disk;
-	// otherwise done is false.
+	// TryReadAt reads from the volume if that needs no disk I/O. Otherwise done is false.
 	TryReadAt(p []byte, off int64) (done bool, err error)
-	// TryWriteAt writes it, but only if that most likely does not.
+	// TryWriteAt writes to the volume if that is unlikely to block on the disk.
 	TryWriteAt(p []byte, off int64, generation uint64) (done bool, err error)
-	// Extents calls found for each stretch of the range, hole or data, until
-	// that returns false. Holes read as zeros.
+	// Extents calls found for each hole or data extent in the range, until found returns false.
+	// Holes read as zeros.
 	Extents(off, n int64, found func(n int64, hole bool) bool) error
-	// Hangs is closed when the disk answers nothing any more.
+	// Hangs returns a channel that is closed when the disk stops responding.
 	Hangs() <-chan struct{}
-	// Close ends it; clean: everything was flushed.
+	// Close ends the session. clean means that all writes have been flushed.
 	Close(clean bool) error
 }
 
 const (
-	// localQueue has room for everything that a holder has in flight.
+	// localQueue is large enough for everything that a primary has in flight.
 	localQueue = 4 * volume.MaxInFlight
-	// closeTime is how long a session that ends waits for what is under way.
+	// closeTimeout is how long a closing session waits for in-flight messages.
 	closeTime = 2 * time.Second
 )
 
-// localLink is a Link to a replica on this server, without a network.
+// localLink is a Link to a replica on this server that bypasses the network.
 type localLink struct {
 	session Session
 	queue   chan *Message
@@ -44,16 +43,17 @@ type localLink struct {
 	once    sync.Once
 	done    chan struct{}
 	over    chan struct{} // closed by Close
-	left    atomic.Bool   // nobody waits for what it has not begun
+	left    atomic.Bool   // Close gave up; queued messages are failed instead of executed
 
 	mu     sync.Mutex
 	closed bool
-	// workers are started as the messages that are queued or under way, load, come to need them, up to depth.
+	// Workers are started on demand, up to depth. load is the number of queued and in-flight
+	// messages.
 	workers, depth int
 	load           atomic.Int32
 }
 
-// NewLocalLink makes a Link of a session on this server, which it owns.
+// NewLocalLink returns a Link that takes ownership of a local session.
 func NewLocalLink(s Session) Link {
 	l := &localLink{session: s, depth: volume.Depth(), queue: make(chan *Message, localQueue), done: make(chan struct{}), over: make(chan struct{})}
 	l.wg.Go(func() {
@@ -94,8 +94,8 @@ func (l *localLink) Send(m *Message, now bool) {
 	l.Send(m, false)
 }
 
-// try carries out what most likely does not wait for the disk. Of a read that would, the kernel has begun to fetch
-// the pages then.
+// try executes a message if it is unlikely to block on the disk. For a read that would block, the
+// attempt makes the kernel start fetching the pages.
 func (l *localLink) try(m *Message) (done bool, err error) {
 	switch {
 	case m.Verb == wire.Read && m.Snapshot == 0:
@@ -115,8 +115,8 @@ func (l *localLink) finish(m *Message, info wire.Info, err error) {
 
 func (l *localLink) Done() <-chan struct{} { return l.done }
 
-// Close waits for a disk for a while only. What is under way there then is the
-// replica's, which lets it end before it begins another session.
+// Close waits for the disk for a limited time only. After that the replica owns the in-flight
+// requests and lets them finish before it starts another session.
 func (l *localLink) Close(clean bool) (free bool) {
 	l.mu.Lock()
 	if !l.closed {
@@ -129,7 +129,7 @@ func (l *localLink) Close(clean bool) (free bool) {
 	go func() {
 		defer close(ended)
 		l.wg.Wait()
-		// What Close cannot make clean, the next opening finds out.
+		// If Close fails to mark the replica clean, the next open detects that.
 		_ = l.session.Close(clean)
 	}()
 	late := time.NewTimer(closeTime)

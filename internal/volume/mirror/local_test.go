@@ -8,7 +8,7 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// stuckSession is with a replica here whose disk hangs in every write, until it goes on.
+// stuckSession is a local session whose writes block until resume is closed.
 type stuckSession struct {
 	mirror.Session
 	begun, hangs, goesOn chan struct{}
@@ -24,8 +24,7 @@ func (c stuckSession) Hangs() <-chan struct{} { return c.hangs }
 
 func (c stuckSession) Close(bool) error { return nil }
 
-// Nobody waits for a disk that hangs: not who writes, and not who ends the session. Only
-// the buffer stays with it.
+// A hung disk blocks neither the writer nor Close. It only retains the buffer.
 func TestLocalDiskHangs(t *testing.T) {
 	c := stuckSession{begun: make(chan struct{}), hangs: make(chan struct{}), goesOn: make(chan struct{})}
 	l := mirror.NewLocalLink(c)
@@ -35,12 +34,12 @@ func TestLocalDiskHangs(t *testing.T) {
 	close(c.hangs)
 	<-l.Done()
 	if free := l.Close(false); free {
-		t.Error("the buffer is said to be free")
+		t.Error("Close reported the buffer as free")
 	}
 	late := make(chan error, 1)
 	l.Send(&mirror.Message{Message: wire.Message{Verb: wire.Flush}, Done: func(_ wire.Info, err error) { late <- err }}, true)
 	if err := <-late; !errors.Is(err, wire.ErrSessionOver) {
-		t.Errorf("what comes after that: %v", err)
+		t.Errorf("message after Close: got %v, want ErrSessionOver", err)
 	}
 	close(c.goesOn)
 	if err := <-written; err != nil {

@@ -7,33 +7,33 @@ import (
 	"time"
 )
 
-// Meeting is the Group of one server: its attachments wait for each other here,
-// for as long as all of them can stand still. Safe for concurrent use.
+// Barrier implements Group for the attachments on one server. They wait for each other only as long
+// as their volumes can stay paused. It is safe for concurrent use.
 type Meeting struct {
-	// Timeout is how long the first one waits for the last.
+	// Timeout is how long the first participant waits for the last.
 	Timeout time.Duration
 
 	mu     sync.Mutex
 	groups map[string]*gathering
 }
 
-// Alone is the Group of a volume that no machine writes to: there is no order of
-// writes to keep.
+// NoBarrier is the Group for a volume that no machine writes to, which has no write order to
+// preserve.
 type Alone struct{}
 
-// Meet does not wait.
+// Meet returns immediately.
 func (Alone) Meet(context.Context, string, int) error { return nil }
 
-// gathering is who has come so far.
+// barrierState tracks the participants that have arrived at one barrier.
 type gathering struct {
 	present int
 	all     chan struct{}
-	// one is closed when one more comes, and when the last one leaves: those who
-	// come later gather anew.
+	// changed is closed when a participant arrives and when the last one leaves. After that, later
+	// arrivals start a new barrier.
 	one chan struct{}
 }
 
-// Meet waits until size volumes have come.
+// Meet waits until size participants have arrived.
 func (m *Meeting) Meet(ctx context.Context, name string, size int) error {
 	ctx, cancel := context.WithTimeout(ctx, m.Timeout)
 	defer cancel()
@@ -61,14 +61,14 @@ func (m *Meeting) join(name string, size int) *gathering {
 	return g
 }
 
-// tell wakes those who wait for somebody to come, or for all to have left; the caller
+// notify wakes the goroutines that wait for an arrival or for all participants to leave. The caller
 // holds mu.
 func (g *gathering) tell() {
 	close(g.one)
 	g.one = make(chan struct{})
 }
 
-// begin makes a gathering; the caller holds mu.
+// begin creates the state for a barrier. The caller holds mu.
 func (m *Meeting) begin(name string) *gathering {
 	g := &gathering{all: make(chan struct{}), one: make(chan struct{})}
 	if m.groups == nil {
@@ -78,10 +78,9 @@ func (m *Meeting) begin(name string) *gathering {
 	return g
 }
 
-// Instant takes part in a snapshot of a group besides its volumes, which is of
-// one more than there are. It calls stop once all volumes have their generations,
-// while writes still go on, and returns when all of them stand still: whatever
-// stop has stopped is then of the same instant as the snapshots.
+// JoinSnapshot joins a group snapshot as one participant in addition to its volumes. It calls stop
+// once all volumes have their generations, while writes are still running, and returns when all
+// volumes are paused. Whatever stop has paused is then consistent with the snapshots.
 func (m *Meeting) Instant(ctx context.Context, group string, volumes int, stop func(context.Context) error) error {
 	if err := m.awaitAll(ctx, group+"/"+whenReady, volumes); err != nil {
 		return err
@@ -95,7 +94,7 @@ func (m *Meeting) Instant(ctx context.Context, group string, volumes int, stop f
 	return m.Meet(ctx, group+"/"+whenStill, volumes+1)
 }
 
-// awaitAll waits until so many volumes have come, without being one.
+// awaitAll waits until the given number of volumes have arrived, without joining the barrier.
 func (m *Meeting) awaitAll(ctx context.Context, name string, volumes int) error {
 	ctx, cancel := context.WithTimeout(ctx, instantTimeout)
 	defer cancel()
@@ -118,15 +117,16 @@ func (m *Meeting) awaitAll(ctx context.Context, name string, volumes int) error 
 			if g.present == 0 && m.groups[name] == g {
 				delete(m.groups, name)
 			}
-			return fmt.Errorf("%d of %d volumes are ready for their snapshots: %w", present, volumes, ctx.Err())
+			return fmt.Errorf("only %d of %d volumes are ready for the snapshot: %w", present, volumes, ctx.Err())
 		}
 	}
 }
 
-// instantTimeout is how long volumes may take to get ready.
+// snapshotReadyTimeout is how long volumes may take to become ready.
 const instantTimeout = 30 * time.Second
 
-// leave gives up, unless the last one has come this very moment.
+// leave withdraws from the barrier and returns an error, unless the last participant has just
+// arrived.
 func (m *Meeting) leave(name string, g *gathering, size int) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -140,5 +140,5 @@ func (m *Meeting) leave(name string, g *gathering, size int) error {
 		delete(m.groups, name)
 		g.tell()
 	}
-	return fmt.Errorf("%d of %d volumes stand still", present, size)
+	return fmt.Errorf("only %d of %d volumes paused in time", present, size)
 }

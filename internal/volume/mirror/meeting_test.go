@@ -21,7 +21,7 @@ func TestMeeting(t *testing.T) {
 		come(ctx, "a", 2)
 		come(ctx, "b", 2)
 		if len(met) != 0 {
-			t.Fatal("somebody met alone")
+			t.Fatal("a single participant passed the barrier")
 		}
 		come(ctx, "a", 2)
 		for range 2 {
@@ -31,19 +31,19 @@ func TestMeeting(t *testing.T) {
 		}
 		time.Sleep(2 * time.Second)
 		if err := <-met; err == nil {
-			t.Error("one of two met")
+			t.Error("barrier opened for one of two participants")
 		}
 
-		// One who has given up does not count for those who come later.
+		// A participant that has left does not count for later arrivals.
 		ended, end := context.WithCancelCause(ctx)
 		come(ended, "c", 2)
 		end(errors.New("the attachment ended"))
 		if err := <-met; err == nil {
-			t.Error("one whose attachment ended has met")
+			t.Error("a canceled participant passed the barrier")
 		}
 		come(ctx, "c", 2)
 		if len(met) != 0 {
-			t.Error("somebody met one who had left")
+			t.Error("barrier counted a participant that had left")
 		}
 		come(ctx, "c", 2)
 		for range 2 {
@@ -54,7 +54,7 @@ func TestMeeting(t *testing.T) {
 	})
 }
 
-// Volumes that were not ready together try again; who waits for them sees it.
+// Volumes that failed to meet retry, and JoinSnapshot sees the new attempt.
 func TestInstantOfThoseWhoComeAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := &Meeting{Timeout: time.Second}
@@ -69,7 +69,7 @@ func TestInstantOfThoseWhoComeAgain(t *testing.T) {
 		}
 		come(whenReady)
 		if err := <-met; err == nil {
-			t.Fatal("one of two met")
+			t.Fatal("barrier opened for one of two participants")
 		}
 		for _, where := range []string{whenReady, whenStill} {
 			come(where)
@@ -81,10 +81,10 @@ func TestInstantOfThoseWhoComeAgain(t *testing.T) {
 			}
 		}
 		if err := <-done; err != nil || !stopped {
-			t.Errorf("the instant: %v, stopped: %v", err, stopped)
+			t.Errorf("JoinSnapshot: %v, stopped: %v", err, stopped)
 		}
 		if err := m.Instant(t.Context(), "nobody", 1, nil); err == nil || len(m.groups) != 0 {
-			t.Errorf("of nobody: %v, and %d are remembered", err, len(m.groups))
+			t.Errorf("without volumes: error %v, %d barriers left", err, len(m.groups))
 		}
 	})
 }

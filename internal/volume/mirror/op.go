@@ -11,43 +11,41 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// lock is how an operation locks its range while it is in flight. That is how
-// overlapping writes reach all replicas in one order (I6), how a copy and a
-// write of the same place cannot pass each other, and why a read never returns
-// what a crash could take back.
+// lock is the mode in which an in-flight operation locks its range. Range locks make overlapping
+// writes reach all replicas in the same order (I6), keep resync copies and writes from being
+// reordered, and ensure that a read never returns data that a crash could undo.
 type lock uint8
 
 const (
-	// unlocked: what it is about does not change, or it does not matter.
+	// unlocked is for data that is immutable or whose changes do not matter.
 	unlocked lock = iota
-	// shared: others may read.
+	// shared allows concurrent reads.
 	shared
-	// still: others may read, but not even begin anything else; for an instant
-	// of the whole volume.
+	// quiesced allows concurrent reads but no other operation. It captures a point in time of the
+	// whole volume.
 	still
 	exclusive
 )
 
-// audience is who carries an operation out.
+// recipients selects the replicas that execute an operation.
 type audience uint8
 
 const (
-	// oneMember: any one of the set reads.
+	// oneMember is any one member of the in-sync set, for reads.
 	oneMember audience = iota
-	// members: all without whose answer nothing is acknowledged.
+	// members is every replica whose response is required for an acknowledgment.
 	members
-	// stayers: those that the next set will have.
+	// nextMembers is the replicas that the next in-sync set will have.
 	stayers
-	// writers: members, and those that receive every write while they are
-	// copied to.
+	// writers is members plus the resyncing replicas that receive every write.
 	writers
-	// everyone: and those that are being given a snapshot's content.
+	// everyone is writers plus the replicas that are catching up with a snapshot.
 	everyone
-	// targetOnly: the replica that is copied to.
+	// targetOnly is the replica being resynced.
 	targetOnly
 )
 
-// op is one operation in flight.
+// op is one in-flight operation.
 type op struct {
 	id   uint64
 	verb wire.Verb
@@ -55,39 +53,39 @@ type op struct {
 	lock lock
 	// off and len are the range, in bytes.
 	off, len int64
-	snapshot uint32 // whose content is read, taken or reverted to; 0: the volume's
+	snapshot uint32 // snapshot to read, take or revert to; 0 for the live volume
 	req      *volume.Request
 	answered bool
-	fua      bool              // the change is durable when it is answered
-	data     []byte            // read or written, if it is not the request's
-	each     map[uint32][]byte // where each peer's answer goes, if all are read from
-	// generation is what a change is stamped with: 0 until it starts, then the
-	// clock's, unless it was given. For a list it says since when.
+	fua      bool              // the change is durable when acknowledged
+	data     []byte            // data read or written; the request's buffer or the operation's own
+	each     map[uint32][]byte // per-peer response buffers, if all peers are read
+	// generation is the stamp of a change. If it is 0, it is set from the clock when the operation
+	// starts. For a change list it is the starting generation.
 	generation uint64
-	info       wire.Info // the answer to BeginSync
+	info       wire.Info // response to BeginSync
 
-	// Bits are those of peers.
-	pending uint32 // must still do it
-	held    uint32 // were sent it in their present session: they may touch its buffer
-	full    uint32 // have no room for it; asked again at retryAt
-	damaged uint32 // members whose copy of what is read is damaged
+	// The following are masks of peer bits.
+	pending uint32 // peers that have yet to complete the operation
+	held    uint32 // peers that received it in their current session and may access its buffer
+	full    uint32 // peers that are out of space; retried at retryAt
+	damaged uint32 // members whose copy of the range is damaged
 	retryAt time.Duration
-	// started is when it did, first when a member had done it; 0: none has.
+	// started is the start time. first is when the first member responded, or 0.
 	started, first time.Duration
-	reader         *peer // who reads; nil: nobody can now
-	target         *peer // who is copied to ...
-	run            int   // ... in which of its copies
-	// optional: it fails if nobody can read for it.
+	reader         *peer // replica serving the read; nil if none is available
+	target         *peer // resync target
+	run            int   // which of the target's resync attempts this belongs to
+	// optional makes a read fail instead of waiting if no replica can serve it.
 	optional bool
-	// missing: somebody does not have the snapshot that it is about.
+	// missing is set if some replica lacks the operation's snapshot.
 	missing bool
 	err     error
 
-	// begun is called when it has its lock, in place of sending it.
+	// onLocked, if set, is called instead of sending the operation once it has its lock.
 	begun func(*op)
-	// read is called when a member has read for it; it ends or goes on.
+	// read is called when a member has served the read. It must finish or continue the operation.
 	read func(*op)
-	// then is called when it has ended, however.
+	// then is called when the operation has ended, whatever the outcome.
 	then func(*op)
 }
 
@@ -95,16 +93,16 @@ func conflict(a, b *op) bool {
 	if a.lock == unlocked || b.lock == unlocked || a.off >= b.off+b.len || b.off >= a.off+a.len {
 		return false
 	}
-	return a.lock+b.lock > shared+still // still stands beside shared, shared beside shared
+	return a.lock+b.lock > shared+still // shared is compatible with shared and quiesced
 }
 
-// changes reports whether it changes what members hold.
+// changes reports whether o modifies the members' data.
 func (o *op) changes() bool { return o.who != targetOnly && o.verb.Changes() }
 
-// current reports whether the operation is of the copy that is under way.
+// current reports whether o belongs to its target's current resync attempt.
 func (o *op) current() bool { return o.target != nil && o.run == o.target.run }
 
-// Submit takes a request.
+// Submit accepts a client request.
 func (c *Core) Submit(now time.Duration, r *volume.Request) []Effect {
 	if c.phase == ended {
 		c.effects = append(c.effects[:0], Effect{Complete: r, Err: fmt.Errorf("%w: %w", volume.ErrClosed, errOr(c.err, volume.ErrDeposed))})
@@ -116,7 +114,7 @@ func (c *Core) Submit(now time.Duration, r *volume.Request) []Effect {
 			return
 		}
 		if r.Off < 0 || r.Len < 0 || r.Off%volume.SectorSize != 0 || r.Len%volume.SectorSize != 0 || r.Off > c.cfg.Size-r.Len {
-			c.emit(Effect{Complete: r, Err: fmt.Errorf("%s of %d bytes at %d, the volume has %d: %w", r.Op, r.Len, r.Off, c.cfg.Size, volume.ErrRange)})
+			c.emit(Effect{Complete: r, Err: fmt.Errorf("%s of %d bytes at %d in a volume of %d bytes: %w", r.Op, r.Len, r.Off, c.cfg.Size, volume.ErrRange)})
 			return
 		}
 		c.lastRequest = c.now
@@ -148,7 +146,7 @@ func requestOp(r *volume.Request) *op {
 	return o
 }
 
-// submit starts an operation, or lines it up behind those it must not pass.
+// submit starts an operation or queues it behind conflicting ones.
 func (c *Core) submit(o *op) {
 	if o.target != nil && o.run == 0 {
 		o.run = o.target.run
@@ -171,11 +169,11 @@ func (c *Core) mustWait(o *op, earlier []*op) bool {
 		slices.ContainsFunc(earlier, func(other *op) bool { return conflict(o, other) && !c.held(other) })
 }
 
-// held reports whether a request may not even wait for its turn: until a rollback
-// is done there is none.
+// heldForRollback reports whether o is a client request that must wait for a rollback. Such a
+// request does not take a place in the lock order.
 func (c *Core) held(o *op) bool { return o.req != nil && c.rollback.due(c.volume) }
 
-// startBlocked starts what may start now. An operation still never passes an
+// startBlocked starts the queued operations that can now run. An operation never overtakes an
 // earlier one that overlaps it.
 func (c *Core) startBlocked() {
 	if c.phase < serving || c.untouched || len(c.blocked) == 0 {
@@ -191,11 +189,11 @@ func (c *Core) startBlocked() {
 			c.start(o)
 		}
 	}
-	// A start may have finished at once and lined others up again.
+	// A started operation may have finished immediately and queued others.
 	c.blocked = append(waits, c.blocked...)
 }
 
-// dropBlocked forgets what waits for a copy that is over.
+// dropBlocked discards the queued operations of a resync that has ended.
 func (c *Core) dropBlocked(p *peer) {
 	c.blocked = slices.DeleteFunc(c.blocked, func(o *op) bool { return o.target == p && !o.current() })
 }
@@ -221,7 +219,7 @@ func (c *Core) start(o *op) {
 	c.ask(o)
 }
 
-// ask sends an operation to all who have to carry it out.
+// dispatch sends an operation to its recipients.
 func (c *Core) ask(o *op) {
 	if o.who == oneMember {
 		c.assignReader(o)
@@ -236,7 +234,7 @@ func (c *Core) ask(o *op) {
 	c.settle(o)
 }
 
-// mask has the bits of an operation's audience.
+// mask returns the peer bits of an operation's recipients.
 func (c *Core) mask(o *op) uint32 {
 	switch o.who {
 	case members:
@@ -253,7 +251,7 @@ func (c *Core) mask(o *op) uint32 {
 	return 0
 }
 
-// send asks a peer to do its part, if it is there; PeerUp asks again.
+// send sends an operation to a peer if it is connected. Otherwise PeerUp sends it later.
 func (c *Core) send(o *op, p *peer) {
 	if p.session == 0 || p.lost || p.role == leaving {
 		return
@@ -281,7 +279,7 @@ func (c *Core) send(o *op, p *peer) {
 	c.emit(e)
 }
 
-// assignReader asks a member for the data: the near one, else any.
+// assignReader sends a read to a member, preferring a local one.
 func (c *Core) assignReader(o *op) {
 	o.reader = nil
 	for _, p := range c.peers {
@@ -301,15 +299,15 @@ func (c *Core) assignReader(o *op) {
 	}
 }
 
-var errNoReader = errors.New("no replica that has it is in reach")
+var errNoReader = errors.New("no reachable replica has the data")
 
-// finish ends an operation that waits for nobody any more.
+// finish ends an operation that no longer waits for any replica.
 func (c *Core) finish(o *op) {
 	o.who, o.pending = targetOnly, 0
 	c.settle(o)
 }
 
-// settle answers an operation's client and ends the operation when it may.
+// settle completes and removes an operation once no required response is outstanding.
 func (c *Core) settle(o *op) {
 	switch o.who {
 	case oneMember:
@@ -318,7 +316,7 @@ func (c *Core) settle(o *op) {
 			return
 		}
 	default:
-		// While one leaves, nothing is acknowledged: see tryPropose.
+		// Nothing is acknowledged while a replica is leaving the set; see tryPropose.
 		if o.req != nil && c.anyLeaving() && !c.breaks(BreakAckBeforeShrink) {
 			return
 		}
@@ -356,7 +354,7 @@ func (c *Core) answer(o *op) {
 	c.emit(Effect{Complete: o.req, Err: o.err})
 }
 
-// settleAll looks at everything in flight after the set changed.
+// settleAll re-evaluates all in-flight operations after the set has changed.
 func (c *Core) settleAll() {
 	for _, o := range slices.Clone(c.inflight) {
 		switch {
@@ -373,7 +371,7 @@ func (c *Core) settleAll() {
 	}
 }
 
-// retry asks those again that had no room.
+// retry resends an operation to the peers that were out of space.
 func (c *Core) retry(o *op) {
 	if o.full == 0 || c.now < o.retryAt {
 		return
@@ -387,19 +385,19 @@ func (c *Core) retry(o *op) {
 	}
 }
 
-// anyFull reports whether somebody waits for room who uses the volume.
+// anyFull reports whether client I/O is waiting for free space.
 func (c *Core) anyFull() bool {
 	return slices.ContainsFunc(c.inflight, func(o *op) bool { return o.full != 0 && o.verb != wire.Prepare && o.verb != wire.Resize })
 }
 
 func (c *Core) noteFull(o *op, p *peer) {
-	if s := c.take.under; o.verb == wire.Prepare && s != nil { // which nobody waits for
-		c.note(argonv1.Severity_SEVERITY_WARNING, "snapshot-delayed", fmt.Sprint(s.GetId()), "snapshot %s waits: replica %d has no room for another layer, or as many as it can have; delete snapshots, or free space on its server", s.GetName(), p.id)
+	if s := c.take.under; o.verb == wire.Prepare && s != nil { // no client waits for Prepare
+		c.note(argonv1.Severity_SEVERITY_WARNING, "snapshot-delayed", fmt.Sprint(s.GetId()), "snapshot %s is delayed: replica %d is out of space or at its layer limit; delete snapshots or free space on its server", s.GetName(), p.id)
 		return
 	}
 	if o.verb == wire.Resize {
-		c.note(argonv1.Severity_SEVERITY_WARNING, "growth-delayed", fmt.Sprint(o.len), "the volume cannot grow to %d bytes yet: replica %d has no room; free space on its server", o.len, p.id)
+		c.note(argonv1.Severity_SEVERITY_WARNING, "growth-delayed", fmt.Sprint(o.len), "resize to %d bytes is delayed: replica %d is out of space; free space on its server", o.len, p.id)
 		return
 	}
-	c.note(argonv1.Severity_SEVERITY_ERROR, "volume-full", "", "replica %d has no room: the volume waits; free space on its server", p.id)
+	c.note(argonv1.Severity_SEVERITY_ERROR, "volume-full", "", "replica %d is out of space and writes are waiting; free space on its server", p.id)
 }

@@ -11,47 +11,46 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// role is what a replica is to the holder.
+// role is a replica's state from the primary's point of view.
 type role uint8
 
 const (
-	// outside: not in the set; nothing is sent to it.
+	// An outside replica is not in the in-sync set and is sent nothing.
 	outside role = iota
-	// starting: it was asked to begin a copy.
+	// A starting replica has been asked to begin a resync.
 	starting
-	// catching: it is given the content of snapshots that it does not have, and
-	// receives no new writes.
+	// A catching replica is receiving the snapshots that it lacks, but no new writes.
 	catching
-	// syncing: it is copied to, and receives every new write.
+	// A syncing replica is being resynced and receives every new write.
 	syncing
-	// joining: the copy is complete; it must answer everything from now on,
-	// and enters the set once all that is flushed.
+	// A joining replica has been fully copied. It must respond to every request from now on, and
+	// enters the set once it has been flushed.
 	joining
-	// member: in the set.
+	// A member is in the in-sync set.
 	member
-	// leaving: still in the recorded set, so nothing is acknowledged without
-	// it; a proposal without it is under way or will be.
+	// A leaving replica is still in the recorded set, so nothing is acknowledged without it. A
+	// proposal that removes it is pending or will follow.
 	leaving
 )
 
-// peer is one replica as the holder sees it.
+// peer is the primary's state for one replica.
 type peer struct {
 	id       uint32
 	serverID string
 	bit      uint32
 	role     role
 
-	// The connection: session is 0 while there is none.
+	// Connection state. session is 0 while disconnected.
 	session   uint64
 	info      wire.Info
 	downSince time.Duration
-	hanging   bool // its session is being ended
-	unwanted  bool // no longer in the record: goes once its session is over
+	hanging   bool // the session is being closed
+	unwanted  bool // removed from the record; deleted when its session ends
 	gone      bool // its server has no lease
-	owes      int  // messages it has not answered
+	owes      int  // number of outstanding messages
 	heard     time.Duration
 
-	// A member's: the incarnation in the set; why it cannot stay.
+	// Member state: the incarnation recorded in the set, and why the replica must leave it.
 	incarnation uint64
 	lost        bool
 	failed      bool
@@ -59,15 +58,15 @@ type peer struct {
 
 	lag lag
 
-	// retiring: the record wants it out of the set.
+	// retiring is set if the record asks for the replica to leave the set.
 	retiring bool
 
-	// A copy's. run tells the operations of one from an earlier one's.
-	behind   bool // the record wants it copied to
+	// Resync state. run distinguishes the operations of successive attempts.
+	behind   bool // the record calls for a resync
 	run      int
 	copy     *copying // nil if outside, member or leaving
 	nextCopy time.Duration
-	caughtUp bool // joining: it may enter the set
+	caughtUp bool // a joining replica is ready to enter the set
 }
 
 func (p *peer) healthy() bool {
@@ -103,15 +102,15 @@ func (c *Core) addPeer(r *argonv1.Replica) *peer {
 	return p
 }
 
-// follow takes over what others want of a replica.
+// update applies the replica's desired state from the record.
 func (p *peer) follow(r *argonv1.Replica) {
 	p.serverID = r.GetServerId() // changes when its disk is adopted by another server
 	p.retiring = r.GetRetiring()
 	p.behind = r.GetState() == argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC && !p.retiring
 }
 
-// syncPeers follows what others changed in the record: replicas that were
-// added, and replicas outside the set that are to go.
+// syncPeers applies external changes to the record: added replicas, and the removal of replicas
+// outside the set.
 func (c *Core) syncPeers(v *argonv1.Volume) {
 	there := map[uint32]*argonv1.Replica{}
 	for _, r := range v.GetReplicas() {
@@ -134,8 +133,8 @@ func (c *Core) syncPeers(v *argonv1.Volume) {
 	}
 }
 
-// remove forgets a replica that the record does not have any more, when its
-// session is over: until then its connection may touch buffers.
+// remove deletes a peer that is no longer in the record. It waits for the session to end, because
+// the connection may access buffers until then.
 func (c *Core) remove(p *peer) {
 	p.unwanted, p.behind = true, false
 	if p.role != outside {
@@ -156,8 +155,8 @@ func (c *Core) hangUp(p *peer) {
 	}
 }
 
-// requiredMask has the peers without whose answer nothing is acknowledged
-// (I1): the recorded set, and any that a proposal may be adding to it (I5).
+// requiredMask returns the peers whose response is required for an acknowledgment (I1): the
+// recorded set, and any replica that a proposal may be adding to it (I5).
 func (c *Core) requiredMask() uint32 {
 	var m uint32
 	for _, p := range c.peers {
@@ -172,7 +171,7 @@ func (c *Core) requiredMask() uint32 {
 	return m
 }
 
-// wantedMask has the peers that wantedSet has.
+// desiredMask returns the peer bits of desiredSet.
 func (c *Core) wantedMask() uint32 {
 	var m uint32
 	for _, p := range c.peers {
@@ -199,7 +198,7 @@ func (c *Core) otherHealthy(p *peer) bool {
 	return slices.ContainsFunc(c.peers, func(o *peer) bool { return o != p && o.healthy() })
 }
 
-// PeerUp tells that a replica was sealed in this epoch and reached.
+// PeerUp reports that a replica is connected and sealed in this epoch.
 func (c *Core) PeerUp(now time.Duration, id uint32, session uint64, info wire.Info) []Effect {
 	return c.event(now, func() {
 		p := c.peer(id)
@@ -219,10 +218,10 @@ func (c *Core) PeerUp(now time.Duration, id uint32, session uint64, info wire.In
 		}
 		switch {
 		case info.Health != wire.Good && !c.breaks(BreakIgnoreFailure):
-			c.loseDisk(p, "its disk", errors.New("earlier"))
+			c.loseDisk(p, "disk", errors.New("earlier"))
 			return
 		case info.Incarnation != p.incarnation && !c.breaks(BreakIgnoreIncarnation):
-			c.lose(p, "it was restarted and may have lost writes")
+			c.lose(p, "restarted and may have lost writes")
 			return
 		}
 		c.sendPending(p)
@@ -242,9 +241,9 @@ func (c *Core) sendPending(p *peer) {
 	}
 }
 
-// PeerDown tells that a session is over. What it had not answered is asked again
-// when it is back. stuck: a disk that hangs may still touch the buffers of that;
-// otherwise nothing does.
+// PeerDown reports that a session has ended. Its outstanding messages are resent when the peer
+// reconnects. stuck means that a hung disk may still access their buffers; otherwise the buffers
+// are free.
 func (c *Core) PeerDown(now time.Duration, id uint32, session uint64, stuck bool) []Effect {
 	return c.event(now, func() {
 		p := c.peer(id)
@@ -261,8 +260,8 @@ func (c *Core) PeerDown(now time.Duration, id uint32, session uint64, stuck bool
 	})
 }
 
-// leaveBuffers lets a replica have the buffers of what it has not answered: nobody
-// reads into them any more, and the user never gets them back.
+// abandonBuffers gives up the buffers of a peer's outstanding messages. Reads get new buffers, and
+// client requests are marked as retained.
 func (c *Core) leaveBuffers(p *peer) {
 	for _, o := range c.inflight {
 		if o.held&p.bit == 0 {
@@ -290,26 +289,26 @@ func (c *Core) down(p *peer) {
 	}
 	switch {
 	case p.role == joining && p.caughtUp:
-		c.leave(p, "its connection broke")
+		c.leave(p, "connection lost")
 	case p.copied(), p.role == joining:
 		c.abortCopy(p)
 	}
 	c.settleAll()
 }
 
-// PeerAhead tells that a replica has sealed a higher epoch than the catalog
-// has: the catalog was put back to an older state (I9).
+// PeerAhead reports that a replica has sealed a higher epoch than the catalog records, which means
+// that the catalog was restored from an older state (I9).
 func (c *Core) PeerAhead(now time.Duration, id uint32, sealed uint64) []Effect {
 	return c.event(now, func() {
 		if c.breaks(BreakIgnoreAhead) {
 			return
 		}
-		c.end(fmt.Errorf("replica %d has seen epoch %d, the catalog says %d: see `argon volume promote`: %w", id, sealed, c.cfg.Epoch, ErrCatalogBehind), false)
+		c.end(fmt.Errorf("replica %d has seen epoch %d, but the catalog has epoch %d: see `argon volume promote`: %w", id, sealed, c.cfg.Epoch, ErrCatalogBehind), false)
 	})
 }
 
-// ServerGone reports whether a replica's server is known to be down, so that
-// there is no use in waiting for it. A hint: nothing is acknowledged by it.
+// ServerGone tells the core whether a server is known to be down, so that it need not wait for that
+// server's replicas. This is only a hint; no acknowledgment depends on it.
 func (c *Core) ServerGone(now time.Duration, serverID string, gone bool) []Effect {
 	return c.event(now, func() {
 		for _, p := range c.peers {
@@ -320,7 +319,7 @@ func (c *Core) ServerGone(now time.Duration, serverID string, gone bool) []Effec
 	})
 }
 
-// lose notes that a member cannot stay in the set.
+// markLost records that a member must leave the set.
 func (c *Core) lose(p *peer, reason string) {
 	if p.role != member && p.role != leaving && !p.caughtUp {
 		return
@@ -328,13 +327,13 @@ func (c *Core) lose(p *peer, reason string) {
 	p.lost, p.reason = true, reason
 }
 
-// loseDisk notes that a member said that its disk failed (I8).
+// markDiskFailed records that a member reported a disk failure (I8).
 func (c *Core) loseDisk(p *peer, what string, err error) {
 	p.failed, p.info.Health = true, wire.Failed
 	c.lose(p, fmt.Sprintf("%s failed: %v", what, err))
 }
 
-// leave takes a peer out, as soon as the catalog agrees.
+// leave starts removing a peer from the set. The removal takes effect once the catalog commits it.
 func (c *Core) leave(p *peer, reason string) {
 	p.role, p.reason, p.caughtUp, p.copy = leaving, reason, false, nil
 	p.run++
@@ -349,7 +348,7 @@ func (c *Core) putOutside(p *peer) {
 	c.forget(p)
 }
 
-// forget makes no operation wait for the peer.
+// stopWaitingFor removes the peer from the pending masks of all operations.
 func (c *Core) forget(p *peer) {
 	for _, o := range c.inflight {
 		o.pending &^= p.bit
@@ -357,8 +356,8 @@ func (c *Core) forget(p *peer) {
 	}
 }
 
-// review finds the members that have to leave. One may do so only while
-// another can carry on.
+// evictMembers finds the members that must leave the set. A member may leave only while another
+// healthy replica remains.
 func (c *Core) review() {
 	c.takeBack()
 	members, hopeless, failed := 0, 0, 0
@@ -370,7 +369,7 @@ func (c *Core) review() {
 		if (p.lost || away) && c.otherHealthy(p) {
 			reason := p.reason
 			if !p.lost {
-				reason = "it could not be reached"
+				reason = "unreachable"
 			}
 			c.leave(p, reason)
 			continue
@@ -384,8 +383,8 @@ func (c *Core) review() {
 		}
 	}
 	if members == 0 && c.proposed == nil && c.phase == serving && len(c.wantedSet()) == 0 {
-		// The one that was to carry on went before the record had it: those that
-		// were to leave are all there is, and takeBack wants none of them.
+		// The surviving replica failed before the change was committed. Only the leaving replicas
+		// remain, and cancelEvictions has rejected all of them.
 		for _, p := range c.peers {
 			if p.role == leaving && p.lost && c.inSet(p.id) {
 				members, hopeless = members+1, hopeless+1
@@ -398,15 +397,15 @@ func (c *Core) review() {
 	switch {
 	case members == 0 || hopeless < members:
 	case failed > 0:
-		c.end(fmt.Errorf("the disk of the last replica in sync failed: see `argon volume promote`: %w", ErrReplicasLost), false)
+		c.end(fmt.Errorf("the disk of the last in-sync replica failed: see `argon volume promote`: %w", ErrReplicasLost), false)
 	default:
 		c.end(ErrRestarted, false)
 	}
 }
 
-// retire lets a member go that the record wants out of the set, if as many as
-// are wanted stay that can carry on. It leaves as any other does: by a change of
-// the record, before anything is acknowledged without it (I3).
+// retire removes a member that the record marks as retiring, provided that the desired number of
+// healthy members remains. As with any removal, the record is updated before anything is
+// acknowledged without the replica (I3).
 func (c *Core) retire() {
 	if c.phase != serving || c.proposed != nil || c.anyLeaving() {
 		return
@@ -426,12 +425,12 @@ func (c *Core) retire() {
 	}
 }
 
-// retired is the reason of a replica that was asked to leave.
-const retired = "there are enough others"
+// retired is the reason recorded for a replica that was asked to leave.
+const retired = "retired because enough other replicas are in sync"
 
-// takeBack keeps those in the set that were to leave, when none that was to
-// stay is healthy any more. The record still has them. While settling they may
-// differ from the source: then another source is looked for (reopen).
+// cancelEvictions keeps the leaving replicas in the set, where the record still has them, if none
+// of the remaining ones is healthy. While settling they may differ from the source, so reopen
+// chooses another source instead.
 func (c *Core) takeBack() {
 	if c.phase == settling || c.proposed != nil || slices.ContainsFunc(c.peers, (*peer).healthy) {
 		return
@@ -444,7 +443,7 @@ func (c *Core) takeBack() {
 	}
 }
 
-// tickPeer ends the session of a peer that has owed an answer for too long.
+// tickPeer closes the session of a peer that has been unresponsive for too long.
 func (c *Core) tickPeer(p *peer) {
 	if p.session != 0 && p.owes > 0 && c.now-p.heard >= c.cfg.StallAfter {
 		c.hangUp(p)

@@ -9,16 +9,15 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// This file has the catalog told: of the in-sync set that is called for, and of
-// facts. One proposal is under way at a time.
+// This file proposes changes to the in-sync set, and other facts, to the catalog. Only one proposal
+// is in flight at a time.
 
-// tryPropose asks for the in-sync set that the peers' states call for.
+// tryPropose proposes the in-sync set that the peers' states call for.
 //
-// Before a replica leaves, those that stay are flushed, while nothing is
-// acknowledged. One of them may have lost power a moment ago, unnoticed: then
-// the flush does not succeed, and the one that was to leave is still in the
-// set, with all it has. Once it has succeeded, losing power loses nothing that
-// was acknowledged.
+// Before a replica leaves, the remaining replicas are flushed while acknowledgments are held back.
+// One of them may just have lost power without that being detected yet. The flush then fails, and
+// the leaving replica is still in the set with all of its data. After a successful flush, a power
+// loss cannot lose an acknowledged write.
 func (c *Core) tryPropose() {
 	want := c.wantedSet()
 	if c.proposed != nil || c.untouched || len(want) == 0 {
@@ -40,28 +39,28 @@ func (c *Core) tryPropose() {
 	c.propose(Proposal{InSync: want, Reasons: c.reasons()})
 }
 
-// removes reports whether a recorded member is not wanted any more.
+// removes reports whether want omits a recorded member.
 func (c *Core) removes(want []Member) bool {
 	return slices.ContainsFunc(c.set, func(m Member) bool {
 		return !slices.ContainsFunc(want, func(w Member) bool { return w.ID == m.ID })
 	})
 }
 
-// anyLeaving reports whether a replica is on its way out of the set.
+// anyLeaving reports whether a replica is leaving the set.
 func (c *Core) anyLeaving() bool {
 	return slices.ContainsFunc(c.peers, func(p *peer) bool { return p.role == leaving })
 }
 
-// hasNews reports whether there is something to record that is not about the set.
+// hasUpdates reports whether there is anything to record other than the set.
 func (c *Core) hasNews() bool {
 	return len(c.ripe()) > 0 || c.take.flushed || c.grow.done || c.rollback.flushed || c.scrub.flushed
 }
 
-// record lets the next proposal say something.
+// record queues a fact for the next proposal.
 func (c *Core) record(f fact) { c.facts = append(c.facts, f) }
 
-// ripe are the facts that can be recorded now. That a replica has a snapshot
-// can only be once that is ready itself.
+// recordableFacts returns the facts that can be recorded now. That a replica has a snapshot can be
+// recorded only once the snapshot itself is ready.
 func (c *Core) ripe() []fact {
 	for i, f := range c.facts {
 		s := c.snapshotRecord(f.snapshot)
@@ -85,7 +84,7 @@ func (c *Core) propose(p Proposal) {
 	c.emit(Effect{Propose: &p})
 }
 
-// Committed tells that the proposal was carried out; v is the record after it.
+// Committed reports that the pending proposal was applied. v is the resulting record.
 func (c *Core) Committed(now time.Duration, v *argonv1.Volume) []Effect {
 	return c.event(now, func() {
 		p := c.proposed
@@ -98,7 +97,7 @@ func (c *Core) Committed(now time.Duration, v *argonv1.Volume) []Effect {
 			return
 		}
 		if v.GetMeta().GetRevision() < c.volume.GetMeta().GetRevision() {
-			v = c.volume // what others wanted since came here first
+			v = c.volume // a newer revision has already been observed
 		}
 		c.volume = v
 		c.facts = c.facts[len(p.Facts):]
@@ -121,7 +120,7 @@ func (c *Core) Committed(now time.Duration, v *argonv1.Volume) []Effect {
 	})
 }
 
-// adoptSet gives the peers the roles that the recorded set says.
+// adoptSet updates the peers' roles to match the recorded set.
 func (c *Core) adoptSet() {
 	for _, p := range c.peers {
 		in := c.inSet(p.id)
@@ -144,7 +143,7 @@ func (c *Core) adoptSet() {
 	}
 }
 
-// wantedSet is the in-sync set as the peers' states call for it.
+// desiredSet returns the in-sync set that the peers' states call for.
 func (c *Core) wantedSet() []Member {
 	var ms []Member
 	for _, p := range c.peers {

@@ -13,55 +13,53 @@ import (
 	"github.com/argon-cluster/argon/internal/volume"
 )
 
-// This file is what the holder does to a volume's record: pure functions,
-// run inside a compare-and-swap by the shell, and by the simulated catalog.
+// This file contains the primary's changes to a volume's record. They are pure functions, which the
+// shell and the simulated catalog run inside a compare-and-swap.
 
-// Member is a replica of the in-sync set, with the incarnation of it that
-// the set agreed on (rule I7).
+// Member is a replica in the in-sync set, together with the incarnation recorded for it (rule I7).
 type Member struct {
 	ID          uint32
 	Incarnation uint64
 }
 
-// Proposal is a change of the record that the core wants. It holds only in the
-// epoch that it was made in.
+// Proposal is a record change that the core requests. It is valid only in the epoch in which it was
+// made.
 type Proposal struct {
 	Epoch uint64
-	// InSync is the whole in-sync set as it should be. Never empty.
+	// InSync is the complete desired in-sync set. It is never empty.
 	InSync []Member
-	// Reasons say why replicas leave the set, by id.
+	// Reasons explains why replicas leave the set, keyed by replica ID.
 	Reasons map[uint32]string
-	// Generation, if not 0, is what the holder will stamp writes with.
+	// Generation, if not 0, is the generation with which the primary will stamp writes.
 	Generation uint64
-	// EqualBefore, if not 0: everything of an earlier generation is on the
-	// disk of all that are in the recorded set.
+	// EqualBefore, if not 0, means that all writes of earlier generations are durable on every
+	// replica in the recorded set.
 	EqualBefore uint64
-	// Facts are what happened to replicas outside the set.
+	// Facts describes the progress of replicas outside the set.
 	Facts []fact
-	// Taken, if not nil, is a snapshot that all of InSync have now, flushed.
+	// Taken, if not nil, is a snapshot that is now durable on all of InSync.
 	Taken *Taken
-	// Size, if not 0, is what all of InSync have grown to.
+	// Size, if not 0, is the size to which all of InSync have grown.
 	Size uint64
-	// RolledBack, if not 0, is the snapshot that the volume is equal to again.
+	// RolledBack, if not 0, is the snapshot to which the volume has been rolled back.
 	RolledBack uint32
-	// Scrubbed, if not nil, is what a scrub found.
+	// Scrubbed, if not nil, is the result of a scrub.
 	Scrubbed *argonv1.Scrub
-	// Release ends the attachment. Clean says that all of InSync are equal
-	// and flushed.
+	// Release ends the attachment. Clean means that all of InSync are equal and flushed.
 	Release, Clean bool
 }
 
-// FirstGeneration is that of a volume's first attachment: no change has an older
-// stamp. A replica that holds what the volume began with, its base or nothing, is
-// equal before it to every other one, whenever it is made.
+// FirstGeneration is the generation of a volume's first attachment, so no change has an older
+// stamp. A replica with only the volume's initial content, its base or zeros, therefore equals
+// every other replica before this generation, whenever it is created.
 const FirstGeneration = 1
 
-// Take gives the volume to a holder with the next epoch. It returns whether
-// the last attachment had ended clean, which only the taker gets to know: from
-// now on the record says that it did not (rule I4, first half).
+// Take assigns the volume to a new primary and increments the epoch. It reports whether the
+// previous attachment ended cleanly. Only the caller learns this, because Take clears the record's
+// clean flag (rule I4, first half).
 func Take(v *argonv1.Volume, h volume.Primary, now time.Time) (wasClean bool, err error) {
 	if len(inSyncMembers(v)) == 0 && !v.GetRemoving() {
-		return false, fmt.Errorf("volume %s has no replica in sync yet: wait until one is made, or see `argon volume promote`", v.GetMeta().GetName())
+		return false, fmt.Errorf("volume %s has no in-sync replica yet: wait for one to be created, or see `argon volume promote`", v.GetMeta().GetName())
 	}
 	if wasClean, err = volume.Take(v, h, now); err != nil {
 		return false, err
@@ -73,17 +71,16 @@ func Take(v *argonv1.Volume, h volume.Primary, now time.Time) (wasClean bool, er
 	return wasClean, nil
 }
 
-// Apply makes the proposed change. It returns volume.ErrDeposed when the record is in
-// another epoch: the volume has a newer holder (rules I3 and I4).
+// Apply applies a proposal to the record. It returns volume.ErrDeposed if the record is in another
+// epoch, which means that the volume has a newer primary (rules I3 and I4).
 //
-// Doing it twice is the same as once, so that an unknown outcome can be tried
-// again.
+// Apply is idempotent, so a proposal with an unknown outcome can be retried.
 func Apply(v *argonv1.Volume, p Proposal, now time.Time) error {
 	if p.Release && v.GetEpoch() == p.Epoch && v.GetAttachment() == nil {
 		return nil
 	}
 	if v.GetEpoch() != p.Epoch || v.GetAttachment() == nil {
-		return fmt.Errorf("volume %s is in epoch %d, this holder's was %d: %w", v.GetMeta().GetName(), v.GetEpoch(), p.Epoch, volume.ErrDeposed)
+		return fmt.Errorf("volume %s is in epoch %d, but this primary has epoch %d: %w", v.GetMeta().GetName(), v.GetEpoch(), p.Epoch, volume.ErrDeposed)
 	}
 	changed := false
 	for _, r := range v.GetReplicas() {
@@ -96,7 +93,7 @@ func Apply(v *argonv1.Volume, p Proposal, now time.Time) error {
 		case r.GetState() == argonv1.ReplicaState_REPLICA_STATE_IN_SYNC:
 			changed = true
 			setState(r, argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC, p.Reasons[r.GetId()], now)
-			// Not the proposal's: the replica may have had no part in that.
+			// Use the record's value. The replica may have missed the roll behind the proposal's.
 			r.EqualBefore, r.CopiedTo, r.CopiedBase = v.GetEqualBefore(), 0, 0
 		}
 	}
@@ -113,15 +110,15 @@ func Apply(v *argonv1.Volume, p Proposal, now time.Time) error {
 	return nil
 }
 
-// fact is one thing that happened to a replica outside the set.
+// fact is one event in the resync of a replica outside the set.
 type fact struct {
-	// emptied is a replica that holds nothing any more, no snapshot either.
+	// emptied is a replica that has lost all of its data and snapshots.
 	emptied uint32
-	// reached is a replica that has the snapshot, whole and flushed, and equals
-	// it but for what it was given since.
+	// reached is a replica that has a complete, flushed copy of snapshot and equals it except for
+	// later resync writes.
 	reached, snapshot uint32
-	// copied is a replica that a copy has come so far with, in bytes: what lies
-	// before that can differ only where it was written in base or later.
+	// copied is a replica whose resync has reached byte offset to. Data before that offset can
+	// differ only if it was written in generation base or later.
 	copied uint32
 	to     uint64
 	base   uint64
@@ -129,7 +126,7 @@ type fact struct {
 
 func (f fact) about(id uint32) bool { return f.emptied == id || f.reached == id || f.copied == id }
 
-// applyNews records what is not about the set. All of it can be done twice.
+// applyUpdates applies the parts of a proposal that do not concern the set. It is idempotent.
 func applyNews(v *argonv1.Volume, p Proposal, now time.Time) {
 	for _, s := range v.GetSnapshots() {
 		if t := p.Taken; t != nil && s.GetId() == t.ID && s.GetState() == argonv1.SnapshotState_SNAPSHOT_STATE_CREATING {
@@ -181,7 +178,8 @@ func applyFact(v *argonv1.Volume, f fact) {
 	}
 }
 
-// behind is a replica of the record that is out of sync; nil if there is none.
+// outOfSyncReplica returns the record's replica with this ID if it is out of sync, and nil
+// otherwise.
 func behind(v *argonv1.Volume, id uint32) *argonv1.Replica {
 	for _, r := range v.GetReplicas() {
 		if r.GetId() == id && r.GetState() == argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC {
@@ -191,9 +189,8 @@ func behind(v *argonv1.Volume, id uint32) *argonv1.Replica {
 	return nil
 }
 
-// Promote makes one replica the whole in-sync set, in an epoch above every one
-// that a replica has seen. It is an operator's explicit act: writes that only
-// other replicas have are lost.
+// Promote makes one replica the entire in-sync set, in an epoch above any that a replica has seen.
+// It is an explicit operator action: writes that only other replicas have are lost.
 func Promote(v *argonv1.Volume, m Member, sealed uint64, now time.Time) error {
 	if !slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool { return r.GetId() == m.ID }) {
 		return fmt.Errorf("volume %s has no replica %d", v.GetMeta().GetName(), m.ID)
@@ -203,8 +200,8 @@ func Promote(v *argonv1.Volume, m Member, sealed uint64, now time.Time) error {
 	}
 	for _, r := range v.GetReplicas() {
 		if r.GetId() == m.ID && r.GetState() != argonv1.ReplicaState_REPLICA_STATE_IN_SYNC {
-			// What it missed, it has not stamped: the others go back to when
-			// they were equal to it.
+			// The replica has no stamps for the writes that it missed, so the others must be
+			// resynced from the last generation in which they equaled it.
 			v.EqualBefore = min(v.GetEqualBefore(), r.GetEqualBefore())
 		}
 	}
@@ -223,7 +220,7 @@ func Promote(v *argonv1.Volume, m Member, sealed uint64, now time.Time) error {
 	for _, r := range v.GetReplicas() {
 		r.CopiedTo, r.CopiedBase = 0, 0
 	}
-	// What the good one does not have is lost.
+	// Snapshots that the promoted replica lacks are lost.
 	v.Snapshots = slices.DeleteFunc(v.Snapshots, func(s *argonv1.Snapshot) bool {
 		return s.GetState() == argonv1.SnapshotState_SNAPSHOT_STATE_READY && !slices.Contains(s.GetReplicaIds(), m.ID)
 	})

@@ -14,7 +14,7 @@ const (
 	behindState = argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC
 )
 
-// aVolume has one replica for each state, ids from 1, in epoch 4.
+// testVolume returns a volume in epoch 4 with one replica per state, numbered from 1.
 func aVolume(states ...argonv1.ReplicaState) *argonv1.Volume {
 	v := &argonv1.Volume{Meta: &argonv1.Meta{Id: "v", Name: "v"}, Epoch: 4, SizeBytes: 1 << 20}
 	for i, s := range states {
@@ -34,10 +34,10 @@ func TestTake(t *testing.T) {
 		t.Errorf("after Take: %v", v)
 	}
 	if clean, _ = Take(v, volume.Primary{ServerID: "b"}, time.Unix(2, 0)); clean {
-		t.Error("a second Take, with no release in between, says that the end was clean")
+		t.Error("a second Take without a release reported a clean end")
 	}
 	if _, err := Take(aVolume(behindState), volume.Primary{}, time.Unix(1, 0)); err == nil {
-		t.Error("a volume without a replica in sync could be taken")
+		t.Error("Take succeeded for a volume without an in-sync replica")
 	}
 }
 
@@ -52,18 +52,18 @@ func TestApply(t *testing.T) {
 	}
 
 	v := taken()
-	p := Proposal{Epoch: 5, InSync: []Member{{1, 1}, {3, 8}}, Reasons: map[uint32]string{2: "it could not be reached"}}
+	p := Proposal{Epoch: 5, InSync: []Member{{1, 1}, {3, 8}}, Reasons: map[uint32]string{2: "unreachable"}}
 	if err := Apply(v, p, now); err != nil {
 		t.Fatal(err)
 	}
-	if s := v.Replicas[1]; s.State != behindState || s.Reason != "it could not be reached" {
+	if s := v.Replicas[1]; s.State != behindState || s.Reason != "unreachable" {
 		t.Errorf("replica 2 should have left: %v", s)
 	}
 	if s := v.Replicas[2]; s.State != inSyncState || s.Incarnation != 8 {
 		t.Errorf("replica 3 should have entered in incarnation 8: %v", s)
 	}
 
-	// I3, I4: an old holder cannot change the set.
+	// I3, I4: a former primary cannot change the set.
 	p.Epoch = 4
 	if err := Apply(taken(), p, now); !errors.Is(err, volume.ErrDeposed) {
 		t.Errorf("a proposal of an older epoch: %v, want volume.ErrDeposed", err)
@@ -71,7 +71,7 @@ func TestApply(t *testing.T) {
 
 	v = taken()
 	release := Proposal{Epoch: 5, InSync: []Member{{1, 1}, {2, 1}}, Release: true, Clean: true}
-	for range 2 { // its outcome may have been unknown
+	for range 2 { // retry after an unknown outcome
 		if err := Apply(v, release, now); err != nil {
 			t.Fatal(err)
 		}
@@ -94,8 +94,7 @@ func TestPromote(t *testing.T) {
 	}
 }
 
-// What is known to be equal goes with a replica that leaves, and never is more
-// than was true for it.
+// A leaving replica inherits the volume's EqualBefore, and never a later one than was true for it.
 func TestEqualBefore(t *testing.T) {
 	now := time.Unix(9, 0)
 	v := aVolume(inSyncState, inSyncState, inSyncState, behindState)
@@ -107,7 +106,7 @@ func TestEqualBefore(t *testing.T) {
 	}
 	apply := func(p Proposal) {
 		p.Epoch = v.Epoch
-		for range 2 { // its outcome may have been unknown
+		for range 2 { // retry after an unknown outcome
 			if err := Apply(v, p, now); err != nil {
 				t.Fatal(err)
 			}
@@ -128,9 +127,9 @@ func TestEqualBefore(t *testing.T) {
 	take()
 	want("taken after a clean end", 41, 41)
 	apply(Proposal{InSync: all, Generation: 42})
-	want("a roll begun", 42, 41)
+	want("roll started", 42, 41)
 	apply(Proposal{InSync: all[:2], EqualBefore: 42})
-	want("replica 3 left, which may have had no part in the roll", 43, 42, 0, 0, 41, 3)
+	want("replica 3 left and may have missed the roll", 43, 42, 0, 0, 41, 3)
 	take()
 	want("taken after an unclean end", 44, 42)
 	apply(Proposal{InSync: all[:1], EqualBefore: 42})
@@ -141,8 +140,7 @@ func TestEqualBefore(t *testing.T) {
 	want("replica 3 was promoted", 46, 41, 41, 41, 41, 3)
 }
 
-// What happens to replicas outside the set, and to snapshots, is recorded once,
-// however often it is said, and only where it still holds.
+// Resync facts and snapshot results are recorded idempotently, and only where they still apply.
 func TestApplyNews(t *testing.T) {
 	now := time.Unix(9, 0)
 	ready, creating := argonv1.SnapshotState_SNAPSHOT_STATE_READY, argonv1.SnapshotState_SNAPSHOT_STATE_CREATING
@@ -160,7 +158,7 @@ func TestApplyNews(t *testing.T) {
 	apply := func(p Proposal) {
 		t.Helper()
 		p.Epoch, p.InSync = v.Epoch, all
-		for range 2 { // its outcome may have been unknown
+		for range 2 { // retry after an unknown outcome
 			if err := Apply(v, p, now); err != nil {
 				t.Fatal(err)
 			}
@@ -169,7 +167,7 @@ func TestApplyNews(t *testing.T) {
 
 	apply(Proposal{Facts: []fact{{copied: 3, to: 8 << 20, base: 6}}})
 	if r := v.Replicas[2]; r.CopiedTo != 8<<20 || r.CopiedBase != 6 || r.EqualBefore != 5 {
-		t.Errorf("a copy has come half way: %v", r)
+		t.Errorf("after a partial resync: %v", r)
 	}
 	apply(Proposal{Facts: []fact{{emptied: 3}}})
 	if r := v.Replicas[2]; r.CopiedTo != 0 || r.EqualBefore != 0 || r.Based || len(v.Snapshots[0].ReplicaIds) != 2 {
@@ -185,13 +183,13 @@ func TestApplyNews(t *testing.T) {
 	}
 	apply(Proposal{Size: 2 << 20, RolledBack: 2, Scrubbed: &argonv1.Scrub{Finished: 1, Regions: 1}})
 	if v.SizeBytes != 2<<20 || v.DesiredSizeBytes != 3<<20 || v.RollbackTo != 1 || v.Scrub.Finished != 1 || v.Scrub.Requested != 2 {
-		t.Errorf("what was done is less than what is wanted by now: %v", v)
+		t.Errorf("after finishing less than is now desired: %v", v)
 	}
 	apply(Proposal{Size: 3 << 20, RolledBack: 1, Scrubbed: &argonv1.Scrub{Finished: 2, Regions: 3}})
 	if v.DesiredSizeBytes != 0 || v.RollbackTo != 0 || v.Scrub.Finished != 2 || v.Scrub.Regions != 3 {
-		t.Errorf("all that was wanted is done: %v", v)
+		t.Errorf("after finishing all desired changes: %v", v)
 	}
-	// Replica 3 left the set before snapshot 2 was taken: promoting it loses that.
+	// Replica 3 left the set before snapshot 2 was taken, so promoting it loses that snapshot.
 	v.Snapshots[1].ReplicaIds = []uint32{1, 2}
 	if err := Promote(v, Member{ID: 3, Incarnation: 1}, 0, now); err != nil {
 		t.Fatal(err)

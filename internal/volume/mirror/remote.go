@@ -12,33 +12,36 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// Remote is another server, as the holders on this one reach it. Safe for concurrent use.
+// Remote connects the primaries on this server to another server. It is safe for concurrent use.
 type Remote struct {
-	// Connect makes an authenticated connection to it.
+	// Connect opens an authenticated connection to the server.
 	Connect func(context.Context) (net.Conn, error)
-	// Lanes is how many connections a session may have beside its first.
+	// ExtraConns is the maximum number of additional connections per session.
 	Lanes int
 
 	round round
 }
 
-// Lanes is Remote.Lanes for so many cores. One core encrypts a connection, at some 10 Gbit/s.
+// ExtraConnsFor returns Remote.ExtraConns for the given number of CPU cores. One core encrypts one
+// connection, at about 10 Gbit/s.
 func Lanes(cores int) int { return min(max(1, cores/2), 8) }
 
 const (
-	// bulk is from which size on a message keeps off the first lane, where flushes and small writes would wait
-	// behind it. crowded is with how much in flight on each lane another one is opened. In bytes.
+	// Messages of at least bulkThreshold bytes avoid the first connection, where flushes and small
+	// writes would queue behind them. Another connection is opened when each has saturatedBytes in
+	// flight.
 	bulk, crowded = 64 << 10, 2 << 20
-	// joinPause is the time after a lane could not be opened.
+	// joinPause is the delay after a failure to open an additional connection.
 	joinPause = 10 * time.Second
 )
 
-// remoteLink is a Link to a replica on another server. Its messages may take any lane: a replica carries them out in
-// any order anyway, and the core never has two in flight whose order matters (I6). When one lane breaks, the link does.
+// remoteLink is a Link to a replica on another server. A message may use any of its connections,
+// because a replica executes messages in any order and the core never has two in flight whose order
+// matters (I6). If one connection breaks, the link breaks.
 type remoteLink struct {
 	remote   *Remote
 	greeting wire.Greeting
-	ctx      context.Context // ends with any lane
+	ctx      context.Context // canceled when any connection ends
 	end      context.CancelFunc
 	wg       sync.WaitGroup
 	first    *lane
@@ -48,7 +51,7 @@ type remoteLink struct {
 	joining bool
 }
 
-// Link seals a replica there. ctx bounds the sealing.
+// Link connects to a replica on the server and seals it. ctx bounds only the handshake.
 func (r *Remote) Link(ctx context.Context, g wire.Greeting) (Link, wire.Info, error) {
 	l := &remoteLink{remote: r, greeting: g}
 	first, info, err := l.open(ctx, 0)
@@ -69,7 +72,7 @@ func (l *remoteLink) open(ctx context.Context, session uint64) (*lane, wire.Info
 	return newLane(ctx, nc, l.greeting, session)
 }
 
-// keep owns a lane until that or the link ends, and then ends both.
+// supervise waits for a connection or the link to end, and then closes both.
 func (l *remoteLink) keep(one *lane) {
 	leave := l.remote.round.enter(one)
 	select {
@@ -89,7 +92,8 @@ func (l *remoteLink) Send(m *Message, now bool) {
 	l.bulkLane().Send(m, now)
 }
 
-// bulkLane is the one with the least to do. Most volumes never need more than their first.
+// bulkConn returns the least loaded connection for bulk data. Most volumes never need more than
+// their first connection.
 func (l *remoteLink) bulkLane() *lane {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -104,12 +108,12 @@ func (l *remoteLink) bulkLane() *lane {
 	return best
 }
 
-// join adds a lane. The link works without it.
+// join adds a connection to the session. The link keeps working if that fails.
 func (l *remoteLink) join() {
 	ctx, cancel := context.WithTimeout(l.ctx, dialTimeout)
 	defer cancel()
 	one, _, err := l.open(ctx, l.first.session)
-	if err == nil && one.session != l.first.session { // an older version has taken the replica over
+	if err == nil && one.session != l.first.session { // the replica is now served by an older version
 		one.close(false)
 		err = wire.ErrSessionOver
 	}
@@ -129,7 +133,7 @@ func (l *remoteLink) Done() <-chan struct{} { return l.ctx.Done() }
 func (l *remoteLink) Close(clean bool) (free bool) {
 	l.first.close(clean)
 	l.mu.Lock()
-	l.end() // no lane begins to join after this
+	l.end() // no new connection can start joining after this
 	l.mu.Unlock()
 	l.wg.Wait()
 	return true

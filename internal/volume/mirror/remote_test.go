@@ -25,7 +25,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 const (
 	testSize = 8 << 20
-	testWait = 30 * time.Second // a hang, not a measure
+	testWait = 30 * time.Second // detects hangs; not a performance bound
 )
 
 var greeting = wire.Greeting{ClusterID: "c", VolumeID: "v", ReplicaID: 1, Epoch: 3}
@@ -36,7 +36,7 @@ type replicaServer struct {
 	store *replica.Store
 	ln    net.Listener
 
-	ends chan error // of connections, as they end
+	ends chan error // receives the result of each connection
 
 	mu    sync.Mutex
 	conns []net.Conn
@@ -83,7 +83,7 @@ func newReplicaServer(t *testing.T) *replicaServer {
 	return s
 }
 
-// cut ends all connections.
+// cut closes all connections.
 func (s *replicaServer) cut() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -109,7 +109,7 @@ func (s *replicaServer) link(g wire.Greeting) (mirror.Link, wire.Info, error) {
 	return remote.Link(ctx, g)
 }
 
-// call sends a message and waits for its answer.
+// call sends a message and waits for the response.
 func call(t *testing.T, l mirror.Link, asked wire.Message) (wire.Info, error) {
 	t.Helper()
 	type answer struct {
@@ -122,7 +122,7 @@ func call(t *testing.T, l mirror.Link, asked wire.Message) (wire.Info, error) {
 	case a := <-answers:
 		return a.info, a.err
 	case <-time.After(testWait):
-		t.Fatal("no answer")
+		t.Fatal("timed out waiting for a response")
 		panic("unreachable")
 	}
 }
@@ -154,7 +154,7 @@ func TestRemoteLink(t *testing.T) {
 	}
 	must(wire.Message{Verb: wire.Write, Off: 512, Len: int64(len(data)), Data: data})
 	if !bytes.Equal(read(512, len(data)), data) {
-		t.Error("what was written is not read")
+		t.Error("read does not return the written data")
 	}
 	must(wire.Message{Verb: wire.Zero, Off: 1024, Len: 512})
 	must(wire.Message{Verb: wire.Trim, Off: 2048, Len: 512, FUA: true})
@@ -162,10 +162,10 @@ func TestRemoteLink(t *testing.T) {
 	copy(data[1536:2048], make([]byte, 512))
 	must(wire.Message{Verb: wire.Flush})
 	if !bytes.Equal(read(512, len(data)), data) {
-		t.Error("what was zeroed is not zero, or more than that is")
+		t.Error("wrong range was zeroed")
 	}
 	if _, err := call(t, l, wire.Message{Verb: wire.Read, Off: testSize, Len: 512, Data: make([]byte, 512)}); err == nil {
-		t.Error("a read behind the end was answered")
+		t.Error("read beyond the end succeeded")
 	}
 	must(wire.Message{Verb: wire.Write, Off: 2 << 20, Len: 512, Data: data[:512], Generation: 7})
 	bits := make([]byte, 1)
@@ -177,20 +177,20 @@ func TestRemoteLink(t *testing.T) {
 	ofSnapshot := wire.Message{Snapshot: 1, Off: 2 << 20, Len: 1 << 20, Data: region}
 	ofSnapshot.Verb = wire.ReadVerified
 	if must(ofSnapshot); !bytes.Equal(region[:512], data[:512]) {
-		t.Error("a verified read of the snapshot is not what was written")
+		t.Error("verified snapshot read does not return the written data")
 	}
 	ofSnapshot.Verb, ofSnapshot.Data = wire.Sums, sums
 	if must(ofSnapshot); sums[0] != wire.SumNew {
-		t.Errorf("the sum of a snapshot is of state %d", sums[0])
+		t.Errorf("first snapshot checksum has state %d, want SumNew", sums[0])
 	}
 	if must(ofSnapshot); sums[0] != wire.SumSame {
-		t.Errorf("recorded, it is of state %d", sums[0])
+		t.Errorf("second snapshot checksum has state %d, want SumSame", sums[0])
 	}
 	ofSnapshot.Verb, ofSnapshot.Data = wire.Repair, make([]byte, 1<<20)
 	must(ofSnapshot)
 	ofSnapshot.Verb, ofSnapshot.Data = wire.ReadVerified, region
 	if _, err := call(t, l, ofSnapshot); !errors.Is(err, volume.ErrDamaged) {
-		t.Errorf("what was recorded differs from what it was made: %v", err)
+		t.Errorf("read after repairing with wrong data: got %v, want ErrDamaged", err)
 	}
 	if info := must(wire.Message{Verb: wire.BeginSync, Base: 7, Generation: 8}); info.Incarnation != 2 || info.Health != wire.Syncing || info.Emptied {
 		t.Errorf("after BeginSync with a base: %+v", info)
@@ -202,12 +202,12 @@ func TestRemoteLink(t *testing.T) {
 		t.Errorf("after BeginSync: %+v", info)
 	}
 	if !bytes.Equal(read(0, 4096), make([]byte, 4096)) {
-		t.Error("a replica that is being copied to was not emptied")
+		t.Error("BeginSync without a base did not empty the replica")
 	}
 	must(wire.Message{Verb: wire.EndSync})
 	l.Close(true)
 	if _, err := call(t, l, wire.Message{Verb: wire.Flush}); !errors.Is(err, wire.ErrSessionOver) {
-		t.Errorf("after the end: %v", err)
+		t.Errorf("message after Close: got %v, want ErrSessionOver", err)
 	}
 }
 
@@ -226,12 +226,12 @@ func TestRemoteLinkRefused(t *testing.T) {
 		t.Errorf("an older epoch: %v", err)
 	}
 	if _, _, err = s.link(foreign); err == nil {
-		t.Error("another cluster's holder was let in")
+		t.Error("accepted a primary from another cluster")
 	}
 	if _, _, err = s.link(none); err == nil {
-		t.Error("a replica that is not there was sealed")
+		t.Error("sealed a nonexistent replica")
 	}
-	// A newer holder ends the older one's session.
+	// A newer primary ends the older one's session.
 	newer := greeting
 	newer.Epoch = 4
 	l2, _, err := s.link(newer)
@@ -245,13 +245,13 @@ func TestRemoteLinkRefused(t *testing.T) {
 	select {
 	case <-l.Done():
 	case <-time.After(testWait):
-		t.Error("a link whose session is over does not say so")
+		t.Error("Done was not closed after the session ended")
 	}
 	l.Close(false)
 }
 
-// TestRemoteLinkBreaks cuts the connection under load: every message is
-// answered exactly once, and Close returns after the last.
+// TestRemoteLinkBreaks cuts the connection under load. Every message must complete exactly once,
+// and Close must return only after the last.
 func TestRemoteLinkBreaks(t *testing.T) {
 	s := newReplicaServer(t)
 	for round := range 20 {
@@ -272,13 +272,13 @@ func TestRemoteLinkBreaks(t *testing.T) {
 					close(begun)
 				}
 				answers[i]++
-				data[0]++ // whoever owns the buffer now writes to it
+				data[0]++ // the caller owns the buffer again and writes to it
 			}}, i%2 == 0)
 		}
 		select {
 		case <-begun:
 		case <-time.After(testWait):
-			t.Fatal("nothing was answered")
+			t.Fatal("timed out waiting for a response")
 		}
 		s.cut()
 		<-l.Done()
@@ -286,7 +286,7 @@ func TestRemoteLinkBreaks(t *testing.T) {
 		mu.Lock()
 		for i, n := range answers {
 			if n != 1 {
-				t.Errorf("round %d: message %d was answered %d times", round, i, n)
+				t.Errorf("round %d: message %d completed %d times", round, i, n)
 			}
 		}
 		mu.Unlock()
@@ -302,15 +302,15 @@ func TestServeGarbage(t *testing.T) {
 	hello := greeting.Marshal()
 	welcome := frame(wire.Header{Verb: wire.Hello, Payload: uint32(len(hello))}, hello...)
 	for name, bad := range map[string][]byte{
-		"noise":                   bytes.Repeat([]byte("garbage!"), 100),
-		"no hello":                frame(wire.Header{Verb: wire.Flush}),
-		"an empty hello":          frame(wire.Header{Verb: wire.Hello}),
-		"a second hello":          append(bytes.Clone(welcome), welcome...),
-		"noise after the hello":   append(bytes.Clone(welcome), bytes.Repeat([]byte{0xff}, 64)...),
-		"a write of another size": append(bytes.Clone(welcome), frame(wire.Header{Verb: wire.Write, Len: 1024, Payload: 512}, make([]byte, 512)...)...),
-		"a flush with a payload":  append(bytes.Clone(welcome), frame(wire.Header{Verb: wire.Flush, Payload: 4}, 1, 2, 3, 4)...),
-		"a huge list":             append(bytes.Clone(welcome), frame(wire.Header{Verb: wire.Changed, Len: 1<<63 - 1})...),
-		"a huge read":             append(bytes.Clone(welcome), frame(wire.Header{Verb: wire.Read, Len: 1 << 40})...),
+		"noise":                          bytes.Repeat([]byte("garbage!"), 100),
+		"no hello":                       frame(wire.Header{Verb: wire.Flush}),
+		"an empty hello":                 frame(wire.Header{Verb: wire.Hello}),
+		"a second hello":                 append(bytes.Clone(welcome), welcome...),
+		"noise after the hello":          append(bytes.Clone(welcome), bytes.Repeat([]byte{0xff}, 64)...),
+		"a write with a mismatched size": append(bytes.Clone(welcome), frame(wire.Header{Verb: wire.Write, Len: 1024, Payload: 512}, make([]byte, 512)...)...),
+		"a flush with a payload":         append(bytes.Clone(welcome), frame(wire.Header{Verb: wire.Flush, Payload: 4}, 1, 2, 3, 4)...),
+		"a huge list":                    append(bytes.Clone(welcome), frame(wire.Header{Verb: wire.Changed, Len: 1<<63 - 1})...),
+		"a huge read":                    append(bytes.Clone(welcome), frame(wire.Header{Verb: wire.Read, Len: 1 << 40})...),
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newReplicaServer(t)
@@ -322,7 +322,7 @@ func TestServeGarbage(t *testing.T) {
 			if _, err := nc.Write(bad); err != nil {
 				t.Fatal(err)
 			}
-			// The server hangs up by itself; a reset is as good as an end.
+			// The server closes the connection; a reset counts as well.
 			_, err := io.Copy(io.Discard, nc)
 			if timeout := net.Error(nil); errors.As(err, &timeout) && timeout.Timeout() {
 				t.Fatal("garbage does not end the connection")
@@ -330,7 +330,7 @@ func TestServeGarbage(t *testing.T) {
 			if err := <-s.ends; err == nil {
 				t.Error("Serve returned no error")
 			}
-			// And serves the next.
+			// The server still accepts new connections.
 			l, _, err := s.link(greeting)
 			if err != nil {
 				t.Fatal(err)
@@ -340,7 +340,7 @@ func TestServeGarbage(t *testing.T) {
 	}
 }
 
-// FuzzServe: whatever comes from a peer, the server neither panics nor hangs.
+// FuzzServe checks that no input from a peer makes the server panic or hang.
 func FuzzServe(f *testing.F) {
 	hello := greeting.Marshal()
 	b := make([]byte, wire.HeaderSize)

@@ -10,8 +10,8 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// Reply is a peer's answer to message id of its session. info goes with the
-// answer to wire.BeginSync. A broken connection is no answer: see PeerDown.
+// Reply delivers a peer's response to message id in its session. info is set for wire.BeginSync. A
+// broken connection is reported through PeerDown instead.
 func (c *Core) Reply(now time.Duration, peerID uint32, session, id uint64, info wire.Info, err error) []Effect {
 	return c.event(now, func() {
 		p := c.peer(peerID)
@@ -34,14 +34,13 @@ func (c *Core) Reply(now time.Duration, peerID uint32, session, id uint64, info 
 	})
 }
 
-// readReply goes on after one member was asked. Another one is asked if it
-// could not answer.
+// readReply handles a member's response to a read, and tries another member if it failed.
 func (c *Core) readReply(o *op, p *peer, err error) {
 	switch out := wire.StatusOf(err); {
 	case out == wire.OK:
 	case out == wire.Damaged:
 		o.damaged |= p.bit
-		c.note(argonv1.Severity_SEVERITY_ERROR, "replica-damaged", fmt.Sprint(p.id, o.off), "replica %d: %v; it is not copied from there: run `argon volume scrub`", p.id, err)
+		c.note(argonv1.Severity_SEVERITY_ERROR, "replica-damaged", fmt.Sprint(p.id, o.off), "replica %d: %v; not copying from it: run `argon volume scrub`", p.id, err)
 		if c.assignReader(o); o.reader != nil {
 			return
 		}
@@ -49,11 +48,11 @@ func (c *Core) readReply(o *op, p *peer, err error) {
 	case out == wire.NoSnapshot:
 		o.err = err
 	case c.otherHealthy(p):
-		c.loseDisk(p, "a read", err)
+		c.loseDisk(p, "read", err)
 		c.assignReader(o)
 		return
 	default:
-		o.err = fmt.Errorf("read %d bytes at %d: the only replica in sync cannot: %w", o.len, o.off, err)
+		o.err = fmt.Errorf("read %d bytes at %d from the only in-sync replica: %w", o.len, o.off, err)
 	}
 	if o.read == nil {
 		c.settle(o)
@@ -71,7 +70,7 @@ func (c *Core) changeReply(o *op, p *peer, err error) {
 			c.answer(o)
 		}
 	case o.pending&p.bit == 0:
-		// It does not matter any more.
+		// The operation no longer needs this peer.
 	case out == wire.NoSpace && !p.copied():
 		o.full |= p.bit
 		o.retryAt = c.now + c.cfg.RetryAfter
@@ -79,18 +78,18 @@ func (c *Core) changeReply(o *op, p *peer, err error) {
 	case p.copied() || p.role == joining && !p.caughtUp:
 		c.failCopy(p, err)
 	case errors.Is(err, volume.ErrDeposed):
-		// The shell finds out and calls Deposed.
+		// The shell detects this and calls Deposed.
 	case out == wire.NoSnapshot:
-		// The snapshot was deleted; whoever asked sees that in the record.
+		// The snapshot was deleted, which the requester sees in the record.
 		o.pending, o.missing = o.pending&^p.bit, true
 	case out == wire.Damaged && o.verb == wire.Revert && !c.otherHealthy(p):
-		c.note(argonv1.Severity_SEVERITY_ERROR, "rollback-damaged", fmt.Sprint(p.id, o.off), "replica %d: %v; the volume keeps what it had at %d", p.id, err, o.off)
+		c.note(argonv1.Severity_SEVERITY_ERROR, "rollback-damaged", fmt.Sprint(p.id, o.off), "replica %d: %v; data at offset %d was not rolled back", p.id, err, o.off)
 		o.pending &^= p.bit
 	case out == wire.Damaged && o.verb == wire.Repair:
-		// What is damaged is the base's: a scrub of the volume that has it repairs it.
+		// The damage is in the base. A scrub of the volume that owns the base repairs it.
 		o.pending, o.err = o.pending&^p.bit, err
 	default:
-		c.loseDisk(p, "its disk", err)
+		c.loseDisk(p, "disk", err)
 		if c.breaks(BreakIgnoreFailure) {
 			o.pending &^= p.bit
 		}

@@ -8,38 +8,37 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// clock is the volume's generation, as this holder keeps it. Replicas stamp
-// what is written with the generation that the holder says, durably before the
-// data. A roll makes that useful: the holder takes the next generation, waits
-// until every write of earlier ones is answered by all replicas in sync, and
-// flushes them. Then whatever may differ between any two of them, now or after
-// any crash, is stamped with the new generation or a later one.
+// clock tracks the volume's generation on this primary. Replicas stamp each write with the
+// generation that the primary sends, and make the stamp durable before the data. In a roll, the
+// primary advances to the next generation, waits until all in-sync replicas have acknowledged every
+// write of earlier generations, and flushes them. From then on, any data that can differ between
+// two of them, even after a crash, is stamped with the new generation or a later one.
 type clock struct {
 	generation uint64
-	// used: something was stamped with the generation, or a replica entered
-	// the set, which is worth a roll.
+	// used is set if a roll is worthwhile, because a write was stamped with this generation or a
+	// replica joined the set.
 	used bool
-	// last is when a roll began.
+	// last is the start time of the last roll.
 	last time.Duration
-	// rollingTo is the generation of the roll under way, 0 if none is: it waits
-	// for changes up to mark, then for flush.
+	// rollingTo is the target generation of the roll in progress, or 0. The roll waits for the
+	// changes up to mark, and then for flush.
 	rollingTo uint64
 	mark      uint64
 	flush     *op
-	// reached is how far each copy had come when the flush began.
+	// reached holds the progress of each resync when the flush started.
 	reached map[*peer]reached
-	// equalBefore is the newest generation before which all is equal and
-	// flushed; recorded is what the catalog knows of it.
+	// equalBefore is the newest generation before which all replicas are equal and flushed.
+	// recorded is its value in the catalog.
 	equalBefore, recorded uint64
 }
 
-// reached is a fact about a copy, if that is still the same one.
+// resyncCheckpoint is the progress of a resync. It is valid only while the same attempt is running.
 type reached struct {
 	run  int
 	fact fact
 }
 
-// tryRoll begins a roll when it is due, and goes on with one under way.
+// tryRoll starts a roll when one is due and advances a roll in progress.
 func (c *Core) tryRoll() {
 	k := &c.clock
 	switch {
@@ -62,17 +61,16 @@ func (c *Core) tryRoll() {
 	}
 }
 
-// OwesRoll reports whether an idle volume has a roll before it, or the record of its last.
+// RollPending reports whether an idle volume still needs a roll, or has yet to record its last one.
 func (c *Core) OwesRoll() bool { return c.clock.used || c.clock.equalBefore > c.clock.recorded }
 
-// rolled goes on after a proposal was carried out; the set is still the one
-// before.
+// rolled updates the clock after a proposal was committed. c.set is still the previous set.
 func (c *Core) rolled(p *Proposal, v *argonv1.Volume) {
 	k := &c.clock
 	k.generation = max(k.generation, v.GetGeneration())
 	k.recorded = max(k.recorded, p.EqualBefore)
 	if p.Generation == 0 {
-		// One that enters is equal from now on: soon the record shall say so.
+		// A replica that joins is equal from now on. Roll soon to record that.
 		k.used = k.used || !sameSet(c.set, p.InSync)
 		return
 	}
@@ -83,7 +81,7 @@ func (c *Core) rolled(p *Proposal, v *argonv1.Volume) {
 	}
 }
 
-// rollFlushed ends a roll.
+// rollFlushed completes a roll.
 func (c *Core) rollFlushed(o *op) {
 	k := &c.clock
 	if k.flush != o {
@@ -98,7 +96,7 @@ func (c *Core) rollFlushed(o *op) {
 	k.reached = nil
 }
 
-// changesUpTo reports whether a change that began before the mark is under way.
+// changesUpTo reports whether a change with an ID up to mark is in flight.
 func (c *Core) changesUpTo(mark uint64) bool {
 	return slices.ContainsFunc(c.inflight, func(o *op) bool { return o.id <= mark && o.changes() })
 }

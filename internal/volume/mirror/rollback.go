@@ -9,13 +9,12 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// This file makes the volume what it was in a snapshot, when the record says
-// so: each region that was written since is made so again, by every replica from
-// its own layers, as an ordinary change. No request is carried out before it is
-// done, so nobody sees a part of it; a holder that comes after a crash begins
-// again.
+// This file rolls a volume back to a snapshot when the record requests it. Each region written
+// since the snapshot is reverted as an ordinary change, which every replica executes from its own
+// layers. No client request runs until the rollback is done, so a partial rollback is never
+// visible. After a crash, the next primary starts over.
 
-// rollback is one under way.
+// rollback is the state of a rollback in progress.
 type rollback struct {
 	todo     []byte
 	listing  bool
@@ -29,10 +28,10 @@ type rollback struct {
 	flushed  bool
 }
 
-// due reports whether the record asks for a rollback that is not recorded as done.
+// due reports whether the record requests a rollback that is not yet recorded as done.
 func (*rollback) due(v *argonv1.Volume) bool { return v.GetRollbackTo() != 0 }
 
-// tryRollback goes on with a rollback that is due.
+// tryRollback advances a rollback that is due.
 func (c *Core) tryRollback() {
 	r := &c.rollback
 	if !r.due(c.volume) || r.flushed || r.flushing {
@@ -40,7 +39,7 @@ func (c *Core) tryRollback() {
 	}
 	s := c.snapshotRecord(c.volume.GetRollbackTo())
 	if s.GetState() != argonv1.SnapshotState_SNAPSHOT_STATE_READY {
-		c.note(argonv1.Severity_SEVERITY_ERROR, "rollback-failed", fmt.Sprint(c.volume.GetRollbackTo()), "the snapshot to roll back to is gone; the volume is as it was")
+		c.note(argonv1.Severity_SEVERITY_ERROR, "rollback-failed", fmt.Sprint(c.volume.GetRollbackTo()), "rollback failed: the snapshot no longer exists; the volume is unchanged")
 		r.flushed = true
 		return
 	}
@@ -64,7 +63,7 @@ func (c *Core) tryRollback() {
 	}
 }
 
-// listRollback asks for the next part of what was written since the snapshot.
+// listRollback requests the next part of the list of changes since the snapshot.
 func (c *Core) listRollback(s *argonv1.Snapshot) {
 	r := &c.rollback
 	if r.listing || c.now < r.nextTry {
@@ -96,13 +95,13 @@ func (c *Core) reverted(o *op) {
 	c.rollback.done += o.len
 }
 
-// rollbackRecorded ends a rollback, and lets requests begin.
+// rollbackRecorded completes a rollback and unblocks client requests.
 func (c *Core) rollbackRecorded(snapshot uint32) {
 	if snapshot == 0 {
 		return
 	}
 	if s := c.snapshotRecord(snapshot); s != nil {
-		c.tell(argonv1.Severity_SEVERITY_INFO, "rolled-back", "the volume is what it was in snapshot %s", s.GetName())
+		c.tell(argonv1.Severity_SEVERITY_INFO, "rolled-back", "volume rolled back to snapshot %s", s.GetName())
 	}
 	c.rollback = rollback{}
 	c.startBlocked()

@@ -6,20 +6,21 @@ import (
 	"time"
 )
 
-// roundEvery is how often one of the lanes to a server is pinged.
+// idlePingInterval is how often one of the connections to a server is pinged.
 const roundEvery = 10 * time.Second
 
-// round has the lanes to one server take turns at asking whether it is there, so that idle volumes cost nothing
-// each. When one hears nothing, all ask. The zero value has none. Safe for concurrent use.
+// idlePinger pings the connections to one server in rotation, so that idle volumes have no
+// per-volume cost. When one connection times out, it pings all of them. The zero value is ready to
+// use. It is safe for concurrent use.
 type round struct {
 	mu    sync.Mutex
 	lanes list.List
 	timer *time.Timer
-	// alarmed is when all were last told to ask.
+	// lastPingAll is when all connections were last pinged together.
 	alarmed time.Time
 }
 
-// enter adds a lane until it leaves.
+// add registers a connection and returns a function that removes it.
 func (r *round) enter(l *lane) (leave func()) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -12,14 +12,15 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// runner keeps the connection to one replica: dials, reports, dials again.
+// runner maintains the connection to one replica. It dials, reports the state to the core, and
+// redials.
 type runner struct {
 	a      *Attachment
 	peer   uint32
 	ctx    context.Context
 	cancel context.CancelFunc
 	done   chan struct{}
-	hangup chan uint64 // the session to end
+	hangup chan uint64 // receives the session to close
 	clean  bool        // set before cancel
 	stuck  bool        // its last session left buffers in use; set before done
 
@@ -32,7 +33,7 @@ const (
 	dialTimeout = 2 * time.Second
 )
 
-// dialPauses are those between attempts to reach a replica.
+// dialPauses is the backoff between attempts to connect to a replica.
 var dialPauses = backoff.Pauses{First: 100 * time.Millisecond, Longest: time.Second}
 
 func (a *Attachment) dial(peer uint32) {
@@ -49,7 +50,8 @@ func (a *Attachment) dial(peer uint32) {
 	go r.run()
 }
 
-// hangUp ends a session; with e.Drop also the runner, which it returns.
+// hangUp closes a session. If e.Drop is set, it also stops the runner. It returns the runner, if
+// there is one.
 func (a *Attachment) hangUp(e Effect) *runner {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -65,12 +67,12 @@ func (a *Attachment) hangUp(e Effect) *runner {
 	}
 	select {
 	case r.hangup <- e.Session:
-	default: // one is on its way
+	default: // a hangup is already pending
 	}
 	return r
 }
 
-// sending is a message on its way to a link.
+// outgoing is a message together with the link to send it on.
 type sending struct {
 	link Link
 	m    *Message
@@ -81,8 +83,8 @@ func (s sending) local() bool {
 	return is
 }
 
-// delivery is a message and what its answer is for. It is used again: a garbage
-// collector that runs often is felt by all requests.
+// delivery is a message together with the context for its response. Deliveries are pooled, because
+// frequent garbage collection slows all requests.
 type delivery struct {
 	m           Message
 	r           *runner
@@ -95,11 +97,11 @@ func newDelivery() any {
 	return d
 }
 
-// message is the message of an effect, and where it goes. The lock is held.
+// message builds the outgoing message for an effect. The caller holds a.mu.
 func (a *Attachment) message(e Effect) (s sending, ok bool) {
 	r := a.runners[e.Peer]
 	if r == nil || r.link == nil || r.session != e.Session {
-		return s, false // the session is over; PeerDown says so
+		return s, false // the session has ended, which PeerDown reports
 	}
 	d := a.deliveries.Get().(*delivery)
 	d.r, d.session, d.id = r, e.Session, e.ID
@@ -107,13 +109,13 @@ func (a *Attachment) message(e Effect) (s sending, ok bool) {
 	return sending{link: r.link, m: &d.m}, true
 }
 
-// done is the message's Done.
+// done implements Message.Done.
 func (d *delivery) done(info wire.Info, err error) {
 	r, session, id := d.r, d.session, d.id
 	d.r, d.m.Data = nil, nil
 	r.a.deliveries.Put(d)
 	if errors.Is(err, wire.ErrSessionOver) {
-		return // PeerDown says so
+		return // PeerDown reports this
 	}
 	r.a.run(func(now time.Duration) []Effect {
 		return r.a.core.Reply(now, r.peer, session, id, info, err)
@@ -131,7 +133,7 @@ func (r *runner) run() {
 	}
 }
 
-// connect runs one session; false when there was none.
+// connect runs one session. It returns false if no session could be established.
 func (r *runner) connect() bool {
 	a := r.a
 	v := a.record()
@@ -146,7 +148,7 @@ func (r *runner) connect() bool {
 	}
 	ctx, cancel := context.WithTimeout(r.ctx, dialTimeout)
 	if rep.GetServerId() == a.opts.Primary.ServerID {
-		// Nothing is won by asking a slow disk here again: it would only have more to do.
+		// Do not time out on a local replica. Retrying would only add load to a slow disk.
 		cancel()
 		ctx, cancel = context.WithCancel(r.ctx)
 	}
@@ -183,25 +185,25 @@ func (r *runner) down(link Link, session uint64) {
 	r.a.mu.Unlock()
 	r.stuck = !link.Close(clean)
 	select {
-	case <-r.hangup: // for the session that is over
+	case <-r.hangup: // discard a hangup for the session that has ended
 	default:
 	}
 	r.a.run(func(now time.Duration) []Effect { return r.a.core.PeerDown(now, r.peer, session, r.stuck) })
 }
 
-// refused finds out what a failed dial means: a newer holder, or a catalog
-// that is behind.
+// handleDialError determines whether a failed dial indicates a newer primary or a catalog that is
+// behind.
 func (r *runner) refused(err error) {
 	a := r.a
 	var sealed *wire.SealedError
 	if !errors.As(err, &sealed) {
-		a.log.Debug("replica not in reach", "replica", r.peer, "err", err)
+		a.log.Debug("replica unreachable", "replica", r.peer, "err", err)
 		return
 	}
 	v, gerr := a.opts.Catalog.GetVolume(r.ctx, a.opts.VolumeID)
 	switch {
 	case gerr != nil:
-		a.log.Warn("a replica has a higher epoch and the catalog does not answer", "replica", r.peer, "err", gerr)
+		a.log.Warn("replica has a higher epoch and the catalog is unavailable", "replica", r.peer, "err", gerr)
 	case v.GetEpoch() != a.opts.Config.Epoch:
 		a.run(func(now time.Duration) []Effect {
 			return a.core.Deposed(now, fmt.Errorf("replica %d: %w: %w", r.peer, sealed, volume.ErrDeposed))

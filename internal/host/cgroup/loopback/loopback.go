@@ -1,9 +1,8 @@
-// Package loopback keeps guests away from what listens for this host alone.
+// Package loopback blocks guest access to services that listen on the host's loopback addresses.
 //
-// What lives here: the kernel's programs (eBPF) by which what is in a server's control groups
-// reaches nothing on this host's loopback addresses. QEMU's user-mode network leads a guest there by
-// itself (10.0.2.2), and what listens there takes its callers for this host's own. Nor do guests
-// reach the servers' own ports, wherever those are. What must not: the groups themselves (cgroup/).
+// It attaches eBPF programs to a server's cgroups. QEMU's user-mode network forwards 10.0.2.2 to
+// the host's loopback, and services there trust their callers to be local. The programs also block
+// the servers' own ports on every address. The cgroups themselves are managed by package cgroup.
 package loopback
 
 import (
@@ -19,27 +18,26 @@ import (
 	"github.com/argon-cluster/argon/internal/host/cgroup"
 )
 
-// dnsPort stays open on 127.0.0.0/8 and ::1: the host's resolver may be there,
-// and QEMU asks it for the guest.
+// dnsPort stays open on 127.0.0.0/8 and ::1, because the host's resolver may listen there and QEMU
+// queries it on behalf of the guest.
 const dnsPort = 53
 
-// Ports are those that no guest reaches, at whichever address.
+// Ports lists the ports that guests may not reach on any address.
 type Ports struct{ TCP, UDP []uint16 }
 
-// Close has the kernel refuse what is in any of the groups to connect or
-// to send to a loopback address, or to the ports, from now on, also where it runs already. It lasts
-// as long as the groups do; closing again changes nothing. What connects to a port
-// that a guest has opened on a loopback address is not concerned.
+// Block makes the kernel reject connects and sends from the cgroups in d to loopback addresses or
+// to the given ports. It also applies to running processes, lasts as long as the cgroups exist, and
+// is idempotent. Inbound connections to a port that a guest has opened on loopback are unaffected.
 //
-// An error means that all of it may be open: there are no groups of version 2, or
-// the kernel does not let this process do so.
+// If Block returns an error, nothing may be blocked: either cgroup v2 is unavailable or the kernel
+// denied the operation.
 func Close(d cgroup.Dirs, ports Ports) error {
 	if d.V2 == "" {
-		return errors.New("guests are in no control groups of version 2")
+		return errors.New("guests are not in a v2 cgroup")
 	}
 	group, err := os.Open(d.V2)
 	if err != nil {
-		return fmt.Errorf("opening the control group of all: %w", err)
+		return fmt.Errorf("open parent cgroup: %w", err)
 	}
 	defer group.Close()
 	here, err := ownNetwork()
@@ -56,28 +54,28 @@ func Close(d cgroup.Dirs, ports Ports) error {
 		{ebpf.AttachCGroupUDP6Sendmsg, refuseIPv6(ports)},
 	} {
 		if err := attach(group, a.at, append(onlyIn(here), a.code...)); err != nil {
-			return fmt.Errorf("closing loopback to guests (%v): %w", a.at, err)
+			return fmt.Errorf("attach loopback filter (%v): %w", a.at, err)
 		}
 	}
 	return nil
 }
 
-// ownNetwork is the kernel's number for the network that this process is in; 0 on a kernel
-// before 5.14, which doesn't tell.
+// netnsCookie returns the cookie of this process's network namespace, or 0 on kernels before 5.14,
+// which do not expose it.
 func ownNetwork() (uint64, error) {
 	s, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
-		return 0, fmt.Errorf("finding out about this host's network: %w", err)
+		return 0, fmt.Errorf("get network namespace cookie: %w", err)
 	}
 	defer unix.Close(s)
 	n, err := unix.GetsockoptUint64(s, unix.SOL_SOCKET, unix.SO_NETNS_COOKIE)
 	if err != nil && !errors.Is(err, unix.ENOPROTOOPT) {
-		return 0, fmt.Errorf("finding out about this host's network: %w", err)
+		return 0, fmt.Errorf("get network namespace cookie: %w", err)
 	}
 	return n, nil
 }
 
-// onlyIn begins a program that allows all in other networks than this one.
+// onlyIn returns a program prologue that allows all traffic outside the given network namespace.
 func onlyIn(network uint64) asm.Instructions {
 	if network == 0 {
 		return nil
@@ -91,8 +89,8 @@ func onlyIn(network uint64) asm.Instructions {
 	}
 }
 
-// attach takes the place of the program that an earlier daemon has attached: a
-// group has one of each kind, if it was attached without flags.
+// attach loads and attaches a program, replacing any attached by an earlier daemon. Without attach
+// flags, a cgroup has one program per attach type.
 func attach(group *os.File, at ebpf.AttachType, code asm.Instructions) error {
 	program, err := ebpf.NewProgram(&ebpf.ProgramSpec{
 		Name: "argon_loopback", Type: ebpf.CGroupSockAddr, AttachType: at, Instructions: code, License: "Apache-2.0",
@@ -104,25 +102,25 @@ func attach(group *os.File, at ebpf.AttachType, code asm.Instructions) error {
 	return link.RawAttachProgram(link.RawAttachProgramOptions{Target: int(group.Fd()), Program: program, Attach: at})
 }
 
-// Where struct bpf_sock_addr (linux/bpf.h) has what is looked at, in network order.
+// Offsets of fields in struct bpf_sock_addr (linux/bpf.h). The values are in network byte order.
 const (
 	atIPv4 = 4
 	atIPv6 = 8
 	atPort = 24
-	// atProtocol is in the host's order.
+	// The protocol field is in host byte order.
 	atProtocol = 36
 )
 
-// The registers: R1 is where the kernel hands over the address, R0 the answer.
+// Program verdicts. The kernel passes the address in R1 and reads the verdict from R0.
 const refuse, allow = 0, 1
 
-// refuseIPv4 refuses 127.0.0.0/8 but for DNS, and 0.0.0.0/8, which is the same
-// place to Linux.
+// refuseIPv4 rejects 127.0.0.0/8 except for DNS, and 0.0.0.0/8, which Linux also treats as local.
 func refuseIPv4(ports Ports) asm.Instructions {
 	return append(append(refusePorts(ports), asm.LoadMem(asm.R2, asm.R1, atIPv4, asm.Word).WithSymbol("address")), judgeIPv4()...)
 }
 
-// refusePorts begins a program, which goes on at "address".
+// refusePorts returns a program fragment that rejects the given ports and otherwise continues at
+// the label "address".
 func refusePorts(ports Ports) asm.Instructions {
 	code := asm.Instructions{
 		asm.LoadMem(asm.R2, asm.R1, atPort, asm.Word),
@@ -140,7 +138,7 @@ func refusePorts(ports Ports) asm.Instructions {
 	return code
 }
 
-// judgeIPv4 ends a program, with the address in R2.
+// checkIPv4 returns the final fragment of a program. It expects the address in R2.
 func judgeIPv4() asm.Instructions {
 	return append(asm.Instructions{
 		asm.HostTo(asm.BE, asm.R2, asm.Word).WithSymbol("ipv4"),
@@ -150,8 +148,8 @@ func judgeIPv4() asm.Instructions {
 	}, judgePort()...)
 }
 
-// refuseIPv6 refuses ::1 but for DNS, the rest of ::/96, of which :: is the same
-// place to Linux, and what refuseIPv4 does where it is written as IPv6.
+// refuseIPv6 rejects ::1 except for DNS, and the rest of ::/96, including ::, which Linux treats as
+// local. It applies the rules of refuseIPv4 to IPv4-mapped addresses.
 func refuseIPv6(ports Ports) asm.Instructions {
 	code := append(refusePorts(ports),
 		asm.LoadMem(asm.R2, asm.R1, atIPv6, asm.Word).WithSymbol("address"),

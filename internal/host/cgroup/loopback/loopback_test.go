@@ -19,13 +19,13 @@ import (
 	"github.com/argon-cluster/argon/internal/host/cgroup"
 )
 
-const timeout = 30 * time.Second // a hang, not a measure
+const timeout = 30 * time.Second // Detects hangs; not a performance bound.
 
-// dialsName is the environment variable that makes this program one that only
-// dials (TestDials).
+// dialsEnv is the environment variable that makes the test binary act as the dialing helper
+// process; see TestDials.
 const dialsName = "ARGON_TEST_DIALS"
 
-// open makes control groups of version 2.
+// open creates a cgroup v2 tree.
 func open(t *testing.T) *cgroup.Tree {
 	t.Helper()
 	mounts, err := os.ReadFile("/proc/self/mountinfo")
@@ -44,20 +44,20 @@ func open(t *testing.T) *cgroup.Tree {
 	}
 	t.Cleanup(tree.Close)
 	if !tree.Usable() {
-		t.Skip("no control groups to test with: ", tree.Describe())
+		t.Skip("cgroups unavailable: ", tree.Describe())
 	}
 	return tree
 }
 
-// What is in a group reaches nothing on loopback but DNS, however the address is
-// written, no port of servers, and everything else; also when it ran before, and as any
-// user. What is outside of the group is not concerned.
+// Processes in the cgroup cannot reach server ports or any loopback port except DNS, however the
+// address is written, but can reach everything else. This also holds for processes that were
+// already running, and for any user. Processes outside the cgroup are unaffected.
 func TestClose(t *testing.T) {
 	tree := open(t)
 	if os.Geteuid() != 0 {
-		t.Skip("needs root, for programs in the kernel")
+		t.Skip("requires root to load eBPF programs")
 	}
-	runtime.LockOSThread() // until it ends: a host of its own, whose ports are free
+	runtime.LockOSThread() // Never unlocked: the thread gets its own network namespace, where the ports are free.
 	if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
 		t.Fatal(err)
 	}
@@ -79,9 +79,9 @@ func TestClose(t *testing.T) {
 	}
 	all := slices.Concat(open, always)
 	if got := refused(t, g, 0, all); len(got) > 0 {
-		t.Fatalf("refused before it was closed: %q", got)
+		t.Fatalf("refused before Block: %q", got)
 	}
-	for range 2 { // again by the next daemon
+	for range 2 { // The second call simulates a daemon restart.
 		if err := Close(tree.Dirs(), Ports{TCP: []uint16{7440, 7441}, UDP: []uint16{7444}}); err != nil {
 			t.Fatal(err)
 		}
@@ -90,23 +90,24 @@ func TestClose(t *testing.T) {
 		}
 	}
 	if got := refused(t, nil, 0, all); len(got) > 0 {
-		t.Errorf("refused outside of the group: %q", got)
+		t.Errorf("refused outside the cgroup: %q", got)
 	}
 	if got := refused(t, g, unix.CLONE_NEWNET, all); len(got) > 0 {
-		t.Errorf("refused in a network of its own: %q", got)
+		t.Errorf("refused in a separate network namespace: %q", got)
 	}
 }
 
-// Where it can't be closed, that is said.
+// Block returns an error if it cannot install the filter.
 func TestLoopbackStaysOpen(t *testing.T) {
 	for _, d := range []cgroup.Dirs{{}, {V1: map[string]string{"memory": t.TempDir()}}, {V2: t.TempDir()}} {
 		if Close(d, Ports{}) == nil {
-			t.Errorf("%+v: closed, it says", d)
+			t.Errorf("%+v: Block succeeded, want an error", d)
 		}
 	}
 }
 
-// refused is what a process in the group is refused; flags give it namespaces of its own.
+// refused runs a helper process in g and returns the dials that were rejected. flags selects new
+// namespaces for the process.
 func refused(t *testing.T, g *cgroup.Group, flags uintptr, dials []string) []string {
 	t.Helper()
 	cmd := exec.Command(os.Args[0], "-test.run=^TestDials$")
@@ -136,21 +137,21 @@ func refused(t *testing.T, g *cgroup.Group, flags uintptr, dials []string) []str
 	return list
 }
 
-// TestDials is the process that dials: nothing by itself.
+// TestDials is the dialing helper process. It is skipped when run directly.
 func TestDials(t *testing.T) {
 	dials := os.Getenv(dialsName)
 	if dials == "" {
-		t.Skip("a part of TestClose")
+		t.Skip("helper process for TestBlock")
 	}
 	for _, args := range []string{"link set lo up", "addr replace 192.0.2.1/32 dev lo", "addr replace 2001:db8::1/128 dev lo nodad"} {
 		if out, err := exec.Command("ip", strings.Fields(args)...).CombinedOutput(); err != nil {
 			t.Fatalf("ip %s: %v: %s", args, err, out)
 		}
 	}
-	// The kernel takes up an IPv6 address in its own time.
+	// The kernel configures IPv6 addresses asynchronously.
 	for deadline := time.Now().Add(timeout); errors.Is(try("udp", "[2001:db8::1]:9"), unix.ENETUNREACH); time.Sleep(time.Millisecond) {
 		if time.Now().After(deadline) {
-			t.Fatal("the address is not taken up")
+			t.Fatal("timed out waiting for the IPv6 address")
 		}
 	}
 	for _, port := range []int{8000, 7440, 7441, 7444, 53} {
@@ -171,8 +172,8 @@ func TestDials(t *testing.T) {
 	}
 }
 
-// try connects, or sends from a socket that is not connected, with the system's
-// calls: net would write some addresses in another way.
+// try connects, or sends from an unconnected socket. It uses raw system calls because package net
+// would normalize some addresses.
 func try(kind, address string) error {
 	host, port, err := net.SplitHostPort(address)
 	if err != nil {

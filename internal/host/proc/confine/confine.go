@@ -1,8 +1,8 @@
-// Package confine keeps guests apart from the host and from each other.
+// Package confine isolates guests from the host and from each other.
 //
-// What lives here: the users that guests' processes run as, what is opened and given to
-// them, and the host's loopback addresses, which are closed to them. What must not: the
-// sandbox inside a hypervisor's process (hypervisor/), and control groups (cgroup/).
+// It assigns a user to each guest's processes, sets up the file permissions that they need, and
+// blocks their access to the host's loopback addresses. The sandbox inside the hypervisor process
+// belongs to package hypervisor, and cgroups to package cgroup.
 package confine
 
 import (
@@ -20,52 +20,51 @@ import (
 	"github.com/argon-cluster/argon/internal/host/proc"
 )
 
-// Users says whom guests run as: each machine's as a user of its own, so that one that
-// breaks out of its hypervisor finds neither the others' disks and control sockets nor
-// anything of the server's. The zero value has them run as the daemon's user.
+// Users assigns each machine its own user, so that a guest that escapes its hypervisor cannot reach
+// the disks and control sockets of other guests or any of the server's files. With the zero value,
+// guests run as the daemon's user.
 type Users struct {
 	on bool
-	// why says in one line why they don't.
+	// reason is a one-line explanation of why confinement is disabled.
 	why string
-	// groups are those that may use /dev/kvm.
+	// groups are the supplementary groups needed to use /dev/kvm.
 	groups []uint32
 }
 
 const (
-	// firstUser and userBits are the range of the users: above what systemd and
-	// container runtimes give away (systemd's UIDS-GIDS.md). They need no entry
-	// in /etc/passwd.
+	// firstUser and userBits define the UID range, which is above the ranges that systemd and
+	// container runtimes allocate (see systemd's UIDS-GIDS.md). The users need no entry in
+	// /etc/passwd.
 	firstUser = 0x7000_0000
 	userBits  = 24
 )
 
-// Find finds out whether guests can be confined, and opens the way to their directories
-// to their users: to go through, not to list. unable is why the parent process can't run
-// them as other users; nil: it can. runDir is where their directories lie, and ways are
-// those to be opened.
+// Find determines whether guests can be confined. It makes the directories in parents traversable,
+// but not listable, for guest users. unable is the reason why the parent process cannot switch
+// users, or nil if it can. runDir contains the guests' directories.
 func Find(unable error, runDir string, ways ...string) (Users, error) {
 	switch {
 	case os.Geteuid() != 0:
-		return Users{why: "guests run as the user that runs argon: it is not root"}, nil
+		return Users{why: "guests run as the daemon's user: argon is not running as root"}, nil
 	case unable != nil:
 		return Users{why: "guests run as root: " + unable.Error()}, nil
 	}
 	for _, dir := range ways {
 		if err := os.Chmod(dir, 0o711); err != nil {
-			return Users{}, fmt.Errorf("open the way to guests' directories: %w", err)
+			return Users{}, fmt.Errorf("make guest directories traversable: %w", err)
 		}
 	}
 	if dir := closedTo(runDir); dir != "" {
-		return Users{why: fmt.Sprintf("guests run as root: %s is closed to other users; choose another directory with --run-dir", dir)}, nil
+		return Users{why: fmt.Sprintf("guests run as root: %s is not accessible to other users; choose another directory with --run-dir", dir)}, nil
 	}
 	return Users{on: true, groups: groupsOf(kvmDevice)}, nil
 }
 
-// kvmDevice is what guests' users need the group of.
+// kvmDevice is the device whose group guest users need.
 const kvmDevice = "/dev/kvm"
 
-// closedTo is the first directory on the way that others can't go through; empty
-// if there is none.
+// firstInaccessible walks up from path and returns the first directory that other users cannot
+// traverse, or "" if there is none.
 func closedTo(path string) string {
 	for dir := path; ; dir = filepath.Dir(dir) {
 		st, err := os.Stat(dir)
@@ -78,7 +77,7 @@ func closedTo(path string) string {
 	}
 }
 
-// groupsOf is the group that may use a device, if it takes one.
+// groupsOf returns the group required to use a device, if any.
 func groupsOf(device string) []uint32 {
 	st, err := os.Stat(device)
 	if err != nil || st.Mode().Perm()&0o060 != 0o060 || st.Mode().Perm()&0o006 == 0o006 {
@@ -91,27 +90,28 @@ func groupsOf(device string) []uint32 {
 	return []uint32{sys.Gid}
 }
 
-// Describe says in one line what guests run as.
+// Describe returns a one-line description of the user that guests run as.
 func (u Users) Describe() string {
 	if !u.on {
 		return u.why
 	}
-	return "each machine's guest runs as a user of its own, in a seccomp sandbox"
+	return "each machine runs as its own user in a seccomp sandbox"
 }
 
-// Of is a machine's own user; 0: the daemon's. It depends on the machine alone, so
-// that it is the same after a restart; two machines of one server have the same
-// once in millions.
+// Of returns a machine's UID, or 0 for the daemon's user. The UID depends only on the machine ID,
+// so it is stable across restarts. The chance that two given machines share a UID is one in
+// millions.
 func (u Users) Of(machineID string) uint32 {
 	if !u.on || machineID == "" {
 		return 0
 	}
 	h := fnv.New32a()
-	_, _ = h.Write([]byte(machineID)) // never fails
+	_, _ = h.Write([]byte(machineID)) // Hash writes never fail.
 	return firstUser + h.Sum32()&(1<<userBits-1)
 }
 
-// Credential is what the probe runs with: the rights of a machine's user.
+// Credential returns the credentials for the probe, which has the same privileges as a machine's
+// user.
 func (u Users) Credential() *syscall.Credential {
 	if !u.on {
 		return nil
@@ -120,8 +120,8 @@ func (u Users) Credential() *syscall.Credential {
 	return &syscall.Credential{Uid: id, Gid: id, Groups: u.groups}
 }
 
-// give makes user the owner of a guest's directory and of the regular files in it. An earlier
-// guest may have left links or subdirectories there, so give skips everything else.
+// chownDir makes user the owner of a guest's directory and of the regular files in it. An earlier
+// guest may have left links or subdirectories there, so chownDir skips everything else.
 func (u Users) give(dir string, user uint32) error {
 	if user == 0 {
 		return nil
@@ -142,8 +142,8 @@ func (u Users) give(dir string, user uint32) error {
 	return nil
 }
 
-// Runner has processes run as their machines' users. machineOf is the machine that a
-// process of that id is for.
+// Runner wraps r so that each process runs as its machine's user. machineOf maps a process ID to
+// its machine.
 func (u Users) Runner(r proc.Runner, machineOf func(id string) string) proc.Runner {
 	return runner{r, u, machineOf}
 }
@@ -154,7 +154,7 @@ type runner struct {
 	machineOf func(id string) string
 }
 
-// Start implements runtime.Runner.
+// Start implements proc.Runner.
 func (r runner) Start(ctx context.Context, p proc.Process) (int, error) {
 	p.User, p.Groups = r.users.Of(r.machineOf(p.ID)), r.users.groups
 	if err := r.users.give(p.Dir, p.User); err != nil {
@@ -163,12 +163,12 @@ func (r runner) Start(ctx context.Context, p proc.Process) (int, error) {
 	return r.Runner.Start(ctx, p)
 }
 
-// CloseLoopback closes what listens on this host's loopback addresses, and these ports of all
-// servers, to guests. If that can't be, it says why in one line: their networks must lead
-// nowhere then.
+// BlockLoopback blocks guest access to the host's loopback addresses and to the given ports on all
+// servers. It returns "" on success and otherwise a one-line reason, in which case guests must get
+// no outbound network access.
 func CloseLoopback(groups cgroup.Dirs, servers loopback.Ports) string {
 	if os.Geteuid() != 0 {
-		return "argon is not root"
+		return "argon is not running as root"
 	}
 	if err := loopback.Close(groups, servers); err != nil {
 		return err.Error()

@@ -8,24 +8,23 @@ import (
 	"testing"
 )
 
-// Each machine has a user of its own, the same each time, in the range that
-// nobody else gives away.
+// Each machine has its own stable UID in the reserved range.
 func TestUser(t *testing.T) {
 	c := Users{on: true}
 	a, b := c.Of("01JDK6QZ3W5V8Y2N4M7P9R1T3A"), c.Of("01JDK6QZ3W5V8Y2N4M7P9R1T3B")
 	if a == b || a != c.Of("01JDK6QZ3W5V8Y2N4M7P9R1T3A") {
-		t.Errorf("users %d and %d", a, b)
+		t.Errorf("got UIDs %d and %d, want distinct and stable UIDs", a, b)
 	}
 	for _, u := range []uint32{a, b} {
 		if u < firstUser || u >= firstUser+1<<userBits {
-			t.Errorf("user %d", u)
+			t.Errorf("UID %d is out of range", u)
 		}
 	}
 	if u := c.Of(""); u != 0 {
-		t.Errorf("what is no machine's belongs to user %d", u)
+		t.Errorf("empty machine ID has UID %d, want 0", u)
 	}
 	if u := (Users{why: "not root"}).Of("a"); u != 0 {
-		t.Errorf("without confinement: user %d", u)
+		t.Errorf("UID without confinement = %d, want 0", u)
 	}
 }
 
@@ -41,21 +40,20 @@ func TestClosedTo(t *testing.T) {
 		}
 	}
 	if got := closedTo(way); got != "" && strings.HasPrefix(got, dir) {
-		t.Errorf("closed at %s", got)
+		t.Errorf("%s is reported as inaccessible", got)
 	}
 	if err := os.Chmod(filepath.Join(dir, "a"), 0o700); err != nil {
 		t.Fatal(err)
 	}
 	if got := closedTo(way); got != filepath.Join(dir, "a") {
-		t.Errorf("closed at %q", got)
+		t.Errorf("first inaccessible directory = %q", got)
 	}
 }
 
-// What a guest has planted in its directory is given to it, not what that leads
-// to.
+// chownDir does not change the owner of the targets of links that a guest has planted.
 func TestGive(t *testing.T) {
 	if os.Geteuid() != 0 {
-		t.Skip("needs root, to give files away")
+		t.Skip("requires root to change file ownership")
 	}
 	dir := t.TempDir()
 	secret, guest := filepath.Join(dir, "secret"), filepath.Join(dir, "guest")

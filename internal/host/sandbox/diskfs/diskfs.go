@@ -1,5 +1,5 @@
-// Package diskfs shows disks to a sandboxed program as read-only files in a FUSE file system.
-// The program needs no permission for the files, devices or volumes behind them.
+// Package diskfs exposes disks to a sandboxed program as read-only files in a FUSE file system. The
+// program needs no permissions on the underlying files, devices or volumes.
 package diskfs
 
 import (
@@ -18,7 +18,7 @@ import (
 // Mount returns a path for each disk, and a function that unmounts them. Only the caller and, if
 // the caller is root, members of the group can reach the paths.
 func Mount(group uint32, disks []*io.SectionReader) (paths []string, hide func(), err error) {
-	closed, err := os.MkdirTemp("/tmp", "argon-disks-") // TMPDIR may be closed to the sandbox
+	closed, err := os.MkdirTemp("/tmp", "argon-disks-") // TMPDIR may be inaccessible to the sandbox.
 	if err != nil {
 		return nil, nil, err
 	}
@@ -42,8 +42,8 @@ func Mount(group uint32, disks []*io.SectionReader) (paths []string, hide func()
 	return paths, func() { unmount(server, at); remove() }, nil
 }
 
-// unmount uses force where it may: a container that has started meanwhile has a copy of the mount, which would
-// else be waited for.
+// unmount forces the unmount if permitted. A container started in the meantime has a copy of the
+// mount, and a normal unmount would wait for it.
 func unmount(server *fuse.Server, at string) {
 	if syscall.Unmount(at, syscall.MNT_FORCE|syscall.MNT_DETACH) == nil {
 		server.Wait()
@@ -52,7 +52,7 @@ func unmount(server *fuse.Server, at string) {
 	_ = server.Unmount()
 }
 
-// file is a disk. Nothing can write to it.
+// file is a read-only view of a disk.
 type file struct {
 	fs.Inode
 	disk *io.SectionReader
