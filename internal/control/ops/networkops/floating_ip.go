@@ -147,7 +147,7 @@ func planTarget(st *catalog.State, a *argonv1.FloatingIP, asked *argonv1.Floatin
 	}
 	for other := range st.AddressesTo(to.GetMachineId()) {
 		if other.GetMeta().GetId() != a.GetMeta().GetId() && other.GetSpec().GetNetworkId() == a.GetSpec().GetNetworkId() && sameKind(a, other) && record.Meet(to, other.GetSpec().GetTo()) {
-			return nil, ops.Errorf(ops.ReasonInUse, "%s: address %s leads to these ports of the machine already: name others (--to %s:PORT), or have that one lead elsewhere", is, other.GetMeta().GetName(), name)
+			return nil, ops.Errorf(ops.ReasonInUse, "%s: floating-ip %s leads to these ports of the machine already: name others (--to %s:PORT), or have that one lead elsewhere", is, other.GetMeta().GetName(), name)
 		}
 	}
 	return m, nil
@@ -182,7 +182,7 @@ func unreachable(st *catalog.State, a *argonv1.FloatingIP, m *argonv1.Machine) s
 func CheckFloatingIPsRoutable(st *catalog.State, m *argonv1.Machine) error {
 	for a := range st.AddressesTo(m.GetMeta().GetId()) {
 		if why := unreachable(st, a, m); why != "" {
-			return ops.Errorf(ops.ReasonInUse, "%s: address %s leads to it: first have that lead to another machine (`argon floating-ip set`), or remove it", ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}, a.GetMeta().GetName())
+			return ops.Errorf(ops.ReasonInUse, "%s: floating-ip %s leads to it: first have that lead to another machine (`argon floating-ip set`), or remove it", ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}, a.GetMeta().GetName())
 		}
 	}
 	return nil
