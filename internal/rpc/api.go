@@ -57,12 +57,12 @@ func (a *API) Handler() http.Handler {
 		connect.WithReadMaxBytes(MaxMessage),
 		protolimit.Default.ConnectOption(),
 	}
-	mux.Handle(argonv1connect.NewClusterServiceHandler(clusterHandler{a}, options...))
+	mux.Handle(argonv1connect.NewClusterServiceHandler(clusterHandler{api: a}, options...))
 	mux.Handle(argonv1connect.NewServerServiceHandler(serverHandler{a}, options...))
 	mux.Handle(argonv1connect.NewImageServiceHandler(imageHandler{a}, options...))
 	mux.Handle(argonv1connect.NewVolumeServiceHandler(volumeHandler{a}, options...))
 	mux.Handle(argonv1connect.NewSnapshotServiceHandler(snapshotHandler{a}, options...))
-	mux.Handle(argonv1connect.NewMachineServiceHandler(machineHandler{a}, options...))
+	mux.Handle(argonv1connect.NewMachineServiceHandler(machineHandler{api: a}, options...))
 	mux.Handle(argonv1connect.NewCheckpointServiceHandler(checkpointHandler{a}, options...))
 	mux.Handle(argonv1connect.NewNetworkServiceHandler(networkHandler{a}, options...))
 	mux.Handle(argonv1connect.NewFloatingIPServiceHandler(floatingIPHandler{a}, options...))

@@ -53,3 +53,20 @@ func TestNoBus(t *testing.T) {
 		}
 	}
 }
+
+func TestCreateBus(t *testing.T) {
+	w := newWorld(t)
+	withKeys(w)
+	res, err := call(t, w.apps.CreateBus, &argonv1.CreateBusRequest{})
+	w.must(err)
+	if app := res.GetApp().GetApp(); app.GetMeta().GetName() != "default" || !app.GetSpec().GetTemplate().GetContainer().GetBus() {
+		t.Errorf("default bus = %v", app)
+	}
+	res, err = call(t, w.apps.CreateBus, &argonv1.CreateBusRequest{Name: "orders", SizeBytes: 2 << 30, LimitBytes: 1 << 30, Replicas: 1, MemoryBytes: 512 << 20})
+	w.must(err)
+	spec := res.GetApp().GetApp().GetSpec()
+	if v, m := spec.GetVolumes()[0], spec.GetTemplate(); v.GetSizeBytes() != 2<<30 || v.GetReplicas() != 1 || m.GetMemoryBytes() != 512<<20 ||
+		strings.Join(m.GetContainer().GetArguments(), " ") != "--limit=1024MiB" {
+		t.Errorf("spec = %v", spec)
+	}
+}

@@ -73,7 +73,7 @@ func (a *API) throughVoter(h http.Handler) http.Handler {
 		failed := func(w http.ResponseWriter, r *http.Request, err error) {
 			a.refuseCall(w, r, ops.Errorf(ops.ReasonUnavailable, "no voter answers: try again, or see `argon status`: %w", err))
 		}
-		if r.URL.Path == argonv1connect.ClusterServiceStatusProcedure {
+		if r.URL.Path == argonv1connect.ClusterServiceStatusProcedure || r.URL.Path == argonv1connect.ClusterServiceCheckUpgradeProcedure {
 			// What this server knows is better than nothing.
 			asked, err := io.ReadAll(io.LimitReader(r.Body, maxAdmission))
 			if err != nil {

@@ -6,6 +6,7 @@ import (
 	"connectrpc.com/connect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/control/ops/appops"
 	"github.com/argon-cluster/argon/internal/control/ops/clusterops"
 	"github.com/argon-cluster/argon/internal/control/ops/imageops"
@@ -73,6 +74,10 @@ func (h appHandler) SignAppCertificate(ctx context.Context, req *connect.Request
 	return unary(ctx, req, h.api.apps, appops.Apps.SignAppCertificate)
 }
 
+func (h appHandler) CreateBus(ctx context.Context, req *connect.Request[argonv1.CreateBusRequest]) (*connect.Response[argonv1.CreateBusResponse], error) {
+	return unary(ctx, req, h.api.apps, appops.Apps.CreateBus)
+}
+
 // catalogHandler implements argonv1connect.CatalogServiceHandler.
 type catalogHandler struct{ api *API }
 
@@ -96,7 +101,10 @@ func (h checkpointHandler) RemoveCheckpoint(ctx context.Context, req *connect.Re
 }
 
 // clusterHandler implements argonv1connect.ClusterServiceHandler.
-type clusterHandler struct{ api *API }
+type clusterHandler struct {
+	argonv1connect.UnimplementedClusterServiceHandler
+	api *API
+}
 
 func (h clusterHandler) Init(ctx context.Context, req *connect.Request[argonv1.InitRequest]) (*connect.Response[argonv1.InitResponse], error) {
 	return unary(ctx, req, h.api.bootstrap, clusterops.Bootstrap.Init)
@@ -160,6 +168,10 @@ func (h clusterHandler) RunBalance(ctx context.Context, req *connect.Request[arg
 
 func (h clusterHandler) BackupCluster(ctx context.Context, req *connect.Request[argonv1.BackupClusterRequest], stream *connect.ServerStream[argonv1.BackupClusterResponse]) error {
 	return serverStream(ctx, req, stream, h.api.cluster, clusterops.Cluster.BackupCluster)
+}
+
+func (h clusterHandler) CheckUpgrade(ctx context.Context, req *connect.Request[argonv1.CheckUpgradeRequest]) (*connect.Response[argonv1.CheckUpgradeResponse], error) {
+	return unary(ctx, req, h.api.bootstrap, clusterops.Bootstrap.CheckUpgrade)
 }
 
 // eventHandler implements argonv1connect.EventServiceHandler.
@@ -251,7 +263,10 @@ func (h imageHandler) CheckImageAccess(ctx context.Context, req *connect.Request
 }
 
 // machineHandler implements argonv1connect.MachineServiceHandler.
-type machineHandler struct{ api *API }
+type machineHandler struct {
+	argonv1connect.UnimplementedMachineServiceHandler
+	api *API
+}
 
 func (h machineHandler) CreateMachine(ctx context.Context, req *connect.Request[argonv1.CreateMachineRequest]) (*connect.Response[argonv1.CreateMachineResponse], error) {
 	return unary(ctx, req, h.api.machines, machineops.Machines.CreateMachine)
@@ -351,6 +366,10 @@ func (h machineHandler) ImportMachine(ctx context.Context, stream *connect.BidiS
 
 func (h machineHandler) ExportMachine(ctx context.Context, req *connect.Request[argonv1.ExportMachineRequest], stream *connect.ServerStream[argonv1.ExportMachineResponse]) error {
 	return serverStream(ctx, req, stream, h.api.machines, machineops.Machines.ExportMachine)
+}
+
+func (h machineHandler) CreateMachineFromUrl(ctx context.Context, req *connect.Request[argonv1.CreateMachineFromUrlRequest], stream *connect.ServerStream[argonv1.CreateMachineFromUrlResponse]) error {
+	return serverStream(ctx, req, stream, h.api.machines, machineops.Machines.CreateMachineFromUrl)
 }
 
 // networkHandler implements argonv1connect.NetworkServiceHandler.

@@ -134,7 +134,7 @@ func TestInterruptedCopyLeavesNoSnapshot(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error)
 	go func() {
-		_, err := client.Call(ctx, machineHandler{api}.CopyMachine, &argonv1.CopyMachineRequest{Name: "web", Copy: "twin"})
+		_, err := client.Call(ctx, machineHandler{api: api}.CopyMachine, &argonv1.CopyMachineRequest{Name: "web", Copy: "twin"})
 		done <- err
 	}()
 	if _, s := w.requestedSnapshot(); s.GetTemporaryFor().GetRunId() != "run" || s.GetTemporaryFor().GetServerId() != "A" {

@@ -1622,6 +1622,140 @@ func (x *ExecInAppResponse) GetCode() int32 {
 	return 0
 }
 
+type CreateBusRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Defaults to "default", the bus that apps use unless they name another.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The size of the volume. Defaults to 10 GiB.
+	SizeBytes uint64 `protobuf:"varint,2,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
+	// The storage limit per app, rounded down to whole MiB. Defaults to two thirds of the volume.
+	LimitBytes uint64 `protobuf:"varint,3,opt,name=limit_bytes,json=limitBytes,proto3" json:"limit_bytes,omitempty"`
+	// The replica count of the volume, 1 to 3. Defaults to 2.
+	Replicas uint32 `protobuf:"varint,4,opt,name=replicas,proto3" json:"replicas,omitempty"`
+	// The memory limit of the bus process. Defaults to 256 MiB.
+	MemoryBytes uint64 `protobuf:"varint,5,opt,name=memory_bytes,json=memoryBytes,proto3" json:"memory_bytes,omitempty"`
+	// If set, the bus runs only on servers in this zone.
+	Zone          string `protobuf:"bytes,6,opt,name=zone,proto3" json:"zone,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CreateBusRequest) Reset() {
+	*x = CreateBusRequest{}
+	mi := &file_argon_v1_app_service_proto_msgTypes[27]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CreateBusRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CreateBusRequest) ProtoMessage() {}
+
+func (x *CreateBusRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_app_service_proto_msgTypes[27]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CreateBusRequest.ProtoReflect.Descriptor instead.
+func (*CreateBusRequest) Descriptor() ([]byte, []int) {
+	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{27}
+}
+
+func (x *CreateBusRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *CreateBusRequest) GetSizeBytes() uint64 {
+	if x != nil {
+		return x.SizeBytes
+	}
+	return 0
+}
+
+func (x *CreateBusRequest) GetLimitBytes() uint64 {
+	if x != nil {
+		return x.LimitBytes
+	}
+	return 0
+}
+
+func (x *CreateBusRequest) GetReplicas() uint32 {
+	if x != nil {
+		return x.Replicas
+	}
+	return 0
+}
+
+func (x *CreateBusRequest) GetMemoryBytes() uint64 {
+	if x != nil {
+		return x.MemoryBytes
+	}
+	return 0
+}
+
+func (x *CreateBusRequest) GetZone() string {
+	if x != nil {
+		return x.Zone
+	}
+	return ""
+}
+
+type CreateBusResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	App           *AppView               `protobuf:"bytes,1,opt,name=app,proto3" json:"app,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CreateBusResponse) Reset() {
+	*x = CreateBusResponse{}
+	mi := &file_argon_v1_app_service_proto_msgTypes[28]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CreateBusResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CreateBusResponse) ProtoMessage() {}
+
+func (x *CreateBusResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_app_service_proto_msgTypes[28]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CreateBusResponse.ProtoReflect.Descriptor instead.
+func (*CreateBusResponse) Descriptor() ([]byte, []int) {
+	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{28}
+}
+
+func (x *CreateBusResponse) GetApp() *AppView {
+	if x != nil {
+		return x.App
+	}
+	return nil
+}
+
 // In the first message only.
 type ExecInAppRequest_Start struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1640,7 +1774,7 @@ type ExecInAppRequest_Start struct {
 
 func (x *ExecInAppRequest_Start) Reset() {
 	*x = ExecInAppRequest_Start{}
-	mi := &file_argon_v1_app_service_proto_msgTypes[30]
+	mi := &file_argon_v1_app_service_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1652,7 +1786,7 @@ func (x *ExecInAppRequest_Start) String() string {
 func (*ExecInAppRequest_Start) ProtoMessage() {}
 
 func (x *ExecInAppRequest_Start) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_service_proto_msgTypes[30]
+	mi := &file_argon_v1_app_service_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1837,7 +1971,18 @@ const file_argon_v1_app_service_proto_rawDesc = "" +
 	"\x06output\x18\x01 \x01(\fR\x06output\x12!\n" +
 	"\ferror_output\x18\x02 \x01(\fR\verrorOutput\x12\x14\n" +
 	"\x05ended\x18\x03 \x01(\bR\x05ended\x12\x12\n" +
-	"\x04code\x18\x04 \x01(\x05R\x04code2\xfe\b\n" +
+	"\x04code\x18\x04 \x01(\x05R\x04code\"\xb9\x01\n" +
+	"\x10CreateBusRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
+	"\n" +
+	"size_bytes\x18\x02 \x01(\x04R\tsizeBytes\x12\x1f\n" +
+	"\vlimit_bytes\x18\x03 \x01(\x04R\n" +
+	"limitBytes\x12\x1a\n" +
+	"\breplicas\x18\x04 \x01(\rR\breplicas\x12!\n" +
+	"\fmemory_bytes\x18\x05 \x01(\x04R\vmemoryBytes\x12\x12\n" +
+	"\x04zone\x18\x06 \x01(\tR\x04zone\"8\n" +
+	"\x11CreateBusResponse\x12#\n" +
+	"\x03app\x18\x01 \x01(\v2\x11.argon.v1.AppViewR\x03app2\xd3\t\n" +
 	"\n" +
 	"AppService\x12S\n" +
 	"\tCreateApp\x12\x1a.argon.v1.CreateAppRequest\x1a\x1b.argon.v1.CreateAppResponse\"\r\x8a\xb5\x18\t\n" +
@@ -1868,7 +2013,9 @@ const file_argon_v1_app_service_proto_rawDesc = "" +
 	"\x03app\x10\x04\x18\x01(\x010\x01\x12\x80\x01\n" +
 	"\x12SignAppCertificate\x12#.argon.v1.SignAppCertificateRequest\x1a$.argon.v1.SignAppCertificateResponse\"\x1f\x8a\xb5\x18\x1b\n" +
 	"\amachine\x10\x03\x18\x03 \x022\n" +
-	"machine_idB5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
+	"machine_id\x12S\n" +
+	"\tCreateBus\x12\x1a.argon.v1.CreateBusRequest\x1a\x1b.argon.v1.CreateBusResponse\"\r\x8a\xb5\x18\t\n" +
+	"\x03app\x10\x06\x18\x01B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
 var (
 	file_argon_v1_app_service_proto_rawDescOnce sync.Once
@@ -1882,7 +2029,7 @@ func file_argon_v1_app_service_proto_rawDescGZIP() []byte {
 	return file_argon_v1_app_service_proto_rawDescData
 }
 
-var file_argon_v1_app_service_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
+var file_argon_v1_app_service_proto_msgTypes = make([]protoimpl.MessageInfo, 33)
 var file_argon_v1_app_service_proto_goTypes = []any{
 	(*SignAppCertificateRequest)(nil),  // 0: argon.v1.SignAppCertificateRequest
 	(*SignAppCertificateResponse)(nil), // 1: argon.v1.SignAppCertificateResponse
@@ -1911,68 +2058,73 @@ var file_argon_v1_app_service_proto_goTypes = []any{
 	(*ReadAppLogResponse)(nil),         // 24: argon.v1.ReadAppLogResponse
 	(*ExecInAppRequest)(nil),           // 25: argon.v1.ExecInAppRequest
 	(*ExecInAppResponse)(nil),          // 26: argon.v1.ExecInAppResponse
-	nil,                                // 27: argon.v1.CreateAppRequest.LabelsEntry
-	nil,                                // 28: argon.v1.SetAppRequest.LabelsEntry
-	nil,                                // 29: argon.v1.ReadAppLogRequest.InstanceSinceEntry
-	(*ExecInAppRequest_Start)(nil),     // 30: argon.v1.ExecInAppRequest.Start
-	(*App)(nil),                        // 31: argon.v1.App
-	(*MachineView)(nil),                // 32: argon.v1.MachineView
-	(*timestamppb.Timestamp)(nil),      // 33: google.protobuf.Timestamp
-	(*AppSpec)(nil),                    // 34: argon.v1.AppSpec
+	(*CreateBusRequest)(nil),           // 27: argon.v1.CreateBusRequest
+	(*CreateBusResponse)(nil),          // 28: argon.v1.CreateBusResponse
+	nil,                                // 29: argon.v1.CreateAppRequest.LabelsEntry
+	nil,                                // 30: argon.v1.SetAppRequest.LabelsEntry
+	nil,                                // 31: argon.v1.ReadAppLogRequest.InstanceSinceEntry
+	(*ExecInAppRequest_Start)(nil),     // 32: argon.v1.ExecInAppRequest.Start
+	(*App)(nil),                        // 33: argon.v1.App
+	(*MachineView)(nil),                // 34: argon.v1.MachineView
+	(*timestamppb.Timestamp)(nil),      // 35: google.protobuf.Timestamp
+	(*AppSpec)(nil),                    // 36: argon.v1.AppSpec
 }
 var file_argon_v1_app_service_proto_depIdxs = []int32{
-	31, // 0: argon.v1.AppView.app:type_name -> argon.v1.App
-	32, // 1: argon.v1.AppView.instances:type_name -> argon.v1.MachineView
-	33, // 2: argon.v1.AppView.next_run:type_name -> google.protobuf.Timestamp
-	34, // 3: argon.v1.CreateAppRequest.spec:type_name -> argon.v1.AppSpec
-	27, // 4: argon.v1.CreateAppRequest.labels:type_name -> argon.v1.CreateAppRequest.LabelsEntry
+	33, // 0: argon.v1.AppView.app:type_name -> argon.v1.App
+	34, // 1: argon.v1.AppView.instances:type_name -> argon.v1.MachineView
+	35, // 2: argon.v1.AppView.next_run:type_name -> google.protobuf.Timestamp
+	36, // 3: argon.v1.CreateAppRequest.spec:type_name -> argon.v1.AppSpec
+	29, // 4: argon.v1.CreateAppRequest.labels:type_name -> argon.v1.CreateAppRequest.LabelsEntry
 	2,  // 5: argon.v1.CreateAppResponse.app:type_name -> argon.v1.AppView
 	2,  // 6: argon.v1.ListAppsResponse.apps:type_name -> argon.v1.AppView
 	2,  // 7: argon.v1.GetAppResponse.app:type_name -> argon.v1.AppView
 	2,  // 8: argon.v1.WatchAppResponse.app:type_name -> argon.v1.AppView
-	34, // 9: argon.v1.SetAppRequest.spec:type_name -> argon.v1.AppSpec
-	28, // 10: argon.v1.SetAppRequest.labels:type_name -> argon.v1.SetAppRequest.LabelsEntry
+	36, // 9: argon.v1.SetAppRequest.spec:type_name -> argon.v1.AppSpec
+	30, // 10: argon.v1.SetAppRequest.labels:type_name -> argon.v1.SetAppRequest.LabelsEntry
 	2,  // 11: argon.v1.SetAppResponse.app:type_name -> argon.v1.AppView
 	2,  // 12: argon.v1.RollBackAppResponse.app:type_name -> argon.v1.AppView
 	2,  // 13: argon.v1.StartAppResponse.app:type_name -> argon.v1.AppView
 	2,  // 14: argon.v1.StopAppResponse.app:type_name -> argon.v1.AppView
 	2,  // 15: argon.v1.RestartAppResponse.app:type_name -> argon.v1.AppView
-	33, // 16: argon.v1.ReadAppLogRequest.since:type_name -> google.protobuf.Timestamp
-	29, // 17: argon.v1.ReadAppLogRequest.instance_since:type_name -> argon.v1.ReadAppLogRequest.InstanceSinceEntry
-	33, // 18: argon.v1.ReadAppLogResponse.time:type_name -> google.protobuf.Timestamp
-	30, // 19: argon.v1.ExecInAppRequest.start:type_name -> argon.v1.ExecInAppRequest.Start
-	33, // 20: argon.v1.ReadAppLogRequest.InstanceSinceEntry.value:type_name -> google.protobuf.Timestamp
-	3,  // 21: argon.v1.AppService.CreateApp:input_type -> argon.v1.CreateAppRequest
-	5,  // 22: argon.v1.AppService.ListApps:input_type -> argon.v1.ListAppsRequest
-	7,  // 23: argon.v1.AppService.GetApp:input_type -> argon.v1.GetAppRequest
-	9,  // 24: argon.v1.AppService.WatchApp:input_type -> argon.v1.WatchAppRequest
-	11, // 25: argon.v1.AppService.SetApp:input_type -> argon.v1.SetAppRequest
-	13, // 26: argon.v1.AppService.RollBackApp:input_type -> argon.v1.RollBackAppRequest
-	15, // 27: argon.v1.AppService.StartApp:input_type -> argon.v1.StartAppRequest
-	17, // 28: argon.v1.AppService.StopApp:input_type -> argon.v1.StopAppRequest
-	19, // 29: argon.v1.AppService.RestartApp:input_type -> argon.v1.RestartAppRequest
-	21, // 30: argon.v1.AppService.RemoveApp:input_type -> argon.v1.RemoveAppRequest
-	23, // 31: argon.v1.AppService.ReadAppLog:input_type -> argon.v1.ReadAppLogRequest
-	25, // 32: argon.v1.AppService.ExecInApp:input_type -> argon.v1.ExecInAppRequest
-	0,  // 33: argon.v1.AppService.SignAppCertificate:input_type -> argon.v1.SignAppCertificateRequest
-	4,  // 34: argon.v1.AppService.CreateApp:output_type -> argon.v1.CreateAppResponse
-	6,  // 35: argon.v1.AppService.ListApps:output_type -> argon.v1.ListAppsResponse
-	8,  // 36: argon.v1.AppService.GetApp:output_type -> argon.v1.GetAppResponse
-	10, // 37: argon.v1.AppService.WatchApp:output_type -> argon.v1.WatchAppResponse
-	12, // 38: argon.v1.AppService.SetApp:output_type -> argon.v1.SetAppResponse
-	14, // 39: argon.v1.AppService.RollBackApp:output_type -> argon.v1.RollBackAppResponse
-	16, // 40: argon.v1.AppService.StartApp:output_type -> argon.v1.StartAppResponse
-	18, // 41: argon.v1.AppService.StopApp:output_type -> argon.v1.StopAppResponse
-	20, // 42: argon.v1.AppService.RestartApp:output_type -> argon.v1.RestartAppResponse
-	22, // 43: argon.v1.AppService.RemoveApp:output_type -> argon.v1.RemoveAppResponse
-	24, // 44: argon.v1.AppService.ReadAppLog:output_type -> argon.v1.ReadAppLogResponse
-	26, // 45: argon.v1.AppService.ExecInApp:output_type -> argon.v1.ExecInAppResponse
-	1,  // 46: argon.v1.AppService.SignAppCertificate:output_type -> argon.v1.SignAppCertificateResponse
-	34, // [34:47] is the sub-list for method output_type
-	21, // [21:34] is the sub-list for method input_type
-	21, // [21:21] is the sub-list for extension type_name
-	21, // [21:21] is the sub-list for extension extendee
-	0,  // [0:21] is the sub-list for field type_name
+	35, // 16: argon.v1.ReadAppLogRequest.since:type_name -> google.protobuf.Timestamp
+	31, // 17: argon.v1.ReadAppLogRequest.instance_since:type_name -> argon.v1.ReadAppLogRequest.InstanceSinceEntry
+	35, // 18: argon.v1.ReadAppLogResponse.time:type_name -> google.protobuf.Timestamp
+	32, // 19: argon.v1.ExecInAppRequest.start:type_name -> argon.v1.ExecInAppRequest.Start
+	2,  // 20: argon.v1.CreateBusResponse.app:type_name -> argon.v1.AppView
+	35, // 21: argon.v1.ReadAppLogRequest.InstanceSinceEntry.value:type_name -> google.protobuf.Timestamp
+	3,  // 22: argon.v1.AppService.CreateApp:input_type -> argon.v1.CreateAppRequest
+	5,  // 23: argon.v1.AppService.ListApps:input_type -> argon.v1.ListAppsRequest
+	7,  // 24: argon.v1.AppService.GetApp:input_type -> argon.v1.GetAppRequest
+	9,  // 25: argon.v1.AppService.WatchApp:input_type -> argon.v1.WatchAppRequest
+	11, // 26: argon.v1.AppService.SetApp:input_type -> argon.v1.SetAppRequest
+	13, // 27: argon.v1.AppService.RollBackApp:input_type -> argon.v1.RollBackAppRequest
+	15, // 28: argon.v1.AppService.StartApp:input_type -> argon.v1.StartAppRequest
+	17, // 29: argon.v1.AppService.StopApp:input_type -> argon.v1.StopAppRequest
+	19, // 30: argon.v1.AppService.RestartApp:input_type -> argon.v1.RestartAppRequest
+	21, // 31: argon.v1.AppService.RemoveApp:input_type -> argon.v1.RemoveAppRequest
+	23, // 32: argon.v1.AppService.ReadAppLog:input_type -> argon.v1.ReadAppLogRequest
+	25, // 33: argon.v1.AppService.ExecInApp:input_type -> argon.v1.ExecInAppRequest
+	0,  // 34: argon.v1.AppService.SignAppCertificate:input_type -> argon.v1.SignAppCertificateRequest
+	27, // 35: argon.v1.AppService.CreateBus:input_type -> argon.v1.CreateBusRequest
+	4,  // 36: argon.v1.AppService.CreateApp:output_type -> argon.v1.CreateAppResponse
+	6,  // 37: argon.v1.AppService.ListApps:output_type -> argon.v1.ListAppsResponse
+	8,  // 38: argon.v1.AppService.GetApp:output_type -> argon.v1.GetAppResponse
+	10, // 39: argon.v1.AppService.WatchApp:output_type -> argon.v1.WatchAppResponse
+	12, // 40: argon.v1.AppService.SetApp:output_type -> argon.v1.SetAppResponse
+	14, // 41: argon.v1.AppService.RollBackApp:output_type -> argon.v1.RollBackAppResponse
+	16, // 42: argon.v1.AppService.StartApp:output_type -> argon.v1.StartAppResponse
+	18, // 43: argon.v1.AppService.StopApp:output_type -> argon.v1.StopAppResponse
+	20, // 44: argon.v1.AppService.RestartApp:output_type -> argon.v1.RestartAppResponse
+	22, // 45: argon.v1.AppService.RemoveApp:output_type -> argon.v1.RemoveAppResponse
+	24, // 46: argon.v1.AppService.ReadAppLog:output_type -> argon.v1.ReadAppLogResponse
+	26, // 47: argon.v1.AppService.ExecInApp:output_type -> argon.v1.ExecInAppResponse
+	1,  // 48: argon.v1.AppService.SignAppCertificate:output_type -> argon.v1.SignAppCertificateResponse
+	28, // 49: argon.v1.AppService.CreateBus:output_type -> argon.v1.CreateBusResponse
+	36, // [36:50] is the sub-list for method output_type
+	22, // [22:36] is the sub-list for method input_type
+	22, // [22:22] is the sub-list for extension type_name
+	22, // [22:22] is the sub-list for extension extendee
+	0,  // [0:22] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_app_service_proto_init() }
@@ -1990,7 +2142,7 @@ func file_argon_v1_app_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_app_service_proto_rawDesc), len(file_argon_v1_app_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   31,
+			NumMessages:   33,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

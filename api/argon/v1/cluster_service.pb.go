@@ -2532,6 +2532,617 @@ func (x *RunBalanceResponse) GetBlockedReason() string {
 	return ""
 }
 
+type CheckUpgradeRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CheckUpgradeRequest) Reset() {
+	*x = CheckUpgradeRequest{}
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[37]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CheckUpgradeRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CheckUpgradeRequest) ProtoMessage() {}
+
+func (x *CheckUpgradeRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[37]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CheckUpgradeRequest.ProtoReflect.Descriptor instead.
+func (*CheckUpgradeRequest) Descriptor() ([]byte, []int) {
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{37}
+}
+
+type CheckUpgradeResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Whether the next server can be upgraded now.
+	Ready bool `protobuf:"varint,1,opt,name=ready,proto3" json:"ready,omitempty"`
+	// The reasons to wait. Empty if ready is true.
+	Reasons []string `protobuf:"bytes,2,rep,name=reasons,proto3" json:"reasons,omitempty"`
+	// All servers in the recommended order, with the leader last.
+	Order         []*CheckUpgradeResponse_Step `protobuf:"bytes,3,rep,name=order,proto3" json:"order,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CheckUpgradeResponse) Reset() {
+	*x = CheckUpgradeResponse{}
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[38]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CheckUpgradeResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CheckUpgradeResponse) ProtoMessage() {}
+
+func (x *CheckUpgradeResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[38]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CheckUpgradeResponse.ProtoReflect.Descriptor instead.
+func (*CheckUpgradeResponse) Descriptor() ([]byte, []int) {
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{38}
+}
+
+func (x *CheckUpgradeResponse) GetReady() bool {
+	if x != nil {
+		return x.Ready
+	}
+	return false
+}
+
+func (x *CheckUpgradeResponse) GetReasons() []string {
+	if x != nil {
+		return x.Reasons
+	}
+	return nil
+}
+
+func (x *CheckUpgradeResponse) GetOrder() []*CheckUpgradeResponse_Step {
+	if x != nil {
+		return x.Order
+	}
+	return nil
+}
+
+type SimulateRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The names of the servers or zones that fail, at most 5000.
+	Lose []string `protobuf:"bytes,1,rep,name=lose,proto3" json:"lose,omitempty"`
+	// The number of empty servers to add, at most 5000.
+	Add uint32 `protobuf:"varint,2,opt,name=add,proto3" json:"add,omitempty"`
+	// The name of the server that added servers are modeled on. Defaults to the first server that
+	// is not a witness.
+	Like          string `protobuf:"bytes,3,opt,name=like,proto3" json:"like,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SimulateRequest) Reset() {
+	*x = SimulateRequest{}
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[39]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SimulateRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SimulateRequest) ProtoMessage() {}
+
+func (x *SimulateRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[39]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SimulateRequest.ProtoReflect.Descriptor instead.
+func (*SimulateRequest) Descriptor() ([]byte, []int) {
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{39}
+}
+
+func (x *SimulateRequest) GetLose() []string {
+	if x != nil {
+		return x.Lose
+	}
+	return nil
+}
+
+func (x *SimulateRequest) GetAdd() uint32 {
+	if x != nil {
+		return x.Add
+	}
+	return 0
+}
+
+func (x *SimulateRequest) GetLike() string {
+	if x != nil {
+		return x.Like
+	}
+	return ""
+}
+
+type SimulateResponse struct {
+	state  protoimpl.MessageState    `protogen:"open.v1"`
+	Before *SimulateResponse_Summary `protobuf:"bytes,1,opt,name=before,proto3" json:"before,omitempty"`
+	After  *SimulateResponse_Summary `protobuf:"bytes,2,opt,name=after,proto3" json:"after,omitempty"`
+	// The amount of data copied to new replicas.
+	CopiedBytes uint64 `protobuf:"varint,3,opt,name=copied_bytes,json=copiedBytes,proto3" json:"copied_bytes,omitempty"`
+	// The machines and app instances that cannot run.
+	Waiting []*SimulateResponse_Problem `protobuf:"bytes,4,rep,name=waiting,proto3" json:"waiting,omitempty"`
+	// The unavailable volumes, followed by the degraded volumes.
+	Volumes []*SimulateResponse_Problem `protobuf:"bytes,5,rep,name=volumes,proto3" json:"volumes,omitempty"`
+	// The number of moves that rebalancing would then make, at most 500.
+	Moves uint32 `protobuf:"varint,6,opt,name=moves,proto3" json:"moves,omitempty"`
+	// The amount of data that these moves would copy.
+	MovedBytes uint64 `protobuf:"varint,7,opt,name=moved_bytes,json=movedBytes,proto3" json:"moved_bytes,omitempty"`
+	// The imbalance score after these moves.
+	BalancedScore float64 `protobuf:"fixed64,8,opt,name=balanced_score,json=balancedScore,proto3" json:"balanced_score,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SimulateResponse) Reset() {
+	*x = SimulateResponse{}
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[40]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SimulateResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SimulateResponse) ProtoMessage() {}
+
+func (x *SimulateResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[40]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SimulateResponse.ProtoReflect.Descriptor instead.
+func (*SimulateResponse) Descriptor() ([]byte, []int) {
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{40}
+}
+
+func (x *SimulateResponse) GetBefore() *SimulateResponse_Summary {
+	if x != nil {
+		return x.Before
+	}
+	return nil
+}
+
+func (x *SimulateResponse) GetAfter() *SimulateResponse_Summary {
+	if x != nil {
+		return x.After
+	}
+	return nil
+}
+
+func (x *SimulateResponse) GetCopiedBytes() uint64 {
+	if x != nil {
+		return x.CopiedBytes
+	}
+	return 0
+}
+
+func (x *SimulateResponse) GetWaiting() []*SimulateResponse_Problem {
+	if x != nil {
+		return x.Waiting
+	}
+	return nil
+}
+
+func (x *SimulateResponse) GetVolumes() []*SimulateResponse_Problem {
+	if x != nil {
+		return x.Volumes
+	}
+	return nil
+}
+
+func (x *SimulateResponse) GetMoves() uint32 {
+	if x != nil {
+		return x.Moves
+	}
+	return 0
+}
+
+func (x *SimulateResponse) GetMovedBytes() uint64 {
+	if x != nil {
+		return x.MovedBytes
+	}
+	return 0
+}
+
+func (x *SimulateResponse) GetBalancedScore() float64 {
+	if x != nil {
+		return x.BalancedScore
+	}
+	return 0
+}
+
+type GetSupportBundleRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The top-level directory in the archive, which must be a valid object name. Defaults to
+	// "argon-support".
+	Directory     string `protobuf:"bytes,1,opt,name=directory,proto3" json:"directory,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetSupportBundleRequest) Reset() {
+	*x = GetSupportBundleRequest{}
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[41]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetSupportBundleRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetSupportBundleRequest) ProtoMessage() {}
+
+func (x *GetSupportBundleRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[41]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetSupportBundleRequest.ProtoReflect.Descriptor instead.
+func (*GetSupportBundleRequest) Descriptor() ([]byte, []int) {
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{41}
+}
+
+func (x *GetSupportBundleRequest) GetDirectory() string {
+	if x != nil {
+		return x.Directory
+	}
+	return ""
+}
+
+type GetSupportBundleResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The next chunk of the archive. The archive is complete only if the stream ends without error.
+	Data []byte `protobuf:"bytes,1,opt,name=data,proto3" json:"data,omitempty"`
+	// The item that is being collected, for progress displays.
+	Progress string `protobuf:"bytes,2,opt,name=progress,proto3" json:"progress,omitempty"`
+	// An item that could not be collected, and the reason. The archive's README lists it too.
+	Missing       string `protobuf:"bytes,3,opt,name=missing,proto3" json:"missing,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetSupportBundleResponse) Reset() {
+	*x = GetSupportBundleResponse{}
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[42]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetSupportBundleResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetSupportBundleResponse) ProtoMessage() {}
+
+func (x *GetSupportBundleResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[42]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetSupportBundleResponse.ProtoReflect.Descriptor instead.
+func (*GetSupportBundleResponse) Descriptor() ([]byte, []int) {
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{42}
+}
+
+func (x *GetSupportBundleResponse) GetData() []byte {
+	if x != nil {
+		return x.Data
+	}
+	return nil
+}
+
+func (x *GetSupportBundleResponse) GetProgress() string {
+	if x != nil {
+		return x.Progress
+	}
+	return ""
+}
+
+func (x *GetSupportBundleResponse) GetMissing() string {
+	if x != nil {
+		return x.Missing
+	}
+	return ""
+}
+
+// A server in the upgrade order.
+type CheckUpgradeResponse_Step struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Server string                 `protobuf:"bytes,1,opt,name=server,proto3" json:"server,omitempty"`
+	// The version that the server runs now.
+	Version       string `protobuf:"bytes,2,opt,name=version,proto3" json:"version,omitempty"`
+	Leader        bool   `protobuf:"varint,3,opt,name=leader,proto3" json:"leader,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CheckUpgradeResponse_Step) Reset() {
+	*x = CheckUpgradeResponse_Step{}
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[43]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CheckUpgradeResponse_Step) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CheckUpgradeResponse_Step) ProtoMessage() {}
+
+func (x *CheckUpgradeResponse_Step) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[43]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CheckUpgradeResponse_Step.ProtoReflect.Descriptor instead.
+func (*CheckUpgradeResponse_Step) Descriptor() ([]byte, []int) {
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{38, 0}
+}
+
+func (x *CheckUpgradeResponse_Step) GetServer() string {
+	if x != nil {
+		return x.Server
+	}
+	return ""
+}
+
+func (x *CheckUpgradeResponse_Step) GetVersion() string {
+	if x != nil {
+		return x.Version
+	}
+	return ""
+}
+
+func (x *CheckUpgradeResponse_Step) GetLeader() bool {
+	if x != nil {
+		return x.Leader
+	}
+	return false
+}
+
+// A summary of the cluster at one point in the simulation.
+type SimulateResponse_Summary struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The number of live servers.
+	Servers uint32 `protobuf:"varint,1,opt,name=servers,proto3" json:"servers,omitempty"`
+	// The number of machines and app instances that run.
+	Running uint32 `protobuf:"varint,2,opt,name=running,proto3" json:"running,omitempty"`
+	// The number of machines and app instances that should run but do not.
+	Waiting uint32 `protobuf:"varint,3,opt,name=waiting,proto3" json:"waiting,omitempty"`
+	// The number of volumes with all replicas in sync.
+	VolumesHealthy uint32 `protobuf:"varint,4,opt,name=volumes_healthy,json=volumesHealthy,proto3" json:"volumes_healthy,omitempty"`
+	// The number of volumes with too few replicas in sync.
+	VolumesDegraded uint32 `protobuf:"varint,5,opt,name=volumes_degraded,json=volumesDegraded,proto3" json:"volumes_degraded,omitempty"`
+	// The number of volumes with no in-sync replica on a live server.
+	VolumesUnavailable uint32 `protobuf:"varint,6,opt,name=volumes_unavailable,json=volumesUnavailable,proto3" json:"volumes_unavailable,omitempty"`
+	// The allocated share of all memory.
+	MemoryPercent float64 `protobuf:"fixed64,7,opt,name=memory_percent,json=memoryPercent,proto3" json:"memory_percent,omitempty"`
+	// The allocated share of all disk space.
+	DiskPercent float64 `protobuf:"fixed64,8,opt,name=disk_percent,json=diskPercent,proto3" json:"disk_percent,omitempty"`
+	// The imbalance score. Lower is more even.
+	Score         float64 `protobuf:"fixed64,9,opt,name=score,proto3" json:"score,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SimulateResponse_Summary) Reset() {
+	*x = SimulateResponse_Summary{}
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[44]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SimulateResponse_Summary) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SimulateResponse_Summary) ProtoMessage() {}
+
+func (x *SimulateResponse_Summary) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[44]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SimulateResponse_Summary.ProtoReflect.Descriptor instead.
+func (*SimulateResponse_Summary) Descriptor() ([]byte, []int) {
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{40, 0}
+}
+
+func (x *SimulateResponse_Summary) GetServers() uint32 {
+	if x != nil {
+		return x.Servers
+	}
+	return 0
+}
+
+func (x *SimulateResponse_Summary) GetRunning() uint32 {
+	if x != nil {
+		return x.Running
+	}
+	return 0
+}
+
+func (x *SimulateResponse_Summary) GetWaiting() uint32 {
+	if x != nil {
+		return x.Waiting
+	}
+	return 0
+}
+
+func (x *SimulateResponse_Summary) GetVolumesHealthy() uint32 {
+	if x != nil {
+		return x.VolumesHealthy
+	}
+	return 0
+}
+
+func (x *SimulateResponse_Summary) GetVolumesDegraded() uint32 {
+	if x != nil {
+		return x.VolumesDegraded
+	}
+	return 0
+}
+
+func (x *SimulateResponse_Summary) GetVolumesUnavailable() uint32 {
+	if x != nil {
+		return x.VolumesUnavailable
+	}
+	return 0
+}
+
+func (x *SimulateResponse_Summary) GetMemoryPercent() float64 {
+	if x != nil {
+		return x.MemoryPercent
+	}
+	return 0
+}
+
+func (x *SimulateResponse_Summary) GetDiskPercent() float64 {
+	if x != nil {
+		return x.DiskPercent
+	}
+	return 0
+}
+
+func (x *SimulateResponse_Summary) GetScore() float64 {
+	if x != nil {
+		return x.Score
+	}
+	return 0
+}
+
+// A workload or volume that is unhealthy at the end of the simulation.
+type SimulateResponse_Problem struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Reason        string                 `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SimulateResponse_Problem) Reset() {
+	*x = SimulateResponse_Problem{}
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[45]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SimulateResponse_Problem) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SimulateResponse_Problem) ProtoMessage() {}
+
+func (x *SimulateResponse_Problem) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[45]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SimulateResponse_Problem.ProtoReflect.Descriptor instead.
+func (*SimulateResponse_Problem) Descriptor() ([]byte, []int) {
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{40, 1}
+}
+
+func (x *SimulateResponse_Problem) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *SimulateResponse_Problem) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
 var File_argon_v1_cluster_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_cluster_service_proto_rawDesc = "" +
@@ -2713,7 +3324,49 @@ const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"\x11RunBalanceRequest\"h\n" +
 	"\x12RunBalanceResponse\x12+\n" +
 	"\x05moves\x18\x01 \x03(\v2\x15.argon.v1.BalanceMoveR\x05moves\x12%\n" +
-	"\x0eblocked_reason\x18\x02 \x01(\tR\rblockedReason*\x9f\x01\n" +
+	"\x0eblocked_reason\x18\x02 \x01(\tR\rblockedReason\"\x15\n" +
+	"\x13CheckUpgradeRequest\"\xd3\x01\n" +
+	"\x14CheckUpgradeResponse\x12\x14\n" +
+	"\x05ready\x18\x01 \x01(\bR\x05ready\x12\x18\n" +
+	"\areasons\x18\x02 \x03(\tR\areasons\x129\n" +
+	"\x05order\x18\x03 \x03(\v2#.argon.v1.CheckUpgradeResponse.StepR\x05order\x1aP\n" +
+	"\x04Step\x12\x16\n" +
+	"\x06server\x18\x01 \x01(\tR\x06server\x12\x18\n" +
+	"\aversion\x18\x02 \x01(\tR\aversion\x12\x16\n" +
+	"\x06leader\x18\x03 \x01(\bR\x06leader\"K\n" +
+	"\x0fSimulateRequest\x12\x12\n" +
+	"\x04lose\x18\x01 \x03(\tR\x04lose\x12\x10\n" +
+	"\x03add\x18\x02 \x01(\rR\x03add\x12\x12\n" +
+	"\x04like\x18\x03 \x01(\tR\x04like\"\xfb\x05\n" +
+	"\x10SimulateResponse\x12:\n" +
+	"\x06before\x18\x01 \x01(\v2\".argon.v1.SimulateResponse.SummaryR\x06before\x128\n" +
+	"\x05after\x18\x02 \x01(\v2\".argon.v1.SimulateResponse.SummaryR\x05after\x12!\n" +
+	"\fcopied_bytes\x18\x03 \x01(\x04R\vcopiedBytes\x12<\n" +
+	"\awaiting\x18\x04 \x03(\v2\".argon.v1.SimulateResponse.ProblemR\awaiting\x12<\n" +
+	"\avolumes\x18\x05 \x03(\v2\".argon.v1.SimulateResponse.ProblemR\avolumes\x12\x14\n" +
+	"\x05moves\x18\x06 \x01(\rR\x05moves\x12\x1f\n" +
+	"\vmoved_bytes\x18\a \x01(\x04R\n" +
+	"movedBytes\x12%\n" +
+	"\x0ebalanced_score\x18\b \x01(\x01R\rbalancedScore\x1a\xbc\x02\n" +
+	"\aSummary\x12\x18\n" +
+	"\aservers\x18\x01 \x01(\rR\aservers\x12\x18\n" +
+	"\arunning\x18\x02 \x01(\rR\arunning\x12\x18\n" +
+	"\awaiting\x18\x03 \x01(\rR\awaiting\x12'\n" +
+	"\x0fvolumes_healthy\x18\x04 \x01(\rR\x0evolumesHealthy\x12)\n" +
+	"\x10volumes_degraded\x18\x05 \x01(\rR\x0fvolumesDegraded\x12/\n" +
+	"\x13volumes_unavailable\x18\x06 \x01(\rR\x12volumesUnavailable\x12%\n" +
+	"\x0ememory_percent\x18\a \x01(\x01R\rmemoryPercent\x12!\n" +
+	"\fdisk_percent\x18\b \x01(\x01R\vdiskPercent\x12\x14\n" +
+	"\x05score\x18\t \x01(\x01R\x05score\x1a5\n" +
+	"\aProblem\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\"7\n" +
+	"\x17GetSupportBundleRequest\x12\x1c\n" +
+	"\tdirectory\x18\x01 \x01(\tR\tdirectory\"d\n" +
+	"\x18GetSupportBundleResponse\x12\x12\n" +
+	"\x04data\x18\x01 \x01(\fR\x04data\x12\x1a\n" +
+	"\bprogress\x18\x02 \x01(\tR\bprogress\x12\x18\n" +
+	"\amissing\x18\x03 \x01(\tR\amissing*\x9f\x01\n" +
 	"\fClusterState\x12\x1d\n" +
 	"\x19CLUSTER_STATE_UNSPECIFIED\x10\x00\x12\x1e\n" +
 	"\x1aCLUSTER_STATE_UNCONFIGURED\x10\x01\x12\x1a\n" +
@@ -2725,7 +3378,7 @@ const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"\x1aSURVIVABILITY_LIMIT_QUORUM\x10\x01\x12 \n" +
 	"\x1cSURVIVABILITY_LIMIT_REPLICAS\x10\x02\x12 \n" +
 	"\x1cSURVIVABILITY_LIMIT_CAPACITY\x10\x03\x12\x1f\n" +
-	"\x1bSURVIVABILITY_LIMIT_UNKNOWN\x10\x042\xd6\v\n" +
+	"\x1bSURVIVABILITY_LIMIT_UNKNOWN\x10\x042\xfe\r\n" +
 	"\x0eClusterService\x12H\n" +
 	"\x04Init\x12\x15.argon.v1.InitRequest\x1a\x16.argon.v1.InitResponse\"\x11\x8a\xb5\x18\r\n" +
 	"\acluster\x10\x06\x18\x02\x12G\n" +
@@ -2761,7 +3414,13 @@ const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"RunBalance\x12\x1b.argon.v1.RunBalanceRequest\x1a\x1c.argon.v1.RunBalanceResponse\"\x11\x8a\xb5\x18\r\n" +
 	"\acluster\x10\x05\x18\x01\x12g\n" +
 	"\rBackupCluster\x12\x1e.argon.v1.BackupClusterRequest\x1a\x1f.argon.v1.BackupClusterResponse\"\x13\x8a\xb5\x18\x0f\n" +
-	"\acluster\x10\x03\x18\x01 \x010\x01B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
+	"\acluster\x10\x03\x18\x01 \x010\x01\x12`\n" +
+	"\fCheckUpgrade\x12\x1d.argon.v1.CheckUpgradeRequest\x1a\x1e.argon.v1.CheckUpgradeResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\acluster\x10\x01\x18\x01\x12T\n" +
+	"\bSimulate\x12\x19.argon.v1.SimulateRequest\x1a\x1a.argon.v1.SimulateResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\acluster\x10\x01\x18\x01\x12n\n" +
+	"\x10GetSupportBundle\x12!.argon.v1.GetSupportBundleRequest\x1a\".argon.v1.GetSupportBundleResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\acluster\x10\x03\x18\x010\x01B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
 var (
 	file_argon_v1_cluster_service_proto_rawDescOnce sync.Once
@@ -2776,7 +3435,7 @@ func file_argon_v1_cluster_service_proto_rawDescGZIP() []byte {
 }
 
 var file_argon_v1_cluster_service_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_argon_v1_cluster_service_proto_msgTypes = make([]protoimpl.MessageInfo, 37)
+var file_argon_v1_cluster_service_proto_msgTypes = make([]protoimpl.MessageInfo, 46)
 var file_argon_v1_cluster_service_proto_goTypes = []any{
 	(ClusterState)(0),                      // 0: argon.v1.ClusterState
 	(SurvivabilityLimit)(0),                // 1: argon.v1.SurvivabilityLimit
@@ -2817,91 +3476,111 @@ var file_argon_v1_cluster_service_proto_goTypes = []any{
 	(*BalanceMove)(nil),                    // 36: argon.v1.BalanceMove
 	(*RunBalanceRequest)(nil),              // 37: argon.v1.RunBalanceRequest
 	(*RunBalanceResponse)(nil),             // 38: argon.v1.RunBalanceResponse
-	(*Settings)(nil),                       // 39: argon.v1.Settings
-	(*fieldmaskpb.FieldMask)(nil),          // 40: google.protobuf.FieldMask
-	(*Cluster)(nil),                        // 41: argon.v1.Cluster
-	(*Server)(nil),                         // 42: argon.v1.Server
-	(Role)(0),                              // 43: argon.v1.Role
-	(*ServerView)(nil),                     // 44: argon.v1.ServerView
-	(*durationpb.Duration)(nil),            // 45: google.protobuf.Duration
-	(*Token)(nil),                          // 46: argon.v1.Token
-	(*ClientCertificate)(nil),              // 47: argon.v1.ClientCertificate
-	(Balance)(0),                           // 48: argon.v1.Balance
-	(*timestamppb.Timestamp)(nil),          // 49: google.protobuf.Timestamp
+	(*CheckUpgradeRequest)(nil),            // 39: argon.v1.CheckUpgradeRequest
+	(*CheckUpgradeResponse)(nil),           // 40: argon.v1.CheckUpgradeResponse
+	(*SimulateRequest)(nil),                // 41: argon.v1.SimulateRequest
+	(*SimulateResponse)(nil),               // 42: argon.v1.SimulateResponse
+	(*GetSupportBundleRequest)(nil),        // 43: argon.v1.GetSupportBundleRequest
+	(*GetSupportBundleResponse)(nil),       // 44: argon.v1.GetSupportBundleResponse
+	(*CheckUpgradeResponse_Step)(nil),      // 45: argon.v1.CheckUpgradeResponse.Step
+	(*SimulateResponse_Summary)(nil),       // 46: argon.v1.SimulateResponse.Summary
+	(*SimulateResponse_Problem)(nil),       // 47: argon.v1.SimulateResponse.Problem
+	(*Settings)(nil),                       // 48: argon.v1.Settings
+	(*fieldmaskpb.FieldMask)(nil),          // 49: google.protobuf.FieldMask
+	(*Cluster)(nil),                        // 50: argon.v1.Cluster
+	(*Server)(nil),                         // 51: argon.v1.Server
+	(Role)(0),                              // 52: argon.v1.Role
+	(*ServerView)(nil),                     // 53: argon.v1.ServerView
+	(*durationpb.Duration)(nil),            // 54: google.protobuf.Duration
+	(*Token)(nil),                          // 55: argon.v1.Token
+	(*ClientCertificate)(nil),              // 56: argon.v1.ClientCertificate
+	(Balance)(0),                           // 57: argon.v1.Balance
+	(*timestamppb.Timestamp)(nil),          // 58: google.protobuf.Timestamp
 }
 var file_argon_v1_cluster_service_proto_depIdxs = []int32{
-	39, // 0: argon.v1.SetClusterRequest.settings:type_name -> argon.v1.Settings
-	40, // 1: argon.v1.SetClusterRequest.update_mask:type_name -> google.protobuf.FieldMask
-	41, // 2: argon.v1.SetClusterResponse.cluster:type_name -> argon.v1.Cluster
-	39, // 3: argon.v1.InitRequest.settings:type_name -> argon.v1.Settings
-	41, // 4: argon.v1.InitResponse.cluster:type_name -> argon.v1.Cluster
-	42, // 5: argon.v1.InitResponse.server:type_name -> argon.v1.Server
-	43, // 6: argon.v1.JoinRequest.roles:type_name -> argon.v1.Role
-	41, // 7: argon.v1.JoinResponse.cluster:type_name -> argon.v1.Cluster
-	42, // 8: argon.v1.JoinResponse.server:type_name -> argon.v1.Server
-	42, // 9: argon.v1.AdmitRequest.server:type_name -> argon.v1.Server
-	43, // 10: argon.v1.AdmitRequest.roles:type_name -> argon.v1.Role
-	41, // 11: argon.v1.AdmitResponse.cluster:type_name -> argon.v1.Cluster
-	42, // 12: argon.v1.AdmitResponse.server:type_name -> argon.v1.Server
-	41, // 13: argon.v1.RotateCaResponse.cluster:type_name -> argon.v1.Cluster
+	48, // 0: argon.v1.SetClusterRequest.settings:type_name -> argon.v1.Settings
+	49, // 1: argon.v1.SetClusterRequest.update_mask:type_name -> google.protobuf.FieldMask
+	50, // 2: argon.v1.SetClusterResponse.cluster:type_name -> argon.v1.Cluster
+	48, // 3: argon.v1.InitRequest.settings:type_name -> argon.v1.Settings
+	50, // 4: argon.v1.InitResponse.cluster:type_name -> argon.v1.Cluster
+	51, // 5: argon.v1.InitResponse.server:type_name -> argon.v1.Server
+	52, // 6: argon.v1.JoinRequest.roles:type_name -> argon.v1.Role
+	50, // 7: argon.v1.JoinResponse.cluster:type_name -> argon.v1.Cluster
+	51, // 8: argon.v1.JoinResponse.server:type_name -> argon.v1.Server
+	51, // 9: argon.v1.AdmitRequest.server:type_name -> argon.v1.Server
+	52, // 10: argon.v1.AdmitRequest.roles:type_name -> argon.v1.Role
+	50, // 11: argon.v1.AdmitResponse.cluster:type_name -> argon.v1.Cluster
+	51, // 12: argon.v1.AdmitResponse.server:type_name -> argon.v1.Server
+	50, // 13: argon.v1.RotateCaResponse.cluster:type_name -> argon.v1.Cluster
 	0,  // 14: argon.v1.StatusResponse.state:type_name -> argon.v1.ClusterState
-	41, // 15: argon.v1.StatusResponse.cluster:type_name -> argon.v1.Cluster
-	42, // 16: argon.v1.StatusResponse.server:type_name -> argon.v1.Server
-	44, // 17: argon.v1.StatusResponse.servers:type_name -> argon.v1.ServerView
+	50, // 15: argon.v1.StatusResponse.cluster:type_name -> argon.v1.Cluster
+	51, // 16: argon.v1.StatusResponse.server:type_name -> argon.v1.Server
+	53, // 17: argon.v1.StatusResponse.servers:type_name -> argon.v1.ServerView
 	2,  // 18: argon.v1.StatusResponse.catalog:type_name -> argon.v1.CatalogUsage
 	20, // 19: argon.v1.StatusResponse.spare_capacity:type_name -> argon.v1.SpareCapacity
 	19, // 20: argon.v1.StatusResponse.survivability:type_name -> argon.v1.Survivability
 	1,  // 21: argon.v1.Survivability.limit:type_name -> argon.v1.SurvivabilityLimit
-	45, // 22: argon.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
-	43, // 23: argon.v1.CreateTokenRequest.roles:type_name -> argon.v1.Role
-	46, // 24: argon.v1.CreateTokenResponse.record:type_name -> argon.v1.Token
-	46, // 25: argon.v1.ListTokensResponse.tokens:type_name -> argon.v1.Token
-	45, // 26: argon.v1.IssueClientCertificateRequest.ttl:type_name -> google.protobuf.Duration
-	47, // 27: argon.v1.ListClientsResponse.clients:type_name -> argon.v1.ClientCertificate
-	47, // 28: argon.v1.RevokeClientResponse.revoked:type_name -> argon.v1.ClientCertificate
-	48, // 29: argon.v1.ShowBalanceResponse.balance:type_name -> argon.v1.Balance
+	54, // 22: argon.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
+	52, // 23: argon.v1.CreateTokenRequest.roles:type_name -> argon.v1.Role
+	55, // 24: argon.v1.CreateTokenResponse.record:type_name -> argon.v1.Token
+	55, // 25: argon.v1.ListTokensResponse.tokens:type_name -> argon.v1.Token
+	54, // 26: argon.v1.IssueClientCertificateRequest.ttl:type_name -> google.protobuf.Duration
+	56, // 27: argon.v1.ListClientsResponse.clients:type_name -> argon.v1.ClientCertificate
+	56, // 28: argon.v1.RevokeClientResponse.revoked:type_name -> argon.v1.ClientCertificate
+	57, // 29: argon.v1.ShowBalanceResponse.balance:type_name -> argon.v1.Balance
 	35, // 30: argon.v1.ShowBalanceResponse.servers:type_name -> argon.v1.BalanceServer
 	36, // 31: argon.v1.ShowBalanceResponse.moves:type_name -> argon.v1.BalanceMove
-	49, // 32: argon.v1.ShowBalanceResponse.running:type_name -> google.protobuf.Timestamp
-	45, // 33: argon.v1.ShowBalanceResponse.remaining_time:type_name -> google.protobuf.Duration
+	58, // 32: argon.v1.ShowBalanceResponse.running:type_name -> google.protobuf.Timestamp
+	54, // 33: argon.v1.ShowBalanceResponse.remaining_time:type_name -> google.protobuf.Duration
 	36, // 34: argon.v1.RunBalanceResponse.moves:type_name -> argon.v1.BalanceMove
-	5,  // 35: argon.v1.ClusterService.Init:input_type -> argon.v1.InitRequest
-	7,  // 36: argon.v1.ClusterService.Join:input_type -> argon.v1.JoinRequest
-	9,  // 37: argon.v1.ClusterService.Admit:input_type -> argon.v1.AdmitRequest
-	11, // 38: argon.v1.ClusterService.RenewCertificate:input_type -> argon.v1.RenewCertificateRequest
-	13, // 39: argon.v1.ClusterService.RotateCa:input_type -> argon.v1.RotateCaRequest
-	17, // 40: argon.v1.ClusterService.Status:input_type -> argon.v1.StatusRequest
-	21, // 41: argon.v1.ClusterService.CreateToken:input_type -> argon.v1.CreateTokenRequest
-	23, // 42: argon.v1.ClusterService.ListTokens:input_type -> argon.v1.ListTokensRequest
-	25, // 43: argon.v1.ClusterService.DeleteToken:input_type -> argon.v1.DeleteTokenRequest
-	27, // 44: argon.v1.ClusterService.IssueClientCertificate:input_type -> argon.v1.IssueClientCertificateRequest
-	29, // 45: argon.v1.ClusterService.ListClients:input_type -> argon.v1.ListClientsRequest
-	31, // 46: argon.v1.ClusterService.RevokeClient:input_type -> argon.v1.RevokeClientRequest
-	3,  // 47: argon.v1.ClusterService.SetCluster:input_type -> argon.v1.SetClusterRequest
-	33, // 48: argon.v1.ClusterService.ShowBalance:input_type -> argon.v1.ShowBalanceRequest
-	37, // 49: argon.v1.ClusterService.RunBalance:input_type -> argon.v1.RunBalanceRequest
-	15, // 50: argon.v1.ClusterService.BackupCluster:input_type -> argon.v1.BackupClusterRequest
-	6,  // 51: argon.v1.ClusterService.Init:output_type -> argon.v1.InitResponse
-	8,  // 52: argon.v1.ClusterService.Join:output_type -> argon.v1.JoinResponse
-	10, // 53: argon.v1.ClusterService.Admit:output_type -> argon.v1.AdmitResponse
-	12, // 54: argon.v1.ClusterService.RenewCertificate:output_type -> argon.v1.RenewCertificateResponse
-	14, // 55: argon.v1.ClusterService.RotateCa:output_type -> argon.v1.RotateCaResponse
-	18, // 56: argon.v1.ClusterService.Status:output_type -> argon.v1.StatusResponse
-	22, // 57: argon.v1.ClusterService.CreateToken:output_type -> argon.v1.CreateTokenResponse
-	24, // 58: argon.v1.ClusterService.ListTokens:output_type -> argon.v1.ListTokensResponse
-	26, // 59: argon.v1.ClusterService.DeleteToken:output_type -> argon.v1.DeleteTokenResponse
-	28, // 60: argon.v1.ClusterService.IssueClientCertificate:output_type -> argon.v1.IssueClientCertificateResponse
-	30, // 61: argon.v1.ClusterService.ListClients:output_type -> argon.v1.ListClientsResponse
-	32, // 62: argon.v1.ClusterService.RevokeClient:output_type -> argon.v1.RevokeClientResponse
-	4,  // 63: argon.v1.ClusterService.SetCluster:output_type -> argon.v1.SetClusterResponse
-	34, // 64: argon.v1.ClusterService.ShowBalance:output_type -> argon.v1.ShowBalanceResponse
-	38, // 65: argon.v1.ClusterService.RunBalance:output_type -> argon.v1.RunBalanceResponse
-	16, // 66: argon.v1.ClusterService.BackupCluster:output_type -> argon.v1.BackupClusterResponse
-	51, // [51:67] is the sub-list for method output_type
-	35, // [35:51] is the sub-list for method input_type
-	35, // [35:35] is the sub-list for extension type_name
-	35, // [35:35] is the sub-list for extension extendee
-	0,  // [0:35] is the sub-list for field type_name
+	45, // 35: argon.v1.CheckUpgradeResponse.order:type_name -> argon.v1.CheckUpgradeResponse.Step
+	46, // 36: argon.v1.SimulateResponse.before:type_name -> argon.v1.SimulateResponse.Summary
+	46, // 37: argon.v1.SimulateResponse.after:type_name -> argon.v1.SimulateResponse.Summary
+	47, // 38: argon.v1.SimulateResponse.waiting:type_name -> argon.v1.SimulateResponse.Problem
+	47, // 39: argon.v1.SimulateResponse.volumes:type_name -> argon.v1.SimulateResponse.Problem
+	5,  // 40: argon.v1.ClusterService.Init:input_type -> argon.v1.InitRequest
+	7,  // 41: argon.v1.ClusterService.Join:input_type -> argon.v1.JoinRequest
+	9,  // 42: argon.v1.ClusterService.Admit:input_type -> argon.v1.AdmitRequest
+	11, // 43: argon.v1.ClusterService.RenewCertificate:input_type -> argon.v1.RenewCertificateRequest
+	13, // 44: argon.v1.ClusterService.RotateCa:input_type -> argon.v1.RotateCaRequest
+	17, // 45: argon.v1.ClusterService.Status:input_type -> argon.v1.StatusRequest
+	21, // 46: argon.v1.ClusterService.CreateToken:input_type -> argon.v1.CreateTokenRequest
+	23, // 47: argon.v1.ClusterService.ListTokens:input_type -> argon.v1.ListTokensRequest
+	25, // 48: argon.v1.ClusterService.DeleteToken:input_type -> argon.v1.DeleteTokenRequest
+	27, // 49: argon.v1.ClusterService.IssueClientCertificate:input_type -> argon.v1.IssueClientCertificateRequest
+	29, // 50: argon.v1.ClusterService.ListClients:input_type -> argon.v1.ListClientsRequest
+	31, // 51: argon.v1.ClusterService.RevokeClient:input_type -> argon.v1.RevokeClientRequest
+	3,  // 52: argon.v1.ClusterService.SetCluster:input_type -> argon.v1.SetClusterRequest
+	33, // 53: argon.v1.ClusterService.ShowBalance:input_type -> argon.v1.ShowBalanceRequest
+	37, // 54: argon.v1.ClusterService.RunBalance:input_type -> argon.v1.RunBalanceRequest
+	15, // 55: argon.v1.ClusterService.BackupCluster:input_type -> argon.v1.BackupClusterRequest
+	39, // 56: argon.v1.ClusterService.CheckUpgrade:input_type -> argon.v1.CheckUpgradeRequest
+	41, // 57: argon.v1.ClusterService.Simulate:input_type -> argon.v1.SimulateRequest
+	43, // 58: argon.v1.ClusterService.GetSupportBundle:input_type -> argon.v1.GetSupportBundleRequest
+	6,  // 59: argon.v1.ClusterService.Init:output_type -> argon.v1.InitResponse
+	8,  // 60: argon.v1.ClusterService.Join:output_type -> argon.v1.JoinResponse
+	10, // 61: argon.v1.ClusterService.Admit:output_type -> argon.v1.AdmitResponse
+	12, // 62: argon.v1.ClusterService.RenewCertificate:output_type -> argon.v1.RenewCertificateResponse
+	14, // 63: argon.v1.ClusterService.RotateCa:output_type -> argon.v1.RotateCaResponse
+	18, // 64: argon.v1.ClusterService.Status:output_type -> argon.v1.StatusResponse
+	22, // 65: argon.v1.ClusterService.CreateToken:output_type -> argon.v1.CreateTokenResponse
+	24, // 66: argon.v1.ClusterService.ListTokens:output_type -> argon.v1.ListTokensResponse
+	26, // 67: argon.v1.ClusterService.DeleteToken:output_type -> argon.v1.DeleteTokenResponse
+	28, // 68: argon.v1.ClusterService.IssueClientCertificate:output_type -> argon.v1.IssueClientCertificateResponse
+	30, // 69: argon.v1.ClusterService.ListClients:output_type -> argon.v1.ListClientsResponse
+	32, // 70: argon.v1.ClusterService.RevokeClient:output_type -> argon.v1.RevokeClientResponse
+	4,  // 71: argon.v1.ClusterService.SetCluster:output_type -> argon.v1.SetClusterResponse
+	34, // 72: argon.v1.ClusterService.ShowBalance:output_type -> argon.v1.ShowBalanceResponse
+	38, // 73: argon.v1.ClusterService.RunBalance:output_type -> argon.v1.RunBalanceResponse
+	16, // 74: argon.v1.ClusterService.BackupCluster:output_type -> argon.v1.BackupClusterResponse
+	40, // 75: argon.v1.ClusterService.CheckUpgrade:output_type -> argon.v1.CheckUpgradeResponse
+	42, // 76: argon.v1.ClusterService.Simulate:output_type -> argon.v1.SimulateResponse
+	44, // 77: argon.v1.ClusterService.GetSupportBundle:output_type -> argon.v1.GetSupportBundleResponse
+	59, // [59:78] is the sub-list for method output_type
+	40, // [40:59] is the sub-list for method input_type
+	40, // [40:40] is the sub-list for extension type_name
+	40, // [40:40] is the sub-list for extension extendee
+	0,  // [0:40] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_cluster_service_proto_init() }
@@ -2919,7 +3598,7 @@ func file_argon_v1_cluster_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_cluster_service_proto_rawDesc), len(file_argon_v1_cluster_service_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   37,
+			NumMessages:   46,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

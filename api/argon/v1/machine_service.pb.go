@@ -25,6 +25,62 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// DefinitionFormat is the format of another product's machine definition.
+type DefinitionFormat int32
+
+const (
+	DefinitionFormat_DEFINITION_FORMAT_UNSPECIFIED DefinitionFormat = 0
+	// A Proxmox VE VM configuration; see qm.conf(5).
+	DefinitionFormat_DEFINITION_FORMAT_PROXMOX DefinitionFormat = 1
+	// A libvirt domain, as printed by `virsh dumpxml`.
+	DefinitionFormat_DEFINITION_FORMAT_LIBVIRT DefinitionFormat = 2
+	// The backup/index.yaml file of an Incus or LXD export.
+	DefinitionFormat_DEFINITION_FORMAT_INCUS DefinitionFormat = 3
+)
+
+// Enum value maps for DefinitionFormat.
+var (
+	DefinitionFormat_name = map[int32]string{
+		0: "DEFINITION_FORMAT_UNSPECIFIED",
+		1: "DEFINITION_FORMAT_PROXMOX",
+		2: "DEFINITION_FORMAT_LIBVIRT",
+		3: "DEFINITION_FORMAT_INCUS",
+	}
+	DefinitionFormat_value = map[string]int32{
+		"DEFINITION_FORMAT_UNSPECIFIED": 0,
+		"DEFINITION_FORMAT_PROXMOX":     1,
+		"DEFINITION_FORMAT_LIBVIRT":     2,
+		"DEFINITION_FORMAT_INCUS":       3,
+	}
+)
+
+func (x DefinitionFormat) Enum() *DefinitionFormat {
+	p := new(DefinitionFormat)
+	*p = x
+	return p
+}
+
+func (x DefinitionFormat) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (DefinitionFormat) Descriptor() protoreflect.EnumDescriptor {
+	return file_argon_v1_machine_service_proto_enumTypes[0].Descriptor()
+}
+
+func (DefinitionFormat) Type() protoreflect.EnumType {
+	return &file_argon_v1_machine_service_proto_enumTypes[0]
+}
+
+func (x DefinitionFormat) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use DefinitionFormat.Descriptor instead.
+func (DefinitionFormat) EnumDescriptor() ([]byte, []int) {
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{0}
+}
+
 type MachineView struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	Machine     *Machine               `protobuf:"bytes,1,opt,name=machine,proto3" json:"machine,omitempty"`
@@ -1375,8 +1431,11 @@ type SetMachineRequest struct {
 	Replicas uint32 `protobuf:"varint,30,opt,name=replicas,proto3" json:"replicas,omitempty"`
 	// See Meta.deletion_protection. Absent: unchanged.
 	DeletionProtection *bool `protobuf:"varint,20,opt,name=deletion_protection,json=deletionProtection,proto3,oneof" json:"deletion_protection,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	// Empty volumes to create and attach, after those in attach. If the request fails, none is
+	// created. Like attached volumes, they are kept when the machine is removed.
+	CreateDisks   []*NewDisk `protobuf:"bytes,31,rep,name=create_disks,json=createDisks,proto3" json:"create_disks,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SetMachineRequest) Reset() {
@@ -1554,6 +1613,13 @@ func (x *SetMachineRequest) GetDeletionProtection() bool {
 		return *x.DeletionProtection
 	}
 	return false
+}
+
+func (x *SetMachineRequest) GetCreateDisks() []*NewDisk {
+	if x != nil {
+		return x.CreateDisks
+	}
+	return nil
 }
 
 type SetMachineResponse struct {
@@ -3121,6 +3187,338 @@ func (x *ExportMachineResponse) GetData() []byte {
 	return nil
 }
 
+// NewDisk describes an empty volume to create for a machine.
+type NewDisk struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the volume.
+	Name      string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	SizeBytes uint64 `protobuf:"varint,2,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
+	// Constraints on the placement of its replicas.
+	Storage       *Storage `protobuf:"bytes,3,opt,name=storage,proto3" json:"storage,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *NewDisk) Reset() {
+	*x = NewDisk{}
+	mi := &file_argon_v1_machine_service_proto_msgTypes[51]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NewDisk) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NewDisk) ProtoMessage() {}
+
+func (x *NewDisk) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_machine_service_proto_msgTypes[51]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NewDisk.ProtoReflect.Descriptor instead.
+func (*NewDisk) Descriptor() ([]byte, []int) {
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{51}
+}
+
+func (x *NewDisk) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *NewDisk) GetSizeBytes() uint64 {
+	if x != nil {
+		return x.SizeBytes
+	}
+	return 0
+}
+
+func (x *NewDisk) GetStorage() *Storage {
+	if x != nil {
+		return x.Storage
+	}
+	return nil
+}
+
+type CreateMachineFromUrlRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The machine to create. Its image field must be empty.
+	Machine *CreateMachineRequest `protobuf:"bytes,1,opt,name=machine,proto3" json:"machine,omitempty"`
+	// An https URL, subject to the cluster's import policy. The image is named after the last path
+	// element. An http URL is accepted only if ImportImage has already imported it with a checksum.
+	Url           string `protobuf:"bytes,2,opt,name=url,proto3" json:"url,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CreateMachineFromUrlRequest) Reset() {
+	*x = CreateMachineFromUrlRequest{}
+	mi := &file_argon_v1_machine_service_proto_msgTypes[52]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CreateMachineFromUrlRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CreateMachineFromUrlRequest) ProtoMessage() {}
+
+func (x *CreateMachineFromUrlRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_machine_service_proto_msgTypes[52]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CreateMachineFromUrlRequest.ProtoReflect.Descriptor instead.
+func (*CreateMachineFromUrlRequest) Descriptor() ([]byte, []int) {
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{52}
+}
+
+func (x *CreateMachineFromUrlRequest) GetMachine() *CreateMachineRequest {
+	if x != nil {
+		return x.Machine
+	}
+	return nil
+}
+
+func (x *CreateMachineFromUrlRequest) GetUrl() string {
+	if x != nil {
+		return x.Url
+	}
+	return ""
+}
+
+type CreateMachineFromUrlResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The progress of the import, as in ImportImageResponse.
+	Phase      string `protobuf:"bytes,1,opt,name=phase,proto3" json:"phase,omitempty"`
+	DoneBytes  uint64 `protobuf:"varint,2,opt,name=done_bytes,json=doneBytes,proto3" json:"done_bytes,omitempty"`
+	TotalBytes uint64 `protobuf:"varint,3,opt,name=total_bytes,json=totalBytes,proto3" json:"total_bytes,omitempty"`
+	// The name of the image. Set in one message, when the image is ready.
+	Image string `protobuf:"bytes,4,opt,name=image,proto3" json:"image,omitempty"`
+	// Set together with image if this call imported the image.
+	Imported bool `protobuf:"varint,5,opt,name=imported,proto3" json:"imported,omitempty"`
+	// Set in the last message.
+	Result        *CreateMachineResponse `protobuf:"bytes,6,opt,name=result,proto3" json:"result,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CreateMachineFromUrlResponse) Reset() {
+	*x = CreateMachineFromUrlResponse{}
+	mi := &file_argon_v1_machine_service_proto_msgTypes[53]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CreateMachineFromUrlResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CreateMachineFromUrlResponse) ProtoMessage() {}
+
+func (x *CreateMachineFromUrlResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_machine_service_proto_msgTypes[53]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CreateMachineFromUrlResponse.ProtoReflect.Descriptor instead.
+func (*CreateMachineFromUrlResponse) Descriptor() ([]byte, []int) {
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{53}
+}
+
+func (x *CreateMachineFromUrlResponse) GetPhase() string {
+	if x != nil {
+		return x.Phase
+	}
+	return ""
+}
+
+func (x *CreateMachineFromUrlResponse) GetDoneBytes() uint64 {
+	if x != nil {
+		return x.DoneBytes
+	}
+	return 0
+}
+
+func (x *CreateMachineFromUrlResponse) GetTotalBytes() uint64 {
+	if x != nil {
+		return x.TotalBytes
+	}
+	return 0
+}
+
+func (x *CreateMachineFromUrlResponse) GetImage() string {
+	if x != nil {
+		return x.Image
+	}
+	return ""
+}
+
+func (x *CreateMachineFromUrlResponse) GetImported() bool {
+	if x != nil {
+		return x.Imported
+	}
+	return false
+}
+
+func (x *CreateMachineFromUrlResponse) GetResult() *CreateMachineResponse {
+	if x != nil {
+		return x.Result
+	}
+	return nil
+}
+
+type ConvertMachineDefinitionRequest struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Format DefinitionFormat       `protobuf:"varint,1,opt,name=format,proto3,enum=argon.v1.DefinitionFormat" json:"format,omitempty"`
+	// At most 1 MiB, with at most 256 disks and 256 NICs.
+	Definition []byte `protobuf:"bytes,2,opt,name=definition,proto3" json:"definition,omitempty"`
+	// For Proxmox VE only: the disks that the backup contains, such as "scsi0". Defaults to the
+	// disks in the definition.
+	Disks         []string `protobuf:"bytes,3,rep,name=disks,proto3" json:"disks,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ConvertMachineDefinitionRequest) Reset() {
+	*x = ConvertMachineDefinitionRequest{}
+	mi := &file_argon_v1_machine_service_proto_msgTypes[54]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ConvertMachineDefinitionRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ConvertMachineDefinitionRequest) ProtoMessage() {}
+
+func (x *ConvertMachineDefinitionRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_machine_service_proto_msgTypes[54]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ConvertMachineDefinitionRequest.ProtoReflect.Descriptor instead.
+func (*ConvertMachineDefinitionRequest) Descriptor() ([]byte, []int) {
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{54}
+}
+
+func (x *ConvertMachineDefinitionRequest) GetFormat() DefinitionFormat {
+	if x != nil {
+		return x.Format
+	}
+	return DefinitionFormat_DEFINITION_FORMAT_UNSPECIFIED
+}
+
+func (x *ConvertMachineDefinitionRequest) GetDefinition() []byte {
+	if x != nil {
+		return x.Definition
+	}
+	return nil
+}
+
+func (x *ConvertMachineDefinitionRequest) GetDisks() []string {
+	if x != nil {
+		return x.Disks
+	}
+	return nil
+}
+
+type ConvertMachineDefinitionResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The vCPUs, memory, firmware, hardware model and MAC addresses.
+	Spec *MachineSpec `protobuf:"bytes,1,opt,name=spec,proto3" json:"spec,omitempty"`
+	// The settings and devices that were not converted, one line each.
+	Notes []string `protobuf:"bytes,2,rep,name=notes,proto3" json:"notes,omitempty"`
+	// The disks, boot disk first. Empty for Incus, whose exports contain exactly one disk.
+	Disks         []*ConvertMachineDefinitionResponse_Disk `protobuf:"bytes,3,rep,name=disks,proto3" json:"disks,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ConvertMachineDefinitionResponse) Reset() {
+	*x = ConvertMachineDefinitionResponse{}
+	mi := &file_argon_v1_machine_service_proto_msgTypes[55]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ConvertMachineDefinitionResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ConvertMachineDefinitionResponse) ProtoMessage() {}
+
+func (x *ConvertMachineDefinitionResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_machine_service_proto_msgTypes[55]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ConvertMachineDefinitionResponse.ProtoReflect.Descriptor instead.
+func (*ConvertMachineDefinitionResponse) Descriptor() ([]byte, []int) {
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{55}
+}
+
+func (x *ConvertMachineDefinitionResponse) GetSpec() *MachineSpec {
+	if x != nil {
+		return x.Spec
+	}
+	return nil
+}
+
+func (x *ConvertMachineDefinitionResponse) GetNotes() []string {
+	if x != nil {
+		return x.Notes
+	}
+	return nil
+}
+
+func (x *ConvertMachineDefinitionResponse) GetDisks() []*ConvertMachineDefinitionResponse_Disk {
+	if x != nil {
+		return x.Disks
+	}
+	return nil
+}
+
 type ImportMachineRequest_File struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// As of an image.
@@ -3136,7 +3534,7 @@ type ImportMachineRequest_File struct {
 
 func (x *ImportMachineRequest_File) Reset() {
 	*x = ImportMachineRequest_File{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[54]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3148,7 +3546,7 @@ func (x *ImportMachineRequest_File) String() string {
 func (*ImportMachineRequest_File) ProtoMessage() {}
 
 func (x *ImportMachineRequest_File) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[54]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3188,6 +3586,70 @@ func (x *ImportMachineRequest_File) GetSizeBytes() uint64 {
 func (x *ImportMachineRequest_File) GetName() string {
 	if x != nil {
 		return x.Name
+	}
+	return ""
+}
+
+// A disk that the caller has to supply. The strings come from the definition and are untrusted.
+type ConvertMachineDefinitionResponse_Disk struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The path or volume name for libvirt, or the device name for Proxmox VE.
+	Source string `protobuf:"bytes,1,opt,name=source,proto3" json:"source,omitempty"`
+	// Whether the definition declares the raw format, so that the format must not be probed.
+	Raw bool `protobuf:"varint,2,opt,name=raw,proto3" json:"raw,omitempty"`
+	// The backing file that the definition declares, if any.
+	BackingSource string `protobuf:"bytes,3,opt,name=backing_source,json=backingSource,proto3" json:"backing_source,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ConvertMachineDefinitionResponse_Disk) Reset() {
+	*x = ConvertMachineDefinitionResponse_Disk{}
+	mi := &file_argon_v1_machine_service_proto_msgTypes[60]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ConvertMachineDefinitionResponse_Disk) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ConvertMachineDefinitionResponse_Disk) ProtoMessage() {}
+
+func (x *ConvertMachineDefinitionResponse_Disk) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_machine_service_proto_msgTypes[60]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ConvertMachineDefinitionResponse_Disk.ProtoReflect.Descriptor instead.
+func (*ConvertMachineDefinitionResponse_Disk) Descriptor() ([]byte, []int) {
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{55, 0}
+}
+
+func (x *ConvertMachineDefinitionResponse_Disk) GetSource() string {
+	if x != nil {
+		return x.Source
+	}
+	return ""
+}
+
+func (x *ConvertMachineDefinitionResponse_Disk) GetRaw() bool {
+	if x != nil {
+		return x.Raw
+	}
+	return false
+}
+
+func (x *ConvertMachineDefinitionResponse_Disk) GetBackingSource() string {
+	if x != nil {
+		return x.BackingSource
 	}
 	return ""
 }
@@ -3294,7 +3756,7 @@ const file_argon_v1_machine_service_proto_rawDesc = "" +
 	"\astopped\x18\x04 \x01(\bR\astopped\"\\\n" +
 	"\x13CopyMachineResponse\x12/\n" +
 	"\amachine\x18\x01 \x01(\v2\x15.argon.v1.MachineViewR\amachine\x12\x14\n" +
-	"\x05notes\x18\x02 \x03(\tR\x05notes\"\xf3\x06\n" +
+	"\x05notes\x18\x02 \x03(\tR\x05notes\"\xa9\a\n" +
 	"\x11SetMachineRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12)\n" +
 	"\x04spec\x18\x02 \x01(\v2\x15.argon.v1.MachineSpecR\x04spec\x12;\n" +
@@ -3318,7 +3780,8 @@ const file_argon_v1_machine_service_proto_rawDesc = "" +
 	"\rinsert_floppy\x18\x12 \x01(\tR\finsertFloppy\x12!\n" +
 	"\feject_floppy\x18\x13 \x01(\bR\vejectFloppy\x12\x1a\n" +
 	"\breplicas\x18\x1e \x01(\rR\breplicas\x124\n" +
-	"\x13deletion_protection\x18\x14 \x01(\bH\x00R\x12deletionProtection\x88\x01\x01\x1a9\n" +
+	"\x13deletion_protection\x18\x14 \x01(\bH\x00R\x12deletionProtection\x88\x01\x01\x124\n" +
+	"\fcreate_disks\x18\x1f \x03(\v2\x11.argon.v1.NewDiskR\vcreateDisks\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x16\n" +
@@ -3428,7 +3891,43 @@ const file_argon_v1_machine_service_proto_rawDesc = "" +
 	"done_bytes\x18\x02 \x01(\x04R\tdoneBytes\x12\x1f\n" +
 	"\vtotal_bytes\x18\x03 \x01(\x04R\n" +
 	"totalBytes\x12\x12\n" +
-	"\x04data\x18\x04 \x01(\fR\x04data2\xd2\x13\n" +
+	"\x04data\x18\x04 \x01(\fR\x04data\"i\n" +
+	"\aNewDisk\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
+	"\n" +
+	"size_bytes\x18\x02 \x01(\x04R\tsizeBytes\x12+\n" +
+	"\astorage\x18\x03 \x01(\v2\x11.argon.v1.StorageR\astorage\"n\n" +
+	"\x1bCreateMachineFromUrlRequest\x128\n" +
+	"\amachine\x18\x01 \x01(\v2\x1e.argon.v1.CreateMachineRequestR\amachine\x12\x15\n" +
+	"\x03url\x18\x02 \x01(\tB\x03\x80\x01\x01R\x03url\"\xdf\x01\n" +
+	"\x1cCreateMachineFromUrlResponse\x12\x14\n" +
+	"\x05phase\x18\x01 \x01(\tR\x05phase\x12\x1d\n" +
+	"\n" +
+	"done_bytes\x18\x02 \x01(\x04R\tdoneBytes\x12\x1f\n" +
+	"\vtotal_bytes\x18\x03 \x01(\x04R\n" +
+	"totalBytes\x12\x14\n" +
+	"\x05image\x18\x04 \x01(\tR\x05image\x12\x1a\n" +
+	"\bimported\x18\x05 \x01(\bR\bimported\x127\n" +
+	"\x06result\x18\x06 \x01(\v2\x1f.argon.v1.CreateMachineResponseR\x06result\"\x90\x01\n" +
+	"\x1fConvertMachineDefinitionRequest\x122\n" +
+	"\x06format\x18\x01 \x01(\x0e2\x1a.argon.v1.DefinitionFormatR\x06format\x12#\n" +
+	"\n" +
+	"definition\x18\x02 \x01(\fB\x03\x80\x01\x01R\n" +
+	"definition\x12\x14\n" +
+	"\x05disks\x18\x03 \x03(\tR\x05disks\"\x83\x02\n" +
+	" ConvertMachineDefinitionResponse\x12)\n" +
+	"\x04spec\x18\x01 \x01(\v2\x15.argon.v1.MachineSpecR\x04spec\x12\x14\n" +
+	"\x05notes\x18\x02 \x03(\tR\x05notes\x12E\n" +
+	"\x05disks\x18\x03 \x03(\v2/.argon.v1.ConvertMachineDefinitionResponse.DiskR\x05disks\x1aW\n" +
+	"\x04Disk\x12\x16\n" +
+	"\x06source\x18\x01 \x01(\tR\x06source\x12\x10\n" +
+	"\x03raw\x18\x02 \x01(\bR\x03raw\x12%\n" +
+	"\x0ebacking_source\x18\x03 \x01(\tR\rbackingSource*\x90\x01\n" +
+	"\x10DefinitionFormat\x12!\n" +
+	"\x1dDEFINITION_FORMAT_UNSPECIFIED\x10\x00\x12\x1d\n" +
+	"\x19DEFINITION_FORMAT_PROXMOX\x10\x01\x12\x1d\n" +
+	"\x19DEFINITION_FORMAT_LIBVIRT\x10\x02\x12\x1b\n" +
+	"\x17DEFINITION_FORMAT_INCUS\x10\x032\xd5\x15\n" +
 	"\x0eMachineService\x12c\n" +
 	"\rCreateMachine\x12\x1e.argon.v1.CreateMachineRequest\x1a\x1f.argon.v1.CreateMachineResponse\"\x11\x8a\xb5\x18\r\n" +
 	"\amachine\x10\x06\x18\x01\x12b\n" +
@@ -3483,7 +3982,11 @@ const file_argon_v1_machine_service_proto_rawDesc = "" +
 	"\rImportMachine\x12\x1e.argon.v1.ImportMachineRequest\x1a\x1f.argon.v1.ImportMachineResponse\"\x11\x8a\xb5\x18\r\n" +
 	"\amachine\x10\x06\x18\x01(\x010\x01\x12e\n" +
 	"\rExportMachine\x12\x1e.argon.v1.ExportMachineRequest\x1a\x1f.argon.v1.ExportMachineResponse\"\x11\x8a\xb5\x18\r\n" +
-	"\amachine\x10\x03\x18\x010\x01B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
+	"\amachine\x10\x03\x18\x010\x01\x12z\n" +
+	"\x14CreateMachineFromUrl\x12%.argon.v1.CreateMachineFromUrlRequest\x1a&.argon.v1.CreateMachineFromUrlResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\amachine\x10\x06\x18\x010\x01\x12\x84\x01\n" +
+	"\x18ConvertMachineDefinition\x12).argon.v1.ConvertMachineDefinitionRequest\x1a*.argon.v1.ConvertMachineDefinitionResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\amachine\x10\x01\x18\x01B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
 var (
 	file_argon_v1_machine_service_proto_rawDescOnce sync.Once
@@ -3497,167 +4000,186 @@ func file_argon_v1_machine_service_proto_rawDescGZIP() []byte {
 	return file_argon_v1_machine_service_proto_rawDescData
 }
 
-var file_argon_v1_machine_service_proto_msgTypes = make([]protoimpl.MessageInfo, 55)
+var file_argon_v1_machine_service_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
+var file_argon_v1_machine_service_proto_msgTypes = make([]protoimpl.MessageInfo, 61)
 var file_argon_v1_machine_service_proto_goTypes = []any{
-	(*MachineView)(nil),               // 0: argon.v1.MachineView
-	(*CreateMachineRequest)(nil),      // 1: argon.v1.CreateMachineRequest
-	(*CreateMachineResponse)(nil),     // 2: argon.v1.CreateMachineResponse
-	(*ListMachinesRequest)(nil),       // 3: argon.v1.ListMachinesRequest
-	(*ListMachinesResponse)(nil),      // 4: argon.v1.ListMachinesResponse
-	(*GetMachineRequest)(nil),         // 5: argon.v1.GetMachineRequest
-	(*GetMachineResponse)(nil),        // 6: argon.v1.GetMachineResponse
-	(*WatchMachineRequest)(nil),       // 7: argon.v1.WatchMachineRequest
-	(*WatchMachineResponse)(nil),      // 8: argon.v1.WatchMachineResponse
-	(*StartMachineRequest)(nil),       // 9: argon.v1.StartMachineRequest
-	(*StartMachineResponse)(nil),      // 10: argon.v1.StartMachineResponse
-	(*StopMachineRequest)(nil),        // 11: argon.v1.StopMachineRequest
-	(*StopMachineResponse)(nil),       // 12: argon.v1.StopMachineResponse
-	(*RemoveMachineRequest)(nil),      // 13: argon.v1.RemoveMachineRequest
-	(*RemoveMachineResponse)(nil),     // 14: argon.v1.RemoveMachineResponse
-	(*ResetMachineRequest)(nil),       // 15: argon.v1.ResetMachineRequest
-	(*ResetMachineResponse)(nil),      // 16: argon.v1.ResetMachineResponse
-	(*RestartMachineRequest)(nil),     // 17: argon.v1.RestartMachineRequest
-	(*RestartMachineResponse)(nil),    // 18: argon.v1.RestartMachineResponse
-	(*CopyMachineRequest)(nil),        // 19: argon.v1.CopyMachineRequest
-	(*CopyMachineResponse)(nil),       // 20: argon.v1.CopyMachineResponse
-	(*SetMachineRequest)(nil),         // 21: argon.v1.SetMachineRequest
-	(*SetMachineResponse)(nil),        // 22: argon.v1.SetMachineResponse
-	(*CheckpointMachineRequest)(nil),  // 23: argon.v1.CheckpointMachineRequest
-	(*CheckpointMachineResponse)(nil), // 24: argon.v1.CheckpointMachineResponse
-	(*SuspendMachineRequest)(nil),     // 25: argon.v1.SuspendMachineRequest
-	(*SuspendMachineResponse)(nil),    // 26: argon.v1.SuspendMachineResponse
-	(*ResumeMachineRequest)(nil),      // 27: argon.v1.ResumeMachineRequest
-	(*ResumeMachineResponse)(nil),     // 28: argon.v1.ResumeMachineResponse
-	(*CloneMachineRequest)(nil),       // 29: argon.v1.CloneMachineRequest
-	(*CloneMachineResponse)(nil),      // 30: argon.v1.CloneMachineResponse
-	(*MigrateMachineRequest)(nil),     // 31: argon.v1.MigrateMachineRequest
-	(*MigrateMachineResponse)(nil),    // 32: argon.v1.MigrateMachineResponse
-	(*CancelMigrationRequest)(nil),    // 33: argon.v1.CancelMigrationRequest
-	(*CancelMigrationResponse)(nil),   // 34: argon.v1.CancelMigrationResponse
-	(*SetCloudInitRequest)(nil),       // 35: argon.v1.SetCloudInitRequest
-	(*SetCloudInitResponse)(nil),      // 36: argon.v1.SetCloudInitResponse
-	(*ReadConsoleLogRequest)(nil),     // 37: argon.v1.ReadConsoleLogRequest
-	(*ReadConsoleLogResponse)(nil),    // 38: argon.v1.ReadConsoleLogResponse
-	(*ConsoleRequest)(nil),            // 39: argon.v1.ConsoleRequest
-	(*ConsoleResponse)(nil),           // 40: argon.v1.ConsoleResponse
-	(*DisplayRequest)(nil),            // 41: argon.v1.DisplayRequest
-	(*DisplayResponse)(nil),           // 42: argon.v1.DisplayResponse
-	(*ScreenshotRequest)(nil),         // 43: argon.v1.ScreenshotRequest
-	(*ScreenshotResponse)(nil),        // 44: argon.v1.ScreenshotResponse
-	(*QuiesceMachineRequest)(nil),     // 45: argon.v1.QuiesceMachineRequest
-	(*QuiesceMachineResponse)(nil),    // 46: argon.v1.QuiesceMachineResponse
-	(*ImportMachineRequest)(nil),      // 47: argon.v1.ImportMachineRequest
-	(*ImportMachineResponse)(nil),     // 48: argon.v1.ImportMachineResponse
-	(*ExportMachineRequest)(nil),      // 49: argon.v1.ExportMachineRequest
-	(*ExportMachineResponse)(nil),     // 50: argon.v1.ExportMachineResponse
-	nil,                               // 51: argon.v1.CreateMachineRequest.LabelsEntry
-	nil,                               // 52: argon.v1.ListMachinesRequest.LabelsEntry
-	nil,                               // 53: argon.v1.SetMachineRequest.LabelsEntry
-	(*ImportMachineRequest_File)(nil), // 54: argon.v1.ImportMachineRequest.File
-	(*Machine)(nil),                   // 55: argon.v1.Machine
-	(*MachineSpec)(nil),               // 56: argon.v1.MachineSpec
-	(*AppVolume)(nil),                 // 57: argon.v1.AppVolume
-	(*Storage)(nil),                   // 58: argon.v1.Storage
-	(MachineState)(0),                 // 59: argon.v1.MachineState
-	(BootFrom)(0),                     // 60: argon.v1.BootFrom
-	(*fieldmaskpb.FieldMask)(nil),     // 61: google.protobuf.FieldMask
-	(*PublishedPort)(nil),             // 62: argon.v1.PublishedPort
-	(*NetworkInterface)(nil),          // 63: argon.v1.NetworkInterface
-	(*CheckpointView)(nil),            // 64: argon.v1.CheckpointView
-	(*durationpb.Duration)(nil),       // 65: google.protobuf.Duration
-	(*CloudInit)(nil),                 // 66: argon.v1.CloudInit
+	(DefinitionFormat)(0),                         // 0: argon.v1.DefinitionFormat
+	(*MachineView)(nil),                           // 1: argon.v1.MachineView
+	(*CreateMachineRequest)(nil),                  // 2: argon.v1.CreateMachineRequest
+	(*CreateMachineResponse)(nil),                 // 3: argon.v1.CreateMachineResponse
+	(*ListMachinesRequest)(nil),                   // 4: argon.v1.ListMachinesRequest
+	(*ListMachinesResponse)(nil),                  // 5: argon.v1.ListMachinesResponse
+	(*GetMachineRequest)(nil),                     // 6: argon.v1.GetMachineRequest
+	(*GetMachineResponse)(nil),                    // 7: argon.v1.GetMachineResponse
+	(*WatchMachineRequest)(nil),                   // 8: argon.v1.WatchMachineRequest
+	(*WatchMachineResponse)(nil),                  // 9: argon.v1.WatchMachineResponse
+	(*StartMachineRequest)(nil),                   // 10: argon.v1.StartMachineRequest
+	(*StartMachineResponse)(nil),                  // 11: argon.v1.StartMachineResponse
+	(*StopMachineRequest)(nil),                    // 12: argon.v1.StopMachineRequest
+	(*StopMachineResponse)(nil),                   // 13: argon.v1.StopMachineResponse
+	(*RemoveMachineRequest)(nil),                  // 14: argon.v1.RemoveMachineRequest
+	(*RemoveMachineResponse)(nil),                 // 15: argon.v1.RemoveMachineResponse
+	(*ResetMachineRequest)(nil),                   // 16: argon.v1.ResetMachineRequest
+	(*ResetMachineResponse)(nil),                  // 17: argon.v1.ResetMachineResponse
+	(*RestartMachineRequest)(nil),                 // 18: argon.v1.RestartMachineRequest
+	(*RestartMachineResponse)(nil),                // 19: argon.v1.RestartMachineResponse
+	(*CopyMachineRequest)(nil),                    // 20: argon.v1.CopyMachineRequest
+	(*CopyMachineResponse)(nil),                   // 21: argon.v1.CopyMachineResponse
+	(*SetMachineRequest)(nil),                     // 22: argon.v1.SetMachineRequest
+	(*SetMachineResponse)(nil),                    // 23: argon.v1.SetMachineResponse
+	(*CheckpointMachineRequest)(nil),              // 24: argon.v1.CheckpointMachineRequest
+	(*CheckpointMachineResponse)(nil),             // 25: argon.v1.CheckpointMachineResponse
+	(*SuspendMachineRequest)(nil),                 // 26: argon.v1.SuspendMachineRequest
+	(*SuspendMachineResponse)(nil),                // 27: argon.v1.SuspendMachineResponse
+	(*ResumeMachineRequest)(nil),                  // 28: argon.v1.ResumeMachineRequest
+	(*ResumeMachineResponse)(nil),                 // 29: argon.v1.ResumeMachineResponse
+	(*CloneMachineRequest)(nil),                   // 30: argon.v1.CloneMachineRequest
+	(*CloneMachineResponse)(nil),                  // 31: argon.v1.CloneMachineResponse
+	(*MigrateMachineRequest)(nil),                 // 32: argon.v1.MigrateMachineRequest
+	(*MigrateMachineResponse)(nil),                // 33: argon.v1.MigrateMachineResponse
+	(*CancelMigrationRequest)(nil),                // 34: argon.v1.CancelMigrationRequest
+	(*CancelMigrationResponse)(nil),               // 35: argon.v1.CancelMigrationResponse
+	(*SetCloudInitRequest)(nil),                   // 36: argon.v1.SetCloudInitRequest
+	(*SetCloudInitResponse)(nil),                  // 37: argon.v1.SetCloudInitResponse
+	(*ReadConsoleLogRequest)(nil),                 // 38: argon.v1.ReadConsoleLogRequest
+	(*ReadConsoleLogResponse)(nil),                // 39: argon.v1.ReadConsoleLogResponse
+	(*ConsoleRequest)(nil),                        // 40: argon.v1.ConsoleRequest
+	(*ConsoleResponse)(nil),                       // 41: argon.v1.ConsoleResponse
+	(*DisplayRequest)(nil),                        // 42: argon.v1.DisplayRequest
+	(*DisplayResponse)(nil),                       // 43: argon.v1.DisplayResponse
+	(*ScreenshotRequest)(nil),                     // 44: argon.v1.ScreenshotRequest
+	(*ScreenshotResponse)(nil),                    // 45: argon.v1.ScreenshotResponse
+	(*QuiesceMachineRequest)(nil),                 // 46: argon.v1.QuiesceMachineRequest
+	(*QuiesceMachineResponse)(nil),                // 47: argon.v1.QuiesceMachineResponse
+	(*ImportMachineRequest)(nil),                  // 48: argon.v1.ImportMachineRequest
+	(*ImportMachineResponse)(nil),                 // 49: argon.v1.ImportMachineResponse
+	(*ExportMachineRequest)(nil),                  // 50: argon.v1.ExportMachineRequest
+	(*ExportMachineResponse)(nil),                 // 51: argon.v1.ExportMachineResponse
+	(*NewDisk)(nil),                               // 52: argon.v1.NewDisk
+	(*CreateMachineFromUrlRequest)(nil),           // 53: argon.v1.CreateMachineFromUrlRequest
+	(*CreateMachineFromUrlResponse)(nil),          // 54: argon.v1.CreateMachineFromUrlResponse
+	(*ConvertMachineDefinitionRequest)(nil),       // 55: argon.v1.ConvertMachineDefinitionRequest
+	(*ConvertMachineDefinitionResponse)(nil),      // 56: argon.v1.ConvertMachineDefinitionResponse
+	nil,                                           // 57: argon.v1.CreateMachineRequest.LabelsEntry
+	nil,                                           // 58: argon.v1.ListMachinesRequest.LabelsEntry
+	nil,                                           // 59: argon.v1.SetMachineRequest.LabelsEntry
+	(*ImportMachineRequest_File)(nil),             // 60: argon.v1.ImportMachineRequest.File
+	(*ConvertMachineDefinitionResponse_Disk)(nil), // 61: argon.v1.ConvertMachineDefinitionResponse.Disk
+	(*Machine)(nil),                               // 62: argon.v1.Machine
+	(*MachineSpec)(nil),                           // 63: argon.v1.MachineSpec
+	(*AppVolume)(nil),                             // 64: argon.v1.AppVolume
+	(*Storage)(nil),                               // 65: argon.v1.Storage
+	(MachineState)(0),                             // 66: argon.v1.MachineState
+	(BootFrom)(0),                                 // 67: argon.v1.BootFrom
+	(*fieldmaskpb.FieldMask)(nil),                 // 68: google.protobuf.FieldMask
+	(*PublishedPort)(nil),                         // 69: argon.v1.PublishedPort
+	(*NetworkInterface)(nil),                      // 70: argon.v1.NetworkInterface
+	(*CheckpointView)(nil),                        // 71: argon.v1.CheckpointView
+	(*durationpb.Duration)(nil),                   // 72: google.protobuf.Duration
+	(*CloudInit)(nil),                             // 73: argon.v1.CloudInit
 }
 var file_argon_v1_machine_service_proto_depIdxs = []int32{
-	55, // 0: argon.v1.MachineView.machine:type_name -> argon.v1.Machine
-	56, // 1: argon.v1.CreateMachineRequest.spec:type_name -> argon.v1.MachineSpec
-	51, // 2: argon.v1.CreateMachineRequest.labels:type_name -> argon.v1.CreateMachineRequest.LabelsEntry
-	57, // 3: argon.v1.CreateMachineRequest.volumes:type_name -> argon.v1.AppVolume
-	58, // 4: argon.v1.CreateMachineRequest.storage:type_name -> argon.v1.Storage
-	0,  // 5: argon.v1.CreateMachineResponse.machine:type_name -> argon.v1.MachineView
-	59, // 6: argon.v1.ListMachinesRequest.states:type_name -> argon.v1.MachineState
-	52, // 7: argon.v1.ListMachinesRequest.labels:type_name -> argon.v1.ListMachinesRequest.LabelsEntry
-	0,  // 8: argon.v1.ListMachinesResponse.machines:type_name -> argon.v1.MachineView
-	0,  // 9: argon.v1.GetMachineResponse.machine:type_name -> argon.v1.MachineView
-	0,  // 10: argon.v1.WatchMachineResponse.machine:type_name -> argon.v1.MachineView
-	60, // 11: argon.v1.StartMachineRequest.boot_once:type_name -> argon.v1.BootFrom
-	0,  // 12: argon.v1.StartMachineResponse.machine:type_name -> argon.v1.MachineView
-	0,  // 13: argon.v1.StopMachineResponse.machine:type_name -> argon.v1.MachineView
-	0,  // 14: argon.v1.ResetMachineResponse.machine:type_name -> argon.v1.MachineView
-	0,  // 15: argon.v1.RestartMachineResponse.machine:type_name -> argon.v1.MachineView
-	0,  // 16: argon.v1.CopyMachineResponse.machine:type_name -> argon.v1.MachineView
-	56, // 17: argon.v1.SetMachineRequest.spec:type_name -> argon.v1.MachineSpec
-	61, // 18: argon.v1.SetMachineRequest.update_mask:type_name -> google.protobuf.FieldMask
-	62, // 19: argon.v1.SetMachineRequest.publish:type_name -> argon.v1.PublishedPort
-	53, // 20: argon.v1.SetMachineRequest.labels:type_name -> argon.v1.SetMachineRequest.LabelsEntry
-	63, // 21: argon.v1.SetMachineRequest.join_networks:type_name -> argon.v1.NetworkInterface
-	0,  // 22: argon.v1.SetMachineResponse.machine:type_name -> argon.v1.MachineView
-	64, // 23: argon.v1.CheckpointMachineResponse.checkpoint:type_name -> argon.v1.CheckpointView
-	0,  // 24: argon.v1.SuspendMachineResponse.machine:type_name -> argon.v1.MachineView
-	0,  // 25: argon.v1.ResumeMachineResponse.machine:type_name -> argon.v1.MachineView
-	0,  // 26: argon.v1.CloneMachineResponse.machine:type_name -> argon.v1.MachineView
-	65, // 27: argon.v1.MigrateMachineRequest.timeout:type_name -> google.protobuf.Duration
-	0,  // 28: argon.v1.MigrateMachineResponse.machine:type_name -> argon.v1.MachineView
-	0,  // 29: argon.v1.CancelMigrationResponse.machine:type_name -> argon.v1.MachineView
-	66, // 30: argon.v1.SetCloudInitRequest.cloud_init:type_name -> argon.v1.CloudInit
-	0,  // 31: argon.v1.SetCloudInitResponse.machine:type_name -> argon.v1.MachineView
-	1,  // 32: argon.v1.ImportMachineRequest.machine:type_name -> argon.v1.CreateMachineRequest
-	54, // 33: argon.v1.ImportMachineRequest.file:type_name -> argon.v1.ImportMachineRequest.File
-	0,  // 34: argon.v1.ImportMachineResponse.machine:type_name -> argon.v1.MachineView
-	1,  // 35: argon.v1.MachineService.CreateMachine:input_type -> argon.v1.CreateMachineRequest
-	3,  // 36: argon.v1.MachineService.ListMachines:input_type -> argon.v1.ListMachinesRequest
-	5,  // 37: argon.v1.MachineService.GetMachine:input_type -> argon.v1.GetMachineRequest
-	7,  // 38: argon.v1.MachineService.WatchMachine:input_type -> argon.v1.WatchMachineRequest
-	9,  // 39: argon.v1.MachineService.StartMachine:input_type -> argon.v1.StartMachineRequest
-	11, // 40: argon.v1.MachineService.StopMachine:input_type -> argon.v1.StopMachineRequest
-	13, // 41: argon.v1.MachineService.RemoveMachine:input_type -> argon.v1.RemoveMachineRequest
-	31, // 42: argon.v1.MachineService.MigrateMachine:input_type -> argon.v1.MigrateMachineRequest
-	33, // 43: argon.v1.MachineService.CancelMigration:input_type -> argon.v1.CancelMigrationRequest
-	35, // 44: argon.v1.MachineService.SetCloudInit:input_type -> argon.v1.SetCloudInitRequest
-	21, // 45: argon.v1.MachineService.SetMachine:input_type -> argon.v1.SetMachineRequest
-	15, // 46: argon.v1.MachineService.ResetMachine:input_type -> argon.v1.ResetMachineRequest
-	17, // 47: argon.v1.MachineService.RestartMachine:input_type -> argon.v1.RestartMachineRequest
-	19, // 48: argon.v1.MachineService.CopyMachine:input_type -> argon.v1.CopyMachineRequest
-	23, // 49: argon.v1.MachineService.CheckpointMachine:input_type -> argon.v1.CheckpointMachineRequest
-	25, // 50: argon.v1.MachineService.SuspendMachine:input_type -> argon.v1.SuspendMachineRequest
-	27, // 51: argon.v1.MachineService.ResumeMachine:input_type -> argon.v1.ResumeMachineRequest
-	29, // 52: argon.v1.MachineService.CloneMachine:input_type -> argon.v1.CloneMachineRequest
-	39, // 53: argon.v1.MachineService.Console:input_type -> argon.v1.ConsoleRequest
-	37, // 54: argon.v1.MachineService.ReadConsoleLog:input_type -> argon.v1.ReadConsoleLogRequest
-	41, // 55: argon.v1.MachineService.Display:input_type -> argon.v1.DisplayRequest
-	43, // 56: argon.v1.MachineService.Screenshot:input_type -> argon.v1.ScreenshotRequest
-	45, // 57: argon.v1.MachineService.QuiesceMachine:input_type -> argon.v1.QuiesceMachineRequest
-	47, // 58: argon.v1.MachineService.ImportMachine:input_type -> argon.v1.ImportMachineRequest
-	49, // 59: argon.v1.MachineService.ExportMachine:input_type -> argon.v1.ExportMachineRequest
-	2,  // 60: argon.v1.MachineService.CreateMachine:output_type -> argon.v1.CreateMachineResponse
-	4,  // 61: argon.v1.MachineService.ListMachines:output_type -> argon.v1.ListMachinesResponse
-	6,  // 62: argon.v1.MachineService.GetMachine:output_type -> argon.v1.GetMachineResponse
-	8,  // 63: argon.v1.MachineService.WatchMachine:output_type -> argon.v1.WatchMachineResponse
-	10, // 64: argon.v1.MachineService.StartMachine:output_type -> argon.v1.StartMachineResponse
-	12, // 65: argon.v1.MachineService.StopMachine:output_type -> argon.v1.StopMachineResponse
-	14, // 66: argon.v1.MachineService.RemoveMachine:output_type -> argon.v1.RemoveMachineResponse
-	32, // 67: argon.v1.MachineService.MigrateMachine:output_type -> argon.v1.MigrateMachineResponse
-	34, // 68: argon.v1.MachineService.CancelMigration:output_type -> argon.v1.CancelMigrationResponse
-	36, // 69: argon.v1.MachineService.SetCloudInit:output_type -> argon.v1.SetCloudInitResponse
-	22, // 70: argon.v1.MachineService.SetMachine:output_type -> argon.v1.SetMachineResponse
-	16, // 71: argon.v1.MachineService.ResetMachine:output_type -> argon.v1.ResetMachineResponse
-	18, // 72: argon.v1.MachineService.RestartMachine:output_type -> argon.v1.RestartMachineResponse
-	20, // 73: argon.v1.MachineService.CopyMachine:output_type -> argon.v1.CopyMachineResponse
-	24, // 74: argon.v1.MachineService.CheckpointMachine:output_type -> argon.v1.CheckpointMachineResponse
-	26, // 75: argon.v1.MachineService.SuspendMachine:output_type -> argon.v1.SuspendMachineResponse
-	28, // 76: argon.v1.MachineService.ResumeMachine:output_type -> argon.v1.ResumeMachineResponse
-	30, // 77: argon.v1.MachineService.CloneMachine:output_type -> argon.v1.CloneMachineResponse
-	40, // 78: argon.v1.MachineService.Console:output_type -> argon.v1.ConsoleResponse
-	38, // 79: argon.v1.MachineService.ReadConsoleLog:output_type -> argon.v1.ReadConsoleLogResponse
-	42, // 80: argon.v1.MachineService.Display:output_type -> argon.v1.DisplayResponse
-	44, // 81: argon.v1.MachineService.Screenshot:output_type -> argon.v1.ScreenshotResponse
-	46, // 82: argon.v1.MachineService.QuiesceMachine:output_type -> argon.v1.QuiesceMachineResponse
-	48, // 83: argon.v1.MachineService.ImportMachine:output_type -> argon.v1.ImportMachineResponse
-	50, // 84: argon.v1.MachineService.ExportMachine:output_type -> argon.v1.ExportMachineResponse
-	60, // [60:85] is the sub-list for method output_type
-	35, // [35:60] is the sub-list for method input_type
-	35, // [35:35] is the sub-list for extension type_name
-	35, // [35:35] is the sub-list for extension extendee
-	0,  // [0:35] is the sub-list for field type_name
+	62, // 0: argon.v1.MachineView.machine:type_name -> argon.v1.Machine
+	63, // 1: argon.v1.CreateMachineRequest.spec:type_name -> argon.v1.MachineSpec
+	57, // 2: argon.v1.CreateMachineRequest.labels:type_name -> argon.v1.CreateMachineRequest.LabelsEntry
+	64, // 3: argon.v1.CreateMachineRequest.volumes:type_name -> argon.v1.AppVolume
+	65, // 4: argon.v1.CreateMachineRequest.storage:type_name -> argon.v1.Storage
+	1,  // 5: argon.v1.CreateMachineResponse.machine:type_name -> argon.v1.MachineView
+	66, // 6: argon.v1.ListMachinesRequest.states:type_name -> argon.v1.MachineState
+	58, // 7: argon.v1.ListMachinesRequest.labels:type_name -> argon.v1.ListMachinesRequest.LabelsEntry
+	1,  // 8: argon.v1.ListMachinesResponse.machines:type_name -> argon.v1.MachineView
+	1,  // 9: argon.v1.GetMachineResponse.machine:type_name -> argon.v1.MachineView
+	1,  // 10: argon.v1.WatchMachineResponse.machine:type_name -> argon.v1.MachineView
+	67, // 11: argon.v1.StartMachineRequest.boot_once:type_name -> argon.v1.BootFrom
+	1,  // 12: argon.v1.StartMachineResponse.machine:type_name -> argon.v1.MachineView
+	1,  // 13: argon.v1.StopMachineResponse.machine:type_name -> argon.v1.MachineView
+	1,  // 14: argon.v1.ResetMachineResponse.machine:type_name -> argon.v1.MachineView
+	1,  // 15: argon.v1.RestartMachineResponse.machine:type_name -> argon.v1.MachineView
+	1,  // 16: argon.v1.CopyMachineResponse.machine:type_name -> argon.v1.MachineView
+	63, // 17: argon.v1.SetMachineRequest.spec:type_name -> argon.v1.MachineSpec
+	68, // 18: argon.v1.SetMachineRequest.update_mask:type_name -> google.protobuf.FieldMask
+	69, // 19: argon.v1.SetMachineRequest.publish:type_name -> argon.v1.PublishedPort
+	59, // 20: argon.v1.SetMachineRequest.labels:type_name -> argon.v1.SetMachineRequest.LabelsEntry
+	70, // 21: argon.v1.SetMachineRequest.join_networks:type_name -> argon.v1.NetworkInterface
+	52, // 22: argon.v1.SetMachineRequest.create_disks:type_name -> argon.v1.NewDisk
+	1,  // 23: argon.v1.SetMachineResponse.machine:type_name -> argon.v1.MachineView
+	71, // 24: argon.v1.CheckpointMachineResponse.checkpoint:type_name -> argon.v1.CheckpointView
+	1,  // 25: argon.v1.SuspendMachineResponse.machine:type_name -> argon.v1.MachineView
+	1,  // 26: argon.v1.ResumeMachineResponse.machine:type_name -> argon.v1.MachineView
+	1,  // 27: argon.v1.CloneMachineResponse.machine:type_name -> argon.v1.MachineView
+	72, // 28: argon.v1.MigrateMachineRequest.timeout:type_name -> google.protobuf.Duration
+	1,  // 29: argon.v1.MigrateMachineResponse.machine:type_name -> argon.v1.MachineView
+	1,  // 30: argon.v1.CancelMigrationResponse.machine:type_name -> argon.v1.MachineView
+	73, // 31: argon.v1.SetCloudInitRequest.cloud_init:type_name -> argon.v1.CloudInit
+	1,  // 32: argon.v1.SetCloudInitResponse.machine:type_name -> argon.v1.MachineView
+	2,  // 33: argon.v1.ImportMachineRequest.machine:type_name -> argon.v1.CreateMachineRequest
+	60, // 34: argon.v1.ImportMachineRequest.file:type_name -> argon.v1.ImportMachineRequest.File
+	1,  // 35: argon.v1.ImportMachineResponse.machine:type_name -> argon.v1.MachineView
+	65, // 36: argon.v1.NewDisk.storage:type_name -> argon.v1.Storage
+	2,  // 37: argon.v1.CreateMachineFromUrlRequest.machine:type_name -> argon.v1.CreateMachineRequest
+	3,  // 38: argon.v1.CreateMachineFromUrlResponse.result:type_name -> argon.v1.CreateMachineResponse
+	0,  // 39: argon.v1.ConvertMachineDefinitionRequest.format:type_name -> argon.v1.DefinitionFormat
+	63, // 40: argon.v1.ConvertMachineDefinitionResponse.spec:type_name -> argon.v1.MachineSpec
+	61, // 41: argon.v1.ConvertMachineDefinitionResponse.disks:type_name -> argon.v1.ConvertMachineDefinitionResponse.Disk
+	2,  // 42: argon.v1.MachineService.CreateMachine:input_type -> argon.v1.CreateMachineRequest
+	4,  // 43: argon.v1.MachineService.ListMachines:input_type -> argon.v1.ListMachinesRequest
+	6,  // 44: argon.v1.MachineService.GetMachine:input_type -> argon.v1.GetMachineRequest
+	8,  // 45: argon.v1.MachineService.WatchMachine:input_type -> argon.v1.WatchMachineRequest
+	10, // 46: argon.v1.MachineService.StartMachine:input_type -> argon.v1.StartMachineRequest
+	12, // 47: argon.v1.MachineService.StopMachine:input_type -> argon.v1.StopMachineRequest
+	14, // 48: argon.v1.MachineService.RemoveMachine:input_type -> argon.v1.RemoveMachineRequest
+	32, // 49: argon.v1.MachineService.MigrateMachine:input_type -> argon.v1.MigrateMachineRequest
+	34, // 50: argon.v1.MachineService.CancelMigration:input_type -> argon.v1.CancelMigrationRequest
+	36, // 51: argon.v1.MachineService.SetCloudInit:input_type -> argon.v1.SetCloudInitRequest
+	22, // 52: argon.v1.MachineService.SetMachine:input_type -> argon.v1.SetMachineRequest
+	16, // 53: argon.v1.MachineService.ResetMachine:input_type -> argon.v1.ResetMachineRequest
+	18, // 54: argon.v1.MachineService.RestartMachine:input_type -> argon.v1.RestartMachineRequest
+	20, // 55: argon.v1.MachineService.CopyMachine:input_type -> argon.v1.CopyMachineRequest
+	24, // 56: argon.v1.MachineService.CheckpointMachine:input_type -> argon.v1.CheckpointMachineRequest
+	26, // 57: argon.v1.MachineService.SuspendMachine:input_type -> argon.v1.SuspendMachineRequest
+	28, // 58: argon.v1.MachineService.ResumeMachine:input_type -> argon.v1.ResumeMachineRequest
+	30, // 59: argon.v1.MachineService.CloneMachine:input_type -> argon.v1.CloneMachineRequest
+	40, // 60: argon.v1.MachineService.Console:input_type -> argon.v1.ConsoleRequest
+	38, // 61: argon.v1.MachineService.ReadConsoleLog:input_type -> argon.v1.ReadConsoleLogRequest
+	42, // 62: argon.v1.MachineService.Display:input_type -> argon.v1.DisplayRequest
+	44, // 63: argon.v1.MachineService.Screenshot:input_type -> argon.v1.ScreenshotRequest
+	46, // 64: argon.v1.MachineService.QuiesceMachine:input_type -> argon.v1.QuiesceMachineRequest
+	48, // 65: argon.v1.MachineService.ImportMachine:input_type -> argon.v1.ImportMachineRequest
+	50, // 66: argon.v1.MachineService.ExportMachine:input_type -> argon.v1.ExportMachineRequest
+	53, // 67: argon.v1.MachineService.CreateMachineFromUrl:input_type -> argon.v1.CreateMachineFromUrlRequest
+	55, // 68: argon.v1.MachineService.ConvertMachineDefinition:input_type -> argon.v1.ConvertMachineDefinitionRequest
+	3,  // 69: argon.v1.MachineService.CreateMachine:output_type -> argon.v1.CreateMachineResponse
+	5,  // 70: argon.v1.MachineService.ListMachines:output_type -> argon.v1.ListMachinesResponse
+	7,  // 71: argon.v1.MachineService.GetMachine:output_type -> argon.v1.GetMachineResponse
+	9,  // 72: argon.v1.MachineService.WatchMachine:output_type -> argon.v1.WatchMachineResponse
+	11, // 73: argon.v1.MachineService.StartMachine:output_type -> argon.v1.StartMachineResponse
+	13, // 74: argon.v1.MachineService.StopMachine:output_type -> argon.v1.StopMachineResponse
+	15, // 75: argon.v1.MachineService.RemoveMachine:output_type -> argon.v1.RemoveMachineResponse
+	33, // 76: argon.v1.MachineService.MigrateMachine:output_type -> argon.v1.MigrateMachineResponse
+	35, // 77: argon.v1.MachineService.CancelMigration:output_type -> argon.v1.CancelMigrationResponse
+	37, // 78: argon.v1.MachineService.SetCloudInit:output_type -> argon.v1.SetCloudInitResponse
+	23, // 79: argon.v1.MachineService.SetMachine:output_type -> argon.v1.SetMachineResponse
+	17, // 80: argon.v1.MachineService.ResetMachine:output_type -> argon.v1.ResetMachineResponse
+	19, // 81: argon.v1.MachineService.RestartMachine:output_type -> argon.v1.RestartMachineResponse
+	21, // 82: argon.v1.MachineService.CopyMachine:output_type -> argon.v1.CopyMachineResponse
+	25, // 83: argon.v1.MachineService.CheckpointMachine:output_type -> argon.v1.CheckpointMachineResponse
+	27, // 84: argon.v1.MachineService.SuspendMachine:output_type -> argon.v1.SuspendMachineResponse
+	29, // 85: argon.v1.MachineService.ResumeMachine:output_type -> argon.v1.ResumeMachineResponse
+	31, // 86: argon.v1.MachineService.CloneMachine:output_type -> argon.v1.CloneMachineResponse
+	41, // 87: argon.v1.MachineService.Console:output_type -> argon.v1.ConsoleResponse
+	39, // 88: argon.v1.MachineService.ReadConsoleLog:output_type -> argon.v1.ReadConsoleLogResponse
+	43, // 89: argon.v1.MachineService.Display:output_type -> argon.v1.DisplayResponse
+	45, // 90: argon.v1.MachineService.Screenshot:output_type -> argon.v1.ScreenshotResponse
+	47, // 91: argon.v1.MachineService.QuiesceMachine:output_type -> argon.v1.QuiesceMachineResponse
+	49, // 92: argon.v1.MachineService.ImportMachine:output_type -> argon.v1.ImportMachineResponse
+	51, // 93: argon.v1.MachineService.ExportMachine:output_type -> argon.v1.ExportMachineResponse
+	54, // 94: argon.v1.MachineService.CreateMachineFromUrl:output_type -> argon.v1.CreateMachineFromUrlResponse
+	56, // 95: argon.v1.MachineService.ConvertMachineDefinition:output_type -> argon.v1.ConvertMachineDefinitionResponse
+	69, // [69:96] is the sub-list for method output_type
+	42, // [42:69] is the sub-list for method input_type
+	42, // [42:42] is the sub-list for extension type_name
+	42, // [42:42] is the sub-list for extension extendee
+	0,  // [0:42] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_machine_service_proto_init() }
@@ -3682,13 +4204,14 @@ func file_argon_v1_machine_service_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_machine_service_proto_rawDesc), len(file_argon_v1_machine_service_proto_rawDesc)),
-			NumEnums:      0,
-			NumMessages:   55,
+			NumEnums:      1,
+			NumMessages:   61,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
 		GoTypes:           file_argon_v1_machine_service_proto_goTypes,
 		DependencyIndexes: file_argon_v1_machine_service_proto_depIdxs,
+		EnumInfos:         file_argon_v1_machine_service_proto_enumTypes,
 		MessageInfos:      file_argon_v1_machine_service_proto_msgTypes,
 	}.Build()
 	File_argon_v1_machine_service_proto = out.File

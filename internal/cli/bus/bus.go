@@ -42,11 +42,7 @@ memory.`
 }
 
 func createCommand(sess *session.Session) *cobra.Command {
-	container := &argonv1.Container{Bus: true}
-	volume := &argonv1.AppVolume{}
-	req := &argonv1.CreateAppRequest{Spec: &argonv1.AppSpec{
-		Singleton: true, Instances: 1, Template: &argonv1.MachineSpec{Container: container}, Volumes: []*argonv1.AppVolume{volume},
-	}}
+	req := &argonv1.CreateBusRequest{}
 	size, memory, limit := cliflag.DiskSize(), cliflag.MemorySize(256<<20), cliflag.DiskSize()
 	var wait cliflag.Wait
 	cmd := &cobra.Command{
@@ -66,16 +62,13 @@ take more at a time.`,
 	wait.Add(cmd)
 	cmd.Flags().Var(&size, "size", "how much it can keep (default 10GiB)")
 	cmd.Flags().Var(&limit, "limit", "the most that one app can store (default: two thirds of --size)")
-	cmd.Flags().Uint32Var(&volume.Replicas, "replicas", 2, "on so many servers, `N`")
+	cmd.Flags().Uint32Var(&req.Replicas, "replicas", 2, "on so many servers, `N`")
 	cmd.Flags().Var(&memory, "memory", "for its process")
-	cmd.Flags().StringVar(&req.Spec.Zone, "zone", "", "run it only on servers of this `ZONE`")
+	cmd.Flags().StringVar(&req.Zone, "zone", "", "run it only on servers of this `ZONE`")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		req.Name = cmp.Or(append(args, bus.Standard)...)
-		volume.SizeBytes, req.Spec.Template.MemoryBytes = size.Bytes, memory.Bytes
-		if limit.Bytes > 0 {
-			container.Arguments = []string{fmt.Sprintf("--limit=%dMiB", limit.Bytes>>20)}
-		}
-		if _, err := session.CallWithProgress(ctx, sess, "making bus "+req.GetName(), c.Apps.CreateApp, req); err != nil {
+		req.SizeBytes, req.MemoryBytes, req.LimitBytes = size.Bytes, memory.Bytes, limit.Bytes
+		if _, err := session.CallWithProgress(ctx, sess, "making bus "+req.GetName(), c.Apps.CreateBus, req); err != nil {
 			return err
 		}
 		v, err := app.Follow(ctx, sess, c, req.GetName(), 0, wait)

@@ -53,7 +53,7 @@ func ImportApp(ctx context.Context, sess *session.Session, c *client.Client, for
 	}
 	defer data.Close()
 	if header.GetUrl() != "" {
-		header.Name = imageNameOf(strings.TrimPrefix(header.GetSource(), image.Registry))
+		header.Name = fetch.ImageName(strings.TrimPrefix(header.GetSource(), image.Registry))
 	}
 	taken := func(i *argonv1.Image) bool { return i.GetMeta().GetName() == header.GetName() }
 	for n, name := 2, header.GetName(); slices.ContainsFunc(list, taken); n++ {

@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"net/url"
 	"strings"
 
 	"github.com/dustin/go-humanize/english"
@@ -79,16 +78,10 @@ memory and processors is the default for machines that are made from it.`,
 // URL has no data here: the server downloads it.
 func Open(sess *session.Session, path string, header *argonv1.ImportImageRequest_Header) (io.ReadCloser, error) {
 	if strings.Contains(path, "://") {
-		redacted := fetch.Redact(path)
-		switch u, err := url.Parse(path); {
-		case err != nil:
-			return nil, fmt.Errorf("%s: invalid URL: percent-encode special characters", redacted)
-		case u.Scheme == "http" && header.GetSha256() == "":
-			return nil, fmt.Errorf("%s: anybody on the way could change what comes over http: give --sha256, or an https URL", redacted)
-		case u.Scheme != "https" && u.Scheme != "http":
-			return nil, fmt.Errorf("%s: only https and http URLs and files can be imported", redacted)
+		if err := fetch.CheckURL(path, header.GetSha256()); err != nil {
+			return nil, err
 		}
-		header.Url, header.Source = path, redacted
+		header.Url, header.Source = path, fetch.Redact(path)
 		return io.NopCloser(strings.NewReader("")), nil
 	}
 	data, err := transfer.OpenSource(sess, path)

@@ -8,6 +8,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/cli/session"
 	"github.com/argon-cluster/argon/internal/cli/transfer"
+	"github.com/argon-cluster/argon/internal/image/fetch"
 )
 
 func TestURLPasswordsAreNotShown(t *testing.T) {
@@ -17,7 +18,7 @@ func TestURLPasswordsAreNotShown(t *testing.T) {
 		_, diskErr := Open(sess, source, disk)
 		_, appErr := OpenApp(sess, source, app)
 		_, volumeErr := transfer.OpenSource(sess, source)
-		shown := fmt.Sprint(diskErr, appErr, volumeErr, disk.GetSource(), app.GetSource(), imageNameOf(source))
+		shown := fmt.Sprint(diskErr, appErr, volumeErr, disk.GetSource(), app.GetSource(), fetch.ImageName(source))
 		if strings.Contains(shown, "secret") {
 			t.Errorf("%s: %s", source, shown)
 		}

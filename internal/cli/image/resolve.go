@@ -1,11 +1,9 @@
 package image
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"io"
-	"path"
 	"strings"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -22,28 +20,8 @@ import (
 // no slash.
 func isImageSource(image string) bool { return strings.Contains(image, "/") }
 
-// imageSuffixes are what names of image files end with, the outer one first.
-var imageSuffixes = []string{".gz", ".xz", ".zst", ".bz2", ".qcow2", ".raw", ".img", ".vmdk", ".vdi", ".vhdx", ".ova"}
-
-// imageNameOf makes a record's name of that of a file.
-func imageNameOf(source string) string {
-	source, _, _ = strings.Cut(fetch.Redact(source), "?")
-	name := strings.ToLower(path.Base(source))
-	for _, suffix := range imageSuffixes {
-		name = strings.TrimSuffix(name, suffix)
-	}
-	name = strings.Map(func(r rune) rune {
-		if r >= 'a' && r <= 'z' || r >= '0' && r <= '9' {
-			return r
-		}
-		return '-'
-	}, name)
-	name = strings.Trim(name[:min(len(name), 63)], "-")
-	return cmp.Or(name, "image")
-}
-
-// Resolve is the name of the image that --image says: a file or a URL is
-// imported first, unless an image came from that URL before.
+// Resolve returns the name of the image that --image refers to. A file is imported first. For a
+// URL, see MachineService.CreateMachineFromUrl.
 func Resolve(ctx context.Context, sess *session.Session, c *client.Client, image string) (string, error) {
 	if !isImageSource(image) {
 		return image, nil
@@ -52,14 +30,10 @@ func Resolve(ctx context.Context, sess *session.Session, c *client.Client, image
 	if err != nil {
 		return "", err
 	}
-	name, isURL := imageNameOf(image), strings.Contains(image, "://")
+	name := fetch.ImageName(image)
 	for _, i := range list {
-		has := i.GetMeta().GetName()
-		if isURL && i.GetSource() == fetch.Redact(image) {
-			return has, nil
-		}
-		if has == name {
-			return "", fmt.Errorf("machine create: there is an image %s, which came from %s: use it with --image %s, or import this one under another name with `argon image import`", name, i.GetSource(), name)
+		if i.GetMeta().GetName() == name {
+			return "", fmt.Errorf("machine create: there is an image %s, which came from %s: %s", name, i.GetSource(), ConflictHint(name))
 		}
 	}
 	header := &argonv1.ImportImageRequest_Header{Name: name}
@@ -81,4 +55,9 @@ func importNamed(ctx context.Context, sess *session.Session, c *client.Client, h
 	}
 	fmt.Fprintf(sess.Err, "image %s imported\n", imported.GetMeta().GetName())
 	return imported.GetMeta().GetName(), nil
+}
+
+// ConflictHint returns advice for an --image source whose derived name is taken.
+func ConflictHint(name string) string {
+	return fmt.Sprintf("use it with --image %s, or import this one under another name with `argon image import`", name)
 }

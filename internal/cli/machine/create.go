@@ -1,8 +1,13 @@
 package machine
 
 import (
+	"cmp"
 	"context"
+	"errors"
+	"fmt"
+	"strings"
 
+	"connectrpc.com/connect"
 	"github.com/spf13/cobra"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -14,6 +19,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/network"
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/session"
+	"github.com/argon-cluster/argon/internal/cli/transfer"
 	"github.com/argon-cluster/argon/internal/cli/workload"
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 )
@@ -57,11 +63,7 @@ address, and they reach it by its published ports, at any server's address. With
 		return err
 	}
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
-		var err error
-		if req.Image, err = image.Resolve(ctx, sess, c, req.GetImage()); err != nil {
-			return err
-		}
-		res, err := session.CallWithProgress(ctx, sess, "making machine "+req.GetName(), c.Machines.CreateMachine, req)
+		res, err := create(ctx, sess, c, req)
 		if err != nil {
 			return err
 		}
@@ -149,4 +151,56 @@ func (c *createFlags) request(cmd *cobra.Command, name string) (*argonv1.CreateM
 		return nil, command.Usagef(cmd, "a machine needs at least one of --cpus and some --memory")
 	}
 	return req, cliflag.CheckReplicas(cmd, req.GetReplicas())
+}
+
+// create creates a machine whose image may be a name, a file or a URL.
+func create(ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.CreateMachineRequest) (_ *argonv1.CreateMachineResponse, err error) {
+	if url := req.GetImage(); strings.Contains(url, "://") {
+		req.Image = ""
+		return createFromURL(ctx, sess, c, req, url)
+	}
+	if req.Image, err = image.Resolve(ctx, sess, c, req.GetImage()); err != nil {
+		return nil, err
+	}
+	return session.CallWithProgress(ctx, sess, "making machine "+req.GetName(), c.Machines.CreateMachine, req)
+}
+
+func createFromURL(ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.CreateMachineRequest, url string) (*argonv1.CreateMachineResponse, error) {
+	stream, err := c.Machines.CreateMachineFromUrl(ctx, connect.NewRequest(&argonv1.CreateMachineFromUrlRequest{Machine: req, Url: url}))
+	if err != nil {
+		return nil, err
+	}
+	defer stream.Close()
+	bar := &transfer.PhaseBar{Sess: sess}
+	for stream.Receive() && stream.Msg().GetImage() == "" {
+		bar.Show(stream.Msg().GetPhase(), stream.Msg().GetDoneBytes(), stream.Msg().GetTotalBytes())
+	}
+	bar.Finish()
+	if err := stream.Err(); err != nil {
+		return nil, explainImageError(err)
+	}
+	if stream.Msg().GetImported() {
+		fmt.Fprintf(sess.Err, "image %s imported\n", stream.Msg().GetImage())
+	}
+	defer sess.StartProgress("making machine " + req.GetName()).Stop()
+	var res *argonv1.CreateMachineResponse
+	for stream.Receive() {
+		res = stream.Msg().GetResult()
+	}
+	if res == nil {
+		return nil, cmp.Or(stream.Err(), errors.New("machine create: the server sent no result"))
+	}
+	return res, nil
+}
+
+// explainImageError adds the command and a hint to an error about an image's URL or name.
+func explainImageError(err error) error {
+	detail := client.DetailOf(err)
+	switch reason := detail.GetReason(); {
+	case detail.GetKind() == "image" && reason == argonv1.ErrorReason_ERROR_REASON_EXISTS:
+		return fmt.Errorf("machine create: %s: %s", command.DescribeError(err), image.ConflictHint(detail.GetName()))
+	case detail.GetKind() == "image" && reason == argonv1.ErrorReason_ERROR_REASON_INVALID:
+		return fmt.Errorf("machine create: %s", command.DescribeError(err))
+	}
+	return err
 }

@@ -85,18 +85,15 @@ func diskAddCommand(sess *session.Session) *cobra.Command {
 	cmd.Flags().Var(&size, "size", "make the volume first, empty and this large")
 	var storage *argonv1.Storage
 	cliflag.AddStorage(cmd, &storage)
-	changesMachine(sess, cmd, func(ctx context.Context, c *client.Client, req *argonv1.SetMachineRequest, volume string) error {
+	changesMachine(sess, cmd, func(_ context.Context, _ *client.Client, req *argonv1.SetMachineRequest, volume string) error {
 		if storage != nil && size.Bytes == 0 {
 			return errors.New("--class and --only-on go with --size: for a volume that is there, see `argon volume set`")
 		}
-		req.Attach = []string{volume}
-		if _, err := client.Call(ctx, c.Machines.GetMachine, &argonv1.GetMachineRequest{Name: req.GetName()}); err != nil || size.Bytes == 0 {
-			return err
+		if size.Bytes == 0 {
+			req.Attach = []string{volume}
+		} else {
+			req.CreateDisks = []*argonv1.NewDisk{{Name: volume, SizeBytes: size.Bytes, Storage: storage}}
 		}
-		if _, err := session.CallWithProgress(ctx, sess, "making volume "+volume, c.Volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: volume, SizeBytes: size.Bytes, Storage: storage}); err != nil {
-			return err
-		}
-		fmt.Fprintf(sess.Err, "volume %s was made\n", volume)
 		return nil
 	})
 	return cmd

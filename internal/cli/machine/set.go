@@ -86,6 +86,9 @@ func setMachine(ctx context.Context, sess *session.Session, c *client.Client, re
 	if err != nil {
 		return err
 	}
+	for _, disk := range req.GetCreateDisks() {
+		fmt.Fprintf(sess.Err, "volume %s was made\n", disk.GetName())
+	}
 	for _, what := range res.GetPendingRestart() {
 		fmt.Fprintf(sess.Err, "machine %s: %s from its next start on\n", req.GetName(), what)
 	}

@@ -62,6 +62,8 @@ const (
 	// AppServiceSignAppCertificateProcedure is the fully-qualified name of the AppService's
 	// SignAppCertificate RPC.
 	AppServiceSignAppCertificateProcedure = "/argon.v1.AppService/SignAppCertificate"
+	// AppServiceCreateBusProcedure is the fully-qualified name of the AppService's CreateBus RPC.
+	AppServiceCreateBusProcedure = "/argon.v1.AppService/CreateBus"
 )
 
 // AppServiceClient is a client for the argon.v1.AppService service.
@@ -92,6 +94,9 @@ type AppServiceClient interface {
 	// Certifies a public key for a copy of a program. Confined servers, which do not have the
 	// programs' CA, call it on a voter. The names in the certificate come from the catalog.
 	SignAppCertificate(context.Context, *connect.Request[v1.SignAppCertificateRequest]) (*connect.Response[v1.SignAppCertificateResponse], error)
+	// Creates a bus, which is a singleton app with one replicated volume. Use the other methods of
+	// this service to read, change and remove it.
+	CreateBus(context.Context, *connect.Request[v1.CreateBusRequest]) (*connect.Response[v1.CreateBusResponse], error)
 }
 
 // NewAppServiceClient constructs a client for the argon.v1.AppService service. By default, it uses
@@ -183,6 +188,12 @@ func NewAppServiceClient(httpClient connect.HTTPClient, baseURL string, opts ...
 			connect.WithSchema(appServiceMethods.ByName("SignAppCertificate")),
 			connect.WithClientOptions(opts...),
 		),
+		createBus: connect.NewClient[v1.CreateBusRequest, v1.CreateBusResponse](
+			httpClient,
+			baseURL+AppServiceCreateBusProcedure,
+			connect.WithSchema(appServiceMethods.ByName("CreateBus")),
+			connect.WithClientOptions(opts...),
+		),
 	}
 }
 
@@ -201,6 +212,7 @@ type appServiceClient struct {
 	readAppLog         *connect.Client[v1.ReadAppLogRequest, v1.ReadAppLogResponse]
 	execInApp          *connect.Client[v1.ExecInAppRequest, v1.ExecInAppResponse]
 	signAppCertificate *connect.Client[v1.SignAppCertificateRequest, v1.SignAppCertificateResponse]
+	createBus          *connect.Client[v1.CreateBusRequest, v1.CreateBusResponse]
 }
 
 // CreateApp calls argon.v1.AppService.CreateApp.
@@ -268,6 +280,11 @@ func (c *appServiceClient) SignAppCertificate(ctx context.Context, req *connect.
 	return c.signAppCertificate.CallUnary(ctx, req)
 }
 
+// CreateBus calls argon.v1.AppService.CreateBus.
+func (c *appServiceClient) CreateBus(ctx context.Context, req *connect.Request[v1.CreateBusRequest]) (*connect.Response[v1.CreateBusResponse], error) {
+	return c.createBus.CallUnary(ctx, req)
+}
+
 // AppServiceHandler is an implementation of the argon.v1.AppService service.
 type AppServiceHandler interface {
 	// Answers once the program is recorded: from then on the cluster keeps its copies
@@ -296,6 +313,9 @@ type AppServiceHandler interface {
 	// Certifies a public key for a copy of a program. Confined servers, which do not have the
 	// programs' CA, call it on a voter. The names in the certificate come from the catalog.
 	SignAppCertificate(context.Context, *connect.Request[v1.SignAppCertificateRequest]) (*connect.Response[v1.SignAppCertificateResponse], error)
+	// Creates a bus, which is a singleton app with one replicated volume. Use the other methods of
+	// this service to read, change and remove it.
+	CreateBus(context.Context, *connect.Request[v1.CreateBusRequest]) (*connect.Response[v1.CreateBusResponse], error)
 }
 
 // NewAppServiceHandler builds an HTTP handler from the service implementation. It returns the path
@@ -383,6 +403,12 @@ func NewAppServiceHandler(svc AppServiceHandler, opts ...connect.HandlerOption) 
 		connect.WithSchema(appServiceMethods.ByName("SignAppCertificate")),
 		connect.WithHandlerOptions(opts...),
 	)
+	appServiceCreateBusHandler := connect.NewUnaryHandler(
+		AppServiceCreateBusProcedure,
+		svc.CreateBus,
+		connect.WithSchema(appServiceMethods.ByName("CreateBus")),
+		connect.WithHandlerOptions(opts...),
+	)
 	return "/argon.v1.AppService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case AppServiceCreateAppProcedure:
@@ -411,6 +437,8 @@ func NewAppServiceHandler(svc AppServiceHandler, opts ...connect.HandlerOption) 
 			appServiceExecInAppHandler.ServeHTTP(w, r)
 		case AppServiceSignAppCertificateProcedure:
 			appServiceSignAppCertificateHandler.ServeHTTP(w, r)
+		case AppServiceCreateBusProcedure:
+			appServiceCreateBusHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -470,4 +498,8 @@ func (UnimplementedAppServiceHandler) ExecInApp(context.Context, *connect.BidiSt
 
 func (UnimplementedAppServiceHandler) SignAppCertificate(context.Context, *connect.Request[v1.SignAppCertificateRequest]) (*connect.Response[v1.SignAppCertificateResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AppService.SignAppCertificate is not implemented"))
+}
+
+func (UnimplementedAppServiceHandler) CreateBus(context.Context, *connect.Request[v1.CreateBusRequest]) (*connect.Response[v1.CreateBusResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AppService.CreateBus is not implemented"))
 }

@@ -79,6 +79,14 @@ const (
 	// ClusterServiceBackupClusterProcedure is the fully-qualified name of the ClusterService's
 	// BackupCluster RPC.
 	ClusterServiceBackupClusterProcedure = "/argon.v1.ClusterService/BackupCluster"
+	// ClusterServiceCheckUpgradeProcedure is the fully-qualified name of the ClusterService's
+	// CheckUpgrade RPC.
+	ClusterServiceCheckUpgradeProcedure = "/argon.v1.ClusterService/CheckUpgrade"
+	// ClusterServiceSimulateProcedure is the fully-qualified name of the ClusterService's Simulate RPC.
+	ClusterServiceSimulateProcedure = "/argon.v1.ClusterService/Simulate"
+	// ClusterServiceGetSupportBundleProcedure is the fully-qualified name of the ClusterService's
+	// GetSupportBundle RPC.
+	ClusterServiceGetSupportBundleProcedure = "/argon.v1.ClusterService/GetSupportBundle"
 )
 
 // ClusterServiceClient is a client for the argon.v1.ClusterService service.
@@ -115,6 +123,15 @@ type ClusterServiceClient interface {
 	RunBalance(context.Context, *connect.Request[v1.RunBalanceRequest]) (*connect.Response[v1.RunBalanceResponse], error)
 	// A copy of the catalog, with the cluster's keys; see docs/how-to/disaster-recovery.md.
 	BackupCluster(context.Context, *connect.Request[v1.BackupClusterRequest]) (*connect.ServerStreamForClient[v1.BackupClusterResponse], error)
+	// Reports whether the next server can be upgraded now, and in which order to upgrade servers.
+	// Like Status, it also answers without a quorum.
+	CheckUpgrade(context.Context, *connect.Request[v1.CheckUpgradeRequest]) (*connect.Response[v1.CheckUpgradeResponse], error)
+	// Predicts the effect of losing or adding servers. It changes nothing. A server runs one
+	// simulation at a time, and aborts a simulation after one minute.
+	Simulate(context.Context, *connect.Request[v1.SimulateRequest]) (*connect.Response[v1.SimulateResponse], error)
+	// Streams a support bundle: a gzip-compressed tar archive with the cluster status, the redacted
+	// records, and the diagnostics of every server that responds. It also works without a quorum.
+	GetSupportBundle(context.Context, *connect.Request[v1.GetSupportBundleRequest]) (*connect.ServerStreamForClient[v1.GetSupportBundleResponse], error)
 }
 
 // NewClusterServiceClient constructs a client for the argon.v1.ClusterService service. By default,
@@ -224,6 +241,24 @@ func NewClusterServiceClient(httpClient connect.HTTPClient, baseURL string, opts
 			connect.WithSchema(clusterServiceMethods.ByName("BackupCluster")),
 			connect.WithClientOptions(opts...),
 		),
+		checkUpgrade: connect.NewClient[v1.CheckUpgradeRequest, v1.CheckUpgradeResponse](
+			httpClient,
+			baseURL+ClusterServiceCheckUpgradeProcedure,
+			connect.WithSchema(clusterServiceMethods.ByName("CheckUpgrade")),
+			connect.WithClientOptions(opts...),
+		),
+		simulate: connect.NewClient[v1.SimulateRequest, v1.SimulateResponse](
+			httpClient,
+			baseURL+ClusterServiceSimulateProcedure,
+			connect.WithSchema(clusterServiceMethods.ByName("Simulate")),
+			connect.WithClientOptions(opts...),
+		),
+		getSupportBundle: connect.NewClient[v1.GetSupportBundleRequest, v1.GetSupportBundleResponse](
+			httpClient,
+			baseURL+ClusterServiceGetSupportBundleProcedure,
+			connect.WithSchema(clusterServiceMethods.ByName("GetSupportBundle")),
+			connect.WithClientOptions(opts...),
+		),
 	}
 }
 
@@ -245,6 +280,9 @@ type clusterServiceClient struct {
 	showBalance            *connect.Client[v1.ShowBalanceRequest, v1.ShowBalanceResponse]
 	runBalance             *connect.Client[v1.RunBalanceRequest, v1.RunBalanceResponse]
 	backupCluster          *connect.Client[v1.BackupClusterRequest, v1.BackupClusterResponse]
+	checkUpgrade           *connect.Client[v1.CheckUpgradeRequest, v1.CheckUpgradeResponse]
+	simulate               *connect.Client[v1.SimulateRequest, v1.SimulateResponse]
+	getSupportBundle       *connect.Client[v1.GetSupportBundleRequest, v1.GetSupportBundleResponse]
 }
 
 // Init calls argon.v1.ClusterService.Init.
@@ -327,6 +365,21 @@ func (c *clusterServiceClient) BackupCluster(ctx context.Context, req *connect.R
 	return c.backupCluster.CallServerStream(ctx, req)
 }
 
+// CheckUpgrade calls argon.v1.ClusterService.CheckUpgrade.
+func (c *clusterServiceClient) CheckUpgrade(ctx context.Context, req *connect.Request[v1.CheckUpgradeRequest]) (*connect.Response[v1.CheckUpgradeResponse], error) {
+	return c.checkUpgrade.CallUnary(ctx, req)
+}
+
+// Simulate calls argon.v1.ClusterService.Simulate.
+func (c *clusterServiceClient) Simulate(ctx context.Context, req *connect.Request[v1.SimulateRequest]) (*connect.Response[v1.SimulateResponse], error) {
+	return c.simulate.CallUnary(ctx, req)
+}
+
+// GetSupportBundle calls argon.v1.ClusterService.GetSupportBundle.
+func (c *clusterServiceClient) GetSupportBundle(ctx context.Context, req *connect.Request[v1.GetSupportBundleRequest]) (*connect.ServerStreamForClient[v1.GetSupportBundleResponse], error) {
+	return c.getSupportBundle.CallServerStream(ctx, req)
+}
+
 // ClusterServiceHandler is an implementation of the argon.v1.ClusterService service.
 type ClusterServiceHandler interface {
 	// Makes this unconfigured server the first of a cluster. Local socket only.
@@ -361,6 +414,15 @@ type ClusterServiceHandler interface {
 	RunBalance(context.Context, *connect.Request[v1.RunBalanceRequest]) (*connect.Response[v1.RunBalanceResponse], error)
 	// A copy of the catalog, with the cluster's keys; see docs/how-to/disaster-recovery.md.
 	BackupCluster(context.Context, *connect.Request[v1.BackupClusterRequest], *connect.ServerStream[v1.BackupClusterResponse]) error
+	// Reports whether the next server can be upgraded now, and in which order to upgrade servers.
+	// Like Status, it also answers without a quorum.
+	CheckUpgrade(context.Context, *connect.Request[v1.CheckUpgradeRequest]) (*connect.Response[v1.CheckUpgradeResponse], error)
+	// Predicts the effect of losing or adding servers. It changes nothing. A server runs one
+	// simulation at a time, and aborts a simulation after one minute.
+	Simulate(context.Context, *connect.Request[v1.SimulateRequest]) (*connect.Response[v1.SimulateResponse], error)
+	// Streams a support bundle: a gzip-compressed tar archive with the cluster status, the redacted
+	// records, and the diagnostics of every server that responds. It also works without a quorum.
+	GetSupportBundle(context.Context, *connect.Request[v1.GetSupportBundleRequest], *connect.ServerStream[v1.GetSupportBundleResponse]) error
 }
 
 // NewClusterServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -466,6 +528,24 @@ func NewClusterServiceHandler(svc ClusterServiceHandler, opts ...connect.Handler
 		connect.WithSchema(clusterServiceMethods.ByName("BackupCluster")),
 		connect.WithHandlerOptions(opts...),
 	)
+	clusterServiceCheckUpgradeHandler := connect.NewUnaryHandler(
+		ClusterServiceCheckUpgradeProcedure,
+		svc.CheckUpgrade,
+		connect.WithSchema(clusterServiceMethods.ByName("CheckUpgrade")),
+		connect.WithHandlerOptions(opts...),
+	)
+	clusterServiceSimulateHandler := connect.NewUnaryHandler(
+		ClusterServiceSimulateProcedure,
+		svc.Simulate,
+		connect.WithSchema(clusterServiceMethods.ByName("Simulate")),
+		connect.WithHandlerOptions(opts...),
+	)
+	clusterServiceGetSupportBundleHandler := connect.NewServerStreamHandler(
+		ClusterServiceGetSupportBundleProcedure,
+		svc.GetSupportBundle,
+		connect.WithSchema(clusterServiceMethods.ByName("GetSupportBundle")),
+		connect.WithHandlerOptions(opts...),
+	)
 	return "/argon.v1.ClusterService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case ClusterServiceInitProcedure:
@@ -500,6 +580,12 @@ func NewClusterServiceHandler(svc ClusterServiceHandler, opts ...connect.Handler
 			clusterServiceRunBalanceHandler.ServeHTTP(w, r)
 		case ClusterServiceBackupClusterProcedure:
 			clusterServiceBackupClusterHandler.ServeHTTP(w, r)
+		case ClusterServiceCheckUpgradeProcedure:
+			clusterServiceCheckUpgradeHandler.ServeHTTP(w, r)
+		case ClusterServiceSimulateProcedure:
+			clusterServiceSimulateHandler.ServeHTTP(w, r)
+		case ClusterServiceGetSupportBundleProcedure:
+			clusterServiceGetSupportBundleHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -571,4 +657,16 @@ func (UnimplementedClusterServiceHandler) RunBalance(context.Context, *connect.R
 
 func (UnimplementedClusterServiceHandler) BackupCluster(context.Context, *connect.Request[v1.BackupClusterRequest], *connect.ServerStream[v1.BackupClusterResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ClusterService.BackupCluster is not implemented"))
+}
+
+func (UnimplementedClusterServiceHandler) CheckUpgrade(context.Context, *connect.Request[v1.CheckUpgradeRequest]) (*connect.Response[v1.CheckUpgradeResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ClusterService.CheckUpgrade is not implemented"))
+}
+
+func (UnimplementedClusterServiceHandler) Simulate(context.Context, *connect.Request[v1.SimulateRequest]) (*connect.Response[v1.SimulateResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ClusterService.Simulate is not implemented"))
+}
+
+func (UnimplementedClusterServiceHandler) GetSupportBundle(context.Context, *connect.Request[v1.GetSupportBundleRequest], *connect.ServerStream[v1.GetSupportBundleResponse]) error {
+	return connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ClusterService.GetSupportBundle is not implemented"))
 }

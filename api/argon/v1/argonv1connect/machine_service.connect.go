@@ -108,6 +108,12 @@ const (
 	// MachineServiceExportMachineProcedure is the fully-qualified name of the MachineService's
 	// ExportMachine RPC.
 	MachineServiceExportMachineProcedure = "/argon.v1.MachineService/ExportMachine"
+	// MachineServiceCreateMachineFromUrlProcedure is the fully-qualified name of the MachineService's
+	// CreateMachineFromUrl RPC.
+	MachineServiceCreateMachineFromUrlProcedure = "/argon.v1.MachineService/CreateMachineFromUrl"
+	// MachineServiceConvertMachineDefinitionProcedure is the fully-qualified name of the
+	// MachineService's ConvertMachineDefinition RPC.
+	MachineServiceConvertMachineDefinitionProcedure = "/argon.v1.MachineService/ConvertMachineDefinition"
 )
 
 // MachineServiceClient is a client for the argon.v1.MachineService service.
@@ -163,6 +169,13 @@ type MachineServiceClient interface {
 	ImportMachine(context.Context) *connect.BidiStreamForClient[v1.ImportMachineRequest, v1.ImportMachineResponse]
 	// A stopped machine's disks as one file.
 	ExportMachine(context.Context, *connect.Request[v1.ExportMachineRequest]) (*connect.ServerStreamForClient[v1.ExportMachineResponse], error)
+	// Creates a machine whose boot disk is cloned from the image at a URL. The image is imported
+	// first, unless an existing image came from that URL. An imported image is kept even if the
+	// machine cannot be created.
+	CreateMachineFromUrl(context.Context, *connect.Request[v1.CreateMachineFromUrlRequest]) (*connect.ServerStreamForClient[v1.CreateMachineFromUrlResponse], error)
+	// Converts a Proxmox VE, libvirt or Incus machine definition to a spec for CreateMachine or
+	// ImportMachine. It changes nothing, and never opens a path or URL that the definition names.
+	ConvertMachineDefinition(context.Context, *connect.Request[v1.ConvertMachineDefinitionRequest]) (*connect.Response[v1.ConvertMachineDefinitionResponse], error)
 }
 
 // NewMachineServiceClient constructs a client for the argon.v1.MachineService service. By default,
@@ -326,36 +339,50 @@ func NewMachineServiceClient(httpClient connect.HTTPClient, baseURL string, opts
 			connect.WithSchema(machineServiceMethods.ByName("ExportMachine")),
 			connect.WithClientOptions(opts...),
 		),
+		createMachineFromUrl: connect.NewClient[v1.CreateMachineFromUrlRequest, v1.CreateMachineFromUrlResponse](
+			httpClient,
+			baseURL+MachineServiceCreateMachineFromUrlProcedure,
+			connect.WithSchema(machineServiceMethods.ByName("CreateMachineFromUrl")),
+			connect.WithClientOptions(opts...),
+		),
+		convertMachineDefinition: connect.NewClient[v1.ConvertMachineDefinitionRequest, v1.ConvertMachineDefinitionResponse](
+			httpClient,
+			baseURL+MachineServiceConvertMachineDefinitionProcedure,
+			connect.WithSchema(machineServiceMethods.ByName("ConvertMachineDefinition")),
+			connect.WithClientOptions(opts...),
+		),
 	}
 }
 
 // machineServiceClient implements MachineServiceClient.
 type machineServiceClient struct {
-	createMachine     *connect.Client[v1.CreateMachineRequest, v1.CreateMachineResponse]
-	listMachines      *connect.Client[v1.ListMachinesRequest, v1.ListMachinesResponse]
-	getMachine        *connect.Client[v1.GetMachineRequest, v1.GetMachineResponse]
-	watchMachine      *connect.Client[v1.WatchMachineRequest, v1.WatchMachineResponse]
-	startMachine      *connect.Client[v1.StartMachineRequest, v1.StartMachineResponse]
-	stopMachine       *connect.Client[v1.StopMachineRequest, v1.StopMachineResponse]
-	removeMachine     *connect.Client[v1.RemoveMachineRequest, v1.RemoveMachineResponse]
-	migrateMachine    *connect.Client[v1.MigrateMachineRequest, v1.MigrateMachineResponse]
-	cancelMigration   *connect.Client[v1.CancelMigrationRequest, v1.CancelMigrationResponse]
-	setCloudInit      *connect.Client[v1.SetCloudInitRequest, v1.SetCloudInitResponse]
-	setMachine        *connect.Client[v1.SetMachineRequest, v1.SetMachineResponse]
-	resetMachine      *connect.Client[v1.ResetMachineRequest, v1.ResetMachineResponse]
-	restartMachine    *connect.Client[v1.RestartMachineRequest, v1.RestartMachineResponse]
-	copyMachine       *connect.Client[v1.CopyMachineRequest, v1.CopyMachineResponse]
-	checkpointMachine *connect.Client[v1.CheckpointMachineRequest, v1.CheckpointMachineResponse]
-	suspendMachine    *connect.Client[v1.SuspendMachineRequest, v1.SuspendMachineResponse]
-	resumeMachine     *connect.Client[v1.ResumeMachineRequest, v1.ResumeMachineResponse]
-	cloneMachine      *connect.Client[v1.CloneMachineRequest, v1.CloneMachineResponse]
-	console           *connect.Client[v1.ConsoleRequest, v1.ConsoleResponse]
-	readConsoleLog    *connect.Client[v1.ReadConsoleLogRequest, v1.ReadConsoleLogResponse]
-	display           *connect.Client[v1.DisplayRequest, v1.DisplayResponse]
-	screenshot        *connect.Client[v1.ScreenshotRequest, v1.ScreenshotResponse]
-	quiesceMachine    *connect.Client[v1.QuiesceMachineRequest, v1.QuiesceMachineResponse]
-	importMachine     *connect.Client[v1.ImportMachineRequest, v1.ImportMachineResponse]
-	exportMachine     *connect.Client[v1.ExportMachineRequest, v1.ExportMachineResponse]
+	createMachine            *connect.Client[v1.CreateMachineRequest, v1.CreateMachineResponse]
+	listMachines             *connect.Client[v1.ListMachinesRequest, v1.ListMachinesResponse]
+	getMachine               *connect.Client[v1.GetMachineRequest, v1.GetMachineResponse]
+	watchMachine             *connect.Client[v1.WatchMachineRequest, v1.WatchMachineResponse]
+	startMachine             *connect.Client[v1.StartMachineRequest, v1.StartMachineResponse]
+	stopMachine              *connect.Client[v1.StopMachineRequest, v1.StopMachineResponse]
+	removeMachine            *connect.Client[v1.RemoveMachineRequest, v1.RemoveMachineResponse]
+	migrateMachine           *connect.Client[v1.MigrateMachineRequest, v1.MigrateMachineResponse]
+	cancelMigration          *connect.Client[v1.CancelMigrationRequest, v1.CancelMigrationResponse]
+	setCloudInit             *connect.Client[v1.SetCloudInitRequest, v1.SetCloudInitResponse]
+	setMachine               *connect.Client[v1.SetMachineRequest, v1.SetMachineResponse]
+	resetMachine             *connect.Client[v1.ResetMachineRequest, v1.ResetMachineResponse]
+	restartMachine           *connect.Client[v1.RestartMachineRequest, v1.RestartMachineResponse]
+	copyMachine              *connect.Client[v1.CopyMachineRequest, v1.CopyMachineResponse]
+	checkpointMachine        *connect.Client[v1.CheckpointMachineRequest, v1.CheckpointMachineResponse]
+	suspendMachine           *connect.Client[v1.SuspendMachineRequest, v1.SuspendMachineResponse]
+	resumeMachine            *connect.Client[v1.ResumeMachineRequest, v1.ResumeMachineResponse]
+	cloneMachine             *connect.Client[v1.CloneMachineRequest, v1.CloneMachineResponse]
+	console                  *connect.Client[v1.ConsoleRequest, v1.ConsoleResponse]
+	readConsoleLog           *connect.Client[v1.ReadConsoleLogRequest, v1.ReadConsoleLogResponse]
+	display                  *connect.Client[v1.DisplayRequest, v1.DisplayResponse]
+	screenshot               *connect.Client[v1.ScreenshotRequest, v1.ScreenshotResponse]
+	quiesceMachine           *connect.Client[v1.QuiesceMachineRequest, v1.QuiesceMachineResponse]
+	importMachine            *connect.Client[v1.ImportMachineRequest, v1.ImportMachineResponse]
+	exportMachine            *connect.Client[v1.ExportMachineRequest, v1.ExportMachineResponse]
+	createMachineFromUrl     *connect.Client[v1.CreateMachineFromUrlRequest, v1.CreateMachineFromUrlResponse]
+	convertMachineDefinition *connect.Client[v1.ConvertMachineDefinitionRequest, v1.ConvertMachineDefinitionResponse]
 }
 
 // CreateMachine calls argon.v1.MachineService.CreateMachine.
@@ -483,6 +510,16 @@ func (c *machineServiceClient) ExportMachine(ctx context.Context, req *connect.R
 	return c.exportMachine.CallServerStream(ctx, req)
 }
 
+// CreateMachineFromUrl calls argon.v1.MachineService.CreateMachineFromUrl.
+func (c *machineServiceClient) CreateMachineFromUrl(ctx context.Context, req *connect.Request[v1.CreateMachineFromUrlRequest]) (*connect.ServerStreamForClient[v1.CreateMachineFromUrlResponse], error) {
+	return c.createMachineFromUrl.CallServerStream(ctx, req)
+}
+
+// ConvertMachineDefinition calls argon.v1.MachineService.ConvertMachineDefinition.
+func (c *machineServiceClient) ConvertMachineDefinition(ctx context.Context, req *connect.Request[v1.ConvertMachineDefinitionRequest]) (*connect.Response[v1.ConvertMachineDefinitionResponse], error) {
+	return c.convertMachineDefinition.CallUnary(ctx, req)
+}
+
 // MachineServiceHandler is an implementation of the argon.v1.MachineService service.
 type MachineServiceHandler interface {
 	CreateMachine(context.Context, *connect.Request[v1.CreateMachineRequest]) (*connect.Response[v1.CreateMachineResponse], error)
@@ -536,6 +573,13 @@ type MachineServiceHandler interface {
 	ImportMachine(context.Context, *connect.BidiStream[v1.ImportMachineRequest, v1.ImportMachineResponse]) error
 	// A stopped machine's disks as one file.
 	ExportMachine(context.Context, *connect.Request[v1.ExportMachineRequest], *connect.ServerStream[v1.ExportMachineResponse]) error
+	// Creates a machine whose boot disk is cloned from the image at a URL. The image is imported
+	// first, unless an existing image came from that URL. An imported image is kept even if the
+	// machine cannot be created.
+	CreateMachineFromUrl(context.Context, *connect.Request[v1.CreateMachineFromUrlRequest], *connect.ServerStream[v1.CreateMachineFromUrlResponse]) error
+	// Converts a Proxmox VE, libvirt or Incus machine definition to a spec for CreateMachine or
+	// ImportMachine. It changes nothing, and never opens a path or URL that the definition names.
+	ConvertMachineDefinition(context.Context, *connect.Request[v1.ConvertMachineDefinitionRequest]) (*connect.Response[v1.ConvertMachineDefinitionResponse], error)
 }
 
 // NewMachineServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -695,6 +739,18 @@ func NewMachineServiceHandler(svc MachineServiceHandler, opts ...connect.Handler
 		connect.WithSchema(machineServiceMethods.ByName("ExportMachine")),
 		connect.WithHandlerOptions(opts...),
 	)
+	machineServiceCreateMachineFromUrlHandler := connect.NewServerStreamHandler(
+		MachineServiceCreateMachineFromUrlProcedure,
+		svc.CreateMachineFromUrl,
+		connect.WithSchema(machineServiceMethods.ByName("CreateMachineFromUrl")),
+		connect.WithHandlerOptions(opts...),
+	)
+	machineServiceConvertMachineDefinitionHandler := connect.NewUnaryHandler(
+		MachineServiceConvertMachineDefinitionProcedure,
+		svc.ConvertMachineDefinition,
+		connect.WithSchema(machineServiceMethods.ByName("ConvertMachineDefinition")),
+		connect.WithHandlerOptions(opts...),
+	)
 	return "/argon.v1.MachineService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case MachineServiceCreateMachineProcedure:
@@ -747,6 +803,10 @@ func NewMachineServiceHandler(svc MachineServiceHandler, opts ...connect.Handler
 			machineServiceImportMachineHandler.ServeHTTP(w, r)
 		case MachineServiceExportMachineProcedure:
 			machineServiceExportMachineHandler.ServeHTTP(w, r)
+		case MachineServiceCreateMachineFromUrlProcedure:
+			machineServiceCreateMachineFromUrlHandler.ServeHTTP(w, r)
+		case MachineServiceConvertMachineDefinitionProcedure:
+			machineServiceConvertMachineDefinitionHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -854,4 +914,12 @@ func (UnimplementedMachineServiceHandler) ImportMachine(context.Context, *connec
 
 func (UnimplementedMachineServiceHandler) ExportMachine(context.Context, *connect.Request[v1.ExportMachineRequest], *connect.ServerStream[v1.ExportMachineResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MachineService.ExportMachine is not implemented"))
+}
+
+func (UnimplementedMachineServiceHandler) CreateMachineFromUrl(context.Context, *connect.Request[v1.CreateMachineFromUrlRequest], *connect.ServerStream[v1.CreateMachineFromUrlResponse]) error {
+	return connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MachineService.CreateMachineFromUrl is not implemented"))
+}
+
+func (UnimplementedMachineServiceHandler) ConvertMachineDefinition(context.Context, *connect.Request[v1.ConvertMachineDefinitionRequest]) (*connect.Response[v1.ConvertMachineDefinitionResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MachineService.ConvertMachineDefinition is not implemented"))
 }

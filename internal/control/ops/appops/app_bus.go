@@ -2,6 +2,7 @@ package appops
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"slices"
 	"strings"
@@ -66,4 +67,24 @@ func overridesBus(given, fixed *argonv1.AppSpec) bool {
 		c.GetHealth() != nil && !proto.Equal(c.GetHealth(), fixed.GetTemplate().GetContainer().GetHealth()) ||
 		slices.ContainsFunc(c.GetEnvironment(), func(e string) bool { return !strings.HasPrefix(e, "GOMEMLIMIT=") }) ||
 		v.GetName() != "" && v.GetName() != fixed.GetVolumes()[0].GetName() || v.GetPath() != "" && v.GetPath() != busData
+}
+
+// CreateBus creates the app that runs a bus.
+func (s Apps) CreateBus(ctx context.Context, req *argonv1.CreateBusRequest) (*argonv1.CreateBusResponse, error) {
+	container := &argonv1.Container{Bus: true}
+	if limit := req.GetLimitBytes(); limit > 0 {
+		container.Arguments = []string{fmt.Sprintf("--limit=%dMiB", limit/ops.MiB)}
+	}
+	res, err := s.CreateApp(ctx, &argonv1.CreateAppRequest{
+		Name: cmp.Or(req.GetName(), bus.Standard),
+		Spec: &argonv1.AppSpec{
+			Singleton: true, Instances: 1, Zone: req.GetZone(),
+			Template: &argonv1.MachineSpec{Container: container, MemoryBytes: req.GetMemoryBytes()},
+			Volumes:  []*argonv1.AppVolume{{SizeBytes: req.GetSizeBytes(), Replicas: req.GetReplicas()}},
+		},
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.CreateBusResponse{App: res.GetApp()}, nil
 }

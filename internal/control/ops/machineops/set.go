@@ -143,7 +143,7 @@ func setDevices(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Ma
 	if err != nil {
 		return err
 	}
-	if len(req.GetAttach())+len(req.GetDetach()) == 0 && !nics && !stopped && !drives {
+	if !changesDisks(req) && !nics && !stopped && !drives {
 		return nil
 	}
 	if len(m.GetSpec().GetContainer().GetMounts()) > 0 && (len(req.GetDetach()) > 0 || req.GetBoot() != "") {
@@ -169,7 +169,7 @@ func setDevices(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Ma
 	if err := cmp.Or(setDrive(p, st, txn, m, cd, req.GetInsertCd(), req.GetEjectCd()), setDrive(p, st, txn, m, floppy, req.GetInsertFloppy(), req.GetEjectFloppy())); err != nil {
 		return err
 	}
-	if err := setDisks(st, txn, m, req); err != nil {
+	if err := setDisks(p, st, txn, m, req); err != nil {
 		return err
 	}
 	if !nics {
@@ -179,9 +179,9 @@ func setDevices(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Ma
 }
 
 // setDisks lets go of disks, then takes others, then says which one boots.
-func setDisks(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, req *argonv1.SetMachineRequest) error {
+func setDisks(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, req *argonv1.SetMachineRequest) error {
 	name := m.GetMeta().GetName()
-	if runs := m.GetAssignment().GetServerId() != ""; runs && len(req.GetAttach())+len(req.GetDetach()) > 0 && !hardware.Plugs(m.GetSpec().GetModel()) {
+	if runs := m.GetAssignment().GetServerId() != ""; runs && changesDisks(req) && !hardware.Plugs(m.GetSpec().GetModel()) {
 		return ops.Errorf(ops.ReasonRunning, "%s runs, and its hardware has no disks that come and go: stop it first (`argon machine stop %s`)", ops.Resource{Kind: "machine", Name: name}, name)
 	}
 	for _, volume := range req.GetDetach() {
@@ -234,6 +234,9 @@ func setDisks(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, req *argo
 		txn.Put(v) // so that no other machine can take it, and nobody remove it
 		m.Spec.VolumeIds = append(m.Spec.VolumeIds, v.GetMeta().GetId())
 	}
+	if err := createDisks(p, st, txn, m, req.GetCreateDisks()); err != nil {
+		return err
+	}
 	if volume := req.GetBoot(); volume != "" {
 		v, _ := ops.ByName(&st.Volumes, volume)
 		i := slices.Index(m.GetSpec().GetVolumeIds(), v.GetMeta().GetId())
@@ -244,12 +247,38 @@ func setDisks(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, req *argo
 	}
 	// What was put into its drive just now has no record yet.
 	known := slices.DeleteFunc(slices.Clone(m.GetSpec().GetVolumeIds()), func(id string) bool { return !st.Volumes.Has(id) })
-	n, places := len(onlyDisks(st, known)), hardware.Places(m.GetSpec().GetModel())
+	n, places := len(onlyDisks(st, known))+len(req.GetCreateDisks()), hardware.Places(m.GetSpec().GetModel())
 	switch {
 	case n == 0:
 		return ops.Errorf(ops.ReasonUnsuitable, "%s: it would have no disk left", ops.Resource{Kind: "machine", Name: name})
 	case n > places:
 		return ops.Invalidf("machine %s: %d disks: at most %d", name, n, places)
+	}
+	return nil
+}
+
+// changesDisks reports whether req adds or removes disks.
+func changesDisks(req *argonv1.SetMachineRequest) bool {
+	return len(req.GetAttach())+len(req.GetDetach())+len(req.GetCreateDisks()) > 0
+}
+
+// createDisks adds empty volumes to txn and attaches them to m, which does not own them.
+func createDisks(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, disks []*argonv1.NewDisk) error {
+	if limit := hardware.Places(m.GetSpec().GetModel()); len(disks) > limit {
+		return ops.Invalidf("machine %s: too many new disks: %d (limit %d)", m.GetMeta().GetName(), len(disks), limit)
+	}
+	for i, d := range disks {
+		if err := ops.CheckName("volume", d.GetName()); err != nil {
+			return err
+		}
+		if slices.ContainsFunc(disks[:i], func(other *argonv1.NewDisk) bool { return other.GetName() == d.GetName() }) {
+			return ops.Invalidf("machine %s: duplicate new disk %s", m.GetMeta().GetName(), d.GetName())
+		}
+		v, err := volumeops.PlanCreate(p, st, txn, volumeops.CreateOptions{Name: d.GetName(), Size: d.GetSizeBytes(), Storage: d.GetStorage(), Untrusted: true})
+		if err != nil {
+			return err
+		}
+		m.Spec.VolumeIds = append(m.Spec.VolumeIds, v.GetMeta().GetId())
 	}
 	return nil
 }

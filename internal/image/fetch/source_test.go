@@ -1,10 +1,10 @@
-package image
+package fetch
 
 import (
 	"testing"
 )
 
-func TestImageNameOf(t *testing.T) {
+func TestImageName(t *testing.T) {
 	for source, want := range map[string]string{
 		"https://example.org/a/debian-12-genericcloud-amd64.qcow2": "debian-12-genericcloud-amd64",
 		"./Old Server.raw.xz":                     "old-server",
@@ -12,7 +12,7 @@ func TestImageNameOf(t *testing.T) {
 		"/.qcow2": "image",
 		"./___":   "image",
 	} {
-		if got := imageNameOf(source); got != want {
+		if got := ImageName(source); got != want {
 			t.Errorf("%s: %q, want %q", source, got, want)
 		}
 	}

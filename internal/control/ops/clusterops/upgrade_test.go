@@ -1,9 +1,11 @@
-package cluster
+package clusterops
 
 import (
 	"slices"
 	"strings"
 	"testing"
+
+	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -16,10 +18,11 @@ func TestUpgradeCheck(t *testing.T) {
 	fine := func() *argonv1.StatusResponse {
 		return &argonv1.StatusResponse{State: argonv1.ClusterState_CLUSTER_STATE_READY, LeaderId: "s1", Servers: []*argonv1.ServerView{server("s1", true), server("s2", true)}}
 	}
-	if why := mustWait(fine()); len(why) > 0 {
+	if why := upgradeBlockers(fine()); len(why) > 0 {
 		t.Errorf("a cluster that is well waits for %v", why)
 	}
-	if got := upgradeOrder(fine()); !slices.Equal(got, []upgradeStep{{"s2", "v1", false}, {"s1", "v1", true}}) {
+	want := []*argonv1.CheckUpgradeResponse_Step{{Server: "s2", Version: "v1"}, {Server: "s1", Version: "v1", Leader: true}}
+	if got := upgradeOrder(fine()); !slices.EqualFunc(got, want, func(a, b *argonv1.CheckUpgradeResponse_Step) bool { return proto.Equal(a, b) }) {
 		t.Errorf("the order is %+v", got)
 	}
 	for says, change := range map[string]func(*argonv1.StatusResponse){
@@ -32,7 +35,7 @@ func TestUpgradeCheck(t *testing.T) {
 	} {
 		s := fine()
 		change(s)
-		if why := mustWait(s); len(why) != 1 || !strings.Contains(why[0], says) {
+		if why := upgradeBlockers(s); len(why) != 1 || !strings.Contains(why[0], says) {
 			t.Errorf("it waits for %q, want one that says %q", why, says)
 		}
 	}

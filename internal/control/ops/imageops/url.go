@@ -1,0 +1,54 @@
+package imageops
+
+import (
+	"context"
+	"io"
+	"strings"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/image/fetch"
+)
+
+// EnsureURL returns the name of the image that came from url, and imports the image if there is
+// none. It reports the progress of an import to progress.
+func (s Images) EnsureURL(ctx context.Context, url string, progress func(*argonv1.ImportImageResponse) error) (name string, imported bool, err error) {
+	st, err := s.Parts.CurrentState(ctx)
+	if err != nil {
+		return "", false, err
+	}
+	name, source := fetch.ImageName(url), fetch.Redact(url)
+	for _, i := range ops.SortedRecords(&st.Images) {
+		if fetch.Redact(i.GetSource()) == source && strings.Contains(url, "://") {
+			return i.GetMeta().GetName(), false, nil
+		}
+		if i.GetMeta().GetName() == name {
+			return "", false, ops.Errorf(ops.ReasonExists, "there is an %s, which came from %s", ops.Resource{Kind: "image", Name: name}, fetch.Redact(i.GetSource()))
+		}
+	}
+	if err := fetch.CheckURL(url, ""); err != nil {
+		return "", false, ops.NewError(&argonv1.ErrorDetail{Reason: ops.ReasonInvalid, Kind: "image", Name: name}, err)
+	}
+	header := &argonv1.ImportImageRequest_Header{Name: name, Url: url, Source: source}
+	if err := s.ImportImage(ctx, &headerOnlyStream{header, progress}); err != nil {
+		return "", false, err
+	}
+	return name, true, nil
+}
+
+// headerOnlyStream is an import stream that has a header and no data.
+type headerOnlyStream struct {
+	header *argonv1.ImportImageRequest_Header
+	send   func(*argonv1.ImportImageResponse) error
+}
+
+func (s *headerOnlyStream) Send(res *argonv1.ImportImageResponse) error { return s.send(res) }
+
+func (s *headerOnlyStream) Receive() (*argonv1.ImportImageRequest, error) {
+	header := s.header
+	if header == nil {
+		return nil, io.EOF
+	}
+	s.header = nil
+	return &argonv1.ImportImageRequest{Part: &argonv1.ImportImageRequest_Header_{Header: header}}, nil
+}

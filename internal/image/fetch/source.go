@@ -1,0 +1,43 @@
+package fetch
+
+import (
+	"cmp"
+	"fmt"
+	"net/url"
+	"path"
+	"strings"
+)
+
+// imageSuffixes lists the extensions of image files, outermost first.
+var imageSuffixes = []string{".gz", ".xz", ".zst", ".bz2", ".qcow2", ".raw", ".img", ".vmdk", ".vdi", ".vhdx", ".ova"}
+
+// ImageName derives a valid image name from a file path or a URL.
+func ImageName(source string) string {
+	source, _, _ = strings.Cut(Redact(source), "?")
+	name := strings.ToLower(path.Base(source))
+	for _, suffix := range imageSuffixes {
+		name = strings.TrimSuffix(name, suffix)
+	}
+	name = strings.Map(func(r rune) rune {
+		if r >= 'a' && r <= 'z' || r >= '0' && r <= '9' {
+			return r
+		}
+		return '-'
+	}, name)
+	name = strings.Trim(name[:min(len(name), 63)], "-")
+	return cmp.Or(name, "image")
+}
+
+// CheckURL returns an error unless address is an https URL, or an http URL with a checksum.
+func CheckURL(address, sha256 string) error {
+	redacted := Redact(address)
+	switch u, err := url.Parse(address); {
+	case err != nil:
+		return fmt.Errorf("%s: invalid URL: percent-encode special characters", redacted)
+	case u.Scheme == "http" && sha256 == "":
+		return fmt.Errorf("%s: anybody on the way could change what comes over http: give --sha256, or an https URL", redacted)
+	case u.Scheme != "https" && u.Scheme != "http":
+		return fmt.Errorf("%s: only https and http URLs and files can be imported", redacted)
+	}
+	return nil
+}

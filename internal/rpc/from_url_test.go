@@ -1,0 +1,56 @@
+package rpc
+
+import (
+	"net/http"
+	"net/http/httptest"
+	"slices"
+	"sync/atomic"
+	"testing"
+
+	"connectrpc.com/connect"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/image"
+)
+
+func TestCreateMachineFromURL(t *testing.T) {
+	w := newWorld(t)
+	var downloads atomic.Int32
+	origin := httptest.NewTLSServer(http.HandlerFunc(func(rw http.ResponseWriter, _ *http.Request) {
+		downloads.Add(1)
+		_, _ = rw.Write(disk(ops.MiB))
+	}))
+	defer origin.Close()
+	create := func(name, url string) (imported bool, err error) {
+		stream, err := w.machines.CreateMachineFromUrl(t.Context(), connect.NewRequest(&argonv1.CreateMachineFromUrlRequest{
+			Url: url, Machine: &argonv1.CreateMachineRequest{Name: name, Stopped: true},
+		}))
+		w.must(err)
+		defer stream.Close()
+		var res *argonv1.CreateMachineResponse
+		for stream.Receive() {
+			imported, res = imported || stream.Msg().GetImported(), stream.Msg().GetResult()
+		}
+		if stream.Err() == nil && !slices.Equal(res.GetMachine().GetVolumeNames(), []string{name}) {
+			t.Errorf("%s: result = %v", name, res)
+		}
+		return imported, stream.Err()
+	}
+	// The default policy forbids the origin's loopback address.
+	for _, url := range []string{origin.URL + "/debian.img", "http://example.org/a.img", "file:///etc/passwd", "image://app", "/etc/passwd", ""} {
+		if _, err := create("web", url); connect.CodeOf(err) != connect.CodeInvalidArgument {
+			t.Errorf("%q: error %v, want invalid_argument", url, err)
+		}
+	}
+	images, err := image.NewStore(image.Options{Dir: t.TempDir(), Log: w.parts.Log, HTTP: origin.Client()})
+	w.must(err)
+	w.parts.Images = images
+	for _, name := range []string{"web", "db"} {
+		if imported, err := create(name, origin.URL+"/debian.img"); err != nil || imported != (name == "web") || downloads.Load() != 1 {
+			t.Fatalf("%s: imported = %v, %d downloads, error %v", name, imported, downloads.Load(), err)
+		}
+	}
+	_, err = create("other", origin.URL+"/testing/debian.img")
+	wantError(t, err, connect.CodeAlreadyExists, "image debian")
+}
