@@ -168,7 +168,7 @@ func TestRestoreWithStaleInSyncSet(t *testing.T) {
 		for _, tt := range []testCase{
 			{"current-first", staleReplica, noReplica, written},
 			{"current-promoted", noReplica, currentReplica, written},
-			// The limit that "Restoring an older catalog" in docs/volumes.md describes.
+			// The limit that "Restoring an older catalog" in docs/internals/replication.md describes.
 			{"stale-first", currentReplica, noReplica, lost},
 			{"both-reachable", noReplica, noReplica, lost},
 		} {

@@ -281,7 +281,7 @@ func (x *DiskLabel) GetClass() string {
 	return ""
 }
 
-// FoundReplica describes a replica as its superblock does (docs/volumes.md).
+// FoundReplica describes a replica as its superblock does (docs/internals/replication.md).
 type FoundReplica struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	VolumeId    string                 `protobuf:"bytes,1,opt,name=volume_id,json=volumeId,proto3" json:"volume_id,omitempty"`

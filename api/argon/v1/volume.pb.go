@@ -432,7 +432,7 @@ type Volume struct {
 	Attachment *Attachment `protobuf:"bytes,8,opt,name=attachment,proto3" json:"attachment,omitempty"`
 	// The last attachment ended with all replicas equal and flushed.
 	Clean bool `protobuf:"varint,9,opt,name=clean,proto3" json:"clean,omitempty"`
-	// The volume's clock (docs/volumes.md).
+	// The volume's clock (docs/internals/replication.md).
 	Generation uint64 `protobuf:"varint,10,opt,name=generation,proto3" json:"generation,omitempty"`
 	// Being deleted: no new attachment.
 	Removing bool `protobuf:"varint,11,opt,name=removing,proto3" json:"removing,omitempty"`

@@ -5,7 +5,7 @@
 // and simfs simulates one with power failures. Package replica decides who may write and when a
 // replica can be trusted.
 //
-// The format is described in docs/volumes.md, "On disk".
+// The format is described in docs/internals/replication.md, "On disk".
 package layer
 
 import (

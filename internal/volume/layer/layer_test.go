@@ -90,7 +90,7 @@ func drawLayers(t *rapid.T) []layer.Entry {
 	return list
 }
 
-// The field offsets must match docs/volumes.md.
+// The field offsets must match docs/internals/replication.md.
 func TestSuperblockOffsets(t *testing.T) {
 	s := someBlock()
 	s.Sequence, s.Size, s.SealedEpoch, s.Incarnation, s.Generation = 0x11, 0x22, 0x33, 0x44, 0x55

@@ -12,7 +12,7 @@ import (
 )
 
 // This file decides what becomes of a replica that is found on a disk after a restore, a reinstall or a
-// move to another server. See "Adopting a disk" in docs/volumes.md.
+// move to another server. See "Adopting a disk" in docs/internals/replication.md.
 
 // ErrDuplicateReplica is returned by Adopt for a replica that is still in use at its recorded location:
 // the disk is a clone, or is shared with that server.

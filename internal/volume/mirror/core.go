@@ -59,7 +59,7 @@ type Config struct {
 // Breakage is a set of rules to violate deliberately. It is for tests only.
 type Breakage uint32
 
-// Each constant violates one rule; see docs/volumes.md.
+// Each constant violates one rule; see docs/internals/replication.md.
 const (
 	BreakAckBeforeAll      Breakage = 1 << iota // I1: acknowledge after one replica's response
 	BreakFlushBeforeAll                         // I1: the same for flushes

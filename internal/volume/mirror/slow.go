@@ -8,7 +8,7 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// This file lets a replica go that holds the others up (docs/volumes.md, "A slow replica"). It leaves as any
+// This file lets a replica go that holds the others up (docs/internals/replication.md, "A slow replica"). It leaves as any
 // other does, so no rule depends on what is judged here.
 
 const (

@@ -142,7 +142,7 @@ type failer interface {
 }
 
 // A stream that is changed in any way is refused, wherever the change is.
-// docs/volumes.md says where each field is; so does this.
+// docs/internals/replication.md says where each field is; so does this.
 func TestOffsets(t *testing.T) {
 	h := header(2 * MaxData)
 	h.Base = Point{2, 20, "monday"}

@@ -41,7 +41,7 @@ func TestHeaderRoundTrip(t *testing.T) {
 	})
 }
 
-// docs/volumes.md says where each field is, and what the numbers of verbs and
+// docs/internals/replication.md says where each field is, and what the numbers of verbs and
 // statuses are; so does this.
 func TestHeaderOffsets(t *testing.T) {
 	b := make([]byte, HeaderSize)

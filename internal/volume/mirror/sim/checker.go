@@ -15,7 +15,7 @@ type value uint32
 type opID int
 
 // Checker decides whether a volume could have answered as a history says. It
-// is the promise of docs/volumes.md in code:
+// is the promise of docs/internals/replication.md in code:
 //
 //   - each sector is linearizable for its holder: every operation seems to
 //     happen at one instant between its call and its answer (Herlihy and Wing
