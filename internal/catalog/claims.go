@@ -30,8 +30,8 @@ type claims[T any] struct {
 	usedBelow func(T) string
 }
 
-// claiming are the traits of a kind whose records have something to themselves.
-func (t traits[T]) claiming(c claims[T]) traits[T] {
+// claiming declares the unique values, such as addresses, that the records of a kind reserve.
+func (t descriptor[T]) claiming(c claims[T]) descriptor[T] {
 	t.claims = c
 	return t
 }
@@ -94,7 +94,7 @@ func addressClaims() claims[*argonv1.FloatingIP] {
 }
 
 // changeClaims adds what happens to what a record has to itself when it is made or deleted.
-func (t traits[T]) changeClaims(c *change, r T, v verb) {
+func (t descriptor[T]) changeClaims(c *change, r T, v verb) {
 	if below := t.claims.usedBelow; below != nil && v == deleting {
 		c.guards = append(c.guards, guard{key: uniquePrefix + below(r), below: true, refused: conflict})
 	}
@@ -109,7 +109,7 @@ func (t traits[T]) changeClaims(c *change, r T, v verb) {
 // claimed is what one record has to itself and needs, as keys; see claims.
 type claimed struct{ own, needs []string }
 
-func (t traits[T]) claimed(r T) (has claimed) {
+func (t descriptor[T]) claimed(r T) (has claimed) {
 	if t.claims.own != nil {
 		has.own = t.claims.own(r)
 	}

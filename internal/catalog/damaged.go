@@ -30,16 +30,22 @@ func (st *State) markDamaged(r Ref, damaged bool) {
 func (st *State) addPlaceholder(r Ref) {
 	// No record has revision 1, so a write of the placeholder conflicts.
 	meta := &argonv1.Meta{Id: r.ID, Name: "damaged-" + strings.ToLower(r.ID), Revision: 1}
-	switch r.Kind {
-	case KindServer:
-		st.Servers.Put(r.ID, &argonv1.Server{Meta: meta, Roles: []argonv1.Role{record.RoleCompute, record.RoleStore}})
-	case KindMachine:
-		m := &argonv1.Machine{Meta: meta}
-		machineParts(m)
-		st.Machines.Put(r.ID, m)
-	case KindLease: // The key's existence is what says that the server is alive.
-		st.Leases.Put(r.ID, &argonv1.Lease{ServerId: r.ID})
-	}
+	kindOf(r).putPlaceholder(st, meta)
+}
+
+func serverPlaceholder(meta *argonv1.Meta) *argonv1.Server {
+	return &argonv1.Server{Meta: meta, Roles: []argonv1.Role{record.RoleCompute, record.RoleStore}}
+}
+
+func machinePlaceholder(meta *argonv1.Meta) *argonv1.Machine {
+	m := &argonv1.Machine{Meta: meta}
+	machineParts(m)
+	return m
+}
+
+// leasePlaceholder keeps a server alive, because the existence of the key is what counts.
+func leasePlaceholder(meta *argonv1.Meta) *argonv1.Lease {
+	return &argonv1.Lease{ServerId: meta.GetId()}
 }
 
 // keepReadable copies the readable versions of damaged records from an earlier state, which may be nil.

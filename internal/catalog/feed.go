@@ -11,27 +11,6 @@ import (
 // Ref names a record: its kind, as its key has it, and its id.
 type Ref struct{ Kind, ID string }
 
-// The kinds of the records of a State.
-const (
-	KindCluster      = "cluster"
-	KindServer       = "server"
-	KindImage        = "image"
-	KindVolume       = "volume"
-	KindMachine      = "machine"
-	KindCheckpoint   = "checkpoint"
-	KindNetwork      = "network"
-	KindFloatingIP   = "floating-ip"
-	KindFirewallRule = "firewall-rule"
-	KindApp          = "app"
-	KindSecret       = "secret"
-	KindClient       = "client"
-	KindLease        = "lease"
-	KindVolumeStatus = "volume-status"
-	KindUsage        = "usage"
-	// KindFull is a mark, and no record: State.Full.
-	KindFull = "full"
-)
-
 // changesHeld is how many changes are told apart: of more than that, a user who has not
 // asked for long has little.
 const changesHeld = 100_000

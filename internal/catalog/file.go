@@ -9,7 +9,6 @@ import (
 	"io"
 	"io/fs"
 	"os"
-	"slices"
 	"strings"
 	"time"
 
@@ -169,10 +168,11 @@ func publicValue(key string, value []byte) ([]byte, error) {
 	}
 	rest, isRecord := strings.CutPrefix(key, statePrefix)
 	name, _, _ := strings.Cut(rest, "/")
-	if !isRecord || !slices.Contains([]string{KindMachine, KindCheckpoint, KindApp, KindImage, KindSecret}, name) {
+	k := kindOf(Ref{Kind: name})
+	if !isRecord || k == nil || !k.properties().private {
 		return value, nil
 	}
-	r, err := kindOf(Ref{Kind: name}).decodeValue(value)
+	r, err := k.decodeValue(value)
 	if err != nil {
 		return []byte{0xff}, nil // It stays damaged, and reveals nothing.
 	}

@@ -77,27 +77,8 @@ func sizeOf(r Record) int {
 
 // find is the state's record with the id of another one; nil if there is none.
 func (st *State) find(r Record) Record {
-	switch r := r.(type) {
-	case *argonv1.Server:
-		return st.Servers.Get(r.GetMeta().GetId())
-	case *argonv1.Image:
-		return st.Images.Get(r.GetMeta().GetId())
-	case *argonv1.Volume:
-		return st.Volumes.Get(r.GetMeta().GetId())
-	case *argonv1.Machine:
-		return st.Machines.Get(r.GetMeta().GetId())
-	case *argonv1.Checkpoint:
-		return st.Checkpoints.Get(r.GetMeta().GetId())
-	case *argonv1.Network:
-		return st.Networks.Get(r.GetMeta().GetId())
-	case *argonv1.FloatingIP:
-		return st.FloatingIPs.Get(r.GetMeta().GetId())
-	case *argonv1.FirewallRule:
-		return st.Firewall.Get(r.GetMeta().GetId())
-	case *argonv1.App:
-		return st.Apps.Get(r.GetMeta().GetId())
-	case *argonv1.Secret:
-		return st.Secrets.Get(r.GetMeta().GetId())
+	if k := kindOfRecord(r); k != nil && k.properties().transactional {
+		return k.find(st, r)
 	}
 	return r
 }

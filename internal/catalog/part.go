@@ -1,6 +1,7 @@
 package catalog
 
 import (
+	"iter"
 	"slices"
 
 	"google.golang.org/protobuf/proto"
@@ -274,7 +275,8 @@ func (c concerns) leading(st *State, changes Changes) Changes {
 
 // leadsNowhere reports whether no other record ever concerns a server because of this one.
 func leadsNowhere(r Ref) bool {
-	return r.Kind == KindVolumeStatus || r.Kind == KindUsage || r.Kind == KindLease || r.Kind == KindServer
+	k := kindOf(r)
+	return k != nil && k.properties().leaf
 }
 
 // leadsWhereItDid reports whether a record that leads to others by more than its links can't have come
@@ -314,17 +316,36 @@ func (c concerns) changedBy(st *State, changes Changes) bool {
 
 // concernsAll reports whether a record, which may be nil, is one of a small table.
 func concernsAll(st *State, r Ref, record proto.Message) bool {
-	switch record := record.(type) {
-	case *argonv1.Server, *argonv1.ClientCertificate:
-		return true
-	case *argonv1.Lease: // who tells the catalog, and leads
-		return hasSeat(st.Servers.Get(r.ID))
-	case *argonv1.Machine:
-		return len(record.GetSpec().GetPorts()) > 0
-	case *argonv1.Network:
-		return record.GetSpec().GetBridged().GetNic()
+	return record != nil && kindOf(r).inEveryView(st, r.ID, record)
+}
+
+func always[T any](*State, string, T) bool { return true }
+
+func isVoterLease(st *State, serverID string, _ *argonv1.Lease) bool {
+	return hasSeat(st.Servers.Get(serverID))
+}
+
+func publishesPorts(_ *State, _ string, m *argonv1.Machine) bool {
+	return len(m.GetSpec().GetPorts()) > 0
+}
+
+func needsBridge(_ *State, _ string, n *argonv1.Network) bool {
+	return n.GetSpec().GetBridged().GetNic()
+}
+
+// linkedIDs returns a function that lists the IDs of the records with an index entry.
+func linkedIDs[T interface{ GetMeta() *argonv1.Meta }](records func(*State) *Records[T], link string) func(*State) iter.Seq[string] {
+	return func(st *State) iter.Seq[string] {
+		return func(yield func(string) bool) {
+			records(st).Linked(link)(func(r T) bool { return yield(r.GetMeta().GetId()) })
+		}
 	}
-	return false
+}
+
+func clientIDs(st *State) iter.Seq[string] {
+	return func(yield func(string) bool) {
+		st.Clients.All()(func(id string, _ *argonv1.ClientCertificate) bool { return yield(id) })
+	}
 }
 
 // without are those of some records that are not among others.
@@ -341,17 +362,8 @@ func without(some, others map[Ref]struct{}) map[Ref]struct{} {
 // tables are the records that concern all servers, but for the servers themselves.
 func tables(st *State) map[Ref]struct{} {
 	refs := map[Ref]struct{}{}
-	for s := range st.Servers.Linked(seated) {
-		refs[Ref{KindLease, s.GetMeta().GetId()}] = struct{}{}
-	}
-	for id := range st.Clients.All() {
-		refs[Ref{KindClient, id}] = struct{}{}
-	}
-	for m := range st.MachinesPublished() {
-		refs[Ref{KindMachine, m.GetMeta().GetId()}] = struct{}{}
-	}
-	for n := range st.Networks.Linked(ofNIC) {
-		refs[Ref{KindNetwork, n.GetMeta().GetId()}] = struct{}{}
+	for _, k := range stateKinds {
+		k.addGlobal(st, refs)
 	}
 	return refs
 }

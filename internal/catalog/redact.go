@@ -3,8 +3,6 @@ package catalog
 import (
 	"slices"
 
-	"google.golang.org/protobuf/proto"
-
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
@@ -23,19 +21,24 @@ func (st *State) Visible(serverID string, r Record) Record {
 
 // hides reports whether a record has private fields that a server may not read.
 func (st *State) hides(serverID string, r Record) bool {
-	switch r := r.(type) {
-	case *argonv1.Machine:
-		return hasPrivateFields(r.GetSpec()) && !AssignedTo(r, serverID)
-	case *argonv1.Checkpoint:
-		return hasPrivateFields(r.GetMachine().GetSpec()) && r.GetServerId() != serverID && !st.UsesCheckpoint(serverID, r)
-	case *argonv1.App:
-		private := func(old *argonv1.AppRevision) bool { return hasPrivateFields(old.GetSpec().GetTemplate()) }
-		return hasPrivateFields(r.GetSpec().GetTemplate()) || slices.ContainsFunc(r.GetHistory(), private)
-	case *argonv1.Image:
-		return r.GetSource() != ""
-	}
-	return false
+	k := kindOfRecord(r)
+	return k != nil && k.hides(st, serverID, r)
 }
+
+func hidesMachine(_ *State, serverID string, r *argonv1.Machine) bool {
+	return hasPrivateFields(r.GetSpec()) && !AssignedTo(r, serverID)
+}
+
+func hidesCheckpoint(st *State, serverID string, r *argonv1.Checkpoint) bool {
+	return hasPrivateFields(r.GetMachine().GetSpec()) && r.GetServerId() != serverID && !st.UsesCheckpoint(serverID, r)
+}
+
+func hidesApp(_ *State, _ string, r *argonv1.App) bool {
+	private := func(old *argonv1.AppRevision) bool { return hasPrivateFields(old.GetSpec().GetTemplate()) }
+	return hasPrivateFields(r.GetSpec().GetTemplate()) || slices.ContainsFunc(r.GetHistory(), private)
+}
+
+func hidesImage(_ *State, _ string, r *argonv1.Image) bool { return r.GetSource() != "" }
 
 // AssignedTo reports whether a machine is assigned to a server, or is being migrated to it.
 func AssignedTo(m *argonv1.Machine, serverID string) bool {
@@ -67,26 +70,25 @@ func hasPrivateContainer(s *argonv1.MachineSpec) bool {
 }
 
 // redacted returns a copy of a record without its private fields.
-func redacted(r Record) Record {
-	r = proto.Clone(r)
-	switch r := r.(type) {
-	case *argonv1.Machine:
-		redactSpec(r.GetSpec())
-	case *argonv1.Checkpoint:
-		redactSpec(r.GetMachine().GetSpec())
-	case *argonv1.App:
-		redactSpec(r.GetSpec().GetTemplate())
-		for _, old := range r.GetHistory() {
-			redactSpec(old.GetSpec().GetTemplate())
-		}
-	case *argonv1.Image:
-		r.Source = ""
-	case *argonv1.Secret:
-		for _, v := range r.GetValues() {
-			v.Ciphertext = nil
-		}
+func redacted(r Record) Record { return kindOfRecord(r).redacted(r, false) }
+
+func redactMachine(r *argonv1.Machine) { redactSpec(r.GetSpec()) }
+
+func redactCheckpoint(r *argonv1.Checkpoint) { redactSpec(r.GetMachine().GetSpec()) }
+
+func redactApp(r *argonv1.App) {
+	redactSpec(r.GetSpec().GetTemplate())
+	for _, old := range r.GetHistory() {
+		redactSpec(old.GetSpec().GetTemplate())
 	}
-	return r
+}
+
+func redactImage(r *argonv1.Image) { r.Source = "" }
+
+func redactSecret(r *argonv1.Secret) {
+	for _, v := range r.GetValues() {
+		v.Ciphertext = nil
+	}
 }
 
 func redactSpec(s *argonv1.MachineSpec) {
@@ -107,20 +109,16 @@ func redactSpec(s *argonv1.MachineSpec) {
 
 // redactedForCopy is redacted for a copy of the catalog. It also stops the workloads that lose a
 // command line or environment, so that a cluster recovered from the copy does not run them without.
-func redactedForCopy(r Record) Record {
-	const running, stopped = argonv1.DesiredState_DESIRED_STATE_RUNNING, argonv1.DesiredState_DESIRED_STATE_STOPPED
-	switch out := redacted(r).(type) {
-	case *argonv1.Machine:
-		if hasPrivateContainer(r.(*argonv1.Machine).GetSpec()) && out.GetRun().GetDesired() == running {
-			out.Run.Desired = stopped
-		}
-		return out
-	case *argonv1.App:
-		if hasPrivateContainer(r.(*argonv1.App).GetSpec().GetTemplate()) && out.GetDesired() == running {
-			out.Desired = stopped
-		}
-		return out
-	default:
-		return out
+func redactedForCopy(r Record) Record { return kindOfRecord(r).redacted(r, true) }
+
+func disableMachine(r *argonv1.Machine) {
+	if hasPrivateContainer(r.GetSpec()) && r.GetRun().GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING {
+		r.Run.Desired = argonv1.DesiredState_DESIRED_STATE_STOPPED
+	}
+}
+
+func disableApp(r *argonv1.App) {
+	if hasPrivateContainer(r.GetSpec().GetTemplate()) && r.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING {
+		r.Desired = argonv1.DesiredState_DESIRED_STATE_STOPPED
 	}
 }

@@ -15,7 +15,7 @@ func (x *Txn) PutMachine(m, was *argonv1.Machine) *Txn { return replace(x, machi
 // see PutMachine.
 func (x *Txn) PutNetwork(n, was *argonv1.Network) *Txn { return replace(x, networks, n, was) }
 
-func replace[T Record](x *Txn, t traits[T], r, was T) *Txn {
+func replace[T Record](x *Txn, t descriptor[T], r, was T) *Txn {
 	x.add(r, putting)
 	if x.err != nil {
 		return x

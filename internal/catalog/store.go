@@ -284,7 +284,7 @@ func (s *Store) DeleteUsage(ctx context.Context, serverID string) error {
 }
 
 // putPlain writes records that only one writes, whatever was there.
-func putPlain[T Record](ctx context.Context, e etcd, t traits[T], records ...T) error {
+func putPlain[T Record](ctx context.Context, e etcd, t descriptor[T], records ...T) error {
 	var ops []clientv3.Op
 	for _, r := range records {
 		if err := t.check(r); err != nil {
@@ -305,7 +305,7 @@ func putPlain[T Record](ctx context.Context, e etcd, t traits[T], records ...T) 
 	return nil
 }
 
-func deletePlain[T Record](ctx context.Context, e etcd, t traits[T], id string) error {
+func deletePlain[T Record](ctx context.Context, e etcd, t descriptor[T], id string) error {
 	if err := e.Delete(ctx, t.key(id)); err != nil {
 		return fmt.Errorf("catalog: delete %s %s: %w", t.kind, id, err)
 	}

@@ -11,9 +11,6 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/types/known/timestamppb"
-
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
 // Errors that callers decide by. They come wrapped with the record's kind and
@@ -46,95 +43,14 @@ type Record interface{ proto.Message }
 // happened; Unavailable tells such an error.
 type Table[T Record] struct {
 	etcd etcd
-	traits[T]
+	descriptor[T]
 }
 
-// traits tell how a kind of record carries its head.
-type traits[T Record] struct {
-	kind string
-	// prefix is where the records are; the id follows.
-	prefix string
-	fresh  func() T
-	id     func(T) string
-	// nameOf is nil for kinds without names.
-	nameOf func(T) string
-	// prepare fills what a new record lacks.
-	prepare func(T)
-	// parts makes those that each record of the kind has; nil for kinds without.
-	parts    func(T)
-	revision func(T) int64
-	// created is the revision that a record was made at; 0 for kinds that do
-	// not keep it.
-	created func(T) int64
-	// setRevisions sets those of the last change and of the creation, where the
-	// kind has them.
-	setRevisions func(r T, changed, created int64)
-	// cloudInit is the part of a record that has what is kept apart from it;
-	// nil for kinds without.
-	firstBoot func(T) *argonv1.CloudInit
-	claims    claims[T]
-	// records is where a state has those of this kind, linksOf what one of them is
-	// linked to.
-	records func(*State) *Records[T]
-	linksOf func(T) []string
-}
-
-// in are the traits of a kind that a state has.
-func (t traits[T]) in(records func(*State) *Records[T], linksOf func(T) []string) traits[T] {
-	t.records, t.linksOf = records, linksOf
-	return t
-}
-
-// having are the traits of a kind whose records all have certain parts.
-func (t traits[T]) having(parts func(T)) traits[T] {
-	prepare := t.prepare
-	t.parts, t.prepare = parts, func(r T) { parts(r); prepare(r) }
-	return t
-}
-
-// booting are the traits of a kind that has a first boot.
-func (t traits[T]) booting(firstBoot func(T) *argonv1.CloudInit) traits[T] {
-	t.firstBoot = firstBoot
-	return t
-}
-
-func named[T interface {
-	Record
-	GetMeta() *argonv1.Meta
-}](kind string, fresh func() T, meta func(T) **argonv1.Meta) traits[T] {
-	return traits[T]{
-		kind:   kind,
-		prefix: statePrefix + kind + "/",
-		fresh:  fresh,
-		id:     func(r T) string { return r.GetMeta().GetId() },
-		nameOf: func(r T) string { return r.GetMeta().GetName() },
-		prepare: func(r T) {
-			m := meta(r)
-			if *m == nil {
-				*m = &argonv1.Meta{}
-			}
-			if (*m).Id == "" {
-				(*m).Id = NewID()
-			}
-			if (*m).Created == nil {
-				(*m).Created = timestamppb.Now()
-			}
-		},
-		revision: func(r T) int64 { return r.GetMeta().GetRevision() },
-		created:  func(r T) int64 { return r.GetMeta().GetCreatedRevision() },
-		setRevisions: func(r T, changed, created int64) {
-			if m := meta(r); *m != nil {
-				(*m).Revision, (*m).CreatedRevision = changed, created
-			}
-		},
-	}
-}
-
-func (t traits[T]) key(id string) string       { return t.prefix + id }
-func (t traits[T]) nameKey(name string) string { return namesPrefix + t.kind + "/" + name }
+func (t descriptor[T]) key(id string) string       { return t.prefix + id }
+func (t descriptor[T]) nameKey(name string) string { return namesPrefix + t.kind + "/" + name }
 
 // decode makes a record of what etcd holds.
-func (t traits[T]) decode(kv *mvccpb.KeyValue) (T, error) {
+func (t descriptor[T]) decode(kv *mvccpb.KeyValue) (T, error) {
 	r := t.fresh()
 	if err := proto.Unmarshal(kv.Value, r); err != nil {
 		return r, fmt.Errorf("catalog: a %s record is damaged: %w", t.kind, err)
@@ -148,7 +64,7 @@ func (t traits[T]) decode(kv *mvccpb.KeyValue) (T, error) {
 
 // encode makes what etcd holds, in the record's key and apart from it; the
 // revision is etcd's own and not stored.
-func (t traits[T]) encode(r T) (value string, apart part, err error) {
+func (t descriptor[T]) encode(r T) (value string, apart part, err error) {
 	stored := proto.CloneOf(r)
 	t.setRevisions(stored, 0, 0)
 	if t.firstBoot != nil {
@@ -163,7 +79,7 @@ func (t traits[T]) encode(r T) (value string, apart part, err error) {
 	return string(b), apart, nil
 }
 
-func (t traits[T]) describe(r T) string {
+func (t descriptor[T]) describe(r T) string {
 	if t.nameOf != nil {
 		return fmt.Sprintf("%s %q", t.kind, t.nameOf(r))
 	}
@@ -171,7 +87,7 @@ func (t traits[T]) describe(r T) string {
 }
 
 // check refuses what would end up under a wrong key.
-func (t traits[T]) check(r T) error {
+func (t descriptor[T]) check(r T) error {
 	if id := t.id(r); id == "" || strings.Contains(id, "/") {
 		return fmt.Errorf("catalog: a %s with %q for an id", t.kind, id)
 	}

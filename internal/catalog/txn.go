@@ -181,7 +181,7 @@ func ofSchema() guard {
 }
 
 // change says what a verb does to a record, and under which conditions.
-func (t traits[T]) change(r T, v verb) (change, error) {
+func (t descriptor[T]) change(r T, v verb) (change, error) {
 	if v == creating {
 		t.prepare(r)
 	}
@@ -214,7 +214,7 @@ func (t traits[T]) change(r T, v verb) (change, error) {
 }
 
 // changeName adds what happens to the key that makes the record's name unique.
-func (t traits[T]) changeName(c *change, r T, v verb) {
+func (t descriptor[T]) changeName(c *change, r T, v verb) {
 	key := t.nameKey(t.nameOf(r))
 	switch v {
 	case creating:

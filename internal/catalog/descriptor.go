@@ -1,0 +1,340 @@
+package catalog
+
+import (
+	"fmt"
+	"iter"
+	"slices"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+)
+
+// This file defines the descriptor of a record kind. The descriptors themselves are in kinds.go.
+
+// descriptor describes how the records of one kind are stored, indexed and distributed.
+type descriptor[T Record] struct {
+	kind string
+	// prefix is where the records are; the id follows.
+	prefix string
+	fresh  func() T
+	id     func(T) string
+	// nameOf is nil for kinds without names.
+	nameOf func(T) string
+	// prepare fills what a new record lacks.
+	prepare func(T)
+	// parts makes those that each record of the kind has; nil for kinds without.
+	parts    func(T)
+	revision func(T) int64
+	// created is the revision that a record was made at; 0 for kinds that do
+	// not keep it.
+	created func(T) int64
+	// setRevisions sets those of the last change and of the creation, where the
+	// kind has them.
+	setRevisions func(r T, changed, created int64)
+	// cloudInit is the part of a record that has what is kept apart from it;
+	// nil for kinds without.
+	firstBoot func(T) *argonv1.CloudInit
+	claims    claims[T]
+	// records is where a state has those of this kind, linksOf what one of them is
+	// linked to.
+	records func(*State) *Records[T]
+	linksOf func(T) []string
+
+	// transactional is set if records can be written in a Txn.
+	transactional bool
+	// leaf is set if a record never brings other records into a server's filtered view.
+	leaf bool
+	// isGlobal reports whether a record is in every server's filtered view, and globalIDs lists
+	// those records without a scan. Both may be nil.
+	isGlobal  func(st *State, id string, r T) bool
+	globalIDs func(*State) iter.Seq[string]
+	privacy   privacy[T]
+	// placeholder returns the substitute for a damaged record. It may be nil.
+	placeholder func(*argonv1.Meta) T
+}
+
+// privacy describes the private fields of a kind. It is zero for a kind that has none.
+type privacy[T Record] struct {
+	// hidden reports whether a server may not read the private fields of a record in its filtered
+	// view. If it is nil, a server may read every record in its view.
+	hidden func(st *State, serverID string, r T) bool
+	// redact clears the private fields.
+	redact func(T)
+	// disable stops a workload that cannot run without its private fields. It is called before
+	// redact for a copy of the catalog, and may be nil.
+	disable func(T)
+}
+
+// global puts the records that match into every server's filtered view.
+func (t descriptor[T]) global(match func(*State, string, T) bool, ids func(*State) iter.Seq[string]) descriptor[T] {
+	t.isGlobal, t.globalIDs = match, ids
+	return t
+}
+
+func (t descriptor[T]) private(p privacy[T]) descriptor[T] {
+	t.privacy = p
+	return t
+}
+
+func (t descriptor[T]) asLeaf() descriptor[T] {
+	t.leaf = true
+	return t
+}
+
+func (t descriptor[T]) withPlaceholder(placeholder func(*argonv1.Meta) T) descriptor[T] {
+	t.placeholder = placeholder
+	return t
+}
+
+// in declares the field of State that holds the records, and their index entries.
+func (t descriptor[T]) in(records func(*State) *Records[T], linksOf func(T) []string) descriptor[T] {
+	t.records, t.linksOf = records, linksOf
+	return t
+}
+
+// having declares a function that allocates the submessages that every record has.
+func (t descriptor[T]) having(parts func(T)) descriptor[T] {
+	prepare := t.prepare
+	t.parts, t.prepare = parts, func(r T) { parts(r); prepare(r) }
+	return t
+}
+
+// booting declares where a record has its cloud-init data.
+func (t descriptor[T]) booting(firstBoot func(T) *argonv1.CloudInit) descriptor[T] {
+	t.firstBoot = firstBoot
+	return t
+}
+
+func named[T interface {
+	Record
+	GetMeta() *argonv1.Meta
+}](kind string, fresh func() T, meta func(T) **argonv1.Meta) descriptor[T] {
+	return descriptor[T]{
+		kind:          kind,
+		transactional: true,
+		prefix:        statePrefix + kind + "/",
+		fresh:         fresh,
+		id:            func(r T) string { return r.GetMeta().GetId() },
+		nameOf:        func(r T) string { return r.GetMeta().GetName() },
+		prepare: func(r T) {
+			m := meta(r)
+			if *m == nil {
+				*m = &argonv1.Meta{}
+			}
+			if (*m).Id == "" {
+				(*m).Id = NewID()
+			}
+			if (*m).Created == nil {
+				(*m).Created = timestamppb.Now()
+			}
+		},
+		revision: func(r T) int64 { return r.GetMeta().GetRevision() },
+		created:  func(r T) int64 { return r.GetMeta().GetCreatedRevision() },
+		setRevisions: func(r T, changed, created int64) {
+			if m := meta(r); *m != nil {
+				(*m).Revision, (*m).CreatedRevision = changed, created
+			}
+		},
+	}
+}
+
+// kind is what a state and a transaction need of every kind.
+type kind interface {
+	name() string
+	properties() properties
+	// describes reports whether r is of this kind. The methods that take a record require that.
+	describes(r Record) bool
+	// find returns the state's record with the ID of r, or a nil pointer of its type.
+	find(st *State, r Record) Record
+	// inEveryView reports whether a record is in every server's filtered view, and
+	// addGlobal adds all such records to refs.
+	inEveryView(st *State, id string, r Record) bool
+	addGlobal(st *State, refs map[Ref]struct{})
+	// hides reports whether r has private fields that a server may not read.
+	hides(st *State, serverID string, r Record) bool
+	// redacted returns a copy of r without its private fields. See privacy for disable.
+	redacted(r Record, disable bool) Record
+	// putPlaceholder adds the substitute for a damaged record, if the kind has one.
+	putPlaceholder(st *State, meta *argonv1.Meta)
+	// begin makes a state's records of this kind ones of its own: those of from, or
+	// none if that is nil.
+	begin(st, from *State)
+	// relink makes the links of a state's records anew.
+	relink(st *State)
+	// apply makes the change of one key.
+	apply(st *State, put bool, id string, kv *mvccpb.KeyValue) error
+	// record is the one of an id; nil if there is none. links are its links.
+	record(st *State, id string) proto.Message
+	links(st *State, id string) []string
+	// copyRecord puts the record that another state has, if it has one.
+	copyRecord(st, from *State, id string)
+	// decodeValue decodes a stored value.
+	decodeValue(value []byte) (Record, error)
+	// take puts a record as another state has it, or removes it if value is nil.
+	take(st *State, id string, value []byte) error
+	// changeOf is what a verb does to a record; ok: it is of this kind.
+	changeOf(r Record, v verb) (c change, ok bool, err error)
+}
+
+// stateKinds are those that a state has; txnKinds can be part of a transaction.
+var (
+	stateKinds = slices.DeleteFunc(slices.Clone(kinds), func(k kind) bool { return !k.properties().inState })
+	txnKinds   = slices.DeleteFunc(slices.Clone(kinds), func(k kind) bool { return !k.properties().transactional })
+)
+
+// properties are the parts of a descriptor that do not depend on the record type.
+type properties struct{ inState, transactional, leaf, private bool }
+
+// kindOfRecord returns the kind of a record, or nil if a State does not hold that kind.
+func kindOfRecord(r Record) kind {
+	for _, k := range stateKinds {
+		if k.describes(r) {
+			return k
+		}
+	}
+	return nil
+}
+
+// kindOf is a record's kind; nil if a state has none of it.
+func kindOf(r Ref) kind {
+	for _, k := range stateKinds {
+		if k.name() == r.Kind {
+			return k
+		}
+	}
+	return nil
+}
+
+func (t descriptor[T]) name() string { return t.kind }
+
+func (t descriptor[T]) properties() properties {
+	return properties{inState: t.records != nil, transactional: t.transactional, leaf: t.leaf, private: t.privacy.redact != nil}
+}
+
+func (t descriptor[T]) describes(r Record) bool {
+	_, ok := r.(T)
+	return ok
+}
+
+func (t descriptor[T]) find(st *State, r Record) Record { return t.records(st).Get(t.id(r.(T))) }
+
+func (t descriptor[T]) inEveryView(st *State, id string, r Record) bool {
+	return t.isGlobal != nil && t.isGlobal(st, id, r.(T))
+}
+
+func (t descriptor[T]) addGlobal(st *State, refs map[Ref]struct{}) {
+	if t.globalIDs == nil {
+		return
+	}
+	for id := range t.globalIDs(st) {
+		refs[Ref{t.kind, id}] = struct{}{}
+	}
+}
+
+func (t descriptor[T]) hides(st *State, serverID string, r Record) bool {
+	return t.privacy.hidden != nil && t.privacy.hidden(st, serverID, r.(T))
+}
+
+func (t descriptor[T]) redacted(r Record, disable bool) Record {
+	out := proto.Clone(r).(T)
+	if disable && t.privacy.disable != nil {
+		t.privacy.disable(out)
+	}
+	if t.privacy.redact != nil {
+		t.privacy.redact(out)
+	}
+	return out
+}
+
+func (t descriptor[T]) putPlaceholder(st *State, meta *argonv1.Meta) {
+	if t.placeholder != nil {
+		t.records(st).Put(meta.GetId(), t.placeholder(meta))
+	}
+}
+
+func (t descriptor[T]) begin(st, from *State) {
+	if from == nil {
+		*t.records(st) = Records[T]{linksOf: t.linksOf}
+		return
+	}
+	*t.records(st) = t.records(from).clone()
+}
+
+func (t descriptor[T]) relink(st *State) {
+	if r := t.records(st); t.linksOf != nil {
+		r.linksOf = t.linksOf
+		r.relink()
+	}
+}
+
+func (t descriptor[T]) apply(st *State, put bool, id string, kv *mvccpb.KeyValue) error {
+	if !put {
+		t.records(st).Delete(id)
+		return nil
+	}
+	r, err := t.decode(kv)
+	if err != nil {
+		return err
+	}
+	t.records(st).Put(id, r)
+	return nil
+}
+
+func (t descriptor[T]) record(st *State, id string) proto.Message {
+	if r, there := t.records(st).byID.Get(id); there {
+		return r
+	}
+	return nil
+}
+
+func (t descriptor[T]) links(st *State, id string) []string {
+	if r, there := t.records(st).byID.Get(id); there && t.linksOf != nil {
+		return t.linksOf(r)
+	}
+	return nil
+}
+
+func (t descriptor[T]) copyRecord(st, from *State, id string) {
+	if r, there := t.records(from).byID.Get(id); there {
+		t.records(st).Put(id, r)
+	}
+}
+
+func (t descriptor[T]) decodeValue(value []byte) (Record, error) {
+	return t.decode(&mvccpb.KeyValue{Value: value})
+}
+
+func (t descriptor[T]) take(st *State, id string, value []byte) error {
+	if value == nil {
+		t.records(st).Delete(id)
+		return nil
+	}
+	r := t.fresh()
+	if err := proto.Unmarshal(value, r); err != nil {
+		return fmt.Errorf("catalog: a %s record came damaged: %w", t.kind, err)
+	}
+	t.records(st).Put(id, r)
+	return nil
+}
+
+func (t descriptor[T]) changeOf(r Record, v verb) (c change, ok bool, err error) {
+	own, ok := r.(T)
+	if !ok {
+		return change{}, false, nil
+	}
+	c, err = t.change(own, v)
+	return c, true, err
+}
+
+// change finds out what a verb does to a record of any kind.
+func changeOf(r Record, v verb) (change, error) {
+	for _, k := range txnKinds {
+		if c, ok, err := k.changeOf(r, v); ok {
+			return c, err
+		}
+	}
+	return change{}, fmt.Errorf("catalog: %T cannot be part of a transaction", r)
+}
