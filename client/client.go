@@ -62,6 +62,7 @@ type Client struct {
 	Apps        argonv1connect.AppServiceClient
 	Secrets     argonv1connect.SecretServiceClient
 	Events      argonv1connect.EventServiceClient
+	Resources   argonv1connect.ResourceServiceClient
 
 	Checkpoints argonv1connect.CheckpointServiceClient
 
@@ -126,6 +127,7 @@ func newClient(transport *http.Transport, url string) *Client {
 		FloatingIPs: argonv1connect.NewFloatingIPServiceClient(h, url),
 		Firewall:    argonv1connect.NewFirewallServiceClient(h, url),
 		Apps:        argonv1connect.NewAppServiceClient(h, url),
+		Resources:   argonv1connect.NewResourceServiceClient(h, url),
 		Secrets:     argonv1connect.NewSecretServiceClient(h, url),
 		Events:      argonv1connect.NewEventServiceClient(h, url),
 		transport:   transport,

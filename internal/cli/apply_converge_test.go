@@ -5,13 +5,13 @@ import (
 	"io"
 	"testing"
 
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog"
 	applycmd "github.com/argon-cluster/argon/internal/cli/apply"
 	"github.com/argon-cluster/argon/internal/cli/cliflag"
 	"github.com/argon-cluster/argon/internal/cli/session"
 	"github.com/argon-cluster/argon/internal/cli/workload"
-	"github.com/argon-cluster/argon/internal/control/apply"
 )
 
 // applyFixtures are the objects that the documents of these tests refer to.
@@ -29,9 +29,8 @@ const applyFixtures = `
 type applyTester struct {
 	*apiServer
 	client *client.Client
-	// fixtures is the catalog with the fixtures only, and empty is how apply sees it.
+	// fixtures is the catalog with the fixtures only.
 	fixtures *catalog.State
-	empty    *applycmd.State
 }
 
 func newApplyTester(t *testing.T) *applyTester {
@@ -43,37 +42,29 @@ func newApplyTester(t *testing.T) *applyTester {
 	a.must(err)
 	t.Cleanup(a.client.Close)
 	a.fixtures = a.state()
-	a.empty, err = applycmd.ReadState(t.Context(), a.client)
-	a.must(err)
 	return a
 }
 
-func planText(now *applycmd.State, text string) ([]*apply.Document, []applycmd.Step, error) {
-	documents, err := apply.Read("test", []byte(text), cliflag.ParseBytes)
-	if err != nil {
-		return nil, nil, err
-	}
-	steps, err := now.Plan(documents)
-	return documents, steps, err
-}
-
-// applyTwice applies a document to a cluster that looks like now, and fails the test unless a
-// second apply would do nothing. It returns the new view, or the error if the document is rejected.
-func (a *applyTester) applyTwice(now *applycmd.State, text string) (*applycmd.State, error) {
-	documents, steps, err := planText(now, text)
-	if err != nil || len(steps) == 0 {
-		return now, err
+// applyTwice applies a document, and fails the test unless a second apply would do nothing. It
+// returns the error if the document is rejected.
+func (a *applyTester) applyTwice(text string) error {
+	ctx, req := a.t.Context(), &argonv1.PlanApplyRequest{Files: manifest(text)}
+	plan, err := client.Call(ctx, a.client.Resources.PlanApply, req)
+	if err != nil || len(plan.GetSteps()) == 0 {
+		return err
 	}
 	sess := &session.Session{Out: io.Discard, Err: io.Discard}
-	if err := applycmd.Execute(a.t.Context(), sess, a.client, documents, steps, cliflag.Wait{NoWait: true}); err != nil {
-		return now, err
+	if err := applycmd.Execute(ctx, sess, a.client, req.GetFiles(), plan, cliflag.Wait{NoWait: true}); err != nil {
+		return err
 	}
-	after, err := applycmd.ReadState(a.t.Context(), a.client)
-	a.must(err)
-	if _, again, err := planText(after, text); err != nil || len(again) > 0 {
-		a.t.Errorf("%s\nfirst apply: %v\nsecond apply: %v, error %v", text, steps, again, err)
+	if again, err := client.Call(ctx, a.client.Resources.PlanApply, req); err != nil || len(again.GetSteps()) > 0 {
+		a.t.Errorf("%s\nfirst apply: %v\nsecond apply: %v, error %v", text, plan.GetSteps(), again.GetSteps(), err)
 	}
-	return after, nil
+	return nil
+}
+
+func manifest(text string) []*argonv1.ManifestFile {
+	return []*argonv1.ManifestFile{{Name: "test", Content: []byte(text)}}
 }
 
 // TestApplyConverges checks sequences of documents that change lists, which the test of single
@@ -129,10 +120,8 @@ func TestApplyConverges(t *testing.T) {
 			}, "[b false a true]",
 		},
 	} {
-		now := a.empty
 		for _, text := range tt.documents {
-			var err error
-			if now, err = a.applyTwice(now, text); err != nil {
+			if err := a.applyTwice(text); err != nil {
 				t.Fatalf("%s: %s: %v", tt.name, text, err)
 			}
 		}

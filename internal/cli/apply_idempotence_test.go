@@ -12,8 +12,8 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"sigs.k8s.io/yaml"
 
-	"github.com/argon-cluster/argon/internal/cli/cliflag"
 	"github.com/argon-cluster/argon/internal/control/apply"
+	"github.com/argon-cluster/argon/internal/host/bytesize"
 )
 
 // baseDocuments are valid documents of each kind. A field is tested in the first one that accepts it.
@@ -201,12 +201,11 @@ func (a *applyTester) document(kind, base string, path fieldPath, value string) 
 // first document is rejected, it returns the error. Later ones may be: some fields are immutable.
 func (a *applyTester) applyInTurn(documents ...string) error {
 	defer a.reset(a.fixtures)
-	now, err := a.applyTwice(a.empty, documents[0])
-	if err != nil {
+	if err := a.applyTwice(documents[0]); err != nil {
 		return err
 	}
 	for _, text := range documents[1:] {
-		now, _ = a.applyTwice(now, text)
+		_ = a.applyTwice(text)
 	}
 	return nil
 }
@@ -228,14 +227,14 @@ func (a *applyTester) testValue(kind string, path fieldPath, value string) (reje
 
 // TestApplyIsIdempotent checks for every field of every kind that a second apply changes nothing,
 // after a creation and after an update. It finds the fields by reflection. If it fails for a new
-// field, teach present.plan and app.take about the field, or add a value to fieldSamples.
+// field, teach the descriptor in control/apply about the field, or add a value to fieldSamples.
 func TestApplyIsIdempotent(t *testing.T) {
 	t.Parallel()
 	a := newApplyTester(t)
 	// Kinds share messages, so a value is covered if any kind accepts it.
 	covered, rejected := map[string]bool{}, map[string][]string{}
 	for _, kind := range apply.Kinds {
-		documents, err := apply.Read("test", []byte("{name: a, kind: "+kind+"}"), cliflag.ParseBytes)
+		documents, err := apply.Read("test", []byte("{name: a, kind: "+kind+"}"), bytesize.Parse)
 		if err != nil || len(baseDocuments[kind]) == 0 {
 			t.Fatalf("kind %s needs a base document (error: %v)", kind, err)
 		}

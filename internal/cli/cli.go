@@ -96,7 +96,8 @@ several), or with --server and a client certificate to any server.`,
 	flags.StringVar(&sess.Server, "server", "", "talk to this server, `HOST[:PORT]`, over HTTPS, or to the first of several, separated by commas, that answers (default $ARGON_SERVER, or those that --certs lists)")
 	flags.StringVar(&sess.Certs, "certs", "", "`DIR` with a client certificate and the list of servers (default $ARGON_CERTS or ~/.config/argon)")
 	addGroup(root, "What runs", machine.NewCommand(sess), image.NewCommand(sess), volume.NewCommand(sess), snapshot.NewCommand(sess), checkpoint.NewCommand(sess),
-		app.NewCommand(sess), bus.NewCommand(sess), secret.NewCommand(sess), apply.NewCommand(sess), network.NewCommand(sess), floatingip.NewCommand(sess), firewall.NewCommand(sess))
+		app.NewCommand(sess), bus.NewCommand(sess), secret.NewCommand(sess), apply.NewCommand(sess), apply.NewDiffCommand(sess), apply.NewGetCommand(sess),
+		network.NewCommand(sess), floatingip.NewCommand(sess), firewall.NewCommand(sess))
 	addGroup(root, "The cluster", cluster.NewStatusCommand(sess), events.NewCommand(sess), events.NewLogsCommand(sess), support.NewCommand(sess), server.NewCommand(sess), disk.NewCommand(sess), cluster.NewInitCommand(sess), cluster.NewJoinCommand(sess),
 		access.NewTokenCommand(sess), access.NewClientCommand(sess), cluster.NewCommand(sess), balance.NewCommand(sess), sim.NewCommand(sess), cluster.NewUpgradeCommand(sess))
 	addGroup(root, "To try it out", dev.NewDemoCommand(sess), dev.NewCommand(sess))

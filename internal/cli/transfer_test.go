@@ -15,7 +15,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
-	"github.com/argon-cluster/argon/internal/cli/cliflag"
+	"github.com/argon-cluster/argon/internal/host/bytesize"
 	"github.com/argon-cluster/argon/internal/volume/nbd/nbdclient"
 )
 
@@ -72,7 +72,7 @@ func backupExample(ts *testscript.TestScript, _ bool, args []string) {
 
 // randomFile makes a file: random FILE SIZE.
 func randomFile(ts *testscript.TestScript, _ bool, args []string) {
-	n, err := cliflag.ParseBytes(args[1])
+	n, err := bytesize.Parse(args[1])
 	ts.Check(err)
 	b := make([]byte, n)
 	_, _ = rand.Read(b)
@@ -81,7 +81,7 @@ func randomFile(ts *testscript.TestScript, _ bool, args []string) {
 
 // spoil changes the bytes of a file from an offset on: spoil FILE OFFSET.
 func spoil(ts *testscript.TestScript, _ bool, args []string) {
-	off, err := cliflag.ParseBytes(args[1])
+	off, err := bytesize.Parse(args[1])
 	ts.Check(err)
 	b := []byte(ts.ReadFile(args[0]))
 	for i := range b[off:] {
@@ -108,9 +108,9 @@ func smaller(ts *testscript.TestScript, _ bool, args []string) {
 // writes writes a part of a file to where it is in a volume, as an NBD client:
 // writes VOLUME FILE OFFSET SIZE.
 func writes(ts *testscript.TestScript, _ bool, args []string) {
-	off, err := cliflag.ParseBytes(args[2])
+	off, err := bytesize.Parse(args[2])
 	ts.Check(err)
-	size, err := cliflag.ParseBytes(args[3])
+	size, err := bytesize.Parse(args[3])
 	ts.Check(err)
 	c, err := client.Dial(client.Options{Socket: client.SocketPath(ts.Getenv("ARGON_DIR"))})
 	ts.Check(err)

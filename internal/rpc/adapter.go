@@ -6,6 +6,7 @@ import (
 
 	"connectrpc.com/connect"
 
+	"github.com/argon-cluster/argon/internal/control/apply"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/appops"
 	"github.com/argon-cluster/argon/internal/control/ops/clusterops"
@@ -130,6 +131,11 @@ func (a *API) machines() (machineops.Machines, error) {
 func (a *API) networks() (networkops.Networks, error) {
 	p, err := a.parts()
 	return networkops.Networks{Parts: p}, err
+}
+
+func (a *API) resources() (apply.Service, error) {
+	p, err := a.parts()
+	return apply.NewService(p, a.freezer, a.audit), err
 }
 
 func (a *API) secrets() (secretops.Secrets, error) {

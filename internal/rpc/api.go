@@ -69,6 +69,7 @@ func (a *API) Handler() http.Handler {
 	mux.Handle(argonv1connect.NewFirewallServiceHandler(firewallHandler{a}, options...))
 	mux.Handle(argonv1connect.NewAppServiceHandler(appHandler{a}, options...))
 	mux.Handle(argonv1connect.NewSecretServiceHandler(secretHandler{a}, options...))
+	mux.Handle(argonv1connect.NewResourceServiceHandler(resourceHandler{a}, options...))
 	mux.Handle(argonv1connect.NewEventServiceHandler(eventHandler{a}, options...))
 	mux.Handle(argonv1connect.NewCatalogServiceHandler(catalogHandler{a}, options...))
 	mux.HandleFunc("GET "+vncPath, a.webDisplay)

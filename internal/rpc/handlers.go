@@ -7,6 +7,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
+	"github.com/argon-cluster/argon/internal/control/apply"
 	"github.com/argon-cluster/argon/internal/control/ops/appops"
 	"github.com/argon-cluster/argon/internal/control/ops/clusterops"
 	"github.com/argon-cluster/argon/internal/control/ops/imageops"
@@ -397,6 +398,29 @@ func (h networkHandler) RemoveNetwork(ctx context.Context, req *connect.Request[
 
 func (h networkHandler) TraceNetwork(ctx context.Context, req *connect.Request[argonv1.TraceNetworkRequest]) (*connect.Response[argonv1.TraceNetworkResponse], error) {
 	return unary(ctx, req, h.api.networks, networkops.Networks.TraceNetwork)
+}
+
+// resourceHandler implements argonv1connect.ResourceServiceHandler.
+type resourceHandler struct{ api *API }
+
+func (h resourceHandler) PlanApply(ctx context.Context, req *connect.Request[argonv1.PlanApplyRequest]) (*connect.Response[argonv1.PlanApplyResponse], error) {
+	return unary(ctx, req, h.api.resources, apply.Service.PlanApply)
+}
+
+func (h resourceHandler) Apply(ctx context.Context, req *connect.Request[argonv1.ApplyRequest], stream *connect.ServerStream[argonv1.ApplyResponse]) error {
+	return serverStream(ctx, req, stream, h.api.resources, apply.Service.Apply)
+}
+
+func (h resourceHandler) Prune(ctx context.Context, req *connect.Request[argonv1.PruneRequest]) (*connect.Response[argonv1.PruneResponse], error) {
+	return unary(ctx, req, h.api.resources, apply.Service.Prune)
+}
+
+func (h resourceHandler) ListResources(ctx context.Context, req *connect.Request[argonv1.ListResourcesRequest]) (*connect.Response[argonv1.ListResourcesResponse], error) {
+	return unary(ctx, req, h.api.resources, apply.Service.ListResources)
+}
+
+func (h resourceHandler) WatchResources(ctx context.Context, req *connect.Request[argonv1.WatchResourcesRequest], stream *connect.ServerStream[argonv1.WatchResourcesResponse]) error {
+	return serverStream(ctx, req, stream, h.api.resources, apply.Service.WatchResources)
 }
 
 // secretHandler implements argonv1connect.SecretServiceHandler.

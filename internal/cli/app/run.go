@@ -159,7 +159,7 @@ With --timeout, the command keeps waiting for a paused update.
 		}
 		v, err := Follow(ctx, sess, c, args[0], revision, wait)
 		if err == nil && !wait.NoWait {
-			err = ResizeVolumes(ctx, c, append(changedSizes(volumes, v), failedResizes(flags.volumes, v)...))
+			err = resizeVolumes(ctx, c, append(changedSizes(volumes, v), failedResizes(flags.volumes, v)...))
 		}
 		if err != nil {
 			return err

@@ -106,7 +106,7 @@ func networkNamesByID(ctx context.Context, c *client.Client) (map[string]string,
 // AwaitVolumeGrowth waits for the volumes whose size has changed since the program had the volumes
 // before, and returns the error of a failed resize. The controller starts these resizes itself.
 func AwaitVolumeGrowth(ctx context.Context, c *client.Client, before []*argonv1.AppVolume, now *argonv1.AppView) error {
-	return ResizeVolumes(ctx, c, changedSizes(before, now))
+	return resizeVolumes(ctx, c, changedSizes(before, now))
 }
 
 // changedSizes returns a request for each volume whose size differs from its size in before.
@@ -149,8 +149,8 @@ func failedResizes(volumeFlags []string, now *argonv1.AppView) []*argonv1.Resize
 	return resizes
 }
 
-// ResizeVolumes grows volumes one after the other, and stops at the first failure.
-func ResizeVolumes(ctx context.Context, c *client.Client, resizes []*argonv1.ResizeVolumeRequest) error {
+// resizeVolumes grows volumes one after the other, and stops at the first failure.
+func resizeVolumes(ctx context.Context, c *client.Client, resizes []*argonv1.ResizeVolumeRequest) error {
 	for _, req := range resizes {
 		if _, err := client.Call(ctx, c.Volumes.ResizeVolume, req); err != nil {
 			return err

@@ -12,98 +12,183 @@ import (
 
 	"github.com/spf13/cobra"
 
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/cli/cliflag"
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/completion"
+	"github.com/argon-cluster/argon/internal/cli/confirm"
 	"github.com/argon-cluster/argon/internal/cli/session"
 	"github.com/argon-cluster/argon/internal/control/apply"
 )
 
 // NewCommand returns the "argon apply" command.
 func NewCommand(sess *session.Session) *cobra.Command {
-	var paths []string
-	var dryRun bool
+	var in input
+	var dryRun, force bool
+	var yes confirm.Flag
 	var wait cliflag.Wait
 	cmd := &cobra.Command{
 		Use:   "apply -f FILE|DIR|-",
-		Short: "Have what files say: networks, volumes, apps, machines",
-		Long: `Makes what YAML files have and the cluster has not, and changes what is not as
-they say. Done again, it changes nothing. It removes nothing.
+		Short: "Create and update resources from YAML files",
+		Long: `Create the resources that YAML files describe, and update those that differ.
+Applying the same files again changes nothing.
 
-A document is a request of the API with its kind, which is one of
+A document is an API create request with a kind, which is one of
 ` + strings.Join(apply.Kinds, ", ") + `.
-What it does not say stays as it is. All files are checked before anything is
-done. Of a directory, those are read that end in .yaml or .yml.`,
-		Example: `  argon apply -f shop.yaml --dry-run    # only say what would change
+Omitted fields keep their values. All files are checked before any change is
+made. In a directory, the files that end in .yaml or .yml are read.
+
+Nothing is removed without --prune. With it, the volumes, machines and apps that
+match --selector and are not in the files are listed and, after confirmation,
+removed with their data. Deletion protection is respected.`,
+		Example: `  argon apply -f shop.yaml --dry-run    # only print the changes
   argon apply -f shop.yaml
-  argon apply -f ./site`,
+  argon apply -f ./site --prune --selector stack=shop`,
 		Args: command.NoArgs,
 	}
-	cmd.Flags().StringArrayVarP(&paths, "file", "f", nil, "read this `FILE|DIR`; -: standard input; repeated")
-	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "say what would be made and changed, and do nothing")
+	in.addFlags(cmd)
+	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "print the changes without making them")
+	cmd.Flags().BoolVar(&force, "force", false, "let --prune remove running machines and apps")
+	yes.Add(cmd)
 	wait.Add(cmd)
-	completion.Files(cmd, "file")
-	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error {
-		if len(paths) == 0 {
-			return command.Usagef(cmd, "say what to apply: -f FILE")
-		}
-		return nil
-	}
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
-		desired, err := readDocuments(sess, paths)
+		files, plan, err := in.plan(ctx, sess, c)
 		if err != nil {
 			return err
 		}
-		now, err := ReadState(ctx, c)
-		if err != nil {
-			return err
-		}
-		steps, err := now.Plan(desired)
-		if err != nil {
-			return err
-		}
-		sess.Warn(now.ignoredFields(desired))
-		for _, s := range steps {
-			fmt.Fprintln(sess.Out, s)
-		}
-		if len(steps) == 0 {
+		if len(plan.GetSteps())+len(plan.GetRemovals()) == 0 {
 			fmt.Fprintln(sess.Out, "nothing to change")
 		}
 		if dryRun {
 			return nil
 		}
-		return Execute(ctx, sess, c, desired, steps, wait)
+		if err := confirmRemovals(ctx, sess, plan.GetRemovals(), force, yes); err != nil {
+			return err
+		}
+		if err := Execute(ctx, sess, c, files, plan, wait); err != nil {
+			return err
+		}
+		return prune(ctx, sess, c, &argonv1.PruneRequest{Files: files, Selector: in.selector, Force: force}, plan.GetRemovals(), yes)
 	})
 	return cmd
 }
 
-// readDocuments reads all files, and names all mistakes in them.
-func readDocuments(sess *session.Session, paths []string) (list []*apply.Document, err error) {
-	files, err := filesIn(paths)
+// The exit codes of "argon diff" are those of diff(1).
+const (
+	exitDifferent = 1
+	exitTrouble   = 2
+)
+
+// NewDiffCommand returns the "argon diff" command.
+func NewDiffCommand(sess *session.Session) *cobra.Command {
+	var in input
+	cmd := &cobra.Command{
+		Use:   "diff -f FILE|DIR|-",
+		Short: "Compare YAML files with the cluster",
+		Long: `Print the changes that "argon apply" would make, one resource per line.
+
+The exit status is 0 if there are no differences, 1 if there are differences,
+and 2 if the comparison failed.`,
+		Example: `  argon diff -f shop.yaml
+  argon diff -f ./site --prune --selector stack=shop`,
+		Args: command.NoArgs,
+	}
+	in.addFlags(cmd)
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		var plan *argonv1.PlanApplyResponse
+		err := sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) (err error) {
+			_, plan, err = in.plan(ctx, sess, c)
+			return err
+		})(cmd, args)
+		switch {
+		case err != nil:
+			sess.PrintError(err)
+			return &command.ExitError{Code: exitTrouble}
+		case len(plan.GetSteps())+len(plan.GetRemovals()) > 0:
+			return &command.ExitError{Code: exitDifferent}
+		}
+		return nil
+	}
+	return cmd
+}
+
+// input holds the flags that apply and diff share.
+type input struct {
+	paths    []string
+	prune    bool
+	selector map[string]string
+}
+
+func (in *input) addFlags(cmd *cobra.Command) {
+	cmd.Flags().StringArrayVarP(&in.paths, "file", "f", nil, "read documents from `FILE|DIR`, or - for standard input; repeatable")
+	cmd.Flags().BoolVar(&in.prune, "prune", false, "include the removal of resources that match --selector and are not in the files")
+	cmd.Flags().StringToStringVarP(&in.selector, "selector", "l", nil, "prune only resources with the label `KEY=VALUE`; repeatable")
+	completion.Files(cmd, "file")
+	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error {
+		switch {
+		case len(in.paths) == 0:
+			return command.Usagef(cmd, "say what to apply: -f FILE")
+		case in.prune && len(in.selector) == 0:
+			return command.Usagef(cmd, "--prune requires --selector KEY=VALUE")
+		case !in.prune && len(in.selector) > 0:
+			return command.Usagef(cmd, "--selector requires --prune")
+		}
+		return nil
+	}
+}
+
+// plan reads the files, requests a plan from the server and prints the plan.
+func (in *input) plan(ctx context.Context, sess *session.Session, c *client.Client) ([]*argonv1.ManifestFile, *argonv1.PlanApplyResponse, error) {
+	files, err := readFiles(sess, in.paths)
+	if err != nil {
+		return nil, nil, err
+	}
+	plan, err := client.Call(ctx, c.Resources.PlanApply, &argonv1.PlanApplyRequest{Files: files, PruneSelector: in.selector})
+	if err != nil {
+		return nil, nil, confirm.ExplainProtection(err)
+	}
+	sess.Warn(plan.GetWarnings())
+	for _, s := range plan.GetSteps() {
+		fmt.Fprintln(sess.Out, s.GetSummary())
+	}
+	for _, r := range plan.GetRemovals() {
+		volumes := ""
+		if len(r.GetVolumes()) > 0 {
+			volumes = ", with volume " + strings.Join(r.GetVolumes(), ", ")
+		}
+		fmt.Fprintf(sess.Out, "%s: remove%s\n", title(r.GetResource()), volumes)
+	}
+	return files, plan, nil
+}
+
+// title returns the kind and name of a resource, such as "machine web".
+func title(r *argonv1.ResourceRef) string { return r.GetKind() + " " + r.GetName() }
+
+// readFiles reads the named files and directories. The error lists every unreadable file.
+func readFiles(sess *session.Session, paths []string) (files []*argonv1.ManifestFile, err error) {
+	names, err := filesIn(paths)
 	if err != nil {
 		return nil, err
 	}
-	for _, file := range files {
+	if len(names) == 0 {
+		return nil, fmt.Errorf("there is nothing in %s", strings.Join(paths, ", "))
+	}
+	for _, name := range names {
 		var data []byte
 		var failed error
-		if file == "-" {
-			file = "standard input"
+		if name == "-" {
+			name = "standard input"
 			data, failed = io.ReadAll(sess.In)
 		} else {
-			data, failed = os.ReadFile(file)
+			data, failed = os.ReadFile(name)
 		}
 		if failed != nil {
-			err = errors.Join(err, fmt.Errorf("%s can't be read: %w", file, failed))
-			continue
+			err = errors.Join(err, fmt.Errorf("%s can't be read: %w", name, failed))
 		}
-		more, failed := apply.Read(file, data, cliflag.ParseBytes)
-		list, err = append(list, more...), errors.Join(err, failed)
+		files = append(files, &argonv1.ManifestFile{Name: name, Content: data})
 	}
-	if err = errors.Join(err, apply.Sort(list)); err == nil && len(list) == 0 {
-		err = fmt.Errorf("there is nothing in %s", strings.Join(paths, ", "))
-	}
-	return list, err
+	return files, err
 }
 
 // filesIn are the files that are named, and those of directories.

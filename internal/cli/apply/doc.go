@@ -1,4 +1,4 @@
-// Package apply implements "argon apply", which compares declarative files with the cluster and
-// makes the API calls that remove the differences. It parses arguments and prints results; cluster
-// rules belong behind the API.
+// Package apply implements "argon apply", "argon diff" and "argon get". It reads files, imports
+// images, asks for confirmation and shows progress. The server compares, orders and changes
+// resources: those rules belong in control/apply.
 package apply

@@ -1,11 +1,7 @@
 package cliflag
 
 import (
-	"errors"
 	"fmt"
-	"math"
-	"math/big"
-	"regexp"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -13,17 +9,13 @@ import (
 
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/session"
+	"github.com/argon-cluster/argon/internal/host/bytesize"
 )
 
 // ByteSize is a flag's value: bytes written as 512M, 10G, 10GiB, 1.5TiB. As is
 // the custom for disks and memory of machines, K, M, G and T alone are powers
 // of 1024; KB, MB, GB and TB are powers of 1000.
 type ByteSize uint64
-
-var (
-	sizePattern = regexp.MustCompile(`^([0-9]{1,20}(?:\.[0-9]{1,9})?) ?([A-Za-z]*)$`)
-	errSize     = errors.New("not a size: write it like 512M or 10GiB")
-)
 
 func (s *ByteSize) Type() string { return "SIZE" }
 
@@ -35,7 +27,7 @@ func (s *ByteSize) String() string {
 }
 
 func (s *ByteSize) Set(text string) error {
-	n, err := ParseBytes(text)
+	n, err := bytesize.Parse(text)
 	*s = ByteSize(n)
 	return err
 }
@@ -60,11 +52,11 @@ func (s *WholeSize) String() string { return (*ByteSize)(&s.Bytes).String() }
 
 func (s *WholeSize) Set(text string) error {
 	s.Note = ""
-	if m := sizePattern.FindStringSubmatch(strings.TrimSpace(text)); m != nil && m[2] == "" && strings.Trim(m[1], "0.") != "" {
-		text = m[1] + s.Bare
-		s.Note = fmt.Sprintf("%s is taken for %s", m[1], text)
+	if number := bytesize.Unitless(text); strings.Trim(number, "0.") != "" {
+		text = number + s.Bare
+		s.Note = fmt.Sprintf("%s is taken for %s", number, text)
 	}
-	n, err := ParseBytes(text)
+	n, err := bytesize.Parse(text)
 	if err != nil {
 		return err
 	}
@@ -90,43 +82,4 @@ func PrintSizeNote(sess *session.Session, what string, s WholeSize) {
 	if s.Note != "" {
 		fmt.Fprintf(sess.Err, "%s: %s\n", what, s.Note)
 	}
-}
-
-// ParseBytes reads a size; it must come to whole bytes and fit 63 bits.
-func ParseBytes(text string) (uint64, error) {
-	m := sizePattern.FindStringSubmatch(strings.TrimSpace(text))
-	if m == nil {
-		return 0, fmt.Errorf("%q: %w", text, errSize)
-	}
-	unit, ok := unitBytes(m[2])
-	if !ok {
-		return 0, fmt.Errorf("%q: %w", text, errSize)
-	}
-	value, ok := new(big.Rat).SetString(m[1])
-	if !ok {
-		return 0, fmt.Errorf("%q: %w", text, errSize)
-	}
-	value.Mul(value, new(big.Rat).SetUint64(unit))
-	if !value.IsInt() || !value.Num().IsInt64() {
-		return 0, fmt.Errorf("%q: not a whole number of bytes below 8 EiB", text)
-	}
-	return value.Num().Uint64(), nil
-}
-
-func unitBytes(unit string) (uint64, bool) {
-	unit = strings.ToUpper(unit)
-	if unit == "" || unit == "B" {
-		return 1, true
-	}
-	power := strings.IndexByte("KMGTPE", unit[0]) + 1
-	if power == 0 {
-		return 0, false
-	}
-	switch unit[1:] {
-	case "", "IB":
-		return 1 << (10 * power), true
-	case "B":
-		return uint64(math.Pow10(3 * power)), true
-	}
-	return 0, false
 }

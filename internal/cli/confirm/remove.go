@@ -39,6 +39,16 @@ func Remove(ctx context.Context, sess *session.Session, c Flag, kind, name strin
 	}
 }
 
+// ExplainProtection adds the command that disables deletion protection to an error about it. It
+// returns other errors unchanged.
+func ExplainProtection(err error) error {
+	detail := client.DetailOf(err)
+	if detail.GetReason() != argonv1.ErrorReason_ERROR_REASON_PROTECTED {
+		return err
+	}
+	return fmt.Errorf("%s: disable it with `%s`", command.DescribeError(err), unprotectCommand(detail.GetKind(), detail.GetName()))
+}
+
 // unprotectCommand is the command that switches a record's deletion protection off.
 func unprotectCommand(kind, name string) string {
 	verb := "set"

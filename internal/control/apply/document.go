@@ -1,10 +1,10 @@
-// Package apply reads files that say what is to be in a cluster, and compares them with what is.
+// Package apply manages resources declaratively. It parses YAML documents, compares them with the
+// cluster, and plans and executes the creations, updates and removals in dependency order. It also
+// exports resources as documents.
 //
-// What lives here: YAML documents as requests of the API, their mistakes, and what differs. What
-// must not: calls of the API (cli/), and what may be (the cluster itself says that).
-//
-// A document is the request that would make the thing, with its kind. What it does not say stays
-// as it is.
+// A document is the create request of a resource with a "kind" field. Fields that it omits keep
+// their current values. Every change goes through an operation in control/ops, which validates it.
+// Reading files, importing images and showing progress belong to the client.
 package apply
 
 import (
@@ -23,25 +23,10 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// Kinds are what a document can be about, in the order in which they are made: each finds there
-// what it needs.
-var Kinds = []string{"network", "volume", "machine", "app", "firewall", "floating-ip"}
-
 // request is an empty request that makes a thing of a kind; nil: there is no such kind.
 func request(kind string) proto.Message {
-	switch kind {
-	case "network":
-		return &argonv1.CreateNetworkRequest{}
-	case "volume":
-		return &argonv1.CreateVolumeRequest{}
-	case "machine":
-		return &argonv1.CreateMachineRequest{}
-	case "app":
-		return &argonv1.CreateAppRequest{}
-	case "firewall":
-		return &argonv1.CreateFirewallRuleRequest{}
-	case "floating-ip":
-		return &argonv1.CreateFloatingIPRequest{}
+	if k := kindNamed(kind); k != nil {
+		return k.request.ProtoReflect().New().Interface()
 	}
 	return nil
 }

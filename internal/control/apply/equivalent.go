@@ -96,25 +96,13 @@ func listKeys(element protoreflect.MessageDescriptor) []protoreflect.Name {
 // output of `show -o yaml` does, but they are not compared.
 var outputOnly = []protoreflect.FullName{"argon.v1.SecretRef.version", "argon.v1.Container.mounts"}
 
-// defaulted lists, by kind, the fields for which a zero value asks the cluster to choose.
-var defaulted = map[string][]string{
-	"network": {"spec.overlay.subnets"},
-	"volume":  {"size_bytes", "replicas", "store"},
-	"machine": {
-		"disk_bytes", "volumes.size_bytes", "spec.cpus", "spec.memory_bytes", "spec.volume_ids", "spec.networks", "spec.networks.mac",
-		"spec.firmware", "spec.on_loss", "spec.checkpoints_kept", "spec.stop_timeout", "spec.container.secrets.path",
-	},
-	"app":      {"spec.template.memory_bytes", "spec.template.stop_timeout", "spec.template.networks", "spec.template.container.secrets.path", "spec.job.tasks"},
-	"firewall": {"spec.priority"},
-}
-
 // omitClusterFields removes from said the fields whose value the cluster chooses. prefix is the
 // path of m in the request.
 func omitClusterFields(kind string, said map[string]any, m protoreflect.Message, prefix string) {
 	for name, inside := range said {
 		f := m.Descriptor().Fields().ByName(protoreflect.Name(name))
 		switch {
-		case slices.Contains(outputOnly, f.FullName()), slices.Contains(defaulted[kind], prefix+name) && isZero(m, f):
+		case slices.Contains(outputOnly, f.FullName()), slices.Contains(kindNamed(kind).defaulted, prefix+name) && isZero(m, f):
 			delete(said, name)
 		case isMessage(f):
 			fields, _ := inside.(map[string]any)

@@ -141,11 +141,10 @@ func (t translator) number(v any, f protoreflect.FieldDescriptor, path string) (
 
 // enumValue finds a value by its name, or by the word for it: allow is FIREWALL_ACTION_ALLOW.
 func enumValue(text string, d protoreflect.EnumDescriptor, path string) (any, error) {
-	common := strings.TrimSuffix(string(d.Values().ByNumber(0).Name()), "UNSPECIFIED")
 	var words []string
 	for i := range d.Values().Len() {
 		name := string(d.Values().Get(i).Name())
-		word := strings.ToLower(strings.ReplaceAll(strings.TrimPrefix(name, common), "_", "-"))
+		word := enumWord(d.Values().Get(i))
 		if text == name || text == word {
 			return name, nil
 		}
@@ -154,4 +153,11 @@ func enumValue(text string, d protoreflect.EnumDescriptor, path string) (any, er
 		}
 	}
 	return nil, fmt.Errorf("%s: %q is none of %s", path, text, strings.Join(words, ", "))
+}
+
+// enumWord returns the short form of an enum value, such as "allow".
+func enumWord(v protoreflect.EnumValueDescriptor) string {
+	zero := v.Parent().(protoreflect.EnumDescriptor).Values().ByNumber(0)
+	common := strings.TrimSuffix(string(zero.Name()), "UNSPECIFIED")
+	return strings.ToLower(strings.ReplaceAll(strings.TrimPrefix(string(v.Name()), common), "_", "-"))
 }

@@ -7,8 +7,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/client"
-	"github.com/argon-cluster/argon/internal/control/apply"
 )
 
 // alignMachine rewrites have, the description of an existing machine, in the terms of the document
@@ -54,12 +52,12 @@ func (p *State) replicasOf(volume string, desired uint32) uint32 {
 }
 
 // applyMachineReplicas changes the replica counts of a machine's own disks and of its mounted volumes.
-func applyMachineReplicas(ctx context.Context, c *client.Client, s Step, want *argonv1.CreateMachineRequest) error {
+func applyMachineReplicas(ctx context.Context, c Service, s Step, want *argonv1.CreateMachineRequest) error {
 	changes := func(path string) bool {
-		return slices.ContainsFunc(s.changes, func(c apply.Change) bool { return c.Path == path })
+		return slices.ContainsFunc(s.changes, func(c Change) bool { return c.Path == path })
 	}
 	if changes("replicas") {
-		if _, err := client.Call(ctx, c.Machines.SetMachine, &argonv1.SetMachineRequest{Name: s.Name, Replicas: want.GetReplicas()}); err != nil {
+		if _, err := mutate(ctx, c, c.Machines.SetMachine, &argonv1.SetMachineRequest{Name: s.Name, Replicas: want.GetReplicas()}); err != nil {
 			return err
 		}
 	}
@@ -67,7 +65,7 @@ func applyMachineReplicas(ctx context.Context, c *client.Client, s Step, want *a
 		if v.GetReplicas() == 0 || !changes("volumes.replicas") {
 			continue
 		}
-		if _, err := client.Call(ctx, c.Volumes.SetVolume, &argonv1.SetVolumeRequest{Name: v.GetName(), Replicas: v.GetReplicas()}); err != nil {
+		if _, err := mutate(ctx, c, c.Volumes.SetVolume, &argonv1.SetVolumeRequest{Name: v.GetName(), Replicas: v.GetReplicas()}); err != nil {
 			return err
 		}
 	}

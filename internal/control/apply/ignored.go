@@ -10,13 +10,12 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/control/apply"
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // ignoredFields returns warnings about the creation-only fields (see onlyNew) of documents whose
 // objects exist. It must be called after plan, which resolves the documents' references.
-func (p *State) ignoredFields(documents []*apply.Document) (warnings []string) {
+func (p *State) ignoredFields(documents []*Document) (warnings []string) {
 	for _, d := range documents {
 		var fields creationFields
 		switch have := p.things[d.String()].(type) {

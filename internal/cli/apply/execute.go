@@ -1,0 +1,156 @@
+package apply
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"connectrpc.com/connect"
+	"github.com/dustin/go-humanize/english"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/cli/app"
+	"github.com/argon-cluster/argon/internal/cli/cliflag"
+	"github.com/argon-cluster/argon/internal/cli/confirm"
+	imagecmd "github.com/argon-cluster/argon/internal/cli/image"
+	"github.com/argon-cluster/argon/internal/cli/machine"
+	"github.com/argon-cluster/argon/internal/cli/output"
+	"github.com/argon-cluster/argon/internal/cli/session"
+	"github.com/argon-cluster/argon/internal/image"
+)
+
+// Execute imports the images of a plan, runs its steps, and waits for the apps and machines. The
+// deferred steps run last, because they may refer to app instances. It removes nothing.
+func Execute(ctx context.Context, sess *session.Session, c *client.Client, files []*argonv1.ManifestFile, plan *argonv1.PlanApplyResponse, wait cliflag.Wait) error {
+	var first, deferred []*argonv1.ApplyStep
+	for _, s := range plan.GetSteps() { // a failed import must come before any change
+		if err := importImage(ctx, sess, c, s); err != nil {
+			return fmt.Errorf("%s: %w", s.GetLocation(), err)
+		}
+		if s.GetDeferred() {
+			deferred = append(deferred, s)
+		} else {
+			first = append(first, s)
+		}
+	}
+	if err := runSteps(ctx, sess, c, files, first); err != nil {
+		return err
+	}
+	if !wait.NoWait {
+		if err := awaitAll(ctx, sess, c, plan, wait); err != nil {
+			return err
+		}
+	}
+	return runSteps(ctx, sess, c, files, deferred)
+}
+
+// importImage imports the image of a step if necessary, and records its name in the step.
+func importImage(ctx context.Context, sess *session.Session, c *client.Client, s *argonv1.ApplyStep) (err error) {
+	switch i := s.GetImage(); {
+	case i == nil:
+	case i.GetFormat() == "":
+		i.Name, err = imagecmd.Resolve(ctx, sess, c, i.GetSource())
+	default:
+		i.Name, _, err = imagecmd.ImportApp(ctx, sess, c, image.Format(i.GetFormat()), i.GetSource(), s.GetResource().GetName())
+	}
+	return err
+}
+
+// runSteps has the server run steps, and shows the progress.
+func runSteps(ctx context.Context, sess *session.Session, c *client.Client, files []*argonv1.ManifestFile, steps []*argonv1.ApplyStep) error {
+	if len(steps) == 0 {
+		return nil // a request without steps would run all of them
+	}
+	stream, err := c.Resources.Apply(ctx, connect.NewRequest(&argonv1.ApplyRequest{Files: files, Steps: steps}))
+	if err != nil {
+		return err
+	}
+	defer stream.Close()
+	var line *output.Progress
+	stop := func() {
+		if line != nil {
+			line.Stop()
+			line = nil
+		}
+	}
+	defer stop()
+	for stream.Receive() {
+		stop()
+		m := stream.Msg()
+		sess.Warn(m.GetWarnings())
+		for _, later := range m.GetPendingRestart() {
+			fmt.Fprintf(sess.Err, "%s: from its next start on: %s\n", title(m.GetResource()), later)
+		}
+		if !m.GetFinished() {
+			line = sess.StartProgress(title(m.GetResource()))
+		}
+	}
+	return stream.Err()
+}
+
+// confirmRemovals asks for consent to the removals of a plan, before anything is changed.
+func confirmRemovals(ctx context.Context, sess *session.Session, removals []*argonv1.PruneStep, force bool, yes confirm.Flag) error {
+	if len(removals) == 0 {
+		return nil
+	}
+	if i := slices.IndexFunc(removals, (*argonv1.PruneStep).GetRunning); i >= 0 && !force {
+		return fmt.Errorf("prune %s: it is running: stop it first, or pass --force", title(removals[i].GetResource()))
+	}
+	warning := fmt.Sprintf("pruning permanently removes %s, including the data of the listed volumes", english.Plural(len(removals), "resource", ""))
+	return confirm.Ask(ctx, sess, yes, []string{warning}, "prune")
+}
+
+// prune removes resources in order, and stops at the first failure. As rm does, it asks before
+// destroying snapshots, checkpoints or keys.
+func prune(ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.PruneRequest, removals []*argonv1.PruneStep, yes confirm.Flag) error {
+	for _, r := range removals {
+		req.Kind, req.Name, req.Revision = r.GetResource().GetKind(), r.GetResource().GetName(), r.GetRevision()
+		err := confirm.Remove(ctx, sess, yes, req.GetKind(), req.GetName(), func(accepted []string) error {
+			req.AcceptedLosses = accepted
+			_, err := session.CallWithProgress(ctx, sess, "removing "+title(r.GetResource()), c.Resources.Prune, req)
+			return err
+		})
+		if err != nil {
+			return err
+		}
+		fmt.Fprintf(sess.Out, "%s removed\n", title(r.GetResource()))
+	}
+	return nil
+}
+
+// awaitAll waits for all programs and machines that are to run.
+func awaitAll(ctx context.Context, sess *session.Session, c *client.Client, plan *argonv1.PlanApplyResponse, wait cliflag.Wait) error {
+	steps := plan.GetSteps()
+	for _, d := range plan.GetResources() {
+		switch d.GetKind() {
+		case "app":
+			now, err := client.Call(ctx, c.Apps.GetApp, &argonv1.GetAppRequest{Name: d.GetName()})
+			if err != nil {
+				return err
+			}
+			v, err := app.Follow(ctx, sess, c, d.GetName(), now.GetApp().GetApp().GetRevision(), wait)
+			if i := slices.IndexFunc(steps, func(s *argonv1.ApplyStep) bool { return title(s.GetResource()) == title(d) }); err == nil && i >= 0 {
+				err = app.AwaitVolumeGrowth(ctx, c, steps[i].GetPreviousVolumes(), v)
+			}
+			if err != nil {
+				return err
+			}
+		case "machine":
+			now, err := client.Call(ctx, c.Machines.GetMachine, &argonv1.GetMachineRequest{Name: d.GetName()})
+			if err != nil {
+				return err
+			}
+			if now.GetMachine().GetMachine().GetRun().GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING {
+				continue
+			}
+			line := sess.StartProgress(title(d))
+			_, err = machine.Follow(ctx, c, d.GetName(), wait, machine.UntilRunning(), line.Set)
+			line.Stop()
+			if err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}

@@ -1,0 +1,225 @@
+package cli
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+
+	"connectrpc.com/connect"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/control/apply"
+)
+
+// expect runs a command, and checks its exit status and that its output contains want.
+func (a *applyTester) expect(stdin, args string, code int, want string) {
+	a.t.Helper()
+	if r := runArgon(a.dir, stdin, strings.Fields(args)...); r.code != code || !strings.Contains(r.out+r.err, want) {
+		a.t.Errorf("argon %s: exit status %d, output %q; want %d and %q", args, r.code, r.out+r.err, code, want)
+	}
+}
+
+// richDocuments exercise the value types and the machine layouts that the base documents lack.
+var richDocuments = map[string][]string{
+	"network": {`spec: {bridged: {bridge: sample, subnets: [192.0.2.0/24], range: 192.0.2.100-192.0.2.150, bgpPeer: {address: 192.0.2.1, as: 64512, ownAs: 64513, password: hunter2}}}`},
+	"volume":  {`{image: debian, labels: {"on": "yes", count: "1"}, deletionProtection: true}`},
+	"machine": {
+		`{image: debian, spec: {cloudInit: {userData: hunter2, passwordHash: $6$salt$hunter2}}}`,
+		`{spec: {volumeIds: [data], checkpointInterval: 90s, ports: [{clusterPort: 53, guestPort: 53, udp: true}]}}`,
+		`{image: app-disk, volumes: [{name: data, path: /data}], spec: {container: {imageId: app-disk}}}`,
+	},
+	"app":      {`spec: {volumes: [{name: "v-{instance}", path: /v}], template: {container: {imageId: app, environment: ["A=1\n---\nkind: x"], secrets: [{name: key}]}}}`},
+	"firewall": {`spec: {networkId: default, action: deny, from: [{subnet: 192.0.2.0/24}], to: [{machineId: target}], ports: [{first: 80, last: 89}]}`},
+}
+
+// TestGetRoundTrip checks for every kind that an export differs in nothing from the cluster, has
+// no credentials, and recreates the resource.
+func TestGetRoundTrip(t *testing.T) {
+	t.Parallel()
+	a := newApplyTester(t)
+	for _, kind := range apply.Kinds {
+		if len(baseDocuments[kind]) == 0 {
+			t.Errorf("kind %s needs a base document", kind)
+		}
+		for _, base := range slices.Concat(baseDocuments[kind], richDocuments[kind]) {
+			text := "{kind: " + kind + ", name: subject, " + base + "}"
+			if fields, ok := strings.CutPrefix(base, "{"); ok {
+				text = "{kind: " + kind + ", name: subject, " + fields
+			}
+			if base == `spec: {bridged: {bridge: eth0}}` {
+				text = strings.Replace(text, "eth0", "eth0, nic: true", 1)
+			}
+			if err := a.applyTwice(text); err != nil {
+				t.Errorf("%s: %v", text, err)
+				continue
+			}
+			exported := a.argon("", "get", kind, "subject", "-o", "yaml")
+			if strings.Contains(exported, "hunter2") {
+				t.Errorf("the export has a credential:\n%s", exported)
+			}
+			for _, documents := range []string{exported, a.argon("", "get", "all", "-o", "yaml")} {
+				if r := runArgon(a.dir, documents, "diff", "-f", "-"); r.code != 0 || r.out != "" {
+					t.Errorf("%s\ndiff: exit status %d: %s%s", documents, r.code, r.out, r.err)
+				}
+			}
+			a.reset(a.fixtures)
+			if err := a.applyTwice(exported); err != nil {
+				t.Errorf("%s\ndoes not recreate the resource: %v", exported, err)
+			} else if again := a.argon("", "get", kind, "subject", "-o", "yaml"); again != exported {
+				t.Errorf("%s\nwas recreated as\n%s", exported, again)
+			}
+			a.reset(a.fixtures)
+		}
+	}
+}
+
+func TestGetAndDiff(t *testing.T) {
+	t.Parallel()
+	a := newApplyTester(t)
+	a.expect("", "get volume data -o yaml", 0, "---\nkind: volume\nname: data\nsizeBytes: 8MiB\n")
+	a.expect("", "get machine -o json", 0, `"name": "target"`)
+	a.expect("", "get machine nothing", 1, "nothing")
+	a.expect("", "get secret key -o yaml", 1, "unknown kind")
+	if got := a.argon("", "get", "all", "-l", "key=value"); strings.Count(got, "\n") != 2 || !strings.Contains(got, "target") {
+		t.Errorf("the selector lists\n%s", got)
+	}
+	if got := a.argon("", "get", "volume"); strings.Contains(got, "target") {
+		t.Errorf("the boot disk of a machine is listed:\n%s", got)
+	}
+	for range 2 { // a diff changes nothing
+		a.expect("{kind: volume, name: data, sizeBytes: 16MiB}", "diff -f -", 1, "volume data: change sizeBytes 8.0 MiB → 16 MiB\n")
+	}
+	a.expect("{kind: volume, name: data, sizeBytes: 8MiB}", "diff -f -", 0, "")
+	a.expect("{kind: volume, name: data, bogus: 1}", "diff -f -", 2, "bogus")
+}
+
+func TestWatchResources(t *testing.T) {
+	t.Parallel()
+	a := newApplyTester(t)
+	stream, err := a.client.Resources.WatchResources(t.Context(), connect.NewRequest(&argonv1.WatchResourcesRequest{Query: &argonv1.ListResourcesRequest{Kind: "volume"}}))
+	a.must(err)
+	defer stream.Close()
+	for want := 1; want <= 2; want++ {
+		if !stream.Receive() || len(stream.Msg().GetResources()) != want {
+			t.Fatalf("got %v, error %v; want %d volumes", stream.Msg(), stream.Err(), want)
+		}
+		a.must(a.applyTwice("{kind: volume, name: more, sizeBytes: 8MiB}"))
+	}
+}
+
+// TestApplyThroughAPI uses the API without the CLI.
+func TestApplyThroughAPI(t *testing.T) {
+	t.Parallel()
+	a := newApplyTester(t)
+	run := func(text string, steps ...*argonv1.ApplyStep) error {
+		stream, err := a.client.Resources.Apply(t.Context(), connect.NewRequest(&argonv1.ApplyRequest{Files: manifest(text), Steps: steps}))
+		a.must(err)
+		defer stream.Close()
+		for stream.Receive() {
+		}
+		return stream.Err()
+	}
+	const volume = "\n---\n{kind: volume, name: v, sizeBytes: 8MiB}"
+	if err := run("{kind: machine, name: m, image: 'https://example.org/a.img'}" + volume); connect.CodeOf(err) != connect.CodeNotFound || catalog.Named(&a.state().Volumes, "v") != nil {
+		t.Errorf("a missing image must fail before any change: %v", err)
+	}
+	a.must(run("{kind: machine, name: m, image: debian, spec: {volumeIds: [v]}}" + volume))
+	audit, err := a.parts.Store.Audit.List(t.Context(), 0, catalog.EventFilter{})
+	a.must(err)
+	if !slices.ContainsFunc(audit, func(e *argonv1.Event) bool { return e.GetReason() == "CreateMachine" && e.GetSubjectName() == "m" }) {
+		t.Errorf("the audit log lacks the machine's creation: %v", audit)
+	}
+
+	const change = "{kind: machine, name: m, labels: {a: b}}"
+	plan, err := client.Call(t.Context(), a.client.Resources.PlanApply, &argonv1.PlanApplyRequest{Files: manifest(change)})
+	a.must(err)
+	a.must(run("{kind: machine, name: m, labels: {c: d}}"))
+	if err := run(change, plan.GetSteps()...); client.DetailOf(err).GetReason() != argonv1.ErrorReason_ERROR_REASON_CONFLICT {
+		t.Errorf("a stale plan: got %v, want a conflict", err)
+	}
+}
+
+// completeRemovals deletes the records that are marked for removal, as the controller would.
+func (s *apiServer) completeRemovals(ctx context.Context) {
+	for ctx.Err() == nil {
+		changed := s.parts.View.Changed()
+		st := s.parts.View.State()
+		for v := range st.Volumes.Values() {
+			if v.GetRemoving() {
+				_ = s.parts.Store.Txn().Delete(v).Commit(ctx) // a conflict is followed by another pass
+			}
+		}
+		for m := range st.Machines.Values() {
+			if m.GetRun().GetDesired() == argonv1.DesiredState_DESIRED_STATE_REMOVED {
+				_ = s.parts.Store.Txn().Delete(m).Commit(ctx)
+			}
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+		}
+	}
+}
+
+func TestPrune(t *testing.T) {
+	t.Parallel()
+	a := newApplyTester(t)
+	var stub sync.WaitGroup
+	stub.Go(func() { a.completeRemovals(t.Context()) })
+	t.Cleanup(stub.Wait)
+	const (
+		label = ", labels: {stack: shop}}\n---\n"
+		keep  = "{kind: app, name: web, spec: {volumes: [{name: 'used-{instance}', path: /v}], template: {container: {imageId: app}}}" + label
+		fresh = keep + "{kind: volume, name: fresh, sizeBytes: 8MiB}"
+		prune = "apply -f - --no-wait --prune -l stack=shop"
+	)
+	a.must(a.applyTwice(keep + "{kind: volume, name: old, sizeBytes: 8MiB, deletionProtection: true" + label +
+		"{kind: volume, name: used-1, sizeBytes: 8MiB" + label + "{kind: machine, name: vm, image: debian" + label +
+		"{kind: volume, name: other, sizeBytes: 8MiB, labels: {stack: other}}"))
+	a.argon("", "snapshot", "create", "old", "monday")
+	names := func() (list []string) {
+		for line := range strings.Lines(a.argon("", "get", "all")) {
+			list = append(list, strings.Fields(line)[1])
+		}
+		return list[1:]
+	}
+	before := names()
+
+	a.expect(fresh, "apply -f - --prune --yes", 2, "--prune requires --selector")
+	a.expect("# empty", prune+" --yes --force", 1, "standard input")
+	a.expect(fresh, prune+" --yes --force", 1, "argon volume set old --deletion-protection=false")
+	a.must(a.applyTwice("{kind: volume, name: old, deletionProtection: false}"))
+	a.expect(keep+"{kind: volume, name: vm}", prune+" --yes --force", 1, "would destroy volume vm")
+	a.expect(keep, "diff -f - --prune -l stack=shop", 1, "machine vm: remove, with volume vm\nvolume old: remove\n")
+	a.expect(fresh, prune+" --yes --force --dry-run", 0, "volume used-1 is not pruned, because app web depends on it")
+	a.expect(fresh, prune+" --yes", 1, "--force")
+	a.expect(fresh, prune+" --force", 1, "not confirmed")
+	shop := map[string]string{"stack": "shop"}
+	for _, tt := range []struct {
+		name     string
+		selector map[string]string
+		want     argonv1.ErrorReason
+	}{
+		{"other", nil, argonv1.ErrorReason_ERROR_REASON_INVALID},
+		{"other", shop, argonv1.ErrorReason_ERROR_REASON_CONFLICT},
+		{"used-1", shop, argonv1.ErrorReason_ERROR_REASON_CONFLICT},
+		{"old", shop, argonv1.ErrorReason_ERROR_REASON_WOULD_LOSE_DATA},
+	} {
+		_, err := client.Call(t.Context(), a.client.Resources.Prune, &argonv1.PruneRequest{Files: manifest(keep), Selector: tt.selector, Kind: "volume", Name: tt.name})
+		if got := client.DetailOf(err).GetReason(); got != tt.want {
+			t.Errorf("prune volume %s with selector %v: got %v, want %v", tt.name, tt.selector, err, tt.want)
+		}
+	}
+	if got := names(); !slices.Equal(got, before) {
+		t.Fatalf("refused commands changed the resources from %v to %v", before, got)
+	}
+
+	a.expect(fresh, prune+" --yes --force", 0, "snapshot old/monday")
+	if got, want := strings.Join(names(), " "), "default office data fresh other used-1 target web"; got != want {
+		t.Errorf("got resources %q, want %q", got, want)
+	}
+}

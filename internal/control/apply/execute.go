@@ -1,0 +1,168 @@
+package apply
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/types/known/fieldmaskpb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+)
+
+// This file turns a step into calls of operations.
+
+func writeNetwork(ctx context.Context, c Service, s Step, _ *argonv1.ApplyResponse) (err error) {
+	as := s.as.(*argonv1.CreateNetworkRequest)
+	if len(s.changes) == 0 {
+		_, err = mutate(ctx, c, c.Networks.CreateNetwork, as)
+		return err
+	}
+	_, err = mutate(ctx, c, c.Networks.SetNetwork, &argonv1.SetNetworkRequest{Name: s.Name, Spec: as.GetSpec(), UpdateMask: s.mask(), Revision: s.revision})
+	return err
+}
+
+func writeVolume(ctx context.Context, c Service, s Step, report *argonv1.ApplyResponse) (err error) {
+	as := s.as.(*argonv1.CreateVolumeRequest)
+	if len(s.changes) == 0 {
+		res, err := mutate(ctx, c, c.Volumes.CreateVolume, as)
+		report.Warnings = append(report.Warnings, res.GetWarnings()...)
+		return err
+	}
+	if slices.ContainsFunc(s.changes, func(c Change) bool { return under(c.Mask, []string{"storage", "labels", "replicas"}) }) {
+		res, err := mutate(ctx, c, c.Volumes.SetVolume, &argonv1.SetVolumeRequest{Name: s.Name, Storage: as.GetStorage(), Replicas: as.GetReplicas(), Labels: as.GetLabels(), RemoveLabels: s.unlabel})
+		if err != nil {
+			return err
+		}
+		report.Warnings = append(report.Warnings, res.GetWarnings()...)
+	}
+	if protect := s.protection(); protect != nil {
+		if _, err := mutate(ctx, c, c.Volumes.SetVolume, &argonv1.SetVolumeRequest{Name: s.Name, DeletionProtection: protect}); err != nil {
+			return err
+		}
+	}
+	if slices.ContainsFunc(s.changes, func(c Change) bool { return c.Mask == "size_bytes" }) {
+		_, err = mutate(ctx, c, c.Volumes.ResizeVolume, &argonv1.ResizeVolumeRequest{Name: s.Name, SizeBytes: as.GetSizeBytes()})
+	}
+	return err
+}
+
+func writeApp(ctx context.Context, c Service, s Step, _ *argonv1.ApplyResponse) (err error) {
+	as := s.as.(*argonv1.CreateAppRequest)
+	if len(s.changes) == 0 {
+		_, err = mutate(ctx, c, c.Apps.CreateApp, as)
+		return err
+	}
+	_, err = mutate(ctx, c, c.Apps.SetApp, &argonv1.SetAppRequest{Name: s.Name, Spec: as.GetSpec(), Labels: as.GetLabels(), RemoveLabels: s.unlabel, DeletionProtection: s.protection(), Revision: s.revision})
+	return err
+}
+
+func writeMachine(ctx context.Context, c Service, s Step, report *argonv1.ApplyResponse) (err error) {
+	as := s.as.(*argonv1.CreateMachineRequest)
+	if len(s.changes) == 0 {
+		res, err := mutate(ctx, c, c.Machines.CreateMachine, as)
+		report.Warnings = append(report.Warnings, res.GetWarnings()...)
+		return err
+	}
+	if err := changeMachine(ctx, c, s, as, report); err != nil {
+		return err
+	}
+	if err := applyMachineReplicas(ctx, c, s, as); err != nil {
+		return err
+	}
+	for _, req := range s.resizes {
+		if _, err := mutate(ctx, c, c.Volumes.ResizeVolume, req); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func writeFirewallRule(ctx context.Context, c Service, s Step, _ *argonv1.ApplyResponse) (err error) {
+	as := s.as.(*argonv1.CreateFirewallRuleRequest)
+	if len(s.changes) == 0 {
+		_, err = mutate(ctx, c, c.Firewall.CreateFirewallRule, as)
+		return err
+	}
+	_, err = mutate(ctx, c, c.Firewall.SetFirewallRule, &argonv1.SetFirewallRuleRequest{Name: s.Name, Spec: as.GetSpec(), UpdateMask: s.mask(), Revision: s.revision})
+	return err
+}
+
+func writeFloatingIP(ctx context.Context, c Service, s Step, _ *argonv1.ApplyResponse) (err error) {
+	as := s.as.(*argonv1.CreateFloatingIPRequest)
+	if len(s.changes) == 0 {
+		_, err = mutate(ctx, c, c.FloatingIPs.CreateFloatingIP, as)
+		return err
+	}
+	_, err = mutate(ctx, c, c.FloatingIPs.SetFloatingIP, &argonv1.SetFloatingIPRequest{Name: s.Name, To: as.GetSpec().GetTo(), Revision: s.revision})
+	return err
+}
+
+func namesMachines(s Step) bool {
+	return slices.ContainsFunc(References(s.as), func(r Reference) bool { return r.Kind == "machine" })
+}
+
+// protection returns the new deletion protection, or nil if the step does not change it.
+func (s Step) protection() *bool {
+	as, ok := s.as.(interface{ GetDeletionProtection() bool })
+	if !ok || !slices.ContainsFunc(s.changes, func(c Change) bool { return c.Mask == "deletion_protection" }) {
+		return nil
+	}
+	protect := as.GetDeletionProtection()
+	return &protect
+}
+
+// mask names the fields of its spec that change.
+func (s Step) mask() *fieldmaskpb.FieldMask {
+	m := &fieldmaskpb.FieldMask{}
+	for _, c := range s.changes {
+		if path, ok := strings.CutPrefix(c.Mask, "spec."); ok && !slices.Contains(m.Paths, path) {
+			m.Paths = append(m.Paths, path)
+		}
+	}
+	return m
+}
+
+// changeMachine changes a machine's spec and ports, and has it run or stop.
+func changeMachine(ctx context.Context, c Service, s Step, as *argonv1.CreateMachineRequest, report *argonv1.ApplyResponse) error {
+	now, err := query(ctx, c.Machines.GetMachine, &argonv1.GetMachineRequest{Name: s.Name})
+	if err != nil {
+		return err
+	}
+	req := &argonv1.SetMachineRequest{Name: s.Name, Spec: as.GetSpec(), UpdateMask: s.mask(), Labels: as.GetLabels(), RemoveLabels: s.unlabel, DeletionProtection: s.protection(), Revision: s.revision}
+	req.UpdateMask.Paths = slices.DeleteFunc(req.GetUpdateMask().GetPaths(), func(path string) bool { return path == "ports" }) // see below
+	had, want := now.GetMachine().GetMachine().GetSpec().GetPorts(), as.GetSpec().GetPorts()
+	lacks := func(list []*argonv1.PublishedPort, p *argonv1.PublishedPort) bool {
+		return !slices.ContainsFunc(list, func(o *argonv1.PublishedPort) bool {
+			return o.GetClusterPort() == p.GetClusterPort() && o.GetGuestPort() == p.GetGuestPort() && o.GetUdp() == p.GetUdp()
+		})
+	}
+	for _, p := range had {
+		switch {
+		case !lacks(want, p):
+		case p.GetUdp():
+			req.UnpublishUdp = append(req.UnpublishUdp, p.GetClusterPort())
+		default:
+			req.Unpublish = append(req.Unpublish, p.GetClusterPort())
+		}
+	}
+	for _, p := range want {
+		if lacks(had, p) {
+			req.Publish = append(req.Publish, p)
+		}
+	}
+	res, err := mutate(ctx, c, c.Machines.SetMachine, req)
+	if err != nil {
+		return err
+	}
+	report.PendingRestart = res.GetPendingRestart()
+	if !slices.ContainsFunc(s.changes, func(c Change) bool { return c.Mask == "stopped" }) {
+		return nil
+	}
+	if as.GetStopped() {
+		_, err = mutate(ctx, c, c.Machines.StopMachine, &argonv1.StopMachineRequest{Name: s.Name})
+	} else {
+		_, err = mutate(ctx, c, c.Machines.StartMachine, &argonv1.StartMachineRequest{Name: s.Name})
+	}
+	return err
+}

@@ -1,0 +1,203 @@
+package apply
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"go.yaml.in/yaml/v2"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/types/descriptorpb"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/volume/driver"
+)
+
+// ListResources exports resources as documents.
+func (c Service) ListResources(ctx context.Context, req *argonv1.ListResourcesRequest) (*argonv1.ListResourcesResponse, error) {
+	switch {
+	case req.GetKind() == "" && req.GetName() != "":
+		return nil, ops.Invalidf("a name requires a kind")
+	case req.GetKind() != "" && kindNamed(req.GetKind()) == nil:
+		return nil, ops.Invalidf("unknown kind %.40q (want one of %s)", req.GetKind(), strings.Join(Kinds, ", "))
+	}
+	now, err := ReadState(ctx, c)
+	if err != nil {
+		return nil, err
+	}
+	if req.GetName() != "" && now.things[req.GetKind()+" "+req.GetName()] == nil {
+		return nil, ops.NotFound(req.GetKind(), req.GetName())
+	}
+	res := &argonv1.ListResourcesResponse{}
+	for _, k := range kinds {
+		if req.GetKind() != "" && req.GetKind() != k.name {
+			continue
+		}
+		for _, name := range now.namesOf(k.name) {
+			labels := labelsOf(now.things[k.name+" "+name])
+			listed := name == req.GetName() || req.GetName() == "" && (k.name != "volume" || !now.partOfMachine(name))
+			if !listed || !ops.HasLabels(labels, req.GetSelector()) {
+				continue
+			}
+			document, err := now.export(k, name)
+			if err != nil {
+				return nil, err
+			}
+			res.Resources = append(res.Resources, &argonv1.Resource{Kind: k.name, Name: name, Labels: labels, Document: document})
+		}
+	}
+	return res, nil
+}
+
+// WatchResources sends the result of ListResources whenever it changes.
+func (c Service) WatchResources(ctx context.Context, req *argonv1.WatchResourcesRequest, stream ops.Sender[argonv1.WatchResourcesResponse]) error {
+	return ops.Watch(ctx, c.Parts, func(*catalog.State) (*argonv1.WatchResourcesResponse, error) {
+		list, err := c.ListResources(ctx, req.GetQuery())
+		return &argonv1.WatchResourcesResponse{Resources: list.GetResources()}, err
+	}, stream.Send)
+}
+
+// namesOf returns the sorted names of the resources of a kind.
+func (p *State) namesOf(kind string) (names []string) {
+	for key := range p.things {
+		if name, ok := strings.CutPrefix(key, kind+" "); ok {
+			names = append(names, name)
+		}
+	}
+	slices.Sort(names)
+	return names
+}
+
+// export returns the YAML document of a resource.
+func (p *State) export(k kind, name string) (string, error) {
+	request := proto.Clone(p.things[k.name+" "+name])
+	if k.export != nil {
+		k.export(p, request)
+	}
+	text, err := yaml.Marshal(append(yaml.MapSlice{{Key: "kind", Value: k.name}}, encodeMessage(request.ProtoReflect())...))
+	if err != nil {
+		return "", fmt.Errorf("export %s %s: %w", k.name, name, err)
+	}
+	return string(text), nil
+}
+
+func (p *State) exportVolume(request proto.Message) {
+	out := request.(*argonv1.CreateVolumeRequest)
+	v := p.volumes[out.GetName()]
+	out.Image = p.imageName(v)
+	if !driver.Of(v).Replication {
+		out.On = p.names["server "+driver.Home(v)]
+	}
+}
+
+// imageName returns the name of the image that a volume was created from, or "".
+func (p *State) imageName(v *argonv1.Volume) string {
+	if v.GetImageId() == "" {
+		return ""
+	}
+	return p.names["image "+v.GetImageId()]
+}
+
+// exportMachine describes the volumes that were created with a machine as its create request did.
+func (p *State) exportMachine(request proto.Message) {
+	out := request.(*argonv1.CreateMachineRequest)
+	disk, image := p.bootDisk(out.GetName())
+	spec := out.GetSpec()
+	spec.VolumeIds = slices.DeleteFunc(spec.GetVolumeIds(), func(v string) bool {
+		mounted := slices.ContainsFunc(out.GetVolumes(), func(m *argonv1.AppVolume) bool { return m.GetName() == v })
+		return mounted || p.partOfMachine(v)
+	})
+	if disk != nil {
+		out.Image, out.DiskBytes, out.Replicas, out.Storage = image, disk.GetSizeBytes(), disk.GetDesiredReplicas(), disk.GetStorage()
+		if spec.GetContainer() != nil {
+			spec.Container.ImageId = image
+		}
+	}
+}
+
+// bootDisk returns the disk that was created with a machine and the name of its image. It returns
+// nil if there is no such disk or the image no longer exists.
+func (p *State) bootDisk(machine string) (disk *argonv1.Volume, image string) {
+	m, _ := p.things["machine "+machine].(*argonv1.CreateMachineRequest)
+	disks := m.GetSpec().GetVolumeIds()
+	i := slices.IndexFunc(disks, func(v string) bool { return !p.auxiliary[v] })
+	if i < 0 || p.ownerOf(disks[i]) != machine {
+		return nil, ""
+	}
+	disk = p.volumes[disks[i]]
+	if image = p.imageName(disk); image == "" {
+		return nil, ""
+	}
+	return disk, image
+}
+
+// partOfMachine reports whether applying the exported document of a machine creates a volume.
+func (p *State) partOfMachine(volume string) bool {
+	owner := p.ownerOf(volume)
+	disk, _ := p.bootDisk(owner)
+	return owner != "" && (p.auxiliary[volume] || disk == p.volumes[volume])
+}
+
+// exported reports whether a field belongs in an exported document. Credentials do not, and neither
+// do the fields that only the cluster sets.
+func exported(f protoreflect.FieldDescriptor) bool {
+	options, _ := f.Options().(*descriptorpb.FieldOptions)
+	return !options.GetDebugRedact() && !slices.Contains(outputOnly, f.FullName()) && f.FullName() != "argon.v1.MachineSpec.cloud_init"
+}
+
+// encodeMessage is the inverse of translator.message. It omits unset fields.
+func encodeMessage(m protoreflect.Message) yaml.MapSlice {
+	out, fields := yaml.MapSlice{}, m.Descriptor().Fields()
+	for i := range fields.Len() {
+		if f := fields.Get(i); m.Has(f) && exported(f) {
+			out = append(out, yaml.MapItem{Key: f.JSONName(), Value: encodeField(f, m.Get(f))})
+		}
+	}
+	return out
+}
+
+func encodeField(f protoreflect.FieldDescriptor, v protoreflect.Value) any {
+	switch {
+	case f.IsMap():
+		all := map[string]any{}
+		for key, value := range v.Map().Range {
+			all[key.String()] = encodeValue(f.MapValue(), value)
+		}
+		return all
+	case f.IsList():
+		all := make([]any, v.List().Len())
+		for i := range all {
+			all[i] = encodeValue(f, v.List().Get(i))
+		}
+		return all
+	}
+	return encodeValue(f, v)
+}
+
+func encodeValue(f protoreflect.FieldDescriptor, v protoreflect.Value) any {
+	switch f.Kind() {
+	case protoreflect.MessageKind:
+		if d, ok := v.Message().Interface().(*durationpb.Duration); ok {
+			return d.AsDuration().String()
+		}
+		return encodeMessage(v.Message())
+	case protoreflect.EnumKind:
+		if value := f.Enum().Values().ByNumber(v.Enum()); value != nil {
+			return enumWord(value)
+		}
+	case protoreflect.BytesKind:
+		return string(v.Bytes())
+	case protoreflect.Uint64Kind:
+		for i, unit := range []string{"TiB", "GiB", "MiB", "KiB"} {
+			if size := uint64(1) << (40 - 10*i); strings.Contains(string(f.Name()), "bytes") && v.Uint()%size == 0 {
+				return fmt.Sprint(v.Uint()/size, unit)
+			}
+		}
+	}
+	return v.Interface()
+}

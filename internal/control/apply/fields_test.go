@@ -1,0 +1,26 @@
+package apply
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	"google.golang.org/protobuf/reflect/protoreflect"
+)
+
+// The field paths are strings, so the compiler does not notice when a field is renamed.
+func TestFieldPathsExist(t *testing.T) {
+	for _, k := range kinds {
+		for _, path := range slices.Concat(k.changeable, k.onlyNew, k.defaulted) {
+			message := k.request.ProtoReflect().Descriptor()
+			for name := range strings.SplitSeq(path, ".") {
+				field := message.Fields().ByName(protoreflect.Name(name))
+				if field == nil {
+					t.Errorf("%s: %s: %s has no field %s", k.name, path, message.Name(), name)
+					break
+				}
+				message = field.Message()
+			}
+		}
+	}
+}

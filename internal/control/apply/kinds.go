@@ -1,0 +1,118 @@
+package apply
+
+import (
+	"context"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+)
+
+// kind describes one kind of document. It drives parsing, planning, applying, exporting, watching
+// and pruning. The catalog's descriptor of the same kind covers storage and replication.
+type kind struct {
+	name string
+	// request is an empty create request, which is the schema of the documents.
+	request proto.Message
+	// changeable lists the fields, with their subfields, that can change after creation.
+	changeable []string
+	// onlyNew lists the fields that are used only at creation.
+	onlyNew []string
+	// defaulted lists the fields for which a zero value asks the cluster to choose.
+	defaulted []string
+
+	// read adds the existing resources to a State.
+	read func(*State, context.Context, Service) error
+	// write creates or updates a resource. It adds warnings to the report.
+	write func(ctx context.Context, c Service, s Step, report *argonv1.ApplyResponse) error
+	// export adjusts a copy of a resource's request so that it can recreate the resource. It may be nil.
+	export func(*State, proto.Message)
+	// remove deletes a resource. It is nil for kinds without labels, which are never pruned.
+	remove func(context.Context, Service, *argonv1.PruneRequest) error
+}
+
+// kinds is in dependency order: a resource refers only to resources of earlier kinds.
+var kinds = []kind{
+	{
+		name:       "network",
+		request:    &argonv1.CreateNetworkRequest{},
+		changeable: []string{"spec.bridged.range", "spec.bridged.gateway", "spec.bridged.bgp_peer"},
+		defaulted:  []string{"spec.overlay.subnets"},
+		read:       (*State).readNetworks,
+		write:      writeNetwork,
+	},
+	{
+		name:       "volume",
+		request:    &argonv1.CreateVolumeRequest{},
+		changeable: []string{"deletion_protection", "size_bytes", "replicas", "storage", "labels"},
+		onlyNew:    []string{"image", "snapshot_volume", "snapshot", "on", "trust"},
+		defaulted:  []string{"size_bytes", "replicas", "store"},
+		read:       (*State).readVolumes,
+		write:      writeVolume,
+		export:     (*State).exportVolume,
+		remove:     removeVolume,
+	},
+	{
+		name:    "machine",
+		request: &argonv1.CreateMachineRequest{},
+		changeable: []string{
+			"disk_bytes", "volumes.size_bytes", "replicas", "volumes.replicas",
+			"deletion_protection", "stopped", "labels", "spec.cpus", "spec.memory_bytes", "spec.limits", "spec.on_loss", "spec.checkpoint_interval", "spec.checkpoints_kept",
+			"spec.stop_timeout", "spec.ports", "spec.rebalance", "spec.priority", "spec.anti_affinity", "spec.affinity", "spec.container",
+		},
+		onlyNew: []string{
+			"image", "storage", "cd", "floppy", "on", "spec.cloud_init", "spec.container.image_id",
+			"volumes.local", "volumes.file_system", "volumes.storage",
+		},
+		defaulted: []string{
+			"disk_bytes", "volumes.size_bytes", "spec.cpus", "spec.memory_bytes", "spec.volume_ids", "spec.networks", "spec.networks.mac",
+			"spec.firmware", "spec.on_loss", "spec.checkpoints_kept", "spec.stop_timeout", "spec.container.secrets.path",
+		},
+		read:   (*State).readMachines,
+		write:  writeMachine,
+		export: (*State).exportMachine,
+		remove: removeMachine,
+	},
+	{
+		name:       "app",
+		request:    &argonv1.CreateAppRequest{},
+		changeable: []string{"deletion_protection", "labels", "spec"},
+		defaulted:  []string{"spec.template.memory_bytes", "spec.template.stop_timeout", "spec.template.networks", "spec.template.container.secrets.path", "spec.job.tasks"},
+		read:       (*State).readApps,
+		write:      writeApp,
+		remove:     removeApp,
+	},
+	{
+		name:       "firewall",
+		request:    &argonv1.CreateFirewallRuleRequest{},
+		changeable: []string{"spec.priority", "spec.action", "spec.egress", "spec.from", "spec.to", "spec.protocol", "spec.ports"},
+		defaulted:  []string{"spec.priority"},
+		read:       (*State).readFirewallRules,
+		write:      writeFirewallRule,
+	},
+	{
+		name:       "floating-ip",
+		request:    &argonv1.CreateFloatingIPRequest{},
+		changeable: []string{"spec.to"},
+		read:       (*State).readFloatingIPs,
+		write:      writeFloatingIP,
+	},
+}
+
+// Kinds lists the names of the document kinds in dependency order.
+var Kinds = func() (names []string) {
+	for _, k := range kinds {
+		names = append(names, k.name)
+	}
+	return names
+}()
+
+// kindNamed returns the descriptor of a kind, or nil if there is no such kind.
+func kindNamed(name string) *kind {
+	for i := range kinds {
+		if kinds[i].name == name {
+			return &kinds[i]
+		}
+	}
+	return nil
+}

@@ -1,0 +1,148 @@
+package apply
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/image/fetch"
+)
+
+// Step is one thing that is to be made or changed.
+type Step struct {
+	*Document
+	// changes are none of what is to be made.
+	changes []Change
+	// unlabel are labels that it has and is not to keep.
+	unlabel []string
+	// as is what it is to be.
+	as       proto.Message
+	revision int64
+	// resizes grow the volumes of a machine.
+	resizes []*argonv1.ResizeVolumeRequest
+	// volumesBefore are a program's volumes before the change.
+	volumesBefore []*argonv1.AppVolume
+}
+
+func (s Step) String() string {
+	if len(s.changes) == 0 {
+		return fmt.Sprintf("%s: create", s.Document)
+	}
+	var all []string
+	for _, c := range s.changes {
+		all = append(all, c.String())
+	}
+	return fmt.Sprintf("%s: change %s", s.Document, strings.Join(all, ", "))
+}
+
+func under(field string, fields []string) bool {
+	return slices.ContainsFunc(fields, func(f string) bool { return field == f || strings.HasPrefix(field, f+".") })
+}
+
+// Plan says what is to be done, in its order. The error names all that can't be.
+func (p *State) Plan(desired []*Document) ([]Step, error) { return p.plan(desired, desired) }
+
+// plan is Plan for the selected documents only. They may refer to any of the desired ones.
+func (p *State) plan(selected, desired []*Document) (steps []Step, err error) {
+	for _, d := range selected {
+		err = errors.Join(err, p.checkReferences(d, desired))
+		Rename(d.Request, p.nameOf)
+		have := p.things[d.String()]
+		if g, ok := d.Request.(*argonv1.CreateAppRequest); ok && have == nil && g.GetSpec().GetTemplate().GetContainer().GetImageId() == "" && !g.GetSpec().GetTemplate().GetContainer().GetBus() {
+			err = errors.Join(err, fmt.Errorf("%s: %s: spec.template.container.imageId: say what it runs", d.Where, d))
+		}
+		if m, ok := d.Request.(*argonv1.CreateMachineRequest); ok && have == nil && m.GetSpec().GetContainer() != nil && m.GetSpec().GetContainer().GetImageId() == "" {
+			err = errors.Join(err, fmt.Errorf("%s: %s: spec.container.imageId: say what it runs", d.Where, d))
+		}
+		if g, ok := d.Request.(*argonv1.CreateAppRequest); ok && have == nil && startsWithoutInstances(d, g.GetSpec()) {
+			err = errors.Join(err, fmt.Errorf("%s: %s: spec.instances: a new app needs at least one instance", d.Where, d))
+		}
+		if have == nil {
+			steps = append(steps, Step{Document: d, as: d.Request})
+			continue
+		}
+		have = proto.Clone(have)
+		s := Step{Document: d, as: have, revision: p.revisions[d.String()]}
+		switch have := have.(type) {
+		case *argonv1.CreateMachineRequest:
+			s.resizes = p.alignMachine(have, d.Request.(*argonv1.CreateMachineRequest))
+		case *argonv1.CreateVolumeRequest:
+			have.Replicas = p.replicasOf(d.Name, d.Request.(*argonv1.CreateVolumeRequest).GetReplicas())
+		case *argonv1.CreateAppRequest:
+			s.volumesBefore = proto.CloneOf(have.GetSpec()).GetVolumes()
+		}
+		var changes []Change
+		for _, c := range d.Changes(have) {
+			switch {
+			case under(c.Path, kindNamed(d.Kind).onlyNew):
+			case !under(c.Path, kindNamed(d.Kind).changeable):
+				err = errors.Join(err, fmt.Errorf("%s: %s is there, and its %s can't be changed by a file: it is %s, and not %s", d.Where, d, c.Field, c.From, c.To))
+			default:
+				changes = append(changes, c)
+			}
+		}
+		if len(changes) > 0 {
+			unlabel := maps.Clone(labelsOf(have))
+			d.Merge(have)
+			for k := range labelsOf(have) {
+				delete(unlabel, k)
+			}
+			s.changes, s.unlabel = changes, slices.Collect(maps.Keys(unlabel))
+			steps = append(steps, s)
+		}
+	}
+	return steps, err
+}
+
+// startsWithoutInstances reports whether a document asks for zero copies, which CreateApp would
+// take for the default of one.
+func startsWithoutInstances(d *Document, s *argonv1.AppSpec) bool {
+	if s.GetInstances() > 0 || s.GetEverywhere() || s.GetJob() != nil {
+		return false
+	}
+	created := &argonv1.CreateAppRequest{Spec: &argonv1.AppSpec{Instances: 1}}
+	return slices.ContainsFunc(d.Changes(created), func(c Change) bool { return c.Path == "spec.instances" })
+}
+
+// labelsOf are those that a request gives what it makes.
+func labelsOf(m proto.Message) map[string]string {
+	if l, ok := m.(interface{ GetLabels() map[string]string }); ok {
+		return l.GetLabels()
+	}
+	return nil
+}
+
+// ofInstance is what the name of a program's copy ends with.
+var ofInstance = regexp.MustCompile(`-[0-9]+$`)
+
+// isFile reports whether an image is one of this host's files.
+func isFile(image string) bool { return strings.HasPrefix(image, ".") || strings.HasPrefix(image, "/") }
+
+// checkReferences finds what a document needs, and neither the cluster nor a document has.
+func (p *State) checkReferences(d *Document, desired []*Document) (err error) {
+	for _, r := range References(d.Request) {
+		r.Name = fetch.Redact(r.Name)
+		has := func(kind, name string) bool {
+			return slices.ContainsFunc(desired, func(d *Document) bool { return d.Kind == kind && d.Name == name })
+		}
+		switch {
+		case p.names[r.Kind+" "+r.Name] != "", has(r.Kind, r.Name), r.Kind == "network" && r.Name == "":
+		case r.Kind == "machine" && (has("app", r.Name) || has("app", ofInstance.ReplaceAllString(r.Name, ""))):
+		case r.Kind == "app image" && r.Name != "" && !isFile(r.Name): // a registry may have it
+		case d.Kind == "machine" && r.Kind == "image" && strings.Contains(r.Name, "://"): // it is fetched
+		case r.Kind == "app image", r.Kind == "image" && isFile(r.Name):
+			err = errors.Join(err, fmt.Errorf("%s: %s: %s: %q is a file: import it first, and give the image's name", d.Where, d, r.Field, r.Name))
+		case r.Kind == "secret":
+			err = errors.Join(err, fmt.Errorf("%s: %s: %s: there is no secret %q: make it with `argon secret set`", d.Where, d, r.Field, r.Name))
+		default:
+			err = errors.Join(err, fmt.Errorf("%s: %s: %s: there is no %s %q, neither in the cluster nor in a file", d.Where, d, r.Field, r.Kind, r.Name))
+		}
+	}
+	return err
+}

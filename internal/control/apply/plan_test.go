@@ -1,0 +1,90 @@
+package apply
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/host/bytesize"
+)
+
+// somewhat is a cluster with a few things.
+func somewhat() *State {
+	p := newState()
+	meta := func(name string) *argonv1.Meta { return &argonv1.Meta{Id: "ID-" + name, Name: name, Revision: 7} }
+	p.add("network", meta("shop"), &argonv1.CreateNetworkRequest{Name: "shop", Spec: &argonv1.NetworkSpec{
+		Kind: &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{Subnets: []string{"10.7.0.0/16"}}},
+	}})
+	p.add("volume", meta("data"), &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: 1 << 30, Replicas: 2, Store: argonv1.VolumeStore_VOLUME_STORE_MIRROR})
+	p.add("machine", meta("old"), &argonv1.CreateMachineRequest{Name: "old", Labels: map[string]string{"role": "db"}, Spec: &argonv1.MachineSpec{
+		Cpus: 1, MemoryBytes: 1 << 30, VolumeIds: []string{"old", "data"}, Networks: []*argonv1.NetworkInterface{{Mac: "52:54:00:00:00:01", NetworkId: "shop", Addresses: []string{"10.7.0.9"}}},
+	}})
+	p.add("app", meta("web"), &argonv1.CreateAppRequest{Name: "web", Spec: &argonv1.AppSpec{
+		Instances: 2, Template: &argonv1.MachineSpec{Container: &argonv1.Container{ImageId: "nginx-1-27"}},
+	}})
+	p.refer("app image", meta("nginx-1-27"), "nginx-1-27", "nginx:1.27")
+	p.refer("image", meta("debian"), "debian")
+	return p
+}
+
+// A plan has what is not there, and what differs; all that can't be is told before anything is done.
+func TestApplyPlans(t *testing.T) {
+	for _, tt := range []struct{ text, steps, err string }{
+		{"kind: network\nname: shop\nspec: {overlay: {}}", "", ""},
+		{"kind: network\nname: shop\nspec: {overlay: {isolated: true}}", "", "f, line 1: network shop is there, and its spec.overlay.isolated can't be changed by a file: it is false, and not true"},
+		{"kind: volume\nname: data\nsizeBytes: 2GiB\nreplicas: 2", "volume data: change sizeBytes 1.0 GiB → 2.0 GiB", ""},
+		{
+			"kind: machine\nname: old\nimage: debian\nspec: {volumeIds: [data], networks: [{networkId: shop}], memoryBytes: 2GiB}",
+			"machine old: change spec.memoryBytes 1.0 GiB → 2.0 GiB", "",
+		},
+		{"kind: app\nname: web\nspec: {instances: 2, template: {container: {imageId: nginx:1.27}}}", "", ""},
+		{"kind: app\nname: web\nspec: {template: {container: {imageId: ID-nginx-1-27}}}", "", ""},
+		{"kind: app\nname: web\nspec: {template: {container: {imageId: nginx:1.28}}}", "app web: change spec.template.container.imageId nginx-1-27 → nginx:1.28", ""},
+		{"kind: app\nname: web\nspec: {template: {container: {imageId: ./web}}}", "", `"./web" is a file: import it first`},
+		{"kind: app\nname: web\nspec: {template: {container: {secrets: [{name: key}]}}}", "", `spec.template.container.secrets.name: there is no secret "key": make it`},
+		{"kind: app\nname: web\nlabels: {a: b}", "app web: change labels none → a=b", ""},
+		{"kind: machine\nname: old\nlabels: {role: db}", "", ""},
+		{"kind: machine\nname: old\nlabels: {role: web}", "machine old: change labels role=db → role=web", ""},
+		{"kind: machine\nname: new\nlabels: {role: web}\nimage: https://example.org/debian.qcow2", "machine new: create", ""},
+		{"kind: machine\nname: new\nimage: ./debian.qcow2", "", `"./debian.qcow2" is a file: import it first`},
+		{"kind: app\nname: new", "", "app new: spec.template.container.imageId: say what it runs"},
+		{"kind: machine\nname: new\nimage: windows", "", `machine new: image: there is no image "windows", neither in the cluster nor in a file`},
+		{
+			"kind: floating-ip\nname: site\nspec: {networkId: office, ips: [192.0.2.7], to: {machineId: db}}\n---\nkind: app\nname: db\nspec: {singleton: true, template: {container: {imageId: db:1}}}\n---\nkind: network\nname: office",
+			"network office: create\napp db: create\nfloating-ip site: create", "",
+		},
+		{"kind: floating-ip\nname: site\nspec: {networkId: office, to: {machineId: db}}", "", `there is no network "office", neither in the cluster nor in a file` + "\n" + `f, line 1: floating-ip site: spec.to.machineId: there is no machine "db"`},
+	} {
+		list, err := Read("f", []byte(tt.text), bytesize.Parse)
+		if err == nil {
+			err = Sort(list)
+		}
+		if err != nil {
+			t.Errorf("%s: %v", tt.text, err)
+			continue
+		}
+		steps, err := somewhat().Plan(list)
+		if tt.err != "" {
+			if err == nil || !strings.Contains(err.Error(), tt.err) {
+				t.Errorf("%s: %v, want %q", tt.text, err, tt.err)
+			}
+			continue
+		}
+		var lines []string
+		for _, s := range steps {
+			lines = append(lines, fmt.Sprint(s))
+		}
+		if got := strings.Join(lines, "\n"); err != nil || got != tt.steps {
+			t.Errorf("%s\nis planned as\n%s\n%v, want\n%s", tt.text, got, err, tt.steps)
+		}
+	}
+}
+
+// A second apply must recognise an image whose stored source has no credentials.
+func TestApplyFindsImageByRedactedURL(t *testing.T) {
+	p := &State{names: map[string]string{"image https://xxxxx@host/a.img": "a"}}
+	if got := p.nameOf(Reference{Kind: "image", Name: "https://u:secret@host/a.img"}); got != "a" {
+		t.Errorf("got %q", got)
+	}
+}

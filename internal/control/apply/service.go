@@ -1,0 +1,245 @@
+package apply
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/appops"
+	"github.com/argon-cluster/argon/internal/control/ops/imageops"
+	"github.com/argon-cluster/argon/internal/control/ops/machineops"
+	"github.com/argon-cluster/argon/internal/control/ops/networkops"
+	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
+	"github.com/argon-cluster/argon/internal/host/bytesize"
+	"github.com/argon-cluster/argon/internal/image"
+	"github.com/argon-cluster/argon/internal/image/fetch"
+)
+
+// AuditFunc records a call of an operation, such as "CreateMachine", in the audit log.
+type AuditFunc func(ctx context.Context, operation string, request any, err error)
+
+// Service implements the operations of ResourceService. It is safe for concurrent use.
+type Service struct {
+	Parts       *ops.Parts
+	Images      imageops.Images
+	Networks    networkops.Networks
+	Volumes     volumeops.Volumes
+	Machines    machineops.Machines
+	Apps        appops.Apps
+	Firewall    networkops.Firewall
+	FloatingIPs networkops.FloatingIPs
+
+	audit AuditFunc
+}
+
+// NewService returns a Service that reports every change to audit.
+func NewService(p *ops.Parts, freezer *volumeops.Freezer, audit AuditFunc) Service {
+	return Service{
+		Parts:       p,
+		Images:      imageops.Images{Parts: p},
+		Networks:    networkops.Networks{Parts: p},
+		Volumes:     volumeops.Volumes{Parts: p, Freezer: freezer},
+		Machines:    machineops.Machines{Parts: p, Freezer: freezer},
+		Apps:        appops.Apps{Parts: p},
+		Firewall:    networkops.Firewall{Parts: p},
+		FloatingIPs: networkops.FloatingIPs{Parts: p},
+		audit:       audit,
+	}
+}
+
+// query calls a read-only operation. It copies the response, which shares memory with the catalog.
+func query[Req, Res proto.Message](ctx context.Context, op func(context.Context, Req) (Res, error), req Req) (Res, error) {
+	res, err := op(ctx, req)
+	return proto.CloneOf(res), err
+}
+
+// mutate calls an operation and audits it like a direct call. It copies the request, which the
+// operation may modify.
+func mutate[Req, Res proto.Message](ctx context.Context, c Service, op func(context.Context, Req) (Res, error), req Req) (Res, error) {
+	res, err := op(ctx, proto.CloneOf(req))
+	c.audit(ctx, strings.TrimSuffix(string(req.ProtoReflect().Descriptor().Name()), "Request"), req, err)
+	return res, err
+}
+
+// Parse returns the documents of files in dependency order. The error lists every mistake. Files
+// without any document are an error, so that empty input cannot prune everything.
+func Parse(files []*argonv1.ManifestFile) (list []*Document, err error) {
+	var names []string
+	for _, f := range files {
+		more, failed := Read(f.GetName(), f.GetContent(), bytesize.Parse)
+		list, err, names = append(list, more...), errors.Join(err, failed), append(names, f.GetName())
+	}
+	if err = errors.Join(err, Sort(list)); err == nil && len(list) == 0 {
+		err = fmt.Errorf("there is nothing in %s", cmp.Or(strings.Join(names, ", "), "the request"))
+	}
+	return list, err
+}
+
+// load parses files and reads the current state.
+func (c Service) load(ctx context.Context, files []*argonv1.ManifestFile) ([]*Document, *State, error) {
+	desired, err := Parse(files)
+	if err != nil {
+		return nil, nil, ops.Invalidf("%w", err)
+	}
+	now, err := ReadState(ctx, c)
+	return desired, now, err
+}
+
+// PlanApply returns the steps and removals that would make the cluster match the files.
+func (c Service) PlanApply(ctx context.Context, req *argonv1.PlanApplyRequest) (*argonv1.PlanApplyResponse, error) {
+	desired, now, err := c.load(ctx, req.GetFiles())
+	if err != nil {
+		return nil, err
+	}
+	steps, err := now.Plan(desired)
+	if err != nil {
+		return nil, ops.Invalidf("%w", err)
+	}
+	res := &argonv1.PlanApplyResponse{Warnings: now.ignoredFields(desired)}
+	for _, d := range desired {
+		res.Resources = append(res.Resources, d.ref())
+	}
+	for _, s := range steps {
+		res.Steps = append(res.Steps, now.describe(s))
+	}
+	removals, kept, err := now.planPrune(desired, req.GetPruneSelector())
+	if err != nil {
+		return nil, err
+	}
+	res.Removals, res.Warnings = removals, append(res.Warnings, kept...)
+	return res, nil
+}
+
+func (d *Document) ref() *argonv1.ResourceRef {
+	return &argonv1.ResourceRef{Kind: d.Kind, Name: d.Name}
+}
+
+// keyOf returns the key of a resource in State.
+func keyOf(r *argonv1.ResourceRef) string { return r.GetKind() + " " + r.GetName() }
+
+// describe converts a step to its API form.
+func (p *State) describe(s Step) *argonv1.ApplyStep {
+	out := &argonv1.ApplyStep{
+		Resource: s.ref(), Location: s.Where, Summary: s.String(), Revision: s.revision,
+		Deferred: s.deferred(), Image: p.imageOf(s), PreviousVolumes: s.volumesBefore,
+	}
+	for _, c := range s.changes {
+		out.Changes = append(out.Changes, &argonv1.FieldChange{Field: c.Field, Current: c.From, Desired: c.To})
+	}
+	return out
+}
+
+// deferred reports whether a step must wait for machines and app instances.
+func (s Step) deferred() bool {
+	return s.Kind == "floating-ip" || s.Kind == "firewall" && namesMachines(s)
+}
+
+// imageOf returns the image that a step needs, or nil.
+func (p *State) imageOf(s Step) *argonv1.StepImage {
+	var source, format string
+	kind := "image"
+	switch as := s.as.(type) {
+	case *argonv1.CreateAppRequest:
+		if of := as.GetSpec().GetTemplate().GetContainer(); !of.GetBus() {
+			source, format, kind = of.GetImageId(), string(image.App), "app image"
+		}
+	case *argonv1.CreateMachineRequest:
+		switch of := as.GetSpec().GetContainer(); {
+		case len(s.changes) > 0: // the disk already exists
+		case of != nil:
+			source, format = of.GetImageId(), string(image.AppDisk)
+		default:
+			source = as.GetImage()
+		}
+	}
+	if source == "" {
+		return nil
+	}
+	return &argonv1.StepImage{Source: source, Format: format, Name: p.names[kind+" "+fetch.Redact(source)]}
+}
+
+// setImage makes a step use the named image.
+func (s Step) setImage(name string) {
+	switch as := s.as.(type) {
+	case *argonv1.CreateAppRequest:
+		as.Spec.Template.Container.ImageId = name
+	case *argonv1.CreateMachineRequest:
+		as.Image = name
+		if of := as.GetSpec().GetContainer(); of != nil {
+			of.ImageId = ""
+		}
+	}
+}
+
+// Apply runs the approved steps, or all necessary steps if the request lists none.
+func (c Service) Apply(ctx context.Context, req *argonv1.ApplyRequest, stream ops.Sender[argonv1.ApplyResponse]) error {
+	desired, now, err := c.load(ctx, req.GetFiles())
+	if err != nil {
+		return err
+	}
+	steps, err := now.approvedSteps(desired, req.GetSteps())
+	if err != nil {
+		return err
+	}
+	for _, deferred := range []bool{false, true} {
+		for _, s := range steps {
+			if s.deferred() != deferred {
+				continue
+			}
+			if err := stream.Send(&argonv1.ApplyResponse{Resource: s.ref()}); err != nil {
+				return err
+			}
+			report := &argonv1.ApplyResponse{Resource: s.ref(), Finished: true}
+			failed := kindNamed(s.Kind).write(ctx, c, s, report)
+			if err := cmp.Or(failed, stream.Send(report)); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// approvedSteps plans the documents of the approved steps again, and gives the new steps the
+// revisions and images of the approved ones. Without approved steps it plans all documents.
+func (p *State) approvedSteps(desired []*Document, approved []*argonv1.ApplyStep) ([]Step, error) {
+	byKey := map[string]*argonv1.ApplyStep{}
+	for _, a := range approved {
+		r := a.GetResource()
+		byKey[keyOf(r)] = a
+		switch exists := p.things[keyOf(r)] != nil; {
+		case exists && a.GetRevision() == 0:
+			return nil, ops.AlreadyExists(r.GetKind(), r.GetName())
+		case !exists && a.GetRevision() != 0:
+			return nil, ops.NotFound(r.GetKind(), r.GetName())
+		}
+	}
+	selected := slices.DeleteFunc(slices.Clone(desired), func(d *Document) bool { return len(approved) > 0 && byKey[d.String()] == nil })
+	if len(selected) < len(byKey) {
+		return nil, ops.Invalidf("a step refers to a resource that is not in the files")
+	}
+	steps, err := p.plan(selected, desired)
+	if err != nil {
+		return nil, ops.Invalidf("%w", err)
+	}
+	for i, s := range steps {
+		a := byKey[s.Document.String()]
+		steps[i].revision = cmp.Or(a.GetRevision(), s.revision)
+		needed := p.imageOf(s)
+		if needed == nil {
+			continue
+		}
+		name := cmp.Or(a.GetImage().GetName(), needed.GetName())
+		if name == "" {
+			return nil, ops.Errorf(ops.ReasonNotFound, "%s: %s: image %q has not been imported", s.Where, s.Document, fetch.Redact(needed.GetSource()))
+		}
+		s.setImage(name)
+	}
+	return steps, nil
+}

@@ -1,0 +1,64 @@
+// Package bytesize parses sizes such as 512M and 10GiB, for command-line flags and for YAML
+// documents. Formatting for display belongs to the CLI.
+package bytesize
+
+import (
+	"errors"
+	"fmt"
+	"math"
+	"math/big"
+	"regexp"
+	"strings"
+)
+
+var (
+	sizePattern = regexp.MustCompile(`^([0-9]{1,20}(?:\.[0-9]{1,9})?) ?([A-Za-z]*)$`)
+	errSize     = errors.New("not a size: write it like 512M or 10GiB")
+)
+
+// Parse reads a size; it must come to whole bytes and fit 63 bits.
+func Parse(text string) (uint64, error) {
+	m := sizePattern.FindStringSubmatch(strings.TrimSpace(text))
+	if m == nil {
+		return 0, fmt.Errorf("%q: %w", text, errSize)
+	}
+	unit, ok := unitBytes(m[2])
+	if !ok {
+		return 0, fmt.Errorf("%q: %w", text, errSize)
+	}
+	value, ok := new(big.Rat).SetString(m[1])
+	if !ok {
+		return 0, fmt.Errorf("%q: %w", text, errSize)
+	}
+	value.Mul(value, new(big.Rat).SetUint64(unit))
+	if !value.IsInt() || !value.Num().IsInt64() {
+		return 0, fmt.Errorf("%q: not a whole number of bytes below 8 EiB", text)
+	}
+	return value.Num().Uint64(), nil
+}
+
+// Unitless returns the number in text if it has no unit, and "" otherwise.
+func Unitless(text string) string {
+	if m := sizePattern.FindStringSubmatch(strings.TrimSpace(text)); m != nil && m[2] == "" {
+		return m[1]
+	}
+	return ""
+}
+
+func unitBytes(unit string) (uint64, bool) {
+	unit = strings.ToUpper(unit)
+	if unit == "" || unit == "B" {
+		return 1, true
+	}
+	power := strings.IndexByte("KMGTPE", unit[0]) + 1
+	if power == 0 {
+		return 0, false
+	}
+	switch unit[1:] {
+	case "", "IB":
+		return 1 << (10 * power), true
+	case "B":
+		return uint64(math.Pow10(3 * power)), true
+	}
+	return 0, false
+}
