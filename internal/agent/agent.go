@@ -15,7 +15,8 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// Options are what an agent works with. All are required, except Tick, StartLimit and Passed.
+// Options holds an agent's dependencies and settings. All fields except Tick, StartLimit and Passed
+// are required.
 type Options struct {
 	ServerID string
 	Store    *catalog.Store
@@ -34,28 +35,26 @@ type Options struct {
 	Hypervisors hypervisor.Registry
 	Transport   machine.Transport
 	Now         func() time.Time
-	// Tick bounds how long something waits that only time brings about, and
-	// is how often guests are asked how they do. 0: a second.
+	// Tick is the maximum interval between passes, which bounds the delay of time-driven work. It
+	// is also the interval at which guest status is polled. Zero means one second.
 	Tick time.Duration
-	// StartLimit is how many guests may be started at once; 0: there is no limit.
+	// StartLimit is the maximum number of concurrent guest starts. Zero means no limit.
 	StartLimit int
-	// Passed is told how long each comparison with the catalog took. May be nil.
+	// Passed is called with the duration of each reconcile pass. It may be nil.
 	Passed func(time.Duration)
 	Log    *slog.Logger
 }
 
-// Gate says whether this server may start workloads.
+// Gate decides whether this server may start workloads.
 type Gate interface {
-	// Allowed reports whether the server holds its lease now, and the catalog
-	// at this revision was read after that lease began. A server that was
-	// away must not act by what it knew before: its machines may run
-	// elsewhere.
+	// Allowed reports whether the server currently holds its lease and the given catalog revision
+	// was read after the lease was granted. A server that lost its lease must not act on stale
+	// state, because its machines may be running elsewhere.
 	Allowed(revision int64) bool
 }
 
 const (
-	// defaultTick bounds how long something waits that only time brings
-	// about; guests are asked how they do this often, too.
+	// defaultTick is the default for Options.Tick.
 	defaultTick = time.Second
 )
 
@@ -70,7 +69,7 @@ type Agent struct {
 	shutdown *shutdown.Coordinator
 }
 
-// New makes an agent; Run runs it.
+// New returns an agent. Call Run to start it.
 func New(o Options) *Agent {
 	if o.Tick == 0 {
 		o.Tick = defaultTick
@@ -90,9 +89,9 @@ func New(o Options) *Agent {
 	return a
 }
 
-// Run makes this server equal to the catalog until ctx ends, whose error it
-// returns. Guests go on running after it: the next run takes them up again.
-// Volumes are detached, which a guest sees as slow disks.
+// Run reconciles this server with the catalog until ctx is done, and returns ctx.Err(). Guests keep
+// running after Run returns, and the next run adopts them. Volumes are detached in the meantime,
+// which guests see as slow disks.
 func (a *Agent) Run(ctx context.Context) error {
 	if err := a.takeStock(ctx); err != nil {
 		return err
@@ -104,7 +103,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	for {
 		changed := a.View.Changed()
 		if st, changes := feed.Take(); st != nil {
-			interest.Concerned(st, changes) // or not: there is a pass now
+			interest.Concerned(st, changes) // The result is ignored because a pass follows anyway.
 		}
 		next := a.Tick
 		if st := a.View.State(); st != nil {
@@ -121,7 +120,8 @@ func (a *Agent) Run(ctx context.Context) error {
 	}
 }
 
-// rest waits until there may be something to do. What others do is nothing.
+// waitForWork blocks until another pass may be needed. It ignores catalog changes that do not
+// concern this server.
 func (a *Agent) rest(ctx context.Context, due <-chan time.Time, changed <-chan struct{}, feed *catalog.Feed, interest *catalog.Interest) {
 	for {
 		select {
@@ -140,15 +140,15 @@ func (a *Agent) rest(ctx context.Context, due <-chan time.Time, changed <-chan s
 	}
 }
 
-// takeStock finds out what is here already. Nothing may be done before: a
-// guest that was not found might be started twice.
+// discover scans local state, retrying until the scan succeeds. It must finish before the first
+// pass, because an undiscovered guest could be started twice.
 func (a *Agent) takeStock(ctx context.Context) error {
 	for {
 		err := a.scan(ctx)
 		if err == nil {
 			return nil
 		}
-		a.Log.Error("can't find out what runs and lies on this server; it is tried again", "err", err)
+		a.Log.Error("failed to scan local state; retrying", "err", err)
 		select {
 		case <-ctx.Done():
 			return ctx.Err()

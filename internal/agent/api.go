@@ -8,14 +8,14 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// Load is what an agent has to do at one instant.
+// Load is a snapshot of an agent's workload.
 type Load struct {
-	// Running are the steps under way, Waiting those that failed and are tried again
-	// after a pause.
+	// Running is the number of jobs in progress. Waiting is the number of failed jobs that are
+	// backing off before a retry.
 	Running, Waiting int
-	// Guests are those that run here, or did a moment ago.
+	// Guests is the number of guests that are running on this server or have just exited.
 	Guests int
-	// Machines are the ids of those that this server is to run, or still does.
+	// Machines holds the IDs of the machines that this server should run or is still running.
 	Machines []string
 }
 

@@ -26,11 +26,11 @@ const (
 
 const manual = argonv1.CheckpointPurpose_CHECKPOINT_PURPOSE_MANUAL
 
-// checkpoint asks for one, as the API does.
+// checkpoint requests a checkpoint the way the API does and returns its ID.
 func (w *world) checkpoint(purpose argonv1.CheckpointPurpose) string {
 	w.t.Helper()
 	for {
-		// As in the API: who was overtaken, by an agent that reports, say, looks again.
+		// Like the API, retry after a conflict, for example with an agent's status update.
 		id, err := w.tryCheckpoint(w.view.State(), purpose)
 		if !errors.Is(err, catalog.ErrConflict) {
 			if err != nil {
@@ -56,7 +56,7 @@ func (w *world) tryCheckpoint(st *catalog.State, purpose argonv1.CheckpointPurpo
 	return ids.Checkpoint, txn.Commit(w.t.Context())
 }
 
-// wakeFrom lets the stopped machine go on from a checkpoint, as the API does.
+// resumeFrom resumes the stopped machine from a checkpoint the way the API does.
 func (w *world) wakeFrom(id string) {
 	w.t.Helper()
 	if _, err := w.store.Machines.Update(w.t.Context(), "m", func(m *argonv1.Machine) error {
@@ -74,14 +74,14 @@ func atRest(state argonv1.MachineState) func(*catalog.State) bool {
 	}
 }
 
-// the guest of the machine, wherever it runs.
+// guestMemory returns the simulated memory of the machine's guest on its assigned server.
 func (w *world) mind() string {
 	w.t.Helper()
 	return w.hosts[w.view.State().Machines.Get("m").GetAssignment().GetServerId()].guest().Mind()
 }
 
 func TestCheckpointAndResume(t *testing.T) {
-	for name, pausedOnly := range map[string]bool{"runs on": false, "stands still": true} {
+	for name, pausedOnly := range map[string]bool{"live save": false, "paused save": true} {
 		t.Run(name, func(t *testing.T) {
 			w := newWorld(t, "a", "b")
 			w.create(2, "a", "b")
@@ -94,7 +94,7 @@ func TestCheckpointAndResume(t *testing.T) {
 			id := w.checkpoint(manual)
 			c := w.until("taken", func(st *catalog.State) bool { return st.Checkpoints.Get(id).GetState() == cpReady }).Checkpoints.Get(id)
 			if c.GetTaken() == nil || (c.GetPauseReason() != "") != pausedOnly || c.GetSnapshots()["v"] == 0 {
-				t.Errorf("taken: %v", c)
+				t.Errorf("unexpected checkpoint: %v", c)
 			}
 			w.tells("checkpoint-taken")
 			w.until("running", func(st *catalog.State) bool { return st.Machines.Get("m").GetStatus().GetState() == stateRunning })
@@ -104,17 +104,17 @@ func TestCheckpointAndResume(t *testing.T) {
 			w.wakeFrom(id)
 			w.runs(m.GetAssignment().GetEpoch())
 			if got := w.mind(); got != "then" || w.guests() != 1 {
-				t.Errorf("it remembers %q; %d guests run", got, w.guests())
+				t.Errorf("guest memory is %q; %d guests running", got, w.guests())
 			}
 			if st := w.view.State(); st.Machines.Get("m").GetRun().GetResume() != nil || st.Checkpoints.Get(id).GetState() != cpReady {
-				t.Errorf("after it went on: %v, %v", st.Machines.Get("m"), st.Checkpoints.Get(id))
+				t.Errorf("unexpected records after resume: %v, %v", st.Machines.Get("m"), st.Checkpoints.Get(id))
 			}
 		})
 	}
 }
 
-// All disks of a machine are in its checkpoint, of one group, and all are what
-// they were when it goes on from there.
+// A checkpoint snapshots all of a machine's disks as one group, and resuming from it rolls all of
+// them back.
 func TestCheckpointOfSeveralDisks(t *testing.T) {
 	w := newWorld(t, "a", "b")
 	for _, id := range []string{"w", "x"} {
@@ -158,19 +158,19 @@ func TestCheckpointOfSeveralDisks(t *testing.T) {
 	}
 }
 
-// Whatever fails while a checkpoint is taken: in the end there is one guest, and
-// nothing is left of what was begun.
+// After any failure during a checkpoint, exactly one guest runs and the partial checkpoint is
+// cleaned up.
 func TestCheckpointFails(t *testing.T) {
 	for name, fail := range map[string]func(w *world, h *host) error{
-		"the volumes": func(*world, *host) error { return errors.New("one of them does not stand still") },
-		"the guest":   func(_ *world, h *host) error { h.guest().Exit(); return nil },
-		"its saving":  func(_ *world, h *host) error { h.guest().FailSave(errors.New("no room")); return nil },
-		"the server": func(w *world, h *host) error {
+		"volume snapshot fails": func(*world, *host) error { return errors.New("failed to freeze a volume") },
+		"guest exits":           func(_ *world, h *host) error { h.guest().Exit(); return nil },
+		"save fails":            func(_ *world, h *host) error { h.guest().FailSave(errors.New("no space left")); return nil },
+		"server fails": func(w *world, h *host) error {
 			h.crashed.Store(true)
 			h.hypervisor.KillAll()
 			_, err := w.cli.Revoke(w.t.Context(), h.lease)
 			h.lease = 0
-			return errors.Join(err, errors.New("its server is gone"))
+			return errors.Join(err, errors.New("server failed"))
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -180,18 +180,18 @@ func TestCheckpointFails(t *testing.T) {
 			h := w.hosts[m.GetAssignment().GetServerId()]
 			w.atInstant = func() error { return fail(w, h) }
 			id := w.checkpoint(manual)
-			st := w.until("given up, with nothing left", func(st *catalog.State) bool {
+			st := w.until("checkpoint failed and cleaned up", func(st *catalog.State) bool {
 				c := st.Checkpoints.Get(id)
 				return c.GetState() == cpFailed && st.Volumes.Len() == 1 && len(st.Volumes.Get("v").GetSnapshots()) <= 1
 			})
 			for _, s := range st.Volumes.Get("v").GetSnapshots() {
 				if !s.GetRemoving() {
-					t.Errorf("a snapshot stays: %v", s)
+					t.Errorf("leftover snapshot: %v", s)
 				}
 			}
 			w.tells("checkpoint-failed")
 			if h.guest() != nil && h.guest().Prepared() {
-				t.Error("what the guest took to be saved was not given back")
+				t.Error("resources prepared for the save were not released")
 			}
 			w.until("running", func(st *catalog.State) bool {
 				return st.Machines.Get("m").GetStatus().GetState() == stateRunning && w.guests() == 1
@@ -200,7 +200,7 @@ func TestCheckpointFails(t *testing.T) {
 	}
 }
 
-// A machine is removed while its checkpoint is taken: nothing is left of either.
+// Removing a machine during a checkpoint removes both the machine and the checkpoint.
 func TestRemovedInACheckpoint(t *testing.T) {
 	w := newWorld(t, "a", "b")
 	w.create(2, "a", "b")
@@ -216,25 +216,24 @@ func TestRemovedInACheckpoint(t *testing.T) {
 	st := w.until("gone", func(st *catalog.State) bool {
 		return st.Machines.Len() == 0 && st.Checkpoints.Len() == 0 && st.Volumes.Len() == 1
 	})
-	w.until("without snapshots", func(st *catalog.State) bool { return len(st.Volumes.Get("v").GetSnapshots()) == 0 })
+	w.until("snapshots removed", func(st *catalog.State) bool { return len(st.Volumes.Get("v").GetSnapshots()) == 0 })
 	if w.guests() != 0 || st.Volumes.Get("v") == nil {
-		t.Errorf("%d guests run; %d volumes", w.guests(), st.Volumes.Len())
+		t.Errorf("%d guests running; %d volumes", w.guests(), st.Volumes.Len())
 	}
 }
 
-// A checkpoint whose disks are not whole is none, however well its memory was
-// written.
+// A checkpoint fails if a disk snapshot is incomplete, even if its memory was saved.
 func TestCheckpointWithoutItsDisks(t *testing.T) {
 	w := newWorld(t, "a", "b")
 	w.create(2, "a", "b")
 	w.runs(0)
 	w.lateDisks = true
 	id := w.checkpoint(manual)
-	asked := w.until("asked for", func(st *catalog.State) bool {
+	asked := w.until("snapshot requested", func(st *catalog.State) bool {
 		return len(st.Volumes.Get("v").GetSnapshots()) > 0 || st.Checkpoints.Get(id).GetState() == cpReady
 	})
 	if asked.Checkpoints.Get(id).GetState() == cpReady {
-		t.Fatal("it is whole without its disk")
+		t.Fatal("checkpoint is ready without its disk snapshot")
 	}
 	if _, err := w.store.Volumes.Update(t.Context(), "v", func(v *argonv1.Volume) error {
 		v.Snapshots = nil
@@ -247,13 +246,13 @@ func TestCheckpointWithoutItsDisks(t *testing.T) {
 		return state != cpWanted && state != cpTaking
 	})
 	if c := st.Checkpoints.Get(id); c.GetState() != cpFailed || !strings.Contains(c.GetReason(), "snapshot of volume v was removed") {
-		t.Errorf("it ended as %v: %s", c.GetState(), c.GetReason())
+		t.Errorf("checkpoint ended in state %v: %s", c.GetState(), c.GetReason())
 	}
 	w.until("running", func(st *catalog.State) bool { return st.Machines.Get("m").GetStatus().GetState() == stateRunning })
 }
 
-// What a machine is to do changes while its memory is read: the guest that was
-// made of that never goes on, and the memory is not used up.
+// If the desired state changes while memory is being restored, the restored guest never resumes and
+// the checkpoint is not consumed.
 func TestNotWokenAfterAll(t *testing.T) {
 	w := newWorld(t, "a", "b")
 	w.create(2, "a", "b")
@@ -278,21 +277,21 @@ func TestNotWokenAfterAll(t *testing.T) {
 	g := <-woken
 	<-g.Done()
 	if n := g.Resumed(); n != 0 {
-		t.Errorf("the guest was told to go on %d times", n)
+		t.Errorf("guest was resumed %d times", n)
 	}
 	st := w.until("suspended again", atRest(stateSuspended))
 	if st.Machines.Get("m").GetRun().GetResume().GetCheckpointId() != id || st.Checkpoints.Get(id).GetState() != cpReady {
-		t.Errorf("its memory is %v, wanted for %v", st.Checkpoints.Get(id), st.Machines.Get("m").GetRun().GetResume())
+		t.Errorf("checkpoint is %v; resume request is %v", st.Checkpoints.Get(id), st.Machines.Get("m").GetRun().GetResume())
 	}
 	w.want(wantRunning)
 	w.runs(m.GetAssignment().GetEpoch())
 	if w.guests() != 1 {
-		t.Errorf("%d guests run", w.guests())
+		t.Errorf("%d guests running", w.guests())
 	}
 }
 
-// A daemon that is killed while the guest stands still: the next one lets it go
-// on, and gives the checkpoint up.
+// If the daemon is killed while the guest is paused for a checkpoint, the next daemon resumes the
+// guest and fails the checkpoint.
 func TestDaemonEndsInACheckpoint(t *testing.T) {
 	w := newWorld(t, "a")
 	w.create(1, "a")
@@ -313,13 +312,13 @@ func TestDaemonEndsInACheckpoint(t *testing.T) {
 	<-h.done
 	_ = g.Pause(t.Context())
 	h.start()
-	w.until("given up", func(st *catalog.State) bool { return st.Checkpoints.Get(id).GetState() == cpFailed })
+	w.until("checkpoint failed", func(st *catalog.State) bool { return st.Checkpoints.Get(id).GetState() == cpFailed })
 	w.until("running again", func(*catalog.State) bool {
 		s, _ := g.Status(t.Context())
 		return s.State == "running" || h.guest() != g
 	})
 	if h.guest() != g || h.hypervisor.Starts() != 1 {
-		t.Error("the guest was started anew")
+		t.Error("guest was restarted")
 	}
 }
 
@@ -327,14 +326,14 @@ func TestSuspendAndResume(t *testing.T) {
 	w := newWorld(t, "a", "b")
 	w.create(2, "a", "b")
 	m := w.runs(0)
-	for range 2 { // the second time from the guest that was woken
+	for range 2 { // The second round suspends the resumed guest.
 		w.hosts[w.view.State().Machines.Get("m").GetAssignment().GetServerId()].guest().Think("there")
 		id := w.checkpoint(forSuspend)
 		st := w.until("suspended", atRest(stateSuspended))
 		if got := st.Machines.Get("m").GetRun().GetResume().GetCheckpointId(); got != id || w.guests() != 0 {
-			t.Fatalf("suspended to %q; %d guests run", got, w.guests())
+			t.Fatalf("suspended to checkpoint %q; %d guests running", got, w.guests())
 		}
-		w.hosts[m.GetAssignment().GetServerId()].kill() // as if nothing were
+		w.hosts[m.GetAssignment().GetServerId()].kill() // This must have no effect.
 		w.hosts[m.GetAssignment().GetServerId()].start()
 		if _, err := w.store.Machines.Update(t.Context(), "m", func(m *argonv1.Machine) error {
 			m.Run.Desired = wantRunning
@@ -344,32 +343,31 @@ func TestSuspendAndResume(t *testing.T) {
 		}
 		m = w.runs(m.GetAssignment().GetEpoch())
 		if got := w.mind(); got != "there" || w.guests() != 1 {
-			t.Errorf("it remembers %q; %d guests run", got, w.guests())
+			t.Errorf("guest memory is %q; %d guests running", got, w.guests())
 		}
-		w.until("its memory is used up", func(st *catalog.State) bool { return st.Checkpoints.Len() == 0 && st.Volumes.Len() == 1 })
+		w.until("checkpoint consumed", func(st *catalog.State) bool { return st.Checkpoints.Len() == 0 && st.Volumes.Len() == 1 })
 	}
 }
 
-// What can't be saved is not suspended: it runs on.
+// A machine whose state cannot be saved keeps running.
 func TestSuspendFails(t *testing.T) {
 	w := newWorld(t, "a")
 	w.create(1, "a")
 	w.runs(0)
 	g := w.hosts["a"].guest()
-	g.FailSave(errors.New("no room"))
+	g.FailSave(errors.New("no space left"))
 	id := w.checkpoint(forSuspend)
-	w.until("running on", func(st *catalog.State) bool {
+	w.until("still running", func(st *catalog.State) bool {
 		return st.Checkpoints.Get(id).GetState() == cpFailed && st.Machines.Get("m").GetRun().GetDesired() == wantRunning && st.Machines.Get("m").GetStatus().GetState() == stateRunning
 	})
 	if w.hosts["a"].guest() != g {
-		t.Error("the guest was started anew")
+		t.Error("guest was restarted")
 	}
 }
 
-// A memory that was whole when it was checked, and is not when it is read: nobody
-// tries that for ever.
+// A resume is not retried forever if the saved memory is corrupted after it was verified.
 func TestDamagedAfterTheCheck(t *testing.T) {
-	for name, orStart := range map[string]bool{"asked for": false, "by its policy": true} {
+	for name, orStart := range map[string]bool{"explicit resume": false, "resume by policy": true} {
 		t.Run(name, func(t *testing.T) {
 			w := newWorld(t, "a")
 			w.create(1, "a")
@@ -398,16 +396,16 @@ func TestDamagedAfterTheCheck(t *testing.T) {
 	}
 }
 
-// A lost machine with the policy to be resumed goes on from its last checkpoint;
-// with none, or with one that is damaged, it starts.
+// With the resume failover policy, a lost machine resumes from its last checkpoint. It boots if the
+// checkpoint is missing or corrupt.
 func TestLostAndResumed(t *testing.T) {
 	for name, c := range map[string]struct {
 		take, damage bool
 		want         string
 	}{
-		"from a checkpoint":    {take: true, want: "then"},
-		"without one":          {},
-		"from one that is bad": {take: true, damage: true},
+		"valid checkpoint":   {take: true, want: "then"},
+		"no checkpoint":      {},
+		"corrupt checkpoint": {take: true, damage: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := newWorld(t, "a", "b")
@@ -430,7 +428,7 @@ func TestLostAndResumed(t *testing.T) {
 			w.hosts[m.GetAssignment().GetServerId()].kill()
 			w.runs(m.GetAssignment().GetEpoch())
 			if got := w.mind(); got != c.want || w.guests() != 1 {
-				t.Errorf("it remembers %q; %d guests run", got, w.guests())
+				t.Errorf("guest memory is %q; %d guests running", got, w.guests())
 			}
 			if c.want == "" {
 				w.tells("machine-not-resumed")
@@ -439,7 +437,7 @@ func TestLostAndResumed(t *testing.T) {
 	}
 }
 
-// damage changes the stream on a volume.
+// damage corrupts the saved memory stream on a volume.
 func (w *world) damage(volumeID string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

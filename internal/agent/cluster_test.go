@@ -21,7 +21,7 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor/fake"
 )
 
-// allInSync reports whether the volume has so many replicas, all in sync.
+// allInSync reports whether the volume has exactly n replicas, all in sync.
 func allInSync(v *argonv1.Volume, n int) bool {
 	return len(v.GetReplicas()) == n && !slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool { return !record.InSync(r) })
 }
@@ -31,7 +31,7 @@ func TestMachineSurvivesItsServer(t *testing.T) {
 	w.create(2, "a", "b")
 	first := w.runs(0)
 	if on := first.GetAssignment().GetServerId(); on != "a" && on != "b" {
-		t.Fatalf("runs on %s, which does not have its disk", on)
+		t.Fatalf("machine runs on %s, which has no replica of its disk", on)
 	}
 	w.hosts[first.GetAssignment().GetServerId()].kill()
 
@@ -40,11 +40,10 @@ func TestMachineSurvivesItsServer(t *testing.T) {
 		t.Fatalf("after the loss of %s: %v", first.GetAssignment().GetServerId(), second)
 	}
 	if n := w.guests(); n != 1 {
-		t.Fatalf("%d guests run", n)
+		t.Fatalf("%d guests running", n)
 	}
 
-	// The lost server comes back: it starts nothing, and its replica is
-	// brought up to date.
+	// When the lost server returns, it starts no guest and its replica is resynced.
 	back := w.hosts[first.GetAssignment().GetServerId()]
 	before := back.hypervisor.Starts()
 	back.start()
@@ -57,7 +56,8 @@ func TestMachineSurvivesItsServer(t *testing.T) {
 	}
 }
 
-// A guest that was stopped by a signal while no daemon ran is replaced like any other.
+// A guest that was stopped by a signal while the daemon was down is restarted like any other halted
+// guest.
 func TestGuestHaltedWhileNoDaemonRan(t *testing.T) {
 	w := newWorld(t, "a")
 	w.create(1, "a")
@@ -67,14 +67,14 @@ func TestGuestHaltedWhileNoDaemonRan(t *testing.T) {
 	h.crash()
 	g.Set(hypervisor.Status{State: hypervisor.Halted})
 	h.start()
-	w.until("started again", func(st *catalog.State) bool {
+	w.until("restarted", func(st *catalog.State) bool {
 		s := st.Machines.Get("m").GetStatus()
 		return s.GetState() == stateRunning && s.GetStarts() == 2
 	})
 }
 
-// A hypervisor that can only what all can runs machines, also for the next daemon. What
-// else is asked for is refused, and costs nothing.
+// A hypervisor with no optional capabilities runs machines, also across a daemon restart.
+// Unsupported operations fail without affecting the guest.
 func TestPlainHypervisor(t *testing.T) {
 	w := newWorld(t, "a", "b")
 	for _, h := range w.hosts {
@@ -88,12 +88,12 @@ func TestPlainHypervisor(t *testing.T) {
 	on.end()
 	on.start()
 	if r := w.ended(w.migrate(to)); !strings.Contains(r.GetFailure(), hypervisor.ErrUnsupported.Error()) {
-		t.Errorf("a migration: %v", r)
+		t.Errorf("migration = %v, want an unsupported error", r)
 	}
 	id := w.checkpoint(manual)
-	st := w.until("a checkpoint has failed", func(st *catalog.State) bool { return st.Checkpoints.Get(id).GetState() == cpFailed })
+	st := w.until("checkpoint failed", func(st *catalog.State) bool { return st.Checkpoints.Get(id).GetState() == cpFailed })
 	if why := st.Checkpoints.Get(id).GetReason(); !strings.Contains(why, hypervisor.ErrUnsupported.Error()) {
-		t.Errorf("a checkpoint: %q", why)
+		t.Errorf("checkpoint failure reason = %q, want an unsupported error", why)
 	}
 	if on.hypervisor.Starts() != 1 || w.guests() != 1 {
 		t.Errorf("%d starts, %d guests", on.hypervisor.Starts(), w.guests())
@@ -112,14 +112,14 @@ func TestMachineStopsStartsAndGoes(t *testing.T) {
 	}
 
 	w.want(wantStopped)
-	w.until("stopped, its disk clean, its server given back", stopped)
+	w.until("stopped and unassigned, with a clean volume", stopped)
 	w.want(wantRunning)
 	m = w.runs(m.GetAssignment().GetEpoch())
 
 	w.hosts[m.GetAssignment().GetServerId()].guest().PowerDown(t.Context())
-	st := w.until("stopped from inside", stopped)
+	st := w.until("stopped by guest poweroff", stopped)
 	if got := st.Machines.Get("m"); got.GetRun().GetDesired() != wantStopped || got.GetStatus().GetReason() != "powered off from inside" {
-		t.Fatalf("after it powered itself off: %v", got)
+		t.Fatalf("machine after guest poweroff: %v", got)
 	}
 
 	w.want(wantRunning)
@@ -144,17 +144,16 @@ func TestMachineStopsStartsAndGoes(t *testing.T) {
 	for _, h := range w.hosts {
 		h.mu.Lock()
 		if len(h.replicas) > 0 {
-			t.Errorf("server %s still keeps %v", h.id, h.replicas)
+			t.Errorf("server %s still has replicas %v", h.id, h.replicas)
 		}
 		h.mu.Unlock()
 	}
 	if n := w.guests(); n != 0 {
-		t.Errorf("%d guests still run", n)
+		t.Errorf("%d guests still running", n)
 	}
 }
 
-// A guest whose process was stopped by a signal makes room for another; one that goes
-// on in time stays.
+// A guest whose process was stopped by a signal is restarted, unless the process continues in time.
 func TestHaltedGuestIsStartedAgain(t *testing.T) {
 	w := newWorld(t, "a")
 	w.create(1, "a")
@@ -166,12 +165,12 @@ func TestHaltedGuestIsStartedAgain(t *testing.T) {
 		return s.GetState() == statePaused && strings.Contains(s.GetReason(), "stopped by a signal")
 	})
 	g.Set(hypervisor.Status{State: hypervisor.Running})
-	w.until("it goes on", func(st *catalog.State) bool { return st.Machines.Get("m").GetStatus().GetState() == stateRunning })
+	w.until("running again", func(st *catalog.State) bool { return st.Machines.Get("m").GetStatus().GetState() == stateRunning })
 	if n := w.view.State().Machines.Get("m").GetStatus().GetStarts(); n != 1 {
 		t.Errorf("%d starts", n)
 	}
 	g.Set(hypervisor.Status{State: hypervisor.Halted})
-	w.until("started again", func(st *catalog.State) bool {
+	w.until("restarted", func(st *catalog.State) bool {
 		s := st.Machines.Get("m").GetStatus()
 		return s.GetState() == stateRunning && s.GetStarts() == 2
 	})
@@ -183,12 +182,12 @@ func TestCrashedGuestIsStartedAgain(t *testing.T) {
 	w.create(1, "a")
 	m := w.runs(0)
 	w.hosts["a"].guest().Exit()
-	w.until("started again", func(st *catalog.State) bool {
+	w.until("restarted", func(st *catalog.State) bool {
 		s := st.Machines.Get("m").GetStatus()
 		return s.GetState() == stateRunning && s.GetStarts() == 2
 	})
 	if got := w.view.State().Machines.Get("m").GetAssignment().GetEpoch(); got != m.GetAssignment().GetEpoch() {
-		t.Errorf("a crash of the guest moved the machine: epoch %d", got)
+		t.Errorf("guest crash reassigned the machine: epoch %d", got)
 	}
 	w.tells("machine-crashed")
 }
@@ -208,14 +207,14 @@ func TestGuestThatCannotStartIsTriedAgain(t *testing.T) {
 }
 
 func TestGuestOutlivesItsDaemon(t *testing.T) {
-	for _, how := range []string{"in order", "by a crash"} {
+	for _, how := range []string{"clean exit", "crash"} {
 		t.Run(how, func(t *testing.T) {
 			w := newWorld(t, "a", "b")
 			w.create(2, "a", "b")
 			m := w.runs(0)
 			h := w.hosts[m.GetAssignment().GetServerId()]
 			guest := h.guest()
-			if how == "in order" {
+			if how == "clean exit" {
 				h.end()
 			} else {
 				h.crash()
@@ -226,20 +225,20 @@ func TestGuestOutlivesItsDaemon(t *testing.T) {
 				v := st.Volumes.Get("v")
 				return v.GetEpoch() > epoch && v.GetAttachment().GetMachineId() == "m"
 			})
-			// It is taken up beside its disks, in no order.
-			w.untilHosts("it is taken up", func(*host) bool {
+			// The guest is adopted concurrently with its volumes being attached.
+			w.untilHosts("guest adopted", func(*host) bool {
 				_, err := h.agent.Guest("m")
 				return err == nil
 			})
 			if h.guest() != guest || h.hypervisor.Starts() != 1 {
-				t.Errorf("the guest was started anew (%d starts)", h.hypervisor.Starts())
+				t.Errorf("guest was restarted (%d starts)", h.hypervisor.Starts())
 			}
 		})
 	}
 }
 
-// A daemon is killed when it has started a guest and not told it to go on: the next
-// one does.
+// If the daemon is killed after creating a guest but before unpausing it, the next daemon unpauses
+// it.
 func TestGuestThatWasNotLetGo(t *testing.T) {
 	w := newWorld(t, "a")
 	w.create(1, "a")
@@ -249,31 +248,31 @@ func TestGuestThatWasNotLetGo(t *testing.T) {
 	h.crash()
 	g.Set(hypervisor.Status{State: hypervisor.Paused, Reason: hypervisor.NotStarted})
 	h.start()
-	w.untilHosts("it runs", func(*host) bool {
+	w.untilHosts("guest running", func(*host) bool {
 		s, _ := g.Status(t.Context())
 		return s.State == hypervisor.Running
 	})
 	if h.guest() != g || h.hypervisor.Starts() != 1 {
-		t.Error("the guest was started anew")
+		t.Error("guest was restarted")
 	}
 }
 
-// A guest whose hypervisor hangs is ended all the same: when told to, or in the end.
+// A guest whose hypervisor hangs is killed on a forced stop or after the stop timeout.
 func TestGuestThatHangsIsStopped(t *testing.T) {
 	stopsUnwilling(t, (*fake.Guest).Wedge, func(w *world) {
 		a := w.hosts["a"].agent
-		w.untilHosts("its button is pressed", func(*host) bool {
+		w.untilHosts("stop job running", func(*host) bool {
 			return a.jobs.Running("machine/m")
 		})
 	})
 }
 
-// stopsUnwilling has a guest stopped that does not obey: by force when told to, and
-// when its time is over. begun waits until its stop has begun.
+// testForcedStop checks that an unresponsive guest is killed on a forced stop and after the stop
+// timeout. begun blocks until the graceful stop has started.
 func stopsUnwilling(t *testing.T, spoil func(*fake.Guest), begun func(*world)) {
 	for name, change := range map[string]func(*argonv1.Machine){
-		"when told to": func(m *argonv1.Machine) { m.Run.ForceStop = true },
-		"in the end":   func(m *argonv1.Machine) { m.Spec.StopTimeout = durationpb.New(time.Second) },
+		"force stop":   func(m *argonv1.Machine) { m.Run.ForceStop = true },
+		"stop timeout": func(m *argonv1.Machine) { m.Spec.StopTimeout = durationpb.New(time.Second) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := newWorld(t, "a")
@@ -289,7 +288,7 @@ func stopsUnwilling(t *testing.T, spoil func(*fake.Guest), begun func(*world)) {
 				t.Fatal(err)
 			}
 			w.until("stopped", func(st *catalog.State) bool { return st.Machines.Get("m").GetStatus().GetState() == stateStopped })
-			if name == "in the end" {
+			if name == "stop timeout" {
 				w.tells("machine-stop-forced")
 			}
 		})
@@ -302,8 +301,8 @@ func TestForeignGuestIsKilled(t *testing.T) {
 	m := w.runs(0)
 	old := w.hosts[m.GetAssignment().GetServerId()]
 	guest := old.guest()
-	// The daemon hangs, its guests go on; the lease ends. (The guard would
-	// have killed them: this is the last line of defence.)
+	// The daemon hangs and its lease ends while its guests keep running. The supervisor would
+	// normally kill them; this tests the last line of defense.
 	old.crash()
 	if _, err := w.cli.Revoke(t.Context(), old.lease); err != nil {
 		t.Fatal(err)
@@ -313,7 +312,7 @@ func TestForeignGuestIsKilled(t *testing.T) {
 	old.start()
 	<-guest.Done()
 	if w.guests() != 1 {
-		t.Errorf("%d guests run", w.guests())
+		t.Errorf("%d guests running", w.guests())
 	}
 }
 
@@ -327,7 +326,7 @@ func TestGuestOfADeposedPrimaryIsKilled(t *testing.T) {
 	w.mu.Unlock()
 	primary.end(errors.New("deposed by a test"))
 	<-guest.Done()
-	w.until("started again", func(st *catalog.State) bool {
+	w.until("restarted", func(st *catalog.State) bool {
 		s := st.Machines.Get("m").GetStatus()
 		return s.GetState() == stateRunning && s.GetStarts() == 2
 	})
@@ -350,7 +349,7 @@ func TestFullDiskPausesTheMachine(t *testing.T) {
 	primary.setFull(false)
 	w.until("running again", func(st *catalog.State) bool { return st.Machines.Get("m").GetStatus().GetState() == stateRunning })
 	if w.hosts["a"].guest() != guest {
-		t.Error("the guest was started anew")
+		t.Error("guest was restarted")
 	}
 }
 
@@ -360,8 +359,7 @@ func TestDeafGuestIsStoppedByForce(t *testing.T) {
 	})
 }
 
-// A guest sees that its disk has grown, and so does one that an earlier run of the
-// daemon has told.
+// A guest is notified when its disk grows, also after a daemon restart.
 func TestGuestSeesItsDiskGrow(t *testing.T) {
 	w := newWorld(t, "a", "b")
 	w.create(2, "a", "b")
@@ -374,16 +372,16 @@ func TestGuestSeesItsDiskGrow(t *testing.T) {
 		}); err != nil {
 			t.Fatal(err)
 		}
-		w.untilHosts("the guest was told", func(*host) bool { return guest.Grown(0) == int64(size) })
+		w.untilHosts("guest notified of the new size", func(*host) bool { return guest.Grown(0) == int64(size) })
 		on.crash()
 		on.start()
 	}
 	if on.guest() != guest || on.hypervisor.Starts() != 1 {
-		t.Errorf("the guest was started anew (%d starts)", on.hypervisor.Starts())
+		t.Errorf("guest was restarted (%d starts)", on.hypervisor.Starts())
 	}
 }
 
-// A volume that nobody uses is healed by a server that has it in sync.
+// An unattached volume is repaired by a server that has an in-sync replica.
 func TestUnattachedVolumeIsRepaired(t *testing.T) {
 	w := newWorld(t, "a", "b")
 	w.create(3, "a", "b")
@@ -391,7 +389,7 @@ func TestUnattachedVolumeIsRepaired(t *testing.T) {
 	w.want(wantStopped)
 	w.until("detached", func(st *catalog.State) bool { return st.Volumes.Get("v").GetAttachment() == nil })
 	w.join("c")
-	w.until("healed and at rest", func(st *catalog.State) bool {
+	w.until("repaired and detached", func(st *catalog.State) bool {
 		v := st.Volumes.Get("v")
 		return allInSync(v, 3) && v.GetAttachment() == nil && v.GetClean()
 	})
@@ -419,12 +417,12 @@ func TestConnect(t *testing.T) {
 		again.Close()
 	}
 	w.until("attached", func(st *catalog.State) bool { return st.Volumes.Get("v").GetAttachment().GetServerId() == "a" })
-	// The other server has to know of it before it can refuse.
+	// The other server must see the attachment before it can refuse.
 	w.hosts["b"].catchUp()
 	if _, err := w.hosts["b"].agent.Connect(t.Context(), "v"); err == nil || !strings.Contains(err.Error(), "attached on server a") {
 		t.Errorf("connect on two servers: %v", err)
 	}
-	// Who ends a connection can have another one at once, wherever.
+	// Once a connection is closed, any server can connect immediately.
 	c.Close()
 	if c, err = w.hosts["b"].agent.Connect(t.Context(), "v"); err != nil {
 		t.Fatal(err)
@@ -435,7 +433,7 @@ func TestConnect(t *testing.T) {
 	})
 }
 
-// An attachment that failed once is tried again for who comes again.
+// A failed attach is retried on the next Connect.
 func TestConnectAfterAFailure(t *testing.T) {
 	w := newWorld(t, "a")
 	w.create(1, "a")
@@ -444,7 +442,7 @@ func TestConnectAfterAFailure(t *testing.T) {
 	a := w.hosts["a"]
 	a.catchUp()
 	a.mu.Lock()
-	a.attachFails, a.attachTakes = errors.New("the catalog is away"), 100*time.Millisecond
+	a.attachFails, a.attachTakes = errors.New("catalog unavailable"), 100*time.Millisecond
 	a.mu.Unlock()
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
@@ -453,19 +451,18 @@ func TestConnectAfterAFailure(t *testing.T) {
 		if err == nil {
 			c.Close()
 			if failed == 0 {
-				t.Error("it did not fail")
+				t.Error("first Connect succeeded, want an error")
 			}
 			return
 		}
-		if ctx.Err() != nil || !strings.Contains(err.Error(), "the catalog is away") {
+		if ctx.Err() != nil || !strings.Contains(err.Error(), "catalog unavailable") {
 			t.Fatalf("after %d failures: %v", failed, err)
 		}
-		time.Sleep(reconcile.OvertakenPause) // as who waits for a checkpoint's memory does
+		time.Sleep(reconcile.OvertakenPause) // Back off like a caller that waits for a checkpoint's memory volume.
 	}
 }
 
-// Who connects a volume while it is being detached here does not get the
-// attachment that ends, but the next one.
+// A Connect during a local detach waits for the next attachment.
 func TestConnectWhileDetaching(t *testing.T) {
 	w := newWorld(t, "a", "b")
 	w.create(2, "a", "b")
@@ -502,12 +499,12 @@ func TestConnectWhileDetaching(t *testing.T) {
 	canceled, cancel := context.WithCancel(t.Context())
 	cancel()
 	if _, err := a.Connect(canceled, "v"); !errors.Is(err, context.Canceled) {
-		t.Errorf("an attachment that ends is handed out (%v)", err)
+		t.Errorf("Connect did not wait for the detach to finish (error: %v)", err)
 	}
 	volumes.holdDetach.Store(nil)
 	close(detach.goOn)
 	if c := <-again; reconcile.Closed(c.Done()) {
-		t.Error("the connection is over at once")
+		t.Error("connection closed immediately")
 	} else {
 		c.Close()
 	}
@@ -525,8 +522,8 @@ func (c *waitingContext) Done() <-chan struct{} {
 	return c.Context.Done()
 }
 
-// A volume that is attached for upkeep only, however long that takes, is no
-// reason to refuse a user on another server; the upkeep goes on afterwards.
+// A maintenance attachment, however long it lasts, yields to a user on another server. Maintenance
+// resumes afterwards.
 func TestMaintenanceMakesWay(t *testing.T) {
 	w := newWorld(t, "a", "b")
 	w.create(2, "a", "b")
@@ -542,7 +539,7 @@ func TestMaintenanceMakesWay(t *testing.T) {
 		}
 	}
 	scrubbed(0)
-	w.until("attached for upkeep", func(st *catalog.State) bool {
+	w.until("attached for maintenance", func(st *catalog.State) bool {
 		at := st.Volumes.Get("v").GetAttachment()
 		return at.GetServerId() == "a" && !at.GetConnected()
 	})
@@ -557,12 +554,12 @@ func TestMaintenanceMakesWay(t *testing.T) {
 		return at.GetServerId() == "b" && at.GetConnected()
 	})
 	c.Close()
-	w.until("attached for upkeep again", func(st *catalog.State) bool {
+	w.until("attached for maintenance again", func(st *catalog.State) bool {
 		at := st.Volumes.Get("v").GetAttachment()
 		return at != nil && !at.GetConnected()
 	})
 	scrubbed(1)
-	w.until("at rest again", func(st *catalog.State) bool {
+	w.until("detached again", func(st *catalog.State) bool {
 		return st.Volumes.Get("v").GetAttachment() == nil && st.Volumes.Get("v").GetClean()
 	})
 }
@@ -588,9 +585,9 @@ func TestReplicasAreMadeFromAnImage(t *testing.T) {
 	if err := w.store.Volumes.Create(t.Context(), v); err != nil {
 		t.Fatal(err)
 	}
-	st := w.until("made, equal", func(st *catalog.State) bool { return allInSync(st.Volumes.Get("v"), 2) })
+	st := w.until("replicas created and in sync", func(st *catalog.State) bool { return allInSync(st.Volumes.Get("v"), 2) })
 	if v := st.Volumes.Get("v"); v.GetEpoch() != 0 || !v.GetReplicas()[0].GetBased() || v.GetBase() == nil {
-		t.Errorf("somebody attached it, or it is not based on the image: %v", v)
+		t.Errorf("volume was attached or is not based on the image: %v", v)
 	}
 	st = w.until("copied", func(st *catalog.State) bool {
 		copies := st.Images.Get("i").GetCopies()
@@ -606,10 +603,10 @@ func TestReplicasAreMadeFromAnImage(t *testing.T) {
 	if err := w.store.Images.Delete(t.Context(), st.Images.Get("i")); err != nil {
 		t.Fatal(err)
 	}
-	w.untilHosts("without the image", func(h *host) bool { return len(h.images) == 0 })
+	w.untilHosts("image deleted", func(h *host) bool { return len(h.images) == 0 })
 }
 
-// evacuate asks for a server to be emptied, replicas too.
+// evacuate requests a drain of the server that also moves its replicas.
 func (w *world) evacuate(server string) {
 	w.t.Helper()
 	_, err := w.store.Servers.Update(w.t.Context(), server, func(s *argonv1.Server) error {
@@ -621,21 +618,21 @@ func (w *world) evacuate(server string) {
 	}
 }
 
-// gone waits until nothing of the volume is on a server any more, neither in the
-// record nor there, and as many replicas as are wanted are in sync elsewhere.
+// waitEvacuated waits until the server has no replica of the volume, in the record or on disk, and
+// the desired number of replicas are in sync elsewhere.
 func (w *world) gone(server string) *catalog.State {
 	w.t.Helper()
-	st := w.until("gone from "+server, func(st *catalog.State) bool {
+	st := w.until("replica moved off "+server, func(st *catalog.State) bool {
 		v := st.Volumes.Get("v")
 		return allInSync(v, int(v.GetDesiredReplicas())) &&
 			!slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool { return r.GetServerId() == server })
 	})
-	w.untilHosts("without what it keeps no more", func(h *host) bool { return h.id != server || len(h.replicas) == 0 })
+	w.untilHosts("evacuated replica deleted", func(h *host) bool { return h.id != server || len(h.replicas) == 0 })
 	return st
 }
 
-// A server is emptied that keeps a replica of a running machine's disk: first of
-// a machine elsewhere, which notices nothing, then of one that runs there.
+// The test evacuates servers that hold a replica of a running machine's disk: first another server,
+// which must not affect the machine, then the machine's own.
 func TestEvacuationOfADiskInUse(t *testing.T) {
 	w := newWorld(t, "a", "b", "c")
 	w.create(2, "a", "b")
@@ -648,7 +645,7 @@ func TestEvacuationOfADiskInUse(t *testing.T) {
 	w.evacuate(other)
 	st := w.gone(other)
 	if now := st.Machines.Get("m"); now.GetAssignment().GetEpoch() != m.GetAssignment().GetEpoch() || w.hosts[home].guest() != g || st.Volumes.Get("v").GetAttachment().GetServerId() != home {
-		t.Errorf("the machine was %v, and is %v", m, now)
+		t.Errorf("machine changed from %v to %v", m, now)
 	}
 
 	if _, err := w.store.Servers.Update(t.Context(), other, func(s *argonv1.Server) error {
@@ -659,20 +656,20 @@ func TestEvacuationOfADiskInUse(t *testing.T) {
 	}
 	w.evacuate(home)
 	w.gone(home)
-	w.untilHosts("left by the guest", func(h *host) bool { return h.id != home || h.guest() == nil })
+	w.untilHosts("guest left the server", func(h *host) bool { return h.id != home || h.guest() == nil })
 	if now := w.runs(m.GetAssignment().GetEpoch()); now.GetAssignment().GetServerId() == home || w.guests() != 1 {
-		t.Errorf("the machine runs on %s; %d guests run", now.GetAssignment().GetServerId(), w.guests())
+		t.Errorf("machine runs on %s; %d guests running", now.GetAssignment().GetServerId(), w.guests())
 	}
 }
 
-// A volume that nobody uses learns that a replica is gone when its server is
-// back, not when it is needed. The one that is left is never given up.
+// A missing replica of an unattached volume is detected when its server returns, not when the
+// volume is next used. The remaining replica is never dropped.
 func TestMissingReplicaIsMadeAnew(t *testing.T) {
 	w := newWorld(t, "a", "b")
 	w.create(2, "a", "b")
 	w.runs(0)
 	w.want(wantStopped)
-	w.until("at rest", func(st *catalog.State) bool {
+	w.until("stopped and detached", func(st *catalog.State) bool {
 		return st.Machines.Get("m").GetAssignment().GetServerId() == "" && st.Volumes.Get("v").GetAttachment() == nil && allInSync(st.Volumes.Get("v"), 2)
 	})
 	b := w.hosts["b"]
@@ -681,11 +678,11 @@ func TestMissingReplicaIsMadeAnew(t *testing.T) {
 	clear(b.replicas)
 	b.mu.Unlock()
 	b.start()
-	w.untilHosts("on b again", func(h *host) bool { return h != b || len(h.replicas["v"]) == 1 })
+	w.untilHosts("replica recreated on b", func(h *host) bool { return h != b || len(h.replicas["v"]) == 1 })
 	w.until("in sync again", func(st *catalog.State) bool { return allInSync(st.Volumes.Get("v"), 2) })
 }
 
-// The last replica in sync stays, whoever asks.
+// Evacuation never removes the last in-sync replica.
 func TestEvacuationKeepsTheLastReplica(t *testing.T) {
 	w := newWorld(t, "a", "b")
 	w.create(1, "a")
@@ -696,21 +693,21 @@ func TestEvacuationKeepsTheLastReplica(t *testing.T) {
 	if st := w.view.State(); !allInSync(st.Volumes.Get("v"), 1) || st.Machines.Get("m").GetAssignment().GetEpoch() != m.GetAssignment().GetEpoch() {
 		t.Errorf("%v, %v", st.Volumes.Get("v"), st.Machines.Get("m"))
 	}
-	// Once there is another place, it goes there.
+	// The replica moves once another server is available.
 	w.hosts["b"].start()
 	w.gone("a")
 	w.runs(m.GetAssignment().GetEpoch())
 }
 
-// Nobody waits for a disk that does not work: its server says so, its replicas are
-// made elsewhere, what is to be deleted there goes from the records, and from the
-// disk when it works again.
+// A failed disk blocks nothing. Its server reports the failure, and its replicas are rebuilt
+// elsewhere. The old replicas are removed from the records immediately, and from the disk once it
+// recovers.
 func TestBadDisk(t *testing.T) {
 	w := newWorld(t, "a", "b", "c")
 	w.create(2, "a", "b")
 	w.runs(0)
 	w.want(wantStopped)
-	w.until("at rest", func(st *catalog.State) bool {
+	w.until("stopped and detached", func(st *catalog.State) bool {
 		return st.Machines.Get("m").GetAssignment().GetServerId() == "" && st.Volumes.Get("v").GetAttachment() == nil && allInSync(st.Volumes.Get("v"), 2)
 	})
 	b := w.hosts["b"]
@@ -721,23 +718,23 @@ func TestBadDisk(t *testing.T) {
 		w.until("recorded", func(st *catalog.State) bool { return record.BadDisk(st.Servers.Get("b")).GetProblem() == text })
 	}
 	problem("it burns")
-	w.until("made elsewhere", func(st *catalog.State) bool {
+	w.until("replica rebuilt elsewhere", func(st *catalog.State) bool {
 		v := st.Volumes.Get("v")
 		return allInSync(v, 2) && !slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool { return r.GetServerId() == "b" })
 	})
 	b.mu.Lock()
 	if len(b.replicas["v"]) != 1 || len(b.leftovers) != 1 {
-		t.Errorf("on the disk are %v, to be deleted %v", b.replicas, b.leftovers)
+		t.Errorf("replicas on disk: %v; pending deletions: %v", b.replicas, b.leftovers)
 	}
 	b.leftovers = append(b.leftovers, replica.Leftover{VolumeID: "w", ReplicaID: 1, Disk: "other"})
 	b.mu.Unlock()
-	b.kill() // what is to be deleted is not forgotten
+	b.kill() // Pending deletions must survive a restart.
 	b.start()
-	w.untilHosts("deleted on another disk", func(h *host) bool { return h != b || len(h.leftovers) == 1 && h.leftovers[0].VolumeID == "v" })
+	w.untilHosts("leftover on the other disk deleted", func(h *host) bool { return h != b || len(h.leftovers) == 1 && h.leftovers[0].VolumeID == "v" })
 	problem("")
-	w.untilHosts("deleted there", func(h *host) bool { return h != b || len(h.replicas) == 0 && len(h.leftovers) == 0 })
+	w.untilHosts("leftover on the recovered disk deleted", func(h *host) bool { return h != b || len(h.replicas) == 0 && len(h.leftovers) == 0 })
 	if said := w.tellsOf("server", "b", "disk-failed"); !strings.Contains(said, "serial ZA1234, slot 07) is not used any more: it burns") {
-		t.Errorf("the event says %q", said)
+		t.Errorf("unexpected event message %q", said)
 	}
 	w.tellsOf("server", "b", "disk-repaired")
 }

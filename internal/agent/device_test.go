@@ -13,7 +13,8 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// spareVolume makes a volume that is no machine's, in sync on two servers.
+// spareVolume creates a volume that belongs to no machine, with a replica on each of the given
+// servers.
 func (w *world) spareVolume(id string, on ...string) {
 	w.t.Helper()
 	v := &argonv1.Volume{Meta: &argonv1.Meta{Id: id, Name: id}, SizeBytes: gib, DesiredReplicas: uint32(len(on)), NextReplicaId: uint32(len(on) + 1)}
@@ -25,7 +26,7 @@ func (w *world) spareVolume(id string, on ...string) {
 	}
 }
 
-// set changes the machine's record as the API does.
+// updateMachine updates the machine's record the way the API does.
 func (w *world) set(change func(*argonv1.Machine)) {
 	w.t.Helper()
 	_, err := w.store.Machines.Update(w.t.Context(), "m", func(m *argonv1.Machine) error {
@@ -37,11 +38,11 @@ func (w *world) set(change func(*argonv1.Machine)) {
 	}
 }
 
-// has waits until the machine's guest has these disks, by volume and slot, and
-// nothing is left to change.
+// waitForDisks waits until the guest has exactly the given disks, which map volume IDs to slots,
+// and no device change is pending.
 func (w *world) has(want map[string]int) {
 	w.t.Helper()
-	w.untilHosts("the guest has its disks", func(h *host) bool {
+	w.untilHosts("guest has the expected disks", func(h *host) bool {
 		m := w.view.State().Machines.Get("m")
 		if m.GetAssignment().GetServerId() != h.id && m.GetAssignment().GetServerId() != "" {
 			return true
@@ -65,9 +66,8 @@ func letGoOfDisk(id string) func(*argonv1.Machine) {
 	return func(m *argonv1.Machine) { m.Run.Detaching = append(m.Run.Detaching, id) }
 }
 
-// A guest that runs is given disks and lets go of others. A disk keeps its place on
-// the way to another server and when the machine goes on from a checkpoint, and is
-// held by nobody once the guest has let go of it.
+// Disks are hot-plugged and unplugged while the guest runs. A disk keeps its slot across live
+// migration and resume from a checkpoint, and its volume is detached once the guest releases it.
 func TestDisksComeAndGo(t *testing.T) {
 	w := newWorld(t, "a", "b", "c")
 	w.spareVolume("x", "a", "b")
@@ -80,14 +80,14 @@ func TestDisksComeAndGo(t *testing.T) {
 	w.has(map[string]int{"v": 0, "x": 1, "y": 2})
 	w.set(letGoOfDisk("x"))
 	w.has(map[string]int{"v": 0, "y": 2})
-	w.until("x is free", func(st *catalog.State) bool {
+	w.until("x detached", func(st *catalog.State) bool {
 		x := st.Volumes.Get("x")
 		return x.GetAttachment() == nil && x.GetClean() && !slices.Contains(st.Machines.Get("m").GetSpec().GetVolumeIds(), "x")
 	})
 
-	// The guest there has each in the place that it has here; its daemon is another.
+	// Disks keep their slots after a migration and a daemon restart on the target.
 	if r := w.ended(w.migrate("c")); r.GetFailure() != "" {
-		t.Fatalf("the way: %v", r)
+		t.Fatalf("migration failed: %v", r)
 	}
 	w.has(map[string]int{"v": 0, "y": 2})
 	w.hosts["c"].crash()
@@ -95,10 +95,10 @@ func TestDisksComeAndGo(t *testing.T) {
 	w.set(getsDisk("x"))
 	w.has(map[string]int{"v": 0, "x": 1, "y": 2})
 	if w.runs(0).GetStatus().GetStarts() != 1 {
-		t.Errorf("it was started %d times", w.runs(0).GetStatus().GetStarts())
+		t.Errorf("machine was started %d times", w.runs(0).GetStatus().GetStarts())
 	}
 
-	// Saved with all three, and woken with them.
+	// Disks keep their slots across suspend and resume.
 	w.set(letGoOfDisk("x"))
 	w.has(map[string]int{"v": 0, "y": 2})
 	w.checkpoint(forSuspend)
@@ -106,7 +106,7 @@ func TestDisksComeAndGo(t *testing.T) {
 	w.want(wantRunning)
 	w.has(map[string]int{"v": 0, "y": 2})
 
-	// Its server is lost: it is started anew, where its disks are one behind the other.
+	// After a failover the machine boots again, with its disks in consecutive slots.
 	lost := w.runs(0)
 	w.hosts[lost.GetAssignment().GetServerId()].kill()
 	w.runs(lost.GetAssignment().GetEpoch())
@@ -114,8 +114,9 @@ func TestDisksComeAndGo(t *testing.T) {
 	w.oneRuns()
 }
 
-// A guest that does not let go of a disk keeps it, and its machine says so; another
-// can't have the volume. It is asked again, and a stop settles it.
+// A guest that refuses to release a disk keeps it, and the machine's status reports that. The
+// volume stays attached to the machine. The unplug is retried, and stopping the machine completes
+// it.
 func TestGuestClingsToADisk(t *testing.T) {
 	w := newWorld(t, "a", "b")
 	w.spareVolume("x", "a", "b")
@@ -126,35 +127,35 @@ func TestGuestClingsToADisk(t *testing.T) {
 	on := w.hosts[w.runs(0).GetAssignment().GetServerId()]
 	on.guest().Cling(true)
 	w.set(letGoOfDisk("x"))
-	st := w.until("it says so", func(st *catalog.State) bool {
+	st := w.until("refusal reported", func(st *catalog.State) bool {
 		return strings.Contains(st.Machines.Get("m").GetStatus().GetDevicesDetail(), "disk x: the guest does not let go of it")
 	})
 	if m := st.Machines.Get("m"); !slices.Contains(m.GetSpec().GetVolumeIds(), "x") || st.Volumes.Get("x").GetAttachment().GetMachineId() != "m" {
-		t.Errorf("the machine is %v, and the volume %v", m, st.Volumes.Get("x"))
+		t.Errorf("machine is %v; volume is %v", m, st.Volumes.Get("x"))
 	}
-	// It goes to another server with the disk.
+	// The machine migrates with the disk still attached.
 	other := map[string]string{"a": "b", "b": "a"}[on.id]
 	if r := w.ended(w.migrate(other)); r.GetFailure() != "" {
-		t.Fatalf("the way: %v", r)
+		t.Fatalf("migration failed: %v", r)
 	}
 	guest := w.hosts[other].guest()
-	w.has(map[string]int{"v": 0}) // this one does not cling
-	w.until("x is free", func(st *catalog.State) bool {
+	w.has(map[string]int{"v": 0}) // The new guest releases the disk.
+	w.until("x detached", func(st *catalog.State) bool {
 		return st.Volumes.Get("x").GetAttachment() == nil && !slices.Contains(st.Machines.Get("m").GetSpec().GetVolumeIds(), "x") && st.Machines.Get("m").GetStatus().GetDevicesDetail() == ""
 	})
 	w.set(getsDisk("x"))
 	w.has(map[string]int{"v": 0, "x": 1})
 	guest.Cling(true)
 	w.set(letGoOfDisk("x"))
-	w.until("it says so", func(st *catalog.State) bool { return st.Machines.Get("m").GetStatus().GetDevicesDetail() != "" })
+	w.until("refusal reported", func(st *catalog.State) bool { return st.Machines.Get("m").GetStatus().GetDevicesDetail() != "" })
 	w.want(argonv1.DesiredState_DESIRED_STATE_STOPPED)
-	w.until("x is free", func(st *catalog.State) bool {
+	w.until("x detached", func(st *catalog.State) bool {
 		return st.Volumes.Get("x").GetAttachment() == nil && !slices.Contains(st.Machines.Get("m").GetSpec().GetVolumeIds(), "x") && st.Machines.Get("m").GetAssignment().GetServerId() == ""
 	})
 }
 
-// A guest that does not give memory back keeps it, and its machine says so. It goes to another server with
-// what it has, not with what is wanted.
+// A guest that refuses to release memory keeps it, and the machine's status reports that. It
+// migrates with its actual memory size, not the desired one.
 func TestGuestClingsToMemory(t *testing.T) {
 	w := newWorld(t, "a", "b")
 	w.create(2, "a", "b")
@@ -166,7 +167,7 @@ func TestGuestClingsToMemory(t *testing.T) {
 	on := w.hosts[w.runs(0).GetAssignment().GetServerId()]
 	has := func(memory uint64, detail string) {
 		t.Helper()
-		w.until("it has its size", func(st *catalog.State) bool {
+		w.until("guest has the expected size", func(st *catalog.State) bool {
 			m := st.Machines.Get("m")
 			h := m.GetAssignment().GetActiveHardware()
 			return h.GetCpus() == 2 && h.GetMemoryBytes() == memory && m.GetStatus().GetDevicesDetail() == detail
@@ -188,16 +189,16 @@ func TestGuestClingsToMemory(t *testing.T) {
 		return nil
 	})
 	if r := w.ended(w.migrate(other.id)); r.GetFailure() != "" {
-		t.Fatalf("the way: %v", r)
+		t.Fatalf("migration failed: %v", r)
 	}
 	if s := arrives.Load(); s.CPUs != 2 || s.MemoryBytes != 2*gib || s.Room.BootMemoryBytes != gib {
-		t.Errorf("the guest there is made of %+v", s)
+		t.Errorf("unexpected guest spec on the target: %+v", s)
 	}
-	has(gib, "") // this one does not cling
+	has(gib, "") // The new guest releases the memory.
 }
 
-// What the record says that the guest does not have is taken off it, and given to it
-// once more: whoever was about to is gone.
+// After an interrupted hotplug, a disk that is recorded as active but missing from the guest is
+// removed from the record and plugged in again.
 func TestCutShortWhileADiskIsGiven(t *testing.T) {
 	w := newWorld(t, "a", "b")
 	w.spareVolume("x", "a", "b")
@@ -211,7 +212,7 @@ func TestCutShortWhileADiskIsGiven(t *testing.T) {
 	})
 	on.start()
 	w.has(map[string]int{"v": 0, "x": 1})
-	w.until("it is recorded", func(st *catalog.State) bool {
+	w.until("slot recorded", func(st *catalog.State) bool {
 		disks := record.InForce(st.Machines.Get("m")).GetDisks()
 		return len(disks) == 2 && disks[1].GetSlot() == 1
 	})

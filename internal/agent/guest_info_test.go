@@ -11,15 +11,15 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor/fake"
 )
 
-// What a guest's agent says is in the machine's record while the guest runs, and
-// a guest that was left frozen is thawed by the next daemon.
+// Guest agent information appears in the machine's status while the guest runs, and the next daemon
+// thaws a guest that was left frozen.
 func TestGuestAgent(t *testing.T) {
 	w := newWorld(t, "a")
 	w.create(1, "a")
 	w.runs(0)
 	said := func(want string) {
 		t.Helper()
-		w.until("the record says "+want, func(st *catalog.State) bool {
+		w.until("guest info is "+want, func(st *catalog.State) bool {
 			g := st.Machines.Get("m").GetStatus().GetGuest()
 			return fmt.Sprint(g.GetHostname(), g.GetOs(), g.GetAddresses()) == want
 		})
@@ -47,8 +47,8 @@ func TestGuestAgent(t *testing.T) {
 	said("[]")
 }
 
-// A guest that stood still, with its memory in a checkpoint or on the way to another
-// server, gets its clock set; where it can't be after a long time, that is told.
+// A guest's clock is set after a resume from a checkpoint and after a live migration. An event is
+// recorded if it cannot be set after a long pause.
 func TestClockIsSet(t *testing.T) {
 	w := newWorld(t, "a", "b")
 	w.create(2, "a", "b")
@@ -69,7 +69,7 @@ func TestClockIsSet(t *testing.T) {
 	set := func(h *host) bool { return h.guest() == nil || h.guest().ClockSet() > 0 }
 
 	goesOn(&hypervisor.Info{Hostname: "web"})
-	w.untilHosts("its clock is set", set)
+	w.untilHosts("guest clock set", set)
 	w.tells("machine-clock-set")
 
 	to := map[string]string{"a": "b", "b": "a"}[w.view.State().Machines.Get("m").GetAssignment().GetServerId()]
@@ -78,13 +78,13 @@ func TestClockIsSet(t *testing.T) {
 	}
 	w.runs(0)
 	here().Say(&hypervisor.Info{Hostname: "web"})
-	w.untilHosts("its clock is set there", set)
+	w.untilHosts("guest clock set on the target", set)
 
 	goesOn(nil)
 	w.tells("machine-clock-behind")
 }
 
-// A guest that has waited for its disk gets its clock set, too; where it can't be, that is told.
+// A guest's clock is also set after a pause for disk I/O. An event is recorded if it cannot be set.
 func TestClockAfterADiskWaited(t *testing.T) {
 	w := newWorld(t, "a", "b")
 	w.create(2, "a", "b")
@@ -94,11 +94,11 @@ func TestClockAfterADiskWaited(t *testing.T) {
 	w.tells("machine-clock-behind")
 	g.Say(&hypervisor.Info{Hostname: "web"})
 	g.Set(waits)
-	w.untilHosts("its clock is set", func(*host) bool { return g.ClockSet() > 0 })
+	w.untilHosts("guest clock set", func(*host) bool { return g.ClockSet() > 0 })
 }
 
-// What waits for the next start is not given to a guest that goes to another server:
-// it would not take the memory. Ports are published and taken away while it runs.
+// Changes that are pending until the next start do not apply to a migration target, which could not
+// load the source's memory otherwise. Port changes apply while the guest runs.
 func TestChangedWhileItRuns(t *testing.T) {
 	w := newWorld(t, "a", "b")
 	w.create(2, "a", "b")
@@ -133,7 +133,7 @@ func TestChangedWhileItRuns(t *testing.T) {
 	}
 	w.runs(0)
 	if s := w.hosts[to].guest().Spec(); s.CPUs != 1 || s.MemoryBytes != gib || s.Seed != "" {
-		t.Errorf("the guest there is made of %+v", s)
+		t.Errorf("unexpected guest spec on the target: %+v", s)
 	}
 	change(func(m *argonv1.Machine) { m.Spec.Ports = m.GetSpec().GetPorts()[:1] })
 	publishes(80)
@@ -142,6 +142,6 @@ func TestChangedWhileItRuns(t *testing.T) {
 	w.want(wantRunning)
 	m := w.runs(0)
 	if s := w.hosts[m.GetAssignment().GetServerId()].guest().Spec(); s.CPUs != 4 || s.MemoryBytes != 2*gib || s.Seed == "" {
-		t.Errorf("its next guest is made of %+v", s)
+		t.Errorf("unexpected guest spec after restart: %+v", s)
 	}
 }

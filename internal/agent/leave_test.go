@@ -8,8 +8,8 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
-// A server that stops ends its guests, and what is wanted of the machine stays:
-// the next daemon starts it again.
+// Server shutdown stops guests without changing their desired state, so the next daemon starts them
+// again.
 func TestShutDown(t *testing.T) {
 	w := newWorld(t, "a")
 	w.create(1, "a")
@@ -17,11 +17,11 @@ func TestShutDown(t *testing.T) {
 	h := w.hosts["a"]
 	h.agent.machines.ShutDown(t.Context())
 	if n := w.guests(); n != 0 {
-		t.Fatalf("%d guests run", n)
+		t.Fatalf("%d guests running", n)
 	}
 	st := w.until("detached", func(st *catalog.State) bool { return st.Volumes.Get("v").GetAttachment() == nil })
 	if now := st.Machines.Get("m"); now.GetRun().GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING || now.GetAssignment().GetMove() != nil || now.GetAssignment().GetServerId() != "a" {
-		t.Errorf("the record is %v", now)
+		t.Errorf("unexpected machine record: %v", now)
 	}
 	h.end()
 	h.start()
@@ -59,6 +59,6 @@ func TestLeaveAppliesTheChecksOfADrain(t *testing.T) {
 	<-left
 	// Had Leave not waited for the vote, the event would name quorum first.
 	if got, want := w.tellsOf("server", "a", "unsafe-shutdown"), "stops although volume v has no in-sync replica on another active server"; got != want {
-		t.Errorf("the event says %q, want %q", got, want)
+		t.Errorf("event message = %q, want %q", got, want)
 	}
 }

@@ -19,8 +19,7 @@ const (
 
 const wantSuspended = argonv1.DesiredState_DESIRED_STATE_SUSPENDED
 
-// TestOthersChangesAreNoWork: what a machine of another server does is nothing to an
-// agent, and what its own does is.
+// An agent runs a pass when one of its own machines changes, but not when another machine does.
 func TestOthersChangesAreNoWork(t *testing.T) {
 	w := newWorld(t, "a", "b")
 	w.create(1, "a")
@@ -46,13 +45,13 @@ func TestOthersChangesAreNoWork(t *testing.T) {
 		t.Fatal(err)
 	}
 	for n, before := 2, a.passes.Load(); a.passes.Load() < before+3; n++ {
-		change("m", n) // until the agent has its guest, and sees each
+		change("m", n) // Repeat until the agent has adopted its guest and reacts to each change.
 	}
 	before := a.passes.Load()
 	for n := range 50 {
 		change("other", n)
 	}
 	if passes := a.passes.Load() - before; passes > 10 {
-		t.Errorf("after 50 changes of another machine it has compared all it has %d times", passes)
+		t.Errorf("50 changes to another machine triggered %d passes", passes)
 	}
 }

@@ -8,8 +8,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
-// A clone is flattened while other things go on, and the image
-// may then go.
+// A clone is flattened in the background, after which its image can be removed.
 func TestFlattening(t *testing.T) {
 	w := newWorld(t, "a", "b")
 	for _, s := range []string{"a", "b"} {
@@ -28,7 +27,7 @@ func TestFlattening(t *testing.T) {
 	if err := w.store.Txn().Create(image).Create(v).Commit(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	w.until("made from the image", func(st *catalog.State) bool {
+	w.until("replicas created from the image", func(st *catalog.State) bool {
 		v := st.Volumes.Get("v")
 		return allInSync(v, 2) && v.GetReplicas()[0].GetBased() && v.GetReplicas()[1].GetBased()
 	})
@@ -44,17 +43,17 @@ func TestFlattening(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	st := w.until("flattened, and the image gone", func(st *catalog.State) bool {
+	st := w.until("flattened and image removed", func(st *catalog.State) bool {
 		return st.Volumes.Get("v").GetBase() == nil && st.Images.Get("i") == nil
 	})
 	if got := st.Volumes.Get("v"); got.GetEpoch() == 0 || !allInSync(got, 2) {
-		t.Errorf("left: %v", got)
+		t.Errorf("volume after flattening: %v", got)
 	}
-	w.untilHosts("without the image", func(h *host) bool { return !h.images["i"] })
+	w.untilHosts("image deleted", func(h *host) bool { return !h.images["i"] })
 }
 
-// What the record does not have any more is deleted here, and its space given
-// back, though one of them must stay for as long as a clone reads it.
+// Snapshots that are no longer in the record are deleted locally and their space is reclaimed. A
+// snapshot is kept as long as a clone reads from it.
 func TestSnapshotsAreForgotten(t *testing.T) {
 	w := newWorld(t, "a")
 	h := w.hosts["a"]
@@ -78,11 +77,11 @@ func TestSnapshotsAreForgotten(t *testing.T) {
 			return slices.Equal(c.snapshots, snapshots) && c.toCompact == 0
 		}
 	}
-	w.untilHosts("without what can go, and compact", holds(1, 2, 4))
+	w.untilHosts("unused snapshot deleted and compacted", holds(1, 2, 4))
 	h.mu.Lock()
 	(*fakeReplicas)(h).content("v", 1).inUse = 0
 	h.mu.Unlock()
-	w.untilHosts("without the snapshots, and compact", holds(2, 4))
+	w.untilHosts("all removed snapshots deleted and compacted", holds(2, 4))
 }
 
 func TestUsageIsTold(t *testing.T) {

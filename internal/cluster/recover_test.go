@@ -188,7 +188,7 @@ func TestRecoverFromCopy(t *testing.T) {
 		t.Fatalf("%d copies: %v", len(all), err)
 	}
 	damage(t, all[0].Path)
-	if from := b.recover(""); !strings.HasPrefix(from, "this server's copy of ") {
+	if from := b.recover(""); !strings.HasPrefix(from, "this server's automatic backup of ") {
 		t.Errorf("recovered from %s", from)
 	}
 	b.works()
@@ -232,7 +232,7 @@ func TestRestoreBackup(t *testing.T) {
 	fresh := w.server()
 	for _, one := range []struct {
 		name, address, why string
-	}{{"s2", a.options.Address, "take its place with --name s1"}, {"s1", "", "others cannot reach"}} {
+	}{{"s2", a.options.Address, "replace it with --name s1"}, {"s1", "", "invalid address"}} {
 		r, err := recovery.PrepareRecovery(t.Context(), recovery.RecoverOptions{Dir: fresh.options.Dir, File: file, ServerName: one.name, Address: one.address, Ports: fresh.options.Ports})
 		if err != nil {
 			t.Fatal(err)

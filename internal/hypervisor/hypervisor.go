@@ -1,10 +1,10 @@
-// Package hypervisor is the interface to what runs guests.
+// Package hypervisor defines the interface to the drivers that run guests.
 //
-// What lives here: what a guest is made of, what every hypervisor and guest can
-// do, and what some can (optional.go). What must not: QEMU's words (qemu/), the
-// catalog, decisions about what should run.
+// It contains the guest specification, the operations that every driver and guest supports, and
+// optional capabilities (optional.go). QEMU specifics belong in package qemu. The catalog and
+// decisions about what should run do not belong here.
 //
-// hypervisortest/ has what holds for each implementation.
+// Package hypervisortest has the conformance suite for all implementations.
 package hypervisor
 
 import (
@@ -15,60 +15,58 @@ import (
 	"time"
 )
 
-// Acceleration is what a guest's processors run on.
+// Acceleration is the mechanism that executes a guest's vCPUs.
 type Acceleration string
 
-// The accelerations. Auto is a wish; a probe turns it into one of the others.
+// Acceleration modes. Auto is only a request, which a probe resolves to one of the others.
 const (
 	Auto Acceleration = "auto"
 	KVM  Acceleration = "kvm"
 	TCG  Acceleration = "tcg"
-	// Host: nothing is emulated, as the guest is a container.
+	// Host means that nothing is emulated, because the guest is a container.
 	Host Acceleration = "host"
 )
 
-// Spec is everything a guest is made of.
+// Spec is the complete specification of a guest.
 type Spec struct {
-	// ID names the guest on this server: one guest per ID.
+	// ID identifies the guest on this server. At most one guest runs per ID.
 	ID           string
 	Name         string
 	CPUs         int
 	MemoryBytes  int64
 	Acceleration Acceleration // KVM or TCG
 	Room         Room
-	// Processor is what its processors can do on KVM.
+	// Processor is the CPU model under KVM.
 	Processor Processor
-	// Machine is the hypervisor's name of the kind of machine; empty: the newest.
-	// A guest that goes on from a memory must be of the kind that this is of.
+	// Machine is the hypervisor's machine type. Empty selects the newest. A guest restored from
+	// saved memory must have the machine type with which the memory was saved.
 	Machine string
-	// Generation is what the guest tells a copy of itself by: a UUID that is
-	// another one where it goes on from a memory once more. Empty: it has no such
-	// device.
+	// Generation is the VM generation ID, a UUID that changes each time the guest is restored from
+	// saved memory, so that the guest can detect that it was cloned. Empty omits the device.
 	Generation string
 	Limits     Limits
-	// Disks, the boot disk first.
+	// Disks lists the disks, starting with the boot disk.
 	Disks []Disk
-	// Seed is the file of a small disk for the guest's first boot, which the
-	// guest may only read; empty: none.
+	// Seed is the path of a small read-only disk image for cloud-init, or empty for none.
 	Seed     string
 	Firmware Firmware
-	// Model is the hardware that it finds beside its disks and interfaces.
+	// Model is the virtual hardware other than disks and network interfaces.
 	Model Model
-	// Networks are its interfaces; none given: one.
+	// Networks lists the network interfaces. If it is empty, the guest gets one default interface.
 	Networks []Network
-	// Ports lead to the first of them.
+	// Ports are forwarded to the first interface.
 	Ports []Port
-	// Dir is the guest's own directory; it exists, is private, and keeps its
-	// sockets and the console's log.
+	// Dir is the guest's private directory, which must exist. It holds the guest's sockets and
+	// console log.
 	Dir string
-	// Container is what a guest runs that has no hardware; nil: it boots.
+	// Container describes the container to run. It is nil for a virtual machine.
 	Container *Container
 }
 
-// Container is a program that runs on its server's own kernel. What is left open is as its image
-// says.
+// Container specifies a guest that runs on the server's kernel. Unset fields take their values from
+// the image.
 type Container struct {
-	ImageID            string // empty: Argon itself
+	ImageID            string // empty runs the argon binary itself
 	Command, Arguments []string
 	Environment        []string
 	User, WorkDir      string
@@ -77,113 +75,117 @@ type Container struct {
 	// and threads. Zero selects the default.
 	LayerBytes int64
 	PidsLimit  uint32
-	// Health is how it is asked how it is; nil: it is not.
+	// Health is the health check, or nil for none.
 	Health *Health
-	// Mounts are where its disks are, in their order.
+	// Mounts lists the mount points of the disks, in the same order as the disks.
 	Mounts []Mount
 }
 
-// Health is a question to a container, which is asked again and again: one of a page, a port and a
+// Health is a periodic health check of a container. It probes an HTTP path or a port, or runs a
 // command.
 type Health struct {
 	HTTPPath string
 	Port     uint16
 	Command  []string
-	Every    time.Duration // 0: the usual time
+	Every    time.Duration // 0 selects the default
 }
 
-// Mount is where a container finds a disk's files.
+// Mount describes where a disk is mounted in a container.
 type Mount struct {
 	Path     string
 	ReadOnly bool
-	// FileSystem is what a disk without files gets: ext4 or xfs; empty: ext4.
+	// FileSystem is used to format an empty disk: ext4 or xfs. The default is ext4.
 	FileSystem string
 }
 
-// DiskKind is how a guest's disk is reached. Capabilities says which a hypervisor
-// can use.
+// DiskKind is the type of a disk's backend. Capabilities lists the kinds that a driver supports.
 type DiskKind string
 
-// The kinds of disks. The zero value is NBD.
+// Disk kinds. The zero value is NBD.
 const (
-	NBD  DiskKind = ""     // an export on a unix socket of this server
-	RBD  DiskKind = "RBD"  // an image of a Ceph cluster
-	Path DiskKind = "path" // a file or block device of this server
-	CD   DiskKind = "CD"   // a file that the guest may only read
+	NBD  DiskKind = ""     // an export on a local Unix socket
+	RBD  DiskKind = "RBD"  // a Ceph RBD image
+	Path DiskKind = "path" // a local file or block device
+	CD   DiskKind = "CD"   // a read-only file
 )
 
-// Disk is one of a guest's. While its server waits, the guest waits; it never sees
-// an I/O error because of that.
+// Disk is a guest's disk. If the disk's server stalls, the guest's I/O stalls too and never fails
+// for that reason.
 type Disk struct {
-	// Slot is its place on the guest's bus, from 0 to MaxDisks-1: a copy of the
-	// guest needs it in the same. The lowest boots first.
+	// Slot is the disk's position on the guest's bus, from 0 to MaxDisks-1. A migrated or restored
+	// guest needs the disk in the same slot. The lowest slot boots first.
 	Slot int
 	Kind DiskKind
-	// Socket and Export are where NBD finds it.
+	// Socket and Export locate an NBD disk.
 	Socket, Export string
-	// Serial shows up inside the guest (/dev/disk/by-id). At most 20 bytes.
+	// Serial is visible in the guest (/dev/disk/by-id). It is at most 20 bytes.
 	Serial string
-	// Bus is what the guest finds it on.
+	// Bus is the bus to which the disk is attached.
 	Bus Bus
-	// Bytes is how much of it the guest sees; 0: all.
+	// Bytes limits the size that the guest sees. Zero exposes the whole disk.
 	Bytes int64
-	// ShowErrors: the guest sees an error of the disk. Otherwise it stands still, and
-	// tries again when it is resumed.
+	// ReportErrors passes I/O errors to the guest. Otherwise the guest is paused on an error and
+	// retries the request when it is resumed.
 	ShowErrors bool
-	// Iothread: a thread of its own serves it. Only on virtio.
+	// Iothread gives the disk a dedicated I/O thread. It applies only to virtio.
 	Iothread bool
 }
 
-// Firmware is what a guest starts with.
+// Firmware is a guest's boot firmware.
 type Firmware string
 
-// The kinds of firmware. The zero value is BIOS.
+// Firmware types. The zero value means BIOS.
 const (
 	BIOS Firmware = "bios"
 	UEFI Firmware = "uefi"
 )
 
-// NetworkKind is what is behind a guest's network interface. Capabilities says
-// which a hypervisor can use.
+// NetworkKind is the type of a network interface's backend. Capabilities lists the kinds that a
+// driver supports.
 type NetworkKind string
 
-// The kinds of networks. The zero value is UserMode.
+// Network kinds. The zero value is UserMode.
 const (
-	// UserMode: the hypervisor itself opens the guest's connections.
+	// UserMode is user-mode networking, in which the hypervisor opens connections on the guest's
+	// behalf.
 	UserMode NetworkKind = ""
-	// Tap is an interface of this server.
+	// Tap is a TAP device on this server.
 	Tap NetworkKind = "tap"
-	// Cable is one of two connected ones, which the guest takes.
+	// Veth is one end of a veth pair, which moves into the guest.
 	Cable NetworkKind = "cable"
 )
 
 // Network is a network interface.
 type Network struct {
-	// Slot is as a disk's, up to MaxNetworks-1. Published ports lead to 0.
+	// Slot is the interface's position, from 0 to MaxNetworks-1; see Disk.Slot. Published ports are
+	// forwarded to slot 0.
 	Slot int
 	Kind NetworkKind
-	MAC  string // empty: the hypervisor's choice
-	// NIC is what the guest finds.
+	MAC  string // empty lets the hypervisor choose
+	// NIC is the emulated NIC model.
 	NIC NIC
-	// BootROM: the guest can boot by it (PXE).
+	// BootROM enables network boot (PXE) from this interface.
 	BootROM bool
-	// Device is a Tap's other end. It stays the caller's, who closes it once the guest
-	// has the interface: that goes when the guest ends.
+	// Device is the open TAP device of a Tap interface. The caller keeps ownership and closes it
+	// once the guest has the interface, which then disappears when the guest exits.
 	Device *os.File
-	// MTU is told to the guest; 0: the usual one.
+	// MTU is advertised to the guest. Zero selects the default.
 	MTU int
-	// Of a Cable: what the end is called that the guest takes, and what it has there. Others
-	// ask for that themselves. Drop removes it if no guest has taken it; nil: of others.
+	// The following fields apply only to Veth interfaces; other guests request their addresses
+	// themselves. End is the name of the veth end that the guest takes, and Addresses and Gateways
+	// are its configuration. Drop deletes the pair if no guest has taken it, and is nil for other
+	// kinds.
 	End       string
 	Drop      func()
 	Addresses []netip.Prefix
 	Gateways  []netip.Addr
-	// Resolver knows names, those of Domain among them; zero: nobody does.
+	// Resolver is the DNS server, which also resolves the names in Domain. The zero value means
+	// that there is none.
 	Resolver netip.Addr
 	Domain   string
 }
 
-// MaxDisks and MaxNetworks are what the places on a guest's bus leave.
+// MaxDisks and MaxNetworks are determined by the slots available on a guest's bus.
 const (
 	MaxDisks    = 16
 	MaxNetworks = 8
@@ -191,13 +193,13 @@ const (
 
 // Port forwards a port of this server to the guest.
 type Port struct {
-	HostAddress string // an address of this server, such as "127.0.0.1"
+	HostAddress string // a local address, such as "127.0.0.1"
 	HostPort    int
 	GuestPort   int
-	UDP         bool // else TCP
+	UDP         bool // TCP if false
 }
 
-// Protocol is the port's: "tcp" or "udp".
+// Protocol returns "tcp" or "udp".
 func (p Port) Protocol() string {
 	if p.UDP {
 		return "udp"
@@ -205,111 +207,112 @@ func (p Port) Protocol() string {
 	return "tcp"
 }
 
-// RunState is what a guest's processors do.
+// RunState is the execution state of a guest's vCPUs.
 type RunState string
 
-// The run states an agent decides by.
+// Run states that the agent acts on.
 const (
 	Running RunState = "running"
-	// Paused: Status.Reason says why; Resume goes on.
+	// Paused means that the guest is paused for Status.Reason until Resume is called.
 	Paused RunState = "paused"
-	// ShutDown: the guest has powered itself off.
+	// ShutDown means that the guest has powered itself off.
 	ShutDown RunState = "shutdown"
-	// Receiving: it waits for the state of another guest, or is being given it.
+	// Receiving means that the guest is waiting for or receiving an incoming migration.
 	Receiving RunState = "receiving"
-	// Leaving: it stands still while the last of its state is sent elsewhere.
+	// Switchover means that the guest is paused while the last of its state is sent to the
+	// destination.
 	Leaving RunState = "leaving"
-	// Halted: a signal has stopped its process, so nothing of it runs until another
-	// one lets it go on.
+	// Halted means that the guest's process was stopped by a signal, and runs nothing until another
+	// signal continues it.
 	Halted RunState = "halted"
-	// Left: all of its state is elsewhere. Only Resume makes it go on here.
+	// Migrated means that all of the guest's state has reached the destination. It runs here again
+	// only if Resume is called.
 	Left RunState = "left"
 )
 
-// PauseReason is why a guest is Paused. Others than these are the hypervisor's own
-// words, for people.
+// PauseReason explains why a guest is Paused. Values other than the constants below come from the
+// hypervisor and are only for display.
 type PauseReason string
 
-// The reasons that an agent decides by.
+// Pause reasons that the agent acts on.
 const (
-	// ByRequest: by Pause, or as it was made of another one's state.
+	// ByRequest means that Pause was called, or that the guest was created from migrated or saved
+	// state.
 	ByRequest PauseReason = "paused"
-	// ByDisk: a disk was full, or failed.
+	// ByDisk means that a disk was full or failed.
 	ByDisk PauseReason = "io-error"
-	// NotStarted: nobody has told it to run yet.
+	// NotStarted means that the guest has not been told to run yet.
 	NotStarted PauseReason = "not started"
 )
 
-// Status is how a guest does.
+// Status is the current state of a guest.
 type Status struct {
 	State RunState
-	// Unwell: it runs, and does not answer its Health.
+	// Unhealthy is true if the guest is running but failing its health check.
 	Unhealthy bool
-	// Reason is empty unless it is Paused.
+	// Reason is empty unless State is Paused.
 	Reason PauseReason
 }
 
-// Probe is what Hypervisor.Probe found.
+// Probe is the result of Hypervisor.Probe.
 type Probe struct {
 	Acceleration Acceleration
-	// Reason says in one line why it is not KVM; empty when it is.
+	// Reason is a one-line explanation of why KVM is unavailable. It is empty if Acceleration is
+	// KVM.
 	Reason  string
-	Version string // the hypervisor's
+	Version string // hypervisor version
 }
 
-// Hypervisor starts guests and finds those that run. Safe for concurrent use.
+// Hypervisor starts guests and finds running ones. It is safe for concurrent use.
 type Hypervisor interface {
-	// Probe finds out which acceleration really runs an ordinary guest.
+	// Probe determines which acceleration can actually run an ordinary guest.
 	Probe(ctx context.Context) (Probe, error)
-	// Capabilities are what guests can be made of.
+	// Capabilities returns the workload, disk and network kinds that the driver supports.
 	Capabilities() Capabilities
-	// Start starts a guest and returns once its processors run. On an error
-	// nothing is left behind. ErrUnsupported if the guest is to have what is not
-	// among Capabilities.
+	// Start starts a guest and returns once its vCPUs are running. It leaves nothing behind on
+	// error. It returns ErrUnsupported if spec requires something that is not in Capabilities.
 	Start(ctx context.Context, spec Spec) (Guest, error)
-	// Adopt takes up a guest that runs already, after a restart of the
-	// daemon. os.ErrNotExist when there is none of this ID.
+	// Adopt reconnects to a running guest after a daemon restart. It returns os.ErrNotExist if
+	// there is no guest with this ID.
 	Adopt(ctx context.Context, id string) (Guest, error)
-	// List names the guests that run on this server now.
+	// List returns the IDs of the guests running on this server.
 	List(ctx context.Context) ([]string, error)
 }
 
-// Guest is one running guest. What else it can is found with As. Safe for
-// concurrent use.
+// Guest is a running guest. Use As to access its optional capabilities. It is safe for concurrent
+// use.
 type Guest interface {
 	ID() string
 	PID() int
-	// Status takes a second at most.
+	// Status returns the guest's status. It takes at most one second.
 	Status(ctx context.Context) (Status, error)
-	// Platform is what its memory fits on.
+	// Platform returns the platform with which the guest's saved memory is compatible.
 	Platform(ctx context.Context) (Platform, error)
-	// PowerDown asks the guest's agent, if one answers, to shut it down, else
-	// presses the ACPI power button. It does not wait until the guest has.
+	// PowerDown asks the guest agent to shut the guest down, or presses the ACPI power button if no
+	// agent responds. It does not wait for the shutdown.
 	PowerDown(ctx context.Context) error
 	// PressPower presses the ACPI power button.
 	PressPower(ctx context.Context) error
 	// Reset presses the reset button.
 	Reset(ctx context.Context) error
-	// Pause makes it stand still; nothing is under way at its disks then.
+	// Pause pauses the guest. No disk I/O is in flight when it returns.
 	Pause(ctx context.Context) error
-	// Resume goes on after Paused.
+	// Resume resumes a paused guest.
 	Resume(ctx context.Context) error
-	// Kill ends it at once and returns when it is gone.
+	// Kill kills the guest immediately and waits until it has exited.
 	Kill(ctx context.Context) error
-	// Console opens the serial console: first what was printed last (up to
-	// 64 KiB), then what is printed now. Several may be open.
+	// Console opens the serial console. It replays up to 64 KiB of recent output and then streams
+	// live output. Several consoles may be open at once.
 	Console(ctx context.Context) (io.ReadWriteCloser, error)
-	// Done is closed when the guest's process is gone.
+	// Done returns a channel that is closed when the guest's process has exited.
 	Done() <-chan struct{}
-	// Ended says in words how it went, such as "signal: killed"; empty if that is not
-	// known.
+	// ExitReason describes how the guest exited, such as "signal: killed". It returns "" if that is
+	// unknown.
 	Ended() string
 }
 
-// Platform is the hypervisor's own name of a guest's kind of machine, and its
-// version.
+// Platform holds a guest's machine type, as the hypervisor names it, and the hypervisor's version.
 type Platform struct{ Machine, Version string }
 
-// StartTimeout bounds how long a hypervisor may take to run a guest's first
-// instruction.
+// StartTimeout bounds the time until a guest executes its first instruction.
 const StartTimeout = 30 * time.Second

@@ -1,28 +1,27 @@
 package hypervisor
 
-// Limits are what a guest may have of its server at most. 0: no limit, and the
-// usual weight.
+// Limits caps a guest's use of its server's resources. A zero value means unlimited, or the default
+// weight.
 type Limits struct {
-	// CPUPercent is in hundredths of one processor, for all of the guest's.
+	// CPUPercent is the quota for all vCPUs together, as a percentage of one CPU.
 	CPUPercent uint32
-	// CPUWeight is 1 to 10000, against other guests; usually 100.
+	// CPUWeight is the weight relative to other guests, from 1 to 10000. The default is 100.
 	CPUWeight uint32
-	// DiskIOPS and DiskBytesPerSecond are of all its disks together.
+	// DiskIOPS and DiskBytesPerSecond apply to all disks together.
 	DiskIOPS           uint64
 	DiskBytesPerSecond uint64
 }
 
-// TranslationBytes bounds the memory that emulation keeps translated code in.
+// TranslationBytes limits the cache of translated code under emulation.
 const TranslationBytes = 128 << 20
 
-// Overhead is what running a guest takes besides the guest's own memory, rather
-// too much than too little: it is set aside, and a guest whose process takes more
-// is ended.
+// Overhead returns a conservative estimate of the memory in bytes needed to run a guest, beyond the
+// guest's own memory. This amount is reserved, and a guest whose process exceeds it is killed.
 func Overhead(cpus int, memory int64, a Acceleration) int64 {
 	const (
 		process   = 96 << 20
 		processor = 8 << 20
-		// perMemory is for page tables and what a disk has under way.
+		// 1/perMemory of the guest's memory covers page tables and in-flight disk I/O.
 		perMemory = 64
 	)
 	n := int64(process) + int64(cpus)*processor + memory/perMemory

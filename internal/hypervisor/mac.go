@@ -5,12 +5,12 @@ import (
 	"net"
 )
 
-// ParseMAC reads the hardware address of one network card, and writes it as
-// 52:54:00:12:34:56. It refuses addresses of other lengths, and those of groups.
+// ParseMAC parses a MAC address and returns it in the form 52:54:00:12:34:56. It rejects multicast
+// addresses and addresses that are not 6 bytes long.
 func ParseMAC(text string) (string, error) {
 	mac, err := net.ParseMAC(text)
 	if err != nil || len(mac) != 6 || mac[0]&1 != 0 {
-		return "", fmt.Errorf("%q is not the hardware address of a network card: write it like 52:54:00:12:34:56", text)
+		return "", fmt.Errorf("invalid MAC address %q (want a unicast address such as 52:54:00:12:34:56)", text)
 	}
 	return mac.String(), nil
 }

@@ -1,89 +1,90 @@
 package hypervisor
 
-// Model is the hardware that a guest finds beside its disks and interfaces. The zero value is for guests
-// that know of virtual machines.
+// Model is a guest's virtual hardware other than its disks and network interfaces. The zero value
+// suits guests with paravirtual drivers.
 type Model struct {
 	Chipset Chipset
 	Pointer Pointer
-	// LocalTime: its clock shows the time of the server's zone, and not UTC.
+	// LocalTime sets the hardware clock to the server's time zone instead of UTC.
 	LocalTime bool
 	Display   Display
-	// USBKeyboard: it has one beside that on PS/2.
+	// USBKeyboard adds a USB keyboard alongside the PS/2 keyboard.
 	USBKeyboard bool
-	// CDDrive and FloppyDrive: there is one, though it may be empty.
+	// CDDrive and FloppyDrive add the drive even if it is empty.
 	CDDrive, FloppyDrive bool
-	// Boot is what it tries first. BootOnce, if it is not empty, takes its place until the guest resets.
+	// Boot is the first boot device. If BootOnce is set, it overrides Boot until the guest resets.
 	Boot, BootOnce Boot
-	// SecureBoot: its UEFI firmware starts only what is signed.
+	// SecureBoot makes the UEFI firmware boot only signed code.
 	SecureBoot bool
-	// Plain: there is nothing that only virtual machines have, such as a channel for an agent.
+	// Plain omits all paravirtual devices, such as the guest agent channel.
 	Plain bool
 }
 
-// Boot is what a guest boots from.
+// Boot is a boot device.
 type Boot string
 
-// What it can boot from. The zero value of Model.Boot is FromDisk.
+// Boot devices. The zero value of Model.Boot means FromDisk.
 const (
 	FromDisk   Boot = "disk"
 	FromCD     Boot = "cd"
 	FromFloppy Boot = "floppy"
-	// FromNetwork is by the interface in slot 0, which needs Network.BootROM.
+	// FromNetwork boots from the interface in slot 0, which must have Network.BootROM set.
 	FromNetwork Boot = "network"
 )
 
-// Display is what a guest's screen is on.
+// Display is a video adapter model.
 type Display string
 
-// The displays. The zero value is VGA.
+// Video adapters. The zero value is VGA.
 const (
 	VGA    Display = ""
 	Cirrus Display = "cirrus"
 	VMware Display = "vmware"
 )
 
-// Room is up to what a Resizer can be given. The zero value: to nothing but what it has.
+// HotplugLimits is the range within which a Resizer can resize a guest. The zero value allows no
+// change.
 type Room struct {
 	CPUs int
-	// MemoryBytes is the most, BootMemoryBytes the least.
+	// MemoryBytes is the maximum memory, and BootMemoryBytes is the minimum.
 	MemoryBytes, BootMemoryBytes int64
 }
 
-// Chipset is what a guest's devices hang on.
+// Chipset is the emulated chipset.
 type Chipset string
 
-// The chipsets. The zero value is PC.
+// Chipsets. The zero value is PC.
 const (
 	PC  Chipset = ""
 	Q35 Chipset = "q35"
 )
 
-// Bus is what a guest finds a disk on.
+// Bus is the bus or drive to which a disk is attached.
 type Bus string
 
-// The buses. The zero value is VirtIO.
+// Buses. The zero value is VirtIO.
 const (
 	VirtIO Bus = ""
 	SCSI   Bus = "scsi"
 	NVMe   Bus = "nvme"
 	SATA   Bus = "sata"
 	IDE    Bus = "ide"
-	// CDDrive is the drive for CDs: what is in it can only be read, and be changed while the guest runs.
+	// CDDrive is the CD drive. Its medium is read-only and can be changed while the guest runs.
 	CDDrive Bus = "cd"
-	// FirmwareStore is where UEFI firmware keeps its settings. A machine that has it finds them again.
+	// FirmwareStore holds the UEFI variables, so that they persist across boots.
 	FirmwareStore Bus = "firmware"
-	// FloppyDrive is as CDDrive.
+	// FloppyDrive is the floppy drive. It behaves like CDDrive.
 	FloppyDrive Bus = "floppy"
-	// TPMStore is where a TPM keeps its state: a guest with such a disk has one.
+	// TPMStore holds the TPM state. A guest with such a disk gets a TPM.
 	TPMStore Bus = "tpm"
-	// Idle is a store of what the guest does not have now.
+	// Idle holds the state of a device that the guest currently does not have.
 	Idle Bus = "idle"
 )
 
-// NIC is a kind of network card.
+// NIC is a NIC model.
 type NIC string
 
-// The cards. The zero value is VirtIOCard.
+// NIC models. The zero value is VirtIONIC.
 const (
 	VirtIONIC NIC = ""
 	E1000E    NIC = "e1000e"
@@ -93,20 +94,20 @@ const (
 	NE2K      NIC = "ne2k"
 )
 
-// Pointer is what a guest's mouse is.
+// Pointer is a pointing device model.
 type Pointer string
 
-// The pointers. The zero value is VirtIOPointer.
+// Pointing devices. The zero value is VirtIOPointer.
 const (
 	VirtIOPointer Pointer = ""
 	USB           Pointer = "usb"
 	PS2           Pointer = "ps2"
 )
 
-// Processor is what a guest's processors can do: a level of x86-64, or a real model by QEMU's name.
+// Processor is a guest's CPU model: either an x86-64 microarchitecture level or a QEMU model name.
 type Processor string
 
-// The processors. The zero value is HostProcessor: all that this server's can.
+// CPU models. The zero value is HostProcessor, which exposes all features of the server's CPU.
 const (
 	HostProcessor Processor = ""
 	V1            Processor = "v1"

@@ -12,18 +12,19 @@ import (
 	"time"
 )
 
-// This file is what some hypervisors and their guests can do, and others can't.
+// This file defines the optional capabilities of hypervisors and guests.
 
-// ErrUnsupported: it can't be done with this guest, or on this server, however often
-// it is tried. The errors below say more, and are ErrUnsupported, too.
-var ErrUnsupported = errors.New("its hypervisor can't do this")
+// ErrUnsupported means that an operation is not possible for this guest or on this server, so
+// retrying will not help. ErrOldGuest and ErrCannotLimit are more specific and also match
+// ErrUnsupported.
+var ErrUnsupported = errors.New("not supported by the hypervisor")
 
 var (
-	// ErrOldGuest: the guest was started by a server that did not know what is
-	// asked for; it has it when it is started again.
-	ErrOldGuest error = unsupported("it was started before this was possible: start it again")
-	// ErrCannotLimit: this server has nothing to set some of a guest's limits with.
-	ErrCannotLimit error = unsupported("this server can't limit processors")
+	// ErrOldGuest means that the guest was started by an older version that lacked the requested
+	// feature. Restarting the guest enables it.
+	ErrOldGuest error = unsupported("guest was started before this feature was available; restart it")
+	// ErrCannotLimit means that this server has no mechanism to enforce some of a guest's limits.
+	ErrCannotLimit error = unsupported("this server cannot limit CPU usage")
 )
 
 type unsupported string
@@ -31,8 +32,8 @@ type unsupported string
 func (u unsupported) Error() string      { return string(u) }
 func (unsupported) Is(target error) bool { return target == ErrUnsupported }
 
-// As is what else a Hypervisor or a Guest can do: one of the interfaces below.
-// ErrUnsupported if it can't.
+// As returns a Hypervisor or Guest as the optional interface T. It returns ErrUnsupported if the
+// value does not implement T.
 func As[T any](of any) (T, error) {
 	can, ok := of.(T)
 	if !ok {
@@ -41,7 +42,7 @@ func As[T any](of any) (T, error) {
 	return can, nil
 }
 
-// Capabilities are what a hypervisor's guests can be made of.
+// Capabilities lists what a driver's guests can use.
 type Capabilities struct {
 	// Kinds are the kinds of workload that the driver runs.
 	Kinds    []Kind
@@ -49,23 +50,24 @@ type Capabilities struct {
 	Networks []NetworkKind
 }
 
-// CheckDisk returns an ErrUnsupported if guests can't have this disk.
+// CheckDisk returns an error that matches ErrUnsupported if the disk's kind is not supported.
 func (c Capabilities) CheckDisk(d Disk) error {
 	if !slices.Contains(c.Disks, d.Kind) {
-		return fmt.Errorf("a disk of kind %s: %w", cmp.Or(d.Kind, "NBD"), ErrUnsupported)
+		return fmt.Errorf("disk of kind %s: %w", cmp.Or(d.Kind, "NBD"), ErrUnsupported)
 	}
 	return nil
 }
 
-// CheckNetwork returns an ErrUnsupported if guests can't have this interface.
+// CheckNetwork returns an error that matches ErrUnsupported if the interface's kind is not
+// supported.
 func (c Capabilities) CheckNetwork(n Network) error {
 	if !slices.Contains(c.Networks, n.Kind) {
-		return fmt.Errorf("a network interface of kind %s: %w", cmp.Or(n.Kind, "user mode"), ErrUnsupported)
+		return fmt.Errorf("network interface of kind %s: %w", cmp.Or(n.Kind, "user mode"), ErrUnsupported)
 	}
 	return nil
 }
 
-// Check does so for all that a guest is to have.
+// Check checks all disks and network interfaces in s.
 func (c Capabilities) Check(s Spec) error {
 	var failed []error
 	for _, d := range s.Disks {
@@ -77,190 +79,190 @@ func (c Capabilities) Check(s Spec) error {
 	return errors.Join(failed...)
 }
 
-// Receiver is a Hypervisor whose guests can come from another server.
+// Receiver is a Hypervisor that supports incoming live migration.
 type Receiver interface {
-	// Receive makes a guest that does not boot. It waits for the state of another
-	// one, a Migrator, on IncomingSocket(spec.Dir), and stands still with it until
-	// Resume. On an error nothing is left behind.
+	// Receive creates a guest that does not boot. The guest waits on IncomingSocket(spec.Dir) for
+	// the state of a Migrator, and then stays paused until Resume. Receive leaves nothing behind on
+	// error.
 	Receive(ctx context.Context, spec Spec) (Guest, error)
 }
 
-// IncomingSocket is where a guest waits for another one's state: a unix socket,
-// for one connection.
+// IncomingSocket returns the path of the Unix socket on which a guest accepts a single incoming
+// migration connection.
 func IncomingSocket(dir string) string { return filepath.Join(dir, "incoming.sock") }
 
-// Migrator is a Guest that can go to another server while it runs.
+// Migrator is a Guest that supports outgoing live migration.
 type Migrator interface {
-	// Send copies the guest's state to where conn leads while the guest goes
-	// on. It returns nil once the guest stands still and only the rest is to
-	// be sent; it owns conn and what belongs to the transfer until Finish or
-	// StopSending. Whatever else ends it, ctx for one, the guest goes on.
-	// progress is told now and then, and at least once.
+	// Send copies the guest's state over conn while the guest keeps running. It returns nil once
+	// the guest is paused and only the final pass remains. The guest owns conn and the transfer's
+	// resources until Finish or StopSending. If Send ends for any other reason, including ctx, the
+	// guest keeps running. progress is called periodically and at least once.
 	Send(ctx context.Context, conn net.Conn, progress func(Transfer)) error
-	// Finish sends the rest after Send and returns once all of it is on the
-	// other side: from then on the guest stands still until Resume. After an
-	// error it may have gone on.
+	// Finish sends the remaining state after Send and returns once the destination has all of it.
+	// The guest then stays paused until Resume. After an error, the guest may have resumed.
 	Finish(ctx context.Context) (Transfer, error)
-	// StopSending gives up what Send began, of an earlier run of the daemon,
-	// too. When it returns nothing is being sent; a guest that is not Left
-	// goes on.
+	// StopSending cancels a migration started by Send, including one started by an earlier daemon.
+	// When it returns, no transfer is in progress, and the guest resumes unless its state is
+	// Migrated.
 	StopSending(ctx context.Context) error
 }
 
-// Transfer is how far a guest's state was sent.
+// Transfer is the progress of a migration.
 type Transfer struct {
 	SentBytes, RemainingBytes, TotalBytes uint64
-	// Downtime is how long the guest stood still until all was on the other
-	// side; before that, how long it would now.
+	// Downtime is how long the guest was paused before the destination had all its state. Until
+	// then it is the current estimate.
 	Downtime time.Duration
-	// Passes is how often its memory was gone through.
+	// Passes is the number of passes over the guest's memory.
 	Passes int
-	// Throttle is by how many hundredths its processors are slowed down.
+	// Throttle is the percentage by which the vCPUs are throttled.
 	Throttle int
 }
 
-// Restorer is a Hypervisor whose guests can go on from a memory.
+// Restorer is a Hypervisor that can restore guests from saved memory.
 type Restorer interface {
-	// Restore makes a guest that goes on from a memory that a Saver saved. It
-	// returns once all of it was read, up to io.EOF: the guest stands still
-	// then, and goes on with Resume. On an error nothing is left behind, and no
-	// processor has run.
+	// Restore creates a guest from memory saved by a Saver. It returns after reading memory to
+	// io.EOF, with the guest paused until Resume. On error, nothing is left behind and no vCPU has
+	// run.
 	Restore(ctx context.Context, spec Spec, memory io.Reader) (Guest, error)
 }
 
 // Saver is a Guest whose memory can be saved.
 type Saver interface {
-	// PrepareSave gets ready for Save, which it makes short, and says whether
-	// the guest could run on during it.
+	// PrepareSave does preparatory work that shortens Save, and reports whether the guest can keep
+	// running during it.
 	PrepareSave(ctx context.Context) (SaveMode, error)
-	// Save saves memory and devices of a guest that stands still, as they are
-	// then. If live, which PrepareSave must have allowed, it returns as soon as
-	// the guest runs again, and Saved.Memory waits for what is not there yet;
-	// else once all is there, and the guest still stands still. After an error
-	// it may stand still, too; Resume goes on.
+	// Save saves the current memory and device state of a paused guest. If live is true, which
+	// PrepareSave must have allowed, Save returns as soon as the guest is running again, and reads
+	// from Saved.Memory block until data is available. Otherwise Save returns once everything is
+	// saved, with the guest still paused. After an error the guest may also be paused; Resume
+	// resumes it.
 	Save(ctx context.Context, live bool) (Saved, error)
-	// DropSave gives back what PrepareSave took, if no Save followed. Harmless at
-	// any other time.
+	// DropSave releases the resources of a PrepareSave that was not followed by Save. It is a no-op
+	// at any other time.
 	DropSave(ctx context.Context) error
 }
 
-// SaveMode says how a guest can be saved.
+// SaveMode describes how a guest can be saved.
 type SaveMode struct {
 	Live bool
-	// Reason says in one line why not; empty when it can.
+	// Reason is a one-line explanation of why a live save is not possible. It is empty if Live is
+	// true.
 	Reason string
 }
 
-// Saved is what a Save has saved.
+// Saved is the result of Save.
 type Saved struct {
-	// Memory ends in io.EOF when all of it was read, and in another error if
-	// there is no more and there should be. To be closed, at any time.
+	// Memory returns io.EOF after the complete state has been read, and a different error if the
+	// state is truncated. The caller must close it and may do so at any time.
 	Memory io.ReadCloser
-	// Stopped is when the guest began to stand still, and Pause for how long it
-	// did; 0 if it still does.
+	// Stopped is when the guest was paused, and Pause is how long the pause lasted. Pause is 0 if
+	// the guest is still paused.
 	Stopped time.Time
 	Pause   time.Duration
 }
 
 // Screen is a Guest with a screen, a keyboard and a pointer.
 type Screen interface {
-	// Display opens them, as VNC speaks of them (RFC 6143), without a password.
-	// Several may be open.
+	// Display opens a VNC connection (RFC 6143) without a password. Several connections may be open
+	// at once.
 	Display(ctx context.Context) (io.ReadWriteCloser, error)
-	// Screenshot is what the screen shows now, as a PNG.
+	// Screenshot returns the current screen as a PNG.
 	Screenshot(ctx context.Context) ([]byte, error)
 }
 
-// Plugger is a Guest whose disks and network interfaces change while it runs.
+// Plugger is a Guest that supports hot-plugging disks and network interfaces.
 type Plugger interface {
-	// Devices says which it has. ErrOldGuest where those can't be changed.
+	// Devices returns the attached devices. It returns ErrOldGuest if they cannot be changed.
 	Devices(ctx context.Context) (Devices, error)
-	// AddDisk and AddNetwork give it one more. After an error it has not got it.
+	// AddDisk and AddNetwork hot-plug a device. On error, the device is not attached.
 	AddDisk(ctx context.Context, d Disk) error
 	AddNetwork(ctx context.Context, n Network) error
-	// RemoveDisk and RemoveNetwork ask the guest to let go of one, and return once it
-	// has and nothing uses it any more. ErrHeld when it has not by the end of ctx: it
-	// may still do so.
+	// RemoveDisk and RemoveNetwork ask the guest to release a device and wait until it is no longer
+	// in use. They return ErrHeld if ctx is done first; the guest may still release the device
+	// later.
 	RemoveDisk(ctx context.Context, slot int) error
 	RemoveNetwork(ctx context.Context, slot int) error
 }
 
-// Resizer is a Guest whose processors and memory change while it runs, within Spec.Room.
+// Resizer is a Guest whose vCPUs and memory can be changed while it runs, within Spec.Hotplug.
 type Resizer interface {
-	// Size is what it has.
+	// Size returns the guest's current size.
 	Size(ctx context.Context) (Size, error)
-	// Resize gives it processors, and offers it memory or asks for some back. It returns once the guest
-	// has done so; ErrRefused when it has not by the end of ctx: it still may.
+	// Resize adds vCPUs, and offers memory to the guest or asks for some back. It waits until the
+	// guest has complied, and returns ErrRefused if ctx is done first; the guest may still comply
+	// later.
 	Resize(ctx context.Context, to Size) error
 }
 
-// Size is a guest's processors, and the memory that it has or may take at any moment.
+// Size is a guest's vCPU count and the memory that it holds or may claim at any time.
 type Size struct {
 	CPUs        int
 	MemoryBytes int64
 }
 
-// ErrRefused: the guest was offered memory, or asked for some, and has not followed.
-var ErrRefused = errors.New("the guest does not follow")
+// ErrRefused means that the guest has not complied with a request to change its memory size.
+var ErrRefused = errors.New("guest did not accept the new size")
 
-// Grower is a Guest whose disks grow while it runs.
+// Grower is a Guest that supports online disk growth.
 type Grower interface {
-	// GrowDisk lets the guest see that a disk has that many bytes now. One that has
-	// so many already stays as it is. ErrOldGuest when it can't.
+	// GrowDisk notifies the guest of a disk's new size in bytes. It is a no-op if the disk already
+	// has that size. It returns ErrOldGuest if the guest does not support it.
 	GrowDisk(ctx context.Context, d Disk, bytes int64) error
 }
 
-// Devices are the slots of what a guest has now, in order.
+// Devices lists the occupied slots of a guest, in ascending order.
 type Devices struct{ Disks, Networks []int }
 
-// ErrHeld: the guest was asked to let go of a device, and has not.
-var ErrHeld = errors.New("the guest does not let go of it")
+// ErrHeld means that the guest has not released a device that it was asked to release.
+var ErrHeld = errors.New("guest did not release the device")
 
-// Limiter is a Guest whose limits change while it runs.
+// Limiter is a Guest whose limits can be changed while it runs.
 type Limiter interface {
-	// SetLimits changes them. ErrCannotLimit when the server has nothing to do so
-	// with; what it can is set all the same.
+	// SetLimits changes the limits. If the server cannot enforce some of them, SetLimits applies
+	// the rest and returns ErrCannotLimit.
 	SetLimits(ctx context.Context, s Limits) error
 }
 
-// Listener is a Guest that is told when what it reads beside its disks has changed.
+// SecretReloader is a Guest whose secret files can be updated while it runs.
 type Listener interface {
-	// Tell gives it that anew, and sends it the signal if any of it is another.
+	// ReloadSecrets rewrites the guest's secret files, and sends it the signal if any of them
+	// changed.
 	Tell(ctx context.Context, signal string) error
 }
 
-// Publisher is a Guest whose published ports change while it runs.
+// Publisher is a Guest whose published ports can be changed while it runs.
 type Publisher interface {
-	// SetPorts forwards those that are wanted, and no others, whoever had them
-	// forwarded.
+	// SetPorts forwards exactly the wanted ports and removes all other forwards, regardless of
+	// which process created them.
 	SetPorts(ctx context.Context, wanted []Port) error
 }
 
-// Talker is a Guest that may have an agent to talk to.
+// GuestAgent is a Guest that may be running a guest agent.
 type Talker interface {
-	// Info asks the guest's agent. ErrNoAgent if none answers.
+	// Info queries the guest agent. It returns ErrNoAgent if no agent responds.
 	Info(ctx context.Context) (Info, error)
-	// SetClock has the guest's agent set its clock, which stood still with the
-	// guest, to this host's. ErrNoAgent if none answers.
+	// SetClock has the guest agent set the guest's clock, which stops during a pause, to the host's
+	// time. It returns ErrNoAgent if no agent responds.
 	SetClock(ctx context.Context) error
 }
 
-// Freezer is a Guest whose file systems can be brought to rest.
+// Freezer is a Guest whose file systems can be frozen.
 type Freezer interface {
-	// Freeze does so. Whoever calls it calls Thaw afterwards, also when it failed.
-	// ErrNoAgent if the guest has no agent that answers.
+	// Freeze freezes the guest's file systems. The caller must call Thaw afterwards, even if Freeze
+	// fails. It returns ErrNoAgent if no agent responds.
 	Freeze(ctx context.Context) error
-	// Thaw ends that. One that is not frozen stays as it is.
+	// Thaw thaws the file systems. It is a no-op if they are not frozen.
 	Thaw(ctx context.Context) error
 }
 
-// ErrNoAgent: no guest agent listens in the guest.
-var ErrNoAgent = errors.New("no guest agent answers")
+// ErrNoAgent means that no guest agent is listening in the guest.
+var ErrNoAgent = errors.New("guest agent is not responding")
 
-// Info is what a guest's agent says. It is bounded and can be printed; it need
-// not be true.
+// Info is the information reported by a guest agent. It is size-limited and safe to print, but is
+// not trusted.
 type Info struct {
 	Hostname, OS string
-	// Addresses, without those that mean nothing outside.
+	// Addresses omits addresses that are meaningless outside the guest.
 	Addresses []string
 }

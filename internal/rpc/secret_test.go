@@ -19,7 +19,8 @@ import (
 	"github.com/argon-cluster/argon/internal/image"
 )
 
-// withKeys gives a world's server the key that secrets are sealed with, and programs an image.
+// withKeys gives the world's server a secret encryption key and creates what apps need to run,
+// including an image.
 func withKeys(w *world) {
 	w.t.Helper()
 	w.parts.Secrets = &secret.Keys{Dir: w.t.TempDir(), Ask: func(context.Context, string) ([]byte, error) { return nil, secret.ErrNoKey }}
@@ -44,8 +45,8 @@ func using(uses ...*argonv1.SecretRef) *argonv1.AppSpec {
 	return &argonv1.AppSpec{Template: &argonv1.MachineSpec{Container: &argonv1.Container{ImageId: "app", Environment: []string{"MODE=fast"}, Secrets: uses}}}
 }
 
-// A secret is sealed in the records, and shown by nothing. Another value makes a new revision of
-// the programs that use it; while any does it can't be removed.
+// A secret is stored encrypted and never appears in a response. A new value creates a new revision
+// of each app that uses the secret, and the secret cannot be removed while an app uses it.
 func TestSecret(t *testing.T) {
 	w := newWorld(t)
 	withKeys(w)
@@ -62,26 +63,26 @@ func TestSecret(t *testing.T) {
 		return g.GetSpec().GetTemplate().GetContainer().GetSecrets()
 	}
 	if u := uses(made.GetApp().GetApp()); u[0].GetPath() != "/run/secrets/db" || u[0].GetVersion() != 1 || u[1].GetPath() != "" {
-		t.Errorf("it uses %v", u)
+		t.Errorf("secret references = %v", u)
 	}
 	res, err := set("first-value")
 	if err != nil || !res.GetUnchanged() {
-		t.Errorf("the same again: %v, %v", res, err)
+		t.Errorf("setting the same value: %v, %v", res, err)
 	}
 	res, err = set("second-value")
 	if err != nil || res.GetUnchanged() || !slices.Equal(res.GetSecret().GetApps(), []string{"app"}) {
-		t.Errorf("another value: %v, %v", res, err)
+		t.Errorf("setting a new value: %v, %v", res, err)
 	}
 	st, err := w.parts.CurrentState(t.Context())
 	w.must(err)
 	g, _ := ops.ByName(&st.Apps, "app")
 	if g.GetRevision() != 2 || !g.GetUpdating() || uses(g)[0].GetVersion() != 2 || uses(g)[1].GetVersion() != 2 || len(g.GetHistory()) != 1 {
-		t.Errorf("the program is %v", g)
+		t.Errorf("app = %v", g)
 	}
 	s := catalog.Named(&st.Secrets, "db")
 	for version, want := range map[uint32]string{1: "first-value", 2: "second-value"} {
 		if got, err := w.parts.Secrets.Open(t.Context(), s, version); err != nil || string(got) != want {
-			t.Errorf("version %d says %q, %v", version, got, err)
+			t.Errorf("version %d = %q, %v", version, got, err)
 		}
 	}
 	listed, err := call(t, w.secrets.ListSecrets, &argonv1.ListSecretsRequest{})
@@ -90,11 +91,11 @@ func TestSecret(t *testing.T) {
 		all, err := proto.Marshal(shown)
 		w.must(err)
 		if bytes.Contains(all, []byte("-value")) || shown != proto.Message(s) && bytes.Contains(all, s.GetValues()[1].GetCiphertext()) {
-			t.Errorf("%T tells what is secret: %q", shown, all)
+			t.Errorf("%T leaks the secret: %q", shown, all)
 		}
 	}
 
-	// It has gone back by itself, and is to try once more.
+	// After an automatic rollback, setting the same value again retries the update.
 	_, err = w.store.Apps.Update(t.Context(), g.GetMeta().GetId(), func(g *argonv1.App) error {
 		g.Spec = g.GetHistory()[0].GetSpec()
 		return nil
@@ -102,10 +103,10 @@ func TestSecret(t *testing.T) {
 	w.must(err)
 	res, err = set("second-value")
 	if err != nil || res.GetUnchanged() || len(res.GetSecret().GetSecret().GetValues()) != 2 {
-		t.Errorf("once more: %v, %v", res, err)
+		t.Errorf("setting the same value after a rollback: %v, %v", res, err)
 	}
 	if res, err = set("second-value"); err != nil || !res.GetUnchanged() {
-		t.Errorf("the program has it: %v, %v", res, err)
+		t.Errorf("setting the value that the app already uses: %v, %v", res, err)
 	}
 
 	_, err = call(t, w.secrets.RemoveSecret, &argonv1.RemoveSecretRequest{Name: "db"})
@@ -118,7 +119,7 @@ func TestSecret(t *testing.T) {
 	wantError(t, err, connect.CodeNotFound, `secret "db" does not exist`)
 }
 
-// What no copy could have is refused.
+// Invalid secret references are rejected.
 func TestSecretUses(t *testing.T) {
 	w := newWorld(t)
 	withKeys(w)
@@ -145,7 +146,7 @@ func TestSecretUses(t *testing.T) {
 	}
 }
 
-// Only servers get the key, and only what they are asked for.
+// Only servers may fetch an encryption key, and the key ID cannot name another file.
 func TestSecretKeyIsForServers(t *testing.T) {
 	w := newWorld(t)
 	withKeys(w)
@@ -169,7 +170,7 @@ func TestSecretKeyIsForServers(t *testing.T) {
 	}
 	res, err := secretHandler{api}.FetchSecretKey(t.Context(), connect.NewRequest(&argonv1.FetchSecretKeyRequest{Id: st.Cluster.GetSecretKeyId()}))
 	if err != nil || len(res.Msg.GetKey()) != 32 {
-		t.Errorf("the key is %v, %v", res, err)
+		t.Errorf("FetchSecretKey = %v, %v", res, err)
 	}
 	_, err = secretHandler{api}.FetchSecretKey(t.Context(), connect.NewRequest(&argonv1.FetchSecretKeyRequest{Id: "../lock"}))
 	wantError(t, err, connect.CodeNotFound, "no key of secrets")

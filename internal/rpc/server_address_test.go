@@ -24,10 +24,10 @@ func TestSetServer(t *testing.T) {
 		says          string
 	}{
 		{"a", "192.0.2.7", 0, ""},
-		{"a", "192.0.2.1", connect.CodeFailedPrecondition, "server a: it is not an address of this host"},
+		{"a", "192.0.2.1", connect.CodeFailedPrecondition, "server a: not an address of this host"},
 		{"a", "", connect.CodeInvalidArgument, "give an address"},
 		{"b", "192.0.2.7", 0, ""},
-		{"b", "192.0.2.1", connect.CodeFailedPrecondition, "server b: it is not an address of this host"},
+		{"b", "192.0.2.1", connect.CodeFailedPrecondition, "server b: not an address of this host"},
 		{"l", "192.0.2.7", connect.CodeFailedPrecondition, "start it with --address 192.0.2.7"},
 		{"nobody", "192.0.2.7", connect.CodeNotFound, "argon server ls"},
 	} {
@@ -50,5 +50,5 @@ func TestSetServer(t *testing.T) {
 	_, err := w.servers.DiscoverServers(t.Context(), connect.NewRequest(&argonv1.DiscoverServersRequest{}))
 	wantError(t, err, connect.CodeInvalidArgument, "another server")
 	_, err = w.servers.DiscoverServers(t.Context(), connect.NewRequest(&argonv1.DiscoverServersRequest{Addresses: []string{"192.0.2.7"}}))
-	wantError(t, err, connect.CodeUnavailable, "nobody answers there")
+	wantError(t, err, connect.CodeUnavailable, "no server responded")
 }

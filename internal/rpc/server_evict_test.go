@@ -30,7 +30,7 @@ func TestForcedRemovalOfLiveConfinedServer(t *testing.T) {
 		select {
 		case <-changed:
 		case err := <-removed:
-			t.Fatalf("the removal ended while the server had its lease: %v", err)
+			t.Fatalf("removal finished while the server still held its lease: %v", err)
 		}
 	}
 	_, err = w.etcd.Client("lease").Delete(t.Context(), "/argon/state/lease/B") // the lease expires

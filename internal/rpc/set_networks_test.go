@@ -9,8 +9,8 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
-// The guest of a machine that runs is given a card for each network that it joins, and for
-// each address that it has anew; what stays as it was keeps its card. Its first stays.
+// A running machine gets a new NIC for each network that it joins and for each changed address.
+// Unchanged interfaces keep their NIC, and the first interface cannot be changed.
 func TestNetworksOfARunningMachine(t *testing.T) {
 	w := newWorld(t)
 	w.agents()
@@ -52,27 +52,27 @@ func TestNetworksOfARunningMachine(t *testing.T) {
 	now, changing, err := set([]string{"far", "lab=10.2.0.8"}, "lab")
 	w.must(err)
 	if len(now) != 4 || now[0] != had[0] || now[1] == had[1] || now[2] != had[2] || len(changing) != 3 {
-		t.Errorf("it had %v, and has %v: %q", had, now, changing)
+		t.Errorf("MACs before %v, after %v; pending hotplug %q", had, now, changing)
 	}
 	again, _, err := set([]string{"lab=10.2.0.8"}, "lab")
 	if w.must(err); !slices.Equal(again, now) {
-		t.Errorf("nothing new was asked for: it had %v, and has %v", now, again)
+		t.Errorf("no-op change altered the MACs from %v to %v", now, again)
 	}
 	left, _, err := set(nil, "user")
 	if w.must(err); !slices.Equal(left, slices.Delete(slices.Clone(now), 2, 3)) {
-		t.Errorf("without its own way out it has %v, and had %v", left, now)
+		t.Errorf("MACs after leaving the user network = %v, before = %v", left, now)
 	}
 	for what, tc := range map[string]struct {
 		joins  []string
 		leaves []string
 		want   argonv1.ErrorReason
 	}{
-		"its first one goes":                 {nil, []string{"shop"}, ops.ReasonRunning},
-		"its first address changes":          {[]string{"shop=10.1.0.99"}, []string{"shop"}, ops.ReasonRunning},
-		"it leaves what it is not in":        {nil, []string{"user"}, ops.ReasonUnsuitable},
-		"it joins what is not there":         {[]string{"none"}, nil, ops.ReasonNotFound},
-		"it is in it already":                {[]string{"far"}, nil, ops.ReasonExists},
-		"a hardware address that it has yet": {[]string{"far=10.3.0.9=" + had[2]}, []string{"far"}, ops.ReasonRunning},
+		"remove the first interface":         {nil, []string{"shop"}, ops.ReasonRunning},
+		"change the first address":           {[]string{"shop=10.1.0.99"}, []string{"shop"}, ops.ReasonRunning},
+		"leave a network that is not joined": {nil, []string{"user"}, ops.ReasonUnsuitable},
+		"join an unknown network":            {[]string{"none"}, nil, ops.ReasonNotFound},
+		"join a network twice":               {[]string{"far"}, nil, ops.ReasonExists},
+		"reuse a MAC that is still attached": {[]string{"far=10.3.0.9=" + had[2]}, []string{"far"}, ops.ReasonRunning},
 	} {
 		if _, _, err := set(tc.joins, tc.leaves...); whyNot(err) != tc.want {
 			t.Errorf("%s: %v, want %v", what, err, tc.want)

@@ -68,19 +68,19 @@ func TestSetParts(t *testing.T) {
 	m := v.GetMachine()
 	if m.GetMeta().GetName() != "other" || len(m.GetSpec().GetPorts()) != 1 || m.GetSpec().GetPorts()[0].GetGuestPort() != 443 ||
 		!slices.Equal(v.GetVolumeNames(), []string{"data", "root", "web-firmware"}) || len(m.GetSpec().GetNetworks()) != 2 || m.GetSpec().GetFirmware() != argonv1.Firmware_FIRMWARE_UEFI || m.GetMeta().GetLabels()["env"] != "test" {
-		t.Errorf("it is %v", v)
+		t.Errorf("machine = %v", v)
 	}
 	mac := m.GetSpec().GetNetworks()[0].GetMac()
 	v, err = set(&argonv1.SetMachineRequest{Name: "other", Spec: &argonv1.MachineSpec{Networks: networkops.BlankInterfaces(1)}, RemoveLabels: []string{"env"}, Detach: []string{"data"}})
 	w.must(err)
 	if m := v.GetMachine(); m.GetSpec().GetNetworks()[0].GetMac() != mac || len(m.GetMeta().GetLabels()) != 1 || !slices.Equal(v.GetVolumeNames(), []string{"root", "web-firmware"}) {
-		t.Errorf("it is %v", v)
+		t.Errorf("machine = %v", v)
 	}
 	_, err = set(&argonv1.SetMachineRequest{Name: "other", Detach: []string{"web-firmware"}})
 	if err == nil || !strings.Contains(err.Error(), "goes with it") {
-		t.Errorf("without what its firmware remembers: %v", err)
+		t.Errorf("detaching the firmware volume: %v", err)
 	}
-	// What was its name is free again.
+	// The old name is available again.
 	_, err = call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "web", Spec: &argonv1.MachineSpec{VolumeIds: []string{"data"}}, Stopped: true})
 	w.must(err)
 	_, err = call(t, w.machines.StartMachine, &argonv1.StartMachineRequest{Name: "web"})
@@ -91,8 +91,8 @@ func TestSetParts(t *testing.T) {
 	w.must(err)
 }
 
-// The guest of a machine that runs is to be given disks and cards, and to let go of
-// others: those stay the machine's until it has.
+// Disks and NICs of a running machine are hot-plugged and unplugged. A device remains the machine's
+// until the guest has released it.
 func TestSetDevicesOfARunningMachine(t *testing.T) {
 	w := newWorld(t)
 	w.agents()
@@ -115,7 +115,7 @@ func TestSetDevicesOfARunningMachine(t *testing.T) {
 		})
 		w.must(err)
 	}
-	change(func(m *argonv1.Machine) { // as an older server recorded it
+	change(func(m *argonv1.Machine) { // Simulate a record written by an older server.
 		m.Run.Desired, m.Assignment.ServerId, m.Assignment.Epoch, m.Assignment.ActiveHardware = argonv1.DesiredState_DESIRED_STATE_RUNNING, "A", 1, &argonv1.Hardware{Cpus: m.GetSpec().GetCpus(), MemoryBytes: m.GetSpec().GetMemoryBytes()}
 	})
 	set := func(req *argonv1.SetMachineRequest) (*argonv1.MachineView, error) {
@@ -129,22 +129,22 @@ func TestSetDevicesOfARunningMachine(t *testing.T) {
 	wantError(t, err, connect.CodeFailedPrecondition, "`argon machine set other --detach more`")
 	_, err = call(t, w.machines.RemoveMachine, &argonv1.RemoveMachineRequest{Name: "other", KeepVolumes: true})
 	w.must(err)
-	for range 2 { // again is no error
+	for range 2 { // The call is idempotent.
 		v, err := set(&argonv1.SetMachineRequest{Detach: []string{"data"}, Spec: &argonv1.MachineSpec{Networks: networkops.BlankInterfaces(2)}})
 		w.must(err)
 		m := v.GetMachine()
 		mac := m.GetSpec().GetNetworks()[1].GetMac()
 		want := []string{"disk data stays until the guest lets go of it or stops", "the guest is being given network card " + mac}
 		if !slices.Equal(v.GetPendingHotplug(), want) || len(m.GetSpec().GetVolumeIds()) != 2 || len(m.GetAssignment().GetActiveHardware().GetNetworks()) != 1 {
-			t.Errorf("%q; it is %v", v.GetPendingHotplug(), m)
+			t.Errorf("pending hotplug %q; machine %v", v.GetPendingHotplug(), m)
 		}
 	}
 	_, err = call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "next", Spec: &argonv1.MachineSpec{VolumeIds: []string{"data"}}, Stopped: true})
 	wantError(t, err, connect.CodeFailedPrecondition, "is to be let go of by the guest of machine web")
-	v, err := set(&argonv1.SetMachineRequest{Attach: []string{"data", "more"}}) // after all
+	v, err := set(&argonv1.SetMachineRequest{Attach: []string{"data", "more"}}) // Cancel the pending detach.
 	w.must(err)
 	if m := v.GetMachine(); len(m.GetRun().GetDetaching()) > 0 || len(m.GetSpec().GetVolumeIds()) != 3 || len(m.GetAssignment().GetActiveHardware().GetDisks()) != 2 {
-		t.Errorf("it is %v", m)
+		t.Errorf("machine = %v", m)
 	}
 	change(func(m *argonv1.Machine) { m.Assignment.Migration = &argonv1.Migration{Id: "x", ToServerId: "B"} })
 	_, err = set(&argonv1.SetMachineRequest{Detach: []string{"more"}})
@@ -161,8 +161,8 @@ func onePort(cluster, guest uint32) []*argonv1.PublishedPort {
 	return []*argonv1.PublishedPort{{ClusterPort: cluster, GuestPort: guest}}
 }
 
-// A machine goes with the disks that were made with it, and leaves those that were
-// not; a new one of its name is told what to do about them.
+// Removing a machine removes the disks that were created with it and keeps the others. Creating a
+// machine whose name conflicts with a kept volume returns advice.
 func TestVolumesMadeApart(t *testing.T) {
 	w := newWorld(t)
 	w.agents()
@@ -181,10 +181,10 @@ func TestVolumesMadeApart(t *testing.T) {
 	st, err := w.parts.CurrentState(t.Context())
 	w.must(err)
 	if _, ok := ops.ByName(&st.Volumes, "web"); ok || !slices.Equal(res.GetKeptVolumes(), []string{"data"}) {
-		t.Errorf("kept: %v; its own disk is there: %v", res.GetKeptVolumes(), ok)
+		t.Errorf("kept volumes = %v; boot disk exists = %v", res.GetKeptVolumes(), ok)
 	}
 	if v, ok := ops.ByName(&st.Volumes, "data"); !ok || v.GetRemoving() {
-		t.Error("a volume that was made apart went with the machine")
+		t.Error("a separately created volume was removed with the machine")
 	}
 	w.must(create(&argonv1.CreateMachineRequest{Image: "debian"}))
 	_, err = call(t, w.machines.RemoveMachine, &argonv1.RemoveMachineRequest{Name: "web", KeepVolumes: true})
@@ -194,7 +194,7 @@ func TestVolumesMadeApart(t *testing.T) {
 	res, err = call(t, w.machines.RemoveMachine, &argonv1.RemoveMachineRequest{Name: "web"})
 	w.must(err)
 	if !slices.Equal(res.GetKeptVolumes(), []string{"web"}) {
-		t.Errorf("a volume that was kept once went with the next machine: %v", res.GetKeptVolumes())
+		t.Errorf("a previously kept volume was removed with the next machine; kept = %v", res.GetKeptVolumes())
 	}
 }
 
@@ -215,23 +215,23 @@ func TestRestart(t *testing.T) {
 	w.must(err)
 	m, _ := ops.ByName(&st.Machines, "web")
 	if m.GetRun().GetStartOn() != "B" {
-		t.Errorf("it starts on %q", m.GetRun().GetStartOn())
+		t.Errorf("StartOn = %q, want B", m.GetRun().GetStartOn())
 	}
 	_, err = w.store.Machines.Update(t.Context(), m.GetMeta().GetId(), func(m *argonv1.Machine) error {
 		m.Assignment.ServerId, m.Assignment.Epoch = "A", 1
 		return nil
 	})
 	w.must(err)
-	for range 2 { // again is no error
+	for range 2 { // The call is idempotent.
 		res, err := call(t, w.machines.RestartMachine, &argonv1.RestartMachineRequest{Name: "web", Force: true})
 		w.must(err)
 		if now := res.GetMachine().GetMachine(); !now.GetAssignment().GetMove().GetRestart() || now.GetAssignment().GetMove().GetEpoch() != 1 || !now.GetRun().GetForceStop() {
-			t.Errorf("it is %v", now)
+			t.Errorf("machine = %v", now)
 		}
 	}
 	res, err := call(t, w.machines.ResetMachine, &argonv1.ResetMachineRequest{Name: "web"})
 	w.must(err)
 	if w.parts.Guests.(*fakeGuests).resets != 1 || res.GetMachine() == nil {
-		t.Error("nobody pressed the button")
+		t.Error("guest was not reset")
 	}
 }

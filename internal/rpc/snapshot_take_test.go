@@ -15,8 +15,9 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// withSlowSnapshots is a world with the running machine "web", whose disk "root" takes snapshots
-// only when the test calls agentsPass. The returned API is the one that the world's clients call.
+// withSlowSnapshots returns a world with the running machine "web", whose disk "root" completes
+// snapshots only when the test calls agentsPass. The returned API is the one that the world's
+// clients call.
 func withSlowSnapshots(t *testing.T) (*world, *API) {
 	t.Helper()
 	w := newWorld(t)
@@ -122,11 +123,12 @@ func TestFreezesDoNotOverlap(t *testing.T) {
 		second.Release()
 	}
 	if calls := w.parts.Guests.(*fakeGuests).calls; !slices.Equal(calls, []string{"freeze"}) || !first.Release() {
-		t.Errorf("the guest got %v", calls)
+		t.Errorf("guest calls = %v", calls)
 	}
 }
 
-// The snapshot of a copy names its daemon from the start, and goes when the caller does.
+// The temporary snapshot for a copy records its daemon from the start, and is removed when the
+// caller disconnects.
 func TestInterruptedCopyLeavesNoSnapshot(t *testing.T) {
 	w, api := withSlowSnapshots(t)
 	w.parts.RunID = "run"

@@ -13,7 +13,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
-// withVolume is a world whose agents carry out wishes, with one volume.
+// withVolume returns a world with simulated agents and one volume.
 func withVolume(t *testing.T, name string) *world {
 	t.Helper()
 	w := newWorld(t)
@@ -28,7 +28,7 @@ func (w *world) snapshot(volume, name string) error {
 	return err
 }
 
-// record changes a volume's record behind the API's back.
+// updateVolume changes a volume's record directly, bypassing the API.
 func (w *world) record(name string, change func(*argonv1.Volume)) {
 	w.t.Helper()
 	v, err := w.store.Volumes.ByName(w.t.Context(), name)
@@ -69,7 +69,7 @@ func TestSnapshots(t *testing.T) {
 	w.must(w.snapshot("db", "tuesday"))
 	again, err := call(t, w.snaps.GetSnapshot, &argonv1.GetSnapshotRequest{Volume: "db", Name: "tuesday"})
 	if err != nil || again.GetSnapshot().GetSnapshot().GetId() != 3 {
-		t.Errorf("a name that is used again: %v, %v; want the id 3", again, err)
+		t.Errorf("reused name: %v, %v; want ID 3", again, err)
 	}
 }
 
@@ -106,7 +106,7 @@ func TestClones(t *testing.T) {
 	gone, err := call(t, w.snaps.RemoveSnapshot, &argonv1.RemoveSnapshotRequest{Volume: "db", Name: "monday", Flatten: true})
 	w.must(err)
 	if !slices.Equal(gone.GetWaitsFor(), []string{"copy"}) {
-		t.Errorf("waits for %v", gone.GetWaitsFor())
+		t.Errorf("WaitsFor = %v", gone.GetWaitsFor())
 	}
 	_, err = create(func(r *argonv1.CreateVolumeRequest) { r.Name = "late" })
 	wantError(t, err, connect.CodeFailedPrecondition, "being removed")
@@ -117,7 +117,7 @@ func TestClones(t *testing.T) {
 	}
 }
 
-// A clone's replicas go where the snapshot is.
+// A clone's replicas are placed on the servers that have the snapshot.
 func TestClonesStayNearTheirParent(t *testing.T) {
 	w := withVolume(t, "db")
 	w.must(w.snapshot("db", "monday"))
@@ -128,7 +128,7 @@ func TestClonesStayNearTheirParent(t *testing.T) {
 	w.must(err)
 	at := res.GetVolume().GetVolume().GetReplicas()
 	if len(at) != 1 || at[0].GetServerId() != parent.GetVolume().GetVolume().GetReplicas()[0].GetServerId() || len(res.GetWarnings()) != 1 {
-		t.Errorf("made on %v, warned %q", at, res.GetWarnings())
+		t.Errorf("replicas %v, warnings %q", at, res.GetWarnings())
 	}
 }
 
@@ -162,7 +162,7 @@ func TestMachineSnapshot(t *testing.T) {
 	w.must(err)
 	list, err := call(t, w.snaps.ListSnapshots, &argonv1.ListSnapshotsRequest{Machine: "web"})
 	if err != nil || len(list.GetSnapshots()) != 1 {
-		t.Errorf("left: %v, %v", list, err)
+		t.Errorf("remaining snapshots: %v, %v", list, err)
 	}
 }
 
@@ -193,7 +193,7 @@ func TestResize(t *testing.T) {
 	resize := func(size uint64) (*argonv1.ResizeVolumeResponse, error) {
 		return call(t, w.volumes.ResizeVolume, &argonv1.ResizeVolumeRequest{Name: "db", SizeBytes: size})
 	}
-	for _, size := range []uint64{16 * ops.MiB, 16 * ops.MiB} { // the same again is fine
+	for _, size := range []uint64{16 * ops.MiB, 16 * ops.MiB} { // Resizing to the current size succeeds.
 		res, err := resize(size)
 		if err != nil || res.GetVolume().GetVolume().GetSizeBytes() != size {
 			t.Errorf("got %v, %v", res, err)
@@ -215,11 +215,11 @@ func TestScrubIsAskedForOnce(t *testing.T) {
 		return res.GetNumber()
 	}
 	if a, b := scrub(), scrub(); a != 1 || b != 1 {
-		t.Errorf("numbers %d and %d of the same scrub", a, b)
+		t.Errorf("repeated request returned scrub numbers %d and %d, want 1 and 1", a, b)
 	}
 	w.record("db", func(v *argonv1.Volume) { v.Scrub.Finished = 1 })
 	if n := scrub(); n != 2 {
-		t.Errorf("the next one has the number %d", n)
+		t.Errorf("next scrub number = %d, want 2", n)
 	}
 }
 
@@ -236,7 +236,8 @@ func TestFlatten(t *testing.T) {
 	}
 }
 
-// Of two who want opposite things at once one gets it, and the other is told.
+// If a clone races with the removal of its snapshot, exactly one succeeds and the other gets an
+// error.
 func TestCloneAgainstRemoval(t *testing.T) {
 	w := withVolume(t, "db")
 	for i := range 5 {

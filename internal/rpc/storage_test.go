@@ -15,7 +15,8 @@ func onlyOn(key, value string) *argonv1.Storage {
 	return &argonv1.Storage{ServerLabels: map[string]string{key: value}}
 }
 
-// What was made of a volume has its data: it must stay where that must, and must not keep it where it may not.
+// Volumes derived from a parent contain its data. They must obey the parent's placement
+// constraints, and must not pin the parent's data to a location that is no longer allowed.
 func TestStorageOfAParent(t *testing.T) {
 	w := withVolume(t, "db")
 	for _, id := range []string{"A", "B"} {
@@ -48,7 +49,7 @@ func TestStorageOfAParent(t *testing.T) {
 		t.Helper()
 		for _, name := range names {
 			if got := get(name).GetStorage(); !maps.Equal(got.GetServerLabels(), want.GetServerLabels()) {
-				t.Errorf("%s may lie on %v, want %v", name, got, want)
+				t.Errorf("storage constraint of %s = %v, want %v", name, got, want)
 			}
 		}
 	}
@@ -59,7 +60,7 @@ func TestStorageOfAParent(t *testing.T) {
 	wantCode(t, set("db", onlyOn("room", "1")), errcode.FromReason(ops.ReasonNoCapacity), "volume second needs 3 servers")
 	bound(nil, "db", "copy")
 	w.record("second", func(v *argonv1.Volume) { v.DesiredReplicas = 2 })
-	for _, name := range []string{"db", "copy"} { // what they had of their parent changes with it
+	for _, name := range []string{"db", "copy"} { // An inherited constraint changes with the parent's.
 		w.record(name, func(v *argonv1.Volume) { v.Storage = onlyOn("room", "2") })
 	}
 	w.must(set("db", onlyOn("room", "1")))

@@ -17,8 +17,8 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/stream"
 )
 
-// store is a world with one volume, "db", whose content and snapshots are in
-// memory: monday, and tuesday, which differs in one region.
+// withSnapshotData returns a world with one in-memory volume, "db". It has two snapshots: monday,
+// and tuesday, which differs from it in a small part.
 func store(t *testing.T) (w *world, fake *fakeVolumes, monday, tuesday []byte) {
 	t.Helper()
 	w = withVolume(t, "db")
@@ -74,14 +74,15 @@ func (w *world) importVolume(name string, data []byte) (*argonv1.VolumeView, err
 	}
 }
 
-// diskFor gives a disk to each volume that is made, before it is connected.
+// diskFor registers a disk for the volume with the given name, before that volume is created and
+// connected.
 func (w *world) diskFor(fake *fakeVolumes, name string, content []byte) *fakeDisk {
 	d := &fakeDisk{data: content}
 	w.parts.Volumes = &named{fake, w, name, d}
 	return d
 }
 
-// named finds a disk by the volume's name, which a test knows before its id.
+// namedVolumes looks up a disk by volume name, which a test knows before the ID.
 type named struct {
 	*fakeVolumes
 	w    *world
@@ -91,7 +92,7 @@ type named struct {
 
 func (n *named) Connect(_ context.Context, id string) (ops.Connection, error) {
 	if n.w.view.State().Volumes.Get(id).GetMeta().GetName() != n.name {
-		return nil, errors.New("another volume is connected")
+		return nil, errors.New("unexpected volume")
 	}
 	return fakeConnection{disk: n.disk}, nil
 }
@@ -112,7 +113,7 @@ func TestExport(t *testing.T) {
 	w.must(err)
 	h, err = stream.Verify(bytes.NewReader(diff))
 	if err != nil || h.Base.Name != "monday" || len(diff) > 3*ops.MiB {
-		t.Errorf("difference: %v, %v, %d bytes", h, err, len(diff))
+		t.Errorf("incremental stream: %v, %v, %d bytes", h, err, len(diff))
 	}
 	for says, c := range map[string]struct {
 		code connect.Code
@@ -126,10 +127,10 @@ func TestExport(t *testing.T) {
 		_, err := w.export(c.req)
 		wantError(t, err, c.code, says)
 	}
-	// Of the volume as it is: the snapshot for that is gone afterwards, also
-	// when it could not be read.
+	// Exporting the current contents takes a temporary snapshot, which is removed even if it cannot
+	// be read.
 	if _, err := w.export(&argonv1.ExportVolumeRequest{Volume: "db", Format: "raw"}); err == nil {
-		t.Error("a snapshot that is nowhere was read")
+		t.Error("export of an unreadable snapshot succeeded")
 	}
 	_, err = w.parts.Await(t.Context(), func(st *catalog.State) bool {
 		v, _ := ops.ByName(&st.Volumes, "db")
@@ -150,7 +151,7 @@ func TestImportStreams(t *testing.T) {
 		_, err := w.importVolume("copy", bad)
 		wantError(t, err, connect.CodeInvalidArgument, "volume copy: the stream is damaged")
 		if _, err := w.store.Volumes.ByName(t.Context(), "copy"); !errors.Is(err, catalog.ErrNotFound) || !allZero(copied.data) {
-			t.Errorf("%s: something was made of it: %v", what, err)
+			t.Errorf("%s: damaged stream created a volume or wrote data: %v", what, err)
 		}
 	}
 	_, err = w.importVolume("copy", diff)
@@ -166,14 +167,14 @@ func TestImportStreams(t *testing.T) {
 	_, err = w.importVolume("db", diff)
 	wantError(t, err, connect.CodeFailedPrecondition, "not the newest snapshot here")
 
-	// The difference: refused when damaged, when the volume was written to
-	// since, and taken back when it can't be applied whole.
+	// An incremental stream is rejected if it is damaged or if the volume has been written since
+	// its base, and is rolled back if it cannot be applied completely.
 	id := v.GetVolume().GetMeta().GetId()
 	w.record("copy", func(v *argonv1.Volume) { v.Snapshots[0].Generation = 3 })
 	_, err = w.importVolume("copy", flip(diff, len(diff)-70))
 	wantError(t, err, connect.CodeInvalidArgument, "nothing was changed")
 	if !bytes.Equal(copied.data, monday) {
-		t.Error("a damaged stream has changed the volume")
+		t.Error("a damaged stream changed the volume")
 	}
 	w.seeNow(fake, id, monday, slices.Concat([]byte{1}, monday[1:]))
 	_, err = w.importVolume("copy", diff)
@@ -183,11 +184,11 @@ func TestImportStreams(t *testing.T) {
 	copied.fails, copied.after = errors.New("the disk is on fire"), 1
 	_, err = w.importVolume("copy", diff)
 	if err == nil || !bytes.Contains([]byte(err.Error()), []byte("on fire")) {
-		t.Errorf("a failing disk: %v", err)
+		t.Errorf("import to a failing disk: %v", err)
 	}
 	w.record("copy", func(v *argonv1.Volume) {
 		if v.GetRollbackTo() != 1 {
-			t.Error("what was applied is not taken back")
+			t.Error("partial import was not rolled back")
 		}
 		v.RollbackTo = 0
 	})
@@ -196,11 +197,11 @@ func TestImportStreams(t *testing.T) {
 	v, err = w.importVolume("copy", diff)
 	w.must(err)
 	if s := v.GetVolume().GetSnapshots(); !bytes.Equal(copied.data, tuesday) || len(s) != 2 || s[1].GetName() != "tuesday" {
-		t.Errorf("brought up to date: %v, equal: %v", v, bytes.Equal(copied.data, tuesday))
+		t.Errorf("after incremental import: %v, equal: %v", v, bytes.Equal(copied.data, tuesday))
 	}
 }
 
-// seeNow says what the snapshots show that are taken next of a volume.
+// setNextSnapshots sets the contents of the volume's future snapshots.
 func (w *world) seeNow(fake *fakeVolumes, id string, base, now []byte) {
 	for n := range 20 {
 		fake.snapshots[fmt.Sprint(id, "/", n+2)] = fakeView{data: now, before: base}
@@ -223,6 +224,6 @@ func TestImportNonsense(t *testing.T) {
 	wantError(t, err, connect.CodeInvalidArgument, "volume name")
 	_, err = w.importVolume("empty", nil)
 	if err == nil || errors.Is(err, io.EOF) {
-		t.Errorf("an empty file: %v", err)
+		t.Errorf("empty file: %v", err)
 	}
 }

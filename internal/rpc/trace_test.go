@@ -16,24 +16,25 @@ func TestTraceNetwork(t *testing.T) {
 		req  *argonv1.TraceNetworkRequest
 		want argonv1.ErrorReason
 	}{
-		"two machines":      {&argonv1.TraceNetworkRequest{From: "web", To: "db", Port: 80}, argonv1.ErrorReason_ERROR_REASON_UNSPECIFIED},
-		"from nobody":       {&argonv1.TraceNetworkRequest{From: "none", To: "db"}, ops.ReasonNotFound},
-		"to nobody":         {&argonv1.TraceNetworkRequest{From: "web", To: "none"}, ops.ReasonNotFound},
-		"no port":           {&argonv1.TraceNetworkRequest{From: "web", To: "db", Port: 1 << 16}, ops.ReasonInvalid},
-		"UDP needs a port":  {&argonv1.TraceNetworkRequest{From: "web", To: "db", Udp: true}, ops.ReasonInvalid},
-		"to a name outside": {&argonv1.TraceNetworkRequest{From: "web", To: "example.org"}, argonv1.ErrorReason_ERROR_REASON_UNSPECIFIED},
+		"two machines":        {&argonv1.TraceNetworkRequest{From: "web", To: "db", Port: 80}, argonv1.ErrorReason_ERROR_REASON_UNSPECIFIED},
+		"unknown source":      {&argonv1.TraceNetworkRequest{From: "none", To: "db"}, ops.ReasonNotFound},
+		"unknown destination": {&argonv1.TraceNetworkRequest{From: "web", To: "none"}, ops.ReasonNotFound},
+		"invalid port":        {&argonv1.TraceNetworkRequest{From: "web", To: "db", Port: 1 << 16}, ops.ReasonInvalid},
+		"UDP needs a port":    {&argonv1.TraceNetworkRequest{From: "web", To: "db", Udp: true}, ops.ReasonInvalid},
+		"external name":       {&argonv1.TraceNetworkRequest{From: "web", To: "example.org"}, argonv1.ErrorReason_ERROR_REASON_UNSPECIFIED},
 	} {
 		res, err := call(t, w.networks.TraceNetwork, tt.req)
 		if whyNot(err) != tt.want {
 			t.Errorf("%s: %v, want %v", what, err, tt.want)
 		}
 		if err == nil && !strings.Contains(res.GetDropReason(), "web does not run") {
-			t.Errorf("%s: stopped by %q", what, res.GetDropReason())
+			t.Errorf("%s: drop reason = %q", what, res.GetDropReason())
 		}
 	}
 }
 
-// TestTraceAsksTheServer: the way out of a machine's server is known there only.
+// TestTraceQueriesServer checks that the outbound route is looked up on the machine's server, the
+// only one that knows it.
 func TestTraceAsksTheServer(t *testing.T) {
 	w := newWorld(t)
 	route := func(source string) func(netip.Addr) (netip.Addr, string, error) {
@@ -51,10 +52,10 @@ func TestTraceAsksTheServer(t *testing.T) {
 		}))
 		res, err := call(t, w.networks.TraceNetwork, &argonv1.TraceNetworkRequest{From: "on" + on, To: "198.51.100.7"})
 		if err != nil || !slices.Contains(res.GetHops(), want) {
-			t.Errorf("it says %v, %v, want %q", res, err, want)
+			t.Errorf("got %v, %v, want hop %q", res, err, want)
 		}
 	}
 	if _, err := call(t, w.servers.FindRoute, &argonv1.FindRouteRequest{Address: "there"}); whyNot(err) != ops.ReasonInvalid {
-		t.Errorf("a way to no address: %v", err)
+		t.Errorf("FindRoute with an invalid address: %v", err)
 	}
 }

@@ -9,7 +9,8 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// TestWatchMachine: each state is shown once, and the end is told.
+// TestWatchMachine checks that each state is sent once and that removal ends the stream with an
+// error.
 func TestWatchMachine(t *testing.T) {
 	w := newWorld(t)
 	m := &argonv1.Machine{Meta: &argonv1.Meta{Name: "web"}}
@@ -24,19 +25,19 @@ func TestWatchMachine(t *testing.T) {
 		return watch.Msg().GetMachine().GetMachine().GetStatus().GetState()
 	}
 	if got := next(); got != argonv1.MachineState_MACHINE_STATE_UNSPECIFIED {
-		t.Errorf("first %v", got)
+		t.Errorf("first state = %v", got)
 	}
-	// A change elsewhere shows nothing: what comes next is the machine's.
+	// A change to another machine sends nothing, so the next message is about this machine.
 	w.must(w.parts.Store.Machines.Create(t.Context(), &argonv1.Machine{Meta: &argonv1.Meta{Name: "other"}}))
 	m = proto.CloneOf(m)
 	m.Status = &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_RUNNING}
 	w.must(w.parts.Store.Machines.Put(t.Context(), m))
 	if got := next(); got != argonv1.MachineState_MACHINE_STATE_RUNNING {
-		t.Errorf("then %v", got)
+		t.Errorf("second state = %v", got)
 	}
 	w.must(w.parts.Store.Machines.Delete(t.Context(), m))
 	if watch.Receive() {
-		t.Errorf("after the end: %v", watch.Msg())
+		t.Errorf("message after removal: %v", watch.Msg())
 	}
 	wantError(t, watch.Err(), connect.CodeNotFound, `machine "web" does not exist`)
 }

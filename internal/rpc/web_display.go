@@ -12,12 +12,11 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops/machineops"
 )
 
-// maxFrame bounds what a browser sends at once; a viewer sends keys.
+// maxFrame is the maximum size of a message from the browser. A viewer sends only input events.
 const maxFrame = 1 << 20
 
-// webDisplay is Display for browsers: a WebSocket of binary messages, as noVNC
-// speaks it. Who may call it is who may call Display; a page of another origin
-// may not.
+// webDisplay serves Display to browsers as a WebSocket with binary messages, as noVNC expects. It
+// requires the same permission as Display and rejects cross-origin requests.
 func (a *API) webDisplay(w http.ResponseWriter, r *http.Request) {
 	ctx := r.Context()
 	screen, err := a.webScreen(ctx, r)
@@ -28,20 +27,20 @@ func (a *API) webDisplay(w http.ResponseWriter, r *http.Request) {
 	defer screen.Close()
 	socket, err := websocket.Accept(w, r, &websocket.AcceptOptions{Subprotocols: []string{"binary"}})
 	if err != nil {
-		return // it has been answered
+		return // Accept has already written the response.
 	}
 	socket.SetReadLimit(maxFrame)
 	err = machineops.Pipe(ctx, screen, nil, func() ([]byte, error) {
 		_, data, err := socket.Read(ctx)
 		if err != nil {
-			_ = screen.Close() // the viewer is gone
+			_ = screen.Close() // The viewer has disconnected.
 		}
 		return data, err
 	}, func(data []byte) error {
 		return socket.Write(ctx, websocket.MessageBinary, data)
 	})
 	if err == nil {
-		_ = socket.Close(websocket.StatusNormalClosure, "the machine's screen is closed")
+		_ = socket.Close(websocket.StatusNormalClosure, "machine display closed")
 	}
 	_ = socket.CloseNow()
 }
@@ -57,7 +56,7 @@ func (a *API) webScreen(ctx context.Context, r *http.Request) (io.ReadWriteClose
 	return machineops.OpenDisplay(ctx, p, r.URL.Query().Get("machine"))
 }
 
-// webStatus is the status that browsers know for a code.
+// webStatus maps a Connect code to an HTTP status.
 func webStatus(c connect.Code) int {
 	switch c {
 	case connect.CodeUnauthenticated:

@@ -41,7 +41,7 @@ func (r Registry) named(name argonv1.VolumeStore) (Store, error) {
 	if store := r.stores[name]; store != nil {
 		return store, nil
 	}
-	return nil, fmt.Errorf("this server's Argon has no store %s: upgrade it", name)
+	return nil, fmt.Errorf("volume store %s is not supported by this server's Argon version; upgrade it", name)
 }
 
 // List implements Store.
@@ -62,7 +62,8 @@ func (r Registry) Create(spec ReplicaSpec) (Made, error) {
 	return store.Create(spec)
 }
 
-// Remove implements Store. What could not be opened is in no list, and is deleted too.
+// Remove implements Store. It tries every store, because a replica that could not be opened is not
+// listed by any of them and must be deleted too.
 func (r Registry) Remove(volumeID string, replicaID uint32) error {
 	for _, store := range r.stores {
 		if err := store.Remove(volumeID, replicaID); err != nil {
@@ -74,7 +75,7 @@ func (r Registry) Remove(volumeID string, replicaID uint32) error {
 
 // Used implements Store.
 func (r Registry) Used(volumeID string, replicaID uint32) (u Used, err error) {
-	err = errors.New("this server has no store")
+	err = errors.New("this server has no volume store")
 	for _, store := range r.stores {
 		if u, err = store.Used(volumeID, replicaID); err == nil {
 			break

@@ -11,7 +11,7 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor/qemu"
 )
 
-// Dirs keeps the directories of guests; see agent/machine.Dirs.
+// Dirs manages guest directories. It implements agent/machine.Dirs.
 type Dirs struct {
 	// Dir is the server's data directory, and RunDir its directory for sockets.
 	Dir, RunDir string
@@ -35,7 +35,7 @@ func (d Dirs) console(machineID string) string {
 func (d Dirs) Make(guestID string) (string, error) {
 	dir := d.Guest(guestID)
 	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return "", fmt.Errorf("making the guest's directory: %w", err)
+		return "", fmt.Errorf("create guest directory: %w", err)
 	}
 	// An interrupted start can leave the directory with the guest's user, who must not be able to
 	// rename the files that the daemon is about to write there.
@@ -45,11 +45,11 @@ func (d Dirs) Make(guestID string) (string, error) {
 	return dir, nil
 }
 
-// keptConsole is how much is kept of what a guest's console printed, in bytes.
+// maxRetainedConsoleBytes is the amount of console output that is retained after a guest stops.
 const keptConsole = 64 << 10
 
-// Remove keeps the end of the console's log. That it can't, on a disk that is full,
-// loses a log and nothing else.
+// Remove deletes a guest's directory and retains the tail of its console log. Errors are ignored: a
+// failure to save the log, for example on a full disk, loses only the log.
 func (d Dirs) Remove(guestID, machineID string) {
 	dir := d.Guest(guestID)
 	if log, err := qemu.ConsoleLog(dir); err == nil && len(log) > 0 && os.MkdirAll(d.consoles(), 0o700) == nil {

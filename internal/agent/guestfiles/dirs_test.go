@@ -38,24 +38,24 @@ func TestGuestDirs(t *testing.T) {
 		t.Fatal(err)
 	}
 	if again, err := d.Make("M-1"); err != nil || again != dir {
-		t.Errorf("again: %s, %v", again, err)
+		t.Errorf("second Make = %s, %v", again, err)
 	}
 	if err := os.WriteFile(filepath.Join(dir, "console.log"), append(bytes.Repeat([]byte("x"), keptConsole), "the end"...), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	d.Remove("M-1", "M")
 	if kept := d.Kept(); !slices.Equal(kept, []string{"M"}) {
-		t.Errorf("kept: %v", kept)
+		t.Errorf("retained machines = %v, want [M]", kept)
 	}
 	if log, err := d.ConsoleLog("M"); err != nil || len(log) != keptConsole || !bytes.HasSuffix(log, []byte("xthe end")) {
-		t.Errorf("kept: %d bytes, %v", len(log), err)
+		t.Errorf("retained console log: %d bytes, error %v", len(log), err)
 	}
-	d.Remove("M-2", "M") // which never printed anything
+	d.Remove("M-2", "M") // This guest has no console output.
 	d.Forget("M")
 	if kept := d.Kept(); len(kept) != 0 {
-		t.Errorf("forgotten: %v", kept)
+		t.Errorf("retained machines after Forget = %v, want none", kept)
 	}
 	if _, err := os.Stat(dir); !os.IsNotExist(err) {
-		t.Errorf("after its removal: %v", err)
+		t.Errorf("stat after Remove: %v, want a not-exist error", err)
 	}
 }

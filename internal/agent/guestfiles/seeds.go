@@ -13,9 +13,9 @@ import (
 	"github.com/argon-cluster/argon/internal/image/seed"
 )
 
-// Seeds makes the disks for guests' first boot; see agent/machine.Seeds.
+// Seeds builds cloud-init seed images. It implements agent/machine.Seeds.
 type Seeds struct {
-	// Secrets are those that a machine's program finds.
+	// Secrets resolves the secrets of a machine's container.
 	Secrets func(context.Context, *argonv1.Machine) (secrets.Resolved, error)
 }
 
@@ -39,7 +39,7 @@ func (s Seeds) Write(ctx context.Context, dir string, m *argonv1.Machine) (strin
 	return path, seed.Write(path, files)
 }
 
-// orderFor is what a machine's user says of it, with the secrets that it finds.
+// initConfigFor builds the init configuration from a container spec and its resolved secrets.
 func orderFor(c *argonv1.Container, resolved secrets.Resolved) initconfig.Order {
 	o := initconfig.Order{
 		Command: c.GetCommand(), Arguments: c.GetArguments(), Env: slices.Concat(c.GetEnvironment(), resolved.Variables),

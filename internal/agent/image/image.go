@@ -13,21 +13,20 @@ import (
 	"github.com/argon-cluster/argon/internal/control/placement"
 )
 
-// imageStep is what to do next with an image's copy on this server.
+// imageStep is the next action for this server's copy of an image.
 type imageStep uint8
 
 const (
 	asIs imageStep = iota
 	fetch
-	// fetchToRun gets a copy that no record has: see imageUse.
+	// fetchToRun fetches a copy that the image record does not list. See imageUse.
 	fetchToRun
-	// confirm records that the copy is here.
+	// confirm marks the local copy as ready in the record.
 	confirm
-	// recheck looks again for a copy that should be here: it was imported
-	// just now, or is lost.
+	// recheck looks on disk for a copy that the record lists as ready. The copy was either just
+	// imported or lost.
 	recheck
-	// keepImage has a copy recorded again that was written off while this
-	// server was away.
+	// keepImage records a copy again that was dropped from the record while this server was down.
 	keepImage
 	deleteImage
 )
@@ -36,18 +35,18 @@ func (s imageStep) String() string {
 	return [...]string{"leave", "fetch", "fetch to run", "confirm", "recheck", "keep", "delete"}[s]
 }
 
-// imageUse is what this server needs an image for.
+// imageUse describes why this server needs an image.
 type imageUse struct {
-	// read: a replica here reads from it. The image's record has that copy.
+	// read is set if a local replica reads from the image. The image record lists such a copy.
 	read bool
-	// run: copies of programs here run it, or did last and may again. Such a copy is the
-	// server's own business. A program may be everywhere, and thousands of servers can't
-	// all write to one record.
+	// run is set if an app instance on this server runs the image, or last ran it here and may
+	// again. The record does not list such a copy, because an app may run on every server and
+	// thousands of servers cannot all write to one record.
 	run bool
 }
 
-// nextForImage names the next step. image is nil when its record is gone: an
-// image, unlike a replica, can be deleted then, unless it is in use here.
+// nextForImage returns the next step for an image. image is nil if its record was deleted. In that
+// case the copy, unlike a replica, can be deleted unless it is in use on this server.
 func nextForImage(image *argonv1.Image, serverID string, here, hasSource bool, use imageUse) imageStep {
 	c := copyOn(image, serverID)
 	switch {
@@ -71,7 +70,7 @@ func nextForImage(image *argonv1.Image, serverID string, here, hasSource bool, u
 	return asIs
 }
 
-// imagesToRun are those that programs' copies here run, or did last.
+// imagesToRun returns the IDs of the images that app instances run, or last ran, on the server.
 func imagesToRun(st *catalog.State, serverID string) map[string]bool {
 	ids := map[string]bool{}
 	for _, machines := range []iter.Seq[*argonv1.Machine]{st.MachinesOn(serverID), st.MachinesLastOn(serverID)} {
@@ -84,7 +83,7 @@ func imagesToRun(st *catalog.State, serverID string) map[string]bool {
 	return ids
 }
 
-// copyOn is a server's copy of an image; nil if it has none.
+// copyOn returns a server's copy of an image, or nil if it has none.
 func copyOn(image *argonv1.Image, serverID string) *argonv1.ImageCopy {
 	for _, c := range image.GetCopies() {
 		if c.GetServerId() == serverID {
@@ -131,7 +130,7 @@ func (p *Pass) Plan() {
 	}
 }
 
-// imageSources lists the other servers that live and have the image.
+// imageSources returns the other live servers that have a ready copy of the image.
 func (p *Pass) imageSources(image *argonv1.Image) []*argonv1.Server {
 	var from []*argonv1.Server
 	for _, c := range image.GetCopies() {
@@ -146,7 +145,7 @@ func (p *Pass) imageSources(image *argonv1.Image) []*argonv1.Server {
 func (rc *Reconciler) fetch(ctx context.Context, image *argonv1.Image, from []*argonv1.Server) error {
 	id := image.GetMeta().GetId()
 	if err := rc.storage.Fetch(ctx, image, from, rc.reportFetch(ctx, id)); err != nil {
-		return fmt.Errorf("fetch the image: %w", err)
+		return fmt.Errorf("fetch image: %w", err)
 	}
 	rc.mu.Lock()
 	rc.images[id] = true
@@ -156,7 +155,7 @@ func (rc *Reconciler) fetch(ctx context.Context, image *argonv1.Image, from []*a
 
 func (rc *Reconciler) fetchToRun(ctx context.Context, image *argonv1.Image, from []*argonv1.Server) error {
 	if err := rc.storage.Fetch(ctx, image, from, func(int64, int64) {}); err != nil {
-		return fmt.Errorf("fetch the image: %w", err)
+		return fmt.Errorf("fetch image: %w", err)
 	}
 	rc.mu.Lock()
 	defer rc.mu.Unlock()
@@ -164,9 +163,9 @@ func (rc *Reconciler) fetchToRun(ctx context.Context, image *argonv1.Image, from
 	return nil
 }
 
-// reportFetch writes down how far the fetching of an image is, when it is told, and
-// not all the time: who waits for a machine that is made of it can see that it goes
-// on.
+// reportFetch returns a callback that records fetch progress at most once per
+// reconcile.ProgressInterval, so that a user waiting for a machine based on the image can follow
+// it.
 func (rc *Reconciler) reportFetch(ctx context.Context, id string) func(copied, checked int64) {
 	last := rc.Now()
 	return func(copied, checked int64) {
@@ -183,7 +182,7 @@ func (rc *Reconciler) reportFetch(ctx context.Context, id string) func(copied, c
 			return nil
 		})
 		if err != nil && ctx.Err() == nil {
-			rc.Log.Debug("how far the fetching of an image is was not recorded", "image", id, "err", err)
+			rc.Log.Debug("failed to record image fetch progress", "image", id, "err", err)
 		}
 	}
 }
@@ -201,7 +200,7 @@ func (rc *Reconciler) setReady(ctx context.Context, id string, ready bool) error
 		return reconcile.ErrOvertaken
 	}
 	if err != nil {
-		return fmt.Errorf("record whether the image is here: %w", err)
+		return fmt.Errorf("record state of image copy: %w", err)
 	}
 	return nil
 }
@@ -209,7 +208,7 @@ func (rc *Reconciler) setReady(ctx context.Context, id string, ready bool) error
 func (rc *Reconciler) recheckImage(ctx context.Context, id string) error {
 	here, err := rc.storage.Has(ctx, id)
 	if err != nil {
-		return fmt.Errorf("look for the image: %w", err)
+		return fmt.Errorf("check for local image: %w", err)
 	}
 	if !here {
 		return rc.setReady(ctx, id, false)
@@ -222,7 +221,7 @@ func (rc *Reconciler) recheckImage(ctx context.Context, id string) error {
 
 func (rc *Reconciler) deleteImage(ctx context.Context, id string) error {
 	if err := rc.storage.Remove(ctx, id); err != nil {
-		return fmt.Errorf("delete the image: %w", err)
+		return fmt.Errorf("delete image: %w", err)
 	}
 	rc.mu.Lock()
 	defer rc.mu.Unlock()
@@ -230,8 +229,7 @@ func (rc *Reconciler) deleteImage(ctx context.Context, id string) error {
 	return nil
 }
 
-// Request records that this server needs an image; fetching it is the
-// image's own step.
+// Request records that this server needs a copy of an image. A later pass fetches it.
 func (rc *Reconciler) Request(ctx context.Context, imageID string) error {
 	_, err := rc.Store.Images.Update(ctx, imageID, func(i *argonv1.Image) error {
 		if copyOn(i, rc.ServerID) != nil {
@@ -244,7 +242,7 @@ func (rc *Reconciler) Request(ctx context.Context, imageID string) error {
 		return reconcile.ErrOvertaken
 	}
 	if err != nil {
-		return fmt.Errorf("ask for a copy of the image: %w", err)
+		return fmt.Errorf("request image copy: %w", err)
 	}
 	return nil
 }

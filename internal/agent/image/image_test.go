@@ -9,7 +9,7 @@ import (
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 )
 
-// How far the fetching of an image is is written down now and then.
+// Fetch progress is recorded at most once per interval.
 func TestFetchIsReported(t *testing.T) {
 	w := agenttest.NewCatalog(t)
 	if err := w.Store.Images.Create(t.Context(), &argonv1.Image{
@@ -39,14 +39,14 @@ func TestFetchIsReported(t *testing.T) {
 			t.Fatal(err)
 		}
 		if c := copyOn(i, "a"); c.GetCopiedBytes() != step.recorded || c.GetCheckedBytes() != step.checkedAsIsWritten {
-			t.Errorf("after %d and %d bytes the record has %v", step.copied, step.checked, c)
+			t.Errorf("after %d bytes copied and %d checked, the record has %v", step.copied, step.checked, c)
 		}
 	}
 	if err := a.setReady(t.Context(), "i", true); err != nil {
 		t.Fatal(err)
 	}
 	if i, err := w.Store.Images.Get(t.Context(), "i"); err != nil || copyOn(i, "a").GetCopiedBytes() != 0 || copyOn(i, "b").GetReady() {
-		t.Errorf("in the end %v, %v", i, err)
+		t.Errorf("final record = %v, %v", i, err)
 	}
 }
 
@@ -62,26 +62,26 @@ func TestNextForImage(t *testing.T) {
 		use          imageUse
 		want         imageStep
 	}{
-		{"not asked", image(), false, true, none, asIs},
+		{"not requested", image(), false, true, none, asIs},
 		{"asked", image(asked), false, true, none, fetch},
-		{"asked, nobody has it", image(asked), false, false, none, asIs},
+		{"requested, no source", image(asked), false, false, none, asIs},
 		{"fetched", image(asked), true, true, none, confirm},
 		{"ready", image(ready), true, false, none, asIs},
-		{"ready says the record only", image(ready), false, true, none, recheck},
-		{"not asked any more", image(), true, true, none, deleteImage},
-		{"not asked any more, a replica reads from it", image(), true, true, read, keepImage},
-		{"a program here runs it", image(ready2), false, true, run, fetchToRun},
-		{"a program here runs it, nobody has it", image(), false, false, run, asIs},
-		{"a program here runs the copy that others may read", image(asked), false, true, run, fetch},
-		{"fetched to run it", image(ready2), true, true, run, asIs},
-		{"fetched to run it, and its record is gone", nil, true, false, run, asIs},
-		{"its record is gone", nil, true, false, none, deleteImage},
-		{"its record is gone, a replica reads from it", nil, true, false, read, asIs},
+		{"ready in the record but missing", image(ready), false, true, none, recheck},
+		{"no longer requested", image(), true, true, none, deleteImage},
+		{"no longer requested, read by a replica", image(), true, true, read, keepImage},
+		{"needed by an instance", image(ready2), false, true, run, fetchToRun},
+		{"needed by an instance, no source", image(), false, false, run, asIs},
+		{"needed by an instance and requested", image(asked), false, true, run, fetch},
+		{"fetched for an instance", image(ready2), true, true, run, asIs},
+		{"fetched for an instance, record deleted", nil, true, false, run, asIs},
+		{"record deleted", nil, true, false, none, deleteImage},
+		{"record deleted, read by a replica", nil, true, false, read, asIs},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			if got := nextForImage(tt.image, "a", tt.here, tt.source, tt.use); got != tt.want {
-				t.Errorf("next is %v, want %v", got, tt.want)
+				t.Errorf("nextForImage() = %v, want %v", got, tt.want)
 			}
 		})
 	}

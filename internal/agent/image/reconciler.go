@@ -9,19 +9,19 @@ import (
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 )
 
-// Storage keeps this server's copies of images.
+// Storage stores this server's copies of images.
 type Storage interface {
-	// List names the images that lie here whole, without those that are
-	// being imported and have no record yet.
+	// List returns the IDs of the complete local images, excluding images that are being imported
+	// and have no record yet.
 	List(ctx context.Context) ([]string, error)
-	// Has reports whether an image lies here whole, even if it is being
-	// imported.
+	// Has reports whether a complete copy of an image is stored locally, even if its import is
+	// still in progress.
 	Has(ctx context.Context, imageID string) (bool, error)
-	// Fetch copies an image from one of the servers: whole and with the right
-	// checksum, or not at all. It tells often how many bytes have come, and then
-	// how many of them were checked.
+	// Fetch copies an image from one of the given servers. It stores either a complete copy with
+	// the correct checksum or nothing. It calls progress frequently, first with the bytes copied
+	// and then with the bytes verified.
 	Fetch(ctx context.Context, image *argonv1.Image, from []*argonv1.Server, progress func(copied, checked int64)) error
-	// Remove deletes one. That there is none is no error.
+	// Remove deletes an image. It returns nil if the image does not exist.
 	Remove(ctx context.Context, imageID string) error
 }
 

@@ -22,7 +22,7 @@ import (
 type Apps struct {
 	// dir holds one unpacked tree for each image; spool holds temporary files.
 	dir, spool string
-	// kernels are where one for machines is looked for.
+	// kernels lists the directories to search for a kernel for boot disks.
 	kernels []string
 	// settings returns the cluster's current settings.
 	settings func() *argonv1.Settings
@@ -52,14 +52,14 @@ func NewApps(o AppOptions) (Apps, error) {
 	return images, err
 }
 
-// treePrefix begins the names of directories that images are unpacked to for as long as disks are
-// made of them.
+// treePrefix is the name prefix of the temporary directories that hold an unpacked image while a
+// boot disk is built from it.
 const treePrefix = "tree-"
 
 // Disk implements image.Programs.
 func (p Apps) Disk(ctx context.Context, archive string, disk *os.File) (err error) {
 	if os.Geteuid() != 0 {
-		return errors.New("this server does not run as root: it can't give a program's files their owners")
+		return errors.New("this server does not run as root and cannot set the ownership of the image's files")
 	}
 	kernel, err := bootdisk.FindKernel(p.kernels...)
 	if err != nil {
@@ -67,7 +67,7 @@ func (p Apps) Disk(ctx context.Context, archive string, disk *os.File) (err erro
 	}
 	dir, err := os.MkdirTemp(p.spool, treePrefix)
 	if err != nil {
-		return fmt.Errorf("unpacking the image: %w", err)
+		return fmt.Errorf("unpack image: %w", err)
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
 	tree, err := unpackImage(ctx, archive, filepath.Join(dir, "image"), p.spool, p.settings())
@@ -77,7 +77,7 @@ func (p Apps) Disk(ctx context.Context, archive string, disk *os.File) (err erro
 	return bootdisk.Make(ctx, disk, bootdisk.Contents{Kernel: kernel, Tree: tree.Root, Order: orderOf(tree.Config)})
 }
 
-// orderOf is what an image says of how it is run.
+// initConfigOf converts an OCI image configuration to an init configuration.
 func orderOf(c v1.Config) initconfig.Order {
 	return initconfig.Order{
 		Command: c.Entrypoint, Arguments: c.Cmd, Env: c.Env, User: c.User, WorkDir: c.WorkingDir, StopSignal: c.StopSignal,
@@ -86,8 +86,8 @@ func orderOf(c v1.Config) initconfig.Order {
 
 func (p Apps) path(imageID string) string { return filepath.Join(p.dir, imageID) }
 
-// Unpacked is an image that lies here, unpacked once. Without an id it is empty: what runs Argon's
-// own program has that mounted.
+// Unpacked returns the root file system of a local image, unpacking it on first use. An empty id
+// yields an empty tree, for containers that run Argon's own binary from a mount.
 func (p Apps) Unpacked(ctx context.Context, images *image.Store, id string) (rootfs.Tree, error) {
 	dir := p.path(id)
 	if t, err := rootfs.Open(dir); err == nil {

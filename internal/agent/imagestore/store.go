@@ -16,7 +16,7 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/replica"
 )
 
-// Store is this server's store of images as the agent sees it.
+// Store adapts this server's image store for the agent.
 type Store struct {
 	Images   *image.Store
 	Apps     Apps
@@ -33,24 +33,24 @@ func (c Store) Has(_ context.Context, imageID string) (bool, error) {
 	return c.Images.Has(imageID)
 }
 
-// Remove implements agent/image.Storage. What replicas here still read stays.
+// Remove implements agent/image.Storage. It keeps an image that local replicas still read from.
 func (c Store) Remove(_ context.Context, imageID string) error {
 	return c.Replicas.RemoveImage(imageID, func() error {
 		return errors.Join(c.Images.Remove(imageID), os.RemoveAll(c.Apps.path(imageID)))
 	})
 }
 
-// Fetch implements agent/image.Storage: the first server that has the image whole is
-// enough.
+// Fetch implements agent/image.Storage. It tries the servers in order until one delivers a complete
+// copy.
 func (c Store) Fetch(ctx context.Context, i *argonv1.Image, from []*argonv1.Server, progress func(copied, checked int64)) error {
-	err := errors.New("no server that has it is alive")
+	err := errors.New("no live server has a copy")
 	for _, s := range from {
 		if err = c.fetchFrom(ctx, i, s, progress); err == nil || ctx.Err() != nil {
 			return err
 		}
-		c.Log.Warn("an image could not be copied from a server", "image", i.GetMeta().GetName(), "server", s.GetMeta().GetName(), "err", err)
+		c.Log.Warn("failed to copy image from server", "image", i.GetMeta().GetName(), "server", s.GetMeta().GetName(), "err", err)
 	}
-	return fmt.Errorf("copying image %s: %w", i.GetMeta().GetName(), err)
+	return fmt.Errorf("copy image %s: %w", i.GetMeta().GetName(), err)
 }
 
 func (c Store) fetchFrom(ctx context.Context, i *argonv1.Image, s *argonv1.Server, progress func(copied, checked int64)) error {

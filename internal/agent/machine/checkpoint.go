@@ -9,15 +9,13 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// This file decides about checkpoints, and about machines that go on from one:
-// functions without effects.
+// This file contains the pure decision functions for taking checkpoints and resuming from them.
 //
-// A checkpoint is taken by one run of one server's agent, from its beginning to
-// its end, or not at all: what an earlier run has begun is given up. It counts
-// from the change of the records on that says so; that of a machine which is
-// suspended also makes the machine one that goes on from there, and the guest,
-// which has stood still since its memory was saved, is killed only after that.
-// So there is the guest or the memory, never none and never both.
+// A checkpoint is taken from start to finish by a single run of one server's agent. A checkpoint
+// that an earlier run started is abandoned. A checkpoint becomes valid with the transaction that
+// marks it ready. For a suspend, that transaction also sets the machine to resume from the
+// checkpoint. The guest stays paused from the time its memory is saved and is killed only after the
+// commit, so exactly one of the guest and the saved memory is valid at any time.
 
 const (
 	cpWanted = argonv1.CheckpointState_CHECKPOINT_STATE_REQUESTED
@@ -25,21 +23,22 @@ const (
 	cpReady  = argonv1.CheckpointState_CHECKPOINT_STATE_READY
 )
 
-// checkpointStep is what to do next with a checkpoint.
+// checkpointStep is the next action for a checkpoint.
 type checkpointStep uint8
 
 const (
 	letBe checkpointStep = iota
 	take
-	// abandon ends one that an earlier run has begun.
+	// abandon fails a checkpoint that an earlier run of the daemon started.
 	abandon
 )
 
 func (s checkpointStep) String() string {
-	return [...]string{"let be", "take", "abandon"}[s]
+	return [...]string{"none", "take", "abandon"}[s]
 }
 
-// nextForCheckpoint names a checkpoint's next step. begun: this run is taking it.
+// nextForCheckpoint returns the next step for a checkpoint. begun is true if this run of the daemon
+// is taking it.
 func nextForCheckpoint(c *argonv1.Checkpoint, m *argonv1.Machine, serverID string, seen machineSeen, begun, allowed bool) checkpointStep {
 	switch {
 	case begun && record.BeingTaken(c):
@@ -52,7 +51,8 @@ func nextForCheckpoint(c *argonv1.Checkpoint, m *argonv1.Machine, serverID strin
 	return letBe
 }
 
-// canBeSaved reports whether the machine's guest is here, runs, and is wanted so.
+// canBeSaved reports whether the machine's guest is running on this server and its desired state
+// matches the checkpoint's purpose.
 func canBeSaved(c *argonv1.Checkpoint, m *argonv1.Machine, seen machineSeen) bool {
 	if m.GetRun().GetDesired() != record.WantedFor(c) || m.GetRun().GetResume() != nil || m.GetAssignment().GetMigration() != nil || len(seen.guests) != 1 || !seen.disks.ready {
 		return false
@@ -61,7 +61,7 @@ func canBeSaved(c *argonv1.Checkpoint, m *argonv1.Machine, seen machineSeen) boo
 	return g.adopted && !g.exited && g.epoch == m.GetAssignment().GetEpoch() && g.phase.is == steady && g.status.State == hypervisor.Running
 }
 
-// nextForSleeper decides about a machine without a guest that is to go on from a
+// nextForResume returns the next step for a machine that has no guest and should resume from a
 // checkpoint.
 func nextForSleeper(m *argonv1.Machine, disks disksSeen) machineStep {
 	switch {
@@ -73,23 +73,23 @@ func nextForSleeper(m *argonv1.Machine, disks disksSeen) machineStep {
 	return rest
 }
 
-// superseded reports whether the memory of a machine is in the store, so that a
-// guest of it must not go on: it was saved for that, or was begun to be made of
-// it and its maker is gone. A view that is behind still shows the order that the
-// guest was made by.
+// superseded reports whether the machine's saved memory takes precedence over the guest, which must
+// therefore not resume. Either the guest was saved for a suspend, or its restore was interrupted. A
+// stale view may still show the resume request from which the guest was restored; that request does
+// not supersede it.
 func superseded(m *argonv1.Machine, g guestSeen) bool {
 	return m.GetRun().GetResume() != nil && g.phase != guestPhase{restored, m.GetRun().GetResume().GetCheckpointId()}
 }
 
-// leftStanding reports whether a guest stands still and nobody is about to make it
-// go on: whoever was is gone, or has failed.
+// leftPaused reports whether a guest is paused and no job is about to resume it, because the
+// responsible job failed or its daemon exited.
 func leftStanding(m *argonv1.Machine, g guestSeen) bool {
 	return m.GetAssignment().GetMigration() == nil && (g.status.Reason == hypervisor.ByRequest || g.status.State == hypervisor.Left || neverRan(g))
 }
 
-// beingSuspended reports whether a machine's memory is being saved to suspend it, by
-// whichever run of the daemon. Its guest may go on only once the record says that
-// it was not: the change that says it was could still be on its way.
+// beingSuspended reports whether any run of the daemon is saving the machine's memory for a
+// suspend. The guest may resume only after the record shows that the suspend failed, because a
+// commit of its success could still be in flight.
 func beingSuspended(st *catalog.State, m *argonv1.Machine) bool {
 	if !record.ToSuspend(m) {
 		return false

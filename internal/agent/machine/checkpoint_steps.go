@@ -23,7 +23,7 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor/checkpoint"
 )
 
-// This file takes checkpoints: it carries out what checkpoint.go decides.
+// This file executes the checkpoint steps that checkpoint.go chooses.
 
 // checkpoints takes checkpoints and restores guests from them.
 type checkpoints struct {
@@ -57,14 +57,15 @@ func (p *Pass) planCheckpoints() {
 			j.Waits, j.Run = true, func(ctx context.Context) error { return rc.checkpoints.takeCheckpoint(ctx, c, m, g) }
 		case abandon:
 			j.Run = func(ctx context.Context) error {
-				return rc.checkpoints.failCheckpoint(ctx, c, errors.New("the server's daemon ended before it was taken"))
+				return rc.checkpoints.failCheckpoint(ctx, c, errors.New("the server's daemon exited before the checkpoint completed"))
 			}
 		}
 		p.plan.Add(key, j)
 	}
 }
 
-// ownCheckpoints are those that this server takes, or may have to: of its machines.
+// ownCheckpoints returns the checkpoints that this server is taking and those that belong to its
+// machines.
 func (p *Pass) ownCheckpoints() map[*argonv1.Checkpoint]bool {
 	own := map[*argonv1.Checkpoint]bool{}
 	for c := range p.plan.State.CheckpointsOn(p.rc.ServerID) {
@@ -78,7 +79,7 @@ func (p *Pass) ownCheckpoints() map[*argonv1.Checkpoint]bool {
 	return own
 }
 
-// taken is what there is to say of a checkpoint that was taken.
+// checkpointResult describes a completed checkpoint.
 type taken struct {
 	mode     hypervisor.SaveMode
 	platform hypervisor.Platform
@@ -87,7 +88,7 @@ type taken struct {
 	totals   checkpoint.Totals
 }
 
-// takeCheckpoint takes one from its beginning to its end, or gives it up.
+// takeCheckpoint takes a checkpoint from start to finish, or marks it as failed.
 func (cp *checkpoints) takeCheckpoint(ctx context.Context, c *argonv1.Checkpoint, m *argonv1.Machine, g *guest) error {
 	if g == nil {
 		return reconcile.ErrOvertaken
@@ -111,8 +112,7 @@ func (cp *checkpoints) takeCheckpoint(ctx context.Context, c *argonv1.Checkpoint
 			return nil
 		}
 	}
-	// Only once it is recorded that it was not taken may a guest go on whose
-	// memory was saved to be suspended.
+	// A guest that was saved for a suspend may resume only after the failure is recorded.
 	ferr := cp.failCheckpoint(context.WithoutCancel(ctx), c, err)
 	if ferr == nil || !record.ForSuspend(c) {
 		ferr = errors.Join(ferr, cp.letGoOn(ctx, g, stop{}))
@@ -120,7 +120,7 @@ func (cp *checkpoints) takeCheckpoint(ctx context.Context, c *argonv1.Checkpoint
 	return errors.Join(err, ferr)
 }
 
-// letGoOn makes a guest run again; one that runs does not mind.
+// resumeGuest resumes a paused guest. It is safe to call on a running guest.
 func (cp *checkpoints) letGoOn(ctx context.Context, g *guest, after stop) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), goOnTimeout)
 	defer cancel()
@@ -130,14 +130,14 @@ func (cp *checkpoints) letGoOn(ctx context.Context, g *guest, after stop) error 
 	default:
 	}
 	if err := g.goOn(ctx, after); err != nil {
-		return fmt.Errorf("let the guest go on: %w", err)
+		return fmt.Errorf("resume guest: %w", err)
 	}
 	return nil
 }
 
 const goOnTimeout = 10 * time.Second
 
-// beginCheckpoint records that this server takes it.
+// beginCheckpoint records that this server is taking the checkpoint.
 func (cp *checkpoints) beginCheckpoint(ctx context.Context, c *argonv1.Checkpoint, m *argonv1.Machine) (*argonv1.Checkpoint, error) {
 	now, err := cp.Store.Checkpoints.Update(ctx, c.GetMeta().GetId(), func(c *argonv1.Checkpoint) error {
 		if c.GetState() != cpWanted {
@@ -152,14 +152,13 @@ func (cp *checkpoints) beginCheckpoint(ctx context.Context, c *argonv1.Checkpoin
 		return nil, reconcile.ErrOvertaken
 	}
 	if err != nil {
-		return nil, fmt.Errorf("record that the checkpoint is being taken: %w", err)
+		return nil, fmt.Errorf("record checkpoint start: %w", err)
 	}
 	return now, nil
 }
 
-// save writes the guest's memory to the store; the snapshots of its disks are of
-// the instant that it is of. A guest that is to be suspended stands still
-// afterwards.
+// save writes the guest's memory to the store, with disk snapshots from the same point in time. For
+// a suspend, the guest remains paused afterwards.
 func (cp *checkpoints) save(ctx context.Context, c *argonv1.Checkpoint, m *argonv1.Machine, g *guest) (taken, error) {
 	var t taken
 	suspend := record.ForSuspend(c)
@@ -173,7 +172,7 @@ func (cp *checkpoints) save(ctx context.Context, c *argonv1.Checkpoint, m *argon
 	}
 	saver, err := hypervisor.As[hypervisor.Saver](g.handle)
 	if err != nil {
-		return t, fmt.Errorf("save its memory: %w", err)
+		return t, fmt.Errorf("save guest memory: %w", err)
 	}
 	defer cp.dropSave(ctx, g, saver)
 	if t.mode, err = saver.PrepareSave(ctx); err != nil {
@@ -186,7 +185,7 @@ func (cp *checkpoints) save(ctx context.Context, c *argonv1.Checkpoint, m *argon
 		epochs, err = cp.snapshotDisks(ctx, c, m, g)
 	}
 	if err != nil {
-		return t, fmt.Errorf("stop the guest: %w", err)
+		return t, fmt.Errorf("pause guest: %w", err)
 	}
 	saved, err := saver.Save(ctx, t.mode.Live && !suspend)
 	if err != nil {
@@ -196,7 +195,7 @@ func (cp *checkpoints) save(ctx context.Context, c *argonv1.Checkpoint, m *argon
 	t.stopped, t.pause = saved.Stopped, saved.Pause
 	if !t.mode.Live && !suspend {
 		if err := g.goOn(ctx, stop{}); err != nil {
-			return t, fmt.Errorf("let the guest go on: %w", err)
+			return t, fmt.Errorf("resume guest: %w", err)
 		}
 		t.pause = time.Since(saved.Stopped)
 	}
@@ -206,16 +205,16 @@ func (cp *checkpoints) save(ctx context.Context, c *argonv1.Checkpoint, m *argon
 	return t, cp.awaitSnapshots(ctx, c, epochs)
 }
 
-// dropSave gives back what a guest took to be saved, if it was not.
+// dropSave releases the resources that PrepareSave acquired, if the save did not happen.
 func (cp *checkpoints) dropSave(ctx context.Context, g *guest, saver hypervisor.Saver) {
 	ctx, cancel := answering(context.WithoutCancel(ctx), cp.Tick)
 	defer cancel()
 	if err := saver.DropSave(ctx); err != nil && !reconcile.Closed(g.handle.Done()) {
-		cp.Log.Warn("what a guest took to be saved was not given back", "guest", g.id, "err", err)
+		cp.Log.Warn("failed to release resources prepared for saving guest", "guest", g.id, "err", err)
 	}
 }
 
-// writeMemory writes a stream of the memory to its volume, flushed.
+// writeMemory writes the memory stream to its volume and flushes it.
 func writeMemory(ctx context.Context, c *volume.Connection, id string, memory io.Reader) (checkpoint.Totals, error) {
 	dev, err := c.LocalDevice()
 	if err != nil {
@@ -228,31 +227,30 @@ func writeMemory(ctx context.Context, c *volume.Connection, id string, memory io
 	}
 	defer w.Close()
 	if _, err := io.CopyBuffer(struct{ io.Writer }{w}, memory, make([]byte, 256<<10)); err != nil {
-		return checkpoint.Totals{}, fmt.Errorf("write the memory: %w", err)
+		return checkpoint.Totals{}, fmt.Errorf("write guest memory: %w", err)
 	}
 	totals, err := w.Finish()
 	if err == nil {
 		err = sink.Flush()
 	}
 	if err != nil {
-		return totals, fmt.Errorf("write the memory: %w", err)
+		return totals, fmt.Errorf("write guest memory: %w", err)
 	}
 	return totals, nil
 }
 
-// memoryTimeout is how long the volume for a checkpoint's memory may take to be
-// made and attached.
+// memoryTimeout bounds the time to create and attach a checkpoint's memory volume.
 const memoryTimeout = time.Minute
 
-// connectMemory attaches the volume of a checkpoint's memory here. It waits until
-// all its replicas are made: what came later would have to be copied.
+// connectMemory attaches a checkpoint's memory volume on this server. It first waits until the
+// replicas are created, because a late replica would need a resync.
 func (cp *checkpoints) connectMemory(ctx context.Context, c *argonv1.Checkpoint) (*volume.Connection, error) {
 	ctx, cancel := context.WithTimeout(ctx, memoryTimeout)
 	defer cancel()
 	err := cp.await(ctx, func(st *catalog.State) (bool, error) {
 		v := st.Volumes.Get(c.GetMemoryVolumeId())
 		if v == nil || v.GetRemoving() {
-			return false, errors.New("the volume for the memory is gone")
+			return false, errors.New("memory volume was removed")
 		}
 		for _, r := range v.GetReplicas() {
 			if r.GetState() == argonv1.ReplicaState_REPLICA_STATE_CREATING && placement.Alive(st, r.GetServerId()) {
@@ -262,24 +260,24 @@ func (cp *checkpoints) connectMemory(ctx context.Context, c *argonv1.Checkpoint)
 		return true, nil
 	})
 	if err != nil {
-		return nil, fmt.Errorf("wait for the volume for the memory: %w", err)
+		return nil, fmt.Errorf("wait for memory volume: %w", err)
 	}
 	for {
 		conn, err := cp.volumes.Connect(ctx, c.GetMemoryVolumeId())
 		if err == nil {
 			return conn, nil
 		}
-		// It may be in use for a moment: to be repaired, or by another machine
-		// that goes on from it.
+		// The volume may be in use briefly, for a repair or by another machine that is resuming
+		// from it.
 		select {
 		case <-ctx.Done():
-			return nil, fmt.Errorf("attach the volume for the memory: %w", err)
+			return nil, fmt.Errorf("attach memory volume: %w", err)
 		case <-time.After(reconcile.OvertakenPause):
 		}
 	}
 }
 
-// await looks at the catalog until something is so, or has failed.
+// await watches the catalog until the condition returns true or an error.
 func (cp *checkpoints) await(ctx context.Context, so func(*catalog.State) (bool, error)) error {
 	for {
 		changed := cp.View.Changed()
@@ -294,15 +292,15 @@ func (cp *checkpoints) await(ctx context.Context, so func(*catalog.State) (bool,
 	}
 }
 
-// snapshotDisks asks for a snapshot of each disk, all at one instant, and stops
-// the guest for that. It returns the epochs of the attachments that take them.
+// snapshotDisks requests a snapshot of every disk at a single point in time, and pauses the guest
+// for it. It returns the epochs of the attachments that take the snapshots.
 func (cp *checkpoints) snapshotDisks(ctx context.Context, c *argonv1.Checkpoint, m *argonv1.Machine, g *guest) (map[string]uint64, error) {
 	epochs, err := cp.askForSnapshots(ctx, c, m)
 	if err != nil {
 		return nil, err
 	}
 	return epochs, cp.volumes.Instant(ctx, c.GetMeta().GetId(), len(epochs), func(ctx context.Context) error {
-		// To stop, a guest flushes its disks: that is short when they just were.
+		// Pausing a guest flushes its disks. Flushing them beforehand keeps the pause short.
 		if err := cp.volumes.Flush(ctx, record.AsStarted(m).GetSpec().GetVolumeIds()); err != nil {
 			return err
 		}
@@ -310,8 +308,8 @@ func (cp *checkpoints) snapshotDisks(ctx context.Context, c *argonv1.Checkpoint,
 	})
 }
 
-// askForSnapshots records the snapshots as being taken, of all the machine's
-// disks or of none, and their ids in the checkpoint.
+// requestSnapshots atomically adds a pending snapshot to each of the machine's volumes and records
+// the snapshot IDs in the checkpoint.
 func (cp *checkpoints) askForSnapshots(ctx context.Context, c *argonv1.Checkpoint, m *argonv1.Machine) (map[string]uint64, error) {
 	for {
 		txn, epochs := cp.Store.Txn(), map[string]uint64{}
@@ -329,7 +327,7 @@ func (cp *checkpoints) askForSnapshots(ctx context.Context, c *argonv1.Checkpoin
 				return nil, err
 			}
 			if v.GetAttachment().GetMachineId() != m.GetMeta().GetId() || v.GetAttachment().GetServerId() != cp.ServerID {
-				return nil, fmt.Errorf("volume %s is not attached here for the machine", v.GetMeta().GetName())
+				return nil, fmt.Errorf("volume %s is not attached to the machine on this server", v.GetMeta().GetName())
 			}
 			next.Snapshots[id] = addSnapshot(v, c, len(record.AsStarted(m).GetSpec().GetVolumeIds())+1, cp.Now())
 			epochs[id] = v.GetEpoch()
@@ -341,7 +339,7 @@ func (cp *checkpoints) askForSnapshots(ctx context.Context, c *argonv1.Checkpoin
 			continue
 		}
 		if err != nil {
-			return nil, fmt.Errorf("ask for the snapshots: %w", err)
+			return nil, fmt.Errorf("request snapshots: %w", err)
 		}
 		c.Snapshots = maps.Clone(next.Snapshots)
 		return epochs, nil
@@ -361,8 +359,8 @@ func addSnapshot(v *argonv1.Volume, c *argonv1.Checkpoint, size int, now time.Ti
 	return s.Id
 }
 
-// awaitSnapshots waits until the snapshots are whole and flushed. Those that
-// another attachment takes are of another instant.
+// awaitSnapshots waits until the snapshots are complete and flushed. It fails if a volume is
+// reattached, because the new attachment's snapshot would be from a different point in time.
 func (cp *checkpoints) awaitSnapshots(ctx context.Context, c *argonv1.Checkpoint, epochs map[string]uint64) error {
 	err := cp.await(ctx, func(st *catalog.State) (bool, error) {
 		for id, epoch := range epochs {
@@ -370,7 +368,7 @@ func (cp *checkpoints) awaitSnapshots(ctx context.Context, c *argonv1.Checkpoint
 			s := record.Snapshot(v, c.GetSnapshots()[id])
 			switch {
 			case v.GetEpoch() > epoch:
-				return false, fmt.Errorf("volume %s was attached anew meanwhile", v.GetMeta().GetName())
+				return false, fmt.Errorf("volume %s was reattached during the checkpoint", v.GetMeta().GetName())
 			case s == nil && st.Revision > 0 && v.GetNextSnapshotId() > c.GetSnapshots()[id]:
 				return false, fmt.Errorf("the snapshot of volume %s was removed", v.GetMeta().GetName())
 			case !record.Taken(s):
@@ -380,16 +378,16 @@ func (cp *checkpoints) awaitSnapshots(ctx context.Context, c *argonv1.Checkpoint
 		return true, nil
 	})
 	if err != nil {
-		return fmt.Errorf("wait for the snapshots: %w", err)
+		return fmt.Errorf("wait for snapshots: %w", err)
 	}
 	return nil
 }
 
-// commitCheckpoint records that it is whole. From then on a machine that is
-// suspended goes on from it, and its guest must not.
+// commitCheckpoint marks the checkpoint as ready. From then on a suspended machine resumes from the
+// checkpoint, and its guest must not run again.
 func (cp *checkpoints) commitCheckpoint(ctx context.Context, c *argonv1.Checkpoint, m *argonv1.Machine, g *guest, t taken) error {
-	// This step ends when the view shows the change, which may be before its
-	// answer is here.
+	// The job is canceled as soon as the view shows the commit, which may be before the commit's
+	// response arrives.
 	bounded, cancel := context.WithTimeout(context.WithoutCancel(ctx), goOnTimeout)
 	defer cancel()
 	err := cp.change(bounded, c, func(c *argonv1.Checkpoint, now *argonv1.Machine) error {
@@ -409,17 +407,17 @@ func (cp *checkpoints) commitCheckpoint(ctx context.Context, c *argonv1.Checkpoi
 		return nil
 	})
 	if err != nil {
-		return fmt.Errorf("record that the checkpoint is taken: %w", err)
+		return fmt.Errorf("commit checkpoint: %w", err)
 	}
 	if !record.ForSuspend(c) {
 		cp.Emit(ctx, record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "checkpoint-taken",
-			fmt.Sprintf("checkpoint %s was taken; the machine stood still for %d ms", c.GetMeta().GetName(), t.pause.Milliseconds())))
+			fmt.Sprintf("checkpoint %s was taken; the machine was paused for %d ms", c.GetMeta().GetName(), t.pause.Milliseconds())))
 	}
 	return nil
 }
 
-// failCheckpoint records that one was not taken. A machine that was to be
-// suspended to it is wanted running again.
+// failCheckpoint marks a checkpoint as failed. If it was for a suspend, the machine's desired state
+// reverts to running.
 func (cp *checkpoints) failCheckpoint(ctx context.Context, c *argonv1.Checkpoint, why error) error {
 	ctx, cancel := context.WithTimeout(ctx, goOnTimeout)
 	defer cancel()
@@ -433,17 +431,17 @@ func (cp *checkpoints) failCheckpoint(ctx context.Context, c *argonv1.Checkpoint
 		return nil
 	})
 	if err != nil {
-		return fmt.Errorf("record that the checkpoint was not taken: %w", err)
+		return fmt.Errorf("record checkpoint failure: %w", err)
 	}
 	if told != nil {
 		cp.Emit(ctx, record.MachineEvent(told, argonv1.Severity_SEVERITY_WARNING, "checkpoint-failed",
-			fmt.Sprintf("checkpoint %s was not taken: %v", c.GetMeta().GetName(), why)))
+			fmt.Sprintf("checkpoint %s failed: %v", c.GetMeta().GetName(), why)))
 	}
 	return nil
 }
 
-// change changes a checkpoint and its machine together; m is nil if the machine
-// is gone.
+// change updates a checkpoint and its machine in one transaction. The callback's m is nil if the
+// machine no longer exists.
 func (cp *checkpoints) change(ctx context.Context, c *argonv1.Checkpoint, change func(c *argonv1.Checkpoint, m *argonv1.Machine) error) error {
 	for {
 		now, err := cp.Store.Checkpoints.Get(ctx, c.GetMeta().GetId())

@@ -36,35 +36,34 @@ func TestNextForCheckpoint(t *testing.T) {
 		want   checkpointStep
 	}{
 		{name: "wanted", c: wantedNow, m: placed(wantRunning), seen: running, want: take},
-		{name: "wanted, no lease", c: wantedNow, m: placed(wantRunning), seen: running, barred: true, want: letBe},
-		{name: "of a machine elsewhere", c: wantedNow, m: &argonv1.Machine{Assignment: &argonv1.Assignment{ServerId: "b", Epoch: 3}, Run: &argonv1.MachineRun{Desired: wantRunning}}, seen: running, want: letBe},
+		{name: "requested, no lease", c: wantedNow, m: placed(wantRunning), seen: running, barred: true, want: letBe},
+		{name: "machine on another server", c: wantedNow, m: &argonv1.Machine{Assignment: &argonv1.Assignment{ServerId: "b", Epoch: 3}, Run: &argonv1.MachineRun{Desired: wantRunning}}, seen: running, want: letBe},
 		{name: "no guest", c: wantedNow, m: placed(wantRunning), seen: machineSeen{}, want: letBe},
 		{name: "stops", c: wantedNow, m: placed(wantStopped), seen: running, want: letBe},
 		{name: "leaves", c: wantedNow, m: on(wantRunning, func(m *argonv1.Machine) { m.Assignment.Migration = &argonv1.Migration{} }), seen: running, want: letBe},
-		{name: "goes on from one", c: wantedNow, m: on(wantRunning, resumes("x")), seen: running, want: letBe},
-		{name: "under way", c: begun, m: placed(wantRunning), seen: running, begun: true, want: take},
-		{name: "begun by an earlier run", c: begun, m: placed(wantRunning), seen: running, want: abandon},
-		{name: "begun elsewhere", c: &argonv1.Checkpoint{State: cpTaking, ServerId: "b"}, m: placed(wantRunning), seen: running, want: letBe},
-		{name: "taken meanwhile", c: &argonv1.Checkpoint{State: cpReady, ServerId: "a"}, m: placed(wantRunning), seen: running, begun: true, want: letBe},
-		{name: "to be suspended", c: toSuspend, m: placed(wantSuspended), seen: running, want: take},
-		{name: "to be suspended, not any more", c: toSuspend, m: placed(wantRunning), seen: running, want: letBe},
+		{name: "resuming from a checkpoint", c: wantedNow, m: on(wantRunning, resumes("x")), seen: running, want: letBe},
+		{name: "in progress", c: begun, m: placed(wantRunning), seen: running, begun: true, want: take},
+		{name: "started by an earlier run", c: begun, m: placed(wantRunning), seen: running, want: abandon},
+		{name: "started on another server", c: &argonv1.Checkpoint{State: cpTaking, ServerId: "b"}, m: placed(wantRunning), seen: running, want: letBe},
+		{name: "already completed", c: &argonv1.Checkpoint{State: cpReady, ServerId: "a"}, m: placed(wantRunning), seen: running, begun: true, want: letBe},
+		{name: "suspend", c: toSuspend, m: placed(wantSuspended), seen: running, want: take},
+		{name: "suspend canceled", c: toSuspend, m: placed(wantRunning), seen: running, want: letBe},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			if got := nextForCheckpoint(tt.c, tt.m, "a", tt.seen, tt.begun, !tt.barred); got != tt.want {
-				t.Errorf("next is %v, want %v", got, tt.want)
+				t.Errorf("nextForCheckpoint() = %v, want %v", got, tt.want)
 			}
 		})
 	}
 }
 
-// The guest of a machine that is being suspended, found standing still by a daemon
-// that does not know how that ended: it must not go on before the record says that
-// it was not saved.
+// A daemon that finds a paused guest during a suspend does not know the outcome of the save. It
+// must not resume the guest until the record shows that the save failed.
 func TestFoundWhileItIsSuspended(t *testing.T) {
 	found := func(state argonv1.CheckpointState, wanted argonv1.DesiredState) machineStep {
 		g := &guest{guestSeen: runningGuest()}
 		standing(&g.guestSeen)
-		g.phase.is = arriving // as adopt has it
+		g.phase.is = arriving // This is the phase that adopt sets.
 		local := &machine{guests: map[uint64]*guest{3: g}}
 		a := newReconciler(reconcile.Env{ServerID: "a", Now: func() time.Time { return noon }}, Options{})
 		a.table.machines["m"], a.table.probe = local, &hypervisor.Probe{}
@@ -81,14 +80,14 @@ func TestFoundWhileItIsSuspended(t *testing.T) {
 		return step
 	}
 	if got := found(cpTaking, wantSuspended); got != rest {
-		t.Errorf("while it is being saved: %v", got)
+		t.Errorf("step while the checkpoint is in progress = %v", got)
 	}
 	if got := found(cpFailed, wantRunning); got != goOn {
-		t.Errorf("once it is given up: %v", got)
+		t.Errorf("step after the checkpoint failed = %v", got)
 	}
 }
 
-// Reading a large memory takes its time: that it goes on is told now and then.
+// Reading a large memory image is slow, so progress is reported periodically.
 func TestReadingIsFollowed(t *testing.T) {
 	now, said := noon, []string(nil)
 	r := &followed{
@@ -100,6 +99,6 @@ func TestReadingIsFollowed(t *testing.T) {
 		t.Errorf("%q, %v", got, err)
 	}
 	if want := []string{"3 B of 6 B", "6 B of 6 B"}; !slices.Equal(said, want) {
-		t.Errorf("said %q, want %q", said, want)
+		t.Errorf("progress reports = %q, want %q", said, want)
 	}
 }

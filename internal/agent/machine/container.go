@@ -14,7 +14,7 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// containerOf is what a copy of a program runs; nil for a machine.
+// containerOf returns the container spec of an app instance, or nil for a virtual machine.
 func containerOf(m *argonv1.Machine) *hypervisor.Container {
 	c := m.GetSpec().GetContainer()
 	if !record.IsContainer(m) {
@@ -34,10 +34,11 @@ func containerOf(m *argonv1.Machine) *hypervisor.Container {
 	return is
 }
 
-// ender is a guest whose end has a code.
+// exitCoder is implemented by guests that have an exit code.
 type ender interface{ Code() int }
 
-// endTask writes down how a task of a job has ended: it is not started again by itself.
+// recordTaskResult records the result of a job's task and sets its desired state to stopped, so
+// that it is not restarted.
 func (rc *Reconciler) endTask(ctx context.Context, m *argonv1.Machine, g *guest) error {
 	end := &argonv1.TaskResult{Code: -1, Description: g.handle.Ended(), Time: timestamppb.New(rc.Now())}
 	if e, ok := g.handle.(ender); ok {
@@ -56,7 +57,7 @@ func (rc *Reconciler) endTask(ctx context.Context, m *argonv1.Machine, g *guest)
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("record that the task has ended: %w", err)
+		return fmt.Errorf("record task result: %w", err)
 	}
 	return nil
 }

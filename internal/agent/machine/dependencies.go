@@ -9,50 +9,50 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// Ports leads published ports to guests.
+// Ports forwards published ports to guests.
 type Ports interface {
-	// Open says which of this server's own ports a guest's published ports
-	// are forwarded from, and leads connections there from now on. Asked
-	// again for the same guest, also after a restart of the daemon, it says
-	// the same.
+	// Open returns the local ports that forward to a guest's published ports, and starts routing
+	// connections to them. It returns the same ports for the same guest, even after a daemon
+	// restart.
 	Open(ctx context.Context, m *argonv1.Machine, guestID string) ([]hypervisor.Port, error)
-	// Close ends that.
+	// Close stops forwarding the guest's ports.
 	Close(guestID string)
 }
 
-// Networks makes the ends of guests' interfaces on this server.
+// Networks manages the host side of guests' network interfaces.
 type Networks interface {
-	// Plug makes that of an interface that is in a network. The caller closes the device
-	// once the guest has it.
+	// Plug creates the host side of an interface that is attached to a network. The caller closes
+	// the device once the guest has it.
 	Plug(m *argonv1.Machine, i *argonv1.NetworkInterface) (hypervisor.Network, error)
-	// Release ceases to answer for the addresses outside that lead to a machine: it is about to
-	// be another server's. If its migration fails, they are answered for again.
+	// Release stops answering for a machine's floating IPs before the machine moves to another
+	// server. If the migration fails, this server answers for them again.
 	Release(m *argonv1.Machine) error
 }
 
-// Dirs keeps the directories of guests.
+// Dirs manages guest directories.
 type Dirs interface {
-	// Make returns a guest's own directory, private and empty when new.
+	// Make returns a guest's private directory, creating an empty one if necessary.
 	Make(guestID string) (string, error)
-	// Remove deletes it, if it is there. What the console printed last is kept, for
+	// Remove deletes a guest's directory if it exists. The tail of the console log is retained for
 	// the machine.
 	Remove(guestID, machineID string)
-	// Kept lists the machines of which that is kept, and Forget deletes it.
+	// Kept lists the machines that have a retained log, and Forget deletes a machine's retained
+	// log.
 	Kept() []string
 	Forget(machineID string)
 }
 
-// Seeds makes what guests find at their first boot.
+// Seeds builds cloud-init seed images.
 type Seeds interface {
-	// Write makes the machine's in the guest's directory, and returns its path.
+	// Write creates the machine's seed image in the guest's directory and returns its path.
 	Write(ctx context.Context, dir string, m *argonv1.Machine) (path string, err error)
 }
 
-// Transport brings guests' states to other servers.
+// Transport carries live migration streams to other servers.
 type Transport interface {
-	// Open connects to the guest that waits on another server. The connection
-	// is one that the hypervisor takes (hypervisor.Migrator.Send); it breaks
-	// at the end of ctx, whatever waits for it.
+	// Open connects to a guest that awaits a migration on another server. The connection can be
+	// passed to hypervisor.Migrator.Send. When ctx is done the connection is broken, which
+	// interrupts any pending I/O.
 	Open(ctx context.Context, serverID, guestID string) (net.Conn, error)
 }
 

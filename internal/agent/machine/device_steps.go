@@ -17,14 +17,13 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// This file gives guests that run the disks and network cards that are wanted, and
-// has them let go of others.
+// This file hot-plugs and unplugs the disks and NICs of running guests.
 //
-// The record says what a guest may have: a device is on it before the guest is given
-// it, and until the guest has let go of it. It changes only while nothing is made
-// after it: no migration is ordered, and no checkpoint is being taken; those begin
-// only if the guest has just what the record says. A volume is detached here only
-// when the record says that the guest has let go of it.
+// The record lists every device that a guest may have: a device is added to the record before it is
+// plugged in, and stays there until the guest has released it. The list does not change during a
+// migration or a checkpoint, which both depend on it and start only if the guest has exactly the
+// recorded devices. A volume is detached from this server only after the record shows that the
+// guest has released it.
 
 // hotplug adds, removes and resizes the devices of running guests.
 type hotplug struct {
@@ -35,17 +34,18 @@ type hotplug struct {
 }
 
 const (
-	// letGoWithin is how long a guest has to let go of a device, and changeEvery
-	// how often it is asked. In ticks.
+	// unplugTimeoutTicks is how long a guest has to release a device, and hotplugRetryTicks is the
+	// interval between attempts. Both are in ticks.
 	letGoWithin = 5
 	changeEvery = 10
 )
 
-// errChanging: what was to be made after a guest's devices has to wait.
-var errChanging = errors.New("its disks or network cards are being changed: try again in a moment")
+// errChanging is returned when an operation that depends on a guest's devices must wait for a
+// device change.
+var errChanging = errors.New("a disk or NIC change is in progress: try again in a moment")
 
-// changeGuest brings a guest's devices nearer to what is wanted. What can't be done now
-// is told in its status, and tried again.
+// changeGuest reconciles a guest's devices with the desired state. Changes that fail are reported
+// in the machine's status and retried.
 func (hp *hotplug) changeGuest(ctx context.Context, m *argonv1.Machine, g *guest) error {
 	select {
 	case g.changing <- struct{}{}:
@@ -61,7 +61,7 @@ func (hp *hotplug) changeGuest(ctx context.Context, m *argonv1.Machine, g *guest
 		err = nil
 	}
 	hp.table.note(func() {
-		// One that was asked, and is to keep the device after all, may still let go of it.
+		// A guest may still release a device after the unplug request has been withdrawn.
 		g.hardware.clings = errors.Is(err, hypervisor.ErrHeld) || g.hardware.clings && !removed
 		g.hardware.asked, g.hardware.after, g.hardware.detail = err != nil || g.hardware.clings, time.Time{}, ""
 		if err != nil {
@@ -72,12 +72,13 @@ func (hp *hotplug) changeGuest(ctx context.Context, m *argonv1.Machine, g *guest
 		}
 	})
 	if err != nil {
-		hp.Log.Warn("a guest's devices can't be changed now; it is tried again", "machine", m.GetMeta().GetName(), "err", err)
+		hp.Log.Warn("failed to change guest devices; will retry", "machine", m.GetMeta().GetName(), "err", err)
 	}
 	return nil
 }
 
-// changeDevices also reports whether the guest has let go of all that it was to.
+// changeDevices applies the pending device changes. removed reports whether the guest released
+// every device that it was asked to release.
 func (hp *hotplug) changeDevices(ctx context.Context, m *argonv1.Machine, g *guest) (removed bool, err error) {
 	m, err = hp.matchDevices(ctx, m, g)
 	if err != nil {
@@ -92,7 +93,7 @@ func (hp *hotplug) changeDevices(ctx context.Context, m *argonv1.Machine, g *gue
 	}
 	for _, d := range record.InForce(m).GetNetworks() {
 		if slices.Contains(c.RemoveNICs, d.GetId()) {
-			failed = append(failed, hp.removeDevice(ctx, "network card "+d.GetId(), g.plugger.RemoveNetwork, d))
+			failed = append(failed, hp.removeDevice(ctx, "NIC "+d.GetId(), g.plugger.RemoveNetwork, d))
 		}
 	}
 	if len(c.Detach)+len(c.RemoveNICs) > 0 {
@@ -110,7 +111,8 @@ func (hp *hotplug) changeDevices(ctx context.Context, m *argonv1.Machine, g *gue
 	return removed, errors.Join(append(failed, hp.resize(ctx, m, g))...)
 }
 
-// resizer is a guest that was started with room for more processors or memory; else nil.
+// resizer returns the guest's Resizer, or nil if the guest was not started with capacity for more
+// vCPUs or memory.
 func (g *guest) resizer(h *argonv1.Hardware) hypervisor.Resizer {
 	if h.GetMaxCpus() == 0 && h.GetMaxMemoryBytes() == 0 {
 		return nil
@@ -119,7 +121,7 @@ func (g *guest) resizer(h *argonv1.Hardware) hypervisor.Resizer {
 	return r
 }
 
-// resize gives a guest the processors and the memory that it is to have, and records what it has then.
+// resize changes a guest's vCPUs and memory to the desired size and records the resulting size.
 func (hp *hotplug) resize(ctx context.Context, m *argonv1.Machine, g *guest) error {
 	r := g.resizer(record.InForce(m))
 	if r == nil {
@@ -162,7 +164,7 @@ func (hp *hotplug) removeDevice(ctx context.Context, what string, remove func(co
 	return nil
 }
 
-// devices are those that a guest has.
+// devices returns the devices that are plugged into the guest.
 func (g *guest) devices(ctx context.Context) (hypervisor.Devices, error) {
 	if g.plugger == nil {
 		return hypervisor.Devices{}, hypervisor.ErrUnsupported
@@ -177,7 +179,7 @@ func (hp *hotplug) volumeName(id string) string {
 	return id
 }
 
-// matchDevices takes what the guest does not have off its machine's record.
+// matchDevices removes devices that the guest does not have from the machine's record.
 func (hp *hotplug) matchDevices(ctx context.Context, m *argonv1.Machine, g *guest) (*argonv1.Machine, error) {
 	bounded, cancel := answering(ctx, hp.Tick)
 	defer cancel()
@@ -204,7 +206,7 @@ func (hp *hotplug) matchDevices(ctx context.Context, m *argonv1.Machine, g *gues
 	})
 }
 
-// recordDevices changes what a machine's record says of its guest's devices.
+// recordDevices updates the devices in a machine's record.
 func (hp *hotplug) recordDevices(ctx context.Context, m *argonv1.Machine, change func(*argonv1.Machine) error) (*argonv1.Machine, error) {
 	ctx, cancel := reconcile.WriteContext(ctx)
 	defer cancel()
@@ -218,12 +220,12 @@ func (hp *hotplug) recordDevices(ctx context.Context, m *argonv1.Machine, change
 		return nil, reconcile.ErrOvertaken
 	}
 	if err != nil && !errors.Is(err, reconcile.ErrOvertaken) {
-		return nil, fmt.Errorf("record the devices of machine %s: %w", m.GetMeta().GetName(), err)
+		return nil, fmt.Errorf("record devices of machine %s: %w", m.GetMeta().GetName(), err)
 	}
 	return now, err
 }
 
-// giveDisk gives a guest a disk, if the volume serves here.
+// plugDisk hot-plugs a disk if its volume is ready on this server.
 func (hp *hotplug) giveDisk(ctx context.Context, m *argonv1.Machine, g *guest, id string) error {
 	if _, serves, _ := hp.volumes.Disk(id, m.GetMeta().GetId()); !serves {
 		return nil
@@ -248,7 +250,7 @@ func (hp *hotplug) giveNIC(ctx context.Context, m *argonv1.Machine, g *guest, ma
 		}
 		defer closeDevices(n)
 		if err := g.plugger.AddNetwork(ctx, n); err != nil {
-			return fmt.Errorf("network card %s: %w", mac, err)
+			return fmt.Errorf("NIC %s: %w", mac, err)
 		}
 		return nil
 	})
@@ -258,7 +260,7 @@ func diskList(h *argonv1.Hardware) *[]*argonv1.Device { return &h.Disks }
 
 func nicList(h *argonv1.Hardware) *[]*argonv1.Device { return &h.Networks }
 
-// give records a device, in the first place that is free, and gives it to the guest.
+// plugDevice records a device in the first free slot and then hot-plugs it.
 func (hp *hotplug) give(ctx context.Context, m *argonv1.Machine, g *guest, id string, most int, list func(*argonv1.Hardware) *[]*argonv1.Device, add func(context.Context, *argonv1.Device) error) error {
 	var d *argonv1.Device
 	_, err := hp.recordDevices(ctx, m, func(now *argonv1.Machine) error {
@@ -270,7 +272,7 @@ func (hp *hotplug) give(ctx context.Context, m *argonv1.Machine, g *guest, id st
 		case !slices.Contains(c.Attach, id) && !slices.Contains(c.AddNICs, id):
 			return reconcile.ErrOvertaken
 		case slot < 0:
-			return errors.New("no place on its guest's bus is free until the guest has let go of something")
+			return errors.New("no free slot on the guest's bus until the guest releases a device")
 		}
 		d = &argonv1.Device{Id: id, Slot: uint32(slot)}
 		*devices = append(*devices, d)
@@ -289,7 +291,7 @@ func (hp *hotplug) give(ctx context.Context, m *argonv1.Machine, g *guest, id st
 	return nil
 }
 
-// freeSlot is the first that no device has; -1: there is none.
+// freeSlot returns the lowest unused slot, or -1 if there is none.
 func freeSlot(devices []*argonv1.Device, most int) int {
 	for slot := range most {
 		if !slices.ContainsFunc(devices, func(d *argonv1.Device) bool { return int(d.GetSlot()) == slot }) {
@@ -299,8 +301,8 @@ func freeSlot(devices []*argonv1.Device, most int) int {
 	return -1
 }
 
-// lockDevices keeps a guest's devices as they are until unlock, for what is made
-// after them: they are those of the record.
+// lockDevices verifies that the guest has exactly the recorded devices and prevents device changes
+// until unlock is called.
 func (hp *hotplug) lockDevices(ctx context.Context, m *argonv1.Machine, g *guest) (unlock func(), err error) {
 	select {
 	case g.changing <- struct{}{}:
@@ -314,11 +316,11 @@ func (hp *hotplug) lockDevices(ctx context.Context, m *argonv1.Machine, g *guest
 	}()
 	now, err := hp.Store.Machines.Get(ctx, m.GetMeta().GetId())
 	if err != nil {
-		return nil, fmt.Errorf("look at the devices of machine %s: %w", m.GetMeta().GetName(), err)
+		return nil, fmt.Errorf("read devices of machine %s: %w", m.GetMeta().GetName(), err)
 	}
 	h := record.InForce(now)
 	if !proto.Equal(h, record.InForce(m)) {
-		return nil, reconcile.ErrOvertaken // the view will show it soon
+		return nil, reconcile.ErrOvertaken // The view will catch up shortly.
 	}
 	bounded, cancel := answering(ctx, hp.Tick)
 	defer cancel()
@@ -331,7 +333,7 @@ func (hp *hotplug) lockDevices(ctx context.Context, m *argonv1.Machine, g *guest
 		size, err = r.Size(bounded)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("ask the guest for its devices: %w", err)
+		return nil, fmt.Errorf("query guest devices: %w", err)
 	}
 	if size != sizeOf(h) || !slices.Equal(has.Disks, slotsOf(h.GetDisks())) || len(h.GetNetworks()) > 0 && !slices.Equal(has.Networks, slotsOf(h.GetNetworks())) {
 		hp.table.note(func() { g.hardware.asked, g.hardware.after = true, time.Time{} })

@@ -11,7 +11,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// seeDisks sums up the attachments that a machine's guest needs or uses.
+// observeDisks summarizes the attachments that a machine's guest needs or uses.
 func (p *Pass) seeDisks(m *argonv1.Machine) disksSeen {
 	seen := disksSeen{ready: true}
 	for _, id := range p.disksOf(m) {
@@ -24,8 +24,8 @@ func (p *Pass) seeDisks(m *argonv1.Machine) disksSeen {
 	return seen
 }
 
-// disksOf are the volumes that a machine's guest has or is to be started with. What
-// a guest that runs is to be given is none of them yet.
+// disksOf returns the volumes that a machine's guest has or will be started with. It excludes
+// volumes that are waiting to be hot-plugged.
 func (p *Pass) disksOf(m *argonv1.Machine) []string {
 	c := p.plan.State.Checkpoints.Get(m.GetRun().GetResume().GetCheckpointId())
 	switch local := p.rc.table.machines[m.GetMeta().GetId()]; {
@@ -39,7 +39,8 @@ func (p *Pass) disksOf(m *argonv1.Machine) []string {
 	return record.WantedDisks(m)
 }
 
-// spare reports whether a volume serves that a machine's guest is to be given.
+// hasPluggableDisk reports whether a volume that is waiting to be hot-plugged into the machine's
+// guest is ready.
 func (p *Pass) spare(m *argonv1.Machine) bool {
 	return slices.ContainsFunc(record.Changing(m).Attach, func(id string) bool {
 		return p.volumes.Serves(id, m.GetMeta().GetId())

@@ -13,8 +13,8 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// growDisks tells a guest the sizes of its disks, and records each result for the machine's status.
-// One disk's failure does not keep the others from growing.
+// growDisks notifies a guest of the sizes of its disks, and records each result for the machine's
+// status. A failure on one disk does not keep the others from growing.
 func (hp *hotplug) growDisks(ctx context.Context, m *argonv1.Machine, g *guest, sizes []uint64) error {
 	select {
 	case g.changing <- struct{}{}:

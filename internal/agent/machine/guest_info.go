@@ -13,12 +13,12 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// listen asks a guest's agent now and then how the guest is, until it is gone.
-// One that a daemon before this one froze, and had no time to thaw, is thawed.
+// pollGuestAgent periodically queries the guest agent until the guest exits. It first thaws an
+// adopted guest, in case the previous daemon exited with the guest's file systems frozen.
 func (mon *monitor) listen(ctx context.Context, g *guest) {
 	if freezer, ok := g.handle.(hypervisor.Freezer); ok && g.found {
 		if err := freezer.Thaw(ctx); err != nil && !errors.Is(err, hypervisor.ErrNoAgent) {
-			mon.Log.Debug("a guest that was found running could not be thawed", "guest", g.id, "err", err)
+			mon.Log.Debug("failed to thaw adopted guest", "guest", g.id, "err", err)
 		}
 	}
 	talker, ok := g.handle.(hypervisor.Talker)
@@ -42,7 +42,7 @@ func (mon *monitor) listen(ctx context.Context, g *guest) {
 			pause = askAgain * mon.Tick
 		case errors.Is(err, hypervisor.ErrNoAgent):
 			info, pause = nil, askEvery*mon.Tick
-		default: // it is busy, or frozen
+		default: // The agent is busy or the guest is frozen.
 			pause = askEvery * mon.Tick
 			continue
 		}
@@ -55,36 +55,36 @@ func (mon *monitor) listen(ctx context.Context, g *guest) {
 	}
 }
 
-// stop is how a guest stood still, and its clock with it: the machine, and when it
-// began, if that is worth telling.
+// guestPause describes a pause during which the guest's clock was stopped. machine and since, the
+// start of the pause, are set only if the pause warrants an event.
 type stop struct {
 	machine *argonv1.Machine
 	since   time.Time
-	// forDisk: it waited for a disk, and may have to again at once.
+	// forDisk is set if the guest was paused for disk I/O and may pause again immediately.
 	forDisk bool
 }
 
-// goOn makes a guest run that stood still. Who listens to its agent sets its clock.
+// resume resumes a paused guest and signals pollGuestAgent to set its clock.
 func (g *guest) goOn(ctx context.Context, after stop) error {
 	if err := g.handle.Resume(ctx); err != nil {
 		return err
 	}
 	select {
-	case <-g.stood: // one that was not seen to yet
+	case <-g.stood: // Discard an earlier pause that has not been handled yet.
 	default:
 	}
 	select {
 	case g.stood <- after:
-	default: // somebody else has just said so
+	default: // A concurrent caller has just signaled.
 	}
 	return nil
 }
 
-// clockTries is how often a guest's agent is asked to set its clock, a tick apart: one
-// that has just come back may take a moment.
+// clockTries is the number of attempts, one tick apart, to set a guest's clock. The guest agent may
+// be slow to respond just after a resume.
 const clockTries = 10
 
-// setClock sets a guest's clock after it stood still. Nothing waits for that.
+// setClock sets a guest's clock after a pause. No job waits for it.
 func (mon *monitor) setClock(ctx context.Context, g *guest, talker hypervisor.Talker, after stop) {
 	var err error
 	for range clockTries {
@@ -100,7 +100,8 @@ func (mon *monitor) setClock(ctx context.Context, g *guest, talker hypervisor.Ta
 		}
 	}
 	if after.forDisk {
-		// While a disk is full its guest is tried again and again: that is one wait, told at its end.
+		// A guest is resumed repeatedly while its disk is full. Treat that as a single pause and
+		// report it when it ends.
 		if err != nil && mon.waitsAgain(ctx, g) {
 			return
 		}
@@ -111,20 +112,21 @@ func (mon *monitor) setClock(ctx context.Context, g *guest, talker hypervisor.Ta
 	}
 	if after.machine == nil {
 		if err != nil {
-			mon.Log.Debug("a guest's clock was not set after it stood still", "guest", g.id, "err", err)
+			mon.Log.Debug("failed to set guest clock after pause", "guest", g.id, "err", err)
 		}
 		return
 	}
 	since := after.since.UTC().Format("2006-01-02 15:04:05 MST")
-	severity, reason, message := argonv1.Severity_SEVERITY_INFO, "machine-clock-set", fmt.Sprintf("its clock, which stood still since %s, was set", since)
+	severity, reason, message := argonv1.Severity_SEVERITY_INFO, "machine-clock-set", fmt.Sprintf("guest clock was set after a pause that began at %s", since)
 	if err != nil {
 		severity, reason = argonv1.Severity_SEVERITY_WARNING, "machine-clock-behind"
-		message = fmt.Sprintf("its clock stood still since %s, and could not be set: %v: set it from inside, or install the guest agent", since, err)
+		message = fmt.Sprintf("guest clock is behind after a pause that began at %s, and could not be set: %v: set it in the guest, or install the guest agent", since, err)
 	}
 	mon.Emit(ctx, record.MachineEvent(after.machine, severity, reason, message))
 }
 
-// waitsAgain asks the hypervisor: what was noted of the guest may be of before it went on.
+// pausedForDisk reports whether the guest is paused for disk I/O. It queries the hypervisor,
+// because the cached status may predate the resume.
 func (mon *monitor) waitsAgain(ctx context.Context, g *guest) bool {
 	ctx, cancel := answering(ctx, mon.Tick)
 	defer cancel()

@@ -9,9 +9,9 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 )
 
-// This file gives guests their network interfaces.
+// This file sets up the network interfaces of guests.
 
-// plug adds them to what a guest is made of.
+// plug connects the machine's NICs and adds them to the guest spec.
 func (l *launcher) plug(spec *hypervisor.Spec, m *argonv1.Machine, h *argonv1.Hardware) error {
 	for _, d := range h.GetNetworks() {
 		n, err := l.connect(m, d)
@@ -23,7 +23,8 @@ func (l *launcher) plug(spec *hypervisor.Spec, m *argonv1.Machine, h *argonv1.Ha
 	return nil
 }
 
-// connect makes one of them. Those in no network are the hypervisor's own.
+// connect sets up one NIC. A NIC that belongs to no network uses the hypervisor's user-mode
+// networking.
 func (l *launcher) connect(m *argonv1.Machine, d *argonv1.Device) (hypervisor.Network, error) {
 	n := hypervisor.Network{MAC: d.GetId()}
 	i := slices.IndexFunc(m.GetSpec().GetNetworks(), func(i *argonv1.NetworkInterface) bool {
@@ -32,7 +33,7 @@ func (l *launcher) connect(m *argonv1.Machine, d *argonv1.Device) (hypervisor.Ne
 	if i >= 0 {
 		var err error
 		if n, err = l.networks.Plug(m, m.GetSpec().GetNetworks()[i]); err != nil {
-			return n, fmt.Errorf("connect its network interface %s: %w", d.GetId(), err)
+			return n, fmt.Errorf("connect NIC %s: %w", d.GetId(), err)
 		}
 	}
 	n.Slot, n.NIC = int(d.GetSlot()), hardware.NIC(m.GetSpec().GetModel())
@@ -40,7 +41,8 @@ func (l *launcher) connect(m *argonv1.Machine, d *argonv1.Device) (hypervisor.Ne
 	return n, nil
 }
 
-// closeDevices lets go of what connect has opened: the guest has it now, or it goes.
+// closeDevices releases the devices that connect opened. Call it once the guest has them or has
+// failed to start.
 func closeDevices(networks ...hypervisor.Network) {
 	for _, n := range networks {
 		if n.Device != nil {

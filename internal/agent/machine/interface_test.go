@@ -21,13 +21,13 @@ func (f fakeNetworks) Plug(_ *argonv1.Machine, i *argonv1.NetworkInterface) (hyp
 
 func (f fakeNetworks) Release(*argonv1.Machine) error { return nil }
 
-// An interface that is in a network gets a device of this server, in its place on the
-// guest's bus; where one can't be had, those before it are let go of.
+// A NIC in a network gets a host device and keeps its slot on the guest's bus. If a NIC cannot be
+// connected, the devices opened before it are released.
 func TestPlug(t *testing.T) {
 	var opened []*os.File
 	a := newReconciler(reconcile.Env{Log: agenttest.Logger()}, Options{Networks: fakeNetworks(func(id string) (*os.File, error) {
 		if id == "none" {
-			return nil, errors.New("it is not here")
+			return nil, errors.New("network not found")
 		}
 		f, err := os.Create(filepath.Join(t.TempDir(), "tap"))
 		opened = append(opened, f)
@@ -38,18 +38,18 @@ func TestPlug(t *testing.T) {
 	var spec hypervisor.Spec
 	err := a.launcher.plug(&spec, m, h)
 	if err != nil || len(spec.Networks) != 2 || spec.Networks[0].Kind != hypervisor.UserMode || spec.Networks[1].Kind != hypervisor.Tap || spec.Networks[1].Slot != 4 {
-		t.Fatalf("it gets %+v, %v", spec.Networks, err)
+		t.Fatalf("plug() = %+v, %v", spec.Networks, err)
 	}
 	closeDevices(spec.Networks...)
 	h.Networks = append(h.Networks, &argonv1.Device{Id: "c", Slot: 5})
 	spec = hypervisor.Spec{}
 	if err := a.launcher.plug(&spec, m, h); err == nil {
-		t.Error("it is started without one of its interfaces")
+		t.Error("plug succeeded although a NIC could not be connected")
 	}
 	closeDevices(spec.Networks...)
 	for _, f := range opened {
 		if err := f.Close(); !errors.Is(err, os.ErrClosed) {
-			t.Errorf("a device stays open: %v", err)
+			t.Errorf("device was not closed: %v", err)
 		}
 	}
 }

@@ -13,15 +13,15 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// This file decides what to do next with a machine: functions without effects.
+// This file contains the pure functions that decide a machine's next step.
 
-// GuestID names the guest that runs a machine for one epoch.
+// GuestID returns the ID of the guest that runs a machine in the given epoch.
 func GuestID(machineID string, epoch uint64) string {
 	return machineID + "-" + strconv.FormatUint(epoch, 10)
 }
 
-// MachineOf is the machine that a guest runs; an id that is no guest's is returned as it
-// is.
+// MachineOf returns the ID of the machine that a guest runs. It returns its argument unchanged if
+// that is not a guest ID.
 func MachineOf(guestID string) string {
 	if i := strings.LastIndexByte(guestID, '-'); i > 0 {
 		return guestID[:i]
@@ -29,7 +29,7 @@ func MachineOf(guestID string) string {
 	return guestID
 }
 
-// parseGuestID is the reverse of GuestID.
+// parseGuestID is the inverse of GuestID.
 func parseGuestID(guestID string) (machineID string, epoch uint64, ok bool) {
 	i := strings.LastIndexByte(guestID, '-')
 	if i <= 0 {
@@ -39,162 +39,162 @@ func parseGuestID(guestID string) (machineID string, epoch uint64, ok bool) {
 	return guestID[:i], epoch, err == nil
 }
 
-// guestSeen is what is known of a guest on this server.
+// guestSeen is the observed state of a guest on this server.
 type guestSeen struct {
 	epoch uint64
-	// adopted: its hypervisor answers to us. Nothing can be asked of it before.
+	// adopted is set once the daemon is connected to the guest's hypervisor. No request can be sent
+	// to the guest before that.
 	adopted bool
-	// exited: its process is gone; poweredOff: by its own will.
+	// exited is set once the process has exited. poweredOff is set if the guest powered itself off.
 	exited, poweredOff bool
 	status             hypervisor.Status
-	// haltedAt is when its process was first seen halted; zero if it is not.
+	// haltedAt is when the process was first seen halted, or zero if it is not halted.
 	haltedAt     time.Time
 	acceleration hypervisor.Acceleration
-	// machineType is the hypervisor's name of its kind; empty if it did not say.
+	// machineType is the hypervisor's machine type, or empty if it was not reported.
 	machineType string
 	stop        stopSeen
 	resumedAt   time.Time
-	// info is what its agent says; nil if none answers.
+	// info is the guest agent's latest report, or nil if no agent responds.
 	info     *argonv1.GuestInfo
 	limits   limitsSeen
 	ports    portsSeen
 	hardware hardwareSeen
 	secrets  secretsSeen
-	// phase is what this run of the daemon does with it.
+	// phase is the guest's phase in this run of the daemon.
 	phase guestPhase
-	// suspending: by the record its memory is being saved to suspend it, by whichever
-	// run.
+	// suspending is set if the record shows that any run of the daemon is saving the guest's memory
+	// for a suspend.
 	suspending bool
 }
 
-// stopSeen is how far a guest is with its stop.
+// stopSeen tracks the progress of stopping a guest.
 type stopSeen struct {
-	// since is when it was first seen that it is to stop; zero if it is not.
+	// since is when the stop request was first seen, or zero if there is none.
 	since time.Time
-	// pressedAt is when its power button was pressed; zero if not. pressedAgain: once
-	// more.
+	// pressedAt is when the power button was pressed, or zero if it was not. pressedAgain is set
+	// after the second press.
 	pressedAt    time.Time
 	pressedAgain bool
 }
 
-// limitsSeen are a guest's limits.
+// limitsSeen tracks the limits that were applied to a guest.
 type limitsSeen struct {
-	// set are those that it was last given; unknown: it was found running.
+	// set holds the limits last applied. unknown is set for an adopted guest.
 	set     hypervisor.Limits
 	unknown bool
-	// detail says what of them can't be.
+	// detail describes the limits that could not be applied.
 	detail string
 }
 
-// portsSeen are a guest's ports that are forwarded to.
+// portsSeen tracks a guest's forwarded ports.
 type portsSeen struct {
-	// set are those of the guest, in order; unknown: it was found running.
+	// set holds the guest-side ports, sorted. unknown is set for an adopted guest.
 	set     []string
 	unknown bool
 }
 
-// secretsSeen are the secrets that a guest finds in files.
+// secretsSeen tracks the secrets that are mounted in a guest as files.
 type secretsSeen struct {
-	// told are those that it has; unknown: it was found running.
+	// notified lists the secret versions that the guest knows about. unknown is set for an adopted
+	// guest.
 	told    string
 	unknown bool
 }
 
-// hardwareSeen is how far a guest's disks and network cards are as they should be.
+// hardwareSeen tracks the reconciliation of a guest's disks and NICs.
 type hardwareSeen struct {
-	// clings: it was asked to let go of a device, and has not.
+	// unplugPending is set if the guest was asked to release a device and has not done so.
 	clings bool
-	// asked: its devices are to be looked after again, because of that or another
-	// failure, or as it was found running. after is when, after a failure; detail says of
-	// what kind.
+	// recheck is set if the devices must be reconciled again, because an unplug is pending, a
+	// change failed, or the guest was adopted. After a failure, after is the time of the next
+	// attempt and detail describes the error.
 	asked  bool
 	after  time.Time
 	detail string
-	// sizes are those of its disks that it was told of last; nil: that is not known.
+	// sizes holds the disk sizes last announced to the guest, or nil if they are unknown.
 	sizes []uint64
 	// reported holds the result of the last attempt to announce each disk's size.
 	reported []*argonv1.DiskSize
 }
 
-// isSaved reports whether a guest's memory is being saved.
+// isSaving reports whether the guest's memory is being saved.
 func (g *guestSeen) isSaved() bool { return g.suspending || g.phase.is == saving }
 
-// machineSeen is what is known here of a machine.
+// machineSeen is the observed state of a machine on this server.
 type machineSeen struct {
 	guests []guestSeen
 	disks  disksSeen
-	// doing says what is done that takes long before there is a guest; empty if
-	// nothing is.
+	// doing describes a slow operation that precedes the guest's start, or is empty if there is
+	// none.
 	doing string
 	// retryAt and failure are set after a failed start or a crash.
 	retryAt time.Time
 	failure string
 }
 
-// disksSeen sums up the attachments of a machine's volumes on this server.
+// disksSeen summarizes the attachments of a machine's volumes on this server.
 type disksSeen struct {
-	// ready: all of them serve.
+	// ready is set if all attachments are serving I/O.
 	ready bool
-	// over says why one that the guest uses is over; empty if none is.
+	// over is the reason why an attachment used by the guest has ended, or empty if none has.
 	over string
-	// waits says what keeps them from being ready, or, with a guest, what
-	// keeps a request waiting; empty if nothing does.
+	// waits describes why the attachments are not ready or, if there is a guest, why its I/O is
+	// blocked. It is empty if nothing is waiting.
 	waits string
-	// full: the wait is for room on a disk.
+	// full is set if the wait is for free disk space.
 	full bool
-	// held: at least one is attached.
+	// held is set if at least one volume is attached.
 	held bool
-	// sizes are those that the record says, in bytes.
+	// sizes holds the recorded volume sizes in bytes.
 	sizes []uint64
-	// spare: one serves that the guest is to be given.
+	// pluggable is set if a volume that is waiting to be hot-plugged is ready.
 	spare bool
 }
 
-// machineStep is what to do next with a machine.
+// machineStep is the next action for a machine.
 type machineStep uint8
 
 const (
 	rest machineStep = iota
-	// adopt takes up a guest that was found running.
+	// adopt connects to a guest that was found running.
 	adopt
 	start
 	pressPower
-	// pressAgain presses the power button of one that did not go.
+	// pressAgain presses the power button again if the guest has not shut down.
 	pressAgain
 	kill
 	resume
-	// limit gives a guest the limits that its record says.
+	// limit applies the recorded limits to a guest.
 	limit
-	// grow tells a guest of the sizes of its disks.
+	// grow notifies a guest of the sizes of its disks.
 	grow
-	// reap forgets a guest whose process is gone, and what follows from the
-	// way it went.
+	// reap removes a guest whose process has exited and handles the cause of the exit.
 	reap
-	// check looks whether the checkpoint that a machine is to go on from is
-	// whole, and has its disks made what they were.
+	// check verifies the checkpoint that a machine resumes from and rolls its disks back.
 	check
-	// restore makes a guest of a checkpoint's memory.
+	// restore creates a guest from a checkpoint's memory.
 	restore
-	// receive makes a guest that waits for the state of the one on another
-	// server, announceIt says that it does.
+	// receive creates a guest that waits for an incoming migration, and announceReady records that
+	// the guest is waiting.
 	receive
 	announceIt
-	// goOn makes a guest run that a migration left standing.
+	// resumeAfterMigration resumes a guest that a migration left paused.
 	goOn
-	// forward gives a guest the ports that its record says.
+	// forward applies the recorded published ports to a guest.
 	forward
-	// change gives a guest the disks and network cards that its record says.
+	// change applies the recorded disks and NICs to a guest.
 	change
-	// inform has a guest hear of other secrets.
+	// reloadSecrets notifies a guest that its secrets have changed.
 	inform
 )
 
 func (s machineStep) String() string {
-	return [...]string{"rest", "adopt", "start", "press power", "press power again", "kill", "resume", "limit", "grow", "reap", "check", "restore", "receive", "announce", "go on", "forward", "change", "inform"}[s]
+	return [...]string{"none", "adopt", "start", "press power", "press power again", "kill", "resume", "limit", "grow", "reap", "check", "restore", "receive", "announce", "resume after migration", "forward", "change", "reload secrets"}[s]
 }
 
-// nextForMachine names a machine's next step, and the epoch of the guest
-// it is about. m is nil when the catalog does not know the machine.
+// nextForMachine returns a machine's next step and the epoch of the guest that it applies to. m is
+// nil if the machine is not in the catalog.
 func nextForMachine(m *argonv1.Machine, serverID string, seen machineSeen, allowed bool, now time.Time) (machineStep, uint64) {
 	for _, g := range seen.guests {
 		if step := nextForGuest(m, serverID, g, seen.disks, allowed, now); step != rest {
@@ -217,8 +217,8 @@ func nextForMachine(m *argonv1.Machine, serverID string, seen machineSeen, allow
 	return rest, 0
 }
 
-// nextForGuest decides about one guest. The order matters: whoever must not
-// run here is killed before anything else is asked.
+// nextForGuest returns the next step for one guest. The order of the cases matters: a guest that
+// must not run here is killed before anything else is considered.
 func nextForGuest(m *argonv1.Machine, serverID string, g guestSeen, disks disksSeen, allowed bool, now time.Time) machineStep {
 	current := reconcile.AssignedTo(m, serverID) && m.GetAssignment().GetEpoch() == g.epoch
 	awaited := expected(m, serverID, g) && disks.over == ""
@@ -234,20 +234,20 @@ func nextForGuest(m *argonv1.Machine, serverID string, g guestSeen, disks disksS
 	case !current, disks.over != "", g.status.State == hypervisor.ShutDown, superseded(m, g):
 		return kill
 	case g.isSaved() || record.ToSuspend(m) && !inTransit(g):
-		return rest // until its memory is saved, or can't be
+		return rest // Wait until the save succeeds or fails.
 	case goesOn(m, g):
 		if !allowed {
 			return rest
 		}
 		return goOn
 	case inTransit(g) && !m.GetRun().GetForceStop(), record.ToSuspend(m):
-		return rest // its migration is given up first, if it is to stop
+		return rest // If the guest should stop, its migration is aborted first.
 	}
 	if !record.ToRunHere(m) {
 		return nextForStop(m, g, now)
 	}
 	if g.isHalted(now) {
-		return kill // to start it again
+		return kill // It is then restarted.
 	}
 	if leftStanding(m, g) && allowed && now.Sub(g.resumedAt) >= reconcile.FirstPause {
 		return resume
@@ -273,17 +273,17 @@ func nextForGuest(m *argonv1.Machine, serverID string, g guestSeen, disks disksS
 	return rest
 }
 
-// haltedFor is how long a guest's process may be seen halted before another takes
-// its place. It was silent for a second by then.
+// haltTimeout is how long a guest's process may be seen halted before it is replaced. The process
+// has already been unresponsive for a second when it is first seen halted.
 const haltedFor = 2 * time.Second
 
-// isHalted reports whether a guest has been halted for too long. Nobody can tell
-// from outside whether it would ever go on.
+// isHalted reports whether a guest has been halted for too long. There is no way to know whether it
+// would ever continue.
 func (g *guestSeen) isHalted(now time.Time) bool {
 	return !g.haltedAt.IsZero() && now.Sub(g.haltedAt) >= haltedFor
 }
 
-// limitsOf are the limits that a machine's guest should have.
+// limitsOf returns the desired limits of a machine's guest.
 func limitsOf(m *argonv1.Machine) hypervisor.Limits {
 	s := m.GetSpec().GetLimits()
 	return hypervisor.Limits{
@@ -292,17 +292,18 @@ func limitsOf(m *argonv1.Machine) hypervisor.Limits {
 	}
 }
 
-// changes reports whether there is something to do about a guest's devices. What
-// another one is being made after stays as it is.
+// needsDeviceChange reports whether a guest's devices need to be reconciled. Devices do not change
+// during a migration, because the target guest is built from them.
 func changes(m *argonv1.Machine, g guestSeen, disks disksSeen) bool {
-	if m.GetAssignment().GetMigration() != nil || g.status.State != hypervisor.Running || record.IsContainer(m) { // that is replaced
+	if m.GetAssignment().GetMigration() != nil || g.status.State != hypervisor.Running || record.IsContainer(m) { // A container is replaced instead.
 		return false
 	}
 	c := record.Changing(m)
 	return g.hardware.asked || disks.spare || c.Resize || len(c.Detach)+len(c.AddNICs)+len(c.RemoveNICs) > 0
 }
 
-// secretsOf are the secrets that a machine's guest finds in files, with their versions.
+// secretsOf returns the names and versions of the secrets that are mounted in a machine's guest as
+// files.
 func secretsOf(m *argonv1.Machine) string {
 	var all strings.Builder
 	for _, use := range m.GetSpec().GetContainer().GetSecrets() {
@@ -313,8 +314,7 @@ func secretsOf(m *argonv1.Machine) string {
 	return all.String()
 }
 
-// portsOf are the ports of a machine's guest that something is published from, in
-// order.
+// portsOf returns the guest-side ports of a machine's published ports, sorted.
 func portsOf(m *argonv1.Machine) []string {
 	var ports []string
 	for _, p := range m.GetSpec().GetPorts() {
@@ -324,10 +324,10 @@ func portsOf(m *argonv1.Machine) []string {
 	return slices.Compact(ports)
 }
 
-// nextForStop ends a guest: by its agent or its power button, by the button once
-// more, as an agent may say yes and do nothing, and by force when told to or when
-// it takes too long, whatever its hypervisor makes of the button. One that stands
-// still can't obey: it goes on first.
+// nextForStop returns the next step for stopping a guest. It first requests a shutdown through the
+// guest agent or the power button. It then presses the button again, because an agent may accept
+// the request and do nothing. It kills the guest on a forced stop or after the stop timeout, even
+// if pressing the button keeps failing. A paused guest is resumed first so that it can shut down.
 func nextForStop(m *argonv1.Machine, g guestSeen, now time.Time) machineStep {
 	most := stopTimeout(m)
 	switch {
@@ -347,7 +347,7 @@ func nextForStop(m *argonv1.Machine, g guestSeen, now time.Time) machineStep {
 	return rest
 }
 
-// stopTimeout is how long a machine's guest has to shut down.
+// stopTimeout returns how long a machine's guest has to shut down.
 func stopTimeout(m *argonv1.Machine) time.Duration {
 	if d := m.GetSpec().GetStopTimeout().AsDuration(); d > 0 {
 		return d
@@ -355,9 +355,9 @@ func stopTimeout(m *argonv1.Machine) time.Duration {
 	return defaultStopTimeout
 }
 
-// noteStop notes since when a guest is to stop. One that is to run again after all,
-// and has not obeyed in the time that it had, runs on: what it does later is its own
-// will.
+// noteStop records when a stop was first requested. If the request is withdrawn and the guest has
+// not shut down within the stop timeout, the button press is forgotten, and a later poweroff counts
+// as the guest's own.
 func (g *guestSeen) noteStop(m *argonv1.Machine, now time.Time) {
 	stops := toldToStop(m, *g)
 	switch {
@@ -371,19 +371,18 @@ func (g *guestSeen) noteStop(m *argonv1.Machine, now time.Time) {
 	}
 }
 
-// standsStill reports whether a guest was stopped by an I/O error: its disk was
-// full.
+// pausedByIOError reports whether a guest was paused by an I/O error because its disk was full.
 func standsStill(g guestSeen) bool {
 	return g.status.Reason == hypervisor.ByDisk
 }
 
-// neverRan reports whether nobody has told a new guest to go on: whoever started it
-// is gone.
+// neverRan reports whether a new guest was never unpaused, because the job that created it was
+// interrupted.
 func neverRan(g guestSeen) bool {
 	return g.status.Reason == hypervisor.NotStarted
 }
 
-// toldToStop reports whether a guest that runs is to obey its power button.
+// stopRequested reports whether a running guest should be shut down with its power button.
 func toldToStop(m *argonv1.Machine, g guestSeen) bool {
 	w := record.WantedHere(m)
 	return m != nil && w != argonv1.DesiredState_DESIRED_STATE_RUNNING && w != argonv1.DesiredState_DESIRED_STATE_SUSPENDED && g.adopted && !g.isSaved() && !inTransit(g)

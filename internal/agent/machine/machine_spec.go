@@ -14,7 +14,7 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 )
 
-// This file says what a guest is made of.
+// This file builds the hypervisor spec of a guest.
 
 // launcher prepares the directory, ports, disks and NICs of a new guest, and releases them afterwards.
 type launcher struct {
@@ -27,7 +27,8 @@ type launcher struct {
 	seeds    Seeds
 }
 
-// hardwareOn is what a guest is made of that boots now.
+// hardwareOn returns a function that computes the hardware of a guest that boots now with the given
+// acceleration.
 func (l *launcher) hardwareOn(accel hypervisor.Acceleration) func(*argonv1.Machine) *argonv1.Hardware {
 	return func(m *argonv1.Machine) *argonv1.Hardware {
 		record.EndDetaching(m)
@@ -45,15 +46,15 @@ func (l *launcher) hardwareOn(accel hypervisor.Acceleration) func(*argonv1.Machi
 	}
 }
 
-// spec is what the machine's guest is made of.
+// spec builds the hypervisor spec of the machine's guest.
 func (l *launcher) spec(ctx context.Context, m *argonv1.Machine, g *guest) (hypervisor.Spec, error) {
 	dir, err := l.dirs.Make(g.id)
 	if err != nil {
-		return hypervisor.Spec{}, fmt.Errorf("make the guest's directory: %w", err)
+		return hypervisor.Spec{}, fmt.Errorf("create guest directory: %w", err)
 	}
 	ports, err := l.ports.Open(ctx, m, g.id)
 	if err != nil {
-		return hypervisor.Spec{}, fmt.Errorf("open its published ports: %w", err)
+		return hypervisor.Spec{}, fmt.Errorf("open published ports: %w", err)
 	}
 	spec := hypervisor.Spec{
 		ID: g.id, Name: m.GetMeta().GetName(), CPUs: int(m.GetSpec().GetCpus()), MemoryBytes: int64(m.GetSpec().GetMemoryBytes()),
@@ -77,12 +78,12 @@ func (l *launcher) spec(ctx context.Context, m *argonv1.Machine, g *guest) (hype
 	if spec.Disks, err = l.disksOf(m, h); err != nil {
 		return hypervisor.Spec{}, err
 	}
-	// Last, as the devices that it opens are the caller's to close.
+	// This comes last because the caller must close the devices that it opens.
 	err = l.plug(&spec, m, h)
 	return spec, err
 }
 
-// disksOf are the disks that a machine's guest is made of.
+// disksOf returns the disks of a machine's guest.
 func (l *launcher) disksOf(m *argonv1.Machine, h *argonv1.Hardware) (disks []hypervisor.Disk, err error) {
 	for _, d := range h.GetDisks() {
 		disk, err := l.diskOf(m, d)
@@ -97,7 +98,7 @@ func (l *launcher) disksOf(m *argonv1.Machine, h *argonv1.Hardware) (disks []hyp
 	return disks, nil
 }
 
-// diskOf is a volume of a machine that is attached here, as its guest has it.
+// diskOf returns the guest disk for one of the machine's volumes that is attached on this server.
 func (l *launcher) diskOf(m *argonv1.Machine, d *argonv1.Device) (hypervisor.Disk, error) {
 	disk, _, err := l.volumes.Disk(d.GetId(), m.GetMeta().GetId())
 	if err != nil {
@@ -109,10 +110,10 @@ func (l *launcher) diskOf(m *argonv1.Machine, d *argonv1.Device) (hypervisor.Dis
 	return disk, nil
 }
 
-// announce writes that the machine is being started, right before it is: so
-// the record never shows a run that is over as if it went on, and a machine
-// that was moved or stopped in the meantime is not started. It also writes what the
-// guest is made of, as hardware says, and returns the machine as that.
+// announce records that the machine is starting, immediately before it is started. This ensures
+// that the record never shows a finished run as still running, and that a machine that was moved or
+// stopped in the meantime is not started. announce also records the result of hardware as the
+// active hardware, and returns the machine with that hardware applied.
 func (l *launcher) announce(ctx context.Context, id string, number uint64, hardware func(*argonv1.Machine) *argonv1.Hardware) (*argonv1.Machine, error) {
 	m, err := l.Store.Machines.Update(ctx, id, func(m *argonv1.Machine) error {
 		if !reconcile.AssignedTo(m, l.ServerID) || m.GetAssignment().GetEpoch() != number || !record.ToRunHere(m) {
@@ -126,12 +127,12 @@ func (l *launcher) announce(ctx context.Context, id string, number uint64, hardw
 		return nil, reconcile.ErrOvertaken
 	}
 	if err != nil {
-		return nil, fmt.Errorf("announce the start: %w", err)
+		return nil, fmt.Errorf("record machine start: %w", err)
 	}
 	return record.AsStarted(m), nil
 }
 
-// clearAway removes what a guest leaves that does not run any more, or never did.
+// cleanUp releases the ports and directory of a guest that has exited or failed to start.
 func (l *launcher) clearAway(g *guest) {
 	l.ports.Close(g.id)
 	machineID, _, _ := parseGuestID(g.id)

@@ -18,12 +18,12 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// This file carries out what machine.go and status.go decide.
+// This file executes the steps that machine.go and status.go choose.
 
-// ErrNotHere: the machine has no guest on this server.
+// ErrNotHere is returned when a machine has no guest on this server.
 var ErrNotHere = errors.New("the machine does not run on this server")
 
-// Guest is the machine's guest on this server, for its console. ErrNotHere if
+// Guest returns the machine's guest on this server, for console access. It returns ErrNotHere if
 // there is none.
 func (rc *Reconciler) Guest(machineID string) (hypervisor.Guest, error) {
 	rc.table.mu.Lock()
@@ -38,7 +38,7 @@ func (rc *Reconciler) Guest(machineID string) (hypervisor.Guest, error) {
 	return nil, ErrNotHere
 }
 
-// forgetConsoles deletes what was kept of machines that are no more.
+// forgetConsoles deletes the retained console logs of removed machines.
 func (p *Pass) forgetConsoles() {
 	for id := range p.rc.table.consoles {
 		if p.plan.State.Machines.Get(id) == nil && p.rc.table.machines[id] == nil {
@@ -91,8 +91,8 @@ func (p *Pass) planMachine(id string, m *argonv1.Machine, local *machine) {
 	p.plan.Add(key, j)
 }
 
-// machineJob is what carries a step out, and its key. Its step is only what tells it
-// from others of the same name.
+// machineJob returns the job that executes a step, and its key. The job's Step holds only the
+// suffix that distinguishes it from other jobs for the same step.
 func (p *Pass) machineJob(id string, step machineStep, m *argonv1.Machine, g *guest, seen machineSeen) (key string, j reconcile.Job) {
 	rc, key := p.rc, "machine/"+id
 	switch step {
@@ -107,14 +107,14 @@ func (p *Pass) machineJob(id string, step machineStep, m *argonv1.Machine, g *gu
 	case kill:
 		why := seen.disks.over
 		if why == "" && g.isHalted(p.plan.Now) {
-			why = processHalted + ", and another takes its place"
+			why = processHalted + "; restarting it"
 		}
 		j.Urgent = true
 		j.Run = func(ctx context.Context) error { return rc.kill(ctx, m, g, why) }
 	case resume:
 		j.Run = func(ctx context.Context) error { return rc.resume(ctx, m, g) }
 	case limit:
-		// A failure must not hold up what else there is to do.
+		// A separate key keeps a failure from delaying the machine's other jobs.
 		key = "limits/" + id
 		j.Step = fmt.Sprint(limitsOf(m))
 		j.Run = func(ctx context.Context) error { return rc.limit(ctx, g, limitsOf(m)) }
@@ -155,21 +155,21 @@ func (p *Pass) machineJob(id string, step machineStep, m *argonv1.Machine, g *gu
 	return key, j
 }
 
-// seeMachine gathers what the decisions are made from.
+// observeMachine collects the observed state on which the decisions are based.
 func (p *Pass) seeMachine(key string, m *argonv1.Machine, local *machine) machineSeen {
 	seen := machineSeen{doing: local.doing}
 	suspending := beingSuspended(p.plan.State, m)
 	for _, g := range local.guests {
 		g.noteStop(m, p.plan.Now)
 		if g.phase.is == restored && m.GetRun().GetResume() == nil {
-			_ = p.rc.table.turn(g, recordCounts, "") // which can be
+			_ = p.rc.table.turn(g, recordCounts, "") // This transition is always valid here.
 		}
 		one := g.guestSeen
 		one.suspending = suspending
 		seen.guests = append(seen.guests, one)
 	}
 	if seen.disks = p.seeDisks(m); p.rc.table.leaves(m.GetMeta().GetId()) {
-		seen.disks = disksSeen{waits: "they go to another server"} // as is wanted
+		seen.disks = disksSeen{waits: "its volumes are moving to another server"} // The detach is intentional.
 	}
 	seen.disks.spare = len(local.guests) > 0 && p.spare(m)
 	if why := p.lacks(m); why != "" && len(local.guests) == 0 {
@@ -191,16 +191,17 @@ func (p *Pass) seeMachine(key string, m *argonv1.Machine, local *machine) machin
 		seen.failure, seen.retryAt = local.crash, local.restartAt
 	}
 	if running := p.plan.Running(key); running != nil && running.Waits {
-		seen.failure = "" // it is being started
+		seen.failure = "" // A start is in progress.
 	}
 	return seen
 }
 
-// lacks says what this server does not have yet that a machine is run by; empty if nothing.
+// missingPrerequisite describes what this server still needs before it can run a machine. It
+// returns "" if nothing is missing.
 func (p *Pass) lacks(m *argonv1.Machine) string {
 	if id := m.GetSpec().GetContainer().GetImageId(); record.IsContainer(m) {
 		if id != "" && !p.images.Has(id) {
-			return fmt.Sprintf("image %s is on its way here", cmp.Or(p.plan.State.Images.Get(id).GetMeta().GetName(), id))
+			return fmt.Sprintf("image %s is being copied to the server", cmp.Or(p.plan.State.Images.Get(id).GetMeta().GetName(), id))
 		}
 		return ""
 	}
@@ -217,12 +218,11 @@ func (rc *Reconciler) differs(o observation, m *argonv1.Machine, now time.Time) 
 	return o.apply(probe, rc.ServerID, now)
 }
 
-// report writes an observation to the machine's record, and tells of it. It does
-// neither if the record is not the one any more that the observation was made
-// from, in what an observation depends on: the epoch, what is wanted, and what
-// was observed before. A view that is behind shows a machine that has just powered
-// itself off as one to be started; and one that was stopped, and is being started
-// since, must not be called stopped any more: it would be given another server.
+// report writes an observation to the machine's record and emits an event. It does neither if the
+// epoch, the desired state or the status has changed since the observation was made. For example, a
+// stale view shows a machine that has just powered itself off as one to start. Likewise, a machine
+// that is starting again must not be reported as stopped, or it would be assigned to another
+// server.
 func (rc *Reconciler) report(ctx context.Context, seen *argonv1.Machine, serverName string, o observation) error {
 	var old *argonv1.MachineStatus
 	m, err := rc.Store.Machines.Update(ctx, seen.GetMeta().GetId(), func(m *argonv1.Machine) error {
@@ -240,13 +240,13 @@ func (rc *Reconciler) report(ctx context.Context, seen *argonv1.Machine, serverN
 		return reconcile.ErrOvertaken
 	}
 	if err != nil {
-		return fmt.Errorf("report that the machine is %v: %w", o.state, err)
+		return fmt.Errorf("report machine state %v: %w", o.state, err)
 	}
 	rc.Emit(ctx, tell(m, old, serverName))
 	return nil
 }
 
-// adopt takes up a guest that was found running.
+// adopt connects to a guest that was found running.
 func (rc *Reconciler) adopt(ctx context.Context, id string, m *argonv1.Machine, g *guest) error {
 	ctx, cancel := answering(ctx, rc.Tick)
 	defer cancel()
@@ -258,22 +258,22 @@ func (rc *Reconciler) adopt(ctx context.Context, id string, m *argonv1.Machine, 
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("take up guest %s, which was found running: %w", g.id, err)
+		return fmt.Errorf("adopt guest %s: %w", g.id, err)
 	}
 	if m != nil {
 		if _, err := rc.ports.Open(ctx, m, g.id); err != nil {
-			rc.Log.Warn("published ports do not lead to the guest", "machine", m.GetMeta().GetName(), "err", err)
+			rc.Log.Warn("failed to forward published ports to guest", "machine", m.GetMeta().GetName(), "err", err)
 		}
 	}
 	status, err := handle.Status(ctx)
 	if err != nil {
-		return fmt.Errorf("take up guest %s, which was found running: %w", g.id, err)
+		return fmt.Errorf("adopt guest %s: %w", g.id, err)
 	}
 	rc.table.mu.Lock()
 	g.found, g.limits.unknown, g.ports.unknown, g.secrets.unknown, g.hardware.asked, g.info = true, true, true, true, true, m.GetStatus().GetGuest()
 	g.hardware.reported = m.GetStatus().GetDiskSizes()
 	if status.State == hypervisor.Receiving || status.Reason == hypervisor.ByRequest {
-		_ = rc.table.turn(g, stateAwaited, "") // whoever made it stand still is gone
+		_ = rc.table.turn(g, stateAwaited, "") // The job that paused the guest no longer exists.
 	}
 	rc.table.mu.Unlock()
 	rc.table.take(ctx, g, handle, status)
@@ -305,7 +305,7 @@ func (rc *Reconciler) start(ctx context.Context, m *argonv1.Machine) error {
 		}
 	}
 	rc.launcher.clearAway(g)
-	return fmt.Errorf("start the guest: %w", err)
+	return fmt.Errorf("start guest: %w", err)
 }
 
 // kindOf returns the kind of a workload in the terms of package hypervisor.
@@ -316,7 +316,7 @@ func kindOf(m *argonv1.Machine) hypervisor.Kind {
 	return hypervisor.KindVM
 }
 
-// runs is what runs a machine here, and on what.
+// driverFor returns the driver and the acceleration with which this server runs a machine.
 func (rc *Reconciler) runs(m *argonv1.Machine) (hypervisor.Hypervisor, hypervisor.Acceleration, error) {
 	driver := rc.drivers.For(kindOf(m))
 	if driver == nil {
@@ -333,13 +333,13 @@ func (rc *Reconciler) runs(m *argonv1.Machine) (hypervisor.Hypervisor, hyperviso
 	case want == hypervisor.TCG:
 		return driver, want, nil
 	case want == hypervisor.KVM && probe.Acceleration != hypervisor.KVM:
-		return nil, "", fmt.Errorf("the machine wants KVM, which this server can't give: %s", probe.Reason)
+		return nil, "", fmt.Errorf("the machine requires KVM, which is unavailable on this server: %s", probe.Reason)
 	}
 	return driver, probe.Acceleration, nil
 }
 
-// limit gives a guest its limits. What this server or this guest can't have is
-// told in its status, and not tried again until it is wanted otherwise.
+// limit applies limits to a guest. Limits that the server or guest does not support are reported in
+// the machine's status and are not retried until they change.
 func (rc *Reconciler) limit(ctx context.Context, g *guest, limits hypervisor.Limits) error {
 	detail := ""
 	limiter, err := hypervisor.As[hypervisor.Limiter](g.handle)
@@ -350,13 +350,13 @@ func (rc *Reconciler) limit(ctx context.Context, g *guest, limits hypervisor.Lim
 	case errors.Is(err, hypervisor.ErrUnsupported):
 		detail = err.Error()
 	case err != nil:
-		return fmt.Errorf("set its limits: %w", err)
+		return fmt.Errorf("set limits: %w", err)
 	}
 	rc.table.note(func() { g.limits.set, g.limits.unknown, g.limits.detail = limits, false, detail })
 	return nil
 }
 
-// forward gives a guest that runs the ports that are published now.
+// forward applies the currently published ports to a running guest.
 func (rc *Reconciler) forward(ctx context.Context, m *argonv1.Machine, g *guest) error {
 	ports, err := rc.ports.Open(ctx, m, g.id)
 	if err == nil {
@@ -368,13 +368,13 @@ func (rc *Reconciler) forward(ctx context.Context, m *argonv1.Machine, g *guest)
 		}
 	}
 	if err != nil {
-		return fmt.Errorf("publish its ports: %w", err)
+		return fmt.Errorf("publish ports: %w", err)
 	}
 	rc.table.note(func() { g.ports.set, g.ports.unknown = portsOf(m), false })
 	return nil
 }
 
-// inform has a guest hear of the secrets that its record says.
+// reloadSecrets notifies a guest of the secret versions in its record.
 func (rc *Reconciler) inform(ctx context.Context, m *argonv1.Machine, g *guest) error {
 	ctx, cancel := answering(ctx, rc.Tick)
 	defer cancel()
@@ -383,14 +383,14 @@ func (rc *Reconciler) inform(ctx context.Context, m *argonv1.Machine, g *guest) 
 		err = listener.Tell(ctx, m.GetSpec().GetContainer().GetReloadSignal())
 	}
 	if err != nil {
-		return fmt.Errorf("tell it of its secrets: %w", err)
+		return fmt.Errorf("notify guest of changed secrets: %w", err)
 	}
 	rc.table.note(func() { g.secrets = secretsSeen{told: secretsOf(m)} })
 	return nil
 }
 
-// answering is the time that a guest's hypervisor gets to answer. One that hangs must
-// not keep the guest from being ended: that is a step like this one.
+// withHypervisorTimeout returns a context that bounds one hypervisor request. A hung request must
+// not block the machine's next job, which may be to kill the guest.
 func answering(ctx context.Context, tick time.Duration) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(ctx, answerWithin*tick)
 }

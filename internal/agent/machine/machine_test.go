@@ -20,23 +20,23 @@ const (
 	wantRemoved = argonv1.DesiredState_DESIRED_STATE_REMOVED
 )
 
-// noon is when every decision is made.
+// noon is the fixed current time in tests.
 var noon = time.Date(2026, 5, 1, 12, 0, 0, 0, time.UTC)
 
-// placed is a machine on server a with epoch 3.
+// placed returns a machine that is assigned to server a with epoch 3.
 func placed(wanted argonv1.DesiredState) *argonv1.Machine {
 	return &argonv1.Machine{
 		Meta: &argonv1.Meta{Id: "m", Name: "web"}, Assignment: &argonv1.Assignment{ServerId: "a", Epoch: 3}, Run: &argonv1.MachineRun{Desired: wanted}, Spec: &argonv1.MachineSpec{StopTimeout: durationpb.New(10 * time.Second)},
 	}
 }
 
-// limited gives a machine limits.
+// limited adds limits to a machine.
 func limited(m *argonv1.Machine) *argonv1.Machine {
 	m.Spec.Limits = &argonv1.Limits{CpuPercent: 50, CpuWeight: 10, DiskIops: 100, DiskBytesPerSecond: 1 << 20}
 	return m
 }
 
-// runningGuest is an adopted guest of epoch 3.
+// runningGuest returns an adopted, running guest with epoch 3.
 func runningGuest() guestSeen {
 	return guestSeen{epoch: 3, adopted: true, status: hypervisor.Status{State: hypervisor.Running}}
 }
@@ -45,12 +45,12 @@ func standing(g *guestSeen) {
 	g.status = hypervisor.Status{State: hypervisor.Paused, Reason: hypervisor.ByRequest}
 }
 
-// fresh: its processors have not run.
+// fresh marks a guest as never having run.
 func fresh(g *guestSeen) {
 	g.status = hypervisor.Status{State: hypervisor.Paused, Reason: hypervisor.NotStarted}
 }
 
-// on is a machine that is placed here, with changes.
+// placedWith returns placed(wanted) with the changes applied.
 func on(wanted argonv1.DesiredState, changes ...func(*argonv1.Machine)) *argonv1.Machine {
 	m := placed(wanted)
 	for _, change := range changes {
@@ -59,7 +59,7 @@ func on(wanted argonv1.DesiredState, changes ...func(*argonv1.Machine)) *argonv1
 	return m
 }
 
-// grown says that the disks have size 2.
+// grown sets the recorded disk size to 2.
 func grown(s machineSeen) machineSeen {
 	s.disks.sizes = []uint64{2}
 	return s
@@ -89,37 +89,37 @@ func TestNextForMachine(t *testing.T) {
 		want    machineStep
 	}{
 		{name: "start", machine: placed(wantRunning), seen: ready, want: start},
-		{name: "not without a lease", machine: placed(wantRunning), seen: ready, barred: true, want: rest},
-		{name: "not before its disks are ready", machine: placed(wantRunning), want: rest},
-		{name: "not during the pause after a failure", machine: placed(wantRunning), seen: machineSeen{disks: ready.disks, retryAt: noon.Add(1)}, want: rest},
-		{name: "after the pause", machine: placed(wantRunning), seen: machineSeen{disks: ready.disks, retryAt: noon}, want: start},
-		{name: "not when stopped", machine: placed(wantStopped), seen: ready, want: rest},
-		{name: "not when removed", machine: placed(wantRemoved), seen: ready, want: rest},
-		{name: "not here", machine: &argonv1.Machine{Assignment: &argonv1.Assignment{ServerId: "b", Epoch: 3}, Run: &argonv1.MachineRun{Desired: wantRunning}}, seen: ready, want: rest},
-		{name: "its limits are others now", machine: limited(placed(wantRunning)), seen: with(func(*guestSeen) {}), want: limit},
-		{name: "its limits are not known", machine: placed(wantRunning), seen: with(func(g *guestSeen) { g.limits.unknown = true }), want: limit},
-		{name: "it has its limits", machine: limited(placed(wantRunning)), seen: with(func(g *guestSeen) { g.limits.set = limitsOf(limited(placed(wantRunning))) }), want: rest},
-		{name: "a stop comes first", machine: limited(placed(wantStopped)), seen: with(func(*guestSeen) {}), want: pressPower},
-		{name: "not anywhere", machine: &argonv1.Machine{Run: &argonv1.MachineRun{Desired: wantRunning}, Assignment: &argonv1.Assignment{Epoch: 3}}, seen: ready, want: rest},
+		{name: "no start without a lease", machine: placed(wantRunning), seen: ready, barred: true, want: rest},
+		{name: "no start before disks are ready", machine: placed(wantRunning), want: rest},
+		{name: "no start during backoff", machine: placed(wantRunning), seen: machineSeen{disks: ready.disks, retryAt: noon.Add(1)}, want: rest},
+		{name: "start after backoff", machine: placed(wantRunning), seen: machineSeen{disks: ready.disks, retryAt: noon}, want: start},
+		{name: "no start when stopped", machine: placed(wantStopped), seen: ready, want: rest},
+		{name: "no start when removed", machine: placed(wantRemoved), seen: ready, want: rest},
+		{name: "assigned to another server", machine: &argonv1.Machine{Assignment: &argonv1.Assignment{ServerId: "b", Epoch: 3}, Run: &argonv1.MachineRun{Desired: wantRunning}}, seen: ready, want: rest},
+		{name: "limits changed", machine: limited(placed(wantRunning)), seen: with(func(*guestSeen) {}), want: limit},
+		{name: "limits unknown", machine: placed(wantRunning), seen: with(func(g *guestSeen) { g.limits.unknown = true }), want: limit},
+		{name: "limits already applied", machine: limited(placed(wantRunning)), seen: with(func(g *guestSeen) { g.limits.set = limitsOf(limited(placed(wantRunning))) }), want: rest},
+		{name: "stop takes priority over limits", machine: limited(placed(wantStopped)), seen: with(func(*guestSeen) {}), want: pressPower},
+		{name: "unassigned", machine: &argonv1.Machine{Run: &argonv1.MachineRun{Desired: wantRunning}, Assignment: &argonv1.Assignment{Epoch: 3}}, seen: ready, want: rest},
 		{name: "runs", machine: placed(wantRunning), seen: with(func(*guestSeen) {}), want: rest},
-		{name: "runs, without a lease: the guard sees to it", machine: placed(wantRunning), seen: with(func(*guestSeen) {}), barred: true, want: rest},
+		{name: "running without a lease is left to the supervisor", machine: placed(wantRunning), seen: with(func(*guestSeen) {}), barred: true, want: rest},
 		{name: "found running", machine: placed(wantRunning), seen: with(func(g *guestSeen) { g.adopted = false }), want: adopt},
-		{name: "found running, of no machine", seen: with(func(g *guestSeen) { g.adopted = false }), want: adopt},
-		{name: "its machine is gone", seen: with(func(*guestSeen) {}), want: kill},
-		{name: "its machine moved", machine: &argonv1.Machine{Assignment: &argonv1.Assignment{ServerId: "b", Epoch: 3}, Run: &argonv1.MachineRun{Desired: wantRunning}}, seen: with(func(*guestSeen) {}), want: kill},
-		{name: "of an older epoch", machine: placed(wantRunning), seen: with(func(g *guestSeen) { g.epoch = 2 }), want: kill},
-		{name: "of an older epoch, gone", machine: placed(wantRunning), seen: with(func(g *guestSeen) { g.epoch, g.exited = 2, true }), want: reap},
-		{name: "its disk is over", machine: placed(wantRunning), seen: machineSeen{guests: []guestSeen{runningGuest()}, disks: disksSeen{over: "deposed"}}, want: kill},
-		{name: "halted a moment ago", machine: placed(wantRunning), seen: with(func(g *guestSeen) { g.haltedAt = noon.Add(1 - haltedFor) }), want: rest},
+		{name: "found running without a record", seen: with(func(g *guestSeen) { g.adopted = false }), want: adopt},
+		{name: "machine removed", seen: with(func(*guestSeen) {}), want: kill},
+		{name: "machine moved", machine: &argonv1.Machine{Assignment: &argonv1.Assignment{ServerId: "b", Epoch: 3}, Run: &argonv1.MachineRun{Desired: wantRunning}}, seen: with(func(*guestSeen) {}), want: kill},
+		{name: "old epoch", machine: placed(wantRunning), seen: with(func(g *guestSeen) { g.epoch = 2 }), want: kill},
+		{name: "old epoch, exited", machine: placed(wantRunning), seen: with(func(g *guestSeen) { g.epoch, g.exited = 2, true }), want: reap},
+		{name: "attachment ended", machine: placed(wantRunning), seen: machineSeen{guests: []guestSeen{runningGuest()}, disks: disksSeen{over: "deposed"}}, want: kill},
+		{name: "briefly halted", machine: placed(wantRunning), seen: with(func(g *guestSeen) { g.haltedAt = noon.Add(1 - haltedFor) }), want: rest},
 		{name: "halted", machine: placed(wantRunning), seen: with(func(g *guestSeen) { g.haltedAt = noon.Add(-haltedFor) }), want: kill},
-		{name: "halted while it is handed over", machine: placed(wantRunning), seen: with(func(g *guestSeen) {
+		{name: "halted during handover", machine: placed(wantRunning), seen: with(func(g *guestSeen) {
 			g.status.State, g.haltedAt, g.phase.is = hypervisor.Halted, noon.Add(-haltedFor), handingOver
 		}), want: kill},
-		{name: "halted, and its memory is being saved", machine: placed(wantRunning), seen: with(func(g *guestSeen) { g.haltedAt, g.phase.is = noon.Add(-haltedFor), saving }), want: rest},
+		{name: "halted during save", machine: placed(wantRunning), seen: with(func(g *guestSeen) { g.haltedAt, g.phase.is = noon.Add(-haltedFor), saving }), want: rest},
 		{name: "powered off", machine: placed(wantRunning), seen: with(func(g *guestSeen) { g.status.State = hypervisor.ShutDown }), want: kill},
-		{name: "a disk has grown", machine: placed(wantRunning), seen: grown(with(func(g *guestSeen) { g.hardware.sizes = []uint64{1} })), want: grow},
-		{name: "it knows", machine: placed(wantRunning), seen: grown(with(func(g *guestSeen) { g.hardware.sizes = []uint64{2} })), want: rest},
-		{name: "a disk has grown, and waits", machine: placed(wantRunning), seen: func() machineSeen {
+		{name: "disk resized", machine: placed(wantRunning), seen: grown(with(func(g *guestSeen) { g.hardware.sizes = []uint64{1} })), want: grow},
+		{name: "disk size already announced", machine: placed(wantRunning), seen: grown(with(func(g *guestSeen) { g.hardware.sizes = []uint64{2} })), want: rest},
+		{name: "disk resized but not ready", machine: placed(wantRunning), seen: func() machineSeen {
 			s := grown(with(func(*guestSeen) {}))
 			s.disks.ready = false
 			return s
@@ -128,41 +128,41 @@ func TestNextForMachine(t *testing.T) {
 		{name: "stop", machine: placed(wantStopped), seen: with(func(*guestSeen) {}), want: pressPower},
 		{name: "remove", machine: placed(wantRemoved), seen: with(func(*guestSeen) {}), want: pressPower},
 		{name: "still stopping", machine: placed(wantStopped), seen: with(func(g *guestSeen) { g.stop.pressedAt = noon.Add(-4 * time.Second) }), want: rest},
-		{name: "does not go", machine: placed(wantStopped), seen: with(func(g *guestSeen) { g.stop.pressedAt = noon.Add(-5 * time.Second) }), want: pressAgain},
+		{name: "first button press ignored", machine: placed(wantStopped), seen: with(func(g *guestSeen) { g.stop.pressedAt = noon.Add(-5 * time.Second) }), want: pressAgain},
 		{name: "stopping, pressed twice", machine: placed(wantStopped), seen: with(func(g *guestSeen) { g.stop.pressedAt, g.stop.pressedAgain = noon.Add(-9*time.Second), true }), want: rest},
-		{name: "stops for too long", machine: placed(wantStopped), seen: with(func(g *guestSeen) {
+		{name: "stop timeout", machine: placed(wantStopped), seen: with(func(g *guestSeen) {
 			g.stop.pressedAt, g.stop.since = noon.Add(-9*time.Second), noon.Add(-10*time.Second)
 		}), want: kill},
-		{name: "its button can't be pressed", machine: placed(wantStopped), seen: with(func(g *guestSeen) { g.stop.since = noon.Add(-9 * time.Second) }), want: pressPower},
-		{name: "its button can't be pressed for too long", machine: placed(wantStopped), seen: with(func(g *guestSeen) { g.stop.since = noon.Add(-10 * time.Second) }), want: kill},
-		{name: "to stop, and stands still: it goes on to obey", machine: placed(wantStopped), seen: with(standing), want: resume},
-		{name: "to stop, was told to go on just now", machine: placed(wantStopped), seen: with(func(g *guestSeen) { standing(g); g.resumedAt = noon.Add(-time.Millisecond) }), want: rest},
-		{name: "to stop, and stands still for too long", machine: placed(wantStopped), seen: with(func(g *guestSeen) { standing(g); g.stop.since = noon.Add(-10 * time.Second) }), want: kill},
-		{name: "never told to go on by who started it", machine: placed(wantRunning), seen: with(fresh), want: resume},
-		{name: "never told to go on, no lease", machine: placed(wantRunning), seen: with(fresh), barred: true, want: rest},
-		{name: "never told to go on, and to stop", machine: placed(wantStopped), seen: with(fresh), want: kill},
-		{name: "stop by force", machine: func() *argonv1.Machine { m := placed(wantStopped); m.Run.ForceStop = true; return m }(), seen: with(func(*guestSeen) {}), want: kill},
-		{name: "disk was full, has room", machine: placed(wantRunning), seen: with(ioError), want: resume},
-		{name: "left standing by who is gone", machine: placed(wantRunning), seen: with(standing), want: resume},
-		{name: "stands still for a checkpoint", machine: placed(wantRunning), seen: with(func(g *guestSeen) { standing(g); g.phase.is = saving }), want: rest},
-		{name: "stands still on its way", machine: on(wantRunning, func(m *argonv1.Machine) { m.Assignment.Migration = &argonv1.Migration{} }), seen: with(standing), want: rest},
-		{name: "to be suspended", machine: placed(wantSuspended), seen: with(standing), want: rest},
+		{name: "button press fails", machine: placed(wantStopped), seen: with(func(g *guestSeen) { g.stop.since = noon.Add(-9 * time.Second) }), want: pressPower},
+		{name: "button press fails until the timeout", machine: placed(wantStopped), seen: with(func(g *guestSeen) { g.stop.since = noon.Add(-10 * time.Second) }), want: kill},
+		{name: "stop resumes a paused guest", machine: placed(wantStopped), seen: with(standing), want: resume},
+		{name: "stop, just resumed", machine: placed(wantStopped), seen: with(func(g *guestSeen) { standing(g); g.resumedAt = noon.Add(-time.Millisecond) }), want: rest},
+		{name: "stop, paused until the timeout", machine: placed(wantStopped), seen: with(func(g *guestSeen) { standing(g); g.stop.since = noon.Add(-10 * time.Second) }), want: kill},
+		{name: "never unpaused", machine: placed(wantRunning), seen: with(fresh), want: resume},
+		{name: "never unpaused, no lease", machine: placed(wantRunning), seen: with(fresh), barred: true, want: rest},
+		{name: "never unpaused, stop", machine: placed(wantStopped), seen: with(fresh), want: kill},
+		{name: "force stop", machine: func() *argonv1.Machine { m := placed(wantStopped); m.Run.ForceStop = true; return m }(), seen: with(func(*guestSeen) {}), want: kill},
+		{name: "disk no longer full", machine: placed(wantRunning), seen: with(ioError), want: resume},
+		{name: "left paused by an interrupted job", machine: placed(wantRunning), seen: with(standing), want: resume},
+		{name: "paused for a checkpoint", machine: placed(wantRunning), seen: with(func(g *guestSeen) { standing(g); g.phase.is = saving }), want: rest},
+		{name: "paused for a migration", machine: on(wantRunning, func(m *argonv1.Machine) { m.Assignment.Migration = &argonv1.Migration{} }), seen: with(standing), want: rest},
+		{name: "suspending", machine: placed(wantSuspended), seen: with(standing), want: rest},
 		{name: "suspended", machine: on(wantSuspended, resumes("c")), seen: with(standing), want: kill},
 		{name: "suspended, without a guest", machine: on(wantSuspended, resumes("c")), seen: ready, want: rest},
-		{name: "its memory was in a guest of an earlier run", machine: on(wantRunning, resumes("c")), seen: with(standing), want: kill},
-		{name: "restored, as the view does not show yet", machine: on(wantRunning, resumes("c")), seen: with(func(g *guestSeen) { g.phase = guestPhase{restored, "c"} }), want: rest},
+		{name: "restore interrupted in an earlier run", machine: on(wantRunning, resumes("c")), seen: with(standing), want: kill},
+		{name: "restored, stale view", machine: on(wantRunning, resumes("c")), seen: with(func(g *guestSeen) { g.phase = guestPhase{restored, "c"} }), want: rest},
 		{name: "restored, and suspended again", machine: on(wantSuspended, resumes("d")), seen: with(func(g *guestSeen) { g.phase = guestPhase{restored, "c"} }), want: kill},
-		{name: "to go on, not checked", machine: on(wantRunning, resumes("c")), seen: machineSeen{}, want: check},
-		{name: "to go on, no lease", machine: on(wantRunning, resumes("c")), seen: ready, barred: true, want: rest},
-		{name: "to go on, disks not ready", machine: on(wantRunning, resumes("c"), checked), seen: machineSeen{}, want: rest},
-		{name: "to go on", machine: on(wantRunning, resumes("c"), checked), seen: ready, want: restore},
+		{name: "resume, checkpoint not verified", machine: on(wantRunning, resumes("c")), seen: machineSeen{}, want: check},
+		{name: "resume, no lease", machine: on(wantRunning, resumes("c")), seen: ready, barred: true, want: rest},
+		{name: "resume, disks not ready", machine: on(wantRunning, resumes("c"), checked), seen: machineSeen{}, want: rest},
+		{name: "resume from checkpoint", machine: on(wantRunning, resumes("c"), checked), seen: ready, want: restore},
 		{name: "resumed just now", machine: placed(wantRunning), seen: with(func(g *guestSeen) { ioError(g); g.resumedAt = noon.Add(-time.Millisecond) }), want: rest},
 		{name: "disk is full", machine: placed(wantRunning), seen: func() machineSeen {
 			s := with(func(g *guestSeen) { ioError(g); g.resumedAt = noon.Add(-2 * time.Second) })
 			s.disks.full = true
 			return s
 		}(), want: rest},
-		{name: "disk is full, tried again at times", machine: placed(wantRunning), seen: func() machineSeen {
+		{name: "disk is full, periodic retry", machine: placed(wantRunning), seen: func() machineSeen {
 			s := with(func(g *guestSeen) { ioError(g); g.resumedAt = noon.Add(-time.Minute) })
 			s.disks.full = true
 			return s
@@ -172,13 +172,13 @@ func TestNextForMachine(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			got, _ := nextForMachine(tt.machine, "a", tt.seen, !tt.barred, noon)
 			if got != tt.want {
-				t.Errorf("next is %v, want %v", got, tt.want)
+				t.Errorf("nextForMachine() = %v, want %v", got, tt.want)
 			}
 		})
 	}
 }
 
-// A guest that ignores its button, and is to run again, runs.
+// A guest that ignores its power button returns to running when the stop is withdrawn.
 func TestDeafGuestIsWantedAgain(t *testing.T) {
 	g := runningGuest()
 	state := func(m *argonv1.Machine, at time.Time) argonv1.MachineState {
@@ -199,24 +199,24 @@ func TestDeafGuestIsWantedAgain(t *testing.T) {
 		{wantStopped, 20 * time.Second, false, stateStopping},
 	} {
 		if got := state(placed(step.wanted), noon.Add(step.at)); got != step.want {
-			t.Errorf("after %v, to be %v: %v", step.at, step.wanted, got)
+			t.Errorf("after %v with desired state %v: state is %v", step.at, step.wanted, got)
 		}
 		if step.press {
 			g.stop.pressedAt = noon.Add(step.at)
 		}
 	}
 	if got := nextForStop(placed(wantStopped), g, noon.Add(20*time.Second)); got != pressPower {
-		t.Errorf("to stop once more: %v", got)
+		t.Errorf("second stop: step is %v", got)
 	}
 }
 
-// Two guests of one machine: the old one must go before the new one may start.
+// A machine's old guest is killed before its new guest may start.
 func TestOldGuestGoesFirst(t *testing.T) {
 	old := runningGuest()
 	old.epoch = 2
 	seen := machineSeen{guests: []guestSeen{old}, disks: disksSeen{ready: true}}
 	if step, epoch := nextForMachine(placed(wantRunning), "a", seen, true, noon); step != kill || epoch != 2 {
-		t.Errorf("next is %v of epoch %d, want kill of 2", step, epoch)
+		t.Errorf("nextForMachine() = %v for epoch %d, want kill for epoch 2", step, epoch)
 	}
 }
 
@@ -232,14 +232,14 @@ func TestObserve(t *testing.T) {
 		machine *argonv1.Machine
 		seen    machineSeen
 		barred  bool
-		want    argonv1.MachineState // 0: nothing is said
+		want    argonv1.MachineState // Zero means no observation.
 		reason  string
 	}{
 		{name: "elsewhere", machine: &argonv1.Machine{Assignment: &argonv1.Assignment{ServerId: "b"}}},
 		{name: "runs", machine: placed(wantRunning), seen: guest(func(*guestSeen) {}), want: stateRunning},
 		{name: "found running", machine: placed(wantRunning), seen: guest(func(g *guestSeen) { g.adopted = false })},
 		{name: "gone", machine: placed(wantRunning), seen: guest(func(g *guestSeen) { g.exited = true })},
-		{name: "an older epoch", machine: placed(wantRunning), seen: guest(func(g *guestSeen) { g.epoch = 2 })},
+		{name: "old epoch", machine: placed(wantRunning), seen: guest(func(g *guestSeen) { g.epoch = 2 })},
 		{name: "stopping", machine: placed(wantStopped), seen: guest(func(*guestSeen) {}), want: stateStopping},
 		{name: "full", machine: placed(wantRunning), seen: func() machineSeen {
 			s := guest(func(g *guestSeen) { g.status = hypervisor.Status{State: hypervisor.Paused, Reason: hypervisor.ByDisk} })
@@ -247,15 +247,15 @@ func TestObserve(t *testing.T) {
 			return s
 		}(), want: statePaused, reason: "volume v is full"},
 		{name: "paused", machine: placed(wantRunning), seen: guest(func(g *guestSeen) { g.status = hypervisor.Status{State: hypervisor.Paused, Reason: hypervisor.ByDisk} }), want: statePaused, reason: "io-error"},
-		{name: "its disk waits", machine: placed(wantRunning), seen: func() machineSeen {
+		{name: "disk I/O blocked", machine: placed(wantRunning), seen: func() machineSeen {
 			s := guest(func(*guestSeen) {})
 			s.disks.waits = "volume v waits for replica 2"
 			return s
 		}(), want: statePaused, reason: "volume v waits for replica 2"},
 		{name: "starting", machine: placed(wantRunning), seen: machineSeen{disks: disksSeen{waits: "volume v is being attached"}}, want: stateStarting, reason: "volume v is being attached"},
-		{name: "its memory is read", machine: placed(wantRunning), seen: machineSeen{doing: "1 of 2", disks: disksSeen{waits: "volume v is being attached"}}, want: stateStarting, reason: "1 of 2"},
+		{name: "reading saved memory", machine: placed(wantRunning), seen: machineSeen{doing: "1 of 2", disks: disksSeen{waits: "volume v is being attached"}}, want: stateStarting, reason: "1 of 2"},
 		{name: "failed", machine: placed(wantRunning), seen: machineSeen{failure: "no QEMU"}, want: stateFailed, reason: "no QEMU"},
-		{name: "without a lease nothing is known", machine: placed(wantRunning), barred: true},
+		{name: "no observation without a lease", machine: placed(wantRunning), barred: true},
 		{name: "stopped", machine: placed(wantStopped), want: stateStopped},
 		{name: "stopped, disks still attached", machine: placed(wantStopped), seen: machineSeen{disks: disksSeen{held: true}}, want: stateStopping},
 		{name: "removed", machine: placed(wantRemoved), want: stateStopped},
@@ -264,7 +264,7 @@ func TestObserve(t *testing.T) {
 			m.Status = &argonv1.MachineStatus{State: stateStopping, Reason: "powered off from inside"}
 			return m
 		}(), want: stateStopped, reason: "powered off from inside"},
-		{name: "an old failure is no reason of a stop", machine: func() *argonv1.Machine {
+		{name: "old failure is not a stop reason", machine: func() *argonv1.Machine {
 			m := placed(wantStopped)
 			m.Status = &argonv1.MachineStatus{State: stateFailed, Reason: "no QEMU"}
 			return m
@@ -286,7 +286,7 @@ func TestStatusCountsStartsAndKeepsTheTime(t *testing.T) {
 		t.Helper()
 		old := proto.CloneOf(m.GetStatus())
 		if got := o.apply(m, "a", at); got != changed {
-			t.Fatalf("%v changes the status: %v, want %v", o, got, changed)
+			t.Fatalf("%v: status changed = %v, want %v", o, got, changed)
 		}
 		if m.GetStatus().GetStarts() != starts || !m.GetStatus().GetSince().AsTime().Equal(since) {
 			t.Fatalf("after %v: %v, want %d starts since %v", o, m.GetStatus(), starts, since)
@@ -300,7 +300,7 @@ func TestStatusCountsStartsAndKeepsTheTime(t *testing.T) {
 	step(observation{state: stateStarting, reason: "disk"}, at(1), true, 0, at(0), "")
 	step(observation{state: stateRunning, acceleration: "tcg"}, at(2), true, 1, at(2), "machine-started")
 	step(observation{state: stateRunning, acceleration: "tcg"}, at(3), false, 1, at(2), "")
-	// A daemon that took the guest up again does not know its acceleration.
+	// A daemon that adopted the guest does not know its acceleration.
 	step(observation{state: stateRunning}, at(4), false, 1, at(2), "")
 	step(observation{state: statePaused, reason: "full"}, at(5), true, 1, at(5), "machine-paused")
 	step(observation{state: stateRunning}, at(6), true, 1, at(6), "machine-unpaused")
@@ -311,7 +311,7 @@ func TestStatusCountsStartsAndKeepsTheTime(t *testing.T) {
 	step(observation{state: stateRunning, acceleration: "tcg"}, at(9), true, 3, at(9), "machine-unpaused")
 	step(observation{state: stateStopping}, at(10), true, 3, at(10), "")
 	step(observation{state: stateStopped}, at(11), true, 3, at(11), "machine-stopped")
-	// Stopped again before its guest was there: that was no start.
+	// A stop before the guest exists does not count as a start.
 	step(observation{state: stateStarting}, at(12), true, 3, at(12), "")
 	step(observation{state: stateStopping}, at(13), true, 3, at(13), "")
 	step(observation{state: stateStopped}, at(14), true, 3, at(14), "machine-stopped")
@@ -324,7 +324,7 @@ func TestGuestID(t *testing.T) {
 	}
 	for _, bad := range []string{"", "m", "-1", "m-", "m-x", "m-99999999999999999999"} {
 		if _, _, ok := parseGuestID(bad); ok {
-			t.Errorf("%q passes for a guest's id", bad)
+			t.Errorf("parseGuestID(%q) succeeded, want failure", bad)
 		}
 	}
 }

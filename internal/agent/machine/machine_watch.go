@@ -13,7 +13,7 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// This file sees guests end, and clears up after them.
+// This file detects guest exits and cleans up after them.
 
 // monitor polls running guests and their guest agents, and stores the results in the table.
 type monitor struct {
@@ -21,7 +21,7 @@ type monitor struct {
 	table *guestTable
 }
 
-// Watch begins to watch the guests that are ours and not watched yet.
+// Watch starts monitoring every adopted guest that is not monitored yet.
 func (p *Pass) Watch(ctx context.Context) {
 	for _, m := range p.rc.table.machines {
 		for _, g := range m.guests {
@@ -34,7 +34,7 @@ func (p *Pass) Watch(ctx context.Context) {
 	}
 }
 
-// watch follows how a guest does until it is gone.
+// watch polls a guest's status until it exits.
 func (mon *monitor) watch(ctx context.Context, g *guest) {
 	tick := time.NewTicker(mon.Tick)
 	defer tick.Stop()
@@ -50,14 +50,14 @@ func (mon *monitor) watch(ctx context.Context, g *guest) {
 			})
 			return
 		case <-tick.C:
-			_ = mon.table.ask(ctx, g) // again at the next tick
+			_ = mon.table.ask(ctx, g) // The next tick retries.
 		}
 	}
 }
 
-// reap forgets a guest whose process is gone. One that powered itself off by
-// its own will is wanted stopped from now on, as its user did not want it back
-// at once; one that just went is started again, after pauses that grow.
+// reap removes a guest whose process has exited. If the guest powered itself off, the machine's
+// desired state becomes stopped, because its user does not want it restarted. A guest that crashed
+// is restarted with increasing backoff.
 func (rc *Reconciler) reap(ctx context.Context, m *argonv1.Machine, g *guest, allowed bool) error {
 	byItself := reconcile.AssignedTo(m, rc.ServerID) && m.GetAssignment().GetEpoch() == g.epoch &&
 		record.ToRunHere(m) && g.stop.pressedAt.IsZero() && !g.killed
@@ -72,13 +72,13 @@ func (rc *Reconciler) reap(ctx context.Context, m *argonv1.Machine, g *guest, al
 			return err
 		}
 	case byItself && allowed:
-		if crash = "the guest's process ended unexpectedly"; record.IsContainer(m) {
-			crash = "it has ended"
+		if crash = "guest process exited unexpectedly"; record.IsContainer(m) {
+			crash = "container exited"
 		}
 		if how := g.handle.Ended(); how != "" {
 			crash += " (" + how + ")"
 		}
-		rc.Emit(ctx, record.MachineEvent(m, argonv1.Severity_SEVERITY_ERROR, "machine-crashed", crash+"; it is started again"))
+		rc.Emit(ctx, record.MachineEvent(m, argonv1.Severity_SEVERITY_ERROR, "machine-crashed", crash+"; restarting"))
 	}
 	rc.launcher.clearAway(g)
 	rc.table.mu.Lock()
@@ -96,7 +96,7 @@ func (rc *Reconciler) reap(ctx context.Context, m *argonv1.Machine, g *guest, al
 	return nil
 }
 
-// stayOff makes a guest's own power-off the machine's wanted state.
+// recordPowerOff sets a machine's desired state to stopped after its guest powered itself off.
 func (rc *Reconciler) stayOff(ctx context.Context, m *argonv1.Machine) error {
 	const why = "powered off from inside"
 	epoch := m.GetAssignment().GetEpoch()
@@ -112,7 +112,7 @@ func (rc *Reconciler) stayOff(ctx context.Context, m *argonv1.Machine) error {
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("record that the guest powered itself off: %w", err)
+		return fmt.Errorf("record guest poweroff: %w", err)
 	}
 	rc.Emit(ctx, record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-powered-off", why))
 	return nil

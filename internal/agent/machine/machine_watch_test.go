@@ -10,7 +10,7 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// slowGuest stands still, and says so only after something has happened.
+// slowGuest reports that it is paused, but calls a hook before it answers.
 type slowGuest struct {
 	hypervisor.Guest
 	happens func()
@@ -21,7 +21,7 @@ func (g slowGuest) Status(context.Context) (hypervisor.Status, error) {
 	return hypervisor.Status{State: hypervisor.Paused, Reason: hypervisor.ByRequest}, nil
 }
 
-// A guest that goes on while it is asked how it does is not taken for one that stands still.
+// A stale status reply does not mark a guest as paused if it resumed during the query.
 func TestAnswerFromBefore(t *testing.T) {
 	for _, goesOn := range []bool{true, false} {
 		a, g := newReconciler(reconcile.Env{Log: agenttest.Logger(), Now: time.Now}, Options{}), newGuest("m-1", nil, guestSeen{})
@@ -34,14 +34,15 @@ func TestAnswerFromBefore(t *testing.T) {
 			t.Fatal(err)
 		}
 		if runs := g.status.State == hypervisor.Running; runs != goesOn {
-			t.Errorf("it went on: %v; it is taken for %v", goesOn, g.status)
+			t.Errorf("resumed = %v, but cached status is %v", goesOn, g.status)
 		}
 	}
 }
 
 func (slowGuest) Resume(context.Context) error { return nil }
 
-// A guest that was halted while it was handed over, and goes on, is halted no more: it would be killed for that.
+// A guest that was halted during a handover and then resumes is no longer considered halted.
+// Otherwise it would be killed.
 func TestGoesOnAfterHalt(t *testing.T) {
 	a, g := newReconciler(reconcile.Env{Log: agenttest.Logger(), Now: time.Now, Tick: time.Second}, Options{}), newGuest("m-1", nil, guestSeen{phase: guestPhase{is: handingOver}})
 	g.handle = slowGuest{happens: func() {}}
@@ -50,6 +51,6 @@ func TestGoesOnAfterHalt(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !g.haltedAt.IsZero() || g.status.State != hypervisor.Running {
-		t.Errorf("it goes on, and is taken for %v, halted since %v", g.status, g.haltedAt)
+		t.Errorf("after resume: status %v, halted since %v", g.status, g.haltedAt)
 	}
 }

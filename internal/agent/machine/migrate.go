@@ -11,23 +11,22 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// This file decides what to do next with a machine that goes to another server
-// while it runs: functions without effects. docs/decisions/0022 has the table of
-// what can fail at each step.
+// This file contains the pure decision functions for live migration. docs/decisions/0022 lists what
+// can fail at each step.
 
 const (
 	preparing = argonv1.MigrationPhase_MIGRATION_PHASE_PREPARING
 	copying   = argonv1.MigrationPhase_MIGRATION_PHASE_COPYING
 )
 
-// expected reports whether a guest here is the one that a machine on its way is to
-// become. It may be here, and must not run.
+// isMigrationTarget reports whether a local guest is the target of the machine's current migration.
+// Such a guest may exist but must not run.
 func expected(m *argonv1.Machine, serverID string, g guestSeen) bool {
 	return reconcile.MigratesTo(m, serverID) && m.GetAssignment().GetMigration().GetEpoch() == g.epoch
 }
 
-// awaitsState returns why no guest of this server waits for a state that another one
-// sends; nil: the machine is that server's, and on its way here.
+// checkIncomingMigration returns nil if the machine is being migrated from the given server to the
+// given guest on this server, and an error otherwise.
 func awaitsState(st *catalog.State, serverID, from, guestID string) error {
 	if st != nil {
 		for m := range st.MachinesOn(serverID) {
@@ -37,15 +36,14 @@ func awaitsState(st *catalog.State, serverID, from, guestID string) error {
 			}
 		}
 	}
-	return fmt.Errorf("no guest %q is awaited here from server %s", guestID, from)
+	return fmt.Errorf("guest %q is not expecting a migration from server %s", guestID, from)
 }
 
-// goesOn reports whether a guest that stands still because of a migration, or has
-// let go of its disks for one, is to run. It is the machine's own by the record,
-// so no other is, or will be while this server holds its lease: one that has
-// arrived because its coming was recorded; one that was sent because the order to
-// send it is gone, and with it what could still have made the other one the
-// machine's own. A later order is none to send it by.
+// shouldResumeAfterMigration reports whether a guest that was paused, or released its disks, for a
+// migration should run again. The record assigns the machine to this guest, so no other guest owns
+// it or can own it while this server holds its lease. A target guest qualifies because the handover
+// was committed. A source guest qualifies because its migration was removed from the record, so the
+// handover can no longer commit. A later migration does not keep the source guest paused.
 func goesOn(m *argonv1.Machine, g guestSeen) bool {
 	switch mig := m.GetAssignment().GetMigration(); {
 	case g.phase.is == arriving:
@@ -56,23 +54,22 @@ func goesOn(m *argonv1.Machine, g guestSeen) bool {
 	return handsOver(g) || g.status.State == hypervisor.Leaving || g.status.State == hypervisor.Left
 }
 
-// justArrived reports whether it is still to be written down that a machine that
-// came here goes on.
+// justArrived reports whether a machine has migrated to this server and the time at which it
+// resumed is not recorded yet.
 func justArrived(m *argonv1.Machine, serverID string, g guestSeen) bool {
 	last := m.GetAssignment().GetLastMigration()
 	return reconcile.AssignedTo(m, serverID) && last.GetToServerId() == serverID && last.GetFailure() == "" && last.GetResumed() == nil &&
 		g.adopted && !g.exited && !inTransit(g) && g.status.State != hypervisor.ShutDown
 }
 
-// beingSent reports whether a guest stands still for a moment because of what is
-// done to send it.
+// beingSent reports whether a guest is paused briefly by its outgoing migration.
 func beingSent(m *argonv1.Machine, g guestSeen) bool {
 	return m.GetAssignment().GetMigration() != nil && g.phase.of == m.GetAssignment().GetMigration().GetId() &&
 		g.status.Reason == hypervisor.ByRequest
 }
 
-// inTransit reports whether nothing can be said of a guest: it stands still for a
-// moment, or is not the machine's own yet.
+// inTransit reports whether a migration makes the guest's status meaningless, because the guest is
+// paused briefly or does not own the machine yet.
 func inTransit(g guestSeen) bool {
 	switch g.status.State {
 	case hypervisor.Receiving, hypervisor.Leaving, hypervisor.Left:
@@ -81,64 +78,63 @@ func inTransit(g guestSeen) bool {
 	return g.phase.is == arriving || handsOver(g)
 }
 
-// handsOver reports whether a guest has let go of its disks to be sent. One whose
-// process is halted can't be asked to stay, either: it is ended, as any other.
+// handsOver reports whether a guest has released its disks for a migration. It is false if the
+// process is halted: such a guest cannot cancel the migration either, and is killed like any other
+// halted guest.
 func handsOver(g guestSeen) bool {
 	return g.phase.is == handingOver && g.status.State != hypervisor.Halted
 }
 
-// migrationStep is what the server that a machine runs on does next about its
-// migration.
+// migrationStep is the source server's next action for a migration.
 type migrationStep uint8
 
 const (
 	stay migrationStep = iota
-	// send sends the guest, and makes the other one the machine's own.
+	// send transfers the guest and hands the machine over to the target.
 	send
-	// giveUp takes the order off the record.
+	// abortMigration removes the migration from the record.
 	giveUp
 )
 
-func (s migrationStep) String() string { return [...]string{"stay", "send", "give up"}[s] }
+func (s migrationStep) String() string { return [...]string{"none", "send", "abort"}[s] }
 
-// migrationSeen is what is known of a migration on the server that sends.
+// migrationSeen is the state of a migration as observed on the source server.
 type migrationSeen struct {
-	// guest is the machine's own; nil if it has none here.
+	// guest is the machine's current guest, or nil if it has none on this server.
 	guest *guestSeen
-	// sending: it is being sent by this run of the daemon.
+	// sending is set if this run of the daemon is sending the guest.
 	sending bool
-	// unattached: not all of its disks are attached here yet; it came a moment
-	// ago.
+	// unattached is set if some of the machine's disks are not attached here yet, because it has
+	// just arrived.
 	unattached bool
-	// target is the name of the server that it goes to.
+	// target is the name of the target server.
 	target      string
 	targetAlive bool
-	// lasts is for how long this run of the daemon has known of it.
+	// elapsed is how long this run of the daemon has known about the migration.
 	lasts time.Duration
 }
 
-// nextForMigration names the next step of the server that the machine runs on,
-// and why it gives up.
+// nextForMigration returns the source server's next step and, for abortMigration, the reason.
 func nextForMigration(m *argonv1.Machine, serverID string, seen migrationSeen, allowed bool) (step migrationStep, why string) {
 	mig := m.GetAssignment().GetMigration()
 	if mig == nil || !reconcile.AssignedTo(m, serverID) || !allowed {
 		return stay, ""
 	}
-	// How long it may last is said by one server and kept by another, whose clock
-	// may show another time: what counts is this server's stopwatch.
+	// The deadline was set by another server, whose clock may differ, so convert it to a duration
+	// and measure that locally.
 	limit := mig.GetDeadline().AsTime().Sub(mig.GetSince().AsTime())
 	g := seen.guest
 	switch {
 	case mig.GetCancel():
-		return giveUp, "it was cancelled"
+		return giveUp, "migration was canceled"
 	case !record.ToRunHere(m):
-		return giveUp, "the machine is to stop"
+		return giveUp, "machine is stopping"
 	case !seen.targetAlive:
 		return giveUp, fmt.Sprintf("server %s was lost", seen.target)
 	case seen.lasts >= limit:
-		return giveUp, fmt.Sprintf("it was not done after %v", limit.Round(time.Second))
+		return giveUp, fmt.Sprintf("migration timed out after %v", limit.Round(time.Second))
 	case g == nil || g.exited || g.status.State == hypervisor.ShutDown:
-		return giveUp, "the guest has ended"
+		return giveUp, "guest exited"
 	case seen.sending:
 		return send, ""
 	case !g.adopted || goesOn(m, *g) || mig.GetPhase() == preparing:
@@ -148,5 +144,5 @@ func nextForMigration(m *argonv1.Machine, serverID string, seen migrationSeen, a
 	case mig.GetPhase() == copying && !inTransit(*g):
 		return send, ""
 	}
-	return giveUp, "the server that sent it was interrupted"
+	return giveUp, "source server was interrupted"
 }

@@ -18,7 +18,7 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// This file carries out what migrate.go decides.
+// This file executes the steps that migrate.go chooses.
 
 // migrations runs the source and target sides of live migrations.
 type migrations struct {
@@ -32,7 +32,7 @@ type migrations struct {
 	drivers   hypervisor.Registry
 }
 
-// planMigration plans the steps of the server that a machine runs on.
+// planMigration plans the source server's next migration step.
 func (p *Pass) planMigration(id string, m *argonv1.Machine, local *machine) {
 	rc, key := p.rc, "migration/"+id
 	g := local.guests[m.GetAssignment().GetEpoch()]
@@ -72,12 +72,12 @@ func (p *Pass) seeMigration(key string, m *argonv1.Machine, local *machine) migr
 	return seen
 }
 
-// send brings the machine's guest to the other server. What goes wrong ends the
-// migration: the guest goes on here.
+// send migrates the machine's guest to the target server. Any failure aborts the migration, and the
+// guest keeps running here.
 func (mg *migrations) send(ctx context.Context, m *argonv1.Machine, g *guest) error {
 	err := mg.migrate(ctx, m, g)
 	if err == nil || ctx.Err() != nil || errors.Is(err, reconcile.ErrOvertaken) {
-		return err // what then follows is decided anew
+		return err // The next pass decides what follows.
 	}
 	return mg.giveUp(ctx, m, g, err.Error())
 }
@@ -97,8 +97,8 @@ func (mg *migrations) migrate(ctx context.Context, m *argonv1.Machine, g *guest)
 		return err
 	}
 	defer mg.table.note(func() { _ = mg.table.turn(g, sendEnded, "") })
-	// QEMU hears nothing while it waits for the last of the state to be taken:
-	// when this is given up, the connection goes first.
+	// QEMU does not respond while it waits for the target to read the last of the state, so an
+	// abort must close the connection first.
 	line, cut := context.WithCancel(ctx)
 	defer cut()
 	conn, err := mg.transport.Open(line, mig.GetToServerId(), GuestID(m.GetMeta().GetId(), mig.GetEpoch()))
@@ -112,8 +112,7 @@ func (mg *migrations) migrate(ctx context.Context, m *argonv1.Machine, g *guest)
 		return err
 	}
 	paused := mg.Now()
-	// From here on its disks are let go of; the other server takes them once
-	// the machine is its own.
+	// The disks are detached from here on. The target attaches them once it owns the machine.
 	if err := mg.table.enter(ctx, g, disksLeave, "", func() { g.status.State = hypervisor.Leaving }); err != nil {
 		return err
 	}
@@ -125,7 +124,7 @@ func (mg *migrations) migrate(ctx context.Context, m *argonv1.Machine, g *guest)
 		return err
 	}
 	mg.table.note(func() { g.status.State = hypervisor.Left })
-	// The other server answers from when it has the machine.
+	// The target answers for the floating IPs once it owns the machine.
 	if err := mg.networks.Release(m); err != nil {
 		return err
 	}
@@ -136,16 +135,16 @@ func (mg *migrations) migrate(ctx context.Context, m *argonv1.Machine, g *guest)
 	return mg.handOver(ctx, m, report)
 }
 
-// handOver makes the guest on the other server the machine's own. Until that is
-// recorded this one is, and nothing runs. It does not return before it knows,
-// unless ctx ends: then the record has to be asked.
+// handOver assigns the machine to the guest on the target server. Until that is committed, the
+// source guest owns the machine and neither guest runs. handOver retries until it knows the
+// outcome. If ctx is done first, the outcome must be read from the record.
 func (mg *migrations) handOver(ctx context.Context, m *argonv1.Machine, report *argonv1.MigrationReport) error {
 	mig := m.GetAssignment().GetMigration()
 	for {
 		bounded, cancel := reconcile.WriteContext(ctx)
 		_, err := mg.Store.Machines.Update(bounded, m.GetMeta().GetId(), func(now *argonv1.Machine) error {
 			if last := now.GetAssignment().GetLastMigration(); last.GetId() == report.GetId() && last.GetFailure() == "" {
-				return catalog.ErrUnchanged // an earlier attempt came through
+				return catalog.ErrUnchanged // An earlier attempt was committed.
 			}
 			if !mg.orders(now, m) || now.GetAssignment().GetMigration().GetCancel() || !record.ToRun(now) {
 				return reconcile.ErrOvertaken
@@ -160,12 +159,12 @@ func (mg *migrations) handOver(ctx context.Context, m *argonv1.Machine, report *
 		switch {
 		case err == nil:
 			mg.Emit(ctx, record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-migrated",
-				fmt.Sprintf("runs on %s now", mg.serverName(mig.GetToServerId()))))
+				fmt.Sprintf("migrated to %s", mg.serverName(mig.GetToServerId()))))
 			return nil
 		case errors.Is(err, reconcile.ErrOvertaken), errors.Is(err, catalog.ErrNotFound):
 			return reconcile.ErrOvertaken
 		}
-		mg.Log.Warn("the catalog does not say whether a machine has moved; it stands still until it does", "machine", m.GetMeta().GetName(), "err", err)
+		mg.Log.Warn("migration handover outcome unknown; machine stays paused until the catalog responds", "machine", m.GetMeta().GetName(), "err", err)
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
@@ -174,13 +173,13 @@ func (mg *migrations) handOver(ctx context.Context, m *argonv1.Machine, report *
 	}
 }
 
-// orders reports whether a record still has the order that a step was decided by.
+// stillCurrent reports whether the record now still has the migration on which a step was decided.
 func (mg *migrations) orders(now, decided *argonv1.Machine) bool {
 	return reconcile.AssignedTo(now, mg.ServerID) && now.GetAssignment().GetEpoch() == decided.GetAssignment().GetEpoch() &&
 		now.GetAssignment().GetMigration() != nil && now.GetAssignment().GetMigration().GetId() == decided.GetAssignment().GetMigration().GetId()
 }
 
-// serverName is what users call a server.
+// serverName returns a server's name, or its ID if the server is unknown.
 func (mg *migrations) serverName(id string) string {
 	if s := mg.View.State().Servers.Get(id); s != nil {
 		return s.GetMeta().GetName()
@@ -188,16 +187,16 @@ func (mg *migrations) serverName(id string) string {
 	return id
 }
 
-// giveUp ends a migration: the guest goes on here. The order goes first, so that
-// nothing can make the other guest the machine's own any more.
+// abort ends a migration and leaves the guest on this server. The migration is removed from the
+// record first, so that the handover can no longer commit.
 func (mg *migrations) giveUp(ctx context.Context, m *argonv1.Machine, g *guest, why string) error {
-	// What is begun here is ended, whatever becomes of the daemon.
+	// Finish the abort even if the daemon is shutting down.
 	ctx = context.WithoutCancel(ctx)
 	if g != nil && g.handle != nil && !reconcile.Closed(g.handle.Done()) {
 		bounded, cancel := context.WithTimeout(ctx, stopSendingTimeout)
 		defer cancel()
 		if err := mg.stopSending(bounded, g); err != nil && !reconcile.Closed(g.handle.Done()) {
-			return fmt.Errorf("give up sending the guest: %w", err)
+			return fmt.Errorf("cancel outgoing migration: %w", err)
 		}
 	}
 	if err := mg.decline(ctx, m, why); err != nil {
@@ -211,8 +210,8 @@ func (mg *migrations) giveUp(ctx context.Context, m *argonv1.Machine, g *guest, 
 	return nil
 }
 
-// stopSending makes a guest go on that is being sent, and notes how it does: the
-// next order may come before it is asked again.
+// stopSending cancels a guest's transfer so that it runs again. It refreshes the guest's status,
+// because the next migration may start before the next poll.
 func (mg *migrations) stopSending(ctx context.Context, g *guest) error {
 	if err := g.sendsNothing(ctx); err != nil {
 		return err
@@ -220,7 +219,7 @@ func (mg *migrations) stopSending(ctx context.Context, g *guest) error {
 	return mg.table.ask(ctx, g)
 }
 
-// sendsNothing makes sure of that.
+// cancelTransfer cancels the guest's outgoing transfer, if there is one.
 func (g *guest) sendsNothing(ctx context.Context) error {
 	if migrator, ok := g.handle.(hypervisor.Migrator); ok {
 		return migrator.StopSending(ctx)
@@ -228,7 +227,7 @@ func (g *guest) sendsNothing(ctx context.Context) error {
 	return nil
 }
 
-// decline takes the order off the record, and says why.
+// decline removes the migration from the record and stores the reason for its failure.
 func (mg *migrations) decline(ctx context.Context, m *argonv1.Machine, why string) error {
 	ctx, cancel := reconcile.WriteContext(ctx)
 	defer cancel()
@@ -237,7 +236,7 @@ func (mg *migrations) decline(ctx context.Context, m *argonv1.Machine, why strin
 		if now.GetAssignment().GetMigration() == nil || now.GetAssignment().GetMigration().GetId() != mig.GetId() {
 			return reconcile.ErrOvertaken
 		}
-		source := mg.View.State().Servers.Get(now.GetAssignment().GetServerId()) // the target declines too
+		source := mg.View.State().Servers.Get(now.GetAssignment().GetServerId()) // The target also calls decline.
 		workload.EndMigration(now.Assignment, source, mg.Now(), why)
 		return nil
 	})
@@ -245,15 +244,15 @@ func (mg *migrations) decline(ctx context.Context, m *argonv1.Machine, why strin
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("record that the machine stays: %w", err)
+		return fmt.Errorf("record migration failure: %w", err)
 	}
 	mg.Emit(ctx, record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-migration-failed",
-		fmt.Sprintf("did not go to %s: %s", mg.serverName(mig.GetToServerId()), why)))
+		fmt.Sprintf("migration to %s failed: %s", mg.serverName(mig.GetToServerId()), why)))
 	return nil
 }
 
-// reportProgress writes down how far a transfer is, when it is told, and not all
-// the time. stop ends that.
+// reportProgress returns a callback that records transfer progress at most once per
+// transferProgressInterval, and a function that stops the recording.
 func (mg *migrations) reportProgress(ctx context.Context, m *argonv1.Machine) (tell func(hypervisor.Transfer), stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	latest := make(chan hypervisor.Transfer, 1)
@@ -278,7 +277,7 @@ func (mg *migrations) reportProgress(ctx context.Context, m *argonv1.Machine) (t
 		case <-latest:
 		default:
 		}
-		latest <- t // the only one that puts in
+		latest <- t // This is the only sender, so it cannot block.
 	}
 	return tell, func() {
 		cancel()
@@ -295,7 +294,7 @@ func (mg *migrations) recordProgress(ctx context.Context, m *argonv1.Machine, t 
 		return nil
 	})
 	if err != nil && ctx.Err() == nil && !errors.Is(err, reconcile.ErrOvertaken) {
-		mg.Log.Debug("how far a migration is was not recorded", "machine", m.GetMeta().GetName(), "err", err)
+		mg.Log.Debug("failed to record migration progress", "machine", m.GetMeta().GetName(), "err", err)
 	}
 }
 
@@ -306,8 +305,8 @@ func progressOf(t hypervisor.Transfer) *argonv1.MigrationProgress {
 	}
 }
 
-// receive makes a guest that waits for the state of the one on the other server.
-// If that fails, the machine stays where it is.
+// receive creates a guest that waits for the incoming migration. If that fails, the machine stays
+// on the source server.
 func (mg *migrations) receive(ctx context.Context, m *argonv1.Machine) error {
 	id, number := m.GetMeta().GetId(), m.GetAssignment().GetMigration().GetEpoch()
 	g := newGuest(GuestID(id, number), mg.drivers.For(kindOf(m)), guestSeen{
@@ -335,11 +334,10 @@ func (mg *migrations) receive(ctx context.Context, m *argonv1.Machine) error {
 	if ctx.Err() != nil || errors.Is(err, reconcile.ErrOvertaken) {
 		return err
 	}
-	return mg.decline(ctx, m, fmt.Sprintf("server %s can't run it: %v", mg.serverName(mg.ServerID), err))
+	return mg.decline(ctx, m, fmt.Sprintf("server %s cannot run the machine: %v", mg.serverName(mg.ServerID), err))
 }
 
-// announceReceiver writes down that the guest here waits: the other server sends
-// from now on.
+// announceReceiver records that the target guest is waiting, which lets the source start sending.
 func (mg *migrations) announceReceiver(ctx context.Context, m *argonv1.Machine) error {
 	_, err := mg.Store.Machines.Update(ctx, m.GetMeta().GetId(), func(now *argonv1.Machine) error {
 		mig := now.GetAssignment().GetMigration()
@@ -353,24 +351,24 @@ func (mg *migrations) announceReceiver(ctx context.Context, m *argonv1.Machine) 
 		return reconcile.ErrOvertaken
 	}
 	if err != nil {
-		return fmt.Errorf("announce that the guest waits: %w", err)
+		return fmt.Errorf("record that the target guest is ready: %w", err)
 	}
 	return nil
 }
 
-// goOn makes a guest run that a migration left standing.
+// resumeGuest resumes a guest that a migration left paused.
 func (mg *migrations) goOn(ctx context.Context, g *guest) error {
 	ctx, cancel := answering(ctx, mg.Tick)
 	defer cancel()
 	if err := g.sendsNothing(ctx); err != nil {
-		return fmt.Errorf("guest %s: it goes on: %w", g.id, err)
+		return fmt.Errorf("resume guest %s after migration: %w", g.id, err)
 	}
 	status, err := g.handle.Status(ctx)
 	if err == nil && status.State != hypervisor.Running && status.State != hypervisor.ShutDown {
 		err, status = g.goOn(ctx, stop{}), hypervisor.Status{State: hypervisor.Running}
 	}
 	if err != nil {
-		return fmt.Errorf("guest %s: it goes on: %w", g.id, err)
+		return fmt.Errorf("resume guest %s after migration: %w", g.id, err)
 	}
 	at := mg.Now()
 	mg.table.note(func() {
@@ -381,7 +379,7 @@ func (mg *migrations) goOn(ctx context.Context, g *guest) error {
 	return nil
 }
 
-// planArrival plans to write down when a machine that came here went on.
+// planArrival plans a job that records when a machine resumed after migrating to this server.
 func (p *Pass) planArrival(id string, m *argonv1.Machine, local *machine) {
 	rc, g := p.rc, local.guests[m.GetAssignment().GetEpoch()]
 	if g == nil || !justArrived(m, rc.ServerID, g.guestSeen) {
@@ -389,7 +387,7 @@ func (p *Pass) planArrival(id string, m *argonv1.Machine, local *machine) {
 	}
 	at := g.wentOn
 	if at.IsZero() {
-		at = p.plan.Now // an earlier run of the daemon knew better
+		at = p.plan.Now // Only an earlier run of the daemon knew the exact time.
 	}
 	p.plan.Add("arrival/"+id, reconcile.Job{Step: "record", Run: func(ctx context.Context) error { return rc.migrations.recordArrival(ctx, m, at) }})
 }
@@ -407,18 +405,16 @@ func (mg *migrations) recordArrival(ctx context.Context, m *argonv1.Machine, at 
 		return reconcile.ErrOvertaken
 	}
 	if err != nil {
-		return fmt.Errorf("record when the machine went on: %w", err)
+		return fmt.Errorf("record resume time: %w", err)
 	}
 	return nil
 }
 
 const (
-	// handOverPause is how long to wait before the catalog is asked again
-	// whether a machine has moved.
+	// handOverPause is the delay between attempts to commit a handover.
 	handOverPause = 50 * time.Millisecond
-	// transferEvery is how often the progress of a transfer is written down.
+	// transferProgressInterval is how often transfer progress is recorded.
 	transferEvery = time.Second
-	// stopSendingTimeout bounds how long a guest may take to send no more, before
-	// it is tried again.
+	// stopSendingTimeout bounds one attempt to cancel a transfer.
 	stopSendingTimeout = 15 * time.Second
 )

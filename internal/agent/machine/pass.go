@@ -53,8 +53,8 @@ func (p *Pass) Plan(volumes VolumeStates, images ImageStates) {
 	p.planCheckpoints()
 }
 
-// guestFates says for each machine that has guests here whether they may stay:
-// all are of the epoch that the catalog shows.
+// currentGuests returns, for each machine with guests on this server, whether all of them belong to
+// the current assignment and may stay.
 func (p *Pass) guestFates() map[string]bool {
 	fates := map[string]bool{}
 	for id, local := range p.rc.table.machines {
@@ -70,7 +70,7 @@ func (p *Pass) guestFates() map[string]bool {
 	return fates
 }
 
-// serverName is what users call this server.
+// serverName returns this server's name.
 func (p *Pass) serverName() string {
 	return p.plan.State.Servers.Get(p.rc.ServerID).GetMeta().GetName()
 }

@@ -5,26 +5,27 @@ import (
 	"fmt"
 )
 
-// phase is what this run of the daemon does with a guest beyond letting it run. At
-// most one thing at a time is done: its memory goes into the store, or to another
-// server, or comes from one of them.
+// phase is the operation that this run of the daemon is performing on a guest. At most one is in
+// progress at a time: the guest's memory is being saved, sent, restored or received.
 type phase uint8
 
 const (
-	// steady: nothing. The guest is the machine's own, as far as its record says so.
+	// steady means that no operation is in progress. The record alone decides whether the guest
+	// owns the machine.
 	steady phase = iota
-	// restored: it was made of a checkpoint's memory. The catalog's view may still show
-	// the order to do so.
+	// restored means that the guest was created from a checkpoint's memory. The catalog view may
+	// still show the resume request.
 	restored
-	// arriving: it waits for the state of the one on another server, or has it, and was
-	// not told to go on yet.
+	// arriving means that the guest is waiting for an incoming migration, or has received it and
+	// has not been resumed yet.
 	arriving
-	// saving: its memory goes into the store; it may stand still for that.
+	// saving means that the guest's memory is being written to the store. The guest may be paused
+	// for that.
 	saving
-	// sending: its memory goes to another server.
+	// sending means that the guest's memory is being sent to another server.
 	sending
-	// handingOver: all but the last was sent, and its disks are let go of: it is about
-	// to run elsewhere.
+	// handingOver means that all but the final state has been sent and the disks are being
+	// detached. The machine is about to run on the target.
 	handingOver
 )
 
@@ -32,40 +33,40 @@ func (p phase) String() string {
 	return [...]string{"steady", "restored", "arriving", "saving", "sending", "handing over"}[p]
 }
 
-// phaseEvent is what brings a guest from one phase to the next.
+// phaseEvent triggers a transition between phases.
 type phaseEvent uint8
 
 const (
-	// stateAwaited: it is to have the state of the one on another server.
+	// receiveBegan means that the guest is the target of a migration.
 	stateAwaited phaseEvent = iota
-	// recordCounts: the view shows the record as it is since the guest was restored, or
-	// nobody can tell whether that was recorded.
+	// restoreSettled means that the view shows the record as it is after the restore, or that it is
+	// unknown whether the restore was recorded.
 	recordCounts
-	// wentOn: it was told to run, after a migration that had it stand still.
+	// guestResumed means that the guest was resumed after a migration paused it.
 	wentOn
 	saveBegan
 	saveEnded
 	sendBegan
-	// disksLeave: from now on they are let go of.
+	// disksReleased means that the guest's disks are detached from now on.
 	disksLeave
-	// sendEnded: who sent it is done, however that went.
+	// sendEnded means that the sending job has finished, successfully or not.
 	sendEnded
-	// orderGone: the order to send it was taken back.
+	// migrationAborted means that the migration was removed from the record.
 	orderGone
 )
 
 func (e phaseEvent) String() string {
 	return [...]string{
-		"state awaited", "record counts", "went on", "save began", "save ended", "send began", "disks leave", "send ended", "order gone",
+		"receive began", "restore settled", "guest resumed", "save began", "save ended", "send began", "disks released", "send ended", "migration aborted",
 	}[e]
 }
 
-// transitions has the phase that follows on what happens in another one. What it does
-// not have can't happen.
+// transitions maps a phase and an event to the next phase. Combinations that are not listed are
+// invalid.
 //
-// Who saves or sends a guest holds its devices as they are (lockDevices), so the two
-// never meet. A guest may be told to go on while who sends it has not heard yet that
-// the order is gone: its phase is the sender's until that one is done.
+// Saving and sending both hold the guest's device lock (lockDevices), so they never overlap. A
+// guest may be resumed before the sending job learns that the migration was aborted. It stays in
+// the sending phase until that job finishes.
 var transitions = map[phase]map[phaseEvent]phase{
 	steady:      {stateAwaited: arriving, wentOn: steady, saveBegan: saving, sendBegan: sending, sendEnded: steady, orderGone: steady},
 	restored:    {recordCounts: steady, orderGone: restored},
@@ -75,20 +76,20 @@ var transitions = map[phase]map[phaseEvent]phase{
 	handingOver: {wentOn: steady, sendEnded: handingOver, orderGone: steady},
 }
 
-// guestPhase is a guest's phase, and what it is about.
+// guestPhase is a guest's phase together with the operation that it refers to.
 type guestPhase struct {
 	is phase
-	// of is the checkpoint that the guest was restored from, or the migration that it is
-	// sent for, or was last: a later one is another order.
+	// of is the ID of the checkpoint that the guest was restored from, or of its current or most
+	// recent outgoing migration. It distinguishes that migration from a later one.
 	of string
 }
 
-// after is the phase that follows; an error: what happened can't happen now. of is what
-// a phase that begins is about; empty: what the last one was.
+// after returns the phase that follows event e, or an error if e is invalid in this phase. of
+// identifies the new phase's operation. If it is empty, the previous ID is kept.
 func (p guestPhase) after(e phaseEvent, of string) (guestPhase, error) {
 	next, ok := transitions[p.is][e]
 	if !ok {
-		return p, fmt.Errorf("a guest that is %s can't have: %s", p.is, e)
+		return p, fmt.Errorf("invalid transition from phase %s on event %s", p.is, e)
 	}
 	switch {
 	case next == p.is:
@@ -99,20 +100,21 @@ func (p guestPhase) after(e phaseEvent, of string) (guestPhase, error) {
 	return guestPhase{is: next, of: of}, nil
 }
 
-// turn changes a guest's phase. What can't be is a bug: it is logged, and refused. The
-// caller holds mu.
+// transition changes a guest's phase. An invalid transition is a bug, and is logged and rejected.
+// The caller must hold mu.
 func (t *guestTable) turn(g *guest, e phaseEvent, of string) error {
 	next, err := g.phase.after(e, of)
 	if err != nil {
-		t.Log.Error("a guest's phase can't change so: this is a bug in argon", "guest", g.id, "err", err)
+		t.Log.Error("invalid guest phase transition; this is a bug in argon", "guest", g.id, "err", err)
 		return err
 	}
 	g.phase = next
 	return nil
 }
 
-// enter is turn for a job: one that was cancelled changes nothing any more, as others
-// may be at work by now. with changes what goes with it; nil: nothing.
+// enter performs a transition on behalf of a job. A canceled job changes nothing, because other
+// jobs may have started since. If with is not nil, it is called under the same lock after the
+// transition.
 func (t *guestTable) enter(ctx context.Context, g *guest, e phaseEvent, of string, with func()) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()

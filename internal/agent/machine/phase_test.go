@@ -9,7 +9,7 @@ import (
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 )
 
-// The lives that a guest can have, and what must be refused in them.
+// TestPhases covers the valid phase sequences and the events that must be rejected in them.
 func TestPhases(t *testing.T) {
 	type step struct {
 		e    phaseEvent
@@ -22,7 +22,7 @@ func TestPhases(t *testing.T) {
 		begin guestPhase
 		steps []step
 	}{
-		{"it migrates", guestPhase{}, []step{
+		{"migration", guestPhase{}, []step{
 			{sendBegan, "i", guestPhase{sending, "i"}, false},
 			{saveBegan, "", guestPhase{sending, "i"}, true},
 			{disksLeave, "", guestPhase{handingOver, "i"}, false},
@@ -30,30 +30,30 @@ func TestPhases(t *testing.T) {
 			{sendBegan, "j", guestPhase{handingOver, "i"}, true},
 			{sendEnded, "", guestPhase{handingOver, "i"}, false},
 		}},
-		{"it was sent, and stays", guestPhase{handingOver, "i"}, []step{
+		{"aborted after transfer", guestPhase{handingOver, "i"}, []step{
 			{orderGone, "", guestPhase{steady, "i"}, false},
 			{wentOn, "", guestPhase{steady, "i"}, false},
 			{sendBegan, "j", guestPhase{sending, "j"}, false},
 		}},
-		{"it goes on before its sender knows that the order is gone", guestPhase{sending, "i"}, []step{
+		{"resumed before the sender sees the abort", guestPhase{sending, "i"}, []step{
 			{wentOn, "", guestPhase{sending, "i"}, false},
 			{sendEnded, "", guestPhase{steady, "i"}, false},
 		}},
-		{"its disks don't leave unless it is sent", guestPhase{}, []step{{disksLeave, "", guestPhase{}, true}}},
-		{"it arrives", guestPhase{}, []step{
+		{"disks are released only while sending", guestPhase{}, []step{{disksLeave, "", guestPhase{}, true}}},
+		{"incoming migration", guestPhase{}, []step{
 			{stateAwaited, "", guestPhase{arriving, ""}, false},
 			{sendBegan, "i", guestPhase{arriving, ""}, true},
 			{saveBegan, "", guestPhase{arriving, ""}, true},
 			{wentOn, "", guestPhase{}, false},
 		}},
-		{"it is saved", guestPhase{}, []step{
+		{"save", guestPhase{}, []step{
 			{saveBegan, "", guestPhase{is: saving}, false},
 			{saveBegan, "", guestPhase{is: saving}, true},
 			{sendBegan, "i", guestPhase{is: saving}, true},
 			{saveEnded, "", guestPhase{}, false},
 			{saveEnded, "", guestPhase{}, true},
 		}},
-		{"it was restored", guestPhase{restored, "c"}, []step{
+		{"restore", guestPhase{restored, "c"}, []step{
 			{saveBegan, "", guestPhase{restored, "c"}, true},
 			{orderGone, "", guestPhase{restored, "c"}, false},
 			{recordCounts, "", guestPhase{}, false},
@@ -64,15 +64,15 @@ func TestPhases(t *testing.T) {
 			a, g := newReconciler(reconcile.Env{Log: slog.New(slog.DiscardHandler)}, Options{}), newGuest("m-1", nil, guestSeen{phase: tt.begin})
 			for _, s := range tt.steps {
 				if err := a.table.turn(g, s.e, s.of); g.phase != s.want || (err != nil) != s.bad {
-					t.Fatalf("%v: it is %v, %v; want %v, refused %v", s.e, g.phase, err, s.want, s.bad)
+					t.Fatalf("%v: got phase %v, error %v; want phase %v, rejected %v", s.e, g.phase, err, s.want, s.bad)
 				}
 			}
 		})
 	}
 }
 
-// Whatever happens to a guest, it is let go of only by who sends it, and it comes to
-// rest again.
+// For any sequence of events, a guest's disks are released only while it is being sent, and the
+// guest can return to steady.
 func TestPhasesEnd(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		p := guestPhase{is: rapid.SampledFrom([]phase{steady, restored}).Draw(t, "begins")}
@@ -80,7 +80,7 @@ func TestPhasesEnd(t *testing.T) {
 			before := p.is
 			next, err := p.after(e, "")
 			if err == nil && next.is == handingOver && before != sending && before != handingOver {
-				t.Fatalf("%v: its disks leave, and it was %v", e, before)
+				t.Fatalf("%v: disks released in phase %v", e, before)
 			}
 			p = next
 		}
@@ -88,7 +88,7 @@ func TestPhasesEnd(t *testing.T) {
 			p, _ = p.after(e, "")
 		}
 		if p.is != steady {
-			t.Errorf("it stays %v", p.is)
+			t.Errorf("final phase is %v, want steady", p.is)
 		}
 	})
 }

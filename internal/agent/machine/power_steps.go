@@ -10,13 +10,13 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// This file ends guests, and has them go on.
+// This file stops, kills and resumes guests.
 
 func (rc *Reconciler) pressPower(ctx context.Context, g *guest) error {
 	ctx, cancel := answering(ctx, rc.Tick)
 	defer cancel()
 	if err := g.handle.PowerDown(ctx); err != nil {
-		return fmt.Errorf("press the power button: %w", err)
+		return fmt.Errorf("press power button: %w", err)
 	}
 	rc.table.mu.Lock()
 	defer rc.table.mu.Unlock()
@@ -28,7 +28,7 @@ func (rc *Reconciler) pressAgain(ctx context.Context, g *guest) error {
 	ctx, cancel := answering(ctx, rc.Tick)
 	defer cancel()
 	if err := g.handle.PressPower(ctx); err != nil {
-		return fmt.Errorf("press the power button again: %w", err)
+		return fmt.Errorf("press power button again: %w", err)
 	}
 	rc.table.mu.Lock()
 	defer rc.table.mu.Unlock()
@@ -36,11 +36,11 @@ func (rc *Reconciler) pressAgain(ctx context.Context, g *guest) error {
 	return nil
 }
 
-// kill ends a guest at once. restarts says why another is to take its place; empty
-// if none is.
+// kill terminates a guest immediately. restartReason explains why the guest is being restarted, or
+// is empty if it is not.
 func (rc *Reconciler) kill(ctx context.Context, m *argonv1.Machine, g *guest, restarts string) error {
 	rc.table.mu.Lock()
-	// One that has powered itself off already ended by its own will.
+	// A guest that has already powered itself off does not count as killed.
 	g.killed = g.status.State != hypervisor.ShutDown
 	deaf := g.killed && !g.stop.since.IsZero() && !neverRan(g.guestSeen) && !m.GetRun().GetForceStop()
 	rc.table.mu.Unlock()
@@ -48,7 +48,7 @@ func (rc *Reconciler) kill(ctx context.Context, m *argonv1.Machine, g *guest, re
 		return fmt.Errorf("kill guest %s: %w", g.id, err)
 	}
 	if deaf {
-		rc.Emit(ctx, record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-stop-forced", "it did not obey its power button in time, and was ended"))
+		rc.Emit(ctx, record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-stop-forced", "guest did not shut down in time and was killed"))
 	}
 	if restarts != "" && reconcile.AssignedTo(m, rc.ServerID) && m.GetAssignment().GetEpoch() == g.epoch {
 		rc.Emit(ctx, record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-restarted", restarts))

@@ -12,11 +12,11 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// errNotProbed: guests wait for the probe.
-var errNotProbed = errors.New("it is still being found out what runs guests on this server")
+// errNotProbed is returned while guests must wait for the acceleration probe.
+var errNotProbed = errors.New("the server is still probing for hardware acceleration")
 
-// planProbe finds out once in each run, before any guest is to be started,
-// what really runs guests here. That can take a while.
+// planProbe plans the acceleration probe, which runs once per run of the daemon before any guest
+// starts. The probe can be slow.
 func (p *Pass) planProbe() {
 	rc := p.rc
 	server := p.plan.State.Servers.Get(rc.ServerID)
@@ -33,7 +33,7 @@ func (rc *Reconciler) findAcceleration(ctx context.Context, server *argonv1.Serv
 	}
 	probe, err := driver.Probe(ctx)
 	if err != nil {
-		return fmt.Errorf("find out what runs guests here: %w", err)
+		return fmt.Errorf("probe acceleration: %w", err)
 	}
 	_, err = rc.Store.Servers.Update(ctx, rc.ServerID, func(s *argonv1.Server) error {
 		if s.GetAcceleration() == accelerationOf(probe.Acceleration) && s.GetAccelerationDetail() == probe.Reason {
@@ -43,33 +43,34 @@ func (rc *Reconciler) findAcceleration(ctx context.Context, server *argonv1.Serv
 		return nil
 	})
 	if err != nil && !errors.Is(err, reconcile.ErrOvertaken) {
-		return fmt.Errorf("record the acceleration: %w", err)
+		return fmt.Errorf("record acceleration: %w", err)
 	}
 	if probe.Reason != "" {
 		rc.tellOnce(ctx, &argonv1.Event{
 			Severity: argonv1.Severity_SEVERITY_WARNING, Kind: "server", SubjectId: rc.ServerID, SubjectName: server.GetMeta().GetName(),
-			Reason: "acceleration-fallback", Message: fmt.Sprintf("guests run on %s, slowly: %s", probe.Acceleration, probe.Reason),
+			Reason: "acceleration-fallback", Message: fmt.Sprintf("guests fall back to %s, which is slow: %s", probe.Acceleration, probe.Reason),
 		})
 	}
-	// Last: from now on this job is not planned, and its context ends.
+	// This must come last. Once the result is set, the job is no longer planned and its context is
+	// canceled.
 	rc.table.mu.Lock()
 	rc.table.probe = &probe
 	rc.table.mu.Unlock()
 	return nil
 }
 
-// accelerationOf is a hypervisor's acceleration as records have it.
+// accelerationOf converts a hypervisor's acceleration to its API value.
 func accelerationOf(a hypervisor.Acceleration) argonv1.Acceleration {
 	is, _ := record.FromWord[argonv1.Acceleration](string(a))
 	return is
 }
 
-// tellOnce appends an event unless one that says the same is among the newest
-// about its subject: each run of the daemon finds out the same.
+// emitOnce emits an event unless an identical one is among the subject's most recent events. Every
+// run of the daemon would otherwise repeat it.
 func (rc *Reconciler) tellOnce(ctx context.Context, e *argonv1.Event) {
 	last, err := rc.Store.Events.List(ctx, 20, catalog.EventFilter{Kind: e.GetKind(), Name: e.GetSubjectName()})
 	if err != nil {
-		rc.Log.Warn("events can't be read", "err", err)
+		rc.Log.Warn("failed to list events", "err", err)
 	}
 	for _, old := range last {
 		if old.GetReason() == e.GetReason() && old.GetMessage() == e.GetMessage() {
@@ -79,14 +80,14 @@ func (rc *Reconciler) tellOnce(ctx context.Context, e *argonv1.Event) {
 	rc.Emit(ctx, e)
 }
 
-// probed is what the probe found; an error while that is not known.
+// probed returns the result of the probe, or an error if there is none yet.
 func (rc *Reconciler) probed() (hypervisor.Probe, error) {
 	rc.table.mu.Lock()
 	defer rc.table.mu.Unlock()
 	return rc.accelerates(rc.jobs.LastError("probe"))
 }
 
-// accelerates is probed for callers that hold mu. failure is the error of the last probe job.
+// probedLocked is probed for callers that hold mu. failure is the error of the last probe job.
 func (rc *Reconciler) accelerates(failure error) (hypervisor.Probe, error) {
 	if rc.table.probe != nil {
 		return *rc.table.probe, nil

@@ -14,20 +14,18 @@ import (
 const (
 	// defaultStopTimeout is how long a guest has to power itself down.
 	defaultStopTimeout = 60 * time.Second
-	// longRun is how long a guest has to run for its earlier failures to be
-	// forgotten.
+	// longRun is how long a guest must run before its crash count is reset.
 	longRun = time.Minute
-	// timeout is how long a guest's disk may not serve before its machine
-	// counts as paused: a replica that goes away is noticed within that time.
+	// diskWaitGrace is how long a guest's disk may be blocked before its machine is reported as
+	// paused. A failed replica is detected within this time.
 	timeout = 2 * time.Second
-	// resumeEvery is how often a guest that stands still because of a full
-	// disk is tried again.
+	// resumeInterval is how often a guest that is paused by a full disk is resumed.
 	resumeEvery = 10 * time.Second
-	// answerWithin is how long a guest's hypervisor may take to answer before the
-	// step is tried again, or another one. In ticks.
+	// hypervisorTimeoutTicks is how many ticks a hypervisor has to respond before the step is
+	// retried or another step is chosen.
 	answerWithin = 15
-	// askEvery and askAgain are how often a guest's agent is asked about the
-	// guest: before it has answered, and then. In ticks.
+	// agentProbeTicks is the interval between guest agent queries until the agent responds, and
+	// agentPollTicks is the interval after that. Both are in ticks.
 	askEvery = 3
 	askAgain = 15
 )
@@ -115,7 +113,7 @@ func (rc *Reconciler) Scan(ctx context.Context) error {
 	for id, by := range guests {
 		machineID, epoch, ok := parseGuestID(id)
 		if !ok {
-			rc.Log.Error("a guest with a strange name runs here; it is left alone", "guest", id)
+			rc.Log.Error("ignoring guest with an invalid ID", "guest", id)
 			continue
 		}
 		m := rc.table.machine(machineID)
@@ -127,15 +125,15 @@ func (rc *Reconciler) Scan(ctx context.Context) error {
 	return nil
 }
 
-// Awaits returns why no guest here waits for a state that another server sends; nil:
-// this one does. That server may have seen sooner than this one that it does: then the
-// catalog is asked, until ctx ends.
+// Awaits returns nil if the given guest on this server expects a migration from the given server,
+// and an error otherwise. The source's view may be ahead of this server's, so Awaits syncs with the
+// catalog, bounded by ctx, before it refuses.
 func (rc *Reconciler) Awaits(ctx context.Context, fromServerID, guestID string) error {
 	if awaitsState(rc.View.State(), rc.ServerID, fromServerID, guestID) == nil {
 		return nil
 	}
 	if err := rc.View.Sync(ctx); err != nil {
-		return fmt.Errorf("look whether guest %q is awaited here: %w", guestID, err)
+		return fmt.Errorf("check whether guest %q expects a migration: %w", guestID, err)
 	}
 	return awaitsState(rc.View.State(), rc.ServerID, fromServerID, guestID)
 }

@@ -15,8 +15,8 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor/fake"
 )
 
-// What an agent records counts, and is told of, although the step is not planned
-// any more that records it: the view may be faster than the answer.
+// A job completes its write and emits its event even if it is canceled, because the view may show
+// the write before the response arrives.
 func TestRecordedAlthoughTheStepEnds(t *testing.T) {
 	ended, cancel := context.WithCancel(context.Background())
 	cancel()
@@ -24,11 +24,11 @@ func TestRecordedAlthoughTheStepEnds(t *testing.T) {
 		do     func(a *Reconciler, m *argonv1.Machine) error
 		reason string
 	}{
-		"a migration is declined": {func(a *Reconciler, m *argonv1.Machine) error { return a.migrations.decline(ended, m, "no room") }, "machine-migration-failed"},
-		"a checkpoint is refused": {func(a *Reconciler, m *argonv1.Machine) error {
+		"migration declined": {func(a *Reconciler, m *argonv1.Machine) error { return a.migrations.decline(ended, m, "no capacity") }, "machine-migration-failed"},
+		"checkpoint rejected": {func(a *Reconciler, m *argonv1.Machine) error {
 			return a.checkpoints.refuse(ended, m, errors.New("damaged"))
 		}, "machine-not-resumed"},
-		"a memory is used up": {func(a *Reconciler, m *argonv1.Machine) error {
+		"checkpoint consumed": {func(a *Reconciler, m *argonv1.Machine) error {
 			handle, err := new(fake.Hypervisor).Start(ended, hypervisor.Spec{ID: "m-1"})
 			if err != nil {
 				return err
@@ -57,8 +57,8 @@ func TestRecordedAlthoughTheStepEnds(t *testing.T) {
 	}
 }
 
-// An observation of what the record was is not written over what it is: a machine
-// that was stopped, and is being started since, is not stopped.
+// A stale observation does not overwrite newer status: a machine that was stopped and has started
+// again is not reported as stopped.
 func TestReportOfThePast(t *testing.T) {
 	w := agenttest.NewCatalog(t)
 	m := &argonv1.Machine{
@@ -70,7 +70,7 @@ func TestReportOfThePast(t *testing.T) {
 	}
 	seen := proto.CloneOf(m)
 	a := newReconciler(w.Env("a"), Options{})
-	// It was wanted running, was started, and is wanted stopped again.
+	// The machine was started and then asked to stop again.
 	if _, err := w.Store.Machines.Update(t.Context(), "m", func(m *argonv1.Machine) error {
 		m.Status.State = stateRunning
 		return nil
@@ -78,6 +78,6 @@ func TestReportOfThePast(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := a.report(t.Context(), seen, "a", observation{state: stateStopped}); !errors.Is(err, reconcile.ErrOvertaken) {
-		t.Errorf("it is called stopped: %v", err)
+		t.Errorf("stale report returned %v, want ErrOvertaken", err)
 	}
 }

@@ -18,16 +18,16 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor/checkpoint"
 )
 
-// This file makes machines go on from checkpoints.
+// This file resumes machines from checkpoints.
 
-// unusable is why nothing can go on from a checkpoint, now or later.
+// unusableError reports that a checkpoint is permanently unusable.
 type unusable struct{ error }
 
 func (e unusable) Unwrap() error { return e.error }
 
-// check reads the whole memory of the checkpoint that a machine is to go on from
-// and has its disks made what they were. Before that nothing of the machine is
-// changed: a damaged checkpoint costs nothing.
+// check verifies the entire memory image of the checkpoint that a machine resumes from, and then
+// requests a rollback of its disks. Nothing is changed before verification succeeds, so a corrupt
+// checkpoint does no harm.
 func (cp *checkpoints) check(ctx context.Context, st *catalog.State, m *argonv1.Machine, c *argonv1.Checkpoint) error {
 	err := cp.checkMemory(ctx, st, m, c)
 	if err == nil {
@@ -42,7 +42,7 @@ func (cp *checkpoints) check(ctx context.Context, st *catalog.State, m *argonv1.
 
 func (cp *checkpoints) checkMemory(ctx context.Context, st *catalog.State, m *argonv1.Machine, c *argonv1.Checkpoint) error {
 	if c == nil {
-		return unusable{errors.New("the checkpoint is gone")}
+		return unusable{errors.New("checkpoint no longer exists")}
 	}
 	if why := machines.Unusable(st, c); why != "" {
 		return unusable{fmt.Errorf("checkpoint %s: %s", c.GetMeta().GetName(), why)}
@@ -53,8 +53,8 @@ func (cp *checkpoints) checkMemory(ctx context.Context, st *catalog.State, m *ar
 	})
 }
 
-// withMemory reads a checkpoint's memory for a machine. what is done with it is told
-// in the machine's status.
+// withMemory calls use with a reader for a checkpoint's memory. Progress is reported in the
+// machine's status, with what as the verb.
 func (cp *checkpoints) withMemory(ctx context.Context, m *argonv1.Machine, c *argonv1.Checkpoint, what string, use func(io.Reader) error) error {
 	conn, err := cp.connectMemory(ctx, c)
 	if err != nil {
@@ -72,7 +72,7 @@ func (cp *checkpoints) withMemory(ctx context.Context, m *argonv1.Machine, c *ar
 		err = use(&followed{
 			Reader: r, now: cp.Now, total: c.GetMemoryBytes(), told: cp.Now(),
 			tell: func(far string) {
-				cp.table.say(m.GetMeta().GetId(), fmt.Sprintf("the memory of checkpoint %s is %s: %s", c.GetMeta().GetName(), what, far))
+				cp.table.say(m.GetMeta().GetId(), fmt.Sprintf("memory of checkpoint %s is being %s: %s", c.GetMeta().GetName(), what, far))
 			},
 		})
 	}
@@ -82,7 +82,7 @@ func (cp *checkpoints) withMemory(ctx context.Context, m *argonv1.Machine, c *ar
 	return err
 }
 
-// followed is a reader that tells now and then how far it is.
+// progressReader is a reader that periodically reports its progress.
 type followed struct {
 	io.Reader
 	now         func() time.Time
@@ -102,8 +102,8 @@ func (f *followed) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// rollDisksBack records that the memory was found whole, and, in the same change,
-// tells the disks of the checkpoint to be what they were.
+// rollDisksBack marks the checkpoint's memory as verified and, in the same transaction, requests a
+// rollback of the disks to the checkpoint's snapshots.
 func (cp *checkpoints) rollDisksBack(ctx context.Context, m *argonv1.Machine, c *argonv1.Checkpoint) error {
 	for {
 		now, err := cp.Store.Machines.Get(ctx, m.GetMeta().GetId())
@@ -125,7 +125,7 @@ func (cp *checkpoints) rollDisksBack(ctx context.Context, m *argonv1.Machine, c 
 				return err
 			}
 			if s := record.Snapshot(v, snapshot); !record.Taken(s) {
-				return unusable{fmt.Errorf("checkpoint %s: the snapshot of its disk %s is gone", c.GetMeta().GetName(), v.GetMeta().GetName())}
+				return unusable{fmt.Errorf("checkpoint %s: snapshot of disk %s no longer exists", c.GetMeta().GetName(), v.GetMeta().GetName())}
 			}
 			v.RollbackTo = snapshot
 			txn.Put(v)
@@ -136,15 +136,15 @@ func (cp *checkpoints) rollDisksBack(ctx context.Context, m *argonv1.Machine, c 
 	}
 }
 
-// still reports whether a machine's record gives the same order as it did.
+// stillCurrent reports whether the record now still has the same resume request as m.
 func (cp *checkpoints) still(now, m *argonv1.Machine) bool {
 	return reconcile.AssignedTo(now, cp.ServerID) && now.GetAssignment().GetEpoch() == m.GetAssignment().GetEpoch() && record.ToRun(now) &&
 		now.GetRun().GetResume() != nil && now.GetRun().GetResume().GetCheckpointId() == m.GetRun().GetResume().GetCheckpointId()
 }
 
-// refuse ends the order to go on from a checkpoint that can't be used. The
-// machine is started, if it was lost and its policy falls back to that; stopped,
-// if somebody asked for it; and stays suspended if there is nothing else of it.
+// refuse ends a request to resume from an unusable checkpoint. The machine boots if it was lost and
+// its policy allows that fallback. It stays suspended if the checkpoint is from a suspend, and is
+// stopped if a user requested the resume.
 func (cp *checkpoints) refuse(ctx context.Context, m *argonv1.Machine, why error) error {
 	var what string
 	bounded, cancel := reconcile.WriteContext(ctx)
@@ -155,14 +155,14 @@ func (cp *checkpoints) refuse(ctx context.Context, m *argonv1.Machine, why error
 		}
 		switch {
 		case now.GetRun().GetResume().GetBootOnFailure():
-			what, now.Run.Resume = "it is started instead", nil
+			what, now.Run.Resume = "booting the machine instead", nil
 		case record.ForSuspend(cp.View.State().Checkpoints.Get(now.GetRun().GetResume().GetCheckpointId())):
-			what, now.Run.Desired = "it stays suspended", argonv1.DesiredState_DESIRED_STATE_SUSPENDED
+			what, now.Run.Desired = "the machine stays suspended", argonv1.DesiredState_DESIRED_STATE_SUSPENDED
 		case now.GetRun().GetResume().GetVerified():
-			what, now.Run.Resume, now.Run.Desired = "nothing was started, and its disks are those of the checkpoint", nil, argonv1.DesiredState_DESIRED_STATE_STOPPED
+			what, now.Run.Resume, now.Run.Desired = "the machine was not started, and its disks were rolled back to the checkpoint", nil, argonv1.DesiredState_DESIRED_STATE_STOPPED
 			observation{state: stateStopping, reason: why.Error()}.apply(now, cp.ServerID, cp.Now())
 		default:
-			what, now.Run.Resume, now.Run.Desired = "nothing was started or changed", nil, argonv1.DesiredState_DESIRED_STATE_STOPPED
+			what, now.Run.Resume, now.Run.Desired = "the machine was not started or changed", nil, argonv1.DesiredState_DESIRED_STATE_STOPPED
 			observation{state: stateStopping, reason: why.Error()}.apply(now, cp.ServerID, cp.Now())
 		}
 		return nil
@@ -171,15 +171,15 @@ func (cp *checkpoints) refuse(ctx context.Context, m *argonv1.Machine, why error
 		return reconcile.ErrOvertaken
 	}
 	if err != nil {
-		return fmt.Errorf("record that the machine can't go on from its checkpoint: %w", err)
+		return fmt.Errorf("record resume failure: %w", err)
 	}
 	cp.Emit(ctx, record.MachineEvent(m, argonv1.Severity_SEVERITY_ERROR, "machine-not-resumed", fmt.Sprintf("%v: %s", why, what)))
 	return nil
 }
 
-// restore makes a guest of a checkpoint's memory. The order is consumed right
-// before its processors run: until then it is the memory that counts, from then
-// on the guest.
+// restore creates a guest from a checkpoint's memory. The resume request is cleared immediately
+// before the vCPUs start. Until then the saved memory is authoritative, and afterwards the guest
+// is.
 func (cp *checkpoints) restore(ctx context.Context, m *argonv1.Machine, c *argonv1.Checkpoint) error {
 	id, number := m.GetMeta().GetId(), m.GetAssignment().GetEpoch()
 	m, err := cp.launcher.announce(ctx, id, number, func(*argonv1.Machine) *argonv1.Hardware { return record.HardwareAt(m, c) })
@@ -206,10 +206,10 @@ func (cp *checkpoints) restore(ctx context.Context, m *argonv1.Machine, c *argon
 		}
 		cp.launcher.clearAway(g)
 		var useless unusable
-		if errors.As(err, &useless) { // it was whole when it was checked
+		if errors.As(err, &useless) { // The memory was corrupted after verification.
 			return cp.refuse(ctx, m, useless)
 		}
-		return fmt.Errorf("go on from checkpoint %s: %w", c.GetMeta().GetName(), err)
+		return fmt.Errorf("resume from checkpoint %s: %w", c.GetMeta().GetName(), err)
 	}
 	err = cp.consume(ctx, m, c, g)
 	if errors.Is(err, reconcile.ErrOvertaken) {
@@ -229,14 +229,14 @@ func (cp *checkpoints) restore(ctx context.Context, m *argonv1.Machine, c *argon
 	return err
 }
 
-// consume takes the order off the record, and lets the guest run. Where nobody
-// can tell whether that was recorded, the guest stands still until it is known.
+// consume clears the resume request and then resumes the guest. While the outcome of that write is
+// unknown, the guest stays paused.
 func (cp *checkpoints) consume(ctx context.Context, m *argonv1.Machine, c *argonv1.Checkpoint, g *guest) error {
 	for {
 		bounded, cancel := reconcile.WriteContext(ctx)
 		_, err := cp.Store.Machines.Update(bounded, m.GetMeta().GetId(), func(now *argonv1.Machine) error {
 			if now.GetRun().GetResume() == nil && reconcile.AssignedTo(now, cp.ServerID) && now.GetAssignment().GetEpoch() == m.GetAssignment().GetEpoch() {
-				return catalog.ErrUnchanged // an attempt whose outcome was not known
+				return catalog.ErrUnchanged // An earlier attempt with an unknown outcome was committed.
 			}
 			if !cp.still(now, m) {
 				return reconcile.ErrOvertaken
@@ -248,10 +248,10 @@ func (cp *checkpoints) consume(ctx context.Context, m *argonv1.Machine, c *argon
 		switch {
 		case err == nil:
 			if err := cp.letGoOn(ctx, g, stop{machine: m, since: c.GetTaken().AsTime()}); err != nil {
-				cp.Log.Warn("a guest does not go on; it is tried again", "guest", g.id, "err", err)
+				cp.Log.Warn("failed to resume guest; will retry", "guest", g.id, "err", err)
 			}
 			cp.Emit(ctx, record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-resumed",
-				fmt.Sprintf("goes on from %s", c.GetTaken().AsTime().UTC().Format("2006-01-02 15:04:05 MST"))))
+				fmt.Sprintf("resumed from the checkpoint taken at %s", c.GetTaken().AsTime().UTC().Format("2006-01-02 15:04:05 MST"))))
 			return nil
 		case errors.Is(err, reconcile.ErrOvertaken), errors.Is(err, catalog.ErrNotFound):
 			killed := g.handle.Kill(context.WithoutCancel(ctx))
@@ -259,7 +259,7 @@ func (cp *checkpoints) consume(ctx context.Context, m *argonv1.Machine, c *argon
 			return errors.Join(reconcile.ErrOvertaken, killed)
 		}
 		select {
-		case <-ctx.Done(): // whoever comes next finds the guest, and what is recorded
+		case <-ctx.Done(): // A later pass finds the guest and reads the outcome from the record.
 			return err
 		case <-time.After(reconcile.OvertakenPause):
 		}

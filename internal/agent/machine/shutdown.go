@@ -10,13 +10,13 @@ import (
 	"github.com/argon-cluster/argon/internal/control/workload"
 )
 
-// shutDownPoll is how often it is looked whether guests have ended.
+// shutDownPoll is how often ShutDown checks whether all guests have exited.
 const shutDownPoll = 50 * time.Millisecond
 
-// ShutDown stops every guest here through the guest, as an order to stop its
-// machine would, and starts none any more. It returns when none is left, or with
-// ctx. What is wanted of the machines does not change: they start again, here or
-// elsewhere. Run must be running; there is no way back.
+// ShutDown gracefully stops every guest on this server and prevents new guests from starting. It
+// returns when no guest is left or ctx is done. The machines' desired state does not change, so
+// they start again here or on another server. The agent's Run must be active. ShutDown cannot be
+// undone.
 func (rc *Reconciler) ShutDown(ctx context.Context) {
 	rc.table.mu.Lock()
 	rc.table.leaving = true
@@ -37,8 +37,8 @@ func (rc *Reconciler) ShutDown(ctx context.Context) {
 	}
 }
 
-// withNobodyHere is the catalog as if each machine here had the order to leave:
-// its guest is stopped, and none is started.
+// withMachinesOrderedOff returns a copy of the catalog in which every machine on the server is
+// ordered to move, so that its guest is stopped and no new one is started.
 func withNobodyHere(st *catalog.State, serverID string) *catalog.State {
 	next := st.Clone()
 	for m := range st.MachinesOn(serverID) {

@@ -35,26 +35,25 @@ type observation struct {
 	acceleration hypervisor.Acceleration
 	machineType  string
 	guest        *argonv1.GuestInfo
-	// limits says what of its limits can't be.
+	// limits describes the limits that could not be applied.
 	limits string
-	// devices says why its devices are not as wanted yet.
+	// devices explains why the devices do not match the desired state yet.
 	devices string
-	// unwell: it is asked how it is, and does not answer as it should.
+	// unhealthy is set if the health check is failing.
 	unhealthy bool
 	// diskSizes are the sizes of the disks as announced to the guest.
 	diskSizes []*argonv1.DiskSize
 }
 
-// observe says how a machine that belongs here does. ok is false while
-// nothing can be said: a guest was found and has not answered yet, or the
-// server may not start anything and somebody else may know better.
+// observe returns the state of a machine that is assigned to this server. ok is false while the
+// state is unknown: a guest was found but not adopted yet, or this server may not start workloads
+// and another server may have taken over.
 func observe(m *argonv1.Machine, serverID string, seen machineSeen, allowed bool) (o observation, ok bool) {
 	if !reconcile.AssignedTo(m, serverID) {
 		return observation{}, false
 	}
 	if len(seen.guests) > 0 {
-		// One that has exited, or is of another epoch, is about to be
-		// forgotten or killed.
+		// A guest that has exited or belongs to another epoch is about to be reaped or killed.
 		g := seen.guests[0]
 		if g.exited || g.epoch != m.GetAssignment().GetEpoch() || !g.adopted || inTransit(g) || beingSent(m, g) {
 			return observation{}, false
@@ -76,9 +75,9 @@ func observe(m *argonv1.Machine, serverID string, seen machineSeen, allowed bool
 	return observation{state: stateStarting, reason: cmp.Or(seen.doing, seen.disks.waits)}, true
 }
 
-// observeSuspended says how a machine without a guest does that is to be
-// suspended. One whose memory is not in the store has lost it, and is about to be
-// wanted running again.
+// observeSuspended returns the state of a machine that has no guest and should be suspended. If no
+// checkpoint holds its memory, the memory is lost and the desired state is about to revert to
+// running.
 func observeSuspended(m *argonv1.Machine, disks disksSeen) (o observation, ok bool) {
 	switch {
 	case m.GetRun().GetResume() == nil:
@@ -89,7 +88,7 @@ func observeSuspended(m *argonv1.Machine, disks disksSeen) (o observation, ok bo
 	return observation{state: stateSuspended}, true
 }
 
-// whyStopped keeps the reason of a stop until the next start.
+// whyStopped returns the recorded stop reason, which is preserved until the next start.
 func whyStopped(m *argonv1.Machine) string {
 	if s := m.GetStatus(); s.GetState() == stateStopping || s.GetState() == stateStopped {
 		return s.GetReason()
@@ -104,7 +103,7 @@ func observeGuest(m *argonv1.Machine, g guestSeen, disks disksSeen) observation 
 	case record.ToSuspend(m):
 		o.state = stateSuspending
 	case g.isSaved():
-		// It stands still for a moment only.
+		// The pause for a save is brief and is not reported.
 	case !record.ToRunHere(m) || !g.stop.pressedAt.IsZero():
 		o.state = stateStopping
 	case g.status.State == hypervisor.ShutDown:
@@ -119,11 +118,10 @@ func observeGuest(m *argonv1.Machine, g guestSeen, disks disksSeen) observation 
 	return o
 }
 
-// processHalted is why a guest is paused, and ended, that is hypervisor.Halted.
-const processHalted = "its process was stopped by a signal"
+// processHalted is the reason reported when a guest in state hypervisor.Halted is paused or killed.
+const processHalted = "guest process was stopped by a signal"
 
-// apply writes an observation into a machine's status and reports whether that
-// changed anything.
+// apply writes an observation to a machine's status and reports whether the status changed.
 func (o observation) apply(m *argonv1.Machine, serverID string, now time.Time) bool {
 	old := m.GetStatus()
 	next := &argonv1.MachineStatus{
@@ -154,21 +152,21 @@ func (o observation) apply(m *argonv1.Machine, serverID string, now time.Time) b
 	return true
 }
 
-// hasGuest reports whether a guest was seen. A machine that is told to stop before
-// its guest was started stops without one, as long as it has its disks.
+// hasGuest reports whether a guest was observed. A machine that is stopped before its guest starts
+// is in the stopping state without a guest until its disks are detached.
 func (o observation) hasGuest() bool {
 	return record.GuestIn(o.state) && (o.state != stateStopping || o.acceleration != "")
 }
 
-// tell is the event that goes with a change of status; nil if none does.
+// statusEvent returns the event for a status change, or nil if there is none.
 func tell(m *argonv1.Machine, old *argonv1.MachineStatus, serverName string) *argonv1.Event {
 	now := m.GetStatus()
 	if now.GetState() == old.GetState() && now.GetEpoch() == old.GetEpoch() {
 		switch {
 		case now.GetUnhealthy() && !old.GetUnhealthy():
-			return record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-unhealthy", "does not answer as it should")
+			return record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-unhealthy", "health check is failing")
 		case old.GetUnhealthy() && !now.GetUnhealthy():
-			return record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-well", "is well")
+			return record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-well", "healthy")
 		}
 		return nil
 	}
@@ -177,19 +175,19 @@ func tell(m *argonv1.Machine, old *argonv1.MachineStatus, serverName string) *ar
 	case stateRunning:
 		if started {
 			return record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-started",
-				fmt.Sprintf("runs on %s (%s)", serverName, record.Word(now.GetAcceleration())))
+				fmt.Sprintf("running on %s (%s)", serverName, record.Word(now.GetAcceleration())))
 		}
 		if old.GetState() == statePaused {
-			return record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-unpaused", "goes on")
+			return record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-unpaused", "resumed")
 		}
 	case statePaused:
-		if started { // its disk was not there at once
+		if started { // A disk was not ready at startup.
 			return record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-started",
-				fmt.Sprintf("runs on %s (%s), and stands still: %s", serverName, record.Word(now.GetAcceleration()), now.GetReason()))
+				fmt.Sprintf("running on %s (%s), but paused: %s", serverName, record.Word(now.GetAcceleration()), now.GetReason()))
 		}
-		return record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-paused", "stands still: "+now.GetReason())
+		return record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-paused", "paused: "+now.GetReason())
 	case stateSuspended:
-		return record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-suspended", "its memory is in the store")
+		return record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-suspended", "suspended; memory saved to the store")
 	case stateStopped:
 		return record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-stopped", cmp.Or(now.GetReason(), "stopped"))
 	case stateFailed:

@@ -26,64 +26,62 @@ type guestTable struct {
 	leaving bool
 }
 
-// machine is what is known here of a machine.
+// machine is the local state of a machine.
 type machine struct {
 	guests map[uint64]*guest // by epoch
-	// crashes counts the guests in a row that went without being told to; the next one
-	// starts after restartAt.
+	// crashes counts consecutive unexpected guest exits. The next guest starts after restartAt.
 	crashes   int
 	restartAt time.Time
 	crash     string
-	// epoch is of the assignment that was seen last: what has failed by an earlier one says
-	// nothing of the next, which may be of something else.
+	// epoch is the epoch of the last assignment seen. Failures under an earlier assignment are
+	// forgotten, because the new one may have a different spec.
 	epoch uint64
-	// begunAt is when a guest was last started, or tried to be.
+	// lastStart is the time of the last attempt to start a guest.
 	begunAt time.Time
-	// doing says what is done that takes long before there is a guest.
+	// doing describes a slow operation that precedes the guest's start.
 	doing string
-	// migration is the order that was seen last, orderedAt when it was seen first.
+	// migration is the ID of the last migration seen, and orderedAt is when it was first seen.
 	migration string
 	orderedAt time.Time
-	// waitingSince is when a disk of the running guest was first seen not to
-	// serve; zero while all do.
+	// waitingSince is when a disk of the running guest was first seen blocked, or zero if none is.
 	waitingSince time.Time
 }
 
-// guest is one process that runs, or ran, a machine here.
+// guest is a process that runs, or ran, a machine on this server.
 type guest struct {
 	id string
-	// by is what runs it.
+	// driver is the hypervisor that runs the guest.
 	by     hypervisor.Hypervisor
 	handle hypervisor.Guest // nil until adopted
-	// plugger is the handle, too; nil: its devices can't be changed.
+	// plugger is handle as a Plugger, or nil if the guest does not support hotplug.
 	plugger hypervisor.Plugger
 	since   time.Time
-	// noted counts how often its status was.
+	// statusSeq counts status updates.
 	noted uint64
-	// watched: a goroutine follows it.
+	// watched is set once a goroutine monitors the guest.
 	watched bool
-	// found: it ran before this daemon did.
+	// found is set if the guest was started by an earlier run of the daemon.
 	found bool
-	// killed: by us, so its end is no crash.
+	// killed is set if the agent killed the guest, so its exit is not a crash.
 	killed bool
-	// wentOn is when it was told to go on after a migration.
+	// resumedAfterMigration is when the guest was resumed after a migration.
 	wentOn time.Time
-	// waitedSince is since when its clock has lost time for a disk's sake; zero if that was seen to.
+	// waitedSince is when the guest's clock began to fall behind because of a blocked disk, or zero
+	// once that has been handled.
 	waitedSince time.Time
-	// changing is held by who changes its devices, and by whom they must stay the
-	// same for.
+	// changing is held while the guest's devices are being changed or must not change.
 	changing chan struct{}
-	// stood has how its clock came to be behind, for who sets it: the last time.
+	// pauses passes the most recent pause to the goroutine that sets the guest's clock.
 	stood chan stop
 	guestSeen
 }
 
-// newGuest is one that is to run, or was found running.
+// newGuest returns the entry for a guest that is about to start or was found running.
 func newGuest(id string, by hypervisor.Hypervisor, seen guestSeen) *guest {
 	return &guest{id: id, by: by, guestSeen: seen, stood: make(chan stop, 1), changing: make(chan struct{}, 1)}
 }
 
-// machine finds or makes the entry of a machine. The caller holds mu.
+// machine returns a machine's entry, creating it if necessary. The caller must hold mu.
 func (t *guestTable) machine(id string) *machine {
 	m := t.machines[id]
 	if m == nil {
@@ -93,7 +91,7 @@ func (t *guestTable) machine(id string) *machine {
 	return m
 }
 
-// note changes what is known of a guest.
+// update calls change with mu held and triggers a pass.
 func (t *guestTable) note(change func()) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -101,21 +99,22 @@ func (t *guestTable) note(change func()) {
 	t.jobs.Wake()
 }
 
-// take makes a guest ours that does so now: the next pass begins to watch it.
+// markAdopted stores a guest's handle and current status. The next pass starts monitoring the
+// guest.
 func (t *guestTable) take(ctx context.Context, g *guest, handle hypervisor.Guest, now hypervisor.Status) {
 	about, err := handle.Platform(ctx)
 	if err != nil {
-		t.Log.Warn("a guest does not say what kind of machine it is", "guest", g.id, "err", err)
+		t.Log.Warn("failed to query guest machine type", "guest", g.id, "err", err)
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	g.plugger, _ = handle.(hypervisor.Plugger)
 	g.handle, g.adopted, g.since, g.machineType = handle, true, t.Now(), about.Machine
-	g.does(now, g.since) // halted since then, not before: it may have gone on while it was asked
+	g.does(now, g.since) // Count a halt from now, because the guest may have run during the query.
 }
 
-// ask notes how a guest does now, if that is new. If somebody else has noted it since the question,
-// the answer may be the older one.
+// refreshStatus queries a guest's status and stores it. It discards the reply if the status was
+// updated during the query, because the reply may be older.
 func (t *guestTable) ask(ctx context.Context, g *guest) error {
 	t.mu.Lock()
 	noted := g.noted
@@ -132,7 +131,8 @@ func (t *guestTable) ask(ctx context.Context, g *guest) error {
 	return nil
 }
 
-// does notes how the guest does, and reports whether that is new. The caller holds guestTable.mu.
+// setStatus stores the guest's status and reports whether it changed. The caller must hold
+// guestTable.mu.
 func (g *guest) does(now hypervisor.Status, at time.Time) bool {
 	if g.noted++; now == g.status {
 		return false
@@ -144,8 +144,8 @@ func (g *guest) does(now hypervisor.Status, at time.Time) bool {
 	return true
 }
 
-// leaves reports whether a machine's guest here hands its disks over. The caller
-// holds mu.
+// isHandingOver reports whether a local guest of the machine is handing its disks over. The caller
+// must hold mu.
 func (t *guestTable) leaves(machineID string) bool {
 	m := t.machines[machineID]
 	if m == nil {
@@ -159,8 +159,8 @@ func (t *guestTable) leaves(machineID string) bool {
 	return false
 }
 
-// say notes what is done for a machine that has no guest yet; empty: nothing that
-// takes long.
+// setActivity describes the slow operation in progress for a machine that has no guest yet. An
+// empty description clears it.
 func (t *guestTable) say(machineID, what string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -10,7 +10,7 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// A volume can lose its trust after a program was accepted, so the agent checks at each start.
+// A volume can become untrusted after an app was admitted, so the agent checks at each start.
 func TestContainerGetsTrustedVolumesOnly(t *testing.T) {
 	w := agenttest.NewCatalog(t)
 	a := &launcher{Env: w.Env("a"), volumes: attachedVolumes{}}

@@ -5,18 +5,18 @@ import (
 	"time"
 )
 
-// This file decides whose guests are started now, where many are to be at once: a
-// server that takes over forty machines must not have forty boot in one second.
+// This file rate-limits guest starts, so that a server that takes over forty machines does not boot
+// them all in the same second.
 
-// BootTime is for how long a guest that is being started keeps others waiting. Its
-// firmware and its kernel take a processor whole in their first seconds.
+// BootTime is how long a starting guest counts against the start limit. A guest's firmware and
+// kernel use a full CPU during their first seconds.
 const BootTime = 2 * time.Second
 
-// turns chooses whose guests are started now, of the machines that wait for it: the
-// oldest first, so that no more than limit are started within BootTime. begun has when
-// that was last done for others. limit 0: there is none.
+// admitStarts returns the waiting machines that may start now, oldest first, so that at most limit
+// guests start within BootTime. begun holds the last start times of the other machines. A limit of
+// zero means no limit.
 func turns(waiting []string, begun []time.Time, limit int, now time.Time) []string {
-	waiting = slices.Sorted(slices.Values(waiting)) // ids are in the order of creation
+	waiting = slices.Sorted(slices.Values(waiting)) // IDs sort in creation order.
 	if limit == 0 {
 		return waiting
 	}
@@ -28,7 +28,7 @@ func turns(waiting []string, begun []time.Time, limit int, now time.Time) []stri
 	return waiting[:min(len(waiting), max(limit, 0))]
 }
 
-// planStarts adds the starts whose turn it is.
+// planStarts adds the start jobs that the start limit admits.
 func (p *Pass) planStarts() {
 	var begun []time.Time
 	for id, local := range p.rc.table.machines {

@@ -9,8 +9,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// However many machines are to be started, and whenever they come: no more than the
-// limit are begun within BootTime, the oldest of them first, and all at last.
+// For any arrival pattern, at most limit machines start within BootTime, the oldest start first,
+// and all start eventually.
 func TestTurns(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		limit := rapid.IntRange(1, 8).Draw(t, "limit")
@@ -35,7 +35,7 @@ func TestTurns(t *testing.T) {
 			}
 			waiting = slices.DeleteFunc(waiting, func(id string) bool { return slices.Contains(chosen, id) })
 			if len(chosen) > 0 && len(waiting) > 0 && slices.Max(chosen) > slices.Min(waiting) {
-				t.Fatalf("%v are started before %v", chosen, waiting)
+				t.Fatalf("%v started before %v", chosen, waiting)
 			}
 			recent := 0
 			for _, at := range begun {
@@ -44,7 +44,7 @@ func TestTurns(t *testing.T) {
 				}
 			}
 			if recent > limit || recent < limit && len(waiting) > 0 {
-				t.Fatalf("%d of at most %d were started within %v, and %d wait", recent, limit, BootTime, len(waiting))
+				t.Fatalf("%d starts (limit %d) within %v, with %d waiting", recent, limit, BootTime, len(waiting))
 			}
 		}
 	})

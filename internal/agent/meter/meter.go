@@ -19,7 +19,7 @@ import (
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
-// Meter measures what runs here. nil: nothing does.
+// Meter measures the workloads on this server. A server that runs no workloads has a nil Meter.
 type Meter struct {
 	serverID string
 	runner   proc.Runner
@@ -35,7 +35,7 @@ func New(serverID string, runner proc.Runner, state func() *catalog.State, volum
 	return &Meter{serverID: serverID, runner: runner, state: state, volumes: volumes}
 }
 
-// workTimeout bounds how long it is waited for the list of what runs.
+// workTimeout bounds the time to list the running workloads.
 const workTimeout = time.Second
 
 // Measure returns the recent average usage of each running workload.
@@ -61,7 +61,7 @@ func (w *Meter) Measure() ([]*argonv1.WorkloadUsage, error) {
 	return w.usage(time.Now(), used, devices), nil
 }
 
-// usage makes averages of what was counted for each workload, and for each network device.
+// usage computes average rates from the per-workload and per-device counters.
 func (w *Meter) usage(now time.Time, used map[string]cgroup.Use, devices map[string]uint64) (list []*argonv1.WorkloadUsage) {
 	worked, carried, written := map[string]time.Duration{}, map[string]uint64{}, map[string]uint64{}
 	for id, u := range used {
@@ -84,7 +84,7 @@ func (w *Meter) usage(now time.Time, used map[string]cgroup.Use, devices map[str
 	return list
 }
 
-// LinkSpeed is the speed of the card that has the server's address; 0 if that is not known.
+// LinkSpeed returns the speed of the NIC that has the server's address, or 0 if it is unknown.
 func (w *Meter) LinkSpeed() uint64 {
 	for _, c := range w.state().Servers.Get(w.serverID).GetNics() {
 		if c.GetOwn() {

@@ -13,7 +13,7 @@ import (
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
-// What is counted by device and by volume is told by machine.
+// Per-device and per-volume counters are aggregated by machine.
 func TestWorkloadUsage(t *testing.T) {
 	st := catalog.NewState()
 	st.Machines.Put("m", &argonv1.Machine{Spec: &argonv1.MachineSpec{VolumeIds: []string{"v", "w"}, Networks: []*argonv1.NetworkInterface{{Mac: "a"}, {Mac: "b"}}}})

@@ -1,13 +1,11 @@
-// Package metrics is what a server shows a monitoring system.
+// Package metrics exports a server's Prometheus metrics.
 //
-// What lives here: the names, the meanings and the buckets of all figures, and
-// what gathers them when somebody asks. What must not: anything that decides by
-// them. The parts that are measured do not know this package: they are asked, or
-// are given a function to call.
+// It defines the names, help texts and buckets of all metrics, and the collectors that gather them.
+// Code that makes decisions based on metrics does not belong here. Measured components do not
+// import this package: they are either queried or given a callback.
 //
-// Each series has an owner that is asked at every scrape, so that nothing is
-// shown of what is gone. Labels are names of volumes and machines that are on
-// this server, and words of short lists.
+// Each series has an owner that is queried on every scrape, so series of removed objects disappear.
+// Label values are the names of volumes and machines on this server, or come from small fixed sets.
 package metrics
 
 import (
@@ -22,40 +20,40 @@ import (
 	dto "github.com/prometheus/client_model/go"
 )
 
-// scrapeTimeout bounds how long the answer to one scrape may take.
+// scrapeTimeout bounds the duration of one scrape.
 const scrapeTimeout = 8 * time.Second
 
-// Server is what one server shows. Safe for concurrent use.
+// Server holds the metrics of one server. It is safe for concurrent use.
 type Server struct {
 	registry                *prometheus.Registry
 	leaseMargin, pass, plan prometheus.Histogram
 	log                     *slog.Logger
 }
 
-// New makes the figures of a server that runs this version. [Server.Add] adds those
-// of its parts once there are any.
+// New returns the metrics of a server that runs the given version. Use [Server.Add] to register the
+// collectors of its components once they exist.
 func New(version string, log *slog.Logger) *Server {
 	s := &Server{
 		registry: prometheus.NewRegistry(),
 		leaseMargin: prometheus.NewHistogram(prometheus.HistogramOpts{
 			Name:    "argon_lease_margin_seconds",
-			Help:    "How much of the server's lease was left when it was renewed. In the bucket 0: it had ended, and its machines with it.",
+			Help:    "Time remaining on the server's lease at renewal. Bucket 0 counts renewals after the lease had expired, which also stops the server's machines.",
 			Buckets: []float64{0, 0.5, 1, 1.5, 2, 5, 20},
 		}),
 		pass: prometheus.NewHistogram(prometheus.HistogramOpts{
 			Name:    "argon_agent_pass_duration_seconds",
-			Help:    "How long the server took to compare itself with the catalog.",
+			Help:    "Duration of the agent's reconcile passes.",
 			Buckets: []float64{0.0001, 0.001, 0.01, 0.1, 1, 10},
 		}),
 		plan: prometheus.NewHistogram(prometheus.HistogramOpts{
 			Name:    "argon_controller_plan_duration_seconds",
-			Help:    "How long the leader took to plan for the whole cluster. Only the leader plans.",
+			Help:    "Duration of the leader's cluster-wide planning passes. Only the leader plans.",
 			Buckets: []float64{0.0001, 0.001, 0.01, 0.1, 1, 10},
 		}),
 		log: log,
 	}
 	build := prometheus.NewGauge(prometheus.GaugeOpts{
-		Name: "argon_build_info", Help: "1; the label says which version runs.", ConstLabels: prometheus.Labels{"version": version},
+		Name: "argon_build_info", Help: "Constant 1, labeled with the running version.", ConstLabels: prometheus.Labels{"version": version},
 	})
 	build.Set(1)
 	s.registry.MustRegister(s.leaseMargin, s.pass, s.plan, build,
@@ -63,34 +61,35 @@ func New(version string, log *slog.Logger) *Server {
 	return s
 }
 
-// LeaseRenewed notes how much of the lease was left; 0 or less: it had ended.
+// LeaseRenewed records the time that remained on the lease at renewal. Zero or less means that it
+// had expired.
 func (s *Server) LeaseRenewed(left time.Duration) { s.leaseMargin.Observe(max(left, 0).Seconds()) }
 
-// Passed notes how long a pass of the agent took.
+// Passed records the duration of an agent pass.
 func (s *Server) Passed(took time.Duration) { s.pass.Observe(took.Seconds()) }
 
-// Planned notes how long a plan of the leader took.
+// Planned records the duration of a planning pass on the leader.
 func (s *Server) Planned(took time.Duration) { s.plan.Observe(took.Seconds()) }
 
-// Add shows what these collect from now on.
+// Add registers additional collectors.
 func (s *Server) Add(these ...prometheus.Collector) { s.registry.MustRegister(these...) }
 
-// Lead shows what only the leader does, until end is called: how many warnings `argon
-// status` has.
+// RegisterLeader exports the leader-only metric, the number of warnings in `argon status`, until
+// end is called.
 func (s *Server) Lead(warnings func() int) (end func()) {
 	c := prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "argon_cluster_warnings",
-		Help: "How many warnings `argon status` has. Only the leader shows it.",
+		Help: "Number of warnings in `argon status`. Exported only by the leader.",
 	}, func() float64 { return float64(warnings()) })
 	s.registry.MustRegister(c)
 	return func() { s.registry.Unregister(c) }
 }
 
-// Handler answers scrapes, in Prometheus' text format or what else is asked for.
-// votes reports whether this server runs an etcd; its own figures are shown then.
+// Handler serves scrapes in the Prometheus text format or another negotiated format. votes reports
+// whether this server runs an etcd member, in which case etcd's metrics are included.
 func (s *Server) Handler(votes func() bool) http.Handler {
 	return promhttp.HandlerFor(prometheus.Gatherers{s.registry, etcdFigures(votes)}, promhttp.HandlerOpts{
-		// What can't be told is no reason to hide the rest.
+		// A failing collector must not hide the other metrics.
 		ErrorHandling: promhttp.ContinueOnError,
 		ErrorLog:      scrapeErrors{s.log},
 		Timeout:       scrapeTimeout,
@@ -100,10 +99,9 @@ func (s *Server) Handler(votes func() bool) http.Handler {
 type scrapeErrors struct{ log *slog.Logger }
 
 // Println implements promhttp.Logger.
-func (l scrapeErrors) Println(v ...any) { l.log.Warn("not all metrics could be shown", "err", v) }
+func (l scrapeErrors) Println(v ...any) { l.log.Warn("failed to gather some metrics", "err", v) }
 
-// etcdFigures are those that etcd keeps itself, in the process's own registry: the
-// only place where they are to be had.
+// etcdMetrics gathers etcd's metrics, which are available only from the default registry.
 func etcdFigures(votes func() bool) prometheus.GathererFunc {
 	return func() ([]*dto.MetricFamily, error) {
 		if !votes() {
@@ -112,7 +110,7 @@ func etcdFigures(votes func() bool) prometheus.GathererFunc {
 		all, err := prometheus.DefaultGatherer.Gather()
 		var own []*dto.MetricFamily
 		for _, f := range all {
-			// What it calls debugging changes from version to version.
+			// The etcd_debugging metrics are not stable across versions.
 			if strings.HasPrefix(f.GetName(), "etcd_") && !strings.HasPrefix(f.GetName(), "etcd_debugging_") {
 				own = append(own, f)
 			}

@@ -24,7 +24,7 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/mirror"
 )
 
-// attached is a volume of which a test says how it does.
+// attached is a stub attachment with a fixed condition.
 type attached struct{ condition argonv1.VolumeCondition }
 
 func (a attached) Status() *argonv1.VolumeStatus {
@@ -35,7 +35,7 @@ func (attached) Counters() mirror.Counters {
 	return mirror.Counters{Entered: 2, Left: 1, Resynced: 4096}
 }
 
-// shown is a server of which everything is shown.
+// newTestServer returns a Server with all collectors registered.
 func shown(t *testing.T) (s *Server, served *Volumes, st *catalog.State) {
 	t.Helper()
 	st = catalog.NewState()
@@ -63,13 +63,13 @@ func shown(t *testing.T) (s *Server, served *Volumes, st *catalog.State) {
 	return s, served, st
 }
 
-// scrape is what a monitoring system reads.
+// scrape returns the body of a scrape response.
 func scrape(t *testing.T, s *Server, votes bool) string {
 	t.Helper()
 	w := httptest.NewRecorder()
 	s.Handler(func() bool { return votes }).ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/metrics", nil))
 	if w.Code != http.StatusOK {
-		t.Fatalf("the answer to a scrape is %d: %s", w.Code, w.Body)
+		t.Fatalf("scrape returned status %d: %s", w.Code, w.Body)
 	}
 	return w.Body.String()
 }
@@ -78,7 +78,7 @@ func wantLines(t *testing.T, text string, want bool, lines ...string) {
 	t.Helper()
 	for _, l := range lines {
 		if has := strings.Contains("\n"+text, "\n"+l+"\n"); has != want {
-			t.Errorf("it shows %q: %v", l, has)
+			t.Errorf("line %q present = %v, want the opposite", l, has)
 		}
 	}
 }
@@ -118,28 +118,28 @@ func TestWhatIsShown(t *testing.T) {
 		`argon_cluster_warnings 4`,
 	)
 	if strings.Contains(text, "\netcd_") {
-		t.Error("etcd's figures are shown where none runs")
+		t.Error("etcd metrics are exported by a server that runs no etcd")
 	}
-	// What is gone is not shown any more, nor under its old name.
+	// Removed objects and old names are no longer exported.
 	st.Volumes.Get("V").Meta.Name = "data"
 	st.Machines.Delete("M")
 	text = scrape(t, s, false)
 	wantLines(t, text, true, `argon_volume_waiting{volume="data"} 1`)
 	if strings.Contains(text, `volume="db"`) || strings.Contains(text, `machine="web"`) {
-		t.Error("a name that is not used any more is still shown")
+		t.Error("a stale name is still exported")
 	}
-	again := served.Open("V") // before the last one has ended
+	again := served.Open("V") // Reopen before the previous attachment is closed.
 	v.Close()
 	if !strings.Contains(scrape(t, s, false), `volume="data"`) {
-		t.Error("the end of a volume's last attachment hides the next one")
+		t.Error("closing the previous attachment removed the new attachment's metrics")
 	}
 	again.Close()
 	if strings.Contains(scrape(t, s, false), `volume="data"`) {
-		t.Error("a volume that is not served any more is still shown")
+		t.Error("a closed volume is still exported")
 	}
 }
 
-// The leader's figures go with its office, and come with the next one.
+// Leader metrics are removed when leadership ends and registered again for the next term.
 func TestLead(t *testing.T) {
 	s := New("v1", slog.New(slog.DiscardHandler))
 	for range 2 {
@@ -150,7 +150,7 @@ func TestLead(t *testing.T) {
 	}
 }
 
-// The names are as Prometheus wants them.
+// Metric names follow the Prometheus conventions.
 func TestConventions(t *testing.T) {
 	s, served, _ := shown(t)
 	served.Open("V").Attach(attached{argonv1.VolumeCondition_VOLUME_CONDITION_SERVING})
@@ -167,8 +167,7 @@ func TestConventions(t *testing.T) {
 
 var metricName = regexp.MustCompile(`\b(?:argon|etcd|process|go)_[a-z0-9_]+[a-z0-9]\b`)
 
-// Each metric that the documentation names is there, and each of argon's own that is
-// there is named.
+// Every documented metric is exported, and every exported Argon metric is documented.
 func TestDocumentation(t *testing.T) {
 	s, served, _ := shown(t)
 	served.Open("V").Attach(attached{argonv1.VolumeCondition_VOLUME_CONDITION_SERVING})
@@ -186,13 +185,13 @@ func TestDocumentation(t *testing.T) {
 	for _, name := range metricName.FindAllString(string(doc), -1) {
 		named[name] = true
 		if !there[name] && !there[name+"_count"] {
-			t.Errorf("docs/reference/metrics.md names %s, which is not shown", name)
+			t.Errorf("docs/reference/metrics.md lists %s, which is not exported", name)
 		}
 	}
 	parts := regexp.MustCompile(`_(bucket|sum|count)$`)
 	for _, name := range slices.Sorted(maps.Keys(there)) {
 		if strings.HasPrefix(name, "argon_") && !named[name] && !named[parts.ReplaceAllString(name, "")] {
-			t.Errorf("docs/reference/metrics.md does not name %s", name)
+			t.Errorf("docs/reference/metrics.md does not list %s", name)
 		}
 	}
 	if len(named) < 10 {
@@ -200,8 +199,8 @@ func TestDocumentation(t *testing.T) {
 	}
 }
 
-// BenchmarkTook is what the figures cost each request of a volume: BenchmarkServer in
-// package nbd has what that takes in all.
+// BenchmarkTook measures the metrics overhead per volume request. Compare it with BenchmarkServer
+// in package nbd, which measures the whole request.
 func BenchmarkTook(b *testing.B) {
 	v := NewVolumes(nil).Open("V")
 	for b.Loop() {

@@ -11,35 +11,35 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// Parts shows how a member of a cluster does, by asking its parts.
+// Parts is a collector that exports the state of a cluster member by querying its components.
 type Parts struct {
 	ServerID string
-	// State is the catalog as this server knows it, Behind for how long it has not
-	// heard whether that is the newest.
+	// State returns this server's view of the catalog, and Behind returns the time since that view
+	// was last confirmed to be current.
 	State  func() *catalog.State
 	Behind func() time.Duration
 	Load   func() agent.Load
-	// Events are how many wait to be written to the catalog.
+	// Events returns the number of events that are waiting to be written to the catalog.
 	Events func() int
 }
 
 var (
-	viewRevision  = desc("argon_catalog_revision", "The revision of the catalog that the server acts by.")
-	viewBehind    = desc("argon_catalog_behind_seconds", "How long ago the server last heard from the catalog. Up to 1 is normal.")
-	agentSteps    = desc("argon_agent_steps", "What the server has to do: steps that are under way, and those that failed and are tried again.", "state")
-	eventsWaiting = desc("argon_events_waiting", "Events that wait to be written to the catalog.")
-	guests        = desc("argon_guests", "Processes that run machines on this server.")
-	machines      = desc("argon_machines", "Machines that this server is to run, by their state.", "state")
-	copies        = desc("argon_app_instances", "Copies of programs that are assigned to this server, by state.", "state")
-	copyState     = desc("argon_app_instance_state", "1 for the current state of a program's copy on this server.", "app", "app_instance", "state")
-	machineState  = desc("argon_machine_state", "1 for the state that a machine of this server is in.", "machine", "state")
-	diskProblem   = desc("argon_disk_unusable", "1 while the server can't use the disk that its replicas are on.")
-	diskFree      = desc("argon_disk_free_bytes", "Free on the server's disks that work and are not given up.")
-	diskSize      = desc("argon_disk_size_bytes", "The size of those disks.")
+	viewRevision  = desc("argon_catalog_revision", "Catalog revision of the server's view.")
+	viewBehind    = desc("argon_catalog_behind_seconds", "Time since the server last heard from the catalog. Up to 1 second is normal.")
+	agentSteps    = desc("argon_agent_steps", "Number of agent jobs that are running, or waiting to be retried after a failure.", "state")
+	eventsWaiting = desc("argon_events_waiting", "Number of events waiting to be written to the catalog.")
+	guests        = desc("argon_guests", "Number of guest processes on this server.")
+	machines      = desc("argon_machines", "Number of machines assigned to this server, by state.", "state")
+	copies        = desc("argon_app_instances", "Number of app instances assigned to this server, by state.", "state")
+	copyState     = desc("argon_app_instance_state", "1 for the current state of an app instance on this server.", "app", "app_instance", "state")
+	machineState  = desc("argon_machine_state", "1 for the current state of a machine on this server.", "machine", "state")
+	diskProblem   = desc("argon_disk_unusable", "1 while a disk that holds the server's replicas is unusable.")
+	diskFree      = desc("argon_disk_free_bytes", "Free space on the server's disks, excluding failed and retired disks.")
+	diskSize      = desc("argon_disk_size_bytes", "Total size of the server's disks, excluding failed and retired disks.")
 )
 
-// Describe implements prometheus.Collector. It describes nothing: which series there
-// are changes.
+// Describe implements prometheus.Collector. It sends no descriptors, because the set of series
+// changes.
 func (p Parts) Describe(chan<- *prometheus.Desc) {}
 
 // Collect implements prometheus.Collector.
@@ -72,7 +72,7 @@ func (p Parts) machines(st *catalog.State, load agent.Load, out chan<- prometheu
 	for _, id := range load.Machines {
 		m := st.Machines.Get(id)
 		if m == nil || m.GetAssignment().GetServerId() != p.ServerID {
-			continue // it goes, or is on its way here
+			continue // The machine is leaving or migrating to this server.
 		}
 		state := word(m.GetStatus().GetState())
 		if c := m.GetInstanceOf(); c != nil {
@@ -83,7 +83,7 @@ func (p Parts) machines(st *catalog.State, load agent.Load, out chan<- prometheu
 		count[state]++
 		out <- gauge(machineState, 1, m.GetMeta().GetName(), state)
 	}
-	// All states, so that a rule finds a 0 and not nothing.
+	// Export every state, so that alerting rules see 0 instead of a missing series.
 	for n := range argonv1.MachineState_name {
 		if state := argonv1.MachineState(n); state != argonv1.MachineState_MACHINE_STATE_UNSPECIFIED {
 			out <- gauge(machines, count[word(state)], word(state))
@@ -92,8 +92,8 @@ func (p Parts) machines(st *catalog.State, load agent.Load, out chan<- prometheu
 	}
 }
 
-// word is a state as the commands say it. Nothing was observed yet of a machine
-// without one.
+// stateLabel returns a state's name as the CLI prints it. A machine with no observed state counts
+// as pending.
 func word(s argonv1.MachineState) string {
 	s = max(s, argonv1.MachineState_MACHINE_STATE_PENDING)
 	return record.Word(s)

@@ -14,54 +14,53 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/mirror"
 )
 
-// Volumes shows how the volumes do that are served on this server. Safe for
-// concurrent use.
+// Volumes exports the metrics of the volumes served on this server. It is safe for concurrent use.
 type Volumes struct {
-	// state is the catalog: the names, and how many replicas are wanted.
+	// state returns the catalog, which provides volume names and desired replica counts.
 	state func() *catalog.State
 
 	mu   sync.Mutex
 	open map[string]*Volume // by id
 }
 
-// NewVolumes makes the figures of no volume yet.
+// NewVolumes returns a collector with no open volumes.
 func NewVolumes(state func() *catalog.State) *Volumes {
 	return &Volumes{state: state, open: map[string]*Volume{}}
 }
 
-// Attached is a volume that this server holds; see volume.Attachment.
+// Attached is a volume that is attached on this server. See volume.Attachment.
 type Attached interface {
 	Status() *argonv1.VolumeStatus
 }
 
-// counted is implemented by one whose store copies it; see mirror.Attachment.
+// counted is implemented by attachments of replicated volumes. See mirror.Attachment.
 type counted interface {
 	Counters() mirror.Counters
 }
 
-// Volume is one that is served. Safe for concurrent use.
+// Volume holds the metrics of one served volume. It is safe for concurrent use.
 type Volume struct {
 	all  *Volumes
 	id   string
-	took [volume.OpFlush + 1]prometheus.Histogram // by operation; nil: not measured
+	took [volume.OpFlush + 1]prometheus.Histogram // indexed by operation; nil if not measured
 
 	written atomic.Uint64
 
 	mu       sync.Mutex
-	attached Attached // nil until it is
+	attached Attached // nil until Attach is called
 }
 
-// requestBuckets, in seconds: from a disk's cache to a replica that is waited for.
-// There are few, as each is a series for each volume and operation.
+// requestBuckets holds the latency buckets in seconds, ranging from a disk cache hit to a wait for
+// a replica. There are few buckets because each adds a series per volume and operation.
 var requestBuckets = []float64{0.0002, 0.001, 0.005, 0.02, 0.1, 0.5, 2}
 
-// Open begins to show a volume.
+// Open starts exporting a volume's metrics.
 func (v *Volumes) Open(id string) *Volume {
 	one := &Volume{all: v, id: id}
 	for _, op := range []volume.Op{volume.OpRead, volume.OpWrite, volume.OpFlush} {
 		one.took[op] = prometheus.NewHistogram(prometheus.HistogramOpts{
 			Name:        "argon_volume_request_duration_seconds",
-			Help:        "How long a request of the volume's machine took: read, write or flush.",
+			Help:        "Latency of read, write and flush requests from the volume's machine.",
 			ConstLabels: prometheus.Labels{"op": op.String()},
 			Buckets:     requestBuckets,
 		})
@@ -72,26 +71,26 @@ func (v *Volumes) Open(id string) *Volume {
 	return one
 }
 
-// Close ends that.
+// Close stops exporting the volume's metrics.
 func (v *Volume) Close() {
 	v.all.mu.Lock()
 	defer v.all.mu.Unlock()
-	if v.all.open[v.id] == v { // it may be served anew already
+	if v.all.open[v.id] == v { // The volume may already have been reopened.
 		delete(v.all.open, v.id)
 	}
 }
 
-// Took notes how long a request took. Its cost is some ten nanoseconds.
+// Took records the latency of a request. It costs tens of nanoseconds.
 func (v *Volume) Took(op volume.Op, d time.Duration) {
 	if h := v.took[op]; h != nil {
 		h.Observe(d.Seconds())
 	}
 }
 
-// Wrote notes the size of a write.
+// Wrote records the size of a write.
 func (v *Volume) Wrote(bytes uint64) { v.written.Add(bytes) }
 
-// Written is how many bytes were written to a volume since it is served here.
+// Written returns the number of bytes written to a volume since it was opened on this server.
 func (v *Volumes) Written(id string) uint64 {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -101,7 +100,7 @@ func (v *Volumes) Written(id string) uint64 {
 	return 0
 }
 
-// Attach shows how an attachment does, too.
+// Attach adds an attachment's status to the volume's metrics.
 func (v *Volume) Attach(a Attached) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -109,19 +108,19 @@ func (v *Volume) Attach(a Attached) {
 }
 
 var (
-	volumeWaiting = desc("argon_volume_waiting", "1 while requests to the volume wait: for replicas, for room on a disk or for a rollback.", "volume")
-	volumeWanted  = desc("argon_volume_replicas_wanted", "How many replicas the volume should have.", "volume")
-	volumeInSync  = desc("argon_volume_replicas_in_sync", "How many replicas have every acknowledged write.", "volume")
-	volumeChanges = desc("argon_volume_in_sync_changes_total", "How many replicas entered or left the in-sync set, since the volume was attached.", "volume", "change")
-	volumeResync  = desc("argon_volume_resync_bytes_total", "What was copied to replicas that were behind or new, since the volume was attached.", "volume")
+	volumeWaiting = desc("argon_volume_waiting", "1 while requests to the volume are waiting for replicas, disk space or a rollback.", "volume")
+	volumeWanted  = desc("argon_volume_replicas_wanted", "Desired number of replicas of the volume.", "volume")
+	volumeInSync  = desc("argon_volume_replicas_in_sync", "Number of replicas that have every acknowledged write.", "volume")
+	volumeChanges = desc("argon_volume_in_sync_changes_total", "Number of replicas that entered or left the in-sync set since the volume was attached.", "volume", "change")
+	volumeResync  = desc("argon_volume_resync_bytes_total", "Bytes copied to stale or new replicas since the volume was attached.", "volume")
 )
 
 func desc(name, help string, labels ...string) *prometheus.Desc {
 	return prometheus.NewDesc(name, help, labels, nil)
 }
 
-// Describe implements prometheus.Collector. It describes nothing: which series there
-// are changes.
+// Describe implements prometheus.Collector. It sends no descriptors, because the set of series
+// changes.
 func (v *Volumes) Describe(chan<- *prometheus.Desc) {}
 
 // Collect implements prometheus.Collector.
@@ -133,7 +132,7 @@ func (v *Volumes) Collect(out chan<- prometheus.Metric) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	for id, one := range v.open {
-		// One whose record is gone is about to be closed.
+		// A volume whose record was deleted is about to be closed.
 		if of := st.Volumes.Get(id); of != nil {
 			one.collect(of, out)
 		}

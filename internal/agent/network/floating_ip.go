@@ -13,8 +13,7 @@ import (
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
-// This file: what this server does for addresses outside that lead to its machines, beside what
-// it does for networks.
+// This file manages the floating IPs of this server's machines.
 
 // Release implements agent/machine.Networks.
 func (n *Reconciler) Release(m *argonv1.Machine) error {
@@ -33,9 +32,9 @@ func (n *Reconciler) Release(m *argonv1.Machine) error {
 	return n.fabric.Settle()
 }
 
-// answerable are the networks without the addresses that this server has let go of, as their
-// machines are about to be another's. released has the migrations by which they leave: when one
-// has failed, its order is gone from the record, and the address is this server's again.
+// withoutReleased returns the networks without the floating IPs that this server has released
+// because their machines are about to migrate. released maps machine IDs to migration IDs. If a
+// migration fails, it disappears from the record and the floating IP belongs to this server again.
 func answerable(list []layout.Network, released map[string]string) []layout.Network {
 	list = slices.Clone(list)
 	for i, n := range list {
@@ -46,8 +45,8 @@ func answerable(list []layout.Network, released map[string]string) []layout.Netw
 	return list
 }
 
-// LeaseRenewed hears until when this server holds its lease. It does not wait for the kernel: the next
-// renewal must not.
+// LeaseRenewed records the new expiry of this server's lease. It does not wait for the kernel,
+// because that could delay the next renewal.
 func (n *Reconciler) LeaseRenewed(until time.Duration) {
 	for old := n.lease.Load(); int64(until) > old && !n.lease.CompareAndSwap(old, int64(until)); old = n.lease.Load() {
 	}
@@ -57,7 +56,7 @@ func (n *Reconciler) LeaseRenewed(until time.Duration) {
 // LimitLease makes the kernel stop answering for floating IPs no later than until (CLOCK_BOOTTIME).
 func (n *Reconciler) LimitLease(until time.Duration) error { return n.addresses.Limit(until) }
 
-// wake has RunFloatingIPs look again.
+// wake triggers another iteration of RunFloatingIPs.
 func (n *Reconciler) wake() {
 	select {
 	case n.longer <- struct{}{}:
@@ -65,8 +64,8 @@ func (n *Reconciler) wake() {
 	}
 }
 
-// RunFloatingIPs tells the kernel how long this server answers for addresses, and routers for which
-// ones, until ctx ends. What the kernel was told last holds over a restart.
+// RunFloatingIPs passes the lease expiry to the kernel and announces this server's floating IPs to
+// routers until ctx is done. The last expiry set in the kernel survives a daemon restart.
 func (n *Reconciler) RunFloatingIPs(ctx context.Context) error {
 	for {
 		var ended <-chan time.Time
@@ -79,13 +78,13 @@ func (n *Reconciler) RunFloatingIPs(ctx context.Context) error {
 		case <-ctx.Done():
 		}
 		if err := n.addresses.Extend(time.Duration(n.lease.Load())); err != nil {
-			n.log.Warn("this server may cease to answer for addresses that lead to its machines", "err", err)
+			n.log.Warn("failed to extend floating IP expiry; this server may stop answering for its floating IPs", "err", err)
 		}
 		if ctx.Err() != nil {
 			return errors.Join(ctx.Err(), n.speaker.Update(nil))
 		}
 		if err := n.speaker.Update(n.routes()); err != nil {
-			n.log.Warn("routers may not find addresses that lead to this server's machines", "err", err)
+			n.log.Warn("failed to update BGP routes for floating IPs", "err", err)
 		}
 	}
 }
@@ -99,7 +98,8 @@ func (n *Reconciler) serve(list []layout.Network) error {
 	return n.answer(list)
 }
 
-// routes are the addresses that each router is to lead here: none without the lease.
+// routes returns the floating IPs to announce to each router. Nothing is announced without the
+// lease.
 func (n *Reconciler) routes() map[layout.Router]bgp.Routes {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -114,7 +114,7 @@ func (n *Reconciler) routes() map[layout.Router]bgp.Routes {
 		bridge string
 		is4    bool
 	}
-	hops := map[way]netip.Addr{} // many have the same
+	hops := map[way]netip.Addr{} // many addresses share a next hop
 	for _, a := range layout.Answered(answerable(n.served, n.released)) {
 		routes, known := all[a.Router]
 		if !known {
@@ -124,7 +124,7 @@ func (n *Reconciler) routes() map[layout.Router]bgp.Routes {
 		if _, asked := hops[by]; !asked {
 			hops[by] = n.hop(a)
 		}
-		if hops[by].IsValid() { // where there is none, fabric has said so
+		if hops[by].IsValid() { // fabric has already reported a missing next hop
 			routes[a.IP] = hops[by]
 		}
 	}

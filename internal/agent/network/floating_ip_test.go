@@ -9,8 +9,8 @@ import (
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
-// What a server has let go of for a migration is not its own until the order is gone from the
-// record: then the machine has stayed.
+// A floating IP released for a migration stays released until that migration is gone from the
+// record, which means that the machine has stayed.
 func TestAnswerable(t *testing.T) {
 	of := func(leaves string) []layout.Network {
 		return []layout.Network{{Addresses: []layout.Address{{Machine: "web", Leaves: leaves}, {Machine: "db"}}}}
@@ -21,24 +21,24 @@ func TestAnswerable(t *testing.T) {
 		leaves   string
 		want     int
 	}{
-		{"it stays", nil, "", 2},
-		{"it is about to go", nil, "m1", 2},
-		{"it goes", map[string]string{"web": "m1"}, "m1", 1},
-		{"it has stayed", map[string]string{"web": "m1"}, "", 2},
-		{"it is to go again", map[string]string{"web": "m1"}, "m2", 2},
+		{"no migration", nil, "", 2},
+		{"migrating, not yet released", nil, "m1", 2},
+		{"released", map[string]string{"web": "m1"}, "m1", 1},
+		{"migration failed", map[string]string{"web": "m1"}, "", 2},
+		{"second migration", map[string]string{"web": "m1"}, "m2", 2},
 	} {
 		list := of(tt.leaves)
 		if got := layout.Addresses(answerable(list, tt.released)); len(got) != tt.want {
 			t.Errorf("%s: %v", tt.name, got)
 		}
 		if len(layout.Addresses(list)) != 2 {
-			t.Errorf("%s: what the catalog says has changed", tt.name)
+			t.Errorf("%s: the input was modified", tt.name)
 		}
 	}
 }
 
-// Routers hear of what this server answers for: of nothing without the lease, nor of what it has
-// let go of.
+// Routers learn only the floating IPs that this server answers for: none without the lease, and
+// none that it has released.
 func TestRoutes(t *testing.T) {
 	r := layout.Router{IP: netip.MustParseAddr("192.0.2.1"), AS: 64513, Own: 64512}
 	site, mail := netip.MustParseAddr("192.0.2.50"), netip.MustParseAddr("192.0.2.51")
@@ -50,7 +50,7 @@ func TestRoutes(t *testing.T) {
 		want     int
 	}{
 		{"all", []layout.Router{r}, time.Hour, nil, 2},
-		{"one leaves", []layout.Router{r}, time.Hour, map[string]string{"web": "m1"}, 1},
+		{"one released", []layout.Router{r}, time.Hour, map[string]string{"web": "m1"}, 1},
 		{"no lease", []layout.Router{r}, 0, nil, 0},
 		{"no router", nil, time.Hour, nil, 0},
 	} {

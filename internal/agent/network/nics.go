@@ -13,10 +13,10 @@ import (
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
-// This file has what a server does with its host's network cards: some become a part of
-// Bridges, by which machines are in the network that the server is in.
+// This file manages the host's NICs. Some are added to bridges that connect machines to the
+// server's own network.
 
-// RunNICs keeps the bridges of network cards until ctx ends. They stay then.
+// RunNICs reconciles the NIC bridges until ctx is done, and leaves them in place afterwards.
 func (n *Reconciler) RunNICs(ctx context.Context) error {
 	if n.possible() != nil {
 		return nil
@@ -39,7 +39,7 @@ func (n *Reconciler) wantedNICs() (hostnic.Wanted, <-chan struct{}) {
 	return w, changed
 }
 
-// NICs is what this server's record says of its network cards.
+// NICs returns the host's NICs for this server's record.
 func (n *Reconciler) NICs() (list []*argonv1.HostNic) {
 	if n.possible() != nil {
 		return nil
@@ -47,7 +47,7 @@ func (n *Reconciler) NICs() (list []*argonv1.HostNic) {
 	own, _ := netip.ParseAddr(n.view.State().Servers.Get(n.serverID).GetAddress())
 	nics, err := hostnic.List(own)
 	if err != nil {
-		n.log.Warn("this host's network cards are not known", "err", err)
+		n.log.Warn("failed to list host NICs", "err", err)
 		return n.view.State().Servers.Get(n.serverID).GetNics()
 	}
 	for _, c := range nics {

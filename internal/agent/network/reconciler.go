@@ -29,7 +29,7 @@ import (
 	"github.com/argon-cluster/argon/internal/network/wireguard"
 )
 
-// Reconciler is this server's part of the networks of machines; see agent/machine.Networks.
+// Reconciler manages this server's part of the machine networks. See agent/machine.Networks.
 type Reconciler struct {
 	serverID  string
 	view      *catalog.View
@@ -37,30 +37,31 @@ type Reconciler struct {
 	fabric    *fabric.Fabric
 	services  []*gateway.Set
 	addresses *filter.Addresses
-	// lease is until when this server holds its own; longer has something when the kernel is to
-	// be told.
+	// lease is the expiry of this server's lease. wakeCh signals that the kernel needs an update.
 	lease  atomic.Int64
 	longer chan struct{}
-	// speaker tells routers what the kernel answers for.
+	// speaker announces to routers the floating IPs that the kernel answers for.
 	speaker *bgp.Speaker
-	// hop is by which address of this host they get there.
+	// hop returns the host address that routers use as the next hop for a floating IP.
 	hop func(layout.Address) netip.Addr
-	// possible says why this host can't have any, and vlans why none that are VLANs.
+	// possible returns an error if this host cannot have networks, and vlans if it cannot have
+	// VLANs.
 	possible, vlans func() error
-	// hasIPv6 reports whether this host's kernel can do IPv6.
+	// hasIPv6 reports whether this host's kernel supports IPv6.
 	hasIPv6 func() bool
 	nics    *hostnic.NICs
-	// encryption is by what it encrypts for others.
+	// encryption returns this server's WireGuard settings.
 	encryption func() *argonv1.Encryption
 
 	mu sync.Mutex
-	// feed says what is new since state, which list was made of, or could have been.
+	// feed delivers the changes since state. list is up to date with state.
 	feed  *catalog.Feed
 	state *catalog.State
 	list  []layout.Network
-	// released: see answerable.
+	// released maps machine IDs to migration IDs; see withoutReleased.
 	released map[string]string
-	// routers are to be told of the addresses of served, which the kernel has.
+	// routers are the BGP peers. served holds the networks configured in the kernel, whose floating
+	// IPs are announced to them.
 	routers []layout.Router
 	served  []layout.Network
 }
@@ -77,7 +78,7 @@ func New(serverID, address, key string, view *catalog.View, nics *hostnic.NICs, 
 		possible: sync.OnceValue(func() error {
 			err := Possible(address)
 			if err != nil {
-				log.Info("this server can't have machines that are in networks", "err", err)
+				log.Info("machine networks are unavailable on this server", "err", err)
 			}
 			return err
 		}),
@@ -85,7 +86,7 @@ func New(serverID, address, key string, view *catalog.View, nics *hostnic.NICs, 
 			if fabric.HasIPv6() {
 				return true
 			}
-			log.Info("this host's kernel does without IPv6: machines here have their IPv4 addresses only")
+			log.Info("kernel has no IPv6 support; machines on this server get only IPv4 addresses")
 			return false
 		}),
 	}
@@ -99,19 +100,19 @@ func New(serverID, address, key string, view *catalog.View, nics *hostnic.NICs, 
 	return n
 }
 
-// Possible says why a server at an address can't have machines that are in networks.
+// Possible returns an error if a server with this address cannot connect machines to networks.
 func Possible(address string) error {
 	a, err := netip.ParseAddr(address)
 	switch {
 	case err != nil:
-		return fmt.Errorf("others reach this server by a name: give it an IP address with --address: %w", err)
+		return fmt.Errorf("server address is a hostname; set an IP address with --address: %w", err)
 	case a.IsLoopback():
-		return fmt.Errorf("the address %s does not leave this host: networks lead to other servers", a)
+		return fmt.Errorf("address %s is a loopback address, but networks must reach other servers", a)
 	}
 	return fabric.Possible(filter.Apply)
 }
 
-// Clear takes away what a server that is in no cluster any more has made for networks.
+// Clear removes the network configuration of a server that has left its cluster.
 func Clear(serverID string, log *slog.Logger) error {
 	nothing := func([]layout.Network) error { return nil }
 	return fabric.New(fabric.Options{
@@ -121,33 +122,34 @@ func Clear(serverID string, log *slog.Logger) error {
 	}).Clear()
 }
 
-// HostAddresses are what this server's record says that its host has.
+// HostAddresses returns the host's IP addresses for this server's record.
 func HostAddresses(log *slog.Logger) []string {
 	list, err := fabric.HostAddresses()
 	if err != nil {
-		log.Warn("this host's addresses are not known", "err", err)
+		log.Warn("failed to list host addresses", "err", err)
 	}
 	return list
 }
 
-// Encryption is what this server's record says of how it encrypts; nil: it can't.
+// Encryption returns the WireGuard settings for this server's record, or nil if the server cannot
+// encrypt traffic.
 func Encryption(key string, log *slog.Logger) *argonv1.Encryption {
 	if os.Geteuid() != 0 {
-		return nil // it has no networks either
+		return nil // networks require root too
 	}
 	private, err := wireguard.Key(key)
 	if err == nil && !fabric.HasIPv6() {
-		err = errors.New("its kernel does without IPv6")
+		err = errors.New("kernel has no IPv6 support")
 	}
 	if err != nil {
-		log.Warn("this server can't have machines that are in encrypted networks", "err", err)
+		log.Warn("encrypted networks are unavailable on this server", "err", err)
 		return nil
 	}
 	return &argonv1.Encryption{PublicKey: private.PublicKey().String(), InKernel: fabric.HasWireGuard()}
 }
 
-// now are the networks that this server has a part in, and what is closed when the catalog
-// has changed.
+// current returns the networks that this server takes part in, and a channel that is closed when
+// the catalog changes.
 func (n *Reconciler) now() ([]layout.Network, <-chan struct{}) {
 	changed := n.view.Changed()
 	n.mu.Lock()
@@ -168,9 +170,9 @@ func (n *Reconciler) now() ([]layout.Network, <-chan struct{}) {
 	return n.list, changed
 }
 
-// follow is what this server knows of its networks after changes. Most are nothing to it, and those
-// of single machines take as long as they are many: networks may have very many members. The caller
-// holds mu.
+// applyChanges returns this server's networks after the changes, and reports whether the changes
+// affect it. Most do not. Networks may have very many members, so machine changes are applied
+// incrementally, at a cost linear in their number. The caller holds mu.
 func (n *Reconciler) follow(st *catalog.State, c catalog.Changes) (list []layout.Network, concerned bool) {
 	anew := c.All || n.state == nil && len(c.Refs) > 0
 	var machines []layout.Change
@@ -180,7 +182,7 @@ func (n *Reconciler) follow(st *catalog.State, c catalog.Changes) (list []layout
 			anew = true
 		case catalog.KindServer:
 			anew = anew || layout.ChangedByServer(n.state.Servers.Get(r.ID), st.Servers.Get(r.ID))
-			concerned = concerned || r.ID == n.serverID // it may have a way to another router
+			concerned = concerned || r.ID == n.serverID // its BGP routers may have changed
 		case catalog.KindFloatingIP:
 			concerned = true
 		case catalog.KindMachine:
@@ -201,16 +203,16 @@ func (n *Reconciler) follow(st *catalog.State, c catalog.Changes) (list []layout
 	return nil, false
 }
 
-// Run keeps them until ctx ends. What machines need to talk to each other stays then, for
-// the next daemon.
+// Run reconciles the networks until ctx is done. It leaves the data plane in place for the next
+// daemon.
 func (n *Reconciler) Run(ctx context.Context) error {
 	defer n.feed.Close()
 	err := n.fabric.Run(ctx)
 	return errors.Join(err, n.answer(nil))
 }
 
-// Supported is what this server's record says of networks: that it can have machines in them. A
-// witness has none, and has to know of networks only.
+// Supported reports whether this server can connect machines to networks. It is always true for a
+// witness, which runs no machines and only needs to understand network records.
 func (n *Reconciler) Supported() bool {
 	if n.view.State().Servers.Get(n.serverID).GetWitness() {
 		return true
@@ -218,14 +220,14 @@ func (n *Reconciler) Supported() bool {
 	return n.possible() == nil
 }
 
-// Bridges are those that machines here can be connected to.
+// Bridges returns the host bridges that machines can be connected to.
 func (n *Reconciler) Bridges() []string {
 	if n.possible() != nil {
 		return nil
 	}
 	list, err := fabric.Bridges()
 	if err != nil {
-		n.log.Warn("this host's bridges are not known", "err", err)
+		n.log.Warn("failed to list host bridges", "err", err)
 		return n.view.State().Servers.Get(n.serverID).GetBridges()
 	}
 	return append(list, n.nics.Made()...)
@@ -237,7 +239,7 @@ func (n *Reconciler) SupportsVLANs() bool { return n.vlans() == nil }
 // Encryption returns this server's WireGuard settings, or nil if it cannot encrypt traffic.
 func (n *Reconciler) Encryption() *argonv1.Encryption { return n.encryption() }
 
-// answer has machines in these networks find their addresses and each other.
+// updateServices configures DHCP, DNS and router advertisements for the given networks.
 func (n *Reconciler) answer(list []layout.Network) error {
 	var failed []error
 	for _, l := range n.services {
@@ -258,7 +260,8 @@ func (n *Reconciler) Plug(m *argonv1.Machine, i *argonv1.NetworkInterface) (hype
 	return is, err
 }
 
-// mtu is what an interface is told; 0: nothing, as all hosts in its network know it.
+// mtu returns the MTU to advertise on an interface, or 0 for a bridged network, whose hosts already
+// know it.
 func (n *Reconciler) mtu(i *argonv1.NetworkInterface) int {
 	switch spec := n.view.State().Networks.Get(i.GetNetworkId()).GetSpec(); {
 	case spec.GetBridged() != nil:
@@ -269,7 +272,7 @@ func (n *Reconciler) mtu(i *argonv1.NetworkInterface) int {
 	return layout.MTU
 }
 
-// plugCopy makes the end of an interface of a copy of a program.
+// plugContainer creates the veth end for an interface of an app instance.
 func (n *Reconciler) plugCopy(m *argonv1.Machine, i *argonv1.NetworkInterface) (is hypervisor.Network, err error) {
 	is = hypervisor.Network{Kind: hypervisor.Cable, MAC: i.GetMac()}
 	network := n.view.State().Networks.Get(i.GetNetworkId())

@@ -8,7 +8,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// What changes most leaves the layout of networks as it was.
+// The most frequent catalog changes do not affect the network layout.
 func TestConcernNetworks(t *testing.T) {
 	of := func(kind string) catalog.Changes {
 		return catalog.Changes{Refs: map[catalog.Ref]struct{}{{Kind: kind, ID: "x"}: {}}}
@@ -42,6 +42,6 @@ func TestConcernNetworks(t *testing.T) {
 	n := &Reconciler{serverID: "a", state: now.Clone()}
 	n.state.Servers.Put("x", &argonv1.Server{Address: "192.0.2.1", Used: &argonv1.Resources{DiskBytes: 1}, Roles: record.AllRoles()})
 	if _, concerned := n.follow(now, of(catalog.KindServer)); concerned {
-		t.Error("how full another server is concerns networks")
+		t.Error("another server's disk usage affected the network layout")
 	}
 }

@@ -25,23 +25,22 @@ type Env struct {
 }
 
 const (
-	// FirstPause and longestPause bound the growing pauses between attempts.
+	// FirstPause and longestPause bound the backoff between attempts.
 	FirstPause   = time.Second
 	longestPause = time.Minute
-	// OvertakenPause gives the view the time to show what it did not yet.
+	// StaleRetryDelay gives the view time to catch up after ErrStale.
 	OvertakenPause = 50 * time.Millisecond
-	// recordTimeout bounds how long the catalog may take to hear of what has
-	// happened, before it is tried again.
+	// recordTimeout bounds a catalog write before it is retried.
 	recordTimeout = 5 * time.Second
-	// eventTimeout bounds how long an event may hold up its job.
+	// eventTimeout bounds how long writing an event may delay its job.
 	eventTimeout = 2 * time.Second
 )
 
 // ProgressInterval is the minimum time between two progress reports of a long operation.
 const ProgressInterval = 3 * time.Second
 
-// Emit appends an event, also when its job is cancelled meanwhile: what it is
-// about has happened. A lost event is no reason to stop.
+// Emit appends an event even if ctx is canceled, because the event has already happened. A failure
+// is only logged.
 func (env *Env) Emit(ctx context.Context, e *argonv1.Event) {
 	if e == nil {
 		return
@@ -50,7 +49,7 @@ func (env *Env) Emit(ctx context.Context, e *argonv1.Event) {
 	defer cancel()
 	e.ServerId, e.Message = env.ServerID, Sanitize(e.GetMessage())
 	if err := env.Store.Events.Append(ctx, e); err != nil {
-		env.Log.Warn("an event could not be recorded", "reason", e.GetReason(), "subject", e.GetSubjectName(), "err", err)
+		env.Log.Warn("failed to record event", "reason", e.GetReason(), "subject", e.GetSubjectName(), "err", err)
 	}
 }
 
@@ -64,18 +63,18 @@ func Closed(c <-chan struct{}) bool {
 	}
 }
 
-// ErrOvertaken: the record has changed since the decision. Nothing is wrong;
-// it is decided anew once the view shows the change.
-var ErrOvertaken = errors.New("the record has changed meanwhile")
+// ErrStale means that a record changed after a decision was based on it. It is not a failure: the
+// decision is made again once the view shows the change.
+var ErrOvertaken = errors.New("record changed concurrently")
 
-// WriteContext is the time that a change of a record gets. The view may show the
-// change before its answer is here: then nobody plans the step any more that makes
-// it, and what follows from the answer is still to be done.
+// WriteContext returns a context for a catalog write that has a timeout but ignores cancellation.
+// The view may show the write before its response arrives. The step is then no longer planned and
+// is canceled, but it must still act on the response.
 func WriteContext(ctx context.Context) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(context.WithoutCancel(ctx), recordTimeout)
 }
 
-// Pause is the time until the next attempt, after so many have failed.
+// Pause returns the backoff after the given number of consecutive failures.
 func Pause(failures int) time.Duration {
 	return backoff.Pauses{First: FirstPause, Longest: longestPause}.After(failures)
 }

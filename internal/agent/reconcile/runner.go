@@ -27,20 +27,21 @@ func NewRunner(env Env) *Runner {
 	return &Runner{env: env, wake: make(chan struct{}, 1), running: map[string]*Job{}, failed: map[string]retry{}, passed: make(chan struct{})}
 }
 
-// Job is a step of one object. Two of the same key never run at once.
+// Job is one reconciliation step for one object. Two jobs with the same key never run concurrently.
 type Job struct {
-	// Step names what is done; a running job whose object has another next
-	// step by now is cancelled, if it can be.
+	// Step names the action. A running cancelable job is canceled when a different step is planned
+	// for its object.
 	Step string
-	// Waits: it may wait for long and can be cancelled.
+	// Cancelable marks a job that may block for a long time and can be canceled.
 	Waits bool
-	// Urgent: that another step of the object has failed is no reason to wait.
+	// Urgent makes the job ignore the backoff from a failure of a different step of the same
+	// object.
 	Urgent bool
 	Run    func(context.Context) error
 	cancel context.CancelFunc
 }
 
-// retry remembers the failures in a row of a key's jobs, and the last one's step.
+// retry tracks the consecutive failures of a key's jobs and the step that failed last.
 type retry struct {
 	step     string
 	failures int
@@ -48,9 +49,8 @@ type retry struct {
 	err      error
 }
 
-// carryOut starts the planned jobs that do not run yet, and cancels those that
-// run and are not planned any more. It returns after what time the first one
-// that pauses is due.
+// execute starts the planned jobs that are not running and cancels the running jobs that are no
+// longer planned. It returns the time until the earliest backoff expires.
 func (rn *Runner) carryOut(ctx context.Context, p *Plan) time.Duration {
 	next := rn.env.Tick
 	for key, running := range rn.running {
@@ -76,8 +76,7 @@ func (rn *Runner) carryOut(ctx context.Context, p *Plan) time.Duration {
 	return next
 }
 
-// pause is for how long a job still waits after what has failed before it. The
-// caller holds mu.
+// pause returns a job's remaining backoff. The caller holds mu.
 func (rn *Runner) pause(key string, j Job, now time.Time) time.Duration {
 	r := rn.failed[key]
 	if j.Urgent && r.step != j.Step {
@@ -98,8 +97,7 @@ func (rn *Runner) launch(ctx context.Context, key string, j *Job) {
 	})
 }
 
-// finish notes how a job ended. A failed one is tried again after a pause that
-// grows.
+// finish records a job's result. A failed job is retried with increasing backoff.
 func (rn *Runner) finish(key, step string, err error, cancelled bool) {
 	rn.mu.Lock()
 	defer rn.mu.Unlock()
@@ -114,7 +112,7 @@ func (rn *Runner) finish(key, step string, err error, cancelled bool) {
 		r := retry{step: step, failures: rn.failed[key].failures + 1, err: err}
 		r.at = rn.env.Now().Add(Pause(r.failures))
 		rn.failed[key] = r
-		rn.env.Log.Warn("a step failed; it is tried again", "object", key, "step", Sanitize(step), "failures", r.failures, "err", Sanitize(err.Error()))
+		rn.env.Log.Warn("reconcile step failed; retrying", "object", key, "step", Sanitize(step), "failures", r.failures, "err", Sanitize(err.Error()))
 	}
 	rn.Wake()
 }

@@ -16,18 +16,20 @@ import (
 	"github.com/argon-cluster/argon/internal/control/placement"
 )
 
-// This file keeps it in this server's record whether its disks can be used, and
-// deletes what had to be left on one that could not.
+// This file records the health of this server's disks in its record, and deletes replicas that were
+// left on a failed disk.
 
 // diskNotFound is the problem of a disk that the catalog records but this server has not found.
 const diskNotFound = "not found: connect it and run `argon disk add`, or run `argon disk rm` if it is lost"
 
-// diskUse is what is known of this server's disks. Reconciler.mu guards it.
+// diskUse is the observed state of this server's disks. Reconciler.mu guards it.
 type diskUse struct {
 	leftovers map[Leftover]bool
-	// unrecorded counts, by the name of a disk that was given up, the replicas on it that the catalog does not know.
+	// unrecorded counts, for each retired disk by name, the replicas on it that the catalog does
+	// not know.
 	unrecorded map[string]int
-	// measured is when they were looked at last, usage what was found, and fill how full each was.
+	// measured is the time of the last measurement, usage is its result, and fill is each disk's
+	// fill level.
 	measured time.Time
 	usage    *argonv1.Usage
 	fill     map[string]fill
@@ -45,7 +47,7 @@ func (p *Pass) planDisk() {
 	}
 	for _, d := range p.own.GetDisks() {
 		if d.GetLeaving() && d.GetName() != "" && !anyReplicaOn(p.plan.State, rc.ServerID, d.GetName()) {
-			p.plan.Add("disk/"+d.GetName(), reconcile.Job{Step: "give up", Run: func(context.Context) error { return rc.giveUpDisk(d.GetName()) }})
+			p.plan.Add("disk/"+d.GetName(), reconcile.Job{Step: "retire", Run: func(context.Context) error { return rc.giveUpDisk(d.GetName()) }})
 		}
 	}
 	for l := range rc.disk.leftovers {
@@ -64,7 +66,8 @@ func (rc *Reconciler) ReplicaFound(volumeID string, replicaID uint32) {
 	}
 }
 
-// giveUpDisk stops using a disk on which no replica is recorded, and notes how many others it holds.
+// retireDisk stops using a disk on which no replica is recorded, and notes how many unrecorded
+// replicas it holds.
 func (rc *Reconciler) giveUpDisk(name string) error {
 	rc.mu.Lock()
 	count := 0
@@ -128,7 +131,7 @@ func (rc *Reconciler) recordDisks(ctx context.Context) error {
 		return nil
 	})
 	if err != nil {
-		return fmt.Errorf("record the state of the disks: %w", err)
+		return fmt.Errorf("record disk state: %w", err)
 	}
 	rc.mu.Lock()
 	events := diskEvents(was, is, rc.disk.unrecorded)
@@ -139,7 +142,7 @@ func (rc *Reconciler) recordDisks(ctx context.Context) error {
 	return nil
 }
 
-// diskEvents tell of disks that come, fail, are well again, and go.
+// diskEvents returns the events for disks that were added, failed, recovered or were removed.
 func diskEvents(was, is *argonv1.Server, unrecorded map[string]int) (events []*argonv1.Event) {
 	tell := func(d *argonv1.Disk, severity argonv1.Severity, reason, what string) {
 		events = append(events, record.ServerEvent(is, severity, reason, record.DescribeDisk(d)+" "+what))
@@ -147,11 +150,11 @@ func diskEvents(was, is *argonv1.Server, unrecorded map[string]int) (events []*a
 	for _, d := range is.GetDisks() {
 		switch before := record.Disk(was, record.DiskName(d)); {
 		case record.Works(before) && !record.Works(d):
-			tell(d, argonv1.Severity_SEVERITY_ERROR, "disk-failed", "is not used any more: "+d.GetProblem()+"; its replicas are made elsewhere")
+			tell(d, argonv1.Severity_SEVERITY_ERROR, "disk-failed", "is no longer used: "+d.GetProblem()+"; its replicas are being rebuilt elsewhere")
 		case !record.Works(before) && record.Works(d):
-			tell(d, argonv1.Severity_SEVERITY_INFO, "disk-repaired", "works again")
+			tell(d, argonv1.Severity_SEVERITY_INFO, "disk-repaired", "has recovered")
 		case before == nil && d.GetName() != "":
-			tell(d, argonv1.Severity_SEVERITY_INFO, "disk-added", "is used from now on")
+			tell(d, argonv1.Severity_SEVERITY_INFO, "disk-added", "was added")
 		}
 	}
 	for _, d := range was.GetDisks() {
@@ -160,14 +163,15 @@ func diskEvents(was, is *argonv1.Server, unrecorded map[string]int) (events []*a
 		case n > 0:
 			tell(d, argonv1.Severity_SEVERITY_WARNING, "disk-removed", fmt.Sprintf("is no longer used, but still holds replicas that the catalog does not know (%d): keep it if that data is needed", n))
 		default:
-			tell(d, argonv1.Severity_SEVERITY_INFO, "disk-removed", "is given up, and can be pulled")
+			tell(d, argonv1.Severity_SEVERITY_INFO, "disk-removed", "is no longer used and can be pulled")
 		}
 	}
 	return events
 }
 
-// planChoice records the disk of a new replica before anything is made there: if the disk hangs, the leader
-// knows what to make anew. One that exists is from before this server had several, or the catalog was restored.
+// planDiskChoice records the disk of a new replica before anything is created on it, so that the
+// leader knows what to rebuild if the disk hangs. A replica that already exists predates the
+// server's second disk or a catalog restore.
 func (p *Pass) planChoice(disks *placement.Disks, v *argonv1.Volume, r *argonv1.Replica, exists bool) {
 	var name string
 	if exists {
@@ -176,7 +180,7 @@ func (p *Pass) planChoice(disks *placement.Disks, v *argonv1.Volume, r *argonv1.
 		name = disks.Choose(v)
 	}
 	if name == "" {
-		return // the leader has another one made elsewhere
+		return // the leader places another replica elsewhere
 	}
 	p.plan.Add(replicaJob(v, r), reconcile.Job{Step: "choose disk", Run: func(ctx context.Context) error {
 		_, err := p.rc.updateReplica(ctx, v, r.GetId(), func(_ *argonv1.Volume, r *argonv1.Replica) error {
@@ -190,13 +194,13 @@ func (p *Pass) planChoice(disks *placement.Disks, v *argonv1.Volume, r *argonv1.
 	}})
 }
 
-// leaveReplica takes a replica off the record that is to be deleted, though its
-// disk can't be used: its files are deleted when it can.
+// deferRemoval removes a replica from the record although its disk is unusable. Its files are
+// deleted when the disk recovers.
 func (rc *Reconciler) leaveReplica(ctx context.Context, v *argonv1.Volume, r *argonv1.Replica) error {
 	volumeID, replicaID := v.GetMeta().GetId(), r.GetId()
 	left := Leftover{volumeID, replicaID, record.DiskOf(r)}
 	if err := rc.storage.Leave(left); err != nil {
-		return fmt.Errorf("leave replica %d on a disk that failed: %w", replicaID, err)
+		return fmt.Errorf("mark replica %d on a failed disk for deletion: %w", replicaID, err)
 	}
 	rc.mu.Lock()
 	rc.replicas[volumeID] = slices.DeleteFunc(rc.replicas[volumeID], func(id uint32) bool { return id == replicaID })
@@ -207,7 +211,7 @@ func (rc *Reconciler) leaveReplica(ctx context.Context, v *argonv1.Volume, r *ar
 
 func (rc *Reconciler) removeLeftover(l Leftover) error {
 	if err := rc.storage.RemoveLeftover(l); err != nil {
-		return fmt.Errorf("delete replica %d, which was left on disk %s: %w", l.ReplicaID, l.Disk, err)
+		return fmt.Errorf("delete leftover replica %d on disk %s: %w", l.ReplicaID, l.Disk, err)
 	}
 	rc.mu.Lock()
 	defer rc.mu.Unlock()

@@ -17,8 +17,8 @@ func TestMissingDiskIsNotGivenUp(t *testing.T) {
 		unrecorded       int
 		says             string
 	}{
-		"it has a replica":           {replica: true, says: "not found"},
-		"it is empty":                {says: "not found"},
+		"has a replica":              {replica: true, says: "not found"},
+		"empty":                      {says: "not found"},
 		"removed, with a replica":    {leaving: true, replica: true, says: "not found"},
 		"removed and empty":          {leaving: true, says: "can be pulled"},
 		"removed, with unknown data": {leaving: true, unrecorded: 1, says: "keep it"},
@@ -30,7 +30,7 @@ func TestMissingDiskIsNotGivenUp(t *testing.T) {
 		}
 		is := &argonv1.Server{Meta: was.GetMeta(), Roles: record.AllRoles(), Disks: withObserved(st, was, []*argonv1.Disk{{}}, time.Time{})}
 		if events := diskEvents(was, is, map[string]int{"d1": c.unrecorded}); len(events) != 1 || !strings.Contains(events[0].GetMessage(), c.says) {
-			t.Errorf("%s: events %v, want one that says %q", name, events, c.says)
+			t.Errorf("%s: events %v, want one containing %q", name, events, c.says)
 		}
 	}
 }

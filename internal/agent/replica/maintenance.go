@@ -14,21 +14,21 @@ import (
 	device "github.com/argon-cluster/argon/internal/volume"
 )
 
-// This file looks after what lies inside the replicas here: snapshots that the
-// record does not have any more, their space, and bases that are to be copied.
+// This file maintains the contents of local replicas. It deletes snapshots that are no longer
+// recorded, reclaims their space, and flattens replicas.
 
-// maintenanceStep is what to do next inside a replica.
+// maintenanceStep is the next maintenance action for a replica.
 type maintenanceStep uint8
 
 const (
 	settled maintenanceStep = iota
-	// forgetSnapshots takes the names off those that the record does not have.
+	// forgetSnapshots unlinks the snapshots that are no longer in the record.
 	forgetSnapshots
-	// recordFlattened records that the replica does not read from its base.
+	// recordFlattened records that the replica no longer reads from its base.
 	recordFlattened
-	// copyBase copies what the replica still reads from its base.
+	// copyBase copies the data that the replica still reads from its base.
 	copyBase
-	// compact gives back what deleted snapshots took.
+	// compact reclaims the space of deleted snapshots.
 	compact
 )
 
@@ -36,10 +36,9 @@ func (s maintenanceStep) String() string {
 	return [...]string{"rest", "forget snapshots", "record flattened", "copy base", "compact all"}[s]
 }
 
-// nextInside names the next step inside a replica, and the snapshots to forget:
-// those that lie here, that the record does not have, and that it has had. One
-// with an id that the record does not know of yet is newer than what is known
-// here.
+// nextMaintenance returns a replica's next maintenance step and the snapshots to delete, which
+// exist locally but were removed from the record. A snapshot whose ID the record has not yet
+// allocated is newer than the view and is kept.
 func nextInside(v *argonv1.Volume, r *argonv1.Replica, seen device.Inside) (step maintenanceStep, forget []uint32) {
 	for _, id := range seen.Snapshots {
 		recorded := slices.ContainsFunc(v.GetSnapshots(), func(s *argonv1.Snapshot) bool { return s.GetId() == id })
@@ -76,7 +75,7 @@ func (p *Pass) planInside(v *argonv1.Volume, r *argonv1.Replica) {
 	key := fmt.Sprintf("upkeep/%s/%d", id, r.GetId())
 	seen, err := rc.storage.Inside(id, r.GetId())
 	if err != nil {
-		return // it has just been removed
+		return // the replica was just removed
 	}
 	step, forget := nextInside(v, r, seen)
 	j := reconcile.Job{Step: step.String()}
@@ -99,8 +98,8 @@ func (rc *Reconciler) compact(ctx context.Context, volumeID string, replicaID ui
 	return rc.gently(ctx, func() (bool, error) { return rc.storage.Compact(ctx, volumeID, replicaID) })
 }
 
-// forgetSnapshots does what it can: one that a clone here still reads, as long as
-// that can't be removed, must not hold up the others, nor what they took.
+// forgetSnapshots deletes as many snapshots as it can. A snapshot that a local clone still reads
+// cannot be deleted, and must not block deleting the others or reclaiming their space.
 func (rc *Reconciler) forgetSnapshots(ctx context.Context, volumeID string, replicaID uint32, ids []uint32) error {
 	var failed error
 	for _, id := range ids {
@@ -117,7 +116,7 @@ func (rc *Reconciler) forgetSnapshots(ctx context.Context, volumeID string, repl
 func (rc *Reconciler) copyBase(ctx context.Context, v *argonv1.Volume, replicaID uint32) error {
 	err := rc.gently(ctx, func() (bool, error) { return rc.storage.Flatten(ctx, v.GetMeta().GetId(), replicaID) })
 	if err != nil {
-		return fmt.Errorf("copy what replica %d needs of its base: %w", replicaID, err)
+		return fmt.Errorf("flatten replica %d: %w", replicaID, err)
 	}
 	return rc.recordFlattened(ctx, v, replicaID)
 }
@@ -131,14 +130,14 @@ func (rc *Reconciler) recordFlattened(ctx context.Context, v *argonv1.Volume, re
 		return nil
 	})
 	if err != nil {
-		return fmt.Errorf("record that replica %d needs its base no more: %w", replicaID, err)
+		return fmt.Errorf("record replica %d as flattened: %w", replicaID, err)
 	}
 	return nil
 }
 
-// gently does a long work step by step, one such work at a time on this
-// server. After each step it pauses for as long as the step took, so that half
-// of the disk's time at least is left to the guests.
+// runThrottled runs a long operation step by step, one operation at a time on this server. After
+// each step it pauses for as long as the step took, which leaves at least half of the disk's time
+// to guests.
 func (rc *Reconciler) gently(ctx context.Context, step func() (more bool, err error)) error {
 	select {
 	case rc.mover <- struct{}{}:

@@ -24,23 +24,23 @@ func TestNextInside(t *testing.T) {
 		forget []uint32
 	}{
 		{name: "nothing to do", r: &argonv1.Replica{State: inSync}},
-		{name: "something is left", r: &argonv1.Replica{State: inSync}, seen: device.Inside{Compactable: true}, want: compact},
+		{name: "compactable", r: &argonv1.Replica{State: inSync}, seen: device.Inside{Compactable: true}, want: compact},
 		{
 			name: "a snapshot was removed", v: &argonv1.Volume{NextSnapshotId: 4, Snapshots: []*argonv1.Snapshot{{Id: 2}}},
 			r: &argonv1.Replica{State: inSync}, seen: device.Inside{Snapshots: []uint32{1, 2, 3, 4}}, want: forgetSnapshots, forget: []uint32{1, 3},
 		},
 		{
-			name: "one that is newer than what is known", v: &argonv1.Volume{NextSnapshotId: 4},
+			name: "snapshot newer than the view", v: &argonv1.Volume{NextSnapshotId: 4},
 			r: &argonv1.Replica{State: inSync}, seen: device.Inside{Snapshots: []uint32{4, 5}},
 		},
 		{
-			name: "being removed as a whole", v: &argonv1.Volume{NextSnapshotId: 4, Removing: true},
+			name: "volume being removed", v: &argonv1.Volume{NextSnapshotId: 4, Removing: true},
 			r: &argonv1.Replica{State: inSync}, seen: device.Inside{Snapshots: []uint32{1}},
 		},
-		{name: "based, and stays so", v: &argonv1.Volume{Base: &argonv1.Base{ImageId: "i"}}, r: &argonv1.Replica{State: inSync, Based: true}, seen: device.Inside{Based: true}},
-		{name: "to be flattened", v: &argonv1.Volume{Base: flattening}, r: &argonv1.Replica{State: inSync, Based: true}, seen: device.Inside{Based: true}, want: copyBase},
+		{name: "based, not flattening", v: &argonv1.Volume{Base: &argonv1.Base{ImageId: "i"}}, r: &argonv1.Replica{State: inSync, Based: true}, seen: device.Inside{Based: true}},
+		{name: "flattening", v: &argonv1.Volume{Base: flattening}, r: &argonv1.Replica{State: inSync, Based: true}, seen: device.Inside{Based: true}, want: copyBase},
 		{name: "flattened, not recorded", v: &argonv1.Volume{Base: flattening}, r: &argonv1.Replica{State: inSync, Based: true}, want: recordFlattened},
-		{name: "emptied by a copy", v: &argonv1.Volume{Base: &argonv1.Base{ImageId: "i"}}, r: &argonv1.Replica{State: inSync, Based: true}, want: recordFlattened},
+		{name: "base dropped by a full resync", v: &argonv1.Volume{Base: &argonv1.Base{ImageId: "i"}}, r: &argonv1.Replica{State: inSync, Based: true}, want: recordFlattened},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			if tt.v == nil {
@@ -48,7 +48,7 @@ func TestNextInside(t *testing.T) {
 			}
 			step, forget := nextInside(tt.v, tt.r, tt.seen)
 			if step != tt.want || !slices.Equal(forget, tt.forget) {
-				t.Errorf("next is %v %v, want %v %v", step, forget, tt.want, tt.forget)
+				t.Errorf("got %v %v, want %v %v", step, forget, tt.want, tt.forget)
 			}
 		})
 	}
@@ -67,21 +67,21 @@ func TestWorthTelling(t *testing.T) {
 		now  *argonv1.Usage
 		want bool
 	}{
-		"the same":                 {usage(time.Second, 1000, 1000), false},
-		"little":                   {usage(time.Second, 1004, 1000), false},
-		"little, much later":       {usage(tellAtLeast, 1004, 1000), true},
-		"the same, much later":     {usage(tellAtLeast, 1000, 1000), false},
-		"little, a clock set back": {usage(-2*time.Hour, 1004, 1000), true},
-		"much":                     {usage(time.Second, 1010, 1000), true},
-		"less free":                {usage(time.Second, 1000, 900), true},
-		"a replica less":           {&argonv1.Usage{}, true},
+		"unchanged":                    {usage(time.Second, 1000, 1000), false},
+		"little":                       {usage(time.Second, 1004, 1000), false},
+		"small change, much later":     {usage(tellAtLeast, 1004, 1000), true},
+		"unchanged, much later":        {usage(tellAtLeast, 1000, 1000), false},
+		"small change, clock set back": {usage(-2*time.Hour, 1004, 1000), true},
+		"much":                         {usage(time.Second, 1010, 1000), true},
+		"less free space":              {usage(time.Second, 1000, 900), true},
+		"replica removed":              {&argonv1.Usage{}, true},
 	} {
 		if got := worthTelling(known, c.now); got != c.want {
 			t.Errorf("%s: %v", name, got)
 		}
 	}
 	if !worthTelling(nil, known) {
-		t.Error("the first one is not told")
+		t.Error("the first measurement was not reported")
 	}
 }
 
@@ -96,7 +96,7 @@ func TestFill(t *testing.T) {
 		{50 * gib, roomy, ""},
 		{4 * gib, low, "disk-low"},
 		{4 * gib, low, ""},
-		{5*gib + gib/4, low, ""}, // at the border
+		{5*gib + gib/4, low, ""}, // near the threshold
 		{2 * gib, full, "disk-full"},
 		{4 * gib, low, ""},
 		{6 * gib, roomy, "disk-roomy"},

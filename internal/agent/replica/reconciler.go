@@ -11,43 +11,43 @@ import (
 	device "github.com/argon-cluster/argon/internal/volume"
 )
 
-// Storage keeps this server's copies of volumes, of whichever store. See volume.Store
-// and volume.Layered for what has no comment here.
+// Storage holds this server's replicas, of any store. See volume.Store and volume.Layered for the
+// undocumented methods.
 type Storage interface {
 	List() map[string][]uint32
 	Create(spec device.ReplicaSpec) (device.Made, error)
 	Remove(volumeID string, replicaID uint32) error
-	// Disk names the disk that one lies on.
+	// Disk returns the name of the disk that holds a replica.
 	Disk(volumeID string, replicaID uint32) string
-	// Leave notes a leftover, and does not touch its disk. Leftovers are those that were
-	// noted, and RemoveLeftover deletes one.
+	// MarkLeftover records a leftover without touching its disk. Leftovers lists the recorded
+	// leftovers, and RemoveLeftover deletes one.
 	Leave(Leftover) error
 	Leftovers() ([]Leftover, error)
 	RemoveLeftover(Leftover) error
 	device.Layered
 }
 
-// Leftover is a replica that is to be deleted when its disk can be used again.
+// Leftover is a replica that will be deleted when its disk becomes usable again.
 type Leftover struct {
 	VolumeID  string
 	ReplicaID uint32
 	Disk      string
 }
 
-// Space measures what lies on this server's disk.
+// Space measures and manages this server's disks.
 type Space interface {
 	// Measure lists replicas in the same order each time.
 	Measure() (*argonv1.Usage, error)
-	// Disks are where replicas lie, and whether that can be used now. It waits for
-	// nothing, and what it returns is the caller's.
+	// Disks returns the replica disks and their health. It does not block, and the caller owns the
+	// result.
 	Disks() []*argonv1.Disk
-	// GiveUp ends the use of one that was added. That there is none is no error.
+	// GiveUp stops using an added disk. An unknown disk is not an error.
 	GiveUp(name string) error
 }
 
 const (
-	// shortestRest and longestRest bound the pause after each step of a long
-	// work on the disk.
+	// minThrottlePause and maxThrottlePause bound the pause after each step of a long disk
+	// operation.
 	shortestRest = time.Millisecond
 	longestRest  = time.Second
 )
@@ -96,7 +96,7 @@ func (rc *Reconciler) Scan() error {
 	replicas := rc.storage.List()
 	leftovers, err := rc.storage.Leftovers()
 	if err != nil {
-		return fmt.Errorf("list replicas that are to be deleted: %w", err)
+		return fmt.Errorf("list leftover replicas: %w", err)
 	}
 	rc.mu.Lock()
 	defer rc.mu.Unlock()

@@ -18,47 +18,45 @@ import (
 	device "github.com/argon-cluster/argon/internal/volume"
 )
 
-// replicaStep is what to do next with a replica on this server.
+// replicaStep is the next action for a replica on this server.
 type replicaStep uint8
 
 const (
 	keep replicaStep = iota
-	// fetchImage asks for a copy of the image that it is made from.
+	// fetchImage requests a copy of the replica's base image.
 	fetchImage
 	createReplica
-	// giveUpReplica takes what does not lie here off the in-sync set.
+	// markReplicaMissing removes a replica whose data is missing from the in-sync set.
 	giveUpReplica
 	removeReplica
-	// leaveReplica has one deleted later: its disk can't be used.
+	// deferReplicaRemoval postpones the deletion of a replica whose disk is unusable.
 	leaveReplica
 )
 
 func (s replicaStep) String() string {
-	return [...]string{"keep", "fetch image", "create", "give up", "remove", "leave"}[s]
+	return [...]string{"keep", "fetch image", "create", "mark missing", "remove", "leave"}[s]
 }
 
-// replicaSeen is what is known here of a replica, and of what it could be made
-// from.
+// observedReplica is the local state of a replica and of its base.
 type replicaSeen struct {
-	// exists: it lies here.
+	// exists is set if the replica is stored on this server.
 	exists bool
-	// spare: nobody has the volume attached, and another replica is in sync, on
-	// a server that lives.
+	// spare is set if the volume is detached and another replica is in sync on a live server.
 	spare bool
-	// bad: the disk here can't be used.
+	// bad is set if the replica's disk is unusable.
 	bad bool
-	// baseRecorded: the volume's base has a record; hasBase: it lies here, too;
-	// fetchable: it is on its way here, or can be fetched from another server.
+	// baseRecorded is set if the volume's base has a record, hasBase if the base is also stored
+	// locally, and fetchable if it is being fetched or can be fetched from another server.
 	baseRecorded, hasBase, fetchable bool
 }
 
-// nextForReplica names a replica's next step. behind: the new replica has nothing
-// in common with the others, and the holder copies all to it.
+// nextForReplica returns a replica's next step. behind reports that the new replica shares no data
+// with the others, so the primary must resync it in full.
 //
-// A replica that begins with the volume's base is equal to all others but for what
-// was written since the first attachment. An image is fetched for that; a snapshot of
-// another volume is where it is, and where it is not the replica is made empty. So is
-// one of a volume that is in use, if its image can't be had.
+// A replica created from the volume's base differs from the others only in what was written since
+// the first attachment. A base image is fetched for that purpose. A base snapshot of another volume
+// is never fetched, so a replica on a server without it starts empty. So does a replica of a volume
+// in use whose image is unavailable.
 func nextForReplica(v *argonv1.Volume, r *argonv1.Replica, seen replicaSeen) (step replicaStep, behind bool) {
 	fresh, base := v.GetEpoch() == 0, v.GetBase()
 	removing := record.BeingRemoved(r)
@@ -68,7 +66,7 @@ func nextForReplica(v *argonv1.Volume, r *argonv1.Replica, seen replicaSeen) (st
 	case removing:
 		return removeReplica, false
 	case seen.bad:
-		return keep, false // the controller has another one made elsewhere
+		return keep, false // the controller places another replica elsewhere
 	}
 	switch r.GetState() {
 	case argonv1.ReplicaState_REPLICA_STATE_CREATING:
@@ -84,7 +82,7 @@ func nextForReplica(v *argonv1.Volume, r *argonv1.Replica, seen replicaSeen) (st
 		case !fresh && !seen.fetchable:
 			return createReplica, true
 		case !seen.baseRecorded:
-			return keep, false // nothing to make it from; the controller knows
+			return keep, false // the base is gone, which the controller knows
 		}
 		return fetchImage, false
 	case argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC:
@@ -92,8 +90,8 @@ func nextForReplica(v *argonv1.Volume, r *argonv1.Replica, seen replicaSeen) (st
 			return createReplica, true // its disk was replaced
 		}
 	case argonv1.ReplicaState_REPLICA_STATE_IN_SYNC:
-		// A holder would find out; until there is one, the volume would pass for
-		// one that survives a loss.
+		// A primary would detect the missing replica, but until one attaches, the volume would
+		// appear redundant.
 		if !seen.exists && seen.spare {
 			return giveUpReplica, false
 		}
@@ -124,7 +122,7 @@ func replicaJob(v *argonv1.Volume, r *argonv1.Replica) string {
 	return fmt.Sprintf("replica/%s/%d", v.GetMeta().GetId(), r.GetId())
 }
 
-// seeBase looks whether what a volume is made from lies here.
+// observeBase checks whether a volume's base is stored on this server.
 func (p *Pass) seeBase(v *argonv1.Volume, r *argonv1.Replica) replicaSeen {
 	rc, base := p.rc, v.GetBase()
 	if id := base.GetImageId(); id != "" {
@@ -154,7 +152,7 @@ func (p *Pass) addReplica(step replicaStep, v *argonv1.Volume, r *argonv1.Replic
 	case removeReplica:
 		j.Run = func(ctx context.Context) error { return rc.removeReplica(ctx, v, r.GetId()) }
 	case leaveReplica:
-		// What was begun with it before may hang.
+		// Use a separate key, because an earlier job for this replica may be hanging.
 		key = "leave/" + key
 		j.Run = func(ctx context.Context) error { return rc.leaveReplica(ctx, v, r) }
 	}
@@ -169,7 +167,7 @@ func (rc *Reconciler) createReplica(ctx context.Context, v *argonv1.Volume, r *a
 	}
 	made, err := rc.storage.Create(req)
 	if err != nil {
-		err = fmt.Errorf("make replica %d: %w", replicaID, err)
+		err = fmt.Errorf("create replica %d: %w", replicaID, err)
 		rc.explain(ctx, v, replicaID, err.Error())
 		return err
 	}
@@ -177,11 +175,11 @@ func (rc *Reconciler) createReplica(ctx context.Context, v *argonv1.Volume, r *a
 	return rc.enlist(ctx, v, req, made)
 }
 
-// enlist records that a replica has been made. One that begins as all others did
-// equals them as long as nobody ever attached the volume; the compare-and-swap
-// makes sure of that, since attaching takes the first epoch. Else it lacks what was
-// written since, or, if it has nothing in common with them, all. The base that it
-// reads from must still be the record's: what no replica needs may be deleted.
+// recordCreated records that a replica was created. A replica with the same initial content as the
+// others is in sync if the volume was never attached. The compare-and-swap guarantees this, because
+// attaching takes the first epoch. Otherwise the replica lacks the later writes or, if it shares no
+// data with the others, everything. Its base must still be the recorded one, because a base that no
+// replica needs may be deleted.
 func (rc *Reconciler) enlist(ctx context.Context, v *argonv1.Volume, req device.ReplicaSpec, made device.Made) error {
 	bounded, cancel := reconcile.WriteContext(ctx)
 	defer cancel()
@@ -189,7 +187,7 @@ func (rc *Reconciler) enlist(ctx context.Context, v *argonv1.Volume, req device.
 		if r.GetState() != argonv1.ReplicaState_REPLICA_STATE_CREATING || req.Base != nil && !proto.Equal(req.Base, v.GetBase()) {
 			return reconcile.ErrOvertaken
 		}
-		if record.DiskOf(r) != req.Disk { // the second disk came while it was made
+		if record.DiskOf(r) != req.Disk { // a second disk was added during creation
 			r.Disk = req.Disk
 		}
 		r.Incarnation, r.Based, r.EqualBefore, r.Since = made.Incarnation, req.Base != nil, 0, timestamppb.New(rc.Now())
@@ -197,21 +195,22 @@ func (rc *Reconciler) enlist(ctx context.Context, v *argonv1.Volume, req device.
 		case v.GetEpoch() == 0 && !req.Behind:
 			r.State, r.Reason = argonv1.ReplicaState_REPLICA_STATE_IN_SYNC, ""
 		case made.EqualBefore > 0:
-			r.State, r.Reason = argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC, "new: it is given next what was written meanwhile"
+			r.State, r.Reason = argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC, "new replica, waiting for an incremental resync"
 			r.EqualBefore = made.EqualBefore
 		default:
-			r.State, r.Reason = argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC, "new: it is copied to next"
+			r.State, r.Reason = argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC, "new replica, waiting for a full resync"
 		}
 		return nil
 	})
 	if err != nil {
 		return fmt.Errorf("record replica %d: %w", req.ReplicaID, err)
 	}
-	rc.Emit(ctx, record.VolumeEvent(v, argonv1.Severity_SEVERITY_INFO, "replica-created", fmt.Sprintf("replica %d was made", req.ReplicaID)))
+	rc.Emit(ctx, record.VolumeEvent(v, argonv1.Severity_SEVERITY_INFO, "replica-created", fmt.Sprintf("replica %d created", req.ReplicaID)))
 	return nil
 }
 
-// explain records why a replica can't be made, once.
+// recordCreateFailure records why a replica cannot be created, unless that reason is already
+// recorded.
 func (rc *Reconciler) explain(ctx context.Context, v *argonv1.Volume, replicaID uint32, why string) {
 	_, err := rc.updateReplica(ctx, v, replicaID, func(_ *argonv1.Volume, r *argonv1.Replica) error {
 		if r.GetReason() == why {
@@ -223,17 +222,17 @@ func (rc *Reconciler) explain(ctx context.Context, v *argonv1.Volume, replicaID 
 	switch {
 	case errors.Is(err, reconcile.ErrOvertaken):
 	case err != nil:
-		rc.Log.Warn("the record does not say why a replica can't be made", "volume", v.GetMeta().GetName(), "replica", replicaID, "err", err)
+		rc.Log.Warn("failed to record replica creation error", "volume", v.GetMeta().GetName(), "replica", replicaID, "err", err)
 	default:
 		rc.Emit(ctx, record.VolumeEvent(v, argonv1.Severity_SEVERITY_ERROR, "replica-failed", why))
 	}
 }
 
-// giveUpReplica records that a replica does not lie here any more: its disk was
-// replaced, or what was found there is damaged. That nobody attached the volume
-// meanwhile, and that another replica is in sync, is part of the change.
+// markMissing records that a replica's data is gone because its disk was replaced or the data is
+// corrupt. The same transaction checks that the volume is still detached and that another replica
+// is in sync.
 func (rc *Reconciler) giveUpReplica(ctx context.Context, v *argonv1.Volume, missing *argonv1.Replica) error {
-	const why = "it does not lie on its server's disk any more; a new one is made"
+	const why = "missing from its server's disk and will be rebuilt"
 	bounded, cancel := reconcile.WriteContext(ctx)
 	defer cancel()
 	_, err := rc.updateReplica(bounded, v, missing.GetId(), func(v *argonv1.Volume, r *argonv1.Replica) error {
@@ -262,7 +261,7 @@ func (rc *Reconciler) removeReplica(ctx context.Context, v *argonv1.Volume, repl
 	return rc.strikeReplica(ctx, v, replicaID)
 }
 
-// strikeReplica takes one off the record.
+// removeFromRecord removes a replica from the volume's record.
 func (rc *Reconciler) strikeReplica(ctx context.Context, v *argonv1.Volume, replicaID uint32) error {
 	_, err := rc.updateReplica(ctx, v, replicaID, func(v *argonv1.Volume, r *argonv1.Replica) error {
 		if !record.BeingRemoved(r) {
@@ -272,7 +271,7 @@ func (rc *Reconciler) strikeReplica(ctx context.Context, v *argonv1.Volume, repl
 		return nil
 	})
 	if err != nil {
-		return fmt.Errorf("take deleted replica %d off the record: %w", replicaID, err)
+		return fmt.Errorf("remove deleted replica %d from the volume record: %w", replicaID, err)
 	}
 	return nil
 }

@@ -16,15 +16,15 @@ import (
 	"github.com/argon-cluster/argon/internal/control/placement"
 )
 
-// This file keeps it in the catalog what lies on this server's disk, and tells
-// of a disk that becomes full.
+// This file records this server's disk usage in the catalog and emits events when a disk fills up.
 
 const (
-	// measureEvery is how often the disk is looked at, tellAtLeast how long a
-	// small change may stay untold.
+	// measureInterval is how often disk usage is measured. maxReportDelay is how long a small
+	// change may go unreported.
 	measureEvery = 5 * time.Second
 	tellAtLeast  = 10 * time.Minute
-	// tellWork is how often it may be told how busy workloads are: that always changes.
+	// workloadReportInterval is the minimum time between reports caused by workload CPU usage,
+	// which changes constantly.
 	tellWork = time.Minute
 )
 
@@ -45,7 +45,7 @@ func (p *Pass) planUsage() {
 func (rc *Reconciler) measure(ctx context.Context, known *argonv1.Usage, server *argonv1.Server) error {
 	u, err := rc.space.Measure()
 	if err != nil {
-		return fmt.Errorf("measure what is on the disk: %w", err)
+		return fmt.Errorf("measure disk usage: %w", err)
 	}
 	now := rc.Now()
 	u.ServerId, u.Measured = rc.ServerID, timestamppb.New(now)
@@ -58,12 +58,12 @@ func (rc *Reconciler) measure(ctx context.Context, known *argonv1.Usage, server 
 		return nil
 	}
 	if err := rc.Store.PutUsage(ctx, u); err != nil {
-		return fmt.Errorf("record what is on the disk: %w", err)
+		return fmt.Errorf("record disk usage: %w", err)
 	}
 	return nil
 }
 
-// judge notes what was measured, and returns the events that go with it.
+// updateFill stores a measurement and returns the events for disks whose fill level changed.
 func (rc *Reconciler) judge(server *argonv1.Server, u *argonv1.Usage) (events []*argonv1.Event) {
 	rc.mu.Lock()
 	defer rc.mu.Unlock()
@@ -79,12 +79,13 @@ func (rc *Reconciler) judge(server *argonv1.Server, u *argonv1.Usage) (events []
 	return events
 }
 
-// worthTelling: a change of half a hundredth at once, any within tellAtLeast.
+// shouldReport reports whether new usage should be written to the catalog. A change of more than
+// 0.5% is reported immediately, and any other change within maxReportDelay.
 func worthTelling(known, now *argonv1.Usage) bool {
 	if known == nil || len(known.GetReplicas()) != len(now.GetReplicas()) {
 		return true
 	}
-	// The clock may have been set back in between.
+	// The clock may have been set back between the measurements.
 	if now.GetMeasured().AsTime().Sub(known.GetMeasured().AsTime()).Abs() >= tellAtLeast {
 		same := proto.CloneOf(now)
 		same.Measured = known.GetMeasured()
@@ -101,7 +102,7 @@ func worthTelling(known, now *argonv1.Usage) bool {
 			return true
 		}
 	}
-	for _, d := range now.GetDisks() { // one that is given up is not in the sum
+	for _, d := range now.GetDisks() { // a retired disk is not included in the totals
 		if far(record.DiskUsage(known, d.GetName()).GetFreeBytes(), d.GetFreeBytes()) {
 			return true
 		}
@@ -110,9 +111,9 @@ func worthTelling(known, now *argonv1.Usage) bool {
 		known.GetTotalBytes() != now.GetTotalBytes()
 }
 
-// busier reports whether workloads keep processors busy in another way than is known: by half of one,
-// and a quarter of what it was; or whether one is not known at all. What else they use is never a
-// reason to tell: it goes with the rest.
+// cpuUsageChanged reports whether a workload is new, or its CPU usage has changed by more than half
+// a CPU and more than a quarter of its previous value. Other workload metrics never trigger a
+// report; they are sent with the next one.
 func busier(known, now []*argonv1.WorkloadUsage) bool {
 	was := map[string]uint32{}
 	for _, w := range known {
@@ -127,7 +128,7 @@ func busier(known, now []*argonv1.WorkloadUsage) bool {
 
 func far(a, b uint64) bool { return max(a, b)-min(a, b) > max(a, b)/200 }
 
-// fill is how full this server's disk is, in the words of its events.
+// fill is a disk's fill level, as reported in events.
 type fill uint8
 
 const (
@@ -137,11 +138,10 @@ const (
 	full
 )
 
-// fillOf judges what was measured. keep is what placement keeps free.
+// fillOf classifies a measurement. keep is the space that placement keeps free.
 func fillOf(u *argonv1.Usage, keep uint64, before fill) fill {
 	free := u.GetFreeBytes()
-	// It takes a little more room to call it roomy again, so that a disk at the
-	// border makes no stream of events.
+	// Apply hysteresis, so that a disk near the threshold does not emit a stream of events.
 	if before == low || before == full {
 		keep += keep / 10
 	}
@@ -156,7 +156,7 @@ func fillOf(u *argonv1.Usage, keep uint64, before fill) fill {
 	return roomy
 }
 
-// fillEvent tells of a change; nil if there is nothing to tell.
+// fillEvent returns the event for a change of fill level, or nil if none is needed.
 func fillEvent(s *argonv1.Server, disk string, before, now fill, free string) *argonv1.Event {
 	e := &argonv1.Event{Kind: "server", SubjectId: s.GetMeta().GetId(), SubjectName: s.GetMeta().GetName()}
 	switch {
@@ -164,13 +164,13 @@ func fillEvent(s *argonv1.Server, disk string, before, now fill, free string) *a
 		return nil
 	case now == full:
 		e.Severity, e.Reason = argonv1.Severity_SEVERITY_ERROR, "disk-full"
-		e.Message = fmt.Sprintf("its disk %s is full but for %s: writers are about to wait; remove snapshots or volumes, or add disk", disk, free)
+		e.Message = fmt.Sprintf("disk %s is almost full (%s free) and writes will block soon; remove snapshots or volumes, or add disk space", disk, free)
 	case now == low && before != full:
 		e.Severity, e.Reason = argonv1.Severity_SEVERITY_WARNING, "disk-low"
-		e.Message = fmt.Sprintf("its disk %s has %s free, less than its reserve: it gets no new replicas; remove snapshots or volumes, or add disk", disk, free)
+		e.Message = fmt.Sprintf("disk %s has %s free, less than its reserve, and gets no new replicas; remove snapshots or volumes, or add disk space", disk, free)
 	case now == roomy:
 		e.Severity, e.Reason = argonv1.Severity_SEVERITY_INFO, "disk-roomy"
-		e.Message = fmt.Sprintf("its disk %s has %s free again", disk, free)
+		e.Message = fmt.Sprintf("disk %s has %s free again", disk, free)
 	default:
 		return nil
 	}

@@ -10,18 +10,18 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// Thousands of servers can't tell of each change in what their workloads use.
+// Thousands of servers cannot report every change in workload usage.
 func TestBusier(t *testing.T) {
 	known := []*argonv1.WorkloadUsage{{MachineId: "m"}}
 	if busier(known, []*argonv1.WorkloadUsage{{MachineId: "m", MemoryBytes: 1 << 40, NetworkBytesPerSecond: 1e9, WrittenBytesPerSecond: 1e9}}) {
-		t.Error("memory, network and writes are a reason to tell")
+		t.Error("memory, network and write usage triggered a report")
 	}
 	if !busier(known, []*argonv1.WorkloadUsage{{MachineId: "new"}}) {
-		t.Error("a workload that has come is none")
+		t.Error("a new workload did not trigger a report")
 	}
 }
 
-// A disk that is given up is measured, and is none of its server's space.
+// A retired disk is measured but does not count towards its server's space.
 func TestSpaceWithoutADiskThatIsGivenUp(t *testing.T) {
 	w := agenttest.NewCatalog(t)
 	if err := w.View.Sync(t.Context()); err != nil {
@@ -35,11 +35,11 @@ func TestSpaceWithoutADiskThatIsGivenUp(t *testing.T) {
 	}
 	known := a.disk.usage
 	if known.GetFreeBytes() != 9*gib || known.GetTotalBytes() != 10*gib {
-		t.Errorf("it has measured %v", known)
+		t.Errorf("usage = %v", known)
 	}
 	now := proto.CloneOf(known)
 	if now.Disks[0].FreeBytes /= 2; !worthTelling(known, now) || worthTelling(known, known) {
-		t.Error("that images fill the main disk is no reason to tell, or anything is")
+		t.Error("want a report when the main disk fills up, and none when nothing changed")
 	}
 }
 

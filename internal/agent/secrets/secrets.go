@@ -25,9 +25,9 @@ import (
 // their secrets. A confined server has no key: it asks a voter for each value (docs/decisions/0067).
 
 const (
-	// keyAskTime is how long another server may take to answer with a key.
+	// fetchTimeout bounds a request to another server for a key or secret.
 	keyAskTime = 5 * time.Second
-	// keyServersAsked bounds how many are asked: any of them should have it.
+	// maxKeySources limits how many servers are asked for a key. Any of them should have it.
 	keyServersAsked = 10
 )
 
@@ -131,14 +131,14 @@ func (m *Manager) followSecretKey(ctx context.Context, goal keyGoal) error {
 	return err
 }
 
-// makeSecretKey makes the cluster's first, if nobody else has by now.
+// createFirstKey generates the cluster's first key, unless another server has already done so.
 func (m *Manager) makeSecretKey(ctx context.Context) error {
 	made, err := m.keys.Make()
 	if err != nil {
 		return err
 	}
 	c, err := m.store.ChangeCluster(ctx, func(c *argonv1.Cluster) { c.SecretKeyId = cmp.Or(c.GetSecretKeyId(), made) })
-	if err != nil { // it may be the one all the same
+	if err != nil { // keep the key, because the change may have been committed
 		return err
 	}
 	if c.GetSecretKeyId() != made {
@@ -147,7 +147,7 @@ func (m *Manager) makeSecretKey(ctx context.Context) error {
 	return nil
 }
 
-// askSecretKey asks servers that live for a key, voters first.
+// fetchSecretKey requests a key from live servers, voters first.
 func (m *Manager) askSecretKey(ctx context.Context, id string) ([]byte, error) {
 	st := m.view.State()
 	var alive []*argonv1.Server
@@ -186,13 +186,13 @@ func (m *Manager) askOneForKey(ctx context.Context, s *argonv1.Server, id string
 	return res.Msg.GetKey(), nil
 }
 
-// Resolved is what a program finds of the secrets that it uses.
+// Resolved holds the decrypted secrets of a workload.
 type Resolved struct {
 	Variables []string // NAME=VALUE
 	Files     []container.File
 }
 
-// Resolve opens those that a copy of a program, or a machine of one, uses.
+// Resolve decrypts the secrets that an app instance or container machine uses.
 func (m *Manager) Resolve(ctx context.Context, of *argonv1.Machine) (f Resolved, err error) {
 	for _, use := range of.GetSpec().GetContainer().GetSecrets() {
 		value, err := m.secretValue(ctx, of, use)
@@ -202,7 +202,7 @@ func (m *Manager) Resolve(ctx context.Context, of *argonv1.Machine) (f Resolved,
 		case use.GetVariable() == "":
 			f.Files = append(f.Files, container.File{Target: use.GetPath(), Data: value, Mode: 0o400})
 		case bytes.IndexByte(value, 0) >= 0:
-			return f, fmt.Errorf("secret %s has a zero byte, which no variable can have: use a file", use.GetName())
+			return f, fmt.Errorf("secret %s contains a NUL byte and cannot be an environment variable: use a file", use.GetName())
 		default:
 			f.Variables = append(f.Variables, use.GetVariable()+"="+string(value))
 		}
@@ -210,7 +210,8 @@ func (m *Manager) Resolve(ctx context.Context, of *argonv1.Machine) (f Resolved,
 	return f, nil
 }
 
-// secretValue decrypts a secret that a machine uses. A confined server asks a voter to.
+// secretValue decrypts a secret that a machine uses. A confined server fetches the value from a
+// voter.
 func (m *Manager) secretValue(ctx context.Context, of *argonv1.Machine, use *argonv1.SecretRef) ([]byte, error) {
 	st := m.view.State()
 	if record.Confined(st.Servers.Get(m.serverID)) {

@@ -15,31 +15,31 @@ import (
 )
 
 const (
-	// reportEvery is how often a server looks at what it has and uses, and
-	// reportAtLeast how often it tells even when little has changed.
+	// sampleInterval is how often a server samples its capacity and usage. maxReportDelay is how
+	// long a small change may go unreported.
 	reportEvery   = 5 * time.Second
 	reportAtLeast = 10 * time.Minute
-	// busyDiffers is by how many hundredths processors have to be busier to tell.
+	// busyThreshold is the change in CPU utilization, in percentage points, above which a report is
+	// sent.
 	busyDiffers = 15
 )
 
-// Reporter keeps a server's own record true about what the server has. All fields
-// are required.
+// Reporter keeps the observed fields of this server's record up to date. All fields are required.
 type Reporter struct {
 	ServerID string
 	Store    *catalog.Store
 	// View must be running.
 	View   *catalog.View
 	Events *catalog.EventQueue
-	// Observe is what there is to tell now, in a record of which only that is filled in
-	// (see report).
+	// Observe returns the current observations in a record with only the observed fields set (see
+	// report).
 	Observe func() (*argonv1.Server, error)
-	// PortsChanged and RoomChanged have something when it is to be told at once.
+	// PortsChanged and SpaceChanged trigger an immediate report.
 	PortsChanged, RoomChanged <-chan struct{}
 	Log                       *slog.Logger
 }
 
-// Run reports until ctx ends.
+// Run reports until ctx is done.
 func (r *Reporter) Run(ctx context.Context) error {
 	tick := time.NewTicker(reportEvery)
 	defer tick.Stop()
@@ -48,7 +48,7 @@ func (r *Reporter) Run(ctx context.Context) error {
 		if err := r.tell(ctx, time.Since(told)); err == nil {
 			told = time.Now()
 		} else if ctx.Err() == nil && !errors.Is(err, catalog.ErrUnchanged) {
-			r.Log.Warn("what this server uses was not recorded", "err", err)
+			r.Log.Warn("failed to report server status", "err", err)
 		}
 		select {
 		case <-tick.C:
@@ -60,7 +60,8 @@ func (r *Reporter) Run(ctx context.Context) error {
 	}
 }
 
-// tell returns catalog.ErrUnchanged when there is nothing to tell. untold is how long ago it last did.
+// publish writes the current observations, or returns catalog.ErrUnchanged if no report is needed.
+// sinceLast is the time since the last report.
 func (r *Reporter) tell(ctx context.Context, untold time.Duration) error {
 	now, err := r.Observe()
 	if err != nil {
@@ -81,7 +82,7 @@ func (r *Reporter) tell(ctx context.Context, untold time.Duration) error {
 		return nil
 	})
 	if err != nil {
-		return fmt.Errorf("write this server's record: %w", err)
+		return fmt.Errorf("update server record: %w", err)
 	}
 	if e := roomEvent(known, was, now.GetDirectoryProblem()); e != nil {
 		r.Events.Put(e)
@@ -89,7 +90,7 @@ func (r *Reporter) tell(ctx context.Context, untold time.Duration) error {
 	return nil
 }
 
-// report writes into a server's record what was observed.
+// report copies the observed fields into a server's record.
 func report(s, now *argonv1.Server) {
 	s.Capacity, s.Used, s.Version = now.GetCapacity(), now.GetUsed(), now.GetVersion()
 	s.Containment, s.Confinement, s.NoOutboundReason = now.GetContainment(), now.GetConfinement(), now.GetNoOutboundReason()
@@ -101,8 +102,8 @@ func report(s, now *argonv1.Server) {
 	s.CpuLevel, s.CpuName = now.GetCpuLevel(), now.GetCpuName()
 }
 
-// reportDiffers reports whether a record is wrong: by more than a little where it says
-// how much there is and is used, and at all in everything else.
+// reportDiffers reports whether a record is out of date: capacity or usage has changed
+// significantly, or any other field has changed at all.
 func reportDiffers(known, now *argonv1.Server) bool {
 	if known.GetCapacity() == nil || resourcesDiffer(now.GetCapacity(), known.GetCapacity(), now.GetCapacity()) ||
 		resourcesDiffer(now.GetCapacity(), known.GetUsed(), now.GetUsed()) ||
@@ -112,7 +113,7 @@ func reportDiffers(known, now *argonv1.Server) bool {
 	return factsDiffer(known, now)
 }
 
-// factsDiffer reports whether a record is wrong in anything but how much there is and is used.
+// factsDiffer reports whether a record is out of date in a field other than capacity and usage.
 func factsDiffer(known, now *argonv1.Server) bool {
 	next := proto.CloneOf(known)
 	report(next, now)
@@ -120,9 +121,9 @@ func factsDiffer(known, now *argonv1.Server) bool {
 	return !proto.Equal(known, next)
 }
 
-// resourcesDiffer reports whether something has changed by more than a part of what
-// there is: a hundredth of the disk, by which replicas are placed, and a tenth of the
-// memory, which always changes a little and decides nothing.
+// resourcesDiffer reports whether resources have changed by more than a fraction of the capacity:
+// 1% for disk space, which drives replica placement, and 10% for memory, which always fluctuates
+// and drives no decision.
 func resourcesDiffer(capacity, a, b *argonv1.Resources) bool {
 	differ := func(most, a, b uint64) bool { return max(a, b)-min(a, b) > most }
 	return differ(capacity.GetMemoryBytes()/10, a.GetMemoryBytes(), b.GetMemoryBytes()) ||
@@ -130,15 +131,16 @@ func resourcesDiffer(capacity, a, b *argonv1.Resources) bool {
 		a.GetCpus() != b.GetCpus() || a.GetLargestFileBytes() != b.GetLargestFileBytes()
 }
 
-// roomEvent tells of a directory that is full, or has room again; nil: neither.
+// directoryEvent returns the event for a data directory that has filled up or has free space again,
+// or nil if neither happened.
 func roomEvent(s *argonv1.Server, was, is string) *argonv1.Event {
 	e := &argonv1.Event{Kind: "server", SubjectId: s.GetMeta().GetId(), SubjectName: s.GetMeta().GetName()}
 	switch {
 	case was == "" && is != "":
 		e.Severity, e.Reason = argonv1.Severity_SEVERITY_ERROR, "directory-full"
-		e.Message = is + ": the catalog there lives on what was kept for it; free some space"
+		e.Message = is + ": the catalog is using its reserved space; free some disk space"
 	case was != "" && is == "":
-		e.Severity, e.Reason, e.Message = argonv1.Severity_SEVERITY_INFO, "directory-roomy", "its file system has room again"
+		e.Severity, e.Reason, e.Message = argonv1.Severity_SEVERITY_INFO, "directory-roomy", "the data directory's file system has free space again"
 	default:
 		return nil
 	}

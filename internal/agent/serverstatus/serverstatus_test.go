@@ -20,12 +20,12 @@ func TestResourcesDiffer(t *testing.T) {
 	}
 }
 
-// A server's record is written when it is wrong, and not for a little memory more or
-// less.
+// A server's record is rewritten when it is out of date, but not for a small change in memory
+// usage.
 func TestReportDiffers(t *testing.T) {
 	has := func(used uint64, change func(*argonv1.Server)) *argonv1.Server {
 		s := &argonv1.Server{
-			Version: "1", Containment: "control groups",
+			Version: "1", Containment: "cgroup v2",
 			Capacity: &argonv1.Resources{MemoryBytes: 1000}, Used: &argonv1.Resources{MemoryBytes: used}, Roles: record.AllRoles(),
 		}
 		change(s)
@@ -36,24 +36,24 @@ func TestReportDiffers(t *testing.T) {
 		now  *argonv1.Server
 		want bool
 	}{
-		"the same":               {has(500, func(*argonv1.Server) {}), false},
-		"a little more is used":  {has(600, func(*argonv1.Server) {}), false},
-		"more is used":           {has(601, func(*argonv1.Server) {}), true},
-		"another version":        {has(500, func(s *argonv1.Server) { s.Version = "2" }), true},
-		"its directory is full":  {has(500, func(s *argonv1.Server) { s.DirectoryProblem = "full" }), true},
-		"a port can't be opened": {has(500, func(s *argonv1.Server) { s.ClosedPorts = []*argonv1.ClosedPort{{Port: 80}} }), true},
-		"contained another way":  {has(500, func(s *argonv1.Server) { s.Containment = "" }), true},
-		"guests run as root":     {has(500, func(s *argonv1.Server) { s.Confinement = "root" }), true},
-		"guests have no network": {has(500, func(s *argonv1.Server) { s.NoOutboundReason = "closed" }), true},
-		"it can have networks":   {has(500, func(s *argonv1.Server) { record.SetCapability(s, record.CapNetworks, true) }), true},
-		"it can have VLANs":      {has(500, func(s *argonv1.Server) { record.SetCapability(s, record.CapVLANs, true) }), true},
-		"another processor":      {has(500, func(s *argonv1.Server) { s.Capacity.Cpus = 2 }), true},
+		"unchanged":           {has(500, func(*argonv1.Server) {}), false},
+		"small usage change":  {has(600, func(*argonv1.Server) {}), false},
+		"large usage change":  {has(601, func(*argonv1.Server) {}), true},
+		"version":             {has(500, func(s *argonv1.Server) { s.Version = "2" }), true},
+		"directory full":      {has(500, func(s *argonv1.Server) { s.DirectoryProblem = "full" }), true},
+		"closed port":         {has(500, func(s *argonv1.Server) { s.ClosedPorts = []*argonv1.ClosedPort{{Port: 80}} }), true},
+		"containment":         {has(500, func(s *argonv1.Server) { s.Containment = "" }), true},
+		"guests run as root":  {has(500, func(s *argonv1.Server) { s.Confinement = "root" }), true},
+		"no outbound network": {has(500, func(s *argonv1.Server) { s.NoOutboundReason = "closed" }), true},
+		"networks capability": {has(500, func(s *argonv1.Server) { record.SetCapability(s, record.CapNetworks, true) }), true},
+		"VLANs capability":    {has(500, func(s *argonv1.Server) { record.SetCapability(s, record.CapVLANs, true) }), true},
+		"CPU count":           {has(500, func(s *argonv1.Server) { s.Capacity.Cpus = 2 }), true},
 	} {
 		if got := reportDiffers(known, tt.now); got != tt.want {
 			t.Errorf("%s: %v", name, got)
 		}
 	}
 	if !reportDiffers(&argonv1.Server{Roles: record.AllRoles()}, known) {
-		t.Error("a new record has nothing to be told")
+		t.Error("an empty record did not trigger a report")
 	}
 }

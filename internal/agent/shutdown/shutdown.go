@@ -16,7 +16,7 @@ import (
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
-// This file empties a server that stops: machines move to others, or are shut down.
+// This file drains a stopping server by migrating or shutting down its machines.
 
 // Guests stops the guests on this server.
 type Guests interface {
@@ -36,13 +36,13 @@ func New(env reconcile.Env, guests Guests) *Coordinator {
 }
 
 const (
-	// leaveParallel is how many machines of a server that stops move at once.
+	// leaveParallel is the number of machines that migrate concurrently off a stopping server.
 	leaveParallel = 4
-	// nothingMoves is after what time without a machine on its way those that are
-	// left are taken to have nowhere to go.
+	// moveIdleTimeout is how long no machine may be moving before the remaining ones are assumed to
+	// have no target.
 	nothingMoves = 3 * time.Second
-	// markTimeout bounds a change of this server's own record, and markPause is
-	// between two attempts.
+	// markTimeout bounds an update of this server's record. markPause is the delay between
+	// attempts.
 	markTimeout = 2 * time.Second
 	markPause   = time.Second
 	// shutdownRiskPoll is how often a stopping server checks whether the cluster still depends on it.
@@ -65,14 +65,14 @@ func (c *Coordinator) Leave(ctx context.Context, timeout time.Duration) {
 	moves := machinesOn(st, c.ServerID) > 0 && othersTake(st, c.ServerID)
 	announced := (moves || hasTemporaryRisk(st, c.ServerID)) && c.announceLeaving(ctx)
 	if announced && moves {
-		c.Log.Info("this server stops: its machines move to others", "machines", machinesOn(st, c.ServerID))
-		// Half of the time is left for those that do not move.
+		c.Log.Info("stopping: moving machines to other servers", "machines", machinesOn(st, c.ServerID))
+		// Reserve half of the time for shutting down the machines that do not move.
 		moving, cancel := context.WithTimeout(ctx, timeout/2)
 		awaitMoves(moving, c.View, c.ServerID, nothingMoves)
 		cancel()
 	}
 	if n := machinesOn(c.View.State(), c.ServerID); n > 0 && ctx.Err() == nil {
-		c.Log.Info("this server stops: machines that did not move are shut down", "machines", n)
+		c.Log.Info("stopping: shutting down remaining machines", "machines", n)
 		c.guests.ShutDown(ctx)
 	}
 	if announced {
@@ -91,7 +91,7 @@ func (c *Coordinator) announceLeaving(ctx context.Context) bool {
 		return nil
 	})
 	if err != nil {
-		c.Log.Warn("the cluster was not told that this server stops", "err", err)
+		c.Log.Warn("failed to announce shutdown to the cluster", "err", err)
 	}
 	return err == nil
 }
@@ -101,8 +101,8 @@ func hasTemporaryRisk(st *catalog.State, serverID string) bool {
 	return slices.ContainsFunc(placement.ShutdownRisks(st, serverID), func(r placement.ShutdownRisk) bool { return r.Temporary })
 }
 
-// awaitSafeShutdown waits until no temporary shutdown risk is left, or until ctx ends. It also gives up
-// when the catalog stops answering, as it does when all servers are stopped together.
+// awaitSafeShutdown waits until no temporary shutdown risk is left, or until ctx ends. It also
+// returns when the catalog stops answering, as it does when all servers are stopped together.
 func (c *Coordinator) awaitSafeShutdown(ctx context.Context) {
 	for hasTemporaryRisk(c.View.State(), c.ServerID) {
 		bounded, cancel := context.WithTimeout(ctx, quorumTimeout)
@@ -116,7 +116,8 @@ func (c *Coordinator) awaitSafeShutdown(ctx context.Context) {
 	}
 }
 
-// reportShutdownRisks logs what becomes unavailable with this server, and records one event about it.
+// reportShutdownRisks logs everything that becomes unavailable with this server, and records one
+// event about it.
 func (c *Coordinator) reportShutdownRisks(ctx context.Context) {
 	st := c.View.State()
 	risks := placement.ShutdownRisks(st, c.ServerID)
@@ -124,7 +125,7 @@ func (c *Coordinator) reportShutdownRisks(ctx context.Context) {
 		return
 	}
 	for _, risk := range risks {
-		c.Log.Warn("this server stops although the cluster depends on it", "risk", risk.Text)
+		c.Log.Warn("stopping although the cluster depends on this server", "risk", risk.Text)
 	}
 	message := "stops although " + risks[0].Text
 	if len(risks) > 1 {
@@ -133,7 +134,7 @@ func (c *Coordinator) reportShutdownRisks(ctx context.Context) {
 	c.Emit(ctx, record.ServerEvent(st.Servers.Get(c.ServerID), argonv1.Severity_SEVERITY_WARNING, "unsafe-shutdown", message))
 }
 
-// Arrive takes back that this server leaves, once it has started again.
+// Undrain lifts the drain that Leave set. It is called after the server starts again.
 func (c *Coordinator) Arrive(ctx context.Context) error {
 	if !c.View.State().Servers.Get(c.ServerID).GetDrain().GetLeaving() {
 		return nil
@@ -149,7 +150,7 @@ func (c *Coordinator) Arrive(ctx context.Context) error {
 		if err == nil {
 			return nil
 		}
-		c.Log.Warn("the cluster still takes this server for one that leaves; trying again", "err", err)
+		c.Log.Warn("failed to lift the shutdown drain; retrying", "err", err)
 		select {
 		case <-time.After(markPause):
 		case <-ctx.Done():
@@ -158,7 +159,7 @@ func (c *Coordinator) Arrive(ctx context.Context) error {
 	}
 }
 
-// mark changes this server's own record.
+// mark updates this server's record.
 func (c *Coordinator) mark(ctx context.Context, change func(*argonv1.Server) error) error {
 	ctx, cancel := context.WithTimeout(ctx, markTimeout)
 	defer cancel()
@@ -166,9 +167,9 @@ func (c *Coordinator) mark(ctx context.Context, change func(*argonv1.Server) err
 	return err
 }
 
-// awaitMoves waits until no machine is on a server any more, or until none has been
-// on its way for a while. One may be for long without a change of the catalog, and
-// others wait for their turn after it.
+// awaitMoves waits until the server has no machines left, or until no machine has been moving for
+// the duration idle. A move can run for a long time without any catalog change while other machines
+// queue behind it.
 func awaitMoves(ctx context.Context, view *catalog.View, serverID string, idle time.Duration) {
 	pause := time.NewTimer(idle)
 	defer pause.Stop()
@@ -193,7 +194,7 @@ func awaitMoves(ctx context.Context, view *catalog.View, serverID string, idle t
 	}
 }
 
-// machinesOn counts the machines that are to run on a server.
+// machinesOn counts the machines assigned to a server.
 func machinesOn(st *catalog.State, serverID string) int {
 	n := 0
 	for m := range st.MachinesOn(serverID) {
@@ -204,7 +205,7 @@ func machinesOn(st *catalog.State, serverID string) int {
 	return n
 }
 
-// machineMoves reports whether a machine is on its way from a server.
+// machineMoves reports whether any machine is moving off a server.
 func machineMoves(st *catalog.State, serverID string) bool {
 	for m := range st.MachinesOn(serverID) {
 		if m.GetAssignment().GetServerId() == serverID && (m.GetAssignment().GetMigration() != nil || m.GetAssignment().GetMove() != nil) {
@@ -214,7 +215,7 @@ func machineMoves(st *catalog.State, serverID string) bool {
 	return false
 }
 
-// othersTake reports whether any other server takes machines.
+// hasMoveTarget reports whether any other server accepts machines.
 func othersTake(st *catalog.State, serverID string) bool {
 	for id := range st.Servers.All() {
 		if id != serverID && placement.Runs(st, id) {

@@ -11,17 +11,17 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/catalogtest"
 )
 
-// A server that stops waits for machines on their way, however long nothing else
-// happens, and not for those that have nowhere to go.
+// A stopping server waits for moving machines even if the catalog does not change, but not for
+// machines that have no target.
 func TestAwaitMoves(t *testing.T) {
 	for _, tt := range []struct {
 		name    string
 		machine *argonv1.Machine
 		waits   bool
 	}{
-		{"on its way", &argonv1.Machine{Assignment: &argonv1.Assignment{ServerId: "a", Epoch: 1, Migration: &argonv1.Migration{ToServerId: "b", Epoch: 2}}}, true},
+		{"migrating", &argonv1.Machine{Assignment: &argonv1.Assignment{ServerId: "a", Epoch: 1, Migration: &argonv1.Migration{ToServerId: "b", Epoch: 2}}}, true},
 		{"shut down to start elsewhere", &argonv1.Machine{Assignment: &argonv1.Assignment{ServerId: "a", Epoch: 1, Move: &argonv1.Move{FromServerId: "a", Epoch: 1}}}, true},
-		{"nowhere to go", &argonv1.Machine{Assignment: &argonv1.Assignment{ServerId: "a", Epoch: 1}}, false},
+		{"no target", &argonv1.Machine{Assignment: &argonv1.Assignment{ServerId: "a", Epoch: 1}}, false},
 		{"elsewhere", &argonv1.Machine{Assignment: &argonv1.Assignment{ServerId: "b", Epoch: 1, Migration: &argonv1.Migration{ToServerId: "c", Epoch: 2}}}, false},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -51,7 +51,7 @@ func TestAwaitMoves(t *testing.T) {
 				}
 				<-changed
 			}
-			// Where it waits, only the end of its time ends it.
+			// If awaitMoves is expected to wait, only the deadline can end it.
 			waiting, stop := context.WithCancel(ctx)
 			defer stop()
 			if tt.waits {
@@ -60,7 +60,7 @@ func TestAwaitMoves(t *testing.T) {
 			}
 			awaitMoves(waiting, view, "a", 10*time.Millisecond)
 			if waited := waiting.Err() != nil; waited != tt.waits {
-				t.Errorf("waited to the end of its time: %v, want %v", waited, tt.waits)
+				t.Errorf("waited until the deadline: %v, want %v", waited, tt.waits)
 			}
 		})
 	}

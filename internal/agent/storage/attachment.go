@@ -16,23 +16,22 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/nbd"
 )
 
-// attachment is a volume that this server holds, with the socket that it is
-// served on. See agentvolume.Attachment.
+// attachment is a volume attached to this server, with the NBD server that exports it. See
+// agentvolume.Attachment.
 type attachment struct {
 	volume.Attachment
 	disk hypervisor.Disk
 	nbd  *nbd.Server
-	// stopNBD makes the socket take no more requests, without waiting for
-	// those under way.
+	// stopNBD stops accepting requests without waiting for those in flight.
 	stopNBD context.CancelFunc
-	// forget is called when the attachment is over.
+	// forget is called when the attachment ends.
 	forget func()
 	watch  sync.WaitGroup
 	ended  sync.Once
 }
 
-// serveNBD serves an attachment, which it owns from then on unless it fails. hangUp: see
-// nbd.Options.
+// serveNBD exports an attachment over NBD and, on success, takes ownership of it. See nbd.Options
+// for hangUp.
 func serveNBD(m volume.Attachment, disk hypervisor.Disk, hangUp bool, ln net.Listener, shown *metrics.Volume, forget func(), log *slog.Logger) (*attachment, error) {
 	ctx, stop := context.WithCancel(context.Background())
 	server, err := nbd.Serve(ctx, nbd.Options{
@@ -40,13 +39,13 @@ func serveNBD(m volume.Attachment, disk hypervisor.Disk, hangUp bool, ln net.Lis
 	})
 	if err != nil {
 		stop()
-		return nil, fmt.Errorf("serving volume %s: %w", disk.Export, err)
+		return nil, fmt.Errorf("serve volume %s: %w", disk.Export, err)
 	}
 	shown.Attach(m)
 	return newAttachment(m, server, stop, disk, forget), nil
 }
 
-// newAttachment is an attachment with the server in front of it.
+// newAttachment combines a volume attachment with its NBD server.
 func newAttachment(m volume.Attachment, server *nbd.Server, stop context.CancelFunc, disk hypervisor.Disk, forget func()) *attachment {
 	a := &attachment{Attachment: m, nbd: server, stopNBD: stop, forget: forget, disk: disk}
 	a.watch.Go(func() {
@@ -60,7 +59,8 @@ func diskOf(volumeID, socket string) hypervisor.Disk {
 	return hypervisor.Disk{Socket: socket, Export: volumeID, Serial: serial(volumeID)}
 }
 
-// serial is what a guest sees: the end of the id, which is the random part.
+// serial returns the disk serial number that a guest sees: the end of the volume ID, which is its
+// random part.
 func serial(volumeID string) string {
 	const most = 20
 	return volumeID[max(0, len(volumeID)-most):]
@@ -75,7 +75,7 @@ func (a *attachment) Device() volume.Device { return a.Attachment }
 // Err implements agentvolume.Attachment.
 func (a *attachment) Err() error { return startAfresh(a.Attachment.Err()) }
 
-// startAfresh tells the agent when a guest must not go on.
+// markRestartRequired marks errors after which the guest must be restarted rather than resumed.
 func startAfresh(err error) error {
 	if errors.Is(err, mirror.ErrRestarted) {
 		return fmt.Errorf("%w: %w", agentvolume.ErrStartAfresh, err)
@@ -83,8 +83,8 @@ func startAfresh(err error) error {
 	return err
 }
 
-// Detach implements agentvolume.Attachment: first no more requests come in, then
-// those under way end, then the clients have their answers.
+// Detach implements agentvolume.Attachment. It stops accepting requests, completes those in flight,
+// and then waits until the clients have their replies.
 func (a *attachment) Detach(ctx context.Context) error {
 	a.stopNBD()
 	err := a.Attachment.Detach(ctx)
@@ -99,10 +99,10 @@ func (a *attachment) Abandon() {
 	a.end()
 }
 
-// end waits for what is left; the attachment is over.
+// cleanup closes the NBD server, waits for the watcher and releases the attachment.
 func (a *attachment) end() {
 	a.ended.Do(func() {
-		// Its only error is about the socket's end, which is its own to log.
+		// Close can only return a socket error, which the NBD server logs itself.
 		_ = a.nbd.Close()
 		a.watch.Wait()
 		a.forget()

@@ -31,7 +31,7 @@ func mounted(t *testing.T) (dir, volumes string) {
 	return dir, volumes
 }
 
-// What a server has is what lies where its volumes do.
+// A server's disk capacity is that of the file system that holds its volumes.
 func TestVolumesOnADiskOfTheirOwn(t *testing.T) {
 	dir, volumes := mounted(t)
 	has, err := host.FindResources(volumes)
@@ -40,7 +40,7 @@ func TestVolumesOnADiskOfTheirOwn(t *testing.T) {
 	}
 	capacity, _, err := has.Measure()
 	if err != nil || capacity.GetDiskBytes() != 64<<20 {
-		t.Errorf("the capacity is %v, %v", capacity, err)
+		t.Errorf("capacity = %v, %v", capacity, err)
 	}
 	store, err := replica.Open(replica.Options{FS: layer.OS{}, Dir: volumes, ClusterID: "c", BootID: "b", Log: slog.New(slog.DiscardHandler)})
 	if err != nil {
@@ -52,11 +52,11 @@ func TestVolumesOnADiskOfTheirOwn(t *testing.T) {
 	}
 	u, err := Space{&Disks{host: d}, &mirror.Store{Replicas: store}, dir, nil}.Measure()
 	if err != nil || u.GetDisks()[0].GetTotalBytes() != 64<<20 || d.All()[0].State().GetProblem() != "" {
-		t.Errorf("%v is measured of %v, %v", u, d.All()[0].State(), err)
+		t.Errorf("usage = %v, disk state = %v, err = %v", u, d.All()[0].State(), err)
 	}
 }
 
-// failingFS answers syncs with an I/O error while that is set.
+// failingFS fails syncs with an I/O error while *fails is true.
 type failingFS struct {
 	layer.OS
 	fails *bool
@@ -79,7 +79,7 @@ func (f failingFile) Sync() error {
 	return nil
 }
 
-// One replica's I/O error takes its disk out of use, unless that is the only one.
+// An I/O error in one replica takes its disk out of use, unless it is the only disk.
 func TestReplicaBlamesItsDisk(t *testing.T) {
 	must := func(err error) {
 		t.Helper()
@@ -103,7 +103,7 @@ func TestReplicaBlamesItsDisk(t *testing.T) {
 		if _, _, err := r.Seal(1); err == nil || (d.Disks()[0].GetProblem() == "") != only {
 			t.Errorf("with %s, after %v: %v", list, err, d.Disks()[0])
 		}
-		_ = store.Close() // it has failed
+		_ = store.Close() // the store has failed
 	}
 }
 

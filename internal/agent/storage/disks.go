@@ -13,12 +13,12 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/replica"
 )
 
-// Disks are this server's, each with a store of replicas.
+// Disks is the set of this server's disks, each with a replica store.
 type Disks struct {
 	host     *disks.Disks
 	replicas replica.Disks
 	options  replica.Options
-	// found is told of the replicas on a disk that is added, before the disk becomes visible.
+	// found is called for each replica on a newly added disk, before the disk becomes visible.
 	found func(volumeID string, replicaID uint32)
 }
 
@@ -35,7 +35,8 @@ type DiskOptions struct {
 	Log       *slog.Logger
 }
 
-// OpenDisks fails only for the main disk: any other is one of several.
+// OpenDisks opens a replica store on each disk. It fails only if the main disk cannot be opened;
+// other disks that fail are marked as lost.
 func OpenDisks(ctx context.Context, o DiskOptions) (*Disks, error) {
 	boot, err := bootID()
 	if err != nil {
@@ -56,7 +57,8 @@ func OpenDisks(ctx context.Context, o DiskOptions) (*Disks, error) {
 	return d, nil
 }
 
-// anyIncarnation is one of so many that none comes twice, with room to grow.
+// randomIncarnation returns a random incarnation number from a range that makes collisions
+// negligible and leaves headroom for increments.
 func anyIncarnation() uint64 { return rand.Uint64N(1<<63-1) + 1 }
 
 // Replicas returns the replica stores of all disks.
@@ -70,7 +72,7 @@ func (d *Disks) open(disk *disks.Disk) error {
 	options := d.options
 	options.Dir = disk.Path()
 	options.Failed = func() {
-		if len(d.host.All()) > 1 { // the only one is needed, if only to make that replica anew
+		if len(d.host.All()) > 1 { // a sole disk stays in use, at least to rebuild the replica
 			disk.Failed()
 		}
 	}
@@ -125,7 +127,7 @@ func (d *Disks) Disks() (list []*argonv1.Disk) {
 func (d *Disks) GiveUp(name string) error {
 	return d.host.GiveUp(name, func() {
 		if store := d.replicas.Drop(name); store != nil {
-			_ = store.Close() // nothing there is needed
+			_ = store.Close() // the disk's data is no longer needed
 		}
 	})
 }

@@ -23,7 +23,7 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/replica"
 )
 
-// twoDisks are two volumes that one machine has attached, for real.
+// twoDisks is a pair of real volumes attached to one machine.
 type twoDisks struct {
 	t        *testing.T
 	store    *catalog.Store
@@ -75,7 +75,7 @@ func newTwoDisks(t *testing.T, group mirror.Group) *twoDisks {
 	return d
 }
 
-// write puts a number on a disk, and returns when that is acknowledged.
+// write writes a number to a disk and waits for the acknowledgement.
 func (d *twoDisks) write(disk string, n uint64) error {
 	data := make([]byte, volume.SectorSize)
 	binary.LittleEndian.PutUint64(data, n)
@@ -84,7 +84,7 @@ func (d *twoDisks) write(disk string, n uint64) error {
 	return <-done
 }
 
-// snapshot has one taken of both, as the API does.
+// snapshot takes a group snapshot of both volumes, as the API does.
 func (d *twoDisks) snapshot(id uint32) {
 	d.t.Helper()
 	ctx := d.t.Context()
@@ -119,12 +119,12 @@ func (d *twoDisks) snapshot(id uint32) {
 		select {
 		case <-changed:
 		case <-time.After(time.Minute):
-			d.t.Fatal("the snapshots are not taken")
+			d.t.Fatal("timed out waiting for the snapshots")
 		}
 	}
 }
 
-// number is what a disk holds in a snapshot.
+// number returns the number stored in a snapshot of a disk.
 func (d *twoDisks) number(disk string, snapshot uint32) uint64 {
 	d.t.Helper()
 	r, err := d.replicas.Get(disk, 1)
@@ -137,8 +137,8 @@ func (d *twoDisks) number(disk string, snapshot uint32) uint64 {
 	return binary.LittleEndian.Uint64(data)
 }
 
-// apart is a Group whose members do not wait for each other: the one that is ready
-// last is held up while some more is written.
+// skewedGroup is a Group whose members do not wait for each other. The last member to become ready
+// is delayed while more writes happen.
 type apart struct {
 	mu      sync.Mutex
 	more    *sync.Cond
@@ -172,9 +172,9 @@ func (a *apart) wrote() {
 	a.more.Broadcast()
 }
 
-// Somebody writes each number to one disk, and when that is acknowledged to the
-// other, as fast as that goes. In snapshots of both the second one has the number
-// of the first, or the one before.
+// A writer writes each number to the first disk and, once that is acknowledged, to the second, as
+// fast as possible. In a group snapshot, the second disk must hold the same number as the first, or
+// the previous one.
 func TestGroupIsOfOneInstant(t *testing.T) {
 	const times = 20
 	wrong := func(group mirror.Group, times uint32, wrote func()) (wrong int) {
@@ -208,11 +208,11 @@ func TestGroupIsOfOneInstant(t *testing.T) {
 		return wrong
 	}
 	if n := wrong(&mirror.Meeting{Timeout: time.Minute}, times, func() {}); n > 0 {
-		t.Errorf("%d of %d snapshots are of two instants", n, times)
+		t.Errorf("%d of %d group snapshots are inconsistent", n, times)
 	}
-	// And it would be seen if they did not wait for each other.
+	// Check that the test detects members that do not wait for each other.
 	a := newApart()
 	if wrong(a, 3, a.wrote) == 0 {
-		t.Error("no snapshot is of two instants, though the disks did not wait for each other")
+		t.Error("no inconsistent snapshot detected although the disks did not wait for each other")
 	}
 }

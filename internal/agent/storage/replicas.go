@@ -20,22 +20,23 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/replica"
 )
 
-// bootID names this boot of the kernel.
+// bootID returns the kernel's boot ID.
 func bootID() (string, error) {
 	b, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	if err != nil {
-		return "", fmt.Errorf("finding out which boot this is: %w", err)
+		return "", fmt.Errorf("read boot ID: %w", err)
 	}
 	return strings.TrimSpace(string(b)), nil
 }
 
-// Replicas is what lies on this server's disk of volumes, as the agent sees it.
+// Replicas gives the agent access to the replicas on this server's disks.
 type Replicas struct {
 	volume.Store
 	volume.Layered
 	disks *replica.Disks
-	// leftovers is a directory, on another disk if there is one, with an empty file for each: VOLUME.REPLICA.DISK,
-	// or VOLUME.REPLICA for the main disk.
+	// leftovers is a directory, on another disk if there is one, with an empty marker file for each
+	// replica that awaits deletion. The file is named VOLUME.REPLICA.DISK, or VOLUME.REPLICA for
+	// the main disk.
 	leftovers string
 }
 
@@ -45,7 +46,7 @@ func NewReplicas(store volume.Store, layered volume.Layered, disks *Disks, lefto
 	return Replicas{store, layered, disks.Replicas(), leftovers}
 }
 
-// Disk implements agentreplica.Storage. Local volumes are all on the main one.
+// Disk implements agentreplica.Storage. Local volumes are always on the main disk.
 func (r Replicas) Disk(volumeID string, replicaID uint32) string {
 	return cmp.Or(r.disks.Of(volumeID, replicaID), record.MainDisk)
 }
@@ -61,7 +62,7 @@ func (r Replicas) note(l agentreplica.Leftover) string {
 // Leave implements agentreplica.Storage.
 func (r Replicas) Leave(l agentreplica.Leftover) error {
 	if err := os.WriteFile(r.note(l), nil, 0o600); err != nil {
-		return fmt.Errorf("noting a replica that is to be deleted: %w", err)
+		return fmt.Errorf("mark replica for deletion: %w", err)
 	}
 	return nil
 }
@@ -70,7 +71,7 @@ func (r Replicas) Leave(l agentreplica.Leftover) error {
 func (r Replicas) Leftovers() (list []agentreplica.Leftover, err error) {
 	entries, err := os.ReadDir(r.leftovers)
 	if err != nil {
-		return nil, fmt.Errorf("looking for replicas that are to be deleted: %w", err)
+		return nil, fmt.Errorf("list replicas marked for deletion: %w", err)
 	}
 	for _, e := range entries {
 		volumeID, rest, _ := strings.Cut(e.Name(), ".")
@@ -88,7 +89,7 @@ func (r Replicas) RemoveLeftover(l agentreplica.Leftover) error {
 		return err
 	}
 	if err := os.Remove(r.note(l)); err != nil {
-		return fmt.Errorf("noting that a replica was deleted: %w", err)
+		return fmt.Errorf("remove replica deletion marker: %w", err)
 	}
 	return nil
 }
@@ -97,7 +98,7 @@ func (r Replicas) RemoveLeftover(l agentreplica.Leftover) error {
 type Space struct {
 	disks  *Disks
 	store  volume.Store
-	images string // their directory
+	images string // image directory
 	work   *meter.Meter
 }
 
@@ -121,7 +122,7 @@ func (s Space) Measure() (*argonv1.Usage, error) {
 		for _, id := range slices.Sorted(slices.Values(list[volumeID])) {
 			used, err := s.store.Used(volumeID, id)
 			if err != nil {
-				continue // removed meanwhile
+				continue // removed concurrently
 			}
 			u.Replicas = append(u.Replicas, &argonv1.ReplicaUsage{
 				VolumeId: volumeID, ReplicaId: id, UsedBytes: used.Bytes, SnapshotBytes: used.Snapshots, FlattenedBytes: used.Flattened,
@@ -139,17 +140,17 @@ func (s Space) Measure() (*argonv1.Usage, error) {
 	return u, err
 }
 
-// diskUsage is what the files of a directory take on the disk.
+// diskUsage returns the disk space allocated to the files in a directory.
 func diskUsage(dir string) (uint64, error) {
 	entries, err := os.ReadDir(dir)
 	if err != nil {
-		return 0, fmt.Errorf("measuring the images: %w", err)
+		return 0, fmt.Errorf("measure image disk usage: %w", err)
 	}
 	var sum uint64
 	for _, e := range entries {
 		info, err := e.Info()
 		if err != nil {
-			continue // removed meanwhile
+			continue // removed concurrently
 		}
 		if st, ok := info.Sys().(*syscall.Stat_t); ok {
 			sum += uint64(st.Blocks) * 512

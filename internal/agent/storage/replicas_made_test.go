@@ -11,9 +11,9 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/replica"
 )
 
-// A replica that is made in the place of another one has another incarnation, so that
-// they can be told apart should the old disk come back. Only a holder that finds the
-// volume unclean looks at it, so far.
+// A recreated replica gets a new incarnation, so that it can be distinguished from the old one if
+// the old disk returns. Currently only a primary that finds the volume unclean checks the
+// incarnation.
 func TestReplicasMadeAnewDiffer(t *testing.T) {
 	dir, log := filepath.Join(t.TempDir(), "volumes"), slog.New(slog.DiscardHandler)
 	must(t, os.Mkdir(dir, 0o700))
@@ -30,7 +30,7 @@ func TestReplicasMadeAnewDiffer(t *testing.T) {
 			t.Fatal(err)
 		}
 		if made.Incarnation == 0 || seen[made.Incarnation] {
-			t.Errorf("incarnation %d was another's, or is none", made.Incarnation)
+			t.Errorf("incarnation %d is zero or was reused", made.Incarnation)
 		}
 		seen[made.Incarnation] = true
 		if err := disks.replicas.Close(); err != nil {

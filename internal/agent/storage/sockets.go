@@ -11,24 +11,24 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/nbd"
 )
 
-// FDStore keeps files while no daemon runs; see guard.Client.
+// FDStore keeps files open across daemon restarts; see supervisor.Client.
 type FDStore interface {
 	Keep(ctx context.Context, name string, f *os.File) error
 	Kept(name string) *os.File
 	Drop(ctx context.Context, name string) error
 }
 
-// sockets are those that guests reach their disks at. The guard keeps them: while
-// the daemon is restarted a guest that connects waits, and is not turned away, or
-// it would try again only after pauses that grow to many seconds.
+// sockets manages the sockets through which guests reach their disks. The supervisor keeps them
+// open, so that a guest that connects during a daemon restart waits instead of being refused. A
+// refused guest would retry with a backoff that grows to many seconds.
 type sockets struct {
-	keeper FDStore // nil: they end with the daemon
-	// owner is whom a machine's sockets belong to; 0: the daemon's user.
+	keeper FDStore // if nil, sockets close when the daemon exits
+	// owner returns the UID that owns a machine's sockets, or 0 for the daemon's user.
 	owner func(machineID string) uint32
 	log   *slog.Logger
 }
 
-// listen takes up the socket of that path, or makes it.
+// listen adopts the stored socket for path, or creates a new one.
 func (s *sockets) listen(ctx context.Context, path, machineID string) (net.Listener, error) {
 	ln, err := s.again(path)
 	if ln == nil && err == nil {
@@ -42,12 +42,12 @@ func (s *sockets) listen(ctx context.Context, path, machineID string) (net.Liste
 		owner = os.Geteuid()
 	}
 	if err := os.Lchown(path, owner, -1); err != nil {
-		return nil, errors.Join(fmt.Errorf("giving a disk's socket to its machine: %w", err), ln.Close())
+		return nil, errors.Join(fmt.Errorf("chown disk socket: %w", err), ln.Close())
 	}
 	return ln, nil
 }
 
-// again is the socket that was kept; nil if none was, or its path is gone.
+// adopt returns the stored socket for path, or nil if there is none or the path no longer exists.
 func (s *sockets) again(path string) (net.Listener, error) {
 	if s.keeper == nil {
 		return nil, nil
@@ -62,7 +62,7 @@ func (s *sockets) again(path string) (net.Listener, error) {
 	}
 	ln, err := net.FileListener(f)
 	if err != nil {
-		return nil, fmt.Errorf("taking up the socket %s: %w", path, err)
+		return nil, fmt.Errorf("adopt socket %s: %w", path, err)
 	}
 	return ln, nil
 }
@@ -74,25 +74,25 @@ func (s *sockets) anew(ctx context.Context, path string) (net.Listener, error) {
 	}
 	f, err := ln.File()
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("having the socket %s kept: %w", path, err), ln.Close())
+		return nil, errors.Join(fmt.Errorf("store socket %s: %w", path, err), ln.Close())
 	}
 	defer f.Close()
 	if err := s.keeper.Keep(ctx, path, f); err != nil {
-		// It works all the same, as long as the daemon does.
-		s.log.Warn("a socket is not kept for the next daemon", "path", path, "err", err)
+		// The socket still works for as long as this daemon runs.
+		s.log.Warn("failed to store socket; it will not survive a daemon restart", "path", path, "err", err)
 		return ln, nil
 	}
 	ln.SetUnlinkOnClose(false)
 	return ln, nil
 }
 
-// drop forgets a socket that nobody is to connect to any more.
+// drop removes a socket that is no longer needed.
 func (s *sockets) drop(ctx context.Context, path string) {
 	if s.keeper == nil {
 		return
 	}
 	if err := s.keeper.Drop(ctx, path); err != nil {
-		s.log.Warn("a socket is kept that nobody needs", "path", path, "err", err)
+		s.log.Warn("failed to drop unused socket", "path", path, "err", err)
 	}
 	_ = os.Remove(path)
 }

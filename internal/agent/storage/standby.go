@@ -13,7 +13,7 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/standby"
 )
 
-// standbyAttachment is a volume's socket before the volume is attached here. See
+// standbyAttachment serves a volume's socket before the volume is attached to this server. See
 // agentvolume.Driver.
 type standbyAttachment struct {
 	disk    hypervisor.Disk
@@ -53,7 +53,7 @@ func (v *Volumes) StandBy(ctx context.Context, volumeID, machineID string, size 
 	return s, nil
 }
 
-// become hands what waits, and the clients, over to an attachment.
+// promote hands the queued requests and the clients over to a real attachment.
 func (s *standbyAttachment) become(m volume.Attachment) *attachment {
 	s.device.Give(m)
 	s.shown.Attach(m)
@@ -78,7 +78,7 @@ func (s *standbyAttachment) Done() <-chan struct{} { return s.done }
 // Err implements agentvolume.Attachment.
 func (s *standbyAttachment) Err() error { return nil }
 
-// Detach implements agentvolume.Attachment: what waits is for nobody any more.
+// Detach implements agentvolume.Attachment. It discards the queued requests.
 func (s *standbyAttachment) Detach(context.Context) error {
 	s.Abandon()
 	return nil
@@ -89,7 +89,7 @@ func (s *standbyAttachment) Abandon() {
 	s.once.Do(func() {
 		s.stopNBD()
 		s.device.Close()
-		// Its only error is about the socket's end, which is its own to log.
+		// Close can only return a socket error, which the NBD server logs itself.
 		_ = s.nbd.Close()
 		s.forget()
 		close(s.done)

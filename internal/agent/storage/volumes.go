@@ -17,15 +17,15 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/mirror"
 )
 
-// Volumes attaches volumes on this server and serves them on unix sockets.
+// Volumes attaches volumes on this server and serves them on Unix sockets.
 type Volumes struct {
 	stores volume.Store
 	socket func(volumeID string) string
-	// meeting is where volumes of a machine wait that are snapshotted together.
+	// meeting synchronizes the volumes of a machine that are snapshotted together.
 	meeting *mirror.Meeting
 	sockets *sockets
 	metrics *metrics.Volumes
-	// ending reports whether the daemon is about to end.
+	// shuttingDown reports whether the daemon is shutting down.
 	ending func() bool
 	log    *slog.Logger
 }
@@ -42,7 +42,7 @@ type Options struct {
 	// Owner returns the user ID that owns a machine's sockets, or 0 for the daemon's user.
 	Owner   func(machineID string) uint32
 	Metrics *metrics.Volumes
-	// Ending reports whether the daemon is shutting down.
+	// ShuttingDown reports whether the daemon is shutting down.
 	Ending func() bool
 	Log    *slog.Logger
 }
@@ -84,7 +84,7 @@ func (v *Volumes) serve(ctx context.Context, m volume.Attachment, req agentvolum
 	}
 	shown := v.metrics.Open(req.VolumeID)
 	disk := diskOf(req.VolumeID, path)
-	// A local volume waits for nothing that comes back by itself but room.
+	// A local volume has no transient failure to wait out, other than a full disk.
 	disk.ShowErrors = !driver.ForStore(req.Store).MasksErrors
 	a, err := serveNBD(m, disk, disk.ShowErrors || req.ForCopy, ln, shown, v.forget(ctx, path, shown), v.log)
 	if err != nil {
@@ -93,11 +93,12 @@ func (v *Volumes) serve(ctx context.Context, m volume.Attachment, req agentvolum
 	return a, err
 }
 
-// forget is what is done about a socket when its attachment is over.
+// cleanupFunc returns the function that cleans up a socket when its attachment ends.
 func (v *Volumes) forget(ctx context.Context, path string, shown *metrics.Volume) func() {
 	return func() {
 		shown.Close()
-		// The guest of a daemon that ends runs on, and finds its disk again.
+		// Keep the socket if the daemon is shutting down. The guest keeps running and reconnects to
+		// it.
 		if !v.ending() {
 			v.sockets.drop(context.WithoutCancel(ctx), path)
 		}
@@ -109,7 +110,7 @@ func (v *Volumes) Instant(ctx context.Context, group string, volumes int, stop f
 	return v.meeting.Instant(ctx, group, volumes, stop)
 }
 
-// Notes tells the operator of volumes.
+// Notes returns a function that records volume notes as events for the operator.
 func Notes(events *catalog.EventQueue, view *catalog.View) func(string, volume.Note) {
 	return func(volumeID string, n volume.Note) {
 		events.Put(&argonv1.Event{
@@ -120,7 +121,7 @@ func Notes(events *catalog.EventQueue, view *catalog.View) func(string, volume.N
 	}
 }
 
-// Records is the catalog as an attachment sees it.
+// Records adapts the catalog store for attachments.
 type Records struct{ *catalog.Store }
 
 // UpdateVolume implements mirror.Catalog.
@@ -133,7 +134,7 @@ func (r Records) GetVolume(ctx context.Context, id string) (*argonv1.Volume, err
 	return r.Volumes.Get(ctx, id)
 }
 
-// View is the cluster as an attachment sees it.
+// View adapts the catalog view for attachments.
 type View struct{ *catalog.View }
 
 // Volume implements mirror.View.

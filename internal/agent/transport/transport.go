@@ -1,13 +1,12 @@
-// Package transport brings a guest's state to the server that it migrates to.
+// Package transport carries a guest's state to the destination of a live migration.
 //
-// What lives here: the connection between the hypervisors of two servers, and the
-// protocol that opens it. What must not: the decision who migrates and whether a
-// guest here waits for a state (internal/agent), and what the hypervisors say to each
-// other.
+// It provides the connection between the hypervisors of two servers and the handshake that opens
+// it. The agent decides which guests migrate and whether a local guest expects a migration. The
+// stream itself is opaque to this package.
 //
-// The protocol is [ALPN] on the data port, over mutual TLS. The server that sends says
-// for which guest the state is: the length of its id in one byte, and the id. The other
-// one answers with one byte. From then on both directions carry the hypervisors' bytes.
+// The protocol is [ALPN] on the data port, over mutual TLS. The source sends the guest ID, preceded
+// by its length in one byte. The destination replies with one status byte. After that, both
+// directions carry the hypervisors' data.
 package transport
 
 import (
@@ -29,52 +28,50 @@ import (
 	"github.com/argon-cluster/argon/internal/network"
 )
 
-// ALPN names a connection that carries a guest's state.
+// ALPN is the protocol name of a migration connection.
 const ALPN = "argon-state/1"
 
 const (
 	stateReady   byte = 1
 	stateRefused byte = 2
-	// maxGuestID bounds the id, in bytes.
+	// maxGuestID is the maximum length of a guest ID in bytes.
 	maxGuestID = 64
-	// handshakeTimeout bounds how long it may take until both sides know which guest
-	// it is about.
+	// handshakeTimeout bounds the handshake that identifies the guest.
 	handshakeTimeout = 5 * time.Second
 )
 
-// Options are what a transport works with. All are required.
+// Options configures a Transport. All fields are required.
 type Options struct {
 	// Dial opens a connection to another server's data port with [ALPN].
 	Dial func(ctx context.Context, serverID string) (net.Conn, error)
-	// Awaits returns why no guest here waits for a state from that server; nil: this
-	// one does.
+	// Awaits returns nil if the given guest on this server expects a migration from fromServerID,
+	// and otherwise an error that explains why not.
 	Awaits func(ctx context.Context, fromServerID, guestID string) error
-	// Dir is a guest's own directory.
+	// Dir returns a guest's private directory.
 	Dir func(guestID string) string
 	Log *slog.Logger
 }
 
-// Transport leads guests' states to other servers, and to the guests here that wait
-// for one. Safe for concurrent use.
+// Transport sends guest state to other servers and delivers incoming state to the local guests that
+// expect it. It is safe for concurrent use.
 type Transport struct {
 	Options
 
-	// ctx ends with Close; wg has what carries.
+	// ctx is canceled by Close. wg tracks the goroutines that copy data.
 	ctx    context.Context
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
 }
 
-// New makes the one of a server. It needs a Close.
+// New returns a server's Transport. The caller must close it.
 func New(o Options) *Transport {
 	t := &Transport{Options: o}
 	t.ctx, t.cancel = context.WithCancel(context.Background())
 	return t
 }
 
-// Open connects to the guest that waits on another server. The hypervisor gets one end
-// of a pair of sockets; the other one's bytes go through TLS. It breaks at the end of
-// ctx.
+// Open connects to the destination guest on another server. It returns one end of a socket pair for
+// the hypervisor and relays the other end over TLS. The connection is closed when ctx is done.
 func (t *Transport) Open(ctx context.Context, serverID, guestID string) (net.Conn, error) {
 	there, err := t.Dial(ctx, serverID)
 	if err != nil {
@@ -97,17 +94,18 @@ func (t *Transport) Open(ctx context.Context, serverID, guestID string) (net.Con
 	return theirs, nil
 }
 
-// Close ends all that is sent from here, and waits for it. Nobody may open any more.
+// Close aborts all outgoing transfers and waits for them to end. Open must not be called
+// afterwards.
 func (t *Transport) Close() {
 	t.cancel()
 	t.wg.Wait()
 }
 
-// connectedSockets are two ends of one connection.
+// connectedSockets returns the two ends of a socket pair.
 func connectedSockets() (a, b net.Conn, err error) {
 	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
-		return nil, nil, fmt.Errorf("making a pair of sockets: %w", err)
+		return nil, nil, fmt.Errorf("create socket pair: %w", err)
 	}
 	ends := [2]net.Conn{}
 	for i, fd := range fds {
@@ -117,15 +115,15 @@ func connectedSockets() (a, b net.Conn, err error) {
 		ends[i] = conn
 	}
 	if err != nil {
-		return nil, nil, fmt.Errorf("making a pair of sockets: %w", err)
+		return nil, nil, fmt.Errorf("create socket pair: %w", err)
 	}
 	return ends[0], ends[1], nil
 }
 
-// askForState says for which guest the state is.
+// sendHandshake identifies the destination guest and waits for the reply.
 func askForState(ctx context.Context, conn net.Conn, guestID string) error {
 	if guestID == "" || len(guestID) > maxGuestID {
-		return fmt.Errorf("guest id %q is too long", guestID)
+		return fmt.Errorf("invalid guest ID %q: empty or too long", guestID)
 	}
 	stop := context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
@@ -133,14 +131,14 @@ func askForState(ctx context.Context, conn net.Conn, guestID string) error {
 		return err
 	}
 	if _, err := conn.Write(append([]byte{byte(len(guestID))}, guestID...)); err != nil {
-		return fmt.Errorf("asking for the guest that waits: %w", err)
+		return fmt.Errorf("send migration handshake: %w", err)
 	}
 	var answer [1]byte
 	if _, err := io.ReadFull(conn, answer[:]); err != nil {
-		return fmt.Errorf("asking for the guest that waits: %w", err)
+		return fmt.Errorf("read migration handshake reply: %w", err)
 	}
 	if answer[0] != stateReady {
-		return errors.New("the other server has no guest that waits for this machine's state")
+		return errors.New("the destination server has no guest waiting for this migration")
 	}
 	if !stop() {
 		return ctx.Err()
@@ -148,12 +146,12 @@ func askForState(ctx context.Context, conn net.Conn, guestID string) error {
 	return conn.SetDeadline(time.Time{})
 }
 
-// Serve leads a state that another server sends to the guest here that waits for
-// it, until all has come or ctx ends.
+// Serve relays an incoming migration to the local guest that expects it, until the transfer ends or
+// ctx is done.
 func (t *Transport) Serve(ctx context.Context, conn *tls.Conn, serverID string) {
 	guest, err := t.accept(ctx, conn, serverID)
 	if err != nil {
-		t.Log.Warn("a guest's state was refused", "server", serverID, "err", err)
+		t.Log.Warn("rejected incoming migration", "server", serverID, "err", err)
 		_ = conn.Close()
 		return
 	}
@@ -190,7 +188,7 @@ func (t *Transport) accept(ctx context.Context, conn net.Conn, serverID string) 
 	return guest, nil
 }
 
-// awaits leaves the time to answer.
+// awaits calls t.Awaits with a timeout that leaves time to reply to the handshake.
 func (t *Transport) awaits(ctx context.Context, serverID, guestID string) error {
 	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout/2)
 	defer cancel()
@@ -200,14 +198,14 @@ func (t *Transport) awaits(ctx context.Context, serverID, guestID string) error 
 func readGuestID(r io.Reader) (string, error) {
 	var buf [1 + maxGuestID]byte
 	if _, err := io.ReadFull(r, buf[:1]); err != nil {
-		return "", fmt.Errorf("reading which guest it is for: %w", err)
+		return "", fmt.Errorf("read guest ID: %w", err)
 	}
 	n := int(buf[0])
 	if n == 0 || n > maxGuestID {
-		return "", fmt.Errorf("reading which guest it is for: an id of %d bytes", n)
+		return "", fmt.Errorf("read guest ID: invalid length %d", n)
 	}
 	if _, err := io.ReadFull(r, buf[1:1+n]); err != nil {
-		return "", fmt.Errorf("reading which guest it is for: %w", err)
+		return "", fmt.Errorf("read guest ID: %w", err)
 	}
 	return string(buf[1 : 1+n]), nil
 }

@@ -23,8 +23,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// What carries a state breaks when its migration is given up, and so ends the wait
-// of who sends.
+// Canceling a migration closes its connection, which unblocks the sender.
 func TestLineEndsWithItsContext(t *testing.T) {
 	c, _ := receiver(t)
 	there, far := net.Pipe()
@@ -44,7 +43,7 @@ func TestLineEndsWithItsContext(t *testing.T) {
 	defer line.Close()
 	sent := make(chan error, 1)
 	go func() {
-		for { // nobody takes it
+		for { // The peer never reads.
 			if _, err := line.Write(make([]byte, 1<<20)); err != nil {
 				sent <- err
 				return
@@ -53,12 +52,12 @@ func TestLineEndsWithItsContext(t *testing.T) {
 	}()
 	cancel()
 	if err := <-sent; err == nil {
-		t.Error("all was taken")
+		t.Error("write succeeded after cancellation")
 	}
 }
 
-// receiver is the transport of server b, which machine m of server a is on its way
-// to. Its view of the catalog is empty until follow.
+// receiver returns the transport of server b, the destination of machine m's migration from server
+// a. Its catalog view is empty until follow is called.
 func receiver(t *testing.T) (c *Transport, follow func()) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
@@ -75,7 +74,7 @@ func receiver(t *testing.T) (c *Transport, follow func()) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	dir, err := os.MkdirTemp("", "state-") // paths of sockets are short
+	dir, err := os.MkdirTemp("", "state-") // Keep the socket paths short.
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -95,8 +94,8 @@ func receiver(t *testing.T) (c *Transport, follow func()) {
 	return c, func() { wg.Go(func() { _ = view.Run(ctx) }) }
 }
 
-// A guest's state comes before this server has seen that it waits for it; and one
-// that nobody waits for.
+// A migration is accepted even if it arrives before this server's view shows it. Unexpected
+// migrations are refused.
 func TestStateIsAccepted(t *testing.T) {
 	c, follow := receiver(t)
 	socket := hypervisor.IncomingSocket(c.Dir("m-4"))
@@ -126,7 +125,7 @@ func TestStateIsAccepted(t *testing.T) {
 		}()
 		guest, err := c.accept(t.Context(), here, tt.from)
 		if got := <-answer; got != tt.want || (err == nil) != (tt.want == stateReady) {
-			t.Errorf("state of %s from %s: answer %d, %v", tt.guest, tt.from, got, err)
+			t.Errorf("migration of %s from %s: reply %d, %v", tt.guest, tt.from, got, err)
 		}
 		if guest != nil {
 			_ = guest.Close()

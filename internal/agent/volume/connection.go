@@ -21,28 +21,29 @@ type Connection struct {
 	once       sync.Once
 }
 
-// Disk is where the volume is served.
+// Disk returns the endpoint at which the volume is served.
 func (c *Connection) Disk() hypervisor.Disk { return c.attachment.Disk() }
 
-// Device is the volume itself.
+// Device returns the volume's block device.
 func (c *Connection) Device() device.Device { return c.attachment.Device() }
 
-// LocalDevice is what the connection leads to.
+// LocalDevice returns the attachment as a device. It fails if the volume is not attached on this
+// server itself.
 func (c *Connection) LocalDevice() (device.Device, error) {
 	dev, ok := c.attachment.(device.Device)
 	if !ok {
-		return nil, fmt.Errorf("volume %s is not attached here itself", c.id)
+		return nil, fmt.Errorf("volume %s is not attached locally", c.id)
 	}
 	return dev, nil
 }
 
-// Done is closed when the attachment is over.
+// Done returns a channel that is closed when the attachment ends.
 func (c *Connection) Done() <-chan struct{} { return c.attachment.Done() }
 
-// Err is why it is over.
+// Err returns the reason why the attachment ended.
 func (c *Connection) Err() error { return c.attachment.Err() }
 
-// Close ends the connection; the volume is detached once nobody uses it.
+// Close closes the connection. The volume is detached once it has no users.
 func (c *Connection) Close() {
 	c.once.Do(func() {
 		c.rc.mu.Lock()
@@ -52,9 +53,9 @@ func (c *Connection) Close() {
 	})
 }
 
-// Connect attaches a volume on this server for a user and returns once it
-// serves. Several users may have it connected here at once. It fails when a
-// machine or another server uses the volume.
+// Connect attaches a volume on this server for a user and returns once it is ready. Several users
+// may connect to it here at the same time. Connect fails if a machine or another server is using
+// the volume.
 func (rc *Reconciler) Connect(ctx context.Context, volumeID string) (*Connection, error) {
 	rc.mu.Lock()
 	rc.volume(volumeID).connections++
@@ -91,8 +92,8 @@ func (rc *Reconciler) Connect(ctx context.Context, volumeID string) (*Connection
 	}
 }
 
-// connectionEnds is how long a connection waits for one on another server: that may have
-// been closed a moment ago, and be about to be detached.
+// remoteDetachWait is how long Connect waits for a connection on another server to end. That
+// connection may have just been closed, with its detach still pending.
 const connectionEnds = 5 * time.Second
 
 func (rc *Reconciler) connectedElsewhere(volumeID string) bool {
@@ -100,8 +101,8 @@ func (rc *Reconciler) connectedElsewhere(volumeID string) bool {
 	return at.GetConnected() && at.GetServerId() != rc.ServerID
 }
 
-// connected looks whether a connection has its attachment. The channel is
-// closed when it serves.
+// connected checks whether a connection has its attachment. The returned channel is closed when the
+// attachment is ready.
 func (rc *Reconciler) connected(c *Connection) (ready <-chan struct{}, err error) {
 	st := rc.View.State()
 	v, local := st.Volumes.Get(c.id), rc.volume(c.id)
@@ -112,8 +113,8 @@ func (rc *Reconciler) connected(c *Connection) (ready <-chan struct{}, err error
 		return nil, fmt.Errorf("volume %s is used by machine %s: stop the machine first",
 			v.GetMeta().GetName(), machinesOf(st, c.id)[0].GetMeta().GetName())
 	case local.why != "" && !rc.jobs.Running("volume/"+c.id):
-		// While it is tried again, why it failed before says nothing: who left
-		// then would end the attempt, each time.
+		// The previous failure is ignored while a retry is running. Otherwise every caller would
+		// leave early and thereby cancel the retry.
 		return nil, errors.New(local.why)
 	case local.attachment == nil || local.ending || !v.GetAttachment().GetConnected():
 		return nil, nil

@@ -18,11 +18,13 @@ import (
 type DiskState struct {
 	// Held reports whether this server has an attachment of the volume for the machine.
 	Held bool
-	// Waits explains why the volume does not serve requests. It is empty if the volume is ready.
+	// WaitReason explains why the volume does not serve requests. It is empty if the volume is
+	// ready.
 	Waits string
-	// Full reports whether the volume waits for free space.
+	// Full reports whether the volume is waiting for free space.
 	Full bool
-	// Over explains why a running guest cannot continue with the volume. It is empty if it can.
+	// FailReason explains why a running guest cannot continue with the volume. It is empty if it
+	// can.
 	Over string
 }
 
@@ -32,7 +34,7 @@ func (p *Pass) DiskState(volumeID, machineID string) DiskState {
 	name := cmp.Or(p.plan.State.Volumes.Get(volumeID).GetMeta().GetName(), volumeID)
 	switch {
 	case v == nil:
-		return DiskState{Waits: fmt.Sprintf("volume %s does not exist any more", name)}
+		return DiskState{Waits: fmt.Sprintf("volume %s no longer exists", name)}
 	case v.attachment == nil || v.attached.use < forMachine || v.attached.machineID != machineID:
 		s := DiskState{Waits: cmp.Or(v.why, fmt.Sprintf("volume %s is being attached", name))}
 		if v.afresh {
@@ -40,7 +42,7 @@ func (p *Pass) DiskState(volumeID, machineID string) DiskState {
 		}
 		return s
 	case v.ending:
-		// By us: a guest that goes on all the same gets it again.
+		// This server is detaching it. If the guest keeps running, the volume is attached again.
 		return DiskState{Held: true, Waits: fmt.Sprintf("volume %s is being detached", name)}
 	case reconcile.Closed(v.attachment.Done()):
 		over := fmt.Sprintf("volume %s: %v", name, cmp.Or(v.attachment.Err(), errEnded))
@@ -50,7 +52,7 @@ func (p *Pass) DiskState(volumeID, machineID string) DiskState {
 	case st.GetCondition() == argonv1.VolumeCondition_VOLUME_CONDITION_FULL:
 		return DiskState{Held: true, Full: true, Waits: fmt.Sprintf("volume %s is full: %s", name, st.GetDetail())}
 	case st.GetCondition() == argonv1.VolumeCondition_VOLUME_CONDITION_WAITING || !reconcile.Closed(v.attachment.Ready()):
-		return DiskState{Held: true, Waits: fmt.Sprintf("volume %s waits %s", name, st.GetDetail())}
+		return DiskState{Held: true, Waits: fmt.Sprintf("volume %s is waiting %s", name, st.GetDetail())}
 	}
 	return DiskState{Held: true}
 }
@@ -85,9 +87,9 @@ func (rc *Reconciler) Instant(ctx context.Context, group string, volumes int, st
 	return rc.driver.Instant(ctx, group, volumes, stop)
 }
 
-var errEnded = errors.New("the attachment has ended")
+var errEnded = errors.New("attachment ended")
 
-// Flush makes what a machine has written to its disks durable.
+// Flush makes a machine's writes to the given disks durable.
 func (rc *Reconciler) Flush(ctx context.Context, disks []string) error {
 	flushed := make(chan error, len(disks))
 	for _, id := range disks {
@@ -95,7 +97,7 @@ func (rc *Reconciler) Flush(ctx context.Context, disks []string) error {
 		dev, ok := rc.volume(id).attachment.(device.Device)
 		rc.mu.Unlock()
 		if !ok {
-			return fmt.Errorf("volume %s is not attached here any more", id)
+			return fmt.Errorf("volume %s is no longer attached on this server", id)
 		}
 		dev.Submit(&device.Request{Op: device.OpFlush, Done: func(err error) { flushed <- err }})
 	}
@@ -103,7 +105,7 @@ func (rc *Reconciler) Flush(ctx context.Context, disks []string) error {
 		select {
 		case err := <-flushed:
 			if err != nil {
-				return fmt.Errorf("flush the disks: %w", err)
+				return fmt.Errorf("flush disks: %w", err)
 			}
 		case <-ctx.Done():
 			return ctx.Err()
@@ -112,8 +114,8 @@ func (rc *Reconciler) Flush(ctx context.Context, disks []string) error {
 	return nil
 }
 
-// AwaitDetached waits until no disk of the machine is attached here. Each must
-// have been left clean: the other server then finds all that was written.
+// AwaitDetached waits until none of the disks is attached on this server. It fails unless each was
+// detached cleanly, which guarantees that the destination server sees all writes.
 func (rc *Reconciler) AwaitDetached(ctx context.Context, disks []string) error {
 	for {
 		passed, held := rc.jobs.Passed(), false
@@ -127,14 +129,14 @@ func (rc *Reconciler) AwaitDetached(ctx context.Context, disks []string) error {
 		rc.mu.Unlock()
 		switch {
 		case unclean != nil:
-			return fmt.Errorf("let go of its disks: %w", unclean)
+			return fmt.Errorf("detach disks: %w", unclean)
 		case !held:
 			return nil
 		}
 		select {
 		case <-passed:
 		case <-ctx.Done():
-			return fmt.Errorf("let go of its disks: %w", ctx.Err())
+			return fmt.Errorf("detach disks: %w", ctx.Err())
 		}
 	}
 }

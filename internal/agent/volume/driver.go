@@ -11,57 +11,56 @@ import (
 
 // Driver attaches volumes on this server.
 type Driver interface {
-	// Attach makes this server the volume's holder and serves the volume on
-	// a unix socket. It returns once the epoch is taken; the attachment
-	// serves when Ready is closed. ctx bounds only the taking.
+	// Attach makes this server the volume's primary and serves the volume on a Unix socket. It
+	// returns once the epoch is acquired; the attachment serves requests once Ready is closed. ctx
+	// bounds only the acquisition.
 	Attach(ctx context.Context, req AttachRequest) (Attachment, error)
-	// Instant takes part in a group of snapshots of volumes that this server has
-	// attached, whose group_size counts one more than there are volumes. It
-	// calls stop once all of them are ready, before any stands still, and
-	// returns when all do: then nothing written afterwards is in any of the
-	// snapshots.
+	// Instant joins a group snapshot of volumes attached on this server. The group's group_size
+	// must be one more than the number of volumes. Instant calls stop once all volumes are ready
+	// and before any is paused, and returns once all are paused. No later write is included in any
+	// of the snapshots.
 	Instant(ctx context.Context, group string, volumes int, stop func(context.Context) error) error
-	// StandBy serves a volume on its socket without attaching it: requests wait
-	// until an Attach takes it up. Its Detach ends it; nobody may wait then.
+	// StandBy serves a volume's socket without attaching the volume. Requests block until an Attach
+	// adopts the standby. Detach ends the standby, and must be called only when no requests are
+	// waiting.
 	StandBy(ctx context.Context, volumeID, machineID string, size int64) (Attachment, error)
 }
 
-// AttachRequest says what to attach. Attach fails with ErrOvertaken where a store does
-// with volume.ErrDeposed, and it, or the attachment later, ends in ErrStartAfresh if a
-// guest that runs may find its disk gone back in time.
+// AttachRequest describes the volume to attach. Attach returns ErrOvertaken where a store returns
+// volume.ErrDeposed. Attach, or later the attachment, fails with ErrGuestRestartRequired if a
+// running guest could see its disk revert to an earlier state.
 type AttachRequest struct {
 	device.AttachRequest
-	// ForCopy: it is for a copy of a program. Its host repeats what was not answered, and
-	// would take an error for the disk's.
+	// ForInstance marks an attachment for an app instance. The host's kernel resends unanswered
+	// requests, and would treat an error reply as a disk error.
 	ForCopy bool
-	// Standby, if there is one, is taken up: its clients become those of the
-	// new attachment. Where Attach fails it stays as it is.
+	// Standby, if set, is adopted: its clients become clients of the new attachment. It is
+	// unchanged if Attach fails.
 	Standby Attachment
 }
 
-// Attachment is a volume that this server holds. Safe for concurrent use.
+// Attachment is a volume that is attached on this server. It is safe for concurrent use.
 type Attachment interface {
-	// Disk is where it is served. The same volume has the same socket each
-	// time, so that a guest finds it again after the daemon was restarted.
+	// Disk returns the endpoint at which the volume is served. A volume always has the same socket,
+	// so that a guest can reconnect after a daemon restart.
 	Disk() hypervisor.Disk
-	// Device is the volume itself, for who writes to it in this process.
+	// Device returns the volume's block device, for in-process I/O.
 	Device() device.Device
-	// Ready is closed when it serves for the first time.
+	// Ready returns a channel that is closed when the attachment first serves requests.
 	Ready() <-chan struct{}
-	// Done is closed when it is over: detached, deposed by a newer holder, or
-	// failed.
+	// Done returns a channel that is closed when the attachment ends, because it was detached, was
+	// deposed by a newer primary, or failed.
 	Done() <-chan struct{}
-	// Err is why it is over; nil after Detach.
+	// Err returns the reason why the attachment ended, or nil after Detach.
 	Err() error
-	// Detach ends it clean: drained, flushed, marked clean. When ctx ends
-	// first it is abandoned.
+	// Detach drains and flushes the volume and marks it clean. If ctx is done first, the attachment
+	// is abandoned.
 	Detach(ctx context.Context) error
-	// Abandon ends it at once, as a crash would.
+	// Abandon ends the attachment immediately, as a crash would.
 	Abandon()
 	Status() *argonv1.VolumeStatus
 }
 
-// ErrStartAfresh ends an attachment, or refuses one, when writes that the
-// running guest saw acknowledged, but never flushed, may be gone. The guest
-// must start again, as after a power cut.
-var ErrStartAfresh = errors.New("writes that were not flushed may be lost; the guest must start again")
+// ErrGuestRestartRequired ends or refuses an attachment when writes that were acknowledged to the
+// running guest, but never flushed, may be lost. The guest must restart, as after a power failure.
+var ErrStartAfresh = errors.New("unflushed writes may be lost; the guest must restart")

@@ -17,7 +17,7 @@ const (
 	wantStopped = argonv1.DesiredState_DESIRED_STATE_STOPPED
 )
 
-// placed is a machine on server a with epoch 3.
+// placed returns a machine that is assigned to server a with epoch 3.
 func placed(wanted argonv1.DesiredState) *argonv1.Machine {
 	return &argonv1.Machine{
 		Meta: &argonv1.Meta{Id: "m", Name: "web"}, Assignment: &argonv1.Assignment{ServerId: "a", Epoch: 3}, Run: &argonv1.MachineRun{Desired: wanted}, Spec: &argonv1.MachineSpec{StopTimeout: durationpb.New(10 * time.Second)},

@@ -8,13 +8,13 @@ import (
 )
 
 const (
-	// detachTimeout is how long a volume may take to be flushed everywhere
-	// before it is given up unclean.
+	// detachTimeout is how long a volume may take to flush to all replicas before it is abandoned
+	// unclean.
 	detachTimeout = 30 * time.Second
-	// shutdownTimeout is the same when the daemon ends.
+	// shutdownTimeout replaces detachTimeout when the daemon is shutting down.
 	shutdownTimeout = 5 * time.Second
-	// yieldTime is how long a server leaves a volume alone that it made way
-	// with: time enough for the user's server to attach it.
+	// yieldTime is how long a server leaves a volume alone after releasing it for a user, so that
+	// the user's server has time to attach it.
 	yieldTime = 10 * time.Second
 )
 

@@ -12,74 +12,75 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
-// This file decides who attaches a volume, and when: functions without
-// effects.
+// This file contains the pure functions that decide which server attaches a volume, and when.
 
-// use is what a volume is attached for.
+// use is the purpose of an attachment.
 type use uint8
 
 const (
 	unused use = iota
-	// forUpkeep: nobody uses it, but its holder has something to do: copying to
-	// replicas that are behind, a snapshot, a rollback, growth, a scrub.
+	// forMaintenance means that the volume has no user but its primary has work to do: a resync,
+	// snapshot, rollback, resize or scrub.
 	forMaintenance
-	// forConnection: a user asked for it (`argon volume connect`).
+	// forConnection means that a user has connected the volume (`argon volume connect`).
 	forConnection
 	forMachine
-	// forArrival: a machine is on its way to this server. The volume is not
-	// attached here, only its socket is: what is asked of it waits.
+	// forArrival means that a machine is migrating to this server. Only the volume's socket exists
+	// here, and requests block.
 	forArrival
 )
 
-// demand is who wants a volume on this server.
+// demand describes what needs a volume on this server.
 type demand struct {
 	use       use
 	machineID string
-	// guestRuns: the machine's guest is here already.
+	// guestRuns is true if the machine's guest already exists on this server.
 	guestRuns bool
 }
 
-// volumeSeen is what is known here of a volume.
+// volumeSeen is the observed state of a volume on this server.
 type volumeSeen struct {
-	// attached is what it is attached for here; unused if it is not.
+	// attached is the purpose of the local attachment. Its use is unused if there is none.
 	attached demand
-	// ready: the attachment has served; over: it is over.
+	// ready is true once the attachment has served requests, and ended is true once it has ended.
 	ready, over bool
-	// connections counts the users that have it connected here.
+	// connections is the number of users connected on this server.
 	connections int
-	// yields: it made way for a user on another server a moment ago.
+	// yielded is true if the volume was recently released for a user on another server.
 	yields bool
-	// leaves: its machine is about to run on another server.
+	// handingOver is true if the volume's machine is about to resume on another server.
 	leaves bool
-	// overdue: a machine here has waited for releaseTimeout for a confined server to release it.
+	// overdue is true if a local machine has waited releaseTimeout for a confined server to release
+	// the volume.
 	overdue bool
 }
 
-// volumeStep is what to do next with a volume.
+// volumeStep is the next action for a volume.
 type volumeStep uint8
 
 const (
 	leave volumeStep = iota
 	attach
 	detach
-	// drop gives up an attachment that is over.
+	// drop discards an attachment that has ended.
 	drop
-	// askFor asks the server that has it attached for upkeep to make way.
+	// stepRequestRelease asks the server that has the volume attached for maintenance to release
+	// it.
 	askFor
-	// standBy makes the volume's socket for a machine on its way.
+	// standBy creates the volume's socket for an incoming machine.
 	standBy
-	// letGo takes an attachment of this server's earlier run off the record of a
-	// volume that is being removed: nobody else would end it.
+	// stepClearAttachment removes a previous daemon's attachment from the record of a volume that
+	// is being removed. No other server would clear it.
 	letGo
 )
 
 func (s volumeStep) String() string {
-	return [...]string{"leave", "attach", "detach", "drop", "ask for", "stand by", "let go"}[s]
+	return [...]string{"leave", "attach", "detach", "drop", "request release", "stand by", "clear attachment"}[s]
 }
 
-// demandFor says what this server should have a volume attached for. A guest
-// that is here keeps its disks until it is gone; guests says for each machine
-// that has one here whether it may stay.
+// demandFor returns the purpose for which this server should have a volume attached. A local guest
+// keeps its disks until it is gone. guests has an entry for each machine with a local guest, which
+// reports whether that guest may keep running.
 func demandFor(st *catalog.State, v *argonv1.Volume, serverID string, seen volumeSeen, guests map[string]bool) demand {
 	id := v.GetMeta().GetId()
 	if seen.leaves {
@@ -110,35 +111,35 @@ func demandFor(st *catalog.State, v *argonv1.Volume, serverID string, seen volum
 	return demand{}
 }
 
-// letGoOf reports whether a guest that is here has let go of a volume: the record
-// says so once it has.
+// releasedByGuest reports whether a local guest has released a volume, as shown by the machine's
+// record.
 func letGoOf(st *catalog.State, volumeID, machineID string, guests map[string]bool) bool {
 	return guests[machineID] && !slices.Contains(st.Machines.Get(machineID).GetSpec().GetVolumeIds(), volumeID)
 }
 
-// nextForVolume names a volume's next step on this server. why says in words
-// what stands in the way of attaching it.
+// nextForVolume returns the next step for a volume on this server. why describes anything that
+// prevents attaching it.
 func nextForVolume(st *catalog.State, v *argonv1.Volume, serverID string, seen volumeSeen, want demand, guests map[string]bool, allowed bool) (step volumeStep, why string) {
 	have := seen.attached
 	switch {
 	case have.use != unused && seen.over:
 		if have.use == forMachine && hasKey(guests, have.machineID) {
-			return leave, "" // the guest is killed first
+			return leave, "" // The guest must be killed first.
 		}
 		return drop, ""
 	case have.use == unused && v.GetRemoving() && v.GetAttachment().GetServerId() == serverID:
 		return letGo, ""
 	case have.use == forMaintenance && want.use == forConnection:
-		return leave, "" // the same to the catalog: neither is for a machine
+		return leave, "" // The catalog does not distinguish the two, because neither is for a machine.
 	case have.use == forArrival && hasKey(guests, have.machineID) && want.use == unused && !letGoOf(st, v.GetMeta().GetId(), have.machineID, guests):
-		return leave, "" // the guest is killed first
+		return leave, "" // The guest must be killed first.
 	case have.use != unused && !takesUp(have, want) && (want.use != have.use || want.machineID != have.machineID):
 		return detach, ""
 	case have.use == unused && want.use == forArrival:
 		return standBy, ""
 	case have.use != want.use && want.use != unused:
 		if !allowed {
-			return leave, "this server waits for its lease"
+			return leave, "this server is waiting for its lease"
 		}
 		if why := barred(st, v, serverID, want, seen.overdue); why != "" {
 			return leave, why
@@ -151,26 +152,26 @@ func nextForVolume(st *catalog.State, v *argonv1.Volume, serverID string, seen v
 	return leave, ""
 }
 
-// takesUp reports whether a machine has arrived whose disk's socket is here: the
-// attachment takes it up.
+// adoptsStandby reports whether the machine for which a standby exists has arrived, so that the
+// attachment adopts the standby.
 func takesUp(have, want demand) bool {
 	return have.use == forArrival && want.use == forMachine && have.machineID == want.machineID
 }
 
-// barred says why a volume can't be attached on this server now; empty if it
-// can. It may be taken over from nobody, from this server's own crashed run,
-// from a server that is lost, and from one whose machine was placed here; not
-// from a server that is alive and uses it, unless its release is overdue.
+// attachBlockedReason returns why a volume cannot be attached on this server now, or "" if it can.
+// A volume can be attached if it is detached, or taken over from a crashed daemon on this server,
+// from a lost server, or from a server whose machine has been reassigned here. It cannot be taken
+// from a live server that is using it, unless its release is overdue.
 func barred(st *catalog.State, v *argonv1.Volume, serverID string, want demand, overdue bool) string {
 	name := v.GetMeta().GetName()
 	if v.GetRemoving() {
 		return fmt.Sprintf("volume %s is being removed", name)
 	}
 	if !record.AnyInSync(v) {
-		return fmt.Sprintf("volume %s has no replica in sync yet", name)
+		return fmt.Sprintf("volume %s has no in-sync replica yet", name)
 	}
 	if home := driver.Home(v); home != "" && home != serverID {
-		return fmt.Sprintf("volume %s is local to server %s, and can be attached there only", name, st.Servers.Get(home).GetMeta().GetName())
+		return fmt.Sprintf("volume %s is local to server %s and can only be attached there", name, st.Servers.Get(home).GetMeta().GetName())
 	}
 	a := v.GetAttachment()
 	if a == nil || overdue || a.GetServerId() == serverID || !placement.Alive(st, a.GetServerId()) {
@@ -184,23 +185,22 @@ func barred(st *catalog.State, v *argonv1.Volume, serverID string, want demand, 
 		return fmt.Sprintf("volume %s is attached on server %s for machine %s", name, other, m.GetMeta().GetName())
 	}
 	if makesWay(st, v) {
-		return "" // for a user; who else would wait for it has no reason to
+		return "" // The other server yields to a user, and nothing else has a reason to wait for it.
 	}
 	return fmt.Sprintf("volume %s is attached on server %s, by `argon volume connect`, an export or an import", name, other)
 }
 
-// makesWay reports whether a volume is attached on a living server for upkeep
-// only: that server detaches it when a user wants it elsewhere.
+// isPreemptible reports whether a volume is attached on a live server only for maintenance. That
+// server detaches it when a user needs it elsewhere.
 func makesWay(st *catalog.State, v *argonv1.Volume) bool {
 	a := v.GetAttachment()
 	return record.ForMaintenance(a) && placement.Alive(st, a.GetServerId())
 }
 
-// keepsUp reports whether this server should attach a volume that nobody uses,
-// because it was left unclean or because its holder has work. One server does:
-// the one that has it attached, else the one with the lowest in-sync replica
-// that is alive. An attachment for upkeep lasts until it has served: before that
-// it has found out nothing, and whoever ended it would have to begin again.
+// shouldMaintain reports whether this server should attach an unused volume because it was left
+// unclean or has work for a primary. Only one server does: the one that has it attached, or else
+// the live server with the lowest-numbered in-sync replica. A maintenance attachment lasts at least
+// until it is ready, because it has learned nothing before then and would have to start over.
 func keepsUp(st *catalog.State, v *argonv1.Volume, serverID string, seen volumeSeen) bool {
 	if v.GetRemoving() || inUse(st, v) || seen.yields {
 		return false
@@ -214,7 +214,7 @@ func keepsUp(st *catalog.State, v *argonv1.Volume, serverID string, seen volumeS
 	}
 	a := v.GetAttachment()
 	if a != nil && placement.Alive(st, a.GetServerId()) {
-		return a.GetServerId() == serverID // our own crashed run
+		return a.GetServerId() == serverID // The attachment is left over from a crashed daemon on this server.
 	}
 	return (work || a != nil || !record.Clean(v) && !waitsAfterRestore(st, v)) && keeper(st, v) == serverID
 }
@@ -228,9 +228,9 @@ func waitsAfterRestore(st *catalog.State, v *argonv1.Volume) bool {
 	return record.JustRestored(v) && len(v.GetReplicas()) <= int(v.GetDesiredReplicas()) && !slices.ContainsFunc(v.GetReplicas(), removed)
 }
 
-// hasWork reports whether a volume's record has something that only a holder can
-// do. A volume that was never attached waits until its replicas are made:
-// those that are made from its base later would have to be copied to.
+// hasWork reports whether a volume's record has work that only a primary can do. A volume that was
+// never attached waits until its replicas exist, because replicas created from its base afterwards
+// would need a resync.
 func hasWork(st *catalog.State, v *argonv1.Volume) bool {
 	making := func(r *argonv1.Replica) bool {
 		return record.BeingMade(r) && placement.Alive(st, r.GetServerId())
@@ -247,7 +247,7 @@ func hasWork(st *catalog.State, v *argonv1.Volume) bool {
 	return behind || asked || v.GetRollbackTo() != 0 || record.Growing(v) || record.ScrubPending(v)
 }
 
-// keeper is the server that keeps an unattached volume up; empty if none can.
+// maintenanceServer returns the server that maintains a detached volume, or "" if none can.
 func keeper(st *catalog.State, v *argonv1.Volume) string {
 	var best *argonv1.Replica
 	for _, r := range v.GetReplicas() {
@@ -258,14 +258,14 @@ func keeper(st *catalog.State, v *argonv1.Volume) string {
 	return best.GetServerId()
 }
 
-// inUse reports whether a machine that has a server uses the volume.
+// inUse reports whether the volume is a disk of a machine that is assigned to a server.
 func inUse(st *catalog.State, v *argonv1.Volume) bool {
 	return slices.ContainsFunc(machinesOf(st, v.GetMeta().GetId()), func(m *argonv1.Machine) bool {
 		return m.GetAssignment().GetServerId() != ""
 	})
 }
 
-// machinesOf lists the machines that a volume is a disk of, oldest first.
+// machinesOf returns the machines that have the volume as a disk, oldest first.
 func machinesOf(st *catalog.State, volumeID string) []*argonv1.Machine {
 	return slices.Collect(st.MachinesOf(volumeID))
 }

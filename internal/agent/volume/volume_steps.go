@@ -17,32 +17,33 @@ import (
 	device "github.com/argon-cluster/argon/internal/volume"
 )
 
-// This file carries out what volume.go decides.
+// This file executes the steps that volume.go chooses.
 
-// volume is what is known here of a volume's attachment.
+// volume is the local state of a volume's attachment.
 type volume struct {
 	attached   demand
 	attachment Attachment // nil if not attached
 	watched    bool
-	// ending: it is being detached, and nobody else's any more.
+	// detaching is true while the volume is being detached and is no longer available to users.
 	ending bool
-	// why it is not attached although it should be.
+	// why explains why the volume is not attached although it should be.
 	why string
-	// afresh: attaching it again was refused because the running guest must
-	// end first.
+	// needsGuestRestart is true if reattaching was refused because the running guest must exit
+	// first.
 	afresh      bool
 	connections int
-	// unclean is how detaching it failed last; nil once it is attached anew.
+	// unclean is the error from the last detach. It is reset when the volume is attached again.
 	unclean error
-	// yielded is when it made way for a user on another server.
+	// yielded is when the volume was last released for a user on another server.
 	yielded time.Time
-	// blockedSince is when a machine here began to wait for a confined server to release it.
+	// blockedSince is when a local machine started waiting for a confined server to release the
+	// volume.
 	blockedSince time.Time
-	// reported is when its status was written down last.
+	// reported is when the volume's status was last written.
 	reported time.Time
 }
 
-// volume finds or makes the entry of a volume. The caller holds mu.
+// volume returns the entry for a volume, creating it if necessary. The caller must hold rc.mu.
 func (rc *Reconciler) volume(id string) *volume {
 	v := rc.volumes[id]
 	if v == nil {
@@ -95,8 +96,8 @@ func (p *Pass) Plan(guests Guests) {
 	}
 }
 
-// ownVolumes are the ids of those that this server may have to attach: it has a
-// replica of them, or a machine that they are disks of.
+// ownVolumes returns the IDs of the volumes that this server may have to attach: those with a local
+// replica, and the disks of its machines.
 func (p *Pass) ownVolumes() map[string]bool {
 	ids := map[string]bool{}
 	for v := range p.plan.State.VolumesOn(p.rc.ServerID) {
@@ -135,7 +136,7 @@ func (p *Pass) planVolume(id string, v *argonv1.Volume, local *volume, guests Gu
 		j.Run = func(ctx context.Context) error { return rc.askForVolume(ctx, id) }
 	case attach:
 		if local.afresh && want.guestRuns {
-			return // the guest is killed first
+			return // The guest must be killed first.
 		}
 		if _, err := p.plan.Failure(key); err != nil {
 			local.why = err.Error()
@@ -163,8 +164,8 @@ func (p *Pass) planVolume(id string, v *argonv1.Volume, local *volume, guests Gu
 	p.plan.Add(key, j)
 }
 
-// letGo takes an attachment that nobody has any more off the record of a volume
-// that is being removed, so that no other can follow.
+// clearAttachment removes a stale attachment from the record of a volume that is being removed.
+// Because of the removal, no new attachment can follow.
 func (rc *Reconciler) letGo(ctx context.Context, id string, epoch uint64) error {
 	_, err := rc.Store.Volumes.Update(ctx, id, func(v *argonv1.Volume) error {
 		if !v.GetRemoving() || v.GetEpoch() != epoch || v.GetAttachment().GetServerId() != rc.ServerID {
@@ -174,7 +175,7 @@ func (rc *Reconciler) letGo(ctx context.Context, id string, epoch uint64) error 
 		return nil
 	})
 	if err != nil {
-		return fmt.Errorf("let go of a volume that is being removed: %w", err)
+		return fmt.Errorf("clear attachment of removed volume: %w", err)
 	}
 	return nil
 }
@@ -186,18 +187,18 @@ func (rc *Reconciler) attach(ctx context.Context, req AttachRequest, want demand
 	local := rc.volume(req.VolumeID)
 	if err != nil {
 		local.afresh = errors.Is(err, ErrStartAfresh)
-		return fmt.Errorf("attach the volume: %w", err)
+		return fmt.Errorf("attach volume: %w", err)
 	}
 	local.attachment, local.attached, local.unclean = attachment, want, nil
 	local.watched, local.reported = false, time.Time{}
 	return nil
 }
 
-// standBy makes the socket of a volume whose machine is on its way here.
+// standBy creates the socket of a volume whose machine is migrating to this server.
 func (rc *Reconciler) standBy(ctx context.Context, id string, size int64, want demand) error {
 	attachment, err := rc.driver.StandBy(ctx, id, want.machineID, size)
 	if err != nil {
-		return fmt.Errorf("make the volume's socket: %w", err)
+		return fmt.Errorf("create standby socket: %w", err)
 	}
 	rc.mu.Lock()
 	defer rc.mu.Unlock()
@@ -206,9 +207,9 @@ func (rc *Reconciler) standBy(ctx context.Context, id string, size int64, want d
 	return nil
 }
 
-// detach ends an attachment clean. If that takes too long, because replicas do
-// not answer, it ends unclean, and whoever attaches next finds out what is
-// equal. A user who came after it was decided may stay: it is decided anew.
+// detach ends an attachment cleanly. If unresponsive replicas make that take too long, the
+// attachment ends unclean and the next primary reconciles the replicas. If a user has connected
+// since the detach was planned, detach does nothing and the next pass decides again.
 func (rc *Reconciler) detach(ctx context.Context, id string, local *volume, users int) error {
 	rc.mu.Lock()
 	again := local.connections > users
@@ -219,7 +220,7 @@ func (rc *Reconciler) detach(ctx context.Context, id string, local *volume, user
 	}
 	limited, cancel := context.WithTimeout(context.WithoutCancel(ctx), detachTimeout)
 	defer cancel()
-	// At the daemon's end it may take a moment more to end clean.
+	// When the daemon shuts down, allow a little more time for a clean detach.
 	defer context.AfterFunc(ctx, func() { time.AfterFunc(shutdownTimeout, cancel) })()
 	err := local.attachment.Detach(limited)
 	rc.mu.Lock()
@@ -228,32 +229,31 @@ func (rc *Reconciler) detach(ctx context.Context, id string, local *volume, user
 	rc.jobs.Wake()
 	rc.forget(local)
 	if err != nil {
-		rc.Log.Warn("a volume was not detached clean", "volume", id, "err", err)
+		rc.Log.Warn("failed to detach volume cleanly", "volume", id, "err", err)
 	}
 	return nil
 }
 
-// drop forgets an attachment that is over.
+// drop discards an attachment that has ended.
 func (rc *Reconciler) drop(id string, local *volume) error {
 	err := local.attachment.Err()
 	local.attachment.Abandon()
 	rc.forget(local)
 	if err != nil {
-		rc.Log.Warn("a volume's attachment has ended", "volume", id, "err", err)
+		rc.Log.Warn("volume attachment ended", "volume", id, "err", err)
 	}
 	return nil
 }
 
-// forget takes an attachment that is over off the books. The leader clears its
-// status.
+// forget clears the local state of an attachment that has ended. The leader clears its status.
 func (rc *Reconciler) forget(local *volume) {
 	rc.mu.Lock()
 	defer rc.mu.Unlock()
 	local.attachment, local.attached, local.ending = nil, demand{}, false
 }
 
-// DetachAll ends all attachments at the end of the daemon, so that the next
-// run need not copy anything. Guests that go on wait for it.
+// DetachAll cleanly detaches all volumes when the daemon shuts down, so that the next daemon does
+// not have to resync. Guests that keep running wait for that daemon.
 func (rc *Reconciler) DetachAll(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, shutdownTimeout)
 	defer cancel()
@@ -263,7 +263,7 @@ func (rc *Reconciler) DetachAll(ctx context.Context) {
 		if attachment := v.attachment; attachment != nil {
 			wg.Go(func() {
 				if err := attachment.Detach(ctx); err != nil {
-					rc.Log.Warn("a volume was not detached clean", "volume", id, "err", err)
+					rc.Log.Warn("failed to detach volume cleanly", "volume", id, "err", err)
 				}
 			})
 		}
@@ -272,7 +272,7 @@ func (rc *Reconciler) DetachAll(ctx context.Context) {
 	wg.Wait()
 }
 
-// Watch asks for a pass when an attachment serves or is over.
+// Watch triggers a pass whenever an attachment becomes ready or ends.
 func (p *Pass) Watch(ctx context.Context) {
 	rc := p.rc
 	for _, v := range rc.volumes {
@@ -299,7 +299,7 @@ func (p *Pass) Watch(ctx context.Context) {
 	}
 }
 
-// reportVolume writes down what the holder sees, when it has changed.
+// reportVolume writes the primary's view of the volume to the catalog if it has changed.
 func (p *Pass) reportVolume(id string, local *volume) {
 	rc := p.rc
 	now := local.attachment.Status()
@@ -319,15 +319,15 @@ func (p *Pass) reportVolume(id string, local *volume) {
 		local.reported = rc.Now()
 		rc.mu.Unlock()
 		if err := rc.Store.PutVolumeStatus(ctx, now); err != nil {
-			return fmt.Errorf("report the volume's status: %w", err)
+			return fmt.Errorf("report volume status: %w", err)
 		}
 		return nil
 	}})
 }
 
-// planConnected keeps it in the record whether a user has the volume here: that
-// keeps others from what a user would not expect. A volume that is being rolled
-// back is nobody's until that is done.
+// planConnected keeps the record's Connected flag up to date, which blocks operations that a
+// connected user would not expect. A volume that is being rolled back cannot be marked connected
+// until the rollback is done.
 func (p *Pass) planConnected(v *argonv1.Volume, local *volume) {
 	rc, at := p.rc, v.GetAttachment()
 	want := local.connections > 0
@@ -344,14 +344,14 @@ func (p *Pass) planConnected(v *argonv1.Volume, local *volume) {
 			return nil
 		})
 		if err != nil {
-			return fmt.Errorf("record that the volume is connected: %w", err)
+			return fmt.Errorf("record volume connection: %w", err)
 		}
 		return nil
 	}})
 }
 
-// askForVolume asks the server that has a volume attached for upkeep to make
-// way for a user here.
+// requestRelease asks the server that has a volume attached for maintenance to release it for a
+// user on this server.
 func (rc *Reconciler) askForVolume(ctx context.Context, id string) error {
 	_, err := rc.Store.Volumes.Update(ctx, id, func(v *argonv1.Volume) error {
 		at := v.GetAttachment()
@@ -362,7 +362,7 @@ func (rc *Reconciler) askForVolume(ctx context.Context, id string) error {
 		return nil
 	})
 	if err != nil {
-		return fmt.Errorf("ask for the volume: %w", err)
+		return fmt.Errorf("request release of volume: %w", err)
 	}
 	return nil
 }

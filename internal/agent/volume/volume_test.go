@@ -10,8 +10,8 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// threeServers is a cluster of the servers a, b and c; c has no lease. Volume
-// v lies on a and b, and is at rest.
+// threeServers returns a cluster of servers a, b and c, where c has no lease. Volume v has replicas
+// on a and b and is detached.
 func threeServers() (*catalog.State, *argonv1.Volume) {
 	st := catalog.NewState()
 	for _, id := range []string{"a", "b", "c"} {
@@ -53,54 +53,54 @@ func TestNextForVolume(t *testing.T) {
 		step   volumeStep
 		why    string
 	}{
-		{name: "nobody wants it", change: func(*catalog.State, *argonv1.Volume) {}},
+		{name: "unused", change: func(*catalog.State, *argonv1.Volume) {}},
 		{
-			name: "its machine is placed here", want: forM, step: attach,
+			name: "machine assigned here", want: forM, step: attach,
 			change: func(st *catalog.State, _ *argonv1.Volume) { st.Machines.Put("m", withDisk(placed(wantRunning))) },
 		},
 		{
-			name: "not without a lease", want: forM, barred: true, why: "waits for its lease",
+			name: "no lease", want: forM, barred: true, why: "waiting for its lease",
 			change: func(st *catalog.State, _ *argonv1.Volume) { st.Machines.Put("m", withDisk(placed(wantRunning))) },
 		},
 		{
-			name:   "its machine is stopped",
+			name:   "machine stopped",
 			change: func(st *catalog.State, _ *argonv1.Volume) { st.Machines.Put("m", withDisk(placed(wantStopped))) },
 		},
 		{
-			name: "it is being removed, and an earlier run had it",
+			name: "being removed, attached by a previous daemon",
 			change: func(_ *catalog.State, v *argonv1.Volume) {
 				v.Removing, v.Attachment = true, &argonv1.Attachment{ServerId: "a"}
 			},
 			step: letGo,
 		},
 		{
-			name: "it is being removed, and another server has it",
+			name: "being removed, attached on another server",
 			change: func(_ *catalog.State, v *argonv1.Volume) {
 				v.Removing, v.Attachment = true, &argonv1.Attachment{ServerId: "b"}
 			},
 		},
 		{
-			name: "its machine is stopping", want: demand{use: forMachine, machineID: "m", guestRuns: true}, step: attach,
+			name: "machine stopping", want: demand{use: forMachine, machineID: "m", guestRuns: true}, step: attach,
 			change: func(st *catalog.State, _ *argonv1.Volume) { st.Machines.Put("m", withDisk(placed(wantStopped))) },
 			guests: map[string]bool{"m": true},
 		},
 		{
-			name:   "not for a guest that is killed",
+			name:   "guest is being killed",
 			change: func(st *catalog.State, _ *argonv1.Volume) { st.Machines.Put("m", withDisk(placed(wantRunning))) },
 			guests: map[string]bool{"m": false},
 		},
 		{
-			name: "a guest keeps it until it is gone", want: forM,
+			name: "stays attached until the guest is gone", want: forM,
 			change: func(*catalog.State, *argonv1.Volume) {},
 			seen:   volumeSeen{attached: forM}, guests: map[string]bool{"m": false},
 		},
 		{
-			name: "also without a lease", want: forM, barred: true,
+			name: "stays attached without a lease", want: forM, barred: true,
 			change: func(st *catalog.State, _ *argonv1.Volume) { st.Machines.Put("m", withDisk(placed(wantRunning))) },
 			seen:   volumeSeen{attached: forM}, guests: map[string]bool{"m": true},
 		},
 		{
-			name: "the guest is gone, the machine stopped", step: detach,
+			name: "guest gone and machine stopped", step: detach,
 			change: func(st *catalog.State, v *argonv1.Volume) {
 				st.Machines.Put("m", withDisk(placed(wantStopped)))
 				v.Attachment = &argonv1.Attachment{ServerId: "a", MachineId: "m"}
@@ -108,7 +108,7 @@ func TestNextForVolume(t *testing.T) {
 			seen: volumeSeen{attached: forM},
 		},
 		{
-			name: "over, the guest goes first", want: forM,
+			name: "attachment ended, guest must exit first", want: forM,
 			change: func(st *catalog.State, _ *argonv1.Volume) { st.Machines.Put("m", withDisk(placed(wantRunning))) },
 			seen:   volumeSeen{attached: forM, over: true}, guests: map[string]bool{"m": true},
 		},
@@ -117,13 +117,13 @@ func TestNextForVolume(t *testing.T) {
 			change: func(st *catalog.State, _ *argonv1.Volume) { st.Machines.Put("m", withDisk(placed(wantRunning))) },
 			seen:   volumeSeen{attached: forM, over: true},
 		},
-		{name: "taken from our own crashed run", want: forM, step: attach, change: attachedElsewhere("a", "m")},
-		{name: "taken from a lost server", want: forM, step: attach, change: attachedElsewhere("c", "")},
-		{name: "taken from where the machine was", want: forM, step: attach, change: attachedElsewhere("b", "m")},
-		{name: "not from another's connection", want: forM, change: attachedElsewhere("b", ""), why: "volume data is attached on server b"},
-		{name: "not from another machine", want: forM, change: attachedElsewhere("b", "x"), why: "volume data is attached on server b"},
+		{name: "take over from a crashed daemon", want: forM, step: attach, change: attachedElsewhere("a", "m")},
+		{name: "take over from a lost server", want: forM, step: attach, change: attachedElsewhere("c", "")},
+		{name: "take over from the machine's previous server", want: forM, step: attach, change: attachedElsewhere("b", "m")},
+		{name: "blocked by a remote connection", want: forM, change: attachedElsewhere("b", ""), why: "volume data is attached on server b"},
+		{name: "blocked by another machine", want: forM, change: attachedElsewhere("b", "x"), why: "volume data is attached on server b"},
 		{
-			name: "no replica in sync", want: forM, why: "no replica in sync",
+			name: "no in-sync replica", want: forM, why: "no in-sync replica",
 			change: func(st *catalog.State, v *argonv1.Volume) {
 				st.Machines.Put("m", withDisk(placed(wantRunning)))
 				for _, r := range v.Replicas {
@@ -148,12 +148,12 @@ func TestNextForVolume(t *testing.T) {
 			seen:   volumeSeen{connections: 1},
 		},
 		{
-			name: "attached elsewhere for upkeep: it is asked for", want: demand{use: forConnection}, step: askFor,
+			name: "request release from remote maintenance", want: demand{use: forConnection}, step: askFor,
 			change: attachedNowhere(func(v *argonv1.Volume) { v.Attachment = &argonv1.Attachment{ServerId: "b"} }),
 			seen:   volumeSeen{connections: 1},
 		},
 		{
-			name: "attached for upkeep, wanted elsewhere", step: detach,
+			name: "maintenance yields to another server", step: detach,
 			change: attachedNowhere(func(v *argonv1.Volume) {
 				v.Attachment, v.Clean = &argonv1.Attachment{ServerId: "a", RequestedBy: "b"}, false
 				v.Scrub = &argonv1.Scrub{Requested: 1}
@@ -161,17 +161,17 @@ func TestNextForVolume(t *testing.T) {
 			seen: volumeSeen{attached: demand{use: forMaintenance}, ready: true},
 		},
 		{
-			name: "the last user went", step: detach,
+			name: "last user disconnected", step: detach,
 			change: attachedNowhere(func(v *argonv1.Volume) { v.Attachment = &argonv1.Attachment{ServerId: "a"} }),
 			seen:   volumeSeen{attached: demand{use: forConnection}},
 		},
 		{
-			name: "attached for upkeep, a user comes", want: demand{use: forConnection},
+			name: "user connects during maintenance", want: demand{use: forConnection},
 			change: attachedNowhere(func(v *argonv1.Volume) { v.Attachment = &argonv1.Attachment{ServerId: "a"} }),
 			seen:   volumeSeen{attached: demand{use: forMaintenance}, connections: 1},
 		},
 		{
-			name: "attached for upkeep, a machine comes", want: forM, step: detach,
+			name: "machine assigned here during maintenance", want: forM, step: detach,
 			change: func(st *catalog.State, v *argonv1.Volume) {
 				st.Machines.Put("m", withDisk(placed(wantRunning)))
 				v.Attachment = &argonv1.Attachment{ServerId: "a"}
@@ -179,7 +179,7 @@ func TestNextForVolume(t *testing.T) {
 			seen: volumeSeen{attached: demand{use: forMaintenance}},
 		},
 		{
-			name: "attached for upkeep, a machine comes elsewhere", step: detach,
+			name: "machine assigned elsewhere during maintenance", step: detach,
 			change: func(st *catalog.State, v *argonv1.Volume) {
 				m := withDisk(placed(wantRunning))
 				m.Assignment.ServerId = "b"
@@ -203,11 +203,11 @@ func TestNextForVolume(t *testing.T) {
 			st.Relink()
 			want := demandFor(st, v, "a", tt.seen, tt.guests)
 			if want != tt.want {
-				t.Errorf("wanted for %+v, want %+v", want, tt.want)
+				t.Errorf("demand = %+v, want %+v", want, tt.want)
 			}
 			step, why := nextForVolume(st, v, "a", tt.seen, want, tt.guests, !tt.barred)
 			if step != tt.step || !strings.Contains(why, tt.why) || (why == "") != (tt.why == "") {
-				t.Errorf("next is %v (%q), want %v (%q)", step, why, tt.step, tt.why)
+				t.Errorf("step = %v (%q), want %v (%q)", step, why, tt.step, tt.why)
 			}
 		})
 	}
@@ -228,15 +228,15 @@ func TestWhoKeepsUp(t *testing.T) {
 	tests := []struct {
 		name   string
 		change func(*catalog.State, *argonv1.Volume)
-		want   string // the one server that does
+		want   string // the server that should maintain the volume
 	}{
 		{"nothing to repair", func(*catalog.State, *argonv1.Volume) {}, ""},
-		{"one is behind: the lowest in sync", behind, "b"},
-		{"one is behind, the lowest is away", func(st *catalog.State, v *argonv1.Volume) {
+		{"stale replica: lowest in-sync replica's server", behind, "b"},
+		{"stale replica, lowest in-sync server down", func(st *catalog.State, v *argonv1.Volume) {
 			behind(st, v)
 			st.Leases.Delete("b")
 		}, "a"},
-		{"the one behind is away", func(st *catalog.State, v *argonv1.Volume) {
+		{"stale replica's server down", func(st *catalog.State, v *argonv1.Volume) {
 			behind(st, v)
 			st.Leases.Delete("c")
 		}, ""},
@@ -255,41 +255,41 @@ func TestWhoKeepsUp(t *testing.T) {
 			restored(st, v)
 			v.EqualBefore = v.GetGeneration()
 		}, "b"},
-		{"its holder is lost", func(_ *catalog.State, v *argonv1.Volume) {
+		{"primary lost", func(_ *catalog.State, v *argonv1.Volume) {
 			v.Clean, v.Attachment = false, &argonv1.Attachment{ServerId: "c"}
 		}, "b"},
-		{"its holder is alive: it alone", func(_ *catalog.State, v *argonv1.Volume) {
+		{"primary alive", func(_ *catalog.State, v *argonv1.Volume) {
 			v.Clean, v.Attachment = false, &argonv1.Attachment{ServerId: "a"}
 		}, "a"},
-		{"a machine uses it", func(st *catalog.State, v *argonv1.Volume) {
+		{"used by a machine", func(st *catalog.State, v *argonv1.Volume) {
 			behind(st, v)
 			st.Machines.Put("m", withDisk(placed(wantRunning)))
 		}, ""},
-		{"a machine without a server does not use it", func(st *catalog.State, v *argonv1.Volume) {
+		{"used by an unassigned machine", func(st *catalog.State, v *argonv1.Volume) {
 			behind(st, v)
 			m := withDisk(placed(wantRunning))
 			m.Assignment.ServerId = ""
 			st.Machines.Put("m", m)
 		}, "b"},
-		{"a snapshot was asked for", func(_ *catalog.State, v *argonv1.Volume) {
+		{"snapshot requested", func(_ *catalog.State, v *argonv1.Volume) {
 			v.Snapshots = []*argonv1.Snapshot{{State: argonv1.SnapshotState_SNAPSHOT_STATE_READY}, {State: argonv1.SnapshotState_SNAPSHOT_STATE_CREATING}}
 		}, "b"},
 		{"all snapshots are taken", func(_ *catalog.State, v *argonv1.Volume) {
 			v.Snapshots = []*argonv1.Snapshot{{State: argonv1.SnapshotState_SNAPSHOT_STATE_READY}}
 		}, ""},
-		{"to be rolled back", func(_ *catalog.State, v *argonv1.Volume) { v.RollbackTo = 1 }, "b"},
-		{"to grow", func(_ *catalog.State, v *argonv1.Volume) { v.DesiredSizeBytes = 1 }, "b"},
-		{"has grown", func(_ *catalog.State, v *argonv1.Volume) { v.DesiredSizeBytes, v.SizeBytes = 1, 1 }, ""},
-		{"to be scrubbed", func(_ *catalog.State, v *argonv1.Volume) { v.Scrub = &argonv1.Scrub{Requested: 2, Finished: 1} }, "b"},
-		{"to be scrubbed, never attached", func(_ *catalog.State, v *argonv1.Volume) {
+		{"rollback requested", func(_ *catalog.State, v *argonv1.Volume) { v.RollbackTo = 1 }, "b"},
+		{"resize requested", func(_ *catalog.State, v *argonv1.Volume) { v.DesiredSizeBytes = 1 }, "b"},
+		{"resize done", func(_ *catalog.State, v *argonv1.Volume) { v.DesiredSizeBytes, v.SizeBytes = 1, 1 }, ""},
+		{"scrub requested", func(_ *catalog.State, v *argonv1.Volume) { v.Scrub = &argonv1.Scrub{Requested: 2, Finished: 1} }, "b"},
+		{"scrub requested, never attached", func(_ *catalog.State, v *argonv1.Volume) {
 			v.Scrub, v.Epoch, v.Clean = &argonv1.Scrub{Requested: 1}, 0, false
 		}, "b"},
-		{"never attached, and a replica is still made", func(_ *catalog.State, v *argonv1.Volume) {
+		{"never attached, replica still being created", func(_ *catalog.State, v *argonv1.Volume) {
 			v.Scrub, v.Epoch, v.Clean = &argonv1.Scrub{Requested: 1}, 0, false
 			v.Replicas[1].State = argonv1.ReplicaState_REPLICA_STATE_CREATING
 		}, ""},
 		{"being removed", func(_ *catalog.State, v *argonv1.Volume) { v.Clean, v.Removing = false, true }, ""},
-		{"nothing in sync", func(_ *catalog.State, v *argonv1.Volume) {
+		{"no in-sync replica", func(_ *catalog.State, v *argonv1.Volume) {
 			v.Clean = false
 			for _, r := range v.Replicas {
 				r.State = argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC
@@ -302,15 +302,14 @@ func TestWhoKeepsUp(t *testing.T) {
 			tt.change(st, v)
 			for _, id := range []string{"a", "b", "c"} {
 				if got := keepsUp(st, v, id, volumeSeen{}); got != (id == tt.want) {
-					t.Errorf("server %s keeps it up: %v, want %q to", id, got, tt.want)
+					t.Errorf("shouldMaintain on server %s = %v, want only %q", id, got, tt.want)
 				}
 			}
 		})
 	}
 }
 
-// Once attached for upkeep, a volume is let go when the attachment has served
-// and all that live are equal.
+// A maintenance attachment ends once it is ready and all live replicas are in sync.
 func TestMaintenanceEnds(t *testing.T) {
 	const behind, inSync = argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC, argonv1.ReplicaState_REPLICA_STATE_IN_SYNC
 	st, v := threeServers()
@@ -328,7 +327,7 @@ func TestMaintenanceEnds(t *testing.T) {
 		v.Replicas[0].State = tt.state
 		seen := volumeSeen{attached: demand{use: forMaintenance}, ready: tt.ready}
 		if got := keepsUp(st, v, "a", seen); got != tt.want {
-			t.Errorf("ready %v, %v: holds on: %v, want %v", tt.ready, tt.state, got, tt.want)
+			t.Errorf("ready=%v, state=%v: shouldMaintain = %v, want %v", tt.ready, tt.state, got, tt.want)
 		}
 	}
 }
@@ -345,7 +344,7 @@ func TestMachineTakesVolumeFromConfinedServer(t *testing.T) {
 		{"maintenance", true, &argonv1.Attachment{ServerId: "b"}, forM, askFor, attach},
 		{"a claimed connection", true, &argonv1.Attachment{ServerId: "b", Connected: true}, forM, leave, attach},
 		{"another machine", true, &argonv1.Attachment{ServerId: "b", MachineId: "other"}, forM, leave, leave},
-		{"no machine waits", true, &argonv1.Attachment{ServerId: "b"}, demand{use: forConnection}, askFor, askFor},
+		{"no machine waiting", true, &argonv1.Attachment{ServerId: "b"}, demand{use: forConnection}, askFor, askFor},
 		{"a voter's maintenance", false, &argonv1.Attachment{ServerId: "b"}, forM, askFor, askFor},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -357,7 +356,7 @@ func TestMachineTakesVolumeFromConfinedServer(t *testing.T) {
 				now := time.Unix(1, 0).Add(time.Duration(i) * releaseTimeout)
 				seen := volumeSeen{overdue: local.releaseOverdue(st, v, "a", tt.want, now)}
 				if step, why := nextForVolume(st, v, "a", seen, tt.want, nil, true); step != want {
-					t.Errorf("pass %d: next is %v (%q), want %v", i, step, why, want)
+					t.Errorf("pass %d: step = %v (%q), want %v", i, step, why, want)
 				}
 			}
 		})

@@ -21,46 +21,47 @@ type Election struct {
 	Session func() (*etcd.Session, error)
 	// Lease holds the lease to which this server's leadership is bound.
 	Lease *Holder
-	// Term returns the raft term while this server's etcd member leads, and 0 otherwise. The channel
-	// is closed when etcd's leader changes.
+	// Term returns the Raft term while this server's etcd member is the leader, and 0 otherwise.
+	// The channel is closed when etcd's leader changes.
 	Term func() (uint64, <-chan struct{})
 	Log  *slog.Logger
 }
 
-// This file elects the leader (docs/decisions/0065). Any server that may lead takes a lead that is free.
-// The one whose etcd has been elected takes it in any case: so a leader that is lost has a successor after
-// etcd's election, and not a lease later.
+// This file implements leader election (docs/decisions/0065). Any eligible server takes the
+// leadership if it is vacant. The server whose etcd member wins an etcd election takes it even if
+// it is held, so a failed leader is replaced right after etcd's election and not one lease TTL
+// later.
 
-// LeaderKey holds the id of the server that leads, bound to its lease. It is not among the
-// catalog's records, because no view needs it.
+// LeaderKey holds the leader's server ID and is attached to its lease. It is outside the catalog's
+// records, because no view needs it.
 const LeaderKey = "/argon-leader"
 
 const (
 	resignTimeout = time.Second
-	// leadPause is the pause after the election could not go on.
+	// electionRetryInterval is the delay after a failed election attempt.
 	leadPause = 100 * time.Millisecond
-	// stepDown is the pause after the leader's work failed: another server
-	// may fare better.
+	// stepDownDelay is the delay after the leader's work has failed, which gives another server the
+	// chance to take over.
 	stepDown = time.Second
-	// campaignTimeout bounds one request, and leadWatch one watch of who leads:
-	// where the etcd that was asked has lost its power, the next asks another.
+	// campaignTimeout is the timeout for one request, and leaderWatchTimeout for one watch of the
+	// leader key. If the etcd member that serves them has lost power, the next attempt uses another
+	// member.
 	campaignTimeout = time.Second
 	leadWatch       = 3 * time.Second
 )
 
-// Lead runs fn while this server is the elected leader, again and again, until
-// ctx ends. fn's context ends promptly when another server takes the lead, at the
-// latest when this one's lease may have ended; fn must then return soon. Two may
-// run for a moment, so what fn writes must be guarded by revisions. Holder.Keep must
-// be running.
+// Lead runs fn whenever this server is the elected leader, until ctx is done. fn's context is
+// canceled promptly when another server takes over, and at the latest when this server's lease may
+// have expired. fn must then return soon. Two leaders may overlap briefly, so fn must guard its
+// writes with revisions. Holder.Keep must be running.
 func (e *Election) Lead(ctx context.Context, fn func(context.Context) error) error {
 	p, err := e.Session()
 	if err != nil {
 		return err
 	}
-	trouble := loop.ErrorLog{Log: e.Log, Message: "the election cannot go on; trying again"}
-	// claimed is the term of etcd in which this server has last won. It takes the lead from another
-	// server once in each: where its own work fails, that one may go on.
+	trouble := loop.ErrorLog{Log: e.Log, Message: "leader election failed; retrying"}
+	// claimed is the etcd term in which this server last won. It preempts another leader only once
+	// per term, so that the other server can stay leader if this one's work fails.
 	var claimed uint64
 	for ctx.Err() == nil {
 		pause := leadPause
@@ -69,7 +70,7 @@ func (e *Election) Lead(ctx context.Context, fn func(context.Context) error) err
 			return nil
 		}
 		term, elected := e.Term()
-		// A request that waits for the voter that is lost must not keep its successor.
+		// A request that is stuck on the failed voter must not delay its successor.
 		attempt, end := loop.UntilClosed(ctx, elected)
 		won, err := Campaign(attempt, p, lease, term > claimed)
 		end()
@@ -80,13 +81,13 @@ func (e *Election) Lead(ctx context.Context, fn func(context.Context) error) err
 		case won > 0:
 			claimed = max(claimed, term)
 			if err := e.reign(ctx, p, lease, won, fn); err != nil && ctx.Err() == nil {
-				e.Log.Warn("the leader's work ended; another server may take over", "err", err)
-				term, _ = e.Term() // at its election etcd still told the one before
+				e.Log.Warn("leader loop failed; stepping down", "err", err)
+				term, _ = e.Term() // At the time of the election, etcd still reported the previous term.
 				claimed, pause = max(claimed, term), stepDown
 			}
 			resign(ctx, p, lease)
 		default:
-			continue // something has changed
+			continue // The leader key may have changed.
 		}
 		_ = backoff.Sleep(ctx, pause)
 	}
@@ -108,20 +109,22 @@ func (h *Holder) waitForLease(ctx context.Context) (clientv3.LeaseID, error) {
 	}
 }
 
-// lead is who leads, as of a revision of etcd.
+// leaderRecord is the state of the leader key as of an etcd revision.
 type lead struct {
-	// serverID is empty if nobody does. since is the revision at which it has taken the lead.
+	// serverID is empty if there is no leader. since is the revision at which the server became the
+	// leader.
 	serverID    string
 	since, asOf int64
 }
 
-// readLead asks a majority. A serializable read would be cheaper, but an etcd that has just ended panics at it.
+// readLeader reads the leader key with a quorum read. A serializable read would be cheaper, but it
+// makes an etcd that has just stopped panic.
 func readLead(ctx context.Context, p *etcd.Session) (lead, error) {
 	ctx, cancel := context.WithTimeout(ctx, campaignTimeout)
 	defer cancel()
 	res, err := p.Client.Get(ctx, LeaderKey)
 	if err != nil {
-		return lead{}, fmt.Errorf("ask who leads: %w", err)
+		return lead{}, fmt.Errorf("read leader key: %w", err)
 	}
 	l := lead{asOf: res.Header.Revision}
 	if len(res.Kvs) > 0 {
@@ -130,14 +133,15 @@ func readLead(ctx context.Context, p *etcd.Session) (lead, error) {
 	return l, nil
 }
 
-// Campaign tries to become the leader, and returns the revision at which it has. It takes the lead from
-// another server only if it may claim it; else it waits until the lead changes, and returns 0.
+// Campaign tries to become the leader, and returns the revision at which it won. It preempts
+// another leader only if claim is set. Otherwise it waits for the leader to change, and returns 0.
 func Campaign(ctx context.Context, p *etcd.Session, lease clientv3.LeaseID, claim bool) (won int64, err error) {
 	l, err := readLead(ctx, p)
 	if err != nil {
 		return 0, err
 	}
-	// Where this server leads, it was in an earlier run or under a lease that it has lost: that has ended.
+	// If the key names this server, it is left from an earlier run or a lost lease, and counts as
+	// vacant.
 	if free := l.serverID == "" || l.serverID == p.Identity.ServerID; !free && !claim {
 		return 0, awaitChange(ctx, p, l)
 	}
@@ -148,7 +152,7 @@ func Campaign(ctx context.Context, p *etcd.Session, lease clientv3.LeaseID, clai
 		Then(clientv3.OpPut(LeaderKey, p.Identity.ServerID, clientv3.WithLease(lease))).
 		Commit()
 	if err != nil {
-		return 0, fmt.Errorf("campaign for the leadership: %w", err)
+		return 0, fmt.Errorf("campaign for leadership: %w", err)
 	}
 	if !res.Succeeded {
 		return 0, nil
@@ -156,26 +160,26 @@ func Campaign(ctx context.Context, p *etcd.Session, lease clientv3.LeaseID, clai
 	return res.Header.Revision, nil
 }
 
-// awaitChange waits until somebody gives the leadership up or takes it, or for
-// a while.
+// awaitChange waits until the leader key changes or the watch times out.
 func awaitChange(ctx context.Context, p *etcd.Session, l lead) error {
 	ctx, cancel := context.WithTimeout(ctx, leadWatch)
 	defer cancel()
 	for res := range p.Client.Watch(clientv3.WithRequireLeader(ctx), LeaderKey, clientv3.WithRev(l.asOf+1)) {
 		if err := res.Err(); err != nil && ctx.Err() == nil {
-			return fmt.Errorf("watch the leadership: %w", err)
+			return fmt.Errorf("watch leader key: %w", err)
 		}
 		if len(res.Events) > 0 {
 			return nil
 		}
 	}
 	if ctx.Err() == nil {
-		return errors.New("watch the leadership: it ended")
+		return errors.New("watch leader key: watch closed")
 	}
 	return nil
 }
 
-// reign runs fn for as long as this server has the lease, and the lead that it has won at a revision.
+// runAsLeader runs fn for as long as this server holds both its lease and the leadership that it
+// won at the given revision.
 func (e *Election) reign(ctx context.Context, p *etcd.Session, lease clientv3.LeaseID, won int64, fn func(context.Context) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	var looking sync.WaitGroup
@@ -183,15 +187,15 @@ func (e *Election) reign(ctx context.Context, p *etcd.Session, lease clientv3.Le
 	defer cancel()
 	looking.Go(func() { defer cancel(); e.Lease.whileHeld(ctx, lease) })
 	looking.Go(func() { defer cancel(); whileLeading(ctx, p, won) })
-	e.Log.Info("this server leads the cluster")
-	defer e.Log.Info("this server does not lead the cluster any more")
+	e.Log.Info("became cluster leader")
+	defer e.Log.Info("no longer cluster leader")
 	if err := fn(ctx); ctx.Err() == nil {
 		return err
 	}
 	return nil
 }
 
-// whileLeading returns when another server has taken the lead that was won at a revision, or ctx has ended.
+// whileLeading blocks until the leadership won at the given revision is lost, or ctx is done.
 func whileLeading(ctx context.Context, p *etcd.Session, won int64) {
 	for ctx.Err() == nil {
 		l, err := readLead(ctx, p)
@@ -204,7 +208,7 @@ func whileLeading(ctx context.Context, p *etcd.Session, won int64) {
 	}
 }
 
-// whileHeld returns when the lease may have ended, or ctx has.
+// whileHeld blocks until the lease may have expired, or ctx is done.
 func (h *Holder) whileHeld(ctx context.Context, lease clientv3.LeaseID) {
 	for {
 		id, until, changed := h.lease.get()
@@ -224,8 +228,8 @@ func (h *Holder) whileHeld(ctx context.Context, lease clientv3.LeaseID) {
 	}
 }
 
-// resign lets another server lead at once. If it fails, the lease's end does
-// the same.
+// resign releases the leadership so that another server can take over immediately. If it fails, the
+// lease's expiry has the same effect.
 func resign(ctx context.Context, p *etcd.Session, lease clientv3.LeaseID) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), resignTimeout)
 	defer cancel()
@@ -235,12 +239,13 @@ func resign(ctx context.Context, p *etcd.Session, lease clientv3.LeaseID) {
 		Commit()
 }
 
-// LeaderID is the server that leads; empty if none does or none is known.
+// LeaderID returns the leader's server ID, or an empty string if there is no leader or it is
+// unknown.
 func (e *Election) LeaderID(ctx context.Context) string {
 	p, err := e.Session()
 	if err != nil {
 		return ""
 	}
-	l, _ := readLead(ctx, p) // then it is not known
+	l, _ := readLead(ctx, p) // After an error the leader is unknown.
 	return l.serverID
 }

@@ -8,30 +8,30 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
-// Gate reports whether this server may act by what it knows of the catalog: it
-// holds its lease, and has read the catalog since the lease began. While it held
-// none, others may have taken over what was its own. Safe for concurrent use.
+// Gate reports whether this server may act on its view of the catalog. That requires that it holds
+// its lease and has read the catalog since the lease began, because other servers may have taken
+// over its workloads while it had no lease. Gate is safe for concurrent use.
 type Gate struct {
-	// now is the clock of the lease's deadlines.
+	// now is the clock on which lease deadlines are measured.
 	now func() time.Duration
 
 	mu    sync.Mutex
-	until time.Duration // the end of the lease
-	// from is the first revision that was read in this lease; 0: none yet.
+	until time.Duration // until is the lease's deadline.
+	// from is the first revision read under the current lease, or 0 if there is none yet.
 	from  int64
-	lease uint64 // counts the leases
+	lease uint64 // lease is incremented for each new lease.
 	began chan struct{}
 }
 
-// NewGate makes one that is closed. now is the clock that deadlines are told by
-// (boottime.Now).
+// NewGate returns a closed Gate. now is the clock on which deadlines are measured, normally
+// boottime.Now.
 func NewGate(now func() time.Duration) *Gate {
 	return &Gate{now: now, began: make(chan struct{}, 1)}
 }
 
-// Renewed is told each time the lease was renewed, and until when it lasts. It never
-// blocks. It returns how much was left of the lease, which is less than 0 if it had
-// ended; held: there was one.
+// Renewed records a lease renewal with the given deadline. It never blocks. left is the time that
+// remained of the lease, and is negative if the lease had expired. held reports whether there was a
+// previous lease.
 func (g *Gate) Renewed(until time.Duration) (left time.Duration, held bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -48,15 +48,15 @@ func (g *Gate) Renewed(until time.Duration) (left time.Duration, held bool) {
 	return left, held
 }
 
-// Allowed reports whether the lease is held now, and the catalog at this revision
-// was read after it began.
+// Allowed reports whether the lease is currently held and the given catalog revision was read after
+// the lease began.
 func (g *Gate) Allowed(revision int64) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.now() < g.until && g.from > 0 && revision >= g.from
 }
 
-// opened is told that the revision was read in this lease.
+// markSynced records that the revision was read under the given lease.
 func (g *Gate) opened(lease uint64, revision int64) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -71,7 +71,7 @@ func (g *Gate) current() uint64 {
 	return g.lease
 }
 
-// Run reads the catalog at the beginning of each lease, until ctx ends.
+// Run synchronizes the view at the start of each lease, until ctx is done.
 func (g *Gate) Run(ctx context.Context, view *catalog.View) error {
 	for {
 		select {

@@ -11,12 +11,12 @@ func TestGate(t *testing.T) {
 	want := func(revision int64, allowed bool) {
 		t.Helper()
 		if g.Allowed(revision) != allowed {
-			t.Errorf("at %d, revision %d: allowed is %v", now, revision, !allowed)
+			t.Errorf("at time %d: Allowed(%d) = %v", now, revision, !allowed)
 		}
 	}
-	want(1, false) // no lease
+	want(1, false) // There is no lease.
 	g.Renewed(110)
-	want(1, false) // nothing read in it
+	want(1, false) // The catalog has not been read under this lease.
 	<-g.began
 	g.opened(1, 5)
 	want(4, false)
@@ -24,17 +24,17 @@ func TestGate(t *testing.T) {
 	now = 105
 	g.Renewed(115)
 	now = 112
-	want(5, true) // renewed in time: still the same lease
+	want(5, true) // A timely renewal continues the same lease.
 	if len(g.began) != 0 {
-		t.Error("a renewal counted as a beginning")
+		t.Error("a renewal was treated as a new lease")
 	}
 	now = 115
-	want(9, false) // it has ended
+	want(9, false) // The lease has expired.
 	now = 120
 	g.Renewed(130)
-	want(9, false) // a new one: others may have taken over
+	want(9, false) // This is a new lease, so other servers may have taken over.
 	<-g.began
-	g.opened(1, 10) // a reading of the lease before
+	g.opened(1, 10) // This read belongs to the previous lease.
 	want(10, false)
 	g.opened(2, 10)
 	want(9, false)

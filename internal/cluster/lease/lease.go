@@ -42,17 +42,17 @@ type Holder struct {
 	lease leaseState
 }
 
-// leaseState is the lease that this server has. Safe for concurrent use.
+// leaseState is this server's current lease. It is safe for concurrent use.
 type leaseState struct {
 	mu      sync.Mutex
-	id      clientv3.LeaseID // NoLease: none
-	until   time.Duration    // on the boottime clock
-	longest time.Duration    // that any of its leases lasts
+	id      clientv3.LeaseID // id is NoLease if there is no lease.
+	until   time.Duration    // until is the deadline on the boottime clock.
+	longest time.Duration    // longest is the longest TTL of any lease so far.
 	changed chan struct{}
 }
 
-// get tells the lease, until when it is this server's for sure, and a channel
-// that is closed at the next change.
+// get returns the lease, the deadline until which it is certainly held, and a channel that is
+// closed at the next change.
 func (l *leaseState) get() (clientv3.LeaseID, time.Duration, <-chan struct{}) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -72,7 +72,7 @@ func (l *leaseState) set(id clientv3.LeaseID, until time.Duration) {
 	}
 }
 
-// lasts notes how long a lease lasts that this server gets.
+// recordTTL records the TTL of a lease that this server requests, and returns the longest so far.
 func (l *leaseState) lasts(ttl time.Duration) (longest time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -80,16 +80,16 @@ func (l *leaseState) lasts(ttl time.Duration) (longest time.Duration) {
 	return l.longest
 }
 
-// errLeaseLost: etcd does not know the lease any more.
-var errLeaseLost = errors.New("the lease has ended")
+// errLeaseLost means that the lease no longer exists in etcd.
+var errLeaseLost = errors.New("lease expired")
 
-// leaseTimes follow from how long a lease lasts.
+// leaseTimes holds the timing parameters that are derived from the lease TTL.
 type leaseTimes struct {
 	ttl      time.Duration
-	interval time.Duration // between renewals
-	attempt  time.Duration // until a renewal is tried elsewhere, too
-	// margin is kept between what this server believes and what others may:
-	// for clocks that run at different speeds, and for guests to be ended in.
+	interval time.Duration // interval is the time between renewals.
+	attempt  time.Duration // attempt is the delay before a renewal is also sent to another voter.
+	// margin is how much earlier this server's deadline is than the earliest expiry that other
+	// servers may observe. It allows for clock drift and for the time to stop guests.
 	margin time.Duration
 }
 
@@ -99,18 +99,19 @@ func timesOf(s *argonv1.Settings) leaseTimes {
 }
 
 const (
-	// leaseRetry is the least pause after a renewal that failed at once.
+	// leaseRetry is the minimum delay after a renewal that failed immediately.
 	leaseRetry = 50 * time.Millisecond
-	// retrySpread is by how much each server of the cluster spreads the tries of all: when a voter is
-	// lost, all fail at the same moment.
+	// retrySpread is the retry jitter per server in the cluster. When a voter fails, all servers'
+	// renewals fail at the same moment.
 	retrySpread = 200 * time.Microsecond
 )
 
-// manyServers is beyond how many their renewals are most of what etcd does.
+// manyServers is the cluster size above which lease renewals dominate etcd's load.
 const manyServers = 1000
 
-// pause is the time from one renewal to the next in a cluster of so many servers. Many renew half as often,
-// as far as that leaves them the time for another try that the default lease does.
+// renewInterval returns the time between renewals in a cluster of the given size. Large clusters
+// renew half as often, provided that this leaves as much time for a retry as the default lease
+// does.
 func (t leaseTimes) pause(servers int) time.Duration {
 	if servers > manyServers && t.ttl > record.DefaultLease {
 		return 2 * t.interval
@@ -118,29 +119,29 @@ func (t leaseTimes) pause(servers int) time.Duration {
 	return t.interval
 }
 
-// retry is the pause after a failure in a cluster of so many servers. A longer lease has time for longer ones,
-// and leaves the voters theirs for an election.
+// retry returns the delay after a failed renewal in a cluster of the given size. A longer lease
+// allows longer delays, which leave the voters time for an election.
 func (t leaseTimes) retry(servers int) time.Duration {
 	return max(leaseRetry, t.interval/10) + rand.N(1+min(t.interval, time.Duration(servers)*retrySpread))
 }
 
-// spread is what a server of so many adds to a pause after so many tries in vain. A new try costs the voters ten
-// times what a renewal does: thousands that ask again and again would keep each other from getting an answer.
+// jitter returns a random extra delay that grows with the cluster size and the number of failed
+// attempts. A new attempt costs the voters ten times as much as a renewal, so thousands of servers
+// that retried continuously would starve each other.
 func spread(servers, tries int) time.Duration {
 	return rand.N(1 + time.Duration(servers)*retrySpread*(1<<min(tries, 5)-1))
 }
 
-// Keep holds this server's lease until ctx ends. After each renewal it
-// calls onRenewed with the instant, on CLOCK_BOOTTIME, until which this server
-// may run workloads: when the renewal was sent, plus the lease's time, less a
-// margin. So others see the lease gone only after that instant, whatever the
-// network and this process did in between. A lease that was lost is replaced
-// by a new one. When ctx ends the lease is left to end by itself: guests may
-// outlive the daemon.
+// Keep holds this server's lease until ctx is done. After each renewal it calls onRenewed with the
+// CLOCK_BOOTTIME deadline until which this server may run workloads: the time at which the renewal
+// was sent, plus the TTL, minus a margin. Other servers therefore see the lease expire only after
+// that deadline, regardless of delays in the network or in this process. A lost lease is replaced
+// with a new one. When ctx is done, the lease is left to expire, because guests may outlive the
+// daemon.
 //
-// A lease takes the place of the one before it, which may have been longer
-// (Hold, or view tells of another lease time). Before that, limit, if it is not nil, is called with the instant
-// that guests may run until from then on. If it fails, nothing is changed.
+// A new lease may replace a longer one, after Hold or when view reports a new TTL. Before the
+// replacement, Keep calls limit, if it is not nil, with the new deadline for guests. If limit
+// fails, the previous lease stays in place.
 func (h *Holder) Keep(ctx context.Context, view *catalog.View, limit func(until time.Duration) error, onRenewed func(until time.Duration)) error {
 	p, err := h.Session()
 	if err != nil {
@@ -159,46 +160,46 @@ func (h *Holder) Keep(ctx context.Context, view *catalog.View, limit func(until 
 	return nil
 }
 
-// Tenant is a server whose lease KeepFor holds.
+// Tenant describes a server whose lease KeepFor holds.
 type Tenant struct {
 	ServerID string
-	// Client and Store are of the cluster's catalog.
+	// Client and Store access the cluster's catalog.
 	Client *clientv3.Client
 	Store  *catalog.Store
 	// Typed makes the calls of a confined server. It is nil for other servers.
 	Typed *confined.Client
-	// Settings are the cluster's, and Servers how many it has.
+	// Settings are the cluster's settings, and Servers is its number of servers.
 	Settings *argonv1.Settings
 	Servers  int
 	Log      *slog.Logger
 }
 
-// KeepFor is Holder.Keep for a server that is no Member, as a simulated one. onRenewed
-// is told instants on boottime.Now's clock.
+// KeepFor is like Holder.Keep for a server that is not a Member, such as a simulated one. onRenewed
+// receives deadlines on the boottime.Now clock.
 func KeepFor(ctx context.Context, t Tenant, onRenewed func(until time.Duration)) {
 	typed := func() *confined.Client { return t.Typed }
 	k := &leaseKeeper{
 		client: t.Client, leases: confinableLeases{etcdserverpb.NewLeaseClient(t.Client.ActiveConnection()), typed}, typed: typed,
 		store: t.Store, lease: &leaseState{}, boottime: boottime.Now, now: time.Now, log: t.Log,
 		times: timesOf(t.Settings), onRenewed: onRenewed, record: &argonv1.Lease{ServerId: t.ServerID, RunId: catalog.NewID()},
-		trouble: loop.ErrorLog{Log: t.Log, Message: "the server's lease is not held; trying again"},
+		trouble: loop.ErrorLog{Log: t.Log, Message: "failed to hold server lease; retrying"},
 		servers: func() int { return t.Servers },
 	}
 	k.keep(ctx)
 }
 
-// Hold makes this server's lease last for so long at least from now on,
-// without anybody who renews it: for the time in which one daemon takes the place
-// of another. If none does, the others wait that much longer before they take
-// over. Call it at the end of Holder.Keep's time; it tells onRenewed the same.
+// Hold extends this server's lease to last at least d from now without renewals, to cover a daemon
+// restart. If no daemon starts, other servers wait that much longer before they take over. Call it
+// when Holder.Keep is ending. It calls onRenewed as Keep does.
 func (h *Holder) Hold(ctx context.Context, d time.Duration, onRenewed func(until time.Duration)) error {
 	p, err := h.Session()
 	if err != nil {
 		return err
 	}
 	times := timesOf(p.Cluster.GetSettings())
-	// The margin of the usual lease will do: its time is what guests end in. A shorter one than before
-	// would end before the guests do.
+	// The normal lease's margin is sufficient, because it is the time needed to stop guests. The
+	// TTL must not be shorter than an earlier one, or the lease would expire before the guests are
+	// stopped.
 	times.ttl = h.lease.lasts(max(times.ttl, d.Round(time.Second)))
 	k := h.keeper(p, times, onRenewed)
 	ctx, cancel := context.WithTimeout(ctx, holdTime)
@@ -207,7 +208,7 @@ func (h *Holder) Hold(ctx context.Context, d time.Duration, onRenewed func(until
 	return err
 }
 
-// holdTime bounds how long a restart waits for its lease.
+// holdTimeout limits how long a restart waits for its extended lease.
 const holdTime = time.Second
 
 type leaseKeeper struct {
@@ -222,14 +223,14 @@ type leaseKeeper struct {
 	log      *slog.Logger
 
 	times     leaseTimes
-	wanted    func() leaseTimes // those of the next lease; may be nil: as they are
-	servers   func() int        // of the cluster
+	wanted    func() leaseTimes // desired returns the times for the next lease. If it is nil, they stay unchanged.
+	servers   func() int        // servers returns the size of the cluster.
 	record    *argonv1.Lease
-	limit     func(until time.Duration) error // may be nil
+	limit     func(until time.Duration) error // limit may be nil.
 	onRenewed func(until time.Duration)
-	renewals  *renewals     // nil: there are none now
-	sent      time.Duration // the last renewal that succeeded
-	granted   bool          // that was the grant
+	renewals  *renewals     // renewals is the open renewal stream, or nil.
+	sent      time.Duration // sent is when the last successful renewal was sent.
+	granted   bool          // granted is set if that renewal was the grant itself.
 	trouble   loop.ErrorLog
 }
 
@@ -238,11 +239,11 @@ func (h *Holder) keeper(p *etcd.Session, times leaseTimes, onRenewed func(until 
 		client: p.Client, leases: confinableLeases{etcdserverpb.NewLeaseClient(p.Client.ActiveConnection()), p.TypedCalls}, typed: p.TypedCalls,
 		store: p.Store, lease: &h.lease, boottime: h.Boottime, now: h.Now, log: h.Log,
 		times: times, onRenewed: onRenewed, record: &argonv1.Lease{ServerId: p.Identity.ServerID, RunId: h.RunID},
-		trouble: loop.ErrorLog{Log: h.Log, Message: "the server's lease is not held; trying again"},
+		trouble: loop.ErrorLog{Log: h.Log, Message: "failed to hold server lease; retrying"},
 	}
 }
 
-// keep holds a lease until ctx ends, and another when it is lost.
+// run holds a lease until ctx is done, and replaces it whenever it is lost.
 func (k *leaseKeeper) keep(ctx context.Context) {
 	defer k.lease.set(clientv3.NoLease, 0)
 	for failures := 0; ctx.Err() == nil; {
@@ -257,7 +258,7 @@ func (k *leaseKeeper) keep(ctx context.Context) {
 	}
 }
 
-// hold gets a lease and renews it until it is lost, or another time is wanted.
+// hold acquires a lease and renews it until it is lost or the configured TTL changes.
 func (k *leaseKeeper) hold(ctx context.Context) error {
 	if k.wanted != nil {
 		k.times = k.wanted()
@@ -278,7 +279,7 @@ func (k *leaseKeeper) hold(ctx context.Context) error {
 	return nil
 }
 
-// grant gets a lease and writes the record that goes with it.
+// grant acquires a lease and writes its lease record.
 func (k *leaseKeeper) grant(ctx context.Context) (clientv3.LeaseID, error) {
 	ctx, cancel := context.WithTimeout(ctx, k.times.ttl)
 	defer cancel()
@@ -295,7 +296,7 @@ func (k *leaseKeeper) grant(ctx context.Context) (clientv3.LeaseID, error) {
 	return id, nil
 }
 
-// replace moves the server's lease record to a new etcd lease, which is good until the given instant.
+// replace moves the server's lease record to a new etcd lease with the given deadline.
 func (k *leaseKeeper) replace(ctx context.Context, until time.Duration) (clientv3.LeaseID, error) {
 	limit := func() error {
 		if k.limit == nil {
@@ -313,7 +314,7 @@ func (k *leaseKeeper) replace(ctx context.Context, until time.Duration) (clientv
 	}
 	res, err := k.client.Grant(ctx, int64(k.times.ttl/time.Second))
 	if err != nil {
-		return clientv3.NoLease, fmt.Errorf("ask for the server's lease: %w", err)
+		return clientv3.NoLease, fmt.Errorf("grant server lease: %w", err)
 	}
 	if err := limit(); err != nil {
 		return clientv3.NoLease, err
@@ -321,14 +322,15 @@ func (k *leaseKeeper) replace(ctx context.Context, until time.Duration) (clientv
 	return res.ID, k.store.PutLease(ctx, res.ID, k.record)
 }
 
-// held tells everybody that a renewal that was sent then has succeeded.
+// recordRenewal publishes the new deadline after a renewal that was sent at the given time has
+// succeeded.
 func (k *leaseKeeper) held(id clientv3.LeaseID, sent time.Duration) {
 	k.sent = sent
 	k.lease.set(id, k.until(sent))
 	k.onRenewed(k.until(sent))
 }
 
-// until is how long a renewal that was sent then is good for.
+// until returns the deadline for a renewal that was sent at the given time.
 func (k *leaseKeeper) until(sent time.Duration) time.Duration {
 	return sent + k.times.ttl - k.times.margin
 }

@@ -17,32 +17,35 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/etcd"
 )
 
-// This file renews a lease once. The client's own keep-alive does not tell when it sent.
+// This file implements a single lease renewal. The etcd client's own keep-alive does not report
+// when it sent a request.
 
-// renewals is a stream on which a lease is renewed as long as that goes well: one for each renewal
-// costs the voters several times as much.
+// renewalStream is a stream that is reused for renewals as long as they succeed. A new stream for
+// each renewal would cost the voters several times as much.
 type renewals struct {
 	ctx context.Context
 	end context.CancelFunc
-	// tries are made by one goroutine for as long as the stream lasts, which done waits for.
+	// tries carries attempts to one goroutine that lives as long as the stream. done waits for that
+	// goroutine.
 	tries chan func()
 	done  sync.WaitGroup
 	// stream is nil before the first renewal.
 	stream etcdserverpb.Lease_LeaseKeepAliveClient
 }
 
-// renewal is how one try went.
+// renewalResult is the outcome of one attempt.
 type renewal struct {
 	on   *renewals
 	sent time.Duration
 	err  error
 }
 
-// renew tries until the lease is renewed, ctx ends, or there is nothing to renew: errLeaseLost.
+// renew retries until the lease is renewed or ctx is done. It returns errLeaseLost if the lease no
+// longer exists.
 //
-// A try that is late gets a second one beside it, and the first answer counts. To give it up would be
-// right if its voter is lost. But if the voters are only slow, no try would ever get its answer, and all
-// servers would stop their guests.
+// A slow attempt is hedged with another one, and the first response wins. Canceling the slow
+// attempt would be right if its voter had failed. But if the voters are merely slow, no attempt
+// would ever complete, and all servers would stop their guests.
 func (k *leaseKeeper) renew(ctx context.Context, id clientv3.LeaseID) error {
 	answers, over, open := make(chan renewal), make(chan struct{}), map[*renewals]bool{}
 	defer func() {
@@ -81,12 +84,12 @@ func (k *leaseKeeper) renew(ctx context.Context, id clientv3.LeaseID) error {
 			}
 			if errors.Is(a.err, io.EOF) && sentAway < looksAround {
 				sentAway++
-				next.Reset(0) // a leader is there
+				next.Reset(0) // A redirect means that there is a leader.
 				continue
 			}
-			k.log.Debug("the server's lease was not renewed", "err", a.err)
+			k.log.Debug("lease renewal failed", "err", a.err)
 			pause := k.times.retry(k.servers())
-			if k.boottime() > k.until(k.sent) { // no guest is left to be saved
+			if k.boottime() > k.until(k.sent) { // The deadline has passed, so a quick retry cannot save any guest.
 				failures++
 				pause += spread(k.servers(), failures)
 			}
@@ -97,11 +100,13 @@ func (k *leaseKeeper) renew(ctx context.Context, id clientv3.LeaseID) error {
 	}
 }
 
-// A server lets voters send it away (etcd/steer.go) looksAround times for one renewal, and looksAroundLate times once
-// half its lease is over. Then its link to the leader is most likely cut.
+// A server follows at most maxRedirects redirects (see etcd/steer.go) for one renewal, or
+// maxLateRedirects once half of its TTL has elapsed. Beyond that, its link to the leader is most
+// likely cut.
 const looksAround, looksAroundLate = 8, 3
 
-// takeRenewals is the stream that went well last, once; else a new one, which goes to the next voter.
+// takeStream takes the stream of the last successful renewal if it is available. Otherwise it
+// creates a new one, which goes to the next voter.
 func (k *leaseKeeper) takeRenewals(ctx context.Context, sentAway int) *renewals {
 	if r := k.renewals; r != nil {
 		k.renewals = nil
@@ -137,7 +142,8 @@ func (k *leaseKeeper) endRenewals() {
 	}
 }
 
-// renew is one try. After an error the stream is of no use. io.EOF: the voter has sent the server away.
+// renew makes one attempt. After an error the stream is unusable. io.EOF means that the voter
+// redirected the server.
 func (r *renewals) renew(leases etcdserverpb.LeaseClient, id clientv3.LeaseID, timeout time.Duration) (err error) {
 	defer time.AfterFunc(timeout, r.end).Stop()
 	if r.stream == nil {
@@ -146,7 +152,7 @@ func (r *renewals) renew(leases etcdserverpb.LeaseClient, id clientv3.LeaseID, t
 		}
 	}
 	if err := r.stream.Send(&etcdserverpb.LeaseKeepAliveRequest{ID: int64(id)}); err != nil && !errors.Is(err, io.EOF) {
-		return err // after io.EOF, Recv says why
+		return err // After io.EOF, Recv returns the reason.
 	}
 	res, err := r.stream.Recv()
 	if errors.Is(rpctypes.Error(err), rpctypes.ErrLeaseNotFound) || err == nil && res.GetTTL() <= 0 {

@@ -17,10 +17,10 @@ import (
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
-// sendsAway stands for a voter that answers at once, and only a server in a hurry.
+// redirecting stands for a voter that responds immediately, and redirects all but urgent renewals.
 const sendsAway = -1
 
-// slowVoters answer a renewal after so long, each in its turn.
+// slowVoters respond to renewals in round-robin order, each after its own delay.
 type slowVoters struct {
 	etcdserverpb.LeaseClient
 	after []time.Duration
@@ -46,19 +46,20 @@ func (v slowVoter) Recv() (*etcdserverpb.LeaseKeepAliveResponse, error) {
 	return &etcdserverpb.LeaseKeepAliveResponse{TTL: 3}, backoff.Sleep(v.ctx, v.after)
 }
 
-// The first answer counts, from when its own try was sent.
+// TestLateRenewal checks that the first response wins, and that the deadline is measured from when
+// that attempt was sent.
 func TestLateRenewal(t *testing.T) {
 	const ms = time.Millisecond
 	for name, c := range map[string]struct {
 		after    []time.Duration
 		at, sent time.Duration
 	}{
-		"all is well":           {[]time.Duration{ms}, ms, 0},
-		"a voter is lost":       {[]time.Duration{time.Hour, ms}, 751 * ms, 750 * ms},
-		"all are slow":          {[]time.Duration{1000 * ms}, 1000 * ms, 0},
-		"the third leads":       {[]time.Duration{sendsAway, sendsAway, ms}, ms, 0},
-		"the leader refuses it": {[]time.Duration{sendsAway}, 0, 0},
-		"the leader is silent":  {[]time.Duration{time.Hour, sendsAway, sendsAway}, 1500 * ms, 1500 * ms},
+		"healthy":                   {[]time.Duration{ms}, ms, 0},
+		"one voter lost":            {[]time.Duration{time.Hour, ms}, 751 * ms, 750 * ms},
+		"all voters slow":           {[]time.Duration{1000 * ms}, 1000 * ms, 0},
+		"third voter is the leader": {[]time.Duration{sendsAway, sendsAway, ms}, ms, 0},
+		"leader unreachable":        {[]time.Duration{sendsAway}, 0, 0},
+		"leader hangs":              {[]time.Duration{time.Hour, sendsAway, sendsAway}, 1500 * ms, 1500 * ms},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			began, until := time.Now(), time.Duration(0)
@@ -77,7 +78,8 @@ func TestLateRenewal(t *testing.T) {
 	}
 }
 
-// Tries in vain are spread more and more, up to a bound, and hardly at all in a small cluster.
+// TestJitter checks that the jitter grows with failed attempts up to a limit, and is negligible in
+// a small cluster.
 func TestSpread(t *testing.T) {
 	for _, c := range []struct {
 		servers, tries int
@@ -88,7 +90,7 @@ func TestSpread(t *testing.T) {
 			longest = max(longest, spread(c.servers, c.tries))
 		}
 		if longest > c.most || longest < c.most*9/10 {
-			t.Errorf("%+v: the longest is %v", c, longest)
+			t.Errorf("%+v: longest delay is %v", c, longest)
 		}
 	}
 }

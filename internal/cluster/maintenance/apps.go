@@ -18,13 +18,13 @@ import (
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
-// recountEvery is how often what programs keep is counted anew.
+// recountInterval is how often the apps' usage is recounted from scratch.
 const recountEvery = time.Hour
 
-// keysMaintenance is for the programs' etcd.
+// appEtcdTarget returns the maintenance target for the app etcd.
 func (r *Runner) keysMaintenance(p *etcd.Session, view *catalog.View) upkept {
 	return upkept{
-		what: "the programs' keys", view: view, quota: etcd.AppQuota,
+		what: "the app etcd", view: view, quota: etcd.AppQuota,
 		client: func() *clientv3.Client { return p.Apps.Current() },
 		full: func(e *etcd.Server, _ *catalog.State) bool {
 			res, err := e.Embedded.Server.KV().Range(context.Background(), []byte(appetcd.FullKey), nil, mvcc.RangeOptions{})
@@ -35,16 +35,16 @@ func (r *Runner) keysMaintenance(p *etcd.Session, view *catalog.View) upkept {
 				return err
 			}
 			if !full {
-				return tellRoom(ctx, p, argonv1.Severity_SEVERITY_INFO, "keys-have-room", "programs may keep more again")
+				return tellRoom(ctx, p, argonv1.Severity_SEVERITY_INFO, "keys-have-room", "the app etcd accepts writes again")
 			}
-			return tellRoom(ctx, p, argonv1.Severity_SEVERITY_ERROR, "keys-full", "programs can't keep more until there is room: "+why)
+			return tellRoom(ctx, p, argonv1.Severity_SEVERITY_ERROR, "keys-full", "the app etcd is full and rejects puts until space is freed: "+why)
 		},
 		sweep: func(ctx context.Context, st *catalog.State) error {
 			return appetcd.Sweep(ctx, p.Apps.Current(), func(ctx context.Context, id string) (bool, error) {
 				if st.Apps.Get(id) != nil {
 					return true, nil
 				}
-				_, err := p.Store.Apps.Get(ctx, id) // this server may not have heard of it
+				_, err := p.Store.Apps.Get(ctx, id) // This server's view may not have the app yet.
 				if errors.Is(err, catalog.ErrNotFound) {
 					return false, nil
 				}
@@ -54,10 +54,10 @@ func (r *Runner) keysMaintenance(p *etcd.Session, view *catalog.View) upkept {
 	}
 }
 
-// accountKeys holds each program to its quota, while this server's member of the programs'
-// etcd leads.
+// enforceAppQuotas enforces each app's quota while this server's member is the leader of the app
+// etcd.
 func (r *Runner) accountKeys(ctx context.Context) {
-	trouble := loop.ErrorLog{Log: r.Log, Message: "what programs keep can't be counted; trying again"}
+	trouble := loop.ErrorLog{Log: r.Log, Message: "failed to enforce app quotas; retrying"}
 	for ctx.Err() == nil {
 		if e := r.Apps.Leading(); e != nil {
 			trouble.Report(ctx, r.accountWhile(ctx, e))
@@ -66,7 +66,8 @@ func (r *Runner) accountKeys(ctx context.Context) {
 	}
 }
 
-// accountWhile counts until another member leads.
+// enforceWhileLeader enforces the quotas until another member becomes the leader or a recount is
+// due.
 func (r *Runner) accountWhile(ctx context.Context, e *etcd.Server) error {
 	leads, cancel := context.WithTimeout(ctx, recountEvery)
 	defer cancel()

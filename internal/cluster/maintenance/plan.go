@@ -7,49 +7,50 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/etcd"
 )
 
-// This file decides what is done so that the catalog has room: functions on
-// values, without effects. Who carries the steps out is in runner.go.
+// This file plans the steps that keep the catalog within its quota, using pure functions. runner.go
+// executes the steps.
 
 const (
-	// defragLimit is how much there may be in the catalog, in bytes, for a voter
-	// to defragment while it serves: it answers nobody meanwhile, for a second for
-	// each 16 MiB on a slow disk, on which the leases of all servers may depend.
+	// defragLimit is the maximum catalog size in bytes at which a voter defragments online. The
+	// voter serves no requests in the meantime, for about one second per 16 MiB on a slow disk, and
+	// the leases of all servers may depend on it.
 	defragLimit = 8 << 20
 )
 
-// load is all that the decision rests on.
+// load is the input of the planner.
 type load struct {
 	quota int64
-	// full: the catalog is said to be full. alarm: etcd takes no writes.
+	// full is set if the catalog is marked as full. alarm is set if etcd's NOSPACE alarm blocks
+	// writes.
 	full, alarm bool
-	// noRoom: what it lies on is full, and no other voter has it.
+	// diskFull is set if the only voter's file system is full.
 	noRoom bool
-	// floor is how much was used after the last compaction; 0: none was made.
+	// floor is the number of bytes in use after the last compaction, or 0 if there was none.
 	floor int64
-	// history: there is some to compact. rested: a while has passed since that
-	// was done last.
+	// history is set if there are revisions to compact. cooledDown is set if enough time has passed
+	// since the last compaction.
 	history, rested bool
-	// counted: something was written since the last compaction. Before that, etcd
-	// counts what was removed as used.
+	// counted is set if there was a write since the last compaction. Until then, etcd counts freed
+	// pages as used.
 	counted bool
-	// recounts is how often etcd was made to count since then.
+	// recounts is the number of recount steps since the last compaction.
 	recounts int
-	// members are those that were looked at, all of them if complete.
+	// members lists the members that were examined. complete is set if that includes all of them.
 	members  []memberLoad
 	complete bool
 }
 
-// memberLoad is how large the catalog is at one member of etcd.
+// memberLoad is the size of the catalog at one etcd member.
 type memberLoad struct {
 	id uint64
-	// size is that of the file, used what of it is not free.
+	// size is the size of the database file, and used is the part of it that is in use.
 	size, used     int64
 	leads, learner bool
 }
 
 type maintenanceStep struct {
 	kind maintenanceKind
-	// member is the one to defragment, or to give the lead to.
+	// member is the member to defragment or to transfer leadership to.
 	member uint64
 	why    string
 }
@@ -68,16 +69,15 @@ const (
 )
 
 func (s maintenanceStep) String() string {
-	return fmt.Sprintf("%s (%s)", [...]string{"nothing", "compact", "take nothing new", "take everything again", "defragment", "hand the lead over", "disarm", "count again"}[s.kind], s.why)
+	return fmt.Sprintf("%s (%s)", [...]string{"nothing", "compact", "mark full", "clear full marker", "defragment", "transfer leadership", "disarm", "recount"}[s.kind], s.why)
 }
 
-// planMaintenance names the next step.
+// planMaintenance returns the next step.
 //
-// History is kept for watches that lag, as long as there is room (etcdHistory),
-// and shortened when half of the quota is used. When that does not help, the
-// catalog takes nothing new at nine tenths; the last tenth is for removals, leases
-// and what is observed. etcd's own limit is twice the quota: it is not met, as
-// what grows at most is the file, whose free pages are used first.
+// History is retained for lagging watches while there is space (see etcdHistory), and is compacted
+// when half of the quota is used. If that does not help, the catalog rejects new records at 90%.
+// The last 10% is reserved for deletions, leases and observed state. etcd's own limit is twice the
+// quota. It is not reached, because it applies to the file size and etcd reuses free pages first.
 func planMaintenance(l load) maintenanceStep {
 	for _, step := range []func() maintenanceStep{l.compaction, l.marking, l.defragmentation, l.disarming, l.recounting} {
 		if s := step(); s.kind != noMaintenance {
@@ -87,7 +87,7 @@ func planMaintenance(l load) maintenanceStep {
 	return maintenanceStep{}
 }
 
-// used is what is not free at the member where that is most.
+// used returns the highest usage of any member.
 func (l load) used() int64 {
 	var most int64
 	for _, m := range l.members {
@@ -101,8 +101,8 @@ func (l load) compaction() maintenanceStep {
 	switch {
 	case !l.history:
 	case (l.full || l.alarm) && l.rested:
-		// What was removed is still there as history.
-		return maintenanceStep{kind: compact, why: "it is full"}
+		// Deleted records still occupy space as history.
+		return maintenanceStep{kind: compact, why: "database is full"}
 	case used >= l.quota/2 && used-l.floor >= l.quota/16:
 		return maintenanceStep{kind: compact, why: "more than half of the quota is used"}
 	}
@@ -112,21 +112,21 @@ func (l load) compaction() maintenanceStep {
 func (l load) marking() maintenanceStep {
 	used := l.used()
 	switch {
-	case l.alarm: // nothing can be written
+	case l.alarm: // No marker can be written.
 	case !l.full && l.noRoom:
-		return maintenanceStep{kind: markFull, why: "the file system of the only voter's directory is full"}
+		return maintenanceStep{kind: markFull, why: "the file system of the only voter's data directory is full"}
 	case !l.full && used >= l.quota/10*9:
-		return maintenanceStep{kind: markFull, why: "nine tenths of the quota are used"}
+		return maintenanceStep{kind: markFull, why: "90% of the quota is used"}
 	case l.full && !l.noRoom && used < l.quota/20*17:
-		return maintenanceStep{kind: markRoom, why: "there is room again"}
+		return maintenanceStep{kind: markRoom, why: "space is available again"}
 	}
 	return maintenanceStep{}
 }
 
-// defragmentation makes a file smaller that is free for the most part, or that
-// keeps etcd from taking writes. One after the other, when all are there, and the
-// one that leads last, after another leads. Where that takes long, it is left to
-// the voter's next start (startGain): free pages do no harm, and are used again.
+// defragmentation shrinks a database file that is mostly free or that blocks etcd's writes. It
+// handles one member at a time, and only when all members respond. The leader goes last, after it
+// has transferred leadership. A defragmentation that would take long is left to the voter's next
+// start (see bootstrapDefragThreshold), because free pages are harmless and are reused.
 func (l load) defragmentation() maintenanceStep {
 	if !l.complete {
 		return maintenanceStep{}
@@ -138,7 +138,7 @@ func (l load) defragmentation() maintenanceStep {
 			leader = &m
 			continue
 		case l.worth(m, true):
-			return maintenanceStep{kind: defragment, member: m.id, why: "much of its file is free"}
+			return maintenanceStep{kind: defragment, member: m.id, why: "database file has many free pages"}
 		case !m.learner:
 			heir = &m
 		}
@@ -147,13 +147,13 @@ func (l load) defragmentation() maintenanceStep {
 	case leader == nil || !l.worth(*leader, heir != nil):
 		return maintenanceStep{}
 	case heir != nil:
-		return maintenanceStep{kind: handOver, member: heir.id, why: "the file of the one that leads is to be defragmented"}
+		return maintenanceStep{kind: handOver, member: heir.id, why: "the leader's database file needs defragmentation"}
 	}
-	return maintenanceStep{kind: defragment, member: leader.id, why: "much of its file is free"}
+	return maintenanceStep{kind: defragment, member: leader.id, why: "database file has many free pages"}
 }
 
-// worth reports whether a member's file should be defragmented. Where others can
-// answer in its place, and nothing can be written, that may take long.
+// shouldDefragment reports whether a member's file should be defragmented. A long defragmentation
+// is acceptable if writes are blocked anyway and other members can serve in its place.
 func (l load) worth(m memberLoad, others bool) bool {
 	gain := m.size - m.used
 	if l.alarm && others && !l.fits(m) {
@@ -165,29 +165,29 @@ func (l load) worth(m memberLoad, others bool) bool {
 // fits reports whether a member's file is well below etcd's limit.
 func (l load) fits(m memberLoad) bool { return m.size < etcd.HardQuota(l.quota)/10*9 }
 
-// disarming ends the alarm when there is room; and once after everything that can go
-// has gone, since nothing else is written then by which etcd would notice. Where there
-// still is no room, the next write raises it again.
+// disarming clears the alarm when there is space. It also clears it once after all history has been
+// compacted, because etcd notices the freed space only after a write. If there is still no space,
+// the next write raises the alarm again.
 func (l load) disarming() maintenanceStep {
 	switch {
 	case !l.alarm || !l.complete:
 	case !slices.ContainsFunc(l.members, func(m memberLoad) bool { return !l.fits(m) }):
-		return maintenanceStep{kind: disarm, why: "there is room again"}
+		return maintenanceStep{kind: disarm, why: "space is available again"}
 	case !l.history && !l.counted:
-		return maintenanceStep{kind: disarm, why: "to find out how much room there is"}
+		return maintenanceStep{kind: disarm, why: "to measure the free space"}
 	}
 	return maintenanceStep{}
 }
 
-// recountsMost is how often etcd is made to count after a compaction. Two writes are enough unless
-// somebody reads meanwhile.
+// maxRecounts limits the recount steps after a compaction. Two writes are enough unless there are
+// concurrent reads.
 const recountsMost = 10
 
-// recounting makes etcd write. The pages that a compaction has freed count as used until later
-// transactions of its file have ended, and a quiet cluster whose catalog is full makes none.
+// recounting forces a write. Pages freed by a compaction count as used until later database
+// transactions have committed, and an idle cluster with a full catalog makes none.
 func (l load) recounting() maintenanceStep {
 	if l.full && !l.alarm && !l.noRoom && !l.history && l.recounts < recountsMost {
-		return maintenanceStep{kind: recount, why: "what was removed may still count"}
+		return maintenanceStep{kind: recount, why: "freed pages may still count as used"}
 	}
 	return maintenanceStep{}
 }

@@ -21,57 +21,57 @@ func TestPlanMaintenance(t *testing.T) {
 		kind   maintenanceKind
 		member uint64
 	}{
-		{"all is well", func(*load) {}, noMaintenance, 0},
-		{"history grows, and there is room", used(499), noMaintenance, 0},
-		{"history grows past half", used(500), compact, 0},
-		{"half is used, by little history", func(l *load) { used(500)(l); l.floor = 450 }, noMaintenance, 0},
-		{"nothing was written since", func(l *load) { used(800)(l); l.history = false }, noMaintenance, 0},
-		{"its disk is full", func(l *load) { l.noRoom = true }, markFull, 0},
-		{"its disk is full still", func(l *load) { l.noRoom, l.full, l.history = true, true, false }, noMaintenance, 0},
-		{"nine tenths with history", used(900), compact, 0},
-		{"nine tenths", func(l *load) { used(900)(l); l.floor = 890 }, markFull, 0},
-		{"on another member, too", func(l *load) { l.members[1].used, l.members[1].size, l.floor = 900, 900, 890 }, markFull, 0},
-		{"full, and something was removed", func(l *load) { used(890)(l); l.full = true }, compact, 0},
-		{"full, compacted just now", func(l *load) { used(890)(l); l.full, l.rested = true, false; l.floor = 880 }, noMaintenance, 0},
-		{"full, and quiet", func(l *load) { used(890)(l); l.full, l.history = true, false }, recount, 0},
-		{"full for sure", func(l *load) { used(890)(l); l.full, l.history, l.recounts = true, false, recountsMost }, noMaintenance, 0},
-		{"full, with room again", func(l *load) { used(840)(l); l.full, l.history = true, false }, markRoom, 0},
-		{"a file that is mostly free", func(l *load) { l.members[1].size = 800 }, defragment, 2},
-		{"the leader's file", func(l *load) { l.members[0].size = 800 }, handOver, 2},
-		{"both files", func(l *load) { l.members[0].size, l.members[1].size = 800, 800 }, defragment, 2},
-		{"a member is not there", func(l *load) { l.members[1].size, l.complete = 800, false }, noMaintenance, 0},
-		{"the only voter's file", func(l *load) { l.members = []memberLoad{{id: 1, size: 800, used: 400, leads: true}} }, defragment, 1},
-		{"the only voter's file, and a learner", func(l *load) {
+		{"healthy", func(*load) {}, noMaintenance, 0},
+		{"history below half of the quota", used(499), noMaintenance, 0},
+		{"history reaches half of the quota", used(500), compact, 0},
+		{"half used with little history", func(l *load) { used(500)(l); l.floor = 450 }, noMaintenance, 0},
+		{"no writes since the last compaction", func(l *load) { used(800)(l); l.history = false }, noMaintenance, 0},
+		{"disk full", func(l *load) { l.noRoom = true }, markFull, 0},
+		{"disk still full", func(l *load) { l.noRoom, l.full, l.history = true, true, false }, noMaintenance, 0},
+		{"90% used with history", used(900), compact, 0},
+		{"90% used", func(l *load) { used(900)(l); l.floor = 890 }, markFull, 0},
+		{"90% used on another member", func(l *load) { l.members[1].used, l.members[1].size, l.floor = 900, 900, 890 }, markFull, 0},
+		{"full after deletions", func(l *load) { used(890)(l); l.full = true }, compact, 0},
+		{"full and just compacted", func(l *load) { used(890)(l); l.full, l.rested = true, false; l.floor = 880 }, noMaintenance, 0},
+		{"full and idle", func(l *load) { used(890)(l); l.full, l.history = true, false }, recount, 0},
+		{"full after all recounts", func(l *load) { used(890)(l); l.full, l.history, l.recounts = true, false, recountsMost }, noMaintenance, 0},
+		{"full with space available again", func(l *load) { used(840)(l); l.full, l.history = true, false }, markRoom, 0},
+		{"follower's file mostly free", func(l *load) { l.members[1].size = 800 }, defragment, 2},
+		{"leader's file mostly free", func(l *load) { l.members[0].size = 800 }, handOver, 2},
+		{"both files mostly free", func(l *load) { l.members[0].size, l.members[1].size = 800, 800 }, defragment, 2},
+		{"member unreachable", func(l *load) { l.members[1].size, l.complete = 800, false }, noMaintenance, 0},
+		{"only voter's file mostly free", func(l *load) { l.members = []memberLoad{{id: 1, size: 800, used: 400, leads: true}} }, defragment, 1},
+		{"only voter with a learner", func(l *load) {
 			l.members = []memberLoad{{id: 1, size: 800, used: 400, leads: true}, {id: 2, learner: true}}
 		}, defragment, 1},
-		{"the only voter's file is large", func(l *load) {
+		{"only voter's file too large", func(l *load) {
 			l.quota, l.members = 1000*mib, []memberLoad{{id: 1, size: 800 * mib, used: 100 * mib, leads: true}}
 		}, noMaintenance, 0},
 		{"large files", func(l *load) {
 			l.quota, l.members = 1000*mib, []memberLoad{{id: 1, size: 800 * mib, used: 100 * mib, leads: true}, {id: 2, size: 800 * mib, used: 100 * mib}}
 		}, noMaintenance, 0},
-		{"etcd takes nothing: history", func(l *load) { l.alarm = true; l.members[0].size, l.members[0].used = 2000, 1900 }, compact, 0},
-		{"etcd takes nothing: free pages", func(l *load) {
+		{"alarm with history", func(l *load) { l.alarm = true; l.members[0].size, l.members[0].used = 2000, 1900 }, compact, 0},
+		{"alarm with free pages", func(l *load) {
 			l.alarm, l.history = true, false
 			l.members[0].size, l.members[0].used, l.members[1].size, l.members[1].used = 2000, 1700, 2000, 1700
 		}, defragment, 2},
-		{"etcd takes nothing: large files", func(l *load) {
+		{"alarm with large files", func(l *load) {
 			l.alarm, l.history, l.quota = true, false, 1000*mib
 			l.members = []memberLoad{{id: 1, size: 2000 * mib, used: 100 * mib, leads: true}, {id: 2, size: 800 * mib, used: 100 * mib}}
 		}, handOver, 2},
-		{"etcd takes nothing, and has room", func(l *load) { l.alarm, l.history = true, false }, disarm, 0},
-		{"etcd takes nothing, no room is known of", func(l *load) { l.alarm, l.history, l.complete = true, false, false }, noMaintenance, 0},
-		{"etcd takes nothing, all is needed", func(l *load) {
+		{"alarm with free space", func(l *load) { l.alarm, l.history = true, false }, disarm, 0},
+		{"alarm with unknown free space", func(l *load) { l.alarm, l.history, l.complete = true, false, false }, noMaintenance, 0},
+		{"alarm with nothing to reclaim", func(l *load) {
 			l.alarm, l.history = true, false
 			l.members[0].size, l.members[0].used = 2000, 1990
 		}, noMaintenance, 0},
-		{"etcd takes nothing, and has not counted what went", func(l *load) {
+		{"alarm with uncounted free pages", func(l *load) {
 			l.alarm, l.history, l.counted = true, false, false
 			l.members[0].size, l.members[0].used = 2000, 1990
 		}, disarm, 0},
 	} {
 		if got := planMaintenance(with(tt.change)); got.kind != tt.kind || got.member != tt.member {
-			t.Errorf("%s: %v of %d", tt.name, got, got.member)
+			t.Errorf("%s: got %v for member %d", tt.name, got, got.member)
 		}
 	}
 }

@@ -27,7 +27,7 @@ type Runner struct {
 	Catalog, Apps *etcd.Member
 	// CatalogQuota is the maximum size of the catalog, in bytes.
 	CatalogQuota int64
-	// NoRoom reports whether the file system of etcd's data is full.
+	// DiskFull reports whether the file system of etcd's data is full.
 	NoRoom func() bool
 	// Boottime is the monotonic clock.
 	Boottime func() time.Duration
@@ -35,24 +35,22 @@ type Runner struct {
 }
 
 const (
-	// Interval is how often the catalog's size is looked at in the own etcd,
-	// which costs nothing; lookEvery after how many such looks all members are
-	// asked.
+	// Interval is how often the size of the local etcd is checked, which is cheap. Every
+	// fullCheckEvery checks, all members are queried.
 	Interval  = 500 * time.Millisecond
 	lookEvery = 120
-	// historyLeast is the least time between two compactions that are made
-	// although little was written, because the catalog is full.
+	// minCompactInterval is the minimum time between compactions that are triggered by a full
+	// catalog and not by the write volume.
 	historyLeast = 2 * time.Second
-	// sweepEvery is how often contents are looked for that nobody refers to.
+	// sweepInterval is how often unreferenced content is deleted.
 	sweepEvery = time.Hour
-	// defragTimeout bounds one defragmentation.
+	// defragTimeout is the timeout for one defragmentation.
 	defragTimeout = 5 * time.Minute
 )
 
-// Run keeps room in the catalog until ctx ends, and in what programs keep. Every
-// server runs it; the one whose etcd leads does the work. That need not be the leader of the
-// cluster: where etcd takes no writes none can be elected, and where there is a majority
-// of the voters, one of them leads.
+// Run keeps the catalog and the app etcd within their quotas until ctx is done. Every server runs
+// it, and the server with the etcd leader does the work. That need not be the cluster leader, which
+// cannot be elected while etcd rejects writes. An etcd leader exists whenever there is quorum.
 func (r *Runner) Run(ctx context.Context, view *catalog.View) error {
 	p, err := r.Session()
 	if err != nil {
@@ -66,23 +64,23 @@ func (r *Runner) Run(ctx context.Context, view *catalog.View) error {
 	return nil
 }
 
-// upkept is an etcd that is kept small.
+// etcdTarget describes an etcd to maintain.
 type upkept struct {
-	// what is kept in it.
+	// name identifies the etcd in log messages.
 	what  string
 	view  *catalog.View
 	quota int64
-	// client is of that etcd; nil: there is none yet.
+	// client returns the etcd's client, or nil if there is none yet.
 	client func() *clientv3.Client
-	// full reports whether it is said to take nothing new, which mark says.
+	// full reports whether the etcd is marked as full. mark sets or clears that marker.
 	full func(*etcd.Server, *catalog.State) bool
 	mark func(ctx context.Context, full bool, why string) error
-	// sweep removes what is left of something.
+	// sweep deletes orphaned data.
 	sweep func(context.Context, *catalog.State) error
 }
 
 func (r *Runner) keepSmall(ctx context.Context, s *etcd.Member, of upkept) {
-	trouble := loop.ErrorLog{Log: r.Log, Message: of.what + " can't be kept small; trying again"}
+	trouble := loop.ErrorLog{Log: r.Log, Message: of.what + ": maintenance failed; retrying"}
 	var u *upkeeper
 	for ctx.Err() == nil {
 		e := s.Leading()
@@ -93,7 +91,7 @@ func (r *Runner) keepSmall(ctx context.Context, s *etcd.Member, of upkept) {
 			u = &upkeeper{upkept: of, runner: r, etcd: e}
 		}
 		if err := s.ReserveFile(); err != nil {
-			r.Log.Debug("room for etcd's file is not kept", "of", of.what, "err", err)
+			r.Log.Debug("failed to reserve disk space for etcd", "of", of.what, "err", err)
 		}
 		if u != nil {
 			again, err := u.pass(ctx)
@@ -105,7 +103,7 @@ func (r *Runner) keepSmall(ctx context.Context, s *etcd.Member, of upkept) {
 	}
 }
 
-// catalogMaintenance is for the catalog's etcd.
+// catalogTarget returns the maintenance target for the catalog etcd.
 func (r *Runner) catalogMaintenance(p *etcd.Session, view *catalog.View) upkept {
 	return upkept{
 		what: "the catalog", view: view, quota: r.CatalogQuota, client: func() *clientv3.Client { return p.Client },
@@ -118,9 +116,9 @@ func (r *Runner) catalogMaintenance(p *etcd.Session, view *catalog.View) upkept 
 				return err
 			}
 			if !full {
-				return tellRoom(ctx, p, argonv1.Severity_SEVERITY_INFO, "catalog-has-room", "the catalog takes everything again")
+				return tellRoom(ctx, p, argonv1.Severity_SEVERITY_INFO, "catalog-has-room", "the catalog accepts new records again")
 			}
-			return tellRoom(ctx, p, argonv1.Severity_SEVERITY_ERROR, "catalog-full", "the catalog takes nothing new until there is room: "+why)
+			return tellRoom(ctx, p, argonv1.Severity_SEVERITY_ERROR, "catalog-full", "the catalog is full and rejects new records until space is freed: "+why)
 		},
 		sweep: p.Store.SweepContent,
 	}
@@ -143,28 +141,28 @@ func tellRoom(ctx context.Context, p *etcd.Session, severity argonv1.Severity, r
 	})
 }
 
-// upkeeper is what a server remembers while its etcd leads.
+// maintainer holds a server's maintenance state while its etcd member is the leader.
 type upkeeper struct {
 	upkept
 	runner *Runner
 	etcd   *etcd.Server
 
 	looks int
-	// before is etcd's revision at the look before this one: what is older is
-	// history that nobody needs but who is behind.
+	// before and now are etcd's revisions at the previous and the current check. Only lagging
+	// clients need the history that is older than before.
 	before, now int64
-	// compacted is up to where history was removed, compactedAt when, on the
-	// boottime clock; floor is how much was used after that.
+	// compacted is the revision of the last compaction, and compactedAt is its time on the boottime
+	// clock. floor is the number of bytes in use after it.
 	compacted   int64
 	compactedAt time.Duration
 	floor       int64
-	// counted and recounts: see load.
+	// counted and recounts have the same meaning as in load.
 	counted  bool
 	recounts int
-	swept    time.Duration // when; 0: never
+	swept    time.Duration // swept is the time of the last sweep, or 0 if there was none.
 }
 
-// pass takes one step. again: there may be another one.
+// pass takes one maintenance step. again is set if another step may follow immediately.
 func (u *upkeeper) pass(ctx context.Context) (again bool, err error) {
 	st := u.view.State()
 	if st == nil {
@@ -175,7 +173,7 @@ func (u *upkeeper) pass(ctx context.Context) (again bool, err error) {
 		return false, err
 	}
 	if step := planMaintenance(l); step.kind != noMaintenance {
-		u.runner.Log.Info("etcd's upkeep", "of", u.what, "step", step.String(), "used", l.used(), "quota", l.quota)
+		u.runner.Log.Info("etcd maintenance", "of", u.what, "step", step.String(), "used", l.used(), "quota", l.quota)
 		if err := u.carryOut(ctx, step); err != nil {
 			return false, fmt.Errorf("%v: %w", step, err)
 		}
@@ -184,7 +182,7 @@ func (u *upkeeper) pass(ctx context.Context) (again bool, err error) {
 	return false, u.sweepNow(ctx, st)
 }
 
-// look finds out how much there is.
+// measure collects the input for the planner.
 func (u *upkeeper) look(ctx context.Context, st *catalog.State) (load, error) {
 	server, now := u.etcd.Embedded.Server, u.runner.Boottime()
 	l := load{quota: u.quota, full: u.full(u.etcd, st), recounts: u.recounts}
@@ -211,17 +209,17 @@ func (u *upkeeper) look(ctx context.Context, st *catalog.State) (load, error) {
 	return l, nil
 }
 
-// aloneVotes reports whether there is one voter. Where there are others they go on
-// without one whose disk is full.
+// hasSingleVoter reports whether there is only one voter. With more voters, the cluster continues
+// without the one whose disk is full.
 func aloneVotes(st *catalog.State) bool { return len(st.Voters()) == 1 }
 
-// others asks the other members of etcd.
+// peerLoads queries the database sizes of the other etcd members.
 func (u *upkeeper) others(ctx context.Context, own uint64) ([]memberLoad, error) {
 	ctx, cancel := context.WithTimeout(ctx, etcd.MemberTimeout)
 	defer cancel()
 	list, err := u.client().MemberList(ctx)
 	if err != nil {
-		return nil, fmt.Errorf("list etcd's members: %w", err)
+		return nil, fmt.Errorf("list etcd members: %w", err)
 	}
 	var all []memberLoad
 	for _, m := range list.Members {
@@ -229,11 +227,11 @@ func (u *upkeeper) others(ctx context.Context, own uint64) ([]memberLoad, error)
 			continue
 		}
 		if len(m.ClientURLs) == 0 {
-			return nil, fmt.Errorf("member %x of etcd has not started yet", m.ID)
+			return nil, fmt.Errorf("etcd member %x has not started yet", m.ID)
 		}
 		res, err := u.client().Status(ctx, m.ClientURLs[0])
 		if err != nil {
-			return nil, fmt.Errorf("ask member %x of etcd how large it is: %w", m.ID, err)
+			return nil, fmt.Errorf("get status of etcd member %x: %w", m.ID, err)
 		}
 		all = append(all, memberLoad{id: m.ID, size: res.DbSize, used: res.DbSizeInUse, learner: m.IsLearner})
 	}
@@ -255,7 +253,8 @@ func (u *upkeeper) carryOut(ctx context.Context, step maintenanceStep) error {
 	case handOver:
 		return u.etcd.Embedded.Server.MoveLeader(bounded, u.etcd.ID(), step.member)
 	case recount:
-		// A lease is written to the file, makes no history, and goes by itself.
+		// Granting a lease writes to the database without creating history, and the lease expires
+		// automatically.
 		if _, err := u.client().Grant(bounded, 1); err != nil {
 			return err
 		}
@@ -274,7 +273,7 @@ func (u *upkeeper) carryOut(ctx context.Context, step maintenanceStep) error {
 	return nil
 }
 
-// compact removes the history before the last look.
+// compact removes the history from before the previous check.
 func (u *upkeeper) compact(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, defragTimeout)
 	defer cancel()
@@ -291,7 +290,7 @@ func (u *upkeeper) defragment(ctx context.Context, member uint64) error {
 	defer cancel()
 	list, err := u.client().MemberList(ctx)
 	if err != nil {
-		return fmt.Errorf("list etcd's members: %w", err)
+		return fmt.Errorf("list etcd members: %w", err)
 	}
 	for _, m := range list.Members {
 		if m.ID != member || len(m.ClientURLs) == 0 {
@@ -301,12 +300,12 @@ func (u *upkeeper) defragment(ctx context.Context, member uint64) error {
 		if _, err := u.client().Defragment(ctx, m.ClientURLs[0]); err != nil {
 			return err
 		}
-		u.runner.Log.Info("a voter's file was defragmented", "member", fmt.Sprintf("%x", member), "took", u.runner.Boottime()-begun)
+		u.runner.Log.Info("defragmented etcd member", "member", fmt.Sprintf("%x", member), "took", u.runner.Boottime()-begun)
 	}
 	return nil
 }
 
-// sweepNow deletes now and then what is left of records.
+// maybeSweep deletes orphaned data, at most once per sweepInterval.
 func (u *upkeeper) sweepNow(ctx context.Context, st *catalog.State) error {
 	now := u.runner.Boottime()
 	if u.swept != 0 && now-u.swept < sweepEvery {
@@ -316,7 +315,7 @@ func (u *upkeeper) sweepNow(ctx context.Context, st *catalog.State) error {
 	return u.sweep(ctx, st)
 }
 
-// CatalogLoad is how large the catalog is, and may become.
+// CatalogLoad returns the catalog's size and quota.
 func (r *Runner) CatalogLoad(ctx context.Context) (*argonv1.CatalogUsage, error) {
 	p, err := r.Session()
 	if err != nil {
@@ -324,7 +323,7 @@ func (r *Runner) CatalogLoad(ctx context.Context) (*argonv1.CatalogUsage, error)
 	}
 	res, err := etcdserverpb.NewMaintenanceClient(p.Client.ActiveConnection()).Status(ctx, &etcdserverpb.StatusRequest{})
 	if err != nil {
-		return nil, fmt.Errorf("ask a voter how large the catalog is: %w", err)
+		return nil, fmt.Errorf("get catalog size: %w", err)
 	}
 	return &argonv1.CatalogUsage{UsedBytes: uint64(res.GetDbSizeInUse()), QuotaBytes: uint64(r.CatalogQuota), FileBytes: uint64(res.GetDbSize())}, nil
 }

@@ -20,16 +20,16 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/identity"
 )
 
-// This file: a second etcd, for what programs keep, so that no program can fill the catalog
-// or keep it busy (docs/decisions/). It begins when a program first wants it, and follows the
-// catalog's voters: by the same rules, and only while those do not change themselves.
+// This file manages the app etcd, a second etcd that stores app data so that no app can fill or
+// overload the catalog (docs/decisions/). It is bootstrapped on first use. Its membership follows
+// the catalog's voters by the same rules, and changes only while those are stable.
 
 const (
-	// keysPause is between two looks at whether it has begun.
+	// appEtcdPollInterval is the time between checks of whether the app etcd has started.
 	keysPause = time.Second
 )
 
-// AppMember is a server's part in the programs' etcd; nil if it has none.
+// AppMember returns a server's member of the app etcd, or nil if it has none.
 func AppMember(c *argonv1.Cluster, serverID string) *argonv1.AppEtcdMember {
 	for _, one := range c.GetAppEtcd().GetMembers() {
 		if one.GetServerId() == serverID {
@@ -39,7 +39,8 @@ func AppMember(c *argonv1.Cluster, serverID string) *argonv1.AppEtcdMember {
 	return nil
 }
 
-// keysEndpoints is where clients find the programs' etcd; nowhere, if it has not begun.
+// appEtcdEndpoints returns the client URLs of the app etcd. It returns none before the etcd is
+// bootstrapped.
 func keysEndpoints(st *catalog.State) []string {
 	var urls []string
 	for _, one := range st.Cluster.GetAppEtcd().GetMembers() {
@@ -50,8 +51,8 @@ func keysEndpoints(st *catalog.State) []string {
 	return urls
 }
 
-// AppClient is a client of the programs' etcd. The first call in a cluster begins that, and waits
-// until it is there. The client ends with the member.
+// AppClient returns a client of the app etcd. The first call in a cluster bootstraps that etcd and
+// waits for it. The client is closed when the member stops.
 func (m *Manager) AppClient(ctx context.Context, view *catalog.View) (*clientv3.Client, error) {
 	p, err := m.Session()
 	if err != nil {
@@ -73,13 +74,13 @@ func (m *Manager) AppClient(ctx context.Context, view *catalog.View) (*clientv3.
 		case <-t.C:
 		case <-ctx.Done():
 			t.Stop()
-			return nil, fmt.Errorf("wait for the programs' keys: %w", ctx.Err())
+			return nil, fmt.Errorf("wait for app etcd: %w", ctx.Err())
 		}
 		t.Stop()
 	}
 }
 
-// keysAssembly is that of the programs' etcd; nil if it has not begun.
+// appCluster returns the app etcd's cluster, or nil if it has not been bootstrapped.
 func (m *Manager) keysAssembly(p *etcd.Session, st *catalog.State) (*assembly, error) {
 	endpoints := keysEndpoints(st)
 	if len(endpoints) == 0 {
@@ -107,8 +108,8 @@ func (m *Manager) keysConfig(st *catalog.State) etcd.Config {
 	return c
 }
 
-// settledKeys is the assembly for the leader, while the catalog's voters are those that
-// there should be: the others follow them.
+// appClusterIfStable returns the app etcd's cluster for the leader to reconcile. It returns nil
+// while the catalog's voters are changing, because the app etcd follows them.
 func (m *Manager) settledKeys(p *etcd.Session, st *catalog.State) (*assembly, error) {
 	voters := 0
 	for s := range st.Servers.Values() {
@@ -125,8 +126,8 @@ func (m *Manager) settledKeys(p *etcd.Session, st *catalog.State) (*assembly, er
 	return m.keysAssembly(p, st)
 }
 
-// recordKeys writes down who the members are. That is what makes a server start or stop its
-// part.
+// recordAppMembers stores the app etcd's membership in the cluster record, which makes servers
+// start or stop their members.
 func (l *voterLeader) recordKeys(ctx context.Context, st *catalog.State, members []member) error {
 	var all []*argonv1.AppEtcdMember
 	for _, m := range members {
@@ -147,7 +148,7 @@ func (l *voterLeader) recordKeys(ctx context.Context, st *catalog.State, members
 	return err
 }
 
-// followKeys starts or stops this server's part in the programs' etcd.
+// followAppEtcd starts or stops this server's member of the app etcd to match the cluster record.
 func (m *Manager) followKeys(ctx context.Context, p *etcd.Session, st *catalog.State) error {
 	id := st.Cluster.GetAppEtcd().GetId()
 	if id == "" {
@@ -165,15 +166,15 @@ func (m *Manager) followKeys(ctx context.Context, p *etcd.Session, st *catalog.S
 	if running, _ := m.Apps.ID(); running == 0 && own == nil || len(endpoints) == 0 {
 		return nil
 	}
-	a, err := m.keysAssembly(p, st) // with it a client, for the upkeep
+	a, err := m.keysAssembly(p, st) // This also creates the client that maintenance uses.
 	if err != nil {
 		return err
 	}
 	return a.followRecord(ctx, p, st)
 }
 
-// startKnownKeys starts the programs' etcd with what this server has of it: at the daemon's
-// start, and again while it has no leader and others turn out to be elsewhere.
+// startExistingAppEtcd starts the app etcd from this server's existing data. It does so when the
+// daemon starts, and again if etcd has no leader and other servers' addresses have changed.
 func (m *Manager) startKnownKeys(ctx context.Context, st *catalog.State, config etcd.Config) error {
 	running, _ := m.Apps.ID()
 	if running != 0 && !m.Apps.Leaderless() {
@@ -197,10 +198,11 @@ func (m *Manager) startKnownKeys(ctx context.Context, st *catalog.State, config 
 	return m.Apps.Start(context.WithoutCancel(ctx), config)
 }
 
-// beginKeys starts the programs' etcd alone, and says so. Until then nobody has used it.
+// bootstrapAppEtcd starts the app etcd as a single member and records its member ID. No client uses
+// it before that.
 //
-// An etcd that is stopped before it has written down its first member never elects a leader. So it
-// is recorded only once it is ready, and what an earlier try has left is not used.
+// An etcd that is stopped before it has persisted its first member never elects a leader. It is
+// therefore recorded only once it is ready, and the data of an earlier attempt is discarded.
 func (m *Manager) beginKeys(ctx context.Context, p *etcd.Session, config etcd.Config) error {
 	running, _ := m.Apps.ID()
 	if running == 0 {
@@ -215,7 +217,7 @@ func (m *Manager) beginKeys(ctx context.Context, p *etcd.Session, config etcd.Co
 	select {
 	case <-m.Apps.Ready():
 	case <-time.After(etcd.MemberTimeout):
-		return errors.New("the etcd for the programs' keys is not ready yet")
+		return errors.New("app etcd is not ready yet")
 	case <-ctx.Done():
 		return ctx.Err()
 	}
@@ -229,10 +231,10 @@ func (m *Manager) beginKeys(ctx context.Context, p *etcd.Session, config etcd.Co
 	if err != nil || mine {
 		return err
 	}
-	return m.Apps.Remove() // another server was asked to begin it
+	return m.Apps.Remove() // Another server was chosen to bootstrap it.
 }
 
-// HasKeys reports whether a program has stored any key. It does not start the programs' etcd.
+// HasKeys reports whether an app has stored any key. It does not start the app etcd.
 func (m *Manager) HasKeys(ctx context.Context, view *catalog.View, appID string) (bool, error) {
 	if view.State().Cluster.GetAppEtcd() == nil {
 		return false, nil

@@ -8,25 +8,25 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/identity"
 )
 
-// assembly is one of the cluster's two etcds as far as its members are concerned, which
-// change by the same rules.
+// etcdCluster describes the membership of the catalog etcd or the app etcd. Both change by the same
+// rules.
 type assembly struct {
-	// seat is this server's in it, config what it is started with.
+	// local is this server's member, and config is the configuration to start it with.
 	seat   *etcd.Member
 	config etcd.Config
 	client *clientv3.Client
-	// memberID is the member that a server is by the records; 0: none.
+	// memberID returns a server's recorded member ID, or 0 if it has none.
 	memberID func(*argonv1.Server) uint64
-	// peerPort is where a server's member is reached by the others.
+	// peerPort returns the peer port of a server's member.
 	peerPort func(*argonv1.Server) uint32
 }
 
-// peerURL is where a server's member is reached by the others.
+// peerURL returns the peer URL of a server's member.
 func (a *assembly) peerURL(s *argonv1.Server) string {
 	return identity.URL(s.GetAddress(), int(a.peerPort(s)))
 }
 
-// catalogAssembly is that of the etcd that keeps the catalog.
+// catalogCluster returns the catalog etcd's cluster.
 func (m *Manager) catalogAssembly(p *etcd.Session) *assembly {
 	id := m.Identity()
 	return &assembly{

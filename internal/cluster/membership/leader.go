@@ -20,18 +20,19 @@ import (
 )
 
 const (
-	// voterTick bounds how long a change of voters waits that only time brings
-	// about: a grace time that ends.
+	// voterTick is the maximum delay of a membership change that is triggered only by time, such as
+	// the end of a grace period.
 	voterTick = 5 * time.Second
-	// learnerTick is how often a learner is asked whether it has caught up.
+	// learnerTick is how often a learner is checked for having caught up.
 	learnerTick = 200 * time.Millisecond
-	// voterLook is by how much each server puts the next look off: a look goes through all of them.
+	// passDelayPerServer is the delay between passes for each server in the cluster, because a pass
+	// visits all servers.
 	voterLook = 500 * time.Microsecond
 )
 
-// Lead makes the voters those that there should be, one step after the
-// other, until ctx ends. The leader runs it; see Lead. It can be stopped at any
-// point: what etcd's membership is counts, and the records follow it.
+// Lead reconciles the membership of both etcds one step at a time, until ctx is done. It runs on
+// the leader. It can be interrupted at any point, because etcd's member list is authoritative and
+// the records follow it.
 func (m *Manager) Lead(ctx context.Context, view *catalog.View) error {
 	p, err := m.Session()
 	if err != nil {
@@ -51,21 +52,20 @@ func (m *Manager) Lead(ctx context.Context, view *catalog.View) error {
 	return nil
 }
 
-// voterLeader makes the members of one etcd those that there should be.
+// voterLeader reconciles the membership of one etcd.
 type voterLeader struct {
 	parts   *etcd.Session
 	manager *Manager
 	view    *catalog.View
-	// assembly is that of the etcd; nil: there is nothing to do yet.
+	// cluster returns the etcd to reconcile, or nil if there is nothing to do yet.
 	assembly func(*catalog.State) (*assembly, error)
-	// record writes down who the members are.
+	// record stores the membership in the catalog.
 	record func(context.Context, *catalog.State, []member) error
-	// barred says who can't be one.
+	// ineligible reports whether a server cannot be a member.
 	barred func(*argonv1.Server) bool
-	// missing is since when, on the boottime clock, this leader sees a server
-	// without a lease.
+	// missing holds the boottime at which this leader first saw each server without a lease.
 	missing map[string]time.Duration
-	// told is where this leader has told etcd that members are, by their ids.
+	// updatedURLs holds the peer URLs that this leader has set in etcd, by member ID.
 	told map[uint64]string
 }
 
@@ -77,12 +77,12 @@ func (m *Manager) newVoterLeader(p *etcd.Session, view *catalog.View) *voterLead
 }
 
 func (l *voterLeader) run(ctx context.Context) {
-	trouble := loop.ErrorLog{Log: l.manager.Log, Message: "the voters can't be changed; trying again"}
+	trouble := loop.ErrorLog{Log: l.manager.Log, Message: "failed to reconcile etcd membership; retrying"}
 	for ctx.Err() == nil {
 		changed := l.view.ChangedAmong(catalog.KindServer, catalog.KindLease, catalog.KindCluster)
 		again, err := l.pass(ctx)
 		trouble.Report(ctx, err)
-		// Not at each change of some record, of which there may be many.
+		// This rate-limits passes, because records may change frequently.
 		_ = backoff.Sleep(ctx, learnerTick)
 		if again {
 			continue
@@ -98,7 +98,7 @@ func (l *voterLeader) run(ctx context.Context) {
 	}
 }
 
-// pass takes one step. again: there is more to do that no record will tell of.
+// pass takes one step. again is set if there is more work that no record change will trigger.
 func (l *voterLeader) pass(ctx context.Context) (again bool, err error) {
 	st := l.view.State()
 	if st == nil {
@@ -112,7 +112,7 @@ func (l *voterLeader) pass(ctx context.Context) (again bool, err error) {
 	defer cancel()
 	list, err := a.client.MemberList(ctx)
 	if err != nil {
-		return true, fmt.Errorf("list etcd's members: %w", err)
+		return true, fmt.Errorf("list etcd members: %w", err)
 	}
 	members := a.membersOf(list.Members, &st.Servers, l.told)
 	if err := l.record(ctx, st, members); err != nil {
@@ -127,12 +127,12 @@ func (l *voterLeader) pass(ctx context.Context) (again bool, err error) {
 	}
 	err = l.carryOut(ctx, a, st, step)
 	if errors.Is(err, rpctypes.ErrMemberLearnerNotReady) || errors.Is(err, rpctypes.ErrUnhealthy) {
-		return true, nil // it has not caught up, or not everybody has met yet
+		return true, nil // The learner has not caught up, or not all members are connected yet.
 	}
 	if err != nil {
 		return true, fmt.Errorf("%v: %w", step, err)
 	}
-	l.manager.Log.Info("the voters change", "step", step.String())
+	l.manager.Log.Info("changed etcd membership", "step", step.String())
 	return true, nil
 }
 
@@ -145,10 +145,10 @@ func learning(members []member) bool {
 	return false
 }
 
-// membersOf says whose each member is: by its name, which is the server's id and
-// which it has once it has started; before that by the record, or by the address
-// that it was added with. told is where etcd has been told that members are which
-// have moved: what its list says is only what the one member knows that was asked.
+// membersOf maps etcd members to servers. A member that has started is identified by its name,
+// which is the server's ID. Before that, it is identified by the record or by the peer URL that it
+// was added with. updatedURLs holds the URLs that were already set for members that have moved. It
+// is needed because the list reflects only the knowledge of the member that served it.
 func (a *assembly) membersOf(list []*etcdserverpb.Member, servers *catalog.Records[*argonv1.Server], told map[uint64]string) []member {
 	byPeer, byMember := make(map[string]string, servers.Len()), make(map[uint64]string, servers.Len())
 	for id, s := range servers.All() {
@@ -191,7 +191,7 @@ func (l *voterLeader) electors(st *catalog.State) []elector {
 				since = now
 				l.missing[id] = now
 			}
-			// Not zero: that is for one that is there.
+			// Zero would mean that the server is present.
 			e.away = max(now-since, 1)
 		}
 		all = append(all, e)
@@ -217,8 +217,8 @@ func (l *voterLeader) carryOut(ctx context.Context, a *assembly, st *catalog.Sta
 	return err
 }
 
-// recordVoters writes into the servers' records what etcd's membership is. That is
-// what makes a server start or stop its own etcd.
+// recordVoters stores etcd's membership in the servers' records, which makes each server start or
+// stop its own etcd.
 func (l *voterLeader) recordVoters(ctx context.Context, st *catalog.State, members []member) error {
 	for id, s := range st.Servers.All() {
 		role, memberID := argonv1.VoterRole_VOTER_ROLE_CLIENT, uint64(0)
@@ -238,7 +238,7 @@ func (l *voterLeader) recordVoters(ctx context.Context, st *catalog.State, membe
 			return nil
 		})
 		if err != nil && !errors.Is(err, catalog.ErrNotFound) {
-			return fmt.Errorf("write down who votes: %w", err)
+			return fmt.Errorf("record voter role: %w", err)
 		}
 	}
 	return nil

@@ -33,7 +33,7 @@ type Manager struct {
 	Session func() (*etcd.Session, error)
 	// Identity returns the current contents of server.json.
 	Identity func() identity.Server
-	// Remember stores the servers through which the next start can reach the catalog.
+	// SaveEndpoints stores the servers through which the next start can reach the catalog.
 	Remember func([]identity.Endpoint) error
 	// Catalog and Apps are this server's members of the catalog etcd and of the app etcd.
 	Catalog, Apps *etcd.Member
@@ -52,25 +52,24 @@ type Manager struct {
 	appURLs map[string]string
 }
 
-// ownVoterRetry is the pause after this server's etcd could not be brought to
-// what its record says.
+// ownVoterRetry is the delay after a failure to reconcile this server's etcd with its record.
 const ownVoterRetry = 500 * time.Millisecond
 
-// Run makes this server's record follow its address, its own etcd the
-// record, and the client the voters, until ctx ends. ErrRemoved when the server is not part of
-// the cluster any more; but not while it votes: the leader has another vote in
-// its place first, or there might be no majority left.
+// Run keeps this server's record up to date, starts or stops its etcd members to match the records,
+// and points the client at the voters, until ctx is done. It returns ErrRemoved when the server is
+// no longer part of the cluster. A removed voter keeps running until the leader has replaced it,
+// because quorum might otherwise be lost.
 func (m *Manager) Run(ctx context.Context, view *catalog.View) error {
 	p, err := m.Session()
 	if err != nil {
 		return err
 	}
-	follow := loop.ErrorLog{Log: m.Log, Message: "this server's etcd is not as it should be; trying again"}
-	trust := loop.ErrorLog{Log: m.Log, Message: "this server does not trust the authorities that it should; trying again"}
-	moved := loop.ErrorLog{Log: m.Log, Message: "this server's record is not as it should be; trying again"}
-	keep := loop.ErrorLog{Log: m.Log, Message: "the voters' addresses can't be kept"}
+	follow := loop.ErrorLog{Log: m.Log, Message: "failed to reconcile local etcd member; retrying"}
+	trust := loop.ErrorLog{Log: m.Log, Message: "failed to update trusted CAs; retrying"}
+	moved := loop.ErrorLog{Log: m.Log, Message: "failed to update server record; retrying"}
+	keep := loop.ErrorLog{Log: m.Log, Message: "failed to save voter endpoints"}
 	m.Access.View.Store(view)
-	feed, elsewhere := view.Feed(), false // some server may be where it was not
+	feed, elsewhere := view.Feed(), false // serversChanged means that a server's address may have changed.
 	defer feed.Close()
 	for ctx.Err() == nil {
 		changed := view.Changed()
@@ -81,7 +80,7 @@ func (m *Manager) Run(ctx context.Context, view *catalog.View) error {
 			m.ServerCount.Store(int64(st.Servers.Len()))
 			elsewhere = elsewhere || changes.Any(catalog.KindServer)
 			own := st.Servers.Get(p.Identity.ServerID)
-			if loop.IsClosed(p.Credentials.Removed.Done) { // its view is told nothing any more
+			if loop.IsClosed(p.Credentials.Removed.Done) { // A removed server's view receives no more updates.
 				own = nil
 			}
 			removed := p.CheckMembership(own)
@@ -121,9 +120,8 @@ func (m *Manager) Run(ctx context.Context, view *catalog.View) error {
 	return nil
 }
 
-// UpdateRecord writes into this server's record where it is, until when its certificate is
-// good, and whom it trusts, if that is not what the record says. Everybody else follows the
-// record.
+// UpdateRecord writes this server's address, certificate expiry and trusted CAs to its record, if
+// they have changed. All other servers rely on the record.
 func (m *Manager) UpdateRecord(ctx context.Context, p *etcd.Session, st *catalog.State) error {
 	log, now := m.Log, p.Credentials.Bundle()
 	is := &argonv1.Server{
@@ -157,15 +155,16 @@ func (m *Manager) UpdateRecord(ctx context.Context, p *etcd.Session, st *catalog
 	if was == p.Identity.Address {
 		return nil
 	}
-	log.Info("the cluster was told of this server's new address", "was", was, "address", p.Identity.Address)
+	log.Info("published new server address", "was", was, "address", p.Identity.Address)
 	return p.Store.Events.Append(ctx, &argonv1.Event{
 		Severity: argonv1.Severity_SEVERITY_INFO, Kind: "server", SubjectId: p.Identity.ServerID, ServerId: p.Identity.ServerID,
 		SubjectName: s.GetMeta().GetName(), Reason: "server-moved",
-		Message: fmt.Sprintf("it is at %s now, no more at %s", p.Identity.Address, was),
+		Message: fmt.Sprintf("address is now %s (was %s)", p.Identity.Address, was),
 	})
 }
 
-// stillMember reports whether etcd counts on this server, as far as can be told.
+// stillMember reports whether this server is still an etcd member. It returns true if the member
+// list is unavailable.
 func (m *Manager) stillMember(ctx context.Context, p *etcd.Session) bool {
 	id, failed := m.Catalog.ID()
 	if id == 0 || failed {
@@ -182,27 +181,27 @@ func (m *Manager) FollowCatalog(ctx context.Context, p *etcd.Session, st *catalo
 	return m.catalogAssembly(p).followRecord(ctx, p, st)
 }
 
-// followRecord starts or stops an etcd here.
+// followRecord starts or stops the local etcd member to match its record.
 func (a *assembly) followRecord(ctx context.Context, p *etcd.Session, st *catalog.State) error {
 	running, failed := a.seat.ID()
 	recorded := running == a.memberID(st.Servers.Get(p.Identity.ServerID))
 	if recorded && !failed {
 		return nil
 	}
-	// What etcd says counts, not a view that may be behind.
+	// etcd's member list is authoritative, because the view may be stale.
 	asking, cancel := context.WithTimeout(ctx, etcd.MemberTimeout)
 	defer cancel()
 	list, err := a.client.MemberList(asking)
-	if errors.Is(err, etcd.ErrConfined) { // A voter says so only to a server that is not a member.
+	if errors.Is(err, etcd.ErrConfined) { // A voter returns this error only to a server that is not a member.
 		return a.seat.Remove()
 	}
 	if err != nil && recorded && running != 0 {
-		// Perhaps there is no majority for want of this very member.
+		// Quorum may be missing because this member is down.
 		a.seat.Stop()
 		return a.seat.Start(context.WithoutCancel(ctx), a.config)
 	}
 	if err != nil {
-		return fmt.Errorf("list etcd's members: %w", err)
+		return fmt.Errorf("list etcd members: %w", err)
 	}
 	members := a.membersOf(list.Members, &st.Servers, nil)
 	mine := slices.IndexFunc(members, func(m member) bool { return m.server == p.Identity.ServerID })
@@ -210,9 +209,8 @@ func (a *assembly) followRecord(ctx context.Context, p *etcd.Session, st *catalo
 	case mine >= 0 && members[mine].id == running && !failed:
 		return nil
 	case mine >= 0 && members[mine].id == running:
-		// And start it again, with what it has, however often that fails: a
-		// member that came back without would have forgotten whom it voted for
-		// and what it has acknowledged.
+		// Restart the member with its data, however often that fails. Without its data it would
+		// forget its votes and the entries that it has acknowledged.
 		a.seat.Stop()
 	default:
 		if err := a.seat.Remove(); err != nil {
@@ -225,13 +223,12 @@ func (a *assembly) followRecord(ctx context.Context, p *etcd.Session, st *catalo
 	return a.join(ctx, p, list.Members, members[mine].id)
 }
 
-// join starts etcd as the member that was added for this server. The others
-// are those that etcd names: one may be of a server that was removed, and lets
-// this one vote in its place.
+// join starts etcd as the member that was added for this server. The peers come from etcd's member
+// list, because one of them may belong to a removed server that is handing its vote to this one.
 func (a *assembly) join(ctx context.Context, p *etcd.Session, members []*etcdserverpb.Member, own uint64) error {
 	var peers []string
 	for _, one := range members {
-		name := fmt.Sprintf("%x", one.ID) // what others are called does not matter
+		name := fmt.Sprintf("%x", one.ID) // The names of the other members do not matter.
 		if one.ID == own {
 			name = p.Identity.ServerID
 		}
@@ -241,12 +238,12 @@ func (a *assembly) join(ctx context.Context, p *etcd.Session, members []*etcdser
 	}
 	c := a.config
 	c.Peers, c.Joining = strings.Join(peers, ","), true
-	// Not bounded: etcd keeps it.
+	// The context must not be canceled, because etcd retains it.
 	return a.seat.Start(context.WithoutCancel(ctx), c)
 }
 
-// followVoters leads the client to the voters, and keeps in server.json where
-// they are, for the next start.
+// followVoters points the client at the voters, and saves their addresses in server.json for the
+// next start.
 func (m *Manager) followVoters(p *etcd.Session, st *catalog.State) error {
 	var voters []string
 	for _, s := range st.Voters() {

@@ -10,23 +10,23 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/etcd"
 )
 
-// This file decides who votes: functions on values, without effects. Who
-// carries the steps out is in leader.go and manager.go.
+// This file plans changes to the set of voters, using pure functions. leader.go and manager.go
+// execute the steps.
 
-// electorate is all that the decision about voters rests on.
+// planInput is the input of the voter planner.
 type electorate struct {
 	servers []elector
 	members []member
-	// grace is how long a voter may be away before another replaces it.
+	// grace is how long a voter may be down before it is replaced.
 	grace time.Duration
 }
 
-// elector is a server that votes or may.
+// candidate is a server that is or could become a voter.
 type elector struct {
 	id, zone string
-	// away is how long it has been without a lease; 0: it has one.
+	// downFor is how long the server has been without a lease, or 0 if it has one.
 	away time.Duration
-	// barred: it should be no member of this etcd.
+	// ineligible is set if the server must not be a member of this etcd.
 	barred bool
 	// drained reports whether the server may be switched off at any time.
 	drained bool
@@ -35,22 +35,21 @@ type elector struct {
 // member is a member of etcd.
 type member struct {
 	id uint64
-	// server is whose it is; empty if that server is not part of the cluster
-	// any more.
+	// server is the ID of the member's server, or empty if that server is no longer part of the
+	// cluster.
 	server string
-	// learner: it does not vote yet.
+	// learner is set if the member does not vote yet.
 	learner bool
-	// started: it has told its name, which it does when it runs first.
+	// started is set once the member has published its name, which it does on its first start.
 	started bool
-	// moved: its server is at another address than etcd knows.
+	// moved is set if the server's address differs from the peer URL in etcd.
 	moved bool
 }
 
-// voterStep is one change of etcd's membership. etcd itself allows one at a
-// time.
+// voterStep is one change of etcd's membership. etcd allows only one at a time.
 type voterStep struct {
 	kind voterStepKind
-	// server is whom to add; member whom to promote or remove.
+	// server is the server to add, and member is the member to promote or remove.
 	server string
 	member uint64
 	why    string
@@ -75,19 +74,19 @@ func (s voterStep) String() string {
 	case remove:
 		return fmt.Sprintf("remove %x (%s)", s.member, s.why)
 	case readdress:
-		return fmt.Sprintf("another address for %x (%s)", s.member, s.why)
+		return fmt.Sprintf("update peer URL of %x (%s)", s.member, s.why)
 	}
 	return "nothing"
 }
 
-// planVoters names the next step towards the voters that there should be.
+// planVoters returns the next step towards the desired set of voters.
 //
-// A new voter is added as a learner, which has no part in majorities until it
-// has caught up. All learners are added before the first is promoted: after a
-// promotion etcd takes no other member for a while, and an even number of voters
-// should not last. For the same reason a voter that is lost goes before another
-// comes in its place: while it is there, etcd takes no new member. No step is
-// taken after which those that are known to live would be no majority.
+// A new voter is added as a learner, which does not count towards quorum until it has caught up.
+// All learners are added before the first is promoted, because etcd rejects new members for a while
+// after a promotion, and an even number of voters should be short-lived. Likewise, a lost voter is
+// removed before its replacement is added, because etcd rejects new members while one is
+// unreachable. No step is taken that would leave the voters that are known to be alive without
+// quorum.
 func planVoters(e electorate) voterStep {
 	for _, step := range []func() voterStep{e.readdressing, e.dropLearner, e.removal, e.addition, e.promotion} {
 		if s := step(); s.kind != noStep {
@@ -97,18 +96,18 @@ func planVoters(e electorate) voterStep {
 	return voterStep{}
 }
 
-// readdressing tells etcd where a member is now. It comes first: the member may
-// be one that is waited for.
+// readdressing updates the peer URL of a member that has moved. It runs first, because other steps
+// may be waiting for that member.
 func (e electorate) readdressing() voterStep {
 	for _, m := range e.members {
 		if m.moved {
-			return voterStep{kind: readdress, member: m.id, server: m.server, why: "its server has moved"}
+			return voterStep{kind: readdress, member: m.id, server: m.server, why: "server address changed"}
 		}
 	}
 	return voterStep{}
 }
 
-// find is the server of an id; nil if there is none.
+// find returns the server with the given ID, or nil.
 func (e electorate) find(id string) *elector {
 	i := slices.IndexFunc(e.servers, func(s elector) bool { return s.id == id })
 	if i < 0 {
@@ -122,7 +121,7 @@ func (e electorate) alive(m member) bool {
 	return s != nil && s.away == 0
 }
 
-// lost reports whether a member's server is not expected back, or should be none.
+// lost reports whether a member's server is not expected to return or should no longer be a member.
 func (e electorate) lost(m member) bool {
 	s := e.find(m.server)
 	return s == nil || s.away >= e.grace || s.barred || s.drained && !m.learner && e.handsOver()
@@ -152,7 +151,7 @@ func (e electorate) handsOver() bool {
 	return staying <= len(voters)/2 && len(voters) == e.wanted() && e.hasSuccessor()
 }
 
-// wanted is how many voters there should be.
+// desiredVoters returns the number of voters that the cluster should have.
 func (e electorate) wanted() int {
 	return record.VotersWanted(len(slices.DeleteFunc(slices.Clone(e.servers), func(s elector) bool { return s.barred })))
 }
@@ -170,7 +169,7 @@ func (e electorate) dropLearner() voterStep {
 	for _, m := range e.learners() {
 		switch {
 		case e.lost(m), !e.alive(m) && !m.started:
-			return voterStep{kind: remove, member: m.id, why: "the learner's server is lost"}
+			return voterStep{kind: remove, member: m.id, why: "learner's server is lost"}
 		case e.missing() <= 0:
 			return voterStep{kind: remove, member: m.id, why: "no more voters are needed"}
 		}
@@ -178,28 +177,28 @@ func (e electorate) dropLearner() voterStep {
 	return voterStep{}
 }
 
-// promotion makes a learner a voter; etcd refuses until it has caught up.
+// promotion promotes a learner to a voter. etcd rejects that until the learner has caught up.
 func (e electorate) promotion() voterStep {
 	for _, m := range e.learners() {
 		if m.started && e.alive(m) {
-			return voterStep{kind: promote, member: m.id, why: "it has started"}
+			return voterStep{kind: promote, member: m.id, why: "learner has started"}
 		}
 	}
 	return voterStep{}
 }
 
-// standing are the voters that are not lost.
+// retainedVoters returns the voters that are not lost.
 func (e electorate) standing() []member {
 	return slices.DeleteFunc(e.voters(), e.lost)
 }
 
-// missing is how many more voters there should be.
+// missing returns the number of additional voters that are needed.
 func (e electorate) missing() int {
 	return e.wanted() - len(e.standing())
 }
 
-// removal removes a voter whose server is not part of the cluster any more, one
-// that is one too many, or one that is lost and can be replaced.
+// removal removes a voter whose server has left the cluster, a surplus voter, or a lost voter that
+// can be replaced.
 func (e electorate) removal() voterStep {
 	voters := e.voters()
 	slices.SortFunc(voters, e.worstFirst)
@@ -207,11 +206,11 @@ func (e electorate) removal() voterStep {
 	var why string
 	switch {
 	case e.find(worst.server) == nil:
-		why = "its server was removed"
+		why = "server was removed"
 	case len(voters) > e.wanted():
-		why = "there are more voters than needed"
+		why = "more voters than needed"
 	case e.lost(worst) && e.best() != nil:
-		why = "its server is lost, and another can replace it"
+		why = "server is lost and can be replaced"
 	default:
 		return voterStep{}
 	}
@@ -238,12 +237,12 @@ func (e electorate) worstFirst(a, b member) int {
 	return cmp.Or(
 		cmp.Compare(rank(a), rank(b)),
 		cmp.Compare(e.crowding(b.server), e.crowding(a.server)),
-		// The newest server, so that the first one stays.
+		// Prefer to remove the newest server, so that the first one stays.
 		cmp.Compare(b.server, a.server),
 	)
 }
 
-// crowding is how many voters, and those that learn, there are near a server, by zones.
+// crowding measures how many voters and learners share a server's zones.
 func (e electorate) crowding(server string) uint64 {
 	s := e.find(server)
 	if s == nil {
@@ -258,7 +257,8 @@ func (e electorate) crowding(server string) uint64 {
 	return record.Crowding(s.zone, zones)
 }
 
-// survives reports whether those that live are a majority without a voter.
+// hasQuorumWithout reports whether the live voters would have quorum after the removal of the given
+// voter.
 func (e electorate) survives(without member) bool {
 	alive, all := 0, 0
 	for _, m := range e.voters() {
@@ -273,17 +273,17 @@ func (e electorate) survives(without member) bool {
 	return alive > all/2
 }
 
-// addition adds a learner where a voter is missing.
+// addition adds a learner if a voter is missing.
 func (e electorate) addition() voterStep {
 	learners := len(e.learners())
 	best := e.best()
-	// A second voter without a third one to follow would make things worse.
+	// A second voter without a third would reduce availability.
 	if best == nil || learners >= min(e.missing(), etcd.MaxLearners) || !e.helps() {
 		return voterStep{}
 	}
 	return voterStep{
 		kind: addLearner, server: best.id,
-		why: fmt.Sprintf("%d of %d voters stand", len(e.standing()), e.wanted()),
+		why: fmt.Sprintf("have %d of %d voters", len(e.standing()), e.wanted()),
 	}
 }
 
@@ -307,8 +307,8 @@ func (e electorate) best() *elector {
 	return best
 }
 
-// helps reports whether there are servers enough, alive or voting, to end with
-// more voters, an odd number of them.
+// canGrow reports whether enough servers are alive or voting to reach a larger, odd number of
+// voters.
 func (e electorate) helps() bool {
 	n := 0
 	for _, s := range e.servers {

@@ -13,8 +13,7 @@ import (
 
 const testGrace = time.Minute
 
-// an electorate in short: servers a, b, ... with what is wrong with them, and
-// members in the same order.
+// newPlanInput builds a planner input from servers and members.
 func electorateOf(servers []elector, members ...member) electorate {
 	return electorate{servers: servers, members: members, grace: testGrace}
 }
@@ -56,30 +55,30 @@ func TestPlanVoters(t *testing.T) {
 		want voterStep
 	}{
 		{"one server", electorateOf(here("a"), a), none},
-		{"two servers: a second voter would only be one more to lose", electorateOf(here("a", "b"), a), none},
-		{"a third server: the first learner", electorateOf(abc, a), add("b")},
-		{"the second learner, before any vote", electorateOf(abc, a, learner(2, "b", true)), add("c")},
-		{"then they vote", electorateOf(abc, a, learner(2, "b", true), learner(3, "c", false)), up(2)},
-		{"one that has not started waits", electorateOf(abc, a, b, learner(3, "c", false)), none},
-		{"the third votes", electorateOf(abc, a, b, learner(3, "c", true)), up(3)},
+		{"two servers keep one voter", electorateOf(here("a", "b"), a), none},
+		{"third server adds the first learner", electorateOf(abc, a), add("b")},
+		{"second learner is added before any promotion", electorateOf(abc, a, learner(2, "b", true)), add("c")},
+		{"first learner is promoted", electorateOf(abc, a, learner(2, "b", true), learner(3, "c", false)), up(2)},
+		{"unstarted learner is not promoted", electorateOf(abc, a, b, learner(3, "c", false)), none},
+		{"second learner is promoted", electorateOf(abc, a, b, learner(3, "c", true)), up(3)},
 		{"three", electorateOf(abc, a, b, c), none},
-		{"a third server that is away: no second voter yet", electorateOf(away(abc, "c", time.Second), a), none},
+		{"no second voter while the third server is down", electorateOf(away(abc, "c", time.Second), a), none},
 		{"four servers", electorateOf(here("a", "b", "c", "d"), a, b, c), none},
 		{"five servers", electorateOf(here("a", "b", "c", "d", "e"), a, b, c), add("d")},
-		{"a voter away for a moment", electorateOf(away(here("a", "b", "c", "d"), "b", time.Second), a, b, c), none},
-		{"a voter lost, none to replace it", electorateOf(away(abc, "b", testGrace), a, b, c), none},
-		{"a voter lost: it goes first", electorateOf(away(here("a", "b", "c", "d"), "b", testGrace), a, b, c), drop(2)},
-		{"then the other comes", electorateOf(away(here("a", "b", "c", "d"), "b", testGrace), a, c), add("d")},
-		{"two lost of three: those that live are no majority without them", electorateOf(
+		{"voter briefly down", electorateOf(away(here("a", "b", "c", "d"), "b", time.Second), a, b, c), none},
+		{"lost voter without a replacement", electorateOf(away(abc, "b", testGrace), a, b, c), none},
+		{"lost voter is removed first", electorateOf(away(here("a", "b", "c", "d"), "b", testGrace), a, b, c), drop(2)},
+		{"replacement is added after the removal", electorateOf(away(here("a", "b", "c", "d"), "b", testGrace), a, c), add("d")},
+		{"two of three voters lost leaves no quorum", electorateOf(
 			away(away(here("a", "b", "c", "d"), "b", testGrace), "c", testGrace), a, b, c), none},
 		{"a voter's server was removed", electorateOf(here("a", "b", "d"), a, b, c), drop(3)},
-		{"too many: the lost one goes", electorateOf(away(here("a", "b", "c", "d"), "b", testGrace), a, b, c, voter(4, "d")), drop(2)},
-		{"too many: the newest goes", electorateOf(here("a", "b", "c", "d"), a, b, c, voter(4, "d")), drop(4)},
+		{"surplus voters: the lost one is removed", electorateOf(away(here("a", "b", "c", "d"), "b", testGrace), a, b, c, voter(4, "d")), drop(2)},
+		{"surplus voters: the newest is removed", electorateOf(here("a", "b", "c", "d"), a, b, c, voter(4, "d")), drop(4)},
 		{"a learner lost before it started", electorateOf(away(abc, "b", time.Second), a, learner(2, "b", false)), drop(2)},
 		{"a learner that restarts", electorateOf(away(here("a", "b", "c", "d", "e"), "b", time.Second), a, learner(2, "b", true), c, voter(4, "d"), voter(5, "e")), none},
 		{"a learner whose server was removed", electorateOf(here("a", "c"), a, learner(2, "b", true)), drop(2)},
-		{"a learner that is not needed any more", electorateOf(abc, a, b, c, learner(4, "c", true)), drop(4)},
-		{"zones: where no voter is", electorateOf([]elector{{id: "a", zone: "x"}, {id: "b", zone: "x"}, {id: "c", zone: "y"}}, a), add("c")},
+		{"surplus learner", electorateOf(abc, a, b, c, learner(4, "c", true)), drop(4)},
+		{"zone without a voter is preferred", electorateOf([]elector{{id: "a", zone: "x"}, {id: "b", zone: "x"}, {id: "c", zone: "y"}}, a), add("c")},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			got := planVoters(tt.e)
@@ -91,9 +90,8 @@ func TestPlanVoters(t *testing.T) {
 	}
 }
 
-// Whatever happens to servers, no step ever leaves a majority that does not
-// live, and when nothing happens any more the voters become those that there
-// should be, in few steps.
+// TestPlanVotersProperties checks that no step loses quorum, whatever happens to the servers, and
+// that the voters converge to the desired set in a few steps once the faults stop.
 func TestPlanVotersProperties(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := &votersWorld{t: t, nextID: 1}
@@ -126,7 +124,7 @@ func TestPlanVotersProperties(t *testing.T) {
 			}
 		}
 		if w.alive() <= len(w.e.voters())/2 {
-			return // a majority was removed by the operator: nothing can go on
+			return // The operator removed a quorum of voters, so no progress is possible.
 		}
 		if got, want := len(w.e.voters()), record.VotersWanted(len(w.e.servers)); got != want || len(w.e.learners()) > 0 {
 			t.Fatalf("%d servers have %d voters and %d learners, want %d", len(w.e.servers), got, len(w.e.learners()), want)
@@ -134,7 +132,7 @@ func TestPlanVotersProperties(t *testing.T) {
 	})
 }
 
-// votersWorld is a cluster in which steps succeed.
+// votersWorld simulates a cluster in which every step succeeds.
 type votersWorld struct {
 	t      *rapid.T
 	e      electorate
@@ -168,7 +166,7 @@ func (w *votersWorld) alive() int {
 func (w *votersWorld) step() bool {
 	before := w.alive() > len(w.e.voters())/2
 	if !before {
-		return false // etcd would not answer
+		return false // etcd would not respond.
 	}
 	s := planVoters(w.e)
 	switch s.kind {

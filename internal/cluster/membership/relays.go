@@ -13,16 +13,17 @@ import (
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
-// LeadRelays chooses the servers that tell the others the catalog in a large cluster, until ctx ends
-// (docs/decisions/0055). The leader runs it. There are least of them, or as many as the cluster's size calls for.
+// LeadRelays chooses the servers that relay the catalog to the others in a large cluster, until ctx
+// is done (docs/decisions/0055). It runs on the leader. The number of relays depends on the
+// cluster's size, and least is the minimum.
 func (m *Manager) LeadRelays(ctx context.Context, view *catalog.View, least int) error {
 	p, err := m.Session()
 	if err != nil {
 		return err
 	}
-	trouble := loop.ErrorLog{Log: m.Log, Message: "the relays can't be changed; trying again"}
+	trouble := loop.ErrorLog{Log: m.Log, Message: "failed to update relays; retrying"}
 	l := m.newVoterLeader(p, view)
-	// A relay is believed, so it is none of the confined servers.
+	// Relays are trusted, so a confined server cannot be one.
 	l.barred = func(s *argonv1.Server) bool { return record.LacksRole(s, record.RoleVote) || s.GetMemberId() != 0 }
 	for ctx.Err() == nil {
 		if st := view.State(); st != nil {
@@ -30,7 +31,7 @@ func (m *Manager) LeadRelays(ctx context.Context, view *catalog.View, least int)
 			if next := planRelays(l.electors(st), are, least, record.VoterGrace(st.Cluster.GetSettings())); !slices.Equal(next, are) {
 				_, err := p.Store.ChangeCluster(ctx, func(c *argonv1.Cluster) { c.RelayIds = next })
 				if !trouble.Report(ctx, err) {
-					m.Log.Info("the relays change", "servers", next)
+					m.Log.Info("changed relays", "servers", next)
 				}
 			}
 		}
@@ -39,8 +40,8 @@ func (m *Manager) LeadRelays(ctx context.Context, view *catalog.View, least int)
 	return nil
 }
 
-// planRelays says who should be relays. Those that are stay while they can: a new one has to read
-// everything. New ones are as far from the others as can be.
+// planRelays returns the desired relays. Existing relays are kept if possible, because a new one
+// must read the whole catalog. New relays are spread across zones as far as possible.
 func planRelays(servers []elector, are []string, least int, grace time.Duration) (next []string) {
 	wanted := max(least, catalog.RelaysWanted(len(servers)))
 	var zones []string

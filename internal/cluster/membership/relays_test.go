@@ -10,15 +10,15 @@ import (
 func TestPlanRelays(t *testing.T) {
 	for name, c := range map[string]struct {
 		servers   int
-		away      time.Duration // of 077
+		away      time.Duration // away applies to server 077.
 		are, want string
 	}{
-		"a small cluster has none":     {servers: 299, are: "077"},
-		"in different racks":           {servers: 300, want: "005 040"},
-		"more servers, more relays":    {servers: 501, are: "077 200", want: "005 077 200"},
-		"one that restarts stays":      {servers: 300, away: time.Second, are: "077 200", want: "077 200"},
-		"one that is lost is replaced": {servers: 300, away: time.Hour, are: "077 200", want: "005 200"},
-		"one that has come to vote":    {servers: 300, are: "001 200", want: "005 200"},
+		"a small cluster has none":              {servers: 299, are: "077"},
+		"in different racks":                    {servers: 300, want: "005 040"},
+		"more servers, more relays":             {servers: 501, are: "077 200", want: "005 077 200"},
+		"restarting relay is kept":              {servers: 300, away: time.Second, are: "077 200", want: "077 200"},
+		"lost relay is replaced":                {servers: 300, away: time.Hour, are: "077 200", want: "005 200"},
+		"relay that became a voter is replaced": {servers: 300, are: "001 200", want: "005 200"},
 	} {
 		var servers []elector
 		for i := range c.servers {

@@ -17,15 +17,14 @@ import (
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
-// This file: a server trusts the authorities that the cluster's record names. Connections ask
-// at each handshake. etcd reads them when it starts, so it is started again, at one server
-// after the other.
+// This file makes a server trust the CAs in the cluster record. Connections look them up at each
+// handshake. etcd reads them only at startup, so it is restarted on one server at a time.
 
-// leaderSoon bounds how long an etcd that was started again may be without a leader before
-// the next one's turn comes.
+// restartLeaderTimeout is how long a restarted etcd may be without a leader before the rolling
+// restart continues.
 const leaderSoon = 10 * time.Second
 
-// followCAs has this server trust whom the record names, and its etcds, too.
+// followCAs makes this server and its etcds trust the CAs in the cluster record.
 func (m *Manager) followCAs(ctx context.Context, p *etcd.Session, st *catalog.State) error {
 	if err := m.believe(p.Credentials, st.Cluster); err != nil {
 		return err
@@ -42,7 +41,7 @@ func (m *Manager) followCAs(ctx context.Context, p *etcd.Session, st *catalog.St
 		if has := one.seat.TrustedCAs(); has == nil || pki.SameCAs(has, want) || !mayRestart(st, p.Identity.ServerID) {
 			continue
 		}
-		m.Log.Info("etcd is started again, to trust the authorities of now")
+		m.Log.Info("restarting etcd to load new CA certificates")
 		if err := one.seat.Restart(context.WithoutCancel(ctx), one.config()); err != nil {
 			return err
 		}
@@ -53,7 +52,7 @@ func (m *Manager) followCAs(ctx context.Context, p *etcd.Session, st *catalog.St
 	return nil
 }
 
-// believe takes up whom to trust, in the file first.
+// updateTrust updates the trusted CAs, first on disk and then in memory.
 func (m *Manager) believe(creds *pki.Credentials, c *argonv1.Cluster) error {
 	now, successions := creds.Bundle(), pki.PEMBlocks([]byte(strings.Join(c.GetSuccessionCertificatesPem(), "")))
 	if slices.Equal(pki.CAIDs(now.Trusted), record.CAIDs(c)) && slices.EqualFunc(now.Successions, successions, bytes.Equal) {
@@ -62,25 +61,25 @@ func (m *Manager) believe(creds *pki.Credentials, c *argonv1.Cluster) error {
 	bundle := []byte(record.CABundle(c))
 	trusted, err := pki.ParseCertificates(bundle)
 	if err != nil {
-		return fmt.Errorf("the cluster's authorities: %w", err)
+		return fmt.Errorf("parse cluster CA certificates: %w", err)
 	}
-	// It fails where this server's certificate would not be good any more.
+	// This fails if the server's own certificate would no longer be valid.
 	next, err := pki.NewBundle(now.Certificate, trusted, successions, now.Certificate.Leaf.NotBefore)
 	if err != nil {
-		return fmt.Errorf("trust the authorities of now: %w", err)
+		return fmt.Errorf("update trusted CAs: %w", err)
 	}
 	if err := errors.Join(m.Dir.SaveSuccessions(c), m.Dir.Write("ca.pem", bundle, 0o644)); err != nil {
 		return err
 	}
-	// Another certificate may have come meanwhile.
+	// The certificate may have been renewed concurrently.
 	if !creds.Current.CompareAndSwap(now, next) {
 		return m.believe(creds, c)
 	}
 	return nil
 }
 
-// mayRestart reports whether it is this server's turn to start its etcd again: all others
-// that run one are there, and those before it in the order of their ids have done it.
+// mayRestart reports whether it is this server's turn to restart its etcd. That requires that all
+// other members are alive, and that those with lower IDs have already restarted.
 func mayRestart(st *catalog.State, self string) bool {
 	for id, s := range st.Servers.All() {
 		runs := s.GetVoterRole() == argonv1.VoterRole_VOTER_ROLE_VOTER || s.GetVoterRole() == argonv1.VoterRole_VOTER_ROLE_LEARNER
@@ -91,8 +90,8 @@ func mayRestart(st *catalog.State, self string) bool {
 	return true
 }
 
-// trusts are the authorities that this server does, for its record: as long as an etcd here
-// trusts others, those.
+// trustedCAs returns the CAs to publish in this server's record. While a local etcd still trusts a
+// different set, it returns that set.
 func (m *Manager) trusts(p *etcd.Session) []string {
 	own := pki.CAIDs(p.Credentials.Bundle().Trusted)
 	for _, s := range []*etcd.Member{m.Catalog, m.Apps} {

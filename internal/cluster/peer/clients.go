@@ -27,8 +27,8 @@ const (
 	HandshakeTimeout = 5 * time.Second
 	// IdleTimeout is how long an unused API connection stays open.
 	IdleTimeout = 2 * time.Minute
-	// PingAfter is how long a connection may be silent before it is asked
-	// whether it is still there; PingTimeout is how long the answer may take.
+	// PingAfter is how long a connection may be idle before it is pinged. PingTimeout is the
+	// timeout for the response.
 	PingAfter   = 10 * time.Second
 	PingTimeout = 5 * time.Second
 )
@@ -37,13 +37,12 @@ const (
 // may be confined. Streams carry at most 1 MiB of data in a message.
 const maxPeerResponse = 8 << 20
 
-// Clients reaches the other servers, with this server's certificate. Safe for
-// concurrent use.
+// Clients connects to the other servers with this server's certificate. It is safe for concurrent
+// use.
 type Clients struct {
-	// server finds a server's record; nil when there is none.
+	// server returns a server's record, or nil if there is none.
 	server func(id string) *argonv1.Server
-	// config is for connections to one server: it accepts only that server's
-	// certificate.
+	// config returns a TLS configuration that accepts only the given server's certificate.
 	config func(serverID string, protocols ...string) *tls.Config
 	links  dataLinks
 
@@ -57,13 +56,13 @@ func NewClients(server func(id string) *argonv1.Server, config func(serverID str
 	return &Clients{server: server, config: config, links: dataLinks{now: time.Now}}
 }
 
-// peerClient is a server's API.
+// peerClient is the HTTP client for one server's API.
 type peerClient struct {
 	url  string
 	http *http.Client
 }
 
-// api finds or makes the client of a server's API.
+// api returns the client for a server's API, creating it if necessary.
 func (p *Clients) api(serverID string) (*peerClient, error) {
 	s := p.server(serverID)
 	if s == nil {
@@ -72,7 +71,7 @@ func (p *Clients) api(serverID string) (*peerClient, error) {
 	return p.apiOf(s), nil
 }
 
-// apiOf is that of a server whose record is known.
+// apiOf is like api, but takes the server's record.
 func (p *Clients) apiOf(s *argonv1.Server) *peerClient {
 	serverID := s.GetMeta().GetId()
 	at := "https://" + net.JoinHostPort(s.GetAddress(), strconv.Itoa(int(s.GetApiPort())))
@@ -111,7 +110,7 @@ func (p *Clients) API(serverID string) (*url.URL, http.RoundTripper, error) {
 	return base, c.http.Transport, err
 }
 
-// Follow begins to follow the catalog at a server; see catalog.Source.
+// Follow opens a stream that follows the catalog at the given server. See catalog.Source.
 func (p *Clients) Follow(ctx context.Context, at *argonv1.Server) catalog.Stream {
 	c := p.apiOf(at)
 	return argonv1connect.NewCatalogServiceClient(c.http, c.url).FollowCatalog(ctx)
@@ -174,8 +173,8 @@ func (p *Clients) AppsAt(s *argonv1.Server) argonv1connect.AppServiceClient {
 	return argonv1connect.NewAppServiceClient(c.http, c.url)
 }
 
-// DialData connects to a server's data port for one of the protocols, the first
-// that the server knows.
+// DialData connects to a server's data port, and negotiates the first of the protocols that the
+// server supports.
 func (p *Clients) DialData(ctx context.Context, serverID string, protocols ...string) (*tls.Conn, error) {
 	s := p.server(serverID)
 	if s == nil {
@@ -186,23 +185,23 @@ func (p *Clients) DialData(ctx context.Context, serverID string, protocols ...st
 	})
 }
 
-// dialDataAt is DialData at one address, which may take so long to answer.
+// dialDataAt is like DialData for one address, with the given connect timeout.
 func (p *Clients) dialDataAt(ctx context.Context, s *argonv1.Server, address string, timeout time.Duration, protocols ...string) (*tls.Conn, error) {
 	dialer := net.Dialer{Timeout: timeout}
 	nc, err := dialer.DialContext(ctx, "tcp", net.JoinHostPort(address, strconv.Itoa(int(s.GetDataPort()))))
 	if err != nil {
-		return nil, fmt.Errorf("connecting to the data port of server %s: %w", s.GetMeta().GetName(), err)
+		return nil, fmt.Errorf("dial data port of server %s: %w", s.GetMeta().GetName(), err)
 	}
 	conn := tls.Client(cork.New(nc), p.config(s.GetMeta().GetId(), protocols...))
 	ctx, cancel := context.WithTimeout(ctx, HandshakeTimeout)
 	defer cancel()
 	if err := conn.HandshakeContext(ctx); err != nil {
-		return nil, errors.Join(fmt.Errorf("connecting to the data port of server %s: %w", s.GetMeta().GetName(), err), conn.Close())
+		return nil, errors.Join(fmt.Errorf("dial data port of server %s: %w", s.GetMeta().GetName(), err), conn.Close())
 	}
 	return conn, nil
 }
 
-// Close ends idle connections.
+// Close closes idle connections.
 func (p *Clients) Close() {
 	p.mu.Lock()
 	defer p.mu.Unlock()

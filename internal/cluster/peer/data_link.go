@@ -11,27 +11,28 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// This file: a server's data address, on a link of its own beside the ordinary one.
+// This file chooses between a server's main address and its data address, which is on a dedicated
+// link.
 
 const (
-	// linkTimeout is how long a data address may take to answer, and silentFor how
-	// long one that did not is left alone: each new connection would wait for it.
+	// linkTimeout is the connect timeout for a data address. linkBackoff is how long an
+	// unresponsive data address is skipped, so that new connections do not all wait for it.
 	linkTimeout = 500 * time.Millisecond
 	silentFor   = 10 * time.Second
 )
 
-// dataLinks chooses by which address a server's data port is reached. Safe for
-// concurrent use.
+// dataLinks chooses the address at which to dial a server's data port. It is safe for concurrent
+// use.
 type dataLinks struct {
 	now func() time.Time
 
 	mu sync.Mutex
-	// silent has the data addresses that did not answer, and until when that counts.
+	// skipUntil maps each unresponsive data address to the time until which it is skipped.
 	silent map[string]time.Time
 }
 
-// connect connects by the data address if there is one that answers, else by the
-// ordinary one.
+// connect dials the server's data address if it has one that responds, and its main address
+// otherwise.
 func (l *dataLinks) connect(ctx context.Context, s *argonv1.Server, dial func(address string, timeout time.Duration) (*tls.Conn, error)) (*tls.Conn, error) {
 	link := s.GetDataAddress()
 	if link == "" || l.isSilent(link) {
@@ -41,7 +42,7 @@ func (l *dataLinks) connect(ctx context.Context, s *argonv1.Server, dial func(ad
 	if err == nil {
 		return conn, nil
 	}
-	refused := errors.Is(err, syscall.ECONNREFUSED) // which takes no time
+	refused := errors.Is(err, syscall.ECONNREFUSED) // A refusal is immediate, so it needs no backoff.
 	if !refused && ctx.Err() == nil {
 		l.note(link)
 	}
@@ -49,7 +50,8 @@ func (l *dataLinks) connect(ctx context.Context, s *argonv1.Server, dial func(ad
 	if err != nil || !refused {
 		return conn, err
 	}
-	// A server that starts lets nobody in before it listens at both (dataport.Port.Serve).
+	// Try the data address again. A starting server accepts no connection until it listens on both
+	// addresses (see dataport.Port.Serve).
 	better, err := dial(link, linkTimeout)
 	if err != nil {
 		return conn, nil

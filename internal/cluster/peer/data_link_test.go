@@ -15,11 +15,12 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// Each step is a connection; what it tries is told, and what it gets is the last.
+// TestDataLinks makes one connection per step. It checks which addresses are dialed, and that the
+// last successful dial is returned.
 func TestDataLinks(t *testing.T) {
 	type step struct {
 		after time.Duration
-		// link is what the tries at the data address end with.
+		// link holds the results of the dials to the data address.
 		link []error
 		want string
 	}
@@ -30,16 +31,16 @@ func TestDataLinks(t *testing.T) {
 	}{
 		{"none", "", []step{{0, nil, "ordinary"}}},
 		{"answers", "link", []step{{0, []error{nil}, "link"}, {0, []error{nil}, "link"}}},
-		{"is silent, and is left alone for a while", "link", []step{
+		{"unresponsive address is skipped for a while", "link", []step{
 			{0, []error{silent}, "link ordinary"},
 			{silentFor - 1, nil, "ordinary"},
 			{1, []error{nil}, "link"},
 		}},
-		{"refuses, and is tried each time", "link", []step{
+		{"refusing address is tried every time", "link", []step{
 			{0, []error{refused, refused}, "link ordinary link"},
 			{0, []error{nil}, "link"},
 		}},
-		{"of a server that starts", "link", []step{{0, []error{refused, nil}, "link ordinary link"}}},
+		{"starting server", "link", []step{{0, []error{refused, nil}, "link ordinary link"}}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			now := time.Now()
@@ -64,7 +65,7 @@ func TestDataLinks(t *testing.T) {
 					return last, nil
 				})
 				if err != nil || got != last || strings.Join(tried, " ") != step.want {
-					t.Errorf("connection %d: tried %v, want %s; the last one: %v; %v", i, tried, step.want, got == last, err)
+					t.Errorf("connection %d: tried %v, want %s; got the last connection: %v; error: %v", i, tried, step.want, got == last, err)
 				}
 			}
 		})

@@ -29,15 +29,17 @@ import (
 
 const (
 	caLife = 30 * 365 * 24 * time.Hour
-	// CertificateLifetime is a server's. It asks for another one when a third of it is left.
+	// CertificateLifetime is the lifetime of a server certificate. A server renews it when a third
+	// remains.
 	CertificateLifetime = 90 * 24 * time.Hour
 	// Backdate makes a new certificate valid for servers whose clock is behind.
 	Backdate = 24 * time.Hour
-	// CAKeySecret is the name of the authority's key in the catalog, and the beginning of
-	// the names of those that came by a change of it.
+	// CAKeySecret is the name of the CA's key in the catalog. It is also the prefix of the key
+	// names of CAs that were created by rotation.
 	CAKeySecret = "ca-key"
-	// ServerHostname is in the certificate of every server that may vote: etcd lets only those be
-	// its peers. confinedHostname is in those of the other servers, and neither is in a client's.
+	// ServerHostname is in the certificate of every server that may vote, and etcd accepts only
+	// those servers as peers. ConfinedHostname is in the certificates of the other servers. Client
+	// certificates contain neither.
 	ServerHostname   = "server.argon.internal"
 	ConfinedHostname = "confined.argon.internal"
 )
@@ -48,7 +50,7 @@ type CA struct {
 	Key  crypto.Signer
 }
 
-// caTemplate is what all certificates of a cluster's authorities have.
+// caTemplate returns the fields that are common to all CA certificates of a cluster.
 func caTemplate(serial *big.Int, clusterID string, now time.Time) *x509.Certificate {
 	return &x509.Certificate{
 		SerialNumber:          serial,
@@ -76,32 +78,32 @@ func NewCA(clusterID string, now time.Time) (*CA, error) {
 	template.KeyUsage |= x509.KeyUsageCRLSign
 	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
 	if err != nil {
-		return nil, fmt.Errorf("sign the certificate authority: %w", err)
+		return nil, fmt.Errorf("sign CA certificate: %w", err)
 	}
 	cert, err := x509.ParseCertificate(der)
 	if err != nil {
-		return nil, fmt.Errorf("parse the new certificate authority: %w", err)
+		return nil, fmt.Errorf("parse new CA certificate: %w", err)
 	}
 	return &CA{Cert: cert, Key: key}, nil
 }
 
-// parseCA puts together what the catalog keeps.
+// parseCA builds a CA from the certificate and key stored in the catalog.
 func parseCA(certPEM, keyPEM []byte) (*CA, error) {
 	cert, err := ParseCertificate(certPEM)
 	if err != nil {
-		return nil, fmt.Errorf("the certificate authority: %w", err)
+		return nil, fmt.Errorf("parse CA certificate: %w", err)
 	}
 	key, err := parseKey(keyPEM)
 	if err != nil {
-		return nil, fmt.Errorf("the key of the certificate authority: %w", err)
+		return nil, fmt.Errorf("parse CA key: %w", err)
 	}
 	if !SamePublicKey(key.Public(), cert.PublicKey) {
-		return nil, errors.New("the key of the certificate authority does not fit its certificate")
+		return nil, errors.New("CA key does not match the CA certificate")
 	}
 	return &CA{Cert: cert, Key: key}, nil
 }
 
-// FindCA is the one with this certificate, with the key that the catalog has.
+// FindCA returns the CA with the given certificate, using read to load its key from the catalog.
 func FindCA(certPEM string, read func(name string) ([]byte, error)) (*CA, error) {
 	key, err := read(CAKeySecretOf(certPEM))
 	if errors.Is(err, catalog.ErrNotFound) {
@@ -113,7 +115,7 @@ func FindCA(certPEM string, read func(name string) ([]byte, error)) (*CA, error)
 	return parseCA([]byte(certPEM), key)
 }
 
-// CAKeySecretOf is the name of the key of an authority that came by a change.
+// CAKeySecretOf returns the secret name for the key of a CA that was created by rotation.
 func CAKeySecretOf(certPEM string) string { return CAKeySecret + "-" + record.CAID(certPEM) }
 
 // IssueServer signs the certificate of a server, for both ends of a connection. Its only DNS
@@ -137,15 +139,14 @@ func (a *CA) IssueServer(request []byte, s *argonv1.Server, joined string, now t
 	return a.issue(request, template, now)
 }
 
-// RecordCertificate writes into a server's record with what it joins: the certificate, and the
-// authorities that it is told of, the first of which has signed.
+// RecordCertificate stores a joining server's certificate details and trusted CAs in its record.
+// The first of cas is the issuer.
 func RecordCertificate(s *argonv1.Server, cert *x509.Certificate, cas []string) {
 	s.CertificateSerial, s.CertificateExpires = SerialOf(cert), timestamppb.New(cert.NotAfter)
 	s.IssuingCa, s.TrustedCas = cas[0], cas
 }
 
-// IssueClient signs the certificate of a remote administrator, or of a monitoring
-// system.
+// IssueClient signs a certificate for a remote administrator or a monitoring system.
 func (a *CA) IssueClient(request []byte, who Identity, life time.Duration, now time.Time) (*x509.Certificate, error) {
 	return a.issue(request, &x509.Certificate{
 		Subject:     pkix.Name{CommonName: who.ID},
@@ -155,15 +156,15 @@ func (a *CA) IssueClient(request []byte, who Identity, life time.Duration, now t
 	}, now)
 }
 
-// issue signs a template with the key of a request. Nothing else of the
-// request is believed.
+// issue signs the template for the public key in a certificate request. All other fields of the
+// request are ignored.
 func (a *CA) issue(request []byte, template *x509.Certificate, now time.Time) (*x509.Certificate, error) {
 	csr, err := x509.ParseCertificateRequest(request)
 	if err != nil {
-		return nil, fmt.Errorf("the certificate request cannot be read: %w", err)
+		return nil, fmt.Errorf("parse certificate request: %w", err)
 	}
 	if err := csr.CheckSignature(); err != nil {
-		return nil, fmt.Errorf("the certificate request is not signed by its own key: %w", err)
+		return nil, fmt.Errorf("verify certificate request signature: %w", err)
 	}
 	if err := checkPublicKey(csr.PublicKey); err != nil {
 		return nil, err
@@ -176,12 +177,12 @@ func (a *CA) issue(request []byte, template *x509.Certificate, now time.Time) (*
 	template.BasicConstraintsValid = true
 	der, err := x509.CreateCertificate(rand.Reader, template, a.Cert, csr.PublicKey, a.Key)
 	if err != nil {
-		return nil, fmt.Errorf("sign the certificate of %s: %w", template.Subject.CommonName, err)
+		return nil, fmt.Errorf("sign certificate for %s: %w", template.Subject.CommonName, err)
 	}
 	return x509.ParseCertificate(der)
 }
 
-// checkPublicKey refuses keys that are too weak to be trusted for years.
+// checkPublicKey rejects keys that are too weak to be trusted for years.
 func checkPublicKey(key any) error {
 	switch k := key.(type) {
 	case *ecdsa.PublicKey:
@@ -198,7 +199,7 @@ func checkPublicKey(key any) error {
 	return errors.New("the certificate request has a weak key: use ECDSA P-256, Ed25519 or RSA of 2048 bits or more")
 }
 
-// RequestForCertificate makes the request to certify the key of a certificate once more.
+// RequestForCertificate creates a certificate request for the key of an existing certificate.
 func RequestForCertificate(own *tls.Certificate) (key crypto.Signer, request []byte, err error) {
 	key, ok := own.PrivateKey.(crypto.Signer)
 	if !ok {
@@ -211,12 +212,12 @@ func RequestForCertificate(own *tls.Certificate) (key crypto.Signer, request []b
 func requestFor(key crypto.Signer) ([]byte, error) {
 	request, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{}, key)
 	if err != nil {
-		return nil, fmt.Errorf("make a certificate request: %w", err)
+		return nil, fmt.Errorf("create certificate request: %w", err)
 	}
 	return request, nil
 }
 
-// NewRequest makes a key and the request to certify it.
+// NewRequest generates a key and a certificate request for it.
 func NewRequest() (key crypto.Signer, request []byte, err error) {
 	key, err = newKey()
 	if err != nil {
@@ -229,24 +230,24 @@ func NewRequest() (key crypto.Signer, request []byte, err error) {
 func newKey() (crypto.Signer, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
-		return nil, fmt.Errorf("make a key: %w", err)
+		return nil, fmt.Errorf("generate key: %w", err)
 	}
 	return key, nil
 }
 
-// newSerial is a random positive number of 127 bits.
+// newSerial returns a random 127-bit serial number.
 func newSerial() (*big.Int, error) {
 	n, err := rand.Int(rand.Reader, new(big.Int).Lsh(big.NewInt(1), 127))
 	if err != nil {
-		return nil, fmt.Errorf("make a serial number: %w", err)
+		return nil, fmt.Errorf("generate serial number: %w", err)
 	}
 	return n, nil
 }
 
-// SerialOf is a certificate's serial number as records have it: hex.
+// SerialOf returns a certificate's serial number in hex, as stored in records.
 func SerialOf(cert *x509.Certificate) string { return cert.SerialNumber.Text(16) }
 
-// FingerprintOf is what a token pins: SHA-256 of the certificate.
+// FingerprintOf returns the SHA-256 of a certificate, which join tokens pin.
 func FingerprintOf(cert *x509.Certificate) [sha256.Size]byte { return sha256.Sum256(cert.Raw) }
 
 // EncodeCertificate returns a certificate in PEM form.
@@ -254,7 +255,7 @@ func EncodeCertificate(cert *x509.Certificate) []byte {
 	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert.Raw})
 }
 
-// ParseCertificates reads one certificate or more.
+// ParseCertificates parses one or more PEM-encoded certificates.
 func ParseCertificates(b []byte) ([]*x509.Certificate, error) {
 	var all []*x509.Certificate
 	for block, rest := pem.Decode(b); block != nil; block, rest = pem.Decode(rest) {
@@ -283,7 +284,7 @@ func ParseCertificate(b []byte) (*x509.Certificate, error) {
 func EncodeKey(key crypto.Signer) ([]byte, error) {
 	der, err := x509.MarshalPKCS8PrivateKey(key)
 	if err != nil {
-		return nil, fmt.Errorf("encode a key: %w", err)
+		return nil, fmt.Errorf("encode private key: %w", err)
 	}
 	return pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der}), nil
 }
@@ -310,7 +311,7 @@ func SamePublicKey(a, b any) bool {
 	return ok && k.Equal(b)
 }
 
-// CAIDs are the short names of authorities.
+// CAIDs returns the IDs of the given CA certificates.
 func CAIDs(all []*x509.Certificate) []string {
 	ids := make([]string, len(all))
 	for i, ca := range all {

@@ -10,27 +10,29 @@ import (
 	"time"
 )
 
-// Credentials are what this server shows and what it believes. Connections that are made
-// from them find the present ones; those that there are go on. Safe for concurrent use.
+// Credentials holds this server's certificate and the CAs that it trusts. New connections use the
+// current bundle, and existing connections are not affected by changes. Credentials is safe for
+// concurrent use.
 type Credentials struct {
 	Current atomic.Pointer[Bundle]
-	// Superseded is told when a server of a later incarnation was met.
+	// Superseded fires when this server encounters a server of a later incarnation.
 	Superseded *Signal
-	// Removed is told when a voter has refused this server as one that was removed.
+	// Removed fires when a voter rejects this server as removed from the cluster.
 	Removed *Signal
 	// Demoted is set while this server's record confines it. Its certificate follows later.
 	Demoted atomic.Bool
 }
 
-// Bundle are credentials at one time. Nobody changes them.
+// Bundle is an immutable snapshot of the credentials.
 type Bundle struct {
-	// Certificate has a chain that ends with all that others may want to see: the authorities, of
-	// which a joining server knows one by its fingerprint, and the successions.
+	// Certificate is the server's certificate. Its chain ends with the CA certificates, one of
+	// which a joining server knows by fingerprint, and the succession certificates.
 	Certificate tls.Certificate
-	// Identity the own certificate says that this server is, and signer who signed it.
+	// Identity is the identity in the server's certificate, and Signer is the CA that issued it.
 	Identity Identity
 	Signer   *x509.Certificate
-	// Trusted are the authorities, the present one first; there is another while it is changed.
+	// Trusted lists the trusted CAs, the current one first. There is a second one during a
+	// rotation.
 	Trusted []*x509.Certificate
 	pool    *x509.CertPool
 	// Successions prove the incarnation; see succession.go.
@@ -41,13 +43,13 @@ type Bundle struct {
 func NewCredentials(casPEM, certPEM, keyPEM []byte) (*Credentials, error) {
 	trusted, err := ParseCertificates(casPEM)
 	if err != nil {
-		return nil, fmt.Errorf("the certificate authority: %w", err)
+		return nil, fmt.Errorf("parse CA certificates: %w", err)
 	}
 	own, err := tls.X509KeyPair(certPEM, keyPEM)
 	if err != nil {
-		return nil, fmt.Errorf("the server's certificate and key: %w", err)
+		return nil, fmt.Errorf("load server certificate and key: %w", err)
 	}
-	// What the time is, is for CheckClock.
+	// CheckClock validates the current time separately.
 	p, err := NewBundle(own, trusted, nil, own.Leaf.NotBefore)
 	if err != nil {
 		return nil, err
@@ -77,33 +79,33 @@ func NewBundle(own tls.Certificate, trusted []*x509.Certificate, successions [][
 	return p, nil
 }
 
-// CA is the present authority.
+// CA returns the current CA certificate.
 func (p *Bundle) CA() *x509.Certificate { return p.Trusted[0] }
 
-// WithCertificate are the papers with another certificate for the same server and key.
+// WithCertificate returns a copy of the bundle with a new certificate for the same server and key.
 func (p *Bundle) WithCertificate(cert *x509.Certificate, now time.Time) (*Bundle, error) {
 	own := p.Certificate
 	own.Leaf = cert
 	next, err := NewBundle(own, p.Trusted, p.Successions, now)
 	if err != nil {
-		return nil, fmt.Errorf("the new certificate: %w", err)
+		return nil, fmt.Errorf("verify new certificate: %w", err)
 	}
 	if next.Identity.ID != p.Identity.ID || next.Identity.Serial != p.Identity.Serial || !SamePublicKey(cert.PublicKey, p.Certificate.Leaf.PublicKey) {
-		return nil, errors.New("the new certificate is for another server, or another key")
+		return nil, errors.New("new certificate is for a different server or key")
 	}
 	return next, nil
 }
 
-// Bundle are the present papers.
+// Bundle returns the current bundle.
 func (c *Credentials) Bundle() *Bundle { return c.Current.Load() }
 
-// VerifyServer checks that a certificate is one of a server of the cluster
-// with these authorities. Who it is is told by an identity, not by an address.
+// VerifyServer checks that cert is a server certificate issued by one of the trusted CAs, and
+// returns its identity. It does not verify an address.
 func VerifyServer(cert *x509.Certificate, trusted ...*x509.Certificate) (Identity, error) {
 	return VerifyServerAt(cert, time.Time{}, trusted...)
 }
 
-// VerifyServerAt is verifyServer at a time; zero: now.
+// VerifyServerAt is like VerifyServer at the given time. The zero time means now.
 func VerifyServerAt(cert *x509.Certificate, at time.Time, trusted ...*x509.Certificate) (Identity, error) {
 	roots := x509.NewCertPool()
 	for _, ca := range trusted {
@@ -113,28 +115,28 @@ func VerifyServerAt(cert *x509.Certificate, at time.Time, trusted ...*x509.Certi
 		Roots: roots, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}, CurrentTime: at,
 	})
 	if invalid := (x509.CertificateInvalidError{}); errors.As(err, &invalid) && invalid.Reason == x509.Expired {
-		return Identity{}, fmt.Errorf("the certificate is not valid at this host's time: check the clocks of both servers: %w", err)
+		return Identity{}, fmt.Errorf("certificate is not valid at this host's time: check the clocks of both servers: %w", err)
 	}
 	if err != nil {
-		return Identity{}, fmt.Errorf("the certificate is not one of this cluster: %w", err)
+		return Identity{}, fmt.Errorf("certificate was not issued by this cluster: %w", err)
 	}
 	id, err := IdentityOf(cert)
 	if err == nil && id.Kind != KindServer {
-		err = errors.New("the certificate is not a server's")
+		err = errors.New("not a server certificate")
 	}
 	return id, err
 }
 
-// ServerTLS is for listeners.
+// ServerTLS returns a TLS configuration for listeners.
 func (c *Credentials) ServerTLS(clients tls.ClientAuthType, protocols []string) *tls.Config {
 	config := &tls.Config{MinVersion: tls.VersionTLS13, ClientAuth: clients, NextProtos: protocols}
 	c.serveFrom(config)
 	return config
 }
 
-// serveFrom has a listener's configuration show and believe what is so at each connection.
-// It is also good for one connection by itself, where somebody else's GetConfigForClient
-// returns it.
+// useCurrentBundle makes a listener's configuration use the current certificate and CAs for each
+// connection. The configuration also works for a single connection, when another configuration's
+// GetConfigForClient returns it.
 func (c *Credentials) serveFrom(config *tls.Config) {
 	config.GetCertificate = func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return &c.Bundle().Certificate, nil }
 	config.ClientCAs = c.Bundle().pool
@@ -145,14 +147,15 @@ func (c *Credentials) serveFrom(config *tls.Config) {
 	}
 }
 
-// ClientTLS is for connections to one server, or to any if serverID is empty.
+// ClientTLS returns a TLS configuration for connecting to the given server, or to any server if
+// serverID is empty.
 func (c *Credentials) ClientTLS(serverID string, protocols []string) *tls.Config {
 	return &tls.Config{
 		MinVersion:           tls.VersionTLS13,
 		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &c.Bundle().Certificate, nil },
 		NextProtos:           protocols,
-		// What Go would verify is the address; VerifyConnection checks the
-		// chain, and the identity instead.
+		// The default verification checks the address. VerifyConnection checks the chain and the
+		// identity instead.
 		InsecureSkipVerify: true,
 		VerifyConnection: func(state tls.ConnectionState) error {
 			now := c.Bundle()
@@ -165,14 +168,15 @@ func (c *Credentials) ClientTLS(serverID string, protocols []string) *tls.Config
 				return err
 			}
 			if serverID != "" && id.ID != serverID {
-				return fmt.Errorf("server %s answers in the place of server %s", id.ID, serverID)
+				return fmt.Errorf("connected to server %s instead of server %s", id.ID, serverID)
 			}
 			return nil
 		},
 	}
 }
 
-// UnconfinedClientTLS is for connections to any server that has the vote role.
+// UnconfinedClientTLS returns a TLS configuration for connecting to any server that has the vote
+// role.
 func (c *Credentials) UnconfinedClientTLS() *tls.Config {
 	config := c.ClientTLS("", nil)
 	verify := config.VerifyConnection
@@ -185,7 +189,8 @@ func (c *Credentials) UnconfinedClientTLS() *tls.Config {
 	return config
 }
 
-// PeerTLS is for both ends of connections. Each end accepts any server that is not confined.
+// PeerTLS returns a TLS configuration for both ends of a connection. Each end accepts any server
+// that is not confined.
 func (c *Credentials) PeerTLS() *tls.Config {
 	config := c.UnconfinedClientTLS()
 	config.ClientAuth = tls.RequireAndVerifyClientCert

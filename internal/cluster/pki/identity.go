@@ -11,26 +11,26 @@ import (
 	"time"
 )
 
-// Kind says what a certificate is for.
+// Kind is the purpose of a certificate.
 type Kind string
 
 // The kinds of certificates.
 const (
 	KindServer Kind = "server"
 	KindClient Kind = "client"
-	// KindMonitor is a client that may read metrics, and nothing else.
+	// KindMonitor is a client that may only read metrics.
 	KindMonitor Kind = "monitor"
 )
 
-// Identity is who a certificate of the cluster says its owner is.
+// Identity identifies the owner of a certificate issued by the cluster.
 type Identity struct {
 	Kind Kind
-	// ID is the server's id, or the client's name.
+	// ID is the server's ID or the client's name.
 	ID string
-	// Serial is the certificate's serial number, hex. Of a server: that of the one that it
-	// joined with, as in its record.
+	// Serial is the certificate's serial number in hex. For a server, it is the serial of the
+	// certificate that the server joined with, which is also in its record.
 	Serial string
-	// Expires is when the certificate ends.
+	// Expires is the certificate's expiry time.
 	Expires time.Time
 	// Confined is set for the certificate of a server without the vote role.
 	Confined bool
@@ -38,11 +38,13 @@ type Identity struct {
 
 const (
 	identityScheme = "argon"
-	// joinedWith names, in a renewed certificate of a server, the one that it joined with.
+	// joinSerialParam is the query parameter in a renewed server certificate that holds the serial
+	// that the server joined with.
 	joinedWith = "joined"
 )
 
-// url is how a certificate says it. A server's that has a serial number was renewed.
+// url encodes the identity as a URI SAN. A server's URI includes a serial number only in a renewed
+// certificate.
 func (i Identity) url() *url.URL {
 	u := &url.URL{Scheme: identityScheme, Host: string(i.Kind), Path: "/" + i.ID}
 	if i.Serial != "" {
@@ -51,19 +53,19 @@ func (i Identity) url() *url.URL {
 	return u
 }
 
-// PeerIdentity says who is at the other end of a connection to this server.
-// It is an error if the TLS layer has not verified the peer's certificate.
+// PeerIdentity returns the identity of the peer of an incoming connection. It returns an error if
+// the TLS layer has not verified the peer's certificate.
 func PeerIdentity(state tls.ConnectionState) (Identity, error) {
 	if len(state.PeerCertificates) == 0 {
-		return Identity{}, errors.New("the peer has shown no certificate")
+		return Identity{}, errors.New("peer presented no certificate")
 	}
 	if len(state.VerifiedChains) == 0 {
-		return Identity{}, errors.New("the peer's certificate was not verified")
+		return Identity{}, errors.New("peer certificate was not verified")
 	}
 	return IdentityOf(state.PeerCertificates[0])
 }
 
-// IdentityOf reads a certificate that was verified.
+// IdentityOf returns the identity in a certificate that the caller has verified.
 func IdentityOf(cert *x509.Certificate) (Identity, error) {
 	for _, u := range cert.URIs {
 		id := strings.TrimPrefix(u.Path, "/")
@@ -77,7 +79,7 @@ func IdentityOf(cert *x509.Certificate) (Identity, error) {
 		}
 		return who, nil
 	}
-	return Identity{}, fmt.Errorf("the certificate of %q is neither a server's nor a client's", cert.Subject.CommonName)
+	return Identity{}, fmt.Errorf("certificate of %q has no server or client identity", cert.Subject.CommonName)
 }
 
 // IsConfined reports whether a certificate is a confined server's.

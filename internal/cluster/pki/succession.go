@@ -13,20 +13,19 @@ import (
 	"time"
 )
 
-// This file: incarnations. A recovered cluster has a new authority, so that nobody
-// of an earlier incarnation is let in anywhere. Its servers also show, behind their
-// own certificate, the new authority's key as certified by each former authority: a
-// server of an earlier incarnation that meets one of them learns by that, and by
-// nothing less, that its time is over.
+// This file implements incarnations. A recovered cluster has a new CA, so that no certificate of an
+// earlier incarnation is accepted. After their own certificate, its servers present succession
+// certificates, in which each former CA certifies its successor's key. Only such a proof convinces
+// a server of an earlier incarnation that it has been superseded.
 
-// ErrSuperseded: the cluster was recovered without this server.
-var ErrSuperseded = errors.New("its cluster was recovered without this server")
+// ErrSuperseded is returned when the cluster was recovered without this server.
+var ErrSuperseded = errors.New("the cluster was recovered without this server")
 
 const (
 	successionHost = "succession"
 )
 
-// CertifySuccession has a former authority certify its successor.
+// CertifySuccession signs a certificate in which this CA names next as its successor.
 func (a *CA) CertifySuccession(next *CA, clusterID string, incarnation uint32, now time.Time) (*x509.Certificate, error) {
 	serial, err := newSerial()
 	if err != nil {
@@ -36,21 +35,21 @@ func (a *CA) CertifySuccession(next *CA, clusterID string, incarnation uint32, n
 	template.URIs = []*url.URL{{Scheme: identityScheme, Host: successionHost, Path: "/" + clusterID + "/" + strconv.FormatUint(uint64(incarnation), 10)}}
 	der, err := x509.CreateCertificate(rand.Reader, template, a.Cert, next.Key.Public(), a.Key)
 	if err != nil {
-		return nil, fmt.Errorf("certify the new authority: %w", err)
+		return nil, fmt.Errorf("sign succession certificate: %w", err)
 	}
 	return x509.ParseCertificate(der)
 }
 
-// supersededBy returns which incarnation another server proves to be of; 0: none that
-// follows the authority's. chain is what it has shown.
+// supersededBy returns the incarnation that a peer's certificate chain proves, or 0 if the chain
+// proves no successor of ca.
 func supersededBy(chain []*x509.Certificate, ca *x509.Certificate) uint32 {
 	for _, c := range chain[min(1, len(chain)):] {
 		incarnation := successionOf(c)
 		if incarnation == 0 || c.CheckSignatureFrom(ca) != nil {
 			continue
 		}
-		// Whoever has seen a succession can show it: it counts if the one who
-		// shows it has a certificate by the last authority that it leads to.
+		// Anyone who has seen a succession certificate can replay it. It counts only if the peer's
+		// own certificate was issued by the last CA in the succession.
 		if chain[0].CheckSignatureFrom(c) == nil {
 			return incarnation
 		}
@@ -72,7 +71,7 @@ func successionOf(c *x509.Certificate) uint32 {
 	return 0
 }
 
-// PEMBlocks are the contents of a text in PEM.
+// PEMBlocks returns the contents of all PEM blocks in text.
 func PEMBlocks(text []byte) [][]byte {
 	var all [][]byte
 	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
@@ -81,7 +80,7 @@ func PEMBlocks(text []byte) [][]byte {
 	return all
 }
 
-// Signal is how a server learns from others that its time in the cluster is over.
+// Signal is a one-time notification that this server is no longer part of the cluster.
 type Signal struct {
 	once sync.Once
 	Done chan struct{}

@@ -10,7 +10,8 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// TestSuccessionIsProven: only who belongs to the later incarnation can say so.
+// TestSuccessionIsProven checks that only a member of the later incarnation can prove the
+// succession.
 func TestSuccessionIsProven(t *testing.T) {
 	now := time.Now()
 	first, second := newTestCA(t), newTestCA(t)
@@ -38,21 +39,21 @@ func TestSuccessionIsProven(t *testing.T) {
 		return creds
 	}
 	if n := supersededBy(append(chainOf(t, show(second)), succession), first.Cert); n != 2 {
-		t.Errorf("a proof of incarnation 2 counts as %d", n)
+		t.Errorf("valid proof: got incarnation %d, want 2", n)
 	}
-	third := newTestCA(t) // the second incarnation's authority was changed
+	third := newTestCA(t) // The second incarnation has rotated its CA.
 	change, err := second.CertifySuccession(third, "c", 2, now)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if n := supersededBy(append(chainOf(t, show(third)), succession, change), first.Cert); n != 2 {
-		t.Errorf("a proof over a change of the authority counts as %d", n)
+		t.Errorf("proof across a CA rotation: got incarnation %d, want 2", n)
 	}
 	if n := supersededBy(append(chainOf(t, show(newTestCA(t))), succession), first.Cert); n != 0 {
-		t.Errorf("a proof in foreign hands counts as %d", n)
+		t.Errorf("replayed proof: got incarnation %d, want 0", n)
 	}
 	if n := supersededBy(append(chainOf(t, show(second)), succession), newTestCA(t).Cert); n != 0 {
-		t.Errorf("a proof for another cluster counts as %d", n)
+		t.Errorf("proof for another cluster: got incarnation %d, want 0", n)
 	}
 }
 

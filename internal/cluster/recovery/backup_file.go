@@ -21,18 +21,17 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/identity"
 )
 
-// This file: copies of the catalog in a file. A copy is a line that says what the
-// file is, a line of JSON about the copy, a snapshot of etcd, and the SHA-256 of
-// everything before it.
+// This file implements the catalog backup format. A backup consists of a magic line, a JSON header
+// line, an etcd snapshot, and the SHA-256 of all preceding bytes.
 
 const (
 	CopyMagic = "argon catalog 1\n"
-	// maxCopyHead bounds the line about a copy, maxCopy the whole, in bytes.
+	// maxCopyHead and maxCopy limit the sizes of the header and of the whole file, in bytes.
 	maxCopyHead = 16 << 10
 	maxCopy     = 4 << 30
 )
 
-// CopyHead says what a copy of the catalog is of.
+// CopyHead is the header of a catalog backup.
 type CopyHead struct {
 	ClusterID   string    `json:"cluster_id"`
 	ClusterName string    `json:"cluster_name"`
@@ -41,12 +40,12 @@ type CopyHead struct {
 	Taken       time.Time `json:"taken"`
 }
 
-// writeCopy copies the catalog that a client sees into a file of the owner's, all
-// or nothing. without: the cluster's keys stay out of it.
+// writeCopy atomically writes a backup of the catalog to a file that only its owner can read. If
+// omitKeys is set, the backup excludes the cluster's keys.
 func writeCopy(ctx context.Context, cli *clientv3.Client, path string, now time.Time, without bool) (CopyHead, error) {
 	work, err := os.MkdirTemp(filepath.Dir(path), ".copying-")
 	if err != nil {
-		return CopyHead{}, fmt.Errorf("copy the catalog: %w", err)
+		return CopyHead{}, fmt.Errorf("back up catalog: %w", err)
 	}
 	defer func() { _ = os.RemoveAll(work) }()
 	raw := filepath.Join(work, "snapshot")
@@ -69,7 +68,7 @@ func writeCopy(ctx context.Context, cli *clientv3.Client, path string, now time.
 		Revision: st.Revision, Taken: now.UTC(),
 	}
 	if err := packCopy(head, raw, path); err != nil {
-		return CopyHead{}, fmt.Errorf("copy the catalog to %s: %w", path, err)
+		return CopyHead{}, fmt.Errorf("back up catalog to %s: %w", path, err)
 	}
 	return head, nil
 }
@@ -105,7 +104,7 @@ func packCopy(head CopyHead, raw, path string) (err error) {
 	return identity.Dir(filepath.Dir(path)).Sync()
 }
 
-// readCopyHead reads what a copy says that it is, without checking it.
+// readCopyHead reads a backup's header without verifying the checksum.
 func readCopyHead(path string) (CopyHead, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -116,9 +115,9 @@ func readCopyHead(path string) (CopyHead, error) {
 	return head, err
 }
 
-var errNoCopy = errors.New("it is not a copy of a catalog, or not a whole one")
+var errNoCopy = errors.New("not a catalog backup, or truncated")
 
-// parseCopyHead reads the two lines, and returns how long they are.
+// parseCopyHead parses the magic and header lines, and returns their total length.
 func parseCopyHead(r *bufio.Reader) (head CopyHead, length int64, err error) {
 	magic := make([]byte, len(CopyMagic))
 	if _, err := io.ReadFull(r, magic); err != nil || string(magic) != CopyMagic {
@@ -131,14 +130,14 @@ func parseCopyHead(r *bufio.Reader) (head CopyHead, length int64, err error) {
 	return head, int64(len(magic) + len(line)), nil
 }
 
-// unpackCopy checks a copy as a whole and writes the snapshot in it to a new file.
+// unpackCopy verifies a backup and extracts its snapshot to a new file.
 func unpackCopy(path, raw string) (CopyHead, error) {
 	fail := func(err error) (CopyHead, error) {
-		return CopyHead{}, fmt.Errorf("copy of the catalog %s: %w", path, err)
+		return CopyHead{}, fmt.Errorf("catalog backup %s: %w", path, err)
 	}
 	f, err := os.Open(path)
 	if err != nil {
-		return CopyHead{}, fmt.Errorf("open the copy of the catalog: %w", err)
+		return CopyHead{}, fmt.Errorf("open catalog backup: %w", err)
 	}
 	defer f.Close()
 	info, err := f.Stat()
@@ -170,16 +169,16 @@ func unpackCopy(path, raw string) (CopyHead, error) {
 		return fail(err)
 	}
 	if !bytes.Equal(wanted[:], sum.Sum(nil)) {
-		return fail(errors.New("it is damaged or cut: its checksum does not fit"))
+		return fail(errors.New("checksum mismatch: the file is damaged or truncated"))
 	}
 	return head, nil
 }
 
-// ReadCopy reads the records in a copy of a catalog, such as Backup hands over.
+// ReadCopy reads the records in a catalog backup, such as one produced by Backup.
 func ReadCopy(path string) (*catalog.State, CopyHead, error) {
 	work, err := os.MkdirTemp("", "argon-copy-")
 	if err != nil {
-		return nil, CopyHead{}, fmt.Errorf("read the copy of the catalog: %w", err)
+		return nil, CopyHead{}, fmt.Errorf("read catalog backup: %w", err)
 	}
 	defer func() { _ = os.RemoveAll(work) }()
 	raw := filepath.Join(work, "snapshot")
@@ -191,7 +190,8 @@ func ReadCopy(path string) (*catalog.State, CopyHead, error) {
 	return st, head, err
 }
 
-// Backup copies the catalog and hands over the copy's bytes. without: the cluster's keys are not in it.
+// Backup takes a backup of the catalog and passes its bytes to send. If omitKeys is set, the backup
+// excludes the cluster's keys.
 func (b *Backups) Backup(ctx context.Context, without bool, send func([]byte) error) error {
 	p, err := b.Session()
 	if err != nil {
@@ -199,7 +199,7 @@ func (b *Backups) Backup(ctx context.Context, without bool, send func([]byte) er
 	}
 	work, err := os.MkdirTemp(string(b.Dir), ".backup-")
 	if err != nil {
-		return fmt.Errorf("copy the catalog: %w", err)
+		return fmt.Errorf("back up catalog: %w", err)
 	}
 	defer func() { _ = os.RemoveAll(work) }()
 	path := filepath.Join(work, "copy")
@@ -208,7 +208,7 @@ func (b *Backups) Backup(ctx context.Context, without bool, send func([]byte) er
 	}
 	f, err := os.Open(path)
 	if err != nil {
-		return fmt.Errorf("read the copy of the catalog: %w", err)
+		return fmt.Errorf("read catalog backup: %w", err)
 	}
 	defer f.Close()
 	const part = 256 << 10
@@ -224,7 +224,7 @@ func (b *Backups) Backup(ctx context.Context, without bool, send func([]byte) er
 		case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
 			return nil
 		case err != nil:
-			return fmt.Errorf("read the copy of the catalog: %w", err)
+			return fmt.Errorf("read catalog backup: %w", err)
 		}
 	}
 }

@@ -37,7 +37,7 @@ type Backups struct {
 	ClientTLS func(serverID string, protocols ...string) *tls.Config
 	// Confined reports whether this server lacks the vote role.
 	Confined func() bool
-	// NoRoom reports whether the file system of Dir is full.
+	// DiskFull reports whether the file system of Dir is full.
 	NoRoom func() bool
 	Dir    identity.Dir
 	// Now is the wall clock.
@@ -45,35 +45,35 @@ type Backups struct {
 	Log *slog.Logger
 }
 
-// This file: the copies of the catalog that every server keeps by itself, voter or
-// not, for `argon cluster recover`.
+// This file takes the automatic catalog backups that every server, voter or not, keeps for `argon
+// cluster recover`.
 
 const (
 	copyEvery = time.Hour
-	// copySpread spreads the servers' copies, so that they don't all ask at once.
+	// backupJitter staggers the servers' backups, so that they do not all run at once.
 	copySpread = 5 * time.Minute
-	// copyPause is the least time between two copies, whatever changes; a change
-	// of the servers is copied after it.
+	// minBackupInterval is the minimum time between two backups. A change to the servers is backed
+	// up after this delay.
 	copyPause = 10 * time.Second
-	// copyLook is how long each server of the cluster puts that off: in a large one some server's
-	// record always changes, and a copy has hundreds of MiB.
+	// backupDelayPerServer scales that delay with the cluster's size. In a large cluster some
+	// server's record is always changing, and a backup has hundreds of MiB.
 	copyLook = 100 * time.Millisecond
-	// keptHourly newest copies are kept, and the newest of each of keptDaily days;
-	// no more than keptBytes, but two at least.
+	// The retention policy keeps the newest keptHourly backups, and the newest backup of each of
+	// keptDaily days. Their total size is limited to keptBytes, but at least two are kept.
 	keptHourly, keptDaily = 24, 7
 	keptBytes             = 256 << 20
 	copyTimeout           = 2 * time.Minute
-	// copiesHourly is how many the servers that hold only a part of the catalog take in
-	// an hour, all together: a copy is of everything, and there may be thousands of them.
+	// partialBackupsPerHour is the combined backup rate of all servers with a partial view of the
+	// catalog. Each backup is of the whole catalog, and there may be thousands of such servers.
 	copiesHourly = 50
 	copySuffix   = ".catalog"
 )
 
-// Run takes copies of the catalog into this server's directory until ctx
-// ends: at the start, each hour, and soon after the servers have changed. Those that
-// hold only a part of the catalog take turns; see copiesHourly.
+// Run writes catalog backups to this server's directory until ctx is done: at startup, every hour,
+// and soon after the set of servers changes. Servers with a partial view back up less often; see
+// partialBackupsPerHour.
 func (b *Backups) Run(ctx context.Context, view *catalog.View) error {
-	trouble := loop.ErrorLog{Log: b.Log, Message: "the catalog can't be copied; trying again"}
+	trouble := loop.ErrorLog{Log: b.Log, Message: "catalog backup failed; retrying"}
 	copied, pause := "", copyPause
 	for ctx.Err() == nil {
 		st := view.State()
@@ -98,7 +98,7 @@ func (b *Backups) Run(ctx context.Context, view *catalog.View) error {
 	return nil
 }
 
-// copyInterval is the time between two copies of one server.
+// copyInterval returns the time between two backups on this server.
 func copyInterval(st *catalog.State) time.Duration {
 	if st == nil || st.Of == "" {
 		return copyEvery
@@ -106,8 +106,8 @@ func copyInterval(st *catalog.State) time.Duration {
 	return max(copyEvery, copyEvery*time.Duration(st.Servers.Len())/copiesHourly)
 }
 
-// untilDifferent waits until the servers are others than those that were copied, or
-// for so long.
+// waitForServerChange waits until the servers' fingerprint differs from copied, or until the
+// timeout.
 func untilDifferent(ctx context.Context, view *catalog.View, copied string, most time.Duration) {
 	t := time.NewTimer(most)
 	defer t.Stop()
@@ -128,8 +128,8 @@ func untilDifferent(ctx context.Context, view *catalog.View, copied string, most
 	}
 }
 
-// serversIn is which servers there are, and by which certificates; always the same of a
-// part of the catalog.
+// serversFingerprint summarizes the cluster's servers and their certificates. It is constant for a
+// partial view.
 func serversIn(st *catalog.State) string {
 	if st.Of != "" {
 		return st.Of
@@ -142,17 +142,17 @@ func serversIn(st *catalog.State) string {
 	return fmt.Sprint(st.Cluster.GetIncarnation(), strings.Join(all, " "))
 }
 
-// TakeCopy takes one copy, and deletes old ones.
+// TakeCopy takes one backup and prunes old ones.
 func (b *Backups) TakeCopy(ctx context.Context) error {
 	p, err := b.Session()
 	if err != nil {
 		return err
 	}
 	if b.NoRoom() {
-		return fmt.Errorf("copy the catalog into %s: %w", b.Dir.Backups(), unix.ENOSPC)
+		return fmt.Errorf("back up catalog to %s: %w", b.Dir.Backups(), unix.ENOSPC)
 	}
 	if err := os.MkdirAll(b.Dir.Backups(), 0o700); err != nil {
-		return fmt.Errorf("make the directory of the catalog's copies: %w", err)
+		return fmt.Errorf("create catalog backup directory: %w", err)
 	}
 	ctx, cancel := context.WithTimeout(ctx, copyTimeout)
 	defer cancel()
@@ -172,21 +172,22 @@ func (b *Backups) TakeCopy(ctx context.Context) error {
 	}
 	for _, c := range superfluous(all) {
 		if err := os.Remove(c.Path); err != nil {
-			return fmt.Errorf("delete an old copy of the catalog: %w", err)
+			return fmt.Errorf("delete old catalog backup: %w", err)
 		}
 	}
 	return nil
 }
 
-// askCopy has a voter take the copy: a server that never votes gets none with the cluster's keys in it.
+// fetchCopy downloads a backup from a voter. A confined server receives one without the cluster's
+// keys.
 func (b *Backups) askCopy(ctx context.Context, path string) error {
-	why := errors.New("no voter is known")
+	why := errors.New("no known voters")
 	for _, s := range b.Identity().ShuffledVoters() {
 		if why = b.askCopyOf(ctx, s, path); why == nil {
 			return nil
 		}
 	}
-	return fmt.Errorf("have a voter copy the catalog: %w", why)
+	return fmt.Errorf("fetch catalog backup from a voter: %w", why)
 }
 
 func (b *Backups) askCopyOf(ctx context.Context, s identity.Endpoint, path string) (err error) {
@@ -213,31 +214,31 @@ func (b *Backups) askCopyOf(ctx context.Context, s identity.Endpoint, path strin
 	return out.CloseAtomicallyReplace()
 }
 
-// storedCopy is one in the directory.
+// storedCopy is a backup in the server's directory.
 type storedCopy struct {
 	Path string
 	size int64
 	head CopyHead
 }
 
-// compare orders copies by what is in them, not by a clock.
+// compare orders backups by incarnation and revision, and not by wall clock time.
 func (c CopyHead) compare(o CopyHead) int {
 	return cmp.Or(cmp.Compare(c.Incarnation, o.Incarnation), cmp.Compare(c.Revision, o.Revision))
 }
 
-// ListCopies are those that can be read, the newest first.
+// ListCopies returns the readable backups, newest first.
 func ListCopies(d identity.Dir) ([]storedCopy, error) {
 	entries, err := os.ReadDir(d.Backups())
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}
 	if err != nil {
-		return nil, fmt.Errorf("list the catalog's copies: %w", err)
+		return nil, fmt.Errorf("list catalog backups: %w", err)
 	}
 	var all []storedCopy
 	for _, e := range entries {
 		path := filepath.Join(d.Backups(), e.Name())
-		if strings.HasPrefix(e.Name(), ".copying-") { // a crash left it, or it is being made
+		if strings.HasPrefix(e.Name(), ".copying-") { // This backup is in progress or was left by a crash.
 			continue
 		}
 		head, err := readCopyHead(path)
@@ -251,7 +252,8 @@ func ListCopies(d identity.Dir) ([]storedCopy, error) {
 	return all, nil
 }
 
-// superfluous are the copies to delete, of all, the newest first.
+// selectForPruning returns the backups that the retention policy does not keep. all must be sorted
+// newest first.
 func superfluous(all []storedCopy) []storedCopy {
 	var drop []storedCopy
 	var bytes int64
@@ -270,7 +272,7 @@ func superfluous(all []storedCopy) []storedCopy {
 	return drop
 }
 
-// ClearCopying removes what a crash left half-made.
+// ClearCopying removes incomplete backups left by a crash.
 func ClearCopying(d identity.Dir) error {
 	for _, pattern := range []string{filepath.Join(d.Backups(), ".copying-*"), d.Path(".backup-*")} {
 		left, err := filepath.Glob(pattern)
@@ -279,7 +281,7 @@ func ClearCopying(d identity.Dir) error {
 		}
 		for _, path := range left {
 			if err := os.RemoveAll(path); err != nil {
-				return fmt.Errorf("clear the copies of the catalog: %w", err)
+				return fmt.Errorf("remove incomplete catalog backups: %w", err)
 			}
 		}
 	}

@@ -5,7 +5,8 @@ import (
 	"time"
 )
 
-// TestSuperfluous keeps the newest copies, then one a day, within bounds.
+// TestSelectForPruning checks that the newest backups and one per day are kept, within the size
+// limit.
 func TestSuperfluous(t *testing.T) {
 	start := time.Date(2026, 3, 31, 23, 0, 0, 0, time.UTC)
 	var all []storedCopy
@@ -13,12 +14,12 @@ func TestSuperfluous(t *testing.T) {
 		all = append(all, storedCopy{size: 1 << 20, head: CopyHead{Taken: start.Add(-time.Duration(i) * time.Hour)}})
 	}
 	if kept := len(all) - len(superfluous(all)); kept != keptHourly+keptDaily-1 {
-		t.Errorf("%d are kept", kept)
+		t.Errorf("kept %d backups", kept)
 	}
 	for i := range all {
 		all[i].size = keptBytes
 	}
 	if kept := len(all) - len(superfluous(all)); kept != 2 {
-		t.Errorf("%d large ones are kept", kept)
+		t.Errorf("kept %d large backups, want 2", kept)
 	}
 }

@@ -25,42 +25,44 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/secret"
 )
 
-// RecoverOptions say of which directory a cluster is made anew, and from what.
+// RecoverOptions specifies the data directory in which to rebuild a cluster, and the source of its
+// records.
 type RecoverOptions struct {
-	// Dir is the directory of a server that does not run; the caller has its lock.
+	// Dir is the data directory of a stopped server. The caller must hold its lock.
 	Dir string
-	// File is a backup; empty: the newest of what the directory has.
+	// File is the backup to restore. If it is empty, the newest records in Dir are used.
 	File string
-	// ServerName, Address and Ports are for a directory of no server yet.
+	// ServerName, Address and Ports apply if Dir does not belong to a server yet.
 	ServerName, Address string
 	Ports               identity.Ports
 	Version             string
-	// VotersGone: all servers that voted are gone for good, as the caller vouches. It is asked for where
-	// the records are without the authority's key, which would end those that are not.
+	// VotersGone is the caller's assertion that all former voters are permanently gone. It is
+	// required if the records lack the CA key, without which returning voters cannot be shown that
+	// they are superseded.
 	VotersGone bool
-	// Now is the wall clock; nil: the real one.
+	// Now is the wall clock. It defaults to time.Now.
 	Now func() time.Time
 }
 
-// Recovery is a recovery in the making. Nothing has changed before Carry.
+// Recovery is a prepared recovery. Nothing changes until Execute is called.
 type Recovery struct {
 	opts RecoverOptions
 	dir  identity.Dir
 	work string
-	// id is who the server is; nil: it is none yet.
+	// id is the server's identity, or nil if the directory has none yet.
 	id  *identity.Server
 	raw string
 
-	// Source says what the records are from. State are the records, LastEvent when
-	// the newest event that they know of was.
+	// Source describes where the records come from. State holds the records, and LastEvent is the
+	// time of their newest event.
 	Source    string
 	State     *catalog.State
 	LastEvent time.Time
-	// Skipped are sources that could not be used.
+	// Skipped holds the errors of sources that could not be used.
 	Skipped []error
 }
 
-// PrepareRecovery reads the records. Close it.
+// PrepareRecovery reads the records to recover from. The caller must close the result.
 func PrepareRecovery(ctx context.Context, opts RecoverOptions) (_ *Recovery, err error) {
 	if opts.Now == nil {
 		opts.Now = time.Now
@@ -74,13 +76,13 @@ func PrepareRecovery(ctx context.Context, opts RecoverOptions) (_ *Recovery, err
 		return nil, err
 	}
 	if r.id == nil && opts.File == "" {
-		return nil, fmt.Errorf("directory %s is not that of a server of a cluster: choose that with --dir, or restore a backup with `argon cluster restore`", d)
+		return nil, fmt.Errorf("directory %s does not belong to a cluster server: choose the right one with --dir, or restore a backup with `argon cluster restore`", d)
 	}
 	if err := os.RemoveAll(r.work); err != nil {
-		return nil, fmt.Errorf("clear the directory of an earlier recovery: %w", err)
+		return nil, fmt.Errorf("remove earlier recovery directory: %w", err)
 	}
 	if err := os.Mkdir(r.work, 0o700); err != nil {
-		return nil, fmt.Errorf("make a directory for the recovery: %w", err)
+		return nil, fmt.Errorf("create recovery directory: %w", err)
 	}
 	if err := r.read(ctx); err != nil {
 		return nil, errors.Join(err, r.Close())
@@ -88,15 +90,16 @@ func PrepareRecovery(ctx context.Context, opts RecoverOptions) (_ *Recovery, err
 	return r, nil
 }
 
-// Close removes what is left of the recovery's work.
+// Close removes the recovery's working directory.
 func (r *Recovery) Close() error {
 	if err := os.RemoveAll(r.work); err != nil {
-		return fmt.Errorf("clear the directory of the recovery: %w", err)
+		return fmt.Errorf("remove recovery directory: %w", err)
 	}
 	return nil
 }
 
-// read chooses the records.
+// read loads the backup file if one is given, and otherwise the newest usable records in the
+// directory.
 func (r *Recovery) read(ctx context.Context) error {
 	if r.opts.File != "" {
 		raw := filepath.Join(r.work, "backup")
@@ -105,7 +108,7 @@ func (r *Recovery) read(ctx context.Context) error {
 			return err
 		}
 		if r.id != nil && head.ClusterID != r.id.ClusterID {
-			return fmt.Errorf("%s is of cluster %s (%s), and directory %s of cluster %s (%s): choose another directory with --dir",
+			return fmt.Errorf("%s is a backup of cluster %s (%s), but directory %s belongs to cluster %s (%s): choose another directory with --dir",
 				r.opts.File, head.ClusterName, head.ClusterID, r.dir, r.id.ClusterName, r.id.ClusterID)
 		}
 		return r.take(raw, "the backup of "+head.Taken.Format(time.RFC3339))
@@ -124,10 +127,10 @@ func (r *Recovery) read(ctx context.Context) error {
 		raw := filepath.Join(r.work, fmt.Sprintf("copy-%d", i))
 		head, err := unpackCopy(c.Path, raw)
 		if err == nil && head.ClusterID != r.id.ClusterID {
-			err = fmt.Errorf("copy of the catalog %s: it is of another cluster", c.Path)
+			err = fmt.Errorf("catalog backup %s belongs to another cluster", c.Path)
 		}
 		if err == nil {
-			err = r.take(raw, "this server's copy of "+head.Taken.Format(time.RFC3339))
+			err = r.take(raw, "this server's automatic backup of "+head.Taken.Format(time.RFC3339))
 		}
 		if err == nil {
 			return nil
@@ -135,19 +138,20 @@ func (r *Recovery) read(ctx context.Context) error {
 		r.Skipped = append(r.Skipped, err)
 	}
 	if r.State == nil {
-		return errors.Join(fmt.Errorf("directory %s holds no records that can be used: try another server, or `argon cluster restore` with a backup", r.dir), errors.Join(r.Skipped...))
+		return errors.Join(fmt.Errorf("directory %s contains no usable records: try another server, or run `argon cluster restore` with a backup", r.dir), errors.Join(r.Skipped...))
 	}
 	return nil
 }
 
-// readOwn reads etcd's data here, if this server voted. It works on a copy.
+// readLocalEtcd reads the records from the local etcd data, if this server was a voter. It works on
+// a copy of the data.
 func (r *Recovery) readOwn(ctx context.Context) error {
 	if whole, err := etcd.HasData(r.dir.CatalogData()); err != nil || !whole {
 		return err
 	}
 	data := filepath.Join(r.work, "own")
 	if err := os.CopyFS(data, os.DirFS(r.dir.CatalogData())); err != nil {
-		return fmt.Errorf("copy etcd's data: %w", err)
+		return fmt.Errorf("copy etcd data: %w", err)
 	}
 	e, err := etcd.StartStandalone(ctx, data, r.id.ServerID, r.peer(), true)
 	if err != nil {
@@ -163,31 +167,31 @@ func (r *Recovery) readOwn(ctx context.Context) error {
 
 func (r *Recovery) peer() string { return identity.URL(r.id.Address, r.id.Ports.Peer) }
 
-// take makes a snapshot the one to go on with.
+// useSnapshot selects a snapshot as the source of the recovery.
 func (r *Recovery) take(raw, source string) error {
 	st, last, err := catalog.ReadFile(raw)
 	if err != nil {
 		return err
 	}
 	if r.id != nil && st.Cluster.GetId() != r.id.ClusterID {
-		return fmt.Errorf("%s is of cluster %s, this server of %s", source, st.Cluster.GetId(), r.id.ClusterID)
+		return fmt.Errorf("%s belongs to cluster %s, but this server belongs to %s", source, st.Cluster.GetId(), r.id.ClusterID)
 	}
 	r.raw, r.Source, r.State, r.LastEvent = raw, source, st, last
 	return nil
 }
 
-// Carry makes the server of the directory the only voter of a new incarnation. It
-// changes the directory in one step, at its end; what was there is kept in the
-// directory that it names.
+// Execute makes the directory's server the only voter of a new incarnation. It changes the
+// directory atomically at the end, and returns the directory to which the previous contents were
+// moved.
 func (r *Recovery) Carry(ctx context.Context) (kept string, err error) {
 	own, err := r.own()
 	if err != nil {
 		return "", err
 	}
-	record.SetRole(own, record.RoleVote, true) // there is nobody else
+	record.SetRole(own, record.RoleVote, true) // It is the only server.
 	staged := identity.Dir(filepath.Join(r.work, "staged"))
 	if err := os.Mkdir(string(staged), 0o700); err != nil {
-		return "", fmt.Errorf("make a directory for the recovery: %w", err)
+		return "", fmt.Errorf("create recovery staging directory: %w", err)
 	}
 	c, ca, err := r.succeed(staged)
 	if err != nil {
@@ -210,7 +214,7 @@ func (r *Recovery) Carry(ctx context.Context) (kept string, err error) {
 	return r.dir.CommitStaged(staged, r.opts.Now())
 }
 
-// own is the record that this server will have.
+// serverRecord returns the record that this server will have after the recovery.
 func (r *Recovery) own() (*argonv1.Server, error) {
 	if r.id != nil {
 		s := proto.CloneOf(r.State.Servers.Get(r.id.ServerID))
@@ -221,43 +225,43 @@ func (r *Recovery) own() (*argonv1.Server, error) {
 		return s, r.free(s)
 	}
 	if !record.ValidAddress(r.opts.Address) {
-		return nil, fmt.Errorf("address %q: others cannot reach this server there: give another --address", r.opts.Address)
+		return nil, fmt.Errorf("invalid address %q: use an --address that other servers can reach", r.opts.Address)
 	}
 	s := &argonv1.Server{Meta: &argonv1.Meta{Id: catalog.NewID(), Name: r.opts.ServerName}, Version: r.opts.Version, Roles: record.AllRoles()}
 	for known := range r.State.Servers.Values() {
 		if known.GetMeta().GetName() == r.opts.ServerName {
-			s = proto.CloneOf(known) // it takes that one's place
+			s = proto.CloneOf(known) // This server replaces the recorded one.
 		}
 	}
 	identity.SetAddress(s, r.opts.Address, r.opts.Ports)
 	return s, r.free(s)
 }
 
-// free refuses a server where the records have another.
+// checkConflicts returns an error if another recorded server has the name or the address of s.
 func (r *Recovery) free(s *argonv1.Server) error {
 	for id, other := range r.State.Servers.All() {
 		if id == s.GetMeta().GetId() {
 			continue
 		}
 		if other.GetMeta().GetName() == s.GetMeta().GetName() {
-			return fmt.Errorf("the records have another server of the name %s: this directory is not that one's", s.GetMeta().GetName())
+			return fmt.Errorf("the records contain another server named %s, to which this directory does not belong", s.GetMeta().GetName())
 		}
 		if err := admission.CheckConflicts(s, []*argonv1.Server{other}); err != nil {
-			return fmt.Errorf("the records have server %s at %s: take its place with --name %s, or give another --address", other.GetMeta().GetName(), s.GetAddress(), other.GetMeta().GetName())
+			return fmt.Errorf("the records contain server %s at %s: replace it with --name %s, or specify another --address", other.GetMeta().GetName(), s.GetAddress(), other.GetMeta().GetName())
 		}
 	}
 	return nil
 }
 
-// succeed makes the next incarnation's authority, and has the last one certify it.
+// nextIncarnation creates the cluster record and the CA of the next incarnation, and has the
+// previous CA certify the new one.
 func (r *Recovery) succeed(staged identity.Dir) (*argonv1.Cluster, *pki.CA, error) {
 	former, err := r.formerCA()
 	if errors.Is(err, catalog.ErrNotFound) && r.opts.VotersGone {
 		former, err = nil, nil
 	}
 	if errors.Is(err, catalog.ErrNotFound) {
-		return nil, nil, errors.New("this server never voted, and its copy has no key by which voters that come back would learn that their time is over: " +
-			"recover on one that voted, or restore a backup; or, if all voters are destroyed, add --voters-gone")
+		return nil, nil, errors.New("this server was never a voter, so its backup lacks the CA key that proves to returning voters that they are superseded: " + "recover on a former voter or restore a backup, or add --voters-gone if all voters are destroyed")
 	}
 	if err != nil {
 		return nil, nil, err
@@ -265,7 +269,7 @@ func (r *Recovery) succeed(staged identity.Dir) (*argonv1.Cluster, *pki.CA, erro
 	c := proto.CloneOf(r.State.Cluster)
 	c.Incarnation++
 	if _, err := (&secret.Keys{Dir: secret.Dir(r.opts.Dir)}).Own(c.GetSecretKeyId()); err != nil {
-		c.SecretKeyId, c.AppsCa = "", nil // what was sealed with it can be read once somebody brings it back
+		c.SecretKeyId, c.AppsCa = "", nil // Secrets encrypted with the missing key become readable again once the key is restored.
 	}
 	ca, err := pki.NewCA(c.GetId(), r.opts.Now())
 	if err != nil {
@@ -279,17 +283,17 @@ func (r *Recovery) succeed(staged identity.Dir) (*argonv1.Cluster, *pki.CA, erro
 		c.SuccessionCertificatesPem = append(c.GetSuccessionCertificatesPem(), string(pki.EncodeCertificate(succession)))
 	}
 	c.FormerCaCertificatesPem = append(c.GetFormerCaCertificatesPem(), record.CAs(c)...)
-	c.CaRotation = nil // this is one
+	c.CaRotation = nil // The recovery replaces the CA anyway.
 	c.CaCertificatePem = string(pki.EncodeCertificate(ca.Cert))
 	return c, ca, staged.SaveSuccessions(c)
 }
 
-// formerCA is the one in the records.
+// formerCA returns the CA in the recovered records.
 func (r *Recovery) formerCA() (*pki.CA, error) {
 	return pki.FindCA(r.State.Cluster.GetCaCertificatePem(), func(name string) ([]byte, error) { return catalog.ReadSecret(r.raw, name) })
 }
 
-// fill makes etcd's data.
+// restoreCatalog creates the data of the new catalog etcd.
 func (r *Recovery) fill(ctx context.Context, staged identity.Dir, c *argonv1.Cluster, ca *pki.CA, own *argonv1.Server) (err error) {
 	name, peer := own.GetMeta().GetId(), identity.URL(own.GetAddress(), int(own.GetPeerPort()))
 	if err := etcd.RestoreSnapshot(r.raw, staged.CatalogData(), name, peer, fmt.Sprintf("%s-%d-%s", c.GetId(), c.GetIncarnation(), catalog.NewID())); err != nil {
@@ -300,9 +304,9 @@ func (r *Recovery) fill(ctx context.Context, staged identity.Dir, c *argonv1.Clu
 		return err
 	}
 	defer func() { err = errors.Join(err, e.Close()) }()
-	// Of members that are gone. While one stands, nothing is written.
+	// Alarms of the former members would block all writes.
 	if _, err := e.Client.AlarmDisarm(ctx, &clientv3.AlarmMember{}); err != nil {
-		return fmt.Errorf("end the old members' alarms: %w", err)
+		return fmt.Errorf("disarm etcd alarms of former members: %w", err)
 	}
 	store, err := catalog.Open(ctx, e.Client)
 	if err != nil {
@@ -320,38 +324,37 @@ func (r *Recovery) fill(ctx context.Context, staged identity.Dir, c *argonv1.Clu
 		return err
 	}
 	if _, err := e.Client.Delete(ctx, lease.LeaderKey); err != nil {
-		return fmt.Errorf("end the old leadership: %w", err)
+		return fmt.Errorf("delete old leader key: %w", err)
 	}
 	return store.Events.Append(ctx, &argonv1.Event{
 		Severity: argonv1.Severity_SEVERITY_WARNING, Kind: "cluster", SubjectId: c.GetId(), SubjectName: c.GetName(),
 		ServerId: own.GetMeta().GetId(), Reason: "cluster-recovered",
-		Message: fmt.Sprintf("it is incarnation %d, made by server %s from %s", c.GetIncarnation(), own.GetMeta().GetName(), r.Source),
+		Message: fmt.Sprintf("cluster recovered as incarnation %d by server %s from %s", c.GetIncarnation(), own.GetMeta().GetName(), r.Source),
 	})
 }
 
-// Losses are what may be lost, in lines.
+// Losses describes the data that may be lost, one item per line.
 func (r *Recovery) Losses() []string {
-	lines := []string{"what was changed after these records; " + cmp.Or(lastEvent(r.LastEvent), "they have no event that says when that is")}
+	lines := []string{"changes made after these records were saved; " + cmp.Or(lastEvent(r.LastEvent), "they contain no event that shows when that was")}
 	if data, err := r.ownKeys(); r.State.Cluster.GetAppEtcd() != nil && (data == "" || err != nil) {
-		lines = append(lines, "what programs kept in the cluster: their keys, queues and jobs")
+		lines = append(lines, "app data stored in the cluster: keys, queues and jobs")
 	}
 	if _, err := r.formerCA(); errors.Is(err, catalog.ErrNotFound) {
-		lines = append(lines, "cloud-init data, secret values, and the commands and environment variables of workloads: a non-voting server's "+
-			"copy does not have them. Workloads that had a command or variables are stopped until you set these again")
+		lines = append(lines, "cloud-init data, secret values, and the commands and environment variables of workloads: a non-voting server's "+"backup does not have them. Workloads that had a command or variables are stopped until you set these again")
 	}
 	if slices.ContainsFunc(byName(&r.State.Volumes), func(v *argonv1.Volume) bool { return len(v.GetReplicas()) > 1 }) {
 		lines = append(lines, "writes that a replica missed after these records: it still counts as in sync, and may overwrite newer replicas. "+
 			`Read "Stale replicas after a restore" in docs/how-to/disaster-recovery.md before you start this server`)
 	}
 	if r.id == nil {
-		return append(lines, "whatever is only on servers that do not come back")
+		return append(lines, "data that exists only on servers that do not return")
 	}
 	for _, name := range r.without() {
-		lines = append(lines, fmt.Sprintf("volume %s: no replica that was in sync is on this server", name))
+		lines = append(lines, fmt.Sprintf("volume %s: this server has no in-sync replica", name))
 	}
 	for _, m := range byName(&r.State.Machines) {
 		if at := m.GetAssignment().GetServerId(); at != "" && at != r.id.ServerID {
-			lines = append(lines, fmt.Sprintf("%s %s was on server %s: data that it had not written yet",
+			lines = append(lines, fmt.Sprintf("%s %s was on server %s: data that it had not yet written to disk",
 				record.Noun(m), m.GetMeta().GetName(), cmp.Or(r.State.Servers.Get(at).GetMeta().GetName(), at)))
 		}
 	}
@@ -365,7 +368,8 @@ func lastEvent(t time.Time) string {
 	return "their last event was at " + t.UTC().Format(time.RFC3339)
 }
 
-// without are the volumes of which this server has no replica in sync.
+// volumesWithoutLocalReplica returns the names of the volumes that have no in-sync replica on this
+// server.
 func (r *Recovery) without() []string {
 	var names []string
 	for _, v := range byName(&r.State.Volumes) {
@@ -379,12 +383,12 @@ func (r *Recovery) without() []string {
 	return names
 }
 
-// byName sorts records.
+// byName returns the records sorted by name.
 func byName[T interface{ GetMeta() *argonv1.Meta }](records *catalog.Records[T]) []T {
 	return slices.SortedFunc(records.Values(), func(a, b T) int { return strings.Compare(a.GetMeta().GetName(), b.GetMeta().GetName()) })
 }
 
-// ServerNames are the servers that the records know.
+// ServerNames returns the names of the servers in the records.
 func (r *Recovery) ServerNames() []string {
 	var names []string
 	for _, s := range byName(&r.State.Servers) {

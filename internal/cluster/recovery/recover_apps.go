@@ -15,7 +15,8 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/identity"
 )
 
-// ownKeys is where this server has what programs kept; empty: it has nothing of that.
+// localAppData returns the directory of this server's app etcd data, or an empty string if it has
+// none.
 func (r *Recovery) ownKeys() (data string, err error) {
 	id := r.State.Cluster.GetAppEtcd().GetId()
 	if id == "" || r.id == nil {
@@ -27,8 +28,8 @@ func (r *Recovery) ownKeys() (data string, err error) {
 	return r.dir.AppData(id), nil
 }
 
-// keepKeys has the programs' etcd go on with this server as its only member, by a copy of
-// what it has; or begin anew, if that is nothing.
+// restoreAppEtcd stages a copy of the local app etcd data, with this server as the only member. If
+// there is no such data, the app etcd is bootstrapped again on its next use.
 func (r *Recovery) keepKeys(ctx context.Context, staged identity.Dir, c *argonv1.Cluster, own *argonv1.Server) error {
 	c.AppEtcd = nil
 	from, err := r.ownKeys()
@@ -38,13 +39,13 @@ func (r *Recovery) keepKeys(ctx context.Context, staged identity.Dir, c *argonv1
 	id := catalog.NewID()
 	data := staged.AppData(id)
 	if err := errors.Join(os.MkdirAll(filepath.Dir(data), 0o700), os.CopyFS(data, os.DirFS(from))); err != nil {
-		return fmt.Errorf("copy what programs kept: %w", err)
+		return fmt.Errorf("copy app etcd data: %w", err)
 	}
 	e, err := etcd.StartStandalone(ctx, data, own.GetMeta().GetId(), identity.URL(own.GetAddress(), etcd.AppPeerPort), true)
 	if err != nil {
 		return err
 	}
 	c.AppEtcd = &argonv1.AppEtcd{Id: id, Members: []*argonv1.AppEtcdMember{{ServerId: own.GetMeta().GetId(), MemberId: uint64(e.Server.MemberID())}}}
-	_, err = e.Client.AlarmDisarm(ctx, &clientv3.AlarmMember{}) // of members that are gone
+	_, err = e.Client.AlarmDisarm(ctx, &clientv3.AlarmMember{}) // Clear the alarms of the former members.
 	return errors.Join(err, e.Close())
 }

@@ -16,13 +16,13 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/pki"
 )
 
-// This file: a server of an earlier incarnation becomes part of the present one and
-// stays who it is, with its replicas.
+// This file rejoins a server of an earlier incarnation to the current one. The server keeps its ID
+// and its replicas.
 
-// Rejoin makes the server of a directory, which does not run, part of the present
-// incarnation of its cluster. The member at the address is believed only if it
-// shows the authority that the token pins. It returns where what was there before
-// is kept. If it fails before it was admitted, nothing has changed.
+// Rejoin adds the stopped server in dir to the current incarnation of its cluster. It trusts the
+// member at address only if that member presents the CA pinned by the token. kept is the directory
+// to which the previous identity was moved. If Rejoin fails before the server is admitted, nothing
+// is changed.
 func Rejoin(ctx context.Context, dir, address, tokenText, version string, now time.Time) (server *argonv1.Server, kept string, err error) {
 	d := identity.Dir(dir)
 	if err := d.ResumeStaged(); err != nil {
@@ -33,14 +33,14 @@ func Rejoin(ctx context.Context, dir, address, tokenText, version string, now ti
 		return nil, "", err
 	}
 	if id == nil {
-		return nil, "", fmt.Errorf("directory %s is not that of a server of a cluster: start it and use `argon join`", d)
+		return nil, "", fmt.Errorf("directory %s does not belong to a cluster server: start the server and use `argon join`", d)
 	}
 	tok, err := admission.ParseToken(tokenText)
 	if err != nil {
 		return nil, "", err
 	}
 	if pki.FingerprintOf(creds.Bundle().CA()) == tok.Fingerprint {
-		return nil, "", fmt.Errorf("server %s is of that incarnation of cluster %s already: start it", id.ServerName, id.ClusterName)
+		return nil, "", fmt.Errorf("server %s already belongs to that incarnation of cluster %s: start it", id.ServerName, id.ClusterName)
 	}
 	res, key, err := askAgain(ctx, id, creds, address, tok, version)
 	if err != nil {
@@ -55,7 +55,7 @@ func Rejoin(ctx context.Context, dir, address, tokenText, version string, now ti
 	return res.GetServer(), kept, err
 }
 
-// askAgain asks for admission with the key that the server has.
+// requestReadmission requests admission with the server's existing key.
 func askAgain(ctx context.Context, id *identity.Server, creds *pki.Credentials, address string, tok admission.Token, version string) (*argonv1.AdmitResponse, crypto.Signer, error) {
 	own := &creds.Bundle().Certificate
 	key, request, err := pki.RequestForCertificate(own)
@@ -73,18 +73,18 @@ func askAgain(ctx context.Context, id *identity.Server, creds *pki.Credentials, 
 		return nil, nil, err
 	}
 	if res.GetCluster().GetId() != id.ClusterID || res.GetServer().GetMeta().GetId() != id.ServerID {
-		return nil, nil, fmt.Errorf("%s admitted this server as another one: remove that with `argon server rm %s`, and bring the server at %s up to date", address, res.GetServer().GetMeta().GetName(), address)
+		return nil, nil, fmt.Errorf("%s admitted this server under a different identity: remove it with `argon server rm %s`, and upgrade the server at %s", address, res.GetServer().GetMeta().GetName(), address)
 	}
 	return res, key, nil
 }
 
-// stageAnswer makes the identity that the answer gives.
+// stageIdentity writes the identity from an admission response to the staging directory.
 func stageAnswer(staged identity.Dir, res *argonv1.AdmitResponse, key crypto.Signer, tok admission.Token) error {
 	if err := os.RemoveAll(string(staged)); err != nil {
-		return fmt.Errorf("clear the directory of an earlier recovery: %w", err)
+		return fmt.Errorf("remove earlier recovery directory: %w", err)
 	}
 	if err := os.Mkdir(string(staged), 0o700); err != nil {
-		return fmt.Errorf("make the directory %s: %w", filepath.Base(string(staged)), err)
+		return fmt.Errorf("create directory %s: %w", filepath.Base(string(staged)), err)
 	}
 	if _, err := admission.SaveResponse(staged, res, key, tok); err != nil {
 		return err

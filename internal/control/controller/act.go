@@ -15,18 +15,18 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
-// This file carries out what was planned. After the loss of many servers there are thousands of
-// actions at once, and a transaction takes as long as a disk does: so those that have no record in
-// common are written together.
+// This file applies planned actions. The loss of many servers produces thousands of actions at
+// once, and every transaction waits for a disk write, so actions that share no record are batched.
 
 const (
-	// together is how many actions are in one transaction, and atOnce how many of those are under way.
+	// actionsPerTxn is the maximum number of actions in one transaction, and maxConcurrentTxns is
+	// the maximum number of transactions in flight.
 	together = 64
 	atOnce   = 8
 )
 
-// act makes the changes first and tells of them afterwards: a machine does not
-// wait for the events about another one.
+// act commits all changes before it appends any events, so that no machine waits for the events of
+// another.
 func (o Options) act(ctx context.Context, p *Planner, actions []Action) error {
 	var done []Action
 	var failed error
@@ -49,10 +49,10 @@ func (o Options) act(ctx context.Context, p *Planner, actions []Action) error {
 	return failed
 }
 
-// rounds are the actions such that those of one round have no record in common; of two that have,
-// the earlier one is in an earlier round.
+// rounds partitions actions into rounds whose actions share no record. Actions that share a record
+// keep their relative order.
 func rounds(actions []Action) (all [][]Action) {
-	next := map[string]int{} // the first round that a record is free in
+	next := map[string]int{} // by record ID: the first round that does not yet use the record
 	for _, a := range actions {
 		round := 0
 		records := slices.Concat(a.Create, a.Put, a.Delete)
@@ -77,11 +77,11 @@ func idOf(r proto.Message) string {
 	return ""
 }
 
-// carryOut makes the changes of a round, and returns the actions that it made them of. The planner
-// is told of the others.
+// applyRound commits the actions of one round and returns the ones that succeeded. It reports the
+// rest to the planner as failed.
 func (o Options) carryOut(ctx context.Context, p *Planner, round []Action) (made []Action, err error) {
 	var mu sync.Mutex
-	var g errgroup.Group // what one can't write, others may
+	var g errgroup.Group // a failed batch does not cancel the others
 	g.SetLimit(atOnce)
 	for some := range slices.Chunk(round, together) {
 		g.Go(func() error {
@@ -97,24 +97,25 @@ func (o Options) carryOut(ctx context.Context, p *Planner, round []Action) (made
 	return made, err
 }
 
-// change makes actions' changes, and returns those that were not made: where a record has changed
-// meanwhile, the next plan is made from the new ones.
+// change commits actions and returns them split into applied and unapplied. An action whose record
+// was modified concurrently is left for the next plan, which sees the new record.
 func (o Options) change(ctx context.Context, actions []Action) (done, left []Action, err error) {
 	switch err := o.commit(ctx, actions...); {
 	case err == nil:
 		return o.clear(ctx, actions)
 	case len(actions) > 1 && !catalog.Unavailable(err) && ctx.Err() == nil:
-		// One stands in the way of the others. Halves find it with a fifth of the transactions.
+		// One action is blocking the batch. Bisecting finds it with a fifth of the transactions
+		// that individual commits would take.
 		first, second := actions[:len(actions)/2], actions[len(actions)/2:]
 		if done, left, err = o.change(ctx, first); err != nil {
 			return done, slices.Concat(left, second), err
 		}
 		moreDone, moreLeft, err := o.change(ctx, second)
 		return slices.Concat(done, moreDone), slices.Concat(left, moreLeft), err
-	case errors.Is(err, catalog.ErrFull): // what does not make it larger goes on
-		o.Log.Debug("the catalog has no room for a change", "change", actions[0].Why, "err", err)
+	case errors.Is(err, catalog.ErrFull): // changes that do not grow the catalog still proceed
+		o.Log.Debug("catalog is full; skipping change", "change", actions[0].Why, "err", err)
 	case errors.Is(err, catalog.ErrConflict), errors.Is(err, catalog.ErrNotFound), errors.Is(err, catalog.ErrExists):
-		o.Log.Debug("a change was overtaken", "change", actions[0].Why)
+		o.Log.Debug("change conflicts with a concurrent update", "change", actions[0].Why)
 	default:
 		return nil, actions, fmt.Errorf("%s: %w", actions[0].Why, err)
 	}
@@ -137,13 +138,14 @@ func (o Options) commit(ctx context.Context, actions ...Action) error {
 	return txn.Commit(ctx)
 }
 
-// clear does what is no part of a transaction, and returns the actions for which it could not.
+// clear performs the steps of each action that are outside its transaction. The actions for which a
+// step failed are returned in left.
 func (o Options) clear(ctx context.Context, actions []Action) (done, left []Action, failed error) {
 	for _, a := range actions {
 		var err error
 		switch {
 		case a.ClearStatus == "" && a.ClearUsage == "" && !a.Balanced:
-		case failed != nil: // each would wait as long
+		case failed != nil: // each further attempt would wait just as long
 			err = failed
 		default:
 			err = o.clearFor(ctx, a)
@@ -172,9 +174,9 @@ func (o Options) clearFor(ctx context.Context, a Action) (err error) {
 	return err
 }
 
-// tell appends the actions' events.
+// appendEvents appends the actions' events to the event log.
 func (o Options) tell(ctx context.Context, actions []Action) error {
-	last := map[string]map[string]string{} // by kind and name: the reason of the newest event
+	last := map[string]map[string]string{} // by kind and name: the reason of the latest event
 	var events []*argonv1.Event
 	for _, a := range actions {
 		for _, e := range a.Events {
@@ -195,17 +197,17 @@ func (o Options) tell(ctx context.Context, actions []Action) error {
 		}
 	}
 	if err := o.Store.Events.Append(ctx, events...); err != nil {
-		return fmt.Errorf("tell of what has changed: %w", err)
+		return fmt.Errorf("append events: %w", err)
 	}
 	return nil
 }
 
-// told is what the newest event about each thing of a kind says: a new leader sees for the first
-// time what the last one has told.
+// lastEventReasons returns the reason of the latest event for each object of a kind, by name. A new
+// leader uses it to avoid repeating events that the previous leader emitted.
 func (o Options) told(ctx context.Context, kind string) (map[string]string, error) {
 	events, err := o.Store.Events.List(ctx, 0, catalog.EventFilter{Kind: kind})
 	if err != nil {
-		return nil, fmt.Errorf("events about every %s: %w", kind, err)
+		return nil, fmt.Errorf("list %s events: %w", kind, err)
 	}
 	last := map[string]string{}
 	for _, e := range events {

@@ -34,8 +34,7 @@ func TestRounds(t *testing.T) {
 	}
 }
 
-// TestOvertakenActionsHoldUpNobody: they are left for the next plan, and those that would have been
-// written with them are made.
+// Conflicting actions are left for the next plan, and the rest of their batch is committed.
 func TestOvertakenActionsHoldUpNobody(t *testing.T) {
 	ctx := t.Context()
 	store, err := catalog.Create(ctx, catalogtest.Start(t), &argonv1.Cluster{Id: "c"})
@@ -59,7 +58,7 @@ func TestOvertakenActionsHoldUpNobody(t *testing.T) {
 	}
 	done, left, err := Options{Store: store, Log: slog.New(slog.DiscardHandler)}.change(ctx, actions)
 	if err != nil || len(done) != 4 || len(left) != 1 || left[0].Why != "2" {
-		t.Errorf("%d are made, left is %v, %v", len(done), left, err)
+		t.Errorf("%d actions applied, unapplied %v, error %v", len(done), left, err)
 	}
 	machines, err := store.Machines.List(ctx)
 	if err != nil {
@@ -72,7 +71,8 @@ func TestOvertakenActionsHoldUpNobody(t *testing.T) {
 	}
 }
 
-// What is no part of a transaction can fail after it. No record changes then, so nothing else has it planned again.
+// A step outside the transaction can fail after the commit. No record changes in that case, so the
+// action must be reported as unapplied or nothing would replan it.
 func TestWhatIsNotClearedIsLeft(t *testing.T) {
 	store, err := catalog.Create(t.Context(), catalogtest.Start(t), &argonv1.Cluster{Id: "c"})
 	if err != nil {
@@ -83,6 +83,6 @@ func TestWhatIsNotClearedIsLeft(t *testing.T) {
 	actions := []Action{{ClearStatus: "v"}, {Why: "news", OnlyNews: true}, {ClearUsage: "s"}, {Balanced: true}}
 	done, left, err := Options{Store: store, Log: slog.New(slog.DiscardHandler)}.change(ended, actions)
 	if err == nil || len(done) != 1 || len(left) != 3 {
-		t.Errorf("made is %v, left is %v, %v", done, left, err)
+		t.Errorf("applied %v, unapplied %v, error %v", done, left, err)
 	}
 }

@@ -18,10 +18,10 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
-// This file keeps programs' copies: as many as there should be, and what their program is now.
-// Where each runs is planned as for a machine (machine.go).
+// This file reconciles the number and revision of each app's instances. Instances are placed like
+// machines (see machine.go).
 
-// app does what is next about a program's copies.
+// app plans the next step for an app's instances.
 func (p *Planner) app(g *argonv1.App) {
 	copies := map[uint32]*argonv1.Machine{}
 	for m := range p.st.CopiesOf(g.GetMeta().GetId()) {
@@ -50,7 +50,7 @@ func (p *Planner) app(g *argonv1.App) {
 		switch {
 		case m == nil:
 			problem = cmp.Or(problem, p.makeCopy(g, place))
-		case m.GetRun().GetDesired() != argonv1.DesiredState_DESIRED_STATE_REMOVED: // else it is made anew once it is gone
+		case m.GetRun().GetDesired() != argonv1.DesiredState_DESIRED_STATE_REMOVED: // otherwise it is recreated after its removal
 			current = append(current, p.wantCopy(g, m))
 		}
 	}
@@ -63,12 +63,12 @@ func (p *Planner) app(g *argonv1.App) {
 	p.note(g, current, cmp.Or(problem, p.update(g, current)))
 }
 
-// makeCopy makes a copy's record, and the volumes that it is to have and that are not there. It
-// returns why it can't; then it is tried again.
+// createInstance plans the creation of an instance record and its missing volumes. On failure it
+// returns the reason, and a later plan retries.
 func (p *Planner) makeCopy(g *argonv1.App, place apps.Place) (problem string) {
 	name := apps.Name(g, place.Number)
 	if other := catalog.Named(&p.st.Machines, name); other != nil {
-		return fmt.Sprintf("%s %s is in the way of its copy: rename or remove that", record.Noun(other), name)
+		return fmt.Sprintf("instance name conflicts with %s %s; rename or remove it", record.Noun(other), name)
 	}
 	m := &argonv1.Machine{
 		Meta: &argonv1.Meta{Id: catalog.NewID(), Name: name}, Kind: record.KindContainer,
@@ -83,21 +83,21 @@ func (p *Planner) makeCopy(g *argonv1.App, place apps.Place) (problem string) {
 	a, err := p.updateCopy(g, m)
 	if err != nil {
 		p.wait()
-		return fmt.Sprintf("copy %d can't be made: %v", place.Number, err)
+		return fmt.Sprintf("create instance %d: %v", place.Number, err)
 	}
-	a.Why = fmt.Sprintf("%s gets copy %d", g.GetMeta().GetName(), place.Number)
+	a.Why = fmt.Sprintf("app %s: create instance %d", g.GetMeta().GetName(), place.Number)
 	a.Create = append(a.Create, m)
 	p.ledger.PutMachine(m)
 	p.act(a)
 	return ""
 }
 
-// volumeFor makes the record of a volume of a copy. What is local to its server is spread, as the
-// copies will have to run there.
+// volumeFor builds the record of an instance's volume. Local volumes are spread across servers
+// because they determine where the instances run.
 func (p *Planner) volumeFor(g *argonv1.App, want *argonv1.AppVolume, place apps.Place) (*argonv1.Volume, error) {
 	v := apps.NewVolume(want, place.Number)
 	v.Meta.Id, v.Meta.Created = catalog.NewID(), timestamppb.New(p.now)
-	if g.GetSpec().GetTemplate().GetContainer().GetBus() { // Its volume holds the messages of all programs.
+	if g.GetSpec().GetTemplate().GetContainer().GetBus() { // The bus volume holds the messages of all apps.
 		storage := &argonv1.Storage{ServerLabels: map[string]string{record.RoleLabel: record.VoteRole}}
 		proto.Merge(storage, v.GetStorage())
 		v.Storage = storage
@@ -107,7 +107,7 @@ func (p *Planner) volumeFor(g *argonv1.App, want *argonv1.AppVolume, place apps.
 		replicas.Never = p.notFor(g, place)
 	}
 	servers, err := p.ledger.PlaceReplicas(replicas)
-	if len(servers) == 0 && want.GetLocal() && place.ServerID == "" { // rather two on one server than none
+	if len(servers) == 0 && want.GetLocal() && place.ServerID == "" { // sharing a server is better than having no volume
 		replicas.Never = nil
 		servers, err = p.ledger.PlaceReplicas(replicas)
 	}
@@ -124,8 +124,8 @@ func (p *Planner) volumeFor(g *argonv1.App, want *argonv1.AppVolume, place apps.
 	return v, nil
 }
 
-// notFor are the servers that should not keep the local volume of a copy: where it can't run, or
-// others of its program do.
+// excludedServers returns the servers that should not hold an instance's local volume: servers
+// where the instance cannot run and servers used by other instances of the app.
 func (p *Planner) notFor(g *argonv1.App, place apps.Place) (ids []string) {
 	has := map[string]bool{}
 	for m := range p.st.CopiesOf(g.GetMeta().GetId()) {
@@ -141,16 +141,16 @@ func (p *Planner) notFor(g *argonv1.App, place apps.Place) (ids []string) {
 	return ids
 }
 
-// wantCopy has a copy run, or stop, as its program does, with the same labels, and returns it as
-// it is then.
+// syncInstance propagates the app's desired state and labels to an instance and returns the
+// resulting record.
 func (p *Planner) wantCopy(g *argonv1.App, m *argonv1.Machine) *argonv1.Machine {
 	next, why := proto.CloneOf(m), ""
 	if next.Meta.Labels = g.GetMeta().GetLabels(); !maps.Equal(m.GetMeta().GetLabels(), next.GetMeta().GetLabels()) {
-		why = "has other labels"
+		why = "has new labels"
 	}
 	if m.GetRun().GetDesired() != g.GetDesired() {
 		next.Run.Desired, next.Run.ForceStop = g.GetDesired(), false
-		why = "is to be " + record.Word(g.GetDesired())
+		why = "has new desired state " + record.Word(g.GetDesired())
 	}
 	if why == "" {
 		return m
@@ -165,18 +165,18 @@ func (p *Planner) removeCopy(m *argonv1.Machine) {
 	}
 	next := proto.CloneOf(m)
 	next.Run.Desired = argonv1.DesiredState_DESIRED_STATE_REMOVED
-	p.putMachine(m, next, "is not needed any more")
+	p.putMachine(m, next, "is no longer needed")
 }
 
 func (p *Planner) removeApp(g *argonv1.App) {
 	p.act(Action{
-		Why: fmt.Sprintf("program %s is removed", g.GetMeta().GetName()), Delete: []proto.Message{g},
+		Why: fmt.Sprintf("app %s removed", g.GetMeta().GetName()), Delete: []proto.Message{g},
 		Events: []*argonv1.Event{record.AppEvent(g, argonv1.Severity_SEVERITY_INFO, "app-removed", "removed")},
 	})
 }
 
-// update makes copies what their program is now: so many at a time that enough others do what the
-// program is for. It returns why it can't.
+// update performs a rolling update of the instances to the app's current revision, keeping enough
+// of them available. It returns the reason if the update cannot proceed.
 func (p *Planner) update(g *argonv1.App, copies []*argonv1.Machine) (problem string) {
 	stale := slices.DeleteFunc(slices.Clone(copies), func(m *argonv1.Machine) bool { return m.GetInstanceOf().GetRevision() == g.GetRevision() })
 	if len(stale) == 0 {
@@ -184,7 +184,7 @@ func (p *Planner) update(g *argonv1.App, copies []*argonv1.Machine) (problem str
 	}
 	spare := p.spare(g, copies)
 	for _, m := range stale {
-		if record.Well(m) { // one that does not do what it should loses nothing by it
+		if record.Well(m) { // replacing an unhealthy instance costs no availability
 			if spare--; spare < 0 {
 				continue
 			}
@@ -194,7 +194,7 @@ func (p *Planner) update(g *argonv1.App, copies []*argonv1.Machine) (problem str
 	return problem
 }
 
-// spare is how many more of a program's copies may cease to run now.
+// disruptionBudget returns how many more of an app's instances may be stopped now.
 func (p *Planner) spare(g *argonv1.App, copies []*argonv1.Machine) int {
 	n := apps.Spare(g, len(copies))
 	for _, m := range copies {
@@ -205,28 +205,28 @@ func (p *Planner) spare(g *argonv1.App, copies []*argonv1.Machine) int {
 	return n
 }
 
-// replaceCopy makes a copy what its program is now.
+// replaceInstance updates an instance to the app's current revision.
 func (p *Planner) replaceCopy(g *argonv1.App, m *argonv1.Machine) (problem string) {
 	misplaced := p.misplaced(g, m)
 	if misplaced && record.Running(m) {
 		if why := p.nowhere(m); why != "" {
 			p.wait()
-			return fmt.Sprintf("copy %d cannot move to a server with the required zone and labels: %s", m.GetInstanceOf().GetNumber(), why)
+			return fmt.Sprintf("instance %d cannot move to a server with the required zone and labels: %s", m.GetInstanceOf().GetNumber(), why)
 		}
 	}
 	next := proto.CloneOf(m)
 	a, err := p.updateCopy(g, next)
 	if err != nil {
 		p.wait()
-		return fmt.Sprintf("copy %d can't be replaced: %v", m.GetInstanceOf().GetNumber(), err)
+		return fmt.Sprintf("replace instance %d: %v", m.GetInstanceOf().GetNumber(), err)
 	}
 	mayKeepRunning := !misplaced && m.GetInstanceOf().GetRevision() >= g.GetRestart()
-	if mayKeepRunning && apps.Same(m.GetSpec(), next.GetSpec()) { // such as when an update is given up
-		p.putCopy(a, next, fmt.Sprintf("is what it was, as revision %d", g.GetRevision()))
+	if mayKeepRunning && apps.Same(m.GetSpec(), next.GetSpec()) { // for example, after a rollback
+		p.putCopy(a, next, fmt.Sprintf("is unchanged in revision %d", g.GetRevision()))
 		return ""
 	}
 	if mayKeepRunning && apps.Hears(m.GetSpec(), next.GetSpec()) {
-		message := fmt.Sprintf("is told of the secrets of revision %d", g.GetRevision())
+		message := fmt.Sprintf("is signaled to reload secrets for revision %d", g.GetRevision())
 		p.putCopy(a, next, message, record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-told", message))
 		return ""
 	}
@@ -239,19 +239,20 @@ func (p *Planner) replaceCopy(g *argonv1.App, m *argonv1.Machine) (problem strin
 	return ""
 }
 
-// misplaced reports whether a copy is on a server that lacks its program's zone or labels.
+// misplaced reports whether an instance is on a server that lacks its app's zone or labels.
 func (p *Planner) misplaced(g *argonv1.App, m *argonv1.Machine) bool {
 	server := p.st.Servers.Get(m.GetAssignment().GetServerId())
 	return server != nil && !apps.Suits(g, server)
 }
 
-// away reports whether a copy is of a server that is lost: nobody can do anything about it.
+// onLostServer reports whether an instance is bound to a lost server and therefore cannot be acted
+// on.
 func (p *Planner) away(m *argonv1.Machine) bool {
 	on := m.GetInstanceOf().GetServerId()
 	return on != "" && p.lost(on)
 }
 
-// isSettled reports whether a copy has been well for a while.
+// isSettled reports whether an instance has been healthy for apps.Settled.
 func (p *Planner) isSettled(m *argonv1.Machine) bool {
 	if !record.Well(m) {
 		return false
@@ -264,8 +265,7 @@ func (p *Planner) isSettled(m *argonv1.Machine) bool {
 	return true
 }
 
-// note writes down why a program is not as wanted, and that all its copies are what it is now, if
-// that is new.
+// updateAppStatus records changes to an app's problem and the completion of its update.
 func (p *Planner) note(g *argonv1.App, copies []*argonv1.Machine, problem string) {
 	next := proto.CloneOf(g)
 	next.Problem, next.UpdatePaused = problem, false
@@ -277,12 +277,12 @@ func (p *Planner) note(g *argonv1.App, copies []*argonv1.Machine, problem string
 	if proto.Equal(g, next) {
 		return
 	}
-	a := Action{Why: fmt.Sprintf("program %s: %s", g.GetMeta().GetName(), cmp.Or(problem, "it is as wanted")), Put: []proto.Message{next}}
+	a := Action{Why: fmt.Sprintf("app %s: %s", g.GetMeta().GetName(), cmp.Or(problem, "desired state reached")), Put: []proto.Message{next}}
 	switch {
 	case problem != g.GetProblem() && problem != "":
 		a.Events = []*argonv1.Event{record.AppEvent(g, argonv1.Severity_SEVERITY_WARNING, "app-incomplete", problem)}
 	case g.GetUpdating() && !next.GetUpdating():
-		a.Events = []*argonv1.Event{record.AppEvent(g, argonv1.Severity_SEVERITY_INFO, "app-updated", fmt.Sprintf("all copies are of revision %d", g.GetRevision()))}
+		a.Events = []*argonv1.Event{record.AppEvent(g, argonv1.Severity_SEVERITY_INFO, "app-updated", fmt.Sprintf("all instances are at revision %d", g.GetRevision()))}
 	}
 	p.act(a)
 }

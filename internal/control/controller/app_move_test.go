@@ -37,17 +37,17 @@ func TestUpdateMovesCopiesToMatchingServers(t *testing.T) {
 
 			g := r.Apps.Get("g")
 			if stuck := tt.wantProblem != ""; g.GetUpdating() != stuck || !strings.Contains(g.GetProblem(), tt.wantProblem) {
-				t.Errorf("program: %v", g)
+				t.Errorf("app: %v", g)
 			} else if stuck {
 				r.expect("web-1@a", "web-2@b", "web-3@c")
 			} else {
 				r.expect("web-1@a", "web-2@a", "web-3@a")
 			}
 			if catalog.Named(&r.Machines, "web-1").GetAssignment().GetEpoch() != epoch {
-				t.Error("a copy was restarted without moving")
+				t.Error("instance was restarted without moving")
 			}
 			if r.fewest < 2 {
-				t.Errorf("only %d copies ran at one time", r.fewest)
+				t.Errorf("only %d instances ran at one time", r.fewest)
 			}
 		})
 	}

@@ -18,7 +18,7 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
-// webApp is called web, with three copies.
+// webApp returns an app named web with three instances.
 func webApp() *argonv1.App {
 	return &argonv1.App{
 		Meta: &argonv1.Meta{Id: "g", Name: "web", Revision: 7}, Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING, Revision: 1,
@@ -26,7 +26,7 @@ func webApp() *argonv1.App {
 	}
 }
 
-// updated is a program that is to run another command.
+// updated returns a new revision of g with a different command.
 func updated(g *argonv1.App, command string) *argonv1.App {
 	g = proto.CloneOf(g)
 	g.History = append(g.History, &argonv1.AppRevision{Revision: g.GetRevision(), Spec: proto.CloneOf(g.GetSpec())})
@@ -35,20 +35,21 @@ func updated(g *argonv1.App, command string) *argonv1.App {
 	return g
 }
 
-// operated is a cluster with a program, whose servers do what they are told.
+// appCluster simulates a cluster with one app and agents that follow their assignments.
 type operated struct {
 	*testing.T
 	fixture
 	now  time.Time
 	seen Observation
-	// bad is a command whose copies end at once.
+	// bad is a command whose instances exit immediately.
 	bad string
-	// unhealthy is a command whose copies run but fail their health check.
+	// unhealthy is a command whose instances run but fail their health check.
 	unhealthy string
-	// fewest is how many copies were well at the same time, at the least, since it was set.
+	// minHealthy is the lowest number of simultaneously healthy instances since it was last set.
 	fewest int
 	told   []string
-	// badTask is the number of a task that fails, and most how many ran at once.
+	// badTask is the number of a task that fails. maxHealthy is the highest number of tasks that
+	// ran at once.
 	badTask uint32
 	most    int
 }
@@ -62,7 +63,7 @@ func runs(t *testing.T, g *argonv1.App, servers ...string) *operated {
 	return &operated{T: t, fixture: f, now: noon, seen: f.watched(noon)}
 }
 
-// pass lets time pass, in which all do what they have to.
+// advance runs the planner and the simulated agents for d of simulated time.
 func (r *operated) pass(d time.Duration) {
 	r.Helper()
 	p, changes, told := NewPlanner(), catalog.Changes{All: true}, map[string]bool{}
@@ -92,10 +93,10 @@ func (r *operated) pass(d time.Duration) {
 	}
 }
 
-// agent is what a copy's server makes of it: nil if nothing.
+// agent returns an instance as its server's agent would update it, or nil if nothing changes.
 func (r *operated) agent(m *argonv1.Machine) *argonv1.Machine {
 	on := m.GetAssignment().GetServerId()
-	if on == "" || !r.Leases.Has(on) || r.now.UnixMilli()/100%3 != 0 { // it takes some time
+	if on == "" || !r.Leases.Has(on) || r.now.UnixMilli()/100%3 != 0 { // simulate agent latency
 		return nil
 	}
 	next := proto.CloneOf(m)
@@ -122,7 +123,7 @@ func (r *operated) agent(m *argonv1.Machine) *argonv1.Machine {
 	return next
 }
 
-// copies are written NAME@SERVER, those that are well first.
+// instances lists the app's instances as NAME@SERVER, healthy ones first.
 func (r *operated) copies() []string {
 	var list []string
 	for m := range r.CopiesOf("g") {
@@ -139,7 +140,7 @@ func (r *operated) copies() []string {
 func (r *operated) expect(want ...string) {
 	r.Helper()
 	if got := r.copies(); !slices.Equal(got, want) {
-		r.Fatalf("copies are %v, want %v; program: %v", got, want, r.Apps.Get("g"))
+		r.Fatalf("instances are %v, want %v; app: %v", got, want, r.Apps.Get("g"))
 	}
 }
 
@@ -154,14 +155,14 @@ func TestApp(t *testing.T) {
 	r.pass(time.Second)
 	r.expect("web-1@a", "web-2@b", "web-3@c")
 	if n := len(r.Images.Get("i").GetCopies()); n != ImageCopies {
-		t.Errorf("the image's record has %d copies: those to run it are each server's own", n)
+		t.Errorf("image record has %d copies; per-server cached copies must not be recorded", n)
 	}
 
 	r.set(func(g *argonv1.App) { g.Spec.Instances = 4 })
 	r.pass(time.Second)
 	r.expect("web-1@a", "web-2@b", "web-3@c", "web-4@a")
 
-	// A lost server's copies run elsewhere.
+	// The instances of a lost server restart elsewhere.
 	r.dead("a")
 	r.pass(time.Second)
 	r.expect("web-1@b", "web-2@b", "web-3@c", "web-4@c")
@@ -178,11 +179,11 @@ func TestApp(t *testing.T) {
 	r.set(func(g *argonv1.App) { g.Desired = argonv1.DesiredState_DESIRED_STATE_REMOVED })
 	r.pass(time.Second)
 	if r.expect(); r.Apps.Has("g") {
-		t.Error("the program is still there")
+		t.Error("app still exists")
 	}
 }
 
-// Other labels reach the copies that there are, and nothing else becomes of them.
+// Label changes propagate to existing instances without disrupting them.
 func TestAppLabels(t *testing.T) {
 	r := runs(t, webApp(), "a", "b", "c")
 	r.pass(5 * time.Second)
@@ -191,15 +192,15 @@ func TestAppLabels(t *testing.T) {
 	r.pass(5 * time.Second)
 	for m := range r.CopiesOf("g") {
 		if !maps.Equal(m.GetMeta().GetLabels(), map[string]string{"role": "web"}) {
-			t.Errorf("%s has the labels %v", m.GetMeta().GetName(), m.GetMeta().GetLabels())
+			t.Errorf("%s has labels %v", m.GetMeta().GetName(), m.GetMeta().GetLabels())
 		}
 	}
 	if r.fewest < 3 {
-		t.Errorf("%d copies ran meanwhile, of 3", r.fewest)
+		t.Errorf("minimum running instances = %d, want 3", r.fewest)
 	}
 }
 
-// TestProgramEverywhere: each server has a copy, which is its own.
+// Each server gets one instance, which is bound to that server.
 func TestAppEverywhere(t *testing.T) {
 	g := webApp()
 	g.Spec.Instances, g.Spec.Everywhere = 0, true
@@ -210,7 +211,7 @@ func TestAppEverywhere(t *testing.T) {
 	r.dead("a")
 	r.pass(time.Second)
 	if got := r.copies(); !slices.Contains(got, "web-2@b") || len(got) != 2 {
-		t.Errorf("with a lost server there are %v", got)
+		t.Errorf("instances after losing a server: %v", got)
 	}
 	r.alive("a")
 	r.Servers.Put("d", &argonv1.Server{Meta: meta("d"), Roles: record.AllRoles(), Capabilities: []argonv1.Capability{record.CapContainers}, Capacity: r.Servers.Get("a").GetCapacity()})
@@ -225,8 +226,7 @@ func TestAppEverywhere(t *testing.T) {
 	r.expect("web-1@a", "web-3@d")
 }
 
-// TestUpdate: copies are replaced one after the other; if one does not become well, the program
-// is what it was before.
+// Instances are replaced one at a time. If one does not become healthy, the app is rolled back.
 func TestUpdate(t *testing.T) {
 	for _, bad := range []string{"", "new"} {
 		t.Run(fmt.Sprintf("bad %q", bad), func(t *testing.T) {
@@ -239,29 +239,29 @@ func TestUpdate(t *testing.T) {
 			r.pass(time.Minute)
 			r.expect("web-1@a", "web-2@b", "web-3@c")
 			if r.fewest != 2 {
-				t.Errorf("%d copies were well in the meantime, of 3", r.fewest)
+				t.Errorf("minimum healthy instances = %d, want 2 of 3", r.fewest)
 			}
 			g, want := r.Apps.Get("g"), "new"
 			if bad != "" {
 				want = "good"
 				if last := g.GetHistory()[len(g.GetHistory())-1]; g.GetRevision() != 4 || !strings.Contains(last.GetFailure(), "exit status 1") || !slices.Contains(r.told, "app-rolled-back") {
-					t.Errorf("nobody is told why: %v, %v", last, r.told)
+					t.Errorf("rollback reason not reported: revision %v, events %v", last, r.told)
 				}
 			}
 			if g.GetUpdating() {
-				t.Error("the update does not end")
+				t.Error("update did not complete")
 			}
 			for m := range r.CopiesOf("g") {
 				if got := strings.Join(m.GetSpec().GetContainer().GetCommand(), " "); got != want || m.GetInstanceOf().GetRevision() != g.GetRevision() {
-					t.Errorf("%s runs %q of revision %d", m.GetMeta().GetName(), got, m.GetInstanceOf().GetRevision())
+					t.Errorf("%s runs %q at revision %d", m.GetMeta().GetName(), got, m.GetInstanceOf().GetRevision())
 				}
 			}
 		})
 	}
 }
 
-// TestSecrets: copies that hear a signal run on when a secret in a file is another; all else
-// replaces them.
+// Instances with a reload signal keep running when a secret mounted as a file changes. Any other
+// secret change replaces them.
 func TestSecrets(t *testing.T) {
 	for _, c := range []struct{ signal, variable string }{{"SIGHUP", ""}, {"SIGHUP", "KEY"}, {"", ""}} {
 		t.Run(fmt.Sprintf("%+v", c), func(t *testing.T) {
@@ -280,18 +280,18 @@ func TestSecrets(t *testing.T) {
 				want = 3
 			}
 			if r.fewest != want || r.Apps.Get("g").GetUpdating() {
-				t.Errorf("%d copies of 3 were well in the meantime; the update goes on: %v", r.fewest, r.Apps.Get("g").GetUpdating())
+				t.Errorf("minimum healthy instances = %d of 3; still updating: %v", r.fewest, r.Apps.Get("g").GetUpdating())
 			}
 			for m := range r.CopiesOf("g") {
 				if m.GetSpec().GetContainer().GetSecrets()[0].GetVersion() != 2 {
-					t.Errorf("%s has the old one", m.GetMeta().GetName())
+					t.Errorf("%s has the old secret version", m.GetMeta().GetName())
 				}
 			}
 		})
 	}
 }
 
-// TestRestart: copies are started again, one after the other, though nothing about them changes.
+// A restart restarts the instances one at a time even though their spec is unchanged.
 func TestRestart(t *testing.T) {
 	r := runs(t, webApp(), "a", "b", "c")
 	r.pass(5 * time.Second)
@@ -306,11 +306,11 @@ func TestRestart(t *testing.T) {
 	r.set(func(g *argonv1.App) { g.Revision, g.Restart, g.Updating = 2, 2, true })
 	r.pass(time.Minute)
 	if r.fewest != 2 || epochs() != before+3 || r.Apps.Get("g").GetUpdating() {
-		t.Errorf("%d copies were well in the meantime, and %d of 3 were started again", r.fewest, epochs()-before)
+		t.Errorf("minimum healthy instances = %d; %d of 3 restarted", r.fewest, epochs()-before)
 	}
 }
 
-// TestCopyVolumes: each copy has a volume of its own, which stays its.
+// Each instance gets and keeps its own volume.
 func TestCopyVolumes(t *testing.T) {
 	g := webApp()
 	g.Spec.Instances = 2
@@ -321,7 +321,7 @@ func TestCopyVolumes(t *testing.T) {
 	for _, name := range []string{"data-1", "data-2"} {
 		v := catalog.Named(&r.Volumes, name)
 		if v == nil {
-			t.Fatalf("there is no volume %s: %v", name, r.Apps.Get("g"))
+			t.Fatalf("volume %s not found; app: %v", name, r.Apps.Get("g"))
 		}
 		homes = append(homes, driver.Home(v))
 		next := proto.CloneOf(v)
@@ -334,19 +334,19 @@ func TestCopyVolumes(t *testing.T) {
 	r.pass(time.Second)
 	r.expect("web-1@"+homes[0], "web-2@"+homes[1])
 
-	// What somebody else has is not taken.
+	// A volume that belongs to another workload is not taken over.
 	r.machine("m", "a", argonv1.DesiredState_DESIRED_STATE_RUNNING, argonv1.MachineState_MACHINE_STATE_RUNNING).Spec.VolumeIds = []string{"data-3"}
 	r.volume("data-3", 1, "a:in")
 	r.Relink()
 	r.set(func(g *argonv1.App) { g.Spec.Instances = 3 })
 	r.pass(time.Second)
 	if problem := r.Apps.Get("g").GetProblem(); !strings.Contains(problem, "volume data-3 belongs to m") {
-		t.Errorf("the problem is %q", problem)
+		t.Errorf("problem = %q", problem)
 	}
 }
 
-// A new server's copy does not get the number whose volume lies on a server that is away; that one
-// gets it back.
+// A new server's instance does not reuse a number whose volume is on an absent server. That server
+// gets the number back when it returns.
 func TestLocalVolumesEverywhere(t *testing.T) {
 	g := webApp()
 	g.Spec.Instances, g.Spec.Everywhere = 0, true
@@ -371,16 +371,16 @@ func TestLocalVolumesEverywhere(t *testing.T) {
 	r.alive("d")
 	r.pass(time.Second)
 	if v := catalog.Named(&r.Volumes, "data-3"); driver.Home(v) != "d" {
-		t.Errorf("the new server's copy has %v: %v", v, r.copies())
+		t.Errorf("new server's instance has volume %v; instances: %v", v, r.copies())
 	}
 	r.Servers.Put("b", b)
 	r.pass(time.Second)
 	if got := r.copies(); !slices.Contains(got, "web-2@b") {
-		t.Errorf("b is back, and there are %v", got)
+		t.Errorf("instances after b returned: %v", got)
 	}
 }
 
-// jobApp is a job whose tasks take a second.
+// jobApp returns a job whose tasks take one second.
 func jobApp(job *argonv1.Job) *argonv1.App {
 	g := webApp()
 	g.Meta.Created = timestamppb.New(noon)
@@ -388,17 +388,17 @@ func jobApp(job *argonv1.Job) *argonv1.App {
 	return g
 }
 
-// TestJob: so many tasks run at once as may; one that fails is tried again, and told of.
+// Tasks run up to the parallelism limit. A failing task is retried and then reported.
 func TestJob(t *testing.T) {
 	r := runs(t, jobApp(&argonv1.Job{Tasks: 7, Parallel: 3, Retries: 2}), "a", "b", "c")
 	r.badTask = 4
 	r.pass(30 * time.Second)
 	g := r.Apps.Get("g")
 	if g.GetRunEnded() == nil || !slices.Contains(r.told, "app-failed") {
-		t.Fatalf("the job does not end: %v, %v", g, r.copies())
+		t.Fatalf("job did not finish: %v, %v", g, r.copies())
 	}
 	if r.most != 3 {
-		t.Errorf("%d tasks ran at once, of 3 that may", r.most)
+		t.Errorf("%d tasks ran at once, want 3", r.most)
 	}
 	for m := range r.CopiesOf("g") {
 		c, tries, want := m.GetInstanceOf(), uint32(1), apps.TaskDone
@@ -406,35 +406,36 @@ func TestJob(t *testing.T) {
 			tries, want = 3, apps.TaskFailed
 		}
 		if got := apps.TaskState(g, m); got != want || c.GetAttempts() != tries || m.GetAssignment().GetServerId() != "" {
-			t.Errorf("task %d: state %d after %d tries, on %q", c.GetNumber(), got, c.GetAttempts(), m.GetAssignment().GetServerId())
+			t.Errorf("task %d: state %d after %d attempts, on %q", c.GetNumber(), got, c.GetAttempts(), m.GetAssignment().GetServerId())
 		}
 	}
 }
 
-// TestTimedJob begins by the clocks of its place, in each run anew.
+// A cron job starts a new run at each scheduled time in its time zone.
 func TestTimedJob(t *testing.T) {
 	r := runs(t, jobApp(&argonv1.Job{Tasks: 2, Schedule: "30 14 * * *", TimeZone: "Europe/Berlin"}), "a", "b")
 	r.pass(time.Second)
 	r.expect()
-	r.now = noon.Add(30 * time.Minute) // in May it is two hours later there
+	r.now = noon.Add(30 * time.Minute) // Berlin is UTC+2 in May
 	r.pass(10 * time.Second)
 	if g := r.Apps.Get("g"); g.GetRun() != 1 || g.GetRunEnded() == nil {
-		t.Fatalf("it has not run: %v", g)
+		t.Fatalf("job did not run: %v", g)
 	}
 	r.now = noon.Add(24*time.Hour + 30*time.Minute)
 	r.pass(10 * time.Second)
 	if g := r.Apps.Get("g"); g.GetRun() != 2 || g.GetRunEnded() == nil {
-		t.Fatalf("it has not run again: %v", g)
+		t.Fatalf("job did not run a second time: %v", g)
 	}
-	// A leader that was not there begins it soon after, and not a day later.
+	// After a period without a leader, a missed run starts only if it is slightly overdue, not a
+	// day late.
 	r.now = noon.Add(3*24*time.Hour + 2*time.Hour)
 	r.pass(time.Second)
 	if g := r.Apps.Get("g"); g.GetRun() != 2 || !slices.Contains(r.told, "app-left-out") {
-		t.Errorf("what was missed long ago is begun: %v", g)
+		t.Errorf("long-overdue run was started: %v", g)
 	}
 }
 
-// A bus's volume holds the messages of all programs.
+// The bus volume holds the messages of all apps.
 func TestBusVolumeAvoidsConfinedServers(t *testing.T) {
 	g := webApp()
 	g.Spec.Instances, g.Spec.Template.Container.Bus = 1, true

@@ -14,10 +14,10 @@ import (
 	"github.com/argon-cluster/argon/internal/control/workload/apps"
 )
 
-// This file detects failed updates of programs, and rolls them back or pauses them.
+// This file detects failed app updates and rolls them back or pauses them.
 
-// handleFailedUpdate rolls back or pauses a program's update if a new copy has failed, and reports
-// whether it did either. problem is any other problem of the program.
+// handleFailedUpdate rolls back or pauses an app's update if a new instance has failed, and reports
+// whether it did either. problem is any other problem of the app.
 func (p *Planner) handleFailedUpdate(g *argonv1.App, copies []*argonv1.Machine, problem string) bool {
 	good := apps.LastGood(g)
 	if good < 0 || !g.GetUpdating() || g.GetRestart() == g.GetRevision() || g.GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING {
@@ -31,7 +31,7 @@ func (p *Planner) handleFailedUpdate(g *argonv1.App, copies []*argonv1.Machine, 
 		return false
 	}
 	cause := cmp.Or(copies[i].GetStatus().GetReason(), fmt.Sprintf("update deadline of %v exceeded", deadline))
-	why := fmt.Sprintf("copy %d did not become healthy: %s", copies[i].GetInstanceOf().GetNumber(), cause)
+	why := fmt.Sprintf("instance %d did not become healthy: %s", copies[i].GetInstanceOf().GetNumber(), cause)
 	if apps.RollsBack(g.GetSpec(), g.GetHistory()[good].GetSpec()) {
 		p.rollBack(g, good, why)
 		return true
@@ -43,7 +43,7 @@ func (p *Planner) handleFailedUpdate(g *argonv1.App, copies []*argonv1.Machine, 
 	return true
 }
 
-// failed reports whether a copy has exited, or has been unhealthy for longer than deadline.
+// failed reports whether an instance has exited, or has been unhealthy for longer than deadline.
 func (p *Planner) failed(m *argonv1.Machine, deadline time.Duration) bool {
 	if record.Well(m) || record.Leaving(m.GetAssignment()) || m.GetAssignment().GetServerId() == "" || m.GetStatus().GetEpoch() != m.GetAssignment().GetEpoch() {
 		return false // healthy, or the status describes an earlier assignment
@@ -59,7 +59,7 @@ func (p *Planner) failed(m *argonv1.Machine, deadline time.Duration) bool {
 	return true
 }
 
-// rollBack returns a program to the revision at index good of its history.
+// rollBack returns an app to the revision at index good of its history.
 func (p *Planner) rollBack(g *argonv1.App, good int, why string) {
 	next := proto.CloneOf(g)
 	previous := next.GetHistory()[good]
@@ -71,20 +71,20 @@ func (p *Planner) rollBack(g *argonv1.App, good int, why string) {
 	next.UpdatePaused = false
 	message := fmt.Sprintf("rolled back to revision %d: %s", previous.GetRevision(), why)
 	p.act(Action{
-		Why: fmt.Sprintf("program %s %s", g.GetMeta().GetName(), message), Put: []proto.Message{next},
+		Why: fmt.Sprintf("app %s %s", g.GetMeta().GetName(), message), Put: []proto.Message{next},
 		Events: []*argonv1.Event{record.AppEvent(g, argonv1.Severity_SEVERITY_ERROR, "app-rolled-back", message)},
 	})
 }
 
-// pauseUpdate records why an update does not proceed. Planner.note clears the record when the
-// failed copy recovers.
+// pauseUpdate records why an update cannot proceed. Planner.updateAppStatus clears the record when
+// the failed instance recovers.
 func (p *Planner) pauseUpdate(g *argonv1.App, why string) {
 	next := proto.CloneOf(g)
 	next.UpdatePaused, next.Problem = true, "update paused: "+why
 	if proto.Equal(g, next) {
 		return
 	}
-	a := Action{Why: fmt.Sprintf("program %s: %s", g.GetMeta().GetName(), next.GetProblem()), Put: []proto.Message{next}}
+	a := Action{Why: fmt.Sprintf("app %s: %s", g.GetMeta().GetName(), next.GetProblem()), Put: []proto.Message{next}}
 	if !g.GetUpdatePaused() {
 		a.Events = []*argonv1.Event{record.AppEvent(g, argonv1.Severity_SEVERITY_ERROR, "app-update-paused", next.GetProblem())}
 	}

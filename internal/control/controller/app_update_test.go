@@ -15,7 +15,7 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
-// settle lets the planner run, completes the new replicas, and lets the copies start.
+// settle runs the planner, marks new replicas as in sync, and waits for the instances to start.
 func (r *operated) settle() {
 	r.pass(time.Second)
 	for id, v := range maps.Collect(r.Volumes.All()) {
@@ -45,7 +45,7 @@ func TestFailedUpdate(t *testing.T) {
 		{name: "no volume, longer deadline", deadline: 10 * time.Minute},
 		{name: "no volume, asked to pause", action: pause, want: "app-update-paused"},
 		{name: "volume", volume: true, want: "app-update-paused"},
-		{name: "volume, copy exits", volume: true, exits: true, want: "app-update-paused"},
+		{name: "volume, instance exits", volume: true, exits: true, want: "app-update-paused"},
 		{name: "volume, asked to roll back", volume: true, action: rollback, want: "app-rolled-back"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -65,7 +65,7 @@ func TestFailedUpdate(t *testing.T) {
 			events := slices.DeleteFunc(r.told, func(e string) bool { return e != "app-rolled-back" && e != "app-update-paused" })
 			g = r.Apps.Get("g")
 			if got := strings.Join(events, " "); got != tt.want || g.GetUpdatePaused() != (tt.want == "app-update-paused") {
-				t.Fatalf("events %q, want %q; program: %v", got, tt.want, g)
+				t.Fatalf("events %q, want %q; app: %v", got, tt.want, g)
 			}
 			want := 1
 			if tt.want == "app-rolled-back" {
@@ -73,18 +73,18 @@ func TestFailedUpdate(t *testing.T) {
 			}
 			r.expectRunning("new", want)
 
-			// An update that was not rolled back completes once the copy is healthy.
+			// An update that was not rolled back completes once the instance is healthy.
 			r.unhealthy, r.bad = "", ""
 			r.pass(time.Minute)
 			r.expectRunning("new", 3*want)
 			if g := r.Apps.Get("g"); g.GetUpdating() || g.GetUpdatePaused() || g.GetProblem() != "" {
-				t.Errorf("the update has not ended: %v", g)
+				t.Errorf("update did not complete: %v", g)
 			}
 		})
 	}
 }
 
-// expectRunning checks how many copies have a command.
+// expectRunning checks how many instances have the given command.
 func (r *operated) expectRunning(command string, want int) {
 	r.Helper()
 	got := 0
@@ -94,7 +94,7 @@ func (r *operated) expectRunning(command string, want int) {
 		}
 	}
 	if got != want {
-		r.Errorf("%d copies run %q, want %d", got, command, want)
+		r.Errorf("%d instances run %q, want %d", got, command, want)
 	}
 }
 
@@ -120,10 +120,10 @@ func TestUpdateAddsVolumes(t *testing.T) {
 			r.settle()
 			first, second, m := catalog.Named(&r.Volumes, "first"), catalog.Named(&r.Volumes, "second"), catalog.Named(&r.Machines, "web-1")
 			if g := r.Apps.Get("g"); second == nil || !uses(m, first) || !uses(m, second) || g.GetUpdating() || g.GetProblem() != "" {
-				t.Fatalf("program: %v\ncopy: %v", g, m)
+				t.Fatalf("app: %v\ninstance: %v", g, m)
 			}
 			if driver.Home(first) != driver.Home(second) {
-				t.Errorf("the local volumes of one copy are on %s and %s", driver.Home(first), driver.Home(second))
+				t.Errorf("local volumes of one instance are on %s and %s", driver.Home(first), driver.Home(second))
 			}
 		})
 	}
@@ -140,11 +140,11 @@ func TestAppVolumesGrow(t *testing.T) {
 		r.pass(time.Second)
 		for v := range r.Volumes.Values() {
 			if v.GetDesiredSizeBytes() != 2*gib {
-				t.Errorf("size %d: volume %s is to grow to %d bytes", size, v.GetMeta().GetName(), v.GetDesiredSizeBytes())
+				t.Errorf("size %d: volume %s has a desired size of %d bytes", size, v.GetMeta().GetName(), v.GetDesiredSizeBytes())
 			}
 		}
 	}
 	if r.Volumes.Len() != 3 || r.fewest != 3 {
-		t.Errorf("%d volumes, and at least %d copies ran; want 3 and 3", r.Volumes.Len(), r.fewest)
+		t.Errorf("%d volumes, and at least %d instances ran; want 3 and 3", r.Volumes.Len(), r.fewest)
 	}
 }

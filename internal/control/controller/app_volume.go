@@ -14,11 +14,11 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
-// This file creates and grows the volumes of programs' copies.
+// This file creates and grows the volumes of app instances.
 
-// provisionVolumes returns an action that creates a copy's missing volumes. The action also rewrites
-// the existing volumes that the copy starts to use, so that it conflicts with a concurrent removal
-// or attachment. The caller adds the copy's record.
+// provisionVolumes returns an action that creates an instance's missing volumes. The action also
+// rewrites the existing volumes that the instance starts to use, so that it conflicts with a
+// concurrent removal or attachment. The caller adds the instance's record.
 func (p *Planner) provisionVolumes(g *argonv1.App, m *argonv1.Machine) (Action, error) {
 	var a Action
 	place := apps.Place{Number: m.GetInstanceOf().GetNumber(), ServerID: m.GetInstanceOf().GetServerId()}
@@ -56,8 +56,8 @@ func (p *Planner) discardVolumes(a Action) {
 	}
 }
 
-// localHome returns the server that holds a copy's local volumes, or "" if the copy has none yet.
-// All of them must be on one server, or the copy could run nowhere.
+// localHome returns the server that holds an instance's local volumes, or "" if the instance has
+// none yet. All of them must be on one server, or the instance could not run anywhere.
 func (p *Planner) localHome(g *argonv1.App, number uint32) string {
 	for _, v := range g.GetSpec().GetVolumes() {
 		if home := driver.Home(catalog.Named(&p.st.Volumes, apps.VolumeName(v, number))); home != "" {
@@ -67,7 +67,7 @@ func (p *Planner) localHome(g *argonv1.App, number uint32) string {
 	return ""
 }
 
-// updateCopy gives m the program's current spec. It returns the action that provides m's volumes,
+// updateInstance gives m the app's current spec. It returns the action that provides m's volumes,
 // which must be committed together with m.
 func (p *Planner) updateCopy(g *argonv1.App, m *argonv1.Machine) (Action, error) {
 	a, err := p.provisionVolumes(g, m)
@@ -81,7 +81,8 @@ func (p *Planner) updateCopy(g *argonv1.App, m *argonv1.Machine) (Action, error)
 	return a, nil
 }
 
-// putCopy records a changed copy in one transaction with the action that updateCopy returned.
+// putInstance records a changed instance in one transaction with the action that updateInstance
+// returned.
 func (p *Planner) putCopy(a Action, m *argonv1.Machine, what string, events ...*argonv1.Event) {
 	p.ledger.PutMachine(m)
 	a.Why = fmt.Sprintf("%s %s %s", record.Noun(m), m.GetMeta().GetName(), what)
@@ -89,7 +90,8 @@ func (p *Planner) putCopy(a Action, m *argonv1.Machine, what string, events ...*
 	p.act(a)
 }
 
-// growVolumes requests the growth of each volume of a copy that is smaller than the program's spec.
+// growVolumes requests the growth of each of an instance's volumes that is smaller than the app's
+// spec requires.
 func (p *Planner) growVolumes(g *argonv1.App, m *argonv1.Machine) {
 	for _, want := range g.GetSpec().GetVolumes() {
 		size := want.GetSizeBytes()

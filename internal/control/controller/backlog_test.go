@@ -9,7 +9,8 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
-// A new leader of a large cluster sees to lost servers first, and to everything else in the end.
+// A new leader of a large cluster handles lost servers first and eventually plans every other
+// record.
 func TestBacklog(t *testing.T) {
 	st, now := catalog.NewState(), time.Now()
 	for i := range 20 {
@@ -27,12 +28,12 @@ func TestBacklog(t *testing.T) {
 		}
 	}
 	if plan(); len(planned) != 4 || !planned[catalog.Ref{Kind: catalog.KindMachine, ID: "19"}] {
-		t.Errorf("the first plan is for %v", planned)
+		t.Errorf("first plan covers %v", planned)
 	}
 	for len(p.backlog) > 0 {
 		plan()
 	}
 	if len(planned) != 40 {
-		t.Errorf("%d of 40 records were planned for", len(planned))
+		t.Errorf("%d of 40 records were planned", len(planned))
 	}
 }

@@ -17,32 +17,33 @@ import (
 	"github.com/argon-cluster/argon/internal/control/workload"
 )
 
-// This file moves machines and replicas so that servers are evenly full. What is worth it says
-// the package balance; here is when.
+// This file rebalances machines and replicas across servers. Package balance decides which moves
+// are worthwhile; this file decides when to start them.
 
 const (
-	// balanceEvery is how often something more is looked for to move.
+	// balanceInterval is the time between searches for further moves.
 	balanceEvery = 5 * time.Second
-	// movesOfServer is how many things are on their way from or to one server at once,
-	// movesOfCluster how many in all: one for so many servers, two at least.
+	// maxMovesPerServer limits the concurrent moves from or to one server. The cluster as a whole
+	// may run one move for every serversPerMove servers, and at least two.
 	movesOfServer  = 2
 	movesOfCluster = 8
 )
 
-// balancer is what Balance keeps from one time to the next. A new leader does without it.
+// balancer holds the state that Balance keeps between calls. A new leader starts without it.
 type balancer struct {
-	// looked is when something was last looked for to move.
+	// lastSearch is the time of the last search for moves.
 	looked time.Time
 	search balance.Search
 	pace   balance.Pace
-	// asked is the order to move all once that the search is for.
+	// requested is the time of the one-time rebalance request that search belongs to.
 	asked time.Time
-	// measured are the servers with several disks that have told of them since they were last found even.
+	// measured holds the servers with multiple disks that have reported disk usage since they were
+	// last found balanced.
 	measured btree.Set[string]
 }
 
-// Balance says what to move now so that servers are evenly full, as far as the cluster's
-// settings let it move. Call it after a plan in which nothing was to be done.
+// Balance returns the rebalancing moves to start now, as far as the cluster settings allow. Call it
+// after a plan that produced no actions.
 func (p *Planner) Balance() []Action {
 	if p.now.Before(p.balancer.looked.Add(balanceEvery)) || !balance.May(p.st) || balance.Waits(p.st, p.now, p.seen.Lost) != "" {
 		return nil
@@ -50,7 +51,7 @@ func (p *Planner) Balance() []Action {
 	p.balancer.looked, p.actions, p.subject = p.now, nil, catalog.Ref{Kind: catalog.KindCluster}
 	most := max(2, p.st.Leases.Len()/movesOfCluster) - balance.Advancing(p.st, p.now)
 	if asked := p.st.Cluster.GetRebalanceRequested().AsTime(); !asked.Equal(p.balancer.asked) {
-		p.balancer.asked, p.balancer.search = asked, balance.Search{} // what it passed over may move now
+		p.balancer.asked, p.balancer.search = asked, balance.Search{} // previously skipped objects may now be movable
 	}
 	if p.shift(most); len(p.actions) > 0 {
 		return p.actions
@@ -73,7 +74,8 @@ func (p *Planner) Balance() []Action {
 	return p.actions
 }
 
-// shift evens the disks of so many servers, by one replica each.
+// balanceDisks rebalances the disks within at most the given number of servers, moving one replica
+// on each.
 func (p *Planner) shift(most int) {
 	for _, id := range p.balancer.measured.Keys() {
 		if len(p.actions) >= most {
@@ -83,27 +85,27 @@ func (p *Planner) shift(most int) {
 		case !placement.Keeps(p.st, id) || known && s.Volume == nil:
 			p.balancer.measured.Delete(id)
 		case known && len(s.Volume.GetReplicas()) == int(s.Volume.GetDesiredReplicas()):
-			p.moveReplica(s.Volume, s.Replica, id, s.To, "is fuller")
+			p.moveReplica(s.Volume, s.Replica, id, s.To, "has higher usage")
 		}
 	}
 }
 
-// move orders a move.
+// move plans the action that starts m.
 func (p *Planner) move(m balance.Move) {
 	why := map[string]string{
-		"zones": "is nearer to the others", "anti-affinity": "is further from those that it is to be apart from", "affinity": "runs those that it is to be with",
+		"zones": "is closer to the other replicas", "anti-affinity": "satisfies anti-affinity", "affinity": "satisfies affinity",
 	}[m.Mends]
 	switch {
 	case m.Volume != nil:
-		p.moveReplica(m.Volume, m.Replica, m.To, "", cmp.Or(why, "is fuller"))
+		p.moveReplica(m.Volume, m.Replica, m.To, "", cmp.Or(why, "has higher usage"))
 		return
 	case m.Image != nil:
 		p.moveImage(m)
 		return
 	}
 	next := proto.CloneOf(m.Machine)
-	message := fmt.Sprintf("goes to server %s, which %s", p.name(m.To), cmp.Or(why, "is emptier"))
-	if record.IsContainer(m.Machine) { // it can't go while it runs
+	message := fmt.Sprintf("is moving to server %s, which %s", p.name(m.To), cmp.Or(why, "has lower usage"))
+	if record.IsContainer(m.Machine) { // containers cannot be live-migrated
 		workload.OrderRestart(next.Assignment, p.now)
 		next.Run.StartOn, next.Assignment.LastBalanced = m.To, timestamppb.New(p.now)
 	} else {
@@ -112,8 +114,8 @@ func (p *Planner) move(m balance.Move) {
 	p.putMachine(m.Machine, next, message, record.MachineEvent(next, argonv1.Severity_SEVERITY_INFO, "machine-moves", message))
 }
 
-// moveReplica asks for a new replica. Once it is in sync, the old one is spare (dropSurplus).
-// disk is empty if the server is to choose; why is said of the old one's place.
+// moveReplica adds a replica to replace old. Once the new replica is in sync, dropSurplus removes
+// the old one. An empty disk lets the server choose. why describes the old replica's location.
 func (p *Planner) moveReplica(v *argonv1.Volume, old *argonv1.Replica, serverID, disk, why string) {
 	next := proto.CloneOf(v)
 	for _, r := range next.GetReplicas() {
@@ -121,9 +123,9 @@ func (p *Planner) moveReplica(v *argonv1.Volume, old *argonv1.Replica, serverID,
 	}
 	id, from := p.addReplica(next, serverID), p.name(old.GetServerId())
 	if disk != "" {
-		next.Replicas[len(next.Replicas)-1].Disk, from = disk, "its disk "+record.DiskOf(old)
+		next.Replicas[len(next.Replicas)-1].Disk, from = disk, "disk "+record.DiskOf(old)
 	}
-	message := fmt.Sprintf("replica %d is made on server %s, and takes the place of the one on %s, which %s", id, p.name(serverID), from, why)
+	message := fmt.Sprintf("creating replica %d on server %s to replace the replica on %s, which %s", id, p.name(serverID), from, why)
 	p.ledger.PutVolume(next)
 	p.act(Action{
 		Why: fmt.Sprintf("volume %s: %s", next.GetMeta().GetName(), message), Put: []proto.Message{next},
@@ -131,7 +133,7 @@ func (p *Planner) moveReplica(v *argonv1.Volume, old *argonv1.Replica, serverID,
 	})
 }
 
-// moveImage asks for another copy of an image. Once that is there, the old one goes (image).
+// moveImage adds a copy of an image. Once that copy is ready, Planner.image removes the old one.
 func (p *Planner) moveImage(m balance.Move) {
 	next := proto.CloneOf(m.Image)
 	for _, c := range next.GetCopies() {
@@ -139,14 +141,14 @@ func (p *Planner) moveImage(m balance.Move) {
 	}
 	next.Copies = append(next.Copies, &argonv1.ImageCopy{ServerId: m.To, Since: timestamppb.New(p.now)})
 	p.ledger.PutImage(next)
-	message := fmt.Sprintf("its copy on server %s, which is fuller, goes to server %s", p.name(m.From), p.name(m.To))
+	message := fmt.Sprintf("moving copy from server %s, which has higher usage, to server %s", p.name(m.From), p.name(m.To))
 	p.act(Action{
 		Why: fmt.Sprintf("image %s: %s", next.GetMeta().GetName(), message), Put: []proto.Message{next},
 		Events: []*argonv1.Event{record.ImageEvent(next, argonv1.Severity_SEVERITY_INFO, "image-moves", message)},
 	})
 }
 
-// endBalancing notes that all that was to be moved once has been.
+// endBalancing marks the one-time rebalance request as complete.
 func (p *Planner) endBalancing() {
-	p.act(Action{Why: "servers are as evenly full as they can be", Balanced: true})
+	p.act(Action{Why: "rebalancing complete", Balanced: true})
 }

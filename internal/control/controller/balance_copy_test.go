@@ -11,7 +11,8 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
-// crowdedCopies has all copies of a program on one server, and another that is empty.
+// crowdedInstances returns a cluster with all instances of an app on one server and a second, empty
+// server.
 func crowdedCopies(t *testing.T, copies uint32) *operated {
 	g := webApp()
 	g.Spec.Instances, g.Spec.Template.MemoryBytes = copies, 3*gib
@@ -23,7 +24,7 @@ func crowdedCopies(t *testing.T, copies uint32) *operated {
 	return r
 }
 
-// balance carries out what is ordered now, and returns the copies that are to move.
+// balance applies one round of rebalancing and returns the instances selected to move.
 func (r *operated) balance() (moved []*argonv1.Machine, done bool) {
 	p := NewPlanner()
 	p.Plan(r.State, catalog.Changes{All: true}, r.now, r.seen)
@@ -39,29 +40,30 @@ func (r *operated) balance() (moved []*argonv1.Machine, done bool) {
 	return moved, done
 }
 
-// Copies move by a restart, one at a time, and an order to move all outlasts that.
+// Instances move by restarting, one at a time, and the rebalance request stays active until all
+// have moved.
 func TestBalanceMovesCopies(t *testing.T) {
 	r := crowdedCopies(t, 4)
 	r.Cluster.RebalanceRequested = timestamppb.New(r.now)
 	for range 2 {
 		moved, _ := r.balance()
 		if len(moved) != 1 {
-			t.Fatalf("%d copies move at once", len(moved))
+			t.Fatalf("%d instances move at once, want 1", len(moved))
 		}
 		if more, done := r.balance(); len(more) > 0 || done {
-			t.Errorf("while one is down, %d more move; the order ends: %v", len(more), done)
+			t.Errorf("%d more instances move while one is down; request completed: %v", len(more), done)
 		}
 		r.pass(10 * time.Second)
 		if on := r.Machines.Get(moved[0].GetMeta().GetId()).GetAssignment().GetServerId(); on != "b" {
-			t.Errorf("it runs on %q", on)
+			t.Errorf("instance runs on %q, want b", on)
 		}
 	}
 	if moved, done := r.balance(); len(moved) > 0 || !done {
-		t.Errorf("both have two, and %d move; the order ends: %v", len(moved), done)
+		t.Errorf("%d instances move although both servers have two; request completed: %v", len(moved), done)
 	}
 }
 
-// A copy is not restarted for it twice in an hour, whatever happens to its new server.
+// Rebalancing does not restart an instance twice within an hour, even if its new server fills up.
 func TestBalanceHoldsCopies(t *testing.T) {
 	r := crowdedCopies(t, 1)
 	r.Cluster.Settings.Balance = argonv1.Balance_BALANCE_AUTO
@@ -71,20 +73,20 @@ func TestBalanceHoldsCopies(t *testing.T) {
 	}
 	fill("a")
 	if moved, _ := r.balance(); len(moved) != 1 {
-		t.Fatalf("%d copies leave the full server", len(moved))
+		t.Fatalf("%d instances leave the full server, want 1", len(moved))
 	}
 	r.pass(10 * time.Second)
 	fill("b")
 	if moved, _ := r.balance(); len(moved) > 0 {
-		t.Fatal("it is restarted again at once")
+		t.Fatal("instance was restarted again immediately")
 	}
 	r.now = r.now.Add(time.Hour)
 	if moved, _ := r.balance(); len(moved) != 1 {
-		t.Error("it stays for ever")
+		t.Error("instance did not move after an hour")
 	}
 }
 
-// Copies run on when they are pinned, or given another priority.
+// Instances keep running when they are pinned or their priority changes.
 func TestCopiesArePinnedWhileTheyRun(t *testing.T) {
 	r := runs(t, webApp(), "a", "b")
 	r.pass(10 * time.Second)
@@ -95,7 +97,7 @@ func TestCopiesArePinnedWhileTheyRun(t *testing.T) {
 	r.pass(20 * time.Second)
 	for m := range r.CopiesOf("g") {
 		if m.GetAssignment().GetEpoch() != 1 || m.GetSpec().GetRebalance() != argonv1.RebalancePolicy_REBALANCE_POLICY_NEVER || m.GetSpec().GetPriority() != argonv1.Priority_PRIORITY_HIGH {
-			t.Errorf("it is %v", m)
+			t.Errorf("unexpected instance: %v", m)
 		}
 	}
 }
@@ -110,12 +112,12 @@ func TestVolumesOfCopiesLieWhereTheyMay(t *testing.T) {
 		for _, created := range a.Create {
 			if v, ok := created.(*argonv1.Volume); ok {
 				if made++; !proto.Equal(v.GetStorage(), want) || v.GetReplicas()[0].GetServerId() != "c" {
-					t.Errorf("it is %v", v)
+					t.Errorf("unexpected volume: %v", v)
 				}
 			}
 		}
 	}
 	if made != 3 {
-		t.Errorf("%d volumes are made", made)
+		t.Errorf("%d volumes created, want 3", made)
 	}
 }

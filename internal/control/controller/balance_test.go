@@ -19,7 +19,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/workload"
 )
 
-// balanced is a cluster whose servers do at once what they are told.
+// balanceCluster simulates a cluster whose agents complete every action immediately.
 type balanced struct {
 	rapid.TB
 	fixture
@@ -27,7 +27,7 @@ type balanced struct {
 	now     time.Time
 	seen    Observation
 	changes catalog.Changes
-	// moved counts how often each thing went to another server.
+	// moved counts the moves of each object.
 	moved map[string]int
 }
 
@@ -44,7 +44,7 @@ func newBalanced(t rapid.TB, b argonv1.Balance) *balanced {
 	return &balanced{TB: t, fixture: f, planner: NewPlanner(), now: noon, seen: f.watched(noon), changes: catalog.Changes{All: true}, moved: map[string]int{}}
 }
 
-// settle lets time pass until nothing happens any more.
+// settle advances time until the planner is idle.
 func (b *balanced) settle() {
 	b.Helper()
 	b.measure()
@@ -68,7 +68,7 @@ func (b *balanced) settle() {
 			}
 		}
 		if b.now.After(noon.Add(time.Hour)) {
-			b.Fatal("it does not end")
+			b.Fatal("rebalancing did not converge")
 		}
 	}
 }
@@ -129,7 +129,7 @@ func (b *balanced) changed(kind, id string) {
 	b.changes.Refs[catalog.Ref{Kind: kind, ID: id}] = struct{}{}
 }
 
-// measure has servers say what lies on their disks.
+// measure updates each server's reported disk usage.
 func (b *balanced) measure() {
 	for id, s := range maps.Collect(b.Servers.All()) {
 		next := proto.CloneOf(s)
@@ -162,12 +162,12 @@ func (b *balanced) score() float64 {
 	return balance.Score(placement.NewLedger(b.State.Clone()).Loads())
 }
 
-// A full cluster gets two servers more: they are filled, and nothing moves twice.
+// Two servers added to a full cluster are filled, and nothing moves twice.
 func TestBalanceFillsNewServers(t *testing.T) {
 	b := newBalanced(t, argonv1.Balance_BALANCE_AUTO)
 	b.settle()
 	if len(b.moved) > 0 {
-		t.Errorf("all servers were alike, and yet there moved %v", b.moved)
+		t.Errorf("cluster was already balanced, but moved %v", b.moved)
 	}
 	b.grow("d", "e")
 	before := b.score()
@@ -178,14 +178,14 @@ func TestBalanceFillsNewServers(t *testing.T) {
 		}
 	}
 	if after := b.score(); after > before/3 {
-		t.Errorf("the score was %.1f and is %.1f, after %v", before, after, b.moved)
+		t.Errorf("score went from %.1f to %.1f after moves %v", before, after, b.moved)
 	}
 }
 
-// Copies of images go to new servers, and two are there all the while and in the end.
+// Image copies move to new servers, and each image has two copies throughout.
 func TestBalanceMovesImages(t *testing.T) {
 	b := newBalanced(t, argonv1.Balance_BALANCE_UNSPECIFIED)
-	for id := range maps.Collect(b.Machines.All()) { // they would make room first
+	for id := range maps.Collect(b.Machines.All()) { // otherwise these would move first
 		b.Machines.Delete(id)
 	}
 	for id := range maps.Collect(b.Volumes.All()) {
@@ -208,7 +208,8 @@ func TestBalanceMovesImages(t *testing.T) {
 	}
 }
 
-// By itself only replicas move, unless a machine says otherwise, or somebody asks for all.
+// By default only replicas move. Machines move if their policy allows it or a rebalance is
+// requested.
 func TestBalanceMovesWhatItMay(t *testing.T) {
 	machines := func(b *balanced) (n int) {
 		for id := range b.moved {
@@ -226,11 +227,11 @@ func TestBalanceMovesWhatItMay(t *testing.T) {
 		"replicas": {machines: false, replicas: true},
 		"off":      {balance: argonv1.Balance_BALANCE_OFF},
 		"propose":  {balance: argonv1.Balance_BALANCE_PROPOSE},
-		"asked to once": {
+		"one-time request": {
 			balance: argonv1.Balance_BALANCE_PROPOSE, machines: true, replicas: true,
 			change: func(b *balanced) { b.Cluster.RebalanceRequested = timestamppb.New(b.now) },
 		},
-		"may move": {machines: true, replicas: true, change: func(b *balanced) {
+		"policy always": {machines: true, replicas: true, change: func(b *balanced) {
 			for m := range b.Machines.Values() {
 				m.Spec.Rebalance = argonv1.RebalancePolicy_REBALANCE_POLICY_ALWAYS
 			}
@@ -249,16 +250,17 @@ func TestBalanceMovesWhatItMay(t *testing.T) {
 			}
 			b.settle()
 			if n := machines(b); n > 0 != tt.machines || len(b.moved) > n != tt.replicas {
-				t.Errorf("%d machines moved, and %d replicas", n, len(b.moved)-n)
+				t.Errorf("%d machines and %d replicas moved", n, len(b.moved)-n)
 			}
 			if b.Cluster.GetRebalanceRequested() != nil {
-				t.Error("it does not say that it is done")
+				t.Error("rebalance request was not cleared")
 			}
 		})
 	}
 }
 
-// A new server is filled no faster than is set, and an order to move all outlasts the pauses.
+// A new server is filled no faster than the configured rate, and the rebalance request stays active
+// across the pauses.
 func TestBalanceKeepsThePace(t *testing.T) {
 	b := newBalanced(t, argonv1.Balance_BALANCE_PROPOSE)
 	b.Cluster.RebalanceRequested, b.Cluster.Settings.BalanceBytesPerSecond = timestamppb.New(b.now), 64<<20
@@ -267,16 +269,16 @@ func TestBalanceKeepsThePace(t *testing.T) {
 	for b.Cluster.GetRebalanceRequested() != nil {
 		b.settle()
 		if passed := b.now.Sub(noon); got() > uint64(passed.Seconds())*64<<20+movesOfServer*8*gib {
-			t.Fatalf("it has %d GiB after %v", got()/gib, passed)
+			t.Fatalf("new server holds %d GiB after %v", got()/gib, passed)
 		}
 	}
 	if got() < 40*gib {
-		t.Errorf("it has %d GiB in the end", got()/gib)
+		t.Errorf("new server holds only %d GiB at the end", got()/gib)
 	}
 }
 
-// In whatever cluster that grows and shrinks, no order leaves a volume with fewer replicas in sync
-// than are wanted: carry looks at each.
+// In any cluster that grows and shrinks, no action leaves a volume with fewer in-sync replicas than
+// desired. carry checks every action.
 func TestBalanceKeepsReplicas(t *testing.T) {
 	rapid.Check(t, func(r *rapid.T) {
 		b := newBalanced(r, argonv1.Balance_BALANCE_AUTO)
@@ -301,7 +303,8 @@ func TestBalanceKeepsReplicas(t *testing.T) {
 	})
 }
 
-// A replica that gets a clone while it is being replaced can never go. It must not count as on its way for ever.
+// A replica that gains a clone while it is being replaced can never be removed. It must not stay
+// marked as moving forever.
 func TestMoveEndsForAClone(t *testing.T) {
 	f := newFixture("a", "b", "c")
 	v := f.volume("v", 2, "a:in", "b:in", "c:in")
@@ -317,11 +320,12 @@ func TestMoveEndsForAClone(t *testing.T) {
 		}
 	}
 	if v.GetReplicas()[0].GetMoving() || !slices.Equal(show(v), []string{"a:in", "b:in", "c:gone"}) {
-		t.Errorf("it has %v", v.GetReplicas())
+		t.Errorf("unexpected replicas: %v", v.GetReplicas())
 	}
 }
 
-// Nothing moves while a server may come back, or a volume be put right. After that it does.
+// Rebalancing waits while a server may still return or a volume may still be repaired, and then
+// resumes.
 func TestBalanceWaitsAWhile(t *testing.T) {
 	for name, harm := range map[string]func(b *balanced){
 		"a lost server": func(b *balanced) { b.dead("e") },
@@ -337,7 +341,7 @@ func TestBalanceWaitsAWhile(t *testing.T) {
 				}})
 			}
 		},
-		"moves that get no further": func(b *balanced) {
+		"stalled moves": func(b *balanced) {
 			for _, name := range []string{"stuck", "stuck too"} {
 				v := b.volume(name, 2, "a:in", "b:in", "e:out")
 				v.Replicas[0].Moving, v.Replicas[2].Since = true, timestamppb.New(noon.Add(-50*time.Minute))
@@ -349,11 +353,11 @@ func TestBalanceWaitsAWhile(t *testing.T) {
 		harm(b)
 		b.seen = b.watched(noon)
 		if b.settle(); len(b.moved) > 0 {
-			t.Errorf("in spite of %s there moved %v", name, b.moved)
+			t.Errorf("despite %s, moved %v", name, b.moved)
 		}
 		b.now = b.now.Add(max(10*time.Minute, record.DefaultReplicaGrace))
 		if b.settle(); len(b.moved) == 0 {
-			t.Errorf("%s holds all for ever", name)
+			t.Errorf("rebalancing is blocked forever by %s", name)
 		}
 	}
 }

@@ -12,26 +12,27 @@ import (
 )
 
 const (
-	// checkEvery is how often everything is planned in a small cluster.
+	// checkInterval is the time between full plans in a small cluster.
 	checkEvery = 10 * time.Second
-	// checkShare bounds what that may take: one part in so many of the time.
+	// checkCostRatio limits full plans to 1/checkCostRatio of the elapsed time.
 	checkShare = 1000
 	// syncTimeout bounds how long planning waits for a check.
 	syncTimeout = 200 * time.Millisecond
 )
 
-// check plans for the whole catalog now and then, beside the planning of what has
-// changed. It should never find anything: if it does, a rule depends on something that
-// Planner does not know of, and what it wants would have waited for ever.
+// check periodically plans the whole catalog, alongside incremental planning. It should never find
+// anything. A finding means that a rule has a dependency that Planner does not track, so the rule's
+// action would never have been planned.
 type check struct {
 	log     *slog.Logger
 	next    time.Time
 	running sync.WaitGroup
-	// found has what there seemed to be something to do for; nil while none runs.
+	// found receives the records that appear to need action. It is nil while no check is running.
 	found chan finding
-	// ahead: the leader has made changes that its view may not show yet. In such a view they seem to be missed.
+	// ahead is true if the leader has made changes that its view may not show yet. In a stale view
+	// those changes would appear to be missed.
 	ahead bool
-	// sync waits until the view has all that was written.
+	// sync waits until the view reflects all committed writes.
 	sync func(context.Context) error
 }
 
@@ -40,8 +41,8 @@ type finding struct {
 	took    time.Duration
 }
 
-// missed is what a planner has missed that has just found nothing to do. It begins the
-// next check when it is time.
+// missed returns the actions that incremental planning overlooked. Call it after p has found
+// nothing to do. It starts the next check when one is due.
 func (c *check) missed(ctx context.Context, p *Planner, s sight) []Action {
 	if c.found == nil {
 		if time.Now().After(c.next) {
@@ -55,14 +56,15 @@ func (c *check) missed(ctx context.Context, p *Planner, s sight) []Action {
 			ctx, cancel := context.WithTimeout(ctx, syncTimeout)
 			defer cancel()
 			c.ahead = c.sync(ctx) != nil
-			c.found <- f // for the next sight
+			c.found <- f // retry with the next snapshot
 			return nil
 		}
 		c.found, c.next = nil, time.Now().Add(max(checkEvery, checkShare*f.took))
 		if len(f.records) == 0 {
 			return nil
 		}
-		// The catalog may have changed meanwhile: what is still to be done now was missed.
+		// The catalog may have changed since the check. Only actions that are still needed were
+		// missed.
 		actions := p.Plan(s.st, catalog.Changes{Refs: f.records}, s.now, s.seen)
 		for i, a := range actions {
 			if !a.OnlyNews {
@@ -91,12 +93,12 @@ func (c *check) begin(s sight) {
 	})
 }
 
-// MissedMessage is what the log says of a change that only a check found.
-const MissedMessage = "this was not planned when it should have been: please report it"
+// MissedMessage is the log message for a change that only the full check found.
+const MissedMessage = "incremental planning missed a change; please report this bug"
 
 func missedEvent(c *argonv1.Cluster, a Action) *argonv1.Event {
 	return &argonv1.Event{
 		Severity: argonv1.Severity_SEVERITY_WARNING, Kind: "cluster", SubjectId: c.GetId(), SubjectName: c.GetName(),
-		Reason: "plan-missed", Message: "found late, by a check of everything: " + a.Why + "; please report this",
+		Reason: "plan-missed", Message: "change detected only by the periodic full check: " + a.Why + "; please report this bug",
 	}
 }

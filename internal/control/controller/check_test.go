@@ -9,8 +9,8 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
-// A change that the leader has made and does not see yet was not missed. One that is still to be made in a
-// view that has caught up was.
+// A change that the leader has committed but does not see yet is not missed. A change that is still
+// needed after the view has caught up is.
 func TestCheckWaitsForOwnChanges(t *testing.T) {
 	for _, made := range []bool{true, false} {
 		f := newFixture("a")
@@ -29,7 +29,7 @@ func TestCheckWaitsForOwnChanges(t *testing.T) {
 			c.running.Wait()
 		}
 		if changes(missed) == made {
-			t.Errorf("made %v: missed is %v", made, missed)
+			t.Errorf("committed = %v: missed = %v", made, missed)
 		}
 	}
 }

@@ -15,12 +15,12 @@ import (
 	"github.com/argon-cluster/argon/internal/control/workload/machines"
 )
 
-// This file has checkpoints taken when it is time, ends those that can't be
-// taken any more, and removes what is left of those that are not wanted.
+// This file requests scheduled checkpoints, fails checkpoints that can no longer complete, and
+// cleans up checkpoints that are no longer needed.
 
 const (
 	beginsWithin = 5 * time.Minute
-	// failureShown is how long the record of one that was not taken stays.
+	// failedCheckpointTTL is how long the record of a failed checkpoint is kept.
 	failureShown = 10 * time.Minute
 
 	cpWanted   = argonv1.CheckpointState_CHECKPOINT_STATE_REQUESTED
@@ -49,36 +49,36 @@ func (p *Planner) checkpoint(c *argonv1.Checkpoint) {
 	}
 }
 
-// hopeless says why a checkpoint can't be taken any more; empty while it can.
+// checkpointAbortReason returns why a checkpoint can no longer be taken, or "" if it still can.
 func (p *Planner) hopeless(c *argonv1.Checkpoint, m *argonv1.Machine) string {
 	server := cmp.Or(c.GetServerId(), m.GetAssignment().GetServerId())
 	switch {
 	case m == nil:
-		return "the machine is gone"
+		return "machine no longer exists"
 	case m.GetRun().GetDesired() != record.WantedFor(c):
-		return "the machine is to do something else now"
+		return "machine's desired state has changed"
 	case server == "":
-		return "the machine does not run"
+		return "machine is not running"
 	case p.lost(server):
 		return fmt.Sprintf("server %s is lost", p.name(server))
 	case c.GetState() == cpTaking && (m.GetAssignment().GetServerId() != c.GetServerId() || m.GetAssignment().GetEpoch() != c.GetEpoch()):
-		return "the machine has left the server that took it"
+		return "machine has left the server that was taking the checkpoint"
 	case c.GetState() == cpWanted && p.checkpointFor(c, beginsWithin):
-		return "it was not begun in time"
+		return "timed out waiting to start"
 	}
 	return ""
 }
 
-// failCheckpoint ends one that is not there yet. A machine that was to be
-// suspended to it runs on, or starts again.
+// failCheckpoint marks an incomplete checkpoint as failed. A machine that was being suspended to
+// the checkpoint keeps running or restarts.
 func (p *Planner) failCheckpoint(c *argonv1.Checkpoint, m *argonv1.Machine, why string) {
 	next, runs := proto.CloneOf(c), proto.CloneOf(m)
 	toRun := record.FailCheckpoint(next, runs, why)
 	p.st.Checkpoints.Put(c.GetMeta().GetId(), next)
-	a := Action{Why: fmt.Sprintf("checkpoint %s is given up: %s", c.GetMeta().GetName(), why), Put: []proto.Message{next}}
+	a := Action{Why: fmt.Sprintf("checkpoint %s aborted: %s", c.GetMeta().GetName(), why), Put: []proto.Message{next}}
 	if m != nil {
 		a.Events = []*argonv1.Event{record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "checkpoint-failed",
-			fmt.Sprintf("checkpoint %s was not taken: %s", c.GetMeta().GetName(), why))}
+			fmt.Sprintf("checkpoint %s failed: %s", c.GetMeta().GetName(), why))}
 	}
 	if toRun {
 		p.ledger.PutMachine(runs)
@@ -91,10 +91,10 @@ func (p *Planner) setCheckpoint(c *argonv1.Checkpoint, state argonv1.CheckpointS
 	next := proto.CloneOf(c)
 	next.State, next.Reason = state, why
 	p.st.Checkpoints.Put(c.GetMeta().GetId(), next)
-	p.act(Action{Why: fmt.Sprintf("checkpoint %s goes", c.GetMeta().GetName()), Put: []proto.Message{next}})
+	p.act(Action{Why: fmt.Sprintf("removing checkpoint %s", c.GetMeta().GetName()), Put: []proto.Message{next}})
 }
 
-// awaited reports whether a machine is to go on from a checkpoint.
+// neededForResume reports whether any machine is waiting to resume from a checkpoint.
 func (p *Planner) awaited(c *argonv1.Checkpoint) bool {
 	for range p.st.MachinesToResume(c.GetMeta().GetId()) {
 		return true
@@ -102,15 +102,15 @@ func (p *Planner) awaited(c *argonv1.Checkpoint) bool {
 	return false
 }
 
-// beingSuspended reports whether a machine's memory is being saved for that.
+// beingSuspended reports whether a machine's memory is being saved for suspension.
 func (p *Planner) beingSuspended(m *argonv1.Machine) bool {
 	return slices.ContainsFunc(machines.CheckpointsOf(p.st, m.GetMeta().GetId()), func(c *argonv1.Checkpoint) bool {
 		return record.ForSuspend(c) && record.BeingTaken(c)
 	})
 }
 
-// discard removes what a checkpoint is made of, and then its record. Snapshots
-// that other volumes are based on stay until those need them no more.
+// discard removes a checkpoint's snapshots and memory volume, and then its record. A snapshot that
+// is the base of other volumes stays until they no longer need it.
 func (p *Planner) discard(c *argonv1.Checkpoint) {
 	if p.awaited(c) {
 		return
@@ -124,15 +124,15 @@ func (p *Planner) discard(c *argonv1.Checkpoint) {
 		left = true
 		next := proto.CloneOf(v)
 		dropSnapshot(next, c.GetSnapshots()[id])
-		p.putVolume(v, next, "loses a checkpoint's snapshot")
+		p.putVolume(v, next, "drops a checkpoint snapshot")
 	}
 	if v := p.st.Volumes.Get(c.GetMemoryVolumeId()); v != nil {
 		left = true
 		next := proto.CloneOf(v)
 		next.Removing = true
-		p.putVolume(v, next, "is not needed any more")
+		p.putVolume(v, next, "is no longer needed")
 	}
-	if left { // until the volumes are without it
+	if left { // until the snapshots and the memory volume are gone
 		p.wait()
 		return
 	}
@@ -140,11 +140,11 @@ func (p *Planner) discard(c *argonv1.Checkpoint) {
 		return
 	}
 	p.st.Checkpoints.Delete(c.GetMeta().GetId())
-	p.act(Action{Why: fmt.Sprintf("checkpoint %s is removed", c.GetMeta().GetName()), Delete: []proto.Message{c}})
+	p.act(Action{Why: fmt.Sprintf("checkpoint %s removed", c.GetMeta().GetName()), Delete: []proto.Message{c}})
 }
 
-// dropSnapshot takes a snapshot off the record at once if it was never taken;
-// else it goes when nothing is based on it.
+// dropSnapshot deletes a snapshot from v immediately if it was never taken. Otherwise it marks the
+// snapshot for removal once no volume is based on it.
 func dropSnapshot(v *argonv1.Volume, id uint32) {
 	if s := record.Snapshot(v, id); record.Taken(s) {
 		s.Removing = true
@@ -161,8 +161,8 @@ func (p *Planner) putVolume(old, next *argonv1.Volume, what string) {
 	p.act(Action{Why: fmt.Sprintf("volume %s %s", next.GetMeta().GetName(), what), Put: []proto.Message{next}})
 }
 
-// schedule asks for a checkpoint of a machine when it is time, and prunes the
-// oldest ones that were taken so.
+// schedule requests a checkpoint of a machine when one is due, and prunes the oldest scheduled
+// checkpoints.
 func (p *Planner) schedule(m *argonv1.Machine) {
 	every := m.GetSpec().GetCheckpointInterval().AsDuration()
 	busy, ready := machines.BeingSaved(p.st, m) != nil, []*argonv1.Checkpoint{}
@@ -185,8 +185,8 @@ func (p *Planner) schedule(m *argonv1.Machine) {
 	c, memory, err := machines.NewCheckpoint(p.st, m, "", scheduled, machines.CheckpointIDs{Checkpoint: catalog.NewID(), Memory: catalog.NewID()}, p.now)
 	if err != nil {
 		p.wait()
-		p.act(Action{Why: "a checkpoint is due", OnlyNews: true, Events: []*argonv1.Event{
-			record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "checkpoint-failed", "a checkpoint is due: "+err.Error()),
+		p.act(Action{Why: "scheduled checkpoint failed", OnlyNews: true, Events: []*argonv1.Event{
+			record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "checkpoint-failed", "create scheduled checkpoint: "+err.Error()),
 		}})
 		return
 	}

@@ -13,15 +13,14 @@ import (
 
 const suspend = argonv1.DesiredState_DESIRED_STATE_SUSPENDED
 
-// checkpoint adds a checkpoint of machine m with its memory and the snapshot of
-// volume v.
+// checkpoint adds a checkpoint of machine m, with a memory volume and a snapshot of volume v.
 func (f fixture) checkpoint(id string, state argonv1.CheckpointState, age time.Duration) *argonv1.Checkpoint {
 	c := &argonv1.Checkpoint{
 		Meta: meta(id), MachineId: "m", State: state, Purpose: argonv1.CheckpointPurpose_CHECKPOINT_PURPOSE_MANUAL,
 		MemoryVolumeId: "memory-" + id, Snapshots: map[string]uint32{"v": 1}, Machine: &argonv1.Machine{Spec: &argonv1.MachineSpec{VolumeIds: []string{"v"}}, Run: &argonv1.MachineRun{GenerationId: "as-then"}},
 	}
 	if m := f.Machines.Get("m"); m != nil && len(m.GetSpec().GetVolumeIds()) == 0 {
-		m.Spec.VolumeIds = []string{"v"} // those of the checkpoint
+		m.Spec.VolumeIds = []string{"v"} // match the checkpoint's volumes
 	}
 	c.Meta.Created = timestamppb.New(noon.Add(-age))
 	f.Checkpoints.Put(id, c)
@@ -34,7 +33,7 @@ func (f fixture) checkpoint(id string, state argonv1.CheckpointState, age time.D
 	return c
 }
 
-// planned is the cluster as a plan makes it, as far as it is about m and c.
+// planned returns machine m and checkpoint c after one plan, and the reasons of the machine events.
 func planned(f fixture) (m *argonv1.Machine, c *argonv1.Checkpoint, events []string) {
 	m, c = f.Machines.Get("m"), f.Checkpoints.Get("c")
 	for _, a := range f.plan(0) {
@@ -65,36 +64,36 @@ func TestLostMachineIsResumed(t *testing.T) {
 		wake   string
 		event  string
 	}{
-		{"from its last checkpoint", func(f fixture, _ *argonv1.Machine) {
+		{"latest checkpoint", func(f fixture, _ *argonv1.Machine) {
 			f.checkpoint("b", cpReady, time.Hour)
 			f.checkpoint("c", cpReady, time.Minute)
 		}, "c", "machine-resumed-from"},
-		{"not from one that is not whole", func(f fixture, _ *argonv1.Machine) {
+		{"incomplete checkpoint is skipped", func(f fixture, _ *argonv1.Machine) {
 			f.checkpoint("b", cpReady, time.Hour)
 			f.checkpoint("c", cpTaking, time.Minute).ServerId = "a"
 		}, "b", "machine-resumed-from"},
-		{"without one", func(fixture, *argonv1.Machine) {}, "", "machine-not-resumed"},
-		{"its snapshot is gone", func(f fixture, _ *argonv1.Machine) {
+		{"no checkpoint", func(fixture, *argonv1.Machine) {}, "", "machine-not-resumed"},
+		{"snapshot is missing", func(f fixture, _ *argonv1.Machine) {
 			f.checkpoint("c", cpReady, time.Minute)
 			f.Volumes.Get("v").Snapshots = nil
 		}, "", "machine-not-resumed"},
-		{"its memory is on the lost server only", func(f fixture, _ *argonv1.Machine) {
+		{"memory is only on the lost server", func(f fixture, _ *argonv1.Machine) {
 			f.checkpoint("c", cpReady, time.Minute)
 			f.Volumes.Get("memory-c").Replicas[0].ServerId = "a"
 		}, "", "machine-not-resumed"},
-		{"while it was being suspended", func(f fixture, m *argonv1.Machine) {
+		{"lost while suspending", func(f fixture, m *argonv1.Machine) {
 			f.checkpoint("c", cpReady, time.Minute)
 			m.Status.State = argonv1.MachineState_MACHINE_STATE_SUSPENDING
 		}, "c", "machine-resumed-from"},
-		{"restarted, as its policy says", func(f fixture, m *argonv1.Machine) {
+		{"restart policy", func(f fixture, m *argonv1.Machine) {
 			f.checkpoint("c", cpReady, time.Minute)
 			m.Spec.OnLoss = argonv1.FailoverPolicy_FAILOVER_POLICY_RESTART
 		}, "", ""},
-		{"it did not run yet", func(f fixture, m *argonv1.Machine) {
+		{"not yet running", func(f fixture, m *argonv1.Machine) {
 			f.checkpoint("c", cpReady, time.Minute)
 			m.Status.State = starting
 		}, "", ""},
-		{"while it goes on from an older one", func(f fixture, m *argonv1.Machine) {
+		{"already resuming from an older checkpoint", func(f fixture, m *argonv1.Machine) {
 			f.checkpoint("c", cpReady, time.Minute)
 			m.Run.Resume = &argonv1.Resume{CheckpointId: "b"}
 		}, "b", ""},
@@ -106,10 +105,10 @@ func TestLostMachineIsResumed(t *testing.T) {
 			tt.change(f, m)
 			got, _, events := planned(f)
 			if got.GetRun().GetResume().GetCheckpointId() != tt.wake || got.GetAssignment().GetServerId() != "b" {
-				t.Errorf("on %s, from %v", got.GetAssignment().GetServerId(), got.GetRun().GetResume())
+				t.Errorf("assigned to %s, resuming from %v", got.GetAssignment().GetServerId(), got.GetRun().GetResume())
 			}
 			if goesBack := tt.event == "machine-resumed-from"; (got.GetRun().GetGenerationId() != m.GetRun().GetGenerationId()) != goesBack {
-				t.Errorf("its generation is %q", got.GetRun().GetGenerationId())
+				t.Errorf("generation ID = %q", got.GetRun().GetGenerationId())
 			}
 			if says := slices.Contains(events, "machine-resumed-from") || slices.Contains(events, "machine-not-resumed"); says != (tt.event != "") || says && !slices.Contains(events, tt.event) {
 				t.Errorf("events %v, want %q", events, tt.event)
@@ -118,8 +117,7 @@ func TestLostMachineIsResumed(t *testing.T) {
 	}
 }
 
-// Whatever happens while a machine is suspended: it is the guest that counts or
-// the memory.
+// Whatever fails during suspension, either the running guest or the saved memory is authoritative.
 func TestSuspension(t *testing.T) {
 	taking := func(f fixture) *argonv1.Checkpoint {
 		c := f.checkpoint("c", cpTaking, time.Minute)
@@ -133,24 +131,24 @@ func TestSuspension(t *testing.T) {
 		server string
 		state  argonv1.CheckpointState
 	}{
-		{"under way", func(f fixture, _ *argonv1.Machine) { taking(f) }, suspend, "a", cpTaking},
-		{"its server is lost before", func(f fixture, _ *argonv1.Machine) { taking(f); f.dead("a") }, run, "a", cpFailed},
-		{"its memory could not be saved", func(f fixture, _ *argonv1.Machine) { taking(f).State = cpFailed }, run, "a", cpFailed},
-		{"nobody asked for its memory", func(fixture, *argonv1.Machine) {}, run, "a", 0},
-		{"saved, its guest is still there", func(f fixture, m *argonv1.Machine) {
+		{"in progress", func(f fixture, _ *argonv1.Machine) { taking(f) }, suspend, "a", cpTaking},
+		{"server lost before the save", func(f fixture, _ *argonv1.Machine) { taking(f); f.dead("a") }, run, "a", cpFailed},
+		{"memory save failed", func(f fixture, _ *argonv1.Machine) { taking(f).State = cpFailed }, run, "a", cpFailed},
+		{"no checkpoint requested", func(fixture, *argonv1.Machine) {}, run, "a", 0},
+		{"saved, guest still running", func(f fixture, m *argonv1.Machine) {
 			taking(f).State = cpReady
 			m.Run.Resume = &argonv1.Resume{CheckpointId: "c"}
 		}, suspend, "a", cpReady},
-		{"saved, at rest", func(f fixture, m *argonv1.Machine) {
+		{"saved, suspended", func(f fixture, m *argonv1.Machine) {
 			taking(f).State = cpReady
 			m.Run.Resume, m.Status.State = &argonv1.Resume{CheckpointId: "c"}, argonv1.MachineState_MACHINE_STATE_SUSPENDED
 		}, suspend, "", cpReady},
-		{"saved, its server is lost", func(f fixture, m *argonv1.Machine) {
+		{"saved, server lost", func(f fixture, m *argonv1.Machine) {
 			taking(f).State = cpReady
 			m.Run.Resume = &argonv1.Resume{CheckpointId: "c"}
 			f.dead("a")
 		}, suspend, "", cpReady},
-		{"gone on: the memory is used up", func(f fixture, m *argonv1.Machine) {
+		{"resumed, checkpoint consumed", func(f fixture, m *argonv1.Machine) {
 			taking(f).State = cpReady
 			m.Run.Desired, m.Status.State = run, running
 		}, run, "a", cpRemoving},
@@ -161,7 +159,7 @@ func TestSuspension(t *testing.T) {
 			tt.change(f, m)
 			got, c, _ := planned(f)
 			if got.GetRun().GetDesired() != tt.wanted || got.GetAssignment().GetServerId() != tt.server || c.GetState() != tt.state {
-				t.Errorf("wanted %v on %q, memory %v", got.GetRun().GetDesired(), got.GetAssignment().GetServerId(), c.GetState())
+				t.Errorf("desired state %v on %q, checkpoint state %v", got.GetRun().GetDesired(), got.GetAssignment().GetServerId(), c.GetState())
 			}
 		})
 	}
@@ -174,19 +172,19 @@ func TestSchedule(t *testing.T) {
 		creates bool
 		removes int
 	}{
-		{"the first is due", func(fixture, *argonv1.Machine) {}, true, 0},
+		{"first checkpoint due", func(fixture, *argonv1.Machine) {}, true, 0},
 		{"not due", func(f fixture, _ *argonv1.Machine) { f.checkpoint("c", cpReady, 20*time.Second).Purpose = scheduled }, false, 0},
 		{"due again", func(f fixture, _ *argonv1.Machine) { f.checkpoint("c", cpReady, time.Minute).Purpose = scheduled }, true, 0},
-		{"one failed a moment ago", func(f fixture, _ *argonv1.Machine) { f.checkpoint("c", cpFailed, time.Second).Purpose = scheduled }, false, 0},
-		{"one is being taken", func(f fixture, m *argonv1.Machine) { f.checkpoint("c", cpWanted, time.Minute) }, false, 0},
-		{"it does not run", func(_ fixture, m *argonv1.Machine) { m.Status.State = starting }, false, 0},
-		{"there are too many", func(f fixture, _ *argonv1.Machine) {
+		{"recent failure", func(f fixture, _ *argonv1.Machine) { f.checkpoint("c", cpFailed, time.Second).Purpose = scheduled }, false, 0},
+		{"checkpoint in progress", func(f fixture, m *argonv1.Machine) { f.checkpoint("c", cpWanted, time.Minute) }, false, 0},
+		{"machine not running", func(_ fixture, m *argonv1.Machine) { m.Status.State = starting }, false, 0},
+		{"over the retention limit", func(f fixture, _ *argonv1.Machine) {
 			for _, id := range []string{"c", "d", "e", "f"} {
 				f.checkpoint(id, cpReady, time.Second).Purpose = scheduled
 			}
-			f.checkpoint("g", cpReady, time.Second) // somebody asked for it: it stays
+			f.checkpoint("g", cpReady, time.Second) // manual checkpoints are not pruned
 		}, false, 2},
-		{"no room", func(f fixture, _ *argonv1.Machine) {
+		{"no free space", func(f fixture, _ *argonv1.Machine) {
 			for s := range f.Servers.Values() {
 				s.Used = &argonv1.Resources{DiskBytes: 99 * gib}
 			}

@@ -1,16 +1,15 @@
-// Package controller holds the loops that only the elected leader runs: it
-// places machines, moves those of lost servers, replaces lost replicas and
-// image copies, finishes removals, and has volumes scrubbed now and then.
+// Package controller implements the loops that run only on the elected leader. They place machines,
+// fail over the machines of lost servers, replace lost replicas and image copies, complete
+// removals, and schedule volume scrubs.
 //
-// What lives here: Plan, a pure function from the catalog to changes of it,
-// and Run, the thin loop that makes those changes by compare-and-swap. What
-// must not: what is next about a workload's place (workload), the choice of a server
-// (placement), anything that touches guests, volumes or disks (agent).
+// Plan is a pure function from the catalog to a list of changes, and Run is a thin loop that
+// applies those changes with compare-and-swap. The workload lifecycle belongs in package workload,
+// server selection in package placement, and anything that touches guests, volumes or disks in
+// package agent.
 //
-// A plan made from old records does no harm: each action names the revisions
-// it was made from and changes nothing if one of them is no longer true. So
-// two leaders at once, a leader that was frozen for minutes, or one that dies
-// between any two actions leave nothing half done.
+// A plan based on stale records is harmless: each action carries the revisions it was computed from
+// and has no effect if any of them has changed. Two concurrent leaders, a leader that was frozen
+// for minutes, or a leader that dies between two actions therefore leave no partial changes.
 package controller
 
 import (
@@ -22,29 +21,30 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
-// Options are what a leader works with.
+// Options configures the leader's loop.
 type Options struct {
-	// ServerID is the leader's; events carry it.
+	// ServerID is the leader's server ID. It is recorded in events.
 	ServerID string
 	Store    *catalog.Store
-	// Observer is of the same catalog, and runs for as long as this server does.
+	// Observer watches the same catalog as Store and runs for the lifetime of this server.
 	Observer *Observer
-	// Tick bounds how long something waits that only time brings about, such
-	// as the end of a grace time. 0: a second.
+	// Tick bounds the delay of time-triggered work, such as the end of a grace period. The default
+	// is one second.
 	Tick time.Duration
-	// Planned is told how long each plan took to make. May be nil.
+	// Planned is called with the time that each plan took to compute. It may be nil.
 	Planned func(time.Duration)
 	Log     *slog.Logger
 }
 
-// planSlice is how many records a plan takes from the backlog, and slicePause the time until the next.
+// planSlice is the number of records that one plan takes from the backlog, and slicePause is the
+// delay before the next slice.
 const (
 	planSlice  = 2000
 	slicePause = 20 * time.Millisecond
 )
 
-// Run plans and acts until ctx ends, whose error it returns. Call it only
-// while this server is the elected leader.
+// Run plans and applies changes until ctx is done, and returns ctx.Err(). Call it only while this
+// server is the elected leader.
 func Run(ctx context.Context, o Options) error {
 	if o.Tick == 0 {
 		o.Tick = time.Second
@@ -73,7 +73,7 @@ func Run(ctx context.Context, o Options) error {
 			}
 			c.ahead = c.ahead || changes(plan)
 			if err := o.act(ctx, p, plan); err != nil {
-				o.Log.Warn("the catalog did not take a change; it is planned again", "err", err)
+				o.Log.Warn("catalog update failed; replanning", "err", err)
 			}
 		}
 		var more <-chan time.Time

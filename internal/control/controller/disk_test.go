@@ -13,8 +13,8 @@ import (
 	"github.com/argon-cluster/argon/internal/control/placement"
 )
 
-// Whatever becomes of disks, classes and labels meanwhile: no replica is deleted that the volume needs for its two
-// servers, and in the end it lies where it may, on two.
+// However disks, classes and labels change, the volume keeps in-sync replicas on two servers and
+// ends up with two replicas that satisfy its constraints.
 func TestDisksComeAndGo(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		ids := []string{"a", "b", "c"}[:rapid.IntRange(2, 3).Draw(t, "servers")]
@@ -34,13 +34,13 @@ func TestDisksComeAndGo(t *testing.T) {
 			}
 			f.playAgents(v, does)
 			if on := record.ReplicaServers(&argonv1.Volume{Replicas: record.InSyncSet(v)}); len(slices.Compact(on)) < 2 || len(v.GetReplicas()) > 12 {
-				t.Fatalf("it has %v", v.GetReplicas())
+				t.Fatalf("unexpected replicas: %v", v.GetReplicas())
 			}
 		}
 		for range 20 {
 			s := f.Servers.Get(rapid.SampledFrom(ids).Draw(t, "server"))
 			d := rapid.SampledFrom(s.GetDisks()).Draw(t, "disk")
-			d.Problem, d.Leaving = rapid.SampledFrom([]string{"", "it burns"}).Draw(t, "problem"), rapid.IntRange(0, 3).Draw(t, "leaves") == 3
+			d.Problem, d.Leaving = rapid.SampledFrom([]string{"", "I/O error"}).Draw(t, "problem"), rapid.IntRange(0, 3).Draw(t, "leaves") == 3
 			v.Storage = &argonv1.Storage{Class: rapid.SampledFrom([]string{"", "nvme"}).Draw(t, "class")}
 			step(func() bool { return rapid.Bool().Draw(t, "does") })
 		}
@@ -53,12 +53,12 @@ func TestDisksComeAndGo(t *testing.T) {
 			step(func() bool { return true })
 		}
 		if len(v.GetReplicas()) != 2 || slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool { return record.Misplaced(f.Servers.Get(r.GetServerId()), v, r) }) {
-			t.Fatalf("in the end it has %v", v.GetReplicas())
+			t.Fatalf("unexpected final replicas: %v", v.GetReplicas())
 		}
 	})
 }
 
-// playAgents takes the next step of some replicas.
+// simulateAgents advances some of a volume's replicas by one step.
 func (f fixture) playAgents(v *argonv1.Volume, does func() bool) {
 	v.Replicas = slices.DeleteFunc(v.Replicas, func(r *argonv1.Replica) bool { return record.BeingRemoved(r) && does() })
 	for _, r := range v.GetReplicas() {
@@ -72,7 +72,7 @@ func (f fixture) playAgents(v *argonv1.Volume, does func() bool) {
 	}
 }
 
-// A new disk is filled from a full one, and then nothing moves any more.
+// Replicas move from a full disk to a new one until the disks are balanced, and then stop moving.
 func TestNewDiskIsFilled(t *testing.T) {
 	f := newFixture("a")
 	f.Servers.Get("a").Disks = []*argonv1.Disk{{}, {Name: "d1"}}
@@ -104,7 +104,8 @@ func TestNewDiskIsFilled(t *testing.T) {
 	}
 }
 
-// A clone keeps its parent's replica where it reads from it, and only that: when both have to leave, both do.
+// A clone pins only the parent replica that it reads from. When both volumes must leave a server,
+// both do.
 func TestParentLeavesWithItsClone(t *testing.T) {
 	f := newFixture("a", "b", "c")
 	room := &argonv1.Storage{ServerLabels: map[string]string{"room": "1"}}
@@ -130,7 +131,7 @@ func TestParentLeavesWithItsClone(t *testing.T) {
 		}
 		v := f.Volumes.Get("parent")
 		if by := placement.HeldBy(f.Relink(), v, v.GetReplicas()[1]); !slices.Equal(show(v), want) || len(by) != held {
-			t.Errorf("it has %v, and is held by %d; want %v and %d", show(v), len(by), want, held)
+			t.Errorf("replicas %v, held by %d clones; want %v and %d", show(v), len(by), want, held)
 		}
 	}
 	settle(1, "a:in", "b:in", "c:in")

@@ -16,59 +16,60 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 )
 
-// This file empties servers that are drained. How a machine gets from one server
-// to another is its agent's: the plan only gives the order, to go while it runs
-// (Assignment.migration), or, where that can't be, to stop here and start elsewhere
-// (Assignment.move), which it takes back once the machine has arrived.
+// This file moves machines off drained servers. The agents perform the move; the planner only
+// requests it. It requests a live migration (Assignment.migration) or, if that is impossible, a
+// stop followed by a start on another server (Assignment.move). It clears Assignment.move once the
+// machine has arrived.
 
-// drained reports whether machines are to leave a server: it is to be emptied, or not for them.
+// drained reports whether machines must leave a server because it is being drained or lacks the
+// compute role.
 func (p *Planner) drained(serverID string) bool {
 	s := p.st.Servers.Get(serverID)
 	return s.GetDrain() != nil || record.LacksRole(s, record.RoleCompute)
 }
 
-// emptied says why.
+// drainReason describes why machines must leave a server.
 func emptied(s *argonv1.Server) string {
 	if s.GetDrain() != nil {
 		return "is drained"
 	}
-	return "runs no machines any more"
+	return "no longer has the compute role"
 }
 
-// badDisk reports whether a replica's disk is not used.
+// badDisk reports whether a replica is on an unusable disk.
 func (p *Planner) badDisk(r *argonv1.Replica) bool {
 	return record.OnBadDisk(p.st.Servers.Get(r.GetServerId()), r)
 }
 
-// evacuated reports whether replicas are to leave a server, too.
+// evacuated reports whether replicas must also leave a server.
 func (p *Planner) evacuated(serverID string) bool { return evacuated(p.st.Servers.Get(serverID)) }
 
 func evacuated(s *argonv1.Server) bool {
 	return s.GetDrain().GetEvacuate() || record.LacksRole(s, record.RoleStore)
 }
 
-// beginMove orders a machine to leave, if there is a place for it and not too many
-// are under way already. A machine that fits nowhere stays and runs.
+// beginMove starts moving a machine if another server can take it and the limit on concurrent moves
+// allows it. A machine that fits nowhere else keeps running where it is.
 func (p *Planner) beginMove(m *argonv1.Machine) {
-	p.wait() // until it is on its way
+	p.wait() // until the move has started
 	from := m.GetAssignment().GetServerId()
 	server := p.st.Servers.Get(from)
 	if p.moving(from) >= record.Parallel(server.GetDrain()) || record.Running(m) && machines.BeingSaved(p.st, m) != nil {
 		return
 	}
 	if g := p.st.Apps.Get(m.GetInstanceOf().GetAppId()); g != nil && record.Well(m) && p.spare(g, slices.Collect(p.st.CopiesOf(g.GetMeta().GetId()))) < 1 {
-		return // until others of it do what they should
+		return // until more of the app's instances are healthy
 	}
 	if workload.ToldToStay(server, m.GetAssignment()) {
-		p.stays(m, "its migration was cancelled: stop it, or migrate it again")
+		p.stays(m, "migration was cancelled; stop the machine or migrate it again")
 		return
 	}
 	next := proto.CloneOf(m)
-	message := fmt.Sprintf("leaves server %s, which %s", p.name(from), emptied(server))
+	message := fmt.Sprintf("is leaving server %s, which %s", p.name(from), emptied(server))
 	to, err := p.whileItRuns(m)
 	if err == nil {
 		workload.OrderMigration(next.Assignment, catalog.NewID(), to, p.now, workload.MigrationTime)
-		message += ", and runs on"
+		message += ", by live migration"
 		p.putMachine(m, next, message, record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-moves", message))
 		return
 	}
@@ -77,29 +78,29 @@ func (p *Planner) beginMove(m *argonv1.Machine) {
 		return
 	}
 	workload.OrderMove(next.Assignment, p.now)
-	message += fmt.Sprintf(": it is stopped here and started elsewhere, as %v", err)
+	message += fmt.Sprintf(": restarting it on another server because %v", err)
 	p.putMachine(m, next, message, record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-moves", message))
 }
 
-// whileItRuns chooses the server that a machine can go to while it runs, or says
-// why it can't. One attempt that failed is enough, unless it failed with the
-// server that it went to.
+// migrationTarget chooses the target server for a live migration, or returns why the machine cannot
+// be live-migrated. One failed attempt rules out live migration, unless the attempt's target server
+// has itself failed.
 func (p *Planner) whileItRuns(m *argonv1.Machine) (serverID string, err error) {
 	failed := workload.FailedToLeave(p.st.Servers.Get(m.GetAssignment().GetServerId()), m.GetAssignment())
 	switch {
 	case record.IsContainer(m):
-		return "", errors.New("it is a copy of a program")
+		return "", errors.New("it is an app instance")
 	case !record.Running(m):
-		return "", errors.New("it does not run")
+		return "", errors.New("it is not running")
 	case !hardware.Moves(m.GetSpec().GetModel()):
-		return "", errors.New("its disks are on NVMe")
+		return "", errors.New("it uses NVMe disks")
 	case failed != nil && placement.Alive(p.st, failed.GetToServerId()):
-		return "", fmt.Errorf("its migration failed: %s", failed.GetFailure())
+		return "", fmt.Errorf("live migration failed: %s", failed.GetFailure())
 	}
 	return machines.PlaceElsewhere(p.settled(m), m)
 }
 
-// nowhere says why a machine could not run elsewhere now; empty if it could.
+// unplaceableReason returns why a machine cannot currently run on another server, or "" if it can.
 func (p *Planner) nowhere(m *argonv1.Machine) string {
 	if waits := p.waitsForDisk(m); waits != "" {
 		return waits
@@ -110,8 +111,8 @@ func (p *Planner) nowhere(m *argonv1.Machine) string {
 	return ""
 }
 
-// settled is the cluster as it will be once those on their way, but one, have a
-// place: what they will take is not free.
+// projectedLedger returns a ledger in which all moving machines, except the given one, have been
+// placed, so that the capacity they will need is not counted as free.
 func (p *Planner) settled(but *argonv1.Machine) *placement.Ledger {
 	ledger := p.ledger.Fork()
 	for m := range p.st.MachinesMoving() {
@@ -127,16 +128,16 @@ func (p *Planner) settled(but *argonv1.Machine) *placement.Ledger {
 	return ledger
 }
 
-// goBack takes the order back from a machine that was stopped, and now fits nowhere
-// else: it starts again where it was.
+// cancelMove cancels the move of a stopped machine that no longer fits anywhere else. The machine
+// restarts on its original server.
 func (p *Planner) goBack(m *argonv1.Machine, why string) {
 	next := proto.CloneOf(m)
 	next.Assignment.Move = nil
-	message := fmt.Sprintf("starts again on server %s, which %s: %s", p.name(m.GetAssignment().GetServerId()), emptied(p.st.Servers.Get(m.GetAssignment().GetServerId())), why)
+	message := fmt.Sprintf("is restarting on server %s, which %s: %s", p.name(m.GetAssignment().GetServerId()), emptied(p.st.Servers.Get(m.GetAssignment().GetServerId())), why)
 	p.putMachine(m, next, message, record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-stays", message))
 }
 
-// moving counts the machines on their way from a server, running or not.
+// moving counts the machines that are moving off a server, whether or not they are running.
 func (p *Planner) moving(from string) int {
 	n := 0
 	for range p.st.MachinesFrom(from) {
@@ -150,16 +151,17 @@ func (p *Planner) moving(from string) int {
 	return n
 }
 
-// stays tells why a machine can't leave a drained server, once.
+// reportCannotMove emits a one-time event that explains why a machine cannot leave a drained
+// server.
 func (p *Planner) stays(m *argonv1.Machine, why string) {
-	message := fmt.Sprintf("stays on server %s, which %s: %s", p.name(m.GetAssignment().GetServerId()), emptied(p.st.Servers.Get(m.GetAssignment().GetServerId())), why)
+	message := fmt.Sprintf("cannot leave server %s, which %s: %s", p.name(m.GetAssignment().GetServerId()), emptied(p.st.Servers.Get(m.GetAssignment().GetServerId())), why)
 	p.act(Action{
 		Why: fmt.Sprintf("machine %s %s", m.GetMeta().GetName(), message), OnlyNews: true,
 		Events: []*argonv1.Event{record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-stays", message)},
 	})
 }
 
-// endMove takes the order back.
+// endMove clears the move of a machine that has arrived.
 func (p *Planner) endMove(m *argonv1.Machine) {
 	next := proto.CloneOf(m)
 	next.Assignment.Move = nil

@@ -31,15 +31,15 @@ func (f fixture) drain(server string, d *argonv1.Drain) fixture {
 	return f
 }
 
-// moves shows what a plan does to a machine: where it is, and what it is told.
+// moves summarizes the machine assignments and events of a plan.
 func moves(actions []Action) []string {
 	var out []string
 	for _, a := range actions {
 		for _, rec := range a.Put {
 			if m, ok := rec.(*argonv1.Machine); ok {
-				said := fmt.Sprintf("%s on %s, placement %d, leaves %d", m.GetMeta().GetName(), m.GetAssignment().GetServerId(), m.GetAssignment().GetEpoch(), m.GetAssignment().GetMove().GetEpoch())
+				said := fmt.Sprintf("%s on %s, epoch %d, move epoch %d", m.GetMeta().GetName(), m.GetAssignment().GetServerId(), m.GetAssignment().GetEpoch(), m.GetAssignment().GetMove().GetEpoch())
 				if mig := m.GetAssignment().GetMigration(); mig != nil {
-					said = fmt.Sprintf("%s on %s, placement %d, goes to %s as %d", m.GetMeta().GetName(), m.GetAssignment().GetServerId(), m.GetAssignment().GetEpoch(), mig.GetToServerId(), mig.GetEpoch())
+					said = fmt.Sprintf("%s on %s, epoch %d, migrating to %s at epoch %d", m.GetMeta().GetName(), m.GetAssignment().GetServerId(), m.GetAssignment().GetEpoch(), mig.GetToServerId(), mig.GetEpoch())
 				}
 				out = append(out, said)
 			}
@@ -56,7 +56,7 @@ func TestDrainMovesMachines(t *testing.T) {
 		m.Assignment.Move = &argonv1.Move{FromServerId: "a", Epoch: 3}
 		return m
 	}
-	// sent is one that has the order to go to b, or had it, and did not.
+	// sent gives a machine a pending migration to b; failed gives it a failed one.
 	sent := func(m *argonv1.Machine) *argonv1.Machine {
 		workload.OrderMigration(m.Assignment, "i", "b", noon, time.Minute)
 		return m
@@ -70,23 +70,23 @@ func TestDrainMovesMachines(t *testing.T) {
 		cluster func(f fixture)
 		want    []string
 	}{
-		"the first two are told to go": {
+		"first two machines migrate": {
 			func(f fixture) {
 				for _, n := range []string{"m1", "m2", "m3"} {
 					f.machine(n, "a", wantsRun, isRunning)
 				}
 			},
-			[]string{"m1 on a, placement 3, goes to b as 4", "machine-moves", "m2 on a, placement 3, goes to b as 4", "machine-moves"},
+			[]string{"m1 on a, epoch 3, migrating to b at epoch 4", "machine-moves", "m2 on a, epoch 3, migrating to b at epoch 4", "machine-moves"},
 		},
-		"as many as the operator allows": {
+		"configured parallelism": {
 			func(f fixture) {
 				f.Servers.Get("a").Drain.Parallel = 1
 				f.machine("m1", "a", wantsRun, isRunning)
 				f.machine("m2", "a", wantsRun, isRunning)
 			},
-			[]string{"m1 on a, placement 3, goes to b as 4", "machine-moves"},
+			[]string{"m1 on a, epoch 3, migrating to b at epoch 4", "machine-moves"},
 		},
-		"one on its way is waited for": {
+		"waits for a migration in progress": {
 			func(f fixture) {
 				f.Servers.Get("a").Drain.Parallel = 1
 				sent(f.machine("m1", "a", wantsRun, isRunning))
@@ -94,42 +94,42 @@ func TestDrainMovesMachines(t *testing.T) {
 			},
 			nil,
 		},
-		"one that does not run yet is stopped": {
+		"pending machine is stopped": {
 			func(f fixture) { f.machine("m", "a", wantsRun, isPending) },
-			[]string{"m on a, placement 3, leaves 3", "machine-moves"},
+			[]string{"m on a, epoch 3, move epoch 3", "machine-moves"},
 		},
-		"one on NVMe is stopped": {
+		"NVMe machine is stopped": {
 			func(f fixture) {
 				f.machine("m", "a", wantsRun, isRunning).Spec.Model = &argonv1.Model{DiskBus: argonv1.DiskBus_DISK_BUS_NVME}
 			},
-			[]string{"m on a, placement 3, leaves 3", "machine-moves"},
+			[]string{"m on a, epoch 3, move epoch 3", "machine-moves"},
 		},
-		"one whose migration failed is stopped": {
+		"machine is stopped after a failed migration": {
 			func(f fixture) { failed(f.machine("m", "a", wantsRun, isRunning)) },
-			[]string{"m on a, placement 3, leaves 3", "machine-moves"},
+			[]string{"m on a, epoch 3, move epoch 3", "machine-moves"},
 		},
-		"not if it failed before": {
+		"failure before the drain is ignored": {
 			func(f fixture) {
 				f.Servers.Get("a").Drain.Since = timestamppb.New(noon.Add(time.Second))
 				failed(f.machine("m", "a", wantsRun, isRunning))
 			},
-			[]string{"m on a, placement 3, goes to b as 5", "machine-moves"},
+			[]string{"m on a, epoch 3, migrating to b at epoch 5", "machine-moves"},
 		},
-		"nor if it failed with the other server": {
+		"failure of the target server is ignored": {
 			func(f fixture) { failed(f.machine("m", "a", wantsRun, isRunning)).ToServerId = "c" },
-			[]string{"m on a, placement 3, goes to b as 5", "machine-moves"},
+			[]string{"m on a, epoch 3, migrating to b at epoch 5", "machine-moves"},
 		},
-		"one that an operator keeps stays": {
+		"machine stays after a cancelled migration": {
 			func(f fixture) { failed(f.machine("m", "a", wantsRun, isRunning)).Cancelled = true },
 			[]string{"machine-stays"},
 		},
-		"one on KVM is stopped where only emulation is left": {
+		"KVM machine is stopped if only emulation is available": {
 			func(f fixture) {
 				f.machine("m", "a", wantsRun, isRunning).Status.Acceleration = argonv1.Acceleration_ACCELERATION_KVM
 			},
-			[]string{"m on a, placement 3, leaves 3", "machine-moves"},
+			[]string{"m on a, epoch 3, move epoch 3", "machine-moves"},
 		},
-		"one whose checkpoint is being taken waits": {
+		"waits for a checkpoint in progress": {
 			func(f fixture) {
 				f.machine("m", "a", wantsRun, isRunning)
 				f.Checkpoints.Put("c", &argonv1.Checkpoint{
@@ -138,7 +138,7 @@ func TestDrainMovesMachines(t *testing.T) {
 			},
 			nil,
 		},
-		"the next waits until one has arrived": {
+		"next machine waits for the previous one to arrive": {
 			func(f fixture) {
 				f.Servers.Get("a").Drain.Parallel = 1
 				m := leaving(f.machine("m1", "b", wantsRun, isPending))
@@ -147,55 +147,55 @@ func TestDrainMovesMachines(t *testing.T) {
 			},
 			nil,
 		},
-		"one that has stopped is placed": {
+		"stopped machine is placed": {
 			func(f fixture) { leaving(f.machine("m", "a", wantsRun, isStopped)) },
-			[]string{"m on b, placement 4, leaves 3", "machine-placed"},
+			[]string{"m on b, epoch 4, move epoch 3", "machine-placed"},
 		},
-		"one that still runs is waited for": {
+		"waits for the machine to stop": {
 			func(f fixture) { leaving(f.machine("m", "a", wantsRun, isRunning)) }, nil,
 		},
-		"one that has arrived is told so": {
+		"move is cleared on arrival": {
 			func(f fixture) {
 				m := leaving(f.machine("m", "b", wantsRun, isRunning))
 				m.Assignment.Epoch, m.Status.Epoch = 4, 4
 			},
-			[]string{"m on b, placement 4, leaves 0", "machine-moved"},
+			[]string{"m on b, epoch 4, move epoch 0", "machine-moved"},
 		},
-		"one that does not start there is not waited for": {
+		"move is cleared if the machine fails to start": {
 			func(f fixture) {
 				m := leaving(f.machine("m", "b", wantsRun, argonv1.MachineState_MACHINE_STATE_FAILED))
 				m.Assignment.Epoch, m.Status.Epoch = 4, 4
 			},
-			[]string{"m on b, placement 4, leaves 0", "machine-moved"},
+			[]string{"m on b, epoch 4, move epoch 0", "machine-moved"},
 		},
-		"one that fits nowhere else stays": {
+		"machine that fits nowhere else stays": {
 			func(f fixture) {
 				f.machine("m", "a", wantsRun, isRunning).Spec.MemoryBytes = 19 * gib / 2
 				f.machine("n", "b", wantsRun, isRunning).Spec.MemoryBytes = 10 * gib
 			},
 			[]string{"machine-stays"},
 		},
-		"one that was stopped, and now fits nowhere, starts again": {
+		"stopped machine that no longer fits elsewhere restarts": {
 			func(f fixture) { leaving(f.machine("m", "a", wantsRun, isStopped)); f.dead("b") },
-			[]string{"m on a, placement 3, leaves 0", "machine-stays", "server-lost"},
+			[]string{"m on a, epoch 3, move epoch 0", "machine-stays", "server-lost"},
 		},
-		"what those on their way will take is not free": {
+		"capacity is reserved for moving machines": {
 			func(f fixture) {
 				leaving(f.machine("m", "a", wantsRun, isRunning)).Spec.MemoryBytes = 9 * gib
 				f.machine("n", "a", wantsRun, isRunning).Spec.MemoryBytes = 9 * gib
 			},
 			[]string{"machine-stays"},
 		},
-		"one that is stopped by its user gives its place back": {
+		"machine stopped by the user is unassigned": {
 			func(f fixture) { leaving(f.machine("m", "a", argonv1.DesiredState_DESIRED_STATE_STOPPED, isStopped)) },
-			[]string{"m on , placement 3, leaves 0"},
+			[]string{"m on , epoch 3, move epoch 0"},
 		},
-		"other servers' stay": {
+		"machines on other servers stay": {
 			func(f fixture) { f.machine("m", "b", wantsRun, isRunning) }, nil,
 		},
-		"its server is lost on the way": {
+		"source server is lost during the move": {
 			func(f fixture) { leaving(f.machine("m", "a", wantsRun, isRunning)); f.dead("a") },
-			[]string{"server-lost", "m on b, placement 4, leaves 3", "machine-lost", "machine-placed"},
+			[]string{"server-lost", "m on b, epoch 4, move epoch 3", "machine-lost", "machine-placed"},
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -226,21 +226,21 @@ func TestEvacuationMovesReplicas(t *testing.T) {
 		evacuate bool
 		want     []string
 	}{
-		"a new one first":                      {[]string{"a:in", "b:in"}, nil, true, []string{"a:in", "b:in", "c:new"}},
-		"the old one while it is copied":       {[]string{"a:in", "b:in", "c:out"}, nil, true, nil},
-		"then the old one goes":                {[]string{"a:in", "b:in", "c:in"}, nil, true, []string{"a:gone", "b:in", "c:in"}},
-		"attached: a new one first":            {[]string{"a:in", "b:in"}, heldBy("b"), true, []string{"a:in", "b:in", "c:new"}},
-		"attached: not before that is in sync": {[]string{"a:in", "b:in", "c:out"}, heldBy("b"), true, nil},
-		"attached: then it leaves the set":     {[]string{"a:in", "b:in", "c:in"}, heldBy("b"), true, []string{"a:leaves", "b:in", "c:in"}},
-		"attached there: it leaves the set":    {[]string{"a:in", "b:in", "c:in"}, heldBy("a"), true, []string{"a:leaves", "b:in", "c:in"}},
-		"attached: it is waited for":           {[]string{"a:leaves", "b:in", "c:in"}, heldBy("b"), true, nil},
-		"attached: it has left the set":        {[]string{"a:left", "b:in", "c:in"}, heldBy("b"), true, []string{"a:gone", "b:in", "c:in"}},
-		"attached: it stays after all":         {[]string{"a:leaves", "b:in", "c:out"}, heldBy("b"), true, []string{"a:in", "b:in", "c:out"}},
-		"attached: another one is lost":        {[]string{"a:in", "b:in", "c:in"}, lost("c"), true, nil},
-		"attached: its holder is lost":         {[]string{"a:in", "b:in", "c:in"}, lost("b"), true, nil},
-		"attached: one that is not in sync":    {[]string{"a:out", "b:in", "c:in"}, heldBy("b"), true, []string{"a:gone", "b:in", "c:in"}},
-		"only if asked for":                    {[]string{"a:in", "b:in"}, nil, false, nil},
-		"never the last one":                   {[]string{"a:in", "b:out", "c:out"}, nil, true, nil},
+		"replacement is created first":                      {[]string{"a:in", "b:in"}, nil, true, []string{"a:in", "b:in", "c:new"}},
+		"old replica stays during resync":                   {[]string{"a:in", "b:in", "c:out"}, nil, true, nil},
+		"old replica is removed after resync":               {[]string{"a:in", "b:in", "c:in"}, nil, true, []string{"a:gone", "b:in", "c:in"}},
+		"attached: replacement is created first":            {[]string{"a:in", "b:in"}, heldBy("b"), true, []string{"a:in", "b:in", "c:new"}},
+		"attached: old replica stays during resync":         {[]string{"a:in", "b:in", "c:out"}, heldBy("b"), true, nil},
+		"attached: old replica retires after resync":        {[]string{"a:in", "b:in", "c:in"}, heldBy("b"), true, []string{"a:leaves", "b:in", "c:in"}},
+		"attached on the evacuated server: replica retires": {[]string{"a:in", "b:in", "c:in"}, heldBy("a"), true, []string{"a:leaves", "b:in", "c:in"}},
+		"attached: waits for the retirement":                {[]string{"a:leaves", "b:in", "c:in"}, heldBy("b"), true, nil},
+		"attached: retired replica is removed":              {[]string{"a:left", "b:in", "c:in"}, heldBy("b"), true, []string{"a:gone", "b:in", "c:in"}},
+		"attached: retirement is cancelled":                 {[]string{"a:leaves", "b:in", "c:out"}, heldBy("b"), true, []string{"a:in", "b:in", "c:out"}},
+		"attached: another replica is lost":                 {[]string{"a:in", "b:in", "c:in"}, lost("c"), true, nil},
+		"attached: primary is lost":                         {[]string{"a:in", "b:in", "c:in"}, lost("b"), true, nil},
+		"attached: out-of-sync replica is removed":          {[]string{"a:out", "b:in", "c:in"}, heldBy("b"), true, []string{"a:gone", "b:in", "c:in"}},
+		"evacuation not requested":                          {[]string{"a:in", "b:in"}, nil, false, nil},
+		"last in-sync replica stays":                        {[]string{"a:in", "b:out", "c:out"}, nil, true, nil},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture("a", "b", "c").drain("a", &argonv1.Drain{Evacuate: c.evacuate})
@@ -255,33 +255,32 @@ func TestEvacuationMovesReplicas(t *testing.T) {
 				}
 			}
 			if !slices.Equal(got, c.want) {
-				t.Errorf("becomes %v, want %v", got, c.want)
+				t.Errorf("replicas = %v, want %v", got, c.want)
 			}
 		})
 	}
 }
 
-// What lies on a disk that failed is made elsewhere at once, and nothing is put
-// there.
+// Replicas on a failed disk are replaced immediately, and no new replicas are placed on that disk.
 func TestBadDisk(t *testing.T) {
 	for name, c := range map[string]struct {
 		bad      []string
 		replicas []string
 		want     []string
 	}{
-		"a new one first":                       {[]string{"a"}, []string{"a:in", "b:in"}, []string{"a:in", "b:in", "c:new"}},
-		"one that left the set":                 {[]string{"a"}, []string{"a:out", "b:in"}, []string{"a:out", "b:in", "c:new"}},
-		"one that was being made":               {[]string{"a"}, []string{"a:new", "b:in"}, []string{"a:new", "b:in", "c:new"}},
-		"the old one while it is copied":        {[]string{"a"}, []string{"a:in", "b:in", "c:out"}, nil},
-		"then the old one goes":                 {[]string{"a"}, []string{"a:in", "b:in", "c:in"}, []string{"a:gone", "b:in", "c:in"}},
-		"never the last one":                    {[]string{"a"}, []string{"a:in", "b:out", "c:out"}, nil},
-		"nor the last one on a disk that works": {[]string{"a", "b"}, []string{"a:in", "b:in", "c:in"}, nil},
-		"nothing is put there":                  {[]string{"c"}, []string{"a:in"}, []string{"a:in", "b:new"}},
+		"replacement is created first":        {[]string{"a"}, []string{"a:in", "b:in"}, []string{"a:in", "b:in", "c:new"}},
+		"out-of-sync replica":                 {[]string{"a"}, []string{"a:out", "b:in"}, []string{"a:out", "b:in", "c:new"}},
+		"replica being created":               {[]string{"a"}, []string{"a:new", "b:in"}, []string{"a:new", "b:in", "c:new"}},
+		"old replica stays during resync":     {[]string{"a"}, []string{"a:in", "b:in", "c:out"}, nil},
+		"old replica is removed after resync": {[]string{"a"}, []string{"a:in", "b:in", "c:in"}, []string{"a:gone", "b:in", "c:in"}},
+		"last in-sync replica stays":          {[]string{"a"}, []string{"a:in", "b:out", "c:out"}, nil},
+		"only one replica on a healthy disk":  {[]string{"a", "b"}, []string{"a:in", "b:in", "c:in"}, nil},
+		"no placement on a failed disk":       {[]string{"c"}, []string{"a:in"}, []string{"a:in", "b:new"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture("a", "b", "c")
 			for _, id := range c.bad {
-				f.Servers.Get(id).Disks = []*argonv1.Disk{{Path: "/volumes", Problem: "it burns"}}
+				f.Servers.Get(id).Disks = []*argonv1.Disk{{Path: "/volumes", Problem: "I/O error"}}
 			}
 			f.volume("v", 2, c.replicas...)
 			var got []string
@@ -291,32 +290,32 @@ func TestBadDisk(t *testing.T) {
 				}
 			}
 			if !slices.Equal(got, c.want) {
-				t.Errorf("becomes %v, want %v", got, c.want)
+				t.Errorf("replicas = %v, want %v", got, c.want)
 			}
 		})
 	}
 }
 
-// An image's copy leaves once another server has it.
+// An image copy is removed once another server has the image.
 func TestEvacuationMovesImages(t *testing.T) {
 	f := newFixture("a", "b", "c").drain("a", &argonv1.Drain{Evacuate: true})
 	f.Images.Put("i", &argonv1.Image{Meta: meta("i"), Copies: []*argonv1.ImageCopy{{ServerId: "a", Ready: true}}})
 	next := only[*argonv1.Image](t, f.plan(0))
 	if len(next.GetCopies()) != 3 || next.GetCopies()[0].GetServerId() != "a" {
-		t.Fatalf("copies become %v", next.GetCopies())
+		t.Fatalf("unexpected image copies: %v", next.GetCopies())
 	}
 	next.Copies[1].Ready = true
 	f.Images.Put("i", next)
 	next = only[*argonv1.Image](t, f.plan(0))
 	if len(next.GetCopies()) != 2 || next.GetCopies()[0].GetServerId() == "a" {
-		t.Errorf("copies become %v", next.GetCopies())
+		t.Errorf("unexpected image copies: %v", next.GetCopies())
 	}
 }
 
-// Whatever the cluster, a drain ends: with its machines elsewhere, or running
-// where they were because they fit nowhere; never are more on their way than
-// allowed, never does a volume have fewer replicas in sync than before or wanted,
-// and never does a machine run where it has not been placed.
+// In any cluster a drain terminates, with each machine either moved or still running in place
+// because it fits nowhere else. Concurrent moves never exceed the limit, a volume's in-sync replica
+// count never drops to below the desired count, and no machine runs on a server it is not assigned
+// to.
 func TestDrainEnds(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		servers := []string{"a", "b", "c", "d"}[:rapid.IntRange(2, 4).Draw(t, "servers")]
@@ -341,7 +340,7 @@ func TestDrainEnds(t *testing.T) {
 		f.drain("a", &argonv1.Drain{Evacuate: evacuate, Parallel: limit})
 		for round := 0; ; round++ {
 			if round == 200 {
-				t.Fatalf("it goes on for ever: %v", moves(f.plan(0)))
+				t.Fatalf("drain does not terminate: %v", moves(f.plan(0)))
 			}
 			changed := false
 			for _, a := range f.plan(0) {
@@ -355,7 +354,7 @@ func TestDrainEnds(t *testing.T) {
 				}
 			}
 			if most := max(int(limit), 1); moving > most && (limit != 0 || moving > record.DefaultParallel) {
-				t.Fatalf("%d machines are on their way at once, %d are allowed", moving, limit)
+				t.Fatalf("%d concurrent moves, limit is %d", moving, limit)
 			}
 			if acted := act(t, f); !acted && !changed {
 				break
@@ -363,7 +362,7 @@ func TestDrainEnds(t *testing.T) {
 		}
 		for name, m := range f.Machines.All() {
 			if m.GetStatus().GetState() != isRunning || m.GetAssignment().GetMove() != nil || m.GetAssignment().GetMigration() != nil {
-				t.Errorf("machine %s ends as %v", name, m)
+				t.Errorf("machine %s has unexpected final state %v", name, m)
 			}
 			if to, err := machines.Place(placement.NewLedger(f.State), m); m.GetAssignment().GetServerId() == "a" && err == nil {
 				t.Errorf("machine %s is left behind although it fits on %s", name, to)
@@ -380,7 +379,7 @@ func TestDrainEnds(t *testing.T) {
 	})
 }
 
-// apply makes a plan's changes, as the catalog would.
+// apply applies an action's changes as the catalog would.
 func apply(t *rapid.T, f fixture, a Action) {
 	for _, rec := range a.Put {
 		switch r := rec.(type) {
@@ -406,7 +405,7 @@ func countInSync(v *argonv1.Volume) int {
 	return n
 }
 
-// migrated ends a machine's migration, as its agent does.
+// migrated completes a machine's migration as its agent would.
 func migrated(m *argonv1.Machine, well bool) {
 	mig := m.GetAssignment().GetMigration()
 	m.Assignment.Migration, m.Assignment.LastMigration = nil, &argonv1.MigrationReport{FromServerId: m.GetAssignment().GetServerId(), ToServerId: mig.GetToServerId(), Ended: timestamppb.New(noon)}
@@ -418,8 +417,8 @@ func migrated(m *argonv1.Machine, well bool) {
 	m.Status.ServerId, m.Status.Epoch = m.GetAssignment().GetServerId(), m.GetAssignment().GetEpoch()
 }
 
-// act is what agents and holders do, one step each; it reports whether they did
-// anything.
+// stepAgents advances the simulated agents and primaries by one step each and reports whether
+// anything changed.
 func act(t *rapid.T, f fixture) bool {
 	acted := false
 	for id, old := range maps.Collect(f.Machines.All()) {

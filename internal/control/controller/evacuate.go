@@ -10,20 +10,23 @@ import (
 	"github.com/argon-cluster/argon/internal/control/placement/balance"
 )
 
-// This file has replicas leave an evacuated server, or a disk, a few at a time, by the limits of servers and
-// links that hold for other moves. What a volume lacks never waits for that.
+// This file moves replicas off an evacuated server or disk, a few at a time, under the same
+// per-server and per-link limits as other moves. Restoring a volume's missing replicas is never
+// throttled by these limits.
 
-// evacuation is what one plan knows of replicas that are copied to take the place of others.
+// evacuation tracks the replacement replicas being copied during one plan.
 type evacuation struct {
-	// of is the state of that plan.
+	// state is the catalog state of that plan.
 	of      *catalog.State
 	traffic *balance.Traffic
-	// held are the servers of which a replica has to wait. No place is looked for for their other ones.
+	// held contains the servers with a replica that is waiting for a copy slot. Placement is
+	// skipped for their other replicas.
 	held map[string]bool
 }
 
-// unhurried is the server that a replica is to leave, if that is the only reason for new ones; else
-// empty. given are the replicas that are not counted on.
+// evacuationSource returns the server that a replica must leave if evacuation is the only reason
+// for new replicas, and "" otherwise. given lists the replicas that do not count towards the
+// desired number.
 func (p *Planner) unhurried(v *argonv1.Volume, given []*argonv1.Replica, missing int) (serverID string) {
 	if len(given) < missing || slices.ContainsFunc(given, func(r *argonv1.Replica) bool {
 		return !p.expelled(v, r) || !record.InSync(r) || !p.working(r)
@@ -33,24 +36,24 @@ func (p *Planner) unhurried(v *argonv1.Volume, given []*argonv1.Replica, missing
 	return given[0].GetServerId()
 }
 
-// expelled reports whether a replica may not stay on its server, or on its disk.
+// mustEvacuate reports whether a replica must leave its server or its disk.
 func (p *Planner) expelled(v *argonv1.Volume, r *argonv1.Replica) bool {
 	s := p.st.Servers.Get(r.GetServerId())
 	return evacuated(s) || record.Misplaced(s, v, r)
 }
 
-// working reports whether a replica's server lives, and its disk.
+// working reports whether a replica's server is alive and its disk is usable.
 func (p *Planner) working(r *argonv1.Replica) bool {
 	return placement.Alive(p.st, r.GetServerId()) && !p.badDisk(r)
 }
 
-// heldBack reports whether no more replicas leave a server with this plan.
+// evacuationThrottled reports whether this plan may start no more replica moves from a server.
 func (p *Planner) heldBack(from string) bool {
 	return p.evacuation.of == p.st && p.evacuation.held[from]
 }
 
-// takeTurn reports whether a volume may be copied to some servers now, and counts that if so. from is
-// what unhurried says.
+// reserveCopy reports whether a volume may be copied to the given servers now, and if so counts the
+// copies against the limits. from is the result of evacuationSource.
 func (p *Planner) takeTurn(v *argonv1.Volume, from string, to []string) bool {
 	if from == "" {
 		return true
@@ -71,8 +74,8 @@ func (p *Planner) takeTurn(v *argonv1.Volume, from string, to []string) bool {
 	return true
 }
 
-// copying counts the replicas that are being filled so that another one can leave. One whose server
-// is away takes nobody's turn.
+// copying counts the replicas that are being filled to replace a departing replica. A replica on an
+// unavailable server does not count against the limits.
 func (p *Planner) copying() *balance.Traffic {
 	traffic := balance.NewTraffic(p.st)
 	for _, v := range slices.AppendSeq(slices.Collect(p.st.VolumesMoving()), p.st.VolumesUnsettled()) {

@@ -13,12 +13,12 @@ func TestEvacuationKeepsLimits(t *testing.T) {
 		change func(f fixture)
 		want   int
 	}{
-		"two at once":        {func(fixture) {}, 2},
-		"as many as said":    {func(f fixture) { f.Servers.Get("a").Drain.Parallel = 5 }, 5},
-		"one is on its way":  {func(f fixture) { f.volume("v7", 2, "a:in", "b:in", "c:out") }, 1},
-		"a narrow link":      {func(f fixture) { f.Servers.Get("a").Zone, f.Cluster.Settings.BalanceLinkMoves = "far", 1 }, 1},
-		"one has too few":    {func(f fixture) { f.volume("v7", 2, "a:in") }, 3},
-		"the server is lost": {func(f fixture) { f.dead("a") }, 8},
+		"default limit":           {func(fixture) {}, 2},
+		"configured limit":        {func(f fixture) { f.Servers.Get("a").Drain.Parallel = 5 }, 5},
+		"copy in progress":        {func(f fixture) { f.volume("v7", 2, "a:in", "b:in", "c:out") }, 1},
+		"link limit":              {func(f fixture) { f.Servers.Get("a").Zone, f.Cluster.Settings.BalanceLinkMoves = "far", 1 }, 1},
+		"under-replicated volume": {func(f fixture) { f.volume("v7", 2, "a:in") }, 3},
+		"lost server":             {func(f fixture) { f.dead("a") }, 8},
 	} {
 		f := newFixture("a", "b", "c", "d")
 		f.Cluster = &argonv1.Cluster{Settings: &argonv1.Settings{ScrubOff: true}}

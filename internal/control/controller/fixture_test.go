@@ -23,10 +23,10 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 const gib = 1 << 30
 
-// noon is when every test plans; the cluster is a day old by then.
+// noon is the time at which every test plans. The cluster is one day old by then.
 var noon = time.Date(2026, 5, 1, 12, 0, 0, 0, time.UTC)
 
-// fixture is a cluster that a test describes; names are ids.
+// fixture is a cluster described by a test. Names double as IDs.
 type fixture struct{ *catalog.State }
 
 func newFixture(servers ...string) fixture {
@@ -67,8 +67,7 @@ func (f fixture) machine(name, server string, wanted argonv1.DesiredState, state
 	return m
 }
 
-// volume adds a volume at rest; replicas are written "server:state", with ids
-// from 1.
+// volume adds a detached volume. Replicas are given as "server:state" and get IDs starting at 1.
 func (f fixture) volume(name string, wanted uint32, replicas ...string) *argonv1.Volume {
 	v := &argonv1.Volume{
 		Meta: meta(name), SizeBytes: gib, DesiredReplicas: wanted, Epoch: 4, Clean: true,
@@ -93,15 +92,15 @@ func (f fixture) volume(name string, wanted uint32, replicas ...string) *argonv1
 	return v
 }
 
-// basedOn adds a volume that nobody attached yet, made of an image.
+// basedOn adds a never-attached volume that is based on an image.
 func (f fixture) basedOn(image string, replicas ...string) fixture {
 	v := f.volume("based", uint32(len(replicas)), replicas...)
 	v.Epoch, v.Base = 0, &argonv1.Base{ImageId: image}
 	return f
 }
 
-// plan plans at noon; the servers that are lost have been for so long, and if
-// that is any time, the cluster was told.
+// plan runs the planner at noon. Lost servers have been lost for absent; if that is positive, their
+// loss has already been reported.
 func (f fixture) plan(absent time.Duration) []Action {
 	seen := f.watched(noon.Add(-absent)).Observe(f.State, noon)
 	told := map[string]bool{}
@@ -111,8 +110,8 @@ func (f fixture) plan(absent time.Duration) []Action {
 	return Plan(f.Relink(), noon, seen, told)
 }
 
-// watched is what somebody has seen who looks since yesterday, when every
-// server had a lease; since an instant it has been as it is now.
+// watched returns the observation of an observer that started a day ago, when every server had a
+// lease, and has seen the current state since the given time.
 func (f fixture) watched(since time.Time) Observation {
 	before := f.Clone()
 	for id := range f.Checkpoints.All() {
@@ -124,7 +123,7 @@ func (f fixture) watched(since time.Time) Observation {
 	return Observation{}.Observe(before, noon.Add(-24*time.Hour)).Observe(f.State, since)
 }
 
-// show writes a volume's replicas as fixture.volume reads them.
+// show formats a volume's replicas in the notation of fixture.volume.
 func show(v *argonv1.Volume) []string {
 	names := map[argonv1.ReplicaState]string{creating: "new", inSync: "in", outOfSync: "out", removing: "gone"}
 	var out []string
@@ -138,7 +137,7 @@ func show(v *argonv1.Volume) []string {
 	return out
 }
 
-// reasons lists the events of some actions.
+// reasons returns the reasons of the actions' events.
 func reasons(actions []Action) []string {
 	var out []string
 	for _, a := range actions {

@@ -15,8 +15,8 @@ import (
 // ImageCopies is the default number of servers that keep an image: enough to survive the loss of one.
 const ImageCopies = 2
 
-// image keeps an image on enough servers, or finishes its removal. A copy that
-// replicas on its server read from stays as long as that server does.
+// image keeps an image on enough servers, or completes its removal. A copy that backs replicas on
+// its server is kept for as long as that server exists.
 func (p *Planner) image(i *argonv1.Image) {
 	if i.GetRemoving() {
 		p.removeImage(i)
@@ -31,7 +31,7 @@ func (p *Planner) image(i *argonv1.Image) {
 		}
 		if placement.ImageRead(p.st, i.GetMeta().GetId(), c.GetServerId()) {
 			if c.Moving = false; leaves {
-				p.wait() // until no replica there reads from it
+				p.wait() // until no replica on that server reads from the copy
 			}
 			return false
 		}
@@ -44,8 +44,8 @@ func (p *Planner) image(i *argonv1.Image) {
 		}
 	}
 	if missing := wanted - len(stay); missing > 0 && p.readyElsewhere(next, nil) {
-		// With fewer servers than copies wanted, those there are have to do until
-		// others come.
+		// If there are too few servers for the desired number of copies, use the available ones
+		// until more join.
 		found, _ := p.ledger.PlaceReplicas(placement.Replicas{
 			Image: true, Count: missing, NeedBytes: i.GetSizeBytes(), SizeBytes: i.GetSizeBytes(), Stay: stay, Never: never,
 			Near: placement.ImageUsers(p.st, i.GetMeta().GetId()),
@@ -62,12 +62,13 @@ func (p *Planner) image(i *argonv1.Image) {
 	}
 	p.ledger.PutImage(next)
 	p.act(Action{
-		Why: fmt.Sprintf("image %s has its copies changed", i.GetMeta().GetName()),
+		Why: fmt.Sprintf("image %s: update copies", i.GetMeta().GetName()),
 		Put: []proto.Message{next},
 	})
 }
 
-// readyCopies counts the servers that live and have the whole image to stay.
+// readyCopies counts the complete copies of an image that are on live servers and are not being
+// moved.
 func (p *Planner) readyCopies(i *argonv1.Image) (n int) {
 	for _, c := range i.GetCopies() {
 		if c.GetReady() && !c.GetMoving() && placement.Alive(p.st, c.GetServerId()) && !p.evacuated(c.GetServerId()) {
@@ -77,22 +78,22 @@ func (p *Planner) readyCopies(i *argonv1.Image) (n int) {
 	return n
 }
 
-// removeImage deletes the record of an image that no volume needs any more;
-// servers then delete their copies.
+// removeImage deletes an image's record once no volume needs the image. The servers then delete
+// their copies.
 func (p *Planner) removeImage(i *argonv1.Image) {
 	if len(placement.OnImage(p.st, i.GetMeta().GetId())) > 0 {
 		return
 	}
 	p.ledger.DeleteImage(i)
 	p.act(Action{
-		Why:    fmt.Sprintf("image %s is removed", i.GetMeta().GetName()),
+		Why:    fmt.Sprintf("image %s removed", i.GetMeta().GetName()),
 		Delete: []proto.Message{i},
-		Events: []*argonv1.Event{record.ImageEvent(i, argonv1.Severity_SEVERITY_INFO, "image-removed", "removed; no volume needs it any more")},
+		Events: []*argonv1.Event{record.ImageEvent(i, argonv1.Severity_SEVERITY_INFO, "image-removed", "removed; no longer used by any volume")},
 	})
 }
 
-// readyElsewhere reports whether a server that lives has the whole image, not
-// counting one copy.
+// readyElsewhere reports whether a live server has a complete copy of the image, ignoring the given
+// copy.
 func (p *Planner) readyElsewhere(i *argonv1.Image, but *argonv1.ImageCopy) bool {
 	return slices.ContainsFunc(i.GetCopies(), func(c *argonv1.ImageCopy) bool {
 		return c.GetServerId() != but.GetServerId() && c.GetReady() && placement.Alive(p.st, c.GetServerId())

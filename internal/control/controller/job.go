@@ -14,18 +14,19 @@ import (
 	"github.com/argon-cluster/argon/internal/control/workload/apps"
 )
 
-// This file begins jobs and runs their tasks. A task is a copy that ends by itself; its record
-// stays, with how it ended, until the job is begun again.
+// This file starts job runs and their tasks. A task is an instance that runs to completion. Its
+// record and result are kept until the job's next run.
 
 const (
-	// firstRetry is the pause before a task that has failed is tried again; it doubles each time,
-	// up to longestRetry.
+	// initialRetryDelay is the delay before a failed task is retried. It doubles with each attempt,
+	// up to maxRetryDelay.
 	firstRetry, longestRetry = time.Second, 5 * time.Minute
-	// lateStart is how late a timed job is begun at most, such as by a leader that was not there.
+	// maxStartDelay is how late a cron job run may start, for example after a period without a
+	// leader.
 	lateStart = time.Hour
 )
 
-// job does what is next about a job's tasks.
+// job plans the next step for a job's tasks.
 func (p *Planner) job(g *argonv1.App, copies map[uint32]*argonv1.Machine) {
 	if p.begin(g, copies) {
 		return
@@ -46,7 +47,7 @@ func (p *Planner) job(g *argonv1.App, copies map[uint32]*argonv1.Machine) {
 			if m != nil {
 				p.wantCopy(g, m)
 			}
-		case g.GetRun() == 0 || g.GetRunEnded() != nil: // its time comes
+		case g.GetRun() == 0 || g.GetRunEnded() != nil: // waiting for the next run
 		case job.GetParallel() > 0 && under >= job.GetParallel():
 		case m == nil:
 			under++
@@ -69,7 +70,8 @@ func (p *Planner) job(g *argonv1.App, copies map[uint32]*argonv1.Machine) {
 	p.note(g, nil, problem)
 }
 
-// begin begins a job's next run if it is time, and reports whether it has.
+// maybeStartRun starts a job's next run if it is due. It reports whether it has handled the job for
+// this plan.
 func (p *Planner) begin(g *argonv1.App, copies map[uint32]*argonv1.Machine) bool {
 	if g.GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING {
 		return false
@@ -90,25 +92,25 @@ func (p *Planner) begin(g *argonv1.App, copies map[uint32]*argonv1.Machine) bool
 			p.at(due)
 			return false
 		case runs && !job.GetReplace(), p.now.Sub(due) > lateStart:
-			// Left out; the next time is reckoned from now on.
-			why := "its last run has not ended"
+			// Skip this run. The next one is computed from the current time.
+			why := "the previous run is still active"
 			if !runs {
-				why = "nobody was there to begin it"
+				why = "the start deadline was missed"
 			}
 			next.RunStarted = timestamppb.New(p.now)
-			p.actJob(g, next, argonv1.Severity_SEVERITY_WARNING, "app-left-out", fmt.Sprintf("the run of %s was left out: %s", due.Format("2006-01-02 15:04 MST"), why))
+			p.actJob(g, next, argonv1.Severity_SEVERITY_WARNING, "app-left-out", fmt.Sprintf("skipped the run scheduled for %s: %s", due.Format("2006-01-02 15:04 MST"), why))
 			return true
 		}
 	}
 	if runs && slices.ContainsFunc(values(copies), func(m *argonv1.Machine) bool { return m.GetAssignment().GetServerId() != "" }) {
-		for _, m := range copies { // they end first
+		for _, m := range copies { // stop the previous run's tasks first
 			p.removeCopy(m)
 		}
 		return true
 	}
 	next.Run++
 	next.RunStarted, next.RunEnded = timestamppb.New(p.now), nil
-	p.actJob(g, next, argonv1.Severity_SEVERITY_INFO, "app-begun", fmt.Sprintf("run %d has begun", next.GetRun()))
+	p.actJob(g, next, argonv1.Severity_SEVERITY_INFO, "app-begun", fmt.Sprintf("run %d started", next.GetRun()))
 	return true
 }
 
@@ -123,26 +125,26 @@ func values(m map[uint32]*argonv1.Machine) []*argonv1.Machine {
 func (p *Planner) endRun(g *argonv1.App, failed uint32) {
 	next := proto.CloneOf(g)
 	next.RunEnded = timestamppb.New(p.now)
-	severity, reason, message := argonv1.Severity_SEVERITY_INFO, "app-done", fmt.Sprintf("run %d: all %d tasks are done", g.GetRun(), g.GetSpec().GetJob().GetTasks())
+	severity, reason, message := argonv1.Severity_SEVERITY_INFO, "app-done", fmt.Sprintf("run %d: all %d tasks completed", g.GetRun(), g.GetSpec().GetJob().GetTasks())
 	if failed > 0 {
 		severity, reason = argonv1.Severity_SEVERITY_ERROR, "app-failed"
-		message = fmt.Sprintf("run %d: %d of %d tasks have failed", g.GetRun(), failed, g.GetSpec().GetJob().GetTasks())
+		message = fmt.Sprintf("run %d: %d of %d tasks failed", g.GetRun(), failed, g.GetSpec().GetJob().GetTasks())
 	}
 	p.actJob(g, next, severity, reason, message)
 }
 
 func (p *Planner) actJob(g, next *argonv1.App, severity argonv1.Severity, reason, message string) {
 	p.act(Action{
-		Why: fmt.Sprintf("program %s: %s", g.GetMeta().GetName(), message), Put: []proto.Message{next},
+		Why: fmt.Sprintf("app %s: %s", g.GetMeta().GetName(), message), Put: []proto.Message{next},
 		Events: []*argonv1.Event{record.AppEvent(g, severity, reason, message)},
 	})
 }
 
-// startTask starts a task again: in another run of its job, or after it has failed. It returns the
+// startTask restarts a task, either for a new run of its job or after a failure. It returns the
 // reason if the task cannot be started.
 func (p *Planner) startTask(g *argonv1.App, m *argonv1.Machine) (problem string) {
 	if m.GetAssignment().GetServerId() != "" {
-		return "" // until it has given its server back
+		return "" // wait until the task is unassigned
 	}
 	c := m.GetInstanceOf()
 	again := c.GetRun() == g.GetRun()
@@ -164,11 +166,11 @@ func (p *Planner) startTask(g *argonv1.App, m *argonv1.Machine) (problem string)
 		next.InstanceOf.Attempts = c.GetAttempts() + 1
 	}
 	next.Run.Desired, next.Run.ForceStop = argonv1.DesiredState_DESIRED_STATE_RUNNING, false
-	p.putCopy(a, next, fmt.Sprintf("is started in run %d of its job", g.GetRun()))
+	p.putCopy(a, next, fmt.Sprintf("is starting for job run %d", g.GetRun()))
 	return ""
 }
 
-// limitTask ends a task that takes too long.
+// limitTask stops a task that exceeds the job's time limit.
 func (p *Planner) limitTask(g *argonv1.App, m *argonv1.Machine) {
 	limit := g.GetSpec().GetJob().GetTimeLimit().AsDuration()
 	if limit == 0 || !record.Running(m) {
@@ -181,6 +183,6 @@ func (p *Planner) limitTask(g *argonv1.App, m *argonv1.Machine) {
 	}
 	next := proto.CloneOf(m)
 	next.Run.Desired, next.Run.ForceStop = argonv1.DesiredState_DESIRED_STATE_STOPPED, true
-	next.InstanceOf.Result = &argonv1.TaskResult{Code: -1, Description: fmt.Sprintf("it took longer than %v", limit), Time: timestamppb.New(p.now)}
+	next.InstanceOf.Result = &argonv1.TaskResult{Code: -1, Description: fmt.Sprintf("exceeded the time limit of %v", limit), Time: timestamppb.New(p.now)}
 	p.putMachine(m, next, next.GetInstanceOf().GetResult().GetDescription())
 }

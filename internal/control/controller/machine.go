@@ -16,13 +16,13 @@ import (
 	"github.com/argon-cluster/argon/internal/control/workload/machines"
 )
 
-// machine does what is next about a machine's place.
+// machine plans the next step for a machine's assignment.
 func (p *Planner) machine(m *argonv1.Machine) {
-	if record.ToSuspend(m) && m.GetRun().GetResume() == nil { // its memory is not in the store yet
+	if record.ToSuspend(m) && m.GetRun().GetResume() == nil { // its memory has not been saved yet
 		if !p.beingSuspended(m) {
 			next := proto.CloneOf(m)
 			next.Run.Desired = argonv1.DesiredState_DESIRED_STATE_RUNNING
-			p.putMachine(m, next, "is not being suspended any more")
+			p.putMachine(m, next, "is no longer being suspended")
 		}
 		return
 	}
@@ -48,8 +48,8 @@ func (p *Planner) machine(m *argonv1.Machine) {
 	}
 }
 
-// asWorkload is what a machine's place depends on. What a later argon may want of it is
-// left to that.
+// asWorkload extracts the fields that determine a machine's assignment. An unknown desired state,
+// written by a newer version of argon, is left for that version to handle.
 func asWorkload(m *argonv1.Machine) workload.Workload {
 	w := workload.Workload{Assignment: m.GetAssignment(), AtRest: record.AtRest(m), Arrived: record.Arrived(m)}
 	switch m.GetRun().GetDesired() {
@@ -66,21 +66,20 @@ func asWorkload(m *argonv1.Machine) workload.Workload {
 func (p *Planner) removeMachine(m *argonv1.Machine) {
 	p.ledger.DeleteMachine(m)
 	p.act(Action{
-		Why:    fmt.Sprintf("%s %s is removed", record.Noun(m), m.GetMeta().GetName()),
+		Why:    fmt.Sprintf("%s %s removed", record.Noun(m), m.GetMeta().GetName()),
 		Delete: []proto.Message{m},
 		Events: []*argonv1.Event{record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-removed", "removed")},
 	})
 }
 
-// unplace takes a stopped machine off its server, so that others may have the
-// memory.
+// unplace unassigns a stopped machine from its server, which frees its memory for other machines.
 func (p *Planner) unplace(m *argonv1.Machine) {
 	next := proto.CloneOf(m)
 	reason := m.GetStatus().GetReason()
 	if m.GetAssignment().GetServerId() != "" && p.lost(m.GetAssignment().GetServerId()) {
-		reason = fmt.Sprintf("its server %s was lost", p.name(m.GetAssignment().GetServerId()))
+		reason = fmt.Sprintf("server %s was lost", p.name(m.GetAssignment().GetServerId()))
 	}
-	p.endMigration(next, "the machine was stopped")
+	p.endMigration(next, "machine was stopped")
 	workload.Unassign(next.Assignment)
 	state, what := argonv1.MachineState_MACHINE_STATE_STOPPED, "is stopped"
 	if record.ToSuspend(m) {
@@ -89,10 +88,10 @@ func (p *Planner) unplace(m *argonv1.Machine) {
 		record.EndDetaching(next)
 	}
 	p.setStatus(next, state, reason)
-	p.putMachine(m, next, what+" and gives its server back")
+	p.putMachine(m, next, what+" and released its server")
 }
 
-// place finds a server for a machine that has none, or whose server is lost.
+// place finds a server for a machine that is unassigned or whose server is lost.
 func (p *Planner) place(m *argonv1.Machine) {
 	if on := m.GetAssignment(); on.GetMove().GetPreemptedBy() != "" && !p.lost(on.GetServerId()) {
 		p.yield(m)
@@ -104,7 +103,7 @@ func (p *Planner) place(m *argonv1.Machine) {
 	prefix := ""
 	switch {
 	case record.Restarting(m.GetAssignment()) && !p.lost(m.GetAssignment().GetServerId()):
-		prefix = "is restarted"
+		prefix = "restarting"
 	case m.GetAssignment().GetServerId() != "" && !p.lost(m.GetAssignment().GetServerId()):
 		prefix = fmt.Sprintf("moved off server %s", p.name(m.GetAssignment().GetServerId()))
 	case m.GetAssignment().GetServerId() != "":
@@ -114,15 +113,15 @@ func (p *Planner) place(m *argonv1.Machine) {
 		}
 		events = append(events, p.onLoss(next)...)
 	}
-	if on := m.GetInstanceOf().GetServerId(); on != "" && p.lost(on) { // it is that server's, and comes back with it
+	if on := m.GetInstanceOf().GetServerId(); on != "" && p.lost(on) { // the instance is bound to that server and returns with it
 		p.setStatus(next, argonv1.MachineState_MACHINE_STATE_PENDING, prefix)
-		p.putMachine(m, next, "waits for its server", events...)
+		p.putMachine(m, next, "is waiting for its server", events...)
 		return
 	}
 	if waits := p.waitsForDisk(m); waits != "" {
 		p.wait()
 		p.setStatus(next, argonv1.MachineState_MACHINE_STATE_PENDING, join(prefix, waits))
-		p.putMachine(m, next, "waits: "+waits, events...)
+		p.putMachine(m, next, "is waiting: "+waits, events...)
 		return
 	}
 	serverID, err := machines.Place(p.ledger, next)
@@ -135,7 +134,7 @@ func (p *Planner) place(m *argonv1.Machine) {
 		}
 		p.setStatus(next, argonv1.MachineState_MACHINE_STATE_PENDING, join(prefix, err.Error()))
 		events = append(events, record.MachineEvent(m, argonv1.Severity_SEVERITY_ERROR, "machine-unplaceable", err.Error()))
-		p.putMachine(m, next, "has no server: "+err.Error(), events...)
+		p.putMachine(m, next, "cannot be placed: "+err.Error(), events...)
 		return
 	}
 	workload.Assign(next.Assignment, serverID)
@@ -150,7 +149,7 @@ func (p *Planner) place(m *argonv1.Machine) {
 	p.putMachine(m, next, "is placed on "+p.name(serverID), events...)
 }
 
-// onLoss does what a machine's policy says when it is lost while it runs.
+// onLoss applies the failover policy of a machine whose server was lost while it was running.
 func (p *Planner) onLoss(m *argonv1.Machine) []*argonv1.Event {
 	if m.GetSpec().GetOnLoss() != argonv1.FailoverPolicy_FAILOVER_POLICY_RESUME || m.GetRun().GetResume() != nil || !record.HasGuest(m) {
 		return nil
@@ -158,28 +157,27 @@ func (p *Planner) onLoss(m *argonv1.Machine) []*argonv1.Event {
 	c := machines.LastCheckpoint(p.st, m.GetMeta().GetId())
 	if c == nil {
 		return []*argonv1.Event{record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-not-resumed",
-			"it has no checkpoint to be resumed from: it is started")}
+			"no checkpoint to resume from; booting instead")}
 	}
 	m.Run.Resume = &argonv1.Resume{CheckpointId: c.GetMeta().GetId(), BootOnFailure: true}
 	m.Run.GenerationId = record.NextGeneration(c.GetMachine(), catalog.NewGeneration())
 	return []*argonv1.Event{record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-resumed-from",
-		fmt.Sprintf("it goes on from checkpoint %s of %s: what it did since then is lost",
+		fmt.Sprintf("resuming from checkpoint %s taken at %s; later changes are lost",
 			c.GetMeta().GetName(), c.GetTaken().AsTime().UTC().Format("2006-01-02 15:04:05 MST")))}
 }
 
-// endMigration takes the order to migrate off a machine that its agent does not
-// carry out any more.
+// endMigration clears a migration that the machine's agent is no longer performing.
 func (p *Planner) endMigration(m *argonv1.Machine, why string) {
 	workload.EndMigration(m.Assignment, p.st.Servers.Get(m.GetAssignment().GetServerId()), p.now, why)
 }
 
-// waitsForDisk says which of the machine's volumes no server could serve now;
-// empty if none. There is no use in moving a machine away from its data.
+// waitsForDisk describes the first of the machine's volumes that no server can currently serve, or
+// returns "" if all are available. Moving a machine away from its data would be pointless.
 func (p *Planner) waitsForDisk(m *argonv1.Machine) string {
 	for _, id := range m.GetSpec().GetVolumeIds() {
 		v := p.st.Volumes.Get(id)
 		if p.beingMade(v) {
-			return fmt.Sprintf("its volume %s is still being made", v.GetMeta().GetName())
+			return fmt.Sprintf("volume %s is still being created", v.GetMeta().GetName())
 		}
 		set := record.InSyncSet(v)
 		var away []string
@@ -191,24 +189,24 @@ func (p *Planner) waitsForDisk(m *argonv1.Machine) string {
 		name := v.GetMeta().GetName()
 		switch {
 		case v == nil:
-			return fmt.Sprintf("its volume %s does not exist any more", id)
+			return fmt.Sprintf("volume %s no longer exists", id)
 		case v.GetRemoving():
-			return fmt.Sprintf("its volume %s is being removed", name)
+			return fmt.Sprintf("volume %s is being removed", name)
 		case len(set) == 0 && v.GetEpoch() == 0:
-			return fmt.Sprintf("its volume %s is still being made", name)
+			return fmt.Sprintf("volume %s is still being created", name)
 		case len(set) == 0:
-			return fmt.Sprintf("its volume %s has no replica in sync: see `argon volume show %s`", name, name)
+			return fmt.Sprintf("volume %s has no in-sync replica: see `argon volume show %s`", name, name)
 		case len(away) == len(set):
-			return fmt.Sprintf("its volume %s is in sync only on %s: start that server", name, strings.Join(away, ", "))
+			return fmt.Sprintf("volume %s is in sync only on %s: start that server", name, strings.Join(away, ", "))
 		}
 	}
 	return ""
 }
 
-// beingMade reports whether a server is about to make a replica of a volume that
-// was never attached, and has what it is made from: that takes a moment, and attached
-// before, the volume would be without it for longer. An image that is still on its
-// way there is not waited for, as long as another replica is in sync.
+// beingCreated reports whether a live server that already has the volume's base is about to create
+// a replica of a never-attached volume. Creation takes only a moment, whereas attaching first would
+// leave the volume without that replica for longer. A replica whose server is still fetching the
+// image is not waited for, as long as another replica is in sync.
 func (p *Planner) beingMade(v *argonv1.Volume) bool {
 	if v.GetEpoch() != 0 {
 		return false
@@ -220,10 +218,10 @@ func (p *Planner) beingMade(v *argonv1.Volume) bool {
 	})
 }
 
-// putMachine plans the change from old to next, if there is one. Its events
-// are told with the change only, so what stays the same is not told twice.
+// putMachine plans the change from old to next, if they differ. The events are emitted only with
+// the change, so an unchanged state is not reported twice.
 func (p *Planner) putMachine(old, next *argonv1.Machine, what string, events ...*argonv1.Event) {
-	if old.GetAssignment().GetEpoch() == next.GetAssignment().GetEpoch() && proto.Equal(old, next) { // the first is quicker
+	if old.GetAssignment().GetEpoch() == next.GetAssignment().GetEpoch() && proto.Equal(old, next) { // comparing epochs first is cheaper
 		return
 	}
 	p.ledger.PutMachine(next)
@@ -234,8 +232,8 @@ func (p *Planner) putMachine(old, next *argonv1.Machine, what string, events ...
 	})
 }
 
-// setStatus describes a machine that runs nowhere. What stays the same keeps
-// its time.
+// setStatus sets the status of a machine that is not running anywhere. An unchanged status keeps
+// its timestamp.
 func (p *Planner) setStatus(m *argonv1.Machine, state argonv1.MachineState, reason string) {
 	old := m.GetStatus()
 	next := &argonv1.MachineStatus{

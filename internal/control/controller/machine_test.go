@@ -22,7 +22,7 @@ const (
 	stopped  = argonv1.MachineState_MACHINE_STATE_STOPPED
 )
 
-// wantMachine is what a plan makes of a machine.
+// wantMachine is the expected state of a machine after a plan.
 type wantMachine struct {
 	server    string
 	placement uint64
@@ -34,12 +34,12 @@ func TestMachines(t *testing.T) {
 	tests := []struct {
 		name    string
 		cluster func() fixture
-		// want is nil when nothing is to be changed.
+		// want is nil if no change is expected.
 		want   *wantMachine
 		events []string
 	}{
 		{
-			name: "runs where it should",
+			name: "already running",
 			cluster: func() fixture {
 				f := newFixture("a", "b")
 				f.machine("m", "a", run, running)
@@ -57,7 +57,7 @@ func TestMachines(t *testing.T) {
 			events: []string{"machine-placed"},
 		},
 		{
-			name: "new: placed where it is to start",
+			name: "new: placed on the requested server",
 			cluster: func() fixture {
 				f := newFixture("a", "b")
 				f.machine("m", "", run, pending).Run.StartOn = "b"
@@ -67,7 +67,7 @@ func TestMachines(t *testing.T) {
 			events: []string{"machine-placed"},
 		},
 		{
-			name: "has stopped to be restarted",
+			name: "restart: stopped",
 			cluster: func() fixture {
 				f := newFixture("a", "b")
 				m := f.machine("m", "a", run, stopped)
@@ -78,7 +78,7 @@ func TestMachines(t *testing.T) {
 			events: []string{"machine-placed"},
 		},
 		{
-			name: "is to be restarted, and runs yet",
+			name: "restart: still running",
 			cluster: func() fixture {
 				f := newFixture("a", "b")
 				m := f.machine("m", "a", run, running)
@@ -87,7 +87,7 @@ func TestMachines(t *testing.T) {
 			},
 		},
 		{
-			name: "its server is lost: moved",
+			name: "server lost: moved",
 			cluster: func() fixture {
 				f := newFixture("a", "b").dead("a")
 				f.machine("m", "a", run, running)
@@ -97,7 +97,7 @@ func TestMachines(t *testing.T) {
 			events: []string{"machine-lost", "machine-placed"},
 		},
 		{
-			name: "its server was removed: moved",
+			name: "server removed: moved",
 			cluster: func() fixture {
 				f := newFixture("b")
 				f.machine("m", "a", run, running)
@@ -107,13 +107,13 @@ func TestMachines(t *testing.T) {
 			events: []string{"machine-lost", "machine-placed"},
 		},
 		{
-			name: "its server is lost and no other has room: said once",
+			name: "server lost and no capacity elsewhere: reported once",
 			cluster: func() fixture {
 				f := newFixture("a", "b").dead("a")
 				f.machine("m", "a", run, running).Spec.MemoryBytes = 64 * gib
 				return f
 			},
-			want:   &wantMachine{"a", 3, pending, "server a is lost; no server has 65 GiB of memory free, its 64 GiB and what running it takes; the most is 18 GiB on server b"},
+			want:   &wantMachine{"a", 3, pending, "server a is lost; no server has 65 GiB of memory free (64 GiB plus overhead); the most is 18 GiB on server b"},
 			events: []string{"machine-lost", "machine-unplaceable"},
 		},
 		{
@@ -124,7 +124,7 @@ func TestMachines(t *testing.T) {
 				f.machine("m", "a", run, running).Spec.VolumeIds = []string{"v"}
 				return f
 			},
-			want:   &wantMachine{"a", 3, pending, "server a is lost; its volume v is in sync only on a: start that server"},
+			want:   &wantMachine{"a", 3, pending, "server a is lost; volume v is in sync only on a: start that server"},
 			events: []string{"machine-lost"},
 		},
 		{
@@ -139,17 +139,17 @@ func TestMachines(t *testing.T) {
 			events: []string{"machine-lost", "machine-placed"},
 		},
 		{
-			name: "waits until its disk is made",
+			name: "waits for its volume to be created",
 			cluster: func() fixture {
 				f := newFixture("a")
 				f.volume("v", 1, "a:new").Epoch = 0
 				f.machine("m", "", run, pending).Spec.VolumeIds = []string{"v"}
 				return f
 			},
-			want: &wantMachine{"", 3, pending, "its volume v is still being made"},
+			want: &wantMachine{"", 3, pending, "volume v is still being created"},
 		},
 		{
-			name: "does not wait until an image is fetched for another replica",
+			name: "does not wait for another replica's image fetch",
 			cluster: func() fixture {
 				f := newFixture("a", "b")
 				f.Images.Put("i", &argonv1.Image{Meta: &argonv1.Meta{Id: "i"}, Copies: []*argonv1.ImageCopy{{ServerId: "a", Ready: true}, {ServerId: "b"}}})
@@ -162,17 +162,17 @@ func TestMachines(t *testing.T) {
 			events: []string{"machine-placed"},
 		},
 		{
-			name: "waits until all of its disk is made",
+			name: "waits for all replicas to be created",
 			cluster: func() fixture {
 				f := newFixture("a", "b")
 				f.volume("v", 2, "a:in", "b:new").Epoch = 0
 				f.machine("m", "", run, pending).Spec.VolumeIds = []string{"v"}
 				return f
 			},
-			want: &wantMachine{"", 3, pending, "its volume v is still being made"},
+			want: &wantMachine{"", 3, pending, "volume v is still being created"},
 		},
 		{
-			name: "does not wait for a replica that can't be made",
+			name: "does not wait for a replica that cannot be created",
 			cluster: func() fixture {
 				f := newFixture("a", "b", "c").dead("c")
 				v := f.volume("v", 3, "a:in", "b:new", "c:new")
@@ -184,16 +184,16 @@ func TestMachines(t *testing.T) {
 			events: []string{"machine-placed"},
 		},
 		{
-			name: "its disk does not exist any more",
+			name: "volume no longer exists",
 			cluster: func() fixture {
 				f := newFixture("a")
 				f.machine("m", "", run, pending).Spec.VolumeIds = []string{"v"}
 				return f
 			},
-			want: &wantMachine{"", 3, pending, "its volume v does not exist any more"},
+			want: &wantMachine{"", 3, pending, "volume v no longer exists"},
 		},
 		{
-			name: "its disk is being removed",
+			name: "volume is being removed",
 			cluster: func() fixture {
 				f := newFixture("a")
 				v := f.volume("v", 1, "a:in")
@@ -201,10 +201,10 @@ func TestMachines(t *testing.T) {
 				f.machine("m", "", run, pending).Spec.VolumeIds = []string{"v"}
 				return f
 			},
-			want: &wantMachine{"", 3, pending, "its volume v is being removed"},
+			want: &wantMachine{"", 3, pending, "volume v is being removed"},
 		},
 		{
-			name: "stopped: gives its server back",
+			name: "stopped: releases its server",
 			cluster: func() fixture {
 				f := newFixture("a")
 				f.machine("m", "a", stop, stopped).Status.Reason = "powered off from inside"
@@ -213,7 +213,7 @@ func TestMachines(t *testing.T) {
 			want: &wantMachine{"", 3, stopped, "powered off from inside"},
 		},
 		{
-			name: "still stopping: keeps it",
+			name: "still stopping: keeps its server",
 			cluster: func() fixture {
 				f := newFixture("a")
 				f.machine("m", "a", stop, running)
@@ -221,7 +221,7 @@ func TestMachines(t *testing.T) {
 			},
 		},
 		{
-			name: "stopped was another placement: keeps it",
+			name: "stopped in an earlier epoch: keeps its server",
 			cluster: func() fixture {
 				f := newFixture("a")
 				f.machine("m", "a", stop, stopped).Status.Epoch = 2
@@ -229,16 +229,16 @@ func TestMachines(t *testing.T) {
 			},
 		},
 		{
-			name: "to be stopped, its server is lost",
+			name: "stop requested, server lost",
 			cluster: func() fixture {
 				f := newFixture("a", "b").dead("a")
 				f.machine("m", "a", stop, running)
 				return f
 			},
-			want: &wantMachine{"", 3, stopped, "its server a was lost"},
+			want: &wantMachine{"", 3, stopped, "server a was lost"},
 		},
 		{
-			name: "to be stopped before it was placed",
+			name: "stop requested before placement",
 			cluster: func() fixture {
 				f := newFixture("a")
 				f.machine("m", "", stop, pending)
@@ -247,7 +247,7 @@ func TestMachines(t *testing.T) {
 			want: &wantMachine{"", 3, stopped, ""},
 		},
 		{
-			name: "to be removed, still runs",
+			name: "removal requested, still running",
 			cluster: func() fixture {
 				f := newFixture("a")
 				f.machine("m", "a", remove, running)
@@ -261,7 +261,7 @@ func TestMachines(t *testing.T) {
 			before := proto.CloneOf(f.Machines.Get("m"))
 			actions := f.plan(time.Minute)
 			if !proto.Equal(before, f.Machines.Get("m")) {
-				t.Error("the plan wrote to the record that it was made from")
+				t.Error("plan modified its input record")
 			}
 			if tt.want == nil {
 				if len(actions) > 0 {
@@ -285,7 +285,7 @@ func TestMachines(t *testing.T) {
 			}
 			f.Machines.Put("m", m)
 			if again := f.plan(time.Minute); len(again) > 0 {
-				t.Errorf("the same again: %+v", again)
+				t.Errorf("second plan repeats the change: %+v", again)
 			}
 		})
 	}
@@ -306,7 +306,7 @@ func TestMachineIsRemovedOnceNothingOfItRuns(t *testing.T) {
 	}
 }
 
-// Machines that are placed in one plan do not get the same memory.
+// Machines placed by the same plan are not allocated the same memory.
 func TestOnePlanGivesMemoryAwayOnce(t *testing.T) {
 	f := newFixture("a", "b", "c").dead("c")
 	for i := range 5 {
@@ -317,6 +317,6 @@ func TestOnePlanGivesMemoryAwayOnce(t *testing.T) {
 		on[a.Put[0].(*argonv1.Machine).GetAssignment().GetServerId()]++
 	}
 	if on["a"] != 2 || on["b"] != 2 || on["c"] != 1 {
-		t.Errorf("machines of 8 GiB: %v; want 2 on each server with 18 GiB, and one left", on)
+		t.Errorf("8 GiB machines per server: %v; want 2 on each server with 18 GiB, and 1 unplaced", on)
 	}
 }

@@ -10,39 +10,37 @@ import (
 	"github.com/argon-cluster/argon/internal/control/placement"
 )
 
-// Observation is what one observer has seen in the catalog, and when by its own
-// clock. Whether a server lives is decided by it alone: the times in records are
-// of other hosts' clocks, which may be wrong by any amount and are set right at
-// any moment. It is a value; Observe makes the next one.
+// Observation records what one observer has seen in the catalog, timed by the observer's own clock.
+// It alone determines whether a server is lost, because timestamps in records come from other
+// hosts' clocks, which may be arbitrarily wrong and may be stepped at any time. An Observation is
+// immutable; Observe returns the next one.
 type Observation struct {
-	// Lost are the servers that are lost, with the instant since when this
-	// observer knows. A server that is not, may still be without a lease: see
-	// Observe.
+	// Lost maps each lost server to the time at which this observer noticed the loss. A server that
+	// is not listed may still lack a lease; see Observe.
 	Lost map[string]time.Time
 
-	// servers and leases are by the server's id, checkpoints by theirs.
+	// servers and leases are keyed by server ID, and checkpoints by checkpoint ID.
 	servers, leases, checkpoints map[string]sighting
 }
 
-// sighting is when a record was first seen as it is.
+// sighting records when the current version of a record was first seen.
 type sighting struct {
-	// version differs when the record became another one, in the sense of who
-	// keeps the sighting.
+	// version identifies the record's version. What counts as a new version depends on the kind of
+	// record.
 	version int64
 	at      time.Time
 }
 
-// Observe compares with the catalog as it is now. now must come from one clock
-// that never jumps, as time.Now with its monotonic reading does.
+// Observe returns the observation that follows from the current catalog state. now must come from a
+// single monotonic clock, such as time.Now.
 //
-// A server is lost when its lease has ended, which etcd declares a full lease
-// time after the last renewal: so it has stopped its guests by then (guard).
+// A server is lost when its lease has expired. etcd expires a lease one full TTL after its last
+// renewal, so the server's supervisor has stopped its guests by then.
 //
-// Nobody is lost while every lease is young: then the whole cluster has just
-// come back, from a power cut or a lost majority, and the others get the time
-// of two leases to arrive before their machines are moved. The same time is
-// given to a server that has just joined. To an observer that has just begun
-// all are young.
+// No server is lost while every lease is recent. In that case the whole cluster has just recovered
+// from a power failure or a loss of quorum, and the remaining servers get two lease periods to
+// return before their machines are moved. A server that has just joined gets the same grace period.
+// To a newly started observer, every lease is recent.
 func (o Observation) Observe(st *catalog.State, now time.Time) Observation {
 	next := Observation{
 		Lost:        map[string]time.Time{},
@@ -71,7 +69,7 @@ func (o Observation) Observe(st *catalog.State, now time.Time) Observation {
 	return next
 }
 
-// saw is the sighting of a record that is here now.
+// updateSighting returns the sighting of a record that currently exists.
 func saw(before map[string]sighting, id string, version int64, now time.Time) sighting {
 	if s, known := before[id]; known && s.version == version {
 		return s
@@ -83,7 +81,7 @@ func young(s sighting, st *catalog.State, now time.Time) bool {
 	return now.Sub(s.at) < 2*leaseTime(st)
 }
 
-// checkpointIs is for how long the observer has seen a checkpoint in its state.
+// checkpointStateAge returns how long the observer has seen a checkpoint in its current state.
 func (o Observation) checkpointIs(c *argonv1.Checkpoint, now time.Time) time.Duration {
 	s, known := o.checkpoints[c.GetMeta().GetId()]
 	if !known {
@@ -92,13 +90,13 @@ func (o Observation) checkpointIs(c *argonv1.Checkpoint, now time.Time) time.Dur
 	return now.Sub(s.at)
 }
 
-// observeEvery is how often an observer looks that does not lead.
+// observeInterval is the time between observations on a server that is not the leader.
 const observeEvery = time.Second
 
-// Observer keeps an Observation up to date. Each server has one, whether it
-// leads or not: a new leader that had just begun to look would wait for the
-// time of two leases before it took anybody for lost, and the old one may have
-// gone with the server whose machines are to be moved. Safe for concurrent use.
+// Observer keeps an Observation up to date. Every server runs one, whether or not it is the leader.
+// Otherwise a new leader would have to observe for two lease periods before it could declare a
+// server lost, and the old leader may well have been on the very server whose machines need to fail
+// over. Observer is safe for concurrent use.
 type Observer struct {
 	view *catalog.View
 	feed *catalog.Feed
@@ -106,19 +104,20 @@ type Observer struct {
 
 	mu   sync.Mutex
 	seen Observation
-	at   time.Time // of seen
-	// changes are those since the leader looked last.
+	at   time.Time // time of seen
+	// changes accumulates the catalog changes since the leader's last call to take.
 	changes catalog.Changes
 }
 
-// NewObserver makes one that has seen nothing. now is as for Observe.
+// NewObserver returns an Observer with an empty observation. now must meet the requirements of
+// Observe.
 func NewObserver(view *catalog.View, now func() time.Time) *Observer {
 	return &Observer{view: view, feed: view.Feed(), now: now}
 }
 
-// Run looks until ctx ends, whose error it returns. A server that holds only its part
-// of the catalog can't lead, does not look, and forgets: what it saw last may be long
-// over when it looks again.
+// Run observes the catalog until ctx is done, and returns ctx.Err(). A server that holds only its
+// own share of the catalog cannot lead. It does not observe, and it discards its observation, which
+// could be long out of date when it resumes.
 func (o *Observer) Run(ctx context.Context) error {
 	tick := time.NewTicker(observeEvery)
 	defer tick.Stop()
@@ -138,14 +137,14 @@ func (o *Observer) Run(ctx context.Context) error {
 	}
 }
 
-// Look looks once, in between.
+// Refresh updates the observation once, outside the regular interval.
 func (o *Observer) Look() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.look()
 }
 
-// Lost is that of the last Observation. It must not be changed.
+// Lost returns the Lost map of the latest Observation. The caller must not modify it.
 func (o *Observer) Lost() map[string]time.Time {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -158,16 +157,16 @@ func (o *Observer) forget() {
 	o.seen = Observation{}
 }
 
-// sight is what there is to plan from.
+// planInput is a consistent snapshot of the inputs to a plan.
 type sight struct {
-	st *catalog.State // nil before the first was read
-	// changes are those since the sight before.
+	st *catalog.State // nil until the catalog is first read
+	// changes holds the changes since the previous snapshot.
 	changes catalog.Changes
 	now     time.Time
 	seen    Observation
 }
 
-// take is for the leader, who is the only one to call it.
+// take returns the input for the next plan. Only the leader calls it.
 func (o *Observer) take() sight {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -179,8 +178,8 @@ func (o *Observer) take() sight {
 	return s
 }
 
-// look needs mu. Leases and the like are gone through when one of them has changed, and
-// now and then for the time that passes.
+// refreshLocked recomputes the observation when a relevant record has changed, and periodically to
+// account for elapsed time. The caller must hold mu.
 func (o *Observer) look() (*catalog.State, time.Time) {
 	st, changes := o.feed.Take()
 	now := o.now()
@@ -191,8 +190,8 @@ func (o *Observer) look() (*catalog.State, time.Time) {
 	return st, now
 }
 
-// changedBy reports whether any of the changes that led to st shows in an Observation. Of a server's
-// record only shows whether there is one.
+// changedBy reports whether any of the changes that produced st affects an Observation. For server
+// records, only their existence matters.
 func (o Observation) changedBy(st *catalog.State, c catalog.Changes) bool {
 	for r := range c.Refs {
 		if _, seen := o.servers[r.ID]; r.Kind == catalog.KindServer && seen != st.Servers.Has(r.ID) {

@@ -12,7 +12,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
-// TestLost: a is without a lease at noon.
+// In every case, server a has no lease at noon.
 func TestLost(t *testing.T) {
 	leases := func(f fixture, seen Observation, at time.Time, servers ...string) Observation {
 		f.dead("a", "b")
@@ -29,25 +29,25 @@ func TestLost(t *testing.T) {
 		{"without a lease", func(f fixture) Observation {
 			return leases(f, Observation{}, noon.Add(-time.Hour), "a", "b")
 		}, true},
-		{"joined just now", func(f fixture) Observation {
+		{"just joined", func(f fixture) Observation {
 			joined := f.Servers.Get("a")
 			f.Servers.Delete("a")
 			seen := leases(f, Observation{}, noon.Add(-time.Hour), "b")
 			f.Servers.Put("a", joined)
 			return leases(f, seen, noon.Add(-time.Second), "a", "b")
 		}, false},
-		{"the whole cluster is just back", func(f fixture) Observation {
+		{"whole cluster just restarted", func(f fixture) Observation {
 			seen := leases(f, Observation{}, noon.Add(-time.Hour), "a", "b")
 			seen = leases(f, seen, noon.Add(-time.Minute))
 			return leases(f, seen, noon.Add(-time.Second), "b")
 		}, false},
-		{"the other one has another lease since a moment ago", func(f fixture) Observation {
+		{"other server just acquired a new lease", func(f fixture) Observation {
 			seen := leases(f, Observation{}, noon.Add(-time.Hour), "a", "b")
 			f.alive("b")
 			f.Leases.Get("b").Revision = 9
 			return seen.Observe(f.State, noon.Add(-time.Second))
 		}, false},
-		{"nobody has looked before", func(fixture) Observation { return Observation{} }, false},
+		{"new observer", func(fixture) Observation { return Observation{} }, false},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			f := newFixture("a", "b")
@@ -64,7 +64,7 @@ func TestLost(t *testing.T) {
 	f := newFixture("a", "b")
 	seen := leases(f, Observation{}, noon.Add(-time.Hour), "a", "b")
 	if lost := leases(f, seen, noon).Lost; len(lost) > 0 {
-		t.Errorf("%v are lost while nobody has a lease", lost)
+		t.Errorf("%v are lost although no server has a lease", lost)
 	}
 	p := &Planner{st: f.State}
 	if !p.lost("nobody") {
@@ -72,8 +72,8 @@ func TestLost(t *testing.T) {
 	}
 }
 
-// TestClocksOfOthersDoNotCount: whatever the clocks of the servers show, and
-// show after they were set, a server that is gone is lost after the same time.
+// A failed server is declared lost after the same delay regardless of the servers' clocks, even if
+// they are stepped.
 func TestClocksOfOthersDoNotCount(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		wrong := rapid.Custom(func(t *rapid.T) *timestamppb.Timestamp {
@@ -93,13 +93,12 @@ func TestClocksOfOthersDoNotCount(t *testing.T) {
 		at := begin.Add(6*time.Second + time.Millisecond)
 		seen = seen.Observe(f.State, at)
 		if got := reasons(Plan(f.State, at, seen, nil)); !slices.Contains(got, "server-lost") || !slices.Contains(got, "machine-placed") {
-			t.Fatalf("events %v when a is gone", got)
+			t.Fatalf("events after a failed: %v", got)
 		}
 	})
 }
 
-// TestIntervalsSurviveClocks: what is done at an interval is done again, and
-// not at once, after a clock was wrong.
+// After a clock error, periodic work still recurs, and does not recur immediately.
 func TestIntervalsSurviveClocks(t *testing.T) {
 	p := NewPlanner()
 	p.now = noon
@@ -109,12 +108,12 @@ func TestIntervalsSurviveClocks(t *testing.T) {
 	}{
 		{time.Hour, true},
 		{time.Hour - time.Second, false},
-		{-time.Second, false}, // clocks differ a little
+		{-time.Second, false}, // slight clock skew
 		{-time.Hour, false},
 		{-40 * 24 * time.Hour, true},
 	} {
 		if got := p.due(timestamppb.New(noon.Add(-tt.ago)), time.Hour); got != tt.want {
-			t.Errorf("each hour, last done %v ago: due is %v", tt.ago, got)
+			t.Errorf("hourly task last run %v ago: due = %v", tt.ago, got)
 		}
 	}
 }
@@ -139,23 +138,23 @@ func TestServersThatGoAndComeBackAreNews(t *testing.T) {
 			p.Done(a)
 		}
 	}
-	step(0, "it is gone", "server-lost")
+	step(0, "the server is lost", "server-lost")
 	p.Failed(plan...)
-	step(time.Second, "the catalog did not take that", "server-lost")
+	step(time.Second, "the commit failed", "server-lost")
 	carriedOut()
-	step(2*time.Second, "it is still gone")
+	step(2*time.Second, "the server is still lost")
 	carriedOut()
 	f.alive("a")
-	step(3*time.Second, "it is back", "server-returned")
+	step(3*time.Second, "the server returns", "server-returned")
 	carriedOut()
-	step(4*time.Second, "it stays")
+	step(4*time.Second, "the server stays up")
 	carriedOut()
 	f.dead("a")
-	step(5*time.Second, "it is gone again", "server-lost")
+	step(5*time.Second, "the server is lost again", "server-lost")
 }
 
-// TestCheckpointsWaitByTheLeadersClock: one that is not begun is given up, and
-// one that failed goes, after a time that the leader has seen pass.
+// A checkpoint that never starts is aborted, and a failed one is removed, after a timeout measured
+// by the leader's clock.
 func TestCheckpointsWaitByTheLeadersClock(t *testing.T) {
 	for _, ahead := range []time.Duration{-48 * time.Hour, 0, 48 * time.Hour} {
 		f := newFixture("a", "b")
@@ -176,10 +175,10 @@ func TestCheckpointsWaitByTheLeadersClock(t *testing.T) {
 			return c.GetState()
 		}
 		if got := state(beginsWithin - time.Second); got != cpWanted {
-			t.Errorf("a clock %v ahead: %v before its time", ahead, got)
+			t.Errorf("clock %v ahead: state %v before the timeout", ahead, got)
 		}
 		if got := state(beginsWithin + time.Second); got != cpFailed {
-			t.Errorf("a clock %v ahead: %v after its time", ahead, got)
+			t.Errorf("clock %v ahead: state %v after the timeout", ahead, got)
 		}
 	}
 }

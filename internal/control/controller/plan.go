@@ -13,28 +13,27 @@ import (
 	"github.com/argon-cluster/argon/internal/control/placement"
 )
 
-// Action is a change of the catalog that holds together: all of its records
-// change or none.
+// Action is an atomic change to the catalog: either all of its records change or none does.
 type Action struct {
-	// Why says in one line what changes, for the log.
+	// Why is a one-line description of the change, for the log.
 	Why string
-	// Create are new records.
+	// Create lists new records.
 	Create []proto.Message
-	// Put and Delete are records at the revision they were planned from.
+	// Put and Delete list records at the revision they were planned from.
 	Put, Delete []proto.Message
-	// ClearStatus is a volume whose status is to be forgotten.
+	// ClearStatus is the ID of a volume whose status should be deleted.
 	ClearStatus string
-	// ClearUsage is a server whose measurements are to be forgotten.
+	// ClearUsage is the ID of a server whose usage record should be deleted.
 	ClearUsage string
-	// Balanced: all that was to be moved once has been (Cluster.balancing).
+	// Balanced marks the one-time rebalance request (Cluster.RebalanceRequested) as complete.
 	Balanced bool
-	// Events are told once the change is made.
+	// Events are emitted after the change is committed.
 	Events []*argonv1.Event
-	// OnlyNews: an action that changes nothing and tells its event only if
-	// the newest one about the same subject says something else.
+	// EventOnly marks an action that changes no record. Its event is emitted only if the latest
+	// event about the same subject has a different reason.
 	OnlyNews bool
 
-	// subject is the record that it was planned for.
+	// subject is the record for which the action was planned.
 	subject catalog.Ref
 }
 
@@ -46,9 +45,8 @@ func (p *Planner) grace() time.Duration {
 	return record.ReplicaGrace(p.st.Cluster.GetSettings())
 }
 
-// due reports whether it is time for what is done at an interval and was last
-// done at an instant of a record. That instant may be of a clock that was
-// wrong: one that lies further ahead than the interval says nothing.
+// due reports whether periodic work that last ran at a recorded time is due again. The timestamp
+// may come from a wrong clock, so it is ignored if it is more than one interval in the future.
 func (p *Planner) due(last *timestamppb.Timestamp, every time.Duration) bool {
 	passed := p.now.Sub(last.AsTime())
 	if passed >= every || -passed > every {
@@ -58,7 +56,8 @@ func (p *Planner) due(last *timestamppb.Timestamp, every time.Duration) bool {
 	return false
 }
 
-// checkpointFor reports whether a checkpoint has been in its state for so long.
+// checkpointStateOlderThan reports whether a checkpoint has been in its current state for at least
+// limit.
 func (p *Planner) checkpointFor(c *argonv1.Checkpoint, limit time.Duration) bool {
 	left := limit - p.seen.checkpointIs(c, p.now)
 	if left > 0 {
@@ -67,14 +66,15 @@ func (p *Planner) checkpointFor(c *argonv1.Checkpoint, limit time.Duration) bool
 	return left <= 0
 }
 
-// lost reports whether a server's workloads must be taken over. What is on a
-// server that was removed must be, too.
+// lost reports whether a server's workloads must be taken over. This includes servers that have
+// been removed.
 func (p *Planner) lost(serverID string) bool {
 	_, lost := p.seen.Lost[serverID]
 	return lost || p.st.Servers.Get(serverID) == nil
 }
 
-// written off: lost for so long that what it keeps is made anew elsewhere.
+// lostPastGrace reports whether a server has been lost for longer than the grace period, so that
+// its data is re-replicated elsewhere.
 func (p *Planner) writtenOff(serverID string) bool {
 	if p.st.Servers.Get(serverID) == nil {
 		return true
@@ -91,24 +91,24 @@ func (p *Planner) writtenOff(serverID string) bool {
 	return true
 }
 
-// usage clears what a server measured that is not part of the cluster any more, and notes who may
-// have uneven disks.
+// usage clears the usage record of a removed server, and notes servers whose disks may be
+// unbalanced.
 func (p *Planner) usage(u *argonv1.Usage) {
 	serverID := p.subject.ID
 	if len(u.GetDisks()) > 1 {
 		p.balancer.measured.Insert(serverID)
 	}
 	if p.st.Servers.Get(serverID) == nil {
-		p.act(Action{Why: "the measurements of a server that was removed are cleared", ClearUsage: serverID})
+		p.act(Action{Why: "clear usage of removed server", ClearUsage: serverID})
 	}
 }
 
-// name is what users call a server.
+// name returns a server's name, or its ID if the server is unknown.
 func (p *Planner) name(serverID string) string {
 	return cmp.Or(p.st.Servers.Get(serverID).GetMeta().GetName(), serverID)
 }
 
-// server tells of servers that went or came back.
+// server emits an event when a server is lost or returns.
 func (p *Planner) server(s *argonv1.Server) {
 	id := s.GetMeta().GetId()
 	tell := func(reason, message string, severity argonv1.Severity) {
@@ -116,7 +116,7 @@ func (p *Planner) server(s *argonv1.Server) {
 	}
 	switch {
 	case p.lost(id) && !p.told[id]:
-		tell("server-lost", "server "+p.name(id)+" is lost: its lease has ended", argonv1.Severity_SEVERITY_ERROR)
+		tell("server-lost", "server "+p.name(id)+" is lost: its lease expired", argonv1.Severity_SEVERITY_ERROR)
 	case p.told[id] && placement.Alive(p.st, id):
 		tell("server-returned", "server "+p.name(id)+" is back", argonv1.Severity_SEVERITY_INFO)
 	}

@@ -12,54 +12,54 @@ import (
 	"github.com/argon-cluster/argon/internal/control/placement"
 )
 
-// Planner says what a leader should change in the catalog, from one edition of it to
-// the next. It does no I/O, and writes to no record of a state. Not safe for concurrent
-// use.
+// Planner incrementally computes the changes that the leader should make to the catalog. It
+// performs no I/O and never modifies a state's records. It is not safe for concurrent use.
 //
-// Its work is in proportion to what has changed. A record is planned again
-//   - when it has changed, or one that it depends on by a link (todo.go);
-//   - with every plan while it waits for what no link leads to, such as room on any
-//     server (wait);
-//   - when a time has come that matters to it (at);
-//   - when what was planned for it was not carried out (Failed).
+// Its work is proportional to what has changed. A record is replanned:
+//   - when it changes, or a record that it depends on through a link changes (todo.go);
+//   - in every plan while it waits for a condition that has no link, such as capacity on any server
+//     (wait);
+//   - when a deadline that affects it is reached (at);
+//   - when an action planned for it was not applied (Failed).
 //
-// A rule that depends on anything else has to say so in one of these ways. Who forgets
-// it is found out by TestPlansOfChangesMissNothing, and by the checks that Run makes.
+// A rule with any other dependency must declare it in one of these ways.
+// TestIncrementalPlansMissNothing and the periodic checks in Run detect omissions.
 type Planner struct {
-	// What is being planned: for which record, from what, and the changes so far. st
-	// shows each of them as made already: what is placed first is no longer free for
-	// the next.
+	// These fields describe the plan in progress: the current record, the inputs, and the actions
+	// so far. st already reflects those actions, so capacity taken by one placement is unavailable
+	// to the next.
 	subject catalog.Ref
 	now     time.Time
 	seen    Observation
 	st      *catalog.State
 	actions []Action
-	// scrubbing: a volume is being scrubbed; the next one waits for its turn.
+	// scrubbing is true while a volume is being scrubbed. Other volumes wait in scrubQueue.
 	scrubbing bool
 
-	// last is what the plan before was made from, and missing who was lost then.
+	// last is the state of the previous plan, and missing holds the servers that were lost then.
 	last    *catalog.State
 	missing map[string]time.Time
-	// ledger is of st, and changes its machines, volumes and images.
+	// ledger tracks st and applies changes to its machines, volumes and images.
 	ledger *placement.Ledger
-	// told are the servers that the cluster was told are lost.
+	// reportedLost holds the servers for which a server-lost event has been emitted.
 	told map[string]bool
 
 	balancer   balancer
 	evacuation evacuation
 
-	// backlog is what is still to be planned anew, slice records with each plan; 0: all at once. All of a
-	// large cluster takes seconds, which the machines of a lost server must not wait for.
+	// backlog holds the records that still await a full replan. Each plan takes slice of them, or
+	// all if slice is 0. Planning all of a large cluster takes seconds, which must not delay the
+	// failover of a lost server's machines.
 	backlog []catalog.Ref
 	slice   int
 
 	waiting map[catalog.Ref]struct{}
 	times   *btree.BTreeG[appointment]
-	// turns are the volumes that are to be scrubbed, one after the other.
+	// scrubQueue holds the volumes that are waiting to be scrubbed, one at a time.
 	turns btree.Set[string]
 }
 
-// appointment is when a record is to be planned again.
+// replanTimer is the time at which a record must be replanned.
 type appointment struct {
 	at     time.Time
 	record catalog.Ref
@@ -69,20 +69,20 @@ func (a appointment) before(b appointment) bool {
 	return cmp.Or(a.at.Compare(b.at), cmp.Compare(a.record.Kind, b.record.Kind), cmp.Compare(a.record.ID, b.record.ID)) < 0
 }
 
-// NewPlanner makes one whose first plan looks at everything.
+// NewPlanner returns a Planner whose first plan covers the whole catalog.
 func NewPlanner() *Planner {
 	return &Planner{told: map[string]bool{}, waiting: map[catalog.Ref]struct{}{}, times: btree.NewBTreeG(appointment.before)}
 }
 
-// Plan says what should change now. changes are those since the state that the plan
-// before was made from; seen must have been made of st.
+// Plan returns the actions to take now. changes lists the changes since the state of the previous
+// plan, and seen must be an observation of st.
 func (p *Planner) Plan(st *catalog.State, changes catalog.Changes, now time.Time, seen Observation) []Action {
 	todo := p.todo(st, changes, now, seen)
 	p.now, p.seen, p.actions = now, seen, nil
 	p.st = st.Clone()
 	if todo.anew {
 		p.ledger = placement.NewLedger(p.st)
-		p.ledger.Settle() // now, and not when a server is lost
+		p.ledger.Settle() // pay this cost now rather than during a failover
 	} else {
 		p.ledger.Follow(p.st, maps.Keys(placement.Touched(p.last, st, changes)))
 	}
@@ -104,13 +104,12 @@ func (p *Planner) Plan(st *catalog.State, changes catalog.Changes, now time.Time
 	return p.actions
 }
 
-// each plans for the records of a kind that there is something to do for, in the order
-// of their ids, and of machines' priorities first.
+// each plans the pending records of one kind in ID order. Machines are ordered by priority first.
 func each[T any](p *Planner, todo todo, kind string, records *catalog.Records[T], plan func(T)) {
 	ids := slices.Sorted(maps.Keys(todo.records[kind]))
 	if todo.all {
 		ids = ids[:0]
-		for id := range records.All() { // plan changes them
+		for id := range records.All() { // collect the IDs first, because plan modifies records
 			ids = append(ids, id)
 		}
 	}
@@ -125,8 +124,8 @@ func each[T any](p *Planner, todo todo, kind string, records *catalog.Records[T]
 	}
 }
 
-// Plan says what should change in the whole catalog, without knowing what was planned
-// before. told are the servers that the cluster was told are lost.
+// Plan returns the actions for the whole catalog, independently of any earlier plan. told holds the
+// servers that have already been reported as lost.
 func Plan(st *catalog.State, now time.Time, seen Observation, told map[string]bool) []Action {
 	p := NewPlanner()
 	p.told = told
@@ -138,28 +137,27 @@ func (p *Planner) act(a Action) {
 	p.actions = append(p.actions, a)
 }
 
-// wait has the record planned again with the next plan, whatever has changed.
+// wait requeues the current record for the next plan, regardless of what changes.
 func (p *Planner) wait() { p.waiting[p.subject] = struct{}{} }
 
-// at has the record planned again at an instant.
+// at requeues the current record at time t.
 func (p *Planner) at(t time.Time) { p.times.Set(appointment{t, p.subject}) }
 
-// Done says that an action of the last plan was carried out.
+// Done records that an action of the last plan was applied.
 func (p *Planner) Done(a Action) {
 	if a.subject.Kind == catalog.KindServer {
 		p.told[a.subject.ID] = p.lost(a.subject.ID)
 	}
 }
 
-// Failed says that actions of the last plan were not carried out: what they were for is
-// planned again.
+// Failed records that actions of the last plan were not applied, and requeues their records.
 func (p *Planner) Failed(actions ...Action) {
 	for _, a := range actions {
 		p.waiting[a.subject] = struct{}{}
 	}
 }
 
-// scrubbing reports whether a scrub is under way, or can begin.
+// scrubbing reports whether a scrub is in progress or ready to start.
 func scrubbing(st *catalog.State) bool {
 	for v := range st.VolumesToScrub() {
 		if scrubable(st, v) {

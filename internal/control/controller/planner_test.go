@@ -17,8 +17,8 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
-// TestPlansOfChangesMissNothing: whatever happens to a cluster, once the plans of what
-// changed find nothing more to do, a plan of everything finds nothing either.
+// Whatever happens to a cluster, once incremental planning has nothing left to do, a full plan
+// finds nothing either.
 func TestPlansOfChangesMissNothing(t *testing.T) {
 	actions := 0
 	rapid.Check(t, func(t *rapid.T) {
@@ -30,11 +30,11 @@ func TestPlansOfChangesMissNothing(t *testing.T) {
 		}
 	})
 	if actions < 100 {
-		t.Errorf("only %d changes were planned in all", actions)
+		t.Errorf("only %d changes were planned in total", actions)
 	}
 }
 
-// changing is a small cluster to which anything happens.
+// randomCluster is a small cluster that undergoes random changes.
 type changing struct {
 	*rapid.T
 	fixture
@@ -71,7 +71,7 @@ func (w *changing) touch(kind, id string) {
 	w.changes.Add(catalog.Changes{Refs: map[catalog.Ref]struct{}{{Kind: kind, ID: id}: {}}})
 }
 
-// change lets one thing happen, as a user, a server, or time does it.
+// change applies one random change made by a user, a server, or the passage of time.
 func (w *changing) change() {
 	server := w.pick("server", "a", "b")
 	switch w.pick("happens", "lease", "server", "machine", "machine", "status", "volume", "volume", "replica", "image", "checkpoint", "time", "attachment", "usage", "app", "app", "copy") {
@@ -189,7 +189,7 @@ func (w *changing) changeMachine(id string) {
 	w.touch(catalog.KindMachine, id)
 }
 
-// report has a machine's agent say how it is.
+// report simulates a status report from a machine's agent.
 func (w *changing) report(id string) {
 	m := proto.CloneOf(w.Machines.Get(id))
 	if m == nil {
@@ -239,7 +239,7 @@ func (w *changing) changeVolume(id string) {
 	w.touch(catalog.KindVolume, id)
 }
 
-// changeReplica has a server report a replica, or delete it.
+// changeReplica simulates a server reporting or deleting a replica.
 func (w *changing) changeReplica(id string) {
 	v := proto.CloneOf(w.Volumes.Get(id))
 	if len(v.GetReplicas()) == 0 {
@@ -256,7 +256,7 @@ func (w *changing) changeReplica(id string) {
 	w.touch(catalog.KindVolume, id)
 }
 
-// attach has a server attach a volume, or let it go.
+// attach simulates a server attaching or detaching a volume.
 func (w *changing) attach(id, server string) {
 	v := proto.CloneOf(w.Volumes.Get(id))
 	if v == nil {
@@ -304,8 +304,8 @@ func (w *changing) changeCheckpoint(server string) {
 	w.touch(catalog.KindCheckpoint, "c")
 }
 
-// settle plans and carries out until there is nothing more to do, and counts the
-// changes. Some are not carried out at first.
+// settle plans and applies actions until none remain, and returns the number of changes. Some
+// actions fail on their first attempts.
 func (w *changing) settle() int {
 	for n, round := 0, 0; ; round++ {
 		w.now = w.now.Add(time.Millisecond)
@@ -315,7 +315,7 @@ func (w *changing) settle() int {
 		w.changes = catalog.Changes{}
 		changed := 0
 		for _, a := range plan {
-			if round < 2 && rapid.IntRange(0, 9).Draw(w.T, "is not taken") == 0 {
+			if round < 2 && rapid.IntRange(0, 9).Draw(w.T, "commit fails") == 0 {
 				w.planner.Failed(a)
 				changed++
 				continue
@@ -330,7 +330,7 @@ func (w *changing) settle() int {
 			return n
 		}
 		if n += changed; round > 30 {
-			w.Fatalf("it does not settle: %+v", plan)
+			w.Fatalf("planning does not converge: %+v", plan)
 		}
 	}
 }
@@ -341,7 +341,7 @@ func (w *changing) carryOut(a Action) {
 	}
 }
 
-// carry makes an action's changes, and returns what has changed.
+// carry applies an action and returns the changed records.
 func (f fixture) carry(a Action) (changed []catalog.Ref) {
 	for _, r := range slices.Concat(a.Create, a.Put) {
 		switch r := proto.Clone(r).(type) {
@@ -399,13 +399,13 @@ func refOf(r proto.Message) catalog.Ref {
 	case *argonv1.App:
 		return catalog.Ref{Kind: catalog.KindApp, ID: id}
 	}
-	panic(fmt.Sprintf("%T is planned", r))
+	panic(fmt.Sprintf("unexpected record type %T", r))
 }
 
 func (w *changing) compare() {
 	for _, a := range Plan(w.State, w.now, w.seen, maps.Clone(w.planner.told)) {
 		if !a.OnlyNews {
-			w.Fatalf("a plan of everything finds for %v, too: %s", a.subject, a.Why)
+			w.Fatalf("full plan found a missed action for %v: %s", a.subject, a.Why)
 		}
 	}
 }

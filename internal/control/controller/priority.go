@@ -14,10 +14,10 @@ import (
 	"github.com/argon-cluster/argon/internal/control/workload/machines"
 )
 
-// This file is for when there is not room for all: who is placed first, and who is stopped
-// for it.
+// This file implements priorities and preemption: when capacity is short, it decides which machines
+// are placed first and which are stopped to make way for them.
 
-// byPriority orders machines as they are planned for: what is to run first, then as before.
+// byPriority stably sorts machine IDs into planning order, highest priority first.
 func (p *Planner) byPriority(ids []string) {
 	order := make(map[string]int, len(ids))
 	for _, id := range ids {
@@ -26,8 +26,8 @@ func (p *Planner) byPriority(ids []string) {
 	slices.SortStableFunc(ids, func(a, b string) int { return cmp.Compare(order[b], order[a]) })
 }
 
-// makeRoom has machines of lower priorities stop, so that one has room that fits nowhere. It
-// returns what that waits for; empty: nothing helps it.
+// preemptFor stops lower-priority machines to free capacity for a machine that fits nowhere. It
+// returns a description of what the machine is waiting for, or "" if preemption cannot help.
 func (p *Planner) makeRoom(m *argonv1.Machine) (waits string) {
 	id, own := m.GetMeta().GetId(), record.Priority(m)
 	if own < 0 || own == 0 && !p.st.AnyOfLowPriority() {
@@ -51,24 +51,24 @@ func (p *Planner) makeRoom(m *argonv1.Machine) (waits string) {
 	if len(names) == 0 {
 		return ""
 	}
-	return fmt.Sprintf("waits until %s, of a lower priority, has stopped", strings.Join(names, ", "))
+	return fmt.Sprintf("waiting for lower-priority %s to stop", strings.Join(names, ", "))
 }
 
 func (p *Planner) orderToYield(o, to *argonv1.Machine) {
 	next := proto.CloneOf(o)
 	workload.OrderRestart(next.Assignment, p.now)
 	next.Assignment.Move.PreemptedBy = to.GetMeta().GetId()
-	message := fmt.Sprintf("is stopped so that %s has room, which is of a higher priority", to.GetMeta().GetName())
+	message := fmt.Sprintf("is preempted by higher-priority %s", to.GetMeta().GetName())
 	p.putMachine(o, next, message, record.MachineEvent(o, argonv1.Severity_SEVERITY_WARNING, "machine-yields", message))
 }
 
-// yield takes a machine off its server that has stopped for another one. It is placed again once
-// there is room: those of a higher priority come first.
+// unassignPreempted unassigns a preempted machine that has stopped. The machine is placed again
+// once there is capacity, after any machines of higher priority.
 func (p *Planner) yield(m *argonv1.Machine) {
 	p.wait()
 	next := proto.CloneOf(m)
 	to := p.st.Machines.Get(m.GetAssignment().GetMove().GetPreemptedBy()).GetMeta().GetName()
 	workload.Unassign(next.Assignment)
-	p.setStatus(next, argonv1.MachineState_MACHINE_STATE_PENDING, fmt.Sprintf("it gave its room to %s", cmp.Or(to, "another one")))
-	p.putMachine(m, next, "has stopped, and gives its room to another one")
+	p.setStatus(next, argonv1.MachineState_MACHINE_STATE_PENDING, fmt.Sprintf("preempted by %s", cmp.Or(to, "another machine")))
+	p.putMachine(m, next, "was preempted and released its server")
 }

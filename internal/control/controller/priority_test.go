@@ -8,11 +8,11 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// A server is lost, and there is not room for all: the important ones run, and others stop for
-// them. Once there is room again, all do.
+// When a server is lost and capacity is short, high-priority machines preempt others. Once capacity
+// returns, all machines run.
 func TestPriorities(t *testing.T) {
 	b := newBalanced(t, argonv1.Balance_BALANCE_OFF)
-	for m := range b.Machines.Values() { // 3 servers with 18 GiB to give, 4 machines of 3 GiB each
+	for m := range b.Machines.Values() { // 3 servers with 18 GiB available and 4 machines each
 		m.Spec.MemoryBytes, m.Spec.VolumeIds = 4*gib, nil
 	}
 	low := func(id string) { b.Machines.Get(id).Spec.Priority = argonv1.Priority_PRIORITY_LOW }
@@ -20,7 +20,7 @@ func TestPriorities(t *testing.T) {
 	low("m0")            // on a
 	high("m1")           // on b
 	high("m4")           // on b
-	b.now = noon.Add(0)  // all stand still
+	b.now = noon.Add(0)  // no time passes
 	b.Leases.Delete("b") // with m1, m4, m7, m10
 	b.changes.All = true
 	b.settle()
@@ -34,15 +34,15 @@ func TestPriorities(t *testing.T) {
 	}
 	got := runs()
 	if len(got) != 8 || !slices.Contains(got, "m1") || !slices.Contains(got, "m4") || slices.Contains(got, "m0") {
-		t.Errorf("there is room for 8, and these run: %v", got)
+		t.Errorf("capacity for 8 machines, but running: %v", got)
 	}
 	b.alive("b")
-	for _, m := range slices.Collect(b.MachinesOn("b")) { // those that went nowhere start there again
+	for _, m := range slices.Collect(b.MachinesOn("b")) { // machines that were not moved restart there
 		b.carry(m)
 	}
 	b.changes.All = true
 	b.settle()
 	if got := runs(); len(got) != 12 {
-		t.Errorf("there is room for all, and these run: %v", got)
+		t.Errorf("capacity for all machines, but running: %v", got)
 	}
 }

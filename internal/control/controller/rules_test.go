@@ -11,7 +11,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// This file tests that the rules for places hold in whatever the leader does.
+// This file tests that every action of the leader respects the placement constraints.
 
 func (b *balanced) on(machine string) string {
 	return b.Machines.Get(machine).GetAssignment().GetServerId()
@@ -24,8 +24,8 @@ func (b *balanced) set(server string, change func(*argonv1.Server)) {
 	b.changes = catalog.Changes{All: true}
 }
 
-// Two machines are placed, and one of them again after its server is lost. Without a rule they would
-// be together in the first case, on the one large server, and apart in the second.
+// Two machines are placed, and one is placed again after its server is lost. Without a rule, they
+// would share the one large server in the first case and be spread out in the second.
 func TestApartAndTogether(t *testing.T) {
 	for name, tt := range map[string]struct {
 		spec     *argonv1.MachineSpec
@@ -43,10 +43,10 @@ func TestApartAndTogether(t *testing.T) {
 		for _, id := range []string{"x", "y"} {
 			proto.Merge(b.machine(id, "", wantsRun, argonv1.MachineState_MACHINE_STATE_PENDING).GetSpec(), tt.spec)
 		}
-		for _, when := range []string{"at first", "after a loss"} {
+		for _, when := range []string{"initially", "after a loss"} {
 			b.settle()
 			if x, y := b.on("x"), b.on("y"); !b.Leases.Has(x) || !b.Leases.Has(y) || x == y != tt.together {
-				t.Errorf("%s, %s: they run on %q and %q", name, when, x, y)
+				t.Errorf("%s, %s: machines run on %q and %q", name, when, x, y)
 			}
 			b.dead(b.on("y"))
 			b.changes = catalog.Changes{All: true}
@@ -54,7 +54,8 @@ func TestApartAndTogether(t *testing.T) {
 	}
 }
 
-// Replicas that may lie on some servers only go to those, for balance and off a drained one.
+// Replicas that are restricted by server labels move only to matching servers, during both
+// rebalancing and drains.
 func TestOnlyOnHolds(t *testing.T) {
 	b := newBalanced(t, argonv1.Balance_BALANCE_UNSPECIFIED)
 	b.grow("d", "e")
@@ -73,14 +74,14 @@ func TestOnlyOnHolds(t *testing.T) {
 			}
 		}
 	}
-	if check("for balance", "d"); len(slices.Collect(b.VolumesOn("e"))) == 0 {
-		t.Error("nothing went to the new server that has the label")
+	if check("rebalance", "d"); len(slices.Collect(b.VolumesOn("e"))) == 0 {
+		t.Error("no replica moved to the new server with the label")
 	}
 	b.set("a", func(s *argonv1.Server) { s.Drain = &argonv1.Drain{Evacuate: true} })
-	check("in a drain", "a")
+	check("drain", "a")
 }
 
-// A server that is not for machines any more loses them while they run, and keeps its replicas.
+// A server that loses the compute role has its machines live-migrated away and keeps its replicas.
 func TestMachinesLeaveWithTheRole(t *testing.T) {
 	b := newBalanced(t, argonv1.Balance_BALANCE_OFF)
 	b.grow("d")
@@ -89,6 +90,6 @@ func TestMachinesLeaveWithTheRole(t *testing.T) {
 	})
 	b.settle()
 	if left := slices.Collect(b.MachinesOn("a")); len(left) > 0 || len(b.moved) != 4 || len(slices.Collect(b.VolumesOn("a"))) != 8 {
-		t.Errorf("%d machines are left, and there moved %v", len(left), b.moved)
+		t.Errorf("%d machines remain; moved %v", len(left), b.moved)
 	}
 }

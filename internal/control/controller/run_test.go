@@ -18,8 +18,8 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// TestRunTellsOfLostServers: one that is lost is told of once, and so is its
-// return, though its lease is of a clock that is hours ahead.
+// The loss and the return of a server are each reported once, even if its lease carries a timestamp
+// that is hours ahead.
 func TestRunTellsOfLostServers(t *testing.T) {
 	cli := catalogtest.Start(t)
 	ctx := t.Context()
@@ -48,7 +48,7 @@ func TestRunTellsOfLostServers(t *testing.T) {
 		leases[id] = lease(id)
 	}
 	view := catalog.NewView(store, slog.New(slog.DiscardHandler))
-	var passed atomic.Int64 // what the test lets pass
+	var passed atomic.Int64 // simulated elapsed time
 	observer := NewObserver(view, func() time.Time { return time.Now().Add(time.Duration(passed.Load())) })
 	running, stop := context.WithCancel(context.Background())
 	var loops sync.WaitGroup
@@ -77,7 +77,7 @@ func TestRunTellsOfLostServers(t *testing.T) {
 		{"server-returned", revoke},
 		{"server-lost", nil},
 	}
-	done := errors.New("all was told")
+	done := errors.New("all events received")
 	revoke()
 	err = store.Events.Watch(ctx, 10, catalog.EventFilter{Kind: "server", Name: "b"}, nil, func(e *argonv1.Event) error {
 		if e.GetReason() != steps[0].reason {

@@ -11,11 +11,10 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
-// This file looks after volumes' snapshots and bases, and has them scrubbed.
+// This file maintains the snapshots and bases of volumes and schedules scrubs.
 
-// snapshots takes replicas that are gone off the records of snapshots, drops
-// those that no replica has any more, and those that are being removed once
-// nothing depends on them.
+// planSnapshots removes deleted replicas from the snapshot records. It drops snapshots that no
+// replica holds, and snapshots marked for removal once no clone depends on them.
 func (p *Planner) snapshots(v *argonv1.Volume) []*argonv1.Event {
 	var events []*argonv1.Event
 	v.Snapshots = slices.DeleteFunc(v.Snapshots, func(s *argonv1.Snapshot) bool {
@@ -31,7 +30,7 @@ func (p *Planner) snapshots(v *argonv1.Volume) []*argonv1.Event {
 			return true
 		case s.GetRemoving() && len(placement.Clones(p.st, v.GetMeta().GetId(), s.GetId())) == 0:
 			events = append(events, record.VolumeEvent(v, argonv1.Severity_SEVERITY_INFO, "snapshot-removed",
-				fmt.Sprintf("snapshot %s is removed; no volume needs it any more", s.GetName())))
+				fmt.Sprintf("snapshot %s removed: no volume depends on it", s.GetName())))
 			return true
 		}
 		return false
@@ -39,20 +38,19 @@ func (p *Planner) snapshots(v *argonv1.Volume) []*argonv1.Event {
 	return events
 }
 
-// lose tells of a snapshot that went with the last replica that had it. A
-// rollback to it can't be carried out any more.
+// loseSnapshot returns the event for a snapshot that was lost with its last replica, and cancels a
+// pending rollback to it.
 func (p *Planner) lose(v *argonv1.Volume, s *argonv1.Snapshot) *argonv1.Event {
-	message := fmt.Sprintf("snapshot %s is lost: every replica that had it is gone", s.GetName())
+	message := fmt.Sprintf("snapshot %s lost: all replicas that held it are gone", s.GetName())
 	if v.GetRollbackTo() == s.GetId() {
 		v.RollbackTo = 0
-		message += "; the volume was to be rolled back to it, and is served as it is"
+		message += "; the pending rollback to it was canceled and the volume keeps its current data"
 	}
 	return record.VolumeEvent(v, argonv1.Severity_SEVERITY_ERROR, "snapshot-lost", message)
 }
 
-// depended reports whether others would miss a replica that the volume itself can
-// do without: a clone's replica on the same server reads from it, or it alone
-// has a snapshot.
+// hasDependents reports whether a replica must stay even if its volume does not need it: a clone's
+// replica on the same server reads from it, or it holds the only copy of a snapshot.
 func (p *Planner) depended(v *argonv1.Volume, r *argonv1.Replica) bool {
 	if placement.ParentNeeded(p.st, v.GetMeta().GetId(), r) {
 		return true
@@ -67,10 +65,9 @@ func (p *Planner) depended(v *argonv1.Volume, r *argonv1.Replica) bool {
 	})
 }
 
-// base forgets what a volume was made from once no replica reads from it.
-// Before the first attachment a missing replica would be made from the base:
-// without it the volume counts as attached before, and such a replica is
-// copied to instead.
+// dropUnusedBase clears a volume's base once no replica reads from it. Before the first attachment,
+// a missing replica would be created from the base. The volume is therefore marked as previously
+// attached, so that such a replica is resynced instead.
 func (p *Planner) base(v *argonv1.Volume) {
 	if !baseUnused(v) {
 		return
@@ -87,8 +84,7 @@ func baseUnused(v *argonv1.Volume) bool {
 	})
 }
 
-// scrub asks for a scrub of a volume that had none for long, one volume after
-// the other.
+// scrub requests a scrub of a volume that is due for one. Volumes are scrubbed one at a time.
 func (p *Planner) scrub(v *argonv1.Volume) {
 	if !p.scrubDue(v) {
 		return
@@ -104,7 +100,8 @@ func (p *Planner) scrub(v *argonv1.Volume) {
 	p.scrubbing = true
 }
 
-// scrubDue reports whether it is time for a scrub, and takes the volume out of those that wait for their turn.
+// scrubDue reports whether a volume is due for a scrub. It also removes the volume from the scrub
+// queue.
 func (p *Planner) scrubDue(v *argonv1.Volume) bool {
 	settings := p.st.Cluster.GetSettings()
 	p.turns.Delete(v.GetMeta().GetId())
@@ -118,7 +115,7 @@ func (p *Planner) scrubDue(v *argonv1.Volume) bool {
 	return p.due(last, record.ScrubInterval(settings))
 }
 
-// scrubable: somebody could attach the volume.
+// scrubbable reports whether the volume could be attached, which a scrub requires.
 func scrubable(st *catalog.State, v *argonv1.Volume) bool {
 	return !v.GetRemoving() && slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool {
 		return record.InSync(r) && placement.Alive(st, r.GetServerId())

@@ -11,7 +11,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// snap adds a snapshot that these replicas have.
+// snap adds a snapshot held by the given replicas.
 func snap(v *argonv1.Volume, name string, replicas ...uint32) *argonv1.Snapshot {
 	s := &argonv1.Snapshot{
 		Id: uint32(len(v.Snapshots) + 1), Name: name, State: argonv1.SnapshotState_SNAPSHOT_STATE_READY, ReplicaIds: replicas,
@@ -28,7 +28,7 @@ func (f fixture) clone(name string, parent *argonv1.Volume, snapshot uint32, ser
 	return v
 }
 
-// only is the single record that a plan changes.
+// only returns the single record that a plan changes.
 func only[R any](t *testing.T, actions []Action) R {
 	t.Helper()
 	if len(actions) != 1 || len(actions[0].Put) != 1 {
@@ -47,13 +47,13 @@ func TestSnapshotsOfGoneReplicas(t *testing.T) {
 	actions := f.plan(time.Second)
 	next := only[*argonv1.Volume](t, actions)
 	if s := next.GetSnapshots(); len(s) != 2 || !slices.Equal(s[0].GetReplicaIds(), []uint32{1, 2}) || s[1].GetName() != "new" {
-		t.Errorf("snapshots become %v", s)
+		t.Errorf("snapshots = %v", s)
 	}
 	if next.GetRollbackTo() != 0 {
-		t.Error("the volume waits for ever for a snapshot that is lost")
+		t.Error("rollback to a lost snapshot is still pending")
 	}
 	if got := reasons(actions); !slices.Equal(got, []string{"snapshot-lost"}) || actions[0].Events[0].GetSeverity() != argonv1.Severity_SEVERITY_ERROR {
-		t.Errorf("told %v", actions[0].Events)
+		t.Errorf("events = %v", actions[0].Events)
 	}
 }
 
@@ -67,22 +67,22 @@ func TestRemovedSnapshotWaitsForItsClones(t *testing.T) {
 	}
 	c.Base = nil
 	if next := only[*argonv1.Volume](t, f.plan(time.Second)); len(next.GetSnapshots()) != 0 {
-		t.Errorf("left: %v", next.GetSnapshots())
+		t.Errorf("remaining snapshots: %v", next.GetSnapshots())
 	}
 }
 
 func TestSurplusThatOthersNeedStays(t *testing.T) {
 	for name, depend := range map[string]func(f fixture, v *argonv1.Volume){
-		"a clone reads from it":       func(f fixture, v *argonv1.Volume) { snap(v, "s", 1, 2, 3); f.clone("c", v, 1, "c") },
-		"it alone has a snapshot":     func(_ fixture, v *argonv1.Volume) { snap(v, "s", 3) },
-		"nothing; then another would": nil,
+		"a clone reads from it":                func(f fixture, v *argonv1.Volume) { snap(v, "s", 1, 2, 3); f.clone("c", v, 1, "c") },
+		"it holds the only copy of a snapshot": func(_ fixture, v *argonv1.Volume) { snap(v, "s", 3) },
+		"no dependents":                        nil,
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture("a", "b", "c")
 			v := f.volume("v", 2, "a:in", "b:in", "c:out")
 			if depend == nil {
 				if got := show(only[*argonv1.Volume](t, f.plan(time.Second))); !slices.Equal(got, []string{"a:in", "b:in", "c:gone"}) {
-					t.Errorf("becomes %v", got)
+					t.Errorf("replicas = %v", got)
 				}
 				return
 			}
@@ -90,7 +90,7 @@ func TestSurplusThatOthersNeedStays(t *testing.T) {
 			for _, a := range f.plan(time.Second) {
 				for _, r := range a.Put[0].(*argonv1.Volume).GetReplicas() {
 					if r.GetServerId() == "c" && r.GetState() == removing {
-						t.Errorf("the replica is taken away: %+v", a)
+						t.Errorf("replica with dependents was removed: %+v", a)
 					}
 				}
 			}
@@ -104,14 +104,14 @@ func TestBaseGoesWithItsLastReader(t *testing.T) {
 	v := f.volume("v", 2, "a:in", "b:in")
 	v.Base, v.Replicas[0].Based = &argonv1.Base{ImageId: "i", Flattening: true}, true
 	if actions := f.plan(time.Second); len(actions) > 0 {
-		t.Fatalf("planned %+v while a replica is based", actions)
+		t.Fatalf("planned %+v while a replica reads from the base", actions)
 	}
 	v.Replicas[0].Based = false
 	if next := only[*argonv1.Volume](t, f.plan(time.Second)); next.GetBase() != nil || next.GetEpoch() != 4 {
 		t.Errorf("base %v, epoch %d", next.GetBase(), next.GetEpoch())
 	}
 
-	// Before the first attachment, nobody may make a replica of nothing now.
+	// A volume that was never attached must not get an empty replica once its base is dropped.
 	v.Epoch, v.Clean = 0, false
 	if next := only[*argonv1.Volume](t, f.plan(time.Second)); next.GetBase() != nil || next.GetEpoch() != 1 || !next.GetClean() {
 		t.Errorf("never attached: base %v, epoch %d, clean %v", next.GetBase(), next.GetEpoch(), next.GetClean())
@@ -119,7 +119,7 @@ func TestBaseGoesWithItsLastReader(t *testing.T) {
 	v.Replicas[1].State = creating
 	for _, a := range f.plan(time.Second) {
 		if a.Put[0].(*argonv1.Volume).GetBase() == nil {
-			t.Error("the base goes while a replica is being made from it")
+			t.Error("base dropped while a replica is being created from it")
 		}
 	}
 }
@@ -131,7 +131,7 @@ func TestImageCopyStaysWhereItIsRead(t *testing.T) {
 	v.Base, v.Replicas[0].Based = &argonv1.Base{ImageId: "i"}, true
 	for _, a := range f.plan(time.Hour) {
 		if i, ok := a.Put[0].(*argonv1.Image); ok {
-			t.Errorf("copies become %v", i.GetCopies())
+			t.Errorf("image copies changed to %v", i.GetCopies())
 		}
 	}
 }
@@ -163,9 +163,9 @@ func TestScrubsAreDueOneByOne(t *testing.T) {
 	}
 	f.Volumes.Put("v", next)
 	if actions := f.plan(time.Second); len(actions) > 0 {
-		t.Errorf("another at the same time: %+v", actions)
+		t.Errorf("planned a concurrent scrub: %+v", actions)
 	}
-	f.dead("a") // nobody can scrub v now; w has to wait for a, too
+	f.dead("a") // v cannot be scrubbed now; w is on a too, so move it
 	f.Volumes.Get("w").Replicas[0].ServerId = "b"
 	if next := only[*argonv1.Volume](t, f.planVolumes(time.Second)); next.GetMeta().GetName() != "w" {
 		t.Errorf("planned %v", next)
@@ -175,15 +175,15 @@ func TestScrubsAreDueOneByOne(t *testing.T) {
 	f.Volumes.Get("w").Scrub = nil
 	f.Cluster = &argonv1.Cluster{Settings: &argonv1.Settings{ScrubOff: true}}
 	if actions := f.plan(time.Second); len(actions) > 0 {
-		t.Errorf("switched off, and planned %+v", actions)
+		t.Errorf("planned %+v with scrubbing disabled", actions)
 	}
 	f.Cluster.Settings = &argonv1.Settings{ScrubInterval: durationpb.New(1000 * time.Hour)}
 	if actions := f.plan(time.Second); len(actions) > 0 {
-		t.Errorf("not due yet, and planned %+v", actions)
+		t.Errorf("planned %+v before a scrub was due", actions)
 	}
 }
 
-// planVolumes is a plan without the news about servers.
+// planVolumes returns a plan without the actions that only report server events.
 func (f fixture) planVolumes(absent time.Duration) []Action {
 	return slices.DeleteFunc(f.plan(absent), func(a Action) bool { return a.OnlyNews })
 }

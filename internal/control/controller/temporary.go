@@ -8,10 +8,10 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// This file removes the temporary snapshots and volumes of calls whose daemon has ended.
+// This file removes temporary snapshots and volumes left by calls whose daemon has exited.
 
-// abandoned reports whether the daemon run that made a temporary record is over. A server that is
-// only briefly out of reach keeps its records.
+// abandoned reports whether the daemon run that created a temporary record has ended. A server that
+// is only briefly unreachable keeps its records.
 func (p *Planner) abandoned(run *argonv1.DaemonRun) bool {
 	if run == nil {
 		return false
@@ -20,7 +20,7 @@ func (p *Planner) abandoned(run *argonv1.DaemonRun) bool {
 	if lease != nil && lease.GetRunId() != run.GetRunId() || p.writtenOff(run.GetServerId()) {
 		return true
 	}
-	p.wait() // no link leads from that server to the volume
+	p.wait() // a change of that server would not replan this volume
 	return false
 }
 
@@ -41,7 +41,7 @@ func (p *Planner) dropAbandoned(v *argonv1.Volume) []*argonv1.Event {
 	}
 	v.Removing = true
 	return []*argonv1.Event{record.VolumeEvent(v, argonv1.Severity_SEVERITY_WARNING, "import-abandoned",
-		fmt.Sprintf("removing the incomplete volume: the daemon on server %s ended during the import", p.name(v.GetTemporaryFor().GetServerId())))}
+		fmt.Sprintf("removing the incomplete volume: the daemon on server %s exited during the import", p.name(v.GetTemporaryFor().GetServerId())))}
 }
 
 // claimed reports whether an operator has used or protected a half-imported volume. Removing it is

@@ -10,7 +10,8 @@ import (
 func TestAbandonedTemporaryRecords(t *testing.T) {
 	for _, c := range []struct {
 		name string
-		// run is the one in the owner's lease; empty: there has been no lease for absent.
+		// run is the run ID in the owner's lease. If it is empty, the lease has been missing for
+		// the duration absent.
 		run       string
 		absent    time.Duration
 		abandoned bool
@@ -51,7 +52,7 @@ func TestAbandonedTemporaryRecords(t *testing.T) {
 				return
 			}
 			if s := changed["source"].GetSnapshots(); len(s) != 2 || s[0].GetRemoving() || s[1].GetName() != "cloned" || !s[1].GetRemoving() {
-				t.Errorf("snapshots become %v", s)
+				t.Errorf("snapshots = %v", s)
 			}
 			if !changed["importing"].GetRemoving() || len(changed) != 2 {
 				t.Errorf("changed %v", changed)

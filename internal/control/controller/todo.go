@@ -8,15 +8,16 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
-// todo says what has to be planned again.
+// todo is the set of records to plan again.
 type todo struct {
-	// all: everything, and the rest says nothing.
+	// all means that every record is planned and the other fields are ignored.
 	all bool
-	// anew: nothing counts that was known before. What is not among the records is in the backlog.
+	// reset means that all earlier planning state is discarded. Records not listed here are in the
+	// backlog.
 	anew bool
-	// records are the ids by kind. A volume's status goes with the volume.
+	// records holds the IDs by kind. A volume's status is listed under the volume.
 	records map[string]map[string]struct{}
-	// walked are the servers whose records were added, with the state that they were taken from.
+	// walked maps each server whose records were added to the state that they were read from.
 	walked map[string]*catalog.State
 }
 
@@ -28,11 +29,11 @@ func todoOf(records ...catalog.Ref) todo {
 	return t
 }
 
-// todo finds out what the next plan is about, and forgets what has waited for it.
+// todo computes the records that the next plan covers and removes them from the waiting sets.
 func (p *Planner) todo(st *catalog.State, changes catalog.Changes, now time.Time, seen Observation) todo {
 	t := todoOf()
 	_, settings := changes.Refs[catalog.Ref{Kind: catalog.KindCluster}]
-	// By a clock that was set, other things are due.
+	// A clock step changes which records are due.
 	set := now.Round(0).Sub(p.now.Round(0)) - now.Sub(p.now)
 	if t.anew = p.last == nil || changes.All || settings || set.Abs() > time.Second; t.anew {
 		waiting := slices.Collect(maps.Keys(p.waiting))
@@ -52,11 +53,11 @@ func (p *Planner) todo(st *catalog.State, changes catalog.Changes, now time.Time
 	if p.backlog = p.backlog[n:]; len(p.backlog) == 0 {
 		p.backlog = nil
 	}
-	for r := range changes.Refs { // what it was linked to may have waited for it
+	for r := range changes.Refs { // previously linked records may have been waiting for this one
 		if was, is := p.last.Servers.Get(r.ID), st.Servers.Get(r.ID); r.Kind == catalog.KindServer && was != is && catalog.OnlyLoad(was, is) {
-			continue // what waits for room is planned each time
+			continue // records waiting for capacity are planned every time
 		}
-		if r.Kind != catalog.KindLease { // what has left its server has changed itself
+		if r.Kind != catalog.KindLease { // a record that left the server has its own change
 			t.changed(p.last, r)
 		}
 		t.changed(st, r)
@@ -82,7 +83,7 @@ func (p *Planner) todo(st *catalog.State, changes catalog.Changes, now time.Time
 	return t
 }
 
-// everything are all records that are planned for.
+// everything returns references to all records that the planner handles.
 func everything(st *catalog.State) []catalog.Ref {
 	return slices.Concat(
 		refs(catalog.KindServer, &st.Servers), refs(catalog.KindApp, &st.Apps), refs(catalog.KindMachine, &st.Machines),
@@ -106,7 +107,7 @@ func (t todo) add(kind, id string) {
 	t.records[kind][id] = struct{}{}
 }
 
-// changed adds what depends on a record that has changed, by its links in a state.
+// changed adds the records that depend on a changed record, following its links in st.
 func (t todo) changed(st *catalog.State, r catalog.Ref) {
 	switch r.Kind {
 	case catalog.KindServer, catalog.KindLease:
@@ -176,7 +177,7 @@ func (t todo) checkpoint(st *catalog.State, id string) {
 	}
 }
 
-// volume adds what a volume was made from as well: that stays as long as it is needed.
+// volume adds a volume and its base, which is kept for as long as the volume needs it.
 func (t todo) volume(st *catalog.State, id string) {
 	v := st.Volumes.Get(id)
 	t.add(catalog.KindVolume, id)
@@ -186,7 +187,8 @@ func (t todo) volume(st *catalog.State, id string) {
 	for c := range st.CheckpointsWith(id) {
 		t.add(catalog.KindCheckpoint, c.GetMeta().GetId())
 	}
-	// An image that stays has too many volumes to look at it with each.
+	// An image can have too many volumes to be planned with each of them, so add it only while it
+	// is being removed.
 	if i := st.Images.Get(v.GetBase().GetImageId()); i.GetRemoving() {
 		t.add(catalog.KindImage, i.GetMeta().GetId())
 	}

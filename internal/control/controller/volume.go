@@ -19,8 +19,7 @@ const (
 	removing = argonv1.ReplicaState_REPLICA_STATE_REMOVING
 )
 
-// volume keeps a volume at the number of replicas that is wanted, or finishes
-// its removal.
+// volume keeps a volume at its desired number of replicas, or finishes its removal.
 func (p *Planner) volume(v *argonv1.Volume) {
 	if p.asWanted(v) {
 		return
@@ -50,22 +49,23 @@ func (p *Planner) volume(v *argonv1.Volume) {
 	}
 	p.ledger.PutVolume(next)
 	p.act(Action{
-		Why:    fmt.Sprintf("volume %s has its replicas, snapshots or base changed", v.GetMeta().GetName()),
+		Why:    fmt.Sprintf("update the replicas, snapshots or base of volume %s", v.GetMeta().GetName()),
 		Put:    []proto.Message{next},
 		Events: events,
 	})
 }
 
-// asWanted reports whether there is plainly nothing to do for a volume. That holds for nearly all of
-// a server that was just lost, and to copy and compare them would be half of that plan.
+// volumeSettled reports whether a volume clearly needs no action. This fast path covers nearly all
+// volumes of a server that was just lost, and cloning and comparing them would take half of that
+// plan's time.
 func (p *Planner) asWanted(v *argonv1.Volume) bool {
 	leaves := func(r *argonv1.Replica) bool { return record.BeingRemoved(r) || r.GetRetiring() || p.givenUp(v, r) }
 	return !v.GetRemoving() && v.GetTemporaryFor() == nil && len(v.GetSnapshots()) == 0 && len(v.GetReplicas()) == int(v.GetDesiredReplicas()) &&
 		!slices.ContainsFunc(v.GetReplicas(), leaves) && !baseUnused(v) && !p.scrubDue(v)
 }
 
-// givenUp reports whether another replica is to take this one's place. Of two on one server, as after a disk
-// has recovered, only one counts: the one in sync, else the older.
+// needsReplacement reports whether a replica must be replaced. If a server has two replicas, as
+// after a disk recovers, only one counts: the one in sync, or else the older one.
 func (p *Planner) givenUp(v *argonv1.Volume, r *argonv1.Replica) bool {
 	s := p.st.Servers.Get(r.GetServerId())
 	leaves := func(r *argonv1.Replica) bool { return r.GetMoving() || record.Misplaced(s, v, r) }
@@ -77,16 +77,16 @@ func (p *Planner) givenUp(v *argonv1.Volume, r *argonv1.Replica) bool {
 	})
 }
 
-// status clears what a holder said of a volume that nobody has attached now.
+// status clears the status that a primary reported for a volume that is no longer attached.
 func (p *Planner) status(s *argonv1.VolumeStatus) {
 	volumeID := p.subject.ID
 	if v := p.st.Volumes.Get(volumeID); v.GetAttachment() == nil {
-		p.act(Action{Why: "the status of a volume that is not attached is cleared", ClearStatus: volumeID})
+		p.act(Action{Why: "clear the status of a detached volume", ClearStatus: volumeID})
 	}
 }
 
-// emptyVolume asks every server to delete its replica. It reports false while
-// somebody who lives still has the volume attached.
+// emptyVolume marks all replicas of a volume for removal. It returns false while a live server
+// still has the volume attached.
 func (p *Planner) emptyVolume(v *argonv1.Volume) bool {
 	if a := v.GetAttachment(); a != nil {
 		if !p.lost(a.GetServerId()) {
@@ -104,15 +104,14 @@ func (p *Planner) emptyVolume(v *argonv1.Volume) bool {
 func (p *Planner) deleteVolume(v *argonv1.Volume) {
 	p.ledger.DeleteVolume(v)
 	p.act(Action{
-		Why:    fmt.Sprintf("volume %s is removed", v.GetMeta().GetName()),
+		Why:    fmt.Sprintf("remove volume %s", v.GetMeta().GetName()),
 		Delete: []proto.Message{v},
 		Events: []*argonv1.Event{record.VolumeEvent(v, argonv1.Severity_SEVERITY_INFO, "volume-removed", "removed")},
 	})
 }
 
-// forget takes replicas off the record whose servers are not part of the
-// cluster any more: nobody is left to delete them. One that is in sync stays
-// unless another is.
+// dropOrphanReplicas removes the records of replicas whose servers have left the cluster, because
+// no agent remains to delete them. An in-sync replica is kept unless another replica is in sync.
 func (p *Planner) forget(v *argonv1.Volume) {
 	for _, r := range slices.Clone(v.GetReplicas()) {
 		if p.st.Servers.Get(r.GetServerId()) == nil && p.mayLeave(v, r) {
@@ -121,8 +120,8 @@ func (p *Planner) forget(v *argonv1.Volume) {
 	}
 }
 
-// callOff ends a move for balance whose new replica has to leave its own disk, or whose old one has got a
-// clone meanwhile and could never go: the old one stays.
+// cancelReplicaMove cancels a rebalancing move, keeping the old replica, if the new replica must
+// leave its disk or if a clone now depends on the old one, which could then never be removed.
 func (p *Planner) callOff(v *argonv1.Volume) {
 	if slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool {
 		if r.GetMoving() {
@@ -136,14 +135,13 @@ func (p *Planner) callOff(v *argonv1.Volume) {
 	}
 }
 
-// replace asks for new replicas where there are fewer than wanted, not
-// counting those whose servers have been lost for longer than the grace time or
-// are evacuated, or whose disks are not used any more.
-// The old ones stay until the new ones are in sync: one that returns in time
-// may still be the better copy.
+// replace requests new replicas for a volume that has fewer than desired. It does not count
+// replicas on evacuated servers, on servers lost for longer than the grace period, or on disks that
+// are no longer used. The old replicas are kept until the new ones are in sync, because one that
+// returns in time may still be the better replica.
 func (p *Planner) replace(v *argonv1.Volume) []*argonv1.Event {
 	if !driver.Of(v).Replication {
-		return nil // it never has another one
+		return nil // the store supports only one replica
 	}
 	var stay []string
 	var given []*argonv1.Replica
@@ -165,8 +163,8 @@ func (p *Planner) replace(v *argonv1.Volume) []*argonv1.Event {
 		p.wait()
 		return nil
 	}
-	// An error says that there are too few servers: then those found have to
-	// do, and the rest is asked for again in the next plan.
+	// An error means that there are too few servers. Use the servers found, and request the rest in
+	// the next plan.
 	want := placement.More(p.st, v, missing)
 	want.Stay = stay
 	found, _ := p.ledger.PlaceReplicas(want)
@@ -180,19 +178,19 @@ func (p *Planner) replace(v *argonv1.Volume) []*argonv1.Event {
 	var events []*argonv1.Event
 	for i, serverID := range found {
 		id := p.addReplica(v, serverID)
-		message := fmt.Sprintf("replica %d is made on server %s", id, p.name(serverID))
+		message := fmt.Sprintf("creating replica %d on server %s", id, p.name(serverID))
 		severity := argonv1.Severity_SEVERITY_INFO
 		if i < len(given) {
-			from, why := given[i].GetServerId(), "is evacuated"
+			from, why := given[i].GetServerId(), "is being evacuated"
 			switch {
 			case given[i].GetMoving():
-				why = "is fuller"
+				why = "is being rebalanced"
 			case p.writtenOff(from):
-				severity, why = argonv1.Severity_SEVERITY_WARNING, "has been away for long"
+				severity, why = argonv1.Severity_SEVERITY_WARNING, "has been lost for longer than the grace period"
 			case p.badDisk(given[i]):
-				severity, why = argonv1.Severity_SEVERITY_WARNING, "has a disk that failed"
+				severity, why = argonv1.Severity_SEVERITY_WARNING, "has a failed disk"
 			case !p.evacuated(from):
-				why = "may not keep it on disk " + record.DiskOf(given[i])
+				why = "may not store it on disk " + record.DiskOf(given[i])
 			}
 			message = fmt.Sprintf("server %s %s; %s", p.name(from), why, message)
 		}
@@ -201,7 +199,7 @@ func (p *Planner) replace(v *argonv1.Volume) []*argonv1.Event {
 	return events
 }
 
-// addReplica asks a server for a replica, and returns its id.
+// addReplica requests a replica on a server and returns its ID.
 func (p *Planner) addReplica(v *argonv1.Volume, serverID string) uint32 {
 	id := max(v.GetNextReplicaId(), 1)
 	v.NextReplicaId = id + 1
@@ -209,8 +207,8 @@ func (p *Planner) addReplica(v *argonv1.Volume, serverID string) uint32 {
 	return id
 }
 
-// copyable reports whether there is something that a new replica could be made
-// from: a replica in sync, or, before the first write, the base or nothing.
+// copyable reports whether a new replica has a data source: an in-sync replica or, before the first
+// write, the base or an empty volume.
 func (p *Planner) copyable(v *argonv1.Volume) bool {
 	if image := v.GetBase().GetImageId(); v.GetEpoch() == 0 && (image == "" || p.st.Images.Get(image) != nil) {
 		return true
@@ -218,14 +216,13 @@ func (p *Planner) copyable(v *argonv1.Volume) bool {
 	return record.AnyInSync(v)
 }
 
-// dropSurplus asks for replicas to be deleted, one by one, once as many as are
-// wanted are in sync on servers that live: first those that are not in sync,
-// then those whose server is lost or evacuated or whose disk failed, then one whose loss keeps the
-// others in as many zones as possible, the newest first. One that the holder
-// counts on is asked to leave the set first.
+// dropSurplus marks surplus replicas for removal, one at a time, once the desired number are in
+// sync on live servers. It removes out-of-sync replicas first, then replicas on lost or evacuated
+// servers or failed disks, then the replica whose removal leaves the others in the most zones,
+// newest first. A replica that the primary relies on is first retired from the in-sync set.
 func (p *Planner) dropSurplus(v *argonv1.Volume) {
 	for _, r := range v.GetReplicas() {
-		r.Retiring = false // unless it still is to
+		r.Retiring = false // set again below if still needed
 	}
 	for {
 		var all, good []*argonv1.Replica
@@ -249,16 +246,16 @@ func (p *Planner) dropSurplus(v *argonv1.Volume) {
 			return
 		}
 		if r := slices.MinFunc(spare, p.sparest(v, good)); p.mayLeave(v, r) {
-			p.setReplica(r, removing, "there are enough others")
+			p.setReplica(r, removing, "surplus replica")
 		} else {
 			r.Retiring = true
 		}
 	}
 }
 
-// mayRetire reports whether the holder of a volume can be asked to do without a
-// replica that is in sync: it lives, and as many as are wanted are in sync
-// elsewhere. The holder sees to it that this is so when the replica leaves.
+// mayRetire reports whether the primary can be asked to drop an in-sync replica: the primary is
+// alive and the desired number of other replicas are in sync. The primary checks this again when it
+// drops the replica.
 func (p *Planner) mayRetire(v *argonv1.Volume, r *argonv1.Replica, good []*argonv1.Replica) bool {
 	others := len(good)
 	if slices.Contains(good, r) {
@@ -268,7 +265,7 @@ func (p *Planner) mayRetire(v *argonv1.Volume, r *argonv1.Replica, good []*argon
 		others >= max(1, int(v.GetDesiredReplicas()))
 }
 
-// sparest orders replicas by how well the volume does without them.
+// removalOrder returns a comparison that sorts the most expendable replica first.
 func (p *Planner) sparest(v *argonv1.Volume, good []*argonv1.Replica) func(a, b *argonv1.Replica) int {
 	zone := func(r *argonv1.Replica) string { return p.st.Servers.Get(r.GetServerId()).GetZone() }
 	crowding := func(r *argonv1.Replica) uint64 {
@@ -287,7 +284,7 @@ func (p *Planner) sparest(v *argonv1.Volume, good []*argonv1.Replica) func(a, b 
 		case !slices.Contains(good, r):
 			return 1
 		case p.st.Servers.Get(r.GetServerId()).GetDrain() != nil:
-			return 2 // its server may be switched off at any time
+			return 2 // its server may be powered off at any time
 		}
 		return 3
 	}
@@ -308,10 +305,10 @@ func (p *Planner) sparest(v *argonv1.Volume, good []*argonv1.Replica) func(a, b 
 	}
 }
 
-// mayLeave reports whether a replica can be taken away without anybody missing
-// a write. One that is in sync may leave only from a volume at rest: while
-// somebody is attached, or after a crash, the holder alone knows whose copy
-// is to be trusted (rules I2, I3, I7). And never the last one.
+// mayLeave reports whether a replica can be removed without losing a write. An in-sync replica may
+// be removed only from a cleanly detached volume: while the volume is attached, or after a crash,
+// only the primary knows which replica to trust (invariants I2, I3 and I7). The last in-sync
+// replica is never removed.
 func (p *Planner) mayLeave(v *argonv1.Volume, r *argonv1.Replica) bool {
 	if !record.InSync(r) {
 		return true

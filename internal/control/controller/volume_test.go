@@ -11,12 +11,12 @@ import (
 )
 
 func TestReplicas(t *testing.T) {
-	const short, long = time.Minute, time.Hour // the grace time is 10 minutes
+	const short, long = time.Minute, time.Hour // the grace period is 10 minutes
 	tests := []struct {
 		name    string
 		cluster func() (fixture, *argonv1.Volume)
 		absent  time.Duration
-		want    []string // nil: nothing changes
+		want    []string // nil means no change
 	}{
 		{
 			name: "healthy",
@@ -26,7 +26,7 @@ func TestReplicas(t *testing.T) {
 			},
 		},
 		{
-			name: "a server is away for a while: wait",
+			name: "server briefly lost: wait",
 			cluster: func() (fixture, *argonv1.Volume) {
 				f := newFixture("a", "b", "c").dead("b")
 				return f, f.volume("v", 2, "a:in", "b:in")
@@ -34,7 +34,7 @@ func TestReplicas(t *testing.T) {
 			absent: short,
 		},
 		{
-			name: "away for long: a new one, the old one stays until it is in sync",
+			name: "server lost for long: add a replica and keep the old one",
 			cluster: func() (fixture, *argonv1.Volume) {
 				f := newFixture("a", "b", "c").dead("b")
 				return f, f.volume("v", 2, "a:in", "b:in")
@@ -43,7 +43,7 @@ func TestReplicas(t *testing.T) {
 			want:   []string{"a:in", "b:in", "c:new"},
 		},
 		{
-			name: "a local one is away for long: it has no other",
+			name: "local volume on a lost server: no replacement",
 			cluster: func() (fixture, *argonv1.Volume) {
 				f := newFixture("a", "b", "c").dead("b")
 				v := f.volume("v", 1, "b:in")
@@ -53,7 +53,7 @@ func TestReplicas(t *testing.T) {
 			absent: long,
 		},
 		{
-			name: "the new one is in sync: the old one goes",
+			name: "new replica in sync: remove the old one",
 			cluster: func() (fixture, *argonv1.Volume) {
 				f := newFixture("a", "b", "c").dead("b")
 				return f, f.volume("v", 2, "a:in", "b:out", "c:in")
@@ -62,7 +62,7 @@ func TestReplicas(t *testing.T) {
 			want:   []string{"a:in", "b:gone", "c:in"},
 		},
 		{
-			name: "the old one came back first: the new one goes",
+			name: "old replica returned first: remove the new one",
 			cluster: func() (fixture, *argonv1.Volume) {
 				f := newFixture("a", "b", "c")
 				return f, f.volume("v", 2, "a:in", "b:in", "c:out")
@@ -70,7 +70,7 @@ func TestReplicas(t *testing.T) {
 			want: []string{"a:in", "b:in", "c:gone"},
 		},
 		{
-			name: "one too many in sync, at rest: the newest in a shared zone goes",
+			name: "surplus while detached: remove the newest in a shared zone",
 			cluster: func() (fixture, *argonv1.Volume) {
 				f := newFixture("a", "b", "c")
 				f.Servers.Get("a").Zone, f.Servers.Get("b").Zone, f.Servers.Get("c").Zone = "x", "x", "y"
@@ -79,7 +79,7 @@ func TestReplicas(t *testing.T) {
 			want: []string{"a:in", "b:gone", "c:in"},
 		},
 		{
-			name: "one too many in sync, attached: the holder is asked",
+			name: "surplus while attached: ask the primary to retire it",
 			cluster: func() (fixture, *argonv1.Volume) {
 				f := newFixture("a", "b", "c")
 				v := f.volume("v", 2, "a:in", "b:in", "c:in")
@@ -89,7 +89,7 @@ func TestReplicas(t *testing.T) {
 			want: []string{"a:in", "b:in", "c:leaves"},
 		},
 		{
-			name: "one too many in sync after a crash: left alone",
+			name: "surplus after a crash: no change",
 			cluster: func() (fixture, *argonv1.Volume) {
 				f := newFixture("a", "b", "c")
 				v := f.volume("v", 2, "a:in", "b:in", "c:in")
@@ -98,7 +98,7 @@ func TestReplicas(t *testing.T) {
 			},
 		},
 		{
-			name: "nowhere to put one",
+			name: "no server available",
 			cluster: func() (fixture, *argonv1.Volume) {
 				f := newFixture("a", "b").dead("b")
 				return f, f.volume("v", 2, "a:in", "b:out")
@@ -106,7 +106,7 @@ func TestReplicas(t *testing.T) {
 			absent: long,
 		},
 		{
-			name: "created degraded: healed when a server comes",
+			name: "created degraded: repaired when a server joins",
 			cluster: func() (fixture, *argonv1.Volume) {
 				f := newFixture("a", "b")
 				return f, f.volume("v", 2, "a:in")
@@ -131,7 +131,7 @@ func TestReplicas(t *testing.T) {
 			},
 		},
 		{
-			name: "its image is gone before it was made",
+			name: "image deleted before the replica was created",
 			cluster: func() (fixture, *argonv1.Volume) {
 				f := newFixture("a", "b", "c")
 				v := f.volume("v", 2, "a:new")
@@ -140,7 +140,7 @@ func TestReplicas(t *testing.T) {
 			},
 		},
 		{
-			name: "not on a server that still deletes one",
+			name: "no placement on a server that is still deleting a replica",
 			cluster: func() (fixture, *argonv1.Volume) {
 				f := newFixture("a", "b")
 				return f, f.volume("v", 2, "a:in", "b:gone")
@@ -172,7 +172,7 @@ func TestReplicas(t *testing.T) {
 			want: []string{"a:gone", "b:gone"},
 		},
 		{
-			name: "removal waits for the holder",
+			name: "removal waits for the primary",
 			cluster: func() (fixture, *argonv1.Volume) {
 				f := newFixture("a", "b")
 				v := f.volume("v", 2, "a:in", "b:in")
@@ -181,7 +181,7 @@ func TestReplicas(t *testing.T) {
 			},
 		},
 		{
-			name: "removal does not wait for a lost holder",
+			name: "removal does not wait for a lost primary",
 			cluster: func() (fixture, *argonv1.Volume) {
 				f := newFixture("a", "b").dead("b")
 				v := f.volume("v", 2, "a:in", "b:in")
@@ -198,7 +198,7 @@ func TestReplicas(t *testing.T) {
 			before := show(v)
 			actions := f.plan(max(tt.absent, time.Second))
 			if got := show(v); !slices.Equal(got, before) {
-				t.Errorf("the plan wrote to the record that it was made from: %v", got)
+				t.Errorf("planning modified its input record: %v", got)
 			}
 			if tt.want == nil {
 				if len(actions) > 0 {
@@ -211,11 +211,11 @@ func TestReplicas(t *testing.T) {
 			}
 			next := actions[0].Put[0].(*argonv1.Volume)
 			if got := show(next); !slices.Equal(got, tt.want) {
-				t.Errorf("replicas become %v, want %v", got, tt.want)
+				t.Errorf("replicas = %v, want %v", got, tt.want)
 			}
 			f.Volumes.Put("v", next)
 			if again := f.plan(max(tt.absent, time.Second)); len(again) > 0 {
-				t.Errorf("the same again: %+v", again)
+				t.Errorf("second plan is not empty: %+v", again)
 			}
 		})
 	}
@@ -240,8 +240,8 @@ func TestNewReplicasHaveNewIDs(t *testing.T) {
 	}
 }
 
-// Whatever the leader does, the in-sync set never becomes empty, and it
-// changes nothing about a set that only a holder may change.
+// The leader never empties the in-sync set, and never changes a set that only the primary may
+// change.
 func TestPlanKeepsTheInSyncSet(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		servers := []string{"a", "b", "c", "d", "e"}
@@ -274,7 +274,7 @@ func TestPlanKeepsTheInSyncSet(t *testing.T) {
 				break
 			}
 			if round > 20 {
-				t.Fatalf("the plan does not come to rest: %+v", actions)
+				t.Fatalf("planning does not converge: %+v", actions)
 			}
 			next = actions[0].Put[0].(*argonv1.Volume)
 			f.Volumes.Put("v", next)
@@ -287,7 +287,7 @@ func TestPlanKeepsTheInSyncSet(t *testing.T) {
 			t.Fatalf("the in-sync set %v became empty", before)
 		}
 		if !atRest && !slices.Equal(before, after) {
-			t.Fatalf("the in-sync set went from %v to %v although the volume is not at rest", before, after)
+			t.Fatalf("in-sync set changed from %v to %v although the volume is attached or unclean", before, after)
 		}
 		on := map[string]bool{}
 		for _, r := range next.GetReplicas() {
@@ -317,17 +317,17 @@ func TestImages(t *testing.T) {
 		f      fixture
 		absent time.Duration
 		copies []*argonv1.ImageCopy
-		want   []string // nil: nothing changes
+		want   []string // nil means no change
 	}{
 		{"imported: a second copy", newFixture("a", "b", "c"), 0, []*argonv1.ImageCopy{ready("a")}, []string{"a", "b"}},
-		{"imported: a second copy where a disk is made of it", newFixture("a", "b", "c").basedOn("i", "c:new"), 0, []*argonv1.ImageCopy{ready("a")}, []string{"a", "c"}},
+		{"imported: a second copy on the server of a volume based on it", newFixture("a", "b", "c").basedOn("i", "c:new"), 0, []*argonv1.ImageCopy{ready("a")}, []string{"a", "c"}},
 		{"two", newFixture("a", "b", "c"), 0, []*argonv1.ImageCopy{ready("a"), asked("b")}, nil},
 		{"one server", newFixture("a"), 0, []*argonv1.ImageCopy{ready("a")}, nil},
-		{"more than two stay", newFixture("a", "b", "c"), 0, []*argonv1.ImageCopy{ready("a"), ready("b"), ready("c")}, nil},
-		{"away for a while", newFixture("a", "b", "c").dead("b"), time.Minute, []*argonv1.ImageCopy{ready("a"), ready("b")}, nil},
-		{"away for long", newFixture("a", "b", "c").dead("b"), time.Hour, []*argonv1.ImageCopy{ready("a"), ready("b")}, []string{"a", "c"}},
-		{"away for long, the only one", newFixture("a", "b", "c").dead("b"), time.Hour, []*argonv1.ImageCopy{ready("b")}, nil},
-		{"its server was removed", newFixture("a", "c"), 0, []*argonv1.ImageCopy{ready("a"), ready("b")}, []string{"a", "c"}},
+		{"extra copies are kept", newFixture("a", "b", "c"), 0, []*argonv1.ImageCopy{ready("a"), ready("b"), ready("c")}, nil},
+		{"server briefly lost", newFixture("a", "b", "c").dead("b"), time.Minute, []*argonv1.ImageCopy{ready("a"), ready("b")}, nil},
+		{"server lost for long", newFixture("a", "b", "c").dead("b"), time.Hour, []*argonv1.ImageCopy{ready("a"), ready("b")}, []string{"a", "c"}},
+		{"server with the only copy lost for long", newFixture("a", "b", "c").dead("b"), time.Hour, []*argonv1.ImageCopy{ready("b")}, nil},
+		{"server removed", newFixture("a", "c"), 0, []*argonv1.ImageCopy{ready("a"), ready("b")}, []string{"a", "c"}},
 		{"nothing to copy from", newFixture("a", "b"), 0, []*argonv1.ImageCopy{asked("a")}, nil},
 	}
 	for _, tt := range tests {

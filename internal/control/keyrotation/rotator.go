@@ -14,8 +14,8 @@ import (
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
-// This file: the leader has another key take the place of that which secrets are sealed with, if
-// somebody wants that (secret.RotationOf).
+// This file replaces the secret encryption key when a rotation is requested (see
+// secret.RotationOf).
 
 // Rotator advances a key rotation. Only the leader runs it.
 type Rotator struct {
@@ -27,7 +27,7 @@ type Rotator struct {
 
 var keyPauses = backoff.Pauses{First: time.Second, Longest: time.Minute}
 
-// Run does one step after the other.
+// Run performs the steps of each requested rotation until ctx is done.
 func (m Rotator) Run(ctx context.Context) error {
 	for failures := 0; ; {
 		changed := m.View.ChangedAmong(catalog.KindCluster, catalog.KindServer, catalog.KindSecret)
@@ -35,7 +35,7 @@ func (m Rotator) Run(ctx context.Context) error {
 		r := secret.RotationOf(st.Cluster, st.Servers.Values(), st.Secrets.Values())
 		if err := m.stepSecretKey(ctx, st, r); err != nil {
 			if failures++; failures == 1 {
-				m.Log.Warn("the key of secrets can't be changed; trying again", "err", err)
+				m.Log.Warn("secret key rotation failed; retrying", "err", err)
 			}
 			if err := keyPauses.Wait(ctx, failures); err != nil {
 				return err
@@ -44,7 +44,7 @@ func (m Rotator) Run(ctx context.Context) error {
 		}
 		failures = 0
 		select {
-		case <-changed: // if only by the step
+		case <-changed: // the step itself causes a change
 		case <-ctx.Done():
 			return ctx.Err()
 		}
@@ -85,14 +85,14 @@ func (m Rotator) reseal(ctx context.Context, c *argonv1.Cluster, secretID string
 	_, err := m.Store.Secrets.Update(ctx, secretID, func(s *argonv1.Secret) error {
 		return m.Keys.Reseal(ctx, c.GetFormerSecretKeyId(), c.GetSecretKeyId(), s)
 	})
-	if errors.Is(err, catalog.ErrNotFound) { // it was removed
+	if errors.Is(err, catalog.ErrNotFound) { // the secret was deleted
 		return nil
 	}
 	return err
 }
 
-// forgetSecretKey looks at the secrets as they are now: none can be sealed with the former key any
-// more (catalog.Txn.SealedBy), but the view may not show the last one that was.
+// forgetSecretKey retires the former key. It reads the secrets from the store: no new value can be
+// encrypted with that key (catalog.Txn.SealedBy), but the view may not show the last one yet.
 func (m Rotator) forgetSecretKey(ctx context.Context, former string) error {
 	all, err := m.Store.Secrets.List(ctx)
 	if err != nil {
@@ -101,7 +101,7 @@ func (m Rotator) forgetSecretKey(ctx context.Context, former string) error {
 	for _, s := range all {
 		for _, v := range s.GetValues() {
 			if v.GetKeyId() == former {
-				return fmt.Errorf("secret %s was sealed with the former key just now", s.GetMeta().GetName())
+				return fmt.Errorf("secret %s is still encrypted with the former key", s.GetMeta().GetName())
 			}
 		}
 	}
@@ -109,11 +109,12 @@ func (m Rotator) forgetSecretKey(ctx context.Context, former string) error {
 	return err
 }
 
-// ofCA is what the programs' authority is sealed as.
+// appCALabel is the label under which the app CA's seed is encrypted. Changing it makes stored
+// seeds undecryptable.
 const ofCA = "programs' authority"
 
-// AppCASeed is what the programs' authority is computed from. It stays the same when the key of
-// secrets does not: programs trust it for as long as they run.
+// AppCASeed returns the seed from which the app CA is derived. The seed survives key rotation,
+// because apps trust the CA for as long as they run.
 func AppCASeed(keys *secret.Keys, c *argonv1.Cluster) ([]byte, error) {
 	if c.GetAppsCa() != nil {
 		return keys.Unseal(c.GetAppsCa(), ofCA)

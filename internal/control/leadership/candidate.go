@@ -13,13 +13,13 @@ import (
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
-// This file: which servers hold the whole catalog (docs/decisions/0035).
+// This file decides which servers hold the whole catalog (docs/decisions/0035).
 
 const (
-	// smallCluster is up to how many servers each holds all of it, as any may have to
-	// vote next.
+	// smallCluster is the cluster size up to which every server holds the whole catalog, because
+	// any of them may become the next voter.
 	smallCluster = 5
-	// lookEvery is how often a server looks whether it may lead.
+	// eligibilityInterval is how often a server checks whether it may lead.
 	lookEvery = 500 * time.Millisecond
 )
 
@@ -31,13 +31,13 @@ type Candidate struct {
 	SmallCluster int
 }
 
-// HoldsWhole reports whether this server is to hold all of the catalog, and not only
-// what concerns it. st is nil before anything was read.
+// HoldsWhole reports whether this server should hold the whole catalog rather than only its own
+// share. st is nil before the first read.
 func (c Candidate) HoldsWhole(st *catalog.State) bool {
 	return c.atTheCentre(st) || st != nil && slices.Contains(st.Cluster.GetRelayIds(), c.Member.ID())
 }
 
-// atTheCentre reports whether this server votes, or may have to next.
+// potentialVoter reports whether this server is a voter or may become the next one.
 func (c Candidate) atTheCentre(st *catalog.State) bool {
 	if c.Member.Confined() {
 		return false
@@ -48,19 +48,19 @@ func (c Candidate) atTheCentre(st *catalog.State) bool {
 	}
 	own := st.Servers.Get(c.Member.ID())
 	role := own.GetVoterRole()
-	// The whole tells what became of a server that is not in the records any more.
+	// A server that is missing from the records needs the whole catalog to learn what happened to
+	// it.
 	return own == nil || st.Servers.Len() <= small || role == argonv1.VoterRole_VOTER_ROLE_VOTER || role == argonv1.VoterRole_VOTER_ROLE_LEARNER
 }
 
-// mayLead reports whether this server may stand for election. The records may be
-// wrong about who votes: those of a cluster that was recovered are, until one leads.
-// A confined server cannot read the whole catalog, even if it still has etcd's data from before.
+// mayLead reports whether this server may campaign. The records may be wrong about the voters, as
+// they are in a recovered cluster until it has a leader. A confined server cannot read the whole
+// catalog, even if it still has old etcd data.
 func (c Candidate) mayLead(st *catalog.State) bool {
 	return !c.Member.Confined() && (c.atTheCentre(st) || c.Member.KeepsCatalog())
 }
 
-// Run stands for election while this server may lead, and has it hold all of the
-// catalog for that long.
+// Run campaigns whenever this server may lead, and holds the whole catalog during that time.
 func (c Candidate) Run(ctx context.Context, view *catalog.View, fn func(context.Context) error) error {
 	for ctx.Err() == nil {
 		if !c.mayLead(view.State()) {
@@ -74,7 +74,7 @@ func (c Candidate) Run(ctx context.Context, view *catalog.View, fn func(context.
 	return nil
 }
 
-// leadUntil stands for election until the server may not lead any more.
+// leadUntil campaigns until the server may no longer lead.
 func (c Candidate) leadUntil(ctx context.Context, view *catalog.View, fn func(context.Context) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -87,7 +87,7 @@ func (c Candidate) leadUntil(ctx context.Context, view *catalog.View, fn func(co
 	})
 	release, err := view.HoldWhole(ctx)
 	if err != nil {
-		return nil // ctx has ended, or the server may not lead any more
+		return nil // ctx is done, or the server may no longer lead
 	}
 	defer release()
 	return c.Member.Election.Lead(ctx, fn)

@@ -4,15 +4,16 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// alike are workloads that are to lie apart, over servers, and over zones first, or that are to
-// be together.
+// affinityGroup is a set of workloads that must either be spread out, across zones first and then
+// servers, or be placed together.
 type alike struct {
 	spread
-	// on has how many each server runs, by its place among the candidates.
+	// on counts the group's workloads on each server, by candidate index.
 	on []int32
 }
 
-// What workloads are alike in is the id of their program, or a word that their machines say.
+// A group's key is either an app ID or a prefixed affinity or anti-affinity name from a machine's
+// spec.
 func apart(word string) string    { return prefixed("anti-affinity/", word) }
 func together(word string) string { return prefixed("affinity/", word) }
 
@@ -23,12 +24,12 @@ func prefixed(with, word string) string {
 	return with + word
 }
 
-// keysOf are those of one machine.
+// keysOf returns the keys of the groups that a machine belongs to.
 func keysOf(m *argonv1.Machine) [3]string {
 	return [3]string{m.GetInstanceOf().GetAppId(), apart(m.GetSpec().GetAntiAffinity()), together(m.GetSpec().GetAffinity())}
 }
 
-// alikeTo are those that share something, as of now; nil if that is nothing.
+// groupFor returns the current group for a key, or nil if the key is empty.
 func (l *Ledger) alikeTo(key string) *alike {
 	if a := l.alike[key]; a != nil || key == "" {
 		return a
@@ -41,7 +42,7 @@ func (l *Ledger) alikeTo(key string) *alike {
 	return a
 }
 
-// count takes a machine into account that is put, or taken out.
+// count updates the group counts for a machine that is added (n = 1) or removed (n = -1).
 func (l *Ledger) count(m *argonv1.Machine, n int32) {
 	if len(l.alike) == 0 {
 		return
@@ -60,8 +61,8 @@ func (l *Ledger) countIn(a *alike, serverID string, n int32) {
 	}
 }
 
-// without takes a workload out of those that it is compared with, until it is put back: it counts
-// for others, and not for itself.
+// without removes a workload from its own groups, so that it is not compared with itself. The
+// returned function restores it.
 func (l *Ledger) without(t *chooser) (back func()) {
 	count := func(n int32) {
 		for _, a := range []*alike{t.alike, t.company} {
@@ -74,9 +75,8 @@ func (l *Ledger) without(t *chooser) (back func()) {
 	return func() { count(1) }
 }
 
-// Closer reports whether a workload would be nearer to those that it is to lie apart from on one
-// server than on another, or further from those that it is to be with, or from where others
-// find it.
+// RanksWorse reports whether server there is worse for a workload than server here in terms of
+// anti-affinity, affinity or external bridges.
 func (l *Ledger) Closer(d Demand, there, here string) bool {
 	_ = l.candidates()
 	d.Volumes = nil

@@ -10,17 +10,17 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// This file says what needs what: a replica reads from its volume's base, an
-// image or a snapshot on the same server, what it does not hold itself.
+// This file tracks dependencies on volume bases. A replica reads the data that it does not hold
+// itself from its volume's base, which is an image or a snapshot on the same server.
 
-// OnImage lists the volumes that are based on an image, by name, without those
-// that are being removed.
+// OnImage returns the volumes that are based on an image, sorted by name. It excludes volumes that
+// are being removed.
 func OnImage(st *catalog.State, imageID string) []*argonv1.Volume {
 	return based(st.ClonesOfImage(imageID), func(*argonv1.Base) bool { return true })
 }
 
-// Clones lists the volumes that are based on a snapshot of another, by name;
-// snapshotID 0: on any of them. Volumes that are being removed do not count.
+// Clones returns the volumes that are based on a snapshot of another volume, sorted by name. A
+// snapshotID of 0 matches any snapshot. It excludes volumes that are being removed.
 func Clones(st *catalog.State, volumeID string, snapshotID uint32) []*argonv1.Volume {
 	return based(st.ClonesOfVolume(volumeID), func(b *argonv1.Base) bool {
 		return snapshotID == 0 || b.GetSnapshotId() == snapshotID
@@ -38,14 +38,14 @@ func based(clones iter.Seq[*argonv1.Volume], on func(*argonv1.Base) bool) []*arg
 	return found
 }
 
-// ImageRead reports whether a replica on a server reads from an image, or is to be made
-// from it: the image's copy there must stay.
+// ImageInUse reports whether a replica on a server reads from an image or will be created from it.
+// If so, the server must keep its copy of the image.
 func ImageRead(st *catalog.State, imageID, serverID string) bool {
 	return slices.ContainsFunc(OnImage(st, imageID), func(v *argonv1.Volume) bool { return record.ReadsBase(v, serverID) })
 }
 
-// ParentNeeded reports whether a clone's replica on the same disk reads from a volume's replica, or may be
-// made from it: it must stay.
+// ParentNeeded reports whether a clone's replica on the same disk reads from the parent replica or
+// may be created from it. If so, the parent replica must stay.
 func ParentNeeded(st *catalog.State, volumeID string, parent *argonv1.Replica) bool {
 	return slices.ContainsFunc(Clones(st, volumeID, 0), func(v *argonv1.Volume) bool {
 		return slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool { return reads(v, r, parent) })
@@ -56,8 +56,8 @@ func reads(clone *argonv1.Volume, r, parent *argonv1.Replica) bool {
 	return record.NeedsBase(clone, r) && (record.SameDisk(r, parent) || record.AwaitsDisk(r) && r.GetServerId() == parent.GetServerId())
 }
 
-// HeldBy lists the clones that keep a replica on a disk that it has to leave: they read from it, and neither leave
-// as well nor are flattened.
+// HeldBy returns the clones that pin a replica to a disk that it should leave. These clones read
+// from the replica, and are neither leaving too nor being flattened.
 func HeldBy(st *catalog.State, v *argonv1.Volume, parent *argonv1.Replica) []*argonv1.Volume {
 	s := st.Servers.Get(parent.GetServerId())
 	if len(v.GetSnapshots()) == 0 || record.BeingRemoved(parent) || !record.Misplaced(s, v, parent) {
@@ -70,7 +70,7 @@ func HeldBy(st *catalog.State, v *argonv1.Volume, parent *argonv1.Replica) []*ar
 	})
 }
 
-// BaseComing lists the servers that the image of a volume is on its way to.
+// PendingBaseServers returns the servers that are still fetching a volume's base image.
 func BaseComing(st *catalog.State, v *argonv1.Volume) []string {
 	var ids []string
 	for _, c := range st.Images.Get(v.GetBase().GetImageId()).GetCopies() {
@@ -81,7 +81,7 @@ func BaseComing(st *catalog.State, v *argonv1.Volume) []string {
 	return ids
 }
 
-// ImageUsers lists the servers that have replicas made from an image, or are to.
+// ImageUsers returns the servers that have, or will have, replicas based on an image.
 func ImageUsers(st *catalog.State, imageID string) []string {
 	var ids []string
 	for _, v := range OnImage(st, imageID) {
@@ -94,8 +94,8 @@ func ImageUsers(st *catalog.State, imageID string) []string {
 	return ids
 }
 
-// BaseServers lists the servers that have what a volume is based on, so that a
-// new replica need not copy it.
+// BaseServers returns the servers that have a volume's base, where a new replica does not need to
+// copy it.
 func BaseServers(st *catalog.State, v *argonv1.Volume) []string {
 	if id := v.GetBase().GetVolumeId(); id != "" {
 		parent := st.Volumes.Get(id)

@@ -12,14 +12,15 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
-// condition is what a server must have for a workload, as far as that is no question of room.
+// condition is a requirement that a workload places on a server, other than capacity.
 type condition struct {
 	holds func(*candidate) bool
-	// none says that no server has it.
+	// none is the error to return if no server meets the condition.
 	none error
 }
 
-// conditions are those of a demand. only is the one server that can meet them; empty: any.
+// conditions returns the conditions of a demand. only is the single server that can meet them, or
+// "" for any server.
 func (d *Demand) conditions(st *catalog.State) (must []condition, only string, err error) {
 	add := func(none error, holds func(s *argonv1.Server) bool) {
 		must = append(must, condition{func(c *candidate) bool { return holds(c.server) }, none})
@@ -33,7 +34,7 @@ func (d *Demand) conditions(st *catalog.State) (must []condition, only string, e
 		home := driver.Home(local)
 		none := tiedTo(st, local)
 		if !Runs(st, home) {
-			none = fmt.Errorf("%w, which takes no machine now", none)
+			none = fmt.Errorf("%w, which is not accepting machines", none)
 		}
 		add(none, func(s *argonv1.Server) bool { return s.GetMeta().GetId() == home })
 	}
@@ -41,11 +42,11 @@ func (d *Demand) conditions(st *catalog.State) (must []condition, only string, e
 		add(errors.New("a bus needs a server with the vote role, and no such server is available"), func(s *argonv1.Server) bool { return record.HasRole(s, record.RoleVote) })
 	}
 	if d.Zone != "" {
-		add(fmt.Errorf("no server of zone %s takes it now", d.Zone), func(s *argonv1.Server) bool { return record.InZone(s, d.Zone) })
+		add(fmt.Errorf("no available server in zone %s", d.Zone), func(s *argonv1.Server) bool { return record.InZone(s, d.Zone) })
 	}
 	for _, key := range slices.Sorted(maps.Keys(d.Labels)) {
 		want := d.Labels[key]
-		add(fmt.Errorf("no server with the label %s=%s takes it now", key, want), func(s *argonv1.Server) bool {
+		add(fmt.Errorf("no available server has the label %s=%s", key, want), func(s *argonv1.Server) bool {
 			value, ok := s.GetMeta().GetLabels()[key]
 			return ok && value == want
 		})
@@ -53,40 +54,41 @@ func (d *Demand) conditions(st *catalog.State) (must []condition, only string, e
 	if d.App != "" {
 		must = append(must, condition{
 			func(c *candidate) bool { return c.apps },
-			errors.New("no server that is alive can run programs: that takes runc, installed and run as root, and mkfs.ext4"),
+			errors.New("no available server can run apps: this requires runc (installed and run as root) and mkfs.ext4"),
 		})
 	}
 	if d.Networks {
-		must = append(must, condition{func(c *candidate) bool { return c.networks }, errors.New("no server that is alive can have networks")})
+		must = append(must, condition{func(c *candidate) bool { return c.networks }, errors.New("no available server supports networks")})
 	}
 	for _, lan := range d.LANs {
-		add(fmt.Errorf("no server with %s takes it now", record.WayTo(lan)), func(s *argonv1.Server) bool { return record.Leads(s, lan) })
+		add(fmt.Errorf("no available server has %s", record.WayTo(lan)), func(s *argonv1.Server) bool { return record.Leads(s, lan) })
 	}
 	if d.KVM {
 		must = append(must, condition{func(c *candidate) bool { return c.kvm }, ErrNoKVM})
 	}
 	if d.TPM {
-		add(errors.New("no server that is alive can give it a TPM: install swtpm"), func(s *argonv1.Server) bool { return record.HasCapability(s, record.CapTPM) })
+		add(errors.New("no available server can provide a TPM: install swtpm"), func(s *argonv1.Server) bool { return record.HasCapability(s, record.CapTPM) })
 	}
 	if d.Started.GetCpuLevel() != argonv1.CpuLevel_CPU_LEVEL_UNSPECIFIED {
-		add(errors.New("no server that is alive has the processors that it was started on"), func(s *argonv1.Server) bool { return record.ProcessorFits(d.Started, s) == nil })
+		add(errors.New("no available server has a CPU compatible with the one the machine was started on"), func(s *argonv1.Server) bool { return record.ProcessorFits(d.Started, s) == nil })
 	}
 	if d.Level != argonv1.CpuLevel_CPU_LEVEL_UNSPECIFIED {
-		add(fmt.Errorf("no server with processors of level %s takes it now: see `argon cluster set --cpu`", record.Word(d.Level)),
+		add(fmt.Errorf("no available server has CPU level %s: see `argon cluster set --cpu`", record.Word(d.Level)),
 			func(s *argonv1.Server) bool { return !record.ProcessorBelow(s, d.Level) })
 	}
 	return must, only, nil
 }
 
-// refusal is a demand that names nothing but what a workload takes, and of what kind it is: if
-// there is no room for it, there is none for the next one like it.
+// refusal is the cache key for a rejected demand that specifies only resources and the kind of
+// workload. If one such demand does not fit, the next identical one does not fit either.
 type refusal struct {
 	Need
 	app, networks, kvm bool
 	level              argonv1.CpuLevel
 }
 
-// plain is the refusal that there may be of a demand; ok: it names nothing else.
+// refusalKey returns the refusal key of a demand. ok is false if the demand has other constraints
+// and cannot be cached.
 func (d *Demand) plain(only string, must []condition) (r refusal, ok bool) {
 	r = refusal{d.Need, d.App != "", d.Networks, d.KVM, d.Level}
 	conditions := 0

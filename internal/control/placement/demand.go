@@ -14,59 +14,67 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
-// Demand is what a workload asks of the server that is to run it.
+// Demand describes what a workload requires of the server that runs it.
 type Demand struct {
 	Need
-	// KVM: it can't be emulated. TPM: it has one.
+	// KVM is true if the workload cannot be emulated. TPM is true if it has a TPM.
 	KVM, TPM bool
 	// Trusted excludes confined servers. A bus needs it, because it can read every NATS account.
 	Trusted bool
-	// Started is what its guest is made of already, and has to find again; nil: there is none yet.
+	// Started is the hardware that the guest was started with and that the server must match. It is
+	// nil if there is no guest yet.
 	Started *argonv1.Hardware
-	// Level is that of the processors which its guest is to find if it boots on KVM; unspecified: any.
+	// Level is the CPU level that the guest requires if it boots on KVM. Unspecified means any.
 	Level argonv1.CpuLevel
-	// App is the id of the program that it is a copy of. Copies are spread over
-	// servers, and over zones first. So are machines that are Apart, and others are Together.
+	// App is the ID of the app that the workload is an instance of. Instances are spread across
+	// zones first and then servers, as are machines with the same AntiAffinity. Machines with the
+	// same Affinity are placed together.
 	App, Apart, Together string
-	// Networks: it is in one. LANs are those of them that are outside.
+	// Networks is true if the workload is attached to a network. LANs lists its bridged networks.
 	Networks bool
 	LANs     []*argonv1.Bridged
-	// Outside are the bridges by which others find it. Servers that have them are preferred.
+	// ExternalBridges lists the bridges through which the workload is reached. Servers that have
+	// them are preferred.
 	Outside []string
-	// Volumes are the ids of its volumes. The more of them a server has in sync, the
-	// better; a local one can be had on its own server only.
+	// Volumes lists the IDs of the workload's volumes. Servers with more of their data in sync are
+	// preferred. A local volume is available only on its own server.
 	Volumes []string
-	// Even: how near it is to its volumes does not count, only how full servers are.
+	// IgnoreLocality ranks servers by load alone, regardless of where the volumes are.
 	Even bool
-	// Zone, or one within it, and Labels are those that the server must have; empty: any.
+	// Zone and Labels restrict placement to servers in that zone, or a subzone, and with those
+	// labels. Empty values match any server.
 	Zone   string
 	Labels map[string]string
-	// On is the only server that will do, First the one that is taken if it has room;
-	// empty: any.
+	// On is the only acceptable server, and First is the preferred server if it has capacity.
+	// Either may be empty.
 	On, First string
-	// Not are servers that won't do, such as those that run what it must be apart from.
+	// Not lists excluded servers, such as those that would violate anti-affinity.
 	Not []string
-	// At is the server that it is assigned to now, and Held what that has set aside for it:
-	// as good as free.
+	// At is the server that the workload is currently assigned to. Held is the capacity reserved
+	// for it there, which counts as free.
 	At   string
 	Held Need
 }
 
-// ErrNoKVM: no server that could be chosen has KVM.
-var ErrNoKVM = errors.New("no server that is alive has KVM")
+// ErrNoKVM is returned when no eligible server has KVM.
+var ErrNoKVM = errors.New("no available server has KVM")
 
-// Place chooses the server that a workload should run on: one that holds its lease, is no
-// witness and not drained, has its memory and CPUs free, and whatever else the demand
-// names. Among those it takes First; then it prefers one where others find the workload
-// (Outside); then the one furthest from other copies of its program, and with the fewest
-// of them; then the one with those that it is to be with; then the one with most of the volumes in sync on its own disk, so that reads stay
-// local; then the least loaded; then the first that joined. The error says in one line what
-// did not fit.
+// Place chooses a server for a workload. An eligible server holds its lease, is neither a witness
+// nor drained, has enough free memory and CPUs, and meets the demand's other constraints. Place
+// returns First if it is eligible. Otherwise it prefers, in order:
+//   - a server with the workload's ExternalBridges;
+//   - the server furthest from other instances of the app, and with the fewest of them;
+//   - a server that runs members of the workload's affinity group;
+//   - the server with the most volume data in sync on its own disk, so that reads stay local;
+//   - the least loaded server;
+//   - the server that joined first.
+//
+// The error is a one-line explanation of what did not fit.
 func Place(st *catalog.State, d Demand) (serverID string, err error) {
 	return NewLedger(st).Place(d)
 }
 
-// Place is the function of that name for who places several things.
+// Place is like the package-level Place, for callers that place several workloads.
 func (l *Ledger) Place(d Demand) (serverID string, err error) {
 	all := l.candidates()
 	must, only, err := d.conditions(l.st)
@@ -86,7 +94,7 @@ func (l *Ledger) Place(d Demand) (serverID string, err error) {
 	if i := l.at(d.First); i >= 0 && only == "" && take.fits(&l.all[i], must) {
 		return d.First, nil
 	}
-	if take.alike == nil && take.company == nil && len(d.Outside) == 0 { // then nothing counts more than its volumes
+	if take.alike == nil && take.company == nil && len(d.Outside) == 0 { // volume locality is then the top criterion
 		var near []candidate
 		for _, n := range take.near {
 			if n.place >= 0 && (only == "" || only == l.all[n.place].id()) {
@@ -107,7 +115,7 @@ func (l *Ledger) Place(d Demand) (serverID string, err error) {
 	return "", err
 }
 
-// best is the best of some servers; nil if none will do.
+// best returns the best of the given candidates, or nil if none fits.
 func (t *chooser) best(of []candidate, must []condition) (best *candidate) {
 	var r, least rank
 	for i := range of {
@@ -127,14 +135,14 @@ func (t *chooser) best(of []candidate, must []condition) (best *candidate) {
 type chooser struct {
 	*Demand
 	overcommit uint32
-	// memory is what the workload takes of a server that emulates, and of one with KVM.
+	// memory is the memory that the workload needs on an emulating server and on a KVM server.
 	memory [2]uint64
-	// at is the place among the candidates of the server that has it now, near are those of
-	// servers with some of its volumes in sync, and not those of servers that won't do.
+	// These fields hold candidate indexes: at for the workload's current server, near for servers
+	// with in-sync replicas of its volumes, and not for excluded servers.
 	at   int
 	near []nearby
 	not  []int
-	// alike are those that it is to lie apart from, company those that it is to be with.
+	// alike is the workload's anti-affinity group, and company is its affinity group.
 	alike, company *alike
 }
 
@@ -161,7 +169,8 @@ func (l *Ledger) chooser(d *Demand) *chooser {
 	return c
 }
 
-// free is what a server has for the workload: what it holds of it already, too.
+// free returns the capacity that a server has for the workload, including any that the workload
+// already holds there.
 func (t *chooser) free(c *candidate) (cpus uint32, memory uint64) {
 	if t.at == int(c.place) {
 		return c.cpus + t.Held.CPUs, c.memory + t.Held.MemoryOn(c.server)
@@ -176,27 +185,28 @@ func (t *chooser) takes(c *candidate) uint64 {
 	return t.memory[0]
 }
 
-// fits reports whether a server may have the workload, and has room.
+// fits reports whether a server is eligible for the workload and has enough capacity.
 func (t *chooser) fits(c *candidate, must []condition) bool {
 	cpus, memory := t.free(c)
 	return memory >= t.takes(c) && cpus >= t.CPUs && t.suits(c, must)
 }
 
-// suits reports whether a server may have the workload, if there is room.
+// suits reports whether a server is eligible for the workload, regardless of capacity.
 func (t *chooser) suits(c *candidate, must []condition) bool {
 	return c.runs && !slices.Contains(t.not, int(c.place)) && !slices.ContainsFunc(must, func(m condition) bool { return !m.holds(c) })
 }
 
-// rank is how good a server is. Less is better, and what comes first counts first.
+// rank scores a server. Fields are compared in order, and the lesser rank is better.
 type rank struct {
-	// lacks is how many of the bridges by which others find the workload it has not.
+	// lacks is the number of the workload's external bridges that the server does not have.
 	lacks int
-	// crowding and beside are how many others there are near it, and on it.
+	// crowding and beside count the members of the anti-affinity group near the server and on it.
 	crowding uint64
 	beside   int32
-	// company is how many there are that it is to be with.
+	// company counts the members of the affinity group on the server.
 	company int32
-	// near is how much of its volumes is there, and load how full the server would be.
+	// near is the size in bytes of the workload's volumes on the server, and load is the server's
+	// resulting utilization.
 	near uint64
 	load float64
 }
@@ -238,8 +248,8 @@ func (t *chooser) rank(c *candidate, r *rank) {
 	}
 }
 
-// load is how full a server would be with the workload on it, by the scarcer of memory and
-// CPUs.
+// load returns a server's utilization with the workload on it, based on memory or CPUs, whichever
+// is scarcer.
 func (t *chooser) load(c *candidate) float64 {
 	cpus, memory := float64(t.CPUs), float64(t.takes(c))
 	if t.at == int(c.place) {
@@ -249,8 +259,8 @@ func (t *chooser) load(c *candidate) float64 {
 	return max(c.ram+memory*c.perByte, c.running+cpus*c.perCPU)
 }
 
-// whyNone says why no server can have a workload: what the first condition is that none of
-// those left meets, or how much too little room there is.
+// unplaceableError explains why no server can run a workload. It reports the first condition that
+// none of the remaining servers meets, or else the shortfall in capacity.
 func (t *chooser) whyNone(all []candidate, must []condition) error {
 	var left []*candidate
 	for i := range all {
@@ -265,12 +275,12 @@ func (t *chooser) whyNone(all []candidate, must []condition) error {
 		}
 	}
 	if len(left) == 0 {
-		return errors.New("no server that may run machines is alive")
+		return errors.New("no server is available to run machines")
 	}
 	return t.tooBig(left)
 }
 
-// lacks is how many of some bridges a server has not.
+// lacks returns how many of the given bridges a server does not have.
 func lacks(s *argonv1.Server, bridges []string) (n int) {
 	for _, bridge := range bridges {
 		if !slices.Contains(s.GetBridges(), bridge) {
@@ -280,8 +290,8 @@ func lacks(s *argonv1.Server, bridges []string) (n int) {
 	return n
 }
 
-// Reach says in one line why a server can't have all of some volumes, as one of them is
-// local to another; nil if it can.
+// CheckVolumeAccess returns a one-line error if a server cannot access all of the given volumes
+// because one is local to another server.
 func Reach(st *catalog.State, volumeIDs []string, serverID string) error {
 	v, err := tied(st, volumeIDs)
 	if err != nil || v == nil || driver.Home(v) == serverID {
@@ -290,8 +300,8 @@ func Reach(st *catalog.State, volumeIDs []string, serverID string) error {
 	return tiedTo(st, v)
 }
 
-// tied is the local volume that ties who uses some volumes to a server; nil if there is
-// none. The error names two that lie apart.
+// pinningVolume returns the local volume that pins the user of the given volumes to a server, or
+// nil if there is none. It returns an error if two local volumes are on different servers.
 func tied(st *catalog.State, volumeIDs []string) (*argonv1.Volume, error) {
 	var to *argonv1.Volume
 	for _, id := range volumeIDs {
@@ -299,7 +309,7 @@ func tied(st *catalog.State, volumeIDs []string) (*argonv1.Volume, error) {
 		switch home := driver.Home(v); {
 		case home == "" || home == driver.Home(to):
 		case to != nil:
-			return nil, fmt.Errorf("its local volumes %s and %s lie on different servers", to.GetMeta().GetName(), v.GetMeta().GetName())
+			return nil, fmt.Errorf("local volumes %s and %s are on different servers", to.GetMeta().GetName(), v.GetMeta().GetName())
 		default:
 			to = v
 		}
@@ -309,10 +319,10 @@ func tied(st *catalog.State, volumeIDs []string) (*argonv1.Volume, error) {
 
 func tiedTo(st *catalog.State, v *argonv1.Volume) error {
 	home := driver.Home(v)
-	return fmt.Errorf("its disk %s is local to server %s", v.GetMeta().GetName(), cmp.Or(st.Servers.Get(home).GetMeta().GetName(), home))
+	return fmt.Errorf("disk %s is local to server %s", v.GetMeta().GetName(), cmp.Or(st.Servers.Get(home).GetMeta().GetName(), home))
 }
 
-// near says how much of some volumes each server has in sync.
+// near returns the total size of the given volumes that each server has in sync.
 func (l *Ledger) near(volumeIDs []string) (list []nearby) {
 	for _, id := range volumeIDs {
 		v := l.st.Volumes.Get(id)
@@ -331,7 +341,7 @@ func (l *Ledger) near(volumeIDs []string) (list []nearby) {
 	return list
 }
 
-// tooBig says why no server has room for a workload.
+// capacityError explains why no server has enough capacity for a workload.
 func (t *chooser) tooBig(all []*candidate) error {
 	most := func(free func(*candidate) uint64) *candidate {
 		return slices.MaxFunc(all, func(a, b *candidate) int { return cmp.Or(cmp.Compare(free(a), free(b)), byName(b, a)) })
@@ -341,10 +351,10 @@ func (t *chooser) tooBig(all []*candidate) error {
 	roomy, quick := most(memory), most(cpus)
 	switch {
 	case memory(roomy) < t.takes(roomy):
-		return fmt.Errorf("no server has %s of memory free, its %s and what running it takes; the most is %s on server %s",
+		return fmt.Errorf("no server has %s of memory free (%s plus overhead); the most is %s on server %s",
 			humanize.IBytes(t.takes(roomy)), humanize.IBytes(t.MemoryBytes), humanize.IBytes(memory(roomy)), roomy.name())
 	case cpus(quick) < uint64(t.CPUs):
-		return fmt.Errorf("no server has %d CPUs free; the most is %d on server %s (each CPU is promised to %d at most)",
+		return fmt.Errorf("no server has %d CPUs free; the most is %d on server %s (CPU overcommit ratio %d)",
 			t.CPUs, cpus(quick), quick.name(), t.overcommit)
 	}
 	return fmt.Errorf("no server has both %s of memory and %d CPUs free", humanize.IBytes(t.MemoryBytes), t.CPUs)

@@ -11,24 +11,26 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
-// This file chooses among the disks of one server. The leader chooses the server, and that the disk
-// (docs/decisions/0061).
+// This file chooses among the disks of one server. The leader chooses the server, and the server
+// chooses the disk (docs/decisions/0061).
 
-// hasRoom reports whether a disk has so many bytes beyond its reserve. One that was not measured yet is new.
+// hasFreeSpace reports whether a disk has need bytes free beyond its reserve. A disk without usage
+// data is assumed to be new.
 func hasRoom(u *argonv1.DiskUsage, need uint64) bool {
 	return u == nil || less(u.GetFreeBytes(), Reserve(u.GetTotalBytes())) >= need
 }
 
-// Disks is what lies on those of a server, while disks are chosen for several replicas.
+// Disks tracks the usage of a server's disks while disks are chosen for several replicas.
 type Disks struct {
 	st     *catalog.State
 	server *argonv1.Server
 	usage  *argonv1.Usage
-	// promised is what replicas may grow to, coming what is still to be copied to them; in bytes, by disk.
+	// promised is the size that the replicas may grow to, and coming is the data still to be copied
+	// to them. Both are in bytes, by disk.
 	promised, coming map[string]uint64
 }
 
-// DisksOf counts what is there. usage may be newer than the state's.
+// DisksOf returns the current usage of a server's disks. usage may be newer than the usage in st.
 func DisksOf(st *catalog.State, s *argonv1.Server, usage *argonv1.Usage) *Disks {
 	d := &Disks{st: st, server: s, usage: usage, promised: map[string]uint64{}, coming: map[string]uint64{}}
 	for v, r := range ReplicasOn(st, s.GetMeta().GetId()) {
@@ -40,7 +42,7 @@ func DisksOf(st *catalog.State, s *argonv1.Server, usage *argonv1.Usage) *Disks 
 	return d
 }
 
-// ReplicasOn are those of a server, with their volumes.
+// ReplicasOn yields a server's replicas with their volumes.
 func ReplicasOn(st *catalog.State, serverID string) iter.Seq2[*argonv1.Volume, *argonv1.Replica] {
 	return func(yield func(*argonv1.Volume, *argonv1.Replica) bool) {
 		for v := range st.VolumesOn(serverID) {
@@ -53,8 +55,9 @@ func ReplicasOn(st *catalog.State, serverID string) iter.Seq2[*argonv1.Volume, *
 	}
 }
 
-// Choose names the disk for a new replica, and counts it there; empty if none may have it. A clone goes to the
-// disk that has its snapshot. Any other goes to the one with the least of what is used, promised and busy.
+// Choose returns the disk for a new replica and accounts for the replica there. It returns "" if no
+// disk is eligible. A clone goes to the disk that has its snapshot. Any other replica goes to the
+// disk with the lowest combination of used space, provisioned space and I/O load.
 func (d *Disks) Choose(v *argonv1.Volume) (name string) {
 	defer func() {
 		d.promised[name] += v.GetSizeBytes()
@@ -76,7 +79,7 @@ func (d *Disks) Choose(v *argonv1.Volume) (name string) {
 	return name
 }
 
-// load is what speaks against a disk. One that is always busy counts as a quarter fuller.
+// load scores a disk; lower is better. A disk that is always busy counts as 25% fuller.
 func (d *Disks) load(name string, v *argonv1.Volume) float64 {
 	u := record.DiskUsage(d.usage, name)
 	if u == nil || !hasRoom(u, d.coming[name]+max(leastRoom, CopyBytes(d.st, v))) {
@@ -85,12 +88,12 @@ func (d *Disks) load(name string, v *argonv1.Volume) float64 {
 	return fill(u, 0) + float64(d.promised[name]+v.GetSizeBytes())/float64(max(1, u.GetTotalBytes())) + float64(u.GetBusyPercent())/400
 }
 
-// fill is the part of a disk that would be used with so many bytes more.
+// fill returns the fraction of a disk that would be in use after adding more bytes.
 func fill(u *argonv1.DiskUsage, more uint64) float64 {
 	return float64(less(u.GetTotalBytes(), u.GetFreeBytes())+more) / float64(max(1, u.GetTotalBytes()))
 }
 
-// HasParent reports whether a disk has the snapshot that a volume is a clone of.
+// HasParent reports whether a disk has the snapshot that a volume was cloned from.
 func HasParent(st *catalog.State, v *argonv1.Volume, serverID, disk string) bool {
 	parent := st.Volumes.Get(v.GetBase().GetVolumeId())
 	have := record.Snapshot(parent, v.GetBase().GetSnapshotId()).GetReplicaIds()
@@ -99,19 +102,21 @@ func HasParent(st *catalog.State, v *argonv1.Volume, serverID, disk string) bool
 	})
 }
 
-// unevenBy is by how much of itself a disk may be fuller than another of its class.
+// diskImbalanceThreshold is the tolerated difference in used fraction between two disks of the same
+// class.
 const unevenBy = 0.15
 
-// Shift is a replica's move to another disk of its server.
+// DiskMove is the move of a replica to another disk of the same server.
 type Shift struct {
 	Volume  *argonv1.Volume
 	Replica *argonv1.Replica
 	To      string
 }
 
-// NextShift is what evens a server's disks most; it has no Volume if they are as even as they get. The disk that
-// a replica goes to stays emptier than the other was, so nothing ever comes back. known is false while something
-// there is under way or not measured.
+// NextDiskMove returns the move that best balances a server's disks. Its Volume is nil if the disks
+// cannot be balanced further. The target disk always stays emptier than the source was, so replicas
+// never move back. known is false while a replica on the server is in transition or has no usage
+// data.
 func NextShift(st *catalog.State, serverID string) (best Shift, known bool) {
 	s, usage := st.Servers.Get(serverID), st.Usage.Get(serverID)
 	var gain float64

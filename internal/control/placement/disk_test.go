@@ -7,7 +7,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// Volumes of 10 GiB, all written, come to a server with two disks.
+// Fully written 10 GiB volumes are placed on a server with two disks.
 func TestChoose(t *testing.T) {
 	type usage = argonv1.DiskUsage
 	disk := func(free, total uint64, busy uint32) *usage {
@@ -15,18 +15,18 @@ func TestChoose(t *testing.T) {
 	}
 	for name, c := range map[string]struct {
 		main, d1 *usage
-		promised uint64 // of d1, in GiB
+		promised uint64 // provisioned on d1, in GiB
 		want     []string
 	}{
-		"the emptier":                {disk(50, 100, 0), disk(90, 100, 0), 0, []string{"d1"}},
-		"by its part":                {disk(500, 1000, 0), disk(90, 100, 0), 0, []string{"d1"}},
-		"the less busy":              {disk(90, 100, 100), disk(80, 100, 0), 0, []string{"d1"}},
-		"a busy one that has room":   {disk(50, 100, 0), disk(90, 100, 100), 0, []string{"d1"}},
-		"the less promised":          {disk(80, 100, 0), disk(90, 100, 0), 50, []string{"main"}},
-		"one after the other":        {disk(85, 100, 0), disk(90, 100, 0), 0, []string{"d1", "main", "d1", "main"}},
-		"none without room":          {disk(14, 100, 0), disk(20, 100, 0), 900, []string{"d1"}},
-		"room beside what is coming": {disk(20, 100, 0), disk(50, 100, 0), 900, []string{"main", "d1"}},
-		"one that was measured":      {nil, disk(20, 100, 100), 0, []string{"d1"}},
+		"emptier disk":                   {disk(50, 100, 0), disk(90, 100, 0), 0, []string{"d1"}},
+		"compares fractions":             {disk(500, 1000, 0), disk(90, 100, 0), 0, []string{"d1"}},
+		"less busy disk":                 {disk(90, 100, 100), disk(80, 100, 0), 0, []string{"d1"}},
+		"busy disk with more free space": {disk(50, 100, 0), disk(90, 100, 100), 0, []string{"d1"}},
+		"less provisioned disk":          {disk(80, 100, 0), disk(90, 100, 0), 50, []string{"main"}},
+		"alternates":                     {disk(85, 100, 0), disk(90, 100, 0), 0, []string{"d1", "main", "d1", "main"}},
+		"skips a full disk":              {disk(14, 100, 0), disk(20, 100, 0), 900, []string{"d1"}},
+		"counts incoming data":           {disk(20, 100, 0), disk(50, 100, 0), 900, []string{"main", "d1"}},
+		"prefers a measured disk":        {nil, disk(20, 100, 100), 0, []string{"d1"}},
 	} {
 		f := newFixture()
 		s := f.server("a", "")

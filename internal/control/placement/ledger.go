@@ -11,46 +11,46 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// Ledger knows what each server has left while several things are placed one after
-// the other. It looks at each server once, and again only after a change that concerns
-// it. Not safe for concurrent use.
+// Ledger tracks the free capacity of each server across a sequence of placements. It computes each
+// server's capacity once, and again only after a change that affects that server. It is not safe
+// for concurrent use.
 //
-// It changes the state that it was made with, which must be its maker's own. Whatever
-// takes room on a server has to be changed through it; servers and leases must stay as
-// they were until Follow.
+// A Ledger modifies the state it was created with, so the caller must own that state. Every change
+// that consumes server capacity must go through the Ledger, and servers and leases must not change
+// until Follow is called.
 type Ledger struct {
 	st *catalog.State
-	// all are the servers, by id; nil: nobody has asked yet.
+	// all lists the servers in ID order. It is nil until first use.
 	all   []candidate
 	zones *zones
-	// touched are the servers to be looked at again, put those whose things were
-	// changed since the state was taken over.
+	// touched holds the servers to recompute, and put holds the servers changed through the ledger
+	// since it adopted the state.
 	touched, put map[string]part
-	// alike has those counted that are spread over servers, by what they are alike in.
+	// alike caches the affinity and anti-affinity groups by key.
 	alike map[string]*alike
-	// refused are the demands that nobody had room for, until somebody has more.
+	// refused caches the demands that fit nowhere, until capacity is freed.
 	refused map[refusal]error
 }
 
-// part is what of a server's account is to be made anew.
+// part selects which of a server's totals must be recomputed.
 type part uint8
 
 const (
 	running part = 1 << iota // CPUs and memory
-	keeping                  // the disk
+	keeping                  // disk space
 )
 
-// NewLedger begins with a state.
+// NewLedger returns a Ledger for st.
 func NewLedger(st *catalog.State) *Ledger {
 	return &Ledger{st: st, zones: &zones{}, touched: map[string]part{}, put: map[string]part{}, alike: map[string]*alike{}, refused: map[refusal]error{}}
 }
 
-// State is the state that the ledger is about, with what was changed through it.
+// State returns the ledger's state, including the changes made through the ledger.
 func (l *Ledger) State() *catalog.State { return l.st }
 
-// Follow goes on with a newer state. changed are the servers that differ in it, or that
-// something changed on, from the state of the last Follow; what was changed through the
-// ledger since then is forgotten.
+// Follow switches the ledger to a newer state. changed yields the servers that differ, or whose
+// contents differ, from the state of the previous Follow. Changes made through the ledger since
+// then are discarded.
 func (l *Ledger) Follow(st *catalog.State, changed iter.Seq[string]) {
 	l.st = st
 	for id := range changed {
@@ -64,16 +64,16 @@ func (l *Ledger) Follow(st *catalog.State, changed iter.Seq[string]) {
 	clear(l.refused)
 }
 
-// Fork is a ledger of its own that begins with what this one has, for who wants to see
-// what would be. Both must be used by one goroutine.
+// Fork returns an independent copy of the ledger for what-if placement. The ledger and its fork
+// must be used by the same goroutine.
 func (l *Ledger) Fork() *Ledger {
 	fork := l.ForkTo(l.st)
 	fork.zones = l.zones
 	return fork
 }
 
-// ForkTo is one for another state that is much the same: what servers have left is taken over.
-// It may be used by another goroutine.
+// ForkTo returns a fork for a similar state, reusing the servers' computed capacity. The fork may
+// be used by another goroutine.
 func (l *Ledger) ForkTo(st *catalog.State) *Ledger {
 	return &Ledger{
 		st: st.Clone(), all: slices.Clone(l.all), zones: l.zones.clone(),
@@ -88,7 +88,7 @@ func (l *Ledger) touch(serverID string, p part) {
 	}
 }
 
-// PutMachine replaces a machine, or adds it.
+// PutMachine adds or replaces a machine.
 func (l *Ledger) PutMachine(m *argonv1.Machine) {
 	l.takeOut(l.st.Machines.Get(m.GetMeta().GetId()))
 	l.touchMachine(m)
@@ -96,7 +96,7 @@ func (l *Ledger) PutMachine(m *argonv1.Machine) {
 	l.st.Machines.Put(m.GetMeta().GetId(), m)
 }
 
-// DeleteMachine takes one out.
+// DeleteMachine removes a machine.
 func (l *Ledger) DeleteMachine(m *argonv1.Machine) {
 	l.takeOut(l.st.Machines.Get(m.GetMeta().GetId()))
 	l.st.Machines.Delete(m.GetMeta().GetId())
@@ -115,14 +115,14 @@ func (l *Ledger) touchMachine(m *argonv1.Machine) {
 	l.touch(m.GetAssignment().GetMigration().GetToServerId(), running)
 }
 
-// PutVolume replaces a volume, or adds it.
+// PutVolume adds or replaces a volume.
 func (l *Ledger) PutVolume(v *argonv1.Volume) {
 	l.touchVolume(l.st.Volumes.Get(v.GetMeta().GetId()))
 	l.touchVolume(v)
 	l.st.Volumes.Put(v.GetMeta().GetId(), v)
 }
 
-// DeleteVolume takes one out.
+// DeleteVolume removes a volume.
 func (l *Ledger) DeleteVolume(v *argonv1.Volume) {
 	l.touchVolume(v)
 	l.st.Volumes.Delete(v.GetMeta().GetId())
@@ -134,14 +134,14 @@ func (l *Ledger) touchVolume(v *argonv1.Volume) {
 	}
 }
 
-// PutImage replaces an image, or adds it.
+// PutImage adds or replaces an image.
 func (l *Ledger) PutImage(i *argonv1.Image) {
 	l.touchImage(l.st.Images.Get(i.GetMeta().GetId()))
 	l.touchImage(i)
 	l.st.Images.Put(i.GetMeta().GetId(), i)
 }
 
-// DeleteImage takes one out.
+// DeleteImage removes an image.
 func (l *Ledger) DeleteImage(i *argonv1.Image) {
 	l.touchImage(i)
 	l.st.Images.Delete(i.GetMeta().GetId())
@@ -153,39 +153,39 @@ func (l *Ledger) touchImage(i *argonv1.Image) {
 	}
 }
 
-// candidate is a server with what every choice looks at. A choice goes through all
-// servers, so this lies side by side in memory: to follow pointers into the records would
-// be most of what it takes.
+// candidate holds the properties of a server that every placement examines. Placement scans all
+// servers, so these are stored contiguously; following pointers into the records would dominate its
+// cost.
 type candidate struct {
 	server *argonv1.Server
-	// runs and keeps: it may be given workloads, and replicas.
+	// runs and keeps are true if the server accepts workloads and replicas, respectively.
 	runs, keeps         bool
 	kvm, networks, apps bool
-	// place is the candidate's among all, zone its zone's number.
+	// place is the candidate's index in Ledger.all, and zone is its zone's number.
 	place, zone int32
-	// What it has free.
+	// Free capacity.
 	cpus         uint32
 	memory, disk uint64
-	// coming is what is on its way to its disks, in bytes.
+	// coming is the data still to be copied to the server's disks, in bytes.
 	coming uint64
-	// perCPU and perByte are the part of the server that one CPU, as promised, and one
-	// byte of memory are.
+	// perCPU and perByte are the fractions of the server that one overcommitted CPU and one byte of
+	// memory represent.
 	perCPU, perByte float64
-	// running and ram are the parts of its CPUs and its memory that are given away, full is
-	// that of its disk that something lies on, or is about to, and promised what that may
-	// grow to. All may be more than the whole.
+	// running and ram are the allocated fractions of the CPUs and memory. full is the fraction of
+	// the disk that is used or about to be, and promised is the fraction that this may grow to.
+	// Each may exceed 1.
 	running, ram, full, promised float64
 }
 
 func (c *candidate) id() string   { return c.server.GetMeta().GetId() }
 func (c *candidate) name() string { return c.server.GetMeta().GetName() }
 
-// candidates lists all servers, by id. It is the ledger's own, and true until something
-// is put into it.
+// candidates returns all servers in ID order. The slice belongs to the ledger and is valid until
+// the ledger's next change.
 func (l *Ledger) candidates() []candidate {
 	if l.all == nil {
 		l.all = make([]candidate, 0, l.st.Servers.Len())
-		for id := range l.st.Servers.All() { // in the order of their ids
+		for id := range l.st.Servers.All() { // in ID order
 			l.all = append(l.all, candidate{})
 			l.account(&l.all[len(l.all)-1], id, running|keeping)
 		}
@@ -199,7 +199,7 @@ func (l *Ledger) candidates() []candidate {
 	return l.all
 }
 
-// at is a server's place among the candidates; -1 if there is no such server.
+// at returns a server's index among the candidates, or -1 if there is no such server.
 func (l *Ledger) at(id string) int {
 	if i, listed := l.search(id); listed {
 		return i
@@ -211,7 +211,7 @@ func (l *Ledger) search(id string) (int, bool) {
 	return slices.BinarySearchFunc(l.all, id, func(c candidate, id string) int { return cmp.Compare(c.id(), id) })
 }
 
-// look looks at a server again.
+// refresh recomputes a server's candidate.
 func (l *Ledger) look(id string, p part) {
 	i, listed := l.search(id)
 	switch there := l.st.Servers.Has(id); {
@@ -227,7 +227,7 @@ func (l *Ledger) look(id string, p part) {
 	}
 }
 
-// number gives the candidates their places.
+// number assigns the candidates their indexes.
 func (l *Ledger) number() {
 	for i := range l.all {
 		l.all[i].place = int32(i)
@@ -235,7 +235,7 @@ func (l *Ledger) number() {
 	clear(l.alike)
 }
 
-// account finds out what a server has left.
+// account computes a server's free capacity.
 func (l *Ledger) account(c *candidate, id string, p part) {
 	s := l.st.Servers.Get(id)
 	have := s.GetCapacity()
@@ -245,7 +245,7 @@ func (l *Ledger) account(c *candidate, id string, p part) {
 		p = running | keeping
 	}
 	c.runs, c.keeps = Runs(l.st, id), Keeps(l.st, id)
-	if p&running != 0 && !c.runs && !Alive(l.st, id) { // its machines leave one by one, and it takes none
+	if p&running != 0 && !c.runs && !Alive(l.st, id) { // its machines leave one by one, and it accepts no new ones
 		c.cpus, c.memory, c.running, c.ram, c.perCPU, c.perByte = 0, 0, 0, 0, 0, 0
 	} else if p&running != 0 {
 		cpus, memory := allocatedToRun(l.st, s, id)

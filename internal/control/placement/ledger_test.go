@@ -11,7 +11,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// TestLedgerKeepsUp compares a ledger after any changes with one that begins there.
+// After any sequence of changes, a ledger matches a new one built from the resulting state.
 func TestLedgerKeepsUp(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		f := newFixture()
@@ -48,7 +48,7 @@ func TestLedgerKeepsUp(t *testing.T) {
 				l.PutImage(&argonv1.Image{Meta: &argonv1.Meta{Id: id, Name: id}, SizeBytes: size, Copies: []*argonv1.ImageCopy{{ServerId: server.Draw(t, "copy")}}})
 			case 5:
 				l.DeleteImage(l.st.Images.Get(id))
-			case 6: // none of it was carried out, and a server came or went
+			case 6: // the changes are discarded, and a server gains or loses its lease
 				s := rapid.SampledFrom(names).Draw(t, "server")
 				if recorded = recorded.Clone(); recorded.Leases.Has(s) {
 					recorded.Leases.Delete(s)
@@ -61,13 +61,13 @@ func TestLedgerKeepsUp(t *testing.T) {
 			}
 			got, want := l.candidates(), NewLedger(l.st).candidates()
 			if !slices.Equal(got, want) {
-				t.Fatalf("the ledger has %v, want %v", got, want)
+				t.Fatalf("candidates = %v, want %v", got, want)
 			}
 		}
 	})
 }
 
-// BenchmarkPlace places workloads one after the other on 5,000 servers, that say nothing of where.
+// BenchmarkPlace places unconstrained workloads one at a time on 5,000 servers.
 func BenchmarkPlace(b *testing.B) {
 	f := newFixture()
 	for i := range 5000 {
@@ -92,7 +92,7 @@ func BenchmarkPlace(b *testing.B) {
 	}
 }
 
-// Counted as servers are chosen, zones are as crowded as record.Crowding says.
+// Incrementally computed zone crowding matches record.Crowding.
 func TestCrowding(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		zone := rapid.SampledFrom([]string{"", "a", "b", "a/1", "a/2", "b/1", "a/1/x", "a/1/y", "a/1/x/2/3", "a/1/x/2/4"})
@@ -104,7 +104,7 @@ func TestCrowding(t *testing.T) {
 		for range 3 {
 			z := zone.Draw(t, "zone")
 			if got, want := s.crowding(s.zones.number(z)), record.Crowding(z, others); got != want {
-				t.Fatalf("%x, want %x", got, want)
+				t.Fatalf("crowding = %x, want %x", got, want)
 			}
 		}
 	})

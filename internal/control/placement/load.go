@@ -7,23 +7,23 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
-// Load is how full a server is: parts of the whole, from 0 on. CPUs count as they are
-// promised, so all of them are given away at 1.
+// Load is a server's utilization, as fractions of its capacity. CPUs include overcommit, so 1 means
+// that all vCPUs are allocated.
 type Load struct {
 	Server *argonv1.Server
-	// Runs and Keeps: it may be given workloads, and replicas.
+	// Runs and Keeps are true if the server accepts workloads and replicas, respectively.
 	Runs, Keeps  bool
 	CPUs, Memory float64
-	// Busy is how much of its processors was used lately.
+	// Busy is the recent utilization of the server's CPUs.
 	Busy float64
-	// Resident and Network are what its workloads were last told to use of its memory and its card.
+	// Resident and Network are the last reported memory and NIC usage of the server's workloads.
 	Resident, Network float64
-	// Disk is what lies there or is on its way, Promised what replicas there may grow to:
-	// that can be more than there is.
+	// Disk is the space that is used or about to be. Promised is the space that the server's
+	// replicas may grow to, which can exceed its capacity.
 	Disk, Promised float64
 }
 
-// Loads are those of all servers, by id.
+// Loads returns the loads of all servers in ID order.
 func (l *Ledger) Loads() []Load {
 	all := l.candidates()
 	loads := make([]Load, len(all))
@@ -35,7 +35,7 @@ func (l *Ledger) Loads() []Load {
 	return loads
 }
 
-// ShareOf is which part of a server a workload takes.
+// ShareOf returns the fractions of a server's CPUs and memory that a workload needs.
 func (l *Ledger) ShareOf(n Need, serverID string) (cpus, memory float64) {
 	if i := l.at(serverID); i >= 0 {
 		c := &l.all[i]
@@ -44,29 +44,30 @@ func (l *Ledger) ShareOf(n Need, serverID string) (cpus, memory float64) {
 	return 0, 0
 }
 
-// UsedOf is which part of a server's memory and of its card some workloads use, or would there.
+// UsedOf returns the fractions of a server's memory and NIC bandwidth that the given workloads use,
+// or would use on that server.
 func UsedOf(st *catalog.State, s *argonv1.Server, workloads ...*argonv1.WorkloadUsage) (memory, network float64) {
 	for _, w := range workloads {
 		memory += float64(w.GetMemoryBytes())
 		network += float64(w.GetNetworkBytesPerSecond())
 	}
 	if network > 0 {
-		network /= 2 * LinkSpeed(st, s.GetMeta().GetId()) // it counts both ways
+		network /= 2 * LinkSpeed(st, s.GetMeta().GetId()) // usage counts both directions
 	}
 	return memory / float64(max(1, s.GetCapacity().GetMemoryBytes())), network
 }
 
-// usualLink is the speed of a card that does not say: 10 Gbit/s.
+// defaultLinkSpeed is the assumed speed of a NIC that reports none: 10 Gbit/s, in bytes per second.
 const usualLink = 10e9 / 8
 
-// LinkSpeed is how many bytes a server's card carries in a second, each way.
+// LinkSpeed returns the speed of a server's NIC in bytes per second, in each direction.
 func LinkSpeed(st *catalog.State, serverID string) float64 {
 	return float64(cmp.Or(st.Usage.Get(serverID).GetLinkBytesPerSecond(), usualLink))
 }
 
-// Bar has some servers, by their places in Loads, take nothing until lift is called; nothing may be put
-// into the ledger in between. It is for whole zones: to name each server in a demand would take longer
-// than the choice.
+// Exclude makes the servers at the given indexes of Loads ineligible until lift is called. The
+// ledger must not be modified in between. Exclude is meant for whole zones, where listing each
+// server in a Demand would cost more than the placement itself.
 func (l *Ledger) Bar(places []int) (lift func()) {
 	all, were := l.candidates(), make([][2]bool, len(places))
 	for n, i := range places {
@@ -81,6 +82,6 @@ func (l *Ledger) Bar(places []int) (lift func()) {
 	}
 }
 
-// Settle looks now at the servers that something has changed on. Else each fork does that for itself,
-// for as long as nothing is placed by this ledger.
+// Settle recomputes the changed servers now. Otherwise every fork repeats that work until this
+// ledger performs a placement itself.
 func (l *Ledger) Settle() { _ = l.candidates() }

@@ -5,17 +5,18 @@ import (
 	"slices"
 )
 
-// Margin shows without trying that there is room for the workloads of lost servers. Trying every
-// two of a hundred servers would take minutes.
+// Margin proves, without simulating placement, that there is capacity for the workloads of lost
+// servers. Simulating the loss of every pair of a hundred servers would take minutes.
 //
-// A workload finds no place only if others have taken, on each server that suits it, the memory or the
-// CPUs that there are beyond its own need. If all that is lost is too little for that, it finds one in
-// whatever order they are placed.
+// A workload is unplaceable only if, on every eligible server, other workloads have consumed the
+// memory or CPUs in excess of its own need. If the lost workloads together are too small to do
+// that, it can be placed in any placement order.
 type Margin struct {
 	ledger *Ledger
-	// kinds has one of all demands that are met by the same servers.
+	// kinds holds one representative of each class of demands that the same servers satisfy.
 	kinds map[kindOfDemand]Demand
-	// cpus and memory are what each server's workloads would take elsewhere, by its place.
+	// cpus and memory are the resources that each server's workloads would need elsewhere, by
+	// candidate index.
 	cpus, memory []float64
 }
 
@@ -24,7 +25,7 @@ type kindOfDemand struct {
 	only, conditions string
 }
 
-// Margin is one without workloads. The ledger must stay as it is.
+// Margin returns an empty Margin. The ledger must not change while the Margin is in use.
 func (l *Ledger) Margin() *Margin {
 	n := len(l.candidates())
 	return &Margin{ledger: l, kinds: map[kindOfDemand]Demand{}, cpus: make([]float64, n), memory: make([]float64, n)}
@@ -32,12 +33,12 @@ func (l *Ledger) Margin() *Margin {
 
 // Add counts a workload that needs another server if its own is lost.
 func (m *Margin) Add(d Demand) {
-	must, only, _ := d.conditions(m.ledger.st) // Covers sees the error
+	must, only, _ := d.conditions(m.ledger.st) // Covers handles the error
 	kind := kindOfDemand{Need: d.Need, only: only}
 	for _, c := range must {
 		kind.conditions += c.none.Error()
 	}
-	if d.Started != nil { // its condition does not say which processors
+	if d.Started != nil { // the condition's message does not identify the CPU
 		kind.conditions += fmt.Sprint(d.Started)
 	}
 	m.kinds[kind] = d
@@ -47,11 +48,11 @@ func (m *Margin) Add(d Demand) {
 	}
 }
 
-// Effort is how many servers Covers compares.
+// Effort returns the number of server comparisons that Covers performs.
 func (m *Margin) Effort() int { return len(m.kinds) * len(m.cpus) }
 
-// Covers reports whether there surely is room when any n of some groups of servers are lost. If not,
-// there may still be.
+// Covers reports whether there is guaranteed to be enough capacity if any n of the server groups
+// are lost. A false result does not prove a shortage.
 func (m *Margin) Covers(groups [][]string, n int) bool {
 	places := make([][]int, len(groups))
 	for g, ids := range groups {
@@ -59,7 +60,7 @@ func (m *Margin) Covers(groups [][]string, n int) bool {
 			places[g] = append(places[g], m.ledger.at(id))
 		}
 	}
-	// sums are of the n groups that have most of something, and of the others.
+	// sums totals a quantity over the n groups that have the most of it, and over the rest.
 	sums := func(of func(place int) float64) (most, rest float64) {
 		each := make([]float64, len(places))
 		for g := range places {
@@ -85,7 +86,8 @@ func (m *Margin) Covers(groups [][]string, n int) bool {
 			return false
 		}
 		t := &chooser{Demand: &d, memory: [2]uint64{d.MemoryBytes + d.EmulatedBytes, d.MemoryBytes + d.OverheadBytes}, at: -1}
-		// To bar a server takes this part of the lost CPUs or of the lost memory. There are two wholes.
+		// Blocking a server takes this fraction of the lost CPUs or of the lost memory. The two
+		// budgets add up to 2.
 		_, parts := sums(func(i int) float64 {
 			c := &m.ledger.all[i]
 			if !t.fits(c, must) {

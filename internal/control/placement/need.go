@@ -6,17 +6,17 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// Need is what a workload takes of the server that runs it.
+// Need describes the resources that a workload consumes on its server.
 type Need struct {
 	CPUs uint32
 	// MemoryBytes is the workload's own memory.
 	MemoryBytes uint64
-	// OverheadBytes is what running it takes besides, and EmulatedBytes the same on a server
-	// without KVM.
+	// OverheadBytes is the additional memory needed to run the workload, and EmulatedBytes is the
+	// same overhead on a server without KVM.
 	OverheadBytes, EmulatedBytes uint64
 }
 
-// MemoryOn is what a workload takes of a server's memory in all.
+// MemoryOn returns the total memory that the workload needs on a server.
 func (n Need) MemoryOn(s *argonv1.Server) uint64 {
 	if s.GetAcceleration() == argonv1.Acceleration_ACCELERATION_KVM {
 		return n.MemoryBytes + n.OverheadBytes
@@ -24,10 +24,10 @@ func (n Need) MemoryOn(s *argonv1.Server) uint64 {
 	return n.MemoryBytes + n.EmulatedBytes
 }
 
-// copyOverhead is what is set aside for running a copy of a program, besides its own memory.
+// instanceOverhead is the memory reserved for running an app instance, in addition to its own.
 const copyOverhead = 16 << 20
 
-// NeedOf is what the records set aside for a machine.
+// NeedOf returns the resources reserved for a machine.
 func NeedOf(m *argonv1.Machine) Need {
 	s := m.GetSpec()
 	if record.IsContainer(m) {
@@ -38,7 +38,7 @@ func NeedOf(m *argonv1.Machine) Need {
 	}
 	n := Need{CPUs: s.GetCpus(), MemoryBytes: s.GetMemoryBytes(), OverheadBytes: overhead(hypervisor.KVM), EmulatedBytes: overhead(hypervisor.TCG)}
 	if h := m.GetAssignment().GetActiveHardware(); h.GetMaxMemoryBytes() > 0 && m.GetAssignment().GetServerId() != "" {
-		n.MemoryBytes = max(n.MemoryBytes, h.GetMemoryBytes()) // until its guest has given it back
+		n.MemoryBytes = max(n.MemoryBytes, h.GetMemoryBytes()) // until the guest has released the memory
 	}
 	if s.GetAcceleration() == argonv1.Acceleration_ACCELERATION_TCG {
 		n.OverheadBytes = n.EmulatedBytes

@@ -1,13 +1,11 @@
-// Package placement decides which server keeps a replica and which one runs a
-// workload.
+// Package placement decides which server stores a replica and which server runs a workload.
 //
-// What lives here: pure functions from a demand, and the catalog's records of what
-// servers have left, to a server's id or to an error that says what did not fit. What
-// must not: I/O, clocks, randomness, what a workload is, and whether it should be placed
-// at all (workload).
+// It consists of pure functions that map a demand and the catalog's capacity records to a server
+// ID, or to an error that explains what did not fit. It uses no I/O, clocks or randomness. Package
+// workload defines what a workload is and whether it should be placed at all.
 //
-// Every choice is deterministic: the same records give the same answer, so
-// that two leaders in a row do not undo each other's work.
+// Every choice is deterministic: the same records give the same answer, so successive leaders do
+// not undo each other's work.
 package placement
 
 import (
@@ -23,11 +21,10 @@ func Alive(st *catalog.State, serverID string) bool {
 	return st.Leases.Get(serverID) != nil
 }
 
-// Allocated is what the records give away on a server: the CPUs and memory of
-// every machine placed there, running or not (the controller takes a stopped
-// machine off its server), or on its way there, and the full size of every
-// replica and image copy there, as each may grow to it. Disk is promised
-// without a limit.
+// Allocated returns the resources allocated on a server. CPUs and memory cover every machine that
+// is assigned or migrating to the server, whether or not it is running (the controller unassigns
+// stopped machines). Disk covers the full size of every replica and image copy, because each may
+// grow to that size. Disk overcommit is unlimited.
 func Allocated(st *catalog.State, serverID string) *argonv1.Resources {
 	cpus, memory := allocatedToRun(st, st.Servers.Get(serverID), serverID)
 	return &argonv1.Resources{Cpus: cpus, MemoryBytes: memory, DiskBytes: promisedDisk(st, serverID)}
@@ -41,7 +38,7 @@ func allocatedToRun(st *catalog.State, s *argonv1.Server, serverID string) (cpus
 	return cpus, memory
 }
 
-// promisedDisk is the disk that records give away on a server.
+// promisedDisk returns the disk space provisioned on a server.
 func promisedDisk(st *catalog.State, serverID string) (sum uint64) {
 	for v := range ReplicasOn(st, serverID) {
 		sum += v.GetSizeBytes()
@@ -52,14 +49,14 @@ func promisedDisk(st *catalog.State, serverID string) (sum uint64) {
 	return sum
 }
 
-// Free is what a server still has to give away: its capacity without the
-// reserve and, of CPUs and memory, without what is allocated; of the disk,
-// without what lies there, whoever put it there, and what is on its way. CPUs
-// are virtual ones (record.CPUOvercommit).
+// Free returns the resources that a server can still allocate: its capacity minus the reserve and
+// minus what is in use. For CPUs and memory that is the allocated amount. For the disk it is all
+// data on it, whoever wrote it, plus data still to be copied. CPUs are counted as vCPUs
+// (record.CPUOvercommit).
 //
-// The reserve keeps a server working when its guests use all they were given:
-// a tenth of the memory, at most 2 GiB, for the server's own processes and
-// the page cache, and a part of the disk (Reserve).
+// The reserve keeps a server working when its guests use their full allocation. It is a tenth of
+// the memory, at most 2 GiB, for the server's own processes and the page cache, and a part of the
+// disk (see Reserve).
 func Free(st *catalog.State, serverID string) *argonv1.Resources {
 	s := st.Servers.Get(serverID)
 	if s == nil {
@@ -70,21 +67,21 @@ func Free(st *catalog.State, serverID string) *argonv1.Resources {
 	return &argonv1.Resources{Cpus: cpus, MemoryBytes: memory, DiskBytes: freeToKeep(s, awaited(st, serverID))}
 }
 
-// freeToRun is what is left of a server's CPUs and memory when so much is given away.
+// freeCompute returns a server's remaining CPUs and memory, given the allocated amounts.
 func freeToRun(st *catalog.State, s *argonv1.Server, cpus uint32, memory uint64) (uint32, uint64) {
 	have := s.GetCapacity()
 	return less(have.GetCpus()*record.CPUOvercommit(st.Cluster.GetSettings()), cpus),
 		less(have.GetMemoryBytes(), min(have.GetMemoryBytes()/10, 2<<30), memory)
 }
 
-// freeToKeep is what is left of its disk when so much more is to come there.
+// freeStorage returns a server's remaining disk space after coming more bytes have arrived.
 func freeToKeep(s *argonv1.Server, coming uint64) uint64 {
 	disk := s.GetCapacity().GetDiskBytes()
 	return less(disk, Reserve(disk), s.GetUsed().GetDiskBytes(), coming)
 }
 
-// less subtracts and stops at zero: records may give away more than there is,
-// after a server came back smaller.
+// saturatingSub subtracts parts from have, stopping at zero. Allocations can exceed capacity after
+// a server returns with fewer resources.
 func less[T uint32 | uint64](have T, parts ...T) T {
 	for _, p := range parts {
 		have -= min(have, p)
@@ -92,19 +89,19 @@ func less[T uint32 | uint64](have T, parts ...T) T {
 	return have
 }
 
-// Runs reports whether a server takes workloads, and Keeps whether it takes replicas and
-// images, as far as there is room: it holds its lease, is for that, and is not drained.
+// Runs reports whether a server accepts workloads, capacity permitting: it holds its lease, has the
+// required role, and is not drained.
 func Runs(st *catalog.State, serverID string) bool {
 	return Alive(st, serverID) && record.Runs(st.Servers.Get(serverID))
 }
 
-// Keeps is as Runs says.
+// Keeps is like Runs, for replicas and images.
 func Keeps(st *catalog.State, serverID string) bool {
 	return Alive(st, serverID) && record.Keeps(st.Servers.Get(serverID))
 }
 
-// byName orders by name, then by id: names are unique in the catalog, not in
-// every slice that a test or a caller may make.
+// byName orders candidates by name and then by ID. Names are unique in the catalog, but not in
+// every slice that a test or caller may build.
 func byName(a, b *candidate) int {
 	return cmp.Or(cmp.Compare(a.name(), b.name()), cmp.Compare(a.id(), b.id()))
 }

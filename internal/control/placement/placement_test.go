@@ -14,18 +14,18 @@ const (
 	gib = 1 << 30
 )
 
-// fixture is a cluster that a test describes; names are ids.
+// fixture is a cluster described by a test. Names double as IDs.
 type fixture struct{ *catalog.State }
 
 func newFixture() fixture {
 	return fixture{catalog.NewState()}
 }
 
-// now is the state after what the test has written to its records.
+// now returns the state with the test's changes to its records relinked.
 func (f fixture) now() *catalog.State { return f.Relink() }
 
-// server adds a server that is alive, with 10 CPUs, 20 GiB of memory and 100
-// GiB of disk: 18 GiB and 95 GiB to give away.
+// server adds a live server with 10 CPUs, 20 GiB of memory and 100 GiB of disk, of which 18 GiB and
+// 95 GiB are allocatable.
 func (f fixture) server(name, zone string) *argonv1.Server {
 	s := &argonv1.Server{
 		Meta: &argonv1.Meta{Id: name, Name: name}, Roles: record.AllRoles(),
@@ -71,14 +71,14 @@ func TestAllocated(t *testing.T) {
 	f.Images.Put("i", &argonv1.Image{SizeBytes: 3 * gib, Copies: []*argonv1.ImageCopy{{ServerId: "a"}}})
 
 	got := Allocated(f.now(), "a")
-	// What running them takes counts, too.
+	// The overhead counts too.
 	memory := NeedOf(f.Machines.Get("m1")).MemoryOn(f.Servers.Get("a")) + NeedOf(f.Machines.Get("m2")).MemoryOn(f.Servers.Get("a"))
 	if got.GetCpus() != 4 || got.GetMemoryBytes() != memory || memory <= 3*gib || got.GetDiskBytes() != 18*gib {
 		t.Errorf("allocated on a: %v, want 4 CPUs, %d bytes, 18 GiB", got, memory)
 	}
 	free := Free(f.now(), "a")
 	if free.GetCpus() != 36 || free.GetMemoryBytes() != 18*gib-memory || free.GetDiskBytes() != 92*gib {
-		t.Errorf("free on a: %v, want 36 CPUs, 18 GiB less what is given away, 92 GiB: what lies there counts, and the image that comes", free)
+		t.Errorf("free on a: %v, want 36 CPUs, 18 GiB minus allocated memory, and 92 GiB (counting used space and the incoming image)", free)
 	}
 	f.Servers.Get("a").Used = &argonv1.Resources{DiskBytes: 90 * gib}
 	if free := Free(f.now(), "a"); free.GetDiskBytes() != 2*gib {
@@ -89,7 +89,7 @@ func TestAllocated(t *testing.T) {
 	}
 }
 
-// demandOf is what a machine of these tests demands.
+// demandOf returns the demand of a test machine.
 func (f fixture) demandOf(m *argonv1.Machine) Demand {
 	held := m
 	if now := f.Machines.Get(m.GetMeta().GetId()); now != nil {
@@ -128,7 +128,7 @@ func TestPlace(t *testing.T) {
 			want: "a",
 		},
 		{
-			name: "its disks in sync before less load",
+			name: "volume locality outranks load",
 			cluster: func(f fixture) *argonv1.Machine {
 				f.server("a", "")
 				f.server("b", "")
@@ -139,7 +139,7 @@ func TestPlace(t *testing.T) {
 			want: "b",
 		},
 		{
-			name: "a replica out of sync is no reason",
+			name: "out-of-sync replica is ignored",
 			cluster: func(f fixture) *argonv1.Machine {
 				f.server("a", "")
 				f.server("b", "")
@@ -149,7 +149,7 @@ func TestPlace(t *testing.T) {
 			want: "a",
 		},
 		{
-			name: "most of its disks",
+			name: "most volume data",
 			cluster: func(f fixture) *argonv1.Machine {
 				f.server("a", "")
 				f.server("b", "")
@@ -160,7 +160,7 @@ func TestPlace(t *testing.T) {
 			want: "b",
 		},
 		{
-			name: "not a witness, not without a lease",
+			name: "skips witnesses and servers without a lease",
 			cluster: func(f fixture) *argonv1.Machine {
 				f.server("a", "").Witness = true
 				f.server("b", "")
@@ -171,7 +171,7 @@ func TestPlace(t *testing.T) {
 			want: "c",
 		},
 		{
-			name: "its own place counts as free",
+			name: "own allocation counts as free",
 			cluster: func(f fixture) *argonv1.Machine {
 				f.server("a", "")
 				return f.machine("m", "a", 18*gib, 40)
@@ -193,12 +193,12 @@ func TestPlace(t *testing.T) {
 				f.server("a", "")
 				return &argonv1.Machine{Spec: &argonv1.MachineSpec{MemoryBytes: gib, Cpus: 1, Acceleration: argonv1.Acceleration_ACCELERATION_KVM}}
 			},
-			err: "no server that is alive has KVM",
+			err: "no available server has KVM",
 		},
 		{
 			name:    "nobody",
 			cluster: func(fixture) *argonv1.Machine { return &argonv1.Machine{} },
-			err:     "no server that may run machines is alive",
+			err:     "no server is available to run machines",
 		},
 		{
 			name: "memory",
@@ -208,7 +208,7 @@ func TestPlace(t *testing.T) {
 				f.machine("m", "a", 6*gib, 1)
 				return &argonv1.Machine{Spec: &argonv1.MachineSpec{MemoryBytes: 64 * gib, Cpus: 1}}
 			},
-			err: "no server has 65 GiB of memory free, its 64 GiB and what running it takes; the most is 18 GiB on server b",
+			err: "no server has 65 GiB of memory free (64 GiB plus overhead); the most is 18 GiB on server b",
 		},
 		{
 			name: "CPUs",
@@ -217,29 +217,29 @@ func TestPlace(t *testing.T) {
 				f.machine("m", "a", gib, 30)
 				return &argonv1.Machine{Spec: &argonv1.MachineSpec{MemoryBytes: gib, Cpus: 11}}
 			},
-			err: "no server has 11 CPUs free; the most is 10 on server a (each CPU is promised to 4 at most)",
+			err: "no server has 11 CPUs free; the most is 10 on server a (CPU overcommit ratio 4)",
 		},
 		{
-			name: "CPUs that are promised to more",
+			name: "higher CPU overcommit",
 			cluster: func(f fixture) *argonv1.Machine {
 				f.server("a", "")
 				f.machine("m", "a", gib, 50)
 				f.Cluster = &argonv1.Cluster{Settings: &argonv1.Settings{CpuOvercommit: 6}}
 				return &argonv1.Machine{Spec: &argonv1.MachineSpec{MemoryBytes: gib, Cpus: 11}}
 			},
-			err: "no server has 11 CPUs free; the most is 10 on server a (each CPU is promised to 6 at most)",
+			err: "no server has 11 CPUs free; the most is 10 on server a (CPU overcommit ratio 6)",
 		},
 		{
-			name: "what it has now is not what it is to get",
+			name: "request exceeds the current allocation",
 			cluster: func(f fixture) *argonv1.Machine {
 				f.server("a", "")
 				m := f.machine("m", "a", gib, 1)
 				return &argonv1.Machine{Meta: m.GetMeta(), Assignment: &argonv1.Assignment{ServerId: "a"}, Spec: &argonv1.MachineSpec{MemoryBytes: 100 * gib, Cpus: 1}}
 			},
-			err: "no server has 102 GiB of memory free, its 100 GiB and what running it takes; the most is 18 GiB on server a",
+			err: "no server has 102 GiB of memory free (100 GiB plus overhead); the most is 18 GiB on server a",
 		},
 		{
-			name: "memory here, CPUs there",
+			name: "memory and CPUs free on different servers",
 			cluster: func(f fixture) *argonv1.Machine {
 				f.server("a", "")
 				f.server("b", "")
@@ -287,7 +287,7 @@ func TestPlaceReplicas(t *testing.T) {
 			want: []string{"a", "c"},
 		},
 		{
-			name: "away from the zone of the one that stays",
+			name: "avoids the zone of an existing replica",
 			cluster: func(f fixture) Replicas {
 				f.server("a", "x")
 				f.server("b", "x")
@@ -297,7 +297,7 @@ func TestPlaceReplicas(t *testing.T) {
 			want: []string{"c"},
 		},
 		{
-			name: "the same zone rather than none",
+			name: "same zone as a last resort",
 			cluster: func(f fixture) Replicas {
 				f.server("a", "x")
 				f.server("b", "x")
@@ -306,7 +306,7 @@ func TestPlaceReplicas(t *testing.T) {
 			want: []string{"a", "b"},
 		},
 		{
-			name: "the image before free space, the zone before the image",
+			name: "zone outranks image, image outranks free space",
 			cluster: func(f fixture) Replicas {
 				f.server("a", "x")
 				f.server("b", "x")
@@ -359,7 +359,7 @@ func TestPlaceReplicas(t *testing.T) {
 			err:  "3 replicas would need 3 servers that are alive; there are 2",
 		},
 		{
-			name: "degraded: the last one has no sibling",
+			name: "degraded: no server for a second replica",
 			cluster: func(f fixture) Replicas {
 				f.server("a", "")
 				return Replicas{Count: 1, NeedBytes: gib, Stay: []string{"a"}}
@@ -378,7 +378,7 @@ func TestPlaceReplicas(t *testing.T) {
 			err:  "only 1 server of the 2 needed has 2.0 GiB of disk free",
 		},
 		{
-			name: "where its image is, and where it is on its way to",
+			name: "servers that have or are fetching the image",
 			cluster: func(f fixture) Replicas {
 				for _, name := range []string{"a", "b", "c", "d"} {
 					f.server(name, "")
@@ -389,7 +389,7 @@ func TestPlaceReplicas(t *testing.T) {
 			want: []string{"d", "c", "a"},
 		},
 		{
-			name: "a zone of its own counts more than the image",
+			name: "separate zone outranks the image",
 			cluster: func(f fixture) Replicas {
 				f.server("a", "x")
 				f.server("b", "x")
@@ -399,7 +399,7 @@ func TestPlaceReplicas(t *testing.T) {
 			want: []string{"a", "c"},
 		},
 		{
-			name: "not where its image is, if all goes there",
+			name: "skips an overloaded server that has the image",
 			cluster: func(f fixture) Replicas {
 				f.server("a", "")
 				f.server("b", "")
@@ -409,7 +409,7 @@ func TestPlaceReplicas(t *testing.T) {
 			want: []string{"b"},
 		},
 		{
-			name: "never on a barred one",
+			name: "never on an excluded server",
 			cluster: func(f fixture) Replicas {
 				f.server("a", "")
 				f.server("b", "")
@@ -418,7 +418,7 @@ func TestPlaceReplicas(t *testing.T) {
 			want: []string{"b"},
 		},
 		{
-			name: "promised more than there is, but there is room",
+			name: "overcommitted but with free space",
 			cluster: func(f fixture) Replicas {
 				f.server("a", "")
 				f.volume("v", 900*gib, "a")
@@ -427,7 +427,7 @@ func TestPlaceReplicas(t *testing.T) {
 			want: []string{"a"},
 		},
 		{
-			name: "nothing beyond the reserve, however little is needed",
+			name: "reserve is not used even for a small volume",
 			cluster: func(f fixture) Replicas {
 				f.server("a", "").Used = &argonv1.Resources{DiskBytes: 95 * gib}
 				return Replicas{Count: 1}
@@ -454,7 +454,7 @@ func TestPlaceReplicas(t *testing.T) {
 			err:  "only 1 server of the 2 needed has a file system that can hold a volume of 60 TiB",
 		},
 		{
-			name: "what is being copied there counts, with its snapshots",
+			name: "incoming data counts, including snapshots",
 			cluster: func(f fixture) Replicas {
 				f.server("a", "")
 				f.server("b", "").Used = &argonv1.Resources{DiskBytes: 80 * gib}
@@ -477,12 +477,12 @@ func TestPlaceReplicas(t *testing.T) {
 				return Replicas{Count: 2, OnlyNear: true, Near: record.SnapshotServers(v, v.Snapshots[0])}
 			},
 			want: []string{"c"},
-			err:  "2 replicas would need 2 servers that are alive and have what they are made from; there is 1",
+			err:  "2 replicas would need 2 servers that are alive and have the volume's base; there is 1",
 		},
 		{
-			name: "not on a disk that failed",
+			name: "skips a failed disk",
 			cluster: func(f fixture) Replicas {
-				f.server("a", "").Disks = []*argonv1.Disk{{Path: "/volumes", Problem: "it burns"}}
+				f.server("a", "").Disks = []*argonv1.Disk{{Path: "/volumes", Problem: "I/O error"}}
 				f.server("b", "")
 				return Replicas{Count: 2, NeedBytes: gib}
 			},
@@ -492,7 +492,7 @@ func TestPlaceReplicas(t *testing.T) {
 		{
 			name:    "nobody",
 			cluster: func(fixture) Replicas { return Replicas{Count: 2, NeedBytes: gib} },
-			err:     "no server that may keep volumes is alive",
+			err:     "no live server can store volumes",
 		},
 	}
 	for _, tt := range tests {
@@ -507,7 +507,7 @@ func TestPlaceReplicas(t *testing.T) {
 	}
 }
 
-// What a demand names besides room.
+// TestSuitableServers covers the constraints other than capacity.
 func TestSuitableServers(t *testing.T) {
 	f := newFixture()
 	for name, zone := range map[string]string{"a": "x", "b": "x", "c": "y", "d": ""} {
@@ -524,18 +524,18 @@ func TestSuitableServers(t *testing.T) {
 	}{
 		{"anything", Demand{}, "a", ""},
 		{"a zone", Demand{Zone: "y"}, "c", ""},
-		{"a zone without servers", Demand{Zone: "z"}, "", "no server of zone z takes it now"},
+		{"a zone without servers", Demand{Zone: "z"}, "", "no available server in zone z"},
 		{"a label", Demand{Labels: map[string]string{"rack": "7"}}, "b", ""},
-		{"an empty label is one", Demand{Labels: map[string]string{"gpu": ""}}, "b", ""},
-		{"all of the labels", Demand{Labels: map[string]string{"rack": "7", "gpu": "2"}}, "", "no server with the label gpu=2 takes it now"},
-		{"apart from others", Demand{Not: []string{"a", "b"}}, "c", ""},
+		{"label with an empty value", Demand{Labels: map[string]string{"gpu": ""}}, "b", ""},
+		{"all of the labels", Demand{Labels: map[string]string{"rack": "7", "gpu": "2"}}, "", "no available server has the label gpu=2"},
+		{"excluded servers", Demand{Not: []string{"a", "b"}}, "c", ""},
 		{"one server", Demand{On: "d"}, "d", ""},
-		{"one server, and apart from what is there", Demand{On: "d", Not: []string{"d"}}, "", "no server that may run machines is alive"},
-		{"where others find it", Demand{Outside: []string{"br0"}}, "c", ""},
-		{"where most of them do", Demand{Outside: []string{"br0", "br1"}}, "d", ""},
-		{"where nobody does", Demand{Outside: []string{"br7"}}, "a", ""},
-		{"one first", Demand{First: "c"}, "c", ""},
-		{"one first that won't do", Demand{First: "c", Zone: "x"}, "a", ""},
+		{"required server is excluded", Demand{On: "d", Not: []string{"d"}}, "", "no server is available to run machines"},
+		{"external bridge", Demand{Outside: []string{"br0"}}, "c", ""},
+		{"most external bridges", Demand{Outside: []string{"br0", "br1"}}, "d", ""},
+		{"bridge that no server has", Demand{Outside: []string{"br7"}}, "a", ""},
+		{"preferred server", Demand{First: "c"}, "c", ""},
+		{"ineligible preferred server", Demand{First: "c", Zone: "x"}, "a", ""},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			if got, err := Place(f.now(), tt.demand); got != tt.want || fmt.Sprint(err) != cmpErr(tt.err) {

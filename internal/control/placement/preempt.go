@@ -8,11 +8,12 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// Preempt chooses the server where a workload that fits nowhere would have room if others were
-// stopped for it, and who these are: of all that may be, those of the lowest priority, then as
-// little as possible. mayStop says who may be. No others: there is no such server.
+// Preempt finds a server on which an unschedulable workload would fit if other machines were
+// stopped, and returns that server and those machines. It prefers victims of the lowest priority,
+// and then the least memory. mayStop reports whether a machine may be preempted. If others is
+// empty, there is no such server.
 //
-// It goes through all machines on servers that would do.
+// The cost is linear in the number of machines on suitable servers.
 func (l *Ledger) Preempt(d Demand, mayStop func(*argonv1.Machine) bool) (serverID string, others []*argonv1.Machine) {
 	all := l.candidates()
 	must, only, err := d.conditions(l.st)
@@ -33,9 +34,9 @@ func (l *Ledger) Preempt(d Demand, mayStop func(*argonv1.Machine) bool) (serverI
 	return serverID, others
 }
 
-// loss is what it costs to stop machines.
+// preemptionCost is the cost of stopping a set of machines.
 type loss struct {
-	priority int // the highest
+	priority int // priority is the highest priority among them.
 	memory   uint64
 }
 
@@ -43,7 +44,8 @@ func (a loss) compare(b loss) int {
 	return cmp.Or(cmp.Compare(a.priority, b.priority), cmp.Compare(a.memory, b.memory))
 }
 
-// wouldStop are the machines on a server that would have to stop; nil if that would not do.
+// selectVictims returns the machines that must stop for the workload to fit on a server, or nil if
+// preemption would not free enough.
 func (l *Ledger) wouldStop(t *chooser, c *candidate, mayStop func(*argonv1.Machine) bool) (stopped []*argonv1.Machine, cost loss) {
 	var there []*argonv1.Machine
 	for m := range l.st.MachinesOn(c.id()) {

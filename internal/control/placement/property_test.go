@@ -11,8 +11,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// drawCluster makes up a small cluster: some servers dead, some witnesses,
-// some full.
+// drawCluster generates a small cluster in which some servers are dead, witnesses or full.
 func drawCluster(t *rapid.T) fixture {
 	f := newFixture()
 	f.Cluster = &argonv1.Cluster{Settings: &argonv1.Settings{CpuOvercommit: rapid.Uint32Range(0, 6).Draw(t, "overcommit")}}
@@ -33,8 +32,8 @@ func drawCluster(t *rapid.T) fixture {
 	return f
 }
 
-// Whatever is placed, nothing is given away twice, nothing lands on a dead
-// server or a witness, and what is refused really fits nowhere.
+// TestMachinesNeverExceedCapacity checks that capacity is never allocated twice, that no machine is
+// placed on a dead server or a witness, and that a rejected machine fits nowhere.
 func TestMachinesNeverExceedCapacity(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		f := drawCluster(t)
@@ -65,7 +64,7 @@ func TestMachinesNeverExceedCapacity(t *testing.T) {
 		for id, s := range f.Servers.All() {
 			given := Allocated(f.now(), id)
 			if given.GetMemoryBytes() > s.GetCapacity().GetMemoryBytes() || given.GetCpus() > record.CPUOvercommit(f.Cluster.GetSettings())*s.GetCapacity().GetCpus() {
-				t.Fatalf("server %s gave away %v of %v", id, given, s.GetCapacity())
+				t.Fatalf("server %s has %v allocated, but its capacity is %v", id, given, s.GetCapacity())
 			}
 			if (s.GetWitness() || !Alive(f.now(), id)) && given.GetCpus() > 0 {
 				t.Fatalf("server %s runs machines; it is a witness or dead", id)
@@ -74,8 +73,8 @@ func TestMachinesNeverExceedCapacity(t *testing.T) {
 	})
 }
 
-// The replicas of a volume are on different servers that live and have room,
-// as many as there can be, in as many zones as there can be.
+// TestReplicasSpreadAsFarAsPossible checks that a volume's replicas are placed on distinct live
+// servers with enough space, and that the numbers of replicas and zones are as high as possible.
 func TestReplicasSpreadAsFarAsPossible(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		f := drawCluster(t)

@@ -16,35 +16,36 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// Replicas is a wish for replicas of one volume.
+// Replicas is a request to place replicas of one volume.
 type Replicas struct {
-	// Count is how many are to be placed.
+	// Count is the number of replicas to place.
 	Count int
-	// NeedBytes is what is put into each replica at once. It may grow to the
-	// volume's size later, if there is room then.
+	// NeedBytes is the space that each replica needs immediately. A replica may later grow to the
+	// volume's size, if space is available.
 	NeedBytes uint64
-	// SizeBytes is the size of each. A replica's layers are files of that size,
-	// which not every file system can hold, however thin they are.
+	// SizeBytes is the volume's size. A replica's layers are sparse files of that size, which not
+	// every file system supports.
 	SizeBytes uint64
-	// Near lists the servers that have what the replica is made from; they
-	// are preferred, and after them those that are Coming to have it.
+	// Near lists the servers that have the replica's base, which are preferred. Coming lists the
+	// servers that are receiving the base, which are preferred next.
 	Near, Coming []string
-	// OnlyNear: no other server can have one.
+	// OnlyNear restricts placement to the servers in Near.
 	OnlyNear bool
-	// Stay lists the servers whose replicas of the volume are counted on:
-	// their zones are avoided.
+	// Stay lists the servers whose replicas of the volume will remain. Their zones are avoided.
 	Stay []string
-	// Never lists further servers that must not get one, such as those that
-	// are about to delete theirs.
+	// Never lists other servers that must not get a replica, such as those that are about to delete
+	// theirs.
 	Never []string
-	// Storage is where they may lie. OnlyMain: on no other disk than that. Image: they are copies of one,
-	// which lie beside the main disk, also when that is to have no replicas.
+	// Storage constrains the servers and disks for the replicas. OnlyMain restricts them to the
+	// main disk. Image means that they are image copies, which are stored on the main disk even if
+	// it accepts no replicas.
 	Storage         *argonv1.Storage
 	OnlyMain, Image bool
 }
 
-// More is the wish for further replicas of a volume. A server whose replica has to leave its disk may have the
-// next one on another, and is preferred: so its machine keeps its data near.
+// AdditionalReplicas returns a request for more replicas of a volume. A server whose replica must
+// leave its disk is preferred for a new one on another disk, so that its machine's data stays
+// local.
 func More(st *catalog.State, v *argonv1.Volume, count int) Replicas {
 	want := Replicas{
 		Count: count, NeedBytes: CopyBytes(st, v), SizeBytes: max(v.GetSizeBytes(), v.GetDesiredSizeBytes()),
@@ -60,7 +61,7 @@ func More(st *catalog.State, v *argonv1.Volume, count int) Replicas {
 	return want
 }
 
-// Another is the wish for a replica that takes the place of the one on a server.
+// ReplacementReplica returns a request for a replica that replaces the one on the server from.
 func Another(st *catalog.State, v *argonv1.Volume, from string) Replicas {
 	want := More(st, v, 1)
 	want.Never = record.ReplicaServers(v)
@@ -72,21 +73,21 @@ func Another(st *catalog.State, v *argonv1.Volume, from string) Replicas {
 	return want
 }
 
-// PlaceReplicas chooses servers for replicas: ones that hold their lease, are
-// no witness and have room on their disks, never two of a volume on one. It
-// spreads them over as many zones as it can (servers without a zone count as
-// one zone); then it leaves out those that are crowded, then prefers servers that
-// are near, then those with the smaller part of their disk promised, then the first
-// by name. So what is made from one image does not all go where its copies are.
+// PlaceReplicas chooses servers for replicas. A server is eligible if it holds its lease, is not a
+// witness, has enough disk space and has no replica of the volume yet. Replicas are spread over as
+// many zones as possible, and servers without a zone count as one zone. Within that, PlaceReplicas
+// avoids crowded servers, then prefers servers that have the base, then those with the smallest
+// provisioned fraction of their disk, and finally the first by name. The volumes created from one
+// image therefore do not all go to the servers that have its copies.
 //
-// When there are not enough servers it returns those it found together with an
-// error that says in one line what is missing: the volume can be created
-// degraded and is healed when servers come.
+// If there are too few servers, PlaceReplicas returns those that it found and a one-line error that
+// explains the shortfall. The volume can then be created degraded, and is repaired when servers
+// become available.
 func PlaceReplicas(st *catalog.State, want Replicas) (serverIDs []string, err error) {
 	return NewLedger(st).PlaceReplicas(want)
 }
 
-// PlaceReplicas is the function of that name for who places several things.
+// PlaceReplicas is like the function PlaceReplicas, for callers that make several placements.
 func (l *Ledger) PlaceReplicas(want Replicas) (serverIDs []string, err error) {
 	all := l.candidates()
 	p := replicaChooser{Replicas: &want, st: l.st, is: make([]relation, len(all)), taken: spread{zones: l.zones}}
@@ -103,25 +104,25 @@ func (l *Ledger) PlaceReplicas(want Replicas) (serverIDs []string, err error) {
 	return serverIDs, nil
 }
 
-// relation is what a server is to a volume.
+// relation is a set of flags that describe a server's relation to a volume.
 type relation uint8
 
 const (
 	barred   relation = 1 << iota
-	isNear            // it has what the replica is made from
-	isComing          // it is about to have it
+	isNear            // The server has the replica's base.
+	isComing          // The server is receiving the base.
 )
 
 // replicaChooser compares servers for the replicas of one volume.
 type replicaChooser struct {
 	*Replicas
 	st *catalog.State
-	// is has what each server is to the volume, by its place among the candidates.
+	// relations holds each server's relation to the volume, by candidate index.
 	is    []relation
 	taken spread
 }
 
-// relate finds out what servers are to the volume.
+// relate computes each server's relation to the volume.
 func (p *replicaChooser) relate(l *Ledger) {
 	set := func(ids []string, r relation) {
 		for _, id := range ids {
@@ -141,21 +142,22 @@ func (p *replicaChooser) relate(l *Ledger) {
 	}
 }
 
-// fits reports whether a server can have a replica.
+// fits reports whether a server can hold a replica.
 func (p *replicaChooser) fits(c *candidate, i int) bool {
 	return c.keeps && p.is[i]&barred == 0 && c.disk >= p.room() && (!p.OnlyNear || p.is[i]&isNear != 0) &&
 		CanHold(c.server, p.SizeBytes) && record.MayHold(c.server, p.Storage) && p.hasDisk(c)
 }
 
-// hasDisk reports whether one of a server's suits, and has room. What is on its way to the server counts against
-// each, as the server may not have chosen yet: so a rebuild rather waits than fills a disk.
+// hasDisk reports whether the server has a suitable disk with enough space. Incoming data counts
+// against every disk, because the server may not have chosen one yet. A rebuild therefore waits
+// instead of filling a disk.
 func (p *replicaChooser) hasDisk(c *candidate) bool {
 	return record.AnyDisk(c.server, func(d *argonv1.Disk) bool {
 		return p.suits(d) && (len(c.server.GetDisks()) < 2 || hasRoom(record.DiskUsage(p.st.Usage.Get(c.id()), record.DiskName(d)), c.coming+p.room()))
 	})
 }
 
-// suits reports whether a disk may have one, if it has room.
+// suits reports whether a disk may hold a replica, regardless of free space.
 func (r *Replicas) suits(d *argonv1.Disk) bool {
 	main := record.DiskName(d) == record.MainDisk
 	if r.Image {
@@ -164,11 +166,11 @@ func (r *Replicas) suits(d *argonv1.Disk) bool {
 	return record.Takes(d, r.Storage) && (main || !r.OnlyMain)
 }
 
-// best is the place of the best server for the next replica; -1 if there is none. Taking
-// the emptiest zone each time gives the most zones that are possible: a server never changes
-// what another zone can give.
+// best returns the index of the best server for the next replica, or -1 if there is none. Greedily
+// choosing the emptiest zone maximizes the number of zones, because choosing a server never changes
+// what another zone can offer.
 func (p *replicaChooser) best(all []candidate) int {
-	least := math.Inf(1) // promised by those that fit
+	least := math.Inf(1) // least is the lowest provisioned fraction among the servers that fit.
 	for i := range all {
 		if all[i].promised < least && p.fits(&all[i], i) {
 			least = all[i].promised
@@ -191,12 +193,12 @@ func (p *replicaChooser) best(all []candidate) int {
 	return best
 }
 
-// crowdedBy is by how much more of its disk a server may have promised than the one
-// with the least, and still be preferred for what it has already. Else it is worth going
-// elsewhere, and to copy what others have.
+// crowdedBy is how far a server's provisioned disk fraction may exceed the lowest one before the
+// server counts as crowded. Beyond that, copying the base to another server is worth more than
+// locality.
 const crowdedBy = 0.1
 
-// far is how far a server is from what the replica is made from.
+// baseDistance ranks a server by whether it has the replica's base, is receiving it, or lacks it.
 func (p *replicaChooser) far(i int) int {
 	switch {
 	case p.is[i]&isNear != 0:
@@ -207,7 +209,7 @@ func (p *replicaChooser) far(i int) int {
 	return 2
 }
 
-// replicaRank is how good a server is. Less is better, and what comes first counts first.
+// replicaRank orders servers. Lower is better, and the fields are compared in order.
 type replicaRank struct {
 	crowding  uint64
 	full, far int
@@ -226,21 +228,21 @@ func (r *replicaRank) compare(o *replicaRank) int {
 	return cmp.Compare(r.promised, o.promised)
 }
 
-// room is what a server must have free. One whose disk is full up to the
-// reserve gets nothing, not even what needs no room yet.
+// minFreeBytes returns the free space that a server needs. A server whose disk is full up to the
+// reserve gets no replica, not even an empty one.
 func (r Replicas) room() uint64 { return max(r.NeedBytes, leastRoom) }
 
-// CanHold reports whether a server's file system can hold a replica of that size,
-// leaving aside whether there is room for what is in it.
+// CanHold reports whether a server's file system supports a replica of the given size, regardless
+// of free space.
 func CanHold(s *argonv1.Server, sizeBytes uint64) bool {
 	largest := s.GetCapacity().GetLargestFileBytes()
 	return largest == 0 || sizeBytes <= largest
 }
 
-// leastRoom is what a new replica needs for its tables and its first writes.
+// minReplicaBytes is the space that a new replica needs for its tables and first writes.
 const leastRoom = 16 << 20
 
-// tooFew says why so few servers were found.
+// shortfallError explains why too few servers were found.
 func tooFew(all []candidate, want Replicas, found int) error {
 	var open, bad []*candidate
 	unsuited := 0
@@ -260,7 +262,7 @@ func tooFew(all []candidate, want Replicas, found int) error {
 	})
 	err := want.missing(open, found)
 	if unsuited > 0 {
-		err = fmt.Errorf("%w; not counted, for their labels or disks: %d", err, unsuited)
+		err = fmt.Errorf("%w; servers excluded by their labels or disks: %d", err, unsuited)
 	}
 	if len(bad) == 0 {
 		return err
@@ -273,18 +275,18 @@ func tooFew(all []candidate, want Replicas, found int) error {
 	return fmt.Errorf("%w; the disk of %s failed", err, strings.Join(names, ", "))
 }
 
-// missing says what some servers have too little of.
+// missing returns an error that names the resource that the open servers lack.
 func (want Replicas) missing(open []*candidate, found int) error {
 	total := len(want.Stay) + want.Count
 	switch {
 	case want.OnlyNear && len(open) == 0:
-		return errors.New("no server that has what it is made from is alive")
+		return errors.New("no live server has the volume's base")
 	case len(open) == 0 && len(want.Stay) == 0:
-		return errors.New("no server that may keep volumes is alive")
+		return errors.New("no live server can store volumes")
 	case len(open) < want.Count:
 		have := ""
 		if want.OnlyNear {
-			have = " and have what they are made from"
+			have = " and have the volume's base"
 		}
 		return fmt.Errorf("%s would need %s that are alive%s; there %s",
 			english.Plural(total, "replica", ""), english.Plural(total, "server", ""), have, isAre(len(open)+len(want.Stay)))

@@ -67,13 +67,13 @@ func (c shutdownCheck) quorum() []ShutdownRisk {
 		return []ShutdownRisk{{Text: "quorum depends on this server, and all workloads stop without quorum: " + c.quorumAdvice(catalogVoters)}}
 	case c.losesQuorum(appVoters):
 		// That etcd's membership follows the catalog's.
-		return []ShutdownRisk{{Text: "the quorum of the programs' etcd depends on this server until its membership is updated", Temporary: true}}
+		return []ShutdownRisk{{Text: "the quorum of the app etcd depends on this server until its membership is updated", Temporary: true}}
 	}
 	return nil
 }
 
 // voteCanMove reports whether the leader will replace a drained voter (see planVoters in package
-// cluster), or is doing so: the number of voters is even only during a change.
+// membership), or is doing so: the number of voters is even only during a change.
 func (c shutdownCheck) voteCanMove(voters []string) bool {
 	if slices.ContainsFunc(voters, func(id string) bool { return !Alive(c.st, id) }) {
 		return false
@@ -152,7 +152,7 @@ func (c shutdownCheck) image(i *argonv1.Image) []ShutdownRisk {
 	return []ShutdownRisk{{Text: text, Temporary: fetching, Data: true}}
 }
 
-// VoterIDs returns the IDs of the servers that vote in the catalog's etcd and in the programs' etcd.
+// VoterIDs returns the IDs of the servers that vote in the catalog etcd and in the app etcd.
 func VoterIDs(st *catalog.State) (catalogVoters, appVoters []string) {
 	for _, s := range st.Voters() {
 		catalogVoters = append(catalogVoters, s.GetMeta().GetId())

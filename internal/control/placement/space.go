@@ -11,16 +11,16 @@ import (
 // (docs/decisions/0016-thin-provisioning.md). What counts is what lies there, what is on its way
 // there, and the reserve.
 
-// Reserve is what is kept free of a disk of that size: a twentieth, at most
-// 32 GiB, so that what is there can grow while an operator looks for room.
+// Reserve returns the space that is kept free on a disk of the given size: 5%, but at most 32 GiB.
+// It lets existing volumes grow while an operator adds capacity.
 func Reserve(diskBytes uint64) uint64 { return min(diskBytes/20, 32<<30) }
 
-// CopyBytes is what a new replica of a volume comes to take when all is copied
-// to it: as much as the fullest replica in sync takes, with its snapshots
-// (docs/decisions/0013), and what that one reads from its base.
+// CopyBytes estimates the space that a new replica of a volume uses after a full copy. That is the
+// usage of the fullest in-sync replica, including its snapshots (docs/decisions/0013) and the data
+// that it reads from its base.
 func CopyBytes(st *catalog.State, v *argonv1.Volume) uint64 {
 	if v.GetEpoch() == 0 {
-		return 0 // it is made empty, or reads from its base
+		return 0 // The replica is created empty, or reads from its base.
 	}
 	var most, snapshots uint64
 	for _, r := range v.GetReplicas() {
@@ -29,7 +29,7 @@ func CopyBytes(st *catalog.State, v *argonv1.Volume) uint64 {
 		}
 	}
 	if most == 0 {
-		return v.GetSizeBytes() // nothing is known
+		return v.GetSizeBytes() // No usage has been reported.
 	}
 	if b := v.GetBase(); b.GetVolumeId() != "" {
 		most += st.Volumes.Get(b.GetVolumeId()).GetSizeBytes()
@@ -39,7 +39,7 @@ func CopyBytes(st *catalog.State, v *argonv1.Volume) uint64 {
 	return min(most, v.GetSizeBytes()) + snapshots
 }
 
-// ReplicaUsage is what a replica was measured to take; nil if it was not.
+// ReplicaUsage returns a replica's measured usage, or nil if it has not been measured.
 func ReplicaUsage(st *catalog.State, v *argonv1.Volume, r *argonv1.Replica) *argonv1.ReplicaUsage {
 	for _, u := range st.Usage.Get(r.GetServerId()).GetReplicas() {
 		if u.GetVolumeId() == v.GetMeta().GetId() && u.GetReplicaId() == r.GetId() {
@@ -49,8 +49,7 @@ func ReplicaUsage(st *catalog.State, v *argonv1.Volume, r *argonv1.Replica) *arg
 	return nil
 }
 
-// awaited is what copies that are under way, or about to begin, are going to
-// put on a server's disk.
+// incomingBytes returns the bytes that running and pending copies will add to a server's disk.
 func awaited(st *catalog.State, serverID string) uint64 {
 	var sum uint64
 	for v, r := range ReplicasOn(st, serverID) {
@@ -66,7 +65,7 @@ func awaited(st *catalog.State, serverID string) uint64 {
 	return sum
 }
 
-// toCome is what is still to be copied to a replica, in bytes.
+// remainingCopyBytes returns the bytes that remain to be copied to a replica.
 func toCome(st *catalog.State, v *argonv1.Volume, r *argonv1.Replica) uint64 {
 	if record.InSync(r) || record.BeingRemoved(r) {
 		return 0

@@ -11,8 +11,8 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
-// Stranded lists the volumes whose replicas have to leave a disk, and have nowhere to go. They need room together,
-// and after those that have to leave other disks.
+// Stranded lists the volumes whose replicas must leave a disk but cannot be placed elsewhere. They
+// must all fit together, after the replicas that are leaving other disks.
 func Stranded(st *catalog.State, serverID, disk string) (stuck []*argonv1.Volume) {
 	trial := rehearsal{NewLedger(st.Clone()), map[string]bool{}}
 	var here []*argonv1.Volume
@@ -29,15 +29,17 @@ func Stranded(st *catalog.State, serverID, disk string) (stuck []*argonv1.Volume
 	return slices.DeleteFunc(here, trial.move)
 }
 
-// rehearsal has each move done before the next one begins. What is only on its way to a server would count against
-// each of its disks, and two that have room for half each would be taken for none.
+// moveSimulation completes each simulated move before it starts the next. Incoming data would
+// otherwise count against each of a server's disks, so two disks with space for half the data each
+// would both appear full.
 type rehearsal struct {
 	*Ledger
-	// own are the servers whose record and usage are copies, and may be changed.
+	// cloned holds the servers whose record and usage have been cloned, and may be modified.
 	own map[string]bool
 }
 
-// move takes the room for another replica of a volume, and reports whether it has a place or needs none.
+// move allocates space for another replica of a volume, and reports whether the replica was placed
+// or is not needed.
 func (t rehearsal) move(v *argonv1.Volume) bool {
 	if !driver.Of(v).Replication {
 		return false

@@ -11,8 +11,8 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// Touched are the servers that may have more or less left after changes from one state to
-// another. It takes as long as there are changes.
+// Touched returns the servers whose free capacity may differ between two states. The cost is linear
+// in the number of changes.
 func Touched(was, is *catalog.State, changes catalog.Changes) map[string]struct{} {
 	t := touched{}
 	for r := range changes.Refs {
@@ -27,8 +27,8 @@ func Touched(was, is *catalog.State, changes catalog.Changes) map[string]struct{
 	return t
 }
 
-// onlyClock reports whether a volume's generation has advanced, and nothing else has happened to it. In a
-// cluster at rest that is nearly all that does.
+// onlyGenerationChanged reports whether a volume's generation has advanced and nothing else has
+// changed. In an idle cluster, nearly all changes are of this kind.
 func onlyClock(was, is *argonv1.Volume) bool {
 	if was == nil || was.GetGeneration() >= is.GetGeneration() {
 		return false
@@ -49,14 +49,14 @@ func (t touched) by(st *catalog.State, r catalog.Ref) {
 		t[a.GetServerId()], t[a.GetMigration().GetToServerId()] = struct{}{}, struct{}{}
 	case catalog.KindVolume:
 		t.primaries(st.Volumes.Get(r.ID))
-		for c := range st.ClonesOfVolume(r.ID) { // what is still copied of them depends on its size
+		for c := range st.ClonesOfVolume(r.ID) { // The amount that remains to be copied for a clone depends on the base's size.
 			t.primaries(c)
 		}
 	case catalog.KindImage:
 		for _, c := range st.Images.Get(r.ID).GetCopies() {
 			t[c.GetServerId()] = struct{}{}
 		}
-	case catalog.KindUsage: // how much is copied to other servers is measured here
+	case catalog.KindUsage: // This server's usage determines how much is copied to other servers.
 		t[r.ID] = struct{}{}
 		for v := range st.VolumesOn(r.ID) {
 			for _, replica := range v.GetReplicas() {
@@ -74,8 +74,8 @@ func (t touched) primaries(v *argonv1.Volume) {
 	}
 }
 
-// Ledgers gives ledgers to who places something now and then, without looking at each server
-// each time. Safe for concurrent use.
+// Ledgers maintains a ledger incrementally, so that occasional placements need not scan every
+// server. It is safe for concurrent use.
 type Ledgers struct {
 	mu     sync.Mutex
 	feed   *catalog.Feed
@@ -83,14 +83,14 @@ type Ledgers struct {
 	last   *catalog.State
 }
 
-// NewLedgers makes them for the states of a view. Close them.
+// NewLedgers returns a Ledgers that follows the view. The caller must close it.
 func NewLedgers(view *catalog.View) *Ledgers { return &Ledgers{feed: view.Feed()} }
 
-// Close ends them.
+// Close stops following the view.
 func (l *Ledgers) Close() { l.feed.Close() }
 
-// Of is a ledger that begins with a state of the view, or with one that somebody has made of
-// such a state. What servers have left is as the view shows now.
+// Of returns a ledger that starts from st, which is a state of the view or derived from one. The
+// servers' free capacity reflects the view's current state.
 func (l *Ledgers) Of(st *catalog.State) *Ledger {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -8,16 +8,16 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// zones numbers failure domains. One that lies in another is written behind it, such as
-// hall-1/rack-3: then the loss of hall-1 is one of rack-3, too. Servers without a zone
-// count as one zone.
+// zones assigns numbers to failure domains. Nested zones are written as paths, such as
+// hall-1/rack-3, where the loss of hall-1 includes rack-3. Servers without a zone count as one
+// zone.
 type zones struct {
 	numbers map[string]int32
-	// within are the zones that each lies in, from the outermost to itself.
+	// within lists the zones that contain each zone, from the outermost to the zone itself.
 	within [][]int32
 }
 
-// number is that of a zone, which is given one if it has none.
+// number returns a zone's number, assigning one if necessary.
 func (z *zones) number(name string) int32 {
 	if n, known := z.numbers[name]; known {
 		return n
@@ -39,10 +39,11 @@ func (z *zones) clone() *zones {
 	return &zones{numbers: maps.Clone(z.numbers), within: slices.Clone(z.within)}
 }
 
-// spread counts how many of some things that are to lie apart each zone has.
+// spread counts, per zone, the members of a set that should be spread across zones.
 type spread struct {
 	zones *zones
-	// in are those in each zone and those within it, just those in no other one within it.
+	// total counts the members in each zone including its subzones, and direct those in the zone
+	// itself.
 	in, just []int32
 }
 
@@ -57,7 +58,7 @@ func (s *spread) add(zone int32, n int32) {
 	s.just[zone] += n
 }
 
-// crowding is what record.Crowding says, without going through all of them.
+// crowding returns the same value as record.Crowding, without iterating over all members.
 func (s *spread) crowding(zone int32) (sum uint64) {
 	path := s.zones.within[zone]
 	for i := range record.NestedZones {
@@ -70,7 +71,7 @@ func (s *spread) crowding(zone int32) (sum uint64) {
 	return sum
 }
 
-// countOf is that of a zone, which may be newer than the counts.
+// countOf returns the count of a zone, which may have been added after counts was sized.
 func countOf(counts []int32, zone int32) int32 {
 	if int(zone) < len(counts) {
 		return counts[zone]

@@ -11,7 +11,7 @@ import (
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
-// This file leads to whoever is in none of the sender's networks.
+// This file traces packets to destinations outside the sender's networks.
 
 func (w *walk) outside() bool {
 	if w.To.Machine != nil {
@@ -19,13 +19,13 @@ func (w *walk) outside() bool {
 	}
 	for n := range w.st.Networks.Values() {
 		if slices.ContainsFunc(record.Subnets(n), func(s netip.Prefix) bool { return s.Contains(w.To.Address) }) {
-			return w.stop("%s is in network %s, and %s is not: machines of different networks do not reach each other", w.To, n.GetMeta().GetName(), w.From.GetMeta().GetName())
+			return w.stop("%s is in network %s, but %s is not: there is no routing between networks", w.To, n.GetMeta().GetName(), w.From.GetMeta().GetName())
 		}
 	}
 	on := w.st.Servers.Get(w.From.GetAssignment().GetServerId())
 	at := w.serverAt(w.To.Address)
 	if at == nil && len(w.places(w.From)) > 0 && w.route().Device == loopback {
-		at = on // by another of its addresses
+		at = on // another address of the sender's server
 	}
 	if !w.leave(on, at) {
 		return false
@@ -34,31 +34,32 @@ func (w *walk) outside() bool {
 		return w.stop("TCP %d is a cluster port: machines and containers cannot connect to it", w.Port)
 	}
 	if at == nil {
-		return w.hop("%s, outside: Argon knows no more", w.To)
+		return w.hop("%s (external, not traced further)", w.To)
 	}
 	return w.published(at)
 }
 
-// apart says how a machine can be reached that is in no network together with the sender.
+// noSharedNetwork stops the trace with advice on how to reach a machine that shares no network with
+// the sender.
 func (w *walk) apart(to *argonv1.Machine) bool {
 	from, name := w.From.GetMeta().GetName(), to.GetMeta().GetName()
-	advice := fmt.Sprintf("`argon machine set %s --publish` publishes a port", name)
+	advice := fmt.Sprintf("publish a port with `argon machine set %s --publish`", name)
 	for _, i := range to.GetSpec().GetNetworks() {
 		if n := w.st.Networks.Get(i.GetNetworkId()); n != nil {
-			advice = fmt.Sprintf("`argon machine network add %s %s` changes that", from, n.GetMeta().GetName())
+			advice = fmt.Sprintf("connect them with `argon machine network add %s %s`", from, n.GetMeta().GetName())
 			break
 		}
 	}
 	for _, p := range to.GetSpec().GetPorts() {
 		if p.GetGuestPort() == uint32(w.Port) && p.GetUdp() == w.UDP {
-			advice = fmt.Sprintf("it is reached by port %s of another server", record.PortWord(p.GetClusterPort(), p.GetUdp()))
+			advice = fmt.Sprintf("use published port %s on another server", record.PortWord(p.GetClusterPort(), p.GetUdp()))
 		}
 	}
-	return w.stop("%s and %s are in no network together: %s", from, name, advice)
+	return w.stop("%s and %s share no network: %s", from, name, advice)
 }
 
-// leave leads out by the first of the sender's interfaces that has a way there. to is the
-// server that it is for, if it is for one.
+// egress traces the packet out of the sender's first interface that is not isolated. to is the
+// destination server, or nil if the destination is not a server.
 func (w *walk) leave(on, to *argonv1.Server) bool {
 	places := w.places(w.From)
 	for _, p := range places {
@@ -71,35 +72,36 @@ func (w *walk) leave(on, to *argonv1.Server) bool {
 		w.source = p.address()
 		switch {
 		case p.LAN != "":
-			return w.hop("the network outside")
+			return w.hop("external network")
 		case to != nil && to == on && w.Port != 0:
-			return w.stop("of its own server a machine reaches the gateway's DHCP and DNS, and ping, only")
+			return w.stop("a machine can reach its own server only by ping and for the gateway's DHCP and DNS")
 		case to != nil && to == on:
 			return true
 		}
 		route := w.route()
 		if route.Device == loopback {
-			return true // it stays on the server
+			return true // the packet stays on the server
 		}
 		if a := w.followed(p, route); a != "" {
-			return w.hop("out of %s, with the address %s, which leads to it", p.server, a)
+			return w.hop("egress from %s with floating IP %s as source", p.server, a)
 		}
 		if p.NAT || route == (Route{}) {
 			return w.out(on, route)
 		}
-		return w.hop("out of %s, with the address %s: others have to know the way back", p.server, p.address())
+		return w.hop("egress from %s with source %s (no NAT, requires a return route)", p.server, p.address())
 	}
 	if len(places) > 0 {
-		return w.stop("network %s is isolated: there is no way out of it", places[0].Name)
+		return w.stop("network %s is isolated and has no outbound access", places[0].Name)
 	}
-	w.hop("%s on %s, in no network", w.From.GetMeta().GetName(), w.server(on.GetMeta().GetId()))
+	w.hop("%s on %s (no network)", w.From.GetMeta().GetName(), w.server(on.GetMeta().GetId()))
 	if why := on.GetNoOutboundReason(); why != "" {
-		return w.stop("machines there open no connections of their own: %s", why)
+		return w.stop("machines on this server have no outbound network access: %s", why)
 	}
 	return w.out(on, w.route())
 }
 
-// route is the server's way to whom it is for. That of a name outside is not known.
+// route returns the route from the sender's server to the destination. The route to an external
+// hostname is unknown.
 func (w *walk) route() Route {
 	if !w.To.Address.IsValid() {
 		return Route{Unknown: true}
@@ -111,21 +113,21 @@ func (w *walk) route() Route {
 	return *w.asked
 }
 
-// out leaves with an address of the server's.
+// masquerade traces the packet out of the server with one of the server's addresses as its source.
 func (w *walk) out(on *argonv1.Server, by Route) bool {
 	name := on.GetMeta().GetName()
 	switch w.source = by.Source; {
 	case by.Unknown:
-		w.source, _ = netip.ParseAddr(on.GetAddress()) // most have no other
-		return w.hop("out of %s, with an address of its own", name)
+		w.source, _ = netip.ParseAddr(on.GetAddress()) // most servers have only this address
+		return w.hop("egress from %s with a server address as source", name)
 	case by.Device == "":
 		return w.stop("server %s has no route to %s: see `ip route` there", name, w.To)
 	}
-	return w.hop("out of %s, with its address %s", name, w.source)
+	return w.hop("egress from %s with source %s", name, w.source)
 }
 
-// followed is the address outside that what the sender says has there, as it leads to all its
-// ports; empty: none.
+// floatingSource returns the floating IP that becomes the packet's source address, or "" if there
+// is none. Only a floating IP that forwards all ports to the sender qualifies.
 func (w *walk) followed(p place, by Route) string {
 	for _, a := range p.Addresses {
 		if a.Machine == w.From.GetMeta().GetId() && len(a.Ports) == 0 && a.Bridge == by.Device && a.IP.Is4() == w.To.Address.Is4() {
@@ -136,7 +138,8 @@ func (w *walk) followed(p place, by Route) string {
 	return ""
 }
 
-// follows is the address outside that it is for, if that leads to a machine.
+// targetFloatingIP returns the floating IP that has the destination address, or nil if there is
+// none.
 func (w *walk) follows() *argonv1.FloatingIP {
 	for a := range w.st.FloatingIPs.Values() {
 		if slices.Contains(a.GetSpec().GetIps(), w.To.Address.String()) {
@@ -146,7 +149,7 @@ func (w *walk) follows() *argonv1.FloatingIP {
 	return nil
 }
 
-// led goes on where such an address leads.
+// viaFloatingIP traces the packet through a floating IP to its machine.
 func (w *walk) led(a *argonv1.FloatingIP) bool {
 	on := w.st.Servers.Get(w.From.GetAssignment().GetServerId())
 	if !w.leave(on, nil) {
@@ -154,7 +157,7 @@ func (w *walk) led(a *argonv1.FloatingIP) bool {
 	}
 	name, target := a.GetMeta().GetName(), a.GetSpec().GetTo()
 	to := w.st.Machines.Get(target.GetMachineId())
-	w.hop("address %s, which leads to %s", name, to.GetMeta().GetName())
+	w.hop("floating IP %s, assigned to %s", name, to.GetMeta().GetName())
 	if !w.runs(to) {
 		return false
 	}
@@ -162,9 +165,9 @@ func (w *walk) led(a *argonv1.FloatingIP) bool {
 	switch ports := target.GetPorts(); {
 	case len(ports) == 0 || slices.ContainsFunc(ports, leads):
 	case w.Port == 0:
-		return w.hop("server %s, which answers there", w.server(to.GetAssignment().GetServerId()))
+		return w.hop("server %s, which answers the ping", w.server(to.GetAssignment().GetServerId()))
 	default:
-		return w.stop("address %s does not lead %s there: `argon floating-ip set` changes that", name, w.kind())
+		return w.stop("floating IP %s does not forward %s: change its ports with `argon floating-ip set`", name, w.kind())
 	}
 	own, _ := record.Behind(w.To.Address, to)
 	for _, there := range w.places(to) {
@@ -172,7 +175,7 @@ func (w *walk) led(a *argonv1.FloatingIP) bool {
 			return w.judged(there, false, w.source) && w.hop("%s", there)
 		}
 	}
-	return w.stop("machine %s has no address of its own that this could lead to", to.GetMeta().GetName())
+	return w.stop("machine %s has no address to forward to", to.GetMeta().GetName())
 }
 
 func (w *walk) serverAt(a netip.Addr) *argonv1.Server {
@@ -184,7 +187,7 @@ func (w *walk) serverAt(a netip.Addr) *argonv1.Server {
 	return nil
 }
 
-// published goes on where a server's port leads.
+// published traces the packet through a server's published port.
 func (w *walk) published(at *argonv1.Server) bool {
 	if !placement.Alive(w.st, at.GetMeta().GetId()) {
 		return w.stop("server %s is lost", at.GetMeta().GetName())
@@ -198,10 +201,10 @@ func (w *walk) published(at *argonv1.Server) bool {
 			}
 			for _, closed := range at.GetClosedPorts() {
 				if closed.GetPort() == uint32(w.Port) && closed.GetUdp() == w.UDP {
-					return w.stop("port %s can't be opened there: %s", port, closed.GetReason())
+					return w.stop("port %s cannot be opened on this server: %s", port, closed.GetReason())
 				}
 			}
-			w.hop("published port %s, which leads to port %d of %s", port, p.GetGuestPort(), m.GetMeta().GetName())
+			w.hop("published port %s, forwarded to port %d of %s", port, p.GetGuestPort(), m.GetMeta().GetName())
 			return w.runs(m) && w.hop("%s on %s", m.GetMeta().GetName(), w.server(m.GetAssignment().GetServerId()))
 		}
 	}

@@ -9,19 +9,19 @@ import (
 	"github.com/argon-cluster/argon/internal/network/dhcp"
 )
 
-// Target is whom something is for.
+// Target is the destination of a traced packet.
 type Target struct {
-	// Machine is the one that was named; nil: an address was given, or a name outside.
+	// Machine is the named machine, or nil if an IP address or external hostname was given.
 	Machine *argonv1.Machine
-	// Address is not known of a name outside.
+	// Address is invalid for an external hostname.
 	Address netip.Addr
 	text    string
 }
 
 func (t Target) String() string { return t.text }
 
-// Find reads a machine's name, such as web or web.shop.argon, an address, or a name outside. ok
-// is false if there is no such machine.
+// Find resolves a machine name such as web or web.shop.argon, an IP address, or an external
+// hostname. ok is false if the named machine does not exist.
 func Find(st *catalog.State, text string) (t Target, ok bool) {
 	if a, err := netip.ParseAddr(text); err == nil {
 		a = a.Unmap().WithZone("")

@@ -1,7 +1,7 @@
-// Package trace says where what a machine sends would go, and what would stop it.
+// Package trace computes the path that a machine's packet would take, and what would drop it.
 //
-// What lives here: a function from the catalog's records to the hops of a way. What must not:
-// packets. Nothing is sent, and what guests and hosts do besides is not known here.
+// The path is a function of the catalog's records. No packet is sent, and other configuration in
+// guests and on hosts is not taken into account.
 package trace
 
 import (
@@ -19,51 +19,52 @@ import (
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
-// Question is what a machine sends to begin something.
+// Query describes the first packet of a connection from a machine.
 type Question struct {
 	From *argonv1.Machine
 	To   Target
-	// Port is the receiver's, of TCP unless it says UDP; 0: it is a ping.
+	// Port is the destination port, TCP unless UDP is set. Zero means a ping.
 	Port uint16
 	UDP  bool
-	// Route asks the sender's server by which way its host sends what is for an address.
+	// Route looks up the route to an address on the sender's server.
 	Route func(to netip.Addr) Route
 }
 
-// Route is from which address a host sends, and by which device: without one it has no way there.
+// Route is the source address and device that a host uses for a destination. An empty Device means
+// that there is no route.
 type Route struct {
 	Source netip.Addr
 	Device string
-	// Unknown: the server has not said.
+	// Unknown is set if the server did not report the route.
 	Unknown bool
 }
 
-// loopback is the device by which a host reaches what it has itself.
+// loopback is the device through which a host reaches its own addresses.
 const loopback = "lo"
 
-// Way is how far it gets.
+// Path is the result of a trace.
 type Way struct {
-	// Hops are one line each.
+	// Hops has one line per hop.
 	Hops []string
-	// Stopped says why it does not get there; empty: it does.
+	// Stopped is the reason why the packet is dropped, or "" if it is delivered.
 	Stopped string
 }
 
-// Of is the way that something would take now.
+// Of returns the path that the packet would take now.
 func Of(st *catalog.State, q Question) Way {
 	w := &walk{Question: q, st: st}
 	w.begin()
 	return w.way
 }
 
-// walk is on its way. Its steps report whether it goes on.
+// walk is a trace in progress. Its steps report whether the packet continues.
 type walk struct {
 	Question
 	st  *catalog.State
 	way Way
-	// source is who it is from to those outside, once it is there.
+	// source is the packet's source address as seen externally. It is set on egress.
 	source netip.Addr
-	// asked is what the sender's server has said of its route; nil: it was not asked.
+	// cachedRoute is the route reported by the sender's server, or nil before the lookup.
 	asked *Route
 }
 
@@ -96,19 +97,19 @@ func (w *walk) begin() bool {
 }
 
 func (w *walk) itself() bool {
-	return w.hop("%s itself: no network is asked", w.From.GetMeta().GetName())
+	return w.hop("%s (loopback, no network involved)", w.From.GetMeta().GetName())
 }
 
-// runs stops at a machine that neither sends nor answers.
+// checkRunning stops the trace if the machine cannot send or receive packets.
 func (w *walk) runs(m *argonv1.Machine) bool {
 	name, on := m.GetMeta().GetName(), m.GetAssignment().GetServerId()
 	switch {
 	case on == "":
-		return w.stop("machine %s does not run", name)
+		return w.stop("machine %s is not running", name)
 	case !placement.Alive(w.st, on):
 		return w.stop("machine %s is on server %s, which is lost", name, w.server(on))
 	case !record.Running(m):
-		return w.stop("machine %s does not run: it is %s", name, cmp.Or(record.Word(m.GetStatus().GetState()), "being started"))
+		return w.stop("machine %s is not running: it is %s", name, cmp.Or(record.Word(m.GetStatus().GetState()), "starting"))
 	}
 	return true
 }
@@ -117,8 +118,8 @@ func (w *walk) server(id string) string {
 	return cmp.Or(w.st.Servers.Get(id).GetMeta().GetName(), id)
 }
 
-// place is where a machine is connected to a network: what its server knows of that, and its
-// own interface.
+// attachment is a machine's connection to a network: its server's view of the network, and the
+// machine's interface.
 type place struct {
 	layout.Network
 	own    layout.Member
@@ -140,7 +141,7 @@ func (p place) String() string {
 	return fmt.Sprintf("%s (%s) on %s", p.own.Machine, strings.Join(what, ", "), p.server)
 }
 
-// places are in the order of a machine's interfaces.
+// attachments returns a machine's network attachments in interface order.
 func (w *walk) places(m *argonv1.Machine) (list []place) {
 	on := m.GetAssignment().GetServerId()
 	known := layout.Of(w.st, on)
@@ -155,33 +156,33 @@ func (w *walk) places(m *argonv1.Machine) (list []place) {
 	return list
 }
 
-// depart leads from the sender to its server's bridge.
+// depart traces the packet from the sender to its server's bridge.
 func (w *walk) depart(p place, to netip.Addr) bool {
 	w.hop("%s", p)
 	if !w.judged(p, true, to) {
 		return false
 	}
 	if p.LAN != "" {
-		return w.hop("bridge %s of %s, for network %s", p.LAN, p.server, p.Name)
+		return w.hop("bridge %s on %s for network %s", p.LAN, p.server, p.Name)
 	}
 	return w.hop("bridge of network %s on %s", p.Name, p.server)
 }
 
-// judged asks the firewall where a machine is connected.
+// checkFirewall evaluates the firewall rules at a machine's attachment.
 func (w *walk) judged(p place, out bool, peer netip.Addr) bool {
 	rules := slices.DeleteFunc(slices.Clone(p.Rules), func(r layout.Rule) bool { return r.Out != out })
 	if !peer.IsValid() && slices.ContainsFunc(rules, func(r layout.Rule) bool { return !r.Anyone }) {
-		w.hop("firewall: rules that name addresses are left out: give the address to have them asked")
+		w.hop("firewall: skipped rules that match addresses; give an IP address to evaluate them")
 	}
 	rule, passes := filter.Judge(p.Network, out, w.packet(p.own.Tap, peer))
 	way := map[bool]string{false: "in", true: "out"}[out]
 	switch {
 	case !passes:
-		return w.stop("firewall: rule %s does not let %s %s", rule, w.kind(), way)
+		return w.stop("firewall: rule %s denies %s %s", rule, w.kind(), way)
 	case rule != "":
-		return w.hop("firewall: rule %s lets %s %s", rule, w.kind(), way)
+		return w.hop("firewall: rule %s allows %s %s", rule, w.kind(), way)
 	case len(rules) > 0:
-		return w.hop("firewall: no rule keeps %s from going %s", w.kind(), way)
+		return w.hop("firewall: no rule denies %s %s", w.kind(), way)
 	}
 	return true
 }
@@ -200,11 +201,11 @@ func (w *walk) packet(tap string, peer netip.Addr) filter.Packet {
 	return p
 }
 
-// kind is what is sent, in words.
+// kind describes the packet's protocol and port.
 func (w *walk) kind() string {
 	switch {
 	case w.Port == 0:
-		return "a ping"
+		return "ping"
 	case w.UDP:
 		return fmt.Sprint("UDP ", w.Port)
 	}

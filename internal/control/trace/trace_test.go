@@ -17,15 +17,16 @@ const (
 
 func named(name string) *argonv1.Meta { return &argonv1.Meta{Id: name, Name: name} }
 
-// cluster has servers s1 to s3, of which s3 is lost.
+// cluster returns a catalog with servers s1 to s3, of which s3 is lost.
 //
 //	shop    NAT        web .2 (s1), db .3 (s2), mail .4 (s1, paused), old .5 (s3), off .6
 //	lab     isolated   probe .2 (s1)
 //	routed  no NAT     host .2 (s2)
-//	office  a LAN      desk (s1), till (s2), and db
-//	none               alone (s1), which port 8080 leads to, and 8081 to port 80 of db
+//	office  bridged    desk (s1), till (s2), and db
+//	none               alone (s1)
 //
-// The addresses 192.0.2.50 and, by port 80 only, 192.0.2.51 of office lead to db, .52 to off, .53 to web.
+// Port 8080 is published for alone and 8081 for db, both to port 80. In office, the floating IPs
+// 192.0.2.50 and 192.0.2.51 (port 80 only) are assigned to db, .52 to off, and .53 to web.
 func cluster() *catalog.State {
 	st := catalog.NewState()
 	for ip, to := range map[string]*argonv1.FloatingIPTarget{
@@ -83,7 +84,7 @@ func overlay(o *argonv1.Overlay) *argonv1.NetworkSpec {
 	return &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Overlay{Overlay: o}}
 }
 
-// rules are on what db is sent, and on what web sends.
+// rules adds ingress rules for db and an egress rule for web.
 func rules(st *catalog.State) {
 	one := func(machine string) []*argonv1.FirewallPeer {
 		return []*argonv1.FirewallPeer{{Kind: &argonv1.FirewallPeer_MachineId{MachineId: machine}}}
@@ -112,47 +113,47 @@ func TestTrace(t *testing.T) {
 		{"web", "db", 80, web + "tunnel to s2; db (10.1.0.3, mac-of-db) on s2"},
 		{"web", "db.shop.argon", 0, web + "tunnel to s2; db (10.1.0.3, mac-of-db) on s2"},
 		{"web", "10.1.0.3", 80, web + "tunnel to s2; db (10.1.0.3, mac-of-db) on s2"},
-		{"web", "web", 80, "web itself: no network is asked"},
-		{"web", "10.1.0.2", 80, "web itself: no network is asked"},
-		{"web", "mail", 80, web + "STOPPED machine mail does not run: it is paused"},
+		{"web", "web", 80, "web (loopback, no network involved)"},
+		{"web", "10.1.0.2", 80, "web (loopback, no network involved)"},
+		{"web", "mail", 80, web + "STOPPED machine mail is not running: it is paused"},
 		{"web", "old", 80, web + "STOPPED machine old is on server s3, which is lost"},
-		{"web", "off", 80, web + "STOPPED machine off does not run"},
-		{"off", "web", 80, "STOPPED machine off does not run"},
+		{"web", "off", 80, web + "STOPPED machine off is not running"},
+		{"off", "web", 80, "STOPPED machine off is not running"},
 		{"web", "10.1.0.77", 80, web + "STOPPED nobody in network shop has the address 10.1.0.77: see `argon network show shop`"},
 		{"web", "10.1.0.1", 53, web + "gateway of network shop, on s1"},
 		{"web", "10.1.0.1", 22, web + "STOPPED the gateway of network shop answers to DHCP, DNS and ping only"},
-		// Outside.
-		{"web", "198.51.100.7", 443, web + "out of s1, with its address 203.0.113.1; 198.51.100.7, outside: Argon knows no more"},
-		{"web", "example.org", 443, web + "out of s1, with an address of its own; example.org, outside: Argon knows no more"},
-		{"host", "198.51.100.7", 0, "host (10.3.0.2, mac-of-host) on s2; bridge of network routed on s2; out of s2, with the address 10.3.0.2: others have to know the way back; 198.51.100.7, outside: Argon knows no more"},
-		{"desk", "198.51.100.7", 0, "desk (mac-of-desk) on s1; bridge br0 of s1, for network office; the network outside; 198.51.100.7, outside: Argon knows no more"},
-		{"alone", "198.51.100.7", 0, "alone on s1, in no network; out of s1, with its address 203.0.113.1; 198.51.100.7, outside: Argon knows no more"},
-		{"probe", "198.51.100.7", 0, "STOPPED network lab is isolated: there is no way out of it"},
+		// External destinations.
+		{"web", "198.51.100.7", 443, web + "egress from s1 with source 203.0.113.1; 198.51.100.7 (external, not traced further)"},
+		{"web", "example.org", 443, web + "egress from s1 with a server address as source; example.org (external, not traced further)"},
+		{"host", "198.51.100.7", 0, "host (10.3.0.2, mac-of-host) on s2; bridge of network routed on s2; egress from s2 with source 10.3.0.2 (no NAT, requires a return route); 198.51.100.7 (external, not traced further)"},
+		{"desk", "198.51.100.7", 0, "desk (mac-of-desk) on s1; bridge br0 on s1 for network office; external network; 198.51.100.7 (external, not traced further)"},
+		{"alone", "198.51.100.7", 0, "alone on s1 (no network); egress from s1 with source 203.0.113.1; 198.51.100.7 (external, not traced further)"},
+		{"probe", "198.51.100.7", 0, "STOPPED network lab is isolated and has no outbound access"},
 		// Other networks.
-		{"web", "probe", 80, "STOPPED web and probe are in no network together: `argon machine network add web lab` changes that"},
-		{"web", "alone", 80, "STOPPED web and alone are in no network together: it is reached by port 8080 of another server"},
-		{"web", "alone", 81, "STOPPED web and alone are in no network together: `argon machine set alone --publish` publishes a port"},
-		{"web", "10.2.0.2", 80, "STOPPED 10.2.0.2 is in network lab, and web is not: machines of different networks do not reach each other"},
-		{"desk", "till", 80, "desk (mac-of-desk) on s1; bridge br0 of s1, for network office; the network outside, to bridge br0 of s2; till (mac-of-till) on s2"},
-		// Addresses that follow machines.
-		{"web", "192.0.2.50", 80, web + "out of s1, with its address 192.0.2.1; address at50, which leads to db; db (10.1.0.3, mac-of-db) on s2"},
-		{"desk", "192.0.2.51", 80, "desk (mac-of-desk) on s1; bridge br0 of s1, for network office; the network outside; address at51, which leads to db; db (10.1.0.3, mac-of-db) on s2"},
-		{"web", "192.0.2.51", 0, web + "out of s1, with its address 192.0.2.1; address at51, which leads to db; server s2, which answers there"},
-		{"web", "192.0.2.51", 22, web + "out of s1, with its address 192.0.2.1; address at51, which leads to db; STOPPED address at51 does not lead TCP 22 there: `argon floating-ip set` changes that"},
-		{"web", "192.0.2.52", 80, web + "out of s1, with its address 192.0.2.1; address at52, which leads to off; STOPPED machine off does not run"},
-		{"db", "192.0.2.77", 80, db + "out of s2, with the address 192.0.2.50, which leads to it; 192.0.2.77, outside: Argon knows no more"},
-		{"db", "198.51.100.7", 80, db + "out of s2, with its address 203.0.113.1; 198.51.100.7, outside: Argon knows no more"},
-		{"web", "192.0.2.53", 80, web + "address at53, which leads to web; web (10.1.0.2, mac-of-web) on s1"},
+		{"web", "probe", 80, "STOPPED web and probe share no network: connect them with `argon machine network add web lab`"},
+		{"web", "alone", 80, "STOPPED web and alone share no network: use published port 8080 on another server"},
+		{"web", "alone", 81, "STOPPED web and alone share no network: publish a port with `argon machine set alone --publish`"},
+		{"web", "10.2.0.2", 80, "STOPPED 10.2.0.2 is in network lab, but web is not: there is no routing between networks"},
+		{"desk", "till", 80, "desk (mac-of-desk) on s1; bridge br0 on s1 for network office; the network outside, to bridge br0 of s2; till (mac-of-till) on s2"},
+		// Floating IPs.
+		{"web", "192.0.2.50", 80, web + "egress from s1 with source 192.0.2.1; floating IP at50, assigned to db; db (10.1.0.3, mac-of-db) on s2"},
+		{"desk", "192.0.2.51", 80, "desk (mac-of-desk) on s1; bridge br0 on s1 for network office; external network; floating IP at51, assigned to db; db (10.1.0.3, mac-of-db) on s2"},
+		{"web", "192.0.2.51", 0, web + "egress from s1 with source 192.0.2.1; floating IP at51, assigned to db; server s2, which answers the ping"},
+		{"web", "192.0.2.51", 22, web + "egress from s1 with source 192.0.2.1; floating IP at51, assigned to db; STOPPED floating IP at51 does not forward TCP 22: change its ports with `argon floating-ip set`"},
+		{"web", "192.0.2.52", 80, web + "egress from s1 with source 192.0.2.1; floating IP at52, assigned to off; STOPPED machine off is not running"},
+		{"db", "192.0.2.77", 80, db + "egress from s2 with floating IP 192.0.2.50 as source; 192.0.2.77 (external, not traced further)"},
+		{"db", "198.51.100.7", 80, db + "egress from s2 with source 203.0.113.1; 198.51.100.7 (external, not traced further)"},
+		{"web", "192.0.2.53", 80, web + "floating IP at53, assigned to web; web (10.1.0.2, mac-of-web) on s1"},
 		{"web", "198.51.100.99", 80, web + "STOPPED server s1 has no route to 198.51.100.99: see `ip route` there"},
 		{"host", "198.51.100.99", 80, "host (10.3.0.2, mac-of-host) on s2; bridge of network routed on s2; STOPPED server s2 has no route to 198.51.100.99: see `ip route` there"},
-		// Servers, and what they publish.
-		{"web", "203.0.113.1", 22, web + "STOPPED of its own server a machine reaches the gateway's DHCP and DNS, and ping, only"},
+		// Servers and published ports.
+		{"web", "203.0.113.1", 22, web + "STOPPED a machine can reach its own server only by ping and for the gateway's DHCP and DNS"},
 		{"web", "192.0.2.1", 0, web + "server s1"},
-		{"web", "192.0.2.1", 8080, web + "STOPPED of its own server a machine reaches the gateway's DHCP and DNS, and ping, only"},
-		{"web", "192.0.2.2", 7440, web + "out of s1, with its address 192.0.2.1; STOPPED TCP 7440 is a cluster port: machines and containers cannot connect to it"},
-		{"web", "192.0.2.2", 22, web + "out of s1, with its address 192.0.2.1; server s2"},
-		{"web", "192.0.2.2", 8080, web + "out of s1, with its address 192.0.2.1; server s2; published port 8080, which leads to port 80 of alone; alone on s1"},
-		{"web", "192.0.2.3", 8080, web + "out of s1, with its address 192.0.2.1; STOPPED server s3 is lost"},
+		{"web", "192.0.2.1", 8080, web + "STOPPED a machine can reach its own server only by ping and for the gateway's DHCP and DNS"},
+		{"web", "192.0.2.2", 7440, web + "egress from s1 with source 192.0.2.1; STOPPED TCP 7440 is a cluster port: machines and containers cannot connect to it"},
+		{"web", "192.0.2.2", 22, web + "egress from s1 with source 192.0.2.1; server s2"},
+		{"web", "192.0.2.2", 8080, web + "egress from s1 with source 192.0.2.1; server s2; published port 8080, forwarded to port 80 of alone; alone on s1"},
+		{"web", "192.0.2.3", 8080, web + "egress from s1 with source 192.0.2.1; STOPPED server s3 is lost"},
 	} {
 		if got := traced(t, cluster(), tt.from, tt.to, tt.port); got != tt.want {
 			t.Errorf("%s to %s:%d:\n%s\nwant\n%s", tt.from, tt.to, tt.port, got, tt.want)
@@ -167,12 +168,12 @@ func TestTraceAsksTheFirewall(t *testing.T) {
 		port     uint16
 		want     string
 	}{
-		{"web", "db", 5432, web + "firewall: no rule keeps TCP 5432 from going out; " + bridge + "tunnel to s2; firewall: rule web-db lets TCP 5432 in; db (10.1.0.3, mac-of-db) on s2"},
-		{"web", "db", 0, web + "firewall: no rule keeps a ping from going out; " + bridge + "tunnel to s2; STOPPED firewall: rule no-db does not let a ping in"},
-		{"web", "198.51.100.7", 25, web + "STOPPED firewall: rule no-smtp does not let TCP 25 out"},
-		{"alone", "192.0.2.50", 80, "alone on s1, in no network; out of s1, with its address 192.0.2.1; address at50, which leads to db; STOPPED firewall: rule no-db does not let TCP 80 in"},
-		// Published ports come from the gateway.
-		{"alone", "192.0.2.2", 8081, "alone on s1, in no network; out of s1, with its address 192.0.2.1; server s2; published port 8081, which leads to port 80 of db; db on s2"},
+		{"web", "db", 5432, web + "firewall: no rule denies TCP 5432 out; " + bridge + "tunnel to s2; firewall: rule web-db allows TCP 5432 in; db (10.1.0.3, mac-of-db) on s2"},
+		{"web", "db", 0, web + "firewall: no rule denies ping out; " + bridge + "tunnel to s2; STOPPED firewall: rule no-db denies ping in"},
+		{"web", "198.51.100.7", 25, web + "STOPPED firewall: rule no-smtp denies TCP 25 out"},
+		{"alone", "192.0.2.50", 80, "alone on s1 (no network); egress from s1 with source 192.0.2.1; floating IP at50, assigned to db; STOPPED firewall: rule no-db denies TCP 80 in"},
+		// Traffic to published ports comes from the gateway.
+		{"alone", "192.0.2.2", 8081, "alone on s1 (no network); egress from s1 with source 192.0.2.1; server s2; published port 8081, forwarded to port 80 of db; db on s2"},
 	} {
 		st := cluster()
 		rules(st)
@@ -186,7 +187,7 @@ func traced(t *testing.T, st *catalog.State, from, to string, port uint16) strin
 	t.Helper()
 	target, ok := Find(st, to)
 	if !ok {
-		t.Fatalf("there is no %s", to)
+		t.Fatalf("target %s not found", to)
 	}
 	way := Of(st, Question{From: st.Machines.Get(from), To: target, Port: port, Route: twoLinks})
 	if way.Stopped != "" {
@@ -195,12 +196,13 @@ func traced(t *testing.T, st *catalog.State, from, to string, port uint16) strin
 	return strings.Join(way.Hops, "; ")
 }
 
-// twoLinks are those of every server: one leads to the office, and one to all others.
+// twoLinks is the route lookup of every server: one link to the office network and one for the
+// default route.
 func twoLinks(to netip.Addr) Route {
 	switch to.String() {
 	case "198.51.100.99":
 		return Route{}
-	case "203.0.113.1", "192.0.2.53": // what it has itself
+	case "203.0.113.1", "192.0.2.53": // local addresses
 		return Route{to, "lo", false}
 	}
 	if to.As4()[0] == 192 {

@@ -9,9 +9,9 @@ import (
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
-// This file leads to whoever is in the sender's own network.
+// This file traces packets to destinations in the sender's own network.
 
-// within goes to the target if it belongs to this network.
+// within traces to the target if it belongs to this network.
 func (w *walk) within(p place) (found, goesOn bool) {
 	a, to := w.To.Address, w.To.Machine
 	if a.IsValid() {
@@ -25,7 +25,7 @@ func (w *walk) within(p place) (found, goesOn bool) {
 			to = m
 		}
 		if to == nil {
-			return true, w.depart(p, a) && w.stop("nobody in network %s has the address %s: see `argon network show %s`", p.Name, a, p.Name)
+			return true, w.depart(p, a) && w.stop("no machine in network %s has the address %s: see `argon network show %s`", p.Name, a, p.Name)
 		}
 	}
 	if to == w.From {
@@ -47,16 +47,16 @@ func has(n layout.Network, a netip.Addr) bool {
 	return slices.ContainsFunc(n.Subnets, func(s netip.Prefix) bool { return s.Contains(a) })
 }
 
-// gateway is the server's own end of a network.
+// gateway traces to the network's gateway on the server.
 func (w *walk) gateway(p place) bool {
 	const names, addresses = 53, 67
 	if w.Port != 0 && w.Port != names && (w.Port != addresses || !w.UDP) {
-		return w.stop("the gateway of network %s answers to DHCP, DNS and ping only", p.Name)
+		return w.stop("the gateway of network %s answers only DHCP, DNS and ping", p.Name)
 	}
 	return w.hop("gateway of network %s, on %s", p.Name, p.server)
 }
 
-// arrive leads from the sender's server to the receiver.
+// arrive traces from the sender's server to the destination machine.
 func (w *walk) arrive(p place, to *argonv1.Machine) bool {
 	for _, there := range w.places(to) {
 		if there.ID != p.ID {
@@ -64,7 +64,7 @@ func (w *walk) arrive(p place, to *argonv1.Machine) bool {
 		}
 		if there.server != p.server {
 			if p.LAN != "" {
-				w.hop("the network outside, to bridge %s of %s", there.LAN, there.server)
+				w.hop("the external network, to bridge %s of %s", there.LAN, there.server)
 			} else {
 				w.hop("tunnel to %s", there.server)
 			}

@@ -10,10 +10,11 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// This file has the changes of an assignment.
+// This file implements the transitions of an assignment.
 
-// Assign gives a workload to a server. Whatever ran by an earlier assignment must not run
-// any more. A restart is carried out with it; a move ends when the workload has arrived.
+// Assign assigns a workload to a server under a new epoch. Anything started under an earlier
+// assignment must no longer be running. Assign completes a pending restart, whereas a move ends
+// only when the workload has arrived.
 func Assign(a *argonv1.Assignment, serverID string) {
 	if record.Restarting(a) {
 		a.Move = nil
@@ -21,7 +22,7 @@ func Assign(a *argonv1.Assignment, serverID string) {
 	a.ServerId, a.Epoch = serverID, record.NextEpoch(a)
 }
 
-// Unassign takes a workload that rests off its server.
+// Unassign removes a stopped workload from its server.
 func Unassign(a *argonv1.Assignment) {
 	if a.GetServerId() != "" {
 		a.LastServerId = a.GetServerId()
@@ -29,22 +30,22 @@ func Unassign(a *argonv1.Assignment) {
 	a.ServerId, a.Move = "", nil
 }
 
-// OrderMove orders a workload to stop where it is, and to start elsewhere.
+// RequestMove requests that a workload stop on its server and start on another.
 func OrderMove(a *argonv1.Assignment, now time.Time) {
 	a.Move = &argonv1.Move{FromServerId: a.GetServerId(), Epoch: a.GetEpoch(), Since: timestamppb.New(now)}
 }
 
-// OrderRestart orders a workload to stop where it is, and to start there or elsewhere.
+// RequestRestart requests that a workload stop and then start again on any server.
 func OrderRestart(a *argonv1.Assignment, now time.Time) {
 	OrderMove(a, now)
 	a.Move.Restart = true
 }
 
-// MigrationTime is after what time a migration is given up if nobody says
-// otherwise.
+// DefaultMigrationTimeout is the default time after which a migration is aborted.
 const MigrationTime = 10 * time.Minute
 
-// OrderMigration orders a workload to go to a server while it runs. The id is a new one.
+// RequestMigration requests the live migration of a workload to a server. id must be a new, unique
+// ID.
 func OrderMigration(a *argonv1.Assignment, id, toServerID string, now time.Time, limit time.Duration) {
 	a.LastEpoch = record.NextEpoch(a)
 	a.Migration = &argonv1.Migration{
@@ -54,9 +55,9 @@ func OrderMigration(a *argonv1.Assignment, id, toServerID string, now time.Time,
 	}
 }
 
-// EndMigration takes the order to migrate back, if there is one, and notes why: the
-// workload stays where it is, and nothing of it is wanted on the other server. from is the
-// server that it is on; nil if that has no record any more.
+// EndMigration aborts the pending migration, if any, and records why. The workload stays on its
+// source server and nothing of it should remain on the destination. from is the source server, or
+// nil if its record no longer exists.
 func EndMigration(a *argonv1.Assignment, from *argonv1.Server, now time.Time, why string) {
 	order := a.GetMigration()
 	if order == nil {
@@ -69,8 +70,8 @@ func EndMigration(a *argonv1.Assignment, from *argonv1.Server, now time.Time, wh
 	}
 }
 
-// FailedToLeave is the migration off a drained server that came to nothing; nil if none did
-// since it is drained.
+// FailedDrainMigration returns the report of a migration off the drained server that failed during
+// the current drain, or nil if there is none.
 func FailedToLeave(drained *argonv1.Server, a *argonv1.Assignment) *argonv1.MigrationReport {
 	last := a.GetLastMigration()
 	if last.GetFailure() == "" || last.GetFromServerId() != drained.GetMeta().GetId() || !proto.Equal(last.GetDrainSince(), drained.GetDrain().GetSince()) {
@@ -79,7 +80,8 @@ func FailedToLeave(drained *argonv1.Server, a *argonv1.Assignment) *argonv1.Migr
 	return last
 }
 
-// ToldToStay reports whether somebody wants a workload to stay on a drained server.
+// DrainMigrationCanceled reports whether a user canceled the workload's migration off the drained
+// server, so that the workload should stay there.
 func ToldToStay(drained *argonv1.Server, a *argonv1.Assignment) bool {
 	return FailedToLeave(drained, a).GetCancelled()
 }

@@ -1,9 +1,9 @@
-// Package workload has the life of what is assigned to servers, whatever it is: it is
-// placed, starts, is lost with its server, leaves one that is drained, moves, and rests.
+// Package workload implements the lifecycle shared by everything that is assigned to servers:
+// placement, failover, drain, moves and stopping.
 //
-// What lives here: plain functions on assignments, and on what is known of their servers.
-// What must not: what a workload is (machines, below this package), which server has room
-// for it (placement), I/O, clocks.
+// It contains pure functions of assignments and server state, and uses no I/O or clocks. The
+// specifics of each kind of workload are in its subpackages, such as machines, and capacity
+// decisions are in package placement.
 package workload
 
 import (
@@ -11,53 +11,53 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// Wanted is what is wanted of a workload, as far as that concerns its place.
+// Desired is the part of a workload's desired state that affects its placement.
 type Wanted uint8
 
 const (
-	// Unknown: it stays as it is.
+	// Unknown leaves the workload as it is.
 	Unknown Wanted = iota
-	// ToRest: it needs no server.
+	// ToStop means that the workload needs no server.
 	ToRest
 	ToRun
-	// ToRemove: its record goes once nothing of it runs.
+	// ToRemove means that the workload's record is deleted once it has stopped.
 	ToRemove
 )
 
-// Workload is what its next step depends on, and Server what is known of the server that
-// it is assigned to.
+// Workload holds the inputs that determine a workload's next step. Server holds the state of the
+// server to which it is assigned.
 type (
 	Workload struct {
 		Wanted     Wanted
 		Assignment *argonv1.Assignment
-		// AtRest: it has no server, or that says that nothing of it runs. Arrived: it has
-		// got as far as it can there.
+		// Stopped is true if the workload has no server or its server reports that it is not
+		// running. Arrived is true if it has progressed as far as it can on that server.
 		AtRest, Arrived bool
 	}
 	Server struct {
-		// Lost: nothing runs there any more, whatever was said last.
+		// Lost means that nothing runs on the server any more, regardless of its last report.
 		Lost bool
-		// Drained: it is to be emptied.
+		// Drained means that workloads must leave the server.
 		Drained bool
 	}
 )
 
-// Step is what is to be done next about a workload's place.
+// Step is the next placement action for a workload.
 type Step uint8
 
 const (
 	Stay Step = iota
-	// Place: it needs a server, and may have any.
+	// Place assigns the workload to any suitable server.
 	Place
-	// Move: it has stopped so as to start on another server, if one has room for it.
+	// Move assigns a workload that has stopped for a move to another server, if one has capacity.
 	Move
-	// EndMove: it has arrived there, and the order to move is carried out.
+	// EndMove clears the move request of a workload that has arrived.
 	EndMove
-	// Leave: it runs on a server that is drained, and is to be told to leave.
+	// Leave requests that a workload leave its drained server.
 	Leave
-	// Release: it rests, and its server may have back what it took there.
+	// Release frees the resources of a stopped workload on its server.
 	Release
-	// Remove: nothing of it runs, and its record can go.
+	// Remove deletes the record of a workload that has stopped.
 	Remove
 )
 
@@ -65,7 +65,7 @@ func (s Step) String() string {
 	return [...]string{"stay", "place", "move", "end move", "leave", "release", "remove"}[s]
 }
 
-// Next says what is to be done next about a workload's place.
+// Next returns the next placement action for a workload.
 func Next(w Workload, on Server) Step {
 	a := w.Assignment
 	placed, rests := a.GetServerId() != "", w.AtRest || on.Lost
@@ -75,7 +75,7 @@ func Next(w Workload, on Server) Step {
 	case w.Wanted == ToRest && rests:
 		return Release
 	case w.Wanted != ToRun:
-		return Stay // until it has stopped
+		return Stay // Wait until it has stopped.
 	case !placed, on.Lost, record.Restarting(a) && rests:
 		return Place
 	case record.Leaving(a) && rests:

@@ -32,27 +32,27 @@ func TestNext(t *testing.T) {
 		on   Server
 		want Step
 	}{
-		"new":                              {Workload{Wanted: ToRun, Assignment: nowhere, AtRest: true}, Server{}, Place},
-		"runs":                             {Workload{Wanted: ToRun, Assignment: on(), Arrived: true}, Server{}, Stay},
-		"stopped, and is wanted":           {Workload{Wanted: ToRun, Assignment: on(), AtRest: true}, Server{}, Stay},
-		"lost":                             {Workload{Wanted: ToRun, Assignment: on(), Arrived: true}, lost, Place},
-		"lost while it is sent":            {Workload{Wanted: ToRun, Assignment: on(sent), Arrived: true}, lost, Place},
-		"drained":                          {Workload{Wanted: ToRun, Assignment: on(), Arrived: true}, drained, Leave},
-		"drained, being sent":              {Workload{Wanted: ToRun, Assignment: on(sent), Arrived: true}, drained, Stay},
-		"told to leave, still runs":        {Workload{Wanted: ToRun, Assignment: on(told), Arrived: true}, drained, Stay},
-		"told to leave, has stopped":       {Workload{Wanted: ToRun, Assignment: on(told), AtRest: true}, drained, Move},
-		"told to leave, lost":              {Workload{Wanted: ToRun, Assignment: on(told), Arrived: true}, lost, Place},
-		"to restart, still runs":           {Workload{Wanted: ToRun, Assignment: on(restarted), Arrived: true}, Server{}, Stay},
-		"to restart, has stopped":          {Workload{Wanted: ToRun, Assignment: on(restarted), AtRest: true}, Server{}, Place},
-		"moved, starts":                    {Workload{Wanted: ToRun, Assignment: on(moved)}, Server{}, Stay},
-		"moved, runs":                      {Workload{Wanted: ToRun, Assignment: on(moved), Arrived: true}, Server{}, EndMove},
-		"moved to one that is drained now": {Workload{Wanted: ToRun, Assignment: on(moved)}, drained, Stay},
-		"to stop, still runs":              {Workload{Wanted: ToRest, Assignment: on(), Arrived: true}, drained, Stay},
-		"to stop, has stopped":             {Workload{Wanted: ToRest, Assignment: on(), AtRest: true}, Server{}, Release},
-		"to stop, lost":                    {Workload{Wanted: ToRest, Assignment: on(), Arrived: true}, lost, Release},
-		"to go, still runs":                {Workload{Wanted: ToRemove, Assignment: on(), Arrived: true}, Server{}, Stay},
-		"to go, has stopped":               {Workload{Wanted: ToRemove, Assignment: on(), AtRest: true}, Server{}, Remove},
-		"to go, lost":                      {Workload{Wanted: ToRemove, Assignment: on(), Arrived: true}, lost, Remove},
+		"new":                                   {Workload{Wanted: ToRun, Assignment: nowhere, AtRest: true}, Server{}, Place},
+		"runs":                                  {Workload{Wanted: ToRun, Assignment: on(), Arrived: true}, Server{}, Stay},
+		"stopped, should run":                   {Workload{Wanted: ToRun, Assignment: on(), AtRest: true}, Server{}, Stay},
+		"lost":                                  {Workload{Wanted: ToRun, Assignment: on(), Arrived: true}, lost, Place},
+		"lost during migration":                 {Workload{Wanted: ToRun, Assignment: on(sent), Arrived: true}, lost, Place},
+		"drained":                               {Workload{Wanted: ToRun, Assignment: on(), Arrived: true}, drained, Leave},
+		"drained, migrating":                    {Workload{Wanted: ToRun, Assignment: on(sent), Arrived: true}, drained, Stay},
+		"move requested, still running":         {Workload{Wanted: ToRun, Assignment: on(told), Arrived: true}, drained, Stay},
+		"move requested, stopped":               {Workload{Wanted: ToRun, Assignment: on(told), AtRest: true}, drained, Move},
+		"move requested, lost":                  {Workload{Wanted: ToRun, Assignment: on(told), Arrived: true}, lost, Place},
+		"restart requested, still running":      {Workload{Wanted: ToRun, Assignment: on(restarted), Arrived: true}, Server{}, Stay},
+		"restart requested, stopped":            {Workload{Wanted: ToRun, Assignment: on(restarted), AtRest: true}, Server{}, Place},
+		"moved, starting":                       {Workload{Wanted: ToRun, Assignment: on(moved)}, Server{}, Stay},
+		"moved, running":                        {Workload{Wanted: ToRun, Assignment: on(moved), Arrived: true}, Server{}, EndMove},
+		"moved to a server that is now drained": {Workload{Wanted: ToRun, Assignment: on(moved)}, drained, Stay},
+		"stop requested, still running":         {Workload{Wanted: ToRest, Assignment: on(), Arrived: true}, drained, Stay},
+		"stop requested, stopped":               {Workload{Wanted: ToRest, Assignment: on(), AtRest: true}, Server{}, Release},
+		"stop requested, lost":                  {Workload{Wanted: ToRest, Assignment: on(), Arrived: true}, lost, Release},
+		"removal requested, still running":      {Workload{Wanted: ToRemove, Assignment: on(), Arrived: true}, Server{}, Stay},
+		"removal requested, stopped":            {Workload{Wanted: ToRemove, Assignment: on(), AtRest: true}, Server{}, Remove},
+		"removal requested, lost":               {Workload{Wanted: ToRemove, Assignment: on(), Arrived: true}, lost, Remove},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if got := Next(tt.w, tt.on); got != tt.want {
@@ -62,8 +62,7 @@ func TestNext(t *testing.T) {
 	}
 }
 
-// No epoch is given away twice: a guest of a migration that came to nothing may still be
-// about.
+// An epoch is never reused, because the destination guest of a failed migration may still exist.
 func TestEpochsOnlyGrow(t *testing.T) {
 	a := &argonv1.Assignment{}
 	Assign(a, "a")
@@ -71,7 +70,7 @@ func TestEpochsOnlyGrow(t *testing.T) {
 	sent := a.GetMigration().GetEpoch()
 	EndMigration(a, nil, noon, "b was lost")
 	if Assign(a, "b"); a.GetEpoch() <= sent || sent <= 1 {
-		t.Errorf("epoch %d after a migration by %d", a.GetEpoch(), sent)
+		t.Errorf("epoch %d after a migration with epoch %d", a.GetEpoch(), sent)
 	}
 }
 
@@ -79,21 +78,21 @@ func TestOrdersEnd(t *testing.T) {
 	a := &argonv1.Assignment{ServerId: "a", Epoch: 1}
 	OrderRestart(a, noon)
 	if Assign(a, "a"); a.GetMove() != nil {
-		t.Errorf("a restart is still ordered after it: %v", a)
+		t.Errorf("restart is still pending after Assign: %v", a)
 	}
 	OrderMove(a, noon)
 	if Assign(a, "b"); a.GetMove().GetFromServerId() != "a" {
-		t.Errorf("nobody knows any more where it came from: %v", a)
+		t.Errorf("move lost its source server: %v", a)
 	}
 	if Unassign(a); a.GetMove() != nil || a.GetServerId() != "" || a.GetLastServerId() != "b" {
-		t.Errorf("after it was taken off its server: %v", a)
+		t.Errorf("after Unassign: %v", a)
 	}
 	if Unassign(a); a.GetLastServerId() != "b" {
-		t.Errorf("it forgot where it ran: %v", a)
+		t.Errorf("second Unassign cleared the last server: %v", a)
 	}
 }
 
-// A migration that failed, or that somebody ended, counts for the drain that it was part of.
+// A failed or canceled migration counts only for the drain during which it ran.
 func TestFailedToLeave(t *testing.T) {
 	drained := &argonv1.Server{Meta: &argonv1.Meta{Id: "a"}, Roles: record.AllRoles(), Drain: &argonv1.Drain{Since: timestamppb.New(noon)}}
 	end := func(cancelled bool) *argonv1.Assignment {
@@ -104,14 +103,14 @@ func TestFailedToLeave(t *testing.T) {
 		return a
 	}
 	if a := end(false); FailedToLeave(drained, a) == nil || ToldToStay(drained, a) {
-		t.Errorf("after it failed: %v", a)
+		t.Errorf("after a failure: %v", a)
 	}
 	if a := end(true); !ToldToStay(drained, a) {
-		t.Errorf("after it was cancelled: %v", a)
+		t.Errorf("after a cancellation: %v", a)
 	}
 	again := proto.CloneOf(drained)
 	again.Drain.Since = timestamppb.New(noon.Add(time.Hour))
 	if a := end(true); FailedToLeave(again, a) != nil || ToldToStay(again, a) {
-		t.Errorf("it counts for the next drain, too: %v", a)
+		t.Errorf("migration also counts for the next drain: %v", a)
 	}
 }

@@ -27,11 +27,11 @@ func TestConformance(t *testing.T) { hypervisortest.Run(t, options(&Hypervisor{}
 
 func TestPlainConforms(t *testing.T) { hypervisortest.Run(t, options(Plain{&Hypervisor{}})) }
 
-// Each of these is wrong in one way.
+// Each of these types violates the interface in one way.
 type (
 	careless struct{ *Hypervisor }
 	forgets  struct{ *Hypervisor }
-	// wrong has guests that are.
+	// brokenGuests wraps every guest with a faulty implementation.
 	wrong struct {
 		Plain
 		make func(hypervisor.Guest) hypervisor.Guest
@@ -63,7 +63,7 @@ func (h wrong) Adopt(ctx context.Context, id string) (hypervisor.Guest, error) {
 func (restless) Pause(context.Context) error { return nil }
 func (immortal) Kill(context.Context) error  { return nil }
 
-// failure keeps what a test says that fails.
+// failureRecorder records the message of a fatal test failure.
 type failure struct {
 	testing.TB
 	said string
@@ -74,7 +74,7 @@ func (f *failure) Fatalf(format string, args ...any) {
 	runtime.Goexit()
 }
 
-// The test of all hypervisors notices one that is wrong.
+// The conformance suite detects a faulty driver.
 func TestNonconformance(t *testing.T) {
 	for said, h := range map[string]hypervisor.Hypervisor{
 		"a disk of kind RBD":  careless{&Hypervisor{}},
@@ -88,7 +88,7 @@ func TestNonconformance(t *testing.T) {
 			wg.Go(func() { hypervisortest.Run(f, options(h)) })
 			wg.Wait()
 			if !strings.Contains(f.said, said) {
-				t.Errorf("it said %q, want %q", f.said, said)
+				t.Errorf("failure message = %q, want %q", f.said, said)
 			}
 		})
 	}

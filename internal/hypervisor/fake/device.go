@@ -8,7 +8,7 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// This file gives guests devices, and takes them away.
+// This file implements device hot-plugging and resizing.
 
 // Devices implements hypervisor.Plugger.
 func (g *Guest) Devices(ctx context.Context) (hypervisor.Devices, error) {
@@ -37,7 +37,7 @@ func (g *Guest) AddDisk(_ context.Context, d hypervisor.Disk) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if slices.ContainsFunc(g.spec.Disks, func(other hypervisor.Disk) bool { return other.Slot == d.Slot }) {
-		return fmt.Errorf("slot %d has a disk", d.Slot)
+		return fmt.Errorf("disk slot %d is in use", d.Slot)
 	}
 	g.spec.Disks = append(g.spec.Disks, d)
 	return nil
@@ -51,20 +51,21 @@ func (g *Guest) AddNetwork(_ context.Context, n hypervisor.Network) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if slices.ContainsFunc(g.spec.Networks, func(other hypervisor.Network) bool { return other.Slot == n.Slot }) {
-		return fmt.Errorf("slot %d has a network card", n.Slot)
+		return fmt.Errorf("NIC slot %d is in use", n.Slot)
 	}
 	g.spec.Networks = append(g.spec.Networks, n)
 	return nil
 }
 
-// Cling makes it let go of no device, or of those again that it is told to.
+// HoldDevices sets whether the guest refuses to release devices and memory.
 func (g *Guest) Cling(clings bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.clings = clings
 }
 
-// RemoveDisk implements hypervisor.Plugger: one that clings is known to at once.
+// RemoveDisk implements hypervisor.Plugger. If the guest holds its devices, it returns ErrHeld
+// immediately.
 func (g *Guest) RemoveDisk(_ context.Context, slot int) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -93,7 +94,7 @@ func (g *Guest) Size(context.Context) (hypervisor.Size, error) {
 	return hypervisor.Size{CPUs: g.spec.CPUs, MemoryBytes: g.spec.MemoryBytes}, nil
 }
 
-// Resize implements hypervisor.Resizer: one that clings gives no memory back.
+// Resize implements hypervisor.Resizer. A guest that holds its devices refuses to return memory.
 func (g *Guest) Resize(_ context.Context, to hypervisor.Size) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()

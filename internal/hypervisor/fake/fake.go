@@ -1,9 +1,7 @@
-// Package fake is a hypervisor without machines, for tests of what uses
-// one.
+// Package fake provides an in-memory hypervisor for tests.
 //
-// What lives here: guests that are only an id and a state, and the ways in
-// which a test makes them misbehave. What must not: anything that a program
-// outside of tests could want.
+// Its guests consist only of an ID and a state, with hooks for injecting faults. It must not
+// contain anything that production code could need.
 package fake
 
 import (
@@ -18,9 +16,8 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// Hypervisor runs guests that do nothing. Like real ones they outlive the daemon:
-// it is to the next one what it was to the last. The zero value is ready; safe
-// for concurrent use.
+// Hypervisor runs guests that do nothing. Like real guests they outlive the daemon, so successive
+// daemons can share one Hypervisor. The zero value is ready to use. It is safe for concurrent use.
 type Hypervisor struct {
 	mu     sync.Mutex
 	guests map[string]*Guest
@@ -28,13 +25,13 @@ type Hypervisor struct {
 	fail   error
 	twice  []string
 	kinds  []string
-	// Census, if it is set, is told whose processors run.
+	// Census, if set, tracks which guests are running.
 	Census *Census
 }
 
 // Probe implements hypervisor.Hypervisor.
 func (h *Hypervisor) Probe(context.Context) (hypervisor.Probe, error) {
-	return hypervisor.Probe{Acceleration: hypervisor.TCG, Reason: "it is only a fake"}, nil
+	return hypervisor.Probe{Acceleration: hypervisor.TCG, Reason: "fake hypervisor"}, nil
 }
 
 // Capabilities implements hypervisor.Hypervisor.
@@ -76,7 +73,7 @@ func (h *Hypervisor) start(spec hypervisor.Spec, first hypervisor.RunState) (hyp
 	return g, nil
 }
 
-// kind is the kind of machine that a guest becomes. The caller holds mu.
+// machineType resolves the machine type for a new guest. The caller must hold h.mu.
 func (h *Hypervisor) kind(wanted string) (string, error) {
 	known := h.kinds
 	if len(known) == 0 {
@@ -91,8 +88,7 @@ func (h *Hypervisor) kind(wanted string) (string, error) {
 	return wanted, nil
 }
 
-// Know makes it know these kinds of machine, the newest first. Else it knows
-// "fake-1".
+// SetMachineTypes sets the supported machine types, newest first. The default is "fake-1".
 func (h *Hypervisor) Know(kinds ...string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -118,14 +114,14 @@ func (h *Hypervisor) List(context.Context) ([]string, error) {
 	return ids, nil
 }
 
-// Fail makes every start fail with err from now on; nil ends that.
+// Fail makes all subsequent starts fail with err, or succeed again if err is nil.
 func (h *Hypervisor) Fail(err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.fail = err
 }
 
-// Guests are those that run, by id.
+// Guests returns the running guests in start order.
 func (h *Hypervisor) Guests() []*Guest {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -137,28 +133,28 @@ func (h *Hypervisor) Guests() []*Guest {
 	return all
 }
 
-// Starts is how many were ever started.
+// Starts returns the total number of guests started.
 func (h *Hypervisor) Starts() int {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.starts
 }
 
-// Twice names the guests that were started while another ran.
+// OverlappingStarts returns the IDs of the guests that were started while another guest existed.
 func (h *Hypervisor) Twice() []string {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return slices.Clone(h.twice)
 }
 
-// KillAll ends all guests, as the loss of their server does.
+// KillAll kills all guests, simulating the loss of their server.
 func (h *Hypervisor) KillAll() {
 	for _, g := range h.Guests() {
 		g.Exit()
 	}
 }
 
-// Guest runs until it is told otherwise.
+// Guest is a fake guest. It runs until its state is changed.
 type Guest struct {
 	on   *Hypervisor
 	id   string
@@ -173,24 +169,24 @@ type Guest struct {
 	limits hypervisor.Limits
 	grown  map[int]int64
 	info   *hypervisor.Info
-	// clockSet is how often its clock was set.
+	// clockSet counts the calls to SetClock.
 	clockSet int
 	ports    []hypervisor.Port
-	spec     hypervisor.Spec // with the devices that it has now
-	// clings: it lets go of no device.
+	spec     hypervisor.Spec // reflects hot-plugged devices
+	// holdsDevices makes the guest refuse to release devices.
 	clings bool
 	// growErr is the result of GrowDisk.
 	growErr error
 	frozen  bool
 	line    *Line
-	// resumed is how often it was told to go on.
+	// resumed counts the calls to Resume.
 	resumed int
-	// mind is its memory; unsaveable is why that can't be written.
+	// memory is the guest's memory content, and saveErr is the error that Save returns.
 	mind       string
 	unsaveable error
 	pausedOnly bool
 	prepared   bool
-	// wedged: its hypervisor answers nothing until it is gone.
+	// wedged makes the hypervisor unresponsive until the guest exits.
 	wedged bool
 }
 
@@ -200,7 +196,7 @@ func (g *Guest) ID() string { return g.id }
 // PID implements hypervisor.Guest.
 func (g *Guest) PID() int { return g.pid }
 
-// Ended implements hypervisor.Guest.
+// ExitReason implements hypervisor.Guest.
 func (g *Guest) Ended() string { return "signal: killed" }
 
 // Done implements hypervisor.Guest.
@@ -216,39 +212,39 @@ func (g *Guest) Status(ctx context.Context) (hypervisor.Status, error) {
 	return g.status, nil
 }
 
-// Set makes it be in a state.
+// Set sets the guest's status.
 func (g *Guest) Set(s hypervisor.Status) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.set(s)
 }
 
-// set is Set for who holds mu.
+// set is like Set but requires the caller to hold g.mu.
 func (g *Guest) set(s hypervisor.Status) {
 	select {
 	case <-g.done:
-		return // it is gone
+		return // The guest has exited.
 	default:
 	}
 	g.status = s
 	g.on.Census.note(g, s.State == hypervisor.Running)
 }
 
-// Deafen makes it ignore its power button.
+// IgnorePowerButton makes the guest ignore its power button.
 func (g *Guest) Deafen() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.deaf = true
 }
 
-// Wedge makes its hypervisor answer nothing more; only Kill ends it.
+// Wedge makes the hypervisor stop responding for this guest. Only Kill still works.
 func (g *Guest) Wedge() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.wedged = true
 }
 
-// answer waits for as long as the hypervisor does not answer.
+// blockIfWedged blocks while the guest is wedged.
 func (g *Guest) answer(ctx context.Context) error {
 	g.mu.Lock()
 	wedged := g.wedged
@@ -260,11 +256,12 @@ func (g *Guest) answer(ctx context.Context) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	case <-g.done:
-		return errors.New("it has ended")
+		return errors.New("guest process exited")
 	}
 }
 
-// PowerDown implements hypervisor.Guest: it obeys at once unless it is deaf.
+// PowerDown implements hypervisor.Guest. The guest shuts down immediately unless it ignores its
+// power button.
 func (g *Guest) PowerDown(ctx context.Context) error {
 	if err := g.answer(ctx); err != nil {
 		return err
@@ -292,15 +289,15 @@ func (g *Guest) Resume(ctx context.Context) error {
 	return nil
 }
 
-// Resumed is how often it was told to go on.
+// Resumed returns the number of calls to Resume.
 func (g *Guest) Resumed() int {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.resumed
 }
 
-// SetLimits implements hypervisor.Limiter. It has nothing to keep a
-// cap of NoLimit with.
+// SetLimits implements hypervisor.Limiter. It returns ErrCannotLimit for a CPUPercent of
+// UnsupportedCPUPercent.
 func (g *Guest) SetLimits(_ context.Context, s hypervisor.Limits) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -311,7 +308,7 @@ func (g *Guest) SetLimits(_ context.Context, s hypervisor.Limits) error {
 	return nil
 }
 
-// GrowDisk implements hypervisor.Plugger.
+// GrowDisk implements hypervisor.Grower.
 func (g *Guest) GrowDisk(_ context.Context, d hypervisor.Disk, bytes int64) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -332,17 +329,17 @@ func (g *Guest) FailGrowth(err error) {
 	g.growErr = err
 }
 
-// Grown is the size that a disk was told to have, in bytes; 0 if none.
+// Grown returns the size in bytes last passed to GrowDisk for a slot, or 0 if there was none.
 func (g *Guest) Grown(disk int) int64 {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.grown[disk]
 }
 
-// NoLimit is a cap that the fake has nothing to keep with.
+// UnsupportedCPUPercent is a CPU limit that the fake pretends it cannot enforce.
 const NoLimit = 13
 
-// Limits are what was set last.
+// Limits returns the most recently set limits.
 func (g *Guest) Limits() hypervisor.Limits {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -355,7 +352,7 @@ func (g *Guest) Kill(context.Context) error {
 	return nil
 }
 
-// Exit ends the guest's process.
+// Exit simulates the exit of the guest's process.
 func (g *Guest) Exit() {
 	g.once.Do(func() {
 		g.on.mu.Lock()
@@ -366,26 +363,26 @@ func (g *Guest) Exit() {
 	})
 }
 
-// Console implements hypervisor.Guest: what is typed is printed.
+// Console implements hypervisor.Guest. The console echoes its input.
 func (g *Guest) Console(context.Context) (io.ReadWriteCloser, error) {
 	r, w := io.Pipe()
 	return echo{r, w}, nil
 }
 
-// Display implements hypervisor.Screen: what is sent comes back.
+// Display implements hypervisor.Screen. The connection echoes its input.
 func (g *Guest) Display(ctx context.Context) (io.ReadWriteCloser, error) { return g.Console(ctx) }
 
-// Screenshot implements hypervisor.Screen. It is no picture.
+// Screenshot implements hypervisor.Screen. The result is not a valid image.
 func (g *Guest) Screenshot(context.Context) ([]byte, error) { return []byte("\x89PNG " + g.id), nil }
 
-// Say makes it have an agent that says so; nil: none.
+// SetAgentInfo gives the guest an agent that reports info, or removes the agent if info is nil.
 func (g *Guest) Say(info *hypervisor.Info) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.info = info
 }
 
-// Info implements hypervisor.Talker.
+// Info implements hypervisor.GuestAgent.
 func (g *Guest) Info(context.Context) (hypervisor.Info, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -422,7 +419,7 @@ func (g *Guest) SetPorts(_ context.Context, wanted []hypervisor.Port) error {
 	return nil
 }
 
-// Spec is what it is made of now.
+// Spec returns the guest's current specification.
 func (g *Guest) Spec() hypervisor.Spec {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -431,14 +428,14 @@ func (g *Guest) Spec() hypervisor.Spec {
 	return s
 }
 
-// Ports are those that were set last; nil: none were.
+// Ports returns the most recently set ports, or nil if none were set.
 func (g *Guest) Ports() []hypervisor.Port {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.ports
 }
 
-// SetClock implements hypervisor.Talker.
+// SetClock implements hypervisor.GuestAgent.
 func (g *Guest) SetClock(context.Context) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -449,21 +446,21 @@ func (g *Guest) SetClock(context.Context) error {
 	return nil
 }
 
-// ClockSet is how often its clock was set.
+// ClockSet returns the number of times that the guest's clock was set.
 func (g *Guest) ClockSet() int {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.clockSet
 }
 
-// Frozen reports whether its file systems rest.
+// Frozen reports whether the guest's file systems are frozen.
 func (g *Guest) Frozen() bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.frozen
 }
 
-// echo is a console that prints what is typed.
+// echo is a console that echoes its input.
 type echo struct {
 	*io.PipeReader
 	w *io.PipeWriter

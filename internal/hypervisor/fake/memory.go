@@ -10,7 +10,7 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// paused is how a guest is that was told to stand still.
+// paused is the status of a guest that was paused on request.
 var paused = hypervisor.Status{State: hypervisor.Paused, Reason: hypervisor.ByRequest}
 
 // Restore implements hypervisor.Restorer.
@@ -29,28 +29,28 @@ func (h *Hypervisor) Restore(_ context.Context, spec hypervisor.Spec, memory io.
 	return g, nil
 }
 
-// Think gives the guest something to remember.
+// SetMemory sets the guest's memory content.
 func (g *Guest) Think(mind string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.mind = mind
 }
 
-// Mind is what it remembers.
+// Memory returns the guest's memory content.
 func (g *Guest) Mind() string {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.mind
 }
 
-// FailSave makes every Save fail with err from now on; nil ends that.
+// FailSave makes all subsequent calls to Save fail with err, or succeed again if err is nil.
 func (g *Guest) FailSave(err error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.unsaveable = err
 }
 
-// SavePausedOnly makes it stand still until its memory is written.
+// SavePausedOnly disables live saves, so the guest stays paused until its memory is written.
 func (g *Guest) SavePausedOnly() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -74,7 +74,7 @@ func (g *Guest) PrepareSave(context.Context) (hypervisor.SaveMode, error) {
 	defer g.mu.Unlock()
 	g.prepared = true
 	if g.pausedOnly {
-		return hypervisor.SaveMode{Reason: "it is only a fake"}, nil
+		return hypervisor.SaveMode{Reason: "fake hypervisor"}, nil
 	}
 	return hypervisor.SaveMode{Live: true}, nil
 }
@@ -87,7 +87,7 @@ func (g *Guest) DropSave(context.Context) error {
 	return nil
 }
 
-// Prepared reports whether something is taken for a Save.
+// Prepared reports whether a PrepareSave is outstanding.
 func (g *Guest) Prepared() bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -102,7 +102,7 @@ func (g *Guest) Save(_ context.Context, live bool) (hypervisor.Saved, error) {
 	g.mu.Unlock()
 	select {
 	case <-g.done:
-		err = errors.New("it has ended")
+		err = errors.New("guest process exited")
 	default:
 	}
 	if err != nil {

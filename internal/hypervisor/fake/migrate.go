@@ -10,8 +10,8 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// Census watches that no two guests run at once, on whatever servers. The zero
-// value is ready; safe for concurrent use, and a nil one counts nothing.
+// Census detects two guests running at the same time, across all servers. The zero value is ready
+// to use, and a nil Census records nothing. It is safe for concurrent use.
 type Census struct {
 	mu      sync.Mutex
 	running []*Guest
@@ -29,12 +29,12 @@ func (c *Census) note(g *Guest, runs bool) {
 		return
 	}
 	for _, other := range c.running {
-		c.wrong = append(c.wrong, g.id+" began to run while "+other.id+" did")
+		c.wrong = append(c.wrong, g.id+" started running while "+other.id+" was running")
 	}
 	c.running = append(c.running, g)
 }
 
-// Wrong says where two ran at once.
+// Violations describes each occasion on which two guests ran at the same time.
 func (c *Census) Wrong() []string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -46,17 +46,17 @@ func (h *Hypervisor) Receive(_ context.Context, spec hypervisor.Spec) (hyperviso
 	return h.start(spec, hypervisor.Receiving)
 }
 
-// Line leads a guest's state to another one.
+// MigrationConn is a fake connection that migrates a guest's state to the guest To.
 type Line struct {
-	net.Conn // none: nothing is carried
+	net.Conn // always nil; no data is transferred
 	To       *Guest
-	// At, if it is set, is called when a transfer comes to a step, "send" or
-	// "finish"; its error ends it. After "finish" follows "finished": what goes
-	// wrong there comes when the other side has everything.
+	// At, if set, is called at each step of a transfer: "send", "finish" and "finished". An error
+	// aborts the transfer. An error at "finished" occurs after the destination has received
+	// everything.
 	At func(ctx context.Context, step string) error
 }
 
-// Close ends the line: who waits at its end and has not got all is gone.
+// Close closes the connection. A destination that is still receiving exits.
 func (l *Line) Close() error {
 	l.To.mu.Lock()
 	waits := l.To.status.State == hypervisor.Receiving
@@ -75,17 +75,17 @@ func (l *Line) at(ctx context.Context, step string) error {
 	}
 	select {
 	case <-l.To.done:
-		return errors.New("the other side is gone")
+		return errors.New("destination guest exited")
 	default:
 		return ctx.Err()
 	}
 }
 
-// Send implements hypervisor.Migrator, over a Line.
+// Send implements hypervisor.Migrator. conn must be a *MigrationConn.
 func (g *Guest) Send(ctx context.Context, conn net.Conn, progress func(hypervisor.Transfer)) error {
 	line, ok := conn.(*Line)
 	if !ok {
-		return errors.New("it is no line between fakes")
+		return errors.New("connection is not a fake migration connection")
 	}
 	g.mu.Lock()
 	g.line = line
@@ -97,20 +97,20 @@ func (g *Guest) Send(ctx context.Context, conn net.Conn, progress func(hyperviso
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.status.State != hypervisor.Running {
-		return errors.New("the guest has stopped")
+		return errors.New("guest is not running")
 	}
 	g.set(hypervisor.Status{State: hypervisor.Leaving})
 	return nil
 }
 
-// Finish implements hypervisor.Migrator. A real guest whose transfer fails goes on
-// by itself.
+// Finish implements hypervisor.Migrator. Like a real guest, the source resumes automatically if the
+// transfer fails.
 func (g *Guest) Finish(ctx context.Context) (hypervisor.Transfer, error) {
 	g.mu.Lock()
 	line := g.line
 	g.mu.Unlock()
 	if line == nil {
-		return hypervisor.Transfer{}, errors.New("nothing is being sent")
+		return hypervisor.Transfer{}, errors.New("no migration in progress")
 	}
 	if err := line.at(ctx, "finish"); err != nil {
 		g.Set(hypervisor.Status{State: hypervisor.Running})

@@ -6,7 +6,7 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// Plain is a hypervisor that can only what all can: none of the optional interfaces.
+// Plain is a hypervisor that implements none of the optional interfaces.
 type Plain struct{ hypervisor.Hypervisor }
 
 // Start implements hypervisor.Hypervisor.

@@ -1,7 +1,5 @@
-// Package hypervisortest has what every hypervisor must do.
-//
-// What lives here: one test of the contract in package hypervisor, which the tests
-// of each implementation run. What must not: what only one of them does.
+// Package hypervisortest is the conformance suite for the interfaces in package hypervisor. The
+// tests of each driver run it. Driver-specific behavior is tested in the driver's own package.
 package hypervisortest
 
 import (
@@ -20,22 +18,21 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// Options are how the test comes to what it tests.
+// Options connects the suite to the driver under test.
 type Options struct {
-	// Open makes the hypervisor, as a daemon does that begins. letGo ends that; the
-	// guests run on.
-	Open func() (h hypervisor.Hypervisor, letGo func())
-	// Spec is what a guest is made of that sends back what is typed on its console,
-	// hello and a number, and obeys its power button. All that it makes have one disk,
-	// the same.
+	// Open creates the hypervisor, as a starting daemon would. The returned function closes it and
+	// leaves its guests running.
+	Open func() (h hypervisor.Hypervisor, closeFn func())
+	// Spec returns the spec of a guest that echoes "hello" and a number typed on its console, and
+	// shuts down when its power button is pressed. All specs have the same single disk.
 	Spec func(id string) hypervisor.Spec
-	// Connect leads to a guest that waits for another one's state.
+	// Connect dials a guest that is waiting for an incoming migration.
 	Connect func(g hypervisor.Guest, dir string) (net.Conn, error)
 }
 
-const patience = 5 * time.Minute // a hang, not a measure
+const patience = 5 * time.Minute // detects hangs; not a performance bound
 
-// Run tests a hypervisor.
+// Run runs the conformance suite against a hypervisor.
 func Run(t testing.TB, o Options) {
 	r := &run{TB: t, Options: o}
 	r.h, r.letGo = o.Open()
@@ -50,7 +47,7 @@ func Run(t testing.TB, o Options) {
 	r.ends(g)
 }
 
-// run is one run of the test.
+// run holds the state of one run of the suite.
 type run struct {
 	testing.TB
 	Options
@@ -66,16 +63,16 @@ func (r *run) ok(err error) {
 	}
 }
 
-// runs checks which guests there are.
+// checkGuests checks that the hypervisor lists exactly the given guests.
 func (r *run) runs(want ...string) {
 	r.Helper()
 	got, err := r.h.List(r.Context())
 	if slices.Sort(got); err != nil || !slices.Equal(got, want) {
-		r.Fatalf("%v run, %v; want %v", got, err, want)
+		r.Fatalf("List() = %v, %v; want %v", got, err, want)
 	}
 }
 
-// until waits until a guest is in a state.
+// waitStatus waits until the guest has the given status.
 func (r *run) until(g hypervisor.Guest, want hypervisor.Status) {
 	r.Helper()
 	for deadline := time.Now().Add(patience); ; time.Sleep(10 * time.Millisecond) {
@@ -89,7 +86,7 @@ func (r *run) until(g hypervisor.Guest, want hypervisor.Status) {
 	}
 }
 
-// lives waits until a guest sends back something new.
+// checkAlive waits until the guest echoes a new word on its console.
 func (r *run) lives(g hypervisor.Guest) {
 	r.Helper()
 	r.until(g, hypervisor.Status{State: hypervisor.Running})
@@ -115,19 +112,21 @@ func (r *run) lives(g hypervisor.Guest) {
 	defer reading.Wait()
 	defer console.Close()
 	for timeout := time.After(patience); ; {
-		// It may not listen yet, or be in the middle of a line of its own.
+		// Retry, because the guest may not be reading yet or may be in the middle of printing a
+		// line.
 		_, _ = console.Write([]byte(word + "\n"))
 		select {
 		case <-heard:
 			return
 		case <-timeout:
-			r.Fatalf("guest %s does not send back what is typed", g.ID())
+			r.Fatalf("guest %s does not echo console input", g.ID())
 		case <-time.After(200 * time.Millisecond):
 		}
 	}
 }
 
-// refuses: what is not among the capabilities is refused, and nothing is left.
+// testUnsupported checks that specs outside the driver's capabilities are rejected and leave no
+// guest behind.
 func (r *run) refuses() {
 	has := r.h.Capabilities()
 	if len(has.Kinds) == 0 {
@@ -163,12 +162,12 @@ func (r *run) starts(id string) hypervisor.Guest {
 	r.lives(g)
 	r.runs(id)
 	if platform, err := g.Platform(r.Context()); g.ID() != id || err != nil || platform.Machine == "" || platform.Version == "" {
-		r.Fatalf("guest %s is called %s; its platform is %+v, %v", id, g.ID(), platform, err)
+		r.Fatalf("guest %s has ID %s; Platform() = %+v, %v", id, g.ID(), platform, err)
 	}
 	return g
 }
 
-// isAdopted: the next daemon takes up the guest of the one before.
+// testAdopt checks that a restarted daemon adopts the guest of its predecessor.
 func (r *run) isAdopted(g hypervisor.Guest) hypervisor.Guest {
 	r.letGo()
 	r.h, r.letGo = r.Open()
@@ -176,11 +175,11 @@ func (r *run) isAdopted(g hypervisor.Guest) hypervisor.Guest {
 	again, err := r.h.Adopt(r.Context(), g.ID())
 	r.ok(err)
 	if again.PID() != g.PID() {
-		r.Fatalf("the guest that was taken up has pid %d, it was %d", again.PID(), g.PID())
+		r.Fatalf("adopted guest has pid %d, want %d", again.PID(), g.PID())
 	}
 	r.lives(again)
 	if _, err := r.h.Adopt(r.Context(), "nobody"); !errors.Is(err, os.ErrNotExist) {
-		r.Fatalf("taking up a guest that is not there: %v", err)
+		r.Fatalf("adopt nonexistent guest: %v, want ErrNotExist", err)
 	}
 	return again
 }
@@ -192,13 +191,13 @@ func (r *run) standsStill(g hypervisor.Guest) {
 	r.lives(g)
 }
 
-// options tries the smaller ones of the optional interfaces. The guest has no agent.
+// testOptionalInterfaces exercises the smaller optional interfaces. The guest has no agent.
 func (r *run) options(g hypervisor.Guest) {
 	ctx := r.Context()
 	if screen, ok := g.(hypervisor.Screen); ok {
 		picture, err := screen.Screenshot(ctx)
 		if err != nil || !bytes.HasPrefix(picture, []byte("\x89PNG")) {
-			r.Fatalf("a screenshot of %d bytes is no PNG: %v", len(picture), err)
+			r.Fatalf("screenshot of %d bytes is not a PNG: %v", len(picture), err)
 		}
 		display, err := screen.Display(ctx)
 		r.ok(err)
@@ -214,11 +213,11 @@ func (r *run) options(g hypervisor.Guest) {
 	if plugger, ok := g.(hypervisor.Plugger); ok {
 		has, err := plugger.Devices(ctx)
 		if err != nil || !slices.Equal(has.Disks, []int{r.Spec("x").Disks[0].Slot}) {
-			r.Fatalf("it has %+v, %v", has, err)
+			r.Fatalf("Devices() = %+v, %v", has, err)
 		}
 		for _, kind := range []hypervisor.DiskKind{hypervisor.NBD, hypervisor.RBD, hypervisor.Path, hypervisor.CD} {
 			if !slices.Contains(r.h.Capabilities().Disks, kind) {
-				r.unsupported(plugger.AddDisk(ctx, hypervisor.Disk{Slot: 5, Kind: kind}), "one more disk of kind "+string(kind))
+				r.unsupported(plugger.AddDisk(ctx, hypervisor.Disk{Slot: 5, Kind: kind}), "hot-plug a disk of kind "+string(kind))
 			}
 		}
 	}
@@ -232,13 +231,13 @@ func (r *run) options(g hypervisor.Guest) {
 	}
 	for i, err := range silent {
 		if !errors.Is(err, hypervisor.ErrNoAgent) {
-			r.Fatalf("question %d to an agent that is not there: %v", i, err)
+			r.Fatalf("agent call %d without an agent: %v, want ErrNoAgent", i, err)
 		}
 	}
 	r.lives(g)
 }
 
-// isRestored saves a guest's memory and has another one go on from it.
+// testSaveRestore saves a guest's memory and restores it into a new guest.
 func (r *run) isRestored(g hypervisor.Guest, id string) hypervisor.Guest {
 	saver, saves := g.(hypervisor.Saver)
 	restorer, restores := r.h.(hypervisor.Restorer)
@@ -249,7 +248,7 @@ func (r *run) isRestored(g hypervisor.Guest, id string) hypervisor.Guest {
 	r.ok(err)
 	_, err = saver.PrepareSave(r.Context())
 	if errors.Is(err, hypervisor.ErrUnsupported) {
-		return g // it is of something whose state can't be saved
+		return g // the guest's configuration does not support saving
 	}
 	r.ok(err)
 	r.ok(g.Pause(r.Context()))
@@ -258,14 +257,14 @@ func (r *run) isRestored(g hypervisor.Guest, id string) hypervisor.Guest {
 	memory, err := io.ReadAll(saved.Memory)
 	r.ok(errors.Join(err, saved.Memory.Close()))
 	if now, err := g.Status(r.Context()); err != nil || now.State == hypervisor.Running {
-		r.Fatalf("after its memory was saved the guest is %+v, %v", now, err)
+		r.Fatalf("guest status after Save = %+v, %v; want not running", now, err)
 	}
 	r.ok(g.Kill(r.Context()))
 
-	spec, broken := r.Spec(id), errors.New("broken off")
+	spec, broken := r.Spec(id), errors.New("stream interrupted")
 	spec.Machine = platform.Machine
 	if _, err := restorer.Restore(r.Context(), spec, io.MultiReader(bytes.NewReader(memory[:len(memory)/2]), failing{broken})); !errors.Is(err, broken) {
-		r.Fatalf("a memory that breaks off: %v", err)
+		r.Fatalf("restore from an interrupted stream: %v", err)
 	}
 	r.runs()
 	g, err = restorer.Restore(r.Context(), spec, bytes.NewReader(memory))
@@ -280,7 +279,7 @@ type failing struct{ error }
 
 func (f failing) Read([]byte) (int, error) { return 0, f.error }
 
-// migrates brings a guest to another one, after a first time that is given up.
+// testMigrate cancels one live migration and then completes a second.
 func (r *run) migrates(g hypervisor.Guest, id string) hypervisor.Guest {
 	migrator, migrates := g.(hypervisor.Migrator)
 	receiver, receives := r.h.(hypervisor.Receiver)
@@ -323,7 +322,8 @@ func (r *run) migrates(g hypervisor.Guest, id string) hypervisor.Guest {
 	return to
 }
 
-// ends: a guest obeys its power button, and is gone only when it is killed.
+// testShutdown checks that a guest shuts down when its power button is pressed, and stays listed
+// until it is killed.
 func (r *run) ends(g hypervisor.Guest) {
 	r.ok(g.PowerDown(r.Context()))
 	r.until(g, hypervisor.Status{State: hypervisor.ShutDown})
@@ -334,13 +334,13 @@ func (r *run) ends(g hypervisor.Guest) {
 	select {
 	case <-g.Done():
 	case <-ctx.Done():
-		r.Fatalf("a guest that was killed is not gone")
+		r.Fatalf("killed guest did not exit")
 	}
 	if how := g.Ended(); how != "signal: killed" {
-		r.Fatalf("a guest that was killed went by %q", how)
+		r.Fatalf("killed guest exited with %q", how)
 	}
 	r.runs()
 	if _, err := r.h.Adopt(r.Context(), g.ID()); !errors.Is(err, os.ErrNotExist) {
-		r.Fatalf("taking up a guest that is gone: %v", err)
+		r.Fatalf("adopt killed guest: %v, want ErrNotExist", err)
 	}
 }

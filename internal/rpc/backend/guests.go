@@ -11,10 +11,10 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// Guests are those of this server as the API sees them; see ops.Guests.
+// Guests exposes this server's guests to the API; see ops.Guests.
 type Guests struct{ Agent *agent.Agent }
 
-// find finds a machine's guest, as far as it can what T says.
+// find returns a machine's guest as T, or an error if the guest does not support that interface.
 func find[T any](g Guests, machineID string) (can T, err error) {
 	guest, err := g.Agent.Guest(machineID)
 	if errors.Is(err, machine.ErrNotHere) {

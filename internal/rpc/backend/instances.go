@@ -29,7 +29,7 @@ type Instances struct {
 // ForgetApp implements ops.Copies.
 func (c Instances) ForgetApp(ctx context.Context, appID string) error {
 	if c.View.State().Cluster.GetAppEtcd() == nil {
-		return nil // no program has any
+		return nil // Without an app etcd, no app has any data.
 	}
 	etcd, err := c.Etcd(ctx)
 	if err != nil {

@@ -47,9 +47,8 @@ func nbdURI(d hypervisor.Disk) string {
 	return "nbd+unix://" + u.EscapedPath() + "?" + u.RawQuery
 }
 
-// Inspect implements ops.Volumes. It seals the replica in the epoch that it has
-// seen already, which changes nothing but that a holder of that epoch has to
-// begin a new session.
+// Inspect implements ops.Volumes. It seals the replica at an epoch that the replica has already
+// seen. The only effect is that a primary at that epoch must start a new session.
 func (v Volumes) Inspect(ctx context.Context, vol *argonv1.Volume, r *argonv1.Replica) (ops.ReplicaFacts, error) {
 	ctx, cancel := context.WithTimeout(ctx, inspectTimeout)
 	defer cancel()
@@ -80,10 +79,10 @@ func (v Volumes) OpenSnapshot(volumeID string, replicaID, snapshotID uint32) (op
 	return snapshotView{view}, nil
 }
 
-// snapshotView is a snapshot in the words of a stream.
+// snapshotView adapts a layer.View to stream.Snapshot.
 type snapshotView struct{ *layer.View }
 
-// ReadAt implements stream.Snapshot: what is damaged is not handed out.
+// ReadAt implements stream.Snapshot. It verifies the data and never returns corrupt blocks.
 func (v snapshotView) ReadAt(p []byte, off int64) error { return v.ReadVerified(p, off) }
 
 // Changed implements stream.Snapshot.

@@ -17,8 +17,7 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/stream"
 )
 
-// A snapshot of a real replica goes through a stream: all of it, and what
-// differs from an earlier one.
+// A snapshot of a real replica can be streamed both in full and incrementally.
 func TestSnapshotsAreStreamed(t *testing.T) {
 	dir := t.TempDir()
 	store, err := replica.Open(replica.Options{FS: layer.OS{}, Dir: dir, ClusterID: "C", BootID: "B", Log: slog.New(slog.DiscardHandler)})
@@ -75,10 +74,10 @@ func TestSnapshotsAreStreamed(t *testing.T) {
 		t.Errorf("measured %v", u)
 	}
 	if _, err := volumes.OpenSnapshot("V", 1, 9); err == nil {
-		t.Error("a snapshot that is not there was opened")
+		t.Error("OpenSnapshot succeeded for a missing snapshot")
 	}
 	if _, err := volumes.OpenSnapshot("V", 2, 1); !os.IsNotExist(err) && err == nil {
-		t.Error("a replica that is not there was opened")
+		t.Error("OpenSnapshot succeeded for a missing replica")
 	}
 }
 

@@ -21,16 +21,17 @@ import (
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
-// This file asks the kernel, util-linux and smartctl about block devices.
+// This file queries the kernel, util-linux and smartctl about block devices.
 
 func sysOf(device uint64) string {
 	return fmt.Sprintf("/sys/dev/block/%d:%d", unix.Major(device), unix.Minor(device))
 }
 
-// hardware is by what a person finds a device. What is not known is empty.
+// hardware holds the details that let an operator locate a physical device. Unknown fields are
+// empty.
 type hardware struct{ device, model, serial, slot string }
 
-// hardwareOf reads a device's directory in sysfs; for a partition, that of its disk.
+// hardwareOf reads a device's sysfs directory. For a partition, it reads that of the parent disk.
 func hardwareOf(dir string) hardware {
 	dir, _ = filepath.EvalSymlinks(dir)
 	if _, err := os.Stat(filepath.Join(dir, "partition")); err == nil {
@@ -60,7 +61,8 @@ func (h hardware) String() string {
 	return text
 }
 
-// output runs a program of a Debian package. Its error has the first line of what that said.
+// runTool runs a program from the given Debian package and returns its output. The error includes
+// the first line of its stderr.
 func output(ctx context.Context, debian, app string, args ...string) ([]byte, error) {
 	cmd := exec.CommandContext(ctx, app, args...)
 	cmd.WaitDelay = time.Second
@@ -70,7 +72,7 @@ func output(ctx context.Context, debian, app string, args ...string) ([]byte, er
 		return out, fmt.Errorf("%s: %s", app, cmp.Or(line, err.Error()))
 	}
 	if errors.Is(err, exec.ErrNotFound) {
-		return nil, fmt.Errorf("that needs %s: install %s", app, debian)
+		return nil, fmt.Errorf("%s not found: install %s", app, debian)
 	}
 	return out, err
 }
@@ -80,7 +82,7 @@ func output(ctx context.Context, debian, app string, args ...string) ([]byte, er
 func probeDevice(ctx context.Context, path string) (size int64, argonID string, err error) {
 	f, err := os.OpenFile(path, os.O_RDONLY|os.O_EXCL, 0)
 	if errors.Is(err, unix.EBUSY) {
-		return 0, "", errors.New("it is mounted, or a part of a RAID or of LVM: see `lsblk`")
+		return 0, "", errors.New("device is mounted or is part of a RAID array or LVM: see `lsblk`")
 	}
 	if err != nil {
 		return 0, "", err
@@ -104,25 +106,27 @@ func probeDevice(ctx context.Context, path string) (size int64, argonID string, 
 		types = append(types, s.Type)
 	}
 	if len(types) > 0 && argonID == "" {
-		// A file system that the operator made may hold replicas too, so erasing it is never suggested.
-		return 0, "", fmt.Errorf("it has %s on it, and Argon formats only empty devices: if it holds Argon data, mount it and add the directory that contains \"volumes\"",
+		// A file system created by the operator may hold replicas too, so erasing it is never
+		// suggested.
+		return 0, "", fmt.Errorf("device contains %s, and Argon formats only empty devices: if it holds Argon data, mount it and add the directory that contains \"volumes\"",
 			strings.Join(slices.Compact(types), ", "))
 	}
 	size, err = f.Seek(0, io.SeekEnd)
 	return size, argonID, err
 }
 
-// smartEvery is how often SMART is asked.
+// smartInterval is the interval between SMART checks.
 const smartEvery = 10 * time.Minute
 
-// watchSMART asks until ctx ends. Without smartctl, or a device that it knows, nothing is said.
+// watchSMART polls SMART until ctx is done. It reports nothing if smartctl is missing or does not
+// support the device.
 func (d *Disk) watchSMART(ctx context.Context) {
 	for d.hardware.model != "" {
-		// Its exit status is a set of findings.
+		// The exit status is a bit mask of findings, so ignore it.
 		out, _ := output(ctx, "smartmontools", "smartctl", "--json", "--health", "--nocheck=standby", d.hardware.device)
 		if smartFails(out) {
 			d.mu.Lock()
-			d.failing = "SMART says that it is about to fail"
+			d.failing = "SMART predicts imminent failure"
 			d.mu.Unlock()
 		}
 		if backoff.Sleep(ctx, smartEvery) != nil {

@@ -20,35 +20,37 @@ import (
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
-// Disk is a directory that replicas lie in, and whether it can be used: it is tried
-// with a small file every few seconds, and its device is watched meanwhile. Safe for
+// Disk is a directory that stores replicas, together with its health. It is probed with a small
+// file every few seconds, and its device's counters are monitored in between. It is safe for
 // concurrent use.
 type Disk struct {
 	path string
-	// added is what is kept of one that is not the main one.
+	// entry is the disk's entry in the disk list. It is empty for the main disk.
 	added    added
-	device   uint64 // the number of its file system
+	device   uint64 // device number of the file system
 	hardware hardware
-	// fellows is how long the quickest other disk of this server takes for a request; 0: there is none.
+	// peerLatency returns the service time of the fastest other disk on this server, or 0 if there
+	// is none.
 	fellows func() time.Duration
-	// mark is a file that says that the path is a file system of its own, so that
-	// the directory below is not taken for it; parent is where that lies.
+	// mark is a file that records that path is a mount point, so that the underlying directory is
+	// not mistaken for the disk. parent is the directory that contains it.
 	parent, mark string
-	// stat is where the kernel counts what the device does; empty: nowhere.
+	// stat is the path of the device's I/O statistics, or empty if there are none.
 	stat string
 	log  *slog.Logger
-	// suspend and resume end and begin the use of what lies there.
+	// suspend and resume stop and restart the use of the disk's replicas.
 	suspend, resume func()
-	// owes reports whether somebody waits for what lies there, and did so already when
-	// it was asked last.
+	// hasWaiters reports whether a request is waiting for the disk and was already waiting at the
+	// previous call.
 	owes func() bool
 	// used reports whether a replica store was opened on the disk.
 	used bool
 
 	mu      sync.Mutex
 	problem string
-	missing bool // stays until the daemon has started again
-	// failedAt is when a replica last had an I/O error there; failing is what SMART says, if that is bad.
+	missing bool // stays set until the daemon restarts
+	// failedAt is when a replica last had an I/O error on the disk. failing is the SMART failure
+	// message, if any.
 	failedAt time.Time
 	failing  string
 	pace     pace
@@ -56,16 +58,17 @@ type Disk struct {
 }
 
 const (
-	// diskTick is how often the device's counters are looked at, tryDiskEvery how
-	// often the disk is tried.
+	// diskTick is the interval between samples of the device's counters, and probeInterval the
+	// interval between probes.
 	diskTick     = 250 * time.Millisecond
 	tryDiskEvery = 5 * time.Second
-	// distrust is how long a disk is not used after an I/O error, though it passes its tries.
+	// errorQuarantine is how long a disk stays unused after an I/O error, even if it passes its
+	// probes.
 	distrust = 24 * time.Hour
 )
 
-// OpenDisk finds out what lies at a path, which is in the server's directory. A disk
-// that was there and is not mounted has a problem; that is no error.
+// OpenDisk opens the disk at path, which is inside the server's directory. If a previously mounted
+// disk is no longer mounted, that is reported as the disk's problem and not as an error.
 func OpenDisk(path string, log *slog.Logger) (*Disk, error) {
 	d := newDisk(path, log)
 	d.parent, d.mark = filepath.Dir(path), path+".mounted"
@@ -76,14 +79,14 @@ func OpenDisk(path string, log *slog.Logger) (*Disk, error) {
 	_, err = os.Stat(d.mark)
 	switch {
 	case errors.Is(err, fs.ErrNotExist) && own:
-		err = os.WriteFile(d.mark, []byte("volumes is a file system of its own: while it is not mounted nothing is put there\n"), 0o600)
+		err = os.WriteFile(d.mark, []byte("volumes is a separate file system; Argon stores nothing there while it is not mounted\n"), 0o600)
 	case errors.Is(err, fs.ErrNotExist):
 		err = nil
 	case err == nil && !own:
 		d.miss()
 	}
 	if err != nil {
-		return nil, fmt.Errorf("noting what is mounted at %s: %w", d.path, err)
+		return nil, fmt.Errorf("record mount state of %s: %w", d.path, err)
 	}
 	d.identify(device)
 	return d, nil
@@ -96,7 +99,7 @@ func newDisk(path string, log *slog.Logger) *Disk {
 	}
 }
 
-// identify finds out what the kernel knows of its device.
+// identify looks up the disk's device in sysfs.
 func (d *Disk) identify(device uint64) {
 	d.device = device
 	if _, err := os.Stat(sysOf(device)); err == nil {
@@ -104,64 +107,64 @@ func (d *Disk) identify(device uint64) {
 	}
 }
 
-// Name is what it is called on its server.
+// Name returns the disk's name on its server.
 func (d *Disk) Name() string { return cmp.Or(d.added.Name, record.MainDisk) }
 
-// Failed says that a replica had an I/O error there. A try would not find it: most of a disk with bad sectors
-// works.
+// RecordIOError records that a replica had an I/O error on the disk. A probe would not detect this,
+// because most of a disk with bad sectors still works.
 func (d *Disk) Failed() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.failedAt = time.Now()
 }
 
-// UsedBy says how the use of what lies there is ended while the disk hangs, and begun
-// again; owes reports whether somebody waits for it, and did so already when it was
-// asked last. It comes before Run.
+// SetHooks registers the functions that suspend the use of the disk's replicas while it hangs and
+// resume it afterwards. owes reports whether a request is waiting for the disk and was already
+// waiting at the previous call. SetHooks must be called before Run.
 func (d *Disk) UsedBy(suspend, resume func(), owes func() bool) {
 	d.suspend, d.resume, d.owes, d.used = suspend, resume, owes, true
 }
 
-// Path is where it is.
+// Path returns the disk's directory.
 func (d *Disk) Path() string { return d.path }
 
-// find is the path's device, and whether it is not its parent's.
+// find returns the path's device number and whether it differs from the parent's.
 func (d *Disk) find() (device uint64, own bool, err error) {
 	var at, above unix.Stat_t
 	if err := errors.Join(unix.Stat(d.path, &at), unix.Stat(d.parent, &above)); err != nil {
-		return 0, false, fmt.Errorf("finding out which file system %s is of: %w", d.path, err)
+		return 0, false, fmt.Errorf("determine file system of %s: %w", d.path, err)
 	}
 	return at.Dev, at.Dev != above.Dev, nil
 }
 
 func (d *Disk) miss() {
-	d.Lose(fmt.Sprintf("nothing is mounted there, and a disk was: mount it and start the server again, or, if it is not to come back, delete %s before", d.mark))
+	d.Lose(fmt.Sprintf("the disk is no longer mounted: mount it and restart the server or, if it is permanently gone, delete %s before restarting", d.mark))
 }
 
-// Lose says why it is not used until the daemon has started again.
+// MarkMissing takes the disk out of use until the daemon restarts, for the given reason.
 func (d *Disk) Lose(why string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.missing, d.problem = true, why
 }
 
-// State is what is known of it now.
+// State returns the disk's current state.
 func (d *Disk) State() *argonv1.Disk {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	problem := cmp.Or(d.problem, d.failing)
 	if time.Since(d.failedAt) < distrust {
-		problem = cmp.Or(problem, "it has answered with an I/O error")
+		problem = cmp.Or(problem, "the disk returned an I/O error")
 	}
 	if d.pace.slow {
-		problem = cmp.Or(problem, "it answers far more slowly than it did")
+		problem = cmp.Or(problem, "the disk responds much more slowly than usual")
 	}
 	return &argonv1.Disk{
 		Id: d.added.ID, Name: d.added.Name, Class: d.added.Class, Path: d.path, Problem: problem, Hardware: cmp.Or(d.hardware.String(), d.added.Hardware),
 	}
 }
 
-// set notes what a try has found; empty: it is well.
+// set records the result of a probe. An empty problem means that the disk is healthy.
 func (d *Disk) set(problem string) {
 	d.mu.Lock()
 	was := d.problem
@@ -172,25 +175,25 @@ func (d *Disk) set(problem string) {
 	switch {
 	case was == problem || d.Missing():
 	case problem == "":
-		d.log.Info("the disk works again", "path", d.path)
+		d.log.Info("disk recovered", "path", d.path)
 	default:
-		d.log.Error("the disk does not work", "path", d.path, "problem", problem)
+		d.log.Error("disk is unhealthy", "path", d.path, "problem", problem)
 	}
 }
 
-// Missing reports whether it was lost.
+// Missing reports whether the disk has been marked missing.
 func (d *Disk) Missing() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.missing
 }
 
-// Run watches the disk until ctx ends. A try that hangs then is not waited for: it
-// may never end, and touches nothing but its own file.
+// Run monitors the disk until ctx is done. It does not wait for a hung probe, which may never
+// return and touches only its own file.
 func (d *Disk) Run(ctx context.Context) error {
 	var (
 		w     diskWatch
-		tried chan error // of the try under way; nil: none is
+		tried chan error // result of the running probe; nil if there is none
 	)
 	for {
 		counted, fellows := d.counters(), d.fellows()
@@ -205,7 +208,7 @@ func (d *Disk) Run(ctx context.Context) error {
 		}
 		if w.hangs() {
 			d.suspend()
-			d.set("it does not answer")
+			d.set("the disk is not responding")
 		}
 		select {
 		case err := <-tried:
@@ -219,7 +222,7 @@ func (d *Disk) Run(ctx context.Context) error {
 	}
 }
 
-// found notes how a try went.
+// recordProbe records the result of a probe.
 func (d *Disk) found(err error) {
 	d.resume()
 	if err != nil {
@@ -229,7 +232,7 @@ func (d *Disk) found(err error) {
 	d.set("")
 }
 
-// try uses the disk a little: a file is written, put on the disk, and read from it.
+// probe writes a small file, syncs it and reads it back from the disk.
 func (d *Disk) try() error {
 	if err := d.added.present(); errors.Is(err, errGone) {
 		d.Lose(err.Error())
@@ -241,7 +244,7 @@ func (d *Disk) try() error {
 			return nil
 		}
 	}
-	// Its name is one that is deleted when replicas are looked for.
+	// The scan for replicas deletes directories with such names.
 	dir := filepath.Join(d.path, ".try")
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return cannot("written", err)
@@ -254,7 +257,7 @@ func (d *Disk) try() error {
 	want := bytes.Repeat([]byte(time.Now().Format(time.RFC3339Nano)+"\n"), 64)
 	_, err = f.WriteAt(want, 0)
 	if errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) {
-		return nil // which is another trouble, with its own events
+		return nil // A full disk is a separate condition with its own events.
 	}
 	if err == nil {
 		err = f.Sync()
@@ -268,18 +271,18 @@ func (d *Disk) try() error {
 		return cannot("read", err)
 	}
 	if !bytes.Equal(is, want) {
-		return errors.New("it does not give back what was written")
+		return errors.New("the disk returned different data than was written")
 	}
 	return nil
 }
 
-// cannot says what is wrong without the name of the file that was tried.
+// probeError returns a probe failure without the name of the probe file.
 func cannot(what string, err error) error {
 	var at *fs.PathError
 	if errors.As(err, &at) {
 		err = at.Err
 	}
-	return fmt.Errorf("it cannot be %s: %w", what, err)
+	return fmt.Errorf("the disk cannot be %s: %w", what, err)
 }
 
 func (d *Disk) counters() counters {

@@ -33,9 +33,10 @@ const (
 // Owner identifies the server that uses a set of disks.
 type Owner struct{ ClusterID, ServerID string }
 
-// Claim tells the disks which server uses them. It labels the listed disks, and stops using those that
-// another server has adopted. It then reattaches the disks that the catalog records for this server but the
-// list lacks, as after a restore onto a new system disk. Claim must be called before Run and Add.
+// Claim records which server owns the disks. It labels the listed disks, and stops using those that
+// another server has adopted. It then reattaches the disks that the catalog records for this server
+// but the list lacks, as after a restore onto a new system disk. Claim must be called before Run
+// and Add.
 func (d *Disks) Claim(ctx context.Context, owner Owner, recorded []*argonv1.Disk) {
 	d.changing.Lock()
 	defer d.changing.Unlock()
@@ -51,7 +52,7 @@ func (d *Disks) Claim(ctx context.Context, owner Owner, recorded []*argonv1.Disk
 			continue
 		}
 		if err := d.reattach(ctx, r); err != nil {
-			d.log.Error("a disk that the catalog records for this server was not found", "disk", r.GetName(), "err", err)
+			d.log.Error("disk recorded in the catalog was not found", "disk", r.GetName(), "err", err)
 		}
 	}
 }
@@ -59,13 +60,13 @@ func (d *Disks) Claim(ctx context.Context, owner Owner, recorded []*argonv1.Disk
 func (d *Disks) claim(disk *Disk) {
 	label, err := readLabel(disk.added.Root)
 	if err == nil && !d.owns(label) {
-		disk.Lose("another server has adopted it: use `argon disk add` to take it back, or `argon disk rm` to forget it")
+		disk.Lose("another server has adopted the disk: use `argon disk add` to take it back, or `argon disk rm` to forget it")
 		disk.added.unmount()
 		return
 	}
 	if !proto.Equal(label, d.labelOf(disk.added)) {
 		if err := d.writeLabel(disk.added); err != nil {
-			d.log.Warn("a disk could not be labelled", "disk", disk.Name(), "err", err)
+			d.log.Warn("failed to label disk", "disk", disk.Name(), "err", err)
 		}
 	}
 }
@@ -92,7 +93,7 @@ func (d *Disks) reattach(ctx context.Context, r *argonv1.Disk) error {
 	}
 	label, err := readLabel(a.Root)
 	if err == nil && !d.owns(label) {
-		err = errors.New("another server has adopted it")
+		err = errors.New("another server has adopted the disk")
 	}
 	if err == nil {
 		err = d.enlist(a)
@@ -115,7 +116,7 @@ func (d *Disks) writeLabel(a added) error {
 		err = keep(a.mark(), text)
 	}
 	if err != nil {
-		return fmt.Errorf("write the label of disk %s: %w", a.Name, err)
+		return fmt.Errorf("write label of disk %s: %w", a.Name, err)
 	}
 	return nil
 }
@@ -169,7 +170,7 @@ func (d *Disks) describeDevice(ctx context.Context, path, id string, found *argo
 	}
 	defer added{Root: root, Device: true}.unmount()
 	if _, err := output(ctx, "mount", "mount", "-t", "xfs", "-o", "ro,norecovery,nouuid,nodev,nosuid,noexec", path, root); err != nil {
-		return fmt.Errorf("it is an Argon disk and may hold the only replica of a volume, but it cannot be read (try `xfs_repair`): %w", err)
+		return fmt.Errorf("cannot read this Argon disk, which may hold the only replica of a volume (try `xfs_repair`): %w", err)
 	}
 	if err := d.describe(root, found); err != nil {
 		return err
@@ -195,7 +196,7 @@ func (d *Disks) scanReplicas(volumes string) (found []*argonv1.FoundReplica, err
 		case err != nil || dir != fmt.Sprintf("%s/%d", sb.VolumeID, sb.ReplicaID):
 			continue
 		case sb.ClusterID != d.owner.ClusterID:
-			return nil, fmt.Errorf("it holds replicas of another Argon cluster (ID %q), possibly the only ones: add it to a server of that cluster, after `argon cluster restore` if the cluster is lost", sb.ClusterID)
+			return nil, fmt.Errorf("the disk holds replicas of another Argon cluster (ID %q), possibly the only ones: add it to a server of that cluster, after `argon cluster restore` if the cluster is lost", sb.ClusterID)
 		}
 		r := &argonv1.FoundReplica{
 			VolumeId: sb.VolumeID, ReplicaId: sb.ReplicaID, SealedEpoch: sb.SealedEpoch, Incarnation: sb.Incarnation, Based: sb.Base != layer.BaseRef{},

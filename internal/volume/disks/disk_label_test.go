@@ -71,10 +71,10 @@ func TestRecordedDiskIsFoundAfterRestore(t *testing.T) {
 	// While the disk is disconnected, its name is reserved for it.
 	d := startDisks(t, t.TempDir(), owner)
 	if name := addDisk(t, d, emptyFileSystem(t), recorded).GetDisk(); name != "d2" {
-		t.Errorf("a new disk is called %s", name)
+		t.Errorf("new disk is named %s, want d2", name)
 	}
 	if name := addDisk(t, d, root, recorded).GetDisk(); name != "d1" {
-		t.Errorf("the returned disk is called %s", name)
+		t.Errorf("reconnected disk is named %s, want d1", name)
 	}
 }
 

@@ -2,10 +2,11 @@ package disks
 
 import "time"
 
-// This file judges a disk by its own history: functions on values.
+// This file contains pure functions that assess a disk against its own history.
 
-// A disk is slow when, for slowFor, it has taken more than slowLeast for each request, and slowBy times as long as
-// it usually does and as the quickest of its fellows. It is well again after wellFor without that.
+// A disk becomes slow when, for slowFor, its service time exceeds minSlowLatency and is more than
+// slowFactor times both its usual value and that of the fastest other disk. It is healthy again
+// after recoverAfter without that.
 const (
 	slowLeast        = 200 * time.Millisecond
 	slowBy           = 10
@@ -13,17 +14,17 @@ const (
 	paceEvery        = 10 * time.Second
 )
 
-// pace follows how long a disk works for each request. That does not grow with the length of its queue, as
-// the time does that a request waits: so a busy disk is not a slow one.
+// latencyTracker tracks a disk's service time per request. Unlike a request's total wait time, this
+// does not grow with the queue length, so a busy disk is not mistaken for a slow one.
 type pace struct {
 	at   time.Time
 	last counters
-	// each is what it has taken lately, usual what it takes when it is well; busy is the part of the time in
-	// which it works.
+	// recent is the latest service time, and usual is the average while the disk is healthy. busy
+	// is the disk's utilization, from 0 to 1.
 	each, usual time.Duration
 	busy        float64
 	slow        bool
-	// otherwise is for how long it has been other than slow says.
+	// contradictedFor is how long the measurements have disagreed with slow.
 	otherwise time.Duration
 }
 
@@ -47,7 +48,7 @@ func (p *pace) see(now time.Time, c counters, fellows time.Duration) {
 	}
 }
 
-// growth has how much of a disk was used, hour by hour, for a day.
+// growth holds hourly samples of a disk's usage for the last day.
 type growth []reading
 
 type reading struct {
@@ -55,8 +56,8 @@ type reading struct {
 	used uint64
 }
 
-// daily notes a reading, and says by how many bytes the disk becomes fuller in a day. Its first hours say
-// little: a new disk is being filled.
+// daily records a sample and returns the growth in bytes per day. It returns 0 during the first
+// hours, when a new disk is still being filled.
 func (g *growth) daily(now reading) uint64 {
 	const day, leastHours = 24, 6
 	if n := len(*g); n == 0 || now.at.Sub((*g)[n-1].at) >= time.Hour {

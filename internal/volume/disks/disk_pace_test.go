@@ -17,13 +17,13 @@ func TestPace(t *testing.T) {
 		each, fellows, lasts time.Duration
 		slow                 bool
 	}{
-		{"busy all the time", 5 * ms, 0, time.Hour, false},
-		{"a hiccup", 900 * ms, ms, 20 * time.Second, false},
-		{"slow with its fellows", 400 * ms, 300 * ms, 40 * time.Second, false},
+		{"constantly busy", 5 * ms, 0, time.Hour, false},
+		{"brief stall", 900 * ms, ms, 20 * time.Second, false},
+		{"slow like the other disks", 400 * ms, 300 * ms, 40 * time.Second, false},
 		{"slow alone", 900 * ms, ms, slowFor, true},
-		{"which does not become usual", 900 * ms, ms, 24 * time.Hour, true},
-		{"quick for a while", 5 * ms, ms, wellFor / 2, true},
-		{"and for long", 5 * ms, ms, wellFor / 2, false},
+		{"slowness does not become the baseline", 900 * ms, ms, 24 * time.Hour, true},
+		{"briefly fast", 5 * ms, ms, wellFor / 2, true},
+		{"fast for long enough", 5 * ms, ms, wellFor / 2, false},
 	} {
 		for range step.lasts / paceEvery {
 			now, c.busy, c.completed = now.Add(paceEvery), c.busy+paceEvery, c.completed+uint64(paceEvery/step.each)
@@ -40,7 +40,7 @@ func TestGrowth(t *testing.T) {
 	for hour, begin := uint64(0), time.Now(); hour <= 80; hour++ {
 		got := g.daily(reading{begin.Add(time.Duration(hour) * time.Hour), 1000 * min(hour, 50)})
 		if want, ok := map[uint64]uint64{2: 0, 12: 24000, 50: 24000, 80: 0}[hour]; ok && got != want {
-			t.Errorf("after %d hours it grows by %d a day, want %d", hour, got, want)
+			t.Errorf("daily growth after %d hours = %d, want %d", hour, got, want)
 		}
 	}
 }

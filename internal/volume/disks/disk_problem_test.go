@@ -15,9 +15,9 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// What is found here ends in a disk's state. The agent's TestBadDisk goes on from there.
+// These tests end at a disk's reported state. The agent's TestBadDisk covers what follows.
 
-// madeUp is a disk whose device is not there.
+// simulatedDisk returns a disk without a real device.
 func madeUp(t *testing.T, name string) *Disk {
 	t.Helper()
 	d := newDisk(t.TempDir(), slog.New(slog.DiscardHandler))
@@ -26,7 +26,7 @@ func madeUp(t *testing.T, name string) *Disk {
 	return d
 }
 
-// watch runs disks until the test ends.
+// watch monitors the disks until the test ends.
 func watch(t *testing.T, all ...*Disk) {
 	disks := &Disks{changed: make(chan struct{}, 1)}
 	for _, d := range all {
@@ -38,14 +38,14 @@ func watch(t *testing.T, all ...*Disk) {
 	t.Cleanup(func() {
 		cancel()
 		done.Wait()
-		synctest.Wait() // Run does not wait for a try, which makes files
+		synctest.Wait() // Run does not wait for a probe, which creates files.
 	})
 }
 
 func wantProblem(t *testing.T, d *Disk, want string) {
 	t.Helper()
 	if s := d.State(); !strings.Contains(s.GetProblem(), want) || record.Works(s) != (want == "") {
-		t.Errorf("disk %s has the problem %q, want %q", d.Name(), s.GetProblem(), want)
+		t.Errorf("disk %s has problem %q, want %q", d.Name(), s.GetProblem(), want)
 	}
 }
 
@@ -70,7 +70,7 @@ func TestSlowDiskIsNotUsed(t *testing.T) {
 			}
 		}
 		works(time.Second, time.Second/2)
-		wantProblem(t, all[0], "") // its fellow is no better
+		wantProblem(t, all[0], "") // The other disk is slow too.
 		works(time.Second, time.Millisecond)
 		wantProblem(t, all[0], "slowly")
 		wantProblem(t, all[1], "")
@@ -79,7 +79,7 @@ func TestSlowDiskIsNotUsed(t *testing.T) {
 
 func TestDiskThatSMARTWarnsOf(t *testing.T) {
 	bin := t.TempDir()
-	// As the real one, it fails when the disk does.
+	// Like the real smartctl, the script exits nonzero for a failing disk.
 	script := `#!/bin/sh
 case "$*" in
 */dev/d1) echo '{"smart_status":{"passed":false}}'; exit 8;;
@@ -93,11 +93,11 @@ esac
 	synctest.Test(t, func(t *testing.T) {
 		bad, good := madeUp(t, "d1"), madeUp(t, "d2")
 		watch(t, bad, good)
-		time.Sleep(2 * tryDiskEvery) // tries that pass change nothing
+		time.Sleep(2 * tryDiskEvery) // Successful probes do not clear the problem.
 		wantProblem(t, bad, "SMART")
 		wantProblem(t, good, "")
 		if got := record.DescribeDisk(bad.State()); got != "disk d1 (/dev/d1, ST8000, serial ZA1234, slot 07)" {
-			t.Errorf("it is called %q", got)
+			t.Errorf("DescribeDisk = %q", got)
 		}
 	})
 }
@@ -105,7 +105,7 @@ esac
 func TestDayOfDistrust(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := madeUp(t, "d1")
-		for range 2 { // each error begins the day anew
+		for range 2 { // Each error restarts the quarantine.
 			d.Failed()
 			time.Sleep(23 * time.Hour)
 			d.found(d.try())

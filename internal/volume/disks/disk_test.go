@@ -13,12 +13,11 @@ import (
 	"github.com/argon-cluster/argon/internal/host"
 )
 
-// mounted is the directory of a server's volumes, on a file system of its own, of 64
-// MiB.
+// mounted returns a volumes directory on its own 64 MiB file system.
 func mounted(t *testing.T) string {
 	t.Helper()
 	if os.Geteuid() != 0 {
-		t.Skip("mounting needs root")
+		t.Skip("requires root to mount a file system")
 	}
 	volumes := filepath.Join(t.TempDir(), "volumes")
 	if err := os.Mkdir(volumes, 0o700); err != nil {
@@ -46,7 +45,7 @@ func open(t *testing.T, volumes string) *Disk {
 	return d
 }
 
-// What a host has is what lies where its volumes do.
+// The host's disk capacity is that of the file system that holds its volumes.
 func TestVolumesOnADiskOfTheirOwn(t *testing.T) {
 	volumes := mounted(t)
 	has, err := host.FindResources(volumes)
@@ -55,14 +54,14 @@ func TestVolumesOnADiskOfTheirOwn(t *testing.T) {
 	}
 	capacity, _, err := has.Measure()
 	if err != nil || capacity.GetDiskBytes() != 64<<20 {
-		t.Errorf("the capacity is %v, %v", capacity, err)
+		t.Errorf("capacity = %v, %v", capacity, err)
 	}
 	if s := open(t, volumes).State().GetProblem(); s != "" {
-		t.Errorf("the problem is %q", s)
+		t.Errorf("unexpected problem %q", s)
 	}
 }
 
-// A disk that is not mounted is not taken for an empty one.
+// An unmounted disk is not mistaken for an empty one.
 func TestDiskThatIsNotMounted(t *testing.T) {
 	volumes := mounted(t)
 	d := open(t, volumes)
@@ -71,8 +70,8 @@ func TestDiskThatIsNotMounted(t *testing.T) {
 	}
 	missing := func(d *Disk) {
 		t.Helper()
-		if s := d.State().GetProblem(); !strings.Contains(s, "nothing is mounted there") {
-			t.Errorf("the problem is %q", s)
+		if s := d.State().GetProblem(); !strings.Contains(s, "no longer mounted") {
+			t.Errorf("problem = %q", s)
 		}
 	}
 	d.found(d.try())
@@ -80,15 +79,15 @@ func TestDiskThatIsNotMounted(t *testing.T) {
 	missing(open(t, volumes))
 	mount(t, volumes)
 	d.found(d.try())
-	missing(d) // what lies there is not known before the next start
+	missing(d) // The disk's contents are unknown until the next start.
 	if s := open(t, volumes).State().GetProblem(); s != "" {
-		t.Errorf("mounted again: %s", s)
+		t.Errorf("problem after remount: %s", s)
 	}
 	if err := errors.Join(unix.Unmount(volumes, unix.MNT_DETACH), os.Remove(volumes+".mounted")); err != nil {
 		t.Fatal(err)
 	}
 	if s := open(t, volumes).State().GetProblem(); s != "" {
-		t.Errorf("without the mark: %s", s)
+		t.Errorf("problem after deleting the marker: %s", s)
 	}
 }
 
@@ -103,20 +102,20 @@ func TestDiskThatCannotBeWritten(t *testing.T) {
 		d.found(d.try())
 	}
 	remount(unix.MS_RDONLY)
-	if s := d.State().GetProblem(); s != "it cannot be written: read-only file system" {
-		t.Errorf("the problem is %q", s)
+	if s := d.State().GetProblem(); s != "the disk cannot be written: read-only file system" {
+		t.Errorf("problem = %q", s)
 	}
 	remount(0)
 	if s := d.State().GetProblem(); s != "" {
-		t.Errorf("the problem is %q", s)
+		t.Errorf("unexpected problem %q", s)
 	}
-	// One without room works.
+	// A full disk is still healthy.
 	if err := os.WriteFile(filepath.Join(volumes, "large"), make([]byte, 64<<20), 0o600); !errors.Is(err, unix.ENOSPC) {
 		t.Fatal(err)
 	}
 	_ = os.RemoveAll(filepath.Join(volumes, ".try"))
 	d.found(d.try())
 	if s := d.State().GetProblem(); s != "" {
-		t.Errorf("a full disk has the problem %q", s)
+		t.Errorf("full disk has problem %q", s)
 	}
 }

@@ -6,34 +6,35 @@ import (
 	"time"
 )
 
-// A disk hangs if nothing has come of what it was asked for, for standsStill, and a
-// small try of it that was begun then takes longer than tryTakes, while still nothing
-// does. A disk that is very busy gets something done all the time. Where the kernel
-// does not count what is done, a disk hangs if a try takes longer than tryTakesAlone.
+// A disk is hung if it has completed no outstanding request for stallTime, and a probe started at
+// that point takes longer than probeTimeout while there is still no progress. A very busy disk
+// always makes some progress. Without kernel statistics, a disk is hung if a probe takes longer
+// than probeTimeoutNoStats.
 const (
 	standsStill   = time.Second
 	tryTakes      = 2 * time.Second
 	tryTakesAlone = 30 * time.Second
 )
 
-// diskSeen is what can be seen of a disk from outside.
+// diskSample is an external observation of a disk.
 type diskSeen struct {
 	counters
-	// owes: somebody waits for it, and did so already at the last look.
+	// hasWaiters is true if a request is waiting for the disk and was already waiting at the
+	// previous sample.
 	owes bool
 }
 
-// counters are what the kernel has counted of a device.
+// counters holds the kernel's I/O statistics for a device.
 type counters struct {
 	known     bool
-	completed uint64 // requests of all kinds
-	written   uint64 // of these, writes
+	completed uint64 // all completed requests
+	written   uint64 // completed writes
 	underWay  uint64
-	busy      time.Duration // for how long anything was
+	busy      time.Duration // total time with requests in flight
 }
 
-// parseCounters reads a device's stat file (Linux, Documentation/block/stat.rst):
-// reads, writes, discards and flushes that were completed, and what is under way.
+// parseCounters parses a device's stat file (Linux, Documentation/block/stat.rst) for the completed
+// reads, writes, discards and flushes, and the requests in flight.
 func parseCounters(s string) counters {
 	var n []uint64
 	for _, f := range strings.Fields(s) {
@@ -55,27 +56,27 @@ func parseCounters(s string) counters {
 	return c
 }
 
-// diskWatch decides when to try a disk, and when it hangs. Its times are those in
-// which it was looked at: while this process stands still, nothing is the disk's fault.
+// diskWatch decides when to probe a disk and when it is hung. It counts only the time during which
+// it is sampling, so that a stall of this process is not blamed on the disk.
 type diskWatch struct {
-	at   time.Time // of the last look
+	at   time.Time // time of the previous sample
 	last counters
-	// writes: the kernel was seen to count writes. It need not, where statistics are
-	// off (queue/iostats) and all counters stay as they are.
+	// writes is true once the kernel has been seen to count writes. If statistics are disabled
+	// (queue/iostats), the counters never change.
 	writes bool
 
-	// still is how long the device has completed nothing though something was under
-	// way. A device of which nothing is wanted may hang all the same: the file system
-	// above it takes no more writes, or holds them back. So waited is how long
-	// somebody has waited while the device has written nothing.
+	// stalled is how long the device has had requests in flight without completing any. A device
+	// with nothing in flight may be hung too, if the file system above it rejects or holds back
+	// writes. waited is therefore how long a request has been waiting while the device has written
+	// nothing.
 	still, waited time.Duration
 
 	trying bool
-	took   time.Duration // the try under way
-	next   time.Duration // until the next try
+	took   time.Duration // duration of the running probe
+	next   time.Duration // time until the next probe
 }
 
-// see notes what is seen of the disk now.
+// observe records a sample of the disk.
 func (w *diskWatch) see(now time.Time, s diskSeen) {
 	step := min(now.Sub(w.at), 2*diskTick)
 	w.took, w.next = w.took+step, w.next-step
@@ -86,7 +87,7 @@ func (w *diskWatch) see(now time.Time, s diskSeen) {
 	w.at, w.last = now, s.counters
 }
 
-// grown is a time that goes on for another step, or is over.
+// accumulate returns t+step if on is true, and 0 otherwise.
 func grown(t, step time.Duration, on bool) time.Duration {
 	if !on {
 		return 0
@@ -94,10 +95,10 @@ func grown(t, step time.Duration, on bool) time.Duration {
 	return t + step
 }
 
-// stands reports whether nothing has come of what was asked for so long.
+// stalledFor reports whether the disk has made no progress for the given duration.
 func (w *diskWatch) stands(long time.Duration) bool { return max(w.still, w.waited) >= long }
 
-// due reports whether it is time to try.
+// due reports whether it is time for a probe.
 func (w *diskWatch) due() bool {
 	return !w.trying && (w.next <= 0 || w.stands(standsStill))
 }
@@ -108,7 +109,7 @@ func (w *diskWatch) end() {
 	w.trying, w.next, w.still, w.waited = false, tryDiskEvery, 0, 0
 }
 
-// hangs reports whether the try under way takes too long.
+// hangs reports whether the running probe has taken too long.
 func (w *diskWatch) hangs() bool {
 	return w.trying && (w.took >= tryTakesAlone || w.took >= tryTakes && w.stands(standsStill+tryTakes))
 }

@@ -5,8 +5,7 @@ import (
 	"time"
 )
 
-// A disk that hangs is found, whatever makes it hang; one that is busy is not taken
-// for one.
+// A hung disk is detected whatever the cause, and a busy disk is not mistaken for one.
 func TestDiskThatHangs(t *testing.T) {
 	const soon = standsStill + tryTakes
 	steady := func(s diskSeen) func(time.Duration) diskSeen {
@@ -18,22 +17,22 @@ func TestDiskThatHangs(t *testing.T) {
 		hangs time.Duration
 		mute  bool // the kernel's counters never change
 	}{
-		"the device does nothing that it is asked for": {steady(diskSeen{counters: counters{known: true, underWay: 5}}), soon, false},
-		"the file system takes no writes":              {steady(diskSeen{counters: idle, owes: true}), soon, false},
-		"it is busy, and statistics are off":           {steady(diskSeen{counters: idle, owes: true}), tryTakesAlone, true},
-		"it takes none, and is read": {func(at time.Duration) diskSeen {
+		"device completes no requests":  {steady(diskSeen{counters: counters{known: true, underWay: 5}}), soon, false},
+		"file system blocks writes":     {steady(diskSeen{counters: idle, owes: true}), soon, false},
+		"busy with statistics disabled": {steady(diskSeen{counters: idle, owes: true}), tryTakesAlone, true},
+		"writes blocked while reads complete": {func(at time.Duration) diskSeen {
 			return diskSeen{counters: counters{known: true, completed: uint64(at), underWay: 2}, owes: true}
 		}, soon, false},
-		"it is busy": {func(at time.Duration) diskSeen {
+		"busy": {func(at time.Duration) diskSeen {
 			done := uint64(at / time.Second)
 			return diskSeen{counters: counters{known: true, completed: done, written: done, underWay: 5}, owes: true}
 		}, tryTakesAlone, false},
-		"somebody waits now and then": {func(at time.Duration) diskSeen {
+		"intermittent waiters": {func(at time.Duration) diskSeen {
 			return diskSeen{counters: idle, owes: at%time.Second != 0}
 		}, tryTakesAlone, false},
-		"only the try hangs":                     {steady(diskSeen{counters: idle}), tryTakesAlone, false},
-		"nothing is counted":                     {steady(diskSeen{}), tryTakesAlone, false},
-		"nothing is counted, and somebody waits": {steady(diskSeen{owes: true}), tryTakesAlone, false},
+		"only the probe hangs":        {steady(diskSeen{counters: idle}), tryTakesAlone, false},
+		"no statistics":               {steady(diskSeen{}), tryTakesAlone, false},
+		"no statistics, with waiters": {steady(diskSeen{owes: true}), tryTakesAlone, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var w diskWatch
@@ -44,7 +43,7 @@ func TestDiskThatHangs(t *testing.T) {
 				w.see(now, diskSeen{counters: counters{known: true, written: 1}})
 				w.see(now, c.sees(0))
 			}
-			w.end() // it worked a moment ago
+			w.end() // The previous probe has just succeeded.
 			tried := time.Duration(-1)
 			for at := diskTick; ; at += diskTick {
 				w.see(now.Add(at), c.sees(at))
@@ -56,7 +55,7 @@ func TestDiskThatHangs(t *testing.T) {
 					continue
 				}
 				if c.hangs == tryTakesAlone && at-tried != tryTakesAlone || c.hangs == soon && at > soon+diskTick {
-					t.Errorf("after %s it hangs; it was tried after %s", at, tried)
+					t.Errorf("hang detected after %s; probe started after %s", at, tried)
 				}
 				return
 			}
@@ -64,7 +63,7 @@ func TestDiskThatHangs(t *testing.T) {
 	}
 }
 
-// A disk is not to blame for a process that stood still.
+// A stall of this process is not blamed on the disk.
 func TestDiskOfAProcessThatStoodStill(t *testing.T) {
 	var w diskWatch
 	owing := diskSeen{counters: counters{known: true, underWay: 1}, owes: true}
@@ -73,7 +72,7 @@ func TestDiskOfAProcessThatStoodStill(t *testing.T) {
 	w.begin()
 	w.see(now.Add(time.Hour), owing)
 	if w.hangs() {
-		t.Error("it hangs after one look")
+		t.Error("disk reported as hung after a single sample")
 	}
 }
 

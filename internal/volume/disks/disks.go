@@ -21,14 +21,15 @@ import (
 	"github.com/argon-cluster/argon/internal/host"
 )
 
-// Disks are all of a server: the main one, and those that were added. The list of those is a file in the server's
-// directory, so that they are there before the catalog is. Safe for concurrent use.
+// Disks is the set of a server's disks: the main disk and any added ones. The list of added disks
+// is a file in the server's directory, so that they are available before the catalog is. It is safe
+// for concurrent use.
 type Disks struct {
-	// dir has the list, and a directory for each device to be mounted at.
+	// dir contains the list and a mount point for each device.
 	dir string
 	log *slog.Logger
 
-	changing sync.Mutex // one disk is added or given up at a time; guards list
+	changing sync.Mutex // serializes adding and removing disks; guards list
 	list     diskList
 	owner    Owner // set once by Claim
 
@@ -38,20 +39,20 @@ type Disks struct {
 }
 
 type diskList struct {
-	// Count is how many were ever added.
+	// Count is the number of disks ever added.
 	Count int     `json:"count"`
 	Disks []added `json:"disks"`
 }
 
-// added is what is kept of a disk.
+// diskEntry is the persistent record of an added disk.
 type added struct {
 	Name string `json:"name"`
-	// Root has the directory for replicas, and the label file, which is named after ID. If Device, ID is that of the
-	// file system which is mounted there.
+	// Root contains the replica directory and the label file, which is named after ID. If Device is
+	// true, ID is the UUID of the file system mounted at Root.
 	Root   string `json:"root"`
 	ID     string `json:"id"`
 	Device bool   `json:"device"`
-	// Class and Hardware are what they were when it was added.
+	// Class and Hardware are recorded when the disk is added.
 	Class    string `json:"class"`
 	Hardware string `json:"hardware"`
 }
@@ -59,9 +60,10 @@ type added struct {
 func (a added) mark() string    { return filepath.Join(a.Root, labelPrefix+a.ID) }
 func (a added) volumes() string { return filepath.Join(a.Root, "volumes") }
 
-var errGone = errors.New("it is not there: reconnect it and restart the server, or replace it if it is lost")
+var errGone = errors.New("the disk is missing: reconnect it and restart the server, or replace it if it is lost")
 
-// present fails if something else is at its place, such as the empty directory below it.
+// present returns an error if Root holds something other than this disk, such as the empty mount
+// point.
 func (a added) present() error {
 	if a.ID == "" {
 		return nil
@@ -73,7 +75,7 @@ func (a added) present() error {
 	return err
 }
 
-// mount has a device's file system at its place.
+// mount mounts a device's file system at Root.
 func (a added) mount(ctx context.Context, source string) error {
 	if err := os.MkdirAll(a.Root, 0o700); err != nil {
 		return err
@@ -82,8 +84,8 @@ func (a added) mount(ctx context.Context, source string) error {
 	return err
 }
 
-// OpenDisks finds and mounts them. main is in the server's directory. One that is not there has a problem; that is
-// no error.
+// OpenDisks finds and mounts a server's disks. main is the main disk's path inside the server's
+// directory. A missing disk is reported as that disk's problem and not as an error.
 func OpenDisks(ctx context.Context, main string, log *slog.Logger) (*Disks, error) {
 	d := &Disks{dir: filepath.Join(filepath.Dir(main), "disks"), log: log, changed: make(chan struct{}, 1)}
 	first, err := OpenDisk(main, log)
@@ -96,12 +98,12 @@ func OpenDisks(ctx context.Context, main string, log *slog.Logger) (*Disks, erro
 		return d, nil
 	}
 	if err := cmp.Or(err, json.Unmarshal(text, &d.list)); err != nil {
-		return nil, fmt.Errorf("reading %s: %w", d.listPath(), err)
+		return nil, fmt.Errorf("read %s: %w", d.listPath(), err)
 	}
 	for _, a := range d.list.Disks {
 		if a.Device && errors.Is(a.present(), errGone) {
 			if err := a.mount(ctx, "UUID="+a.ID); err != nil {
-				log.Error("a disk can't be mounted", "disk", a.Name, "err", err)
+				log.Error("failed to mount disk", "disk", a.Name, "err", err)
 			}
 		}
 		d.take(d.open(a))
@@ -147,14 +149,14 @@ func (d *Disks) set(all []*Disk) {
 	}
 }
 
-// All has the main one first.
+// All returns the disks, starting with the main one.
 func (d *Disks) All() []*Disk {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return slices.Clone(d.all)
 }
 
-// Run watches each until it is given up, or ctx ends.
+// Run monitors each disk until it is removed or ctx is done.
 func (d *Disks) Run(ctx context.Context) error {
 	var watchers sync.WaitGroup
 	defer watchers.Wait()
@@ -183,7 +185,7 @@ func (d *Disks) Run(ctx context.Context) error {
 	}
 }
 
-// Measure looks at those that work, and at the main one.
+// Measure returns the usage of the main disk and of every healthy added disk.
 func (d *Disks) Measure() (list []*argonv1.DiskUsage) {
 	for i, disk := range d.All() {
 		var st unix.Statfs_t
@@ -192,7 +194,7 @@ func (d *Disks) Measure() (list []*argonv1.DiskUsage) {
 		}
 		u := &argonv1.DiskUsage{Name: disk.Name(), FreeBytes: st.Bavail * uint64(st.Bsize), TotalBytes: host.UsableBytes(&st)}
 		disk.mu.Lock()
-		u.BusyPercent = uint32(disk.pace.busy*10) * 10 // in steps, so that a quiet server has nothing to tell
+		u.BusyPercent = uint32(disk.pace.busy*10) * 10 // Round down to 10% steps so that an idle server has no changes to report.
 		u.DailyBytes = disk.growth.daily(reading{time.Now(), u.GetTotalBytes() - u.GetFreeBytes()})
 		disk.mu.Unlock()
 		list = append(list, u)

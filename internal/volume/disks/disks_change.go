@@ -24,9 +24,9 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/layer"
 )
 
-// This file adds disks, and gives them up.
+// This file adds and removes disks.
 
-// leastDisk is the size of the smallest one, in bytes.
+// minDiskBytes is the minimum size of a disk.
 const leastDisk = 1 << 30
 
 // Inspect describes what is at a path without changing it: an empty device or directory, an Argon disk with
@@ -34,7 +34,7 @@ const leastDisk = 1 << 30
 func (d *Disks) Inspect(ctx context.Context, path string) (found *argonv1.AddDiskResponse, err error) {
 	var st unix.Stat_t
 	if !filepath.IsAbs(path) {
-		return nil, errors.New("give its whole path")
+		return nil, errors.New("path must be absolute")
 	}
 	if err := unix.Stat(path, &st); err != nil {
 		return nil, err
@@ -43,14 +43,14 @@ func (d *Disks) Inspect(ctx context.Context, path string) (found *argonv1.AddDis
 	if device {
 		on, inspect = st.Rdev, d.inspectDevice
 	} else if st.Mode&unix.S_IFMT != unix.S_IFDIR {
-		return nil, errors.New("it is neither a block device nor a directory")
+		return nil, errors.New("not a block device or a directory")
 	}
 	for _, disk := range d.All() {
 		if disk.Missing() || disk.device != on {
 			continue
 		}
 		if path = filepath.Clean(path); !device && path != disk.path && path != filepath.Dir(disk.path) {
-			return nil, fmt.Errorf("that is on disk %s already: give another device, or a file system of its own", disk.Name())
+			return nil, fmt.Errorf("path is already on disk %s: specify another device or a separate file system", disk.Name())
 		}
 		found = &argonv1.AddDiskResponse{Found: "disk " + disk.Name(), Disk: disk.Name(), Attached: true}
 		found.Replicas, err = d.scanReplicas(disk.path)
@@ -64,7 +64,7 @@ func (d *Disks) Inspect(ctx context.Context, path string) (found *argonv1.AddDis
 	case found.GetLabel() != nil:
 		found.Found = fmt.Sprintf("an Argon disk of %s with %s", humanize.IBytes(uint64(size)), english.Plural(len(found.GetReplicas()), "replica", ""))
 	case size < leastDisk:
-		return nil, fmt.Errorf("it has %s, and a disk needs %s at least", humanize.IBytes(uint64(size)), humanize.IBytes(leastDisk))
+		return nil, fmt.Errorf("size %s is below the minimum disk size of %s", humanize.IBytes(uint64(size)), humanize.IBytes(leastDisk))
 	case device:
 		found.Found, found.Formats = "an empty device of "+humanize.IBytes(uint64(size)), true
 	default:
@@ -93,7 +93,7 @@ func (d *Disks) inspectDirectory(_ context.Context, path string, found *argonv1.
 	entries, err := os.ReadDir(path)
 	for _, e := range entries {
 		if e.Name() != "lost+found" && found.GetLabel() == nil {
-			return 0, fmt.Errorf("it has %.40q in it: give an empty directory, or the root of an Argon disk", e.Name())
+			return 0, fmt.Errorf("directory contains %.40q: specify an empty directory or the root of an Argon disk", e.Name())
 		}
 	}
 	_, total, errRoom := host.RoomIn(path)
@@ -115,7 +115,7 @@ func (d *Disks) Add(ctx context.Context, path, class string, recorded []*argonv1
 	if slices.ContainsFunc(d.All(), func(disk *Disk) bool { return disk.added.ID == a.ID && disk.used }) {
 		return nil, fmt.Errorf("disk %s has the same ID and was in use since this server started: if this is that disk, restart the server", a.Name)
 	}
-	if err := d.prepare(context.WithoutCancel(ctx), &a, found); err != nil { // half a file system would be refused the next time
+	if err := d.prepare(context.WithoutCancel(ctx), &a, found); err != nil { // A partly created file system would be rejected on the next attempt.
 		if label == nil {
 			a.release()
 		}
@@ -205,13 +205,14 @@ func diskNumber(name string) int {
 func (d *Disks) write(list diskList) error {
 	text, err := json.MarshalIndent(list, "", "  ")
 	if err := cmp.Or(err, os.MkdirAll(d.dir, 0o700), keep(d.listPath(), text)); err != nil {
-		return fmt.Errorf("writing the list of disks: %w", err)
+		return fmt.Errorf("write disk list: %w", err)
 	}
 	d.list = list
 	return nil
 }
 
-// keep writes a file that survives a power cut, whole or not at all. Its directory may be as new.
+// writeFileDurably atomically writes a file so that it survives a power failure. Its directory may
+// also be newly created.
 func keep(path string, data []byte) error {
 	dir := filepath.Dir(path)
 	if err := renameio.WriteFile(path, data, 0o600, renameio.WithTempDir(dir)); err != nil {
@@ -220,8 +221,8 @@ func keep(path string, data []byte) error {
 	return cmp.Or(layer.OS{}.SyncDir(dir), layer.OS{}.SyncDir(filepath.Dir(dir)))
 }
 
-// GiveUp takes a disk off the list, calls end, and lets go of it. A disk that has a problem is not waited for:
-// it may never answer.
+// Remove takes a disk off the list, calls end and releases the disk. It does not wait for an
+// unhealthy disk, which may never respond.
 func (d *Disks) GiveUp(name string, end func()) error {
 	d.changing.Lock()
 	defer d.changing.Unlock()
@@ -249,7 +250,8 @@ func (d *Disks) GiveUp(name string, end func()) error {
 	return nil
 }
 
-// release unmounts a device, and leaves a directory as it was found. It deletes no replica.
+// release unmounts a device, or restores a directory to its original state. It never deletes
+// replicas.
 func (a added) release() {
 	if a.Device {
 		a.unmount()

@@ -8,10 +8,10 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// Sums fills out with the checksums of a range's regions, which are whole, but
-// for the volume's last. What has no record that counts, and was not written in
-// the generation or later, is recorded: everything of an earlier one must be on
-// disk. Nobody may write the range meanwhile.
+// Sums fills out with the checksums of the regions in a range. The range must consist of whole
+// regions, except that the volume's last region may be short. For a region that has no valid stored
+// checksum and was last written before generation, the checksum is stored. All writes of earlier
+// generations must be durable, and the range must not be written concurrently.
 func (s *Session) Sums(off, n int64, generation uint64, out []wire.Sum) error {
 	return s.do(func(r *Replica) error {
 		first, regions, err := r.regions(off, n, r.files.Size())
@@ -22,8 +22,7 @@ func (s *Session) Sums(off, n int64, generation uint64, out []wire.Sum) error {
 	})
 }
 
-// SnapshotSums is Sums of a snapshot, which must be on disk: what nothing is
-// known of is recorded.
+// SnapshotSums is like Sums for a snapshot, which must be durable. Missing checksums are stored.
 func (s *Session) SnapshotSums(id uint32, off, n int64, out []wire.Sum) error {
 	return s.do(func(r *Replica) error {
 		v, first, regions, err := r.snapshotRegions(id, off, n)
@@ -39,7 +38,7 @@ func (s *Session) SnapshotSums(id uint32, off, n int64, out []wire.Sum) error {
 
 func fillSums(out []wire.Sum, regions int, sum func(i int) (wire.Sum, error)) (err error) {
 	if len(out) < regions {
-		return fmt.Errorf("room for %d sums of %d: %w", len(out), regions, volume.ErrRange)
+		return fmt.Errorf("buffer holds %d checksums, need %d: %w", len(out), regions, volume.ErrRange)
 	}
 	for i := range regions {
 		if out[i], err = sum(i); err != nil {
@@ -49,8 +48,8 @@ func fillSums(out []wire.Sum, regions int, sum func(i int) (wire.Sum, error)) (e
 	return nil
 }
 
-// ReadVerified is ReadAt of whole regions. One whose content is not what was
-// recorded of it is volume.ErrDamaged.
+// ReadVerified is like ReadAt for whole regions. It returns volume.ErrDamaged if a region does not
+// match its stored checksum.
 func (s *Session) ReadVerified(p []byte, off int64) error {
 	return s.do(func(r *Replica) error {
 		first, regions, err := r.regions(off, int64(len(p)), r.files.Size())
@@ -68,14 +67,14 @@ func (s *Session) ReadVerified(p []byte, off int64) error {
 				return err
 			}
 			if !ok {
-				return fmt.Errorf("region %d, at %d: %w", first+i, off+at, volume.ErrDamaged)
+				return fmt.Errorf("region %d at offset %d: %w", first+i, off+at, volume.ErrDamaged)
 			}
 		}
 		return nil
 	})
 }
 
-// ReadSnapshotVerified is ReadVerified of a snapshot.
+// ReadSnapshotVerified is like ReadVerified for a snapshot.
 func (s *Session) ReadSnapshotVerified(id uint32, p []byte, off int64) error {
 	return s.do(func(r *Replica) error {
 		v, _, _, err := r.snapshotRegions(id, off, int64(len(p)))
@@ -89,8 +88,8 @@ func (s *Session) ReadSnapshotVerified(id uint32, p []byte, off int64) error {
 	})
 }
 
-// Repair makes whole regions of a snapshot what they once were, p, and makes that
-// durable. volume.ErrDamaged: what is damaged is the base's, or p cannot be verified.
+// Repair durably restores whole regions of a snapshot to their original content p. It returns
+// volume.ErrDamaged if the damage is in the base or if p cannot be verified.
 //
 // Clones belong to other workloads, and every snapshot may share blocks with their base. If the
 // volume has a clone here, p must therefore match the checksums that this replica has recorded.
@@ -113,9 +112,9 @@ func (s *Session) Repair(id uint32, p []byte, off int64) error {
 	})
 }
 
-// snapshotRegions is which regions of a snapshot a range is. It may end where
-// the record says that the snapshot does: a replica that had begun to grow has
-// more of it.
+// snapshotRegions returns the regions of a snapshot that a range covers. The range may end at the
+// snapshot's recorded size, which is smaller than the local size if the replica had started to
+// grow.
 func (r *Replica) snapshotRegions(id uint32, off, n int64) (v *layer.View, first, count int, err error) {
 	if v, err = r.files.LastView(id); err == nil {
 		first, count, err = r.regions(off, n, off+n)
@@ -123,14 +122,14 @@ func (r *Replica) snapshotRegions(id uint32, off, n int64) (v *layer.View, first
 	return v, first, count, err
 }
 
-// regions is which regions a range is, of so many bytes.
+// regions returns the regions that a range covers in a volume whose size in bytes is of.
 func (r *Replica) regions(off, n, of int64) (first, count int, err error) {
 	if err := r.check(off, n); err != nil {
 		return 0, 0, err
 	}
 	size, end := int64(r.files.Superblock().RegionSize), off+n
 	if off%size != 0 || end > of || end%size != 0 && end != of {
-		return 0, 0, fmt.Errorf("%d bytes at %d are no whole regions of %d: %w", n, off, size, volume.ErrRange)
+		return 0, 0, fmt.Errorf("%d bytes at offset %d are not aligned to the region size %d: %w", n, off, size, volume.ErrRange)
 	}
 	return int(off / size), int((n + size - 1) / size), nil
 }

@@ -1,8 +1,8 @@
-// Package standby is a device that is served before the volume is here.
+// Package standby provides a device that can be served before its volume is attached. It queues
+// requests until a real device is available.
 //
-// What lives here: keeping requests until there is a device that carries them
-// out. What must not: when that is (agent/), where it comes from (mirror/), the
-// protocol in front of it (nbd/).
+// The agent decides when to attach, package mirror provides the real device, and package nbd
+// implements the protocol in front of it.
 package standby
 
 import (
@@ -11,7 +11,7 @@ import (
 	"github.com/argon-cluster/argon/internal/volume"
 )
 
-// Device keeps its requests until Give. Safe for concurrent use.
+// Device queues its requests until Activate is called. It is safe for concurrent use.
 type Device struct {
 	size int64
 	wg   sync.WaitGroup
@@ -22,7 +22,7 @@ type Device struct {
 	closed  bool
 }
 
-// New makes a device of the size that the volume has, in bytes.
+// New returns a Device for a volume of the given size in bytes.
 func New(size int64) *Device { return &Device{size: size} }
 
 // Size implements volume.Device.
@@ -44,7 +44,7 @@ func (d *Device) Submit(r *volume.Request) {
 	d.mu.Lock()
 	to, closed := d.to, d.closed
 	if to == nil && !closed {
-		r.Lends = false // another goroutine hands it over
+		r.Lends = false // another goroutine will submit it
 		d.waiting = append(d.waiting, r)
 	}
 	d.mu.Unlock()
@@ -52,12 +52,12 @@ func (d *Device) Submit(r *volume.Request) {
 	case to != nil:
 		to.Submit(r)
 	case closed:
-		// Not on the caller's stack: that is its own.
+		// Done must not run on the caller's stack.
 		d.wg.Go(func() { r.Done(volume.ErrClosed) })
 	}
 }
 
-// Extents tells what the volume's device knows, once there is one.
+// Extents forwards to the real device once there is one.
 func (d *Device) Extents(off, n int64, found func(n int64, hole, zero bool) (more bool)) error {
 	if to, ok := d.given().(extents); ok {
 		return to.Extents(off, n, found)
@@ -65,13 +65,13 @@ func (d *Device) Extents(off, n int64, found func(n int64, hole, zero bool) (mor
 	return nil
 }
 
-// extents is nbd.Extents.
+// extents mirrors nbd.Extents.
 type extents interface {
 	Extents(off, n int64, found func(n int64, hole, zero bool) (more bool)) error
 }
 
-// Give hands all requests to a device, those that wait first. It may be called
-// once, and does nothing after Close.
+// Activate forwards all requests to a device, starting with the queued ones. Only the first call
+// has an effect, and none does after Close.
 func (d *Device) Give(to volume.Device) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -81,7 +81,7 @@ func (d *Device) Give(to volume.Device) {
 	d.to = to
 	waiting := d.waiting
 	d.waiting = nil
-	// It may have no room for so many before it serves.
+	// Submit may block if the device cannot queue this many requests before it is serving.
 	d.wg.Go(func() {
 		for _, r := range waiting {
 			to.Submit(r)
@@ -89,7 +89,7 @@ func (d *Device) Give(to volume.Device) {
 	})
 }
 
-// Close fails what still waits, and waits for what was handed over to be taken.
+// Close fails the queued requests and waits until the forwarded ones have been submitted.
 func (d *Device) Close() {
 	d.mu.Lock()
 	waiting := d.waiting

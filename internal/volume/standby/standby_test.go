@@ -21,20 +21,19 @@ func submit(d volume.Device, op volume.Op, off int64, data []byte) <-chan error 
 	return done
 }
 
-// Requests wait, and are carried out once there is a device, as are those that
-// come later.
+// Requests are queued and run once there is a device, as do later requests.
 func TestGive(t *testing.T) {
 	d, disk := New(size), volumetest.New(2*size, 1)
 	defer disk.Close()
 	defer d.Close()
 	if d.Size() != size {
-		t.Errorf("its size is %d", d.Size())
+		t.Errorf("Size() = %d", d.Size())
 	}
 	data := bytes.Repeat([]byte("x"), 512)
 	write := submit(d, volume.OpWrite, 512, data)
 	select {
 	case err := <-write:
-		t.Fatalf("it was answered before there was a disk: %v", err)
+		t.Fatalf("request completed before there was a disk: %v", err)
 	default:
 	}
 	d.Give(disk)
@@ -43,14 +42,14 @@ func TestGive(t *testing.T) {
 	}
 	read := make([]byte, 512)
 	if err := <-submit(d, volume.OpRead, 512, read); err != nil || !bytes.Equal(read, data) {
-		t.Errorf("what was written is not there: %v", err)
+		t.Errorf("read did not return the written data: %v", err)
 	}
 	if d.Size() != 2*size {
-		t.Errorf("its size is %d, the disk's %d", d.Size(), disk.Size())
+		t.Errorf("Size() = %d, want %d", d.Size(), disk.Size())
 	}
 }
 
-// More requests wait than the device takes at once.
+// More requests are queued than the device accepts at once.
 func TestGiveManyToAStalledDevice(t *testing.T) {
 	d, disk := New(size), volumetest.New(size, 1)
 	defer disk.Close()
@@ -69,7 +68,7 @@ func TestGiveManyToAStalledDevice(t *testing.T) {
 	}
 }
 
-// What waits when it is closed fails, and so does what comes later.
+// Close fails both queued and later requests.
 func TestClose(t *testing.T) {
 	d := New(size)
 	write := submit(d, volume.OpWrite, 0, make([]byte, 512))
@@ -81,6 +80,6 @@ func TestClose(t *testing.T) {
 	defer disk.Close()
 	d.Give(disk)
 	if err := <-submit(d, volume.OpFlush, 0, nil); !errors.Is(err, volume.ErrClosed) {
-		t.Errorf("after the end: %v", err)
+		t.Errorf("flush after Close: %v", err)
 	}
 }

@@ -7,11 +7,10 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/layer"
 )
 
-// Disk is a file system that fails as a test wants it to.
+// Disk is a file system with injectable faults.
 type Disk struct {
 	layer.FS
-	// Full: there is no room. Broken: nothing is put on the disk any more. Unreadable:
-	// what is there can't be read.
+	// Full makes writes fail with ENOSPC. Broken makes syncs fail, and Unreadable makes reads fail.
 	Full, Broken, Unreadable atomic.Bool
 	nextSync                 atomic.Pointer[func() error]
 }
@@ -21,7 +20,7 @@ type diskFile struct {
 	disk *Disk
 }
 
-// OnNextSync has the next sync of a file do this instead.
+// OnNextSync replaces the next file sync with do.
 func (d *Disk) OnNextSync(do func() error) { d.nextSync.Store(&do) }
 
 // Open implements layer.FS.
@@ -62,7 +61,7 @@ func (f diskFile) WriteAt(p []byte, off int64) (int, error) {
 	return f.File.WriteAt(p, off)
 }
 
-// Punch implements layer.File: a hole may need room, for the list of the file's pieces.
+// Punch implements layer.File. Punching a hole may need space for the file's extent list.
 func (f diskFile) Punch(off, n int64) error {
 	if f.disk.Full.Load() {
 		return syscall.ENOSPC

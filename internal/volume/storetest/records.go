@@ -1,8 +1,6 @@
-// Package storetest has the tests that every store of volumes passes, whatever it is made
-// of: what the rest of Argon relies on.
-//
-// What lives here: Run, and records in memory for it. What must not: what only one store
-// promises; that has tests beside it.
+// Package storetest is the conformance suite for volume stores. Run checks the behavior that the
+// rest of Argon relies on, using in-memory records. Guarantees specific to one store are tested in
+// that store's package.
 package storetest
 
 import (
@@ -15,20 +13,20 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// Records are volumes' records in memory: the catalog, and the view of it, as stores want
-// them. Safe for concurrent use.
+// Records is an in-memory implementation of the catalog and view that stores use. It is safe for
+// concurrent use.
 type Records struct {
 	mu      sync.Mutex
 	volumes map[string]*argonv1.Volume
 	changed chan struct{}
 }
 
-// NewRecords has none yet.
+// NewRecords returns an empty Records.
 func NewRecords() *Records {
 	return &Records{volumes: map[string]*argonv1.Volume{}, changed: make(chan struct{})}
 }
 
-// Put replaces a record, or adds it.
+// Put adds or replaces a record.
 func (r *Records) Put(v *argonv1.Volume) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -42,12 +40,12 @@ func (r *Records) put(v *argonv1.Volume) {
 	r.changed = make(chan struct{})
 }
 
-// UpdateVolume changes a record, unless change fails.
+// UpdateVolume applies change to a record, unless change returns an error.
 func (r *Records) UpdateVolume(_ context.Context, id string, change func(*argonv1.Volume) error) (*argonv1.Volume, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.volumes[id] == nil {
-		return nil, fmt.Errorf("there is no volume %s", id)
+		return nil, fmt.Errorf("volume %s not found", id)
 	}
 	v := proto.CloneOf(r.volumes[id])
 	if err := change(v); err != nil {
@@ -57,22 +55,22 @@ func (r *Records) UpdateVolume(_ context.Context, id string, change func(*argonv
 	return proto.CloneOf(v), nil
 }
 
-// GetVolume reads one.
+// GetVolume returns a volume's record.
 func (r *Records) GetVolume(_ context.Context, id string) (*argonv1.Volume, error) {
 	return r.Volume(id), nil
 }
 
-// Volume reads one; nil if there is none.
+// Volume returns a volume's record, or nil if there is none.
 func (r *Records) Volume(id string) *argonv1.Volume {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return proto.CloneOf(r.volumes[id])
 }
 
-// ServerAlive says that all are.
+// ServerAlive always returns true.
 func (r *Records) ServerAlive(string) bool { return true }
 
-// VolumeChanged is closed at the next change of any.
+// VolumeChanged returns a channel that is closed when any record changes.
 func (r *Records) VolumeChanged(string) <-chan struct{} {
 	r.mu.Lock()
 	defer r.mu.Unlock()

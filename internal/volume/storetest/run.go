@@ -15,38 +15,38 @@ import (
 )
 
 const (
-	// ServerID is the server that the store under test is on.
+	// ServerID is the ID of the server that hosts the store under test.
 	ServerID = "S"
 
 	volumeID = "V"
 	size     = 4 << 20
-	timeout  = 30 * time.Second // a hang, not a measure
+	timeout  = 30 * time.Second // detects hangs; not a performance bound
 )
 
-// World is what a store is opened in. It is the same when it is opened again, as after a
-// restart of the server.
+// Env is the environment in which a store is opened. It persists when the store is reopened, as
+// across a server restart.
 type World struct {
 	Records *Records
 	Disk    *Disk
 	Dir     string
 }
 
-// Run has a store pass all tests. open opens it, for a test that closes it by
-// t.Cleanup; it may be opened again before that.
+// Run runs the conformance suite against a store. open opens the store and closes it with
+// t.Cleanup. It may be called again before the cleanup runs.
 func Run(t *testing.T, open func(t *testing.T, w World) volume.Store) {
 	for name, test := range map[string]func(*subject){
-		"replicas":             (*subject).replicas,
-		"content stays":        (*subject).contentStays,
-		"requests are checked": (*subject).requestsAreChecked,
-		"one holder":           (*subject).onePrimary,
-		"a crash":              (*subject).crash,
-		"growth":               (*subject).growth,
-		"a full disk":          (*subject).fullDisk,
-		"a full disk's holes":  (*subject).fullDiskHoles,
-		"a broken disk":        (*subject).brokenDisk,
-		"a broken disk, FUA":   (*subject).brokenDiskFUA,
-		"a disk breaks once":   (*subject).diskBreaksOnce,
-		"an unreadable disk":   (*subject).unreadableDisk,
+		"replicas":           (*subject).replicas,
+		"persistence":        (*subject).contentStays,
+		"request validation": (*subject).requestsAreChecked,
+		"one primary":        (*subject).onePrimary,
+		"crash":              (*subject).crash,
+		"growth":             (*subject).growth,
+		"full disk":          (*subject).fullDisk,
+		"full disk, holes":   (*subject).fullDiskHoles,
+		"broken disk":        (*subject).brokenDisk,
+		"broken disk, FUA":   (*subject).brokenDiskFUA,
+		"one failed sync":    (*subject).diskBreaksOnce,
+		"unreadable disk":    (*subject).unreadableDisk,
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := &subject{T: t, open: open, w: World{NewRecords(), &Disk{FS: layer.OS{}}, t.TempDir()}}
@@ -70,7 +70,7 @@ func (s *subject) must(err error) {
 	}
 }
 
-// create makes a volume with one replica, as a server does.
+// create creates a volume with one replica, as a server would.
 func (s *subject) create() {
 	s.Helper()
 	made, err := s.Create(volume.ReplicaSpec{VolumeID: volumeID, ReplicaID: 1, SizeBytes: size})
@@ -104,11 +104,11 @@ func (s *subject) wait(c <-chan struct{}) {
 	select {
 	case <-c:
 	case <-time.After(timeout):
-		s.Fatal("it takes too long")
+		s.Fatal("timed out")
 	}
 }
 
-// start submits a request; its error comes when it is done.
+// start submits a request and returns a channel that receives its result.
 func (s *subject) start(a volume.Attachment, r volume.Request) chan error {
 	done := make(chan error, 1)
 	r.Done = func(err error) { done <- err }
@@ -122,7 +122,7 @@ func (s *subject) do(a volume.Attachment, r volume.Request) error {
 	case err := <-s.start(a, r):
 		return err
 	case <-time.After(timeout):
-		s.Fatalf("%s at %d was never answered", r.Op, r.Off)
+		s.Fatalf("%s at %d timed out", r.Op, r.Off)
 		return nil
 	}
 }
@@ -131,13 +131,13 @@ func write(off int64, data []byte) volume.Request {
 	return volume.Request{Op: volume.OpWrite, Off: off, Len: int64(len(data)), Data: data}
 }
 
-// holds reports whether the volume has this content.
+// checkContent checks that the volume has the given content at off.
 func (s *subject) holds(a volume.Attachment, off int64, want []byte) {
 	s.Helper()
 	got := make([]byte, len(want))
 	s.must(s.do(a, volume.Request{Op: volume.OpRead, Off: off, Len: int64(len(got)), Data: got}))
 	if !bytes.Equal(got, want) {
-		s.Errorf("%d bytes at %d are not what was written", len(want), off)
+		s.Errorf("%d bytes at %d differ from the written data", len(want), off)
 	}
 }
 
@@ -146,7 +146,7 @@ func text(b byte, n int) []byte { return bytes.Repeat([]byte{b}, n) }
 func (s *subject) replicas() {
 	s.create()
 	if got := s.List(); len(got) != 1 || !slices.Equal(got[volumeID], []uint32{1}) {
-		s.Errorf("here are %v", got)
+		s.Errorf("List() = %v", got)
 	}
 	a := s.attach()
 	s.must(s.do(a, write(0, text('a', 4096))))
@@ -154,19 +154,19 @@ func (s *subject) replicas() {
 	_, err := s.Create(volume.ReplicaSpec{VolumeID: volumeID, ReplicaID: 1, SizeBytes: size})
 	s.must(err)
 	a = s.attach()
-	s.holds(a, 0, text('a', 4096)) // made again it is as it was
+	s.holds(a, 0, text('a', 4096)) // a second Create keeps the data
 	s.detach(a)
 	if used, err := s.Used(volumeID, 1); err != nil || used.Bytes < 4096 || used.Bytes >= size {
-		s.Errorf("it takes %+v, %v", used, err)
+		s.Errorf("Used() = %+v, %v", used, err)
 	}
-	for range 2 { // the second time there is none
+	for range 2 { // Remove is idempotent
 		s.must(s.Remove(volumeID, 1))
 	}
 	if got := s.open(s.T, s.w).List(); len(got) != 0 {
-		s.Errorf("after it was deleted here are %v", got)
+		s.Errorf("List() after Remove = %v", got)
 	}
 	if _, err := s.Used(volumeID, 1); err == nil {
-		s.Error("what is not here takes something")
+		s.Error("Used succeeded for a removed replica")
 	}
 }
 
@@ -184,7 +184,7 @@ func (s *subject) contentStays() {
 	s.holds(a, 512, want)
 	s.detach(a)
 	if v := s.record(); !v.GetClean() || v.GetAttachment() != nil || v.GetEpoch() != 1 {
-		s.Errorf("detached, the record is %v", v)
+		s.Errorf("record after Detach = %v", v)
 	}
 	s.Store = s.open(s.T, s.w)
 	s.holds(s.attach(), 512, want)
@@ -194,7 +194,7 @@ func (s *subject) requestsAreChecked() {
 	s.create()
 	a := s.attach()
 	if a.Size() != size {
-		s.Errorf("its size is %d", a.Size())
+		s.Errorf("Size() = %d", a.Size())
 	}
 	for _, r := range []volume.Request{
 		write(size, text('a', 512)), write(1, text('a', 512)), write(-512, text('a', 512)),
@@ -206,53 +206,55 @@ func (s *subject) requestsAreChecked() {
 	}
 	s.detach(a)
 	if err := s.do(a, volume.Request{Op: volume.OpFlush}); !errors.Is(err, volume.ErrClosed) {
-		s.Errorf("a flush after the end: %v", err)
+		s.Errorf("flush after Detach: %v", err)
 	}
 	s.wait(a.Done())
 	if a.Err() != nil {
-		s.Errorf("it ended by %v", a.Err())
+		s.Errorf("Err() after Detach = %v", a.Err())
 	}
 }
 
-// Who attaches takes the volume from an earlier holder, whose writes count no more; and
-// only if nobody was faster.
+// onePrimary checks that attaching deposes the previous primary, whose writes are then rejected,
+// and that attaching with a stale epoch fails.
 func (s *subject) onePrimary() {
 	s.create()
 	first := s.attach()
 	s.must(s.do(first, write(0, text('a', 512))))
 	if _, err := s.Attach(s.Context(), volume.AttachRequest{VolumeID: volumeID}); !errors.Is(err, volume.ErrDeposed) {
-		s.Errorf("attached by what was so before: %v", err)
+		s.Errorf("attach with a stale epoch: %v", err)
 	}
 	second := s.attach()
 	s.wait(first.Done())
 	if !errors.Is(first.Err(), volume.ErrDeposed) {
-		s.Errorf("the first one ended by %v", first.Err())
+		s.Errorf("first attachment ended with %v, want ErrDeposed", first.Err())
 	}
 	if err := s.do(first, write(0, text('b', 512))); err == nil {
-		s.Error("the first one still writes")
+		s.Error("deposed primary can still write")
 	}
 	s.holds(second, 0, text('a', 512))
 	s.detach(second)
 }
 
-// A holder that just ends leaves a record that says so, and nothing acknowledged is lost.
+// crash checks that a primary that exits without detaching leaves the record unclean and loses no
+// acknowledged write.
 func (s *subject) crash() {
 	s.create()
 	a := s.attach()
 	s.must(s.do(a, write(0, text('a', 512))))
 	a.Abandon()
 	if v := s.record(); v.GetClean() || v.GetAttachment().GetServerId() != ServerID {
-		s.Errorf("abandoned, the record is %v", v)
+		s.Errorf("record after Abandon = %v", v)
 	}
 	if err := s.do(a, write(0, text('b', 512))); !errors.Is(err, volume.ErrClosed) {
-		s.Errorf("a write after the end: %v", err)
+		s.Errorf("write after Abandon: %v", err)
 	}
 	a = s.attach()
 	s.holds(a, 0, text('a', 512))
 	s.detach(a)
 }
 
-// The record asks for more, and says when it is there.
+// growth checks that a volume grows to the desired size in its record, and that the record shows
+// when it has.
 func (s *subject) growth() {
 	s.create()
 	a := s.attach()
@@ -270,18 +272,18 @@ func (s *subject) growth() {
 		s.wait(changed)
 	}
 	if got := s.record().GetDesiredSizeBytes(); got != 0 {
-		s.Errorf("grown, it is still to have %d bytes", got)
+		s.Errorf("desired size after growing = %d, want 0", got)
 	}
 	s.detach(a)
 	a = s.attach()
 	if a.Size() != 2*size {
-		s.Errorf("its size is %d", a.Size())
+		s.Errorf("Size() = %d", a.Size())
 	}
 	s.holds(a, size-512, append(text('a', 512), make([]byte, 512)...))
 	s.must(s.do(a, write(2*size-512, text('b', 512))))
 }
 
-// A full disk is no error: whoever writes waits for room.
+// fullDisk checks that a write to a full disk waits for free space instead of failing.
 func (s *subject) fullDisk() {
 	s.create()
 	a := s.attach()
@@ -289,7 +291,7 @@ func (s *subject) fullDisk() {
 	s.holds(a, 0, text('a', 1<<20))
 }
 
-// So does whoever gives space back, if that needs some.
+// fullDiskHoles checks that zeroing also waits if it needs space.
 func (s *subject) fullDiskHoles() {
 	s.create()
 	a := s.attach()
@@ -306,7 +308,7 @@ func (s *subject) waitsForRoom(a volume.Attachment, r volume.Request) {
 	for a.Status().GetCondition() != argonv1.VolumeCondition_VOLUME_CONDITION_FULL {
 		select {
 		case err := <-written:
-			s.Fatalf("written to a full disk: %v", err)
+			s.Fatalf("request on a full disk completed: %v", err)
 		case <-time.After(time.Millisecond):
 		}
 	}
@@ -314,19 +316,18 @@ func (s *subject) waitsForRoom(a volume.Attachment, r volume.Request) {
 	s.must(<-written)
 }
 
-// What is not on the disk is never said to be there; not later either, when a disk that
-// lost it says that all is well.
+// brokenDisk checks that lost data is never reported as durable, even if later syncs succeed.
 func (s *subject) brokenDisk() {
 	s.create()
 	a := s.attach()
 	s.must(s.do(a, write(0, text('a', 512))))
 	s.w.Disk.Broken.Store(true)
 	if err := s.do(a, volume.Request{Op: volume.OpFlush}); err == nil {
-		s.Error("flushed to a broken disk")
+		s.Error("flush succeeded on a broken disk")
 	}
 	s.w.Disk.Broken.Store(false)
 	if err := s.do(a, volume.Request{Op: volume.OpFlush}); err == nil {
-		s.Error("flushed what the disk had lost")
+		s.Error("flush succeeded after data loss")
 	}
 }
 
@@ -337,16 +338,16 @@ func (s *subject) brokenDiskFUA() {
 	r := write(0, text('a', 512))
 	r.FUA = true
 	if err := s.do(a, r); err == nil {
-		s.Error("written through to a broken disk")
+		s.Error("FUA write succeeded on a broken disk")
 	}
 	s.w.Disk.Broken.Store(false)
 	if err := s.do(a, volume.Request{Op: volume.OpFlush}); err == nil {
-		s.Error("flushed what the disk had lost")
+		s.Error("flush succeeded after data loss")
 	}
 }
 
-// A disk tells of what it lost to who asks first, and no other flush may believe what it
-// says after that.
+// diskBreaksOnce checks that no flush trusts a sync that follows a failed one. A disk reports lost
+// data only to the first sync.
 func (s *subject) diskBreaksOnce() {
 	s.create()
 	a := s.attach()
@@ -362,25 +363,25 @@ func (s *subject) diskBreaksOnce() {
 	second := s.start(a, volume.Request{Op: volume.OpFlush})
 	select {
 	case err := <-second:
-		s.Errorf("flushed, with %v, while it is not known what the disk lost", err)
+		s.Errorf("flush returned %v while an earlier sync was still pending", err)
 		second <- err
-	case <-time.After(50 * time.Millisecond): // most often enough to be wrong
+	case <-time.After(50 * time.Millisecond): // usually long enough to expose the bug
 	}
 	close(tell)
 	for _, flush := range []<-chan error{first, second} {
 		if err := <-flush; err == nil {
-			s.Error("flushed what the disk had lost")
+			s.Error("flush succeeded after data loss")
 		}
 	}
 }
 
-// What can't be read is an error, and not zeros.
+// unreadableDisk checks that a failed read returns an error rather than zeros.
 func (s *subject) unreadableDisk() {
 	s.create()
 	a := s.attach()
 	s.must(s.do(a, write(0, text('a', 4096))))
 	s.w.Disk.Unreadable.Store(true)
 	if err := s.do(a, volume.Request{Op: volume.OpRead, Len: 4096, Data: make([]byte, 4096)}); err == nil {
-		s.Error("read from a disk that can't be read")
+		s.Error("read succeeded on an unreadable disk")
 	}
 }

@@ -13,14 +13,14 @@ import (
 	"github.com/argon-cluster/argon/internal/volume"
 )
 
-// Record is a part of a stream.
+// Record is one range of data or zeros in a stream.
 type Record struct {
 	Off, Len int64
-	// Data is nil for zeros; it is valid until the next record is read.
+	// Data is nil for zeros. It is valid until the next record is read.
 	Data []byte
 }
 
-// Reader reads one stream. Not safe for concurrent use.
+// Reader reads one stream. It is not safe for concurrent use.
 type Reader struct {
 	r       *bufio.Reader
 	sum     hash.Hash
@@ -31,8 +31,7 @@ type Reader struct {
 	err     error
 }
 
-// NewReader reads the header. Errors: ErrDamaged, ErrUnknown, or what reading
-// returned.
+// NewReader reads the stream's header. It returns ErrDamaged, ErrUnknown, or the error from r.
 func NewReader(r io.Reader) (*Reader, error) {
 	s := &Reader{r: bufio.NewReaderSize(r, 64<<10), sum: sha256.New()}
 	b := make([]byte, 12, headerSize)
@@ -40,11 +39,11 @@ func NewReader(r io.Reader) (*Reader, error) {
 		return nil, err
 	}
 	if !Looks(b) {
-		return nil, fmt.Errorf("%w: it does not begin as a stream does", ErrDamaged)
+		return nil, fmt.Errorf("%w: bad magic number", ErrDamaged)
 	}
 	n := binary.LittleEndian.Uint32(b[8:])
 	if n < headerSize || n > maxHeader {
-		return nil, fmt.Errorf("%w: a header of %d bytes", ErrDamaged, n)
+		return nil, fmt.Errorf("%w: invalid header length %d", ErrDamaged, n)
 	}
 	b = append(b, make([]byte, int(n)-len(b))...)
 	if err := s.fill(b[12:]); err != nil {
@@ -55,10 +54,10 @@ func NewReader(r io.Reader) (*Reader, error) {
 	return s, err
 }
 
-// Header says what the stream holds.
+// Header returns the stream's header.
 func (s *Reader) Header() Header { return s.header }
 
-// fill reads what must be there, and sums it up.
+// fill reads exactly len(p) bytes and adds them to the stream's hash.
 func (s *Reader) fill(p []byte) error {
 	if _, err := io.ReadFull(s.r, p); err != nil {
 		return cut(err)
@@ -67,17 +66,16 @@ func (s *Reader) fill(p []byte) error {
 	return nil
 }
 
-// cut tells a stream that ends too early from a failure of who brings it.
+// wrapTruncation converts a premature EOF to ErrDamaged and returns other read errors unchanged.
 func cut(err error) error {
 	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
-		return fmt.Errorf("%w: it was cut off", ErrDamaged)
+		return fmt.Errorf("%w: truncated", ErrDamaged)
 	}
 	return err
 }
 
-// Next returns the next record; io.EOF after the last one, once the end was
-// found to be right and nothing follows it. Only then the records are known to
-// be what was written.
+// Next returns the next record. After the last one it returns io.EOF, provided that the end record
+// is valid and nothing follows it. The records are verified only at that point.
 func (s *Reader) Next() (Record, error) {
 	if s.err != nil {
 		return Record{}, s.err
@@ -107,7 +105,7 @@ func (s *Reader) read() (Record, error) {
 		return Record{}, cut(err)
 	}
 	if crc32.Update(crc32.Checksum(b[:28], table), table, payload) != binary.LittleEndian.Uint32(b[28:]) {
-		return Record{}, fmt.Errorf("%w: the checksum of a record at %d is wrong", ErrDamaged, h.off)
+		return Record{}, fmt.Errorf("%w: checksum mismatch in record at offset %d", ErrDamaged, h.off)
 	}
 	if h.kind == kindEnd {
 		return Record{}, s.end(payload)
@@ -123,7 +121,7 @@ func (s *Reader) read() (Record, error) {
 	return r, nil
 }
 
-// check refuses a record that can't stand here.
+// check rejects a record that is invalid at this position.
 func (s *Reader) check(h head) error {
 	ok := false
 	switch h.kind {
@@ -133,20 +131,20 @@ func (s *Reader) check(h head) error {
 		ok = h.follow == 0 && !s.header.Whole()
 	case kindEnd:
 		if h.follow != sumSize || h.off != s.header.Size || h.len != s.records {
-			return fmt.Errorf("%w: its end is of another stream", ErrDamaged)
+			return fmt.Errorf("%w: end record does not match the stream", ErrDamaged)
 		}
 		return nil
 	}
 	if !ok || h.len <= 0 || h.off < s.next || h.len > s.header.Size-h.off || (h.off|h.len)%volume.SectorSize != 0 {
-		return fmt.Errorf("%w: a record at %d of %d bytes can't be there", ErrDamaged, h.off, h.len)
+		return fmt.Errorf("%w: invalid record at offset %d with length %d", ErrDamaged, h.off, h.len)
 	}
 	return nil
 }
 
-// end returns io.EOF when all is right.
+// end verifies the stream's hash and that no data follows. It returns io.EOF on success.
 func (s *Reader) end(sum []byte) error {
 	if string(s.sum.Sum(nil)) != string(sum) {
-		return fmt.Errorf("%w: the checksum of the whole is wrong", ErrDamaged)
+		return fmt.Errorf("%w: SHA-256 mismatch", ErrDamaged)
 	}
 	switch _, err := s.r.ReadByte(); {
 	case errors.Is(err, io.EOF):
@@ -154,10 +152,10 @@ func (s *Reader) end(sum []byte) error {
 	case err != nil:
 		return err
 	}
-	return fmt.Errorf("%w: something follows its end", ErrDamaged)
+	return fmt.Errorf("%w: trailing data after the end record", ErrDamaged)
 }
 
-// Verify reads a whole stream and reports whether it is as it was written.
+// Verify reads a whole stream, checks its integrity, and returns its header.
 func Verify(r io.Reader) (Header, error) {
 	s, err := NewReader(r)
 	for err == nil {

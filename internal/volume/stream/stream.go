@@ -1,46 +1,41 @@
-// Package stream is the form in which a volume's snapshot travels: whole, or
-// what differs from an earlier one, checksummed throughout.
+// Package stream implements the checksummed format in which a volume snapshot is transferred,
+// either in full or as an increment over an earlier snapshot. Transports and volume records are
+// handled elsewhere (internal/rpc).
 //
-// What lives here: the format, and how a snapshot is written into it and read
-// out of it. What must not: where a stream goes to or comes from, volumes'
-// records (internal/rpc).
-//
-// A stream is a header, records in the order of their offsets, and an end.
-// Numbers are little endian. Whatever is not exactly as described makes a
-// reader refuse the whole: a record that was handed out before the end was
-// reached may be of a damaged stream, so who applies them must be able to take
-// them back, or read the stream twice.
+// A stream consists of a header, records in offset order, and an end record. Integers are
+// little-endian. A reader rejects the whole stream on any deviation from the format. Records
+// returned before the end may belong to a damaged stream, so a caller that applies them must be
+// able to roll them back, or must read the stream twice.
 //
 //	header   8  magic "ARGONST1"
-//	         4  length of the header with its checksum, in bytes
-//	         4  flags; 0. Bits 0 and 1 are kept for encryption and compression
-//	        32  id of the cluster
-//	        32  id of the volume
-//	        64  name of the volume
-//	         8  size of the volume at the snapshot, in bytes
-//	         4  id of the snapshot
-//	         4  id of the snapshot that this one differs from; 0: the stream is whole
-//	         8  generation of the snapshot
-//	         8  generation of the other
-//	        64  name of the snapshot
-//	        64  name of the other
-//	         8  when the snapshot was taken, in seconds since 1970
-//	            what a later version adds, before the checksum
-//	         4  CRC-32C of all before
+//	         4  header length in bytes, including the checksum
+//	         4  flags; 0. Bits 0 and 1 are reserved for encryption and compression
+//	        32  cluster ID
+//	        32  volume ID
+//	        64  volume name
+//	         8  volume size at the snapshot, in bytes
+//	         4  snapshot ID
+//	         4  base snapshot ID; 0 for a full stream
+//	         8  snapshot generation
+//	         8  base snapshot generation
+//	        64  snapshot name
+//	        64  base snapshot name
+//	         8  snapshot time, in seconds since 1970
+//	            fields added by later versions
+//	         4  CRC-32C of all preceding header bytes
 //
 //	record   1  kind: 1 data, 2 zeros, 3 end
 //	         3  flags; 0
-//	         4  bytes that follow the record's head
+//	         4  payload length in bytes
 //	         8  offset in the volume
-//	         8  bytes of the volume that it is about
+//	         8  length of the volume range in bytes
 //	         4  0
-//	         4  CRC-32C of the 28 bytes before and of what follows
+//	         4  CRC-32C of the preceding 28 bytes and the payload
 //
-// Data is followed by as many bytes as it is about, at most 1 MiB. Zeros are
-// followed by nothing. What no record is about is as in the other snapshot, or
-// zeros in a whole stream. The end has the size of the volume as its offset, the
-// number of records before it as its length, and is followed by the SHA-256 of
-// everything before the end. After it comes nothing.
+// A data record's payload is the content of its range, at most 1 MiB. A zeros record has no
+// payload. Ranges without a record are the same as in the base snapshot, or zeros in a full stream.
+// The end record's offset is the volume size, its length is the number of preceding records, and
+// its payload is the SHA-256 of everything before it. No data may follow it.
 package stream
 
 import (
@@ -57,12 +52,13 @@ import (
 
 const (
 	magic = "ARGONST1"
-	// headerSize is what this version writes; a later one may write more.
+	// headerSize is the header length that this version writes. Later versions may write longer
+	// headers.
 	headerSize = 8 + 4 + 4 + 32 + 32 + 64 + 8 + 4 + 4 + 8 + 8 + 64 + 64 + 8 + 4
 	maxHeader  = 64 << 10
 	headSize   = 32
 	sumSize    = 32
-	// MaxData is how much one record of data is about.
+	// MaxData is the maximum payload of a data record, in bytes.
 	MaxData = 1 << 20
 )
 
@@ -72,56 +68,55 @@ const (
 	kindEnd
 )
 
-// ErrDamaged: the stream is not what a writer wrote: bytes have changed, or
-// are missing, or there are more.
-var ErrDamaged = errors.New("the stream is damaged")
+// ErrDamaged means that bytes of the stream were changed, removed or added.
+var ErrDamaged = errors.New("stream is damaged")
 
-// ErrUnknown: a newer argon wrote the stream, with what this one can't read.
-var ErrUnknown = errors.New("the stream needs a newer argon")
+// ErrUnknown means that the stream uses features of a newer version of argon.
+var ErrUnknown = errors.New("stream requires a newer version of argon")
 
 var table = crc32.MakeTable(crc32.Castagnoli)
 
-// Point is a snapshot that a stream speaks of.
+// Point identifies a snapshot in a stream's header.
 type Point struct {
 	ID         uint32
 	Generation uint64
 	Name       string
 }
 
-// Header says what a stream holds.
+// Header describes the content of a stream.
 type Header struct {
 	ClusterID  string
 	VolumeID   string
 	VolumeName string
-	// Size of the volume at the snapshot, in bytes.
+	// Size is the volume's size at the snapshot, in bytes.
 	Size     int64
 	Snapshot Point
-	// Base is what the snapshot differs from; its ID is 0 in a whole stream.
+	// Base is the snapshot that an incremental stream applies to. Its ID is 0 in a full stream.
 	Base Point
-	// Taken is when, in seconds since 1970.
+	// Taken is the time of the snapshot, in seconds since 1970.
 	Taken int64
 }
 
-// Whole reports whether the stream needs no other.
+// Whole reports whether the stream is full rather than incremental.
 func (h Header) Whole() bool { return h.Base.ID == 0 }
 
-// check refuses what could not be read back as it is.
+// check rejects a header that would not survive a round trip.
 func (h Header) check() error {
 	for _, t := range []struct {
 		text string
 		room int
 	}{{h.ClusterID, 32}, {h.VolumeID, 32}, {h.VolumeName, 64}, {h.Snapshot.Name, 64}, {h.Base.Name, 64}} {
 		if len(t.text) > t.room || !utf8.ValidString(t.text) || strings.ContainsFunc(t.text, unicode.IsControl) {
-			return fmt.Errorf("%q is no name", t.text)
+			return fmt.Errorf("invalid name %q", t.text)
 		}
 	}
 	switch {
 	case h.Size <= 0 || h.Size > volume.MaxSize || h.Size%volume.SectorSize != 0:
-		return fmt.Errorf("a volume of %d bytes can't be", h.Size)
+		return fmt.Errorf("invalid volume size %d", h.Size)
 	case h.Snapshot.ID == 0 || h.VolumeID == "":
-		return errors.New("no snapshot is named")
+		return errors.New("missing snapshot or volume ID")
 	case h.Whole() && h.Base != Point{}, !h.Whole() && h.Base.ID >= h.Snapshot.ID, h.Base.Generation > h.Snapshot.Generation:
-		return errors.New("the snapshots are not in their order")
+		return errors.New("base snapshot does not precede the snapshot")
 	}
 	return nil
 }
@@ -147,11 +142,11 @@ func (h Header) marshal() []byte {
 	return le.AppendUint32(b, crc32.Checksum(b, table))
 }
 
-// parseHeader reads a header whose length was found to make sense.
+// parseHeader parses a header whose length has already been validated.
 func parseHeader(b []byte) (Header, error) {
 	le := binary.LittleEndian
 	if end := len(b) - 4; crc32.Checksum(b[:end], table) != le.Uint32(b[end:]) {
-		return Header{}, fmt.Errorf("%w: the header's checksum is wrong", ErrDamaged)
+		return Header{}, fmt.Errorf("%w: header checksum mismatch", ErrDamaged)
 	}
 	if flags := le.Uint32(b[12:]); flags != 0 {
 		return Header{}, fmt.Errorf("%w: flags %#x", ErrUnknown, flags)
@@ -176,10 +171,10 @@ func parseHeader(b []byte) (Header, error) {
 	return h, nil
 }
 
-// Looks reports whether data that begins like this may be a stream.
+// HasMagic reports whether head starts with the stream magic number.
 func Looks(head []byte) bool { return strings.HasPrefix(string(head), magic) }
 
-// head is the fixed part of a record.
+// head is the fixed-size part of a record.
 type head struct {
 	kind     byte
 	follow   uint32
@@ -199,7 +194,7 @@ func parseHead(b *[headSize]byte) (head, error) {
 	le := binary.LittleEndian
 	h := head{kind: b[0], follow: le.Uint32(b[4:]), off: int64(le.Uint64(b[8:])), len: int64(le.Uint64(b[16:]))}
 	if b[1]|b[2]|b[3] != 0 || le.Uint32(b[24:]) != 0 {
-		return h, fmt.Errorf("%w: a record has flags that were never set", ErrDamaged)
+		return h, fmt.Errorf("%w: reserved record fields are not zero", ErrDamaged)
 	}
 	return h, nil
 }

@@ -15,7 +15,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// memory is a snapshot, and the stamps of its regions.
+// memory is an in-memory snapshot with a generation stamp for each region.
 type memory struct {
 	data   []byte
 	stamps []uint64
@@ -50,7 +50,7 @@ func header(size int64) Header {
 	}
 }
 
-// sendTo makes a stream.
+// encodeStream returns the stream for a snapshot.
 func sendTo(t failer, h Header, m *memory) []byte {
 	t.Helper()
 	var b bytes.Buffer
@@ -71,7 +71,7 @@ func sendTo(t failer, h Header, m *memory) []byte {
 	return b.Bytes()
 }
 
-// apply makes of a base what a stream says.
+// apply applies a stream to a base and returns the result.
 func apply(base []byte, b []byte) (Header, []byte, error) {
 	r, err := NewReader(bytes.NewReader(b))
 	if err != nil {
@@ -93,7 +93,7 @@ func apply(base []byte, b []byte) (Header, []byte, error) {
 	}
 }
 
-// drawWrites writes here and there, often zeros.
+// drawWrites makes random writes, often of zeros.
 func drawWrites(t *rapid.T, m *memory, generation uint64) {
 	for range rapid.IntRange(0, 6).Draw(t, "writes") {
 		off := rapid.Int64Range(0, int64(len(m.data))/512-1).Draw(t, "off") * 512
@@ -103,8 +103,8 @@ func drawWrites(t *rapid.T, m *memory, generation uint64) {
 	}
 }
 
-// Whatever was written, a whole stream and the difference after it make the
-// same of an empty volume.
+// Applying a full stream and then an incremental one to an empty volume reproduces any sequence of
+// writes.
 func TestRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		size := rapid.Int64Range(1, 7000).Draw(t, "sectors") * 512
@@ -114,7 +114,7 @@ func TestRoundTrip(t *testing.T) {
 		whole.Snapshot = Point{2, 20, "monday"}
 		h, first, err := apply(nil, sendTo(t, whole, m))
 		if err != nil || h != whole || !bytes.Equal(first, m.data) {
-			t.Fatalf("whole: %v, %v; equal: %v", h, err, bytes.Equal(first, m.data))
+			t.Fatalf("full: %v, %v; equal: %v", h, err, bytes.Equal(first, m.data))
 		}
 		grown := size + rapid.Int64Range(0, 3000).Draw(t, "more")*512
 		later := newMemory(grown)
@@ -126,7 +126,7 @@ func TestRoundTrip(t *testing.T) {
 		b := sendTo(t, diff, later)
 		h, second, err := apply(first, b)
 		if err != nil || h != diff || !bytes.Equal(second, later.data) {
-			t.Fatalf("difference: %v, %v; equal: %v", h, err, bytes.Equal(second, later.data))
+			t.Fatalf("incremental: %v, %v; equal: %v", h, err, bytes.Equal(second, later.data))
 		}
 		if got, err := Verify(bytes.NewReader(b)); err != nil || got != diff {
 			t.Fatalf("verify: %v, %v", got, err)
@@ -134,7 +134,7 @@ func TestRoundTrip(t *testing.T) {
 	})
 }
 
-// failer is a test, a fuzz test or a property.
+// failer is the common subset of testing.T, testing.F and rapid.T.
 type failer interface {
 	Helper()
 	Fatal(args ...any)
@@ -166,7 +166,7 @@ func TestOffsets(t *testing.T) {
 		}
 	}
 	if len(got) != 316+32+32+32 {
-		t.Errorf("%d bytes in all", len(got))
+		t.Errorf("stream length = %d", len(got))
 	}
 }
 
@@ -196,12 +196,12 @@ func TestDamage(t *testing.T) {
 			t.Skip()
 		}
 		if _, err := Verify(bytes.NewReader(bad)); !errors.Is(err, ErrDamaged) && !errors.Is(err, ErrUnknown) {
-			t.Fatalf("a damaged stream was taken for whole: %v", err)
+			t.Fatalf("damaged stream was not rejected: %v", err)
 		}
 	})
 }
 
-// split finds the records of a stream.
+// split splits a stream into its header and records.
 func split(b []byte) (parts [][]byte) {
 	parts, b = append(parts, b[:headerSize]), b[headerSize:]
 	for len(b) > 0 {
@@ -211,8 +211,7 @@ func split(b []byte) (parts [][]byte) {
 	return parts
 }
 
-// Records that are whole themselves, but of another stream, another place, or
-// missing, are noticed, too.
+// Records that are individually valid are still detected if they are foreign, misplaced or missing.
 func TestRecordsBelongTogether(t *testing.T) {
 	h := header(4 << 20)
 	m := newMemory(h.Size)
@@ -227,34 +226,34 @@ func TestRecordsBelongTogether(t *testing.T) {
 	m.write(1<<20, []byte{99}, 5)
 	other := split(sendTo(t, h, m))
 	for name, p := range map[string][][]byte{
-		"two exchanged":    {parts[0], parts[2], parts[1], parts[3], parts[4], parts[5]},
-		"one missing":      {parts[0], parts[1], parts[3], parts[4], parts[5]},
-		"one twice":        {parts[0], parts[1], parts[1], parts[2], parts[3], parts[4], parts[5]},
-		"one of another":   {parts[0], parts[1], other[2], parts[3], parts[4], parts[5]},
+		"swapped records":  {parts[0], parts[2], parts[1], parts[3], parts[4], parts[5]},
+		"missing record":   {parts[0], parts[1], parts[3], parts[4], parts[5]},
+		"duplicate record": {parts[0], parts[1], parts[1], parts[2], parts[3], parts[4], parts[5]},
+		"foreign record":   {parts[0], parts[1], other[2], parts[3], parts[4], parts[5]},
 		"no end":           parts[:5],
 		"only a header":    parts[:1],
 		"nothing":          nil,
 		"two streams":      append(slices.Clone(parts), parts...),
-		"end right away":   {parts[0], parts[5]},
-		"end of another":   {parts[0], parts[1], parts[2], parts[3], parts[4], other[5]},
-		"header of others": {split(sendTo(t, func() Header { o := h; o.VolumeName = "other"; return o }(), m))[0], parts[1], parts[2], parts[3], parts[4], parts[5]},
+		"no records":       {parts[0], parts[5]},
+		"foreign end":      {parts[0], parts[1], parts[2], parts[3], parts[4], other[5]},
+		"foreign header":   {split(sendTo(t, func() Header { o := h; o.VolumeName = "other"; return o }(), m))[0], parts[1], parts[2], parts[3], parts[4], parts[5]},
 	} {
 		if _, err := Verify(bytes.NewReader(slices.Concat(p...))); !errors.Is(err, ErrDamaged) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
 	if _, err := Verify(bytes.NewReader(slices.Concat(parts...))); err != nil {
-		t.Errorf("put together again: %v", err)
+		t.Errorf("reassembled stream: %v", err)
 	}
 }
 
-// broken fails in the middle.
+// brokenReader returns an error instead of EOF.
 type broken struct{ io.Reader }
 
 func (b broken) Read(p []byte) (int, error) {
 	n, err := b.Reader.Read(p)
 	if errors.Is(err, io.EOF) {
-		err = errors.New("the line is dead")
+		err = errors.New("connection lost")
 	}
 	return n, err
 }
@@ -262,7 +261,7 @@ func (b broken) Read(p []byte) (int, error) {
 func TestWhoBringsItIsNotTheStream(t *testing.T) {
 	h := header(1 << 20)
 	b := sendTo(t, h, newMemory(h.Size))
-	if _, err := Verify(broken{bytes.NewReader(b[:len(b)-1])}); errors.Is(err, ErrDamaged) || err == nil || !strings.Contains(err.Error(), "line is dead") {
+	if _, err := Verify(broken{bytes.NewReader(b[:len(b)-1])}); errors.Is(err, ErrDamaged) || err == nil || !strings.Contains(err.Error(), "connection lost") {
 		t.Errorf("got %v", err)
 	}
 }
@@ -270,13 +269,13 @@ func TestWhoBringsItIsNotTheStream(t *testing.T) {
 func TestLaterVersions(t *testing.T) {
 	h := header(1 << 20)
 	b := h.marshal()
-	b[12] = 1 // encrypted, say
+	b[12] = 1 // the encryption flag
 	b = append(b[:len(b)-4], 1, 2, 3, 4)
 	if _, err := NewReader(bytes.NewReader(b)); !errors.Is(err, ErrDamaged) {
-		t.Errorf("a flag without its checksum: %v", err)
+		t.Errorf("flag with a wrong checksum: %v", err)
 	}
 	if _, err := NewReader(bytes.NewReader(withSum(b[:len(b)-4]))); !errors.Is(err, ErrUnknown) {
-		t.Errorf("a flag: %v", err)
+		t.Errorf("unknown flag: %v", err)
 	}
 	longer := h.marshal()
 	longer = append(longer[:len(longer)-4], "something new"...)
@@ -290,15 +289,15 @@ func TestLaterVersions(t *testing.T) {
 
 func TestWriterRefusesNonsense(t *testing.T) {
 	for name, h := range map[string]Header{
-		"no size":       {VolumeID: "V", Snapshot: Point{ID: 1}},
-		"half a sector": {VolumeID: "V", Snapshot: Point{ID: 1}, Size: 100},
-		"no snapshot":   {VolumeID: "V", Size: 512},
-		"long name":     {VolumeID: "V", Snapshot: Point{ID: 1, Name: strings.Repeat("x", 65)}, Size: 512},
-		"wrong order":   {VolumeID: "V", Snapshot: Point{ID: 1}, Base: Point{ID: 1}, Size: 512},
-		"base of none":  {VolumeID: "V", Snapshot: Point{ID: 1, Generation: 1}, Base: Point{Generation: 1}, Size: 512},
+		"no size":         {VolumeID: "V", Snapshot: Point{ID: 1}},
+		"half a sector":   {VolumeID: "V", Snapshot: Point{ID: 1}, Size: 100},
+		"no snapshot":     {VolumeID: "V", Size: 512},
+		"long name":       {VolumeID: "V", Snapshot: Point{ID: 1, Name: strings.Repeat("x", 65)}, Size: 512},
+		"wrong order":     {VolumeID: "V", Snapshot: Point{ID: 1}, Base: Point{ID: 1}, Size: 512},
+		"base without ID": {VolumeID: "V", Snapshot: Point{ID: 1, Generation: 1}, Base: Point{Generation: 1}, Size: 512},
 	} {
 		if _, err := NewWriter(io.Discard, h); err == nil {
-			t.Errorf("%s: taken", name)
+			t.Errorf("%s: accepted", name)
 		}
 	}
 	for name, off := range map[string][]int64{"out of order": {512, 0}, "twice": {0, 0}, "outside": {4096}, "odd": {7}} {
@@ -307,13 +306,13 @@ func TestWriterRefusesNonsense(t *testing.T) {
 			err = errors.Join(err, w.Data(o, make([]byte, 512)))
 		}
 		if err == nil || w.Close() == nil {
-			t.Errorf("%s: taken", name)
+			t.Errorf("%s: accepted", name)
 		}
 	}
 }
 
-// FuzzReader: no bytes make a reader fail otherwise than by an error, or hand
-// out what does not fit the volume; what it accepts is written the same again.
+// FuzzReader checks that no input makes a Reader panic or return a record outside the volume, and
+// that accepted input re-encodes to the same bytes.
 func FuzzReader(f *testing.F) {
 	for _, base := range []Point{{}, {1, 1, "x"}} {
 		h := header(4096)
@@ -331,7 +330,7 @@ func FuzzReader(f *testing.F) {
 		var again bytes.Buffer
 		w, err := NewWriter(&again, r.Header())
 		if err != nil {
-			t.Fatalf("a header that can't be written was read: %v", err)
+			t.Fatalf("reader accepted a header that the writer rejects: %v", err)
 		}
 		for {
 			rec, err := r.Next()
@@ -354,7 +353,7 @@ func FuzzReader(f *testing.F) {
 			t.Fatal(err)
 		}
 		if len(b) > 12 && b[8] == byte(headerSize&0xff) && !bytes.Equal(again.Bytes(), b) {
-			t.Fatal(fmt.Sprint("another stream says the same: ", len(b), again.Len()))
+			t.Fatal(fmt.Sprint("re-encoded stream differs: ", len(b), again.Len()))
 		}
 	})
 }

@@ -11,18 +11,18 @@ import (
 	"github.com/argon-cluster/argon/internal/volume"
 )
 
-// Writer writes one stream. Not safe for concurrent use.
+// Writer writes one stream. It is not safe for concurrent use.
 type Writer struct {
 	w       io.Writer
 	sum     hash.Hash
 	size    int64
 	whole   bool
-	next    int64 // where the next record may begin
+	next    int64 // lowest offset allowed for the next record
 	records int64
 	err     error
 }
 
-// NewWriter writes the header.
+// NewWriter writes the header to w and returns a Writer for the records.
 func NewWriter(w io.Writer, h Header) (*Writer, error) {
 	if err := h.check(); err != nil {
 		return nil, fmt.Errorf("stream: %w", err)
@@ -42,8 +42,7 @@ func (s *Writer) write(b []byte) {
 	}
 }
 
-// Data says what the volume has at an offset. Records come in the order of
-// their offsets.
+// Data writes the volume's content at an offset. Records must be written in offset order.
 func (s *Writer) Data(off int64, p []byte) error {
 	for len(p) > 0 && s.err == nil {
 		n := min(len(p), MaxData)
@@ -53,7 +52,7 @@ func (s *Writer) Data(off int64, p []byte) error {
 	return s.err
 }
 
-// Zeros says that the volume has zeros there. A whole stream leaves them out.
+// Zeros records a range of zeros. It writes nothing to a full stream.
 func (s *Writer) Zeros(off, n int64) error {
 	if !s.whole && n > 0 {
 		s.record(head{kindZeros, 0, off, n}, nil)
@@ -63,7 +62,7 @@ func (s *Writer) Zeros(off, n int64) error {
 
 func (s *Writer) record(h head, payload []byte) {
 	if s.err == nil && (h.off < s.next || h.len <= 0 || h.len > s.size-h.off || (h.off|h.len)%volume.SectorSize != 0) {
-		s.err = fmt.Errorf("stream: a record at %d of %d bytes is out of order, or outside the volume", h.off, h.len)
+		s.err = fmt.Errorf("stream: record at offset %d with length %d is out of order or outside the volume", h.off, h.len)
 	}
 	var b [headSize]byte
 	h.marshal(&b, payload)
@@ -73,7 +72,7 @@ func (s *Writer) record(h head, payload []byte) {
 	s.records++
 }
 
-// Close writes the end; the underlying writer stays open.
+// Close writes the end record. It does not close the underlying writer.
 func (s *Writer) Close() error {
 	if s.err != nil {
 		return s.err
@@ -84,41 +83,40 @@ func (s *Writer) Close() error {
 	s.write(b[:])
 	s.write(sum)
 	err := s.err
-	s.err = errors.New("stream: written to after its end")
+	s.err = errors.New("stream: write after close")
 	return err
 }
 
-// Snapshot is what a stream is made of; see replica.View.
+// Snapshot is the source of a stream; see replica.View.
 type Snapshot interface {
 	ReadAt(p []byte, off int64) error
-	// Changed sets a bit for each grain that may have been written in the
-	// generation since or later; if since is 0, for each that may hold
-	// anything but zeros.
+	// Changed sets a bit for each grain that may have been written in generation since or later. If
+	// since is 0, it sets a bit for each grain that may hold nonzero data.
 	Changed(since uint64, off, n, grain int64, bits []byte) error
 }
 
 const (
-	// window is how much is asked about at once; its bits fill 128 bytes.
+	// window is the range covered by one Changed call. Its bitmap takes 128 bytes.
 	window = 1 << 30
-	// block is the unit in which zeros are told from data.
+	// block is the granularity of zero detection.
 	block = 64 << 10
 )
 
-// Sink is told what a snapshot has, in the order of offsets. *Writer is one.
+// Sink receives the content of a snapshot in offset order. *Writer implements it.
 type Sink interface {
 	Data(off int64, p []byte) error
 	Zeros(off, n int64) error
 }
 
-// Walk tells a sink what a snapshot of that size has where it was written since
-// a generation; since 0: where it has anything. progress is told how far it is.
+// Walk sends to a sink the parts of a snapshot that were written in generation since or later, or
+// all its data if since is 0. It calls progress with the offset reached.
 func Walk(ctx context.Context, s Snapshot, size int64, since uint64, to Sink, progress func(done int64)) error {
 	buf := make([]byte, MaxData)
 	for at := int64(0); at < size; at += window {
 		n := min(window, size-at)
 		bits := make([]byte, window/MaxData/8)
 		if err := s.Changed(since, at, n, MaxData, bits); err != nil {
-			return fmt.Errorf("listing what was written: %w", err)
+			return fmt.Errorf("list changed regions: %w", err)
 		}
 		for off := at; off < at+n; off += MaxData {
 			if err := ctx.Err(); err != nil {
@@ -137,10 +135,10 @@ func Walk(ctx context.Context, s Snapshot, size int64, since uint64, to Sink, pr
 	return nil
 }
 
-// walkRegion joins neighbouring blocks that are alike.
+// walkRegion sends one region to the sink, merging adjacent zero blocks and adjacent data blocks.
 func walkRegion(s Snapshot, p []byte, off int64, to Sink) error {
 	if err := s.ReadAt(p, off); err != nil {
-		return fmt.Errorf("reading at %d: %w", off, err)
+		return fmt.Errorf("read at offset %d: %w", off, err)
 	}
 	for len(p) > 0 {
 		zeros, n := isZero(p[:min(block, len(p))]), min(block, len(p))

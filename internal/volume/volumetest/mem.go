@@ -1,8 +1,5 @@
-// Package volumetest has a volume.Device for the tests of whatever stands in
-// front of one.
-//
-// What lives here: a device in memory that does what a test tells it. What
-// must not: anything that runs outside of tests.
+// Package volumetest provides an in-memory volume.Device with fault injection, for testing code
+// that uses a Device. It must not be used outside tests.
 package volumetest
 
 import (
@@ -13,9 +10,8 @@ import (
 	"github.com/argon-cluster/argon/internal/volume"
 )
 
-// MemDevice is a volume.Device in memory. It completes requests on a goroutine
-// of its own, in any order, and forgets at a power cut what was not flushed.
-// Safe for concurrent use.
+// MemDevice is an in-memory volume.Device. It completes requests in random order on its own
+// goroutine, and loses unflushed writes on PowerCut. It is safe for concurrent use.
 type MemDevice struct {
 	wg sync.WaitGroup
 
@@ -23,8 +19,8 @@ type MemDevice struct {
 	wake    sync.Cond
 	rng     *rand.Rand
 	data    []byte
-	durable []byte // what is left after a power cut
-	dirty   []span // where data and durable may differ
+	durable []byte // the contents that survive a power cut
+	dirty   []span // ranges where data and durable may differ
 	waiting []*volume.Request
 	stalled bool
 	closed  bool
@@ -33,12 +29,11 @@ type MemDevice struct {
 
 type span struct{ off, len int64 }
 
-// extentSize is the unit in which Extents looks for zeros, in bytes.
+// extentSize is the granularity at which Extents detects zeros, in bytes.
 const extentSize = 4096
 
-// New makes a device full of zeros. Size is in bytes, a multiple of
-// volume.SectorSize. The seed decides the order of completions. The device
-// must be closed.
+// New returns a zero-filled device. size is in bytes and must be a multiple of volume.SectorSize.
+// seed determines the completion order. The caller must close the device.
 func New(size int64, seed uint64) *MemDevice {
 	d := &MemDevice{
 		rng:     rand.New(rand.NewPCG(seed, 0)),
@@ -71,7 +66,7 @@ func (d *MemDevice) Submit(r *volume.Request) {
 	}
 }
 
-// Extents implements nbd.Extents: blocks of zeros are holes.
+// Extents implements nbd.Extents. It reports blocks of zeros as holes.
 func (d *MemDevice) Extents(off, length int64, found func(n int64, hole, zero bool) bool) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -108,10 +103,10 @@ func isZero(b []byte) bool {
 	return true
 }
 
-// Stall lets requests wait until Resume.
+// Stall holds all requests until Resume is called.
 func (d *MemDevice) Stall() { d.setStalled(true) }
 
-// Resume ends Stall.
+// Resume resumes request processing after Stall.
 func (d *MemDevice) Resume() { d.setStalled(false) }
 
 func (d *MemDevice) setStalled(stalled bool) {
@@ -121,8 +116,8 @@ func (d *MemDevice) setStalled(stalled bool) {
 	d.wake.Broadcast()
 }
 
-// AwaitWaiting returns once at least n requests were submitted and not begun:
-// with Stall, to know that they have arrived.
+// AwaitWaiting blocks until at least n requests have been submitted but not started. Use it with
+// Stall to wait for requests to arrive.
 func (d *MemDevice) AwaitWaiting(n int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -131,16 +126,16 @@ func (d *MemDevice) AwaitWaiting(n int) {
 	}
 }
 
-// Judge lets the function see each request when it is carried out; a request
-// for which it returns an error fails with that and does nothing. It must not
-// call the device. Nil ends that.
+// SetHook installs a function that is called for each request as it executes. If the function
+// returns an error, the request fails with that error and has no effect. The function must not call
+// the device. A nil function removes the hook.
 func (d *MemDevice) Judge(judge func(*volume.Request) error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.judge = judge
 }
 
-// Grow makes the device larger.
+// Grow extends the device to size bytes.
 func (d *MemDevice) Grow(size int64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -148,14 +143,14 @@ func (d *MemDevice) Grow(size int64) {
 	d.durable = append(d.durable, make([]byte, size-int64(len(d.durable)))...)
 }
 
-// Bytes copies what the device holds.
+// Bytes returns a copy of the device's contents.
 func (d *MemDevice) Bytes() []byte {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return append([]byte(nil), d.data...)
 }
 
-// PowerCut loses everything that nobody asked to be durable.
+// PowerCut discards all writes that were not made durable by a flush or FUA.
 func (d *MemDevice) PowerCut() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -165,8 +160,8 @@ func (d *MemDevice) PowerCut() {
 	d.dirty = nil
 }
 
-// Close fails the requests that wait with volume.ErrClosed, and those that
-// follow. It returns when the last Done that is under way has.
+// Close fails all pending and future requests with volume.ErrClosed. It returns after the last Done
+// callback in progress has returned.
 func (d *MemDevice) Close() error {
 	d.mu.Lock()
 	d.closed = true
@@ -186,7 +181,7 @@ func (d *MemDevice) run() {
 	}
 }
 
-// next carries out any one of the waiting requests. After Close it fails all,
+// next executes a randomly chosen pending request. After Close it fails each pending request, and
 // then returns nil.
 func (d *MemDevice) next() (*volume.Request, error) {
 	d.mu.Lock()
@@ -210,7 +205,7 @@ func (d *MemDevice) next() (*volume.Request, error) {
 
 func (d *MemDevice) do(r *volume.Request) error {
 	if r.Off < 0 || r.Len < 0 || r.Off%volume.SectorSize != 0 || r.Len%volume.SectorSize != 0 || r.Off > int64(len(d.data))-r.Len {
-		return fmt.Errorf("%s of %d bytes at %d of %d: %w", r.Op, r.Len, r.Off, len(d.data), volume.ErrRange)
+		return fmt.Errorf("%s %d bytes at offset %d (device size %d): %w", r.Op, r.Len, r.Off, len(d.data), volume.ErrRange)
 	}
 	if d.judge != nil {
 		if err := d.judge(r); err != nil {

@@ -1,29 +1,28 @@
-// Package wire is what a holder and a replica say to each other: the message, which is
-// the same for a replica on the holder's own server, and its frame on a connection
-// between servers (port 7441).
+// Package wire defines the messages between a primary and a replica, and their framing on a
+// connection between servers (port 7441). A replica on the primary's own server uses the same
+// messages.
 //
-// What lives here: messages, answers, their encoding. What must not: any rule of the
-// protocol (mirror/, replica/), connections and their keys.
+// The package contains only requests, responses and their encoding. The protocol's rules are in
+// packages mirror and replica, and connections and their keys are handled elsewhere.
 //
-// A connection begins with one Hello; its answer reports whether the replica is
-// sealed. After that requests are pipelined, and answered in any order. All
-// numbers are little endian. A frame is a header of HeaderSize bytes and a
-// payload:
+// A connection starts with one Hello, whose response reports whether the replica is sealed. After
+// that, requests are pipelined and may be answered in any order. All integers are little-endian. A
+// frame is a header of HeaderSize bytes followed by a payload:
 //
 //	 0  magic      u32
 //	 4  verb       u8
 //	 5  flags      u8   bit 0: FUA
 //	 6  status     u16  0 in requests
-//	 8  id         u64  the answer has the request's
+//	 8  id         u64  a response echoes the request's ID
 //	16  offset     u64
-//	24  length     u64  of the range, in bytes; BeginSync, Resize: the volume's size
-//	32  generation u64  of a change; Changed: since which; status Sealed: the epoch
-//	40  base       u64  of BeginSync; Hello: the session to join, and in the answer the session
+//	24  length     u64  range length in bytes; BeginSync, Resize: volume size
+//	32  generation u64  of a write; Changed: starting generation; status Sealed: epoch
+//	40  base       u64  BeginSync: base generation; Hello: session to join, or in the response the session
 //	48  snapshot   u32
-//	52  payload    u32  how many bytes follow
-//	56  crc32c     u32  of the 56 bytes before
+//	52  payload    u32  payload length in bytes
+//	56  crc32c     u32  checksum of the preceding 56 bytes
 //
-// The payload has no checksum of its own: TLS has authenticated it.
+// The payload has no checksum of its own because TLS authenticates it.
 package wire
 
 import (
@@ -36,27 +35,27 @@ import (
 	"github.com/argon-cluster/argon/internal/volume"
 )
 
-// Protocol is the ALPN name.
+// Protocol is the ALPN protocol name.
 const Protocol = "argon-replica/4"
 
-// HeaderSize is in bytes.
+// HeaderSize is the size of a frame header in bytes.
 const HeaderSize = 60
 
-// sumAt is where a header's checksum is.
+// checksumOffset is the offset of the checksum in a header.
 const sumAt = HeaderSize - 4
 
-// MaxHello bounds a Hello's payload, in bytes; every other payload is at most
+// MaxHello is the maximum size of a Hello payload in bytes. All other payloads are limited to
 // volume.MaxRequest.
 const MaxHello = 4096
 
 const magic = 0x34525241 // "ARR4"
 
-// Grain is what a bit of the answer to Changed stands for, and a Sum, in bytes.
+// Grain is the number of bytes covered by one bit of a Changed response, and by one Sum.
 const Grain = 1 << 20
 
-// BitBytes is how many bytes hold a bit for each grain of n bytes.
+// BitBytes returns the size in bytes of a bitmap with one bit for each grain of n bytes.
 func BitBytes(n, grain int64) int64 {
-	bits := n / grain // not rounded up by adding: n may be the largest there is
+	bits := n / grain // rounding up by addition could overflow
 	if n%grain != 0 {
 		bits++
 	}
@@ -77,8 +76,8 @@ type Header struct {
 	Payload    uint32
 }
 
-// HeaderOf is the header of a message, whose payload is the message's data if that goes
-// with it.
+// HeaderOf returns the header for a message. The payload is the message's data if its verb carries
+// data.
 func HeaderOf(m *Message, id uint64) Header {
 	h := Header{
 		Verb: m.Verb, FUA: m.FUA, ID: id, Off: m.Off, Len: m.Len,
@@ -90,7 +89,7 @@ func HeaderOf(m *Message, id uint64) Header {
 	return h
 }
 
-// Message is what the header asks, with this data.
+// Message returns the message described by the header, with the given data.
 func (h Header) Message(data []byte) Message {
 	return Message{
 		Verb: h.Verb, FUA: h.FUA, Off: h.Off, Len: h.Len, Data: data,
@@ -98,7 +97,7 @@ func (h Header) Message(data []byte) Message {
 	}
 }
 
-// AnswerBytes is how long the answer's payload is that fills the message's data.
+// ResponseBytes returns the length of the response payload that fills the message's data.
 func (h Header) AnswerBytes() int64 {
 	switch h.Verb {
 	case Read, ReadVerified:
@@ -111,12 +110,12 @@ func (h Header) AnswerBytes() int64 {
 	return 0
 }
 
-// ErrFrame: what arrived is no frame; the connection is of no use any more.
-var ErrFrame = errors.New("not a frame of the replica protocol")
+// ErrFrame indicates a malformed frame. The connection is unusable afterwards.
+var ErrFrame = errors.New("malformed replica protocol frame")
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// Put writes the header to b, which has at least HeaderSize bytes.
+// Put encodes the header into b, which must hold at least HeaderSize bytes.
 func (h Header) Put(b []byte) {
 	binary.LittleEndian.PutUint32(b, magic)
 	b[4], b[5] = byte(h.Verb), 0
@@ -134,8 +133,7 @@ func (h Header) Put(b []byte) {
 	binary.LittleEndian.PutUint32(b[sumAt:], crc32.Checksum(b[:sumAt], castagnoli))
 }
 
-// ParseHeader reads a header. ErrFrame if it is none, or asks for more than
-// may be.
+// ParseHeader decodes a header. It returns ErrFrame if the header is malformed or exceeds a limit.
 func ParseHeader(b []byte) (Header, error) {
 	if len(b) < HeaderSize || binary.LittleEndian.Uint32(b) != magic ||
 		crc32.Checksum(b[:sumAt], castagnoli) != binary.LittleEndian.Uint32(b[sumAt:]) {
@@ -158,12 +156,12 @@ func ParseHeader(b []byte) (Header, error) {
 		limit = MaxHello
 	}
 	if h.Verb < Hello || h.Verb > lastVerb || h.Status > lastStatus || b[5]&^1 != 0 || h.Payload > limit || h.Off < 0 || h.Len < 0 {
-		return Header{}, fmt.Errorf("verb %d, status %d, %d bytes at %d, payload of %d: %w", b[4], h.Status, h.Len, h.Off, h.Payload, ErrFrame)
+		return Header{}, fmt.Errorf("verb %d, status %d, length %d, offset %d, payload size %d: %w", b[4], h.Status, h.Len, h.Off, h.Payload, ErrFrame)
 	}
 	return h, nil
 }
 
-// ReadHeader reads a header from a stream. buf has HeaderSize bytes.
+// ReadHeader reads a header from r. buf must hold HeaderSize bytes.
 func ReadHeader(r io.Reader, buf []byte) (Header, error) {
 	if _, err := io.ReadFull(r, buf[:HeaderSize]); err != nil {
 		return Header{}, err
@@ -171,14 +169,14 @@ func ReadHeader(r io.Reader, buf []byte) (Header, error) {
 	return ParseHeader(buf)
 }
 
-// Greeting is a Hello's payload.
+// Greeting is the payload of a Hello.
 type Greeting struct {
 	ClusterID, VolumeID string
 	ReplicaID           uint32
 	Epoch               uint64
 }
 
-// Marshal makes the payload. Ids longer than 255 bytes are cut.
+// Marshal encodes the greeting. IDs longer than 255 bytes are truncated.
 func (g Greeting) Marshal() []byte {
 	b := appendText(nil, g.ClusterID)
 	b = appendText(b, g.VolumeID)
@@ -191,7 +189,7 @@ func appendText(b []byte, s string) []byte {
 	return append(append(b, byte(len(s))), s...)
 }
 
-// ParseGreeting reads the payload of a Hello.
+// ParseGreeting decodes the payload of a Hello.
 func ParseGreeting(b []byte) (g Greeting, err error) {
 	if g.ClusterID, b, err = cutText(b); err != nil {
 		return g, err
@@ -200,7 +198,7 @@ func ParseGreeting(b []byte) (g Greeting, err error) {
 		return g, err
 	}
 	if len(b) != 12 {
-		return g, fmt.Errorf("hello: %w", ErrFrame)
+		return g, fmt.Errorf("parse hello: %w", ErrFrame)
 	}
 	g.ReplicaID = binary.LittleEndian.Uint32(b)
 	g.Epoch = binary.LittleEndian.Uint64(b[4:])
@@ -209,16 +207,16 @@ func ParseGreeting(b []byte) (g Greeting, err error) {
 
 func cutText(b []byte) (string, []byte, error) {
 	if len(b) == 0 || len(b) < 1+int(b[0]) {
-		return "", nil, fmt.Errorf("hello: %w", ErrFrame)
+		return "", nil, fmt.Errorf("parse hello: %w", ErrFrame)
 	}
 	end := 1 + int(b[0])
 	return string(b[1:end]), b[end:], nil
 }
 
-// infoSize is in bytes.
+// infoSize is the encoded size of an Info in bytes.
 const infoSize = 10
 
-// Marshal makes the payload.
+// Marshal encodes i as a payload.
 func (i Info) Marshal() []byte {
 	b := append(binary.LittleEndian.AppendUint64(nil, i.Incarnation), byte(i.Health), 0)
 	if i.Emptied {
@@ -227,10 +225,10 @@ func (i Info) Marshal() []byte {
 	return b
 }
 
-// ParseInfo reads the payload.
+// ParseInfo decodes an Info payload.
 func ParseInfo(b []byte) (Info, error) {
 	if len(b) != infoSize || b[9] > 1 || Health(b[8]) < Good || Health(b[8]) > Failed {
-		return Info{}, fmt.Errorf("info: %w", ErrFrame)
+		return Info{}, fmt.Errorf("parse info: %w", ErrFrame)
 	}
 	return Info{Incarnation: binary.LittleEndian.Uint64(b), Health: Health(b[8]), Emptied: b[9] == 1}, nil
 }

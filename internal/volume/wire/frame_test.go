@@ -31,12 +31,12 @@ func TestHeaderRoundTrip(t *testing.T) {
 		h.Put(b)
 		got, err := ReadHeader(bytes.NewReader(b), make([]byte, HeaderSize))
 		if err != nil || got != h {
-			t.Fatalf("%+v came back as %+v, %v", h, got, err)
+			t.Fatalf("%+v decoded as %+v, %v", h, got, err)
 		}
-		// Any flipped bit is noticed.
+		// Any flipped bit is detected.
 		b[rapid.IntRange(0, HeaderSize-1).Draw(t, "byte")] ^= 1 << rapid.IntRange(0, 7).Draw(t, "bit")
 		if _, err := ParseHeader(b); !errors.Is(err, ErrFrame) {
-			t.Fatalf("a flipped bit went unnoticed: %v", err)
+			t.Fatalf("flipped bit was not detected: %v", err)
 		}
 	})
 }
@@ -47,19 +47,19 @@ func TestHeaderOffsets(t *testing.T) {
 	b := make([]byte, HeaderSize)
 	Header{Verb: Repair, FUA: true, Status: Damaged, ID: 0x11, Off: 0x22, Len: 0x33, Generation: 0x44, Base: 0x55, Snapshot: 0x66, Payload: 0x77}.Put(b)
 	if string(b[:8]) != "ARR4\x0c\x01\x08\x00" {
-		t.Errorf("begins with %x", b[:8])
+		t.Errorf("header starts with %x", b[:8])
 	}
 	for off, want := range map[int]byte{8: 0x11, 16: 0x22, 24: 0x33, 32: 0x44, 40: 0x55, 48: 0x66, 52: 0x77} {
 		if b[off] != want {
-			t.Errorf("at %d: %#x, want %#x", off, b[off], want)
+			t.Errorf("byte at offset %d = %#x, want %#x", off, b[off], want)
 		}
 	}
 	g := Greeting{ClusterID: "cc", VolumeID: "v", ReplicaID: 2, Epoch: 3}.Marshal()
 	if want := "\x02cc\x01v\x02\x00\x00\x00\x03\x00\x00\x00\x00\x00\x00\x00"; string(g) != want {
-		t.Errorf("a greeting is %x, want %x", g, want)
+		t.Errorf("greeting = %x, want %x", g, want)
 	}
 	if verbs := []Verb{Read, Write, Flush, Changed, Sums, Resize, BeginSync, Close}; !slices.Equal(verbs, []Verb{2, 4, 9, 10, 11, 15, 16, 19}) {
-		t.Errorf("verbs have other numbers: %v", verbs)
+		t.Errorf("verb numbers changed: %v", verbs)
 	}
 }
 
@@ -76,7 +76,7 @@ func TestHeaderLimits(t *testing.T) {
 		b := make([]byte, HeaderSize)
 		h.Put(b)
 		if _, err := ParseHeader(b); !errors.Is(err, ErrFrame) {
-			t.Errorf("%+v was taken: %v", h, err)
+			t.Errorf("invalid header %+v was accepted: %v", h, err)
 		}
 	}
 }
@@ -93,7 +93,7 @@ func FuzzParseHeader(f *testing.F) {
 		again := make([]byte, HeaderSize)
 		h.Put(again)
 		if !bytes.Equal(again, b[:HeaderSize]) {
-			t.Errorf("%x was read as %+v, which is written as %x", b[:HeaderSize], h, again)
+			t.Errorf("%x decoded as %+v, which encodes as %x", b[:HeaderSize], h, again)
 		}
 	})
 }
@@ -105,7 +105,7 @@ func FuzzParseGreeting(f *testing.F) {
 	f.Fuzz(func(t *testing.T, b []byte) {
 		g, err := ParseGreeting(b)
 		if err == nil && !bytes.Equal(g.Marshal(), b) {
-			t.Errorf("%x was read as %+v", b, g)
+			t.Errorf("%x decoded as %+v", b, g)
 		}
 	})
 }
@@ -115,7 +115,7 @@ func FuzzParseInfo(f *testing.F) {
 	f.Fuzz(func(t *testing.T, b []byte) {
 		i, err := ParseInfo(b)
 		if err == nil && !bytes.Equal(i.Marshal(), b) {
-			t.Errorf("%x was read as %+v", b, i)
+			t.Errorf("%x decoded as %+v", b, i)
 		}
 	})
 }
@@ -126,33 +126,33 @@ func FuzzParseSums(f *testing.F) {
 	f.Fuzz(func(t *testing.T, b []byte) {
 		sums, err := ParseSums(b)
 		if err == nil && !bytes.Equal(AppendSums(nil, sums), b) {
-			t.Errorf("%x was read as %+v", b, sums)
+			t.Errorf("%x decoded as %+v", b, sums)
 		}
 	})
 }
 
-// A part of a grain has a sum of its own.
+// A partial grain gets its own checksum.
 func TestSumBytes(t *testing.T) {
 	for n, want := range map[int64]int64{0: 0, 1: SumSize, Grain: SumSize, Grain + 1: 2 * SumSize} {
 		if got := SumBytes(n); got != want {
-			t.Errorf("%d bytes of sums for %d, want %d", got, n, want)
+			t.Errorf("got %d bytes of checksums for %d bytes, want %d", got, n, want)
 		}
 	}
 }
 
-// An error of a replica elsewhere means the same as that of one here.
+// Errors from a remote replica are equivalent to those from a local one.
 func TestErrors(t *testing.T) {
 	for _, err := range []error{volume.ErrNoSpace, volume.ErrNoSnapshot, volume.ErrDamaged, ErrSessionOver} {
 		status := StatusOf(fmt.Errorf("write 512 bytes: %w", err))
 		if got := (Header{Status: status}).Err([]byte("write")); status == Broken || !errors.Is(got, err) || StatusOf(got) != status {
-			t.Errorf("%v came as status %d, which means %v", err, status, got)
+			t.Errorf("%v encoded as status %d, which decodes as %v", err, status, got)
 		}
 	}
 	sealed := (*SealedError)(nil)
 	if err := (Header{Status: StatusOf(&SealedError{Epoch: 7}), Generation: 7}).Err(nil); !errors.As(err, &sealed) || sealed.Epoch != 7 {
-		t.Errorf("sealed in epoch 7 came as %v", err)
+		t.Errorf("SealedError for epoch 7 decoded as %v", err)
 	}
 	if StatusOf(nil) != OK || StatusOf(errors.New("input/output error")) != Broken {
-		t.Error("what is not known is not the disk's")
+		t.Error("nil must map to OK and unknown errors to Broken")
 	}
 }

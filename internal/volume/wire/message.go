@@ -8,144 +8,144 @@ import (
 	"github.com/argon-cluster/argon/internal/volume"
 )
 
-// Verb is what a message asks of a replica.
+// Verb is the operation that a message requests of a replica.
 type Verb uint8
 
-// The verbs, with their numbers in a frame. Those that read ask for what a snapshot
-// has where the message names one.
+// These are the verbs and their wire values. Verbs that read operate on a snapshot if the message
+// names one.
 const (
-	// Hello begins a session.
+	// Hello starts a session.
 	Hello Verb = iota + 1
 	Read
 	// ReadVerified reads whole regions, and fails if one differs from its recorded
 	// checksum.
 	ReadVerified
 	Write
-	// WriteThin writes, and makes holes of pages that are zeros.
+	// WriteThin writes data, but punches holes for all-zero pages.
 	WriteThin
 	Zero
 	Trim
-	// Revert makes the range what it is in the snapshot.
+	// Revert restores a range to its contents in the snapshot.
 	Revert
 	Flush
-	// Changed asks which parts of a range were written since a generation, or, since
-	// 0, may hold anything but zeros: a bit for each Grain, the lowest first.
+	// Changed returns a bitmap of the parts of a range that were written since a generation or, for
+	// generation 0, that may contain non-zero data. It has one bit per Grain, lowest first.
 	Changed
-	// Sums asks for a Sum of each Grain of a range. Those of an earlier generation are
-	// recorded.
+	// Sums returns a Sum for each Grain of a range. Checksums of data from an earlier generation
+	// are recorded.
 	Sums
-	// Repair makes a range of the snapshot what it once was.
+	// Repair rewrites a range of a snapshot with its original contents.
 	Repair
-	// Prepare makes the files that the next Snapshot needs, so that it takes no time.
+	// Prepare creates the files that the next Snapshot needs, so that the snapshot is
+	// instantaneous.
 	Prepare
-	// Snapshot makes what the replica has now the snapshot's content.
+	// Snapshot captures the replica's current contents as the snapshot.
 	Snapshot
-	// Resize lets the replica grow to Len.
+	// Resize grows the replica to Len.
 	Resize
-	// BeginSync marks the replica as not to be trusted, and lets it grow to Len. What
-	// can differ was written in generation Base or later; a replica that cannot tell,
-	// and one without a base, is emptied.
+	// BeginSync marks the replica as untrusted and grows it to Len. Only data written in generation
+	// Base or later can differ. The replica is emptied if it cannot identify that data or if there
+	// is no base.
 	BeginSync
-	// EndSync flushes it and marks it good.
+	// EndSync flushes the replica and marks it Good.
 	EndSync
-	// Ping is answered at once, whatever the disk does.
+	// Ping is answered immediately, regardless of the state of the disk.
 	Ping
-	// Close ends the session clean: everything was flushed.
+	// Close ends the session cleanly, with all data flushed.
 	Close
 
 	lastVerb = Close
 )
 
-// Reads reports whether the answer fills Data.
+// Reads reports whether the response fills Data.
 func (v Verb) Reads() bool { return v == Read || v == ReadVerified || v == Changed || v == Sums }
 
-// Carries reports whether Data goes with the message.
+// Carries reports whether the request carries Data as its payload.
 func (v Verb) Carries() bool { return v == Write || v == WriteThin || v == Repair }
 
-// Changes reports whether the message changes what the volume holds.
+// Changes reports whether the verb modifies the volume's contents.
 func (v Verb) Changes() bool {
 	return v == Write || v == WriteThin || v == Zero || v == Trim || v == Revert
 }
 
-// Message is what a holder asks of a replica, on its own server or another.
+// Message is a request from a primary to a local or remote replica.
 type Message struct {
 	Verb Verb
-	// FUA: this change survives a power cut once it is answered.
+	// FUA requires the change to be durable before it is acknowledged.
 	FUA bool
-	// Snapshot is whose content is meant; 0: the volume's.
+	// Snapshot is the ID of the snapshot to operate on, or 0 for the live volume.
 	Snapshot uint32
-	// Off and Len are the range, in bytes. BeginSync, Resize: Len is the volume's size.
+	// Off and Len are the byte range. For BeginSync and Resize, Len is the volume's size.
 	Off, Len int64
-	// Data is written from, or read into.
+	// Data is the buffer to write from or read into.
 	Data []byte
-	// Generation of a change or a snapshot. Changed: since which. Base: see BeginSync.
+	// Generation is the generation of a change or snapshot, or the starting generation for Changed.
+	// For Base, see BeginSync.
 	Generation, Base uint64
 }
 
-// Health is what a replica says of its own copy, with its numbers on disk and in a
-// frame.
+// Health is a replica's self-reported state. Its values are stored on disk and sent in frames.
 type Health uint8
 
-// A replica's own word about its copy.
+// These are the health states that a replica reports.
 const (
 	Good Health = iota + 1
-	// Syncing: a copy to it was begun and not ended.
+	// Syncing means that a resync to the replica has started but not finished.
 	Syncing
-	// Failed: a write or an fsync failed (rule I8).
+	// Failed means that a write or an fsync failed (rule I8).
 	Failed
 )
 
-// Info is what a replica answers to Hello and BeginSync.
+// Info is a replica's response to Hello and BeginSync.
 type Info struct {
 	Incarnation uint64
 	Health      Health
-	// Emptied: BeginSync found nothing that could be kept.
+	// Emptied is true if BeginSync could not keep any existing data.
 	Emptied bool
 }
 
-// ErrSessionOver says that the session ended, by a broken connection or by a newer
-// session, before the replica answered.
-var ErrSessionOver = errors.New("the session with the replica is over")
+// ErrSessionOver indicates that the session ended before the replica responded, because the
+// connection broke or a newer session replaced it.
+var ErrSessionOver = errors.New("replica session has ended")
 
-// SealedError refuses a holder: the replica has seen a higher epoch (I4).
+// SealedError rejects a primary because the replica has seen a higher epoch (I4).
 type SealedError struct{ Epoch uint64 }
 
 func (e *SealedError) Error() string { return fmt.Sprintf("sealed in epoch %d", e.Epoch) }
 
-// Status is how a message ended.
+// Status is the outcome of a request.
 type Status uint16
 
-// The statuses, with their numbers in a frame.
+// These are the statuses and their wire values.
 const (
 	OK Status = iota
-	// NoSpace: there is no room; nothing else is wrong.
+	// NoSpace means that the disk is full but otherwise healthy.
 	NoSpace
-	// Broken: the disk failed.
+	// Broken means that the disk failed.
 	Broken
-	// Fenced: the session is over.
+	// Fenced means that the session has ended.
 	Fenced
-	// Sealed: a higher epoch was seen.
+	// Sealed means that the replica has seen a higher epoch.
 	Sealed
-	// NotFound: there is no such replica here.
+	// NotFound means that the server has no such replica.
 	NotFound
-	// Refused: the message makes no sense.
+	// Refused means that the request is invalid.
 	Refused
-	// NoSnapshot: there is no such snapshot here.
+	// NoSnapshot means that the replica has no such snapshot.
 	NoSnapshot
-	// Damaged: what was asked for is not what was once written there.
+	// Damaged means that the requested data differs from what was written.
 	Damaged
 
 	lastStatus = Damaged
 )
 
-// meanings has the error that stands for a status, on both sides; nil where there is
-// none.
+// statusErrors maps each status to its sentinel error, in both directions. The entry is nil if
+// there is none.
 var meanings = [lastStatus + 1]error{
 	NoSpace: volume.ErrNoSpace, Fenced: ErrSessionOver, NoSnapshot: volume.ErrNoSnapshot, Damaged: volume.ErrDamaged,
 }
 
-// StatusOf is how a message ended that a replica answered with err. What is not known
-// here is the disk's.
+// StatusOf returns the status for a replica's error. Unknown errors are treated as disk failures.
 func StatusOf(err error) Status {
 	if err == nil {
 		return OK
@@ -161,11 +161,12 @@ func StatusOf(err error) Status {
 	return Broken
 }
 
-// maxErrorText bounds the text of a replica's error, in bytes.
+// maxErrorText is the maximum length of a replica's error text in bytes.
 const maxErrorText = 1024
 
-// Err is what an answer means that is not OK. The primary stores the payload in the volume's record,
-// so it is truncated and made valid UTF-8: a record that cannot be stored would stall all writes.
+// Err returns the error for a response that is not OK. The primary stores the payload in the
+// volume's record, so it is truncated and made valid UTF-8: a record that cannot be stored would
+// stall all writes.
 func (h Header) Err(payload []byte) error {
 	text := strings.ToValidUTF8(string(payload[:min(len(payload), maxErrorText)]), "?")
 	switch meaning := meanings[h.Status]; {

@@ -2,17 +2,17 @@ package wire
 
 import "fmt"
 
-// What a Sum was found to be.
+// These are the states of a Sum, relative to the recorded checksum.
 const (
-	// SumNew: there was no record of it that counts.
+	// SumNew means that no valid checksum was recorded.
 	SumNew = iota + 1
-	// SumSame: it equals the record.
+	// SumSame means that the checksum matches the recorded one.
 	SumSame
-	// SumDiffers: it does not; the disk has changed what was written.
+	// SumDiffers means that the checksum does not match, so the disk has corrupted the data.
 	SumDiffers
 )
 
-// SumSize is how long a Sum is in an answer, in bytes.
+// SumSize is the encoded size of a Sum in bytes.
 const SumSize = 17
 
 // Sum is the checksum of one grain's content: the first 16 bytes of its
@@ -22,7 +22,7 @@ type Sum struct {
 	Sum   [16]byte
 }
 
-// SumBytes is how long the answer to Sums is for a range of n bytes.
+// SumBytes returns the size of the Sums response for a range of n bytes.
 func SumBytes(n int64) int64 {
 	sums := n / Grain
 	if n%Grain != 0 {
@@ -31,7 +31,7 @@ func SumBytes(n int64) int64 {
 	return sums * SumSize
 }
 
-// AppendSums makes an answer's payload.
+// AppendSums appends the encoding of sums to b.
 func AppendSums(b []byte, sums []Sum) []byte {
 	for _, s := range sums {
 		b = append(append(b, s.State), s.Sum[:]...)
@@ -39,16 +39,16 @@ func AppendSums(b []byte, sums []Sum) []byte {
 	return b
 }
 
-// ParseSums reads an answer's payload.
+// ParseSums decodes the payload of a Sums response.
 func ParseSums(b []byte) ([]Sum, error) {
 	if len(b)%SumSize != 0 {
-		return nil, fmt.Errorf("sums of %d bytes: %w", len(b), ErrFrame)
+		return nil, fmt.Errorf("invalid checksum payload size %d: %w", len(b), ErrFrame)
 	}
 	sums := make([]Sum, len(b)/SumSize)
 	for i := range sums {
 		one := b[i*SumSize:]
 		if one[0] < SumNew || one[0] > SumDiffers {
-			return nil, fmt.Errorf("sum of state %d: %w", one[0], ErrFrame)
+			return nil, fmt.Errorf("invalid checksum state %d: %w", one[0], ErrFrame)
 		}
 		sums[i].State = one[0]
 		copy(sums[i].Sum[:], one[1:SumSize])

@@ -15,7 +15,7 @@ func IsClosed(c <-chan struct{}) bool {
 	}
 }
 
-// UntilClosed is a context that ends early when stop is closed. The caller calls end.
+// UntilClosed returns a context that is canceled when stop is closed. The caller must call end.
 func UntilClosed(ctx context.Context, stop <-chan struct{}) (_ context.Context, end func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var watching sync.WaitGroup

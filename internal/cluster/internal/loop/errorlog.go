@@ -5,17 +5,16 @@ import (
 	"log/slog"
 )
 
-// ErrorLog logs what keeps a loop from its work once, and not each time that
-// the loop tries again. For one goroutine.
+// ErrorLog logs a loop's error once instead of on every retry. It is not safe for concurrent use.
 type ErrorLog struct {
 	Log     *slog.Logger
 	Message string
-	// Last is what was complained of; empty while all is well.
+	// Last is the most recently logged error, or empty after a success.
 	Last string
 }
 
-// Report logs an error, unless it is the last one still, or ctx has ended; nil
-// ends the trouble. It reports whether there is any.
+// Report logs err unless it repeats the last error or ctx is done. A nil error resets the log.
+// Report returns true if err is not nil and ctx is not done.
 func (c *ErrorLog) Report(ctx context.Context, err error) bool {
 	switch {
 	case err == nil:

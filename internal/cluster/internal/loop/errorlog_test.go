@@ -28,7 +28,7 @@ func TestLogLimiter(t *testing.T) {
 		{t.Context(), cold, true, 3},
 	} {
 		if got := c.Report(tt.ctx, tt.err); got != tt.trouble || strings.Count(said.String(), "it rains") != tt.lines {
-			t.Errorf("step %d: %v, said %q", i, got, said.String())
+			t.Errorf("step %d: Report = %v, log is %q", i, got, said.String())
 		}
 	}
 }

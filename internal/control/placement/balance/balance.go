@@ -9,30 +9,31 @@ import (
 )
 
 const (
-	// Least is what a move has to be worth, in parts of a server: the one that it leaves is
-	// fuller by more than that than the other one is afterwards.
+	// MinWorth is the minimum worth of a move, as a fraction of a server. The source's utilization
+	// before the move must exceed the target's after it by more than this.
 	Least = 0.05
-	// distance is what it is worth that a machine is where its volumes are.
+	// localityWorth is the worth of running a machine on a server that has its volumes.
 	distance = 0.1
 )
 
-// Move is what would be better elsewhere: a machine, a replica of a volume, or a copy of an image. The
-// others are nil.
+// Move is a proposed move of a machine, a volume replica or an image copy. The fields for the other
+// kinds are nil.
 type Move struct {
 	Machine *argonv1.Machine
 	Volume  *argonv1.Volume
 	Replica *argonv1.Replica
 	Image   *argonv1.Image
-	// From and To are servers' ids.
+	// From and To are server IDs.
 	From, To string
-	// Worth is as the package's comment says, Bytes what is to be copied.
+	// Worth is defined in the package comment. Bytes is the amount of data to copy.
 	Worth float64
 	Bytes uint64
-	// Mends is the rule for places that it is made for, whatever it gains: "zones", "apart" or "together".
+	// FixesRule is the placement rule that the move satisfies, regardless of its gain: "zones",
+	// "apart" or "together". It is empty for other moves.
 	Mends string
 }
 
-// better reports whether a move is to be made rather than another.
+// better reports whether m should be preferred to another move.
 func (m Move) better(than Move) bool {
 	if mends := m.Mends != ""; mends != (than.Mends != "") {
 		return mends
@@ -40,31 +41,33 @@ func (m Move) better(than Move) bool {
 	return m.Worth > than.Worth
 }
 
-// Options say what may be moved.
+// Options controls which moves are considered.
 type Options struct {
-	// Most is how many moves are looked for.
+	// MaxMoves is the maximum number of moves to find.
 	Most int
-	// Limits are for moves that begin together; what is on its way counts. With them, nothing is moved
-	// twice.
+	// Limits applies to moves that start together, and includes moves in progress. If it is set,
+	// nothing is moved twice.
 	Limits
-	// Resting are the servers that nothing is to go to now: see Pace.
+	// Throttled lists the servers that must not receive anything now. See Pace.
 	Resting []string
-	// Stays says in one line why a machine does not move now; empty: it may. nil: all may.
+	// Stays returns a one-line reason why a machine cannot move now, or an empty string if it can.
+	// If Stays is nil, all machines can move.
 	Stays func(*argonv1.Machine) string
-	// Replicas: they are looked at, too, and copies of images.
+	// Replicas includes replicas and image copies in the search.
 	Replicas bool
 }
 
-// Find finds moves, the best for the fullest server first; each is meant to be made after
-// those before it. The ledger is as if they had been, then. None is found if there is
-// nothing to be gained.
+// Find returns moves in the order in which they should be made, starting with the best move for the
+// most loaded server. It updates the ledger as if they had been made. It returns no moves if none
+// would improve the balance.
 func Find(l *placement.Ledger, o Options) []Move {
 	moves, _ := Forecast(l, o.Most, o)
 	return moves[0]
 }
 
-// Forecast is Find in rounds, each with less that stays: what a round finds is meant to be made after
-// those before it. So a move that won't be made takes no other one's place. scores are those after each.
+// Forecast runs Find in rounds, each of which allows more workloads to move. A round's moves assume
+// that those of the earlier rounds were made, so a move that will not be made displaces no other.
+// scores holds the score after each round.
 func Forecast(l *placement.Ledger, most int, rounds ...Options) (found [][]Move, scores []float64) {
 	b := newBalance(l, Options{})
 	for _, o := range rounds {
@@ -76,35 +79,35 @@ func Forecast(l *placement.Ledger, most int, rounds ...Options) (found [][]Move,
 	return found, scores
 }
 
-// balance is what is known while moves are looked for.
+// balance holds the state of a search for moves.
 type balance struct {
 	Options
 	ledger *placement.Ledger
 	st     *catalog.State
-	// loads are by the servers' places, as they are once all that is on its way has
-	// arrived.
+	// loads holds each server's load by index, assuming that all moves in progress have completed.
 	loads []placement.Load
 	place map[string]int
-	// recounted are the servers that recount has seen.
+	// recounted marks the servers that recount has processed.
 	recounted []bool
-	// work and usage are those of machines, see workOf and usageOf.
+	// work and usage cache the results of workOf and usageOf.
 	work    map[string]float64
 	usage   map[string]*argonv1.WorkloadUsage
 	traffic *Traffic
-	// barred has, by the zone that something comes from, the places of servers that it can't go to now.
+	// barred maps a source zone to the indexes of the servers that cannot receive from it now.
 	barred map[string][]int
-	// begun are the things that a move was found for, and the programs of those that are copies.
-	// So are the rules of machines that migrate: where those will be is not in the ledger yet.
+	// planned holds the objects for which a move was found, and the apps of those that are
+	// instances. It also holds the placement rules of migrating machines, whose new locations are
+	// not in the ledger yet.
 	begun map[string]bool
-	// zones are those of openZones.
+	// zones caches the result of openZones.
 	zones []string
-	// spent is the effort so far.
+	// spent is the search effort used so far.
 	spent int
-	// lowest is the least share of each kind that a server has.
+	// lowest is the lowest utilization of each resource among all servers.
 	lowest share
 }
 
-// share is which part of a server something takes, by what of it.
+// share holds a fraction of a server for each kind of resource.
 type share [kinds]float64
 
 func (s share) sum() (all float64) {
@@ -139,8 +142,8 @@ func newBalance(l *placement.Ledger, o Options) *balance {
 	return b
 }
 
-// arrive takes what is on its way off the servers that it leaves: it counts there and where
-// it goes to.
+// applyPendingMoves subtracts moves in progress from their source servers, because the ledger
+// counts them at both source and target.
 func (b *balance) arrive() {
 	for _, m := range UnderWay(b.st) {
 		b.traffic.Add(m)
@@ -148,7 +151,7 @@ func (b *balance) arrive() {
 		case m.Machine != nil:
 			b.add(m.From, b.ofMachine(m.Machine, m.From), -1)
 			comes := b.ofMachine(m.Machine, m.To)
-			comes[cpus], comes[memory] = 0, 0 // set aside already; what it uses can't be measured there yet
+			comes[cpus], comes[memory] = 0, 0 // These are already allocated, but actual usage cannot be measured at the target yet.
 			b.add(m.To, comes, 1)
 			for _, key := range rulesOf(m.Machine) {
 				b.begun[key] = true
@@ -180,8 +183,8 @@ func sharesOf(l *placement.Load) share {
 	return share{l.CPUs, l.Busy, l.Memory, l.Resident, l.Network, l.Disk, l.Promised}
 }
 
-// workOf is how many processors a machine keeps busy. Where that isn't measured yet, it is its part,
-// by virtual ones, of what its server does.
+// workOf returns the number of CPUs that a machine keeps busy. If that has not been measured yet,
+// it apportions the server's load by vCPUs.
 func (b *balance) workOf(m *argonv1.Machine) float64 {
 	id := m.GetMeta().GetId()
 	if w, known := b.work[id]; known {
@@ -203,7 +206,8 @@ func (b *balance) workOf(m *argonv1.Machine) float64 {
 	return b.work[id]
 }
 
-// ofMachine is what a machine takes of a server, and ofReplica what a replica does.
+// ofMachine returns the share of a server that a machine uses. ofReplica does the same for a
+// replica.
 func (b *balance) ofMachine(m *argonv1.Machine, serverID string) (s share) {
 	s[cpus], s[memory] = b.ledger.ShareOf(placement.NeedOf(m), serverID)
 	server := b.st.Servers.Get(serverID)
@@ -218,7 +222,7 @@ func (b *balance) ofReplica(v *argonv1.Volume, r *argonv1.Replica, serverID stri
 	return s
 }
 
-// bytesOf is what a replica takes, as far as that is known.
+// bytesOf returns a replica's measured usage, or an estimate.
 func bytesOf(st *catalog.State, v *argonv1.Volume, r *argonv1.Replica) uint64 {
 	if u := placement.ReplicaUsage(st, v, r); u != nil {
 		return u.GetUsedBytes()
@@ -226,8 +230,8 @@ func bytesOf(st *catalog.State, v *argonv1.Volume, r *argonv1.Replica) uint64 {
 	return placement.CopyBytes(st, v)
 }
 
-// gain is by how much less the sum of the squares of two servers' shares is, halved, when
-// something goes from one to the other; size is how much of a server that is.
+// gain returns half the reduction in the sum of the squares of two servers' utilizations when
+// something moves between them. size is the fraction of a server that is moved.
 func gain(from, to, leaves, comes share) (gain, size float64) {
 	for k := range kinds {
 		gain += (from[k]*from[k] - (from[k]-leaves[k])*(from[k]-leaves[k]) + to[k]*to[k] - (to[k]+comes[k])*(to[k]+comes[k])) / 2
@@ -236,19 +240,20 @@ func gain(from, to, leaves, comes share) (gain, size float64) {
 	return gain, size
 }
 
-// hope is what a move would be worth to a server that is the emptiest in everything. It takes no
-// choice of a server to know that.
+// upperBound returns a move's worth if the target had the lowest utilization of every resource. It
+// can be computed without choosing a target.
 func (b *balance) hope(from, leaves share) float64 {
 	g, size := gain(from, b.lowest, leaves, leaves)
 	return g / max(size, 1e-9)
 }
 
-// carry takes a move for made.
+// applyMove updates the search state as if the move had been made.
 func (b *balance) carry(m Move) {
 	b.traffic.Add(m)
 	clear(b.barred)
 	if b.Limits != (Limits{}) {
-		// The ledger is about to have a record that is not true yet: no order may be made of that.
+		// The ledger is about to contain a hypothetical record, from which no further move may be
+		// derived.
 		b.begun[cmp.Or(unitOf(m.Machine), m.Volume.GetMeta().GetId(), m.Image.GetMeta().GetId())] = true
 	}
 	switch {

@@ -18,7 +18,7 @@ import (
 
 const gib = 1 << 30
 
-// world is a cluster that a test describes; names are ids.
+// world is a test cluster. Names double as IDs.
 type world struct{ *catalog.State }
 
 func newWorld() world { return world{catalog.NewState()} }
@@ -43,14 +43,14 @@ func (w world) machine(name, on string, memory uint64, volumes ...string) *argon
 	return m
 }
 
-// uses has a machine's server tell what it uses.
+// reportUsage records a machine's usage in its server's usage report.
 func (w world) uses(m *argonv1.Machine, u *argonv1.WorkloadUsage) {
 	on := m.GetAssignment().GetServerId()
 	u.MachineId = m.GetMeta().GetId()
 	w.Usage.Put(on, &argonv1.Usage{Workloads: append(w.Usage.Get(on).GetWorkloads(), u)})
 }
 
-// volume is one that is as large as what lies in it.
+// volume adds a volume that is fully written.
 func (w world) volume(name string, size uint64, on ...string) *argonv1.Volume {
 	v := &argonv1.Volume{Meta: &argonv1.Meta{Id: name, Name: name}, SizeBytes: size, DesiredReplicas: uint32(len(on)), Epoch: 1, Clean: true}
 	for i, id := range on {
@@ -73,7 +73,7 @@ func (w world) image(name string, size uint64, on ...string) *argonv1.Image {
 
 func (w world) ledger() *placement.Ledger { return placement.NewLedger(w.Relink().Clone()) }
 
-// apply makes a move, as if all that belongs to it had been done.
+// apply updates the records as if the move had completed.
 func (w world) apply(m Move) {
 	if m.Machine != nil {
 		next := proto.CloneOf(w.Machines.Get(m.Machine.GetMeta().GetId()))
@@ -113,7 +113,8 @@ func (w world) apply(m Move) {
 
 func all(most int) Options { return Options{Most: most, Replicas: true} }
 
-// Servers that are added to a full cluster are filled, and then nothing moves any more.
+// TestNewServersAreFilled checks that load moves to servers added to a full cluster, and that
+// rebalancing then stops.
 func TestNewServersAreFilled(t *testing.T) {
 	w := newWorld()
 	old := []string{"a", "b", "c"}
@@ -125,7 +126,7 @@ func TestNewServersAreFilled(t *testing.T) {
 		w.machine(fmt.Sprintf("m%02d", i), old[i%3], 4*gib, v.GetMeta().GetId())
 	}
 	if moves := Find(w.ledger(), all(100)); len(moves) > 0 {
-		t.Errorf("three servers are even, and %d things move", len(moves))
+		t.Errorf("got %d moves in a balanced cluster, want none", len(moves))
 	}
 	w.server("d", "")
 	w.server("e", "")
@@ -148,11 +149,11 @@ func TestNewServersAreFilled(t *testing.T) {
 	}
 	after := Score(w.ledger().Loads())
 	if moves := Find(w.ledger(), all(1)); len(moves) > 0 || after > before/4 {
-		t.Errorf("the score went from %.1f to %.1f by %d moves, and %d are left: %+v", before, after, len(moved), len(moves), w.ledger().Loads())
+		t.Errorf("score went from %.1f to %.1f in %d moves, with %d moves left: %+v", before, after, len(moved), len(moves), w.ledger().Loads())
 	}
 }
 
-// Copies of images leave a full disk, too, unless replicas there read from them.
+// TestImagesMove checks that image copies leave a full disk, unless local replicas read from them.
 func TestImagesMove(t *testing.T) {
 	w := newWorld()
 	for _, s := range []string{"a", "b", "c"} {
@@ -162,21 +163,22 @@ func TestImagesMove(t *testing.T) {
 	w.image("read", 300*gib, "a", "b")
 	v := w.volume("v", gib, "a", "b")
 	v.Base = &argonv1.Base{ImageId: "read"}
-	v.Snapshots = []*argonv1.Snapshot{{}} // it stays while that is being taken
+	v.Snapshots = []*argonv1.Snapshot{{}} // A volume does not move while a snapshot is being taken.
 	moves := Find(w.ledger(), all(5))
 	if len(moves) != 1 || moves[0].Image.GetMeta().GetName() != "free" || moves[0].To != "c" {
-		t.Errorf("want a copy of the one that nobody reads to go to c: %+v", moves)
+		t.Errorf("want the unused image's copy to move to c, got %+v", moves)
 	}
 }
 
-// Snapshots go with a replica. What a clone reads from stays.
+// TestSnapshotsMove checks that snapshots move with their replica, and that a clone's base does not
+// move.
 func TestSnapshotsMove(t *testing.T) {
 	for name, tt := range map[string]struct {
 		change func(w world)
 		moves  bool
 	}{
-		"a snapshot": {func(world) {}, true},
-		"a clone of it": {func(w world) {
+		"snapshot": {func(world) {}, true},
+		"snapshot with a clone": {func(w world) {
 			for _, id := range []string{"v", "w"} {
 				clone := w.volume("of-"+id, 1, "a")
 				clone.Base, clone.Replicas[0].Based = &argonv1.Base{VolumeId: id, SnapshotId: 1}, true
@@ -197,7 +199,8 @@ func TestSnapshotsMove(t *testing.T) {
 	}
 }
 
-// A machine goes where its data is, if that does not cost too much evenness.
+// TestMachinesGoToTheirData checks that a machine moves to its data if that does not unbalance the
+// cluster too much.
 func TestMachinesGoToTheirData(t *testing.T) {
 	w := newWorld()
 	for _, s := range []string{"a", "b", "c"} {
@@ -208,11 +211,12 @@ func TestMachinesGoToTheirData(t *testing.T) {
 	w.machine("m", "a", gib/2, "v")
 	moves := Find(w.ledger(), all(5))
 	if len(moves) != 1 || moves[0].Machine.GetMeta().GetId() != "m" || moves[0].To == "a" {
-		t.Errorf("want m to go to its data: %v", moves)
+		t.Errorf("want m to move to its data, got %v", moves)
 	}
 }
 
-// The data of a machine that stays comes to it, though another server is emptier.
+// TestDataGoesToItsMachine checks that a pinned machine's data moves to its server, even though
+// another server is emptier.
 func TestDataGoesToItsMachine(t *testing.T) {
 	w := newWorld()
 	for _, s := range []string{"a", "b", "c", "d"} {
@@ -224,12 +228,13 @@ func TestDataGoesToItsMachine(t *testing.T) {
 	o := all(5)
 	o.Stays = func(*argonv1.Machine) string { return "it is pinned" }
 	if moves := Find(w.ledger(), o); len(moves) != 1 || moves[0].Volume.GetMeta().GetId() != "v" || moves[0].To != "d" {
-		t.Errorf("want a replica of v to go to d: %v", moves)
+		t.Errorf("want a replica of v to move to d, got %v", moves)
 	}
 }
 
-// In whatever cluster: each move mends a rule, makes servers more even or brings a machine nearer to its
-// data, all rules for places are kept, no volume has fewer replicas for it, and it comes to an end.
+// TestBalanceTerminates checks on random clusters that every move fixes a rule, improves the
+// balance or improves data locality. No move may violate a placement rule or reduce a volume's
+// replicas, and rebalancing must terminate.
 func TestBalanceEnds(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := newWorld()
@@ -282,15 +287,15 @@ func TestBalanceEnds(t *testing.T) {
 		}
 		w.Cluster = &argonv1.Cluster{Settings: &argonv1.Settings{Balance: argonv1.Balance_BALANCE_AUTO}}
 		for n := 0; ; n++ {
-			o := all(rapid.IntRange(1, 4).Draw(t, "at once"))
-			o.Limits = Limits{OfServer: rapid.IntRange(0, 2).Draw(t, "of a server"), OfLink: rapid.IntRange(0, 2).Draw(t, "of a link")}
+			o := all(rapid.IntRange(1, 4).Draw(t, "max moves"))
+			o.Limits = Limits{OfServer: rapid.IntRange(0, 2).Draw(t, "server limit"), OfLink: rapid.IntRange(0, 2).Draw(t, "link limit")}
 			o.Stays = func(m *argonv1.Machine) string { return Stays(w.State, m, time.Time{}) }
 			moves := Find(w.ledger(), o)
 			if len(moves) == 0 {
 				return
 			}
 			if n > 200 {
-				t.Fatal("it does not end")
+				t.Fatal("rebalancing does not terminate")
 			}
 			for _, m := range moves {
 				w.check(t, m)
@@ -300,26 +305,26 @@ func TestBalanceEnds(t *testing.T) {
 					t.Fatalf("%+v leaves too few replicas", m)
 				}
 				if order := slices.Compare(w.broken(), broken); order > 0 || order == 0 && m.Mends != "" {
-					t.Fatalf("%+v keeps the rules no better: %v, then %v", m, broken, w.broken())
+					t.Fatalf("%+v does not reduce rule violations: %v, then %v", m, broken, w.broken())
 				}
 				if is := w.potential(); is >= was && m.Mends == "" {
-					t.Fatalf("%+v makes it worse: %v, then %v", m, was, is)
+					t.Fatalf("%+v does not reduce the potential: %v, then %v", m, was, is)
 				}
 			}
 		}
 	})
 }
 
-// check fails if a move breaks a rule.
+// check fails the test if a move violates a rule.
 func (w world) check(t *rapid.T, m Move) {
 	st := w.Relink()
 	to := w.Servers.Get(m.To)
 	if m.Machine != nil && !placement.Runs(st, m.To) || m.Machine == nil && !placement.Keeps(st, m.To) || m.From == m.To {
-		t.Fatalf("%+v goes to a server that takes nothing", m)
+		t.Fatalf("%+v targets an ineligible server", m)
 	}
 	if m.Machine != nil {
 		if free := placement.Free(st, m.To); free.GetMemoryBytes() < placement.NeedOf(m.Machine).MemoryOn(to) {
-			t.Fatalf("%+v has no room there", m)
+			t.Fatalf("%+v exceeds the target's capacity", m)
 		}
 		w.checkWishes(t, m)
 		return
@@ -329,21 +334,21 @@ func (w world) check(t *rapid.T, m Move) {
 		homes = append(homes, c.GetServerId())
 	}
 	if slices.Contains(homes, m.To) {
-		t.Fatalf("%+v goes where there is one", m)
+		t.Fatalf("%+v targets a server that already has a copy", m)
 	}
-	// As many halls first, then as many racks.
+	// The number of halls takes precedence over the number of racks.
 	for depth := 1; depth <= 2; depth++ {
 		was, is := w.zones(homes, "", "", depth), w.zones(homes, m.From, m.To, depth)
 		if is > was {
 			return
 		}
 		if is < was {
-			t.Fatalf("%+v leaves %d zones of %d", m, is, was)
+			t.Fatalf("%+v reduces the zones to %d from %d", m, is, was)
 		}
 	}
 }
 
-// checkWishes fails if a move is against what a machine's spec says.
+// checkMachineRules fails the test if a move violates the machine's spec.
 func (w world) checkWishes(t *rapid.T, m Move) {
 	spec, others := m.Machine.GetSpec(), map[string]int{}
 	var zones []string
@@ -358,14 +363,14 @@ func (w world) checkWishes(t *rapid.T, m Move) {
 	case spec.GetRebalance() == argonv1.RebalancePolicy_REBALANCE_POLICY_NEVER:
 		t.Fatalf("%+v is pinned", m)
 	case spec.GetAffinity() != "" && others[m.To] < others[m.From]:
-		t.Fatalf("%+v leaves those that it is to be with", m)
+		t.Fatalf("%+v worsens affinity", m)
 	case spec.GetAntiAffinity() != "" && (is > was || is == was && others[m.To] > others[m.From]):
-		t.Fatalf("%+v comes nearer to those that it is to be apart from", m)
+		t.Fatalf("%+v worsens anti-affinity", m)
 	}
 }
 
-// zones is how many zones some servers are in, as far as so many parts of their names say, with one
-// server in place of another.
+// zones counts the zones of the given servers, comparing the first depth path elements and
+// replacing from with to.
 func (w world) zones(homes []string, from, to string, depth int) int {
 	in := map[string]bool{}
 	for _, id := range homes {
@@ -378,7 +383,7 @@ func (w world) zones(homes []string, from, to string, depth int) int {
 	return len(in)
 }
 
-// broken counts the pairs that lie against a rule: what comes first counts first.
+// violations counts the pairs that violate each rule, in order of precedence.
 func (w world) broken() []uint64 {
 	var zones, beside, parted uint64
 	crowding := func(a, b string) uint64 {
@@ -408,7 +413,8 @@ func (w world) broken() []uint64 {
 	return []uint64{zones, beside, parted}
 }
 
-// potential is what each other move has to make smaller: see the package's comment.
+// potential returns the value that every move must reduce unless it fixes a rule. See the package
+// comment.
 func (w world) potential() (sum float64) {
 	l := w.ledger()
 	b := newBalance(l, Options{})
@@ -438,12 +444,12 @@ func TestHours(t *testing.T) {
 		}
 		for _, h := range tt.open {
 			if why := Waits(w.State, at(h), nil); why != "" {
-				t.Errorf("%s: at %d:30 %s", tt.hours, h, why)
+				t.Errorf("%s: blocked at %d:30: %s", tt.hours, h, why)
 			}
 		}
 		for _, h := range tt.not {
 			if Waits(w.State, at(h), nil) == "" {
-				t.Errorf("%s: at %d:30 it begins", tt.hours, h)
+				t.Errorf("%s: rebalancing is allowed at %d:30", tt.hours, h)
 			}
 		}
 	}

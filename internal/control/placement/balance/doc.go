@@ -1,23 +1,22 @@
-// Package balance finds what would be better on another server: machines, copies of
-// programs, and replicas.
+// Package balance finds the machines, app instances and replicas that should move to another
+// server.
 //
-// What lives here: plain functions on the catalog's records. What must not: I/O, clocks,
-// how things are moved (controller), and which server has room (placement).
+// It contains only pure functions of catalog records, without I/O or clocks. Executing moves
+// belongs in package controller, and deciding where a workload fits belongs in package placement.
 //
-// # When a move counts
+// # Scoring
 //
-// Each server has a share taken of its CPUs, its memory and its disk, each as promised and as
-// used, and of its network card. The sum of the squares
-// of all shares is the least when all servers are evenly full. A move makes that sum smaller
-// by a gain; beside it counts whether a machine gets nearer to its data. A move is worth as
-// much as it gains for each part of a server that is moved, so a machine of twice the memory
-// has to gain twice as much, and more if it writes much meanwhile.
-// One that is worth less than [Least] is not made.
+// Each server has a utilization for CPU, memory and disk, both as allocated and as used, and for
+// its NIC. The sum of the squares of all utilizations is lowest when the servers are evenly loaded.
+// A move's gain is the reduction of that sum. Bringing a machine closer to its data also counts. A
+// move's worth is its gain divided by the fraction of a server that it moves. A machine with twice
+// the memory must therefore gain twice as much, and more if it writes heavily during the migration.
+// A move that is worth less than [MinWorth] is not made.
 //
-// Rules for places come before that sum. A move that takes a replica further from the others, or
-// a machine from those that it is to be apart from or to those that it is to be with, is made
-// whatever it gains. None is made that does the opposite.
+// Placement rules take precedence over that sum. A move that improves zone spread, anti-affinity or
+// affinity is made regardless of its gain, and a move that worsens them is never made.
 //
-// So nothing thrashes: to go back would be worth as much less than nothing, and as each move
-// keeps the rules better or makes the same sum smaller, they come to an end.
+// Rebalancing therefore does not thrash. Reversing a move would have a negative worth of the same
+// size. Every move either satisfies the rules better or reduces the same sum, so the process
+// terminates.
 package balance

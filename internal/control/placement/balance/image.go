@@ -9,8 +9,8 @@ import (
 	"github.com/argon-cluster/argon/internal/control/placement"
 )
 
-// images are the images' copies that may leave a server. A copy that replicas there
-// read from stays.
+// images returns the candidate moves for a server's image copies. A copy that local replicas read
+// from does not move.
 func (b *balance) images(from string) (found []chance) {
 	here := sharesOf(&b.loads[b.place[from]])
 	for i := range b.st.ImagesOn(from) {

@@ -10,22 +10,22 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
-// This file says how much may move at once, and how fast.
+// This file limits the concurrency and the rate of moves.
 
-// Limits are how many things may be on their way at the same time; 0: any.
+// Limits caps the number of concurrent moves. Zero means unlimited.
 type Limits struct {
-	// OfServer counts what leaves a server or goes there, OfLink the same of a zone: its servers share
-	// what leads to the others.
+	// PerServer limits the moves from and to one server. PerLink does the same for a zone, whose
+	// servers share an uplink.
 	OfServer, OfLink int
 }
 
-// Traffic counts what is on its way.
+// Traffic counts the moves in progress.
 type Traffic struct {
 	st             *catalog.State
 	servers, links map[string]int
 }
 
-// NewTraffic has counted nothing yet.
+// NewTraffic returns a Traffic without any moves.
 func NewTraffic(st *catalog.State) *Traffic {
 	return &Traffic{st: st, servers: map[string]int{}, links: map[string]int{}}
 }
@@ -42,7 +42,7 @@ func (t *Traffic) Add(m Move) {
 	}
 }
 
-// Allows reports whether one more move is within limits.
+// Allows reports whether one more move is within the limits.
 func (t *Traffic) Allows(m Move, l Limits) bool {
 	return !t.full(m.From, l) && !t.full(m.To, l) && !t.jammed(t.zone(m.sender()), t.zone(m.To), l)
 }
@@ -57,10 +57,11 @@ func (t *Traffic) jammed(from, to string, l Limits) bool {
 
 func (t *Traffic) zone(serverID string) string { return t.st.Servers.Get(serverID).GetZone() }
 
-// sender is the server that the bytes come from: a new replica gets them from the holder.
+// sender returns the server that sends the data. A new replica receives it from the volume's
+// primary.
 func (m Move) sender() string { return cmp.Or(m.Volume.GetAttachment().GetServerId(), m.From) }
 
-// links are the zones that are left and entered on the way from one to another.
+// links returns the zones that traffic leaves and enters between two zones.
 func links(from, to string) (zones []string) {
 	for _, ends := range [][2]string{{from, to}, {to, from}} {
 		for zone := ends[0]; zone != "" && !strings.HasPrefix(ends[1]+"/", zone+"/"); zone = zone[:max(0, strings.LastIndexByte(zone, '/'))] {
@@ -70,7 +71,7 @@ func links(from, to string) (zones []string) {
 	return zones
 }
 
-// fullServers are the places of those that nothing more is to leave, or to go to, now.
+// fullServers returns the indexes of the servers that have reached their limit of concurrent moves.
 func (b *balance) fullServers() (places []int) {
 	for id := range b.traffic.servers {
 		if i, known := b.place[id]; known && b.traffic.full(id, b.Limits) {
@@ -80,7 +81,7 @@ func (b *balance) fullServers() (places []int) {
 	return places
 }
 
-// barredFor are the places, in order, of the servers that one is to send nothing to now.
+// barredFor returns the sorted indexes of the servers to which sender must not send now.
 func (b *balance) barredFor(sender string) []int {
 	from := b.zone(sender)
 	if places, known := b.barred[from]; known {
@@ -112,16 +113,18 @@ func (b *balance) barredFor(sender string) []int {
 	return b.barred[from]
 }
 
-// Pace keeps servers from being filled faster than at a rate, on average: after a move, the next one
-// to the same server waits for as long as this one would take at that rate. The zero value is ready.
+// Pace limits the average rate at which data moves to each server. After a move, the next move to
+// the same server waits as long as the first would take at that rate. The zero value is ready to
+// use.
 type Pace struct {
-	// ahead is by how many bytes each server was ahead of the rate at an instant. They are not made a
-	// time, so that another rate counts at once.
+	// ahead holds the bytes by which each server was ahead of the rate at time at. It stores bytes
+	// instead of durations, so that a new rate takes effect immediately.
 	ahead map[string]float64
 	at    time.Time
 }
 
-// Resting lets time pass, and returns the servers that are ahead. A rate of 0 is no limit.
+// Throttled advances the time and returns the servers that are ahead of the rate. A rate of 0 means
+// unlimited.
 func (p *Pace) Resting(now time.Time, bytesPerSecond uint64) (serverIDs []string) {
 	due := max(0, now.Sub(p.at).Seconds()) * float64(bytesPerSecond)
 	p.at = now
@@ -133,7 +136,7 @@ func (p *Pace) Resting(now time.Time, bytesPerSecond uint64) (serverIDs []string
 	return slices.Collect(maps.Keys(p.ahead))
 }
 
-// Add counts a move that begins.
+// Add records the start of a move.
 func (p *Pace) Add(m Move) {
 	if p.ahead == nil {
 		p.ahead = map[string]float64{}

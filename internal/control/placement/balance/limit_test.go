@@ -17,7 +17,8 @@ func TestLinks(t *testing.T) {
 	}
 }
 
-// A new hall is filled by no more moves at once than its link is to carry, those on their way included.
+// TestLinkLimit checks that the concurrent moves into a new hall, including those in progress, stay
+// within the link limit.
 func TestLinkLimit(t *testing.T) {
 	w := newWorld()
 	for i := range 6 {
@@ -32,11 +33,12 @@ func TestLinkLimit(t *testing.T) {
 	o := all(100)
 	o.Limits = Limits{OfServer: 2, OfLink: 4}
 	if moves := Find(w.ledger(), o); len(moves) != 3 {
-		t.Errorf("%d moves begin beside the one, want 3", len(moves))
+		t.Errorf("got %d moves in addition to the one in progress, want 3", len(moves))
 	}
 }
 
-// A second order for a volume would be made of a record that says that the first has arrived.
+// TestOneMovePerObject checks that a volume gets one move at a time. A second move would be planned
+// from a record that assumes that the first has completed.
 func TestOneMoveOfAThingAtATime(t *testing.T) {
 	w := newWorld()
 	for _, s := range []string{"a", "b", "c", "d"} {
@@ -47,7 +49,7 @@ func TestOneMoveOfAThingAtATime(t *testing.T) {
 	o := all(5)
 	o.OfServer = 2
 	if moves := Find(w.ledger(), o); len(moves) != 1 {
-		t.Errorf("%d moves of one volume begin together", len(moves))
+		t.Errorf("got %d concurrent moves of one volume, want 1", len(moves))
 	}
 }
 
@@ -56,12 +58,12 @@ func TestLeftAtASetRate(t *testing.T) {
 	w.Cluster = &argonv1.Cluster{Settings: &argonv1.Settings{BalanceBytesPerSecond: gib}}
 	moves := []Move{{To: "a", Bytes: 20 * gib}, {To: "b", Bytes: 50 * gib}, {To: "a", Bytes: 40 * gib}}
 	if left := Left(w.Relink(), moves, time.Time{}); left != time.Minute {
-		t.Errorf("60 GiB to one server take %v", left)
+		t.Errorf("estimate for 60 GiB to one server = %v, want 1m", left)
 	}
 }
 
-// A step looks at some servers only, and the next goes on from there: many full ones that nothing can
-// leave do not hide another.
+// TestSearchResumes checks that each step examines only some servers and that the next step resumes
+// there, so that many full servers without movable workloads do not hide another.
 func TestSearchGoesOn(t *testing.T) {
 	w := newWorld()
 	const servers, each = 500, 10
@@ -85,7 +87,7 @@ func TestSearchGoesOn(t *testing.T) {
 		asked = 0
 		moves, even := s.Step(w.ledger(), o)
 		if asked > servers*each/2 {
-			t.Fatalf("one step looks at %d machines", asked)
+			t.Fatalf("one step examined %d machines", asked)
 		}
 		for _, m := range moves {
 			w.apply(m)
@@ -93,10 +95,10 @@ func TestSearchGoesOn(t *testing.T) {
 		}
 		if even {
 			if moved != 1 {
-				t.Errorf("even after %d moves, want 1", moved)
+				t.Errorf("balanced after %d moves, want 1", moved)
 			}
 			return
 		}
 	}
-	t.Error("it does not get through")
+	t.Error("search did not finish")
 }

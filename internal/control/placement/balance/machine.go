@@ -12,7 +12,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/workload/machines"
 )
 
-// machines are those that may leave a server.
+// machines returns the candidate machine moves off a server.
 func (b *balance) machines(from string) (found []chance) {
 	here := b.recount(from)
 	for m := range b.st.MachinesOn(from) {
@@ -32,13 +32,15 @@ func (b *balance) machines(from string) (found []chance) {
 	return found
 }
 
-// unitOf is what begins one move at a time: a machine, or a program, which may have only one copy to spare.
+// unitOf returns the ID of the unit that may start only one move at a time: the machine itself, or
+// its app, which may be able to spare only one instance.
 func unitOf(m *argonv1.Machine) string {
 	return cmp.Or(m.GetInstanceOf().GetAppId(), m.GetMeta().GetId())
 }
 
-// elsewhere is the best move of one machine. It looks at the server that the machine would be
-// placed on, which is near its volumes, at the emptiest one, and at the idlest. rule is as astray says.
+// bestMachineMove returns the best move for one machine. It considers three targets: the server
+// that placement would choose, which is near the machine's volumes; the least allocated server; and
+// the least loaded server. rule is the result of violatedRule.
 func (b *balance) elsewhere(m *argonv1.Machine, from, rule string) (best Move, ok bool) {
 	if b.Stays != nil && b.Stays(m) != "" {
 		return best, false
@@ -57,7 +59,7 @@ func (b *balance) elsewhere(m *argonv1.Machine, from, rule string) (best Move, o
 		b.spent += len(b.loads)
 		to, err := b.ledger.Place(d)
 		if err != nil {
-			return best, ok // then the others fail, too
+			return best, ok // the remaining demands would fail too
 		}
 		if to == best.To || b.ledger.Closer(d, to, cmp.Or(best.To, from)) {
 			continue
@@ -76,13 +78,14 @@ func (b *balance) elsewhere(m *argonv1.Machine, from, rule string) (best Move, o
 func (b *balance) worthOfMachine(m *argonv1.Machine, from, to string) float64 {
 	leaves, comes := b.ofMachine(m, from), b.ofMachine(m, to)
 	g, size := gain(b.recount(from), b.recount(to), leaves, comes)
-	if !record.IsContainer(m) { // a copy is started anew, whatever it writes
+	if !record.IsContainer(m) { // an instance is restarted, so its write rate is irrelevant
 		size /= max(b.headway(m, from, to), 1e-9)
 	}
 	return (g + distance*(b.away(m, from)*leaves.sum()-b.away(m, to)*comes.sum())) / max(size, 1e-9)
 }
 
-// away is how much of a machine's volumes is not in sync on a server, from 0 to 1.
+// remoteFraction returns the fraction, from 0 to 1, of a machine's volume bytes that have no
+// in-sync replica on the server.
 func (b *balance) away(m *argonv1.Machine, serverID string) float64 {
 	all := b.volumeBytes(m)
 	if all == 0 {
@@ -116,8 +119,8 @@ func (b *balance) carryMachine(m Move) {
 	b.ledger.PutMachine(next)
 }
 
-// Score is how far servers are from evenly full: the standard deviation of their shares, in
-// hundredths of a server, summed over CPUs, memory and disk.
+// Score measures the cluster's imbalance: the standard deviation of server utilization in
+// percentage points, summed over CPU, memory and disk.
 func Score(loads []placement.Load) (score float64) {
 	for _, of := range []func(*placement.Load) float64{
 		func(l *placement.Load) float64 { return l.CPUs },

@@ -8,20 +8,23 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// This file finds what lies against a rule for places, as there was no better place when it was put there.
+// This file finds replicas and machines that violate a placement rule because no better server was
+// available when they were placed.
 
 const (
-	// mendHope has such things tried before others.
+	// violationBonus makes rule violations sort before other candidates.
 	mendHope = 1000
-	// fillsTo is how much of a disk may be used after a replica has come for the sake of zones. Else a
-	// rack that has one server yet would get a replica of everything, until that is full.
+	// zoneFillLimit is the maximum disk utilization after a replica is moved for zone diversity.
+	// Without it, a rack with a single server would receive a replica of every volume until its
+	// disk was full.
 	fillsTo = 0.8
-	// zonesOfZone is how many zones in each one are compared. A volume has two other replicas at most,
-	// so one of three has none.
+	// maxSubzones is the number of subzones compared within each zone. A volume has at most two
+	// other replicas, so one of any three subzones has none.
 	zonesOfZone = 3
 )
 
-// huddled reports whether there is a zone in which a replica would be further from the others.
+// canSpread reports whether some zone would put the replica on from further from the volume's other
+// replicas.
 func (b *balance) huddled(v *argonv1.Volume, from string) bool {
 	if len(b.openZones()) == 0 || len(b.zones) == 1 && b.zones[0] == b.zone(from) {
 		return false
@@ -39,7 +42,8 @@ func (b *balance) huddled(v *argonv1.Volume, from string) bool {
 	})
 }
 
-// openZones are some of those that take replicas: enough that the best for any volume is among them.
+// openZones returns a subset of the zones that accept replicas, large enough to include the best
+// zone for any volume.
 func (b *balance) openZones() []string {
 	if b.zones != nil {
 		return b.zones
@@ -70,14 +74,16 @@ next:
 	return b.zones
 }
 
-// bears reports whether a server can have a replica for the sake of zones. Thin volumes grow, so it is
-// not promised more than it has, unless the other one is.
+// fitsForSpread reports whether a server has the capacity for a replica that moves for zone
+// diversity. Thin volumes grow, so the target may not become overcommitted, or more overcommitted
+// than the source if the source already is.
 func (b *balance) bears(v *argonv1.Volume, r *argonv1.Replica, to string) bool {
 	l, comes := &b.loads[b.place[to]], b.ofReplica(v, r, to)
 	return l.Disk+comes[disk] <= fillsTo && l.Promised+comes[promised] <= max(1, b.loads[b.place[r.GetServerId()]].Promised)
 }
 
-// rulesOf are the words that tie a machine's place to that of others, as MachinesAlike knows them.
+// rulesOf returns a machine's affinity and anti-affinity keys in the form that MachinesAlike
+// expects.
 func rulesOf(m *argonv1.Machine) (keys []string) {
 	if word := m.GetSpec().GetAntiAffinity(); word != "" {
 		keys = append(keys, "anti-affinity/"+word)
@@ -88,7 +94,8 @@ func rulesOf(m *argonv1.Machine) (keys []string) {
 	return keys
 }
 
-// astray names the rule that a machine may keep better elsewhere; empty: there is none.
+// violatedRule returns the name of a rule that the machine might satisfy better on another server,
+// or "" if there is none.
 func (b *balance) astray(m *argonv1.Machine) string {
 	from := m.GetAssignment().GetServerId()
 	for _, key := range rulesOf(m) {

@@ -8,7 +8,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// rest makes all moves that there are.
+// converge finds and applies all available moves.
 func (w world) rest() []Move {
 	moves := Find(w.ledger(), all(100))
 	for _, m := range moves {
@@ -17,7 +17,7 @@ func (w world) rest() []Move {
 	return moves
 }
 
-// Volumes that are too small to gain anything get a replica in a rack that is added.
+// Volumes too small to affect the balance still move a replica to a newly added rack.
 func TestReplicasGoToANewZone(t *testing.T) {
 	w := newWorld()
 	w.server("a", "hall/1")
@@ -27,7 +27,7 @@ func TestReplicasGoToANewZone(t *testing.T) {
 	}
 	w.server("c", "hall/1")
 	if moves := w.rest(); len(moves) > 0 {
-		t.Errorf("there is one rack, and yet: %+v", moves)
+		t.Errorf("got moves with only one rack: %+v", moves)
 	}
 	w.server("d", "hall/2")
 	if moves := w.rest(); len(moves) != 3 || moves[0].Mends != "zones" {
@@ -35,7 +35,7 @@ func TestReplicasGoToANewZone(t *testing.T) {
 	}
 	for v := range w.Volumes.Values() {
 		if w.zones(record.ReplicaServers(v), "", "", 2) != 2 {
-			t.Errorf("%v is in one rack", v)
+			t.Errorf("all replicas of %v are in one rack", v)
 		}
 	}
 }
@@ -49,11 +49,11 @@ func TestASmallZoneIsNotFilledUp(t *testing.T) {
 		w.volume(fmt.Sprint(i), 9*gib, "a", "b")
 	}
 	if moves := w.rest(); len(moves) != 8 {
-		t.Errorf("%d replicas of 9 GiB go to a disk of 100", len(moves))
+		t.Errorf("%d replicas of 9 GiB moved to a 100 GiB disk, want 8", len(moves))
 	}
 }
 
-// pair has two machines that are too small to gain anything.
+// pair returns a world with two machines that are too small to affect the balance.
 func pair(first, second string, rule func(*argonv1.MachineSpec)) world {
 	w := newWorld()
 	for _, s := range []string{"a", "b"} {
@@ -73,16 +73,16 @@ func TestRulesOfMachinesAreMended(t *testing.T) {
 		if len(moves) != 1 || moves[0].Mends != rule {
 			t.Fatalf("%s: %+v", rule, moves)
 		}
-		// Else both would go to the same server, or change places.
+		// The other machine must wait, or both could move to the same server or swap places.
 		w := broken()
 		w.Machines.Get(moves[0].Machine.GetMeta().GetId()).Assignment.Migration = &argonv1.Migration{ToServerId: moves[0].To}
 		if moves := w.rest(); len(moves) > 0 {
-			t.Errorf("%s: while one is on its way: %+v", rule, moves)
+			t.Errorf("%s: got moves during a migration: %+v", rule, moves)
 		}
 		o := all(5)
 		o.Stays = func(*argonv1.Machine) string { return "it is pinned" }
 		if moves := Find(broken().ledger(), o); len(moves) > 0 {
-			t.Errorf("%s: both are pinned: %+v", rule, moves)
+			t.Errorf("%s: got moves with both machines pinned: %+v", rule, moves)
 		}
 	}
 }

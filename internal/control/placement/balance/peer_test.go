@@ -16,9 +16,10 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// BenchmarkPeers balances made-up clusters, and has Ganeti's hbal (Debian's ganeti-htools) do the
-// same. There a machine has one disk on two servers, and runs on one of them: so it is here. Proxmox'
-// balancer moves machines only, whose disks are elsewhere.
+// BenchmarkPeers balances simulated clusters and compares the result with Ganeti's hbal (Debian's
+// ganeti-htools) and Proxmox. The clusters follow Ganeti's model: each machine has one disk
+// replicated on two servers and runs on one of them. The Proxmox balancer moves only machines and
+// assumes external storage.
 func BenchmarkPeers(b *testing.B) {
 	hbal, err := exec.LookPath("hbal")
 	if err != nil {
@@ -51,10 +52,10 @@ func BenchmarkPeers(b *testing.B) {
 	}
 }
 
-// proxmox does what Proxmox VE 9.2's scheduler does (proxmox-resource-scheduling, scheduler.rs): the
-// migration after which the servers' loads differ least, again and again. A load is the mean of the shares of
-// CPUs and memory. Here it also begins where they differ by less than 30 %, and makes moves that are worth
-// less than a tenth.
+// proxmox emulates the Proxmox VE 9.2 scheduler (proxmox-resource-scheduling, scheduler.rs): it
+// repeatedly performs the migration that minimizes the load imbalance. A server's load is the mean
+// of its CPU and memory utilization. Unlike the original, it also starts at an imbalance below 30%
+// and makes moves that gain less than a tenth.
 func (w world) proxmox() (moved int) {
 	for {
 		st := w.Relink()
@@ -101,7 +102,7 @@ func imbalance(loads map[string]float64) float64 {
 	return math.Sqrt(max(0, squares/float64(len(loads))-mean*mean)) / mean
 }
 
-// effort is what moves take.
+// moveCost is the total cost of a set of moves.
 type effort struct {
 	machines, replicas int
 	bytes              uint64
@@ -118,8 +119,8 @@ func (e *effort) add(m Move) {
 
 func size(bytes uint64) string { return fmt.Sprintf("%d GiB", bytes>>30) }
 
-// peerWorld has servers with machines of different sizes wherever chance put them, and others that
-// are empty.
+// peerWorld returns a cluster with randomly placed machines of different sizes, plus some added
+// empty servers.
 func peerWorld(servers, added, each int) world {
 	w, r := newWorld(), rand.New(rand.NewPCG(1, uint64(servers)))
 	name := func(i int) string { return fmt.Sprintf("s%03d", i) }
@@ -135,7 +136,7 @@ func peerWorld(servers, added, each int) world {
 	return w
 }
 
-// hbal has Ganeti balance a cluster, and returns what comes of it.
+// hbal balances the cluster with Ganeti's hbal and returns the result and its cost.
 func (w world) hbal(b *testing.B, path string) (after world, e effort) {
 	b.Helper()
 	const mib = 1 << 20
@@ -186,7 +187,8 @@ func (w world) hbal(b *testing.B, path string) (after world, e effort) {
 	return after, e
 }
 
-// compare adds what it took to bring a machine with its disk from where it was to two servers.
+// compare adds the cost of moving a machine and its disk from their original servers to primary and
+// secondary.
 func (e *effort) compare(m *argonv1.Machine, v *argonv1.Volume, primary, secondary string) {
 	had := []string{v.GetReplicas()[0].GetServerId(), v.GetReplicas()[1].GetServerId()}
 	for _, id := range []string{primary, secondary} {

@@ -19,21 +19,22 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 )
 
-// This file says what may move by itself, and when.
+// This file decides what may be rebalanced automatically, and when.
 
 const (
-	// settledAfter is how long a machine stays where it has moved to, and triedAgain how long
-	// after a migration that failed.
+	// moveCooldown is how long a machine stays on a server after moving there. failureBackoff is
+	// how long it stays after a failed migration.
 	settledAfter = time.Hour
 	triedAgain   = 24 * time.Hour
-	// healing is how long all waits for a replica that is not in sync, and healingSlowly how long if its
-	// copy has got further within stalled. One that can't be put right must not hold the others for ever.
+	// resyncWait is how long rebalancing waits for an out-of-sync replica. It waits up to
+	// slowResyncWait if the resync has made progress within stallTimeout. A replica that cannot be
+	// repaired must not block rebalancing forever.
 	healing       = time.Hour
 	healingSlowly = 24 * time.Hour
 	stalled       = 10 * time.Minute
 )
 
-// May reports whether anything moves by itself.
+// Enabled reports whether automatic rebalancing is on or a rebalance has been requested.
 func May(st *catalog.State) bool {
 	switch st.Cluster.GetSettings().GetBalance() {
 	case argonv1.Balance_BALANCE_OFF, argonv1.Balance_BALANCE_PROPOSE:
@@ -42,46 +43,47 @@ func May(st *catalog.State) bool {
 	return true
 }
 
-// Waits says in one line why nothing is to be moved now; empty: it may be. lost has since when servers are.
+// WaitReason returns a one-line reason why rebalancing must wait, or "" if it may proceed. lost
+// maps each lost server to the time it was lost.
 func Waits(st *catalog.State, now time.Time, lost map[string]time.Time) string {
 	if from, to, err := ParseHours(st.Cluster.GetSettings().GetBalanceHours()); err == nil && from != to && st.Cluster.GetRebalanceRequested() == nil {
 		if h := now.UTC().Hour(); (h-from+24)%24 >= (to-from+24)%24 {
-			return fmt.Sprintf("that begins at %d:00 UTC", from)
+			return fmt.Sprintf("the rebalancing window opens at %d:00 UTC", from)
 		}
 	}
 	missing := ""
 	for id, since := range lost {
-		if now.Before(since.Add(record.ReplicaGrace(st.Cluster.GetSettings()))) { // then what it has is not made anew yet
+		if now.Before(since.Add(record.ReplicaGrace(st.Cluster.GetSettings()))) { // its replicas are not being rebuilt yet
 			missing = max(missing, cmp.Or(st.Servers.Get(id).GetMeta().GetName(), id))
 		}
 	}
 	if missing != "" {
-		return fmt.Sprintf("server %s is lost, and may come back", missing)
+		return fmt.Sprintf("server %s is lost and may return", missing)
 	}
 	for v := range st.VolumesUnsettled() {
 		for _, r := range v.GetReplicas() {
 			if !record.InSync(r) && placement.Alive(st, r.GetServerId()) && heals(st, v, r, now) {
-				return fmt.Sprintf("volume %s is being put right", v.GetMeta().GetName())
+				return fmt.Sprintf("volume %s is being repaired", v.GetMeta().GetName())
 			}
 		}
 	}
 	return ""
 }
 
-// heals reports whether a replica that is not in sync is still waited for.
+// awaitingResync reports whether rebalancing still waits for an out-of-sync replica.
 func heals(st *catalog.State, v *argonv1.Volume, r *argonv1.Replica, now time.Time) bool {
 	status := st.VolumeStatus.Get(v.GetMeta().GetId())
 	copied := slices.ContainsFunc(status.GetResyncs(), func(c *argonv1.ResyncProgress) bool { return c.GetReplicaId() == r.GetId() })
 	return within(healing, r.GetSince(), now) || copied && within(stalled, status.GetUpdated(), now) && within(healingSlowly, r.GetSince(), now)
 }
 
-// within reports whether an instant is less than so long ago. It may be of a clock that is ahead.
+// within reports whether at is less than d from now. at may come from a clock that runs ahead.
 func within(d time.Duration, at *timestamppb.Timestamp, now time.Time) bool {
 	return at != nil && now.Sub(at.AsTime()).Abs() < d
 }
 
-// UnderWay is what is on its way so that servers are evenly full, and machines that migrate for
-// another reason.
+// InFlight returns the rebalancing moves in progress, including machines that are migrating for
+// other reasons.
 func UnderWay(st *catalog.State) (list []Move) {
 	for m := range st.MachinesMigrating() {
 		a := m.GetAssignment()
@@ -112,8 +114,9 @@ func UnderWay(st *catalog.State) (list []Move) {
 	return list
 }
 
-// Advancing counts those of UnderWay that are still waited for. A replica that never gets in sync, or a copy of an
-// image that never arrives, keeps a place at its two servers, and none of the cluster's.
+// Advancing counts the InFlight moves that are still expected to finish. A replica that never syncs
+// or an image copy that never arrives counts against the limits of its two servers, but not against
+// the cluster-wide limit.
 func Advancing(st *catalog.State, now time.Time) int {
 	return len(slices.DeleteFunc(UnderWay(st), func(m Move) bool {
 		return slices.ContainsFunc(m.Volume.GetReplicas(), func(r *argonv1.Replica) bool {
@@ -124,42 +127,45 @@ func Advancing(st *catalog.State, now time.Time) int {
 	}))
 }
 
-// Stays says in one line why a machine does not move by itself now; empty: it may.
+// HoldReason returns a one-line reason why a machine may not be moved automatically now, or "" if
+// it may.
 func Stays(st *catalog.State, m *argonv1.Machine, now time.Time) string {
 	last := m.GetAssignment().GetLastMigration()
 	switch {
 	case m.GetSpec().GetRebalance() == argonv1.RebalancePolicy_REBALANCE_POLICY_NEVER:
 		return "it is pinned"
 	case !hardware.Moves(m.GetSpec().GetModel()):
-		return "it can't move while it runs, as its disks are on NVMe"
+		return "its NVMe disks prevent live migration"
 	case m.GetSpec().GetRebalance() != argonv1.RebalancePolicy_REBALANCE_POLICY_ALWAYS && st.Cluster.GetSettings().GetBalance() != argonv1.Balance_BALANCE_AUTO && st.Cluster.GetRebalanceRequested() == nil:
-		return "machines that run are only proposed: see `argon cluster set --balance auto`"
+		return "moves of running machines are only proposed: see `argon cluster set --balance auto`"
 	case last.GetFailure() == "" && within(settledAfter, last.GetEnded(), now), within(settledAfter, m.GetAssignment().GetLastBalanced(), now):
-		return "it has moved less than an hour ago"
+		return "it moved less than an hour ago"
 	case last.GetFailure() != "" && within(triedAgain, last.GetEnded(), now):
 		return "its last migration failed: " + last.GetFailure()
 	case machines.BeingSaved(st, m) != nil:
-		return "its checkpoint is being taken"
+		return "a checkpoint is in progress"
 	}
 	return ""
 }
 
-// Holds is Stays, and knows of programs, too. It is for one state and one instant.
+// Holds extends HoldReason with the disruption budgets of apps. It is valid for one catalog state
+// and one point in time.
 type Holds struct {
 	st  *catalog.State
 	now time.Time
-	// apps has why their copies stay: one may have thousands to count.
+	// apps caches the hold reason of each app, because an app may have thousands of instances to
+	// count.
 	apps map[string]string
-	// Soon: a copy stays only until another one has come up that has just moved.
+	// Soon is set if an instance is held only until another, recently moved instance becomes ready.
 	Soon bool
 }
 
-// NewHolds has been asked nothing yet.
+// NewHolds returns a Holds with an empty cache.
 func NewHolds(st *catalog.State, now time.Time) *Holds {
 	return &Holds{st: st, now: now, apps: map[string]string{}}
 }
 
-// Stays is the function of that name.
+// Reason is like HoldReason, but also holds an instance that its app cannot spare.
 func (h *Holds) Stays(m *argonv1.Machine) string {
 	id := m.GetInstanceOf().GetAppId()
 	if why := Stays(h.st, m, h.now); why != "" || id == "" {
@@ -171,7 +177,7 @@ func (h *Holds) Stays(m *argonv1.Machine) string {
 	return h.apps[id]
 }
 
-// ofApp says why no copy of a program can cease to run for a moment.
+// ofApp returns the reason why no instance of the app may be interrupted now, or "" if one may.
 func (h *Holds) ofApp(g *argonv1.App) string {
 	if g.GetSpec().GetJob() != nil {
 		return "it is a task of a job"
@@ -186,11 +192,11 @@ func (h *Holds) ofApp(g *argonv1.App) string {
 		return ""
 	}
 	h.Soon = h.Soon || moved
-	return "its program can't spare it now"
+	return "its app cannot spare an instance now"
 }
 
-// ParseHours reads hours of the day, such as "22-6": from the first to before the last. Empty, they
-// are all.
+// ParseHours parses a range of hours such as "22-6". The start is inclusive and the end is
+// exclusive. An empty string means all day.
 func ParseHours(text string) (from, to int, err error) {
 	if text == "" {
 		return 0, 0, nil
@@ -199,13 +205,13 @@ func ParseHours(text string) (from, to int, err error) {
 	from, errFrom := strconv.Atoi(first)
 	to, errTo := strconv.Atoi(last)
 	if !both || errFrom != nil || errTo != nil || from < 0 || from > 23 || to < 0 || to > 24 || from == to%24 {
-		return 0, 0, fmt.Errorf("%q are no hours of the day, such as 22-6", text)
+		return 0, 0, fmt.Errorf("invalid hours %q (want a range such as 22-6)", text)
 	}
 	return from, to % 24, nil
 }
 
-// Left is how long it takes to make some moves, and those on their way: at the pace of now, and no
-// faster than the settings allow. 0 if neither says anything.
+// TimeRemaining estimates how long the given moves and those in flight will take at the current
+// rate, bounded by the configured rate limit. It returns 0 if neither rate is known.
 func Left(st *catalog.State, moves []Move, now time.Time) time.Duration {
 	var bytes, most uint64
 	to := map[string]uint64{}
@@ -218,7 +224,7 @@ func Left(st *catalog.State, moves []Move, now time.Time) time.Duration {
 	if rate := st.Cluster.GetSettings().GetBalanceBytesPerSecond(); rate > 0 {
 		seconds = float64(most) / float64(rate)
 	}
-	var pace float64 // bytes a second
+	var pace float64 // bytes per second
 	for v := range st.VolumesMoving() {
 		for _, r := range st.VolumeStatus.Get(v.GetMeta().GetId()).GetResyncs() {
 			bytes += r.GetTotalBytes() - min(r.GetTotalBytes(), r.GetDoneBytes())

@@ -15,20 +15,21 @@ var noon = time.Date(2026, 5, 1, 12, 0, 0, 0, time.UTC)
 
 func ago(d time.Duration) *timestamppb.Timestamp { return timestamppb.New(noon.Add(-d)) }
 
-// All waits for a volume that is being put right, and not for one that can't be.
+// Rebalancing waits for a volume that is being repaired, but not for one that cannot be.
 func TestWaitsForHealing(t *testing.T) {
 	for name, tt := range map[string]struct {
-		// since is when it left the set, further when its copy last got further; 0: there is none.
+		// since is how long ago the replica left the in-sync set. further is how long ago its
+		// resync last made progress, or 0 if there is no resync.
 		since, further time.Duration
 		down, waits    bool
 	}{
-		"just out of sync":        {since: time.Minute, waits: true},
-		"on a server that's down": {since: time.Minute, down: true},
-		"never copied to":         {since: 2 * time.Hour},
-		"a long copy":             {since: 2 * time.Hour, further: time.Minute, waits: true},
-		"a copy that stands":      {since: 2 * time.Hour, further: time.Hour},
-		"begun again and again":   {since: 25 * time.Hour, further: time.Minute},
-		"by a clock far ahead":    {since: -1000 * time.Hour},
+		"just out of sync":            {since: time.Minute, waits: true},
+		"server is down":              {since: time.Minute, down: true},
+		"resync never started":        {since: 2 * time.Hour},
+		"long resync":                 {since: 2 * time.Hour, further: time.Minute, waits: true},
+		"stalled resync":              {since: 2 * time.Hour, further: time.Hour},
+		"repeatedly restarted resync": {since: 25 * time.Hour, further: time.Minute},
+		"clock far ahead":             {since: -1000 * time.Hour},
 	} {
 		w := newWorld()
 		w.server("a", "")
@@ -51,10 +52,10 @@ func TestWaitsForALostServer(t *testing.T) {
 	w := newWorld()
 	lost := map[string]time.Time{"a": noon}
 	if why := Waits(w.State, noon.Add(record.DefaultReplicaGrace-time.Second), lost); !strings.Contains(why, "server a") {
-		t.Errorf("while it may come back: %q", why)
+		t.Errorf("during the grace period: %q", why)
 	}
 	if why := Waits(w.State, noon.Add(record.DefaultReplicaGrace), lost); why != "" {
-		t.Errorf("once it is written off: %q", why)
+		t.Errorf("after the grace period: %q", why)
 	}
 }
 
@@ -84,6 +85,6 @@ func TestNVMeStays(t *testing.T) {
 	m := w.machine("m", "a", gib)
 	m.Spec.Rebalance, m.Spec.Model = argonv1.RebalancePolicy_REBALANCE_POLICY_ALWAYS, &argonv1.Model{DiskBus: argonv1.DiskBus_DISK_BUS_NVME}
 	if Stays(w.State, m, noon) == "" {
-		t.Error("a migration is planned that must fail")
+		t.Error("machine with NVMe disks is not held, but its migration would fail")
 	}
 }

@@ -13,8 +13,7 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
-// replicas are those that may leave a server. Only volumes with all that they
-// should have are looked at.
+// replicas returns the candidate replica moves off a server. It considers only healthy volumes.
 func (b *balance) replicas(from string) (found []chance) {
 	here := sharesOf(&b.loads[b.place[from]])
 	for v := range b.st.VolumesOn(from) {
@@ -33,22 +32,23 @@ func (b *balance) replicas(from string) (found []chance) {
 	return found
 }
 
-// healthy: all of its replicas are in sync, and none is on its way.
+// healthy reports whether a volume has all its replicas, all are in sync, and none is moving or
+// retiring.
 func healthy(v *argonv1.Volume) bool {
 	return !v.GetRemoving() && len(v.GetReplicas()) >= int(v.GetDesiredReplicas()) && !slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool {
 		return !record.InSync(r) || r.GetMoving() || r.GetRetiring()
 	})
 }
 
-// tied reports whether a replica has to stay: clones on its disk read from it, or a snapshot is being
-// taken. Those that there are go with it (docs/decisions/0013).
+// immovable reports whether a replica must stay because clones on its disk read from it or a
+// snapshot is being taken. Existing snapshots move with the replica (docs/decisions/0013).
 func (b *balance) tied(v *argonv1.Volume, r *argonv1.Replica) bool {
 	return slices.ContainsFunc(v.GetSnapshots(), func(s *argonv1.Snapshot) bool { return !record.Taken(s) }) ||
 		placement.ParentNeeded(b.st, v.GetMeta().GetId(), r)
 }
 
-// another is the best move of one replica: to where a new one would be placed, or to where its machine
-// runs, if that is no nearer to the others than now.
+// bestReplicaMove returns the best move for one replica: to the server where a new replica would be
+// placed, or to the server that runs its machine, provided that zone diversity does not decrease.
 func (b *balance) another(v *argonv1.Volume, r *argonv1.Replica) (best Move, ok bool) {
 	if b.tied(v, r) {
 		return best, false
@@ -90,7 +90,7 @@ func (b *balance) worthOfReplica(v *argonv1.Volume, r *argonv1.Replica, to strin
 	return worth
 }
 
-// crowded reports whether a server is nearer to some others than another one is.
+// crowded reports whether server to is topologically closer to the others than server from is.
 func (b *balance) crowded(to, from string, others []string) bool {
 	var zones []string
 	for _, id := range others {
@@ -99,8 +99,8 @@ func (b *balance) crowded(to, from string, others []string) bool {
 	return record.Crowding(b.zone(to), zones) > record.Crowding(b.zone(from), zones)
 }
 
-// missed is what it is worth to a volume's machines, for each part of a server, that a replica
-// comes to where they run.
+// localityGain returns the benefit to a volume's machines of moving a replica to the servers that
+// run them, per unit of server capacity moved.
 func (b *balance) missed(v *argonv1.Volume) (worth float64) {
 	for m := range b.st.MachinesOf(v.GetMeta().GetId()) {
 		if on := m.GetAssignment().GetServerId(); on != "" && !slices.Contains(record.ReplicaServers(v), on) {
@@ -110,7 +110,8 @@ func (b *balance) missed(v *argonv1.Volume) (worth float64) {
 	return worth
 }
 
-// nearer is what a replica of a volume on a server is worth to the machines that have it there.
+// localityValue returns the value of a volume's replica on a server to the machines that use the
+// volume there.
 func (b *balance) nearer(v *argonv1.Volume, serverID string) (worth float64) {
 	for m := range b.st.MachinesOf(v.GetMeta().GetId()) {
 		if m.GetAssignment().GetServerId() == serverID {

@@ -13,8 +13,9 @@ import (
 	"github.com/argon-cluster/argon/test/sim"
 )
 
-// BenchmarkStep is for how long the leader of 5,000 servers plans nothing else: at rest, with a new
-// rack, and with one whose link is soon full, so that most is looked at in vain.
+// BenchmarkStep measures how long one search step occupies the leader of 5,000 servers: in a
+// balanced cluster, with a new rack, and with a new rack whose link saturates early so that most
+// candidates are rejected.
 func BenchmarkStep(b *testing.B) {
 	const servers = 5000
 	st := sim.MadeUp(servers, 250).Relink()
@@ -48,7 +49,7 @@ func BenchmarkStep(b *testing.B) {
 	}
 }
 
-// worked is for how many milliseconds processors have worked for this process.
+// cpuMillis returns the CPU time used by this process, in milliseconds.
 func worked(b *testing.B) float64 {
 	b.Helper()
 	var u syscall.Rusage

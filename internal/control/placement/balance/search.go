@@ -8,35 +8,37 @@ import (
 	"github.com/argon-cluster/argon/internal/control/placement"
 )
 
-// This file says in which order moves are looked for, and for how long.
+// This file defines the order and the budget of the search for moves.
 
-// Effort is counted and not timed, so that the same records give the same moves. To compare one
-// server in a choice of one is 1.
+// Effort is counted rather than timed, so that the same records always produce the same moves. One
+// unit is the cost of comparing one server during placement.
 const (
-	// thingEffort is that of a first look at a machine, a replica or an image.
+	// objectEffort is the cost of the initial evaluation of a machine, replica or image.
 	thingEffort = 100
-	// betterEffort is spent on a better move off a server that has one.
+	// betterEffort is the budget for improving on the first move found for a server.
 	betterEffort = 10_000
-	// stepEffort is that of a step of a Search, for which a failover may have to wait, and
-	// previewEffort that of an answer to an operator.
+	// stepEffort is the budget of one Search step, which may delay a failover. previewEffort is the
+	// budget of a preview for an operator.
 	stepEffort    = 400_000
 	previewEffort = 50 * stepEffort
 )
 
-// Search goes through all servers, the fullest first, in steps that take about as long in a cluster of
-// any size. The zero value is ready.
+// Search visits all servers, fullest first, in steps whose duration is roughly independent of the
+// cluster size. The zero value is ready to use.
 type Search struct {
-	// exhausted are the servers that nothing was found for.
+	// exhausted is the set of servers for which no move was found.
 	exhausted map[string]bool
-	// at is the server that the last step ended in, after it had tried so many of its chances.
+	// at is the server at which the last step ended, and tried is the number of its candidates
+	// already evaluated.
 	at    string
 	tried int
-	// stirred: something has moved since it began, so that what it passed over may be worth it now.
+	// changed is set if anything has moved since the search began, so that skipped candidates may
+	// now be worthwhile.
 	stirred bool
 }
 
-// Step is Find for as far as one step gets. even: it has been through all servers, and nothing was
-// to move or on its way in that time.
+// Step is like Find, but stops when the budget of one step is spent. even reports that the search
+// has visited all servers and that no move was found or in flight during that pass.
 func (s *Search) Step(l *placement.Ledger, o Options) (moves []Move, even bool) {
 	b := newBalance(l, o)
 	moves, through := b.search(s, stepEffort)
@@ -48,14 +50,15 @@ func (s *Search) Step(l *placement.Ledger, o Options) (moves []Move, even bool) 
 	return moves, even
 }
 
-// chance is something that might be better elsewhere, and how to find out.
+// moveCandidate is an object that might be better placed elsewhere, with an optimistic estimate of
+// the gain and a function that finds the actual move.
 type chance struct {
 	hope float64
 	try  func() (Move, bool)
 }
 
-// search takes the best move off the fullest server that has one, again and again. through: no server
-// is left.
+// search repeatedly takes the best move off the fullest server that has one. through reports that
+// all servers have been visited.
 func (b *balance) search(s *Search, effort int) (moves []Move, through bool) {
 	if s.exhausted == nil {
 		s.exhausted = map[string]bool{}
@@ -77,12 +80,12 @@ func (b *balance) search(s *Search, effort int) (moves []Move, through bool) {
 		case found:
 			b.carry(m)
 			moves = append(moves, m)
-			passed[b.place[m.To]] = false // other things may be worth it now
+			passed[b.place[m.To]] = false // moves off the target may now be worthwhile
 			delete(s.exhausted, m.To)
 			fullness = b.fullness()
 		case s.at == "":
 			passed[i] = true
-			if len(b.barredFor(from)) == 0 { // else it may be for a limit only
+			if len(b.barredFor(from)) == 0 { // otherwise a limit may be the only obstacle
 				s.exhausted[from] = true
 			}
 		}
@@ -90,8 +93,8 @@ func (b *balance) search(s *Search, effort int) (moves []Move, through bool) {
 	return moves, false
 }
 
-// best is the best move off a server. If the effort is spent before there is one, the search notes
-// where to go on.
+// best returns the best move off a server. If the budget runs out before a move is found, it
+// records in s where to resume.
 func (b *balance) best(s *Search, from string, effort int) (best Move, found bool) {
 	b.spent += thingEffort
 	chances := b.machines(from)
@@ -118,8 +121,9 @@ func (b *balance) best(s *Search, from string, effort int) (best Move, found boo
 	return best, found
 }
 
-// fullness is by how much each server is fuller than the emptiest, in what it is most; less than 0 if
-// nothing is to leave it. It finds the lowest shares, too.
+// fullness returns how much fuller each server is than the emptiest one, in the resource where the
+// difference is largest. The value is negative if nothing may leave the server. It also updates
+// b.lowest.
 func (b *balance) fullness() []float64 {
 	b.spent += len(b.loads)
 	fullness := make([]float64, len(b.loads))
@@ -150,7 +154,7 @@ func (b *balance) fullness() []float64 {
 	return fullness
 }
 
-// fullest is the place of that server; -1 if none is left.
+// fullest returns the index of the fullest server not yet passed, or -1 if none remains.
 func fullest(fullness []float64, passed []bool) int {
 	place, most := -1, -1.0
 	for i, x := range fullness {

@@ -5,10 +5,10 @@ import (
 	"github.com/argon-cluster/argon/internal/control/placement"
 )
 
-// This file has what counts as it was measured.
+// This file accounts for measured usage.
 
-// usageOf is what a machine uses; nil if that is not known. Servers tell seldom, so of one that has
-// just migrated it may be the server before that knows.
+// usageOf returns a machine's measured usage, or nil if it is unknown. Servers report infrequently,
+// so the usage of a recently migrated machine may come from its previous server.
 func (b *balance) usageOf(m *argonv1.Machine) *argonv1.WorkloadUsage {
 	id, a := m.GetMeta().GetId(), m.GetAssignment()
 	if w, known := b.usage[id]; known {
@@ -26,9 +26,9 @@ func (b *balance) usageOf(m *argonv1.Machine) *argonv1.WorkloadUsage {
 	return nil
 }
 
-// recount is a server's shares by the machines that it has now, not those that it last told of. Else
-// one after the other would leave for a load that has left with the first. That takes too long to do
-// for all servers.
+// recount returns a server's utilization based on the machines assigned to it now rather than those
+// in its last report. Otherwise machines would keep leaving because of a load that left with the
+// first one. It is too expensive to run for all servers.
 func (b *balance) recount(serverID string) share {
 	i := b.place[serverID]
 	if l := &b.loads[i]; !b.recounted[i] {
@@ -48,8 +48,9 @@ func (b *balance) recount(serverID string) share {
 	return sharesOf(&b.loads[i])
 }
 
-// idlest is the server that has the least of what a machine takes most of, but for its own and some
-// more, whose places are in order. Placement would not find it: that goes by promises.
+// idlest returns the server with the lowest load, weighted by the resources that the machine uses.
+// It skips the machine's own server and the indexes in but, which must be sorted. Placement would
+// not find this server, because it uses allocations rather than usage.
 func (b *balance) idlest(m *argonv1.Machine, from string, but []int) (serverID string) {
 	takes, own, least := b.ofMachine(m, from), b.place[from], 0.0
 	for i := range b.loads {
@@ -68,8 +69,9 @@ func (b *balance) idlest(m *argonv1.Machine, from string, but []int) (serverID s
 	return serverID
 }
 
-// headway is which part of what is sent for a move brings it nearer to its end, from 0 to 1: the rest
-// is what the guest writes meanwhile. A move is taken to get half of the slower card.
+// convergence returns the fraction, from 0 to 1, of a move's traffic that makes progress. The rest
+// resends what the guest writes in the meantime. A move is assumed to get half the bandwidth of the
+// slower NIC.
 func (b *balance) headway(m *argonv1.Machine, from, to string) float64 {
 	speed := min(placement.LinkSpeed(b.st, from), placement.LinkSpeed(b.st, to)) / 2
 	return max(0, 1-float64(b.usageOf(m).GetWrittenBytesPerSecond())/speed)

@@ -9,7 +9,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// Three servers have promised the same, but the machines of one use nothing.
+// Three servers have equal allocations, but the machines on one of them are idle.
 func TestWhatIsUsedCounts(t *testing.T) {
 	for name, u := range map[string]*argonv1.WorkloadUsage{"memory": {MemoryBytes: 4 * gib}, "network": {NetworkBytesPerSecond: 2e8}} {
 		t.Run(name, func(t *testing.T) {
@@ -24,21 +24,21 @@ func TestWhatIsUsedCounts(t *testing.T) {
 			}
 			moves := Find(w.ledger(), all(50))
 			if len(moves) == 0 || moves[0].To != "c" {
-				t.Fatalf("want a machine to go to c: %v", moves)
+				t.Fatalf("want a machine to move to c: %v", moves)
 			}
 			for _, m := range moves {
 				next := w.machine(m.Machine.GetMeta().GetId(), m.To, 4*gib)
 				next.Assignment.LastMigration = &argonv1.MigrationReport{FromServerId: m.From}
 			}
 			if more := Find(w.ledger(), all(50)); len(more) > 0 {
-				t.Errorf("%d more move before the servers have told again", len(more))
+				t.Errorf("%d more moves before the servers reported usage again", len(more))
 			}
 		})
 	}
 }
 
-// Of those that are alike but for that, the one that writes least goes, and so does its replica. What is
-// written faster than it can be copied stays.
+// Among otherwise equal machines, the one with the lowest write rate moves, and likewise for
+// replicas. Nothing moves that is written faster than it can be copied.
 func TestWritesCost(t *testing.T) {
 	for want, rates := range map[string][]uint64{"2": {2e8, 3e8, 1e8, 2e8}, "": {1e9, 1e9, 1e9, 1e9}} {
 		w := newWorld()

@@ -1,9 +1,9 @@
-// Package apps has what sets programs apart from machines: which copies there should be
-// of one, and what each of them is.
+// Package apps contains the logic that is specific to apps: which instances an app should have, and
+// the spec of each.
 //
-// What lives here: plain functions on the catalog's records. What must not: I/O, clocks, and
-// what is the same for copies and machines: their place and their life there (workload), and
-// the servers that they need (machines).
+// It contains pure functions of catalog records, and uses no I/O or clocks. Logic shared by
+// instances and machines is elsewhere: the assignment lifecycle in package workload, and server
+// requirements in package machines.
 package apps
 
 import (
@@ -24,17 +24,17 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
-// Place is for one copy.
+// Slot identifies one desired instance.
 type Place struct {
-	// Number is from 1 on.
+	// Number is the instance number, starting at 1.
 	Number uint32
-	// ServerID is the only server that it may run on; empty: any.
+	// ServerID, if set, is the only server on which the instance may run.
 	ServerID string
 }
 
-// Places are those of all copies that there should be, in the order of their numbers. Of a
-// program that is everywhere, a server's copy keeps its number, and gets back the one whose
-// volumes are there.
+// Slots returns the slots of all desired instances, sorted by number. For an app that runs on every
+// server, each server's instance keeps its number, and a server gets back the number whose volumes
+// it holds.
 func Places(st *catalog.State, g *argonv1.App) []Place {
 	if !g.GetSpec().GetEverywhere() {
 		list := make([]Place, max(g.GetSpec().GetInstances(), g.GetSpec().GetJob().GetTasks()))
@@ -69,7 +69,8 @@ func Places(st *catalog.State, g *argonv1.App) []Place {
 	return list
 }
 
-// ofAnother reports whether a copy of this number would need a volume that lies on another server.
+// hasVolumeElsewhere reports whether the instance with this number needs a volume that is local to
+// another server.
 func ofAnother(st *catalog.State, g *argonv1.App, number uint32, serverID string) bool {
 	return slices.ContainsFunc(g.GetSpec().GetVolumes(), func(v *argonv1.AppVolume) bool {
 		home := driver.Home(catalog.Named(&st.Volumes, VolumeName(v, number)))
@@ -77,8 +78,7 @@ func ofAnother(st *catalog.State, g *argonv1.App, number uint32, serverID string
 	})
 }
 
-// Suits reports whether a program's copies may run on a server, as far as its zone and labels
-// say.
+// MatchesServer reports whether a server has the zone and labels that the app requires.
 func Suits(g *argonv1.App, s *argonv1.Server) bool {
 	if zone := g.GetSpec().GetZone(); zone != "" && !record.InZone(s, zone) {
 		return false
@@ -91,8 +91,8 @@ func Suits(g *argonv1.App, s *argonv1.Server) bool {
 	return true
 }
 
-// Name is what a copy is called, among machines, too: its network knows it by that. All copies
-// together are called as their program is.
+// Name returns an instance's name, which is also its machine name and its host name on the network.
+// The app's own name refers to all its instances together.
 func Name(g *argonv1.App, number uint32) string {
 	if g.GetSpec().GetSingleton() {
 		return g.GetMeta().GetName()
@@ -100,18 +100,18 @@ func Name(g *argonv1.App, number uint32) string {
 	return fmt.Sprintf("%s-%d", g.GetMeta().GetName(), number)
 }
 
-// VolumeName is what a volume of a program's copy is called.
+// VolumeName returns the name of a volume for the given instance number.
 func VolumeName(v *argonv1.AppVolume, number uint32) string {
 	return own(v.GetName(), number)
 }
 
-// SecretsDir is the default directory of a copy's secret files.
+// SecretsDir is the default directory for an instance's secret files.
 const SecretsDir = "/run/secrets"
 
-// NewVolumeBytes is how large a volume is made that nobody gave a size.
+// NewVolumeBytes is the default size of a new volume.
 const NewVolumeBytes = 10 << 30
 
-// NewVolume is the volume that is made for a copy, without an id and replicas.
+// NewVolume returns the record of a new volume for an instance, without an ID or replicas.
 func NewVolume(want *argonv1.AppVolume, number uint32) *argonv1.Volume {
 	v := &argonv1.Volume{
 		Meta:      &argonv1.Meta{Name: VolumeName(want, number)},
@@ -124,13 +124,14 @@ func NewVolume(want *argonv1.AppVolume, number uint32) *argonv1.Volume {
 	return v
 }
 
-// own is a text of a program's, as one copy has it.
+// expandInstance replaces {instance} in text with the instance number.
 func own(text string, number uint32) string {
 	return strings.ReplaceAll(text, "{instance}", strconv.FormatUint(uint64(number), 10))
 }
 
-// Become makes a copy what its program is now. It keeps its addresses in the networks that it
-// stays in. Its volumes must be there. The error says in one line what is not to be had.
+// ApplySpec updates an instance's record to the app's current revision. The instance keeps its
+// addresses in the networks that it remains in. Its volumes must already exist. The error is a
+// single line that names the unavailable resource.
 func Become(st *catalog.State, g *argonv1.App, m *argonv1.Machine) error {
 	had, number := m.GetSpec().GetNetworks(), m.GetInstanceOf().GetNumber()
 	m.Spec = proto.CloneOf(g.GetSpec().GetTemplate())
@@ -171,12 +172,13 @@ func Become(st *catalog.State, g *argonv1.App, m *argonv1.Machine) error {
 	return nil
 }
 
-// MountOf is where a volume is mounted, and how.
+// MountOf returns the mount for an app volume.
 func MountOf(v *argonv1.AppVolume) *argonv1.Mount {
 	return &argonv1.Mount{Path: v.GetPath(), ReadOnly: v.GetReadOnly(), FileSystem: v.GetFileSystem()}
 }
 
-// join gives a copy's interface an address of each of its network's subnets that it has none of.
+// assignAddresses gives an instance's interface an address in each of its network's subnets in
+// which it has none.
 func join(st *catalog.State, m *argonv1.Machine, i *argonv1.NetworkInterface) error {
 	n := st.Networks.Get(i.GetNetworkId())
 	if n == nil {
@@ -191,17 +193,19 @@ func join(st *catalog.State, m *argonv1.Machine, i *argonv1.NetworkInterface) er
 		}
 		a, err := machines.FreeAddress(st, n, p, m.GetMeta().GetId())
 		if err != nil {
-			return fmt.Errorf("network %s has no address left for it: %w", n.GetMeta().GetName(), err)
+			return fmt.Errorf("allocate address in network %s: %w", n.GetMeta().GetName(), err)
 		}
 		i.Addresses = append(slices.Clone(i.GetAddresses()), a.String())
 	}
 	return nil
 }
 
-// Account is whose messages a program's copies hear: its own, or those that it shares.
+// Account returns the NATS account of an app's instances: the messaging group if set, and otherwise
+// the app's name.
 func Account(app string, c *argonv1.Container) string { return cmp.Or(c.GetMessagingGroup(), app) }
 
-// Accounts are those of all programs, also of copies that become others just now.
+// Accounts returns the NATS accounts of all apps, including those of instances that are being
+// replaced by an update.
 func Accounts(st *catalog.State) (list []string) {
 	for g := range st.Apps.Values() {
 		specs := []*argonv1.AppSpec{g.GetSpec()}
@@ -216,10 +220,11 @@ func Accounts(st *catalog.State) (list []string) {
 	return slices.Compact(list)
 }
 
-// Settled is how long a copy has to be well before the next one is replaced, or moved.
+// MinHealthyTime is how long an instance must be healthy before the next one is replaced or moved.
 const Settled = 3 * time.Second
 
-// Spare is how many of so many copies of a program may stand still at the same time.
+// MaxUnavailable returns how many of an app's instances may be down at the same time, given their
+// total number.
 func Spare(g *argonv1.App, copies int) int {
 	if least := int(g.GetSpec().GetMinAvailable()); least > 0 {
 		return max(1, copies-least)
@@ -227,8 +232,8 @@ func Spare(g *argonv1.App, copies int) int {
 	return max(1, copies/10)
 }
 
-// Hears reports whether a copy can become another while it runs: all that differs is what secrets
-// in files say, and there is a signal to tell it.
+// CanReload reports whether an instance can be updated in place: the specs differ only in the
+// contents of secret files, and a reload signal is configured.
 func Hears(is, next *argonv1.MachineSpec) bool {
 	if next.GetContainer().GetReloadSignal() == "" {
 		return false
@@ -244,15 +249,16 @@ func Hears(is, next *argonv1.MachineSpec) bool {
 	return Same(is, next)
 }
 
-// Same reports whether a copy can become another without noticing: all that differs is for the leader.
+// SameRuntime reports whether two specs differ only in fields that the leader uses, so that a
+// running instance is unaffected by the change.
 func Same(is, next *argonv1.MachineSpec) bool {
 	is = proto.CloneOf(is)
 	is.Rebalance, is.Priority = next.GetRebalance(), next.GetPriority()
 	return proto.Equal(is, next)
 }
 
-// Alike reports whether copies of two specs are the same: then none has to be replaced by
-// another.
+// SameInstances reports whether two app specs produce identical instances, so that none has to be
+// replaced.
 func Alike(a, b *argonv1.AppSpec) bool {
 	a, b = proto.CloneOf(a), proto.CloneOf(b)
 	for _, s := range []*argonv1.AppSpec{a, b} {
@@ -260,7 +266,7 @@ func Alike(a, b *argonv1.AppSpec) bool {
 		s.Zone, s.ServerLabels, s.MinAvailable = "", nil, 0
 		s.UpdateDeadline, s.OnUpdateFailure = nil, argonv1.OnUpdateFailure_ON_UPDATE_FAILURE_UNSPECIFIED
 		for _, v := range s.GetVolumes() {
-			v.SizeBytes, v.Replicas = 0, 0 // both change while the volume is mounted
+			v.SizeBytes, v.Replicas = 0, 0 // Both can change while the volume is mounted.
 		}
 	}
 	return proto.Equal(a, b)

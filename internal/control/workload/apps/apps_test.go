@@ -57,7 +57,7 @@ func TestPlaces(t *testing.T) {
 		`everywhere: true volumes {name: "data-{instance}"}`:         "[{1 b} {2 a}]",
 	} {
 		if got := fmt.Sprint(Places(testState(t), app(t, spec))); got != want {
-			t.Errorf("Places(%s) = %s, want %s", spec, got, want)
+			t.Errorf("Slots(%s) = %s, want %s", spec, got, want)
 		}
 	}
 }
@@ -97,17 +97,17 @@ func TestBecome(t *testing.T) {
 	}
 	want := parse[argonv1.Container](t, `arguments: "id=1" environment: "N=1" mounts {path: "/data" read_only: true}`)
 	if !proto.Equal(m.GetSpec().GetContainer(), want) || !slices.Equal(m.GetSpec().GetVolumeIds(), []string{"v1"}) || m.GetInstanceOf().GetRevision() != 4 {
-		t.Errorf("copy = %v", m)
+		t.Errorf("instance = %v", m)
 	}
 	if got := m.GetSpec().GetNetworks()[0].GetAddresses(); !slices.Equal(got, []string{"10.7.0.77"}) {
 		t.Errorf("addresses = %v, want the previous address", got)
 	}
 	if !proto.Equal(g, before) {
-		t.Errorf("Become changed the program to %v", g)
+		t.Errorf("ApplySpec changed the app to %v", g)
 	}
 	for number, want := range map[int]string{2: "volume data-2 belongs to other", 3: "volume data-3 does not exist"} {
 		if err := Become(st, g, newCopy(number)); err == nil || err.Error() != want {
-			t.Errorf("copy %d: error %v, want %q", number, err, want)
+			t.Errorf("instance %d: error %v, want %q", number, err, want)
 		}
 	}
 }
@@ -118,7 +118,7 @@ func TestSpare(t *testing.T) {
 		copies, want int
 	}{{"", 1, 1}, {"", 19, 1}, {"", 50, 5}, {"min_available: 2", 5, 3}, {"min_available: 9", 5, 1}} {
 		if got := Spare(app(t, tt.spec), tt.copies); got != tt.want {
-			t.Errorf("Spare(%q, %d) = %d, want %d", tt.spec, tt.copies, got, tt.want)
+			t.Errorf("MaxUnavailable(%q, %d) = %d, want %d", tt.spec, tt.copies, got, tt.want)
 		}
 	}
 }
@@ -136,7 +136,7 @@ func TestSameAndHears(t *testing.T) {
 	} {
 		is, next := parse[argonv1.MachineSpec](t, current), parse[argonv1.MachineSpec](t, tt.next)
 		if same, hears := Same(is, next), Hears(is, next); same != tt.same || hears != tt.hears {
-			t.Errorf("%s: Same = %v, Hears = %v, want %v and %v", tt.name, same, hears, tt.same, tt.hears)
+			t.Errorf("%s: SameRuntime = %v, CanReload = %v, want %v and %v", tt.name, same, hears, tt.same, tt.hears)
 		}
 	}
 }
@@ -151,7 +151,7 @@ func TestAlike(t *testing.T) {
 		volume + `template {memory_bytes: 1}`:                                              false,
 	} {
 		if got := Alike(app(t, volume).GetSpec(), app(t, spec).GetSpec()); got != want {
-			t.Errorf("Alike(%s) = %v, want %v", spec, got, want)
+			t.Errorf("SameInstances(%s) = %v, want %v", spec, got, want)
 		}
 	}
 }
@@ -203,7 +203,7 @@ func TestTaskState(t *testing.T) {
 func TestSchedule(t *testing.T) {
 	for _, bad := range [][2]string{{"nightly", ""}, {"0 3 * * *", "Mars/Olympus"}, {"0 0 30 2 *", ""}} {
 		if CheckTime(bad[0], bad[1]) == nil {
-			t.Errorf("CheckTime(%q, %q) accepts an invalid schedule", bad[0], bad[1])
+			t.Errorf("CheckSchedule(%q, %q) accepts an invalid schedule", bad[0], bad[1])
 		}
 	}
 	g := app(t, `job {schedule: "0 3 * * *" time_zone: "Europe/Berlin"}`)

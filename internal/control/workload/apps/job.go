@@ -11,20 +11,20 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// TaskStates are how a task of a job does in the job's run of now.
+// TaskPhase is the state of a task in its job's current run.
 type TaskStates uint8
 
 const (
-	// TaskWaits: it is to be started, for the first time or once more.
+	// TaskPending means that the task needs to be started or retried.
 	TaskWaits TaskStates = iota
-	// TaskRuns: it runs, or is about to.
+	// TaskRunning means that the task is running or about to run.
 	TaskRuns
 	TaskDone
-	// TaskFailed: it was tried as often as it may be.
+	// TaskFailed means that the task has used all its retries.
 	TaskFailed
 )
 
-// TaskState is that of a task, whose copy is nil if there is none yet.
+// TaskState returns the state of a task. m is its instance, or nil if there is none yet.
 func TaskState(g *argonv1.App, m *argonv1.Machine) TaskStates {
 	c := m.GetInstanceOf()
 	switch {
@@ -42,7 +42,7 @@ func TaskState(g *argonv1.App, m *argonv1.Machine) TaskStates {
 	return TaskWaits
 }
 
-// CheckTime says why a job can't be begun by a time as it is written; nil if it can.
+// CheckSchedule validates a cron schedule and time zone.
 func CheckTime(at, zone string) error { return errOf(schedule(at, zone)) }
 
 func errOf(_ cron.Schedule, err error) error { return err }
@@ -50,21 +50,21 @@ func errOf(_ cron.Schedule, err error) error { return err }
 func schedule(at, zone string) (cron.Schedule, error) {
 	where, err := time.LoadLocation(zone)
 	if err != nil {
-		return nil, fmt.Errorf("there is no time zone %q: write it like Europe/Berlin", zone)
+		return nil, fmt.Errorf("unknown time zone %q (want a name such as Europe/Berlin)", zone)
 	}
 	s, err := cron.ParseStandard(at)
 	if err != nil {
-		return nil, fmt.Errorf("%q is no time as cron writes it, such as 0 3 * * *: %w", at, err)
+		return nil, fmt.Errorf("invalid cron schedule %q (want an expression such as 0 3 * * *): %w", at, err)
 	}
 	in := located{s, where}
 	if in.Next(time.Date(2024, 1, 1, 0, 0, 0, 0, time.UTC)).IsZero() {
-		return nil, fmt.Errorf("%q never comes", at)
+		return nil, fmt.Errorf("schedule %q never fires", at)
 	}
 	return in, nil
 }
 
-// located is a schedule by the clocks of a place. An hour that those leave out in spring is left
-// out; of one that comes twice in autumn the first counts.
+// zonedSchedule evaluates a schedule in a time zone. An hour skipped by daylight saving time is
+// skipped, and of a repeated hour the first occurrence counts.
 type located struct {
 	cron.Schedule
 	where *time.Location
@@ -72,8 +72,8 @@ type located struct {
 
 func (l located) Next(t time.Time) time.Time { return l.Schedule.Next(t.In(l.where)) }
 
-// Due is when a timed job is to be begun next: the first time after it was begun last, or, if it
-// never was, after it was made.
+// Due returns when a cron job should next start: the first scheduled time after its last start, or
+// after its creation if it has never run.
 func Due(g *argonv1.App) (time.Time, error) {
 	s, err := schedule(g.GetSpec().GetJob().GetSchedule(), g.GetSpec().GetJob().GetTimeZone())
 	if err != nil {

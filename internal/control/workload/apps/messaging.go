@@ -7,7 +7,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
-// AccountOn returns the NATS account of a copy that is assigned to the server, or "" for any
+// AccountOn returns the NATS account of an instance that is assigned to the server, or "" for any
 // other ID.
 func AccountOn(st *catalog.State, copyID, serverID string) string {
 	m := st.Machines.Get(copyID)
@@ -17,8 +17,8 @@ func AccountOn(st *catalog.State, copyID, serverID string) string {
 	return Account(m.GetInstanceOf().GetApp(), m.GetSpec().GetContainer())
 }
 
-// GroupMembers returns the sorted names of the other programs in the messaging group of owner.
-// A program is a member while any of its copies is, and while a rollback can make it one.
+// GroupMembers returns the sorted names of the other apps in the messaging group of owner. An app
+// is a member while any of its instances is, and while a rollback can make it one.
 func GroupMembers(st *catalog.State, owner string) (names []string) {
 	joins := func(s *argonv1.MachineSpec) bool { return s.GetContainer().GetMessagingGroup() == owner }
 	for g := range st.Apps.Values() {

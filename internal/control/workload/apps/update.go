@@ -11,17 +11,17 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// DefaultUpdateDeadline is the update deadline of a program that does not set one.
+// DefaultUpdateDeadline is the update deadline of an app that does not set one.
 const DefaultUpdateDeadline = 2 * time.Minute
 
-// UpdateDeadline returns how long each new copy may take to become healthy during an update.
+// UpdateDeadline returns how long each new instance may take to become healthy during an update.
 func UpdateDeadline(s *argonv1.AppSpec) time.Duration {
 	return cmp.Or(s.GetUpdateDeadline().AsDuration(), DefaultUpdateDeadline)
 }
 
 // RollsBack reports whether a failed update from previous to current is rolled back automatically.
-// By default a program with volumes is not: the new revision may have changed the data in a way
-// that the previous revision cannot read.
+// By default an app with volumes is not, because the new revision may have changed the data in a
+// way that the previous revision cannot read.
 func RollsBack(current, previous *argonv1.AppSpec) bool {
 	if action := current.GetOnUpdateFailure(); action != argonv1.OnUpdateFailure_ON_UPDATE_FAILURE_UNSPECIFIED {
 		return action == argonv1.OnUpdateFailure_ON_UPDATE_FAILURE_ROLLBACK
@@ -30,8 +30,8 @@ func RollsBack(current, previous *argonv1.AppSpec) bool {
 }
 
 // RolledBack returns the spec that results from rolling current back to previous. The number of
-// copies, the update policy and the consent to join the messaging group are not part of a revision,
-// and keep their current values.
+// instances, the update policy and the consent to join the messaging group are not part of a
+// revision, and keep their current values.
 func RolledBack(current, previous *argonv1.AppSpec) *argonv1.AppSpec {
 	s := proto.CloneOf(previous)
 	s.Instances, s.Everywhere = current.GetInstances(), current.GetEverywhere()
@@ -40,7 +40,7 @@ func RolledBack(current, previous *argonv1.AppSpec) *argonv1.AppSpec {
 	return s
 }
 
-// LastGood returns the index of the latest revision in a program's history that did not fail, or -1.
+// LastGood returns the index of the latest revision in an app's history that did not fail, or -1.
 func LastGood(g *argonv1.App) int {
 	for i, r := range slices.Backward(g.GetHistory()) {
 		if r.GetFailure() == "" {

@@ -18,10 +18,10 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
-// This file says what a checkpoint is made of in the records, and what it needs.
+// This file builds the records of a checkpoint and checks its requirements.
 
-// BeingSaved is the checkpoint of a machine that is being taken, or about to be:
-// its memory can't be sent elsewhere meanwhile. Nil if there is none.
+// PendingCheckpoint returns the machine's checkpoint that is requested or in progress, or nil if
+// there is none. The machine cannot migrate in the meantime.
 func BeingSaved(st *catalog.State, m *argonv1.Machine) *argonv1.Checkpoint {
 	for _, c := range CheckpointsOf(st, m.GetMeta().GetId()) {
 		if record.BeingTaken(c) {
@@ -31,8 +31,8 @@ func BeingSaved(st *catalog.State, m *argonv1.Machine) *argonv1.Checkpoint {
 	return nil
 }
 
-// StorageOf is where a machine's memory may be kept: it has what its disks have, and
-// stays on the servers that those are for. nil: anywhere.
+// StorageOf returns the placement constraint for a machine's saved memory, or nil if there is none.
+// Memory contains data from the machine's disks, so it inherits their server labels.
 func StorageOf(st *catalog.State, m *argonv1.Machine) *argonv1.Storage {
 	labels := map[string]string{}
 	for _, id := range m.GetSpec().GetVolumeIds() {
@@ -44,9 +44,9 @@ func StorageOf(st *catalog.State, m *argonv1.Machine) *argonv1.Storage {
 	return &argonv1.Storage{ServerLabels: labels}
 }
 
-// MemoryVolume is the volume for the memory of a checkpoint of a machine: thin,
-// as large as the memory could become, and with as many replicas as the machine's
-// disks have. The error says what no server has room for.
+// MemoryVolume returns the record of the volume that holds a checkpoint's memory. The volume is
+// thin, sized for the largest possible memory image, and has as many replicas as the machine's
+// disks. It returns an error if no server has capacity for it.
 func MemoryVolume(st *catalog.State, m *argonv1.Machine, checkpointID, volumeID string, now time.Time) (*argonv1.Volume, error) {
 	replicas := uint32(1)
 	for _, id := range m.GetSpec().GetVolumeIds() {
@@ -54,10 +54,10 @@ func MemoryVolume(st *catalog.State, m *argonv1.Machine, checkpointID, volumeID 
 	}
 	memory := m.GetSpec().GetMemoryBytes()
 	size := (memory + checkpoint.Overhead(memory) + 1<<20 - 1) &^ (1<<20 - 1)
-	// All that it may come to is there soon, unlike with a disk.
+	// Unlike a disk, the volume fills up immediately, so require its full size.
 	servers, err := placement.PlaceReplicas(st, placement.Replicas{Count: int(replicas), NeedBytes: size, SizeBytes: size, Storage: StorageOf(st, m)})
 	if len(servers) == 0 {
-		return nil, fmt.Errorf("there is no room for its memory: %w", err)
+		return nil, fmt.Errorf("no capacity for the machine's memory: %w", err)
 	}
 	v := &argonv1.Volume{
 		Meta:      &argonv1.Meta{Id: volumeID, Name: "memory-" + strings.ToLower(checkpointID)},
@@ -72,16 +72,16 @@ func MemoryVolume(st *catalog.State, m *argonv1.Machine, checkpointID, volumeID 
 	return v, nil
 }
 
-// CheckpointIDs are new ones.
+// CheckpointIDs holds the new IDs for a checkpoint and its memory volume.
 type CheckpointIDs struct{ Checkpoint, Memory string }
 
-// NewCheckpoint makes the records of a checkpoint that is to be taken, and of
-// the volume for its memory. An empty name: the machine's, with the time.
+// NewCheckpoint returns the records for a requested checkpoint and its memory volume. An empty name
+// defaults to the machine's name with a timestamp.
 func NewCheckpoint(st *catalog.State, m *argonv1.Machine, name string, purpose argonv1.CheckpointPurpose, ids CheckpointIDs, now time.Time) (*argonv1.Checkpoint, *argonv1.Volume, error) {
 	if purpose != argonv1.CheckpointPurpose_CHECKPOINT_PURPOSE_SUSPEND {
 		for _, id := range m.GetSpec().GetVolumeIds() {
 			if v := st.Volumes.Get(id); !driver.Of(v).Snapshots {
-				return nil, nil, fmt.Errorf("its disk %s is local, and so has no snapshots", v.GetMeta().GetName())
+				return nil, nil, fmt.Errorf("disk %s is local and does not support snapshots", v.GetMeta().GetName())
 			}
 		}
 	}
@@ -96,7 +96,7 @@ func NewCheckpoint(st *catalog.State, m *argonv1.Machine, name string, purpose a
 	}, memory, nil
 }
 
-// nameAt names a machine's checkpoint after its time.
+// nameAt returns the default checkpoint name for a machine at the given time.
 func nameAt(m *argonv1.Machine, now time.Time) string {
 	const most = 63 - len("-20060102-150405")
 	name := m.GetMeta().GetName()
@@ -106,18 +106,18 @@ func nameAt(m *argonv1.Machine, now time.Time) string {
 // CheckpointsOf lists a machine's checkpoints, oldest first.
 func CheckpointsOf(st *catalog.State, machineID string) []*argonv1.Checkpoint {
 	return slices.SortedFunc(st.CheckpointsOf(machineID), func(a, b *argonv1.Checkpoint) int {
-		// Ids sort by the clocks of those who made them.
+		// Prefer the revision, because the order of IDs depends on their creators' clocks.
 		return cmp.Or(cmp.Compare(a.GetMeta().GetCreatedRevision(), b.GetMeta().GetCreatedRevision()),
 			cmp.Compare(a.GetMeta().GetId(), b.GetMeta().GetId()))
 	})
 }
 
-// LastCheckpoint is the newest that a machine can be resumed from; nil if there
-// is none.
+// LastCheckpoint returns the newest checkpoint from which a machine can resume, or nil if there is
+// none.
 func LastCheckpoint(st *catalog.State, machineID string) *argonv1.Checkpoint {
 	has := st.Machines.Get(machineID).GetSpec().GetVolumeIds()
 	for _, c := range slices.Backward(CheckpointsOf(st, machineID)) {
-		// Its memory must know no disk that the machine has no more.
+		// The saved memory must not refer to a disk that the machine no longer has.
 		gone := slices.ContainsFunc(record.AsStarted(c.GetMachine()).GetSpec().GetVolumeIds(), func(id string) bool { return !slices.Contains(has, id) })
 		if !record.ForSuspend(c) && !gone && Unusable(st, c) == "" {
 			return c
@@ -126,18 +126,18 @@ func LastCheckpoint(st *catalog.State, machineID string) *argonv1.Checkpoint {
 	return nil
 }
 
-// Unusable says in one line why nothing can go on from a checkpoint; empty if
-// something can, as far as the records tell.
+// Unusable returns a one-line reason why a checkpoint cannot be resumed, or "" if the records show
+// none.
 func Unusable(st *catalog.State, c *argonv1.Checkpoint) string {
 	if c.GetState() != argonv1.CheckpointState_CHECKPOINT_STATE_READY {
 		return "it is " + record.Word(c.GetState())
 	}
 	memory := st.Volumes.Get(c.GetMemoryVolumeId())
 	if memory == nil || memory.GetRemoving() {
-		return "the volume with its memory is gone"
+		return "its memory volume no longer exists"
 	}
 	if why := unserved(st, memory); why != "" {
-		return "the volume with its memory " + why
+		return "its memory volume " + why
 	}
 	if record.ForSuspend(c) {
 		return ""
@@ -147,15 +147,15 @@ func Unusable(st *catalog.State, c *argonv1.Checkpoint) string {
 		s := record.Snapshot(v, c.GetSnapshots()[id])
 		switch {
 		case v == nil || v.GetRemoving():
-			return fmt.Sprintf("its disk %s is gone", cmp.Or(v.GetMeta().GetName(), id))
+			return fmt.Sprintf("its disk %s no longer exists", cmp.Or(v.GetMeta().GetName(), id))
 		case s.GetRemoving() || !record.Taken(s):
-			return fmt.Sprintf("the snapshot of its disk %s is gone", v.GetMeta().GetName())
+			return fmt.Sprintf("the snapshot of its disk %s no longer exists", v.GetMeta().GetName())
 		}
 	}
 	return ""
 }
 
-// unserved says why no server could serve a volume now; empty if one could.
+// unavailableReason returns why no server can serve a volume now, or "" if one can.
 func unserved(st *catalog.State, v *argonv1.Volume) string {
 	set := record.InSyncSet(v)
 	switch {

@@ -11,11 +11,11 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// This file gives network interfaces what nobody has chosen for them.
+// This file assigns default MAC and IP addresses to network interfaces.
 
-// Interfaces are a machine's interfaces with the hardware addresses that are wanted. One
-// for which none is keeps the one that the interface in its place has; the others are
-// the machine's own, and the same whenever they are made. None gets one that is busy.
+// Interfaces returns the wanted interfaces with their MAC addresses filled in. An interface without
+// a MAC keeps that of the existing interface at the same position in has. Otherwise it gets one
+// derived deterministically from the machine ID. Addresses in busy are never assigned.
 func Interfaces(machineID string, wanted, has []*argonv1.NetworkInterface, busy ...string) []*argonv1.NetworkInterface {
 	taken := map[string]bool{"": true}
 	for _, mac := range busy {
@@ -41,15 +41,16 @@ func Interfaces(machineID string, wanted, has []*argonv1.NetworkInterface, busy 
 	return list
 }
 
-// ownMAC is the hardware address that a machine has for an interface.
+// derivedMAC returns the deterministic MAC address for a machine's interface.
 func ownMAC(machineID string, place int) string {
 	sum := sha256.Sum256(fmt.Appendf(nil, "%s/%d", machineID, place))
-	// 52:54:00 is what QEMU's guests have.
+	// 52:54:00 is QEMU's prefix.
 	return fmt.Sprintf("52:54:00:%02x:%02x:%02x", sum[0], sum[1], sum[2])
 }
 
-// FreeAddress is one of a network's subnet that a machine can have: the same each time, as long
-// as nobody else has it. address.ErrExhausted if there is none.
+// FreeAddress returns a free address in a network's subnet for a machine. The result is the same
+// each time unless another machine has taken it. It returns ipam.ErrExhausted if no address is
+// free.
 func FreeAddress(st *catalog.State, n *argonv1.Network, p netip.Prefix, machineID string) (netip.Addr, error) {
 	taken := func(a netip.Addr) bool {
 		for other := range st.MachinesWithAddress(n.GetMeta().GetId(), a.String()) {
@@ -62,7 +63,7 @@ func FreeAddress(st *catalog.State, n *argonv1.Network, p netip.Prefix, machineI
 	if n.GetSpec().GetBridged() == nil {
 		return ipam.Free(p, machineID, taken)
 	}
-	servers := map[netip.Addr]bool{} // one may have changed its address since the range was given
+	servers := map[netip.Addr]bool{} // A server may have moved into the range since it was configured.
 	for s := range st.Servers.Values() {
 		for _, a := range record.HostAddresses(s) {
 			servers[a] = true

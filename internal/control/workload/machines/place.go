@@ -1,8 +1,8 @@
-// Package machines has what sets machines apart from other workloads when they are placed:
-// what they demand of a server, and the checkpoints that they can go on from.
+// Package machines contains the placement logic that is specific to machines: their requirements on
+// a server, and the checkpoints from which they can resume.
 //
-// What lives here: pure functions on the catalog's records. What must not: I/O, clocks, and
-// what is to be done about a machine (controller, agent).
+// It contains pure functions of catalog records, and uses no I/O or clocks. The controller and the
+// agent decide what to do with a machine.
 package machines
 
 import (
@@ -20,12 +20,12 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 )
 
-// Demand is what a machine demands of the server that it is to start on next. One that goes
-// on from a checkpoint needs the acceleration that its memory is of, and may have been told
-// where to.
+// Demand returns a machine's requirements for the server on which it starts next. A machine that
+// resumes from a checkpoint needs the acceleration under which its memory was saved, and may have a
+// requested target server.
 func Demand(st *catalog.State, m *argonv1.Machine) placement.Demand {
 	at := m.GetAssignment().GetServerId()
-	recorded := st.Machines.Get(m.GetMeta().GetId()) // m may be what it is to become
+	recorded := st.Machines.Get(m.GetMeta().GetId()) // m may be a proposed change to the record.
 	if recorded == nil {
 		recorded = m
 	}
@@ -51,8 +51,9 @@ func Demand(st *catalog.State, m *argonv1.Machine) placement.Demand {
 	return d
 }
 
-// level is that of the processors which a machine is promised if it boots now. On a server that has less its
-// guest would find less than its record says, and other processors after it has moved.
+// requiredCPULevel returns the CPU level that a machine is guaranteed if it boots now. On a server
+// with a lower level, the guest would see fewer features than its record states, and a different
+// CPU after a migration.
 func level(st *catalog.State, m *argonv1.Machine) argonv1.CpuLevel {
 	p := record.ProcessorSet(st.Cluster.GetSettings())
 	if p == argonv1.CpuLevel_CPU_LEVEL_HOST || record.IsContainer(m) || m.GetRun().GetResume() != nil ||
@@ -62,7 +63,7 @@ func level(st *catalog.State, m *argonv1.Machine) argonv1.CpuLevel {
 	return p
 }
 
-// lans are a machine's networks outside.
+// bridgedNetworks returns the bridged networks that a machine is attached to.
 func lans(st *catalog.State, m *argonv1.Machine) (list []*argonv1.Bridged) {
 	for _, i := range m.GetSpec().GetNetworks() {
 		if lan := st.Networks.Get(i.GetNetworkId()).GetSpec().GetBridged(); lan != nil {
@@ -72,7 +73,7 @@ func lans(st *catalog.State, m *argonv1.Machine) (list []*argonv1.Bridged) {
 	return list
 }
 
-// outside are the bridges by which addresses outside lead to a machine.
+// floatingIPBridges returns the bridges through which floating IPs reach a machine.
 func outside(st *catalog.State, m *argonv1.Machine) (names []string) {
 	for a := range st.AddressesTo(m.GetMeta().GetId()) {
 		names = append(names, st.Networks.Get(a.GetSpec().GetNetworkId()).GetSpec().GetBridged().GetBridge())
@@ -80,7 +81,7 @@ func outside(st *catalog.State, m *argonv1.Machine) (names []string) {
 	return names
 }
 
-// Place chooses the server that a machine should start on next.
+// Place chooses the server on which a machine should start next.
 func Place(l *placement.Ledger, m *argonv1.Machine) (serverID string, err error) {
 	serverID, err = l.Place(Demand(l.State(), m))
 	if errors.Is(err, placement.ErrNoKVM) {
@@ -89,16 +90,16 @@ func Place(l *placement.Ledger, m *argonv1.Machine) (serverID string, err error)
 	return serverID, err
 }
 
-// PlaceElsewhere chooses the server that a running machine should go to: as Place does,
-// among the others that run guests on the acceleration that it runs on now.
+// PlaceElsewhere chooses the migration target for a running machine. It is like Place, but
+// considers only other servers that support the machine's current acceleration.
 func PlaceElsewhere(l *placement.Ledger, m *argonv1.Machine) (serverID string, err error) {
 	if serverID, err = l.Place(ElsewhereDemand(l.State(), m)); err != nil {
-		return "", fmt.Errorf("it can go nowhere: %w", err)
+		return "", fmt.Errorf("no migration target: %w", err)
 	}
 	return serverID, nil
 }
 
-// ElsewhereDemand is what a running machine demands of the server that it should go to.
+// ElsewhereDemand returns a running machine's requirements for a migration target.
 func ElsewhereDemand(st *catalog.State, m *argonv1.Machine) placement.Demand {
 	moved := m
 	if as := m.GetStatus().GetAcceleration(); m.GetSpec().GetAcceleration() != as {
@@ -106,47 +107,47 @@ func ElsewhereDemand(st *catalog.State, m *argonv1.Machine) placement.Demand {
 		moved.Spec.Acceleration = as
 	}
 	d := Demand(st, moved)
-	d.Started, d.Level = m.GetAssignment().GetActiveHardware(), argonv1.CpuLevel_CPU_LEVEL_UNSPECIFIED // it has its processors
+	d.Started, d.Level = m.GetAssignment().GetActiveHardware(), argonv1.CpuLevel_CPU_LEVEL_UNSPECIFIED // The CPU model was fixed at boot.
 	d.Not = []string{m.GetAssignment().GetServerId()}
 	return d
 }
 
-// CanReceive says in one line why a running machine can't go to a server; nil
-// if it can.
+// CanReceive returns a one-line error that explains why a running machine cannot migrate to a
+// server, or nil if it can.
 func CanReceive(st *catalog.State, m *argonv1.Machine, serverID string) error {
-	away := placement.Reach(st, m.GetSpec().GetVolumeIds(), serverID) // by what its guest is about to be given, too
-	m = record.AsStarted(m)                                           // the guest there has to be the same
+	away := placement.Reach(st, m.GetSpec().GetVolumeIds(), serverID) // This includes volumes that are about to be hot-plugged.
+	m = record.AsStarted(m)                                           // The destination guest must have identical hardware.
 	s, free, need := st.Servers.Get(serverID), placement.Free(st, serverID), placement.NeedOf(m)
 	through, processor := lans(st, m), record.ProcessorFits(m.GetAssignment().GetActiveHardware(), s)
 	missing := slices.IndexFunc(through, func(lan *argonv1.Bridged) bool { return !record.Leads(s, lan) })
 	switch {
 	case serverID == m.GetAssignment().GetServerId():
-		return errors.New("it runs there already")
+		return errors.New("the machine is already running there")
 	case s.GetWitness():
-		return errors.New("it is a witness, which runs no machines")
+		return errors.New("the server is a witness and runs no machines")
 	case record.LacksRole(s, record.RoleCompute):
-		return errors.New("it runs no machines: see `argon server set --roles`")
+		return errors.New("the server runs no machines: see `argon server set --roles`")
 	case !placement.Alive(st, serverID):
-		return errors.New("it is down")
+		return errors.New("the server is down")
 	case s.GetDrain() != nil:
-		return errors.New("it is drained, and takes no machines")
+		return errors.New("the server is drained and takes no machines")
 	case away != nil:
 		return away
 	case record.InNetwork(m) && !record.HasCapability(s, record.CapNetworks):
-		return errors.New("the machine is in a network, which that server can't have")
+		return errors.New("the machine is in a network, and the server does not support networks")
 	case missing >= 0:
-		return fmt.Errorf("it has no %s, by which the machine is in its network", record.WayTo(through[missing]))
+		return fmt.Errorf("the server has no %s, which the machine's network requires", record.WayTo(through[missing]))
 	case m.GetStatus().GetAcceleration() == argonv1.Acceleration_ACCELERATION_KVM && s.GetAcceleration() != argonv1.Acceleration_ACCELERATION_KVM:
-		return errors.New("the machine runs on KVM, which that server can't give")
+		return errors.New("the machine runs on KVM, which the server does not support")
 	case hardware.TPM(m.GetSpec().GetModel()) && !record.HasCapability(s, record.CapTPM):
-		return errors.New("the machine has a TPM, which that server can't give: install swtpm there")
+		return errors.New("the machine has a TPM, which the server does not support: install swtpm there")
 	case processor != nil:
 		return processor
 	case free.GetMemoryBytes() < need.MemoryOn(s):
-		return fmt.Errorf("it has %s of memory free, and the machine needs %s, its %s and what running it takes",
+		return fmt.Errorf("the server has %s of memory free, and the machine needs %s (%s plus overhead)",
 			humanize.IBytes(free.GetMemoryBytes()), humanize.IBytes(need.MemoryOn(s)), humanize.IBytes(need.MemoryBytes))
 	case free.GetCpus() < need.CPUs:
-		return fmt.Errorf("it has %d CPUs free, and the machine needs %d (each CPU is promised to %d at most)",
+		return fmt.Errorf("the server has %d CPUs free, and the machine needs %d (overcommit ratio %d)",
 			free.GetCpus(), need.CPUs, record.CPUOvercommit(st.Cluster.GetSettings()))
 	}
 	return nil

@@ -12,10 +12,10 @@ import (
 
 const gib = 1 << 30
 
-// fixture is a cluster that a test describes; names are ids.
+// fixture is the cluster state for a test. Names double as IDs.
 type fixture struct{ *catalog.State }
 
-// newFixture has servers that are alive.
+// newFixture returns a cluster with the given live servers.
 func newFixture(servers ...string) fixture {
 	f := fixture{catalog.NewState()}
 	for _, name := range servers {
@@ -49,25 +49,25 @@ func (f fixture) ledger() *placement.Ledger { return placement.NewLedger(f.Relin
 func refused(t *testing.T, err error, why string) {
 	t.Helper()
 	if err == nil || !strings.Contains(err.Error(), why) {
-		t.Errorf("%v, want an error with %q", err, why)
+		t.Errorf("got %v, want an error containing %q", err, why)
 	}
 }
 
-// A machine runs where its local volumes are, or nowhere.
+// A machine with local volumes can run only on their server.
 func TestLocalVolumesTie(t *testing.T) {
 	f := newFixture("a", "b", "c")
 	f.local("scratch", "b")
 	f.local("other", "c")
 	m := f.machine("m", "", "scratch")
 	if on, err := Place(f.ledger(), m); on != "b" || err != nil {
-		t.Errorf("it is placed on %q, %v", on, err)
+		t.Errorf("Place = %q, %v", on, err)
 	}
 	m.Assignment.ServerId = "b"
 	refused(t, CanReceive(f.Relink(), m, "a"), "scratch is local to server b")
 	_, err := PlaceElsewhere(f.ledger(), m)
 	refused(t, err, "scratch is local to server b")
 	if strings.Contains(err.Error(), "takes no machine") {
-		t.Errorf("server b takes machines, and yet: %v", err)
+		t.Errorf("error wrongly reports server b as unavailable: %v", err)
 	}
 	f.Leases.Delete("b")
 	_, err = Place(f.ledger(), m)
@@ -76,7 +76,7 @@ func TestLocalVolumesTie(t *testing.T) {
 	refused(t, err, "different servers")
 }
 
-// What is in a network runs where there can be some.
+// A machine that is attached to a network runs only on servers that support it.
 func TestNetworksAreHad(t *testing.T) {
 	f := newFixture("a", "b")
 	m := f.machine("m", "", "")
@@ -85,7 +85,7 @@ func TestNetworksAreHad(t *testing.T) {
 	refused(t, err, "can have networks")
 	record.SetCapability(f.Servers.Get("b"), record.CapNetworks, true)
 	if on, err := Place(f.ledger(), m); on != "b" || err != nil {
-		t.Errorf("it is placed on %q, %v", on, err)
+		t.Errorf("Place = %q, %v", on, err)
 	}
 	m.Assignment.ServerId = "b"
 	refused(t, CanReceive(f.Relink(), m, "a"), "in a network")
@@ -96,14 +96,14 @@ func TestNetworksAreHad(t *testing.T) {
 	refused(t, err, "bridge br0")
 	f.Servers.Get("a").Bridges = []string{"br0"}
 	if on, err := Place(f.ledger(), m); on != "a" || err != nil {
-		t.Errorf("what needs a bridge is placed on %q, %v", on, err)
+		t.Errorf("Place with a bridged network = %q, %v", on, err)
 	}
 	m.Assignment.ServerId = "a"
 	refused(t, CanReceive(f.Relink(), m, "b"), "no bridge br0")
 }
 
-// What a guest is about to be given ties it already; what the last one had, and the next is
-// not to have, ties nothing.
+// A volume that is about to be hot-plugged already constrains placement. A volume that only the
+// previous guest had does not.
 func TestOnlyWantedVolumesTie(t *testing.T) {
 	f := newFixture("a", "b")
 	f.local("scratch", "b")
@@ -113,12 +113,12 @@ func TestOnlyWantedVolumesTie(t *testing.T) {
 	after := f.machine("after", "", "disk")
 	after.Assignment.ActiveHardware = record.HardwareOf(before)
 	if on, err := Place(f.ledger(), after); on != "a" || err != nil {
-		t.Errorf("without the local volume it is placed on %q, %v", on, err)
+		t.Errorf("Place without the local volume = %q, %v", on, err)
 	}
 }
 
-// What goes on from a checkpoint goes where its memory can be used, and where it was told
-// to if that server lives.
+// A machine that resumes from a checkpoint is placed where its memory is usable, and on the
+// requested server if that is alive.
 func TestPlaceToResume(t *testing.T) {
 	f := newFixture("a", "b", "c")
 	for _, name := range []string{"b", "c"} {
@@ -130,7 +130,7 @@ func TestPlaceToResume(t *testing.T) {
 	place := func(want string) {
 		t.Helper()
 		if on, err := Place(f.ledger(), m); on != want || err != nil {
-			t.Errorf("it is placed on %q, %v; want %s", on, err, want)
+			t.Errorf("Place = %q, %v; want %s", on, err, want)
 		}
 	}
 	place("a")
@@ -145,8 +145,8 @@ func TestPlaceToResume(t *testing.T) {
 	refused(t, err, "no server that is alive has KVM; create the machine with acceleration auto or tcg")
 }
 
-// Three servers of 18 GiB to give, with 6 GiB on each: any one may be lost, and two may not once
-// there is more.
+// Three servers each offer 18 GiB and have 6 GiB in use. Once another machine is added, the cluster
+// tolerates the loss of any one server, but not of two.
 func TestReserve(t *testing.T) {
 	f := newFixture("a", "b", "c")
 	for _, s := range []string{"a", "b", "c"} {
@@ -157,16 +157,16 @@ func TestReserve(t *testing.T) {
 		f.Machines.Get(m).Run.Desired = argonv1.DesiredState_DESIRED_STATE_RUNNING
 	}
 	if r := Reserve(f.ledger()); r.GetServers() != 2 || len(r.GetCriticalZones()) > 0 {
-		t.Errorf("all fits on one: %v", r)
+		t.Errorf("everything fits on one server, but got %v", r)
 	}
 	f.machine("more", "a").Spec.MemoryBytes = 5 * gib
 	f.Machines.Get("more").Run.Desired = argonv1.DesiredState_DESIRED_STATE_RUNNING
 	if r := Reserve(f.ledger()); r.GetServers() != 1 || len(r.GetCriticalZones()) != 1 || r.GetCriticalZones()[0] != "y" {
-		t.Errorf("there is room for the loss of one, and not of zone y: %v", r)
+		t.Errorf("want capacity for the loss of one server but not of zone y, got %v", r)
 	}
 }
 
-// A machine with a TPM is not lost to a server that could not start it.
+// A machine with a TPM is never placed on a server that could not start it.
 func TestTPMTies(t *testing.T) {
 	f := newFixture("a", "b")
 	m := f.machine("m", "")
@@ -175,26 +175,26 @@ func TestTPMTies(t *testing.T) {
 	refused(t, err, "install swtpm")
 	record.SetCapability(f.Servers.Get("b"), record.CapTPM, true)
 	if on, err := Place(f.ledger(), m); on != "b" || err != nil {
-		t.Errorf("it is placed on %q, %v", on, err)
+		t.Errorf("Place = %q, %v", on, err)
 	}
 	refused(t, CanReceive(f.Relink(), m, "a"), "install swtpm")
 }
 
-// A machine boots only where it finds the processors that the settings promise, and moves only where it finds
-// those that it has booted on.
+// A machine boots only on servers with the CPU level that the settings guarantee, and migrates only
+// to servers with the level at which it booted.
 func TestProcessorsTie(t *testing.T) {
 	const kvm, v2, v3 = argonv1.Acceleration_ACCELERATION_KVM, argonv1.CpuLevel_CPU_LEVEL_V2, argonv1.CpuLevel_CPU_LEVEL_V3
-	for name, set := range map[string]*argonv1.Settings{"a level": {CpuLevel: v3}, "a model": {CpuModel: "EPYC-Rome"}} {
+	for name, set := range map[string]*argonv1.Settings{"level": {CpuLevel: v3}, "model": {CpuModel: "EPYC-Rome"}} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture("old", "new")
 			f.Cluster = &argonv1.Cluster{Settings: set}
 			for server, has := range map[string]argonv1.CpuLevel{"old": v2, "new": v3} {
 				f.Servers.Get(server).Acceleration, f.Servers.Get(server).CpuLevel = kvm, has
 			}
-			runs := f.machine("runs", "new") // so that the old one has more room
+			runs := f.machine("runs", "new") // Leave the old server with more free capacity.
 			m := f.machine("m", "")
 			if on, err := Place(f.ledger(), m); on != "new" || err != nil {
-				t.Errorf("it is placed on %q, %v", on, err)
+				t.Errorf("Place = %q, %v", on, err)
 			}
 
 			runs.Status.Acceleration, runs.Assignment.ActiveHardware = kvm, &argonv1.Hardware{CpuLevel: v3}
@@ -203,7 +203,7 @@ func TestProcessorsTie(t *testing.T) {
 			refused(t, err, "processors that it was started on")
 			runs.Assignment.ActiveHardware.CpuLevel = v2
 			if on, err := PlaceElsewhere(f.ledger(), runs); on != "old" || err != nil {
-				t.Errorf("one that has booted before it was set goes to %q, %v", on, err)
+				t.Errorf("PlaceElsewhere for a machine booted before the setting = %q, %v", on, err)
 			}
 
 			f.Leases.Delete("new")
@@ -211,7 +211,7 @@ func TestProcessorsTie(t *testing.T) {
 			refused(t, err, "level v3")
 			m.Spec.Acceleration = argonv1.Acceleration_ACCELERATION_TCG
 			if on, err := Place(f.ledger(), m); on != "old" || err != nil {
-				t.Errorf("one that is emulated is placed on %q, %v", on, err)
+				t.Errorf("Place for an emulated machine = %q, %v", on, err)
 			}
 		})
 	}
@@ -225,7 +225,7 @@ func TestBusAvoidsConfinedServers(t *testing.T) {
 		neverVotes bool
 		wantPlaced bool
 	}{
-		{"program on a confined server", false, true, true},
+		{"app on a confined server", false, true, true},
 		{"bus on a server that may vote", true, false, true},
 		{"bus on a confined server", true, true, false},
 	} {

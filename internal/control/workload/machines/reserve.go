@@ -14,17 +14,19 @@ import (
 	"github.com/argon-cluster/argon/internal/control/placement"
 )
 
-// This file finds out which losses there is room for.
+// This file computes which server and zone failures the cluster has the capacity to absorb.
 
-// mostLost is how many servers are taken for lost at once, at most.
+// maxFailures is the largest number of simultaneous server failures considered.
 const mostLost = 3
 
-// Effort is counted, so that the same records give the same answer. To compare one server is 1.
+// Work is limited by an effort budget rather than by time, so that the same records give the same
+// result. Comparing one server costs 1.
 const (
 	reserveEffort = 10_000_000
-	// lookEffort is that of a machine's demand, and moveEffort that of putting it elsewhere.
+	// demandEffort is the cost of computing a machine's demand, and moveEffort the cost of placing
+	// it elsewhere.
 	lookEffort, moveEffort = 200, 2000
-	// marginEffort is that of one server in a margin.
+	// marginEffort is the cost of one server in a margin check.
 	marginEffort = 5
 )
 
@@ -36,23 +38,23 @@ const (
 	unknown
 )
 
-// reserve is what is known while losses are tried.
+// reserve holds the state of a failure simulation.
 type reserve struct {
 	ledger *placement.Ledger
-	// margin is nil if there are too many machines to look at all.
+	// margin is nil if there are too many machines to examine them all.
 	margin *placement.Margin
 	left   int
 }
 
-// Reserve says for which losses there is room. What it has neither tried nor shown by a margin, it
-// says that it does not know.
+// Reserve reports which failures the cluster has the capacity to absorb. Anything that it has
+// neither simulated nor proved with a margin is reported as unknown.
 func Reserve(l *placement.Ledger) *argonv1.SpareCapacity { return reserveWithin(l, reserveEffort) }
 
 func reserveWithin(l *placement.Ledger, effort int) *argonv1.SpareCapacity {
 	st := l.State()
-	// A drained server may still run something.
+	// A drained server may still have workloads.
 	loads := slices.DeleteFunc(l.Loads(), func(s placement.Load) bool { return !s.Runs && s.Memory == 0 })
-	// Who runs most is tried first: if there is no room, that shows soonest.
+	// Try the most loaded servers first, because they reveal a shortage soonest.
 	given := func(s placement.Load) float64 { return s.Memory * float64(s.Server.GetCapacity().GetMemoryBytes()) }
 	slices.SortStableFunc(loads, func(a, b placement.Load) int { return cmp.Compare(given(b), given(a)) })
 	var servers [][]string
@@ -62,7 +64,7 @@ func reserveWithin(l *placement.Ledger, effort int) *argonv1.SpareCapacity {
 		zone, _, _ := strings.Cut(s.Server.GetZone(), "/")
 		servers, zones[zone] = append(servers, []string{id}), append(zones[zone], id)
 	}
-	t := &reserve{ledger: l, left: effort / 10} // of too many to try all, only a loss without room can be found
+	t := &reserve{ledger: l, left: effort / 10} // With too many machines, the search can only find a failure that does not fit.
 	if looks := st.Machines.Len() * lookEffort; looks <= effort/2 {
 		t.margin, t.left = l.Margin(), effort-looks
 		for _, ids := range servers {
@@ -73,14 +75,15 @@ func reserveWithin(l *placement.Ledger, effort int) *argonv1.SpareCapacity {
 	}
 	r := &argonv1.SpareCapacity{}
 	goesOn := t.oneMore(r, servers)
-	t.zones(r, zones) // they matter more than a second server
+	t.zones(r, zones) // Zones matter more than a second server.
 	for goesOn && r.GetServers() < mostLost {
 		goesOn = t.oneMore(r, servers)
 	}
 	return r
 }
 
-// oneMore counts one more server that may be lost, and reports whether it could.
+// oneMore checks whether one more server failure can be absorbed. If so, it increments the count in
+// r and returns true.
 func (t *reserve) oneMore(r *argonv1.SpareCapacity, servers [][]string) bool {
 	n := int(r.GetServers()) + 1
 	if n >= len(servers) {
@@ -115,7 +118,7 @@ func (t *reserve) covers(groups [][]string, n int) bool {
 	return t.margin != nil && t.spend(marginEffort*t.margin.Effort()) && t.margin.Covers(groups, n)
 }
 
-// spend takes some of the effort, if so much is left.
+// spend deducts effort from the budget and reports whether enough was left.
 func (t *reserve) spend(effort int) bool {
 	if effort > t.left {
 		return false
@@ -124,7 +127,8 @@ func (t *reserve) spend(effort int) bool {
 	return true
 }
 
-// tryAll tries the loss of some servers with each n of some others.
+// tryAll simulates the loss of the servers in lost together with every combination of n groups from
+// others.
 func (t *reserve) tryAll(lost []string, others [][]string, n int) verdict {
 	if n == 0 {
 		return t.try(lost)
@@ -137,7 +141,7 @@ func (t *reserve) tryAll(lost []string, others [][]string, n int) verdict {
 	return room
 }
 
-// try places what runs on some servers on the others, in the order that a failover would.
+// try places the workloads of the lost servers on the remaining ones, in failover order.
 func (t *reserve) try(lost []string) verdict {
 	st := t.ledger.State()
 	if !t.spend(moveEffort + st.Servers.Len()) {
@@ -166,8 +170,8 @@ func (t *reserve) try(lost []string) verdict {
 	return room
 }
 
-// homeless is what needs another server when some are lost. What can't run elsewhere anyway does not
-// count, nor what is of a low priority.
+// displaced returns the machines that need another server if the given servers are lost. It omits
+// low-priority machines and those that cannot run elsewhere anyway.
 func homeless(st *catalog.State, lost []string) (list []*argonv1.Machine) {
 	for _, id := range lost {
 		for m := range st.MachinesOn(id) {

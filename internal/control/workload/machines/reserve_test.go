@@ -17,7 +17,7 @@ func (f fixture) running(name, server string, memory uint64) *argonv1.Machine {
 	return m
 }
 
-// racks has so many servers, each in a zone of its own, with so many machines each.
+// racks returns a cluster in which each server has its own zone and the given number of machines.
 func racks(servers, machines int, memory uint64) fixture {
 	var names []string
 	for i := range servers {
@@ -33,14 +33,14 @@ func racks(servers, machines int, memory uint64) fixture {
 	return f
 }
 
-// The server that is fullest for its size is not the one whose loss is worst.
+// The server with the highest utilization is not necessarily the worst one to lose.
 func TestReserveTriesEveryServer(t *testing.T) {
 	f := newFixture("small", "big")
 	f.Servers.Get("big").Capacity.MemoryBytes = 512 * gib
 	f.running("m", "small", 17*gib)
 	f.running("n", "big", 400*gib)
 	if r := Reserve(f.ledger()); r.GetServers() != 0 || r.GetMoreUnknown() {
-		t.Errorf("what runs on the big one fits nowhere: %v", r)
+		t.Errorf("the big server's machine fits nowhere, but got %v", r)
 	}
 
 	f = newFixture("a", "b", "c")
@@ -48,30 +48,30 @@ func TestReserveTriesEveryServer(t *testing.T) {
 	f.Servers.Get("c").Acceleration = argonv1.Acceleration_ACCELERATION_KVM
 	f.running("n", "c", gib).Spec.Acceleration = argonv1.Acceleration_ACCELERATION_KVM
 	if r := Reserve(f.ledger()); r.GetServers() != 0 {
-		t.Errorf("only one server has KVM: %v", r)
+		t.Errorf("only one server has KVM, but got %v", r)
 	}
 }
 
 func TestReserveOfMany(t *testing.T) {
 	if r := Reserve(racks(100, 4, gib).ledger()); r.GetServers() != mostLost || r.GetMoreUnknown() || r.GetZonesUnknown() > 0 || len(r.GetCriticalZones()) > 0 {
-		t.Errorf("there is plenty of room: %v", r)
+		t.Errorf("capacity is ample, but got %v", r)
 	}
 	if r := Reserve(racks(20, 1, 12*gib).ledger()); len(r.GetCriticalZones()) != 20 {
-		t.Errorf("none of 20 zones may be lost: %v", r)
+		t.Errorf("want all 20 zones critical, got %v", r)
 	}
 	f := racks(2, 0, 0)
 	for i := range 2001 {
 		f.running(fmt.Sprint(i), "s000", gib)
 	}
 	if r := Reserve(f.ledger()); r.GetServers() != 0 {
-		t.Errorf("2,001 machines fit nowhere: %v", r)
+		t.Errorf("2,001 machines fit nowhere, but got %v", r)
 	}
 	if r := reserveWithin(racks(3, 1, gib).ledger(), 100); r.GetServers() != 0 || !r.GetMoreUnknown() || r.GetZonesUnknown() != 3 {
-		t.Errorf("nothing could be tried: %v", r)
+		t.Errorf("want an unknown result with no budget, got %v", r)
 	}
 }
 
-// Whatever is promised, by a margin or with little effort, is so when each loss is tried.
+// Every guarantee derived from a margin or a small budget holds under exhaustive simulation.
 func TestReservePromisesWhatIsSo(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		f := racks(rapid.IntRange(2, 7).Draw(t, "servers"), 0, 0)
@@ -82,7 +82,7 @@ func TestReservePromisesWhatIsSo(t *testing.T) {
 			record.SetCapability(s, record.CapTPM, rapid.Bool().Draw(t, "tpm"))
 			for i := range rapid.IntRange(0, 3).Draw(t, "machines") {
 				m := f.running(fmt.Sprint(id, "-", i), id, rapid.Uint64Range(1, 16).Draw(t, "size")*gib)
-				m.Spec.Cpus = rapid.Uint32Range(1, 4).Draw(t, "its cpus")
+				m.Spec.Cpus = rapid.Uint32Range(1, 4).Draw(t, "machine cpus")
 				if record.HasCapability(s, record.CapTPM) && rapid.IntRange(0, 3).Draw(t, "windows") == 3 {
 					m.Spec.Model = &argonv1.Model{Profile: "windows-11"}
 				}
@@ -91,7 +91,7 @@ func TestReservePromisesWhatIsSo(t *testing.T) {
 		r := reserveWithin(f.ledger(), rapid.SampledFrom([]int{reserveEffort, 10_000, 50_000}).Draw(t, "effort"))
 		all := &reserve{ledger: f.ledger(), left: 1 << 40}
 		if n := int(r.GetServers()); all.tryAll(nil, servers, n) != room {
-			t.Fatalf("there is no room for the loss of %d", n)
+			t.Fatalf("no capacity for the loss of %d servers", n)
 		}
 		for _, ids := range servers {
 			if r.GetZonesUnknown() == 0 && (all.try(ids) == noRoom) != slices.Contains(r.GetCriticalZones(), "of-"+ids[0]) {
