@@ -10,19 +10,23 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"connectrpc.com/connect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/supportops"
 	"github.com/argon-cluster/argon/internal/daemon"
 )
 
-// Diagnose has a server that lacks a file and names another that leads out of its
+// diagnose has a server that lacks a file and names another that leads out of its
 // directory, and one that does not answer.
-func (f *fakeAPI) Diagnose(_ context.Context, r *connect.Request[argonv1.DiagnoseRequest], s *connect.ServerStream[argonv1.DiagnoseResponse]) error {
-	if r.Msg.GetServer() != "" {
-		return connect.NewError(connect.CodeUnavailable, errors.New("connection refused"))
+func diagnose(_ context.Context, req *argonv1.DiagnoseRequest, s ops.Sender[argonv1.DiagnoseResponse]) error {
+	if req.GetServer() != "" {
+		return ops.Errorf(ops.ReasonUnavailable, "connection refused")
 	}
 	for _, m := range []*argonv1.DiagnoseResponse{
 		{File: "argon.log", Data: []byte("one ")},
@@ -119,4 +123,11 @@ func TestSupportOfStoppedServer(t *testing.T) {
 	if files["servers/this-server/argon.log"] != "its last words\n" || !strings.Contains(files["README"], "no argon server answers") {
 		t.Errorf("it holds %q", files)
 	}
+}
+
+func (f *fakeAPI) GetSupportBundle(ctx context.Context, r *connect.Request[argonv1.GetSupportBundleRequest], s *connect.ServerStream[argonv1.GetSupportBundleResponse]) error {
+	status := func(ctx context.Context) (*argonv1.StatusResponse, error) {
+		return client.Call(ctx, f.Status, &argonv1.StatusRequest{})
+	}
+	return supportops.Collector{Status: status, Diagnose: diagnose, Now: time.Now}.GetSupportBundle(ctx, r.Msg, s)
 }

@@ -3,6 +3,7 @@ package rpc
 import (
 	"context"
 	"net/http"
+	"time"
 
 	"connectrpc.com/connect"
 
@@ -15,6 +16,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops/networkops"
 	"github.com/argon-cluster/argon/internal/control/ops/secretops"
 	"github.com/argon-cluster/argon/internal/control/ops/serverops"
+	"github.com/argon-cluster/argon/internal/control/ops/supportops"
 	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
 )
 
@@ -156,4 +158,14 @@ func (a *API) snapshots() (volumeops.Snapshots, error) {
 func (a *API) volumes() (volumeops.Volumes, error) {
 	p, err := a.parts()
 	return volumeops.Volumes{Parts: p, Freezer: a.freezer}, err
+}
+
+func (a *API) simulator() (clusterops.Simulator, error) {
+	p, err := a.parts()
+	return clusterops.Simulator{Parts: p, Running: &a.simulating}, err
+}
+
+func (a *API) support() (supportops.Collector, error) {
+	host, err := a.host()
+	return supportops.Collector{Status: a.clusterStatus, Diagnose: host.Diagnose, Now: time.Now}, err
 }

@@ -4,6 +4,7 @@ import (
 	"log/slog"
 	"net/http"
 	"sync"
+	"sync/atomic"
 
 	"connectrpc.com/connect"
 
@@ -42,6 +43,8 @@ type API struct {
 	backups sync.Map
 	// followers counts the FollowCatalog streams of each confined server.
 	followers peerlimit.Counter
+	// simulating is set while a what-if simulation runs.
+	simulating atomic.Bool
 }
 
 // New returns the API of a server.
@@ -57,12 +60,12 @@ func (a *API) Handler() http.Handler {
 		connect.WithReadMaxBytes(MaxMessage),
 		protolimit.Default.ConnectOption(),
 	}
-	mux.Handle(argonv1connect.NewClusterServiceHandler(clusterHandler{api: a}, options...))
+	mux.Handle(argonv1connect.NewClusterServiceHandler(clusterHandler{a}, options...))
 	mux.Handle(argonv1connect.NewServerServiceHandler(serverHandler{a}, options...))
 	mux.Handle(argonv1connect.NewImageServiceHandler(imageHandler{a}, options...))
 	mux.Handle(argonv1connect.NewVolumeServiceHandler(volumeHandler{a}, options...))
 	mux.Handle(argonv1connect.NewSnapshotServiceHandler(snapshotHandler{a}, options...))
-	mux.Handle(argonv1connect.NewMachineServiceHandler(machineHandler{api: a}, options...))
+	mux.Handle(argonv1connect.NewMachineServiceHandler(machineHandler{a}, options...))
 	mux.Handle(argonv1connect.NewCheckpointServiceHandler(checkpointHandler{a}, options...))
 	mux.Handle(argonv1connect.NewNetworkServiceHandler(networkHandler{a}, options...))
 	mux.Handle(argonv1connect.NewFloatingIPServiceHandler(floatingIPHandler{a}, options...))

@@ -63,7 +63,7 @@ func TestMachineMethodsRejectCopies(t *testing.T) {
 	server.EnableHTTP2 = true
 	server.StartTLS()
 	defer server.Close()
-	allowed := []protoreflect.Name{"CreateMachine", "ImportMachine", "ListMachines", "GetMachine", "WatchMachine"}
+	allowed := []protoreflect.Name{"CreateMachine", "CreateMachineFromUrl", "ConvertMachineDefinition", "ImportMachine", "ListMachines", "GetMachine", "WatchMachine"}
 	service := argonv1.File_argon_v1_machine_service_proto.Services().ByName("MachineService")
 	for i := range service.Methods().Len() {
 		method := service.Methods().Get(i)

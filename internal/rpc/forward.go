@@ -2,6 +2,7 @@ package rpc
 
 import (
 	"bytes"
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -12,13 +13,16 @@ import (
 	"net/http/httputil"
 	"net/url"
 	"strings"
+	"time"
 
 	"connectrpc.com/connect"
 
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cluster/peer"
 	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/clusterops"
 )
 
 // This file: a server that holds only its own part of the catalog has calls that need
@@ -38,7 +42,7 @@ func answeredHere(r *http.Request) bool {
 	case argonv1connect.ClusterServiceInitProcedure, argonv1connect.ClusterServiceJoinProcedure,
 		argonv1connect.ServerServiceDiscoverServersProcedure, argonv1connect.ServerServiceIntroduceProcedure,
 		argonv1connect.ServerServiceReadLogProcedure, argonv1connect.ServerServiceDiagnoseProcedure,
-		argonv1connect.ServerServiceFindRouteProcedure,
+		argonv1connect.ServerServiceFindRouteProcedure, argonv1connect.ClusterServiceGetSupportBundleProcedure,
 		argonv1connect.ImageServiceFetchImageProcedure, argonv1connect.VolumeServiceConnectVolumeProcedure,
 		argonv1connect.CatalogServiceFollowCatalogProcedure, argonv1connect.SecretServiceFetchSecretKeyProcedure:
 		return true
@@ -171,4 +175,27 @@ func vouchedFor(c ops.Caller, header string) (ops.Caller, error) {
 	}
 	who.By = &c
 	return who, nil
+}
+
+// voterStatusTimeout limits how long clusterStatus waits for a voter.
+const voterStatusTimeout = 15 * time.Second
+
+// clusterStatus returns the status that the caller would get from the Status RPC: a server with a
+// partial catalog asks a voter first.
+func (a *API) clusterStatus(ctx context.Context) (*argonv1.StatusResponse, error) {
+	if p, c := a.local.Parts(), ops.CallerFrom(ctx); p != nil && p.View.State().Of != "" && c.By == nil {
+		who, err := json.Marshal(c)
+		if err != nil {
+			return nil, err
+		}
+		req := connect.NewRequest(&argonv1.StatusRequest{})
+		req.Header().Set(vouched, string(who))
+		bounded, cancel := context.WithTimeout(ctx, voterStatusTimeout)
+		defer cancel()
+		voter := argonv1connect.NewClusterServiceClient(&http.Client{Transport: anyVoter{p.View, a.local.Peers()}}, "https://voter") // anyVoter replaces the host
+		if res, err := voter.Status(bounded, req); err == nil {
+			return res.Msg, nil
+		}
+	}
+	return clusterops.Bootstrap{Local: a.local}.Status(ctx, &argonv1.StatusRequest{})
 }

@@ -6,7 +6,6 @@ import (
 	"connectrpc.com/connect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/control/apply"
 	"github.com/argon-cluster/argon/internal/control/ops/appops"
 	"github.com/argon-cluster/argon/internal/control/ops/clusterops"
@@ -15,6 +14,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops/networkops"
 	"github.com/argon-cluster/argon/internal/control/ops/secretops"
 	"github.com/argon-cluster/argon/internal/control/ops/serverops"
+	"github.com/argon-cluster/argon/internal/control/ops/supportops"
 	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
 )
 
@@ -102,10 +102,7 @@ func (h checkpointHandler) RemoveCheckpoint(ctx context.Context, req *connect.Re
 }
 
 // clusterHandler implements argonv1connect.ClusterServiceHandler.
-type clusterHandler struct {
-	argonv1connect.UnimplementedClusterServiceHandler
-	api *API
-}
+type clusterHandler struct{ api *API }
 
 func (h clusterHandler) Init(ctx context.Context, req *connect.Request[argonv1.InitRequest]) (*connect.Response[argonv1.InitResponse], error) {
 	return unary(ctx, req, h.api.bootstrap, clusterops.Bootstrap.Init)
@@ -173,6 +170,14 @@ func (h clusterHandler) BackupCluster(ctx context.Context, req *connect.Request[
 
 func (h clusterHandler) CheckUpgrade(ctx context.Context, req *connect.Request[argonv1.CheckUpgradeRequest]) (*connect.Response[argonv1.CheckUpgradeResponse], error) {
 	return unary(ctx, req, h.api.bootstrap, clusterops.Bootstrap.CheckUpgrade)
+}
+
+func (h clusterHandler) Simulate(ctx context.Context, req *connect.Request[argonv1.SimulateRequest]) (*connect.Response[argonv1.SimulateResponse], error) {
+	return unary(ctx, req, h.api.simulator, clusterops.Simulator.Simulate)
+}
+
+func (h clusterHandler) GetSupportBundle(ctx context.Context, req *connect.Request[argonv1.GetSupportBundleRequest], stream *connect.ServerStream[argonv1.GetSupportBundleResponse]) error {
+	return serverStream(ctx, req, stream, h.api.support, supportops.Collector.GetSupportBundle)
 }
 
 // eventHandler implements argonv1connect.EventServiceHandler.
@@ -264,10 +269,7 @@ func (h imageHandler) CheckImageAccess(ctx context.Context, req *connect.Request
 }
 
 // machineHandler implements argonv1connect.MachineServiceHandler.
-type machineHandler struct {
-	argonv1connect.UnimplementedMachineServiceHandler
-	api *API
-}
+type machineHandler struct{ api *API }
 
 func (h machineHandler) CreateMachine(ctx context.Context, req *connect.Request[argonv1.CreateMachineRequest]) (*connect.Response[argonv1.CreateMachineResponse], error) {
 	return unary(ctx, req, h.api.machines, machineops.Machines.CreateMachine)
@@ -371,6 +373,10 @@ func (h machineHandler) ExportMachine(ctx context.Context, req *connect.Request[
 
 func (h machineHandler) CreateMachineFromUrl(ctx context.Context, req *connect.Request[argonv1.CreateMachineFromUrlRequest], stream *connect.ServerStream[argonv1.CreateMachineFromUrlResponse]) error {
 	return serverStream(ctx, req, stream, h.api.machines, machineops.Machines.CreateMachineFromUrl)
+}
+
+func (h machineHandler) ConvertMachineDefinition(ctx context.Context, req *connect.Request[argonv1.ConvertMachineDefinitionRequest]) (*connect.Response[argonv1.ConvertMachineDefinitionResponse], error) {
+	return unary(ctx, req, h.api.machines, machineops.Machines.ConvertMachineDefinition)
 }
 
 // networkHandler implements argonv1connect.NetworkServiceHandler.

@@ -53,7 +53,7 @@ func backupCluster(ctx context.Context, sess *session.Session, c *client.Client,
 		if output.IsTerminal(sess.Out) {
 			return errors.New("cluster backup: standard output is a terminal: name a file, or send it on")
 		}
-		_, err := ReceiveBackup(ctx, c, output.Raw(sess.Out))
+		_, err := receiveBackup(ctx, c, output.Raw(sess.Out))
 		return err
 	}
 	if err := transfer.CheckOverwrite(name, force); err != nil {
@@ -63,7 +63,7 @@ func backupCluster(ctx context.Context, sess *session.Session, c *client.Client,
 	if err != nil {
 		return fmt.Errorf("cluster backup: %w", err)
 	}
-	size, err := ReceiveBackup(ctx, c, f)
+	size, err := receiveBackup(ctx, c, f)
 	if err == nil {
 		err = f.Sync()
 	}
@@ -78,7 +78,7 @@ func backupCluster(ctx context.Context, sess *session.Session, c *client.Client,
 	return nil
 }
 
-func ReceiveBackup(ctx context.Context, c *client.Client, to io.Writer) (size int64, err error) {
+func receiveBackup(ctx context.Context, c *client.Client, to io.Writer) (size int64, err error) {
 	stream, err := c.Cluster.BackupCluster(ctx, connect.NewRequest(&argonv1.BackupClusterRequest{}))
 	if err != nil {
 		return 0, err

@@ -3,6 +3,7 @@ package machine
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net/netip"
@@ -12,6 +13,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/query"
 	"github.com/argon-cluster/argon/internal/cli/session"
 	"github.com/argon-cluster/argon/internal/cli/transfer"
@@ -29,7 +31,7 @@ func importFiles(ctx context.Context, sess *session.Session, c *client.Client, r
 	if format != "" || slices.ContainsFunc(paths, onlyStreams) {
 		return importStreams(ctx, sess, c, req, format, paths)
 	}
-	m, err := vmimport.Open(ctx, paths, cmp.Or(os.Getenv("TMPDIR"), "/var/tmp"), func(step string) { fmt.Fprintln(sess.Err, step) })
+	m, err := vmimport.Open(ctx, paths, cmp.Or(os.Getenv("TMPDIR"), "/var/tmp"), func(step string) { fmt.Fprintln(sess.Err, step) }, remoteConverter(ctx, c))
 	if err != nil {
 		return nil, fmt.Errorf("machine import: %w", err)
 	}
@@ -143,4 +145,16 @@ func interfacesFor(had []p2v.NIC, subnets []subnet) (list []*argonv1.NetworkInte
 	}
 	join(list[0], func(s subnet) bool { return s.network == record.DefaultNetwork })
 	return list
+}
+
+// remoteConverter returns a converter that has a server convert definitions.
+func remoteConverter(ctx context.Context, c *client.Client) vmimport.Converter {
+	return func(req *argonv1.ConvertMachineDefinitionRequest) (*argonv1.ConvertMachineDefinitionResponse, error) {
+		res, err := client.Call(ctx, c.Machines.ConvertMachineDefinition, req)
+		if client.DetailOf(err).GetReason() == argonv1.ErrorReason_ERROR_REASON_INVALID {
+			// An API error would be printed without the file name that the caller adds.
+			return nil, errors.New(command.DescribeError(err))
+		}
+		return res, err
+	}
 }

@@ -4,10 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
-	"path/filepath"
 	"slices"
-	"time"
 
 	"github.com/dustin/go-humanize"
 	"github.com/dustin/go-humanize/english"
@@ -15,10 +12,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
-	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cli/cliflag"
-	clustercmd "github.com/argon-cluster/argon/internal/cli/cluster"
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/completion"
 	"github.com/argon-cluster/argon/internal/cli/output"
@@ -43,8 +37,8 @@ func NewCommand(sess *session.Session) *cobra.Command {
 		Long: `Plays through what the cluster would do if servers were lost or added: what
 would run, what would wait and why, and what would be copied. Nothing changes.
 
-It plans as the cluster's leader does, on this host, with a copy of the catalog:
-the one in BACKUP (of "argon cluster backup"), or a new one.`,
+The simulation uses the controller's planner. It runs on a server, for at most
+one minute. With BACKUP (from "argon cluster backup"), it runs on this host.`,
 		Example: `  argon sim --lose s3
   argon sim --lose hall1/rack2
   argon sim --add 2 --like s1
@@ -59,106 +53,31 @@ the one in BACKUP (of "argon cluster backup"), or a new one.`,
 	completion.Flag(sess, cmd, "like", completion.ServerNames)
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error {
 		switch {
-		case t.add < 0 || t.add > mostAdded:
-			return command.Usagef(cmd, "--add %d: give 1 to %d", t.add, mostAdded)
+		case t.add < 0 || t.add > whatif.MaxServers:
+			return command.Usagef(cmd, "--add %d: give 1 to %d", t.add, whatif.MaxServers)
 		case t.add == 0 && len(t.lose) == 0:
 			return command.Usagef(cmd, "say what is to be tried: --lose SERVER, --add NUMBER")
 		}
 		return nil
 	}
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		req := &argonv1.SimulateRequest{Lose: t.lose, Add: uint32(t.add), Like: t.like}
 		if len(args) == 1 {
-			return play(sess, args[0], t, *f)
+			res, err := simulateBackup(cmd.Context(), sess, args[0], req)
+			if err != nil {
+				return explain(err)
+			}
+			return printResult(sess, res, *f)
 		}
 		return sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
-			dir, err := os.MkdirTemp("", "argon-sim-") // the copy holds keys: nobody else may read it
+			res, err := session.CallWithProgress(ctx, sess, progressText, c.Cluster.Simulate, req)
 			if err != nil {
-				return fmt.Errorf("sim: %w", err)
+				return explain(err)
 			}
-			defer os.RemoveAll(dir)
-			file := filepath.Join(dir, "catalog")
-			if err := backupTo(ctx, c, file); err != nil {
-				return err
-			}
-			return play(sess, file, t, *f)
+			return printResult(sess, res, *f)
 		})(cmd, args)
 	}
 	return cmd
-}
-
-// mostAdded bounds --add.
-const mostAdded = 5000
-
-func backupTo(ctx context.Context, c *client.Client, file string) error {
-	f, err := os.OpenFile(file, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
-	if err != nil {
-		return fmt.Errorf("sim: %w", err)
-	}
-	_, err = clustercmd.ReceiveBackup(ctx, c, f)
-	return errors.Join(err, f.Close())
-}
-
-// play tries it on the catalog in a file, and prints what came of it.
-func play(sess *session.Session, file string, t trial, f output.Format) error {
-	st, head, err := recovery.ReadCopy(file)
-	if err != nil {
-		return fmt.Errorf("sim: %w", err)
-	}
-	lost, err := t.lost(st)
-	if err != nil {
-		return err
-	}
-	like, err := t.model(st)
-	if err != nil {
-		return err
-	}
-	r := playThrough(sess, st, head.Taken, lost, like, t.add)
-	if f != output.Table {
-		return output.WriteData(sess.Out, f, r)
-	}
-	return tellTrial(sess, r)
-}
-
-func playThrough(sess *session.Session, st *catalog.State, at time.Time, lost []string, like *argonv1.Server, add int) *trialResult {
-	line := sess.StartProgress("playing it through")
-	defer line.Stop()
-	p := whatif.NewPlay(st, at)
-	now := p.Outcome()
-	p.Lose(lost...)
-	for i := range add {
-		p.Add(like, fmt.Sprintf("new-%d", i+1))
-	}
-	// Replicas are made anew after the grace time.
-	grace := record.ReplicaGrace(st.Cluster.GetSettings())
-	p.Settle(grace+time.Minute, 3*grace+time.Hour)
-	return resultOf(now, p.Outcome(), p.Copied)
-}
-
-// lost are the ids of the servers that are named, or that are in a zone that is.
-func (t trial) lost(st *catalog.State) (ids []string, err error) {
-	for _, name := range t.lose {
-		before := len(ids)
-		for id, s := range st.Servers.All() {
-			if s.GetMeta().GetName() == name || record.InZone(s, name) {
-				ids = append(ids, id)
-			}
-		}
-		if len(ids) == before {
-			return nil, fmt.Errorf("sim: there is no server or zone %s: see `argon server ls`", name)
-		}
-	}
-	slices.Sort(ids)
-	return slices.Compact(ids), nil
-}
-
-// model is the server that new ones are like.
-func (t trial) model(st *catalog.State) (*argonv1.Server, error) {
-	for s := range st.Servers.Values() {
-		if t.like == s.GetMeta().GetName() || t.like == "" && !s.GetWitness() {
-			return s, nil
-		}
-	}
-	return nil, fmt.Errorf("sim: there is no server %s: see `argon server ls`", t.like)
 }
 
 // trialState is how a cluster does, for scripts.
@@ -190,30 +109,6 @@ type trialResult struct {
 type trialIssue struct {
 	Name string `json:"name"`
 	Why  string `json:"why"`
-}
-
-func resultOf(now, then whatif.Outcome, copied uint64) *trialResult {
-	r := &trialResult{Now: stateOf(now), Then: stateOf(then), CopiedBytes: copied, Moves: len(then.Moves), ScoreAfter: then.Even, Waiting: []trialIssue{}, Volumes: []trialIssue{}}
-	for _, m := range then.Waiting {
-		r.Waiting = append(r.Waiting, trialIssue{m.GetMeta().GetName(), m.GetStatus().GetReason()})
-	}
-	for _, v := range then.Gone {
-		r.Volumes = append(r.Volumes, trialIssue{v.GetMeta().GetName(), "all its replicas are lost"})
-	}
-	for _, v := range then.Thin {
-		r.Volumes = append(r.Volumes, trialIssue{v.GetMeta().GetName(), "it has fewer replicas than it should"})
-	}
-	for _, m := range then.Moves {
-		r.MovedBytes += m.Bytes
-	}
-	return r
-}
-
-func stateOf(o whatif.Outcome) trialState {
-	return trialState{
-		Servers: o.Servers, Running: o.Running, Waiting: len(o.Waiting), VolumesWhole: o.Whole, VolumesThin: len(o.Thin), VolumesGone: len(o.Gone),
-		MemoryPercent: 100 * o.Memory, DiskPercent: 100 * o.Disk, Score: o.Score,
-	}
 }
 
 // trialLine is one of the table of before and after.
@@ -262,4 +157,53 @@ func tellTrial(sess *session.Session, r *trialResult) error {
 		fmt.Fprintf(sess.Out, "and %d more: see them with -o json\n", more)
 	}
 	return err
+}
+
+const progressText = "playing it through"
+
+// simulateBackup runs a simulation locally, on the catalog in a backup file.
+func simulateBackup(ctx context.Context, sess *session.Session, file string, req *argonv1.SimulateRequest) (*argonv1.SimulateResponse, error) {
+	st, head, err := recovery.ReadCopy(file)
+	if err != nil {
+		return nil, fmt.Errorf("sim: %w", err)
+	}
+	defer sess.StartProgress(progressText).Stop()
+	return whatif.Simulate(ctx, st, head.Taken, req)
+}
+
+// explain adds a hint to an error about an unknown server.
+func explain(err error) error {
+	var unknown *whatif.UnknownError
+	if errors.As(err, &unknown) || client.DetailOf(err).GetReason() == argonv1.ErrorReason_ERROR_REASON_NOT_FOUND {
+		return fmt.Errorf("sim: %s: see `argon server ls`", command.DescribeError(err))
+	}
+	return err
+}
+
+func printResult(sess *session.Session, res *argonv1.SimulateResponse, f output.Format) error {
+	r := &trialResult{
+		Now: stateOf(res.GetBefore()), Then: stateOf(res.GetAfter()), CopiedBytes: res.GetCopiedBytes(),
+		Waiting: issuesOf(res.GetWaiting()), Volumes: issuesOf(res.GetVolumes()),
+		Moves: int(res.GetMoves()), MovedBytes: res.GetMovedBytes(), ScoreAfter: res.GetBalancedScore(),
+	}
+	if f != output.Table {
+		return output.WriteData(sess.Out, f, r)
+	}
+	return tellTrial(sess, r)
+}
+
+func stateOf(s *argonv1.SimulateResponse_Summary) trialState {
+	return trialState{
+		Servers: int(s.GetServers()), Running: int(s.GetRunning()), Waiting: int(s.GetWaiting()),
+		VolumesWhole: int(s.GetVolumesHealthy()), VolumesThin: int(s.GetVolumesDegraded()), VolumesGone: int(s.GetVolumesUnavailable()),
+		MemoryPercent: s.GetMemoryPercent(), DiskPercent: s.GetDiskPercent(), Score: s.GetScore(),
+	}
+}
+
+func issuesOf(problems []*argonv1.SimulateResponse_Problem) []trialIssue {
+	issues := []trialIssue{} // encoded as [], not null
+	for _, p := range problems {
+		issues = append(issues, trialIssue{p.GetName(), p.GetReason()})
+	}
+	return issues
 }

@@ -1,36 +1,26 @@
 package support
 
 import (
-	"archive/tar"
 	"bytes"
 	"cmp"
-	"compress/gzip"
 	"context"
 	"errors"
 	"fmt"
 	"io"
-	"path"
-	"strings"
-	"time"
 
 	"connectrpc.com/connect"
 	"github.com/google/renameio/v2"
 	"github.com/spf13/cobra"
-	"google.golang.org/protobuf/encoding/protojson"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
-	"github.com/argon-cluster/argon/internal/catalog/redact"
 	"github.com/argon-cluster/argon/internal/cli/command"
-	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/session"
 	"github.com/argon-cluster/argon/internal/cli/transfer"
+	"github.com/argon-cluster/argon/internal/control/ops/supportops"
 	"github.com/argon-cluster/argon/internal/daemon"
 	"github.com/argon-cluster/argon/internal/host/logfile"
 )
-
-// supportSilence is how long a server may send nothing before it is passed over.
-const supportSilence = 20 * time.Second
 
 // NewCommand returns the "argon support" command.
 func NewCommand(sess *session.Session) *cobra.Command {
@@ -60,12 +50,8 @@ its directory.`,
 			return fmt.Errorf("support: %w", err)
 		}
 		defer out.Cleanup()
-		s := &supportFile{gzip: gzip.NewWriter(out), dir: name, now: sess.Now()}
-		s.tar = tar.NewWriter(s.gzip)
-		err = errors.Join(gather(ctx, sess, c, s), ctx.Err())
-		if err == nil {
-			err = s.close()
-		}
+		missing, err := download(ctx, sess, c, name, out)
+		err = errors.Join(err, ctx.Err())
 		size, seekErr := out.Seek(0, io.SeekCurrent)
 		if err = errors.Join(err, seekErr); err == nil {
 			err = out.CloseAtomicallyReplace()
@@ -73,7 +59,7 @@ its directory.`,
 		if err != nil {
 			return fmt.Errorf("support: %w", err)
 		}
-		for _, m := range s.missing {
+		for _, m := range missing {
 			fmt.Fprintln(sess.Err, "missing: "+m)
 		}
 		transfer.PrintWritten(sess, file, uint64(size))
@@ -82,48 +68,43 @@ its directory.`,
 	return cmd
 }
 
-// gather asks all servers, by the one that c talks to. Its error is about writing.
-func gather(ctx context.Context, sess *session.Session, c *client.Client, s *supportFile) error {
+// download writes a bundle to w and returns the items that it lacks.
+func download(ctx context.Context, sess *session.Session, c *client.Client, dir string, w io.Writer) (missing []string, err error) {
 	line := sess.StartProgress("asking for the cluster's state")
 	defer line.Stop()
-	status, err := client.Call(ctx, c.Cluster.Status, &argonv1.StatusRequest{})
+	stream, err := c.Cluster.GetSupportBundle(ctx, connect.NewRequest(&argonv1.GetSupportBundleRequest{Directory: dir}))
 	if err != nil {
-		s.miss("the cluster's state", err)
-		return gatherStopped(ctx, sess, err, s)
+		return writeOffline(ctx, sess, err, dir, w)
 	}
-	text, err := protojson.MarshalOptions{Multiline: true}.Marshal(redact.Message(status))
-	if err != nil {
-		return err
-	}
-	if err := s.add("status.json", text); err != nil {
-		return err
-	}
-	asked := cmp.Or(status.GetServer().GetMeta().GetName(), "this-server")
-	line.Set("server " + asked)
-	if err := s.server(ctx, c, asked, &argonv1.DiagnoseRequest{Records: true}, line); err != nil {
-		return err
-	}
-	for _, v := range status.GetServers() {
-		name := v.GetServer().GetMeta().GetName()
-		if name == asked {
-			continue
+	defer stream.Close()
+	started := false
+	for ; stream.Receive(); started = true {
+		m := stream.Msg()
+		if m.GetProgress() != "" {
+			line.Set(m.GetProgress())
 		}
-		if err := s.server(ctx, c, name, &argonv1.DiagnoseRequest{Server: name}, line); err != nil {
-			return err
+		if m.GetMissing() != "" {
+			missing = append(missing, m.GetMissing())
+		}
+		if _, err := w.Write(m.GetData()); err != nil {
+			return nil, err
 		}
 	}
-	return nil
+	if err := stream.Err(); err != nil && !started {
+		return writeOffline(ctx, sess, err, dir, w)
+	}
+	return missing, stream.Err()
 }
 
-// gatherStopped reads what the local server has left in its directory, if that is what
-// does not answer.
-func gatherStopped(ctx context.Context, sess *session.Session, why error, s *supportFile) error {
+// writeOffline writes a bundle that contains only the local server's log, if cause says that the
+// local server is unreachable. Otherwise it returns cause.
+func writeOffline(ctx context.Context, sess *session.Session, cause error, dir string, w io.Writer) (missing []string, err error) {
 	var unreachable *client.UnreachableError
-	if !errors.As(why, &unreachable) || !unreachable.Local {
-		return why
+	if !errors.As(cause, &unreachable) || !unreachable.Local {
+		return nil, cause
 	}
 	var log bytes.Buffer
-	err := logfile.Read(ctx, daemon.LogDir(sess.Dir), logfile.Query{}, func(line string) error {
+	err = logfile.Read(ctx, daemon.LogDir(sess.Dir), logfile.Query{}, func(line string) error {
 		log.WriteString(line + "\n")
 		return nil
 	})
@@ -131,107 +112,9 @@ func gatherStopped(ctx context.Context, sess *session.Session, why error, s *sup
 		err = errors.New("there is none in " + daemon.LogDir(sess.Dir))
 	}
 	if err != nil {
-		return fmt.Errorf("%w; nor can its log be read: %w", why, err)
+		return nil, fmt.Errorf("%w; nor can its log be read: %w", cause, err)
 	}
-	return s.add("servers/this-server/argon.log", logfile.WithoutKeys(log.Bytes()))
-}
-
-// supportFile is the file in the making.
-type supportFile struct {
-	gzip    *gzip.Writer
-	tar     *tar.Writer
-	dir     string
-	now     time.Time
-	missing []string
-}
-
-func (s *supportFile) miss(what string, why error) {
-	s.missing = append(s.missing, what+": "+string(logfile.WithoutKeys([]byte(command.DescribeError(why)))))
-}
-
-func (s *supportFile) add(name string, data []byte) error {
-	err := s.tar.WriteHeader(&tar.Header{Name: path.Join(s.dir, name), Mode: 0o600, Size: int64(len(data)), ModTime: s.now})
-	if err != nil {
-		return err
-	}
-	_, err = s.tar.Write(data)
-	return err
-}
-
-// server adds what a server tells. Its error is about writing: what the server does
-// not tell is missing.
-func (s *supportFile) server(ctx context.Context, c *client.Client, name string, req *argonv1.DiagnoseRequest, line *output.Progress) error {
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	silent := time.AfterFunc(supportSilence, func() { cancel(fmt.Errorf("it has sent nothing for %v", supportSilence)) })
-	defer silent.Stop()
-	stream, err := c.Servers.Diagnose(ctx, connect.NewRequest(req))
-	if err != nil {
-		s.miss("server "+name, err)
-		return nil
-	}
-	defer stream.Close()
-	var file string
-	var data []byte
-	end := func() error {
-		if file == "" {
-			return nil
-		}
-		return s.add(placeOf(name, file), data)
-	}
-	for stream.Receive() {
-		silent.Reset(supportSilence)
-		m := stream.Msg()
-		if m.GetFile() != file {
-			if err := end(); err != nil {
-				return err
-			}
-			file, data = m.GetFile(), nil
-			line.Set("server " + name + ": " + file)
-		}
-		data = append(data, m.GetData()...)
-		if m.GetProblem() != "" {
-			s.miss(placeOf(name, file), errors.New(m.GetProblem()))
-		}
-	}
-	if err := stream.Err(); err != nil {
-		if cause := context.Cause(ctx); cause != nil {
-			err = cause
-		}
-		s.miss("server "+name, err)
-	}
-	return end()
-}
-
-// placeOf is where a server's file goes. The records are the cluster's. A server's
-// word does not lead out of the directory.
-func placeOf(server, file string) string {
-	file = strings.TrimPrefix(path.Clean("/"+file), "/")
-	if strings.HasPrefix(file, "records/") {
-		return file
-	}
-	return path.Join("servers", server, file)
-}
-
-const supportReadme = `What %s gathered at %s.
-
-status.json            what "argon status" says
-records/               the cluster's records, one JSON object a line, without secrets
-servers/NAME/          of each server:
-  about.json           versions, and how the daemon was started
-  argon.log            what the daemon and the guard logged
-  metrics.txt          as Prometheus reads them
-  goroutines.txt       what the daemon was doing
-  heap.pprof           what it keeps in memory: go tool pprof heap.pprof
-
-Missing: %s
-`
-
-func (s *supportFile) close() error {
-	missing := "nothing"
-	if len(s.missing) > 0 {
-		missing = "\n  " + strings.Join(s.missing, "\n  ")
-	}
-	text := fmt.Sprintf(supportReadme, "`argon support`", s.now.UTC().Format(time.RFC3339), missing)
-	return errors.Join(s.add("README", []byte(text)), s.tar.Close(), s.gzip.Close())
+	b := supportops.NewBundle(w, dir, sess.Now())
+	missing = []string{b.AddMissing("the cluster's state", command.DescribeError(cause))}
+	return missing, errors.Join(b.Add("servers/this-server/argon.log", logfile.WithoutKeys(log.Bytes())), b.Close())
 }

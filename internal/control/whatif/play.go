@@ -1,6 +1,7 @@
 package whatif
 
 import (
+	"context"
 	"slices"
 	"time"
 
@@ -71,9 +72,12 @@ func (p *Play) Add(like *argonv1.Server, name string) {
 }
 
 // Settle plans until there was nothing to do for so long, but not for longer than most.
-func (p *Play) Settle(quiet, most time.Duration) {
+func (p *Play) Settle(quiet, most time.Duration) { p.settle(context.Background(), quiet, most) }
+
+// settle is like Settle, but also stops when ctx is done.
+func (p *Play) settle(ctx context.Context, quiet, most time.Duration) {
 	end := p.now.Add(most)
-	for idle := time.Duration(0); idle < quiet && p.now.Before(end); {
+	for idle := time.Duration(0); idle < quiet && p.now.Before(end) && ctx.Err() == nil; {
 		step := time.Second // what waits for a time is not hurried when all else is done
 		if idle > patient {
 			step = patient

@@ -15,6 +15,7 @@ import (
 	yamlv3 "gopkg.in/yaml.v3"
 	"sigs.k8s.io/yaml"
 
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/image"
 )
 
@@ -35,7 +36,7 @@ func (m *Machine) incus(ctx context.Context, from io.Reader) error {
 		case err != nil:
 			return fmt.Errorf("the export is damaged or truncated: %w", err)
 		case h.Name == incusFolder+"index.yaml":
-			err = m.readIncusIndex(archive)
+			_, err = m.convert(argonv1.DefinitionFormat_DEFINITION_FORMAT_INCUS, archive, nil)
 		case h.Name == incusFolder+"virtual-machine.img":
 			err = m.unpackIncusDisk(ctx, archive)
 		}
@@ -69,7 +70,7 @@ func (m *Machine) readIncusIndex(from io.Reader) error {
 		Optimized bool
 		Config    struct{ Container, Instance *incusInstance }
 	}
-	text, err := io.ReadAll(io.LimitReader(from, maxDescription))
+	text, err := io.ReadAll(from)
 	switch err := cmp.Or(err, unmarshalWithoutAliases(text, &index)); {
 	case err != nil:
 		return fmt.Errorf("parse export index: %w", err)

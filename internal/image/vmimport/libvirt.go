@@ -12,6 +12,7 @@ import (
 
 	"github.com/dustin/go-humanize"
 
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/image/vmimport/chain"
 )
 
@@ -48,20 +49,20 @@ func isDomain(f *chain.File) bool {
 
 // libvirt reads a domain and locates its disks among the files.
 func (m *Machine) libvirt(domain *chain.File, files chain.Files) (disks []*chain.Disk, err error) {
-	described, err := m.readDomain(io.LimitReader(content(domain), maxDescription))
+	described, err := m.convert(argonv1.DefinitionFormat_DEFINITION_FORMAT_LIBVIRT, content(domain), nil)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", domain.Name(), err)
 	}
 	for _, disk := range described {
-		f, err := files.Find(sourceOf(disk), domain)
+		f, err := files.Find(disk.GetSource(), domain)
 		if err != nil {
 			return nil, err
 		}
-		d, err := files.Disk(f, disk.first("driver").attr("type") == "raw")
+		d, err := files.Disk(f, disk.GetRaw())
 		if err != nil {
 			return nil, err
 		}
-		if base := sourceOf(disk.first("backingStore")); base != "" && d.Whole() {
+		if base := disk.GetBackingSource(); base != "" && d.Whole() {
 			return nil, fmt.Errorf("only %s records that %s has the backing file %.200q: record it in the image with `qemu-img rebase -u`", domain.Name(), f.Name(), base)
 		}
 		disks = append(disks, d)

@@ -4,12 +4,14 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"maps"
 	"regexp"
 	"slices"
 	"strings"
 
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/image/vmimport/vma"
 )
 
@@ -34,7 +36,15 @@ func (m *Machine) proxmox(ctx context.Context, from io.Reader) error {
 	if len(devices) == 0 {
 		return errors.New("the backup has no disk")
 	}
-	for _, name := range m.readProxmox(archive.Configs["qemu-server.conf"], slices.Collect(maps.Keys(devices))) {
+	disks, err := m.convert(argonv1.DefinitionFormat_DEFINITION_FORMAT_PROXMOX, strings.NewReader(archive.Configs["qemu-server.conf"]), slices.Collect(maps.Keys(devices)))
+	if err != nil {
+		return err
+	}
+	for _, disk := range disks {
+		name := disk.GetSource()
+		if devices[name] == nil {
+			return fmt.Errorf("disk %.60q is not in the backup", name)
+		}
 		raw, err := m.addRaw(name)
 		if err != nil {
 			return err
@@ -50,12 +60,7 @@ func (m *Machine) proxmox(ctx context.Context, from io.Reader) error {
 // readProxmox applies a machine's configuration and returns disks reordered with the boot disk
 // first. disks must not be empty.
 func (m *Machine) readProxmox(text string, disks []string) []string {
-	conf := map[string]string{}
-	now, _, _ := strings.Cut(text, "\n[") // the remaining sections describe snapshots
-	for line := range strings.Lines(now) {
-		key, value, _ := strings.Cut(line, ":")
-		conf[key] = strings.TrimSpace(value)
-	}
+	conf := parseProxmox(text)
 	slices.SortFunc(disks, numbered)
 	for _, boots := range append(strings.Split(strings.TrimPrefix(conf["boot"], "order="), ";"), conf["bootdisk"]) {
 		if i := slices.Index(disks, boots); i >= 0 {
@@ -90,4 +95,40 @@ const digits = "0123456789"
 // compareNumbered orders names so that scsi2 comes before scsi10.
 func numbered(a, b string) int {
 	return cmp.Or(cmp.Compare(strings.TrimRight(a, digits), strings.TrimRight(b, digits)), cmp.Compare(len(a), len(b)), cmp.Compare(a, b))
+}
+
+// parseProxmox returns the current settings of a configuration.
+func parseProxmox(text string) map[string]string {
+	conf := map[string]string{}
+	now, _, _ := strings.Cut(text, "\n[") // the remaining sections describe snapshots
+	for line := range strings.Lines(now) {
+		key, value, _ := strings.Cut(line, ":")
+		conf[key] = strings.TrimSpace(value)
+	}
+	return conf
+}
+
+// proxmoxDisks validates the given disk names. If there are none, it returns the disks in the
+// configuration. The result is not empty.
+func proxmoxDisks(text string, given []string) ([]string, error) {
+	disks := slices.Clone(given)
+	if len(disks) == 0 {
+		for key, value := range parseProxmox(text) {
+			if proxmoxDisk.MatchString(key) && !strings.Contains(value, "media=cdrom") {
+				disks = append(disks, key)
+			}
+		}
+	}
+	switch {
+	case len(disks) == 0:
+		return nil, errors.New("the definition has no disk")
+	case len(disks) > maxDevices:
+		return nil, errTooManyDevices
+	}
+	for _, name := range disks {
+		if !proxmoxDisk.MatchString(name) {
+			return nil, fmt.Errorf("invalid disk name %.60q", name)
+		}
+	}
+	return disks, nil
 }

@@ -2,8 +2,8 @@
 // Incus and LXD exports, an OVF with its files, and disks that span several files.
 //
 // Each product has one source file, which extracts the machine's configuration and turns its disks
-// into files that a server can read. The package runs on the client (docs/decisions/0059). It does
-// not call the API, and it leaves self-contained files such as OVAs to internal/image.
+// into files that a server can read. Files are read on the client (docs/decisions/0059), and only
+// [Convert] runs on a server. The package leaves self-contained files such as OVAs to internal/image.
 package vmimport
 
 import (
@@ -38,6 +38,7 @@ type Machine struct {
 
 	scratch     string
 	say         func(string)
+	converter   Converter
 	given, made []*os.File
 }
 
@@ -56,9 +57,11 @@ func newMachine() *Machine { return &Machine{Spec: &argonv1.MachineSpec{}} }
 // Open reads a machine from the given files or block devices and opens no others. Disks that must
 // be unpacked or flattened are stored in the directory scratch. progress is called before each slow
 // step.
-func Open(ctx context.Context, paths []string, scratch string, say func(string)) (*Machine, error) {
+//
+// A Proxmox VE, libvirt or Incus definition is passed to convert.
+func Open(ctx context.Context, paths []string, scratch string, say func(string), convert Converter) (*Machine, error) {
 	m := newMachine()
-	m.scratch, m.say = scratch, say
+	m.scratch, m.say, m.converter = scratch, say, convert
 	files, err := m.open(paths)
 	if err == nil {
 		err = m.read(ctx, files)

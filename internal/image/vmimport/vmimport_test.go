@@ -38,7 +38,7 @@ func open(t *testing.T, first []byte, others ...string) (summary string, disks [
 	for _, name := range others {
 		must(t, os.WriteFile(name, []byte(name), 0o600))
 	}
-	m, err := Open(t.Context(), append([]string{"first"}, others...), scratch, func(string) {})
+	m, err := Open(t.Context(), append([]string{"first"}, others...), scratch, func(string) {}, Convert)
 	if err != nil {
 		return "", nil, err
 	}
