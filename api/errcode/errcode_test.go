@@ -6,7 +6,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// TestReasonsHaveCodes: each reason that the schema has stands in the table once.
+// Every reason in the schema appears in the table exactly once.
 func TestReasonsHaveCodes(t *testing.T) {
 	for number, name := range argonv1.ErrorReason_name {
 		n := 0

@@ -6,20 +6,22 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// audience are the servers that a view tells the catalog, and what concerns each of them: a change
-// wakes those that it is for, however many there are. View.mu guards it.
+// subscriberIndex tracks the servers to which a view streams the catalog, indexed by the records
+// that concern them. A change wakes only the affected subscribers, regardless of the total number.
+// It is guarded by View.mu.
 type audience struct {
 	all map[*listener]struct{}
-	// open are those for whom it is being found out what concerns them: anything may.
+	// unfiltered holds the subscribers whose interests are being recomputed. Any change may concern
+	// them.
 	open map[*listener]struct{}
-	// near are those that a record concerns, linked those that one would concern with such a
-	// link, and members those with a machine in a network.
+	// byRef indexes subscribers by the records that concern them, linked by the links that would
+	// make a record concern them, and members by the networks in which they have a machine.
 	near    map[Ref][]*listener
 	linked  map[string][]*listener
 	members map[string][]*listener
 }
 
-// listener is one of them.
+// subscriber is one server's subscription to a view.
 type listener struct {
 	got  Changes
 	wake chan struct{}
@@ -33,7 +35,7 @@ func newAudience() audience {
 	}
 }
 
-// listen begins with everything being new.
+// subscribe adds a subscriber for which every record is initially new.
 func (v *View) listen() *listener {
 	l := &listener{got: Changes{All: true}, wake: make(chan struct{}, 1)}
 	v.mu.Lock()
@@ -50,8 +52,8 @@ func (v *View) leave(l *listener) {
 	delete(v.audience.open, l)
 }
 
-// news is the newest state, and what in it may be new to a listener. Until seated, it is told of
-// everything.
+// takeChanges returns the latest state and the changes that may be new to a subscriber. The
+// subscriber is then notified of every change until setInterests is called.
 func (v *View) news(l *listener) (*State, Changes) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -60,7 +62,8 @@ func (v *View) news(l *listener) (*State, Changes) {
 	return v.state, got
 }
 
-// noNews is the newest state if nothing in it is new to a listener; else nil.
+// stateIfUnchanged returns the latest state if the subscriber has no pending changes, and nil
+// otherwise.
 func (v *View) noNews(l *listener) *State {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
@@ -70,7 +73,7 @@ func (v *View) noNews(l *listener) *State {
 	return v.state
 }
 
-// seated says what concerns a listener from now on.
+// setInterests sets the records that concern a subscriber from now on.
 func (v *View) seated(l *listener, told concerns) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -78,10 +81,11 @@ func (v *View) seated(l *listener, told concerns) {
 	delete(v.audience.open, l)
 }
 
-// seat takes as long as there is that concerns the listener, if it is not what it was.
+// reindex updates the indexes for a subscriber's new interests. If they have changed, the cost is
+// linear in their size.
 func (a audience) seat(l *listener, told concerns) {
 	was := l.told
-	told.st = nil // a listener without news would keep an old state from being collected
+	told.st = nil // An idle subscriber must not keep an old state from being garbage-collected.
 	if l.told = told; told.version == was.version {
 		return
 	}
@@ -90,7 +94,8 @@ func (a audience) seat(l *listener, told concerns) {
 	move(a.members, l, was.networks, told.networks)
 }
 
-// move has a listener be found by what is in now, and not by what was only in was.
+// updateIndex adds the subscriber under the keys in now and removes it from the keys that are only
+// in was.
 func move[K comparable](by map[K][]*listener, l *listener, was, now map[K]struct{}) {
 	for k := range was {
 		if _, still := now[k]; still {
@@ -109,7 +114,7 @@ func move[K comparable](by map[K][]*listener, l *listener, was, now map[K]struct
 	}
 }
 
-// tell wakes those whom changes from one state to the next may concern.
+// notify wakes the subscribers that the changes between two states may concern.
 func (a audience) tell(was, is *State, changes Changes) {
 	if len(a.all) == 0 || changes.None() {
 		return
@@ -135,11 +140,12 @@ func (a audience) tell(was, is *State, changes Changes) {
 	}
 }
 
-// crowd is from how many listeners on it is worth not to wake them all.
+// lazyWakeThreshold is the number of subscribers above which non-urgent changes do not wake all of
+// them.
 const crowd = 50
 
-// mayWait reports whether a change may go out with whatever a server is told next, which is within
-// seconds. That of another server may, unless it revokes a certificate.
+// mayWait reports whether a change can be delivered with a server's next update, which is due
+// within seconds. A change to another server's record can, unless it revokes a certificate.
 func mayWait(was, is *State, r Ref) bool {
 	if r.Kind != KindServer {
 		return false
@@ -156,7 +162,7 @@ func (l *listener) add(c Changes) {
 	}
 }
 
-// newsToAll reports whether every server is told of a change.
+// isBroadcast reports whether a change is sent to every server.
 func newsToAll(was, is *State, r Ref) bool {
 	if r.Kind == KindServer {
 		return !OnlyLoad(was.Servers.Get(r.ID), is.Servers.Get(r.ID))
@@ -165,7 +171,7 @@ func newsToAll(was, is *State, r Ref) bool {
 	return k == nil || concernsAll(was, r, k.record(was, r.ID)) || concernsAll(is, r, k.record(is, r.ID))
 }
 
-// concerned are those whom the change of one record may concern.
+// concerned returns the subscribers that a change to one record may concern.
 func (a audience) concerned(was, is *State, r Ref) map[*listener]struct{} {
 	if newsToAll(was, is, r) {
 		return a.all

@@ -9,7 +9,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// TestAudience: of a change only those hear whom it may concern.
+// A change notifies only the subscribers that it may concern.
 func TestAudience(t *testing.T) {
 	st := NewState()
 	for _, id := range []string{"a", "b", "c"} {
@@ -37,15 +37,15 @@ func TestAudience(t *testing.T) {
 		change func(*State)
 		hear   string
 	}{
-		{"a machine's status", Ref{KindMachine, "on a"}, change("on a", func(m *argonv1.Machine) { m.Status = &argonv1.MachineStatus{Reason: "new"} }), "a"},
-		{"where a machine is, to those in its network", Ref{KindMachine, "on a"}, change("on a", func(m *argonv1.Machine) { m.Assignment.ServerId = "elsewhere" }), "ab"},
-		{"a machine that comes", Ref{KindMachine, "on a"}, change("on a", func(m *argonv1.Machine) { m.Assignment.ServerId = "c" }), "abc"},
-		{"a volume", Ref{KindVolume, "disk of c"}, func(st *State) { st.Volumes.Put("disk of c", &argonv1.Volume{}) }, "bc"},
-		{"the lease of who has a disk in common", Ref{KindLease, "c"}, func(st *State) { st.Leases.Delete("c") }, "bc"},
-		{"how busy a server is", Ref{KindServer, "c"}, func(st *State) {
+		{"machine status", Ref{KindMachine, "on a"}, change("on a", func(m *argonv1.Machine) { m.Status = &argonv1.MachineStatus{Reason: "new"} }), "a"},
+		{"machine moves: servers in its network", Ref{KindMachine, "on a"}, change("on a", func(m *argonv1.Machine) { m.Assignment.ServerId = "elsewhere" }), "ab"},
+		{"machine moves to a subscriber", Ref{KindMachine, "on a"}, change("on a", func(m *argonv1.Machine) { m.Assignment.ServerId = "c" }), "abc"},
+		{"volume", Ref{KindVolume, "disk of c"}, func(st *State) { st.Volumes.Put("disk of c", &argonv1.Volume{}) }, "bc"},
+		{"lease of a server that shares a volume", Ref{KindLease, "c"}, func(st *State) { st.Leases.Delete("c") }, "bc"},
+		{"server load", Ref{KindServer, "c"}, func(st *State) {
 			st.Servers.Put("c", &argonv1.Server{Meta: &argonv1.Meta{Id: "c", Name: "c", Revision: 2}, Roles: record.AllRoles(), BusyPercent: 50})
 		}, "c"},
-		{"a server", Ref{KindServer, "c"}, func(st *State) { st.Servers.Delete("c") }, "abc"},
+		{"server removed", Ref{KindServer, "c"}, func(st *State) { st.Servers.Delete("c") }, "abc"},
 	} {
 		everybody, names := newAudience(), map[*listener]string{}
 		for _, id := range []string{"a", "b", "c"} {
@@ -64,13 +64,14 @@ func TestAudience(t *testing.T) {
 				hears = hears || string(want) == id
 			}
 			if _, got := l.got.Refs[c.record]; got != hears || len(l.wake) > 0 != hears {
-				t.Errorf("%s: server %s hears of it: %v", c.what, id, got)
+				t.Errorf("%s: server %s notified = %v", c.what, id, got)
 			}
 		}
 	}
 }
 
-// A crowd is not woken for a server that joins, but it is for one that must be refused from now on.
+// With many subscribers, a joining server wakes none of them, but a removed server does, because it
+// must be rejected from then on.
 func TestCrowd(t *testing.T) {
 	without, with := NewState(), NewState()
 	with.Servers.Put("new", &argonv1.Server{Roles: record.AllRoles()})
@@ -82,9 +83,9 @@ func TestCrowd(t *testing.T) {
 	}
 	changes := Changes{Refs: map[Ref]struct{}{{KindServer, "new"}: {}}}
 	if everybody.tell(without, with, changes); len(l.wake) > 0 || l.got.None() {
-		t.Errorf("a server joins: woken %d times for %v", len(l.wake), l.got)
+		t.Errorf("server joined: got %d wakeups and pending changes %v", len(l.wake), l.got)
 	}
 	if everybody.tell(with, without, changes); len(l.wake) == 0 {
-		t.Error("a server is removed, and nobody is woken")
+		t.Error("removing a server woke no subscriber")
 	}
 }

@@ -11,22 +11,21 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// This file has what records have to themselves among all others, beside their names:
-// addresses, and the numbers of networks. Each is a key below uniquePrefix, whose value
-// is the record's id. It is written with the record and deleted with it. Only PutMachine
-// and PutNetwork change it in between.
+// This file implements the unique values, other than names, that records claim: addresses and
+// network numbers. Each claim is a key under uniquePrefix whose value is the record's ID. It is
+// created and deleted with the record. Only PutMachine and PutNetwork change it in between.
 //
-// Two calls that take the same at once meet at the key. One of them begins anew, from a
-// state that shows what the other has: ErrConflict, as with a record.
+// Two concurrent calls that claim the same value conflict on the key. One of them gets ErrConflict,
+// as for a record, and retries from a state that includes the other's claim.
 
-// claims say so of the records of a kind. Any of the functions may be nil.
+// claims describes the claims of one record kind. Any of the functions may be nil.
 type claims[T any] struct {
-	// own are the keys that a record has, below uniquePrefix.
+	// own returns the keys that a record claims, relative to uniquePrefix.
 	own func(T) []string
-	// needs are the keys of the records without which one can't be made.
+	// needs returns the keys of the records that must exist for a record to be created.
 	needs func(T) []string
-	// usedBelow is where others have keys as long as they need the record: while there
-	// is one, it can't be deleted.
+	// usedBelow returns the prefix under which dependent records hold claims. The record cannot be
+	// deleted while any key exists there.
 	usedBelow func(T) string
 }
 
@@ -36,7 +35,7 @@ func (t descriptor[T]) claiming(c claims[T]) descriptor[T] {
 	return t
 }
 
-// addressesOf is where the addresses of a network are, as claims.
+// addressesOf returns the key prefix of the address claims in a network.
 func addressesOf(networkID string) string { return "address/" + networkID + "/" }
 
 func networkClaims() claims[*argonv1.Network] {
@@ -52,7 +51,7 @@ func networkClaims() claims[*argonv1.Network] {
 	}
 }
 
-// machineClaims: hardware addresses are unique in a network, as IP addresses are.
+// machineClaims makes MAC addresses and IP addresses unique within a network.
 func machineClaims() claims[*argonv1.Machine] {
 	return claims[*argonv1.Machine]{
 		own: func(m *argonv1.Machine) (keys []string) {
@@ -77,8 +76,8 @@ func machineClaims() claims[*argonv1.Machine] {
 	}
 }
 
-// addressClaims: an address that follows a machine is no other's. Servers hold it for all
-// their networks, so it is unique among those of all.
+// floatingIPClaims makes floating IPs unique. Servers answer for a floating IP on all their
+// networks, so it must be unique across networks.
 func addressClaims() claims[*argonv1.FloatingIP] {
 	return claims[*argonv1.FloatingIP]{
 		own: func(a *argonv1.FloatingIP) (keys []string) {
@@ -93,7 +92,7 @@ func addressClaims() claims[*argonv1.FloatingIP] {
 	}
 }
 
-// changeClaims adds what happens to what a record has to itself when it is made or deleted.
+// changeClaims adds the claim operations for creating or deleting a record.
 func (t descriptor[T]) changeClaims(c *change, r T, v verb) {
 	if below := t.claims.usedBelow; below != nil && v == deleting {
 		c.guards = append(c.guards, guard{key: uniquePrefix + below(r), below: true, refused: conflict})
@@ -106,7 +105,7 @@ func (t descriptor[T]) changeClaims(c *change, r T, v verb) {
 	}
 }
 
-// claimed is what one record has to itself and needs, as keys; see claims.
+// claimed holds the keys that one record claims and depends on. See claims.
 type claimed struct{ own, needs []string }
 
 func (t descriptor[T]) claimed(r T) (has claimed) {
@@ -119,7 +118,7 @@ func (t descriptor[T]) claimed(r T) (has claimed) {
 	return has
 }
 
-// claim adds what a record is to have that it had not, and the other way round.
+// claim adds the operations that acquire a record's new claims and release its old ones.
 func (c *change) claim(id string, has, had claimed) {
 	for _, key := range has.needs {
 		if !slices.Contains(had.needs, key) {

@@ -10,8 +10,8 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
-// TestClaims: an address is one machine's as long as there is that machine, and a network
-// stays as long as somebody is in it, whoever is faster.
+// An address belongs to one machine for as long as the machine exists, and a network cannot be
+// deleted while it is in use, regardless of the order of concurrent calls.
 func TestClaims(t *testing.T) {
 	s, cli := newStore(t)
 	ctx := t.Context()
@@ -38,59 +38,59 @@ func TestClaims(t *testing.T) {
 	}
 	before := content(t, cli)
 	for what, txn := range map[string]*catalog.Txn{
-		"a number that is taken":           s.Txn().Create(&argonv1.Network{Meta: &argonv1.Meta{Name: "other"}, Vni: 1}),
-		"an address that is taken":         s.Txn().Create(in("db", id, "m2", "10.0.0.2")),
-		"a hardware address that is taken": s.Txn().Create(in("db", id, "m1", "10.0.0.3")),
-		"a network that is not there":      s.Txn().Create(in("db", "gone", "m2", "10.0.0.3")),
-		"a network that is used":           s.Txn().Delete(proto.CloneOf(shop)),
-		"one that leads to another":        s.Txn().Create(leads("other", "192.0.2.50", web.GetMeta().GetId())),
-		"a machine's, to lead to another":  s.Txn().Create(leads("other", "10.0.0.2", web.GetMeta().GetId())),
-		"one that leads to a machine":      s.Txn().Create(in("db", id, "m2", "192.0.2.50")),
-		"one that leads to none":           s.Txn().Create(leads("other", "192.0.2.51", "gone")),
+		"duplicate network number":             s.Txn().Create(&argonv1.Network{Meta: &argonv1.Meta{Name: "other"}, Vni: 1}),
+		"duplicate IP address":                 s.Txn().Create(in("db", id, "m2", "10.0.0.2")),
+		"duplicate MAC address":                s.Txn().Create(in("db", id, "m1", "10.0.0.3")),
+		"missing network":                      s.Txn().Create(in("db", "gone", "m2", "10.0.0.3")),
+		"delete network in use":                s.Txn().Delete(proto.CloneOf(shop)),
+		"duplicate floating IP":                s.Txn().Create(leads("other", "192.0.2.50", web.GetMeta().GetId())),
+		"floating IP with a machine's address": s.Txn().Create(leads("other", "10.0.0.2", web.GetMeta().GetId())),
+		"machine with a floating IP's address": s.Txn().Create(in("db", id, "m2", "192.0.2.50")),
+		"floating IP for a missing machine":    s.Txn().Create(leads("other", "192.0.2.51", "gone")),
 	} {
 		if err := txn.Commit(ctx); !errors.Is(err, catalog.ErrConflict) {
 			t.Errorf("%s: %v, want a conflict", what, err)
 		}
 	}
 	if after := content(t, cli); after != before {
-		t.Errorf("something was written: before\n%s\nafter\n%s", before, after)
+		t.Errorf("rejected transactions changed the catalog: before\n%s\nafter\n%s", before, after)
 	}
 	if err := s.FloatingIPs.Delete(ctx, site); err != nil {
 		t.Fatal(err)
 	}
 	if err := s.Machines.Put(ctx, web); err != nil {
-		t.Errorf("a machine changes: %v", err)
+		t.Errorf("update machine: %v", err)
 	}
 	was := proto.CloneOf(web)
 	web.Spec.Networks[0].Mac, web.Spec.Networks[0].Addresses = "m3", []string{"10.0.0.4"}
 	if err := s.Txn().PutMachine(web, was).Commit(ctx); err != nil {
-		t.Errorf("it gets other addresses: %v", err)
+		t.Errorf("change machine addresses: %v", err)
 	}
 	if _, err := s.Machines.Get(ctx, web.GetMeta().GetId()); err != nil {
 		t.Fatal(err)
 	}
 	old := in("old", id, "m1", "10.0.0.2")
 	if err := s.Machines.Create(ctx, old); err != nil {
-		t.Errorf("the addresses that it had: %v", err)
+		t.Errorf("reuse released addresses: %v", err)
 	}
 	web, err := s.Machines.Get(ctx, web.GetMeta().GetId())
 	if err != nil {
 		t.Fatal(err)
 	}
 	if err := s.Txn().PutMachine(proto.CloneOf(was), web).Commit(ctx); err == nil {
-		t.Error("it gets addresses back that another has")
+		t.Error("machine reclaimed addresses that another machine holds")
 	}
 	if err := s.Txn().Delete(web).Delete(old).Commit(ctx); err != nil {
 		t.Fatal(err)
 	}
 	db := in("db", id, "m1", "10.0.0.2")
 	if err := s.Machines.Create(ctx, db); err != nil {
-		t.Errorf("the address of a machine that is gone: %v", err)
+		t.Errorf("reuse address of a deleted machine: %v", err)
 	}
 	if err := s.Txn().Delete(db).Commit(ctx); err != nil {
 		t.Fatal(err)
 	}
 	if err := s.Networks.Delete(ctx, shop); err != nil {
-		t.Errorf("a network that nobody is in: %v", err)
+		t.Errorf("delete unused network: %v", err)
 	}
 }

@@ -13,40 +13,40 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// What is long in a machine's first boot is kept in a key of its own, by its
-// checksum: a record is written anew with each change of its status, and etcd
-// keeps all that was written for a while. Records that have the same share it.
+// The large fields of a machine's cloud-init configuration are stored under a separate key,
+// addressed by checksum, because a record is rewritten on every status change and etcd retains old
+// revisions for a while. Records with identical content share the key.
 //
-// Below contentOfPrefix there is a key for each record that refers to a content.
-// It is written in the transaction that makes the record refer to it, and a
-// content is deleted only in a transaction that finds no such key.
+// Under contentOfPrefix there is one reference key for each record that uses a content. It is
+// written in the transaction that adds the reference to the record. A content is deleted only by a
+// transaction that finds no reference key.
 
-// part is what a record has in a key of its own.
+// contentPart is the part of a record that is stored under a separate key.
 type part struct {
-	// id is its checksum.
+	// id is the checksum of the content.
 	id string
-	// data is the content; nil where the record only refers to it.
+	// data is the content, or nil if the record only refers to it.
 	data []byte
-	// was is what the record referred to before; empty if it did not change.
+	// was is the ID that the record referred to before, or empty if it has not changed.
 	was string
 }
 
-// Apart is a first boot as it is stored: what is long is replaced by its
-// checksum. Two that are equal are so as a whole. nil for nil.
+// StripCloudInit returns a copy of b in its stored form, with the large fields replaced by their
+// checksum. Two results are equal only if the full configurations are. It returns nil for nil.
 func Apart(b *argonv1.CloudInit) (*argonv1.CloudInit, error) {
 	b = proto.CloneOf(b)
 	_, err := setApart(b)
 	return b, err
 }
 
-// setApart takes out of b what is long. The part's id is empty if there is none.
+// extractContent moves the large fields out of b. The result's id is empty if there is no content.
 func setApart(b *argonv1.CloudInit) (part, error) {
 	if len(b.GetUserData()) == 0 && len(b.GetNetworkConfig()) == 0 {
 		return part{id: b.GetContentId()}, nil
 	}
 	data, err := proto.MarshalOptions{Deterministic: true}.Marshal(&argonv1.CloudInit{UserData: b.GetUserData(), NetworkConfig: b.GetNetworkConfig()})
 	if err != nil {
-		return part{}, fmt.Errorf("catalog: encode what is for the first boot: %w", err)
+		return part{}, fmt.Errorf("catalog: encode cloud-init data: %w", err)
 	}
 	sum := sha256.Sum256(data)
 	p := part{id: hex.EncodeToString(sum[:]), data: data, was: b.GetContentId()}
@@ -57,7 +57,7 @@ func setApart(b *argonv1.CloudInit) (part, error) {
 	return p, nil
 }
 
-// Whole is a machine with all that is for its first boot.
+// WithCloudInit returns the machine with its full cloud-init configuration loaded.
 func (s *Store) Whole(ctx context.Context, m *argonv1.Machine) (*argonv1.Machine, error) {
 	id := m.GetSpec().GetCloudInit().GetContentId()
 	if id == "" || len(m.GetSpec().GetCloudInit().GetUserData())+len(m.GetSpec().GetCloudInit().GetNetworkConfig()) > 0 {
@@ -71,14 +71,15 @@ func (s *Store) Whole(ctx context.Context, m *argonv1.Machine) (*argonv1.Machine
 		content, err = s.FirstBootContent(ctx, id)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("catalog: read what machine %q has for its first boot: %w", m.GetMeta().GetName(), err)
+		return nil, fmt.Errorf("catalog: read cloud-init data of machine %q: %w", m.GetMeta().GetName(), err)
 	}
 	m = proto.CloneOf(m)
 	m.Spec.CloudInit.UserData, m.Spec.CloudInit.NetworkConfig = content.GetUserData(), content.GetNetworkConfig()
 	return m, nil
 }
 
-// FirstBootContent returns the user data and network configuration with a content ID. ErrNotFound.
+// CloudInitContent returns the user data and network configuration with the given content ID, or
+// ErrNotFound.
 func (s *Store) FirstBootContent(ctx context.Context, id string) (*argonv1.CloudInit, error) {
 	res, err := s.etcd.Get(ctx, contentPrefix+id)
 	if err != nil {
@@ -89,23 +90,22 @@ func (s *Store) FirstBootContent(ctx context.Context, id string) (*argonv1.Cloud
 	}
 	content := &argonv1.CloudInit{}
 	if err := proto.Unmarshal(res.Kvs[0].Value, content); err != nil {
-		return nil, fmt.Errorf("content %s is damaged: %w", id, err)
+		return nil, fmt.Errorf("decode content %s: %w", id, err)
 	}
 	return content, nil
 }
 
-// contentOf is the key that says that the record of a key refers to a content.
+// contentOf returns the key that records a reference from the record at recordKey to a content.
 func contentOf(id, recordKey string) string {
 	return contentOfPrefix + id + "/" + strings.TrimPrefix(recordKey, statePrefix)
 }
 
-// parts collects what the changes of one transaction keep apart.
+// contentChanges collects the content operations of one transaction.
 type parts struct {
 	ops []clientv3.Op
-	// carried are contents that the transaction brings along, needed those that
-	// must be there.
+	// carried holds the contents that the transaction writes, and needed those that it refers to.
 	carried, needed map[string]bool
-	// left are contents that somebody refers to no more.
+	// released lists the contents that lost a reference.
 	left []string
 }
 
@@ -133,7 +133,7 @@ func partsOf(changes []change) parts {
 	return p
 }
 
-// guards: what is referred to, and not brought along, must be there.
+// guards requires every content that the transaction refers to, but does not write, to exist.
 func (p parts) guards() []guard {
 	var all []guard
 	for id := range p.needed {
@@ -144,12 +144,12 @@ func (p parts) guards() []guard {
 	return all
 }
 
-// putOnce writes a key that never changes, if it is not there.
+// putOnce returns an operation that writes an immutable key unless it exists.
 func putOnce(key, value string) clientv3.Op {
 	return clientv3.OpTxn([]clientv3.Cmp{absent(key)}, []clientv3.Op{clientv3.OpPut(key, value)}, nil)
 }
 
-// dropContent deletes a content that no record refers to.
+// dropContent deletes a content if no record refers to it.
 func dropContent(ctx context.Context, e etcd, id string) error {
 	unused := clientv3.Compare(clientv3.CreateRevision(contentOfPrefix+id+"/"), "=", 0).WithPrefix()
 	_, err := e.Txn(ctx, []clientv3.Cmp{unused}, []clientv3.Op{clientv3.OpDelete(contentPrefix + id)}, nil)
@@ -159,13 +159,13 @@ func dropContent(ctx context.Context, e etcd, id string) error {
 	return nil
 }
 
-// SweepContent deletes contents that no record refers to: what is left when a
-// first boot is taken away from a machine, or when who changed a record ended
-// right after that. st is the catalog as it was some time ago.
+// SweepContent deletes contents that no record refers to. They are left behind when a machine's
+// cloud-init configuration is removed, or when a writer exits right after changing a record. st may
+// be a stale snapshot of the catalog.
 func (s *Store) SweepContent(ctx context.Context, st *State) error {
 	refs, err := s.etcd.Get(ctx, contentOfPrefix, clientv3.WithPrefix(), clientv3.WithKeysOnly())
 	if err != nil {
-		return fmt.Errorf("catalog: list who refers to contents: %w", err)
+		return fmt.Errorf("catalog: list content references: %w", err)
 	}
 	used := map[string]bool{}
 	for _, kv := range refs.Kvs {
@@ -175,10 +175,10 @@ func (s *Store) SweepContent(ctx context.Context, st *State) error {
 			used[id] = true
 			continue
 		}
-		// Not if the record has changed since.
+		// Keep the reference if the record has changed since st.
 		same := clientv3.Compare(clientv3.ModRevision(statePrefix+record), "=", revision)
 		if _, err := s.etcd.Txn(ctx, []clientv3.Cmp{same}, []clientv3.Op{clientv3.OpDelete(string(kv.Key))}, nil); err != nil {
-			return fmt.Errorf("catalog: forget that %s refers to content %s: %w", record, id, err)
+			return fmt.Errorf("catalog: delete reference from %s to content %s: %w", record, id, err)
 		}
 	}
 	contents, err := s.etcd.Get(ctx, contentPrefix, clientv3.WithPrefix(), clientv3.WithKeysOnly())
@@ -195,8 +195,8 @@ func (s *Store) SweepContent(ctx context.Context, st *State) error {
 	return nil
 }
 
-// refers reports whether a record, named as in contentOf, refers to a content,
-// and the record's revision: 0 if there is none.
+// refers reports whether a record, named as in contentOf, refers to a content. It also returns the
+// record's revision, or 0 if the record does not exist.
 func (st *State) refers(record, id string) (refers bool, revision int64) {
 	kind, recordID, _ := strings.Cut(record, "/")
 	switch kind {
@@ -207,5 +207,5 @@ func (st *State) refers(record, id string) (refers bool, revision int64) {
 		c := st.Checkpoints.Get(recordID)
 		return c.GetMachine().GetSpec().GetCloudInit().GetContentId() == id, c.GetMeta().GetRevision()
 	}
-	return true, 0 // of a kind that a newer argon has added
+	return true, 0 // The kind was added by a newer version of Argon.
 }

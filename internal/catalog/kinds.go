@@ -8,7 +8,7 @@ import (
 // indexed, which servers receive them, and which fields are private. A new kind needs a constant,
 // a descriptor and an entry in kinds, and a field in State.
 
-// The kinds of the records of a State.
+// These are the kinds of records in a State.
 const (
 	KindCluster      = "cluster"
 	KindServer       = "server"
@@ -25,7 +25,7 @@ const (
 	KindLease        = "lease"
 	KindVolumeStatus = "volume-status"
 	KindUsage        = "usage"
-	// KindFull is a mark, and no record: State.Full.
+	// KindFull identifies the State.Full flag, which is not a record.
 	KindFull = "full"
 )
 
@@ -88,7 +88,7 @@ var (
 		in(func(st *State) *Records[*argonv1.Secret] { return &st.Secrets }, secretLinks).
 		private(privacy[*argonv1.Secret]{redact: redactSecret})
 
-	// clients are certificates: two of one client have one name.
+	// clients holds client certificates. Two certificates of the same client share a name.
 	clients = descriptor[*argonv1.ClientCertificate]{
 		kind:         KindClient,
 		prefix:       statePrefix + KindClient + "/",
@@ -100,8 +100,7 @@ var (
 		setRevisions: func(r *argonv1.ClientCertificate, changed, _ int64) { r.Revision = changed },
 	}.in(func(st *State) *Records[*argonv1.ClientCertificate] { return &st.Clients }, nil).
 		global(always, clientIDs)
-	// tokens have no names, and ids that are made by those who issue them. A state
-	// is without them.
+	// tokens have no names, and their issuers choose their IDs. They are not part of a State.
 	tokens = descriptor[*argonv1.Token]{
 		kind:          "token",
 		prefix:        tokensPrefix,
@@ -114,7 +113,7 @@ var (
 		setRevisions:  func(r *argonv1.Token, changed, _ int64) { r.Revision = changed },
 	}
 
-	// leases are written with PutLease only, and end by themselves.
+	// leases are written only by PutLease and expire automatically.
 	leases = descriptor[*argonv1.Lease]{
 		kind:         KindLease,
 		prefix:       leasePrefix,
@@ -125,7 +124,7 @@ var (
 		global(isVoterLease, linkedIDs(func(st *State) *Records[*argonv1.Server] { return &st.Servers }, seated)).
 		asLeaf().
 		withPlaceholder(leasePlaceholder)
-	// volumeStatus has no revision: only a volume's holder writes it.
+	// volumeStatus has no revision because only a volume's primary writes it.
 	volumeStatus = descriptor[*argonv1.VolumeStatus]{
 		kind:         KindVolumeStatus,
 		prefix:       statePrefix + KindVolumeStatus + "/",
@@ -134,7 +133,7 @@ var (
 		setRevisions: func(*argonv1.VolumeStatus, int64, int64) {},
 	}.in(func(st *State) *Records[*argonv1.VolumeStatus] { return &st.VolumeStatus }, nil).
 		asLeaf()
-	// usage has no revision: only the server that it is of writes it.
+	// usage has no revision because only the server that it describes writes it.
 	usage = descriptor[*argonv1.Usage]{
 		kind:         KindUsage,
 		prefix:       statePrefix + KindUsage + "/",

@@ -7,14 +7,15 @@ import (
 	"time"
 )
 
-// Lags reports whether this build holds its views back on purpose (make test-lag). On an idle host a view has a
-// change before its writer has the answer, so code that relies on that fails only once in a hundred runs.
+// Lags reports whether this build deliberately delays its views (make test-lag). On an idle host a
+// view sees a change before the writer gets its response, so code that wrongly relies on that order
+// fails only about once in a hundred runs.
 const Lags = true
 
-// lag holds one view back.
+// lag delays one view.
 type lag struct{ ended time.Time }
 
-// wait holds back the first change of a burst. The rest passes, so that the view catches up.
+// wait delays the first change of a burst. The rest pass through, so that the view catches up.
 func (l *lag) wait() {
 	const burst, longest = 2 * time.Millisecond, 120 * time.Millisecond
 	if time.Since(l.ended) > burst {

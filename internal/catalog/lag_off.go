@@ -2,7 +2,7 @@
 
 package catalog
 
-// Lags reports whether this build holds its views back on purpose: see lag.go.
+// Lags reports whether this build deliberately delays its views. See lag.go.
 const Lags = false
 
 type lag struct{}

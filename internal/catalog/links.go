@@ -10,10 +10,10 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// This file says what records are linked to: the questions that a state answers
-// without going through all records. Each kind's links are functions of one record.
+// This file defines links, the secondary indexes that let a State answer queries without scanning
+// all records. A record's links are a function of that record alone.
 
-// What a link leads to.
+// These functions build the index keys of links.
 func toName(name string) string                  { return "name/" + name }
 func toServer(id string) string                  { return "server/" + id }
 func toVolume(id string) string                  { return "volume/" + id }
@@ -24,16 +24,16 @@ func toOrigin(serverID string) string            { return "origin/" + serverID }
 func toLast(serverID string) string              { return "last/" + serverID }
 func toNetwork(id string) string                 { return "network/" + id }
 func toApp(id string) string                     { return "app/" + id }
-func toAlike(word string) string                 { return "app/" + word } // in place of a program's id
+func toAlike(word string) string                 { return "app/" + word } // shares the key space of app IDs
 func toSecret(name string) string                { return "secret/" + name }
 func toOnly(serverID string) string              { return "only/" + serverID }
-func toMembers(networkID string) string          { return "members/" + networkID } // of machines only
+func toMembers(networkID string) string          { return "members/" + networkID } // machines only
 func toMAC(mac string) string                    { return "mac/" + mac }
 func toAddress(networkID, address string) string { return "address/" + networkID + "/" + address }
 func toZone(zone string) string                  { return "zone/" + zone }
 func toPort(port uint32) string                  { return "port/" + strconv.FormatUint(uint64(port), 10) }
 
-// What leads to nothing, but is true of few at a time.
+// These links have no target. They flag conditions that hold for few records at a time.
 const (
 	moving       = "moving"
 	migrating    = "migrating"
@@ -44,7 +44,7 @@ const (
 	published    = "published"
 	seated       = "seated"
 	ofNIC        = "of-card"
-	anyApp       = "app" // but this: of all programs
+	anyApp       = "app" // the exception: set on every app
 )
 
 func serverLinks(s *argonv1.Server) []string {
@@ -55,7 +55,7 @@ func serverLinks(s *argonv1.Server) []string {
 	return links
 }
 
-// hasSeat reports whether a server votes, or learns to.
+// isEtcdMember reports whether a server is a voter or a learner.
 func hasSeat(s *argonv1.Server) bool {
 	return s.GetVoterRole() == argonv1.VoterRole_VOTER_ROLE_VOTER || s.GetVoterRole() == argonv1.VoterRole_VOTER_ROLE_LEARNER
 }
@@ -176,7 +176,7 @@ func appLinks(g *argonv1.App) []string {
 
 func secretLinks(s *argonv1.Secret) []string { return []string{toName(s.GetMeta().GetName())} }
 
-// usedSecrets lead to the secrets that a machine, or a copy of a program, has, each once.
+// usedSecrets returns one link for each distinct secret that a machine or app instance uses.
 func usedSecrets(s *argonv1.MachineSpec) (links []string) {
 	for _, use := range s.GetContainer().GetSecrets() {
 		if link := toSecret(use.GetName()); !slices.Contains(links, link) {
@@ -204,73 +204,71 @@ func checkpointLinks(c *argonv1.Checkpoint) []string {
 	return links
 }
 
-// MachinesOn are the machines that a server runs, or is to run: those placed there,
-// and those on their way there.
+// MachinesOn yields the machines that are assigned or migrating to a server.
 func (st *State) MachinesOn(serverID string) iter.Seq[*argonv1.Machine] {
 	return st.Machines.Linked(toServer(serverID))
 }
 
-// MachinesOf are the machines that a volume is a disk of.
+// MachinesOf yields the machines that use a volume as a disk.
 func (st *State) MachinesOf(volumeID string) iter.Seq[*argonv1.Machine] {
 	return st.Machines.Linked(toVolume(volumeID))
 }
 
-// CopiesOf are the copies of a program.
+// InstancesOf yields the instances of an app.
 func (st *State) CopiesOf(appID string) iter.Seq[*argonv1.Machine] {
 	return st.Machines.Linked(toApp(appID))
 }
 
-// MachinesAlike are the copies of a program, by its id, or the machines that are "anti-affinity/WORD" or
-// "affinity/WORD".
+// MachinesInGroup yields the machines in a placement group. key is an app ID, "anti-affinity/NAME"
+// or "affinity/NAME".
 func (st *State) MachinesAlike(key string) iter.Seq[*argonv1.Machine] {
 	return st.Machines.Linked(toApp(key))
 }
 
-// CopiesOnlyFor are the copies of programs that may run on one server only.
+// InstancesBoundTo yields the app instances that may run only on the given server.
 func (st *State) CopiesOnlyFor(serverID string) iter.Seq[*argonv1.Machine] {
 	return st.Machines.Linked(toOnly(serverID))
 }
 
-// AppsFrom are the programs whose copies run what an image holds.
+// AppsFrom yields the apps that run an image.
 func (st *State) AppsFrom(imageID string) iter.Seq[*argonv1.App] {
 	return st.Apps.Linked(toImage(imageID))
 }
 
-// AppsWith are the programs that use a secret of this name.
+// AppsWith yields the apps that use the named secret.
 func (st *State) AppsWith(secret string) iter.Seq[*argonv1.App] {
 	return st.Apps.Linked(toSecret(secret))
 }
 
-// MachinesWith are the machines, and the copies of programs, that do.
+// MachinesWith yields the machines and app instances that use the named secret.
 func (st *State) MachinesWith(secret string) iter.Seq[*argonv1.Machine] {
 	return st.Machines.Linked(toSecret(secret))
 }
 
-// AppsEverywhere are those that have a copy on each server.
+// AppsEverywhere yields the apps that run one instance on every server.
 func (st *State) AppsEverywhere() iter.Seq[*argonv1.App] {
 	return st.Apps.Linked(everywhere)
 }
 
-// MachinesLastOn are the machines at rest that a server ran last.
+// MachinesLastOn yields the stopped machines that last ran on a server.
 func (st *State) MachinesLastOn(serverID string) iter.Seq[*argonv1.Machine] {
 	return st.Machines.Linked(toLast(serverID))
 }
 
-// MachinesFrom are the machines that were told to leave a server, and have not
-// arrived elsewhere yet.
+// MachinesFrom yields the machines that are moving off a server and have not yet arrived elsewhere.
 func (st *State) MachinesFrom(serverID string) iter.Seq[*argonv1.Machine] {
 	return st.Machines.Linked(toOrigin(serverID))
 }
 
-// MachinesMoving are the machines that were told to leave any server, likewise.
+// MachinesMoving is like MachinesFrom, for all servers.
 func (st *State) MachinesMoving() iter.Seq[*argonv1.Machine] { return st.Machines.Linked(moving) }
 
-// MachinesMigrating are the machines that go to another server while they run.
+// MachinesMigrating yields the machines that are being live-migrated.
 func (st *State) MachinesMigrating() iter.Seq[*argonv1.Machine] {
 	return st.Machines.Linked(migrating)
 }
 
-// AnyOfLowPriority reports whether there are machines that others come before.
+// AnyOfLowPriority reports whether any machine has low priority.
 func (st *State) AnyOfLowPriority() bool {
 	for range st.Machines.Linked(lowPriority) {
 		return true
@@ -278,100 +276,99 @@ func (st *State) AnyOfLowPriority() bool {
 	return false
 }
 
-// MachinesToResume are the machines that are to go on from a checkpoint.
+// MachinesToResume yields the machines that are waiting to resume from a checkpoint.
 func (st *State) MachinesToResume(checkpointID string) iter.Seq[*argonv1.Machine] {
 	return st.Machines.Linked(toCheckpoint(checkpointID))
 }
 
-// MachinesWithMAC are the machines with a network card of that hardware address.
+// MachinesWithMAC yields the machines that have a NIC with the given MAC address.
 func (st *State) MachinesWithMAC(mac string) iter.Seq[*argonv1.Machine] {
 	return st.Machines.Linked(toMAC(mac))
 }
 
-// MachinesIn are the machines with an interface in a network.
+// MachinesIn yields the machines that have an interface in a network.
 func (st *State) MachinesIn(networkID string) iter.Seq[*argonv1.Machine] {
 	return st.Machines.Linked(toMembers(networkID))
 }
 
-// RulesFor are the firewall's rules for the machines in a network.
+// RulesFor yields the firewall rules for the machines in a network.
 func (st *State) RulesFor(networkID string) iter.Seq[*argonv1.FirewallRule] {
 	return st.Firewall.Linked(toNetwork(networkID))
 }
 
-// MachinesWithAddress are the machines that have an address of a network: one at most.
+// MachinesWithAddress yields the machine, if any, that has the given address in a network.
 func (st *State) MachinesWithAddress(networkID, address string) iter.Seq[*argonv1.Machine] {
 	return st.Machines.Linked(toAddress(networkID, address))
 }
 
-// AddressesTo are the addresses outside that lead to a machine.
+// FloatingIPsOf yields the floating IPs that are assigned to a machine.
 func (st *State) AddressesTo(machineID string) iter.Seq[*argonv1.FloatingIP] {
 	return st.FloatingIPs.Linked(toMachine(machineID))
 }
 
-// AddressesIn are the addresses of a network outside that lead to machines.
+// FloatingIPsIn yields the floating IPs in an external network.
 func (st *State) AddressesIn(networkID string) iter.Seq[*argonv1.FloatingIP] {
 	return st.FloatingIPs.Linked(toNetwork(networkID))
 }
 
-// MachinesAt are the machines that a port of the cluster is published for.
+// MachinesAt yields the machines that publish the given cluster port.
 func (st *State) MachinesAt(port uint32) iter.Seq[*argonv1.Machine] {
 	return st.Machines.Linked(toPort(port))
 }
 
-// MachinesPublished are those with published ports.
+// MachinesPublished yields the machines that have published ports.
 func (st *State) MachinesPublished() iter.Seq[*argonv1.Machine] { return st.Machines.Linked(published) }
 
-// VolumesOn are the volumes that a server has a replica of, in whatever state, or has
-// attached.
+// VolumesOn yields the volumes that are attached to a server or have a replica on it, in any state.
 func (st *State) VolumesOn(serverID string) iter.Seq[*argonv1.Volume] {
 	return st.Volumes.Linked(toServer(serverID))
 }
 
-// VolumesMoving are the volumes of which a replica is being replaced by one elsewhere, so that
-// servers are evenly full.
+// VolumesMoving yields the volumes that have a replica being moved for rebalancing.
 func (st *State) VolumesMoving() iter.Seq[*argonv1.Volume] { return st.Volumes.Linked(moving) }
 
-// ImagesMoving are those of which a copy is on its way to another server.
+// ImagesMoving yields the images that have a copy being moved to another server.
 func (st *State) ImagesMoving() iter.Seq[*argonv1.Image] { return st.Images.Linked(moving) }
 
-// VolumesUnsettled are the other ones with replicas that are not in sync, or are being deleted.
+// VolumesUnsettled yields the volumes, other than those in VolumesMoving, that have a replica out
+// of sync or being deleted.
 func (st *State) VolumesUnsettled() iter.Seq[*argonv1.Volume] { return st.Volumes.Linked(unsettled) }
 
-// VolumesToScrub are the volumes of which a scrub is wanted, or under way.
+// VolumesToScrub yields the volumes with a scrub requested or in progress.
 func (st *State) VolumesToScrub() iter.Seq[*argonv1.Volume] { return st.Volumes.Linked(toBeScrubbed) }
 
-// ClonesOfVolume are the volumes that read from a snapshot of another one.
+// ClonesOfVolume yields the volumes that are based on a snapshot of the given volume.
 func (st *State) ClonesOfVolume(volumeID string) iter.Seq[*argonv1.Volume] {
 	return st.Volumes.Linked(toVolume(volumeID))
 }
 
-// ClonesOfImage are the volumes that read from an image.
+// ClonesOfImage yields the volumes that are based on an image.
 func (st *State) ClonesOfImage(imageID string) iter.Seq[*argonv1.Volume] {
 	return st.Volumes.Linked(toImage(imageID))
 }
 
-// ImagesOn are the images that a server has a copy of, or fetches.
+// ImagesOn yields the images that a server has or is fetching.
 func (st *State) ImagesOn(serverID string) iter.Seq[*argonv1.Image] {
 	return st.Images.Linked(toServer(serverID))
 }
 
-// CheckpointsOf are a machine's checkpoints.
+// CheckpointsOf yields a machine's checkpoints.
 func (st *State) CheckpointsOf(machineID string) iter.Seq[*argonv1.Checkpoint] {
 	return st.Checkpoints.Linked(toMachine(machineID))
 }
 
-// CheckpointsWith are the checkpoints that consist of a volume's snapshot, or whose
-// memory is on it.
+// CheckpointsWith yields the checkpoints that include a snapshot of a volume or store their memory
+// on it.
 func (st *State) CheckpointsWith(volumeID string) iter.Seq[*argonv1.Checkpoint] {
 	return st.Checkpoints.Linked(toVolume(volumeID))
 }
 
-// CheckpointsOn are the checkpoints that a server takes, or has taken.
+// CheckpointsOn yields the checkpoints that a server is taking or has taken.
 func (st *State) CheckpointsOn(serverID string) iter.Seq[*argonv1.Checkpoint] {
 	return st.Checkpoints.Linked(toServer(serverID))
 }
 
-// Voters are the servers that vote, by id.
+// Voters returns the voting servers in ID order.
 func (st *State) Voters() (list []*argonv1.Server) {
 	for s := range st.Servers.Linked(seated) {
 		if s.GetVoterRole() == argonv1.VoterRole_VOTER_ROLE_VOTER {
@@ -381,19 +378,19 @@ func (st *State) Voters() (list []*argonv1.Server) {
 	return list
 }
 
-// ServersIn are the servers of a zone; those without one have the zone "".
+// ServersIn yields the servers in a zone. Servers without a zone are in zone "".
 func (st *State) ServersIn(zone string) iter.Seq[*argonv1.Server] {
 	return st.Servers.Linked(toZone(zone))
 }
 
-// NamedFrom are the records with a name, from one on, in the order of their names.
+// NamedFrom yields the named records in name order, starting at name.
 func NamedFrom[T any](r *Records[T], name string) iter.Seq[T] {
 	return func(yield func(T) bool) {
 		r.links.Ascend(toName(name), func(key string, v T) bool { return strings.HasPrefix(key, toName("")) && yield(v) })
 	}
 }
 
-// Named is the record of a name; nil if there is none.
+// Named returns the record with the given name, or nil if there is none.
 func Named[T any](r *Records[T], name string) T {
 	for v := range r.Linked(toName(name)) {
 		return v

@@ -32,7 +32,7 @@ func machine(name string) *argonv1.Machine {
 	return &argonv1.Machine{Meta: &argonv1.Meta{Name: name}, Spec: &argonv1.MachineSpec{Cpus: 1}}
 }
 
-// made is a machine in the catalog.
+// mustCreateMachine creates a machine in the catalog.
 func made(t testing.TB, s *catalog.Store, name string) *argonv1.Machine {
 	t.Helper()
 	m := machine(name)

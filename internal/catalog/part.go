@@ -9,32 +9,34 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// This file says which records concern one server: functions on values. A server that
-// keeps no copy of the catalog holds these, and no more.
+// This file contains the pure functions that compute a server's scope: the records that are
+// relevant to it. A server that does not store the catalog receives these records and no others.
 //
-// Small tables concern every server: the cluster, the servers, the voters' leases, the
-// clients' certificates, the machines that ports are published for, as every server serves
-// the ports, and the networks that servers have to make bridges for. The rest is what lies or runs on the server, and what that
-// is made of, with the leases of the other servers that have to do with it. Of machines elsewhere that are in a network with one of its own it is told who
-// they are and where: there may be many, and most of what changes about them is their own.
+// Some small tables are in every scope: the cluster, the servers, the voters' leases, the client
+// certificates, the machines with published ports (because every server serves those ports), and
+// the networks for which servers must create bridges. The rest of a scope is whatever is stored or
+// runs on the server, the records that those depend on, and the leases of the other servers
+// involved. For a remote machine that shares a network with a local one, the server receives only
+// its identity and location, because there may be many such machines and most of their changes are
+// irrelevant to it.
 
-// concerns are the records that concern one server and not all.
+// serverScope is the set of records that are relevant to one server, excluding the global ones.
 type concerns struct {
 	st       *State
 	serverID string
-	// version is another one whenever it was found out anew what concerns the server.
+	// version changes whenever the scope is recomputed.
 	version int
 	refs    map[Ref]struct{}
-	// followed are those of them that lead to others by more than their links.
+	// followed is the subset of refs that pull in other records through more than their links.
 	followed map[Ref]struct{}
-	// links are those by which another record would come to concern it, too.
+	// links holds the links through which another record would enter the scope.
 	links map[string]struct{}
-	// networks are those that its machines are in.
+	// networks holds the networks of the server's machines.
 	networks map[string]struct{}
 }
 
-// concerning finds what concerns a server; it takes as long as there is of that.
-// volumeIDs are volumes that its users want, wherever they lie.
+// computeScope returns a server's scope. The cost is linear in the size of the result. volumeIDs
+// lists additional volumes that the server's clients need, wherever they are stored.
 func concerning(st *State, serverID string, volumeIDs []string) concerns {
 	c := concerns{
 		st: st, serverID: serverID, refs: map[Ref]struct{}{{KindServer, serverID}: {}, {KindUsage, serverID}: {}, {KindLease, serverID}: {}}, followed: map[Ref]struct{}{},
@@ -61,21 +63,21 @@ func concerning(st *State, serverID string, volumeIDs []string) concerns {
 	return c
 }
 
-// add reports whether the record is new among them. It need not be there: it may come.
+// add adds a record to the scope and reports whether it is new. The record need not exist yet.
 func (c concerns) add(kind, id string) bool {
 	_, known := c.refs[Ref{kind, id}]
 	c.refs[Ref{kind, id}] = struct{}{}
 	return !known && id != ""
 }
 
-// alive adds whether servers are: those that the server has to do with.
+// addLeases adds the leases of servers that this server interacts with.
 func (c concerns) alive(serverIDs ...string) {
 	for _, id := range serverIDs {
 		c.add(KindLease, id)
 	}
 }
 
-// image adds one with the servers that it could be fetched from.
+// image adds an image and the leases of the servers that it can be fetched from.
 func (c concerns) image(id string) {
 	if c.add(KindImage, id) {
 		for _, from := range c.st.Images.Get(id).GetCopies() {
@@ -84,7 +86,7 @@ func (c concerns) image(id string) {
 	}
 }
 
-// machine adds one that is here, or is to be, with its disks and its checkpoints.
+// machine adds a machine that is on this server or moving to it, with its disks and checkpoints.
 func (c concerns) machine(m *argonv1.Machine) {
 	id := m.GetMeta().GetId()
 	c.add(KindMachine, id)
@@ -99,7 +101,7 @@ func (c concerns) machine(m *argonv1.Machine) {
 		c.volume(volumeID)
 	}
 	c.image(m.GetSpec().GetContainer().GetImageId())
-	if m.GetSpec().GetContainer().GetBus() { // it has an account for each
+	if m.GetSpec().GetContainer().GetBus() { // a bus has an account for every app
 		c.links[anyApp] = struct{}{}
 		for id := range c.st.Apps.All() {
 			c.add(KindApp, id)
@@ -118,7 +120,7 @@ func (c concerns) machine(m *argonv1.Machine) {
 	}
 	for a := range c.st.AddressesTo(id) {
 		c.add(KindFloatingIP, a.GetMeta().GetId())
-		c.add(KindNetwork, a.GetSpec().GetNetworkId()) // and not who is in it
+		c.add(KindNetwork, a.GetSpec().GetNetworkId()) // without its members
 	}
 	if id := m.GetRun().GetResume().GetCheckpointId(); id != "" {
 		c.add(KindCheckpoint, id)
@@ -126,7 +128,7 @@ func (c concerns) machine(m *argonv1.Machine) {
 	}
 }
 
-// network adds one that a machine here is in, and what the firewall says of it.
+// network adds a network of a local machine, with its firewall rules.
 func (c concerns) network(id string) {
 	if id == "" {
 		return
@@ -138,7 +140,7 @@ func (c concerns) network(id string) {
 	}
 }
 
-// checkpoint adds one with what it is made of.
+// checkpoint adds a checkpoint and the records that it consists of.
 func (c concerns) checkpoint(cp *argonv1.Checkpoint) {
 	c.add(KindCheckpoint, cp.GetMeta().GetId())
 	c.followed[Ref{KindCheckpoint, cp.GetMeta().GetId()}] = struct{}{}
@@ -150,7 +152,7 @@ func (c concerns) checkpoint(cp *argonv1.Checkpoint) {
 	}
 }
 
-// volume adds one with what it reads from, and with the machines that use it.
+// volume adds a volume, its base, and the machines that use it.
 func (c concerns) volume(id string) {
 	if !c.add(KindVolume, id) {
 		return
@@ -171,18 +173,18 @@ func (c concerns) volume(id string) {
 	c.volume(v.GetBase().GetVolumeId())
 }
 
-// extent is how much of a record a server is told.
+// extent is how much of a record a server receives.
 type extent int
 
 const (
 	nothing extent = iota
 	inBrief
-	// withoutPrivate is the record as State.Visible leaves it.
+	// extentRedacted is the record as State.Visible returns it.
 	withoutPrivate
 	whole
 )
 
-// record is one of the state; nil if there is none.
+// record returns a record from the scope's state, or nil if there is none.
 func (c concerns) record(r Ref) proto.Message {
 	if k := kindOf(r); k != nil && c.st != nil {
 		return k.record(c.st, r.ID)
@@ -190,7 +192,7 @@ func (c concerns) record(r Ref) proto.Message {
 	return nil
 }
 
-// extent is how much the server is told of a record, which may be nil.
+// extent returns how much of a record the server receives. record may be nil.
 func (c concerns) extent(r Ref, record proto.Message) extent {
 	switch _, own := c.refs[r]; {
 	case record == nil:
@@ -213,7 +215,8 @@ func (c concerns) extent(r Ref, record proto.Message) extent {
 	return nothing
 }
 
-// brief is what a server is told of a machine elsewhere that its own may talk to.
+// briefMachine returns the summary that a server receives of a remote machine that shares a network
+// with a local one.
 func brief(m *argonv1.Machine) *argonv1.Machine {
 	return &argonv1.Machine{
 		Meta:       &argonv1.Meta{Id: m.GetMeta().GetId(), Name: m.GetMeta().GetName(), Labels: m.GetMeta().GetLabels()},
@@ -224,8 +227,8 @@ func brief(m *argonv1.Machine) *argonv1.Machine {
 	}
 }
 
-// checkpoints returns the checkpoints that concern the server. How much of a checkpoint the server
-// may read can change while the checkpoint does not.
+// checkpoints returns the checkpoints in the scope. How much of a checkpoint the server may read
+// can change while the checkpoint does not.
 func (c concerns) checkpoints() map[Ref]struct{} {
 	refs := map[Ref]struct{}{}
 	for r := range c.followed {
@@ -236,8 +239,8 @@ func (c concerns) checkpoints() map[Ref]struct{} {
 	return refs
 }
 
-// members are the machines in networks that only one of two parts has machines in; in all, if
-// afresh.
+// changedNetworkMembers returns the machines in the networks that are in only one of the two
+// scopes, or in all of their networks if afresh is true.
 func members(before, now concerns, afresh bool) map[Ref]struct{} {
 	refs := map[Ref]struct{}{}
 	for _, c := range []concerns{before, now} {
@@ -254,8 +257,8 @@ func members(before, now concerns, afresh bool) map[Ref]struct{} {
 	return refs
 }
 
-// leading are the changes after which other records may concern the server: without those of
-// records that lead where they led.
+// structuralChanges returns the changes that may alter the scope. It omits records whose references
+// are unchanged.
 func (c concerns) leading(st *State, changes Changes) Changes {
 	rest := Changes{All: changes.All, Refs: map[Ref]struct{}{}}
 	for r := range changes.Refs {
@@ -273,14 +276,14 @@ func (c concerns) leading(st *State, changes Changes) Changes {
 	return rest
 }
 
-// leadsNowhere reports whether no other record ever concerns a server because of this one.
+// isLeaf reports whether a record can never pull another record into a scope.
 func leadsNowhere(r Ref) bool {
 	k := kindOf(r)
 	return k != nil && k.properties().leaf
 }
 
-// leadsWhereItDid reports whether a record that leads to others by more than its links can't have come
-// to lead to others: most of what changes about one is how it does.
+// sameReferences reports whether a followed record is certain to refer to the same records as
+// before. Most changes to such a record affect only its status.
 func leadsWhereItDid(was, is proto.Message) bool {
 	switch is := is.(type) {
 	case *argonv1.Machine:
@@ -294,8 +297,8 @@ func leadsWhereItDid(was, is proto.Message) bool {
 	return false
 }
 
-// changedBy reports whether a server's loops may have work after changes, since they are of
-// what concerns it, or of what may now.
+// changedBy reports whether a server's reconcilers may have work after the changes, because they
+// affect records that are in the scope or may now enter it.
 func (c concerns) changedBy(st *State, changes Changes) bool {
 	for r := range changes.Refs {
 		k := kindOf(r)
@@ -314,7 +317,7 @@ func (c concerns) changedBy(st *State, changes Changes) bool {
 	return false
 }
 
-// concernsAll reports whether a record, which may be nil, is one of a small table.
+// isGlobalRecord reports whether a record is in every server's scope. record may be nil.
 func concernsAll(st *State, r Ref, record proto.Message) bool {
 	return record != nil && kindOf(r).inEveryView(st, r.ID, record)
 }
@@ -348,7 +351,7 @@ func clientIDs(st *State) iter.Seq[string] {
 	}
 }
 
-// without are those of some records that are not among others.
+// refsDifference returns the refs in some that are not in others.
 func without(some, others map[Ref]struct{}) map[Ref]struct{} {
 	rest := map[Ref]struct{}{}
 	for r := range some {
@@ -359,7 +362,7 @@ func without(some, others map[Ref]struct{}) map[Ref]struct{} {
 	return rest
 }
 
-// tables are the records that concern all servers, but for the servers themselves.
+// globalRefs returns the records that are in every scope, except for the server records.
 func tables(st *State) map[Ref]struct{} {
 	refs := map[Ref]struct{}{}
 	for _, k := range stateKinds {
@@ -368,7 +371,7 @@ func tables(st *State) map[Ref]struct{} {
 	return refs
 }
 
-// serversOf are the servers that any of some states has.
+// serversOf returns the servers that exist in any of the given states.
 func serversOf(states ...*State) map[Ref]struct{} {
 	refs := map[Ref]struct{}{}
 	for _, st := range states {
@@ -379,7 +382,8 @@ func serversOf(states ...*State) map[Ref]struct{} {
 	return refs
 }
 
-// leasesOf are those of the servers that changed: they concern all once one votes.
+// leasesOf returns the leases of the changed servers. A lease becomes global once its server is a
+// voter.
 func leasesOf(changes Changes) map[Ref]struct{} {
 	refs := map[Ref]struct{}{}
 	for r := range changes.Refs {
@@ -390,20 +394,20 @@ func leasesOf(changes Changes) map[Ref]struct{} {
 	return refs
 }
 
-// portion is what one server has been told of the catalog.
+// portion tracks the part of the catalog that has been sent to one server.
 type portion struct {
 	serverID string
-	// volumeIDs are those that the server's users want.
+	// volumeIDs lists the volumes that the server's clients need.
 	volumeIDs []string
 	told      concerns
-	// kept are the servers that it knew before it was told anything; nil: none.
+	// kept describes the servers that this server already knew before the first update, or is nil.
 	kept   *argonv1.KnownServers
 	roster *roster
 }
 
-// advance is what the server is to be told of a newer state, changes being all that
-// differ in it from the one before. It takes as long as there are of them, and, if
-// they concern the server, as there is of what does.
+// advance returns the records to send to bring the server up to a newer state. changes must list
+// every difference from the previous state. The cost is linear in the number of changes and, if
+// they affect the scope, in the size of the scope.
 func (p *portion) advance(st *State, changes Changes, volumeIDs []string) (news []*argonv1.CatalogRecord, err error) {
 	before := p.told
 	now := before
@@ -444,7 +448,7 @@ func (p *portion) advance(st *State, changes Changes, volumeIDs []string) (news 
 	return news, nil
 }
 
-// differs is what there is to tell of one record; nil if nothing.
+// diffRecord returns the update to send for one record, or nil if there is none.
 func differs(before, now concerns, r Ref, servers *roster) (*argonv1.CatalogRecord, error) {
 	old, record := before.record(r), now.record(r)
 	was, is := before.extent(r, old), now.extent(r, record)
@@ -475,7 +479,7 @@ func differs(before, now concerns, r Ref, servers *roster) (*argonv1.CatalogReco
 func encodeRecord(r Ref, record proto.Message) (*argonv1.CatalogRecord, error) {
 	value, err := proto.Marshal(record)
 	if value == nil {
-		value = []byte{} // there is one, without anything in it
+		value = []byte{} // the record exists but is empty
 	}
 	return &argonv1.CatalogRecord{Kind: r.Kind, Id: r.ID, Value: value}, err
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// refsOf are all records of a state.
+// refsOf returns all records of a state.
 func refsOf(st *State) map[Ref]proto.Message {
 	refs := map[Ref]proto.Message{}
 	for id, r := range st.Servers.All() {
@@ -49,7 +49,7 @@ func refsOf(st *State) map[Ref]proto.Message {
 	return refs
 }
 
-// words are the ids of those that a state has.
+// formatRefs returns the sorted kinds and IDs of a state's records.
 func words(st *State) string {
 	var all []string
 	for r := range refsOf(st) {
@@ -59,7 +59,7 @@ func words(st *State) string {
 	return fmt.Sprint(all)
 }
 
-// told has a state of a part take up what its server is told.
+// applyUpdates returns a server's partial state with the given updates applied.
 func told(t interface{ Fatal(...any) }, st *State, news []*argonv1.CatalogRecord, err error) *State {
 	next := st.Clone()
 	for _, r := range news {
@@ -73,8 +73,8 @@ func told(t interface{ Fatal(...any) }, st *State, news []*argonv1.CatalogRecord
 	return next
 }
 
-// TestPartFollows: who takes up each difference has what concerns it in the newest
-// state, neither more nor less, whatever changes. It is woken by what concerns it only.
+// After any changes, a server that applies every update holds exactly its scope of the latest
+// state. It is woken only by relevant changes.
 func TestPartFollows(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		id := rapid.SampledFrom([]string{"a", "b", "c", "d"})
@@ -138,10 +138,10 @@ func TestPartFollows(t *testing.T) {
 					next.Machines.Put(k, m)
 				case KindNetwork:
 					next.Networks.Put(k, &argonv1.Network{Meta: meta, Spec: &argonv1.NetworkSpec{
-						Kind: &argonv1.NetworkSpec_Bridged{Bridged: &argonv1.Bridged{Nic: rapid.Bool().Draw(t, "of a card")}},
+						Kind: &argonv1.NetworkSpec_Bridged{Bridged: &argonv1.Bridged{Nic: rapid.Bool().Draw(t, "uses a NIC")}},
 					}})
 				case KindFloatingIP:
-					next.FloatingIPs.Put(k, &argonv1.FloatingIP{Meta: meta, Spec: &argonv1.FloatingIPSpec{NetworkId: id.Draw(t, "outside"), To: &argonv1.FloatingIPTarget{MachineId: id.Draw(t, "leads to")}}})
+					next.FloatingIPs.Put(k, &argonv1.FloatingIP{Meta: meta, Spec: &argonv1.FloatingIPSpec{NetworkId: id.Draw(t, "outside"), To: &argonv1.FloatingIPTarget{MachineId: id.Draw(t, "target")}}})
 				case KindFirewallRule:
 					next.Firewall.Put(k, &argonv1.FirewallRule{Meta: meta, Spec: &argonv1.FirewallRuleSpec{NetworkId: id.Draw(t, "for")}})
 				case KindCheckpoint:
@@ -150,15 +150,15 @@ func TestPartFollows(t *testing.T) {
 					next.VolumeStatus.Put(k, &argonv1.VolumeStatus{VolumeId: k, ScrubbedBytes: uint64(n + 1)})
 				}
 			}
-			if rapid.IntRange(0, 9).Draw(t, "much at once") == 0 {
+			if rapid.IntRange(0, 9).Draw(t, "full reload") == 0 {
 				changes = Changes{All: true}
 			}
 			everybody.tell(st, next, changes)
 			st = next
-			if rapid.IntRange(0, 4).Draw(t, "not asked for") == 0 {
-				continue // its changes are told with the next ones
+			if rapid.IntRange(0, 4).Draw(t, "skip update") == 0 {
+				continue // these changes are sent with the next update
 			}
-			if rapid.IntRange(0, 9).Draw(t, "others are wanted") == 0 { // which has everything looked at
+			if rapid.IntRange(0, 9).Draw(t, "change wanted volumes") == 0 { // forces the scope to be recomputed
 				if volumeIDs = nil; rapid.Bool().Draw(t, "any") {
 					volumeIDs = []string{id.Draw(t, "wanted")}
 				}
@@ -180,13 +180,13 @@ func TestPartFollows(t *testing.T) {
 				}
 			}
 			if got := refsOf(kept); !maps.EqualFunc(got, want, proto.Equal) {
-				t.Fatalf("it has %s, of %s; want %v", words(kept), words(st), slices.Collect(maps.Keys(want)))
+				t.Fatalf("server has %s out of %s; want %v", words(kept), words(st), slices.Collect(maps.Keys(want)))
 			}
 		}
 	})
 }
 
-// TestConcerning names what a server's loops look at.
+// TestServerScope lists the records that a server's reconcilers see.
 func TestConcerning(t *testing.T) {
 	st := NewState()
 	machine := func(id string, a *argonv1.Assignment, volumes ...string) *argonv1.Machine {
@@ -223,37 +223,33 @@ func TestConcerning(t *testing.T) {
 	p := &portion{serverID: "me", roster: &roster{}}
 	news, err := p.advance(st, Changes{All: true}, nil)
 	got := words(told(t, NewState(), news, err))
-	const want = "[address leads to me checkpoint checkpoint of me image image of me " +
-		"machine comes to me machine has a disk on me machine has a disk on other machine published machine ran on me machine runs on me " +
-		"network outside me " +
-		"server me server other " +
-		"volume disk of me volume disk that comes to me volume memory of me volume parent of me volume replica on me]"
+	const want = "[checkpoint checkpoint of me floating-ip leads to me image image of me " + "machine comes to me machine has a disk on me machine has a disk on other machine published machine ran on me machine runs on me " + "network outside me " + "server me server other " + "volume disk of me volume disk that comes to me volume memory of me volume parent of me volume replica on me]"
 	if got != want {
-		t.Errorf("of one server:\n%s\nwant\n%s", got, want)
+		t.Errorf("scope:\n%s\nwant\n%s", got, want)
 	}
-	// What does not concern it costs nothing, and is not told.
+	// A change outside the scope costs nothing and is not sent.
 	next := st.Clone()
 	next.Machines.Put("runs on other", proto.CloneOf(next.Machines.Get("runs on other")))
 	changes := Changes{Refs: map[Ref]struct{}{{KindMachine, "runs on other"}: {}}}
 	if p.told.changedBy(next, changes) {
-		t.Error("another server's machine has it look for all that concerns it")
+		t.Error("change to another server's machine triggers a scope recomputation")
 	}
 	if news, err := p.advance(next, changes, nil); err != nil || len(news) > 0 {
-		t.Errorf("of another server's machine it is told %v, %v", news, err)
+		t.Errorf("updates for another server's machine: %v, %v", news, err)
 	}
-	// Of one that has a disk in common with it, it is told, and of nothing else.
+	// A change to a machine that has a replica on this server sends that machine and nothing else.
 	next = next.Clone()
 	near := proto.CloneOf(next.Machines.Get("has a disk on me"))
 	near.Status = &argonv1.MachineStatus{Reason: "new"}
 	next.Machines.Put("has a disk on me", near)
 	changes = Changes{Refs: map[Ref]struct{}{{KindMachine, "has a disk on me"}: {}}}
 	if left := p.told.leading(next, changes); len(left.Refs) > 0 {
-		t.Errorf("a neighbour that leads where it led has it look for all that concerns it: %v", left)
+		t.Errorf("neighbor with unchanged references triggers a scope recomputation: %v", left)
 	}
 	if news, err := p.advance(next, changes, nil); err != nil || len(news) != 1 {
-		t.Errorf("of a neighbour it is told %v, %v", news, err)
+		t.Errorf("updates for a neighbor: %v, %v", news, err)
 	}
-	// Of one that is only in a network with its own it is told where it is, and no more.
+	// For a machine that only shares a network with a local one, only its location is sent.
 	for _, c := range []struct {
 		change func(*argonv1.Machine)
 		told   int
@@ -267,13 +263,13 @@ func TestConcerning(t *testing.T) {
 		next.Machines.Put("has a disk on other", member)
 		changes = Changes{Refs: map[Ref]struct{}{{KindMachine, "has a disk on other"}: {}}}
 		if p.told.changedBy(next, changes) {
-			t.Error("a machine that is only in a network with its own has it look for all that concerns it")
+			t.Error("machine that only shares a network triggers a scope recomputation")
 		}
 		if news, err := p.advance(next, changes, nil); err != nil || len(news) != c.told {
-			t.Errorf("of a machine in a network with its own it is told %v, %v; want %d records", news, err, c.told)
+			t.Errorf("updates for a machine in a shared network: %v, %v; want %d records", news, err, c.told)
 		}
 	}
-	// Once a machine of its own is in a network, too, it is told of those there.
+	// Once a local machine joins a network, the network's members are sent.
 	for _, joins := range []struct {
 		id   string
 		told int
@@ -283,10 +279,11 @@ func TestConcerning(t *testing.T) {
 		m.Spec.Networks = append(m.Spec.Networks, &argonv1.NetworkInterface{NetworkId: "lab"})
 		next.Machines.Put(joins.id, m)
 		if news, err := p.advance(next, Changes{Refs: map[Ref]struct{}{{KindMachine, joins.id}: {}}}, nil); err != nil || len(news) != joins.told {
-			t.Errorf("%s joins a network: it is told %v, %v; want %d records", joins.id, news, err, joins.told)
+			t.Errorf("updates after %s joined a network: %v, %v; want %d records", joins.id, news, err, joins.told)
 		}
 	}
-	// A volume leads to who has attached it, and is linked to its server only.
+	// A volume refers to the machine that has it attached, but is linked only to that machine's
+	// server.
 	next = next.Clone()
 	attached := proto.CloneOf(next.Volumes.Get("replica on me"))
 	attached.Attachment = &argonv1.Attachment{ServerId: "other", MachineId: "comes to other"}
@@ -300,12 +297,12 @@ func TestConcerning(t *testing.T) {
 	attached.Attachment.MachineId = "runs on other"
 	next.Volumes.Put("replica on me", attached)
 	if news, err := p.advance(next, changes, nil); err != nil || len(news) != 3 {
-		t.Errorf("of a volume that another machine has attached it is told %v, %v", news, err)
+		t.Errorf("updates for a volume attached by another machine: %v, %v", news, err)
 	}
 }
 
-// BenchmarkPart measures how much a server that does not vote is told at first, in
-// clusters of 20 machines with 40 volumes for each server.
+// BenchmarkPart measures the size of the initial update for a non-voting server, in clusters with
+// 20 machines and 40 volumes per server.
 func BenchmarkPart(b *testing.B) {
 	for _, servers := range []int{50, 500, 5000} {
 		st := NewState()
@@ -344,7 +341,7 @@ func BenchmarkPart(b *testing.B) {
 	}
 }
 
-// A server with a bus is told of all programs, those to come, too; others are not.
+// A server with a bus receives all apps, including new ones. Other servers do not.
 func TestBusNeedsApps(t *testing.T) {
 	st := NewState()
 	st.Machines.Put("b", &argonv1.Machine{
@@ -357,10 +354,10 @@ func TestBusNeedsApps(t *testing.T) {
 	for server, want := range map[string]bool{"s1": true, "s2": false} {
 		near := concerning(st, server, nil)
 		if has := near.extent(Ref{KindApp, "web"}, st.Apps.Get("web")) == whole; has != want {
-			t.Errorf("%s is told of a program: %v", server, has)
+			t.Errorf("%s receives an app: %v", server, has)
 		}
 		if has := near.changedBy(next, Changes{Refs: map[Ref]struct{}{{KindApp, "new"}: {}}}); has != want {
-			t.Errorf("%s is told of a new program: %v", server, has)
+			t.Errorf("%s receives a new app: %v", server, has)
 		}
 	}
 }

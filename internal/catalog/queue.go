@@ -9,16 +9,16 @@ import (
 )
 
 const (
-	// queuedEvents is how many events may wait, and appendTimeout how long one may
-	// hold up the others.
+	// queuedEvents is the capacity of the queue, and appendTimeout bounds how long one event may
+	// block the others.
 	queuedEvents  = 256
 	appendTimeout = 10 * time.Second
-	// lastAppends is how long the end of a queue may take.
+	// finalFlushTimeout bounds the time to flush the queue on shutdown.
 	lastAppends = time.Second
 )
 
-// EventQueue appends a server's events for callers that must not wait for the
-// catalog. Safe for concurrent use.
+// EventQueue appends a server's events on behalf of callers that must not block on the catalog. It
+// is safe for concurrent use.
 type EventQueue struct {
 	serverID string
 	events   *Events
@@ -26,32 +26,32 @@ type EventQueue struct {
 	queue    chan *argonv1.Event
 }
 
-// NewEventQueue makes an empty one; Run appends what is put into it.
+// NewEventQueue returns an empty queue. Call Run to append the queued events.
 func NewEventQueue(serverID string, events *Events, log *slog.Logger) *EventQueue {
 	return &EventQueue{serverID: serverID, events: events, log: log, queue: make(chan *argonv1.Event, queuedEvents)}
 }
 
-// Put never blocks. When too much happens at once, the rest is only logged. The
-// event is the queue's from then on.
+// Put enqueues an event and takes ownership of it. It never blocks: if the queue is full, the event
+// is only logged.
 func (q *EventQueue) Put(e *argonv1.Event) {
 	e.ServerId = q.serverID
 	select {
 	case q.queue <- e:
 	default:
-		q.log.Warn("too many events at once; one was not recorded", "event", e.GetReason(), "subject", e.GetSubjectName(), "message", e.GetMessage())
+		q.log.Warn("event queue is full; dropping event", "event", e.GetReason(), "subject", e.GetSubjectName(), "message", e.GetMessage())
 	}
 }
 
-// Len is how many events wait.
+// Len returns the number of queued events.
 func (q *EventQueue) Len() int { return len(q.queue) }
 
-// Run appends until ctx ends, and then what is still queued, as far as the
-// catalog takes it within a second.
+// Run appends events until ctx is done. It then spends up to one second appending the events that
+// are still queued.
 func (q *EventQueue) Run(ctx context.Context) error {
 	for {
 		select {
 		case e := <-q.queue:
-			// One that ctx has cut short is written again: rather twice than not at all.
+			// Retry an append that ctx interrupted. A duplicate event is better than a lost one.
 			if err := q.append(ctx, e); err != nil && ctx.Err() != nil {
 				q.finish(ctx, e)
 				return nil
@@ -63,13 +63,13 @@ func (q *EventQueue) Run(ctx context.Context) error {
 	}
 }
 
-// finish appends these events and those that are queued.
+// finish appends the given events and all queued ones.
 func (q *EventQueue) finish(ctx context.Context, events ...*argonv1.Event) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), lastAppends)
 	defer cancel()
 	for {
 		for _, e := range events {
-			_ = q.append(ctx, e) // which has logged it
+			_ = q.append(ctx, e) // append logs the error
 		}
 		select {
 		case e := <-q.queue:
@@ -85,7 +85,7 @@ func (q *EventQueue) append(ctx context.Context, e *argonv1.Event) error {
 	defer cancel()
 	err := q.events.Append(ctx, e)
 	if err != nil {
-		q.log.Warn("an event was not recorded", "event", e.GetReason(), "subject", e.GetSubjectName(), "err", err)
+		q.log.Warn("failed to record event", "event", e.GetReason(), "subject", e.GetSubjectName(), "err", err)
 	}
 	return err
 }

@@ -9,18 +9,17 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
-// Nobody who puts an event into a queue waits, however many there are; and what was
-// queued when a server stops is recorded all the same, in its order.
+// Put never blocks, and events that are queued when a server stops are still recorded in order.
 func TestEventQueue(t *testing.T) {
 	s, _ := newStore(t)
 	q := catalog.NewEventQueue("a", s.Events, slog.New(slog.DiscardHandler))
-	const more = 300 // than a queue holds
+	const more = 300 // more than the queue's capacity
 	for range more {
 		q.Put(&argonv1.Event{Kind: "machine", Reason: "machine-started"})
 	}
 	kept := q.Len()
 	if kept == 0 || kept >= more {
-		t.Fatalf("%d of %d events wait", kept, more)
+		t.Fatalf("%d of %d events are queued", kept, more)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()

@@ -10,9 +10,8 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// TestStatesStandStill compares a series of states, each made of the one before, with
-// plain maps: what is linked to what is found without a search, and a state that was
-// shown stays as it was.
+// TestStatesAreImmutable compares a series of states, each cloned from the previous one, with plain
+// maps. The link index must be correct, and earlier states must not change.
 func TestStatesStandStill(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		id := rapid.SampledFrom([]string{"a", "b", "c", "d", "e"})
@@ -50,12 +49,12 @@ func TestStatesStandStill(t *testing.T) {
 					}
 				}
 				if got := slices.Collect(s.st.MachinesOn(on)); !slices.Equal(got, want) {
-					t.Fatalf("state %d: on %s are %v, want %v", i, on, got, want)
+					t.Fatalf("state %d: machines on %s = %v, want %v", i, on, got, want)
 				}
 			}
 			for k, m := range s.want {
 				if s.st.Machines.Get(k) != m || Named(&s.st.Machines, "n"+k) != m {
-					t.Fatalf("state %d: machine %s is another one", i, k)
+					t.Fatalf("state %d: wrong record for machine %s", i, k)
 				}
 			}
 			if s.st.Machines.Len() != len(s.want) {
@@ -65,8 +64,7 @@ func TestStatesStandStill(t *testing.T) {
 	})
 }
 
-// TestStatesAreReadWhileOthersAreMade is for the race detector: a clone must not write
-// to what it is made of.
+// TestConcurrentClone relies on the race detector to check that Clone does not write to its source.
 func TestStatesAreReadWhileOthersAreMade(t *testing.T) {
 	st := NewState()
 	for i := range 200 {
@@ -85,12 +83,12 @@ func TestStatesAreReadWhileOthersAreMade(t *testing.T) {
 	}
 	for range 4 {
 		if got := <-done; got != 200 {
-			t.Errorf("there are %d machines, want 200", got)
+			t.Errorf("got %d machines, want 200", got)
 		}
 	}
 }
 
-// BenchmarkChange is what one changed record costs a view, by the number of machines.
+// BenchmarkChange measures a view's cost for one changed record, by number of machines.
 func BenchmarkChange(b *testing.B) {
 	for _, n := range []int{1_000, 10_000, 100_000} {
 		b.Run(fmt.Sprint(n), func(b *testing.B) {

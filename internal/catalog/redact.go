@@ -10,7 +10,7 @@ import (
 // variables, command lines, URLs and sealed secrets. A server that holds only a part of the
 // catalog receives them for its own workloads only (docs/decisions/0066).
 
-// Visible returns a machine, checkpoint, program or image as a server may read it. The result is r
+// Visible returns a machine, checkpoint, app or image as a server may read it. The result is r
 // itself if nothing has to be removed, and a copy otherwise.
 func (st *State) Visible(serverID string, r Record) Record {
 	if st.hides(serverID, r) {
@@ -46,8 +46,8 @@ func AssignedTo(m *argonv1.Machine, serverID string) bool {
 	return serverID != "" && (a.GetServerId() == serverID || a.GetMigration().GetToServerId() == serverID)
 }
 
-// UsesCheckpoint reports whether a checkpoint belongs to a machine that is assigned to a server,
-// or such a machine is to resume from it.
+// UsesCheckpoint reports whether a machine assigned to a server owns a checkpoint or is waiting to
+// resume from it.
 func (st *State) UsesCheckpoint(serverID string, c *argonv1.Checkpoint) bool {
 	if AssignedTo(st.Machines.Get(c.GetMachineId()), serverID) {
 		return true
@@ -107,8 +107,9 @@ func redactSpec(s *argonv1.MachineSpec) {
 	}
 }
 
-// redactedForCopy is redacted for a copy of the catalog. It also stops the workloads that lose a
-// command line or environment, so that a cluster recovered from the copy does not run them without.
+// redactedForCopy is like redacted, for a copy of the catalog. It also stops the workloads that
+// lose a command line or environment, so that a cluster recovered from the copy does not run them
+// with those missing.
 func redactedForCopy(r Record) Record { return kindOfRecord(r).redacted(r, true) }
 
 func disableMachine(r *argonv1.Machine) {

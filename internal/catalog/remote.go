@@ -17,7 +17,7 @@ type Remote interface {
 	Cluster(ctx context.Context) (*argonv1.Cluster, error)
 	// Sources returns the cluster record, and the records of the voters, the relays and the caller.
 	Sources(ctx context.Context) (*argonv1.Cluster, []*argonv1.Server, error)
-	// Get returns a record as State.Visible leaves it.
+	// Get returns a record, redacted as by State.Visible.
 	Get(ctx context.Context, ref Ref) (Record, error)
 	// CloudInit returns the user data and network configuration that a machine refers to.
 	FirstBoot(ctx context.Context, machineID, contentID string) (*argonv1.CloudInit, error)
@@ -74,7 +74,8 @@ func commitRemote(ctx context.Context, remote Remote, changes []change) (int64, 
 	return revision, nil
 }
 
-// readRemoteTellers is View.readTellers for a confined server.
+// readRemoteSources returns the cluster record and the candidate catalog sources for a confined
+// server.
 func readRemoteTellers(ctx context.Context, remote Remote) (*State, error) {
 	cluster, sources, err := remote.Sources(ctx)
 	if err != nil {

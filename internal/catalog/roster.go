@@ -8,11 +8,12 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// This file: every server is told of every other one. That grows with the square of the cluster, so
-// as little is told as will do, and as seldom (docs/decisions/0055).
+// This file distributes server records. Every server receives a record of every other server, which
+// is quadratic in the cluster size, so the records are kept minimal and are sent as rarely as
+// possible (docs/decisions/0055).
 
-// briefServer is what others are told of a server: not its load, which always changes, nor what only
-// operators read.
+// briefServer returns the summary of a server that other servers receive. It omits the load, which
+// changes constantly, and fields that only operators read.
 func briefServer(s *argonv1.Server) *argonv1.Server {
 	if s == nil {
 		return nil
@@ -25,11 +26,11 @@ func briefServer(s *argonv1.Server) *argonv1.Server {
 	return b
 }
 
-// OnlyLoad reports whether two records of a server differ in no more than its load.
+// OnlyLoad reports whether two records of a server differ at most in their load.
 func OnlyLoad(was, is *argonv1.Server) bool { return proto.Equal(briefServer(was), briefServer(is)) }
 
-// roster has the brief records of servers, encoded once for all who are told. The zero value is ready;
-// safe for concurrent use.
+// roster caches the encoded server summaries for all followers. The zero value is ready to use. It
+// is safe for concurrent use.
 type roster struct {
 	mu sync.Mutex
 	of map[string]rosterEntry
@@ -40,7 +41,7 @@ type rosterEntry struct {
 	told   *argonv1.CatalogRecord
 }
 
-// record is what is told of a server. Nobody may change it.
+// record returns the encoded summary of a server. The caller must not modify it.
 func (r *roster) record(id string, s *argonv1.Server) (*argonv1.CatalogRecord, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -58,7 +59,8 @@ func (r *roster) record(id string, s *argonv1.Server) (*argonv1.CatalogRecord, e
 	return told, nil
 }
 
-// knownServers says which servers a state has, for the next one who tells it; nil if it is no part.
+// knownServers describes the servers in a partial state, for its next source. It returns nil for a
+// full state.
 func (st *State) knownServers() *argonv1.KnownServers {
 	if st == nil || st.Of == "" {
 		return nil
@@ -66,7 +68,8 @@ func (st *State) knownServers() *argonv1.KnownServers {
 	return &argonv1.KnownServers{Revision: st.Revision, Count: uint32(st.Servers.Len())}
 }
 
-// stillThere reports whether none of the known servers was removed. st must not be older than they are.
+// knownServersExist reports whether none of the known servers has been removed. st must be at least
+// as new as known.
 func stillThere(known *argonv1.KnownServers, st *State) bool {
 	if known == nil {
 		return false
@@ -80,7 +83,7 @@ func stillThere(known *argonv1.KnownServers, st *State) bool {
 	return left == known.GetCount()
 }
 
-// otherServers are those that a server is told at first.
+// otherServers returns the server records for a follower's initial update.
 func (p *portion) otherServers(st *State) (news []*argonv1.CatalogRecord, err error) {
 	for id, s := range st.Servers.All() {
 		if id == p.serverID || p.kept != nil && s.GetMeta().GetRevision() <= p.kept.GetRevision() {

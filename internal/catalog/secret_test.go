@@ -7,7 +7,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// A server is told of a secret only while a copy is there that has it.
+// A server receives a secret only while it runs an instance that uses the secret.
 func TestSecretConcerns(t *testing.T) {
 	st := NewState()
 	st.Secrets.Put("S", &argonv1.Secret{Meta: &argonv1.Meta{Id: "S", Name: "db"}})
@@ -18,7 +18,7 @@ func TestSecretConcerns(t *testing.T) {
 	st.Machines.Put("M", m)
 	for server, want := range map[string]extent{"A": whole, "B": nothing} {
 		if got := concerning(st, server, nil).extent(Ref{KindSecret, "S"}, st.Secrets.Get("S")); got != want {
-			t.Errorf("server %s is told %v of it, want %v", server, got, want)
+			t.Errorf("server %s: extent = %v, want %v", server, got, want)
 		}
 	}
 	n := 0
@@ -26,6 +26,6 @@ func TestSecretConcerns(t *testing.T) {
 		n++
 	}
 	if n != 1 {
-		t.Errorf("%d copies have it", n)
+		t.Errorf("%d instances use the secret, want 1", n)
 	}
 }

@@ -16,13 +16,14 @@ import (
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
-// ErrPart: this server holds only a part of the catalog.
-var ErrPart = errors.New("this server holds only its own part of the catalog: ask a voter")
+// ErrPart indicates that this server holds only a partial view of the catalog.
+var ErrPart = errors.New("this server has only a partial view of the catalog: ask a voter")
 
-// maxPiece bounds the records of one message, in bytes, but for a last one.
+// maxBatchBytes limits the size of the records in one message. A single record may exceed it.
 const maxPiece = 1 << 20
 
-// Requests are what a server that follows the catalog sends, Answers what it gets.
+// Requests is the stream of requests from a catalog follower, and Responses is the stream of
+// responses to it.
 type (
 	Requests interface {
 		Receive() (*argonv1.FollowCatalogRequest, error)
@@ -32,9 +33,10 @@ type (
 	}
 )
 
-// Serve tells a server what concerns it, and then what changes of that, until its
-// requests, the view or ctx ends. ErrPart where the view has only a part itself.
-// What reads the requests ends with them: the caller ends them after Serve.
+// Serve sends a server the records in its scope and then streams changes to them, until the request
+// stream, the view or ctx ends. It returns ErrPart if the view is itself partial. The goroutine
+// that reads requests exits only when that stream ends, so the caller must close the stream after
+// Serve returns.
 func (v *View) Serve(ctx context.Context, serverID string, requests Requests, answers Answers) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -66,7 +68,7 @@ func (v *View) Serve(ctx context.Context, serverID string, requests Requests, an
 	l := v.listen()
 	defer v.leave(l)
 	s := &service{view: v, listener: l, answers: answers, portion: portion{serverID: serverID, roster: &v.roster}}
-	var news <-chan struct{} // nil: it has not said yet what it knows, or news is being gathered
+	var news <-chan struct{} // nil before the follower's first request and while changes are being batched
 	var gathered <-chan time.Time
 	for {
 		var req *argonv1.FollowCatalogRequest
@@ -89,11 +91,12 @@ func (v *View) Serve(ctx context.Context, serverID string, requests Requests, an
 	}
 }
 
-// gatherEach is how long news waits, for each server of the cluster, once it was found out anew what
-// concerns a follower. That takes a millisecond, and where one machine has come, more are coming.
+// batchDelayPerServer, multiplied by the number of servers, is how long updates are batched after a
+// follower's scope was recomputed. Recomputation takes about a millisecond, and one new machine is
+// often followed by more.
 const gatherEach = 100 * time.Microsecond
 
-// service is one follower's.
+// followerSession holds the state for serving one follower.
 type service struct {
 	view     *View
 	listener *listener
@@ -101,12 +104,13 @@ type service struct {
 	portion  portion
 	cluster  *argonv1.Cluster
 	full     bool
-	// assuring tell the follower that it has to wait, one at a time.
+	// keepalives tracks the goroutines that tell the follower to keep waiting. They send one at a
+	// time.
 	assuring sync.WaitGroup
 	sending  sync.Mutex
 }
 
-// answer tells what is new; where that is nothing, only if it was asked.
+// respond sends the pending updates. If there are none, it responds only to an explicit request.
 func (s *service) answer(ctx context.Context, req *argonv1.FollowCatalogRequest) error {
 	volumeIDs := s.portion.volumeIDs
 	if req != nil {
@@ -114,7 +118,7 @@ func (s *service) answer(ctx context.Context, req *argonv1.FollowCatalogRequest)
 		// The follower is not trusted with the revision: a view that asked its own source for
 		// a revision that does not exist would never get an answer.
 		if s.view.waitFor(ctx, req.GetRevision(), 0) != nil {
-			return nil // the call ends
+			return nil // the call is ending
 		}
 		if record.Confined(s.view.State().Servers.Get(s.portion.serverID)) {
 			volumeIDs = nil // It cannot attach volumes that it was not given.
@@ -151,10 +155,11 @@ func (s *service) answer(ctx context.Context, req *argonv1.FollowCatalogRequest)
 	if err := s.answers.Send(last); err != nil || st.Servers.Has(s.portion.serverID) {
 		return err
 	}
-	return fmt.Errorf("server %s: %w", s.portion.serverID, ErrNotFound) // that was the last that it is told
+	return fmt.Errorf("server %s: %w", s.portion.serverID, ErrNotFound) // a removed server gets no further updates
 }
 
-// news is the newest state, and what the follower has not been told of it; nil if the call ends.
+// pendingUpdates returns the latest state and the records that the follower has not yet received.
+// The state is nil if the call is ending.
 func (s *service) news(ctx context.Context, volumeIDs []string, known *argonv1.KnownServers) (*State, []*argonv1.CatalogRecord, error) {
 	if st := s.view.noNews(s.listener); st != nil && slices.Equal(volumeIDs, s.portion.volumeIDs) {
 		s.portion.told.st = st
@@ -179,28 +184,29 @@ func (s *service) news(ctx context.Context, volumeIDs []string, known *argonv1.K
 	}
 	records, err := s.portion.advance(st, changes, volumeIDs)
 	if err != nil {
-		return nil, nil, fmt.Errorf("catalog: for server %s: %w", s.portion.serverID, err)
+		return nil, nil, fmt.Errorf("catalog: compute updates for server %s: %w", s.portion.serverID, err)
 	}
 	s.view.seated(s.listener, s.portion.told)
 	return st, records, nil
 }
 
-// await takes a turn, and reports false if the call ends first. After a loss thousands of followers have
-// news at once, and the leases that this server renews must not wait behind them for a processor. One
-// that waits is told so: else it would begin anew elsewhere, which is more work.
+// await acquires a slot in the semaphore, and reports false if the call ends first. After a server
+// loss, thousands of followers have updates at once, and this server's lease renewals must not
+// compete with them for CPU. A waiting follower receives keepalives, because reconnecting to
+// another source would cost more.
 func (s *service) await(ctx context.Context, turns chan<- struct{}) bool {
 	select {
 	case turns <- struct{}{}:
 		return true
 	default:
 	}
-	// Apart from the waiting, which would lose its place in the queue.
+	// Send keepalives from a separate goroutine, so that this one keeps its place in the queue.
 	waiting, over := context.WithCancel(ctx)
 	defer over()
 	s.assuring.Go(func() {
 		for backoff.Sleep(waiting, s.view.silence/2) == nil {
 			s.sending.Lock()
-			_ = s.answers.Send(&argonv1.FollowCatalogResponse{More: true}) // if the call is broken, the answer shows it
+			_ = s.answers.Send(&argonv1.FollowCatalogResponse{More: true}) // a broken stream is detected by the next response
 			s.sending.Unlock()
 		}
 	})
@@ -212,8 +218,8 @@ func (s *service) await(ctx context.Context, turns chan<- struct{}) bool {
 	}
 }
 
-// Include has a view that holds only a part also hold a volume, until release is
-// called, and waits until it does.
+// Include makes a partial view also hold a volume until release is called, and waits until the view
+// has the volume.
 func (v *View) Include(ctx context.Context, volumeID string) (release func(), err error) {
 	v.mu.Lock()
 	v.volumes[volumeID]++
@@ -241,7 +247,7 @@ func (v *View) Include(ctx context.Context, volumeID string) (release func(), er
 	}
 }
 
-// included are the volumes of Include.
+// included returns the IDs of the volumes requested with Include.
 func (v *View) included() []string {
 	v.mu.Lock()
 	defer v.mu.Unlock()

@@ -12,52 +12,52 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// This file follows the catalog at a server that holds all of it, for one that holds
-// what concerns it. docs/decisions/0035 says why.
+// This file implements partial views, in which a server follows its own scope of the catalog from a
+// server that holds all of it. See docs/decisions/0035 for the rationale.
 
-// Source says where a server's view gets the catalog from: all of it from etcd, or
-// from a voter what concerns the server.
+// Source configures where a server's view gets the catalog: the full catalog from etcd, or the
+// server's scope from a voter.
 type Source struct {
 	ServerID string
-	// Whole reports whether the server is to hold everything. It is asked again and
-	// again: the view goes over from one source to the other, and shows the old state
-	// until it has the new one.
+	// Whole reports whether the server should hold the full catalog. It is called repeatedly. When
+	// the result changes, the view switches sources and serves the old state until it has the new
+	// one.
 	Whole func(*State) bool
-	// Follow begins to follow the catalog at another server. It ends with ctx.
+	// Follow opens a catalog stream to another server. The stream ends with ctx.
 	Follow  func(ctx context.Context, at *argonv1.Server) Stream
 	tellers Tellers
-	// refused counts the tries in a row in which nobody began to tell, and alone is
-	// until when everything is held for that.
+	// refused counts the consecutive attempts in which no source responded. fallbackUntil is the
+	// time until which the view holds the full catalog as a result.
 	refused int
 	alone   time.Time
 }
 
 const (
-	// refusals are that many in a row that nobody tells the catalog: the voters may run
-	// an older argon, which can't.
+	// maxRefusals is the number of consecutive failed attempts after which the view falls back to
+	// etcd. The voters may be running an older argon that cannot serve the catalog.
 	refusals = 3
-	// aloneFor is for how long everything is held then, and up to as long again.
+	// fallbackDuration is how long the view then holds the full catalog, plus a random jitter of up
+	// to the same amount.
 	aloneFor = time.Minute
 )
 
-// Stream is a call of FollowCatalog.
+// Stream is the client side of a FollowCatalog call.
 type Stream interface {
 	Send(*argonv1.FollowCatalogRequest) error
 	Receive() (*argonv1.FollowCatalogResponse, error)
 }
 
-// errOtherSource: the view goes on with what another source has.
-var errOtherSource = errors.New("catalog: it is to be followed elsewhere")
+// errOtherSource indicates that the view must switch to another source.
+var errOtherSource = errors.New("catalog: switching to another source")
 
-// From has the view get the catalog from there. Call it before Run.
+// From sets the view's source. Call it before Run.
 func (v *View) From(s Source) *View {
 	s.tellers.ServerID = s.ServerID
 	v.source = &s
 	return v
 }
 
-// HoldWhole has the view hold everything until release is called, and waits until it
-// does.
+// HoldWhole makes the view hold the full catalog until release is called, and waits until it does.
 func (v *View) HoldWhole(ctx context.Context) (release func(), err error) {
 	v.mu.Lock()
 	v.whole++
@@ -77,13 +77,14 @@ func (v *View) HoldWhole(ctx context.Context) (release func(), err error) {
 		case <-advanced:
 		case <-ctx.Done():
 			release()
-			return nil, fmt.Errorf("catalog: wait for all of it: %w", ctx.Err())
+			return nil, fmt.Errorf("catalog: wait for the full catalog: %w", ctx.Err())
 		}
 	}
 }
 
-// KeepWhole has a view that holds everything do so until release is called; ok: it does.
-// Who works from several of its states can't have records vanish in between.
+// KeepWhole keeps a view that holds the full catalog from becoming partial until release is called.
+// ok is false if the view does not hold the full catalog. Callers that use several successive
+// states need this so that records do not disappear between them.
 func (v *View) KeepWhole() (release func(), ok bool) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -98,7 +99,7 @@ func (v *View) KeepWhole() (release func(), ok bool) {
 	}, true
 }
 
-// needsAll reports whether the view is to have everything.
+// needsAll reports whether the view should hold the full catalog.
 func (v *View) needsAll() bool {
 	v.mu.Lock()
 	st, held := v.state, v.whole > 0
@@ -108,8 +109,8 @@ func (v *View) needsAll() bool {
 	return held || alone || v.source.Whole(st)
 }
 
-// ToldBy is the server that tells the catalog, if it does; empty for a view that has
-// it from etcd.
+// SourceID returns the ID of the server that the view is currently following, or "" if the view
+// reads from etcd.
 func (v *View) ToldBy() string {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -122,21 +123,21 @@ func (v *View) setToldBy(serverID string) {
 	v.toldBy = serverID
 }
 
-// followSource follows the catalog where the server is to follow it now.
+// followSource follows the catalog from whichever source is currently appropriate.
 func (v *View) followSource(ctx context.Context, timeout time.Duration) (followed bool, err error) {
 	if v.source == nil || v.needsAll() {
 		return v.follow(ctx, timeout)
 	}
 	at, large, err := v.teller(ctx, timeout)
-	if errors.Is(err, ErrNotFound) { // the whole tells what became of this server
+	if errors.Is(err, ErrNotFound) { // the full catalog shows what happened to this server
 		return v.follow(ctx, timeout)
 	}
 	if err != nil {
 		return false, err
 	}
 	if v.State() == nil {
-		// A voter that is cut off tells what was true: a server that has just come back
-		// would take guests of its own for ended ones.
+		// A partitioned voter serves stale data, which would make a server that has just restarted
+		// treat its own guests as terminated.
 		if err := v.wantNewest(ctx, timeout); err != nil {
 			return false, err
 		}
@@ -147,17 +148,17 @@ func (v *View) followSource(ctx context.Context, timeout time.Duration) (followe
 		return followed, err
 	}
 	v.source.tellers.Failed(at.GetMeta().GetId(), time.Now())
-	// Hundreds of servers that all read everything would be the end of voters that are only busy.
+	// Hundreds of servers falling back to full reads would overwhelm voters that are merely busy.
 	if v.source.refused++; followed || large {
 		v.source.refused = 0
 	}
 	if v.source.refused >= refusals {
 		v.source.refused, v.source.alone = 0, time.Now().Add(aloneFor+rand.N(aloneFor))
 	}
-	return followed, fmt.Errorf("at server %s: %w", at.GetMeta().GetName(), err)
+	return followed, fmt.Errorf("follow server %s: %w", at.GetMeta().GetName(), err)
 }
 
-// wantNewest has the view ask for everything that is written by now.
+// wantNewest makes the view request at least the catalog's current revision.
 func (v *View) wantNewest(ctx context.Context, timeout time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -169,7 +170,7 @@ func (v *View) wantNewest(ctx context.Context, timeout time.Duration) error {
 	return nil
 }
 
-// followAt follows the catalog at a voter until something breaks.
+// followAt follows the catalog from a voter until an error occurs.
 func (v *View) followAt(ctx context.Context, at *argonv1.Server, timeout time.Duration) (followed bool, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	var reading sync.WaitGroup
@@ -194,7 +195,7 @@ func (v *View) followAt(ctx context.Context, at *argonv1.Server, timeout time.Du
 			}
 		}
 	})
-	quiet := time.NewTimer(timeout) // everything may take longer than news
+	quiet := time.NewTimer(timeout) // the initial state may take longer than an update
 	defer quiet.Stop()
 	asked := true
 	for {
@@ -212,13 +213,13 @@ func (v *View) followAt(ctx context.Context, at *argonv1.Server, timeout time.Du
 			if !followed {
 				followed = true
 				v.setToldBy(at.GetMeta().GetId())
-				v.log.Info("another server tells the catalog", "teller", at.GetMeta().GetName())
+				v.log.Info("following the catalog from another server", "source", at.GetMeta().GetName())
 			}
 			if v.needsAll() || v.source.tellers.Leaves(v.State(), at.GetMeta().GetId(), time.Now()) {
 				return followed, errOtherSource
 			}
 		case err := <-broken:
-			return followed, fmt.Errorf("catalog: it is not told any more: %w", err)
+			return followed, fmt.Errorf("catalog: stream closed: %w", err)
 		case <-v.ask:
 			if v.needsAll() {
 				return followed, errOtherSource
@@ -229,7 +230,7 @@ func (v *View) followAt(ctx context.Context, at *argonv1.Server, timeout time.Du
 			continue
 		case <-quiet.C:
 			if asked {
-				return followed, fmt.Errorf("catalog: nothing came for %s", v.quietFor())
+				return followed, fmt.Errorf("catalog: no response for %s", v.quietFor())
 			}
 			if err := p.ask(v.quietFor(), nil); err != nil {
 				return followed, err
@@ -240,19 +241,20 @@ func (v *View) followAt(ctx context.Context, at *argonv1.Server, timeout time.Du
 	}
 }
 
-// pupil is a view that is told what concerns its server.
+// followClient applies the stream of a server's scope to its view.
 type pupil struct {
 	view   *View
 	stream Stream
 	cancel func()
-	// next is the state that is being told, nil between two; changes is what is new in
-	// it, and began whether there was one before.
+	// next is the state being received, or nil between states. changes lists its changes, and began
+	// is true once a first state has been received.
 	next    *State
 	changes Changes
 	began   bool
 }
 
-// ask asks how far the catalog is. A stream that can't be written to for so long ends.
+// request asks the source for its current revision. It cancels the stream if sending blocks for
+// longer than timeout.
 func (p *pupil) ask(timeout time.Duration, known *argonv1.KnownServers) error {
 	v := p.view
 	v.mu.Lock()
@@ -264,17 +266,18 @@ func (p *pupil) ask(timeout time.Duration, known *argonv1.KnownServers) error {
 	late := time.AfterFunc(timeout, p.cancel)
 	defer late.Stop()
 	err := p.stream.Send(&argonv1.FollowCatalogRequest{Revision: revision, VolumeIds: v.included(), KnownServers: known})
-	if err != nil && !errors.Is(err, io.EOF) { // after which Receive says why
-		return fmt.Errorf("catalog: can't be asked: %w", err)
+	if err != nil && !errors.Is(err, io.EOF) { // after io.EOF, Receive returns the cause
+		return fmt.Errorf("catalog: send request: %w", err)
 	}
 	return nil
 }
 
-// take takes an answer up; whole: the state is shown.
+// take applies a response. whole is true if the response completed a state, which is then
+// published.
 func (p *pupil) take(res *argonv1.FollowCatalogResponse) (whole bool, err error) {
 	v := p.view
 	if res.GetMore() && len(res.GetRecords()) == 0 {
-		return false, nil // the teller is busy
+		return false, nil // keepalive from a busy source
 	}
 	if p.next == nil {
 		p.changes = Changes{Refs: map[Ref]struct{}{}}
@@ -292,7 +295,7 @@ func (p *pupil) take(res *argonv1.FollowCatalogResponse) (whole bool, err error)
 		ref := Ref{r.GetKind(), r.GetId()}
 		k := kindOf(ref)
 		if k == nil {
-			continue // one that a newer argon has added
+			continue // a kind added by a newer argon
 		}
 		if err := k.take(p.next, ref.ID, r.Value); err != nil {
 			return false, err
@@ -314,7 +317,7 @@ func (p *pupil) take(res *argonv1.FollowCatalogResponse) (whole bool, err error)
 	}
 	st.Revision = res.GetRevision()
 	if res.GetBehind().AsDuration() > 2*v.quietFor() {
-		return false, errors.New("catalog: the server that tells it hears nothing itself")
+		return false, errors.New("catalog: source server is out of date")
 	}
 	heard := time.Now().Add(-res.GetBehind().AsDuration())
 	if !p.began {

@@ -15,12 +15,12 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// call is a FollowCatalog without a network between its ends.
+// call is an in-memory FollowCatalog stream.
 type call struct {
 	ctx      context.Context
 	requests chan *argonv1.FollowCatalogRequest
 	answers  chan *argonv1.FollowCatalogResponse
-	ended    chan struct{} // with err
+	ended    chan struct{} // closed after err is set
 	err      error
 }
 
@@ -58,13 +58,13 @@ func next[M any](c *call, from chan M) (m M, err error) {
 	}
 }
 
-// voters serve the catalog to those that do not vote.
+// voters serves the catalog to non-voting servers.
 type voters struct {
 	views   map[string]*catalog.View
-	silent  sync.Map // names of those that answer nothing any more
-	old     bool     // they know no such call
+	silent  sync.Map // names of the voters that have stopped responding
+	old     bool     // the voters do not implement FollowCatalog
 	begun   atomic.Int64
-	servers atomic.Int64 // counts the records of servers that were told
+	servers atomic.Int64 // number of server records sent
 	calls   sync.WaitGroup
 }
 
@@ -84,7 +84,7 @@ func (v *voters) follow(serverID string) func(context.Context, *argonv1.Server) 
 	}
 }
 
-// muted keeps what a silent voter would answer.
+// muted drops the responses of a silent voter.
 type muted struct {
 	*call
 	voters *voters
@@ -103,7 +103,7 @@ func (m muted) Send(r *argonv1.FollowCatalogResponse) error {
 	return answering{m.call}.Send(r)
 }
 
-// world of a server that does not vote, and two that do.
+// partWorld is a cluster with two voters and one non-voting server.
 type partWorld struct {
 	*voters
 	store *catalog.Store
@@ -126,13 +126,13 @@ func newPartWorld(t *testing.T) *partWorld {
 		w.ids[name] = r.GetMeta().GetId()
 	}
 	w.views["one"], w.views["two"] = runView(t, s), runView(t, s)
-	t.Cleanup(w.calls.Wait) // after the views have ended
+	t.Cleanup(w.calls.Wait) // runs after the views have stopped
 	w.view = w.newView(t)
 	synced(t, w.view)
 	return w
 }
 
-// newView is that of the server that does not vote, as after a restart.
+// newView returns a fresh view for the non-voting server, as after a restart.
 func (w *partWorld) newView(t *testing.T) *catalog.View {
 	view := catalog.NewView(w.store, slog.New(slog.DiscardHandler)).From(catalog.Source{
 		ServerID: w.ids["me"], Whole: func(*catalog.State) bool { return w.votes.Load() }, Follow: w.follow(w.ids["me"]),
@@ -148,7 +148,7 @@ func (w *partWorld) newView(t *testing.T) *catalog.View {
 	return view
 }
 
-// run makes a machine run on a server.
+// run creates a machine that is assigned to a server.
 func (w *partWorld) run(t *testing.T, name, on string) *argonv1.Machine {
 	t.Helper()
 	m := machine(name)
@@ -159,22 +159,22 @@ func (w *partWorld) run(t *testing.T, name, on string) *argonv1.Machine {
 	return m
 }
 
-// TestPartOfACatalog: who does not vote has what concerns it, as soon as it was
-// written, and is not woken for anything else.
+// A non-voter receives the records in its scope as soon as they are written, and is not woken by
+// other changes.
 func TestPartOfACatalog(t *testing.T) {
 	w := newPartWorld(t)
 	mine := w.run(t, "mine", "me")
 	if st := synced(t, w.view); st.Of != w.ids["me"] || st.Machines.Len() != 1 || st.Servers.Len() != 3 || st.Cluster.GetId() != "c" {
-		t.Errorf("of its own it has %d machines, %d servers and cluster %v", st.Machines.Len(), st.Servers.Len(), st.Cluster)
+		t.Errorf("partial view has %d machines, %d servers and cluster %v", st.Machines.Len(), st.Servers.Len(), st.Cluster)
 	}
 	changed := w.view.Changed()
 	other := w.run(t, "other", "one")
 	if st := synced(t, w.view); st.Machines.Len() != 1 {
-		t.Errorf("it has another server's machine")
+		t.Errorf("view contains another server's machine")
 	}
 	select {
 	case <-changed:
-		t.Error("its loops were woken for another server's machine")
+		t.Error("view signaled a change for another server's machine")
 	default:
 	}
 	other.Assignment.ServerId = w.ids["me"]
@@ -186,47 +186,46 @@ func TestPartOfACatalog(t *testing.T) {
 	}
 	st := synced(t, w.view)
 	if st.Machines.Len() != 1 || catalog.Named(&st.Machines, "other") == nil {
-		t.Errorf("after the two changed places it has %d machines, the other: %v", st.Machines.Len(), catalog.Named(&st.Machines, "other"))
+		t.Errorf("after the swap the view has %d machines; other = %v", st.Machines.Len(), catalog.Named(&st.Machines, "other"))
 	}
 	if err := w.view.Serve(t.Context(), "x", firstRequest{}, nil); !errors.Is(err, catalog.ErrPart) {
-		t.Errorf("it serves others with its part: %v", err)
+		t.Errorf("Serve on a partial view: %v, want ErrPart", err)
 	}
 }
 
-// firstRequest is that of somebody who then waits.
+// firstRequest is a request stream that sends only empty requests.
 type firstRequest struct{}
 
 func (firstRequest) Receive() (*argonv1.FollowCatalogRequest, error) {
 	return &argonv1.FollowCatalogRequest{}, nil
 }
 
-// TestPartLeavesASilentVoter: a voter that says nothing any more is left for another.
+// A view switches to another voter when its source stops responding.
 func TestPartLeavesASilentVoter(t *testing.T) {
 	w := newPartWorld(t)
-	for _, silent := range []string{"one", "two"} { // it follows one of them
+	for _, silent := range []string{"one", "two"} { // the view follows one of them
 		w.silent.Store(silent, true)
 		m := w.run(t, "while "+silent+" is silent", "me")
 		await(w.view, func(st *catalog.State) bool { return st.Machines.Has(m.GetMeta().GetId()) })
 		w.silent.Delete(silent)
 	}
 	if w.begun.Load() < 2 {
-		t.Error("it has asked one voter only")
+		t.Error("view contacted only one voter")
 	}
 }
 
-// TestPartOfOldVoters: voters that can't tell a part yet leave no server without the
-// catalog.
+// A server still gets the catalog if the voters are too old to serve partial views.
 func TestPartOfOldVoters(t *testing.T) {
 	w := newPartWorld(t)
 	w.run(t, "mine", "me")
-	w.old = true // for calls from now on
+	w.old = true // applies to new calls
 	if st := synced(t, w.newView(t)); st.Of != "" || st.Machines.Len() != 1 {
-		t.Errorf("it has %d machines of server %q's part", st.Machines.Len(), st.Of)
+		t.Errorf("view has %d machines and is scoped to server %q", st.Machines.Len(), st.Of)
 	}
 }
 
-// TestPartBeginsWithTheNewest: what a server first sees is not what a voter that is cut
-// off takes for true. Its own guests would be ended ones.
+// A server's first state must not be the stale state of a partitioned voter, or the server would
+// treat its own guests as terminated.
 func TestPartBeginsWithTheNewest(t *testing.T) {
 	w := newPartWorld(t)
 	cutOff := catalog.NewView(w.store, slog.New(slog.DiscardHandler))
@@ -238,18 +237,17 @@ func TestPartBeginsWithTheNewest(t *testing.T) {
 	running.Wait()
 	w.run(t, "mine", "me")
 	w.views["one"] = cutOff
-	for range 8 { // each asks one of the two
+	for range 8 { // each view picks one of the two voters
 		view := w.newView(t)
 		await(view, func(st *catalog.State) bool { return true })
 		if view.State().Machines.Len() != 1 {
-			t.Fatal("it begins without the machine that runs on it")
+			t.Fatal("first state lacks the server's own machine")
 		}
 	}
 }
 
-// TestPartBecomesTheWhole: a server that comes to vote holds everything, and one that
-// does not any more its part; meanwhile it never has less than concerns it, and never
-// goes back.
+// A view becomes full when its server becomes a voter, and partial again when it stops voting.
+// Throughout, the view contains the server's scope and its revision never decreases.
 func TestPartBecomesTheWhole(t *testing.T) {
 	w := newPartWorld(t)
 	w.run(t, "mine", "me")
@@ -263,7 +261,7 @@ func TestPartBecomesTheWhole(t *testing.T) {
 			changed := w.view.Changed()
 			st := w.view.State()
 			if catalog.Named(&st.Machines, "mine") == nil || st.Revision < last {
-				t.Errorf("at revision %d, after %d, it has %d machines", st.Revision, last, st.Machines.Len())
+				t.Errorf("view has revision %d after %d, with %d machines", st.Revision, last, st.Machines.Len())
 			}
 			last = st.Revision
 			select {
@@ -283,7 +281,7 @@ func TestPartBecomesTheWhole(t *testing.T) {
 		t.Fatal(err)
 	}
 	if st := synced(t, w.view); st.Of != "" || st.Machines.Len() != 2 {
-		t.Errorf("somebody needs the whole, and it has %d machines", st.Machines.Len())
+		t.Errorf("view has %d machines during HoldWhole, want 2", st.Machines.Len())
 	}
 	release()
 	await(w.view, func(st *catalog.State) bool { return st.Of != "" })
@@ -291,7 +289,7 @@ func TestPartBecomesTheWhole(t *testing.T) {
 	looking.Wait()
 }
 
-// TestIncludedVolume: a volume that a user wants is there for as long as they do.
+// An included volume stays in the view until it is released.
 func TestIncludedVolume(t *testing.T) {
 	w := newPartWorld(t)
 	v := &argonv1.Volume{Meta: &argonv1.Meta{Name: "v"}}
@@ -299,20 +297,20 @@ func TestIncludedVolume(t *testing.T) {
 		t.Fatal(err)
 	}
 	if synced(t, w.view).Volumes.Len() != 0 {
-		t.Error("it has a volume that does not concern it")
+		t.Error("view contains a volume outside its scope")
 	}
 	release, err := w.view.Include(t.Context(), v.GetMeta().GetId())
 	if err != nil {
 		t.Fatal(err)
 	}
 	if w.view.State().Volumes.Len() != 1 {
-		t.Error("it has not the volume that was asked for")
+		t.Error("view lacks the included volume")
 	}
 	release()
-	await(w.view, func(st *catalog.State) bool { return st.Volumes.Len() == 0 }) // nobody wants it any more
+	await(w.view, func(st *catalog.State) bool { return st.Volumes.Len() == 0 }) // the volume has been released
 }
 
-// Who goes to another teller is not told the servers that it knows, and misses no change of them.
+// A view that switches sources is not resent the servers it knows, and misses no changes to them.
 func TestPartKeepsServers(t *testing.T) {
 	w := newPartWorld(t)
 	extra := &argonv1.Server{Meta: &argonv1.Meta{Name: "extra"}, Roles: record.AllRoles()}
@@ -321,7 +319,7 @@ func TestPartKeepsServers(t *testing.T) {
 		change    func(context.Context, *argonv1.Server) error
 		has, told int
 	}{
-		{"joined", w.store.Servers.Create, 4, 2}, // that one, and its own
+		{"joined", w.store.Servers.Create, 4, 2}, // the new server and the follower itself
 		{"was removed", w.store.Servers.Delete, 3, 3},
 	} {
 		for w.view.ToldBy() == "" {
@@ -335,10 +333,10 @@ func TestPartKeepsServers(t *testing.T) {
 			t.Fatal(err)
 		}
 		if has := synced(t, w.view).Servers.Len(); has != c.has {
-			t.Errorf("a server %s: it knows %d, want %d", c.what, has, c.has)
+			t.Errorf("a server %s: view has %d servers, want %d", c.what, has, c.has)
 		}
 		if told, calls := w.servers.Load(), w.begun.Load()-begun; told > int64(c.told)*calls {
-			t.Errorf("a server %s: it was told %d in %d calls, want %d in each", c.what, told, calls, c.told)
+			t.Errorf("a server %s: %d server records sent in %d calls, want %d per call", c.what, told, calls, c.told)
 		}
 	}
 }

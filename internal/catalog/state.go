@@ -10,12 +10,12 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// State is the whole catalog at one revision, without events, tokens and
-// secrets, or what of it concerns one server (part.go). One that others see must not be changed, nor may its records, ever. Its
-// records are by id; Leases and Usage by the server's id.
+// State is a snapshot of the catalog at one revision, without events, tokens and the cluster's own
+// secrets. It holds either the full catalog or one server's scope (see scope.go). A shared State
+// must not be modified, and its records must never be. Records are keyed by ID; Leases and Usage
+// are keyed by server ID.
 type State struct {
-	// Revision is etcd's: everything written up to it is in here, nothing
-	// written after it.
+	// Revision is the etcd revision. The state contains every write up to it and none after it.
 	Revision     int64
 	Cluster      *argonv1.Cluster
 	Servers      Records[*argonv1.Server]
@@ -31,18 +31,19 @@ type State struct {
 	Apps         Records[*argonv1.App]
 	Secrets      Records[*argonv1.Secret]
 	Usage        Records[*argonv1.Usage]
-	// Clients are the certificates of remote administrators, by serial number.
+	// Clients holds the certificates of remote administrators, by serial number.
 	Clients Records[*argonv1.ClientCertificate]
-	// Full: the catalog takes nothing that makes it larger.
+	// Full is true while the catalog rejects writes that would grow it.
 	Full bool
-	// Of is the server that this is the part of; empty: it is the whole.
+	// ScopeServerID is the ID of the server whose scope this state holds, or "" for the full
+	// catalog.
 	Of string
-	// Damaged are the records whose stored value cannot be decoded (damaged.go). It is empty in a
-	// part, and must not be modified.
+	// Damaged holds the records whose stored value cannot be decoded (damaged.go). It is empty in a
+	// partial state, and must not be modified.
 	Damaged map[Ref]struct{}
 }
 
-// NewState is one without records, for its maker to fill.
+// NewState returns an empty State for the caller to fill.
 func NewState() *State {
 	st := &State{}
 	for _, k := range stateKinds {
@@ -51,9 +52,9 @@ func NewState() *State {
 	return st
 }
 
-// Clone is a state that its caller may change, until others see it. It costs the
-// same whatever there is in it; a change costs what copying a few records' places
-// does. Records are shared: they are replaced, never written to.
+// Clone returns a copy that the caller may modify until it is shared. Cloning takes constant time,
+// and each modification copies only a few tree nodes. The records themselves are shared: they are
+// replaced, never modified.
 func (st *State) Clone() *State {
 	next := &State{Revision: st.Revision, Cluster: st.Cluster, Full: st.Full, Of: st.Of, Damaged: st.Damaged}
 	for _, k := range stateKinds {
@@ -62,8 +63,8 @@ func (st *State) Clone() *State {
 	return next
 }
 
-// Relink finds out anew what the records are linked to. It is for who makes a state by
-// hand, and writes to its records after they were put there, as tests do.
+// Relink rebuilds the link indexes. It is for callers, such as tests, that build a state by hand
+// and modify records after adding them.
 func (st *State) Relink() *State {
 	for _, k := range stateKinds {
 		k.relink(st)
@@ -71,8 +72,8 @@ func (st *State) Relink() *State {
 	return st
 }
 
-// apply makes the change of one key below statePrefix. A kind that it does not
-// know is one that a newer argon has added, and is passed over.
+// apply applies the change of one key under statePrefix. It ignores unknown kinds, which a newer
+// argon may have added.
 func (st *State) apply(put bool, kv *mvccpb.KeyValue) error {
 	name, id, _ := strings.Cut(strings.TrimPrefix(string(kv.Key), statePrefix), "/")
 	switch name {

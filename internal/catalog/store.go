@@ -28,26 +28,26 @@ const (
 	eventsPrefix  = prefix + "events/"
 	auditPrefix   = prefix + "audit/"
 	secretsPrefix = prefix + "secrets/"
-	// fullKey is there while the catalog is full.
+	// fullKey exists while the catalog is full.
 	fullKey = statePrefix + "full"
-	// contentPrefix and contentOfPrefix: see content.go.
+	// For contentPrefix and contentOfPrefix, see content.go.
 	contentPrefix   = prefix + "content/"
 	contentOfPrefix = prefix + "content-of/"
 )
 
-// SchemaVersion is the layout that this program writes and understands.
+// SchemaVersion is the catalog schema version that this binary reads and writes.
 const SchemaVersion = 3
 
-// Errors of Open and Create, and of writing when the catalog has changed
-// hands since.
+// These errors are returned by Open and Create, and by writes if the catalog has been replaced
+// since it was opened.
 var (
-	// ErrSchema: the catalog's layout is one this program does not know.
-	ErrSchema = errors.New("the catalog's layout is not known to this argon")
-	// ErrNoCluster: etcd has no catalog.
-	ErrNoCluster = errors.New("there is no cluster here")
+	// ErrSchema indicates that this binary does not support the catalog's schema version.
+	ErrSchema = errors.New("unsupported schema version")
+	// ErrNoCluster indicates that etcd contains no catalog.
+	ErrNoCluster = errors.New("no cluster found")
 )
 
-// Store is the catalog of one cluster. Safe for concurrent use.
+// Store is the catalog of one cluster. It is safe for concurrent use.
 type Store struct {
 	etcd etcd
 
@@ -61,7 +61,8 @@ type Store struct {
 	Secrets  *Table[*argonv1.Secret]
 	Tokens   *Table[*argonv1.Token]
 	Events   *Events
-	// Audit is who has asked for what. It is kept apart, so that a lost rack's events don't push it out.
+	// Audit records who requested what. It is separate from Events so that a burst of events, such
+	// as from a lost rack, does not evict its entries.
 	Audit *Events
 
 	FloatingIPs *Table[*argonv1.FloatingIP]
@@ -69,13 +70,13 @@ type Store struct {
 	Clients     *Table[*argonv1.ClientCertificate]
 }
 
-// Create writes the catalog of a new cluster, and the layout's version into
-// c. ErrExists if there is one.
+// Create initializes the catalog of a new cluster and sets c.SchemaVersion. It returns ErrExists if
+// a catalog already exists.
 func Create(ctx context.Context, cli *clientv3.Client, c *argonv1.Cluster) (*Store, error) {
 	c.SchemaVersion = SchemaVersion
 	value, err := proto.Marshal(c)
 	if err != nil {
-		return nil, fmt.Errorf("catalog: encode the cluster record: %w", err)
+		return nil, fmt.Errorf("catalog: encode cluster record: %w", err)
 	}
 	res, err := etcd{Client: cli}.Txn(ctx, []clientv3.Cmp{absent(schemaKey)}, []clientv3.Op{
 		clientv3.OpPut(schemaKey, strconv.Itoa(SchemaVersion)),
@@ -85,12 +86,13 @@ func Create(ctx context.Context, cli *clientv3.Client, c *argonv1.Cluster) (*Sto
 		return nil, fmt.Errorf("catalog: create: %w", err)
 	}
 	if !res.Succeeded {
-		return nil, fmt.Errorf("catalog: a cluster %w", ErrExists)
+		return nil, fmt.Errorf("catalog: create cluster: %w", ErrExists)
 	}
 	return NewStore(cli), nil
 }
 
-// Open opens a cluster's catalog. ErrNoCluster, ErrSchema.
+// Open opens a cluster's catalog. It returns ErrNoCluster if there is none, and ErrSchema if its
+// version is unsupported.
 func Open(ctx context.Context, cli *clientv3.Client) (*Store, error) {
 	return OpenConfinable(ctx, cli, nil)
 }
@@ -131,19 +133,19 @@ func readSchema(ctx context.Context, e etcd) (string, error) {
 }
 
 func errNoCluster() error {
-	return fmt.Errorf("catalog: %w: etcd is empty, or of something else; look at --dir, and see `argon init` and `argon join`", ErrNoCluster)
+	return fmt.Errorf("catalog: %w: etcd is empty or holds other data; check --dir, and see `argon init` and `argon join`", ErrNoCluster)
 }
 
-// checkSchema refuses a layout that this program does not know.
+// checkSchema rejects a schema version that this binary does not support.
 func checkSchema(version string) error {
 	v, err := strconv.Atoi(version)
 	switch {
 	case err != nil:
-		return fmt.Errorf("catalog: %w: its version is %q, which is none; restore a backup", ErrSchema, version)
+		return fmt.Errorf("catalog: %w: %q is not a number; restore a backup", ErrSchema, version)
 	case v > SchemaVersion:
-		return fmt.Errorf("catalog: %w: it has version %d and this program knows up to %d; install the newer argon on this server", ErrSchema, v, SchemaVersion)
+		return fmt.Errorf("catalog: %w: found %d, but this binary supports up to %d; install the newer argon on this server", ErrSchema, v, SchemaVersion)
 	case v < SchemaVersion:
-		return fmt.Errorf("catalog: %w: it has version %d and this program needs %d; install the older argon on this server", ErrSchema, v, SchemaVersion)
+		return fmt.Errorf("catalog: %w: found %d, but this binary requires %d; install the older argon on this server", ErrSchema, v, SchemaVersion)
 	}
 	return nil
 }
@@ -168,10 +170,10 @@ func newStore(e etcd) *Store {
 	}
 }
 
-// Client is the etcd client that the store uses.
+// Client returns the store's etcd client.
 func (s *Store) Client() *clientv3.Client { return s.etcd.Client }
 
-// Cluster reads the record about the whole.
+// Cluster reads the cluster record.
 func (s *Store) Cluster(ctx context.Context) (*argonv1.Cluster, error) {
 	if remote := s.etcd.remote(); remote != nil {
 		return remote.Cluster(ctx)
@@ -183,7 +185,7 @@ func (s *Store) Cluster(ctx context.Context) (*argonv1.Cluster, error) {
 func (s *Store) readCluster(ctx context.Context) (c *argonv1.Cluster, revision int64, err error) {
 	res, err := s.etcd.Get(ctx, clusterKey)
 	if err != nil {
-		return nil, 0, fmt.Errorf("catalog: read the cluster record: %w", err)
+		return nil, 0, fmt.Errorf("catalog: read cluster record: %w", err)
 	}
 	if len(res.Kvs) == 0 {
 		return nil, 0, errNoCluster()
@@ -195,8 +197,8 @@ func (s *Store) readCluster(ctx context.Context) (c *argonv1.Cluster, revision i
 	return c, res.Kvs[0].ModRevision, nil
 }
 
-// ChangeCluster changes the record about the whole, and begins anew when somebody
-// else did so in between. It returns what was written.
+// ChangeCluster updates the cluster record, retrying on conflict. It returns the record that was
+// written.
 func (s *Store) ChangeCluster(ctx context.Context, alter func(*argonv1.Cluster)) (*argonv1.Cluster, error) {
 	for {
 		c, revision, err := s.readCluster(ctx)
@@ -206,7 +208,7 @@ func (s *Store) ChangeCluster(ctx context.Context, alter func(*argonv1.Cluster))
 		alter(c)
 		value, err := proto.Marshal(c)
 		if err != nil {
-			return nil, fmt.Errorf("catalog: encode the cluster record: %w", err)
+			return nil, fmt.Errorf("catalog: encode cluster record: %w", err)
 		}
 		_, err = commit(ctx, s.etcd, []change{{
 			what: "the cluster record", key: clusterKey,
@@ -219,15 +221,15 @@ func (s *Store) ChangeCluster(ctx context.Context, alter func(*argonv1.Cluster))
 	}
 }
 
-// PutLease says that a server is alive, for as long as the etcd lease lasts:
-// the lease's end deletes it. A newer run of the server takes it over.
+// PutLease marks a server as alive for as long as the etcd lease lasts. The record is deleted when
+// the lease expires. A newer run of the server takes the record over.
 func (s *Store) PutLease(ctx context.Context, id clientv3.LeaseID, l *argonv1.Lease) error {
 	value, err := proto.Marshal(l)
 	if err != nil {
-		return fmt.Errorf("catalog: encode a lease: %w", err)
+		return fmt.Errorf("catalog: encode lease: %w", err)
 	}
 	if err := s.etcd.Put(ctx, leasePrefix+l.GetServerId(), string(value), clientv3.WithLease(id)); err != nil {
-		return fmt.Errorf("catalog: write the lease of server %s: %w", l.GetServerId(), err)
+		return fmt.Errorf("catalog: write lease of server %s: %w", l.GetServerId(), err)
 	}
 	return nil
 }
@@ -236,7 +238,7 @@ func (s *Store) PutLease(ctx context.Context, id clientv3.LeaseID, l *argonv1.Le
 func (s *Store) LeaseID(ctx context.Context, serverID string, opts ...clientv3.OpOption) (clientv3.LeaseID, error) {
 	res, err := s.etcd.Get(ctx, leasePrefix+serverID, opts...)
 	if err != nil {
-		return clientv3.NoLease, fmt.Errorf("catalog: read the lease of server %s: %w", serverID, err)
+		return clientv3.NoLease, fmt.Errorf("catalog: read lease of server %s: %w", serverID, err)
 	}
 	if len(res.Kvs) == 0 {
 		return clientv3.NoLease, nil
@@ -249,15 +251,15 @@ func (s *Store) Revision(ctx context.Context) (int64, error) {
 	if remote := s.etcd.remote(); remote != nil {
 		return remote.Revision(ctx)
 	}
-	// A linearizable read of one key gives the revision of the whole.
+	// A linearizable read of any key returns the revision of the whole store.
 	res, err := s.etcd.Get(ctx, schemaKey, clientv3.WithCountOnly())
 	if err != nil {
-		return 0, fmt.Errorf("catalog: ask for the newest revision: %w", err)
+		return 0, fmt.Errorf("catalog: read current revision: %w", err)
 	}
 	return res.Header.Revision, nil
 }
 
-// PutVolumeStatus tells what volumes' holders see. The last one wins.
+// PutVolumeStatus stores the status that the volumes' primaries report. The last write wins.
 func (s *Store) PutVolumeStatus(ctx context.Context, st ...*argonv1.VolumeStatus) error {
 	if remote := s.etcd.remote(); remote != nil {
 		return remote.PutVolumeStatus(ctx, st)
@@ -265,12 +267,12 @@ func (s *Store) PutVolumeStatus(ctx context.Context, st ...*argonv1.VolumeStatus
 	return putPlain(ctx, s.etcd, volumeStatus, st...)
 }
 
-// DeleteVolumeStatus forgets it.
+// DeleteVolumeStatus deletes a volume's status.
 func (s *Store) DeleteVolumeStatus(ctx context.Context, volumeID string) error {
 	return deletePlain(ctx, s.etcd, volumeStatus, volumeID)
 }
 
-// PutUsage tells what is on a server's disk. The last one wins.
+// PutUsage stores a server's usage. The last write wins.
 func (s *Store) PutUsage(ctx context.Context, u *argonv1.Usage) error {
 	if remote := s.etcd.remote(); remote != nil {
 		return remote.PutUsage(ctx, u)
@@ -278,12 +280,12 @@ func (s *Store) PutUsage(ctx context.Context, u *argonv1.Usage) error {
 	return putPlain(ctx, s.etcd, usage, u)
 }
 
-// DeleteUsage forgets it.
+// DeleteUsage deletes a server's usage.
 func (s *Store) DeleteUsage(ctx context.Context, serverID string) error {
 	return deletePlain(ctx, s.etcd, usage, serverID)
 }
 
-// putPlain writes records that only one writes, whatever was there.
+// putPlain unconditionally writes records that have a single writer.
 func putPlain[T Record](ctx context.Context, e etcd, t descriptor[T], records ...T) error {
 	var ops []clientv3.Op
 	for _, r := range records {
@@ -312,7 +314,8 @@ func deletePlain[T Record](ctx context.Context, e etcd, t descriptor[T], id stri
 	return nil
 }
 
-// PutSecret writes one of the cluster's own secrets, once: ErrExists if there is one of this name.
+// PutSecret creates one of the cluster's internal secrets. It returns ErrExists if the name is
+// taken.
 func (s *Store) PutSecret(ctx context.Context, name string, value []byte) error {
 	key := secretsPrefix + name
 	res, err := s.etcd.Txn(ctx, []clientv3.Cmp{absent(key)}, []clientv3.Op{clientv3.OpPut(key, string(value))}, nil)
@@ -325,32 +328,33 @@ func (s *Store) PutSecret(ctx context.Context, name string, value []byte) error 
 	return nil
 }
 
-// GetSecret reads one of those.
+// GetSecret reads one of the cluster's internal secrets.
 func (s *Store) GetSecret(ctx context.Context, name string) ([]byte, error) {
 	return getSecret(ctx, s.etcd, name)
 }
 
-// KeepSecret removes all secrets whose names begin so, but one.
+// KeepSecret deletes all internal secrets whose names start with prefix, except for name.
 func (s *Store) KeepSecret(ctx context.Context, prefix, name string) error {
 	res, err := s.etcd.Get(ctx, secretsPrefix+prefix, clientv3.WithPrefix(), clientv3.WithKeysOnly())
 	if err != nil {
-		return fmt.Errorf("catalog: list the secrets %s: %w", prefix, err)
+		return fmt.Errorf("catalog: list secrets with prefix %s: %w", prefix, err)
 	}
 	for _, kv := range res.Kvs {
 		if string(kv.Key) == secretsPrefix+name {
 			continue
 		}
 		if err := s.etcd.Delete(ctx, string(kv.Key)); err != nil {
-			return fmt.Errorf("catalog: delete an old secret: %w", err)
+			return fmt.Errorf("catalog: delete old secret: %w", err)
 		}
 	}
 	return nil
 }
 
-// ServerKey is where etcd has a server's record.
+// ServerKey returns the etcd key of a server's record.
 func ServerKey(id string) []byte { return []byte(servers.key(id)) }
 
-// OwnSecret is GetSecret as a member of etcd has it, without asking the others.
+// OwnSecret is like GetSecret, but reads the local copy of an etcd member without contacting the
+// others.
 func OwnSecret(ctx context.Context, member *clientv3.Client, name string) ([]byte, error) {
 	return getSecret(ctx, etcd{Client: member}, name, clientv3.WithSerializable())
 }
@@ -366,8 +370,8 @@ func getSecret(ctx context.Context, e etcd, name string, opts ...clientv3.OpOpti
 	return res.Kvs[0].Value, nil
 }
 
-// Unavailable reports whether an error means that no majority of the voters
-// answers, so that the same may succeed later.
+// Unavailable reports whether err indicates that no quorum of voters is reachable, so that a retry
+// may succeed.
 func Unavailable(err error) bool {
 	if errors.Is(err, context.DeadlineExceeded) {
 		return true
@@ -376,12 +380,12 @@ func Unavailable(err error) bool {
 	if errors.As(err, &s) {
 		return s.GRPCStatus().Code() == codes.Unavailable
 	}
-	var e interface{ Code() codes.Code } // etcd's own
+	var e interface{ Code() codes.Code } // etcd's error type
 	return errors.As(err, &e) && e.Code() == codes.Unavailable
 }
 
-// machineParts makes the parts that every machine's record has, so that whoever changes
-// one may write into them.
+// machineParts allocates any missing submessages of a machine record, so that callers can assign to
+// their fields.
 func machineParts(m *argonv1.Machine) {
 	m.Spec = cmp.Or(m.Spec, &argonv1.MachineSpec{})
 	m.Run = cmp.Or(m.Run, &argonv1.MachineRun{})

@@ -25,7 +25,7 @@ func TestSchema(t *testing.T) {
 		t.Errorf("Open: %v", err)
 	}
 	if _, err := catalog.Create(ctx, cli, &argonv1.Cluster{}); !errors.Is(err, catalog.ErrExists) {
-		t.Errorf("a second Create: %v, want ErrExists", err)
+		t.Errorf("second Create: %v, want ErrExists", err)
 	}
 	if c, err := s.Cluster(ctx); err != nil || c.GetId() != "c" || c.GetSchemaVersion() != catalog.SchemaVersion {
 		t.Errorf("Cluster = %v, %v", c, err)
@@ -34,9 +34,9 @@ func TestSchema(t *testing.T) {
 	for _, tc := range []struct {
 		version, says string
 	}{
-		{"4", "catalog: the catalog's layout is not known to this argon: it has version 4 and this program knows up to 3; install the newer argon on this server"},
-		{"0", "catalog: the catalog's layout is not known to this argon: it has version 0 and this program needs 3; install the older argon on this server"},
-		{"x", `catalog: the catalog's layout is not known to this argon: its version is "x", which is none; restore a backup`},
+		{"4", "catalog: unsupported schema version: found 4, but this binary supports up to 3; install the newer argon on this server"},
+		{"0", "catalog: unsupported schema version: found 0, but this binary requires 3; install the older argon on this server"},
+		{"x", `catalog: unsupported schema version: "x" is not a number; restore a backup`},
 	} {
 		if _, err := cli.Put(ctx, "/argon/schema", tc.version); err != nil {
 			t.Fatal(err)
@@ -44,7 +44,7 @@ func TestSchema(t *testing.T) {
 		if _, err := catalog.Open(ctx, cli); !errors.Is(err, catalog.ErrSchema) || err.Error() != tc.says {
 			t.Errorf("Open of version %q: %v, want %s", tc.version, err, tc.says)
 		}
-		// A store that was opened before writes nothing any more.
+		// A store that is already open can no longer write.
 		if err := s.Machines.Put(ctx, m); !errors.Is(err, catalog.ErrSchema) || err.Error() != tc.says {
 			t.Errorf("Put into version %q: %v, want %s", tc.version, err, tc.says)
 		}
@@ -53,13 +53,13 @@ func TestSchema(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := catalog.Open(ctx, cli); !errors.Is(err, catalog.ErrNoCluster) {
-		t.Errorf("Open of nothing: %v, want ErrNoCluster", err)
+		t.Errorf("Open of an empty etcd: %v, want ErrNoCluster", err)
 	}
 	if err := s.Machines.Create(ctx, machine("n")); !errors.Is(err, catalog.ErrNoCluster) {
-		t.Errorf("Create in nothing: %v, want ErrNoCluster", err)
+		t.Errorf("Create in an empty etcd: %v, want ErrNoCluster", err)
 	}
 	if _, err := s.Cluster(ctx); !errors.Is(err, catalog.ErrNoCluster) {
-		t.Errorf("Cluster of nothing: %v, want ErrNoCluster", err)
+		t.Errorf("Cluster of an empty etcd: %v, want ErrNoCluster", err)
 	}
 }
 
@@ -67,13 +67,13 @@ func TestSecrets(t *testing.T) {
 	s, _ := newStore(t)
 	ctx := t.Context()
 	if _, err := s.GetSecret(ctx, "k"); !errors.Is(err, catalog.ErrNotFound) {
-		t.Errorf("GetSecret of nothing: %v, want ErrNotFound", err)
+		t.Errorf("GetSecret of a missing secret: %v, want ErrNotFound", err)
 	}
 	if err := s.PutSecret(ctx, "k", []byte("v")); err != nil {
 		t.Fatal(err)
 	}
 	if err := s.PutSecret(ctx, "k", []byte("w")); !errors.Is(err, catalog.ErrExists) {
-		t.Errorf("a secret twice: %v, want ErrExists", err)
+		t.Errorf("second PutSecret: %v, want ErrExists", err)
 	}
 	if got, err := s.GetSecret(ctx, "k"); err != nil || string(got) != "v" {
 		t.Errorf("GetSecret = %q, %v", got, err)
@@ -93,7 +93,7 @@ func TestVolumeStatus(t *testing.T) {
 			t.Errorf("the view shows %q, want %q", got, condition)
 		}
 	}
-	for range 2 { // forgetting what is forgotten is fine
+	for range 2 { // deletion is idempotent
 		if err := s.DeleteVolumeStatus(ctx, "v"); err != nil {
 			t.Fatal(err)
 		}
@@ -102,7 +102,7 @@ func TestVolumeStatus(t *testing.T) {
 		t.Errorf("the view still shows %v", got)
 	}
 	if err := s.PutVolumeStatus(ctx, &argonv1.VolumeStatus{}); err == nil {
-		t.Error("a status of no volume was taken")
+		t.Error("status without a volume ID was accepted")
 	}
 }
 
@@ -153,14 +153,14 @@ func TestLeases(t *testing.T) {
 	put(second, "second")
 	end(first)
 	if synced(t, v).Leases.Get("a") == nil {
-		t.Error("the end of an old run's lease took the new run's with it")
+		t.Error("revoking the old run's lease deleted the new run's record")
 	}
 	end(second)
 	if got := synced(t, v).Leases.Get("a"); got != nil {
-		t.Errorf("the lease has ended and shows %v", got)
+		t.Errorf("view shows %v after the lease was revoked", got)
 	}
 	if err := s.PutLease(ctx, second, &argonv1.Lease{ServerId: "a"}); !errors.Is(err, rpctypes.ErrLeaseNotFound) {
-		t.Errorf("PutLease with a lease that has ended: %v, want ErrLeaseNotFound", err)
+		t.Errorf("PutLease with a revoked lease: %v, want ErrLeaseNotFound", err)
 	}
 }
 
@@ -186,7 +186,8 @@ func TestUnavailable(t *testing.T) {
 	}
 }
 
-// TestEtcdIsAway: requests fail in time, say so, and work again later.
+// While etcd is down, requests fail promptly with an Unavailable error. They succeed again once it
+// returns.
 func TestEtcdIsAway(t *testing.T) {
 	etcd, cli := catalogtest.StartEtcd(t)
 	s := create(t, cli)
@@ -195,10 +196,10 @@ func TestEtcdIsAway(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
 	if _, err := s.Machines.Get(ctx, m.GetMeta().GetId()); !catalog.Unavailable(err) {
-		t.Errorf("Get without etcd: %v, want one that is Unavailable", err)
+		t.Errorf("Get without etcd: %v, want an Unavailable error", err)
 	}
 	if err := s.Machines.Put(ctx, m); !catalog.Unavailable(err) {
-		t.Errorf("Put without etcd: %v, want one that is Unavailable", err)
+		t.Errorf("Put without etcd: %v, want an Unavailable error", err)
 	}
 	etcd.Start()
 	if err := s.Machines.Put(t.Context(), m); err != nil {
@@ -206,8 +207,7 @@ func TestEtcdIsAway(t *testing.T) {
 	}
 }
 
-// Of two who change the record about the whole at once, each finds the other's
-// change.
+// Concurrent changes to the cluster record do not overwrite each other.
 func TestChangeCluster(t *testing.T) {
 	s, _ := newStore(t)
 	interfered := false

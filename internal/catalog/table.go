@@ -13,34 +13,34 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Errors that callers decide by. They come wrapped with the record's kind and
-// name.
+// Callers can test for these errors with errors.Is. They are returned wrapped with the record's
+// kind and name.
 var (
 	ErrNotFound = errors.New("not found")
-	// ErrExists: the id or the name is taken.
-	ErrExists = errors.New("exists already")
-	// ErrConflict: the record was changed by somebody else since it was read.
-	ErrConflict = errors.New("changed by somebody else at the same time")
-	// ErrUnchanged, returned by Update's function, ends it without a write
-	// and without an error.
+	// ErrExists indicates that the ID or the name is taken.
+	ErrExists = errors.New("already exists")
+	// ErrConflict indicates that the record was modified after it was read.
+	ErrConflict = errors.New("modified concurrently")
+	// ErrUnchanged can be returned by the function passed to Update, to make Update succeed without
+	// writing.
 	ErrUnchanged = errors.New("unchanged")
 )
 
-// NewID makes a new id: a ULID, so that ids sort by time.
+// NewID returns a new ID. IDs are ULIDs, so they sort by creation time.
 func NewID() string { return ulid.Make().String() }
 
-// NewGeneration makes what a guest tells a copy of itself by: a random UUID
-// (RFC 9562).
+// NewGeneration returns a new VM generation ID, a random UUID (RFC 9562) that lets a guest detect
+// that it has been cloned.
 func NewGeneration() string { return uuid.NewString() }
 
-// Record is a kind of record that a Table can hold.
+// Record is a record that a Table can hold.
 type Record interface{ proto.Message }
 
-// Table is all records of one kind. Safe for concurrent use. Records that it
-// returns belong to the caller.
+// Table provides access to all records of one kind. It is safe for concurrent use. The caller owns
+// the records that it returns.
 //
-// An error of etcd in the middle of a write leaves open whether the write
-// happened; Unavailable tells such an error.
+// If etcd fails during a write, the write may or may not have been committed. Unavailable
+// identifies such errors.
 type Table[T Record] struct {
 	etcd etcd
 	descriptor[T]
@@ -49,11 +49,11 @@ type Table[T Record] struct {
 func (t descriptor[T]) key(id string) string       { return t.prefix + id }
 func (t descriptor[T]) nameKey(name string) string { return namesPrefix + t.kind + "/" + name }
 
-// decode makes a record of what etcd holds.
+// decode decodes a record from its etcd key-value pair.
 func (t descriptor[T]) decode(kv *mvccpb.KeyValue) (T, error) {
 	r := t.fresh()
 	if err := proto.Unmarshal(kv.Value, r); err != nil {
-		return r, fmt.Errorf("catalog: a %s record is damaged: %w", t.kind, err)
+		return r, fmt.Errorf("catalog: damaged %s record: %w", t.kind, err)
 	}
 	if t.parts != nil {
 		t.parts(r)
@@ -62,8 +62,8 @@ func (t descriptor[T]) decode(kv *mvccpb.KeyValue) (T, error) {
 	return r, nil
 }
 
-// encode makes what etcd holds, in the record's key and apart from it; the
-// revision is etcd's own and not stored.
+// encode returns the value for the record's key and the content that is stored separately. The
+// revision belongs to etcd and is not stored.
 func (t descriptor[T]) encode(r T) (value string, apart part, err error) {
 	stored := proto.CloneOf(r)
 	t.setRevisions(stored, 0, 0)
@@ -86,21 +86,21 @@ func (t descriptor[T]) describe(r T) string {
 	return t.kind + " " + t.id(r)
 }
 
-// check refuses what would end up under a wrong key.
+// check rejects an ID or name that would produce a wrong key.
 func (t descriptor[T]) check(r T) error {
 	if id := t.id(r); id == "" || strings.Contains(id, "/") {
-		return fmt.Errorf("catalog: a %s with %q for an id", t.kind, id)
+		return fmt.Errorf("catalog: invalid %s ID %q", t.kind, id)
 	}
 	if t.nameOf == nil {
 		return nil
 	}
 	if name := t.nameOf(r); name == "" || strings.Contains(name, "/") {
-		return fmt.Errorf("catalog: a %s with %q for a name", t.kind, name)
+		return fmt.Errorf("catalog: invalid %s name %q", t.kind, name)
 	}
 	return nil
 }
 
-// Get reads a record by its id. ErrNotFound.
+// Get reads a record by ID. It returns ErrNotFound if there is none.
 func (t *Table[T]) Get(ctx context.Context, id string) (T, error) {
 	if remote := t.etcd.remote(); remote != nil {
 		return t.getRemote(ctx, remote, id)
@@ -116,8 +116,8 @@ func (t *Table[T]) Get(ctx context.Context, id string) (T, error) {
 	return t.decode(res.Kvs[0])
 }
 
-// ByName reads a record by its name. ErrNotFound, also for kinds that have no
-// names, and on a confined server.
+// ByName reads a record by name. It returns ErrNotFound if there is none, if the kind has no names,
+// or if the server is confined.
 func (t *Table[T]) ByName(ctx context.Context, name string) (T, error) {
 	var none T
 	if t.etcd.remote() != nil {
@@ -131,17 +131,17 @@ func (t *Table[T]) ByName(ctx context.Context, name string) (T, error) {
 		return none, fmt.Errorf("%s %q: %w", t.kind, name, ErrNotFound)
 	}
 	r, err := t.Get(ctx, string(res.Kvs[0].Value))
-	if errors.Is(err, ErrNotFound) { // it went in between
+	if errors.Is(err, ErrNotFound) { // deleted between the two reads
 		return none, fmt.Errorf("%s %q: %w", t.kind, name, ErrNotFound)
 	}
 	return r, err
 }
 
-// List reads all records as they were at one instant, by id, oldest first.
+// List reads a consistent snapshot of all records in ID order, which is oldest first.
 func (t *Table[T]) List(ctx context.Context) ([]T, error) {
 	res, err := t.etcd.Get(ctx, t.prefix, clientv3.WithPrefix())
 	if err != nil {
-		return nil, fmt.Errorf("catalog: list every %s: %w", t.kind, err)
+		return nil, fmt.Errorf("catalog: list %s records: %w", t.kind, err)
 	}
 	records := make([]T, 0, len(res.Kvs))
 	for _, kv := range res.Kvs {
@@ -154,21 +154,21 @@ func (t *Table[T]) List(ctx context.Context) ([]T, error) {
 	return records, nil
 }
 
-// Create writes a new record. It fills the id and the time of creation where
-// they are empty, and the revision. ErrExists if the id or the name is taken.
+// Create writes a new record. It sets the revision, and the ID and creation time if they are empty.
+// It returns ErrExists if the ID or the name is taken.
 func (t *Table[T]) Create(ctx context.Context, r T) error {
 	return t.write(ctx, r, creating)
 }
 
-// Put writes a record that was read before, if nobody changed it since, and
-// sets its new revision. ErrConflict, or ErrNotFound when it was deleted. A
-// name cannot be changed.
+// Put writes a previously read record and sets its new revision. It returns ErrConflict if the
+// record has been modified since, and ErrNotFound if it has been deleted. The name cannot be
+// changed.
 func (t *Table[T]) Put(ctx context.Context, r T) error {
 	return t.write(ctx, r, putting)
 }
 
-// Delete deletes a record that was read before, if nobody changed it since;
-// its name is free again. ErrConflict, or ErrNotFound when it is gone already.
+// Delete deletes a previously read record and releases its name. It returns ErrConflict if the
+// record has been modified since, and ErrNotFound if it has already been deleted.
 func (t *Table[T]) Delete(ctx context.Context, r T) error {
 	return t.write(ctx, r, deleting)
 }
@@ -191,9 +191,9 @@ func (t *Table[T]) write(ctx context.Context, r T, v verb) error {
 	return nil
 }
 
-// Update reads a record, lets change alter it and writes it back; when somebody
-// else was faster it begins again. change may return ErrUnchanged to write
-// nothing, or any other error to stop. It returns the record as it now is.
+// Update reads a record, applies change, and writes the record back, retrying on conflict. change
+// may return ErrUnchanged to skip the write, or any other error to abort. Update returns the
+// resulting record.
 func (t *Table[T]) Update(ctx context.Context, id string, change func(T) error) (T, error) {
 	for {
 		r, err := t.Get(ctx, id)

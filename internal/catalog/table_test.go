@@ -19,7 +19,7 @@ func TestRecords(t *testing.T) {
 	ctx := t.Context()
 	m := made(t, s, "web")
 	if m.GetMeta().GetId() == "" || m.GetMeta().GetRevision() == 0 || m.GetMeta().GetCreated() == nil {
-		t.Errorf("Create did not fill the head: %v", m.GetMeta())
+		t.Errorf("Create did not fill in the metadata: %v", m.GetMeta())
 	}
 	if got, err := s.Machines.ByName(ctx, "web"); err != nil || !proto.Equal(got, m) {
 		t.Errorf("ByName = %v, %v, want %v", got, err, m)
@@ -42,10 +42,10 @@ func TestRecords(t *testing.T) {
 	if _, err := s.Machines.ByName(ctx, "web"); !errors.Is(err, catalog.ErrNotFound) {
 		t.Errorf("ByName after Delete: %v, want ErrNotFound", err)
 	}
-	made(t, s, "web") // the name is free again
+	made(t, s, "web") // the name can be reused
 }
 
-// TestRefusals: what is refused changes nothing, and says why.
+// A rejected write changes nothing and returns a descriptive error.
 func TestRefusals(t *testing.T) {
 	s, cli := newStore(t)
 	ctx := t.Context()
@@ -72,31 +72,31 @@ func TestRefusals(t *testing.T) {
 		is   error
 		says string
 	}{
-		{"a name twice", s.Machines.Create(ctx, machine("web")), catalog.ErrExists, `machine "web": exists already`},
-		{"an id twice", s.Machines.Create(ctx, renamed), catalog.ErrExists, `machine "other": exists already`},
-		{"Put of an old record", s.Machines.Put(ctx, first), catalog.ErrConflict, `machine "web": changed by somebody else`},
-		{"Delete of an old record", s.Machines.Delete(ctx, first), catalog.ErrConflict, `machine "web": changed by somebody else`},
-		{"Put of one that is gone", s.Machines.Put(ctx, gone), catalog.ErrNotFound, `machine "gone": not found`},
-		{"Delete of one that is gone", s.Machines.Delete(ctx, gone), catalog.ErrNotFound, `machine "gone": not found`},
-		{"Put of what was not read", s.Machines.Put(ctx, unread), nil, `machine "web" is written without having been read`},
-		{"Delete of what was not read", s.Machines.Delete(ctx, unread), nil, `machine "web" is written without having been read`},
-		{"another name", s.Machines.Put(ctx, renamed), nil, `machine "other": a name cannot be changed`},
-		{"Delete under another name", s.Machines.Delete(ctx, renamed), nil, `machine "other": a name cannot be changed`},
-		{"no name", s.Machines.Create(ctx, &argonv1.Machine{}), nil, `a machine with "" for a name`},
-		{"a path for a name", s.Machines.Create(ctx, machine("a/b")), nil, `a machine with "a/b" for a name`},
-		{"a path for an id", s.Tokens.Create(ctx, &argonv1.Token{Id: "a/b"}), nil, `a token with "a/b" for an id`},
-		{"a token without an id", s.Tokens.Create(ctx, &argonv1.Token{}), nil, `a token with "" for an id`},
+		{"duplicate name", s.Machines.Create(ctx, machine("web")), catalog.ErrExists, `machine "web": already exists`},
+		{"duplicate ID", s.Machines.Create(ctx, renamed), catalog.ErrExists, `machine "other": already exists`},
+		{"Put of a stale record", s.Machines.Put(ctx, first), catalog.ErrConflict, `machine "web": modified concurrently`},
+		{"Delete of a stale record", s.Machines.Delete(ctx, first), catalog.ErrConflict, `machine "web": modified concurrently`},
+		{"Put of a deleted record", s.Machines.Put(ctx, gone), catalog.ErrNotFound, `machine "gone": not found`},
+		{"Delete of a deleted record", s.Machines.Delete(ctx, gone), catalog.ErrNotFound, `machine "gone": not found`},
+		{"Put without a revision", s.Machines.Put(ctx, unread), nil, `write machine "web": record was not read first`},
+		{"Delete without a revision", s.Machines.Delete(ctx, unread), nil, `write machine "web": record was not read first`},
+		{"Put under another name", s.Machines.Put(ctx, renamed), nil, `machine "other": name cannot be changed`},
+		{"Delete under another name", s.Machines.Delete(ctx, renamed), nil, `machine "other": name cannot be changed`},
+		{"no name", s.Machines.Create(ctx, &argonv1.Machine{}), nil, `invalid machine name ""`},
+		{"slash in name", s.Machines.Create(ctx, machine("a/b")), nil, `invalid machine name "a/b"`},
+		{"slash in ID", s.Tokens.Create(ctx, &argonv1.Token{Id: "a/b"}), nil, `invalid token ID "a/b"`},
+		{"token without an ID", s.Tokens.Create(ctx, &argonv1.Token{}), nil, `invalid token ID ""`},
 	} {
 		if tc.err == nil || !strings.Contains(tc.err.Error(), tc.says) || tc.is != nil && !errors.Is(tc.err, tc.is) {
 			t.Errorf("%s: %v, want %s", tc.what, tc.err, tc.says)
 		}
 	}
 	if after := content(t, cli); after != before {
-		t.Errorf("something was written: before\n%s\nafter\n%s", before, after)
+		t.Errorf("catalog changed: before\n%s\nafter\n%s", before, after)
 	}
 }
 
-// content is all of etcd in one string.
+// content returns all of etcd's contents as one string.
 func content(t testing.TB, cli *clientv3.Client) string {
 	t.Helper()
 	res, err := cli.Get(t.Context(), "/", clientv3.WithPrefix())
@@ -117,9 +117,9 @@ func TestTokensHaveNoNames(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := s.Tokens.Create(ctx, &argonv1.Token{Id: "x"}); !errors.Is(err, catalog.ErrExists) {
-		t.Errorf("a token twice: %v, want ErrExists", err)
+		t.Errorf("duplicate token: %v, want ErrExists", err)
 	}
-	// Of two that use a token, one does.
+	// Only one of two attempts to use a token succeeds.
 	used := func(by string) error {
 		_, err := s.Tokens.Update(ctx, "x", func(tok *argonv1.Token) error {
 			if tok.GetUsedBy() != "" {
@@ -156,19 +156,19 @@ func TestUpdateStops(t *testing.T) {
 			return tc.stop
 		})
 		if !errors.Is(err, tc.want) || got == nil {
-			t.Errorf("Update that stops with %v = %v, %v", tc.stop, got, err)
+			t.Errorf("Update aborted with %v = %v, %v", tc.stop, got, err)
 		}
 	}
 	if got, err := s.Machines.ByName(ctx, "m"); err != nil || !proto.Equal(got, m) {
-		t.Errorf("it was written all the same: %v, %v", got, err)
+		t.Errorf("aborted Update wrote the record: %v, %v", got, err)
 	}
 	if _, err := s.Machines.Update(ctx, "none", func(*argonv1.Machine) error { return nil }); !errors.Is(err, catalog.ErrNotFound) {
-		t.Errorf("Update of nothing: %v, want ErrNotFound", err)
+		t.Errorf("Update of a missing record: %v, want ErrNotFound", err)
 	}
 }
 
-// TestNames: whatever many do at once, a name belongs to at most one record,
-// and each record has its name.
+// Under concurrent creates and deletes, each name belongs to at most one record, and each record's
+// name resolves to it.
 func TestNames(t *testing.T) {
 	s, cli := newStore(t)
 	ctx := t.Context()
@@ -206,13 +206,13 @@ func TestNames(t *testing.T) {
 		for _, m := range list {
 			got, err := s.Machines.ByName(ctx, m.GetMeta().GetName())
 			if err != nil || !proto.Equal(got, m) {
-				t.Fatalf("the name of %v leads to %v, %v", m, got, err)
+				t.Fatalf("name of %v resolves to %v, %v", m, got, err)
 			}
 		}
 	})
 }
 
-// TestOneNameOneRecord: of many that create the same name at once, one wins.
+// Exactly one of many concurrent creates with the same name succeeds.
 func TestOneNameOneRecord(t *testing.T) {
 	s, _ := newStore(t)
 	const many = 32
@@ -231,6 +231,6 @@ func TestOneNameOneRecord(t *testing.T) {
 		}
 	}
 	if won != 1 {
-		t.Errorf("%d of them won", won)
+		t.Errorf("%d creates succeeded, want 1", won)
 	}
 }

@@ -17,23 +17,26 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// This file: who tells a server the catalog. In a small cluster a voter does, in a large one a relay
-// (docs/decisions/0055).
+// This file selects the source from which a server follows the catalog: a voter in a small cluster,
+// and a relay in a large one (docs/decisions/0055).
 
 const (
-	// relaysFrom is from how many servers on there are relays, and relayFor how many each one tells.
+	// relayThreshold is the cluster size at which relays are used, and followersPerRelay is the
+	// number of servers that each relay serves.
 	relaysFrom = 300
 	relayFor   = 500
-	// shunFor is how long a server that has ceased to tell is asked only if nobody else is left.
+	// sourceFailureBackoff is how long a failed source is used only as a last resort.
 	shunFor = 5 * time.Minute
-	// reconsider bounds how long a server stays with one teller when another has become its own.
+	// sourceRecheckInterval bounds how long a server stays with its source after another has become
+	// preferable.
 	reconsider = time.Minute
-	// outdated is how long a view may have heard nothing until it does not look for tellers any more
-	// where they were.
+	// staleViewAge is how long a view may go without updates before its own state is no longer
+	// trusted for choosing a source.
 	outdated = 10 * time.Second
 )
 
-// RelaysWanted is how many relays a cluster of so many servers should have. One of them is to spare.
+// DesiredRelays returns the number of relays for a cluster with the given number of servers,
+// including one spare.
 func RelaysWanted(servers int) int {
 	if servers < relaysFrom {
 		return 0
@@ -41,17 +44,18 @@ func RelaysWanted(servers int) int {
 	return (servers+relayFor-1)/relayFor + 1
 }
 
-// Tellers chooses who tells one server. Each server ranks them in an order of its own (rendezvous
-// hashing; Thaler and Ravishankar, 1998). So all tell about as many, and when one comes or goes only
-// its own followers move. Not safe for concurrent use.
+// SourcePicker chooses the catalog source for one server. Each server ranks the sources in its own
+// order (rendezvous hashing; Thaler and Ravishankar, 1998). Followers are therefore spread evenly,
+// and when a source is added or removed only its own followers move. It is not safe for concurrent
+// use.
 type Tellers struct {
 	ServerID string
 	failed   map[string]time.Time
-	// next is when Leaves looks again.
+	// next is the time of the next check by ShouldSwitch.
 	next time.Time
 }
 
-// Failed notes that a server has ceased to tell, or never began.
+// Failed records that a source stopped responding or never responded.
 func (t *Tellers) Failed(serverID string, now time.Time) {
 	if t.failed == nil {
 		t.failed = map[string]time.Time{}
@@ -59,8 +63,9 @@ func (t *Tellers) Failed(serverID string, now time.Time) {
 	t.failed[serverID] = now
 }
 
-// Choose is the one to ask now; nil if none is known. Voters come after the relays, unless there are too
-// few of those. If all have failed, it is the one that failed first.
+// Choose returns the source to use now, or nil if none is known. Relays are preferred over voters,
+// unless there are too few relays. If all sources have failed, it returns the one that failed
+// longest ago.
 func (t *Tellers) Choose(st *State, now time.Time) *argonv1.Server {
 	t.next = now.Add(reconsider/2 + rand.N(reconsider/2))
 	maps.DeleteFunc(t.failed, func(_ string, at time.Time) bool { return now.Sub(at) >= shunFor })
@@ -86,7 +91,8 @@ func (t *Tellers) Choose(st *State, now time.Time) *argonv1.Server {
 	})
 }
 
-// Leaves reports whether it is time to go from one teller to another. It costs nothing most times.
+// ShouldSwitch reports whether it is time to switch from the given source to another. Most calls
+// return immediately.
 func (t *Tellers) Leaves(st *State, teller string, now time.Time) bool {
 	if now.Before(t.next) {
 		return false
@@ -96,8 +102,8 @@ func (t *Tellers) Leaves(st *State, teller string, now time.Time) bool {
 	return better != nil && better.GetMeta().GetId() != teller
 }
 
-// teller is the server to follow the catalog at. large: the cluster is one that wants relays.
-// ErrNotFound: it does not know this server any more.
+// pickSource returns the server to follow the catalog from. large is true if the cluster is big
+// enough to use relays. It returns ErrNotFound if this server is no longer in the catalog.
 func (v *View) teller(ctx context.Context, timeout time.Duration) (at *argonv1.Server, large bool, err error) {
 	st := v.State()
 	if st == nil || v.Behind() >= outdated {
@@ -116,8 +122,9 @@ func (v *View) teller(ctx context.Context, timeout time.Duration) (at *argonv1.S
 	return at, len(st.Cluster.GetRelayIds())+RelaysWanted(st.Servers.Len()) > 0, nil
 }
 
-// readTellers reads from etcd what a choice needs. While there is a relay left to try, that is not all
-// servers: after a power cut thousands ask at once.
+// readSources reads from etcd the records needed to choose a source. While an untried relay
+// remains, it avoids reading all servers, because after a power failure thousands of servers do
+// this at once.
 func (v *View) readTellers(ctx context.Context) (st *State, err error) {
 	if remote := v.store.etcd.remote(); remote != nil {
 		return readRemoteTellers(ctx, remote)
@@ -143,7 +150,7 @@ func (v *View) readTellers(ctx context.Context) (st *State, err error) {
 func (v *View) readInto(ctx context.Context, st *State, reads ...clientv3.Op) error {
 	res, err := v.store.etcd.Txn(ctx, nil, reads, nil)
 	if err != nil {
-		return fmt.Errorf("catalog: read who tells it: %w", err)
+		return fmt.Errorf("catalog: read sources: %w", err)
 	}
 	for _, r := range res.Responses {
 		for _, kv := range r.GetResponseRange().GetKvs() {

@@ -10,7 +10,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// thousand are so many servers, of which 0, 1 and 2 vote.
+// thousandServers returns a state with 1,000 servers, of which 0, 1 and 2 are voters.
 func thousand(relays ...string) *State {
 	st := NewState()
 	st.Cluster = &argonv1.Cluster{RelayIds: relays}
@@ -26,11 +26,11 @@ func thousand(relays ...string) *State {
 
 func TestTellersShareEvenly(t *testing.T) {
 	for name, c := range map[string]struct{ relays, failed, want []string }{
-		"no relays":      {want: []string{"0", "1", "2"}},
-		"too few relays": {relays: []string{"7"}, want: []string{"0", "1", "2", "7"}},
-		"relays":         {relays: []string{"7", "8", "9"}, want: []string{"7", "8", "9"}},
-		"one has failed": {relays: []string{"7", "8", "9"}, failed: []string{"8"}, want: []string{"7", "9"}},
-		"all have":       {relays: []string{"7", "8"}, failed: []string{"7", "8"}, want: []string{"0", "1", "2"}},
+		"no relays":         {want: []string{"0", "1", "2"}},
+		"too few relays":    {relays: []string{"7"}, want: []string{"0", "1", "2", "7"}},
+		"relays":            {relays: []string{"7", "8", "9"}, want: []string{"7", "8", "9"}},
+		"one relay failed":  {relays: []string{"7", "8", "9"}, failed: []string{"8"}, want: []string{"7", "9"}},
+		"all relays failed": {relays: []string{"7", "8"}, failed: []string{"7", "8"}, want: []string{"0", "1", "2"}},
 	} {
 		st, now, told := thousand(c.relays...), time.Now(), map[string]int{}
 		for i := 100; i < 1000; i++ {
@@ -41,7 +41,7 @@ func TestTellersShareEvenly(t *testing.T) {
 			told[tellers.Choose(st, now).GetMeta().GetId()]++
 		}
 		if len(told) != len(c.want) || slices.ContainsFunc(c.want, func(id string) bool { return told[id] < 750/len(c.want) }) {
-			t.Errorf("%s: of 900 they tell %v", name, told)
+			t.Errorf("%s: distribution of 900 followers: %v", name, told)
 		}
 	}
 }
@@ -50,9 +50,9 @@ func TestFollowerGoesToANewRelay(t *testing.T) {
 	tellers, now, relayed := Tellers{ServerID: "500"}, time.Now(), thousand("7", "8")
 	voter := tellers.Choose(thousand(), now).GetMeta().GetId()
 	if tellers.Leaves(relayed, voter, now) || !tellers.Leaves(relayed, voter, now.Add(reconsider)) {
-		t.Error("it leaves its voter at once, as all others would, or never")
+		t.Error("follower left its voter immediately or never; want a jittered delay")
 	}
 	if relay := tellers.Choose(relayed, now).GetMeta().GetId(); tellers.Leaves(relayed, relay, now.Add(time.Hour)) {
-		t.Error("it leaves its relay")
+		t.Error("follower left its relay")
 	}
 }

@@ -12,39 +12,39 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// Txn is a change of several records, of any kind, all or none. Not safe for
-// concurrent use. Each record may be in it once.
+// Txn is an atomic change to several records of any kind. Each record may appear in it only once.
+// It is not safe for concurrent use.
 //
-// It takes records as they are when they are added, and reads them only: those
-// of a View's State can be put without a copy, which says that nothing may
-// have changed them. Only Create fills the record's id and time of creation.
-// The new revisions are learned by reading the records again.
+// A Txn captures records at the time they are added and does not modify them, so a record from a
+// View's State can be put without copying, which asserts that the record is unchanged. The only
+// exception is Create, which fills in the record's ID and creation time. Read the records again to
+// get their new revisions.
 //
-// etcd takes 2048 operations at once as internal/cluster runs it, which are
-// 1,000 records.
+// As configured by internal/cluster, etcd accepts 2048 operations per transaction, which is enough
+// for 1,000 records.
 type Txn struct {
 	store   *Store
 	changes []change
 	err     error
 }
 
-// Txn begins a transaction.
+// Txn starts a transaction.
 func (s *Store) Txn() *Txn { return &Txn{store: s} }
 
-// Create adds a new record; see Table.Create.
+// Create adds the creation of a record; see Table.Create.
 func (x *Txn) Create(r Record) *Txn { return x.add(r, creating) }
 
-// Put adds a changed record; see Table.Put.
+// Put adds the update of a record; see Table.Put.
 func (x *Txn) Put(r Record) *Txn { return x.add(r, putting) }
 
-// Delete adds a record to delete; see Table.Delete.
+// Delete adds the deletion of a record; see Table.Delete.
 func (x *Txn) Delete(r Record) *Txn { return x.add(r, deleting) }
 
-// SealedBy has everything come to nothing if new secrets are sealed with another key by now.
+// SealedBy makes the transaction fail if keyID is no longer the key that encrypts new secrets.
 func (x *Txn) SealedBy(ctx context.Context, keyID string) *Txn {
 	c, revision, err := x.store.readCluster(ctx)
 	if err == nil && c.GetSecretKeyId() != keyID {
-		err = fmt.Errorf("the key of secrets: %w", ErrConflict)
+		err = fmt.Errorf("secret encryption key: %w", ErrConflict)
 	}
 	if err != nil && x.err == nil {
 		x.err = err
@@ -56,15 +56,15 @@ func (x *Txn) SealedBy(ctx context.Context, keyID string) *Txn {
 // Empty reports whether there is nothing to commit.
 func (x *Txn) Empty() bool { return len(x.changes) == 0 && x.err == nil }
 
-// Commit carries everything out, or nothing. ErrExists, ErrConflict and
-// ErrNotFound name the record that stood in the way. One transaction can be
-// committed once.
+// Commit applies all changes or none. ErrExists, ErrConflict and ErrNotFound are wrapped with the
+// record that caused them. A transaction can be committed only once.
 func (x *Txn) Commit(ctx context.Context) error {
 	_, err := x.CommitRevision(ctx)
 	return err
 }
 
-// CommitRevision is Commit and returns the revision of the change, or 0 for an empty transaction.
+// CommitRevision is like Commit, but also returns the revision of the change, or 0 for an empty
+// transaction.
 func (x *Txn) CommitRevision(ctx context.Context) (int64, error) {
 	if x.err != nil || len(x.changes) == 0 {
 		return 0, x.err
@@ -76,7 +76,7 @@ func (x *Txn) add(r Record, v verb) *Txn {
 	c, err := changeOf(r, v)
 	for _, other := range x.changes {
 		if err == nil && other.key == c.key {
-			err = fmt.Errorf("catalog: %s is twice in one transaction", c.what)
+			err = fmt.Errorf("catalog: %s appears twice in one transaction", c.what)
 		}
 	}
 	if err != nil && x.err == nil {
@@ -86,7 +86,7 @@ func (x *Txn) add(r Record, v verb) *Txn {
 	return x
 }
 
-// verb is what happens to a record.
+// verb is the operation applied to a record.
 type verb uint8
 
 const (
@@ -97,30 +97,32 @@ const (
 
 // change is one record's part of a transaction.
 type change struct {
-	what   string // for errors
+	what   string // describes the record in errors
 	key    string
-	record Record // nil if it is of no table
+	record Record // nil if the change belongs to no table
 	verb   verb
-	// grows: it makes the catalog larger, which a full one refuses.
+	// grows is true if the change enlarges the catalog. A full catalog rejects such changes.
 	grows  bool
 	part   part
 	guards []guard
 	ops    []clientv3.Op
 }
 
-// guard is a condition on one key.
+// guard is a transaction precondition on one key.
 type guard struct {
 	key string
-	// revision is that of the key's last change; 0: there is no such key.
+	// revision is the expected revision of the key's last change. 0 means that the key must not
+	// exist.
 	revision int64
-	// value, where it is given, is compared instead of the revision.
+	// value, if set, is compared instead of the revision.
 	value string
-	// present: there must be such a key, whatever its revision and its value,
-	// which may be long.
+	// present requires only that the key exists, regardless of its revision and its possibly large
+	// value.
 	present bool
-	// below: there must be no key that begins so.
+	// noPrefix requires that no key has key as its prefix.
 	below bool
-	// refused says what it means that found is there instead; nil: nothing.
+	// refused returns the error for a failed guard. found is the key's actual value, or nil if the
+	// key does not exist.
 	refused func(found *mvccpb.KeyValue) error
 }
 
@@ -136,7 +138,7 @@ func (g guard) compare() clientv3.Cmp {
 	return clientv3.Compare(clientv3.ModRevision(g.key), "=", g.revision)
 }
 
-// read finds out why compare did not hold.
+// read returns the operation that fetches the key to diagnose a failed comparison.
 func (g guard) read() clientv3.Op {
 	switch {
 	case g.below:
@@ -147,7 +149,7 @@ func (g guard) read() clientv3.Op {
 	return clientv3.OpGet(g.key)
 }
 
-// holds is what compare tells etcd, for a key that was read.
+// holds evaluates the condition of compare locally, for a key that was read.
 func (g guard) holds(found *mvccpb.KeyValue) bool {
 	switch {
 	case g.present:
@@ -167,10 +169,9 @@ func changed(found *mvccpb.KeyValue) error {
 	return ErrConflict
 }
 
-func renamed(*mvccpb.KeyValue) error { return errors.New("a name cannot be changed") }
+func renamed(*mvccpb.KeyValue) error { return errors.New("name cannot be changed") }
 
-// ofSchema keeps a program that was overtaken by a newer one from writing
-// what the newer one does not expect.
+// schemaGuard prevents an outdated binary from writing data that a newer one does not expect.
 func ofSchema() guard {
 	return guard{key: schemaKey, value: strconv.Itoa(SchemaVersion), refused: func(found *mvccpb.KeyValue) error {
 		if found == nil {
@@ -180,7 +181,7 @@ func ofSchema() guard {
 	}}
 }
 
-// change says what a verb does to a record, and under which conditions.
+// change returns the operations and guards that apply a verb to a record.
 func (t descriptor[T]) change(r T, v verb) (change, error) {
 	if v == creating {
 		t.prepare(r)
@@ -196,8 +197,8 @@ func (t descriptor[T]) change(r T, v verb) (change, error) {
 	switch {
 	case v == creating:
 		c.guards = []guard{{key: c.key, refused: taken}}
-	case t.revision(r) == 0: // as a guard this would mean that there is none
-		return change{}, fmt.Errorf("catalog: %s is written without having been read", c.what)
+	case t.revision(r) == 0: // as a guard, revision 0 would mean that the record does not exist
+		return change{}, fmt.Errorf("catalog: write %s: record was not read first", c.what)
 	default:
 		c.guards = []guard{{key: c.key, revision: t.revision(r), refused: changed}}
 	}
@@ -213,7 +214,7 @@ func (t descriptor[T]) change(r T, v verb) (change, error) {
 	return c, nil
 }
 
-// changeName adds what happens to the key that makes the record's name unique.
+// changeName adds the guard and operation for the key that makes the record's name unique.
 func (t descriptor[T]) changeName(c *change, r T, v verb) {
 	key := t.nameKey(t.nameOf(r))
 	switch v {
@@ -228,7 +229,7 @@ func (t descriptor[T]) changeName(c *change, r T, v verb) {
 	}
 }
 
-// commit carries changes out, all or none, and returns the revision.
+// commit applies changes atomically and returns the revision.
 func commit(ctx context.Context, e etcd, changes []change) (int64, error) {
 	if remote := e.remote(); remote != nil {
 		return commitRemote(ctx, remote, changes)
@@ -238,11 +239,12 @@ func commit(ctx context.Context, e etcd, changes []change) (int64, error) {
 	if grows(changes, apart) {
 		common = append(common, hasRoom())
 	}
-	// Those that are apart last: what else stands in the way says more.
+	// Separately stored content goes last, because any other failed guard gives a more useful
+	// error.
 	all := append([]change{{what: changes[0].what, guards: common}}, changes...)
 	all = append(all, change{what: changes[0].what, guards: apart.guards(), ops: apart.ops})
 	var guards []clientv3.Cmp
-	var reads, ops []clientv3.Op // reads are to say what stood in the way
+	var reads, ops []clientv3.Op // the reads identify the failed guard
 	for _, c := range all {
 		for _, g := range c.guards {
 			guards, reads = append(guards, g.compare()), append(reads, g.read())
@@ -265,7 +267,7 @@ func commit(ctx context.Context, e etcd, changes []change) (int64, error) {
 		return 0, blame(all, readResults(res))
 	}
 	for _, id := range apart.left {
-		// What can't be deleted now is swept later.
+		// Content that cannot be deleted now is garbage-collected later.
 		_ = dropContent(ctx, e, id)
 	}
 	return res.Header.Revision, nil
@@ -282,8 +284,8 @@ func readResults(res *clientv3.TxnResponse) []*mvccpb.KeyValue {
 	return found
 }
 
-// blame finds the guard that did not hold. found is what the transaction read
-// at the keys of the guards: nil for those that there are not.
+// blame returns the error of the first guard that failed. found holds what the transaction read at
+// each guard's key, or nil for a missing key.
 func blame(changes []change, found []*mvccpb.KeyValue) error {
 	for _, c := range changes {
 		for i, g := range c.guards {

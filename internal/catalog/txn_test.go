@@ -34,12 +34,12 @@ func TestTxnIsAllOrNothing(t *testing.T) {
 		is   error
 		says string
 	}{
-		{"a name is taken", s.Txn().Create(disk()).Create(machine("web")), catalog.ErrExists, `machine "web": exists already`},
-		{"an old record", s.Txn().Create(disk()).Put(old), catalog.ErrConflict, `machine "web": changed by somebody else at the same time`},
+		{"a name is taken", s.Txn().Create(disk()).Create(machine("web")), catalog.ErrExists, `machine "web": already exists`},
+		{"a stale record", s.Txn().Create(disk()).Put(old), catalog.ErrConflict, `machine "web": modified concurrently`},
 		{"a deleted record", s.Txn().Create(disk()).Delete(gone), catalog.ErrNotFound, `machine "gone": not found`},
-		{"a record twice", s.Txn().Create(disk()).Put(web).Delete(web), nil, `catalog: machine "web" is twice in one transaction`},
-		{"a record of no table", s.Txn().Create(disk()).Put(&argonv1.Cluster{}), nil, `catalog: *argonv1.Cluster cannot be part of a transaction`},
-		{"a record without a name", s.Txn().Create(&argonv1.Machine{}).Create(disk()), nil, `catalog: a machine with "" for a name`},
+		{"a record twice", s.Txn().Create(disk()).Put(web).Delete(web), nil, `catalog: machine "web" appears twice in one transaction`},
+		{"a record without a table", s.Txn().Create(disk()).Put(&argonv1.Cluster{}), nil, `catalog: *argonv1.Cluster cannot be part of a transaction`},
+		{"a record without a name", s.Txn().Create(&argonv1.Machine{}).Create(disk()), nil, `catalog: invalid machine name ""`},
 	} {
 		err := tc.txn.Commit(ctx)
 		if err == nil || err.Error() != tc.says || tc.is != nil && !errors.Is(err, tc.is) {
@@ -47,7 +47,7 @@ func TestTxnIsAllOrNothing(t *testing.T) {
 		}
 	}
 	if after := content(t, cli); after != before {
-		t.Errorf("something was written: before\n%s\nafter\n%s", before, after)
+		t.Errorf("catalog changed: before\n%s\nafter\n%s", before, after)
 	}
 }
 
@@ -55,7 +55,7 @@ func TestTxn(t *testing.T) {
 	s, _ := newStore(t)
 	ctx := t.Context()
 	if txn := s.Txn(); !txn.Empty() || txn.Commit(ctx) != nil {
-		t.Error("an empty transaction is not empty, or fails")
+		t.Error("new transaction is not empty, or fails to commit")
 	}
 	web, gone := made(t, s, "web"), made(t, s, "gone")
 	disk := &argonv1.Volume{Meta: &argonv1.Meta{Name: "disk"}}
@@ -63,17 +63,17 @@ func TestTxn(t *testing.T) {
 	change.Spec.Cpus = 9
 	put := proto.CloneOf(change)
 	txn := s.Txn().Create(disk).Put(change).Delete(gone).
-		Create(&argonv1.Server{Meta: &argonv1.Meta{Name: "web"}, Roles: record.AllRoles()}). // a name of another kind
+		Create(&argonv1.Server{Meta: &argonv1.Meta{Name: "web"}, Roles: record.AllRoles()}). // names are unique only within a kind
 		Create(&argonv1.Image{Meta: &argonv1.Meta{Name: "web"}}).
 		Create(&argonv1.Token{Id: "x"})
 	if txn.Empty() {
-		t.Error("a full transaction is empty")
+		t.Error("Empty = true for a transaction with changes")
 	}
 	if err := txn.Commit(ctx); err != nil {
 		t.Fatal(err)
 	}
 	if !proto.Equal(change, put) {
-		t.Error("Put changed its record, which may be a view's")
+		t.Error("Put modified its record, which may belong to a view")
 	}
 	got, err := s.Machines.ByName(ctx, "web")
 	if err != nil || got.GetSpec().GetCpus() != 9 {
@@ -88,8 +88,7 @@ func TestTxn(t *testing.T) {
 	}
 }
 
-// TestTxnsMoveMoney: transactions of several records that race neither lose nor
-// make anything.
+// Concurrent transfers between records preserve the total.
 func TestTxnsMoveMoney(t *testing.T) {
 	s, _ := newStore(t)
 	ctx := t.Context()

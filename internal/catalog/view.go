@@ -17,70 +17,71 @@ import (
 )
 
 const (
-	// silence is how long nothing may come from the watch until it is asked
-	// how far it is, and then until it is given up: an etcd may be frozen, or
-	// its host have lost its power, and nothing tells so. A lease that has
-	// ended must show in a view well within the next lease.
+	// watchIdleTimeout is how long the watch may be idle before the view requests a progress
+	// notification, and then how long until the view abandons the watch. An etcd member can be
+	// frozen or lose power without any error on the connection. An expired lease must appear in a
+	// view well within the next lease period.
 	silence = time.Second
-	// askEvery is how often a watch is asked again how far it is: the answer
-	// is left out while it is behind.
+	// progressInterval is the time between repeated progress requests. etcd ignores a request while
+	// the watch is behind.
 	askEvery = 20 * time.Millisecond
-	// pageSize is how many records are read at first, and laterPages how many once etcd has answered: for
-	// each page it counts all that is left.
+	// pageSize is the number of records in the first page, and laterPageSize is the number in each
+	// later page. Later pages are larger because etcd counts all remaining keys for every page.
 	pageSize, laterPages = 2000, 10_000
 )
 
-// pauses are those between the tries to follow the catalog.
+// followBackoff is the backoff between attempts to follow the catalog.
 var pauses = backoff.Pauses{First: 50 * time.Millisecond, Longest: time.Second}
 
-// View keeps a copy of the catalog up to date, for loops that compare what
-// should be with what is. Safe for concurrent use.
+// View maintains an up-to-date copy of the catalog for reconciliation loops. It is safe for
+// concurrent use.
 //
-// What it shows is true of some instant, and may be of an old one: while etcd
-// is away, the view stays as it is. It never goes back, and no change is shown
-// by half.
+// Its state is a consistent snapshot that may be stale: while etcd is unavailable, the view does
+// not change. It never moves backwards and never exposes part of a transaction.
 type View struct {
 	store   *Store
 	log     *slog.Logger
 	silence time.Duration
-	// source is nil for a view that always has everything.
+	// source is nil for a view that always holds the full catalog.
 	source *Source
-	// ask makes Run ask the watch how far it is.
+	// progressRequests makes Run request a progress notification.
 	ask chan struct{}
-	// trouble is what Run has complained of last; empty while all is well.
+	// lastError is the last error that Run logged, or "" while the view is healthy.
 	trouble string
-	// vain counts the tries to go on from what is known; see known.
+	// resumeAttempts counts the attempts to resume the watch from the current state; see
+	// resumableState.
 	vain int
 	lag  lag
 
 	mu    sync.RWMutex
 	state *State
-	// heard is when the catalog last told anything, if only that there is no news.
+	// lastHeard is the time of the last message from the catalog, including progress notifications.
 	heard time.Time
-	// advanced is closed when state is replaced, changed when a record is.
+	// advanced is closed when state is replaced, and changed is closed when a record changes.
 	advanced, changed chan struct{}
-	// among are closed when a record of their kinds is.
+	// among holds channels that are closed when a record of given kinds changes.
 	among []kindsWaiter
-	// ofVolume are by the volume's id: see VolumeChanged.
+	// ofVolume holds the channels of VolumeChanged, by volume ID.
 	ofVolume map[string]chan struct{}
-	// ended is closed when Run has.
+	// ended is closed when Run returns.
 	ended chan struct{}
 	feeds map[*Feed]struct{}
-	// audience are those whom Serve tells.
+	// subscribers tracks the followers that Serve sends updates to.
 	audience audience
 	roster   roster
-	// turns bounds for how many of them it is found out at once what is new. Those who begin, which takes
-	// longest, queue for firstTurns before: the others wait behind few of them.
+	// updateSlots is a semaphore that limits concurrent update computations for followers. Initial
+	// updates are the most expensive and must acquire initialSlots first, so that other followers
+	// wait behind only a few of them.
 	turns, firstTurns chan struct{}
-	// wanted is the highest revision that somebody waits for, volumes counts who wants
-	// which volumes (Include), and whole who needs everything (HoldWhole).
+	// wanted is the highest revision that a caller is waiting for. volumes counts the Include
+	// references by volume, and whole counts the HoldWhole references.
 	wanted  int64
 	volumes map[string]int
 	whole   int
-	toldBy  string // see ToldBy
+	toldBy  string // see SourceID
 }
 
-// NewView makes a view; it is empty until Run has read the catalog.
+// NewView returns a view. It is empty until Run has read the catalog.
 func NewView(s *Store, log *slog.Logger) *View {
 	turns := max(1, runtime.GOMAXPROCS(0)/2)
 	return &View{
@@ -91,22 +92,22 @@ func NewView(s *Store, log *slog.Logger) *View {
 	}
 }
 
-// State is the newest known; nil before the first was read.
+// State returns the latest known state, or nil before the first read.
 func (v *View) State() *State {
 	st, _ := v.now()
 	return st
 }
 
-// Changed is closed when a record in State changes next. Take it before State:
-// then no change is missed.
+// Changed returns a channel that is closed at the next change of a record. Call it before State to
+// avoid missing a change.
 func (v *View) Changed() <-chan struct{} {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
 	return v.changed
 }
 
-// ChangedAmong is Changed for a loop that works from records of some kinds only. In a large cluster
-// something changes hundreds of times a second.
+// ChangedAmong is like Changed, for a loop that depends only on the given kinds. In a large
+// cluster, records change hundreds of times per second.
 func (v *View) ChangedAmong(kinds ...string) <-chan struct{} {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -117,8 +118,9 @@ func (v *View) ChangedAmong(kinds ...string) <-chan struct{} {
 	return v.among[i].changed
 }
 
-// VolumeChanged is Changed for a holder, which works from one volume's record and from leases. A server may hold
-// hundreds, and each of those changes with every roll.
+// VolumeChanged is like Changed, for a primary, which depends only on one volume's record and on
+// leases. A server may be the primary of hundreds of volumes, and each record changes with every
+// generation roll.
 func (v *View) VolumeChanged(id string) <-chan struct{} {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -128,7 +130,7 @@ func (v *View) VolumeChanged(id string) <-chan struct{} {
 	return v.ofVolume[id]
 }
 
-// wakeHolders needs mu.
+// wakePrimaries closes the affected VolumeChanged channels. The caller must hold mu.
 func (v *View) wakeHolders(changes Changes) {
 	if changes.Any(KindLease) {
 		for _, changed := range v.ofVolume {
@@ -149,8 +151,8 @@ type kindsWaiter struct {
 	changed chan struct{}
 }
 
-// Behind is for how long the catalog has told nothing: State may be as old. Up to a
-// second is normal, and longer as Lenient says.
+// Behind returns the time since the last message from the catalog, which bounds the staleness of
+// State. Up to one second is normal, or longer as scaled by ScaleTimeout.
 func (v *View) Behind() time.Duration {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
@@ -163,27 +165,29 @@ func (v *View) hear(at time.Time) {
 	v.heard = at
 }
 
-// now is the state, and what is closed when there is a newer one.
+// now returns the current state and a channel that is closed when a newer one is available.
 func (v *View) now() (*State, <-chan struct{}) {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
 	return v.state, v.advanced
 }
 
-// WaitFor waits until the view has everything up to the revision. Run must be
-// running. Only ctx bounds it.
+// WaitFor waits until the view has reached the given revision. Run must be running. The wait is
+// bounded only by ctx.
 func (v *View) WaitFor(ctx context.Context, revision int64) error {
 	return v.waitFor(ctx, revision, revision)
 }
 
-// waitFor is WaitFor. A view that follows another server asks that server for the revision wanted.
+// waitFor implements WaitFor. A view that follows another server requests revision wanted from that
+// server.
 func (v *View) waitFor(ctx context.Context, revision, wanted int64) error {
 	for {
 		st, advanced := v.now()
 		if st != nil && st.Revision >= revision {
 			return nil
 		}
-		// What was written last may be no record: then nothing comes unasked.
+		// The last write may not have been to a record, in which case the watch reports nothing
+		// unless asked.
 		v.askFor(wanted)
 		select {
 		case <-advanced:
@@ -194,7 +198,7 @@ func (v *View) waitFor(ctx context.Context, revision, wanted int64) error {
 	}
 }
 
-// askFor has Run ask how far the catalog is.
+// requestProgress makes Run request a progress notification.
 func (v *View) askFor(revision int64) {
 	v.mu.Lock()
 	v.wanted = max(v.wanted, revision)
@@ -205,8 +209,8 @@ func (v *View) askFor(revision int64) {
 	}
 }
 
-// Sync waits until the view has everything that was written before the call.
-// It needs a majority of the voters; see Unavailable.
+// Sync waits until the view reflects every write that completed before the call. It requires a
+// quorum of voters; see Unavailable.
 func (v *View) Sync(ctx context.Context) error {
 	revision, err := v.store.Revision(ctx)
 	if err != nil {
@@ -215,9 +219,8 @@ func (v *View) Sync(ctx context.Context) error {
 	return v.WaitFor(ctx, revision)
 }
 
-// Run reads the catalog and follows it until ctx ends. Whatever happens to
-// etcd or the connection, it begins again; when the history that it missed was
-// compacted, it reads the whole.
+// Run reads the catalog and follows it until ctx is done. It retries after any failure of etcd or
+// the connection, and reloads the catalog if the history it missed has been compacted.
 func (v *View) Run(ctx context.Context) error {
 	ended := make(chan struct{})
 	defer close(ended)
@@ -238,7 +241,7 @@ func (v *View) Run(ctx context.Context) error {
 		}
 		if err.Error() != v.trouble {
 			v.trouble = err.Error()
-			v.log.Warn("the catalog cannot be followed; it is tried again until it can", "err", err)
+			v.log.Warn("cannot follow the catalog; retrying", "err", err)
 		}
 		if err := pauses.Wait(ctx, failures); err != nil {
 			return nil
@@ -246,14 +249,15 @@ func (v *View) Run(ctx context.Context) error {
 	}
 }
 
-// Lenient is how long a server of a cluster of so many waits for an answer that it would give d in a small
-// one. Thousands that all give up on a voter that is busy for a moment keep it busy for good.
+// ScaleTimeout scales a timeout d, chosen for a small cluster, to a cluster with the given number
+// of servers. Thousands of servers that all time out on a briefly busy voter would keep it
+// overloaded indefinitely.
 func Lenient(d time.Duration, servers int) time.Duration {
 	const twiceFrom = 1500
 	return d * time.Duration(1+servers/twiceFrom)
 }
 
-// quietFor is silence as the cluster's size calls for.
+// idleTimeout returns the watch idle timeout, scaled to the cluster size.
 func (v *View) quietFor() time.Duration {
 	if st := v.State(); st != nil {
 		return Lenient(v.silence, st.Servers.Len())
@@ -261,14 +265,14 @@ func (v *View) quietFor() time.Duration {
 	return v.silence
 }
 
-// timeout is how long a page of everything may take to read: short at first, as
-// another try may find another etcd.
+// pageTimeout returns the timeout for reading one page of the catalog. It starts short, because a
+// retry may reach a different etcd member.
 func timeout(failures int) time.Duration {
 	return min(silence<<min(failures-1, 10), answerTimeout)
 }
 
-// follow reads everything, if it is not there yet, and then applies changes until something
-// breaks. It returns whether the watch told anything.
+// follow loads the catalog if necessary and then applies changes until an error occurs. followed
+// reports whether the watch delivered anything.
 func (v *View) follow(ctx context.Context, timeout time.Duration) (followed bool, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -281,16 +285,16 @@ func (v *View) follow(ctx context.Context, timeout time.Duration) (followed bool
 			return false, err
 		}
 	}
-	// A stream of its own: etcd answers how far it is only when every watch on
+	// Use a dedicated stream, because etcd sends a progress notification only when every watch on
 	// the stream is up to date.
 	ctx = metadata.AppendToOutgoingContext(clientv3.WithRequireLeader(ctx), "argon-watch", "view")
-	// Watch returns when etcd has answered, however long that takes.
+	// Watch blocks until etcd responds, however long that takes.
 	late := time.AfterFunc(v.quietFor(), cancel)
-	// From the revision that is known: where nothing was written since, a watch that waits for the
-	// next one is not told how far it is.
+	// Start at the known revision. If nothing has been written since, a watch for the next revision
+	// gets no progress notifications.
 	watch := v.store.etcd.Watch(ctx, statePrefix, clientv3.WithPrefix(), clientv3.WithRev(st.Revision))
 	if !late.Stop() {
-		return false, fmt.Errorf("catalog: the watch did not begin within %s", v.quietFor())
+		return false, fmt.Errorf("catalog: watch did not start within %s", v.quietFor())
 	}
 	quiet := time.NewTimer(v.quietFor())
 	defer quiet.Stop()
@@ -300,7 +304,7 @@ func (v *View) follow(ctx context.Context, timeout time.Duration) (followed bool
 		select {
 		case res, ok := <-watch:
 			if !ok {
-				return followed, errors.New("catalog: the watch ended")
+				return followed, errors.New("catalog: watch closed")
 			}
 			if st, err = v.advance(st, res); err != nil {
 				v.vain = vainAfter(res)
@@ -318,7 +322,7 @@ func (v *View) follow(ctx context.Context, timeout time.Duration) (followed bool
 			continue
 		case <-quiet.C:
 			if asked {
-				return followed, fmt.Errorf("catalog: the watch has been silent for %s", v.quietFor())
+				return followed, fmt.Errorf("catalog: no response from watch for %s", v.quietFor())
 			}
 			v.askProgress(ctx)
 			asked = true
@@ -327,7 +331,7 @@ func (v *View) follow(ctx context.Context, timeout time.Duration) (followed bool
 	}
 }
 
-// begin shows what was read anew, and is true of that instant.
+// begin publishes a freshly loaded state that was current at the given time.
 func (v *View) begin(st *State, at time.Time) error {
 	if err := v.publish(st, Changes{All: true}); err != nil {
 		return err
@@ -339,16 +343,18 @@ func (v *View) begin(st *State, at time.Time) error {
 
 func (v *View) well() {
 	if v.trouble != "" {
-		v.log.Info("the catalog is followed again", "revision", v.State().Revision)
+		v.log.Info("following the catalog again", "revision", v.State().Revision)
 		v.trouble = ""
 	}
 }
 
-// vainly is how often in a row it is tried to go on from what is known.
+// maxResumeAttempts is the number of consecutive attempts to resume the watch before the catalog is
+// reloaded.
 const vainly = 2
 
-// vainAfter is how many tries count as made in vain when the watch can't go on after an answer. A voter that
-// stops, or has no leader, says nothing of the history: the next one goes on from what is known.
+// resumeAttemptsAfter returns the value of resumeAttempts after a response has ended the watch. A
+// voter that is stopping or has no leader implies nothing about the history, so the watch can
+// resume on the next voter.
 func vainAfter(res clientv3.WatchResponse) int {
 	if res.Err() != nil && res.CompactRevision == 0 {
 		return 0
@@ -356,9 +362,10 @@ func vainAfter(res clientv3.WatchResponse) int {
 	return vainly
 }
 
-// known is the state that the watch can go on from: in a large catalog, to read everything anew
-// takes seconds, and then all that work from it begin anew. nil if there is none, or if the watch
-// told nothing from there: it may have missed something, or etcd not be what it was.
+// resumableState returns the state from which the watch can resume. Resuming matters because
+// reloading a large catalog takes seconds and makes all consumers start over. It returns nil if
+// there is no such state, or if watches from that state delivered nothing, in which case the view
+// may have missed changes or etcd may have been replaced.
 func (v *View) known() *State {
 	st := v.State()
 	if st == nil || st.Of != "" || v.vain >= vainly {
@@ -369,17 +376,17 @@ func (v *View) known() *State {
 	return st
 }
 
-// askProgress asks the watch how far it is. That it can't be asked shows in
-// its silence.
+// askProgress requests a progress notification from the watch. A failed request is detected by the
+// idle timeout.
 func (v *View) askProgress(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, askEvery)
 	defer cancel()
 	if err := v.store.etcd.RequestProgress(ctx); err != nil && ctx.Err() == nil {
-		v.log.Debug("the catalog's watch cannot be asked how far it is", "err", err)
+		v.log.Debug("catalog watch progress request failed", "err", err)
 	}
 }
 
-// advance applies what the watch tells.
+// advance applies a watch response.
 func (v *View) advance(st *State, res clientv3.WatchResponse) (*State, error) {
 	if err := res.Err(); err != nil {
 		return st, fmt.Errorf("catalog: watch: %w", err)
@@ -388,8 +395,7 @@ func (v *View) advance(st *State, res clientv3.WatchResponse) (*State, error) {
 	known := func(e *clientv3.Event) bool { return e.Kv.ModRevision <= st.Revision }
 	switch res.Events = slices.DeleteFunc(res.Events, known); {
 	case len(res.Events) > 0:
-		// The header's revision is etcd's newest, which a watch that is behind
-		// has not reached.
+		// The header has etcd's latest revision, which a lagging watch has not reached yet.
 		next.Revision = res.Events[len(res.Events)-1].Kv.ModRevision
 	case res.IsProgressNotify():
 		next.Revision = max(st.Revision, res.Header.Revision)
@@ -405,7 +411,7 @@ func (v *View) advance(st *State, res clientv3.WatchResponse) (*State, error) {
 	return next, v.publish(next, changesOf(res.Events))
 }
 
-// load reads everything as it is at one revision. The first page may take for so long.
+// load reads the whole catalog at one revision. timeout applies to the first page.
 func (v *View) load(ctx context.Context, timeout time.Duration) (*State, error) {
 	from, end := statePrefix, clientv3.GetPrefixRangeEnd(statePrefix)
 	var st *State
@@ -418,7 +424,7 @@ func (v *View) load(ctx context.Context, timeout time.Duration) (*State, error) 
 		res, err := v.store.etcd.Get(page, from, opts...)
 		cancel()
 		if err != nil {
-			return nil, fmt.Errorf("catalog: read everything: %w", err)
+			return nil, fmt.Errorf("catalog: load state: %w", err)
 		}
 		if st == nil {
 			st = NewState()
@@ -441,8 +447,8 @@ func (v *View) load(ctx context.Context, timeout time.Duration) (*State, error) 
 	return st, nil
 }
 
-// publish shows a newer state. It refuses an older one: that is of another
-// etcd, or of a copy of it that was restored.
+// publish makes st the current state. It rejects an older state, which must come from a different
+// etcd or from a restored copy.
 func (v *View) publish(st *State, changes Changes) error {
 	if !changes.None() {
 		v.lag.wait()
@@ -450,10 +456,10 @@ func (v *View) publish(st *State, changes Changes) error {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if v.state != nil && st.Revision < v.state.Revision {
-		return fmt.Errorf("catalog: etcd is at revision %d, was at %d before: if it was restored from a copy, restart argon on this server", st.Revision, v.state.Revision)
+		return fmt.Errorf("catalog: etcd revision went back to %d from %d: if etcd was restored from a copy, restart argon on this server", st.Revision, v.state.Revision)
 	}
 	if st.Of != "" && v.whole > 0 {
-		return errOtherSource // somebody has come to need everything
+		return errOtherSource // a caller now needs the full catalog
 	}
 	v.logDamaged(v.state, st)
 	v.audience.tell(v.state, st, changes)

@@ -34,7 +34,7 @@ func runView(t testing.TB, s *catalog.Store) *catalog.View {
 	return v
 }
 
-// synced is the view with everything that was written before.
+// synced returns the view's state once it reflects all earlier writes.
 func synced(t testing.TB, v *catalog.View) *catalog.State {
 	t.Helper()
 	if err := v.Sync(t.Context()); err != nil {
@@ -43,7 +43,7 @@ func synced(t testing.TB, v *catalog.View) *catalog.State {
 	return v.State()
 }
 
-// await waits until a state is as wanted, as a loop does.
+// await waits, as a reconciliation loop would, until the state satisfies wanted.
 func await(v *catalog.View, wanted func(*catalog.State) bool) {
 	for {
 		changed := v.Changed()
@@ -54,13 +54,13 @@ func await(v *catalog.View, wanted func(*catalog.State) bool) {
 	}
 }
 
-// fails is how tests of both kinds complain.
+// fataler is the subset of methods shared by testing.T and rapid.T.
 type fails interface {
 	Fatalf(format string, args ...any)
 	Helper()
 }
 
-// equalsCatalog compares a view at rest with what the tables list.
+// equalsCatalog checks that an idle view matches the tables' contents.
 func equalsCatalog(ctx context.Context, t fails, s *catalog.Store, v *catalog.View) {
 	t.Helper()
 	if err := v.Sync(ctx); err != nil {
@@ -87,12 +87,11 @@ func sameRecords[T interface {
 		want[r.GetMeta().GetId()] = r
 	}
 	if !maps.EqualFunc(got, want, func(a, b T) bool { return proto.Equal(a, b) }) {
-		t.Fatalf("the view has %v, the catalog %v", got, want)
+		t.Fatalf("view has %v, catalog has %v", got, want)
 	}
 }
 
-// TestViewEqualsCatalog: after any changes, whatever happened to etcd, the
-// connection and the history meanwhile, the view has what a list has.
+// After any sequence of changes, partitions and compactions, the view matches List.
 func TestViewEqualsCatalog(t *testing.T) {
 	etcd, cli := catalogtest.StartEtcd(t)
 	s := create(t, cli)
@@ -132,15 +131,15 @@ func TestViewEqualsCatalog(t *testing.T) {
 		kept.catchUp(t)
 	})
 	if kept.inParts == 0 {
-		t.Error("whoever follows the view was always told to look at everything")
+		t.Error("feed never delivered an incremental change")
 	}
 }
 
-// follower keeps the machines of a view by what a feed says has changed.
+// follower maintains a copy of a view's machines from a feed.
 type follower struct {
 	feed     *catalog.Feed
 	machines map[string]*argonv1.Machine
-	// inParts counts how often it was told what had changed.
+	// incremental counts the incremental updates received.
 	inParts int
 }
 
@@ -164,11 +163,11 @@ func (f *follower) catchUp(t fails) {
 		}
 	}
 	if !maps.Equal(f.machines, maps.Collect(st.Machines.All())) {
-		t.Fatalf("who follows the changes has machines %v, the view %v", f.machines, maps.Collect(st.Machines.All()))
+		t.Fatalf("follower has machines %v, view has %v", f.machines, maps.Collect(st.Machines.All()))
 	}
 }
 
-// alter creates, changes or deletes the record of a name.
+// alter creates, changes or deletes the record with a given name.
 func alter[T interface {
 	proto.Message
 	GetMeta() *argonv1.Meta
@@ -191,7 +190,7 @@ func alter[T interface {
 // compact drops all history.
 func compact(ctx context.Context, t fails, cli *clientv3.Client) {
 	t.Helper()
-	// Something new, as a revision can be compacted once only.
+	// Write first, because a revision can be compacted only once.
 	res, err := cli.Put(ctx, "/elsewhere", "")
 	if err == nil {
 		_, err = cli.Compact(ctx, res.Header.Revision)
@@ -201,8 +200,7 @@ func compact(ctx context.Context, t fails, cli *clientv3.Client) {
 	}
 }
 
-// TestViewMissesCompaction: what the view has not seen is compacted while it is
-// cut off.
+// The view recovers when the history it missed is compacted during a partition.
 func TestViewMissesCompaction(t *testing.T) {
 	etcd, cli := catalogtest.StartEtcd(t)
 	s := create(t, cli)
@@ -224,16 +222,16 @@ func TestViewMissesCompaction(t *testing.T) {
 	}
 	compact(ctx, t, cli)
 	if got := v.State().Machines.Len(); got != 2 {
-		t.Errorf("the view has %d machines left while it was cut off", got)
+		t.Errorf("view has %d machines while partitioned, want 2", got)
 	}
 	etcd.Heal("view")
 	equalsCatalog(ctx, t, s, v)
 	if before.Machines.Len() != 2 || before.Machines.Get(kept.GetMeta().GetId()).GetSpec().GetCpus() == 7 {
-		t.Error("an old state was changed")
+		t.Error("an old state was modified")
 	}
 }
 
-// TestViewSurvivesEtcd: the view waits while etcd is away, and goes on.
+// The view keeps its state while etcd is down and resumes afterwards.
 func TestViewSurvivesEtcd(t *testing.T) {
 	etcd, cli := catalogtest.StartEtcd(t)
 	s := create(t, cli)
@@ -244,23 +242,23 @@ func TestViewSurvivesEtcd(t *testing.T) {
 		etcd.Stop()
 		short, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 		if err := v.Sync(short); !catalog.Unavailable(err) {
-			t.Errorf("Sync without etcd: %v, want one that is Unavailable", err)
+			t.Errorf("Sync without etcd: %v, want an Unavailable error", err)
 		}
 		cancel()
 		if v.State() == nil || v.State().Machines.Len() != i+1 {
-			t.Errorf("the view did not keep what it had: %v", v.State())
+			t.Errorf("view lost its state: %v", v.State())
 		}
 		etcd.Start()
 		made(t, s, fmt.Sprint("after", i))
 		equalsCatalog(t.Context(), t, s, v)
 	}
 	if v.State().Revision <= old.Revision {
-		t.Error("the view went back")
+		t.Error("view's revision did not advance")
 	}
 }
 
-// TestViewLeavesASilentEtcd: connections that live and pass nothing on, as of a
-// host without power, do not keep the view from following another voter.
+// A connection that stays open but delivers nothing, as after a power failure, does not keep the
+// view from switching to another voter.
 func TestViewLeavesASilentEtcd(t *testing.T) {
 	etcd, cli := catalogtest.StartEtcd(t)
 	s := create(t, cli)
@@ -278,8 +276,7 @@ func TestViewLeavesASilentEtcd(t *testing.T) {
 	}
 }
 
-// TestChangedMissesNothing: a loop that takes Changed before State always gets
-// to the last change.
+// A loop that calls Changed before State always sees the last change.
 func TestChangedMissesNothing(t *testing.T) {
 	s, _ := newStore(t)
 	v := runView(t, s)
@@ -306,8 +303,7 @@ func TestChangedMissesNothing(t *testing.T) {
 	wg.Wait()
 }
 
-// TestOnlyRecordsWakeLoops: events, tokens and other people's keys do not, yet
-// the view learns that it is up to date.
+// Events, tokens and unrelated keys do not wake loops, but the view's revision still advances.
 func TestOnlyRecordsWakeLoops(t *testing.T) {
 	s, cli := newStore(t)
 	v := runView(t, s)
@@ -331,19 +327,19 @@ func TestOnlyRecordsWakeLoops(t *testing.T) {
 	}
 	select {
 	case <-changed:
-		t.Error("a loop was woken for nothing")
+		t.Error("Changed fired although no record changed")
 	default:
 	}
 	made(t, s, "m")
 	<-changed
 }
 
-// TestWaitEndsWithItsContext also where no view runs.
+// WaitFor returns when its context is done, even if the view is not running.
 func TestWaitEndsWithItsContext(t *testing.T) {
 	s, _ := newStore(t)
 	v := catalog.NewView(s, slog.New(slog.DiscardHandler))
 	if v.State() != nil {
-		t.Error("a view that has not read anything shows something")
+		t.Error("view has a state before its first read")
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
@@ -384,7 +380,7 @@ func TestDamagedRecord(t *testing.T) {
 		t.Errorf("the view shows %v", v.State().Machines.Get(id))
 	}
 	if _, err := s.Machines.List(ctx); err == nil {
-		t.Error("List passed over a damaged record")
+		t.Error("List skipped a damaged record")
 	}
 	if events, err := s.Events.List(ctx, 0, catalog.EventFilter{}); err != nil || len(events) != 1 {
 		t.Errorf("the events are %v, %v", events, err)
@@ -400,7 +396,7 @@ func TestDamagedRecord(t *testing.T) {
 	}
 }
 
-// TestLargeCatalog: more than one page.
+// TestLargeCatalog loads a catalog that spans more than one page.
 func TestLargeCatalog(t *testing.T) {
 	s, _ := newStore(t)
 	ctx := t.Context()

@@ -344,7 +344,7 @@ func TestRecordsAsTables(t *testing.T) {
 		"server ls":               {"NAME", "s1", "alive", "10.0.0.1", "voter", "0/4", "0B/8GiB", "60m"},
 		"image ls":                {"NAME"},
 		"volume ls":               {"db", "10GiB", "degraded", "1/2"},
-		"volume show db":          {"add a server", "in-sync", "s1", "4GiB on all servers, of that 1GiB", "image debian", "1 region repaired", "now: growing to 20 GiB"},
+		"volume show db":          {"add a server", "in-sync", "s1", "4GiB on all servers, including 1GiB", "image debian", "1 region repaired", "now: growing to 20 GiB"},
 		"snapshot ls":             {"db", "monday", "ready", "s1,s2", "test"},
 		"snapshot show db monday": {"generation", "7", "2 volumes (01G1)"},
 		"server show s1":          {"4GiB, of that 1GiB for snapshots only", "3GiB"},
@@ -487,7 +487,7 @@ func TestImageImport(t *testing.T) {
 	}
 	// /proc/self/mem can be opened and not be read at 0.
 	r = runArgon(dir, "", "image", "import", "debian", "/proc/self/mem")
-	if r.code != 1 || !strings.Contains(r.err, "reading what is to be sent: read /proc/self/mem") {
+	if r.code != 1 || !strings.Contains(r.err, "read input: read /proc/self/mem") {
 		t.Errorf("an unreadable file: %+v", r)
 	}
 }
@@ -515,7 +515,7 @@ func TestImportEnds(t *testing.T) {
 		}
 		return 0, errors.New("the cable is out")
 	}))
-	if got := run("debian", broken); got != "argon: image import: reading what is to be sent: the cable is out\n" {
+	if got := run("debian", broken); got != "argon: image import: read input: the cable is out\n" {
 		t.Errorf("a reader that fails when all is sent that was read: %s", got)
 	}
 }

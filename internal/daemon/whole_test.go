@@ -72,7 +72,7 @@ func startServer(t *testing.T, address string, relays int) *realServer {
 }
 
 func (s *realServer) noteTeller(_ []string, a slog.Attr) slog.Attr {
-	if a.Key == "teller" {
+	if a.Key == "source" {
 		s.teller.Store(a.Value.String())
 	}
 	return a

@@ -9,9 +9,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Make runs commands that make a file or folder, one after the other, while nobody else makes the same.
-// Tests run side by side, in one process and in several, and share what is below build/. On a new
-// machine several find the same thing missing.
+// Make runs the commands that build a file or directory, in order, while holding a lock on that
+// output. Tests run in parallel, within and across processes, and share the build/ directory. On a
+// fresh checkout, several of them find the same output missing.
 func Make(output string, commands ...*exec.Cmd) error {
 	if err := os.MkdirAll(filepath.Dir(output), 0o755); err != nil {
 		return err

@@ -9,7 +9,7 @@ import (
 
 func TestMakeTakesTurns(t *testing.T) {
 	output := filepath.Join(t.TempDir(), "build", "kernel")
-	// As the guests' scripts do. mkdir fails if another one is at work.
+	// This mimics the guest build scripts. mkdir fails if another build is in progress.
 	const script = `[ -e "$0" ] || { mkdir "$0.new" && sleep 0.2 && mv "$0.new" "$0"; }`
 	var wg sync.WaitGroup
 	for range 4 {

@@ -13,9 +13,9 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
 )
 
-// Connect runs `argon volume connect` on a server. It returns the URI that the
-// command prints, and what interrupts it; at the latest the test's end does. The
-// error is what the command says when it gives none.
+// Connect runs `argon volume connect` on a server. It returns the URI that the command prints and a
+// function that interrupts the command, which also runs at the end of the test. If no URI is
+// printed, the error contains the command's stderr.
 func (c *Cluster) Connect(s *devcluster.Server, volume string) (uri string, end func(), err error) {
 	c.T.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
@@ -33,7 +33,7 @@ func (c *Cluster) Connect(s *devcluster.Server, volume string) (uri string, end 
 	}
 	end = func() {
 		cancel()
-		_ = cmd.Wait() // by the interrupt, or because its server is gone
+		_ = cmd.Wait() // The command was interrupted or its server is gone.
 	}
 	lines := bufio.NewScanner(out)
 	for lines.Scan() {

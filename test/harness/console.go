@@ -11,16 +11,16 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
 )
 
-// Console is `argon machine console`. Its methods fail the test.
+// Console is a running `argon machine console` command. Its methods fail the test on error.
 type Console struct {
 	c     *Cluster
 	stdin io.Writer
 	out   *Buffer
-	// answers: a shell does.
+	// shellReady is true once a shell has responded.
 	answers bool
 }
 
-// Console opens a machine's console by way of a server, until the test ends.
+// Console opens a machine's console through a server. It stays open until the test ends.
 func (c *Cluster) Console(s *devcluster.Server, machine string) *Console {
 	c.T.Helper()
 	cmd := exec.Command(Binary(c.T), "--dir", s.Dir, "machine", "console", machine)
@@ -35,17 +35,18 @@ func (c *Cluster) Console(s *devcluster.Server, machine string) *Console {
 	}
 	c.T.Cleanup(func() {
 		_ = cmd.Process.Kill()
-		_ = cmd.Wait() // it was killed
+		_ = cmd.Wait() // The process was killed.
 	})
 	return &Console{c: c, stdin: stdin, out: out}
 }
 
-// Say types, once a shell answers: the first that is typed while a guest boots may be lost, or a part of it.
+// Send types s at the console. It first waits for a shell to respond, because input may be partly
+// or wholly lost while the guest boots.
 func (k *Console) Say(s string) {
 	k.c.T.Helper()
 	if !k.answers {
 		var asked time.Time
-		k.c.Eventually("a shell answers at the console", func() bool {
+		k.c.Eventually("a shell responds on the console", func() bool {
 			if time.Since(asked) > time.Second {
 				asked = time.Now()
 				k.write("\necho a shell answers $((6 * 7))\n")
@@ -64,13 +65,13 @@ func (k *Console) write(s string) {
 	}
 }
 
-// Hear waits until something has been printed.
+// Expect waits until the console has printed s.
 func (k *Console) Hear(s string) {
 	k.c.T.Helper()
 	k.c.Eventually("the console shows "+s, func() bool { return bytes.Contains(k.out.Bytes(), []byte(s)) })
 }
 
-// Find waits until something that matches has been printed, and returns its groups.
+// Find waits until the console output matches pattern and returns the submatches.
 func (k *Console) Find(pattern string) (found []string) {
 	k.c.T.Helper()
 	re := regexp.MustCompile(pattern)
@@ -81,10 +82,10 @@ func (k *Console) Find(pattern string) (found []string) {
 	return found
 }
 
-// Heard is what was printed so far.
+// Output returns the console output so far.
 func (k *Console) Heard() []byte { return k.out.Bytes() }
 
-// Buffer is written by one goroutine and read by another.
+// Buffer is a byte buffer that is safe for concurrent use.
 type Buffer struct {
 	mu  sync.Mutex
 	buf bytes.Buffer
@@ -96,7 +97,7 @@ func (b *Buffer) Write(p []byte) (int, error) {
 	return b.buf.Write(p)
 }
 
-// Bytes is a copy of what was written so far.
+// Bytes returns a copy of the data written so far.
 func (b *Buffer) Bytes() []byte {
 	b.mu.Lock()
 	defer b.mu.Unlock()

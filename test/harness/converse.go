@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// Conversation is a connection, by a client of the cluster, to somebody who repeats each line.
-// The test fails if it breaks, or if a line is lost or changed.
+// EchoSession is a TCP connection from a cluster client to an echo server. The test fails if the
+// connection breaks or a line is lost or corrupted.
 type Conversation struct {
 	c             *Cluster
 	conn          net.Conn
@@ -19,8 +19,7 @@ type Conversation struct {
 	back, longest atomic.Int64
 }
 
-// Answers reports whether an address takes a connection by TCP, from where clients of the cluster
-// stand.
+// AcceptsTCP reports whether address accepts a TCP connection from the clients' network.
 func (c *Cluster) Answers(address string) bool {
 	conn, err := c.DialContext(c.T.Context(), "tcp", address)
 	if err == nil {
@@ -29,19 +28,19 @@ func (c *Cluster) Answers(address string) bool {
 	return err == nil
 }
 
-// Repeats has the guest repeat at port 7 what the first who comes there says.
+// StartEchoServer makes the guest echo the first connection to port 7.
 func (k *Console) Repeats() {
 	k.c.T.Helper()
 	k.Say("mkfifo /back; nc -l -p 7 0<>/back 1>/back & sleep 1; echo repeats $((6 * 7))\n")
 	k.Hear("repeats 42")
 }
 
-// Converse waits until an address takes a connection, then says a line every hundredth of a
-// second, and hears it repeated, until it is ended, or the test.
+// StartEchoSession waits until address accepts a connection. It then sends a line every 10 ms and
+// verifies the echo, until Close is called or the test ends.
 func (c *Cluster) Converse(address string) *Conversation {
 	c.T.Helper()
 	t := &Conversation{c: c}
-	c.Eventually(address+" answers", func() (ok bool) {
+	c.Eventually(address+" accepts connections", func() (ok bool) {
 		var err error
 		t.conn, err = c.DialContext(c.T.Context(), "tcp", address)
 		return err == nil
@@ -55,7 +54,7 @@ func (c *Cluster) Converse(address string) *Conversation {
 func (t *Conversation) say() {
 	for n := 1; !t.over.Load(); n++ {
 		if _, err := fmt.Fprintln(t.conn, n); err != nil && !t.over.Load() {
-			t.c.T.Errorf("line %d is not sent: %v", n, err)
+			t.c.T.Errorf("send line %d: %v", n, err)
 			return
 		}
 		time.Sleep(10 * time.Millisecond)
@@ -66,7 +65,7 @@ func (t *Conversation) hear() {
 	lines, last := bufio.NewScanner(t.conn), time.Now()
 	for lines.Scan() {
 		if want := fmt.Sprint(t.back.Add(1)); lines.Text() != want {
-			t.c.T.Errorf("line %s came back as %q", want, lines.Text())
+			t.c.T.Errorf("line %s was echoed as %q", want, lines.Text())
 			return
 		}
 		now := time.Now()
@@ -74,27 +73,27 @@ func (t *Conversation) hear() {
 		last = now
 	}
 	if !t.over.Load() {
-		t.c.T.Errorf("the connection ends after %d lines: %v", t.back.Load(), lines.Err())
+		t.c.T.Errorf("connection closed after %d lines: %v", t.back.Load(), lines.Err())
 	}
 }
 
-// GoesOn waits for some lines more.
+// WaitForProgress waits until more lines have been echoed.
 func (t *Conversation) GoesOn() {
 	t.c.T.Helper()
 	before := t.back.Load()
-	t.c.Eventually("the connection goes on", func() bool { return t.c.T.Failed() || t.back.Load() > before+50 })
+	t.c.Eventually("the connection makes progress", func() bool { return t.c.T.Failed() || t.back.Load() > before+50 })
 	if t.c.T.Failed() {
 		t.c.T.FailNow()
 	}
 }
 
-// Back is how many lines came back.
+// Echoed returns the number of lines echoed so far.
 func (t *Conversation) Back() int64 { return t.back.Load() }
 
-// Silence is the longest time from one line to the next since it was asked last.
+// LongestGap returns the longest interval between two echoed lines since the previous call.
 func (t *Conversation) Silence() time.Duration { return time.Duration(t.longest.Swap(0)) }
 
-// End closes the connection.
+// Close closes the connection.
 func (t *Conversation) End() {
 	t.over.Store(true)
 	_ = t.conn.Close()

@@ -17,18 +17,19 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Device is a block device that can be made slow, to hang and to fail: a loop device over a file that this process
-// serves.
+// Device is a block device that can be made slow, hang or fail. It is a loop device backed by a
+// FUSE file that this process serves.
 type Device struct {
-	// Path is its node.
+	// Path is the device node.
 	Path string
-	// Delay is what each flush takes more, in nanoseconds.
+	// Delay is the extra latency of each flush, in nanoseconds.
 	Delay atomic.Int64
-	// Hangs and Fails are for all requests.
+	// Hangs and Fails apply to all requests.
 	Hangs, Fails atomic.Bool
 }
 
-// NewDevice makes an empty one of so many bytes. Call it before the cluster is made: it is removed after that.
+// NewDevice creates an empty device of size bytes. Call it before starting the cluster, so that it
+// is removed after the cluster.
 func NewDevice(t testing.TB, size int64) *Device {
 	t.Helper()
 	NeedRoot(t)
@@ -49,7 +50,7 @@ func NewDevice(t testing.TB, size int64) *Device {
 	check(err)
 	d.Path = strings.TrimSpace(string(out))
 	t.Cleanup(func() { _ = exec.Command("losetup", "--detach", d.Path).Run() })
-	// Before any cleanup: nothing ends that waits for it.
+	// Unblock the device before any cleanup runs, because a process blocked on it cannot exit.
 	context.AfterFunc(t.Context(), func() { d.Hangs.Store(false) })
 	return d
 }
@@ -61,7 +62,7 @@ type deviceFile struct {
 	size int64
 }
 
-// do carries out a request, as the device is.
+// do executes a request, applying the injected faults.
 func (f *deviceFile) do(request func([]byte, int64) (int, error), p []byte, off int64) (int, syscall.Errno) {
 	for f.of.Hangs.Load() {
 		time.Sleep(20 * time.Millisecond)

@@ -16,13 +16,13 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/devcluster/counter"
 )
 
-// TinyImage builds the guest that counts, once, and returns its path.
+// TinyImage builds the counting guest image if necessary and returns its path.
 func TinyImage(t testing.TB) string {
 	t.Helper()
 	return build(t, "tiny.sh", "tiny.img")
 }
 
-// UEFIImage builds the guest that counts as UEFI boots it, and returns its path.
+// UEFIImage builds the UEFI variant of the counting guest image and returns its path.
 func UEFIImage(t testing.TB) string {
 	t.Helper()
 	return build(t, "uefi.sh", "uefi.img", TinyImage(t))
@@ -35,41 +35,43 @@ func DebianImage(t testing.TB) string {
 	return build(t, "debian.sh", "debian.img")
 }
 
-// FioImage builds a Debian that runs what it is told at its serial port, and has fio.
+// FioImage builds a Debian image that has fio and runs commands received on its serial port.
 func FioImage(t testing.TB) string {
 	t.Helper()
 	return build(t, "fio.sh", "fio.img")
 }
 
-// OldDebianImage builds one that knows of no virtual machines. root logs in with the key in a file.
+// OldDebianImage builds a Debian image without paravirtual drivers. It also returns the path of
+// root's SSH key.
 func OldDebianImage(t testing.TB) (image, key string) {
 	t.Helper()
 	image = build(t, "debian.sh", "old-debian.img", "old")
 	return image, image + ".key"
 }
 
-// DebianInstallerCD builds a CD of Debian's own installer, which asks a mirror at a host and port.
+// DebianInstallerCD builds a CD with the Debian installer, configured to use the mirror at the
+// given host and port.
 func DebianInstallerCD(t testing.TB, mirror string) string {
 	t.Helper()
 	return build(t, "debian-installer.sh", "debian-installer.iso", mirror)
 }
 
-// PostgresImage builds an image of a program, PostgreSQL, and returns its path. What it runs is
-// /serve, as the user postgres, with a volume at /data.
+// PostgresImage builds a PostgreSQL app image and returns its path. The image runs /serve as the
+// user postgres and expects a volume at /data.
 func PostgresImage(t testing.TB) string {
 	t.Helper()
 	return build(t, "postgres.sh", "postgres.tar")
 }
 
-// Kernel unpacks a kernel for machines of programs, once, and returns the folder that has it as a
-// server's root has one.
+// Kernel unpacks a kernel for machines that boot app images, if necessary. It returns a directory
+// that is laid out like a server's root file system.
 func Kernel(t testing.TB) string {
 	t.Helper()
 	return build(t, "kernel.sh", "kernel")
 }
 
-// InstallerCD builds, or finds, a CD that installs the tiny guest as systems are that know of no virtual
-// machines. It boots from the disk afterwards.
+// InstallerCD builds, if necessary, a CD that installs the tiny guest like an operating system
+// without paravirtual drivers. The guest then boots from its disk.
 func InstallerCD(t testing.TB) string {
 	t.Helper()
 	return build(t, "installer.sh", "installer.iso")
@@ -82,7 +84,7 @@ func build(t testing.TB, script, name string, args ...string) string {
 	return image
 }
 
-// buildGuest runs a script of test/guest. Each of them leaves what it has made before as it is.
+// buildGuest runs a script in test/guest. The scripts leave existing output unchanged.
 func buildGuest(t testing.TB, script, image string, args ...string) {
 	t.Helper()
 	root := Root(t)
@@ -96,9 +98,8 @@ func buildGuest(t testing.TB, script, image string, args ...string) {
 // watchInterval is shorter than one count of the guest. Each request costs an emulated guest a fork.
 const watchInterval = 50 * time.Millisecond
 
-// Watcher asks a counting guest for its count all the time, through the
-// published port on several servers, and keeps what was acknowledged: a count
-// that the guest told was on its disk, fsynced, before.
+// Watcher continuously polls a counting guest through its published port on several servers and
+// records the acknowledged counts. The guest fsyncs each count to its disk before reporting it.
 type Watcher struct {
 	cluster *devcluster.Cluster
 	urls    []string
@@ -112,7 +113,7 @@ type Watcher struct {
 	wrong   error
 }
 
-// Watch begins to ask; it ends with the test.
+// Watch starts a Watcher that runs until the test ends.
 func (c *Cluster) Watch(port int, servers ...*devcluster.Server) *Watcher {
 	ctx, cancel := context.WithCancel(context.Background())
 	w := &Watcher{cluster: c.Cluster, cancel: cancel}
@@ -125,12 +126,13 @@ func (c *Cluster) Watch(port int, servers ...*devcluster.Server) *Watcher {
 	return w
 }
 
-// guestURL is where a guest answers whose port is published on a server.
+// guestURL returns the URL of a guest's port as published on a server.
 func guestURL(s *devcluster.Server, port int) string {
 	return "http://" + net.JoinHostPort(s.Address, fmt.Sprint(port)) + "/"
 }
 
-// guestClient connects anew for each question: the guest may be elsewhere.
+// guestClient returns a client that opens a new connection for each request, because the guest may
+// have moved.
 func (c *Cluster) guestClient() *http.Client {
 	return &http.Client{
 		Timeout:   5 * time.Second,
@@ -138,7 +140,7 @@ func (c *Cluster) guestClient() *http.Client {
 	}
 }
 
-// Stop ends the asking.
+// Stop stops polling.
 func (w *Watcher) Stop() {
 	w.cancel()
 	w.wg.Wait()
@@ -157,29 +159,29 @@ func (w *Watcher) loop(ctx context.Context) {
 	}
 }
 
-// note checks that the count never goes back, and that a boot finds on its disk
-// what was told before it.
+// record stores a report. It checks that the count never decreases and that a new boot finds the
+// previously acknowledged count on its disk.
 func (w *Watcher) note(r counter.Report) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if r.Count < w.highest && w.wrong == nil {
-		w.wrong = fmt.Errorf("the guest says %d in boot %s, after it had acknowledged %d", r.Count, r.Boot, w.highest)
+		w.wrong = fmt.Errorf("guest reported %d in boot %s after it had acknowledged %d", r.Count, r.Boot, w.highest)
 	}
 	if n := len(w.seen); n > 0 && w.seen[n-1].Boot != r.Boot && r.Found < w.highest && w.wrong == nil {
-		w.wrong = fmt.Errorf("the guest found %d in boot %s, after it had acknowledged %d", r.Found, r.Boot, w.highest)
+		w.wrong = fmt.Errorf("guest found %d on disk in boot %s after it had acknowledged %d", r.Found, r.Boot, w.highest)
 	}
 	w.highest = max(w.highest, r.Count)
 	w.seen = append(w.seen, r)
 }
 
-// Highest is the highest count acknowledged so far.
+// Highest returns the highest count acknowledged so far.
 func (w *Watcher) Highest() uint64 {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.highest
 }
 
-// Last is the newest answer; ok is false when there is none.
+// Last returns the latest report. ok is false if there is none.
 func (w *Watcher) Last() (r counter.Report, ok bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -189,28 +191,28 @@ func (w *Watcher) Last() (r counter.Report, ok bool) {
 	return w.seen[len(w.seen)-1], true
 }
 
-// Reports are all answers.
+// Reports returns all reports.
 func (w *Watcher) Reports() []counter.Report {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return append([]counter.Report(nil), w.seen...)
 }
 
-// Err is set when an acknowledged count was lost.
+// Err returns an error if an acknowledged count was lost.
 func (w *Watcher) Err() error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.wrong
 }
 
-// Boots are the boots that answered, in order; an error if one answered after
-// a later one had: two copies ran.
+// Boots returns the IDs of the boots that responded, in order. It returns an error if a boot
+// responded after a later one, which means that two instances of the machine ran at once.
 func (w *Watcher) Boots() ([]string, error) {
 	var boots []string
 	for _, s := range w.Reports() {
 		for i, b := range boots {
 			if b == s.Boot && i != len(boots)-1 {
-				return boots, errors.New("boot " + b + " answered after a later one: two copies of the machine ran")
+				return boots, errors.New("boot " + b + " responded after a later one: two instances of the machine ran")
 			}
 		}
 		if len(boots) == 0 || boots[len(boots)-1] != s.Boot {

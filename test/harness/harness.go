@@ -1,8 +1,8 @@
-// Package harness is what the end-to-end tests share: an argon built from this
-// tree, clusters of real servers, guests that count, and watchers of them.
+// Package harness provides the shared infrastructure of the end-to-end tests: an argon binary built
+// from this tree, clusters of real servers, counting guests and watchers for them.
 //
-// What lives here: helpers that any end-to-end test may need. What must not:
-// assertions about one behaviour (test/e2e), faults (internal/cli/devcluster).
+// It holds helpers that any end-to-end test may need. Assertions about specific behavior belong in
+// test/e2e, and fault injection in internal/cli/devcluster.
 package harness
 
 import (
@@ -27,16 +27,15 @@ import (
 	"github.com/argon-cluster/argon/internal/control/controller"
 )
 
-// Timeout bounds each wait of a test. It is no expectation of speed: a test
-// that needs it has failed.
+// Timeout bounds every wait in a test. It detects hangs and is not a performance expectation.
 const Timeout = 6 * time.Minute
 
-// Root is the top folder of this tree.
+// Root returns the root directory of the source tree.
 func Root(t testing.TB) string {
 	t.Helper()
 	out, err := exec.Command("go", "env", "GOMOD").Output()
 	if err != nil {
-		t.Fatalf("finding the top folder: %v", err)
+		t.Fatalf("find module root: %v", err)
 	}
 	return filepath.Dir(strings.TrimSpace(string(out)))
 }
@@ -67,31 +66,31 @@ func Binary(t testing.TB) string {
 	return binary
 }
 
-// Build is the command that builds argon of the tree that it runs in, as `make
-// build` does: what one has compiled the other need not. It takes more flags of go build.
+// Build returns a command that builds argon from the tree in its working directory. It uses the
+// same settings as `make build`, so that the two share the build cache. flags are passed to go
+// build.
 func Build(output string, flags ...string) *exec.Cmd {
 	cmd := exec.Command("go", slices.Concat([]string{"build", "-trimpath", "-o", output}, flags, []string{"./cmd/argon"})...)
 	cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
 	return cmd
 }
 
-// NeedRoot skips a test that makes network namespaces or mounts.
+// NeedRoot skips the test unless it runs as root, which network namespaces and mounts require.
 func NeedRoot(t testing.TB) {
 	t.Helper()
 	if os.Geteuid() != 0 {
-		t.Skip("needs root, to make network namespaces")
+		t.Skip("requires root to create network namespaces")
 	}
 }
 
-// Cluster is a dev cluster that ends with its test. Its methods fail the test.
+// Cluster is a dev cluster that is stopped when its test ends. Its methods fail the test on error.
 type Cluster struct {
 	*devcluster.Cluster
 	T testing.TB
 }
 
-// Up starts a cluster. Nothing moves in it so that servers are evenly full, unless a test says so:
-// most count on what is where. When the test fails, the ends of the servers' logs and the events
-// are printed.
+// Up starts a cluster. Automatic rebalancing is off unless the test enables it, because most tests
+// depend on placement. If the test fails, the events and the tail of each server's log are printed.
 func Up(t testing.TB, o devcluster.Options) *Cluster {
 	t.Helper()
 	c := &Cluster{Cluster: start(t, o), T: t}
@@ -140,7 +139,7 @@ func stop(c *devcluster.Cluster) error {
 	return nil
 }
 
-// For is the same cluster for a part of its test.
+// For returns a handle to the same cluster for a subtest.
 func (c *Cluster) For(t testing.TB) *Cluster { return &Cluster{Cluster: c.Cluster, T: t} }
 
 func (c *Cluster) down() {
@@ -155,8 +154,8 @@ func (c *Cluster) down() {
 	}
 }
 
-// nothingMissed fails the test if a check of the whole catalog found what the leader had
-// not planned when it should have.
+// checkNoMissedWork fails the test if a full check of the catalog found work that the leader should
+// already have planned.
 func (c *Cluster) nothingMissed() {
 	for _, s := range c.Servers() {
 		data, _ := os.ReadFile(s.LogPath())
@@ -166,7 +165,7 @@ func (c *Cluster) nothingMissed() {
 	}
 }
 
-// explain prints what a reader of a failure wants to see.
+// logDiagnostics logs the events and the tail of each server's log.
 func (c *Cluster) explain(ctx context.Context) {
 	for _, s := range c.Servers() {
 		short, cancel := context.WithTimeout(ctx, 10*time.Second)
@@ -182,14 +181,14 @@ func (c *Cluster) explain(ctx context.Context) {
 		if len(data) > 6000 {
 			data = data[len(data)-6000:]
 		}
-		c.T.Logf("%s (%s), end of its log:\n%s", s.Name, s.Address, data)
+		c.T.Logf("%s (%s), log tail:\n%s", s.Name, s.Address, data)
 	}
 }
 
-// S is the n-th server, from 1.
+// S returns the nth server, counting from 1.
 func (c *Cluster) S(n int) *devcluster.Server { return c.Servers()[n-1] }
 
-// ByName is the server of that name.
+// ByName returns the server with the given name.
 func (c *Cluster) ByName(name string) *devcluster.Server {
 	c.T.Helper()
 	s, err := c.Server(name)
@@ -199,7 +198,7 @@ func (c *Cluster) ByName(name string) *devcluster.Server {
 	return s
 }
 
-// Other is a server that is none of these.
+// Other returns a server other than the named ones.
 func (c *Cluster) Other(not ...string) *devcluster.Server {
 	c.T.Helper()
 	for _, s := range c.Servers() {
@@ -211,11 +210,11 @@ func (c *Cluster) Other(not ...string) *devcluster.Server {
 			return s
 		}
 	}
-	c.T.Fatalf("there is no server but %v", not)
+	c.T.Fatalf("no server other than %v", not)
 	return nil
 }
 
-// Argon runs the command line against a server.
+// Argon runs a CLI command against a server and returns its output.
 func (c *Cluster) Argon(s *devcluster.Server, args ...string) string {
 	c.T.Helper()
 	ctx, cancel := context.WithTimeout(c.T.Context(), Timeout)
@@ -227,19 +226,19 @@ func (c *Cluster) Argon(s *devcluster.Server, args ...string) string {
 	return out
 }
 
-// ArgonFails runs a command that must fail, and returns the error's line.
+// ArgonFails runs a CLI command that must fail and returns its error message.
 func (c *Cluster) ArgonFails(s *devcluster.Server, args ...string) string {
 	c.T.Helper()
 	ctx, cancel := context.WithTimeout(c.T.Context(), Timeout)
 	defer cancel()
 	out, err := s.Exec(ctx, args...)
 	if err == nil {
-		c.T.Fatalf("argon %s was carried out:\n%s", strings.Join(args, " "), out)
+		c.T.Fatalf("argon %s succeeded, want an error:\n%s", strings.Join(args, " "), out)
 	}
 	return err.Error()
 }
 
-// API is a client of a server's local socket, for this test.
+// API returns a client for a server's local socket, which is closed when the test ends.
 func (c *Cluster) API(s *devcluster.Server) *client.Client {
 	c.T.Helper()
 	api, err := s.Client()
@@ -250,7 +249,7 @@ func (c *Cluster) API(s *devcluster.Server) *client.Client {
 	return api
 }
 
-// Machine asks a server for a machine's view.
+// Machine fetches a machine's view from a server.
 func (c *Cluster) Machine(s *devcluster.Server, name string) (*argonv1.MachineView, error) {
 	ctx, cancel := context.WithTimeout(c.T.Context(), 10*time.Second)
 	defer cancel()
@@ -258,7 +257,7 @@ func (c *Cluster) Machine(s *devcluster.Server, name string) (*argonv1.MachineVi
 	return res.GetMachine(), err
 }
 
-// Volume asks a server for a volume's view.
+// Volume fetches a volume's view from a server.
 func (c *Cluster) Volume(s *devcluster.Server, name string) (*argonv1.VolumeView, error) {
 	ctx, cancel := context.WithTimeout(c.T.Context(), 10*time.Second)
 	defer cancel()
@@ -266,14 +265,14 @@ func (c *Cluster) Volume(s *devcluster.Server, name string) (*argonv1.VolumeView
 	return res.GetVolume(), err
 }
 
-// Status asks a server for the cluster's.
+// Status fetches the cluster's status from a server.
 func (c *Cluster) Status(s *devcluster.Server) (*argonv1.StatusResponse, error) {
 	ctx, cancel := context.WithTimeout(c.T.Context(), 10*time.Second)
 	defer cancel()
 	return client.Call(ctx, c.API(s).Cluster.Status, &argonv1.StatusRequest{})
 }
 
-// ByID is the server that the cluster knows by an id, as server s says.
+// ByID returns the server with the given ID, according to server s.
 func (c *Cluster) ByID(s *devcluster.Server, id string) *devcluster.Server {
 	c.T.Helper()
 	res, err := c.Status(s)
@@ -285,28 +284,28 @@ func (c *Cluster) ByID(s *devcluster.Server, id string) *devcluster.Server {
 			return c.ByName(m.GetName())
 		}
 	}
-	c.T.Fatalf("no server has the id %s", id)
+	c.T.Fatalf("no server has ID %s", id)
 	return nil
 }
 
-// Eventually waits until f returns true; what says what is waited for.
+// Eventually waits until f returns true. what describes the condition.
 func (c *Cluster) Eventually(what string, f func() bool) {
 	c.T.Helper()
 	deadline := time.Now().Add(Timeout)
 	for !f() {
 		if time.Now().After(deadline) {
-			c.T.Fatalf("still not so after %s: %s", Timeout, what)
+			c.T.Fatalf("timed out after %s waiting until %s", Timeout, what)
 		}
 		time.Sleep(100 * time.Millisecond)
 	}
 }
 
-// Running waits until a machine runs on some server other than these, as seen
-// by server s, and returns that one's name.
+// Running waits until server s reports that a machine is running on a server not listed in not, and
+// returns that server's name.
 func (c *Cluster) Running(s *devcluster.Server, machine string, not ...string) string {
 	c.T.Helper()
 	on := ""
-	c.Eventually("machine "+machine+" runs (not on "+strings.Join(not, ", ")+")", func() bool {
+	c.Eventually("machine "+machine+" is running (not on "+strings.Join(not, ", ")+")", func() bool {
 		m, err := c.Machine(s, machine)
 		if err != nil || m.GetMachine().GetStatus().GetState() != argonv1.MachineState_MACHINE_STATE_RUNNING {
 			return false
@@ -331,8 +330,8 @@ func (c *Cluster) Healthy(s *devcluster.Server, volume string) {
 	})
 }
 
-// Alive waits until a server has its lease, as seen by server s. One that was just started answers before that, and
-// its replicas may be in sync before.
+// Alive waits until s reports that server holds its lease. A server that has just started can
+// respond to requests, and have in-sync replicas, before that.
 func (c *Cluster) Alive(s, server *devcluster.Server) {
 	c.T.Helper()
 	c.Eventually(server.Name+" has its lease", func() bool {

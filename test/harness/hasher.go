@@ -12,10 +12,9 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
 )
 
-// hashing is what a Hasher has the counting guest do, besides: it writes blocks
-// behind the partitions of its disk, one after the other, round and round, and
-// reads each from the disk again before the next round writes it anew. It tells
-// what it found, and how long each block took by its own clock.
+// hashScript is the workload that a Hasher runs in the counting guest. It cyclically writes blocks
+// past the partitions of its disk, and reads each block back from the disk before overwriting it in
+// the next round. It publishes the results and the time that each block took by the guest's clock.
 const hashing = `mkdir -p /run/sums /www
 cat >/run/hash <<'END'
 n=0 bad=0 last=
@@ -39,17 +38,17 @@ END
 sh /run/hash </dev/null >/dev/null 2>&1 &
 `
 
-// HasherDisk is how large the disk of a guest has to be that hashes.
+// HasherDisk is the disk size that a Hasher's guest requires.
 const HasherDisk = "64MiB"
 
-// Hasher has a counting guest write, and read again, blocks of its disk.
+// Hasher makes a counting guest write and verify blocks on its disk.
 type Hasher struct {
 	c    *Cluster
 	http *http.Client
 	url  string
 }
 
-// Hash begins it, on the guest's console, and asks through a server from then on.
+// Hash starts the workload on the guest's console. The returned Hasher polls it through server s.
 func (c *Cluster) Hash(s *devcluster.Server, machine string, port int) *Hasher {
 	c.T.Helper()
 	h := &Hasher{c: c, url: guestURL(s, port), http: c.guestClient()}
@@ -60,7 +59,7 @@ func (c *Cluster) Hash(s *devcluster.Server, machine string, port int) *Hasher {
 	return h
 }
 
-// typeIn types at a machine's console until done.
+// typeIn types text at a machine's console and waits until done returns true.
 func (c *Cluster) typeIn(s *devcluster.Server, machine, text string, done func() bool) {
 	c.T.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
@@ -76,25 +75,25 @@ func (c *Cluster) typeIn(s *devcluster.Server, machine, text string, done func()
 	if err != nil {
 		c.T.Fatal(err)
 	}
-	c.Eventually("machine "+machine+" does what was typed", done)
+	c.Eventually("machine "+machine+" runs the typed commands", done)
 	cancel()
-	_ = cmd.Wait() // by the end of ctx
+	_ = cmd.Wait() // The command was killed by canceling ctx.
 }
 
-// Hashed is what the guest tells.
+// HashProgress is the guest's report of its progress.
 type Hashed struct {
-	// Blocks is how many it has written, Wrong how many were not what it had
-	// written when it read them, or could not be written.
+	// Blocks is the number of blocks written. Wrong is the number that failed verification or could
+	// not be written.
 	Blocks, Wrong int
-	// Up is how long it has run, by its own clock.
+	// Up is the uptime by the guest's clock.
 	Up time.Duration
 }
 
-// Now asks it.
+// Now returns the guest's current progress.
 func (h *Hasher) Now() Hashed {
 	h.c.T.Helper()
 	var now Hashed
-	h.c.Eventually("the guest tells what it has hashed", func() (ok bool) {
+	h.c.Eventually("the guest reports its progress", func() (ok bool) {
 		now, ok = h.now()
 		return ok
 	})
@@ -115,15 +114,14 @@ func (h *Hasher) now() (Hashed, bool) {
 	return now, true
 }
 
-// Block is one that was written: when, and how long after the one before, by the
-// guest's clock.
+// Block records when a block was written and how long after the previous one, by the guest's clock.
 type Block struct{ At, Took time.Duration }
 
-// Blocks are all that were written so far.
+// Blocks returns all blocks written so far.
 func (h *Hasher) Blocks() []Block {
 	h.c.T.Helper()
 	var text string
-	h.c.Eventually("the guest tells of all blocks", func() (ok bool) {
+	h.c.Eventually("the guest reports its blocks", func() (ok bool) {
 		var err error
 		text, err = h.get("blocks.txt")
 		return err == nil
@@ -134,15 +132,15 @@ func (h *Hasher) Blocks() []Block {
 		a, err1 := strconv.Atoi(at)
 		b, err2 := strconv.Atoi(took)
 		if err1 != nil || err2 != nil {
-			continue // the last one, while it is being written
+			continue // The last line may be incomplete.
 		}
 		all = append(all, Block{hundredths(a), hundredths(b)})
 	}
 	return all
 }
 
-// Longest is the longest time that a block took whose end was in a time, by the
-// guest's clock.
+// Longest returns the longest duration of any block that completed in the interval (after, until],
+// by the guest's clock.
 func Longest(blocks []Block, after, until time.Duration) time.Duration {
 	var longest time.Duration
 	for _, b := range blocks {

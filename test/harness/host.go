@@ -11,12 +11,13 @@ import (
 	"time"
 )
 
-// hostTimeout bounds how long a host runs that OnDebian has started: its processors are emulated.
+// hostTimeout bounds the run time of the emulated host that OnDebian starts.
 const hostTimeout = 3 * time.Minute
 
-// OnDebian runs a shell script as root of a host with Debian's kernel, which has a module where this
-// one has none. Programs are this host's, by name or path, and found in PATH there. The test fails
-// unless the script ends with 0. It returns what was printed.
+// OnDebian runs a shell script as root on an emulated host with Debian's kernel, which has modules
+// that the local kernel may lack. programs names local executables, by name or path, that are made
+// available in its PATH. The test fails unless the script exits with 0. OnDebian returns the
+// output.
 func OnDebian(t testing.TB, script string, programs ...string) string {
 	t.Helper()
 	dir := t.TempDir()
@@ -28,12 +29,13 @@ func OnDebian(t testing.TB, script string, programs ...string) string {
 	buildGuest(t, "host.sh", initial, append([]string{kernel, file}, programs...)...)
 	images, err := filepath.Glob(filepath.Join(kernel, "boot", "vmlinuz-*"))
 	if err != nil || len(images) != 1 {
-		t.Fatalf("%s has the kernels %v, %v", kernel, images, err)
+		t.Fatalf("want exactly one kernel in %s, got %v, %v", kernel, images, err)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), hostTimeout)
 	defer cancel()
 	out, err := exec.CommandContext(
-		// Its clock counts instructions, and skips what it would sleep: so it is no slower on a busy host.
+		// The guest's clock counts instructions and skips sleeps, so a busy host does not slow it
+		// down.
 		ctx, "qemu-system-x86_64", "-accel", "tcg,thread=single", "-icount", "shift=0,sleep=off", "-cpu", "max,la57=off", "-m", "2048",
 		"-nodefaults", "-no-reboot", "-display", "none", "-serial", "stdio", "-kernel", images[0], "-initrd", initial,
 		"-append", "console=ttyS0 loglevel=2 panic=-1 mitigations=off random.trust_cpu=on no_timer_check",

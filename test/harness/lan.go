@@ -7,8 +7,8 @@ import (
 	"github.com/argon-cluster/argon/test/answers"
 )
 
-// WatchLAN watches addresses in the network outside that the servers' bridges lead to, until
-// the test ends, and fails it if two hosts answer for one at the same time.
+// WatchLAN monitors addresses on the external network that the servers' bridges connect to, until
+// the test ends. It fails the test if two hosts answer for one address at the same time.
 func (c *Cluster) WatchLAN(ips ...netip.Addr) *answers.Watch {
 	c.T.Helper()
 	w := answers.Begin(c.T, c.AtClients, devcluster.LANDevice, ips...)

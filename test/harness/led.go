@@ -12,15 +12,15 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
 )
 
-// Led notes when a Pinger's questions are led to one server, by the cable from the servers'
-// second network. It tells how long the network took to follow a machine, without what its guest
-// needs to answer.
+// PingTap records when a Pinger's echo requests reach one server's link to the servers' second
+// network. It measures how long the network takes to follow a machine, excluding the time that the
+// guest needs to reply.
 type Led struct {
 	mu    sync.Mutex
 	times []time.Time
 }
 
-// LedTo notes them until the test ends.
+// TapPings records the echo requests forwarded to s until the test ends.
 func (c *Cluster) LedTo(s *devcluster.Server) *Led {
 	c.T.Helper()
 	var conn *packet.Conn
@@ -29,7 +29,7 @@ func (c *Cluster) LedTo(s *devcluster.Server) *Led {
 		if err != nil {
 			return err
 		}
-		conn, err = packet.Listen(d, packet.Raw, unix.ETH_P_ALL, nil) // only this shows what is sent, too
+		conn, err = packet.Listen(d, packet.Raw, unix.ETH_P_ALL, nil) // Only ETH_P_ALL also captures outgoing frames.
 		return err
 	}); err != nil {
 		c.T.Fatal(err)
@@ -60,7 +60,7 @@ func (l *Led) listen(conn *packet.Conn) {
 	}
 }
 
-// First is when the first one came at or after a time; ok reports whether one has.
+// First returns the time of the first request at or after since. ok is false if there was none.
 func (l *Led) First(since time.Time) (_ time.Time, ok bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

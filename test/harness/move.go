@@ -7,18 +7,18 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
 )
 
-// Move is how a machine went from one server to another while it ran.
+// Migration holds the timings of a live migration.
 type Move struct {
-	// Took is from the order until it went on elsewhere.
+	// Took is the time from the request until the machine resumed on the destination.
 	Took time.Duration
-	// Still is how long it stood still, by the servers' clocks, and QEMU how long
-	// by QEMU's, which knows of its own part only.
+	// Downtime is how long the machine was paused according to the servers' clocks. QEMU is the
+	// downtime reported by QEMU, which covers only its own part.
 	Still, QEMU time.Duration
-	// Resumed is when it went on.
+	// Resumed is when the machine resumed.
 	Resumed time.Time
 }
 
-// Migrate moves a machine, and returns how it went as its record says.
+// Migrate live-migrates a machine and returns the timings from its record.
 func (c *Cluster) Migrate(s *devcluster.Server, machine string, to *devcluster.Server) Move {
 	c.T.Helper()
 	c.Alive(s, to)
@@ -30,7 +30,7 @@ func (c *Cluster) Migrate(s *devcluster.Server, machine string, to *devcluster.S
 	m := v.GetMachine()
 	r := m.GetAssignment().GetLastMigration()
 	if v.GetServerName() != to.Name || r.GetFailure() != "" || m.GetStatus().GetState() != argonv1.MachineState_MACHINE_STATE_RUNNING {
-		c.T.Fatalf("machine %s is %v on %s after its way to %s: %v", machine, m.GetStatus().GetState(), v.GetServerName(), to.Name, r)
+		c.T.Fatalf("machine %s is %v on %s after migrating to %s: %v", machine, m.GetStatus().GetState(), v.GetServerName(), to.Name, r)
 	}
 	resumed := r.GetResumed().AsTime()
 	return Move{

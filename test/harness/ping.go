@@ -8,9 +8,8 @@ import (
 	"time"
 )
 
-// Pinger asks an address all the time whether it answers (ICMP echo, RFC 792), from where
-// clients of the cluster stand. The kernel of who has it answers, so what it measures is the
-// way there, and nothing that a program does.
+// Pinger continuously sends ICMP echo requests (RFC 792) from the clients' network. The target's
+// kernel replies, so Pinger measures the network path and not an application.
 type Pinger struct {
 	conn *net.IPConn
 
@@ -18,7 +17,7 @@ type Pinger struct {
 	answers []time.Time
 }
 
-// Ping asks an IPv4 address at an interval until the test ends.
+// Ping pings an IPv4 address at the given interval until the test ends.
 func (c *Cluster) Ping(address string, every time.Duration) *Pinger {
 	c.T.Helper()
 	conn, err := c.DialContext(c.T.Context(), "ip4:icmp", address)
@@ -42,7 +41,7 @@ func (p *Pinger) ask(ctx context.Context, every time.Duration) {
 	tick := time.NewTicker(every)
 	defer tick.Stop()
 	for n := uint16(0); ; n++ {
-		_, _ = p.conn.Write(echo(n)) // nobody has the address now and then
+		_, _ = p.conn.Write(echo(n)) // The address is unreachable at times.
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
@@ -51,7 +50,7 @@ func (p *Pinger) ask(ctx context.Context, every time.Duration) {
 	}
 }
 
-// echo is a question: type 8, a checksum, and who asks.
+// echo returns an ICMP echo request with sequence number n.
 func echo(n uint16) []byte {
 	const request, whom = 8 << 8, 0xa490
 	sum := uint32(request) + whom + uint32(n)
@@ -65,12 +64,12 @@ func (p *Pinger) listen() {
 	for {
 		n, _, err := p.conn.ReadFromIP(b)
 		if err != nil {
-			if p.conn.SetDeadline(time.Time{}) != nil { // closed; else nobody is there now
+			if p.conn.SetDeadline(time.Time{}) != nil { // The connection is closed. Other errors mean that the address is unreachable.
 				return
 			}
 			continue
 		}
-		if n > 0 && b[0] == 0 { // an answer
+		if n > 0 && b[0] == 0 { // echo reply
 			p.mu.Lock()
 			p.answers = append(p.answers, time.Now())
 			p.mu.Unlock()
@@ -78,7 +77,7 @@ func (p *Pinger) listen() {
 	}
 }
 
-// Answers are the times at which it answered after another.
+// Replies returns the times of the replies received at or after the given time.
 func (p *Pinger) Answers(after time.Time) []time.Time {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -86,7 +85,7 @@ func (p *Pinger) Answers(after time.Time) []time.Time {
 	return slices.Clone(p.answers[i:])
 }
 
-// Silence is the longest time without an answer since another time.
+// LongestGap returns the longest interval without a reply since the given time.
 func (p *Pinger) Silence(since time.Time) (longest time.Duration) {
 	last := since
 	for _, t := range p.Answers(since) {

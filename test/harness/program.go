@@ -21,19 +21,19 @@ import (
 	"github.com/argon-cluster/argon/internal/host/logfile"
 )
 
-// Program builds what tests run as a program (test/program), once, and returns its path.
+// Program builds the test app (test/program) once and returns its path.
 func Program(t testing.TB) string {
 	t.Helper()
 	return StaticBinary(t, "program", "./test/program")
 }
 
-// StaticBinary builds a Go program so that it needs nothing else, once, and returns its path.
+// StaticBinary builds a statically linked Go program once and returns its path.
 func StaticBinary(t testing.TB, name, pkg string) string {
 	t.Helper()
 	return static(t, name, pkg, "build")
 }
 
-// StaticTest does so with the tests of a package.
+// StaticTest is like StaticBinary for a package's test binary.
 func StaticTest(t testing.TB, name, pkg string) string {
 	t.Helper()
 	return static(t, name, pkg, "test", "-c")
@@ -45,9 +45,9 @@ func static(t testing.TB, name, pkg string, how ...string) string {
 	built.Lock()
 	defer built.Unlock()
 	if built.paths[path] {
-		return path // others read it already
+		return path // Other tests may already be using the file.
 	}
-	cmd := exec.Command("go", append(how, "-trimpath", "-o", path, pkg)...) // as in Build
+	cmd := exec.Command("go", append(how, "-trimpath", "-o", path, pkg)...) // The flags match Build.
 	cmd.Dir, cmd.Env = Root(t), append(cmd.Environ(), "CGO_ENABLED=0")
 	if err := Make(path, cmd); err != nil {
 		t.Fatal(err)
@@ -56,13 +56,13 @@ func static(t testing.TB, name, pkg string, how ...string) string {
 	return path
 }
 
-// built are the programs that this process has built.
+// built records the binaries that this process has built.
 var built = struct {
 	sync.Mutex
 	paths map[string]bool
 }{paths: map[string]bool{}}
 
-// AppView asks a server for a program's view.
+// AppView fetches an app's view from a server.
 func (c *Cluster) ProgramView(s *devcluster.Server, name string) (*argonv1.AppView, error) {
 	ctx, cancel := context.WithTimeout(c.T.Context(), 10*time.Second)
 	defer cancel()
@@ -70,21 +70,21 @@ func (c *Cluster) ProgramView(s *devcluster.Server, name string) (*argonv1.AppVi
 	return res.GetApp(), err
 }
 
-// CopySocket is one of the sockets that a copy of a program has on a server now, by the copy's id; it
-// has others each time that it is started. Empty: there is none.
+// InstanceSocket returns the current path of the named socket of an app instance on a server, or ""
+// if there is none. The path changes each time the instance starts.
 func CopySocket(s *devcluster.Server, copyID, name string) string {
 	run := filepath.Dir(client.SocketPath(s.Dir))
 	sockets, err := filepath.Glob(filepath.Join(run, "machines", copyID+"-*", "argon", name))
 	if err != nil || len(sockets) == 0 {
 		return ""
 	}
-	// What a server that died has left is there until it is cleared away.
+	// Sockets left by a crashed server remain until they are cleaned up, so choose the newest.
 	return slices.MaxFunc(sockets, func(a, b string) int {
 		return cmp.Or(cmp.Compare(len(a), len(b)), cmp.Compare(a, b))
 	})
 }
 
-// Get asks for a page, from where clients of the cluster stand; empty if nobody answers.
+// Get fetches a URL from the clients' network and returns the body, or "" on any failure.
 func (c *Cluster) Get(url string) string {
 	ctx, cancel := context.WithTimeout(c.T.Context(), 2*time.Second)
 	defer cancel()
@@ -107,14 +107,14 @@ func (c *Cluster) Get(url string) string {
 	return strings.TrimSpace(string(body))
 }
 
-// Run is one in which a copy of the test's program printed: from when to when.
+// Run is the interval during which one run of an instance of the test app printed output.
 type Run struct {
 	Server     string
 	Began, End time.Time
 }
 
-// Runs are those of a copy on all servers, by what their keepers have written down: whatever a
-// server believed then.
+// Runs returns an instance's runs on all servers. It reads the logs written by the shims, so the
+// result does not depend on what any server believed at the time.
 func (c *Cluster) Runs(copyID string) map[string]Run {
 	c.T.Helper()
 	runs := map[string]Run{}

@@ -5,11 +5,12 @@ import (
 	"time"
 )
 
-// clock is the one of a world's records and plans. It can run quicker than the real one, and never jumps.
-// Safe for concurrent use.
+// clock is the time source for a world's records and plans. It can run faster than real time, and
+// never jumps. It is safe for concurrent use.
 type clock struct {
 	mu sync.Mutex
-	// ahead is by how much it led the real one at since. From then on it gains so many seconds in each.
+	// ahead is the clock's offset from real time at since. From then on, it gains the given number
+	// of seconds per second.
 	ahead time.Duration
 	since time.Time
 	gains int
@@ -22,14 +23,14 @@ func (c *clock) now() time.Time {
 	return now.Add(c.lead(now))
 }
 
-// lead needs mu.
+// offsetLocked returns the clock's offset from real time. The caller holds c.mu.
 func (c *clock) lead(now time.Time) time.Duration {
 	return c.ahead + time.Duration(c.gains)*now.Sub(c.since)
 }
 
-// Compress has so many seconds pass in each from now on, for the leader and the agents: grace times, hold
-// times and the balancer's pace are over that much sooner. 1 ends it. Leases stay in real time, as etcd counts
-// them, and so does what servers write by themselves.
+// Compress speeds up the clock of the leader and the agents by the given factor, so that grace
+// periods, hold times and the balancer's rate limit expire sooner. A factor of 1 restores real
+// time. Leases stay in real time because etcd times them, and so do the servers' periodic writes.
 func (w *World) Compress(factor int) {
 	c := &w.clock
 	c.mu.Lock()
@@ -38,5 +39,5 @@ func (w *World) Compress(factor int) {
 	c.ahead, c.since, c.gains = c.lead(now), now, factor-1
 }
 
-// Now is the time of the world's records.
+// Now returns the simulated time that the world's records use.
 func (w *World) Now() time.Time { return w.clock.now() }

@@ -9,7 +9,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/confined"
 )
 
-// connect gives a server the client and the store that its record's roles call for.
+// connect creates the client and the store that match a server's roles.
 func (w *World) connect(s *server, r *argonv1.Server) (err error) {
 	if s.cli, err = w.clientFor(r); err != nil {
 		return err

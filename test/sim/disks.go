@@ -12,10 +12,10 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/mirror"
 )
 
-// This file: volumes whose replicas are entries in a record. What their holders do to it is what
-// internal/volume/mirror does.
+// This file simulates volumes whose replicas exist only as entries in a record. Their primaries
+// update the record as internal/volume/mirror does.
 
-// attach takes a volume for a machine, and drops the replicas that can't be reached.
+// attach attaches a volume for a machine, and drops its unreachable replicas.
 func (s *server) attach(ctx context.Context, volumeID, machineID string) error {
 	_, err := s.store.Volumes.Update(ctx, volumeID, func(v *argonv1.Volume) error {
 		_, err := mirror.Take(v, volume.Primary{ServerID: s.id, MachineID: machineID}, s.w.Now())
@@ -31,8 +31,8 @@ func (s *server) attach(ctx context.Context, volumeID, machineID string) error {
 	return s.store.PutVolumeStatus(ctx, serving(volumeID))
 }
 
-// heals reports whether this server has something to do about a volume's replicas: as its holder, or,
-// where nobody has it attached, as the one with the first replica in sync.
+// shouldResync reports whether this server must update a volume's replicas. That is the task of the
+// primary or, if the volume is not attached, of the server with the first in-sync replica.
 func (s *server) heals(v *argonv1.Volume) bool {
 	primary := v.GetAttachment().GetServerId()
 	if primary == "" || primary != s.id && !s.w.reaches(primary) && v.GetAttachment().GetMachineId() == "" {
@@ -49,8 +49,7 @@ func (s *server) heals(v *argonv1.Volume) bool {
 	return whatif.NeedsResync(v, s.w.reaches)
 }
 
-// heal drops replicas that can't be reached, and copies to those that are behind: that takes no
-// time here.
+// resync drops unreachable replicas and resyncs stale ones, which takes no time in the simulation.
 func (s *server) heal(ctx context.Context, v *argonv1.Volume) error {
 	id, maintenance := v.GetMeta().GetId(), v.GetAttachment().GetMachineId() == ""
 	if maintenance {
@@ -74,7 +73,7 @@ func (s *server) heal(ctx context.Context, v *argonv1.Volume) error {
 	return err
 }
 
-// keepReplica makes or deletes this server's replica of a volume.
+// reconcileReplica creates or deletes this server's replica of a volume.
 func (s *server) keepReplica(ctx context.Context, volumeID string) error {
 	_, err := s.store.Volumes.Update(ctx, volumeID, func(v *argonv1.Volume) error {
 		v.Replicas = slices.DeleteFunc(v.GetReplicas(), func(r *argonv1.Replica) bool {
@@ -90,7 +89,7 @@ func (s *server) keepReplica(ctx context.Context, volumeID string) error {
 	return err
 }
 
-// roll advances the generation of one of the volumes that machines write to here.
+// roll advances the generation of one of the volumes that this server's machines write to.
 func (s *server) roll(ctx context.Context) error {
 	id := s.actor.oneHeld()
 	if id == "" {

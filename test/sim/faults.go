@@ -21,10 +21,11 @@ import (
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
-// Kill has servers lose their power, all at once.
+// Kill cuts the power of the given servers simultaneously.
 func (w *World) Kill(ids ...string) { w.down(ids, true) }
 
-// Cut has servers reach nobody: their guests run on until their time is over.
+// Cut isolates the given servers from the network. Their guests keep running until their leases
+// expire.
 func (w *World) Cut(ids ...string) { w.down(ids, false) }
 
 func (w *World) down(ids []string, dead bool) {
@@ -44,7 +45,7 @@ func (w *World) down(ids []string, dead bool) {
 	w.upset(ids)
 }
 
-// Restore starts servers again that Kill or Cut have stopped.
+// Restore restarts servers that Kill or Cut has stopped.
 func (w *World) Restore(ids ...string) {
 	as(w.running, serversPart, func() {
 		for _, id := range ids {
@@ -54,11 +55,11 @@ func (w *World) Restore(ids ...string) {
 	w.upset(ids)
 }
 
-// Lease is how long that of a server lasts.
+// Lease returns the TTL of a server's lease.
 func (w *World) Lease() time.Duration { return record.Lease(w.opts.Settings) }
 
-// Flap cuts so many of some servers off, and has them come back before or after their leases have ended, in
-// so many rounds.
+// Flap repeatedly isolates n of the given servers, and reconnects them before or after their leases
+// expire.
 func (w *World) Flap(ctx context.Context, among []string, n, rounds int) error {
 	for range rounds {
 		if err := w.CutSome(ctx, among, n, mathrand.N(3*w.Lease()/2)); err != nil {
@@ -68,7 +69,7 @@ func (w *World) Flap(ctx context.Context, among []string, n, rounds int) error {
 	return nil
 }
 
-// CutSome has so many of some servers reach nobody for a while.
+// CutSome isolates n randomly chosen servers for the duration d.
 func (w *World) CutSome(ctx context.Context, among []string, n int, d time.Duration) error {
 	var ids []string
 	for _, i := range mathrand.Perm(len(among))[:n] {
@@ -79,8 +80,8 @@ func (w *World) CutSome(ctx context.Context, among []string, n int, d time.Durat
 	return backoff.Sleep(ctx, d)
 }
 
-// Restart has the daemons of servers be started again, as an upgrade does: their guests run on. It
-// returns when they have their leases.
+// Restart restarts the daemons of the given servers, as an upgrade does, while their guests keep
+// running. It returns when the servers hold their leases.
 func (w *World) Restart(ctx context.Context, ids ...string) error {
 	was := map[string]int64{}
 	for _, id := range ids {
@@ -98,14 +99,14 @@ func (w *World) Restart(ctx context.Context, ids ...string) error {
 	for _, id := range ids {
 		for w.firstVoter().view.State().Leases.Get(id).GetRevision() == was[id] {
 			if err := backoff.Sleep(ctx, look); err != nil {
-				return fmt.Errorf("wait for the lease of a server that was started again: %w", err)
+				return fmt.Errorf("wait for lease of restarted server: %w", err)
 			}
 		}
 	}
 	return w.allLive(ctx, ids)
 }
 
-// Invite is where so many servers can join, and with which token.
+// Invite returns an address and a token with which the given number of servers can join.
 func (w *World) Invite(ctx context.Context, servers int) (address, token string, err error) {
 	member := w.firstVoter().member
 	address, _ = member.Address()
@@ -113,7 +114,7 @@ func (w *World) Invite(ctx context.Context, servers int) (address, token string,
 	return address, token, err
 }
 
-// Join has new servers ask all at once to be admitted and certified, and waits until they have their leases.
+// Join admits n new servers concurrently, and waits until they hold their leases.
 func (w *World) Join(ctx context.Context, n int) error {
 	_, token, err := w.Invite(ctx, n)
 	if err != nil {
@@ -143,7 +144,7 @@ func (w *World) Join(ctx context.Context, n int) error {
 	return w.allLive(ctx, ids)
 }
 
-// admit returns the record of the n-th server.
+// admit admits the nth server and returns its record.
 func (w *World) admit(ctx context.Context, token string, n int) (*argonv1.Server, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -159,7 +160,8 @@ func (w *World) admit(ctx context.Context, token string, n int) (*argonv1.Server
 	return res.GetServer(), err
 }
 
-// MakeRelay has a server take the place of a relay, if there are any.
+// MakeRelay replaces one of the relays with the given server, and reports whether there were any
+// relays.
 func (w *World) MakeRelay(ctx context.Context, serverID string) (is bool, err error) {
 	_, err = w.store().ChangeCluster(ctx, func(c *argonv1.Cluster) {
 		if is = len(c.RelayIds) > 0; is {
@@ -169,7 +171,8 @@ func (w *World) MakeRelay(ctx context.Context, serverID string) (is bool, err er
 	return is, err
 }
 
-// upset has the peers of servers look at who answers now, as broken connections would.
+// notifyPeers makes the peers of the given servers recheck their reachability, as broken
+// connections would.
 func (w *World) upset(ids []string) {
 	w.watch.afresh(ids)
 	st := w.firstVoter().view.State()
@@ -184,12 +187,12 @@ func (w *World) upset(ids []string) {
 	}
 }
 
-// reign is who has led, and when they had planned first.
+// leaderTerm records the current leader, and when it was elected and made its first plan.
 type reign struct {
 	mu      sync.Mutex
 	leader  *voter
 	elected time.Time
-	planned time.Time // zero: not yet
+	planned time.Time // planned is zero until the first plan.
 }
 
 func (w *World) leads(v *voter) {
@@ -206,19 +209,19 @@ func (w *World) planned(time.Duration) {
 	}
 }
 
-// FirstPlan is how long the leader took from its election until it had planned.
+// FirstPlan returns the time from the leader's election to its first plan.
 func (w *World) FirstPlan() time.Duration {
 	w.reign.mu.Lock()
 	defer w.reign.mu.Unlock()
 	return w.reign.planned.Sub(w.reign.elected)
 }
 
-// Takeover is how long it took from the loss of a leader until another was elected, and from then until
-// that one had made its first plan.
+// Takeover holds the time from the loss of a leader to the election of the next, and from then to
+// the new leader's first plan.
 type Takeover struct{ Elected, Planned time.Duration }
 
-// KillLeader has the leader lose its power, with its etcd. It returns when its lease has ended: any other
-// lease that the election has cost has ended by then, too.
+// KillLeader cuts the power of the leader, including its etcd. It returns when the leader's lease
+// has expired. By then, any other lease lost because of the election has expired too.
 func (w *World) KillLeader(ctx context.Context) (Takeover, error) {
 	old, began := w.leader(), time.Now()
 	if err := w.killVoter(ctx, old); err != nil {
@@ -232,12 +235,12 @@ func (w *World) KillLeader(ctx context.Context) (Takeover, error) {
 			return Takeover{elected.Sub(began), planned.Sub(elected)}, nil
 		}
 		if err := backoff.Sleep(ctx, look); err != nil {
-			return Takeover{}, fmt.Errorf("wait for another leader: %w", err)
+			return Takeover{}, fmt.Errorf("wait for new leader: %w", err)
 		}
 	}
 }
 
-// KillVoter is KillLeader for one that does not lead.
+// KillVoter is like KillLeader for a voter that is not the leader.
 func (w *World) KillVoter(ctx context.Context) error {
 	leader := w.leader()
 	others := slices.DeleteFunc(slices.Clone(w.voters), func(v *voter) bool { return v == leader })
@@ -253,7 +256,7 @@ func (w *World) leader() *voter {
 	return w.reign.leader
 }
 
-var errNoQuorum = errors.New("the other voters would be no majority")
+var errNoQuorum = errors.New("the remaining voters would not have quorum")
 
 func (w *World) killVoter(ctx context.Context, lost *voter) error {
 	if len(w.voters)-1 <= w.opts.Voters/2 {
@@ -265,7 +268,7 @@ func (w *World) killVoter(ctx context.Context, lost *voter) error {
 	lost.crash()
 	for w.firstVoter().view.State().Leases.Has(lost.member.ID()) {
 		if err := backoff.Sleep(ctx, look); err != nil {
-			return fmt.Errorf("wait for the end of a lost voter's lease: %w", err)
+			return fmt.Errorf("wait for lease of killed voter to expire: %w", err)
 		}
 	}
 	return nil

@@ -12,17 +12,17 @@ import (
 )
 
 const (
-	// batch is how many records are written at once. etcd would take four times as many, but a slow
-	// machine then needs seconds for each batch, and the catalog's patience ends.
+	// batch is the number of records per transaction. etcd would accept four times as many, but a
+	// slow host then needs seconds per batch and exceeds the catalog's timeout.
 	batch = 100
-	// writers is how many write at once: more would but wait for each other.
+	// writers is the number of concurrent writers. More would only wait for each other.
 	writers = 2
 )
 
-// fill writes made-up records into a catalog, as quickly as it takes them.
+// fill writes synthetic records to a catalog as fast as it accepts them.
 func fill(ctx context.Context, store *catalog.Store, st *catalog.State) error {
 	var networks, rest []proto.Message
-	for r := range st.Networks.Values() { // machines need them
+	for r := range st.Networks.Values() { // Machines depend on networks.
 		networks = append(networks, r)
 	}
 	for r := range st.Servers.Values() {
@@ -54,7 +54,7 @@ func create(ctx context.Context, store *catalog.Store, records []proto.Message) 
 				txn.Create(r)
 			}
 			if err := txn.Commit(ctx); err != nil {
-				return fmt.Errorf("write made-up records: %w", err)
+				return fmt.Errorf("write synthetic records: %w", err)
 			}
 			return nil
 		})
@@ -62,7 +62,7 @@ func create(ctx context.Context, store *catalog.Store, records []proto.Message) 
 	return g.Wait()
 }
 
-// serving is what the holder of a volume says of it.
+// serving returns the status that a primary reports for a healthy volume.
 func serving(volumeID string) *argonv1.VolumeStatus {
 	return &argonv1.VolumeStatus{VolumeId: volumeID, Condition: argonv1.VolumeCondition_VOLUME_CONDITION_SERVING}
 }

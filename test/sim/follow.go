@@ -14,15 +14,16 @@ import (
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
-// This file has made-up servers told the catalog, by the real code, but without a network in between.
+// This file distributes the catalog to the simulated servers, using the real code but no network.
 
-// askEvery is how long a stand-in hears nothing until it asks who tells it the catalog. A view waits as long.
+// pollInterval returns how long a stub agent waits without updates before it polls its catalog
+// source. A real view waits equally long.
 func (w *World) askEvery() time.Duration {
 	return catalog.Lenient(time.Second, w.opts.Servers)
 }
 
-// serve has a voter or a relay tell a server, until either ends. Relays tell from a voter's view: each
-// would hold the same, and there is no room for a dozen.
+// serve streams the catalog from a voter or a relay to a server until either stops. Relays serve
+// from a voter's view, because their views would be identical and a dozen would not fit in memory.
 func (w *World) serve(ctx context.Context, tellerID, serverID string, requests catalog.Requests, answers catalog.Answers) (err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -30,7 +31,7 @@ func (w *World) serve(ctx context.Context, tellerID, serverID string, requests c
 	if w.voter(tellerID) != nil {
 		part = votersPart
 	} else if s := w.server(tellerID); s == nil || s.life.Load() == nil {
-		return fmt.Errorf("server %s does not answer", tellerID)
+		return fmt.Errorf("server %s is unreachable", tellerID)
 	} else {
 		defer context.AfterFunc(*s.life.Load(), cancel)()
 	}
@@ -44,10 +45,10 @@ func (w *World) viewOf(tellerID string) *catalog.View {
 	}
 	w.mu.RLock()
 	defer w.mu.RUnlock()
-	return w.voters[len(w.voters)-1].view // the first one leads and is lost in runs, and no relay with it
+	return w.voters[len(w.voters)-1].view // The first voter is the leader and is killed in some runs, which must not affect the relays.
 }
 
-// end is one of the ends of a FollowCatalog.
+// streamEnd is one end of a FollowCatalog stream.
 type end[Out, In any] struct {
 	ctx context.Context
 	out chan Out
@@ -72,24 +73,24 @@ func (e end[Out, In]) Receive() (m In, err error) {
 	}
 }
 
-// call is catalog.Source.Follow.
+// call implements catalog.Source.Follow.
 func (s *server) call(ctx context.Context, at *argonv1.Server) catalog.Stream {
 	type (
 		request = *argonv1.FollowCatalogRequest
 		answer  = *argonv1.FollowCatalogResponse
 	)
 	ctx, cancel := context.WithCancel(ctx)
-	const buffered = 64 // as a connection does
+	const buffered = 64 // This simulates a connection's buffering.
 	requests, answers := make(chan request, buffered), make(chan answer, buffered)
 	s.loops.Go(func() {
 		defer cancel()
 		far := end[answer, request]{ctx, answers, requests}
-		_ = s.w.serve(ctx, at.GetMeta().GetId(), s.id, far, far) // the view sees the call end
+		_ = s.w.serve(ctx, at.GetMeta().GetId(), s.id, far, far) // The view sees the stream end.
 	})
 	return end[request, answer]{ctx, requests, answers}
 }
 
-// follow has the stand-in told what concerns it, by whom a view would ask.
+// follow streams the stub's part of the catalog from the source that a view would choose.
 func (s *standIn) follow(ctx context.Context) {
 	tellers := catalog.Tellers{ServerID: s.id}
 	for ctx.Err() == nil {
@@ -97,13 +98,13 @@ func (s *standIn) follow(ctx context.Context) {
 		at := tellers.Choose(st, time.Now()).GetMeta().GetId()
 		t := &told{server: s, from: s.w.viewOf(at), ctx: ctx, heard: make(chan struct{}, 1)}
 		t.revision.Store(st.Revision)
-		_ = s.w.serve(ctx, at, s.id, t, t) // whatever it was, another is asked
+		_ = s.w.serve(ctx, at, s.id, t, t) // After any error, another source is tried.
 		tellers.Failed(at, time.Now())
 		_ = backoff.Sleep(ctx, rand.N(time.Second))
 	}
 }
 
-// told is a stand-in's end of what it is told.
+// stubStream is a stub agent's end of the catalog stream.
 type told struct {
 	server   *standIn
 	ctx      context.Context
@@ -111,12 +112,12 @@ type told struct {
 	heard    chan struct{}
 	asked    bool
 	revision atomic.Int64
-	// machines and volumes are the server's, once the first of it has been told.
+	// machines and volumes are the server's records. They are nil until the first response.
 	machines map[string]*argonv1.Machine
 	volumes  map[string]*argonv1.Volume
 }
 
-// Receive implements catalog.Requests: it asks when there was no news for a while.
+// Receive implements catalog.Requests. It polls when there has been no update for a while.
 func (t *told) Receive() (*argonv1.FollowCatalogRequest, error) {
 	if t.asked {
 		quiet := time.NewTimer(t.server.w.askEvery())
@@ -136,8 +137,8 @@ func (t *told) Receive() (*argonv1.FollowCatalogRequest, error) {
 	return &argonv1.FollowCatalogRequest{Revision: t.revision.Load()}, nil
 }
 
-// Send implements catalog.Answers. Thousands of copies have no room in one process: of what it is told
-// it keeps its machines and volumes only, and those as the teller has them.
+// Send implements catalog.Answers. Thousands of views would not fit in one process, so it keeps
+// only the server's machines and volumes, and shares those records with the source.
 func (t *told) Send(res *argonv1.FollowCatalogResponse) error {
 	s := t.server
 	if t.machines == nil {
@@ -149,7 +150,7 @@ func (t *told) Send(res *argonv1.FollowCatalogResponse) error {
 	for _, r := range res.GetRecords() {
 		switch id := r.GetId(); r.GetKind() {
 		case catalog.KindMachine:
-			if delete(t.machines, id); bytes.Contains(r.Value, []byte(s.id)) { // else it is another server's
+			if delete(t.machines, id); bytes.Contains(r.Value, []byte(s.id)) { // Otherwise the machine belongs to another server.
 				t.machines[id] = st.Machines.Get(id)
 			}
 		case catalog.KindVolume:

@@ -23,19 +23,20 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/mirror"
 )
 
-// host is a server with the real agent, view and gate, over guests and disks that are entries in
-// tables. Those outlive a run of the agent.
+// host is a server that runs the real agent, view and gate over simulated guests and disks. Those
+// outlive a run of the agent.
 type host struct {
 	*server
 	guests   fake.Hypervisor
 	replicas replicas
-	view     *catalog.View // of the last run
+	view     *catalog.View // view belongs to the latest run.
 
 	mu   sync.Mutex
-	held map[string]*attachment // by volume
+	held map[string]*attachment // held is keyed by volume ID.
 }
 
-// newHost begins with the replicas that a state has on the server. Its agent starts the guests.
+// newHost returns a host with the replicas that st places on the server. Its agent starts the
+// guests.
 func newHost(on *server, st *catalog.State) *host {
 	h := &host{server: on, replicas: replicas{of: map[string][]uint32{}}, held: map[string]*attachment{}}
 	for v := range st.VolumesOn(h.id) {
@@ -79,7 +80,8 @@ func (h *host) oneHeld() string {
 	return ""
 }
 
-// watched is a hypervisor whose starts the world is told of. Without a lease the guard starts nothing.
+// watchedHypervisor reports guest starts to the world. Like the supervisor, it starts nothing
+// without a lease.
 type watched struct {
 	*fake.Hypervisor
 	on *server
@@ -87,7 +89,7 @@ type watched struct {
 
 func (h watched) Start(ctx context.Context, spec hypervisor.Spec) (hypervisor.Guest, error) {
 	if !h.on.mayRun() {
-		return nil, errors.New("the server's lease has ended")
+		return nil, errors.New("server lease has expired")
 	}
 	h.on.w.guests.begin(h.on, machine.MachineOf(spec.ID))
 	return h.Hypervisor.Start(ctx, spec)
@@ -125,7 +127,7 @@ func (*host) StandBy(context.Context, string, string, int64) (agentvolume.Attach
 	return nil, errors.ErrUnsupported
 }
 
-// attachments are those that are not over, in any order.
+// attachments returns the active attachments in no particular order.
 func (h *host) attachments() []*attachment {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -133,7 +135,7 @@ func (h *host) attachments() []*attachment {
 	return slices.Collect(maps.Values(h.held))
 }
 
-// hold does what the holders of the attached volumes would.
+// runPrimaries simulates the primaries of the attached volumes.
 func (h *host) hold(ctx context.Context, view *catalog.View) {
 	for ctx.Err() == nil {
 		changed := view.Changed()
@@ -179,12 +181,12 @@ func (a *attachment) Err() error {
 func (a *attachment) Detach(ctx context.Context) error {
 	defer a.end(nil)
 	if !a.on.up.Load() || a.on.w.running.Err() != nil {
-		return nil // nobody hears of it
+		return nil // The catalog is unreachable.
 	}
 	return a.settle(ctx, true)
 }
 
-// follow does what the volume's record calls for.
+// follow reconciles the attachment with the volume's record.
 func (a *attachment) follow(ctx context.Context, v *argonv1.Volume) error {
 	switch {
 	case v.GetEpoch() > a.epoch:

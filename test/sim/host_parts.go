@@ -14,12 +14,12 @@ import (
 	"github.com/argon-cluster/argon/internal/volume"
 )
 
-// This file has the parts of a host that no other server sees.
+// This file has stubs for the parts of a host that other servers cannot observe.
 
-// replicas implements replica.Storage. Nothing is in them, and their disk never fails.
+// replicas implements replica.Storage. The replicas hold no data, and their disk never fails.
 type replicas struct {
 	mu sync.Mutex
-	of map[string][]uint32 // by volume
+	of map[string][]uint32 // of is keyed by volume ID.
 }
 
 func (r *replicas) List() map[string][]uint32 {
@@ -55,7 +55,8 @@ func (*replicas) Forget(string, uint32, uint32) error                   { return
 func (*replicas) Compact(context.Context, string, uint32) (bool, error) { return false, nil }
 func (*replicas) Flatten(context.Context, string, uint32) (bool, error) { return false, nil }
 
-// bare is the space, ports, networks, directories and seeds of guests that need none.
+// nopResources stubs the disk space, ports, networks, directories and seeds of guests that need
+// none.
 type bare struct{}
 
 func (bare) Measure() (*argonv1.Usage, error) { return &argonv1.Usage{}, nil }
@@ -89,7 +90,7 @@ func (noImages) Fetch(context.Context, *argonv1.Image, []*argonv1.Server, func(i
 	return errors.ErrUnsupported
 }
 
-// noWay implements agent/machine.Transport: machines of a world don't migrate.
+// noTransport implements agent/machine.Transport. Simulated machines do not migrate.
 type noWay struct{}
 
 func (noWay) Open(context.Context, string, string) (net.Conn, error) {

@@ -6,14 +6,14 @@ import (
 	"time"
 )
 
-// renewals is how those of all servers went. Safe for concurrent use.
+// renewals holds the lease renewal statistics of all servers. It is safe for concurrent use.
 type renewals struct {
 	mu    sync.Mutex
 	late  int
 	least time.Duration
 }
 
-// note takes one that came when so much was left of the server's right to run guests.
+// note records a renewal that arrived with the given time left before the server's deadline.
 func (r *renewals) note(left time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -22,7 +22,7 @@ func (r *renewals) note(left time.Duration) {
 	}
 }
 
-// Lapses counts how often a server that was not killed has lost its right to run guests.
+// Lapses returns how often a server that was not killed has missed its lease deadline.
 func (w *World) Lapses() int {
 	w.renewals.mu.Lock()
 	defer w.renewals.mu.Unlock()
@@ -35,8 +35,8 @@ func (w *World) Lapses() int {
 	return n
 }
 
-// Margin is the least that was left of that right at any renewal since it was called last; below 0 after a lapse.
-// The first call only begins to count.
+// Margin returns the least time that was left before the deadline at any renewal since the previous
+// call. It is negative after a lapse. The first call only starts the measurement.
 func (w *World) Margin() time.Duration {
 	w.renewals.mu.Lock()
 	defer w.renewals.mu.Unlock()

@@ -12,17 +12,17 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// What each server of a made-up cluster has on average.
+// The average numbers of machines and volumes per server in a synthetic cluster.
 const (
 	MachinesEach = 20
 	VolumesEach  = 40
 )
 
-// ID is that of the n-th record of a kind: "s" for servers, "m", "v" and "n" for machines, volumes
-// and networks.
+// ID returns the ID of the nth record of a kind: "s" for servers, "m" for machines, "v" for volumes
+// and "n" for networks.
 func ID(kind string, n int) string { return fmt.Sprintf("%s%025d", kind, n) }
 
-// Servers are the ids of so many servers, from one on.
+// Servers returns the IDs of n consecutive servers, starting at from.
 func Servers(from, n int) (ids []string) {
 	for i := range n {
 		ids = append(ids, ID("s", from+i))
@@ -30,12 +30,12 @@ func Servers(from, n int) (ids []string) {
 	return ids
 }
 
-// RackOf is how many servers are in a rack, which is a zone.
+// RackOf returns the number of servers per rack. Each rack is a zone.
 func RackOf(servers int) int { return max(1, min(40, servers/5)) }
 
-// MadeUp is a cluster at rest, with so many servers: nothing is to be done. Every machine runs, with
-// one volume, and is in a network of so many; as many volumes are attached nowhere. Each volume has two
-// replicas, in two racks.
+// SyntheticState returns an idle cluster with the given number of servers and no pending work.
+// Every machine is running, has one volume, and is in a network of networkSize machines. There are
+// as many unattached volumes as attached ones. Each volume has two replicas in different racks.
 func MadeUp(servers, networkSize int) *catalog.State {
 	st := catalog.NewState()
 	st.Cluster = &argonv1.Cluster{Settings: &argonv1.Settings{ScrubOff: true}}
@@ -74,7 +74,7 @@ func MadeUp(servers, networkSize int) *catalog.State {
 	return st
 }
 
-// madeServer is the s-th of so many.
+// syntheticServer returns the record of server s in a cluster of the given size.
 func madeServer(meta *argonv1.Meta, s, servers int) *argonv1.Server {
 	return &argonv1.Server{
 		Meta: meta, Roles: record.AllRoles(), Capabilities: []argonv1.Capability{record.CapNetworks}, Zone: fmt.Sprintf("rack-%d", s/RackOf(servers)),
@@ -83,8 +83,8 @@ func madeServer(meta *argonv1.Meta, s, servers int) *argonv1.Server {
 	}
 }
 
-// madeVolume is the v-th one. Its second replica is elsewhere for each of a server's volumes, so that
-// what a lost server had is copied from many.
+// syntheticVolume returns the record of volume v. The volumes of one server have their second
+// replicas on different servers, so that a lost server's data is copied from many.
 func madeVolume(meta *argonv1.Meta, v, servers int) *argonv1.Volume {
 	r := &argonv1.Volume{
 		Meta: meta, SizeBytes: 10 << 30, DesiredReplicas: 2, NextReplicaId: 3, Epoch: 1, Generation: 2, Clean: true,

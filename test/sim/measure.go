@@ -22,11 +22,11 @@ import (
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
-// partLabel tells in a CPU profile whose work something is. Goroutines have the labels of who began
-// them.
+// partLabel is the pprof label that attributes CPU time to a part of the simulation. Goroutines
+// inherit labels from their creator.
 const partLabel = "part"
 
-// as does something, and whatever it begins, as a part of the simulation.
+// withPartLabel runs do, and every goroutine that it starts, with the label of the given part.
 func as(ctx context.Context, part string, do func()) {
 	pprof.Do(ctx, pprof.Labels(partLabel, part), func(context.Context) { do() })
 }
@@ -37,22 +37,23 @@ const (
 	serversPart = "servers"
 )
 
-// Load is what a cluster costs while it runs.
+// Load is the resource usage of a running cluster.
 type Load struct {
-	// Voters is what etcd and the leader take, with telling the others where no Relays do. Servers is what
-	// the made-up ones do with their clients, and Rest Go's scheduler and collector, for all; in cores.
+	// These fields are in CPU cores. Voters covers etcd and the leader, including catalog
+	// distribution if there are no Relays. Servers covers the simulated servers and their clients.
+	// Rest covers Go's scheduler and garbage collector for all parts.
 	Voters, Relays, Servers, Rest float64
-	// Process is all of it by the kernel's account.
+	// Process is the total according to the kernel.
 	Process float64
-	// Writes are those to the catalog, in a second; Keys are how many keys each kind of them changed,
-	// by what the keys have in common.
+	// Writes is the number of catalog writes per second. Keys is the number of changed keys per
+	// second, by key prefix.
 	Writes float64
 	Keys   map[string]float64
-	// Profile is what the cores were counted by, for go tool pprof.
+	// Profile is the underlying CPU profile, for go tool pprof.
 	Profile []byte
 }
 
-// Measure looks on for so long.
+// Measure measures the load for the duration d.
 func (w *World) Measure(ctx context.Context, d time.Duration) (Load, error) {
 	before, err := w.revision(ctx)
 	if err != nil {
@@ -89,15 +90,15 @@ func (w *World) Measure(ctx context.Context, d time.Duration) (Load, error) {
 	return l, nil
 }
 
-// MeasureLeases is Measure while servers write nothing, and only renew their leases.
+// MeasureLeases is like Measure while the servers only renew their leases and write nothing else.
 func (w *World) MeasureLeases(ctx context.Context, d time.Duration) (Load, error) {
 	w.quiet.Store(true)
 	defer w.quiet.Store(false)
 	return w.Measure(ctx, d)
 }
 
-// Peers counts the other servers that a server sends to, for the one of fifty with the most: for the volumes that
-// it holds, and by what it makes of its networks.
+// Peers returns the number of other servers that a server sends to, for its attached volumes and
+// for its networks. Each result is the maximum over a sample of fifty servers.
 func (w *World) Peers() (volumes, networks int) {
 	st := w.firstVoter().view.State()
 	for i := 0; i < w.opts.Servers; i += max(1, w.opts.Servers/50) {
@@ -124,13 +125,13 @@ func (w *World) Peers() (volumes, networks int) {
 func (w *World) revision(ctx context.Context) (int64, error) {
 	res, err := w.anyVoter().member.Client().Get(ctx, "any")
 	if err != nil {
-		return 0, fmt.Errorf("ask for the catalog's revision: %w", err)
+		return 0, fmt.Errorf("get catalog revision: %w", err)
 	}
 	return res.Header.Revision, nil
 }
 
-// changedKeys counts changes after one revision up to another, by the directory that their keys are in.
-// etcd tells them afterwards, so that counting is no part of what is counted.
+// changedKeys counts the changes in the revision range (after, until] by key directory. It replays
+// them from etcd afterwards, so that counting does not affect the measurement.
 func (w *World) changedKeys(ctx context.Context, after, until int64) (map[string]int, error) {
 	kinds := map[string]int{}
 	if after == until {
@@ -140,7 +141,7 @@ func (w *World) changedKeys(ctx context.Context, after, until int64) (map[string
 	defer enough()
 	for some := range w.anyVoter().member.Client().Watch(ctx, "", clientv3.WithPrefix(), clientv3.WithRev(after+1)) {
 		if err := some.Err(); err != nil {
-			return nil, fmt.Errorf("read again what was written: %w", err)
+			return nil, fmt.Errorf("replay catalog changes: %w", err)
 		}
 		for _, e := range some.Events {
 			if e.Kv.ModRevision > until {
@@ -152,24 +153,24 @@ func (w *World) changedKeys(ctx context.Context, after, until int64) (map[string
 			return kinds, nil
 		}
 	}
-	return nil, fmt.Errorf("read again what was written: %w", ctx.Err())
+	return nil, fmt.Errorf("replay catalog changes: %w", ctx.Err())
 }
 
-// CatalogSize is how much the catalog takes in etcd, in bytes.
+// CatalogSize returns the size of the catalog in etcd, in bytes.
 func (w *World) CatalogSize(ctx context.Context) (int64, error) {
 	load, err := w.anyVoter().member.Maintenance.CatalogLoad(ctx)
 	return int64(load.GetUsedBytes()), err
 }
 
-// cpuTime is what this process has used.
+// cpuTime returns the CPU time that this process has used.
 func cpuTime() time.Duration {
 	var u syscall.Rusage
-	_ = syscall.Getrusage(syscall.RUSAGE_SELF, &u) // it fails for wrong arguments only
+	_ = syscall.Getrusage(syscall.RUSAGE_SELF, &u) // Getrusage fails only for invalid arguments.
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 }
 
-// VoterHeap ends all that is made up, and says how much memory is still in use for each voter, in
-// bytes, and how long Go's collector takes to go through that. Only Close may follow.
+// VoterHeap stops all simulated servers, and returns the remaining memory per voter in bytes and
+// the time that a garbage collection of it takes. Only Close may be called afterwards.
 func (w *World) VoterHeap() (heap int64, collection time.Duration) {
 	w.endServers()
 	runtime.GC()
@@ -181,23 +182,23 @@ func (w *World) VoterHeap() (heap int64, collection time.Duration) {
 	return int64(m.HeapAlloc+m.StackInuse) / int64(len(w.voters)), took / time.Duration(len(w.voters))
 }
 
-// The fields that matter of a profile (profile.proto of github.com/google/pprof).
+// The relevant field numbers of a profile (profile.proto in github.com/google/pprof).
 const (
 	profileSample, profileStrings       = 2, 6
 	sampleValues, sampleLabel           = 2, 3
 	labelKey, labelString               = 1, 2
-	cpuValue                      uint8 = 1 // after the count of samples
+	cpuValue                      uint8 = 1 // The sample count comes first.
 )
 
-// cpuByPart sums a profile up by partLabel; "" is what has none.
+// cpuByPart sums a profile's CPU time by partLabel. Unlabeled samples are under the empty string.
 func cpuByPart(r io.Reader) (map[string]time.Duration, error) {
 	unzipped, err := gzip.NewReader(r)
 	if err != nil {
-		return nil, fmt.Errorf("read a profile: %w", err)
+		return nil, fmt.Errorf("read profile: %w", err)
 	}
 	profile, err := io.ReadAll(unzipped)
 	if err != nil {
-		return nil, fmt.Errorf("read a profile: %w", err)
+		return nil, fmt.Errorf("read profile: %w", err)
 	}
 	var names []string
 	var samples [][]byte
@@ -241,7 +242,7 @@ func cpuByPart(r io.Reader) (map[string]time.Duration, error) {
 	return parts, nil
 }
 
-// fields calls do with each field of a message: with its number, or with its bytes.
+// fields calls do for each field of a protobuf message, with its varint value or its bytes.
 func fields(message []byte, do func(n protowire.Number, v uint64, b []byte)) {
 	for len(message) > 0 {
 		n, kind, size := protowire.ConsumeTag(message)

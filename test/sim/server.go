@@ -21,7 +21,7 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/mirror"
 )
 
-// server is a made-up one. Its lease and what it is told of the catalog are real.
+// server is a simulated server. Its lease and its catalog stream are real.
 type server struct {
 	w     *World
 	id    string
@@ -30,32 +30,35 @@ type server struct {
 	typed *confined.Client // nil unless the server is confined
 	actor actor
 
-	// stop ends the run that there is, which is life. up: others reach it.
+	// life is the context of the current run, and stop cancels it. up is set while other servers
+	// can reach it.
 	stop  context.CancelFunc
 	life  atomic.Pointer[context.Context]
 	up    atomic.Bool
 	loops sync.WaitGroup
 
-	// until is the end of its right to run guests, on boottime.Now's clock: the guard ends them
-	// then, whatever else this server does.
+	// until is the lease deadline on the boottime.Now clock. The supervisor stops all guests at
+	// that time, whatever else the server does.
 	until atomic.Int64
 	nudge chan struct{}
 }
 
-// actor does on a server what the records say: the real agent (host.go), or its stand-in (standin.go).
+// actor reconciles a server with its records. It is either the real agent (host.go) or a stub
+// (stub_agent.go).
 type actor interface {
-	// start begins its loops. renewed is told of each renewal of the lease.
+	// start starts the actor's loops. renewed must be called after each lease renewal.
 	start(ctx context.Context) (renewed func(until time.Duration))
-	// informed reports whether it has been told the catalog since.
+	// synced reports whether the actor has received the catalog since it started.
 	informed() bool
-	// has reports whether a machine's guest is there, and endGuests ends all.
+	// has reports whether a machine's guest is present. endGuests stops all guests.
 	has(machineID string) bool
 	endGuests()
-	// oneHeld is a disk of any machine that runs there; empty if none does.
+	// anyAttachedVolume returns a volume of any machine that runs on the server, or an empty string
+	// if there is none.
 	oneHeld() string
 }
 
-// start runs it, from nothing but its guests if those still may run.
+// start starts the server with no state except its guests, if they may still run.
 func (s *server) start() {
 	ctx, cancel := context.WithCancel(s.w.running)
 	s.stop = cancel
@@ -69,7 +72,7 @@ func (s *server) start() {
 			if was := time.Duration(s.until.Load()); was != 0 {
 				s.w.renewals.note(was - boottime.Now())
 			}
-			if !s.mayRun() { // the guard has ended them
+			if !s.mayRun() { // The supervisor has stopped the guests.
 				s.actor.endGuests()
 				defer s.wake()
 			}
@@ -81,19 +84,19 @@ func (s *server) start() {
 	s.loops.Go(func() { s.every(ctx, max(5*time.Second, record.ReportPause(s.w.opts.Servers)), s.reportLoad) })
 }
 
-// every writes something at an interval, unless the world is to be quiet.
+// every calls write periodically, unless the world is in quiet mode.
 func (s *server) every(ctx context.Context, interval time.Duration, write func(context.Context) error) {
 	for pause := rand.N(interval); backoff.Sleep(ctx, pause) == nil; pause = interval {
 		if s.w.quiet.Load() {
 			continue
 		}
 		if err := write(ctx); err != nil && ctx.Err() == nil {
-			s.w.opts.Log.Debug("a server's write failed", "server", s.id, "err", err)
+			s.w.opts.Log.Debug("simulated server write failed", "server", s.id, "err", err)
 		}
 	}
 }
 
-// reportLoad is that of a server whose load always changes.
+// reportLoad reports a load that changes every time.
 func (s *server) reportLoad(ctx context.Context) error {
 	_, err := s.store.Servers.Update(ctx, s.id, func(r *argonv1.Server) error {
 		r.Used = &argonv1.Resources{DiskBytes: rand.Uint64N(1 << 30)}
@@ -104,7 +107,7 @@ func (s *server) reportLoad(ctx context.Context) error {
 
 func (s *server) mayRun() bool { return int64(boottime.Now()) < s.until.Load() }
 
-// runs reports whether a machine's guest is here.
+// runs reports whether a machine's guest is running on this server.
 func (s *server) runs(machineID string) bool { return s.mayRun() && s.actor.has(machineID) }
 
 func (s *server) wake() {

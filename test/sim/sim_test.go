@@ -24,12 +24,12 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// TestFaults: whatever fails, no machine runs twice, and in the end each one runs, and each volume has
-// its replicas.
+// TestFaults checks that no machine runs twice under any fault, and that eventually every machine
+// runs and every volume has all its replicas.
 func TestFaults(t *testing.T) {
-	ctx, cancel := context.WithTimeout(t.Context(), 8*time.Minute) // a hang, not a measure
+	ctx, cancel := context.WithTimeout(t.Context(), 8*time.Minute) // The timeout only detects a hang.
 	defer cancel()
-	const servers, lease = 10, 8 * time.Second // what two busy cores carry under the race detector
+	const servers, lease = 10, 8 * time.Second // This is the most that two busy cores support under the race detector.
 	w := start(ctx, t, Options{Servers: servers, Agents: 3, Settings: &argonv1.Settings{Lease: durationpb.New(lease)}})
 	until := func(what string, good func(Tally) bool) {
 		t.Helper()
@@ -40,12 +40,12 @@ func TestFaults(t *testing.T) {
 
 	lost, others := Servers(0, 1), Servers(1, servers-1)
 	w.Kill(lost...)
-	until("the leader has begun to place what is lost", func(now Tally) bool { return now.Homeless < len(lost)*MachinesEach })
+	until("the leader has started to reschedule the lost machines", func(now Tally) bool { return now.Homeless < len(lost)*MachinesEach })
 	if _, err := w.KillLeader(ctx); err != nil {
 		t.Fatal(err)
 	}
-	w.Compress(200) // replicas are waited for ten minutes, which is longer than this test may take
-	until("all is well without the lost servers and the leader", Tally.Well)
+	w.Compress(200) // The replica grace period of ten minutes exceeds this test's timeout.
+	until("the cluster is healthy without the lost servers and the leader", Tally.Well)
 	w.Compress(1)
 
 	if err := errors.Join(w.Flap(ctx, others, servers/10, 2), w.CutSome(ctx, others, servers/2, lease+2*time.Second)); err != nil {
@@ -65,17 +65,17 @@ func TestFaults(t *testing.T) {
 		t.Fatal(err)
 	}
 	if n := w.Begun() - run; n > 0 {
-		t.Errorf("daemons were restarted, and %d machines with them", n)
+		t.Errorf("restarting daemons restarted %d machines", n)
 	}
 	if err := w.Check(); err != nil {
 		t.Error(err)
 	}
 }
 
-// The loss of the leader, whose etcd leads too, stops no guest: also where there are more servers than
-// the other voters hand renewals on for.
+// TestLeaderIsLost checks that losing the leader, which is also the etcd leader, stops no guest,
+// even with more servers than the other voters forward renewals for.
 func TestLeaderIsLost(t *testing.T) {
-	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute) // a hang, not a measure
+	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute) // The timeout only detects a hang.
 	defer cancel()
 	w := start(ctx, t, Options{Servers: 4, Settings: &argonv1.Settings{Lease: durationpb.New(24 * time.Second), Balance: argonv1.Balance_BALANCE_OFF}})
 	if err := w.Join(ctx, 80); err != nil {
@@ -112,7 +112,7 @@ func TestConfinedFailover(t *testing.T) {
 	}
 }
 
-// start makes a world, by default with three voters.
+// start creates a world, by default with three voters.
 func start(ctx context.Context, t *testing.T, o Options) *World {
 	t.Helper()
 	o.Dir, o.Network, o.Voters = t.TempDir(), fmt.Sprintf("127.%d.%d.", 64+rand.IntN(128), rand.IntN(256)), cmp.Or(o.Voters, 3)

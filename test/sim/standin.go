@@ -17,22 +17,22 @@ import (
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
-// standIn takes the agent's place on most servers of a large world: two cores have no room for 5,000
-// agents that each know all servers. It writes about its workloads what an agent writes.
+// stubAgent replaces the agent on most servers of a large world, because two cores cannot run 5,000
+// agents that each track all servers. It writes the same workload records as an agent.
 type standIn struct {
 	*server
-	unanswered atomic.Int32 // jobs in a row
+	unanswered atomic.Int32 // unanswered counts consecutive jobs for which the catalog was unavailable.
 
 	mu       sync.Mutex
 	machines map[string]*argonv1.Machine
 	volumes  map[string]*argonv1.Volume
-	// guests are those that run here, with their epochs.
+	// guests maps the running guests to their epochs.
 	guests map[string]uint64
-	// busy is what is being worked on, by id, and whether it was due again meanwhile.
+	// busy holds the IDs of running jobs, and whether each became due again in the meantime.
 	busy map[string]bool
 }
 
-// newStandIn begins with the guests that a state has on the server.
+// newStubAgent returns a stub agent with the guests that st assigns to the server.
 func newStandIn(on *server, st *catalog.State) *standIn {
 	s := &standIn{server: on, guests: map[string]uint64{}, busy: map[string]bool{}}
 	for m := range st.MachinesOn(s.id) {
@@ -69,7 +69,7 @@ func (s *standIn) endGuests() {
 func (s *standIn) oneHeld() string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for id := range s.guests { // in any order
+	for id := range s.guests { // Any guest will do.
 		for _, v := range s.machines[id].GetSpec().GetVolumeIds() {
 			return v
 		}
@@ -77,7 +77,7 @@ func (s *standIn) oneHeld() string {
 	return ""
 }
 
-// work does what the records say, whenever something has changed.
+// work reconciles the server with its records whenever they change.
 func (s *standIn) work(ctx context.Context) {
 	var jobs sync.WaitGroup
 	defer jobs.Wait()
@@ -106,13 +106,14 @@ func (s *standIn) work(ctx context.Context) {
 	}
 }
 
-// pause waits after a job that has failed, as the agent does: longer each time that the catalog did not answer.
+// pause waits after a failed job. Like the agent, it backs off further each time the catalog is
+// unavailable.
 func (s *standIn) pause(ctx context.Context, j job, err error) {
 	if err == nil || ctx.Err() != nil {
 		s.unanswered.Store(0)
 		return
 	}
-	s.w.opts.Log.Debug("a server's job is tried again", "server", s.id, "job", j.id, "err", err)
+	s.w.opts.Log.Debug("retrying simulated server job", "server", s.id, "job", j.id, "err", err)
 	pause := retryAfter
 	if catalog.Unavailable(err) {
 		pause = reconcile.Pause(int(s.unanswered.Add(1)))
@@ -120,11 +121,11 @@ func (s *standIn) pause(ctx context.Context, j job, err error) {
 	_ = backoff.Sleep(ctx, pause)
 }
 
-// jobsAtOnce is how many machines are started, or volumes healed, at once: a real server starts few
-// guests at a time, too.
+// maxConcurrentJobs limits concurrent machine starts and volume resyncs. A real server also starts
+// only a few guests at a time.
 const jobsAtOnce = 4
 
-// retryAfter is the pause after a write that was refused: news is on its way.
+// retryAfter is the delay after a rejected write, during which the newer record arrives.
 const retryAfter = 100 * time.Millisecond
 
 type job struct {
@@ -132,12 +133,12 @@ type job struct {
 	run func(context.Context) error
 }
 
-// due is what there is to do that is not being done.
+// due returns the jobs that are needed and not already running.
 func (s *standIn) due() (jobs []job) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !s.mayRun() || s.machines == nil {
-		return nil // the lease comes first, and the records
+		return nil // Wait for the lease and the records.
 	}
 	add := func(id string, run func(context.Context) error) {
 		_, busy := s.busy[id]
@@ -168,7 +169,7 @@ func (s *standIn) due() (jobs []job) {
 	return jobs
 }
 
-// run starts a machine's guest: its volumes are attached first.
+// run attaches a machine's volumes and starts its guest.
 func (s *standIn) run(ctx context.Context, m *argonv1.Machine) (err error) {
 	id, epoch := m.GetMeta().GetId(), m.GetAssignment().GetEpoch()
 	if _, adopted := s.epochOf(id); !adopted || m.GetStatus().GetEpoch() != epoch {
@@ -181,7 +182,7 @@ func (s *standIn) run(ctx context.Context, m *argonv1.Machine) (err error) {
 			}
 		}
 	}
-	if had, here := s.epochOf(id); !here || had != epoch { // else its state could not be reported before
+	if had, here := s.epochOf(id); !here || had != epoch { // Otherwise the guest is running, and only its status report failed earlier.
 		s.w.guests.begin(s.server, id)
 	}
 	s.mu.Lock()
@@ -198,7 +199,7 @@ func (s *standIn) epochOf(machineID string) (epoch uint64, here bool) {
 	return epoch, here
 }
 
-// report writes how a machine does, and returns the record as it is then.
+// report writes a machine's status and returns the updated record.
 func (s *standIn) report(ctx context.Context, m *argonv1.Machine, state argonv1.MachineState) (*argonv1.Machine, error) {
 	next := proto.CloneOf(m)
 	next.Status = &argonv1.MachineStatus{

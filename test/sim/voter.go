@@ -25,7 +25,7 @@ import (
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
-// voter is a server that votes, may lead, and has no workloads: all of it is real.
+// voter is a real server that votes and may lead, but runs no workloads.
 type voter struct {
 	member   *cluster.Member
 	view     *catalog.View
@@ -33,13 +33,13 @@ type voter struct {
 
 	loops  sync.WaitGroup
 	cancel context.CancelFunc
-	// unseat ends the loop that keeps its etcd running.
+	// stopMembership stops the loop that keeps its etcd running.
 	unseat func()
 }
 
 var ports = identity.Ports{API: 7440, Data: 7441, Peer: 7442, Etcd: 7443}
 
-// newVoter makes the first one with a cluster, and a later one by joining that.
+// newVoter creates a voter. The first one creates the cluster, and later ones join it.
 func (w *World) newVoter(ctx context.Context) (*voter, error) {
 	n := len(w.voters) + 1
 	address, name := fmt.Sprintf("%s%d", w.opts.Network, n), fmt.Sprintf("voter-%d", n)
@@ -66,13 +66,13 @@ func (w *World) newVoter(ctx context.Context) (*voter, error) {
 	return v, v.run(w, address)
 }
 
-// run runs what a daemon runs of it.
+// run starts the loops that a daemon would run for a voter.
 func (v *voter) run(w *World, address string) error {
 	ctx, cancel := context.WithCancel(context.Background())
 	v.cancel = cancel
 	listener, err := net.Listen("tcp", net.JoinHostPort(address, strconv.Itoa(ports.API)))
 	if err != nil {
-		return fmt.Errorf("listen for servers that join: %w", err)
+		return fmt.Errorf("listen on API port: %w", err)
 	}
 	mux := http.NewServeMux()
 	mux.Handle(argonv1connect.NewClusterServiceHandler(admission{member: v.member}))
@@ -100,8 +100,8 @@ func (v *voter) run(w *World, address string) error {
 	return nil
 }
 
-// lead is what the leader does. The voters are settled before there are made-up servers, of which
-// none can vote.
+// lead runs the leader's loops. The set of voters is final before any simulated server exists,
+// because none of those can vote.
 func (w *World) lead(ctx context.Context, v *voter) error {
 	forming, formed := context.WithCancel(ctx)
 	defer formed()
@@ -126,15 +126,15 @@ func (v *voter) endLoops() {
 	v.loops.Wait()
 }
 
-// crash ends it as a power cut does: nobody is told.
+// crash stops the voter like a power failure, without notifying its peers.
 func (v *voter) crash() {
-	v.unseat() // it would start its etcd again
+	v.unseat() // The loop would otherwise restart etcd.
 	v.member.Crash()
-	_ = v.member.Stop() // first: it can't resign
+	_ = v.member.Stop() // Stop the member before the loops, so that it cannot resign.
 	v.endLoops()
 }
 
-// admission is the part of the API that joining needs.
+// admission implements the part of the API that joining servers need.
 type admission struct {
 	argonv1connect.UnimplementedClusterServiceHandler
 	member *cluster.Member
@@ -148,14 +148,14 @@ func (a admission) Admit(ctx context.Context, req *connect.Request[argonv1.Admit
 	return connect.NewResponse(res), nil
 }
 
-// telling is the part of the API that a real server needs once it has joined.
+// catalogService implements the part of the API that a real server needs after it has joined.
 type telling struct{ view *catalog.View }
 
 type callerKey struct{}
 
 func withCaller(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		who, _ := pki.PeerIdentity(*r.TLS) // one that joins is nobody yet
+		who, _ := pki.PeerIdentity(*r.TLS) // A joining server has no identity yet.
 		h.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), callerKey{}, who.ID)))
 	})
 }
@@ -164,7 +164,7 @@ func (t telling) FollowCatalog(ctx context.Context, s *connect.BidiStream[argonv
 	return t.view.Serve(ctx, ctx.Value(callerKey{}).(string), s, s)
 }
 
-// formVoters waits until all voters vote, and have everything.
+// formVoters creates the voters, and waits until all have caught up and been promoted.
 func (w *World) formVoters(ctx context.Context) error {
 	for range w.opts.Voters {
 		v, err := w.newVoter(ctx)
@@ -172,7 +172,7 @@ func (w *World) formVoters(ctx context.Context) error {
 			w.voters = append(w.voters, v)
 		}
 		if err != nil {
-			return fmt.Errorf("make voter %d: %w", len(w.voters)+1, err)
+			return fmt.Errorf("create voter %d: %w", len(w.voters)+1, err)
 		}
 	}
 	for {
@@ -180,7 +180,7 @@ func (w *World) formVoters(ctx context.Context) error {
 			return nil
 		}
 		if err := backoff.Sleep(ctx, look); err != nil {
-			return errors.Join(errors.New("the voters don't come to vote"), err)
+			return errors.Join(errors.New("voters were not promoted"), err)
 		}
 	}
 }

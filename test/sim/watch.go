@@ -11,34 +11,35 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// Tally counts what is not as it should be.
+// Tally counts the unhealthy machines and volumes.
 type Tally struct {
-	// Homeless are machines without a server that answers, Down those that don't run, Thin the
-	// volumes with fewer replicas in sync, on servers that answer, than are wanted.
+	// Unplaced counts machines without a reachable server, and Down those that are not running.
+	// Degraded counts volumes with fewer reachable in-sync replicas than desired.
 	Homeless, Down, Thin int
 }
 
-// Housed, Up and Well say how far a cluster is again after a loss.
+// Placed, Up and Healthy report successive stages of recovery from a failure.
 func (t Tally) Housed() bool { return t.Homeless == 0 }
 func (t Tally) Up() bool     { return t.Housed() && t.Down == 0 }
 func (t Tally) Well() bool   { return t.Up() && t.Thin == 0 }
 
-// watch follows the catalog to know the Tally at every moment.
+// watch follows the catalog and keeps the Tally up to date.
 type watch struct {
 	w    *World
 	loop sync.WaitGroup
 	anew chan struct{}
 
-	homeless, down, thin map[string]struct{} // for the loop only
+	homeless, down, thin map[string]struct{} // Only the loop accesses these sets.
 
 	mu      sync.Mutex
 	tally   Tally
 	at      time.Time
 	changed chan struct{}
-	// upsets counts how often servers have come or gone, and tallied up to which of those the tally is.
+	// faults counts the times that servers have failed or returned. tallied is the value of faults
+	// that the tally reflects.
 	upsets, tallied int
-	upset           []string // those that have since the last look
-	// peak is the most writes in a second since it was asked for.
+	upset           []string // dirtyServers lists the servers that have failed or returned since the last update.
+	// peak is the highest number of writes per second since Peak was last called.
 	peak int64
 }
 
@@ -51,7 +52,7 @@ func startWatch(w *World) *watch {
 	return t
 }
 
-// afresh has everything on some servers looked at again.
+// invalidate schedules a recount of everything on the given servers.
 func (t *watch) afresh(serverIDs []string) {
 	t.mu.Lock()
 	t.upsets++
@@ -102,7 +103,7 @@ func (t *watch) run() {
 	}
 }
 
-// look counts as of after so many upsets.
+// update recomputes the tally, and marks it as reflecting the given number of faults.
 func (t *watch) look(st *catalog.State, changes catalog.Changes, upsets int, upset []string) {
 	for _, id := range upset {
 		for m := range st.MachinesOn(id) {
@@ -162,7 +163,7 @@ func mark(set map[string]struct{}, id string, in bool) {
 	}
 }
 
-// Until waits until the tally is good, and returns when it became so.
+// Until waits until good accepts the tally, and returns the time of that tally.
 func (w *World) Until(ctx context.Context, what string, good func(Tally) bool) (time.Time, error) {
 	t := w.watch
 	for {
@@ -180,7 +181,7 @@ func (w *World) Until(ctx context.Context, what string, good func(Tally) bool) (
 	}
 }
 
-// Peak is the most writes within a second since it was called last.
+// Peak returns the highest number of writes per second since the previous call.
 func (w *World) Peak() int64 {
 	w.watch.mu.Lock()
 	defer w.watch.mu.Unlock()

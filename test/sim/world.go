@@ -24,15 +24,17 @@ import (
 	"github.com/argon-cluster/argon/internal/host/boottime"
 )
 
-// Options are what a world is made with.
+// Options configures a World.
 type Options struct {
-	// Dir is for the voters' directories.
+	// Dir is the parent of the voters' data directories.
 	Dir string
-	// Network is what the voters' addresses begin with, such as "127.77.1.".
+	// Network is the prefix of the voters' addresses, such as "127.77.1.".
 	Network string
-	// Servers are the made-up ones, Voters the real ones beside them: 1, 3 or 5.
+	// Servers is the number of simulated servers. Voters is the number of additional real servers:
+	// 1, 3 or 5.
 	Servers, Voters int
-	// Agents is how many of the servers run the real agent, evenly among them; the others have stand-ins.
+	// Agents is the number of servers that run the real agent, spread evenly. The others run stub
+	// agents.
 	Agents int
 	// Confined removes the vote role from all simulated servers except the relays, which need it.
 	// Each confined server has its own certificate and connections, and uses the typed calls.
@@ -40,7 +42,7 @@ type Options struct {
 	// Unshared gives the other simulated servers their own certificates and connections too, for a
 	// comparison with Confined. Both options need two file descriptors per server and voter.
 	Unshared bool
-	// Settings are the cluster's. Nothing is scrubbed.
+	// Settings are the cluster's settings. Scrubbing is always disabled.
 	Settings *argonv1.Settings
 	// Heartbeat and Election are as in cluster.Options.
 	Heartbeat, Election time.Duration
@@ -48,25 +50,26 @@ type Options struct {
 }
 
 const (
-	// look is how often it is looked whether something has come about.
+	// checkInterval is the polling interval for conditions.
 	look = 20 * time.Millisecond
-	// sharing is how many servers have one connection to etcd, for want of file descriptors.
+	// serversPerClient is the number of servers that share one etcd connection, to save file
+	// descriptors.
 	sharing = 50
-	// networkSize is how many machines are in each network.
+	// networkSize is the number of machines in each network.
 	networkSize = 20
-	// atOnce is how many servers come up at once at the beginning.
+	// startBatchSize is the number of servers that start concurrently at the beginning.
 	atOnce = 50
 )
 
-// World is a cluster in this process. Its methods are for one goroutine.
+// World is a simulated cluster in this process. Its methods must be called from one goroutine.
 type World struct {
 	opts Options
-	// settled: the voters are what they should be. filled: the servers are there, and it may be
-	// planned.
+	// settled is canceled when the set of voters is complete. filled is closed when the servers are
+	// up and the controller may start.
 	settled context.Context
 	settle  context.CancelFunc
 	filled  chan struct{}
-	// running ends all servers.
+	// running is canceled to stop all servers.
 	running context.Context
 	end     context.CancelFunc
 
@@ -74,7 +77,7 @@ type World struct {
 	// shared is the client that the next server shares, and sharers counts the servers that share any.
 	shared  *clientv3.Client
 	sharers int
-	// quiet: servers write nothing by themselves.
+	// quiet suspends the servers' periodic writes.
 	quiet    atomic.Bool
 	renewals renewals
 	guests   guests
@@ -87,7 +90,7 @@ type World struct {
 	servers map[string]*server
 }
 
-// Start makes a cluster at rest, and returns when everybody is at work.
+// Start creates an idle cluster, and returns when all servers and machines are running.
 func Start(ctx context.Context, o Options) (*World, error) {
 	if o.Settings == nil {
 		o.Settings = &argonv1.Settings{}
@@ -106,7 +109,7 @@ func Start(ctx context.Context, o Options) (*World, error) {
 func (w *World) begin(ctx context.Context) error {
 	began := time.Now()
 	step := func(what string) {
-		w.opts.Log.Info("made up", "what", what, "after", time.Since(began))
+		w.opts.Log.Info("finished setup step", "what", what, "after", time.Since(began))
 	}
 	var err error
 	as(ctx, votersPart, func() { err = w.formVoters(ctx) })
@@ -128,19 +131,19 @@ func (w *World) begin(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		s.until.Store(int64(boottime.Now() + time.Hour)) // as if it had a lease
+		s.until.Store(int64(boottime.Now() + time.Hour)) // Pretend that the server has a lease.
 	}
 	if err := w.tellVolumes(ctx, st); err != nil {
 		return err
 	}
-	step("volumes' status")
+	step("volume status")
 	if err := w.startRelays(ctx); err != nil {
 		return err
 	}
 	step("relays")
 	w.quiet.Store(true)
 	defer w.quiet.Store(false)
-	for _, s := range w.servers { // nobody is to take those for lost that come up a moment later
+	for _, s := range w.servers { // Servers that start slightly later must not be treated as lost.
 		s.up.Store(true)
 	}
 	for ids := range slices.Chunk(slices.Sorted(maps.Keys(w.servers)), atOnce) {
@@ -159,7 +162,7 @@ func (w *World) begin(ctx context.Context) error {
 	return w.AtRest(ctx)
 }
 
-// startRelays has the first servers be relays, as in a cluster that has grown for a while.
+// startRelays makes the first servers relays, as in a cluster that has grown over time.
 func (w *World) startRelays(ctx context.Context) error {
 	var ids []string
 	for i := range catalog.RelaysWanted(w.opts.Servers + w.opts.Voters) {
@@ -174,10 +177,11 @@ func (w *World) startRelays(ctx context.Context) error {
 	return w.firstVoter().view.Sync(ctx)
 }
 
-// AtRest waits until all is well by the records, and each machine's guest runs where they say.
+// WaitForSteadyState waits until the records show a healthy cluster and every machine's guest runs
+// on its assigned server.
 func (w *World) AtRest(ctx context.Context) error {
 	for {
-		if _, err := w.Until(ctx, "all is at rest", Tally.Well); err != nil {
+		if _, err := w.Until(ctx, "the cluster is healthy", Tally.Well); err != nil {
 			return err
 		}
 		forgotten := ""
@@ -196,7 +200,7 @@ func (w *World) AtRest(ctx context.Context) error {
 	}
 }
 
-// tellVolumes writes what the volumes' holders see.
+// reportVolumeStatus writes the status that the volumes' primaries would report.
 func (w *World) tellVolumes(ctx context.Context, st *catalog.State) error {
 	var held []*argonv1.VolumeStatus
 	for v := range st.Volumes.Values() {
@@ -212,7 +216,7 @@ func (w *World) tellVolumes(ctx context.Context, st *catalog.State) error {
 	return nil
 }
 
-// add makes a server that is not started yet, with what a state has on it.
+// add creates a stopped server with the guests and replicas that st assigns to it.
 func (w *World) add(id string, st *catalog.State, realAgent bool) (*server, error) {
 	s := &server{w: w, id: id, nudge: make(chan struct{}, 1)}
 	var err error
@@ -231,7 +235,7 @@ func (w *World) add(id string, st *catalog.State, realAgent bool) (*server, erro
 	return s, nil
 }
 
-// endpoints are where the voters' etcds are: servers keep themselves told of that.
+// endpoints returns the voters' etcd endpoints, which real servers track themselves.
 func (w *World) endpoints() (urls []string) {
 	for _, v := range w.voters {
 		address, ports := v.member.Address()
@@ -240,7 +244,7 @@ func (w *World) endpoints() (urls []string) {
 	return urls
 }
 
-// allLive waits until servers have their leases, in a voter's eyes, and have been told the catalog.
+// allLive waits until a voter sees the servers' leases and the servers have received the catalog.
 func (w *World) allLive(ctx context.Context, ids []string) error {
 	for _, id := range ids {
 		for !w.firstVoter().view.State().Leases.Has(id) || !w.servers[id].actor.informed() {
@@ -252,7 +256,7 @@ func (w *World) allLive(ctx context.Context, ids []string) error {
 	return nil
 }
 
-// endServers ends all that is made up.
+// endServers stops all simulated servers.
 func (w *World) endServers() {
 	w.end()
 	if w.watch != nil {
@@ -267,13 +271,13 @@ func (w *World) endServers() {
 	w.servers, w.clients, w.shared, w.guests.at = nil, nil, nil, nil
 }
 
-// Close ends everything.
+// Close stops the world.
 func (w *World) Close() {
 	w.endServers()
 	for _, v := range w.voters {
 		v.endLoops()
 	}
-	for _, v := range w.voters { // one by one: each leaves the lead of etcd to one that is there
+	for _, v := range w.voters { // Stop the voters one at a time, so that each can transfer etcd leadership to a running one.
 		_ = v.member.Stop()
 	}
 	w.settle()
@@ -281,21 +285,22 @@ func (w *World) Close() {
 
 func (w *World) store() *catalog.Store { return w.anyVoter().member.Store() }
 
-// anyVoter is one that runs.
+// anyVoter returns a random running voter.
 func (w *World) anyVoter() *voter {
 	w.mu.RLock()
 	defer w.mu.RUnlock()
 	return w.voters[rand.IntN(len(w.voters))]
 }
 
-// firstVoter is the same as long as it runs.
+// firstVoter returns the same voter for as long as that voter runs.
 func (w *World) firstVoter() *voter {
 	w.mu.RLock()
 	defer w.mu.RUnlock()
 	return w.voters[0]
 }
 
-// voter is the one of an id if it runs, and server the made-up one; nil if there is none.
+// voter returns the running voter with the given ID, or nil. server does the same for a simulated
+// server.
 func (w *World) voter(id string) *voter {
 	w.mu.RLock()
 	defer w.mu.RUnlock()
@@ -311,13 +316,13 @@ func (w *World) server(id string) *server {
 	return w.servers[id]
 }
 
-// reaches reports whether a server answers others.
+// reaches reports whether a server is reachable.
 func (w *World) reaches(serverID string) bool {
 	s := w.server(serverID)
 	return s != nil && s.up.Load()
 }
 
-// guests are where machines' guests were started last.
+// guests tracks where each machine's guest was last started.
 type guests struct {
 	mu    sync.Mutex
 	at    map[string]*server
@@ -325,8 +330,8 @@ type guests struct {
 	twice []string
 }
 
-// begin notes a guest that is started, and whether another of the same machine still runs: that must
-// never be.
+// begin records the start of a guest. It records a violation if another guest of the same machine
+// is still running.
 func (g *guests) begin(s *server, machineID string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -337,14 +342,14 @@ func (g *guests) begin(s *server, machineID string) {
 	g.begun++
 }
 
-// Begun counts the guests that were ever started.
+// GuestStarts returns the total number of guests that were started.
 func (w *World) Begun() int {
 	w.guests.mu.Lock()
 	defer w.guests.mu.Unlock()
 	return w.guests.begun
 }
 
-// Check is what must hold all the while: no machine ran on two servers at once.
+// Check verifies the invariant that no machine ever ran on two servers at once.
 func (w *World) Check() error {
 	w.guests.mu.Lock()
 	defer w.guests.mu.Unlock()

@@ -8,24 +8,24 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// CertificateLate is what is left of a server's certificate when somebody has to know that it
-// was not renewed: that has been tried for more than a week then.
+// CertificateExpiryWarning is the remaining validity of a server's certificate at which operators
+// are warned that it was not renewed. Renewal has been failing for more than a week by then.
 const CertificateLate = 21 * 24 * time.Hour
 
-// Runs reports whether machines and programs may be put on a server, as long as it is alive and
-// has room, and Keeps whether replicas and images may: that is what it is for, and it is not
-// drained.
+// AcceptsWorkloads reports whether machines and apps may be placed on a server: it has the compute
+// role and is not drained. Liveness and capacity are not checked.
 func Runs(s *argonv1.Server) bool {
 	return HasRole(s, RoleCompute) && s.GetDrain() == nil
 }
 
-// Keeps is as Runs says.
+// AcceptsData reports whether replicas and images may be placed on a server: it has the store role
+// and is not drained. Liveness and capacity are not checked.
 func Keeps(s *argonv1.Server) bool {
 	return HasRole(s, RoleStore) && s.GetDrain() == nil
 }
 
-// Confined reports whether a server may change only what is its own: it never votes, and does not
-// for the moment either (docs/decisions/0053).
+// Confined reports whether a server may change only its own records. That is the case if it lacks
+// the vote role and is not currently a voter or learner (docs/decisions/0053).
 func Confined(s *argonv1.Server) bool {
 	return LacksRole(s, RoleVote) && s.GetVoterRole() != argonv1.VoterRole_VOTER_ROLE_VOTER && s.GetVoterRole() != argonv1.VoterRole_VOTER_ROLE_LEARNER
 }
@@ -42,19 +42,20 @@ func VotersWanted(servers int) int {
 	return 5
 }
 
-// InZone reports whether a server is in a zone, or in one that lies in it: hall-1/rack-3 is in
-// hall-1.
+// InZone reports whether a server is in a zone or in one of its subzones. For example,
+// hall-1/rack-3 is in hall-1.
 func InZone(s *argonv1.Server, zone string) bool {
 	rest, in := strings.CutPrefix(s.GetZone(), zone)
 	return in && (rest == "" || rest[0] == '/')
 }
 
-// NestedZones is how many zones within each other count; those further in are one with theirs.
+// NestedZones is the maximum depth of zone nesting that counts. Deeper zones are treated as part of
+// their parent.
 const NestedZones = 4
 
-// Crowding is how many others there are near a place in a zone, by their zones. The outermost
-// zone counts first, so the least is the place that is furthest from all others. It is only to
-// be compared.
+// Crowding scores a zone by how many of the other zones share each of its levels. The outermost
+// level is the most significant, so the lowest score belongs to the zone that is furthest from all
+// others. The score is meaningful only for comparison.
 func Crowding(zone string, others []string) (sum uint64) {
 	parts := strings.Split(zone, "/")
 	for depth := 1; depth <= NestedZones; depth++ {
@@ -70,6 +71,6 @@ func Crowding(zone string, others []string) (sum uint64) {
 	return sum
 }
 
-// ReportPause is the least time between two reports of a server's load in a cluster of so many: all
-// together make 25 of a kind in a second at most.
+// ReportPause returns the minimum interval between two load reports from a server in a cluster of
+// the given size. It limits the cluster to 25 reports of each kind per second.
 func ReportPause(servers int) time.Duration { return time.Duration(servers) * time.Second / 25 }

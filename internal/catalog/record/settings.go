@@ -7,7 +7,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// What holds where a cluster's settings say nothing.
+// These defaults apply to cluster settings that are unset.
 const (
 	DefaultLease         = 3 * time.Second
 	DefaultReplicaGrace  = 10 * time.Minute
@@ -16,14 +16,15 @@ const (
 	DefaultCPUOvercommit = 4
 	// DefaultMaxUnpackedImageBytes is the default limit on an unpacked container image.
 	DefaultMaxUnpackedImageBytes = 16 << 30
-	// DefaultParallel is how many machines, and how many replicas, leave a drained server at once.
+	// DefaultParallel is the default number of machines, and of replicas, that leave a drained
+	// server concurrently.
 	DefaultParallel  = 2
 	DefaultLinkMoves = 8
 )
 
-// CPUOvercommit is how many virtual CPUs one CPU of a server may be promised
-// to. Idle guests cost no CPU, and busy ones just become slower. Memory is
-// never promised twice: running out of it kills guests.
+// CPUOvercommit returns the number of vCPUs that may be allocated per server CPU. Idle guests use
+// no CPU, and busy guests only slow down. Memory is never overcommitted, because running out of it
+// kills guests.
 func CPUOvercommit(s *argonv1.Settings) uint32 {
 	return cmp.Or(s.GetCpuOvercommit(), DefaultCPUOvercommit)
 }
@@ -33,30 +34,32 @@ func MaxUnpackedImageBytes(s *argonv1.Settings) uint64 {
 	return cmp.Or(s.GetMaxUnpackedImageBytes(), DefaultMaxUnpackedImageBytes)
 }
 
-// Parallel is how many machines, and how many replicas, leave a server at once by the order to drain it.
+// Parallel returns the number of machines, and of replicas, that a drain moves off a server
+// concurrently.
 func Parallel(d *argonv1.Drain) int { return int(cmp.Or(d.GetParallel(), DefaultParallel)) }
 
-// LinkMoves is how many things may be on their way into or out of a zone at once.
+// LinkMoves returns the maximum number of concurrent moves into or out of a zone.
 func LinkMoves(s *argonv1.Settings) int {
 	return int(cmp.Or(s.GetBalanceLinkMoves(), DefaultLinkMoves))
 }
 
-// Lease is how long a server may run workloads without renewing.
+// Lease returns how long a server may run workloads without renewing its lease.
 func Lease(s *argonv1.Settings) time.Duration {
 	return cmp.Or(s.GetLease().AsDuration(), DefaultLease)
 }
 
-// ReplicaGrace is how long a replica may be away before it is rebuilt elsewhere.
+// ReplicaGrace returns how long a replica may be unavailable before it is rebuilt on another
+// server.
 func ReplicaGrace(s *argonv1.Settings) time.Duration {
 	return cmp.Or(s.GetReplicaGrace().AsDuration(), DefaultReplicaGrace)
 }
 
-// VoterGrace is how long a voter may be away before another server replaces it.
+// VoterGrace returns how long a voter may be unavailable before another server replaces it.
 func VoterGrace(s *argonv1.Settings) time.Duration {
 	return cmp.Or(s.GetVoterGrace().AsDuration(), DefaultVoterGrace)
 }
 
-// ScrubInterval is how long after one scrub of a volume the next one is due.
+// ScrubInterval returns the time between two scrubs of a volume.
 func ScrubInterval(s *argonv1.Settings) time.Duration {
 	return cmp.Or(s.GetScrubInterval().AsDuration(), DefaultScrubInterval)
 }

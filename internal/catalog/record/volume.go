@@ -6,13 +6,13 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// InSync reports whether a replica is in its volume's in-sync set: it holds every write
-// that was acknowledged. Whether its server is alive is another question.
+// InSync reports whether a replica is in its volume's in-sync set, which means that it has every
+// acknowledged write. It does not check whether the replica's server is alive.
 func InSync(r *argonv1.Replica) bool {
 	return r.GetState() == argonv1.ReplicaState_REPLICA_STATE_IN_SYNC
 }
 
-// InSyncSet are a volume's replicas in sync.
+// InSyncSet returns a volume's in-sync replicas.
 func InSyncSet(v *argonv1.Volume) []*argonv1.Replica {
 	var set []*argonv1.Replica
 	for _, r := range v.GetReplicas() {
@@ -23,11 +23,11 @@ func InSyncSet(v *argonv1.Volume) []*argonv1.Replica {
 	return set
 }
 
-// AnyInSync reports whether a volume has a replica in sync.
+// AnyInSync reports whether a volume has an in-sync replica.
 func AnyInSync(v *argonv1.Volume) bool { return slices.ContainsFunc(v.GetReplicas(), InSync) }
 
-// BeingMade reports whether a replica's server is about to make it. One that it could
-// not make has a reason.
+// BeingCreated reports whether a replica is waiting for its server to create it. A replica whose
+// creation failed has a reason set and does not count.
 func BeingMade(r *argonv1.Replica) bool {
 	return r.GetState() == argonv1.ReplicaState_REPLICA_STATE_CREATING && r.GetReason() == ""
 }
@@ -37,8 +37,8 @@ func BeingRemoved(r *argonv1.Replica) bool {
 	return r.GetState() == argonv1.ReplicaState_REPLICA_STATE_REMOVING
 }
 
-// Clean reports whether all replicas in sync of a volume that nobody has attached are
-// equal: it never was attached, or its last attachment has ended in order.
+// Clean reports whether the in-sync replicas of an unattached volume are identical, because it was
+// never attached or its last attachment ended cleanly.
 func Clean(v *argonv1.Volume) bool { return v.GetClean() || v.GetEpoch() == 0 }
 
 // RestoreGap is the least by which a catalog restore raises a volume's generation. It is more generations
@@ -51,12 +51,12 @@ func JustRestored(v *argonv1.Volume) bool {
 	return !Clean(v) && v.GetGeneration() >= v.GetEqualBefore()+RestoreGap
 }
 
-// ScrubPending reports whether a scrub of a volume was asked for and has not finished.
+// ScrubPending reports whether a scrub of a volume was requested and has not finished.
 func ScrubPending(v *argonv1.Volume) bool {
 	return v.GetScrub().GetRequested() > v.GetScrub().GetFinished()
 }
 
-// Growing reports whether a volume is to become larger than it is.
+// Growing reports whether a volume's desired size exceeds its current size.
 func Growing(v *argonv1.Volume) bool { return v.GetDesiredSizeBytes() > v.GetSizeBytes() }
 
 // Revocable reports whether a machine may take over an attachment that its primary does not release.
@@ -65,13 +65,14 @@ func Revocable(a *argonv1.Attachment, primary *argonv1.Server) bool {
 	return a != nil && a.GetMachineId() == "" && Confined(primary)
 }
 
-// ForMaintenance reports whether a volume is attached for its own sake, and nobody uses it.
+// ForMaintenance reports whether a volume is attached only for maintenance, with no machine or
+// client using it.
 func ForMaintenance(a *argonv1.Attachment) bool {
 	return a != nil && a.GetMachineId() == "" && !a.GetConnected()
 }
 
-// ReplicaServers lists the servers that a volume's replicas are on, whatever their
-// state, in the order of the record.
+// ReplicaServers returns the servers of all of a volume's replicas, in record order and regardless
+// of their state.
 func ReplicaServers(v *argonv1.Volume) []string {
 	var ids []string
 	for _, r := range v.GetReplicas() {
@@ -80,28 +81,28 @@ func ReplicaServers(v *argonv1.Volume) []string {
 	return ids
 }
 
-// MadeFromBase reports whether a replica is to be made from its volume's base,
-// rather than to be copied to. What has been written since does not matter: that is
-// copied to it. A base that the volume is about to need no more is not worth it.
+// CreatedFromBase reports whether a replica should be created from its volume's base instead of by
+// a full resync. Later writes do not matter, because they are resynced. The base is not used if the
+// volume has been attached and is being flattened.
 func MadeFromBase(v *argonv1.Volume, r *argonv1.Replica) bool {
 	return r.GetState() == argonv1.ReplicaState_REPLICA_STATE_CREATING && v.GetBase() != nil &&
 		(v.GetEpoch() == 0 || !v.GetBase().GetFlattening())
 }
 
-// ReadsBase reports whether a volume's replica on a server reads from the volume's base
-// there, or is to be made from it: the base must stay.
+// ReadsBase reports whether a volume's replica on a server reads from the volume's base or will be
+// created from it. The base must then stay on that server.
 func ReadsBase(v *argonv1.Volume, serverID string) bool {
 	return slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool {
 		return r.GetServerId() == serverID && NeedsBase(v, r)
 	})
 }
 
-// NeedsBase is ReadsBase for one replica.
+// NeedsBase is like ReadsBase, but for a single replica.
 func NeedsBase(v *argonv1.Volume, r *argonv1.Replica) bool {
 	return !BeingRemoved(r) && (r.GetBased() || MadeFromBase(v, r))
 }
 
-// Snapshot finds a volume's snapshot by its id; nil if there is none.
+// Snapshot returns a volume's snapshot with the given ID, or nil if there is none.
 func Snapshot(v *argonv1.Volume, id uint32) *argonv1.Snapshot {
 	for _, s := range v.GetSnapshots() {
 		if s.GetId() == id {
@@ -111,12 +112,12 @@ func Snapshot(v *argonv1.Volume, id uint32) *argonv1.Snapshot {
 	return nil
 }
 
-// Taken reports whether a snapshot was taken; before that it was only asked for.
+// Taken reports whether a snapshot has been taken, as opposed to only requested.
 func Taken(s *argonv1.Snapshot) bool {
 	return s.GetState() == argonv1.SnapshotState_SNAPSHOT_STATE_READY
 }
 
-// SnapshotServers lists the servers whose replicas have a snapshot.
+// SnapshotServers returns the servers whose replicas have a snapshot.
 func SnapshotServers(v *argonv1.Volume, s *argonv1.Snapshot) []string {
 	var ids []string
 	for _, r := range v.GetReplicas() {

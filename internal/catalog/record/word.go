@@ -1,8 +1,7 @@
-// Package record says what the catalog's records mean: it is about their values
-// alone.
+// Package record interprets the catalog's records.
 //
-// What lives here: plain functions on records. What must not: I/O, clocks, and
-// what is to be done about a record.
+// It contains only pure functions of record values. I/O, clocks and decisions about what to do with
+// a record belong elsewhere.
 package record
 
 import (
@@ -11,8 +10,8 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// Word is an enum's value as people write it: REPLICA_STATE_IN_SYNC is "in-sync".
-// Empty for an unspecified one, and the number of one that is not known.
+// FormatEnum returns the user-facing name of an enum value: REPLICA_STATE_IN_SYNC becomes
+// "in-sync". It returns "" for the unspecified value and the number for an unknown value.
 func Word(e protoreflect.Enum) string {
 	value := e.Descriptor().Values().ByNumber(e.Number())
 	switch {
@@ -25,8 +24,8 @@ func Word(e protoreflect.Enum) string {
 	return strings.ReplaceAll(strings.ToLower(name), "_", "-")
 }
 
-// FromWord is the value that Word makes a word of; unspecified for an empty one, and
-// ok is false where there is none.
+// ParseEnum is the inverse of FormatEnum. An empty word yields the unspecified value. ok is false
+// if the word names no value.
 func FromWord[E protoreflect.Enum](word string) (e E, ok bool) {
 	d := e.Descriptor()
 	if word == "" {
@@ -39,7 +38,8 @@ func FromWord[E protoreflect.Enum](word string) (e E, ok bool) {
 	return e.Type().New(value.Number()).(E), true
 }
 
-// prefix is what all names of an enum begin with: that of its zero does so, too.
+// prefix returns the common prefix of an enum's value names, derived from the name of its zero
+// value.
 func prefix(d protoreflect.EnumDescriptor) string {
 	return strings.TrimSuffix(string(d.Values().ByNumber(0).Name()), "UNSPECIFIED")
 }

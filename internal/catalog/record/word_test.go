@@ -13,18 +13,18 @@ func TestWord(t *testing.T) {
 		"ready":     argonv1.ClusterState_CLUSTER_STATE_READY,
 	} {
 		if got := Word(e); got != word {
-			t.Errorf("%v is %q, not %q", e, got, word)
+			t.Errorf("FormatEnum(%v) = %q, want %q", e, got, word)
 		}
 		if got, ok := FromWord[argonv1.ClusterState](word); got != e || !ok {
-			t.Errorf("%q is %v, %v", word, got, ok)
+			t.Errorf("ParseEnum(%q) = %v, %v", word, got, ok)
 		}
 	}
 	if got := Word(argonv1.ClusterState(99)); got != "99" {
-		t.Errorf("one that is not known is %q", got)
+		t.Errorf("FormatEnum(99) = %q, want the number", got)
 	}
 	for _, word := range []string{"unspecified", "off"} {
 		if got, ok := FromWord[argonv1.ClusterState](word); ok {
-			t.Errorf("%q is %v", word, got)
+			t.Errorf("ParseEnum(%q) = %v, want failure", word, got)
 		}
 	}
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/argon-cluster/argon/internal/host/logfile"
 )
 
-// placeholder stands for a value that was removed.
+// placeholder replaces a redacted value.
 const placeholder = "REDACTED"
 
 // Message returns a copy of m without the fields marked debug_redact, environment values, command
@@ -73,7 +73,7 @@ func workload(m proto.Message) {
 	}
 }
 
-// arguments replaces all words behind the first keep.
+// arguments redacts all but the first keep words.
 func arguments(words []string, keep int) []string {
 	keep = min(keep, len(words))
 	return append(words[:keep], slices.Repeat([]string{placeholder}, len(words)-keep)...)

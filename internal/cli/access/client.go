@@ -20,7 +20,7 @@ import (
 
 // NewClientCommand returns the "argon client" command.
 func NewClientCommand(sess *session.Session) *cobra.Command {
-	return command.Group("client", "Remote administrators",
+	return command.Group("client", "Manage client certificates for remote administrators",
 		`  argon client create alice ./alice
   argon --certs ./alice status
   argon client ls
@@ -31,7 +31,7 @@ func NewClientCommand(sess *session.Session) *cobra.Command {
 func clientListCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "ls",
-		Short:   "List the client certificates that have not expired",
+		Short:   "List unexpired client certificates",
 		Example: "  argon client ls",
 		Args:    command.NoArgs,
 	}
@@ -45,14 +45,14 @@ func clientListCommand(sess *session.Session) *cobra.Command {
 		return output.PrintList(sess.Out, *f, list, []output.Column[certificate]{
 			{Name: "name", Value: func(c certificate) output.Cell { return output.Plain(c.GetClient()) }},
 			{Name: "state", Value: clientState},
-			{Name: "good for", Value: func(c certificate) output.Cell {
+			{Name: "scope", Value: func(c certificate) output.Cell {
 				if c.GetMetricsOnly() {
 					return output.Plain("metrics")
 				}
 				return output.Plain("all")
 			}},
 			{Name: "expires", Value: func(c certificate) output.Cell { return output.Plain(output.Time(c.GetExpires())) }},
-			{Name: "made by", Value: func(c certificate) output.Cell { return output.Plain(cmp.Or(c.GetIssuedBy(), "-")) }},
+			{Name: "issued by", Value: func(c certificate) output.Cell { return output.Plain(cmp.Or(c.GetIssuedBy(), "-")) }},
 			{Name: "serial", Value: func(c certificate) output.Cell { return output.Plain(c.GetSerial()) }},
 		})
 	})
@@ -70,9 +70,10 @@ func clientRemoveCommand(sess *session.Session) *cobra.Command {
 	return &cobra.Command{
 		Use:   "rm NAME|SERIAL...",
 		Short: "Revoke client certificates",
-		Long: `Revokes all certificates of a client, or the one with this serial number: every
-server refuses them from then on, and ends what they have under way. They stay
-in the list until they expire. It can't be undone: make another one instead.`,
+		Long: `Revokes all certificates of a client, or the certificate with the given serial
+number. Every server then rejects them and cancels their active requests.
+Revoked certificates stay in the list until they expire. Revocation cannot be
+undone: create a new certificate instead.`,
 		Example:           "  argon client rm alice\n  argon client rm 1f6e0c5b7a9d42c3b8e1d0a4c7f25e93",
 		Args:              command.TakesSome("NAME"),
 		ValidArgsFunction: completion.Each(sess, completion.ClientNames),
@@ -88,10 +89,10 @@ in the list until they expire. It can't be undone: make another one instead.`,
 func clientRenewCommand(sess *session.Session) *cobra.Command {
 	return &cobra.Command{
 		Use:   "renew",
-		Short: "Get another certificate for this client",
-		Long: `Replaces the client certificate that this host uses by one that is good for as
-long as it was at first, for the same key. It also brings the authorities that
-the cluster trusts now: run it when ` + "`argon status`" + ` says that they change.`,
+		Short: "Renew this client's certificate",
+		Long: `Replaces this host's client certificate with a new one for the same key and with
+the same validity period. It also fetches the CA certificates that the cluster
+currently trusts. Run it when ` + "`argon status`" + ` reports a CA rotation.`,
 		Example: "  argon client renew\n  argon --certs ./alice client renew",
 		Args:    command.NoArgs,
 		RunE: sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
@@ -121,13 +122,15 @@ func clientCreateCommand(sess *session.Session) *cobra.Command {
 	var onlyMetrics bool
 	cmd := &cobra.Command{
 		Use:   "create NAME DIR",
-		Short: "Make a client certificate for a remote administrator",
-		Long: `Makes a client certificate and its key in a new directory, DIR, with the list of
-servers. Whoever has it administers the cluster: copy it to the other host's
-~/.config/argon, and delete it here. Commands there talk to the first server
-that answers, and keep the list as it is now; --server or $ARGON_SERVER names
-others. One with --metrics-only is for a monitoring system: it is good for
-GET /metrics of every server and for nothing else.`,
+		Short: "Create a client certificate for a remote administrator",
+		Long: `Creates a client certificate and key in the new directory DIR, together with the
+list of servers. Anyone who has the directory can administer the cluster: copy
+it to ~/.config/argon on the other host, and delete it here. Commands on that
+host use the first server that responds and keep the list up to date. Use
+--server or $ARGON_SERVER to select other servers.
+
+A --metrics-only certificate is for a monitoring system. It allows only
+GET /metrics, on every server.`,
 		Example: `  argon client create alice ./alice --ttl 720h
   argon --certs ./alice machine ls
   argon --server 10.0.0.1,10.0.0.2 --certs ./alice machine ls
@@ -135,8 +138,8 @@ GET /metrics of every server and for nothing else.`,
 		Args:              command.Takes("NAME", "DIR"),
 		ValidArgsFunction: completion.ThenFiles(sess, nil),
 	}
-	cmd.Flags().DurationVar(&ttl, "ttl", 365*24*time.Hour, "how long it is valid")
-	cmd.Flags().BoolVar(&onlyMetrics, "metrics-only", false, "good for reading metrics only")
+	cmd.Flags().DurationVar(&ttl, "ttl", 365*24*time.Hour, "validity period of the certificate")
+	cmd.Flags().BoolVar(&onlyMetrics, "metrics-only", false, "restrict the certificate to reading metrics")
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error {
 		if _, err := cliflag.WholeSeconds(ttl); err != nil {
 			return command.Usagef(cmd, "--ttl %v: %v", ttl, err)

@@ -23,7 +23,7 @@ import (
 
 // NewTokenCommand returns the "argon token" command.
 func NewTokenCommand(sess *session.Session) *cobra.Command {
-	return command.Group("token", "Allow servers to join",
+	return command.Group("token", "Manage join tokens",
 		`  argon token create --servers 2
   argon token ls
   argon token rm 01J9ZK`,
@@ -35,10 +35,10 @@ func tokenCreateCommand(sess *session.Session) *cobra.Command {
 	req := &argonv1.CreateTokenRequest{}
 	cmd := &cobra.Command{
 		Use:   "create",
-		Short: "Make a token that lets servers join",
-		Long: `Makes a token that lets one server join, or several, until it expires. It is
-shown only now, with a line to run on each new server: it fetches Argon from
-this one, installs it and joins.
+		Short: "Create a join token",
+		Long: `Creates a token with which one or more servers can join until it expires. The
+token is shown only once, together with a command to run on each new server.
+That command downloads Argon from this server, installs it and joins.
 
 A server with the vote role is trusted with the whole cluster. Use
 --roles compute,store for servers that only run workloads: the token then
@@ -49,13 +49,13 @@ cannot admit a voter.`,
 		Args: command.NoArgs,
 	}
 	f := cliflag.AddFormat(cmd)
-	cmd.Flags().DurationVar(&ttl, "ttl", time.Hour, "how long it can be used; at most 720h")
-	cmd.Flags().Uint32Var(&req.Servers, "servers", 1, "how many it lets join")
+	cmd.Flags().DurationVar(&ttl, "ttl", time.Hour, "validity period of the token, at most 720h")
+	cmd.Flags().Uint32Var(&req.Servers, "servers", 1, "number of servers that can join with the token")
 	server.AddRoles(cmd, &req.Roles)
 	cmd.Flags().Lookup("roles").Usage = "`ROLES` that a joining server may have: compute, store, vote (default all)"
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) (err error) {
 		if req.GetServers() == 0 {
-			return command.Usagef(cmd, "--servers 0: give at least 1")
+			return command.Usagef(cmd, "--servers 0: must be at least 1")
 		}
 		if req.Ttl, err = cliflag.WholeSeconds(ttl); err != nil {
 			return command.Usagef(cmd, "--ttl %v: %v", ttl, err)
@@ -70,10 +70,10 @@ cannot admit a voter.`,
 		if *f != output.Table {
 			return output.PrintData(sess.Out, *f, res)
 		}
-		// Scripts read the token, people the rest.
+		// The token goes to stdout for scripts, and the instructions go to stderr.
 		fmt.Fprintln(sess.Out, res.GetToken())
-		fmt.Fprintf(sess.Err, "\nto have a new server install Argon and join, run there as root:\n\n    %s\n\n", res.GetInstallCommand())
-		fmt.Fprintf(sess.Err, "where Argon is installed: `argon join %s TOKEN`\n", res.GetAddress())
+		fmt.Fprintf(sess.Err, "\nto install Argon on a new server and join, run this there as root:\n\n    %s\n\n", res.GetInstallCommand())
+		fmt.Fprintf(sess.Err, "if Argon is already installed: `argon join %s TOKEN`\n", res.GetAddress())
 		return nil
 	})
 	return cmd
@@ -82,7 +82,7 @@ cannot admit a voter.`,
 func tokenListCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "ls",
-		Short:   "List the tokens",
+		Short:   "List join tokens",
 		Example: "  argon token ls",
 		Args:    command.NoArgs,
 	}
@@ -112,7 +112,7 @@ func tokenState(sess *session.Session, t *argonv1.Token, servers map[string]stri
 	for _, id := range t.GetAdmitted() {
 		used = append(used, cmp.Or(servers[id], id))
 	}
-	if len(used) == 0 && t.GetUsedBy() != "" { // of before tokens for several
+	if len(used) == 0 && t.GetUsedBy() != "" { // The token predates multi-server tokens.
 		used = []string{cmp.Or(servers[t.GetUsedBy()], t.GetUsedBy())}
 	}
 	by := "used by " + strings.Join(used, ", ")
@@ -132,7 +132,7 @@ func tokenState(sess *session.Session, t *argonv1.Token, servers map[string]stri
 func tokenRemoveCommand(sess *session.Session) *cobra.Command {
 	return &cobra.Command{
 		Use:               "rm ID...",
-		Short:             "Remove tokens, so that they can't be used any more",
+		Short:             "Remove join tokens so that they can no longer be used",
 		Example:           "  argon token rm 01J9ZK",
 		Args:              command.TakesSome("ID"),
 		ValidArgsFunction: completion.Each(sess, completion.TokenIDs),

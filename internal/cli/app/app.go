@@ -39,7 +39,7 @@ func NewCommand(sess *session.Session) *cobra.Command {
 
 func listCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "ls", Short: "List the apps", Example: "  argon app ls\n  argon app ls --prefix web-", Args: command.NoArgs,
+		Use: "ls", Short: "List apps", Example: "  argon app ls\n  argon app ls --prefix web-", Args: command.NoArgs,
 	}
 	f := cliflag.AddFormat(cmd)
 	req := &argonv1.ListAppsRequest{}
@@ -56,7 +56,7 @@ func listCommand(sess *session.Session) *cobra.Command {
 
 func showCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "show NAME", Short: "Show one app, and where its instances run", Example: "  argon app show web",
+		Use: "show NAME", Short: "Show an app and its instances", Example: "  argon app show web",
 		Args: command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, appNames),
 	}
 	f := cliflag.AddFormat(cmd)
@@ -77,9 +77,9 @@ func showCommand(sess *session.Session) *cobra.Command {
 func scaleCommand(sess *session.Session) *cobra.Command {
 	var wait cliflag.Wait
 	cmd := &cobra.Command{
-		Use: "scale NAME INSTANCES", Short: "Have more or fewer instances of an app",
-		Long: `Has so many instances run, or one on every server with "all". If there are too
-many, the last ones go.`,
+		Use: "scale NAME INSTANCES", Short: "Change the number of instances of an app",
+		Long: `Sets the number of instances. With "all", one instance runs on every server.
+Scaling down removes the highest-numbered instances.`,
 		Example: "  argon app scale web 5\n  argon app scale agent all",
 		Args:    command.Takes("NAME", "INSTANCES"), ValidArgsFunction: completion.Args(sess, appNames),
 	}
@@ -98,7 +98,7 @@ many, the last ones go.`,
 	return cmd
 }
 
-// changeApp reads a program, changes its spec, and waits until its copies are so.
+// changeApp applies change to an app's spec and waits until its instances match.
 func changeApp(ctx context.Context, sess *session.Session, c *client.Client, name string, wait cliflag.Wait, f output.Format, change func(*argonv1.AppSpec)) error {
 	revision, err := setApp(ctx, c, &argonv1.SetAppRequest{Name: name}, func(s *argonv1.AppSpec) error {
 		change(s)
@@ -110,8 +110,8 @@ func changeApp(ctx context.Context, sess *session.Session, c *client.Client, nam
 	return awaitRevision(ctx, sess, c, name, revision, wait, f)
 }
 
-// setApp reads the program that a request is about and changes its spec. It returns the revision
-// that its copies become.
+// setApp reads the app that req names and applies change to its spec. It returns the revision to
+// which the instances are updated.
 func setApp(ctx context.Context, c *client.Client, req *argonv1.SetAppRequest, change func(*argonv1.AppSpec) error) (revision uint32, err error) {
 	now, err := client.Call(ctx, c.Apps.GetApp, &argonv1.GetAppRequest{Name: req.GetName()})
 	if err != nil {
@@ -128,7 +128,7 @@ func setApp(ctx context.Context, c *client.Client, req *argonv1.SetAppRequest, c
 
 func historyCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "history NAME", Short: "Show what an app was", Example: "  argon app history web",
+		Use: "history NAME", Short: "Show the revision history of an app", Example: "  argon app history web",
 		Args: command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, appNames),
 	}
 	f := cliflag.AddFormat(cmd)
@@ -154,14 +154,14 @@ func rollBackCommand(sess *session.Session) *cobra.Command {
 	req := &argonv1.RollBackAppRequest{}
 	var wait cliflag.Wait
 	cmd := &cobra.Command{
-		Use: "rollback NAME", Short: "Make an app what it was before",
+		Use: "rollback NAME", Short: "Roll an app back to an earlier revision",
 		Long:    "Replaces the instances one at a time with an earlier revision. The number of\ninstances does not change.",
-		Example: "  argon app rollback web\n  argon app rollback web --to 3    # as 'argon app history' says",
+		Example: "  argon app rollback web\n  argon app rollback web --to 3    # a revision from 'argon app history'",
 		Args:    command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, appNames),
 	}
 	f := cliflag.AddFormat(cmd)
 	wait.Add(cmd)
-	cmd.Flags().Uint32Var(&req.To, "to", 0, "the `REVISION` to go back to (default: the latest that did not fail)")
+	cmd.Flags().Uint32Var(&req.To, "to", 0, "`REVISION` to roll back to (default: the latest that did not fail)")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		req.Name = args[0]
 		if _, err := client.Call(ctx, c.Apps.RollBackApp, req); err != nil {
@@ -172,7 +172,7 @@ func rollBackCommand(sess *session.Session) *cobra.Command {
 	return cmd
 }
 
-// appVerb is a command that wants something else of a program, and waits until it is so.
+// appVerb returns a command that changes an app's desired state and waits until the app reaches it.
 func appVerb(sess *session.Session, verb, short, long string, call func(ctx context.Context, c *client.Client, name string) error) *cobra.Command {
 	var wait cliflag.Wait
 	cmd := &cobra.Command{
@@ -191,21 +191,21 @@ func appVerb(sess *session.Session, verb, short, long string, call func(ctx cont
 }
 
 func startCommand(sess *session.Session) *cobra.Command {
-	return appVerb(sess, "start", "Start an app that was stopped", "", func(ctx context.Context, c *client.Client, name string) error {
+	return appVerb(sess, "start", "Start a stopped app", "", func(ctx context.Context, c *client.Client, name string) error {
 		_, err := client.Call(ctx, c.Apps.StartApp, &argonv1.StartAppRequest{Name: name})
 		return err
 	})
 }
 
 func stopCommand(sess *session.Session) *cobra.Command {
-	return appVerb(sess, "stop", "Stop all instances of an app", "Asks all instances to end, and ends them after their stop timeout.", func(ctx context.Context, c *client.Client, name string) error {
+	return appVerb(sess, "stop", "Stop all instances of an app", "Asks all instances to exit, and kills them after their stop timeout.", func(ctx context.Context, c *client.Client, name string) error {
 		_, err := client.Call(ctx, c.Apps.StopApp, &argonv1.StopAppRequest{Name: name})
 		return err
 	})
 }
 
 func restartCommand(sess *session.Session) *cobra.Command {
-	return appVerb(sess, "restart", "Stop and start an app's instances, one after the other", "", func(ctx context.Context, c *client.Client, name string) error {
+	return appVerb(sess, "restart", "Restart an app's instances one at a time", "", func(ctx context.Context, c *client.Client, name string) error {
 		_, err := client.Call(ctx, c.Apps.RestartApp, &argonv1.RestartAppRequest{Name: name})
 		return err
 	})
@@ -215,13 +215,13 @@ func removeCommand(sess *session.Session) *cobra.Command {
 	var force bool
 	var yes confirm.Flag
 	cmd := &cobra.Command{
-		Use: "rm NAME...", Short: "Remove apps; their volumes stay",
-		Long: `Removes apps. Their volumes stay. If an app has stored keys or queues,
-it asks for confirmation. Without a terminal it then needs --yes.`,
-		Example: "  argon app rm web\n  argon app rm web --force    # although it runs",
+		Use: "rm NAME...", Short: "Remove apps and keep their volumes",
+		Long: `Removes apps and keeps their volumes. If an app has stored keys or queues, the
+command asks for confirmation. Without a terminal it then requires --yes.`,
+		Example: "  argon app rm web\n  argon app rm web --force    # even if it is running",
 		Args:    command.TakesSome("NAME"), ValidArgsFunction: completion.Each(sess, appNames),
 	}
-	cmd.Flags().BoolVar(&force, "force", false, "also when it runs")
+	cmd.Flags().BoolVar(&force, "force", false, "remove the app even if it is running")
 	yes.Add(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		return sess.ForEach(args, "app %s removed", func(name string) error {
@@ -241,12 +241,13 @@ func Remove(ctx context.Context, sess *session.Session, c *client.Client, name s
 	})
 }
 
-// awaitApp shows a program once all its copies are as wanted.
+// awaitApp waits until all of an app's instances are in the desired state and then prints the app.
 func awaitApp(ctx context.Context, sess *session.Session, c *client.Client, name string, wait cliflag.Wait, f output.Format) error {
 	return awaitRevision(ctx, sess, c, name, 0, wait, f)
 }
 
-// awaitRevision is awaitProgram for one that is to become another, if a revision is given.
+// awaitRevision is like awaitApp, but fails if the update to the given revision fails. Zero means
+// any revision.
 func awaitRevision(ctx context.Context, sess *session.Session, c *client.Client, name string, revision uint32, wait cliflag.Wait, f output.Format) error {
 	v, err := Follow(ctx, sess, c, name, revision, wait)
 	if err != nil {
@@ -255,7 +256,7 @@ func awaitRevision(ctx context.Context, sess *session.Session, c *client.Client,
 	return output.PrintOne(sess.Out, f, v, appColumns)
 }
 
-// Follow looks until a program is as wanted, or there is no use in waiting.
+// Follow watches an app until it reaches its desired state, fails, or the wait times out.
 func Follow(ctx context.Context, sess *session.Session, c *client.Client, name string, revision uint32, wait cliflag.Wait) (*argonv1.AppView, error) {
 	p := sess.StartProgress("app " + name)
 	w := &appWait{name: name, revision: revision, flags: wait, begun: time.Now(), changed: time.Now()}
@@ -269,24 +270,25 @@ func Follow(ctx context.Context, sess *session.Session, c *client.Client, name s
 	return v, err
 }
 
-// appWait is a command's wait for a program.
+// appWait holds the state of a command that waits for an app.
 type appWait struct {
 	name string
-	// revision is the one that it is to become; 0: whatever it is.
+	// revision is the target revision, or 0 for any revision.
 	revision       uint32
 	flags          cliflag.Wait
 	begun, changed time.Time
 	looks          string
-	// failing is since when a copy fails, as far as was seen.
+	// failing is when an instance was first seen in the failed state.
 	failing time.Time
 }
 
-// judge reports whether the wait is over, and why in vain.
+// check reports whether the wait is over. It returns an error if the app will not reach its desired
+// state.
 func (w *appWait) judge(v *argonv1.AppView, now time.Time) (bool, error) {
 	g := v.GetApp()
 	for _, r := range g.GetHistory() {
 		if r.GetFailure() != "" && r.GetRevision() == w.revision {
-			return false, fmt.Errorf("app %s: it goes back to what it was: %s (see `argon app logs %s`)", w.name, r.GetFailure(), w.name)
+			return false, fmt.Errorf("app %s: update failed, rolling back: %s (see `argon app logs %s`)", w.name, r.GetFailure(), w.name)
 		}
 	}
 	if w.flags.NoWait || !g.GetUpdating() && AtDesiredState(v) {
@@ -306,7 +308,7 @@ func (w *appWait) judge(v *argonv1.AppView, now time.Time) (bool, error) {
 		if s := m.GetMachine().GetStatus(); why == "" && s.GetReason() != "" && s.GetState() != argonv1.MachineState_MACHINE_STATE_RUNNING {
 			why = fmt.Sprintf("instance %d is %s: %s", m.GetMachine().GetInstanceOf().GetNumber(), record.Word(s.GetState()), s.GetReason())
 		} else if why == "" && s.GetUnhealthy() {
-			why = fmt.Sprintf("instance %d does not answer --health as it should: `argon app logs %s` says how", m.GetMachine().GetInstanceOf().GetNumber(), w.name)
+			why = fmt.Sprintf("instance %d is failing its health check: see `argon app logs %s`", m.GetMachine().GetInstanceOf().GetNumber(), w.name)
 		}
 	}
 	if !w.fails(v, now) {
@@ -316,16 +318,17 @@ func (w *appWait) judge(v *argonv1.AppView, now time.Time) (bool, error) {
 		}
 		switch {
 		case w.flags.Timeout > 0 && now.Sub(w.begun) >= w.flags.Timeout:
-			return false, fmt.Errorf("app %s: %d of %d instances run after %v: %s", w.name, v.GetHealthy(), v.GetDesired(), w.flags.Timeout, cmp.Or(why, "see `argon app show "+w.name+"`"))
+			return false, fmt.Errorf("app %s: %d of %d instances running after %v: %s", w.name, v.GetHealthy(), v.GetDesired(), w.flags.Timeout, cmp.Or(why, "see `argon app show "+w.name+"`"))
 		case w.flags.Timeout == 0 && now.Sub(w.changed) >= stall:
-			return false, fmt.Errorf("app %s: %d of %d instances run, and nothing has changed for %v: %s", w.name, v.GetHealthy(), v.GetDesired(), stall, cmp.Or(why, "see `argon app show "+w.name+"`"))
+			return false, fmt.Errorf("app %s: %d of %d instances running, with no progress for %v: %s", w.name, v.GetHealthy(), v.GetDesired(), stall, cmp.Or(why, "see `argon app show "+w.name+"`"))
 		}
 		return false, nil
 	}
 	return false, fmt.Errorf("app %s: %s (see `argon app logs %s`)", w.name, why, w.name)
 }
 
-// fails reports whether a copy has failed for so long that it will go on so.
+// fails reports whether an instance has been failing long enough for the failure to count as
+// permanent.
 func (w *appWait) fails(v *argonv1.AppView, now time.Time) bool {
 	for _, m := range v.GetInstances() {
 		if m.GetMachine().GetStatus().GetState() == argonv1.MachineState_MACHINE_STATE_FAILED && (!v.GetApp().GetUpdating() || v.GetApp().GetUpdatePaused()) {
@@ -335,7 +338,7 @@ func (w *appWait) fails(v *argonv1.AppView, now time.Time) bool {
 			return now.Sub(w.failing) >= workload.FailureTimeout
 		}
 	}
-	return false // one that is tried again is no failure yet, nor forgotten
+	return false // An instance that is being retried has not failed yet, but w.failing is kept.
 }
 
 func AtDesiredState(v *argonv1.AppView) bool {
@@ -355,9 +358,9 @@ func AtDesiredState(v *argonv1.AppView) bool {
 }
 
 func howAppDoes(v *argonv1.AppView) string {
-	line := fmt.Sprintf("app %s: %d of %d instances run", v.GetApp().GetMeta().GetName(), v.GetHealthy(), v.GetDesired())
+	line := fmt.Sprintf("app %s: %d of %d instances running", v.GetApp().GetMeta().GetName(), v.GetHealthy(), v.GetDesired())
 	if v.GetApp().GetSpec().GetJob() != nil {
-		line = fmt.Sprintf("app %s: %d of %d tasks are done, %d run, %d have failed", v.GetApp().GetMeta().GetName(), v.GetDone(), v.GetDesired(), v.GetHealthy(), v.GetFailed())
+		line = fmt.Sprintf("app %s: %d of %d tasks done, %d running, %d failed", v.GetApp().GetMeta().GetName(), v.GetDone(), v.GetDesired(), v.GetHealthy(), v.GetFailed())
 	}
 	if v.GetApp().GetUpdating() {
 		old := 0
@@ -408,14 +411,14 @@ var appColumns = []output.Column[*argonv1.AppView]{
 	}},
 }
 
-// Details are shown of a single program only.
+// Details holds the extra columns that are shown for a single app.
 var Details = []output.Column[*argonv1.AppView]{
 	{Name: "command", Value: func(v *argonv1.AppView) output.Cell {
 		c := v.GetApp().GetSpec().GetTemplate().GetContainer()
 		return output.Plain(strings.Join(append(append([]string{}, c.GetCommand()...), c.GetArguments()...), " "))
 	}},
-	{Name: "begins next", Value: func(v *argonv1.AppView) output.Cell { return output.Plain(output.Time(v.GetNextRun())) }},
-	{Name: "began last", Value: func(v *argonv1.AppView) output.Cell { return output.Plain(output.Time(v.GetApp().GetRunStarted())) }},
+	{Name: "next run", Value: func(v *argonv1.AppView) output.Cell { return output.Plain(output.Time(v.GetNextRun())) }},
+	{Name: "last run", Value: func(v *argonv1.AppView) output.Cell { return output.Plain(output.Time(v.GetApp().GetRunStarted())) }},
 	{Name: "ended", Value: func(v *argonv1.AppView) output.Cell { return output.Plain(output.Time(v.GetApp().GetRunEnded())) }},
 	{Name: "memory", Value: func(v *argonv1.AppView) output.Cell {
 		return output.Plain(output.Bytes(v.GetApp().GetSpec().GetTemplate().GetMemoryBytes()))
@@ -472,7 +475,7 @@ var Details = []output.Column[*argonv1.AppView]{
 	{Name: "id", Value: func(v *argonv1.AppView) output.Cell { return output.Plain(v.GetApp().GetMeta().GetId()) }},
 }
 
-// InstanceSummary is how a copy does.
+// InstanceSummary returns the state cell of an instance.
 func InstanceSummary(v *argonv1.MachineView) output.Cell {
 	if v.GetMachine().GetStatus().GetUnhealthy() {
 		return output.Cell{Text: "unhealthy", Color: output.Red}
@@ -480,7 +483,7 @@ func InstanceSummary(v *argonv1.MachineView) output.Cell {
 	return workload.MachineState(v.GetMachine())
 }
 
-// instanceColumns are of one program's instances.
+// instanceColumns returns the columns for the instances of one app.
 func instanceColumns(sess *session.Session) []output.Column[*argonv1.MachineView] {
 	type view = *argonv1.MachineView
 	return []output.Column[view]{
@@ -496,7 +499,8 @@ func instanceColumns(sess *session.Session) []output.Column[*argonv1.MachineView
 	}
 }
 
-// instanceReason returns the reason for a copy's state, or else the error of a failed online resize.
+// instanceReason returns the reason for an instance's state, or else the error of a failed online
+// resize.
 func instanceReason(s *argonv1.MachineStatus) string {
 	for _, d := range s.GetDiskSizes() {
 		if d.GetError() != "" {
@@ -506,7 +510,8 @@ func instanceReason(s *argonv1.MachineStatus) string {
 	return s.GetReason()
 }
 
-// revisionColumns show what a program was. images are their names, by their ids.
+// revisionColumns returns the columns for an app's revision history. images maps image IDs to
+// names.
 func revisionColumns(images map[string]string) []output.Column[*argonv1.AppRevision] {
 	return []output.Column[*argonv1.AppRevision]{
 		{Name: "revision", Value: func(r *argonv1.AppRevision) output.Cell { return output.Number(r.GetRevision()) }},
@@ -519,13 +524,13 @@ func revisionColumns(images map[string]string) []output.Column[*argonv1.AppRevis
 			id := r.GetSpec().GetTemplate().GetContainer().GetImageId()
 			return output.Plain(cmp.Or(images[id], id))
 		}},
-		{Name: "given up", Value: func(r *argonv1.AppRevision) output.Cell {
+		{Name: "failure", Value: func(r *argonv1.AppRevision) output.Cell {
 			return output.Cell{Text: r.GetFailure(), Color: output.Yellow}
 		}},
 	}
 }
 
-// instancesFlag is how many copies there are to be, or "all": one on every server.
+// instancesFlag is a number of instances, or "all" for one on every server.
 type instancesFlag struct {
 	text       string
 	instances  uint32
@@ -539,7 +544,7 @@ func (c *instancesFlag) Type() string { return "N|all" }
 func (c *instancesFlag) Set(text string) error {
 	n, err := strconv.ParseUint(text, 10, 32)
 	if err != nil && text != "all" {
-		return fmt.Errorf("%q instances: give a number, or all for one on every server", text)
+		return fmt.Errorf("invalid instance count %q (want a number, or all for one on every server)", text)
 	}
 	*c = instancesFlag{text, uint32(n), text == "all"}
 	return nil

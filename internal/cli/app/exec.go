@@ -29,34 +29,36 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/workload"
 )
 
-// This file: what a program's copies print, and commands in them.
+// This file implements `argon app logs`, `exec` and `attach`.
 
 func logsCommand(sess *session.Session) *cobra.Command {
 	req := &argonv1.ReadAppLogRequest{}
 	var since cliflag.Time
 	cmd := &cobra.Command{
-		Use: "logs NAME", Short: "Show what an app's instances print",
-		Long: `Shows what instances have printed, each line with its instance's number. An
-instance's server keeps the last 8 to 16 MiB; those of a lost server are gone.`,
+		Use: "logs NAME", Short: "Show the logs of an app's instances",
+		Long: `Shows the output of an app's instances, with the instance number before each
+line. An instance's server keeps the last 8 to 16 MiB. The logs on a lost server
+are lost with it.`,
 		Example: "  argon app logs web\n  argon app logs web -f --instance 2\n  argon app logs web --since 10m",
 		Args:    command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, appNames),
 	}
 	f := cliflag.AddFormat(cmd)
-	cmd.Flags().BoolVarP(&req.Follow, "follow", "f", false, "go on with new lines")
-	cmd.Flags().Uint32VarP(&req.Lines, "lines", "n", 100, "show the last so many of each instance; 0: all, as with --since")
-	cmd.Flags().Uint32Var(&req.Instance, "instance", 0, "only of this instance, `N`")
-	cmd.Flags().Var(&since, "since", "only what was printed after this `TIME`: how long ago, such as 1h, or a date with or without a time")
+	cmd.Flags().BoolVarP(&req.Follow, "follow", "f", false, "follow the log output")
+	cmd.Flags().Uint32VarP(&req.Lines, "lines", "n", 100, "number of recent lines to show per instance; 0 shows all, which is the default with --since")
+	cmd.Flags().Uint32Var(&req.Instance, "instance", 0, "show only the logs of instance `N`")
+	cmd.Flags().Var(&since, "since", "show only lines after `TIME`: a duration such as 1h, or a date with an optional time")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		req.Name, req.Since = args[0], since.At(sess.Now())
 		if req.Since != nil && !cmd.Flags().Changed("lines") {
-			req.Lines = 0 // the time says how much
+			req.Lines = 0 // --since alone limits the output.
 		}
 		return appLog(ctx, sess, c, req, *f)
 	})
 	return cmd
 }
 
-// appLog prints a program's log. When following, it resumes behind the last line of each copy.
+// appLog prints an app's log. When following, it resumes after the last line received from each
+// instance.
 func appLog(ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.ReadAppLogRequest, f output.Format) error {
 	req.Bookmark, req.InstanceSince = req.GetFollow(), map[uint32]*timestamppb.Timestamp{}
 	return watch.Resumable[argonv1.ReadAppLogRequest, argonv1.ReadAppLogResponse]{
@@ -72,7 +74,7 @@ func appLog(ctx context.Context, sess *session.Session, c *client.Client, req *a
 			if l.GetTime() != nil {
 				req.InstanceSince[l.GetInstance()] = timestamppb.New(l.GetTime().AsTime().Add(time.Nanosecond))
 			}
-			return proto.Size(l) == 0 // a server that sends no bookmark ignores CopySince
+			return proto.Size(l) == 0 // A server that sends no bookmark ignores InstanceSince.
 		},
 	}.Run(ctx)
 }
@@ -84,7 +86,7 @@ func printAppLine(sess *session.Session, f output.Format, l *argonv1.ReadAppLogR
 		})
 	}
 	if l.GetMissing() != "" {
-		_, err := fmt.Fprintf(sess.Err, "%d | what it printed can't be shown: %s\n", l.GetInstance(), l.GetMissing())
+		_, err := fmt.Fprintf(sess.Err, "%d | logs unavailable: %s\n", l.GetInstance(), l.GetMissing())
 		return err
 	}
 	_, err := fmt.Fprintf(sess.Out, "%d | %s\n", l.GetInstance(), l.GetLine())
@@ -95,18 +97,18 @@ func execCommand(sess *session.Session) *cobra.Command {
 	start := &argonv1.ExecInAppRequest_Start{}
 	cmd := &cobra.Command{
 		Use: "exec NAME -- COMMAND...", Short: "Run a command in an instance of an app",
-		Long: `Runs a command beside the app, in one of its instances, and ends as that does.
-From a terminal it has one, too.`,
+		Long: `Runs a command in one of the app's instances and exits with the command's exit
+code. When run from a terminal, it allocates a terminal for the command.`,
 		Example: "  argon app exec web -- ls /\n  argon app exec db --instance 2 -- sh",
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) < 2 {
-				return command.Usagef(cmd, "give the app's NAME, and a COMMAND after --")
+				return command.Usagef(cmd, "specify the app's NAME, and a COMMAND after --")
 			}
 			return nil
 		},
 		ValidArgsFunction: completion.Args(sess, appNames),
 	}
-	cmd.Flags().Uint32Var(&start.Instance, "instance", 0, "in this instance, `N` (default: any that runs)")
+	cmd.Flags().Uint32Var(&start.Instance, "instance", 0, "run the command in instance `N` (default: any running instance)")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		start.Name, start.Command = args[0], args[1:]
 		code, err := execInApp(ctx, sess, c, start, sess.In)
@@ -121,13 +123,13 @@ From a terminal it has one, too.`,
 func attachCommand(sess *session.Session) *cobra.Command {
 	start := &argonv1.ExecInAppRequest_Start{}
 	cmd := &cobra.Command{
-		Use: "attach NAME", Short: "Use the terminal of an app; ctrl-] leaves it",
-		Long: `Shows what an instance prints from now on, and sends it what is typed. The app
-must have a terminal (run --terminal). It goes on when you leave with ctrl-].`,
+		Use: "attach NAME", Short: "Attach to an app's terminal; ctrl-] detaches",
+		Long: `Shows an instance's output from now on and sends it your input. The app must
+have a terminal (run --terminal). It keeps running when you detach with ctrl-].`,
 		Example: "  argon app run game ./game --terminal\n  argon app attach game",
 		Args:    command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, appNames),
 	}
-	cmd.Flags().Uint32Var(&start.Instance, "instance", 0, "of this instance, `N` (default: any that runs)")
+	cmd.Flags().Uint32Var(&start.Instance, "instance", 0, "attach to instance `N` (default: any running instance)")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		ctx, leave := context.WithCancel(ctx)
 		defer leave()
@@ -142,7 +144,7 @@ must have a terminal (run --terminal). It goes on when you leave with ctrl-].`,
 	return cmd
 }
 
-// leaving is a terminal that somebody types at until the key that leaves.
+// detachReader reads terminal input until the detach key is pressed.
 type leaving struct {
 	io.Reader
 	leave func()
@@ -157,7 +159,8 @@ func (l *leaving) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// execInApp runs a command with this process's own output, and what is typed.
+// execInApp runs a command in an app, with typed as its input and the session's output streams as
+// its output.
 func execInApp(ctx context.Context, sess *session.Session, c *client.Client, start *argonv1.ExecInAppRequest_Start, typed io.Reader) (code int32, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -165,7 +168,7 @@ func execInApp(ctx context.Context, sess *session.Session, c *client.Client, sta
 	if start.Terminal = output.IsTerminal(sess.In) && output.IsTerminal(sess.Out); start.GetTerminal() {
 		old, err := term.MakeRaw(int(in.Fd()))
 		if err != nil {
-			return 0, fmt.Errorf("app exec: setting up the terminal: %w", err)
+			return 0, fmt.Errorf("app exec: set up terminal: %w", err)
 		}
 		defer func() { _ = term.Restore(int(in.Fd()), old) }()
 		start.Columns, start.Rows = windowOf(in)
@@ -190,14 +193,14 @@ func execInApp(ctx context.Context, sess *session.Session, c *client.Client, sta
 				select {
 				case <-resized:
 					columns, rows := windowOf(in)
-					_ = send(&argonv1.ExecInAppRequest{Columns: columns, Rows: rows}) // the call tells why
+					_ = send(&argonv1.ExecInAppRequest{Columns: columns, Rows: rows}) // Receive reports any error.
 				case <-ctx.Done():
 					return
 				}
 			}
 		}()
 	}
-	go typeCommand(typed, send) // a read of the terminal ends with the process
+	go typeCommand(typed, send) // A blocked terminal read ends only when the process exits.
 	for {
 		m, err := stream.Receive()
 		if err != nil {

@@ -28,7 +28,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/workload"
 )
 
-// This file: `argon app run` and `argon app update`.
+// This file implements `argon app run` and `argon app update`.
 
 func runCommand(sess *session.Session) *cobra.Command {
 	var flags appFlags
@@ -36,23 +36,23 @@ func runCommand(sess *session.Session) *cobra.Command {
 	req := &argonv1.CreateAppRequest{Spec: &argonv1.AppSpec{}}
 	cmd := &cobra.Command{
 		Use:   "run NAME [FILE] [-- ARGUMENT...]",
-		Short: "Run an app in one instance or several, and keep it running",
-		Long: `Runs instances of an app in containers, on servers that the cluster chooses. One
-that ends is started again, and if its server is lost, elsewhere: of each
-instance there is never more than one.
+		Short: "Run an app in one or more instances and keep it running",
+		Long: `Runs instances of an app in containers, on servers that the cluster chooses. An
+instance that exits is restarted, on another server if its own has failed. The
+same instance never runs twice at the same time.
 
 ` + workload.AppSources + `
 
-Instances are in the network "default" unless others are named. The app's name
-leads to all of them there, NAME-1 to the first.
+Instances join the network "default" unless you specify others. In that network,
+the app's name resolves to all instances, and NAME-1 to the first.
 
-A volume is given as NAME:PATH[:ro|:rw], and is created if needed. After a comma
-may follow size=SIZE (10GiB), replicas=N (2), local for one that stays on its
-server, class=CLASS and only-on=KEY=VALUE for the disks and servers that may
-keep it, xfs instead of ext4, and ro for one that is only read. With {instance}
-in its name, such as data-{instance}:/data, each instance has its own volume.
-{instance} stands for the instance's number, also in arguments and in the values
-of --env.`,
+Specify a volume as NAME:PATH[:ro|:rw]. It is created if needed. Options follow
+after commas: size=SIZE (default 10GiB), replicas=N (default 2), local to keep
+the volume on one server, class=CLASS and only-on=KEY=VALUE to restrict its
+disks and servers, xfs instead of ext4, and ro for read-only. With {instance} in
+the name, such as data-{instance}:/data, each instance has its own volume.
+{instance} is replaced by the instance number, also in arguments and in the
+values of --env.`,
 		Example: `  argon app run web --image nginx:1.27 --instances 3 --publish 80:80
   argon app run counter ./counter --instances all
   argon app run db --image postgres:16 --singleton \
@@ -70,7 +70,7 @@ of --env.`,
 	cliflag.AddProtection(cmd, &req.DeletionProtection)
 	cmd.PreRunE = func(cmd *cobra.Command, args []string) error {
 		if flags.source(cmd, args) == "" {
-			return command.Usagef(cmd, "say what it runs: --image IMAGE, or a FILE")
+			return command.Usagef(cmd, "specify what to run: --image IMAGE or a FILE")
 		}
 		return flags.read(cmd, args, req.GetSpec())
 	}
@@ -81,7 +81,7 @@ of --env.`,
 			return err
 		}
 		req.Spec.Template.Container.ImageId = image
-		if _, err := session.CallWithProgress(ctx, sess, "making app "+req.GetName(), c.Apps.CreateApp, req); err != nil {
+		if _, err := session.CallWithProgress(ctx, sess, "creating app "+req.GetName(), c.Apps.CreateApp, req); err != nil {
 			imagecmd.RemoveUnused(ctx, sess, c, imported)
 			return err
 		}
@@ -98,7 +98,7 @@ func updateCommand(sess *session.Session) *cobra.Command {
 	var wait cliflag.Wait
 	cmd := &cobra.Command{
 		Use:   "update NAME [FILE] [-- ARGUMENT...]",
-		Short: "Make an app another one, instance by instance",
+		Short: "Update an app, one instance at a time",
 		Long: `Changes the given settings and keeps the others. --volume, --publish, --network,
 --env, --secret, --env-secret and --on-label add an entry or change the entry
 with the same name; --unpublish and the --remove-* flags remove one.
@@ -129,7 +129,7 @@ With --timeout, the command keeps waiting for a paused update.
 		if req.Labels, req.RemoveLabels, err = labels.Read(cmd); err != nil {
 			return err
 		}
-		// Find syntax errors before anything is imported. The program may already have a health check.
+		// Find syntax errors before anything is imported. The app may already have a health check.
 		scratch := &argonv1.AppSpec{Template: &argonv1.MachineSpec{Container: &argonv1.Container{Health: &argonv1.HealthCheck{}}}}
 		return flags.read(cmd, args, scratch)
 	}
@@ -170,7 +170,7 @@ With --timeout, the command keeps waiting for a paused update.
 	return cmd
 }
 
-// appFlags say what a program is to be.
+// appFlags holds the flags that define an app's spec.
 type appFlags struct {
 	image                   string
 	instances               instancesFlag
@@ -190,7 +190,7 @@ type appFlags struct {
 	health                  string
 	job, pin, mayMove       bool
 	priority                string
-	tasks                   argonv1.Job // what needs no reading
+	tasks                   argonv1.Job // job flags that need no parsing
 	taskTime                time.Duration
 	healthEvery, stopWithin time.Duration
 	updateDeadline          time.Duration
@@ -200,50 +200,50 @@ type appFlags struct {
 func (p *appFlags) add(sess *session.Session, cmd *cobra.Command) {
 	p.memory = cliflag.MemorySize(256 << 20)
 	f := cmd.Flags()
-	f.StringVar(&p.image, "image", "", "run this image, `IMAGE|FILE`")
-	f.Var(&p.instances, "instances", "how many run, or all for one on every server (default 1)")
-	f.BoolVar(&p.one, "singleton", false, "there is one instance, and never more; it is called as the app is")
-	f.StringArrayVarP(&p.ports, "publish", "p", nil, "reach the instances' `PORT` at every server's address, such as 8080:80 or 53:53/udp; repeated")
-	f.StringArrayVarP(&p.env, "env", "e", nil, "set this variable for it, `NAME=VALUE`; repeated")
-	f.StringVar(&p.reloadSignal, "reload-signal", "", "tell instances by a `SIGNAL`, such as SIGHUP, when secrets in files are set anew, instead of replacing them")
+	f.StringVar(&p.image, "image", "", "image to run, as `IMAGE|FILE`")
+	f.Var(&p.instances, "instances", "number of instances, or all for one on every server (default 1)")
+	f.BoolVar(&p.one, "singleton", false, "run exactly one instance, which has the app's name")
+	f.StringArrayVarP(&p.ports, "publish", "p", nil, "publish a `PORT` on every server's address, such as 8080:80 or 53:53/udp; repeated")
+	f.StringArrayVarP(&p.env, "env", "e", nil, "set the environment variable `NAME=VALUE`; repeated")
+	f.StringVar(&p.reloadSignal, "reload-signal", "", "send `SIGNAL`, such as SIGHUP, instead of replacing instances when secrets in files change")
 	secret.AddFlags(cmd, &p.secrets, &p.envSecrets)
 	f.StringArrayVar(&p.volumes, "volume", nil, "mount this `VOLUME`, such as data:/var/data,size=20GiB; repeated")
-	f.StringArrayVar(&p.networks, "network", nil, "be in this network, `NAME[,ip=IP]`; repeated (default: the one called default)")
-	f.Var(&p.memory, "memory", "for each instance; one that takes more is ended")
+	f.StringArrayVar(&p.networks, "network", nil, "connect to the network `NAME[,ip=IP]`; repeated (default: the network named default)")
+	f.Var(&p.memory, "memory", "memory limit per instance; an instance that exceeds it is killed")
 	p.layer = cliflag.WholeSize{Bytes: container.DefaultLayerBytes, Bare: "GiB"}
 	f.Var(&p.layer, "writable-layer", "limit the data that each instance can write outside its volumes; 0 means the default")
 	f.Uint32Var(&p.pidsLimit, "pids-limit", container.DefaultPidsLimit, "limit each instance to `N` processes and threads, at least 32; 0 means the default")
-	f.Uint32Var(&p.cpus, "cpus", 0, "set so many processors aside for each instance, `N`")
-	f.Var(&p.cpuCap, "cpu-cap", "at most so much of the processors for each instance, such as 50% of one; 0: no limit")
-	f.Uint32Var(&p.cpuWeight, "cpu-weight", 0, "against others when processors are short, 1 to 10000; usual is 100")
-	f.Var(&p.networkRate, "network-rate", "at most so many bytes per second each way, for each instance; 0: no limit")
-	f.Uint32Var(&p.least, "min-available", 0, "so many instances run while others are replaced or moved, `N` (default: all but one, or but a tenth)")
-	f.StringVar(&p.user, "user", "", "run it as this `USER[:GROUP]` (default: the image's)")
-	f.StringVar(&p.workDir, "workdir", "", "begin in this `DIR` (default: the image's)")
-	f.BoolVar(&p.terminal, "terminal", false, "give it a terminal, which app attach leads to")
-	f.BoolVar(&p.readOnly, "read-only", false, "it may write to its volumes and /tmp only")
+	f.Uint32Var(&p.cpus, "cpus", 0, "reserve `N` CPUs for each instance")
+	f.Var(&p.cpuCap, "cpu-cap", "CPU limit per instance, such as 50% of one CPU; 0 means no limit")
+	f.Uint32Var(&p.cpuWeight, "cpu-weight", 0, "relative CPU weight under contention, 1 to 10000; the standard weight is 100")
+	f.Var(&p.networkRate, "network-rate", "bandwidth limit per instance and direction, in bytes per second; 0 means no limit")
+	f.Uint32Var(&p.least, "min-available", 0, "keep `N` instances running while others are replaced or moved (default: all but one, or all but a tenth)")
+	f.StringVar(&p.user, "user", "", "run as `USER[:GROUP]` (default: the image's user)")
+	f.StringVar(&p.workDir, "workdir", "", "use `DIR` as the working directory (default: the image's)")
+	f.BoolVar(&p.terminal, "terminal", false, "allocate a terminal for use with argon app attach")
+	f.BoolVar(&p.readOnly, "read-only", false, "allow writes only to volumes and /tmp")
 	f.StringVar(&p.share, "messaging-group", "", "join the messaging group of this `APP`, which must allow that with --allow-messaging")
 	f.StringSliceVar(&p.allowShare, "allow-messaging", nil, "allow this `APP` to join the messaging group with --messaging-group; repeated")
 	f.StringSliceVar(&p.denyShare, "deny-messaging", nil, "withdraw --allow-messaging from this `APP`; repeated")
-	f.StringVar(&p.zone, "zone", "", "only on servers of this `ZONE`")
-	f.StringToStringVar(&p.serverLabels, "on-label", nil, "only on servers with this label, `KEY=VALUE`; repeated")
-	f.BoolVar(&p.pin, "pin", false, "never move an instance so that servers are evenly full")
-	f.BoolVar(&p.mayMove, "may-move", false, "restart instances elsewhere for that, whatever the cluster's settings say")
-	f.StringVar(&p.priority, "priority", workload.DefaultPriority, "what runs when there is not room for all: low, ordinary, high or highest")
-	f.StringVar(&p.health, "health", "", "ask each instance how it is: http:PORT/PATH, tcp:PORT or run:COMMAND; `QUESTION`")
-	f.DurationVar(&p.healthEvery, "health-interval", 0, "ask this often (default 5s)")
-	f.DurationVar(&p.stopWithin, "stop-timeout", 0, "how long an instance may take to end before it is ended (default 10s)")
+	f.StringVar(&p.zone, "zone", "", "run only on servers in `ZONE`")
+	f.StringToStringVar(&p.serverLabels, "on-label", nil, "run only on servers with the label `KEY=VALUE`; repeated")
+	f.BoolVar(&p.pin, "pin", false, "exclude the app's instances from automatic rebalancing")
+	f.BoolVar(&p.mayMove, "may-move", false, "allow rebalancing to restart instances on other servers, regardless of the cluster settings")
+	f.StringVar(&p.priority, "priority", workload.DefaultPriority, "scheduling priority when capacity is short: low, ordinary, high or highest")
+	f.StringVar(&p.health, "health", "", "health check `PROBE` for each instance: http:PORT/PATH, tcp:PORT or run:COMMAND")
+	f.DurationVar(&p.healthEvery, "health-interval", 0, "interval between health checks (default 5s)")
+	f.DurationVar(&p.stopWithin, "stop-timeout", 0, "time for an instance to exit before it is killed (default 10s)")
 	f.DurationVar(&p.updateDeadline, "update-deadline", 0, "time for each new instance to become healthy during an update (default 2m)")
 	f.StringVar(&p.onUpdateFailure, "on-update-failure", "", "`ACTION` after a failed update: rollback, pause or auto (default: auto, which pauses if the app has volumes)")
 	completion.Words(cmd, "on-update-failure", "auto", "rollback", "pause")
-	f.BoolVar(&p.job, "job", false, "it ends by itself: run it once, in tasks")
-	f.Uint32Var(&p.tasks.Tasks, "tasks", 1, "how many tasks a job has; each finds its number in ARGON_INSTANCE")
-	f.Uint32Var(&p.tasks.Parallel, "parallel", 0, "how many of them run at the same time; 0: all")
-	f.Uint32Var(&p.tasks.Retries, "retries", 0, "how often a task is tried again that fails")
-	f.DurationVar(&p.taskTime, "task-timeout", 0, "end a task that takes longer than this")
-	f.StringVar(&p.tasks.Schedule, "schedule", "", "begin the job at this `TIME`, as cron writes it: \"0 3 * * *\"")
-	f.StringVar(&p.tasks.TimeZone, "time-zone", "", "the time zone of that, such as Europe/Berlin (default UTC)")
-	f.BoolVar(&p.tasks.Replace, "replace", false, "if its last run still goes on then, end that; else the new one is left out")
+	f.BoolVar(&p.job, "job", false, "run the app as a job, whose tasks run to completion once")
+	f.Uint32Var(&p.tasks.Tasks, "tasks", 1, "number of tasks in a job; each task gets its number in ARGON_INSTANCE")
+	f.Uint32Var(&p.tasks.Parallel, "parallel", 0, "number of a job's tasks that run at the same time; 0 means all")
+	f.Uint32Var(&p.tasks.Retries, "retries", 0, "number of retries for a failed task")
+	f.DurationVar(&p.taskTime, "task-timeout", 0, "maximum run time of a task")
+	f.StringVar(&p.tasks.Schedule, "schedule", "", "run the job on a cron `SCHEDULE`, such as \"0 3 * * *\"")
+	f.StringVar(&p.tasks.TimeZone, "time-zone", "", "time zone for --schedule, such as Europe/Berlin (default UTC)")
+	f.BoolVar(&p.tasks.Replace, "replace", false, "stop a job's previous run if it is still active at the scheduled time, instead of skipping the new run")
 	completion.Flag(sess, cmd, "image", completion.ImageNames)
 	completion.Flag(sess, cmd, "network", completion.NetworkNames)
 	completion.Flag(sess, cmd, "messaging-group", appNames)
@@ -254,7 +254,7 @@ func (p *appFlags) add(sess *session.Session, cmd *cobra.Command) {
 	completion.Words(cmd, "priority", "low", workload.DefaultPriority, "high", "highest")
 }
 
-// source is what the program's image is made of; empty: nothing was said.
+// source returns the image name or file given on the command line, or "" if there is none.
 func (p *appFlags) source(cmd *cobra.Command, args []string) string {
 	if at := cmd.ArgsLenAtDash(); at >= 0 {
 		args = args[:at]
@@ -265,7 +265,7 @@ func (p *appFlags) source(cmd *cobra.Command, args []string) string {
 	return p.image
 }
 
-// read writes what was given into a spec.
+// read applies the given flags and arguments to a spec.
 func (p *appFlags) read(cmd *cobra.Command, args []string, s *argonv1.AppSpec) (err error) {
 	if s.Template == nil {
 		s.Template = &argonv1.MachineSpec{}
@@ -357,7 +357,7 @@ func (p *appFlags) readHealth(given func(string) bool, c *argonv1.Container) (er
 	return err
 }
 
-// readJob writes what was given of a job.
+// readJob applies the given job flags to a spec.
 func (p *appFlags) readJob(given func(string) bool, s *argonv1.AppSpec) {
 	if s.Job == nil {
 		s.Job = &argonv1.Job{}
@@ -394,7 +394,7 @@ func (p *appFlags) addLists(s *argonv1.AppSpec) error {
 	return nil
 }
 
-// mergeEnv sets variables among others.
+// mergeEnv adds the variables in set to has, replacing variables with the same name.
 func mergeEnv(has, set []string) []string {
 	for _, e := range set {
 		name, _, _ := strings.Cut(e, "=")
@@ -404,7 +404,7 @@ func mergeEnv(has, set []string) []string {
 	return has
 }
 
-// parseHealth reads http:PORT/PATH, tcp:PORT or run:COMMAND; nothing is no question.
+// parseHealth parses http:PORT/PATH, tcp:PORT or run:COMMAND. Empty text means no health check.
 func parseHealth(text string, every time.Duration) (*argonv1.HealthCheck, error) {
 	if text == "" {
 		return nil, nil
@@ -421,7 +421,7 @@ func parseHealth(text string, every time.Duration) (*argonv1.HealthCheck, error)
 	port, path, _ := strings.Cut(rest, "/")
 	n, err := strconv.ParseUint(port, 10, 16)
 	if err != nil || n == 0 || way != "http" && (way != "tcp" || path != "") {
-		return nil, fmt.Errorf("--health %q is none of http:PORT/PATH, tcp:PORT and run:COMMAND", text)
+		return nil, fmt.Errorf("invalid --health %q (want http:PORT/PATH, tcp:PORT or run:COMMAND)", text)
 	}
 	if h.Port = uint32(n); way == "http" {
 		h.HttpPath = "/" + path

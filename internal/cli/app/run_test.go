@@ -38,6 +38,6 @@ func TestAppFlagsForPlaces(t *testing.T) {
 		t.Errorf("%v, %v", spec, err)
 	}
 	if _, err := workload.ParseAppVolumes([]string{"d:/d,only-on=a"}); err == nil {
-		t.Error("a label without a value is taken")
+		t.Error("ParseAppVolumes accepted a label without a value")
 	}
 }

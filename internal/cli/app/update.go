@@ -21,7 +21,7 @@ import (
 // This file has the flags of `argon app update` that remove list entries, and the wait for
 // resized volumes.
 
-// removeFlags name the entries to remove from a program's lists.
+// removeFlags names the entries to remove from an app's lists.
 type removeFlags struct {
 	volumes, ports, networks, env, secrets, envSecrets, serverLabels []string
 }
@@ -71,7 +71,8 @@ func envKey(variable string) string {
 	return name
 }
 
-// SecretKey returns the environment variable or the file in which a copy finds a secret.
+// SecretKey returns the environment variable or file path through which an instance receives a
+// secret.
 func SecretKey(u *argonv1.SecretRef) string {
 	return cmp.Or(u.GetVariable(), path.Clean(cmp.Or(u.GetPath(), apps.SecretsDir+"/"+u.GetName())))
 }
@@ -103,8 +104,8 @@ func networkNamesByID(ctx context.Context, c *client.Client) (map[string]string,
 	return names, err
 }
 
-// AwaitVolumeGrowth waits for the volumes whose size has changed since the program had the volumes
-// before, and returns the error of a failed resize. The controller starts these resizes itself.
+// AwaitVolumeGrowth waits for each volume whose size differs from its size in before, and returns
+// the error of a failed resize. The controller starts these resizes itself.
 func AwaitVolumeGrowth(ctx context.Context, c *client.Client, before []*argonv1.AppVolume, now *argonv1.AppView) error {
 	return resizeVolumes(ctx, c, changedSizes(before, now))
 }

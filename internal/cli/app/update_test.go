@@ -26,7 +26,7 @@ func TestParseVolumeModes(t *testing.T) {
 		"d:/data:":            "unknown mode",
 		"d:/data:ro:z":        "unknown mode",
 		"d:/data:ro,z":        "unknown option",
-		"d:/data:ro,rw":       "exclude each other",
+		"d:/data:ro,rw":       "mutually exclusive",
 		"d:/data,class=a:ro":  "must directly follow the path",
 		"d:/data,ro=false":    "takes no value",
 		"d:/data,local=false": "takes no value",

@@ -18,29 +18,29 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/session"
 )
 
-// ReplicasFlag is what the cluster's setting is called that says nothing.
+// ReplicasFlag is the name of the default balance mode.
 const ReplicasFlag = "replicas"
 
 func balanceWord(b argonv1.Balance) string { return cmp.Or(record.Word(b), ReplicasFlag) }
 
-// Settings says what moves by itself, and the limits that were set for that.
+// Settings formats the automatic rebalancing mode and its limits.
 func Settings(s *argonv1.Settings) string {
 	text := balanceWord(s.GetBalance())
 	if hours := s.GetBalanceHours(); hours != "" {
-		text += ", in the hours " + hours + " UTC"
+		text += ", during " + hours + " UTC"
 	}
 	if rate := s.GetBalanceBytesPerSecond(); rate > 0 {
-		text += ", " + output.Bytes(rate) + "/s to a server"
+		text += ", " + output.Bytes(rate) + "/s per server"
 	}
 	if n := s.GetBalanceLinkMoves(); n > 0 {
-		text += fmt.Sprintf(", %d at once into or out of a zone", n)
+		text += fmt.Sprintf(", %d concurrent moves into or out of a zone", n)
 	}
 	return text
 }
 
 // NewCommand returns the "argon balance" command.
 func NewCommand(sess *session.Session) *cobra.Command {
-	return command.Group("balance", "How evenly full servers are, and what moves for that",
+	return command.Group("balance", "Inspect and rebalance server load",
 		"  argon balance show\n  argon balance run --dry-run\n  argon cluster set --balance auto",
 		showCommand(sess), runCommand(sess))
 }
@@ -48,12 +48,13 @@ func NewCommand(sess *session.Session) *cobra.Command {
 func showCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "show",
-		Short: "Show how full each server is, and what would be better elsewhere",
-		Long: `Shows how full each server is, and what would be better elsewhere: machines and
-replicas of volumes, with how much fuller their server is than the other one
-would be then, and why what does not move by itself does not.
+		Short: "Show server utilization and proposed moves",
+		Long: `Show the utilization of each server and the proposed moves of machines and
+volume replicas. The gain of a move is how much fuller the source server is
+than the destination would be afterwards. A move that will not happen
+automatically is listed with the reason.
 
-The score is 0 when all servers are alike.`,
+The score is 0 when all servers are equally loaded.`,
 		Example: "  argon balance show\n  argon balance show -o json | jq .score",
 		Args:    command.NoArgs,
 	}
@@ -84,15 +85,15 @@ func tellBalance(sess *session.Session, res *argonv1.ShowBalanceResponse) error 
 		fmt.Fprintln(sess.Out, ": there is nothing to move")
 		return nil
 	}
-	fmt.Fprintf(sess.Out, ", %.1f after those of these that may move:\n\n", res.GetScoreAfter())
+	fmt.Fprintf(sess.Out, ", %.1f after the eligible moves:\n\n", res.GetScoreAfter())
 	if err := output.PrintList(sess.Out, output.Table, res.GetMoves(), balanceMoveColumns); err != nil {
 		return err
 	}
 	if left := res.GetRemainingTime().AsDuration(); left > 0 {
-		fmt.Fprintf(sess.Out, "\nabout %s left at the pace of now\n", output.Duration(left))
+		fmt.Fprintf(sess.Out, "\nabout %s left at the current rate\n", output.Duration(left))
 	}
 	if res.GetBlockedReason() != "" {
-		fmt.Fprintf(sess.Out, "\nnothing moves now: %s\n", res.GetBlockedReason())
+		fmt.Fprintf(sess.Out, "\nrebalancing is blocked: %s\n", res.GetBlockedReason())
 	}
 	return nil
 }
@@ -127,23 +128,24 @@ var balanceMoveColumns = []output.Column[*argonv1.BalanceMove]{
 	{Name: "copies", Value: func(m *argonv1.BalanceMove) output.Cell { return output.Plain(humanize.IBytes(m.GetBytes())) }},
 	{Name: "moves", Value: func(m *argonv1.BalanceMove) output.Cell {
 		if m.GetInProgress() {
-			return output.Plain("is on its way")
+			return output.Plain("in progress")
 		}
-		return output.Plain(cmp.Or(m.GetSkipReason(), "by itself"))
+		return output.Plain(cmp.Or(m.GetSkipReason(), "automatically"))
 	}},
 }
 
 func runCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "run",
-		Short: "Move what would be better elsewhere, once",
-		Long: `Moves what ` + "`argon balance show`" + ` proposes, machines that run too, a few at a
-time, until servers are evenly full. What is pinned stays.`,
+		Short: "Rebalance the cluster once",
+		Long: `Perform the moves that ` + "`argon balance show`" + ` proposes, a few at a time, until
+the servers are evenly loaded. Running machines are live-migrated. Pinned
+machines are not moved.`,
 		Example: "  argon balance run --dry-run\n  argon balance run",
 		Args:    command.NoArgs,
 	}
 	f := cliflag.AddFormat(cmd)
-	dry := cmd.Flags().Bool("dry-run", false, "only show what would move")
+	dry := cmd.Flags().Bool("dry-run", false, "show the moves without performing them")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		if *dry {
 			return showBalance(ctx, sess, c, *f, true)
@@ -159,9 +161,9 @@ time, until servers are evenly full. What is pinned stays.`,
 			fmt.Fprintln(sess.Out, "there is nothing to move")
 			return nil
 		}
-		fmt.Fprintf(sess.Out, "%s to move: `argon balance show` says how far it is\n", english.Plural(len(res.GetMoves()), "thing", ""))
+		fmt.Fprintf(sess.Out, "%s to move: run `argon balance show` to see the progress\n", english.Plural(len(res.GetMoves()), "thing", ""))
 		if res.GetBlockedReason() != "" {
-			fmt.Fprintf(sess.Out, "nothing moves now: %s\n", res.GetBlockedReason())
+			fmt.Fprintf(sess.Out, "rebalancing is blocked: %s\n", res.GetBlockedReason())
 		}
 		return nil
 	})

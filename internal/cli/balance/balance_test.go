@@ -24,8 +24,8 @@ func TestBalanceIsTold(t *testing.T) {
 		},
 	})
 	for _, want := range []string{
-		`s1 +50 % +25 % +10 %`, `score 30.0, 12.5 after`, `image tiny .* is on its way`, `volume data +s1 +s2 +20 % +1.0 GiB +by itself`,
-		`machine db .* it is pinned`, `about 1m.* left`, `nothing moves now: server s3 is lost`,
+		`s1 +50 % +25 % +10 %`, `score 30.0, 12.5 after`, `image tiny .* in progress`, `volume data +s1 +s2 +20 % +1.0 GiB +automatically`,
+		`machine db .* it is pinned`, `about 1m.* left`, `rebalancing is blocked: server s3 is lost`,
 	} {
 		if err != nil || !regexp.MustCompile(want).MatchString(out.String()) {
 			t.Errorf("%v, no %q in\n%s", err, want, &out)

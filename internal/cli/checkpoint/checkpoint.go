@@ -21,7 +21,7 @@ import (
 
 // NewCommand returns the "argon checkpoint" command.
 func NewCommand(sess *session.Session) *cobra.Command {
-	return command.Group("checkpoint", "Memory and disks of machines at one instant",
+	return command.Group("checkpoint", "Manage checkpoints of machine memory and disks",
 		`  argon machine checkpoint web --name before-upgrade
   argon checkpoint ls web
   argon machine resume web --from before-upgrade`,
@@ -31,14 +31,14 @@ func NewCommand(sess *session.Session) *cobra.Command {
 func listCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "ls [MACHINE]",
-		Short: "List the checkpoints, of all machines or of one",
+		Short: "List checkpoints, optionally of one machine",
 		Example: `  argon checkpoint ls
   argon checkpoint ls web -o json | jq -r '.[].checkpoint.meta.name'`,
 		ValidArgsFunction: completion.Args(sess, completion.MachineNames),
 	}
 	cmd.Args = func(cmd *cobra.Command, args []string) error {
 		if len(args) > 1 {
-			return command.Usagef(cmd, "%q is one argument too many", args[1])
+			return command.Usagef(cmd, "unexpected argument %q", args[1])
 		}
 		return nil
 	}
@@ -100,7 +100,7 @@ func checkpointState(v *argonv1.CheckpointView) output.Cell {
 func showCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:               "show NAME",
-		Short:             "Show one checkpoint",
+		Short:             "Show a checkpoint",
 		Example:           "  argon checkpoint show before-upgrade",
 		Args:              command.Takes("NAME"),
 		ValidArgsFunction: completion.Args(sess, completion.CheckpointNames),
@@ -120,7 +120,7 @@ func Print(sess *session.Session, f output.Format, v *argonv1.CheckpointView) er
 	return output.ShowOne(sess.Out, f, v, checkpointColumns(sess), checkpointDetails)
 }
 
-// checkpointDetails are shown of a single checkpoint only.
+// checkpointDetails are the extra fields shown for a single checkpoint.
 var checkpointDetails = []output.Column[*argonv1.CheckpointView]{
 	{Name: "unusable", Value: func(v *argonv1.CheckpointView) output.Cell { return output.Plain(v.GetUnusableReason()) }},
 	{Name: "taken", Value: func(v *argonv1.CheckpointView) output.Cell {
@@ -143,7 +143,7 @@ var checkpointDetails = []output.Column[*argonv1.CheckpointView]{
 func removeCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:               "rm NAME...",
-		Short:             "Remove checkpoints; their space comes back",
+		Short:             "Remove checkpoints and free their space",
 		Example:           "  argon checkpoint rm before-upgrade",
 		Args:              command.TakesSome("NAME"),
 		ValidArgsFunction: completion.Each(sess, completion.CheckpointNames),

@@ -45,7 +45,7 @@ func RemoveEntries[T any](list *[]T, flag string, values []string, names func(T)
 	return nil
 }
 
-// RemoveKeys is removeEntries for a map.
+// RemoveKeys is like RemoveEntries for a map.
 func RemoveKeys(m map[string]string, flag string, keys []string) error {
 	for _, key := range keys {
 		if _, ok := m[key]; !ok {

@@ -8,7 +8,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/output"
 )
 
-// mostRead bounds a file that is read as a whole; the server has its own limit.
+// maxFileBytes limits the size of a file that is read into memory. The server has its own limit.
 const mostRead = 1 << 20
 
 func ReadSmallFile(flag, path string) ([]byte, error) {

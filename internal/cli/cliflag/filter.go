@@ -12,32 +12,32 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/session"
 )
 
-// This file: what the commands that list things share.
+// This file defines the filter flags that list commands share.
 
-// AddPrefixFilter gives a list the flag that chooses by names.
+// AddPrefixFilter adds the --prefix flag, which filters a list by name.
 func AddPrefixFilter(cmd *cobra.Command, to *string) {
-	cmd.Flags().StringVar(to, "prefix", "", "only those whose names begin with this")
+	cmd.Flags().StringVar(to, "prefix", "", "list only names with this prefix")
 }
 
-// AddLabelFilter gives a list the flag that chooses by labels.
+// AddLabelFilter adds the --label flag, which filters a list by label.
 func AddLabelFilter(cmd *cobra.Command, to *map[string]string) {
-	cmd.Flags().StringToStringVar(to, "label", nil, "only those with this label, `KEY=VALUE`; repeated")
+	cmd.Flags().StringToStringVar(to, "label", nil, "filter by label `KEY=VALUE`; repeatable")
 }
 
-// AddServerFilter gives a list the flag that chooses by servers.
+// AddServerFilter adds the --on flag, which filters a list by server.
 func AddServerFilter(sess *session.Session, cmd *cobra.Command, to *string, what string) {
 	cmd.Flags().StringVar(to, "on", "", what)
 	completion.Flag(sess, cmd, "on", completion.ServerNames)
 }
 
-// AddEnum gives a list a flag that chooses by the words of an enum.
+// AddEnum adds a flag that filters a list by the values of an enum.
 func AddEnum[E protoreflect.Enum](cmd *cobra.Command, to *[]E, flag, what string) {
 	w := Enum[E]{to}
-	cmd.Flags().Var(w, flag, "only those that are "+what+": "+strings.Join(w.Known(), ", ")+"; repeated")
+	cmd.Flags().Var(w, flag, "list only entries that are "+what+": "+strings.Join(w.Known(), ", ")+"; repeatable")
 	completion.Words(cmd, flag, w.Known()...)
 }
 
-// Enum is the value of a flag that takes words of an enum.
+// Enum is a flag value that accepts a list of enum value names.
 type Enum[E protoreflect.Enum] struct{ values *[]E }
 
 func (w Enum[E]) Type() string { return "WORD" }
@@ -57,14 +57,14 @@ func (w Enum[E]) Set(s string) error {
 	for word := range strings.SplitSeq(s, ",") {
 		v, ok := record.FromWord[E](word)
 		if !ok || word == "" {
-			return fmt.Errorf("%q is none of %s", word, strings.Join(w.Known(), ", "))
+			return fmt.Errorf("invalid value %q (want one of %s)", word, strings.Join(w.Known(), ", "))
 		}
 		*w.values = append(*w.values, v)
 	}
 	return nil
 }
 
-// Known are all words but that of the zero.
+// Known returns the names of all enum values except zero.
 func (w Enum[E]) Known() []string {
 	var none E
 	var list []string

@@ -7,10 +7,10 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/output"
 )
 
-// AddFormat gives a command the flag -o.
+// AddFormat adds the --output (-o) flag to a command.
 func AddFormat(cmd *cobra.Command) *output.Format {
 	f := output.Table
-	cmd.Flags().VarP(&f, "output", "o", "how to print: table, json or yaml")
+	cmd.Flags().VarP(&f, "output", "o", "output format: table, json or yaml")
 	completion.Words(cmd, "output", "table", "json", "yaml")
 	return &f
 }

@@ -8,11 +8,11 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/command"
 )
 
-// Labels are labels to set, and others to take away.
+// Labels holds the values of a --label flag that sets or removes labels.
 type Labels []string
 
 func (l *Labels) Add(cmd *cobra.Command) {
-	cmd.Flags().StringArrayVar((*[]string)(l), "label", nil, "`KEY=VALUE`, or KEY= to take it away; repeated")
+	cmd.Flags().StringArrayVar((*[]string)(l), "label", nil, "set label `KEY=VALUE`, or remove it with KEY=; repeatable")
 }
 
 func (l Labels) Read(cmd *cobra.Command) (set map[string]string, remove []string, err error) {
@@ -33,7 +33,7 @@ func (l Labels) Read(cmd *cobra.Command) (set map[string]string, remove []string
 	return set, remove, nil
 }
 
-// AddLabels gives a command that makes something the flag for its labels.
+// AddLabels adds the --label flag to a command that creates a record.
 func AddLabels(cmd *cobra.Command, to *map[string]string) {
-	cmd.Flags().StringToStringVar(to, "label", nil, "give it this label, `KEY=VALUE`; repeated")
+	cmd.Flags().StringToStringVar(to, "label", nil, "set label `KEY=VALUE`; repeatable")
 }

@@ -8,7 +8,7 @@ const ProtectionFlag = "deletion-protection"
 
 // AddProtection adds --deletion-protection to a command that creates a record.
 func AddProtection(cmd *cobra.Command, protect *bool) {
-	cmd.Flags().BoolVar(protect, ProtectionFlag, false, "refuse removal until the protection is switched off")
+	cmd.Flags().BoolVar(protect, ProtectionFlag, false, "refuse removal until protection is disabled")
 }
 
 // AddProtectionChange adds --deletion-protection to a command that changes a record.

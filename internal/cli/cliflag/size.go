@@ -12,9 +12,9 @@ import (
 	"github.com/argon-cluster/argon/internal/host/bytesize"
 )
 
-// ByteSize is a flag's value: bytes written as 512M, 10G, 10GiB, 1.5TiB. As is
-// the custom for disks and memory of machines, K, M, G and T alone are powers
-// of 1024; KB, MB, GB and TB are powers of 1000.
+// ByteSize is a flag value for a size such as 512M, 10G, 10GiB or 1.5TiB. As is customary for
+// virtual machine disks and memory, K, M, G and T are powers of 1024. KB, MB, GB and TB are powers
+// of 1000.
 type ByteSize uint64
 
 func (s *ByteSize) Type() string { return "SIZE" }
@@ -32,12 +32,12 @@ func (s *ByteSize) Set(text string) error {
 	return err
 }
 
-// WholeSize is a flag's value: a size in whole MiB, as memory and disks have it.
-// What it was not written as, it says: see note.
+// WholeSize is a flag value for a memory or disk size, rounded up to whole MiB. If the input had no
+// unit or was rounded, Note explains how it was interpreted.
 type WholeSize struct {
 	Bytes uint64
-	// Bare is the unit of a number without one: MiB of memory, GiB of a disk, as
-	// those who come from elsewhere expect.
+	// Bare is the unit of a number without one: MiB for memory and GiB for disks, as users of other
+	// platforms expect.
 	Bare string
 	Note string
 }
@@ -54,7 +54,7 @@ func (s *WholeSize) Set(text string) error {
 	s.Note = ""
 	if number := bytesize.Unitless(text); strings.Trim(number, "0.") != "" {
 		text = number + s.Bare
-		s.Note = fmt.Sprintf("%s is taken for %s", number, text)
+		s.Note = fmt.Sprintf("%s is interpreted as %s", number, text)
 	}
 	n, err := bytesize.Parse(text)
 	if err != nil {
@@ -63,13 +63,13 @@ func (s *WholeSize) Set(text string) error {
 	const mib = 1 << 20
 	if rest := n % mib; rest > 0 {
 		n += mib - rest
-		s.Note = fmt.Sprintf("%s is made %d MiB: only whole ones can be had", text, n/mib)
+		s.Note = fmt.Sprintf("%s is rounded up to %d MiB", text, n/mib)
 	}
 	s.Bytes = n
 	return nil
 }
 
-// PrintSizeNotes says what the sizes among a command's flags were taken for.
+// PrintSizeNotes prints how a command's size flags were interpreted.
 func PrintSizeNotes(sess *session.Session, cmd *cobra.Command) {
 	cmd.Flags().Visit(func(f *pflag.Flag) {
 		if s, ok := f.Value.(*WholeSize); ok {

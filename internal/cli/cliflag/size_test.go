@@ -18,7 +18,7 @@ func TestFormatBytesReadsBack(t *testing.T) {
 			t.Fatal(err)
 		}
 		if err == nil && (back > n+n/10+1 || back < n-n/10-min(n, 1)) {
-			t.Fatalf("%d is written %s, which is %d", n, output.Bytes(n), back)
+			t.Fatalf("%d formats as %s, which parses as %d", n, output.Bytes(n), back)
 		}
 	})
 }

@@ -23,27 +23,27 @@ func CheckChangedReplicas(replicas *uint32) func(*cobra.Command, []string) error
 
 func CheckReplicas(cmd *cobra.Command, n uint32) error {
 	if n < 1 || n > 3 {
-		return command.Usagef(cmd, "--replicas %d: 1, 2 and 3 are possible", n)
+		return command.Usagef(cmd, "invalid --replicas %d (want 1, 2 or 3)", n)
 	}
 	return nil
 }
 
-// AddStorage gives a command the flags for where volumes may lie. to stays nil without them.
+// AddStorage adds the flags that constrain volume placement. *to stays nil unless one is given.
 func AddStorage(cmd *cobra.Command, to **argonv1.Storage) {
 	said := func() *argonv1.Storage {
 		*to = cmp.Or(*to, &argonv1.Storage{ServerLabels: map[string]string{}})
 		return *to
 	}
-	cmd.Flags().Func("class", "keep the data only on disks of this `CLASS`", func(class string) error {
+	cmd.Flags().Func("class", "store the data only on disks of this `CLASS`", func(class string) error {
 		said().Class = class
 		return nil
 	})
-	cmd.Flags().Func("only-on", "keep the data only on servers with this label, `KEY=VALUE`; repeated", func(label string) error {
+	cmd.Flags().Func("only-on", "store the data only on servers with label `KEY=VALUE`; repeatable", func(label string) error {
 		key, value, _ := strings.Cut(label, "=")
 		if key != "" && value != "" {
 			said().ServerLabels[key] = value
 		} else if label != "" {
-			return errors.New("write it KEY=VALUE")
+			return errors.New("want KEY=VALUE")
 		}
 		return nil
 	})

@@ -10,14 +10,15 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/output"
 )
 
-// Time is a flag's value: how long ago, or a time of this host's zone.
+// Time is a flag value for a point in time, given as a duration before now or as a time in the
+// local time zone.
 type Time struct {
 	ago  time.Duration
 	time time.Time
 	text string
 }
 
-// momentLayouts are how a time can be written.
+// timeLayouts are the accepted time formats.
 var momentLayouts = []string{time.RFC3339, output.TimeLayout, "2006-01-02T15:04:05", "2006-01-02 15:04", "2006-01-02"}
 
 func (m *Time) String() string { return m.text }
@@ -35,10 +36,10 @@ func (m *Time) Set(s string) error {
 			return nil
 		}
 	}
-	return fmt.Errorf("%q: write how long ago, such as 1h, or a time such as \"2026-11-26 00:07\"", s)
+	return fmt.Errorf("invalid time %q (want a duration such as 1h, or a time such as \"2026-11-26 00:07\")", s)
 }
 
-// At is nil if the flag was not given.
+// At returns the time, or nil if the flag was not given.
 func (m *Time) At(now time.Time) *timestamppb.Timestamp {
 	switch {
 	case m.text == "":
@@ -49,10 +50,10 @@ func (m *Time) At(now time.Time) *timestamppb.Timestamp {
 	return timestamppb.New(now.Add(-m.ago))
 }
 
-// WholeSeconds turns a flag into what the API takes.
+// WholeSeconds converts a duration flag for the API. It must be a positive whole number of seconds.
 func WholeSeconds(d time.Duration) (*durationpb.Duration, error) {
 	if d < time.Second || d%time.Second != 0 {
-		return nil, fmt.Errorf("not a whole number of seconds, at least 1s")
+		return nil, fmt.Errorf("must be a whole number of seconds, at least 1s")
 	}
 	return durationpb.New(d), nil
 }

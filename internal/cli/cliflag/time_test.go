@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// TestMoments: how long ago, or a time.
+// TestTime checks relative and absolute times.
 func TestMoments(t *testing.T) {
 	now := time.Date(2026, 11, 26, 12, 0, 0, 0, time.Local)
 	for text, want := range map[string]time.Time{
@@ -19,10 +19,10 @@ func TestMoments(t *testing.T) {
 	}
 	for _, text := range []string{"", "-1h", "yesterday", "25:00", "2026-13-01"} {
 		if m := (Time{}); m.Set(text) == nil {
-			t.Errorf("%q was understood", text)
+			t.Errorf("Set(%q) succeeded, want an error", text)
 		}
 	}
 	if (&Time{}).At(now) != nil {
-		t.Error("a flag that was not given is a time")
+		t.Error("At returned a time for an unset flag")
 	}
 }

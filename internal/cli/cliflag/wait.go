@@ -6,21 +6,21 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// Wait say whether a command returns before what it asked for is true. A
-// Timeout of 0 is for as long as there is progress.
+// Wait holds the flags that control whether a command waits for its request to take effect. A
+// Timeout of 0 waits for as long as there is progress.
 type Wait struct {
 	NoWait  bool
 	Timeout time.Duration
 }
 
-// Add is for commands that wait for as long as there is progress.
+// Add adds the flags to a command that by default waits for as long as there is progress.
 func (w *Wait) Add(cmd *cobra.Command) {
-	cmd.Flags().BoolVar(&w.NoWait, "no-wait", false, "return at once")
-	cmd.Flags().DurationVar(&w.Timeout, "timeout", 0, "wait no longer than this (default: while there is progress)")
+	cmd.Flags().BoolVar(&w.NoWait, "no-wait", false, "return without waiting")
+	cmd.Flags().DurationVar(&w.Timeout, "timeout", 0, "maximum time to wait (default: as long as there is progress)")
 }
 
-// AddBounded is for those that don't.
+// AddBounded adds the flags to a command that has a default timeout.
 func (w *Wait) AddBounded(cmd *cobra.Command, timeout time.Duration) {
-	cmd.Flags().BoolVar(&w.NoWait, "no-wait", false, "return at once")
-	cmd.Flags().DurationVar(&w.Timeout, "timeout", timeout, "wait no longer than this")
+	cmd.Flags().BoolVar(&w.NoWait, "no-wait", false, "return without waiting")
+	cmd.Flags().DurationVar(&w.Timeout, "timeout", timeout, "maximum time to wait")
 }

@@ -14,13 +14,13 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/session"
 )
 
-// completeWithin bounds how long the shell waits for names.
+// lookupTimeout bounds how long the shell waits for names.
 const completeWithin = time.Second
 
 // Lister lists the names of one kind of record.
 type Lister func(ctx context.Context, c *client.Client) ([]string, error)
 
-// Args offers the cluster's names for each argument in turn.
+// Args completes each positional argument with the names from the corresponding Lister.
 func Args(sess *session.Session, kinds ...Lister) cobra.CompletionFunc {
 	return func(cmd *cobra.Command, args []string, _ string) ([]cobra.Completion, cobra.ShellCompDirective) {
 		if len(args) >= len(kinds) {
@@ -30,7 +30,7 @@ func Args(sess *session.Session, kinds ...Lister) cobra.CompletionFunc {
 	}
 }
 
-// Each offers names for any number of arguments, each once.
+// Each completes any number of arguments, omitting names that were already given.
 func Each(sess *session.Session, list Lister) cobra.CompletionFunc {
 	return func(cmd *cobra.Command, args []string, _ string) ([]cobra.Completion, cobra.ShellCompDirective) {
 		found, directive := Lookup(sess, cmd, list)
@@ -38,14 +38,13 @@ func Each(sess *session.Session, list Lister) cobra.CompletionFunc {
 	}
 }
 
-// ThenFiles offers names for the first argument and files for those
-// after it.
+// ThenFiles completes the first argument with names and the rest with files.
 func ThenFiles(sess *session.Session, list Lister) cobra.CompletionFunc {
 	return func(cmd *cobra.Command, args []string, typed string) ([]cobra.Completion, cobra.ShellCompDirective) {
 		switch {
 		case len(args) > 0:
 			return files(cmd, args, typed)
-		case list == nil: // the name is the caller's to choose
+		case list == nil: // The user chooses a new name.
 			return nil, cobra.ShellCompDirectiveNoFileComp
 		}
 		return Lookup(sess, cmd, list)
@@ -70,7 +69,7 @@ func Lookup(sess *session.Session, cmd *cobra.Command, list Lister) ([]cobra.Com
 	return found, cobra.ShellCompDirectiveNoFileComp
 }
 
-// Flag offers names for a flag's value.
+// Flag completes a flag's value with names.
 func Flag(sess *session.Session, cmd *cobra.Command, flag string, list Lister) {
 	_ = cmd.RegisterFlagCompletionFunc(flag,
 		func(cmd *cobra.Command, _ []string, _ string) ([]cobra.Completion, cobra.ShellCompDirective) {
@@ -103,7 +102,7 @@ func VolumeNames(ctx context.Context, c *client.Client) ([]string, error) {
 	return RecordNames(list, (*argonv1.VolumeView).GetVolume), err
 }
 
-// SnapshotPaths are VOLUME/NAME.
+// SnapshotPaths lists snapshots as VOLUME/NAME.
 func SnapshotPaths(ctx context.Context, c *client.Client) ([]string, error) {
 	list, err := query.Collect(client.All(ctx, c.Snapshots.ListSnapshots, &argonv1.ListSnapshotsRequest{}, (*argonv1.ListSnapshotsResponse).GetSnapshots))
 	var paths []string
@@ -138,7 +137,7 @@ func MachineNames(ctx context.Context, c *client.Client) ([]string, error) {
 	return RecordNames(list, (*argonv1.MachineView).GetMachine), err
 }
 
-// RecordNames takes the names out of records, or of views of them.
+// RecordNames returns the names of a list of records or views.
 func RecordNames[V any, R interface{ GetMeta() *argonv1.Meta }](views []V, record func(V) R) []string {
 	list := make([]string, len(views))
 	for i, v := range views {
@@ -147,14 +146,14 @@ func RecordNames[V any, R interface{ GetMeta() *argonv1.Meta }](views []V, recor
 	return list
 }
 
-// Files offers files for the values of flags.
+// Files completes the values of the given flags with files.
 func Files(cmd *cobra.Command, flags ...string) {
 	for _, flag := range flags {
 		_ = cmd.RegisterFlagCompletionFunc(flag, files)
 	}
 }
 
-// Words offers words for a flag's value.
+// Words completes a flag's value with a fixed list of words.
 func Words(cmd *cobra.Command, flag string, words ...string) {
 	_ = cmd.RegisterFlagCompletionFunc(flag, cobra.FixedCompletions(words, cobra.ShellCompDirectiveNoFileComp))
 }
@@ -163,8 +162,8 @@ func files(*cobra.Command, []string, string) ([]cobra.Completion, cobra.ShellCom
 	return nil, cobra.ShellCompDirectiveDefault
 }
 
-// SetUp has the shell offer files only where a command asks for it,
-// and gives cobra's own command the examples that all have.
+// SetUp disables file completion except where a command requests it, and adds examples to cobra's
+// completion command so that it matches the other commands.
 func SetUp(root *cobra.Command) {
 	root.CompletionOptions.SetDefaultShellCompDirective(cobra.ShellCompDirectiveNoFileComp)
 	root.InitDefaultCompletionCmd()

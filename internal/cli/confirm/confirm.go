@@ -15,15 +15,15 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/session"
 )
 
-// Flag lets a command go on without asking.
+// Flag holds the --yes flag, which skips the confirmation prompt.
 type Flag struct{ Yes bool }
 
 func (c *Flag) Add(cmd *cobra.Command) {
-	cmd.Flags().BoolVar(&c.Yes, "yes", false, "do not ask")
+	cmd.Flags().BoolVar(&c.Yes, "yes", false, "skip the confirmation prompt")
 }
 
-// Ask says what is about to happen and has a person type the word. Where
-// nobody can be asked, --yes has to be given.
+// Ask prints lines and asks the user to confirm by typing word. If stdin is not a terminal, --yes
+// is required.
 func Ask(ctx context.Context, sess *session.Session, c Flag, lines []string, word string) error {
 	for _, line := range lines {
 		fmt.Fprintln(sess.Err, line)
@@ -32,12 +32,12 @@ func Ask(ctx context.Context, sess *session.Session, c Flag, lines []string, wor
 		return nil
 	}
 	if _, file := sess.In.(*os.File); file && !output.IsTerminal(sess.In) {
-		return fmt.Errorf("not confirmed: give --yes, or run this where %q can be typed", word)
+		return fmt.Errorf("not confirmed: pass --yes, or run this in a terminal and type %q", word)
 	}
-	fmt.Fprintf(sess.Err, "type %q to go on: ", word)
+	fmt.Fprintf(sess.Err, "type %q to continue: ", word)
 	switch typed, err := ReadLine(ctx, sess.In); {
 	case err != nil:
-		fmt.Fprintln(sess.Err) // the question's line is over
+		fmt.Fprintln(sess.Err) // End the prompt's line.
 		return err
 	case typed != word:
 		return fmt.Errorf("not confirmed: %q is not %q", typed, word)
@@ -45,11 +45,11 @@ func Ask(ctx context.Context, sess *session.Session, c Flag, lines []string, wor
 	return nil
 }
 
-// longestLine bounds what is read as one line, in bytes.
+// maxLineBytes is the maximum length of an input line.
 const longestLine = 4096
 
-// ReadLine reads one line, without the blanks around it. A person who is asked
-// can interrupt; the read itself then ends with the process.
+// ReadLine reads one line and trims the surrounding whitespace. It returns early if ctx is done, in
+// which case the pending read ends only with the process.
 func ReadLine(ctx context.Context, r io.Reader) (string, error) {
 	type answer struct {
 		line string
@@ -59,7 +59,7 @@ func ReadLine(ctx context.Context, r io.Reader) (string, error) {
 	go func() {
 		var line []byte
 		var err error
-		// Byte by byte: what comes after the line is somebody else's.
+		// Read one byte at a time so that no input after the line is consumed.
 		for b := make([]byte, 1); err == nil && len(line) < longestLine && !bytes.HasSuffix(line, []byte("\n")); {
 			var n int
 			n, err = r.Read(b)

@@ -11,7 +11,7 @@ import (
 func TestReadLine(t *testing.T) {
 	r, w := io.Pipe()
 	go func() { _, _ = io.WriteString(w, " move them \nand more") }()
-	// A person's line ends there: nobody closes a terminal.
+	// ReadLine must return at the newline, because a terminal is never closed.
 	if line, err := ReadLine(t.Context(), r); line != "move them" || err != nil {
 		t.Errorf("got %q, %v", line, err)
 	}

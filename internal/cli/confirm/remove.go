@@ -24,7 +24,7 @@ func Remove(ctx context.Context, sess *session.Session, c Flag, kind, name strin
 			if kind == "machine" && detail.GetKind() == "volume" {
 				keep = ", or pass --keep-volumes"
 			}
-			return fmt.Errorf("%s: switch it off with `%s`%s", command.DescribeError(err), unprotectCommand(detail.GetKind(), detail.GetName()), keep)
+			return fmt.Errorf("%s: disable it with `%s`%s", command.DescribeError(err), unprotectCommand(detail.GetKind(), detail.GetName()), keep)
 		}
 		if accepted = detail.GetLosses(); len(accepted) == 0 {
 			return err
@@ -49,7 +49,7 @@ func ExplainProtection(err error) error {
 	return fmt.Errorf("%s: disable it with `%s`", command.DescribeError(err), unprotectCommand(detail.GetKind(), detail.GetName()))
 }
 
-// unprotectCommand is the command that switches a record's deletion protection off.
+// unprotectCommand returns the command that disables a record's deletion protection.
 func unprotectCommand(kind, name string) string {
 	verb := "set"
 	if kind == "app" {

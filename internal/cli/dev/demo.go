@@ -31,28 +31,28 @@ func NewDemoCommand(sess *session.Session) *cobra.Command {
 	var keep bool
 	cmd := &cobra.Command{
 		Use:   "demo",
-		Short: "See machines and apps survive the loss of a server",
-		Long: `Starts servers on this machine, runs a machine and, as root, apps, kills a
-server without warning, and proves that all run again elsewhere with every write
-that was acknowledged. Ends with exit code 0 only if all of that was seen to be
-true. ` + "`make demo`" + ` builds what it needs.`,
+		Short: "Demonstrate that machines and apps survive a server failure",
+		Long: `Starts servers on this host and runs a machine and, as root, apps. It then kills
+a server without warning and verifies that all workloads restart elsewhere with
+every acknowledged write. The exit code is 0 only if all checks pass.
+` + "`make demo`" + ` builds the required files.`,
 		Example: "  argon demo\n  argon demo --servers 5 --keep",
 		Args:    command.NoArgs,
 	}
-	cmd.Flags().IntVar(&d.servers, "servers", 3, "how many; at least 3, so that a majority survives")
-	cmd.Flags().StringVar(&d.guest, "guest", "build/tiny.img", "disk image, `FILE`, of the guest that counts")
+	cmd.Flags().IntVar(&d.servers, "servers", 3, "number of servers; at least 3, so that a quorum survives")
+	cmd.Flags().StringVar(&d.guest, "guest", "build/tiny.img", "disk image `FILE` of the counter guest")
 	completion.Files(cmd, "guest", "app")
 	cmd.Flags().StringVar(&d.app, "app", "build/program", "`FILE` with the executable that the demo runs as an app")
-	cmd.Flags().BoolVar(&keep, "keep", false, "leave the cluster up and say what to try next")
+	cmd.Flags().BoolVar(&keep, "keep", false, "leave the cluster running and suggest commands to try")
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error {
 		if d.servers < 3 {
-			return command.Usagef(cmd, "--servers %d: with fewer than 3 no majority survives the loss of one", d.servers)
+			return command.Usagef(cmd, "--servers %d: at least 3 servers are needed to keep a quorum after one fails", d.servers)
 		}
 		return nil
 	}
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		if _, err := os.Stat(d.guest); errors.Is(err, fs.ErrNotExist) {
-			return fmt.Errorf("demo: no guest image %s: `make demo` builds it, or name one with --guest", d.guest)
+			return fmt.Errorf("demo: guest image %s not found: build it with `make demo`, or specify one with --guest", d.guest)
 		}
 		err := d.run(cmd.Context())
 		if end := d.end(context.WithoutCancel(cmd.Context()), keep && err == nil); err == nil {
@@ -63,8 +63,7 @@ true. ` + "`make demo`" + ` builds what it needs.`,
 	return cmd
 }
 
-// demo is one run. Its steps follow one another; each leaves here what the
-// next ones need.
+// demo holds the state of one demo run, which each step passes to the following steps.
 type demo struct {
 	*session.Session
 	servers int
@@ -72,19 +71,19 @@ type demo struct {
 	app     string
 
 	cluster *devcluster.Cluster
-	// home runs the machine at first and is killed; witness never runs it at
-	// first, and is asked all the time.
+	// home initially runs the machine and is killed. observer is another server, which receives all
+	// requests.
 	home, witness *devcluster.Server
-	api           *client.Client // of witness
+	api           *client.Client // client of observer
 	watch         *countWatch
 	killed        time.Time
 	firstBoot     string
-	// apps is of the program that counts; nil: programs can't be run here.
+	// apps watches the counter app. It is nil if this host cannot run apps.
 	apps     *countWatch
 	firstRun string
 }
 
-// The demo's machine.
+// These constants configure the demo's machine.
 const (
 	demoMachine = "counter"
 	demoImage   = "tiny"
@@ -92,7 +91,7 @@ const (
 	demoMemory  = 128 << 20
 	// demoCounts is how far the guest must count before its server is killed.
 	demoCounts = 20
-	// demoTimeout bounds each wait; a demo that needs it has failed.
+	// demoTimeout bounds each wait. The demo fails if it expires.
 	demoTimeout = 2 * time.Minute
 )
 
@@ -102,15 +101,15 @@ func (d *demo) run(ctx context.Context) error {
 		do   func(context.Context) (seen string, err error)
 	}{
 		{"start servers", d.up},
-		{"import the image of a small Linux", d.importGuest},
-		{"make a machine of it, its disk on two servers", d.create},
-		{"let it write: it counts, each number fsynced, then told over HTTP", d.count},
-		{"run an app in three instances, and one that counts on a volume", d.runApps},
+		{"import a small Linux image", d.importGuest},
+		{"create a machine with its disk replicated on two servers", d.create},
+		{"let it write: it counts, fsyncs each number, then reports it over HTTP", d.count},
+		{"run an app with three instances, and a counter app on a volume", d.runApps},
 		{"kill the machine's server: SIGKILL to all its processes at once", d.kill},
 		{"wait until the machine runs on another server", d.failover},
 		{"wait until it counts again", d.countAgain},
-		{"look for lost writes", d.prove},
-		{"look for the apps, and for what they have lost", d.proveApps},
+		{"check for lost writes", d.prove},
+		{"check that the apps run and have lost no writes", d.proveApps},
 	} {
 		began := d.Now()
 		p := d.StartProgress(step.what)
@@ -126,7 +125,7 @@ func (d *demo) run(ctx context.Context) error {
 	return nil
 }
 
-// end takes everything down, or says what can be done with it.
+// finish shuts the cluster down or, if keep is set, prints commands to try.
 func (d *demo) end(ctx context.Context, keep bool) error {
 	for _, w := range []*countWatch{d.watch, d.apps} {
 		if w != nil {
@@ -145,24 +144,25 @@ func (d *demo) end(ctx context.Context, keep bool) error {
 	dir := d.cluster.Dir()
 	fmt.Fprintf(d.Out, `
 the cluster is left running; try:
+
   argon --dir %[2]s machine ls
-  argon --dir %[2]s machine console %[3]s     # ctrl-] leaves
+  argon --dir %[2]s machine console %[3]s     # ctrl-] detaches
   %[7]scurl http://%[4]s:%[5]d/
-  argon dev --dir %[1]s start %[6]s           # the killed server comes back
-  argon --dir %[2]s volume ls                # its replica is made equal again
+  argon dev --dir %[1]s start %[6]s           # restart the killed server
+  argon --dir %[2]s volume ls                # its replica is resynced
   argon --dir %[2]s events -f
-  argon dev --dir %[1]s down                 # end and remove it all
+  argon dev --dir %[1]s down                 # stop and remove everything
 `, dir, d.witness.Dir, demoMachine, d.witness.Address, demoPort, d.home.Name, d.cluster.Outside())
 	return nil
 }
 
 func (d *demo) up(ctx context.Context) (string, error) {
-	c, err := devcluster.Up(ctx, devcluster.Options{Servers: d.servers, Netns: devcluster.HasNetns()}) // with networks, then
+	c, err := devcluster.Up(ctx, devcluster.Options{Servers: d.servers, Netns: devcluster.HasNetns()}) // Namespaces enable networks.
 	if err != nil {
 		return "", err
 	}
 	d.cluster = c
-	// Any server will do until it is known where the machine runs.
+	// Use any server until the machine has been placed.
 	d.witness = c.Servers()[0]
 	if d.api, err = d.witness.Client(); err != nil {
 		return "", err
@@ -208,7 +208,7 @@ func (d *demo) create(ctx context.Context) (string, error) {
 	return fmt.Sprintf("machine %s runs on %s (%s)", demoMachine, d.home.Name, record.Word(v.GetMachine().GetStatus().GetAcceleration())), d.moveAway()
 }
 
-// moveAway asks another server than the one that will be killed from now on.
+// chooseObserver switches the API client to a server other than the one that will be killed.
 func (d *demo) moveAway() error {
 	for _, s := range d.cluster.Servers() {
 		if s != d.home {
@@ -233,7 +233,7 @@ func (d *demo) count(ctx context.Context) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	return fmt.Sprintf("http://%s:%d/ (any server's address will do) told %d, then %d", d.witness.Address, demoPort, first.Count, now.Count), nil
+	return fmt.Sprintf("http://%s:%d/ (any server's address works) reported %d, then %d", d.witness.Address, demoPort, first.Count, now.Count), nil
 }
 
 func (d *demo) kill(ctx context.Context) (string, error) {
@@ -241,7 +241,7 @@ func (d *demo) kill(ctx context.Context) (string, error) {
 	if err := d.home.Kill(ctx); err != nil {
 		return "", err
 	}
-	return fmt.Sprintf("%s is gone; the last number told was %d", d.home.Name, d.watch.highest(d.firstBoot)), nil
+	return fmt.Sprintf("%s was killed; the last reported number was %d", d.home.Name, d.watch.highest(d.firstBoot)), nil
 }
 
 func (d *demo) failover(ctx context.Context) (string, error) {
@@ -252,7 +252,7 @@ func (d *demo) failover(ctx context.Context) (string, error) {
 		return "", err
 	}
 	if v.GetServerName() == d.home.Name {
-		return "", fmt.Errorf("machine %s is said to run on %s, which was killed", demoMachine, d.home.Name)
+		return "", fmt.Errorf("machine %s is reported as running on %s, which was killed", demoMachine, d.home.Name)
 	}
 	return fmt.Sprintf("machine %s runs on %s, %.2fs after the kill", demoMachine, v.GetServerName(), d.Now().Sub(d.killed).Seconds()), nil
 }
@@ -262,11 +262,11 @@ func (d *demo) countAgain(ctx context.Context) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	return fmt.Sprintf("it told %d, %.2fs after the kill", again.Count, d.Now().Sub(d.killed).Seconds()), nil
+	return fmt.Sprintf("it reported %d, %.2fs after the kill", again.Count, d.Now().Sub(d.killed).Seconds()), nil
 }
 
-// prove compares what the guest had told by the time it was killed with what
-// it found on its disk when it started again.
+// prove compares the highest count that the guest reported before the kill with the count that it
+// found on its disk after restarting.
 func (d *demo) prove(ctx context.Context) (string, error) {
 	now, err := d.watch.until(ctx, func(r counter.Report) bool { return r.Boot != d.firstBoot })
 	if err != nil {
@@ -274,7 +274,7 @@ func (d *demo) prove(ctx context.Context) (string, error) {
 	}
 	promised := d.watch.highest(d.firstBoot)
 	if now.Found < promised {
-		return "", fmt.Errorf("LOST: the guest had told %d before the kill, and found only %d on its disk", promised, now.Found)
+		return "", fmt.Errorf("LOST: the guest reported %d before the kill, but found only %d on its disk", promised, now.Found)
 	}
-	return fmt.Sprintf("none: told before the kill: %d; found on its disk at boot: %d", promised, now.Found), nil
+	return fmt.Sprintf("none: reported before the kill: %d; found on its disk at boot: %d", promised, now.Found), nil
 }

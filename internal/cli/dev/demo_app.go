@@ -16,9 +16,10 @@ import (
 	"github.com/argon-cluster/argon/internal/image"
 )
 
-// This file: the demo's programs. They take part where programs can be run: as root, with runc.
+// This file contains the demo's app steps. They run only where containers are available: as root,
+// with runc.
 
-// The demo's programs.
+// These constants configure the demo's apps.
 const (
 	demoWeb, demoWebCopies = "web", 3
 	demoDB, demoDBPort     = "db", 8081
@@ -36,12 +37,12 @@ func (d *demo) runApps(ctx context.Context) (string, error) {
 		}
 	}
 	if able < d.servers {
-		return "left out: that takes root, and runc", nil
+		return "skipped: requires root and runc", nil
 	}
 	header := &argonv1.ImportImageRequest_Header{Name: demoWeb, Format: string(image.App)}
 	data, err := imagecmd.OpenApp(d.Session, imagecmd.FileSource(d.app), header)
 	if err != nil {
-		return "", fmt.Errorf("%w: `make demo` builds it, or name one with --app", err)
+		return "", fmt.Errorf("%w: build it with `make demo`, or specify one with --app", err)
 	}
 	defer data.Close()
 	if _, err := imagecmd.Import(ctx, d.api, header, data, func(string, uint64, uint64) {}); err != nil {
@@ -72,10 +73,11 @@ func (d *demo) runApps(ctx context.Context) (string, error) {
 	}
 	d.firstRun = first.Boot
 	where, err := d.appAtDesiredState(ctx, demoWeb)
-	return fmt.Sprintf("app %s runs on %s; app %s told %d", demoWeb, where, demoDB, first.Count), err
+	return fmt.Sprintf("app %s runs on %s; app %s reported %d", demoWeb, where, demoDB, first.Count), err
 }
 
-// appAtDesiredState waits until all copies run on servers that live, and says on which.
+// appAtDesiredState waits until all of an app's instances run on live servers, and returns the
+// names of those servers.
 func (d *demo) appAtDesiredState(ctx context.Context, name string) (where string, err error) {
 	err = watch.Until(ctx, d.api.Apps.WatchApp, &argonv1.WatchAppRequest{Name: name}, func(res *argonv1.WatchAppResponse) (bool, error) {
 		var on []string
@@ -93,7 +95,7 @@ func (d *demo) appAtDesiredState(ctx context.Context, name string) (where string
 
 func (d *demo) proveApps(ctx context.Context) (string, error) {
 	if d.apps == nil {
-		return "left out: there are none", nil
+		return "skipped: no apps were started", nil
 	}
 	where, err := d.appAtDesiredState(ctx, demoWeb)
 	if err != nil {
@@ -109,7 +111,7 @@ func (d *demo) proveApps(ctx context.Context) (string, error) {
 	}
 	promised = d.apps.highest(d.firstRun)
 	if now.Boot != d.firstRun && now.Found < promised {
-		return "", fmt.Errorf("LOST: app %s had told %d before the kill, and found only %d in its volume", demoDB, promised, now.Found)
+		return "", fmt.Errorf("LOST: app %s reported %d before the kill, but found only %d in its volume", demoDB, promised, now.Found)
 	}
-	return fmt.Sprintf("app %s runs on %s; app %s lost nothing: it counts on with %d", demoWeb, where, demoDB, now.Count), nil
+	return fmt.Sprintf("app %s runs on %s; app %s lost nothing and continues at %d", demoWeb, where, demoDB, now.Count), nil
 }

@@ -13,11 +13,10 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/devcluster/counter"
 )
 
-// guestPort is where the guest of the demo tells its count (test/guest).
+// guestPort is the port on which the demo guest (test/guest) reports its count.
 const guestPort = 80
 
-// countWatch asks the guest for its count all the time. Safe for concurrent
-// use.
+// countWatch continuously polls the guest for its count. It is safe for concurrent use.
 type countWatch struct {
 	url    string
 	http   *http.Client
@@ -27,9 +26,9 @@ type countWatch struct {
 	mu       sync.Mutex
 	newest   counter.Report
 	answers  int
-	err      error             // of the last question
+	err      error             // result of the last poll
 	highests map[string]uint64 // by boot
-	changed  chan struct{}     // closed with each answer
+	changed  chan struct{}     // closed and replaced on each response
 }
 
 const (
@@ -85,7 +84,7 @@ func (w *countWatch) note(r counter.Report, err error) {
 	w.changed = make(chan struct{})
 }
 
-// until waits for an answer that is as wanted; the newest one may be.
+// until waits for a report that satisfies want, starting with the most recent one.
 func (w *countWatch) until(ctx context.Context, want func(counter.Report) bool) (counter.Report, error) {
 	for {
 		w.mu.Lock()
@@ -98,14 +97,14 @@ func (w *countWatch) until(ctx context.Context, want func(counter.Report) bool) 
 		case <-changed:
 		case <-ctx.Done():
 			if err == nil {
-				err = fmt.Errorf("its last answer was %+v", newest)
+				err = fmt.Errorf("last response was %+v", newest)
 			}
-			return counter.Report{}, fmt.Errorf("asking the guest at %s: %w: %w", w.url, ctx.Err(), err)
+			return counter.Report{}, fmt.Errorf("poll guest at %s: %w: %w", w.url, ctx.Err(), err)
 		}
 	}
 }
 
-// highest is the highest count that was told in a boot.
+// highest returns the highest count reported during a boot.
 func (w *countWatch) highest(boot string) uint64 {
 	w.mu.Lock()
 	defer w.mu.Unlock()

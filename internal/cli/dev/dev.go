@@ -24,15 +24,15 @@ import (
 // NewCommand returns the "argon dev" command.
 func NewCommand(sess *session.Session) *cobra.Command {
 	var dir string
-	cmd := command.Group("dev", "A cluster of real servers on this machine, for trying things out",
+	cmd := command.Group("dev", "Run a development cluster on this host",
 		`  argon dev up --servers 3
   argon dev ls
   argon dev kill s1      # a power cut
   argon dev start s1
   argon dev down`)
-	cmd.Long = `Runs a cluster of real servers on this machine, each with its own directory and
-its own loopback address, or with --netns (as root) each in its own network
-namespace, so that links can be cut. Use it with the ordinary commands:
+	cmd.Long = `Runs a cluster of real servers on this host. Each server has its own directory
+and loopback address. With --netns (as root), each runs in its own network
+namespace, so that links can be cut. Use the cluster with the usual commands:
 
   argon --dir DIR/s1 status`
 	cmd.PersistentFlags().StringVar(&dir, "dir", "", "the cluster's directory (default ~/.cache/argon-dev)")
@@ -61,7 +61,7 @@ func devDir(flag string) (string, error) {
 	}
 	cache, err := os.UserCacheDir()
 	if err != nil {
-		return "", errors.New("dev: no home directory: say where the cluster is with --dir")
+		return "", errors.New("dev: no home directory: specify the cluster's directory with --dir")
 	}
 	return filepath.Join(cache, "argon-dev"), nil
 }
@@ -70,17 +70,17 @@ func upCommand(sess *session.Session, dir *string) *cobra.Command {
 	var o devcluster.Options
 	cmd := &cobra.Command{
 		Use:   "up",
-		Short: "Start servers and make a cluster of them",
+		Short: "Start servers and form a cluster",
 		Example: `  argon dev up --servers 3
   argon dev up --servers 3 --witness --dir /tmp/try
   sudo argon dev up --servers 5 --netns`,
 		Args: command.NoArgs,
 	}
-	cmd.Flags().IntVar(&o.Servers, "servers", 3, "how many")
-	cmd.Flags().BoolVar(&o.Witness, "witness", false, "the last one only votes")
-	cmd.Flags().BoolVar(&o.Netns, "netns", false, "put each into a network namespace of its own (needs root)")
-	cmd.Flags().BoolVar(&o.IPv6, "ipv6", false, "with --netns: give them IPv6 addresses only")
-	cmd.Flags().BoolVar(&o.Zones, "zones", false, "put each into a zone of its own")
+	cmd.Flags().IntVar(&o.Servers, "servers", 3, "number of servers")
+	cmd.Flags().BoolVar(&o.Witness, "witness", false, "make the last server a witness, which only votes")
+	cmd.Flags().BoolVar(&o.Netns, "netns", false, "run each server in its own network namespace (needs root)")
+	cmd.Flags().BoolVar(&o.IPv6, "ipv6", false, "give servers only IPv6 addresses (needs --netns)")
+	cmd.Flags().BoolVar(&o.Zones, "zones", false, "put each server in its own zone")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		var err error
 		if o.Dir, err = devDir(*dir); err != nil {
@@ -98,7 +98,7 @@ func upCommand(sess *session.Session, dir *string) *cobra.Command {
 		if err := printDevServers(sess, c); err != nil {
 			return err
 		}
-		fmt.Fprintf(sess.Out, "\nto use them: argon --dir %s status\nto end them: argon dev down%s\n", c.Servers()[0].Dir, dirFlag(*dir))
+		fmt.Fprintf(sess.Out, "\nto use them: argon --dir %s status\nto stop them: argon dev down%s\n", c.Servers()[0].Dir, dirFlag(*dir))
 		return nil
 	}
 	return cmd
@@ -157,7 +157,7 @@ func devLinks(s *devcluster.Server) output.Cell {
 	case s.IsCut:
 		return output.Cell{Text: "cut", Color: output.Red}
 	case len(s.CutFrom) > 0:
-		return output.Cell{Text: "mute to " + strings.Join(s.CutFrom, ","), Color: output.Yellow}
+		return output.Cell{Text: "blocked to " + strings.Join(s.CutFrom, ","), Color: output.Yellow}
 	}
 	return output.Plain("whole")
 }
@@ -180,8 +180,8 @@ func downCommand(sess *session.Session, find findCluster) *cobra.Command {
 	var keep bool
 	cmd := &cobra.Command{
 		Use:     "down",
-		Short:   "End the dev cluster and remove what it left",
-		Example: "  argon dev down\n  argon dev down --keep-data   # directories and logs stay",
+		Short:   "Stop the dev cluster and remove its data",
+		Example: "  argon dev down\n  argon dev down --keep-data   # keep directories and logs",
 		Args:    command.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			c, err := find()
@@ -192,11 +192,11 @@ func downCommand(sess *session.Session, find findCluster) *cobra.Command {
 			return c.Down(cmd.Context(), devcluster.Keep(keep))
 		},
 	}
-	cmd.Flags().BoolVar(&keep, "keep-data", false, "keep the directories")
+	cmd.Flags().BoolVar(&keep, "keep-data", false, "keep the servers' directories")
 	return cmd
 }
 
-// serverCommand is one that does something to one server.
+// serverCommand returns a command that acts on one server.
 func serverCommand(sess *session.Session, find findCluster, use, short, example string, do func(context.Context, *devcluster.Server) error) *cobra.Command {
 	return &cobra.Command{
 		Use:               use + " NAME",
@@ -239,7 +239,7 @@ func startCommand(sess *session.Session, find findCluster) *cobra.Command {
 }
 
 func resumeCommand(sess *session.Session, find findCluster) *cobra.Command {
-	return serverCommand(sess, find, "resume", "Let a paused server go on", "  argon dev resume s1",
+	return serverCommand(sess, find, "resume", "Resume a paused server", "  argon dev resume s1",
 		func(_ context.Context, s *devcluster.Server) error { return s.Resume() })
 }
 
@@ -254,23 +254,23 @@ func killCommand(sess *session.Session, find findCluster) *cobra.Command {
 
 func pauseCommand(sess *session.Session, find findCluster) *cobra.Command {
 	var only []string
-	cmd := serverCommand(sess, find, "pause", "Stop all processes of a server with SIGSTOP: silent, but not gone",
+	cmd := serverCommand(sess, find, "pause", "Pause all processes of a server with SIGSTOP",
 		"  argon dev pause s1\n  argon dev pause s1 --only guests",
 		func(ctx context.Context, s *devcluster.Server) error { return s.Pause(ctx, parts(only)...) })
 	addOnly(cmd, &only)
 	return cmd
 }
 
-// addOnly lets a fault happen to some of a server's processes.
+// addOnly adds the --only flag, which limits a fault to some of a server's processes.
 func addOnly(cmd *cobra.Command, only *[]string) {
 	words := []string{string(devcluster.Supervisor), string(devcluster.Daemon), string(devcluster.Guests)}
 	all := strings.Join(words, ", ")
-	cmd.Flags().StringSliceVar(only, "only", nil, "only these `PROCESSES`: "+all)
+	cmd.Flags().StringSliceVar(only, "only", nil, "affect only these `PROCESSES`: "+all)
 	completion.Words(cmd, "only", words...)
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error {
 		for _, word := range *only {
 			if !slices.Contains(words, word) {
-				return command.Usagef(cmd, "--only %s is none of %s", word, all)
+				return command.Usagef(cmd, "invalid --only %s (want one of %s)", word, all)
 			}
 		}
 		return nil
@@ -287,7 +287,7 @@ func parts(words []string) []devcluster.Part {
 
 func cutCommand(find findCluster) *cobra.Command {
 	var oneWay bool
-	cmd := linkCommand(find, "cut", "Sever a server's links, or those between two servers",
+	cmd := linkCommand(find, "cut", "Cut a server's links, or the link between two servers",
 		`  argon dev cut s1
   argon dev cut s1 s2             # only between these two
   argon dev cut s1 s2 --one-way   # only from s1 to s2`,
@@ -298,20 +298,20 @@ func cutCommand(find findCluster) *cobra.Command {
 			}
 			return to.Mute(ctx, from)
 		})
-	cmd.Flags().BoolVar(&oneWay, "one-way", false, "the other direction stays")
+	cmd.Flags().BoolVar(&oneWay, "one-way", false, "cut only the direction from the first server to the second")
 	return cmd
 }
 
 func healCommand(find findCluster) *cobra.Command {
-	return linkCommand(find, "heal", "Undo a cut", "  argon dev heal s1\n  argon dev heal s1 s2",
+	return linkCommand(find, "heal", "Restore links that were cut", "  argon dev heal s1\n  argon dev heal s1 s2",
 		(*devcluster.Server).Heal,
 		func(ctx context.Context, from, to *devcluster.Server) error {
 			return errors.Join(from.Unmute(ctx, to), to.Unmute(ctx, from))
 		})
 }
 
-// linkCommand is one that does something to one server's links, or to those
-// between two.
+// linkCommand returns a command that acts on all links of one server, or on the link between two
+// servers.
 func linkCommand(find findCluster, use, short, example string,
 	one func(*devcluster.Server, context.Context) error,
 	pair func(ctx context.Context, from, to *devcluster.Server) error,
@@ -323,7 +323,7 @@ func linkCommand(find findCluster, use, short, example string,
 		Example: example,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 2 && args[0] == args[1] {
-				return command.Usagef(cmd, "%s and %s are one server", args[0], args[1])
+				return command.Usagef(cmd, "%s and %s are the same server", args[0], args[1])
 			}
 			return command.Takes([]string{"NAME", "NAME"}[:max(1, min(len(args), 2))]...)(cmd, args)
 		},
@@ -349,5 +349,5 @@ func linkCommand(find findCluster, use, short, example string,
 	}
 }
 
-// linkWithin bounds how long changing a link may take.
+// linkTimeout bounds the time to change a link.
 const linkWithin = 10 * time.Second

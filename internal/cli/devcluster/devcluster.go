@@ -1,10 +1,9 @@
-// Package devcluster runs a cluster of real servers on one machine, for trying
-// things out, for the demo, for tests and benchmarks.
+// Package devcluster runs a cluster of real servers on one host, for experiments, the demo, tests
+// and benchmarks.
 //
-// What lives here: starting and stopping `argon server` processes with their
-// own directories and addresses, and the faults that can be made to them: all
-// processes killed or stopped at once, links cut, disks filled, power cut. What must not: anything of
-// what a server does; it is driven through its binary and its API only.
+// It starts and stops `argon server` processes, each with its own directory and address, and
+// injects faults: killing or pausing all of a server's processes, cutting links, filling disks and
+// cutting power. It contains no server logic and drives servers only through their binary and API.
 package devcluster
 
 import (
@@ -23,52 +22,53 @@ import (
 	"github.com/argon-cluster/argon/internal/host/cgroup"
 )
 
-// Options say what cluster is wanted.
+// Options describes the cluster to start.
 type Options struct {
-	// Dir keeps the servers' directories and dev.json. It is made; empty means
-	// a new one under the system's temporary directory. At most 39 bytes long,
-	// as paths of unix sockets are made from it.
+	// Dir holds the servers' directories and dev.json, and is created if necessary. Empty means a
+	// new directory under the system's temporary directory. The path is limited to 39 bytes,
+	// because Unix socket paths are derived from it.
 	Dir string
-	// Servers is how many; they are called s1 to sN.
+	// Servers is the number of servers, which are named s1 to sN.
 	Servers int
-	// Witness makes the last of them one that only votes.
+	// Witness makes the last server a witness, which only votes.
 	Witness bool
-	// Netns puts each server into a network namespace of its own, joined by a
-	// bridge in one more, so that links can be cut. Needs root.
+	// Netns puts each server in its own network namespace, connected by a bridge in another
+	// namespace, so that links can be cut. It requires root.
 	Netns bool
-	// IPv6 gives the servers IPv6 addresses, and no others. Needs Netns.
+	// IPv6 gives the servers only IPv6 addresses. It requires Netns.
 	IPv6 bool
-	// DataLink has volume data go by a link of its own, eth1. Needs Netns.
+	// DataLink sends volume data over a separate link, eth1. It requires Netns.
 	DataLink bool
-	// Disk gives each server a file system of its own of so many bytes, so that
-	// it can be full, and lose power. 0: none has. Needs root.
+	// Disk is the size in bytes of a separate file system for each server, which can be filled and
+	// lose power. Zero means none. It requires root.
 	Disk int64
-	// VolumeDisk gives the volumes of each server a disk of so many bytes, which can
-	// hang and fail. 0: none has. Not with Disk. Needs root.
+	// VolumeDisk is the size in bytes of a separate disk for each server's volumes, which can hang
+	// and fail. Zero means none. It cannot be combined with Disk, and requires root.
 	VolumeDisk int64
-	// Unformed leaves them without a cluster, for who has one that they are to join.
+	// Unformed starts the servers without forming a cluster, so that the caller can join them to an
+	// existing one.
 	Unformed bool
-	// Zones puts each server into a zone of its own.
+	// Zones puts each server in its own zone.
 	Zones bool
-	// Binary is the argon to run; empty means this program.
+	// Binary is the argon executable to run. Empty means the current executable.
 	Binary string
-	// Flags and Env are given to each `argon server`.
+	// Flags and Env are passed to each `argon server`.
 	Flags, Env []string
-	// Settings of the cluster; nil means the defaults.
+	// Settings holds the cluster's settings. Nil means the defaults.
 	Settings *argonv1.Settings
-	// Progress is told what is being waited for; nil is fine.
+	// Progress is called with a description of the current step. It may be nil.
 	Progress func(string)
 }
 
-// Limits of Options.
+// These constants limit the values in Options.
 const (
 	MaxServers = 32
 	maxDirLen  = 39
 )
 
-// Cluster is a set of servers on this machine. Its servers outlive it: another
-// process goes on with [Open]. Safe for concurrent use, but two processes must
-// not change one cluster at once.
+// Cluster is a set of servers on this host. The servers outlive the Cluster value, and another
+// process can take them over with [Open]. It is safe for concurrent use, but two processes must not
+// modify the same cluster concurrently.
 type Cluster struct {
 	state    state
 	network  *network // nil without namespaces
@@ -78,9 +78,9 @@ type Cluster struct {
 	saving sync.Mutex
 }
 
-// Up starts servers and makes a cluster of them. It returns once every server
-// is ready and the voters are as many as there should be. On an error all that
-// was started is ended again; the directory stays, for its logs.
+// Up starts the servers and forms a cluster. It returns once every server is ready and the cluster
+// has the expected number of voters. On error it stops everything that it started, but keeps the
+// directory for its logs.
 func Up(ctx context.Context, o Options) (*Cluster, error) {
 	c, err := plan(o)
 	if err != nil {
@@ -93,7 +93,7 @@ func Up(ctx context.Context, o Options) (*Cluster, error) {
 	return c, nil
 }
 
-// Open finds the cluster that was started in this directory.
+// Open returns the cluster that was started in dir.
 func Open(dir string) (*Cluster, error) {
 	dir, err := filepath.Abs(dir)
 	if err != nil {
@@ -123,20 +123,20 @@ func newCluster(s state, progress func(string)) *Cluster {
 	return c
 }
 
-// Dir is the cluster's directory.
+// Dir returns the cluster's directory.
 func (c *Cluster) Dir() string { return c.state.Dir }
 
-// Servers are all servers, s1 first.
+// Servers returns all servers, starting with s1.
 func (c *Cluster) Servers() []*Server { return c.servers }
 
-// Server finds a server by its name.
+// Server returns the server with the given name.
 func (c *Cluster) Server(name string) (*Server, error) {
 	for _, s := range c.servers {
 		if s.Name == name {
 			return s, nil
 		}
 	}
-	return nil, fmt.Errorf("dev cluster in %s: no server %q: there are s1 to s%d", c.state.Dir, name, len(c.servers))
+	return nil, fmt.Errorf("dev cluster in %s: no server %q (want s1 to s%d)", c.state.Dir, name, len(c.servers))
 }
 
 func (c *Cluster) up(ctx context.Context, o Options) error {
@@ -144,24 +144,24 @@ func (c *Cluster) up(ctx context.Context, o Options) error {
 		return err
 	}
 	if c.network != nil {
-		c.progress("making network namespaces")
+		c.progress("creating network namespaces")
 		if err := c.network.up(ctx, c.state.Servers); err != nil {
 			return err
 		}
 	}
 	if c.state.Disk > 0 {
-		c.progress("making disks")
+		c.progress("creating disks")
 		for _, s := range c.servers {
 			if err := s.makeDisk(ctx, c.state.Disk); err != nil {
-				return fmt.Errorf("dev server %s: its disk: %w", s.Name, err)
+				return fmt.Errorf("dev server %s: create disk: %w", s.Name, err)
 			}
 		}
 	}
 	if c.state.VolumeDisk > 0 {
-		c.progress("making disks for volumes")
+		c.progress("creating volume disks")
 		for _, s := range c.servers {
 			if err := s.makeVolumeDisk(ctx, c.state.VolumeDisk); err != nil {
-				return fmt.Errorf("dev server %s: the disk of its volumes: %w", s.Name, err)
+				return fmt.Errorf("dev server %s: create volume disk: %w", s.Name, err)
 			}
 		}
 	}
@@ -175,7 +175,7 @@ func (c *Cluster) up(ctx context.Context, o Options) error {
 	return c.WaitReady(ctx)
 }
 
-// form makes a cluster of the first server and lets the others join it.
+// form initializes a cluster on the first server and joins the others to it.
 func (c *Cluster) form(ctx context.Context, settings *argonv1.Settings) error {
 	first := c.servers[0]
 	api, err := first.Client()
@@ -183,14 +183,14 @@ func (c *Cluster) form(ctx context.Context, settings *argonv1.Settings) error {
 		return err
 	}
 	defer api.Close()
-	c.progress("making a cluster of " + first.Name)
+	c.progress("initializing the cluster on " + first.Name)
 	_, err = client.Call(ctx, api.Cluster.Init, &argonv1.InitRequest{
 		ClusterName: "dev", ServerName: first.Name, Zone: first.Zone, DataAddress: first.DataAddress, Settings: settings,
 	})
 	if err != nil {
 		return first.explain("init", err)
 	}
-	c.progress("joining the others")
+	c.progress("joining the other servers")
 	return c.each(ctx, func(ctx context.Context, s *Server) error {
 		if s == first {
 			return nil
@@ -203,7 +203,7 @@ func (c *Cluster) form(ctx context.Context, settings *argonv1.Settings) error {
 	})
 }
 
-// each does the same with all servers at once.
+// each calls do for all servers concurrently.
 func (c *Cluster) each(ctx context.Context, do func(context.Context, *Server) error) error {
 	group, ctx := errgroup.WithContext(ctx)
 	for _, s := range c.servers {
@@ -212,22 +212,22 @@ func (c *Cluster) each(ctx context.Context, do func(context.Context, *Server) er
 	return group.Wait()
 }
 
-// Keep says what Down leaves behind.
+// Keep specifies whether Down keeps the cluster's data.
 type Keep bool
 
-// What Down leaves behind.
+// These are the values of Keep.
 const (
 	KeepNothing Keep = false
 	KeepData    Keep = true
 )
 
-// Down ends every process and namespace of the cluster, also those that a
-// crashed run left behind, and removes what Up made in the directory.
+// Down kills all processes and removes all namespaces of the cluster, including those left by a
+// crashed run. Unless keep is KeepData, it also removes the files that Up created.
 func (c *Cluster) Down(ctx context.Context, keep Keep) error {
 	c.progress("stopping servers")
 	if c.state.VolumeDisk > 0 {
 		for _, s := range c.servers {
-			_ = s.FreeDisk(ctx) // what waits for a disk that hangs can't end
+			_ = s.FreeDisk(ctx) // A process that is blocked on a hung disk cannot be killed.
 		}
 	}
 	err := c.each(ctx, func(ctx context.Context, s *Server) error { return s.Kill(ctx) })
@@ -253,8 +253,8 @@ func (c *Cluster) Down(ctx context.Context, keep Keep) error {
 		}
 	}
 	if err = errors.Join(err, os.Remove(statePath(c.state.Dir))); err != nil {
-		return fmt.Errorf("dev cluster in %s: removing it: %w", c.state.Dir, err)
+		return fmt.Errorf("remove dev cluster in %s: %w", c.state.Dir, err)
 	}
-	_ = os.Remove(c.state.Dir) // stays if it holds something else
+	_ = os.Remove(c.state.Dir) // This fails harmlessly if the directory holds other files.
 	return nil
 }

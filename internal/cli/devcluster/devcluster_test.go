@@ -19,15 +19,16 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// processTree is a server's processes in little: a parent, a child in its own
-// session whose parent is gone, and one that forks all the time.
+// processTree mimics a server's processes: a parent, an orphaned child in its own session, and a
+// process that forks continuously.
 const processTree = `
 setsid sh -c 'sh -c "sleep 1000 & exec sleep 1000" & exit 0' &
 sh -c 'while :; do sleep 0.001; done' --role=daemon &
 exec sleep 1000
 `
 
-// startFamily starts it with a mark; whatever is left is ended with the test.
+// startProcessTree starts processTree with a marker in its environment. Remaining processes are
+// killed when the test ends.
 func startFamily(t *testing.T) (mark string) {
 	t.Helper()
 	mark = t.TempDir()
@@ -46,7 +47,7 @@ func startFamily(t *testing.T) (mark string) {
 	return mark
 }
 
-// sleepers are the processes that stay.
+// sleepers returns the PIDs of the long-lived processes.
 func sleepers(t *testing.T, mark string) []int {
 	t.Helper()
 	var pids []int
@@ -84,7 +85,7 @@ func TestKillEndsEveryProcess(t *testing.T) {
 		t.Fatal(err)
 	}
 	if left := find(t, mark); len(left) > 0 {
-		t.Errorf("left: %+v", left)
+		t.Errorf("surviving processes: %+v", left)
 	}
 	if n := len(sleepers(t, other)); n < 3 {
 		t.Errorf("another server's processes were killed, too: %d left", n)
@@ -98,7 +99,7 @@ func TestKillOfOnePartLeavesTheOthers(t *testing.T) {
 	}
 	for _, p := range find(t, mark) {
 		if p.part == Daemon {
-			t.Errorf("a daemon is left: %+v", p)
+			t.Errorf("daemon process survived: %+v", p)
 		}
 	}
 	if n := len(sleepers(t, mark)); n < 3 {
@@ -180,10 +181,10 @@ func TestPlan(t *testing.T) {
 	}
 	again, err := Open(c.Dir())
 	if err != nil || fmt.Sprint(again.state) != fmt.Sprint(c.state) {
-		t.Errorf("opened again: %+v, %v", again, err)
+		t.Errorf("Open() = %+v, %v", again, err)
 	}
 	if _, err := plan(Options{Dir: c.Dir(), Servers: 1}); err == nil {
-		t.Error("a directory in use was taken")
+		t.Error("plan accepted a directory that is in use")
 	}
 }
 
@@ -192,7 +193,7 @@ func TestPlanRefuses(t *testing.T) {
 		"no servers":        {Servers: 0},
 		"too many servers":  {Servers: MaxServers + 1},
 		"only a witness":    {Servers: 1, Witness: true},
-		"directory's path":  {Servers: 1, Dir: "/tmp/" + strings.Repeat("x", maxDirLen)},
+		"path too long":     {Servers: 1, Dir: "/tmp/" + strings.Repeat("x", maxDirLen)},
 		"file as directory": {Servers: 1, Dir: "/dev/null/x"},
 	} {
 		if _, err := plan(o); err == nil {
@@ -200,7 +201,7 @@ func TestPlanRefuses(t *testing.T) {
 		}
 	}
 	if _, err := Open(t.TempDir()); err == nil {
-		t.Error("an empty directory was opened")
+		t.Error("Open succeeded on an empty directory")
 	}
 }
 
@@ -214,7 +215,7 @@ func TestUpSaysWhyAServerEnded(t *testing.T) {
 	if err == nil || !strings.Contains(err.Error(), "port 7440 is in use") {
 		t.Fatalf("got %v", err)
 	}
-	// The log stays until it is taken down.
+	// The log is kept until Down is called.
 	_, after, _ := strings.Cut(err.Error(), "dev cluster in ")
 	where, _, _ := strings.Cut(after, ":")
 	c, err := Open(where)
@@ -225,7 +226,7 @@ func TestUpSaysWhyAServerEnded(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := os.Stat(where); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("%s is left: %v", where, err)
+		t.Errorf("%s was not removed: %v", where, err)
 	}
 }
 

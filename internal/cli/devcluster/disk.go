@@ -14,19 +14,19 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// With Options.Disk each server's directory is a file system of its own, in a
-// file beside it, so that its disk can be full and its power can be cut.
+// With Options.Disk, each server's directory is a separate file system, backed by a file next to
+// it, so that its disk can be filled and its power can be cut.
 
 func (s *Server) diskPath() string { return s.Dir + ".disk" }
 
-// bootPath is the file that the server's processes see in place of the
-// kernel's boot id: after a power cut it has another.
+// bootPath returns the file that the server's processes see instead of the kernel's boot ID. The ID
+// changes after a power cut.
 func (s *Server) bootPath() string { return s.Dir + ".boot" }
 
-// fillerPath takes the room that Fill takes away.
+// fillerPath returns the file that Fill uses to consume space.
 func (s *Server) fillerPath() string { return filepath.Join(s.Dir, "filler") }
 
-// makeDisk makes the server's file system and mounts it.
+// makeDisk creates and mounts the server's file system.
 func (s *Server) makeDisk(ctx context.Context, size int64) error {
 	if err := format(ctx, s.diskPath(), s.Dir, size); err != nil {
 		return err
@@ -34,7 +34,7 @@ func (s *Server) makeDisk(ctx context.Context, size int64) error {
 	return s.reboot()
 }
 
-// format makes a file system in a new file, and mounts it.
+// format creates a file system in a new file and mounts it.
 func format(ctx context.Context, disk, dir string, size int64) error {
 	f, err := os.OpenFile(disk, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	if err != nil {
@@ -52,9 +52,10 @@ func format(ctx context.Context, disk, dir string, size int64) error {
 	return mount(ctx, disk, dir)
 }
 
-// reboot makes a new boot id.
+// reboot generates a new boot ID.
 func (s *Server) reboot() error {
-	// Written over, as the old one is mounted where processes still live.
+	// Overwrite the file in place, because it is bind-mounted in namespaces that may still have
+	// processes.
 	return os.WriteFile(s.bootPath(), []byte(uuid.NewString()+"\n"), 0o600)
 }
 
@@ -66,8 +67,8 @@ func mount(ctx context.Context, disk, dir string) error {
 	return command(ctx, "mount", "-o", "loop", disk, dir)
 }
 
-// unmount returns once nothing uses the disk's file any more: until then a
-// mount would find the old file system, not what is in the file.
+// unmount unmounts dir and waits until no loop device uses the disk file. A mount before that would
+// find the old file system instead of the file's contents.
 func unmount(ctx context.Context, disk, dir string) error {
 	if !mounted(dir) {
 		return nil
@@ -84,28 +85,27 @@ func unmount(ctx context.Context, disk, dir string) error {
 			return nil
 		}
 		if err := pause(ctx); err != nil {
-			return fmt.Errorf("waiting until %s is not used: %w", disk, err)
+			return fmt.Errorf("wait for %s to be released: %w", disk, err)
 		}
 	}
 }
 
-// unmountAdded lets go of the devices that the server has mounted itself.
+// unmountAdded unmounts the devices that the server mounted itself.
 func (s *Server) unmountAdded() {
 	dirs, _ := filepath.Glob(filepath.Join(s.Dir, "disks", "d*"))
 	for _, dir := range dirs {
-		_ = unix.Unmount(dir, unix.MNT_DETACH) // it may not be mounted
+		_ = unix.Unmount(dir, unix.MNT_DETACH) // It may not be mounted.
 	}
 }
 
-// mounted reports whether a directory is a file system of its own.
+// mounted reports whether a directory is a mount point.
 func mounted(path string) bool {
 	var dir, parent unix.Stat_t
 	return unix.Stat(path, &dir) == nil && unix.Stat(filepath.Dir(path), &parent) == nil && dir.Dev != parent.Dev
 }
 
-// ownDisk is the shell's part of starting a server with a disk of its own, in
-// a mount namespace of its own. What others mounted must not be held there:
-// they could never unmount it.
+// ownDisk is the shell script that starts a server with its own disk in a private mount namespace.
+// It unmounts other servers' disks there, which could otherwise never be released.
 const ownDisk = `
 boot=$1 dir=$2
 shift 2
@@ -116,31 +116,31 @@ while read -r device at type rest; do
 done < /proc/self/mounts
 mount --bind "$boot" /proc/sys/kernel/random/boot_id && exec "$@"`
 
-// onOwnDisk is the command that runs another one so.
+// onOwnDisk wraps a command in the ownDisk script.
 func (s *Server) onOwnDisk(args []string) []string {
 	return append([]string{"sh", "-c", ownDisk, "sh", s.bootPath(), s.Dir}, args...)
 }
 
-// PowerCut ends all processes of servers at once, and all that they have
-// not synced is lost: what a power cut leaves. They can be started again.
+// PowerCut simulates a power loss on the given servers. It kills all their processes at once and
+// discards their unsynced writes. The servers can be started again.
 func (c *Cluster) PowerCut(ctx context.Context, servers ...*Server) error {
 	if c.state.Disk == 0 {
-		return errors.New("dev cluster: power can't be cut: the servers have no disks of their own")
+		return errors.New("dev cluster: cannot cut power: the servers have no separate disks")
 	}
-	// One step after the other for all of them: none sees another one die.
+	// Run each step on all servers before the next, so that no server sees another one fail.
 	for _, step := range []struct {
 		what string
 		do   func(*Server) error
 	}{
-		{"stopping it", func(s *Server) error {
+		{"pausing processes", func(s *Server) error {
 			_, err := freeze(ctx, s.Dir, Parts)
 			return err
 		}},
-		{"dropping what is not synced", func(s *Server) error { return dropUnsynced(s.Dir) }},
-		{"ending it", func(s *Server) error { return s.Kill(ctx) }},
+		{"dropping unsynced writes", func(s *Server) error { return dropUnsynced(s.Dir) }},
+		{"killing processes", func(s *Server) error { return s.Kill(ctx) }},
 		{"unmounting", func(s *Server) error { return s.unmount(ctx) }},
 		{"mounting", func(s *Server) error { return s.mount(ctx) }},
-		{"making a boot id", (*Server).reboot},
+		{"generating a boot ID", (*Server).reboot},
 	} {
 		for _, s := range servers {
 			if err := step.do(s); err != nil {
@@ -151,14 +151,14 @@ func (c *Cluster) PowerCut(ctx context.Context, servers ...*Server) error {
 	return nil
 }
 
-// Ext4's ioctl that ends a file system as a power cut does.
+// These constants define the ext4 ioctl that shuts a file system down as a power loss would.
 const (
 	ext4Shutdown = 0x8004587d // _IOR('X', 125, __u32)
 	noLogFlush   = 2
 )
 
-// dropUnsynced makes the file system forget what is not on its disk, even of
-// its journal. Nothing can be read or written there until it is mounted again.
+// dropUnsynced shuts the file system down, discarding all unsynced data including the journal's. It
+// cannot be read or written until it is mounted again.
 func dropUnsynced(dir string) error {
 	f, err := os.Open(dir)
 	if err != nil {
@@ -168,19 +168,19 @@ func dropUnsynced(dir string) error {
 	how := uint32(noLogFlush)
 	_, _, errno := unix.Syscall(unix.SYS_IOCTL, f.Fd(), ext4Shutdown, uintptr(unsafe.Pointer(&how)))
 	if errno != 0 {
-		return fmt.Errorf("shutting down the file system: %w", errno)
+		return fmt.Errorf("shut down file system: %w", errno)
 	}
 	return nil
 }
 
-// Fill takes room on the server's disk away until so many bytes are free.
+// Fill consumes space on the server's disk until only leave bytes are free.
 func (s *Server) Fill(leave int64) error {
 	if s.cluster.state.Disk == 0 {
-		return fmt.Errorf("dev server %s: it has no disk of its own to be filled", s.Name)
+		return fmt.Errorf("dev server %s: no separate disk to fill", s.Name)
 	}
 	var st unix.Statfs_t
 	if err := unix.Statfs(s.Dir, &st); err != nil {
-		return fmt.Errorf("dev server %s: its disk: %w", s.Name, err)
+		return fmt.Errorf("dev server %s: stat disk: %w", s.Name, err)
 	}
 	take := int64(st.Bavail)*st.Bsize - leave
 	if take <= 0 {
@@ -188,11 +188,11 @@ func (s *Server) Fill(leave int64) error {
 	}
 	f, err := os.OpenFile(s.fillerPath(), os.O_CREATE|os.O_WRONLY, 0o600)
 	if err != nil {
-		return fmt.Errorf("dev server %s: filling its disk: %w", s.Name, err)
+		return fmt.Errorf("dev server %s: fill disk: %w", s.Name, err)
 	}
 	defer f.Close()
 	if err := unix.Fallocate(int(f.Fd()), 0, 0, take); err != nil {
-		return fmt.Errorf("dev server %s: filling its disk: %w", s.Name, err)
+		return fmt.Errorf("dev server %s: fill disk: %w", s.Name, err)
 	}
 	return nil
 }
@@ -200,12 +200,12 @@ func (s *Server) Fill(leave int64) error {
 // Empty undoes Fill.
 func (s *Server) Empty() error {
 	if err := os.Remove(s.fillerPath()); err != nil && !errors.Is(err, os.ErrNotExist) {
-		return fmt.Errorf("dev server %s: emptying its disk: %w", s.Name, err)
+		return fmt.Errorf("dev server %s: remove filler file: %w", s.Name, err)
 	}
 	return nil
 }
 
-// command runs a program.
+// command runs an executable and includes its output in any error.
 func command(ctx context.Context, name string, args ...string) error {
 	out, err := exec.CommandContext(ctx, name, args...).CombinedOutput()
 	if err != nil {

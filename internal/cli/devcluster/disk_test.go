@@ -10,8 +10,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// writer stands in for a server: it notes the boot id that it sees, and writes
-// with and without a sync.
+// writer is a stub server. It records the boot ID that it sees, and writes one file with a sync and
+// one without.
 const writer = `#!/bin/sh
 echo kept > "$3/synced"
 sync "$3/synced" "$3"
@@ -20,7 +20,7 @@ cat /proc/sys/kernel/random/boot_id > "$3/../boot-of-$(basename "$3")"
 exec sleep 1000
 `
 
-// withDisks is servers with disks of their own that run the writer.
+// withDisks returns a cluster whose servers have separate disks and run writer.
 func withDisks(t *testing.T, n int) *Cluster {
 	t.Helper()
 	if os.Geteuid() != 0 {
@@ -46,7 +46,7 @@ func withDisks(t *testing.T, n int) *Cluster {
 			_ = os.Remove(bootSeen(c.servers[i]))
 		}
 		if err := os.Remove(dir); err != nil && !errors.Is(err, os.ErrNotExist) {
-			t.Errorf("something is left: %v", err)
+			t.Errorf("directory is not empty after Down: %v", err)
 		}
 	})
 	if err := c.save(func() {}); err != nil {
@@ -62,7 +62,7 @@ func withDisks(t *testing.T, n int) *Cluster {
 
 func bootSeen(s *Server) string { return filepath.Join(filepath.Dir(s.Dir), "boot-of-"+s.Name) }
 
-// boots starts the writer and waits until it has written.
+// bootWriter starts the writer, waits until it has written, and returns the boot ID that it saw.
 func boots(t *testing.T, s *Server) string {
 	t.Helper()
 	_ = os.Remove(bootSeen(s))
@@ -90,13 +90,13 @@ func TestPowerCut(t *testing.T) {
 		t.Fatal(err)
 	}
 	if data, err := os.ReadFile(filepath.Join(cut.Dir, "synced")); err != nil || string(data) != "kept\n" {
-		t.Errorf("what was synced is %q, %v", data, err)
+		t.Errorf("synced file = %q, %v", data, err)
 	}
 	if _, err := os.Stat(filepath.Join(cut.Dir, "unsynced")); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("what was not synced is not lost: %v", err)
+		t.Errorf("unsynced file survived the power cut: %v", err)
 	}
 	if _, err := os.Stat(filepath.Join(spared.Dir, "unsynced")); err != nil {
-		t.Errorf("the other server lost something: %v", err)
+		t.Errorf("the other server lost a file: %v", err)
 	}
 	if condition, err := cut.Condition(); err != nil || condition != "stopped" {
 		t.Errorf("the server is %s, %v", condition, err)
@@ -104,7 +104,7 @@ func TestPowerCut(t *testing.T) {
 	if after := boots(t, cut); after == before || after == string(real) {
 		t.Errorf("boot id %q, before the cut %q, the kernel's own %q", after, before, real)
 	}
-	// All at once, the ones that hold each other's mounts too.
+	// Cut all servers at once, including servers that hold each other's mounts.
 	if err := c.PowerCut(t.Context(), c.servers...); err != nil {
 		t.Fatal(err)
 	}
@@ -132,6 +132,6 @@ func TestDisksAreTheirOwn(t *testing.T) {
 	c := &Cluster{state: state{Servers: []serverState{{Name: "s1"}}}}
 	s := &Server{cluster: c, serverState: &c.state.Servers[0]}
 	if c.PowerCut(t.Context(), s) == nil || s.Fill(0) == nil {
-		t.Error("a disk was filled, or lost power, that is not the server's own")
+		t.Error("PowerCut or Fill succeeded on a server without a separate disk")
 	}
 }

@@ -7,15 +7,15 @@ import (
 	"path/filepath"
 )
 
-// With Options.VolumeDisk the volumes of each server lie on a disk of their own: a file
-// system in a file on another one. When the upper one takes no writes the volumes' file
-// system hangs, when the lower one takes none, their device does.
+// With Options.VolumeDisk, each server's volumes are on a separate disk: a file system in a file on
+// a second file system. Freezing the upper file system makes the volumes' file system hang.
+// Freezing the lower one makes their block device hang.
 
-// Hang is what hangs of a disk.
+// Hang selects the layer of a disk that hangs.
 type Hang string
 
-// What can hang of a disk. The kernel counts what a device owes; of a file system that
-// takes no writes it counts nothing.
+// These layers can hang. The kernel counts a hung device's in-flight requests, but has no such
+// counter for a frozen file system.
 const (
 	HangsFileSystem Hang = "file system"
 	HangsDevice     Hang = "device"
@@ -28,7 +28,7 @@ func (s *Server) belowPath() string { return s.Dir + ".below" }
 func (s *Server) volumesDiskPath() string { return filepath.Join(s.belowPath(), "disk") }
 
 func (s *Server) makeVolumeDisk(ctx context.Context, size int64) error {
-	const meta = 64 << 20 // what the lower file system takes for itself
+	const meta = 64 << 20 // overhead of the lower file system
 	if err := format(ctx, s.belowPath()+".disk", s.belowPath(), size+size/8+meta); err != nil {
 		return err
 	}
@@ -42,10 +42,10 @@ func (s *Server) unmountVolumeDisk(ctx context.Context) error {
 	return unmount(ctx, s.belowPath()+".disk", s.belowPath())
 }
 
-// HangDisk lets the disk of the server's volumes hang until FreeDisk.
+// HangDisk makes the server's volume disk hang until FreeDisk is called.
 func (s *Server) HangDisk(ctx context.Context, what Hang) error {
 	if s.cluster.state.VolumeDisk == 0 {
-		return fmt.Errorf("dev server %s: its volumes have no disk of their own", s.Name)
+		return fmt.Errorf("dev server %s: no separate volume disk", s.Name)
 	}
 	dir := s.volumesDir()
 	if what == HangsDevice {
@@ -54,21 +54,21 @@ func (s *Server) HangDisk(ctx context.Context, what Hang) error {
 	return command(ctx, "fsfreeze", "--freeze", dir)
 }
 
-// FreeDisk lets the disk go on.
+// FreeDisk undoes HangDisk.
 func (s *Server) FreeDisk(ctx context.Context) error {
-	// Whichever hangs; the other says that it does not.
+	// Thaw both layers. The one that is not frozen returns an error.
 	below := command(ctx, "fsfreeze", "--unfreeze", s.belowPath())
 	own := command(ctx, "fsfreeze", "--unfreeze", s.volumesDir())
 	if below != nil && own != nil {
-		return fmt.Errorf("dev server %s: its disk: %w", s.Name, errors.Join(below, own))
+		return fmt.Errorf("dev server %s: thaw disk: %w", s.Name, errors.Join(below, own))
 	}
 	return nil
 }
 
-// BreakDisk lets every use of the disk of the server's volumes fail until RepairDisk.
+// BreakDisk makes all I/O on the server's volume disk fail until RepairDisk is called.
 func (s *Server) BreakDisk() error { return dropUnsynced(s.volumesDir()) }
 
-// RepairDisk gives a server that does not run its disk back, as it was.
+// RepairDisk remounts the volume disk of a stopped server with its previous contents.
 func (s *Server) RepairDisk(ctx context.Context) error {
 	if err := unmount(ctx, s.volumesDiskPath(), s.volumesDir()); err != nil {
 		return err

@@ -15,10 +15,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// netnsPrefix begins every server's address in its namespace, or netnsPrefix6 does;
-// outsideAddress and outsideAddress6 are where clients stand, in the bridge's namespace. No
-// cluster sees another's. LANAddress and LANAddress6 are where they stand in a second network,
-// by their device LANDevice: the bridge LANBridge of each server leads there.
+// Each server's address in its namespace starts with netnsPrefix or netnsPrefix6. outsideAddress
+// and outsideAddress6 are the clients' addresses in the bridge's namespace. Clusters are isolated
+// from each other. LANAddress and LANAddress6 are the clients' addresses in a second network, on
+// the device LANDevice. Each server's LANBridge is connected to that network.
 const (
 	netnsPrefix     = "10.90.0."
 	netnsPrefix6    = "fd90::"
@@ -30,19 +30,19 @@ const (
 	LANAddress6     = "fd91::254"
 	LANDevice       = "lan0"
 	LANBridge       = "br0"
-	// lanEnd ends the name of the outer end of a server's eth1.
+	// lanEnd is the name suffix of the outer end of a server's eth1.
 	lanEnd = "-lan"
-	// nowhere is a hardware address that nobody has: packets for it are lost
-	// without an error, as on a broken path.
+	// blackholeMAC is an unused MAC address. Packets sent to it are dropped silently, as on a
+	// broken path.
 	nowhere = "02:00:00:00:00:00"
 )
 
-// network is the namespaces of a cluster: one for each server with its ends of
-// two veth pairs (eth0, eth1), and one with the bridges and the other ends, called as
-// the servers are. Nothing of it is in the host's own namespace.
+// network manages a cluster's namespaces. Each server has one, with its ends of two veth pairs
+// (eth0, eth1). Another namespace holds the bridges and the other ends, which are named after the
+// servers. Nothing is created in the host's namespace.
 type network struct{ id string }
 
-// outside is the namespace with the bridge.
+// outside returns the name of the namespace with the bridge.
 func (n *network) outside() string { return n.namespace("net") }
 
 func (n *network) namespace(server string) string { return "argon-" + n.id + "-" + server }
@@ -86,7 +86,7 @@ func (n *network) up(ctx context.Context, servers []serverState) error {
 	return nil
 }
 
-// inLAN is a server's address in the second network.
+// inLAN returns a server's address in the second network.
 func inLAN(address string) string {
 	if n, ok := strings.CutPrefix(address, netnsPrefix6); ok {
 		return lanPrefix6 + n
@@ -94,8 +94,8 @@ func inLAN(address string) string {
 	return lanPrefix + strings.TrimPrefix(address, netnsPrefix)
 }
 
-// addAddress is a command. One of IPv6 can be used at once if nobody looks whether another host
-// has it.
+// addAddress returns the ip arguments that add an address. IPv6 addresses skip duplicate address
+// detection so that they are usable immediately.
 func addAddress(namespace, device, address string) []string {
 	command := []string{"-n", namespace, "addr", "add", address + "/24", "dev", device}
 	if strings.Contains(address, ":") {
@@ -105,11 +105,11 @@ func addAddress(namespace, device, address string) []string {
 	return command
 }
 
-// down removes every namespace of this cluster, whoever made it.
+// down removes every namespace of this cluster, including those created by another process.
 func (n *network) down(ctx context.Context) error {
 	entries, err := os.ReadDir("/run/netns")
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
-		return fmt.Errorf("listing network namespaces: %w", err)
+		return fmt.Errorf("list network namespaces: %w", err)
 	}
 	err = nil
 	for _, e := range entries {
@@ -120,7 +120,7 @@ func (n *network) down(ctx context.Context) error {
 	return err
 }
 
-// setLink takes a server's cable out or puts it in again.
+// setLink sets a server's link up or down.
 func (n *network) setLink(ctx context.Context, server string, up bool) error {
 	word := "down"
 	if up {
@@ -129,17 +129,17 @@ func (n *network) setLink(ctx context.Context, server string, up bool) error {
 	return ip(ctx, "-n", n.outside(), "link", "set", server, word)
 }
 
-// lose makes everything vanish that one server sends to an address.
+// blackhole silently drops all packets that a server sends to an address.
 func (n *network) lose(ctx context.Context, server, address string) error {
 	return ip(ctx, "-n", n.namespace(server), "neigh", "replace", address, "lladdr", nowhere, "dev", "eth0", "nud", "permanent")
 }
 
-// find lets the server look for the address anew.
+// removeBlackhole undoes blackhole, so that the server resolves the address again.
 func (n *network) find(ctx context.Context, server, address string) error {
 	return ip(ctx, "-n", n.namespace(server), "neigh", "del", address, "dev", "eth0")
 }
 
-// received returns how many bytes a server has got from others by a device.
+// received returns the number of bytes that a server has received on a device.
 func (n *network) received(ctx context.Context, server, device string) (uint64, error) {
 	out, err := exec.CommandContext(ctx, "ip", "-j", "-s", "-n", n.namespace(server), "link", "show", "dev", device).Output()
 	if err != nil {
@@ -153,27 +153,27 @@ func (n *network) received(ctx context.Context, server, device string) (uint64, 
 		} `json:"stats64"`
 	}
 	if err := json.Unmarshal(out, &links); err != nil || len(links) != 1 {
-		return 0, fmt.Errorf("ip link show told of %d links: %w", len(links), err)
+		return 0, fmt.Errorf("ip link show returned %d links: %w", len(links), err)
 	}
 	return links[0].Stats.RX.Bytes, nil
 }
 
-// in runs f on a thread inside a namespace; sockets and processes that f makes
-// belong to it.
+// in runs f on a thread inside a namespace. Sockets and processes that f creates belong to that
+// namespace.
 func (n *network) in(namespace string, f func() error) error {
 	done := make(chan error, 1)
 	go func() {
-		// Never unlocked: the thread ends with the goroutine, so that no other
-		// one finds itself in there.
+		// The thread is never unlocked. It exits with the goroutine, so no other goroutine runs in
+		// the namespace.
 		runtime.LockOSThread()
 		done <- func() error {
 			ns, err := os.Open(filepath.Join("/run/netns", namespace))
 			if err != nil {
-				return fmt.Errorf("network namespace: %w", err)
+				return fmt.Errorf("open network namespace: %w", err)
 			}
 			defer ns.Close()
 			if err := unix.Setns(int(ns.Fd()), unix.CLONE_NEWNET); err != nil {
-				return fmt.Errorf("entering network namespace %s: %w", namespace, err)
+				return fmt.Errorf("enter network namespace %s: %w", namespace, err)
 			}
 			return f()
 		}()
@@ -181,8 +181,7 @@ func (n *network) in(namespace string, f func() error) error {
 	return <-done
 }
 
-// DialContext connects from where clients of the cluster stand. The address must be
-// numeric.
+// DialContext connects from the clients' network. The address must be numeric.
 func (c *Cluster) DialContext(ctx context.Context, protocol, address string) (conn net.Conn, err error) {
 	err = c.AtClients(func() (err error) {
 		conn, err = (&net.Dialer{}).DialContext(ctx, protocol, address)
@@ -191,8 +190,8 @@ func (c *Cluster) DialContext(ctx context.Context, protocol, address string) (co
 	return conn, err
 }
 
-// AtClients runs f where clients of the cluster stand: on this host, or with namespaces in
-// the one beside the servers. Sockets that it makes stay there.
+// AtClients runs f in the clients' network, which is the host's or, with namespaces, the bridge's
+// namespace. Sockets that f creates stay in that network.
 func (c *Cluster) AtClients(f func() error) error {
 	if c.network == nil {
 		return f()
@@ -200,11 +199,11 @@ func (c *Cluster) AtClients(f func() error) error {
 	return c.network.in(c.network.outside(), f)
 }
 
-// LANCable is the device, where clients of the cluster stand, that leads from the second network
-// to a server.
+// LANCable returns the name of the device in the clients' namespace that connects the second
+// network to the server.
 func (s *Server) LANCable() string { return s.Name + lanEnd }
 
-// Outside is what a command has to begin with to run where clients of the cluster stand.
+// Outside returns the command prefix that runs a command in the clients' network.
 func (c *Cluster) Outside() string {
 	if c.network == nil {
 		return ""
@@ -218,11 +217,11 @@ func HasNetns() bool {
 	return err == nil && os.Geteuid() == 0
 }
 
-// ip runs the command of that name.
+// ip runs the ip command.
 func ip(ctx context.Context, args ...string) error {
 	out, err := exec.CommandContext(ctx, "ip", args...).CombinedOutput()
 	if errors.Is(err, exec.ErrNotFound) {
-		return errors.New("network namespaces: the program `ip` is missing: install the package iproute2")
+		return errors.New("network namespaces require the `ip` command: install the package iproute2")
 	}
 	if err != nil {
 		return fmt.Errorf("ip %s: %w: %s", strings.Join(args, " "), err, strings.TrimSpace(string(out)))

@@ -10,14 +10,14 @@ import (
 	"time"
 )
 
-// pair is a network of two servers without processes.
+// pair creates the network for two servers without starting any processes.
 func pair(t *testing.T, ipv6 bool) (*Cluster, *Server, *Server) {
 	t.Helper()
 	if os.Geteuid() != 0 {
 		t.Skip("network namespaces need root")
 	}
 	if _, err := exec.LookPath("ip"); err != nil {
-		t.Skip("the program ip is missing (package iproute2)")
+		t.Skip("the ip command is missing (package iproute2)")
 	}
 	dir, err := os.MkdirTemp("", "argon-")
 	if err != nil {
@@ -34,7 +34,7 @@ func pair(t *testing.T, ipv6 bool) (*Cluster, *Server, *Server) {
 		left, _ := os.ReadDir("/run/netns")
 		for _, e := range left {
 			if len(e.Name()) > len(c.network.namespace("")) && e.Name()[:len(c.network.namespace(""))] == c.network.namespace("") {
-				t.Errorf("namespace %s is left", e.Name())
+				t.Errorf("namespace %s was not removed", e.Name())
 			}
 		}
 	})
@@ -49,8 +49,7 @@ func pair(t *testing.T, ipv6 bool) (*Cluster, *Server, *Server) {
 
 const testPort = 7440
 
-// listen accepts one connection in a server's namespace and hands over what
-// arrives on it.
+// listen accepts connections in a server's namespace and returns a channel of the data received.
 func listen(t *testing.T, n *network, server serverState) <-chan string {
 	t.Helper()
 	arrived := make(chan string, 16)
@@ -89,8 +88,8 @@ func listenIn(t *testing.T, n *network, s serverState) net.Listener {
 	return l
 }
 
-// reach reports whether one server can talk to the other. A broken path is
-// silent, so that only time can tell.
+// reach reports whether one server can connect to another. A broken path drops packets silently, so
+// only a timeout detects it.
 func reach(t *testing.T, from, to *Server, within time.Duration) bool {
 	t.Helper()
 	n := from.cluster.network
@@ -106,22 +105,22 @@ func reach(t *testing.T, from, to *Server, within time.Duration) bool {
 }
 
 const (
-	surely = 30 * time.Second        // for what must work
-	cutFor = 1500 * time.Millisecond // for what must not; longer than a lost packet's repetition
+	surely = 30 * time.Second        // for connections that must succeed
+	cutFor = 1500 * time.Millisecond // for connections that must fail; longer than a retransmission
 )
 
 func TestCutAndHeal(t *testing.T) {
 	c, s1, s2 := pair(t, false)
 	arrived := listen(t, c.network, *s2.serverState)
 	if !reach(t, s1, s2, surely) {
-		t.Fatal("no way from s1 to s2")
+		t.Fatal("s1 cannot reach s2")
 	}
 	if got := <-arrived; got != "hello" {
 		t.Fatalf("s2 got %q", got)
 	}
 	conn, err := c.DialContext(t.Context(), "tcp", net.JoinHostPort(s2.Address, strconv.Itoa(testPort)))
 	if err != nil {
-		t.Fatal("no way from outside to s2:", err)
+		t.Fatal("client cannot reach s2:", err)
 	}
 	_ = conn.Close()
 
@@ -156,24 +155,24 @@ func muteOneWay(t *testing.T, ipv6 bool) {
 		t.Fatal(err)
 	}
 	if reach(t, s1, s2, cutFor) {
-		t.Error("s1 reaches s2 although it is mute")
+		t.Error("s1 reaches s2 after Mute")
 	}
 	conn, err := c.DialContext(t.Context(), "tcp", net.JoinHostPort(s1.Address, strconv.Itoa(testPort)))
 	if err != nil {
-		t.Fatal("s1 is cut off from others, too:", err)
+		t.Fatal("Mute also cut s1 off from clients:", err)
 	}
 	_ = conn.Close()
 	if err := s1.Unmute(t.Context(), s2); err != nil {
 		t.Fatal(err)
 	}
 	if !reach(t, s1, s2, surely) || !reach(t, s2, s1, surely) {
-		t.Error("s1 and s2 don't reach each other after healing")
+		t.Error("s1 and s2 cannot reach each other after Unmute")
 	}
 }
 
 func TestLinksNeedNamespaces(t *testing.T) {
 	c := newCluster(state{Servers: []serverState{{Name: "s1"}}}, nil)
 	if err := c.servers[0].Cut(t.Context()); err == nil {
-		t.Error("a link was cut that does not exist")
+		t.Error("Cut succeeded without network namespaces")
 	}
 }

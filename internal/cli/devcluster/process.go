@@ -15,11 +15,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// markName is the environment variable by which the processes of a server are
-// found, whoever their parent is now: all of them inherit it.
+// markEnv is the environment variable that identifies a server's processes. They all inherit it, so
+// they can be found even after they have been reparented.
 const markName = "ARGON_DEV_SERVER"
 
-// Part is a set of a server's processes.
+// Part is a category of a server's processes.
 type Part string
 
 // The parts of a server.
@@ -27,11 +27,11 @@ const (
 	Supervisor Part = "guard"
 	Daemon     Part = "daemon"
 	Guests     Part = "guests"
-	// Probe is the guest with which a daemon finds out what runs guests, for a second or two.
+	// Probe is the short-lived guest that a daemon runs to detect the available acceleration.
 	Probe Part = "probe"
 )
 
-// Parts are all of them.
+// Parts lists all parts.
 var Parts = []Part{Supervisor, Daemon, Guests, Probe}
 
 // process is one process of a server.
@@ -42,12 +42,11 @@ type process struct {
 	marked      bool
 }
 
-// processesOf finds a server's living processes: those that have its mark and
-// all their descendants.
+// processesOf returns a server's live processes: those that carry its mark, and their descendants.
 func processesOf(mark string) ([]process, error) {
 	entries, err := os.ReadDir("/proc")
 	if err != nil {
-		return nil, fmt.Errorf("listing processes: %w", err)
+		return nil, fmt.Errorf("list processes: %w", err)
 	}
 	var all []process
 	for _, e := range entries {
@@ -60,7 +59,7 @@ func processesOf(mark string) ([]process, error) {
 	return family(all), nil
 }
 
-// readProcess tells of one process; not ok if it is gone, or as good as gone.
+// readProcess reads a process's details. It returns false if the process has exited or is a zombie.
 func readProcess(pid int, mark string) (process, bool) {
 	dir := filepath.Join("/proc", strconv.Itoa(pid))
 	stat, err := os.ReadFile(filepath.Join(dir, "stat"))
@@ -72,7 +71,8 @@ func readProcess(pid int, mark string) (process, bool) {
 	if p.state, p.parent, ok = parseStat(stat); !ok || p.state == 'Z' || p.state == 'X' {
 		return process{}, false
 	}
-	// Other users' processes can't be read; they are not ours.
+	// The environment of other users' processes is unreadable, but those are not part of the
+	// server.
 	environ, _ := os.ReadFile(filepath.Join(dir, "environ"))
 	p.marked = slices.Contains(strings.Split(string(environ), "\x00"), markName+"="+mark)
 	cmdline, _ := os.ReadFile(filepath.Join(dir, "cmdline"))
@@ -80,8 +80,8 @@ func readProcess(pid int, mark string) (process, bool) {
 	return p, true
 }
 
-// parseStat takes state and parent out of /proc/PID/stat; the program's name
-// before them may hold anything, even parentheses.
+// parseStat extracts the state and parent PID from /proc/PID/stat. The preceding command name may
+// contain anything, including parentheses.
 func parseStat(stat []byte) (state byte, parent int, ok bool) {
 	_, after, found := bytes.Cut(stat[bytes.LastIndexByte(stat, ')')+1:], []byte(" "))
 	fields := bytes.Fields(after)
@@ -104,7 +104,7 @@ func partOf(args []string) Part {
 	return Guests
 }
 
-// family is the marked processes and all that descend from them.
+// withDescendants returns the marked processes and their descendants.
 func family(all []process) []process {
 	in := make(map[int]bool)
 	for grown := true; grown; {
@@ -118,9 +118,10 @@ func family(all []process) []process {
 	return slices.DeleteFunc(all, func(p process) bool { return !in[p.pid] })
 }
 
-// freeze stops the processes of these parts, and those that they start
-// meanwhile, until all stand still. It returns them. One that waits for a disk (D) is told only
-// once: it will stop before it does anything, and the disk may be served by one that stands still.
+// freeze stops the processes of the given parts, including any that they start in the meantime, and
+// returns them once all are stopped. A process in uninterruptible sleep (D) is signaled once and
+// not waited for: it will stop before it does anything else, and its disk may be served by a
+// stopped process.
 func freeze(ctx context.Context, mark string, parts []Part) ([]process, error) {
 	told := map[int]bool{}
 	for {
@@ -142,13 +143,13 @@ func freeze(ctx context.Context, mark string, parts []Part) ([]process, error) {
 			return found, nil
 		}
 		if err := pause(ctx); err != nil {
-			return nil, fmt.Errorf("stopping the processes of %s: %w", mark, err)
+			return nil, fmt.Errorf("stop processes of %s: %w", mark, err)
 		}
 	}
 }
 
-// kill ends the processes of these parts at once, as a power cut does: first
-// all stand still, then none is left that could see another one die.
+// kill kills the processes of the given parts simultaneously, like a power cut. It stops them all
+// first, so that none can observe another's death.
 func kill(ctx context.Context, mark string, parts []Part) error {
 	frozen, err := freeze(ctx, mark, parts)
 	if err != nil {
@@ -161,7 +162,7 @@ func kill(ctx context.Context, mark string, parts []Part) error {
 		}
 	}()
 	for _, p := range frozen {
-		if fd, err := unix.PidfdOpen(p.pid, 0); err == nil { // else it is gone
+		if fd, err := unix.PidfdOpen(p.pid, 0); err == nil { // Otherwise the process is already gone.
 			ends = append(ends, unix.PollFd{Fd: int32(fd), Events: unix.POLLIN})
 		}
 		if err := signal(p, mark, unix.SIGKILL); err != nil {
@@ -170,14 +171,14 @@ func kill(ctx context.Context, mark string, parts []Part) error {
 	}
 	for _, e := range ends {
 		if err := ended(ctx, e); err != nil {
-			return fmt.Errorf("waiting for the processes of %s to end: %w", mark, err)
+			return fmt.Errorf("wait for processes of %s to exit: %w", mark, err)
 		}
 	}
 	return nil
 }
 
-// ended waits for the end of a process: until then it may have files open, though /proc tells no more
-// of it.
+// waitExited waits on a pidfd until the process has exited. Until then it may still have files
+// open, even if /proc no longer shows it.
 func ended(ctx context.Context, p unix.PollFd) error {
 	for {
 		if n, err := unix.Poll([]unix.PollFd{p}, 0); n > 0 || err != nil && !errors.Is(err, unix.EINTR) {
@@ -189,12 +190,12 @@ func ended(ctx context.Context, p unix.PollFd) error {
 	}
 }
 
-// guardsTurn is how long the guard goes on before the others do.
+// supervisorHeadStart is how long the supervisor runs before the other processes are resumed.
 const guardsTurn = 50 * time.Millisecond
 
-// thaw lets all processes of a server go on, the guard first. A host that wakes up lets them go on
-// together, and the guard's timer is over then. Here each signal takes its time, and a guest would
-// run on for as long as the guard still stands still.
+// thaw resumes all processes of a server, starting with the supervisor. A real host that wakes up
+// resumes them together, with the supervisor's timer already expired. Here each signal takes time,
+// and a guest could otherwise run while the supervisor is still stopped.
 func thaw(mark string) error {
 	found, err := processesOf(mark)
 	isGuard := func(p process) bool { return p.part == Supervisor }
@@ -211,25 +212,25 @@ func thaw(mark string) error {
 	return err
 }
 
-// signal sends a signal to a process, unless its number is another's by now.
+// signal sends a signal to a process, unless its PID has been reused.
 func signal(p process, mark string, s unix.Signal) error {
 	handle, err := os.FindProcess(p.pid)
 	if err != nil {
-		return nil // gone
+		return nil // The process is gone.
 	}
 	defer func() { _ = handle.Release() }()
-	// The handle is the process's own; what is read now is of the same one,
-	// or of one that came after it, whose handle is dead.
+	// The handle refers to one specific process. The data read now belongs either to that process
+	// or to a successor, in which case the handle is dead.
 	if now, ok := readProcess(p.pid, mark); !ok || now.marked != p.marked {
 		return nil
 	}
 	if err := handle.Signal(s); err != nil && !errors.Is(err, os.ErrProcessDone) {
-		return fmt.Errorf("sending %v to process %d: %w", s, p.pid, err)
+		return fmt.Errorf("send %v to process %d: %w", s, p.pid, err)
 	}
 	return nil
 }
 
-// lookEvery is how often a change is looked for that nothing tells of.
+// processPollInterval is the interval for polling process state.
 const lookEvery = 5 * time.Millisecond
 
 func pause(ctx context.Context) error {

@@ -15,13 +15,13 @@ import (
 
 const (
 	askEvery = 50 * time.Millisecond
-	// answerWithin is how long a started server may take to open its socket;
-	// readyWithin, a started cluster to be complete.
+	// startTimeout is how long a server may take to open its socket, and readyTimeout is how long a
+	// cluster may take to become complete.
 	answerWithin = 30 * time.Second
 	readyWithin  = 60 * time.Second
 )
 
-// waitAnswer returns once the server's API answers, or the server has ended.
+// waitForAPI returns once the server's API responds or the server has exited.
 func (s *Server) waitAnswer(ctx context.Context) error {
 	api, err := s.Client()
 	if err != nil {
@@ -40,9 +40,9 @@ func (s *Server) waitAnswer(ctx context.Context) error {
 		}
 		select {
 		case <-exited:
-			return s.explain("it ended at once", errors.New(s.lastLogLine()))
+			return s.explain("exited during startup", errors.New(s.lastLogLine()))
 		case <-ctx.Done():
-			return s.explain("it does not answer", err)
+			return s.explain("not responding", err)
 		case <-time.After(askEvery):
 		}
 	}
@@ -57,8 +57,8 @@ func (s *Server) lastLogLine() string {
 	return lines[len(lines)-1]
 }
 
-// WaitReady returns once every server says that it is ready, sees all others
-// alive, and the voters are as many as there should be.
+// WaitReady waits until every server reports that it is ready, sees all others alive, and sees the
+// expected number of voters.
 func (c *Cluster) WaitReady(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, readyWithin)
 	defer cancel()
@@ -70,7 +70,7 @@ func (c *Cluster) WaitReady(ctx context.Context) error {
 		defer api.Close()
 		for {
 			status, err := client.Call(ctx, api.Cluster.Status, &argonv1.StatusRequest{})
-			missing := "it does not answer"
+			missing := "not responding"
 			if err == nil {
 				missing = whatIsMissing(status, len(c.servers))
 			}
@@ -87,8 +87,7 @@ func (c *Cluster) WaitReady(ctx context.Context) error {
 	})
 }
 
-// whatIsMissing until a cluster of so many servers is complete; empty if
-// nothing is.
+// notReadyReason returns why a cluster of the given size is not complete yet, or "" if it is.
 func whatIsMissing(s *argonv1.StatusResponse, servers int) string {
 	if s.GetState() != argonv1.ClusterState_CLUSTER_STATE_READY {
 		return strings.TrimSpace("it is " + record.Word(s.GetState()) + " " + s.GetDetail())
@@ -104,14 +103,14 @@ func whatIsMissing(s *argonv1.StatusResponse, servers int) string {
 	}
 	switch want := votersOf(servers); {
 	case alive < servers:
-		return fmt.Sprintf("it sees %d of %d servers alive", alive, servers)
+		return fmt.Sprintf("%d of %d servers alive", alive, servers)
 	case voters < want:
 		return fmt.Sprintf("%d of %d voters so far", voters, want)
 	}
 	return ""
 }
 
-// votersOf is how many voters a cluster of so many servers grows by itself.
+// votersOf returns the number of voters that a cluster of the given size has by default.
 func votersOf(servers int) int {
 	switch {
 	case servers >= 5:

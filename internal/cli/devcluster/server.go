@@ -19,20 +19,19 @@ import (
 	"github.com/argon-cluster/argon/client"
 )
 
-// Server is one `argon server` with all its processes. Safe for concurrent
-// use.
+// Server is one `argon server` and all its processes. It is safe for concurrent use.
 type Server struct {
 	*serverState
 	cluster *Cluster
 
 	mu sync.Mutex
-	// exited is closed when the guard that this process started is gone and
-	// reaped; nil if another process started it.
+	// exited is closed once the supervisor that this process started has been reaped. It is nil if
+	// another process started the server.
 	exited chan struct{}
 }
 
-// LogPath is the file that takes what the server prints. It is not on a disk
-// that may be full or lose power.
+// LogPath returns the file that receives the server's output. It is never on a simulated disk that
+// may fill up or lose power.
 func (s *Server) LogPath() string {
 	if s.cluster.state.Disk > 0 {
 		return s.Dir + ".log"
@@ -40,19 +39,19 @@ func (s *Server) LogPath() string {
 	return filepath.Join(s.Dir, "server.log")
 }
 
-// Client makes a client of the server's admin socket; the caller closes it.
+// Client returns a client for the server's admin socket. The caller must close it.
 func (s *Server) Client() (*client.Client, error) {
 	return client.Dial(client.Options{Socket: client.SocketPath(s.Dir)})
 }
 
-// Start starts the server's processes and returns once its API answers.
+// Start starts the server and returns once its API responds.
 func (s *Server) Start(ctx context.Context) error {
 	running, err := processesOf(s.Dir)
 	if err != nil {
 		return err
 	}
 	if len(running) > 0 {
-		return fmt.Errorf("dev server %s: it runs already", s.Name)
+		return fmt.Errorf("dev server %s is already running", s.Name)
 	}
 	if err := s.spawn(); err != nil {
 		return fmt.Errorf("dev server %s: %w", s.Name, err)
@@ -70,7 +69,7 @@ func (s *Server) spawn() error {
 	}
 	defer log.Close()
 	args := append([]string{s.cluster.state.Binary, "server", "--dir", s.Dir, "--address", s.Address}, s.cluster.state.Flags...)
-	// Its own session: the terminal's ctrl-C is not for it.
+	// Use a new session so that Ctrl-C in the terminal does not reach the server.
 	attr := &syscall.SysProcAttr{Setsid: true}
 	if s.cluster.state.Disk > 0 {
 		args, attr.Unshareflags = s.onOwnDisk(args), syscall.CLONE_NEWNS
@@ -91,14 +90,13 @@ func (s *Server) spawn() error {
 	s.exited = exited
 	s.mu.Unlock()
 	go func() {
-		_ = cmd.Wait() // how it ends is told by the one who ended it, or its log
+		_ = cmd.Wait() // The exit is reported by whatever caused it, or in the server's log.
 		close(exited)
 	}()
 	return nil
 }
 
-// Kill ends all processes of the server at once with SIGKILL, or only those of
-// the parts that are named.
+// Kill sends SIGKILL to all the server's processes at once, or only to those of the given parts.
 func (s *Server) Kill(ctx context.Context, parts ...Part) error {
 	if len(parts) == 0 {
 		parts = Parts
@@ -112,7 +110,7 @@ func (s *Server) Kill(ctx context.Context, parts ...Part) error {
 	return nil
 }
 
-// reap waits for the guard's end where this process is its parent.
+// reap waits for the supervisor to exit if this process is its parent.
 func (s *Server) reap() {
 	s.mu.Lock()
 	exited := s.exited
@@ -123,15 +121,15 @@ func (s *Server) reap() {
 	}
 }
 
-// Pause stops all processes of the server, or those of some parts, with
-// SIGSTOP: it is silent, but not gone.
+// Pause sends SIGSTOP to all the server's processes, or only to those of the given parts. The
+// server becomes unresponsive but does not exit.
 func (s *Server) Pause(ctx context.Context, parts ...Part) error {
 	if len(parts) == 0 {
 		parts = Parts
 	}
 	frozen, err := freeze(ctx, s.Dir, parts)
 	if err == nil && len(frozen) == 0 {
-		err = errors.New("it does not run")
+		err = errors.New("not running")
 	}
 	if err != nil {
 		return fmt.Errorf("dev server %s: %w", s.Name, err)
@@ -139,7 +137,7 @@ func (s *Server) Pause(ctx context.Context, parts ...Part) error {
 	return nil
 }
 
-// Resume lets a paused server go on.
+// Resume resumes a paused server.
 func (s *Server) Resume() error {
 	if err := thaw(s.Dir); err != nil {
 		return fmt.Errorf("dev server %s: %w", s.Name, err)
@@ -147,7 +145,7 @@ func (s *Server) Resume() error {
 	return nil
 }
 
-// Reload has the guard replace the daemon, as after an upgrade.
+// Reload makes the supervisor replace the daemon, as after an upgrade.
 func (s *Server) Reload() error {
 	found, err := processesOf(s.Dir)
 	for _, p := range found {
@@ -161,8 +159,8 @@ func (s *Server) Reload() error {
 	return nil
 }
 
-// Stop has the guard stop the server in order, as a host does that shuts down,
-// and waits until nothing of it runs.
+// Stop asks the supervisor to stop the server gracefully, as in a host shutdown, and waits until
+// all its processes have exited.
 func (s *Server) Stop(ctx context.Context) error {
 	found, err := processesOf(s.Dir)
 	for _, p := range found {
@@ -185,11 +183,11 @@ func (s *Server) Stop(ctx context.Context) error {
 	return nil
 }
 
-// stopPoll is how often it is looked whether a server has stopped.
+// stopPoll is the interval for checking whether a server has stopped.
 const stopPoll = 20 * time.Millisecond
 
-// Condition is what the server's processes do: "running", "paused" (at least
-// one is), or "stopped".
+// Condition returns the state of the server's processes: "running", "paused" if at least one is
+// paused, or "stopped".
 func (s *Server) Condition() (string, error) {
 	found, err := processesOf(s.Dir)
 	switch {
@@ -203,7 +201,7 @@ func (s *Server) Condition() (string, error) {
 	return "running", nil
 }
 
-// PIDs are the server's living processes of one part.
+// PIDs returns the PIDs of the server's live processes in one part.
 func (s *Server) PIDs(part Part) ([]int, error) {
 	found, err := processesOf(s.Dir)
 	var pids []int
@@ -215,13 +213,13 @@ func (s *Server) PIDs(part Part) ([]int, error) {
 	return pids, err
 }
 
-// Cut severs the server from everything else, both ways.
+// Cut disconnects the server from everything else, in both directions.
 func (s *Server) Cut(ctx context.Context) error { return s.setLink(ctx, false) }
 
 // Heal undoes Cut.
 func (s *Server) Heal(ctx context.Context) error { return s.setLink(ctx, true) }
 
-// CutDataLink severs the server from the second network, for good.
+// CutDataLink permanently disconnects the server from the second network.
 func (s *Server) CutDataLink(ctx context.Context) error {
 	if err := s.needNetwork(); err != nil {
 		return err
@@ -239,8 +237,7 @@ func (s *Server) setLink(ctx context.Context, up bool) error {
 	return s.cluster.save(func() { s.IsCut = !up })
 }
 
-// Mute makes everything vanish that this server sends to the other one. A cut
-// between two servers is both muted.
+// Mute drops all packets from this server to another. Muting both directions partitions the pair.
 func (s *Server) Mute(ctx context.Context, to *Server) error {
 	if err := s.needNetwork(); err != nil {
 		return err
@@ -268,12 +265,11 @@ func (s *Server) Unmute(ctx context.Context, to *Server) error {
 	})
 }
 
-// Received is how many bytes the server has got from others since the cluster
-// was made, whatever they were.
+// Received returns the total number of bytes that the server has received since the cluster was
+// created.
 func (s *Server) Received(ctx context.Context) (uint64, error) { return s.ReceivedBy(ctx, "eth0") }
 
-// ReceivedBy is Received by one of its links: eth0, or eth1, which leads to the second
-// network.
+// ReceivedBy is like Received for one link: eth0, or eth1 for the second network.
 func (s *Server) ReceivedBy(ctx context.Context, device string) (uint64, error) {
 	if err := s.needNetwork(); err != nil {
 		return 0, err
@@ -287,20 +283,20 @@ func (s *Server) ReceivedBy(ctx context.Context, device string) (uint64, error) 
 
 func (s *Server) needNetwork() error {
 	if s.cluster.network == nil {
-		return fmt.Errorf("dev server %s: it has no links of its own: the cluster was started without --netns", s.Name)
+		return fmt.Errorf("dev server %s has no network namespace: the cluster was started without --netns", s.Name)
 	}
 	return nil
 }
 
-// Command is argon's command line against this server, to be started.
+// Command returns an unstarted argon CLI command that targets this server.
 func (s *Server) Command(ctx context.Context, args ...string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, s.cluster.state.Binary, args...)
 	cmd.Env = append(os.Environ(), "ARGON_DIR="+s.Dir, "ARGON_SERVER=")
 	return cmd
 }
 
-// Exec runs argon's command line against this server and returns what it
-// printed. An error holds what it printed to standard error.
+// Exec runs an argon CLI command against this server and returns its stdout. An error includes its
+// stderr.
 func (s *Server) Exec(ctx context.Context, args ...string) (string, error) {
 	cmd := s.Command(ctx, args...)
 	var stderr strings.Builder
@@ -327,7 +323,7 @@ func (s *Server) join(ctx context.Context, address, token string) error {
 	return nil
 }
 
-// explain says where to read more.
+// explain wraps err with the server's name and the path of its log.
 func (s *Server) explain(what string, err error) error {
-	return fmt.Errorf("dev server %s: %s: %w (its log is %s)", s.Name, what, err, s.LogPath())
+	return fmt.Errorf("dev server %s: %s: %w (see %s)", s.Name, what, err, s.LogPath())
 }

@@ -16,9 +16,10 @@ import (
 	"github.com/google/renameio/v2"
 )
 
-// state is dev.json: what another process needs to go on with the cluster.
+// state is the content of dev.json, which lets another process manage the cluster.
 type state struct {
-	// ID tells this cluster's namespaces from others'; made from Dir.
+	// ID distinguishes this cluster's namespaces from those of other clusters. It is derived from
+	// Dir.
 	ID     string   `json:"id"`
 	Dir    string   `json:"dir"`
 	Binary string   `json:"binary"`
@@ -26,7 +27,7 @@ type state struct {
 	Env    []string `json:"env,omitempty"`
 	Netns  bool     `json:"netns"`
 	Disk   int64    `json:"disk,omitempty"`
-	// VolumeDisk: see Options.
+	// VolumeDisk is described in Options.
 	VolumeDisk int64         `json:"volumeDisk,omitempty"`
 	Servers    []serverState `json:"servers"`
 }
@@ -38,7 +39,8 @@ type serverState struct {
 	DataAddress string `json:"dataAddress,omitempty"`
 	Zone        string `json:"zone,omitempty"`
 	Witness     bool   `json:"witness,omitempty"`
-	// IsCut: severed from all others; CutFrom: sends nothing to these.
+	// IsCut is true if the server is disconnected from all others. CutFrom lists the servers to
+	// which its packets are dropped.
 	IsCut   bool     `json:"cut,omitempty"`
 	CutFrom []string `json:"cutFrom,omitempty"`
 }
@@ -57,7 +59,7 @@ func loadState(dir string) (*state, error) {
 	return &s, nil
 }
 
-// save makes a change to the state and writes it down.
+// save applies a change to the state and writes dev.json.
 func (c *Cluster) save(change func()) error {
 	c.saving.Lock()
 	defer c.saving.Unlock()
@@ -69,10 +71,10 @@ func (c *Cluster) save(change func()) error {
 	return renameio.WriteFile(statePath(c.state.Dir), append(data, '\n'), 0o600)
 }
 
-// plan checks the options and decides everything that will be in dev.json.
+// plan validates the options and determines the contents of dev.json.
 func plan(o Options) (*Cluster, error) {
 	if o.Servers < 1 || o.Servers > MaxServers {
-		return nil, fmt.Errorf("dev cluster: %d servers wanted: 1 to %d are possible", o.Servers, MaxServers)
+		return nil, fmt.Errorf("dev cluster: invalid number of servers %d (want 1 to %d)", o.Servers, MaxServers)
 	}
 	if o.Witness && o.Servers < 2 {
 		return nil, errors.New("dev cluster: a witness needs at least one other server")
@@ -81,16 +83,16 @@ func plan(o Options) (*Cluster, error) {
 		return nil, errors.New("dev cluster: network namespaces need root: run this as root, or without --netns")
 	}
 	if o.IPv6 && !o.Netns {
-		return nil, errors.New("dev cluster: IPv6 addresses need network namespaces: say --netns, too")
+		return nil, errors.New("dev cluster: IPv6 addresses need network namespaces: add --netns")
 	}
 	if o.DataLink && !o.Netns {
-		return nil, errors.New("dev cluster: a link for data needs network namespaces: say --netns, too")
+		return nil, errors.New("dev cluster: a data link needs network namespaces: add --netns")
 	}
 	if o.Disk > 0 && o.VolumeDisk > 0 {
-		return nil, errors.New("dev cluster: a server has a disk for all, or one for its volumes")
+		return nil, errors.New("dev cluster: a server disk and a separate volume disk are mutually exclusive")
 	}
 	if o.Disk+o.VolumeDisk > 0 && os.Geteuid() != 0 {
-		return nil, errors.New("dev cluster: disks of their own need root: run this as root")
+		return nil, errors.New("dev cluster: simulated disks need root: run this as root")
 	}
 	dir, err := makeDir(o.Dir)
 	if err != nil {
@@ -98,7 +100,7 @@ func plan(o Options) (*Cluster, error) {
 	}
 	if o.Binary == "" {
 		if o.Binary, err = os.Executable(); err != nil {
-			return nil, fmt.Errorf("dev cluster: finding the argon app: %w", err)
+			return nil, fmt.Errorf("dev cluster: find argon executable: %w", err)
 		}
 	}
 	sum := sha256.Sum256([]byte(dir))
@@ -130,8 +132,8 @@ func plan(o Options) (*Cluster, error) {
 	return newCluster(s, o.Progress), nil
 }
 
-// makeDir makes the cluster's directory and refuses one that is in use. Others
-// may go through, but not list it: guests run as users of their own.
+// makeDir creates the cluster's directory and fails if it is in use. Other users may traverse but
+// not list it, because guests run as separate users.
 func makeDir(dir string) (string, error) {
 	if dir == "" {
 		dir, err := os.MkdirTemp("", "argon-")
@@ -145,10 +147,10 @@ func makeDir(dir string) (string, error) {
 		return "", err
 	}
 	if len(dir) > maxDirLen {
-		return "", fmt.Errorf("dev cluster: %s is longer than %d bytes, too long for the paths of sockets in it: choose a shorter --dir", dir, maxDirLen)
+		return "", fmt.Errorf("dev cluster: %s is longer than %d bytes, which is too long for its socket paths: choose a shorter --dir", dir, maxDirLen)
 	}
 	if _, err := os.Stat(statePath(dir)); !errors.Is(err, fs.ErrNotExist) {
-		return "", fmt.Errorf("dev cluster: there is one in %s: end it with `argon dev down`, or choose another --dir", dir)
+		return "", fmt.Errorf("dev cluster: a cluster already exists in %s: stop it with `argon dev down`, or choose another --dir", dir)
 	}
 	err = os.MkdirAll(dir, 0o711)
 	if err == nil {
@@ -160,16 +162,15 @@ func makeDir(dir string) (string, error) {
 	return dir, nil
 }
 
-// firstPort to lastPort are what a server listens on by default, the last three of them
-// for programs' keys and messages.
+// firstPort to lastPort are a server's default ports. The last three are for the app etcd and
+// messaging.
 const (
 	firstPort = 7440
 	lastPort  = 7446
 )
 
-// freeLoopback finds a prefix such as "127.83.12." on whose first addresses
-// no one uses a server's ports. Each cluster has its own, so that several run
-// at once, all on the standard ports.
+// freeLoopback finds a prefix such as "127.83.12." whose first addresses have all server ports
+// free. Each cluster gets its own prefix, so that several can run at once on the standard ports.
 func freeLoopback(servers int) (string, error) {
 	for range 64 {
 		prefix := fmt.Sprintf("127.%d.%d.", 1+rand.IntN(254), rand.IntN(256))
@@ -177,7 +178,7 @@ func freeLoopback(servers int) (string, error) {
 			return prefix, nil
 		}
 	}
-	return "", errors.New("dev cluster: no free loopback addresses found in 64 tries: end other clusters first")
+	return "", errors.New("dev cluster: no free loopback addresses found in 64 attempts: stop other clusters first")
 }
 
 func loopbackIsFree(prefix string, servers int) bool {

@@ -25,7 +25,7 @@ import (
 
 // NewCommand returns the "argon disk" command.
 func NewCommand(sess *session.Session) *cobra.Command {
-	return command.Group("disk", "The disks of servers",
+	return command.Group("disk", "Manage server disks",
 		`  argon disk add s1 /dev/nvme1n1 --class nvme
   argon disk ls
   argon disk replace s1 d1 /dev/nvme2n1`,
@@ -33,10 +33,10 @@ func NewCommand(sess *session.Session) *cobra.Command {
 }
 
 func listCommand(sess *session.Session) *cobra.Command {
-	cmd := &cobra.Command{Use: "ls", Short: "List the disks", Example: "  argon disk ls\n  argon disk ls --on s1", Args: command.NoArgs}
+	cmd := &cobra.Command{Use: "ls", Short: "List disks", Example: "  argon disk ls\n  argon disk ls --on s1", Args: command.NoArgs}
 	f := cliflag.AddFormat(cmd)
 	var server string
-	cliflag.AddServerFilter(sess, cmd, &server, "only those of this `SERVER`")
+	cliflag.AddServerFilter(sess, cmd, &server, "list only the disks of this `SERVER`")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		disks, err := disksOf(ctx, c, server)
 		if err != nil {
@@ -47,7 +47,7 @@ func listCommand(sess *session.Session) *cobra.Command {
 	return cmd
 }
 
-// disksOf are those of a server; of all, if none is named.
+// disksOf returns the disks of a server, or of all servers if server is empty.
 func disksOf(ctx context.Context, c *client.Client, server string) (disks []*argonv1.DiskView, err error) {
 	if server != "" {
 		res, err := client.Call(ctx, c.Servers.GetServer, &argonv1.GetServerRequest{Name: server})
@@ -72,7 +72,7 @@ func findDisk(ctx context.Context, c *client.Client, server, name string) (*argo
 
 func showCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "show SERVER DISK", Short: "Show one disk, and what its failure would leave", Example: "  argon disk show s1 d1",
+		Use: "show SERVER DISK", Short: "Show a disk and the impact of its failure", Example: "  argon disk show s1 d1",
 		Args: command.Takes("SERVER", "DISK"), ValidArgsFunction: completion.Args(sess, completion.ServerNames),
 	}
 	f := cliflag.AddFormat(cmd)
@@ -86,7 +86,7 @@ func showCommand(sess *session.Session) *cobra.Command {
 	return cmd
 }
 
-// changingDisks completes a command that changes a server's disks, and then lists them.
+// changeCommand completes a command that changes a server's disks and then lists them.
 func changingDisks(sess *session.Session, cmd *cobra.Command, change func(ctx context.Context, c *client.Client, args []string) error) *cobra.Command {
 	f := cliflag.AddFormat(cmd)
 	cmd.Args, cmd.ValidArgsFunction = command.Takes(strings.Fields(cmd.Use)[1:]...), completion.Args(sess, completion.ServerNames)
@@ -106,10 +106,10 @@ func changingDisks(sess *session.Session, cmd *cobra.Command, change func(ctx co
 func addCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "add SERVER PATH",
-		Short: "Give a server one more disk",
-		Long: `Gives a server one more disk: a whole device, or an empty directory on a file
-system of its own. A device is formatted, and the server mounts it from then on.
-One with a file system or partitions on it is refused.
+		Short: "Add a disk to a server",
+		Long: `Add a disk to a server. PATH is a whole device, or an empty directory on a
+separate file system. A device is formatted, and the server mounts it from then
+on. A device that has a file system or partitions is rejected.
 
 A disk that this cluster has used before, on any server, is never formatted: its
 replicas are adopted.`,
@@ -117,18 +117,19 @@ replicas are adopted.`,
 	}
 	var sure confirm.Flag
 	sure.Add(cmd)
-	class := cmd.Flags().String("class", "", "what kind it is, such as nvme: volumes may ask for that")
+	class := cmd.Flags().String("class", "", "disk class that volumes can request, such as nvme")
 	return changingDisks(sess, cmd, func(ctx context.Context, c *client.Client, args []string) error {
 		return addDisk(ctx, sess, c, sure, &argonv1.AddDiskRequest{Server: args[0], Path: args[1], Class: *class})
 	})
 }
 
-// addDisk says first what is there.
+// addDisk adds a disk. It first does a dry run, and asks for confirmation if the disk would be
+// formatted or its replicas adopted.
 func addDisk(ctx context.Context, sess *session.Session, c *client.Client, sure confirm.Flag, req *argonv1.AddDiskRequest) error {
 	req.DryRun = true
 	res, err := client.Call(ctx, c.Servers.AddDisk, req)
 	if err == nil && res.GetFormats() {
-		lines := []string{fmt.Sprintf("%s is %s.", req.GetPath(), res.GetFound()), "It is formatted: data that no file system marks is lost."}
+		lines := []string{fmt.Sprintf("%s is %s.", req.GetPath(), res.GetFound()), "It will be formatted. Any raw data on it will be lost."}
 		err = confirm.Ask(ctx, sess, sure, lines, path.Base(req.GetPath()))
 	}
 	if err == nil && len(res.GetAdoptions()) > 0 {
@@ -141,7 +142,7 @@ func addDisk(ctx context.Context, sess *session.Session, c *client.Client, sure 
 	req.DryRun = false
 	added, err := session.CallWithProgress(ctx, sess, "adding "+req.GetPath(), c.Servers.AddDisk, req)
 	for _, line := range added.GetAdoptions() {
-		if !slices.Contains(res.GetAdoptions(), line) { // the others were shown before
+		if !slices.Contains(res.GetAdoptions(), line) { // The others were shown before the confirmation.
 			fmt.Fprintln(sess.Err, line)
 		}
 	}
@@ -149,9 +150,9 @@ func addDisk(ctx context.Context, sess *session.Session, c *client.Client, sure 
 }
 
 func setCommand(sess *session.Session) *cobra.Command {
-	cmd := &cobra.Command{Use: "set SERVER DISK", Short: "Change a disk's class, or use it again", Example: "  argon disk set s1 main --class ssd\n  argon disk set s1 main --use"}
-	class := cmd.Flags().String("class", "", "what kind it is; replicas that ask for another leave it")
-	use := cmd.Flags().Bool("use", false, "take back its removal")
+	cmd := &cobra.Command{Use: "set SERVER DISK", Short: "Change a disk's class or cancel its removal", Example: "  argon disk set s1 main --class ssd\n  argon disk set s1 main --use"}
+	class := cmd.Flags().String("class", "", "disk class; replicas that require another class move off the disk")
+	use := cmd.Flags().Bool("use", false, "cancel the disk's removal")
 	cmd.MarkFlagsOneRequired("class", "use")
 	return changingDisks(sess, cmd, func(ctx context.Context, c *client.Client, args []string) error {
 		req := &argonv1.SetDiskRequest{Name: args[0], Disk: args[1]}
@@ -169,9 +170,10 @@ func setCommand(sess *session.Session) *cobra.Command {
 func removeCommand(sess *session.Session) *cobra.Command {
 	return changingDisks(sess, &cobra.Command{
 		Use:   "rm SERVER DISK",
-		Short: "Empty a disk, and give it up",
-		Long: `Has a disk's replicas move to others, while they are used. When it is no longer
-listed, it can be pulled. The disk "main" stays listed, and gets no replicas.`,
+		Short: "Drain and remove a disk",
+		Long: `Move a disk's replicas to other disks while they remain in use. Once the disk is
+no longer listed, it can be physically removed. The disk "main" stays listed but
+receives no new replicas.`,
 		Example: "  argon disk rm s1 d2",
 	}, removeDisk)
 }
@@ -183,7 +185,7 @@ func removeDisk(ctx context.Context, c *client.Client, args []string) error {
 
 func replaceCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "replace SERVER DISK PATH", Short: "Add a disk of the same class, and give the old one up", Example: "  argon disk replace s1 d2 /dev/sdf",
+		Use: "replace SERVER DISK PATH", Short: "Replace a disk with a new one of the same class", Example: "  argon disk replace s1 d2 /dev/sdf",
 	}
 	var sure confirm.Flag
 	sure.Add(cmd)
@@ -249,7 +251,7 @@ var diskDetails = []output.Column[*argonv1.DiskView]{
 	}},
 }
 
-// StatusCell says what the failure of one disk would leave, at the worst.
+// StatusCell summarizes the worst-case impact of a single disk failure.
 func StatusCell(s *argonv1.StatusResponse) output.Cell {
 	var disks []*argonv1.DiskView
 	for _, server := range s.GetServers() {
@@ -268,7 +270,7 @@ func StatusCell(s *argonv1.StatusResponse) output.Cell {
 	case lost > 0:
 		return output.Cell{Text: fmt.Sprintf("%d; the failure of %s on %s would lose %s", len(disks), record.DiskName(worst.GetDisk()), worst.GetServer(), english.Plural(lost, "volume", "")), Color: output.Yellow}
 	case one > 0:
-		return output.Plain(fmt.Sprintf("%d; a failure loses nothing, and may leave %s one replica", len(disks), english.Plural(one, "volume", "")))
+		return output.Plain(fmt.Sprintf("%d; a failure loses nothing, and may leave %s with one replica", len(disks), english.Plural(one, "volume", "")))
 	}
 	return output.Plain(fmt.Sprintf("%d; a failure loses nothing", len(disks)))
 }

@@ -14,7 +14,7 @@ func TestDiskColumns(t *testing.T) {
 		var out strings.Builder
 		err := output.WriteFields(output.NewSheet(&out), d, Columns[5:])
 		if got := strings.Join(strings.Fields(out.String()), " "); err != nil || got != "full in "+want+" replicas 5 only here 2" {
-			t.Errorf("%d a day: %q, %v", daily, got, err)
+			t.Errorf("growth of %d bytes per day: %q, %v", daily, got, err)
 		}
 	}
 }

@@ -22,7 +22,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/watch"
 )
 
-// eventFlags select what is shown.
+// eventFlags holds the filters of "argon events".
 type eventFlags struct {
 	follow       bool
 	limit        uint32
@@ -36,10 +36,10 @@ func NewCommand(sess *session.Session) *cobra.Command {
 	var flags eventFlags
 	cmd := &cobra.Command{
 		Use:   "events",
-		Short: "Show what happened in the cluster",
-		Long: `Shows what happened in the cluster, oldest first. With --follow it goes on until
-interrupted; -o json then prints one event a line. With --kind audit it shows
-who has asked for changes, consoles and exports.`,
+		Short: "Show cluster events",
+		Long: `Shows cluster events, oldest first. With --follow, it streams new events until
+interrupted, and -o json prints one event per line. With --kind audit, it shows
+who requested changes, console sessions and exports.`,
 		Example: `  argon events
   argon events -f
   argon events --kind machine --name web --since 1h
@@ -49,19 +49,19 @@ who has asked for changes, consoles and exports.`,
 		Args:    command.NoArgs,
 	}
 	f := cliflag.AddFormat(cmd)
-	cmd.Flags().BoolVarP(&flags.follow, "follow", "f", false, "go on with new events")
-	cmd.Flags().Uint32VarP(&flags.limit, "limit", "n", 100, "show the newest so many")
-	cmd.Flags().Var(&flags.since, "since", "only what happened after this `TIME`: how long ago, such as 1h, or a date with or without a time")
-	cmd.Flags().Var(&flags.until, "until", "only what happened before this `TIME`")
-	cmd.Flags().StringVar(&flags.server, "on", "", "only what this `SERVER` saw, or what is about it")
+	cmd.Flags().BoolVarP(&flags.follow, "follow", "f", false, "stream new events")
+	cmd.Flags().Uint32VarP(&flags.limit, "limit", "n", 100, "number of most recent events to show")
+	cmd.Flags().Var(&flags.since, "since", "show only events after `TIME`: a duration such as 1h, or a date with an optional time")
+	cmd.Flags().Var(&flags.until, "until", "show only events before `TIME`")
+	cmd.Flags().StringVar(&flags.server, "on", "", "show only events reported by or about `SERVER`")
 	completion.Flag(sess, cmd, "on", completion.ServerNames)
-	cmd.Flags().StringVar(&flags.kind, "kind", "", "only about this kind: "+strings.Join(eventKinds, ", "))
-	cmd.Flags().StringVar(&flags.name, "name", "", "only about the one of this name")
+	cmd.Flags().StringVar(&flags.kind, "kind", "", "show only events of this kind: "+strings.Join(eventKinds, ", "))
+	cmd.Flags().StringVar(&flags.name, "name", "", "show only events about the object with this name")
 	completion.Words(cmd, "kind", eventKinds...)
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error {
 		switch {
 		case flags.kind != "" && !slices.Contains(eventKinds, flags.kind):
-			return command.Usagef(cmd, "--kind %q is none of %s", flags.kind, strings.Join(eventKinds, ", "))
+			return command.Usagef(cmd, "invalid --kind %q (want one of %s)", flags.kind, strings.Join(eventKinds, ", "))
 		case flags.limit == 0 && !flags.follow:
 			return command.Usagef(cmd, "--limit 0 shows nothing without --follow")
 		}
@@ -82,10 +82,10 @@ who has asked for changes, consoles and exports.`,
 	return cmd
 }
 
-// eventKinds are the kinds of what events are about.
+// eventKinds lists the valid values of --kind.
 var eventKinds = []string{"server", "volume", "machine", "image", "catalog", record.AuditKind}
 
-// followEvents prints until interrupted, which is its normal end.
+// followEvents prints events until it is interrupted, which is not an error.
 func followEvents(ctx context.Context, sess *session.Session, c *client.Client, flags eventFlags, f output.Format) error {
 	req := &argonv1.WatchEventsRequest{Backlog: flags.limit, Kind: flags.kind, Name: flags.name, Server: flags.server, Bookmark: true}
 	needsHead := f == output.Table
@@ -121,7 +121,7 @@ func printEvent(sess *session.Session, e *argonv1.Event, f output.Format) error 
 	return PrintStreamed(sess, f, data)
 }
 
-// PrintStreamed prints data that more follow: a document of YAML, or a line of JSON.
+// PrintStreamed prints one item of a stream, as a YAML document or a line of JSON.
 func PrintStreamed(sess *session.Session, f output.Format, data any) error {
 	if f == output.YAML {
 		fmt.Fprintln(sess.Out, "---")
@@ -130,10 +130,11 @@ func PrintStreamed(sess *session.Session, f output.Format, data any) error {
 	return json.NewEncoder(sess.Out).Encode(data)
 }
 
-// eventWidths are those of columns whose later lines are not known yet.
+// eventWidths holds fixed column widths for streamed output, where later rows are not known in
+// advance.
 var eventWidths = []int{len(output.TimeLayout), len("severity"), len("machine"), 16, len("replica-out-of-sync")}
 
-// printEventLine prints one event of a table that goes on; nil: the table's head.
+// printEventLine prints one row of a streamed event table. If e is nil, it prints the header.
 func printEventLine(sess *session.Session, e *argonv1.Event) error {
 	line := make([]output.Cell, len(Columns))
 	for i, c := range Columns {

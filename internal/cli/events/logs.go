@@ -22,10 +22,10 @@ func NewLogsCommand(sess *session.Session) *cobra.Command {
 	var since cliflag.Time
 	cmd := &cobra.Command{
 		Use:   "logs [SERVER]",
-		Short: "Show what a server logs",
-		Long: `Shows what the daemon and the guard of a server log, the oldest first: of the
-server that is asked, or of another one. Kept are the last 8 to 16 MiB, whatever
-ended the daemon. What happened to machines and volumes is in "argon events".`,
+		Short: "Show a server's log",
+		Long: `Shows the log of a server's daemon and supervisor, oldest first. The default is
+the server that the CLI is connected to. The last 8 to 16 MiB are kept, even
+after a daemon crash. For machine and volume events, see "argon events".`,
 		Example: `  argon logs
   argon logs s2 -f
   argon logs s2 --since 1h
@@ -35,16 +35,16 @@ ended the daemon. What happened to machines and volumes is in "argon events".`,
 		ValidArgsFunction: completion.Args(sess, completion.ServerNames),
 	}
 	f := cliflag.AddFormat(cmd)
-	cmd.Flags().BoolVarP(&req.Follow, "follow", "f", false, "go on with new lines")
-	cmd.Flags().Uint32VarP(&req.Lines, "lines", "n", 100, "show the last so many; 0: all, as with --since")
-	cmd.Flags().Var(&since, "since", "only what was logged after this `TIME`: how long ago, such as 1h, or a date with or without a time")
+	cmd.Flags().BoolVarP(&req.Follow, "follow", "f", false, "follow the log output")
+	cmd.Flags().Uint32VarP(&req.Lines, "lines", "n", 100, "number of recent lines to show; 0 shows all, which is the default with --since")
+	cmd.Flags().Var(&since, "since", "show only lines after `TIME`: a duration such as 1h, or a date with an optional time")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		if len(args) > 0 {
 			req.Server = args[0]
 		}
 		req.Since = since.At(sess.Now())
 		if req.Since != nil && !cmd.Flags().Changed("lines") {
-			req.Lines = 0 // the time says how much
+			req.Lines = 0 // --since alone limits the output.
 		}
 		return watch.Resumable[argonv1.ReadLogRequest, argonv1.ReadLogResponse]{
 			Open: c.Servers.ReadLog, Req: req,

@@ -100,8 +100,8 @@ func (r *ruleEdits) complete(ctx context.Context, c *client.Client, req *argonv1
 	return nil
 }
 
-// editParties edits parties, whose display names are names. Entries that stay are not resolved
-// again, because they may refer to removed machines.
+// editPeers applies an edit to a peer list, whose display names are in names. Unchanged entries are
+// not resolved again, because they may refer to removed machines.
 func editParties(e *listEdit, parties []*argonv1.FirewallPeer, names []string) ([]*argonv1.FirewallPeer, error) {
 	edited, err := e.apply(slices.Clone(names))
 	result := parseParties(edited)

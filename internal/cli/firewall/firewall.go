@@ -20,7 +20,7 @@ import (
 
 // NewCommand returns the "argon firewall" command.
 func NewCommand(sess *session.Session) *cobra.Command {
-	return command.Group("firewall", "What machines in networks may be sent, and may send",
+	return command.Group("firewall", "Manage firewall rules for machines in networks",
 		`  argon firewall create db-only --network shop --to db --port 5432 --from web --allow
   argon firewall create no-more --network shop --to db --deny
   argon firewall ls`,
@@ -32,18 +32,18 @@ func createCommand(sess *session.Session) *cobra.Command {
 	var rule ruleFlags
 	cmd := &cobra.Command{
 		Use:   "create NAME",
-		Short: "Make a rule",
-		Long: `Makes a rule for machines in a network. Of a network's rules the first that fits
-decides, in the order of their priorities, as 'argon firewall ls' shows them; a
-new one comes last. Where none fits, machines are sent what comes from their own
-network, and may send everything.
+		Short: "Create a firewall rule",
+		Long: `Creates a rule for the machines in a network. Rules are evaluated in priority
+order, as listed by 'argon firewall ls', and the first match decides. A new rule
+comes last. If no rule matches, machines accept traffic from their own network
+and may send any traffic.
 
-A rule is about what begins something. Answers always pass, and what has begun
-goes on. So do addresses and names from the gateway, and published ports.
+Rules apply to new connections. Replies and established connections are always
+allowed, as are DHCP and DNS from the gateway, and published ports.
 
---from and --to take machines of the network by name, or by label as
-label:KEY=VALUE; the side that is not in the network also takes addresses and
-subnets. Without one of them that is everybody.`,
+--from and --to select machines in the network by name, or by label as
+label:KEY=VALUE. The remote side also accepts addresses and subnets. An omitted
+--from or --to matches everything.`,
 		Example: `  argon firewall create app --network shop --to db --from label:role=app --allow
   argon firewall create no-more --network shop --to db --deny
   argon firewall create ssh --network shop --port 22 --from 192.0.2.0/24 --allow
@@ -53,20 +53,20 @@ subnets. Without one of them that is everybody.`,
 	f := cliflag.AddFormat(cmd)
 	rule.add(sess, cmd)
 	var network string
-	cmd.Flags().StringVar(&network, "network", "", "the network whose machines it is about")
+	cmd.Flags().StringVar(&network, "network", "", "network whose machines the rule applies to")
 	completion.Flag(sess, cmd, "network", completion.NetworkNames)
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) (err error) {
 		if req.Spec, _, err = rule.read(cmd); err != nil {
 			return err
 		}
 		if network == "" {
-			return command.Usagef(cmd, "say for which --network it is")
+			return command.Usagef(cmd, "specify the rule's --network")
 		}
 		if !rule.allow && !rule.deny {
-			return command.Usagef(cmd, "say --allow or --deny")
+			return command.Usagef(cmd, "specify --allow or --deny")
 		}
 		if cmd.Flags().Changed("priority") && rule.priority == 0 {
-			return command.Usagef(cmd, "--priority 0: the first has 1")
+			return command.Usagef(cmd, "--priority 0: priorities start at 1")
 		}
 		req.Spec.NetworkId = network
 		return nil
@@ -88,13 +88,13 @@ func setCommand(sess *session.Session) *cobra.Command {
 	var edits ruleEdits
 	cmd := &cobra.Command{
 		Use:   "set NAME",
-		Short: "Change a rule",
+		Short: "Change a firewall rule",
 		Long: `Changes the given settings of a rule and keeps the others. --from, --to and
 --port replace their whole list; an empty list matches everything. To change
 single entries, use the --add-* and --remove-* flags.`,
 		Example: `  argon firewall set db-only --from label:role=app,label:role=batch
   argon firewall set db-only --add-port 6432 --remove-from label:role=batch
-  argon firewall set office-ssh --priority 5    # ask it before those behind 5
+  argon firewall set office-ssh --priority 5    # evaluate before 6 and above
   argon firewall set no-smtp --allow`,
 		Args:              command.Takes("NAME"),
 		ValidArgsFunction: completion.Args(sess, ruleNames),
@@ -102,7 +102,7 @@ single entries, use the --add-* and --remove-* flags.`,
 	f := cliflag.AddFormat(cmd)
 	rule.add(sess, cmd)
 	edits.add(cmd)
-	cmd.Flags().Int64Var(&req.Revision, "revision", 0, "only if nobody has changed the rule since it was at this revision, which 'argon firewall show -o json' says")
+	cmd.Flags().Int64Var(&req.Revision, "revision", 0, "change the rule only if it is still at this revision, as shown by 'argon firewall show -o json'")
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) (err error) {
 		if req.Spec, req.UpdateMask, err = rule.read(cmd); err != nil {
 			return err
@@ -129,7 +129,7 @@ single entries, use the --add-* and --remove-* flags.`,
 func listCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "ls",
-		Short: "List the rules, those that are asked first first",
+		Short: "List firewall rules in evaluation order",
 		Example: `  argon firewall ls
   argon firewall ls --network shop`,
 		Args: command.NoArgs,
@@ -137,7 +137,7 @@ func listCommand(sess *session.Session) *cobra.Command {
 	f := cliflag.AddFormat(cmd)
 	req := &argonv1.ListFirewallRulesRequest{}
 	cliflag.AddPrefixFilter(cmd, &req.NamePrefix)
-	cmd.Flags().StringVar(&req.Network, "network", "", "only those of this network")
+	cmd.Flags().StringVar(&req.Network, "network", "", "list only the rules of this network")
 	completion.Flag(sess, cmd, "network", completion.NetworkNames)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		list, err := query.Collect(client.All(ctx, c.Firewall.ListFirewallRules, req, (*argonv1.ListFirewallRulesResponse).GetRules))
@@ -152,7 +152,7 @@ func listCommand(sess *session.Session) *cobra.Command {
 func showCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:               "show NAME",
-		Short:             "Show one rule, and which machines it is about now",
+		Short:             "Show a firewall rule and the machines that it currently matches",
 		Example:           "  argon firewall show db-only",
 		Args:              command.Takes("NAME"),
 		ValidArgsFunction: completion.Args(sess, ruleNames),
@@ -171,7 +171,7 @@ func showCommand(sess *session.Session) *cobra.Command {
 func removeCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:               "rm NAME...",
-		Short:             "Remove rules",
+		Short:             "Remove firewall rules",
 		Example:           "  argon firewall rm no-smtp",
 		Args:              command.TakesSome("NAME"),
 		ValidArgsFunction: completion.Each(sess, ruleNames),
@@ -185,10 +185,10 @@ func removeCommand(sess *session.Session) *cobra.Command {
 	return cmd
 }
 
-// printRule prints a rule that was written, and says why it does nothing, if so.
+// printRule prints a created or updated rule, with a warning if it is inactive.
 func printRule(sess *session.Session, f output.Format, v *argonv1.FirewallRuleView) error {
 	for _, why := range v.GetInactiveReasons() {
-		fmt.Fprintf(sess.Err, "rule %s does nothing now: %s\n", v.GetRule().GetMeta().GetName(), why)
+		fmt.Fprintf(sess.Err, "rule %s is inactive: %s\n", v.GetRule().GetMeta().GetName(), why)
 	}
 	return output.PrintOne(sess.Out, f, v, ruleColumns)
 }
@@ -217,7 +217,7 @@ var ruleColumns = []output.Column[*argonv1.FirewallRuleView]{
 	}},
 }
 
-// ruleDetails are shown of a single rule only.
+// ruleDetails holds the extra columns that are shown for a single rule.
 var ruleDetails = []output.Column[*argonv1.FirewallRuleView]{
 	{Name: "machines", Value: func(v *argonv1.FirewallRuleView) output.Cell {
 		return output.Plain(strings.Join(v.GetMachines(), ", "))

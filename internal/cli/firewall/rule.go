@@ -16,9 +16,9 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/session"
 )
 
-// This file reads and writes a rule of the firewall as people do.
+// This file parses and formats firewall rules for the command line.
 
-// ruleFlags are what a rule can be.
+// ruleFlags holds the flags that define a rule.
 type ruleFlags struct {
 	from, to, ports  []string
 	protocol         string
@@ -28,21 +28,21 @@ type ruleFlags struct {
 
 func (r *ruleFlags) add(sess *session.Session, cmd *cobra.Command) {
 	f := cmd.Flags()
-	f.StringSliceVar(&r.from, "from", nil, "`WHO` sends: a machine, label:KEY=VALUE, an address or a subnet; several by commas")
-	f.StringSliceVar(&r.to, "to", nil, "`WHO` is sent it, likewise")
-	f.StringSliceVar(&r.ports, "port", nil, "the receiver's `PORT`, such as 443 or 8000-8099; several by commas")
-	f.StringVar(&r.protocol, "protocol", "", "tcp, udp or icmp (default: all, and with --port TCP and UDP)")
-	f.BoolVar(&r.allow, "allow", false, "let it pass")
-	f.BoolVar(&r.deny, "deny", false, "drop it")
-	f.BoolVar(&r.out, "out", false, "it is about what the network's machines send, not about what they are sent")
-	f.Uint32Var(&r.priority, "priority", 0, "the rule with the lowest number is asked first (default: behind all others)")
+	f.StringSliceVar(&r.from, "from", nil, "comma-separated `SOURCES`: machines, label:KEY=VALUE, addresses or subnets")
+	f.StringSliceVar(&r.to, "to", nil, "comma-separated `DESTINATIONS`: machines, label:KEY=VALUE, addresses or subnets")
+	f.StringSliceVar(&r.ports, "port", nil, "comma-separated destination `PORTS`, such as 443 or 8000-8099")
+	f.StringVar(&r.protocol, "protocol", "", "protocol to match: tcp, udp or icmp (default: all, or TCP and UDP with --port)")
+	f.BoolVar(&r.allow, "allow", false, "allow matching traffic")
+	f.BoolVar(&r.deny, "deny", false, "drop matching traffic")
+	f.BoolVar(&r.out, "out", false, "match outbound traffic from the network's machines instead of inbound traffic")
+	f.Uint32Var(&r.priority, "priority", 0, "evaluation order, lowest first (default: after all other rules)")
 	cmd.MarkFlagsMutuallyExclusive("allow", "deny")
 	completion.Words(cmd, "protocol", "tcp", "udp", "icmp")
 	completion.Flag(sess, cmd, "from", completion.MachineNames)
 	completion.Flag(sess, cmd, "to", completion.MachineNames)
 }
 
-// read is what the flags say, and which fields they are about.
+// read returns the spec that the flags describe and a mask of the fields that were set.
 func (r *ruleFlags) read(cmd *cobra.Command) (*argonv1.FirewallRuleSpec, *fieldmaskpb.FieldMask, error) {
 	s := &argonv1.FirewallRuleSpec{From: parseParties(r.from), To: parseParties(r.to), Egress: r.out, Priority: r.priority}
 	if r.allow {
@@ -52,7 +52,7 @@ func (r *ruleFlags) read(cmd *cobra.Command) (*argonv1.FirewallRuleSpec, *fieldm
 	}
 	var ok bool
 	if s.Protocol, ok = record.FromWord[argonv1.FirewallProtocol](r.protocol); !ok {
-		return nil, nil, command.Usagef(cmd, "--protocol %q is none of tcp, udp, icmp", r.protocol)
+		return nil, nil, command.Usagef(cmd, "invalid --protocol %q (want tcp, udp or icmp)", r.protocol)
 	}
 	for _, text := range r.ports {
 		p, err := parseRange(text)
@@ -84,7 +84,7 @@ func parseParties(list []string) (parties []*argonv1.FirewallPeer) {
 		p := &argonv1.FirewallPeer{Kind: &argonv1.FirewallPeer_MachineId{MachineId: text}}
 		if label, ok := strings.CutPrefix(text, "label:"); ok {
 			p.Kind = &argonv1.FirewallPeer_Label{Label: label}
-		} else if strings.ContainsAny(text, ".:/") { // no machine's name has any
+		} else if strings.ContainsAny(text, ".:/") { // Machine names contain none of these.
 			p.Kind = &argonv1.FirewallPeer_Subnet{Subnet: text}
 		}
 		parties = append(parties, p)
@@ -102,12 +102,12 @@ func parseRange(text string) (*argonv1.PortRange, error) {
 		err = cmp.Or(err, failed)
 	}
 	if err != nil || a == 0 || several && b < a {
-		return nil, fmt.Errorf("--port %q: give one such as 443, or some in a row, such as 8000-8099", text)
+		return nil, fmt.Errorf("invalid --port %q (want a port such as 443, or a range such as 8000-8099)", text)
 	}
 	return &argonv1.PortRange{First: uint32(a), Last: uint32(b)}, nil
 }
 
-// ruleWords are what a rule does.
+// formatAction formats a rule's action and direction.
 func ruleWords(s *argonv1.FirewallRuleSpec) string {
 	if s.GetEgress() {
 		return record.Word(s.GetAction()) + " out"

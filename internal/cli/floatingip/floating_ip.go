@@ -28,9 +28,9 @@ func NewCommand(sess *session.Session) *cobra.Command {
 		createCommand(sess), listCommand(sess), showCommand(sess), setCommand(sess), removeCommand(sess))
 }
 
-// addTarget adds the flag that says what an address leads to.
+// addTarget adds the --to flag, which selects a floating IP's target.
 func addTarget(sess *session.Session, cmd *cobra.Command) *string {
-	to := cmd.Flags().String("to", "", "the machine that it leads to, `MACHINE[:PORT[/udp],...]`; without ports all lead there")
+	to := cmd.Flags().String("to", "", "target machine and ports, as `MACHINE[:PORT[/udp],...]`; without ports, all traffic is forwarded")
 	_ = cmd.MarkFlagRequired("to")
 	completion.Flag(sess, cmd, "to", completion.MachineNames)
 	return to
@@ -40,20 +40,20 @@ func createCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "create NAME",
 		Short: "Assign a floating IP to a machine",
-		Long: `Has an address of a network outside lead to a machine in a network of Argon's.
-The server that the machine runs on answers for it, and no other; so the address
-goes where the machine goes, and connections outlive a migration.
+		Long: `Forwards an address of an external network to a machine in an Argon network.
+Only the server that runs the machine answers for the address, so the address
+follows the machine and connections survive a live migration.
 
-Choose an address that nobody has there, and that no DHCP server gives away. The
-servers need addresses of their own in that network.`,
+Choose an unused address outside of any DHCP range. The servers need their own
+addresses in the external network.`,
 		Example: `  argon floating-ip create site --network office --ip 192.0.2.50 --to web
   argon floating-ip create site6 --network office --ip 2001:db8::50 --to web
   argon floating-ip create names --network office --ip 192.0.2.53 --to dns:53,53/udp`,
 		Args: command.Takes("NAME"),
 	}
 	f, to := cliflag.AddFormat(cmd), addTarget(sess, cmd)
-	network := cmd.Flags().String("network", "", "the network that it is of, one that was made with --bridge")
-	ips := cmd.Flags().StringSlice("ip", nil, "the address itself, such as 192.0.2.50; or one of IPv4 and one of IPv6, separated by a comma")
+	network := cmd.Flags().String("network", "", "network that the address belongs to, which must have been created with --bridge")
+	ips := cmd.Flags().StringSlice("ip", nil, "IP address, such as 192.0.2.50, or an IPv4 and an IPv6 address separated by a comma")
 	_ = cmd.MarkFlagRequired("network")
 	_ = cmd.MarkFlagRequired("ip")
 	completion.Flag(sess, cmd, "network", completion.NetworkNames)
@@ -116,8 +116,8 @@ func setCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "set NAME",
 		Short: "Assign a floating IP to another machine or other ports",
-		Long: `Has an address lead to another machine, or to other ports. Connections to the
-old one end.`,
+		Long: `Forwards a floating IP to another machine or other ports. Connections to the
+previous target are dropped.`,
 		Example:           "  argon floating-ip set site --to web2",
 		Args:              command.Takes("NAME"),
 		ValidArgsFunction: completion.Args(sess, completion.FloatingIPNames),
@@ -141,7 +141,7 @@ func removeCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:               "rm NAME...",
 		Short:             "Remove floating IPs",
-		Long:              "Removes floating IPs: nobody answers for them from then on. The machines stay.",
+		Long:              "Removes floating IPs. No server answers for them afterwards. Machines are kept.",
 		Example:           "  argon floating-ip rm site",
 		Args:              command.TakesSome("NAME"),
 		ValidArgsFunction: completion.Each(sess, completion.FloatingIPNames),
@@ -163,24 +163,24 @@ func columns(sess *session.Session) []output.Column[*argonv1.FloatingIPView] {
 			return output.Plain(strings.Join(v.GetFloatingIp().GetSpec().GetIps(), ", "))
 		}},
 		{Name: "network", Value: func(v view) output.Cell { return output.Plain(v.GetNetwork()) }},
-		{Name: "leads to", Value: func(v view) output.Cell { return output.Plain(targetText(v)) }},
-		{Name: "answered by", Value: func(v view) output.Cell { return output.Plain(cmp.Or(v.GetServer(), "nobody")) }},
+		{Name: "target", Value: func(v view) output.Cell { return output.Plain(targetText(v)) }},
+		{Name: "server", Value: func(v view) output.Cell { return output.Plain(cmp.Or(v.GetServer(), "none")) }},
 		{Name: "age", Value: func(v view) output.Cell {
 			return output.Plain(output.Age(sess.Now(), v.GetFloatingIp().GetMeta().GetCreated()))
 		}},
 	}
 }
 
-// details are shown of a single address only.
+// details holds the extra columns that are shown for a single floating IP.
 var details = []output.Column[*argonv1.FloatingIPView]{
 	{Name: "problem", Value: func(v *argonv1.FloatingIPView) output.Cell { return output.Plain(cmp.Or(v.GetProblem(), "-")) }},
-	{Name: "not on", Value: func(v *argonv1.FloatingIPView) output.Cell {
+	{Name: "unavailable on", Value: func(v *argonv1.FloatingIPView) output.Cell {
 		return output.Plain(cmp.Or(strings.Join(v.GetUnavailableServers(), ", "), "-"))
 	}},
 	{Name: "id", Value: func(v *argonv1.FloatingIPView) output.Cell { return output.Plain(v.GetFloatingIp().GetMeta().GetId()) }},
 }
 
-// targetText is what parseTarget reads.
+// targetText formats a target in the syntax that parseTarget accepts.
 func targetText(v *argonv1.FloatingIPView) string {
 	var ports []string
 	for _, p := range v.GetFloatingIp().GetSpec().GetTo().GetPorts() {
@@ -196,7 +196,7 @@ func targetText(v *argonv1.FloatingIPView) string {
 	return v.GetMachine() + ":" + strings.Join(ports, ",")
 }
 
-// parseTarget reads what --to was given: MACHINE, or MACHINE:PORT[/tcp|/udp], and more ports
+// parseTarget parses the value of --to: MACHINE, or MACHINE:PORT[/tcp|/udp] with further ports
 // separated by commas.
 func parseTarget(text string) (*argonv1.FloatingIPTarget, error) {
 	machine, ports, named := strings.Cut(text, ":")
@@ -208,7 +208,7 @@ func parseTarget(text string) (*argonv1.FloatingIPTarget, error) {
 		number, protocol, _ := strings.Cut(one, "/")
 		port, err := strconv.ParseUint(number, 10, 16)
 		if err != nil || protocol != "" && protocol != "tcp" && protocol != "udp" {
-			return nil, fmt.Errorf("--to %q: %q is no port: write it like 443 or 53/udp", text, one)
+			return nil, fmt.Errorf("--to %q: invalid port %q (want a port such as 443 or 53/udp)", text, one)
 		}
 		to.Ports = append(to.Ports, &argonv1.FloatingIPPort{Port: uint32(port), Udp: protocol == "udp"})
 	}

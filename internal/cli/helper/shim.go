@@ -13,7 +13,7 @@ import (
 func NewShimCommand(sess *session.Session) *cobra.Command {
 	return &cobra.Command{
 		Use:     "shim DIR",
-		Short:   "Run the container whose directory this is",
+		Short:   "Run the container in the given directory",
 		Example: "  argon shim /var/lib/argon/containers/web-1",
 		Hidden:  true,
 		RunE:    func(_ *cobra.Command, args []string) error { return container.RunShim(args, output.Raw(sess.Err)) },
@@ -24,7 +24,7 @@ func NewShimCommand(sess *session.Session) *cobra.Command {
 func NewSetupCommand(sess *session.Session) *cobra.Command {
 	return &cobra.Command{
 		Use:     "setup",
-		Short:   "Make the container that a shim asks for",
+		Short:   "Create a container on behalf of a shim",
 		Example: "  argon setup",
 		Hidden:  true,
 		RunE: func(cmd *cobra.Command, args []string) error {

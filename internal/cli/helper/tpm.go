@@ -6,10 +6,11 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor/tpm"
 )
 
-// NewTPMCommand is what a server runs for a guest that has a TPM. Nobody else needs it.
+// NewTPMCommand returns the hidden "argon tpm" command, which a server runs for each guest that has
+// a TPM.
 func NewTPMCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "tpm OPTIONS [COMMAND...]", Short: "Keep a guest's TPM", Example: "  argon tpm {} qemu-system-x86_64",
+		Use: "tpm OPTIONS [COMMAND...]", Short: "Run a guest's TPM", Example: "  argon tpm {} qemu-system-x86_64",
 		Hidden: true, DisableFlagParsing: true, Args: cobra.ArbitraryArgs,
 		RunE: func(_ *cobra.Command, args []string) error { return tpm.Main(args) },
 	}

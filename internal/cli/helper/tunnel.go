@@ -7,11 +7,12 @@ import (
 	"github.com/argon-cluster/argon/internal/network/wireguard"
 )
 
-// NewTunnelCommand is what a server runs where the kernel can't encrypt. Nobody else needs it.
+// NewTunnelCommand returns the hidden "argon tunnel" command, which a server runs if its kernel has
+// no WireGuard support.
 func NewTunnelCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:     "tunnel DEVICE",
-		Short:   "Encrypt what comes through a network device",
+		Short:   "Run userspace WireGuard on a network device",
 		Example: "  argon tunnel argonwabcdefghi",
 		Args:    command.Takes("DEVICE"),
 		Hidden:  true,

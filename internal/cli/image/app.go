@@ -20,9 +20,9 @@ import (
 	"github.com/argon-cluster/argon/internal/image/fetch"
 )
 
-// This file finds the images that programs run.
+// This file resolves and imports the images that apps run.
 
-// FileSource is a file that is given as one.
+// FileSource marks a relative path as a file, so that it is not taken for an image name.
 func FileSource(path string) string {
 	if filepath.IsAbs(path) || strings.Contains(path, "://") {
 		return path
@@ -30,13 +30,13 @@ func FileSource(path string) string {
 	return "." + string(filepath.Separator) + filepath.Clean(path)
 }
 
-// ResolveApp is the name of the image that is asked for. What the cluster does not have is
-// imported first: a file of this host, or what a registry has. Then imported is its name, too.
+// ResolveApp returns the name of the cluster image for source. If the cluster has none, it first
+// imports the image from a local file or a registry, and also returns the name as imported.
 func ResolveApp(ctx context.Context, sess *session.Session, c *client.Client, source, app string) (name, imported string, err error) {
 	return ImportApp(ctx, sess, c, image.App, source, app)
 }
 
-// ImportApp does so for one of the formats that programs have: for containers, or for machines.
+// ImportApp is like ResolveApp, for either app image format: for containers or for machines.
 func ImportApp(ctx context.Context, sess *session.Session, c *client.Client, format image.Format, source, app string) (name, imported string, err error) {
 	list, err := query.Collect(client.All(ctx, c.Images.ListImages, &argonv1.ListImagesRequest{}, (*argonv1.ListImagesResponse).GetImages))
 	if err != nil {
@@ -63,8 +63,9 @@ func ImportApp(ctx context.Context, sess *session.Session, c *client.Client, for
 	return name, name, err
 }
 
-// findImage finds what is asked for among the cluster's images; or from is what it is to be made of:
-// for a machine an image for containers, if there is one, else the source itself.
+// findImage looks up source among the cluster's images. If there is no match, from is the source to
+// import. For a machine that is an existing container image, if there is one, and otherwise source
+// itself.
 func findImage(list []*argonv1.Image, format image.Format, source string) (name, from string) {
 	from = source
 	for _, i := range list {
@@ -84,18 +85,18 @@ func findImage(list []*argonv1.Image, format image.Format, source string) (name,
 	return "", from
 }
 
-// RemoveUnused removes an image that was imported for a program that is refused, so that nothing is
-// left half-made. Empty: none was.
+// RemoveUnused removes an image that was imported for an app that was then rejected. It does
+// nothing if name is empty.
 func RemoveUnused(ctx context.Context, sess *session.Session, c *client.Client, name string) {
 	if name == "" {
 		return
 	}
-	if _, err := client.Call(ctx, c.Images.RemoveImage, &argonv1.RemoveImageRequest{Name: name}); err == nil { // else something has it
-		fmt.Fprintf(sess.Err, "image %s removed again\n", name)
+	if _, err := client.Call(ctx, c.Images.RemoveImage, &argonv1.RemoveImageRequest{Name: name}); err == nil { // An error means that the image is in use.
+		fmt.Fprintf(sess.Err, "unused image %s removed\n", name)
 	}
 }
 
-// OpenApp opens what an image of a program is made of, and fills in where it comes from.
+// OpenApp opens the source of an app image and fills in the header's source fields.
 func OpenApp(sess *session.Session, source string, header *argonv1.ImportImageRequest_Header) (io.ReadCloser, error) {
 	nothing := io.NopCloser(strings.NewReader(""))
 	if strings.HasPrefix(source, "https://") || strings.HasPrefix(source, image.Kept) {
@@ -106,7 +107,7 @@ func OpenApp(sess *session.Session, source string, header *argonv1.ImportImageRe
 	about, err := os.Stat(source)
 	switch {
 	case err == nil && about.IsDir():
-		return nil, fmt.Errorf("%s is a directory: make a tarball of it, such as with `tar -C %s -czf files.tar.gz .`", source, source)
+		return nil, fmt.Errorf("%s is a directory: create a tarball of it, for example with `tar -C %s -czf files.tar.gz .`", source, source)
 	case err == nil && isPath:
 		data, err := transfer.OpenSource(sess, source)
 		if err != nil {
@@ -115,7 +116,7 @@ func OpenApp(sess *session.Session, source string, header *argonv1.ImportImageRe
 		header.Source, header.SizeBytes = data.Name, data.Size
 		return data, nil
 	case isPath && errors.Is(err, fs.ErrNotExist):
-		return nil, fmt.Errorf("there is no file %s", source)
+		return nil, fmt.Errorf("file %s does not exist", source)
 	case isPath:
 		return nil, err
 	}

@@ -7,7 +7,8 @@ import (
 	"github.com/argon-cluster/argon/internal/image"
 )
 
-// What the cluster has is not imported again, and a machine's disk is made of what containers run.
+// Existing images are not imported again, and a machine's disk is built from an existing container
+// image.
 func TestFindImage(t *testing.T) {
 	named := func(name, source string, format image.Format) *argonv1.Image {
 		return &argonv1.Image{Meta: &argonv1.Meta{Name: name}, Source: source, SourceFormat: string(format)}
@@ -26,14 +27,14 @@ func TestFindImage(t *testing.T) {
 		{image.App, "app", "app", ""},
 		{image.App, "nginx:1.27", "nginx-1-27", ""},
 		{image.App, "redis:8", "", "redis:8"},
-		{image.App, "debian", "debian", ""}, // which the cluster refuses
+		{image.App, "debian", "debian", ""}, // The cluster rejects this later.
 		{image.App, "./app.tar", "", "./app.tar"},
 		{image.AppDisk, "app", "", "image://app"},
 		{image.AppDisk, "nginx:1.27", "nginx-1-27-2", ""},
 		{image.AppDisk, "nginx-1-27", "nginx-1-27-2", ""},
 		{image.AppDisk, "nginx-1-27-2", "nginx-1-27-2", ""},
 		{image.AppDisk, "redis:8", "redis-8", ""},
-		{image.AppDisk, "debian", "", "image://debian"}, // which it refuses, too
+		{image.AppDisk, "debian", "", "image://debian"}, // The cluster rejects this too.
 		{image.AppDisk, "mysql:9", "", "mysql:9"},
 	} {
 		if name, from := findImage(list, c.format, c.source); name != c.name || from != c.from {

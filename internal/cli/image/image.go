@@ -26,7 +26,7 @@ import (
 
 // NewCommand returns the "argon image" command.
 func NewCommand(sess *session.Session) *cobra.Command {
-	return command.Group("image", "What machines' disks are made from",
+	return command.Group("image", "Manage disk and container images",
 		`  argon image import debian ./debian-12.qcow2
   argon image ls`,
 		importCommand(sess), listCommand(sess), showCommand(sess), setCommand(sess), removeCommand(sess))
@@ -38,10 +38,10 @@ func importCommand(sess *session.Session) *cobra.Command {
 		Use:   "import NAME FILE|URL|-",
 		Short: "Import a disk image from a file, a URL or standard input",
 		Long: `Imports a disk image: qcow2, raw, vmdk, vdi, vhdx, or an OVA with one disk,
-each as it is or compressed with gzip, xz, zstd or bzip2. It comes from a file
-on this host ("-" is standard input) or from a URL, which the server downloads:
-https, or http if its --sha256 is given. What an OVA says of its machine's
-memory and processors is the default for machines that are made from it.`,
+optionally compressed with gzip, xz, zstd or bzip2. The source is a file on this
+host ("-" is standard input) or a URL, which the server downloads. The URL must
+be https, or http if --sha256 is given. The memory size and vCPU count in an OVA
+become the defaults for machines that are created from the image.`,
 		Example: `  argon image import debian ./debian-12.qcow2
   argon image import debian https://example.org/debian-12.qcow2 --sha256 9f86d0...
   argon image import appliance ./appliance.ova
@@ -50,9 +50,9 @@ memory and processors is the default for machines that are made from it.`,
 		ValidArgsFunction: completion.ThenFiles(sess, nil),
 	}
 	f := cliflag.AddFormat(cmd)
-	cmd.Flags().StringVar(&header.Format, "format", "", strings.Join(transfer.ImageFormats, ", ")+" (default: found by looking)")
+	cmd.Flags().StringVar(&header.Format, "format", "", strings.Join(transfer.ImageFormats, ", ")+" (default: autodetect)")
 	completion.Words(cmd, "format", transfer.ImageFormats...)
-	cmd.Flags().StringVar(&header.Sha256, "sha256", "", "refuse the image unless the file has this checksum")
+	cmd.Flags().StringVar(&header.Sha256, "sha256", "", "expected SHA-256 checksum of the file; the import fails on a mismatch")
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error {
 		return transfer.CheckImageFormat(cmd, header.Format)
 	}
@@ -74,8 +74,8 @@ memory and processors is the default for machines that are made from it.`,
 	return cmd
 }
 
-// Open opens what an image is made of, and fills in where it comes from. A
-// URL has no data here: the server downloads it.
+// Open opens the source of a disk image and fills in the header's source fields. For a URL the
+// reader is empty, because the server downloads the image.
 func Open(sess *session.Session, path string, header *argonv1.ImportImageRequest_Header) (io.ReadCloser, error) {
 	if strings.Contains(path, "://") {
 		if err := fetch.CheckURL(path, header.GetSha256()); err != nil {
@@ -92,7 +92,7 @@ func Open(sess *session.Session, path string, header *argonv1.ImportImageRequest
 	return data, nil
 }
 
-// Import sends the data while it shows what the server says of it.
+// Import uploads an image and passes the server's progress reports to show.
 func Import(ctx context.Context, c *client.Client, header *argonv1.ImportImageRequest_Header, data io.Reader, show transfer.ShowPhase) (*argonv1.Image, error) {
 	send := func(stream transfer.ImportStream[argonv1.ImportImageRequest, argonv1.ImportImageResponse]) error {
 		if err := stream.Send(&argonv1.ImportImageRequest{Part: &argonv1.ImportImageRequest_Header_{Header: header}}); err != nil {
@@ -115,14 +115,14 @@ func Import(ctx context.Context, c *client.Client, header *argonv1.ImportImageRe
 func listCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "ls",
-		Short:   "List the images",
+		Short:   "List images",
 		Example: "  argon image ls\n  argon image ls --prefix debian-",
 		Args:    command.NoArgs,
 	}
 	f := cliflag.AddFormat(cmd)
 	req := &argonv1.ListImagesRequest{}
 	cliflag.AddPrefixFilter(cmd, &req.NamePrefix)
-	cliflag.AddServerFilter(sess, cmd, &req.Server, "only those that this `SERVER` has a copy of, or fetches")
+	cliflag.AddServerFilter(sess, cmd, &req.Server, "list only images that `SERVER` has or is fetching")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		list, err := query.Collect(client.All(ctx, c.Images.ListImages, req, (*argonv1.ListImagesResponse).GetImages))
 		if err != nil {
@@ -136,7 +136,7 @@ func listCommand(sess *session.Session) *cobra.Command {
 func showCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:               "show NAME",
-		Short:             "Show one image, and where it is kept",
+		Short:             "Show an image and the servers that store it",
 		Example:           "  argon image show debian",
 		Args:              command.Takes("NAME"),
 		ValidArgsFunction: completion.Args(sess, completion.ImageNames),
@@ -156,7 +156,7 @@ func showCommand(sess *session.Session) *cobra.Command {
 	return cmd
 }
 
-// imageDetails are shown of a single image only.
+// imageDetails returns the extra columns that are shown for a single image.
 func imageDetails(servers map[string]string) []output.Column[*argonv1.Image] {
 	type image = *argonv1.Image
 	return []output.Column[image]{
@@ -165,20 +165,20 @@ func imageDetails(servers map[string]string) []output.Column[*argonv1.Image] {
 			for _, c := range i.GetCopies() {
 				name := cmp.Or(servers[c.GetServerId()], c.GetServerId())
 				if !c.GetReady() {
-					name += " (on its way)"
+					name += " (copying)"
 				}
 				on = append(on, name)
 			}
 			return output.Plain(strings.Join(on, ", "))
 		}},
 		{Name: "machine", Value: func(i image) output.Cell { return output.Plain(formatHints(i.GetHints())) }},
-		{Name: "sha256 of the disk", Value: func(i image) output.Cell { return output.Plain(i.GetSha256()) }},
+		{Name: "disk sha256", Value: func(i image) output.Cell { return output.Plain(i.GetSha256()) }},
 		{Name: "created", Value: func(i image) output.Cell { return output.Plain(output.Time(i.GetMeta().GetCreated())) }},
 		{Name: "id", Value: func(i image) output.Cell { return output.Plain(i.GetMeta().GetId()) }},
 	}
 }
 
-// formatHints says what machines of an image get unless told otherwise.
+// formatHints formats the defaults for machines that are created from an image.
 func formatHints(h *argonv1.MachineHints) string {
 	var words []string
 	if n := h.GetCpus(); n > 0 {
@@ -222,15 +222,15 @@ func removeCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "rm NAME...",
 		Short: "Remove images",
-		Long: `Removes images. Refused while volumes are based on one, unless --flatten has
-them copy what they need of it first: that goes on in the background if this
-command is interrupted.`,
+		Long: `Removes images. An image cannot be removed while volumes are based on it, unless
+--flatten first copies the data that they need. Flattening continues in the
+background if this command is interrupted.`,
 		Example:           "  argon image rm debian\n  argon image rm debian --flatten",
 		Args:              command.TakesSome("NAME"),
 		ValidArgsFunction: completion.Each(sess, completion.ImageNames),
 	}
-	cmd.Flags().BoolVar(&flatten, "flatten", false, "first have volumes that are based on it copy what they need of it")
-	cmd.Flags().BoolVar(&noWait, "no-wait", false, "do not wait for them")
+	cmd.Flags().BoolVar(&flatten, "flatten", false, "first flatten the volumes that are based on the image")
+	cmd.Flags().BoolVar(&noWait, "no-wait", false, "do not wait for volumes to be flattened")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		for _, name := range args {
 			err := watch.RemoveBase(ctx, sess, c, "image "+name, noWait, func() ([]string, error) {

@@ -14,10 +14,10 @@ import (
 	"github.com/argon-cluster/argon/internal/image/fetch"
 )
 
-// This file: `machine create --image` with a file or a URL in the place of a name.
+// This file handles `machine create --image` with a file or URL instead of an image name.
 
-// isImageSource reports whether what --image says is a file or a URL: names have
-// no slash.
+// isImageSource reports whether the value of --image is a file or a URL. Image names contain no
+// slash.
 func isImageSource(image string) bool { return strings.Contains(image, "/") }
 
 // Resolve returns the name of the image that --image refers to. A file is imported first. For a
@@ -33,7 +33,7 @@ func Resolve(ctx context.Context, sess *session.Session, c *client.Client, image
 	name := fetch.ImageName(image)
 	for _, i := range list {
 		if i.GetMeta().GetName() == name {
-			return "", fmt.Errorf("machine create: there is an image %s, which came from %s: %s", name, i.GetSource(), ConflictHint(name))
+			return "", fmt.Errorf("machine create: image %s already exists, imported from %s: %s", name, i.GetSource(), ConflictHint(name))
 		}
 	}
 	header := &argonv1.ImportImageRequest_Header{Name: name}
@@ -45,7 +45,8 @@ func Resolve(ctx context.Context, sess *session.Session, c *client.Client, image
 	return importNamed(ctx, sess, c, header, data)
 }
 
-// importNamed imports an image for a command that needs it, says so, and returns its name.
+// importNamed imports an image on behalf of another command, prints a notice, and returns the
+// image's name.
 func importNamed(ctx context.Context, sess *session.Session, c *client.Client, header *argonv1.ImportImageRequest_Header, data io.Reader) (string, error) {
 	bar := &transfer.PhaseBar{Sess: sess}
 	imported, err := Import(ctx, c, header, data, bar.Show)

@@ -12,13 +12,13 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/completion"
 )
 
-// peerFlags say which router is told by BGP of addresses that follow machines.
+// peerFlags configures the BGP peer to which floating IPs are announced.
 type peerFlags struct {
 	address, as, password string
 	hops                  uint8
 }
 
-// peerFields are what each flag says of a network; see networkSetCommand.
+// peerFields maps each flag to the network fields that it sets; see setCommand.
 var peerFields = map[string][]string{
 	"bgp-peer":     {"bridged.bgp_peer.address"},
 	"bgp-as":       {"bridged.bgp_peer.as", "bridged.bgp_peer.own_as"},
@@ -28,15 +28,15 @@ var peerFields = map[string][]string{
 
 func addPeer(cmd *cobra.Command) *peerFlags {
 	f := &peerFlags{}
-	cmd.Flags().StringVar(&f.address, "bgp-peer", "", "the `ADDRESS` of the router there that is told by BGP which server answers for an address (see argon floating-ip)")
-	cmd.Flags().StringVar(&f.as, "bgp-as", "", "the AS of the servers, `AS[:AS]`, and that of the BGP peer if it is another, such as 64512:64513")
-	cmd.Flags().StringVar(&f.password, "bgp-password", "", "`FILE` with the password that the BGP peer knows, too (TCP MD5)")
-	cmd.Flags().Uint8Var(&f.hops, "bgp-hops", 0, "the BGP peer may be so many `HOPS` away (default: it is in that network)")
+	cmd.Flags().StringVar(&f.address, "bgp-peer", "", "`ADDRESS` of the router to announce floating IPs to over BGP (see argon floating-ip)")
+	cmd.Flags().StringVar(&f.as, "bgp-as", "", "AS number of the servers, and of the BGP peer if it differs, as `AS[:AS]`, such as 64512:64513")
+	cmd.Flags().StringVar(&f.password, "bgp-password", "", "`FILE` with the BGP session's TCP MD5 password")
+	cmd.Flags().Uint8Var(&f.hops, "bgp-hops", 0, "maximum number of `HOPS` to the BGP peer (default: directly connected)")
 	completion.Files(cmd, "bgp-password")
 	return f
 }
 
-// parse reads them; nil: there is no such router.
+// parse returns the BGP peer that the flags describe, or nil if there is none.
 func (f *peerFlags) parse() (*argonv1.BgpPeer, error) {
 	if *f == (peerFlags{}) || f.address == notAny {
 		return nil, nil
@@ -57,7 +57,7 @@ func (f *peerFlags) parse() (*argonv1.BgpPeer, error) {
 	for as, text := range map[*uint32]string{&p.OwnAs: own, &p.As: its} {
 		n, err := strconv.ParseUint(text, 10, 32)
 		if err != nil {
-			return nil, fmt.Errorf("--bgp-as %q: write it like 64512, or 64512:64513", f.as)
+			return nil, fmt.Errorf("invalid --bgp-as %q (want AS or AS:AS, such as 64512:64513)", f.as)
 		}
 		*as = uint32(n)
 	}

@@ -22,7 +22,7 @@ import (
 
 // NewCommand returns the "argon network" command.
 func NewCommand(sess *session.Session) *cobra.Command {
-	return command.Group("network", "What machines reach each other by",
+	return command.Group("network", "Manage networks",
 		`  argon network create shop
   argon machine create web --image debian --network shop
   argon network show shop`,
@@ -34,21 +34,21 @@ func createCommand(sess *session.Session) *cobra.Command {
 	overlay := &argonv1.Overlay{}
 	cmd := &cobra.Command{
 		Use:   "create NAME",
-		Short: "Make a network for machines",
-		Long: `Makes a network that is the same on all servers. Machines in it have an address
-of their own, which they keep on whichever server they run, and find each other
-by name. They reach others through the server that they are on, with its
-address; nobody outside reaches them but by published ports.
+		Short: "Create a network",
+		Long: `Creates an overlay network that spans all servers. Each machine has its own
+address, which it keeps on any server, and can resolve the others by name.
+Outbound traffic leaves through the machine's server, with that server's address
+(NAT). From outside, machines are reachable only through published ports.
 
-With --bridge machines are in a network that is there already, such as the one
-that the servers are in: as hosts of their own, with addresses from there. They
-run on servers that have a bridge of that name. With --subnet and --range Argon
-gives them their addresses, and tells them by DHCP; nobody else there hears it.
+With --bridge, machines join an existing network, such as the servers' own, as
+separate hosts with addresses from that network. They run only on servers that
+have a bridge with that name. With --subnet and --range, Argon assigns their
+addresses over DHCP, which other hosts on the network do not see.
 
-Where --bridge names a network card, such as eth0, each server that has it makes
-a bridge, which takes over the card's addresses. It takes that back at once if
-other servers do not answer any more. You are asked before. With --vlan machines
-are in one VLAN of what the bridge or card leads to; no addresses move then.`,
+If --bridge names a NIC, such as eth0, each server with that NIC creates a
+bridge, which takes over the NIC's addresses. You are asked to confirm this, and
+a server reverts the change if the other servers stop responding. With --vlan,
+machines join one VLAN of the bridge or NIC, and no addresses move.`,
 		Example: `  argon network create shop
   argon network create lab --subnet 192.168.50.0/24 --isolated
   argon network create mail --subnet 10.20.0.0/16,fd12:3456:789a::/64
@@ -57,17 +57,17 @@ are in one VLAN of what the bridge or card leads to; no addresses move then.`,
 		Args: command.Takes("NAME"),
 	}
 	f := cliflag.AddFormat(cmd)
-	cmd.Flags().StringSliceVar(&overlay.Subnets, "subnet", nil, "where its addresses are from, such as 10.20.0.0/16, or fd12:3456:789a::/64, or both (default: a free one of IPv4 and one of IPv6)")
-	cmd.Flags().BoolVar(&overlay.Isolated, "isolated", false, "no way out of it")
-	cmd.Flags().BoolVar(&overlay.NoNat, "no-nat", false, "machines keep their own addresses on the way out: others must know the way back")
-	encrypt := cmd.Flags().Bool("encrypt", false, "servers encrypt what they send each other for it (default: if the kernels of all can)")
+	cmd.Flags().StringSliceVar(&overlay.Subnets, "subnet", nil, "IPv4 subnet, IPv6 subnet or both, such as 10.20.0.0/16 or fd12:3456:789a::/64 (default: a free subnet of each)")
+	cmd.Flags().BoolVar(&overlay.Isolated, "isolated", false, "block all outbound traffic")
+	cmd.Flags().BoolVar(&overlay.NoNat, "no-nat", false, "keep the machines' source addresses on outbound traffic; external hosts need a return route")
+	encrypt := cmd.Flags().Bool("encrypt", false, "encrypt the network's traffic between servers (default: if all servers' kernels support it)")
 	lan := &argonv1.Bridged{}
-	cmd.Flags().StringVar(&lan.Bridge, "bridge", "", "the servers' bridge, or network card, to the network that machines are to be in")
-	cmd.Flags().Uint32Var(&lan.Vlan, "vlan", 0, "with --bridge: the VLAN of that network, 1 to 4094")
+	cmd.Flags().StringVar(&lan.Bridge, "bridge", "", "host bridge or NIC that connects to an existing network")
+	cmd.Flags().Uint32Var(&lan.Vlan, "vlan", 0, "VLAN ID of a bridged network, 1 to 4094")
 	sure := confirm.Flag{}
 	sure.Add(cmd)
-	cmd.Flags().StringVar(&lan.Range, "range", "", "with --bridge: the addresses that machines get unless given others, such as 192.0.2.100-192.0.2.150")
-	cmd.Flags().StringVar(&lan.Gateway, "gateway", "", "with --bridge: the address of the router that leads out")
+	cmd.Flags().StringVar(&lan.Range, "range", "", "address range for the machines of a bridged network, such as 192.0.2.100-192.0.2.150")
+	cmd.Flags().StringVar(&lan.Gateway, "gateway", "", "default gateway of a bridged network")
 	peer := addPeer(cmd)
 	cmd.MarkFlagsRequiredTogether("bgp-peer", "bgp-as")
 	cmd.MarkFlagsMutuallyExclusive("isolated", "no-nat")
@@ -90,7 +90,7 @@ are in one VLAN of what the bridge or card leads to; no addresses move then.`,
 			}
 			spec.Kind = &argonv1.NetworkSpec_Bridged{Bridged: lan}
 		} else if lan.GetRange()+lan.GetGateway()+peer.address != "" || lan.GetVlan() != 0 {
-			return command.Usagef(cmd, "--range, --gateway, --vlan and --bgp-peer are of a network that is there already: name the --bridge to it")
+			return command.Usagef(cmd, "--range, --gateway, --vlan and --bgp-peer require --bridge")
 		}
 		res, err := client.Call(ctx, c.Networks.CreateNetwork, &argonv1.CreateNetworkRequest{Name: args[0], Spec: spec})
 		if err != nil {
@@ -104,7 +104,7 @@ are in one VLAN of what the bridge or card leads to; no addresses move then.`,
 func listCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "ls",
-		Short:   "List the networks",
+		Short:   "List networks",
 		Example: "  argon network ls",
 		Args:    command.NoArgs,
 	}
@@ -124,7 +124,7 @@ func listCommand(sess *session.Session) *cobra.Command {
 func showCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:               "show NAME",
-		Short:             "Show one network, and who has which address in it",
+		Short:             "Show a network and its members' addresses",
 		Example:           "  argon network show shop",
 		Args:              command.Takes("NAME"),
 		ValidArgsFunction: completion.Args(sess, completion.NetworkNames),
@@ -144,8 +144,8 @@ func removeCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "rm NAME...",
 		Short: "Remove networks",
-		Long: `Removes networks. Refused while a machine, an address or a rule of the firewall
-needs one.`,
+		Long: `Removes networks. A network cannot be removed while a machine, floating IP or
+firewall rule uses it.`,
 		Example:           "  argon network rm shop",
 		Args:              command.TakesSome("NAME"),
 		ValidArgsFunction: completion.Each(sess, completion.NetworkNames),
@@ -164,7 +164,7 @@ func networkColumns(sess *session.Session) []output.Column[*argonv1.NetworkView]
 	return []output.Column[view]{
 		{Name: "name", Value: func(v view) output.Cell { return output.Plain(v.GetNetwork().GetMeta().GetName()) }},
 		{Name: "subnet", Value: func(v view) output.Cell { return output.Plain(whereIs(v.GetNetwork().GetSpec())) }},
-		{Name: "way out", Value: func(v view) output.Cell { return output.Plain(wayOut(v.GetNetwork().GetSpec())) }},
+		{Name: "egress", Value: func(v view) output.Cell { return output.Plain(wayOut(v.GetNetwork().GetSpec())) }},
 		{Name: "interfaces", Value: func(v view) output.Cell { return output.Number(int(v.GetInterfaces())) }},
 		{Name: "age", Value: func(v view) output.Cell {
 			return output.Plain(output.Age(sess.Now(), v.GetNetwork().GetMeta().GetCreated()))
@@ -183,13 +183,13 @@ func wayOut(s *argonv1.NetworkSpec) string {
 	o := s.GetOverlay()
 	switch {
 	case o == nil:
-		return "its own"
+		return "bridged"
 	case o.GetIsolated():
 		return "none"
 	case o.GetNoNat():
-		return "own address"
+		return "routed"
 	}
-	return "server's address"
+	return "NAT"
 }
 
 func betweenServers(s *argonv1.NetworkSpec) string {
@@ -199,10 +199,10 @@ func betweenServers(s *argonv1.NetworkSpec) string {
 	case o.GetEncrypted():
 		return "encrypted"
 	}
-	return "in the clear"
+	return "unencrypted"
 }
 
-// overNetworks are the columns of a list for a single network's answer.
+// responseColumns adapts the list columns to a GetNetworkResponse.
 func overNetworks(columns []output.Column[*argonv1.NetworkView]) []output.Column[*argonv1.GetNetworkResponse] {
 	var list []output.Column[*argonv1.GetNetworkResponse]
 	for _, c := range columns {
@@ -215,19 +215,19 @@ func overNetworks(columns []output.Column[*argonv1.NetworkView]) []output.Column
 func networkWarnings(v *argonv1.NetworkView) (fields []output.Column[*argonv1.GetNetworkResponse]) {
 	for _, warning := range v.GetWarnings() {
 		if o := v.GetNetwork().GetSpec().GetOverlay(); o != nil && !o.GetEncrypted() {
-			warning += "; to prevent that, use a network made with `argon network create --encrypt`"
+			warning += "; to prevent that, use a network created with `argon network create --encrypt`"
 		}
 		fields = append(fields, output.Column[*argonv1.GetNetworkResponse]{Name: "warning", Value: func(*argonv1.GetNetworkResponse) output.Cell { return output.Plain(warning) }})
 	}
 	return fields
 }
 
-// networkDetails are shown of a single network only.
+// networkDetails are the additional fields shown for a single network.
 var networkDetails = []output.Column[*argonv1.GetNetworkResponse]{
 	{Name: "members", Value: func(r *argonv1.GetNetworkResponse) output.Cell {
 		var lines []string
 		for _, m := range r.GetMembers() {
-			lines = append(lines, fmt.Sprintf("%s %s (%s)", cmp.Or(strings.Join(m.GetAddresses(), ","), m.GetMac()), m.GetMachine(), cmp.Or(m.GetServer(), "on no server")))
+			lines = append(lines, fmt.Sprintf("%s %s (%s)", cmp.Or(strings.Join(m.GetAddresses(), ","), m.GetMac()), m.GetMachine(), cmp.Or(m.GetServer(), "unassigned")))
 		}
 		return output.Plain(strings.Join(lines, ", "))
 	}},
@@ -237,7 +237,7 @@ var networkDetails = []output.Column[*argonv1.GetNetworkResponse]{
 	{Name: "bgp peer", Value: func(r *argonv1.GetNetworkResponse) output.Cell {
 		return output.Plain(peerText(r.GetNetwork().GetNetwork().GetSpec().GetBridged().GetBgpPeer()))
 	}},
-	{Name: "not on", Value: func(r *argonv1.GetNetworkResponse) output.Cell {
+	{Name: "unavailable on", Value: func(r *argonv1.GetNetworkResponse) output.Cell {
 		return output.Plain(cmp.Or(strings.Join(r.GetNetwork().GetUnavailableServers(), ", "), "-"))
 	}},
 	{Name: "problems", Value: func(r *argonv1.GetNetworkResponse) output.Cell {
@@ -248,8 +248,8 @@ var networkDetails = []output.Column[*argonv1.GetNetworkResponse]{
 	}},
 }
 
-// ParseInterfaces reads what --network was given: NAME, then ip= and mac=, separated by
-// commas.
+// ParseInterfaces parses --network values: a network name followed by comma-separated ip= and mac=
+// options.
 func ParseInterfaces(specs []string) ([]*argonv1.NetworkInterface, error) {
 	var list []*argonv1.NetworkInterface
 	for _, spec := range specs {
@@ -262,11 +262,11 @@ func ParseInterfaces(specs []string) ([]*argonv1.NetworkInterface, error) {
 			case "mac":
 				i.Mac = value
 			default:
-				return nil, fmt.Errorf("--network %q: %q is neither ip=ADDRESS nor mac=ADDRESS", spec, part)
+				return nil, fmt.Errorf("invalid --network %q: unknown option %q (want ip=ADDRESS or mac=ADDRESS)", spec, part)
 			}
 		}
 		if name == "" || strings.Contains(name, "=") {
-			return nil, fmt.Errorf("--network %q does not begin with a network's name", spec)
+			return nil, fmt.Errorf("invalid --network %q: must start with a network name", spec)
 		}
 		list = append(list, i)
 	}

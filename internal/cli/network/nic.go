@@ -15,10 +15,10 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/session"
 )
 
-// confirmNIC asks whether bridges may be made, where what was named as one is a network card.
+// confirmNIC asks for confirmation to create bridges if --bridge names a NIC.
 func confirmNIC(ctx context.Context, sess *session.Session, c *client.Client, lan *argonv1.Bridged, sure confirm.Flag, f output.Format) error {
 	if lan.GetVlan() != 0 {
-		return nil // it has a bridge without addresses
+		return nil // a VLAN's bridge has no addresses
 	}
 	servers, err := query.ListServers(ctx, c)
 	if err != nil {
@@ -29,14 +29,14 @@ func confirmNIC(ctx context.Context, sess *session.Session, c *client.Client, la
 		return nil
 	}
 	if f != output.Table && !sure.Yes {
-		return fmt.Errorf("%s is a network card, whose addresses would move to a bridge: give --yes if they may", lan.GetBridge())
+		return fmt.Errorf("%s is a NIC whose addresses would move to a bridge: pass --yes to confirm", lan.GetBridge())
 	}
 	lan.Nic = true
 	return confirm.Ask(ctx, sess, sure, lines, lan.GetBridge())
 }
 
-// whatMoves says what becomes of the servers' addresses if a network card gets bridges; nothing
-// if it is a bridge already, or no server has it.
+// nicWarnings describes what happens to the servers' addresses if a NIC is added to bridges. It
+// returns nil if the name is already a bridge or no server has such a NIC.
 func whatMoves(servers []*argonv1.ServerView, name string) []string {
 	var all, own []string
 	for _, v := range servers {
@@ -55,12 +55,12 @@ func whatMoves(servers []*argonv1.ServerView, name string) []string {
 	if len(all) == 0 {
 		return nil
 	}
-	lines := []string{fmt.Sprintf("%s is a network card. These servers make a bridge, which takes over its addresses: %s.", name, strings.Join(all, ", "))}
+	lines := []string{fmt.Sprintf("%s is a NIC. These servers will create a bridge that takes over its addresses: %s.", name, strings.Join(all, ", "))}
 	if len(own) > 0 {
 		lines = append(lines,
-			fmt.Sprintf("By %s others reach these servers themselves: %s.", name, strings.Join(own, ", ")),
-			"Connections go on. If other servers do not answer any more, all is taken back within seconds.",
-			fmt.Sprintf("Firewall rules of a host that name %s have to name the bridge as well.", name))
+			fmt.Sprintf("%s carries the cluster address of these servers: %s.", name, strings.Join(own, ", ")),
+			"Existing connections are kept. If other servers stop responding, the change is reverted within seconds.",
+			fmt.Sprintf("Host firewall rules that match %s must also match the bridge.", name))
 	}
 	return lines
 }

@@ -8,7 +8,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// TestWhatMoves: who is about to move servers' own addresses is told of which servers.
+// The confirmation names the servers whose own addresses would move.
 func TestWhatMoves(t *testing.T) {
 	server := func(name string, own bool, bridges ...string) *argonv1.ServerView {
 		return &argonv1.ServerView{Server: &argonv1.Server{
@@ -17,7 +17,7 @@ func TestWhatMoves(t *testing.T) {
 	}
 	servers := []*argonv1.ServerView{server("a", true, "br0"), server("b", false), server("c", true, "br0", "eth0")}
 	for name, want := range map[string][]string{
-		"eth0": {"its addresses: a, b, c.", "themselves: a, c."},
+		"eth0": {"its addresses: a, b, c.", "cluster address of these servers: a, c."},
 		"eth1": {"its addresses: a, b, c."},
 		"br0":  nil,
 		"eth7": nil,
@@ -25,10 +25,10 @@ func TestWhatMoves(t *testing.T) {
 		text := strings.Join(whatMoves(servers, name), "\n")
 		for _, part := range want {
 			if !strings.Contains(text, part) {
-				t.Errorf("%s: %q does not say %q", name, text, part)
+				t.Errorf("%s: %q does not contain %q", name, text, part)
 			}
 		}
-		if (text == "") != (want == nil) || strings.Contains(text, "themselves") != (len(want) > 1) {
+		if (text == "") != (want == nil) || strings.Contains(text, "cluster address") != (len(want) > 1) {
 			t.Errorf("%s: %q", name, text)
 		}
 	}

@@ -17,17 +17,17 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/session"
 )
 
-// notAny takes away what a network may do without.
+// noneValue is the flag value that clears an optional setting.
 const notAny = "none"
 
 func setCommand(sess *session.Session) *cobra.Command {
 	lan, mask := &argonv1.Bridged{}, &fieldmaskpb.FieldMask{}
 	cmd := &cobra.Command{
 		Use:   "set NAME",
-		Short: "Change a network that is there without Argon",
-		Long: `Changes what Argon knows of a network that was made with --bridge. Machines in
-it stay as they are, and hear of another gateway when they ask for their address
-again, or start anew.`,
+		Short: "Change a bridged network",
+		Long: `Changes a network that was created with --bridge. Its machines are not
+reconfigured. They learn a new gateway when they renew their DHCP lease or
+restart.`,
 		Example: `  argon network set office --range 192.0.2.100-192.0.2.200
   argon network set office --gateway none
   argon network set office --bgp-peer 192.0.2.1 --bgp-as 64512:64513
@@ -36,8 +36,8 @@ again, or start anew.`,
 		ValidArgsFunction: completion.Args(sess, completion.NetworkNames),
 	}
 	f := cliflag.AddFormat(cmd)
-	cmd.Flags().StringVar(&lan.Range, "range", "", "the addresses that machines get unless given others, such as 192.0.2.100-192.0.2.150")
-	cmd.Flags().StringVar(&lan.Gateway, "gateway", "", "the `ADDRESS` of the router that leads out; none: there is none")
+	cmd.Flags().StringVar(&lan.Range, "range", "", "address range for the network's machines, such as 192.0.2.100-192.0.2.150")
+	cmd.Flags().StringVar(&lan.Gateway, "gateway", "", "`ADDRESS` of the default gateway, or \"none\" to remove it")
 	peer := addPeer(cmd)
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) (err error) {
 		if lan.GetGateway() == notAny {
@@ -53,7 +53,7 @@ again, or start anew.`,
 		}
 		cmd.Flags().Visit(func(f *pflag.Flag) { mask.Paths = append(mask.Paths, fields[f.Name]...) })
 		if len(mask.GetPaths()) == 0 {
-			return command.Usagef(cmd, "nothing to change: give at least one flag")
+			return command.Usagef(cmd, "nothing to change: specify at least one flag")
 		}
 		return nil
 	}
@@ -68,12 +68,12 @@ again, or start anew.`,
 func renameCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "rename NAME NEWNAME",
-		Short: "Give a network another name",
-		Long: `Gives a network another name, also while machines in it run. What they are
-called there changes with it: web.shop.argon becomes web.NEWNAME.argon.
+		Short: "Rename a network",
+		Long: `Renames a network, even while its machines are running. Their DNS names change
+too: web.shop.argon becomes web.NEWNAME.argon.
 
-Machines that are made without a word about it are in the network that is called
-default then, or in none.`,
+Machines created without --network join the network that is named "default" at
+that time, if there is one.`,
 		Example:           "  argon network rename shop store",
 		Args:              command.Takes("NAME", "NEWNAME"),
 		ValidArgsFunction: completion.Args(sess, completion.NetworkNames),

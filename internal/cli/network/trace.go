@@ -23,15 +23,15 @@ func traceCommand(sess *session.Session) *cobra.Command {
 	req := &argonv1.TraceNetworkRequest{}
 	cmd := &cobra.Command{
 		Use:   "trace FROM TO[:PORT]",
-		Short: "Say where what a machine sends would go, and what would stop it",
-		Long: `Says hop by hop where something from machine FROM to TO would go now: by which
-bridges, tunnels and servers, and what the firewall says. TO is a machine, an
-address or a name outside; without a port it is a ping. Ends with code 1 if it
-would not arrive.
+		Short: "Trace the path of a packet",
+		Long: `Shows the path that a packet from machine FROM to TO would take: its bridges,
+tunnels and servers, and the firewall decisions. TO is a machine, an IP address
+or an external hostname. Without a port, the packet is a ping. The command exits
+with code 1 if the packet would be dropped.
 
-It is read from the cluster's records, and nothing is sent: what runs in the
-machines, the hosts' own firewalls and the wires between them are not looked at.
-The address that it has outside is what the sender's server says of its routes.`,
+The path is computed from the cluster's records, and no packet is sent. Guest
+configuration, host firewalls and the physical network are not considered. The
+external source address comes from the routing table of the sender's server.`,
 		Example: `  argon network trace web db:5432
   argon network trace web dns:53 --udp
   argon network trace web 192.0.2.7`,
@@ -39,14 +39,14 @@ The address that it has outside is what the sender's server says of its routes.`
 		ValidArgsFunction: completion.Args(sess, completion.MachineNames, completion.MachineNames),
 	}
 	f := cliflag.AddFormat(cmd)
-	cmd.Flags().BoolVar(&req.Udp, "udp", false, "the port is one of UDP")
+	cmd.Flags().BoolVar(&req.Udp, "udp", false, "trace a UDP packet instead of TCP")
 	cmd.PreRunE = func(cmd *cobra.Command, args []string) (err error) {
 		req.From = args[0]
 		if req.To, req.Port, err = parseDestination(args[1]); err != nil {
 			return command.Usagef(cmd, "%v", err)
 		}
 		if req.GetUdp() && req.GetPort() == 0 {
-			return command.Usagef(cmd, "--udp without a port: write %s:PORT", args[1])
+			return command.Usagef(cmd, "--udp requires a port: use %s:PORT", args[1])
 		}
 		return nil
 	}
@@ -63,7 +63,7 @@ The address that it has outside is what the sender's server says of its routes.`
 	return cmd
 }
 
-// printWay prints a hop on each line.
+// printPath prints one hop per line.
 func printWay(sess *session.Session, f output.Format, way *argonv1.TraceNetworkResponse) error {
 	if f != output.Table {
 		return output.PrintData(sess.Out, f, way)
@@ -79,18 +79,18 @@ func printWay(sess *session.Session, f output.Format, way *argonv1.TraceNetworkR
 	return nil
 }
 
-// parseDestination reads TO[:PORT]. IPv6 addresses with a port are in brackets.
+// parseDestination parses TO[:PORT]. An IPv6 address with a port must be in brackets.
 func parseDestination(text string) (to string, port uint32, err error) {
 	if _, err := netip.ParseAddr(text); err == nil || !strings.Contains(text, ":") {
 		return text, 0, nil
 	}
 	to, number, err := net.SplitHostPort(text)
 	if err != nil || to == "" {
-		return "", 0, fmt.Errorf("%q is neither a machine nor an address, with or without a port, such as db:5432 or [fd00::7]:80", text)
+		return "", 0, fmt.Errorf("invalid destination %q (want a machine or address with an optional port, such as db:5432 or [fd00::7]:80)", text)
 	}
 	n, err := strconv.ParseUint(number, 10, 16)
 	if err != nil || n == 0 {
-		return "", 0, fmt.Errorf("%q: port %q: give one of 1 to 65535", text, number)
+		return "", 0, fmt.Errorf("destination %q: invalid port %q (want 1-65535)", text, number)
 	}
 	return to, uint32(n), nil
 }

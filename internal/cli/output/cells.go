@@ -8,7 +8,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// Labels lists labels by their keys.
+// Labels formats labels, sorted by key.
 func Labels(labels map[string]string) string {
 	var list []string
 	for _, k := range slices.Sorted(maps.Keys(labels)) {

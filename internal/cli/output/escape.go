@@ -24,7 +24,7 @@ func (e Escaper) Write(p []byte) (int, error) {
 }
 
 // Raw bypasses the escaper. It is for binary data, for interactive sessions, and for code that
-// sends its own escape sequences and has passed all other text through escapeLine.
+// sends its own escape sequences and has passed all other text through EscapeLine.
 func Raw(w io.Writer) io.Writer {
 	if e, ok := w.(Escaper); ok {
 		return e.W

@@ -12,7 +12,7 @@ import (
 	"sigs.k8s.io/yaml"
 )
 
-// Format is how records are printed: the value of -o.
+// Format is an output format, the value of -o.
 type Format string
 
 const (
@@ -31,7 +31,7 @@ func (f *Format) Set(s string) error {
 		*f = v
 		return nil
 	}
-	return fmt.Errorf("%q is none of table, json, yaml", s)
+	return fmt.Errorf("invalid format %q (want table, json or yaml)", s)
 }
 
 // Column is one column of a table of T, or one line when a single T is shown.
@@ -40,13 +40,13 @@ type Column[T any] struct {
 	Value func(T) Cell
 }
 
-// Cell is a table's cell; the color is left out where there is no terminal.
+// Cell is a table cell. Its color is used only on a terminal.
 type Cell struct {
 	Text  string
 	Color color
 }
 
-// display is the text that a table shows for the cell.
+// display returns the text that a table shows for the cell.
 func (c Cell) display() string { return OrDash(EscapeLine(c.Text)) }
 
 func Plain(s string) Cell { return Cell{Text: s} }
@@ -69,7 +69,7 @@ func PrintList[T proto.Message](w io.Writer, f Format, records []T, columns []Co
 	return WriteData(w, f, list)
 }
 
-// PrintOne prints one record as a table of one line, or as data.
+// PrintOne prints one record as a one-row table, JSON or YAML.
 func PrintOne[T proto.Message](w io.Writer, f Format, record T, columns []Column[T]) error {
 	if f != Table {
 		return PrintData(w, f, record)
@@ -77,8 +77,7 @@ func PrintOne[T proto.Message](w io.Writer, f Format, record T, columns []Column
 	return WriteTable(NewSheet(w), []T{record}, columns)
 }
 
-// ShowOne prints all that is known of one record, a line for each column, or as
-// data.
+// ShowOne prints one record in detail, with one line per column, or as JSON or YAML.
 func ShowOne[T proto.Message](w io.Writer, f Format, record T, columns ...[]Column[T]) error {
 	if f != Table {
 		return PrintData(w, f, record)
@@ -95,11 +94,11 @@ func PrintData(w io.Writer, f Format, record proto.Message) error {
 	return WriteData(w, f, data)
 }
 
-// ToJSON shows unset numbers and lists too, so that scripts find every field.
+// ToJSON encodes a record, including unset numbers and lists, so that scripts find every field.
 func ToJSON(record proto.Message) (json.RawMessage, error) {
 	data, err := protojson.MarshalOptions{EmitDefaultValues: true}.Marshal(record)
 	if err != nil {
-		return nil, fmt.Errorf("printing %s: %w", record.ProtoReflect().Descriptor().Name(), err)
+		return nil, fmt.Errorf("encode %s: %w", record.ProtoReflect().Descriptor().Name(), err)
 	}
 	return data, nil
 }
@@ -126,7 +125,7 @@ func WriteData(w io.Writer, f Format, v any) error {
 	return err
 }
 
-// OrDash keeps columns countable for scripts that split at blanks.
+// OrDash replaces an empty string with "-", so that scripts can split rows on whitespace.
 func OrDash(s string) string {
 	if s == "" {
 		return "-"

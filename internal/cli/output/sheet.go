@@ -8,17 +8,16 @@ import (
 	"unicode/utf8"
 )
 
-// This file lays out tables. On a terminal they fit its width: long cells go on in
-// the next line, and where that is not enough the last columns are left out, and the
-// rest of very long cells, which is said. Whoever reads from a pipe gets each record
-// whole and in one line.
+// This file lays out tables. On a terminal, a table is fitted to the width: long cells wrap, and if
+// that is not enough, the last columns and the ends of very long cells are omitted with a note. In
+// a pipe, each record is printed in full on one line.
 
-// Sheet is what a table is written on.
+// Sheet is the destination of a table, with its layout limits.
 type Sheet struct {
 	W       io.Writer
 	colored bool
-	Width   int // in columns; 0: as wide as may be
-	height  int // how many rows a line takes at most; 0: as many as it needs
+	Width   int // in characters; 0 means unlimited
+	height  int // maximum rows per line; 0 means unlimited
 }
 
 func NewSheet(w io.Writer) Sheet {
@@ -29,15 +28,15 @@ func NewSheet(w io.Writer) Sheet {
 	return s
 }
 
-// gap is how many blanks are between two columns, narrow how wide a column is at
-// least before others are left out for it, unless it needs less.
+// gap is the number of spaces between columns. minColumnWidth is the width to which a column may
+// shrink before other columns are omitted.
 const gap, narrow = 2, 8
 
-// tall is how many rows a record takes at most beside others: a name of 63
-// characters is whole in the narrowest column.
+// maxRecordRows is the maximum number of rows that a record takes in a table. It fits a
+// 63-character name in the narrowest column.
 const tall = 9
 
-// WriteTable prints a line of column names and a line for every record.
+// WriteTable prints a header line and one line per record.
 func WriteTable[T any](s Sheet, records []T, columns []Column[T]) error {
 	lines := make([][]Cell, 1, len(records)+1)
 	for _, c := range columns {
@@ -62,16 +61,16 @@ func WriteTable[T any](s Sheet, records []T, columns []Column[T]) error {
 	for _, c := range columns[fits:] {
 		names = append(names, c.Name)
 	}
-	return s.explain("no room here for " + strings.Join(names, ", "))
+	return s.explain("columns not shown: " + strings.Join(names, ", "))
 }
 
-// explain says what a table does not show, and where that is.
+// explain prints a note on what the table omits and how to see it.
 func (s Sheet) explain(what string) error {
-	_, err := fmt.Fprintln(s.W, strings.Join(Wrap(what+": a wider window and -o json have all", s.Width), "\n"))
+	_, err := fmt.Fprintln(s.W, strings.Join(Wrap(what+"; widen the window or use -o json", s.Width), "\n"))
 	return err
 }
 
-// WriteFields prints one record, a line for every column.
+// WriteFields prints one record with one line per column.
 func WriteFields[T any](s Sheet, record T, columns []Column[T]) error {
 	lines := make([][]Cell, len(columns))
 	for i, c := range columns {
@@ -80,7 +79,8 @@ func WriteFields[T any](s Sheet, record T, columns []Column[T]) error {
 	return WriteAligned(s, lines)
 }
 
-// widthsOf is how wide each column must be for its cells, and at least.
+// widthsOf returns the width that each column needs for its cells, with least as the minimum
+// widths.
 func widthsOf(lines [][]Cell, least ...int) []int {
 	widths := slices.Clone(least)
 	for _, line := range lines {
@@ -94,8 +94,7 @@ func widthsOf(lines [][]Cell, least ...int) []int {
 	return widths
 }
 
-// columns is how many of the columns fit beside each other, if long cells are
-// folded.
+// columns returns the number of columns that fit side by side if long cells are wrapped.
 func (s Sheet) columns(widths []int) int {
 	sum := -gap
 	for i, w := range widths {
@@ -121,8 +120,8 @@ func (s Sheet) fit(widths []int) {
 	}
 }
 
-// WriteAligned pads every cell but a line's last to the width of its column,
-// which is at least what least says where there is room.
+// WriteAligned prints lines with every cell except the last padded to its column's width. least
+// gives minimum column widths, which apply if there is space.
 func WriteAligned(s Sheet, lines [][]Cell, least ...int) error {
 	widths := widthsOf(lines, least...)
 	s.fit(widths)
@@ -146,10 +145,10 @@ func WriteAligned(s Sheet, lines [][]Cell, least ...int) error {
 	if _, err := io.WriteString(Raw(s.W), b.String()); err != nil || !cut {
 		return err
 	}
-	return s.explain("no room here for what … stands for")
+	return s.explain("cells ending in … are truncated")
 }
 
-// writeRow writes one of the rows that a line takes.
+// writeRow writes one row of a wrapped line.
 func (s Sheet) writeRow(b *strings.Builder, line []Cell, parts [][]string, widths []int, row int) {
 	blanks := 0
 	for i, c := range line {
@@ -171,14 +170,14 @@ func (s Sheet) writeRow(b *strings.Builder, line []Cell, parts [][]string, width
 	b.WriteByte('\n')
 }
 
-// fold cuts a text into parts that are no longer than the width: between words, or behind
-// a comma, or after a mark within a name or an address, if that leaves little room empty.
+// fold splits text into parts no longer than width. It breaks between words, after a comma, or
+// after punctuation in a name or address if that wastes little space.
 func fold(text string, width int) (parts []string) {
 	rest := []rune(text)
 	for len(rest) > width {
 		at := width
 		comma := lastIndex(rest[:width], ",") + 1
-		if comma == 0 && rest[width] == ',' { // only the mark has no room
+		if comma == 0 && rest[width] == ',' { // only the comma does not fit
 			comma = width
 		}
 		if i := max(comma, lastIndex(rest[:width+1], " ")); i > 0 && (i == comma || i >= width/4) {
@@ -192,7 +191,7 @@ func fold(text string, width int) (parts []string) {
 	return append(parts, string(rest))
 }
 
-// lastIndex is where the last of some marks is; -1: there is none.
+// lastIndex returns the index of the last rune in text that is one of marks, or -1.
 func lastIndex(text []rune, marks string) int {
 	for i := len(text) - 1; i >= 0; i-- {
 		if strings.ContainsRune(marks, text[i]) {
@@ -202,10 +201,10 @@ func lastIndex(text []rune, marks string) int {
 	return -1
 }
 
-// HelpWidth is what fits on every terminal.
+// HelpWidth is a width that fits every terminal.
 const HelpWidth = 80
 
-// Wrap breaks a text into lines of at most so many characters.
+// Wrap breaks text into lines of at most width characters.
 func Wrap(text string, width int) []string { return WrapWords(strings.Fields(text), width) }
 
 func WrapWords(words []string, width int) (lines []string) {

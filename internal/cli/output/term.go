@@ -10,7 +10,7 @@ import (
 	"golang.org/x/term"
 )
 
-// color is a terminal's escape sequence.
+// color is a terminal escape sequence.
 type color string
 
 const (
@@ -21,7 +21,7 @@ const (
 	Yellow color = "\x1b[33m"
 )
 
-// IsTerminal reports whether a person is at the other end of a file.
+// IsTerminal reports whether f is a terminal.
 func IsTerminal(f any) bool {
 	if w, ok := f.(io.Writer); ok {
 		f = Raw(w)
@@ -30,15 +30,14 @@ func IsTerminal(f any) bool {
 	return ok && term.IsTerminal(int(file.Fd()))
 }
 
-// CanRedraw reports whether what was written to w can be written over.
+// CanRedraw reports whether output written to w can be overwritten.
 func CanRedraw(w io.Writer) bool { return IsTerminal(w) && os.Getenv("TERM") != "dumb" }
 
-// isColored reports whether w shows colors, and who reads it wants them
-// (no-color.org).
+// isColored reports whether w supports colors and NO_COLOR is not set (no-color.org).
 func isColored(w io.Writer) bool { return CanRedraw(w) && os.Getenv("NO_COLOR") == "" }
 
-// Progress is one line on the terminal that says what is being waited for.
-// Where there is no terminal it says nothing. Safe for concurrent use.
+// Progress is a status line with a spinner. It prints nothing unless the output is a terminal. It
+// is safe for concurrent use.
 type Progress struct {
 	w    io.Writer
 	stop chan struct{}
@@ -69,7 +68,7 @@ func (p *Progress) Set(text string) {
 	p.text = text
 }
 
-// Stop wipes the line. It is called once.
+// Stop erases the line. It must be called only once.
 func (p *Progress) Stop() {
 	close(p.stop)
 	p.done.Wait()
@@ -93,7 +92,7 @@ func (p *Progress) spin() {
 	}
 }
 
-// Width is how wide a terminal is.
+// Width returns the width of a terminal, or HelpWidth if it is unknown.
 func Width(w io.Writer) int {
 	if f, ok := Raw(w).(*os.File); ok {
 		if width, _, err := term.GetSize(int(f.Fd())); err == nil && width > 0 {
@@ -103,8 +102,7 @@ func Width(w io.Writer) int {
 	return HelpWidth
 }
 
-// clip shortens a text that would go on in the next line, which can't be written
-// over.
+// clip truncates text that would wrap, because a wrapped line cannot be overwritten.
 func clip(text string, width int) string {
 	if r := []rune(text); len(r) >= width {
 		return string(r[:max(0, width-2)]) + "…"

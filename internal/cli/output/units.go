@@ -20,7 +20,7 @@ func Usage(used, of uint64) Cell {
 	return c
 }
 
-// Bytes writes bytes with one decimal at most: 512MiB, 1.5GiB.
+// Bytes formats a size with at most one decimal, such as 512MiB or 1.5GiB.
 func Bytes(n uint64) string {
 	if n < 1024 {
 		return strconv.FormatUint(n, 10) + "B"
@@ -34,7 +34,7 @@ func Bytes(n uint64) string {
 	return text + string("KMGTPE"[power]) + "iB"
 }
 
-// Age writes how long ago t was in its largest unit: 45s, 7m, 3h, 12d.
+// Age formats the time since t in a single unit, such as 45s, 7m, 3h or 12d.
 func Age(now time.Time, t *timestamppb.Timestamp) string {
 	if t == nil {
 		return ""
@@ -53,7 +53,7 @@ func Age(now time.Time, t *timestamppb.Timestamp) string {
 	}
 }
 
-// Duration writes a duration without the units that are nothing: 10m, 24h.
+// Duration formats a duration without trailing zero units, such as 10m or 24h.
 func Duration(d time.Duration) string {
 	text := d.String()
 	if strings.HasSuffix(text, "m0s") {
@@ -67,7 +67,7 @@ func Duration(d time.Duration) string {
 
 const TimeLayout = "2006-01-02 15:04:05"
 
-// Time writes an instant of the past or future in local time.
+// Time formats a timestamp in local time.
 func Time(t *timestamppb.Timestamp) string {
 	if t == nil {
 		return ""

@@ -8,7 +8,7 @@ import (
 	"github.com/argon-cluster/argon/client"
 )
 
-// Collect takes all that a list gives, page by page.
+// Collect returns all items of a paginated list.
 func Collect[T any](list iter.Seq2[T, error]) ([]T, error) {
 	var all []T
 	for v, err := range list {
@@ -24,7 +24,7 @@ func ListServers(ctx context.Context, c *client.Client) ([]*argonv1.ServerView, 
 	return Collect(client.All(ctx, c.Servers.ListServers, &argonv1.ListServersRequest{}, (*argonv1.ListServersResponse).GetServers))
 }
 
-// ServersByID are the servers' names by their ids.
+// ServersByID returns a map from server ID to name.
 func ServersByID(ctx context.Context, c *client.Client) (map[string]string, error) {
 	list, err := ListServers(ctx, c)
 	names := make(map[string]string)

@@ -25,41 +25,41 @@ import (
 
 // NewCommand returns the "argon secret" command.
 func NewCommand(sess *session.Session) *cobra.Command {
-	cmd := command.Group("secret", "Passwords and keys that apps need, and nobody reads",
+	cmd := command.Group("secret", "Manage secrets for apps and machines",
 		`  argon secret set db-password --file password.txt
   argon app run db --image postgres:16 --singleton \
       --env-secret POSTGRES_PASSWORD=db-password
   argon secret ls`,
 		setCommand(sess), listCommand(sess), removeCommand(sess), rotateCommand(sess))
-	cmd.Long = `Secrets are sealed in the cluster's records. The key is on every server that
-may vote, in secret-keys of its data directory, and in no backup of the records:
-keep one beside those. Only the apps that use a secret get to see what it
-says.`
+	cmd.Long = `Secrets are stored encrypted in the catalog. The encryption key is on every
+server that may vote, in secret-keys in its data directory. It is not part of
+catalog backups, so keep a copy with them. Only the apps that use a secret can
+read its value.`
 	return cmd
 }
 
-// longestSecret is more than the cluster takes: it says so then.
+// maxSecretInput exceeds the cluster's size limit, so that the server reports an oversized secret.
 const longestSecret = 1 << 20
 
 func setCommand(sess *session.Session) *cobra.Command {
 	var file string
 	cmd := &cobra.Command{
-		Use: "set NAME", Short: "Make a secret, or change what it says",
-		Long: `Reads what the secret says from a file, or from standard input; on a terminal
-it asks, and shows nothing of what is typed. If that is one line, its end is no
-part of the secret.
+		Use: "set NAME", Short: "Create a secret or change its value",
+		Long: `Reads the secret's value from a file or from standard input. On a terminal, it
+prompts without echo. If the value is a single line, the trailing newline is
+removed.
 
-The instances of apps that use it are replaced, one after the other. If they do
+The instances of apps that use the secret are replaced one at a time. If they do
 not become healthy, an app without volumes is rolled back to the previous
 value, and the update of an app with volumes pauses (see "argon app
-update --help"). Machines have the new one when they start next.`,
+update --help"). Machines get the new value at their next start.`,
 		Example: `  argon secret set db-password
   argon secret set tls-key --file server.key
   pwgen -s 32 1 | argon secret set db-password`,
 		Args: command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, secretNames),
 	}
 	f := cliflag.AddFormat(cmd)
-	cmd.Flags().StringVar(&file, "file", "-", "read it from this `FILE`; -: from standard input")
+	cmd.Flags().StringVar(&file, "file", "-", "read the value from `FILE`, or from standard input if it is -")
 	completion.Files(cmd, "file")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		value, err := readSecret(ctx, sess, args[0], file)
@@ -72,19 +72,19 @@ update --help"). Machines have the new one when they start next.`,
 		}
 		switch users := res.GetSecret().GetApps(); {
 		case res.GetUnchanged():
-			fmt.Fprintf(sess.Err, "secret %s says that already\n", args[0])
+			fmt.Fprintf(sess.Err, "secret %s is unchanged\n", args[0])
 		case len(users) > 0:
-			fmt.Fprintf(sess.Err, "instances are being replaced of: %s\n", strings.Join(users, ", "))
+			fmt.Fprintf(sess.Err, "replacing the instances of: %s\n", strings.Join(users, ", "))
 		}
 		if machines := res.GetSecret().GetMachines(); !res.GetUnchanged() && len(machines) > 0 {
-			fmt.Fprintf(sess.Err, "machines that have it from their next start on: %s\n", strings.Join(machines, ", "))
+			fmt.Fprintf(sess.Err, "machines that get the new value at their next start: %s\n", strings.Join(machines, ", "))
 		}
 		return output.PrintOne(sess.Out, *f, res.GetSecret(), secretColumns)
 	})
 	return cmd
 }
 
-// readSecret reads what a secret is to say.
+// readSecret reads a secret's value.
 func readSecret(ctx context.Context, sess *session.Session, name, file string) (value []byte, err error) {
 	in, ok := sess.In.(*os.File)
 	switch {
@@ -96,18 +96,18 @@ func readSecret(ctx context.Context, sess *session.Session, name, file string) (
 		value, err = io.ReadAll(io.LimitReader(sess.In, longestSecret))
 	}
 	if err != nil {
-		return nil, fmt.Errorf("secret %s: reading it: %w", name, err)
+		return nil, fmt.Errorf("read secret %s: %w", name, err)
 	}
 	if line, rest, _ := bytes.Cut(value, []byte("\n")); len(rest) == 0 {
 		value = bytes.TrimSuffix(line, []byte("\r"))
 	}
 	if len(value) == 0 {
-		return nil, fmt.Errorf("secret %s: it is to say something", name)
+		return nil, fmt.Errorf("secret %s: value is empty", name)
 	}
 	return value, nil
 }
 
-// askSecret has a person type it, twice, unseen.
+// promptSecret prompts twice for a secret's value, without echo.
 func askSecret(ctx context.Context, sess *session.Session, name string, terminal int) ([]byte, error) {
 	was, err := term.GetState(terminal)
 	if err != nil {
@@ -118,10 +118,10 @@ func askSecret(ctx context.Context, sess *session.Session, name string, terminal
 		err   error
 	}
 	var typed [2][]byte
-	for i, question := range []string{"secret " + name + ": ", "once more: "} {
+	for i, question := range []string{"secret " + name + ": ", "repeat: "} {
 		fmt.Fprint(sess.Err, question)
 		read := make(chan answer, 1)
-		go func() { // it ends with the process if nobody types
+		go func() { // if there is no input, this goroutine ends with the process
 			line, err := term.ReadPassword(terminal)
 			read <- answer{line, err}
 		}()
@@ -137,14 +137,14 @@ func askSecret(ctx context.Context, sess *session.Session, name string, terminal
 		}
 	}
 	if !bytes.Equal(typed[0], typed[1]) {
-		return nil, errors.New("the two are not the same")
+		return nil, errors.New("values do not match")
 	}
 	return typed[0], nil
 }
 
 func listCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "ls", Short: "List the secrets, and who uses them", Example: "  argon secret ls", Args: command.NoArgs,
+		Use: "ls", Short: "List secrets and the workloads that use them", Example: "  argon secret ls", Args: command.NoArgs,
 	}
 	f := cliflag.AddFormat(cmd)
 	req := &argonv1.ListSecretsRequest{}
@@ -174,33 +174,33 @@ func removeCommand(sess *session.Session) *cobra.Command {
 
 func rotateCommand(sess *session.Session) *cobra.Command {
 	return &cobra.Command{
-		Use: "rotate-key", Short: "Seal all secrets with another key",
-		Long: `Makes a new key, brings it to all servers with the vote role, seals all secrets
-anew, and has those servers forget the old key. What secrets say stays the same,
-and apps run on.
+		Use: "rotate-key", Short: "Rotate the secret encryption key",
+		Long: `Generates a new key, distributes it to all servers with the vote role,
+re-encrypts all secrets, and deletes the old key from those servers. Secret
+values do not change, and apps keep running.
 
-It goes on by itself once it has begun, whatever fails: this command waits for
-it, and can be given again. All servers with the vote role need the new key
-first: start those that are down, or remove them.
+Once started, the rotation continues automatically despite failures. This
+command waits for it and can be run again. All servers with the vote role must
+receive the new key first, so start or remove any that are down.
 
-Backups of the catalog that were taken before can only be used with the old key,
-for their secrets. Keep the new one beside those that you take from now on.`,
+Secrets in earlier catalog backups can be decrypted only with the old key. Keep
+the new key with the backups that you take from now on.`,
 		Example: "  argon secret rotate-key", Args: command.NoArgs,
 		RunE: sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
-			line := sess.StartProgress("the key of secrets")
+			line := sess.StartProgress("rotating the secret encryption key")
 			req := &argonv1.RotateSecretKeyRequest{}
 			err := watch.Until(ctx, c.Secrets.RotateSecretKey, req, func(now *argonv1.RotateSecretKeyResponse) (bool, error) {
-				req.From = now.GetFrom() // if this server goes away, another one is asked about the same
+				req.From = now.GetFrom() // if this server fails, resume the same rotation on another one
 				if waits := now.GetWaitsFor(); len(waits) > 0 {
-					line.Set("the new key is on its way to: " + strings.Join(waits, ", "))
+					line.Set("distributing the new key to: " + strings.Join(waits, ", "))
 				} else {
-					line.Set(fmt.Sprintf("%d secrets are still to be sealed anew", now.GetSecretsLeft()))
+					line.Set(fmt.Sprintf("re-encrypting secrets: %d remaining", now.GetSecretsLeft()))
 				}
 				return now.GetDone(), nil
 			})
 			line.Stop()
 			if err == nil {
-				fmt.Fprintln(sess.Out, "all secrets are sealed with a new key, and the old one is forgotten")
+				fmt.Fprintln(sess.Out, "all secrets are encrypted with a new key, and the old key is deleted")
 			}
 			return err
 		}),
@@ -222,13 +222,13 @@ var secretColumns = []output.Column[*argonv1.SecretView]{
 	}},
 }
 
-// AddFlags gives a command that runs something the flags for its secrets.
+// AddFlags adds the flags that pass secrets to a workload.
 func AddFlags(cmd *cobra.Command, files, variables *[]string) {
-	cmd.Flags().StringArrayVar(files, "secret", nil, "have a file with what a secret says, `SECRET[:PATH]`; repeated (default /run/secrets/SECRET)")
-	cmd.Flags().StringArrayVar(variables, "env-secret", nil, "set a variable to what a secret says, `NAME=SECRET`; repeated")
+	cmd.Flags().StringArrayVar(files, "secret", nil, "expose a secret as a file, `SECRET[:PATH]` (repeatable; default path /run/secrets/SECRET)")
+	cmd.Flags().StringArrayVar(variables, "env-secret", nil, "expose a secret as an environment variable, `NAME=SECRET` (repeatable)")
 }
 
-// ParseFiles reads NAME[:PATH[:ro]].
+// ParseFiles parses NAME[:PATH[:ro]].
 func ParseFiles(specs []string) (uses []*argonv1.SecretRef, err error) {
 	for _, spec := range specs {
 		name, path, _ := strings.Cut(spec, ":")
@@ -237,19 +237,19 @@ func ParseFiles(specs []string) (uses []*argonv1.SecretRef, err error) {
 			return nil, fmt.Errorf("--secret %q: unknown option %q: secret files are always read-only", spec, option)
 		}
 		if name == "" || path != "" && !strings.HasPrefix(path, "/") {
-			return nil, fmt.Errorf("--secret %q is not NAME or NAME:PATH, such as tls-key:/etc/tls/key", spec)
+			return nil, fmt.Errorf("invalid --secret %q (want NAME or NAME:PATH, such as tls-key:/etc/tls/key)", spec)
 		}
 		uses = append(uses, &argonv1.SecretRef{Name: name, Path: path})
 	}
 	return uses, nil
 }
 
-// ParseVariables reads VARIABLE=SECRET.
+// ParseVariables parses VARIABLE=SECRET.
 func ParseVariables(specs []string) (uses []*argonv1.SecretRef, err error) {
 	for _, spec := range specs {
 		variable, name, _ := strings.Cut(spec, "=")
 		if variable == "" || name == "" {
-			return nil, fmt.Errorf("--env-secret %q is not VARIABLE=SECRET, such as POSTGRES_PASSWORD=db-password", spec)
+			return nil, fmt.Errorf("invalid --env-secret %q (want VARIABLE=SECRET, such as POSTGRES_PASSWORD=db-password)", spec)
 		}
 		uses = append(uses, &argonv1.SecretRef{Name: name, Variable: variable})
 	}

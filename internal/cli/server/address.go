@@ -20,20 +20,22 @@ func setCommand(sess *session.Session) *cobra.Command {
 	var labels cliflag.Labels
 	cmd := &cobra.Command{
 		Use:   "set NAME",
-		Short: "Change a server's labels, addresses, or what it is for",
-		Long: `Has a running server reached at another address of its host. Its daemon is
-started anew; its machines run on. One that was started with "argon server
---address" keeps that: start it with the new one instead. A server whose old
-address is gone already is started with --address, too.
+		Short: "Change a server's labels, addresses or roles",
+		Long: `Changes a server's labels, addresses or roles.
 
-With --data-address, what others send to its volumes goes by a link of its own,
-and by the ordinary one while that does not answer.
+--address moves a running server to another address of its host. Its daemon
+restarts and its machines keep running. If the server was started with "argon
+server --address", or its old address is already gone, restart it with the new
+address in that flag instead.
 
-With --roles, a server is only for some of: compute (it runs machines and
-programs), store (it keeps volumes and images), vote (it may keep the catalog).
-What it has of the rest goes to other servers.
+--data-address sends the server's volume traffic over a dedicated link, with
+the main address as a fallback.
 
-By labels, programs choose their servers ("argon app run --on-label").`,
+--roles limits a server to some of: compute (run machines and apps), store
+(store volumes and images) and vote (store the catalog). Workloads and data
+that belong to other roles move to other servers.
+
+Apps can select servers by label ("argon app run --on-label").`,
 		Example: `  argon server set s2 --label disk=fast
   argon server set s2 --address 10.0.1.2
   argon server set s2 --data-address 10.9.0.2
@@ -42,15 +44,15 @@ By labels, programs choose their servers ("argon app run --on-label").`,
 		ValidArgsFunction: completion.Args(sess, completion.ServerNames),
 	}
 	f := cliflag.AddFormat(cmd)
-	cmd.Flags().StringVar(&req.Address, "address", "", "IP address or name that other servers reach it at")
-	cmd.Flags().StringVar(&req.DataAddress, "data-address", "", "IP address of its link for volume data; none: it has none any more")
+	cmd.Flags().StringVar(&req.Address, "address", "", "IP address or hostname at which other servers reach the server")
+	cmd.Flags().StringVar(&req.DataAddress, "data-address", "", "IP address of the server's dedicated link for volume data, or \"none\" to remove it")
 	var roles []argonv1.Role
 	AddRoles(cmd, &roles)
 	labels.Add(cmd)
 	cmd.MarkFlagsMutuallyExclusive("address", "data-address", "label", "roles")
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) (err error) {
 		if req.GetAddress()+req.GetDataAddress() == "" && len(labels) == 0 && len(roles) == 0 {
-			return command.Usagef(cmd, "give --address, --data-address, --label or --roles")
+			return command.Usagef(cmd, "specify --address, --data-address, --label or --roles")
 		}
 		req.Labels, req.RemoveLabels, err = labels.Read(cmd)
 		return err
@@ -68,19 +70,19 @@ By labels, programs choose their servers ("argon app run --on-label").`,
 			return output.PrintOne(sess.Out, *f, res.GetServer(), Columns(sess))
 		}
 		if req.GetDataAddress() != "" {
-			fmt.Fprintf(sess.Out, "server %s has data address %s in a moment\n", req.GetName(), req.GetDataAddress())
+			fmt.Fprintf(sess.Out, "server %s is switching to data address %s\n", req.GetName(), req.GetDataAddress())
 			return nil
 		}
-		fmt.Fprintf(sess.Out, "server %s moves to %s; `argon server ls` shows it there in a moment\n", req.GetName(), req.GetAddress())
+		fmt.Fprintf(sess.Out, "server %s is moving to %s; `argon server ls` will show the new address shortly\n", req.GetName(), req.GetAddress())
 		return nil
 	})
 	return cmd
 }
 
-// AddRoles adds the flag for what a server is for.
+// AddRoles adds the --roles flag.
 func AddRoles(cmd *cobra.Command, roles *[]argonv1.Role) {
-	cliflag.AddEnum(cmd, roles, "roles", "what it is for")
-	cmd.Flags().Lookup("roles").Usage = "what it is for: compute, store, vote; a joining server gets those of its token by default"
+	cliflag.AddEnum(cmd, roles, "roles", "server roles")
+	cmd.Flags().Lookup("roles").Usage = "server roles: compute, store, vote; a joining server gets the roles of its token by default"
 }
 
 func setRoles(ctx context.Context, sess *session.Session, c *client.Client, f output.Format, req *argonv1.SetServerRolesRequest) error {
@@ -94,11 +96,12 @@ func setRoles(ctx context.Context, sess *session.Session, c *client.Client, f ou
 func meetCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "meet ADDRESS...",
-		Short: "Lead this server to others that have new addresses",
-		Long: `Tells this server where others of its cluster are now, and them where it is. It
-is for when so many have moved at once that those that keep the catalog can't
-find each other. They prove by their certificates who they are, and tell each
-other of those that they have met: naming all others on one server is enough.`,
+		Short: "Reconnect to servers whose addresses have changed",
+		Long: `Exchanges current addresses between this server and other members of its
+cluster. Use it when so many addresses have changed at once that the voters
+cannot find each other. Servers authenticate with their certificates and share
+the addresses they learn, so it is enough to run this on one server with the
+addresses of all others.`,
 		Example: "  argon server meet 10.1.0.2 10.1.0.3",
 		Args:    command.TakesSome("ADDRESS"),
 	}

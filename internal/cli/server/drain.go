@@ -19,7 +19,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/watch"
 )
 
-// drainWord is what a person types to have machines moved.
+// drainWord is the phrase that the user types to confirm a drain.
 const drainWord = "move them"
 
 func drainCommand(sess *session.Session) *cobra.Command {
@@ -28,15 +28,15 @@ func drainCommand(sess *session.Session) *cobra.Command {
 	var sure confirm.Flag
 	cmd := &cobra.Command{
 		Use:   "drain NAME",
-		Short: "Move machines off a server, and place none on it",
-		Long: `Records that a server is drained: nothing is placed on it, and its machines are
-moved away while they run, a few at a time. One that can't be moved so is shut
-down there and started elsewhere. A machine that fits nowhere else stays and
-runs. With --evacuate replicas and copies of images leave as well: each goes
-when enough others are in sync, never the last one. The server stays drained
+		Short: "Move machines off a server and stop placing new ones on it",
+		Long: `Drains a server: nothing new is placed on it, and its machines are live-migrated
+a few at a time. A machine that cannot be live-migrated is shut down and started
+on another server. A machine that fits on no other server keeps running. With
+--evacuate, replicas and image copies move too. Each is removed once enough
+others are in sync, and the last one is never removed. The server stays drained
 until it is activated.
 
-When the command succeeds, the server can be switched off: the drain waits until
+When the command succeeds, the server can be powered off: the drain waits until
 every volume on it has an in-sync replica elsewhere and quorum no longer depends
 on it. If waiting cannot achieve that, the drain is refused.`,
 		Example: `  argon server drain s2 --yes             # before maintenance
@@ -46,9 +46,9 @@ on it. If waiting cannot achieve that, the drain is refused.`,
 		ValidArgsFunction: completion.Args(sess, completion.ServerNames),
 	}
 	f := cliflag.AddFormat(cmd)
-	cmd.Flags().BoolVar(&req.Evacuate, "evacuate", false, "move replicas and copies of images, too")
-	cmd.Flags().Uint32Var(&req.Parallel, "parallel", 2, "how many machines, and how many replicas, are moved at once")
-	cmd.Flags().BoolVar(&req.AllowDowntime, "allow-downtime", false, "drain even if switching the server off will cost quorum or make data unavailable")
+	cmd.Flags().BoolVar(&req.Evacuate, "evacuate", false, "also move replicas and image copies")
+	cmd.Flags().Uint32Var(&req.Parallel, "parallel", 2, "number of machines, and of replicas, to move concurrently")
+	cmd.Flags().BoolVar(&req.AllowDowntime, "allow-downtime", false, "drain even if powering off the server will lose quorum or make data unavailable")
 	wait.AddBounded(cmd, time.Hour)
 	sure.Add(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
@@ -58,9 +58,9 @@ on it. If waiting cannot achieve that, the drain is refused.`,
 			return err
 		}
 		if machines, copies := before.GetServer().GetMachines(), before.GetServer().GetInstances(); machines+copies > 0 {
-			what := fmt.Sprintf("what runs on server %s (machines: %d, app instances: %d) is moved while it runs; what can't be is shut down there and started elsewhere", req.GetName(), machines, copies)
+			what := fmt.Sprintf("the workloads on server %s (machines: %d, app instances: %d) will be live-migrated, or shut down and started elsewhere if they cannot be", req.GetName(), machines, copies)
 			if err := confirm.Ask(ctx, sess, sure, []string{what}, drainWord); err != nil {
-				return fmt.Errorf("draining server %s: %w", req.GetName(), err)
+				return fmt.Errorf("drain server %s: %w", req.GetName(), err)
 			}
 		}
 		res, err := client.Call(ctx, c.Servers.DrainServer, req)
@@ -79,8 +79,7 @@ on it. If waiting cannot achieve that, the drain is refused.`,
 	return cmd
 }
 
-// waitDrained waits until nothing is to leave the server any more, and shows what
-// is.
+// waitDrained waits until the drain is complete, and shows what has yet to move.
 func waitDrained(ctx context.Context, sess *session.Session, c *client.Client, v *argonv1.ServerView, wait cliflag.Wait) (*argonv1.ServerView, error) {
 	name := v.GetServer().GetMeta().GetName()
 	p := sess.StartProgress("draining server " + name)
@@ -90,9 +89,9 @@ func waitDrained(ctx context.Context, sess *session.Session, c *client.Client, v
 	for !wait.NoWait && len(v.GetDraining()) > 0 {
 		left := v.GetDraining()
 		if v.GetServer().GetDrain() == nil {
-			return nil, fmt.Errorf("server %s: somebody has activated it", name)
+			return nil, fmt.Errorf("drain server %s: the server was activated", name)
 		}
-		p.Set(fmt.Sprintf("server %s: %d to go: %s", name, len(left), left[0]))
+		p.Set(fmt.Sprintf("server %s: %d remaining: %s", name, len(left), left[0]))
 		select {
 		case <-ctx.Done():
 			return nil, ctx.Err()

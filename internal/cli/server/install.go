@@ -16,10 +16,10 @@ import (
 	"github.com/argon-cluster/argon/internal/host/install"
 )
 
-// answersWithin is how long a server that was just started may take to answer.
+// startupTimeout is how long a newly started server may take to respond.
 const answersWithin = 30 * time.Second
 
-// newServer is what the server that is installed becomes.
+// installFlags holds the options of "argon server install".
 type newServer struct {
 	init                               bool
 	join, token                        string
@@ -32,35 +32,35 @@ func installCommand(sess *session.Session) *cobra.Command {
 	n := &newServer{}
 	cmd := &cobra.Command{
 		Use:   "install",
-		Short: "Install Argon on this host, and start its server",
-		Long: `Installs this program as a service of this host and starts it: the program
-itself, a unit for systemd, kernel settings, completion, and QEMU if it is
-missing. With --init it then makes a cluster, with --join it joins one. What is
-there already stays, so it can be run again. With a newer program it upgrades:
-machines run on.
+		Short: "Install Argon on this host and start the server",
+		Long: `Installs Argon as a service on this host and starts it. This installs the
+executable, a systemd unit, kernel settings, shell completion, and QEMU if it is
+missing. --init then creates a cluster, and --join joins one. The command is
+idempotent. Running it from a newer executable upgrades the server while its
+machines keep running.
 
-On further servers, run what ` + "`argon token create`" + ` prints: it fetches the program
-from the cluster.`,
+To add servers, run the command that ` + "`argon token create`" + ` prints. It downloads
+the executable from the cluster.`,
 		Example: `  ./argon server install --init
   ./argon server install --init --name s1 --zone rack1
   ./argon server install --join 10.0.0.1 --token argon1.01J9ZK.4Tq9...
-  ./argon server install                  # neither: later, or an upgrade`,
+  ./argon server install                  # install or upgrade only`,
 		Args: command.NoArgs,
 	}
 	flags := cmd.Flags()
-	flags.BoolVar(&n.init, "init", false, "make a cluster of this server")
-	flags.StringVar(&n.cluster, "cluster-name", "argon", "name of the cluster that --init makes")
+	flags.BoolVar(&n.init, "init", false, "create a cluster with this server as its first member")
+	flags.StringVar(&n.cluster, "cluster-name", "argon", "name of the cluster that --init creates")
 	flags.StringVar(&n.join, "join", "", "join the cluster of the server at `ADDRESS`")
-	flags.StringVar(&n.token, "token", "-", "what lets it join; -: read from standard input")
+	flags.StringVar(&n.token, "token", "-", "join token, or - to read it from standard input")
 	AddJoinFlags(cmd, &n.name, &n.zone, &n.address, &n.data, &n.witness)
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error {
 		switch {
 		case n.init && n.join != "":
-			return command.Usagef(cmd, "--init and --join: choose one")
+			return command.Usagef(cmd, "--init and --join are mutually exclusive")
 		case n.join == "" && flags.Changed("token"):
-			return command.Usagef(cmd, "--token without --join: say which server to join at")
+			return command.Usagef(cmd, "--token requires --join")
 		case !n.init && flags.Changed("cluster-name"):
-			return command.Usagef(cmd, "--cluster-name without --init: the cluster that is joined has a name")
+			return command.Usagef(cmd, "--cluster-name requires --init")
 		}
 		return nil
 	}
@@ -75,12 +75,12 @@ from the cluster.`,
 	return cmd
 }
 
-// installServer makes this host a server, and the server part of a cluster.
+// installServer installs and starts the server, and creates or joins a cluster if requested.
 func installServer(ctx context.Context, sess *session.Session, n *newServer) error {
 	token := ""
 	if n.join != "" {
 		var err error
-		// First: what asks for it must not wait for packages.
+		// Read the token first, so that the prompt does not wait for the package installation.
 		if token, err = ReadToken(ctx, sess, n.token); err != nil {
 			return err
 		}
@@ -93,7 +93,7 @@ func installServer(ctx context.Context, sess *session.Session, n *newServer) err
 	case err != nil:
 		return err
 	case !started && (n.init || n.join != ""):
-		return errors.New("install: all is in place, but without systemd running the server can't be started: run `argon init` or `argon join` when it is")
+		return errors.New("install: installed, but cannot start the server because systemd is not running: once the server runs, use `argon init` or `argon join`")
 	case !started:
 		return nil
 	}
@@ -109,7 +109,7 @@ func installServer(ctx context.Context, sess *session.Session, n *newServer) err
 	return becomePart(ctx, sess, c, n, token, state)
 }
 
-// untilAnswers waits for the server that was just started.
+// waitForServer waits until the newly started server responds.
 func untilAnswers(ctx context.Context, sess *session.Session, c *client.Client) (*argonv1.StatusResponse, error) {
 	defer sess.StartProgress("starting the server").Stop()
 	ctx, cancel := context.WithTimeout(ctx, answersWithin)
@@ -121,20 +121,20 @@ func untilAnswers(ctx context.Context, sess *session.Session, c *client.Client) 
 		}
 		select {
 		case <-ctx.Done():
-			return nil, fmt.Errorf("install: the server was started but does not answer: see `journalctl -u argon`: %w", err)
+			return nil, fmt.Errorf("install: the server was started but does not respond: see `journalctl -u argon`: %w", err)
 		case <-time.After(100 * time.Millisecond):
 		}
 	}
 }
 
-// becomePart makes or joins a cluster, unless the server is part of one.
+// initOrJoin creates or joins a cluster, unless the server is already a member of one.
 func becomePart(ctx context.Context, sess *session.Session, c *client.Client, n *newServer, token string, now *argonv1.StatusResponse) error {
 	switch {
 	case now.GetState() != argonv1.ClusterState_CLUSTER_STATE_UNCONFIGURED:
-		fmt.Fprintln(sess.Out, "the server runs; it is part of a cluster: `argon status` shows it")
+		fmt.Fprintln(sess.Out, "the server is running and is a member of a cluster; see `argon status`")
 		return nil
 	case n.init:
-		res, err := session.CallWithProgress(ctx, sess, "making the cluster", c.Cluster.Init, &argonv1.InitRequest{
+		res, err := session.CallWithProgress(ctx, sess, "creating the cluster", c.Cluster.Init, &argonv1.InitRequest{
 			ClusterName: n.cluster, ServerName: n.name, Zone: n.zone, Address: n.address, DataAddress: n.data, Witness: n.witness,
 		})
 		if err != nil {
@@ -150,7 +150,7 @@ func becomePart(ctx context.Context, sess *session.Session, c *client.Client, n 
 		}
 		PrintJoined(sess, res)
 	default:
-		fmt.Fprintln(sess.Out, "the server runs: `argon init` makes a cluster, `argon join` joins one")
+		fmt.Fprintln(sess.Out, "the server is running; create a cluster with `argon init` or join one with `argon join`")
 	}
 	return nil
 }

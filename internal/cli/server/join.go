@@ -18,8 +18,8 @@ import (
 )
 
 func PrintCreated(sess *session.Session, res *argonv1.InitResponse) {
-	fmt.Fprintf(sess.Out, "cluster %s made, its first server is %s\n", res.GetCluster().GetName(), res.GetServer().GetMeta().GetName())
-	fmt.Fprintln(sess.Out, "to add others: `argon token create` prints what to run there")
+	fmt.Fprintf(sess.Out, "cluster %s created with first server %s\n", res.GetCluster().GetName(), res.GetServer().GetMeta().GetName())
+	fmt.Fprintln(sess.Out, "to add a server, run `argon token create` and run the printed command on that server")
 }
 
 func WholeHours(d time.Duration) (*durationpb.Duration, error) {
@@ -33,7 +33,7 @@ func PrintJoined(sess *session.Session, res *argonv1.JoinResponse) {
 	fmt.Fprintf(sess.Out, "server %s joined cluster %s\n", res.GetServer().GetMeta().GetName(), res.GetCluster().GetName())
 }
 
-// ReadToken is the token that was given; "-" stands for standard input.
+// ReadToken returns the given token, or reads it from standard input if it is "-".
 func ReadToken(ctx context.Context, sess *session.Session, given string) (string, error) {
 	if given != "-" {
 		return given, nil
@@ -43,24 +43,24 @@ func ReadToken(ctx context.Context, sess *session.Session, given string) (string
 	}
 	token, err := confirm.ReadLine(ctx, sess.In)
 	if err != nil {
-		return "", fmt.Errorf("join: reading the token from standard input: %w", err)
+		return "", fmt.Errorf("join: read token from standard input: %w", err)
 	}
 	if token == "" {
-		return "", errors.New("join: standard input holds no token: it comes from `argon token create`")
+		return "", errors.New("join: no token on standard input: create one with `argon token create`")
 	}
 	return token, nil
 }
 
-// AddJoinFlags are what init and join say of this server.
+// AddJoinFlags adds the flags that describe this server to init and join.
 func AddJoinFlags(cmd *cobra.Command, name, zone, address, data *string, witness *bool) {
-	cmd.Flags().StringVar(address, "address", "", "IP address or name that other servers reach this one at (default: found by looking)")
-	cmd.Flags().StringVar(data, "data-address", "", "IP address of this server's link for volume data, if that has one of its own")
+	cmd.Flags().StringVar(address, "address", "", "IP address or hostname at which other servers reach this one (default: autodetected)")
+	cmd.Flags().StringVar(data, "data-address", "", "IP address of this server's dedicated link for volume data")
 	cmd.Flags().StringVar(name, "name", HostName(), "name of this server")
 	cmd.Flags().StringVar(zone, "zone", "", "failure domain: replicas of a volume are spread over zones")
-	cmd.Flags().BoolVar(witness, "witness", false, "only vote: keep no data and run no machines")
+	cmd.Flags().BoolVar(witness, "witness", false, "make this server a witness, which votes but stores no volumes and runs no machines")
 }
 
-// HostName is this host's name in the form that records' names have.
+// HostName returns the hostname, converted to a valid server name.
 func HostName() string {
 	host, err := os.Hostname()
 	if err != nil {

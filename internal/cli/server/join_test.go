@@ -8,6 +8,6 @@ import (
 func TestHostNameIsAName(t *testing.T) {
 	name := HostName()
 	if name == "" || len(name) > 63 || strings.Trim(name, "abcdefghijklmnopqrstuvwxyz0123456789-") != "" {
-		t.Errorf("%q can't be a server's name", name)
+		t.Errorf("%q is not a valid server name", name)
 	}
 }

@@ -20,12 +20,12 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/session"
 )
 
-// This file: `argon server ls|show|rm`. The daemon itself is in server.go.
+// This file implements `argon server ls|show|rm`. The daemon is started in run.go.
 
 func listCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "ls",
-		Short: "List the servers of the cluster",
+		Short: "List servers",
 		Example: `  argon server ls
   argon server ls --zone cellar
   argon server ls -o json | jq -r '.[] | select(.alive | not) | .server.meta.name'`,
@@ -34,7 +34,7 @@ func listCommand(sess *session.Session) *cobra.Command {
 	f := cliflag.AddFormat(cmd)
 	req := &argonv1.ListServersRequest{}
 	cliflag.AddPrefixFilter(cmd, &req.NamePrefix)
-	cmd.Flags().StringVar(&req.Zone, "zone", "", "only those of this failure domain")
+	cmd.Flags().StringVar(&req.Zone, "zone", "", "list only servers in this zone")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		list, err := query.Collect(client.All(ctx, c.Servers.ListServers, req, (*argonv1.ListServersResponse).GetServers))
 		if err != nil {
@@ -48,7 +48,7 @@ func listCommand(sess *session.Session) *cobra.Command {
 func showCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:               "show NAME",
-		Short:             "Show one server",
+		Short:             "Show a server",
 		Example:           "  argon server show s1",
 		Args:              command.Takes("NAME"),
 		ValidArgsFunction: completion.Args(sess, completion.ServerNames),
@@ -75,15 +75,15 @@ func removeCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "rm NAME...",
 		Short: "Remove servers from the cluster",
-		Long: `Removes servers from the cluster. Refused while one that is alive has machines
-or replicas: drain it first. One that is lost is removed if nothing is lost with
-it; --force says what would be, and removes it all the same.
+		Long: `Removes servers from the cluster. A live server that has machines or replicas
+must be drained first. A lost server is removed only if no data is lost with it;
+--force lists what would be lost and removes the server anyway.
 
 --force also removes a running server without the vote role, such as a
 compromised server. Its certificate is revoked at once, and the command waits
 until its lease has expired.`,
 		Example: `  argon server drain s4 --evacuate && argon server rm s4
-  argon server rm s4 --force   # it burned down`,
+  argon server rm s4 --force   # the server is permanently lost`,
 		Args:              command.TakesSome("NAME"),
 		ValidArgsFunction: completion.Each(sess, completion.ServerNames),
 	}
@@ -103,7 +103,7 @@ until its lease has expired.`,
 	return cmd
 }
 
-// confirmRemoval says what the removal by force costs, if anything.
+// confirmRemoval asks for confirmation if a forced removal has consequences.
 func confirmRemoval(ctx context.Context, sess *session.Session, c *client.Client, sure confirm.Flag, name string) error {
 	res, err := client.Call(ctx, c.Servers.GetServer, &argonv1.GetServerRequest{Name: name})
 	if err != nil {
@@ -115,10 +115,10 @@ func confirmRemoval(ctx context.Context, sess *session.Session, c *client.Client
 		costs = append(costs, "the server is running: its certificate is revoked, and its workloads are stopped")
 	}
 	if len(costs) == 0 || alive && !confined {
-		return nil // nothing to ask, or it will be refused
+		return nil // nothing to confirm, or the request will be refused
 	}
-	if err := confirm.Ask(ctx, sess, sure, append([]string{"with server " + name + " goes what it has:"}, costs...), name); err != nil {
-		return fmt.Errorf("removing server %s: %w", name, err)
+	if err := confirm.Ask(ctx, sess, sure, append([]string{"removing server " + name + " has these consequences:"}, costs...), name); err != nil {
+		return fmt.Errorf("remove server %s: %w", name, err)
 	}
 	return nil
 }
@@ -161,7 +161,7 @@ func Columns(sess *session.Session) []output.Column[*argonv1.ServerView] {
 	}
 }
 
-// Details are shown of a single server only.
+// Details are the additional fields shown for a single server.
 var Details = []output.Column[*argonv1.ServerView]{
 	{Name: "bad disk", Value: func(v *argonv1.ServerView) output.Cell {
 		return output.Cell{Text: badDisk(v.GetServer()), Color: output.Red}
@@ -174,7 +174,7 @@ var Details = []output.Column[*argonv1.ServerView]{
 		return output.Plain(output.Bytes(v.GetUsage().GetImagesBytes()))
 	}},
 	{Name: "promised", Value: func(v *argonv1.ServerView) output.Cell {
-		return output.Plain(output.Bytes(v.GetAllocated().GetDiskBytes()) + ", if all volumes and images here were full")
+		return output.Plain(output.Bytes(v.GetAllocated().GetDiskBytes()) + " if all volumes and images were full")
 	}},
 	{Name: "acceleration", Value: func(v *argonv1.ServerView) output.Cell {
 		if why := v.GetServer().GetAccelerationDetail(); why != "" {
@@ -185,17 +185,17 @@ var Details = []output.Column[*argonv1.ServerView]{
 	{Name: "allowed roles", Value: func(v *argonv1.ServerView) output.Cell {
 		return output.Plain(record.RoleList(record.Roles(v.GetServer())))
 	}},
-	{Name: "still to leave", Value: func(v *argonv1.ServerView) output.Cell { return output.Plain(strings.Join(v.GetDraining(), "; ")) }},
+	{Name: "still draining", Value: func(v *argonv1.ServerView) output.Cell { return output.Plain(strings.Join(v.GetDraining(), "; ")) }},
 	{Name: "shutdown risks", Value: func(v *argonv1.ServerView) output.Cell {
 		return output.Cell{Text: strings.Join(v.GetShutdownRisks(), "; "), Color: output.Yellow}
 	}},
 	{Name: "containment", Value: func(v *argonv1.ServerView) output.Cell { return output.Plain(v.GetServer().GetContainment()) }},
 	{Name: "confinement", Value: func(v *argonv1.ServerView) output.Cell { return output.Plain(v.GetServer().GetConfinement()) }},
-	{Name: "guests' network", Value: func(v *argonv1.ServerView) output.Cell {
+	{Name: "guest network", Value: func(v *argonv1.ServerView) output.Cell {
 		if why := v.GetServer().GetNoOutboundReason(); why != "" {
-			return output.Cell{Text: "published ports only, no connections of their own: " + why, Color: output.Yellow}
+			return output.Cell{Text: "published ports only, no outbound access: " + why, Color: output.Yellow}
 		}
-		return output.Plain("leads outside, not to this host's loopback")
+		return output.Plain("outbound access, except to the host's loopback")
 	}},
 	{Name: "version", Value: func(v *argonv1.ServerView) output.Cell { return output.Plain(v.GetServer().GetVersion()) }},
 	{Name: "labels", Value: func(v *argonv1.ServerView) output.Cell {
@@ -210,7 +210,7 @@ var Details = []output.Column[*argonv1.ServerView]{
 	{Name: "id", Value: func(v *argonv1.ServerView) output.Cell { return output.Plain(v.GetServer().GetMeta().GetId()) }},
 }
 
-// badDisk says which disk of a server is not used, and why; empty: none.
+// badDisk returns the path and problem of a server's failed disk, or "" if it has none.
 func badDisk(s *argonv1.Server) string {
 	if d := record.BadDisk(s); d != nil {
 		return d.GetPath() + ": " + d.GetProblem()
@@ -218,7 +218,7 @@ func badDisk(s *argonv1.Server) string {
 	return ""
 }
 
-// volumesOn sums up what the replicas on a server take.
+// volumesOn formats the total disk usage of a server's replicas.
 func volumesOn(u *argonv1.Usage) string {
 	if u == nil {
 		return ""
@@ -231,7 +231,7 @@ func volumesOn(u *argonv1.Usage) string {
 	if snapshots == 0 {
 		return output.Bytes(used)
 	}
-	return output.Bytes(used) + ", of that " + output.Bytes(snapshots) + " for snapshots only"
+	return output.Bytes(used) + ", of which " + output.Bytes(snapshots) + " is used only by snapshots"
 }
 
 func serverRole(v *argonv1.ServerView) string {

@@ -25,8 +25,7 @@ import (
 	"github.com/argon-cluster/argon/internal/host/supervisor"
 )
 
-// serverFlags are those of `argon server`, the same for guard and daemon: the
-// guard hands them down as they came.
+// serverFlags holds the flags of `argon server`. The supervisor passes them on to the daemon.
 type serverFlags struct {
 	runDir, address, qemu, logLevel, role string
 	watchdog                              string
@@ -37,17 +36,17 @@ type serverFlags struct {
 
 func (f *serverFlags) add(cmd *cobra.Command) {
 	flags := cmd.Flags()
-	flags.StringVar(&f.runDir, "run-dir", "", "directory of sockets (default "+daemon.DefaultRunDir("/var/lib/argon")+", or DIR/run)")
-	flags.StringVar(&f.address, "address", "", "IP address or name that other servers reach this one at (default: found by init and join, then kept)")
-	flags.IntVar(&f.apiPort, "api-port", 0, "TCP port of the API and for joining"+portDefault(daemon.DefaultAPIPort))
-	flags.IntVar(&f.dataPort, "data-port", 0, "TCP port of volume data"+portDefault(daemon.DefaultDataPort))
-	flags.IntVar(&f.peerPort, "peer-port", 0, "TCP port between voters"+portDefault(daemon.DefaultPeerPort))
-	flags.IntVar(&f.etcdPort, "etcd-port", 0, "TCP port of the catalog"+portDefault(daemon.DefaultEtcdPort))
-	flags.StringVar(&f.qemu, "qemu", "", "`PROGRAM` that runs machines (default qemu-system-x86_64)")
-	flags.StringVar(&f.logLevel, "log-level", "info", "debug, info, warn or error")
-	flags.StringVar(&f.watchdog, "watchdog", "", "`DEVICE` that resets this host unless it is fed, such as /dev/watchdog")
-	flags.DurationVar(&f.stopTimeout, "stop-timeout", time.Minute, "how long a stop may wait for machines that move away or shut down; 0: not at all")
-	flags.IntVar(&f.startLimit, "start-limit", 0, "how many machines are started at once, the oldest first (default one for each processor)")
+	flags.StringVar(&f.runDir, "run-dir", "", "directory for sockets (default "+daemon.DefaultRunDir("/var/lib/argon")+", or DIR/run)")
+	flags.StringVar(&f.address, "address", "", "IP address or hostname at which other servers reach this one (default: detected and saved by init or join)")
+	flags.IntVar(&f.apiPort, "api-port", 0, "TCP port for the API and for joining"+portDefault(daemon.DefaultAPIPort))
+	flags.IntVar(&f.dataPort, "data-port", 0, "TCP port for volume data"+portDefault(daemon.DefaultDataPort))
+	flags.IntVar(&f.peerPort, "peer-port", 0, "TCP port for etcd peer traffic between voters"+portDefault(daemon.DefaultPeerPort))
+	flags.IntVar(&f.etcdPort, "etcd-port", 0, "TCP port for etcd clients of the catalog"+portDefault(daemon.DefaultEtcdPort))
+	flags.StringVar(&f.qemu, "qemu", "", "QEMU `PROGRAM` that runs machines (default qemu-system-x86_64)")
+	flags.StringVar(&f.logLevel, "log-level", "info", "log level: debug, info, warn or error")
+	flags.StringVar(&f.watchdog, "watchdog", "", "hardware watchdog `DEVICE`, such as /dev/watchdog")
+	flags.DurationVar(&f.stopTimeout, "stop-timeout", time.Minute, "how long a stop waits for machines to migrate or shut down; 0 does not wait")
+	flags.IntVar(&f.startLimit, "start-limit", 0, "number of machines to start concurrently, oldest first (default one per CPU)")
 	completion.Files(cmd, "run-dir", "qemu", "watchdog")
 	completion.Words(cmd, "log-level", "debug", "info", "warn", "error")
 	flags.StringVar(&f.role, "role", "", "")
@@ -56,33 +55,33 @@ func (f *serverFlags) add(cmd *cobra.Command) {
 
 func portDefault(port int) string { return " (default " + strconv.Itoa(port) + ")" }
 
-// check refuses what no server can be started with.
+// check validates the flags and returns the log level.
 func (f *serverFlags) check(cmd *cobra.Command) (slog.Level, error) {
 	var level slog.Level
 	if err := level.UnmarshalText([]byte(f.logLevel)); err != nil {
-		return level, command.Usagef(cmd, "--log-level %s is none of debug, info, warn, error", f.logLevel)
+		return level, command.Usagef(cmd, "invalid --log-level %s (want debug, info, warn or error)", f.logLevel)
 	}
 	for _, p := range []struct {
 		flag string
 		port int
 	}{{"api", f.apiPort}, {"data", f.dataPort}, {"peer", f.peerPort}, {"etcd", f.etcdPort}} {
 		if p.port < 0 || p.port > 65535 {
-			return level, command.Usagef(cmd, "--%s-port %d: use 1 to 65535", p.flag, p.port)
+			return level, command.Usagef(cmd, "invalid --%s-port %d (want 1-65535)", p.flag, p.port)
 		}
 	}
 	if f.stopTimeout < 0 || f.stopTimeout > time.Hour {
-		return level, command.Usagef(cmd, "--stop-timeout %v: use 0 to 1h", f.stopTimeout)
+		return level, command.Usagef(cmd, "invalid --stop-timeout %v (want 0 to 1h)", f.stopTimeout)
 	}
 	if f.startLimit < 0 {
-		return level, command.Usagef(cmd, "--start-limit %d: use 1 or more", f.startLimit)
+		return level, command.Usagef(cmd, "invalid --start-limit %d (want 1 or more)", f.startLimit)
 	}
 	if f.role != "" && f.role != "daemon" {
-		return level, command.Usagef(cmd, "--role %s is unknown", f.role)
+		return level, command.Usagef(cmd, "unknown --role %s", f.role)
 	}
 	return level, nil
 }
 
-// runServer is `argon server`: the guard, which starts this program again as
+// runServer implements `argon server`. It runs the supervisor, which re-executes this program as
 // the daemon.
 func runServer(sess *session.Session, cmd *cobra.Command, f *serverFlags) error {
 	level, err := f.check(cmd)
@@ -101,9 +100,9 @@ func runServer(sess *session.Session, cmd *cobra.Command, f *serverFlags) error 
 	}
 	self, err := os.Executable()
 	if err != nil {
-		return fmt.Errorf("finding this program: %w", err)
+		return fmt.Errorf("find own executable: %w", err)
 	}
-	// The guard's own lines, and what the daemon says, its last words among it.
+	// The log file gets the supervisor's messages and all daemon output, including crash output.
 	output := logfile.New(daemon.LogDir(sess.Dir), sess.Err)
 	defer output.Close()
 	log = slog.New(slog.NewTextHandler(output, &slog.HandlerOptions{Level: level}))
@@ -114,13 +113,13 @@ func runServer(sess *session.Session, cmd *cobra.Command, f *serverFlags) error 
 		Daemon: f.daemonArgs(self, sess.Dir), Groups: cgroup.Options{Name: cgroup.ServerName(sess.Dir)}, Watchdog: f.watchdog, Restart: restart, StopTimeout: f.stopTimeout, Final: command.ExitFinal, Output: output, Log: log.With("part", "guard"),
 	})
 	if exit := (*supervisor.ExitError)(nil); errors.As(err, &exit) {
-		return &command.ExitError{Code: exit.Code} // it has said why
+		return &command.ExitError{Code: exit.Code} // the daemon has already printed the reason
 	}
 	return err
 }
 
-// restartOnHangup ends the context when the guard says that another daemon
-// follows.
+// restartOnHangup cancels the context with daemon.ErrRestart when the supervisor signals a daemon
+// restart.
 func restartOnHangup(ctx context.Context) (_ context.Context, stop func()) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	hangup := make(chan os.Signal, 1)
@@ -140,7 +139,7 @@ func restartOnHangup(ctx context.Context) (_ context.Context, stop func()) {
 	}
 }
 
-// daemonArgs is the daemon's command line.
+// daemonArgs returns the daemon's command line.
 func (f *serverFlags) daemonArgs(self, dir string) []string {
 	args := []string{self, "server", "--role=daemon", "--dir", dir, "--log-level", f.logLevel, "--stop-timeout", f.stopTimeout.String(), "--start-limit", strconv.Itoa(f.startLimit)}
 	for _, o := range []struct{ flag, value string }{

@@ -16,20 +16,20 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/query"
 )
 
-// CredentialsDir is where the client certificate is.
+// CredentialsDir returns the directory of the client certificate.
 func (s *Session) CredentialsDir() (string, error) {
 	if certs := cmp.Or(s.Certs, os.Getenv("ARGON_CERTS")); certs != "" {
 		return certs, nil
 	}
 	config, err := os.UserConfigDir()
 	if err != nil {
-		return "", errors.New("client certificate: no home directory to find it in: say where it is with --certs")
+		return "", errors.New("find client certificate: no home directory: specify its directory with --certs")
 	}
 	return filepath.Join(config, "argon"), nil
 }
 
-// listedServers are those that the client certificate came with, if it is to be
-// used: because somebody says where it is, or because no server runs here.
+// listedServers returns the servers saved with the client certificate, if the certificate should be
+// used. That is the case if its directory was specified or no local server is running.
 func (s *Session) listedServers() string {
 	if cmp.Or(s.Certs, os.Getenv("ARGON_CERTS")) == "" {
 		if _, err := os.Lstat(client.SocketPath(client.DefaultDir)); err == nil || os.Getenv("ARGON_DIR") != "" {
@@ -47,12 +47,11 @@ func (s *Session) listedServers() string {
 	return strings.Join(servers, ",")
 }
 
-// followTimeout bounds what a command takes longer for the next one's sake.
+// refreshTimeout bounds the time that refreshServers adds to a command.
 const followTimeout = 2 * time.Second
 
-// refreshServers keeps the list of servers beside the client certificate as it is
-// now, the one that answered first. The command has done its work: nothing that
-// fails here is told.
+// refreshServers updates the server list saved with the client certificate, and puts the server
+// that responded first. The command has already succeeded, so errors are ignored.
 func (s *Session) refreshServers(ctx context.Context, c *client.Client) {
 	answered := c.Answered()
 	dir, err := s.CredentialsDir()

@@ -10,7 +10,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/output"
 )
 
-// PrintError prints an error: in one line for programs, and in as many as it needs for a person.
+// PrintError prints an error, wrapped on a terminal and as a single line otherwise.
 func (s *Session) PrintError(err error) {
 	text := "argon: " + command.DescribeError(err)
 	if output.IsTerminal(s.Err) {
@@ -19,7 +19,7 @@ func (s *Session) PrintError(err error) {
 	fmt.Fprintln(s.Err, text)
 }
 
-// phrases are the words of a text, but for what is in `quotes`: people copy that as a whole.
+// phrases splits text into words, but keeps `quoted` commands intact so that they can be copied.
 func phrases(text string) (list []string) {
 	open := false
 	for _, word := range strings.Fields(text) {
@@ -36,8 +36,8 @@ func phrases(text string) (list []string) {
 // StartProgress shows text with a spinner on standard error until Stop is called.
 func (s *Session) StartProgress(text string) *output.Progress { return output.NewProgress(s.Err, text) }
 
-// ForEach does the same to each name, and says so, also to those behind one that fails. It
-// returns the last error, and has told of the others.
+// ForEach calls do for each name and prints done after each success. It continues after a failure.
+// It returns the last error and prints the earlier ones.
 func (s *Session) ForEach(names []string, done string, do func(name string) error) (last error) {
 	for _, name := range names {
 		err := do(name)
@@ -55,7 +55,7 @@ func (s *Session) ForEach(names []string, done string, do func(name string) erro
 	return last
 }
 
-// Warn shows what the server noticed while it did what was asked.
+// Warn prints the warnings that the server returned.
 func (s *Session) Warn(warnings []string) {
 	for _, w := range warnings {
 		fmt.Fprintln(s.Err, "warning: "+w)

@@ -12,14 +12,14 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/clitest"
 )
 
-// TestComplain: a long error fits a person's screen, without a command that it names broken in two.
-// Programs get it in one line.
+// A long error is wrapped on a terminal without splitting a quoted command. In a pipe it is a
+// single line.
 func TestComplain(t *testing.T) {
 	text := "machine web is in network shop, which is isolated: see `argon network show shop` for who else is there"
 	var piped bytes.Buffer
 	(&Session{Err: &piped}).PrintError(errors.New(text))
 	if piped.String() != "argon: "+text+"\n" {
-		t.Errorf("a program gets %q", &piped)
+		t.Errorf("piped output = %q", &piped)
 	}
 	person, app := clitest.OpenTerminal(t)
 	if err := unix.IoctlSetWinsize(int(person.Fd()), unix.TIOCSWINSZ, &unix.Winsize{Row: 24, Col: 40}); err != nil {
@@ -31,8 +31,8 @@ func TestComplain(t *testing.T) {
 		"`argon network show shop` for who else\n" +
 		"is there\n"
 	_ = app.Close()
-	got, _ := io.ReadAll(person) // a terminal that nobody has open any more ends in an error
+	got, _ := io.ReadAll(person) // reading a closed terminal ends with an error
 	if said := strings.ReplaceAll(string(got), "\r", ""); said != want {
-		t.Errorf("a person gets\n%s\nwant\n%s", said, want)
+		t.Errorf("terminal output:\n%s\nwant\n%s", said, want)
 	}
 }

@@ -17,17 +17,16 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/command"
 )
 
-// Session is what the commands share: where they read and write, and which server
-// they talk to.
+// Session holds the state that commands share: the standard streams and the server to connect to.
 type Session struct {
 	In       io.Reader
 	Out, Err io.Writer
 	Version  string
 	Now      func() time.Time
 
-	// Flags of every command.
+	// The global flags.
 	Dir, Socket, Server, Certs string
-	// Started: a command was understood and its body began.
+	// Started is set once a command's arguments are valid and its body has started.
 	Started bool
 }
 
@@ -36,7 +35,7 @@ func (s *Session) Prepare(cmd *cobra.Command) error {
 	local := s.Dir != "" || s.Socket != ""
 	switch {
 	case local && s.Server != "":
-		return command.Usagef(cmd, "--server given, and --dir or --socket: choose one")
+		return command.Usagef(cmd, "--server cannot be combined with --dir or --socket")
 	case !local:
 		s.Server = cmp.Or(s.Server, os.Getenv("ARGON_SERVER"), s.listedServers())
 	}
@@ -45,7 +44,7 @@ func (s *Session) Prepare(cmd *cobra.Command) error {
 	return err
 }
 
-// Dial makes the client that the flags ask for.
+// Dial creates a client from the connection flags.
 func (s *Session) Dial() (*client.Client, error) {
 	if s.Server == "" {
 		return client.Dial(client.Options{Socket: cmp.Or(s.Socket, client.SocketPath(s.Dir))})
@@ -61,7 +60,7 @@ func (s *Session) Dial() (*client.Client, error) {
 	return client.Dial(client.Options{Address: s.Server, Credentials: credentials})
 }
 
-// WithClient makes a command's body out of one that needs a client.
+// WithClient adapts a function that needs a client to a cobra RunE function.
 func (s *Session) WithClient(run func(ctx context.Context, c *client.Client, args []string) error) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) error {
 		c, err := s.Dial()
@@ -79,8 +78,8 @@ func (s *Session) WithClient(run func(ctx context.Context, c *client.Client, arg
 	}
 }
 
-// endOnHangup has a lost terminal end a command in order, unless the command
-// was started to outlive it (nohup). A server means something else by SIGHUP.
+// cancelOnHangup cancels the context when the terminal hangs up, unless SIGHUP is ignored (nohup).
+// It is not for the server, where SIGHUP requests a restart.
 func endOnHangup(ctx context.Context) (context.Context, context.CancelFunc) {
 	if signal.Ignored(syscall.SIGHUP) {
 		return context.WithCancel(ctx)
@@ -88,7 +87,7 @@ func endOnHangup(ctx context.Context) (context.Context, context.CancelFunc) {
 	return signal.NotifyContext(ctx, syscall.SIGHUP)
 }
 
-// CallWithProgress makes one call, and says on a terminal what is waited for.
+// CallWithProgress makes one call and shows a progress message on a terminal while it waits.
 func CallWithProgress[Req, Res any](
 	ctx context.Context, s *Session, what string,
 	method func(context.Context, *connect.Request[Req]) (*connect.Response[Res], error), req *Req,

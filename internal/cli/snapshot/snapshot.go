@@ -25,7 +25,7 @@ import (
 
 // NewCommand returns the "argon snapshot" command.
 func NewCommand(sess *session.Session) *cobra.Command {
-	return command.Group("snapshot", "What volumes held at one instant",
+	return command.Group("snapshot", "Manage volume snapshots",
 		`  argon snapshot create db monday
   argon snapshot create --machine web before-upgrade
   argon snapshot ls db
@@ -34,17 +34,17 @@ func NewCommand(sess *session.Session) *cobra.Command {
 		removeCommand(sess), rollbackCommand(sess))
 }
 
-// MachineFlag is the flag of commands that take a volume, or with the flag none:
-// then they are about all volumes of a machine.
+// MachineFlag is the --machine flag, which makes a command act on all volumes of a machine instead
+// of a VOLUME argument.
 type MachineFlag struct{ name string }
 
 func (m *MachineFlag) add(sess *session.Session, cmd *cobra.Command) {
-	cmd.Flags().StringVar(&m.name, "machine", "", "of all volumes of this machine, instead of VOLUME")
+	cmd.Flags().StringVar(&m.name, "machine", "", "act on all volumes of this machine instead of VOLUME")
 	completion.Flag(sess, cmd, "machine", completion.MachineNames)
 }
 
-// takes demands VOLUME NAME, or VOLUME/NAME, or NAME where a machine is given.
-// With several there may be more names.
+// takes requires the arguments VOLUME NAME or VOLUME/NAME, or only NAME with --machine. If several
+// is true, more names may follow.
 func (m *MachineFlag) takes(several bool) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {
 		names := []string{"VOLUME", "NAME"}
@@ -62,18 +62,18 @@ func (m *MachineFlag) takes(several bool) cobra.PositionalArgs {
 		}
 		for _, arg := range args {
 			if _, _, ok := SplitPath(arg); !ok {
-				return command.Usagef(cmd, "%q is not VOLUME/NAME", arg)
+				return command.Usagef(cmd, "invalid snapshot %q (want VOLUME/NAME)", arg)
 			}
 		}
 		return nil
 	}
 }
 
-// snapshotPath names a snapshot of a volume; the volume is empty where it is one
-// of all volumes of a machine.
+// snapshotPath names a snapshot of a volume. volume is empty for a snapshot of all volumes of a
+// machine.
 type snapshotPath struct{ volume, name string }
 
-// paths reads arguments that were found to be right.
+// paths parses arguments that takes has validated.
 func (m *MachineFlag) paths(args []string) []snapshotPath {
 	volume, inPath := "", m.name == "" && strings.Contains(args[0], "/")
 	if m.name == "" && !inPath {
@@ -89,7 +89,7 @@ func (m *MachineFlag) paths(args []string) []snapshotPath {
 	return paths
 }
 
-// title names what a command is about.
+// title describes a snapshot for messages.
 func (m *MachineFlag) title(p snapshotPath) string {
 	if m.name != "" {
 		return "snapshot " + p.name + " of machine " + m.name
@@ -102,10 +102,11 @@ func createCommand(sess *session.Session) *cobra.Command {
 	var labels map[string]string
 	cmd := &cobra.Command{
 		Use:   "create VOLUME NAME",
-		Short: "Take a snapshot of a volume, or of all of a machine's at once",
-		Long: `Takes a snapshot: what the volume holds at this instant, whatever uses it. That
-takes no longer for a large volume, and no space until something is written.
-With --machine all of its volumes are taken at the same instant.`,
+		Short: "Take a snapshot of a volume, or of all volumes of a machine",
+		Long: `Takes a point-in-time snapshot of a volume, even while it is in use. The time
+this takes does not depend on the volume's size, and the snapshot uses no space
+until the volume is written. With --machine, all of the machine's volumes are
+snapshotted at the same instant.`,
 		Example: `  argon snapshot create db monday
   argon snapshot create --machine web before-upgrade`,
 		Args:              m.takes(false),
@@ -113,7 +114,7 @@ With --machine all of its volumes are taken at the same instant.`,
 	}
 	f := cliflag.AddFormat(cmd)
 	m.add(sess, cmd)
-	cmd.Flags().StringToStringVar(&labels, "label", nil, "KEY=VALUE, kept with it; repeated")
+	cmd.Flags().StringToStringVar(&labels, "label", nil, "label to set on the snapshot, as KEY=VALUE (repeatable)")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		p := m.paths(args)[0]
 		return takeSnapshot(ctx, sess, c, *f, &argonv1.CreateSnapshotRequest{Volume: p.volume, Machine: m.name, Name: p.name, Labels: labels})
@@ -130,11 +131,11 @@ func takeSnapshot(ctx context.Context, sess *session.Session, c *client.Client, 
 	return output.PrintList(sess.Out, f, res.GetSnapshots(), Columns(sess))
 }
 
-// NewMachineCommand is the way to it that starts at the machine.
+// NewMachineCommand returns the "argon machine snapshot" command.
 func NewMachineCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "snapshot NAME SNAPSHOT",
-		Short: "Take a snapshot of all volumes of a machine, at the same instant",
+		Short: "Take a snapshot of all volumes of a machine",
 		Long: `Takes a snapshot of all volumes of a machine at the same instant, also while it
 runs. If the guest agent keeps the file systems frozen until then, the snapshot
 is recorded as quiesced; otherwise it is crash-consistent. List, remove and roll
@@ -154,7 +155,7 @@ func listCommand(sess *session.Session) *cobra.Command {
 	var m MachineFlag
 	cmd := &cobra.Command{
 		Use:   "ls [VOLUME]",
-		Short: "List the snapshots, of all volumes or of some",
+		Short: "List snapshots",
 		Example: `  argon snapshot ls
   argon snapshot ls db -o json | jq -r '.[].snapshot.name'
   argon snapshot ls --machine web`,
@@ -162,7 +163,7 @@ func listCommand(sess *session.Session) *cobra.Command {
 	}
 	cmd.Args = func(cmd *cobra.Command, args []string) error {
 		if len(args) > 1 || len(args) == 1 && m.name != "" {
-			return command.Usagef(cmd, "%q is one argument too many", args[len(args)-1])
+			return command.Usagef(cmd, "unexpected argument %q", args[len(args)-1])
 		}
 		return nil
 	}
@@ -210,10 +211,10 @@ func snapshotState(s *argonv1.Snapshot) output.Cell {
 }
 
 func showCommand(sess *session.Session) *cobra.Command {
-	var m MachineFlag // none
+	var m MachineFlag // this command has no --machine flag
 	cmd := &cobra.Command{
 		Use:               "show VOLUME NAME",
-		Short:             "Show one snapshot",
+		Short:             "Show a snapshot",
 		Example:           "  argon snapshot show db monday",
 		Args:              m.takes(false),
 		ValidArgsFunction: Complete(sess, &m),
@@ -230,7 +231,7 @@ func showCommand(sess *session.Session) *cobra.Command {
 	return cmd
 }
 
-// snapshotDetails are shown of a single snapshot only.
+// snapshotDetails are the additional fields shown for a single snapshot.
 var snapshotDetails = []output.Column[*argonv1.SnapshotView]{
 	{Name: "taken", Value: func(v *argonv1.SnapshotView) output.Cell {
 		return output.Plain(output.Time(v.GetSnapshot().GetCreated()))
@@ -257,10 +258,10 @@ func removeCommand(sess *session.Session) *cobra.Command {
 	var yes confirm.Flag
 	cmd := &cobra.Command{
 		Use:   "rm VOLUME NAME...",
-		Short: "Remove snapshots; their space comes back",
-		Long: `Removes snapshots. What only they need is given back in the background. Refused
-while volumes are based on one, unless --flatten has them copy what they need of
-it first: that goes on in the background if this command is interrupted.
+		Short: "Remove snapshots and reclaim their space",
+		Long: `Removes snapshots and reclaims their space in the background. A snapshot that
+has clones cannot be removed, unless --flatten is given to flatten the clones
+first. Flattening continues in the background if this command is interrupted.
 
 Removing a snapshot of a checkpoint destroys the checkpoint, and needs
 confirmation or --yes.`,
@@ -271,8 +272,8 @@ confirmation or --yes.`,
 		ValidArgsFunction: Complete(sess, &m),
 	}
 	m.add(sess, cmd)
-	cmd.Flags().BoolVar(&flatten, "flatten", false, "first have its clones copy what they need of it")
-	cmd.Flags().BoolVar(&noWait, "no-wait", false, "do not wait for the clones")
+	cmd.Flags().BoolVar(&flatten, "flatten", false, "flatten the snapshot's clones first")
+	cmd.Flags().BoolVar(&noWait, "no-wait", false, "do not wait for clones to be flattened")
 	yes.Add(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		for _, p := range m.paths(args) {
@@ -310,17 +311,17 @@ func rollbackCommand(sess *session.Session) *cobra.Command {
 	var noWait bool
 	cmd := &cobra.Command{
 		Use:   "rollback VOLUME NAME",
-		Short: "Make a volume equal to one of its snapshots again",
-		Long: `Makes a volume equal to one of its snapshots again. What was written since is
-gone, unless a later snapshot has it: those stay. Refused while a machine runs
-on the volume or somebody has it connected.`,
+		Short: "Roll a volume back to a snapshot",
+		Long: `Rolls a volume back to one of its snapshots. Data written since the snapshot is
+lost, unless it is in a later snapshot; later snapshots are kept. The volume
+must not be in use by a running machine or a connected client.`,
 		Example: `  argon snapshot rollback db monday
   argon snapshot rollback --machine web before-upgrade`,
 		Args:              m.takes(false),
 		ValidArgsFunction: Complete(sess, &m),
 	}
 	m.add(sess, cmd)
-	cmd.Flags().BoolVar(&noWait, "no-wait", false, "return at once; whoever uses the volume waits")
+	cmd.Flags().BoolVar(&noWait, "no-wait", false, "return immediately; I/O to the volume blocks until the rollback finishes")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		p := m.paths(args)[0]
 		res, err := client.Call(ctx, c.Snapshots.RollBack, &argonv1.RollBackRequest{Volume: p.volume, Machine: m.name, Name: p.name})
@@ -336,21 +337,21 @@ on the volume or somebody has it connected.`,
 			if _, err := watch.Volume(ctx, sess, c, name, func(v *argonv1.Volume) bool { return v.GetRollbackTo() == 0 }); err != nil {
 				return err
 			}
-			fmt.Fprintf(sess.Out, "volume %s is as in snapshot %s again\n", name, p.name)
+			fmt.Fprintf(sess.Out, "volume %s rolled back to snapshot %s\n", name, p.name)
 		}
 		return nil
 	})
 	return cmd
 }
 
-// SplitPath reads VOLUME/NAME.
+// SplitPath parses VOLUME/NAME.
 func SplitPath(path string) (volume, name string, ok bool) {
 	volume, name, ok = strings.Cut(path, "/")
 	return volume, name, ok && volume != "" && name != "" && !strings.Contains(name, "/")
 }
 
-// Complete offers volumes and then the snapshots of the one that was
-// chosen, or those of the machine that m names.
+// Complete completes a volume name and then that volume's snapshots, or the snapshots of the
+// machine that m names.
 func Complete(sess *session.Session, m *MachineFlag) cobra.CompletionFunc {
 	return func(cmd *cobra.Command, args []string, _ string) ([]cobra.Completion, cobra.ShellCompDirective) {
 		req := &argonv1.ListSnapshotsRequest{}

@@ -13,7 +13,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/session"
 )
 
-// ImageFormats are those that can be imported.
+// ImageFormats lists the disk image formats that can be imported.
 var ImageFormats = []string{"qcow2", "raw", "vmdk", "vdi", "vhdx", "ova"}
 
 func CheckImageFormat(cmd *cobra.Command, format string) error {
@@ -23,15 +23,15 @@ func CheckImageFormat(cmd *cobra.Command, format string) error {
 	return nil
 }
 
-// CheckOverwrite refuses to overwrite a file unless that is forced.
+// CheckOverwrite returns an error if the file exists and force is not set.
 func CheckOverwrite(name string, force bool) error {
 	if _, err := os.Stat(name); err == nil && !force {
-		return fmt.Errorf("%s exists already: choose another name, or overwrite it with --force", name)
+		return fmt.Errorf("%s already exists: choose another name, or overwrite it with --force", name)
 	}
 	return nil
 }
 
-// PrintWritten tells of a file that is whole now.
+// PrintWritten prints the name and size of a completed file.
 func PrintWritten(sess *session.Session, name string, size uint64) {
 	fmt.Fprintf(sess.Err, "%s: %s\n", name, output.Bytes(size))
 }

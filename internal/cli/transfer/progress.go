@@ -7,10 +7,10 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/session"
 )
 
-// ShowPhase is told how far the server is.
+// ShowPhase receives the server's progress reports.
 type ShowPhase func(phase string, done, total uint64)
 
-// PhaseBar is a progress bar that starts anew with each phase of the work.
+// PhaseBar is a progress bar that restarts for each phase of an operation.
 type PhaseBar struct {
 	Sess  *session.Session
 	phase string

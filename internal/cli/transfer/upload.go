@@ -16,21 +16,21 @@ import (
 	"github.com/argon-cluster/argon/internal/image/fetch"
 )
 
-// This file is what all imports share: sending data while the server says how
-// far it is.
+// This file contains the code that all imports share. It uploads data while receiving progress from
+// the server.
 
-// ImportChunk is how much data one message carries.
+// ImportChunk is the number of data bytes in one message.
 const ImportChunk = 256 << 10
 
 // ImportStream is the stream of an import.
 type ImportStream[Req, Res any] = *connect.BidiStreamForClient[Req, Res]
 
-// Upload sends what send gives to a stream, and returns the first answer that
-// is the result. When both ends fail, the reason on this side is told: the
-// server can only say that it was left.
+// Upload runs send on a new stream, and returns the first response for which isResult is true. If
+// both ends fail, it returns the local error, because the server can report only that the client
+// disconnected.
 //
-// A sender that waits for data, such as from standard input, is not waited for
-// when the import fails: nothing ends such a wait before the process.
+// If the import fails, Upload does not wait for a sender that is blocked reading its input, such as
+// standard input. Only the end of the process can interrupt that read.
 func Upload[Req, Res any](
 	ctx context.Context, what string, open func(context.Context) ImportStream[Req, Res],
 	send func(ImportStream[Req, Res]) error, isResult func(*Res) bool,
@@ -43,13 +43,13 @@ func Upload[Req, Res any](
 		err := send(stream)
 		switch {
 		case errors.Is(err, io.EOF):
-			err = nil // the server ended the stream: receiving tells why
+			err = nil // The server closed the stream, and Receive returns the reason.
 		case err == nil:
 			err = stream.CloseRequest()
 		}
 		sent <- err
 		if err != nil {
-			cancel() // else the server would wait for more
+			cancel() // Otherwise the server would wait for more data.
 		}
 	}()
 	res, err := receiveResult(what, stream, isResult)
@@ -70,7 +70,7 @@ func receiveResult[Req, Res any](what string, stream ImportStream[Req, Res], isR
 	for {
 		res, err := stream.Receive()
 		if errors.Is(err, io.EOF) {
-			return nil, fmt.Errorf("%s: the server ended without a result: see its log, then try again", what)
+			return nil, fmt.Errorf("%s: the server closed the stream without a result: check its log, then try again", what)
 		}
 		if err != nil || isResult(res) {
 			return res, err
@@ -78,24 +78,24 @@ func receiveResult[Req, Res any](what string, stream ImportStream[Req, Res], isR
 	}
 }
 
-// source is what an import reads.
+// source is the input of an import.
 type source struct {
 	io.ReadCloser
-	// Name says what it is, for the record.
+	// Name describes the source in the imported object's record.
 	Name string
-	// Size in bytes; 0 if that is not known.
+	// Size is the size in bytes, or 0 if it is unknown.
 	Size uint64
 }
 
-// OpenSource opens a file of this host; "-" is standard input.
+// OpenSource opens a local file. The path "-" means standard input.
 func OpenSource(sess *session.Session, path string) (*source, error) {
 	switch {
 	case path == "-" && output.IsTerminal(sess.In):
-		return nil, errors.New("standard input is a terminal: name a file, or lead one in with <")
+		return nil, errors.New("standard input is a terminal: specify a file, or redirect one with <")
 	case path == "-":
 		return &source{ReadCloser: io.NopCloser(sess.In), Name: "standard input"}, nil
 	case strings.Contains(path, "://"):
-		return nil, fmt.Errorf("%s: only `argon image import` takes URLs: download it first", fetch.Redact(path))
+		return nil, fmt.Errorf("%s: only `argon image import` accepts URLs: download the file first", fetch.Redact(path))
 	}
 	file, err := os.Open(path)
 	if err != nil {
@@ -103,7 +103,7 @@ func OpenSource(sess *session.Session, path string) (*source, error) {
 	}
 	info, err := file.Stat()
 	if err == nil && info.IsDir() {
-		err = fmt.Errorf("%s is a directory: name a file", path)
+		err = fmt.Errorf("%s is a directory: specify a file", path)
 	}
 	if err != nil {
 		return nil, errors.Join(err, file.Close())
@@ -115,8 +115,8 @@ func OpenSource(sess *session.Session, path string) (*source, error) {
 	return s, nil
 }
 
-// OpenSources opens several files, and none of them if it can't open all: what is
-// wrong with the last one shows before the first one is sent.
+// OpenSources opens all of the files or none, so that a problem with the last one is reported
+// before the first is uploaded.
 func OpenSources(sess *session.Session, paths []string) ([]*source, error) {
 	var list []*source
 	for _, path := range paths {
@@ -132,11 +132,11 @@ func OpenSources(sess *session.Session, paths []string) ([]*source, error) {
 
 func CloseSources(list []*source) {
 	for _, s := range list {
-		_ = s.Close() // it was only read
+		_ = s.Close() // The file was only read.
 	}
 }
 
-// SendData sends all that a reader has, in pieces.
+// SendData reads data to the end and passes it to send in chunks.
 func SendData(data io.Reader, send func(piece []byte) error) error {
 	buf := make([]byte, ImportChunk)
 	for {
@@ -150,7 +150,7 @@ func SendData(data io.Reader, send func(piece []byte) error) error {
 		case errors.Is(readErr, io.EOF), errors.Is(readErr, io.ErrUnexpectedEOF):
 			return nil
 		case readErr != nil:
-			return fmt.Errorf("reading what is to be sent: %w", readErr)
+			return fmt.Errorf("read input: %w", readErr)
 		}
 	}
 }

@@ -18,16 +18,16 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/watch"
 )
 
-// This file: `argon volume resize|flatten|scrub`.
+// This file implements `argon volume resize`, `flatten` and `scrub`.
 
 func resizeCommand(sess *session.Session) *cobra.Command {
 	req := &argonv1.ResizeVolumeRequest{}
 	size := cliflag.DiskSize()
 	cmd := &cobra.Command{
 		Use:   "resize NAME SIZE",
-		Short: "Let a volume grow, also while it is used",
-		Long: `Lets a volume grow, also while it is used. It can't become smaller: what lies
-beyond the new end would be lost.`,
+		Short: "Grow a volume, even while it is in use",
+		Long: `Grows a volume, even while it is in use. A volume cannot shrink, because the
+data beyond the new end would be lost.`,
 		Example:           "  argon volume resize db 40GiB",
 		Args:              command.Takes("NAME", "SIZE"),
 		ValidArgsFunction: completion.Args(sess, completion.VolumeNames),
@@ -42,7 +42,7 @@ beyond the new end would be lost.`,
 	}
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		req.Name, req.SizeBytes = args[0], size.Bytes
-		res, err := session.CallWithProgress(ctx, sess, "volume "+req.GetName()+" is growing", c.Volumes.ResizeVolume, req)
+		res, err := session.CallWithProgress(ctx, sess, "resizing volume "+req.GetName(), c.Volumes.ResizeVolume, req)
 		if err != nil {
 			return err
 		}
@@ -59,17 +59,17 @@ func flattenCommand(sess *session.Session) *cobra.Command {
 	var noWait bool
 	cmd := &cobra.Command{
 		Use:   "flatten NAME",
-		Short: "Copy what a clone needs of its base, and be free of it",
-		Long: `Copies what a clone still reads from its image or snapshot into the clone, and
-waits until that is done. It goes on in the background if this command is
-interrupted, also while the volume is used. Then the image or the snapshot can
-be removed.`,
+		Short: "Make a clone independent of its image or snapshot",
+		Long: `Copies the data that a clone still reads from its image or snapshot into the
+clone, and waits for the copy to finish. The volume can stay in use, and the
+copy continues in the background if this command is interrupted. Afterwards the
+image or snapshot can be removed.`,
 		Example:           "  argon volume flatten test\n  argon volume flatten test --no-wait",
 		Args:              command.Takes("NAME"),
 		ValidArgsFunction: completion.Args(sess, completion.VolumeNames),
 	}
 	f := cliflag.AddFormat(cmd)
-	cmd.Flags().BoolVar(&noWait, "no-wait", false, "return at once")
+	cmd.Flags().BoolVar(&noWait, "no-wait", false, "return without waiting for the copy to finish")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		res, err := client.Call(ctx, c.Volumes.FlattenVolume, &argonv1.FlattenVolumeRequest{Name: args[0]})
 		if err != nil {
@@ -91,17 +91,17 @@ func scrubCommand(sess *session.Session) *cobra.Command {
 	var wait bool
 	cmd := &cobra.Command{
 		Use:   "scrub NAME",
-		Short: "Compare a volume's replicas, and repair what differs",
-		Long: `Compares a volume's replicas, and its snapshots, by checksums, in the background
-and at a gentle pace, and repairs a region that differs where it can be told
-which copy is good. Each volume is scrubbed once a week without being asked; see
-argon cluster set.`,
+		Short: "Verify a volume's replicas and repair corrupted regions",
+		Long: `Compares the checksums of a volume's replicas, including its snapshots, in the
+background at a limited rate. A region that differs is repaired if a replica is
+known to have the good data. Every volume is also scrubbed automatically once a
+week; see argon cluster set.`,
 		Example:           "  argon volume scrub db --wait\n  argon volume show db",
 		Args:              command.Takes("NAME"),
 		ValidArgsFunction: completion.Args(sess, completion.VolumeNames),
 	}
 	f := cliflag.AddFormat(cmd)
-	cmd.Flags().BoolVar(&wait, "wait", false, "return once it is done; fail if a region differs and nothing tells which copy is right")
+	cmd.Flags().BoolVar(&wait, "wait", false, "wait for the scrub to finish, and fail if a region differs and no replica is known to be good")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		res, err := client.Call(ctx, c.Volumes.ScrubVolume, &argonv1.ScrubVolumeRequest{Name: args[0]})
 		if err != nil {
@@ -119,12 +119,12 @@ argon cluster set.`,
 		case *f != output.Table:
 			err = output.PrintData(sess.Out, *f, view)
 		case !wait:
-			fmt.Fprintf(sess.Out, "volume %s: a scrub was asked for: see `argon volume show %s`\n", args[0], args[0])
+			fmt.Fprintf(sess.Out, "volume %s: scrub requested: see `argon volume show %s`\n", args[0], args[0])
 		default:
 			fmt.Fprintf(sess.Out, "volume %s: %s compared, %d repaired\n", args[0], english.Plural(int(s.GetRegions()), "region", ""), s.GetRepaired())
 		}
 		if wait && s.GetUnresolved() > 0 {
-			return errors.Join(err, fmt.Errorf("volume %s: %s, and nothing tells which copy is right", args[0], regionsDiffer(s.GetUnresolved())))
+			return errors.Join(err, fmt.Errorf("volume %s: %s, and no replica is known to be good", args[0], regionsDiffer(s.GetUnresolved())))
 		}
 		return err
 	})

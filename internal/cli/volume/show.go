@@ -22,12 +22,12 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/snapshot"
 )
 
-// This file: `argon volume show`.
+// This file implements `argon volume show`.
 
 func showCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:               "show NAME",
-		Short:             "Show one volume with its replicas",
+		Short:             "Show a volume and its replicas",
 		Example:           "  argon volume show db",
 		Args:              command.Takes("NAME"),
 		ValidArgsFunction: completion.Args(sess, completion.VolumeNames),
@@ -108,13 +108,13 @@ func replicaColumns(sess *session.Session, v *argonv1.VolumeView, byID map[strin
 	}
 }
 
-// volumeDetails are shown of a single volume only.
+// volumeDetails returns the columns that are shown only for a single volume.
 func volumeDetails(sess *session.Session, servers map[string]string) []output.Column[*argonv1.VolumeView] {
 	type view = *argonv1.VolumeView
 	return []output.Column[view]{
 		{Name: "store", Value: func(v view) output.Cell {
 			if v.GetVolume().GetStore() == argonv1.VolumeStore_VOLUME_STORE_LOCAL {
-				return output.Plain("local: no snapshots; what uses it can't leave its server, and is lost with it")
+				return output.Plain("local: no snapshots; the volume and its workload are tied to one server and are lost with it")
 			}
 			return output.Plain("mirror")
 		}},
@@ -142,7 +142,7 @@ func volumeDetails(sess *session.Session, servers map[string]string) []output.Co
 	}
 }
 
-// usedBytes sums up what the volume takes on all servers.
+// usedBytes formats the volume's total usage on all servers.
 func usedBytes(v *argonv1.VolumeView) string {
 	if len(v.GetUsage()) == 0 {
 		return ""
@@ -154,7 +154,7 @@ func usedBytes(v *argonv1.VolumeView) string {
 	}
 	text := output.Bytes(used) + " on all servers"
 	if snapshots > 0 {
-		text += ", of that " + output.Bytes(snapshots) + " for snapshots only"
+		text += ", including " + output.Bytes(snapshots) + " for snapshots only"
 	}
 	return text
 }
@@ -164,7 +164,7 @@ func scrubState(sess *session.Session, s *argonv1.Scrub) output.Cell {
 	case s.GetFinishedAt() == nil:
 		return output.Plain("never")
 	case s.GetUnresolved() > 0:
-		return output.Cell{Text: fmt.Sprintf("%s ago: %s, nothing tells which copy is right", output.Age(sess.Now(), s.GetFinishedAt()), regionsDiffer(s.GetUnresolved())), Color: output.Red}
+		return output.Cell{Text: fmt.Sprintf("%s ago: %s, no replica is known to be good", output.Age(sess.Now(), s.GetFinishedAt()), regionsDiffer(s.GetUnresolved())), Color: output.Red}
 	case s.GetRepaired() > 0:
 		return output.Cell{Text: fmt.Sprintf("%s ago: %s repaired", output.Age(sess.Now(), s.GetFinishedAt()), english.Plural(int(s.GetRepaired()), "region", "")), Color: output.Yellow}
 	}

@@ -25,9 +25,9 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/transfer"
 )
 
-// This file: `argon volume export|import`.
+// This file implements `argon volume export` and `import`.
 
-// exportFormats are what volume export can write.
+// exportFormats lists the formats that `argon volume export` can write.
 var exportFormats = []string{"raw", "qcow2", "stream"}
 
 func exportCommand(sess *session.Session) *cobra.Command {
@@ -35,11 +35,12 @@ func exportCommand(sess *session.Session) *cobra.Command {
 	var force bool
 	cmd := &cobra.Command{
 		Use:   "export NAME[/SNAPSHOT] FILE|-",
-		Short: "Write a volume, or a snapshot of it, to a file",
-		Long: `Writes a volume, or a snapshot of it, to a file on this host ("-" is standard
-output). Without a snapshot it is the volume as it is at this instant, whatever
-uses it. A stream holds everything that another cluster needs, checksummed; with
---since it holds only what differs from an earlier snapshot.`,
+		Short: "Export a volume or snapshot to a file",
+		Long: `Exports a volume or one of its snapshots to a local file ("-" is standard
+output). Without a snapshot, it exports the volume's current contents, even if
+the volume is in use. The stream format is checksummed and contains everything
+that another cluster needs. With --since, the stream is incremental and contains
+only the changes since an earlier snapshot.`,
 		Example: `  argon volume export db db.qcow2
   argon volume export db/monday monday.stream
   argon volume export db/tuesday tuesday.stream --since monday
@@ -47,9 +48,9 @@ uses it. A stream holds everything that another cluster needs, checksummed; with
 		Args:              command.Takes("NAME[/SNAPSHOT]", "FILE|-"),
 		ValidArgsFunction: completion.ThenFiles(sess, volumesAndSnapshots),
 	}
-	f := addFormatOf(cmd, exportFormats, "raw, qcow2 or stream (default: by the file's name, else raw)")
-	cmd.Flags().StringVar(&req.Since, "since", "", "only what differs from this `SNAPSHOT` of the volume; a stream")
-	cmd.Flags().BoolVar(&force, "force", false, "overwrite the file")
+	f := addFormatOf(cmd, exportFormats, "output format: raw, qcow2 or stream (default: from the file extension, otherwise raw)")
+	cmd.Flags().StringVar(&req.Since, "since", "", "export an incremental stream of the changes since this `SNAPSHOT`")
+	cmd.Flags().BoolVar(&force, "force", false, "overwrite an existing file")
 	_ = cmd.RegisterFlagCompletionFunc("since", func(cmd *cobra.Command, args []string, typed string) ([]cobra.Completion, cobra.ShellCompDirective) {
 		if len(args) == 0 {
 			return nil, cobra.ShellCompDirectiveNoFileComp
@@ -67,7 +68,7 @@ uses it. A stream holds everything that another cluster needs, checksummed; with
 		}
 		req.Format = cmp.Or(string(*f), formatOfFile(args[1], req.GetSince() != ""))
 		if req.GetSince() != "" && req.GetFormat() != "stream" {
-			return command.Usagef(cmd, "--since makes a stream, and --format is %s", req.GetFormat())
+			return command.Usagef(cmd, "--since requires the stream format, but --format is %s", req.GetFormat())
 		}
 		return nil
 	}
@@ -85,7 +86,7 @@ uses it. A stream holds everything that another cluster needs, checksummed; with
 	return cmd
 }
 
-// addFormatOf gives a command the flag --format.
+// addFormatOf adds a --format flag with the given choices to a command.
 func addFormatOf(cmd *cobra.Command, formats []string, help string) *chosen {
 	f := &choice{of: formats}
 	cmd.Flags().Var(f, "format", help)
@@ -93,7 +94,7 @@ func addFormatOf(cmd *cobra.Command, formats []string, help string) *chosen {
 	return &f.chosen
 }
 
-// choice is a flag's value: one of some words.
+// choice is a flag value that is restricted to a list of words.
 type choice struct {
 	of []string
 	chosen
@@ -107,13 +108,13 @@ func (c *choice) Type() string { return "FORMAT" }
 
 func (c *choice) Set(s string) error {
 	if !slices.Contains(c.of, s) {
-		return fmt.Errorf("%q is none of %s", s, strings.Join(c.of, ", "))
+		return fmt.Errorf("%q is not one of %s", s, strings.Join(c.of, ", "))
 	}
 	c.chosen = chosen(s)
 	return nil
 }
 
-// formatOfFile guesses by the file's name.
+// formatOfFile guesses the export format from a file name.
 func formatOfFile(name string, since bool) string {
 	switch ext := filepath.Ext(name); {
 	case since || ext == ".stream":
@@ -124,13 +125,13 @@ func formatOfFile(name string, since bool) string {
 	return "raw"
 }
 
-// exportFile is where an export goes to. A regular file has its name only once
-// it is whole.
+// exportFile is the destination of an export. A regular file gets its final name only once it is
+// complete.
 type exportFile struct {
 	io.Writer
-	file *os.File // nil for standard output
-	name string   // its name in the end
-	// seeks: holes can be left.
+	file *os.File // file is nil for standard output.
+	name string   // name is the final name.
+	// sparse is set if the destination supports holes.
 	seeks bool
 	size  int64
 }
@@ -138,12 +139,12 @@ type exportFile struct {
 func openExport(sess *session.Session, name string, force bool) (*exportFile, error) {
 	if name == "-" {
 		if output.IsTerminal(sess.Out) {
-			return nil, errors.New("volume export: standard output is a terminal: name a file, or send it on")
+			return nil, errors.New("volume export: standard output is a terminal: specify a file, or redirect the output")
 		}
 		return &exportFile{Writer: output.Raw(sess.Out)}, nil
 	}
 	if info, err := os.Stat(name); err == nil && !info.Mode().IsRegular() {
-		f, err := os.OpenFile(name, os.O_WRONLY, 0) // a device or a pipe
+		f, err := os.OpenFile(name, os.O_WRONLY, 0) // The destination is a device or a pipe.
 		if err != nil {
 			return nil, fmt.Errorf("volume export: %w", err)
 		}
@@ -159,7 +160,7 @@ func openExport(sess *session.Session, name string, force bool) (*exportFile, er
 	return &exportFile{Writer: f, file: f, name: name, seeks: true}, nil
 }
 
-// zeros leaves a hole where it can.
+// zeros writes n zero bytes, as a hole if possible.
 func (e *exportFile) zeros(n int64) error {
 	if e.seeks {
 		e.size += n
@@ -183,7 +184,7 @@ func (e *exportFile) data(p []byte) error {
 	return err
 }
 
-// end gives a whole file its name, and deletes another.
+// finish renames a complete file to its final name, or deletes an incomplete one.
 func (e *exportFile) end(whole bool) error {
 	switch {
 	case e.file == nil:
@@ -226,7 +227,7 @@ func exportVolume(ctx context.Context, sess *session.Session, c *client.Client, 
 			err = out.data(m.GetData())
 		}
 		if err != nil {
-			return fmt.Errorf("volume export: writing: %w", err)
+			return fmt.Errorf("volume export: write output: %w", err)
 		}
 		if req.GetFormat() == "raw" {
 			bar.Show("exporting", done, total)
@@ -239,20 +240,20 @@ func importCommand(sess *session.Session) *cobra.Command {
 	header := &argonv1.ImportVolumeRequest_Header{}
 	cmd := &cobra.Command{
 		Use:   "import NAME FILE|-",
-		Short: "Make a volume of a file, or bring one up to date with a stream",
-		Long: `Makes a volume of a disk image or of a stream that volume export wrote, from a
-file on this host ("-" is standard input). A stream of what differs from a
-snapshot is imported into the volume that has this snapshot as its newest. All
-of it is received and checked first: a file that is damaged changes nothing.`,
+		Short: "Import a volume from a file, or apply an incremental stream",
+		Long: `Creates a volume from a local disk image or from a stream that volume export
+wrote ("-" is standard input). An incremental stream is applied to the volume
+whose newest snapshot is the stream's base. The whole file is received and
+verified first, so a damaged file changes nothing.`,
 		Example: `  argon volume import db ./db.qcow2
   argon volume import db monday.stream
-  argon volume import db tuesday.stream   # what differs from monday`,
+  argon volume import db tuesday.stream   # the changes since monday`,
 		Args:              command.Takes("NAME", "FILE|-"),
 		ValidArgsFunction: completion.ThenFiles(sess, completion.VolumeNames),
 	}
 	f := cliflag.AddFormat(cmd)
-	cmd.Flags().StringVar(&header.Format, "format", "", "stream, raw, qcow2, or another that images can have (default: found by looking)")
-	cmd.Flags().Uint32Var(&header.Replicas, "replicas", 2, "how many servers keep a copy of a new volume: 1, 2 or 3")
+	cmd.Flags().StringVar(&header.Format, "format", "", "input format: stream, raw, qcow2 or another image format (default: detected from the contents)")
+	cmd.Flags().Uint32Var(&header.Replicas, "replicas", 2, "number of replicas of a new volume: 1, 2 or 3")
 	completion.Words(cmd, "format", append([]string{"stream"}, transfer.ImageFormats...)...)
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error { return cliflag.CheckReplicas(cmd, header.GetReplicas()) }
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
@@ -275,7 +276,7 @@ of it is received and checked first: a file that is damaged changes nothing.`,
 	return cmd
 }
 
-// importVolume sends the data while it shows what the server says of it.
+// importVolume uploads the data and shows the server's progress.
 func importVolume(ctx context.Context, c *client.Client, header *argonv1.ImportVolumeRequest_Header, data io.Reader, show transfer.ShowPhase) (*argonv1.ImportVolumeResponse, error) {
 	send := func(stream transfer.ImportStream[argonv1.ImportVolumeRequest, argonv1.ImportVolumeResponse]) error {
 		if err := stream.Send(&argonv1.ImportVolumeRequest{Part: &argonv1.ImportVolumeRequest_Header_{Header: header}}); err != nil {
@@ -295,7 +296,7 @@ func importVolume(ctx context.Context, c *client.Client, header *argonv1.ImportV
 	})
 }
 
-// volumesAndSnapshots are NAME and NAME/SNAPSHOT.
+// volumesAndSnapshots returns the completions of the forms NAME and NAME/SNAPSHOT.
 func volumesAndSnapshots(ctx context.Context, c *client.Client) ([]string, error) {
 	volumes, err := completion.VolumeNames(ctx, c)
 	if err != nil {

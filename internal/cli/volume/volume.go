@@ -25,7 +25,7 @@ import (
 
 // NewCommand returns the "argon volume" command.
 func NewCommand(sess *session.Session) *cobra.Command {
-	return command.Group("volume", "Replicated virtual disks",
+	return command.Group("volume", "Manage replicated virtual disks",
 		`  argon volume create db --size 20GiB --replicas 2
   argon volume create test --snapshot db/monday
   argon volume ls
@@ -41,15 +41,15 @@ func createCommand(sess *session.Session) *cobra.Command {
 	size := cliflag.DiskSize()
 	cmd := &cobra.Command{
 		Use:   "create NAME",
-		Short: "Make a volume: empty, or a clone of an image or a snapshot",
-		Long: `Makes a volume: empty, or a clone of an image or of another volume's snapshot.
-A clone has the content at once, whatever its size: it reads there what was not
-written to it. The image or snapshot can't be removed before the clone, unless
-the clone is flattened (argon volume flatten).
+		Short: "Create an empty volume, or clone an image or snapshot",
+		Long: `Creates an empty volume, or a clone of an image or of another volume's snapshot.
+A clone is available immediately, regardless of its size, because it reads
+unmodified data from its base. The image or snapshot cannot be removed before
+the clone, unless the clone is flattened (argon volume flatten).
 
-With --store local it is a file on one server, for scratch data and for programs
-that replicate their data themselves. It is lost with that server, has no
-snapshots, and ties the machine that has it to the server.`,
+With --store local, the volume is a file on one server. Use it for scratch data
+and for applications that replicate their own data. It is lost with that server,
+has no snapshots, and ties the machine that uses it to the server.`,
 		Example: `  argon volume create db --size 20GiB
   argon volume create scratch --size 50GiB --store local --on s2
   argon volume create boot --image debian --replicas 3
@@ -58,13 +58,13 @@ snapshots, and ties the machine that has it to the server.`,
 	}
 	var snapshot, store string
 	f := cliflag.AddFormat(cmd)
-	cmd.Flags().Var(&size, "size", "such as 20GiB; a number alone is GiB (default: the image's or the snapshot's size)")
-	cmd.Flags().Uint32Var(&req.Replicas, "replicas", 2, "how many servers keep a copy: 1, 2 or 3")
-	cmd.Flags().StringVar(&req.Image, "image", "", "a clone of this image")
-	cmd.Flags().StringVar(&snapshot, "snapshot", "", "a clone of this snapshot, `VOLUME/NAME`")
+	cmd.Flags().Var(&size, "size", "volume size, such as 20GiB; a plain number means GiB (default: the size of the image or snapshot)")
+	cmd.Flags().Uint32Var(&req.Replicas, "replicas", 2, "number of replicas: 1, 2 or 3")
+	cmd.Flags().StringVar(&req.Image, "image", "", "create the volume as a clone of this image")
+	cmd.Flags().StringVar(&snapshot, "snapshot", "", "create the volume as a clone of this snapshot, given as `VOLUME/NAME`")
 	cmd.Flags().BoolVar(&req.Trust, "trust", false, "allow containers to mount the file system of the image or snapshot; see argon volume trust")
-	cmd.Flags().StringVar(&store, "store", "mirror", "what keeps it: mirror (replicas on several servers) or local")
-	cmd.Flags().StringVar(&req.On, "on", "", "the `SERVER` that keeps a local volume (default: the cluster chooses)")
+	cmd.Flags().StringVar(&store, "store", "mirror", "volume store: mirror (replicated across servers) or local")
+	cmd.Flags().StringVar(&req.On, "on", "", "place a local volume on this `SERVER` (default: chosen by the cluster)")
 	cliflag.AddStorage(cmd, &req.Storage)
 	cliflag.AddProtection(cmd, &req.DeletionProtection)
 	completion.Flag(sess, cmd, "image", completion.ImageNames)
@@ -72,7 +72,7 @@ snapshots, and ties the machine that has it to the server.`,
 	completion.Flag(sess, cmd, "on", completion.ServerNames)
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error {
 		if size.Bytes == 0 && req.GetImage() == "" && snapshot == "" {
-			return command.Usagef(cmd, "--size is missing (only a clone of an --image or a --snapshot has a size of its own)")
+			return command.Usagef(cmd, "--size is required unless the volume is a clone of an --image or a --snapshot")
 		}
 		if snapshot != "" {
 			var ok bool
@@ -82,7 +82,7 @@ snapshots, and ties the machine that has it to the server.`,
 		}
 		var known bool
 		if req.Store, known = record.FromWord[argonv1.VolumeStore](store); !known || store == "" {
-			return command.Usagef(cmd, "--store %q: mirror and local are possible", store)
+			return command.Usagef(cmd, "invalid --store %q (want mirror or local)", store)
 		}
 		if !driver.ForStore(req.GetStore()).Replication && !cmd.Flags().Changed("replicas") {
 			req.Replicas = 1
@@ -91,7 +91,7 @@ snapshots, and ties the machine that has it to the server.`,
 	}
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		req.Name, req.SizeBytes = args[0], size.Bytes
-		res, err := session.CallWithProgress(ctx, sess, "making volume "+req.GetName(), c.Volumes.CreateVolume, req)
+		res, err := session.CallWithProgress(ctx, sess, "creating volume "+req.GetName(), c.Volumes.CreateVolume, req)
 		if err != nil {
 			return err
 		}
@@ -104,7 +104,7 @@ snapshots, and ties the machine that has it to the server.`,
 func listCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "ls",
-		Short: "List the volumes",
+		Short: "List volumes",
 		Example: `  argon volume ls
   argon volume ls --health degraded,unavailable
   argon volume ls -o json | jq '.[] | select(.health|endswith("HEALTHY")|not)'`,
@@ -113,11 +113,11 @@ func listCommand(sess *session.Session) *cobra.Command {
 	f := cliflag.AddFormat(cmd)
 	req := &argonv1.ListVolumesRequest{}
 	cliflag.AddPrefixFilter(cmd, &req.NamePrefix)
-	cliflag.AddServerFilter(sess, cmd, &req.Server, "only those that this `SERVER` has a replica of, or has attached")
+	cliflag.AddServerFilter(sess, cmd, &req.Server, "list only volumes that are attached to or have a replica on this `SERVER`")
 	cliflag.AddEnum(cmd, &req.Healths, "health", "in this `HEALTH`")
-	cmd.Flags().StringVar(&req.Machine, "machine", "", "only the disks of this machine")
+	cmd.Flags().StringVar(&req.Machine, "machine", "", "list only the disks of this machine")
 	completion.Flag(sess, cmd, "machine", completion.MachineNames)
-	cmd.Flags().BoolVar(&req.All, "all", false, "also those that hold the memory of checkpoints")
+	cmd.Flags().BoolVar(&req.All, "all", false, "include the volumes that store checkpoint memory")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		list, err := query.Collect(client.All(ctx, c.Volumes.ListVolumes, req, (*argonv1.ListVolumesResponse).GetVolumes))
 		if err != nil {
@@ -198,10 +198,11 @@ func connectCommand(sess *session.Session) *cobra.Command {
 	return &cobra.Command{
 		Use:   "connect NAME",
 		Short: "Attach a volume on this server and print an NBD URI",
-		Long: `Attaches a volume on the server that is asked and prints the NBD URI of a unix
-socket there, until interrupted. Any NBD client can then use the volume.`,
+		Long: `Attaches a volume on the server that receives the request, and prints the NBD
+URI of a Unix socket on that server. Any NBD client can use the volume until the
+command is interrupted.`,
 		Example: `  argon volume connect db
-  qemu-img info "$URI"                  # in another shell, with what it printed
+  qemu-img info "$URI"                  # in another shell, with the printed URI
   nbd-client -unix SOCKET -N db /dev/nbd0`,
 		Args:              command.Takes("NAME"),
 		ValidArgsFunction: completion.Args(sess, completion.VolumeNames),
@@ -225,7 +226,7 @@ socket there, until interrupted. Any NBD client can then use the volume.`,
 			case err != nil:
 				return err
 			}
-			return errors.New("volume " + args[0] + ": the server ended the connection: see `argon events --kind volume`")
+			return errors.New("volume " + args[0] + ": the server closed the connection: see `argon events --kind volume`")
 		}),
 	}
 }
@@ -234,26 +235,26 @@ func promoteCommand(sess *session.Session) *cobra.Command {
 	req := &argonv1.PromoteReplicaRequest{}
 	cmd := &cobra.Command{
 		Use:   "promote NAME SERVER",
-		Short: "Trust a stale replica after every in-sync one was lost for good",
-		Long: `Makes the replica on SERVER the only in-sync one, although it may lack
-acknowledged writes. The last resort after every in-sync replica was lost for
-good; it says what is lost.`,
+		Short: "Promote a stale replica after all in-sync replicas are lost",
+		Long: `Makes the replica on SERVER the only in-sync replica, although it may lack
+acknowledged writes. Use this as a last resort after all in-sync replicas are
+permanently lost. The command reports which data is lost.`,
 		Example:           "  argon volume promote db s2 --accept-loss",
 		Args:              command.Takes("NAME", "SERVER"),
 		ValidArgsFunction: completion.Args(sess, completion.VolumeNames, completion.ServerNames),
 	}
 	f := cliflag.AddFormat(cmd)
-	cmd.Flags().BoolVar(&req.AcceptLoss, "accept-loss", false, "yes, acknowledged writes may be lost")
+	cmd.Flags().BoolVar(&req.AcceptLoss, "accept-loss", false, "confirm that acknowledged writes may be lost")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		req.Volume, req.Server = args[0], args[1]
-		res, err := session.CallWithProgress(ctx, sess, "asking the replica on "+req.GetServer(), c.Volumes.PromoteReplica, req)
+		res, err := session.CallWithProgress(ctx, sess, "promoting the replica on "+req.GetServer(), c.Volumes.PromoteReplica, req)
 		if err != nil {
 			return err
 		}
 		if *f != output.Table {
 			return output.PrintData(sess.Out, *f, res)
 		}
-		fmt.Fprintf(sess.Out, "volume %s: the replica on %s is trusted now; lost: %s\n", req.GetVolume(), req.GetServer(), res.GetLost())
+		fmt.Fprintf(sess.Out, "volume %s: promoted the replica on %s; lost: %s\n", req.GetVolume(), req.GetServer(), res.GetLost())
 		return nil
 	})
 	return cmd

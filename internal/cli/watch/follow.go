@@ -9,8 +9,8 @@ import (
 	"connectrpc.com/connect"
 )
 
-// Until looks at what a watch sends, and at the last of it again and again, until look
-// says that it is done. When the server goes away that is asked, the next one is.
+// Until calls check with each response of a watch stream, and periodically with the latest one,
+// until check reports done. If the server becomes unreachable, it reconnects to the next one.
 func Until[Req, Res any](
 	ctx context.Context, watch func(context.Context, *connect.Request[Req]) (*connect.ServerStreamForClient[Res], error), req *Req,
 	look func(*Res) (done bool, err error),
@@ -52,7 +52,7 @@ func followOne[Req, Res any](
 		}
 		ended <- cmp.Or(streamError(ctx, stream.Err()), errServerWent)
 	})
-	again := time.NewTicker(PollInterval) // it may take too long
+	again := time.NewTicker(PollInterval) // Periodic checks let the caller detect a timeout.
 	defer again.Stop()
 	var last *Res
 	for {

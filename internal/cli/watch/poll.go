@@ -13,11 +13,10 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/session"
 )
 
-// PollInterval is how often a waiting command looks.
+// PollInterval is how often a waiting command checks its condition.
 const PollInterval = 200 * time.Millisecond
 
-// Volume looks until the volume is as wanted, and shows what is going on
-// with it.
+// Volume waits until want accepts the volume, and shows the volume's activity in the meantime.
 func Volume(ctx context.Context, sess *session.Session, c *client.Client, name string, want func(*argonv1.Volume) bool) (v *argonv1.VolumeView, err error) {
 	p := sess.StartProgress("volume " + name)
 	defer p.Stop()
@@ -29,7 +28,7 @@ func Volume(ctx context.Context, sess *session.Session, c *client.Client, name s
 	return v, err
 }
 
-// poll asks until it is done.
+// poll calls done repeatedly until it returns true or an error.
 func poll(ctx context.Context, done func() (bool, error)) error {
 	tick := time.NewTicker(PollInterval)
 	defer tick.Stop()
@@ -45,8 +44,8 @@ func poll(ctx context.Context, done func() (bool, error)) error {
 	}
 }
 
-// RemoveBase removes an image or a snapshot, and waits until the clones that it
-// first has to be without are.
+// RemoveBase removes an image or a snapshot, and waits until its dependent clones have been
+// flattened and it is gone.
 func RemoveBase(
 	ctx context.Context, sess *session.Session, c *client.Client, title string, noWait bool,
 	remove func() (waitsFor []string, err error), gone func() (bool, error),
@@ -56,7 +55,7 @@ func RemoveBase(
 	case err != nil:
 		return err
 	case len(waitsFor) > 0 && noWait:
-		fmt.Fprintf(sess.Out, "%s is removed once volume %s is flattened\n", title, strings.Join(waitsFor, ", "))
+		fmt.Fprintf(sess.Out, "%s will be removed once volume %s is flattened\n", title, strings.Join(waitsFor, ", "))
 		return nil
 	case len(waitsFor) > 0:
 		if err := pollGone(ctx, sess, c, "removing "+title, waitsFor, gone); err != nil {
@@ -67,8 +66,8 @@ func RemoveBase(
 	return nil
 }
 
-// pollGone waits until something does not exist any more, while the volumes
-// that it waits for are flattened.
+// pollGone waits until an object no longer exists, and shows the progress of the volumes that must
+// be flattened first.
 func pollGone(ctx context.Context, sess *session.Session, c *client.Client, what string, waitsFor []string, gone func() (bool, error)) error {
 	p := sess.StartProgress(what)
 	defer p.Stop()
@@ -87,7 +86,8 @@ func pollGone(ctx context.Context, sess *session.Session, c *client.Client, what
 	})
 }
 
-// IsNotFound makes of an answer about something whether it does not exist.
+// IsNotFound reports whether err means that the object does not exist. It returns any other error
+// unchanged.
 func IsNotFound(err error) (bool, error) {
 	if connect.CodeOf(err) == connect.CodeNotFound {
 		return true, nil

@@ -13,7 +13,7 @@ import (
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
-// This file keeps following streams going across daemon reloads and server failures.
+// This file resumes follow streams across daemon reloads and server failures.
 
 const (
 	// followOutage is how long `events -f` and `logs -f` try to reconnect.
@@ -22,7 +22,7 @@ const (
 	reconnectFirst, reconnectLongest = 100 * time.Millisecond, 2 * time.Second
 )
 
-// errServerWent reports a stream that broke without an explanation from the server.
+// errConnectionLost reports a stream that broke without an explanation from the server.
 var errServerWent = errors.New("lost the connection to the server")
 
 // streamError classifies the error with which a stream ended.
@@ -61,8 +61,8 @@ type Resumable[Req, Res any] struct {
 	Req  *Req
 	// Show prints a response.
 	Show func(*Res) error
-	// Advance changes req to continue behind a response. It reports false if it cannot, because
-	// the server is too old or the stream does not follow.
+	// Advance updates Req to resume after a response. It returns false if it cannot, because the
+	// server is too old or the stream is not in follow mode.
 	Advance func(*Res) bool
 	// Finite is set if the server ends the stream normally. Otherwise a normal end means that the
 	// daemon is stopping.
@@ -94,7 +94,7 @@ func (s Resumable[Req, Res]) Run(ctx context.Context) error {
 	return err
 }
 
-// IsTransient reports whether a call may work in a moment.
+// IsTransient reports whether a failed call may succeed if it is retried.
 func IsTransient(err error) bool {
 	var unreachable *client.UnreachableError
 	code := connect.CodeOf(err)

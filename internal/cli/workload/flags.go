@@ -16,19 +16,19 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/command"
 )
 
-const AppSources = `What it runs is an image: one that the cluster has, one of a registry, such as
-nginx:1.27, or a file on this host: an archive of "docker save", a tarball of
-files, or a program that needs nothing else. What is not in the cluster yet is
-imported first.`
+const AppSources = `The source is an image in the cluster, an image in a registry (such as
+nginx:1.27), or a local file: a "docker save" archive, a tarball of a root
+file system, or a statically linked executable. A source that is not in the
+cluster yet is imported first.`
 
-// AppArgs takes a name, perhaps a file, and what follows "--".
+// AppArgs validates the positional arguments: a name, an optional file, and anything after "--".
 func AppArgs(cmd *cobra.Command, args []string) error {
 	own := args
 	if at := cmd.ArgsLenAtDash(); at >= 0 {
 		own = args[:at]
 	}
 	if len(own) == 0 || len(own) > 2 {
-		return command.Usagef(cmd, "give a NAME, perhaps a FILE, and what the app is to be told after --")
+		return command.Usagef(cmd, "specify a NAME and an optional FILE; put the app's arguments after --")
 	}
 	return nil
 }
@@ -63,7 +63,7 @@ func ParseAppVolumes(specs []string, existing ...*argonv1.AppVolume) (list []*ar
 			case "only-on":
 				label, is, _ := strings.Cut(value, "=")
 				if label == "" || is == "" {
-					return nil, fmt.Errorf("--volume %q: write it only-on=KEY=VALUE", spec)
+					return nil, fmt.Errorf("--volume %q: want only-on=KEY=VALUE", spec)
 				}
 				v.Storage = cmp.Or(v.GetStorage(), &argonv1.Storage{})
 				proto.Merge(v.Storage, &argonv1.Storage{ServerLabels: map[string]string{label: is}})
@@ -76,7 +76,7 @@ func ParseAppVolumes(specs []string, existing ...*argonv1.AppVolume) (list []*ar
 			case "replicas":
 				n, err := strconv.ParseUint(value, 10, 8)
 				if err != nil || n == 0 {
-					return nil, fmt.Errorf("--volume %q: replicas=%q: give 1, 2 or 3", spec, value)
+					return nil, fmt.Errorf("--volume %q: invalid replicas=%q (want 1, 2 or 3)", spec, value)
 				}
 				v.Replicas = uint32(n)
 			default:
@@ -100,23 +100,23 @@ func splitVolumeSpec(spec string) (name, path string, options []string, err erro
 	case name == "" || path == "":
 		err = errors.New("want NAME:PATH, such as dbdata:/var/lib/data")
 	case strings.ContainsAny(name[:1], "/.~"):
-		err = errors.New("a host directory cannot be mounted, because a copy may run on any server; give a volume name, such as dbdata:/var/lib/data")
+		err = errors.New("a host directory cannot be mounted, because an instance may run on any server; specify a volume name, such as dbdata:/var/lib/data")
 	case hasMode && mode != "ro" && mode != "rw":
 		err = fmt.Errorf("unknown mode %q (want ro or rw; other options follow a comma)", mode)
 	case slices.ContainsFunc(options, func(o string) bool { return strings.Contains(o, ":") && !strings.HasPrefix(o, "only-on=") }):
 		err = errors.New("the mode :ro or :rw must directly follow the path")
 	case slices.Contains(options, "ro") && slices.Contains(options, "rw"):
-		err = errors.New("ro and rw exclude each other")
+		err = errors.New("ro and rw are mutually exclusive")
 	}
 	return name, path, options, err
 }
 
-// AddPublish gives a command the flag that publishes ports.
+// AddPublish adds the --publish flag to a command.
 func AddPublish(cmd *cobra.Command, ports *[]string) {
-	cmd.Flags().StringArrayVarP(ports, "publish", "p", nil, "reach the machine's port at every server's address, `CLUSTER:GUEST[/udp]`; repeated")
+	cmd.Flags().StringArrayVarP(ports, "publish", "p", nil, "publish a guest port on every server's address, as `CLUSTER:GUEST[/udp]` (repeatable)")
 }
 
-// ParsePorts reads CLUSTER:GUEST pairs, or one number for both.
+// ParsePorts parses CLUSTER:GUEST pairs. A single number is used for both ports.
 func ParsePorts(specs []string) ([]*argonv1.PublishedPort, error) {
 	var ports []*argonv1.PublishedPort
 	for _, spec := range specs {
@@ -128,14 +128,14 @@ func ParsePorts(specs []string) ([]*argonv1.PublishedPort, error) {
 		from, errFrom := strconv.ParseUint(cluster, 10, 16)
 		to, errTo := strconv.ParseUint(guest, 10, 16)
 		if errFrom != nil || errTo != nil || from == 0 || to == 0 || protocol != "" && protocol != "udp" && protocol != "tcp" {
-			return nil, fmt.Errorf("--publish %q is not CLUSTER:GUEST, two ports such as 8080:80 or 53:53/udp", spec)
+			return nil, fmt.Errorf("invalid --publish %q (want CLUSTER:GUEST, such as 8080:80 or 53:53/udp)", spec)
 		}
 		ports = append(ports, &argonv1.PublishedPort{ClusterPort: uint32(from), GuestPort: uint32(to), Udp: protocol == "udp"})
 	}
 	return ports, nil
 }
 
-// DefaultPriority is the priority of machines that say nothing.
+// DefaultPriority is the priority of machines that do not set one.
 const DefaultPriority = "ordinary"
 
 func ParsePriority(word string) (argonv1.Priority, error) {
@@ -149,7 +149,7 @@ func MovesIf(said bool, m argonv1.RebalancePolicy) argonv1.RebalancePolicy {
 	return argonv1.RebalancePolicy_REBALANCE_POLICY_UNSPECIFIED
 }
 
-// CPUCap is a flag's value: hundredths of a processor, written as 50%.
+// CPUCap is a flag value for a percentage of one CPU, such as 50%.
 type CPUCap uint32
 
 func (c *CPUCap) Type() string { return "PERCENT" }
@@ -164,7 +164,7 @@ func (c *CPUCap) String() string {
 func (c *CPUCap) Set(text string) error {
 	n, err := strconv.ParseUint(strings.TrimSuffix(text, "%"), 10, 31)
 	if err != nil {
-		return fmt.Errorf("%q: write it like 50%%", text)
+		return fmt.Errorf("invalid percentage %q (want a value such as 50%%)", text)
 	}
 	*c = CPUCap(n)
 	return nil

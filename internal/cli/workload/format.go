@@ -10,7 +10,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/output"
 )
 
-// FormatChange says who changed a record last, and when.
+// FormatChange formats the time and author of a record's last change.
 func FormatChange(c *argonv1.Change) string {
 	if c == nil {
 		return ""
@@ -18,7 +18,8 @@ func FormatChange(c *argonv1.Change) string {
 	return output.Time(c.GetTime()) + " by " + c.GetBy()
 }
 
-// Addresses are a machine's own in its networks, then others that its guest speaks of.
+// Addresses returns a machine's assigned addresses, followed by any others that its guest agent
+// reports.
 func Addresses(m *argonv1.Machine) []string {
 	var list []string
 	for _, n := range m.GetSpec().GetNetworks() {

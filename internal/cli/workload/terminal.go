@@ -4,10 +4,10 @@ import (
 	"context"
 )
 
-// DetachKey is ctrl-], as in telnet.
+// DetachKey is Ctrl-], as in telnet.
 const DetachKey = 0x1d
 
-// IgnoreDetach is err unless whoever had the console has left it.
+// IgnoreDetach returns err, or nil if the user has detached from the console.
 func IgnoreDetach(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		return nil

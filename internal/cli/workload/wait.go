@@ -5,11 +5,11 @@ import (
 )
 
 const (
-	// StallTimeout is how long a command waits for a machine of which nothing changes.
+	// StallTimeout is how long a command waits for a machine whose state does not change.
 	StallTimeout = 2 * time.Minute
-	// MaxFailures is how many failures in a row are enough, and failingTime how
-	// long one may last: what has failed is tried again by the cluster, first after
-	// a second, and the next attempt may be the one that works.
+	// A command stops waiting after MaxFailures consecutive failures, or when one failure lasts for
+	// FailureTimeout. A single failure is not final, because the cluster retries, first after one
+	// second.
 	MaxFailures    = 3
 	FailureTimeout = 10 * time.Second
 )

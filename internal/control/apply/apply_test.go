@@ -21,43 +21,43 @@ func sizes(text string) (uint64, error) {
 	return mib << 20, err
 }
 
-// Each mistake is told with its file, its document and its field.
+// Each error names its file, document and field.
 func TestMistakes(t *testing.T) {
 	for _, tt := range []struct{ text, want string }{
-		{"kind: app\nname: web\nspec: {copys: 3}", `f, line 1: app web: spec.copys: there is no such field: there are instances, everywhere,`},
-		{"kind: network\nname: a\n---\n\n# the shop\nkind: prog\nname: web", `f, line 5: kind: prog: give one of network, volume, machine, app, firewall, floating-ip`},
-		{"name: web", `f, line 1: kind: <nil>: give one of`},
-		{"kind: app", "f, line 1: app: name: give one"},
-		{"kind: app\nname: web\nspec: {instances: many}", `spec.instances: "many" is no number that it can have`},
-		{"kind: app\nname: web\nspec: {instances: -1}", `spec.instances: "-1" is no number`},
-		{"kind: app\nname: web\nspec: {singleton: 1}", "spec.singleton: give true or false"},
-		{"kind: app\nname: web\nspec:", "spec: it is empty: leave it out, or say something"},
+		{"kind: app\nname: web\nspec: {copys: 3}", `f, line 1: app web: spec.copys: unknown field (want one of instances, everywhere,`},
+		{"kind: network\nname: a\n---\n\n# the shop\nkind: prog\nname: web", `f, line 5: invalid kind prog (want one of network, volume, machine, app, firewall, floating-ip`},
+		{"name: web", `f, line 1: invalid kind <nil> (want one of`},
+		{"kind: app", "f, line 1: app: name is required"},
+		{"kind: app\nname: web\nspec: {instances: many}", `spec.instances: invalid number "many"`},
+		{"kind: app\nname: web\nspec: {instances: -1}", `spec.instances: invalid number "-1"`},
+		{"kind: app\nname: web\nspec: {singleton: 1}", "spec.singleton: must be true or false"},
+		{"kind: app\nname: web\nspec:", "spec: value is empty: set it or omit the field"},
 		{"kind: app\nname: web\nspec: {template: {memoryBytes: much}}", `spec.template.memoryBytes: "much": not a size`},
-		{"kind: app\nname: web\nspec: {template: {stopTimeout: soon}}", `spec.template.stopTimeout: "soon" is no time such as 10s or 5m`},
-		{"kind: app\nname: web\nspec: {template: {container: {environment: {A: b}}}}", "spec.template.container.environment: give a list"},
-		{"kind: app\nname: web\nspec: {template: {container: {environment: [1]}}}", "environment[0]: 1 is no text: write it in quotes"},
-		{"kind: app\nname: web\nspec: {volumes: [{name: a, pth: /a}]}", "spec.volumes[0].pth: there is no such field"},
-		{"kind: app\nname: web\nlabels: [a]", "labels: give names with values"},
-		{"kind: app\nname: web\nspec: {serverLabels: {a: 1}, server_labels: {}}", "spec.serverLabels.a: 1 is no text"},
+		{"kind: app\nname: web\nspec: {template: {stopTimeout: soon}}", `spec.template.stopTimeout: invalid duration "soon" (want a value such as 10s or 5m)`},
+		{"kind: app\nname: web\nspec: {template: {container: {environment: {A: b}}}}", "spec.template.container.environment: must be a list"},
+		{"kind: app\nname: web\nspec: {template: {container: {environment: [1]}}}", "environment[0]: 1 is not a string: put it in quotes"},
+		{"kind: app\nname: web\nspec: {volumes: [{name: a, pth: /a}]}", "spec.volumes[0].pth: unknown field"},
+		{"kind: app\nname: web\nlabels: [a]", "labels: must be a map"},
+		{"kind: app\nname: web\nspec: {serverLabels: {a: 1}, server_labels: {}}", "spec.serverLabels.a: 1 is not a string"},
 		{"kind: app\nname: web\nspec: {serverLabels: {}, server_labels: {}}", "spec.server_labels is given twice"},
-		{"kind: firewall\nname: a\nspec: {action: maybe}", `spec.action: "maybe" is none of allow, deny`},
+		{"kind: firewall\nname: a\nspec: {action: maybe}", `spec.action: invalid value "maybe" (want one of allow, deny)`},
 		{"kind: network\nname: a\nspec: {overlay: {}, lan: {}}", "network a: "},
 		{"kind: network\nname: a\nname: b", "already"},
 		{"kind: network\n name: a", "line 2"},
 		{"kind: network\nname: a\n---\nkind: network\nname: b\n  bad: 1", "f, line 4: "},
-		{"- a", "it is no list of fields"},
+		{"- a", "document must be a map of fields"},
 	} {
 		list, err := Read("f", []byte(tt.text), sizes)
 		if err == nil || !strings.Contains(err.Error(), tt.want) {
-			t.Errorf("%q gives %v and %v, want %q", tt.text, list, err, tt.want)
+			t.Errorf("Read(%q) = %v, %v; want error %q", tt.text, list, err, tt.want)
 		}
 	}
 	list, err := Read("f", []byte("kind: volume\nname: a\n---\nkind: volume\nname: a\n"), sizes)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := Sort(list); err == nil || err.Error() != "f, line 4: volume a is in f, line 1, too" {
-		t.Errorf("twice the same: %v", err)
+	if err := Sort(list); err == nil || err.Error() != "f, line 4: volume a is already defined in f, line 1" {
+		t.Errorf("duplicate document: %v", err)
 	}
 }
 
@@ -70,7 +70,7 @@ func read(t *testing.T, text string) *Document {
 	return list[0]
 }
 
-// What a document says is compared, and nothing else; merged, it is so.
+// Only the fields in a document are compared, and merging the document removes all differences.
 func TestCompare(t *testing.T) {
 	have := &argonv1.CreateAppRequest{
 		Name: "web", Labels: map[string]string{"role": "web"},
@@ -104,20 +104,20 @@ func TestCompare(t *testing.T) {
 		merged := proto.CloneOf(have)
 		d.Merge(merged)
 		if again := d.Changes(merged); len(again) > 0 {
-			t.Errorf("%s: merged, it still differs: %v", tt.said, again)
+			t.Errorf("%s: still differs after Merge: %v", tt.said, again)
 		}
 		if len(got) == 0 && !proto.Equal(merged, have) {
-			t.Errorf("%s: merged, it is %v", tt.said, merged)
+			t.Errorf("%s: Merge changed an equal request to %v", tt.said, merged)
 		}
 	}
 }
 
-// What is bytes in the API is text in a file.
+// A bytes field is plain text in a document.
 func TestText(t *testing.T) {
 	d := read(t, "kind: machine\nname: a\nspec:\n  cloudInit:\n    userData: |\n      #cloud-config\n      packages: [git]\n")
 	want := "#cloud-config\npackages: [git]\n"
 	if got := string(d.Request.(*argonv1.CreateMachineRequest).GetSpec().GetCloudInit().GetUserData()); got != want {
-		t.Errorf("the user data are %q, want %q", got, want)
+		t.Errorf("user data = %q, want %q", got, want)
 	}
 }
 
@@ -125,11 +125,11 @@ func TestSameNetwork(t *testing.T) {
 	d := read(t, "kind: firewall\nname: a\nspec: {from: [{subnet: 192.0.2.7}]}")
 	have := &argonv1.CreateFirewallRuleRequest{Name: "a", Spec: &argonv1.FirewallRuleSpec{From: []*argonv1.FirewallPeer{{Kind: &argonv1.FirewallPeer_Subnet{Subnet: "192.0.2.7/32"}}}}}
 	if changes := d.Changes(have); len(changes) > 0 {
-		t.Errorf("an address as it was written differs from the same as it is kept: %v", changes)
+		t.Errorf("address differs from its normalized form: %v", changes)
 	}
 }
 
-// Files come from anywhere.
+// Documents are untrusted input.
 func FuzzRead(f *testing.F) {
 	shop, err := os.ReadFile("../../../docs/examples/shop.yaml")
 	if err != nil {

@@ -18,12 +18,13 @@ import (
 	"github.com/argon-cluster/argon/internal/image/fetch"
 )
 
-// This file: what a document says is compared with what there is, field by field, and put into it.
+// This file compares a document with an existing resource field by field, and merges the document
+// into it.
 
-// Change is a field that is to be another.
+// Change is a field whose current value differs from the document.
 type Change struct {
-	// Field is its path as the API's JSON has it, Mask as field masks have it: that of the whole
-	// list, if it is in one.
+	// Field is the field's JSON path. Mask is its field mask path, which names the whole list for a
+	// field inside a list.
 	Field, Mask string
 	// Path is the field's path in the schema, without list indices.
 	Path     string
@@ -32,18 +33,18 @@ type Change struct {
 
 func (c Change) String() string { return fmt.Sprintf("%s %s → %s", c.Field, c.From, c.To) }
 
-// Changes are what the document says of a thing that is not so. have is the request that would make
-// it as it is now. What is not told of it is not compared.
+// Changes returns the fields in which a resource differs from the document. have is the request
+// that would create the resource in its current state. Redacted fields are not compared.
 func (d *Document) Changes(have proto.Message) []Change {
 	var list []Change
 	compare(d.said, d.Request.ProtoReflect(), have.ProtoReflect(), place{}, func(c Change) { list = append(list, c) })
 	return list
 }
 
-// place is where a field is.
+// fieldPath is the location of a field.
 type place struct {
 	field, mask, path string
-	// inList: masks name no elements, but the whole list.
+	// inList is set inside a list, where the mask names the whole list rather than an element.
 	inList bool
 }
 
@@ -94,15 +95,15 @@ func comparedFields(said any, element protoreflect.MessageDescriptor) map[string
 	return fields
 }
 
-// isMessage reports whether a field has fields of its own.
+// isMessage reports whether a field is a singular message other than a well-known type.
 func isMessage(f protoreflect.FieldDescriptor) bool {
 	return f.Message() != nil && !f.IsList() && !f.IsMap() && f.Message().ParentFile().Package() != "google.protobuf"
 }
 
-// longestShown bounds a value in a line.
+// maxValueLength limits the displayed length of a value.
 const longestShown = 60
 
-// show is a field's value in a few words.
+// show formats a field's value for a one-line summary.
 func show(f protoreflect.FieldDescriptor, v protoreflect.Value, there bool) string {
 	text := ""
 	switch {
@@ -134,7 +135,7 @@ func show(f protoreflect.FieldDescriptor, v protoreflect.Value, there bool) stri
 	return text
 }
 
-// word is one value.
+// formatValue formats a single value.
 func word(f protoreflect.FieldDescriptor, v protoreflect.Value) string {
 	switch {
 	case f.Kind() == protoreflect.EnumKind:
@@ -142,20 +143,20 @@ func word(f protoreflect.FieldDescriptor, v protoreflect.Value) string {
 	case f.Kind() == protoreflect.Uint64Kind && strings.Contains(string(f.Name()), "bytes"):
 		return humanize.IBytes(v.Uint())
 	case f.Message() == nil:
-		return fetch.Redact(v.String()) // it may be an image's URL
+		return fetch.Redact(v.String()) // the value may be an image URL
 	}
 	if d, ok := v.Message().Interface().(*durationpb.Duration); ok {
 		return d.AsDuration().String()
 	}
-	var compact bytes.Buffer // what protojson writes has blanks by chance
+	var compact bytes.Buffer // protojson adds random whitespace
 	data, err := protojson.Marshal(v.Message().Interface())
 	if err != nil || json.Compact(&compact, data) != nil {
-		return "another one"
+		return "(unprintable value)"
 	}
 	return compact.String()
 }
 
-// Merge has a request be what the document says; what that does not say stays.
+// Merge applies the document's fields to a request. Fields that the document omits are unchanged.
 func (d *Document) Merge(have proto.Message) {
 	merge(d.said, proto.Clone(d.Request).ProtoReflect(), have.ProtoReflect())
 }

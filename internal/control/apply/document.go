@@ -23,7 +23,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// request is an empty request that makes a thing of a kind; nil: there is no such kind.
+// request returns an empty create request for a kind, or nil if the kind is unknown.
 func request(kind string) proto.Message {
 	if k := kindNamed(kind); k != nil {
 		return k.request.ProtoReflect().New().Interface()
@@ -31,25 +31,25 @@ func request(kind string) proto.Message {
 	return nil
 }
 
-// Document is one thing that is to be.
+// Document is the desired state of one resource.
 type Document struct {
-	// Where it is, for errors: "shop.yaml, line 3".
+	// Where is the document's location for error messages, such as "shop.yaml, line 3".
 	Where      string
 	Kind, Name string
-	// Request makes it.
+	// Request is the resource's create request.
 	Request proto.Message
-	// said are the fields that it names, as their names in the schema, with those in them.
+	// present holds the fields that the document sets, by schema name, including nested fields.
 	said map[string]any
 }
 
 func (d *Document) String() string { return d.Kind + " " + d.Name }
 
-// Sizes reads a number of bytes as people write it.
+// Sizes parses a human-readable size into bytes.
 type Sizes func(string) (uint64, error)
 
 var separator = regexp.MustCompile(`(?m)^---(?:[ \t].*)?\r?$`)
 
-// Read reads the documents of a file. The error names all that are wrong.
+// Read parses the documents of a file. The error lists every invalid document.
 func Read(file string, data []byte, sizes Sizes) (list []*Document, err error) {
 	starts, ends := []int{0}, []int{}
 	for _, at := range separator.FindAllIndex(data, -1) {
@@ -75,7 +75,7 @@ func Read(file string, data []byte, sizes Sizes) (list []*Document, err error) {
 	return list, err
 }
 
-// blank reports whether there is nothing but comments.
+// blank reports whether part contains only whitespace and comments.
 func blank(part []byte) bool {
 	for line := range bytes.Lines(part) {
 		if line = bytes.TrimSpace(line); len(line) > 0 && line[0] != '#' {
@@ -94,16 +94,16 @@ func readOne(text []byte, sizes Sizes) (*Document, error) {
 	numbers := json.NewDecoder(bytes.NewReader(data))
 	numbers.UseNumber()
 	if err := numbers.Decode(&fields); err != nil {
-		return nil, errors.New("it is no list of fields, such as kind: app")
+		return nil, errors.New("document must be a map of fields, such as kind: app")
 	}
 	kind, _ := fields["kind"].(string)
 	d := &Document{Kind: kind, Request: request(kind)}
 	if d.Request == nil {
-		return nil, fmt.Errorf("kind: %v: give one of %s", fields["kind"], strings.Join(Kinds, ", "))
+		return nil, fmt.Errorf("invalid kind %v (want one of %s)", fields["kind"], strings.Join(Kinds, ", "))
 	}
 	delete(fields, "kind")
 	if d.Name, _ = fields["name"].(string); d.Name == "" {
-		return nil, fmt.Errorf("%s: name: give one", kind)
+		return nil, fmt.Errorf("%s: name is required", kind)
 	}
 	t := translator{sizes}
 	if d.said, err = t.message(fields, d.Request.ProtoReflect().Descriptor(), ""); err != nil {
@@ -113,19 +113,19 @@ func readOne(text []byte, sizes Sizes) (*Document, error) {
 		return nil, err
 	}
 	if err := protojson.Unmarshal(data, d.Request); err != nil {
-		_, message, _ := strings.Cut(err.Error(), "): ") // where in the JSON it is helps nobody
+		_, message, _ := strings.Cut(err.Error(), "): ") // drop the position, which refers to the generated JSON
 		return nil, fmt.Errorf("%s: %s", d, message)
 	}
 	omitClusterFields(kind, d.said, d.Request.ProtoReflect(), "")
 	return d, nil
 }
 
-// Sort puts documents in the order in which they are to be made, and refuses two about the same.
+// Sort puts documents in creation order and rejects duplicates.
 func Sort(list []*Document) (err error) {
 	seen := map[string]*Document{}
 	for _, d := range list {
 		if other := seen[d.String()]; other != nil {
-			err = errors.Join(err, fmt.Errorf("%s: %s is in %s, too", d.Where, d, other.Where))
+			err = errors.Join(err, fmt.Errorf("%s: %s is already defined in %s", d.Where, d, other.Where))
 		}
 		seen[d.String()] = d
 	}
@@ -133,8 +133,8 @@ func Sort(list []*Document) (err error) {
 	return err
 }
 
-// rank orders documents by kind. A program that joins a messaging group follows the other programs,
-// one of which has to give its consent first.
+// rank orders documents by kind. An app that joins a messaging group follows the other apps,
+// because one of them must allow it first.
 func (d *Document) rank() int {
 	rank := 2 * slices.Index(Kinds, d.Kind)
 	if g, ok := d.Request.(*argonv1.CreateAppRequest); ok {

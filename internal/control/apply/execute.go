@@ -10,7 +10,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// This file turns a step into calls of operations.
+// This file executes a step by calling operations.
 
 func writeNetwork(ctx context.Context, c Service, s Step, _ *argonv1.ApplyResponse) (err error) {
 	as := s.as.(*argonv1.CreateNetworkRequest)
@@ -112,7 +112,7 @@ func (s Step) protection() *bool {
 	return &protect
 }
 
-// mask names the fields of its spec that change.
+// mask returns the spec fields that the step changes.
 func (s Step) mask() *fieldmaskpb.FieldMask {
 	m := &fieldmaskpb.FieldMask{}
 	for _, c := range s.changes {
@@ -123,14 +123,14 @@ func (s Step) mask() *fieldmaskpb.FieldMask {
 	return m
 }
 
-// changeMachine changes a machine's spec and ports, and has it run or stop.
+// changeMachine updates a machine's spec and ports, and starts or stops it as needed.
 func changeMachine(ctx context.Context, c Service, s Step, as *argonv1.CreateMachineRequest, report *argonv1.ApplyResponse) error {
 	now, err := query(ctx, c.Machines.GetMachine, &argonv1.GetMachineRequest{Name: s.Name})
 	if err != nil {
 		return err
 	}
 	req := &argonv1.SetMachineRequest{Name: s.Name, Spec: as.GetSpec(), UpdateMask: s.mask(), Labels: as.GetLabels(), RemoveLabels: s.unlabel, DeletionProtection: s.protection(), Revision: s.revision}
-	req.UpdateMask.Paths = slices.DeleteFunc(req.GetUpdateMask().GetPaths(), func(path string) bool { return path == "ports" }) // see below
+	req.UpdateMask.Paths = slices.DeleteFunc(req.GetUpdateMask().GetPaths(), func(path string) bool { return path == "ports" }) // Ports are handled below.
 	had, want := now.GetMachine().GetMachine().GetSpec().GetPorts(), as.GetSpec().GetPorts()
 	lacks := func(list []*argonv1.PublishedPort, p *argonv1.PublishedPort) bool {
 		return !slices.ContainsFunc(list, func(o *argonv1.PublishedPort) bool {

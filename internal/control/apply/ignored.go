@@ -13,7 +13,7 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
-// ignoredFields returns warnings about the creation-only fields (see onlyNew) of documents whose
+// ignoredFields returns warnings about the creation-only fields (see createOnly) of documents whose
 // objects exist. It must be called after plan, which resolves the documents' references.
 func (p *State) ignoredFields(documents []*Document) (warnings []string) {
 	for _, d := range documents {

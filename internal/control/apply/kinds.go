@@ -16,7 +16,7 @@ type kind struct {
 	request proto.Message
 	// changeable lists the fields, with their subfields, that can change after creation.
 	changeable []string
-	// onlyNew lists the fields that are used only at creation.
+	// createOnly lists the fields that are used only at creation.
 	onlyNew []string
 	// defaulted lists the fields for which a zero value asks the cluster to choose.
 	defaulted []string

@@ -22,7 +22,7 @@ func (p *State) alignMachine(have, want *argonv1.CreateMachineRequest) (resizes 
 	}
 	named := want.GetSpec().GetVolumeIds()
 	disks := slices.DeleteFunc(have.GetSpec().GetVolumeIds(), func(name string) bool { return p.auxiliary[name] && !slices.Contains(named, name) })
-	have.Replicas = want.GetReplicas() // it means nothing unless a disk was created with the machine
+	have.Replicas = want.GetReplicas() // irrelevant unless a disk was created with the machine
 	if len(disks) > 0 && !slices.Contains(named, disks[0]) && (want.GetImage() != "" || want.GetDiskBytes() > 0) {
 		have.Replicas = p.replicasOf(disks[0], want.GetReplicas())
 		have.DiskBytes, disks = sizeOf(disks[0], want.GetDiskBytes()), disks[1:] // the disk that was created with the machine
@@ -42,7 +42,7 @@ func (p *State) alignMachine(have, want *argonv1.CreateMachineRequest) (resizes 
 	return resizes
 }
 
-// replicasOf returns the replica count of a volume, or 0 if the document leaves the count open.
+// replicasOf returns the replica count of a volume, or 0 if the document does not specify one.
 func (p *State) replicasOf(volume string, desired uint32) uint32 {
 	if desired == 0 {
 		return 0

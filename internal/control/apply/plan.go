@@ -14,19 +14,19 @@ import (
 	"github.com/argon-cluster/argon/internal/image/fetch"
 )
 
-// Step is one thing that is to be made or changed.
+// Step creates or updates one resource.
 type Step struct {
 	*Document
-	// changes are none of what is to be made.
+	// changes is empty if the step creates the resource.
 	changes []Change
-	// unlabel are labels that it has and is not to keep.
+	// removeLabels holds the keys of the labels to remove.
 	unlabel []string
-	// as is what it is to be.
+	// desired is the create request that describes the resource's desired state.
 	as       proto.Message
 	revision int64
 	// resizes grow the volumes of a machine.
 	resizes []*argonv1.ResizeVolumeRequest
-	// volumesBefore are a program's volumes before the change.
+	// volumesBefore are an app's volumes before the change.
 	volumesBefore []*argonv1.AppVolume
 }
 
@@ -45,20 +45,20 @@ func under(field string, fields []string) bool {
 	return slices.ContainsFunc(fields, func(f string) bool { return field == f || strings.HasPrefix(field, f+".") })
 }
 
-// Plan says what is to be done, in its order. The error names all that can't be.
+// Plan returns the necessary steps in execution order. The error lists every problem.
 func (p *State) Plan(desired []*Document) ([]Step, error) { return p.plan(desired, desired) }
 
-// plan is Plan for the selected documents only. They may refer to any of the desired ones.
+// plan is like Plan for the selected documents only. They may refer to any of the desired ones.
 func (p *State) plan(selected, desired []*Document) (steps []Step, err error) {
 	for _, d := range selected {
 		err = errors.Join(err, p.checkReferences(d, desired))
 		Rename(d.Request, p.nameOf)
 		have := p.things[d.String()]
 		if g, ok := d.Request.(*argonv1.CreateAppRequest); ok && have == nil && g.GetSpec().GetTemplate().GetContainer().GetImageId() == "" && !g.GetSpec().GetTemplate().GetContainer().GetBus() {
-			err = errors.Join(err, fmt.Errorf("%s: %s: spec.template.container.imageId: say what it runs", d.Where, d))
+			err = errors.Join(err, fmt.Errorf("%s: %s: spec.template.container.imageId is required", d.Where, d))
 		}
 		if m, ok := d.Request.(*argonv1.CreateMachineRequest); ok && have == nil && m.GetSpec().GetContainer() != nil && m.GetSpec().GetContainer().GetImageId() == "" {
-			err = errors.Join(err, fmt.Errorf("%s: %s: spec.container.imageId: say what it runs", d.Where, d))
+			err = errors.Join(err, fmt.Errorf("%s: %s: spec.container.imageId is required", d.Where, d))
 		}
 		if g, ok := d.Request.(*argonv1.CreateAppRequest); ok && have == nil && startsWithoutInstances(d, g.GetSpec()) {
 			err = errors.Join(err, fmt.Errorf("%s: %s: spec.instances: a new app needs at least one instance", d.Where, d))
@@ -82,7 +82,7 @@ func (p *State) plan(selected, desired []*Document) (steps []Step, err error) {
 			switch {
 			case under(c.Path, kindNamed(d.Kind).onlyNew):
 			case !under(c.Path, kindNamed(d.Kind).changeable):
-				err = errors.Join(err, fmt.Errorf("%s: %s is there, and its %s can't be changed by a file: it is %s, and not %s", d.Where, d, c.Field, c.From, c.To))
+				err = errors.Join(err, fmt.Errorf("%s: %s exists, and apply cannot change its %s from %s to %s", d.Where, d, c.Field, c.From, c.To))
 			default:
 				changes = append(changes, c)
 			}
@@ -100,8 +100,8 @@ func (p *State) plan(selected, desired []*Document) (steps []Step, err error) {
 	return steps, err
 }
 
-// startsWithoutInstances reports whether a document asks for zero copies, which CreateApp would
-// take for the default of one.
+// startsWithoutInstances reports whether a document asks for zero instances, which CreateApp would
+// replace with the default of one.
 func startsWithoutInstances(d *Document, s *argonv1.AppSpec) bool {
 	if s.GetInstances() > 0 || s.GetEverywhere() || s.GetJob() != nil {
 		return false
@@ -110,7 +110,7 @@ func startsWithoutInstances(d *Document, s *argonv1.AppSpec) bool {
 	return slices.ContainsFunc(d.Changes(created), func(c Change) bool { return c.Path == "spec.instances" })
 }
 
-// labelsOf are those that a request gives what it makes.
+// labelsOf returns the labels in a create request.
 func labelsOf(m proto.Message) map[string]string {
 	if l, ok := m.(interface{ GetLabels() map[string]string }); ok {
 		return l.GetLabels()
@@ -118,13 +118,14 @@ func labelsOf(m proto.Message) map[string]string {
 	return nil
 }
 
-// ofInstance is what the name of a program's copy ends with.
+// instanceSuffix matches the numeric suffix of an app instance's name.
 var ofInstance = regexp.MustCompile(`-[0-9]+$`)
 
-// isFile reports whether an image is one of this host's files.
+// isFile reports whether an image reference is a local file path.
 func isFile(image string) bool { return strings.HasPrefix(image, ".") || strings.HasPrefix(image, "/") }
 
-// checkReferences finds what a document needs, and neither the cluster nor a document has.
+// checkReferences returns an error for each reference in a document that neither the cluster nor
+// another document satisfies.
 func (p *State) checkReferences(d *Document, desired []*Document) (err error) {
 	for _, r := range References(d.Request) {
 		r.Name = fetch.Redact(r.Name)
@@ -134,14 +135,14 @@ func (p *State) checkReferences(d *Document, desired []*Document) (err error) {
 		switch {
 		case p.names[r.Kind+" "+r.Name] != "", has(r.Kind, r.Name), r.Kind == "network" && r.Name == "":
 		case r.Kind == "machine" && (has("app", r.Name) || has("app", ofInstance.ReplaceAllString(r.Name, ""))):
-		case r.Kind == "app image" && r.Name != "" && !isFile(r.Name): // a registry may have it
-		case d.Kind == "machine" && r.Kind == "image" && strings.Contains(r.Name, "://"): // it is fetched
+		case r.Kind == "app image" && r.Name != "" && !isFile(r.Name): // it may be in a registry
+		case d.Kind == "machine" && r.Kind == "image" && strings.Contains(r.Name, "://"): // it will be downloaded
 		case r.Kind == "app image", r.Kind == "image" && isFile(r.Name):
-			err = errors.Join(err, fmt.Errorf("%s: %s: %s: %q is a file: import it first, and give the image's name", d.Where, d, r.Field, r.Name))
+			err = errors.Join(err, fmt.Errorf("%s: %s: %s: %q is a file: import it first, and use the image's name", d.Where, d, r.Field, r.Name))
 		case r.Kind == "secret":
-			err = errors.Join(err, fmt.Errorf("%s: %s: %s: there is no secret %q: make it with `argon secret set`", d.Where, d, r.Field, r.Name))
+			err = errors.Join(err, fmt.Errorf("%s: %s: %s: secret %q not found: create it with `argon secret set`", d.Where, d, r.Field, r.Name))
 		default:
-			err = errors.Join(err, fmt.Errorf("%s: %s: %s: there is no %s %q, neither in the cluster nor in a file", d.Where, d, r.Field, r.Kind, r.Name))
+			err = errors.Join(err, fmt.Errorf("%s: %s: %s: %s %q not found in the cluster or the files", d.Where, d, r.Field, r.Kind, r.Name))
 		}
 	}
 	return err

@@ -9,7 +9,7 @@ import (
 	"github.com/argon-cluster/argon/internal/host/bytesize"
 )
 
-// somewhat is a cluster with a few things.
+// sampleState returns a cluster with a few resources.
 func somewhat() *State {
 	p := newState()
 	meta := func(name string) *argonv1.Meta { return &argonv1.Meta{Id: "ID-" + name, Name: name, Revision: 7} }
@@ -28,11 +28,12 @@ func somewhat() *State {
 	return p
 }
 
-// A plan has what is not there, and what differs; all that can't be is told before anything is done.
+// A plan creates missing resources and updates differing ones. All errors are reported before
+// anything is changed.
 func TestApplyPlans(t *testing.T) {
 	for _, tt := range []struct{ text, steps, err string }{
 		{"kind: network\nname: shop\nspec: {overlay: {}}", "", ""},
-		{"kind: network\nname: shop\nspec: {overlay: {isolated: true}}", "", "f, line 1: network shop is there, and its spec.overlay.isolated can't be changed by a file: it is false, and not true"},
+		{"kind: network\nname: shop\nspec: {overlay: {isolated: true}}", "", "f, line 1: network shop exists, and apply cannot change its spec.overlay.isolated from false to true"},
 		{"kind: volume\nname: data\nsizeBytes: 2GiB\nreplicas: 2", "volume data: change sizeBytes 1.0 GiB → 2.0 GiB", ""},
 		{
 			"kind: machine\nname: old\nimage: debian\nspec: {volumeIds: [data], networks: [{networkId: shop}], memoryBytes: 2GiB}",
@@ -42,19 +43,19 @@ func TestApplyPlans(t *testing.T) {
 		{"kind: app\nname: web\nspec: {template: {container: {imageId: ID-nginx-1-27}}}", "", ""},
 		{"kind: app\nname: web\nspec: {template: {container: {imageId: nginx:1.28}}}", "app web: change spec.template.container.imageId nginx-1-27 → nginx:1.28", ""},
 		{"kind: app\nname: web\nspec: {template: {container: {imageId: ./web}}}", "", `"./web" is a file: import it first`},
-		{"kind: app\nname: web\nspec: {template: {container: {secrets: [{name: key}]}}}", "", `spec.template.container.secrets.name: there is no secret "key": make it`},
+		{"kind: app\nname: web\nspec: {template: {container: {secrets: [{name: key}]}}}", "", `spec.template.container.secrets.name: secret "key" not found: create it`},
 		{"kind: app\nname: web\nlabels: {a: b}", "app web: change labels none → a=b", ""},
 		{"kind: machine\nname: old\nlabels: {role: db}", "", ""},
 		{"kind: machine\nname: old\nlabels: {role: web}", "machine old: change labels role=db → role=web", ""},
 		{"kind: machine\nname: new\nlabels: {role: web}\nimage: https://example.org/debian.qcow2", "machine new: create", ""},
 		{"kind: machine\nname: new\nimage: ./debian.qcow2", "", `"./debian.qcow2" is a file: import it first`},
-		{"kind: app\nname: new", "", "app new: spec.template.container.imageId: say what it runs"},
-		{"kind: machine\nname: new\nimage: windows", "", `machine new: image: there is no image "windows", neither in the cluster nor in a file`},
+		{"kind: app\nname: new", "", "app new: spec.template.container.imageId is required"},
+		{"kind: machine\nname: new\nimage: windows", "", `machine new: image: image "windows" not found in the cluster or the files`},
 		{
 			"kind: floating-ip\nname: site\nspec: {networkId: office, ips: [192.0.2.7], to: {machineId: db}}\n---\nkind: app\nname: db\nspec: {singleton: true, template: {container: {imageId: db:1}}}\n---\nkind: network\nname: office",
 			"network office: create\napp db: create\nfloating-ip site: create", "",
 		},
-		{"kind: floating-ip\nname: site\nspec: {networkId: office, to: {machineId: db}}", "", `there is no network "office", neither in the cluster nor in a file` + "\n" + `f, line 1: floating-ip site: spec.to.machineId: there is no machine "db"`},
+		{"kind: floating-ip\nname: site\nspec: {networkId: office, to: {machineId: db}}", "", `network "office" not found in the cluster or the files` + "\n" + `f, line 1: floating-ip site: spec.to.machineId: machine "db" not found`},
 	} {
 		list, err := Read("f", []byte(tt.text), bytesize.Parse)
 		if err == nil {

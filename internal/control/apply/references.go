@@ -5,12 +5,13 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// Reference is another thing that a request names.
+// Reference is a reference from a request to another resource.
 type Reference struct {
 	Kind, Name, Field string
 }
 
-// referring are the fields that name things, by the schema, and of which kind those are.
+// referenceFields maps the full name of each field that refers to a resource to the resource's
+// kind.
 var referring = map[protoreflect.FullName]string{
 	"argon.v1.NetworkInterface.network_id":         "network",
 	"argon.v1.FloatingIPSpec.network_id":           "network",
@@ -27,13 +28,14 @@ var referring = map[protoreflect.FullName]string{
 	"argon.v1.CreateVolumeRequest.snapshot_volume": "volume",
 }
 
-// References are the things that a request names.
+// References returns the resources that a request refers to.
 func References(m proto.Message) (list []Reference) {
 	walk(m.ProtoReflect(), "", func(r Reference, _ func(string)) { list = append(list, r) })
 	return list
 }
 
-// Rename has a request call things as names has it, such as by their names instead of their ids.
+// Rename replaces each reference in a request with the result of names, for example to turn IDs
+// into names.
 func Rename(m proto.Message, names func(Reference) string) {
 	walk(m.ProtoReflect(), "", func(r Reference, set func(string)) { set(names(r)) })
 }

@@ -77,7 +77,7 @@ func Parse(files []*argonv1.ManifestFile) (list []*Document, err error) {
 		list, err, names = append(list, more...), errors.Join(err, failed), append(names, f.GetName())
 	}
 	if err = errors.Join(err, Sort(list)); err == nil && len(list) == 0 {
-		err = fmt.Errorf("there is nothing in %s", cmp.Or(strings.Join(names, ", "), "the request"))
+		err = fmt.Errorf("no documents in %s", cmp.Or(strings.Join(names, ", "), "the request"))
 	}
 	return list, err
 }

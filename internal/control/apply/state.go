@@ -15,15 +15,15 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
-// This file: what there is in the cluster, as `argon apply` compares it with files.
+// This file reads the cluster's current resources for comparison with documents.
 
-// State is what there is. Things are by "KIND NAME".
+// State is a snapshot of the cluster's resources, keyed by "KIND NAME".
 type State struct {
-	// things are the requests that would make them as they are now.
+	// resources holds the create request that would recreate each resource in its current state.
 	things map[string]proto.Message
-	// revisions are those of their records.
+	// revisions holds the revision of each resource's record.
 	revisions map[string]int64
-	// names are of all that a document may refer to, by id, and by name.
+	// names maps the kind and ID or alias of everything that a document may refer to, to its name.
 	names map[string]string
 	// auxiliary holds the names of volumes that are not disks, such as CDs and UEFI variables.
 	auxiliary map[string]bool
@@ -43,14 +43,14 @@ func (p *State) add(kind string, meta *argonv1.Meta, as proto.Message) {
 	p.refer(kind, meta, meta.GetName())
 }
 
-// refer notes by what a thing may be called.
+// refer registers a resource's ID and the given aliases.
 func (p *State) refer(kind string, meta *argonv1.Meta, words ...string) {
 	for _, word := range append(words, meta.GetId()) {
 		p.names[kind+" "+word] = meta.GetName()
 	}
 }
 
-// ReadState asks for all that there is.
+// ReadState reads all resources from the cluster.
 func ReadState(ctx context.Context, c Service) (*State, error) {
 	p := newState()
 	for _, k := range kinds {
@@ -67,9 +67,9 @@ func ReadState(ctx context.Context, c Service) (*State, error) {
 	return p, nil
 }
 
-// nameOf is what a thing is called that is referred to; what is not there is called as it is.
+// nameOf resolves a reference to the resource's name. An unknown reference is returned unchanged.
 func (p *State) nameOf(r Reference) string {
-	return cmp.Or(p.names[r.Kind+" "+fetch.Redact(r.Name)], r.Name) // an image's source has no credentials
+	return cmp.Or(p.names[r.Kind+" "+fetch.Redact(r.Name)], r.Name) // an image's stored source has no credentials
 }
 
 func (p *State) readImages(ctx context.Context, c Service) error {
@@ -120,7 +120,7 @@ func (p *State) readMachines(ctx context.Context, c Service) error {
 		m := v.GetMachine()
 		p.running["machine "+m.GetMeta().GetName()] = record.ToRun(m) || !record.AtRest(m)
 		var volumes []*argonv1.AppVolume
-		for i, at := range m.GetSpec().GetContainer().GetMounts() { // behind its first disk
+		for i, at := range m.GetSpec().GetContainer().GetMounts() { // mounted volumes follow the boot disk
 			volumes = append(volumes, &argonv1.AppVolume{Name: v.GetVolumeNames()[i+1], Path: at.GetPath(), ReadOnly: at.GetReadOnly()})
 		}
 		p.add("machine", m.GetMeta(), &argonv1.CreateMachineRequest{
@@ -138,7 +138,7 @@ func (p *State) readApps(ctx context.Context, c Service) error {
 		finished := g.GetRunEnded() != nil && g.GetSpec().GetJob().GetSchedule() == ""
 		p.running["app "+g.GetMeta().GetName()] = g.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING && !finished
 		p.add("app", g.GetMeta(), &argonv1.CreateAppRequest{Name: g.GetMeta().GetName(), Spec: g.GetSpec(), Labels: g.GetMeta().GetLabels(), DeletionProtection: g.GetMeta().GetDeletionProtection()})
-		for _, m := range v.GetInstances() { // rules and addresses name them as machines
+		for _, m := range v.GetInstances() { // firewall rules and floating IPs refer to instances as machines
 			p.refer("machine", m.GetMachine().GetMeta(), m.GetMachine().GetMeta().GetName())
 		}
 	}

@@ -12,14 +12,14 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// This file: values as people write them become those of the schema, and mistakes are found with
-// the field that they are in.
+// This file converts human-readable values to those of the schema, and reports errors with the
+// field's path.
 
 type translator struct{ sizes Sizes }
 
 const durationName = "google.protobuf.Duration"
 
-// message translates fields, which may be called as in the API's JSON or as in the schema.
+// message translates a message's fields, which may use their JSON or schema names.
 func (t translator) message(fields map[string]any, d protoreflect.MessageDescriptor, path string) (map[string]any, error) {
 	said := map[string]any{}
 	for _, key := range slices.Sorted(maps.Keys(fields)) {
@@ -28,7 +28,7 @@ func (t translator) message(fields map[string]any, d protoreflect.MessageDescrip
 			f = d.Fields().ByTextName(key)
 		}
 		if f == nil {
-			return nil, fmt.Errorf("%s%s: there is no such field: there are %s", path, key, strings.Join(names(d), ", "))
+			return nil, fmt.Errorf("%s%s: unknown field (want one of %s)", path, key, strings.Join(names(d), ", "))
 		}
 		if _, twice := said[string(f.Name())]; twice {
 			return nil, fmt.Errorf("%s%s is given twice", path, key)
@@ -52,11 +52,11 @@ func names(d protoreflect.MessageDescriptor) (list []string) {
 func (t translator) field(v any, f protoreflect.FieldDescriptor, path string) (any, error) {
 	switch {
 	case v == nil:
-		return nil, fmt.Errorf("%s: it is empty: leave it out, or say something", path)
+		return nil, fmt.Errorf("%s: value is empty: set it or omit the field", path)
 	case f.IsMap():
 		given, ok := v.(map[string]any)
 		if !ok {
-			return nil, fmt.Errorf("%s: give names with values", path)
+			return nil, fmt.Errorf("%s: must be a map", path)
 		}
 		all := map[string]any{}
 		for _, key := range slices.Sorted(maps.Keys(given)) {
@@ -70,7 +70,7 @@ func (t translator) field(v any, f protoreflect.FieldDescriptor, path string) (a
 	case f.IsList():
 		given, ok := v.([]any)
 		if !ok {
-			return nil, fmt.Errorf("%s: give a list", path)
+			return nil, fmt.Errorf("%s: must be a list", path)
 		}
 		all := make([]any, len(given))
 		for i, one := range given {
@@ -84,7 +84,7 @@ func (t translator) field(v any, f protoreflect.FieldDescriptor, path string) (a
 	return t.value(v, f, path)
 }
 
-// value translates what is neither a list nor a map.
+// value translates a value that is neither a list nor a map.
 func (t translator) value(v any, f protoreflect.FieldDescriptor, path string) (any, error) {
 	text, isText := v.(string)
 	switch f.Kind() {
@@ -92,27 +92,27 @@ func (t translator) value(v any, f protoreflect.FieldDescriptor, path string) (a
 		if isText && f.Message().FullName() == durationName {
 			d, err := time.ParseDuration(text)
 			if err != nil {
-				return nil, fmt.Errorf("%s: %q is no time such as 10s or 5m", path, text)
+				return nil, fmt.Errorf("%s: invalid duration %q (want a value such as 10s or 5m)", path, text)
 			}
 			return strconv.FormatFloat(d.Seconds(), 'f', -1, 64) + "s", nil
 		}
 		fields, ok := v.(map[string]any)
 		if !ok {
-			return nil, fmt.Errorf("%s: give fields of it: %s", path, strings.Join(names(f.Message()), ", "))
+			return nil, fmt.Errorf("%s: must be a map with the fields %s", path, strings.Join(names(f.Message()), ", "))
 		}
 		return t.message(fields, f.Message(), path+".")
 	case protoreflect.EnumKind:
 		return enumValue(text, f.Enum(), path)
 	case protoreflect.BoolKind:
 		if _, ok := v.(bool); !ok {
-			return nil, fmt.Errorf("%s: give true or false", path)
+			return nil, fmt.Errorf("%s: must be true or false", path)
 		}
 	case protoreflect.StringKind, protoreflect.BytesKind:
 		if !isText {
-			return nil, fmt.Errorf("%s: %v is no text: write it in quotes", path, v)
+			return nil, fmt.Errorf("%s: %v is not a string: put it in quotes", path, v)
 		}
 		if f.Kind() == protoreflect.BytesKind {
-			return []byte(text), nil // as JSON has bytes, which people do not write
+			return []byte(text), nil // json.Marshal encodes this as base64, as protojson expects
 		}
 	default:
 		return t.number(v, f, path)
@@ -131,7 +131,7 @@ func (t translator) number(v any, f protoreflect.FieldDescriptor, path string) (
 		return json.Number(strconv.FormatUint(n, 10)), nil
 	}
 	if !strings.Contains(string(f.Name()), "bytes") {
-		return nil, fmt.Errorf("%s: %q is no number that it can have", path, text)
+		return nil, fmt.Errorf("%s: invalid number %q", path, text)
 	}
 	if n, err = t.sizes(text); err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
@@ -139,7 +139,7 @@ func (t translator) number(v any, f protoreflect.FieldDescriptor, path string) (
 	return json.Number(strconv.FormatUint(n, 10)), nil
 }
 
-// enumValue finds a value by its name, or by the word for it: allow is FIREWALL_ACTION_ALLOW.
+// enumValue looks up an enum value by its full name or short form: allow is FIREWALL_ACTION_ALLOW.
 func enumValue(text string, d protoreflect.EnumDescriptor, path string) (any, error) {
 	var words []string
 	for i := range d.Values().Len() {
@@ -152,7 +152,7 @@ func enumValue(text string, d protoreflect.EnumDescriptor, path string) (any, er
 			words = append(words, word)
 		}
 	}
-	return nil, fmt.Errorf("%s: %q is none of %s", path, text, strings.Join(words, ", "))
+	return nil, fmt.Errorf("%s: invalid value %q (want one of %s)", path, text, strings.Join(words, ", "))
 }
 
 // enumWord returns the short form of an enum value, such as "allow".

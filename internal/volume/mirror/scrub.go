@@ -10,34 +10,35 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// This file compares the replicas in sync, when the record asks for it, a
-// little at a time: each sends the checksums of some regions, which nobody
-// writes meanwhile. Where they differ, a replica that finds its region as it
-// once recorded it has the good copy; the others are repaired from it. Where
-// nobody can tell, nothing is changed and the operator is told.
+// This file scrubs the in-sync replicas when the record requests it. It works in small batches:
+// each replica sends the checksums of a few regions, which are locked against writes in the
+// meantime. If they differ, a replica whose region still matches its previously recorded checksum
+// has the good copy, and the others are repaired from it. If no replica can be shown to be good,
+// nothing is changed and the operator is notified.
 //
-// After the volume come its snapshots, the newest first: of each what the content
-// that was compared before does not share with it. Nobody writes that, so nothing
-// is locked.
+// After the volume, its snapshots are scrubbed, newest first. Only the regions that a snapshot does
+// not share with the previously compared content are checked. Snapshots are immutable, so they need
+// no locks.
 
-// scrubbing is one under way.
+// scrubState is the state of a running scrub.
 type scrubbing struct {
-	number uint64 // 0: none
-	// view is the snapshot that is compared, after it the one before; nil: the
-	// volume.
+	number uint64 // number is 0 if no scrub is running.
+	// view is the snapshot being compared, and after is the one compared before it. Nil means the
+	// live volume.
 	view, after *argonv1.Snapshot
-	// left are those that are still to be compared, the newest first; not known
-	// while the volume is.
+	// left lists the snapshots that remain to be compared, newest first. known is false, and left
+	// is unset, while the live volume is being compared.
 	left  []*argonv1.Snapshot
 	known bool
-	// A bit for each grain, up to listedTo: of a snapshot, which are to be compared;
-	// where any member has data. What has none costs no reading.
+	// todo and data are bitmaps with one bit per grain, valid up to listedTo. todo marks the grains
+	// of a snapshot that must be compared. data marks the grains in which any member has data.
+	// Holes cost no reads.
 	todo, data []byte
 	listedTo   int64
 
 	cursor    int64
 	busy      bool
-	repairing int // regions
+	repairing int // repairing is the number of regions being repaired.
 	next      time.Duration
 	compared  uint64
 	repaired  uint64
@@ -46,24 +47,23 @@ type scrubbing struct {
 }
 
 const (
-	// scrubBatch is how many regions are compared at once, holeBatch how many of
-	// those that nobody has data of. That may change meanwhile, and writers wait for
-	// what is compared, so it is not more.
+	// scrubBatch is the number of regions that are compared at once, and holeBatch is the same for
+	// holes. holeBatch is not larger because a hole may be filled in the meantime, and writes wait
+	// for the regions being compared.
 	scrubBatch, holeBatch = 4, 32
-	// scrubList is for how many regions of the volume it is asked at once where
-	// there is data.
+	// scrubList is the number of regions covered by one allocation query.
 	scrubList = 1 << 12
 )
 
-// tryScrub begins a scrub that is due, and goes on with one under way, as far
-// as its pace allows. Copies go first.
+// tryScrub starts a pending scrub or advances a running one, within its rate limit. Resyncs take
+// priority.
 func (c *Core) tryScrub() {
 	s := &c.scrub
 	if s.number == 0 && record.ScrubPending(c.volume) {
 		*s = scrubbing{number: c.volume.GetScrub().GetRequested()}
 	}
 	if c.volume.GetDesiredSizeBytes() > uint64(c.cfg.Size) {
-		return // until all have grown, the last region is not the same for all
+		return // The last region differs between replicas until all have been resized.
 	}
 	if s.number == 0 || s.busy || s.repairing > 0 || s.flushed || c.now < s.next || !c.atEase() || c.anyRole(syncing) || c.rollback.due(c.volume) {
 		return
@@ -76,7 +76,7 @@ func (c *Core) tryScrub() {
 			return
 		}
 		if n, hole := s.batch(c.cfg.Grain, size); n > 0 {
-			if !hole { // what the last tick came too late is made up for
+			if !hole { // Compensate for a late tick.
 				s.next = max(s.next, c.now-tick) + time.Duration(float64(n)/float64(c.cfg.ScrubPace)*float64(time.Second))
 			}
 			c.submit(c.sumsOp(s.cursor, n, c.summed))
@@ -89,7 +89,7 @@ func (c *Core) tryScrub() {
 	}
 }
 
-// scrubSize is how much there is of what is compared.
+// scrubSize returns the size of the volume or snapshot being compared.
 func (c *Core) scrubSize() int64 {
 	if v := c.scrub.view; v != nil {
 		return int64(v.GetSizeBytes())
@@ -97,8 +97,8 @@ func (c *Core) scrubSize() int64 {
 	return c.cfg.Size
 }
 
-// batch moves the cursor to what is to be compared next, and says how much that
-// is, and whether nobody has data there; 0: nothing is left.
+// batch advances the cursor to the next range to compare. It returns the range's length, or 0 if
+// nothing remains, and whether the range is a hole on all members.
 func (s *scrubbing) batch(grain, size int64) (n int64, hole bool) {
 	wanted := func(off int64) bool { return s.view == nil || has(s.todo, off/grain) }
 	for s.cursor < size && !wanted(s.cursor) {
@@ -118,13 +118,13 @@ func (s *scrubbing) batch(grain, size int64) (n int64, hole bool) {
 	return min(n, size-s.cursor), hole
 }
 
-// nextScrubView goes on with the next older snapshot; false: that was the last.
+// nextScrubView advances to the next older snapshot, and reports whether there was one.
 func (c *Core) nextScrubView() bool {
 	s := &c.scrub
 	if !s.known {
 		s.known = true
 		s.left = slices.DeleteFunc(c.readySnapshots(), func(r *argonv1.Snapshot) bool {
-			// One that is not recorded yet may not be on every disk.
+			// A snapshot that is not recorded as ready may not be on every disk.
 			return c.snapshotRecord(r.GetId()).GetState() != argonv1.SnapshotState_SNAPSHOT_STATE_READY
 		})
 		slices.Reverse(s.left)
@@ -137,14 +137,14 @@ func (c *Core) nextScrubView() bool {
 	return true
 }
 
-// listScrub asks all members for the next part of where they have data; of a
-// snapshot also for what was written between it and what came after it: the rest
-// lies in the same blocks as that, and has been compared. Each has its own stamps,
-// and so its own blocks.
+// listScrub queries all members for the next part of their allocation maps. For a snapshot, it also
+// queries the regions written between it and its successor. The other regions share blocks with the
+// successor and have already been compared. Every member is queried, because each has its own
+// stamps and therefore its own blocks.
 func (c *Core) listScrub(size int64) {
 	s := &c.scrub
 	if s.view == nil {
-		from := s.listedTo - s.listedTo%(8*c.cfg.Grain) // lists begin with a byte; it may have grown
+		from := s.listedTo - s.listedTo%(8*c.cfg.Grain) // Bitmaps start at a byte boundary, and the volume may have grown.
 		c.submit(c.listOp(0, 0, from, min(scrubList*c.cfg.Grain, size-from), func(o *op) { c.scrubListed(nil, o) }))
 		return
 	}
@@ -154,8 +154,8 @@ func (c *Core) listScrub(size int64) {
 	}))
 }
 
-// listOp asks all members what has changed since a generation, 0: where there is
-// data.
+// listOp returns an op that asks all members for the regions changed since a generation. Generation
+// 0 lists all allocated regions.
 func (c *Core) listOp(snapshot uint32, since uint64, off, n int64, then func(*op)) *op {
 	o := &op{
 		verb: wire.Changed, who: members, snapshot: snapshot, generation: since,
@@ -167,8 +167,8 @@ func (c *Core) listOp(snapshot uint32, since uint64, off, n int64, then func(*op
 	return o
 }
 
-// scrubListed goes on when it is known what has changed, nil: all, and where there
-// is data.
+// scrubListed continues the scrub with the lists of changed and allocated regions. A nil changed
+// means all regions.
 func (c *Core) scrubListed(changed, data *op) {
 	s := &c.scrub
 	s.busy = false
@@ -181,7 +181,8 @@ func (c *Core) scrubListed(changed, data *op) {
 	s.data, s.listedTo = append(s.data[:data.off/c.cfg.Grain/8], data.anyBits()...), data.off+data.len
 }
 
-// anyBits are the bits that any member has set; all of them if one could not tell.
+// anyBits returns the union of the members' bitmaps. All bits are set if a member could not provide
+// one.
 func (o *op) anyBits() []byte {
 	var list []byte
 	for _, bits := range o.each {
@@ -190,7 +191,7 @@ func (o *op) anyBits() []byte {
 		}
 		for i := range bits {
 			list[i] |= bits[i]
-			if o.missing { // what came after is gone, and so is what it shared
+			if o.missing { // The successor is gone, so the shared regions must be compared too.
 				list[i] = 0xff
 			}
 		}
@@ -198,9 +199,9 @@ func (o *op) anyBits() []byte {
 	return list
 }
 
-// sumsOp asks all members for the checksums of a range. They record those of
-// regions that are flushed: what a power cut may take back must not be called
-// damaged afterwards.
+// sumsOp returns an op that asks all members for the checksums of a range. Members record the
+// checksums of flushed regions only, so that data reverted by a power failure is not later reported
+// as damaged.
 func (c *Core) sumsOp(off, n int64, then func(*op)) *op {
 	o := &op{
 		verb: wire.Sums, who: members, lock: shared, off: off, len: n, each: map[uint32][]byte{}, then: then,
@@ -218,7 +219,7 @@ func (c *Core) sumsOp(off, n int64, then func(*op)) *op {
 	return o
 }
 
-// summed looks at the checksums of a batch.
+// summed evaluates the checksums of a batch.
 func (c *Core) summed(o *op) {
 	s := &c.scrub
 	s.busy = false
@@ -228,8 +229,7 @@ func (c *Core) summed(o *op) {
 	s.cursor = o.off + o.len
 	answers := map[uint32][]wire.Sum{}
 	for _, p := range c.peers {
-		// One that left the set meanwhile has not answered, and does not matter;
-		// nor does one whose snapshot is gone.
+		// Ignore a replica that has left the set without responding, or whose snapshot is gone.
 		if list, err := wire.ParseSums(o.each[p.id]); err == nil && p.role == member && p.healthy() {
 			answers[p.id] = list
 		}
@@ -253,10 +253,10 @@ func (c *Core) summed(o *op) {
 func (c *Core) noteUnclear(off int64, view *argonv1.Snapshot) {
 	c.scrub.unclear++
 	if view == nil {
-		c.tell(argonv1.Severity_SEVERITY_ERROR, "scrub-unclear", "the region at %d is damaged, and nothing tells which copy is good: restore it from a snapshot or a backup", off)
+		c.tell(argonv1.Severity_SEVERITY_ERROR, "scrub-unclear", "region at offset %d is damaged and no replica is known to be good: restore it from a snapshot or a backup", off)
 		return
 	}
-	c.tell(argonv1.Severity_SEVERITY_ERROR, "scrub-unclear", "the region at %d of snapshot %s is damaged, and nothing tells which copy is good: delete the snapshot, or do not rely on it", off, view.GetName())
+	c.tell(argonv1.Severity_SEVERITY_ERROR, "scrub-unclear", "region at offset %d of snapshot %s is damaged and no replica is known to be good: delete the snapshot, or do not rely on it", off, view.GetName())
 }
 
 type finding uint8
@@ -267,8 +267,8 @@ const (
 	unclear
 )
 
-// verdict says which replicas have the good copy of a region. Only what a
-// replica recorded earlier tells; a majority does not.
+// verdict determines which replicas have the good copy of a region. Only a previously recorded
+// checksum counts as evidence. A majority does not.
 func verdict(sums map[uint32]wire.Sum) (good, bad []uint32, f finding) {
 	var known, differs bool
 	var first, right [16]byte
@@ -282,14 +282,14 @@ func verdict(sums map[uint32]wire.Sum) (good, bad []uint32, f finding) {
 			continue
 		}
 		if known && s.Sum != right {
-			return nil, nil, unclear // both were like that once
+			return nil, nil, unclear // Both versions match a recorded checksum.
 		}
 		known, right = true, s.Sum
 	}
 	damaged := slices.ContainsFunc(sortedIDs(sums), func(id uint32) bool { return sums[id].State == wire.SumDiffers })
 	switch {
 	case !differs && (!damaged || len(sums) > 1):
-		return nil, nil, equal // copies that agree outweigh the record of one
+		return nil, nil, equal // Replicas that agree outweigh one replica's recorded checksum.
 	case !known:
 		return nil, nil, unclear
 	}
@@ -312,9 +312,9 @@ func sortedIDs(sums map[uint32]wire.Sum) []uint32 {
 	return ids
 }
 
-// repair gives those whose copy of a region is bad what a good one has. The
-// region is locked from the reading to the writing, unless it is a snapshot's; if
-// it was written before the lock, the good copy is as good.
+// repair copies a region from a good replica to the bad ones. The region is locked from the read to
+// the write, unless it belongs to a snapshot. If it was written before the lock was taken, the good
+// replica is still good.
 func (c *Core) repair(off, n int64, good, bad []uint32) {
 	view := c.scrub.view
 	o := &op{verb: wire.ReadVerified, lock: exclusive, off: off, len: n, data: make([]byte, n), optional: true}
@@ -323,7 +323,7 @@ func (c *Core) repair(off, n int64, good, bad []uint32) {
 	}
 	for _, p := range c.peers {
 		if !slices.Contains(good, p.id) {
-			o.damaged |= p.bit // is not read
+			o.damaged |= p.bit // This excludes the replica from the read.
 		}
 	}
 	o.read = func(o *op) { c.repairRead(o, bad, view) }
@@ -355,24 +355,24 @@ func (c *Core) repairRead(o *op, bad []uint32, view *argonv1.Snapshot) {
 	for _, p := range c.peers {
 		if slices.Contains(bad, p.id) && (p.role == member || p.role == leaving) {
 			o.pending |= p.bit
-			c.tell(argonv1.Severity_SEVERITY_WARNING, "replica-repaired", "replica %d was damaged at %s; it is given a good copy", p.id, where)
+			c.tell(argonv1.Severity_SEVERITY_WARNING, "replica-repaired", "replica %d was damaged at offset %s; repairing it from a good replica", p.id, where)
 			c.send(o, p)
 		}
 	}
 	c.settle(o)
 }
 
-// scrubRecorded ends a scrub.
+// scrubRecorded finishes a scrub after its result has been committed.
 func (c *Core) scrubRecorded(s *argonv1.Scrub) {
 	c.scrub = scrubbing{}
 	severity := argonv1.Severity_SEVERITY_INFO
 	if s.GetUnresolved() > 0 {
 		severity = argonv1.Severity_SEVERITY_ERROR
 	}
-	c.tell(severity, "scrub-finished", "%d regions were compared, %d repaired, %d are damaged and unclear", s.GetRegions(), s.GetRepaired(), s.GetUnresolved())
+	c.tell(severity, "scrub-finished", "%d regions compared, %d repaired, %d damaged and unresolved", s.GetRegions(), s.GetRepaired(), s.GetUnresolved())
 }
 
-// outcome is what there is to record of a scrub; nil: nothing yet.
+// outcome returns the scrub result to record, or nil if the scrub has not finished.
 func (s *scrubbing) outcome() *argonv1.Scrub {
 	if !s.flushed {
 		return nil

@@ -11,7 +11,8 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// Only a record of earlier tells which copy is good, and nothing is guessed.
+// TestVerdict checks that only a recorded checksum identifies the good copy, and that verdict never
+// guesses.
 func TestVerdict(t *testing.T) {
 	sum := func(state uint8, x byte) wire.Sum { return wire.Sum{State: state, Sum: [16]byte{x}} }
 	const (
@@ -25,19 +26,19 @@ func TestVerdict(t *testing.T) {
 		want      finding
 		good, bad []uint32
 	}{
-		{name: "nobody is there", sums: nil, want: equal},
-		{name: "first time", sums: map[uint32]wire.Sum{1: sum(fresh, 1), 2: sum(fresh, 1)}, want: equal},
-		{name: "as ever", sums: map[uint32]wire.Sum{1: sum(same, 1), 2: sum(same, 1)}, want: equal},
-		{name: "one changed by itself", sums: map[uint32]wire.Sum{1: sum(same, 1), 2: sum(differs, 2)}, want: repairable, good: []uint32{1}, bad: []uint32{2}},
-		{name: "one changed before it had a record", sums: map[uint32]wire.Sum{1: sum(same, 1), 2: sum(fresh, 2), 3: sum(same, 1)}, want: repairable, good: []uint32{1, 3}, bad: []uint32{2}},
-		{name: "good without a record of its own", sums: map[uint32]wire.Sum{1: sum(same, 1), 2: sum(fresh, 1), 3: sum(differs, 3)}, want: repairable, good: []uint32{1, 2}, bad: []uint32{3}},
-		{name: "nobody has a record", sums: map[uint32]wire.Sum{1: sum(fresh, 1), 2: sum(fresh, 2)}, want: unclear},
-		{name: "a majority is no proof", sums: map[uint32]wire.Sum{1: sum(fresh, 1), 2: sum(fresh, 2), 3: sum(fresh, 1)}, want: unclear},
-		{name: "both are as they were recorded, and differ", sums: map[uint32]wire.Sum{1: sum(same, 1), 2: sum(same, 2)}, want: unclear},
-		{name: "both changed by themselves", sums: map[uint32]wire.Sum{1: sum(differs, 1), 2: sum(differs, 2)}, want: unclear},
-		{name: "the only copy changed by itself", sums: map[uint32]wire.Sum{1: sum(differs, 1)}, want: unclear},
-		{name: "the only copy", sums: map[uint32]wire.Sum{1: sum(fresh, 1)}, want: equal},
-		{name: "the record is what changed", sums: map[uint32]wire.Sum{1: sum(same, 1), 2: sum(differs, 1)}, want: equal},
+		{name: "no replicas", sums: nil, want: equal},
+		{name: "first scrub", sums: map[uint32]wire.Sum{1: sum(fresh, 1), 2: sum(fresh, 1)}, want: equal},
+		{name: "unchanged", sums: map[uint32]wire.Sum{1: sum(same, 1), 2: sum(same, 1)}, want: equal},
+		{name: "one replica corrupted", sums: map[uint32]wire.Sum{1: sum(same, 1), 2: sum(differs, 2)}, want: repairable, good: []uint32{1}, bad: []uint32{2}},
+		{name: "one replica corrupted before its first checksum", sums: map[uint32]wire.Sum{1: sum(same, 1), 2: sum(fresh, 2), 3: sum(same, 1)}, want: repairable, good: []uint32{1, 3}, bad: []uint32{2}},
+		{name: "good replica without a recorded checksum", sums: map[uint32]wire.Sum{1: sum(same, 1), 2: sum(fresh, 1), 3: sum(differs, 3)}, want: repairable, good: []uint32{1, 2}, bad: []uint32{3}},
+		{name: "no recorded checksums", sums: map[uint32]wire.Sum{1: sum(fresh, 1), 2: sum(fresh, 2)}, want: unclear},
+		{name: "majority is not evidence", sums: map[uint32]wire.Sum{1: sum(fresh, 1), 2: sum(fresh, 2), 3: sum(fresh, 1)}, want: unclear},
+		{name: "replicas match their checksums but differ", sums: map[uint32]wire.Sum{1: sum(same, 1), 2: sum(same, 2)}, want: unclear},
+		{name: "both replicas corrupted", sums: map[uint32]wire.Sum{1: sum(differs, 1), 2: sum(differs, 2)}, want: unclear},
+		{name: "only replica corrupted", sums: map[uint32]wire.Sum{1: sum(differs, 1)}, want: unclear},
+		{name: "only replica", sums: map[uint32]wire.Sum{1: sum(fresh, 1)}, want: equal},
+		{name: "recorded checksum corrupted", sums: map[uint32]wire.Sum{1: sum(same, 1), 2: sum(differs, 1)}, want: equal},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			good, bad, f := verdict(tt.sums)
@@ -48,8 +49,8 @@ func TestVerdict(t *testing.T) {
 	}
 }
 
-// scrubbed has a volume of 2 GiB scrubbed, whose replica has data in so many
-// regions, and says which ranges it compares, and how long its pace makes it wait.
+// runScrub scrubs a 2 GiB volume whose replica has data in the given number of regions. It returns
+// the compared ranges and the time spent waiting for the rate limit.
 func scrubbed(t *testing.T, regions int) (compared [][2]int64, took time.Duration) {
 	t.Helper()
 	v := aVolume(inSyncState)
@@ -74,7 +75,7 @@ func scrubbed(t *testing.T, regions int) (compared [][2]int64, took time.Duratio
 			copy(sums.Data, wire.AppendSums(nil, slices.Repeat([]wire.Sum{{State: wire.SumNew}}, int(sums.Len/c.cfg.Grain))))
 			effects = c.Reply(took, 1, 1, sums.ID, wire.Info{}, nil)
 		case took > time.Hour:
-			t.Fatal("it does not go on")
+			t.Fatal("scrub made no progress")
 		default:
 			took += tick
 			effects = c.Tick(took)
@@ -82,30 +83,30 @@ func scrubbed(t *testing.T, regions int) (compared [][2]int64, took time.Duratio
 	}
 }
 
-// What nobody has data of needs no reading, and so no pace; it is compared all the
-// same: a replica may have lost what it had there.
+// TestScrubOfHolesIsNotPaced checks that holes are not rate-limited, because they need no reads.
+// They are still compared, because a replica may have lost its data there.
 func TestScrubOfHolesIsNotPaced(t *testing.T) {
 	for _, regions := range []int{0, 100, 2048} {
 		compared, took := scrubbed(t, regions)
 		at := int64(0)
 		for _, r := range compared {
 			if r[0] != at {
-				t.Errorf("with data in %d regions: %d follows %d", regions, r[0], at)
+				t.Errorf("with data in %d regions: range starts at %d, want %d", regions, r[0], at)
 			}
 			at = r[1]
 		}
 		if at != 2<<30 {
-			t.Errorf("with data in %d regions it ends at %d", regions, at)
+			t.Errorf("with data in %d regions: scrub ended at %d", regions, at)
 		}
 		pace := time.Duration(regions) << 20 * time.Second / time.Duration(DefaultConfig().ScrubPace)
 		if took < pace-time.Second || took > pace+time.Second {
-			t.Errorf("with data in %d regions it takes %s, its pace is %s", regions, took, pace)
+			t.Errorf("with data in %d regions: scrub took %s, want about %s", regions, took, pace)
 		}
 	}
 }
 
-// What a scrub repairs takes no more space than the good copy does: pages of zeros
-// are told as such.
+// TestRepairingIsThin checks that a repaired region uses no more space than the good copy, because
+// zero pages are sent as holes.
 func TestRepairingIsThin(t *testing.T) {
 	v := aVolume(inSyncState, inSyncState)
 	v.Scrub = &argonv1.Scrub{Requested: 1}
@@ -125,7 +126,7 @@ func TestRepairingIsThin(t *testing.T) {
 			continue
 		}
 		switch e.Verb {
-		case wire.Sums: // the second one's copy changed by itself
+		case wire.Sums: // The second replica is corrupted.
 			state := uint8(wire.SumSame)
 			if e.Peer == 2 {
 				state = wire.SumDiffers
@@ -137,6 +138,6 @@ func TestRepairingIsThin(t *testing.T) {
 		todo = append(todo, slices.Clone(c.Reply(0, e.Peer, e.Session, e.ID, wire.Info{}, nil))...)
 	}
 	if !slices.Equal(repaired, []wire.Verb{wire.WriteThin}) {
-		t.Errorf("it was repaired by %v", repaired)
+		t.Errorf("repaired with %v, want WriteThin", repaired)
 	}
 }

@@ -8,39 +8,41 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// This file lets a replica go that holds the others up (docs/internals/replication.md, "A slow replica"). It leaves as any
-// other does, so no rule depends on what is judged here.
+// This file drops a replica that delays the others (docs/internals/replication.md, "A slow
+// replica"). The replica leaves the in-sync set like any other, so no invariant depends on this
+// heuristic.
 
 const (
-	// lateBy is how many times as long as the quickest member a late one takes, at least.
+	// lateFactor is how many times longer than the fastest member a response must take to count as
+	// late.
 	lateBy = 10
-	// workingPace is how many bytes a second a replica takes that is busy, and not slow: a deep queue on a
-	// narrow link makes every answer late.
+	// busyThroughput is the rate in bytes per second from which a replica counts as busy and not
+	// slow. A deep queue on a narrow link makes every response late.
 	workingPace = 4 << 20
-	// longestRest is how often a slow replica's rest is doubled at most.
+	// maxBackoffDoublings limits how often a slow replica's backoff is doubled.
 	longestRest = 6
 )
 
-// lag is how a member has held users up.
+// lag tracks how much a member has delayed user requests.
 type lag struct {
-	// The present run of late answers: from when until when, for how long of that somebody waited for it alone,
-	// and how many waits those were, one after the other.
+	// These fields describe the current run of late responses: its start and end, the time spent
+	// waiting for this member alone, and the number of consecutive waits.
 	from, until, waited time.Duration
 	waits               int
-	// written is how many bytes it has taken meanwhile.
+	// written is the number of bytes that the member has written during the run.
 	written int64
-	// strikes is how often it has left for that lately.
+	// strikes is how often the member has recently been dropped for being slow.
 	strikes    int
 	restsUntil time.Duration
 }
 
-// begin starts another run.
+// reset starts a new run.
 func (l *lag) begin(now time.Duration) {
 	*l = lag{from: now, until: now, strikes: l.strikes, restsUntil: l.restsUntil}
 }
 
-// clockAnswer notes when a member has done a user's change. A write that comes in time says little, as the page
-// cache has taken it; a flush that does ends the run, or a write with FUA.
+// recordLatency records that a member has completed a user's write or flush. A timely write proves
+// little, because it only reached the page cache. A timely flush or FUA write ends the run.
 func (c *Core) clockAnswer(o *op, p *peer) {
 	if o.req == nil || p.role != member {
 		return
@@ -64,7 +66,8 @@ func (c *Core) clockAnswer(o *op, p *peer) {
 	l.until = c.now
 }
 
-// shed lets a slow member go, if another one carries on. One long wait is a hiccup, and no reason.
+// dropSlowReplica drops a slow member from the in-sync set, if another healthy member remains. A
+// single long stall is not enough.
 func (c *Core) shed() {
 	const leastWaits = 3
 	for _, p := range c.peers {
@@ -85,5 +88,5 @@ func (c *Core) shed() {
 	}
 }
 
-// Slow is the reason of a replica that has left so.
-const Slow = "it is far slower than another"
+// Slow is the reason recorded for a replica that was dropped for being slow.
+const Slow = "far slower than another replica"

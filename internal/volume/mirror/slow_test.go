@@ -8,23 +8,24 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// A replica leaves that keeps users waiting again and again. One that stalls once, or with the other, does not.
+// TestSlowReplica checks that a replica is dropped if it repeatedly delays requests, but not if it
+// stalls once or together with the other.
 func TestSlowReplica(t *testing.T) {
 	const ms = time.Millisecond
 	for name, tt := range map[string]struct {
 		quick, pause time.Duration
-		slow         []time.Duration // in turns
+		slow         []time.Duration // These latencies are used in rotation.
 		leaves       bool
 	}{
-		"always late":         {ms, 0, []time.Duration{400 * ms}, true},
-		"a spinning disk":     {ms, 0, []time.Duration{30 * ms}, false},
-		"both are slow":       {300 * ms, 0, []time.Duration{900 * ms}, false},
-		"hiccups":             {ms, 0, []time.Duration{8000 * ms, 2 * ms}, false},
-		"late, but for a few": {ms, 3000 * ms, []time.Duration{400 * ms}, false},
+		"always late":          {ms, 0, []time.Duration{400 * ms}, true},
+		"spinning disk":        {ms, 0, []time.Duration{30 * ms}, false},
+		"both are slow":        {300 * ms, 0, []time.Duration{900 * ms}, false},
+		"hiccups":              {ms, 0, []time.Duration{8000 * ms, 2 * ms}, false},
+		"late but rarely used": {ms, 3000 * ms, []time.Duration{400 * ms}, false},
 	} {
 		c, now := aCore(t, aVolume(inSyncState, inSyncState)), time.Second
 		for i := 0; now < 25*time.Second && !c.anyLeaving(); i++ {
-			c.flushing.plain++ // there is something to flush
+			c.flushing.plain++ // This makes the flush necessary.
 			e, _ := sent(c.Submit(now, &volume.Request{Op: volume.OpFlush}), wire.Flush)
 			c.Reply(now+tt.quick, 1, 1, e.ID, wire.Info{}, nil)
 			now += tt.slow[i%len(tt.slow)]
@@ -32,12 +33,12 @@ func TestSlowReplica(t *testing.T) {
 			now += tt.pause
 		}
 		if p := c.peer(2); (p.role == leaving) != tt.leaves || c.peer(1).role != member || tt.leaves && (now > 7*time.Second || p.lag.restsUntil <= now) {
-			t.Errorf("%s: after %s its role is %d, with %+v", name, now, p.role, p.lag)
+			t.Errorf("%s: role after %s = %d, lag = %+v", name, now, p.role, p.lag)
 		}
 	}
 }
 
-// One that is late because it has much to do stays.
+// TestBusyReplica checks that a replica that is late because of high throughput stays in the set.
 func TestBusyReplica(t *testing.T) {
 	c := aCore(t, aVolume(inSyncState, inSyncState))
 	c.cfg.Size = 4 << 20
@@ -45,12 +46,13 @@ func TestBusyReplica(t *testing.T) {
 		e, _ := sent(c.Submit(now, &volume.Request{Op: volume.OpWrite, Len: c.cfg.Size}), wire.Write)
 		c.Reply(now+time.Millisecond, 1, 1, e.ID, wire.Info{}, nil)
 		if c.Reply(now+400*time.Millisecond, 2, 1, e.ID, wire.Info{}, nil); c.anyLeaving() {
-			t.Fatalf("it leaves after %s", now)
+			t.Fatalf("busy replica was dropped after %s", now)
 		}
 	}
 }
 
-// Ticks may come seldom only while nothing waits for one.
+// TestIdle checks that the core is idle, which allows infrequent ticks, only while nothing is
+// waiting for a tick.
 func TestIdle(t *testing.T) {
 	for name, step := range map[string]func(*Core){
 		"a request":      func(c *Core) { c.Submit(0, &volume.Request{Op: volume.OpFlush}) },

@@ -17,25 +17,24 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// Store is the mirror as one server has it: its replicas, and the attachments that are
-// made here. See volume.Store.
+// Store implements volume.Store for the mirror on one server. It manages the local replicas and the
+// attachments made on this server.
 type Store struct {
 	ServerID, ClusterID string
 	Replicas            replica.Keeper
-	// Connect reaches another server's data port.
+	// Connect dials another server's data port.
 	Connect func(ctx context.Context, serverID string, protocols ...string) (*tls.Conn, error)
 	Catalog Catalog
 	View    View
-	// Servers is how many there are in the cluster; nil: few.
+	// Servers returns the number of servers in the cluster. Nil means a small cluster.
 	Servers func() int
-	// Group is where volumes of machines wait for each other that are snapshotted
-	// together.
+	// Group synchronizes the volumes of a machine that are snapshotted together.
 	Group Group
-	// Note is called for what an operator should know of a volume. May be nil.
+	// Note is called with volume events for the operator. May be nil.
 	Note func(volumeID string, n volume.Note)
 	Log  *slog.Logger
 
-	remotes sync.Map // *Remote by the server's id
+	remotes sync.Map // *Remote by server ID
 	budgets sync.Map // *semaphore.Weighted by the ID of a confined server
 }
 
@@ -127,11 +126,12 @@ func (s *Store) Flatten(ctx context.Context, volumeID string, replicaID uint32) 
 	return r.Flatten(ctx)
 }
 
-// rollShare is what each server adds to the time between two rolls: they write to the catalog, and with
-// twenty volumes each that are written to, all of them together do so 200 times a second.
+// rollIntervalPerServer is the time that each server adds to the interval between generation rolls.
+// Each roll is a catalog write. With twenty active volumes per server, the whole cluster makes 200
+// per second.
 const rollShare = 100 * time.Millisecond
 
-// RollEvery is how long a volume is stamped with one generation in a cluster of so many servers
+// RollEvery returns how long a volume uses one generation in a cluster of the given size
 // (docs/decisions/0050).
 func RollEvery(servers int) time.Duration {
 	return max(DefaultConfig().RollEvery, time.Duration(servers)*rollShare)
@@ -170,12 +170,12 @@ func (s *Store) Attach(ctx context.Context, req volume.AttachRequest) (volume.At
 		},
 	})
 	if err != nil {
-		return nil, err // and no attachment that is not nil
+		return nil, err // Avoid returning a nil pointer in a non-nil interface.
 	}
 	return a, nil
 }
 
-// Dial implements Dialer: it reaches replicas, here and on other servers.
+// Dial implements Dialer for both local and remote replicas.
 func (s *Store) Dial(ctx context.Context, v *argonv1.Volume, r *argonv1.Replica, epoch uint64) (Link, wire.Info, error) {
 	if r.GetServerId() == s.ServerID {
 		return s.here(ctx, v.GetMeta().GetId(), r.GetId(), epoch)
@@ -190,8 +190,8 @@ func (s *Store) Dial(ctx context.Context, v *argonv1.Volume, r *argonv1.Replica,
 	})
 }
 
-// here reaches a replica without a network between. Its disk may hang: then ctx ends
-// the waiting, and a session that comes later is nobody's, until the next one.
+// dialLocal opens a link to a local replica. If its disk hangs, ctx ends the wait. A session that
+// is created after that stays unused until the next one replaces it.
 func (s *Store) here(ctx context.Context, volumeID string, replicaID uint32, epoch uint64) (Link, wire.Info, error) {
 	r, err := s.Replicas.Get(volumeID, replicaID)
 	if err != nil {
@@ -210,7 +210,7 @@ func (s *Store) here(ctx context.Context, volumeID string, replicaID uint32, epo
 	select {
 	case err = <-sealed:
 	case <-ctx.Done():
-		return nil, wire.Info{}, fmt.Errorf("replica %d here: %w", replicaID, ctx.Err())
+		return nil, wire.Info{}, fmt.Errorf("open local replica %d: %w", replicaID, ctx.Err())
 	}
 	if err != nil {
 		return nil, wire.Info{}, err

@@ -25,7 +25,7 @@ func TestStore(t *testing.T) {
 	})
 }
 
-// TestRolls: all volumes together write no more to the catalog of a large cluster.
+// TestRolls checks that the total rate of generation rolls does not grow with a large cluster.
 func TestRolls(t *testing.T) {
 	for servers, want := range map[int]time.Duration{0: 30 * time.Second, 300: 30 * time.Second, 5000: 500 * time.Second} {
 		if got := mirror.RollEvery(servers); got != want {

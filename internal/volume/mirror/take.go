@@ -11,40 +11,40 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// This file takes snapshots that the record asks for, one at a time:
+// This file takes the snapshots that the record requests, one at a time:
 //
-//	prepare    the replicas make what a new layer needs, while writes go on
-//	generation the next one is recorded: what is written after the snapshot is
-//	           stamped with it, or a later one. The volumes of a group wait here
-//	           for each other, so that none stands still for long
-//	still      nothing is written anywhere, for as long as a message takes. The
-//	           volumes of a group wait here again: now all stand still at once
-//	snapshot   every replica in sync begins a new layer
-//	flush      what was written before is made durable, while writes go on
-//	proposal   the catalog says that the snapshot is ready, and who has it
+//	prepare    the replicas prepare a new layer while writes continue
+//	generation the next generation is committed, and writes after the snapshot
+//	           are stamped with it or a later one. The volumes of a group wait
+//	           for each other here, so that none is paused for long
+//	pause      writes are paused for one round trip. The volumes of a group wait
+//	           here again, so that all are paused at the same time
+//	snapshot   every in-sync replica starts a new layer
+//	flush      the earlier writes are made durable while writes continue
+//	proposal   the catalog records the snapshot as ready, and which replicas have it
 
-// taking is the snapshot under way.
+// snapshotProgress is the state of the snapshot being taken.
 type taking struct {
 	under      *argonv1.Snapshot
 	prepared   bool
-	rolling    bool // its generation was proposed
+	rolling    bool // rolling is set while the snapshot's generation is proposed.
 	generation uint64
-	meeting    bool // waits for the others of the group ...
-	still      *op  // ... while this stands still, if it is not nil
+	meeting    bool // atBarrier is set while waiting for the other volumes of the group.
+	still      *op  // pauseOp is the op that pauses writes during that wait, or nil.
 	refused    bool
 	taken      bool
 	flushed    bool
 	nextTry    time.Duration
 }
 
-// Taken is a snapshot that is ready.
+// Taken describes a completed snapshot.
 type Taken struct {
 	ID         uint32
 	Generation uint64
 	Size       uint64
 }
 
-// tryTake begins a snapshot that is due, and goes on with one under way.
+// tryTake starts a pending snapshot or advances the current one.
 func (c *Core) tryTake() {
 	t := &c.take
 	switch {
@@ -62,11 +62,11 @@ func (c *Core) tryTake() {
 	}
 }
 
-// begun reports whether a snapshot is being taken, so that nobody may enter the
-// set who might not have it.
+// inProgress reports whether a snapshot is being taken. No replica may join the in-sync set in the
+// meantime, because it might lack the snapshot.
 func (t *taking) begun() bool { return t.rolling || t.generation != 0 }
 
-// dueSnapshot is the oldest one that was asked for.
+// dueSnapshot returns the oldest requested snapshot, or nil.
 func (c *Core) dueSnapshot() *argonv1.Snapshot {
 	if c.rollback.due(c.volume) {
 		return nil
@@ -79,13 +79,13 @@ func (c *Core) dueSnapshot() *argonv1.Snapshot {
 	return nil
 }
 
-// atEase reports whether the in-sync set is what it should be, and nobody is
-// about to enter it.
+// setIsStable reports whether the in-sync set matches the desired set and no replica is about to
+// join it.
 func (c *Core) atEase() bool {
 	return sameSet(c.wantedSet(), c.set) && !slices.ContainsFunc(c.peers, func(p *peer) bool { return p.role == joining })
 }
 
-// takeRolled goes on when the generation is recorded.
+// takeRolled continues the snapshot after its generation has been committed.
 func (c *Core) takeRolled(generation uint64) {
 	t := &c.take
 	if !t.rolling {
@@ -99,7 +99,7 @@ func (c *Core) takeRolled(generation uint64) {
 	c.meet(whenReady)
 }
 
-// standStill locks the volume.
+// pauseWrites locks the volume for the snapshot.
 func (c *Core) standStill() {
 	t := &c.take
 	o := &op{
@@ -118,21 +118,21 @@ func (c *Core) standStill() {
 	c.submit(o)
 }
 
-// Where the volumes of a group wait for each other.
+// The barriers at which the volumes of a group wait for each other.
 const (
 	whenReady = "ready"
 	whenStill = "still"
 )
 
-// meet waits for the other volumes of the group.
+// awaitGroup waits at a barrier for the other volumes of the group.
 func (c *Core) meet(where string) {
 	s := c.take.under
 	c.take.meeting = true
 	c.emit(Effect{Meet: &Rendezvous{Snapshot: s.GetId(), Name: s.GetGroup() + "/" + where, Size: int(s.GetGroupSize())}})
 }
 
-// Met tells that all volumes of the snapshot's group have come, or why they will
-// not: then it is tried again later.
+// Met reports to the core that all volumes of the snapshot's group have reached the barrier. If err
+// is not nil, they will not, and the snapshot is retried later.
 func (c *Core) Met(now time.Duration, snapshot uint32, err error) []Effect {
 	return c.event(now, func() {
 		t := &c.take
@@ -141,7 +141,7 @@ func (c *Core) Met(now time.Duration, snapshot uint32, err error) []Effect {
 		}
 		t.meeting = false
 		if err != nil {
-			c.note(argonv1.Severity_SEVERITY_WARNING, "snapshot-delayed", fmt.Sprint(snapshot), "snapshot %s waits for the other volumes of its group: %v", t.under.GetName(), err)
+			c.note(argonv1.Severity_SEVERITY_WARNING, "snapshot-delayed", fmt.Sprint(snapshot), "snapshot %s is waiting for the other volumes of its group: %v", t.under.GetName(), err)
 		}
 		switch o := t.still; {
 		case err == nil && o == nil:
@@ -157,7 +157,7 @@ func (c *Core) Met(now time.Duration, snapshot uint32, err error) []Effect {
 	})
 }
 
-// snapshotMade goes on when every replica in sync has begun a new layer.
+// snapshotMade continues after every in-sync replica has started a new layer.
 func (c *Core) snapshotMade(*op) {
 	t := &c.take
 	if t.refused {
@@ -174,7 +174,7 @@ func (c *Core) snapshotMade(*op) {
 	c.submit(&op{verb: wire.Flush, who: members, then: func(*op) { t.flushed = true }})
 }
 
-// outcome is what there is to record of a snapshot; nil: nothing yet.
+// outcome returns the snapshot result to record, or nil if the snapshot has not finished.
 func (t *taking) outcome() *Taken {
 	if !t.flushed {
 		return nil
@@ -182,7 +182,7 @@ func (t *taking) outcome() *Taken {
 	return &Taken{ID: t.under.GetId(), Generation: t.under.GetGeneration(), Size: t.under.GetSizeBytes()}
 }
 
-// takeRecorded ends a snapshot.
+// takeRecorded finishes a snapshot after it has been committed.
 func (c *Core) takeRecorded(taken *Taken) {
 	if taken == nil || c.take.under.GetId() != taken.ID {
 		return
@@ -202,8 +202,8 @@ func (c *Core) snapshotRecord(id uint32) *argonv1.Snapshot {
 	return nil
 }
 
-// readySnapshots are those that a replica in sync has, oldest first, also the
-// one that the catalog has not been told of.
+// readySnapshots returns the snapshots that every in-sync replica has, oldest first. It includes
+// one that is not recorded in the catalog yet.
 func (c *Core) readySnapshots() []*argonv1.Snapshot {
 	var ready []*argonv1.Snapshot
 	for _, s := range c.volume.GetSnapshots() {

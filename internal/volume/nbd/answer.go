@@ -11,10 +11,10 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/nbd/proto"
 )
 
-// This file takes answers to the client: at once by whoever has them, or by the writer.
+// This file sends replies, either directly from the completing goroutine or through the writer.
 
-// complete answers the request, or hands it to the writer. It is the device's
-// Done.
+// complete sends the request's reply or queues it for the writer. It is the Done callback of the
+// device request.
 func (r *request) complete(err error) {
 	c := r.conn
 	r.err = err
@@ -30,7 +30,8 @@ func (r *request) complete(err error) {
 	}
 }
 
-// gather holds answers back until deliver: most reads are in memory, and so need no writer.
+// gather holds replies back until deliver is called. Most reads are served from memory, so their
+// replies can then be sent together without waking the writer.
 func (c *conn) gather() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -46,7 +47,7 @@ func (c *conn) deliver() {
 	}
 }
 
-// finish tells the writer that no requests follow.
+// finish notifies the writer that no more requests will arrive.
 func (c *conn) finish() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -54,8 +55,8 @@ func (c *conn) finish() {
 	c.work.Signal()
 }
 
-// await waits until something is to be written and returns what was completed
-// meanwhile. It tells when the connection is over.
+// await blocks until there is something to write and returns the completed requests. over is true
+// once the connection has finished.
 func (c *conn) await(into []*request) (ready []*request, over bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -66,8 +67,8 @@ func (c *conn) await(into []*request) (ready []*request, over bool) {
 	return ready, len(ready) == 0 && len(c.rest) == 0
 }
 
-// takeRest returns what is left of an answer. Only who owns writing may ask:
-// else somebody could begin another one meanwhile.
+// takeRest returns the unsent remainder of a partly written reply. The caller must hold c.writing,
+// or another goroutine could start a new reply in the meantime.
 func (c *conn) takeRest() []byte {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -76,8 +77,8 @@ func (c *conn) takeRest() []byte {
 	return rest
 }
 
-// write answers requests until none can follow. Once the client takes no more
-// answers it only lets the requests in flight finish.
+// write sends replies until no more can follow. After a write error, it only waits for the
+// in-flight requests to complete.
 func (c *conn) write() {
 	var batch []*request
 	broken := false
@@ -89,15 +90,15 @@ func (c *conn) write() {
 		c.writing.Lock()
 		if rest := c.takeRest(); !broken && c.writeAll(rest, batch) != nil {
 			broken = true
-			_ = c.nc.Close() // so that the reader ends, too
+			_ = c.nc.Close() // This also stops the reader.
 		}
 		c.writing.Unlock()
 		c.release(batch...)
 	}
 }
 
-// writeAll writes what is left of an answer and then whole ones. It owns
-// writing.
+// writeAll writes the remainder of a partly written reply and then the replies for batch. The
+// caller must hold c.writing.
 func (c *conn) writeAll(rest []byte, batch []*request) error {
 	out := c.out[:0]
 	if len(rest) > 0 {
@@ -121,20 +122,20 @@ func (c *conn) writeAll(rest []byte, batch []*request) error {
 	return cmp.Or(err, last)
 }
 
-// unanswered reports whether the client is to hear nothing of a request.
+// suppressReply reports whether the client must get no reply to the request.
 func (r *request) unanswered() bool {
 	return r.conn.server.opts.HangUp && errors.Is(r.err, volume.ErrClosed)
 }
 
-// few is how many requests may be in flight for an answer to be written by
-// whoever has it: that saves waking the writer. With more it is better to let
-// the writer send several at once.
+// directReplyLimit is the maximum number of in-flight requests at which the completing goroutine
+// writes a reply itself, which avoids waking the writer. With more, it is cheaper to let the writer
+// batch them.
 const few = 3
 
-// maxNow bounds what is written at once, in bytes.
+// maxDirectBytes is the maximum payload of a direct write.
 const maxNow = 64 << 10
 
-// takeSmall takes the answers that are ready, unless they are the writer's to send.
+// takeSmall dequeues the ready replies, unless they must be left to the writer.
 func (c *conn) takeSmall(into []*request) (ready []*request, ok bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -148,8 +149,8 @@ func (c *conn) takeSmall(into []*request) (ready []*request, ok bool) {
 	return ready, true
 }
 
-// answerNow writes the answers that are ready, or as much of them as the client's socket takes,
-// unless somebody else writes or there is much to write. It never waits.
+// replyDirectly writes as much of the ready replies as the socket accepts without blocking. It
+// returns false if another goroutine is writing or there is too much to write.
 func (c *conn) answerNow() bool {
 	if c.now == nil || !c.writing.TryLock() {
 		return false
@@ -163,7 +164,7 @@ func (c *conn) answerNow() bool {
 	for _, r := range ready {
 		c.out = r.appendAnswer(c.out)
 	}
-	written, _ := c.now.WriteNow(c.out) // closed: the writer finds out, with the rest
+	written, _ := c.now.WriteNow(c.out) // On error, the writer notices when it sends the remainder.
 	size := int64(0)
 	for _, b := range c.out {
 		size += int64(len(b))
@@ -178,7 +179,7 @@ func (c *conn) answerNow() bool {
 	return true
 }
 
-// appendAnswer appends the pieces of the answer.
+// appendResponse appends the buffers of the request's reply to out.
 func (r *request) appendAnswer(out net.Buffers) net.Buffers {
 	a := reply{cookie: r.cookie, cmd: r.cmd, off: r.dev.Off, errno: r.errno}
 	if a.errno != 0 {

@@ -8,28 +8,29 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/readowner"
 )
 
-// This file spreads small reads over the cores. One of them costs less than waking a goroutine does. So those that
-// arrive together are a batch, which is answered with one system call, and the reader hands a batch on only when it
-// falls behind.
+// This file spreads small reads across CPUs. A single small read costs less than waking a
+// goroutine, so reads that arrive together form a batch whose replies are sent with one system
+// call. The reader hands a batch to a helper only when it falls behind.
 
 const (
-	// batchMost is how many reads a batch may have.
+	// maxBatch is the maximum number of reads in a batch.
 	batchMost = 8
-	// backlog is how many requests must wait for the reader to be behind, however quick each is.
+	// backlog is the number of buffered requests at which the reader counts as behind, however fast
+	// each one is.
 	backlog = 4 * batchMost
-	// helpersMost bounds the helpers of one connection.
+	// maxHelpers is the maximum number of helpers per connection.
 	helpersMost = 8
 )
 
-// worker is the reader or a helper. It lends its goroutine to the device, and another goroutine takes its place when
-// a disk holds that one up.
+// worker is the reader or a helper. It lets the device do I/O on its goroutine. If a disk blocks
+// that goroutine, a new one takes over.
 type worker struct {
 	conn *conn
 	turn *readowner.Turn
-	left []*request // of its batch; only who has the turn may touch it
+	left []*request // rest of the batch; accessed only by the current owner
 }
 
-// submit starts a request, and reports whether the caller still has the turn.
+// submit starts a request and reports whether the calling goroutine is still the owner.
 func (w *worker) submit(r *request, lend bool) (kept bool) {
 	r.dev.Lends = lend && !w.turn.Stuck()
 	mark := w.turn.Begin()
@@ -37,7 +38,8 @@ func (w *worker) submit(r *request, lend bool) (kept bool) {
 	return w.turn.End(mark)
 }
 
-// finish does so with what is left of its batch.
+// finish submits the rest of the batch and reports whether the calling goroutine is still the
+// owner.
 func (w *worker) finish() (kept bool) {
 	w.conn.gather()
 	for len(w.left) > 0 {
@@ -50,7 +52,7 @@ func (w *worker) finish() (kept bool) {
 	return true
 }
 
-// help takes batches until no more come, or another goroutine has taken its place.
+// help processes batches until the channel is closed or another goroutine takes over.
 func (w *worker) help() {
 	for more := true; more; w.left, more = <-w.conn.batches {
 		if !w.finish() {
@@ -60,10 +62,10 @@ func (w *worker) help() {
 	w.turn.Stop()
 }
 
-// batched reports whether a request may be in a batch.
+// batched reports whether a request can be batched.
 func batched(h proto.Request) bool { return h.Command == proto.CmdRead && h.Len <= volume.SmallRead }
 
-// nextBatched returns the next request, if that has arrived and may be in a batch. It is not taken.
+// nextBatched peeks at the next request and returns it if it has arrived and can be batched.
 func (c *conn) nextBatched() (proto.Request, bool) {
 	if c.r.Buffered() < proto.RequestSize {
 		return proto.Request{}, false
@@ -73,11 +75,12 @@ func (c *conn) nextBatched() (proto.Request, bool) {
 	return h, ok && batched(h)
 }
 
-// serveBatch starts a read and those that follow it, and reports whether the reader still has its turn.
+// serveBatch starts a read and the batchable reads that follow it. It reports whether the calling
+// goroutine is still the reader.
 func (c *conn) serveBatch(first proto.Request) (kept bool) {
 	batch := make([]*request, 0, batchMost)
 	for h, more := first, true; more; {
-		if r, _ := c.accept(h); r != nil { // only a write's data can fail to come
+		if r, _ := c.accept(h); r != nil { // accept fails only when reading a write's payload.
 			batch = append(batch, r)
 		}
 		if h, more = c.nextBatched(); !more || len(batch) == batchMost {
@@ -92,8 +95,9 @@ func (c *conn) serveBatch(first proto.Request) (kept bool) {
 	return c.reader.finish()
 }
 
-// behind reports whether the reader should read on in place of carrying out so many reads. While those before them
-// are in flight, reads go to the disk, and to start one takes several times as long as to copy one.
+// behind reports whether the reader should keep reading instead of executing the given number of
+// reads itself. If earlier reads are still in flight, reads are going to the disk, and starting one
+// takes several times as long as copying one from memory.
 func (c *conn) behind(reads int) bool {
 	waiting := c.r.Buffered() / proto.RequestSize
 	c.mu.Lock()
@@ -101,8 +105,8 @@ func (c *conn) behind(reads int) bool {
 	return waiting >= backlog || waiting > 0 && c.flying > reads
 }
 
-// handOn gives a batch to a helper, and reports whether one was free. They are started as they are needed, one for each
-// core beside the reader's.
+// handOff passes a batch to a helper and reports whether one was available. Helpers are started on
+// demand, one for each CPU other than the reader's.
 func (c *conn) handOn(batch []*request) bool {
 	select {
 	case c.batches <- batch:

@@ -10,15 +10,15 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/nbd/proto"
 )
 
-// instant is a device that does nothing and is done before Submit returns:
-// what is left to measure is the server.
+// instant is a device that does nothing and completes before Submit returns, so that only the
+// server is measured.
 type instant struct{}
 
 func (instant) Size() int64              { return 1 << 30 }
 func (instant) Submit(r *volume.Request) { r.Done(nil) }
 
-// handover is a device that does nothing on another goroutine, as one has to
-// that waits for disks or other servers.
+// handover is a no-op device that completes requests on another goroutine, like a device that waits
+// for disks or other servers.
 type handover struct{ requests chan *volume.Request }
 
 func newHandover(b *testing.B) handover {
@@ -39,8 +39,7 @@ func newHandover(b *testing.B) handover {
 func (handover) Size() int64                { return 1 << 30 }
 func (d handover) Submit(r *volume.Request) { d.requests <- r }
 
-// BenchmarkServer includes what the client costs, which runs on the same
-// processors.
+// BenchmarkServer includes the cost of the client, which runs on the same CPUs.
 func BenchmarkServer(b *testing.B) {
 	for _, device := range []string{"instant", "handover"} {
 		for _, cmd := range []proto.Command{proto.CmdRead, proto.CmdWrite} {

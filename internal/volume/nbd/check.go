@@ -7,14 +7,14 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/nbd/proto"
 )
 
-// session is what a client and the server agreed on in the handshake.
+// session holds the options negotiated in the handshake.
 type session struct {
 	structured bool // structured replies
-	allocation bool // the context base:allocation was selected
+	allocation bool // the base:allocation context was selected
 }
 
-// allowedFlags are the flags that go with a command. FUA goes with all of
-// them, as there are clients that set it everywhere.
+// allowedFlags returns the flags that are valid for a command. FUA is accepted on all commands,
+// because some clients always set it.
 func (s session) allowedFlags(cmd proto.Command) proto.CommandFlags {
 	flags := proto.CmdFlagFUA
 	switch cmd {
@@ -30,9 +30,8 @@ func (s session) allowedFlags(cmd proto.Command) proto.CommandFlags {
 	return flags
 }
 
-// check tells what is wrong with a request for a device of the given size, 0
-// if nothing is: sections "Size constraints", "Request types" and "Error
-// values".
+// check validates a request against a device of the given size and returns 0 if it is valid. See
+// the sections "Size constraints", "Request types" and "Error values" of the specification.
 func (s session) check(h proto.Request, size int64) proto.Errno {
 	if h.Flags&^s.allowedFlags(h.Command) != 0 {
 		return proto.EINVAL
@@ -54,8 +53,7 @@ func (s session) check(h proto.Request, size int64) proto.Errno {
 	case proto.CmdTrim:
 		return inside(h, size, proto.EINVAL)
 	case proto.CmdWriteZeroes:
-		// No data goes to the replicas, which makes it fast, unless they have
-		// to allocate.
+		// Zeroing is fast because no data is sent to the replicas, unless they must allocate space.
 		if h.Flags&proto.CmdFlagFastZero != 0 && h.Flags&proto.CmdFlagNoHole != 0 {
 			return proto.ENOTSUP
 		}
@@ -74,8 +72,8 @@ func (s session) check(h proto.Request, size int64) proto.Errno {
 	return proto.EINVAL
 }
 
-// inside checks the range; beyond is the error for one that ends beyond the
-// device.
+// checkRange validates a request's range and alignment. beyond is the error for a range that
+// extends past the end of the device.
 func inside(h proto.Request, size int64, beyond proto.Errno) proto.Errno {
 	if h.Off > uint64(size) || uint64(h.Len) > uint64(size)-h.Off {
 		return beyond
@@ -86,7 +84,7 @@ func inside(h proto.Request, size int64, beyond proto.Errno) proto.Errno {
 	return 0
 }
 
-// deviceOp is the device's operation for a command that passed check.
+// deviceOp returns the device operation for a command that has passed check.
 func deviceOp(cmd proto.Command) volume.Op {
 	switch cmd {
 	case proto.CmdRead:
@@ -101,7 +99,7 @@ func deviceOp(cmd proto.Command) volume.Op {
 	return volume.OpFlush
 }
 
-// errnoOf maps an error of the device.
+// errnoOf maps a device error to an NBD error.
 func errnoOf(err error) proto.Errno {
 	switch {
 	case err == nil:

@@ -10,7 +10,8 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/nbd/proto"
 )
 
-// A client that would show the error to a guest asks again instead.
+// With HangUp, a closed device drops the connection, so the client retries instead of passing an
+// error to the guest.
 func TestHangUp(t *testing.T) {
 	d := memDevice(t)
 	path, _ := serveWith(t, nbd.Options{Device: d, HangUp: true})
@@ -22,13 +23,13 @@ func TestHangUp(t *testing.T) {
 	})
 	c := dial(t, path, nbdclient.Options{})
 	if err := c.Flush(); nbdclient.Errno(err) != proto.EIO {
-		t.Errorf("another error: %v", err)
+		t.Errorf("other device error: got %v, want EIO", err)
 	}
 	if _, err := c.ReadAt(make([]byte, 4096), 0); err == nil || nbdclient.Errno(err) != 0 {
-		t.Errorf("the device was closed, and the client told: %v", err)
+		t.Errorf("closed device: got %v, want a dropped connection", err)
 	}
 	d.Judge(nil)
 	if _, err := dial(t, path, nbdclient.Options{}).ReadAt(make([]byte, 4096), 0); err != nil {
-		t.Errorf("asked again: %v", err)
+		t.Errorf("retry: %v", err)
 	}
 }

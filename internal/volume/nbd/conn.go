@@ -17,16 +17,17 @@ import (
 )
 
 const (
-	// maxBytes and maxRequests are what one connection has in flight.
+	// maxBytes and maxRequests limit the in-flight requests of one connection.
 	maxBytes    = volume.MaxRequest
 	maxRequests = 512
-	// readAhead is how much is read from a client at once; many small requests
-	// come with one system call.
+	// readAhead is the size of the read buffer, which lets one system call fetch many small
+	// requests.
 	readAhead = 64 << 10
 )
 
-// conn is one client. It has a writer, and one reader at a time: that lends itself to the device, and another one
-// takes its place when a disk holds it up. When it falls behind, helpers take reads from it.
+// conn is one client connection. It has a writer and one reader at a time. The device may do I/O on
+// the reader's goroutine, and a new reader takes over if a disk blocks it. When the reader falls
+// behind, helpers take reads from it.
 type conn struct {
 	server  *Server
 	id      uint64
@@ -36,49 +37,49 @@ type conn struct {
 	log     *slog.Logger
 	session session
 	reader  worker
-	done    chan struct{}  // closed when nothing is left of it
-	tasks   sync.WaitGroup // of requests that are more than one to the device
+	done    chan struct{}  // closed when the connection has fully ended
+	tasks   sync.WaitGroup // requests that need several device requests
 
 	batches chan []*request // from the reader to helpers
-	helpers int             // how many the readers have started
+	helpers int             // number of helpers started
 
-	writing sync.Mutex // guards out and what is written
+	writing sync.Mutex // guards out and writes to nc
 	out     net.Buffers
-	now     *nonblock.Conn // nc; nil if answers cannot be written at once
+	now     *nonblock.Conn // nc, or nil if it does not support direct replies
 
 	mu      sync.Mutex
-	room    sync.Cond  // the reader waits for it
-	work    sync.Cond  // the writer waits for it
-	idle    []*request // to be used again
-	ready   []*request // completed, to be answered
-	rest    []byte     // of an answer, to be written before others
+	room    sync.Cond  // the reader waits here for capacity
+	work    sync.Cond  // the writer waits here for work
+	idle    []*request // free list
+	ready   []*request // completed and awaiting a reply
+	rest    []byte     // remainder of a partly written reply, sent first
 	flying  int        // requests between take and release
-	bytes   int64      // of their buffers
-	nothing bool       // the reader takes no more requests
-	gathers bool       // a worker will see to what is ready
+	bytes   int64      // total size of their buffers
+	nothing bool       // the reader accepts no more requests
+	gathers bool       // a worker will send the ready replies
 }
 
-// request is a client's request from the moment it was read until its answer
-// was written.
+// request is a client's request from when it is read until its reply is written.
 type request struct {
 	dev    volume.Request
 	conn   *conn
 	cmd    proto.Command
 	cookie uint64
 	buf    *[]byte // nil if it has no data
-	// submitted is when the device got it; zero: it did not, or nobody asks.
+	// submitted is when the request was passed to the device. It is zero if it was not, or if
+	// latency is not measured.
 	submitted time.Time
-	err       error // the device's
+	err       error // error from the device
 	errno     proto.Errno
 	head      []byte
 }
 
-// refusals are what check found, for people.
+// errnoMessages are the human-readable messages for the errors that check returns.
 var refusals = map[proto.Errno]string{
 	proto.EINVAL:    "invalid request",
 	proto.ENOSPC:    "request beyond the end of the volume",
 	proto.EOVERFLOW: "request is too long",
-	proto.ENOTSUP:   "this would not be fast",
+	proto.ENOTSUP:   "fast zeroing is not possible",
 }
 
 func newConn(s *Server, id uint64, nc net.Conn) *conn {
@@ -94,15 +95,14 @@ func newConn(s *Server, id uint64, nc net.Conn) *conn {
 	return c
 }
 
-// stop makes the reader stop at once and the writer within answerTime.
+// stop stops the reader immediately and the writer within answerTime.
 func (c *conn) stop() {
 	now := time.Now()
 	_ = c.nc.SetReadDeadline(now)
 	_ = c.nc.SetWriteDeadline(now.Add(answerTime))
 }
 
-// serve returns when the connection is over and none of its requests is in
-// flight any more.
+// serve returns once the connection has ended and none of its requests is in flight.
 func (c *conn) serve() {
 	defer close(c.done)
 	err := c.handshake()
@@ -110,15 +110,16 @@ func (c *conn) serve() {
 		err = c.transmit()
 	}
 	_ = c.nc.Close()
-	c.log.Debug("NBD client is gone", "err", err)
+	c.log.Debug("NBD client disconnected", "err", err)
 }
 
-// transmit is the transmission phase. It tells why the reader ended.
+// transmit runs the transmission phase and returns the reason why the reader stopped.
 func (c *conn) transmit() error {
 	var wg sync.WaitGroup
 	wg.Go(c.write)
 	ended := make(chan error, 1)
-	// Nobody waits for a worker: its disk may hang for ever. The writer waits for all their requests.
+	// Workers are not waited for, because a disk may block one forever. The writer waits for all
+	// their requests instead.
 	read := func() {
 		if err := c.read(); !errors.Is(err, errRelieved) {
 			ended <- err
@@ -150,7 +151,8 @@ func (c *conn) handshake() error {
 	return c.setDeadline(time.Time{})
 }
 
-// setDeadline never undoes the deadlines that stop sets.
+// setDeadline sets the connection's deadline. It fails if the server is stopping, so that it never
+// cancels the deadlines set by stop.
 func (c *conn) setDeadline(t time.Time) error {
 	if err := c.nc.SetDeadline(t); err != nil {
 		return err
@@ -162,22 +164,22 @@ func (c *conn) setDeadline(t time.Time) error {
 }
 
 var (
-	errDisconnect = errors.New("the client disconnected")
-	errStopping   = errors.New("the server stops")
-	errRelieved   = errors.New("another one reads")
-	errHangUp     = errors.New("the device was closed")
+	errDisconnect = errors.New("client disconnected")
+	errStopping   = errors.New("server is shutting down")
+	errRelieved   = errors.New("another goroutine took over reading")
+	errHangUp     = errors.New("device closed")
 )
 
-// read takes requests until the client or the server ends that.
+// read processes requests until the client or the server ends the connection.
 func (c *conn) read() error {
-	for kept := c.reader.finish(); kept; { // what the reader before has left
+	for kept := c.reader.finish(); kept; { // First finish the previous reader's batch.
 		b, err := c.r.Peek(proto.RequestSize)
 		if err != nil {
 			return fmt.Errorf("read request: %w", err)
 		}
 		h, ok := proto.ParseRequest(b)
 		if !ok {
-			return fmt.Errorf("request begins with %x", b[:4])
+			return fmt.Errorf("invalid request magic %x", b[:4])
 		}
 		if h.Command == proto.CmdDisc {
 			return errDisconnect
@@ -196,14 +198,15 @@ func (c *conn) read() error {
 		if err != nil {
 			return err
 		}
-		// A reader that carries out writes one by one keeps few in flight, however many wait.
+		// Do not run a write on this goroutine while more requests are buffered. Executing writes
+		// one at a time would keep few of them in flight.
 		kept = r == nil || c.reader.submit(r, batched(h) || c.r.Buffered() == 0)
 	}
 	return errRelieved
 }
 
-// accept reads the rest of a request, and returns it if it is to be submitted. Any other is seen to. After an error
-// no more can be read.
+// accept reads the rest of a request and returns it if it must be submitted to the device. It
+// handles all other requests itself. After an error, no more requests can be read.
 func (c *conn) accept(h proto.Request) (*request, error) {
 	errno := c.session.check(h, c.device.Size())
 	size := 0
@@ -226,7 +229,7 @@ func (c *conn) accept(h proto.Request) (*request, error) {
 	case h.Command == proto.CmdBlockStatus:
 		r.complete(c.status(r, h))
 	case h.Len == 0 && h.Command != proto.CmdFlush:
-		r.complete(nil) // not forbidden, only without effect
+		r.complete(nil) // A zero-length request is a valid no-op.
 	case h.Flags&proto.CmdFlagNoHole != 0:
 		c.tasks.Go(func() { r.complete(c.provision(r)) })
 	default:
@@ -244,7 +247,7 @@ func (c *conn) accept(h proto.Request) (*request, error) {
 	return nil, nil
 }
 
-// bufferNeeded is the memory for a request's payload or its answer's.
+// bufferNeeded returns the buffer size for the payload of a request or of its reply.
 func bufferNeeded(h proto.Request) int {
 	switch {
 	case h.Command == proto.CmdRead || h.Command == proto.CmdWrite:
@@ -257,11 +260,11 @@ func bufferNeeded(h proto.Request) int {
 	return 0
 }
 
-// payload reads the data of a write, or skips it if the write is refused.
+// payload reads the data of a write, or skips it if the write is rejected.
 func (c *conn) payload(r *request, h proto.Request) error {
 	if r.errno != 0 {
 		if _, err := io.CopyN(io.Discard, c.r, int64(h.Len)); err != nil {
-			return fmt.Errorf("skip data of a refused write: %w", err)
+			return fmt.Errorf("skip payload of rejected write: %w", err)
 		}
 		return nil
 	}
@@ -270,13 +273,13 @@ func (c *conn) payload(r *request, h proto.Request) error {
 	}
 	r.dev.Data = (*r.buf)[:h.Len]
 	if _, err := io.ReadFull(c.r, r.dev.Data); err != nil {
-		return fmt.Errorf("read data of a write: %w", err)
+		return fmt.Errorf("read write payload: %w", err)
 	}
 	return nil
 }
 
-// take waits until there is room for one more request, with a buffer of size
-// bytes unless that is 0.
+// take waits for capacity and returns a request with a buffer of size bytes, or without a buffer if
+// size is 0.
 func (c *conn) take(size int) *request {
 	var bytes int64
 	if size > 0 {
@@ -284,7 +287,7 @@ func (c *conn) take(size int) *request {
 	}
 	c.mu.Lock()
 	for c.flying == maxRequests || c.bytes+bytes > maxBytes {
-		c.gathers = false // only answers make room
+		c.gathers = false // Only sending replies frees capacity.
 		c.work.Signal()
 		c.room.Wait()
 	}
@@ -306,7 +309,7 @@ func (c *conn) take(size int) *request {
 	return r
 }
 
-// release ends requests whose answers were written or can't be.
+// release recycles requests whose replies have been written or can no longer be.
 func (c *conn) release(rs ...*request) {
 	var bytes int64
 	for _, r := range rs {
@@ -326,6 +329,6 @@ func (c *conn) release(rs ...*request) {
 	c.idle = append(c.idle, rs...)
 	c.room.Signal()
 	if c.nothing && c.flying == 0 {
-		c.work.Signal() // the writer may go
+		c.work.Signal() // The writer can exit.
 	}
 }

@@ -1,17 +1,15 @@
-// Package nbd serves a volume.Device to NBD clients, QEMU above all, on a unix
-// socket.
+// Package nbd serves a volume.Device on a Unix socket to NBD clients, primarily QEMU.
 //
-// What lives here: the server side of the NBD protocol, doc/proto.md of
-// https://github.com/NetworkBlockDevice/nbd: fixed newstyle handshake, simple
-// and structured replies. What must not: any knowledge of how a volume is
-// stored, and the protocol's client side (nbdclient/).
+// It implements the server side of the NBD protocol (doc/proto.md in
+// https://github.com/NetworkBlockDevice/nbd): the fixed newstyle handshake, and simple and
+// structured replies. It knows nothing about how a volume is stored. The client side is in package
+// nbdclient.
 //
-// A connection is two goroutines. The reader parses requests and submits them
-// to the device, which completes them in any order; the writer answers what
-// was completed, as much at a time as there is. The requests a connection has
-// in flight are bounded in number and bytes; past that it is not read from.
+// Each connection has two main goroutines. The reader parses requests and submits them to the
+// device, which completes them in any order. The writer sends the replies for all completed
+// requests at once. The number and total size of a connection's in-flight requests are bounded; at
+// the limit, the server stops reading from it.
 //
-// Whatever a client sends harms only its own connection: a request that can be
-// refused is refused with its payload skipped, and a stream that makes no
-// sense any more is closed.
+// A client's input can harm only its own connection. An invalid request is rejected and its payload
+// skipped, and a connection whose stream can no longer be parsed is closed.
 package nbd

@@ -6,49 +6,47 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/nbd/proto"
 )
 
-// Extents is implemented by a device that knows where it stores nothing. With
-// it, clients that copy a volume skip its holes (NBD_CMD_BLOCK_STATUS).
+// Extents is implemented by a device that knows which ranges are unallocated. It lets clients that
+// copy a volume skip its holes (NBD_CMD_BLOCK_STATUS).
 type Extents interface {
-	// Extents tells what is known of a range, from its beginning on: it calls
-	// found for one stretch after the other until that returns false or it
-	// knows no more. n is the stretch's length, in bytes, a multiple of
-	// volume.SectorSize; the last may reach beyond the range, not beyond the
-	// device. A hole takes no space in the store; zero reads as zeros.
-	// Neither is always a right answer.
+	// Extents describes a range from its start. It calls found for consecutive extents until found
+	// returns false or nothing more is known. n is the extent's length in bytes, a multiple of
+	// volume.SectorSize. The last extent may extend past the range but not past the device. hole
+	// means that the extent uses no space in the store, and zero that it reads as zeros. Reporting
+	// neither is always correct.
 	//
-	// What is called zero must have read as zeros at an instant between call
-	// and return; a write that was acknowledged before counts. It is called
-	// from many goroutines and must not wait for the network: the connection
-	// reads no further requests meanwhile.
+	// An extent reported as zero must have read as zeros at some instant during the call, taking
+	// all previously acknowledged writes into account. Extents is called concurrently and must not
+	// wait for the network, because the connection reads no further requests in the meantime.
 	Extents(off, length int64, found func(n int64, hole, zero bool) (more bool)) error
 }
 
 const (
-	// allocationID is the context's number on the wire.
+	// allocationID is the wire ID of the base:allocation context.
 	allocationID uint32 = 1
-	// maxExtents is how many extents one answer has.
+	// maxExtents is the maximum number of extents in one reply.
 	maxExtents = 500
 	// maxExtentLen keeps a length within 32 bits and aligned.
 	maxExtentLen = 1<<32 - 4096
 )
 
-// statusAnswer collects the payload of a block status chunk.
+// statusReply builds the payload of a block status chunk.
 type statusAnswer struct {
 	b    []byte
-	left int64 // of what was asked for
+	left int64 // bytes of the requested range not yet covered
 	one  bool  // NBD_CMD_FLAG_REQ_ONE
 	n    int
 
-	last      int64  // length of the last extent; it is in b already
-	lastFlags uint32 // of it
+	last      int64  // length of the last extent, which is already in b
+	lastFlags uint32 // flags of the last extent
 }
 
 func newStatusAnswer(b []byte, length int64, one bool) *statusAnswer {
 	return &statusAnswer{b: binary.BigEndian.AppendUint32(b, allocationID), left: length, one: one}
 }
 
-// add reports whether one more extent may follow. Only the last may reach beyond
-// what was asked for, and with REQ_ONE not even that.
+// add appends an extent and reports whether another may follow. Only the last extent may extend
+// past the requested range, and with REQ_ONE not even that one.
 func (a *statusAnswer) add(n int64, hole, zero bool) bool {
 	var flags uint32
 	if hole {
@@ -58,7 +56,7 @@ func (a *statusAnswer) add(n int64, hole, zero bool) bool {
 		flags |= proto.StateZero
 	}
 	switch {
-	case a.n > 0 && flags == a.lastFlags: // the same goes on
+	case a.n > 0 && flags == a.lastFlags: // Merge with the previous extent.
 		n += a.last
 		a.b = a.b[:len(a.b)-8]
 		a.left += a.last
@@ -78,7 +76,8 @@ func (a *statusAnswer) add(n int64, hole, zero bool) bool {
 	return cut == n && a.left > 0 && a.n < maxExtents
 }
 
-// payload is the whole. Of a device that told nothing, nothing is known.
+// payload returns the complete payload. If the device reported no extents, the range is described
+// as unknown.
 func (a *statusAnswer) payload() []byte {
 	if a.n == 0 {
 		a.add(a.left, false, false)
@@ -86,7 +85,7 @@ func (a *statusAnswer) payload() []byte {
 	return a.b
 }
 
-// status puts the answer to a block status request into its buffer.
+// status writes the reply to a block status request into the request's buffer.
 func (c *conn) status(r *request, h proto.Request) error {
 	a := newStatusAnswer((*r.buf)[:0], int64(h.Len), h.Flags&proto.CmdFlagReqOne != 0)
 	if err := c.device.(Extents).Extents(int64(h.Off), int64(h.Len), a.add); err != nil {

@@ -13,36 +13,36 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/nbd/proto"
 )
 
-// preferredBlock is the size below which a request costs as much as one of
-// that size, in bytes.
+// preferredBlock is the preferred block size in bytes. Smaller requests cost as much as one of this
+// size.
 const preferredBlock = 4096
 
-// maxOption is the longest option that is looked at, in bytes. It has room for
-// the longest export name and queries beside it.
+// maxOption is the maximum size in bytes of an option that is parsed. It fits the longest export
+// name together with context queries.
 const maxOption = 64 << 10
 
-// errLeft says that the client ended the handshake as it may.
-var errLeft = errors.New("the client left")
+// errAborted means that the client aborted the handshake as the protocol permits.
+var errLeft = errors.New("client aborted the handshake")
 
-// negotiator is the server's side of one fixed newstyle handshake, section
-// "Handshake".
+// negotiator runs the server side of one fixed newstyle handshake; see the section "Handshake" of
+// the specification.
 type negotiator struct {
 	r      *bufio.Reader
 	w      io.Writer
 	export string
 	device volume.Device
-	// stopping tells that the server takes no new clients.
+	// stopping reports whether the server has stopped accepting clients.
 	stopping func() bool
 
 	noZeroes bool
 	session  session
-	// contextsOf is the name under which metadata contexts were selected.
+	// contextsOf is the export name under which metadata contexts were selected.
 	contextsOf string
 	reply      []byte
 }
 
-// run returns what was agreed once the client chose the export. Errors:
-// errLeft; any other means that the client broke the protocol or went away.
+// run returns the negotiated session once the client has chosen the export. Any error other than
+// errAborted means that the client violated the protocol or disconnected.
 func (h *negotiator) run() (session, error) {
 	if err := h.greet(); err != nil {
 		return session{}, err
@@ -65,7 +65,7 @@ func (h *negotiator) greet() error {
 	b = binary.BigEndian.AppendUint64(b, proto.OptionMagic)
 	b = binary.BigEndian.AppendUint16(b, ours)
 	if _, err := h.w.Write(b); err != nil {
-		return fmt.Errorf("greet: %w", err)
+		return fmt.Errorf("send greeting: %w", err)
 	}
 	var flags [4]byte
 	if _, err := io.ReadFull(h.r, flags[:]); err != nil {
@@ -79,14 +79,14 @@ func (h *negotiator) greet() error {
 	return nil
 }
 
-// next reads an option. Data is nil for one that is too long to look at.
+// next reads an option. The data is nil if the option is longer than maxOption.
 func (h *negotiator) next() (proto.Option, []byte, error) {
 	var head [proto.OptionSize]byte
 	if _, err := io.ReadFull(h.r, head[:]); err != nil {
 		return 0, nil, fmt.Errorf("read option: %w", err)
 	}
 	if magic := binary.BigEndian.Uint64(head[:]); magic != proto.OptionMagic {
-		return 0, nil, fmt.Errorf("option begins with %#x", magic)
+		return 0, nil, fmt.Errorf("invalid option magic %#x", magic)
 	}
 	opt := proto.Option(binary.BigEndian.Uint32(head[8:]))
 	length := binary.BigEndian.Uint32(head[12:])
@@ -103,7 +103,7 @@ func (h *negotiator) next() (proto.Option, []byte, error) {
 	return opt, data, nil
 }
 
-// answer answers one option and reports whether the transmission phase begins.
+// handleOption replies to one option and reports whether the transmission phase starts.
 func (h *negotiator) answer(opt proto.Option, data []byte) (bool, error) {
 	h.reply = h.reply[:0]
 	chosen := false
@@ -113,7 +113,7 @@ func (h *negotiator) answer(opt proto.Option, data []byte) (bool, error) {
 	case opt == proto.OptAbort:
 		h.add(opt, proto.RepAck, nil)
 	case h.stopping():
-		h.fail(opt, proto.RepErrShutdown, "the server stops")
+		h.fail(opt, proto.RepErrShutdown, "server is shutting down")
 	case data == nil:
 		h.fail(opt, proto.RepErrTooBig, "option is too long")
 	case opt == proto.OptList:
@@ -132,7 +132,7 @@ func (h *negotiator) answer(opt proto.Option, data []byte) (bool, error) {
 		h.fail(opt, proto.RepErrUnsup, "option is not supported")
 	}
 	if _, err := h.w.Write(h.reply); err != nil {
-		return false, fmt.Errorf("answer option %d: %w", opt, err)
+		return false, fmt.Errorf("reply to option %d: %w", opt, err)
 	}
 	if opt == proto.OptAbort {
 		return false, errLeft
@@ -140,7 +140,7 @@ func (h *negotiator) answer(opt proto.Option, data []byte) (bool, error) {
 	return chosen, nil
 }
 
-// add appends an answer; answers go out together once the option is done.
+// add queues a reply. The replies to an option are sent together.
 func (h *negotiator) add(opt proto.Option, typ proto.OptionReply, data []byte) {
 	h.reply = binary.BigEndian.AppendUint64(h.reply, proto.OptionReplyMagic)
 	h.reply = binary.BigEndian.AppendUint32(h.reply, uint32(opt))
@@ -155,8 +155,8 @@ func (h *negotiator) fail(opt proto.Option, typ proto.OptionReply, why string) {
 
 func (h *negotiator) serves(export string) bool { return export == "" || export == h.export }
 
-// choose begins the transmission phase with an export. Contexts that were
-// selected under another name of it don't count.
+// choose selects the export for the transmission phase. It discards contexts that were selected
+// under another name of the export.
 func (h *negotiator) choose(export string) {
 	h.session.allocation = h.session.allocation && h.contextsOf == export
 }
@@ -166,10 +166,10 @@ func (h *negotiator) knowsExtents() bool {
 	return ok
 }
 
-// exportName has no way to say no but to hang up.
+// exportName handles OptExportName, which can only be refused by closing the connection.
 func (h *negotiator) exportName(data []byte) error {
 	if data == nil || !h.serves(string(data)) || h.stopping() {
-		return fmt.Errorf("there is no export %.100q", data)
+		return fmt.Errorf("unknown export %.100q", data)
 	}
 	h.choose(string(data))
 	b := binary.BigEndian.AppendUint64(nil, uint64(h.device.Size()))
@@ -178,14 +178,14 @@ func (h *negotiator) exportName(data []byte) error {
 		b = append(b, make([]byte, proto.ExportNamePadding)...)
 	}
 	if _, err := h.w.Write(b); err != nil {
-		return fmt.Errorf("answer export name: %w", err)
+		return fmt.Errorf("reply to export name: %w", err)
 	}
 	return nil
 }
 
 func (h *negotiator) list(opt proto.Option, data []byte) {
 	if len(data) != 0 {
-		h.fail(opt, proto.RepErrInvalid, "list has no data")
+		h.fail(opt, proto.RepErrInvalid, "list option must not have data")
 		return
 	}
 	b := binary.BigEndian.AppendUint32(nil, uint32(len(h.export)))
@@ -193,15 +193,15 @@ func (h *negotiator) list(opt proto.Option, data []byte) {
 	h.add(opt, proto.RepAck, nil)
 }
 
-// info answers OptInfo and OptGo and reports whether it could.
+// info replies to OptInfo and OptGo and reports whether the option succeeded.
 func (h *negotiator) info(opt proto.Option, data []byte) bool {
 	req, ok := parseInfoRequest(data)
 	switch {
 	case !ok:
-		h.fail(opt, proto.RepErrInvalid, "malformed request for information")
+		h.fail(opt, proto.RepErrInvalid, "malformed info request")
 		return false
 	case !h.serves(req.export):
-		h.fail(opt, proto.RepErrUnknown, "there is no such export")
+		h.fail(opt, proto.RepErrUnknown, "unknown export")
 		return false
 	}
 	b := binary.BigEndian.AppendUint16(nil, proto.InfoExport)
@@ -226,8 +226,8 @@ func (h *negotiator) info(opt proto.Option, data []byte) bool {
 	return true
 }
 
-// flags are the transmission flags. Several connections are one to the
-// device: it has no cache that differs among them, and a flush covers all.
+// flags returns the transmission flags. Multiple connections are safe, because the device has no
+// per-connection cache and a flush covers all of them.
 func (h *negotiator) flags() uint16 {
 	flags := proto.FlagHasFlags | proto.FlagSendFlush | proto.FlagSendFUA |
 		proto.FlagSendTrim | proto.FlagSendWriteZeroes | proto.FlagSendFastZero |
@@ -240,7 +240,7 @@ func (h *negotiator) flags() uint16 {
 
 func (h *negotiator) structuredReply(opt proto.Option, data []byte) {
 	if len(data) != 0 {
-		h.fail(opt, proto.RepErrInvalid, "structured reply has no data")
+		h.fail(opt, proto.RepErrInvalid, "structured reply option must not have data")
 		return
 	}
 	h.session.structured = true
@@ -259,7 +259,7 @@ func (h *negotiator) listContexts(opt proto.Option, data []byte) {
 func (h *negotiator) setContexts(opt proto.Option, data []byte) {
 	h.session.allocation = false
 	if !h.session.structured {
-		h.fail(opt, proto.RepErrInvalid, "metadata contexts need structured replies")
+		h.fail(opt, proto.RepErrInvalid, "metadata contexts require structured replies")
 		return
 	}
 	selects := func(q contextQuery) bool {
@@ -272,16 +272,16 @@ func (h *negotiator) setContexts(opt proto.Option, data []byte) {
 	h.add(opt, proto.RepAck, nil)
 }
 
-// contextsFor answers with the one context there is, if the queries match it.
-// It is false when the request was answered with an error.
+// contextsFor replies with the only supported context if the queries match it. It returns false if
+// it replied with an error.
 func (h *negotiator) contextsFor(opt proto.Option, data []byte, match func(contextQuery) bool, id uint32) bool {
 	q, ok := parseContextQuery(data)
 	switch {
 	case !ok:
-		h.fail(opt, proto.RepErrInvalid, "malformed query for metadata contexts")
+		h.fail(opt, proto.RepErrInvalid, "malformed metadata context query")
 		return false
 	case !h.serves(q.export):
-		h.fail(opt, proto.RepErrUnknown, "there is no such export")
+		h.fail(opt, proto.RepErrUnknown, "unknown export")
 		return false
 	}
 	if match(q) {
@@ -330,8 +330,8 @@ func parseContextQuery(data []byte) (contextQuery, bool) {
 	return q, p.finished()
 }
 
-// parser takes an option's data apart. Once something is missing, ok is false
-// and all that follows is empty.
+// parser decodes an option's data. Once the data runs out, ok is false and all further reads return
+// zero values.
 type parser struct {
 	data []byte
 	ok   bool
@@ -361,7 +361,7 @@ func (p *parser) uint32() uint32 {
 	return 0
 }
 
-// string is preceded by its length, 32 bits.
+// string reads a string that is prefixed with its 32-bit length.
 func (p *parser) string() string {
 	n := p.uint32()
 	if n > proto.MaxString {

@@ -15,17 +15,17 @@ import (
 	"github.com/argon-cluster/argon/internal/volume"
 )
 
-// The clients here were written by others.
+// These tests use third-party NBD clients.
 
-// run runs a program, or skips the test if this host does not have it.
+// run runs a program, or skips the test if it is not installed.
 func run(t *testing.T, name string, args ...string) string {
 	t.Helper()
 	if _, err := exec.LookPath(name); err != nil {
 		t.Skipf("%s is not installed", name)
 	}
 	cmd := exec.CommandContext(t.Context(), name, args...)
-	cmd.Dir = t.TempDir() // fio leaves files behind
-	// nbdsh wants the python that the distribution's module is for.
+	cmd.Dir = t.TempDir() // fio leaves files behind.
+	// nbdsh needs the Python that the distribution's module was built for.
 	cmd.Env = append(os.Environ(), "PATH=/usr/bin:/bin:"+os.Getenv("PATH"))
 	out, err := cmd.CombinedOutput()
 	if err != nil {
@@ -107,7 +107,7 @@ func TestNbdcopy(t *testing.T) {
 	}
 	run(t, "nbdcopy", "--flush", in, uri(path))
 	if !bytes.Equal(d.Bytes(), want) {
-		t.Error("the copy in differs")
+		t.Error("data copied to the device differs")
 	}
 	d.PowerCut()
 	run(t, "nbdcopy", uri(path), out)
@@ -116,7 +116,7 @@ func TestNbdcopy(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !bytes.Equal(got, want) {
-		t.Error("the copy out differs")
+		t.Error("data copied from the device differs")
 	}
 }
 
@@ -164,7 +164,7 @@ func TestQemuImg(t *testing.T) {
 	run(t, "qemu-img", "compare", qcow, back)
 }
 
-// TestQemuImgMap: copies skip what block status calls a hole.
+// TestQemuImgMap checks that copies skip the holes reported by block status.
 func TestQemuImgMap(t *testing.T) {
 	d := memDevice(t)
 	path, _ := serve(t, d)
@@ -185,7 +185,7 @@ func TestQemuImgMap(t *testing.T) {
 	if !slices.Equal(got, want) {
 		t.Errorf("%+v, want %+v", got, want)
 	}
-	// What it takes for zeros, it does not read.
+	// qemu-img does not read ranges that are reported as zero.
 	var read atomic.Int64
 	d.Judge(func(r *volume.Request) error {
 		if r.Op == volume.OpRead {
@@ -219,7 +219,7 @@ func TestNbdsh(t *testing.T) {
 	}
 }
 
-// TestFio lets fio write, trim and flush at random, and read again what it wrote.
+// TestFio has fio write, trim and flush at random and verify the data.
 func TestFio(t *testing.T) {
 	if _, err := exec.LookPath("fio"); err != nil {
 		t.Skip("fio is not installed")

@@ -12,7 +12,8 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/nbd/proto"
 )
 
-// keeping is a device whose disk keeps the goroutine of each request at 0, which another replica answers.
+// blockingDevice simulates a hung disk that blocks the submitting goroutine of each request at
+// offset 0, while another replica completes the request.
 type keeping struct {
 	volume.Device
 	until <-chan struct{}
@@ -29,9 +30,9 @@ func (d keeping) Submit(r *volume.Request) {
 	}
 }
 
-// A disk that keeps the reader holds up neither the next requests, nor gathered answers, nor the server's end.
+// A disk that blocks the reader does not delay later requests, gathered replies or server shutdown.
 func TestDiskKeepsTheReader(t *testing.T) {
-	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // so it has no helpers
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // Disable helpers.
 	var kept atomic.Int32
 	path, server := serve(t, keeping{memDevice(t), t.Context().Done(), &kept})
 	c := dial(t, path, nbdclient.Options{})
@@ -45,14 +46,14 @@ func TestDiskKeepsTheReader(t *testing.T) {
 	}
 	reads.Wait()
 	if kept.Load() > 1 {
-		t.Errorf("the disk was lent %d readers, though it kept the first", kept.Load())
+		t.Errorf("%d readers blocked in the disk, want at most 1", kept.Load())
 	}
 	if err := server.Close(); err != nil {
 		t.Error(err)
 	}
 }
 
-// burst sends requests with one system call, and waits for all answers.
+// burst sends requests with one system call and waits for all replies.
 func burst(t *testing.T, path string, cmd proto.Command, requests int) {
 	t.Helper()
 	const size, simpleReply = 512, 16
@@ -79,24 +80,25 @@ func burst(t *testing.T, path string, cmd proto.Command, requests int) {
 	}
 }
 
-// Many reads go to several cores. A disk that keeps each of those holds up no read of their batches.
+// A burst of reads is spread across CPUs. A disk that blocks each worker does not delay the other
+// reads in their batches.
 func TestDiskKeepsTheHelpers(t *testing.T) {
 	const cores = 3
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(cores))
 	var kept atomic.Int32
 	path, _ := serve(t, keeping{memDevice(t), t.Context().Done(), &kept})
 	if burst(t, path, proto.CmdRead, 200); kept.Load() != cores {
-		t.Errorf("%d goroutines were lent, want %d", kept.Load(), cores)
+		t.Errorf("%d goroutines blocked in the disk, want %d", kept.Load(), cores)
 	}
 }
 
-// The reader does not lend itself to a write while it has more to read.
+// The reader does not run a write on its own goroutine while more requests are buffered.
 func TestWritesThatWait(t *testing.T) {
 	var lent atomic.Int32
 	over := make(chan struct{})
-	close(over) // this disk keeps nobody
+	close(over) // This disk never blocks.
 	path, _ := serve(t, keeping{memDevice(t), over, &lent})
 	if burst(t, path, proto.CmdWrite, 16); lent.Load() != 1 {
-		t.Errorf("the reader was lent to %d writes, want the last one", lent.Load())
+		t.Errorf("%d writes ran on the reader's goroutine, want only the last one", lent.Load())
 	}
 }

@@ -11,17 +11,17 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/nbd/proto"
 )
 
-// modelSize is small, so that requests touch each other often.
+// modelSize is small so that requests overlap often.
 const modelSize = 64 << 10
 
-// pipeline sends random requests over several connections, many at a time, and
-// keeps a model of what the device must hold. Requests in flight at the same
-// time never conflict, as the device may carry them out in any order.
+// pipeline sends many concurrent random requests over several connections and keeps a model of the
+// expected device contents. Concurrent requests never conflict, because the device may execute them
+// in any order.
 type pipeline struct {
 	t       *rapid.T
 	clients []*nbdclient.Client
 	model   []byte
-	flying  map[*nbdclient.Call][]byte // with what a read must return
+	flying  map[*nbdclient.Call][]byte // expected data of each read
 	done    chan *nbdclient.Call
 }
 
@@ -86,7 +86,7 @@ func (p *pipeline) await() {
 		p.t.Fatalf("command %d of %d bytes at %d: %v", call.Command, call.Len, call.Off, call.Err)
 	}
 	if want := p.flying[call]; call.Command == proto.CmdRead && !bytes.Equal(call.Data, want) {
-		p.t.Fatalf("read of %d bytes at %d returned something else than the model has", call.Len, call.Off)
+		p.t.Fatalf("read of %d bytes at %d differs from the model", call.Len, call.Off)
 	}
 	delete(p.flying, call)
 }
@@ -115,7 +115,7 @@ func TestEqualsModel(t *testing.T) {
 		}
 		d.PowerCut()
 		if !bytes.Equal(d.Bytes()[:modelSize], p.model) {
-			t.Fatal("the device holds something else than the model")
+			t.Fatal("device contents differ from the model")
 		}
 	})
 }

@@ -26,12 +26,12 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 const testSize = 4 << 20
 
-// plain hides what else a device implements.
+// plain hides a device's optional interfaces.
 type plain struct{ volume.Device }
 
 func socketPath(t testing.TB) string {
 	t.Helper()
-	// Shorter than t.TempDir, for the sake of the kernel's limit.
+	// t.TempDir can exceed the kernel's limit for socket paths.
 	dir, err := os.MkdirTemp("", "nbd")
 	if err != nil {
 		t.Fatal(err)
@@ -87,7 +87,7 @@ func pattern(n int, first byte) []byte {
 	return b
 }
 
-// dialects are all ways to connect.
+// dialects lists all ways to connect.
 var dialects = map[string]nbdclient.Options{
 	"structured replies": {Export: "disk"},
 	"default export":     {},
@@ -146,10 +146,10 @@ func TestAnnounces(t *testing.T) {
 		flags    uint16
 		contexts bool
 	}{
-		"structured":       {path, nbdclient.Options{}, common | proto.FlagSendDF, true},
-		"without extents":  {bare, nbdclient.Options{}, common | proto.FlagSendDF, false},
-		"simple":           {path, nbdclient.Options{Simple: true}, common, false},
-		"by its name only": {path, nbdclient.Options{OldHandshake: true}, common, false},
+		"structured":            {path, nbdclient.Options{}, common | proto.FlagSendDF, true},
+		"without extents":       {bare, nbdclient.Options{}, common | proto.FlagSendDF, false},
+		"simple":                {path, nbdclient.Options{Simple: true}, common, false},
+		"export name handshake": {path, nbdclient.Options{OldHandshake: true}, common, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := dial(t, tc.path, tc.opts)
@@ -181,7 +181,7 @@ func TestFlushAndFUAAreDurable(t *testing.T) {
 	d.PowerCut()
 	want := append(append(append([]byte(nil), flushed...), forced...), make([]byte, 4096)...)
 	if !bytes.Equal(d.Bytes()[:len(want)], want) {
-		t.Error("not exactly what was made durable survived")
+		t.Error("data after the power cut is not exactly the flushed and FUA writes")
 	}
 }
 
@@ -198,14 +198,14 @@ func TestFlagsReachTheDevice(t *testing.T) {
 		call nbdclient.Call
 		want volume.Request
 	}{
-		"FUA write":       {nbdclient.Call{Command: proto.CmdWrite, Flags: proto.CmdFlagFUA, Data: make([]byte, 512)}, volume.Request{Op: volume.OpWrite, Len: 512, FUA: true}},
-		"FUA trim":        {nbdclient.Call{Command: proto.CmdTrim, Flags: proto.CmdFlagFUA, Off: 512, Len: 512}, volume.Request{Op: volume.OpTrim, Off: 512, Len: 512, FUA: true}},
-		"FUA read":        {nbdclient.Call{Command: proto.CmdRead, Flags: proto.CmdFlagFUA, Data: make([]byte, 512)}, volume.Request{Op: volume.OpRead, Len: 512}},
-		"zero, no hole":   {nbdclient.Call{Command: proto.CmdWriteZeroes, Flags: proto.CmdFlagNoHole, Len: 512}, volume.Request{Op: volume.OpWrite, Len: 512}},
-		"the same, FUA":   {nbdclient.Call{Command: proto.CmdWriteZeroes, Flags: proto.CmdFlagNoHole | proto.CmdFlagFUA, Len: 512}, volume.Request{Op: volume.OpWrite, Len: 512, FUA: true}},
-		"fast zero":       {nbdclient.Call{Command: proto.CmdWriteZeroes, Flags: proto.CmdFlagFastZero, Len: testSize}, volume.Request{Op: volume.OpZero, Len: testSize}},
-		"unsplit read":    {nbdclient.Call{Command: proto.CmdRead, Flags: proto.CmdFlagDF, Data: make([]byte, 512)}, volume.Request{Op: volume.OpRead, Len: 512}},
-		"flush, with FUA": {nbdclient.Call{Command: proto.CmdFlush, Flags: proto.CmdFlagFUA}, volume.Request{Op: volume.OpFlush}},
+		"FUA write":          {nbdclient.Call{Command: proto.CmdWrite, Flags: proto.CmdFlagFUA, Data: make([]byte, 512)}, volume.Request{Op: volume.OpWrite, Len: 512, FUA: true}},
+		"FUA trim":           {nbdclient.Call{Command: proto.CmdTrim, Flags: proto.CmdFlagFUA, Off: 512, Len: 512}, volume.Request{Op: volume.OpTrim, Off: 512, Len: 512, FUA: true}},
+		"FUA read":           {nbdclient.Call{Command: proto.CmdRead, Flags: proto.CmdFlagFUA, Data: make([]byte, 512)}, volume.Request{Op: volume.OpRead, Len: 512}},
+		"zero, no hole":      {nbdclient.Call{Command: proto.CmdWriteZeroes, Flags: proto.CmdFlagNoHole, Len: 512}, volume.Request{Op: volume.OpWrite, Len: 512}},
+		"zero, no hole, FUA": {nbdclient.Call{Command: proto.CmdWriteZeroes, Flags: proto.CmdFlagNoHole | proto.CmdFlagFUA, Len: 512}, volume.Request{Op: volume.OpWrite, Len: 512, FUA: true}},
+		"fast zero":          {nbdclient.Call{Command: proto.CmdWriteZeroes, Flags: proto.CmdFlagFastZero, Len: testSize}, volume.Request{Op: volume.OpZero, Len: testSize}},
+		"unsplit read":       {nbdclient.Call{Command: proto.CmdRead, Flags: proto.CmdFlagDF, Data: make([]byte, 512)}, volume.Request{Op: volume.OpRead, Len: 512}},
+		"flush, with FUA":    {nbdclient.Call{Command: proto.CmdFlush, Flags: proto.CmdFlagFUA}, volume.Request{Op: volume.OpFlush}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			call := tc.call
@@ -214,14 +214,14 @@ func TestFlagsReachTheDevice(t *testing.T) {
 			}
 			got := last.Load()
 			if got.Op != tc.want.Op || got.Off != tc.want.Off || got.Len != tc.want.Len || got.FUA != tc.want.FUA {
-				t.Errorf("the device got %+v", got)
+				t.Errorf("device received %+v", got)
 			}
 		})
 	}
 }
 
-// Zeros that must keep their space are written, piece by piece, whatever they
-// cover; an error ends that.
+// A zero request with NO_HOLE writes zeros in chunks over the whole range and stops at the first
+// error.
 func TestProvision(t *testing.T) {
 	d := memDevice(t)
 	path, _ := serve(t, d)
@@ -232,7 +232,7 @@ func TestProvision(t *testing.T) {
 	var written atomic.Int64
 	d.Judge(func(r *volume.Request) error {
 		if r.Op == volume.OpZero {
-			return errors.New("a hole is made")
+			return errors.New("unexpected hole punch")
 		}
 		written.Add(r.Len)
 		if r.Off+r.Len == testSize {
@@ -245,16 +245,16 @@ func TestProvision(t *testing.T) {
 		t.Fatalf("%d bytes written: %v", written.Load(), err)
 	}
 	if got := d.Bytes(); !bytes.Equal(got[512:testSize-512], make([]byte, testSize-1024)) || got[511] == 0 || got[testSize-512] == 0 {
-		t.Error("not exactly the range is zeros")
+		t.Error("zeroed range does not match the request")
 	}
 	zero.Len += 512
 	if err := c.Do(&zero); nbdclient.Errno(err) != proto.ENOSPC {
-		t.Errorf("without room: %v", err)
+		t.Errorf("out of space: %v", err)
 	}
 }
 
-// TestFlushCoversOtherConnections: what one connection was told is written,
-// another one's flush makes durable, as NBD_FLAG_CAN_MULTI_CONN says.
+// TestFlushCoversOtherConnections checks that a flush on one connection makes writes acknowledged
+// on another durable, as NBD_FLAG_CAN_MULTI_CONN promises.
 func TestFlushCoversOtherConnections(t *testing.T) {
 	d := memDevice(t)
 	path, _ := serve(t, d)
@@ -265,7 +265,7 @@ func TestFlushCoversOtherConnections(t *testing.T) {
 	}
 	got := make([]byte, 4096)
 	if _, err := b.ReadAt(got, 4096); err != nil || !bytes.Equal(got, want) {
-		t.Errorf("the other connection reads something else (%v)", err)
+		t.Errorf("other connection read different data (%v)", err)
 	}
 	if err := b.Flush(); err != nil {
 		t.Fatal(err)
@@ -276,8 +276,8 @@ func TestFlushCoversOtherConnections(t *testing.T) {
 	}
 }
 
-// TestBadRequests sends, on one connection, what must be refused, and after
-// each a request that shows that both sides still understand each other.
+// TestBadRequests sends invalid requests, each followed by a valid one on the same connection to
+// show that the stream is still in sync.
 func TestBadRequests(t *testing.T) {
 	big := make([]byte, volume.MaxRequest+512)
 	for name, opts := range dialects {
@@ -289,30 +289,30 @@ func TestBadRequests(t *testing.T) {
 			call nbdclient.Call
 			want proto.Errno
 		}{
-			"read beyond the end":   {nbdclient.Call{Command: proto.CmdRead, Off: testSize - 512, Data: make([]byte, 1024)}, proto.EINVAL},
-			"write beyond the end":  {nbdclient.Call{Command: proto.CmdWrite, Off: testSize - 512, Data: make([]byte, 1024)}, proto.ENOSPC},
-			"write at 2^64-512":     {nbdclient.Call{Command: proto.CmdWrite, Off: -512, Data: make([]byte, 1024)}, proto.ENOSPC},
-			"trim beyond the end":   {nbdclient.Call{Command: proto.CmdTrim, Off: testSize, Len: 512}, proto.EINVAL},
-			"zero beyond the end":   {nbdclient.Call{Command: proto.CmdWriteZeroes, Off: testSize, Len: 512}, proto.ENOSPC},
-			"unaligned read":        {nbdclient.Call{Command: proto.CmdRead, Off: 1, Data: make([]byte, 512)}, proto.EINVAL},
-			"unaligned write":       {nbdclient.Call{Command: proto.CmdWrite, Data: make([]byte, 511)}, proto.EINVAL},
-			"too long a read":       {nbdclient.Call{Command: proto.CmdRead, Data: big}, overlong},
-			"too long a write":      {nbdclient.Call{Command: proto.CmdWrite, Data: big}, proto.EINVAL},
-			"unknown command":       {nbdclient.Call{Command: 4711}, proto.EINVAL},
-			"cache":                 {nbdclient.Call{Command: proto.CmdCache, Len: 512}, proto.EINVAL},
-			"unknown flag":          {nbdclient.Call{Command: proto.CmdRead, Flags: 1 << 5, Data: make([]byte, 512)}, proto.EINVAL},
-			"flag of another":       {nbdclient.Call{Command: proto.CmdWrite, Flags: proto.CmdFlagNoHole, Data: make([]byte, 512)}, proto.EINVAL},
-			"flush of a range":      {nbdclient.Call{Command: proto.CmdFlush, Off: 512, Len: 512}, proto.EINVAL},
-			"zero: fast, no hole":   {nbdclient.Call{Command: proto.CmdWriteZeroes, Flags: proto.CmdFlagFastZero | proto.CmdFlagNoHole, Len: 512}, proto.ENOTSUP},
-			"status beyond the end": {nbdclient.Call{Command: proto.CmdBlockStatus, Off: testSize, Len: 512}, proto.EINVAL},
-			"status of nothing":     {nbdclient.Call{Command: proto.CmdBlockStatus}, proto.EINVAL},
+			"read beyond the end":     {nbdclient.Call{Command: proto.CmdRead, Off: testSize - 512, Data: make([]byte, 1024)}, proto.EINVAL},
+			"write beyond the end":    {nbdclient.Call{Command: proto.CmdWrite, Off: testSize - 512, Data: make([]byte, 1024)}, proto.ENOSPC},
+			"write at 2^64-512":       {nbdclient.Call{Command: proto.CmdWrite, Off: -512, Data: make([]byte, 1024)}, proto.ENOSPC},
+			"trim beyond the end":     {nbdclient.Call{Command: proto.CmdTrim, Off: testSize, Len: 512}, proto.EINVAL},
+			"zero beyond the end":     {nbdclient.Call{Command: proto.CmdWriteZeroes, Off: testSize, Len: 512}, proto.ENOSPC},
+			"unaligned read":          {nbdclient.Call{Command: proto.CmdRead, Off: 1, Data: make([]byte, 512)}, proto.EINVAL},
+			"unaligned write":         {nbdclient.Call{Command: proto.CmdWrite, Data: make([]byte, 511)}, proto.EINVAL},
+			"read too long":           {nbdclient.Call{Command: proto.CmdRead, Data: big}, overlong},
+			"write too long":          {nbdclient.Call{Command: proto.CmdWrite, Data: big}, proto.EINVAL},
+			"unknown command":         {nbdclient.Call{Command: 4711}, proto.EINVAL},
+			"cache":                   {nbdclient.Call{Command: proto.CmdCache, Len: 512}, proto.EINVAL},
+			"unknown flag":            {nbdclient.Call{Command: proto.CmdRead, Flags: 1 << 5, Data: make([]byte, 512)}, proto.EINVAL},
+			"flag of another command": {nbdclient.Call{Command: proto.CmdWrite, Flags: proto.CmdFlagNoHole, Data: make([]byte, 512)}, proto.EINVAL},
+			"flush of a range":        {nbdclient.Call{Command: proto.CmdFlush, Off: 512, Len: 512}, proto.EINVAL},
+			"zero: fast, no hole":     {nbdclient.Call{Command: proto.CmdWriteZeroes, Flags: proto.CmdFlagFastZero | proto.CmdFlagNoHole, Len: 512}, proto.ENOTSUP},
+			"status beyond the end":   {nbdclient.Call{Command: proto.CmdBlockStatus, Off: testSize, Len: 512}, proto.EINVAL},
+			"zero-length status":      {nbdclient.Call{Command: proto.CmdBlockStatus}, proto.EINVAL},
 		} {
 			t.Run(name+"/"+what, func(t *testing.T) {
 				path, _ := serve(t, memDevice(t))
 				c := dial(t, path, opts)
 				call := tc.call
 				if got := nbdclient.Errno(c.Do(&call)); got != tc.want {
-					t.Errorf("answered with %d, want %d (%v)", got, tc.want, call.Err)
+					t.Errorf("errno = %d, want %d (%v)", got, tc.want, call.Err)
 				}
 				if _, err := c.ReadAt(make([]byte, 512), 0); err != nil {
 					t.Errorf("next request: %v", err)
@@ -326,7 +326,7 @@ func TestEmptyRequestsDoNothing(t *testing.T) {
 	for name, opts := range dialects {
 		t.Run(name, func(t *testing.T) {
 			d := memDevice(t)
-			d.Judge(func(*volume.Request) error { return errors.New("the device was asked") })
+			d.Judge(func(*volume.Request) error { return errors.New("unexpected device request") })
 			path, _ := serve(t, d)
 			c := dial(t, path, opts)
 			for _, cmd := range []proto.Command{proto.CmdRead, proto.CmdWrite, proto.CmdTrim, proto.CmdWriteZeroes} {
@@ -389,8 +389,7 @@ func TestOutOfOrderAnswers(t *testing.T) {
 	}
 }
 
-// A client that reads slowly gets every answer whole, though its socket takes
-// only parts of them at once.
+// A slow client receives every reply intact, even if its socket accepts only part of one at a time.
 func TestSlowClient(t *testing.T) {
 	const size, reads = 60 << 10, 50
 	d := memDevice(t)
@@ -400,9 +399,9 @@ func TestSlowClient(t *testing.T) {
 	if _, err := c.WriteAt(want, 0); err != nil {
 		t.Fatal(err)
 	}
-	// Nobody takes the first call that is done, so the client reads no more.
-	// First one at a time, as far as that can be without hearing an answer, then
-	// many at once.
+	// The first completed call is not received, so the client stops reading. Send the first
+	// requests one at a time, as far as that is possible without seeing replies, and the rest in a
+	// burst.
 	done := make(chan *nbdclient.Call)
 	for i := range reads {
 		c.Go(&nbdclient.Call{Command: proto.CmdRead, Data: make([]byte, size), Done: done})
@@ -465,7 +464,7 @@ func TestSocketIsPrivateAndReplaced(t *testing.T) {
 	if _, err := os.Stat(path); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("after Close: %v", err)
 	}
-	// As a killed server leaves it.
+	// Leave a stale socket, as a killed server would.
 	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: path})
 	if err != nil {
 		t.Fatal(err)
@@ -501,7 +500,7 @@ func TestCloseAnswersWhatIsInFlight(t *testing.T) {
 		t.Error(err)
 	}
 	if _, err := c.ReadAt(make([]byte, 512), 0); err == nil {
-		t.Error("a read after Close was answered")
+		t.Error("read after Close succeeded")
 	}
 }
 
@@ -530,7 +529,7 @@ func TestHangUpWithRequestsInFlight(t *testing.T) {
 	d.AwaitWaiting(3)
 	c.Abort()
 	d.Resume()
-	// They were taken, so they are carried out, with the data that was sent.
+	// The writes were accepted, so they complete with the data that was sent.
 	next := dial(t, path, nbdclient.Options{})
 	for i := range 3 {
 		got := make([]byte, 1<<20)
@@ -543,16 +542,15 @@ func TestHangUpWithRequestsInFlight(t *testing.T) {
 	}
 }
 
-// TestSuccessorWaitsForTheDead lets a client die with writes in its socket
-// that the server could not take yet. Its successor must never see them happen
-// after its own.
+// TestSuccessorWaitsForTheDead kills a client whose socket still holds writes that the server has
+// not read. Those writes must never be applied after the writes of its successor.
 func TestSuccessorWaitsForTheDead(t *testing.T) {
 	d := memDevice(t)
 	path, _ := serve(t, d)
 	dead := dial(t, path, nbdclient.Options{})
 	alive := dial(t, path, nbdclient.Options{})
 	d.Stall()
-	// As much as a connection may have in flight, and a few that stay unread.
+	// Fill the connection's in-flight limit, then add a few writes that stay unread.
 	for range volume.MaxRequest >> 20 {
 		dead.Go(&nbdclient.Call{Command: proto.CmdWrite, Data: pattern(1<<20, 1)})
 	}
@@ -603,7 +601,7 @@ func TestGarbageHarmsOnlyItsSender(t *testing.T) {
 				t.Fatal(err)
 			}
 			_ = nc.(*net.UnixConn).CloseWrite()
-			_, _ = io.Copy(io.Discard, nc) // until the server hangs up
+			_, _ = io.Copy(io.Discard, nc) // Wait until the server closes the connection.
 			if _, err := other.ReadAt(make([]byte, 512), 0); err != nil {
 				t.Errorf("another client: %v", err)
 			}
@@ -611,7 +609,7 @@ func TestGarbageHarmsOnlyItsSender(t *testing.T) {
 	}
 }
 
-// A connection that was handed on is the other's alone, and ready for requests.
+// A handed-off connection belongs to the caller alone and is ready for requests.
 func TestHand(t *testing.T) {
 	path, _ := serve(t, memDevice(t))
 	conn, size, flags, err := nbdclient.Hand(t.Context(), path, nbdclient.Options{Simple: true})
@@ -620,7 +618,7 @@ func TestHand(t *testing.T) {
 	}
 	defer conn.Close()
 	if size != testSize || flags&proto.FlagSendTrim == 0 {
-		t.Errorf("it has %d bytes and the flags %b", size, flags)
+		t.Errorf("size = %d, flags = %b", size, flags)
 	}
 	if _, err := conn.Write(proto.Request{Command: proto.CmdRead, Cookie: 7, Len: 512}.Append(nil)); err != nil {
 		t.Fatal(err)
@@ -631,6 +629,6 @@ func TestHand(t *testing.T) {
 	}
 	want := []byte{0x67, 0x44, 0x66, 0x98, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 7}
 	if !bytes.HasPrefix(answer, want) {
-		t.Errorf("it answers %x", answer[:len(want)])
+		t.Errorf("reply header = %x", answer[:len(want)])
 	}
 }

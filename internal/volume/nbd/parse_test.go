@@ -32,7 +32,7 @@ func lengthened(s string) string {
 	return string(binary.BigEndian.AppendUint32(nil, uint32(len(s)))) + s
 }
 
-// answered is one answer to an option.
+// parsedOptionReply is one reply to an option.
 type answered struct {
 	opt  proto.Option
 	typ  proto.OptionReply
@@ -44,7 +44,7 @@ func parseAnswers(t *testing.T, b []byte) []answered {
 	var all []answered
 	for len(b) > 0 {
 		if len(b) < proto.OptionReplySize || binary.BigEndian.Uint64(b) != proto.OptionReplyMagic {
-			t.Fatalf("an answer begins with %x", b)
+			t.Fatalf("invalid option reply header %x", b)
 		}
 		n := int(binary.BigEndian.Uint32(b[16:]))
 		all = append(all, answered{
@@ -56,7 +56,7 @@ func parseAnswers(t *testing.T, b []byte) []answered {
 	return all
 }
 
-// nothing is a device of 1 MiB that does nothing, at once.
+// nullDevice is a 1 MiB device that completes every request immediately without doing anything.
 type nothing struct{}
 
 func (nothing) Size() int64              { return 1 << 20 }
@@ -86,30 +86,30 @@ func TestOptions(t *testing.T) {
 		options [][]byte
 		want    []proto.OptionReply
 	}{
-		"list":                       {[][]byte{optionBytes(proto.OptList, "")}, []proto.OptionReply{proto.RepServer, ack}},
-		"list with data":             {[][]byte{optionBytes(proto.OptList, "x")}, []proto.OptionReply{proto.RepErrInvalid}},
-		"info":                       {[][]byte{optionBytes(proto.OptInfo, lengthened("disk")+noInfo)}, []proto.OptionReply{proto.RepInfo, proto.RepInfo, ack}},
-		"info with name":             {[][]byte{optionBytes(proto.OptInfo, lengthened("")+oneName)}, []proto.OptionReply{proto.RepInfo, proto.RepInfo, proto.RepInfo, ack}},
-		"info of another":            {[][]byte{optionBytes(proto.OptInfo, lengthened("tape")+noInfo)}, []proto.OptionReply{proto.RepErrUnknown}},
-		"info, name too long":        {[][]byte{optionBytes(proto.OptInfo, "\x00\x00\x00\x05disk")}, []proto.OptionReply{proto.RepErrInvalid}},
-		"info, too few requests":     {[][]byte{optionBytes(proto.OptInfo, lengthened("disk")+"\x00\x02\x00\x00")}, []proto.OptionReply{proto.RepErrInvalid}},
-		"info, more than said":       {[][]byte{optionBytes(proto.OptInfo, lengthened("disk")+noInfo+"x")}, []proto.OptionReply{proto.RepErrInvalid}},
-		"info, empty":                {[][]byte{optionBytes(proto.OptInfo, "")}, []proto.OptionReply{proto.RepErrInvalid}},
-		"go to another, then list":   {[][]byte{optionBytes(proto.OptGo, lengthened("tape")+noInfo), optionBytes(proto.OptList, "")}, []proto.OptionReply{proto.RepErrUnknown, proto.RepServer, ack}},
-		"TLS":                        {[][]byte{optionBytes(proto.OptStartTLS, "")}, []proto.OptionReply{proto.RepErrUnsup}},
-		"unknown option":             {[][]byte{optionBytes(4711, "some data")}, []proto.OptionReply{proto.RepErrUnsup}},
-		"option too long, then list": {[][]byte{optionBytes(proto.OptInfo, strings.Repeat("x", maxOption+1)), optionBytes(proto.OptList, "")}, []proto.OptionReply{proto.RepErrTooBig, proto.RepServer, ack}},
-		"structured reply":           {[][]byte{optionBytes(proto.OptStructuredReply, "")}, []proto.OptionReply{ack}},
-		"structured reply with data": {[][]byte{optionBytes(proto.OptStructuredReply, "x")}, []proto.OptionReply{proto.RepErrInvalid}},
-		"list all contexts":          {[][]byte{optionBytes(proto.OptListMetaContext, lengthened("")+"\x00\x00\x00\x00")}, []proto.OptionReply{proto.RepMetaContext, ack}},
-		"list a namespace":           {[][]byte{optionBytes(proto.OptListMetaContext, lengthened("")+"\x00\x00\x00\x01"+lengthened("base:"))}, []proto.OptionReply{proto.RepMetaContext, ack}},
-		"list another namespace":     {[][]byte{optionBytes(proto.OptListMetaContext, lengthened("")+"\x00\x00\x00\x01"+lengthened("qemu:"))}, []proto.OptionReply{ack}},
-		"set too early":              {[][]byte{optionBytes(proto.OptSetMetaContext, query)}, []proto.OptionReply{proto.RepErrInvalid}},
-		"set":                        {[][]byte{optionBytes(proto.OptStructuredReply, ""), optionBytes(proto.OptSetMetaContext, query)}, []proto.OptionReply{ack, proto.RepMetaContext, ack}},
-		"set a namespace":            {[][]byte{optionBytes(proto.OptStructuredReply, ""), optionBytes(proto.OptSetMetaContext, lengthened("")+"\x00\x00\x00\x01"+lengthened("base:"))}, []proto.OptionReply{ack, ack}},
-		"set on another":             {[][]byte{optionBytes(proto.OptStructuredReply, ""), optionBytes(proto.OptSetMetaContext, lengthened("tape")+query[8:])}, []proto.OptionReply{ack, proto.RepErrUnknown}},
-		"query without namespace":    {[][]byte{optionBytes(proto.OptListMetaContext, lengthened("")+"\x00\x00\x00\x01"+lengthened("base"))}, []proto.OptionReply{proto.RepErrInvalid}},
-		"4 billion queries":          {[][]byte{optionBytes(proto.OptListMetaContext, lengthened("")+"\xff\xff\xff\xff")}, []proto.OptionReply{proto.RepErrInvalid}},
+		"list":                               {[][]byte{optionBytes(proto.OptList, "")}, []proto.OptionReply{proto.RepServer, ack}},
+		"list with data":                     {[][]byte{optionBytes(proto.OptList, "x")}, []proto.OptionReply{proto.RepErrInvalid}},
+		"info":                               {[][]byte{optionBytes(proto.OptInfo, lengthened("disk")+noInfo)}, []proto.OptionReply{proto.RepInfo, proto.RepInfo, ack}},
+		"info with name":                     {[][]byte{optionBytes(proto.OptInfo, lengthened("")+oneName)}, []proto.OptionReply{proto.RepInfo, proto.RepInfo, proto.RepInfo, ack}},
+		"info for an unknown export":         {[][]byte{optionBytes(proto.OptInfo, lengthened("tape")+noInfo)}, []proto.OptionReply{proto.RepErrUnknown}},
+		"info, name too long":                {[][]byte{optionBytes(proto.OptInfo, "\x00\x00\x00\x05disk")}, []proto.OptionReply{proto.RepErrInvalid}},
+		"info, too few requests":             {[][]byte{optionBytes(proto.OptInfo, lengthened("disk")+"\x00\x02\x00\x00")}, []proto.OptionReply{proto.RepErrInvalid}},
+		"info, trailing data":                {[][]byte{optionBytes(proto.OptInfo, lengthened("disk")+noInfo+"x")}, []proto.OptionReply{proto.RepErrInvalid}},
+		"info, empty":                        {[][]byte{optionBytes(proto.OptInfo, "")}, []proto.OptionReply{proto.RepErrInvalid}},
+		"go to an unknown export, then list": {[][]byte{optionBytes(proto.OptGo, lengthened("tape")+noInfo), optionBytes(proto.OptList, "")}, []proto.OptionReply{proto.RepErrUnknown, proto.RepServer, ack}},
+		"TLS":                                {[][]byte{optionBytes(proto.OptStartTLS, "")}, []proto.OptionReply{proto.RepErrUnsup}},
+		"unknown option":                     {[][]byte{optionBytes(4711, "some data")}, []proto.OptionReply{proto.RepErrUnsup}},
+		"option too long, then list":         {[][]byte{optionBytes(proto.OptInfo, strings.Repeat("x", maxOption+1)), optionBytes(proto.OptList, "")}, []proto.OptionReply{proto.RepErrTooBig, proto.RepServer, ack}},
+		"structured reply":                   {[][]byte{optionBytes(proto.OptStructuredReply, "")}, []proto.OptionReply{ack}},
+		"structured reply with data":         {[][]byte{optionBytes(proto.OptStructuredReply, "x")}, []proto.OptionReply{proto.RepErrInvalid}},
+		"list all contexts":                  {[][]byte{optionBytes(proto.OptListMetaContext, lengthened("")+"\x00\x00\x00\x00")}, []proto.OptionReply{proto.RepMetaContext, ack}},
+		"list a namespace":                   {[][]byte{optionBytes(proto.OptListMetaContext, lengthened("")+"\x00\x00\x00\x01"+lengthened("base:"))}, []proto.OptionReply{proto.RepMetaContext, ack}},
+		"list another namespace":             {[][]byte{optionBytes(proto.OptListMetaContext, lengthened("")+"\x00\x00\x00\x01"+lengthened("qemu:"))}, []proto.OptionReply{ack}},
+		"set too early":                      {[][]byte{optionBytes(proto.OptSetMetaContext, query)}, []proto.OptionReply{proto.RepErrInvalid}},
+		"set":                                {[][]byte{optionBytes(proto.OptStructuredReply, ""), optionBytes(proto.OptSetMetaContext, query)}, []proto.OptionReply{ack, proto.RepMetaContext, ack}},
+		"set a namespace":                    {[][]byte{optionBytes(proto.OptStructuredReply, ""), optionBytes(proto.OptSetMetaContext, lengthened("")+"\x00\x00\x00\x01"+lengthened("base:"))}, []proto.OptionReply{ack, ack}},
+		"set on an unknown export":           {[][]byte{optionBytes(proto.OptStructuredReply, ""), optionBytes(proto.OptSetMetaContext, lengthened("tape")+query[8:])}, []proto.OptionReply{ack, proto.RepErrUnknown}},
+		"query without namespace":            {[][]byte{optionBytes(proto.OptListMetaContext, lengthened("")+"\x00\x00\x00\x01"+lengthened("base"))}, []proto.OptionReply{proto.RepErrInvalid}},
+		"4 billion queries":                  {[][]byte{optionBytes(proto.OptListMetaContext, lengthened("")+"\xff\xff\xff\xff")}, []proto.OptionReply{proto.RepErrInvalid}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			client := slices.Concat(clientFlags, slices.Concat(tc.options...), optionBytes(proto.OptAbort, "ignored"))
@@ -122,7 +122,7 @@ func TestOptions(t *testing.T) {
 				got = append(got, a.typ)
 			}
 			if want := append(tc.want, ack); !slices.Equal(got, want) {
-				t.Errorf("answers %x, want %x", got, want)
+				t.Errorf("replies = %x, want %x", got, want)
 			}
 		})
 	}
@@ -139,26 +139,27 @@ func TestContextsMustBeSelectedLast(t *testing.T) {
 		options []byte
 		want    session
 	}{
-		"nothing":           {gone, session{}},
-		"structured":        {slices.Concat(structured, gone), session{structured: true}},
-		"selected":          {slices.Concat(structured, set, gone), session{structured: true, allocation: true}},
-		"undone by a wrong": {slices.Concat(structured, set, bad, gone), session{structured: true}},
-		"undone by none":    {slices.Concat(structured, set, none, gone), session{structured: true}},
-		"of another name":   {slices.Concat(structured, set, named), session{structured: true}},
-		"listed later":      {slices.Concat(structured, set, list, gone), session{structured: true, allocation: true}},
-		"old, of its name":  {slices.Concat(structured, set, optionBytes(proto.OptExportName, "")), session{structured: true, allocation: true}},
-		"old, of another":   {slices.Concat(structured, set, optionBytes(proto.OptExportName, "disk")), session{structured: true}},
+		"nothing":                              {gone, session{}},
+		"structured":                           {slices.Concat(structured, gone), session{structured: true}},
+		"selected":                             {slices.Concat(structured, set, gone), session{structured: true, allocation: true}},
+		"cleared by an invalid set":            {slices.Concat(structured, set, bad, gone), session{structured: true}},
+		"cleared by an empty set":              {slices.Concat(structured, set, none, gone), session{structured: true}},
+		"different export name":                {slices.Concat(structured, set, named), session{structured: true}},
+		"listed later":                         {slices.Concat(structured, set, list, gone), session{structured: true, allocation: true}},
+		"old handshake, same export name":      {slices.Concat(structured, set, optionBytes(proto.OptExportName, "")), session{structured: true, allocation: true}},
+		"old handshake, different export name": {slices.Concat(structured, set, optionBytes(proto.OptExportName, "disk")), session{structured: true}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			_, got, err := negotiate(slices.Concat(clientFlags, tc.options))
 			if err != nil || got != tc.want {
-				t.Errorf("agreed on %+v (%v)", got, err)
+				t.Errorf("negotiated %+v (%v)", got, err)
 			}
 		})
 	}
 }
 
-// A server that stops says so to whoever negotiates, but lets them leave.
+// TestStoppingRefusesOptions checks that a stopping server rejects options with a shutdown error,
+// but still accepts an abort.
 func TestStoppingRefusesOptions(t *testing.T) {
 	for name, tc := range map[string]struct {
 		option []byte
@@ -184,13 +185,13 @@ func TestStoppingRefusesOptions(t *testing.T) {
 				got = append(got, a.typ)
 			}
 			if !slices.Equal(got, tc.want) {
-				t.Errorf("answers %x, want %x", got, tc.want)
+				t.Errorf("replies = %x, want %x", got, tc.want)
 			}
 		})
 	}
 }
 
-// stopper is a device whose server stops with its first request.
+// stopper is a device that stops its server on the first request.
 type stopper struct {
 	nothing
 	server    *Server
@@ -262,15 +263,15 @@ func FuzzHandshake(f *testing.F) {
 		if s.allocation && !s.structured {
 			t.Error("contexts without structured replies")
 		}
-		// The answer to OptExportName has another form and comes last.
+		// The reply to OptExportName has a different format and comes last.
 		if err != nil {
 			parseAnswers(t, out[greetingSize:])
 		}
 	})
 }
 
-// FuzzTransmission sends bytes as requests to a connection. It must answer in
-// the protocol's form, request by request, and end.
+// FuzzTransmission sends arbitrary bytes as requests on a connection. The server must send a
+// well-formed reply to each request, and terminate.
 func FuzzTransmission(f *testing.F) {
 	for _, h := range []proto.Request{
 		{Command: proto.CmdRead, Len: 4096},
@@ -332,7 +333,7 @@ func socketPair(t *testing.T) (ours, theirs *net.UnixConn) {
 	return conns[0], conns[1]
 }
 
-// wholeRequests are those that must be answered.
+// wholeRequests returns the complete requests in b, each of which must get a reply.
 func wholeRequests(b []byte) []proto.Request {
 	var all []proto.Request
 	for len(b) >= proto.RequestSize {
@@ -352,15 +353,16 @@ func wholeRequests(b []byte) []proto.Request {
 	return all
 }
 
-// checkAnswers expects answers in order: the device nothing is done at once.
+// checkReplies expects the replies in request order, because nullDevice completes requests
+// immediately.
 func checkAnswers(t *testing.T, b []byte, requests []proto.Request, structured bool) {
 	t.Helper()
 	for _, h := range requests {
 		if len(b) < proto.SimpleReplySize {
-			t.Fatalf("%+v has no answer", h)
+			t.Fatalf("%+v has no reply", h)
 		}
 		if cookie := binary.BigEndian.Uint64(b[8:]); cookie != h.Cookie {
-			t.Fatalf("%+v is answered as %d", h, cookie)
+			t.Fatalf("%+v got a reply with cookie %d", h, cookie)
 		}
 		simple := binary.BigEndian.Uint32(b) == proto.SimpleReplyMagic
 		n := proto.SimpleReplySize
@@ -370,29 +372,28 @@ func checkAnswers(t *testing.T, b []byte, requests []proto.Request, structured b
 		case simple && h.Command == proto.CmdRead && binary.BigEndian.Uint32(b[4:]) == 0:
 			n += int(h.Len)
 		case !simple && !structured:
-			t.Fatalf("%+v is answered with %x", h, b[:4])
+			t.Fatalf("%+v got a reply with magic %x", h, b[:4])
 		case !simple:
 			n = proto.StructuredReplySize + int(binary.BigEndian.Uint32(b[16:]))
 		}
 		if len(b) < n {
-			t.Fatalf("%+v has an answer of %d bytes instead of %d", h, len(b), n)
+			t.Fatalf("%+v has a reply of %d bytes, want %d", h, len(b), n)
 		}
 		b = b[n:]
 	}
 	if len(b) > 0 {
-		t.Fatalf("%x was not asked for", b)
+		t.Fatalf("unsolicited data %x", b)
 	}
 }
 
-// TestRestComesFirst: of an answer that the client's socket took only a part of,
-// the rest goes out before the next one, also if the writer had that in its
-// hands already when the first was begun.
+// TestPartialReplyIsFinishedFirst checks that the remainder of a partially written reply is sent
+// before the next reply, even if the writer had already dequeued that one.
 func TestRestComesFirst(t *testing.T) {
 	s := &Server{opts: Options{Device: nothing{}}, log: slog.New(slog.DiscardHandler), stopping: make(chan struct{})}
 	ours, theirs := socketPair(t)
 	c := newConn(s, 1, ours)
 	var wg sync.WaitGroup
-	c.writing.Lock() // as answerNow does while it writes the first
+	c.writing.Lock() // This simulates the inline write of the first reply.
 	wg.Go(c.write)
 	r := c.take(0)
 	r.cmd, r.cookie = proto.CmdFlush, 4711
@@ -407,7 +408,7 @@ func TestRestComesFirst(t *testing.T) {
 	c.rest = rest
 	c.mu.Unlock()
 	c.writing.Unlock()
-	if err := theirs.SetReadDeadline(time.Now().Add(30 * time.Second)); err != nil { // a hang, not a measure
+	if err := theirs.SetReadDeadline(time.Now().Add(30 * time.Second)); err != nil { // The deadline only detects a hang.
 		t.Fatal(err)
 	}
 	got := make([]byte, len(rest)+proto.SimpleReplySize)
@@ -441,17 +442,17 @@ func TestStatusAnswer(t *testing.T) {
 		length int64
 		one    bool
 		found  []extent
-		want   []uint32 // length, flags ...
+		want   []uint32 // want holds pairs of length and flags.
 	}{
-		"nothing known":     {4096, false, nil, []uint32{4096, 0}},
-		"to the end":        {4096, false, []extent{{512, true, true}, {3584, false, false}, {512, true, true}}, []uint32{512, 3, 3584, 0}},
-		"beyond the end":    {4096, false, []extent{{512, false, true}, {1 << 20, true, false}}, []uint32{512, 2, 1 << 20, 1}},
-		"the same again":    {8192, false, []extent{{512, true, true}, {512, true, true}, {1024, false, false}, {1 << 20, false, false}}, []uint32{1024, 3, 1<<20 + 1024, 0}},
-		"one in parts":      {4096, true, []extent{{512, true, true}, {512, true, true}, {512, false, false}}, []uint32{1024, 3}},
-		"one, too long":     {1024, true, []extent{{512, true, true}, {1024, true, true}}, []uint32{1024, 3}},
-		"the same, > 2^32":  {1 << 31, false, []extent{{512, true, true}, {1 << 40, true, true}, {512, false, false}}, []uint32{maxExtentLen, 3}},
-		"only one":          {4096, true, []extent{{1 << 20, true, true}, {512, false, false}}, []uint32{4096, 3}},
-		"more than 32 bits": {1 << 31, false, []extent{{1 << 40, true, true}, {512, false, false}}, []uint32{maxExtentLen, 3}},
+		"no extents":                    {4096, false, nil, []uint32{4096, 0}},
+		"to the end":                    {4096, false, []extent{{512, true, true}, {3584, false, false}, {512, true, true}}, []uint32{512, 3, 3584, 0}},
+		"beyond the end":                {4096, false, []extent{{512, false, true}, {1 << 20, true, false}}, []uint32{512, 2, 1 << 20, 1}},
+		"equal extents are merged":      {8192, false, []extent{{512, true, true}, {512, true, true}, {1024, false, false}, {1 << 20, false, false}}, []uint32{1024, 3, 1<<20 + 1024, 0}},
+		"one extent, merged":            {4096, true, []extent{{512, true, true}, {512, true, true}, {512, false, false}}, []uint32{1024, 3}},
+		"one extent, too long":          {1024, true, []extent{{512, true, true}, {1024, true, true}}, []uint32{1024, 3}},
+		"merged extent exceeds 32 bits": {1 << 31, false, []extent{{512, true, true}, {1 << 40, true, true}, {512, false, false}}, []uint32{maxExtentLen, 3}},
+		"only one":                      {4096, true, []extent{{1 << 20, true, true}, {512, false, false}}, []uint32{4096, 3}},
+		"more than 32 bits":             {1 << 31, false, []extent{{1 << 40, true, true}, {512, false, false}}, []uint32{maxExtentLen, 3}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			a := newStatusAnswer(nil, tc.length, tc.one)

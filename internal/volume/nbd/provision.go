@@ -2,13 +2,12 @@ package nbd
 
 import "github.com/argon-cluster/argon/internal/volume"
 
-// provisionPiece is how many zeros are written at once, in bytes.
+// provisionChunkSize is the number of zero bytes written per device request.
 const provisionPiece = 1 << 20
 
-// provision makes the request's range read as zeros and keeps its space (a
-// write of zeros with NBD_CMD_FLAG_NO_HOLE): it writes them, as the store makes
-// a hole of what it is only told to zero. What was begun when the server stops
-// is not ended.
+// provision zeroes the request's range and keeps it allocated, for a write-zeroes request with
+// NBD_CMD_FLAG_NO_HOLE. It writes actual zeros, because the store would punch a hole for a zero
+// request. If the server stops, the operation is left incomplete.
 func (c *conn) provision(r *request) error {
 	zeros := *r.buf
 	clear(zeros)
@@ -22,7 +21,7 @@ func (c *conn) provision(r *request) error {
 		w.Data = zeros[:w.Len]
 		c.device.Submit(&w)
 		err := <-done
-		r.dev.Kept = r.dev.Kept || w.Kept // which is only read: the next piece may have it
+		r.dev.Kept = r.dev.Kept || w.Kept // A retained buffer is only read, so the next chunk can reuse it.
 		if err != nil {
 			return err
 		}

@@ -7,22 +7,21 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/nbd/proto"
 )
 
-// maxMessage is how much of an error's text goes to the client, in bytes.
+// maxMessage is the maximum length in bytes of an error message sent to the client.
 const maxMessage = 256
 
-// reply is what a request is answered with.
+// reply is the response to a request.
 type reply struct {
 	cookie  uint64
 	cmd     proto.Command
 	off     int64
-	payload int // bytes that follow the head
+	payload int // payload is the number of bytes that follow the header.
 	errno   proto.Errno
-	message string // for people; of an error
+	message string // message is the human-readable text of an error.
 }
 
-// appendReply appends all of an answer but its payload. Reads and errors are
-// answered with a chunk when structured replies were agreed on, the rest with
-// the shorter simple reply, which is allowed then, too.
+// appendReply appends a reply without its payload. If structured replies were negotiated, reads and
+// errors use a chunk. Other commands use the shorter simple reply, which the protocol still allows.
 func appendReply(b []byte, structured bool, r reply) []byte {
 	switch {
 	case !structured:
@@ -44,7 +43,8 @@ func appendReply(b []byte, structured bool, r reply) []byte {
 	return appendSimple(b, r)
 }
 
-// clipped makes of a text what a client takes: UTF-8 without NUL, and short.
+// sanitizeMessage truncates a message and makes it valid UTF-8 without NUL bytes, as clients
+// require.
 func clipped(message string) string {
 	message = message[:min(len(message), maxMessage)]
 	return strings.ReplaceAll(strings.ToValidUTF8(message, ""), "\x00", "")
@@ -56,7 +56,7 @@ func appendSimple(b []byte, r reply) []byte {
 	return binary.BigEndian.AppendUint64(b, r.cookie)
 }
 
-// appendChunk appends the head of the only chunk of an answer.
+// appendChunk appends the header of a reply's only chunk.
 func appendChunk(b []byte, typ uint16, cookie uint64, length int) []byte {
 	b = binary.BigEndian.AppendUint32(b, proto.StructuredReplyMagic)
 	b = binary.BigEndian.AppendUint16(b, proto.ReplyFlagDone)

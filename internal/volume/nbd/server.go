@@ -18,40 +18,38 @@ import (
 )
 
 const (
-	// maxConns is how many clients one server has at once. With maxBytes it
-	// bounds the server's memory.
+	// maxConns is the maximum number of concurrent clients of one server. Together with maxBytes,
+	// it bounds the server's memory.
 	maxConns = 64
-	// handshakeTime is how long a client may take to choose the export.
+	// handshakeTimeout is how long a client may take to select the export.
 	handshakeTime = 30 * time.Second
-	// answerTime is how long a closing server waits for a client to take the
-	// answers that it is owed.
+	// replyDrainTimeout is how long a closing server waits for a client to read its outstanding
+	// replies.
 	answerTime = time.Second
-	// acceptPause is how long no connection is accepted after a failure, such
-	// as too many open files.
+	// acceptRetryDelay is the delay after a failed accept, such as one caused by too many open
+	// files.
 	acceptPause = 100 * time.Millisecond
 )
 
-// Options are what a server needs.
+// Options configures a Server.
 type Options struct {
-	// SocketPath is where the unix socket is made, for its owner only. A
-	// socket that is there already is taken for a dead server's and replaced.
-	// The kernel takes at most 107 bytes.
+	// SocketPath is the path of the Unix socket, which only its owner can access. An existing
+	// socket is assumed to belong to a dead server and is replaced. The kernel limits the path to
+	// 107 bytes.
 	SocketPath string
-	// Listener takes the place of SocketPath; the server closes it.
+	// Listener, if set, is used instead of SocketPath. The server closes it.
 	Listener net.Listener
-	// Device is what is served. It may implement Extents. It must outlive the
-	// server.
+	// Device is the device to export. It may implement Extents, and must outlive the server.
 	Device volume.Device
-	// Export is the name that clients ask for; the empty name works, too. At
-	// most 4096 bytes.
+	// Export is the export name, of at most 4096 bytes. The empty name also selects it.
 	Export string
-	// HangUp: a client is hung up on, and not told, when a request fails with
-	// volume.ErrClosed. So it may repeat that on its next connection.
+	// HangUp closes the connection instead of returning an error when a request fails with
+	// volume.ErrClosed, so that the client can retry on its next connection.
 	HangUp bool
-	// Took is told how long the device took for a request. It is called for each
-	// one, from any goroutine, and must not wait. May be nil.
+	// ObserveLatency is called with the device latency of each request. It may be called from any
+	// goroutine and must not block. May be nil.
 	Took func(op volume.Op, d time.Duration)
-	// Wrote is told the size of each write, in the same way. May be nil.
+	// ObserveWrite is called with the size of each write, under the same rules. May be nil.
 	Wrote func(bytes uint64)
 	Log   *slog.Logger
 }
@@ -64,7 +62,7 @@ type Server struct {
 
 	cancelStop func() bool
 	stopOnce   sync.Once
-	stopping   chan struct{} // closed: no new connections, no new requests
+	stopping   chan struct{} // stopping is closed when the server stops accepting connections and requests.
 	wg         sync.WaitGroup
 	buffers    buffers
 
@@ -72,8 +70,8 @@ type Server struct {
 	conns map[uint64]*conn
 }
 
-// Serve begins to serve and returns. The server stops when ctx ends or Close
-// is called; Close must be called in any case.
+// Serve starts a server in the background. The server stops when ctx is done or Close is called.
+// Close must be called in either case.
 func Serve(ctx context.Context, opts Options) (*Server, error) {
 	l := opts.Listener
 	if l == nil {
@@ -91,9 +89,8 @@ func Serve(ctx context.Context, opts Options) (*Server, error) {
 	return s, nil
 }
 
-// Listen makes a socket that only its owner may connect to. Linux gives it the
-// mode that the descriptor has when it is bound, so there is no moment in which
-// others may.
+// Listen creates a Unix socket that only its owner can connect to. Linux applies the descriptor's
+// mode at bind time, so the socket is never accessible to others.
 func Listen(ctx context.Context, path string) (*net.UnixListener, error) {
 	if fi, err := os.Lstat(path); err == nil && fi.Mode().Type() == fs.ModeSocket {
 		if err := os.Remove(path); err != nil {
@@ -112,10 +109,9 @@ func Listen(ctx context.Context, path string) (*net.UnixListener, error) {
 	return l.(*net.UnixListener), nil
 }
 
-// Close stops taking requests, lets those in flight finish, answers them, and
-// waits until nothing of the server is left. It waits for the device: if that
-// may be stalled, make it give up its requests first. A client with requests
-// that were not taken any more gets no answer to them and may repeat them on
+// Close stops accepting requests, completes and replies to those in flight, and waits for all of
+// the server's goroutines. It waits for the device, so if the device may be stalled, abort its
+// requests first. Requests that were not accepted get no reply, and the client may retry them on
 // its next connection.
 func (s *Server) Close() error {
 	s.cancelStop()
@@ -128,7 +124,7 @@ func (s *Server) stop() {
 	s.stopOnce.Do(func() {
 		close(s.stopping)
 		if err := s.listener.Close(); err != nil {
-			s.log.Warn("NBD socket was not closed cleanly", "err", err)
+			s.log.Warn("failed to close NBD socket", "err", err)
 		}
 		s.mu.Lock()
 		defer s.mu.Unlock()
@@ -154,7 +150,7 @@ func (s *Server) accept() {
 			if s.isStopping() {
 				return
 			}
-			s.log.Warn("cannot accept NBD clients", "err", err)
+			s.log.Warn("failed to accept NBD connection", "err", err)
 			if errors.Is(err, net.ErrClosed) {
 				return
 			}
@@ -197,11 +193,10 @@ func (s *Server) remove(c *conn) {
 	delete(s.conns, c.id)
 }
 
-// settle waits until every earlier connection whose client is gone has done
-// all that the client ever sent. A client may be the successor of one that was
-// killed, or the same one connecting again: what the old connection still
-// carried must not be written over what the new one writes. It reports whether
-// the server goes on.
+// awaitStaleConns waits until every earlier connection whose client has disconnected has completed
+// all of its requests. The new client may be the successor of a killed one, or the same one
+// reconnecting, so writes that remain on the old connection must not overwrite newer ones. It
+// reports whether the server is still running.
 func (s *Server) settle(c *conn) bool {
 	for _, gone := range s.goneBefore(c.id) {
 		select {
@@ -213,8 +208,8 @@ func (s *Server) settle(c *conn) bool {
 	return true
 }
 
-// goneBefore lists only connections that were accepted earlier, so that no two
-// ever wait for each other.
+// disconnectedBefore returns the disconnected connections that were accepted before id. It excludes
+// later ones, so that no two connections wait for each other.
 func (s *Server) goneBefore(id uint64) []*conn {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -227,8 +222,8 @@ func (s *Server) goneBefore(id uint64) []*conn {
 	return gone
 }
 
-// hungUp reports whether the client closed its end, or is dead. Data that it
-// sent before may still be unread.
+// hungUp reports whether the client has closed its end or died. Data that it sent earlier may still
+// be unread.
 func hungUp(nc net.Conn) bool {
 	sc, ok := nc.(syscall.Conn)
 	if !ok {
@@ -244,5 +239,5 @@ func hungUp(nc net.Conn) bool {
 		n, err := unix.Poll(fds, 0)
 		hup = err == nil && n == 1 && fds[0].Revents&(unix.POLLHUP|unix.POLLERR) != 0
 	})
-	return hup || err != nil // an error: closed by us, still finishing
+	return hup || err != nil // An error means that the server closed the connection, which is still finishing.
 }

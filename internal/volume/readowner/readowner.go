@@ -1,7 +1,7 @@
-// Package readowner lets the goroutine that reads a connection carry out what it has read, without the connection
-// standing still when a disk holds that goroutine up.
+// Package readowner lets the goroutine that reads a connection execute requests inline, without
+// stalling the connection when a disk blocks that goroutine.
 //
-// What lives here: the watch. What must not: what is read, and what is carried out (nbd/, replica/).
+// It contains only the watchdog. Packages nbd and replica read and execute the requests.
 package readowner
 
 import (
@@ -10,38 +10,39 @@ import (
 	"time"
 )
 
-// stuckAfter is how long a worker that has the turn may wait for the disk before
-// another one gets the turn; at most twice that.
+// stuckAfter is how long the read owner may block on the disk before another worker takes over. The
+// handover happens within twice this time.
 const stuckAfter = 100 * time.Millisecond
 
-// Turn watches the worker that reads a connection while it carries out what should not wait for the disk. If that
-// does wait, another worker must read. Only who has the turn may call Begin.
+// Watchdog monitors the worker that owns reading from a connection while it runs an operation that
+// is not expected to block on the disk. If the operation does block, another worker must take over
+// reading. Only the current owner may call Begin.
 type Turn struct {
-	lost  func() // gives the turn away
+	lost  func() // hands read ownership to another worker
 	timer *time.Timer
 
-	step     atomic.Uint64 // odd while an operation is under way
-	stuck    atomic.Int32  // workers that have lost the turn, and still wait
+	step     atomic.Uint64 // odd while an operation is in progress
+	stuck    atomic.Int32  // workers that lost ownership and are still blocked
 	watching atomic.Bool
-	seen     uint64 // the step when it was last looked at
+	seen     uint64 // value of step at the last check
 }
 
-// New makes one. lost is called, by another goroutine, when a worker has lost the turn.
+// New returns a Watchdog. lost is called from another goroutine when a worker loses read ownership.
 func New(lost func()) *Turn {
 	t := &Turn{lost: lost}
-	// Its callback uses it, so it is there before it runs.
+	// The callback uses t.timer, so it must not fire before the assignment.
 	t.timer = time.AfterFunc(math.MaxInt64, t.look)
 	return t
 }
 
-// Begin is called before an operation.
+// Begin marks the start of an operation. The result must be passed to End.
 func (t *Turn) Begin() (mark uint64) {
 	mark = t.step.Add(1)
 	t.watch()
 	return mark
 }
 
-// End is called after it, and reports whether the worker still has the turn.
+// End marks the end of an operation and reports whether the worker still owns reading.
 func (t *Turn) End(mark uint64) (kept bool) {
 	if kept = t.step.CompareAndSwap(mark, mark+1); !kept {
 		t.stuck.Add(-1)
@@ -49,11 +50,11 @@ func (t *Turn) End(mark uint64) (kept bool) {
 	return kept
 }
 
-// Stuck reports whether a worker that has lost the turn still waits. What holds that one up would hold up the
-// next, so whoever reads now should leave the disk to others.
+// Stuck reports whether a worker that lost ownership is still blocked. The next operation would
+// probably block too, so the current owner should leave disk I/O to other workers.
 func (t *Turn) Stuck() bool { return t.stuck.Load() > 0 }
 
-// watch makes sure that somebody looks; while nothing happens nobody does.
+// watch starts the timer unless it is running. The timer does not run while the connection is idle.
 func (t *Turn) watch() {
 	if t.watching.CompareAndSwap(false, true) {
 		t.timer.Reset(stuckAfter)
@@ -70,7 +71,7 @@ func (t *Turn) look() {
 	if !under && s == t.seen {
 		t.watching.Store(false)
 		if t.step.Load() != s {
-			t.watch() // an operation began meanwhile
+			t.watch() // an operation started concurrently
 		}
 		return
 	}
@@ -78,5 +79,5 @@ func (t *Turn) look() {
 	t.timer.Reset(stuckAfter)
 }
 
-// Stop ends the watch.
+// Stop stops the watchdog.
 func (t *Turn) Stop() { t.timer.Stop() }

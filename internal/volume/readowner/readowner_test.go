@@ -15,28 +15,28 @@ func TestTurn(t *testing.T) {
 			mark := turn.Begin()
 			time.Sleep(stuckAfter * 3 / 4)
 			if !turn.End(mark) {
-				t.Fatal("lost though it came back in time")
+				t.Fatal("lost ownership although the operation finished in time")
 			}
 		}
 		for range 2 {
 			mark := turn.Begin()
 			time.Sleep(10 * stuckAfter)
 			if turn.End(mark) {
-				t.Error("kept though it was stuck")
+				t.Error("kept ownership although the operation was stuck")
 			}
 		}
 		if n := losses.Load(); n != 2 {
-			t.Errorf("given away %d times, want 2", n)
+			t.Errorf("lost ownership %d times, want 2", n)
 		}
 		time.Sleep(10 * stuckAfter)
 		if turn.watching.Load() {
-			t.Error("watched though nothing happens")
+			t.Error("timer is still running while idle")
 		}
-		// The next is watched again.
+		// The next operation restarts the timer.
 		mark := turn.Begin()
 		time.Sleep(10 * stuckAfter)
 		if turn.End(mark) {
-			t.Error("kept though it was stuck, after a rest")
+			t.Error("kept ownership although the operation after an idle period was stuck")
 		}
 		turn.Stop()
 	})

@@ -7,15 +7,15 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/layer"
 )
 
-// base opens what a replica here begins with.
+// base opens the image or snapshot that a local replica is based on.
 func (s *Store) base(ref layer.BaseRef) (layer.Base, error) {
 	if ref.Image != "" {
 		if s.opts.Images == nil {
-			return nil, fmt.Errorf("image %s: there are none here", ref.Image)
+			return nil, fmt.Errorf("open image %s: no image store configured", ref.Image)
 		}
 		base, err := layer.OpenImage(s.opts.FS, s.opts.Images(ref.Image))
 		if err != nil {
-			return nil, fmt.Errorf("image %s: %w", ref.Image, err)
+			return nil, fmt.Errorf("open image %s: %w", ref.Image, err)
 		}
 		return base, nil
 	}
@@ -34,7 +34,7 @@ func closeBase(b layer.Base) error {
 	return b.Close()
 }
 
-// of is the replicas of a volume that are here.
+// replicasOf returns the local replicas of a volume.
 func (s *Store) of(volumeID string) []*Replica {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -17,11 +17,11 @@ import (
 const (
 	stripes     = 4
 	stripedSize = 2 << 20
-	// stripedRegion is the size of its regions.
+	// stripedRegion is the region size of the test volume.
 	stripedRegion = 64 << 10
 )
 
-// striper writes every fourth sector, so that others write the same blocks.
+// striper writes every fourth sector, so that several writers share each block.
 type striper struct {
 	number int
 	s      *replica.Session
@@ -61,10 +61,10 @@ type wrong struct {
 	got, want uint64
 }
 
-func (e *wrong) Error() string { return "a sector is not what was written" }
+func (e *wrong) Error() string { return "sector differs from the written data" }
 
-// TestConcurrentMaintenance writes to blocks from several sides while snapshots come
-// and go, layers are compacted, and the base is copied.
+// TestConcurrentMaintenance writes to the same blocks concurrently while snapshots are created and
+// deleted, layers are compacted, and the replica is flattened.
 func TestConcurrentMaintenance(t *testing.T) {
 	dir := t.TempDir()
 	base := filepath.Join(dir, "image")
@@ -102,7 +102,7 @@ func TestConcurrentMaintenance(t *testing.T) {
 		if id == 6 {
 			d.untilDone(func() (bool, error) { return r.Flatten(t.Context()) })
 		}
-		d.must(s.Repair(id+1, before, 0)) // where there is nothing to repair
+		d.must(s.Repair(id+1, before, 0)) // a repair of undamaged data
 		d.must(s.ReadSnapshotVerified(id+1, after, 0))
 		if !bytes.Equal(before, after) {
 			t.Errorf("snapshot %d has changed", id+1)

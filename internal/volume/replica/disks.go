@@ -8,7 +8,7 @@ import (
 	"sync"
 )
 
-// Keeper has replicas: a Store, or Disks.
+// Manager manages a set of replicas. It is implemented by Store and Disks.
 type Keeper interface {
 	Get(volumeID string, replicaID uint32) (*Replica, error)
 	List() []Info
@@ -16,15 +16,15 @@ type Keeper interface {
 	Remove(volumeID string, replicaID uint32) error
 }
 
-// Disks are the stores of a server, one for each disk, as one Keeper. They share no lock, and a clone reads only
-// from its own store: so a disk that hangs or fails takes nothing of another with it. The zero value has none.
-// Safe for concurrent use.
+// Disks combines a server's stores, one per disk, into one Manager. The stores share no lock and a
+// clone reads only from its own store, so a disk that hangs or fails does not affect the others.
+// The zero value is empty and ready to use. Disks is safe for concurrent use.
 type Disks struct {
 	mu     sync.Mutex
 	stores map[string]*Store
 }
 
-// Add takes a store over.
+// Add takes ownership of a store.
 func (d *Disks) Add(name string, s *Store) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -34,7 +34,7 @@ func (d *Disks) Add(name string, s *Store) {
 	d.stores[name] = s
 }
 
-// Drop gives one back, for the caller to close; nil if there is none.
+// Drop removes a store and returns it for the caller to close, or nil if there is none.
 func (d *Disks) Drop(name string) *Store {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -42,7 +42,7 @@ func (d *Disks) Drop(name string) *Store {
 	return d.stores[name]
 }
 
-// all are in the order of their names.
+// all returns the stores sorted by disk name.
 func (d *Disks) all() (list []*Store) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -52,7 +52,7 @@ func (d *Disks) all() (list []*Store) {
 	return list
 }
 
-// Get implements Keeper.
+// Get implements Manager.
 func (d *Disks) Get(volumeID string, replicaID uint32) (r *Replica, err error) {
 	err = ErrNotFound
 	for _, s := range d.all() {
@@ -63,7 +63,7 @@ func (d *Disks) Get(volumeID string, replicaID uint32) (r *Replica, err error) {
 	return r, err
 }
 
-// Of names the disk that has a replica; empty: none has.
+// Of returns the name of the disk that holds a replica, or "" if none does.
 func (d *Disks) Of(volumeID string, replicaID uint32) string {
 	r, err := d.Get(volumeID, replicaID)
 	if err != nil {
@@ -79,7 +79,7 @@ func (d *Disks) Of(volumeID string, replicaID uint32) string {
 	return ""
 }
 
-// List implements Keeper.
+// List implements Manager.
 func (d *Disks) List() (list []Info) {
 	for _, s := range d.all() {
 		list = append(list, s.List()...)
@@ -87,7 +87,7 @@ func (d *Disks) List() (list []Info) {
 	return list
 }
 
-// Create implements Keeper.
+// Create implements Manager.
 func (d *Disks) Create(spec CreateSpec) (Info, error) {
 	if r, err := d.Get(spec.VolumeID, spec.ReplicaID); err == nil {
 		return r.Info(), nil
@@ -96,12 +96,13 @@ func (d *Disks) Create(spec CreateSpec) (Info, error) {
 	s := d.stores[spec.Disk]
 	d.mu.Unlock()
 	if s == nil {
-		return Info{}, fmt.Errorf("make replica %d of volume %s: disk %s is not there", spec.ReplicaID, spec.VolumeID, spec.Disk)
+		return Info{}, fmt.Errorf("create replica %d of volume %s: disk %s not found", spec.ReplicaID, spec.VolumeID, spec.Disk)
 	}
 	return s.Create(spec)
 }
 
-// Remove implements Keeper. One that could not be opened is looked for on each disk that answers.
+// Remove implements Manager. A replica that could not be opened is searched for on every disk that
+// is not suspended.
 func (d *Disks) Remove(volumeID string, replicaID uint32) error {
 	if r, err := d.Get(volumeID, replicaID); err == nil {
 		return r.store.Remove(volumeID, replicaID)
@@ -117,7 +118,7 @@ func (d *Disks) Remove(volumeID string, replicaID uint32) error {
 	return nil
 }
 
-// RemoveImage is Store.RemoveImage for all of them.
+// RemoveImage is like Store.RemoveImage, but checks all stores.
 func (d *Disks) RemoveImage(id string, remove func() error) error {
 	for _, s := range d.all() {
 		within := remove
@@ -126,7 +127,7 @@ func (d *Disks) RemoveImage(id string, remove func() error) error {
 	return remove()
 }
 
-// Close closes all.
+// Close closes all stores.
 func (d *Disks) Close() (err error) {
 	for _, s := range d.all() {
 		err = errors.Join(err, s.Close())

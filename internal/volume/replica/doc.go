@@ -1,10 +1,10 @@
-// Package replica is the rules of one copy of a volume.
+// Package replica implements one replica of a volume. It creates, opens and deletes this server's
+// replicas, seals a replica for a primary's session, enforces what a session may do, and implements
+// the server side of the connection.
 //
-// What lives here: making, opening and deleting this server's replicas;
-// sealing one for a holder's session, and what a session may do; the server
-// side of the connection. What must not: the format of the files (layer/), the
-// holder's decisions (mirror/), frames (wire/).
+// The file format belongs to package layer, the primary's decisions to package mirror, and the
+// framing to package wire.
 //
-// Everything but the connection is synchronous and without time, so that the
-// simulation runs it as it is.
+// Everything except the connection is synchronous and independent of time, so that the simulation
+// can run it unchanged.
 package replica

@@ -14,7 +14,8 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/replica"
 )
 
-// gatedFS counts the syncs of data. The next one after hold is set tells of itself there, and ends as it is told.
+// gatedFS counts data file syncs. After hold is set, the next sync announces itself on gate and
+// returns the error that it then receives from gate.
 type gatedFS struct {
 	layer.FS
 	syncs atomic.Int32
@@ -44,7 +45,8 @@ func (f gatedFile) Sync() error {
 	return f.File.Sync()
 }
 
-// waitingToSync counts the goroutines that wait for their turn. Only their stacks tell of a wait for a mutex.
+// waitingToSync counts the goroutines that wait to sync. It parses their stacks, because nothing
+// else reveals a wait for a mutex.
 func waitingToSync() (n int) {
 	b := make([]byte, 1<<20)
 	for stack := range strings.SplitSeq(string(b[:runtime.Stack(b, true)]), "\n\n") {
@@ -55,7 +57,8 @@ func waitingToSync() (n int) {
 	return n
 }
 
-// Flushes that come during a sync share the next one: this one may have missed their writes. If it fails, all do.
+// Flushes that arrive during a sync share the next one, because the current sync may have missed
+// their writes. If the current sync fails, they all fail.
 func TestFlushesShareASync(t *testing.T) {
 	const late = 8
 	for outcome, want := range map[error]int32{nil: 2, syscall.EIO: 1} {
@@ -82,11 +85,11 @@ func TestFlushesShareASync(t *testing.T) {
 		fs.gate <- outcome
 		for range late + 1 {
 			if err := <-flushed; (err == nil) != (outcome == nil) {
-				t.Errorf("the first sync ended with %v, a flush with %v", outcome, err)
+				t.Errorf("first sync returned %v, but a flush returned %v", outcome, err)
 			}
 		}
 		if got := fs.syncs.Load(); got != want {
-			t.Errorf("the first sync ended with %v: %d in all, want %d", outcome, got, want)
+			t.Errorf("first sync returned %v: got %d syncs, want %d", outcome, got, want)
 		}
 	}
 }

@@ -12,7 +12,7 @@ import (
 
 const isNew, same, differs = wire.SumNew, wire.SumSame, wire.SumDiffers
 
-// snapshotStates is what a session says of the first regions of a snapshot.
+// snapshotStates returns the checksum states of a snapshot's first two regions.
 func (d *disk) snapshotStates(s *replica.Session, id uint32) [2]uint8 {
 	d.t.Helper()
 	var out [2]wire.Sum
@@ -20,15 +20,14 @@ func (d *disk) snapshotStates(s *replica.Session, id uint32) [2]uint8 {
 	return [2]uint8{out[0].State, out[1].State}
 }
 
-// rot changes a byte of a layer.
+// rot corrupts one byte of a layer.
 func (d *disk) rot(layerNumber string, off int64) {
 	d.t.Helper()
 	d.must(d.fs.Rot("/volumes/v/1/layer-"+layerNumber+".data", off))
 }
 
-// What is known of a snapshot stays known when the volume is written, when other
-// snapshots go, and after a restart; what is damaged is not read, and repaired in
-// its place.
+// A snapshot's checksums survive writes to the volume, the deletion of other snapshots, and a
+// restart. Damaged data is not returned, and is repaired in place.
 func TestSnapshotSums(t *testing.T) {
 	d := newDisk(t)
 	s := d.open2("v", 1)
@@ -42,25 +41,25 @@ func TestSnapshotSums(t *testing.T) {
 	d.must(s.Flush())
 
 	if got := d.snapshotStates(s, 1); got != [2]uint8{isNew, isNew} {
-		t.Errorf("at first: %v", got)
+		t.Errorf("first pass: %v", got)
 	}
 	if got := d.snapshotStates(s, 1); got != [2]uint8{same, same} {
-		t.Errorf("recorded, then %v", got)
+		t.Errorf("second pass: %v", got)
 	}
-	// The newer one is known where it shares its blocks with the volume.
+	// The newer snapshot inherits the volume's checksums for the blocks that they share.
 	var sums [2]wire.Sum
 	d.must(s.Sums(0, 2*region, 4, sums[:]))
 	d.write(s, 0, 'd', 4)
 	d.write(s, region, 'e', 4)
 	if got := d.snapshotStates(s, 2); got != [2]uint8{same, same} {
-		t.Errorf("what the volume was is not known of the snapshot: %v", got)
+		t.Errorf("snapshot did not inherit the volume's checksums: %v", got)
 	}
 	d.restart()
 	s = d.open2("v", 2)
 	d.must(d.get("v").Forget(2))
 	d.untilDone(func() (bool, error) { return d.get("v").Compact(t.Context()) })
 	if got := d.snapshotStates(s, 1); got != [2]uint8{same, same} {
-		t.Errorf("after the newer one is gone: %v", got)
+		t.Errorf("after deleting the newer snapshot: %v", got)
 	}
 	if names, err := d.fs.ReadDir("/volumes/v/1"); err != nil || len(names) != 7 {
 		t.Errorf("%v, %v", names, err)
@@ -69,33 +68,32 @@ func TestSnapshotSums(t *testing.T) {
 	d.must(s.ReadSnapshotVerified(1, whole, 0))
 	d.rot("00000000", 100)
 	if got := d.snapshotStates(s, 1); got != [2]uint8{differs, same} {
-		t.Errorf("with a damage: %v", got)
+		t.Errorf("after corruption: %v", got)
 	}
 	if err := s.ReadSnapshotVerified(1, make([]byte, region), 0); !errors.Is(err, volume.ErrDamaged) {
-		t.Errorf("a read of what is damaged: %v", err)
+		t.Errorf("read of a damaged region: %v", err)
 	}
 	d.must(s.ReadSnapshotVerified(1, make([]byte, region), region))
 	if err := s.ReadSnapshotVerified(1, make([]byte, 512), 512); !errors.Is(err, volume.ErrRange) {
-		t.Errorf("a part of a region: %v", err)
+		t.Errorf("read of a partial region: %v", err)
 	}
 	d.must(s.Repair(1, whole, 0))
 	d.powerCut()
 	s = d.open2("v", 3)
 	d.must(s.ReadSnapshotVerified(1, whole, 0))
 	if whole[100] != 'a' || !d.holds(s, 0, 'd') {
-		t.Error("what was repaired is not what it was, or the volume has changed")
+		t.Error("repair did not restore the snapshot, or changed the volume")
 	}
 	for _, err := range []error{
 		s.ReadSnapshotVerified(9, whole, 0), s.Repair(9, whole, 0), s.SnapshotSums(9, 0, 2*region, sums[:]),
 	} {
 		if !errors.Is(err, volume.ErrNoSnapshot) {
-			t.Errorf("a snapshot that is not there: %v", err)
+			t.Errorf("nonexistent snapshot: %v", err)
 		}
 	}
 }
 
-// A snapshot that is taken anew under its id is something else: what was
-// recorded of the former does not count.
+// A snapshot retaken with the same ID does not inherit the checksums of the old one.
 func TestSnapshotSumsOfAnotherOne(t *testing.T) {
 	d := newDisk(t)
 	s := d.open2("v", 1)
@@ -116,8 +114,8 @@ func TestSnapshotSumsOfAnotherOne(t *testing.T) {
 	}
 }
 
-// What a clone's snapshot reads from its base is repaired there, and not in the
-// clone.
+// Damage in data that a clone's snapshot reads from its base is repaired in the base, not through
+// the clone.
 func TestRepairLeavesTheBaseAlone(t *testing.T) {
 	d := newDisk(t)
 	parent := d.open2("v", 1)
@@ -137,7 +135,7 @@ func TestRepairLeavesTheBaseAlone(t *testing.T) {
 	}
 	d.rot("00000000", 100)
 	if got := d.snapshotStates(clone, 1); got != [2]uint8{differs, same} {
-		t.Errorf("the clone's snapshot, when the base is damaged: %v", got)
+		t.Errorf("the clone's snapshot with a damaged base: %v", got)
 	}
 	if err := clone.Repair(1, whole, 0); !errors.Is(err, volume.ErrDamaged) {
 		t.Errorf("repairing the base through the clone: %v", err)

@@ -17,15 +17,15 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// fuzzSize is the size of the replica that the frames are sent to, fuzzLimit
-// what it may grow to.
+// fuzzSize is the initial size of the replica under test, and fuzzLimit is the size that it may
+// grow to.
 const (
 	fuzzSize  = 4 << 20
 	fuzzLimit = 64 << 20
 )
 
-// script turns bytes into frames of a session, eight bytes for each: type and
-// flags, offset, length, generation, snapshot, and what is wrong with it.
+// script converts bytes to the frames of a session, eight bytes per frame: verb, flags, offset,
+// length, generation, snapshot, and a corruption to apply.
 func script(b []byte) (out []byte, frames int) {
 	for id := uint64(1); len(b) >= 8; id, b = id+1, b[8:] {
 		h := wire.Header{
@@ -61,7 +61,7 @@ func script(b []byte) (out []byte, frames int) {
 	return out, frames
 }
 
-// hello begins a session.
+// hello returns the frame that opens a session.
 func hello(epoch uint64) []byte {
 	payload := wire.Greeting{ClusterID: "c", VolumeID: "v", ReplicaID: 1, Epoch: epoch}.Marshal()
 	b := make([]byte, wire.HeaderSize)
@@ -69,7 +69,7 @@ func hello(epoch uint64) []byte {
 	return append(b, payload...)
 }
 
-// memory is a directory that costs no disk's time, where there is one.
+// memDir returns a temporary directory, in memory if possible.
 func memory(t *testing.T) string {
 	dir, err := os.MkdirTemp("/dev/shm", "argon-fuzz-")
 	if err != nil {
@@ -79,10 +79,9 @@ func memory(t *testing.T) string {
 	return dir
 }
 
-// FuzzFrames sends frames of every type on a session. The replica answers in
-// the protocol's form or hangs up, never hangs or crashes; and whatever was
-// asked of it, it opens again afterwards, as after a crash of its process, and
-// serves another session.
+// FuzzFrames sends frames of every type on a session. The replica must send well-formed replies or
+// close the connection, and must never hang or crash. Afterwards it must reopen, as after a process
+// crash, and serve another session.
 func FuzzFrames(f *testing.F) {
 	at := func(typ wire.Verb, shape, off, length, generation, arg byte) []byte {
 		return []byte{byte(typ), shape, off, length, generation, arg, 0, 0}
@@ -119,7 +118,7 @@ func FuzzFrames(f *testing.F) {
 		frames, n := script(b)
 		converse(t, store, append(hello(1), frames...), 1+n)
 		if err := store.Close(); err != nil {
-			t.Logf("closing: %v", err) // a replica may have been said to be broken
+			t.Logf("close: %v", err) // a replica may have been marked as failed
 		}
 		if store, err = replica.Open(opts); err != nil {
 			t.Fatal(err)
@@ -127,7 +126,7 @@ func FuzzFrames(f *testing.F) {
 		ping := make([]byte, wire.HeaderSize)
 		wire.Header{Verb: wire.Ping}.Put(ping)
 		if got := converse(t, store, append(hello(2), ping...), 2); got != 2 {
-			t.Errorf("%d answers to a hello and a ping", got)
+			t.Errorf("got %d replies to a hello and a ping, want 2", got)
 		}
 		if err := store.Close(); err != nil {
 			t.Error(err)
@@ -135,14 +134,14 @@ func FuzzFrames(f *testing.F) {
 	})
 }
 
-// converse sends a session, checks the form of what is answered, and counts it:
-// all of it, or what comes before the server hangs up.
+// runSession sends a session's frames, checks that the replies are well formed, and returns how
+// many arrived before the server closed the connection, up to requests.
 func converse(t *testing.T, store *replica.Store, session []byte, requests int) (answers int) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	here, there := net.Pipe()
-	_ = here.SetDeadline(time.Now().Add(time.Minute)) // a hang, not a measure
+	_ = here.SetDeadline(time.Now().Add(time.Minute)) // detects hangs; not a performance bound
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer here.Close()
@@ -155,7 +154,7 @@ func converse(t *testing.T, store *replica.Store, session []byte, requests int) 
 			_, err = io.CopyN(io.Discard, here, int64(h.Payload))
 		}
 		if errors.Is(err, wire.ErrFrame) || errors.Is(err, os.ErrDeadlineExceeded) {
-			t.Errorf("after %d answers: %v", answers, err)
+			t.Errorf("after %d replies: %v", answers, err)
 		}
 		if err != nil {
 			return answers

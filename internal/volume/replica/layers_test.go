@@ -12,7 +12,7 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// region is that of new replicas.
+// region is the region size of new replicas.
 const region = 1 << 20
 
 func (d *disk) get(volumeID string) *replica.Replica {
@@ -29,7 +29,7 @@ func (d *disk) open2(volumeID string, epoch uint64) *replica.Session {
 	return s
 }
 
-// holds reports whether a sector of a session is all one byte.
+// holds reports whether the sector at off is filled with the byte b.
 func (d *disk) holds(s *replica.Session, off int64, b byte) bool {
 	d.t.Helper()
 	p := make([]byte, 512)
@@ -56,7 +56,7 @@ func TestSnapshots(t *testing.T) {
 	s := d.open2("v", 1)
 	d.write(s, 0, 'a', 1)
 	d.must(s.Snapshot(1, 2))
-	d.must(s.Snapshot(1, 2)) // asked again
+	d.must(s.Snapshot(1, 2)) // idempotent
 	if n := len(d.get("v").Snapshots()); n != 1 {
 		t.Errorf("%d snapshots", n)
 	}
@@ -77,23 +77,23 @@ func TestSnapshots(t *testing.T) {
 		}
 	}
 	if err := s.ReadSnapshot(3, p, 0); !errors.Is(err, volume.ErrNoSnapshot) {
-		t.Errorf("a snapshot that is not there: %v", err)
+		t.Errorf("nonexistent snapshot: %v", err)
 	}
 	bits := make([]byte, 1)
 	d.must(s.ChangedSnapshot(1, 2, 0, region, region, bits))
 	if bits[0] != 0 {
-		t.Error("a snapshot has changed after it was made")
+		t.Error("snapshot reports changes after its creation")
 	}
 	d.must(s.ChangedSnapshot(2, 2, 0, region, region, bits))
 	if bits[0] != 1 {
-		t.Error("what was written before a snapshot does not count as changed")
+		t.Error("write before the snapshot is not reported as a change")
 	}
 
-	// A copy makes the oldest anew: its content now is that of the volume.
+	// A resync retakes the oldest snapshot, which then has the volume's current content.
 	d.must(s.Snapshot(1, 4))
 	d.must(s.ReadSnapshot(1, p, 0))
 	if p[0] != 'b' || p[512] != 'c' {
-		t.Errorf("a snapshot made anew begins with %q and %q", p[0], p[512])
+		t.Errorf("retaken snapshot begins with %q and %q", p[0], p[512])
 	}
 	if list := d.get("v").Snapshots(); len(list) != 2 || list[0].ID != 2 || list[1] != (replica.SnapshotInfo{ID: 1, Generation: 4, Size: region}) {
 		t.Errorf("%+v", list)
@@ -104,15 +104,15 @@ func TestSnapshots(t *testing.T) {
 	d.write(s, 2*region, 'd', 4)
 	d.must(s.Revert(2, 0, 3*region, 5))
 	if !d.holds(s, 0, 'b') || !d.holds(s, 512, 0) || !d.holds(s, 2*region, 0) {
-		t.Error("it is not what the snapshot is, or has something beyond its end")
+		t.Error("reverted volume differs from the snapshot or has data beyond its end")
 	}
 	d.must(s.ReadSnapshot(2, p, region)) // the snapshot is shorter
 	if !bytes.Equal(p, make([]byte, 1024)) {
-		t.Error("a snapshot has something beyond its end")
+		t.Error("snapshot has data beyond its end")
 	}
 }
 
-// A snapshot that is taken anew leaves a layer behind that nobody needs.
+// Retaking a snapshot leaves an unused layer behind.
 func TestTakenAnew(t *testing.T) {
 	d := newDisk(t)
 	s, _ := d.seal(1)
@@ -120,13 +120,13 @@ func TestTakenAnew(t *testing.T) {
 	for generation := uint64(2); generation < 4; generation++ {
 		d.must(s.Snapshot(1, generation))
 		if is, want := r.Compactable(), generation > 2; is != want {
-			t.Errorf("to be compacted after generation %d: %v", generation, is)
+			t.Errorf("Compactable() after generation %d = %v", generation, is)
 		}
 		d.write(s, 0, byte(generation), generation)
 	}
 	d.untilDone(func() (bool, error) { return r.Compact(t.Context()) })
 	if r.Compactable() {
-		t.Error("still to be compacted")
+		t.Error("still compactable after compaction")
 	}
 }
 
@@ -151,7 +151,7 @@ func TestTooManySnapshots(t *testing.T) {
 	}
 }
 
-// What deleted snapshots took comes back, and the rest stays what it is.
+// The space of deleted snapshots is reclaimed and the remaining data is unchanged.
 func TestSpaceComesBack(t *testing.T) {
 	d := newDisk(t)
 	s, r := d.open2("v", 1), d.get("v")
@@ -162,7 +162,7 @@ func TestSpaceComesBack(t *testing.T) {
 	alone, of, err := r.Usage()
 	d.must(err)
 	if of != 0 || alone < region/2 {
-		t.Errorf("%d bytes used, %d of these by no snapshots", alone, of)
+		t.Errorf("without snapshots: %d bytes used, %d by snapshots", alone, of)
 	}
 	for id := range uint32(3) {
 		d.must(s.Snapshot(id+1, uint64(id)+2))
@@ -171,25 +171,25 @@ func TestSpaceComesBack(t *testing.T) {
 	used, of, err := r.Usage()
 	d.must(err)
 	if used < 4*region/2 || of != 3*region/2 {
-		t.Errorf("%d bytes used, %d of these by three snapshots", used, of)
+		t.Errorf("with three snapshots: %d bytes used, %d by snapshots", used, of)
 	}
 	for _, id := range []uint32{2, 1, 3} {
 		d.must(r.Forget(id))
 		d.must(r.Forget(id))
 		if _, err := r.OpenSnapshot(id); !errors.Is(err, volume.ErrNoSnapshot) {
-			t.Errorf("a snapshot that was deleted: %v", err)
+			t.Errorf("open deleted snapshot: %v", err)
 		}
 		d.untilDone(func() (bool, error) { return r.Compact(t.Context()) })
 	}
 	used, of, err = r.Usage()
 	d.must(err)
 	if used > alone+64<<10 || of != 0 || !d.holds(s, 0, 'd') {
-		t.Errorf("%d bytes used, %d of these by no snapshots, %d before", used, of, alone)
+		t.Errorf("after deleting all snapshots: %d bytes used, %d by snapshots, %d initially", used, of, alone)
 	}
 }
 
-// clone makes volume w of snapshot 1 of volume v, which begins with 'a'; v then
-// goes on.
+// clone creates volume w from snapshot 1 of volume v, which starts with 'a'. v is overwritten after
+// the snapshot.
 func clone(t *testing.T) *disk {
 	d := newDisk(t)
 	s := d.open2("v", 1)
@@ -210,10 +210,10 @@ func TestClone(t *testing.T) {
 		t.Helper()
 		w, v := d.open2("w", 9), d.open2("v", 9)
 		if !d.holds(w, 0, 'a') || !d.holds(w, 512, 'c') || !d.holds(w, region, 0) || !d.holds(v, 0, 'b') || !d.holds(v, 512, 0) {
-			t.Errorf("%s: the clone or its origin is not what it was", when)
+			t.Errorf("%s: the clone or its origin has the wrong content", when)
 		}
 	}
-	check("at first")
+	check("initially")
 	d.restart() // w may be opened before v
 	check("after a restart")
 	v := d.get("v")
@@ -225,7 +225,7 @@ func TestClone(t *testing.T) {
 	}
 	d.untilDone(func() (bool, error) { return d.get("w").Flatten(t.Context()) })
 	if d.get("w").Based() {
-		t.Error("it has a base still")
+		t.Error("clone still has a base after flattening")
 	}
 	d.must(v.Forget(1))
 	d.untilDone(func() (bool, error) { return v.Compact(t.Context()) })
@@ -235,12 +235,12 @@ func TestClone(t *testing.T) {
 	d.powerCut()
 	w = d.open2("w", 11)
 	if !d.holds(w, 0, 'a') || !d.holds(w, 512, 'c') {
-		t.Error("the clone lost something with its base")
+		t.Error("flattened clone lost data")
 	}
 	d.must(d.store.Remove("v", 1))
 }
 
-// A base that is gone costs a read, and a copy from the others repairs that.
+// Reads fail if the base is missing, and a resync repairs the replica.
 func TestBaseGone(t *testing.T) {
 	d := newDisk(t)
 	images := func(id string) string { return "/" + id }
@@ -252,7 +252,7 @@ func TestBaseGone(t *testing.T) {
 	spec := replica.CreateSpec{VolumeID: "w", ReplicaID: 1, Size: region, Base: layer.BaseRef{Image: "image"}}
 	reopen()
 	if _, err := d.store.Create(spec); err == nil {
-		t.Error("a replica was made of an image that is not there")
+		t.Error("created a replica from a missing image")
 	}
 	f, err := d.fs.Open("/image", true)
 	d.must(err)
@@ -261,35 +261,34 @@ func TestBaseGone(t *testing.T) {
 	_, err = d.store.Create(spec)
 	d.must(err)
 	if err := d.store.RemoveImage("image", func() error { return errors.New("removed") }); !errors.Is(err, replica.ErrInUse) {
-		t.Errorf("an image that is read was removed: %v", err)
+		t.Errorf("remove an image that is in use: %v", err)
 	}
 	s := d.open2("w", 1)
 	if !d.holds(s, 512, 'i') || !d.holds(s, 1024, 0) {
-		t.Error("it does not begin with the image")
+		t.Error("replica does not start with the image's content")
 	}
 	d.must(d.fs.RemoveAll("/image"))
 	reopen()
 	s = d.open2("w", 2)
 	if err := s.ReadAt(make([]byte, 512), 0); !errors.Is(err, layer.ErrBase) {
-		t.Errorf("a read without the base: %v", err)
+		t.Errorf("read without the base: %v", err)
 	}
 	if err := s.WriteAt(sector, 0, 2, false); !errors.Is(err, layer.ErrBase) {
-		t.Errorf("a write to a part of a block without the base: %v", err)
+		t.Errorf("partial block write without the base: %v", err)
 	}
 	info, err := s.BeginSync(1, 3, 0)
 	d.must(err)
 	if !info.Emptied {
-		t.Error("a replica without its base was taken for whole")
+		t.Error("replica without its base was not emptied")
 	}
 	d.must(s.WriteAt(sector, 0, 3, false))
 	d.must(s.EndSync())
 	if d.get("w").Based() || !d.holds(s, 0, 's') {
-		t.Error("it is not usable after it was copied to")
+		t.Error("replica is unusable after the resync")
 	}
 }
 
-// If a table does not say any more where blocks are, nothing is read: some of it
-// might be older than it should be.
+// If a layer's block table is damaged, all reads fail, because they could return stale data.
 func TestDamagedTableOfALayer(t *testing.T) {
 	d := newDisk(t)
 	s := d.open2("v", 1)
@@ -307,10 +306,10 @@ func TestDamagedTableOfALayer(t *testing.T) {
 		t.Errorf("health %v", info.Health)
 	}
 	if err := s.ReadAt(make([]byte, 512), 0); !errors.Is(err, replica.ErrFailed) {
-		t.Errorf("a read: %v", err)
+		t.Errorf("read: %v", err)
 	}
 	if _, err := d.get("v").OpenSnapshot(1); !errors.Is(err, replica.ErrFailed) {
-		t.Errorf("a snapshot: %v", err)
+		t.Errorf("open snapshot: %v", err)
 	}
 	info, err = s.BeginSync(2, 3, 0)
 	d.must(err)
@@ -321,7 +320,7 @@ func TestDamagedTableOfALayer(t *testing.T) {
 	d.must(s.EndSync())
 	d.powerCut()
 	if s, info = d.seal(3); info.Health != wire.Good || !d.holds(s, 0, 'c') {
-		t.Errorf("after a copy: %+v", info)
+		t.Errorf("after resync: %+v", info)
 	}
 }
 
@@ -339,37 +338,37 @@ func TestSums(t *testing.T) {
 	states := func(sums [3]wire.Sum) (s [3]uint8) { return [3]uint8{sums[0].State, sums[1].State, sums[2].State} }
 	first := sums(5)
 	if got := states(first); got != [3]uint8{isNew, isNew, isNew} || first[0].Sum == first[1].Sum || first[1].Sum == first[2].Sum {
-		t.Errorf("at first: %v", first)
+		t.Errorf("first pass: %v", first)
 	}
 	if got := states(sums(5)); got != [3]uint8{isNew, same, same} {
-		t.Errorf("what is being written was recorded, or the rest was not: %v", got)
+		t.Errorf("want checksums stored for all regions except the one being written: %v", got)
 	}
 	sums(6)
 	if got := sums(6); states(got) != [3]uint8{same, same, same} || got[0].Sum != first[0].Sum {
-		t.Errorf("recorded, then %v", got)
+		t.Errorf("after storing checksums: %v", got)
 	}
 	whole := make([]byte, 2*region)
 	d.must(s.ReadVerified(whole, 0))
 
-	// The disk changes a bit.
+	// Flip a bit on the disk.
 	f, err := d.fs.Open("/volumes/v/1/layer-00000000.data", false)
 	d.must(err)
 	_, err = f.WriteAt([]byte{'A'}, 100)
 	d.must(err)
 	if got := states(sums(6)); got != [3]uint8{differs, same, same} {
-		t.Errorf("with a damage: %v", got)
+		t.Errorf("after corruption: %v", got)
 	}
 	if err := s.ReadVerified(whole, 0); !errors.Is(err, volume.ErrDamaged) {
-		t.Errorf("a read of what is damaged: %v", err)
+		t.Errorf("read of a damaged region: %v", err)
 	}
 	d.must(s.ReadVerified(whole[:region], region))
 	if err := s.ReadVerified(whole[:512], 0); !errors.Is(err, volume.ErrRange) {
-		t.Errorf("a part of a region: %v", err)
+		t.Errorf("read of a partial region: %v", err)
 	}
 	d.write(s, 0, 'a', 7) // repaired
 	d.must(s.ReadVerified(whole, 0))
 	if got := states(sums(7)); got != [3]uint8{isNew, same, same} {
-		t.Errorf("written anew: %v", got)
+		t.Errorf("after rewriting: %v", got)
 	}
 	sums(8)
 	d.restart()
@@ -377,12 +376,12 @@ func TestSums(t *testing.T) {
 	if got := states(sums(8)); got != [3]uint8{same, same, same} {
 		t.Errorf("after a restart: %v", got)
 	}
-	// The last region grows, and that is no damage.
+	// Growing the last region is not reported as damage.
 	d.must(s.Resize(3 * region))
 	var last [1]wire.Sum
 	d.must(s.Sums(2*region, region, 8, last[:]))
 	if last[0].State != isNew {
-		t.Errorf("a region that has grown: %v", last[0].State)
+		t.Errorf("grown region: %v", last[0].State)
 	}
 	_, err = s.BeginSync(0, 9, 0)
 	d.must(err)
@@ -392,8 +391,8 @@ func TestSums(t *testing.T) {
 	}
 }
 
-// A replica was emptied, and nobody could record it: the next holder comes with
-// the base of before, which does not hold any more.
+// A replica was emptied, but that was never recorded. The next primary presents the old resync
+// base, which is no longer valid.
 func TestEmptiedIsLaterThanItsBase(t *testing.T) {
 	d := newDisk(t)
 	s := d.open2("v", 1)
@@ -401,7 +400,7 @@ func TestEmptiedIsLaterThanItsBase(t *testing.T) {
 	d.must(s.Snapshot(1, 10))
 	d.fs.FailSync = true
 	if err := s.Flush(); !errors.Is(err, replica.ErrFailed) {
-		t.Fatalf("a flush that failed: %v", err)
+		t.Fatalf("flush with a failing sync: %v", err)
 	}
 	for epoch := range uint64(2) {
 		s = d.open2("v", epoch+2)
@@ -410,6 +409,6 @@ func TestEmptiedIsLaterThanItsBase(t *testing.T) {
 		}
 	}
 	if info, err := s.BeginSync(18, 9, 0); err != nil || info.Emptied {
-		t.Errorf("a copy that goes on: %+v, %v", info, err)
+		t.Errorf("resumed resync: %+v, %v", info, err)
 	}
 }

@@ -9,17 +9,17 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// ErrInUse: another volume's replica on this server reads what should go.
-var ErrInUse = errors.New("a volume that was made from it still reads it")
+// ErrInUse means that the data to delete is the base of another volume's replica on this server.
+var ErrInUse = errors.New("in use as the base of another volume")
 
-// SnapshotInfo is a snapshot that is here.
+// SnapshotInfo describes a snapshot stored in a replica.
 type SnapshotInfo struct {
 	ID         uint32
 	Generation uint64
 	Size       int64
 }
 
-// Snapshots are what is here, oldest first.
+// Snapshots returns the replica's snapshots, oldest first.
 func (r *Replica) Snapshots() []SnapshotInfo {
 	var list []SnapshotInfo
 	for _, e := range r.files.Snapshots() {
@@ -28,7 +28,8 @@ func (r *Replica) Snapshots() []SnapshotInfo {
 	return list
 }
 
-// OpenSnapshot opens a snapshot to be read. It ends with Forget.
+// OpenSnapshot opens a snapshot for reading. The view is valid until the snapshot is deleted with
+// Forget.
 func (r *Replica) OpenSnapshot(id uint32) (*layer.View, error) {
 	if r.health(wire.Good) == wire.Failed {
 		return nil, fmt.Errorf("snapshot %d: %w", id, ErrFailed)
@@ -36,13 +37,13 @@ func (r *Replica) OpenSnapshot(id uint32) (*layer.View, error) {
 	return r.files.View(id)
 }
 
-// Forget takes a snapshot's name off, durably: it is gone. Its space comes back
-// with Compact. That there is none is no error.
+// Forget durably deletes a snapshot. Compact reclaims its space later. Deleting a nonexistent
+// snapshot is not an error.
 func (r *Replica) Forget(id uint32) error {
 	r.store.basing.Lock()
 	defer r.store.basing.Unlock()
 	if r.store.needed(r.Info().VolumeID, id) {
-		return fmt.Errorf("forget snapshot %d: %w", id, ErrInUse)
+		return fmt.Errorf("delete snapshot %d: %w", id, ErrInUse)
 	}
 	return r.maintain(func() error {
 		if err := r.files.Settle(); err != nil {
@@ -54,8 +55,7 @@ func (r *Replica) Forget(id uint32) error {
 	})
 }
 
-// maintain runs a change of the layers, unless the replica is closed or its disk
-// has failed.
+// maintain runs a change to the layers, unless the replica is closed or its disk has failed.
 func (r *Replica) maintain(do func() error) error {
 	r.maintenance.Lock()
 	defer r.maintenance.Unlock()
@@ -65,17 +65,17 @@ func (r *Replica) maintain(do func() error) error {
 	if r.health(wire.Good) == wire.Failed {
 		return ErrFailed
 	}
-	return r.outcome("maintain the layers", do())
+	return r.outcome("maintain layers", do())
 }
 
-// Compactable reports whether Compact has something to do. A replica whose disk failed is left
-// alone: it is emptied.
+// Compactable reports whether Compact has work to do. A replica whose disk failed is not compacted,
+// because it will be emptied.
 func (r *Replica) Compactable() bool {
 	return r.health(wire.Good) != wire.Failed && r.files.Compactable()
 }
 
-// Compact does a bounded part of what gives back the space of snapshots that were
-// deleted. More reports whether there is more to do.
+// Compact does a bounded amount of work to reclaim the space of deleted snapshots. more reports
+// whether work remains.
 func (r *Replica) Compact(ctx context.Context) (more bool, err error) {
 	err = r.maintain(func() error {
 		if err := ctx.Err(); err != nil {
@@ -90,17 +90,17 @@ func (r *Replica) Compact(ctx context.Context) (more bool, err error) {
 		return r.files.DropLayer()
 	})
 	if err = errors.Join(err, ctx.Err()); err != nil {
-		return false, fmt.Errorf("compact a replica: %w", err)
+		return false, fmt.Errorf("compact replica: %w", err)
 	}
 	return r.files.Compactable(), nil
 }
 
-// Based reports whether the replica reads what it does not hold from an image or
-// another volume's snapshot.
+// Based reports whether the replica reads unwritten blocks from an image or another volume's
+// snapshot.
 func (r *Replica) Based() bool { return r.files.Based() }
 
-// Flatten does a bounded part of copying what is needed of the base, until it
-// is not needed any more. More reports whether there is more to do.
+// Flatten copies a bounded amount of data from the base, and drops the base once it is no longer
+// needed. more reports whether work remains.
 func (r *Replica) Flatten(ctx context.Context) (more bool, err error) {
 	err = r.maintain(func() error {
 		if err := ctx.Err(); err != nil {
@@ -118,7 +118,7 @@ func (r *Replica) Flatten(ctx context.Context) (more bool, err error) {
 		return r.files.DropBase()
 	})
 	if err = errors.Join(err, ctx.Err()); err != nil {
-		return false, fmt.Errorf("copy from the base: %w", err)
+		return false, fmt.Errorf("flatten replica: %w", err)
 	}
 	return r.files.Based(), nil
 }
@@ -132,17 +132,17 @@ func (r *Replica) copyDown() (whole bool, err error) {
 	return r.files.CopyDown()
 }
 
-// Flattened is how far Flatten has come, in bytes of the volume.
+// Flattened returns the progress of Flatten, in bytes of the volume.
 func (r *Replica) Flattened() uint64 {
 	r.maintenance.Lock()
 	defer r.maintenance.Unlock()
 	return r.files.Flattened()
 }
 
-// Usage is how many bytes the replica takes on the disk, and how many of these
-// only for its snapshots.
+// Usage returns the bytes that the replica uses on disk, and how many of them only its snapshots
+// use.
 func (r *Replica) Usage() (used, snapshots uint64, err error) {
-	if isClosed(r.store.suspension()) { // the other disks are to be measured, too
+	if isClosed(r.store.suspension()) { // do not block the measurement of the other disks
 		return 0, 0, ErrSuspended
 	}
 	r.maintenance.Lock()
@@ -153,18 +153,19 @@ func (r *Replica) Usage() (used, snapshots uint64, err error) {
 	return r.files.Usage()
 }
 
-// needed reports whether a snapshot of a volume, 0: any, is what another replica
-// here begins with.
+// usedAsBase reports whether a snapshot of a volume is the base of a local replica. An id of 0
+// matches any snapshot.
 func (s *Store) needed(volumeID string, id uint32) bool {
 	return s.anyBase(func(b layer.BaseRef) bool { return b.Volume == volumeID && (id == 0 || b.Snapshot == id) })
 }
 
-// RemoveImage calls remove unless a replica here reads from the image: then
-// ErrInUse. No replica is made of it meanwhile.
+// RemoveImage calls remove, or returns ErrInUse if a local replica reads from the image. No replica
+// can be created from the image during the call.
 func (s *Store) RemoveImage(id string, remove func() error) error {
-	// Who has it may wait for a disk that hangs, and the caller holds those of other disks.
+	// The lock's owner may be blocked on a hung disk, and the caller holds the locks of other
+	// disks.
 	if !s.basing.TryLock() {
-		return fmt.Errorf("image %s: a replica is being made or deleted: %w", id, ErrInUse)
+		return fmt.Errorf("image %s: a replica is being created or deleted: %w", id, ErrInUse)
 	}
 	defer s.basing.Unlock()
 	if s.anyBase(func(b layer.BaseRef) bool { return b.Image == id }) {
@@ -184,7 +185,7 @@ func (s *Store) anyBase(is func(layer.BaseRef) bool) bool {
 	return false
 }
 
-// inUse refuses what would take snapshots away that others read.
+// inUse returns ErrInUse if another replica reads from one of the volume's snapshots.
 func (s *Store) inUse(volumeID string) error {
 	if s.needed(volumeID, 0) {
 		return fmt.Errorf("volume %s: %w", volumeID, ErrInUse)

@@ -16,8 +16,8 @@ func bufferBytes(h wire.Header) int64 {
 	return max(int64(h.Payload), h.AnswerBytes())
 }
 
-// reserve waits until the peer's memory budget has room for a request. No more is read from the
-// connection meanwhile.
+// reserve waits until the peer's memory budget can cover a request. Reading from the connection
+// pauses during the wait.
 func (c *serverConn) reserve(j *job) error {
 	if c.memory == nil || j.head.Verb == wire.Ping {
 		return nil

@@ -7,7 +7,7 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// Do carries out a message, from whichever server it came. Its data is in use until Do
+// Do executes a message from a local or remote primary. The message's data is in use until Do
 // returns.
 func (s *Session) Do(m *wire.Message) (info wire.Info, err error) {
 	switch m.Verb {
@@ -43,7 +43,7 @@ func (s *Session) Do(m *wire.Message) (info wire.Info, err error) {
 	return info, err
 }
 
-// read carries out what fills the message's data.
+// read executes the verbs that fill the message's data.
 func (s *Session) read(m *wire.Message) error {
 	switch {
 	case m.Verb == wire.Read && m.Snapshot == 0:
@@ -61,7 +61,7 @@ func (s *Session) read(m *wire.Message) error {
 	case m.Verb == wire.Sums:
 		return s.sums(m)
 	}
-	return fmt.Errorf("message of verb %d: %w", m.Verb, volume.ErrRange)
+	return fmt.Errorf("unknown verb %d: %w", m.Verb, volume.ErrRange)
 }
 
 func (s *Session) sums(m *wire.Message) (err error) {
@@ -77,5 +77,5 @@ func (s *Session) sums(m *wire.Message) (err error) {
 	return err
 }
 
-// grain is wire.Grain, but in tests of small volumes.
+// grain returns the region size, which equals wire.Grain except in tests with small volumes.
 func (s *Session) grain() int64 { return int64(s.r.files.Superblock().RegionSize) }

@@ -2,14 +2,14 @@ package replica
 
 import "sync/atomic"
 
-// owed notes the requests of holders that are not answered, in two lots: so it costs
-// them no more than two additions, and still tells which have waited for long.
+// stallTracker counts the unanswered requests of primaries in two buckets. This costs each request
+// only two atomic additions and still detects requests that have waited for long.
 type owed struct {
-	lot  atomic.Uint32 // whoever begins now belongs to it
+	lot  atomic.Uint32 // bucket for new requests
 	lots [2]atomic.Int64
 }
 
-// begin notes a request; end wants the lot that it is told.
+// begin counts a request and returns the bucket to pass to end.
 func (o *owed) begin() (lot uint32) {
 	lot = o.lot.Load()
 	o.lots[lot].Add(1)
@@ -18,8 +18,8 @@ func (o *owed) begin() (lot uint32) {
 
 func (o *owed) end(lot uint32) { o.lots[lot].Add(-1) }
 
-// still reports whether a request waits that began before still was called last. Once
-// all of those are answered, those that began since are the next to be waited for.
+// stalled reports whether a request that started before the previous call is still unanswered. Once
+// all such requests are answered, it switches to tracking the newer ones.
 func (o *owed) still() bool {
 	now := o.lot.Load()
 	if o.lots[1-now].Load() > 0 {
@@ -29,6 +29,6 @@ func (o *owed) still() bool {
 	return false
 }
 
-// Owes reports whether replicas here owe a holder an answer that they owed already
-// when Owes was called last. One caller may ask.
+// Stalled reports whether a request that was unanswered at the previous call is still unanswered.
+// It supports only one caller.
 func (s *Store) Owes() bool { return s.owed.still() }

@@ -10,20 +10,20 @@ func TestOwed(t *testing.T) {
 			t.Errorf("%s: %t", what, is)
 		}
 	}
-	check("nothing was asked", false)
+	check("no requests", false)
 	first := o.begin()
-	check("it was asked since", false)
+	check("request newer than the last check", false)
 	second := o.begin()
-	check("the first waits", true)
+	check("first request pending", true)
 	o.end(first)
-	check("the second came later", false)
-	check("now that waits, too", true)
-	check("and still does", true)
+	check("second request is newer", false)
+	check("second request pending", true)
+	check("second request still pending", true)
 	o.end(second)
-	check("all is answered", false)
-	for range 3 { // a busy disk: there always is one, and none is old
+	check("all answered", false)
+	for range 3 { // a busy disk always has a pending request, but never an old one
 		was := o.begin()
-		check("another is younger", false)
+		check("only a new request", false)
 		o.end(was)
 	}
 }

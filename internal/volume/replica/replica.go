@@ -13,40 +13,39 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// Replica is one copy of a volume. Safe for concurrent use.
+// Replica is one replica of a volume. It is safe for concurrent use.
 type Replica struct {
 	opts  Options
 	store *Store
 	files *layer.Files
 
-	// maintenance is held by whoever changes the layers other than by a snapshot: one
-	// at a time, for more than one operation. It is taken before ops.
+	// maintenance serializes multi-step changes to the layers, other than taking a snapshot. It is
+	// acquired before ops.
 	maintenance sync.Mutex
-	closed      bool // guarded by upkeep
-	// Operations hold it shared, so that a new session, which takes it alone,
-	// finds none of an older session under way.
+	closed      bool // guarded by maintenance
+	// ops is held shared by operations and exclusively by Seal, so that a new session never
+	// overlaps an operation of an older one.
 	ops     sync.RWMutex
 	current *Session
 	sealed  uint64
 
-	// syncing is held from the look at failed until the outcome of a sync is in it; syncs
-	// counts those that were begun.
+	// syncing is held from checking failed until the result of a sync is stored in failed. syncs
+	// counts the syncs started.
 	syncing sync.Mutex
 	syncs   atomic.Uint64
-	failure sync.Mutex // held until a failure is written down
+	failure sync.Mutex // held until a failure is persisted
 	failed  atomic.Bool
-	// unreadable: the disk did not give back what it holds. That takes nothing
-	// from the rest; but a copy of what was written since would leave it so.
+	// unreadable is set after a read error. The rest of the data is unaffected, but an incremental
+	// resync would leave the bad sectors in place.
 	unreadable atomic.Bool
-	// room is how many more bytes may be written before the free space is
-	// looked at again.
+	// spaceBudget is the number of bytes that may be written before free space is checked again.
 	room atomic.Int64
 }
 
-// roomStep is how many bytes are written between two looks at the free space.
+// spaceCheckInterval is the maximum number of bytes written between two checks of free space.
 const roomStep = 16 << 20
 
-// Info is what the replica says of itself.
+// Info returns the replica's identity and state.
 func (r *Replica) Info() Info {
 	sb := r.files.Superblock()
 	return Info{
@@ -55,7 +54,7 @@ func (r *Replica) Info() Info {
 	}
 }
 
-// health never waits for the disk.
+// health returns the replica's health without waiting for the disk.
 func (r *Replica) health(onDisk wire.Health) wire.Health {
 	if r.failed.Load() {
 		return wire.Failed
@@ -63,8 +62,8 @@ func (r *Replica) health(onDisk wire.Health) wire.Health {
 	return onDisk
 }
 
-// awaitFailure reports whether the disk has failed. No holder may hear of that before
-// it is written down, if it can be: the next one must hear it, too (I8).
+// awaitFailure reports whether the disk has failed. It waits for the attempt to persist the
+// failure, because any failure that one primary sees must also be seen by the next (I8).
 func (r *Replica) awaitFailure() (failed bool) {
 	if !r.failed.Load() {
 		return false
@@ -74,9 +73,9 @@ func (r *Replica) awaitFailure() (failed bool) {
 	return r.failed.Load()
 }
 
-// Seal begins a session for the holder of the epoch. When it returns, the
-// epoch is on disk, lower ones are refused for ever, and nothing of an earlier
-// session is under way or can begin (I4). The newest session of an epoch wins.
+// Seal starts a session for the primary of the given epoch. When it returns, the epoch is on disk,
+// lower epochs are rejected permanently, and no operation of an earlier session is running or can
+// start (I4). Within an epoch, the newest session wins.
 func (r *Replica) Seal(epoch uint64) (*Session, wire.Info, error) {
 	if isClosed(r.store.suspension()) {
 		return nil, wire.Info{}, ErrSuspended
@@ -90,7 +89,7 @@ func (r *Replica) Seal(epoch uint64) (*Session, wire.Info, error) {
 	if !r.opts.Hooks.ForgetSeal {
 		err := r.files.Update(func(sb *layer.Superblock) {
 			sb.SealedEpoch = max(sb.SealedEpoch, epoch)
-			// Whoever has a session may write.
+			// Any session may write.
 			sb.Clean = false
 		})
 		if err = r.judge(err); err != nil {
@@ -103,8 +102,7 @@ func (r *Replica) Seal(epoch uint64) (*Session, wire.Info, error) {
 	return r.current, r.Info().Info, nil
 }
 
-// close ends the session, if there is one, when nothing of it is under way, and
-// closes the files.
+// close waits for running operations, ends the current session, if any, and closes the files.
 func (r *Replica) close() error {
 	r.maintenance.Lock()
 	defer r.maintenance.Unlock()
@@ -114,8 +112,8 @@ func (r *Replica) close() error {
 	return r.files.Close()
 }
 
-// judge marks the replica as failed if there is an error, on disk if that
-// still takes it (I8).
+// failOn marks the replica as failed if err is not nil, and persists that if the disk still accepts
+// writes (I8).
 func (r *Replica) judge(err error) error {
 	if err == nil || r.opts.Hooks.IgnoreFailure {
 		return nil
@@ -125,31 +123,32 @@ func (r *Replica) judge(err error) error {
 	if !r.failed.Swap(true) {
 		r.blame(err)
 		sb := r.files.Superblock()
-		r.opts.Log.Error("a replica's disk failed; the copy is not used any more", "volume", sb.VolumeID, "replica", sb.ReplicaID, "err", err)
+		r.opts.Log.Error("replica disk failed; taking replica out of use", "volume", sb.VolumeID, "replica", sb.ReplicaID, "err", err)
 		if uerr := r.files.Update(func(sb *layer.Superblock) { sb.Health = wire.Failed }); uerr != nil {
-			r.opts.Log.Error("and that could not be written down", "volume", sb.VolumeID, "replica", sb.ReplicaID, "err", uerr)
+			r.opts.Log.Error("failed to persist replica failure", "volume", sb.VolumeID, "replica", sb.ReplicaID, "err", uerr)
 		}
 	}
 	return fmt.Errorf("%w: %w", ErrFailed, err)
 }
 
-// blame tells of an error that is the disk's, and not only this replica's.
+// reportDiskError calls Options.Failed for an error that affects the whole disk and not only this
+// replica.
 func (r *Replica) blame(err error) {
 	if r.opts.Failed != nil && errors.Is(err, syscall.EIO) {
 		r.opts.Failed()
 	}
 }
 
-// Session is a holder's right to use a replica, until the next one. Safe for
+// Session is a primary's right to use a replica until the next session starts. It is safe for
 // concurrent use on ranges that do not overlap.
 type Session struct {
 	r *Replica
-	// number is what more connections join it by. It is random and not 0, so that no session of another process
-	// has the same (I7).
+	// number identifies the session so that more connections can join it. It is random and nonzero,
+	// so that it does not match a session of another process (I7).
 	number uint64
 }
 
-// join is the session of that number, unless it is over.
+// join returns the session with the given number, unless it has ended.
 func (r *Replica) join(number uint64) (*Session, error) {
 	r.ops.RLock()
 	defer r.ops.RUnlock()
@@ -159,7 +158,7 @@ func (r *Replica) join(number uint64) (*Session, error) {
 	return r.current, nil
 }
 
-// do runs an operation unless the session is over or the disk has failed.
+// do runs an operation unless the session has ended or the disk has failed.
 func (s *Session) do(op func(*Replica) error) error {
 	defer s.r.store.owed.end(s.r.store.owed.begin())
 	s.r.ops.RLock()
@@ -167,7 +166,7 @@ func (s *Session) do(op func(*Replica) error) error {
 	return s.run(op)
 }
 
-// tryDo does the same, or nothing where do would wait, or fail.
+// tryDo is like do, but does nothing if do would block or fail.
 func (s *Session) tryDo(op func(*Replica) error) error {
 	if !s.r.ops.TryRLock() {
 		return nil
@@ -189,7 +188,7 @@ func (s *Session) run(op func(*Replica) error) error {
 	return op(s.r)
 }
 
-// alone runs an operation as do does, while no other is under way.
+// doExclusive is like do, but excludes all other operations.
 func (s *Session) alone(op func(*Replica) error) error {
 	defer s.r.store.owed.end(s.r.store.owed.begin())
 	s.r.ops.Lock()
@@ -197,10 +196,10 @@ func (s *Session) alone(op func(*Replica) error) error {
 	return s.run(op)
 }
 
-// Hangs is closed when the disk answers nothing any more.
+// Hangs returns a channel that is closed when the disk stops responding.
 func (s *Session) Hangs() <-chan struct{} { return s.r.store.suspension() }
 
-// ReadAt fills p.
+// ReadAt reads len(p) bytes at offset off.
 func (s *Session) ReadAt(p []byte, off int64) error {
 	return s.do(func(r *Replica) error {
 		if err := r.check(off, int64(len(p))); err != nil {
@@ -213,7 +212,7 @@ func (s *Session) ReadAt(p []byte, off int64) error {
 	})
 }
 
-// read notes an error of reading, if it is the disk's.
+// noteReadError marks the replica as unreadable if err is a disk error. It returns err.
 func (r *Replica) read(err error) error {
 	if err == nil || errors.Is(err, layer.ErrBase) || errors.Is(err, volume.ErrNoSnapshot) || errors.Is(err, volume.ErrDamaged) || errors.Is(err, volume.ErrRange) {
 		return err
@@ -221,29 +220,29 @@ func (r *Replica) read(err error) error {
 	if !r.unreadable.Swap(true) {
 		r.blame(err)
 		sb := r.files.Superblock()
-		r.opts.Log.Error("a replica's disk cannot read what it holds", "volume", sb.VolumeID, "replica", sb.ReplicaID, "err", err)
+		r.opts.Log.Error("replica disk read failed", "volume", sb.VolumeID, "replica", sb.ReplicaID, "err", err)
 	}
 	return err
 }
 
-// WriteAt writes p in a generation; with fua it survives a power cut.
-// volume.ErrNoSpace means that there is no room and nothing else is wrong; the
-// range may then have parts of p.
+// WriteAt writes p at offset off in the given generation. With fua set, the write survives a power
+// loss. volume.ErrNoSpace means that the disk is full and the replica is otherwise healthy; the
+// range may then be partially written.
 func (s *Session) WriteAt(p []byte, off int64, generation uint64, fua bool) error {
 	return s.do(func(r *Replica) error { return r.write(p, off, generation, fua) })
 }
 
-// WriteThin is WriteAt, and makes holes of pages that are zeros: for content that
-// takes the place of what was lost, and so may take no more than it does elsewhere.
+// WriteThin is like WriteAt, but stores zero pages as holes. It is used for repairs, whose data
+// must not take more space than on other replicas.
 func (s *Session) WriteThin(p []byte, off int64, generation uint64) error {
 	return s.do(func(r *Replica) error { return r.writeThin(p, off, generation, false) })
 }
 
-// atOnce bounds, in bytes, what TryReadAt and TryWriteAt do: a copy within
-// memory that takes no longer than waking a goroutine.
+// maxInlineBytes is the largest request that TryReadAt and TryWriteAt handle. Copying this much
+// memory takes no longer than waking a goroutine.
 const atOnce = 64 << 10
 
-// TryReadAt fills p if that does not wait for the disk; otherwise done is false.
+// TryReadAt reads into p if it can do so without waiting for the disk. Otherwise done is false.
 func (s *Session) TryReadAt(p []byte, off int64) (done bool, err error) {
 	if len(p) > atOnce {
 		return false, nil
@@ -252,16 +251,15 @@ func (s *Session) TryReadAt(p []byte, off int64) (done bool, err error) {
 		if err := r.check(off, int64(len(p))); err != nil {
 			return err
 		}
-		// Errors are for ReadAt to find.
+		// I/O errors are left for ReadAt to detect.
 		done = r.files.ReadCached(p, off)
 		return nil
 	})
 	return done || err != nil, err
 }
 
-// TryWriteAt writes p if that most likely does not wait for the disk: nothing
-// has to be put on disk before, there is room, and no page has to be read to write a
-// part of it. Otherwise done is false.
+// TryWriteAt writes p if that is unlikely to wait for the disk: no metadata must be persisted
+// first, space is available, and no partial page must be read. Otherwise done is false.
 func (s *Session) TryWriteAt(p []byte, off int64, generation uint64) (done bool, err error) {
 	n := int64(len(p))
 	if n == 0 || n > atOnce || (off|n)%pageSize != 0 {
@@ -279,10 +277,10 @@ func (s *Session) TryWriteAt(p []byte, off int64, generation uint64) (done bool,
 	return done || err != nil, err
 }
 
-// pageSize is that of the kernel's page cache, or a multiple of it.
+// pageSize is the size of a page in the kernel's page cache, or a multiple of it.
 const pageSize = 4096
 
-// Zero makes the range zeros, and gives its space back.
+// Zero zeroes a range and deallocates its space.
 func (s *Session) Zero(off, n int64, generation uint64, fua bool) error {
 	return s.do(func(r *Replica) error {
 		return r.change(off, n, generation, fua, func(generation uint64) error {
@@ -294,15 +292,14 @@ func (s *Session) Zero(off, n int64, generation uint64, fua bool) error {
 	})
 }
 
-// Trim does the same: replicas must stay equal, so what is not needed any more
-// reads as zeros on all.
+// Trim is the same as Zero. Replicas must stay identical, so a discarded range reads as zeros on
+// all of them.
 func (s *Session) Trim(off, n int64, generation uint64, fua bool) error {
 	return s.Zero(off, n, generation, fua)
 }
 
-// write writes p. While the replica is copied to, what is zeros becomes holes: the
-// copy would otherwise take all that a region has room for where the source has a
-// page of it.
+// write writes p. During a resync, zero pages become holes. Otherwise the replica would allocate a
+// whole region where the source has only one page.
 func (r *Replica) write(p []byte, off int64, generation uint64, fua bool) error {
 	if r.files.Superblock().Health == wire.Syncing {
 		return r.writeThin(p, off, generation, fua)
@@ -326,8 +323,8 @@ func (r *Replica) writeThin(p []byte, off int64, generation uint64, fua bool) er
 	})
 }
 
-// change changes the range; op stamps it before: if the power goes in between, a
-// region that is unchanged counts as changed, and never the other way round.
+// change modifies a range. op stamps the range before it writes, so after a power loss an unchanged
+// region may count as changed, but never the reverse.
 func (r *Replica) change(off, n int64, generation uint64, fua bool, op func(generation uint64) error) error {
 	if err := r.check(off, n); err != nil {
 		return err
@@ -348,8 +345,9 @@ func (r *Replica) change(off, n int64, generation uint64, fua bool, op func(gene
 	return nil
 }
 
-// outcome judges the error of a change. A full disk, a base that cannot be read,
-// and a damage that was found in time take nothing from what the replica holds.
+// classifyError handles the error of a modification. A full disk, an unreadable base, and
+// corruption that was detected in time do not affect the replica's data. Other errors fail the
+// replica.
 func (r *Replica) outcome(what string, err error) error {
 	switch {
 	case err == nil:
@@ -363,9 +361,9 @@ func (r *Replica) outcome(what string, err error) error {
 	return r.judge(err)
 }
 
-// Changed sets a bit for each grain of the range, in bytes, that may have been
-// written in the generation since or later; if since is 0, for each that may
-// hold anything but zeros.
+// Changed sets a bit for each grain of the range that may have been written in generation since or
+// later. If since is 0, it sets a bit for each grain that may hold nonzero data. off, n and grain
+// are in bytes.
 func (s *Session) Changed(since uint64, off, n, grain int64, bits []byte) error {
 	return s.do(func(r *Replica) error {
 		if err := r.checkBits(off, n, grain, bits); err != nil {
@@ -379,8 +377,8 @@ func (s *Session) Changed(since uint64, off, n, grain int64, bits []byte) error 
 	})
 }
 
-// Extents calls found for each stretch of the range, hole or data, until that
-// returns false. Holes read as zeros.
+// Extents calls found for each hole or data extent in the range, until found returns false. Holes
+// read as zeros.
 func (s *Session) Extents(off, n int64, found func(n int64, hole bool) bool) error {
 	return s.do(func(r *Replica) error {
 		if err := r.check(off, n); err != nil {
@@ -390,14 +388,14 @@ func (s *Session) Extents(off, n int64, found func(n int64, hole bool) bool) err
 	})
 }
 
-// Flush makes everything that was answered before survive a power cut.
+// Flush makes all previously acknowledged writes durable.
 func (s *Session) Flush() error {
 	return s.do((*Replica).sync)
 }
 
-// sync puts everything that was answered on the disk. The kernel tells of what it lost
-// once only, so one sync is under way at a time: else another would find all well before
-// that is known. Who comes meanwhile shares the next one.
+// sync makes all acknowledged writes durable. The kernel reports a writeback error only once, so
+// syncs are serialized: a concurrent sync could otherwise succeed before the error is recorded.
+// Callers that arrive during a sync share the next one.
 func (r *Replica) sync() error {
 	if r.opts.Hooks.FlushWithoutSync {
 		return nil
@@ -415,17 +413,17 @@ func (r *Replica) sync() error {
 	return r.judge(r.files.SyncData())
 }
 
-// BeginSync marks the replica as not to be trusted; a copy from the holder
-// follows, of a volume of this size, 0: as it is. Its incarnation is a new one:
-// whatever was agreed on before does not count.
+// BeginSync marks the replica as untrusted before a resync from the primary. size is the volume's
+// size, or 0 to keep the current size. The replica gets a new incarnation, which invalidates all
+// earlier agreements about its content.
 //
-// base is the generation before which nothing can differ from the source; 0 if
-// there is none. Without one, after a failed read, write or sync, when it was
-// emptied later than that, or when what it begins with cannot be read, the replica is
-// emptied, and begins on new files, without snapshots; generation, that of the
-// first copies, is then what all of it counts as stamped with, or what follows the
-// base, if that is later. ErrInUse as long as
-// other volumes' replicas here read its snapshots.
+// base is the generation before which the replica cannot differ from the source, or 0 if there is
+// none. The replica is emptied and starts on new files without snapshots if there is no base, if a
+// read, write or sync has failed, if it was last emptied after base, or if its base image or
+// snapshot is unreadable. All regions then count as stamped with generation, which is the
+// generation of the first copied writes, or with base+1 if that is later. BeginSync returns
+// ErrInUse instead of emptying a replica whose snapshots are read by local replicas of other
+// volumes.
 func (s *Session) BeginSync(base, generation uint64, size int64) (wire.Info, error) {
 	r := s.r
 	defer r.store.owed.end(r.store.owed.begin())
@@ -454,15 +452,15 @@ func (s *Session) BeginSync(base, generation uint64, size int64) (wire.Info, err
 		}
 		err = r.files.Reset(func(sb *layer.Superblock) {
 			begin(sb)
-			// Later than the base: if this holder is lost before it has recorded
-			// that nothing was kept, the next one comes with the same base.
+			// This must be later than base. If this primary fails before it records that the
+			// replica was emptied, the next primary uses the same base.
 			sb.Generation = max(generation, base+1)
 			sb.Size = max(sb.Size, uint64(size))
 		})
 	} else if err = r.files.Update(begin); err == nil {
 		err = r.files.Resize(size)
 	}
-	if err = r.outcome("begin a copy", err); err != nil {
+	if err = r.outcome("begin resync", err); err != nil {
 		return wire.Info{}, err
 	}
 	r.failed.Store(false)
@@ -472,7 +470,7 @@ func (s *Session) BeginSync(base, generation uint64, size int64) (wire.Info, err
 	return info, nil
 }
 
-// EndSync flushes the replica and marks it good, durably.
+// EndSync flushes the replica and durably marks it as good.
 func (s *Session) EndSync() error {
 	return s.do(func(r *Replica) error {
 		if err := r.sync(); err != nil {
@@ -482,8 +480,8 @@ func (s *Session) EndSync() error {
 	})
 }
 
-// Close ends the session. clean: the holder has flushed and wrote nothing
-// since; the replica makes sure and notes it, so that a reboot costs nothing.
+// Close ends the session. clean means that the primary has flushed and written nothing since. The
+// replica then syncs and records a clean shutdown, so that a reboot needs no resync.
 func (s *Session) Close(clean bool) error {
 	r := s.r
 	defer r.store.owed.end(r.store.owed.begin())
@@ -505,30 +503,30 @@ func (s *Session) Close(clean bool) error {
 func (r *Replica) check(off, n int64) error {
 	size := r.files.Size()
 	if off < 0 || n < 0 || off%volume.SectorSize != 0 || n%volume.SectorSize != 0 || off > size-n {
-		return fmt.Errorf("%d bytes at %d of %d: %w", n, off, size, volume.ErrRange)
+		return fmt.Errorf("%d bytes at offset %d, volume size %d: %w", n, off, size, volume.ErrRange)
 	}
 	return nil
 }
 
-// checkSize refuses what no volume has: what is kept in memory of each region would
-// take all there is.
+// checkSize rejects invalid volume sizes. An oversized volume's per-region state would exhaust
+// memory.
 func checkSize(size int64) error {
 	if size < 0 || size > volume.MaxSize || size%volume.SectorSize != 0 {
-		return fmt.Errorf("a size of %d: %w", size, volume.ErrRange)
+		return fmt.Errorf("invalid size %d: %w", size, volume.ErrRange)
 	}
 	return nil
 }
 
 func (r *Replica) checkBits(off, n, grain int64, bits []byte) error {
 	if grain <= 0 || int64(len(bits))*8*grain < n {
-		return fmt.Errorf("%d bytes of bits for %d bytes by %d: %w", len(bits), n, grain, volume.ErrRange)
+		return fmt.Errorf("bitmap of %d bytes for %d bytes with grain %d: %w", len(bits), n, grain, volume.ErrRange)
 	}
 	return r.check(off, n)
 }
 
-// haveRoom looks after the reserve: a file system that is full to the last
-// block makes an fsync fail, which costs the replica. What takes nothing, and may
-// give something back, needs no room.
+// checkSpace returns volume.ErrNoSpace if writing n bytes would use the reserved space. A
+// completely full file system makes fsync fail, which fails the replica. An operation that
+// allocates nothing, and may free space, is always allowed.
 func (r *Replica) haveRoom(n int64) error {
 	if n == 0 || r.room.Add(-n) > 0 {
 		return nil

@@ -14,7 +14,7 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// disk is a server's disk with its store of replicas.
+// disk is a simulated disk with a replica store.
 type disk struct {
 	t       *testing.T
 	fs      *simfs.FS
@@ -42,7 +42,7 @@ func (d *disk) open() {
 	}
 }
 
-// powerCut loses what was not synced, and boots again.
+// powerCut discards unsynced writes and reboots.
 func (d *disk) powerCut() {
 	d.t.Helper()
 	d.fs.Crash()
@@ -50,7 +50,7 @@ func (d *disk) powerCut() {
 	d.open()
 }
 
-// restart ends the process only.
+// restart restarts the process without a reboot.
 func (d *disk) restart() {
 	d.t.Helper()
 	if err := d.store.Close(); err != nil {
@@ -81,27 +81,26 @@ func (d *disk) must(err error) {
 
 var sector = bytes.Repeat([]byte("s"), 512)
 
-// I4: what was sealed stays sealed, through a power cut too, and ends every
-// older session.
+// I4: a seal survives a power loss and ends all older sessions.
 func TestSealing(t *testing.T) {
 	d := newDisk(t)
 	old, _ := d.seal(3)
 	d.must(old.WriteAt(sector, 0, 1, false))
 	again, _ := d.seal(3)
 	if err := old.WriteAt(sector, 0, 1, false); !errors.Is(err, wire.ErrSessionOver) {
-		t.Errorf("a session that was replaced in its epoch: %v", err)
+		t.Errorf("write in a session replaced within its epoch: %v", err)
 	}
 	newer, _ := d.seal(5)
 	for name, err := range map[string]error{
 		"write": again.WriteAt(sector, 0, 1, false), "read": again.ReadAt(make([]byte, 512), 0), "flush": again.Flush(),
-		"zero": again.Zero(0, 512, 1, false), "end of a copy": again.EndSync(),
+		"zero": again.Zero(0, 512, 1, false), "EndSync": again.EndSync(),
 	} {
 		if !errors.Is(err, wire.ErrSessionOver) {
-			t.Errorf("%s of an older epoch: %v", name, err)
+			t.Errorf("%s in an older epoch: %v", name, err)
 		}
 	}
 	if _, err := again.BeginSync(0, 2, 0); !errors.Is(err, wire.ErrSessionOver) {
-		t.Errorf("a copy of an older epoch: %v", err)
+		t.Errorf("BeginSync in an older epoch: %v", err)
 	}
 	d.must(newer.Flush())
 	d.powerCut()
@@ -109,34 +108,34 @@ func TestSealing(t *testing.T) {
 	d.must(err)
 	_, _, err = r.Seal(4)
 	if sealed := (*wire.SealedError)(nil); !errors.As(err, &sealed) || sealed.Epoch != 5 {
-		t.Errorf("an older epoch after a power cut: %v", err)
+		t.Errorf("Seal with an older epoch after a power loss: %v", err)
 	}
 	d.seal(5)
 }
 
-// I7: only what may have lost something has another incarnation.
+// I7: the incarnation changes only if data may have been lost.
 func TestIncarnation(t *testing.T) {
 	for _, tt := range []struct {
 		name string
 		do   func(*disk, *replica.Session)
 		same bool
 	}{
-		{"the process restarts", func(d *disk, _ *replica.Session) { d.restart() }, true},
-		{"the power fails", func(d *disk, _ *replica.Session) { d.powerCut() }, false},
-		{"the power fails after a flush", func(d *disk, s *replica.Session) {
-			// What came after the flush may be lost all the same.
+		{"process restart", func(d *disk, _ *replica.Session) { d.restart() }, true},
+		{"power loss", func(d *disk, _ *replica.Session) { d.powerCut() }, false},
+		{"power loss after flush", func(d *disk, s *replica.Session) {
+			// Writes after the flush could still have been lost.
 			d.must(s.Flush())
 			d.powerCut()
 		}, false},
-		{"it is closed clean, then the power fails", func(d *disk, s *replica.Session) {
+		{"power loss after clean close", func(d *disk, s *replica.Session) {
 			d.must(s.Close(true))
 			d.powerCut()
 		}, true},
-		{"it is closed unclean, then the power fails", func(d *disk, s *replica.Session) {
+		{"power loss after unclean close", func(d *disk, s *replica.Session) {
 			d.must(s.Close(false))
 			d.powerCut()
 		}, false},
-		{"sealed only, then the power fails", func(d *disk, s *replica.Session) {
+		{"power loss after seal without writes", func(d *disk, s *replica.Session) {
 			d.must(s.Close(true))
 			d.seal(2)
 			d.powerCut()
@@ -154,8 +153,7 @@ func TestIncarnation(t *testing.T) {
 	}
 }
 
-// I8: a replica whose disk failed is not used until it was copied to anew, not
-// even after a restart.
+// I8: a replica whose disk failed is unusable until it is resynced, even after a restart.
 func TestFailedDisk(t *testing.T) {
 	for name, fail := range map[string]func(*disk, *replica.Session) error{
 		"write": func(d *disk, s *replica.Session) error { d.fs.FailWrite = true; return s.WriteAt(sector, 0, 1, false) },
@@ -167,11 +165,11 @@ func TestFailedDisk(t *testing.T) {
 			s, _ := d.seal(1)
 			d.must(s.WriteAt(sector, 512, 1, false))
 			if err := fail(d, s); !errors.Is(err, replica.ErrFailed) {
-				t.Fatalf("got %v", err)
+				t.Fatalf("got %v, want ErrFailed", err)
 			}
 			d.fs.FailWrite, d.fs.FailSync = false, false
 			if err := s.Flush(); !errors.Is(err, replica.ErrFailed) {
-				t.Errorf("a flush after it: %v", err)
+				t.Errorf("Flush after the failure: %v, want ErrFailed", err)
 			}
 			d.restart()
 			s, info := d.seal(2)
@@ -179,24 +177,24 @@ func TestFailedDisk(t *testing.T) {
 				t.Errorf("health %v after a restart", info.Health)
 			}
 			if err := s.ReadAt(make([]byte, 512), 0); !errors.Is(err, replica.ErrFailed) {
-				t.Errorf("a read: %v", err)
+				t.Errorf("ReadAt: %v, want ErrFailed", err)
 			}
 			info, err := s.BeginSync(0, 2, 0)
 			d.must(err)
 			if info.Health != wire.Syncing {
-				t.Errorf("health %v while it is copied to", info.Health)
+				t.Errorf("health %v during the resync", info.Health)
 			}
 			d.must(s.WriteAt(sector, 0, 1, false))
 			d.must(s.EndSync())
 			d.powerCut()
 			if _, info = d.seal(3); info.Health != wire.Good {
-				t.Errorf("health %v after the copy", info.Health)
+				t.Errorf("health %v after the resync", info.Health)
 			}
 		})
 	}
 }
 
-// A full disk costs nothing but time.
+// A full disk only delays writes and does not fail the replica.
 func TestNoRoom(t *testing.T) {
 	d := newDisk(t)
 	d.reserve = 1 << 20
@@ -205,21 +203,21 @@ func TestNoRoom(t *testing.T) {
 	d.must(s.WriteAt(sector, 0, 1, false))
 	d.fs.Full = true
 	if err := s.WriteAt(sector, 8192, 1, false); !errors.Is(err, volume.ErrNoSpace) {
-		t.Errorf("got %v", err)
+		t.Errorf("got %v, want ErrNoSpace", err)
 	}
-	// Who gives room back must be able to.
+	// Freeing space must work on a full disk.
 	d.must(s.Trim(0, 512, 1, false))
 	got := make([]byte, 512)
 	d.must(s.ReadAt(got, 0))
 	if !bytes.Equal(got, make([]byte, 512)) {
-		t.Error("what was trimmed on a full disk is still there")
+		t.Error("range trimmed on a full disk does not read as zeros")
 	}
 	d.fs.Full = false
 	d.must(s.WriteAt(sector, 8192, 1, false))
 	d.must(s.Flush())
 	d.must(s.ReadAt(got, 8192))
 	if !bytes.Equal(got, sector) {
-		t.Error("what was written when there was room again is not there")
+		t.Error("data written after space was freed is missing")
 	}
 }
 
@@ -233,10 +231,10 @@ func TestRange(t *testing.T) {
 	}
 	for _, size := range []int64{-512, 100, volume.MaxSize + 512, 1 << 62} {
 		if err := s.Resize(size); !errors.Is(err, volume.ErrRange) {
-			t.Errorf("growing to %d bytes: %v", size, err)
+			t.Errorf("Resize(%d): %v", size, err)
 		}
 		if _, err := s.BeginSync(1, 2, size); !errors.Is(err, volume.ErrRange) {
-			t.Errorf("a copy of %d bytes: %v", size, err)
+			t.Errorf("BeginSync with size %d: %v", size, err)
 		}
 	}
 	d.must(s.Flush())
@@ -246,12 +244,12 @@ func TestForeignDirectory(t *testing.T) {
 	d := newDisk(t)
 	_, err := replica.Open(replica.Options{FS: d.fs, Dir: "/volumes", ClusterID: "another", BootID: "b", Log: slog.New(slog.DiscardHandler)})
 	if !errors.Is(err, replica.ErrForeign) {
-		t.Errorf("got %v", err)
+		t.Errorf("got %v, want ErrForeign", err)
 	}
 }
 
-// What was half made or half removed is not there after a restart, and a
-// removed replica does not come back.
+// Partially created or removed replicas are gone after a restart, and a removed replica does not
+// reappear.
 func TestCreateAndRemove(t *testing.T) {
 	d := newDisk(t)
 	d.must(d.fs.MkdirAll("/volumes/v/.new-2"))
@@ -263,7 +261,7 @@ func TestCreateAndRemove(t *testing.T) {
 	d.must(d.fs.MkdirAll("/volumes/v/.old-1/left of an earlier attempt"))
 	d.must(d.store.Remove("v", 1))
 	if err := s.Flush(); !errors.Is(err, wire.ErrSessionOver) {
-		t.Errorf("a session with a replica that was removed: %v", err)
+		t.Errorf("Flush on a removed replica: %v", err)
 	}
 	d.must(d.store.Remove("v", 1))
 	d.restart()
@@ -272,7 +270,7 @@ func TestCreateAndRemove(t *testing.T) {
 	}
 }
 
-// One whose superblock is damaged counts as lost, and can be made anew.
+// A replica with a corrupt superblock counts as lost and can be recreated.
 func TestCreateInPlaceOfADamagedOne(t *testing.T) {
 	d := newDisk(t)
 	for off := range int64(2) {
@@ -288,11 +286,11 @@ func TestCreateInPlaceOfADamagedOne(t *testing.T) {
 	info, err := s.BeginSync(1, 2, 0)
 	d.must(err)
 	if !info.Emptied {
-		t.Error("something was kept of a replica that is new")
+		t.Error("BeginSync did not empty a new replica")
 	}
 }
 
-// A copy keeps what a replica has only where that is known to be of use.
+// A resync keeps a replica's data only if that data is known to be usable.
 func TestBeginSync(t *testing.T) {
 	sector := bytes.Repeat([]byte{7}, 512)
 	kept := func(s *replica.Session) bool {
@@ -306,7 +304,7 @@ func TestBeginSync(t *testing.T) {
 		t.Helper()
 		info, err := s.BeginSync(base, generation, 0)
 		if err != nil || info.Emptied != emptied || kept(s) == emptied || info.Health != wire.Syncing {
-			t.Errorf("a copy since %d: %+v, kept: %v, %v", base, info, kept(s), err)
+			t.Errorf("BeginSync with base %d: %+v, data kept: %v, error: %v", base, info, kept(s), err)
 		}
 	}
 	d := newDisk(t)
@@ -315,7 +313,7 @@ func TestBeginSync(t *testing.T) {
 	begin(s, 20, 30, false)
 	begin(s, 0, 30, true)
 	d.must(s.WriteAt(sector, 0, 31, false))
-	begin(s, 29, 32, true) // was emptied later than that
+	begin(s, 29, 32, true) // The replica was emptied after this base.
 	d.must(s.WriteAt(sector, 0, 33, false))
 	begin(s, 32, 34, false)
 	d.must(s.EndSync())
@@ -323,7 +321,7 @@ func TestBeginSync(t *testing.T) {
 	s, _ = d.seal(2)
 	begin(s, 32, 40, false)
 
-	// One that is made when the volume has been in use equals none.
+	// A replica that is created after the volume was used shares no data with the others.
 	if _, err := d.store.Create(replica.CreateSpec{VolumeID: "v", ReplicaID: 2, Size: 1 << 20, Behind: true}); err != nil {
 		t.Fatal(err)
 	}
@@ -333,11 +331,11 @@ func TestBeginSync(t *testing.T) {
 	d.must(err)
 	info, err := s.BeginSync(1000, 1001, 0)
 	if err != nil || !info.Emptied {
-		t.Errorf("a new replica was taken for an old one: %+v, %v", info, err)
+		t.Errorf("BeginSync treated a new replica as an existing one: %+v, %v", info, err)
 	}
 	bits := make([]byte, 1)
 	if err := s.Changed(5, 0, 1<<20, 1<<20, nil); !errors.Is(err, volume.ErrRange) {
-		t.Errorf("no room for the answer: %v", err)
+		t.Errorf("Changed with a short bitmap: %v", err)
 	}
 	d.must(s.Changed(1001, 0, 1<<20, 1<<20, bits))
 	if bits[0] != 1 {

@@ -20,21 +20,20 @@ import (
 )
 
 const (
-	// window is how many requests of one connection may be unanswered before
-	// no more are read. It is more than a holder ever has in flight, or a slow
-	// disk would hide its pings.
+	// window is the number of unanswered requests at which a connection stops reading. It exceeds
+	// what a primary ever has in flight, so that a slow disk cannot block its pings.
 	window = 1024
-	// helloTimeout bounds how long a connection may take to say what it
-	// wants.
+	// helloTimeout bounds the time that a new connection has to send its greeting.
 	helloTimeout = 10 * time.Second
-	// writeTimeout is how long a holder may take no answer, at least, before its connection is ended; at most twice
-	// that. It may be silent for ever: TCP's keepalive finds one that is gone.
+	// writeTimeout is the minimum time that a primary may fail to read responses before its
+	// connection is closed. The maximum is twice that. An idle connection never times out; TCP
+	// keepalive detects a dead peer.
 	writeTimeout = 15 * time.Second
 )
 
-// Serve serves one holder's connection, which begins a session or joins one, until it ends or
-// ctx does. It closes the connection. Garbage ends it with an error, and so does a peer
-// that authorize rejects.
+// Serve serves one connection from a primary, which starts or joins a session, until the connection
+// ends or ctx is done. It closes the connection. It returns an error if the peer sends a malformed
+// request or is rejected by authorize.
 func Serve(ctx context.Context, nc net.Conn, store Keeper, authorize Authorizer) error {
 	defer nc.Close()
 	stop := context.AfterFunc(ctx, func() { _ = nc.Close() })
@@ -64,43 +63,43 @@ func Serve(ctx context.Context, nc net.Conn, store Keeper, authorize Authorizer)
 	c.depth, c.started = volume.Depth(), 1
 	c.workers.Go(c.work)
 	c.workers.Wait()
-	// A session that was not closed clean ends with the next one: until then
-	// nobody uses it.
+	// A session that was not closed cleanly stays unused until the next session replaces it.
 	if isClosed(suspended) || errors.Is(c.err, io.EOF) || errors.Is(c.err, cork.ErrCut) || ctx.Err() != nil || errors.Is(c.err, net.ErrClosed) {
 		return nil
 	}
 	return c.err
 }
 
-// serverConn is the replica's side of a connection. Its workers take turns: one
-// reads requests and carries out those that most likely do not wait for the
-// disk. Before it carries out any other it lets the next worker read. So a
-// request passes from the network to the disk and back without waiting for
-// another goroutine (Schmidt et al. 2000, Leader/Followers).
+// serverConn is the replica's side of a connection. One worker at a time owns the read side. It
+// reads requests and executes those that are unlikely to wait for the disk. Before it executes any
+// other request, it passes read ownership to the next worker. A request thus goes from the network
+// to the disk and back without waiting for another goroutine (Schmidt et al. 2000,
+// Leader/Followers).
 type serverConn struct {
 	nc          net.Conn
 	session     *Session
-	slots       chan struct{} // one for each request that is not answered
+	slots       chan struct{} // one per unanswered request
 	turn        *readowner.Turn
-	found       func(*Replica)      // is told which one the holder wants
+	found       func(*Replica)      // called with the replica that the primary requested
 	checkSize   func(int64) error   // see Access
 	memory      *semaphore.Weighted // see Access
-	awaitMemory func(n int64) error // ends with the connection's context
+	awaitMemory func(n int64) error // canceled with the connection's context
 
-	reading sync.Mutex // whose turn it is; guards in and err
+	reading sync.Mutex // held by the read owner; guards in and err
 	in      *bufio.Reader
-	err     error // why no more is read
+	err     error // error that stopped reading
 	head    [wire.HeaderSize]byte
 
-	// depth is how many workers may be busy. Those who wait for the disk together are served together: by its queue,
-	// or by one sync of what their writes need first.
+	// depth is the maximum number of busy workers. Requests that wait for the disk concurrently are
+	// served together, by the disk's queue or by a single sync of the metadata that their writes
+	// need.
 	depth   int
 	workers sync.WaitGroup
 
 	mu      sync.Mutex
-	started int    // workers: one more than were ever busy
-	busy    int    // workers that carry a request out
-	todo    []*job // requests that found all others busy
+	started int    // workers started: one more than the peak of busy
+	busy    int    // workers that are executing a request
+	todo    []*job // requests queued because depth workers were busy
 
 	writing sync.Mutex // guards out, broken and writeBy
 	out     *bufio.Writer
@@ -108,28 +107,28 @@ type serverConn struct {
 	below   *cork.Conn
 	broken  bool
 	writeBy time.Time    // the write deadline
-	queued  atomic.Int32 // who want to write
+	queued  atomic.Int32 // workers waiting to write
 }
 
-// job is a request and then its answer.
+// job holds a request and then its response.
 type job struct {
 	head wire.Header
-	m    wire.Message // what the request asks
-	data []byte       // a write's, a read's, or an answer's text
+	m    wire.Message // decoded request
+	data []byte       // write payload, read data, or response text
 	pool *sync.Pool
-	buf  *[]byte // what data is in, from the pool
+	buf  *[]byte // pooled buffer that backs data
 	done bool
-	// reserved is what the job holds of the peer's memory budget, in bytes.
+	// reserved is the number of bytes that the job holds of the peer's memory budget.
 	reserved int64
 }
 
-// Buffers for payloads, most of which are small.
+// These pools hold payload buffers. Most payloads are small.
 var (
 	smallPayloads = sync.Pool{New: func() any { b := make([]byte, atOnce); return &b }}
 	largePayloads = sync.Pool{New: func() any { b := make([]byte, largePayload); return &b }}
 )
 
-// take makes room for n bytes; the largest are not kept.
+// alloc sets j.data to a buffer of n bytes. Oversized buffers are not pooled.
 func (j *job) take(n int) {
 	j.pool = &smallPayloads
 	if n > atOnce {
@@ -198,7 +197,7 @@ func (c *serverConn) seal(store Keeper, g wire.Greeting, join uint64, access Acc
 		return info, err
 	}
 	if g.ClusterID != r.opts.ClusterID {
-		return info, fmt.Errorf("a holder of cluster %s: %w", g.ClusterID, ErrForeign)
+		return info, fmt.Errorf("primary of cluster %s: %w", g.ClusterID, ErrForeign)
 	}
 	// The seal is above the catalog's epoch after the catalog was restored from a backup.
 	if limit := max(access.Epoch, r.Info().SealedEpoch); g.Epoch > limit {
@@ -218,7 +217,7 @@ func (c *serverConn) seal(store Keeper, g wire.Greeting, join uint64, access Acc
 	return info, err
 }
 
-// judge puts an error into an answer.
+// setError stores err, if not nil, in the response.
 func (j *job) judge(err error) {
 	if err == nil {
 		return
@@ -238,7 +237,7 @@ func (j *job) judge(err error) {
 	j.data = []byte(err.Error())
 }
 
-// work takes turns with the other workers until the connection ends.
+// work runs one worker until the connection ends.
 func (c *serverConn) work() {
 	for {
 		j, mine := c.read()
@@ -253,8 +252,9 @@ func (c *serverConn) work() {
 	}
 }
 
-// claim reports whether the worker should carry out what it has read. If all
-// others are busy it goes on reading: somebody must hear the pings.
+// claim reports whether the worker should execute the request that it has read. If all other
+// workers are busy, the request is queued and the worker keeps reading, so that pings are still
+// answered.
 func (c *serverConn) claim(j *job) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -266,7 +266,8 @@ func (c *serverConn) claim(j *job) bool {
 	return true
 }
 
-// occupy counts a worker as busy, and sees that another one is there to read. It needs mu.
+// occupy counts a worker as busy and ensures that another worker is available to read. The caller
+// must hold mu.
 func (c *serverConn) occupy() {
 	if c.busy++; c.busy >= c.started {
 		c.started++
@@ -274,8 +275,7 @@ func (c *serverConn) occupy() {
 	}
 }
 
-// finish ends a request, and takes the next that has been waiting, if there is
-// one.
+// finish completes a request and returns the next queued request, if any.
 func (c *serverConn) finish() (*job, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -288,13 +288,13 @@ func (c *serverConn) finish() (*job, bool) {
 	return j, true
 }
 
-// read waits for the worker's turn and then serves requests up to the first that
-// may wait for the disk, which it returns; mine reports whether the worker should
-// carry it out. Nothing is returned when the connection has ended.
+// read acquires read ownership and serves requests until it reads one that may wait for the disk,
+// which it returns. mine reports whether this worker should execute it. read returns nil when the
+// connection has ended.
 func (c *serverConn) read() (j *job, mine bool) {
 	c.reading.Lock()
 	j = &job{}
-	held := false // answers wait to be sent together
+	held := false // whether responses are buffered for a batched send
 	for c.err == nil {
 		if err := c.next(j); err != nil {
 			c.err = fmt.Errorf("replica connection from %s: %w", c.nc.RemoteAddr(), err)
@@ -320,12 +320,13 @@ func (c *serverConn) read() (j *job, mine bool) {
 	return nil, false
 }
 
-// tryOut carries out a request if that most likely does not wait for the disk.
-// If it did wait the worker may have lost its turn; then it counts as busy.
+// tryInline executes a request if it is unlikely to wait for the disk. If the request did block,
+// the worker may have lost read ownership. In that case kept is false and the worker counts as
+// busy.
 func (c *serverConn) tryOut(j *job) (kept bool) {
 	h := j.head
 	if h.Verb == wire.Ping {
-		// Answered here: it asks whether this process lives, not the disk.
+		// A ping checks that the process is alive, not the disk, so answer it inline.
 		j.done = true
 		return true
 	}
@@ -348,15 +349,16 @@ func (c *serverConn) tryOut(j *job) (kept bool) {
 	return kept
 }
 
-// mayTry reports whether the worker that reads may try to carry out a request: if
-// the disk holds it up another one must be left to read.
+// mayTry reports whether the reading worker may execute a request inline. Another worker must be
+// available to read in case the disk blocks.
 func (c *serverConn) mayTry() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.busy < c.depth && !c.turn.Stuck()
 }
 
-// giveTurn takes the turn from a worker that the disk holds up, for another one.
+// revokeReadOwnership passes read ownership from a worker that is blocked on the disk to another
+// worker.
 func (c *serverConn) giveTurn() {
 	c.mu.Lock()
 	c.occupy()
@@ -365,7 +367,8 @@ func (c *serverConn) giveTurn() {
 	c.flush()
 }
 
-// deadline is a new one, if the old one is due to be moved: that costs more than looking at the clock.
+// deadline returns a new write deadline and reports whether the old one is due for renewal. Setting
+// a deadline costs more than reading the clock.
 func deadline(old time.Time) (by time.Time, due bool) {
 	now := time.Now()
 	return now.Add(2 * writeTimeout), old.Sub(now) < writeTimeout
@@ -393,7 +396,7 @@ func (c *serverConn) next(j *job) error {
 	return err
 }
 
-// legal refuses what no holder sends.
+// validateRequest rejects headers that no primary would send.
 func legal(h wire.Header) error {
 	payload := int64(0)
 	if h.Verb.Carries() {
@@ -418,7 +421,7 @@ func (c *serverConn) carryOut(j *job) {
 	if n := j.head.AnswerBytes(); n > 0 {
 		j.take(int(n))
 		if j.head.Verb == wire.Changed {
-			clear(j.data) // bits are only set
+			clear(j.data) // Changed only sets bits.
 		}
 	}
 	j.m = j.head.Message(j.data)
@@ -432,9 +435,9 @@ func (c *serverConn) carryOut(j *job) {
 	j.judge(err)
 }
 
-// answer sends an answer. Those who come while another one writes are sent
-// with one system call, by the last of them; so are those of which more follow
-// at once.
+// respond writes a response. Responses that queue up behind a writer are sent with one system call
+// by the last of them. If more is true, the response stays buffered because another follows
+// immediately.
 func (c *serverConn) answer(j *job, more bool) {
 	c.queued.Add(1)
 	c.writing.Lock()
@@ -448,23 +451,23 @@ func (c *serverConn) answer(j *job, more bool) {
 	c.unreserve(j)
 }
 
-// flush sends the answers that wait for more.
+// flush sends the buffered responses.
 func (c *serverConn) flush() {
 	c.writing.Lock()
 	defer c.writing.Unlock()
 	c.check(c.send())
 }
 
-// check ends the connection after an error; answers then only pass through.
+// check closes the connection after a write error. Later responses are discarded.
 func (c *serverConn) check(err error) {
 	if err != nil && !c.broken {
 		c.broken = true
-		_ = c.nc.Close() // the reader ends, too
+		_ = c.nc.Close() // This also stops the reader.
 	}
 }
 
-// put writes an answer to the buffer, or, if that is full, to the connection.
-// Errors of the buffer stay.
+// put writes a response to the buffer, which spills to the connection when full. Buffer errors are
+// sticky.
 func (c *serverConn) put(j *job) error {
 	if by, due := deadline(c.writeBy); due {
 		c.writeBy = by

@@ -12,7 +12,7 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// primary is the other end of a connection.
+// primary is the client end of a connection.
 type primary struct {
 	t  *testing.T
 	nc net.Conn
@@ -46,7 +46,7 @@ func (h primary) must(head wire.Header, payload []byte) []byte {
 	return data
 }
 
-// Everything that is about layers goes through a connection, too.
+// All layer operations also work over a connection.
 func TestServeSnapshots(t *testing.T) {
 	d := newDisk(t)
 	ours, theirs := net.Pipe()
@@ -62,13 +62,13 @@ func TestServeSnapshots(t *testing.T) {
 	h.must(wire.Header{Verb: wire.Snapshot, Snapshot: 1, Generation: 2}, nil)
 	h.must(wire.Header{Verb: wire.Zero, Len: 512, Generation: 2}, nil)
 	if got := h.must(wire.Header{Verb: wire.Read, Snapshot: 1, Len: 512}, nil); !bytes.Equal(got, sector) {
-		t.Error("the snapshot is not what was written")
+		t.Error("snapshot data differs from the data written")
 	}
 	if got := h.must(wire.Header{Verb: wire.Changed, Snapshot: 1, Len: region, Generation: 0}, nil); !bytes.Equal(got, []byte{1}) {
-		t.Errorf("where the snapshot has data: %x", got)
+		t.Errorf("snapshot allocation bitmap = %x, want 01", got)
 	}
 	if got := h.must(wire.Header{Verb: wire.Changed, Snapshot: 1, Len: region, Generation: 2}, nil); !bytes.Equal(got, []byte{0}) {
-		t.Errorf("what changed in the snapshot since: %x", got)
+		t.Errorf("snapshot change bitmap = %x, want 00", got)
 	}
 	sums, err := wire.ParseSums(h.must(wire.Header{Verb: wire.Sums, Snapshot: 1, Len: region}, nil))
 	if err != nil || len(sums) != 1 || sums[0].State != wire.SumNew {
@@ -77,20 +77,20 @@ func TestServeSnapshots(t *testing.T) {
 	d.rot("00000000", 7)
 	verified := wire.Header{Verb: wire.ReadVerified, Snapshot: 1, Len: region}
 	if answer, text := h.ask(verified, nil); answer.Status != wire.Damaged {
-		t.Errorf("a verified read of a snapshot that is damaged: status %d: %s", answer.Status, text)
+		t.Errorf("verified read of a corrupt snapshot: status %d: %s", answer.Status, text)
 	}
 	h.must(wire.Header{Verb: wire.Repair, Snapshot: 1, Len: region}, append(bytes.Clone(sector), make([]byte, region-512)...))
 	if got := h.must(verified, nil); !bytes.Equal(got[:512], sector) {
-		t.Error("what was repaired is not what it was")
+		t.Error("repaired data differs from the original")
 	}
 	for _, verb := range []wire.Verb{wire.Read, wire.Changed, wire.Revert, wire.Sums} {
 		if answer, _ := h.ask(wire.Header{Verb: verb, Snapshot: 2, Len: 512}, nil); answer.Status != wire.NoSnapshot {
-			t.Errorf("request of verb %d for a snapshot that is not there: status %d", verb, answer.Status)
+			t.Errorf("verb %d on a missing snapshot: status %d", verb, answer.Status)
 		}
 	}
 	h.must(wire.Header{Verb: wire.Revert, Snapshot: 1, Len: region, Generation: 3}, nil)
 	if got := h.must(wire.Header{Verb: wire.Read, Len: 512}, nil); !bytes.Equal(got, sector) {
-		t.Error("put back, it is not what the snapshot is")
+		t.Error("reverted data differs from the snapshot")
 	}
 	h.must(wire.Header{Verb: wire.Resize, Len: 2 * region}, nil)
 	sums, err = wire.ParseSums(h.must(wire.Header{Verb: wire.Sums, Len: 2 * region, Generation: 9}, nil))
@@ -98,14 +98,14 @@ func TestServeSnapshots(t *testing.T) {
 		t.Errorf("%+v, %v", sums, err)
 	}
 	if got := h.must(wire.Header{Verb: wire.ReadVerified, Len: region}, nil); !bytes.Equal(got[:512], sector) {
-		t.Error("a verified read is not what is there")
+		t.Error("verified read returned wrong data")
 	}
 	f, err := d.fs.Open("/volumes/v/1/layer-00000001.data", false)
 	d.must(err)
 	_, err = f.WriteAt([]byte{1}, 0)
 	d.must(err)
 	if answer, text := h.ask(wire.Header{Verb: wire.ReadVerified, Len: region}, nil); answer.Status != wire.Damaged {
-		t.Errorf("a verified read of what is damaged: status %d: %s", answer.Status, text)
+		t.Errorf("verified read of corrupt data: status %d: %s", answer.Status, text)
 	}
 	info, err := wire.ParseInfo(h.must(wire.Header{Verb: wire.BeginSync, Generation: 10, Len: 3 * region}, nil))
 	if err != nil || !info.Emptied {

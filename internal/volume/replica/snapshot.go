@@ -9,23 +9,23 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/layer"
 )
 
-// PrepareSnapshot makes what the next Snapshot needs, durably, so that that
-// takes no longer than one small write. volume.ErrNoSpace also as long as there
-// are as many layers as can be: then nothing stands still yet.
+// PrepareSnapshot durably creates what the next Snapshot needs, so that Snapshot takes no longer
+// than one small write. It also returns volume.ErrNoSpace while the replica has the maximum number
+// of layers, which is before any I/O is paused.
 func (s *Session) PrepareSnapshot() error {
 	return s.do(func(r *Replica) error {
 		err := r.files.Prepare()
 		if errors.Is(err, layer.ErrTooMany) {
-			return fmt.Errorf("prepare a snapshot: %w: %w", volume.ErrNoSpace, err)
+			return fmt.Errorf("prepare snapshot: %w: %w", volume.ErrNoSpace, err)
 		}
-		return r.outcome("prepare a snapshot", err)
+		return r.outcome("prepare snapshot", err)
 	})
 }
 
-// Snapshot keeps the content as it is under an id, in a generation. If that was
-// done already and nothing was written since, it does nothing; an older snapshot
-// of this id loses its name. What was not flushed is not durable in the snapshot
-// either, until the next Flush. It returns ErrInUse instead of replacing the base of a clone.
+// Snapshot saves the current content under the given ID, in the given generation. It does nothing
+// if that snapshot was already taken and nothing was written since. Otherwise an older snapshot
+// with this ID loses its name. Unflushed writes are not durable in the snapshot until the next
+// Flush. Snapshot returns ErrInUse instead of replacing the base of a clone.
 func (s *Session) Snapshot(id uint32, generation uint64) error {
 	return s.alone(func(r *Replica) error {
 		exists := slices.ContainsFunc(r.Snapshots(), func(s SnapshotInfo) bool { return s.ID == id })
@@ -36,11 +36,12 @@ func (s *Session) Snapshot(id uint32, generation uint64) error {
 		if errors.Is(err, layer.ErrTooMany) {
 			return fmt.Errorf("%w: %w", volume.ErrTooManySnapshots, err)
 		}
-		return r.outcome(fmt.Sprintf("make snapshot %d", id), err)
+		return r.outcome(fmt.Sprintf("create snapshot %d", id), err)
 	})
 }
 
-// ReadSnapshot fills p with what a snapshot has; zeros beyond its size.
+// ReadSnapshot reads len(p) bytes at offset off from a snapshot. Data beyond the snapshot's size
+// reads as zeros.
 func (s *Session) ReadSnapshot(id uint32, p []byte, off int64) error {
 	return s.do(func(r *Replica) error {
 		v, err := r.files.LastView(id)
@@ -57,7 +58,7 @@ func (s *Session) ReadSnapshot(id uint32, p []byte, off int64) error {
 	})
 }
 
-// ChangedSnapshot is Changed, of what a snapshot has.
+// ChangedSnapshot is like Changed, but for a snapshot.
 func (s *Session) ChangedSnapshot(id uint32, since uint64, off, n, grain int64, bits []byte) error {
 	return s.do(func(r *Replica) error {
 		if err := r.checkBits(off, n, grain, bits); err != nil {
@@ -74,7 +75,7 @@ func (s *Session) ChangedSnapshot(id uint32, since uint64, off, n, grain int64, 
 	})
 }
 
-// Revert makes the range what it is in a snapshot, zeros beyond its size.
+// Revert restores a range from a snapshot. Data beyond the snapshot's size becomes zeros.
 func (s *Session) Revert(id uint32, off, n int64, generation uint64) error {
 	return s.do(func(r *Replica) error {
 		if err := r.check(off, n); err != nil {
@@ -87,12 +88,12 @@ func (s *Session) Revert(id uint32, off, n int64, generation uint64) error {
 		if err := r.haveRoom(n); err != nil {
 			return err
 		}
-		return r.outcome(fmt.Sprintf("put %d bytes at %d back to snapshot %d", n, off, id), r.files.Revert(v, off, n, generation))
+		return r.outcome(fmt.Sprintf("revert %d bytes at %d to snapshot %d", n, off, id), r.files.Revert(v, off, n, generation))
 	})
 }
 
-// Resize makes the volume larger; the new space reads as zeros. That it is as
-// large already is no error.
+// Resize grows the volume. The new space reads as zeros. It is not an error if the volume is
+// already large enough.
 func (s *Session) Resize(size int64) error {
 	r := s.r
 	r.maintenance.Lock()
@@ -105,8 +106,8 @@ func (s *Session) Resize(size int64) error {
 	})
 }
 
-// openSnapshot opens a snapshot for a replica that is based on it. That the
-// disk failed later takes nothing from what was flushed with the snapshot.
+// openSnapshot opens a snapshot for a replica that is based on it. A later disk failure does not
+// affect data that was flushed with the snapshot.
 func (r *Replica) openSnapshot(id uint32) (*layer.View, error) {
 	if r.files.Lost() {
 		return nil, fmt.Errorf("snapshot %d: %w", id, ErrFailed)

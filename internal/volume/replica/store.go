@@ -18,63 +18,63 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// Errors that callers decide by.
+// Sentinel errors for use with errors.Is.
 var (
 	ErrNotFound = errors.New("no such replica on this server")
-	// ErrFailed: a write or an fsync failed; the copy is not trusted until it
-	// was copied to anew (rule I8).
+	// ErrFailed means that a write or an fsync failed. The replica is not trusted until it has been
+	// resynced (I8).
 	ErrFailed = errors.New("the replica's disk failed")
-	// ErrSuspended: the disk answers nothing at the moment.
-	ErrSuspended = errors.New("the disk does not answer")
-	// ErrForeign: the directory belongs to another cluster.
+	// ErrSuspended means that the disk is currently unresponsive.
+	ErrSuspended = errors.New("the disk is not responding")
+	// ErrForeign means that the directory belongs to another cluster.
 	ErrForeign = errors.New("belongs to another cluster")
 )
 
-// Options are what a Store needs.
+// Options configures a Store.
 type Options struct {
 	FS layer.FS
-	// Dir holds the replicas, DIR/<volume id>/<replica id>, and Other, if it is not
-	// empty: a directory that is somebody else's.
+	// Dir holds the replicas as DIR/<volume id>/<replica id>. Other, if not empty, names a
+	// subdirectory of Dir that the store does not own.
 	Dir, Other string
 	ClusterID  string
-	// BootID names the kernel's boot: while it is the same, nothing that was
-	// handed to the kernel is lost, whatever happened to this process.
+	// BootID identifies the kernel's boot. While it is unchanged, no write that was handed to the
+	// kernel has been lost, even if this process crashed.
 	BootID string
-	// ReserveBytes of the disk are left free.
+	// ReserveBytes is the amount of disk space to leave free.
 	ReserveBytes uint64
-	// RegionSize of new replicas in bytes; 0: layer.RegionSize.
+	// RegionSize is the region size of new replicas in bytes. Zero means layer.RegionSize.
 	RegionSize uint32
-	// Images finds the file of an image that replicas begin with.
+	// Images returns the path of a base image's file.
 	Images func(id string) (path string)
 	Log    *slog.Logger
-	// Number says at which incarnation a new replica begins: one that no other
-	// has had, or an old disk put back would pass for what was made in its place.
-	// nil: 1, which tells nothing apart.
+	// InitialIncarnation returns the first incarnation of a new replica. It must be unique, or a
+	// reinserted old disk could pass for the replica that replaced it. If it is nil, all replicas
+	// start at 1, which does not distinguish them.
 	Number func() uint64
-	// Failed is told when the disk has answered with an I/O error. May be nil.
+	// Failed is called when the disk returns an I/O error. It may be nil.
 	Failed func()
-	// Hooks break rules. For tests only.
+	// Hooks disables invariants. It is for tests only.
 	Hooks Hooks
 }
 
-// Hooks switch rules off, so that tests can see the checker notice. All false
-// outside of tests.
+// Hooks disables invariants so that tests can verify that the checker detects the violation. All
+// fields are false outside of tests.
 type Hooks struct {
-	ForgetSeal       bool // I4: the sealed epoch is not kept on disk
-	AcceptOldEpoch   bool // I4: a lower epoch is not refused
-	KeepIncarnation  bool // I7: a power cut goes unnoticed
-	IgnoreFailure    bool // I8: go on after a failed write or fsync
-	FlushWithoutSync bool // I1: a flush is answered without fdatasync
-	AckBeforeWrite   bool // I1: a write is answered and never carried out
+	ForgetSeal       bool // I4: the sealed epoch is not persisted
+	AcceptOldEpoch   bool // I4: a lower epoch is accepted
+	KeepIncarnation  bool // I7: a power loss goes undetected
+	IgnoreFailure    bool // I8: continue after a failed write or fsync
+	FlushWithoutSync bool // I1: a flush is acknowledged without fdatasync
+	AckBeforeWrite   bool // I1: a write is acknowledged but never executed
 	ForgetStamp      bool // a write is not stamped
 	LazyStamp        bool // a stamp is not durable before its data
-	HoldBeforeData   bool // a block counts as held before its content is durable
-	ForgetCopyUp     bool // a block counts as held without the rest of its content
-	ForgetFrozen     bool // what was written before a snapshot is not flushed after it
-	ForgetSettle     bool // a flush leaves pages of tables provisional
+	HoldBeforeData   bool // a block is marked present before its content is durable
+	ForgetCopyUp     bool // a block is marked present without copying up the rest of its content
+	ForgetFrozen     bool // writes from before a snapshot are not flushed after it
+	ForgetSettle     bool // a flush leaves table pages provisional
 	StampLater       bool // a stamp may be provisional where blocks are written in place
-	MoveUnsynced     bool // a block leaves its layer before it is durable in the one below
-	StaleSums        bool // a recorded checksum counts when its region was written since
+	MoveUnsynced     bool // a block is removed from its layer before it is durable in the layer below
+	StaleSums        bool // a stored checksum is trusted although its region was written since
 }
 
 func (h Hooks) layers() layer.Hooks {
@@ -85,7 +85,7 @@ func (h Hooks) layers() layer.Hooks {
 	}
 }
 
-// Info is what a replica says of itself.
+// Info describes a replica's identity and state.
 type Info struct {
 	VolumeID    string
 	ReplicaID   uint32
@@ -94,18 +94,18 @@ type Info struct {
 	wire.Info
 }
 
-// Store is all replicas of one disk. Safe for concurrent use.
+// Store manages all replicas on one disk. It is safe for concurrent use.
 type Store struct {
 	opts Options
 	owed owed
 
-	// basing is held by whoever makes a replica that reads another's snapshot,
-	// and by whoever takes snapshots away. It is taken before a replica's locks.
+	// basing is held while creating a replica that reads another replica's snapshot, and while
+	// deleting snapshots. It is acquired before any replica's locks.
 	basing sync.Mutex
 
 	mu       sync.Mutex
 	replicas map[key]*Replica
-	// suspended is closed while the disk answers nothing, and ends connections.
+	// suspended is closed while the disk is unresponsive, which ends all connections.
 	suspended chan struct{}
 }
 
@@ -114,16 +114,16 @@ type key struct {
 	id       uint32
 }
 
-// Open finds the replicas in the directory. One that cannot be read is left
-// alone and logged: it counts as not there.
+// Open opens the replicas in the directory. A replica that cannot be read is logged, left on disk,
+// and treated as missing.
 func Open(opts Options) (*Store, error) {
 	s := &Store{opts: opts, replicas: map[key]*Replica{}, suspended: make(chan struct{})}
 	if err := opts.FS.MkdirAll(opts.Dir); err != nil {
-		return nil, fmt.Errorf("replicas: %w", err)
+		return nil, fmt.Errorf("open replica store: %w", err)
 	}
 	volumes, err := opts.FS.ReadDir(opts.Dir)
 	if err != nil {
-		return nil, fmt.Errorf("replicas: %w", err)
+		return nil, fmt.Errorf("open replica store: %w", err)
 	}
 	for _, v := range volumes {
 		if v == opts.Other {
@@ -131,7 +131,7 @@ func Open(opts Options) (*Store, error) {
 		}
 		names, err := opts.FS.ReadDir(path.Join(opts.Dir, v))
 		if err != nil {
-			return nil, fmt.Errorf("replicas: %w", err)
+			return nil, fmt.Errorf("open replica store: %w", err)
 		}
 		for _, n := range names {
 			if err := s.adopt(v, n); err != nil {
@@ -142,18 +142,18 @@ func Open(opts Options) (*Store, error) {
 	return s, nil
 }
 
-// adopt opens what was found in the directory.
+// adopt opens one entry of a volume's directory.
 func (s *Store) adopt(volumeID, name string) error {
 	dir := path.Join(s.opts.Dir, volumeID, name)
-	if strings.HasPrefix(name, ".") { // never finished, or half deleted
+	if strings.HasPrefix(name, ".") { // partially created or partially deleted
 		if err := s.opts.FS.RemoveAll(dir); err != nil {
-			return fmt.Errorf("replicas: %w", err)
+			return fmt.Errorf("remove incomplete replica: %w", err)
 		}
 		return nil
 	}
 	id, err := strconv.ParseUint(name, 10, 32)
 	if err != nil {
-		s.opts.Log.Warn("not a replica; left alone", "path", dir)
+		s.opts.Log.Warn("ignoring path that is not a replica", "path", dir)
 		return nil
 	}
 	r, err := s.open(dir)
@@ -161,7 +161,7 @@ func (s *Store) adopt(volumeID, name string) error {
 	case errors.Is(err, ErrForeign), errors.Is(err, layer.ErrNewerFormat):
 		return err
 	case err != nil:
-		s.opts.Log.Error("a replica cannot be opened; it counts as lost", "volume", volumeID, "replica", id, "err", err)
+		s.opts.Log.Error("failed to open replica; treating it as lost", "volume", volumeID, "replica", id, "err", err)
 		return nil
 	}
 	s.replicas[key{volumeID, uint32(id)}] = r
@@ -177,7 +177,7 @@ func (s *Store) open(dir string) (*Replica, error) {
 	if sb.ClusterID != s.opts.ClusterID {
 		return nil, errors.Join(fmt.Errorf("replica %s %w (%s)", dir, ErrForeign, sb.ClusterID), f.Close())
 	}
-	// I7: was anything lost that had been acknowledged?
+	// I7: start a new incarnation if acknowledged writes may have been lost.
 	err = f.Update(func(sb *layer.Superblock) {
 		if same := sb.Enter(s.opts.BootID); !same && !sb.Clean && !s.opts.Hooks.KeepIncarnation {
 			sb.Incarnation++
@@ -190,10 +190,10 @@ func (s *Store) open(dir string) (*Replica, error) {
 	r := &Replica{opts: s.opts, store: s, files: f, sealed: sb.SealedEpoch}
 	r.failed.Store(sb.Health == wire.Failed && !s.opts.Hooks.IgnoreFailure)
 	if n := f.DamagedSectors(); n > 0 {
-		s.opts.Log.Warn("sectors of a replica's tables are damaged; their regions count as changed", "volume", sb.VolumeID, "replica", sb.ReplicaID, "sectors", n)
+		s.opts.Log.Warn("replica table sectors are corrupt; treating their regions as changed", "volume", sb.VolumeID, "replica", sb.ReplicaID, "sectors", n)
 	}
 	if f.Lost() {
-		_ = r.judge(fmt.Errorf("its tables do not say any more which layer holds what: %w", volume.ErrDamaged))
+		_ = r.judge(fmt.Errorf("replica tables no longer map blocks to layers: %w", volume.ErrDamaged))
 	}
 	return r, nil
 }
@@ -203,19 +203,19 @@ type CreateSpec struct {
 	VolumeID  string
 	ReplicaID uint32
 	Size      int64
-	// Disk is the name of its store, for Disks.
+	// Disk names the store in which Disks creates the replica.
 	Disk string
-	// Base is what it begins with; none: zeros.
+	// Base is the replica's initial content. The zero value means all zeros.
 	Base layer.BaseRef
-	// Behind: the volume was attached before, so this replica has nothing in
-	// common with the others and must be copied to whole.
+	// Behind means that the volume has been attached before, so this replica shares no data with
+	// the others and needs a full resync.
 	Behind bool
 }
 
-// Create makes a replica, whole or not at all. One that is here already stays
-// as it is; what is here of one that could not be opened is deleted.
+// Create creates a replica atomically. An existing replica is left unchanged. The files of a
+// replica that could not be opened are deleted first.
 //
-// Two calls for the same replica must not be under way at once.
+// Create must not be called concurrently for the same replica.
 func (s *Store) Create(spec CreateSpec) (Info, error) {
 	s.basing.Lock()
 	defer s.basing.Unlock()
@@ -224,7 +224,7 @@ func (s *Store) Create(spec CreateSpec) (Info, error) {
 	}
 	r, err := s.create(spec)
 	if err != nil {
-		return Info{}, fmt.Errorf("make replica %d of volume %s: %w", spec.ReplicaID, spec.VolumeID, err)
+		return Info{}, fmt.Errorf("create replica %d of volume %s: %w", spec.ReplicaID, spec.VolumeID, err)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -243,19 +243,19 @@ func (s *Store) create(spec CreateSpec) (*Replica, error) {
 		Health: wire.Good, Clean: true, BootID: s.opts.BootID,
 	}
 	switch {
-	case spec.Behind: // it is emptied before it is copied to
+	case spec.Behind: // The replica is emptied before its resync.
 		sb.Generation = layer.Unknown
 	case spec.Base != layer.BaseRef{}:
 		sb.Base, sb.BaseSize = spec.Base, uint64(spec.Size)
-		// Before the first generation: what is never written counts as older than
-		// all changes, and need not be copied to one that is made later.
+		// Generation 0 precedes all writes, so regions that are never written count as older than
+		// every change and need not be copied to a replica that is created later.
 		sb.Generation = 0
 		base, err := s.base(spec.Base)
 		if err = errors.Join(err, closeBase(base)); err != nil {
 			return nil, err
 		}
 	}
-	// One that could not be opened may be in the way: it counts as lost.
+	// A replica that could not be opened may still occupy the directory. It counts as lost.
 	if err := s.discard(spec.VolumeID, spec.ReplicaID); err != nil {
 		return nil, err
 	}
@@ -272,9 +272,9 @@ func (s *Store) number() uint64 {
 	return s.opts.Number()
 }
 
-// Suspend ends the sessions of holders elsewhere, and refuses all that would begin:
-// whoever waits for a disk that hangs had better do without it. What is under way
-// ends when the disk goes on.
+// Suspend ends the sessions of remote primaries and rejects new sessions, so that primaries
+// continue without a hung disk instead of waiting for it. Running operations finish when the disk
+// recovers.
 func (s *Store) Suspend() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -283,7 +283,7 @@ func (s *Store) Suspend() {
 	}
 }
 
-// Resume ends that.
+// Resume undoes Suspend.
 func (s *Store) Resume() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -292,7 +292,7 @@ func (s *Store) Resume() {
 	}
 }
 
-// suspension is closed when Suspend is called.
+// suspension returns a channel that Suspend closes.
 func (s *Store) suspension() <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -308,7 +308,7 @@ func isClosed(c <-chan struct{}) bool {
 	}
 }
 
-// Get finds a replica.
+// Get returns a replica, or ErrNotFound.
 func (s *Store) Get(volumeID string, replicaID uint32) (*Replica, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -319,12 +319,12 @@ func (s *Store) Get(volumeID string, replicaID uint32) (*Replica, error) {
 	return r, nil
 }
 
-// List is every replica here.
+// List returns the Info of every replica in the store.
 func (s *Store) List() []Info {
 	s.mu.Lock()
 	list := slices.Collect(maps.Values(s.replicas))
 	s.mu.Unlock()
-	// One whose disk hangs must not hold up those that ask for another.
+	// Call Info without the lock, so that a hung disk does not block lookups of other replicas.
 	var infos []Info
 	for _, r := range list {
 		infos = append(infos, r.Info())
@@ -332,8 +332,8 @@ func (s *Store) List() []Info {
 	return infos
 }
 
-// Remove deletes a replica and ends its session. That there is none is no
-// error. ErrInUse as long as other volumes' replicas here read its snapshots.
+// Remove deletes a replica and ends its session. It returns nil if the replica does not exist, and
+// ErrInUse while local replicas of other volumes read its snapshots.
 func (s *Store) Remove(volumeID string, replicaID uint32) error {
 	s.basing.Lock()
 	defer s.basing.Unlock()
@@ -347,26 +347,26 @@ func (s *Store) Remove(volumeID string, replicaID uint32) error {
 	s.mu.Unlock()
 	if r != nil {
 		if err := r.close(); err != nil {
-			s.opts.Log.Warn("closing a replica that is deleted", "volume", volumeID, "replica", replicaID, "err", err)
+			s.opts.Log.Warn("failed to close deleted replica", "volume", volumeID, "replica", replicaID, "err", err)
 		}
 	}
 	if err := s.discard(volumeID, replicaID); err != nil {
 		return fmt.Errorf("delete replica %d of volume %s: %w", replicaID, volumeID, err)
 	}
 	parent := path.Join(s.opts.Dir, volumeID)
-	// The volume's folder goes with its last replica.
+	// Remove the volume's directory with its last replica.
 	if names, err := s.opts.FS.ReadDir(parent); err == nil && len(names) == 0 {
 		return s.opts.FS.RemoveAll(parent)
 	}
 	return nil
 }
 
-// discard deletes a replica's files, if there are any. A half of them is never found
-// under its name.
+// discard deletes a replica's files, if any. It renames the directory first, so a partially deleted
+// replica is never found under its name.
 func (s *Store) discard(volumeID string, replicaID uint32) error {
 	dir := s.dirOf(volumeID, replicaID)
 	gone := path.Join(path.Dir(dir), ".old-"+path.Base(dir))
-	// What an earlier attempt left would be in the way.
+	// Leftovers of an earlier attempt would make the rename fail.
 	if err := s.opts.FS.RemoveAll(gone); err != nil {
 		return err
 	}
@@ -381,8 +381,7 @@ func (s *Store) dirOf(volumeID string, replicaID uint32) string {
 	return path.Join(s.opts.Dir, volumeID, strconv.FormatUint(uint64(replicaID), 10))
 }
 
-// Close ends every session and closes the files. What was not flushed stays
-// with the kernel.
+// Close ends all sessions and closes the files. Unflushed writes remain in the kernel's page cache.
 func (s *Store) Close() error {
 	s.mu.Lock()
 	list := s.replicas

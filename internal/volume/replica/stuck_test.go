@@ -14,13 +14,13 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// stuckFS is a file system whose writes, or syncs, wait while that is set, until
-// it goes on.
+// stuckFS is a file system whose writes or syncs block while the corresponding flag is set, until
+// unblock is called.
 type stuckFS struct {
 	layer.FS
 	writes, syncs atomic.Bool
 
-	free   chan struct{} // closed when it goes on
+	free   chan struct{} // closed by unblock
 	goesOn func()
 }
 
@@ -53,14 +53,14 @@ func (f stuckFile) Sync() error {
 	return f.File.Sync()
 }
 
-// pipelined is a holder that does not wait for answers before it sends more.
+// pipelined is a primary that sends requests without waiting for responses.
 type pipelined struct {
 	t  *testing.T
 	nc net.Conn
 	id uint64
 }
 
-// send sends frames at once.
+// send sends several frames in a single write.
 func (h *pipelined) send(heads ...wire.Header) {
 	h.t.Helper()
 	var b []byte
@@ -87,7 +87,7 @@ func (h *pipelined) send(heads ...wire.Header) {
 func (h *pipelined) answer(want wire.Verb) {
 	h.t.Helper()
 	if head := h.read(); head.Verb != want || head.Status != wire.OK {
-		h.t.Fatalf("answer of verb %d with status %d, want one of verb %d", head.Verb, head.Status, want)
+		h.t.Fatalf("got response with verb %d and status %d, want verb %d", head.Verb, head.Status, want)
 	}
 }
 
@@ -103,8 +103,8 @@ func (h *pipelined) read() wire.Header {
 	return head
 }
 
-// serveOn serves a replica on a file system to a holder, who has greeted and
-// written a page.
+// serveOn serves a replica on fs and returns a primary that has sent its greeting and written one
+// page.
 func serveOn(t *testing.T, fs *stuckFS) *pipelined {
 	t.Helper()
 	h, _ := serveStoreOn(t, fs)
@@ -133,7 +133,7 @@ func serveStoreOn(t *testing.T, fs *stuckFS) (*pipelined, *replica.Store) {
 	h := &pipelined{t: t, nc: near}
 	h.send(wire.Header{Verb: wire.Hello})
 	h.answer(wire.Hello)
-	h.send(page(0)) // stamps the region: the next writes need not wait for that
+	h.send(page(0)) // Stamp the region so that later writes need not wait for that.
 	h.answer(wire.Write)
 	return h, store
 }
@@ -142,7 +142,7 @@ func page(i int) wire.Header {
 	return wire.Header{Verb: wire.Write, Off: int64(i) * 4096, Len: 4096, Generation: 1}
 }
 
-// Whatever the disk does, pings are answered, and once it goes on so is all else.
+// Pings are answered while the disk hangs, and all other requests are answered once it recovers.
 func TestStuckDisk(t *testing.T) {
 	fs := newStuckFS()
 	h := serveOn(t, fs)
@@ -160,7 +160,7 @@ func TestStuckDisk(t *testing.T) {
 	h.answer(wire.Write)
 }
 
-// What was carried out is answered though something that came with it waits.
+// Completed requests are answered even if another request from the same batch is blocked.
 func TestAnswersDoNotWait(t *testing.T) {
 	fs := newStuckFS()
 	h := serveOn(t, fs)
@@ -175,13 +175,13 @@ func TestAnswersDoNotWait(t *testing.T) {
 	for range 2 {
 		head := h.read()
 		if head.Verb != wire.Flush && head.Verb != wire.Write {
-			t.Errorf("answer of verb %d", head.Verb)
+			t.Errorf("unexpected response with verb %d", head.Verb)
 		}
 	}
 }
 
-// Who waits for a disk that hangs is told that it is of no use, and nobody else
-// begins to wait; when it goes on, all is as before.
+// Suspend disconnects primaries that wait for a hung disk and rejects new sessions. Resume restores
+// normal operation.
 func TestSuspension(t *testing.T) {
 	fs := newStuckFS()
 	h, store := serveStoreOn(t, fs)
@@ -194,10 +194,10 @@ func TestSuspension(t *testing.T) {
 	h.answer(wire.Ping)
 	store.Suspend()
 	if _, err := h.nc.Read(make([]byte, 1)); !errors.Is(err, io.EOF) {
-		t.Errorf("the connection: %v", err)
+		t.Errorf("read from connection: %v, want EOF", err)
 	}
 	if _, _, err := r.Seal(2); !errors.Is(err, replica.ErrSuspended) {
-		t.Errorf("a new session: %v", err)
+		t.Errorf("Seal: %v, want ErrSuspended", err)
 	}
 	fs.writes.Store(false)
 	fs.goesOn()

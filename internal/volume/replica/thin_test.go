@@ -9,8 +9,8 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/replica"
 )
 
-// A replica that is copied to takes no more than its source, although copies move
-// whole regions; what it had there goes.
+// A resynced replica uses no more space than its source, although a resync copies whole regions.
+// Its old data is deallocated.
 func TestCopiesStayThin(t *testing.T) {
 	store, err := replica.Open(replica.Options{FS: layer.OS{}, Dir: t.TempDir(), ClusterID: "c", BootID: "b", Log: slog.New(slog.DiscardHandler)})
 	if err != nil {
@@ -54,27 +54,27 @@ func TestCopiesStayThin(t *testing.T) {
 	got, _, err := target.Usage()
 	must(err)
 	if got > want+128<<10 {
-		t.Errorf("the copy takes %d bytes, its source %d", got, want)
+		t.Errorf("target uses %d bytes, source uses %d", got, want)
 	}
-	// Who writes zeros to a replica that is not copied to asks for their space.
+	// Outside a resync, writing zeros allocates space.
 	must(to.WriteAt(make([]byte, region), 0, 4, false))
 	must(to.Flush())
 	if now, _, err := target.Usage(); err != nil || now < got+region/2 {
-		t.Errorf("after a write of zeros %d bytes are taken, %d were; %v", now, got, err)
+		t.Errorf("usage after writing zeros is %d bytes, was %d; error: %v", now, got, err)
 	}
-	// Not so who repairs it: what it lost was holes.
+	// A repair does not allocate zeros, because the lost data had holes there.
 	thin := bytes.Clone(p[:8192])
 	clear(thin[4096:])
 	thin = append(thin, make([]byte, region-len(thin))...)
 	must(to.WriteThin(thin, 0, 5))
 	must(to.Flush())
 	if now, _, err := target.Usage(); err != nil || now > got+16<<10 {
-		t.Errorf("after it was repaired %d bytes are taken, %d were; %v", now, got, err)
+		t.Errorf("usage after repair is %d bytes, was %d; error: %v", now, got, err)
 	}
 	read := make([]byte, region)
 	must(to.ReadAt(read, 0))
 	if !bytes.Equal(read, thin) {
-		t.Error("what was repaired reads as something else")
+		t.Error("repaired region reads back wrong data")
 	}
 	must(store.Close())
 }

@@ -14,7 +14,7 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// badFS cannot read the first sector of data files that are there already.
+// badFS fails reads of the first sector of existing data files.
 type badFS struct{ layer.FS }
 
 type badFile struct{ layer.File }
@@ -34,14 +34,14 @@ func (f badFile) ReadAt(p []byte, off int64) (int, error) {
 	return f.File.ReadAt(p, off)
 }
 
-// A sector that cannot be read costs nothing else. But a copy to the replica, which
-// has left for that, must not leave it there: it would be met again and again.
+// An unreadable sector does not affect other data. But when the replica is resynced after leaving
+// the in-sync set for that reason, the sector must be replaced, or the error would recur.
 func TestUnreadableSector(t *testing.T) {
 	for name, read := range map[string]func(*replica.Session) error{
-		"a read":    func(s *replica.Session) error { return s.ReadAt(make([]byte, 512), 0) },
-		"a scrub":   func(s *replica.Session) error { return s.Sums(0, 1<<20, 1, make([]wire.Sum, 1)) },
-		"a copy":    func(s *replica.Session) error { return s.ReadVerified(make([]byte, 1<<20), 0) },
-		"a history": func(s *replica.Session) error { return s.ReadSnapshot(1, make([]byte, 512), 0) },
+		"read":          func(s *replica.Session) error { return s.ReadAt(make([]byte, 512), 0) },
+		"scrub":         func(s *replica.Session) error { return s.Sums(0, 1<<20, 1, make([]wire.Sum, 1)) },
+		"verified read": func(s *replica.Session) error { return s.ReadVerified(make([]byte, 1<<20), 0) },
+		"snapshot read": func(s *replica.Session) error { return s.ReadSnapshot(1, make([]byte, 512), 0) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			d := &disk{t: t, fs: simfs.New(rand.New(rand.NewPCG(1, 2))), boot: "first"}
@@ -54,14 +54,14 @@ func TestUnreadableSector(t *testing.T) {
 			d.must(s.WriteAt(sector, 0, 1, false))
 			d.must(s.Snapshot(1, 2))
 			if err := read(s); !errors.Is(err, syscall.EIO) {
-				t.Errorf("got %v", err)
+				t.Errorf("got %v, want EIO", err)
 			}
 			d.must(s.WriteAt(sector, 128<<10, 2, false))
 			d.must(s.Flush())
 			info, err := s.BeginSync(2, 3, 0)
 			d.must(err)
 			if !info.Emptied {
-				t.Error("the sector was kept")
+				t.Error("BeginSync kept the unreadable sector")
 			}
 			d.must(s.EndSync())
 			d.must(s.ReadAt(make([]byte, 512), 0))

@@ -1,8 +1,7 @@
-// Package counter reads what the guest that counts tells over HTTP (see
-// test/guest): the demo and the tests judge by it whether anything was lost.
+// Package counter reads the HTTP report of the counting guest (see test/guest). The demo and the
+// tests use it to detect lost writes.
 //
-// What lives here: the form of its answer, and asking for one. What must not:
-// what follows from several answers.
+// The package only fetches and parses single reports. Comparing reports is up to the caller.
 package counter
 
 import (
@@ -16,21 +15,21 @@ import (
 	"time"
 )
 
-// Report is one answer.
+// Report is one report from the guest.
 type Report struct {
-	// Count is the highest number whose fsync has returned; Found is the one
-	// that was on the disk when the guest booted.
+	// Count is the highest number whose fsync has returned. Found is the number that was on the
+	// disk when the guest booted.
 	Count, Found uint64
-	// Boot names the guest's boot: another one each time it starts.
+	// Boot is the guest's boot ID, which changes at every start.
 	Boot string
-	// Time is the guest's own clock when it wrote Count, to the second.
+	// Time is the guest's clock when it wrote Count, with a resolution of one second.
 	Time time.Time
-	// Stall is the longest time that this boot took for one count, by the
-	// guest's own clock; 0 if the guest does not tell.
+	// Stall is the longest time that one count took during this boot, by the guest's clock. It is 0
+	// if the guest does not report it.
 	Stall time.Duration
 }
 
-// Parse reads lines of "word value"; it must find the first four.
+// Parse parses lines of the form "key value". The keys count, found, boot and time are required.
 func Parse(body []byte) (Report, error) {
 	values := make(map[string]string)
 	for line := range strings.Lines(string(body)) {
@@ -42,21 +41,21 @@ func Parse(body []byte) (Report, error) {
 	found, errFound := strconv.ParseUint(values["found"], 10, 64)
 	seconds, errTime := strconv.ParseInt(values["time"], 10, 64)
 	if errCount != nil || errFound != nil || errTime != nil || values["boot"] == "" {
-		return Report{}, fmt.Errorf("the guest's answer is not understood: %q", body)
+		return Report{}, fmt.Errorf("invalid guest report: %q", body)
 	}
 	stall, errStall := strconv.ParseUint(cmp.Or(values["stall"], "0"), 10, 31)
 	if errStall != nil {
-		return Report{}, fmt.Errorf("the guest's answer is not understood: %q", body)
+		return Report{}, fmt.Errorf("invalid guest report: %q", body)
 	}
 	return Report{
 		Count: count, Found: found, Boot: values["boot"], Time: time.Unix(seconds, 0), Stall: time.Duration(stall) * time.Millisecond,
 	}, nil
 }
 
-// maxReport bounds an answer, in bytes.
+// maxReport is the maximum size of a report in bytes.
 const maxReport = 4096
 
-// Ask asks the guest.
+// Fetch requests a report from the guest.
 func Ask(ctx context.Context, c *http.Client, url string) (Report, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, http.NoBody)
 	if err != nil {

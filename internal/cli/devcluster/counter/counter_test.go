@@ -18,7 +18,7 @@ func TestParse(t *testing.T) {
 		"count -1\nfound 7\nboot b\ntime 1", "<html>404</html>",
 	} {
 		if got, err := Parse([]byte(bad)); err == nil {
-			t.Errorf("%q was read as %+v", bad, got)
+			t.Errorf("Parse(%q) = %+v, want an error", bad, got)
 		}
 	}
 }
@@ -37,7 +37,7 @@ func FuzzParse(f *testing.F) {
 	f.Add([]byte("count 12\nfound 7\nboot b\ntime 1700000000\n"))
 	f.Fuzz(func(t *testing.T, body []byte) {
 		if r, err := Parse(body); err == nil && r.Boot == "" {
-			t.Errorf("%q was read as %+v", body, r)
+			t.Errorf("Parse(%q) = %+v without a boot ID", body, r)
 		}
 	})
 }

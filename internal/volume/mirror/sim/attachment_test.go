@@ -22,13 +22,13 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// This file holds the code that runs on servers to the same promise as the simulation,
-// whose shell around the core is another one (holder.go): the real attachment, its links
-// and what serves replicas, with simulated disks, and pipes for a network. A seed decides
-// what happens, but not when. Time is real: in a bubble of testing/synctest it would stand
-// still, as a connection's workers wait for their turn to read in a mutex.
+// This file checks the production code against the same guarantees as the simulation, which drives
+// the core with its own code (holder.go). It uses the real attachment, links and replica server,
+// with simulated disks and pipes for the network. A seed determines which events happen, but not
+// their timing. Time is real. In a testing/synctest bubble it would not advance, because a
+// connection's workers wait for read ownership on a mutex.
 
-var realSeeds = flag.Int("real-seeds", 6, "how many worlds TestAttachment tries")
+var realSeeds = flag.Int("real-seeds", 6, "number of seeds that TestAttachment runs")
 
 func TestAttachment(t *testing.T) {
 	for seed := range uint64(*realSeeds) {
@@ -41,18 +41,18 @@ func TestAttachment(t *testing.T) {
 	}
 }
 
-// TestAttachmentOnBrokenReplicas: the checker sees what is wrong in this world, too.
+// TestAttachmentOnBrokenReplicas checks that the checker also detects violations in this setup.
 func TestAttachmentOnBrokenReplicas(t *testing.T) {
 	for seed := range uint64(20) {
 		if err := newRealWorld(t, seed, replica.Hooks{AckBeforeWrite: true}).live(); err != nil {
 			return
 		}
 	}
-	t.Error("replicas answer writes that they never carry out, and nobody notices")
+	t.Error("checker did not detect replicas that acknowledge writes without applying them")
 }
 
-// TestRollsAreRarer: a volume that stays attached while its cluster grows writes to the catalog less often,
-// too.
+// TestRollIntervalFollowsClusterSize checks that a volume that stays attached while its cluster
+// grows also rolls its generation less often.
 func TestRollsAreRarer(t *testing.T) {
 	w := newRealWorld(t, 1, replica.Hooks{})
 	var every atomic.Int64
@@ -75,14 +75,14 @@ func TestRollsAreRarer(t *testing.T) {
 	every.Store(int64(time.Hour))
 	before := generation()
 	writes(1000)
-	// One may have been due when the time changed; it says when the next one is.
+	// One roll may have been due when the interval changed. It schedules the next one.
 	if more := generation() - before; more > 1 {
-		t.Errorf("the generation advances %d times in an hour's part", more)
+		t.Errorf("generation advanced %d times with an interval of an hour, want at most 1", more)
 	}
 }
 
-// Sectors that are used lie together at the beginning of each region: servers speak of
-// regions of this size only.
+// The sectors in use are grouped at the start of each region, because the wire protocol supports
+// only this region size.
 const (
 	together    = 4
 	regions     = 4
@@ -90,7 +90,7 @@ const (
 	realSize    = regions * wire.Grain
 )
 
-// offset is where a sector lies.
+// offset returns the byte offset of a sector.
 func offset(sector int) int64 {
 	return int64(sector/together)*wire.Grain + int64(sector%together)*volume.SectorSize
 }
@@ -102,7 +102,7 @@ type host struct {
 	fs    *simfs.FS
 	boot  int
 	store *replica.Store
-	// lost is the incarnation that its replica had when it lost power last.
+	// lost is the replica's incarnation at the last power failure.
 	lost uint64
 
 	mu      sync.Mutex
@@ -110,15 +110,15 @@ type host struct {
 	serving sync.WaitGroup
 }
 
-// realWorld is a volume of three replicas and who uses it.
+// realWorld is a volume with three replicas, and its clients.
 type realWorld struct {
 	*testing.T
 	rng     *rand.Rand
 	hooks   replica.Hooks
 	records *storetest.Records
 	hosts   []*host
-	primary int // the number of the attachment
-	// every is how long a generation lasts by now; nil: always rollEvery.
+	primary int // primary is the number of the current attachment.
+	// every returns the current roll interval. Nil means rollEvery.
 	every func() time.Duration
 
 	mu      sync.Mutex
@@ -162,7 +162,7 @@ func (h *host) start() {
 	h.store = store
 }
 
-// cut ends the connections to a host.
+// cut closes all connections to the host.
 func (h *host) cut() {
 	h.mu.Lock()
 	conns := h.conns
@@ -173,7 +173,7 @@ func (h *host) cut() {
 	}
 }
 
-// crash cuts a host's power, and gives it back after a while.
+// crash cuts the host's power and restores it after the given time.
 func (h *host) crash(off time.Duration) {
 	h.lost = h.replica().GetIncarnation()
 	h.mu.Lock()
@@ -186,7 +186,7 @@ func (h *host) crash(off time.Duration) {
 	h.start()
 }
 
-// replica is the record of the host's replica.
+// replica returns the record of the host's replica.
 func (h *host) replica() *argonv1.Replica {
 	for _, r := range h.records.Volume(volumeID).GetReplicas() {
 		if r.GetServerId() == h.name {
@@ -198,7 +198,7 @@ func (h *host) replica() *argonv1.Replica {
 
 var errOff = errors.New("the server is off")
 
-// dialer reaches replicas from one host.
+// dialer dials replicas from one host.
 type dialer struct{ from *host }
 
 // Dial implements mirror.Dialer.
@@ -230,7 +230,7 @@ func (d dialer) Dial(ctx context.Context, v *argonv1.Volume, r *argonv1.Replica,
 	return remote.Link(ctx, wire.Greeting{ClusterID: clusterID, VolumeID: volumeID, ReplicaID: r.GetId(), Epoch: epoch})
 }
 
-// attach takes the volume on a host.
+// attach attaches the volume on a host.
 func (w *realWorld) attach(at *host) *mirror.Attachment {
 	config := mirror.DefaultConfig()
 	config.RollEvery = rollEvery
@@ -249,7 +249,7 @@ func (w *realWorld) attach(at *host) *mirror.Attachment {
 	return a
 }
 
-// use reads and writes until the attachment is over or stop is closed.
+// use reads and writes until the attachment ends or stop is closed.
 func (w *realWorld) use(a *mirror.Attachment, primary int, rng *rand.Rand, stop <-chan struct{}) {
 	for {
 		select {
@@ -263,7 +263,7 @@ func (w *realWorld) use(a *mirror.Attachment, primary int, rng *rand.Rand, stop 
 	}
 }
 
-// operate does one thing with the volume, and notes what came of it.
+// operate performs one random operation on the volume and records its result.
 func (w *realWorld) operate(a *mirror.Attachment, primary int, rng *rand.Rand) error {
 	first := rng.IntN(realSectors)
 	n := 1 + rng.IntN(together-first%together)
@@ -303,7 +303,7 @@ func (w *realWorld) operate(a *mirror.Attachment, primary int, rng *rand.Rand) e
 	return nil
 }
 
-// live lets the volume be used while hosts fail, and returns what the checker says.
+// runWithFaults uses the volume while hosts fail, and returns the checker's verdict.
 func (w *realWorld) live() error {
 	for range 4 {
 		at := w.hosts[w.rng.IntN(3)]
@@ -323,7 +323,7 @@ func (w *realWorld) live() error {
 			w.must(a.Detach(w.Context()))
 			continue
 		}
-		a.Abandon() // its host loses power
+		a.Abandon() // The primary's host loses power.
 		clients.Wait()
 		at.crash(0)
 	}
@@ -335,8 +335,8 @@ func (w *realWorld) live() error {
 	return err
 }
 
-// fail does something to another host than the holder's. Before and after, what is
-// acknowledged is on each replica: so no two may lose it.
+// fail injects a fault on a host other than the primary. All replicas are in sync before and after
+// it, so that no two can lose an acknowledged write.
 func (w *realWorld) fail(primary *host) {
 	w.untilWhole()
 	time.Sleep(time.Duration(w.rng.IntN(int(200 * time.Millisecond))))
@@ -351,8 +351,8 @@ func (w *realWorld) fail(primary *host) {
 	w.untilWhole()
 }
 
-// untilWhole waits until every replica is in sync, also those whose crash the holder has
-// yet to notice: a replica that lost power comes back in another incarnation.
+// waitForAllInSync waits until every replica is in sync. That includes a replica whose crash the
+// primary has not noticed yet, which returns with a new incarnation.
 func (w *realWorld) untilWhole() {
 	for range 1000 {
 		whole := true
@@ -365,7 +365,7 @@ func (w *realWorld) untilWhole() {
 		}
 		time.Sleep(100 * time.Millisecond)
 	}
-	w.Fatalf("a replica does not come back: %v", w.records.Volume(volumeID))
+	w.Fatalf("a replica did not resync: %v", w.records.Volume(volumeID))
 }
 
 // allowAll is the replica.Authorizer of tests that have no catalog.

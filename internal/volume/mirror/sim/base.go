@@ -11,18 +11,18 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/mirror"
 )
 
-// This file lets a volume begin with an image, and be detached from it while all
-// else happens.
+// This file simulates a volume that is based on an image, and that is flattened concurrently with
+// all other events.
 
 const (
 	imageID   = "image"
 	imageFile = "/image"
-	// imageSectors are fewer than the volume has: zeros follow.
+	// imageSectors is smaller than the volume, whose remaining sectors are zero.
 	imageSectors = sectors - 5
 )
 
-// makeImage makes what the volume begins with: data, holes and zeros. To the
-// checker it is something that was written and flushed before all else.
+// makeImage generates the volume's initial contents, with data, holes and zeros. The checker sees
+// them as written and flushed before any other operation.
 func (w *world) makeImage() []byte {
 	var content []byte
 	for i := range imageSectors {
@@ -38,7 +38,7 @@ func (w *world) makeImage() []byte {
 	return content
 }
 
-// putImage puts an image on a server's disk, durably.
+// putImage durably writes an image to a server's disk.
 func putImage(fs *simfs.FS, content []byte) error {
 	f, err := fs.Open(imageFile, true)
 	if err != nil {
@@ -53,7 +53,7 @@ func putImage(fs *simfs.FS, content []byte) error {
 	return errors.Join(err, f.Sync(), fs.SyncDir("/"))
 }
 
-// base is what replicas are made from.
+// base returns the base from which replicas are created.
 func (w *world) base() layer.BaseRef {
 	if !w.based {
 		return layer.BaseRef{}
@@ -61,13 +61,13 @@ func (w *world) base() layer.BaseRef {
 	return layer.BaseRef{Image: imageID}
 }
 
-// makeLate does what the agent of a server does that has the image later than
-// others: the replica is what all were before the first write.
+// createLateReplica simulates the agent of a server that receives the image later than the others.
+// Its replica has the volume's contents from before the first write.
 func (w *world) makeLate() {
 	if w.late == 0 {
 		return
 	}
-	w.change("a replica is made late", func(v *argonv1.Volume) {
+	w.change("create a replica late", func(v *argonv1.Volume) {
 		r := v.GetReplicas()[w.late-1]
 		r.State, r.Incarnation, r.Based = argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC, 1, true
 		r.EqualBefore = mirror.FirstGeneration
@@ -79,15 +79,14 @@ func (w *world) makeLate() {
 	w.stats.Late++
 }
 
-// wishFlattened lets an operator want the volume to need its image no more.
+// requestFlatten simulates an operator's request to make the volume independent of its image.
 func (w *world) wishFlattened() {
-	w.change("the volume shall be flattened", func(v *argonv1.Volume) {
+	w.change("request flattening", func(v *argonv1.Volume) {
 		v.Base.Flattening = true
 	})
 }
 
-// flatten does what the agent of a server does for a replica that is to be
-// flattened.
+// flatten simulates a server's agent flattening its replica.
 func (s *server) flatten() error {
 	r, err := s.store.Get(volumeID, uint32(s.number))
 	if err != nil || !s.view.GetBase().GetFlattening() || !r.Based() {

@@ -7,33 +7,32 @@ import (
 	"strings"
 )
 
-// value is what a sector holds: the number of the write that put it there.
-// 0 is zeros.
+// value is the content of a sector: the number of the write that produced it, or 0 for zeros.
 type value uint32
 
-// opID names a client's operation in the whole history.
+// opID identifies a client operation within the history.
 type opID int
 
-// Checker decides whether a volume could have answered as a history says. It
-// is the promise of docs/internals/replication.md in code:
+// Checker decides whether a history is consistent with the guarantees in
+// docs/internals/replication.md:
 //
-//   - each sector is linearizable for its holder: every operation seems to
-//     happen at one instant between its call and its answer (Herlihy and Wing
-//     1990; the search is that of Wing and Gong 1993);
-//   - an operation that the holder's end left unanswered happened before the
-//     next holder served, or never;
-//   - what was flushed survives the loss of power of all replicas in sync;
-//     everything acknowledged survives everything less.
+//   - Each sector is linearizable for its primary. Every operation appears to take effect at one
+//     instant between its call and its response (Herlihy and Wing 1990; the search is that of Wing
+//     and Gong 1993).
+//   - An operation that was pending when its primary ended took effect before the next primary
+//     started serving, or never.
+//   - Flushed data survives a power failure of all in-sync replicas. Acknowledged data survives
+//     every lesser failure.
 //
-// It knows nothing of replicas, epochs or messages. Its methods note what a
-// client does and sees; Check judges it all. Not safe for concurrent use.
+// It knows nothing about replicas, epochs or messages. Its methods record what a client does and
+// observes, and Check evaluates the history. Checker is not safe for concurrent use.
 type Checker struct {
 	sectors int
 	log     []entry
-	ops     []*clientOp // by opID
+	ops     []*clientOp // ops is indexed by opID.
 }
 
-// entry is one line of the history.
+// entry is one event in the history.
 type entry struct {
 	kind    entryKind
 	op      *clientOp
@@ -57,29 +56,29 @@ type clientOp struct {
 	fua          bool
 	value        value
 	first, count int
-	// A read's, once it was answered.
+	// got is the result of a completed read.
 	got []value
-	// Nothing is known of a read that was not answered.
+	// ignore is set for a read without a response, which carries no information.
 	ignore bool
-	// A flush's: what each sector could hold, should it be answered and all
-	// power be lost right after.
+	// durable applies to a flush. It holds the values that each sector could have if the flush
+	// completed and all power failed immediately afterwards.
 	durable []map[value]bool
 }
 
-// NewChecker checks a volume of so many sectors, all zero.
+// NewChecker returns a Checker for a zero-filled volume with the given number of sectors.
 func NewChecker(sectors int) *Checker { return &Checker{sectors: sectors} }
 
-// Write notes the call of a write of v to sectors [first, first+count).
+// Write records the call of a write of v to sectors [first, first+count).
 func (c *Checker) Write(primary, first, count int, v value, fua bool) opID {
 	return c.call(&clientOp{primary: primary, write: true, value: v, first: first, count: count, fua: fua})
 }
 
-// Read notes the call of a read.
+// Read records the call of a read.
 func (c *Checker) Read(primary, first, count int) opID {
 	return c.call(&clientOp{primary: primary, first: first, count: count, ignore: true})
 }
 
-// Flush notes the call of a flush.
+// Flush records the call of a flush.
 func (c *Checker) Flush(primary int) opID {
 	return c.call(&clientOp{primary: primary, flush: true})
 }
@@ -91,39 +90,37 @@ func (c *Checker) call(o *clientOp) opID {
 	return o.id
 }
 
-// Answered notes that an operation was answered without an error; got is what
-// a read returned, one value for each sector.
+// Answered records that an operation completed without an error. For a read, got holds one value
+// per sector.
 func (c *Checker) Answered(id opID, got []value) {
 	o := c.ops[id]
 	o.got, o.ignore = got, false
 	c.log = append(c.log, entry{kind: answered, op: o})
 }
 
-// PrimaryOver notes that another holder serves: what the former left open
-// happened before this, or never will. An operation that is never answered
-// needs no note of its own.
+// PrimaryOver records that another primary has started serving. The former primary's pending
+// operations took effect before this point, or never will. An operation that never completes needs
+// no entry of its own.
 func (c *Checker) PrimaryOver(primary int) {
 	c.log = append(c.log, entry{kind: primaryOver, primary: primary})
 }
 
-// Forget notes that the holder, which is over, will not answer anything any
-// more.
+// Forget records that a former primary will not complete any more operations.
 func (c *Checker) Forget(primary int) {
 	c.log = append(c.log, entry{kind: forgotten, primary: primary})
 }
 
-// PowerLost notes that every replica in sync lost power: each sector holds
-// what was flushed last, or anything written to it since.
+// PowerLost records that every in-sync replica lost power. Each sector then holds its last flushed
+// value, or any value written since.
 func (c *Checker) PowerLost() { c.log = append(c.log, entry{kind: powerLost}) }
 
-// Check looks for an explanation of the whole history. It returns what each
-// sector may hold at its end, and an error that says where no explanation was
-// left.
+// Check searches for a linearization of the whole history. It returns the possible final values of
+// each sector, or an error that identifies the first event for which none exists.
 func (c *Checker) Check() ([][]value, error) {
 	s := newSearch(c.sectors)
 	for n, e := range c.log {
 		if err := s.step(e); err != nil {
-			return nil, fmt.Errorf("line %d of the history, operation %d of holder %d: %w", n, e.op.id, e.op.primary, err)
+			return nil, fmt.Errorf("history entry %d, operation %d of primary %d: %w", n, e.op.id, e.op.primary, err)
 		}
 	}
 	end := make([][]value, c.sectors)
@@ -136,7 +133,7 @@ func (c *Checker) Check() ([][]value, error) {
 	return end, nil
 }
 
-// search goes along a history and keeps every explanation of it.
+// search replays a history and tracks all of its possible linearizations.
 type search struct {
 	sectors []sector
 	flushes map[opID]*clientOp
@@ -171,8 +168,8 @@ func (c *search) step(e entry) error {
 	return nil
 }
 
-// powerLost: each sector holds what was flushed last, or anything since. A flush
-// that is not answered yet may happen after that, to what is left by then.
+// powerLost reverts each sector to its last flushed value or any later one. A pending flush may
+// take effect afterwards, on whichever value remains.
 func (c *search) powerLost() {
 	for i := range c.sectors {
 		c.sectors[i].powerLost()
@@ -229,19 +226,19 @@ func (c *search) answered(o *clientOp) error {
 	return nil
 }
 
-// config is one way the history of a sector can be explained so far.
+// config is one possible linearization of a sector's history so far.
 type config struct {
 	value value
-	done  uint64 // bits of pending operations that have happened in it
+	done  uint64 // done is a bitmap of the pending operations that have taken effect.
 }
 
-// sector is one sector's explanations.
+// sector holds the possible linearizations of one sector.
 type sector struct {
 	configs map[config]struct{}
 	pending [64]pendingOp
 	used    uint64
-	// durable is what it may hold after all power is lost: the value at the
-	// last answered flush, or any written since.
+	// durable holds the possible values after a total power failure: the value at the last
+	// completed flush, and any value written since.
 	durable map[value]bool
 }
 
@@ -250,13 +247,14 @@ type pendingOp struct {
 	primary int
 	write   bool
 	value   value
-	// since collects what was written from its call on, for FUA.
+	// since collects the values written since this operation was called, for FUA.
 	since map[value]bool
-	// over: its holder ended; it happened already or never will.
+	// over is set if the operation's primary has ended, so it has already taken effect or never
+	// will.
 	over bool
 }
 
-// powerLost: the sector holds what was flushed last, or anything since.
+// powerLost reverts the sector to its last flushed value or any later one.
 func (s *sector) powerLost() {
 	configs := map[config]struct{}{}
 	for v := range s.durable {
@@ -267,7 +265,7 @@ func (s *sector) powerLost() {
 	s.configs = configs
 }
 
-// begin lets an operation happen from now on.
+// begin adds a pending operation, which may take effect from now on.
 func (s *sector) begin(p pendingOp) {
 	if p.write {
 		for i := range s.pending {
@@ -278,7 +276,7 @@ func (s *sector) begin(p pendingOp) {
 	}
 	i := bits.TrailingZeros64(^s.used)
 	if i == 64 {
-		panic("the checker follows at most 64 operations at once on one sector")
+		panic("checker supports at most 64 concurrent operations per sector")
 	}
 	s.used |= 1 << i
 	s.pending[i] = p
@@ -290,10 +288,10 @@ func (s *sector) slot(id opID) int {
 			return i
 		}
 	}
-	panic(fmt.Sprintf("the checker was not told of operation %d", id))
+	panic(fmt.Sprintf("checker has no record of operation %d", id))
 }
 
-// answer keeps the explanations in which the operation has happened by now.
+// answer keeps only the linearizations in which the operation has taken effect.
 func (s *sector) answer(id opID) error {
 	i := s.slot(id)
 	p := s.pending[i]
@@ -311,12 +309,12 @@ func (s *sector) answer(id opID) error {
 		return nil
 	}
 	if p.write {
-		return fmt.Errorf("write %d was answered, though its holder had ended without it; the sector could hold %s", p.value, before)
+		return fmt.Errorf("write %d was acknowledged although its primary had ended without it; the sector could hold %s", p.value, before)
 	}
 	return fmt.Errorf("a read returned %d, the sector could hold %s", p.value, before)
 }
 
-// expand lets every pending operation happen that may, in every order.
+// expand applies all pending operations that may take effect, in every order.
 func (s *sector) expand() map[config]struct{} {
 	all := map[config]struct{}{}
 	var visit func(config)
@@ -348,7 +346,7 @@ func (s *sector) primaryOver(primary int) {
 	}
 }
 
-// possible is every value the sector may hold now or get from what is pending.
+// possible returns every value that the sector may hold now or get from a pending write.
 func (s *sector) possible() map[value]bool {
 	vs := map[value]bool{}
 	for k := range s.expand() {
@@ -357,7 +355,7 @@ func (s *sector) possible() map[value]bool {
 	return vs
 }
 
-// pendingValues is v and what other pending writes may put after it.
+// pendingValues returns v and the values with which other pending writes may overwrite it.
 func (s *sector) pendingValues(v value) map[value]bool {
 	vs := map[value]bool{v: true}
 	for i := range s.pending {
@@ -368,7 +366,7 @@ func (s *sector) pendingValues(v value) map[value]bool {
 	return vs
 }
 
-// drop forgets operations that will never be answered, to make room.
+// drop frees the slots of operations that will never complete.
 func (s *sector) drop(primary int) {
 	for i := range s.pending {
 		if s.used&(1<<i) == 0 || s.pending[i].primary != primary || !s.pending[i].over {

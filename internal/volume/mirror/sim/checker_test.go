@@ -7,8 +7,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// TestCheckerSees shows histories that break the promise, one for each clause
-// of it, beside close ones that keep it.
+// TestCheckerDetectsViolations checks a violating history for each guarantee, together with similar
+// valid histories.
 func TestCheckerSees(t *testing.T) {
 	type step func(c *Checker)
 	var ids map[string]opID
@@ -34,23 +34,23 @@ func TestCheckerSees(t *testing.T) {
 	}{
 		{name: "a write is read", steps: []step{write("a", 1, 7), ok("a"), reads(1, 7)}},
 		{name: "an acknowledged write is lost", steps: []step{write("a", 1, 7), ok("a"), reads(1, 0)}, bad: true},
-		{name: "a value from nowhere", steps: []step{reads(1, 3)}, bad: true},
-		{name: "under way: the old value, then the new", steps: []step{write("a", 1, 7), reads(1, 0), reads(1, 7)}},
-		{name: "under way: the new value, then the old", steps: []step{write("a", 1, 7), reads(1, 7), reads(1, 0)}, bad: true},
-		{name: "flushed while power was lost: what was lost before it", steps: []step{write("a", 1, 7), ok("a"), begin, power, ok("f"), power, reads(1, 0)}},
-		{name: "flushed while power was lost: what was not", steps: []step{write("a", 1, 7), ok("a"), begin, power, reads(1, 7), ok("f"), power, reads(1, 7)}},
-		{name: "flushed, then power was lost", steps: []step{write("a", 1, 7), ok("a"), begin, ok("f"), power, reads(1, 0)}, bad: true},
-		{name: "unanswered: it may have happened", steps: []step{write("a", 1, 7), over, reads(2, 7)}},
-		{name: "unanswered: or not", steps: []step{write("a", 1, 7), over, reads(2, 0)}},
-		{name: "unanswered: not late", steps: []step{write("a", 1, 7), over, reads(2, 0), reads(2, 7)}, bad: true},
-		{name: "answered late, it had happened", steps: []step{write("a", 1, 7), over, reads(2, 7), ok("a")}},
-		{name: "answered late, it had not happened", steps: []step{write("a", 1, 7), over, reads(2, 0), ok("a")}, bad: true},
-		{name: "power: what was not flushed may be lost", steps: []step{write("a", 1, 7), ok("a"), power, over, reads(2, 0)}},
-		{name: "power: what was flushed may not", steps: []step{write("a", 1, 7), ok("a"), flush, power, over, reads(2, 0)}, bad: true},
-		{name: "power: nor what was written with FUA", steps: []step{fua("a", 7), ok("a"), power, over, reads(2, 0)}, bad: true},
-		{name: "power: a flush covers only what was answered before", steps: []step{write("a", 1, 7), begin, ok("a"), ok("f"), power, over, reads(2, 0)}},
-		{name: "power: what was written since may be there", steps: []step{write("a", 1, 7), ok("a"), flush, write("b", 1, 8), ok("b"), power, over, reads(2, 8)}},
-		{name: "power: older than the flush may not", steps: []step{write("a", 1, 7), ok("a"), write("b", 1, 8), ok("b"), flush, power, over, reads(2, 7)}, bad: true},
+		{name: "a value that was never written", steps: []step{reads(1, 3)}, bad: true},
+		{name: "pending write: old value, then new", steps: []step{write("a", 1, 7), reads(1, 0), reads(1, 7)}},
+		{name: "pending write: new value, then old", steps: []step{write("a", 1, 7), reads(1, 7), reads(1, 0)}, bad: true},
+		{name: "power loss during flush: write is lost", steps: []step{write("a", 1, 7), ok("a"), begin, power, ok("f"), power, reads(1, 0)}},
+		{name: "power loss during flush: write survives", steps: []step{write("a", 1, 7), ok("a"), begin, power, reads(1, 7), ok("f"), power, reads(1, 7)}},
+		{name: "write lost after a completed flush", steps: []step{write("a", 1, 7), ok("a"), begin, ok("f"), power, reads(1, 0)}, bad: true},
+		{name: "unacknowledged write is applied", steps: []step{write("a", 1, 7), over, reads(2, 7)}},
+		{name: "unacknowledged write is dropped", steps: []step{write("a", 1, 7), over, reads(2, 0)}},
+		{name: "unacknowledged write is applied late", steps: []step{write("a", 1, 7), over, reads(2, 0), reads(2, 7)}, bad: true},
+		{name: "late acknowledgement of an applied write", steps: []step{write("a", 1, 7), over, reads(2, 7), ok("a")}},
+		{name: "late acknowledgement of a dropped write", steps: []step{write("a", 1, 7), over, reads(2, 0), ok("a")}, bad: true},
+		{name: "power loss: unflushed write may be lost", steps: []step{write("a", 1, 7), ok("a"), power, over, reads(2, 0)}},
+		{name: "power loss: flushed write must survive", steps: []step{write("a", 1, 7), ok("a"), flush, power, over, reads(2, 0)}, bad: true},
+		{name: "power loss: FUA write must survive", steps: []step{fua("a", 7), ok("a"), power, over, reads(2, 0)}, bad: true},
+		{name: "power loss: flush covers only earlier acknowledgements", steps: []step{write("a", 1, 7), begin, ok("a"), ok("f"), power, over, reads(2, 0)}},
+		{name: "power loss: write after the flush may survive", steps: []step{write("a", 1, 7), ok("a"), flush, write("b", 1, 8), ok("b"), power, over, reads(2, 8)}},
+		{name: "power loss: value overwritten before the flush must not return", steps: []step{write("a", 1, 7), ok("a"), write("b", 1, 8), ok("b"), flush, power, over, reads(2, 7)}, bad: true},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -60,14 +60,14 @@ func TestCheckerSees(t *testing.T) {
 				s(c)
 			}
 			if _, err := c.Check(); (err != nil) != tt.bad {
-				t.Errorf("the checker says %v, a violation is there: %v", err, tt.bad)
+				t.Errorf("Check() = %v, want violation = %v", err, tt.bad)
 			}
 		})
 	}
 }
 
-// TestCheckerAgainstPorcupine compares the verdicts on one sector of one
-// holder with those of a checker nobody here wrote.
+// TestCheckerAgainstPorcupine compares the checker's verdicts for one sector and one primary with
+// those of an independent checker.
 func TestCheckerAgainstPorcupine(t *testing.T) {
 	type input struct {
 		write bool
@@ -112,18 +112,18 @@ func TestCheckerAgainstPorcupine(t *testing.T) {
 			}
 		}
 		for _, o := range pending {
-			// porcupine wants an answer to each.
+			// Porcupine requires a response to every call.
 			c.Answered(o.id, []value{0})
 			events = append(events, porcupine.Event{ClientId: o.n, Kind: porcupine.ReturnEvent, Value: value(0), Id: o.n})
 		}
 		_, err := c.Check()
 		good := err == nil
 		if want := porcupine.CheckEvents(model, events); want != good {
-			t.Fatalf("the checker says %v, porcupine %v, of %v", good, want, events)
+			t.Fatalf("checker = %v, porcupine = %v, for %v", good, want, events)
 		}
 		verdicts[good]++
 	})
 	if verdicts[true] == 0 || verdicts[false] == 0 {
-		t.Errorf("the histories were all of one kind: %v", verdicts)
+		t.Errorf("all histories had the same verdict: %v", verdicts)
 	}
 }

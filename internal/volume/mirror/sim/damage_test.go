@@ -13,11 +13,11 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/mirror"
 )
 
-// This file damages what snapshots hold, as a disk may, and looks what becomes
-// of it.
+// This file corrupts snapshot data, as a disk might, and checks how the corruption is handled.
 
-// withSnapshots is a world at rest, with a volume that was written before,
-// between and after two snapshots, but for the last one if that is to be shared.
+// withSnapshots returns an idle world with a volume that was written before, between and after two
+// snapshots. If shared is set, nothing is written after the second snapshot, so it shares its
+// blocks with the volume.
 func withSnapshots(t *testing.T, o Options, replicas int, shared bool) *world {
 	t.Helper()
 	w := newWorld(o)
@@ -26,7 +26,7 @@ func withSnapshots(t *testing.T, o Options, replicas int, shared bool) *world {
 		t.Fatal(err)
 	}
 	w.tend()
-	w.move(w.servers[replicas]) // which has no replica
+	w.move(w.servers[replicas]) // This server has no replica.
 	w.run(2*time.Second, never)
 	w.snapshot(t)
 	w.run(w.now+2*time.Second, never)
@@ -49,7 +49,7 @@ func (w *world) snapshot(t *testing.T) {
 	}
 }
 
-// scrub has the volume scrubbed.
+// scrub runs a scrub and returns its result.
 func (w *world) scrub() *argonv1.Scrub {
 	w.change("a scrub", func(v *argonv1.Volume) {
 		if v.Scrub == nil {
@@ -61,8 +61,8 @@ func (w *world) scrub() *argonv1.Scrub {
 	return w.catalog.volume.GetScrub()
 }
 
-// rotSnapshot changes a byte on the server's disk that is of one snapshot's
-// content, and not of another's.
+// rotSnapshot corrupts a byte on the server's disk that belongs to the snapshot of, but not to the
+// snapshot notOf.
 func (s *server) rotSnapshot(t *testing.T, of, notOf uint32) {
 	t.Helper()
 	dir := fmt.Sprintf("/volumes/%s/%d", volumeID, s.number)
@@ -87,52 +87,52 @@ func (s *server) rotSnapshot(t *testing.T, of, notOf uint32) {
 		for off := int64(100); strings.HasSuffix(name, ".data") && off < int64(size); off += volume.SectorSize {
 			rot(name, off)
 			if differs(of) && (notOf == 0 || !differs(notOf)) {
-				s.w.trace("byte %d of %s on %s is not what it was", off, name, s.name)
+				s.w.trace("corrupted byte %d of %s on %s", off, name, s.name)
 				return
 			}
 			rot(name, off)
 		}
 	}
-	t.Fatal("no block is of this snapshot only")
+	t.Fatal("no block belongs only to this snapshot")
 }
 
-// A scrub finds what a disk has changed of a snapshot, and repairs it if a
-// checksum tells which copy is good; else it says so and changes nothing.
+// TestScrubRepairsSnapshots checks that a scrub detects a corrupted snapshot and repairs it if a
+// checksum identifies the good copy. Otherwise it reports the damage and changes nothing.
 func TestScrubRepairsSnapshots(t *testing.T) {
 	for _, tt := range []struct {
 		name              string
-		scrubbed          bool   // before the damage
-		shared            bool   // the damaged snapshot with the volume
-		of, notOf         uint32 // which snapshot is damaged
+		scrubbed          bool   // scrubbed runs a scrub before the corruption.
+		shared            bool   // shared makes the corrupted snapshot share its blocks with the volume.
+		of, notOf         uint32 // of and notOf select the snapshot to corrupt.
 		repaired, unclear uint64
 	}{
-		{name: "the older one", scrubbed: true, of: 1, notOf: 2, repaired: 1},
-		{name: "the newer one", scrubbed: true, of: 2, repaired: 1},
-		// The volume is repaired by a write, which leaves the snapshot's block as it is.
-		{name: "what the volume shares", scrubbed: true, shared: true, of: 2, repaired: 2},
-		{name: "nothing is known of it", of: 1, notOf: 2, unclear: 1},
+		{name: "older snapshot", scrubbed: true, of: 1, notOf: 2, repaired: 1},
+		{name: "newer snapshot", scrubbed: true, of: 2, repaired: 1},
+		// The volume is repaired with a write, which leaves the snapshot's block unchanged.
+		{name: "block shared with the volume", scrubbed: true, shared: true, of: 2, repaired: 2},
+		{name: "no recorded checksum", of: 1, notOf: 2, unclear: 1},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			for seed := range uint64(10) {
 				w := withSnapshots(t, Options{Seed: seed}, 2+int(seed%2), tt.shared)
 				if tt.scrubbed {
 					if s := w.scrub(); s.GetFinished() != 1 || s.GetRegions() <= volumeSize/grain || s.GetRepaired()+s.GetUnresolved() != 0 {
-						t.Fatalf("seed %d: the first scrub: %v", seed, s)
+						t.Fatalf("seed %d: first scrub: %v", seed, s)
 					}
 				}
 				w.servers[1].rotSnapshot(t, tt.of, tt.notOf)
 				before := w.contents(t, tt.of)
 				if s := w.scrub(); s.GetRepaired() != tt.repaired || s.GetUnresolved() != tt.unclear {
-					t.Errorf("seed %d: the scrub after a byte had changed: %v", seed, s)
+					t.Errorf("seed %d: scrub after the corruption: %v", seed, s)
 				}
 				if tt.unclear > 0 {
 					if !slices.Equal(w.contents(t, tt.of), before) {
-						t.Errorf("seed %d: the scrub has guessed", seed)
+						t.Errorf("seed %d: scrub changed data without knowing the good copy", seed)
 					}
 					continue
 				}
 				if s := w.scrub(); s.GetRepaired()+s.GetUnresolved() != 0 {
-					t.Errorf("seed %d: the scrub after that: %v", seed, s)
+					t.Errorf("seed %d: scrub after the repair: %v", seed, s)
 				}
 				w.rest(t)
 			}
@@ -140,7 +140,7 @@ func TestScrubRepairsSnapshots(t *testing.T) {
 	}
 }
 
-// contents is what each replica has of a snapshot.
+// contents returns each replica's contents of a snapshot.
 func (w *world) contents(t *testing.T, id uint32) (list []string) {
 	t.Helper()
 	for _, s := range w.servers[:len(w.servers)-1] {
@@ -153,7 +153,7 @@ func (w *world) contents(t *testing.T, id uint32) (list []string) {
 	return list
 }
 
-// rest detaches the volume and compares all there is.
+// detachAndCompare detaches the volume and compares all replicas and snapshots.
 func (w *world) rest(t *testing.T) {
 	t.Helper()
 	w.detach()
@@ -163,9 +163,8 @@ func (w *world) rest(t *testing.T) {
 	}
 }
 
-// A replica is made anew with all its history while another one's copy of a
-// snapshot is damaged: it is given what is good from a third, and nothing if
-// there is none.
+// TestDamageDoesNotSpread fully resyncs a replica while another replica's snapshot is corrupted.
+// The new replica must get the good data from a third replica, or no data if there is none.
 func TestDamageDoesNotSpread(t *testing.T) {
 	for _, tt := range []struct {
 		name     string
@@ -173,9 +172,9 @@ func TestDamageDoesNotSpread(t *testing.T) {
 		brk      mirror.Breakage
 		spreads  bool
 	}{
-		{name: "another one is good", replicas: 3},
-		{name: "none is", replicas: 2},
-		{name: "broken: copies without looking", replicas: 2, brk: mirror.BreakCopyUnverified, spreads: true},
+		{name: "good replica available", replicas: 3},
+		{name: "no good replica", replicas: 2},
+		{name: "broken: copy without verification", replicas: 2, brk: mirror.BreakCopyUnverified, spreads: true},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			for seed := range uint64(10) {
@@ -185,22 +184,22 @@ func TestDamageDoesNotSpread(t *testing.T) {
 				w.servers[0].fs.FailSync = true
 				w.think = 100 * time.Millisecond
 				w.run(w.now+time.Second, never)
-				w.primaries[len(w.primaries)-1].think() // it stood still
+				w.primaries[len(w.primaries)-1].think() // The client was paused.
 				w.run(w.now+20*time.Second, never)
 				w.think = 24 * time.Hour
 				if w.stats.Whole == 0 {
-					t.Fatalf("seed %d: no replica was copied to anew", seed)
+					t.Fatalf("seed %d: no full resync happened", seed)
 				}
 				b, err := w.servers[0].snapshot(1, volumeSize)
 				spread := err == nil && firstDifference(b, w.kept[1].content) >= 0
 				if spread != tt.spreads {
-					t.Errorf("seed %d: the new replica's snapshot has what was damaged: %v (%v)", seed, spread, err)
+					t.Errorf("seed %d: corruption spread to the new replica = %v (%v)", seed, spread, err)
 				}
 				if tt.replicas < 3 {
 					continue
 				}
 				if s := w.scrub(); s.GetRepaired() != 1 || s.GetUnresolved() != 0 {
-					t.Errorf("seed %d: the scrub after that: %v", seed, s)
+					t.Errorf("seed %d: scrub after the resync: %v", seed, s)
 				}
 				w.rest(t)
 			}
@@ -208,9 +207,9 @@ func TestDamageDoesNotSpread(t *testing.T) {
 	}
 }
 
-// A volume is rolled back to a snapshot that one of its replicas has damaged: it
-// becomes what the snapshot was. If no other replica is there, what is damaged does
-// not become the volume's.
+// TestRollbackToDamagedSnapshot rolls a volume back to a snapshot that is corrupted on one replica.
+// The volume must get the snapshot's original contents. If there is no other replica, the corrupted
+// data must not reach the volume.
 func TestRollbackToWhatIsDamaged(t *testing.T) {
 	for _, replicas := range []int{1, 2, 3} {
 		t.Run(fmt.Sprint(replicas), func(t *testing.T) {
@@ -245,7 +244,7 @@ func TestRollbackToWhatIsDamaged(t *testing.T) {
 					t.Fatalf("seed %d: %d rollbacks, %v", seed, w.stats.Rollbacks, w.violation)
 				}
 				switch {
-				case alone: // the holder before it was lost: it is as with one replica
+				case alone: // The previous primary was lost, which is equivalent to having one replica.
 					lone++
 					continue
 				case replicas > 1:
@@ -259,7 +258,7 @@ func TestRollbackToWhatIsDamaged(t *testing.T) {
 					t.Fatal(err)
 				}
 				if i := firstDifference(damaged, w.kept[1].content); b[i] == damaged[i] {
-					t.Errorf("seed %d: byte %d of the volume is what was damaged", seed, i)
+					t.Errorf("seed %d: byte %d of the volume has the corrupted value", seed, i)
 				}
 			}
 		})

@@ -8,9 +8,10 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/layer"
 )
 
-// This file lets one of a server's two disks die, while its process, its holder and its other disk go on.
+// This file simulates the failure of one of a server's two disks, while the server's process, its
+// primary and its other disk keep working.
 
-// twin is the other disk of its server; nil if there is none.
+// twin returns the other disk of the same server, or nil if there is none.
 func (s *server) twin() *server {
 	if !s.w.twins || s.number > 2 {
 		return nil
@@ -18,8 +19,8 @@ func (s *server) twin() *server {
 	return s.w.servers[2-s.number]
 }
 
-// killDisk has every read, write and sync fail for a while, if another replica in sync is whole. Unlike with
-// breakDisk, the replica can't write down that it has failed.
+// killDisk makes every read, write and sync fail for a while, provided that another in-sync replica
+// is intact. Unlike with breakDisk, the replica cannot persist its failure.
 func (s *server) killDisk() bool {
 	if s.twin() == nil || !s.up || s.dead || s.diskBroken || !s.w.spare(s) {
 		return false
@@ -30,16 +31,17 @@ func (s *server) killDisk() bool {
 	return true
 }
 
-// reviveDisk ends that. A disk that nobody has asked meanwhile is as good as before.
+// reviveDisk undoes killDisk. A disk that received no I/O in the meantime is unaffected.
 func (s *server) reviveDisk() {
 	if !s.dead {
 		return
 	}
-	s.w.trace("disk %d of %s works again", s.number, s.name)
+	s.w.trace("disk %d of %s recovers", s.number, s.name)
 	s.dead, s.diskBroken = false, s.refused
 }
 
-// countAlone counts the replicas that have left the set with a dead disk, beside one on their server that stays.
+// countDiskOnlyFailures counts the replicas that left the in-sync set because of a dead disk while
+// another replica on the same server stayed in it.
 func (w *world) countAlone(before, after *argonv1.Volume) {
 	in := func(v *argonv1.Volume, s *server) bool {
 		return s.number <= len(v.GetReplicas()) && v.GetReplicas()[s.number-1].GetState() == argonv1.ReplicaState_REPLICA_STATE_IN_SYNC
@@ -51,7 +53,7 @@ func (w *world) countAlone(before, after *argonv1.Volume) {
 	}
 }
 
-// disk is a server's file system, as long as that answers.
+// disk wraps a server's file system and fails I/O while the disk is dead.
 type disk struct {
 	layer.FS
 	s *server

@@ -1,13 +1,11 @@
-// Package sim runs the volume protocol in a simulated world: the holder's core
-// (mirror), the replicas' rules (replica) and their files (layer, over a
-// simulated file system) are the production code; the network, the disks, the
-// catalog, time and chance are simulated. One seed is one run, always the
-// same.
+// Package sim runs the volume protocol in a deterministic simulation. The primary's core (mirror),
+// the replica logic (replica) and the file format (layer, on a simulated file system) are
+// production code. The network, the disks, the catalog, time and randomness are simulated. A seed
+// always produces the same run.
 //
-// What lives here: the world, the faults, the checker of the promise. What
-// must not: any rule of the protocol. The checker knows only what a client
-// sees.
+// The package contains the simulated world, the faults and the consistency checker. It must not
+// contain any protocol logic. The checker knows only what a client observes.
 //
-// A new kind of fault goes into faults.go; what a holder's shell does goes
-// into holder.go and must stay the counterpart of mirror.Attachment.
+// Add new kinds of faults to faults.go. The code that drives the primary's core belongs in
+// holder.go, and must stay equivalent to mirror.Attachment.
 package sim

@@ -6,10 +6,10 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// This file makes things go wrong, and looks after the volume in between, as
-// the controller and the agents of a cluster do.
+// This file injects faults and manages the volume between them, as a cluster's controller and
+// agents would.
 
-// fault makes one thing go wrong, then plans the next.
+// fault injects one fault and schedules the next.
 func (w *world) fault() {
 	if w.quiet {
 		return
@@ -30,13 +30,13 @@ func (w *world) fault() {
 	case p < 0.46:
 		w.cutLink(s)
 	case p < 0.52:
-		w.trace("catalog away")
+		w.trace("catalog unavailable")
 		w.catalog.away = true
 		w.after(w.between(100*time.Millisecond, 4*time.Second), func() { w.catalog.away = false })
 	case p < 0.62:
 		w.pause()
 	case p < 0.72:
-		w.trace("the volume moves to %s", s.name)
+		w.trace("volume moves to %s", s.name)
 		w.move(s)
 	case p < 0.8:
 		w.detach()
@@ -50,8 +50,8 @@ func (w *world) fault() {
 	w.after(w.between(50*time.Millisecond, 2500*time.Millisecond), w.fault)
 }
 
-// flushed is called when a flush was answered. At times power fails everywhere
-// right then: what only seems to be safe shows.
+// flushed is called when a flush is acknowledged. It occasionally cuts power to all servers at that
+// moment, to expose data that only appeared to be durable.
 func (w *world) flushed() {
 	if w.quiet || w.stats.Faults == 0 || !w.chance(0.005) {
 		return
@@ -65,11 +65,11 @@ func (w *world) flushed() {
 	})
 }
 
-// cutLink severs one server from another, one way or both, for a while.
+// cutLink partitions one server from another for a while, in one or both directions.
 func (w *world) cutLink(a *server) {
 	b := w.servers[w.rng.IntN(len(w.servers))]
 	both := w.chance(0.6)
-	w.trace("cut %s to %s, both ways: %v", a.name, b.name, both)
+	w.trace("cut link from %s to %s, both directions: %v", a.name, b.name, both)
 	links := [][2]int{w.link(a.number, b.number)}
 	if both {
 		links = append(links, w.link(b.number, a.number))
@@ -84,17 +84,17 @@ func (w *world) cutLink(a *server) {
 	})
 }
 
-// pause stops the holder's process and lets it go on, perhaps after others
-// have taken over.
+// pause suspends the primary's process and later resumes it, possibly after another primary has
+// taken over.
 func (w *world) pause() {
 	h := w.current
 	if h == nil || !h.alive() {
 		return
 	}
-	w.trace("holder %d stands still", h.number)
+	w.trace("primary %d is paused", h.number)
 	h.paused = true
 	w.after(w.between(50*time.Millisecond, 8*time.Second), func() {
-		w.trace("holder %d goes on", h.number)
+		w.trace("primary %d resumes", h.number)
 		h.paused = false
 		parked := h.parked
 		h.parked = nil
@@ -111,24 +111,24 @@ func (w *world) pause() {
 	}
 }
 
-// move attaches the volume elsewhere, whoever has it.
+// move attaches the volume on another server, even if it is already attached.
 func (w *world) move(to *server) {
 	if to.up {
 		w.attach(to)
 	}
 }
 
-// detach ends the attachment clean, if it can.
+// detach ends the attachment cleanly, if possible.
 func (w *world) detach() {
 	h := w.current
 	if h == nil || !h.alive() || h.core == nil {
 		return
 	}
-	w.trace("holder %d detaches", h.number)
+	w.trace("primary %d detaches", h.number)
 	h.do(h.core.Detach)
 }
 
-// tend attaches the volume again whenever nobody has it.
+// keepAttached reattaches the volume whenever it has no live primary.
 func (w *world) tend() {
 	w.after(w.between(100*time.Millisecond, time.Second), func() {
 		if w.current == nil || !w.current.alive() {
@@ -138,9 +138,9 @@ func (w *world) tend() {
 	})
 }
 
-// serves is called when a holder begins to serve.
+// onServing is called when a primary starts serving.
 func (w *world) serves(h *primary) {
-	w.trace("holder %d serves", h.number)
+	w.trace("primary %d is serving", h.number)
 	for _, other := range w.primaries {
 		if other.epoch < h.epoch {
 			w.checker.PrimaryOver(other.number)
@@ -151,7 +151,7 @@ func (w *world) serves(h *primary) {
 	}
 }
 
-// ended is called when an attachment is over by itself.
+// ended is called when an attachment has ended on its own.
 func (w *world) ended(h *primary, _ error) {
 	clear(h.bytes)
 	if w.deposed(h) {
@@ -159,7 +159,7 @@ func (w *world) ended(h *primary, _ error) {
 	}
 }
 
-// deposed reports whether a newer holder has served.
+// deposed reports whether a newer primary has served.
 func (w *world) deposed(h *primary) bool {
 	for _, other := range w.primaries {
 		if other.served && other.epoch > h.epoch {
@@ -169,8 +169,8 @@ func (w *world) deposed(h *primary) bool {
 	return false
 }
 
-// powerLost notes that a replica lost what it had not synced, and tells the
-// checker when that was so for all that were in sync.
+// powerLost records that a replica lost its unsynced writes, and notifies the checker if every
+// in-sync replica has.
 func (w *world) powerLost(s *server) {
 	s.lostPower = true
 	for _, r := range w.catalog.volume.GetReplicas() {
@@ -178,6 +178,6 @@ func (w *world) powerLost(s *server) {
 			return
 		}
 	}
-	w.trace("every replica in sync has lost power")
+	w.trace("all in-sync replicas lost power")
 	w.checker.PowerLost()
 }

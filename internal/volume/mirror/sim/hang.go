@@ -9,8 +9,8 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/mirror"
 )
 
-// hangDisk lets the server's disk answer nothing for a while. What reaches it meanwhile
-// is carried out when it goes on, whoever has given up waiting for it.
+// hangDisk makes the server's disk unresponsive for a while. Requests that arrive in the meantime
+// execute when the disk resumes, even if their sender has timed out.
 func (s *server) hangDisk() {
 	if s.hangs || !s.up {
 		return
@@ -22,7 +22,7 @@ func (s *server) hangDisk() {
 		if !s.hangs || s.run != run {
 			return
 		}
-		s.w.trace("%s notices that its disk hangs", s.name)
+		s.w.trace("%s detects its hung disk", s.name)
 		for _, h := range s.w.primaries {
 			if c := h.conns[uint32(s.number)]; c != nil {
 				c.close(false)
@@ -32,12 +32,12 @@ func (s *server) hangDisk() {
 	s.w.after(s.w.between(50*time.Millisecond, 10*time.Second), s.diskGoesOn)
 }
 
-// diskGoesOn ends that. No session begins before all is carried out.
+// resumeDisk undoes hangDisk. All queued requests execute before any new session starts.
 func (s *server) diskGoesOn() {
 	if !s.hangs {
 		return
 	}
-	s.w.trace("disk of %s goes on", s.name)
+	s.w.trace("disk of %s resumes", s.name)
 	s.hangs = false
 	waiting := s.waiting
 	s.waiting = nil
@@ -46,8 +46,8 @@ func (s *server) diskGoesOn() {
 	}
 }
 
-// wait keeps a message for a disk that hangs. A holder on the same server has given it
-// its own buffer; from elsewhere a copy came.
+// wait queues a message for a hung disk. A local primary's message refers to the primary's own
+// buffer, whereas a remote one's is a copy.
 func (c *conn) wait(e mirror.Effect) {
 	buf := e.Data
 	if !c.near() {
@@ -67,11 +67,11 @@ func (c *conn) wait(e mirror.Effect) {
 	})
 }
 
-// near reports whether holder and replica are one process.
+// isLocal reports whether the primary and the replica are in the same process.
 func (c *conn) near() bool { return c.h.server.name == c.server.name }
 
-// reuse is what a client does with the memory of a request that was answered: it puts
-// something else there, which must stay.
+// reuse simulates a client reusing the buffer of a completed request. It overwrites the buffer and
+// later checks that nothing else has written to it.
 func (h *primary) reuse(r *volume.Request) {
 	if r.Data == nil || r.Op == volume.OpWrite && r.Kept {
 		return
@@ -80,7 +80,7 @@ func (h *primary) reuse(r *volume.Request) {
 	copy(r.Data, other)
 	h.w.after(10*time.Second, func() {
 		if h.alive() && !bytes.Equal(r.Data, other) {
-			h.w.fail("holder %d: memory that it had back was written to, after a request at %d", h.number, r.Off)
+			h.w.fail("primary %d: buffer was modified after the request at offset %d completed", h.number, r.Off)
 		}
 	})
 }

@@ -12,8 +12,8 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/mirror"
 )
 
-// The volume is small, so that operations meet: copies take several chunks,
-// and requests overlap often.
+// The volume is small so that operations collide: resyncs span several chunks, and requests often
+// overlap.
 const (
 	sectors    = 48
 	volumeSize = sectors * volume.SectorSize
@@ -21,38 +21,38 @@ const (
 	depth      = 4
 )
 
-// rollEvery is short, so that every world has rolls, and rolls meet faults.
+// rollEvery is short so that every run has generation rolls and rolls coincide with faults.
 const rollEvery = 400 * time.Millisecond
 
-// primary is an attachment and the client that uses it: the counterpart of
-// mirror.Attachment, in this world's time.
+// primary is an attachment together with its client. It is the counterpart of mirror.Attachment in
+// simulated time.
 type primary struct {
 	w      *world
 	number int
-	epoch  uint64 // 0 until taken
-	size   int64  // of the volume
+	epoch  uint64 // 0 until the volume is acquired
+	size   int64  // volume size
 	server *server
-	run    int // of its server, when it began
+	run    int // the server's run counter when this primary started
 	core   *mirror.Core
 	conns  map[uint32]*conn
 	dials  map[uint32]bool
 	paused bool
 	parked []func()
-	next   uint64 // session
+	next   uint64 // last session number
 	seen   int64
 	served bool
 	over   bool // crashed, or the core ended
 	bytes  map[*volume.Request]*request
 }
 
-// request is one of the client's operations.
+// request is a client operation.
 type request struct {
 	id   opID
 	req  *volume.Request
 	read bool
 }
 
-// attach takes the volume and begins a holder on the server.
+// attach acquires the volume and starts a primary on the server.
 func (w *world) attach(s *server) {
 	h := &primary{w: w, number: len(w.primaries) + 1, server: s, run: s.run, conns: map[uint32]*conn{}, dials: map[uint32]bool{}, bytes: map[*volume.Request]*request{}}
 	w.primaries = append(w.primaries, h)
@@ -83,7 +83,7 @@ func (h *primary) begin(v *argonv1.Volume, clean bool) {
 	}
 	cfg.ServerID = h.server.name
 	h.seen, h.epoch = v.GetMeta().GetRevision(), v.GetEpoch()
-	h.w.trace("holder %d on %s attaches in epoch %d (clean before: %v)", h.number, h.server.name, v.GetEpoch(), clean)
+	h.w.trace("primary %d on %s attaches in epoch %d (previously clean: %v)", h.number, h.server.name, v.GetEpoch(), clean)
 	h.core = mirror.NewCore(cfg, v)
 	h.carryOut(h.core.Start(h.w.now))
 	h.tick()
@@ -94,7 +94,7 @@ func (h *primary) begin(v *argonv1.Volume, clean bool) {
 
 func (h *primary) alive() bool { return !h.over && h.server.run == h.run && h.server.up }
 
-// do lets the core make a step, unless its process stands still.
+// do runs one step of the core, or defers it while the process is paused.
 func (h *primary) do(step func(time.Duration) []mirror.Effect) {
 	if !h.alive() || h.core == nil {
 		return
@@ -108,7 +108,7 @@ func (h *primary) do(step func(time.Duration) []mirror.Effect) {
 
 func (h *primary) tick() {
 	if h.alive() {
-		if !h.core.Idle() || h.w.now%rollEvery < 100*time.Millisecond { // as seldom as an attachment
+		if !h.core.Idle() || h.w.now%rollEvery < 100*time.Millisecond { // tick as rarely as a real attachment
 			h.do(h.core.Tick)
 		}
 		h.w.after(100*time.Millisecond, h.tick)
@@ -128,8 +128,8 @@ func (h *primary) observe(v *argonv1.Volume) {
 	})
 }
 
-// carryOut does what the core wants. The effects are copied, as the core may
-// be entered again on the way.
+// applyEffects executes the core's effects. It copies the slice because executing an effect may
+// reenter the core.
 func (h *primary) carryOut(effects []mirror.Effect) {
 	for _, e := range append([]mirror.Effect(nil), effects...) {
 		switch {
@@ -154,7 +154,7 @@ func (h *primary) carryOut(effects []mirror.Effect) {
 		case e.Grown != 0:
 			h.size = e.Grown
 		case e.Note != nil:
-			h.w.trace("holder %d: %s", h.number, e.Note.Message)
+			h.w.trace("primary %d: %s", h.number, e.Note.Message)
 			if strings.HasSuffix(e.Note.Message, mirror.Slow) {
 				h.w.stats.Shed++
 			}
@@ -166,7 +166,7 @@ func (h *primary) carryOut(effects []mirror.Effect) {
 	}
 	if h.core.Ended() && !h.over {
 		h.over = true
-		h.w.trace("holder %d ends: %v", h.number, h.core.Err())
+		h.w.trace("primary %d ends: %v", h.number, h.core.Err())
 		h.w.ended(h, h.core.Err())
 	}
 }
@@ -185,7 +185,7 @@ func (h *primary) propose(p mirror.Proposal) {
 	})
 }
 
-// think submits the client's next operation.
+// think submits the client's next operation after a random think time.
 func (h *primary) think() {
 	h.w.after(h.w.between(0, h.w.think), func() {
 		if !h.alive() || h.core.Ended() {
@@ -225,11 +225,11 @@ func (h *primary) submit() {
 		q.id = w.checker.Flush(h.number)
 	}
 	h.bytes[r] = q
-	w.trace("holder %d: operation %d: %s sectors %d to %d, write %d", h.number, q.id, r.Op, first, first+n-1, w.values)
+	w.trace("primary %d: operation %d: %s sectors %d to %d, write %d", h.number, q.id, r.Op, first, first+n-1, w.values)
 	h.do(func(now time.Duration) []mirror.Effect { return h.core.Submit(now, r) })
 }
 
-// answered is the client's side of an answer.
+// onComplete handles the completion of a request on the client side.
 func (h *primary) answered(q *request, err error) {
 	delete(h.bytes, q.req)
 	if err != nil {
@@ -239,20 +239,20 @@ func (h *primary) answered(q *request, err error) {
 		return
 	}
 	h.w.stats.Operations++
-	h.w.trace("holder %d: operation %d is answered", h.number, q.id)
+	h.w.trace("primary %d: operation %d completed", h.number, q.id)
 	var got []value
 	if q.read {
 		for off := 0; off < len(q.req.Data); off += volume.SectorSize {
 			v, err := valueOf(q.req.Data[off : off+volume.SectorSize])
 			if err != nil {
-				h.w.fail("holder %d read at %d: %w", h.number, q.req.Off+int64(off), err)
+				h.w.fail("primary %d: read at offset %d: %w", h.number, q.req.Off+int64(off), err)
 				return
 			}
 			got = append(got, v)
 		}
 	}
-	// A deposed holder may read what is old: its lease, not the volume, keeps
-	// it from running beside the new one.
+	// A deposed primary may read stale data. Its lease, not the volume, keeps it from running
+	// alongside the new primary.
 	if !q.read || !h.w.deposed(h) {
 		h.w.checker.Answered(q.id, got)
 	}
@@ -263,7 +263,7 @@ func (h *primary) answered(q *request, err error) {
 	h.think()
 }
 
-// fill makes the content of n sectors of a write.
+// fill returns the contents of n sectors for a write.
 func fill(v value, n int) []byte {
 	b := make([]byte, n*volume.SectorSize)
 	for i := 0; i < len(b); i += 4 {
@@ -272,12 +272,12 @@ func fill(v value, n int) []byte {
 	return b
 }
 
-// valueOf is the write that a sector's content is from.
+// valueOf returns the write that produced a sector's contents.
 func valueOf(b []byte) (value, error) {
 	v := binary.LittleEndian.Uint32(b)
 	for i := 4; i < len(b); i += 4 {
 		if x := binary.LittleEndian.Uint32(b[i:]); x != v {
-			return 0, fmt.Errorf("a sector is torn: it has parts of writes %d and %d", v, x)
+			return 0, fmt.Errorf("torn sector: contains parts of writes %d and %d", v, x)
 		}
 	}
 	return value(v), nil

@@ -8,8 +8,8 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// Snapshots come and go faster than their layers are given back. The one that
-// finds no layer left waits; the volume is used meanwhile, and no replica is lost.
+// Snapshots are created and deleted faster than their layers are compacted. The snapshot that hits
+// the layer limit waits, while the volume stays usable and loses no replica.
 func TestNoLayerIsLeft(t *testing.T) {
 	w := newWorld(Options{Seed: 1})
 	w.quiet, w.uncompacted, w.think = true, true, 200*time.Millisecond
@@ -37,11 +37,11 @@ func TestNoLayerIsLeft(t *testing.T) {
 	if w.stats.Operations < before+10 || !w.current.alive() || slices.ContainsFunc(w.catalog.volume.GetReplicas(), func(r *argonv1.Replica) bool {
 		return r.GetState() != argonv1.ReplicaState_REPLICA_STATE_IN_SYNC
 	}) {
-		t.Errorf("%d operations in 10 s, replicas%s, the holder ended with %v", w.stats.Operations-before, replicaStates(w.catalog.volume), w.current.core.Err())
+		t.Errorf("%d operations in 10 s, replicas%s, primary error %v", w.stats.Operations-before, replicaStates(w.catalog.volume), w.current.core.Err())
 	}
 	w.uncompacted = false
 	if w.run(w.now+2*time.Minute, done); !done() {
-		t.Error("the snapshot was not taken when there were layers again")
+		t.Error("snapshot was not taken after layers were freed")
 	}
 	w.think = 24 * time.Hour
 	w.run(w.now+3*time.Second, never)

@@ -11,11 +11,10 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/replica"
 )
 
-// healWithin bounds, in the world's time, how long a volume may take to be
-// whole again once nothing goes wrong any more.
+// healTimeout is the simulated time within which a volume must fully recover after faults stop.
 const healWithin = 2 * time.Minute
 
-// Run runs one world.
+// Run runs one simulation.
 func Run(o Options) Result {
 	if o.Length == 0 {
 		o.Length = 20 * time.Second
@@ -23,7 +22,7 @@ func Run(o Options) Result {
 	w := newWorld(o)
 	w.based, w.twins, w.touchy = o.Seed%3 == 0, o.Seed%5 == 4, o.Seed%7 >= 5
 	if err := w.build(1 + w.rng.IntN(3)); err != nil {
-		w.fail("building the world: %w", err)
+		w.fail("build simulation: %w", err)
 		return w.result()
 	}
 	w.move(w.servers[w.rng.IntN(len(w.servers))])
@@ -50,7 +49,7 @@ func newWorld(o Options) *world {
 	return w
 }
 
-// build makes servers and a volume of so many replicas, all in sync.
+// build creates the servers and a volume with the given number of in-sync replicas.
 func (w *world) build(replicas int) error {
 	v := &argonv1.Volume{Meta: &argonv1.Meta{Id: volumeID, Name: volumeID}, SizeBytes: volumeSize, DesiredReplicas: uint32(replicas)}
 	var image []byte
@@ -59,7 +58,7 @@ func (w *world) build(replicas int) error {
 		v.Base = &argonv1.Base{ImageId: imageID}
 		w.after(w.between(0, 2*w.opts.Length), w.wishFlattened)
 	}
-	// One server more than replicas: a holder need not have one.
+	// There is one more server than replicas, because a primary need not have a local replica.
 	for n := 1; n <= replicas+1; n++ {
 		s := newServer(w, n)
 		if w.twins && n == 2 {
@@ -95,16 +94,16 @@ func (w *world) build(replicas int) error {
 	return nil
 }
 
-// heal ends all faults, waits until the volume is whole, and looks whether its
-// replicas are equal and hold what they may.
+// heal stops all faults, waits for the volume to recover, and checks that its replicas are
+// identical and hold permitted values.
 func (w *world) heal() {
-	w.trace("the faults end")
+	w.trace("faults stop")
 	w.quiet = true
 	clear(w.cut)
 	w.catalog.away = false
 	w.makeLate()
 	if w.fewer {
-		w.change("no replica shall leave", func(v *argonv1.Volume) {
+		w.change("cancel replica retirement", func(v *argonv1.Volume) {
 			v.DesiredReplicas = uint32(len(v.GetReplicas()))
 			for _, r := range v.GetReplicas() {
 				r.Retiring = false
@@ -129,24 +128,24 @@ func (w *world) heal() {
 		return
 	}
 	if !whole() {
-		w.fail("the volume was not whole %s after the faults had ended: epoch %d%s", healWithin, w.catalog.volume.GetEpoch(), replicaStates(w.catalog.volume))
+		w.fail("volume did not recover within %s after faults stopped: epoch %d%s", healWithin, w.catalog.volume.GetEpoch(), replicaStates(w.catalog.volume))
 		return
 	}
 	w.run(w.now+3*time.Second, func() bool { return false })
 	released := func() bool { return w.catalog.volume.GetAttachment() == nil }
-	for range 10 { // a holder that stood still may end, and the next one has to
+	for range 10 { // a paused primary may exit, and its successor must be detached too
 		w.detach()
 		w.run(w.now+10*time.Second, released)
 	}
 	if w.violation == nil && !released() {
-		w.fail("the volume could not be detached")
+		w.fail("volume could not be detached")
 	}
 	if w.violation == nil {
 		w.compare()
 	}
 }
 
-// compare looks at the replicas at rest.
+// compare checks the replicas of the detached volume.
 func (w *world) compare() {
 	end, err := w.checker.Check()
 	if err != nil {
@@ -154,7 +153,7 @@ func (w *world) compare() {
 		return
 	}
 	if !w.catalog.volume.GetClean() {
-		return // it was taken and released again without having served
+		return // the volume was acquired and released without serving
 	}
 	for _, s := range w.catalog.volume.GetSnapshots() {
 		w.compareSnapshot(s)
@@ -167,21 +166,21 @@ func (w *world) compare() {
 		s := w.servers[r.GetId()-1]
 		b, health, err := s.content(w.catalog.volume.GetEpoch() + 1)
 		if err != nil || health != 1 {
-			w.fail("replica %d is in sync and cannot be read: health %d, %w", r.GetId(), health, err)
+			w.fail("in-sync replica %d is unreadable: health %d, %w", r.GetId(), health, err)
 			return
 		}
 		if first == nil {
 			first = b
 		}
 		if i := firstDifference(first, b); i >= 0 {
-			w.fail("replicas differ at rest, in sector %d of %s", i/volume.SectorSize, s.name)
+			w.fail("replicas differ after detach, in sector %d on %s", i/volume.SectorSize, s.name)
 			return
 		}
 	}
 	for i := range len(first) / volume.SectorSize {
 		v, err := valueOf(first[i*volume.SectorSize : (i+1)*volume.SectorSize])
 		if err != nil || !slices.Contains(end[i], v) {
-			w.fail("sector %d holds %d at rest, it could hold %v: %w", i, v, end[i], err)
+			w.fail("sector %d holds %d after detach, want one of %v: %w", i, v, end[i], err)
 			return
 		}
 	}

@@ -22,28 +22,29 @@ const (
 	volumeID  = "volume"
 )
 
-// server is one server: its disk, its replica store, its process. Two that have one name are
-// two disks of one server: they fail, die, hang and fill each by itself, and share its process and its links.
+// server simulates one server's disk, replica store and process. Two values with the same name are
+// two disks of one server: they fail, die, hang and fill up independently, but share the process
+// and the network links.
 type server struct {
 	w      *world
-	number int // from 1; also its replica's id
+	number int // starts at 1; also the ID of its replica
 	name   string
 	fs     *simfs.FS
-	boot   int // of its kernel
-	run    int // of its process
+	boot   int // kernel boot counter
+	run    int // process start counter
 	up     bool
 	store  *replica.Store
-	// view is the record, as the server's agent knows it.
+	// view is the volume record as the server's agent last saw it.
 	view *argonv1.Volume
 
-	// lostPower: it lost what was not synced, and did not begin anew in the
-	// in-sync set since.
+	// lostPower is true if the replica lost unsynced writes and has not rejoined the in-sync set
+	// since.
 	lostPower bool
-	// diskBroken: a fault was made that the replica must notice (I8).
+	// diskBroken is true if a fault was injected that the replica must detect (I8).
 	diskBroken bool
-	// dead: its disk answers with errors; refused: it has done so.
+	// dead is true while the disk fails all I/O. refused is true once it has failed a request.
 	dead, refused bool
-	// hangs: its disk answers nothing; waiting is what it was asked since.
+	// hangs is true while the disk is unresponsive. waiting holds the requests queued since.
 	hangs   bool
 	waiting []func()
 }
@@ -68,15 +69,15 @@ func (s *server) open() error {
 	return err
 }
 
-// observe tells the agent of a record.
+// observe delivers a volume record to the agent.
 func (s *server) observe(v *argonv1.Volume) {
 	if v.GetMeta().GetRevision() > s.view.GetMeta().GetRevision() {
 		s.view = v
 	}
 }
 
-// crash ends the server's process; with power also what its disk had not
-// synced. It comes back after a while.
+// crash kills the server's process and, if power is true, discards its unsynced writes. The server
+// restarts after a while.
 func (s *server) crash(power bool) {
 	s.eachDisk(func(d *server) { d.crashDisk(power) })
 }
@@ -91,7 +92,7 @@ func (s *server) eachDisk(do func(*server)) {
 
 func (s *server) crashDisk(power bool) {
 	if !s.up {
-		if power { // down already; now its disk forgets, too
+		if power { // already down; now it also loses unsynced writes
 			s.losePower()
 		}
 		return
@@ -116,7 +117,7 @@ func (s *server) crashDisk(power bool) {
 	s.w.after(s.w.between(100*time.Millisecond, 6*time.Second), s.start)
 }
 
-// repairDisk takes back a fault that has not shown yet.
+// repairDisk cancels an injected fault that has not triggered yet.
 func (s *server) repairDisk() {
 	s.reviveDisk()
 	if s.fs.FailWrite || s.fs.FailSync {
@@ -140,9 +141,9 @@ func (s *server) startDisk() {
 	}
 	s.run++
 	s.up = true
-	s.repairDisk() // a disk that fails at opening is a disk that is away
+	s.repairDisk() // a disk that fails on open is equivalent to an absent disk
 	if err := s.open(); err != nil {
-		s.w.fail("%s cannot open its replicas: %w", s.name, err)
+		s.w.fail("%s: open replicas: %w", s.name, err)
 		return
 	}
 	if _, err := s.store.Get(volumeID, uint32(s.number)); err != nil {
@@ -151,7 +152,7 @@ func (s *server) startDisk() {
 	s.w.trace("%s is up", s.name)
 }
 
-// rot changes a byte of what the replica holds at or after off.
+// rot corrupts one byte of the replica's data at or after off.
 func (s *server) rot(off int64) error {
 	name := fmt.Sprintf("/volumes/%s/%d/layer-00000000.data", volumeID, s.number)
 	f, err := s.fs.Open(name, false)
@@ -165,29 +166,29 @@ func (s *server) rot(off int64) error {
 	return s.fs.Rot(name, start+100)
 }
 
-// fillDisk leaves no room for a while.
+// fillDisk makes the disk full for a while.
 func (s *server) fillDisk() {
 	s.w.trace("disk of %s full", s.name)
 	s.fs.Full = true
 	s.w.after(s.w.between(50*time.Millisecond, 3*time.Second), func() { s.fs.Full = false })
 }
 
-// breakDisk makes one write or sync fail, if another replica in sync is whole.
+// breakDisk makes one write or sync fail, provided that another in-sync replica is intact.
 func (s *server) breakDisk() {
 	if s.diskBroken || !s.w.spare(s) {
 		return
 	}
 	s.diskBroken = true
 	if s.w.chance(0.5) {
-		s.w.trace("a sync of %s will fail", s.name)
+		s.w.trace("next sync on %s will fail", s.name)
 		s.fs.FailSync = true
 	} else {
-		s.w.trace("a write of %s will fail", s.name)
+		s.w.trace("next write on %s will fail", s.name)
 		s.fs.FailWrite = true
 	}
 }
 
-// spare reports whether a replica in sync other than the server's is whole.
+// hasOtherIntactReplica reports whether an in-sync replica other than the server's is intact.
 func (w *world) spare(s *server) bool {
 	return slices.ContainsFunc(w.catalog.volume.GetReplicas(), func(r *argonv1.Replica) bool {
 		other := w.servers[r.GetId()-1]
@@ -196,7 +197,7 @@ func (w *world) spare(s *server) bool {
 	})
 }
 
-// lost reports whether no replica in sync can be trusted: an operator's case.
+// lost reports whether no in-sync replica can be trusted, which requires operator intervention.
 func (w *world) lost() bool {
 	broken := false
 	for _, r := range w.catalog.volume.GetReplicas() {
@@ -212,21 +213,21 @@ func (w *world) lost() bool {
 	return broken
 }
 
-// conn is one connection between a holder and a replica, and the session it
-// has there. Messages are carried out and answered in any order.
+// conn is a connection between a primary and a replica, with its session. Messages are executed and
+// answered in any order.
 type conn struct {
 	h       *primary
 	server  *server
 	run     int
 	peer    uint32
-	session uint64 // the holder's number for it; 0 until up
+	session uint64 // the primary's session number; 0 until connected
 	sess    *replica.Session
 	open    bool
 }
 
 const dialPause = 100 * time.Millisecond
 
-// dial tries to reach a replica until it is told not to.
+// dial retries connecting to a replica until the core drops it.
 func (h *primary) dial(peer uint32) {
 	w := h.w
 	if !h.alive() || !h.dials[peer] {
@@ -248,13 +249,13 @@ func (h *primary) dial(peer uint32) {
 			return
 		}
 		sess, info, err := r.Seal(h.epoch)
-		w.trace("%s sealed in epoch %d for holder %d: incarnation %d, health %d, %v", s.name, h.epoch, h.number, info.Incarnation, info.Health, err)
+		w.trace("%s sealed in epoch %d for primary %d: incarnation %d, health %d, %v", s.name, h.epoch, h.number, info.Incarnation, info.Health, err)
 		c := &conn{h: h, server: s, run: s.run, peer: peer, sess: sess, open: err == nil}
 		w.after(w.delay(), func() { h.dialled(c, info, err, again) })
 	})
 }
 
-// dialled is the holder's side of a dial.
+// dialled handles the result of a dial on the primary's side.
 func (h *primary) dialled(c *conn, info wire.Info, err error, again func()) {
 	if !h.alive() {
 		return
@@ -273,7 +274,7 @@ func (h *primary) dialled(c *conn, info wire.Info, err error, again func()) {
 	}
 }
 
-// refused asks the catalog what a higher epoch means.
+// refused consults the catalog after a replica has reported a higher epoch.
 func (h *primary) refused(peer uint32, sealed uint64, again func()) {
 	h.w.catalog.get(h.alive, func(v *argonv1.Volume) {
 		h.do(func(now time.Duration) []mirror.Effect {
@@ -286,8 +287,8 @@ func (h *primary) refused(peer uint32, sealed uint64, again func()) {
 	})
 }
 
-// close ends the connection. What was sent and not carried out never is; what
-// was carried out and not answered stays unanswered.
+// close closes the connection. Messages that have not executed are dropped, and executed messages
+// get no response.
 func (c *conn) close(clean bool) {
 	if !c.open {
 		return
@@ -296,7 +297,7 @@ func (c *conn) close(clean bool) {
 	h, w := c.h, c.h.w
 	stuck := c.server.hangs && c.near()
 	if c.server.up && c.server.run == c.run && !c.server.hangs {
-		_ = c.sess.Close(clean) // what it cannot note, the next opening finds out
+		_ = c.sess.Close(clean) // the next open detects anything that Close failed to record
 	}
 	w.after(0, func() {
 		h.do(func(now time.Duration) []mirror.Effect { return h.core.PeerDown(now, c.peer, c.session, stuck) })
@@ -304,7 +305,7 @@ func (c *conn) close(clean bool) {
 	})
 }
 
-// breakLater ends a connection over which nothing gets through, some time.
+// breakLater closes the connection after a random delay if it is still partitioned.
 func (c *conn) breakLater() {
 	c.h.w.after(c.h.w.between(100*time.Millisecond, 3*time.Second), func() {
 		if !c.through() {
@@ -318,7 +319,7 @@ func (c *conn) through() bool {
 	return c.h.w.reachable(a, b) && c.h.w.reachable(b, a)
 }
 
-// send carries a message to the replica and its answer back.
+// send delivers a message to the replica and returns its response to the primary.
 func (h *primary) send(e mirror.Effect) {
 	c := h.conns[e.Peer]
 	if c == nil || c.session != e.Session || !c.open {
@@ -353,7 +354,7 @@ func (c *conn) deliver(e mirror.Effect) {
 	w.after(w.delay(), func() { c.answer(e, buf, info, err) })
 }
 
-// carryOut has the replica do what an effect asks, with this memory.
+// execute runs an effect's message on the replica, using buf as its data.
 func (c *conn) carryOut(e mirror.Effect, buf []byte) (info wire.Info, err error) {
 	m := e.Message
 	m.Data = buf
@@ -387,7 +388,7 @@ func (c *conn) answer(e mirror.Effect, buf []byte, info wire.Info, err error) {
 	})
 }
 
-// content is a replica's whole data, as a fresh session reads it.
+// content returns all of a replica's data, read through a new session.
 func (s *server) content(epoch uint64) ([]byte, wire.Health, error) {
 	r, err := s.store.Get(volumeID, uint32(s.number))
 	if err != nil {

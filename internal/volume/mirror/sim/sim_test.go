@@ -19,11 +19,11 @@ import (
 )
 
 var (
-	seeds = flag.Int("seeds", 100, "how many seeds to run")
-	first = flag.Uint64("first", 1, "the first seed")
+	seeds = flag.Int("seeds", 100, "number of seeds to run")
+	first = flag.Uint64("first", 1, "first seed")
 )
 
-// TestSeeds runs many worlds. A failure names its seed; run it alone with
+// TestSeeds runs many simulations. A failure reports its seed, which can be rerun alone with:
 //
 //	go test ./internal/volume/mirror/sim -run TestSeeds -first SEED -seeds 1 -v
 func TestSeeds(t *testing.T) {
@@ -52,17 +52,17 @@ func TestSeeds(t *testing.T) {
 		}
 		return !t.Failed()
 	})
-	t.Logf("%d seeds: %d operations, %d attachments, %d faults, %d copies of a whole volume, %d of what had changed, %d snapshots, %d rollbacks, %d times grown, %d scrubs, %d replicas left as they were asked to, %d were flattened from their base, %d were made late, %d left for being slow, %d with one of their server's two disks",
+	t.Logf("%d seeds: %d operations, %d attachments, %d faults, %d full resyncs, %d incremental resyncs, %d snapshots, %d rollbacks, %d resizes, %d scrubs, %d replicas retired, %d flattened, %d created late, %d dropped as slow, %d dropped after a single-disk failure",
 		*seeds, operations.Load(), attachments.Load(), faults.Load(), whole.Load(), partial.Load(), snapshots.Load(), rollbacks.Load(), grown.Load(), scrubs.Load(), retired.Load(), flattened.Load(), late.Load(), shed.Load(), alone.Load())
 	if *seeds >= 200 && alone.Load() == 0 {
-		t.Error("no disk has died apart from its server")
+		t.Error("no single-disk failure occurred")
 	}
 	if operations.Load() < int64(*seeds)*50 {
-		t.Errorf("the worlds stood still: %d operations in %d", operations.Load(), *seeds)
+		t.Errorf("simulations stalled: %d operations in %d runs", operations.Load(), *seeds)
 	}
 }
 
-// forSeeds calls f for seeds on all processors, until it returns false.
+// forSeeds calls f for each seed, in parallel on all CPUs, until f returns false.
 func forSeeds(first uint64, n int, f func(seed uint64) bool) {
 	var next atomic.Uint64
 	next.Store(first)
@@ -79,18 +79,18 @@ func forSeeds(first uint64, n int, f func(seed uint64) bool) {
 	wg.Wait()
 }
 
-// TestSameSeedSameRun: a failure can be looked at again.
+// Runs are deterministic, so failures are reproducible.
 func TestSameSeedSameRun(t *testing.T) {
 	a, b := Run(Options{Seed: 3, Trace: true}), Run(Options{Seed: 3, Trace: true})
 	for i := range a.Trace {
 		if i >= len(b.Trace) || a.Trace[i] != b.Trace[i] {
-			t.Fatalf("the runs part at line %d:\n%s\n%s", i, a.Trace[i], b.Trace[i])
+			t.Fatalf("runs diverge at line %d:\n%s\n%s", i, a.Trace[i], b.Trace[i])
 		}
 	}
 }
 
-// TestBrokenRules breaks each rule, and expects that the checker notices. A
-// checker that cannot fail is worth nothing.
+// TestBrokenRules breaks each protocol rule in turn and expects the checker to detect it, which
+// proves that the checker can fail.
 func TestBrokenRules(t *testing.T) {
 	tests := []struct {
 		rule  string
@@ -98,37 +98,37 @@ func TestBrokenRules(t *testing.T) {
 		hooks replica.Hooks
 		late  bool
 	}{
-		{rule: "I1: acknowledged when one replica has it", brk: mirror.BreakAckBeforeAll},
-		{rule: "I1: flush answered when one replica has flushed", brk: mirror.BreakFlushBeforeAll},
-		{rule: "I1: flush answered without asking", brk: mirror.BreakFlushSkipped},
-		{rule: "I1: a flush counts for writes that were under way", brk: mirror.BreakFlushCoversAll},
-		{rule: "I1: flush answered without fdatasync", hooks: replica.Hooks{FlushWithoutSync: true}},
-		{rule: "I1: write answered and not carried out", hooks: replica.Hooks{AckBeforeWrite: true}},
-		{rule: "I2: a replica outside the set becomes the source", brk: mirror.BreakStaleSource},
-		{rule: "I3: acknowledged before the catalog agrees", brk: mirror.BreakAckBeforeShrink},
-		{rule: "I4: the sealed epoch is not kept on disk", hooks: replica.Hooks{ForgetSeal: true}},
-		{rule: "I4: a lower epoch is not refused", hooks: replica.Hooks{AcceptOldEpoch: true}},
-		{rule: "I5: in the set before the copy is done", brk: mirror.BreakEnterEarly},
+		{rule: "I1: write acknowledged after one replica", brk: mirror.BreakAckBeforeAll},
+		{rule: "I1: flush acknowledged after one replica", brk: mirror.BreakFlushBeforeAll},
+		{rule: "I1: flush acknowledged without being sent", brk: mirror.BreakFlushSkipped},
+		{rule: "I1: flush covers in-flight writes", brk: mirror.BreakFlushCoversAll},
+		{rule: "I1: flush acknowledged without fdatasync", hooks: replica.Hooks{FlushWithoutSync: true}},
+		{rule: "I1: write acknowledged before it is executed", hooks: replica.Hooks{AckBeforeWrite: true}},
+		{rule: "I2: out-of-sync replica becomes the source", brk: mirror.BreakStaleSource},
+		{rule: "I3: write acknowledged before the catalog commit", brk: mirror.BreakAckBeforeShrink},
+		{rule: "I4: sealed epoch is not persisted", hooks: replica.Hooks{ForgetSeal: true}},
+		{rule: "I4: lower epoch is accepted", hooks: replica.Hooks{AcceptOldEpoch: true}},
+		{rule: "I5: replica joins the set before resync completes", brk: mirror.BreakEnterEarly},
 		{rule: "I6: overlapping writes race", brk: mirror.BreakNoOrder},
 		{rule: "I7: a restarted replica stays in the set", brk: mirror.BreakIgnoreIncarnation},
-		{rule: "I7: a power cut goes unnoticed", hooks: replica.Hooks{KeepIncarnation: true}},
-		{rule: "I8: a failed replica goes on", hooks: replica.Hooks{IgnoreFailure: true}},
+		{rule: "I7: power cut is not detected", hooks: replica.Hooks{KeepIncarnation: true}},
+		{rule: "I8: failed replica keeps serving", hooks: replica.Hooks{IgnoreFailure: true}},
 		{rule: "stamps: none", hooks: replica.Hooks{ForgetStamp: true}},
 		{rule: "stamps: not durable before the data", hooks: replica.Hooks{LazyStamp: true}},
-		{rule: "rolls: while older writes are under way", brk: mirror.BreakRollUnfinished},
+		{rule: "rolls: while older writes are in flight", brk: mirror.BreakRollUnfinished},
 		{rule: "rolls: without a flush", brk: mirror.BreakRollUnflushed},
-		{rule: "copies: only what the source has stamped", brk: mirror.BreakSourceOnly},
-		{rule: "layers: a block is held before its content is durable", hooks: replica.Hooks{HoldBeforeData: true}},
-		{rule: "layers: a flush leaves what is provisional so", hooks: replica.Hooks{ForgetSettle: true}},
-		{rule: "layers: a stamp is provisional where blocks are written in place", hooks: replica.Hooks{StampLater: true}},
-		{rule: "layers: a block is held without the rest of its content", hooks: replica.Hooks{ForgetCopyUp: true}},
-		{rule: "layers: a block leaves its layer before it is durable below", hooks: replica.Hooks{MoveUnsynced: true}},
-		{rule: "snapshots: what was written before is not flushed after", hooks: replica.Hooks{ForgetFrozen: true}},
-		{rule: "snapshots: while writes are under way", brk: mirror.BreakSnapshotUnlocked},
+		{rule: "resync: uses only the source's stamps", brk: mirror.BreakSourceOnly},
+		{rule: "layers: block is marked present before its data is durable", hooks: replica.Hooks{HoldBeforeData: true}},
+		{rule: "layers: flush does not settle provisional state", hooks: replica.Hooks{ForgetSettle: true}},
+		{rule: "layers: provisional stamp for an in-place write", hooks: replica.Hooks{StampLater: true}},
+		{rule: "layers: block is marked present without copy-up", hooks: replica.Hooks{ForgetCopyUp: true}},
+		{rule: "layers: block leaves its layer before it is durable below", hooks: replica.Hooks{MoveUnsynced: true}},
+		{rule: "snapshots: frozen layer is not flushed", hooks: replica.Hooks{ForgetFrozen: true}},
+		{rule: "snapshots: while writes are in flight", brk: mirror.BreakSnapshotUnlocked},
 		{rule: "snapshots: ready before they are flushed", brk: mirror.BreakSnapshotUnflushed},
-		{rule: "late: a replica of the image passes for one that was in the set", late: true},
-		{rule: "sums: recorded of what is not flushed", brk: mirror.BreakSumUnflushed},
-		{rule: "sums: a record counts after its region was written", hooks: replica.Hooks{StaleSums: true}},
+		{rule: "late: new image-based replica is treated as previously in sync", late: true},
+		{rule: "sums: recorded for unflushed data", brk: mirror.BreakSumUnflushed},
+		{rule: "sums: stale checksum is used after a write", hooks: replica.Hooks{StaleSums: true}},
 	}
 	for _, tt := range tests {
 		t.Run(tt.rule, func(t *testing.T) {
@@ -142,21 +142,20 @@ func TestBrokenRules(t *testing.T) {
 				ran.Add(1)
 				if r := Run(Options{Seed: seed, Break: tt.brk, Hooks: tt.hooks, BreakLate: tt.late}); r.Violation != nil {
 					found.Add(1)
-					how.Do(func() { t.Logf("noticed after %d runs: %v", ran.Load(), r.Violation) })
+					how.Do(func() { t.Logf("detected after %d runs: %v", ran.Load(), r.Violation) })
 					return false
 				}
 				return true
 			})
 			if found.Load() == 0 {
-				t.Errorf("not noticed in %d runs", within)
+				t.Errorf("not detected in %d runs", within)
 			}
 		})
 	}
 }
 
-// TestRestoredCatalog puts the catalog back to an older state, in which a
-// replica was in sync that has missed a lot since (I9). The others know better,
-// so nobody may serve.
+// TestRestoredCatalog restores the catalog to an older state that lists a now stale replica as in
+// sync (I9). The other replicas have seen a higher epoch, so no primary may serve.
 func TestRestoredCatalog(t *testing.T) {
 	for _, tt := range []struct {
 		name    string
@@ -183,25 +182,24 @@ func TestRestoredCatalog(t *testing.T) {
 					w.run(w.now+3*time.Second, never)
 				}
 				w.current.over = true
-				w.run(w.now+time.Second, never) // what it has sent arrives nowhere
+				w.run(w.now+time.Second, never) // let its in-flight messages drain
 				w.catalog.volume = old
 				clear(w.cut)
 				w.move(w.servers[3])
 				w.run(w.now+20*time.Second, never)
 				if w.current.served != tt.noticed {
-					t.Errorf("seed %d: a holder served: %v, it ended with %v", seed, w.current.served, w.current.core.Err())
+					t.Errorf("seed %d: primary served: %v, ended with %v", seed, w.current.served, w.current.core.Err())
 				}
 				if !tt.noticed && !errors.Is(w.current.core.Err(), mirror.ErrCatalogBehind) {
-					t.Errorf("seed %d: the attachment ended with %v", seed, w.current.core.Err())
+					t.Errorf("seed %d: attachment ended with %v", seed, w.current.core.Err())
 				}
 			}
 		})
 	}
 }
 
-// TestRebootCopiesLittle: a server that loses power and comes back, and one
-// that a holder loses without notice, get what was written meanwhile and shortly
-// before, and never the whole volume.
+// After a replica's server loses power, or the primary's server crashes, resync copies only the
+// data written during and shortly before the outage, never the whole volume.
 func TestRebootCopiesLittle(t *testing.T) {
 	copied := uint64(0)
 	for seed := range uint64(20) {
@@ -215,7 +213,7 @@ func TestRebootCopiesLittle(t *testing.T) {
 		w.run(10*time.Second, never)
 		w.servers[0].crash(true)
 		w.run(w.now+20*time.Second, never)
-		w.servers[3].crash(false) // the holder's
+		w.servers[3].crash(false) // the primary's server
 		most := uint64(0)
 		for end := w.now + 20*time.Second; w.now < end && w.violation == nil; w.run(w.now+time.Millisecond, never) {
 			if h := w.current; h.alive() && h.core != nil {
@@ -225,20 +223,20 @@ func TestRebootCopiesLittle(t *testing.T) {
 			}
 		}
 		if r := w.result(); r.Violation != nil || r.Whole > 0 || r.Partial < 3 {
-			t.Errorf("seed %d: %d whole and %d partial copies, %v", seed, r.Whole, r.Partial, r.Violation)
+			t.Errorf("seed %d: %d full and %d incremental resyncs, %v", seed, r.Whole, r.Partial, r.Violation)
 		}
 		if most >= volumeSize/2 {
-			t.Errorf("seed %d: a copy was to move %d of %d bytes", seed, most, volumeSize)
+			t.Errorf("seed %d: a resync covered %d of %d bytes", seed, most, volumeSize)
 		}
 		copied += most
 	}
 	if copied == 0 {
-		t.Error("nothing was copied at all")
+		t.Error("nothing was resynced")
 	}
 }
 
-// TestRetire: a replica that is asked to leave does, if as many as are wanted
-// stay, and is copied to once it is wanted again.
+// A retiring replica leaves the in-sync set if the desired number of replicas remains, and is
+// resynced once it is needed again.
 func TestRetire(t *testing.T) {
 	inSync := func(w *world) int {
 		n := 0
@@ -258,13 +256,13 @@ func TestRetire(t *testing.T) {
 		w.move(w.servers[0])
 		w.run(2*time.Second, never)
 		for _, step := range []struct {
-			retire []uint32 // among them the holder's own
+			retire []uint32 // includes the primary's local replica
 			wanted uint32
 			want   int
 		}{
 			{[]uint32{1}, 3, 3}, {[]uint32{1}, 2, 2}, {[]uint32{1, 2}, 1, 1}, {[]uint32{1, 2, 3}, 1, 1}, {nil, 3, 3},
 		} {
-			w.change("others are wanted", func(v *argonv1.Volume) {
+			w.change("change the desired replicas", func(v *argonv1.Volume) {
 				v.DesiredReplicas = step.wanted
 				for _, r := range v.GetReplicas() {
 					r.Retiring = slices.Contains(step.retire, r.GetId())
@@ -272,7 +270,7 @@ func TestRetire(t *testing.T) {
 			})
 			w.run(w.now+10*time.Second, never)
 			if got := inSync(w); got != step.want || !w.current.alive() {
-				t.Errorf("seed %d, %v: %d replicas in sync; the holder is alive: %v", seed, step, got, w.current.alive())
+				t.Errorf("seed %d, %v: %d replicas in sync; primary alive: %v", seed, step, got, w.current.alive())
 			}
 		}
 		if r := w.result(); r.Violation != nil {
@@ -281,8 +279,8 @@ func TestRetire(t *testing.T) {
 	}
 }
 
-// TestScrubRepairs: what a disk changes behind everybody's back is found and repaired
-// from a copy that is as it was recorded.
+// A scrub detects silent corruption and repairs it from a replica that matches the recorded
+// checksum.
 func TestScrubRepairs(t *testing.T) {
 	for seed := range uint64(10) {
 		w := newWorld(Options{Seed: seed})
@@ -296,16 +294,16 @@ func TestScrubRepairs(t *testing.T) {
 		w.think = 24 * time.Hour
 		w.run(w.now+2*time.Second, never)
 		if s := w.scrub(); s.GetFinished() != 1 || s.GetRegions() != volumeSize/grain || s.GetRepaired()+s.GetUnresolved() != 0 {
-			t.Fatalf("seed %d: the first scrub: %v", seed, s)
+			t.Fatalf("seed %d: first scrub: %v", seed, s)
 		}
 		if err := w.servers[1].rot(int64(seed) * grain); err != nil {
 			t.Fatal(err)
 		}
 		if s := w.scrub(); s.GetFinished() != 2 || s.GetRepaired() != 1 || s.GetUnresolved() != 0 {
-			t.Errorf("seed %d: the scrub after a byte had changed: %v", seed, s)
+			t.Errorf("seed %d: scrub after corruption: %v", seed, s)
 		}
 		if s := w.scrub(); s.GetRepaired()+s.GetUnresolved() != 0 {
-			t.Errorf("seed %d: the scrub after that: %v", seed, s)
+			t.Errorf("seed %d: scrub after repair: %v", seed, s)
 		}
 		w.detach()
 		w.run(w.now+10*time.Second, func() bool { return w.catalog.volume.GetAttachment() == nil })

@@ -12,25 +12,25 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/replica"
 )
 
-// This file is what operators want of the volume beside its I/O — snapshots,
-// rollbacks, growth, scrubs, fewer replicas — and what the servers' agents do about it.
+// This file simulates operator requests (snapshots, rollbacks, resizes, scrubs and replica
+// retirement) and the agents' handling of them.
 
 const (
-	// maxSectors bounds how far a volume grows.
+	// maxSectors is the maximum size that a volume grows to.
 	maxSectors = sectors + 16
-	// maxWished bounds how many snapshots a volume has.
+	// maxSnapshots is the maximum number of snapshots of a volume.
 	maxWished = 4
-	// operators is the holder that the checker knows operators by.
+	// operators is the primary number under which the checker records operator actions.
 	operators = 0
 )
 
-// kept is a snapshot as it was when it became ready.
+// savedSnapshot holds a snapshot's contents at the time it became ready.
 type kept struct {
-	content []byte // nil: nobody could be asked
+	content []byte // nil if no replica could be read
 	read    opID
 }
 
-// wish lets an operator want one thing, then plans the next.
+// randomRequest issues one random operator request and schedules the next.
 func (w *world) wish() {
 	if w.quiet {
 		return
@@ -44,13 +44,13 @@ func (w *world) wish() {
 	case p < 0.75:
 		w.wishRollback()
 	case p < 0.85 && v.GetSizeBytes() < maxSectors*volume.SectorSize:
-		w.change("the volume shall grow", func(v *argonv1.Volume) {
-			// Never less than what was wanted before: a replica may be there already.
+		w.change("resize requested", func(v *argonv1.Volume) {
+			// Never lower the desired size, because a replica may already have grown to it.
 			v.DesiredSizeBytes = max(v.GetDesiredSizeBytes(), v.GetSizeBytes()+uint64(1+w.rng.IntN(6))*volume.SectorSize)
 			v.DesiredSizeBytes = min(v.DesiredSizeBytes, maxSectors*volume.SectorSize)
 		})
 	default:
-		w.change("the volume shall be scrubbed", func(v *argonv1.Volume) {
+		w.change("scrub requested", func(v *argonv1.Volume) {
 			if v.Scrub == nil {
 				v.Scrub = &argonv1.Scrub{}
 			}
@@ -60,14 +60,14 @@ func (w *world) wish() {
 	w.after(w.between(100*time.Millisecond, 4*time.Second), w.wish)
 }
 
-// change is what a handler does to the record, at once.
+// change modifies the record immediately, as an API handler would.
 func (w *world) change(what string, change func(*argonv1.Volume)) {
 	w.trace("%s", what)
 	w.catalog.alter(change)
 }
 
-// wishFewer has a replica leave the set, and wants it back after a while. The
-// holder keeps it if no other could carry on.
+// requestRetirement asks a replica to leave the in-sync set and cancels the request after a while.
+// The primary keeps the replica if no other could take over.
 func (w *world) wishFewer() {
 	if w.quiet {
 		return
@@ -84,9 +84,9 @@ func (w *world) wishFewer() {
 			}
 		}
 	}
-	w.change("a replica shall leave", retire(true))
+	w.change("replica retirement requested", retire(true))
 	w.after(w.between(50*time.Millisecond, 4*time.Second), func() {
-		w.change("no replica shall leave", retire(false))
+		w.change("cancel replica retirement", retire(false))
 		w.after(w.between(100*time.Millisecond, 4*time.Second), w.wishFewer)
 	})
 }
@@ -94,7 +94,7 @@ func (w *world) wishFewer() {
 func (w *world) wishSnapshot() {
 	id := max(w.catalog.volume.GetNextSnapshotId(), 1)
 	w.kept[id] = &kept{read: w.checker.Read(operators, 0, maxSectors)}
-	w.change("a snapshot is wanted", func(v *argonv1.Volume) {
+	w.change("snapshot requested", func(v *argonv1.Volume) {
 		v.NextSnapshotId = id + 1
 		v.Snapshots = append(v.Snapshots, &argonv1.Snapshot{Id: id, State: argonv1.SnapshotState_SNAPSHOT_STATE_CREATING})
 	})
@@ -104,12 +104,12 @@ func (w *world) deleteSnapshot(id uint32) {
 	if w.catalog.volume.GetRollbackTo() == id {
 		return
 	}
-	w.change("a snapshot is deleted", func(v *argonv1.Volume) {
+	w.change("snapshot deleted", func(v *argonv1.Volume) {
 		v.Snapshots = slices.DeleteFunc(v.Snapshots, func(s *argonv1.Snapshot) bool { return s.GetId() == id })
 	})
 }
 
-// wishRollback detaches the volume, and asks for a rollback once nobody uses it.
+// requestRollback detaches the volume and requests a rollback once it is unused.
 func (w *world) wishRollback() {
 	w.detach()
 	w.after(w.between(10*time.Millisecond, time.Second), func() {
@@ -126,8 +126,8 @@ func (w *world) wishRollback() {
 	})
 }
 
-// rollBackTo tells the checker that every sector will be written, with what the
-// snapshot holds.
+// rollBackTo requests a rollback and records it in the checker as a write of the snapshot's
+// contents to every sector.
 func (w *world) rollBackTo(id uint32, content []byte) {
 	for i := range maxSectors {
 		v := value(0)
@@ -136,13 +136,13 @@ func (w *world) rollBackTo(id uint32, content []byte) {
 		}
 		w.rollback = append(w.rollback, w.checker.Write(operators, i, 1, v, true))
 	}
-	w.change("the volume is to be rolled back", func(v *argonv1.Volume) { v.RollbackTo = id })
+	w.change("rollback requested", func(v *argonv1.Volume) { v.RollbackTo = id })
 }
 
-// follow notes what the record says for the first time.
+// follow reacts to the changes between two versions of the record.
 func (w *world) follow(before, after *argonv1.Volume) {
 	if before.GetRollbackTo() != 0 && after.GetRollbackTo() == 0 {
-		w.trace("the volume is rolled back")
+		w.trace("rollback complete")
 		for _, id := range w.rollback {
 			w.checker.Answered(id, nil)
 		}
@@ -152,7 +152,7 @@ func (w *world) follow(before, after *argonv1.Volume) {
 	if after.GetScrub().GetFinished() > before.GetScrub().GetFinished() {
 		w.stats.Scrubs++
 		if s := after.GetScrub(); s.GetRepaired()+s.GetUnresolved() > 0 && !w.rotten {
-			w.fail("a scrub found a difference that nobody made: %v", s)
+			w.fail("scrub found a mismatch although no corruption was injected: %v", s)
 		}
 	}
 	if after.GetSizeBytes() > before.GetSizeBytes() {
@@ -174,8 +174,8 @@ func (w *world) follow(before, after *argonv1.Volume) {
 	}
 }
 
-// ready looks at a snapshot at once: what it holds was the volume's content at
-// some instant since it was asked for, and will never be anything else.
+// ready checks a snapshot as soon as it is ready. Its contents must equal the volume's at some
+// instant since the request, and must never change.
 func (w *world) ready(s *argonv1.Snapshot) {
 	w.stats.Snapshots++
 	k := w.kept[s.GetId()]
@@ -194,14 +194,14 @@ func (w *world) ready(s *argonv1.Snapshot) {
 		got[i] = v
 	}
 	w.checker.Answered(k.read, got)
-	if w.chance(0.1) && !w.quiet { // what only seems to be safe shows now
+	if w.chance(0.1) && !w.quiet { // expose data that only appears to be durable
 		srv := w.servers[s.GetReplicaIds()[w.rng.IntN(len(s.GetReplicaIds()))]-1]
 		w.after(w.between(0, 5*time.Millisecond), func() { srv.crash(true) })
 	}
 }
 
-// compareSnapshot expects the same content on every replica that has the
-// snapshot, now as ever.
+// compareSnapshot checks that every replica with the snapshot still has the same, unchanged
+// contents.
 func (w *world) compareSnapshot(s *argonv1.Snapshot) {
 	k := w.kept[s.GetId()]
 	for _, id := range s.GetReplicaIds() {
@@ -211,20 +211,20 @@ func (w *world) compareSnapshot(s *argonv1.Snapshot) {
 		}
 		b, err := srv.snapshot(s.GetId(), s.GetSizeBytes())
 		if err != nil {
-			w.fail("snapshot %d cannot be read on %s, which has it: %w", s.GetId(), srv.name, err)
+			w.fail("read snapshot %d on %s: %w", s.GetId(), srv.name, err)
 			return
 		}
 		if k.content == nil {
 			k.content = b
 		}
 		if i := firstDifference(k.content, b); i >= 0 || len(b) != len(k.content) {
-			w.fail("snapshot %d on %s is not what it was: sector %d differs", s.GetId(), srv.name, i/volume.SectorSize)
+			w.fail("snapshot %d on %s has changed: sector %d differs", s.GetId(), srv.name, i/volume.SectorSize)
 			return
 		}
 	}
 }
 
-// snapshot is the content of a snapshot on the server.
+// snapshot returns the contents of a snapshot on the server.
 func (s *server) snapshot(id uint32, size uint64) ([]byte, error) {
 	r, err := s.store.Get(volumeID, uint32(s.number))
 	if err != nil {
@@ -238,14 +238,14 @@ func (s *server) snapshot(id uint32, size uint64) ([]byte, error) {
 	return b, errors.Join(view.ReadAt(b, 0), view.Close())
 }
 
-// maintenance does what the agent of a server does for its replica: it forgets
-// snapshots that are deleted, as far as it knows, and gives their space back.
+// maintenance simulates the agent's upkeep of a server's replica: it drops the snapshots that it
+// knows to be deleted and reclaims their space.
 func (w *world) maintenance(s *server) {
 	w.after(w.between(20*time.Millisecond, 500*time.Millisecond), func() {
 		if s.up && s.view != nil && !w.uncompacted {
-			// A disk that failed is the holder's to find out.
+			// Detecting a failed disk is the primary's job.
 			if err := errors.Join(s.compact(), s.flatten()); err != nil && !s.dead && !errors.Is(err, volume.ErrNoSpace) && !errors.Is(err, replica.ErrFailed) {
-				w.fail("%s cannot give space back: %w", s.name, err)
+				w.fail("%s: reclaim space: %w", s.name, err)
 			}
 		}
 		w.maintenance(s)
@@ -260,7 +260,7 @@ func (s *server) compact() error {
 	for _, here := range r.Snapshots() {
 		wanted := slices.ContainsFunc(s.view.GetSnapshots(), func(x *argonv1.Snapshot) bool { return x.GetId() == here.ID })
 		if !wanted && here.ID < s.view.GetNextSnapshotId() {
-			s.w.trace("%s forgets snapshot %d", s.name, here.ID)
+			s.w.trace("%s drops snapshot %d", s.name, here.ID)
 			if err := r.Forget(here.ID); err != nil {
 				return err
 			}
@@ -270,7 +270,7 @@ func (s *server) compact() error {
 	return err
 }
 
-// wished reports whether everything that operators want is done.
+// requestsDone reports whether all operator requests are complete.
 func wished(v *argonv1.Volume) bool {
 	return v.GetRollbackTo() == 0 && v.GetDesiredSizeBytes() <= v.GetSizeBytes() &&
 		v.GetScrub().GetRequested() == v.GetScrub().GetFinished() &&

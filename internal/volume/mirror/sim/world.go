@@ -13,39 +13,39 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/replica"
 )
 
-// Options choose a run. The same options give the same run.
+// Options configures a run. The same options always produce the same run.
 type Options struct {
 	Seed uint64
-	// Length is how long faults happen, in the world's time [20 s].
+	// Length is the simulated time during which faults are injected. The default is 20 s.
 	Length time.Duration
-	// Break and Hooks switch rules off, in the holder and in the replicas.
+	// Break and Hooks disable protocol rules in the primary and in the replicas, respectively.
 	Break mirror.Breakage
 	Hooks replica.Hooks
-	// BreakLate has a replica that is made late pass for one that was in the set.
+	// BreakLate makes a replica that is created late pose as a former member of the in-sync set.
 	BreakLate bool
-	// Trace keeps what happened, for a reader.
+	// Trace enables a human-readable event trace.
 	Trace bool
 }
 
-// Result is what a run came to.
+// Result is the outcome of a run.
 type Result struct {
-	// Violation is what the checker found; nil if the promise was kept.
+	// Violation is the checker's finding, or nil if all guarantees held.
 	Violation error
 	Trace     []string
-	// Operations that were answered, attachments, faults that were made.
+	// These fields count completed operations, attachments and injected faults.
 	Operations, Attachments, Faults int
-	// Copies of a whole volume, and of what had changed.
+	// Whole and Partial count full and incremental resyncs.
 	Whole, Partial int
-	// What operators wanted and got.
+	// These fields count completed operator requests.
 	Snapshots, Rollbacks, Grown, Scrubs, Retired, Flattened, Late int
-	// Shed are the replicas that left because they were slow.
+	// Shed counts the replicas that were dropped from the in-sync set for being slow.
 	Shed int
-	// DiedAlone are those that left because their disk died, while their server and its other disk went on.
+	// DiskOnlyFailures counts the replicas that left the set because their disk died while their
+	// server and its other disk kept working.
 	DiedAlone int
 }
 
-// world is everything there is. One goroutine, one clock, one source of
-// chance.
+// world holds the entire simulation state. It uses one goroutine, one clock and one random source.
 type world struct {
 	opts  Options
 	rng   *rand.Rand
@@ -54,32 +54,32 @@ type world struct {
 	seq   int
 
 	servers   []*server
-	cut       map[[2]int]bool // from, to: nothing gets through
+	cut       map[[2]int]bool // partitioned links, as (from, to)
 	catalog   *catalog
 	primaries []*primary
 	current   *primary
-	quiet     bool // the faults are over
-	// kept are the snapshots that were wanted; rollback are the writes that one
-	// under way is to the checker.
+	quiet     bool // fault injection has stopped
+	// kept holds the requested snapshots. rollback holds the checker's writes for the rollback in
+	// progress.
 	kept     map[uint32]*kept
 	rollback []opID
-	// fewer: replicas are asked to leave now and then.
+	// retireReplicas enables occasional replica retirement.
 	fewer bool
-	// twins: the first two replicas lie on two disks of one server.
+	// twins puts the first two replicas on two disks of one server.
 	twins bool
-	// touchy: holders take a replica for slow that is only a little late.
+	// eagerShedding makes primaries treat a slightly delayed replica as slow.
 	touchy bool
-	// based: the volume begins with an image.
+	// based gives the volume a base image.
 	based bool
-	// late is the replica that is made of the image while the volume is used
-	// already; 0: none is to be.
+	// late is the ID of the replica that is created from the image while the volume is already in
+	// use, or 0 for none.
 	late uint32
-	// rotten: a disk changed what was written to it.
+	// rotten is true if silent corruption has been injected.
 	rotten bool
-	// uncompacted: no server gives back what deleted snapshots took.
+	// uncompacted prevents servers from reclaiming the space of deleted snapshots.
 	uncompacted bool
-	// think is the longest that a client thinks. Where it is long, few regions
-	// are written between two rolls.
+	// think is the client's maximum think time. With a long think time, few regions are written
+	// between two rolls.
 	think time.Duration
 
 	checker   *Checker
@@ -109,20 +109,20 @@ func (q *eventQueue) Pop() any {
 	return e
 }
 
-// after lets something happen after d.
+// after schedules do to run after d.
 func (w *world) after(d time.Duration, do func()) {
 	w.seq++
 	heap.Push(&w.queue, event{at: w.now + d, seq: w.seq, do: do})
 }
 
-// between is a random duration.
+// between returns a random duration in [lo, hi).
 func (w *world) between(lo, hi time.Duration) time.Duration {
 	return lo + time.Duration(w.rng.Int64N(int64(hi-lo)))
 }
 
 func (w *world) chance(p float64) bool { return w.rng.Float64() < p }
 
-// run lets everything happen until the time, or until stop says so.
+// run processes events until the given time or until stop returns true.
 func (w *world) run(until time.Duration, stop func() bool) {
 	for w.violation == nil && len(w.queue) > 0 && w.queue[0].at <= until && !stop() {
 		e := heap.Pop(&w.queue).(event)
@@ -147,7 +147,7 @@ func (w *world) fail(format string, args ...any) {
 	}
 }
 
-// delay is how long a message takes.
+// delay returns a random message latency.
 func (w *world) delay() time.Duration {
 	if w.chance(0.02) {
 		return w.between(time.Millisecond, 300*time.Millisecond)
@@ -155,13 +155,13 @@ func (w *world) delay() time.Duration {
 	return w.between(20*time.Microsecond, 2*time.Millisecond)
 }
 
-// reachable reports whether messages get from one server to another.
+// reachable reports whether messages can travel from one server to another.
 func (w *world) reachable(from, to int) bool {
 	l := w.link(from, to)
 	return l[0] == l[1] || !w.cut[l]
 }
 
-// link is the way from one disk's server to another's.
+// link returns the network link between the servers of two disks.
 func (w *world) link(from, to int) [2]int {
 	l := [2]int{from, to}
 	for i := range l {
@@ -172,8 +172,8 @@ func (w *world) link(from, to int) [2]int {
 	return l
 }
 
-// catalog is the cluster's record of the volume: linearizable, slow at times,
-// away at times.
+// catalog simulates the cluster's record of the volume. It is linearizable, but sometimes slow or
+// unavailable.
 type catalog struct {
 	w        *world
 	volume   *argonv1.Volume
@@ -183,9 +183,9 @@ type catalog struct {
 
 const catalogPause = 200 * time.Millisecond
 
-// update changes the record as mirror.Catalog says: it is tried until the
-// outcome is known, as long as alive says so. An answer may get lost after the
-// change was made.
+// update changes the record with the semantics of mirror.Catalog: it retries until the outcome is
+// known, for as long as alive returns true. A response may be lost after the change has been
+// committed.
 func (c *catalog) update(alive func() bool, change func(*argonv1.Volume) error, then func(*argonv1.Volume, error)) {
 	w := c.w
 	w.after(w.between(time.Millisecond, 30*time.Millisecond), func() {
@@ -220,7 +220,7 @@ func (c *catalog) get(alive func() bool, then func(*argonv1.Volume)) {
 	})
 }
 
-// alter changes the record at once, as somebody else than a holder does.
+// alter changes the record immediately, as a writer other than the primary would.
 func (c *catalog) alter(change func(*argonv1.Volume)) {
 	v := proto.CloneOf(c.volume)
 	change(v)
@@ -229,7 +229,7 @@ func (c *catalog) alter(change func(*argonv1.Volume)) {
 
 var errReadOnly = fmt.Errorf("read only")
 
-// commit makes v the record, and tells the holders, some time.
+// commit makes v the current record and notifies the primaries after a random delay.
 func (c *catalog) commit(v *argonv1.Volume) {
 	c.revision++
 	v.Meta.Revision = c.revision
@@ -246,8 +246,8 @@ func (c *catalog) commit(v *argonv1.Volume) {
 	}
 }
 
-// settled notes which replicas begin anew in the in-sync set: what they lost
-// before does not count any more.
+// noteRejoined records which replicas have rejoined the in-sync set. Their earlier data loss no
+// longer matters.
 func (w *world) settled(before, after *argonv1.Volume) {
 	for _, r := range after.GetReplicas() {
 		was := before.GetReplicas()[r.GetId()-1]

@@ -1,8 +1,8 @@
-// Package nbdclient is an NBD client: for programs' volumes, tests and benchmarks.
+// Package nbdclient implements a pipelined NBD client over a Unix socket. It is used for app
+// volumes, tests and benchmarks.
 //
-// What lives here: the client side of the NBD protocol, pipelined, over a unix
-// socket. What must not: anything that the server imports, so that the two
-// only agree where both follow the protocol's document.
+// The server must not import anything from this package, so that the two agree only where both
+// follow the protocol specification.
 package nbdclient
 
 import (
@@ -21,19 +21,20 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/nbd/proto"
 )
 
-// Options say how to connect.
+// Options configures a connection.
 type Options struct {
-	// Export is the name to ask for; the empty one is the server's default.
+	// Export is the export name. The empty name selects the server's default.
 	Export string
-	// Simple does without structured replies, and thus without Status.
+	// Simple disables structured replies, and therefore Status.
 	Simple bool
 	// OldHandshake uses NBD_OPT_EXPORT_NAME alone, which implies Simple.
 	OldHandshake bool
 }
 
-// Client is a connection. Safe for concurrent use.
+// Client is a connection to an NBD server. It is safe for concurrent use.
 type Client struct {
-	// Size of the export in bytes, and what else the server announced.
+	// Size is the size of the export in bytes. It and the following fields are announced by the
+	// server.
 	Size       int64
 	Flags      uint16
 	MinBlock   uint32
@@ -53,35 +54,35 @@ type Client struct {
 	mu      sync.Mutex
 	cookie  uint64
 	pending map[uint64]*Call
-	err     error // why no more calls are possible
+	err     error // err is the reason why no more calls are possible.
 }
 
-// Call is a request under way.
+// Call is an NBD request.
 type Call struct {
 	Command proto.Command
 	Flags   proto.CommandFlags
 	Off     int64
-	// Len in bytes; of a read or write it is that of Data.
+	// Len is the length in bytes. For a read or write, it is set to the length of Data.
 	Len int64
-	// Data is what is written, or where a read puts what it read. It must not
-	// be touched until the call is done.
+	// Data is the data to write, or the buffer for a read. It must not be accessed until the call
+	// is done.
 	Data []byte
-	// Extents are what a block status request found.
+	// Extents is the result of a block status request.
 	Extents []Extent
 	// Err is set when the call is done.
 	Err error
-	// Done gets the call when it is done; it needs room for it. Nil: nobody
-	// wants to know.
+	// Done receives the call when it completes, and must have enough buffer capacity. It may be
+	// nil.
 	Done chan *Call
 }
 
-// Extent is a part of the answer to a block status request.
+// Extent is one element of a block status reply.
 type Extent struct {
 	Len   int64
 	Flags uint32
 }
 
-// Error is an error that the server answered with.
+// Error is an error returned by the server.
 type Error struct {
 	Errno   proto.Errno
 	Message string
@@ -89,7 +90,7 @@ type Error struct {
 
 func (e *Error) Error() string { return fmt.Sprintf("NBD error %d: %s", e.Errno, e.Message) }
 
-// Errno is the error number of an *Error, 0 of any other error.
+// Errno returns the error number of an *Error, or 0 for any other error.
 func Errno(err error) proto.Errno {
 	var e *Error
 	if errors.As(err, &e) {
@@ -98,10 +99,10 @@ func Errno(err error) proto.Errno {
 	return 0
 }
 
-// ErrClosed says that Close or Abort was called.
+// ErrClosed is returned after Close or Abort has been called.
 var ErrClosed = errors.New("the NBD client was closed")
 
-// Dial connects to the unix socket at path and chooses an export.
+// Dial connects to the Unix socket at path and selects an export.
 func Dial(ctx context.Context, path string, opts Options) (*Client, error) {
 	c, err := connect(ctx, path, opts)
 	if err != nil {
@@ -111,7 +112,7 @@ func Dial(ctx context.Context, path string, opts Options) (*Client, error) {
 	return c, nil
 }
 
-// DialURI is Dial for an export on a unix socket, such as nbd+unix:///name?socket=path.
+// DialURI is like Dial for a URI of the form nbd+unix:///name?socket=path.
 func DialURI(ctx context.Context, uri string) (*Client, error) {
 	u, err := url.Parse(uri)
 	if err != nil {
@@ -120,16 +121,16 @@ func DialURI(ctx context.Context, uri string) (*Client, error) {
 	return Dial(ctx, u.Query().Get("socket"), Options{Export: strings.TrimPrefix(u.Path, "/")})
 }
 
-// Hand does so for somebody else, who speaks with the server from then on, such as this host's
-// kernel. It returns what the server has announced, too.
+// DialFile performs the handshake and returns the connection as a file, for another user such as
+// the kernel to take over. It also returns the size and flags that the server announced.
 func Hand(ctx context.Context, path string, opts Options) (conn *os.File, size int64, flags uint16, err error) {
 	c, err := connect(ctx, path, opts)
 	if err != nil {
 		return nil, 0, 0, err
 	}
-	defer c.nc.Close() // the file is another's
+	defer c.nc.Close() // The returned file is a duplicate that the caller owns.
 	if conn, err = c.nc.(*net.UnixConn).File(); err != nil {
-		return nil, 0, 0, fmt.Errorf("hand an NBD connection on: %w", err)
+		return nil, 0, 0, fmt.Errorf("duplicate NBD connection: %w", err)
 	}
 	return conn, c.Size, c.Flags, nil
 }
@@ -152,7 +153,7 @@ func connect(ctx context.Context, path string, opts Options) (*Client, error) {
 	return c, nil
 }
 
-// Go starts a call; any number may be under way.
+// Go starts a call without waiting for it. Any number of calls may be in flight.
 func (c *Client) Go(call *Call) {
 	if call.Command == proto.CmdRead || call.Command == proto.CmdWrite {
 		call.Len = int64(len(call.Data))
@@ -200,7 +201,7 @@ func (c *Client) Do(call *Call) error {
 	return (<-call.Done).Err
 }
 
-// ReadAt implements io.ReaderAt, but knows no short reads.
+// ReadAt implements io.ReaderAt. It never returns a short read.
 func (c *Client) ReadAt(p []byte, off int64) (int, error) {
 	if err := c.Do(&Call{Command: proto.CmdRead, Data: p, Off: off}); err != nil {
 		return 0, err
@@ -216,10 +217,10 @@ func (c *Client) WriteAt(p []byte, off int64) (int, error) {
 	return len(p), nil
 }
 
-// Flush makes what was written before durable.
+// Flush makes all completed writes durable.
 func (c *Client) Flush() error { return c.Do(&Call{Command: proto.CmdFlush}) }
 
-// Trim gives a range up.
+// Trim discards a range.
 func (c *Client) Trim(off, length int64) error {
 	return c.Do(&Call{Command: proto.CmdTrim, Off: off, Len: length})
 }
@@ -229,15 +230,15 @@ func (c *Client) Zero(off, length int64) error {
 	return c.Do(&Call{Command: proto.CmdWriteZeroes, Off: off, Len: length})
 }
 
-// Status asks what is allocated in a range.
+// Status returns the allocation status of a range.
 func (c *Client) Status(off, length int64) ([]Extent, error) {
 	call := &Call{Command: proto.CmdBlockStatus, Off: off, Len: length}
 	err := c.Do(call)
 	return call.Extents, err
 }
 
-// Close says goodbye and waits until the server has answered what it was asked
-// and hung up. What it does not answer fails with ErrClosed.
+// Close sends a disconnect request, and waits until the server has replied to the pending calls and
+// closed the connection. Calls without a reply fail with ErrClosed.
 func (c *Client) Close() error {
 	c.refuse(ErrClosed)
 	if err := c.send(&Call{Command: proto.CmdDisc}, 0); err != nil {
@@ -247,14 +248,14 @@ func (c *Client) Close() error {
 	return nil
 }
 
-// Abort hangs up at once. Calls under way fail with ErrClosed.
+// Abort closes the connection immediately. Pending calls fail with ErrClosed.
 func (c *Client) Abort() {
 	c.refuse(ErrClosed)
 	_ = c.nc.Close()
 	c.received.Wait()
 }
 
-// refuse fails all calls from now on. Only the first reason counts.
+// setErr makes all future calls fail. Only the first error is kept.
 func (c *Client) refuse(err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -327,7 +328,7 @@ func (c *Client) receiveReply() error {
 		_, _ = c.r.Discard(proto.StructuredReplySize)
 		return c.structuredReply(chunk)
 	default:
-		return fmt.Errorf("reply begins with %#x", magic)
+		return fmt.Errorf("invalid reply magic %#x", magic)
 	}
 }
 
@@ -337,7 +338,7 @@ func (c *Client) simpleReply(errno proto.Errno, cookie uint64) error {
 		return err
 	}
 	if call.Command == proto.CmdRead && c.structured {
-		return errors.New("a read got a simple reply, but structured ones were agreed on")
+		return errors.New("simple reply to a read although structured replies were negotiated")
 	}
 	if errno != 0 {
 		c.done(cookie, call, &Error{Errno: errno})
@@ -366,7 +367,7 @@ func (c *Client) structuredReply(ch chunk) error {
 	switch ch.typ {
 	case proto.ReplyNone:
 		if ch.length != 0 {
-			return fmt.Errorf("empty chunk of %d bytes", ch.length)
+			return fmt.Errorf("invalid length %d for an empty chunk", ch.length)
 		}
 	case proto.ReplyOffsetData:
 		err = c.dataChunk(call, ch.length)
@@ -377,7 +378,7 @@ func (c *Client) structuredReply(ch chunk) error {
 	case proto.ReplyError, proto.ReplyErrorOffset:
 		err = c.errorChunk(call, ch.length)
 	default:
-		err = fmt.Errorf("chunk of type %d", ch.typ)
+		err = fmt.Errorf("unknown chunk type %d", ch.typ)
 	}
 	if err != nil {
 		return err
@@ -391,14 +392,14 @@ func (c *Client) structuredReply(ch chunk) error {
 func (c *Client) dataChunk(call *Call, length int64) error {
 	var b [8]byte
 	if length < int64(len(b))+1 {
-		return fmt.Errorf("data chunk of %d bytes", length)
+		return fmt.Errorf("invalid data chunk length %d", length)
 	}
 	if _, err := io.ReadFull(c.r, b[:]); err != nil {
 		return err
 	}
 	off, n := int64(binary.BigEndian.Uint64(b[:]))-call.Off, length-int64(len(b))
 	if off < 0 || off+n > int64(len(call.Data)) {
-		return fmt.Errorf("data chunk outside of what was asked for")
+		return fmt.Errorf("data chunk outside the requested range")
 	}
 	_, err := io.ReadFull(c.r, call.Data[off:off+n])
 	return err
@@ -407,14 +408,14 @@ func (c *Client) dataChunk(call *Call, length int64) error {
 func (c *Client) holeChunk(call *Call, length int64) error {
 	var b [12]byte
 	if length != int64(len(b)) {
-		return fmt.Errorf("hole chunk of %d bytes", length)
+		return fmt.Errorf("invalid hole chunk length %d", length)
 	}
 	if _, err := io.ReadFull(c.r, b[:]); err != nil {
 		return err
 	}
 	off, n := int64(binary.BigEndian.Uint64(b[:]))-call.Off, int64(binary.BigEndian.Uint32(b[8:]))
 	if off < 0 || off+n > int64(len(call.Data)) {
-		return fmt.Errorf("hole chunk outside of what was asked for")
+		return fmt.Errorf("hole chunk outside the requested range")
 	}
 	clear(call.Data[off : off+n])
 	return nil
@@ -422,7 +423,7 @@ func (c *Client) holeChunk(call *Call, length int64) error {
 
 func (c *Client) statusChunk(call *Call, length int64) error {
 	if length < 12 || (length-4)%8 != 0 || length > 1<<20 {
-		return fmt.Errorf("block status chunk of %d bytes", length)
+		return fmt.Errorf("invalid block status chunk length %d", length)
 	}
 	b := make([]byte, length)
 	if _, err := io.ReadFull(c.r, b); err != nil {
@@ -438,7 +439,7 @@ func (c *Client) statusChunk(call *Call, length int64) error {
 
 func (c *Client) errorChunk(call *Call, length int64) error {
 	if length < 6 || length > 6+proto.MaxString {
-		return fmt.Errorf("error chunk of %d bytes", length)
+		return fmt.Errorf("invalid error chunk length %d", length)
 	}
 	b := make([]byte, length)
 	if _, err := io.ReadFull(c.r, b); err != nil {
@@ -446,7 +447,7 @@ func (c *Client) errorChunk(call *Call, length int64) error {
 	}
 	n := int64(binary.BigEndian.Uint16(b[4:]))
 	if n > length-6 {
-		return fmt.Errorf("error message of %d bytes in a chunk of %d", n, length)
+		return fmt.Errorf("error message length %d exceeds chunk length %d", n, length)
 	}
 	call.Err = &Error{Errno: proto.Errno(binary.BigEndian.Uint32(b)), Message: string(b[6 : 6+n])}
 	return nil

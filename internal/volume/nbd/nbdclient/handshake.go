@@ -9,7 +9,7 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/nbd/proto"
 )
 
-// OptionError is an option that the server refused.
+// OptionError reports an option that the server rejected.
 type OptionError struct {
 	Option  proto.Option
 	Reply   proto.OptionReply
@@ -40,7 +40,7 @@ func (c *Client) handshake(opts Options) error {
 		return err
 	}
 	if c.Flags&proto.FlagHasFlags == 0 {
-		return errors.New("the server began without telling about the export")
+		return errors.New("server entered transmission without sending export information")
 	}
 	return nil
 }
@@ -55,7 +55,7 @@ func (c *Client) greet() error {
 	}
 	flags := binary.BigEndian.Uint16(b[16:])
 	if flags&proto.FlagFixedNewstyle == 0 {
-		return errors.New("the server speaks no fixed newstyle")
+		return errors.New("server does not support fixed newstyle negotiation")
 	}
 	_, err := c.nc.Write(binary.BigEndian.AppendUint32(nil, uint32(flags)&(proto.FlagFixedNewstyle|proto.FlagNoZeroes)))
 	return err
@@ -75,7 +75,7 @@ func (c *Client) exportName(export string) error {
 	return nil
 }
 
-// negotiate asks for structured replies and base:allocation.
+// negotiate requests structured replies and the base:allocation context.
 func (c *Client) negotiate(export string) error {
 	var refused *OptionError
 	err := c.option(proto.OptStructuredReply, nil, nil)
@@ -103,7 +103,7 @@ func (c *Client) negotiate(export string) error {
 
 func (c *Client) info(typ proto.OptionReply, data []byte) error {
 	if typ != proto.RepInfo || len(data) < 2 {
-		return fmt.Errorf("unexpected answer %d of %d bytes", typ, len(data))
+		return fmt.Errorf("unexpected reply type %d with length %d", typ, len(data))
 	}
 	kind, data := binary.BigEndian.Uint16(data), data[2:]
 	switch {
@@ -124,7 +124,7 @@ func appendOption(b []byte, opt proto.Option, data []byte) []byte {
 	return append(b, data...)
 }
 
-// option sends one and takes the answers until the last.
+// option sends an option and reads its replies up to the final one.
 func (c *Client) option(opt proto.Option, data []byte, each func(proto.OptionReply, []byte) error) error {
 	if _, err := c.nc.Write(appendOption(nil, opt, data)); err != nil {
 		return err
@@ -135,11 +135,11 @@ func (c *Client) option(opt proto.Option, data []byte, each func(proto.OptionRep
 			return err
 		}
 		if binary.BigEndian.Uint64(head[:]) != proto.OptionReplyMagic || binary.BigEndian.Uint32(head[8:]) != uint32(opt) {
-			return fmt.Errorf("answer to option %d begins with %x", opt, head)
+			return fmt.Errorf("invalid reply header for option %d: %x", opt, head)
 		}
 		typ, length := proto.OptionReply(binary.BigEndian.Uint32(head[12:])), binary.BigEndian.Uint32(head[16:])
 		if length > 64<<10 {
-			return fmt.Errorf("answer to option %d of %d bytes", opt, length)
+			return fmt.Errorf("reply to option %d is too long (%d bytes)", opt, length)
 		}
 		body := make([]byte, length)
 		if _, err := io.ReadFull(c.r, body); err != nil {
@@ -151,7 +151,7 @@ func (c *Client) option(opt proto.Option, data []byte, each func(proto.OptionRep
 		case typ == proto.RepAck:
 			return nil
 		case each == nil:
-			return fmt.Errorf("unexpected answer %d to option %d", typ, opt)
+			return fmt.Errorf("unexpected reply type %d for option %d", typ, opt)
 		}
 		if err := each(typ, body); err != nil {
 			return err

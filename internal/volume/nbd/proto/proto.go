@@ -1,11 +1,9 @@
-// Package proto holds the numbers of the NBD protocol that the server (nbd/)
-// and the client for tests (nbdclient/) use.
+// Package proto defines the NBD protocol constants and the request header that the server (nbd) and
+// the client (nbdclient) share. It contains no behaviour, so that each side implements the
+// specification independently.
 //
-// What lives here: constants and the request header. What must not: any
-// behaviour; neither side may learn from the other what to do.
-//
-// The names follow doc/proto.md of https://github.com/NetworkBlockDevice/nbd,
-// section "Values", without their NBD_ prefix. All numbers are big-endian on
+// The names follow the "Values" section of doc/proto.md at
+// https://github.com/NetworkBlockDevice/nbd, without the NBD_ prefix. All numbers are big-endian on
 // the wire.
 package proto
 
@@ -27,11 +25,11 @@ const (
 	FlagNoZeroes      = 1 << 1
 )
 
-// ExportNamePadding is how many zeroes follow the answer to OptExportName
-// unless both sides set FlagNoZeroes.
+// ExportNamePadding is the number of zero bytes that follow the reply to OptExportName, unless both
+// sides set FlagNoZeroes.
 const ExportNamePadding = 124
 
-// MaxString is the longest string, in bytes.
+// MaxString is the maximum length of a string in bytes.
 const MaxString = 4096
 
 // Transmission flags.
@@ -50,7 +48,7 @@ const (
 	FlagSendFastZero    uint16 = 1 << 11
 )
 
-// Option is what a client asks for in the handshake.
+// Option is a client's request in the handshake phase.
 type Option uint32
 
 // The options.
@@ -66,10 +64,10 @@ const (
 	OptSetMetaContext  Option = 10
 )
 
-// OptionReply is the type of an answer to an option.
+// OptionReply is the type of a reply to an option.
 type OptionReply uint32
 
-// The types of answers. Those with bit 31 are errors.
+// The option reply types. Types with bit 31 set are errors.
 const (
 	RepAck         OptionReply = 1
 	RepServer      OptionReply = 2
@@ -94,7 +92,7 @@ const (
 	InfoBlockSize   uint16 = 3
 )
 
-// Command is what a client asks for in the transmission phase.
+// Command is a client's request in the transmission phase.
 type Command uint16
 
 // The commands.
@@ -109,7 +107,7 @@ const (
 	CmdBlockStatus Command = 7
 )
 
-// CommandFlags go with a command.
+// CommandFlags modify a command.
 type CommandFlags uint16
 
 // The command flags.
@@ -124,7 +122,7 @@ const (
 // ReplyFlagDone marks the last chunk of a structured reply.
 const ReplyFlagDone uint16 = 1 << 0
 
-// Types of chunks. Those with bit 15 are errors.
+// The chunk types. Types with bit 15 set are errors.
 const (
 	ReplyNone        uint16 = 0
 	ReplyOffsetData  uint16 = 1
@@ -140,13 +138,13 @@ const (
 	StateZero uint32 = 1 << 1
 )
 
-// BaseAllocation is the metadata context that tells what is allocated.
+// BaseAllocation is the metadata context that reports allocation status.
 const BaseAllocation = "base:allocation"
 
 // Errno is the error in a reply; 0 is success.
 type Errno uint32
 
-// The errors, "Error values" in the protocol's document.
+// The error codes, from "Error values" in the specification.
 const (
 	EPERM     Errno = 1
 	EIO       Errno = 5
@@ -176,8 +174,8 @@ type Request struct {
 	Len     uint32
 }
 
-// ParseRequest reads a header of RequestSize bytes; false when it does not
-// begin with the magic number.
+// ParseRequest parses a header of RequestSize bytes, and reports whether it starts with the request
+// magic.
 func ParseRequest(b []byte) (Request, bool) {
 	_ = b[RequestSize-1]
 	return Request{
