@@ -441,7 +441,7 @@ func TestUnconfigured(t *testing.T) {
 	if err != nil || res.GetState() != argonv1.ClusterState_CLUSTER_STATE_UNCONFIGURED {
 		t.Errorf("status: %v, %v", res, err)
 	}
-	const says = "argon init"
+	const says = "[CREATE cluster] [JOIN cluster]"
 	_, err = call(t, w.machines.ListMachines, &argonv1.ListMachinesRequest{})
 	wantError(t, err, connect.CodeFailedPrecondition, says)
 	_, err = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "v", SizeBytes: ops.MiB})
@@ -570,8 +570,8 @@ func wantCode(t *testing.T, err error, code connect.Code, says string) {
 		return
 	}
 	var coded *connect.Error
-	if !errors.As(err, &coded) || coded.Code() != code || !strings.Contains(coded.Message(), says) {
-		t.Errorf("got %v, want %v with %q", err, code, says)
+	if !errors.As(err, &coded) || coded.Code() != code || !strings.Contains(opstest.Describe(coded), says) {
+		t.Errorf("got %v, want %v with %q", opstest.Describe(err), code, says)
 		return
 	}
 	if strings.Contains(coded.Message(), "\n") {

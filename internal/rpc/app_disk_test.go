@@ -32,7 +32,7 @@ func TestAppDisk(t *testing.T) {
 		says string
 	}{
 		"image://nothing": {connect.CodeNotFound, "nothing"},
-		"image://debian":  {connect.CodeFailedPrecondition, "no program"},
+		"image://debian":  {connect.CodeFailedPrecondition, "not an app image"},
 		"image://app":     {connect.CodeFailedPrecondition, "no server that has"},
 	} {
 		_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "new", Format: string(image.AppDisk), Url: url}, nil)

@@ -21,6 +21,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/opstest"
 )
 
 func dbSpec() *argonv1.AppSpec {
@@ -83,7 +84,7 @@ func TestMachineMethodsRejectCopies(t *testing.T) {
 		if err := cmp.Or(stream.Send(req), stream.CloseRequest()); err != nil && !errors.Is(err, io.EOF) {
 			t.Errorf("%s: %v", method.Name(), err)
 		}
-		if _, err := stream.Receive(); connect.CodeOf(err) != connect.CodeFailedPrecondition || !strings.Contains(err.Error(), "is a copy of program db") {
+		if _, err := stream.Receive(); connect.CodeOf(err) != connect.CodeFailedPrecondition || !strings.Contains(err.Error(), "is an instance of app db") {
 			t.Errorf("%s: %v", method.Name(), err)
 		}
 		cancel()
@@ -118,7 +119,7 @@ func TestSetAppRejects(t *testing.T) {
 		"cannot shrink":                      func(s *argonv1.AppSpec) { s.Volumes[0].SizeBytes = 4 * ops.MiB },
 		"cannot be converted":                func(s *argonv1.AppSpec) { s.Volumes[0].Local = true },
 		"file system cannot be changed":      func(s *argonv1.AppSpec) { s.Volumes[0].FileSystem = "xfs" },
-		"with `argon volume set`":            func(s *argonv1.AppSpec) { s.Volumes[0].Storage = onlyOn("room", "1") },
+		"[UPDATE volume]":                    func(s *argonv1.AppSpec) { s.Volumes[0].Storage = onlyOn("room", "1") },
 		"list volumes in spec.volumes":       func(s *argonv1.AppSpec) { s.Template.Container.Mounts = []*argonv1.Mount{{Path: "/x"}} },
 		"checkpointInterval applies only to": func(s *argonv1.AppSpec) { s.Template.CheckpointInterval = durationpb.New(time.Hour) },
 		"cannot resume from a checkpoint":    func(s *argonv1.AppSpec) { s.Template.OnLoss = argonv1.FailoverPolicy_FAILOVER_POLICY_RESUME },
@@ -127,7 +128,7 @@ func TestSetAppRejects(t *testing.T) {
 	} {
 		spec := dbSpec()
 		change(spec)
-		if _, err := call(t, w.apps.SetApp, &argonv1.SetAppRequest{Name: "db", Spec: spec}); err == nil || !strings.Contains(err.Error(), want) {
+		if _, err := call(t, w.apps.SetApp, &argonv1.SetAppRequest{Name: "db", Spec: spec}); err == nil || !strings.Contains(opstest.Describe(err), want) {
 			t.Errorf("got %v, want %q", err, want)
 		}
 	}

@@ -75,7 +75,8 @@ func refuse(w http.ResponseWriter, r *http.Request, err *connect.Error) {
 }
 
 func errNobody() *ops.Error {
-	return ops.Errorf(ops.ReasonNoCertificate, "client certificate required; create one with `argon client create` on a server")
+	return ops.Errorf(ops.ReasonNoCertificate, "client certificate required").
+		Suggest(ops.Remedy(ops.ActionCreate, "client", ""))
 }
 
 // stillKnown reports whether the catalog has the calling server with this certificate serial.

@@ -188,9 +188,9 @@ func TestAdmissionIsBounded(t *testing.T) {
 	wantCode(t, err, connect.CodeResourceExhausted, "")
 	machines := argonv1connect.NewMachineServiceClient(s.Client(), s.URL)
 	_, err = call(t, machines.ListMachines, &argonv1.ListMachinesRequest{})
-	wantError(t, err, connect.CodeUnauthenticated, "argon client create")
+	wantError(t, err, connect.CodeUnauthenticated, "[CREATE client]")
 	console := machines.Console(t.Context())
 	_ = console.Send(&argonv1.ConsoleRequest{Name: "m"})
 	_, err = console.Receive()
-	wantError(t, err, connect.CodeUnauthenticated, "argon client create")
+	wantError(t, err, connect.CodeUnauthenticated, "[CREATE client]")
 }

@@ -80,7 +80,7 @@ func TestRevokedClient(t *testing.T) {
 	wantError(t, status(bob), connect.CodePermissionDenied, "revoked")
 	w.must(status(w))
 	_, err = w.cluster.RevokeClient(t.Context(), connect.NewRequest(&argonv1.RevokeClientRequest{Client: "carol"}))
-	wantError(t, err, connect.CodeNotFound, "argon client ls")
+	wantError(t, err, connect.CodeNotFound, "[LIST client]")
 }
 
 // A certificate from before they were written down is listed once it is used, and

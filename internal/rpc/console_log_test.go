@@ -23,10 +23,10 @@ func TestReadConsoleLog(t *testing.T) {
 		want string
 	}{
 		{"mN", 0, "bye"},
-		{"mO", connect.CodeFailedPrecondition, "nothing is kept"},
-		{"mP", connect.CodeFailedPrecondition, "argon machine start mP"},
-		{"mQ", connect.CodeFailedPrecondition, "nothing is kept"},
-		{"mR", connect.CodeFailedPrecondition, "argon machine console mR"},
+		{"mO", connect.CodeFailedPrecondition, "no saved console log"},
+		{"mP", connect.CodeFailedPrecondition, "[START machine mP]"},
+		{"mQ", connect.CodeFailedPrecondition, "no saved console log"},
+		{"mR", connect.CodeFailedPrecondition, "[OPEN_CONSOLE machine mR]"},
 		{"nope", connect.CodeNotFound, "nope"},
 	} {
 		res, err := call(t, w.machines.ReadConsoleLog, &argonv1.ReadConsoleLogRequest{Name: tt.name})

@@ -32,7 +32,7 @@ func (a *API) asConnect(ctx context.Context, procedure string, err error) error 
 	if reason == ops.ReasonInternal {
 		a.log.Error("a call failed", "procedure", procedure, "err", err)
 	}
-	return toConnect(ops.Errorf(reason, "%s", strings.Join(strings.Fields(err.Error()), " ")))
+	return toConnect(ops.Errorf(reason, "%s", strings.Join(strings.Fields(err.Error()), " ")).Suggest(ops.RemediesOf(err)...))
 }
 
 // toConnect encodes an operation's error. An error that came from Connect keeps its code.

@@ -79,7 +79,7 @@ func TestAddresses(t *testing.T) {
 		"one behind its server":     {w.follow("new", "office", "192.0.2.60", "old"), ops.ReasonUnsuitable, "no address of its own"},
 		"its network goes":          {w.remove("office"), ops.ReasonInUse, "machine desk is in it"},
 		"its machine goes":          {w.removeMachine("web"), ops.ReasonInUse, "mail, site"},
-		"its machine leaves":        {w.enter("web", "cellar"), ops.ReasonInUse, "leads to it"},
+		"its machine leaves":        {w.enter("web", "cellar"), ops.ReasonInUse, "is the target of floating IP"},
 		"a network with its subnet": {w.overlap("192.0.2.0/24"), ops.ReasonInUse, "floating-ip"},
 	} {
 		if whyNot(tc.err) != tc.want || !strings.Contains(tc.err.Error(), tc.says) {

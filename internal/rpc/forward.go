@@ -75,7 +75,8 @@ func (a *API) throughVoter(h http.Handler) http.Handler {
 			return
 		}
 		failed := func(w http.ResponseWriter, r *http.Request, err error) {
-			a.refuseCall(w, r, ops.Errorf(ops.ReasonUnavailable, "no voter answers: try again, or see `argon status`: %w", err))
+			a.refuseCall(w, r, ops.Errorf(ops.ReasonUnavailable, "no voter responds (%w); try again", err).
+				Suggest(ops.Remedy(ops.ActionShow, "cluster", "")))
 		}
 		if r.URL.Path == argonv1connect.ClusterServiceStatusProcedure || r.URL.Path == argonv1connect.ClusterServiceCheckUpgradeProcedure {
 			// What this server knows is better than nothing.

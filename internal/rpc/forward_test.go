@@ -17,6 +17,7 @@ import (
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/opstest"
 )
 
 // asServer has every call come from a server of the cluster.
@@ -81,7 +82,7 @@ func TestCallsThroughAVoter(t *testing.T) {
 		t.Errorf("it lists %v, %v", list, err)
 	}
 	_, err = part.volumes.GetVolume(t.Context(), connect.NewRequest(&argonv1.GetVolumeRequest{Name: "x"}))
-	if connect.CodeOf(err) != connect.CodeNotFound || !strings.Contains(err.Error(), "argon volume ls") {
+	if connect.CodeOf(err) != connect.CodeNotFound || !strings.Contains(opstest.Describe(err), "[LIST volume]") {
 		t.Errorf("of no volume it says %v", err)
 	}
 	status, err := part.cluster.Status(t.Context(), connect.NewRequest(&argonv1.StatusRequest{}))

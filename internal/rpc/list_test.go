@@ -90,7 +90,7 @@ func names[Req, Res, T any, Q interface {
 	}
 	for v, err := range client.All(t.Context(), counted, req, items) {
 		if err != nil {
-			return err.Error()
+			return opstest.Describe(err)
 		}
 		got = append(got, name(v))
 	}
@@ -130,7 +130,7 @@ func TestListsByPages(t *testing.T) {
 		{machines(&argonv1.ListMachinesRequest{NamePrefix: "d"}), ""},
 		{machines(&argonv1.ListMachinesRequest{States: []argonv1.MachineState{argonv1.MachineState_MACHINE_STATE_FAILED}}), "c"},
 		{machines(&argonv1.ListMachinesRequest{Labels: map[string]string{"n": "1"}}), "a ab"},
-		{machines(&argonv1.ListMachinesRequest{Server: "none"}), `not_found: server "none" does not exist: see ` + "`argon server ls`"},
+		{machines(&argonv1.ListMachinesRequest{Server: "none"}), `not_found: server "none" does not exist [LIST server]`},
 		{machines(&argonv1.ListMachinesRequest{Server: "a"}), "a a-1 ab c"},
 		{volumes(&argonv1.ListVolumesRequest{}), "a a-1 ab b c"},
 		{volumes(&argonv1.ListVolumesRequest{Machine: "b"}), "b"},

@@ -55,7 +55,7 @@ func TestReadLog(t *testing.T) {
 		}
 	}
 	_, err := w.log(&argonv1.ReadLogRequest{Server: "z"})
-	wantError(t, err, connect.CodeNotFound, "argon server ls")
+	wantError(t, err, connect.CodeNotFound, "[LIST server]")
 	there.ServerID = "C" // who is handed it hands it on to nobody
 	_, err = w.log(&argonv1.ReadLogRequest{Server: "b"})
 	wantError(t, err, connect.CodeFailedPrecondition, "server b is another one")

@@ -339,7 +339,7 @@ func TestConsoleThatIsNotThere(t *testing.T) {
 		says    string
 	}{
 		"no machine":  {&argonv1.Machine{Meta: &argonv1.Meta{Name: "other"}}, connect.CodeNotFound, "web"},
-		"not running": {&argonv1.Machine{Meta: &argonv1.Meta{Name: "web"}}, connect.CodeFailedPrecondition, "machine start web"},
+		"not running": {&argonv1.Machine{Meta: &argonv1.Meta{Name: "web"}}, connect.CodeFailedPrecondition, "[START machine web]"},
 		"not yet":     {&argonv1.Machine{Meta: &argonv1.Meta{Name: "web"}, Assignment: &argonv1.Assignment{ServerId: "A"}}, connect.CodeFailedPrecondition, "yet"},
 		"server down": {&argonv1.Machine{Meta: &argonv1.Meta{Name: "web"}, Assignment: &argonv1.Assignment{ServerId: "Z"}}, connect.CodeUnavailable, "down"},
 	} {
@@ -378,7 +378,7 @@ func TestNoQuorum(t *testing.T) {
 	w := newWorld(t)
 	w.etcd.Stop()
 	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "v", SizeBytes: ops.MiB})
-	wantError(t, err, connect.CodeUnavailable, "no majority")
+	wantError(t, err, connect.CodeUnavailable, "no quorum")
 	status, err := call(t, w.cluster.Status, &argonv1.StatusRequest{})
 	if err != nil || status.GetState() != argonv1.ClusterState_CLUSTER_STATE_NO_QUORUM || len(status.GetServers()) != 2 {
 		t.Errorf("status: %v, %v", status, err)
@@ -477,7 +477,7 @@ func TestTokensAndClients(t *testing.T) {
 		t.Errorf("got %v, %v", token, err)
 	}
 	_, err = call(t, w.cluster.DeleteToken, &argonv1.DeleteTokenRequest{Id: "x"})
-	wantError(t, err, connect.CodeNotFound, "see `argon token ls`")
+	wantError(t, err, connect.CodeNotFound, "[LIST token]")
 	_, err = call(t, w.cluster.IssueClientCertificate, &argonv1.IssueClientCertificateRequest{Name: "A B"})
 	wantError(t, err, connect.CodeInvalidArgument, "client name")
 	client, err := call(t, w.cluster.IssueClientCertificate, &argonv1.IssueClientCertificateRequest{Name: "alice"})

@@ -146,7 +146,8 @@ func (a *API) stillClient(ctx context.Context, c ops.Caller) error {
 }
 
 func errRevoked(c ops.Caller) error {
-	return ops.Errorf(ops.ReasonNotAllowed, "the certificate of client %s was revoked: another one comes from `argon client create` on a server", c.ID)
+	return ops.Errorf(ops.ReasonNotAllowed, "the certificate of client %s was revoked", c.ID).
+		Suggest(ops.Remedy(ops.ActionCreate, "client", ""))
 }
 
 // noteClient fails only so that the next call tries again.

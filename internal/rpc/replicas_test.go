@@ -62,7 +62,7 @@ func TestSetMachineReplicas(t *testing.T) {
 	w.must(err)
 	id := made.GetMachine().GetMachine().GetMeta().GetId()
 	_, err = call(t, w.machines.SetMachine, &argonv1.SetMachineRequest{Name: "m", Replicas: 1})
-	wantError(t, err, connect.CodeFailedPrecondition, "volume set")
+	wantError(t, err, connect.CodeFailedPrecondition, "[UPDATE volume replicas]")
 
 	w.record("own", func(v *argonv1.Volume) { v.OwnerMachineId = id })
 	memory, err := w.store.Volumes.ByName(t.Context(), "memory")

@@ -29,7 +29,7 @@ func TestSetServer(t *testing.T) {
 		{"b", "192.0.2.7", 0, ""},
 		{"b", "192.0.2.1", connect.CodeFailedPrecondition, "server b: not an address of this host"},
 		{"l", "192.0.2.7", connect.CodeFailedPrecondition, "start it with --address 192.0.2.7"},
-		{"nobody", "192.0.2.7", connect.CodeNotFound, "argon server ls"},
+		{"nobody", "192.0.2.7", connect.CodeNotFound, "[LIST server]"},
 	} {
 		_, err := w.servers.SetServer(t.Context(), connect.NewRequest(&argonv1.SetServerRequest{Name: c.name, Address: c.address}))
 		wantError(t, err, c.want, c.says)

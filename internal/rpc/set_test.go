@@ -41,11 +41,11 @@ func TestSetParts(t *testing.T) {
 	refused(&argonv1.SetMachineRequest{Publish: onePort(9090, 80)}, connect.CodeFailedPrecondition, "published by machine other")
 	refused(&argonv1.SetMachineRequest{Publish: onePort(8080, 81)}, connect.CodeInvalidArgument, "published twice")
 	refused(&argonv1.SetMachineRequest{Unpublish: []uint32{81}}, connect.CodeFailedPrecondition, "is not published")
-	refused(&argonv1.SetMachineRequest{Attach: []string{"data"}}, connect.CodeFailedPrecondition, "`argon machine set other --detach data` sets it free")
+	refused(&argonv1.SetMachineRequest{Attach: []string{"data"}}, connect.CodeFailedPrecondition, "[DETACH_VOLUME machine other data]")
 	refused(&argonv1.SetMachineRequest{Attach: []string{"root"}}, connect.CodeInvalidArgument, "a disk of it already")
 	refused(&argonv1.SetMachineRequest{Detach: []string{"root"}}, connect.CodeFailedPrecondition, "no disk left")
-	refused(&argonv1.SetMachineRequest{Detach: []string{"nope"}}, connect.CodeFailedPrecondition, "is no disk of it")
-	refused(&argonv1.SetMachineRequest{Boot: "data"}, connect.CodeFailedPrecondition, "is no disk of it")
+	refused(&argonv1.SetMachineRequest{Detach: []string{"nope"}}, connect.CodeFailedPrecondition, "is not attached")
+	refused(&argonv1.SetMachineRequest{Boot: "data"}, connect.CodeFailedPrecondition, "is not attached")
 	refused(&argonv1.SetMachineRequest{UpdateMask: &fieldmaskpb.FieldMask{Paths: []string{"networks"}}}, connect.CodeInvalidArgument, "network interfaces")
 	refused(&argonv1.SetMachineRequest{Spec: &argonv1.MachineSpec{Firmware: 9}}, connect.CodeInvalidArgument, "bios or uefi")
 	for _, mask := range []*fieldmaskpb.FieldMask{nil, {Paths: []string{"cloud_init.user_data"}}} {
@@ -85,8 +85,8 @@ func TestSetParts(t *testing.T) {
 	w.must(err)
 	_, err = call(t, w.machines.StartMachine, &argonv1.StartMachineRequest{Name: "web"})
 	w.must(err)
-	refused(&argonv1.SetMachineRequest{Spec: &argonv1.MachineSpec{Firmware: argonv1.Firmware_FIRMWARE_UEFI}}, connect.CodeFailedPrecondition, "argon machine stop web")
-	refused(&argonv1.SetMachineRequest{Boot: "data"}, connect.CodeFailedPrecondition, "argon machine stop web")
+	refused(&argonv1.SetMachineRequest{Spec: &argonv1.MachineSpec{Firmware: argonv1.Firmware_FIRMWARE_UEFI}}, connect.CodeFailedPrecondition, "[STOP machine web]")
+	refused(&argonv1.SetMachineRequest{Boot: "data"}, connect.CodeFailedPrecondition, "[STOP machine web]")
 	_, err = set(&argonv1.SetMachineRequest{Publish: onePort(1080, 80)})
 	w.must(err)
 }
@@ -124,9 +124,9 @@ func TestSetDevicesOfARunningMachine(t *testing.T) {
 		return res.GetMachine(), err
 	}
 	_, err = set(&argonv1.SetMachineRequest{Detach: []string{"root"}})
-	wantError(t, err, connect.CodeFailedPrecondition, "it runs from volume root")
+	wantError(t, err, connect.CodeFailedPrecondition, "is running from boot volume root")
 	_, err = set(&argonv1.SetMachineRequest{Attach: []string{"more"}})
-	wantError(t, err, connect.CodeFailedPrecondition, "`argon machine set other --detach more`")
+	wantError(t, err, connect.CodeFailedPrecondition, "[DETACH_VOLUME machine other more]")
 	_, err = call(t, w.machines.RemoveMachine, &argonv1.RemoveMachineRequest{Name: "other", KeepVolumes: true})
 	w.must(err)
 	for range 2 { // The call is idempotent.
@@ -140,7 +140,7 @@ func TestSetDevicesOfARunningMachine(t *testing.T) {
 		}
 	}
 	_, err = call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "next", Spec: &argonv1.MachineSpec{VolumeIds: []string{"data"}}, Stopped: true})
-	wantError(t, err, connect.CodeFailedPrecondition, "is to be let go of by the guest of machine web")
+	wantError(t, err, connect.CodeFailedPrecondition, "the guest of machine web has not released it")
 	v, err := set(&argonv1.SetMachineRequest{Attach: []string{"data", "more"}}) // Cancel the pending detach.
 	w.must(err)
 	if m := v.GetMachine(); len(m.GetRun().GetDetaching()) > 0 || len(m.GetSpec().GetVolumeIds()) != 3 || len(m.GetAssignment().GetActiveHardware().GetDisks()) != 2 {
@@ -151,7 +151,7 @@ func TestSetDevicesOfARunningMachine(t *testing.T) {
 	wantError(t, err, connect.CodeFailedPrecondition, "on its way")
 	change(func(m *argonv1.Machine) { m.Assignment.Migration, m.Spec.Networks = nil, nil })
 	_, err = set(&argonv1.SetMachineRequest{Spec: &argonv1.MachineSpec{Networks: networkops.BlankInterfaces(2)}})
-	wantError(t, err, connect.CodeFailedPrecondition, "stop it first")
+	wantError(t, err, connect.CodeFailedPrecondition, "[STOP machine web]")
 	change(func(m *argonv1.Machine) { m.Run.Desired = argonv1.DesiredState_DESIRED_STATE_STOPPED })
 	_, err = set(&argonv1.SetMachineRequest{Detach: []string{"more"}})
 	wantError(t, err, connect.CodeFailedPrecondition, "is stopping")
@@ -206,7 +206,7 @@ func TestRestart(t *testing.T) {
 	_, err = call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "web", Spec: &argonv1.MachineSpec{VolumeIds: []string{"v"}}, On: "b"})
 	w.must(err)
 	_, err = call(t, w.machines.RestartMachine, &argonv1.RestartMachineRequest{Name: "web"})
-	wantError(t, err, connect.CodeFailedPrecondition, "argon machine start web")
+	wantError(t, err, connect.CodeFailedPrecondition, "[START machine web]")
 	_, err = call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "big", Spec: &argonv1.MachineSpec{VolumeIds: []string{"v"}}, On: "nope"})
 	if err == nil || !strings.Contains(err.Error(), "nope") && !strings.Contains(err.Error(), "volume v") {
 		t.Errorf("got %v", err)

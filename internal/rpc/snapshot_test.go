@@ -62,7 +62,7 @@ func TestSnapshots(t *testing.T) {
 	_, err = call(t, w.snaps.ListSnapshots, &argonv1.ListSnapshotsRequest{Volume: "none"})
 	wantError(t, err, connect.CodeNotFound, "none")
 	_, err = call(t, w.snaps.GetSnapshot, &argonv1.GetSnapshotRequest{Volume: "db", Name: "friday"})
-	wantError(t, err, connect.CodeNotFound, "snapshot ls db")
+	wantError(t, err, connect.CodeNotFound, "[LIST_SNAPSHOTS volume db]")
 
 	_, err = call(t, w.snaps.RemoveSnapshot, &argonv1.RemoveSnapshotRequest{Volume: "db", Name: "tuesday"})
 	w.must(err)
@@ -174,9 +174,9 @@ func TestRollbackIsRefused(t *testing.T) {
 		return err
 	}
 	w.record("db", func(v *argonv1.Volume) { v.Attachment = &argonv1.Attachment{ServerId: "B", Connected: true} })
-	wantError(t, roll(), connect.CodeFailedPrecondition, "in use by `argon volume connect`")
+	wantError(t, roll(), connect.CodeFailedPrecondition, "in use by a connected client")
 	_, err := call(t, w.volumes.RemoveVolume, &argonv1.RemoveVolumeRequest{Name: "db", AcceptLoss: true})
-	wantError(t, err, connect.CodeFailedPrecondition, "in use by `argon volume connect`")
+	wantError(t, err, connect.CodeFailedPrecondition, "in use by a connected client")
 	w.record("db", func(v *argonv1.Volume) { v.Attachment = nil })
 	_, err = call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "web", Spec: &argonv1.MachineSpec{VolumeIds: []string{"db"}}})
 	w.must(err)

@@ -178,7 +178,7 @@ func TestImportStreams(t *testing.T) {
 	}
 	w.seeNow(fake, id, monday, slices.Concat([]byte{1}, monday[1:]))
 	_, err = w.importVolume("copy", diff)
-	wantError(t, err, connect.CodeFailedPrecondition, "written to since its snapshot monday")
+	wantError(t, err, connect.CodeFailedPrecondition, "modified after snapshot monday")
 
 	w.seeNow(fake, id, monday, monday)
 	copied.fails, copied.after = errors.New("the disk is on fire"), 1

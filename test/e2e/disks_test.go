@@ -48,7 +48,7 @@ func TestSeveralDisks(t *testing.T) {
 		counts(c, w, 3)
 	}
 
-	refused("volume set counter --class nvme", "no disk is of class")
+	refused("volume set counter --class nvme", "no disk has class")
 	refused("disk rm s1 main", "add a disk first")
 	refused("disk add s2 --yes "+tiny.Path, "at least")
 	run(t, "mkfs.ext4", "-q", tiny.Path)

@@ -22,7 +22,7 @@ func TestMachineTransfer(t *testing.T) {
 	other := c.Other(home.Name)
 	dir := t.TempDir()
 	ova, qcow := filepath.Join(dir, "m.ova"), filepath.Join(dir, "m.qcow2")
-	if out := c.ArgonFails(other, "machine", "export", machine, ova); !strings.Contains(out, "stop it first") {
+	if out := c.ArgonFails(other, "machine", "export", machine, ova); !strings.Contains(out, "`argon machine stop "+machine+"`") {
 		t.Errorf("one that runs:\n%s", out)
 	}
 	c.Argon(other, "machine", "stop", machine)

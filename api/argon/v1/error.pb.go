@@ -24,6 +24,183 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// RemedyAction is the operation that a Remedy suggests.
+type RemedyAction int32
+
+const (
+	RemedyAction_REMEDY_ACTION_UNSPECIFIED RemedyAction = 0
+	// List the objects of the kind.
+	RemedyAction_REMEDY_ACTION_LIST RemedyAction = 1
+	// List the snapshots of the volume or machine.
+	RemedyAction_REMEDY_ACTION_LIST_SNAPSHOTS RemedyAction = 2
+	// List the revisions of the app.
+	RemedyAction_REMEDY_ACTION_LIST_REVISIONS RemedyAction = 3
+	// Inspect the object. For the kind "cluster", get the cluster's status.
+	RemedyAction_REMEDY_ACTION_SHOW RemedyAction = 4
+	// Read the documentation of the kind.
+	RemedyAction_REMEDY_ACTION_READ_HELP RemedyAction = 5
+	// Create an object of the kind. The argument "range" asks for a network with an address range.
+	RemedyAction_REMEDY_ACTION_CREATE RemedyAction = 6
+	// Create an app or a machine from an app image.
+	RemedyAction_REMEDY_ACTION_RUN_APP_IMAGE RemedyAction = 7
+	// Change the object's settings. The argument, if any, names the setting:
+	// "replicas" or "roles".
+	RemedyAction_REMEDY_ACTION_UPDATE RemedyAction = 8
+	// Remove the object. For a snapshot, the argument is the volume.
+	RemedyAction_REMEDY_ACTION_REMOVE RemedyAction = 9
+	// Remove the machine and keep its volumes.
+	RemedyAction_REMEDY_ACTION_REMOVE_KEEPING_VOLUMES RemedyAction = 10
+	// Start the machine or app.
+	RemedyAction_REMEDY_ACTION_START RemedyAction = 11
+	// Stop the machine.
+	RemedyAction_REMEDY_ACTION_STOP RemedyAction = 12
+	// Stop the machine immediately and discard its saved memory.
+	RemedyAction_REMEDY_ACTION_FORCE_STOP RemedyAction = 13
+	// Resume the suspended machine.
+	RemedyAction_REMEDY_ACTION_RESUME RemedyAction = 14
+	// Create a new machine from the checkpoint.
+	RemedyAction_REMEDY_ACTION_CLONE_CHECKPOINT RemedyAction = 15
+	// Connect to the machine's console.
+	RemedyAction_REMEDY_ACTION_OPEN_CONSOLE RemedyAction = 16
+	// Cancel the machine's live migration.
+	RemedyAction_REMEDY_ACTION_CANCEL_MIGRATION RemedyAction = 17
+	// Insert an image into a drive of the machine. The argument is "cd" or "floppy".
+	RemedyAction_REMEDY_ACTION_INSERT_MEDIUM RemedyAction = 18
+	// Detach a volume from the machine. The argument is the volume.
+	RemedyAction_REMEDY_ACTION_DETACH_VOLUME RemedyAction = 19
+	// Remove the machine from a network. The argument is the network.
+	RemedyAction_REMEDY_ACTION_LEAVE_NETWORK RemedyAction = 20
+	// Change the machine's IP address in a network. The argument is the network.
+	RemedyAction_REMEDY_ACTION_CHANGE_ADDRESS RemedyAction = 21
+	// Change the app's instance count.
+	RemedyAction_REMEDY_ACTION_SCALE RemedyAction = 22
+	// Allow another app to join the app's messaging group. The argument is the other app.
+	RemedyAction_REMEDY_ACTION_ALLOW_MESSAGING RemedyAction = 23
+	// Remove the app from the messaging group that it has joined.
+	RemedyAction_REMEDY_ACTION_LEAVE_MESSAGING_GROUP RemedyAction = 24
+	// Export a snapshot of the volume.
+	RemedyAction_REMEDY_ACTION_EXPORT_SNAPSHOT RemedyAction = 25
+	// Make the cloned volume independent of its base snapshot.
+	RemedyAction_REMEDY_ACTION_FLATTEN RemedyAction = 26
+	// Scrub the volume, which repairs damaged data from an intact replica.
+	RemedyAction_REMEDY_ACTION_SCRUB RemedyAction = 27
+	// Roll the volume back. The argument is the snapshot.
+	RemedyAction_REMEDY_ACTION_ROLL_BACK RemedyAction = 28
+	// Move the machines off the server.
+	RemedyAction_REMEDY_ACTION_DRAIN RemedyAction = 29
+	// Move the machines and the data off the server.
+	RemedyAction_REMEDY_ACTION_EVACUATE RemedyAction = 30
+	// Contact the server at its new address. The argument is the address.
+	RemedyAction_REMEDY_ACTION_MEET RemedyAction = 31
+	// Join this server to an existing cluster.
+	RemedyAction_REMEDY_ACTION_JOIN RemedyAction = 32
+	// Recover the cluster after the permanent loss of its quorum.
+	RemedyAction_REMEDY_ACTION_RECOVER RemedyAction = 33
+)
+
+// Enum value maps for RemedyAction.
+var (
+	RemedyAction_name = map[int32]string{
+		0:  "REMEDY_ACTION_UNSPECIFIED",
+		1:  "REMEDY_ACTION_LIST",
+		2:  "REMEDY_ACTION_LIST_SNAPSHOTS",
+		3:  "REMEDY_ACTION_LIST_REVISIONS",
+		4:  "REMEDY_ACTION_SHOW",
+		5:  "REMEDY_ACTION_READ_HELP",
+		6:  "REMEDY_ACTION_CREATE",
+		7:  "REMEDY_ACTION_RUN_APP_IMAGE",
+		8:  "REMEDY_ACTION_UPDATE",
+		9:  "REMEDY_ACTION_REMOVE",
+		10: "REMEDY_ACTION_REMOVE_KEEPING_VOLUMES",
+		11: "REMEDY_ACTION_START",
+		12: "REMEDY_ACTION_STOP",
+		13: "REMEDY_ACTION_FORCE_STOP",
+		14: "REMEDY_ACTION_RESUME",
+		15: "REMEDY_ACTION_CLONE_CHECKPOINT",
+		16: "REMEDY_ACTION_OPEN_CONSOLE",
+		17: "REMEDY_ACTION_CANCEL_MIGRATION",
+		18: "REMEDY_ACTION_INSERT_MEDIUM",
+		19: "REMEDY_ACTION_DETACH_VOLUME",
+		20: "REMEDY_ACTION_LEAVE_NETWORK",
+		21: "REMEDY_ACTION_CHANGE_ADDRESS",
+		22: "REMEDY_ACTION_SCALE",
+		23: "REMEDY_ACTION_ALLOW_MESSAGING",
+		24: "REMEDY_ACTION_LEAVE_MESSAGING_GROUP",
+		25: "REMEDY_ACTION_EXPORT_SNAPSHOT",
+		26: "REMEDY_ACTION_FLATTEN",
+		27: "REMEDY_ACTION_SCRUB",
+		28: "REMEDY_ACTION_ROLL_BACK",
+		29: "REMEDY_ACTION_DRAIN",
+		30: "REMEDY_ACTION_EVACUATE",
+		31: "REMEDY_ACTION_MEET",
+		32: "REMEDY_ACTION_JOIN",
+		33: "REMEDY_ACTION_RECOVER",
+	}
+	RemedyAction_value = map[string]int32{
+		"REMEDY_ACTION_UNSPECIFIED":            0,
+		"REMEDY_ACTION_LIST":                   1,
+		"REMEDY_ACTION_LIST_SNAPSHOTS":         2,
+		"REMEDY_ACTION_LIST_REVISIONS":         3,
+		"REMEDY_ACTION_SHOW":                   4,
+		"REMEDY_ACTION_READ_HELP":              5,
+		"REMEDY_ACTION_CREATE":                 6,
+		"REMEDY_ACTION_RUN_APP_IMAGE":          7,
+		"REMEDY_ACTION_UPDATE":                 8,
+		"REMEDY_ACTION_REMOVE":                 9,
+		"REMEDY_ACTION_REMOVE_KEEPING_VOLUMES": 10,
+		"REMEDY_ACTION_START":                  11,
+		"REMEDY_ACTION_STOP":                   12,
+		"REMEDY_ACTION_FORCE_STOP":             13,
+		"REMEDY_ACTION_RESUME":                 14,
+		"REMEDY_ACTION_CLONE_CHECKPOINT":       15,
+		"REMEDY_ACTION_OPEN_CONSOLE":           16,
+		"REMEDY_ACTION_CANCEL_MIGRATION":       17,
+		"REMEDY_ACTION_INSERT_MEDIUM":          18,
+		"REMEDY_ACTION_DETACH_VOLUME":          19,
+		"REMEDY_ACTION_LEAVE_NETWORK":          20,
+		"REMEDY_ACTION_CHANGE_ADDRESS":         21,
+		"REMEDY_ACTION_SCALE":                  22,
+		"REMEDY_ACTION_ALLOW_MESSAGING":        23,
+		"REMEDY_ACTION_LEAVE_MESSAGING_GROUP":  24,
+		"REMEDY_ACTION_EXPORT_SNAPSHOT":        25,
+		"REMEDY_ACTION_FLATTEN":                26,
+		"REMEDY_ACTION_SCRUB":                  27,
+		"REMEDY_ACTION_ROLL_BACK":              28,
+		"REMEDY_ACTION_DRAIN":                  29,
+		"REMEDY_ACTION_EVACUATE":               30,
+		"REMEDY_ACTION_MEET":                   31,
+		"REMEDY_ACTION_JOIN":                   32,
+		"REMEDY_ACTION_RECOVER":                33,
+	}
+)
+
+func (x RemedyAction) Enum() *RemedyAction {
+	p := new(RemedyAction)
+	*p = x
+	return p
+}
+
+func (x RemedyAction) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (RemedyAction) Descriptor() protoreflect.EnumDescriptor {
+	return file_argon_v1_error_proto_enumTypes[0].Descriptor()
+}
+
+func (RemedyAction) Type() protoreflect.EnumType {
+	return &file_argon_v1_error_proto_enumTypes[0]
+}
+
+func (x RemedyAction) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use RemedyAction.Descriptor instead.
+func (RemedyAction) EnumDescriptor() ([]byte, []int) {
+	return file_argon_v1_error_proto_rawDescGZIP(), []int{0}
+}
+
 // ErrorReason says what stood in the way. A reason always has the same code.
 type ErrorReason int32
 
@@ -161,11 +338,11 @@ func (x ErrorReason) String() string {
 }
 
 func (ErrorReason) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_error_proto_enumTypes[0].Descriptor()
+	return file_argon_v1_error_proto_enumTypes[1].Descriptor()
 }
 
 func (ErrorReason) Type() protoreflect.EnumType {
-	return &file_argon_v1_error_proto_enumTypes[0]
+	return &file_argon_v1_error_proto_enumTypes[1]
 }
 
 func (x ErrorReason) Number() protoreflect.EnumNumber {
@@ -174,7 +351,7 @@ func (x ErrorReason) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ErrorReason.Descriptor instead.
 func (ErrorReason) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_error_proto_rawDescGZIP(), []int{0}
+	return file_argon_v1_error_proto_rawDescGZIP(), []int{1}
 }
 
 // ErrorDetail comes with the error of every call that failed, as a detail of it.
@@ -191,7 +368,9 @@ type ErrorDetail struct {
 	Changed   *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=changed,proto3" json:"changed,omitempty"`
 	// What a refused removal would destroy, such as "snapshot db/monday" or "checkpoint
 	// before-upgrade". Repeat the request with these in accepted_losses to go ahead.
-	Losses        []string `protobuf:"bytes,6,rep,name=losses,proto3" json:"losses,omitempty"`
+	Losses []string `protobuf:"bytes,6,rep,name=losses,proto3" json:"losses,omitempty"`
+	// Actions that may resolve the error or help to diagnose it, most relevant first.
+	Remedies      []*Remedy `protobuf:"bytes,7,rep,name=remedies,proto3" json:"remedies,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -268,11 +447,92 @@ func (x *ErrorDetail) GetLosses() []string {
 	return nil
 }
 
+func (x *ErrorDetail) GetRemedies() []*Remedy {
+	if x != nil {
+		return x.Remedies
+	}
+	return nil
+}
+
+// Remedy is an action that a caller can take after an error. Clients present it in their own
+// terms: the CLI prints a command. Clients ignore actions that they do not know.
+type Remedy struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Action RemedyAction           `protobuf:"varint,1,opt,name=action,proto3,enum=argon.v1.RemedyAction" json:"action,omitempty"`
+	// The kind of the object to act on, such as "machine". The object can differ from the one
+	// that the error is about.
+	Kind string `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`
+	// The name of the object. It is empty if the action needs none or the caller has to choose.
+	Name string `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
+	// An additional value. Each action that takes one documents its meaning.
+	Argument      string `protobuf:"bytes,4,opt,name=argument,proto3" json:"argument,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Remedy) Reset() {
+	*x = Remedy{}
+	mi := &file_argon_v1_error_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Remedy) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Remedy) ProtoMessage() {}
+
+func (x *Remedy) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_error_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Remedy.ProtoReflect.Descriptor instead.
+func (*Remedy) Descriptor() ([]byte, []int) {
+	return file_argon_v1_error_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *Remedy) GetAction() RemedyAction {
+	if x != nil {
+		return x.Action
+	}
+	return RemedyAction_REMEDY_ACTION_UNSPECIFIED
+}
+
+func (x *Remedy) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *Remedy) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Remedy) GetArgument() string {
+	if x != nil {
+		return x.Argument
+	}
+	return ""
+}
+
 var File_argon_v1_error_proto protoreflect.FileDescriptor
 
 const file_argon_v1_error_proto_rawDesc = "" +
 	"\n" +
-	"\x14argon/v1/error.proto\x12\bargon.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xd1\x01\n" +
+	"\x14argon/v1/error.proto\x12\bargon.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xff\x01\n" +
 	"\vErrorDetail\x12-\n" +
 	"\x06reason\x18\x01 \x01(\x0e2\x15.argon.v1.ErrorReasonR\x06reason\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x12\n" +
@@ -280,7 +540,49 @@ const file_argon_v1_error_proto_rawDesc = "" +
 	"\n" +
 	"changed_by\x18\x04 \x01(\tR\tchangedBy\x124\n" +
 	"\achanged\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\achanged\x12\x16\n" +
-	"\x06losses\x18\x06 \x03(\tR\x06losses*\xa8\x06\n" +
+	"\x06losses\x18\x06 \x03(\tR\x06losses\x12,\n" +
+	"\bremedies\x18\a \x03(\v2\x10.argon.v1.RemedyR\bremedies\"|\n" +
+	"\x06Remedy\x12.\n" +
+	"\x06action\x18\x01 \x01(\x0e2\x16.argon.v1.RemedyActionR\x06action\x12\x12\n" +
+	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x12\n" +
+	"\x04name\x18\x03 \x01(\tR\x04name\x12\x1a\n" +
+	"\bargument\x18\x04 \x01(\tR\bargument*\x86\b\n" +
+	"\fRemedyAction\x12\x1d\n" +
+	"\x19REMEDY_ACTION_UNSPECIFIED\x10\x00\x12\x16\n" +
+	"\x12REMEDY_ACTION_LIST\x10\x01\x12 \n" +
+	"\x1cREMEDY_ACTION_LIST_SNAPSHOTS\x10\x02\x12 \n" +
+	"\x1cREMEDY_ACTION_LIST_REVISIONS\x10\x03\x12\x16\n" +
+	"\x12REMEDY_ACTION_SHOW\x10\x04\x12\x1b\n" +
+	"\x17REMEDY_ACTION_READ_HELP\x10\x05\x12\x18\n" +
+	"\x14REMEDY_ACTION_CREATE\x10\x06\x12\x1f\n" +
+	"\x1bREMEDY_ACTION_RUN_APP_IMAGE\x10\a\x12\x18\n" +
+	"\x14REMEDY_ACTION_UPDATE\x10\b\x12\x18\n" +
+	"\x14REMEDY_ACTION_REMOVE\x10\t\x12(\n" +
+	"$REMEDY_ACTION_REMOVE_KEEPING_VOLUMES\x10\n" +
+	"\x12\x17\n" +
+	"\x13REMEDY_ACTION_START\x10\v\x12\x16\n" +
+	"\x12REMEDY_ACTION_STOP\x10\f\x12\x1c\n" +
+	"\x18REMEDY_ACTION_FORCE_STOP\x10\r\x12\x18\n" +
+	"\x14REMEDY_ACTION_RESUME\x10\x0e\x12\"\n" +
+	"\x1eREMEDY_ACTION_CLONE_CHECKPOINT\x10\x0f\x12\x1e\n" +
+	"\x1aREMEDY_ACTION_OPEN_CONSOLE\x10\x10\x12\"\n" +
+	"\x1eREMEDY_ACTION_CANCEL_MIGRATION\x10\x11\x12\x1f\n" +
+	"\x1bREMEDY_ACTION_INSERT_MEDIUM\x10\x12\x12\x1f\n" +
+	"\x1bREMEDY_ACTION_DETACH_VOLUME\x10\x13\x12\x1f\n" +
+	"\x1bREMEDY_ACTION_LEAVE_NETWORK\x10\x14\x12 \n" +
+	"\x1cREMEDY_ACTION_CHANGE_ADDRESS\x10\x15\x12\x17\n" +
+	"\x13REMEDY_ACTION_SCALE\x10\x16\x12!\n" +
+	"\x1dREMEDY_ACTION_ALLOW_MESSAGING\x10\x17\x12'\n" +
+	"#REMEDY_ACTION_LEAVE_MESSAGING_GROUP\x10\x18\x12!\n" +
+	"\x1dREMEDY_ACTION_EXPORT_SNAPSHOT\x10\x19\x12\x19\n" +
+	"\x15REMEDY_ACTION_FLATTEN\x10\x1a\x12\x17\n" +
+	"\x13REMEDY_ACTION_SCRUB\x10\x1b\x12\x1b\n" +
+	"\x17REMEDY_ACTION_ROLL_BACK\x10\x1c\x12\x17\n" +
+	"\x13REMEDY_ACTION_DRAIN\x10\x1d\x12\x1a\n" +
+	"\x16REMEDY_ACTION_EVACUATE\x10\x1e\x12\x16\n" +
+	"\x12REMEDY_ACTION_MEET\x10\x1f\x12\x16\n" +
+	"\x12REMEDY_ACTION_JOIN\x10 \x12\x19\n" +
+	"\x15REMEDY_ACTION_RECOVER\x10!*\xa8\x06\n" +
 	"\vErrorReason\x12\x1c\n" +
 	"\x18ERROR_REASON_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14ERROR_REASON_INVALID\x10\x01\x12\x1f\n" +
@@ -324,21 +626,25 @@ func file_argon_v1_error_proto_rawDescGZIP() []byte {
 	return file_argon_v1_error_proto_rawDescData
 }
 
-var file_argon_v1_error_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_argon_v1_error_proto_msgTypes = make([]protoimpl.MessageInfo, 1)
+var file_argon_v1_error_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
+var file_argon_v1_error_proto_msgTypes = make([]protoimpl.MessageInfo, 2)
 var file_argon_v1_error_proto_goTypes = []any{
-	(ErrorReason)(0),              // 0: argon.v1.ErrorReason
-	(*ErrorDetail)(nil),           // 1: argon.v1.ErrorDetail
-	(*timestamppb.Timestamp)(nil), // 2: google.protobuf.Timestamp
+	(RemedyAction)(0),             // 0: argon.v1.RemedyAction
+	(ErrorReason)(0),              // 1: argon.v1.ErrorReason
+	(*ErrorDetail)(nil),           // 2: argon.v1.ErrorDetail
+	(*Remedy)(nil),                // 3: argon.v1.Remedy
+	(*timestamppb.Timestamp)(nil), // 4: google.protobuf.Timestamp
 }
 var file_argon_v1_error_proto_depIdxs = []int32{
-	0, // 0: argon.v1.ErrorDetail.reason:type_name -> argon.v1.ErrorReason
-	2, // 1: argon.v1.ErrorDetail.changed:type_name -> google.protobuf.Timestamp
-	2, // [2:2] is the sub-list for method output_type
-	2, // [2:2] is the sub-list for method input_type
-	2, // [2:2] is the sub-list for extension type_name
-	2, // [2:2] is the sub-list for extension extendee
-	0, // [0:2] is the sub-list for field type_name
+	1, // 0: argon.v1.ErrorDetail.reason:type_name -> argon.v1.ErrorReason
+	4, // 1: argon.v1.ErrorDetail.changed:type_name -> google.protobuf.Timestamp
+	3, // 2: argon.v1.ErrorDetail.remedies:type_name -> argon.v1.Remedy
+	0, // 3: argon.v1.Remedy.action:type_name -> argon.v1.RemedyAction
+	4, // [4:4] is the sub-list for method output_type
+	4, // [4:4] is the sub-list for method input_type
+	4, // [4:4] is the sub-list for extension type_name
+	4, // [4:4] is the sub-list for extension extendee
+	0, // [0:4] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_error_proto_init() }
@@ -351,8 +657,8 @@ func file_argon_v1_error_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_error_proto_rawDesc), len(file_argon_v1_error_proto_rawDesc)),
-			NumEnums:      1,
-			NumMessages:   1,
+			NumEnums:      2,
+			NumMessages:   2,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

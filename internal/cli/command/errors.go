@@ -73,7 +73,7 @@ func DescribeError(err error) string {
 	return strings.Join(strings.Fields(text), " ")
 }
 
-// describeAPI leaves the wire's code out: the server's message says it all.
+// describeAPI returns the server's message and the commands for its remedies, without the code.
 func describeAPI(err *connect.Error) string {
 	remote := connect.IsWireError(err)
 	switch {
@@ -82,7 +82,7 @@ func describeAPI(err *connect.Error) string {
 	case err.Code() == connect.CodeUnimplemented:
 		return "the server does not know this command: its version is older than this one (see `argon status`)"
 	case remote && err.Message() != "":
-		return err.Message()
+		return err.Message() + describeRemedies(client.DetailOf(err).GetRemedies())
 	case !remote && CertificateError(err) != "":
 		return CertificateError(err)
 	case remote:

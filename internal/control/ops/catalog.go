@@ -38,7 +38,8 @@ func QuorumError(ctx context.Context, err error) error {
 	if !errors.Is(err, context.DeadlineExceeded) && !catalog.Unavailable(err) {
 		return err
 	}
-	return Errorf(ReasonNoQuorum, "the cluster has no majority of its voters, so nothing can be read or changed: start the servers that are down (see `argon status`); if they are gone for good, see `argon help cluster recover`")
+	return Errorf(ReasonNoQuorum, "the cluster has no quorum, so nothing can be read or changed; start the servers that are down").
+		Suggest(Remedy(ActionShow, "cluster", ""), Remedy(ActionRecover, "cluster", ""))
 }
 
 // Update makes one transaction of what plan puts into it, and begins anew when

@@ -77,13 +77,19 @@ type Resource struct{ Kind, Name string }
 func (r Resource) String() string { return r.Kind + " " + r.Name }
 
 // Errorf makes an error with the message that fmt.Errorf makes. It is about the
-// first resource among the arguments, if there is one.
+// first resource among the arguments, if there is one, and inherits the remedies of
+// the errors among them.
 func Errorf(reason argonv1.ErrorReason, format string, args ...any) *Error {
 	detail := &argonv1.ErrorDetail{Reason: reason}
 	for _, arg := range args {
 		if r, ok := arg.(Resource); ok {
 			detail.Kind, detail.Name = r.Kind, r.Name
 			break
+		}
+	}
+	for _, arg := range args {
+		if cause, ok := arg.(error); ok {
+			detail.Remedies = append(detail.Remedies, RemediesOf(cause)...)
 		}
 	}
 	return NewError(detail, fmt.Errorf(format, args...))
@@ -95,7 +101,7 @@ func Invalidf(format string, args ...any) error { return Errorf(ReasonInvalid, f
 // NotFound returns the error for an object that does not exist.
 func NotFound(kind, name string) error {
 	return NewError(&argonv1.ErrorDetail{Reason: ReasonNotFound, Kind: kind, Name: name},
-		fmt.Errorf("%s %q does not exist: see `argon %s ls`", kind, name, kind))
+		fmt.Errorf("%s %q does not exist", kind, name)).Suggest(Remedy(ActionList, kind, ""))
 }
 
 // AlreadyExists returns the error for a name that is taken.

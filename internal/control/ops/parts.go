@@ -199,7 +199,8 @@ func MemberParts(l Local) (*Parts, error) {
 func unconfigured(l Local) error {
 	state, detail := l.Condition()
 	if state == argonv1.ClusterState_CLUSTER_STATE_UNCONFIGURED {
-		return Errorf(ReasonNoCluster, "this server is not part of a cluster: run `argon init` or `argon join`")
+		return Errorf(ReasonNoCluster, "this server is not part of a cluster").
+			Suggest(Remedy(ActionCreate, "cluster", ""), Remedy(ActionJoin, "cluster", ""))
 	}
 	if detail == "" {
 		detail = "this server is still starting: try again"

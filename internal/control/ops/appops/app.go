@@ -90,10 +90,12 @@ func (s Apps) RollBackApp(ctx context.Context, req *argonv1.RollBackAppRequest) 
 		if to := req.GetTo(); to != 0 {
 			i = slices.IndexFunc(g.GetHistory(), func(r *argonv1.AppRevision) bool { return r.GetRevision() == to })
 		} else if i < 0 && len(g.GetHistory()) > 0 {
-			return ops.Errorf(ops.ReasonUnsuitable, "all earlier revisions of %s failed: choose one from `argon app history %s` with --to", ops.Resource{Kind: "app", Name: req.GetName()}, req.GetName())
+			return ops.Errorf(ops.ReasonUnsuitable, "all earlier revisions of %s failed, so the target revision must be specified", ops.Resource{Kind: "app", Name: req.GetName()}).
+				Suggest(ops.Remedy(ops.ActionListRevisions, "app", req.GetName()))
 		}
 		if i < 0 {
-			return ops.Errorf(ops.ReasonUnsuitable, "%s has no such revision: see `argon app history %s`", ops.Resource{Kind: "app", Name: req.GetName()}, req.GetName())
+			return ops.Errorf(ops.ReasonUnsuitable, "%s has no such revision", ops.Resource{Kind: "app", Name: req.GetName()}).
+				Suggest(ops.Remedy(ops.ActionListRevisions, "app", req.GetName()))
 		}
 		return become(st, g, apps.RolledBack(g.GetSpec(), g.GetHistory()[i].GetSpec()), timestamppb.New(s.Parts.Now()))
 	})
@@ -168,7 +170,8 @@ func (s Apps) StopApp(ctx context.Context, req *argonv1.StopAppRequest) (*argonv
 func (s Apps) RestartApp(ctx context.Context, req *argonv1.RestartAppRequest) (*argonv1.RestartAppResponse, error) {
 	view, err := s.change(ctx, req, func(_ *catalog.State, g *argonv1.App) error {
 		if g.GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING {
-			return ops.Errorf(ops.ReasonNotRunning, "%s is stopped: start it with `argon app start %s`", ops.Resource{Kind: "app", Name: req.GetName()}, req.GetName())
+			return ops.Errorf(ops.ReasonNotRunning, "%s is stopped", ops.Resource{Kind: "app", Name: req.GetName()}).
+				Suggest(ops.Remedy(ops.ActionStart, "app", req.GetName()))
 		}
 		g.Revision++
 		g.Restart, g.Updating, g.UpdatePaused = g.GetRevision(), true, false

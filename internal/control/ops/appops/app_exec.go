@@ -56,7 +56,8 @@ func copyThatRuns(ctx context.Context, p *ops.Parts, app string, number uint32) 
 		}
 	}
 	if found == nil {
-		return nil, ops.Errorf(ops.ReasonNotRunning, "%s: no copy runs: see `argon app show %s`", ops.Resource{Kind: "app", Name: app}, app)
+		return nil, ops.Errorf(ops.ReasonNotRunning, "%s: no instance is running", ops.Resource{Kind: "app", Name: app}).
+			Suggest(ops.Remedy(ops.ActionShow, "app", app))
 	}
 	return found, nil
 }

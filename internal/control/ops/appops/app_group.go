@@ -35,7 +35,8 @@ func checkJoinConsent(st *catalog.State, g *argonv1.App) error {
 		return ops.Errorf(ops.ReasonUnsuitable, "program %s: cannot join the messaging group of program %s, which does not exist: create it with --allow-messaging %s", name, group, name)
 	}
 	if !slices.Contains(owner.GetSpec().GetAllowMessaging(), name) {
-		return ops.Errorf(ops.ReasonUnsuitable, "program %s: program %s has not allowed it to join its messaging group: run `argon app update %s --allow-messaging %s`", name, group, group, name)
+		return ops.Errorf(ops.ReasonUnsuitable, "app %s: app %s has not allowed it to join its messaging group", name, group).
+			Suggest(ops.RemedyWith(ops.ActionAllowMessaging, "app", group, name))
 	}
 	return nil
 }
@@ -51,7 +52,8 @@ func checkGroupMembers(st *catalog.State, g *argonv1.App) error {
 	}
 	for _, member := range apps.GroupMembers(st, name) {
 		if !slices.Contains(allowed, member) {
-			return ops.Errorf(ops.ReasonInUse, "program %s: program %s is in its messaging group: first run `argon app update %s --messaging-group=` to make it leave, or keep it with --allow-messaging %s", name, member, member, member)
+			return ops.Errorf(ops.ReasonInUse, "app %s: app %s is in its messaging group and must leave first, or remain allowed", name, member).
+				Suggest(ops.Remedy(ops.ActionLeaveMessagingGroup, "app", member))
 		}
 	}
 	return nil

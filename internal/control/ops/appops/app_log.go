@@ -91,7 +91,8 @@ func copiesIn(st *catalog.State, app string, number uint32) ([]*argonv1.Machine,
 	if number != 0 {
 		copies = slices.DeleteFunc(copies, func(m *argonv1.Machine) bool { return m.GetInstanceOf().GetNumber() != number })
 		if len(copies) == 0 {
-			return nil, ops.Errorf(ops.ReasonNotFound, "%s has no copy %d: see `argon app show %s`", ops.Resource{Kind: "app", Name: app}, number, app)
+			return nil, ops.Errorf(ops.ReasonNotFound, "%s has no instance %d", ops.Resource{Kind: "app", Name: app}, number).
+				Suggest(ops.Remedy(ops.ActionShow, "app", app))
 		}
 	}
 	return copies, nil

@@ -159,11 +159,13 @@ func appNetworks(st *catalog.State, g *argonv1.App) error {
 		in := st.Networks.Get(n.GetNetworkId())
 		switch {
 		case n.GetNetworkId() == "":
-			return ops.Errorf(ops.ReasonUnsuitable, "%s: its copies have to be in a network: make one with `argon network create %s`", is, record.DefaultNetwork)
+			return ops.Errorf(ops.ReasonUnsuitable, "%s: instances require a network", is).
+				Suggest(ops.Remedy(ops.ActionCreate, "network", record.DefaultNetwork))
 		case in == nil:
 			return ops.NotFound("network", n.GetNetworkId())
 		case len(record.Subnets(in)) == 0:
-			return ops.Errorf(ops.ReasonUnsuitable, "%s: network %s gives no addresses: copies can be in one that does (see `argon network create --range`)", is, in.GetMeta().GetName())
+			return ops.Errorf(ops.ReasonUnsuitable, "%s: network %s does not assign IP addresses, which instances require", is, in.GetMeta().GetName()).
+				Suggest(ops.RemedyWith(ops.ActionCreate, "network", "", "range"))
 		case (len(n.GetAddresses()) > 0 || n.GetMac() != "") && !(g.GetSpec().GetSingleton() || g.GetSpec().GetInstances() == 1):
 			return ops.Invalidf("%s: each of its copies has an address of its own: leave that open", is)
 		case i == 0 && in.GetSpec().GetBridged() != nil && len(c.GetPorts()) > 0:

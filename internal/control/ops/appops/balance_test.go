@@ -13,5 +13,5 @@ import (
 // A program whose volumes could lie nowhere is refused, and does not wait for ever.
 func TestAppVolumesMustHaveAPlace(t *testing.T) {
 	g := &argonv1.App{Spec: &argonv1.AppSpec{Volumes: []*argonv1.AppVolume{{Name: "d", Path: "/d", Storage: &argonv1.Storage{Class: "tape"}}}}}
-	opstest.WantError(t, appVolumes(catalog.NewState(), g), connect.CodeInvalidArgument, "no disk is of class")
+	opstest.WantError(t, appVolumes(catalog.NewState(), g), connect.CodeInvalidArgument, "no disk has class")
 }

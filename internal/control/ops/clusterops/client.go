@@ -61,7 +61,8 @@ func (s Cluster) RevokeClient(ctx context.Context, req *argonv1.RevokeClientRequ
 		res.Revoked = append(res.Revoked, rec)
 	}
 	if len(res.Revoked) == 0 {
-		return nil, ops.Errorf(ops.ReasonNotFound, "no client has the name or the serial number %q: see `argon client ls`", req.GetClient())
+		return nil, ops.Errorf(ops.ReasonNotFound, "no client has the name or serial number %q", req.GetClient()).
+			Suggest(ops.Remedy(ops.ActionList, "client", ""))
 	}
 	s.Parts.RecordEvent(ctx, argonv1.Severity_SEVERITY_WARNING, "cluster", "", res.GetRevoked()[0].GetClient(), "client-revoked",
 		fmt.Sprintf("certificates revoked by %s: %d", by, len(res.GetRevoked())))

@@ -71,7 +71,8 @@ func (s Bootstrap) Join(ctx context.Context, req *argonv1.JoinRequest) (*argonv1
 		return nil, err
 	}
 	if req.GetAddress() == "" || req.GetToken() == "" {
-		return nil, ops.Invalidf("joining needs the address of a server with the vote role, and a token from `argon token create` there")
+		return nil, ops.Errorf(ops.ReasonInvalid, "joining requires the address of a server with the vote role and a join token").
+			Suggest(ops.Remedy(ops.ActionCreate, "token", ""))
 	}
 	return s.Local.Join(ctx, req)
 }

@@ -35,7 +35,8 @@ func (s Bootstrap) makeFirstNetwork(ctx context.Context, subnets []string) error
 		_, err = networkops.Networks{Parts: p}.CreateNetwork(ctx, req)
 	}
 	if err != nil {
-		return fmt.Errorf("the cluster is made, but not its network: make it with `argon network create %s`: %w", record.DefaultNetwork, err)
+		return ops.WithRemedies(fmt.Errorf("the cluster was created, but creating its default network failed: %w", err),
+			ops.Remedy(ops.ActionCreate, "network", record.DefaultNetwork))
 	}
 	return nil
 }

@@ -24,7 +24,8 @@ func openApp(p *ops.Parts, st *catalog.State, name string) (file *os.File, at st
 	case !ok:
 		return nil, "", ops.NotFound("image", name)
 	case i.GetSourceFormat() != string(image.App):
-		return nil, "", ops.Errorf(ops.ReasonUnsuitable, "%s is one of a disk, and no program: see `argon machine create`", ops.Resource{Kind: "image", Name: name})
+		return nil, "", ops.Errorf(ops.ReasonUnsuitable, "%s is a disk image, not an app image", ops.Resource{Kind: "image", Name: name}).
+			Suggest(ops.Remedy(ops.ActionCreate, "machine", ""))
 	}
 	file, err = p.Images.Open(i.GetMeta().GetId())
 	if !errors.Is(err, fs.ErrNotExist) {

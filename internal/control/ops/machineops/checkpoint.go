@@ -132,7 +132,8 @@ func (s Machines) awaitCheckpoint(ctx context.Context, c *argonv1.Checkpoint, al
 		return !record.BeingTaken(c) && (c.GetState() != cpReady || also(st))
 	})
 	if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {
-		return nil, ops.Errorf(ops.ReasonUnavailable, "%s is still being taken: see `argon checkpoint show %s`", ops.Resource{Kind: "checkpoint", Name: name}, name)
+		return nil, ops.Errorf(ops.ReasonUnavailable, "%s is still being taken", ops.Resource{Kind: "checkpoint", Name: name}).
+			Suggest(ops.Remedy(ops.ActionShow, "checkpoint", name))
 	}
 	if err != nil {
 		return nil, err
@@ -231,9 +232,11 @@ func resumeFrom(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, checkpo
 	case err != nil:
 		return err
 	case c.GetMachineId() != m.GetMeta().GetId():
-		return ops.Errorf(ops.ReasonUnsuitable, "%s is not of machine %s: `argon machine clone` makes another machine of it", ops.Resource{Kind: "checkpoint", Name: checkpoint}, name)
+		return ops.Errorf(ops.ReasonUnsuitable, "%s does not belong to machine %s", ops.Resource{Kind: "checkpoint", Name: checkpoint}, name).
+			Suggest(ops.Remedy(ops.ActionCloneCheckpoint, "checkpoint", checkpoint))
 	case record.ToSuspend(m):
-		return ops.Errorf(ops.ReasonSuspended, "%s is suspended: resume it without --from, or give up its memory with `argon machine stop %s --force` first", ops.Resource{Kind: "machine", Name: name}, name)
+		return ops.Errorf(ops.ReasonSuspended, "%s is suspended, so it cannot resume from a checkpoint", ops.Resource{Kind: "machine", Name: name}).
+			Suggest(ops.Remedy(ops.ActionResume, "machine", name), ops.Remedy(ops.ActionForceStop, "machine", name))
 	case record.Active(m):
 		return ops.Errorf(ops.ReasonRunning, "%s runs, or is about to: stop it first, as its memory and its disks become those of the checkpoint", ops.Resource{Kind: "machine", Name: name})
 	}

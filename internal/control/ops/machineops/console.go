@@ -69,7 +69,8 @@ func findGuest(ctx context.Context, p *ops.Parts, name string) (m *argonv1.Machi
 	}
 	switch at := m.GetAssignment().GetServerId(); {
 	case at == "":
-		return nil, false, ops.Errorf(ops.ReasonNotRunning, "%s does not run: start it with `argon machine start %s`", ops.Resource{Kind: "machine", Name: name}, name)
+		return nil, false, ops.Errorf(ops.ReasonNotRunning, "%s is not running", ops.Resource{Kind: "machine", Name: name}).
+			Suggest(ops.Remedy(ops.ActionStart, "machine", name))
 	case at == p.ServerID || ops.IsForwarded(ctx):
 		return m, true, nil
 	case !placement.Alive(st, at):

@@ -22,9 +22,11 @@ func (s Machines) ReadConsoleLog(ctx context.Context, req *argonv1.ReadConsoleLo
 		return nil, err
 	}
 	if m.GetAssignment().GetServerId() != "" {
-		return nil, ops.Errorf(ops.ReasonRunning, "%s is not stopped: see `argon machine console %s`", ops.Resource{Kind: "machine", Name: name}, name)
+		return nil, ops.Errorf(ops.ReasonRunning, "%s is not stopped", ops.Resource{Kind: "machine", Name: name}).
+			Suggest(ops.Remedy(ops.ActionOpenConsole, "machine", name))
 	}
-	nothing := ops.Errorf(ops.ReasonNotRunning, "%s does not run, and nothing is kept of what it printed: start it with `argon machine start %s`", ops.Resource{Kind: "machine", Name: name}, name)
+	nothing := ops.Errorf(ops.ReasonNotRunning, "%s is not running and has no saved console log", ops.Resource{Kind: "machine", Name: name}).
+		Suggest(ops.Remedy(ops.ActionStart, "machine", name))
 	switch at := m.GetAssignment().GetLastServerId(); {
 	case at == s.Parts.ServerID:
 		data, err := s.Parts.Consoles.Kept(m.GetMeta().GetId())

@@ -85,7 +85,8 @@ func CheckSecrets(st *catalog.State, is ops.Resource, c *argonv1.Container, volu
 	for _, use := range c.GetSecrets() {
 		s, ok := ops.ByName(&st.Secrets, use.GetName())
 		if !ok {
-			return ops.Errorf(ops.ReasonNotFound, "%s: secret %q does not exist: make it with `argon secret set`", is, use.GetName())
+			return ops.Errorf(ops.ReasonNotFound, "%s: secret %q does not exist", is, use.GetName()).
+				Suggest(ops.Remedy(ops.ActionCreate, "secret", use.GetName()))
 		}
 		use.Version = secret.Latest(s)
 		if use.GetVariable() == "" {

@@ -212,7 +212,8 @@ func (s Machines) StartMachine(ctx context.Context, req *argonv1.StartMachineReq
 			return nil
 		}
 		if record.ToSuspend(m) {
-			return ops.Errorf(ops.ReasonSuspended, "%s is suspended: `argon machine resume %s` lets it go on", ops.Resource{Kind: "machine", Name: req.GetName()}, req.GetName())
+			return ops.Errorf(ops.ReasonSuspended, "%s is suspended", ops.Resource{Kind: "machine", Name: req.GetName()}).
+				Suggest(ops.Remedy(ops.ActionResume, "machine", req.GetName()))
 		}
 		for _, id := range m.GetSpec().GetVolumeIds() {
 			if v := st.Volumes.Get(id); v == nil || v.GetRemoving() {
@@ -302,7 +303,8 @@ func (s Machines) RemoveMachine(ctx context.Context, req *argonv1.RemoveMachineR
 			return ops.NotFound("machine", req.GetName())
 		}
 		if c := m.GetInstanceOf(); c != nil {
-			return ops.Errorf(ops.ReasonUnsuitable, "%s is a copy of program %s: see `argon app scale` and `argon app rm`", ops.Resource{Kind: "machine", Name: req.GetName()}, c.GetApp())
+			return ops.Errorf(ops.ReasonUnsuitable, "%s is an instance of app %s", ops.Resource{Kind: "machine", Name: req.GetName()}, c.GetApp()).
+				Suggest(ops.Remedy(ops.ActionScale, "app", c.GetApp()), ops.Remedy(ops.ActionRemove, "app", c.GetApp()))
 		}
 		machineID, volumeIDs, kept = m.GetMeta().GetId(), nil, nil
 		if m.GetRun().GetDesired() == argonv1.DesiredState_DESIRED_STATE_REMOVED && !req.GetForce() {

@@ -26,7 +26,8 @@ func planOwnApp(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Ma
 	i, _ := ops.ByName(&st.Images, req.GetImage())
 	switch {
 	case i.GetSourceFormat() != string(image.AppDisk) || c == nil:
-		return ops.Errorf(ops.ReasonUnsuitable, "%s: only one that is made of a program's image has a program that can be told something, and volumes at paths: see `argon machine run`", is)
+		return ops.Errorf(ops.ReasonUnsuitable, "%s: app settings and volume mounts require a machine created from an app image", is).
+			Suggest(ops.Remedy(ops.ActionRunAppImage, "machine", ""))
 	case len(m.GetSpec().GetVolumeIds()) > 0:
 		return ops.Invalidf("%s: say where its program has its volumes: give them with their paths", is)
 	case m.GetSpec().GetCloudInit() != nil:

@@ -14,7 +14,8 @@ import (
 // rejectCopy returns an error if m is a copy of a program. It accepts a nil m.
 func rejectCopy(m *argonv1.Machine) error {
 	if c := m.GetInstanceOf(); c != nil {
-		return ops.Errorf(ops.ReasonUnsuitable, "%s is a copy of program %s, not a virtual machine: see `argon app --help`", ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}, c.GetApp())
+		return ops.Errorf(ops.ReasonUnsuitable, "%s is an instance of app %s, not a virtual machine", ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}, c.GetApp()).
+			Suggest(ops.Remedy(ops.ActionReadHelp, "app", ""))
 	}
 	return nil
 }

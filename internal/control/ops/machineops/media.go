@@ -112,7 +112,8 @@ func checkBoot(st *catalog.State, m *argonv1.Machine) error {
 	case !ops.IsKnownEnum(once):
 		return ops.Invalidf("machine %s: %d is nothing to boot from", m.GetMeta().GetName(), once)
 	case once == argonv1.BootFrom_BOOT_FROM_CD && mediumOf(st, m, cd) == nil, once == argonv1.BootFrom_BOOT_FROM_FLOPPY && mediumOf(st, m, floppy) == nil:
-		return ops.Errorf(ops.ReasonUnsuitable, "%s: its %s drive is empty: see `argon machine %s insert`", about, record.Word(once), record.Word(once))
+		return ops.Errorf(ops.ReasonUnsuitable, "%s: the %s drive is empty", about, record.Word(once)).
+			Suggest(ops.RemedyWith(ops.ActionInsertMedium, "machine", about.Name, record.Word(once)))
 	case !hardware.BootsFromNetwork(s.GetModel(), once):
 		return nil
 	case len(s.GetNetworks()) == 0 || s.GetNetworks()[0].GetNetworkId() == "":

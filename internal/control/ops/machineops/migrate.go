@@ -69,7 +69,8 @@ func migratable(st *catalog.State, m *argonv1.Machine) error {
 	name, status := m.GetMeta().GetName(), m.GetStatus()
 	switch mig := m.GetAssignment().GetMigration(); {
 	case mig != nil:
-		return ops.Errorf(ops.ReasonBusy, "%s is being migrated to server %s already: wait, or end that with `argon machine migrate %s --cancel`", ops.Resource{Kind: "machine", Name: name}, ops.ServerName(st, mig.GetToServerId()), name)
+		return ops.Errorf(ops.ReasonBusy, "%s is already being migrated to server %s; wait for the migration to finish", ops.Resource{Kind: "machine", Name: name}, ops.ServerName(st, mig.GetToServerId())).
+			Suggest(ops.Remedy(ops.ActionCancelMigration, "machine", name))
 	case m.GetAssignment().GetMove() != nil:
 		return ops.Errorf(ops.ReasonBusy, "%s is leaving its server already", ops.Resource{Kind: "machine", Name: name})
 	case !record.ToRun(m):

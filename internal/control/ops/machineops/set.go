@@ -110,7 +110,8 @@ func setPorts(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, req *argo
 		for _, port := range closed[udp] {
 			kept := slices.DeleteFunc(slices.Clone(m.GetSpec().GetPorts()), func(p *argonv1.PublishedPort) bool { return p.GetClusterPort() == port && p.GetUdp() == udp })
 			if len(kept) == len(m.GetSpec().GetPorts()) {
-				return ops.Errorf(ops.ReasonUnsuitable, "%s: port %s is not published: see `argon machine show %s`", ops.Resource{Kind: "machine", Name: name}, record.PortWord(port, udp), name)
+				return ops.Errorf(ops.ReasonUnsuitable, "%s: port %s is not published", ops.Resource{Kind: "machine", Name: name}, record.PortWord(port, udp)).
+					Suggest(ops.Remedy(ops.ActionShow, "machine", name))
 			}
 			m.Spec.Ports = kept
 		}
@@ -153,7 +154,8 @@ func setDevices(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Ma
 	case record.KeepsMemory(m):
 		return ops.Errorf(ops.ReasonSuspended, "%s is suspended, or goes on from its memory, which fits on what it had only: resume it first", ops.Resource{Kind: "machine", Name: name})
 	case record.Active(m) && stopped:
-		return ops.Errorf(ops.ReasonRunning, "%s runs, or is about to: what it boots from, its firmware, its acceleration and its hardware can be changed once it is stopped (`argon machine stop %s`)", ops.Resource{Kind: "machine", Name: name}, name)
+		return ops.Errorf(ops.ReasonRunning, "%s is running or starting: boot device, firmware, acceleration and hardware can only be changed while it is stopped", ops.Resource{Kind: "machine", Name: name}).
+			Suggest(ops.Remedy(ops.ActionStop, "machine", name))
 	case runs && !record.ToRun(m):
 		return ops.Errorf(ops.ReasonBusy, "%s is stopping: wait until it has stopped", ops.Resource{Kind: "machine", Name: name})
 	case m.GetAssignment().GetMigration() != nil || m.GetAssignment().GetMove() != nil:
@@ -182,18 +184,21 @@ func setDevices(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Ma
 func setDisks(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, req *argonv1.SetMachineRequest) error {
 	name := m.GetMeta().GetName()
 	if runs := m.GetAssignment().GetServerId() != ""; runs && changesDisks(req) && !hardware.Plugs(m.GetSpec().GetModel()) {
-		return ops.Errorf(ops.ReasonRunning, "%s runs, and its hardware has no disks that come and go: stop it first (`argon machine stop %s`)", ops.Resource{Kind: "machine", Name: name}, name)
+		return ops.Errorf(ops.ReasonRunning, "%s is running, and its hardware does not support disk hot-plug", ops.Resource{Kind: "machine", Name: name}).
+			Suggest(ops.Remedy(ops.ActionStop, "machine", name))
 	}
 	for _, volume := range req.GetDetach() {
 		v, ok := ops.ByName(&st.Volumes, volume)
 		i := slices.Index(m.GetSpec().GetVolumeIds(), v.GetMeta().GetId())
 		switch runs := m.GetAssignment().GetServerId() != ""; {
 		case !ok || i < 0:
-			return ops.Errorf(ops.ReasonUnsuitable, "%s: volume %s is no disk of it: see `argon machine show %s`", ops.Resource{Kind: "machine", Name: name}, volume, name)
+			return ops.Errorf(ops.ReasonUnsuitable, "%s: volume %s is not attached", ops.Resource{Kind: "machine", Name: name}, volume).
+				Suggest(ops.Remedy(ops.ActionShow, "machine", name))
 		case slices.Contains(hardware.Stores(m.GetSpec()), v.GetMedium()):
 			return ops.Errorf(ops.ReasonUnsuitable, "%s: volume %s is what its %s remembers, and goes with it", ops.Resource{Kind: "machine", Name: name}, volume, record.Word(v.GetMedium()))
 		case runs && i == 0:
-			return ops.Errorf(ops.ReasonRunning, "%s: it runs from volume %s: stop it first (`argon machine stop %s`)", ops.Resource{Kind: "machine", Name: name}, volume, name)
+			return ops.Errorf(ops.ReasonRunning, "%s is running from boot volume %s", ops.Resource{Kind: "machine", Name: name}, volume).
+				Suggest(ops.Remedy(ops.ActionStop, "machine", name))
 		case runs && slices.Contains(m.GetRun().GetDetaching(), v.GetMeta().GetId()):
 			continue
 		case runs:

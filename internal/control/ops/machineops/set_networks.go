@@ -39,7 +39,8 @@ func askNetworks(st *catalog.State, m, old *argonv1.Machine, req *argonv1.SetMac
 		}
 		i := slices.IndexFunc(list, is)
 		if i < 0 {
-			return false, ops.Errorf(ops.ReasonUnsuitable, "%s is not in network %s: see `argon machine show %s`", ops.Resource{Kind: "machine", Name: name}, left, name)
+			return false, ops.Errorf(ops.ReasonUnsuitable, "%s is not in network %s", ops.Resource{Kind: "machine", Name: name}, left).
+				Suggest(ops.Remedy(ops.ActionShow, "machine", name))
 		}
 		if again := slices.IndexFunc(joins, is); again >= 0 { // it gets another address, in the same place
 			if m.GetAssignment().GetServerId() == "" {
@@ -92,7 +93,8 @@ func plugNetworks(st *catalog.State, m, old *argonv1.Machine) error {
 	name, wanted, had := m.GetMeta().GetName(), m.GetSpec().GetNetworks(), old.GetSpec().GetNetworks()
 	is := ops.Resource{Kind: "machine", Name: name}
 	if len(had) == 0 { // QEMU gave the one that it has its address
-		return ops.Errorf(ops.ReasonRunning, "%s: it was made before its network cards could be changed while it runs: stop it first (`argon machine stop %s`)", is, name)
+		return ops.Errorf(ops.ReasonRunning, "%s: its virtual hardware predates NIC hot-plug, so NICs cannot change while it is running", is).
+			Suggest(ops.Remedy(ops.ActionStop, "machine", name))
 	}
 	var busy []string
 	for _, d := range record.InForce(old).GetNetworks() {
@@ -102,7 +104,8 @@ func plugNetworks(st *catalog.State, m, old *argonv1.Machine) error {
 		before := asBefore(n, i, had)
 		switch {
 		case i == 0 && before != had[0]:
-			return ops.Errorf(ops.ReasonRunning, "%s: its published ports lead to its first network card: stop it first (`argon machine stop %s`)", is, name)
+			return ops.Errorf(ops.ReasonRunning, "%s: published ports forward to the first NIC, which cannot change while the machine is running", is).
+				Suggest(ops.Remedy(ops.ActionStop, "machine", name))
 		case before != nil:
 			n.Mac = before.GetMac()
 		case slices.Contains(busy, n.GetMac()):

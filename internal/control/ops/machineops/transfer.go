@@ -342,7 +342,8 @@ func (s Machines) ExportMachine(ctx context.Context, req *argonv1.ExportMachineR
 		return err
 	}
 	if record.Active(m) {
-		return ops.Errorf(ops.ReasonRunning, "%s runs, or is about to: stop it first, or export a snapshot of its volumes with `argon volume export`", ops.Resource{Kind: "machine", Name: name})
+		return ops.Errorf(ops.ReasonRunning, "%s is running or starting", ops.Resource{Kind: "machine", Name: name}).
+			Suggest(ops.Remedy(ops.ActionStop, "machine", name), ops.Remedy(ops.ActionExportSnapshot, "volume", ""))
 	}
 	ids := onlyDisks(st, record.WantedDisks(m))
 	if n := int(req.GetDisk()); n > len(ids) {

@@ -51,11 +51,14 @@ func (s Machines) RestartMachine(ctx context.Context, req *argonv1.RestartMachin
 		name := m.GetMeta().GetName()
 		switch {
 		case record.KeepsMemory(m):
-			return ops.Errorf(ops.ReasonSuspended, "%s is suspended, or goes on from its memory: `argon machine resume %s` first", ops.Resource{Kind: "machine", Name: name}, name)
+			return ops.Errorf(ops.ReasonSuspended, "%s is suspended or resuming", ops.Resource{Kind: "machine", Name: name}).
+				Suggest(ops.Remedy(ops.ActionResume, "machine", name))
 		case !record.ToRun(m) || m.GetAssignment().GetServerId() == "":
-			return ops.Errorf(ops.ReasonNotRunning, "%s does not run: start it with `argon machine start %s`", ops.Resource{Kind: "machine", Name: name}, name)
+			return ops.Errorf(ops.ReasonNotRunning, "%s is not running", ops.Resource{Kind: "machine", Name: name}).
+				Suggest(ops.Remedy(ops.ActionStart, "machine", name))
 		case m.GetAssignment().GetMigration() != nil:
-			return ops.Errorf(ops.ReasonBusy, "%s is being migrated to server %s: wait until it is there, or end that with `argon machine migrate %s --cancel`", ops.Resource{Kind: "machine", Name: name}, ops.ServerName(st, m.GetAssignment().GetMigration().GetToServerId()), name)
+			return ops.Errorf(ops.ReasonBusy, "%s is being migrated to server %s; wait for the migration to finish", ops.Resource{Kind: "machine", Name: name}, ops.ServerName(st, m.GetAssignment().GetMigration().GetToServerId())).
+				Suggest(ops.Remedy(ops.ActionCancelMigration, "machine", name))
 		case machines.BeingSaved(st, m) != nil:
 			return ops.Errorf(ops.ReasonBusy, "%s: a checkpoint of it is being taken: wait until it is there", ops.Resource{Kind: "machine", Name: name})
 		case m.GetAssignment().GetMove() == nil:

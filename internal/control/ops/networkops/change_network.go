@@ -101,7 +101,8 @@ func checkChanged(st *catalog.State, is ops.Resource, old *argonv1.Network, lan 
 		case a.IsValid() && a.String() == lan.GetGateway():
 			return ops.Errorf(ops.ReasonInUse, "%s: machine %s has %s, so the gateway can't", is, m.GetMachine(), a)
 		case had.Contains(a) && !has.Contains(a):
-			return ops.Errorf(ops.ReasonInUse, "%s: machine %s has %s, which range %s leaves out: give it another address first (`argon machine network set`)", is, m.GetMachine(), a, has)
+			return ops.Errorf(ops.ReasonInUse, "%s: machine %s has address %s, which is outside range %s", is, m.GetMachine(), a, has).
+				Suggest(ops.RemedyWith(ops.ActionChangeAddress, "machine", m.GetMachine(), old.GetMeta().GetName()))
 		}
 	}
 	for a := range st.AddressesIn(old.GetMeta().GetId()) {

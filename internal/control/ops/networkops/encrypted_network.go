@@ -20,7 +20,7 @@ func planEncryption(st *catalog.State, name string, overlay *argonv1.Overlay) er
 			continue // it has no machines
 		}
 		if overlay.GetEncrypted() && s.GetEncryption() == nil {
-			return ops.Errorf(ops.ReasonUnsuitable, "%s: server %s has not said that it can encrypt: upgrade argon there, and see its log; or have a network without encryption", ops.Resource{Kind: "network", Name: name}, s.GetMeta().GetName())
+			return ops.Errorf(ops.ReasonUnsuitable, "%s: server %s has not reported support for encryption: upgrade the server and check its log, or use an unencrypted network", ops.Resource{Kind: "network", Name: name}, s.GetMeta().GetName())
 		}
 		kernels = kernels && s.GetEncryption().GetInKernel()
 	}

@@ -132,7 +132,8 @@ func (s Firewall) RemoveFirewallRule(ctx context.Context, req *argonv1.RemoveFir
 func ruleOf(st *catalog.State, req ops.RecordRequest) (*argonv1.FirewallRule, error) {
 	r, ok := ops.ByName(&st.Firewall, req.GetName())
 	if !ok {
-		return nil, ops.Errorf(ops.ReasonNotFound, "%s does not exist: see `argon firewall ls`", ops.Resource{Kind: "rule", Name: req.GetName()})
+		return nil, ops.Errorf(ops.ReasonNotFound, "%s does not exist", ops.Resource{Kind: "rule", Name: req.GetName()}).
+			Suggest(ops.Remedy(ops.ActionList, "rule", ""))
 	}
 	return r, ops.CheckRevision("rule", r.GetMeta(), req)
 }

@@ -182,7 +182,8 @@ func unreachable(st *catalog.State, a *argonv1.FloatingIP, m *argonv1.Machine) s
 func CheckFloatingIPsRoutable(st *catalog.State, m *argonv1.Machine) error {
 	for a := range st.AddressesTo(m.GetMeta().GetId()) {
 		if why := unreachable(st, a, m); why != "" {
-			return ops.Errorf(ops.ReasonInUse, "%s: floating-ip %s leads to it: first have that lead to another machine (`argon floating-ip set`), or remove it", ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}, a.GetMeta().GetName())
+			return ops.Errorf(ops.ReasonInUse, "%s is the target of floating IP %s, which must be reassigned or removed first", ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}, a.GetMeta().GetName()).
+				Suggest(ops.Remedy(ops.ActionUpdate, "floating-ip", a.GetMeta().GetName()))
 		}
 	}
 	return nil
@@ -304,7 +305,8 @@ func CheckNoFloatingIPs(is ops.Resource, addresses []*argonv1.FloatingIP) error 
 	}
 	slices.Sort(names)
 	if is.Kind == "machine" {
-		return ops.Errorf(ops.ReasonInUse, "%s: it is what others find at %s: first have that lead to another machine (`argon floating-ip set`), or remove it", is, strings.Join(names, ", "))
+		return ops.Errorf(ops.ReasonInUse, "%s is the target of floating IP %s, which must be reassigned or removed first", is, strings.Join(names, ", ")).
+			Suggest(ops.Remedy(ops.ActionUpdate, "floating-ip", ""))
 	}
 	return ops.Errorf(ops.ReasonInUse, "%s: %s is an address of it: remove that first", is, strings.Join(names, ", "))
 }

@@ -58,7 +58,7 @@ func planNetwork(st *catalog.State, req *argonv1.CreateNetworkRequest) (*argonv1
 	// it comes back: it is asked, too, as long as it is in the cluster.
 	for _, s := range ops.SortedRecords(&st.Servers) {
 		if !record.HasCapability(s, record.CapNetworks) {
-			return nil, ops.Errorf(ops.ReasonUnsuitable, "%s: server %s has not said that it can have networks: run argon there as root, and see its log; or remove it, if it is lost for good", ops.Resource{Kind: "network", Name: name}, s.GetMeta().GetName())
+			return nil, ops.Errorf(ops.ReasonUnsuitable, "%s: server %s has not reported support for networks: run the server as root and check its log, or remove the server if it is permanently lost", ops.Resource{Kind: "network", Name: name}, s.GetMeta().GetName())
 		}
 	}
 	n := &argonv1.Network{Meta: &argonv1.Meta{Id: catalog.NewID(), Name: name}}
@@ -259,7 +259,8 @@ func (s Networks) RemoveNetwork(ctx context.Context, req *argonv1.RemoveNetworkR
 			users = append(users, m.GetMachine())
 		}
 		if len(users) > 0 {
-			return ops.Errorf(ops.ReasonInUse, "%s: %s in it: first have them leave it (`argon machine network rm`), or remove them", ops.Resource{Kind: "network", Name: name}, areIn(users))
+			return ops.Errorf(ops.ReasonInUse, "%s: %s still attached and must be detached or removed first", ops.Resource{Kind: "network", Name: name}, areIn(users)).
+				Suggest(ops.RemedyWith(ops.ActionLeaveNetwork, "machine", users[0], name))
 		}
 		if err := CheckNoFloatingIPs(ops.Resource{Kind: "network", Name: name}, slices.Collect(st.AddressesIn(n.GetMeta().GetId()))); err != nil {
 			return err
@@ -269,7 +270,8 @@ func (s Networks) RemoveNetwork(ctx context.Context, req *argonv1.RemoveNetworkR
 			rules = append(rules, r.GetMeta().GetName())
 		}
 		if len(rules) > 0 {
-			return ops.Errorf(ops.ReasonInUse, "%s has %s: remove that first (`argon firewall rm`)", ops.Resource{Kind: "network", Name: name}, ops.SummarizeNames("firewall rule", rules))
+			return ops.Errorf(ops.ReasonInUse, "%s still has %s", ops.Resource{Kind: "network", Name: name}, ops.SummarizeNames("firewall rule", rules)).
+				Suggest(ops.Remedy(ops.ActionRemove, "rule", rules[0]))
 		}
 		txn.Delete(n)
 		return nil

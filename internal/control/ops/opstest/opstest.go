@@ -12,6 +12,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/errcode"
+	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
@@ -31,13 +32,28 @@ func WantError(t *testing.T, err error, code connect.Code, substring string) {
 		return
 	}
 	var opErr *ops.Error
-	if !errors.As(err, &opErr) || errcode.FromReason(opErr.Detail.GetReason()) != code || !strings.Contains(opErr.Error(), substring) {
-		t.Errorf("got %v, want %v with %q", err, code, substring)
+	if !errors.As(err, &opErr) || errcode.FromReason(opErr.Detail.GetReason()) != code || !strings.Contains(Describe(opErr), substring) {
+		t.Errorf("got %v, want %v with %q", Describe(err), code, substring)
 		return
 	}
 	if strings.Contains(opErr.Error(), "\n") {
 		t.Errorf("more than one line: %q", opErr.Error())
 	}
+}
+
+// Describe returns the text of an operation's or a client's error, followed by each remedy in the
+// form " [ACTION kind name argument]", without the empty fields.
+func Describe(err error) string {
+	text := fmt.Sprint(err)
+	remedies := ops.RemediesOf(err)
+	if detail := client.DetailOf(err); detail != nil {
+		remedies = detail.GetRemedies()
+	}
+	for _, r := range remedies {
+		action := strings.TrimPrefix(r.GetAction().String(), "REMEDY_ACTION_")
+		text += " [" + strings.Join(strings.Fields(action+" "+r.GetKind()+" "+r.GetName()+" "+r.GetArgument()), " ") + "]"
+	}
+	return text
 }
 
 // PutVolume adds a volume of 10 GiB that is in sync on some disks, written SERVER/DISK.

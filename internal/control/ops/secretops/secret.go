@@ -84,7 +84,8 @@ func (s Secrets) SetSecret(ctx context.Context, req *argonv1.SetSecretRequest) (
 
 func noSecretKey(name string, err error) error {
 	if errors.Is(err, secret.ErrNoKey) {
-		return ops.Errorf(ops.ReasonUnavailable, "%s can't be sealed: %w: try again; if the servers that had it are gone, see `argon help secret`", ops.Resource{Kind: "secret", Name: name}, err)
+		return ops.Errorf(ops.ReasonUnavailable, "encrypt %s: %w; try again, unless the servers that had the key are permanently lost", ops.Resource{Kind: "secret", Name: name}, err).
+			Suggest(ops.Remedy(ops.ActionReadHelp, "secret", ""))
 	}
 	return err
 }

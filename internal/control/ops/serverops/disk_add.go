@@ -81,7 +81,8 @@ func attachDisk(ctx context.Context, p *ops.Parts, there *argonv1.Server, m *arg
 	}
 	own, is := p.View.State().Servers.Get(p.ServerID), ops.Resource{Kind: "server", Name: m.GetServer()}
 	if own.GetWitness() || record.LacksRole(own, record.RoleStore) {
-		return nil, ops.Errorf(ops.ReasonUnsuitable, "%s keeps no volumes: see `argon server set --roles`", is)
+		return nil, ops.Errorf(ops.ReasonUnsuitable, "%s does not have the role that stores volumes", is).
+			Suggest(ops.RemedyWith(ops.ActionUpdate, "server", is.Name, "roles"))
 	}
 	res, err := p.Disks.Inspect(ctx, m.GetPath())
 	if err == nil && !m.GetDryRun() && !res.GetAttached() {

@@ -149,10 +149,13 @@ func refuseDowntime(st *catalog.State, next *argonv1.Server) error {
 		return nil
 	}
 	const shown = 3
+	var remedies []*argonv1.Remedy
 	if more := len(lasting) - shown; more > 0 {
-		lasting = append(lasting[:shown], fmt.Sprintf("%d more (see `argon server show`)", more))
+		lasting = append(lasting[:shown], fmt.Sprintf("%d more", more))
+		remedies = append(remedies, ops.Remedy(ops.ActionShow, "server", next.GetMeta().GetName()))
 	}
-	return ops.Errorf(ops.ReasonInUse, "%s cannot be switched off safely: %s; %s", ops.Resource{Kind: "server", Name: next.GetMeta().GetName()}, strings.Join(lasting, "; "), advice)
+	return ops.Errorf(ops.ReasonInUse, "%s cannot be switched off safely: %s; %s", ops.Resource{Kind: "server", Name: next.GetMeta().GetName()}, strings.Join(lasting, "; "), advice).
+		Suggest(remedies...)
 }
 
 func isLocal(volumes []string) string {

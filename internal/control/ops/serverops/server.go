@@ -104,7 +104,7 @@ func mayRemove(st *catalog.State, s *argonv1.Server, force bool) error {
 		return ops.Errorf(ops.ReasonUnsuitable, "%s is the last one: a cluster has at least one", ops.Resource{Kind: "server", Name: name})
 	}
 	if force && alive {
-		return ops.Errorf(ops.ReasonRunning, "%s is alive: stop `argon server` there before it is removed by force", ops.Resource{Kind: "server", Name: name})
+		return ops.Errorf(ops.ReasonRunning, "%s is alive: stop the server process before removing the server by force", ops.Resource{Kind: "server", Name: name})
 	}
 	if force {
 		return nil
@@ -129,19 +129,23 @@ func mayRemove(st *catalog.State, s *argonv1.Server, force bool) error {
 	images := apiview.SoleImageCopies(st, id)
 	switch {
 	case len(local) > 0:
-		return ops.Errorf(ops.ReasonWouldLoseData, "%s: %s, and can't leave it: remove what is not needed, or stop `argon server` there and give up with --force what it has", ops.Resource{Kind: "server", Name: name}, isLocal(local))
+		return ops.Errorf(ops.ReasonWouldLoseData, "%s: %s and cannot be moved: remove the volumes that are not needed, or stop the server process and discard its data with --force", ops.Resource{Kind: "server", Name: name}, isLocal(local))
 	case len(machines) > 0 && alive:
-		return ops.Errorf(ops.ReasonInUse, "%s runs %s: `argon server drain %s` moves them away", ops.Resource{Kind: "server", Name: name}, ops.SummarizeNames("machine", machines), name)
+		return ops.Errorf(ops.ReasonInUse, "%s runs %s", ops.Resource{Kind: "server", Name: name}, ops.SummarizeNames("machine", machines)).
+			Suggest(ops.Remedy(ops.ActionDrain, "server", name))
 	case len(machines) > 0:
 		return ops.Errorf(ops.ReasonInUse, "%s runs %s: stop or remove them first", ops.Resource{Kind: "server", Name: name}, ops.SummarizeNames("machine", machines))
 	case len(volumes) > 0 && alive:
-		return ops.Errorf(ops.ReasonWouldLoseData, "%s keeps the only replica in sync of %s: `argon server drain %s --evacuate` makes others first", ops.Resource{Kind: "server", Name: name}, ops.SummarizeNames("volume", volumes), name)
+		return ops.Errorf(ops.ReasonWouldLoseData, "%s has the only in-sync replica of %s", ops.Resource{Kind: "server", Name: name}, ops.SummarizeNames("volume", volumes)).
+			Suggest(ops.Remedy(ops.ActionEvacuate, "server", name))
 	case len(volumes) > 0:
 		return ops.Errorf(ops.ReasonWouldLoseData, "%s keeps the only replica in sync of %s: start it, or give its data up with --force", ops.Resource{Kind: "server", Name: name}, ops.SummarizeNames("volume", volumes))
 	case len(replicas) > 0 && alive:
-		return ops.Errorf(ops.ReasonInUse, "%s keeps replicas of %s: `argon server drain %s --evacuate` moves them away", ops.Resource{Kind: "server", Name: name}, ops.SummarizeNames("volume", replicas), name)
+		return ops.Errorf(ops.ReasonInUse, "%s has replicas of %s", ops.Resource{Kind: "server", Name: name}, ops.SummarizeNames("volume", replicas)).
+			Suggest(ops.Remedy(ops.ActionEvacuate, "server", name))
 	case len(images) > 0 && alive:
-		return ops.Errorf(ops.ReasonWouldLoseData, "%s keeps the only copy of %s: `argon server drain %s --evacuate` makes others first", ops.Resource{Kind: "server", Name: name}, ops.SummarizeNames("image", images), name)
+		return ops.Errorf(ops.ReasonWouldLoseData, "%s has the only copy of %s", ops.Resource{Kind: "server", Name: name}, ops.SummarizeNames("image", images)).
+			Suggest(ops.Remedy(ops.ActionEvacuate, "server", name))
 	case len(images) > 0:
 		return ops.Errorf(ops.ReasonWouldLoseData, "%s keeps the only copy of %s: start it, or give them up with --force", ops.Resource{Kind: "server", Name: name}, ops.SummarizeNames("image", images))
 	}

@@ -61,9 +61,11 @@ func CheckFree(st *catalog.State, v *argonv1.Volume, what string) error {
 			return ops.Errorf(ops.ReasonInUse, "%s: %s is one of %s: remove that first, or update it without the volume", what, ops.Resource{Kind: "volume", Name: name}, DescribeOwner(m))
 		}
 		if slices.Contains(m.GetRun().GetDetaching(), v.GetMeta().GetId()) {
-			return ops.Errorf(ops.ReasonInUse, "%s: %s is to be let go of by the guest of machine %s: `argon machine show %s` says when it has", what, ops.Resource{Kind: "volume", Name: name}, other, other)
+			return ops.Errorf(ops.ReasonInUse, "%s: %s is being detached, and the guest of machine %s has not released it yet", what, ops.Resource{Kind: "volume", Name: name}, other).
+				Suggest(ops.Remedy(ops.ActionShow, "machine", other))
 		}
-		return ops.Errorf(ops.ReasonInUse, "%s: %s is a disk of machine %s: `argon machine set %s --detach %s` sets it free, or `argon machine rm %s --keep-volumes`", what, ops.Resource{Kind: "volume", Name: name}, other, other, name, other)
+		return ops.Errorf(ops.ReasonInUse, "%s: %s is a disk of machine %s", what, ops.Resource{Kind: "volume", Name: name}, other).
+			Suggest(ops.RemedyWith(ops.ActionDetachVolume, "machine", other, name), ops.Remedy(ops.ActionRemoveKeepingVolumes, "machine", other))
 	}
 	return CheckNotInternal(st, v, what)
 }
@@ -82,7 +84,7 @@ func CheckUnused(st *catalog.State, v *argonv1.Volume, what string) error {
 		return err
 	}
 	if ops.IsConnected(st, v) {
-		return ops.Errorf(ops.ReasonInUse, "%s: %s is in use by `argon volume connect`, an export or an import on server %s: end that first", what, ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()}, ops.ServerName(st, v.GetAttachment().GetServerId()))
+		return ops.Errorf(ops.ReasonInUse, "%s: %s is in use by a connected client, an export or an import on server %s, which must end first", what, ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()}, ops.ServerName(st, v.GetAttachment().GetServerId()))
 	}
 	return nil
 }
@@ -94,7 +96,7 @@ func CheckIdle(st *catalog.State, v *argonv1.Volume, what string) error {
 		return ops.Errorf(ops.ReasonRunning, "%s: %s runs on volume %s, is about to, or is suspended: stop it first", what, ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}, v.GetMeta().GetName())
 	}
 	if ops.IsConnected(st, v) {
-		return ops.Errorf(ops.ReasonInUse, "%s: %s is in use by `argon volume connect`, an export or an import on server %s: end that first", what, ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()}, ops.ServerName(st, v.GetAttachment().GetServerId()))
+		return ops.Errorf(ops.ReasonInUse, "%s: %s is in use by a connected client, an export or an import on server %s, which must end first", what, ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()}, ops.ServerName(st, v.GetAttachment().GetServerId()))
 	}
 	return nil
 }

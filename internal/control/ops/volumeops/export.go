@@ -58,7 +58,8 @@ func (s Volumes) ExportVolume(ctx context.Context, req *argonv1.ExportVolumeRequ
 	}
 	err = export(ctx, s.Parts, what, to)
 	if errors.Is(err, volume.ErrDamaged) {
-		return ops.Errorf(ops.ReasonDamaged, "%w: run `argon volume scrub %s`, which repairs it if another server has a good copy", err, req.GetVolume())
+		return ops.Errorf(ops.ReasonDamaged, "%w", err).
+			Suggest(ops.Remedy(ops.ActionScrub, "volume", req.GetVolume()))
 	}
 	return err
 }

@@ -211,7 +211,8 @@ func (i *importing) giveUp(ctx context.Context, id string) error {
 		return nil
 	})
 	if err != nil {
-		return fmt.Errorf("what was made of it is left: remove it with `argon volume rm %s`: %w", i.header.GetName(), err)
+		return ops.WithRemedies(fmt.Errorf("remove the partially imported volume: %w", err),
+			ops.Remedy(ops.ActionRemove, "volume", i.header.GetName()))
 	}
 	return nil
 }
@@ -376,7 +377,8 @@ func (i *importing) unwritten(ctx context.Context, base *argonv1.Snapshot) error
 		return err
 	}
 	if differs {
-		return ops.Errorf(ops.ReasonUnsuitable, "it was written to since its %s: go back to that with `argon snapshot rollback %s %s`, then import again", ops.Resource{Kind: "snapshot", Name: base.GetName()}, name, base.GetName())
+		return ops.Errorf(ops.ReasonUnsuitable, "the volume was modified after %s, and must be rolled back before the import", ops.Resource{Kind: "snapshot", Name: base.GetName()}).
+			Suggest(ops.RemedyWith(ops.ActionRollBack, "volume", name, base.GetName()))
 	}
 	return nil
 }
@@ -393,7 +395,8 @@ func (i *importing) takeBack(ctx context.Context, id string, base *argonv1.Snaps
 		return nil
 	})
 	if err != nil {
-		return fmt.Errorf("a part of it was applied: take it back with `argon snapshot rollback %s %s`: %w", i.header.GetName(), base.GetName(), err)
+		return ops.WithRemedies(fmt.Errorf("roll back the partially applied stream: %w", err),
+			ops.RemedyWith(ops.ActionRollBack, "volume", i.header.GetName(), base.GetName()))
 	}
 	return nil
 }

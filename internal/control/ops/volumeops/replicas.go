@@ -78,7 +78,8 @@ func SetMachineReplicas(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine,
 		}
 	}
 	if len(own) == 0 {
-		return ops.Errorf(ops.ReasonUnsuitable, "%s has no replicated volume that was created with it: use `argon volume set VOLUME --replicas`", ops.Resource{Kind: "machine", Name: name})
+		return ops.Errorf(ops.ReasonUnsuitable, "%s has no replicated volume that was created with it", ops.Resource{Kind: "machine", Name: name}).
+			Suggest(ops.RemedyWith(ops.ActionUpdate, "volume", "", "replicas"))
 	}
 	changed := Drafts{}
 	if err := changed.setReplicas(st, own, req.GetReplicas()); err != nil {
@@ -103,8 +104,9 @@ func SetAppReplicas(st *catalog.State, txn *catalog.Txn, old, next *argonv1.App)
 		}
 	}
 	if len(changed) > maxVolumesPerChange {
-		return ops.Errorf(ops.ReasonTooMany, "%s: cannot change the replica count of %d volumes at once (limit %d): use `argon volume set` first",
-			ops.Resource{Kind: "app", Name: old.GetMeta().GetName()}, len(changed), maxVolumesPerChange)
+		return ops.Errorf(ops.ReasonTooMany, "%s: cannot change the replica count of %d volumes at once (limit %d); change some volumes individually first",
+			ops.Resource{Kind: "app", Name: old.GetMeta().GetName()}, len(changed), maxVolumesPerChange).
+			Suggest(ops.RemedyWith(ops.ActionUpdate, "volume", "", "replicas"))
 	}
 	changed.Put(txn)
 	return nil

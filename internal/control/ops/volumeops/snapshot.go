@@ -49,7 +49,8 @@ func findSnapshot(st *catalog.State, volume, name string) (*argonv1.Volume, *arg
 	if s := snapshotOf(v, name); s != nil {
 		return v, s, nil
 	}
-	return nil, nil, ops.Errorf(ops.ReasonNotFound, "%s has no snapshot %q: see `argon snapshot ls %s`", ops.Resource{Kind: "volume", Name: volume}, name, volume)
+	return nil, nil, ops.Errorf(ops.ReasonNotFound, "%s has no snapshot %q", ops.Resource{Kind: "volume", Name: volume}, name).
+		Suggest(ops.Remedy(ops.ActionListSnapshots, "volume", volume))
 }
 
 // snapshotOf is nil if the volume has none of that name.
@@ -200,7 +201,8 @@ func CheckSnapshotPossible(st *catalog.State, v *argonv1.Volume, name string) er
 	}
 	switch {
 	case v.GetRollbackTo() != 0:
-		return ops.Errorf(ops.ReasonBusy, "%s: volume %s is being rolled back: wait until it is, see `argon volume show %s`", ops.Resource{Kind: "snapshot", Name: name}, volume, volume)
+		return ops.Errorf(ops.ReasonBusy, "%s: volume %s is being rolled back; wait for the rollback to finish", ops.Resource{Kind: "snapshot", Name: name}, volume).
+			Suggest(ops.Remedy(ops.ActionShow, "volume", volume))
 	case len(v.GetSnapshots()) >= MaxSnapshots:
 		return ops.Errorf(ops.ReasonTooMany, "%s has %d snapshots, which is all it can have: remove some", ops.Resource{Kind: "volume", Name: volume}, MaxSnapshots)
 	}
@@ -237,7 +239,8 @@ func awaitSnapshots(ctx context.Context, p *ops.Parts, ids map[string]uint32, na
 		return true
 	})
 	if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {
-		return nil, ops.Errorf(ops.ReasonUnavailable, "%s is not taken yet, and is as soon as volume %s can be: see `argon volume show %s`, or give it up with `argon snapshot rm`", ops.Resource{Kind: "snapshot", Name: name}, waits, waits)
+		return nil, ops.Errorf(ops.ReasonUnavailable, "%s is pending and will be taken as soon as volume %s is available", ops.Resource{Kind: "snapshot", Name: name}, waits).
+			Suggest(ops.Remedy(ops.ActionShow, "volume", waits), ops.Remedy(ops.ActionRemove, "snapshot", name))
 	}
 	return st, err
 }
@@ -354,7 +357,8 @@ func withSnapshot(st *catalog.State, txn *catalog.Txn, volume, machine, name str
 	}
 	volumes = slices.DeleteFunc(volumes, func(v *argonv1.Volume) bool { return snapshotOf(v, name) == nil })
 	if len(volumes) == 0 {
-		return nil, ops.Errorf(ops.ReasonNotFound, "%s has no snapshot %q: see `argon snapshot ls --machine %s`", ops.Resource{Kind: "machine", Name: machine}, name, machine)
+		return nil, ops.Errorf(ops.ReasonNotFound, "%s has no snapshot %q", ops.Resource{Kind: "machine", Name: machine}, name).
+			Suggest(ops.Remedy(ops.ActionListSnapshots, "machine", machine))
 	}
 	return volumes, nil
 }

@@ -65,10 +65,12 @@ func SetStorage(st *catalog.State, v *argonv1.Volume, want *argonv1.Storage) err
 	}
 	switch {
 	case !classes[want.GetClass()]:
-		return ops.Invalidf("%s: no disk is of class %.60q: see `argon disk ls`", is, want.GetClass())
+		return ops.Errorf(ops.ReasonInvalid, "%s: no disk has class %.60q", is, want.GetClass()).
+			Suggest(ops.Remedy(ops.ActionList, "disk", ""))
 	case suit < int(v.GetDesiredReplicas()):
-		return ops.Errorf(ops.ReasonNoCapacity, "%s needs %s with those labels and a disk of that class, and has %d: see `argon disk ls`",
-			is, english.Plural(int(v.GetDesiredReplicas()), "server", ""), suit)
+		return ops.Errorf(ops.ReasonNoCapacity, "%s needs %s with the requested labels and disk class, but the cluster has %d",
+			is, english.Plural(int(v.GetDesiredReplicas()), "server", ""), suit).
+			Suggest(ops.Remedy(ops.ActionList, "disk", ""))
 	}
 	v.Storage = want
 	return requireCapability(v, driver.Of(v).DataDisks, "it can't be told where to lie")

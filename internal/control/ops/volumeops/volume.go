@@ -220,8 +220,8 @@ func NameConflict(st *catalog.State, v *argonv1.Volume) error {
 	if m := MachineUsing(st, v); m != nil {
 		return ops.NewError(detail, fmt.Errorf("volume %q exists already, as a disk of %s: choose another name", name, DescribeOwner(m)))
 	}
-	return ops.NewError(detail, fmt.Errorf(
-		"volume %q exists already, and no machine has it: use it with --volume %s, remove it with `argon volume rm %s`, or choose another name", name, name, name))
+	return ops.NewError(detail, fmt.Errorf("volume %q already exists and is not attached to a machine; use it with --volume %s, choose another name, or remove it", name, name)).
+		Suggest(ops.Remedy(ops.ActionRemove, "volume", name))
 }
 
 // origin is what a volume is made from.
@@ -249,7 +249,8 @@ func baseOf(st *catalog.State, txn *catalog.Txn, want CreateOptions) (origin, er
 			return origin{}, ops.Errorf(ops.ReasonBeingRemoved, "%s: image %s is being removed", ops.Resource{Kind: "volume", Name: want.Name}, want.Image)
 		}
 		if i.GetSourceFormat() == string(image.App) {
-			return origin{}, ops.Errorf(ops.ReasonUnsuitable, "%s: image %s is one of a program, and no disk: see `argon app run`, or `argon machine run`", ops.Resource{Kind: "volume", Name: want.Name}, want.Image)
+			return origin{}, ops.Errorf(ops.ReasonUnsuitable, "%s: image %s is an app image, not a disk image", ops.Resource{Kind: "volume", Name: want.Name}, want.Image).
+				Suggest(ops.Remedy(ops.ActionRunAppImage, "app", ""), ops.Remedy(ops.ActionRunAppImage, "machine", ""))
 		}
 		if size := i.GetSizeBytes(); want.Medium == argonv1.Medium_MEDIUM_FLOPPY && (size > maxFloppy || size%512 != 0) {
 			return origin{}, ops.Errorf(ops.ReasonUnsuitable, "%s: image %s has %s, and is no floppy: those have up to 2,880 KiB, in whole sectors", ops.Resource{Kind: "volume", Name: want.Name}, want.Image, humanize.IBytes(size))
@@ -394,7 +395,8 @@ func PlanRemove(p *ops.Parts, st *catalog.State, txn *catalog.Txn, v *argonv1.Vo
 		return err
 	}
 	if clones := placement.Clones(st, v.GetMeta().GetId(), 0); len(clones) > 0 {
-		return ops.Errorf(ops.ReasonInUse, "%s based on snapshots of %s: remove them first, or `argon volume flatten` them", apiview.DescribeClones(clones), ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()})
+		return ops.Errorf(ops.ReasonInUse, "%s based on snapshots of %s and must be removed or flattened first", apiview.DescribeClones(clones), ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()}).
+			Suggest(ops.Remedy(ops.ActionFlatten, "volume", clones[0].GetMeta().GetName()))
 	}
 	v = proto.CloneOf(v)
 	v.Removing = true

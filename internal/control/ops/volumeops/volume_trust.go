@@ -32,7 +32,7 @@ func planTrust(st *catalog.State, v *argonv1.Volume) error {
 		}
 	}
 	if v.GetAttachment().GetConnected() {
-		return ops.Errorf(ops.ReasonInUse, "trust %s: a client is connected; end `argon volume connect`, the import or the export first", is)
+		return ops.Errorf(ops.ReasonInUse, "trust %s: a client is connected; end the connection, import or export first", is)
 	}
 	if err := CheckImportComplete(v); err != nil {
 		return err

@@ -1,0 +1,91 @@
+package ops
+
+import (
+	"errors"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+)
+
+// The actions of remedies. See error.proto for their meanings.
+const (
+	ActionList                 = argonv1.RemedyAction_REMEDY_ACTION_LIST
+	ActionListSnapshots        = argonv1.RemedyAction_REMEDY_ACTION_LIST_SNAPSHOTS
+	ActionListRevisions        = argonv1.RemedyAction_REMEDY_ACTION_LIST_REVISIONS
+	ActionShow                 = argonv1.RemedyAction_REMEDY_ACTION_SHOW
+	ActionReadHelp             = argonv1.RemedyAction_REMEDY_ACTION_READ_HELP
+	ActionCreate               = argonv1.RemedyAction_REMEDY_ACTION_CREATE
+	ActionRunAppImage          = argonv1.RemedyAction_REMEDY_ACTION_RUN_APP_IMAGE
+	ActionUpdate               = argonv1.RemedyAction_REMEDY_ACTION_UPDATE
+	ActionRemove               = argonv1.RemedyAction_REMEDY_ACTION_REMOVE
+	ActionRemoveKeepingVolumes = argonv1.RemedyAction_REMEDY_ACTION_REMOVE_KEEPING_VOLUMES
+	ActionStart                = argonv1.RemedyAction_REMEDY_ACTION_START
+	ActionStop                 = argonv1.RemedyAction_REMEDY_ACTION_STOP
+	ActionForceStop            = argonv1.RemedyAction_REMEDY_ACTION_FORCE_STOP
+	ActionResume               = argonv1.RemedyAction_REMEDY_ACTION_RESUME
+	ActionCloneCheckpoint      = argonv1.RemedyAction_REMEDY_ACTION_CLONE_CHECKPOINT
+	ActionOpenConsole          = argonv1.RemedyAction_REMEDY_ACTION_OPEN_CONSOLE
+	ActionCancelMigration      = argonv1.RemedyAction_REMEDY_ACTION_CANCEL_MIGRATION
+	ActionInsertMedium         = argonv1.RemedyAction_REMEDY_ACTION_INSERT_MEDIUM
+	ActionDetachVolume         = argonv1.RemedyAction_REMEDY_ACTION_DETACH_VOLUME
+	ActionLeaveNetwork         = argonv1.RemedyAction_REMEDY_ACTION_LEAVE_NETWORK
+	ActionChangeAddress        = argonv1.RemedyAction_REMEDY_ACTION_CHANGE_ADDRESS
+	ActionScale                = argonv1.RemedyAction_REMEDY_ACTION_SCALE
+	ActionAllowMessaging       = argonv1.RemedyAction_REMEDY_ACTION_ALLOW_MESSAGING
+	ActionLeaveMessagingGroup  = argonv1.RemedyAction_REMEDY_ACTION_LEAVE_MESSAGING_GROUP
+	ActionExportSnapshot       = argonv1.RemedyAction_REMEDY_ACTION_EXPORT_SNAPSHOT
+	ActionFlatten              = argonv1.RemedyAction_REMEDY_ACTION_FLATTEN
+	ActionScrub                = argonv1.RemedyAction_REMEDY_ACTION_SCRUB
+	ActionRollBack             = argonv1.RemedyAction_REMEDY_ACTION_ROLL_BACK
+	ActionDrain                = argonv1.RemedyAction_REMEDY_ACTION_DRAIN
+	ActionEvacuate             = argonv1.RemedyAction_REMEDY_ACTION_EVACUATE
+	ActionMeet                 = argonv1.RemedyAction_REMEDY_ACTION_MEET
+	ActionJoin                 = argonv1.RemedyAction_REMEDY_ACTION_JOIN
+	ActionRecover              = argonv1.RemedyAction_REMEDY_ACTION_RECOVER
+)
+
+// Remedy returns a suggestion to apply action to an object. The name is empty if the action needs
+// none or the caller has to choose the object.
+func Remedy(action argonv1.RemedyAction, kind, name string) *argonv1.Remedy {
+	return RemedyWith(action, kind, name, "")
+}
+
+// RemedyWith is like [Remedy], for an action that takes an argument.
+func RemedyWith(action argonv1.RemedyAction, kind, name, argument string) *argonv1.Remedy {
+	return &argonv1.Remedy{Action: action, Kind: kind, Name: name, Argument: argument}
+}
+
+// Suggest returns a copy of e with the remedies appended. Messages never name CLI commands: the
+// CLI derives them from the remedies.
+func (e *Error) Suggest(remedies ...*argonv1.Remedy) *Error {
+	suggested := *e
+	suggested.Detail = proto.CloneOf(e.Detail)
+	suggested.Detail.Remedies = append(suggested.Detail.Remedies, remedies...)
+	return &suggested
+}
+
+// remedyError carries remedies for an error that has no reason code yet.
+type remedyError struct {
+	error
+	remedies []*argonv1.Remedy
+}
+
+func (e *remedyError) Unwrap() error { return e.error }
+
+// WithRemedies attaches remedies to err and leaves the choice of a reason code to [Classify].
+func WithRemedies(err error, remedies ...*argonv1.Remedy) error {
+	return &remedyError{err, remedies}
+}
+
+// RemediesOf returns the remedies that are attached to err or to an error that err wraps.
+func RemediesOf(err error) []*argonv1.Remedy {
+	if coded := (*Error)(nil); errors.As(err, &coded) {
+		return slices.Clone(coded.Detail.GetRemedies())
+	}
+	if plain := (*remedyError)(nil); errors.As(err, &plain) {
+		return slices.Clone(plain.remedies)
+	}
+	return nil
+}
