@@ -42,7 +42,7 @@ func TestMessagingGroupNeedsConsent(t *testing.T) {
 		return err
 	}
 	removeShop := func() error { return w.store.Txn().Delete(get("shop")).Commit(t.Context()) }
-	const noConsent, isMember = "has not allowed it", "program billing is in its messaging group"
+	const noConsent, isMember = "has not allowed it", "app billing is in its messaging group"
 	for _, step := range []struct {
 		name    string
 		do      func() error

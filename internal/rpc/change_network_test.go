@@ -43,7 +43,7 @@ func TestSetNetwork(t *testing.T) {
 		want          argonv1.ErrorReason
 		says          string
 	}{
-		{"range excludes a machine's address", "lab", &argonv1.Bridged{Range: "192.0.2.100-192.0.2.104"}, "bridged.range", ops.ReasonInUse, "machine high has 192.0.2.105"},
+		{"range excludes a machine's address", "lab", &argonv1.Bridged{Range: "192.0.2.100-192.0.2.104"}, "bridged.range", ops.ReasonInUse, "machine high has address 192.0.2.105"},
 		{"range includes a floating IP", "lab", &argonv1.Bridged{Range: "192.0.2.50-192.0.2.110"}, "bridged.range", ops.ReasonInUse, "floating-ip near has 192.0.2.50"},
 		{"range outside the subnet", "lab", &argonv1.Bridged{Range: "192.0.2.100-192.0.3.110"}, "bridged.range", ops.ReasonInvalid, "192.0.3.110 is not in"},
 		{"no range", "lab", nil, "bridged.range", ops.ReasonInvalid, "which are free"},

@@ -77,7 +77,7 @@ func TestAddresses(t *testing.T) {
 		"an isolated machine":       {w.follow("new", "office", "192.0.2.60", "wine"), ops.ReasonUnsuitable, "isolated"},
 		"one in the LAN itself":     {w.follow("new", "office", "192.0.2.60", "desk"), ops.ReasonUnsuitable, "no address of its own"},
 		"one behind its server":     {w.follow("new", "office", "192.0.2.60", "old"), ops.ReasonUnsuitable, "no address of its own"},
-		"its network goes":          {w.remove("office"), ops.ReasonInUse, "machine desk is in it"},
+		"its network goes":          {w.remove("office"), ops.ReasonInUse, "machine desk is still attached"},
 		"its machine goes":          {w.removeMachine("web"), ops.ReasonInUse, "mail, site"},
 		"its machine leaves":        {w.enter("web", "cellar"), ops.ReasonInUse, "is the target of floating IP"},
 		"a network with its subnet": {w.overlap("192.0.2.0/24"), ops.ReasonInUse, "floating-ip"},

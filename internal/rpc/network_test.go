@@ -133,7 +133,7 @@ func TestNetworks(t *testing.T) {
 	}
 
 	_, err = call(t, w.networks.RemoveNetwork, &argonv1.RemoveNetworkRequest{Name: "free"})
-	if whyNot(err) != ops.ReasonInUse || !strings.Contains(err.Error(), "machine first is in it") {
+	if whyNot(err) != ops.ReasonInUse || !strings.Contains(err.Error(), "machine first is still attached") {
 		t.Errorf("a network that is used goes: %v", err)
 	}
 	_, err = create("empty", overlay("172.16.0.0/16"))

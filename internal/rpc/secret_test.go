@@ -130,7 +130,7 @@ func TestSecretUses(t *testing.T) {
 		code connect.Code
 		want string
 	}{
-		{[]*argonv1.SecretRef{{Name: "none"}}, connect.CodeNotFound, `secret "none" does not exist: make it with`},
+		{[]*argonv1.SecretRef{{Name: "none"}}, connect.CodeNotFound, `secret "none" does not exist [CREATE secret none]`},
 		{[]*argonv1.SecretRef{{Name: "key", Variable: "A", Path: "/a"}}, connect.CodeInvalidArgument, "give one"},
 		{[]*argonv1.SecretRef{{Name: "key", Variable: "A=B"}}, connect.CodeInvalidArgument, "no name of a variable"},
 		{[]*argonv1.SecretRef{{Name: "key", Variable: "MODE"}}, connect.CodeInvalidArgument, "MODE is given twice"},

@@ -45,7 +45,7 @@ func TestSetParts(t *testing.T) {
 	refused(&argonv1.SetMachineRequest{Attach: []string{"root"}}, connect.CodeInvalidArgument, "a disk of it already")
 	refused(&argonv1.SetMachineRequest{Detach: []string{"root"}}, connect.CodeFailedPrecondition, "no disk left")
 	refused(&argonv1.SetMachineRequest{Detach: []string{"nope"}}, connect.CodeFailedPrecondition, "is not attached")
-	refused(&argonv1.SetMachineRequest{Boot: "data"}, connect.CodeFailedPrecondition, "is not attached")
+	refused(&argonv1.SetMachineRequest{Boot: "data"}, connect.CodeFailedPrecondition, "is no disk of it")
 	refused(&argonv1.SetMachineRequest{UpdateMask: &fieldmaskpb.FieldMask{Paths: []string{"networks"}}}, connect.CodeInvalidArgument, "network interfaces")
 	refused(&argonv1.SetMachineRequest{Spec: &argonv1.MachineSpec{Firmware: 9}}, connect.CodeInvalidArgument, "bios or uefi")
 	for _, mask := range []*fieldmaskpb.FieldMask{nil, {Paths: []string{"cloud_init.user_data"}}} {
