@@ -157,7 +157,7 @@ func (Audience) EnumDescriptor() ([]byte, []int) {
 	return file_argon_v1_permission_proto_rawDescGZIP(), []int{1}
 }
 
-// ConfinedAccess says whether a confined server may call an RPC. Of the calls that it
+// ConfinedAccess specifies whether a confined server may call an RPC. Among the calls that it
 // forwards for users, only those with VERB_READ are ever allowed.
 type ConfinedAccess int32
 

@@ -100,7 +100,7 @@ type ConfinedServiceClient interface {
 	ReportVolumeStatus(context.Context, *connect.Request[v1.ReportVolumeStatusRequest]) (*connect.Response[v1.ReportVolumeStatusResponse], error)
 	// AppendEvents stores events. The voter assigns their IDs and their server.
 	AppendEvents(context.Context, *connect.Request[v1.AppendEventsRequest]) (*connect.Response[v1.AppendEventsResponse], error)
-	// StartAppEtcd has a voter start the programs' etcd, for a program that is assigned to the caller.
+	// StartAppEtcd asks a voter to start the app etcd for an app that is assigned to the caller.
 	StartAppEtcd(context.Context, *connect.Request[v1.StartAppEtcdRequest]) (*connect.Response[v1.StartAppEtcdResponse], error)
 	// GrantLease creates an etcd lease and attaches the caller's lease record to it.
 	GrantLease(context.Context, *connect.Request[v1.GrantLeaseRequest]) (*connect.Response[v1.GrantLeaseResponse], error)
@@ -306,7 +306,7 @@ type ConfinedServiceHandler interface {
 	ReportVolumeStatus(context.Context, *connect.Request[v1.ReportVolumeStatusRequest]) (*connect.Response[v1.ReportVolumeStatusResponse], error)
 	// AppendEvents stores events. The voter assigns their IDs and their server.
 	AppendEvents(context.Context, *connect.Request[v1.AppendEventsRequest]) (*connect.Response[v1.AppendEventsResponse], error)
-	// StartAppEtcd has a voter start the programs' etcd, for a program that is assigned to the caller.
+	// StartAppEtcd asks a voter to start the app etcd for an app that is assigned to the caller.
 	StartAppEtcd(context.Context, *connect.Request[v1.StartAppEtcdRequest]) (*connect.Response[v1.StartAppEtcdResponse], error)
 	// GrantLease creates an etcd lease and attaches the caller's lease record to it.
 	GrantLease(context.Context, *connect.Request[v1.GrantLeaseRequest]) (*connect.Response[v1.GrantLeaseResponse], error)
