@@ -344,7 +344,7 @@ func TestFullDiskPausesTheMachine(t *testing.T) {
 	guest.Set(hypervisor.Status{State: hypervisor.Paused, Reason: hypervisor.ByDisk})
 	w.until("paused, with the reason", func(st *catalog.State) bool {
 		s := st.Machines.Get("m").GetStatus()
-		return s.GetState() == statePaused && strings.Contains(s.GetReason(), "no room")
+		return s.GetState() == statePaused && strings.Contains(s.GetReason(), "disk is full")
 	})
 	primary.setFull(false)
 	w.until("running again", func(st *catalog.State) bool { return st.Machines.Get("m").GetStatus().GetState() == stateRunning })
@@ -733,7 +733,7 @@ func TestBadDisk(t *testing.T) {
 	w.untilHosts("leftover on the other disk deleted", func(h *host) bool { return h != b || len(h.leftovers) == 1 && h.leftovers[0].VolumeID == "v" })
 	problem("")
 	w.untilHosts("leftover on the recovered disk deleted", func(h *host) bool { return h != b || len(h.replicas) == 0 && len(h.leftovers) == 0 })
-	if said := w.tellsOf("server", "b", "disk-failed"); !strings.Contains(said, "serial ZA1234, slot 07) is not used any more: it burns") {
+	if said := w.tellsOf("server", "b", "disk-failed"); !strings.Contains(said, "serial ZA1234, slot 07) is no longer used: it burns") {
 		t.Errorf("unexpected event message %q", said)
 	}
 	w.tellsOf("server", "b", "disk-repaired")

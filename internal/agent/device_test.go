@@ -128,7 +128,7 @@ func TestGuestClingsToADisk(t *testing.T) {
 	on.guest().Cling(true)
 	w.set(letGoOfDisk("x"))
 	st := w.until("refusal reported", func(st *catalog.State) bool {
-		return strings.Contains(st.Machines.Get("m").GetStatus().GetDevicesDetail(), "disk x: the guest does not let go of it")
+		return strings.Contains(st.Machines.Get("m").GetStatus().GetDevicesDetail(), "disk x: guest did not release the device")
 	})
 	if m := st.Machines.Get("m"); !slices.Contains(m.GetSpec().GetVolumeIds(), "x") || st.Volumes.Get("x").GetAttachment().GetMachineId() != "m" {
 		t.Errorf("machine is %v; volume is %v", m, st.Volumes.Get("x"))

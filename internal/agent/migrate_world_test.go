@@ -17,7 +17,7 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// migrate gives the order to move m to a server, as the API does.
+// migrate requests a live migration of m to a server the way the API does, and returns its ID.
 func (w *world) migrate(to string) (id string) {
 	w.t.Helper()
 	m, err := w.store.Machines.Update(w.t.Context(), "m", func(m *argonv1.Machine) error {
@@ -34,8 +34,8 @@ func (w *world) migrate(to string) (id string) {
 	return m.GetAssignment().GetMigration().GetId()
 }
 
-// ended waits until a migration is over, and until one guest runs: where the
-// record says.
+// waitMigrationEnded waits until a migration has ended and exactly one guest runs, on the assigned
+// server. It returns the migration's report.
 func (w *world) ended(id string) *argonv1.MigrationReport {
 	w.t.Helper()
 	st := w.until("ended", func(st *catalog.State) bool {
@@ -46,7 +46,7 @@ func (w *world) ended(id string) *argonv1.MigrationReport {
 	return st.Machines.Get("m").GetAssignment().GetLastMigration()
 }
 
-// oneRuns waits until there is one guest, and it runs, where the record says.
+// waitForSingleGuest waits until exactly one guest exists and is running on the assigned server.
 func (w *world) oneRuns() {
 	w.t.Helper()
 	deadline := time.Now().Add(30 * time.Second)
@@ -59,7 +59,7 @@ func (w *world) oneRuns() {
 			}
 		}
 		if time.Now().After(deadline) {
-			w.t.Fatalf("it does not come to one guest: %d, machine %v", w.guests(), m)
+			w.t.Fatalf("timed out waiting for a single running guest: %d guests, machine %v", w.guests(), m)
 		}
 		time.Sleep(time.Millisecond)
 	}
@@ -75,13 +75,13 @@ func TestMigrationThereAndBack(t *testing.T) {
 	first := w.hosts[at].guest().PID()
 	for _, to := range []string{"c", at, "c"} {
 		if r := w.ended(w.migrate(to)); r.GetFailure() != "" || r.GetToServerId() != to {
-			t.Fatalf("the way to %s: %v", to, r)
+			t.Fatalf("migration to %s failed: %v", to, r)
 		}
 		m := w.runs(0)
 		if m.GetAssignment().GetServerId() != to || m.GetStatus().GetStarts() != 1 {
-			t.Errorf("it is on %s after %d starts", m.GetAssignment().GetServerId(), m.GetStatus().GetStarts())
+			t.Errorf("machine is on %s after %d starts", m.GetAssignment().GetServerId(), m.GetStatus().GetStarts())
 		}
-		w.until("attached there", func(st *catalog.State) bool { return st.Volumes.Get("v").GetAttachment().GetServerId() == to })
+		w.until("volume attached on the target", func(st *catalog.State) bool { return st.Volumes.Get("v").GetAttachment().GetServerId() == to })
 	}
 	if w.hosts["c"].guest().PID() == first {
 		t.Error("the guest's process did not change")
@@ -89,38 +89,38 @@ func TestMigrationThereAndBack(t *testing.T) {
 	w.tells("machine-migrated")
 }
 
-// At each step of a guest's way each of what takes part fails. Never do two
-// guests run, and in the end one does.
+// Each participant fails at each step of a migration. Two guests never run at the same time, and in
+// the end one does.
 func TestMigrationFailsAtEachStep(t *testing.T) {
 	broken := errors.New("broken")
 	for _, step := range []string{"send", "finish", "finished"} {
 		for _, fault := range []struct {
 			name string
 			do   func(w *world, from, to *host) error
-			// moves: the machine may be elsewhere in the end.
+			// moves is set if the machine may end up on another server.
 			moves bool
 		}{
-			{name: "the transfer breaks", do: func(*world, *host, *host) error { return broken }},
-			{name: "the guest that waits dies", do: func(_ *world, _, to *host) error { to.hypervisor.KillAll(); return broken }},
-			{name: "the guest dies", moves: true, do: func(_ *world, from, _ *host) error { from.hypervisor.KillAll(); return broken }},
-			{name: "it is cancelled", do: func(w *world, _, _ *host) error {
+			{name: "transfer fails", do: func(*world, *host, *host) error { return broken }},
+			{name: "target guest dies", do: func(_ *world, _, to *host) error { to.hypervisor.KillAll(); return broken }},
+			{name: "source guest dies", moves: true, do: func(_ *world, from, _ *host) error { from.hypervisor.KillAll(); return broken }},
+			{name: "canceled", do: func(w *world, _, _ *host) error {
 				return w.update(func(m *argonv1.Machine) { m.Assignment.Migration.Cancel = true })
 			}},
-			{name: "the order goes", do: func(w *world, _, _ *host) error {
+			{name: "migration removed from the record", do: func(w *world, _, _ *host) error {
 				return w.update(func(m *argonv1.Machine) {
-					m.Assignment.LastMigration = &argonv1.MigrationReport{Id: m.GetAssignment().GetMigration().GetId(), Failure: "somebody took it"}
+					m.Assignment.LastMigration = &argonv1.MigrationReport{Id: m.GetAssignment().GetMigration().GetId(), Failure: "removed by the test"}
 					m.Assignment.Migration = nil
 				})
 			}},
-			{name: "the other server dies", do: func(_ *world, _, to *host) error { to.kill(); return nil }},
-			{name: "the daemon ends", do: func(_ *world, from, _ *host) error {
+			{name: "target server dies", do: func(_ *world, _, to *host) error { to.kill(); return nil }},
+			{name: "source daemon restarts", do: func(_ *world, from, _ *host) error {
 				go func() {
 					from.end()
 					from.start()
 				}()
 				return nil
 			}, moves: true},
-			{name: "the other daemon ends", moves: true, do: func(_ *world, _, to *host) error {
+			{name: "target daemon restarts", moves: true, do: func(_ *world, _, to *host) error {
 				to.end()
 				to.start()
 				return nil
@@ -140,10 +140,10 @@ func TestMigrationFailsAtEachStep(t *testing.T) {
 				})
 				r := w.ended(w.migrate(to))
 				if now := w.runs(0).GetAssignment().GetServerId(); !fault.moves && now != from {
-					t.Errorf("it is on %s, was on %s: %v", now, from, r)
+					t.Errorf("machine moved to %s from %s: %v", now, from, r)
 				}
 				if !fault.moves && w.hosts[from].guest().PID() != first {
-					t.Errorf("it was started again: %v", r)
+					t.Errorf("guest was restarted: %v", r)
 				}
 			})
 		}
@@ -167,8 +167,8 @@ func (w *world) update(change func(*argonv1.Machine)) error {
 	return err
 }
 
-// A server dies at each step, with its daemon in the middle of it: the machine is
-// started elsewhere, and what waited for its state goes.
+// The source server dies in the middle of each step. The machine restarts elsewhere, and the
+// waiting target guest is removed.
 func TestServerDiesWhileItSends(t *testing.T) {
 	for _, step := range []string{"send", "finish", "finished"} {
 		t.Run(step, func(t *testing.T) {
@@ -181,7 +181,7 @@ func TestServerDiesWhileItSends(t *testing.T) {
 					return nil
 				}
 				close(came)
-				<-ctx.Done() // of the daemon that ends
+				<-ctx.Done() // canceled when the daemon exits
 				return ctx.Err()
 			})
 			w.migrate("c")
@@ -198,7 +198,7 @@ func TestServerDiesWhileItSends(t *testing.T) {
 	}
 }
 
-// Somebody wants the machine stopped while it is on its way.
+// The machine is stopped during a migration.
 func TestStopWhileItIsSent(t *testing.T) {
 	for _, step := range []string{"send", "finish", "finished"} {
 		t.Run(step, func(t *testing.T) {
@@ -216,7 +216,7 @@ func TestStopWhileItIsSent(t *testing.T) {
 				m := st.Machines.Get("m")
 				return m.GetStatus().GetState() == stateStopped && m.GetAssignment().GetServerId() == "" && m.GetAssignment().GetMigration() == nil
 			})
-			w.untilHosts("without a guest", func(h *host) bool { return h.guest() == nil })
+			w.untilHosts("all guests gone", func(h *host) bool { return h.guest() == nil })
 			if wrong := w.census.Wrong(); len(wrong) > 0 {
 				t.Error(wrong)
 			}
@@ -224,17 +224,17 @@ func TestStopWhileItIsSent(t *testing.T) {
 	}
 }
 
-// The server that it is to go to can't run it.
+// The target server cannot run the machine.
 func TestMigrationIsRefusedThere(t *testing.T) {
 	w := newWorld(t, "a", "b", "c")
 	w.create(2, "a", "b")
 	from := w.runs(0).GetAssignment().GetServerId()
-	w.hosts["c"].hypervisor.Fail(errors.New("no room"))
-	if r := w.ended(w.migrate("c")); r.GetFailure() != "server c can't run it: no room" {
+	w.hosts["c"].hypervisor.Fail(errors.New("out of memory"))
+	if r := w.ended(w.migrate("c")); r.GetFailure() != "server c cannot run the machine: out of memory" {
 		t.Errorf("got %v", r)
 	}
 	if now := w.runs(0).GetAssignment().GetServerId(); now != from {
-		t.Errorf("it is on %s, was on %s", now, from)
+		t.Errorf("machine moved to %s from %s", now, from)
 	}
 	w.tells("machine-migration-failed")
 }
@@ -257,8 +257,7 @@ func TestRefusedMigrationCountsForTheDrain(t *testing.T) {
 	})
 }
 
-// A migration is given up while a disk is being let go of: the guest goes on, and
-// is not started again.
+// If a migration is aborted while a disk is being detached, the guest resumes and is not restarted.
 func TestGivenUpWhileDiskIsDetached(t *testing.T) {
 	w := newWorld(t, "a", "b", "c")
 	w.create(2, "a", "b")
@@ -273,11 +272,11 @@ func TestGivenUpWhileDiskIsDetached(t *testing.T) {
 	if err := w.update(func(m *argonv1.Machine) { m.Assignment.Migration.Cancel = true }); err != nil {
 		t.Fatal(err)
 	}
-	w.until("given up", func(st *catalog.State) bool {
+	w.until("migration aborted", func(st *catalog.State) bool {
 		return st.Machines.Get("m").GetAssignment().GetLastMigration().GetId() == id
 	})
 	passes := 0
-	w.untilHosts("through some passes", func(h *host) bool {
+	w.untilHosts("several passes completed", func(h *host) bool {
 		passes++
 		return h != from || passes > 5
 	})
@@ -285,12 +284,12 @@ func TestGivenUpWhileDiskIsDetached(t *testing.T) {
 	w.until("attached again", func(st *catalog.State) bool { return st.Volumes.Get("v").GetAttachment().GetServerId() == from.id })
 	w.oneRuns()
 	if now := from.guest().PID(); now != first || w.runs(0).GetStatus().GetStarts() != 1 {
-		t.Errorf("it was started again: process %d, was %d", now, first)
+		t.Errorf("guest was restarted: PID %d, was %d", now, first)
 	}
 }
 
-// The next order is there as soon as the last one is off the record, and before
-// the guest is asked how it does: it is carried out.
+// A migration succeeds when it is requested right after a failed one, before the guest's status is
+// polled again.
 func TestMigrationAfterFailure(t *testing.T) {
 	w := newWorld(t, "a", "b", "c")
 	w.create(2, "a", "b")
@@ -310,54 +309,54 @@ func TestMigrationAfterFailure(t *testing.T) {
 			return errors.New("broken")
 		})
 		id := w.migrate("c")
-		st := w.until("given up", func(st *catalog.State) bool {
+		st := w.until("migration aborted", func(st *catalog.State) bool {
 			return st.Machines.Get("m").GetAssignment().GetLastMigration().GetId() == id
 		})
 		if r := st.Machines.Get("m").GetAssignment().GetLastMigration(); r.GetFailure() == "" {
-			t.Fatalf("it did not fail at %s: %v", step, r)
+			t.Fatalf("migration did not fail at %s: %v", step, r)
 		}
 		if r := w.ended(w.migrate("c")); r.GetFailure() != "" {
 			t.Errorf("after a failure at %s: %v", step, r)
 		}
 		if r := w.ended(w.migrate(from)); r.GetFailure() != "" {
-			t.Errorf("the way back: %v", r)
+			t.Errorf("migration back to the source failed: %v", r)
 		}
 	}
 	if m := w.runs(0); m.GetStatus().GetStarts() != 1 || w.hosts[from].guest().PID() == first {
-		t.Errorf("it was started %d times", m.GetStatus().GetStarts())
+		t.Errorf("machine was started %d times", m.GetStatus().GetStarts())
 	}
 }
 
-// Servers whose hypervisors know different kinds of machine: a guest keeps
-// the kind that it was started as, and stays where no other server knows that.
+// When hypervisors support different machine types, a guest keeps the type that it was started with
+// and cannot migrate to a server that lacks it.
 func TestMigrationKeepsTheKind(t *testing.T) {
 	w := newWorld(t, "a", "b", "c", "d")
 	w.hosts["c"].hypervisor.Know("fake-2", "fake-1")
 	w.hosts["d"].hypervisor.Know("fake-2")
 	w.create(2, "a", "b")
 	from := w.runs(0).GetAssignment().GetServerId()
-	w.until("of a known kind", func(st *catalog.State) bool { return st.Machines.Get("m").GetStatus().GetMachineType() == "fake-1" })
-	if r := w.ended(w.migrate("d")); !strings.Contains(r.GetFailure(), `server d can't run it: unsupported machine type "fake-1"`) {
-		t.Errorf("to a server that does not know its kind: %v", r)
+	w.until("machine type reported", func(st *catalog.State) bool { return st.Machines.Get("m").GetStatus().GetMachineType() == "fake-1" })
+	if r := w.ended(w.migrate("d")); !strings.Contains(r.GetFailure(), `server d cannot run the machine: unsupported machine type "fake-1"`) {
+		t.Errorf("migration to a server without the machine type: %v", r)
 	}
 	for _, to := range []string{"c", from} {
 		if r := w.ended(w.migrate(to)); r.GetFailure() != "" {
-			t.Fatalf("the way to %s: %v", to, r)
+			t.Fatalf("migration to %s failed: %v", to, r)
 		}
 		if about, _ := w.hosts[to].guest().Platform(t.Context()); about.Machine != "fake-1" {
-			t.Errorf("on %s it is a %s", to, about.Machine)
+			t.Errorf("on %s the machine type is %s", to, about.Machine)
 		}
 	}
-	// What is started anew is of the newest kind.
+	// Stopping clears the machine type, so the next start uses the newest one.
 	w.want(wantStopped)
 	w.until("stopped", func(st *catalog.State) bool { return st.Machines.Get("m").GetAssignment().GetServerId() == "" })
 	if kind := w.view.State().Machines.Get("m").GetStatus().GetMachineType(); kind != "" {
-		t.Errorf("stopped, it is still a %s", kind)
+		t.Errorf("stopped machine still has machine type %s", kind)
 	}
 }
 
-// The daemon that received a machine ends before it has written down that the
-// machine goes on: the next one does.
+// If the target daemon exits before it records that the machine resumed, the next daemon records
+// it.
 func TestArrivalIsRecordedLater(t *testing.T) {
 	w := newWorld(t, "a", "b", "c")
 	w.create(2, "a", "b")
@@ -382,7 +381,7 @@ func TestArrivalIsRecordedLater(t *testing.T) {
 	w.oneRuns()
 }
 
-// It takes longer than it may.
+// A migration is aborted when it exceeds its deadline.
 func TestMigrationTakesTooLong(t *testing.T) {
 	w := newWorld(t, "a", "b", "c")
 	w.create(2, "a", "b")
@@ -392,7 +391,7 @@ func TestMigrationTakesTooLong(t *testing.T) {
 		if at != "send" {
 			return nil
 		}
-		// From now on it is too late.
+		// Make the deadline expire.
 		if err := w.update(func(m *argonv1.Machine) { m.Assignment.Migration.Deadline = timestamppb.Now() }); err != nil {
 			return err
 		}
@@ -400,16 +399,15 @@ func TestMigrationTakesTooLong(t *testing.T) {
 		return ctx.Err()
 	})
 	r := w.ended(w.migrate("c"))
-	if !strings.Contains(r.GetFailure(), "it was not done after") || r.GetCancelled() {
+	if !strings.Contains(r.GetFailure(), "migration timed out after") || r.GetCancelled() {
 		t.Errorf("got %v", r)
 	}
 	if now := w.runs(0).GetAssignment().GetServerId(); now != from || w.hosts[from].guest().PID() != first {
-		t.Errorf("it is on %s, was on %s", now, from)
+		t.Errorf("machine moved to %s from %s", now, from)
 	}
 }
 
-// The clock of who gives the order is hours behind the server's: it goes all the
-// same.
+// A migration succeeds even if the requester's clock is hours behind the source server's.
 func TestMigrationByAnotherClock(t *testing.T) {
 	w := newWorld(t, "a", "b", "c")
 	w.create(2, "a", "b")
@@ -427,24 +425,23 @@ func TestMigrationByAnotherClock(t *testing.T) {
 	}
 }
 
-// A replica is behind, and is being copied to, when the machine goes: it is copied
-// to from there.
+// If a replica is out of sync when the machine migrates, the target server resyncs it.
 func TestMigrationWhileReplicaIsBehind(t *testing.T) {
 	w := newWorld(t, "a", "b", "c")
 	w.create(2, "a", "b")
 	from := w.runs(0).GetAssignment().GetServerId()
 	behind := map[string]string{"a": "b", "b": "a"}[from]
 	w.hosts[behind].kill()
-	w.until("without it", func(st *catalog.State) bool { return !allInSync(st.Volumes.Get("v"), 2) })
+	w.until("replica out of sync", func(st *catalog.State) bool { return !allInSync(st.Volumes.Get("v"), 2) })
 	if r := w.ended(w.migrate("c")); r.GetFailure() != "" {
 		t.Fatalf("got %v", r)
 	}
 	w.hosts[behind].start()
-	w.until("whole again", func(st *catalog.State) bool {
+	w.until("in sync again", func(st *catalog.State) bool {
 		v := st.Volumes.Get("v")
 		return allInSync(v, 2) && v.GetAttachment().GetServerId() == "c"
 	})
 	if r := w.ended(w.migrate(behind)); r.GetFailure() != "" {
-		t.Errorf("to the server that was behind: %v", r)
+		t.Errorf("migration to the resynced server failed: %v", r)
 	}
 }

@@ -9,22 +9,23 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// releases are a host's networks: they hear when addresses are to be let go of.
+// fakeNetworks implements machine.Networks for a host and reports Release calls to the transfer
+// hook.
 type releases struct{ *host }
 
 func (releases) Plug(*argonv1.Machine, *argonv1.NetworkInterface) (hypervisor.Network, error) {
-	return hypervisor.Network{}, errors.New("there are none")
+	return hypervisor.Network{}, errors.New("no networks in this test")
 }
 
 func (r releases) Release(*argonv1.Machine) error { return r.world.at(context.Background(), "release") }
 
-// TestRelease: the addresses that lead to a machine are let go of while the record still says
-// that it is here; and if they can't be, it stays.
+// A machine's floating IPs are released while the record still assigns it to the source. If the
+// release fails, the machine stays there.
 func TestRelease(t *testing.T) {
 	w := newWorld(t, "a", "b", "c")
 	w.create(2, "a", "b")
 	from := w.runs(0).GetAssignment().GetServerId()
-	broken := errors.New("the kernel does not answer")
+	broken := errors.New("netlink request timed out")
 	w.setTransfer(func(_ context.Context, at string) error {
 		if at == "release" {
 			return broken
@@ -32,7 +33,7 @@ func TestRelease(t *testing.T) {
 		return nil
 	})
 	if r := w.ended(w.migrate("c")); r.GetFailure() != broken.Error() {
-		t.Errorf("its addresses stay, and it goes: %v", r)
+		t.Errorf("migration did not fail with the release error: %v", r)
 	}
 	released := ""
 	w.setTransfer(func(ctx context.Context, at string) error {
@@ -44,6 +45,6 @@ func TestRelease(t *testing.T) {
 		return err
 	})
 	if r := w.ended(w.migrate("c")); r.GetFailure() != "" || released != from {
-		t.Errorf("its addresses are let go of when it is on %q, and it was on %s: %v", released, from, r)
+		t.Errorf("floating IPs were released while the machine was on %q, want %s: %v", released, from, r)
 	}
 }

@@ -9,12 +9,12 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
-// An agent keeps to the limit, and starts all machines.
+// An agent obeys the start limit and eventually starts all machines.
 func TestMachinesStartInTurns(t *testing.T) {
 	w := newRecords(t)
 	w.startLimit = 1
 	w.join("a")
-	t.Cleanup(func() { // as kill, which is for a host with one machine
+	t.Cleanup(func() { // Like kill, which supports only hosts with one machine.
 		w.hosts["a"].stop()
 		<-w.hosts["a"].done
 		w.hosts["a"].hypervisor.KillAll()

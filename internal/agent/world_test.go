@@ -32,13 +32,13 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/volumetest"
 )
 
-// This file is a cluster for tests: a real etcd, the real controller and
-// agents, and hosts whose guests, disks and volumes are made up. Volumes take
-// epochs and change their in-sync sets by the rules of mirror.
+// This file implements a test cluster. It uses a real etcd, controller and agents, and hosts with
+// simulated guests, disks and volumes. Volumes take epochs and change their in-sync sets by the
+// rules of package mirror.
 
 const gib = 1 << 30
 
-// world is the whole cluster.
+// world is the test cluster.
 type world struct {
 	t       *testing.T
 	catalog *agenttest.Catalog
@@ -49,23 +49,23 @@ type world struct {
 
 	mu        sync.Mutex
 	primaries map[string]*fakeAttachment       // by volume
-	content   map[string]*volumetest.MemDevice // by volume, for those with memory
-	// rolledBack are the snapshots that volumes were rolled back to last.
+	content   map[string]*volumetest.MemDevice // by volume; holds checkpoint memory
+	// rolledBack holds the snapshot to which each volume was last rolled back.
 	rolledBack map[string]uint32
-	// atInstant, if it is set, is called while a guest stands still; and lateDisks
-	// leaves the snapshots of that instant to be taken later.
+	// atInstant, if set, is called while a guest is paused for a snapshot. If lateDisks is set, the
+	// snapshots are left pending.
 	atInstant func() error
 	lateDisks bool
-	// atWake, if it is set, is called when a guest has read its memory.
+	// atWake, if set, is called after a guest has been restored from its saved memory.
 	atWake func(*fake.Guest)
-	// transfer is called at each step of a guest's way to another host.
+	// transfer, if set, is called at each step of a migration.
 	transfer func(ctx context.Context, step string) error
 	census   fake.Census
-	// startLimit is that of the agents to come.
+	// startLimit is the start limit of agents that are started later.
 	startLimit int
 }
 
-// newRecords is a cluster of which there are only the records.
+// newEmptyWorld returns a cluster with a catalog but no hosts or controller.
 func newRecords(t *testing.T) *world {
 	t.Helper()
 	c := agenttest.NewCatalog(t)
@@ -99,8 +99,8 @@ func newWorld(t *testing.T, servers ...string) *world {
 	return w
 }
 
-// watched is an observer that has seen the servers there are for an hour: it
-// does not think that all have just come.
+// settledObserver returns an observer that has known the current servers for an hour, so that it
+// does not treat them as newly started.
 func (w *world) watched() *controller.Observer {
 	w.t.Helper()
 	if err := w.view.Sync(w.t.Context()); err != nil {
@@ -113,7 +113,7 @@ func (w *world) watched() *controller.Observer {
 	return observer
 }
 
-// join adds a server of 10 CPUs, 20 GiB of memory and 100 GiB of disk.
+// join adds a server with 10 CPUs, 20 GiB of memory and 100 GiB of disk.
 func (w *world) join(name string) {
 	w.t.Helper()
 	err := w.store.Servers.Create(w.t.Context(), &argonv1.Server{
@@ -129,7 +129,7 @@ func (w *world) join(name string) {
 	h.start()
 }
 
-// create makes a machine m with one volume v, as the API does.
+// create creates machine m with one volume v the way the API does.
 func (w *world) create(replicas uint32, on ...string) {
 	w.t.Helper()
 	v := &argonv1.Volume{
@@ -149,7 +149,7 @@ func (w *world) create(replicas uint32, on ...string) {
 	}
 }
 
-// want changes what is wanted of the machine.
+// setDesired sets the machine's desired state.
 func (w *world) want(wanted argonv1.DesiredState) {
 	w.t.Helper()
 	_, err := w.store.Machines.Update(w.t.Context(), "m", func(m *argonv1.Machine) error {
@@ -161,13 +161,13 @@ func (w *world) want(wanted argonv1.DesiredState) {
 	}
 }
 
-// until waits for the catalog to come to be as told.
+// until waits until the catalog satisfies ok.
 func (w *world) until(what string, ok func(*catalog.State) bool) *catalog.State {
 	w.t.Helper()
 	return w.catalog.Until(what, ok)
 }
 
-// runs waits until the machine is seen running in an epoch that is new.
+// waitRunning waits until the machine is running in an epoch later than after.
 func (w *world) runs(after uint64) *argonv1.Machine {
 	w.t.Helper()
 	return w.until("running", func(st *catalog.State) bool {
@@ -176,7 +176,7 @@ func (w *world) runs(after uint64) *argonv1.Machine {
 	}).Machines.Get("m")
 }
 
-// guests counts those that run on all hosts.
+// guests returns the number of guests on all hosts.
 func (w *world) guests() int {
 	n := 0
 	for _, h := range w.hosts {
@@ -185,30 +185,31 @@ func (w *world) guests() int {
 	return n
 }
 
-// stops has the machine stopped, and waits until nobody uses its volume.
+// stopAndDetach stops the machine and waits until its volume is detached.
 func (w *world) stops() {
 	w.t.Helper()
 	w.want(wantStopped)
-	w.until("at rest", func(st *catalog.State) bool {
+	w.until("stopped and detached", func(st *catalog.State) bool {
 		return st.Machines.Get("m").GetAssignment().GetServerId() == "" && st.Volumes.Get("v").GetAttachment() == nil
 	})
 }
 
-// tells waits for an event about the machine.
+// awaitMachineEvent waits for an event about the machine.
 func (w *world) tells(reason string) {
 	w.t.Helper()
 	w.tellsOf("machine", "m", reason)
 }
 
-// tellsOf waits for an event, and returns its message.
+// awaitEvent waits for an event and returns its message.
 func (w *world) tellsOf(kind, name, reason string) (message string) {
 	w.t.Helper()
 	return w.catalog.AwaitEvent(kind, name, reason)
 }
 
-// host is a server: what outlives its daemon, and the daemon while it runs.
+// host is a simulated server. It holds the state that outlives the daemon, and the daemon while it
+// runs.
 type host struct {
-	// passes counts how often its agent compared with the catalog.
+	// passes counts the agent's reconcile passes.
 	passes atomic.Int64
 	world  *world
 	id     string
@@ -218,20 +219,21 @@ type host struct {
 	contents map[string]*contents
 	images   map[string]bool
 	used     uint64 // of 50 GiB
-	// badDisk is why the disk can't be used, leftovers what is to be deleted then.
+	// badDisk is the reason why the disk is unusable. leftovers lists the replicas to delete once
+	// it recovers.
 	badDisk   string
 	leftovers []replica.Leftover
-	// attachFails is what the next attachment fails with, attachTakes how long
-	// one takes.
+	// attachFails is the error that the next attach returns, and attachTakes is how long an attach
+	// takes.
 	attachFails error
 	attachTakes time.Duration
 
 	hypervisor fake.Hypervisor
-	plain      bool          // it can only what all can
-	tick       time.Duration // of the daemons to come
+	plain      bool          // the hypervisor has no optional capabilities
+	tick       time.Duration // for daemons that are started later
 	agent      *Agent
 	lease      clientv3.LeaseID
-	crashed    *atomic.Bool // the daemon was killed: nothing of it does anything
+	crashed    *atomic.Bool // the daemon was killed and must have no further effect
 	stop       context.CancelFunc
 	done       chan struct{}
 }
@@ -275,22 +277,22 @@ func (h *host) start() {
 	}()
 }
 
-// end ends the daemon in order; its guests go on.
+// stopDaemon stops the daemon gracefully. Its guests keep running.
 func (h *host) end() {
 	h.stop()
 	<-h.done
 	if twice := h.hypervisor.Twice(); len(twice) > 0 {
-		h.world.t.Errorf("server %s started %v beside another guest", h.id, twice)
+		h.world.t.Errorf("server %s started %v while another guest of the machine existed", h.id, twice)
 	}
 }
 
-// crash ends the daemon without warning; its guests go on.
+// crash kills the daemon. Its guests keep running.
 func (h *host) crash() {
 	h.crashed.Store(true)
 	h.end()
 }
 
-// kill ends all of the server's processes at once, and its lease.
+// kill kills all of the server's processes at once and revokes its lease.
 func (h *host) kill() {
 	h.crash()
 	h.hypervisor.KillAll()
@@ -302,7 +304,7 @@ func (h *host) kill() {
 	}
 }
 
-// catchUp waits until the host's view, which is its own, shows what the world's does.
+// catchUp waits until the host's own view has caught up with the world's.
 func (h *host) catchUp() {
 	h.world.t.Helper()
 	if err := h.agent.View.WaitFor(h.world.t.Context(), h.world.view.State().Revision); err != nil {
@@ -310,7 +312,7 @@ func (h *host) catchUp() {
 	}
 }
 
-// guest is the one guest that runs on the host.
+// guest returns the host's only guest, or nil if it has none.
 func (h *host) guest() *fake.Guest {
 	if all := h.hypervisor.Guests(); len(all) > 0 {
 		return all[0]
@@ -318,7 +320,7 @@ func (h *host) guest() *fake.Guest {
 	return nil
 }
 
-// hostHypervisor tells the world of what its guests do.
+// hostHypervisor calls the world's hooks for its guests.
 type hostHypervisor struct {
 	*fake.Hypervisor
 	world *world
@@ -332,7 +334,7 @@ func (m hostHypervisor) Restore(ctx context.Context, spec hypervisor.Spec, memor
 	return g, err
 }
 
-// fakeGate opens while the view shows the server's lease.
+// fakeGate allows starts while the view shows the server's lease.
 type fakeGate struct {
 	view *catalog.View
 	id   string
@@ -371,7 +373,7 @@ func (fakeDirs) Kept() []string { return nil }
 
 func (fakeDirs) Forget(string) {}
 
-// fakeReplicas are the replicas on a host's disk.
+// fakeReplicas simulates the replicas on a host's disk.
 type fakeReplicas host
 
 func (r *fakeReplicas) List() map[string][]uint32 {
@@ -388,7 +390,7 @@ func (r *fakeReplicas) Create(req device.ReplicaSpec) (device.Made, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if id := req.Base.GetImageId(); id != "" && !r.images[id] {
-		return device.Made{}, fmt.Errorf("image %s is not here", id)
+		return device.Made{}, fmt.Errorf("image %s not found", id)
 	}
 	if req.Base != nil {
 		r.content(req.VolumeID, req.ReplicaID).base = 5
@@ -439,10 +441,10 @@ func (r *fakeReplicas) RemoveLeftover(l replica.Leftover) error {
 	return nil
 }
 
-// contents are those of a replica: how many steps its base still takes, its
-// snapshots, and how many steps the deleted ones take.
+// contents describes a simulated replica: the remaining steps to flatten its base, its snapshots,
+// and the remaining steps to compact deleted snapshots.
 type contents struct {
-	inUse     uint32 // a snapshot that cannot go
+	inUse     uint32 // a snapshot that cannot be deleted
 	base      int
 	snapshots []uint32
 	toCompact int
@@ -494,7 +496,7 @@ func (r *fakeReplicas) Flatten(_ context.Context, volumeID string, id uint32) (b
 	return c.base > 0, nil
 }
 
-// fakeSpace is a host's disk.
+// fakeSpace simulates a host's disk.
 type fakeSpace host
 
 func (s *fakeSpace) Measure() (*argonv1.Usage, error) {
@@ -511,7 +513,7 @@ func (s *fakeSpace) Disks() []*argonv1.Disk {
 	return []*argonv1.Disk{{Path: "/volumes", Problem: s.badDisk, Hardware: "/dev/sdc, serial ZA1234, slot 07"}}
 }
 
-// fakeImages are the images on a host's disk.
+// fakeImages simulates the images on a host's disk.
 type fakeImages host
 
 func (i *fakeImages) List(context.Context) ([]string, error) {
@@ -536,7 +538,7 @@ func (i *fakeImages) Fetch(_ context.Context, image *argonv1.Image, from []*argo
 	has := source.images[image.GetMeta().GetId()]
 	source.mu.Unlock()
 	if !has {
-		return errors.New("the source does not have it")
+		return errors.New("image not found on the source")
 	}
 	i.mu.Lock()
 	defer i.mu.Unlock()
@@ -551,7 +553,7 @@ func (i *fakeImages) Remove(_ context.Context, id string) error {
 	return nil
 }
 
-// contentOf is what a volume holds, on whatever server.
+// contentOf returns a volume's data, which is shared by all servers.
 func (w *world) contentOf(v *argonv1.Volume) *volumetest.MemDevice {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -563,18 +565,18 @@ func (w *world) contentOf(v *argonv1.Volume) *volumetest.MemDevice {
 	return w.content[id]
 }
 
-// fakeVolumes attaches volumes by the rules of mirror, without any data. A
-// replica that is behind is copied to as soon as its server lives.
+// fakeVolumes attaches volumes by the rules of package mirror, without replicating data. An
+// out-of-sync replica rejoins the in-sync set as soon as its server is alive.
 type fakeVolumes struct {
 	store      *catalog.Store
 	host       *host
 	crashed    *atomic.Bool
 	holdDetach atomic.Pointer[held]
-	// holdOver holds what is over already.
+	// holdAfterDetach blocks Detach after the attachment has ended.
 	holdOver atomic.Pointer[held]
 }
 
-// held makes what is under way wait for the test.
+// held blocks an operation until the test releases it.
 type held struct{ began, goOn chan struct{} }
 
 func (f *fakeVolumes) Attach(ctx context.Context, req volume.AttachRequest) (volume.Attachment, error) {
@@ -617,7 +619,7 @@ func (f *fakeVolumes) Attach(ctx context.Context, req volume.AttachRequest) (vol
 	return a, nil
 }
 
-// Instant implements Volumes: all snapshots of the group are taken at once.
+// Instant implements Volumes. It takes all snapshots of the group at once.
 func (f *fakeVolumes) Instant(ctx context.Context, group string, _ int, stop func(context.Context) error) error {
 	if err := stop(ctx); err != nil {
 		return err
@@ -658,7 +660,7 @@ func (f *fakeVolumes) StandBy(_ context.Context, volumeID, _ string, _ int64) (v
 	return &fakeStandby{id: volumeID, ready: ready, done: make(chan struct{})}, nil
 }
 
-// fakeStandby is a volume's socket and nothing else.
+// fakeStandby is a standby attachment, which provides only the volume's socket.
 type fakeStandby struct {
 	id          string
 	ready, done chan struct{}
@@ -683,7 +685,7 @@ func (s *fakeStandby) Abandon() { s.once.Do(func() { close(s.done) }) }
 
 func (s *fakeStandby) Detach(context.Context) error { s.Abandon(); return nil }
 
-// fakeTransport leads to the guests of the other hosts.
+// fakeTransport connects to the guests of other hosts.
 type fakeTransport struct{ host *host }
 
 func (c fakeTransport) Open(_ context.Context, serverID, guestID string) (net.Conn, error) {
@@ -695,10 +697,10 @@ func (c fakeTransport) Open(_ context.Context, serverID, guestID string) (net.Co
 			return &fake.Line{To: g, At: w.at}, nil
 		}
 	}
-	return nil, errors.New("no guest waits there")
+	return nil, errors.New("no guest is waiting on the target")
 }
 
-// at is called when a transfer comes to a step.
+// onTransferStep calls the transfer hook, if any, for a migration step.
 func (w *world) at(ctx context.Context, step string) error {
 	w.mu.Lock()
 	f := w.transfer
@@ -710,14 +712,14 @@ func (w *world) at(ctx context.Context, step string) error {
 }
 
 type fakeAttachment struct {
-	*volumetest.MemDevice // what the volume holds
+	*volumetest.MemDevice // the volume's data
 
 	volumes *fakeVolumes
 	id      string
 	epoch   uint64
 	ready   chan struct{}
 	done    chan struct{}
-	stopped chan struct{} // serve has returned
+	stopped chan struct{} // closed when serve has returned
 	cancel  context.CancelFunc
 	once    sync.Once
 
@@ -753,7 +755,7 @@ func (a *fakeAttachment) end(err error) {
 	})
 }
 
-// serve keeps the in-sync set equal to the replicas whose servers live.
+// serve keeps the in-sync set equal to the replicas on live servers.
 func (a *fakeAttachment) serve(ctx context.Context) {
 	defer close(a.stopped)
 	close(a.ready)
@@ -829,7 +831,7 @@ func (a *fakeAttachment) Status() *argonv1.VolumeStatus {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.full {
-		return &argonv1.VolumeStatus{Condition: argonv1.VolumeCondition_VOLUME_CONDITION_FULL, Detail: "a replica's disk has no room"}
+		return &argonv1.VolumeStatus{Condition: argonv1.VolumeCondition_VOLUME_CONDITION_FULL, Detail: "a replica's disk is full"}
 	}
 	return &argonv1.VolumeStatus{Condition: argonv1.VolumeCondition_VOLUME_CONDITION_SERVING}
 }
@@ -840,8 +842,8 @@ func (a *fakeAttachment) setFull(full bool) {
 	a.full = full
 }
 
-// untilHosts waits until something is true of every host: at the end of a
-// pass of its agent at the latest.
+// untilHosts waits until ok is true for every host. It checks again after each pass of the host's
+// agent.
 func (w *world) untilHosts(what string, ok func(*host) bool) {
 	w.t.Helper()
 	ctx, cancel := context.WithTimeout(w.t.Context(), 30*time.Second)
@@ -858,7 +860,7 @@ func (w *world) untilHosts(what string, ok func(*host) bool) {
 			select {
 			case <-passed:
 			case <-ctx.Done():
-				w.t.Fatalf("server %s never was %s", h.id, what)
+				w.t.Fatalf("server %s: timed out waiting for: %s", h.id, what)
 			}
 		}
 	}

@@ -18,7 +18,8 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/recovery"
 )
 
-// recover makes a server that is down the only voter, and starts it.
+// recover makes a stopped server the only voter and starts it. It returns the source of the
+// recovered catalog.
 func (s *testServer) recover(file string) string {
 	s.w.t.Helper()
 	r, err := recovery.PrepareRecovery(s.w.t.Context(), recovery.RecoverOptions{Dir: s.options.Dir, File: file})
@@ -36,7 +37,7 @@ func (s *testServer) recover(file string) string {
 	return r.Source
 }
 
-// volume makes a record that is to survive.
+// volume creates a volume record that must survive recovery.
 func (s *testServer) volume(name string) {
 	s.w.t.Helper()
 	if err := s.member.Store().Volumes.Create(s.w.t.Context(), &argonv1.Volume{Meta: &argonv1.Meta{Name: name}, SizeBytes: 1 << 20}); err != nil {
@@ -81,9 +82,9 @@ func TestRejoinWithNetworkAndFirewallRule(t *testing.T) {
 	}
 }
 
-// TestRecoverFromOwnEtcd loses two of three voters. The third goes on with what it
-// has; the others are refused when they come back, even though they are a majority
-// of what there was, until they rejoin.
+// TestRecoverFromOwnEtcd loses two of three voters and recovers the third from its own data. The
+// other two are rejected when they return, although they form a quorum of the old cluster, until
+// they rejoin.
 func TestRecoverFromOwnEtcd(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -106,13 +107,13 @@ func TestRecoverFromOwnEtcd(t *testing.T) {
 	w.votes(a, a)
 	w.keepKeys(a, a)
 	if list, err := a.member.Store().Servers.List(t.Context()); err != nil || len(list) != 3 {
-		t.Errorf("the records have %d servers: %v", len(list), err)
+		t.Errorf("catalog has %d servers, want 3: %v", len(list), err)
 	}
 	if own, err := a.member.Server(t.Context()); err != nil || own.GetCertificateSerial() == serial {
-		t.Errorf("the certificate is the old one: %v", err)
+		t.Errorf("certificate was not replaced: %v", err)
 	}
 
-	// Both of the dead at once: they have a majority of the old incarnation.
+	// Start both lost servers together, so that they have a quorum of the old incarnation.
 	for _, s := range []*testServer{b, c} {
 		s.open()
 		s.serve()
@@ -123,13 +124,13 @@ func TestRecoverFromOwnEtcd(t *testing.T) {
 	}
 	for range 2 {
 		if err := <-failed; !errors.Is(err, pki.ErrSuperseded) {
-			t.Errorf("a dead server that came back: %v", err)
+			t.Errorf("returning server: %v, want ErrSuperseded", err)
 		}
 	}
 	for _, s := range []*testServer{b, c} {
 		s.down()
 		if _, err := Open(s.options); !errors.Is(err, pki.ErrSuperseded) {
-			t.Errorf("a superseded server is opened again: %v", err)
+			t.Errorf("reopen superseded server: %v, want ErrSuperseded", err)
 		}
 		id := s.member.ID()
 		if err := s.rejoin(a); err != nil {
@@ -138,19 +139,18 @@ func TestRecoverFromOwnEtcd(t *testing.T) {
 		s.open()
 		s.up()
 		if s.member.ID() != id {
-			t.Errorf("server %s came back as %s", id, s.member.ID())
+			t.Errorf("server %s rejoined as %s", id, s.member.ID())
 		}
 		s.hasVolume("d")
 	}
 	w.votes(a, a, b, c)
 	w.keepKeys(a, a, b, c)
 	if res, err := c.keys().Get(t.Context(), "k"); err != nil || len(res.Kvs) != 1 {
-		t.Errorf("what a program kept: %v, %v", res, err)
+		t.Errorf("app data after recovery: %v, %v", res, err)
 	}
 }
 
-// untilSuperseded runs what a daemon runs until the server finds that its time is
-// over.
+// untilSuperseded runs the daemon's loops until the server detects that it has been superseded.
 func (s *testServer) untilSuperseded() error {
 	ctx, cancel := context.WithTimeout(s.ctx, timeout)
 	defer cancel()
@@ -166,8 +166,8 @@ func (s *testServer) untilSuperseded() error {
 	return s.member.WatchSuccession(ctx)
 }
 
-// TestRecoverFromCopy recovers a server that never voted from the copies that it
-// kept, of which the newest is damaged.
+// TestRecoverFromCopy recovers a server that never voted from its automatic backups, the newest of
+// which is damaged.
 func TestRecoverFromCopy(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -177,7 +177,7 @@ func TestRecoverFromCopy(t *testing.T) {
 		t.Fatal(err)
 	}
 	a.volume("later")
-	b.wrong.Store(int64(time.Minute)) // a copy is named after the minute it is made in
+	b.wrong.Store(int64(time.Minute)) // a backup's name has a resolution of one minute
 	if err := b.member.Backups.TakeCopy(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -185,7 +185,7 @@ func TestRecoverFromCopy(t *testing.T) {
 	b.down()
 	all, err := recovery.ListCopies(identity.Dir(b.options.Dir))
 	if err != nil || len(all) != 2 {
-		t.Fatalf("%d copies: %v", len(all), err)
+		t.Fatalf("got %d backups: %v", len(all), err)
 	}
 	damage(t, all[0].Path)
 	if from := b.recover(""); !strings.HasPrefix(from, "this server's automatic backup of ") {
@@ -219,7 +219,7 @@ func (s *testServer) backup(path string) {
 	}
 }
 
-// TestRestoreBackup restores a backup on a host that has nothing else.
+// TestRestoreBackup restores a backup on an empty host.
 func TestRestoreBackup(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -259,12 +259,12 @@ func TestRestoreBackup(t *testing.T) {
 	fresh.works()
 	fresh.hasVolume("d")
 	if fresh.member.ID() != id {
-		t.Errorf("it has not taken the place of s1")
+		t.Errorf("restored server did not take over the identity of s1")
 	}
 }
 
-// TestBadBackups refuses what is no whole backup of this cluster, and leaves the
-// directory as it was.
+// TestBadBackups checks that incomplete and foreign backups are rejected and leave the directory
+// unchanged.
 func TestBadBackups(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -295,9 +295,9 @@ func TestBadBackups(t *testing.T) {
 	before := listing(t, a.options.Dir)
 	for _, name := range []string{"empty", "cut", "half", "head", "longer", "text", "damaged", "other", "absent"} {
 		if _, err := recovery.PrepareRecovery(t.Context(), recovery.RecoverOptions{Dir: a.options.Dir, File: filepath.Join(dir, name)}); err == nil {
-			t.Errorf("%s: taken for a backup of this cluster", name)
+			t.Errorf("%s: accepted as a backup of this cluster", name)
 		} else if !strings.Contains(err.Error(), filepath.Join(dir, name)) {
-			t.Errorf("%s: the error does not name it: %v", name, err)
+			t.Errorf("%s: error does not name the file: %v", name, err)
 		}
 	}
 	if after := listing(t, a.options.Dir); after != before {

@@ -15,8 +15,8 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// A primary advances the generation without a new epoch, so nothing tells a restored catalog that
-// the replicas have newer stamps. The same backup is restored twice.
+// A primary advances the generation without a new epoch, so a restored catalog cannot know that the
+// replicas have newer stamps. The same backup is restored twice.
 func TestRestoreOfAttachedVolumeKeepsChecksumsValid(t *testing.T) {
 	t.Parallel()
 	const size = layer.RegionSize
@@ -52,7 +52,7 @@ func TestRestoreOfAttachedVolumeKeepsChecksumsValid(t *testing.T) {
 		if restores == 0 {
 			s.backup(file)
 		}
-		// The primary rolls, writes, rolls again, and scrubs.
+		// The primary advances the generation, writes, advances it again, and scrubs.
 		mustSucceed(t, session.WriteAt(data, 0, v.GetGeneration()+5, true))
 		mustSucceed(t, session.Sums(0, size, v.GetGeneration()+6, make([]wire.Sum, 1)))
 		s.down()

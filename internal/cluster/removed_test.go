@@ -15,7 +15,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/pki"
 )
 
-// A server that was removed reads nothing, writes nothing and keeps no lease alive, and finds out why.
+// A removed server cannot read, write or renew a lease, and learns that it was removed.
 func TestRemovedServer(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 3*timeout)
@@ -41,39 +41,39 @@ func TestRemovedServer(t *testing.T) {
 		t.Fatal(err)
 	}
 	for what, try := range map[string]func() error{
-		"reads the authority's key": func() error { _, err := store.GetSecret(ctx, pki.CAKeySecret); return err },
-		"reads records":             func() error { _, err := store.Servers.List(ctx); return err },
-		"reads programs' keys":      func() error { _, err := keys.Get(ctx, "k"); return err },
-		"puts itself back":          func() error { return store.Servers.Create(ctx, rec) },
-		"renews a lease":            func() error { _, err := direct.KeepAliveOnce(ctx, lease.ID); return err },
-		"takes all of etcd's data":  func() error { return etcd.SaveSnapshot(ctx, direct, t.TempDir()+"/snapshot") },
-		"hears news on its watch":   func() error { res := <-watch; return res.Err() },
+		"read the CA key":       func() error { _, err := store.GetSecret(ctx, pki.CAKeySecret); return err },
+		"read records":          func() error { _, err := store.Servers.List(ctx); return err },
+		"read app data":         func() error { _, err := keys.Get(ctx, "k"); return err },
+		"recreate its record":   func() error { return store.Servers.Create(ctx, rec) },
+		"renew a lease":         func() error { _, err := direct.KeepAliveOnce(ctx, lease.ID); return err },
+		"take an etcd snapshot": func() error { return etcd.SaveSnapshot(ctx, direct, t.TempDir()+"/snapshot") },
+		"receive watch events":  func() error { res := <-watch; return res.Err() },
 	} {
 		if try() == nil {
-			t.Errorf("it %s", what)
+			t.Errorf("removed server can %s", what)
 		}
 	}
 	if err := b.member.Membership.Run(ctx, b.view); !errors.Is(err, identity.ErrRemoved) {
-		t.Errorf("while it runs: %v", err)
+		t.Errorf("running server: %v, want ErrRemoved", err)
 	}
 	if !loop.IsClosed(b.member.Removed()) {
-		t.Error("a daemon that still waits for its view would not find out")
+		t.Error("Removed is not closed, so a daemon waiting for its view would not notice")
 	}
 
-	// Nor does a voter let it in that has just started, and has no view yet.
+	// A voter that has just started and has no view yet must reject it too.
 	a.down()
 	a.open()
 	if err := a.member.Start(ctx); err != nil {
 		t.Fatal(err)
 	}
 	if !a.member.confinement.Knows(ctx, a.member.ID()) || a.member.confinement.CheckMember(ctx, b.member.ID()) == nil {
-		t.Error("a voter that has just started can't tell who belongs")
+		t.Error("newly started voter does not distinguish members from removed servers")
 	}
 	a.up()
 	b.down()
 	b.open()
 	if err := b.member.Start(ctx); !errors.Is(err, identity.ErrRemoved) {
-		t.Errorf("at its next start: %v", err)
+		t.Errorf("restart: %v, want ErrRemoved", err)
 	}
 }
 

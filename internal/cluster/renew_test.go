@@ -16,8 +16,8 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/pki"
 )
 
-// age stops all servers, and leaves them certificates for their keys that are good for so
-// long.
+// age stops all servers and replaces their certificates with ones that expire after the duration
+// left.
 func (w *world) age(left time.Duration) {
 	w.t.Helper()
 	certificates := map[*testServer][]byte{}
@@ -57,33 +57,33 @@ func (s *testServer) aged(left time.Duration) []byte {
 	return pki.EncodeCertificate(&x509.Certificate{Raw: der})
 }
 
-// isFresh waits until a server has a new certificate, and the cluster knows until when.
+// waitRenewed waits until the server has a new certificate and its record has the new expiry.
 func (s *testServer) isFresh(asked *testServer) {
 	s.w.t.Helper()
-	s.w.until("a new certificate of "+s.member.Name(), func() error {
+	s.w.until("certificate renewal of "+s.member.Name(), func() error {
 		papers := s.member.creds.Bundle()
 		rec, err := asked.member.Store().Servers.Get(s.w.t.Context(), s.member.ID())
 		if err != nil {
 			return err
 		}
 		if left := time.Until(papers.Identity.Expires); left < pki.CertificateLifetime-time.Hour || !rec.GetCertificateExpires().AsTime().Equal(papers.Identity.Expires) {
-			return fmt.Errorf("it is good for %v, and by its record until %v", left, rec.GetCertificateExpires().AsTime())
+			return fmt.Errorf("certificate is valid for %v; recorded expiry is %v", left, rec.GetCertificateExpires().AsTime())
 		}
 		if rec.GetCertificateSerial() != papers.Identity.Serial {
-			return errors.New("the record has another server")
+			return errors.New("recorded certificate serial differs")
 		}
 		return nil
 	})
 }
 
-// A voter and a server that does not vote get new certificates in time. What the others
-// know of them still holds, and connections that there are go on.
+// A voter and a non-voter renew their certificates before expiry. Their recorded identities stay
+// valid, and existing connections keep working.
 func TestCertificatesAreRenewed(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	a, b := w.first(), w.join()
 	w.age(pki.CertificateLifetime / 4)
-	// Made by a configuration from before, as those of connections are.
+	// These configurations predate the renewal, like those of existing connections.
 	server, client := a.member.ServerTLS(tls.RequireAndVerifyClientCert), b.member.ClientTLS(a.member.ID())
 	a.up()
 	b.up()
@@ -98,21 +98,21 @@ func TestCertificatesAreRenewed(t *testing.T) {
 		t.Fatal(err)
 	}
 	if rec, err := b.member.Server(t.Context()); err != nil || seen.Serial != rec.GetCertificateSerial() || !seen.Expires.Equal(b.member.creds.Bundle().Identity.Expires) {
-		t.Errorf("the other one sees %+v, %v", seen, err)
+		t.Errorf("peer identity = %+v, %v", seen, err)
 	}
 	within := &tls.Config{GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) { return server, nil }}
 	if err := handshake(t, within, client); err != nil {
-		t.Errorf("where the listener's configuration comes from another: %v", err)
+		t.Errorf("handshake through GetConfigForClient: %v", err)
 	}
 	b.works()
-	// After a restart it is who it was.
+	// The server keeps its identity after a restart.
 	b.down()
 	b.open()
 	b.up()
 	b.works()
 }
 
-// All servers of a cluster were off for so long that no certificate is good.
+// All servers of a cluster were off for so long that every certificate has expired.
 func TestServersComeBackAfterLong(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -138,8 +138,7 @@ func TestServersComeBackAfterLong(t *testing.T) {
 	}
 }
 
-// Who is not in the records any more gets nothing, nor who has somebody's certificate
-// without its key.
+// Renewal is refused for a removed server, and for a caller that has a certificate without its key.
 func TestRenewalIsRefused(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -155,7 +154,7 @@ func TestRenewalIsRefused(t *testing.T) {
 	}
 	certificate := string(pki.EncodeCertificate(own.Leaf))
 	if _, err := a.member.Issuer.Renew(t.Context(), &argonv1.RenewCertificateRequest{CertificatePem: certificate, CertificateRequest: another}); err == nil {
-		t.Error("a certificate for another key")
+		t.Error("issued a certificate for another key")
 	}
 	rec, err := b.member.Server(t.Context())
 	if err != nil {
@@ -165,9 +164,9 @@ func TestRenewalIsRefused(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := a.member.Issuer.Renew(t.Context(), &argonv1.RenewCertificateRequest{CertificatePem: certificate, CertificateRequest: request}); !errors.Is(err, identity.ErrRemoved) {
-		t.Errorf("a server that was removed: %v", err)
+		t.Errorf("Issuer.Renew for a removed server: %v", err)
 	}
 	if err := b.member.Renewer.Renew(t.Context()); !errors.Is(err, identity.ErrRemoved) {
-		t.Errorf("a server that was removed asks: %v", err)
+		t.Errorf("Renewer.Renew on a removed server: %v", err)
 	}
 }

@@ -17,7 +17,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/pki"
 )
 
-// client has a certificate signed for an administrator, and returns by which authority.
+// client issues a client certificate and returns the ID of the CA that signed it.
 func (s *testServer) client(name string) string {
 	s.w.t.Helper()
 	_, request, err := pki.NewRequest()
@@ -37,25 +37,25 @@ func (s *testServer) client(name string) string {
 			return record.CAID(string(pki.EncodeCertificate(ca)))
 		}
 	}
-	s.w.t.Fatal("nobody trusts who signed for the client")
+	s.w.t.Fatal("client certificate is signed by an untrusted CA")
 	return ""
 }
 
-// waitsFor waits until the change of the authority waits for this alone.
+// waitRotationBlockedBy waits until what is the only blocker of the CA rotation.
 func (w *world) waitsFor(asked *testServer, what string) {
 	w.t.Helper()
-	w.until("the change of the authority", func() error {
+	w.until("CA rotation", func() error {
 		st := asked.view.State()
 		waits := record.CAWaits(st.Cluster, slices.Collect(st.Servers.Values()), slices.Collect(st.Clients.Values()), time.Now())
 		if len(waits) != 1 || !strings.HasPrefix(waits[0], what) {
-			return fmt.Errorf("it waits for %q", waits)
+			return fmt.Errorf("blocked by %q", waits)
 		}
 		return nil
 	})
 }
 
-// The authority is changed while all servers work: first everybody trusts both, then the
-// clients get certificates, then the servers, and the last one is forgotten.
+// The CA is rotated while all servers keep working. First all servers trust both CAs, then clients
+// get new certificates, then servers do, and finally the old CA is dropped.
 func TestCAIsChanged(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -75,27 +75,27 @@ func TestCAIsChanged(t *testing.T) {
 		t.Fatal(err)
 	}
 	if again, err := b.member.Issuer.RotateCA(t.Context()); err != nil || again.GetCaRotation().GetOtherCaCertificatePem() != changed.GetCaRotation().GetOtherCaCertificatePem() {
-		t.Errorf("a second change at once: %v", err)
+		t.Errorf("second RotateCA did not join the rotation in progress: %v", err)
 	}
 	next := record.CAID(changed.GetCaRotation().GetOtherCaCertificatePem())
 	w.waitsFor(a, "client alice ")
 	for _, s := range w.all {
 		s.works()
 		if got := s.member.creds.Bundle(); record.CAID(string(pki.EncodeCertificate(got.Signer))) != before {
-			t.Errorf("%s shows a certificate that alice can't know", s.member.Name())
+			t.Errorf("%s presents a certificate that alice does not trust yet", s.member.Name())
 		}
 	}
 	if by := a.client("alice"); by != next {
 		t.Errorf("signed by %s, want %s", by, next)
 	}
-	w.until("the end of the change", func() error {
+	w.until("end of the CA rotation", func() error {
 		for _, s := range w.all {
 			if got := pki.CAIDs(s.member.creds.Bundle().Trusted); !slices.Equal(got, []string{next}) {
 				return fmt.Errorf("%s trusts %q", s.member.Name(), got)
 			}
 			for _, etcd := range []*etcd.Member{&s.member.seat, &s.member.keys} {
 				if got := etcd.TrustedCAs(); got != nil && !slices.Equal(got, []string{next}) {
-					return fmt.Errorf("an etcd of %s trusts %q", s.member.Name(), got)
+					return fmt.Errorf("an etcd member on %s trusts %q", s.member.Name(), got)
 				}
 			}
 		}
@@ -105,12 +105,12 @@ func TestCAIsChanged(t *testing.T) {
 		s.works()
 	}
 	if res, err := d.keys().Get(t.Context(), "k"); err != nil || len(res.Kvs) != 1 {
-		t.Errorf("what programs keep: %v, %v", res, err)
+		t.Errorf("app data after rotation: %v, %v", res, err)
 	}
 	if _, err := a.member.Store().GetSecret(t.Context(), pki.CAKeySecret); !errors.Is(err, catalog.ErrNotFound) {
-		t.Errorf("the last authority's key: %v", err)
+		t.Errorf("old CA key: %v, want ErrNotFound", err)
 	}
-	// Who has a certificate of the last one is nobody: not even to etcd.
+	// A certificate from the old CA is rejected, also by etcd.
 	papers, stranger := *d.member.creds.Bundle(), &pki.Credentials{Superseded: pki.NewSignal()}
 	papers.Certificate = old
 	stranger.Current.Store(&papers)
@@ -125,9 +125,9 @@ func TestCAIsChanged(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 	defer cancel()
 	if _, err := cli.Get(ctx, "x"); err == nil {
-		t.Error("etcd takes a certificate of the last authority")
+		t.Error("etcd accepts a certificate from the old CA")
 	}
-	// Servers join, and come back, as ever.
+	// Servers can still join and restart.
 	e := w.join()
 	e.works()
 	b.down()

@@ -44,7 +44,7 @@ func accepted(limit int, try func() error) (n int, err error) {
 // The confined server ignores its containers' budgets and talks to the voter directly.
 func TestVoterLimitsWatchesAndLeasesOfConfinedServer(t *testing.T) {
 	t.Parallel()
-	const maxLeases, budgets = 3, 2 // one copy, and the spare budget
+	const maxLeases, budgets = 3, 2 // one instance, and the spare budget
 	ctx, cancel := context.WithTimeout(t.Context(), 2*timeout)
 	defer cancel()
 	w := newWorld(t)
@@ -102,7 +102,7 @@ func TestVoterLimitsWatchesAndLeasesOfConfinedServer(t *testing.T) {
 		return createWatch(openStream(ctx), history)
 	})
 
-	// The program's first lease is granted elsewhere, as at another voter.
+	// The app's first lease is granted elsewhere, as it would be at another voter.
 	mustSucceed(t, errorOf(app.Grant(ctx, 600)))
 	all, err := voter.keys().Leases(ctx)
 	mustSucceed(t, err)
@@ -111,7 +111,7 @@ func TestVoterLimitsWatchesAndLeasesOfConfinedServer(t *testing.T) {
 		id++
 		return errorOf(etcdserverpb.NewLeaseClient(keysPort).LeaseGrant(ctx, &etcdserverpb.LeaseGrantRequest{ID: id, TTL: 600}))
 	}
-	check("program leases", maxLeases-1, "too many leases", grant)
+	check("app leases", maxLeases-1, "too many leases", grant)
 	mustSucceed(t, errorOf(voter.keys().Revoke(ctx, all.Leases[0].ID)))
 	w.until("a revoked lease no longer counts", grant)
 

@@ -17,8 +17,8 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/identity"
 )
 
-// silentVoter is a voter whose streams can be opened, and on which nothing ever
-// comes: what a cut link leaves behind when it is back.
+// silentVoter accepts raft streams and never sends on them, like a peer after a cut link is
+// restored.
 type silentVoter struct{ opened, ended chan struct{} }
 
 // ServeHTTP implements http.Handler.
@@ -33,9 +33,9 @@ func (v silentVoter) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	v.ended <- struct{}{}
 }
 
-// TestSilentStreamEndsBeforeALease: a voter whose link was cut hears the leader
-// again before the lease of a server that is lost next would have ended. Otherwise
-// the leader has no majority then, and the lease begins anew under the next one.
+// TestSilentStreamEndsBeforeALease checks that a voter whose link was cut reconnects to the leader
+// within one lease period. Otherwise the loss of another server would cost the leader its quorum,
+// and that server's lease would restart under the next leader.
 func TestSilentStreamEndsBeforeALease(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -74,6 +74,6 @@ func TestSilentStreamEndsBeforeALease(t *testing.T) {
 	select {
 	case <-voter.ended:
 	case <-cli.Watch(ctx, "/lost", clientv3.WithRev(put.Header.Revision+1)):
-		t.Error("the lease has ended, and a stream that was silent all the time has not")
+		t.Error("the lease expired before the silent stream was closed")
 	}
 }

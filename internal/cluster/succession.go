@@ -5,7 +5,8 @@ import (
 	"path/filepath"
 )
 
-// noteSuperseded keeps that, and says it.
+// noteSuperseded persists that this server has been superseded, and returns the corresponding
+// error.
 func (m *Member) noteSuperseded() error {
 	id := m.about()
 	if err := m.dir.Write(filepath.Base(m.dir.SupersededFile()), nil, 0o600); err != nil {
@@ -14,8 +15,8 @@ func (m *Member) noteSuperseded() error {
 	return m.dir.CheckSuperseded(&id)
 }
 
-// WatchSuccession waits until this server meets one of a later incarnation of its
-// cluster, and returns ErrSuperseded then; or until ctx ends.
+// WatchSuccession blocks until this server meets a peer from a later incarnation of its cluster,
+// and then returns ErrSuperseded. It returns nil when ctx is done.
 func (m *Member) WatchSuccession(ctx context.Context) error {
 	p, err := m.running()
 	if err != nil {

@@ -30,8 +30,8 @@ import (
 
 func TestMain(m *testing.M) {
 	memory.Use()
-	// etcd asks its peers over HTTP with clients that it never closes, so that
-	// both ends of an idle connection may outlive it.
+	// etcd never closes the HTTP clients that it uses for its peers, so both ends of an idle
+	// connection may outlive it.
 	var options []goleak.Option
 	for _, f := range []string{
 		"net/http.(*persistConn).readLoop", "net/http.(*persistConn).writeLoop",
@@ -42,25 +42,25 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m, options...)
 }
 
-const timeout = time.Minute // a hang, not a measure
+const timeout = time.Minute // detects hangs; not a performance bound
 
-// world is several servers in one process, each with real etcd and sockets.
+// world is a set of servers in one process, each with a real etcd and real sockets.
 type world struct {
 	t      *testing.T
-	prefix string // of the servers' addresses
+	prefix string // prefix of the servers' addresses
 	all    []*testServer
-	quota  int64 // of the catalog; 0: the usual one
+	quota  int64 // catalog quota; 0 means the default
 }
 
 func newWorld(t *testing.T) *world {
 	t.Helper()
 	w := &world{t: t, prefix: fmt.Sprintf("127.%d.%d.", 64+rand.IntN(128), rand.IntN(256))}
-	// Directories are removed by a cleanup that the first of them registers: if
-	// that came after ours it would run before it, while etcd still runs there,
-	// which ends the whole process when etcd finds out.
+	// The first TempDir call registers the cleanup that removes the directories. If it were
+	// registered after ours, it would run while etcd is still using them, and etcd would exit the
+	// process.
 	t.TempDir()
 	t.Cleanup(func() {
-		// All at once: the last ones would wait for a majority.
+		// Stop all servers concurrently, or the last ones would wait for a quorum.
 		var wg sync.WaitGroup
 		for _, s := range w.all {
 			wg.Go(s.down)
@@ -70,7 +70,7 @@ func newWorld(t *testing.T) *world {
 	return w
 }
 
-// testServer is one server.
+// testServer is one server of a world.
 type testServer struct {
 	w       *world
 	options Options
@@ -80,27 +80,27 @@ type testServer struct {
 	cancel context.CancelFunc
 	loops  sync.WaitGroup
 	view   *catalog.View
-	// served is view for the API's handlers.
+	// served publishes view to the API handlers.
 	served atomic.Pointer[catalog.View]
 
-	// wrong is how much the wall clock is, in nanoseconds.
+	// clockSkew is the offset of the server's wall clock, in nanoseconds.
 	wrong atomic.Int64
-	// reigns: it does the leader's work.
+	// leading is set while the server runs the leader's loops.
 	reigns atomic.Bool
 
 	mu     sync.Mutex
-	leases []time.Duration // until when, at each renewal
+	leases []time.Duration // the lease expiry at each renewal
 }
 
-// server makes an unconfigured one.
+// server creates an unconfigured server.
 func (w *world) server() *testServer {
 	w.t.Helper()
 	s := &testServer{w: w, options: Options{
 		Dir: w.t.TempDir(), Address: fmt.Sprintf("%s%d", w.prefix, len(w.all)+1),
 		Ports:    identity.Ports{API: 7440, Data: 7441, Peer: 7442, Etcd: 7443},
 		Capacity: &argonv1.Resources{Cpus: 1, MemoryBytes: 1 << 30, DiskBytes: 1 << 30},
-		// Up to five etcds share a processor here, maybe with other tests: none may
-		// lose its leader for being slow.
+		// Up to five etcd members share a CPU, possibly with other tests, and must not lose their
+		// leader because they are slow.
 		Heartbeat: 150 * time.Millisecond, Election: 1500 * time.Millisecond,
 		CatalogQuota: w.quota,
 		Log:          slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelError})),
@@ -120,14 +120,14 @@ func (s *testServer) open() {
 	s.member = m
 }
 
-// up runs what a daemon runs, from Start on.
+// up runs the daemon's loops, from Start on.
 func (s *testServer) up() {
 	s.w.t.Helper()
 	s.serve()
 	s.join()
 }
 
-// serve runs what others reach before the member has found its cluster.
+// serve starts the API, which other servers can reach before the member has found its cluster.
 func (s *testServer) serve() {
 	s.w.t.Helper()
 	s.ctx, s.cancel = context.WithCancel(context.Background())
@@ -142,7 +142,7 @@ func (s *testServer) serve() {
 	s.loops.Go(func() { <-s.ctx.Done(); _ = api.Close() })
 }
 
-// join runs the rest.
+// join starts the member and its loops.
 func (s *testServer) join() {
 	s.w.t.Helper()
 	ctx, cancel := context.WithTimeout(s.ctx, timeout)
@@ -209,12 +209,12 @@ func (a admissionService) RenewCertificate(ctx context.Context, req *connect.Req
 	return connect.NewResponse(res), nil
 }
 
-// BackupCluster is what a server that never votes asks for.
+// BackupCluster serves the automatic backups of non-voting servers.
 func (a admissionService) BackupCluster(ctx context.Context, _ *connect.Request[argonv1.BackupClusterRequest], to *connect.ServerStream[argonv1.BackupClusterResponse]) error {
 	return a.member.Backups.Backup(ctx, true, func(b []byte) error { return to.Send(&argonv1.BackupClusterResponse{Data: b}) })
 }
 
-// introduction is the part of the API that servers meet by.
+// discoveryService is the part of the API that server discovery needs.
 type introduction struct {
 	argonv1connect.UnimplementedServerServiceHandler
 	member *Member
@@ -234,14 +234,14 @@ func (i introduction) Introduce(ctx context.Context, req *connect.Request[argonv
 	return connect.NewResponse(res), nil
 }
 
-// follow follows the catalog at another server, as a confined server must.
+// follow streams the catalog from another server, as a confined server must.
 func (s *testServer) follow(ctx context.Context, at *argonv1.Server) catalog.Stream {
 	transport := &http.Transport{TLSClientConfig: s.member.ClientTLS(at.GetMeta().GetId()), ForceAttemptHTTP2: true, DisableKeepAlives: true}
 	api := &http.Client{Transport: client.EndWithContext(transport)}
 	return argonv1connect.NewCatalogServiceClient(api, "https://"+identity.EndpointOf(at).APIAddress()).FollowCatalog(ctx)
 }
 
-// catalogService is the other end of follow.
+// catalogService is the server side of follow.
 type catalogService struct{ server *testServer }
 
 func (c catalogService) FollowCatalog(ctx context.Context, stream *connect.BidiStream[argonv1.FollowCatalogRequest, argonv1.FollowCatalogResponse]) error {
@@ -266,7 +266,7 @@ func (s *testServer) api() *http.Server {
 	return &http.Server{Handler: known, Protocols: &protocols, ErrorLog: slog.NewLogLogger(slog.DiscardHandler, 0)}
 }
 
-// down stops it, as the end of the process would.
+// down stops the server, as a process exit would.
 func (s *testServer) down() {
 	if s.cancel != nil {
 		s.cancel()
@@ -276,13 +276,13 @@ func (s *testServer) down() {
 	_ = s.member.Stop()
 }
 
-// first makes the world's cluster.
+// first creates the world's cluster with its first server.
 func (w *world) first() *testServer {
 	w.t.Helper()
 	return w.server().create()
 }
 
-// create makes an unconfigured server the first one of a cluster.
+// create makes an unconfigured server the first member of a cluster.
 func (s *testServer) create() *testServer {
 	w := s.w
 	w.t.Helper()
@@ -309,10 +309,10 @@ func (w *world) join() *testServer {
 	return s
 }
 
-// settle waits until a server that is up has a view, and has noted from it who votes.
+// settle waits until a running server has a view and has recorded the voters from it.
 func (s *testServer) settle() {
 	s.w.t.Helper()
-	s.w.until("its view", func() error {
+	s.w.until("view", func() error {
 		if s.view.State() == nil || s != s.w.all[0] && len(s.member.about().ShuffledVoters()) == 0 {
 			return errNotYet
 		}
@@ -345,8 +345,8 @@ func (w *world) until(what string, f func() error) {
 	w.t.Fatalf("%s: %v", what, err)
 }
 
-// votes waits until these servers vote, and no others, as the records say and
-// as they run.
+// waitVoters waits until exactly these servers are voters, both in the records and in their running
+// etcd members.
 func (w *world) votes(asked *testServer, servers ...*testServer) {
 	w.t.Helper()
 	w.until("the voters", func() error {
@@ -362,7 +362,7 @@ func (w *world) votes(asked *testServer, servers ...*testServer) {
 			}
 		}
 		if len(voters) != len(servers) {
-			return fmt.Errorf("%v vote", voters)
+			return fmt.Errorf("voters are %v", voters)
 		}
 		for _, s := range servers {
 			rec, err := s.member.Server(ctx)
@@ -377,7 +377,7 @@ func (w *world) votes(asked *testServer, servers ...*testServer) {
 	})
 }
 
-// works checks that a server can write to the catalog.
+// checkWritable checks that the server can write to the catalog.
 func (s *testServer) works() {
 	s.w.t.Helper()
 	s.w.until(s.member.Name()+" can write", func() error {

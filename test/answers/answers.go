@@ -1,8 +1,8 @@
-// Package answers watches who answers for an address, as every host in its network would find
-// out: by asking all there, and by listening to what they tell each other (ARP, RFC 826).
+// Package answers observes which hosts answer for an IP address, as any host on the network would:
+// by broadcasting ARP requests and listening to ARP traffic (RFC 826).
 //
-// What lives here: the watch, and what it takes for two hosts that answer at the same time.
-// What must not: which hosts may answer, and when.
+// It detects two hosts answering at the same time. Deciding which hosts may answer, and when, is
+// left to the tests.
 package answers
 
 import (
@@ -22,13 +22,14 @@ import (
 )
 
 const (
-	// askEvery is how often it is asked who has an address.
+	// probeInterval is the time between ARP requests for an address.
 	askEvery = 10 * time.Millisecond
-	// pause is after how many questions a host that did not answer does so anew.
+	// maxMissedProbes is the number of unanswered requests after which a host's next reply starts a
+	// new Turn.
 	pause = 5
 )
 
-// Watch is one that lasts until its test ends.
+// Watch observes ARP traffic until its test ends.
 type Watch struct {
 	t    testing.TB
 	conn *packet.Conn
@@ -38,11 +39,12 @@ type Watch struct {
 	mu    sync.Mutex
 	asked uint32
 	turns map[netip.Addr]turns
-	// several says once which hosts answered at the same time.
+	// several records, for each address, the first pair of hosts that answered at the same time.
 	several map[netip.Addr]string
 }
 
-// Begin watches addresses by a device of the host that in runs functions on.
+// Begin starts watching the given addresses on a network device. in runs a function on the host
+// that has the device.
 func Begin(t testing.TB, in func(func() error) error, device string, ips ...netip.Addr) *Watch {
 	t.Helper()
 	w := &Watch{t: t, ips: ips, turns: map[netip.Addr]turns{}, several: map[netip.Addr]string{}}
@@ -55,9 +57,9 @@ func Begin(t testing.TB, in func(func() error) error, device string, ips ...neti
 		if w.conn, err = packet.Listen(d, packet.Raw, unix.ETH_P_ARP, nil); err != nil {
 			return err
 		}
-		return w.conn.SetPromiscuous(true) // a bridge shows what is for others then
+		return w.conn.SetPromiscuous(true) // so that a bridge also delivers frames for other hosts
 	}); err != nil {
-		t.Fatalf("watching who answers for %v: %v", ips, err)
+		t.Fatalf("watch ARP for %v: %v", ips, err)
 	}
 	var asking, listening sync.WaitGroup
 	ended := make(chan struct{})
@@ -65,15 +67,15 @@ func Begin(t testing.TB, in func(func() error) error, device string, ips ...neti
 	listening.Go(w.listen)
 	t.Cleanup(func() {
 		close(ended)
-		asking.Wait() // a question to a closed socket fails in several ways
+		asking.Wait() // writing to a closed socket fails in several ways
 		_ = w.conn.Close()
 		listening.Wait()
 	})
 	return w
 }
 
-// ask sends a question for each address again and again. Who asks says another hardware
-// address each time, which the answer repeats: so it is known which question it is to.
+// probe repeatedly sends an ARP request for each address. Each round uses a different sender MAC
+// address, which the reply echoes, so replies can be matched to requests.
 func (w *Watch) ask(ended <-chan struct{}) {
 	tick := time.NewTicker(askEvery)
 	defer tick.Stop()
@@ -88,10 +90,10 @@ func (w *Watch) ask(ended <-chan struct{}) {
 		asked := w.asked
 		w.mu.Unlock()
 		for _, ip := range w.ips {
-			// It says no IP address of its own: nobody remembers it.
+			// The sender IP address is zero, so no host caches it.
 			frame := slices.Concat(broadcast, w.own, []byte{8, 6, 0, 1, 8, 0, 6, 4, 0, request}, asker(asked), make([]byte, 4), make([]byte, 6), ip.AsSlice())
 			if _, err := w.conn.WriteTo(frame, &packet.Addr{HardwareAddr: broadcast}); err != nil {
-				w.t.Errorf("asking who has %s: %v", ip, err)
+				w.t.Errorf("send ARP request for %s: %v", ip, err)
 				return
 			}
 		}
@@ -102,7 +104,7 @@ var broadcast = net.HardwareAddr{255, 255, 255, 255, 255, 255}
 
 const request, reply = 1, 2
 
-// asker is the hardware address that a question is asked by.
+// probeMAC returns the sender MAC address for the given request number.
 func asker(question uint32) net.HardwareAddr {
 	return binary.BigEndian.AppendUint32(net.HardwareAddr{2, 'A'}, question)
 }
@@ -120,7 +122,7 @@ func (w *Watch) listen() {
 	}
 }
 
-// heard puts down what somebody says of who has an address.
+// handleARP records an ARP packet's claim to an address.
 func (w *Watch) heard(arp []byte, now time.Time) {
 	speaker, to := net.HardwareAddr(arp[8:14]).String(), arp[18:24]
 	ip, _ := netip.AddrFromSlice(arp[14:18])
@@ -129,7 +131,7 @@ func (w *Watch) heard(arp []byte, now time.Time) {
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	at := 2*int(w.asked) + 1 // said without being asked, after the last question
+	at := 2*int(w.asked) + 1 // unsolicited, after the latest request
 	if question := binary.BigEndian.Uint32(to[2:]); arp[7] == reply && bytes.Equal(to, asker(question)) {
 		at = 2 * int(question)
 	}
@@ -139,23 +141,24 @@ func (w *Watch) heard(arp []byte, now time.Time) {
 	}
 }
 
-// Several are the addresses that two hosts have answered for at the same time, with who did.
+// Conflicts returns the addresses that two hosts have answered for at the same time, with the
+// hosts' MAC addresses.
 func (w *Watch) Several() map[netip.Addr]string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return maps.Clone(w.several)
 }
 
-// Turn is the time in which one host answered for an address.
+// Turn is a period during which one host answered for an address.
 type Turn struct {
-	// Host is its hardware address.
+	// Host is the host's MAC address.
 	Host         string
 	Began, Ended time.Time
 
 	first, last int
 }
 
-// Turns are those that there were, in the order in which they began.
+// Turns returns the turns for an address, in order of their start.
 func (w *Watch) Turns(ip netip.Addr) []Turn {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -164,9 +167,9 @@ func (w *Watch) Turns(ip netip.Addr) []Turn {
 
 type turns []Turn
 
-// said adds that a host said that it has the address, and returns who else did during its turn.
-// What orders them is not time, but the questions: 2n is an answer to the n-th, 2n+1 was said
-// before the next one.
+// addClaim records that a host claimed the address, and returns the other hosts that did so during
+// its turn. Claims are ordered by request number rather than by time: 2n is a reply to request n,
+// and 2n+1 is an unsolicited claim before the next request.
 func (t turns) said(host string, at int, now time.Time) (_ turns, others []string) {
 	i := slices.IndexFunc(t, func(o Turn) bool { return o.Host == host && at-o.last <= 2*pause })
 	if i < 0 {

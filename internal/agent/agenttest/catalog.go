@@ -76,7 +76,7 @@ func (c *Catalog) Until(what string, ok func(*catalog.State) bool) *catalog.Stat
 		select {
 		case <-changed:
 		case <-ctx.Done():
-			c.t.Fatalf("never %s; machine: %v; volume: %v", what, st.Machines.Get("m"), st.Volumes.Get("v"))
+			c.t.Fatalf("timed out waiting for: %s; machine: %v; volume: %v", what, st.Machines.Get("m"), st.Volumes.Get("v"))
 		}
 	}
 }

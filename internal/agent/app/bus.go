@@ -15,13 +15,14 @@ import (
 	"github.com/argon-cluster/argon/internal/control/workload/apps"
 )
 
-// This file: what a bus gets that other programs don't.
+// This file provides the extra services that only the bus app gets.
 
-// giveBus gives it Argon's own program, and sockets by which it serves all accounts.
+// addBusServices mounts the Argon binary into the bus's container and adds the sockets through
+// which it serves all accounts.
 func (s *Services) giveBus(to *containerdriver.Service, sockets map[string]func(context.Context, net.Listener) error) error {
 	self, err := os.Executable()
 	if err != nil {
-		return fmt.Errorf("find Argon's own program: %w", err)
+		return fmt.Errorf("find Argon executable: %w", err)
 	}
 	to.Mounts = append(to.Mounts, container.Mount{Source: self, Target: bus.App, ReadOnly: true})
 	to.Ports[bus.LinkPort] = bus.LinkName
@@ -30,7 +31,7 @@ func (s *Services) giveBus(to *containerdriver.Service, sockets map[string]func(
 	return nil
 }
 
-// accounts are whose messages there are, again each time that they are others.
+// accounts yields the list of NATS accounts, and yields it again whenever it changes.
 func (s *Services) accounts(ctx context.Context) iter.Seq[[]string] {
 	return func(yield func([]string) bool) {
 		feed := s.view.Feed()
@@ -53,7 +54,7 @@ func (s *Services) accounts(ctx context.Context) iter.Seq[[]string] {
 	}
 }
 
-// ofApps reports whether a program may have changed.
+// affectsApps reports whether the changes may include an app.
 func ofApps(c catalog.Changes) bool {
 	for r := range c.Refs {
 		if r.Kind == catalog.KindApp {

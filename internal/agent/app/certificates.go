@@ -16,11 +16,11 @@ import (
 	"github.com/argon-cluster/argon/internal/network/dhcp"
 )
 
-// signTimeout bounds one voter's answer to a request for a certificate.
+// signTimeout bounds a certificate signing request to one voter.
 const signTimeout = 3 * time.Second
 
-// renewCertificate replaces the certificate in a copy's directory, and returns the time of the next
-// renewal. A confined server does not have the programs' CA, so it asks a voter to sign.
+// renewCertificate replaces the certificate in an instance's directory, and returns the time of the
+// next renewal. A confined server does not have the app CA, so it asks a voter to sign.
 func (s *Services) renewCertificate(ctx context.Context, dir, copyID string) (time.Time, error) {
 	if s.isConfined() {
 		return credential.RenewWith(dir, time.Now(), func(publicKey []byte) (credential.Signed, error) {
@@ -57,22 +57,22 @@ func (s *Services) SignCertificate(copyID string, publicKey []byte) (credential.
 	return ca.Sign(owner, publicKey, time.Now())
 }
 
-// caFor returns the programs' CA, and the identity of a copy according to the catalog.
+// caFor returns the app CA, and the identity of an instance according to the catalog.
 func (s *Services) caFor(copyID string) (*credential.CA, credential.Owner, error) {
 	st := s.view.State()
 	c := st.Machines.Get(copyID)
 	if c.GetInstanceOf() == nil {
-		return nil, credential.Owner{}, fmt.Errorf("copy %s does not exist", copyID)
+		return nil, credential.Owner{}, fmt.Errorf("instance %s does not exist", copyID)
 	}
 	seed, err := keyrotation.AppCASeed(s.keys, st.Cluster)
 	if err != nil {
-		return nil, credential.Owner{}, fmt.Errorf("load the programs' CA: %w", err)
+		return nil, credential.Owner{}, fmt.Errorf("load app CA: %w", err)
 	}
 	ca, err := credential.Derive(seed, st.Cluster.GetId())
 	return ca, ownerOf(st, c), err
 }
 
-// ownerOf returns the names and addresses for the certificate of a copy.
+// ownerOf returns the names and addresses for an instance's certificate.
 func ownerOf(st *catalog.State, c *argonv1.Machine) credential.Owner {
 	owner := credential.Owner{App: c.GetInstanceOf().GetApp(), Copy: int(c.GetInstanceOf().GetNumber())}
 	for _, name := range []string{owner.App, c.GetMeta().GetName()} {

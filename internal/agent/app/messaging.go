@@ -19,7 +19,7 @@ import (
 
 // This file decides which servers may carry which NATS accounts (docs/decisions/0069).
 
-// revalidatePause is the least time between two checks of the NATS routes.
+// revalidatePause is the minimum interval between two checks of the NATS routes.
 const revalidatePause = time.Second
 
 func (s *Services) newMesh(o Options) *bus.Mesh {

@@ -6,14 +6,14 @@ import (
 	"os/exec"
 )
 
-// ProcessPrefix begins the ids of the processes that copies of programs are, among all that the guard
-// has.
+// ProcessPrefix is the prefix that distinguishes the process IDs of app instances from the
+// supervisor's other processes.
 const ProcessPrefix = "copy-"
 
-// Possible says why this server can't run copies of programs.
+// CheckSupported returns an error if this server cannot run app instances.
 func Possible() error {
 	if os.Geteuid() != 0 {
-		return errors.New("it does not run as root")
+		return errors.New("the daemon is not running as root")
 	}
 	if _, err := exec.LookPath("runc"); err != nil {
 		return errors.New("runc is not installed")

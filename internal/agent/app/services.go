@@ -71,12 +71,12 @@ func NewServices(o Options) *Services {
 // Close stops this server's NATS server.
 func (s *Services) Close() { s.messages.Close() }
 
-// ServeInstance gives a copy of a program what the cluster has for it, on a socket in its container.
+// ServeInstance provides the cluster services to an app instance, on sockets in its container.
 func (s *Services) ServeInstance(_ context.Context, guestDir, copyID string) (containerdriver.Service, error) {
 	st := s.view.State()
 	c := st.Machines.Get(copyID)
 	if c.GetInstanceOf() == nil {
-		return containerdriver.Service{}, fmt.Errorf("nothing is known of copy %s", copyID)
+		return containerdriver.Service{}, fmt.Errorf("unknown instance %s", copyID)
 	}
 	who := identify(st, c)
 	dir := filepath.Join(guestDir, "argon")
@@ -108,16 +108,16 @@ func (s *Services) ServeInstance(_ context.Context, guestDir, copyID string) (co
 			service.End()
 			return containerdriver.Service{}, err
 		}
-		serving.Go(func() { // until the copy ends
+		serving.Go(func() { // This runs until the instance exits.
 			if err := serve(ctx, socket); err != nil && ctx.Err() == nil {
-				log.Error("stopped serving a socket of the container; restart the program", "socket", name, "err", err)
+				log.Error("stopped serving a container socket; restart the app", "socket", name, "err", err)
 			}
 		})
 	}
 	return service, nil
 }
 
-// identify says what a copy is told about itself.
+// identify returns the identity that is exposed to an instance.
 func identify(st *catalog.State, c *argonv1.Machine) services.Instance {
 	on := st.Servers.Get(c.GetAssignment().GetServerId())
 	who := services.Instance{
@@ -130,9 +130,9 @@ func identify(st *catalog.State, c *argonv1.Machine) services.Instance {
 	return who
 }
 
-// openTo makes a socket that every process may use which finds it.
+// listenPublic creates a Unix socket that any process with access to the path may connect to.
 func openTo(path string) (net.Listener, error) {
-	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) { // the last daemon's
+	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) { // left by the previous daemon
 		return nil, err
 	}
 	socket, err := net.Listen("unix", path)

@@ -1,8 +1,7 @@
-// Package catalogtest starts a real etcd for the tests of packages that use
-// the catalog.
+// Package catalogtest runs a real etcd for tests of packages that use the catalog.
 //
-// What lives here: the etcd, its client, the faults that tests make, and whether what
-// clients saw fits together. What must not: anything of what is stored.
+// It provides the etcd server, its clients, fault injection and a linearizability checker. It knows
+// nothing about the stored data.
 package catalogtest
 
 import (
@@ -21,35 +20,35 @@ import (
 	"google.golang.org/grpc/backoff"
 )
 
-// Etcd is an embedded etcd that a test can stop and start again. Its methods
-// are for the test's own goroutine.
+// Etcd is an embedded etcd that a test can stop and restart. Call its methods only from the test's
+// goroutine.
 type Etcd struct {
 	t   testing.TB
 	cfg embed.Config
 	srv *embed.Etcd
 
 	mu sync.Mutex
-	// at is the address that clients reach it at; empty while it is stopped.
+	// at is the current client address, or "" while etcd is stopped.
 	at    string
 	cut   map[string]bool
-	conns map[string][]*conn // by the name it was dialled by
+	conns map[string][]*conn // by dialed name
 }
 
-// Start starts an etcd that ends with the test, and a client of it.
+// Start starts an etcd that stops when the test ends, and returns a client for it.
 func Start(t testing.TB) *clientv3.Client {
 	t.Helper()
 	_, cli := StartEtcd(t)
 	return cli
 }
 
-// StartEtcd is Start for tests that make faults.
+// StartEtcd is like Start, but also returns the Etcd for fault injection.
 func StartEtcd(t testing.TB) (*Etcd, *clientv3.Client) {
 	t.Helper()
 	cfg := embed.NewConfig()
 	cfg.Dir = t.TempDir()
 	cfg.ZapLoggerBuilder = embed.NewZapLoggerBuilder(zap.NewNop())
 	cfg.UnsafeNoFsync = true
-	cfg.MaxTxnOps = 2048 // as internal/cluster has it
+	cfg.MaxTxnOps = 2048 // matches internal/cluster
 	cfg.TickMs, cfg.ElectionMs = 20, 200
 	anyPort := []url.URL{{Scheme: "http", Host: "127.0.0.1:0"}}
 	cfg.ListenClientUrls, cfg.AdvertiseClientUrls = anyPort, anyPort
@@ -67,8 +66,8 @@ func StartEtcd(t testing.TB) (*Etcd, *clientv3.Client) {
 	return e, cli
 }
 
-// Client makes a client that ends with the test. Each name is one address of
-// the etcd to it, as each voter of a cluster is.
+// Client returns a client that is closed when the test ends. Each name is a separate endpoint for
+// the same etcd, simulating the voters of a cluster.
 func (e *Etcd) Client(names ...string) *clientv3.Client {
 	e.t.Helper()
 	var endpoints []string
@@ -81,7 +80,7 @@ func (e *Etcd) Client(names ...string) *clientv3.Client {
 			grpc.WithContextDialer(e.dial),
 			grpc.WithConnectParams(grpc.ConnectParams{
 				Backoff: backoff.Config{BaseDelay: 10 * time.Millisecond, Multiplier: 1.6, MaxDelay: 100 * time.Millisecond},
-				// Without it the pause is also how long a connection may take to come up.
+				// Without this, the backoff delay is also used as the connect timeout.
 				MinConnectTimeout: 10 * time.Second,
 			}),
 		},
@@ -93,7 +92,7 @@ func (e *Etcd) Client(names ...string) *clientv3.Client {
 	return cli
 }
 
-// Start starts it again, with what it had, after Stop.
+// Start restarts etcd with its existing data after Stop.
 func (e *Etcd) Start() {
 	e.t.Helper()
 	cfg := e.cfg
@@ -108,7 +107,7 @@ func (e *Etcd) Start() {
 	e.at = srv.Clients[0].Addr().String()
 }
 
-// Stop stops it; its directory stays.
+// Stop stops etcd and keeps its data directory.
 func (e *Etcd) Stop() {
 	if e.srv == nil {
 		return
@@ -123,7 +122,7 @@ func (e *Etcd) Stop() {
 	e.srv = nil
 }
 
-// Cut breaks the connections to a name and lets no new ones through.
+// Cut closes the connections to an endpoint and refuses new ones.
 func (e *Etcd) Cut(name string) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -131,14 +130,14 @@ func (e *Etcd) Cut(name string) {
 	e.hangUp(name)
 }
 
-// Heal ends Cut.
+// Heal undoes Cut.
 func (e *Etcd) Heal(name string) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	delete(e.cut, name)
 }
 
-// hangUp needs mu.
+// hangUp closes the connections to an endpoint. The caller must hold mu.
 func (e *Etcd) hangUp(name string) {
 	for _, c := range e.conns[name] {
 		_ = c.Close()
@@ -146,11 +145,11 @@ func (e *Etcd) hangUp(name string) {
 	delete(e.conns, name)
 }
 
-// Freeze lets connections to a name live and pass nothing on, as when a host
-// loses its power.
+// Freeze keeps the connections to an endpoint open but stops all traffic, as when a host loses
+// power.
 func (e *Etcd) Freeze(name string) { e.each(name, (*conn).freeze) }
 
-// Thaw ends Freeze: what was held up goes on.
+// Thaw undoes Freeze and releases the blocked traffic.
 func (e *Etcd) Thaw(name string) { e.each(name, (*conn).thaw) }
 
 func (e *Etcd) each(name string, do func(*conn)) {
@@ -161,8 +160,8 @@ func (e *Etcd) each(name string, do func(*conn)) {
 	}
 }
 
-// dial reaches the etcd wherever it listens now: a port that it had before may
-// be somebody else's.
+// dial connects to etcd's current address. A port that it used before may now belong to another
+// process.
 func (e *Etcd) dial(ctx context.Context, address string) (net.Conn, error) {
 	name, _, err := net.SplitHostPort(address)
 	if err != nil {
@@ -186,13 +185,13 @@ func (e *Etcd) dial(ctx context.Context, address string) (net.Conn, error) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.conns[name] = append(e.conns[name], mine)
-	if e.cut[name] || e.at != at { // since it was asked
+	if e.cut[name] || e.at != at { // changed during the dial
 		e.hangUp(name)
 	}
 	return mine, nil
 }
 
-// conn can be frozen.
+// conn is a connection that can be frozen.
 type conn struct {
 	net.Conn
 	once   sync.Once
@@ -220,7 +219,7 @@ func (c *conn) thaw() {
 	}
 }
 
-// pass waits while the connection is frozen.
+// waitThawed blocks while the connection is frozen.
 func (c *conn) pass() {
 	for {
 		c.mu.Lock()
@@ -253,7 +252,7 @@ func (c *conn) Close() error {
 	return c.Conn.Close()
 }
 
-// Compact drops all history up to now.
+// Compact discards all history up to the current revision.
 func Compact(t testing.TB, cli *clientv3.Client) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)

@@ -7,26 +7,27 @@ import (
 	"github.com/anishathalye/porcupine"
 )
 
-// One key is a register: it is read, and written by compare-and-swap on the revision that was
-// read.
+// These types model one key as a register that is read, and written by compare-and-swap on the
+// revision that was read.
 type (
-	// Input is what a client asks for.
+	// Input is a client's request.
 	Input struct {
 		Write bool
-		// Expect is the revision that the write builds on, Value what it writes.
+		// Expect is the revision that the write expects, and Value is the value to write.
 		Expect int64
 		Value  uint64
 	}
-	// Output is what it was told.
+	// Output is the response to an Input.
 	Output struct {
-		// Refused: the key is at another revision. Unknown: etcd went away in the middle.
+		// Refused means that the key was at another revision. Unknown means that etcd failed during
+		// the operation.
 		Refused, Unknown bool
 		Revision         int64
 		Value            uint64
 	}
-	// Register is what there is.
+	// Register is the state of the key.
 	Register struct {
-		// Revision is -1 after a write whose outcome nobody was told.
+		// Revision is -1 after a write with an unknown outcome.
 		Revision int64
 		Value    uint64
 	}
@@ -55,7 +56,7 @@ func step(st Register, in Input, out Output) []Register {
 	return nil
 }
 
-// Model is a register that begins so.
+// Model returns the porcupine model of a register with the given initial state.
 func Model(first Register) porcupine.Model {
 	model := porcupine.NondeterministicModel{
 		Init: func() []any { return []any{first} },
@@ -71,7 +72,7 @@ func Model(first Register) porcupine.Model {
 	return model.ToModel()
 }
 
-// History collects what clients did, for porcupine. Safe for concurrent use.
+// History records client operations for porcupine. It is safe for concurrent use.
 type History struct {
 	began   time.Time
 	mu      sync.Mutex
@@ -79,11 +80,11 @@ type History struct {
 	ops     []porcupine.Operation
 }
 
-// NewHistory begins now.
+// NewHistory returns an empty history that starts now.
 func NewHistory() *History { return &History{began: time.Now()} }
 
-// Client makes a client's number. After an unknown outcome, a client is a new one, since the
-// old one's operation has not ended.
+// Client returns a new client ID. After an unknown outcome a client must take a new ID, because its
+// previous operation never completes.
 func (h *History) Client() int {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -91,16 +92,16 @@ func (h *History) Client() int {
 	return h.clients
 }
 
-// Record has a client do something.
+// Record calls do and records it as an operation of the client.
 func (h *History) Record(client int, in Input, do func() Output) Output {
 	call := time.Since(h.began).Nanoseconds()
 	out := do()
 	end := time.Since(h.began).Nanoseconds()
 	if out.Unknown && !in.Write {
-		return out // nothing follows from it
+		return out // a failed read constrains nothing
 	}
 	if out.Unknown {
-		end = 1 << 62 // it may still happen at any time
+		end = 1 << 62 // the write may still take effect at any time
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -108,8 +109,7 @@ func (h *History) Record(client int, in Input, do func() Output) Output {
 	return out
 }
 
-// Check reports whether all that clients saw is what one register could have shown, and how
-// many operations there were.
+// Check returns whether the recorded history is linearizable, and the number of operations.
 func (h *History) Check(first Register, timeout time.Duration) (porcupine.CheckResult, int) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

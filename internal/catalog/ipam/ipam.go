@@ -1,7 +1,7 @@
-// Package ipam says which addresses there are in a network, and finds free ones.
+// Package ipam validates subnets and allocates addresses in them.
 //
-// What lives here: arithmetic on subnets: functions on values. What must not: who has
-// which address (the catalog knows), and anything that touches this host.
+// It contains only pure subnet arithmetic. The catalog records which addresses are in use, and
+// nothing in this package touches the host.
 package ipam
 
 import (
@@ -13,28 +13,28 @@ import (
 	"net/netip"
 )
 
-// ErrExhausted: no address, or no subnet, is free.
-var ErrExhausted = errors.New("none is free")
+// ErrExhausted indicates that no address or subnet is free.
+var ErrExhausted = errors.New("pool is exhausted")
 
-// Link is the address that the gateway of every network with IPv6 has on its link, on every
-// server: who was told the way out on one finds it on the next.
+// LinkLocalGateway is the link-local address of the gateway in every IPv6 network. It is the same
+// on every server, so a guest's default route stays valid after the guest moves.
 var Link = netip.MustParseAddr("fe80::1")
 
-// reserved are the first addresses of a subnet that no machine has: the one that names
-// it, and the gateway's.
+// reserved is the number of leading addresses in a subnet that machines cannot use: the network
+// address and the gateway.
 const reserved = 2
 
-// The sizes that a subnet can have, in bits of its prefix.
+// These are the limits on a subnet's prefix length.
 const (
 	shortest4, longest4 = 8, 29
 	shortest6, longest6 = 48, 120
 )
 
-// ParseSubnet reads a subnet, such as "10.20.0.0/16".
+// ParseSubnet parses and validates a subnet such as "10.20.0.0/16".
 func ParseSubnet(text string) (netip.Prefix, error) {
 	p, err := netip.ParsePrefix(text)
 	if err != nil || p.Addr().Is4In6() {
-		return netip.Prefix{}, fmt.Errorf("%.50q is no subnet: write it like 10.20.0.0/16 or fd12:3456:789a::/64", text)
+		return netip.Prefix{}, fmt.Errorf("invalid subnet %.50q (want CIDR notation, such as 10.20.0.0/16 or fd12:3456:789a::/64)", text)
 	}
 	shortest, longest := shortest4, longest4
 	if p.Addr().Is6() {
@@ -42,18 +42,18 @@ func ParseSubnet(text string) (netip.Prefix, error) {
 	}
 	switch {
 	case p.Masked() != p:
-		return netip.Prefix{}, fmt.Errorf("subnet %s begins at %s: write %s", p, p.Masked().Addr(), p.Masked())
+		return netip.Prefix{}, fmt.Errorf("subnet %s has host bits set: its network address is %s, so use %s", p, p.Masked().Addr(), p.Masked())
 	case p.Bits() < shortest || p.Bits() > longest:
-		return netip.Prefix{}, fmt.Errorf("subnet %s: give one of /%d to /%d", p, shortest, longest)
+		return netip.Prefix{}, fmt.Errorf("invalid subnet size %s (want /%d to /%d)", p, shortest, longest)
 	case !ordinary(p) && p.Addr().Is6():
-		return netip.Prefix{}, fmt.Errorf("subnet %s is not for machines: take one of fd00::/8, such as %s", p, UniqueLocal(text))
+		return netip.Prefix{}, fmt.Errorf("subnet %s is reserved: use one in fd00::/8, such as %s", p, UniqueLocal(text))
 	case !ordinary(p):
-		return netip.Prefix{}, fmt.Errorf("subnet %s is not for machines: take one of 10.0.0.0/8, 172.16.0.0/12 or 192.168.0.0/16", p)
+		return netip.Prefix{}, fmt.Errorf("subnet %s is reserved: use one in 10.0.0.0/8, 172.16.0.0/12 or 192.168.0.0/16", p)
 	}
 	return p, nil
 }
 
-// ordinary reports whether hosts can have the addresses of a subnet.
+// isAssignable reports whether a subnet's addresses can be assigned to hosts.
 func ordinary(p netip.Prefix) bool {
 	for _, special := range []string{"0.0.0.0/8", "127.0.0.0/8", "169.254.0.0/16", "224.0.0.0/3", "::/8", "fe80::/10", "ff00::/8"} {
 		if p.Overlaps(netip.MustParsePrefix(special)) {
@@ -63,30 +63,30 @@ func ordinary(p netip.Prefix) bool {
 	return true
 }
 
-// Gateway is the address of a subnet's gateway.
+// Gateway returns the address of a subnet's gateway.
 func Gateway(p netip.Prefix) netip.Addr { return nth(p, 1) }
 
-// Check says why a machine can't have an address of a subnet; nil if it can.
+// Check returns an error if a machine cannot use the given address in a subnet.
 func Check(p netip.Prefix, a netip.Addr) error {
 	if a == Gateway(p) {
-		return fmt.Errorf("address %s is the gateway's", a)
+		return fmt.Errorf("address %s is reserved for the gateway", a)
 	}
 	return CheckHost(p, a)
 }
 
-// Free finds an address that is not taken. Where it begins to look depends on who it is
-// for: those who look at the same time seldom find the same, and one that was given back
-// a moment ago is seldom given away at once. ErrExhausted if there is none.
+// Free returns an address that is not taken, or ErrExhausted if there is none. The search starts at
+// an offset derived from the owner's name, so concurrent allocations rarely collide and a recently
+// released address is rarely reused immediately.
 func Free(p netip.Prefix, whom string, taken func(netip.Addr) bool) (netip.Addr, error) {
 	a, found := search(nth(p, reserved), hosts(p), whom, taken)
 	if !found {
-		return a, fmt.Errorf("an address in %s: %w", p, ErrExhausted)
+		return a, fmt.Errorf("allocate address in %s: %w", p, ErrExhausted)
 	}
 	return a, nil
 }
 
-// FreeSubnet finds a part of a range that overlaps none of others. ErrExhausted if there
-// is none.
+// FreeSubnet returns a subnet of within that overlaps none of others, or ErrExhausted if there is
+// none.
 func FreeSubnet(within netip.Prefix, length int, others []netip.Prefix) (netip.Prefix, error) {
 	step := uint64(1) << (within.Addr().BitLen() - length)
 	for i := range uint64(1) << (length - within.Bits()) {
@@ -95,11 +95,11 @@ func FreeSubnet(within netip.Prefix, length int, others []netip.Prefix) (netip.P
 			return p, nil
 		}
 	}
-	return netip.Prefix{}, fmt.Errorf("a subnet in %s: %w", within, ErrExhausted)
+	return netip.Prefix{}, fmt.Errorf("allocate subnet in %s: %w", within, ErrExhausted)
 }
 
-// UniqueLocal is a subnet that is hardly anybody else's (RFC 4193): what follows fd is as good as
-// random, and always the same for the same seed.
+// UniqueLocal returns a unique local IPv6 subnet (RFC 4193). Its global ID is pseudo-random and
+// determined by seed.
 func UniqueLocal(seed string) netip.Prefix {
 	sum := sha256.Sum256([]byte(seed))
 	a := [16]byte{0: 0xfd}
@@ -107,8 +107,7 @@ func UniqueLocal(seed string) netip.Prefix {
 	return netip.PrefixFrom(netip.AddrFrom16(a), 64)
 }
 
-// Overlapping is the first of others that a subnet has addresses in common with; -1:
-// none.
+// Overlapping returns the index of the first of others that overlaps p, or -1 if none does.
 func Overlapping(p netip.Prefix, others []netip.Prefix) int {
 	for i, o := range others {
 		if p.Overlaps(o) {
@@ -118,16 +117,16 @@ func Overlapping(p netip.Prefix, others []netip.Prefix) int {
 	return -1
 }
 
-// hosts is how many machines a subnet has addresses for; of IPv6 no more are used than
-// IPv4 has.
+// hosts returns the number of addresses available to machines in a subnet. IPv6 subnets are capped
+// at the size of the IPv4 address space.
 func hosts(p netip.Prefix) uint64 {
 	free := min(p.Addr().BitLen()-p.Bits(), 32)
-	return 1<<free - reserved - 1 // without the last: that is for all
+	return 1<<free - reserved - 1 // exclude the broadcast address
 }
 
 func last(p netip.Prefix) netip.Addr { return nth(p, 1<<min(p.Addr().BitLen()-p.Bits(), 63)-1) }
 
-// nth is the address that is so many behind a subnet's first.
+// nth returns the address at offset n in a subnet.
 func nth(p netip.Prefix, n uint64) netip.Addr { return behind(p.Addr(), n) }
 
 func behind(a netip.Addr, n uint64) netip.Addr {

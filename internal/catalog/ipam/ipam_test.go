@@ -14,16 +14,16 @@ func TestParseSubnet(t *testing.T) {
 		"10.20.0.0/16":     "",
 		"192.168.7.8/29":   "",
 		"fd00:1::/64":      "",
-		"10.20.0.1/16":     "begins at 10.20.0.0: write 10.20.0.0/16",
-		"10.20.0.0":        "write it like",
-		"shop":             "write it like",
+		"10.20.0.1/16":     "network address is 10.20.0.0, so use 10.20.0.0/16",
+		"10.20.0.0":        "want CIDR notation",
+		"shop":             "want CIDR notation",
 		"10.0.0.0/30":      "/8 to /29",
 		"fd00::/16":        "/48 to /120",
-		"127.0.0.0/8":      "not for machines",
-		"0.0.0.0/8":        "not for machines",
-		"240.0.0.0/8":      "not for machines",
-		"fe80::/64":        "not for machines",
-		"::ffff:a00:0/104": "write it like",
+		"127.0.0.0/8":      "is reserved",
+		"0.0.0.0/8":        "is reserved",
+		"240.0.0.0/8":      "is reserved",
+		"fe80::/64":        "is reserved",
+		"::ffff:a00:0/104": "want CIDR notation",
 	} {
 		p, err := ParseSubnet(text)
 		if want == "" && (err != nil || p.String() != text) || want != "" && (err == nil || !strings.Contains(err.Error(), want)) {
@@ -42,8 +42,8 @@ func TestCheck(t *testing.T) {
 	}
 }
 
-// TestFree gives all addresses of a subnet away: each is good, each comes once, and then
-// there is none.
+// TestFree allocates every address of a subnet. Each must be valid and unique, and then the subnet
+// must be exhausted.
 func TestFree(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		p := netip.MustParsePrefix(rapid.SampledFrom([]string{"10.1.2.0/24", "10.0.0.248/29", "172.16.0.0/22", "fd00:0:0:1::/120"}).Draw(t, "subnet"))
@@ -72,6 +72,6 @@ func TestFreeSubnet(t *testing.T) {
 		t.Errorf("%v, %v", p, err)
 	}
 	if p, err := FreeSubnet(within, 16, append(others, p)); !errors.Is(err, ErrExhausted) {
-		t.Errorf("a subnet where none is free: %v, %v", p, err)
+		t.Errorf("FreeSubnet in a full range: %v, %v", p, err)
 	}
 }

@@ -8,18 +8,19 @@ import (
 	"strings"
 )
 
-// This file has the addresses of networks in which others have some, too.
+// This file allocates addresses in bridged networks, which are shared with hosts outside the
+// cluster.
 
-// Range is a part of a subnet: from its first address to its last.
+// Range is an inclusive range of addresses in a subnet.
 type Range struct{ First, Last netip.Addr }
 
-// ParseRange reads a range, such as "192.0.2.100-192.0.2.150".
+// ParseRange parses a range such as "192.0.2.100-192.0.2.150".
 func ParseRange(text string) (Range, error) {
 	from, to, _ := strings.Cut(text, "-")
 	first, err := netip.ParseAddr(strings.TrimSpace(from))
 	last, err2 := netip.ParseAddr(strings.TrimSpace(to))
 	if err != nil || err2 != nil || first.BitLen() != last.BitLen() || first.Zone()+last.Zone() != "" {
-		return Range{}, fmt.Errorf("%.50q is no range: write it like 192.0.2.100-192.0.2.150", text)
+		return Range{}, fmt.Errorf("invalid address range %.50q (want FIRST-LAST, such as 192.0.2.100-192.0.2.150)", text)
 	}
 	if last.Less(first) {
 		return Range{}, fmt.Errorf("range %s-%s ends before it begins", first, last)
@@ -29,22 +30,22 @@ func ParseRange(text string) (Range, error) {
 
 func (r Range) String() string { return r.First.String() + "-" + r.Last.String() }
 
-// Contains reports whether an address is in it.
+// Contains reports whether an address is in the range.
 func (r Range) Contains(a netip.Addr) bool {
 	return a.IsValid() && a.BitLen() == r.First.BitLen() && !a.Less(r.First) && !r.Last.Less(a)
 }
 
-// Free is the function of that name for a range.
+// Free is like the package-level Free, for a range.
 func (r Range) Free(whom string, taken func(netip.Addr) bool) (netip.Addr, error) {
 	low := func(a netip.Addr) uint64 { b := a.As16(); return binary.BigEndian.Uint64(b[8:]) }
 	a, found := search(r.First, min(low(r.Last)-low(r.First), 1<<32)+1, whom, taken)
 	if !found {
-		return a, fmt.Errorf("an address of %s: %w", r, ErrExhausted)
+		return a, fmt.Errorf("allocate address in %s: %w", r, ErrExhausted)
 	}
 	return a, nil
 }
 
-// search looks for one that is not taken among n addresses; see Free.
+// search returns a free address among the n addresses starting at first. See Free.
 func search(first netip.Addr, n uint64, whom string, taken func(netip.Addr) bool) (netip.Addr, bool) {
 	h := fnv.New64a()
 	_, _ = h.Write([]byte(whom)) // never fails
@@ -57,13 +58,13 @@ func search(first netip.Addr, n uint64, whom string, taken func(netip.Addr) bool
 	return netip.Addr{}, false
 }
 
-// CheckHost says why no host can have an address of a subnet; nil if one can.
+// CheckHost returns an error if a host cannot use the given address in a subnet.
 func CheckHost(p netip.Prefix, a netip.Addr) error {
 	switch {
 	case !p.Contains(a):
 		return fmt.Errorf("address %s is not in %s", a, p)
 	case a == p.Addr() || a == last(p) && a.Is4():
-		return fmt.Errorf("address %s is not for one machine: %s has it for all", a, p)
+		return fmt.Errorf("address %s is the network or broadcast address of %s", a, p)
 	}
 	return nil
 }

@@ -12,11 +12,11 @@ func TestParseRange(t *testing.T) {
 		"192.0.2.100-192.0.2.150": "",
 		"192.0.2.7-192.0.2.7":     "",
 		"fd00::10-fd00::20":       "",
-		"192.0.2.100":             "write it like",
-		"192.0.2.100-150":         "write it like",
-		"192.0.2.1-fd00::1":       "write it like",
+		"192.0.2.100":             "want FIRST-LAST",
+		"192.0.2.100-150":         "want FIRST-LAST",
+		"192.0.2.1-fd00::1":       "want FIRST-LAST",
 		"192.0.2.150-192.0.2.100": "ends before it begins",
-		"":                        "write it like",
+		"":                        "want FIRST-LAST",
 	} {
 		r, err := ParseRange(text)
 		if want == "" && (err != nil || r.String() != text) || want != "" && (err == nil || !strings.Contains(err.Error(), want)) {
@@ -25,7 +25,7 @@ func TestParseRange(t *testing.T) {
 	}
 }
 
-// FuzzParseRange: what is read is a range, and written the same way.
+// A parsed range is valid and survives a round trip through String.
 func FuzzParseRange(f *testing.F) {
 	f.Add("192.0.2.100-192.0.2.150")
 	f.Add("fe80::1%eth0-fe80::2")
@@ -35,12 +35,12 @@ func FuzzParseRange(f *testing.F) {
 			return
 		}
 		if again, err := ParseRange(r.String()); err != nil || again != r || !r.Contains(r.First) || !r.Contains(r.Last) {
-			t.Errorf("%q is %v, and that %v, %v", text, r, again, err)
+			t.Errorf("%q parsed as %v, which reparsed as %v, %v", text, r, again, err)
 		}
 	})
 }
 
-// TestRangeFree gives all addresses of a range away, and no other.
+// TestRangeFree allocates every address in a range and none outside it.
 func TestRangeFree(t *testing.T) {
 	r, err := ParseRange("192.0.2.254-192.0.3.1")
 	if err != nil {
@@ -55,7 +55,7 @@ func TestRangeFree(t *testing.T) {
 		taken[a] = true
 	}
 	if a, err := r.Free("web", func(a netip.Addr) bool { return taken[a] }); !errors.Is(err, ErrExhausted) {
-		t.Errorf("a fifth of four: %v, %v", a, err)
+		t.Errorf("Free in a full range: %v, %v", a, err)
 	}
 	for _, outside := range []string{"192.0.2.253", "192.0.3.2", "fd00::1"} {
 		if r.Contains(netip.MustParseAddr(outside)) {

@@ -7,9 +7,9 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// Behind is the interface of a machine that an address outside leads to, and the machine's own
-// address there: the first of the same family. Nil if it has none, as in networks that give no
-// addresses.
+// FloatingIPBackend returns the interface and private address of a machine to which a floating IP
+// is forwarded: the machine's first address of the same family. The interface is nil if there is no
+// such address, as in networks without address management.
 func Behind(outside netip.Addr, m *argonv1.Machine) (*argonv1.NetworkInterface, netip.Addr) {
 	for _, i := range m.GetSpec().GetNetworks() {
 		for _, text := range i.GetAddresses() {
@@ -21,8 +21,8 @@ func Behind(outside netip.Addr, m *argonv1.Machine) (*argonv1.NetworkInterface, 
 	return nil, netip.Addr{}
 }
 
-// Meet reports whether two addresses would lead to a port of one machine. What comes from there
-// could have either.
+// TargetsOverlap reports whether two floating IP targets include the same port of the same machine.
+// Traffic from that port could then be translated to either address.
 func Meet(a, b *argonv1.FloatingIPTarget) bool {
 	same := func(p *argonv1.FloatingIPPort) bool {
 		return slices.ContainsFunc(b.GetPorts(), func(q *argonv1.FloatingIPPort) bool { return p.GetPort() == q.GetPort() && p.GetUdp() == q.GetUdp() })

@@ -7,21 +7,21 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// An address outside leads to the first of a machine's own that is of its kind.
+// A floating IP is forwarded to the machine's first address of the same family.
 func TestBehind(t *testing.T) {
 	m := &argonv1.Machine{Spec: &argonv1.MachineSpec{Networks: []*argonv1.NetworkInterface{
-		{Mac: "in none"},
+		{Mac: "no network"},
 		{Mac: "outside", NetworkId: "office"},
 		{Mac: "first", NetworkId: "shop", Addresses: []string{"fd00::2", "10.1.0.2"}},
 		{Mac: "second", NetworkId: "lab", Addresses: []string{"10.2.0.2"}},
 	}}}
 	for outside, want := range map[string]string{"192.0.2.50": "10.1.0.2", "2001:db8::50": "fd00::2"} {
 		if i, own := Behind(netip.MustParseAddr(outside), m); i.GetMac() != "first" || own.String() != want {
-			t.Errorf("%s leads to %s of interface %s, want %s", outside, own, i.GetMac(), want)
+			t.Errorf("%s is forwarded to %s on interface %s, want %s", outside, own, i.GetMac(), want)
 		}
 	}
 	if i, own := Behind(netip.MustParseAddr("192.0.2.50"), &argonv1.Machine{}); i != nil || own.IsValid() {
-		t.Errorf("without an address it leads to %s", own)
+		t.Errorf("machine without addresses has backend %s", own)
 	}
 }
 
@@ -38,11 +38,11 @@ func TestMeet(t *testing.T) {
 		a, b *argonv1.FloatingIPTarget
 		want bool
 	}{
-		{"all ports of one", to("web"), to("web"), true},
-		{"all and some", to("web"), to("web", 80), true},
-		{"one in common", to("web", 25, 80), to("web", 80, 443), true},
+		{"all ports of one machine", to("web"), to("web"), true},
+		{"all ports and one port", to("web"), to("web", 80), true},
+		{"one port in common", to("web", 25, 80), to("web", 80, 443), true},
 		{"others", to("web", 80), to("web", 443), false},
-		{"the same of another kind", to("web", 53), to("web", 100053), false},
+		{"same port, different protocol", to("web", 53), to("web", 100053), false},
 		{"two machines", to("web"), to("db"), false},
 	} {
 		if Meet(tt.a, tt.b) != tt.want || Meet(tt.b, tt.a) != tt.want {

@@ -11,13 +11,13 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// CAID is the short name of an authority, by its certificate in PEM.
+// CAID returns the short ID of a CA, given its PEM certificate.
 func CAID(pem string) string {
 	sum := sha256.Sum256([]byte(pem))
 	return hex.EncodeToString(sum[:8])
 }
 
-// CAs are the certificates, in PEM, of those that are trusted, the present one first.
+// CAs returns the PEM certificates of the trusted CAs, the current one first.
 func CAs(c *argonv1.Cluster) []string {
 	all := []string{c.GetCaCertificatePem()}
 	if other := c.GetCaRotation().GetOtherCaCertificatePem(); other != "" {
@@ -26,7 +26,7 @@ func CAs(c *argonv1.Cluster) []string {
 	return all
 }
 
-// CAIDs are their short names.
+// CAIDs returns the IDs of the trusted CAs.
 func CAIDs(c *argonv1.Cluster) []string {
 	all := CAs(c)
 	for i, pem := range all {
@@ -35,16 +35,16 @@ func CAIDs(c *argonv1.Cluster) []string {
 	return all
 }
 
-// TrustsCAs reports whether a server trusts those that it should, and no others.
+// TrustsCAs reports whether a server trusts exactly the cluster's CAs.
 func TrustsCAs(s *argonv1.Server, c *argonv1.Cluster) bool {
 	has, want := slices.Sorted(slices.Values(s.GetTrustedCas())), slices.Sorted(slices.Values(CAIDs(c)))
 	return slices.Equal(has, want)
 }
 
-// CAWaits is what keeps the change of the authority from its next step, in lines:
-// first servers, which must trust the next one before anybody has a certificate of it, then
-// clients, which must have one before servers show theirs, then servers again. None: the step
-// can be taken, or nothing is changed.
+// CARotationBlockers returns one line for each obstacle to the next step of a CA rotation. Servers
+// must trust the new CA before it issues any certificate, clients must have a new certificate
+// before servers present theirs, and finally the servers must have theirs. The result is empty if
+// the step can proceed or no rotation is in progress.
 func CAWaits(c *argonv1.Cluster, servers []*argonv1.Server, clients []*argonv1.ClientCertificate, now time.Time) []string {
 	change := c.GetCaRotation()
 	if change == nil {
@@ -54,21 +54,21 @@ func CAWaits(c *argonv1.Cluster, servers []*argonv1.Server, clients []*argonv1.C
 	for _, s := range servers {
 		switch {
 		case !TrustsCAs(s, c):
-			waits = append(waits, fmt.Sprintf("server %s does not trust both authorities yet: it does soon while it runs; remove it if it is gone for good", s.GetMeta().GetName()))
+			waits = append(waits, fmt.Sprintf("server %s does not trust both CAs yet: it updates automatically while running; remove it if it is permanently gone", s.GetMeta().GetName()))
 		case change.GetReplaced() && s.GetIssuingCa() != CAID(c.GetCaCertificatePem()):
-			waits = append(waits, fmt.Sprintf("server %s has no certificate of the new authority yet: it gets one while it runs; remove it if it is gone for good", s.GetMeta().GetName()))
+			waits = append(waits, fmt.Sprintf("server %s has no certificate from the new CA yet: it renews automatically while running; remove it if it is permanently gone", s.GetMeta().GetName()))
 		}
 	}
 	if len(waits) > 0 || change.GetReplaced() {
 		return waits
 	}
 	for _, name := range clientsWithout(clients, CAID(change.GetOtherCaCertificatePem()), now) {
-		waits = append(waits, fmt.Sprintf("client %s has no certificate of the next authority: `argon client renew` there gets one, `argon client rm %s` gives it up", name, name))
+		waits = append(waits, fmt.Sprintf("client %s has no certificate from the new CA: run `argon client renew` on it, or remove it with `argon client rm %s`", name, name))
 	}
 	return waits
 }
 
-// clientsWithout are those who have a certificate, and none of this authority.
+// clientsWithout returns the clients that have a valid certificate, but none from the given CA.
 func clientsWithout(clients []*argonv1.ClientCertificate, ca string, now time.Time) []string {
 	has := map[string]bool{}
 	for _, c := range clients {
@@ -86,5 +86,5 @@ func clientsWithout(clients []*argonv1.ClientCertificate, ca string, now time.Ti
 	return without
 }
 
-// CABundle is all that are trusted in one text, as files of certificates have it.
+// CABundle returns the trusted CA certificates as one PEM bundle.
 func CABundle(c *argonv1.Cluster) string { return strings.Join(CAs(c), "") }

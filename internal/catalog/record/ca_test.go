@@ -28,16 +28,16 @@ func TestCAWaits(t *testing.T) {
 		cluster *argonv1.Cluster
 		servers []*argonv1.Server
 		clients []*argonv1.ClientCertificate
-		want    string // what the only line begins with; empty: there is none
+		want    string // prefix of the only line; empty for no lines
 	}{
-		{"no change", &argonv1.Cluster{CaCertificatePem: "old"}, server("", "?"), nil, ""},
-		{"a server knows one only", begun, server(old, old), []*argonv1.ClientCertificate{client(old, time.Hour)}, "server s1 does not trust"},
-		{"a client has an old one", begun, server(old, old, next), []*argonv1.ClientCertificate{client(old, time.Hour)}, "client alice"},
-		{"a client from before that was written down", begun, server(old, old, next), []*argonv1.ClientCertificate{client("", time.Hour)}, "client alice"},
-		{"a client has both", begun, server(old, old, next), []*argonv1.ClientCertificate{client(next, time.Hour), client(old, time.Hour)}, ""},
-		{"a client's has ended, or was revoked", begun, server(old, old, next), []*argonv1.ClientCertificate{client(old, -time.Hour), revoked}, ""},
+		{"no rotation", &argonv1.Cluster{CaCertificatePem: "old"}, server("", "?"), nil, ""},
+		{"server trusts only one CA", begun, server(old, old), []*argonv1.ClientCertificate{client(old, time.Hour)}, "server s1 does not trust"},
+		{"client has an old certificate", begun, server(old, old, next), []*argonv1.ClientCertificate{client(old, time.Hour)}, "client alice"},
+		{"client certificate without a recorded CA", begun, server(old, old, next), []*argonv1.ClientCertificate{client("", time.Hour)}, "client alice"},
+		{"client has both certificates", begun, server(old, old, next), []*argonv1.ClientCertificate{client(next, time.Hour), client(old, time.Hour)}, ""},
+		{"client certificates expired or revoked", begun, server(old, old, next), []*argonv1.ClientCertificate{client(old, -time.Hour), revoked}, ""},
 		{"a server has an old certificate", replaced, server(old, old, next), nil, "server s1 has no certificate"},
-		{"all is done", replaced, server(next, next, old), []*argonv1.ClientCertificate{client(old, time.Hour)}, ""},
+		{"rotation complete", replaced, server(next, next, old), []*argonv1.ClientCertificate{client(old, time.Hour)}, ""},
 	} {
 		got := CAWaits(tt.cluster, tt.servers, tt.clients, now)
 		if (len(got) == 0) != (tt.want == "") || len(got) > 1 || len(got) == 1 && !strings.HasPrefix(got[0], tt.want) {

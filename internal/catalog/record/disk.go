@@ -7,31 +7,32 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// MainDisk is the name of the disk in a server's directory. Every server has it.
+// MainDisk is the name of the disk that holds a server's data directory. Every server has one.
 const MainDisk = "main"
 
-// DiskName is what a disk is called on its server.
+// DiskName returns a disk's name on its server.
 func DiskName(d *argonv1.Disk) string { return cmp.Or(d.GetName(), MainDisk) }
 
-// DiskOf is the name of the disk that a replica lies on.
+// DiskOf returns the name of the disk that holds a replica.
 func DiskOf(r *argonv1.Replica) string { return cmp.Or(r.GetDisk(), MainDisk) }
 
-// SameDisk reports whether two replicas lie on one.
+// SameDisk reports whether two replicas are on the same disk.
 func SameDisk(a, b *argonv1.Replica) bool {
 	return a.GetServerId() == b.GetServerId() && DiskOf(a) == DiskOf(b)
 }
 
-// AwaitsDisk reports whether a replica's server has yet to choose one for it.
+// AwaitsDisk reports whether a replica's server has yet to choose a disk for it.
 func AwaitsDisk(r *argonv1.Replica) bool {
 	return r.GetState() == argonv1.ReplicaState_REPLICA_STATE_CREATING && r.GetDisk() == ""
 }
 
-// AnyDisk reports whether a server has a disk that is so. One that has told of none has a main disk, which is nil.
+// AnyDisk reports whether any of a server's disks satisfies the predicate. A server that has
+// reported no disks has only a main disk, which is passed as nil.
 func AnyDisk(s *argonv1.Server, is func(*argonv1.Disk) bool) bool {
 	return len(s.GetDisks()) == 0 && is(nil) || slices.ContainsFunc(s.GetDisks(), is)
 }
 
-// Disk finds one by its name; nil if there is none.
+// Disk returns a server's disk by name, or nil if there is none.
 func Disk(s *argonv1.Server, name string) *argonv1.Disk {
 	for _, d := range s.GetDisks() {
 		if DiskName(d) == name {
@@ -41,7 +42,7 @@ func Disk(s *argonv1.Server, name string) *argonv1.Disk {
 	return nil
 }
 
-// DiskUsage is what was measured of a disk; nil if nothing was.
+// DiskUsage returns a disk's measured usage, or nil if it has not been measured.
 func DiskUsage(u *argonv1.Usage, name string) *argonv1.DiskUsage {
 	for _, d := range u.GetDisks() {
 		if d.GetName() == name {
@@ -51,8 +52,9 @@ func DiskUsage(u *argonv1.Usage, name string) *argonv1.DiskUsage {
 	return nil
 }
 
-// Space is what a server has for replicas, of its disks as they were measured: those that work and are not given up.
-// If there is none it is the main one's, beside which its images lie.
+// Space returns the measured space that a server has for replicas, summed over its healthy disks
+// that are not being removed. If there are none, it returns the space of the main disk, which also
+// holds the server's images.
 func Space(s *argonv1.Server, measured []*argonv1.DiskUsage) (free, total uint64) {
 	for _, u := range measured {
 		if Takes(Disk(s, u.GetName()), nil) {
@@ -66,12 +68,13 @@ func Space(s *argonv1.Server, measured []*argonv1.DiskUsage) (free, total uint64
 	return free, total
 }
 
-// DaysLeft is in how many a disk is full if it goes on as it did; ok: it becomes fuller.
+// DaysLeft returns the number of days until a disk is full at its current growth rate. ok is false
+// if its usage is not growing.
 func DaysLeft(u *argonv1.DiskUsage) (days uint64, ok bool) {
 	return u.GetFreeBytes() / max(1, u.GetDailyBytes()), u.GetDailyBytes() > 0
 }
 
-// DescribeDisk names a disk for a person who may have to pull it.
+// DescribeDisk identifies a disk for an operator who may have to replace it.
 func DescribeDisk(d *argonv1.Disk) string {
 	text := "the disk at " + d.GetPath()
 	if d.GetName() != "" {
@@ -83,7 +86,7 @@ func DescribeDisk(d *argonv1.Disk) string {
 	return text
 }
 
-// BadDisk is the first disk of a server that is not used; nil: it uses all of them.
+// BadDisk returns a server's first unusable disk, or nil if all are usable.
 func BadDisk(s *argonv1.Server) *argonv1.Disk {
 	for _, d := range s.GetDisks() {
 		if d.GetProblem() != "" {
@@ -93,10 +96,11 @@ func BadDisk(s *argonv1.Server) *argonv1.Disk {
 	return nil
 }
 
-// Works reports whether a disk has no problem.
+// DiskHealthy reports whether a disk has no problem.
 func Works(d *argonv1.Disk) bool { return d.GetProblem() == "" }
 
-// Takes reports whether new replicas that are to lie so may be put on a disk, if it has room.
+// AcceptsReplicas reports whether new replicas with the given storage requirements may be placed on
+// a disk, space permitting.
 func Takes(d *argonv1.Disk, want *argonv1.Storage) bool {
 	return Works(d) && !d.GetLeaving() && (want.GetClass() == "" || want.GetClass() == d.GetClass())
 }
@@ -105,7 +109,7 @@ func Takes(d *argonv1.Disk, want *argonv1.Storage) bool {
 // having it with the value VoteRole, and no other server does.
 const RoleLabel, VoteRole = "argon.role", "vote"
 
-// MayHold reports whether a server has the labels that replicas ask for.
+// MayHold reports whether a server has the labels that the storage requirements specify.
 func MayHold(s *argonv1.Server, want *argonv1.Storage) bool {
 	for key, value := range want.GetServerLabels() {
 		has, ok := s.GetMeta().GetLabels()[key]
@@ -119,16 +123,18 @@ func MayHold(s *argonv1.Server, want *argonv1.Storage) bool {
 	return true
 }
 
-// lies reports whether a replica lies on a disk of its server that is so, or still can.
+// onMatchingDisk reports whether a replica is on a disk of its server that satisfies the predicate,
+// or can still be placed on one.
 func lies(s *argonv1.Server, r *argonv1.Replica, is func(*argonv1.Disk) bool) bool {
 	return AnyDisk(s, func(d *argonv1.Disk) bool { return (AwaitsDisk(r) || DiskName(d) == DiskOf(r)) && is(d) })
 }
 
-// OnBadDisk reports whether a replica's disk has a problem, or is gone. s is its server.
+// OnBadDisk reports whether a replica's disk has a problem or is missing. s is the replica's
+// server.
 func OnBadDisk(s *argonv1.Server, r *argonv1.Replica) bool { return !lies(s, r, Works) }
 
-// Misplaced reports whether a replica has to leave its disk: that is bad, is emptied or is of another class, or
-// its server s lacks a label.
+// Misplaced reports whether a replica must leave its disk because the disk is bad, being evacuated
+// or of the wrong class, or because its server s lacks a required label.
 func Misplaced(s *argonv1.Server, v *argonv1.Volume, r *argonv1.Replica) bool {
 	if OnlyInParent(v) {
 		return OnBadDisk(s, r)
@@ -136,13 +142,13 @@ func Misplaced(s *argonv1.Server, v *argonv1.Volume, r *argonv1.Replica) bool {
 	return !MayStay(s, v, r)
 }
 
-// MayStay reports whether a replica lies where its volume is to lie in the end.
+// MayStay reports whether a replica's location satisfies its volume's storage requirements.
 func MayStay(s *argonv1.Server, v *argonv1.Volume, r *argonv1.Replica) bool {
 	return MayHold(s, v.GetStorage()) && lies(s, r, func(d *argonv1.Disk) bool { return Takes(d, v.GetStorage()) })
 }
 
-// OnlyInParent reports whether a volume is a clone that has no replica yet. The first ones can only be made on the
-// disks that have its snapshot, wherever it is to lie.
+// OnlyInParent reports whether a volume is a clone that has no replica yet. Its first replicas can
+// be created only on disks that have its snapshot, regardless of its storage requirements.
 func OnlyInParent(v *argonv1.Volume) bool {
 	return v.GetEpoch() == 0 && v.GetBase().GetVolumeId() != "" && !AnyInSync(v)
 }

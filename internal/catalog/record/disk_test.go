@@ -12,11 +12,11 @@ func TestSpace(t *testing.T) {
 		disks []*argonv1.Disk
 		free  uint64
 	}{
-		"none is recorded yet": {nil, 3},
-		"both are used":        {[]*argonv1.Disk{{}, {Name: "d1"}}, 3},
-		"main is given up":     {[]*argonv1.Disk{{Leaving: true}, {Name: "d1"}}, 2},
-		"main is bad":          {[]*argonv1.Disk{{Problem: "it burns"}, {Name: "d1"}}, 2},
-		"none is left":         {[]*argonv1.Disk{{Leaving: true}, {Name: "d1", Leaving: true}}, 1},
+		"no disks recorded":     {nil, 3},
+		"both disks usable":     {[]*argonv1.Disk{{}, {Name: "d1"}}, 3},
+		"main is being removed": {[]*argonv1.Disk{{Leaving: true}, {Name: "d1"}}, 2},
+		"main is bad":           {[]*argonv1.Disk{{Problem: "I/O error"}, {Name: "d1"}}, 2},
+		"no usable disk":        {[]*argonv1.Disk{{Leaving: true}, {Name: "d1", Leaving: true}}, 1},
 	} {
 		if free, total := Space(&argonv1.Server{Disks: c.disks, Roles: AllRoles()}, measured); free != c.free || total != 10*c.free {
 			t.Errorf("%s: %d of %d are free", name, free, total)

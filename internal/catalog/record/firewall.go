@@ -8,8 +8,8 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// Sides are those of a firewall's rule: the machines of its network that it is about, and
-// whom they talk to.
+// Sides returns the two sides of a firewall rule: the machines in its network that it applies to,
+// and their peers.
 func Sides(s *argonv1.FirewallRuleSpec) (machines, others []*argonv1.FirewallPeer) {
 	if s.GetEgress() {
 		return s.GetFrom(), s.GetTo()
@@ -17,8 +17,8 @@ func Sides(s *argonv1.FirewallRuleSpec) (machines, others []*argonv1.FirewallPee
 	return s.GetTo(), s.GetFrom()
 }
 
-// Among reports whether a machine is one of those that a side of a rule names. A side that
-// names none is everybody.
+// MatchesPeers reports whether a machine matches one side of a rule. An empty side matches every
+// machine.
 func Among(side []*argonv1.FirewallPeer, m *argonv1.Machine) bool {
 	return len(side) == 0 || slices.ContainsFunc(side, func(p *argonv1.FirewallPeer) bool {
 		if p.GetLabel() == "" {
@@ -30,7 +30,8 @@ func Among(side []*argonv1.FirewallPeer, m *argonv1.Machine) bool {
 	})
 }
 
-// Outside are the subnets that a side of a rule names; they were checked when it was made.
+// PeerSubnets returns the subnets listed on one side of a rule. They were validated when the rule
+// was created.
 func Outside(side []*argonv1.FirewallPeer) (list []netip.Prefix) {
 	for _, p := range side {
 		if subnet, err := netip.ParsePrefix(p.GetSubnet()); err == nil {

@@ -8,7 +8,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// HardwareOf is what a guest of the machine would be made of if it were started now.
+// HardwareOf returns the hardware that a machine's guest would have if it were started now.
 func HardwareOf(m *argonv1.Machine) *argonv1.Hardware {
 	s := m.GetSpec()
 	h := &argonv1.Hardware{
@@ -24,11 +24,12 @@ func HardwareOf(m *argonv1.Machine) *argonv1.Hardware {
 	return h
 }
 
-// memoryStep is what guests take and give back at a time, in bytes.
+// memoryStep is the granularity of memory hotplug, in bytes.
 const memoryStep = 4 << 20
 
-// Resized is what a machine's guest is to have while it runs: what is wanted if it has room for that, else
-// what it has. Processors only come (decision 64).
+// Resized returns the vCPUs and memory that a running guest should have: the desired values if they
+// are within its hotplug limits, and otherwise its current ones. vCPUs can only be added (decision
+// 64).
 func Resized(m *argonv1.Machine) (cpus uint32, memoryBytes uint64) {
 	h, cpus, memoryBytes := m.GetAssignment().GetActiveHardware(), m.GetSpec().GetCpus(), m.GetSpec().GetMemoryBytes()
 	if h == nil {
@@ -59,27 +60,25 @@ func macs(m *argonv1.Machine) []string {
 	return list
 }
 
-// WantedDisks are the volumes that a machine is to have, without those that its
-// guest is to let go of.
+// DesiredDisks returns the volumes that a machine should have, excluding those being detached.
 func WantedDisks(m *argonv1.Machine) []string {
 	return slices.DeleteFunc(slices.Clone(m.GetSpec().GetVolumeIds()), func(id string) bool { return slices.Contains(m.GetRun().GetDetaching(), id) })
 }
 
-// InForce is what the guest of a machine is made of, as far as is recorded. It is
-// the caller's own.
+// EffectiveHardware returns the recorded hardware of a machine's guest. The caller owns the result.
 func InForce(m *argonv1.Machine) *argonv1.Hardware {
 	h := proto.CloneOf(m.GetAssignment().GetActiveHardware())
 	if h == nil {
 		h = HardwareOf(m)
 	}
-	if len(h.GetDisks()) == 0 { // recorded before anything could change
+	if len(h.GetDisks()) == 0 { // recorded before devices could be hotplugged
 		h.Disks, h.Networks = inARow(m.GetSpec().GetVolumeIds()), inARow(macs(m))
 	}
 	return h
 }
 
-// AsStarted is the machine as its guest is, without what waits for the next start or
-// is being changed. Whatever takes its guest's memory has to be made of the same.
+// AsStarted returns the machine as its guest is currently running, without changes that are in
+// progress or pending a restart. A guest that receives its memory must have the same hardware.
 func AsStarted(m *argonv1.Machine) *argonv1.Machine {
 	if m == nil || m.GetAssignment().GetActiveHardware() == nil {
 		return m
@@ -102,13 +101,13 @@ func AsStarted(m *argonv1.Machine) *argonv1.Machine {
 	case !h.GetSeed():
 		m.Spec.CloudInit = nil
 	case m.GetSpec().GetCloudInit() == nil:
-		m.Spec.CloudInit = &argonv1.CloudInit{} // the disk is there, whatever is in it
+		m.Spec.CloudInit = &argonv1.CloudInit{} // the seed disk is present, whatever its contents
 	}
 	return m
 }
 
-// HardwareAt is what a guest of the machine is made of that goes on from a checkpoint,
-// of this machine or of the one that it was cloned from.
+// HardwareAt returns the hardware of a guest that resumes from a checkpoint of this machine, or of
+// the machine it was cloned from.
 func HardwareAt(m *argonv1.Machine, c *argonv1.Checkpoint) *argonv1.Hardware {
 	h := InForce(c.GetMachine())
 	if c.GetMachineId() == m.GetMeta().GetId() {
@@ -119,7 +118,7 @@ func HardwareAt(m *argonv1.Machine, c *argonv1.Checkpoint) *argonv1.Hardware {
 	return h
 }
 
-// rename gives devices the ids of those that take their places.
+// rename replaces the devices' IDs with the corresponding entries of ids.
 func rename(devices []*argonv1.Device, ids []string) {
 	for i, d := range devices {
 		if i < len(ids) {
@@ -128,21 +127,21 @@ func rename(devices []*argonv1.Device, ids []string) {
 	}
 }
 
-// Change is what a guest that runs has to be given, and to let go of, to have the
-// disks and network cards that are wanted: volumes and hardware addresses.
+// Change lists what must be hotplugged and unplugged for a running guest to have the desired disks
+// and NICs. Disks are identified by volume ID and NICs by MAC address.
 type Change struct {
 	Attach, Detach      []string
 	AddNICs, RemoveNICs []string
-	// Resize: its processors or its memory are not as Resized says.
+	// Resize is true if the guest's vCPUs or memory differ from the result of Resized.
 	Resize bool
 }
 
-// None reports whether nothing is to be changed.
+// None reports whether the change is empty.
 func (c Change) None() bool {
 	return len(c.Attach)+len(c.Detach)+len(c.AddNICs)+len(c.RemoveNICs) == 0 && !c.Resize
 }
 
-// Changing is what a machine's guest lacks, and has too much.
+// PendingChange returns the difference between a guest's hardware and its machine's spec.
 func Changing(m *argonv1.Machine) Change {
 	h := InForce(m)
 	disks, nics := deviceIDs(h.GetDisks()), deviceIDs(h.GetNetworks())
@@ -155,8 +154,8 @@ func Changing(m *argonv1.Machine) Change {
 	return c
 }
 
-// EndDetaching takes off a machine's record the disks that its guest was to let go of:
-// it is no more.
+// EndDetaching removes the disks that were being detached from the record of a machine whose guest
+// no longer exists.
 func EndDetaching(m *argonv1.Machine) {
 	m.Spec.VolumeIds, m.Run.Detaching = WantedDisks(m), nil
 }

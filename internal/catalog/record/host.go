@@ -6,8 +6,8 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// HostAddresses are all addresses of a server's host that the cluster knows, that which others
-// reach it at first.
+// HostAddresses returns all known addresses of a server's host, starting with its advertised
+// address.
 func HostAddresses(s *argonv1.Server) (list []netip.Addr) {
 	if a, err := netip.ParseAddr(s.GetAddress()); err == nil {
 		list = append(list, a.Unmap())

@@ -8,14 +8,14 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/ipam"
 )
 
-// Range is where a network outside gives its machines' addresses from; nothing is in that of
-// any other network.
+// Range returns the range from which a bridged network allocates machine addresses. It is empty for
+// other networks.
 func Range(n *argonv1.Network) ipam.Range {
-	r, _ := ipam.ParseRange(n.GetSpec().GetBridged().GetRange()) // checked when it was made
+	r, _ := ipam.ParseRange(n.GetSpec().GetBridged().GetRange()) // validated when the network was created
 	return r
 }
 
-// Leads reports whether a server can have machines in a network outside.
+// SupportsBridged reports whether a server can attach machines to a bridged network.
 func Leads(s *argonv1.Server, lan *argonv1.Bridged) bool {
 	there := slices.Contains(s.GetBridges(), lan.GetBridge())
 	if lan.GetVlan() != 0 {
@@ -24,7 +24,7 @@ func Leads(s *argonv1.Server, lan *argonv1.Bridged) bool {
 	return there
 }
 
-// WayTo is what a server has to have for a network outside.
+// BridgedRequirement describes what a server needs for a bridged network.
 func WayTo(lan *argonv1.Bridged) string {
 	if v := lan.GetVlan(); v != 0 {
 		return fmt.Sprintf("VLAN %d of %s", v, lan.GetBridge())
@@ -32,7 +32,7 @@ func WayTo(lan *argonv1.Bridged) string {
 	return "bridge " + lan.GetBridge()
 }
 
-// NIC is a server's network card of a name; nil: it has none, or one that can't get a bridge.
+// NIC returns a server's NIC by name, or nil if it does not exist or cannot be bridged.
 func NIC(s *argonv1.Server, name string) *argonv1.HostNic {
 	for _, c := range s.GetNics() {
 		if c.GetName() == name {

@@ -13,7 +13,8 @@ const (
 // IsContainer reports whether a workload is a container rather than a virtual machine.
 func IsContainer(m *argonv1.Machine) bool { return m.GetKind() == KindContainer }
 
-// Noun is what people call a machine, or what is kept as one: a copy of a program.
+// Noun returns the user-facing noun for a machine record: "machine", or "instance" for an app
+// instance.
 func Noun(m *argonv1.Machine) string {
 	if IsContainer(m) {
 		return "instance"
@@ -21,23 +22,24 @@ func Noun(m *argonv1.Machine) string {
 	return "machine"
 }
 
-// observedNow reports whether a machine's status is about the guest that it has now,
-// and not about an earlier one.
+// observedNow reports whether a machine's status describes its current assignment rather than an
+// earlier one.
 func observedNow(m *argonv1.Machine) bool {
 	return m.GetStatus().GetEpoch() == m.GetAssignment().GetEpoch()
 }
 
-// Running reports whether a machine runs where it is assigned, as its server says.
+// Running reports whether a machine's assigned server reports it as running.
 func Running(m *argonv1.Machine) bool {
 	return m.GetStatus().GetState() == argonv1.MachineState_MACHINE_STATE_RUNNING && observedNow(m)
 }
 
-// Well reports whether a copy does what it should: it runs, and answers if it is asked how it is.
+// Healthy reports whether an instance is running, passes any health check, and is not leaving its
+// server.
 func Well(m *argonv1.Machine) bool {
 	return Running(m) && !m.GetStatus().GetUnhealthy() && !Leaving(m.GetAssignment())
 }
 
-// GuestIn reports whether a machine in a state has a guest, even if that stands still.
+// GuestIn reports whether a machine in the given state has a guest, even a paused one.
 func GuestIn(s argonv1.MachineState) bool {
 	switch s {
 	case argonv1.MachineState_MACHINE_STATE_RUNNING, argonv1.MachineState_MACHINE_STATE_PAUSED,
@@ -47,12 +49,11 @@ func GuestIn(s argonv1.MachineState) bool {
 	return false
 }
 
-// HasGuest reports whether a machine has a guest where it is assigned, even if that
-// stands still.
+// HasGuest reports whether a machine has a guest on its assigned server, even a paused one.
 func HasGuest(m *argonv1.Machine) bool { return GuestIn(m.GetStatus().GetState()) && observedNow(m) }
 
-// Arrived reports whether a machine has got as far as it can where it is assigned: it
-// has a guest that is to go on, or could not be started.
+// Arrived reports whether a machine has finished starting on its assigned server: it has a running
+// or paused guest, or it failed to start.
 func Arrived(m *argonv1.Machine) bool {
 	switch m.GetStatus().GetState() {
 	case argonv1.MachineState_MACHINE_STATE_RUNNING, argonv1.MachineState_MACHINE_STATE_PAUSED, argonv1.MachineState_MACHINE_STATE_FAILED:
@@ -61,8 +62,8 @@ func Arrived(m *argonv1.Machine) bool {
 	return false
 }
 
-// AtRest reports whether nothing of a machine runs: it has no server, or its server
-// says that what was assigned to it has stopped, or is suspended if it is to be.
+// AtRest reports whether no part of a machine is running: it is unassigned, or its server reports
+// the current assignment as stopped (or as suspended, if that is the desired state).
 func AtRest(m *argonv1.Machine) bool {
 	if m.GetAssignment().GetServerId() == "" {
 		return true
@@ -74,29 +75,30 @@ func AtRest(m *argonv1.Machine) bool {
 	return m.GetStatus().GetState() == rests && m.GetStatus().GetServerId() == m.GetAssignment().GetServerId() && observedNow(m)
 }
 
-// Active reports whether a machine runs, or is about to.
+// Active reports whether a machine is running or about to run.
 func Active(m *argonv1.Machine) bool { return m.GetAssignment().GetServerId() != "" || ToRun(m) }
 
-// ToRun reports whether a machine is wanted running. It may have to stop where it is
-// before: see ToRunHere.
+// ToRun reports whether a machine's desired state is running. It may first have to stop on its
+// current server; see ToRunHere.
 func ToRun(m *argonv1.Machine) bool {
 	return m.GetRun().GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING
 }
 
-// ToSuspend reports whether a machine is wanted suspended, whether it is already or not.
+// ToSuspend reports whether a machine's desired state is suspended, whether or not it has been
+// reached.
 func ToSuspend(m *argonv1.Machine) bool {
 	return m.GetRun().GetDesired() == argonv1.DesiredState_DESIRED_STATE_SUSPENDED
 }
 
-// KeepsMemory reports whether a machine is to go on from its memory, now or some time,
-// and so must stay what that knows.
+// KeepsMemory reports whether a machine will resume from saved memory, so that its hardware must
+// stay consistent with that memory.
 func KeepsMemory(m *argonv1.Machine) bool { return ToSuspend(m) || m.GetRun().GetResume() != nil }
 
-// ToRunHere reports whether a machine is wanted running where it is assigned: one that is
-// to leave has to stop there first.
+// ToRunHere reports whether a machine should be running on its assigned server. A machine that is
+// leaving must stop there first.
 func ToRunHere(m *argonv1.Machine) bool { return ToRun(m) && !Leaving(m.GetAssignment()) }
 
-// WantedHere is what is wanted of a machine where it is assigned.
+// DesiredHere returns a machine's desired state on its assigned server.
 func WantedHere(m *argonv1.Machine) argonv1.DesiredState {
 	if ToRun(m) && !ToRunHere(m) {
 		return argonv1.DesiredState_DESIRED_STATE_STOPPED
@@ -104,9 +106,9 @@ func WantedHere(m *argonv1.Machine) argonv1.DesiredState {
 	return m.GetRun().GetDesired()
 }
 
-// NextGeneration is the generation of a machine that goes on from a checkpoint,
-// fresh being one that nobody has: none if the machine had none at the checkpoint,
-// as its memory knows no such device.
+// NextGeneration returns the generation ID for a machine that resumes from a checkpoint. That is
+// fresh, an unused ID, unless the machine had no generation ID at the checkpoint, in which case its
+// saved memory knows no such device.
 func NextGeneration(was *argonv1.Machine, fresh string) string {
 	if was.GetRun().GetGenerationId() == "" {
 		return ""
@@ -114,7 +116,7 @@ func NextGeneration(was *argonv1.Machine, fresh string) string {
 	return fresh
 }
 
-// Priority is that of a machine: what is more runs first.
+// Priority returns a machine's priority. Machines with higher values run first.
 func Priority(m *argonv1.Machine) int {
 	switch m.GetSpec().GetPriority() {
 	case argonv1.Priority_PRIORITY_LOW:

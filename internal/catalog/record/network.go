@@ -7,13 +7,13 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// DefaultNetwork is the name of the network that machines are in if nothing else is said. A
-// cluster is made with one, where its first server can have networks. Whoever removes it, or
-// makes another of that name, changes what that means.
+// DefaultNetwork is the name of the network that machines join by default. It is created with the
+// cluster if the first server supports networks. Removing it, or creating another network with this
+// name, changes the default.
 const DefaultNetwork = "default"
 
-// Subnets are a network's, which were checked when it was made; a network outside has none
-// where Argon gives no addresses.
+// Subnets returns a network's subnets, which were validated when it was created. A bridged network
+// has none if Argon does not manage its addresses.
 func Subnets(n *argonv1.Network) (list []netip.Prefix) {
 	for _, text := range slices.Concat(n.GetSpec().GetOverlay().GetSubnets(), n.GetSpec().GetBridged().GetSubnets()) {
 		if p, err := netip.ParsePrefix(text); err == nil {

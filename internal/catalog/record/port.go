@@ -2,7 +2,7 @@ package record
 
 import "strconv"
 
-// PortWord is how a published port is written: 53 if it is a TCP port, 53/udp if not.
+// FormatPort formats a published port: "53" for TCP and "53/udp" for UDP.
 func PortWord(number uint32, udp bool) string {
 	word := strconv.FormatUint(uint64(number), 10)
 	if udp {

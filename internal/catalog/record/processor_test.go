@@ -28,11 +28,11 @@ func TestProcessorNow(t *testing.T) {
 		servers []*argonv1.Server
 		want    argonv1.CpuLevel
 	}{
-		{"the oldest counts", 0, []*argonv1.Server{server(kvm, v4), server(kvm, v2), server(kvm, v3)}, v2},
-		{"but not where guests are emulated", 0, []*argonv1.Server{server(kvm, v3), server(tcg, v1)}, v3},
-		{"nor one that runs none", 0, []*argonv1.Server{server(kvm, v3), {Acceleration: kvm, CpuLevel: v1, Roles: []argonv1.Role{record.RoleStore, record.RoleVote}}}, v3},
-		{"one that does not say may be the oldest", 0, []*argonv1.Server{server(kvm, v3), server(kvm, 0)}, v1},
-		{"what was said counts", host, []*argonv1.Server{server(kvm, v3), server(kvm, v2)}, host},
+		{"lowest level wins", 0, []*argonv1.Server{server(kvm, v4), server(kvm, v2), server(kvm, v3)}, v2},
+		{"emulating servers are ignored", 0, []*argonv1.Server{server(kvm, v3), server(tcg, v1)}, v3},
+		{"servers without the compute role are ignored", 0, []*argonv1.Server{server(kvm, v3), {Acceleration: kvm, CpuLevel: v1, Roles: []argonv1.Role{record.RoleStore, record.RoleVote}}}, v3},
+		{"unreported level counts as the lowest", 0, []*argonv1.Server{server(kvm, v3), server(kvm, 0)}, v1},
+		{"configured level wins", host, []*argonv1.Server{server(kvm, v3), server(kvm, v2)}, host},
 	} {
 		if got := record.ProcessorNow(&argonv1.Settings{CpuLevel: tt.wish}, slices.Values(tt.servers)); got != tt.want {
 			t.Errorf("%s: %v, want %v", tt.name, got, tt.want)
@@ -40,7 +40,7 @@ func TestProcessorNow(t *testing.T) {
 	}
 }
 
-// A guest goes only where its processors can do what it was told at its start.
+// A guest can move only to a server whose CPU has the features it was started with.
 func TestProcessorFits(t *testing.T) {
 	here := &argonv1.Server{CpuLevel: v3, CpuName: "new", Roles: record.AllRoles()}
 	for _, tt := range []struct {
@@ -53,7 +53,7 @@ func TestProcessorFits(t *testing.T) {
 		{v3, &argonv1.Server{CpuLevel: v2, Roles: record.AllRoles()}, false},
 		{host, &argonv1.Server{CpuLevel: v3, CpuName: "new", Roles: record.AllRoles()}, true},
 		{host, &argonv1.Server{CpuLevel: v4, CpuName: "newer", Roles: record.AllRoles()}, false},
-		{0, &argonv1.Server{CpuLevel: v1, Roles: record.AllRoles()}, true}, // it is emulated
+		{0, &argonv1.Server{CpuLevel: v1, Roles: record.AllRoles()}, true}, // emulated guest
 	} {
 		h := &argonv1.Hardware{}
 		record.SetProcessor(h, tt.started, here)

@@ -9,8 +9,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// TestMachineStates has what each state means, all in one place: whoever adds a state has to
-// say so here.
+// TestMachineStates lists the meaning of every state in one place. A new state must be added here.
 func TestMachineStates(t *testing.T) {
 	want := map[string]string{
 		"": "", "pending": "", "starting": "",
@@ -43,11 +42,11 @@ func TestMachineStates(t *testing.T) {
 		}
 		m.Status.Epoch = 1
 		if late := meaning(); late != "" {
-			t.Errorf("%v of an earlier assignment means %q now", state, late)
+			t.Errorf("state %v of an earlier assignment satisfies %q", state, late)
 		}
 	}
 	if !maps.Equal(got, want) {
-		t.Errorf("the states mean %q, want %q", got, want)
+		t.Errorf("state meanings = %q, want %q", got, want)
 	}
 }
 
@@ -63,16 +62,16 @@ func TestWantedOfMachine(t *testing.T) {
 		here   argonv1.DesiredState
 		active bool
 	}{
-		"runs":                   {on(run, &argonv1.Assignment{ServerId: "a"}), run, true},
-		"has no server yet":      {on(run, nil), run, true},
-		"is to stop":             {on(stop, &argonv1.Assignment{ServerId: "a"}), stop, true},
-		"has stopped":            {on(stop, nil), stop, false},
-		"is to leave":            {on(run, leaving), stop, true},
-		"has left":               {on(run, moved), run, true},
-		"is to go, told to move": {on(argonv1.DesiredState_DESIRED_STATE_REMOVED, leaving), argonv1.DesiredState_DESIRED_STATE_REMOVED, true},
+		"runs":                           {on(run, &argonv1.Assignment{ServerId: "a"}), run, true},
+		"has no server yet":              {on(run, nil), run, true},
+		"is stopping":                    {on(stop, &argonv1.Assignment{ServerId: "a"}), stop, true},
+		"has stopped":                    {on(stop, nil), stop, false},
+		"is leaving":                     {on(run, leaving), stop, true},
+		"has left":                       {on(run, moved), run, true},
+		"is being removed while leaving": {on(argonv1.DesiredState_DESIRED_STATE_REMOVED, leaving), argonv1.DesiredState_DESIRED_STATE_REMOVED, true},
 	} {
 		if here, active := WantedHere(tt.m), Active(tt.m); here != tt.here || active != tt.active {
-			t.Errorf("one that %s: %v is wanted here, active %v; want %v, %v", name, here, active, tt.here, tt.active)
+			t.Errorf("machine that %s: desired here %v, active %v; want %v, %v", name, here, active, tt.here, tt.active)
 		}
 	}
 }
@@ -89,10 +88,10 @@ func TestFailCheckpoint(t *testing.T) {
 		m       *argonv1.Machine
 		changes bool
 	}{
-		"to suspend":               {suspend, suspending(), true},
-		"to suspend, and is saved": {suspend, saved, false},
-		"by hand":                  {argonv1.CheckpointPurpose_CHECKPOINT_PURPOSE_MANUAL, suspending(), false},
-		"of a machine that went":   {suspend, nil, false},
+		"suspend":                {suspend, suspending(), true},
+		"suspend, already saved": {suspend, saved, false},
+		"manual":                 {argonv1.CheckpointPurpose_CHECKPOINT_PURPOSE_MANUAL, suspending(), false},
+		"machine deleted":        {suspend, nil, false},
 	} {
 		c := &argonv1.Checkpoint{Purpose: tt.purpose, State: argonv1.CheckpointState_CHECKPOINT_STATE_TAKING}
 		if got := FailCheckpoint(c, tt.m, "why"); got != tt.changes || ToRun(tt.m) != tt.changes || BeingTaken(c) || c.GetReason() != "why" {
@@ -101,25 +100,25 @@ func TestFailCheckpoint(t *testing.T) {
 	}
 }
 
-// An attachment that ended without a word leaves replicas that may differ.
+// An attachment that ended uncleanly leaves replicas that may differ.
 func TestVolumeWords(t *testing.T) {
 	v := &argonv1.Volume{Replicas: []*argonv1.Replica{
 		{Id: 1, ServerId: "a", State: argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC},
 		{Id: 2, ServerId: "b", State: argonv1.ReplicaState_REPLICA_STATE_CREATING},
-		{Id: 3, ServerId: "c", State: argonv1.ReplicaState_REPLICA_STATE_CREATING, Reason: "no room"},
+		{Id: 3, ServerId: "c", State: argonv1.ReplicaState_REPLICA_STATE_CREATING, Reason: "no space left"},
 		{Id: 4, ServerId: "d", State: argonv1.ReplicaState_REPLICA_STATE_REMOVING, Based: true},
 	}}
 	if !Clean(v) || AnyInSync(v) || len(InSyncSet(v)) != 0 {
 		t.Errorf("a new volume is unclean, or in sync: %v", v)
 	}
 	if !BeingMade(v.GetReplicas()[1]) || BeingMade(v.GetReplicas()[2]) || ReadsBase(v, "d") {
-		t.Error("what could not be made is waited for, or what goes is read")
+		t.Error("failed replica counts as being created, or a replica being removed reads its base")
 	}
 	v.Epoch, v.Replicas[0].State = 1, argonv1.ReplicaState_REPLICA_STATE_IN_SYNC
 	if Clean(v) || !AnyInSync(v) || len(InSyncSet(v)) != 1 {
-		t.Errorf("one that was attached and not detached is clean, or not in sync: %v", v)
+		t.Errorf("volume that was never detached is clean, or not in sync: %v", v)
 	}
 	if got := ReplicaServers(v); !slices.Equal(got, []string{"a", "b", "c", "d"}) {
-		t.Errorf("its replicas are on %v", got)
+		t.Errorf("ReplicaServers = %v", got)
 	}
 }

@@ -12,17 +12,17 @@ func TestResized(t *testing.T) {
 		cpus, getsCPUs     uint32
 		memory, getsMemory uint64
 	}{
-		"as it is":           {2, 2, 256, 256},
-		"more":               {4, 4, 512, 512},
-		"beyond its room":    {5, 2, 516, 256},
-		"less than at first": {1, 2, 128, 256},
-		"no whole step":      {3, 3, 257, 256},
+		"unchanged":                  {2, 2, 256, 256},
+		"more":                       {4, 4, 512, 512},
+		"above the maximum":          {5, 2, 516, 256},
+		"below the boot size":        {1, 2, 128, 256},
+		"not a multiple of the step": {3, 3, 257, 256},
 	} {
 		m := &argonv1.Machine{Spec: &argonv1.MachineSpec{Cpus: 2, MaxCpus: 4, MemoryBytes: 256 * mib, MaxMemoryBytes: 513 * mib}}
 		m.Assignment = &argonv1.Assignment{ActiveHardware: HardwareOf(m)}
 		m.Spec.Cpus, m.Spec.MemoryBytes = c.cpus, c.memory*mib
 		if cpus, memory := Resized(m); cpus != c.getsCPUs || memory != c.getsMemory*mib {
-			t.Errorf("%s: %d processors and %d MiB", name, cpus, memory/mib)
+			t.Errorf("%s: %d vCPUs and %d MiB", name, cpus, memory/mib)
 		}
 	}
 }

@@ -128,7 +128,7 @@ func (in *input) addFlags(cmd *cobra.Command) {
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error {
 		switch {
 		case len(in.paths) == 0:
-			return command.Usagef(cmd, "say what to apply: -f FILE")
+			return command.Usagef(cmd, "specify the files with -f FILE")
 		case in.prune && len(in.selector) == 0:
 			return command.Usagef(cmd, "--prune requires --selector KEY=VALUE")
 		case !in.prune && len(in.selector) > 0:
@@ -172,7 +172,7 @@ func readFiles(sess *session.Session, paths []string) (files []*argonv1.Manifest
 		return nil, err
 	}
 	if len(names) == 0 {
-		return nil, fmt.Errorf("there is nothing in %s", strings.Join(paths, ", "))
+		return nil, fmt.Errorf("no YAML files in %s", strings.Join(paths, ", "))
 	}
 	for _, name := range names {
 		var data []byte
@@ -184,14 +184,14 @@ func readFiles(sess *session.Session, paths []string) (files []*argonv1.Manifest
 			data, failed = os.ReadFile(name)
 		}
 		if failed != nil {
-			err = errors.Join(err, fmt.Errorf("%s can't be read: %w", name, failed))
+			err = errors.Join(err, fmt.Errorf("read %s: %w", name, failed))
 		}
 		files = append(files, &argonv1.ManifestFile{Name: name, Content: data})
 	}
 	return files, err
 }
 
-// filesIn are the files that are named, and those of directories.
+// filesIn expands paths to files, replacing each directory with its YAML files.
 func filesIn(paths []string) (files []string, err error) {
 	for _, path := range paths {
 		about, err := os.Stat(path)
@@ -203,7 +203,7 @@ func filesIn(paths []string) (files []string, err error) {
 		case !about.IsDir():
 			files = append(files, path)
 		default:
-			entries, err := os.ReadDir(path) // in the order of their names
+			entries, err := os.ReadDir(path) // sorted by name
 			if err != nil {
 				return nil, err
 			}

@@ -30,11 +30,11 @@ func TestApplyReadsFiles(t *testing.T) {
 	sess := &session.Session{In: strings.NewReader("kind: volume\nname: c\n")}
 	list, err := readDocuments(sess, []string{"-", dir})
 	if err != nil || fmt.Sprint(list) != "[network a network b volume c]" {
-		t.Errorf("it reads %v, %v", list, err)
+		t.Errorf("got %v, %v", list, err)
 	}
 	for _, paths := range [][]string{{filepath.Join(dir, "none")}, {t.TempDir()}, {filepath.Join(dir, "notes.txt")}, {dir, filepath.Join(dir, "a.yml")}} {
 		if list, err := readDocuments(sess, paths); err == nil {
-			t.Errorf("%v: it reads %v", paths, list)
+			t.Errorf("%v: got %v, want an error", paths, list)
 		}
 	}
 }

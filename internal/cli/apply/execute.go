@@ -57,7 +57,7 @@ func importImage(ctx context.Context, sess *session.Session, c *client.Client, s
 	return err
 }
 
-// runSteps has the server run steps, and shows the progress.
+// runSteps asks the server to run steps, and shows the progress.
 func runSteps(ctx context.Context, sess *session.Session, c *client.Client, files []*argonv1.ManifestFile, steps []*argonv1.ApplyStep) error {
 	if len(steps) == 0 {
 		return nil // a request without steps would run all of them
@@ -80,7 +80,7 @@ func runSteps(ctx context.Context, sess *session.Session, c *client.Client, file
 		m := stream.Msg()
 		sess.Warn(m.GetWarnings())
 		for _, later := range m.GetPendingRestart() {
-			fmt.Fprintf(sess.Err, "%s: from its next start on: %s\n", title(m.GetResource()), later)
+			fmt.Fprintf(sess.Err, "%s: takes effect at the next start: %s\n", title(m.GetResource()), later)
 		}
 		if !m.GetFinished() {
 			line = sess.StartProgress(title(m.GetResource()))
@@ -119,7 +119,7 @@ func prune(ctx context.Context, sess *session.Session, c *client.Client, req *ar
 	return nil
 }
 
-// awaitAll waits for all programs and machines that are to run.
+// awaitAll waits for all apps and machines whose desired state is running.
 func awaitAll(ctx context.Context, sess *session.Session, c *client.Client, plan *argonv1.PlanApplyResponse, wait cliflag.Wait) error {
 	steps := plan.GetSteps()
 	for _, d := range plan.GetResources() {

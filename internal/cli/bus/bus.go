@@ -26,18 +26,18 @@ import (
 
 // NewCommand returns the "argon bus" command.
 func NewCommand(sess *session.Session) *cobra.Command {
-	cmd := command.Group("bus", "What keeps apps' messages: streams, queues, objects",
+	cmd := command.Group("bus", "Manage message buses for apps",
 		`  argon bus create
   argon bus create orders --size 100GiB
   argon bus ls`,
 		createCommand(sess), listCommand(sess), showCommand(sess), removeCommand(sess), runCommand(sess))
-	cmd.Long = `A bus keeps messages for apps on a volume. Each app reaches it at
-/run/argon/nats.sock, with any client of NATS's JetStream, and sees its own
-streams only, or those of the messaging group that it has joined with
+	cmd.Long = `A bus stores the streams, queues and objects of apps on a volume. Apps connect
+to /run/argon/nats.sock with any NATS JetStream client. Each sees only its own
+streams, or those of the messaging group that it has joined with
 --messaging-group. A bus runs only on servers with the vote role.
 
-A bus is an app of one instance: "argon app" has its logs, and changes its
-memory.`
+A bus is a singleton app: use "argon app" to read its logs or change its memory
+limit.`
 	return cmd
 }
 
@@ -46,10 +46,10 @@ func createCommand(sess *session.Session) *cobra.Command {
 	size, memory, limit := cliflag.DiskSize(), cliflag.MemorySize(256<<20), cliflag.DiskSize()
 	var wait cliflag.Wait
 	cmd := &cobra.Command{
-		Use: "create [NAME]", Short: "Make a bus",
-		Long: `Makes a bus, and a volume for it. Apps use the one called "default" without
-naming it, and others as JetStream's domain NAME: more buses keep more, and
-take more at a time.`,
+		Use: "create [NAME]", Short: "Create a bus",
+		Long: `Creates a bus and its volume. Apps use the bus named "default" implicitly, and
+reach others as the JetStream domain NAME. Additional buses add capacity and
+throughput.`,
 		Example: "  argon bus create\n  argon bus create orders --size 100GiB --replicas 3",
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 0 {
@@ -60,15 +60,15 @@ take more at a time.`,
 	}
 	f := cliflag.AddFormat(cmd)
 	wait.Add(cmd)
-	cmd.Flags().Var(&size, "size", "how much it can keep (default 10GiB)")
-	cmd.Flags().Var(&limit, "limit", "the most that one app can store (default: two thirds of --size)")
-	cmd.Flags().Uint32Var(&req.Replicas, "replicas", 2, "on so many servers, `N`")
-	cmd.Flags().Var(&memory, "memory", "for its process")
-	cmd.Flags().StringVar(&req.Zone, "zone", "", "run it only on servers of this `ZONE`")
+	cmd.Flags().Var(&size, "size", "size of the bus's volume (default 10GiB)")
+	cmd.Flags().Var(&limit, "limit", "storage limit per app (default: two thirds of --size)")
+	cmd.Flags().Uint32Var(&req.Replicas, "replicas", 2, "store `N` replicas of the bus's volume")
+	cmd.Flags().Var(&memory, "memory", "memory limit of the bus process")
+	cmd.Flags().StringVar(&req.Zone, "zone", "", "run the bus only on servers in `ZONE`")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		req.Name = cmp.Or(append(args, bus.Standard)...)
 		req.SizeBytes, req.MemoryBytes, req.LimitBytes = size.Bytes, memory.Bytes, limit.Bytes
-		if _, err := session.CallWithProgress(ctx, sess, "making bus "+req.GetName(), c.Apps.CreateBus, req); err != nil {
+		if _, err := session.CallWithProgress(ctx, sess, "creating bus "+req.GetName(), c.Apps.CreateBus, req); err != nil {
 			return err
 		}
 		v, err := app.Follow(ctx, sess, c, req.GetName(), 0, wait)
@@ -81,7 +81,7 @@ take more at a time.`,
 }
 
 func listCommand(sess *session.Session) *cobra.Command {
-	cmd := &cobra.Command{Use: "ls", Short: "List the buses", Example: "  argon bus ls", Args: command.NoArgs}
+	cmd := &cobra.Command{Use: "ls", Short: "List buses", Example: "  argon bus ls", Args: command.NoArgs}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		list, err := buses(ctx, c)
@@ -95,7 +95,7 @@ func listCommand(sess *session.Session) *cobra.Command {
 
 func showCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "show NAME", Short: "Show one bus", Example: "  argon bus show default",
+		Use: "show NAME", Short: "Show a bus", Example: "  argon bus show default",
 		Args: command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, busNames),
 	}
 	f := cliflag.AddFormat(cmd)
@@ -113,13 +113,13 @@ func removeCommand(sess *session.Session) *cobra.Command {
 	var force bool
 	var yes confirm.Flag
 	cmd := &cobra.Command{
-		Use: "rm NAME...", Short: "Remove buses; their volumes stay",
-		Long: `Removes buses. Each leaves its volume, with all messages: a bus that is made
-with the same name has them again.`,
+		Use: "rm NAME...", Short: "Remove buses and keep their volumes",
+		Long: `Removes buses. Each bus's volume is kept with all its messages, and a new bus
+with the same name reuses it.`,
 		Example: "  argon bus rm orders --force",
 		Args:    command.TakesSome("NAME"), ValidArgsFunction: completion.Each(sess, busNames),
 	}
-	cmd.Flags().BoolVar(&force, "force", false, "also when it runs")
+	cmd.Flags().BoolVar(&force, "force", false, "remove the bus even if it is running")
 	yes.Add(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		return sess.ForEach(args, "bus %s removed", func(name string) error {
@@ -132,11 +132,11 @@ with the same name has them again.`,
 	return cmd
 }
 
-// runCommand is the program of a bus. Nobody else needs it.
+// runCommand returns the hidden command that a bus's container runs.
 func runCommand(sess *session.Session) *cobra.Command {
 	limit := cliflag.DiskSize()
 	cmd := &cobra.Command{
-		Use: "run DIR", Short: "Keep messages in a directory", Example: "  argon bus run /data", Hidden: true, Args: command.Takes("DIR"),
+		Use: "run DIR", Short: "Run a bus that stores messages in a directory", Example: "  argon bus run /data", Hidden: true, Args: command.Takes("DIR"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return bus.Run(cmd.Context(), bus.Options{
 				Name: os.Getenv("ARGON_APP"), Dir: args[0], Limit: int64(limit.Bytes), HealthPort: bus.HealthPort,
@@ -145,7 +145,7 @@ func runCommand(sess *session.Session) *cobra.Command {
 			})
 		},
 	}
-	cmd.Flags().Var(&limit, "limit", "how much one app can have")
+	cmd.Flags().Var(&limit, "limit", "storage limit per app")
 	return cmd
 }
 
@@ -168,7 +168,7 @@ func buses(ctx context.Context, c *client.Client) (list []*argonv1.AppView, err 
 func busOf(ctx context.Context, c *client.Client, name string) (*argonv1.AppView, error) {
 	res, err := client.Call(ctx, c.Apps.GetApp, &argonv1.GetAppRequest{Name: name})
 	if err == nil && !isBus(res.GetApp()) {
-		err = fmt.Errorf("app %s is no bus: see `argon bus ls`", name)
+		err = fmt.Errorf("app %s is not a bus: see `argon bus ls`", name)
 	}
 	return res.GetApp(), err
 }

@@ -9,12 +9,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// OpenTerminal makes a terminal: what a person holds of it, and the other end.
+// OpenTerminal opens a pseudoterminal and returns its master (user) and slave (app) ends.
 func OpenTerminal(t *testing.T) (person, app *os.File) {
 	t.Helper()
 	person, err := os.OpenFile("/dev/ptmx", os.O_RDWR, 0)
 	if err != nil {
-		t.Skip("no terminals here:", err)
+		t.Skip("pseudoterminals are unavailable:", err)
 	}
 	t.Cleanup(func() { _ = person.Close() })
 	if err := unix.IoctlSetPointerInt(int(person.Fd()), unix.TIOCSPTLCK, 0); err != nil {

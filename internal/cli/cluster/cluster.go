@@ -24,7 +24,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/session"
 )
 
-// This file: what makes, shows and changes a cluster (init, join, status, cluster).
+// This file implements the init, join and cluster commands.
 
 // NewInitCommand returns the "argon init" command.
 func NewInitCommand(sess *session.Session) *cobra.Command {
@@ -32,10 +32,10 @@ func NewInitCommand(sess *session.Session) *cobra.Command {
 	var set settingFlags
 	cmd := &cobra.Command{
 		Use:   "init",
-		Short: "Make a cluster of this server",
-		Long: `Makes a one-server cluster of the unconfigured server on this host: a
-certificate authority, the catalog, the first voter, and (as root) a network
-that machines are in if nothing else is said. Other servers then join.`,
+		Short: "Create a cluster with this server as its first member",
+		Long: `Creates a single-server cluster from the unconfigured server on this host. This
+sets up a CA, the catalog, the first voter and, when run as root, the default
+network for machines. Other servers can then join.`,
 		Example: `  argon init
   argon init --name s1 --zone rack1 --cluster-name office
   argon --dir /srv/argon init --lease 5s`,
@@ -45,7 +45,7 @@ that machines are in if nothing else is said. Other servers then join.`,
 	flags := cmd.Flags()
 	flags.StringVar(&req.ClusterName, "cluster-name", "argon", "name of the cluster")
 	server.AddJoinFlags(cmd, &req.ServerName, &req.Zone, &req.Address, &req.DataAddress, &req.Witness)
-	flags.StringSliceVar(&req.Subnets, "subnet", nil, "where the addresses of the network \"default\" are from, as for network create; none: without that network (default: free ones)")
+	flags.StringSliceVar(&req.Subnets, "subnet", nil, "subnets of the network \"default\", as for network create, or \"none\" to omit that network (default: free subnets)")
 	set.add(flags, settingFlags{
 		lease: record.DefaultLease, replicas: record.DefaultReplicaGrace, voters: record.DefaultVoterGrace,
 		scrub: record.DefaultScrubInterval, overcommit: record.DefaultCPUOvercommit, balance: balance.ReplicasFlag,
@@ -56,7 +56,7 @@ that machines are in if nothing else is said. Other servers then join.`,
 		return err
 	}
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
-		res, err := session.CallWithProgress(ctx, sess, "making the cluster", c.Cluster.Init, req)
+		res, err := session.CallWithProgress(ctx, sess, "creating the cluster", c.Cluster.Init, req)
 		if err != nil {
 			return err
 		}
@@ -71,7 +71,7 @@ that machines are in if nothing else is said. Other servers then join.`,
 
 // NewCommand returns the "argon cluster" command.
 func NewCommand(sess *session.Session) *cobra.Command {
-	return command.Group("cluster", "Cluster-wide settings, and the cluster as a whole", "  argon cluster show\n  argon cluster set --scrub-interval 24h",
+	return command.Group("cluster", "Manage cluster settings, backups and recovery", "  argon cluster show\n  argon cluster set --scrub-interval 24h",
 		showCommand(sess), setCommand(sess), rotateCommand(sess), backupCommand(sess), restoreCommand(sess),
 		recoverCommand(sess), rejoinCommand(sess))
 }
@@ -90,28 +90,28 @@ func showCommand(sess *session.Session) *cobra.Command {
 			return err
 		}
 		if s.GetCluster() == nil {
-			return errors.New("this server is not part of a cluster: run `argon init` or `argon join`")
+			return errors.New("this server is not a member of a cluster: run `argon init` or `argon join`")
 		}
 		return output.ShowOne(sess.Out, *f, s.GetCluster(), clusterFields, caFields(s.GetCaRotationBlockers()))
 	})
 	return cmd
 }
 
-// caFields say how far a change of the authority is, and what it waits for.
+// caFields returns the fields that show the progress and the blockers of a CA rotation.
 func caFields(waits []string) []output.Column[*argonv1.Cluster] {
 	type cluster = *argonv1.Cluster
 	fields := []output.Column[cluster]{{Name: "ca", Value: func(c cluster) output.Cell {
 		switch change := c.GetCaRotation(); {
 		case change == nil:
-			return output.Plain("not being changed")
+			return output.Plain("no rotation in progress")
 		case change.GetReplaced():
-			return output.Cell{Text: "being changed since " + output.Time(change.GetStarted()) + ": servers get certificates of the new one", Color: output.Yellow}
+			return output.Cell{Text: "rotating since " + output.Time(change.GetStarted()) + ": issuing server certificates from the new CA", Color: output.Yellow}
 		default:
-			return output.Cell{Text: "being changed since " + output.Time(change.GetStarted()) + ": all get to know the next one", Color: output.Yellow}
+			return output.Cell{Text: "rotating since " + output.Time(change.GetStarted()) + ": distributing the new CA", Color: output.Yellow}
 		}
 	}}}
 	for _, wait := range waits {
-		fields = append(fields, output.Column[cluster]{Name: "waits for", Value: func(cluster) output.Cell { return output.Plain(wait) }})
+		fields = append(fields, output.Column[cluster]{Name: "waiting for", Value: func(cluster) output.Cell { return output.Plain(wait) }})
 	}
 	return fields
 }
@@ -119,20 +119,21 @@ func caFields(waits []string) []output.Column[*argonv1.Cluster] {
 func rotateCommand(sess *session.Session) *cobra.Command {
 	return &cobra.Command{
 		Use:   "rotate-ca",
-		Short: "Change the authority that signs certificates",
-		Long: `Begins to replace the cluster's certificate authority, such as when its key may
-be known to others. The cluster works on: both are trusted until every server
-and client has a certificate of the new one; then the old one is forgotten.
-Servers do that by themselves. Remote administrators run ` + "`argon client renew`" + `;
-those who don't come any more are given up with ` + "`argon client rm`" + `.
-` + "`argon cluster show`" + ` says how far it is.`,
+		Short: "Rotate the cluster's certificate authority",
+		Long: `Starts replacing the cluster's CA, for example because its key may be
+compromised. The cluster keeps working: both CAs are trusted until every server
+and client has a certificate from the new one, and the old one is then dropped.
+
+Servers renew automatically. Remote administrators run ` + "`argon client renew`" + `.
+Revoke clients that will not renew with ` + "`argon client rm`" + `.
+` + "`argon cluster show`" + ` shows the progress.`,
 		Example: "  argon cluster rotate-ca\n  argon cluster show",
 		Args:    command.NoArgs,
 		RunE: sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 			if _, err := client.Call(ctx, c.Cluster.RotateCa, &argonv1.RotateCaRequest{}); err != nil {
 				return err
 			}
-			fmt.Fprintln(sess.Out, "the authority is being changed: `argon cluster show` says how far it is")
+			fmt.Fprintln(sess.Out, "CA rotation started; `argon cluster show` shows the progress")
 			return nil
 		}),
 	}
@@ -145,9 +146,9 @@ func setCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "set",
 		Short: "Change cluster-wide settings",
-		Long: `Changes times and limits that were set when the cluster was made. They
-count at once, on every server. A longer lease tolerates slower voters, and
-makes each failover slower by as much.`,
+		Long: `Changes cluster-wide timeouts and limits. Changes take effect immediately on
+every server. A longer lease tolerates slower voters, but delays each failover
+by the same amount.`,
 		Example: `  argon cluster set --scrub-interval 24h
   argon cluster set --cpu-overcommit 8
   argon cluster set --import-allow registry.lan:5000,10.1.0.0/16
@@ -163,7 +164,7 @@ makes each failover slower by as much.`,
 			return err
 		}
 		if len(req.GetUpdateMask().GetPaths()) == 0 && !importAllow.given() {
-			return command.Usagef(cmd, "nothing to change: give at least one flag")
+			return command.Usagef(cmd, "nothing to change: specify at least one flag")
 		}
 		return nil
 	}
@@ -180,7 +181,7 @@ makes each failover slower by as much.`,
 	return cmd
 }
 
-// settingFlags are the cluster's settings.
+// settingFlags holds the flags for cluster settings.
 type settingFlags struct {
 	lease, replicas, voters, scrub time.Duration
 	rate, maxImage                 cliflag.ByteSize
@@ -189,23 +190,23 @@ type settingFlags struct {
 	importAllow                    []string
 }
 
-// add gives a command the flags; usual is what holds without them, if anything.
+// add registers the flags with the given default values.
 func (s *settingFlags) add(flags *pflag.FlagSet, usual settingFlags) {
-	flags.DurationVar(&s.lease, "lease", usual.lease, "how long a server may run machines without being heard of")
-	flags.DurationVar(&s.replicas, "replica-grace", usual.replicas, "how long a replica may be away before it is rebuilt elsewhere")
-	flags.DurationVar(&s.voters, "voter-grace", usual.voters, "how long a voter may be away before another server replaces it")
-	flags.DurationVar(&s.scrub, "scrub-interval", usual.scrub, "how long after one scrub of a volume the next one is due; 0: none is")
-	flags.Uint32Var(&s.overcommit, "cpu-overcommit", usual.overcommit, "how many virtual CPUs each CPU may be promised to")
+	flags.DurationVar(&s.lease, "lease", usual.lease, "how long a server may run machines without renewing its lease")
+	flags.DurationVar(&s.replicas, "replica-grace", usual.replicas, "how long a replica may be unreachable before it is rebuilt elsewhere")
+	flags.DurationVar(&s.voters, "voter-grace", usual.voters, "how long a voter may be unreachable before another server replaces it")
+	flags.DurationVar(&s.scrub, "scrub-interval", usual.scrub, "interval between scrubs of a volume; 0 disables automatic scrubs")
+	flags.Uint32Var(&s.overcommit, "cpu-overcommit", usual.overcommit, "number of vCPUs that may be allocated per physical CPU")
 	flags.Var(&s.maxImage, "max-unpacked-image", "maximum size of an unpacked container image (default "+output.Bytes(record.DefaultMaxUnpackedImageBytes)+")")
-	flags.StringVar(&s.cpu, "cpu", "auto", "what machines on KVM find as `PROCESSOR`: auto (what all servers have), v1 to v4 (levels of x86-64), a model such as EPYC-Rome, or host (all of their server's: they move only to the same)")
-	flags.StringVar(&s.balance, "balance", usual.balance, "`WHAT` moves so that servers are evenly full: replicas, auto (machines, too), propose or off")
-	flags.StringVar(&s.hours, "balance-hours", "", "`HOURS` of the day in which that begins, by UTC, such as 22-6; empty: always")
+	flags.StringVar(&s.cpu, "cpu", "auto", "`PROCESSOR` that KVM guests see: auto (features common to all servers), v1 to v4 (x86-64 levels), a model such as EPYC-Rome, or host (all host features; migrates only between identical CPUs)")
+	flags.StringVar(&s.balance, "balance", usual.balance, "`WHAT` to rebalance automatically: replicas, auto (also machines), propose or off")
+	flags.StringVar(&s.hours, "balance-hours", "", "`HOURS` of the day in UTC during which rebalancing may start, such as 22-6; empty means always")
 	flags.StringSliceVar(&s.importAllow, "import-allow", nil, "replace the list of non-public `HOSTS` that images may be downloaded from: addresses, CIDR prefixes or names, each with an optional port")
-	flags.Var(&s.rate, "balance-rate", "how much is moved to one server for that in a second, on average; 0: as much as it takes")
-	flags.Uint32Var(&s.linkMoves, "balance-link-moves", 0, fmt.Sprintf("how many things may be on their way into or out of a zone at once; 0: %d", record.DefaultLinkMoves))
+	flags.Var(&s.rate, "balance-rate", "average bytes per second that rebalancing may copy to one server; 0 means no limit")
+	flags.Uint32Var(&s.linkMoves, "balance-link-moves", 0, fmt.Sprintf("maximum concurrent rebalancing moves into or out of a zone; 0 means %d", record.DefaultLinkMoves))
 }
 
-// read asks for what the flags say of which has is true.
+// read builds a request from the flags for which has returns true.
 func (s *settingFlags) read(cmd *cobra.Command, has func(flag string) bool) (*argonv1.SetClusterRequest, error) {
 	set := &argonv1.Settings{}
 	mask := &fieldmaskpb.FieldMask{}
@@ -308,7 +309,7 @@ var clusterFields = []output.Column[*argonv1.Cluster]{
 	{Name: "id", Value: func(c *argonv1.Cluster) output.Cell { return output.Plain(c.GetId()) }},
 }
 
-// duration shows a setting; 0 stands for what is usual.
+// duration formats a duration setting, using the default if it is 0.
 func duration(d *durationpb.Duration, usual time.Duration) output.Cell {
 	return output.Plain(output.Duration(cmp.Or(d.AsDuration(), usual)))
 }
@@ -320,9 +321,9 @@ func NewJoinCommand(sess *session.Session) *cobra.Command {
 		Use:   "join ADDRESS TOKEN",
 		Short: "Add this server to a cluster",
 		Long: `Adds the unconfigured server on this host to a cluster. ADDRESS is a server with
-the vote role, TOKEN comes from ` + "`argon token create`" + ` there; "-" reads it from
-standard input, which keeps it out of the list of processes. On a host without
-Argon, run what ` + "`argon token create`" + ` prints.`,
+the vote role, and TOKEN comes from ` + "`argon token create`" + ` on that server. "-"
+reads the token from standard input, which keeps it out of the process list. On
+a host without Argon, run the command that ` + "`argon token create`" + ` prints.`,
 		Example: `  argon join 10.0.0.1 argon1.01J9ZK.4Tq9...
   ssh 10.0.0.1 argon token create | argon join 10.0.0.1 - --name s2 --zone rack2
   argon join 10.0.0.1 TOKEN --witness   # votes only: no disks, no machines

@@ -27,16 +27,17 @@ import (
 	"github.com/argon-cluster/argon/internal/daemon"
 )
 
-// This file: `argon cluster backup|restore|recover|rejoin`.
+// This file implements `argon cluster backup|restore|recover|rejoin`.
 
 func backupCommand(sess *session.Session) *cobra.Command {
 	var force bool
 	cmd := &cobra.Command{
 		Use:   "backup FILE|-",
-		Short: "Write a copy of the catalog to a file",
-		Long: `Writes what the cluster knows about its servers, volumes and machines to a file
-("-" is standard output); not what is in the volumes. The file holds the
-cluster's keys: whoever reads it can be any server or administrator of it.`,
+		Short: "Back up the catalog to a file",
+		Long: `Writes the catalog, with the records of all servers, volumes and machines, to a
+file ("-" is standard output). Volume data is not included. The file contains
+the cluster's keys: anyone who can read it can impersonate any server or
+administrator.`,
 		Example: `  argon cluster backup catalog.backup
   argon cluster backup - | ssh backup 'umask 77; cat > argon.backup'`,
 		Args: command.Takes("FILE|-"),
@@ -51,7 +52,7 @@ cluster's keys: whoever reads it can be any server or administrator of it.`,
 func backupCluster(ctx context.Context, sess *session.Session, c *client.Client, name string, force bool) error {
 	if name == "-" {
 		if output.IsTerminal(sess.Out) {
-			return errors.New("cluster backup: standard output is a terminal: name a file, or send it on")
+			return errors.New("cluster backup: standard output is a terminal: specify a file or redirect the output")
 		}
 		_, err := receiveBackup(ctx, c, output.Raw(sess.Out))
 		return err
@@ -59,7 +60,7 @@ func backupCluster(ctx context.Context, sess *session.Session, c *client.Client,
 	if err := transfer.CheckOverwrite(name, force); err != nil {
 		return fmt.Errorf("cluster backup: %w", err)
 	}
-	f, err := os.CreateTemp(filepath.Dir(name), "."+filepath.Base(name)+".part-") // of mode 0600
+	f, err := os.CreateTemp(filepath.Dir(name), "."+filepath.Base(name)+".part-") // created with mode 0600
 	if err != nil {
 		return fmt.Errorf("cluster backup: %w", err)
 	}
@@ -74,7 +75,7 @@ func backupCluster(ctx context.Context, sess *session.Session, c *client.Client,
 		return errors.Join(err, os.Remove(f.Name()))
 	}
 	transfer.PrintWritten(sess, name, uint64(size))
-	fmt.Fprintln(sess.Err, "it holds the cluster's keys: keep it as you keep those")
+	fmt.Fprintln(sess.Err, "the backup contains the cluster's keys: store it securely")
 	return nil
 }
 
@@ -94,30 +95,30 @@ func receiveBackup(ctx context.Context, c *client.Client, to io.Writer) (size in
 	return size, stream.Err()
 }
 
-// recoverFlags are those of recover and restore.
+// recoverFlags holds the flags of recover and restore.
 type recoverFlags struct {
 	yes, name, address string
 	votersGone         bool
 }
 
 func (f *recoverFlags) add(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&f.yes, "yes", "", "do not ask: the `NAME` of the cluster")
-	cmd.Flags().BoolVar(&f.votersGone, "voters-gone", false, "all servers that voted are destroyed: for one that never did")
+	cmd.Flags().StringVar(&f.yes, "yes", "", "skip the confirmation by giving the cluster's `NAME`")
+	cmd.Flags().BoolVar(&f.votersGone, "voters-gone", false, "confirm that all voters are destroyed; required on a server that never voted")
 }
 
 func recoverCommand(sess *session.Session) *cobra.Command {
 	var f recoverFlags
 	cmd := &cobra.Command{
 		Use:   "recover",
-		Short: "Go on with this server when most voters are gone for good",
-		Long: `Makes this server the only voter of its cluster, with the newest records that
-its directory has: its own part of the catalog if it voted, or a copy that it
-keeps by itself. Its daemon must be stopped. It says which records these are and
-what may be lost, and asks for the cluster's name.
+		Short: "Recover the cluster from this server after losing quorum",
+		Long: `Makes this server the only voter of its cluster, using the newest records in its
+data directory: its own etcd data if it was a voter, or an automatic backup. The
+daemon must be stopped. The command shows which records it will use and what may
+be lost, and asks for the cluster's name.
 
-Only when the other voters do not come back! They are refused from then on, with
-whatever they know that this server does not. Servers that live are brought
-back, with their replicas, by "argon cluster rejoin".`,
+Use this only if the other voters are permanently lost. They are rejected from
+then on, and any changes that only they have are lost. Use "argon cluster
+rejoin" to bring back surviving servers with their replicas.`,
 		Example: `  argon cluster recover
   argon --dir /srv/argon cluster recover --yes office`,
 		Args: command.NoArgs,
@@ -131,18 +132,18 @@ func restoreCommand(sess *session.Session) *cobra.Command {
 	var f recoverFlags
 	cmd := &cobra.Command{
 		Use:   "restore FILE",
-		Short: "Make the cluster anew from a copy of its catalog",
-		Long: `Makes the server of this host the only voter of the cluster that a file of
-"argon cluster backup" is of, as of then. Its daemon must be stopped. In an
-empty directory it becomes a new server, or takes the place of the one that is
-named. Else it is as "argon cluster recover".`,
+		Short: "Restore the cluster from a catalog backup",
+		Long: `Restores a cluster from a file written by "argon cluster backup", with this
+host's server as the only voter. The daemon must be stopped. With an empty data
+directory, the host becomes a new server or replaces the one that --name gives.
+Otherwise the command works like "argon cluster recover".`,
 		Example: `  argon cluster restore catalog.backup
   argon cluster restore catalog.backup --name s1 --yes office`,
 		Args: command.Takes("FILE"),
 	}
 	f.add(cmd)
-	cmd.Flags().StringVar(&f.name, "name", server.HostName(), "in an empty directory: name of this server")
-	cmd.Flags().StringVar(&f.address, "address", "", "in an empty directory: IP address or name that others reach it at (default: found by looking)")
+	cmd.Flags().StringVar(&f.name, "name", server.HostName(), "name of this server, if the data directory is empty")
+	cmd.Flags().StringVar(&f.address, "address", "", "IP address or hostname of this server, if the data directory is empty (default: autodetected)")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error { return recoverCluster(cmd.Context(), sess, args[0], f) }
 	return cmd
 }
@@ -169,16 +170,16 @@ func recoverCluster(ctx context.Context, sess *session.Session, file string, f r
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(sess.Out, "this server is the only voter of cluster %s now; start it\n", name)
+	fmt.Fprintf(sess.Out, "this server is now the only voter of cluster %s; start it\n", name)
 	if kept != "" {
-		fmt.Fprintf(sess.Out, "what it had before is in %s\n", kept)
+		fmt.Fprintf(sess.Out, "its previous state is saved in %s\n", kept)
 	}
-	fmt.Fprintln(sess.Out, "servers that live come back with `argon cluster rejoin`; for those that are")
-	fmt.Fprintln(sess.Out, "gone: `argon server rm NAME --force`. Make client certificates anew.")
+	fmt.Fprintln(sess.Out, "bring back surviving servers with `argon cluster rejoin`, and remove lost ones")
+	fmt.Fprintln(sess.Out, "with `argon server rm NAME --force`. Client certificates must be reissued.")
 	return nil
 }
 
-// workloadCounts returns the numbers of virtual machines and of programs' copies.
+// workloadCounts formats the numbers of virtual machines and app instances.
 func workloadCounts(st *catalog.State) string {
 	copies := 0
 	for m := range st.Machines.Values() {
@@ -189,34 +190,34 @@ func workloadCounts(st *catalog.State) string {
 	return english.Plural(st.Machines.Len()-copies, "machine", "") + ", " + english.Plural(copies, "app instance", "")
 }
 
-// recoveryLines say what is about to happen.
+// recoveryLines describes the planned recovery for the confirmation prompt.
 func recoveryLines(r *recovery.Recovery) []string {
 	st := r.State
 	lines := []string{
 		fmt.Sprintf("cluster %s (%s), incarnation %d", st.Cluster.GetName(), st.Cluster.GetId(), st.Cluster.GetIncarnation()),
 		fmt.Sprintf("records: %s, revision %d", r.Source, st.Revision),
-		fmt.Sprintf("they have %s (%s), %s, %s", english.Plural(st.Servers.Len(), "server", ""), strings.Join(r.ServerNames(), ", "),
+		fmt.Sprintf("they contain %s (%s), %s, %s", english.Plural(st.Servers.Len(), "server", ""), strings.Join(r.ServerNames(), ", "),
 			english.Plural(st.Volumes.Len(), "volume", ""), workloadCounts(st)),
 	}
 	for _, err := range r.Skipped {
-		lines = append(lines, fmt.Sprintf("not usable: %v", err))
+		lines = append(lines, fmt.Sprintf("skipped: %v", err))
 	}
 	lines = append(lines, "what may be lost:")
 	for _, l := range r.Losses() {
 		lines = append(lines, "  "+l)
 	}
-	return append(lines, "All other servers are refused from then on. If most voters still run somewhere,",
-		"stop them first: two halves would go on, each by itself.")
+	return append(lines, "All other servers will be rejected. If a quorum of voters is still running,",
+		"stop them first, or the cluster will split into two (split brain).")
 }
 
 func rejoinCommand(sess *session.Session) *cobra.Command {
 	return &cobra.Command{
 		Use:   "rejoin ADDRESS TOKEN",
-		Short: "Bring this server back into a cluster that was recovered",
-		Long: `Brings a server back, as who it was and with its replicas, after its cluster was
-recovered or restored without it. Its daemon must be stopped; start it
-afterwards. ADDRESS is any server of the recovered cluster, TOKEN comes from
-` + "`argon token create`" + ` there; "-" reads it from standard input.`,
+		Short: "Rejoin this server to a recovered cluster",
+		Long: `Rejoins a server with its identity and replicas after the cluster was recovered
+or restored without it. The daemon must be stopped; start it afterwards. ADDRESS
+is any server of the recovered cluster, and TOKEN comes from
+` + "`argon token create`" + ` on that server. "-" reads the token from standard input.`,
 		Example: "  argon cluster rejoin 10.0.0.1 argon1.01J9ZK.4Tq9...",
 		Args:    command.Takes("ADDRESS", "TOKEN"),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -228,7 +229,7 @@ afterwards. ADDRESS is any server of the recovered cluster, TOKEN comes from
 func rejoinCluster(ctx context.Context, sess *session.Session, address, token string) (err error) {
 	if token == "-" {
 		if token, err = confirm.ReadLine(ctx, sess.In); err != nil {
-			return fmt.Errorf("cluster rejoin: reading the token from standard input: %w", err)
+			return fmt.Errorf("cluster rejoin: read token from standard input: %w", err)
 		}
 	}
 	stopped, err := daemon.OpenStopped(sess.Dir, false)
@@ -240,7 +241,7 @@ func rejoinCluster(ctx context.Context, sess *session.Session, address, token st
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(sess.Out, "server %s is part of the cluster again; start it\n", s.GetMeta().GetName())
-	fmt.Fprintf(sess.Out, "what it had before is in %s\n", kept)
+	fmt.Fprintf(sess.Out, "server %s has rejoined the cluster; start it\n", s.GetMeta().GetName())
+	fmt.Fprintf(sess.Out, "its previous state is saved in %s\n", kept)
 	return nil
 }

@@ -23,7 +23,7 @@ import (
 func NewStatusCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "status",
-		Short: "Show the state of the cluster as this server sees it",
+		Short: "Show the cluster's status as this server sees it",
 		Example: `  argon status
   argon status -o json | jq -r .state`,
 		Args: command.NoArgs,
@@ -59,12 +59,12 @@ func printStatus(sess *session.Session, s *argonv1.StatusResponse) error {
 		fmt.Fprintln(sess.Out, label+strings.Join(lines, "\n"+strings.Repeat(" ", len(label))))
 	}
 	if s.GetState() == argonv1.ClusterState_CLUSTER_STATE_UNCONFIGURED {
-		fmt.Fprintln(sess.Out, "to go on: `argon init` makes a cluster, `argon join ADDRESS TOKEN` joins one")
+		fmt.Fprintln(sess.Out, "create a cluster with `argon init`, or join one with `argon join ADDRESS TOKEN`")
 	}
 	return nil
 }
 
-// StatusColumns are those of servers that fit a screen beside each other.
+// StatusColumns returns the subset of the server columns that fits an 80-column terminal.
 func StatusColumns(all []output.Column[*argonv1.ServerView]) []output.Column[*argonv1.ServerView] {
 	return slices.DeleteFunc(all, func(c output.Column[*argonv1.ServerView]) bool {
 		return !slices.Contains([]string{"name", "state", "role", "machines", "memory", "disk"}, c.Name)

@@ -12,15 +12,15 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/session"
 )
 
-// What is not known does not read as if it were fine, nor as if there were no room.
+// An unknown result is shown neither as healthy nor as a lack of capacity.
 func TestStatusSaysWhatItDoesNotKnow(t *testing.T) {
 	const capacity, quorum, unknown = argonv1.SurvivabilityLimit_SURVIVABILITY_LIMIT_CAPACITY, argonv1.SurvivabilityLimit_SURVIVABILITY_LIMIT_QUORUM, argonv1.SurvivabilityLimit_SURVIVABILITY_LIMIT_UNKNOWN
 	for want, s := range map[string]*argonv1.Survivability{
-		"no loss of a server (limited by capacity: why)":                                      {Limit: capacity, Detail: "why"},
-		"not known: try a loss with `argon sim --lose`":                                       {Limit: unknown},
-		"the loss of 2 servers (limited by quorum: why)":                                      {Servers: 2, Limit: quorum, Detail: "why"},
-		"the loss of 1 server; not known of more":                                             {Servers: 1, Limit: unknown},
-		"the loss of 1 server (limited by quorum: why); not of zone x; not known of 17 zones": {Servers: 1, Limit: quorum, Detail: "why", CriticalZones: []string{"x"}, UnknownZones: 17},
+		"no server failure (limited by capacity: why)":                                                {Limit: capacity, Detail: "why"},
+		"unknown: simulate a failure with `argon sim --lose`":                                         {Limit: unknown},
+		"the loss of 2 servers (limited by quorum: why)":                                              {Servers: 2, Limit: quorum, Detail: "why"},
+		"the loss of 1 server; unknown for more":                                                      {Servers: 1, Limit: unknown},
+		"the loss of 1 server (limited by quorum: why); not the loss of zone x; unknown for 17 zones": {Servers: 1, Limit: quorum, Detail: "why", CriticalZones: []string{"x"}, UnknownZones: 17},
 	} {
 		if got := statusSurvives(&argonv1.StatusResponse{Survivability: s}).Text; got != want {
 			t.Errorf("%q, want %q", got, want)
@@ -32,9 +32,9 @@ func TestStatusSaysWhatADiskWouldLeave(t *testing.T) {
 	type disks = []*argonv1.DiskView
 	several := &argonv1.DiskView{Server: "s1", VolumesLeftWithOneReplica: []string{"a", "b"}}
 	for want, list := range map[string]disks{
-		"1; a failure loses nothing\n":                                      {{}},
-		"2; a failure loses nothing, and may leave 2 volumes one replica\n": {{VolumesLeftWithOneReplica: []string{"c"}}, several},
-		"2; the failure of d1 on s1 would lose 1 volume\n":                  {several, {Server: "s1", Disk: &argonv1.Disk{Name: "d1"}, VolumesLostOnFailure: []string{"c"}}},
+		"1; a failure loses nothing\n":                                           {{}},
+		"2; a failure loses nothing, and may leave 2 volumes with one replica\n": {{VolumesLeftWithOneReplica: []string{"c"}}, several},
+		"2; the failure of d1 on s1 would lose 1 volume\n":                       {several, {Server: "s1", Disk: &argonv1.Disk{Name: "d1"}, VolumesLostOnFailure: []string{"c"}}},
 	} {
 		var out strings.Builder
 		sess := &session.Session{Out: &out, Err: &out, Now: time.Now}
@@ -45,7 +45,7 @@ func TestStatusSaysWhatADiskWouldLeave(t *testing.T) {
 	}
 }
 
-// TestStatusFitsTheScreen: the table of a usual cluster needs no wider one.
+// The status table of a typical cluster fits an 80-column terminal.
 func TestStatusFitsTheScreen(t *testing.T) {
 	s := &argonv1.StatusResponse{State: argonv1.ClusterState_CLUSTER_STATE_READY, Warnings: []string{strings.Repeat("machine web can't be reached ", 6) + "at all"}, Servers: []*argonv1.ServerView{{
 		Alive: true, Machines: 12, Replicas: 120,
@@ -63,7 +63,7 @@ func TestStatusFitsTheScreen(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !strings.Contains(out.String(), "warning: machine") || !strings.Contains(out.String(), "\n         ") || !strings.Contains(out.String(), "all\n") {
-		t.Errorf("the warning is not whole:\n%s", out.String())
+		t.Errorf("the warning is incomplete:\n%s", out.String())
 	}
 	for line := range strings.Lines(out.String()) {
 		if n := utf8.RuneCountInString(line) - 1; n > output.HelpWidth {

@@ -19,21 +19,21 @@ func statusSurvives(status *argonv1.StatusResponse) output.Cell {
 	}
 	line := output.Plain("the loss of " + english.Plural(int(s.GetServers()), "server", ""))
 	if s.GetServers() == 0 {
-		line = output.Cell{Text: "no loss of a server", Color: output.Yellow}
+		line = output.Cell{Text: "no server failure", Color: output.Yellow}
 	}
 	switch {
 	case s.GetLimit() != argonv1.SurvivabilityLimit_SURVIVABILITY_LIMIT_UNKNOWN:
 		line.Text += fmt.Sprintf(" (limited by %s: %s)", record.Word(s.GetLimit()), s.GetDetail())
 	case s.GetServers() == 0:
-		line.Text = "not known: try a loss with `argon sim --lose`"
+		line.Text = "unknown: simulate a failure with `argon sim --lose`"
 	default:
-		line.Text += "; not known of more"
+		line.Text += "; unknown for more"
 	}
 	if zones := s.GetCriticalZones(); len(zones) > 0 {
-		line = output.Cell{Text: line.Text + "; not of zone " + strings.Join(zones, ", "), Color: output.Yellow}
+		line = output.Cell{Text: line.Text + "; not the loss of zone " + strings.Join(zones, ", "), Color: output.Yellow}
 	}
 	if n := s.GetUnknownZones(); n > 0 {
-		line = output.Cell{Text: line.Text + "; not known of " + english.Plural(int(n), "zone", ""), Color: output.Yellow}
+		line = output.Cell{Text: line.Text + "; unknown for " + english.Plural(int(n), "zone", ""), Color: output.Yellow}
 	}
 	return line
 }

@@ -18,17 +18,18 @@ import (
 
 // NewUpgradeCommand returns the "argon upgrade" command.
 func NewUpgradeCommand(sess *session.Session) *cobra.Command {
-	return command.Group("upgrade", "Help with rolling an upgrade over the cluster", "  argon upgrade check",
+	return command.Group("upgrade", "Plan a rolling upgrade of the cluster", "  argon upgrade check",
 		upgradeCheckCommand(sess))
 }
 
 func upgradeCheckCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "check",
-		Short: "Say whether the daemon of the next server may be replaced",
-		Long: `Says whether the daemon of one more server may be replaced now: every server is
-alive, every volume is healthy, and enough servers vote. Says in what order, and
-which versions run. Fails, with the reasons, while it should wait.`,
+		Short: "Check whether the next server can be upgraded",
+		Long: `Checks whether another server's daemon can be upgraded now: every server is
+alive, every volume is healthy, and there are enough voters. It prints the
+recommended order and the running versions. If the upgrade should wait, the
+command fails and prints the reasons.`,
 		Example: "  argon upgrade check && ssh s2 systemctl reload argon",
 		Args:    command.NoArgs,
 	}
@@ -46,10 +47,10 @@ which versions run. Fails, with the reasons, while it should wait.`,
 			err = output.WriteData(sess.Out, *f, map[string]any{"ready": res.GetReady(), "reasons": append([]string{}, why...), "order": order})
 		}
 		if !res.GetReady() {
-			return errors.Join(err, errors.New("wait with the next server: "+strings.Join(why, "; ")))
+			return errors.Join(err, errors.New("not ready to upgrade the next server: "+strings.Join(why, "; ")))
 		}
 		if *f == output.Table {
-			fmt.Fprintln(sess.Out, "the next server may follow")
+			fmt.Fprintln(sess.Out, "ready to upgrade the next server")
 			return output.WriteTable(output.NewSheet(sess.Out), order, upgradeColumns)
 		}
 		return err
@@ -57,7 +58,7 @@ which versions run. Fails, with the reasons, while it should wait.`,
 	return cmd
 }
 
-// upgradeStep is a server in the order to go by.
+// upgradeStep is a server in the upgrade order.
 type upgradeStep struct {
 	Server  string `json:"server"`
 	Version string `json:"version"`
@@ -69,7 +70,7 @@ var upgradeColumns = []output.Column[upgradeStep]{
 	{Name: "version", Value: func(s upgradeStep) output.Cell { return output.Plain(s.Version) }},
 	{Name: "order", Value: func(s upgradeStep) output.Cell {
 		if s.Leads {
-			return output.Plain("last: it leads")
+			return output.Plain("last (leader)")
 		}
 		return output.Plain("")
 	}},

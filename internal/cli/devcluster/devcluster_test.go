@@ -240,7 +240,7 @@ func TestWhatIsMissing(t *testing.T) {
 		status *argonv1.StatusResponse
 	}{
 		{"it is starting", &argonv1.StatusResponse{State: argonv1.ClusterState_CLUSTER_STATE_STARTING}},
-		{"it sees 2 of 3 servers alive", &argonv1.StatusResponse{
+		{"2 of 3 servers alive", &argonv1.StatusResponse{
 			State:   argonv1.ClusterState_CLUSTER_STATE_READY,
 			Servers: []*argonv1.ServerView{server(true, voter), server(true, voter), server(false, voter)},
 		}},

@@ -18,17 +18,17 @@ func checkpointCommand(sess *session.Session) *cobra.Command {
 	var name string
 	cmd := &cobra.Command{
 		Use:   "checkpoint NAME",
-		Short: "Keep a machine's memory and disks as they are at one instant",
-		Long: `Keeps the memory, the devices and all disks of a running machine as they are at
-one instant. The machine stands still only while snapshots of its disks are
-taken; its memory is written while it goes on, where the server's kernel lets it
-(see argon checkpoint show). It can be resumed from there on any server.`,
+		Short: "Take a checkpoint of a machine's memory and disks",
+		Long: `Saves the memory, device state and all disks of a running machine at a single
+point in time. The machine is paused only while its disks are snapshotted. If
+the server's kernel supports it, memory is saved while the machine runs (see
+argon checkpoint show). The checkpoint can be resumed on any server.`,
 		Example:           "  argon machine checkpoint web\n  argon machine checkpoint web --name before-upgrade",
 		Args:              command.Takes("NAME"),
 		ValidArgsFunction: completion.Args(sess, completion.MachineNames),
 	}
 	f := cliflag.AddFormat(cmd)
-	cmd.Flags().StringVar(&name, "name", "", "what to call it (default: the machine's name and the time)")
+	cmd.Flags().StringVar(&name, "name", "", "name of the checkpoint (default: the machine's name and the time)")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		res, err := session.CallWithProgress(ctx, sess, "taking a checkpoint of machine "+args[0], c.Machines.CheckpointMachine, &argonv1.CheckpointMachineRequest{Name: args[0], Checkpoint: name})
 		if err != nil {
@@ -42,10 +42,10 @@ taken; its memory is written while it goes on, where the server's kernel lets it
 func suspendCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "suspend NAME",
-		Short: "Put a machine's memory into the store and free its server's",
-		Long: `Stops a machine where it is, writes its memory to the store, and frees its
-server's. argon machine resume lets it go on exactly there, on any server. Where
-that fails the machine runs on.`,
+		Short: "Suspend a machine to the store and free its memory",
+		Long: `Pauses a machine, saves its memory to the store, and frees the memory on its
+server. argon machine resume continues it from the same point, on any server. If
+the suspend fails, the machine keeps running.`,
 		Example:           "  argon machine suspend web",
 		Args:              command.Takes("NAME"),
 		ValidArgsFunction: completion.Args(sess, completion.MachineNames),
@@ -66,11 +66,10 @@ func resumeCommand(sess *session.Session) *cobra.Command {
 	var wait cliflag.Wait
 	cmd := &cobra.Command{
 		Use:   "resume NAME",
-		Short: "Let a machine go on where it was suspended, or from a checkpoint",
-		Long: `Lets a suspended machine go on where it was. With --from a stopped machine goes
-on from a checkpoint: its disks become what they were then, and what was written
-to them since is gone. The whole checkpoint is checked before anything is
-changed.`,
+		Short: "Resume a suspended machine, or restore a checkpoint",
+		Long: `Resumes a suspended machine. With --from, a stopped machine resumes from a
+checkpoint: its disks are rolled back, and all later writes are lost. The whole
+checkpoint is verified before anything is changed.`,
 		Example: `  argon machine resume web
   argon machine resume web --from before-upgrade --on s2`,
 		Args:              command.Takes("NAME"),
@@ -78,8 +77,8 @@ changed.`,
 	}
 	f := cliflag.AddFormat(cmd)
 	wait.Add(cmd)
-	cmd.Flags().StringVar(&req.Checkpoint, "from", "", "from this `CHECKPOINT`")
-	cmd.Flags().StringVar(&req.Server, "on", "", "on this `SERVER`")
+	cmd.Flags().StringVar(&req.Checkpoint, "from", "", "resume from this `CHECKPOINT`")
+	cmd.Flags().StringVar(&req.Server, "on", "", "resume on this `SERVER`")
 	completion.Flag(sess, cmd, "from", completion.CheckpointNames)
 	completion.Flag(sess, cmd, "on", completion.ServerNames)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {

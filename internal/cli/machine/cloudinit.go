@@ -16,26 +16,26 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/session"
 )
 
-// cloudInitFlags say what a guest finds at its first boot.
+// cloudInitFlags holds the flags that configure cloud-init.
 type cloudInitFlags struct {
 	user, hash        string
 	keys              []string
-	userData, network string // files
+	userData, network string // file names
 	cloudInit         bool
 }
 
 func (b *cloudInitFlags) add(cmd *cobra.Command) {
 	f := cmd.Flags()
-	f.StringVar(&b.user, "user", "", "the user to make at the first boot (default: the image's own)")
-	f.StringArrayVar(&b.keys, "ssh-key", nil, "public SSH key of that user, or a file with some; repeated")
-	f.StringVar(&b.hash, "password-hash", "", "`HASH` of that user's password, as openssl passwd -6 makes it")
+	f.StringVar(&b.user, "user", "", "user to create at first boot (default: the image's default user)")
+	f.StringArrayVar(&b.keys, "ssh-key", nil, "SSH public key for the cloud-init user, or a file of keys; repeated")
+	f.StringVar(&b.hash, "password-hash", "", "password `HASH` for the cloud-init user, as printed by openssl passwd -6")
 	f.StringVar(&b.userData, "user-data", "", "`FILE` with user data for cloud-init")
 	f.StringVar(&b.network, "network-config", "", "`FILE` with a network configuration for cloud-init")
 	completion.Files(cmd, "ssh-key", "user-data", "network-config")
-	f.BoolVar(&b.cloudInit, "cloud-init", false, "tell cloud-init the machine's name, also without any of these")
+	f.BoolVar(&b.cloudInit, "cloud-init", false, "pass the machine's name to cloud-init even if no other cloud-init flag is set")
 }
 
-// cloudInit is nil if nothing was given.
+// read returns the cloud-init configuration, or nil if no flag was given.
 func (b *cloudInitFlags) read() (*argonv1.CloudInit, error) {
 	if b.user == "" && b.hash == "" && len(b.keys) == 0 && b.userData == "" && b.network == "" && !b.cloudInit {
 		return nil, nil
@@ -56,7 +56,7 @@ func (b *cloudInitFlags) read() (*argonv1.CloudInit, error) {
 	return boot, err
 }
 
-// readKeys takes a key itself, or the file that has some.
+// readKeys returns the SSH keys in arg, which is either a key or the name of a file of keys.
 func readKeys(arg string) ([]string, error) {
 	if strings.Contains(strings.TrimSpace(arg), " ") {
 		if _, err := os.Stat(arg); err != nil {
@@ -74,7 +74,7 @@ func readKeys(arg string) ([]string, error) {
 		}
 	}
 	if len(keys) == 0 {
-		return nil, fmt.Errorf("--ssh-key %s: there is no key in it", arg)
+		return nil, fmt.Errorf("--ssh-key %s: the file contains no keys", arg)
 	}
 	return keys, nil
 }
@@ -84,10 +84,10 @@ func cloudInitCommand(sess *session.Session) *cobra.Command {
 	var none bool
 	cmd := &cobra.Command{
 		Use:   "cloud-init NAME",
-		Short: "Change what cloud-init finds in a machine",
-		Long: `Changes what cloud-init finds in a machine, from the machine's next start on. It
-replaces all that was given before, and cloud-init takes the machine for a new
-one: it makes users, keys and host keys again.`,
+		Short: "Change a machine's cloud-init configuration",
+		Long: `Replaces a machine's entire cloud-init configuration, effective at its next
+start. Cloud-init then treats the machine as a new instance and recreates users,
+keys and host keys.`,
 		Example: `  argon machine cloud-init web --user alice --ssh-key ~/.ssh/id_ed25519.pub
   argon machine cloud-init web --user-data web.yaml
   argon machine cloud-init web --none`,
@@ -96,14 +96,14 @@ one: it makes users, keys and host keys again.`,
 	}
 	f := cliflag.AddFormat(cmd)
 	boot.add(cmd)
-	cmd.Flags().BoolVar(&none, "none", false, "take all of it away")
+	cmd.Flags().BoolVar(&none, "none", false, "remove the cloud-init configuration")
 	var given *argonv1.CloudInit
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) (err error) {
 		if given, err = boot.read(); err != nil {
 			return command.Usagef(cmd, "%v", err)
 		}
 		if none == (given != nil) {
-			return command.Usagef(cmd, "say what cloud-init should find, or --none")
+			return command.Usagef(cmd, "specify either a cloud-init configuration or --none")
 		}
 		return nil
 	}
@@ -114,7 +114,7 @@ one: it makes users, keys and host keys again.`,
 		}
 		when := "when it starts"
 		if res.GetMachine().GetMachine().GetAssignment().GetServerId() != "" {
-			when = "when it starts next: now it runs"
+			when = "at its next start; it is running now"
 		}
 		fmt.Fprintf(sess.Err, "machine %s: the change takes effect %s\n", args[0], when)
 		return printMachine(sess, *f, res.GetMachine())

@@ -23,12 +23,11 @@ import (
 func consoleCommand(sess *session.Session) *cobra.Command {
 	return &cobra.Command{
 		Use:   "console NAME",
-		Short: "Use a machine's serial console; ctrl-] leaves it",
-		Long: `Shows what the machine printed last on its serial console and what it prints
-now, and sends it what is typed. That of a machine that is being started opens
-when it runs; of one that is stopped, what it printed last is shown. ctrl-]
-leaves. Without a terminal it copies standard input to the console and goes on
-until interrupted.`,
+		Short: "Attach to a machine's serial console; ctrl-] detaches",
+		Long: `Shows the recent and live output of a machine's serial console and sends it your
+input. If the machine is starting, the console opens once it runs. If it is
+stopped, its last output is shown. Press ctrl-] to detach. Without a terminal,
+the command copies standard input to the console and runs until interrupted.`,
 		Example:           "  argon machine console web\n  argon machine console web </dev/null | grep login:",
 		Args:              command.Takes("NAME"),
 		ValidArgsFunction: completion.Args(sess, completion.MachineNames),
@@ -42,16 +41,16 @@ until interrupted.`,
 	}
 }
 
-// console shows a machine's console until it is left or the machine is to stop. A
-// connection that ends earlier, because a daemon is restarted or the machine runs
-// on another server now, is made again, from where it ended.
+// console attaches to a machine's console until the user detaches or the machine is stopped. If the
+// connection drops, for example after a daemon restart or a migration, it reconnects and resumes
+// where it left off.
 func console(ctx context.Context, sess *session.Session, c *client.Client, name string) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	k := &consoleLink{client: c, name: name, out: output.Raw(sess.Out)}
 	why, waits := k.waits(ctx)
 	if waits {
-		fmt.Fprintf(sess.Err, "machine %s does not run yet (%s): its console opens when it does; ctrl-] leaves\n", name, why)
+		fmt.Fprintf(sess.Err, "machine %s is not running yet (%s); waiting to open its console; ctrl-] detaches\n", name, why)
 	} else if err := k.open(ctx); err != nil {
 		return err
 	}
@@ -60,8 +59,7 @@ func console(ctx context.Context, sess *session.Session, c *client.Client, name 
 		return err
 	}
 	defer restore()
-	// Typing ends by itself when the process does: a read of the terminal
-	// can't be interrupted.
+	// A terminal read cannot be interrupted, so this goroutine ends with the process.
 	go typeInto(k, sess.In, cancel)
 	if waits {
 		if err := k.await(ctx); err != nil {
@@ -77,30 +75,31 @@ func console(ctx context.Context, sess *session.Session, c *client.Client, name 
 	return workload.IgnoreDetach(ctx, err)
 }
 
-// lastWords shows what a machine that does not run printed last, and reports whether
-// there is something.
+// printRetainedLog prints the last console output of a machine that is not running, and reports
+// whether there was any.
 func lastWords(ctx context.Context, sess *session.Session, c *client.Client, name string) bool {
 	log, err := client.Call(ctx, c.Machines.ReadConsoleLog, &argonv1.ReadConsoleLogRequest{Name: name})
 	if err != nil {
-		return false // that it does not run says more
+		return false // The caller's "not running" error is more useful.
 	}
 	_, err = sess.Out.Write(bytes.ReplaceAll(log.GetData(), []byte("\r"), nil))
-	fmt.Fprintf(sess.Err, "\nmachine %s does not run; this is what it printed last\n", name)
+	fmt.Fprintf(sess.Err, "\nmachine %s is not running; this is its last console output\n", name)
 	return err == nil
 }
 
-// rawTerminal hands every key to the machine, if a person is typing.
+// rawTerminal puts the terminal, if there is one, in raw mode so that every key reaches the
+// machine.
 func rawTerminal(sess *session.Session, connected bool) (restore func(), err error) {
 	f, ok := sess.In.(*os.File)
 	if !ok || !term.IsTerminal(int(f.Fd())) {
 		return func() {}, nil
 	}
 	if connected {
-		fmt.Fprintln(sess.Err, "connected; ctrl-] leaves")
+		fmt.Fprintln(sess.Err, "connected; ctrl-] detaches")
 	}
 	old, err := term.MakeRaw(int(f.Fd()))
 	if err != nil {
-		return nil, fmt.Errorf("machine console: setting up the terminal: %w", err)
+		return nil, fmt.Errorf("machine console: set up terminal: %w", err)
 	}
 	return func() {
 		_ = term.Restore(int(f.Fd()), old)
@@ -108,7 +107,7 @@ func rawTerminal(sess *session.Session, connected bool) (restore func(), err err
 	}, nil
 }
 
-// typeInto sends what is typed, until the detach key.
+// forwardInput sends input to the console until the detach key is pressed.
 func typeInto(k *consoleLink, in io.Reader, detach func()) {
 	buf := make([]byte, 1024)
 	for {
@@ -122,7 +121,7 @@ func typeInto(k *consoleLink, in io.Reader, detach func()) {
 			return
 		}
 		if err != nil {
-			return // no more input; the output goes on
+			return // Input has ended, but output continues.
 		}
 	}
 }

@@ -17,38 +17,38 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/watch"
 )
 
-// consoleStream is what a console needs of the API's stream.
+// consoleStream is the client side of the Console RPC.
 type consoleStream = *connect.BidiStreamForClient[argonv1.ConsoleRequest, argonv1.ConsoleResponse]
 
-// consoleLink is a connection to a machine's console that is made again when it
-// breaks. One goroutine shows, another types.
+// consoleLink is a connection to a machine's console that reconnects when it breaks. One goroutine
+// copies output and another sends input.
 type consoleLink struct {
 	client *client.Client
 	name   string
 	out    io.Writer
-	// shown is the end of what was shown.
+	// shown is the tail of the output printed so far.
 	shown []byte
 
 	mu     sync.Mutex
 	stream consoleStream
-	// early is what was typed before there was a connection, up to shownSize.
+	// early buffers up to shownSize bytes of input from before the first connection.
 	early []byte
 }
 
 const (
-	// shownSize is how much is kept to know by where a connection broke, in
-	// bytes.
+	// shownSize is the number of output bytes that are kept to find the resume position after a
+	// reconnect.
 	shownSize = 4 << 10
-	// againFor bounds how long a connection is tried to be made again: a machine
-	// whose server is lost starts within that time on another.
+	// reconnectTimeout bounds reconnection attempts. A machine whose server fails restarts on
+	// another server within this time.
 	againFor = time.Minute
 )
 
-// open makes the connection. The error is the server's.
+// open connects to the console. Any error comes from the server.
 func (k *consoleLink) open(ctx context.Context) error {
 	stream := k.client.Machines.Console(ctx)
 	if err := stream.Send(&argonv1.ConsoleRequest{Name: k.name, Shown: k.shown}); err != nil {
-		// The reason is in what the server answered.
+		// The actual error is in the server's response.
 		_, err = stream.Receive()
 		return err
 	}
@@ -56,13 +56,13 @@ func (k *consoleLink) open(ctx context.Context) error {
 	defer k.mu.Unlock()
 	k.stream = stream
 	if len(k.early) > 0 {
-		_ = stream.Send(&argonv1.ConsoleRequest{Data: k.early}) // Receive tells why
+		_ = stream.Send(&argonv1.ConsoleRequest{Data: k.early}) // Receive reports any error.
 		k.early = nil
 	}
 	return nil
 }
 
-// waits reports whether the machine is about to run, and how far that is.
+// isStarting reports whether the machine is about to run, and describes its progress.
 func (k *consoleLink) waits(ctx context.Context) (why string, waits bool) {
 	res, err := client.Call(ctx, k.client.Machines.GetMachine, &argonv1.GetMachineRequest{Name: k.name})
 	m := res.GetMachine().GetMachine()
@@ -72,8 +72,8 @@ func (k *consoleLink) waits(ctx context.Context) (why string, waits bool) {
 	return cmp.Or(m.GetStatus().GetReason(), record.Word(m.GetStatus().GetState())), true
 }
 
-// await makes the connection once the machine runs. One that is not to run any more
-// has none: the error says so.
+// await connects once the machine is running. It returns the server's error if the machine is
+// stopped in the meantime.
 func (k *consoleLink) await(ctx context.Context) error {
 	for {
 		select {
@@ -90,8 +90,8 @@ func (k *consoleLink) await(ctx context.Context) error {
 	}
 }
 
-// send types; what is typed while there is no connection is lost, as on a line
-// that was pulled out.
+// send sends input to the console. Input is lost while a broken connection is being restored, as on
+// an unplugged serial line.
 func (k *consoleLink) send(typed []byte) {
 	k.mu.Lock()
 	stream := k.stream
@@ -103,11 +103,11 @@ func (k *consoleLink) send(typed []byte) {
 	if stream == nil {
 		return
 	}
-	_ = stream.Send(&argonv1.ConsoleRequest{Data: typed}) // Receive tells why
+	_ = stream.Send(&argonv1.ConsoleRequest{Data: typed}) // Receive reports any error.
 }
 
-// show shows what is printed until the connection ends; nil if that was in
-// order.
+// copyOutput prints console output until the connection ends. It returns nil if the stream ended
+// normally.
 func (k *consoleLink) show() error {
 	for {
 		res, err := k.stream.Receive()
@@ -125,8 +125,8 @@ func (k *consoleLink) show() error {
 	}
 }
 
-// again makes the connection again after it ended, and reports whether it
-// could. It does not when nothing was ever shown, or the machine is not to run.
+// reconnect reopens an ended connection and reports whether it succeeded. It does not try if no
+// output was ever received or the machine should not be running.
 func (k *consoleLink) again(ctx context.Context) bool {
 	if len(k.shown) == 0 {
 		return false

@@ -24,26 +24,26 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 )
 
-// This file: `argon machine create`.
+// This file implements `argon machine create`.
 
 func createCommand(sess *session.Session) *cobra.Command {
 	var flags createFlags
 	var wait cliflag.Wait
 	cmd := &cobra.Command{
 		Use:   "create NAME",
-		Short: "Make a machine and start it",
-		Long: `Makes a machine and starts it on a server that the cluster chooses. Its first
-disk is made from an image, or it takes volumes that exist; the first one boots.
-If its server is lost, it starts again on another.
+		Short: "Create and start a machine",
+		Long: `Creates a machine and starts it on a server that the cluster chooses. Its boot
+disk is created from an image, or it uses existing volumes and boots from the
+first. If its server fails, the machine restarts on another server.
 
-An image with cloud-init finds the machine's name, and the user, keys and data
-that are given. What an OVA said of processors, memory and firmware is the
-default for its image.
+An image with cloud-init receives the machine's name and the given user, keys
+and data. For an image imported from an OVA, the OVA's vCPUs, memory and
+firmware are the defaults.
 
-It is in the network "default", if there is one, with an address and a name by
-which other machines there reach it. It reaches hosts outside with its server's
-address, and they reach it by its published ports, at any server's address. With
---network it is in others (see "argon network"), with --network user in none.`,
+The machine joins the network "default", if it exists, and gets an address and a
+DNS name there. Outbound traffic uses its server's address. External hosts reach
+its published ports at any server's address. Use --network to join other
+networks (see "argon network"), or --network user to join none.`,
 		Example: `  argon machine create web --image debian --disk 10GiB --publish 8080:80
   argon machine create web --image https://example.org/debian-12.qcow2
   argon machine create web --image debian --user alice --ssh-key ~/.ssh/id_ed25519.pub
@@ -74,7 +74,8 @@ address, and they reach it by its published ports, at any server's address. With
 	return cmd
 }
 
-// showNew shows a machine that was just made: as soon as it runs, unless it is to stay stopped.
+// showNew prints a newly created machine. Unless the machine was created stopped, it first waits
+// until it runs.
 func showNew(ctx context.Context, sess *session.Session, c *client.Client, v *argonv1.MachineView, stopped bool, wait cliflag.Wait, f output.Format) error {
 	if stopped {
 		return printMachine(sess, f, v)
@@ -82,9 +83,9 @@ func showNew(ctx context.Context, sess *session.Session, c *client.Client, v *ar
 	return waitAndPrint(ctx, sess, c, v.GetMachine().GetMeta().GetName(), wait, UntilRunning(), f)
 }
 
-// createFlags say what a new machine is to be.
+// createFlags holds the flags that define a new machine.
 type createFlags struct {
-	req            argonv1.CreateMachineRequest // what needs no reading
+	req            argonv1.CreateMachineRequest // fields that need no parsing
 	spec           specFlags
 	disk           cliflag.WholeSize
 	volumes, ports []string
@@ -96,11 +97,11 @@ func (c *createFlags) add(sess *session.Session, cmd *cobra.Command) {
 	c.disk = cliflag.DiskSize()
 	c.addAny(sess, cmd)
 	flags := cmd.Flags()
-	flags.StringVar(&c.req.Image, "image", "", "make the boot disk from this image; `NAME|FILE|URL`: with a slash in it, it is imported first")
-	flags.Var(&c.disk, "disk", "size of that disk, such as 20GiB; a number alone is GiB (default: the image's)")
-	flags.StringArrayVar(&c.volumes, "volume", nil, "use this volume; repeated, the first one boots")
-	flags.StringVar(&c.req.Cd, "cdrom", "", "have this `IMAGE` of an ISO file in its drive; with --disk and no --image, the disk is empty, and the CD boots")
-	flags.StringVar(&c.req.Floppy, "floppy", "", "the same for the `IMAGE` of a floppy")
+	flags.StringVar(&c.req.Image, "image", "", "image for the boot disk, as `NAME|FILE|URL`; a value with a slash is imported first")
+	flags.Var(&c.disk, "disk", "size of the boot disk, such as 20GiB; a bare number means GiB (default: the image's size)")
+	flags.StringArrayVar(&c.volumes, "volume", nil, "attach an existing volume; repeated; the machine boots from the first")
+	flags.StringVar(&c.req.Cd, "cdrom", "", "insert the ISO `IMAGE` into the CD drive; with --disk and no --image, the disk is empty and the machine boots from the CD")
+	flags.StringVar(&c.req.Floppy, "floppy", "", "insert `IMAGE` into the floppy drive; with --disk and no --image, the disk is empty and the machine boots from the floppy")
 	completion.Flag(sess, cmd, "floppy", completion.ImageNames)
 	c.boot.add(cmd)
 	completion.Flag(sess, cmd, "image", completion.ImageNames)
@@ -108,23 +109,23 @@ func (c *createFlags) add(sess *session.Session, cmd *cobra.Command) {
 	completion.Flag(sess, cmd, "volume", completion.VolumeNames)
 }
 
-// addAny adds the flags that are the same whatever the machine boots from.
+// addCommon adds the flags that do not depend on the boot source.
 func (c *createFlags) addAny(sess *session.Session, cmd *cobra.Command) {
 	c.spec = usualSpec()
 	c.spec.add(cmd)
 	flags := cmd.Flags()
-	flags.Uint32Var(&c.req.Replicas, "replicas", 2, "how many servers keep a copy of that disk: 1, 2 or 3")
+	flags.Uint32Var(&c.req.Replicas, "replicas", 2, "number of replicas of the boot disk: 1, 2 or 3")
 	workload.AddPublish(cmd, &c.ports)
 	cliflag.AddStorage(cmd, &c.req.Storage)
 	addNetworks(sess, cmd, &c.networks)
 	cliflag.AddLabels(cmd, &c.req.Labels)
 	cliflag.AddProtection(cmd, &c.req.DeletionProtection)
-	flags.StringVar(&c.req.On, "on", "", "start it on this server first (default: the cluster chooses)")
+	flags.StringVar(&c.req.On, "on", "", "server for the first start (default: chosen by the cluster)")
 	completion.Flag(sess, cmd, "on", completion.ServerNames)
-	flags.BoolVar(&c.req.Stopped, "stopped", false, "do not start it")
+	flags.BoolVar(&c.req.Stopped, "stopped", false, "do not start the machine")
 }
 
-// request reads the flags. An image's hints count where the user said nothing.
+// request builds the request from the flags. The image's hints apply to flags that were not set.
 func (c *createFlags) request(cmd *cobra.Command, name string) (*argonv1.CreateMachineRequest, error) {
 	req := &c.req
 	req.Name, req.DiskBytes = name, c.disk.Bytes
@@ -146,9 +147,9 @@ func (c *createFlags) request(cmd *cobra.Command, name string) (*argonv1.CreateM
 	}
 	switch {
 	case req.GetImage() == "" && len(c.volumes) == 0 && req.GetCd()+req.GetFloppy() == "" && !hardware.BootsFromNetwork(req.GetSpec().GetModel(), 0):
-		return nil, command.Usagef(cmd, "nothing to boot from: give --image, --volume or --cdrom")
+		return nil, command.Usagef(cmd, "nothing to boot from: specify --image, --volume or --cdrom")
 	case c.spec.cpus == 0 || c.spec.memory.Bytes == 0:
-		return nil, command.Usagef(cmd, "a machine needs at least one of --cpus and some --memory")
+		return nil, command.Usagef(cmd, "--cpus and --memory must be greater than zero")
 	}
 	return req, cliflag.CheckReplicas(cmd, req.GetReplicas())
 }
@@ -162,7 +163,7 @@ func create(ctx context.Context, sess *session.Session, c *client.Client, req *a
 	if req.Image, err = image.Resolve(ctx, sess, c, req.GetImage()); err != nil {
 		return nil, err
 	}
-	return session.CallWithProgress(ctx, sess, "making machine "+req.GetName(), c.Machines.CreateMachine, req)
+	return session.CallWithProgress(ctx, sess, "creating machine "+req.GetName(), c.Machines.CreateMachine, req)
 }
 
 func createFromURL(ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.CreateMachineRequest, url string) (*argonv1.CreateMachineResponse, error) {
@@ -182,7 +183,7 @@ func createFromURL(ctx context.Context, sess *session.Session, c *client.Client,
 	if stream.Msg().GetImported() {
 		fmt.Fprintf(sess.Err, "image %s imported\n", stream.Msg().GetImage())
 	}
-	defer sess.StartProgress("making machine " + req.GetName()).Stop()
+	defer sess.StartProgress("creating machine " + req.GetName()).Stop()
 	var res *argonv1.CreateMachineResponse
 	for stream.Receive() {
 		res = stream.Msg().GetResult()

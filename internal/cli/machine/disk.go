@@ -17,40 +17,42 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/session"
 )
 
-// This file: a machine's disks, and what is in its drives.
+// This file implements the commands for a machine's disks and removable drives.
 
 func cdCommand(sess *session.Session) *cobra.Command {
-	return driveCommand(sess, "CD", `The image is of an ISO file: "argon image import tools tools.iso". A guest
-that uses the CD that is there is asked to let go of it.`, func(req *argonv1.SetMachineRequest, image string) {
+	return driveCommand(sess, "CD", `The image must be an ISO file: "argon image import tools tools.iso". If the guest
+is using the current CD, it is asked to release it.`, func(req *argonv1.SetMachineRequest, image string) {
 		req.InsertCd, req.EjectCd = image, image == ""
 	})
 }
 
 func floppyCommand(sess *session.Session) *cobra.Command {
-	return driveCommand(sess, "floppy", `The image is of a file of up to 2,880 KiB. It is write-protected. A machine
-has the drive if it has a floppy when it starts.`, func(req *argonv1.SetMachineRequest, image string) {
+	return driveCommand(sess, "floppy", `The image must be a file of at most 2,880 KiB, and is write-protected. A machine
+has a floppy drive only if a floppy is inserted when it starts.`, func(req *argonv1.SetMachineRequest, image string) {
 		req.InsertFloppy, req.EjectFloppy = image, image == ""
 	})
 }
 
-// driveCommand is that of a drive. put asks for an image in it, or for none.
+// driveCommand returns the command group for a removable drive. put sets the image in the request;
+// an empty image ejects the medium.
 func driveCommand(sess *session.Session, medium, long string, put func(req *argonv1.SetMachineRequest, image string)) *cobra.Command {
 	name := strings.ToLower(medium)
 	insert := &cobra.Command{
-		Use: "insert MACHINE IMAGE", Short: "Put a " + medium + " into the drive, in the place of the one there", Args: command.Takes("MACHINE", "IMAGE"),
+		Use: "insert MACHINE IMAGE", Short: "Insert a " + medium + ", replacing the current one", Args: command.Takes("MACHINE", "IMAGE"),
 		Long: long, Example: "  argon machine " + name + " insert web tools",
 	}
-	eject := &cobra.Command{Use: "eject MACHINE", Short: "Take the " + medium + " out of the drive", Args: command.Takes("MACHINE"), Example: "  argon machine " + name + " eject web"}
+	eject := &cobra.Command{Use: "eject MACHINE", Short: "Eject the " + medium + " from the drive", Args: command.Takes("MACHINE"), Example: "  argon machine " + name + " eject web"}
 	for _, cmd := range []*cobra.Command{insert, eject} {
 		changesMachine(sess, cmd, func(_ context.Context, _ *client.Client, req *argonv1.SetMachineRequest, image string) error {
 			put(req, image)
 			return nil
 		})
 	}
-	return command.Group(name, "The "+medium+" in a machine's drive", insert.Example+"\n"+eject.Example, insert, eject)
+	return command.Group(name, "Manage the "+medium+" in a machine's drive", insert.Example+"\n"+eject.Example, insert, eject)
 }
 
-// changesMachine has a command change the machine that it names first. fill gets its second argument, if any.
+// changesMachine makes cmd update the machine named by its first argument. fill receives the second
+// argument, if any.
 func changesMachine(sess *session.Session, cmd *cobra.Command, fill func(ctx context.Context, c *client.Client, req *argonv1.SetMachineRequest, second string) error) {
 	f := cliflag.AddFormat(cmd)
 	cmd.ValidArgsFunction = completion.Args(sess, completion.MachineNames)
@@ -65,29 +67,29 @@ func changesMachine(sess *session.Session, cmd *cobra.Command, fill func(ctx con
 
 func diskCommand(sess *session.Session) *cobra.Command {
 	remove := &cobra.Command{
-		Use: "rm MACHINE VOLUME", Short: "Take a disk away; its volume stays", Args: command.Takes("MACHINE", "VOLUME"), Example: "  argon machine disk rm db logs",
-		Long: "A guest that runs is asked to let go of it: unmount it there first.",
+		Use: "rm MACHINE VOLUME", Short: "Detach a disk and keep its volume", Args: command.Takes("MACHINE", "VOLUME"), Example: "  argon machine disk rm db logs",
+		Long: "A running guest is asked to release the disk. Unmount it in the guest first.",
 	}
 	changesMachine(sess, remove, func(_ context.Context, _ *client.Client, req *argonv1.SetMachineRequest, volume string) error {
 		req.Detach = []string{volume}
 		return nil
 	})
 	add := diskAddCommand(sess)
-	return command.Group("disk", "A machine's disks", add.Example+"\n"+remove.Example, add, remove, diskSetCommand(sess))
+	return command.Group("disk", "Manage a machine's disks", add.Example+"\n"+remove.Example, add, remove, diskSetCommand(sess))
 }
 
 func diskAddCommand(sess *session.Session) *cobra.Command {
 	size := cliflag.DiskSize()
 	cmd := &cobra.Command{
-		Use: "add MACHINE VOLUME", Short: "Give a machine a disk, also while it runs", Args: command.Takes("MACHINE", "VOLUME"),
+		Use: "add MACHINE VOLUME", Short: "Attach a disk to a machine, even while it runs", Args: command.Takes("MACHINE", "VOLUME"),
 		Example: "  argon machine disk add db data\n  argon machine disk add db logs --size 50GiB",
 	}
-	cmd.Flags().Var(&size, "size", "make the volume first, empty and this large")
+	cmd.Flags().Var(&size, "size", "first create an empty volume of this size")
 	var storage *argonv1.Storage
 	cliflag.AddStorage(cmd, &storage)
 	changesMachine(sess, cmd, func(_ context.Context, _ *client.Client, req *argonv1.SetMachineRequest, volume string) error {
 		if storage != nil && size.Bytes == 0 {
-			return errors.New("--class and --only-on go with --size: for a volume that is there, see `argon volume set`")
+			return errors.New("--class and --only-on require --size: for an existing volume, see `argon volume set`")
 		}
 		if size.Bytes == 0 {
 			req.Attach = []string{volume}
@@ -102,11 +104,11 @@ func diskAddCommand(sess *session.Session) *cobra.Command {
 func diskSetCommand(sess *session.Session) *cobra.Command {
 	size, boots := cliflag.DiskSize(), false
 	cmd := &cobra.Command{
-		Use: "set MACHINE VOLUME", Short: "Let a disk grow, or be the one that boots", Args: command.Takes("MACHINE", "VOLUME"),
+		Use: "set MACHINE VOLUME", Short: "Grow a disk or make it the boot disk", Args: command.Takes("MACHINE", "VOLUME"),
 		Example: "  argon machine disk set db logs --size 80GiB\n  argon machine disk set db root2 --boot",
 	}
-	cmd.Flags().Var(&size, "size", "let it grow to this size, also while the machine runs")
-	cmd.Flags().BoolVar(&boots, "boot", false, "boot from it; stopped only")
+	cmd.Flags().Var(&size, "size", "grow the disk to this size, even while the machine runs")
+	cmd.Flags().BoolVar(&boots, "boot", false, "make this the boot disk; the machine must be stopped")
 	cmd.MarkFlagsOneRequired("size", "boot")
 	changesMachine(sess, cmd, func(ctx context.Context, c *client.Client, req *argonv1.SetMachineRequest, volume string) error {
 		if boots {
@@ -121,7 +123,7 @@ func diskSetCommand(sess *session.Session) *cobra.Command {
 			return err
 		}
 		if !slices.Contains(m.GetMachine().GetMachine().GetSpec().GetVolumeIds(), v.GetVolume().GetVolume().GetMeta().GetId()) {
-			return fmt.Errorf("volume %s is no disk of machine %s: see `argon machine show %[2]s`", volume, req.GetName())
+			return fmt.Errorf("volume %s is not a disk of machine %s: see `argon machine show %[2]s`", volume, req.GetName())
 		}
 		_, err = session.CallWithProgress(ctx, sess, "growing volume "+volume, c.Volumes.ResizeVolume, &argonv1.ResizeVolumeRequest{Name: volume, SizeBytes: size.Bytes})
 		return err

@@ -18,15 +18,15 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 )
 
-// This file: the hardware that guests find.
+// This file implements the flags and commands for virtual hardware.
 
-// modelFlags say what it is, by a profile and singly.
+// modelFlags holds the flags that select a hardware profile and override its individual fields.
 type modelFlags struct {
 	profile string
 	singly  []modelFlag
 }
 
-// modelFlag is one for a field of a model.
+// modelFlag is the flag for one field of a hardware model.
 type modelFlag struct {
 	flag, path, usage string
 	known             []string
@@ -45,20 +45,20 @@ func newModelFlag[E protoreflect.Enum](flag, field, usage string, put func(*argo
 
 func (h *modelFlags) add(cmd *cobra.Command) {
 	h.singly = []modelFlag{
-		newModelFlag("chipset", "chipset", "its board", func(m *argonv1.Model, e argonv1.Chipset) { m.Chipset = e }),
-		newModelFlag("disk-bus", "disk_bus", "what its disks are on", func(m *argonv1.Model, e argonv1.DiskBus) { m.DiskBus = e }),
-		newModelFlag("iothreads", "iothreads", "a thread for each virtio disk", func(m *argonv1.Model, e argonv1.Iothreads) { m.Iothreads = e }),
-		newModelFlag("nic", "nic", "its network cards", func(m *argonv1.Model, e argonv1.NicModel) { m.Nic = e }),
-		newModelFlag("pointer", "pointer", "its mouse", func(m *argonv1.Model, e argonv1.Pointer) { m.Pointer = e }),
-		newModelFlag("keyboard", "keyboard", "its keyboard", func(m *argonv1.Model, e argonv1.Keyboard) { m.Keyboard = e }),
-		newModelFlag("screen", "screen", "what its screen is on", func(m *argonv1.Model, e argonv1.VideoModel) { m.Screen = e }),
-		newModelFlag("tpm", "tpm", "a TPM 2.0", func(m *argonv1.Model, e argonv1.Tpm) { m.Tpm = e }),
-		newModelFlag("secure-boot", "secure_boot", "UEFI that starts only what is signed", func(m *argonv1.Model, e argonv1.SecureBoot) { m.SecureBoot = e }),
-		newModelFlag("clock", "clock", "what its clock shows", func(m *argonv1.Model, e argonv1.Clock) { m.Clock = e }),
-		newModelFlag("boot-from", "boot", "what it tries first", func(m *argonv1.Model, e argonv1.BootFrom) { m.Boot = e }),
+		newModelFlag("chipset", "chipset", "chipset", func(m *argonv1.Model, e argonv1.Chipset) { m.Chipset = e }),
+		newModelFlag("disk-bus", "disk_bus", "disk bus", func(m *argonv1.Model, e argonv1.DiskBus) { m.DiskBus = e }),
+		newModelFlag("iothreads", "iothreads", "one I/O thread per virtio disk", func(m *argonv1.Model, e argonv1.Iothreads) { m.Iothreads = e }),
+		newModelFlag("nic", "nic", "NIC model", func(m *argonv1.Model, e argonv1.NicModel) { m.Nic = e }),
+		newModelFlag("pointer", "pointer", "pointing device", func(m *argonv1.Model, e argonv1.Pointer) { m.Pointer = e }),
+		newModelFlag("keyboard", "keyboard", "keyboard type", func(m *argonv1.Model, e argonv1.Keyboard) { m.Keyboard = e }),
+		newModelFlag("screen", "screen", "video adapter", func(m *argonv1.Model, e argonv1.VideoModel) { m.Screen = e }),
+		newModelFlag("tpm", "tpm", "TPM 2.0 device", func(m *argonv1.Model, e argonv1.Tpm) { m.Tpm = e }),
+		newModelFlag("secure-boot", "secure_boot", "UEFI Secure Boot", func(m *argonv1.Model, e argonv1.SecureBoot) { m.SecureBoot = e }),
+		newModelFlag("clock", "clock", "time base of the hardware clock", func(m *argonv1.Model, e argonv1.Clock) { m.Clock = e }),
+		newModelFlag("boot-from", "boot", "first boot device", func(m *argonv1.Model, e argonv1.BootFrom) { m.Boot = e }),
 	}
 	flags := cmd.Flags()
-	flags.StringVar(&h.profile, "hardware", "", "what the guest finds, for what it is: `PROFILE`; see `argon machine profile ls` (default: virtio)")
+	flags.StringVar(&h.profile, "hardware", "", "virtual hardware `PROFILE`; see `argon machine profile ls` (default: virtio)")
 	for i := range h.singly {
 		one := &h.singly[i]
 		flags.StringVar(&one.value, one.flag, "", one.usage+": "+strings.Join(one.known, ", ")+" (default: the profile's)")
@@ -79,10 +79,10 @@ func (h *modelFlags) fields() []specField {
 	return fields
 }
 
-// formatModel says a machine's hardware in a line.
+// formatModel summarizes a machine's hardware in one line.
 func formatModel(m *argonv1.Model) string {
 	whole := hardware.Of(m)
-	parts := []string{record.Word(whole.GetChipset()), "disks on " + record.Word(whole.GetDiskBus()), "card " + record.Word(whole.GetNic())}
+	parts := []string{record.Word(whole.GetChipset()), "disks on " + record.Word(whole.GetDiskBus()), "NIC " + record.Word(whole.GetNic())}
 	if hardware.Iothreads(m) {
 		parts = append(parts, "iothreads")
 	}
@@ -99,11 +99,11 @@ func formatModel(m *argonv1.Model) string {
 }
 
 func profileCommand(sess *session.Session) *cobra.Command {
-	return command.Group("profile", "Hardware for what people bring", "  argon machine profile ls\n  argon machine profile show legacy", profileListCommand(sess), profileShowCommand(sess))
+	return command.Group("profile", "Show the virtual hardware profiles", "  argon machine profile ls\n  argon machine profile show legacy", profileListCommand(sess), profileShowCommand(sess))
 }
 
 func profileListCommand(sess *session.Session) *cobra.Command {
-	cmd := &cobra.Command{Use: "ls", Short: "List the profiles", Args: command.NoArgs, Example: "  argon machine profile ls"}
+	cmd := &cobra.Command{Use: "ls", Short: "List hardware profiles", Args: command.NoArgs, Example: "  argon machine profile ls"}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = func(*cobra.Command, []string) error {
 		if *f == output.Table {
@@ -124,12 +124,12 @@ var profileColumns = []output.Column[hardware.Profile]{
 }
 
 func profileShowCommand(sess *session.Session) *cobra.Command {
-	cmd := &cobra.Command{Use: "show NAME", Short: "Show what is in a profile, and why", Args: command.Takes("NAME"), Example: "  argon machine profile show legacy"}
+	cmd := &cobra.Command{Use: "show NAME", Short: "Show a profile's settings and the reasons for them", Args: command.Takes("NAME"), Example: "  argon machine profile show legacy"}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = func(_ *cobra.Command, args []string) error {
 		p, ok := hardware.Named(args[0])
 		if !ok {
-			return errors.New("there is no profile " + args[0] + ": see `argon machine profile ls`")
+			return errors.New("unknown profile " + args[0] + ": see `argon machine profile ls`")
 		}
 		if *f == output.Table {
 			return output.WriteTable(output.NewSheet(sess.Out), p.Lines, lineColumns)

@@ -25,7 +25,7 @@ import (
 
 // NewCommand returns the "argon machine" command.
 func NewCommand(sess *session.Session) *cobra.Command {
-	cmd := command.Group("machine", "Virtual machines",
+	cmd := command.Group("machine", "Manage virtual machines",
 		`  argon machine create web --image debian --disk 10GiB --memory 1GiB --publish 8080:80
   argon machine ls
   argon machine console web`,
@@ -42,7 +42,7 @@ func NewCommand(sess *session.Session) *cobra.Command {
 func listCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "ls",
-		Short: "List the machines",
+		Short: "List machines",
 		Example: `  argon machine ls
   argon machine ls --on s2 --state running --label team=shop
   argon machine ls -o json | jq -r '.[] | [.machine.meta.name, .serverName] | @tsv'`,
@@ -51,7 +51,7 @@ func listCommand(sess *session.Session) *cobra.Command {
 	f := cliflag.AddFormat(cmd)
 	req := &argonv1.ListMachinesRequest{}
 	cliflag.AddPrefixFilter(cmd, &req.NamePrefix)
-	cliflag.AddServerFilter(sess, cmd, &req.Server, "only those that are placed on this `SERVER`")
+	cliflag.AddServerFilter(sess, cmd, &req.Server, "list only machines that are assigned to `SERVER`")
 	cliflag.AddEnum(cmd, &req.States, "state", "in this `STATE`")
 	cliflag.AddLabelFilter(cmd, &req.Labels)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
@@ -67,7 +67,7 @@ func listCommand(sess *session.Session) *cobra.Command {
 func showCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:               "show NAME",
-		Short:             "Show one machine",
+		Short:             "Show a machine",
 		Example:           "  argon machine show web",
 		Args:              command.Takes("NAME"),
 		ValidArgsFunction: completion.Args(sess, completion.MachineNames),
@@ -108,8 +108,8 @@ func Columns(sess *session.Session) []output.Column[*argonv1.MachineView] {
 	}
 }
 
-// activeHardware shows what a machine has, and what it gets when it starts next if that is
-// something else.
+// activeValue shows a hardware value of the running guest, followed by the value for its next start
+// if that differs.
 func inForce[T comparable](v *argonv1.MachineView, of func(*argonv1.Hardware) T, wanted T, show func(T) string) output.Cell {
 	has := v.GetMachine().GetAssignment().GetActiveHardware()
 	if len(v.GetPendingRestart()) == 0 || has == nil || of(has) == wanted {
@@ -120,7 +120,7 @@ func inForce[T comparable](v *argonv1.MachineView, of func(*argonv1.Hardware) T,
 
 func formatNumber(n uint32) string { return strconv.FormatUint(uint64(n), 10) }
 
-// Details are shown of a single machine only.
+// Details holds the extra columns that are shown for a single machine.
 var Details = []output.Column[*argonv1.MachineView]{
 	{Name: "desired", Value: func(v *argonv1.MachineView) output.Cell {
 		return output.Plain(record.Word(v.GetMachine().GetRun().GetDesired()))
@@ -129,7 +129,7 @@ var Details = []output.Column[*argonv1.MachineView]{
 		if v.CpuPercent == nil {
 			return output.Plain("")
 		}
-		return output.Plain(fmt.Sprintf("%d %% of a CPU lately", v.GetCpuPercent()))
+		return output.Plain(fmt.Sprintf("%d %% of a CPU (recent average)", v.GetCpuPercent()))
 	}},
 	{Name: "at next start", Value: func(v *argonv1.MachineView) output.Cell {
 		return output.Cell{Text: strings.Join(v.GetPendingRestart(), "; "), Color: output.Yellow}
@@ -137,7 +137,7 @@ var Details = []output.Column[*argonv1.MachineView]{
 	{Name: "changing", Value: func(v *argonv1.MachineView) output.Cell {
 		return output.Cell{Text: strings.Join(v.GetPendingHotplug(), "; "), Color: output.Yellow}
 	}},
-	{Name: "not changed", Value: func(v *argonv1.MachineView) output.Cell {
+	{Name: "hotplug error", Value: func(v *argonv1.MachineView) output.Cell {
 		return output.Cell{Text: v.GetMachine().GetStatus().GetDevicesDetail(), Color: output.Yellow}
 	}},
 	{Name: "closed ports", Value: func(v *argonv1.MachineView) output.Cell {
@@ -216,7 +216,7 @@ func formatCloudInit(b *argonv1.CloudInit) string {
 	if b == nil {
 		return ""
 	}
-	return fmt.Sprintf("user %s, %d SSH keys, revision %d", cmp.Or(b.GetUser(), "of the image"), len(b.GetSshKeys()), b.GetRevision())
+	return fmt.Sprintf("user %s, %d SSH keys, revision %d", cmp.Or(b.GetUser(), "from the image"), len(b.GetSshKeys()), b.GetRevision())
 }
 
 func startCommand(sess *session.Session) *cobra.Command {
@@ -230,12 +230,12 @@ func startCommand(sess *session.Session) *cobra.Command {
 	}
 	f := cliflag.AddFormat(cmd)
 	wait.Add(cmd)
-	boot := cmd.Flags().String("boot", "", "`once=WHAT`: boot from cd, floppy, network or disk until it resets")
+	boot := cmd.Flags().String("boot", "", "`once=DEVICE`: boot from cd, floppy, network or disk until the next reset")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		word, said := strings.CutPrefix(*boot, "once=")
 		once, known := record.FromWord[argonv1.BootFrom](word)
 		if !known || said != (word != "") {
-			return command.Usagef(cmd, "--boot %s: give once=cd, once=floppy, once=network or once=disk", *boot)
+			return command.Usagef(cmd, "invalid --boot %s (want once=cd, once=floppy, once=network or once=disk)", *boot)
 		}
 		if _, err := client.Call(ctx, c.Machines.StartMachine, &argonv1.StartMachineRequest{Name: args[0], BootOnce: once}); err != nil {
 			return err
@@ -250,16 +250,16 @@ func stopCommand(sess *session.Session) *cobra.Command {
 	var force bool
 	cmd := &cobra.Command{
 		Use:   "stop NAME",
-		Short: "Stop a machine and wait until it stands",
-		Long: `Presses the machine's power button and waits until it has shut down; after its
-stop timeout, or at once with --force, it is ended without asking.`,
+		Short: "Stop a machine and wait until it has stopped",
+		Long: `Presses the machine's power button and waits until it has shut down. The machine
+is killed after its stop timeout, or immediately with --force.`,
 		Example:           "  argon machine stop web\n  argon machine stop web --force",
 		Args:              command.Takes("NAME"),
 		ValidArgsFunction: completion.Args(sess, completion.MachineNames),
 	}
 	f := cliflag.AddFormat(cmd)
 	wait.Add(cmd)
-	cmd.Flags().BoolVar(&force, "force", false, "end it at once, as a power cut would")
+	cmd.Flags().BoolVar(&force, "force", false, "kill the machine immediately, like a power cut")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		if _, err := client.Call(ctx, c.Machines.StopMachine, &argonv1.StopMachineRequest{Name: args[0], Force: force}); err != nil {
 			return err
@@ -274,21 +274,21 @@ func removeCommand(sess *session.Session) *cobra.Command {
 	var yes confirm.Flag
 	cmd := &cobra.Command{
 		Use:   "rm NAME...",
-		Short: "Remove machines with the disks that were made with them",
-		Long: `Removes machines, with the disks that were made with them: from an image, by
-an import, a clone or a copy. Volumes that were made apart and given with
---volume or attached later stay, and are named.
+		Short: "Remove machines and the disks that were created with them",
+		Long: `Removes machines and the disks that were created with them, from an image or by
+an import or a clone. Volumes that were created separately and attached with
+--volume or later are kept and listed.
 
 If snapshots or checkpoints would be lost, it lists them and asks for
 confirmation. Without a terminal it needs --yes.`,
 		Example: `  argon machine rm web
-  argon machine rm web --force          # although it runs
-  argon machine rm web --keep-volumes   # its disks stay`,
+  argon machine rm web --force          # even if it is running
+  argon machine rm web --keep-volumes   # keep its disks`,
 		Args:              command.TakesSome("NAME"),
 		ValidArgsFunction: completion.Each(sess, completion.MachineNames),
 	}
-	cmd.Flags().BoolVar(&req.Force, "force", false, "also when it runs: end it at once")
-	cmd.Flags().BoolVar(&req.KeepVolumes, "keep-volumes", false, "keep its disks")
+	cmd.Flags().BoolVar(&req.Force, "force", false, "remove the machine even if it is running, killing it immediately")
+	cmd.Flags().BoolVar(&req.KeepVolumes, "keep-volumes", false, "keep the machine's disks")
 	yes.Add(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		return sess.ForEach(args, "machine %s removed", func(name string) error {
@@ -297,7 +297,7 @@ confirmation. Without a terminal it needs --yes.`,
 					Name: name, Force: req.GetForce(), KeepVolumes: req.GetKeepVolumes(), AcceptedLosses: accepted,
 				})
 				if kept := res.GetKeptVolumes(); err == nil && len(kept) > 0 {
-					fmt.Fprintf(sess.Err, "made apart, and kept: volume %s (argon volume rm)\n", strings.Join(kept, ", "))
+					fmt.Fprintf(sess.Err, "kept separately created volume %s (argon volume rm)\n", strings.Join(kept, ", "))
 				}
 				return err
 			})

@@ -24,10 +24,10 @@ func migrateCommand(sess *session.Session) *cobra.Command {
 	var cancel, noWait bool
 	cmd := &cobra.Command{
 		Use:   "migrate NAME",
-		Short: "Move a machine to another server while it runs",
-		Long: `Copies the machine's memory to another server while it runs, lets it stand still
-for a moment, and goes on there; its disks, its published ports and its console
-follow. If anything goes wrong before that, it stays where it is.`,
+		Short: "Live-migrate a machine to another server",
+		Long: `Copies a running machine's memory to another server, pauses the machine briefly,
+and resumes it there. Its disks, published ports and console follow. If the
+migration fails before the handover, the machine stays on its current server.`,
 		Example: `  argon machine migrate web              # the cluster chooses
   argon machine migrate web --to beta --timeout 2m
   argon machine migrate web --cancel`,
@@ -36,14 +36,14 @@ follow. If anything goes wrong before that, it stays where it is.`,
 	}
 	f := cliflag.AddFormat(cmd)
 	flags := cmd.Flags()
-	flags.StringVar(&req.ToServer, "to", "", "the `SERVER` to go to (default: the cluster chooses)")
-	flags.DurationVar(&timeout, "timeout", 10*time.Minute, "give it up if it is not done by then")
-	flags.BoolVar(&cancel, "cancel", false, "give up the migration that is under way")
-	flags.BoolVar(&noWait, "no-wait", false, "return at once")
+	flags.StringVar(&req.ToServer, "to", "", "target `SERVER` (default: chosen by the cluster)")
+	flags.DurationVar(&timeout, "timeout", 10*time.Minute, "abort the migration if it has not completed within this time")
+	flags.BoolVar(&cancel, "cancel", false, "cancel the migration in progress")
+	flags.BoolVar(&noWait, "no-wait", false, "do not wait for the migration to complete")
 	completion.Flag(sess, cmd, "to", completion.ServerNames)
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) (err error) {
 		if req.Timeout, err = cliflag.WholeSeconds(timeout); err != nil {
-			return command.Usagef(cmd, "--timeout %v: at least a second, in whole seconds", timeout)
+			return command.Usagef(cmd, "invalid --timeout %v (want whole seconds, at least 1s)", timeout)
 		}
 		return command.Exclusive(cmd, "cancel", "to")
 	}
@@ -68,7 +68,7 @@ follow. If anything goes wrong before that, it stays where it is.`,
 	return cmd
 }
 
-// orderMigration asks for a migration, or for the end of the one under way.
+// requestMigration starts a migration, or cancels the one in progress.
 func orderMigration(ctx context.Context, c *client.Client, req *argonv1.MigrateMachineRequest, name string, cancel bool) (*argonv1.MachineView, error) {
 	if cancel {
 		res, err := client.Call(ctx, c.Machines.CancelMigration, &argonv1.CancelMigrationRequest{Name: name})
@@ -79,11 +79,12 @@ func orderMigration(ctx context.Context, c *client.Client, req *argonv1.MigrateM
 	return res.GetMachine(), err
 }
 
-// awaitMigration looks until the migration is over, and says how it ended.
+// awaitMigration watches a machine until its migration ends. It returns an error if the outcome is
+// not the requested one.
 func awaitMigration(ctx context.Context, c *client.Client, v *argonv1.MachineView, cancel bool, say func(string)) (*argonv1.MachineView, error) {
 	name, id := v.GetMachine().GetMeta().GetName(), v.GetMachine().GetAssignment().GetMigration().GetId()
 	if id == "" {
-		id = v.GetMachine().GetAssignment().GetLastMigration().GetId() // it was over at once
+		id = v.GetMachine().GetAssignment().GetLastMigration().GetId() // The migration has already ended.
 	}
 	err := watch.Until(ctx, c.Machines.WatchMachine, &argonv1.WatchMachineRequest{Name: name}, func(res *argonv1.WatchMachineResponse) (bool, error) {
 		v = res.GetMachine()
@@ -96,14 +97,14 @@ func awaitMigration(ctx context.Context, c *client.Client, v *argonv1.MachineVie
 	return v, err
 }
 
-// migrated reports whether a migration that ended is over for who waits for it.
+// migrated reports whether the wait for an ended migration is over.
 func migrated(v *argonv1.MachineView, id string, cancel bool) (bool, error) {
 	name, last := v.GetMachine().GetMeta().GetName(), v.GetMachine().GetAssignment().GetLastMigration()
 	switch moved := last.GetFailure() == ""; {
 	case last.GetId() != id:
-		return true, nil // there was another one since
+		return true, nil // Another migration has happened since.
 	case moved && cancel:
-		return false, fmt.Errorf("machine %s: it was too late: it runs on %s", name, v.GetServerName())
+		return false, fmt.Errorf("machine %s: too late to cancel: it is running on %s", name, v.GetServerName())
 	case !moved && !cancel:
 		return false, fmt.Errorf("machine %s stays on %s: %s", name, v.GetServerName(), last.GetFailure())
 	default:
@@ -111,27 +112,27 @@ func migrated(v *argonv1.MachineView, id string, cancel bool) (bool, error) {
 	}
 }
 
-// settled reports whether a machine that has moved goes on, or will not: it was
-// stopped, or lost with its new server.
+// settled reports whether a migrated machine has resumed or never will, because it was stopped or
+// its new server failed.
 func settled(m *argonv1.Machine) bool {
 	return m.GetAssignment().GetLastMigration().GetResumed() != nil || !record.ToRun(m) || !record.Running(m)
 }
 
-// migrationState says how far a migration is.
+// migrationState describes a migration's progress.
 func migrationState(m *argonv1.Migration) string {
 	p := m.GetProgress()
 	if m.GetPhase() == argonv1.MigrationPhase_MIGRATION_PHASE_PREPARING || p == nil {
-		return "the other server is being made ready"
+		return "preparing the target server"
 	}
-	s := fmt.Sprintf("%s copied, %s to go, would stand still for %d ms",
+	s := fmt.Sprintf("%s copied, %s remaining, expected downtime %d ms",
 		output.Bytes(p.GetTransferredBytes()), output.Bytes(p.GetRemainingBytes()), p.GetExpectedDowntime().AsDuration().Milliseconds())
 	if p.GetThrottlePercent() > 0 {
-		s += fmt.Sprintf(", slowed down by %d %%", p.GetThrottlePercent())
+		s += fmt.Sprintf(", throttled by %d %%", p.GetThrottlePercent())
 	}
 	return s
 }
 
-// lastMigration says in a line how the last migration ended.
+// lastMigration describes the current or last migration in one line.
 func lastMigration(m *argonv1.Machine) string {
 	switch r := m.GetAssignment().GetLastMigration(); {
 	case m.GetAssignment().GetMigration() != nil:
@@ -141,7 +142,7 @@ func lastMigration(m *argonv1.Machine) string {
 	case r.GetFailure() != "":
 		return "failed: " + r.GetFailure()
 	case r.GetResumed() != nil:
-		return fmt.Sprintf("stood still for %d ms", r.GetResumed().AsTime().Sub(r.GetPaused().AsTime()).Milliseconds())
+		return fmt.Sprintf("downtime %d ms", r.GetResumed().AsTime().Sub(r.GetPaused().AsTime()).Milliseconds())
 	default:
 		return "moved"
 	}

@@ -8,18 +8,18 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// Nobody waits for a machine that has moved and will never say that it goes on.
+// The CLI does not wait for a migrated machine that will never report its resume.
 func TestSettled(t *testing.T) {
 	for name, c := range map[string]struct {
 		change func(*argonv1.Machine)
 		want   bool
 	}{
-		"it is about to go on":        {func(*argonv1.Machine) {}, false},
-		"it goes on":                  {func(m *argonv1.Machine) { m.Assignment.LastMigration.Resumed = timestamppb.Now() }, true},
-		"it was stopped":              {func(m *argonv1.Machine) { m.Run.Desired = argonv1.DesiredState_DESIRED_STATE_STOPPED }, true},
-		"it is started elsewhere":     {func(m *argonv1.Machine) { m.Assignment.Epoch = 5 }, true},
-		"it has no server any more":   {func(m *argonv1.Machine) { m.Status.State = argonv1.MachineState_MACHINE_STATE_PENDING }, true},
-		"its disk is full over there": {func(m *argonv1.Machine) { m.Status.State = argonv1.MachineState_MACHINE_STATE_PAUSED }, true},
+		"about to resume":                     {func(*argonv1.Machine) {}, false},
+		"resumed":                             {func(m *argonv1.Machine) { m.Assignment.LastMigration.Resumed = timestamppb.Now() }, true},
+		"stopped":                             {func(m *argonv1.Machine) { m.Run.Desired = argonv1.DesiredState_DESIRED_STATE_STOPPED }, true},
+		"restarted elsewhere":                 {func(m *argonv1.Machine) { m.Assignment.Epoch = 5 }, true},
+		"unassigned":                          {func(m *argonv1.Machine) { m.Status.State = argonv1.MachineState_MACHINE_STATE_PENDING }, true},
+		"paused by a full disk on the target": {func(m *argonv1.Machine) { m.Status.State = argonv1.MachineState_MACHINE_STATE_PAUSED }, true},
 	} {
 		m := &argonv1.Machine{
 			Run: &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING}, Assignment: &argonv1.Assignment{Epoch: 4, LastMigration: &argonv1.MigrationReport{Id: "i"}},
@@ -27,7 +27,7 @@ func TestSettled(t *testing.T) {
 		}
 		c.change(m)
 		if got := settled(m); got != c.want {
-			t.Errorf("%s: settled is %v", name, got)
+			t.Errorf("%s: settled() = %v", name, got)
 		}
 	}
 }

@@ -18,35 +18,35 @@ import (
 )
 
 func networkCommand(sess *session.Session) *cobra.Command {
-	return command.Group("network", "Networks that a machine is in",
+	return command.Group("network", "Manage a machine's network interfaces",
 		`  argon machine network add web office
   argon machine network ls web`,
 		networkListCommand(sess),
-		machineNetworkChange(sess, "add", "Have machine MACHINE join a network",
-			`Gives a machine an interface in a network. One that runs gets a network card;
-its system has to ask for an address there, as most do by themselves.`,
+		machineNetworkChange(sess, "add", "Connect a machine to a network",
+			`Adds an interface in a network to a machine. A running machine gets a new
+NIC. The guest must request an address on it, which most do automatically.`,
 			"  argon machine network add web office\n  argon machine network add web shop,ip=10.128.0.50",
 			func(req *argonv1.SetMachineRequest, n *argonv1.NetworkInterface) {
 				req.JoinNetworks = append(req.JoinNetworks, n)
 			}),
-		machineNetworkChange(sess, "set", "Give a machine another address in a network",
-			`Gives a machine another address in a network that it is in. One that runs gets a
-new network card, and lets go of the old one.`,
+		machineNetworkChange(sess, "set", "Change a machine's address in a network",
+			`Changes a machine's address in one of its networks. A running machine gets a new
+NIC, and the old one is unplugged.`,
 			"  argon machine network set web shop,ip=10.128.0.51",
 			func(req *argonv1.SetMachineRequest, n *argonv1.NetworkInterface) {
 				req.JoinNetworks, req.LeaveNetworks = append(req.JoinNetworks, n), append(req.LeaveNetworks, n.GetNetworkId())
 			}),
-		machineNetworkChange(sess, "rm", "Have a machine leave a network",
-			`Takes a machine out of a network. One that runs is asked to let go of its card
-there, which passes nothing from then on. The first card stays until the machine
-is stopped: published ports lead there.`,
+		machineNetworkChange(sess, "rm", "Disconnect a machine from a network",
+			`Removes a machine from a network. A running guest is asked to release the NIC,
+which stops passing traffic immediately. The first NIC stays until the machine
+is stopped, because published ports forward to it.`,
 			"  argon machine network rm web office",
 			func(req *argonv1.SetMachineRequest, n *argonv1.NetworkInterface) {
 				req.LeaveNetworks = append(req.LeaveNetworks, n.GetNetworkId())
 			}))
 }
 
-// machineNetworkChange is a command that changes a machine's networks.
+// machineNetworkChange returns a command that changes a machine's networks.
 func machineNetworkChange(sess *session.Session, verb, short, long, example string, ask func(*argonv1.SetMachineRequest, *argonv1.NetworkInterface)) *cobra.Command {
 	network := "NETWORK[,ip=IP][,mac=MAC]"
 	if verb == "rm" {
@@ -71,7 +71,7 @@ func machineNetworkChange(sess *session.Session, verb, short, long, example stri
 
 func networkListCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "ls MACHINE", Short: "List a machine's networks, and its addresses there", Example: "  argon machine network ls web",
+		Use: "ls MACHINE", Short: "List a machine's networks and addresses", Example: "  argon machine network ls web",
 		Args: command.Takes("MACHINE"), ValidArgsFunction: completion.Args(sess, completion.MachineNames),
 	}
 	f := cliflag.AddFormat(cmd)
@@ -91,15 +91,15 @@ func networkListCommand(sess *session.Session) *cobra.Command {
 			{Name: "addresses", Value: func(n *argonv1.NetworkInterface) output.Cell {
 				return output.Plain(output.OrDash(strings.Join(n.GetAddresses(), ", ")))
 			}},
-			{Name: "hardware address", Value: func(n *argonv1.NetworkInterface) output.Cell { return output.Plain(n.GetMac()) }},
+			{Name: "mac", Value: func(n *argonv1.NetworkInterface) output.Cell { return output.Plain(n.GetMac()) }},
 		})
 	})
 	return cmd
 }
 
-// addNetworks gives a command that makes a machine the flag for its networks.
+// addNetworks adds the --network flag to a command that creates a machine.
 func addNetworks(sess *session.Session, cmd *cobra.Command, networks *[]string) {
-	cmd.Flags().StringArrayVar(networks, "network", nil, "be in this network, with an address of its own, `NAME[,ip=IP][,mac=MAC]`; repeated (default: the one called default, if there is one)")
+	cmd.Flags().StringArrayVar(networks, "network", nil, "connect to a network, `NAME[,ip=IP][,mac=MAC]` (repeatable; default: the network named default, if it exists)")
 	cmd.MarkFlagsMutuallyExclusive("network", "networks")
 	completion.Flag(sess, cmd, "network", completion.NetworkNames)
 }

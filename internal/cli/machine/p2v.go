@@ -23,9 +23,10 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/nbd/nbdclient"
 )
 
-// This file: `argon machine import NAME --ssh HOST`, which makes a machine of a host that runs.
+// This file implements `argon machine import NAME --ssh HOST`, which converts a running host to a
+// machine (P2V).
 
-// absorbFlags say which host, and whether this is the last copy.
+// p2vFlags selects the source host and whether this is the final copy.
 type absorbFlags struct {
 	host, command, stop string
 	disks               []string
@@ -34,15 +35,15 @@ type absorbFlags struct {
 
 func (f *absorbFlags) add(cmd *cobra.Command) {
 	flags := cmd.Flags()
-	flags.StringVar(&f.host, "ssh", "", "copy the disks of this `HOST`, which runs, such as root@old; run this on a server")
-	flags.StringVar(&f.command, "ssh-command", "ssh", "how it is reached, such as 'ssh -p 2222'")
-	flags.StringArrayVar(&f.disks, "disk", []string{"/dev/sda"}, "a disk of that host; repeated, the first one boots")
-	flags.BoolVar(&f.sudo, "sudo", false, "read them with sudo there")
-	flags.BoolVar(&f.last, "last", false, "this is the last copy: make the machine")
-	flags.StringVar(&f.stop, "stop", "", "before the last copy, run this `COMMAND` there, so that nothing writes any more")
+	flags.StringVar(&f.host, "ssh", "", "copy the disks of the running `HOST`, such as root@old; run this on a server")
+	flags.StringVar(&f.command, "ssh-command", "ssh", "SSH command for reaching the source host, such as 'ssh -p 2222'")
+	flags.StringArrayVar(&f.disks, "disk", []string{"/dev/sda"}, "disk of the source host (repeatable; the first is the boot disk)")
+	flags.BoolVar(&f.sudo, "sudo", false, "use sudo to read the source host's disks")
+	flags.BoolVar(&f.last, "last", false, "make the final copy and create the machine")
+	flags.StringVar(&f.stop, "stop", "", "`COMMAND` to run on the source host before the final copy, to stop all writes")
 }
 
-// reach is the host, with how sh is run there.
+// sourceHost returns the source host with the command that runs sh on it.
 func (f *absorbFlags) reach() p2v.Host {
 	words := append(strings.Fields(f.command), f.host)
 	if f.sudo {
@@ -51,16 +52,17 @@ func (f *absorbFlags) reach() p2v.Host {
 	return p2v.Host{Shell: append(words, "sh", "-s")}
 }
 
-// taken is a disk of the host with the volume that becomes the same, which is attached here at uri.
+// p2vDisk is a disk of the source host and its target volume, which is attached locally at uri.
 type taken struct {
 	disk, volume, uri string
 	about             p2v.About
 }
 
-// absorb copies what has changed since the last copy, and makes the machine after the last one.
+// importHost copies the changes since the previous pass. After the final pass, it creates the
+// machine.
 func absorb(ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.CreateMachineRequest, f *absorbFlags) (*argonv1.MachineView, error) {
 	if _, err := client.Call(ctx, c.Machines.GetMachine, &argonv1.GetMachineRequest{Name: req.GetName()}); err == nil {
-		return nil, fmt.Errorf("machine import: there is a machine %s already: choose another name", req.GetName())
+		return nil, fmt.Errorf("machine import: machine %s already exists: choose another name", req.GetName())
 	}
 	attached, detach := context.WithCancel(ctx)
 	defer detach()
@@ -88,12 +90,12 @@ func absorb(ctx context.Context, sess *session.Session, c *client.Client, req *a
 	if err := awaitDetached(ctx, c, s.GetVolumeIds()); err != nil || !f.last {
 		return nil, err
 	}
-	req.Replicas = 0 // its volumes have theirs
+	req.Replicas = 0 // the volumes already have their replica count
 	res, err := client.Call(ctx, c.Machines.CreateMachine, req)
 	return res.GetMachine(), err
 }
 
-// takeDisks looks at the host's disks, and has their volumes attached until ctx ends.
+// prepareDisks inspects the host's disks and keeps their target volumes attached until ctx is done.
 func takeDisks(ctx context.Context, c *client.Client, req *argonv1.CreateMachineRequest, f *absorbFlags) (all []taken, err error) {
 	for i, disk := range f.disks {
 		one := taken{disk: disk, volume: req.GetName()}
@@ -114,7 +116,7 @@ func takeDisks(ctx context.Context, c *client.Client, req *argonv1.CreateMachine
 			return nil, err
 		}
 		if !stream.Receive() {
-			return nil, cmp.Or(stream.Err(), fmt.Errorf("machine import: volume %s can't be attached", one.volume))
+			return nil, cmp.Or(stream.Err(), fmt.Errorf("machine import: cannot attach volume %s", one.volume))
 		}
 		one.uri = stream.Msg().GetUri()
 		context.AfterFunc(ctx, func() { _ = stream.Close() })
@@ -123,7 +125,8 @@ func takeDisks(ctx context.Context, c *client.Client, req *argonv1.CreateMachine
 	return all, nil
 }
 
-// awaitDetached gives a server some time to let go of volumes. If it does not, the next call says so.
+// awaitDetached waits up to 30 seconds for volumes to be detached. On timeout, the next API call
+// reports the problem.
 func awaitDetached(ctx context.Context, c *client.Client, volumes []string) error {
 	for end := time.Now().Add(30 * time.Second); len(volumes) > 0 && time.Now().Before(end); {
 		res, err := client.Call(ctx, c.Volumes.GetVolume, &argonv1.GetVolumeRequest{Name: volumes[0]})
@@ -139,7 +142,7 @@ func awaitDetached(ctx context.Context, c *client.Client, volumes []string) erro
 	return nil
 }
 
-// copyHost copies all disks once, and says how long the host has stood still, or will have to.
+// copyHost makes one pass over all disks, and prints the host's actual or expected downtime.
 func copyHost(ctx context.Context, sess *session.Session, f *absorbFlags, all []taken) error {
 	began := time.Now()
 	if f.last && f.stop != "" {
@@ -154,20 +157,22 @@ func copyHost(ctx context.Context, sess *session.Session, f *absorbFlags, all []
 			return err
 		}
 		compared += p.Compared
-		fmt.Fprintf(sess.Err, "%s: %s of %s had changed\n", one.disk, output.Bytes(uint64(p.Copied)), output.Bytes(uint64(p.Size)))
+		fmt.Fprintf(sess.Err, "%s: %s of %s changed\n", one.disk, output.Bytes(uint64(p.Copied)), output.Bytes(uint64(p.Size)))
 	}
 	if took := time.Since(began).Round(time.Second); f.last {
-		fmt.Fprintf(sess.Err, "the host has stood still for %s: leave it off\n", took)
+		fmt.Fprintf(sess.Err, "host downtime was %s; keep the host off\n", took)
 	} else {
-		fmt.Fprintf(sess.Err, "copied in %s; run this again to copy what changes from now on.\nWith --last the host stands still for %s to %[1]s, and the machine is made.\n", took, compared.Round(time.Second))
+		fmt.Fprintf(sess.Err, "copied in %s; run this again to copy further changes.\nWith --last, expect a downtime of %s to %[1]s before the machine is created.\n", took, compared.Round(time.Second))
 	}
 	return nil
 }
 
-// absorbedLabel marks a volume that a host is copied to, with its name: no other one is written to.
+// p2vLabel marks the target volume of a P2V import, and its value is the volume's name. No volume
+// without it is overwritten.
 const absorbedLabel = "absorbed"
 
-// volumeFor makes the volume, if there was no copy before. It has whole MiB, and so may be a little larger.
+// ensureVolume creates the target volume unless an earlier pass did. Its size is rounded up to
+// whole MiB.
 func volumeFor(ctx context.Context, c *client.Client, one taken, req *argonv1.CreateMachineRequest) error {
 	const mib = 1 << 20
 	size := (uint64(one.about.Size) + mib - 1) / mib * mib
@@ -181,9 +186,9 @@ func volumeFor(ctx context.Context, c *client.Client, one taken, req *argonv1.Cr
 	case err != nil:
 		return err
 	case res.GetVolume().GetVolume().GetMeta().GetLabels()[absorbedLabel] != one.volume:
-		return fmt.Errorf("machine import: volume %s is no earlier copy of a host, and would be overwritten: choose another name", one.volume)
+		return fmt.Errorf("machine import: volume %s exists and is not from an earlier copy of a host: choose another name", one.volume)
 	case res.GetVolume().GetVolume().GetSizeBytes() != size:
-		return fmt.Errorf("machine import: disk %s has %s, and volume %s, to which it was copied, %s: choose another name, or remove that volume",
+		return fmt.Errorf("machine import: disk %s has size %s, but its earlier copy in volume %s has size %s: choose another name, or remove that volume",
 			one.disk, output.Bytes(uint64(one.about.Size)), one.volume, output.Bytes(res.GetVolume().GetVolume().GetSizeBytes()))
 	}
 	return nil
@@ -192,7 +197,7 @@ func volumeFor(ctx context.Context, c *client.Client, one taken, req *argonv1.Cr
 func copyDisk(ctx context.Context, sess *session.Session, host p2v.Host, one taken) (p2v.Pass, error) {
 	volume, err := nbdclient.DialURI(ctx, one.uri)
 	if err != nil {
-		return p2v.Pass{}, fmt.Errorf("reach volume %s: run this on the server that is asked: %w", one.volume, err)
+		return p2v.Pass{}, fmt.Errorf("connect to volume %s (run this on the server that the CLI is connected to): %w", one.volume, err)
 	}
 	bar := &transfer.PhaseBar{Sess: sess}
 	p, err := host.Copy(ctx, one.disk, one.about, volume, func(what string, done, total int64) { bar.Show(what+" "+one.disk, uint64(done), uint64(total)) })

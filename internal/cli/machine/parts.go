@@ -15,7 +15,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/workload"
 )
 
-// partFlags are what `machine set` changes beside sizes and limits.
+// partFlags holds the flags of `machine set` other than sizes and limits.
 type partFlags struct {
 	ports, unpublish []string
 	labels           cliflag.Labels
@@ -27,10 +27,10 @@ var partFlagNames = []string{"publish", "unpublish", "attach", "detach", "boot",
 func (p *partFlags) add(sess *session.Session, cmd *cobra.Command, req *argonv1.SetMachineRequest) {
 	flags := cmd.Flags()
 	workload.AddPublish(cmd, &p.ports)
-	flags.StringSliceVar(&p.unpublish, "unpublish", nil, "publish this `PORT[/udp]` of the cluster no more; repeated")
-	flags.StringArrayVar(&req.Attach, "attach", nil, "make this volume a disk of it, also while it runs; repeated")
-	flags.StringArrayVar(&req.Detach, "detach", nil, "let go of the disk with this volume, which stays; repeated")
-	flags.StringVar(&req.Boot, "boot", "", "boot from the disk with this volume; stopped only")
+	flags.StringSliceVar(&p.unpublish, "unpublish", nil, "stop publishing the cluster port `PORT[/udp]` (repeatable)")
+	flags.StringArrayVar(&req.Attach, "attach", nil, "attach this volume as a disk, even while the machine runs (repeatable)")
+	flags.StringArrayVar(&req.Detach, "detach", nil, "detach this volume and keep it (repeatable)")
+	flags.StringVar(&req.Boot, "boot", "", "make this volume the boot disk; the machine must be stopped")
 	p.labels.Add(cmd)
 	cliflag.AddProtectionChange(cmd)
 	for _, name := range []string{"attach", "detach", "boot"} {
@@ -38,7 +38,7 @@ func (p *partFlags) add(sess *session.Session, cmd *cobra.Command, req *argonv1.
 	}
 }
 
-// read puts what needs reading into the request.
+// read parses the flag values into req.
 func (p *partFlags) read(cmd *cobra.Command, req *argonv1.SetMachineRequest) (err error) {
 	if req.Publish, err = workload.ParsePorts(p.ports); err != nil {
 		return command.Usagef(cmd, "%v", err)
@@ -47,7 +47,7 @@ func (p *partFlags) read(cmd *cobra.Command, req *argonv1.SetMachineRequest) (er
 		ports, err := workload.ParsePorts([]string{port})
 		switch {
 		case err != nil || strings.Contains(port, ":"):
-			return command.Usagef(cmd, "--unpublish %q is no port such as 8080 or 53/udp", port)
+			return command.Usagef(cmd, "invalid --unpublish %q (want a port such as 8080 or 53/udp)", port)
 		case ports[0].GetUdp():
 			req.UnpublishUdp = append(req.UnpublishUdp, ports[0].GetClusterPort())
 		default:
@@ -62,9 +62,9 @@ func (p *partFlags) read(cmd *cobra.Command, req *argonv1.SetMachineRequest) (er
 func renameCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "rename NAME NEWNAME",
-		Short: "Give a machine another name",
-		Long: `Gives a machine another name, also while it runs. Its volumes keep theirs, and
-what it calls itself inside stays as it is.`,
+		Short: "Rename a machine",
+		Long: `Renames a machine, even while it is running. Its volumes keep their names, and
+the guest's hostname does not change.`,
 		Example:           "  argon machine rename web web-old",
 		Args:              command.Takes("NAME", "NEWNAME"),
 		ValidArgsFunction: completion.Args(sess, completion.MachineNames),
@@ -83,9 +83,9 @@ what it calls itself inside stays as it is.`,
 func resetCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "reset NAME",
-		Short: "Press a machine's reset button",
-		Long: `Presses the reset button of a machine that runs: it boots anew at once, and what
-it did not write to its disks is lost. To let it shut down first, use "restart".`,
+		Short: "Hard-reset a machine",
+		Long: `Hard-resets a running machine. It reboots immediately, and data not yet written
+to its disks is lost. To shut it down cleanly first, use "restart".`,
 		Example:           "  argon machine reset web",
 		Args:              command.Takes("NAME"),
 		ValidArgsFunction: completion.Args(sess, completion.MachineNames),
@@ -107,16 +107,16 @@ func restartCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "restart NAME",
 		Short: "Stop a machine and start it again",
-		Long: `Presses the machine's power button, waits until it has shut down, and starts
-it again, with what has waited for its next start. After its stop timeout, or at
-once with --force, it is ended without asking.`,
+		Long: `Presses the machine's power button, waits until it has shut down, and starts it
+again with any pending changes. The machine is powered off after its stop
+timeout, or immediately with --force.`,
 		Example:           "  argon machine restart web\n  argon machine restart web --force",
 		Args:              command.Takes("NAME"),
 		ValidArgsFunction: completion.Args(sess, completion.MachineNames),
 	}
 	f := cliflag.AddFormat(cmd)
 	wait.Add(cmd)
-	cmd.Flags().BoolVar(&force, "force", false, "end it at once, as a power cut would")
+	cmd.Flags().BoolVar(&force, "force", false, "power the machine off immediately instead of shutting it down")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		res, err := client.Call(ctx, c.Machines.RestartMachine, &argonv1.RestartMachineRequest{Name: args[0], Force: force})
 		if err != nil {

@@ -18,31 +18,32 @@ import (
 	"github.com/argon-cluster/argon/internal/image"
 )
 
-// This file: `argon machine run`.
+// This file implements `argon machine run`.
 
 func runCommand(sess *session.Session) *cobra.Command {
 	var flags runFlags
 	var wait cliflag.Wait
 	cmd := &cobra.Command{
 		Use:   "run NAME [FILE] [-- ARGUMENT...]",
-		Short: "Run a program in a machine of its own",
-		Long: `Makes a machine that runs the program of an image and nothing else, on a kernel
-of its own: for what must be kept apart from others better than a container does
-it. It is a machine like any other: it starts elsewhere if its server is lost,
-can be migrated, and has snapshots.
+		Short: "Run a container image in its own virtual machine",
+		Long: `Creates a machine that runs only a container image's process, on its own kernel.
+Use it for workloads that need stronger isolation than a container. Like any
+other machine, it restarts elsewhere if its server is lost, can be
+live-migrated, and supports snapshots.
 
 ` + workload.AppSources + `
 
-A volume is given as NAME:PATH, and is made if it is not there. Behind a comma
-may follow size=SIZE (10GiB), replicas=N (2), local for one that stays on its
-server, class=CLASS and only-on=KEY=VALUE for the disks and servers that may
-keep it, xfs instead of ext4, and ro for one that is only read.
+A volume is given as NAME:PATH and is created if it does not exist. These
+comma-separated options may follow: size=SIZE (default 10GiB), replicas=N
+(default 2), local for a volume that stays on its server, class=CLASS and
+only-on=KEY=VALUE to select its disks and servers, xfs instead of ext4, and ro
+for read-only.
 
-What the program prints is on the machine's console. A stop asks it to end. When
-it ends by itself, the machine is switched off. What it writes stays: its disk
-begins with the image's files.
+The process's output goes to the machine's console. Stopping the machine asks
+the process to exit, and the machine powers off when it exits. The disk starts
+with the image's files and keeps what the process writes.
 
-The kernel is that of the server that is asked, which needs to have one.`,
+The kernel comes from the server that handles the request, which must have one.`,
 		Example: `  argon machine run web --image nginx:1.27 --publish 80:80
   argon machine run guest ./service --memory 256MiB -- --listen :80
   argon machine run files --image minio/minio --volume files:/data,xfs \
@@ -64,7 +65,7 @@ The kernel is that of the server that is asked, which needs to have one.`,
 			return err
 		}
 		req.Image = disk
-		res, err := session.CallWithProgress(ctx, sess, "making machine "+req.GetName(), c.Machines.CreateMachine, req)
+		res, err := session.CallWithProgress(ctx, sess, "creating machine "+req.GetName(), c.Machines.CreateMachine, req)
 		if err != nil {
 			imagecmd.RemoveUnused(ctx, sess, c, imported)
 			return err
@@ -76,10 +77,10 @@ The kernel is that of the server that is asked, which needs to have one.`,
 	return cmd
 }
 
-// usualDisk is what such a machine's disk has if nobody says more, in bytes.
+// defaultRunDisk is the default disk size of such a machine, in bytes.
 const usualDisk = 10 << 30
 
-// runFlags say what a machine is to be, and what it runs.
+// runFlags configures a machine and the process that it runs.
 type runFlags struct {
 	createFlags
 	image               string
@@ -92,18 +93,19 @@ func (r *runFlags) add(sess *session.Session, cmd *cobra.Command) {
 	r.disk.Bytes = usualDisk
 	r.addAny(sess, cmd)
 	f := cmd.Flags()
-	f.StringVar(&r.image, "image", "", "run this image, `IMAGE|FILE`")
-	f.Var(&r.disk, "disk", "size of its disk, which grows as it is written to; a number alone is GiB")
-	f.StringArrayVarP(&r.container.Environment, "env", "e", nil, "set this variable for it, `NAME=VALUE`; repeated")
-	f.StringVar(&r.container.User, "user", "", "run it as this `USER[:GROUP]` (default: the image's)")
-	f.StringVar(&r.container.WorkDir, "workdir", "", "begin in this `DIR` (default: the image's)")
+	f.StringVar(&r.image, "image", "", "image to run, `IMAGE|FILE`")
+	f.Var(&r.disk, "disk", "size of the thin-provisioned disk; a plain number means GiB")
+	f.StringArrayVarP(&r.container.Environment, "env", "e", nil, "set an environment variable, `NAME=VALUE` (repeatable)")
+	f.StringVar(&r.container.User, "user", "", "run as `USER[:GROUP]` (default: the image's user)")
+	f.StringVar(&r.container.WorkDir, "workdir", "", "working directory `DIR` (default: the image's)")
 	secret.AddFlags(cmd, &r.secrets, &r.envSecrets)
-	f.StringArrayVar(&r.volumes, "volume", nil, "mount this `VOLUME`, such as data:/var/data,size=20GiB; repeated")
+	f.StringArrayVar(&r.volumes, "volume", nil, "mount a `VOLUME`, such as data:/var/data,size=20GiB (repeatable)")
 	completion.Flag(sess, cmd, "image", completion.ImageNames)
-	_ = f.MarkHidden("firmware") // the disk is made for one
+	_ = f.MarkHidden("firmware") // the disk is built for one firmware
 }
 
-// request reads the flags. Its image is what was said, not yet one of the cluster.
+// request builds the request from the flags. Its image is the source that the user gave, which has
+// not been imported yet.
 func (r *runFlags) request(cmd *cobra.Command, args []string) (*argonv1.CreateMachineRequest, error) {
 	own := args
 	if at := cmd.ArgsLenAtDash(); at >= 0 {
@@ -114,11 +116,11 @@ func (r *runFlags) request(cmd *cobra.Command, args []string) (*argonv1.CreateMa
 		r.req.Image = imagecmd.FileSource(own[1])
 	}
 	if r.req.GetImage() == "" {
-		return nil, command.Usagef(cmd, "say what it runs: --image IMAGE, or a FILE")
+		return nil, command.Usagef(cmd, "specify what to run with --image IMAGE or a FILE")
 	}
 	for _, e := range r.container.GetEnvironment() {
 		if name, _, ok := strings.Cut(e, "="); !ok || name == "" {
-			return nil, command.Usagef(cmd, "--env %q is not NAME=VALUE", e)
+			return nil, command.Usagef(cmd, "invalid --env %q (want NAME=VALUE)", e)
 		}
 	}
 	files, err := secret.ParseFiles(r.secrets)
@@ -133,7 +135,7 @@ func (r *runFlags) request(cmd *cobra.Command, args []string) (*argonv1.CreateMa
 	if r.req.Volumes, err = workload.ParseAppVolumes(r.volumes); err != nil {
 		return nil, command.Usagef(cmd, "%v", err)
 	}
-	r.volumes = nil // they are not there for sure
+	r.volumes = nil // these volumes may not exist yet
 	req, err := r.createFlags.request(cmd, own[0])
 	if err != nil {
 		return nil, err

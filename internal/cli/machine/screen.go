@@ -29,18 +29,18 @@ func vncCommand(sess *session.Session) *cobra.Command {
 	var listen string
 	cmd := &cobra.Command{
 		Use:   "vnc NAME",
-		Short: "Give a VNC viewer the way to a machine's screen",
-		Long: `Leads a VNC viewer on this host to a machine's screen, wherever the machine
-runs, until interrupted. The viewer connects to a port of 127.0.0.1, which
-everybody on this host can do meanwhile; or, if --listen names a path, to a unix
-socket, which only you can.`,
+		Short: "Forward a machine's screen to a VNC viewer",
+		Long: `Forwards a machine's screen to a VNC viewer on this host until interrupted,
+wherever the machine runs. By default it listens on a port of 127.0.0.1, which
+any user on this host can connect to. If --listen is a path, it listens on a
+Unix socket that only you can access.`,
 		Example: `  argon machine vnc web
   argon machine vnc web --listen 127.0.0.1:5901
   argon machine vnc web --listen /tmp/web.vnc & vncviewer /tmp/web.vnc`,
 		Args:              command.Takes("NAME"),
 		ValidArgsFunction: completion.Args(sess, completion.MachineNames),
 	}
-	cmd.Flags().StringVar(&listen, "listen", "127.0.0.1:0", "`ADDRESS` to listen on, with port 0 for a free one; or the path of a unix socket")
+	cmd.Flags().StringVar(&listen, "listen", "127.0.0.1:0", "`ADDRESS` to listen on (port 0 selects a free port), or the path of a Unix socket")
 	completion.Files(cmd, "listen")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		ln, hint, err := ListenForViewer(ctx, listen)
@@ -48,11 +48,11 @@ socket, which only you can.`,
 			return fmt.Errorf("machine vnc: %w", err)
 		}
 		defer ln.Close()
-		// Now, not when a viewer comes: that it can't be seen is an answer.
+		// Report an unavailable display now rather than when a viewer connects.
 		if err := tryDisplay(ctx, c, args[0]); err != nil {
 			return err
 		}
-		fmt.Fprintf(sess.Err, "the screen of %s is at %s until ctrl-c; see it with: %s\n", args[0], ln.Addr(), hint)
+		fmt.Fprintf(sess.Err, "the screen of %s is available at %s until ctrl-c; connect with: %s\n", args[0], ln.Addr(), hint)
 		fmt.Fprintln(sess.Out, ln.Addr())
 		return ServeViewers(ctx, ln, func(ctx context.Context, conn net.Conn) {
 			if err := CarryDisplay(ctx, c, args[0], conn); err != nil && ctx.Err() == nil {
@@ -63,7 +63,8 @@ socket, which only you can.`,
 	return cmd
 }
 
-// ListenForViewer also says what to type.
+// ListenForViewer listens for VNC viewers, and also returns the command that connects to the
+// listener.
 func ListenForViewer(ctx context.Context, at string) (net.Listener, string, error) {
 	var l net.ListenConfig
 	if !strings.Contains(at, "/") {
@@ -74,7 +75,7 @@ func ListenForViewer(ctx context.Context, at string) (net.Listener, string, erro
 		host, port, _ := net.SplitHostPort(ln.Addr().String())
 		return ln, fmt.Sprintf("vncviewer %s::%s", host, port), nil
 	}
-	// Made where only the user can reach it, then named as wanted.
+	// Create the socket in a private directory, and link it to its final path once its mode is set.
 	dir, err := os.MkdirTemp(filepath.Dir(at), ".vnc-")
 	if err != nil {
 		return nil, "", err
@@ -96,7 +97,7 @@ func ListenForViewer(ctx context.Context, at string) (net.Listener, string, erro
 	return &namedSocket{ln, at}, "vncviewer " + at, nil
 }
 
-// namedSocket goes by another name than the one it was made with.
+// namedSocket is a listener that was linked to a different path than it was created with.
 type namedSocket struct {
 	net.Listener
 	path string
@@ -114,7 +115,7 @@ func (s *namedSocket) Close() error {
 	return err
 }
 
-// ServeViewers serves each one that connects, until ctx ends.
+// ServeViewers calls serve for each connection until ctx is done.
 func ServeViewers(ctx context.Context, ln net.Listener, serve func(context.Context, net.Conn)) error {
 	var viewers sync.WaitGroup
 	defer viewers.Wait()
@@ -137,25 +138,25 @@ func ServeViewers(ctx context.Context, ln net.Listener, serve func(context.Conte
 
 type displayStream = *connect.BidiStreamForClient[argonv1.DisplayRequest, argonv1.DisplayResponse]
 
-// tryDisplay waits for the first that a screen says.
+// tryDisplay waits for the first message from a machine's display.
 func tryDisplay(ctx context.Context, c *client.Client, name string) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	stream := c.Machines.Display(ctx)
-	_ = stream.Send(&argonv1.DisplayRequest{Name: name}) // Receive tells why
+	_ = stream.Send(&argonv1.DisplayRequest{Name: name}) // Receive returns the error
 	_, err := stream.Receive()
 	return err
 }
 
-// CarryDisplay copies between a viewer and a machine's screen until either ends.
+// ProxyDisplay copies data between a viewer and a machine's display until either side closes.
 func CarryDisplay(ctx context.Context, c *client.Client, name string, viewer net.Conn) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	stream := c.Machines.Display(ctx)
-	_ = stream.Send(&argonv1.DisplayRequest{Name: name}) // Receive tells why
+	_ = stream.Send(&argonv1.DisplayRequest{Name: name}) // Receive returns the error
 	var typing sync.WaitGroup
 	defer typing.Wait()
-	defer viewer.Close() // ends the typing
+	defer viewer.Close() // stops the input goroutine
 	typing.Go(func() {
 		defer cancel()
 		sendTyped(stream, viewer)
@@ -190,9 +191,9 @@ func sendTyped(stream displayStream, viewer io.Reader) {
 func screenshotCommand(sess *session.Session) *cobra.Command {
 	return &cobra.Command{
 		Use:   "screenshot NAME FILE",
-		Short: "Save what a machine's screen shows as a PNG",
-		Long: `Saves what a machine's screen shows now as a PNG. "-" is standard output. Many
-servers' systems show nothing there once they have started: see their console.`,
+		Short: "Save a screenshot of a machine as a PNG",
+		Long: `Saves a machine's current screen as a PNG. "-" is standard output. Many server
+operating systems show nothing on the screen after boot; use the console.`,
 		Example:           "  argon machine screenshot web web.png",
 		Args:              command.Takes("NAME", "FILE"),
 		ValidArgsFunction: completion.ThenFiles(sess, completion.MachineNames),
@@ -207,7 +208,7 @@ servers' systems show nothing there once they have started: see their console.`,
 			}
 			size, err := png.DecodeConfig(bytes.NewReader(picture))
 			if err != nil {
-				return fmt.Errorf("machine screenshot: what came is no picture: %w", err)
+				return fmt.Errorf("machine screenshot: invalid PNG: %w", err)
 			}
 			if err := renameio.WriteFile(args[1], picture, 0o600); err != nil {
 				return fmt.Errorf("machine screenshot: %w", err)
@@ -218,7 +219,7 @@ servers' systems show nothing there once they have started: see their console.`,
 	}
 }
 
-// maxPicture bounds what is taken from a server, in bytes.
+// maxScreenshotBytes limits the size of a screenshot accepted from a server.
 const maxPicture = 64 << 20
 
 func screenshot(ctx context.Context, c *client.Client, name string) ([]byte, error) {
@@ -230,7 +231,7 @@ func screenshot(ctx context.Context, c *client.Client, name string) ([]byte, err
 	var picture []byte
 	for stream.Receive() {
 		if picture = append(picture, stream.Msg().GetData()...); len(picture) > maxPicture {
-			return nil, errors.New("machine screenshot: the picture does not end")
+			return nil, errors.New("machine screenshot: image is too large")
 		}
 	}
 	return picture, stream.Err()

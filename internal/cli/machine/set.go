@@ -21,24 +21,26 @@ func setCommand(sess *session.Session) *cobra.Command {
 	spec := specFlags{memory: cliflag.MemorySize(0)}
 	cmd := &cobra.Command{
 		Use:   "set NAME",
-		Short: "Change what a machine has: memory, ports, disks, shares",
-		Long: `Changes what a machine has. Limits, published ports, labels and the name change
-while it runs. So do processors and memory, up to the --max-cpus and
---max-memory that it was started with; else they wait for its next start, and
-the command says so. A guest that runs is given disks and network cards, and
-asked to let go of others: until it has, they stay, and 'argon machine show'
-says so. What it boots from, its firmware and its first network can be changed
-while it is stopped. What no server could give is refused.`,
+		Short: "Change a machine's memory, ports, disks or limits",
+		Long: `Changes a machine's configuration. Limits, published ports, labels and the name
+change while it runs. So do vCPUs and memory, up to the --max-cpus and
+--max-memory that it was started with. Beyond those, the change waits for the
+next start, and the command reports that.
+
+Disks and NICs are hot-plugged into a running guest. A removed one stays until
+the guest releases it, which 'argon machine show' reports. The boot disk, the
+firmware and the first network can be changed only while the machine is stopped.
+A configuration that no server could provide is rejected.`,
 		Example: `  argon machine set web --cpu-cap 50% --cpu-weight 50
   argon machine set db --disk-iops 2000 --disk-rate 100MiB
-  argon machine set db --memory 8GiB --cpus 4     # from its next start on
-  argon machine set web --cpu-cap 0               # no limit any more
+  argon machine set db --memory 8GiB --cpus 4     # applies at the next start
+  argon machine set web --cpu-cap 0               # remove the limit
   argon machine set web --publish 8443:443 --unpublish 8080
   argon machine set db --attach db-data --detach old
-  argon machine set db --boot root                # stopped
+  argon machine set db --boot root                # while stopped
   argon machine set db --network shop --network office
   argon machine set web --label env=test --label owner=
-  argon machine set web --cpus 4 --revision 5120  # if nobody has changed it since`,
+  argon machine set web --cpus 4 --revision 5120  # only if unchanged since`,
 		Args:              command.Takes("NAME"),
 		ValidArgsFunction: completion.Args(sess, completion.MachineNames),
 	}
@@ -49,11 +51,11 @@ while it is stopped. What no server could give is refused.`,
 	var parts partFlags
 	parts.add(sess, cmd, req)
 	var networks []string
-	flags.StringArrayVar(&networks, "network", nil, "be in this network and no others, `NAME[,ip=IP][,mac=MAC]`; repeated for several")
+	flags.StringArrayVar(&networks, "network", nil, "replace the machine's networks with `NAME[,ip=IP][,mac=MAC]` (repeatable)")
 	cmd.MarkFlagsMutuallyExclusive("network", "networks")
 	completion.Flag(sess, cmd, "network", completion.NetworkNames)
 	flags.Uint32Var(&req.Replicas, "replicas", 0, "number of replicas of the volumes created with the machine, and of its checkpoints: 1, 2 or 3")
-	flags.Int64Var(&req.Revision, "revision", 0, "only if nobody has changed the machine since it was at this revision, which 'argon machine show' says")
+	flags.Int64Var(&req.Revision, "revision", 0, "fail if the machine has changed since this revision, as shown by 'argon machine show'")
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) (err error) {
 		if req.Spec, req.UpdateMask, err = spec.read(cmd); err != nil {
 			return err
@@ -68,7 +70,7 @@ while it is stopped. What no server could give is refused.`,
 			return err
 		}
 		if req.GetReplicas() == 0 && len(req.GetUpdateMask().GetPaths()) == 0 && !slices.ContainsFunc(partFlagNames, flags.Changed) {
-			return command.Usagef(cmd, "nothing to change: give at least one flag")
+			return command.Usagef(cmd, "nothing to change: specify at least one flag")
 		}
 		return parts.read(cmd, req)
 	}
@@ -80,17 +82,17 @@ while it is stopped. What no server could give is refused.`,
 	return cmd
 }
 
-// setMachine changes a machine, and says what is still to come.
+// setMachine changes a machine and prints the changes that are still pending.
 func setMachine(ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.SetMachineRequest, f output.Format) error {
 	res, err := client.Call(ctx, c.Machines.SetMachine, req)
 	if err != nil {
 		return err
 	}
 	for _, disk := range req.GetCreateDisks() {
-		fmt.Fprintf(sess.Err, "volume %s was made\n", disk.GetName())
+		fmt.Fprintf(sess.Err, "volume %s created\n", disk.GetName())
 	}
 	for _, what := range res.GetPendingRestart() {
-		fmt.Fprintf(sess.Err, "machine %s: %s from its next start on\n", req.GetName(), what)
+		fmt.Fprintf(sess.Err, "machine %s: %s takes effect at the next start\n", req.GetName(), what)
 	}
 	for _, what := range res.GetMachine().GetPendingHotplug() {
 		fmt.Fprintf(sess.Err, "machine %s: %s\n", req.GetName(), what)

@@ -16,8 +16,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/workload"
 )
 
-// specFlags say what a machine is. The commands that make a machine and the one
-// that changes it have the same.
+// specFlags holds the machine spec flags that the create commands and the set command share.
 type specFlags struct {
 	cpus                   uint32
 	networks               uint8
@@ -40,8 +39,7 @@ type specFlags struct {
 	bootURL                string
 }
 
-// usualSpec is what a new machine has that nobody said anything about; the server
-// sees to it.
+// defaultSpec returns the defaults of a new machine. The server applies them.
 func usualSpec() specFlags {
 	return specFlags{
 		cpus: 1, networks: 1, memory: cliflag.MemorySize(512 << 20), acceleration: "auto", firmware: "bios",
@@ -49,32 +47,32 @@ func usualSpec() specFlags {
 	}
 }
 
-// add gives a command the flags; what s has is what holds without them.
+// add registers the flags, with the values in s as their defaults.
 func (s *specFlags) add(cmd *cobra.Command) {
 	f := cmd.Flags()
-	f.Uint32Var(&s.cpus, "cpus", s.cpus, "virtual processors")
-	f.Var(&s.memory, "memory", "such as 1GiB; a number alone is MiB")
-	f.StringVar(&s.acceleration, "acceleration", s.acceleration, "auto, kvm or tcg")
-	f.StringVar(&s.firmware, "firmware", s.firmware, "bios or uefi")
-	f.Uint8Var(&s.networks, "networks", s.networks, "how many network interfaces, none of them in a network; ports are published from the first")
+	f.Uint32Var(&s.cpus, "cpus", s.cpus, "number of vCPUs")
+	f.Var(&s.memory, "memory", "memory size, such as 1GiB; a plain number means MiB")
+	f.StringVar(&s.acceleration, "acceleration", s.acceleration, "CPU acceleration: auto, kvm or tcg")
+	f.StringVar(&s.firmware, "firmware", s.firmware, "firmware: bios or uefi")
+	f.Uint8Var(&s.networks, "networks", s.networks, "number of user-mode NICs, which are in no network; ports are published from the first")
 	f.DurationVar(&s.stopTimeout, "stop-timeout", s.stopTimeout, "how long a stop may take before it is forced")
-	f.Var(&s.cap, "cpu-cap", "at most so much of the processors, such as 50% of one or 150%; 0: no limit")
-	f.Uint32Var(&s.weight, "cpu-weight", 0, "against other machines when processors are short, 1 to 10000; usual is 100")
-	f.Uint64Var(&s.iops, "disk-iops", 0, "at most so many operations per second, of all its disks together; 0: no limit")
-	f.Var(&s.diskRate, "disk-rate", "at most so many bytes per second, of all its disks together, such as 50MiB; 0: no limit")
-	f.Var(&s.networkRate, "network-rate", "at most so many bytes per second each way, of each interface in a network, and of its published ports together; 0: no limit")
-	f.StringVar(&s.onLoss, "on-loss", s.onLoss, "`POLICY` for the loss of its server: restart it, or resume it from its last checkpoint")
-	f.DurationVar(&s.every, "checkpoint-interval", s.every, "take a checkpoint this often; 0: never")
-	f.Uint32Var(&s.kept, "keep", s.kept, "how many of those are kept")
-	f.BoolVar(&s.pin, "pin", false, "never move it so that servers are evenly full")
-	f.BoolVar(&s.mayMove, "may-move", false, "move it for that while it runs, whatever the cluster's settings say")
-	f.StringVar(&s.priority, "priority", s.priority, "what runs when there is not room for all: low, ordinary, high or highest")
-	f.StringVar(&s.apart, "anti-affinity", "", "machines with the same `WORD` here run on different servers, as far as there are others")
-	f.StringVar(&s.together, "affinity", "", "machines with the same `WORD` here run on the same server, as far as it has room")
+	f.Var(&s.cap, "cpu-cap", "CPU limit as a percentage of one CPU, such as 50% or 150%; 0 means no limit")
+	f.Uint32Var(&s.weight, "cpu-weight", 0, "CPU weight relative to other machines under contention, 1 to 10000 (default 100)")
+	f.Uint64Var(&s.iops, "disk-iops", 0, "I/O operations per second over all disks; 0 means no limit")
+	f.Var(&s.diskRate, "disk-rate", "bytes per second over all disks, such as 50MiB; 0 means no limit")
+	f.Var(&s.networkRate, "network-rate", "bytes per second in each direction, per network interface and for all published ports combined; 0 means no limit")
+	f.StringVar(&s.onLoss, "on-loss", s.onLoss, "failover `POLICY` when the machine's server is lost: restart, or resume from the last checkpoint")
+	f.DurationVar(&s.every, "checkpoint-interval", s.every, "interval between automatic checkpoints; 0 disables them")
+	f.Uint32Var(&s.kept, "keep", s.kept, "number of automatic checkpoints to keep")
+	f.BoolVar(&s.pin, "pin", false, "exclude this machine from automatic rebalancing")
+	f.BoolVar(&s.mayMove, "may-move", false, "allow rebalancing to live-migrate this machine regardless of the cluster's settings")
+	f.StringVar(&s.priority, "priority", s.priority, "priority when capacity is short: low, ordinary, high or highest")
+	f.StringVar(&s.apart, "anti-affinity", "", "run machines with the same `WORD` on different servers where possible")
+	f.StringVar(&s.together, "affinity", "", "run machines with the same `WORD` on the same server if it has the capacity")
 	s.maxMemory = cliflag.MemorySize(0)
-	f.Uint32Var(&s.maxCPUs, "max-cpus", 0, "up to how many processors it can be given while it runs")
-	f.Var(&s.maxMemory, "max-memory", "up to how much memory it can be given while it runs")
-	f.StringVar(&s.bootURL, "boot-url", "", "the `URL` that it loads when it boots from a network of Argon's")
+	f.Uint32Var(&s.maxCPUs, "max-cpus", 0, "maximum number of vCPUs for hot-plug")
+	f.Var(&s.maxMemory, "max-memory", "maximum memory size for hot-plug")
+	f.StringVar(&s.bootURL, "boot-url", "", "`URL` to load when booting from a network whose addresses Argon assigns")
 	s.model.add(cmd)
 	cmd.MarkFlagsMutuallyExclusive("pin", "may-move")
 	completion.Words(cmd, "priority", "low", workload.DefaultPriority, "high", "highest")
@@ -83,7 +81,7 @@ func (s *specFlags) add(cmd *cobra.Command) {
 	completion.Words(cmd, "on-loss", "restart", "resume")
 }
 
-// specField is what a flag changes: a field of a spec, as a field mask names it.
+// specField maps a flag to the field mask path of the spec field that it sets.
 type specField struct {
 	flag, path string
 	put        func(*argonv1.MachineSpec) error
@@ -147,7 +145,7 @@ func (s *specFlags) fields() []specField {
 	}...)
 }
 
-// read is what was given, and which fields that is.
+// read returns a spec with the flags that were given, and the mask of those fields.
 func (s *specFlags) read(cmd *cobra.Command) (*argonv1.MachineSpec, *fieldmaskpb.FieldMask, error) {
 	spec, given := &argonv1.MachineSpec{Limits: &argonv1.Limits{}, Model: &argonv1.Model{}}, &fieldmaskpb.FieldMask{}
 	for _, f := range s.fields() {
@@ -163,18 +161,18 @@ func (s *specFlags) read(cmd *cobra.Command) (*argonv1.MachineSpec, *fieldmaskpb
 	return spec, given, nil
 }
 
-// formatLimits says in words what limits a machine has.
+// formatLimits describes a machine's limits.
 func formatLimits(s *argonv1.Limits) string {
 	var words []string
 	for _, w := range []struct {
 		has  bool
 		text string
 	}{
-		{s.GetCpuPercent() > 0, fmt.Sprintf("processors at most %d%%", s.GetCpuPercent())},
-		{s.GetCpuWeight() > 0, fmt.Sprintf("weight %d", s.GetCpuWeight())},
-		{s.GetDiskIops() > 0, fmt.Sprintf("disks at most %d operations/s", s.GetDiskIops())},
-		{s.GetDiskBytesPerSecond() > 0, fmt.Sprintf("disks at most %s/s", output.Bytes(s.GetDiskBytesPerSecond()))},
-		{s.GetNetworkBytesPerSecond() > 0, fmt.Sprintf("network at most %s/s each way", output.Bytes(s.GetNetworkBytesPerSecond()))},
+		{s.GetCpuPercent() > 0, fmt.Sprintf("CPU %d%%", s.GetCpuPercent())},
+		{s.GetCpuWeight() > 0, fmt.Sprintf("CPU weight %d", s.GetCpuWeight())},
+		{s.GetDiskIops() > 0, fmt.Sprintf("disk %d IOPS", s.GetDiskIops())},
+		{s.GetDiskBytesPerSecond() > 0, fmt.Sprintf("disk %s/s", output.Bytes(s.GetDiskBytesPerSecond()))},
+		{s.GetNetworkBytesPerSecond() > 0, fmt.Sprintf("network %s/s each way", output.Bytes(s.GetNetworkBytesPerSecond()))},
 	} {
 		if w.has {
 			words = append(words, w.text)

@@ -33,19 +33,19 @@ func importCommand(sess *session.Session) *cobra.Command {
 	var running absorbFlags
 	cmd := &cobra.Command{
 		Use:   "import NAME FILE...",
-		Short: "Make a machine of the disks of another, or of a host",
-		Long: `Makes a machine of the disks of one that ran elsewhere, and leaves it stopped.
-The files are its disks, the first one boots; or an OVA, a backup of Proxmox VE
-or an export of Incus; or libvirt's XML or an OVF, with its disks. What they say
-of processors, memory, firmware, hardware and network cards is the default.
+		Short: "Import a machine from disk files or a running host",
+		Long: `Creates a stopped machine from another platform's disks. The files are disk
+images, with the boot disk first; an OVA, a Proxmox VE backup or an Incus
+export; or a libvirt XML or OVF file with its disks. Their settings for vCPUs,
+memory, firmware, hardware and NICs become the defaults.
 
-A disk may be in any format that images may be (see "argon image import"), or a
-VHD. Give its backing files, parents and pieces, too: no other file is read.
+A disk may be in any image format (see "argon image import") or a VHD. List its
+backing files, parents and extents too, because no other file is read.
 
-With --ssh the disks are those of a host that runs. It needs sh, dd and a
-program for checksums, and nothing is installed there. Copy as often as you
-like: each time only what has changed is sent. The last copy is made while
-nothing writes there any more; then the machine takes the host's place.`,
+With --ssh, the disks are copied from a running host (P2V). The host needs sh,
+dd and a checksum program, and nothing is installed on it. Repeat the copy as
+often as you like; each pass sends only the changes. Make the final pass with
+all writes stopped, and the machine then replaces the host.`,
 		Example: `  argon machine import web web.ova
   argon machine import db root.vmdk data.vdi --memory 8GiB --cpus 4
   argon machine import web web.xml web.qcow2 base.qcow2 --publish 2222:22
@@ -58,7 +58,7 @@ nothing writes there any more; then the machine takes the host's place.`,
 				return nil
 			}
 			if len(args) < 2 || running.host != "" {
-				return command.Usagef(cmd, "NAME and at least one FILE are needed")
+				return command.Usagef(cmd, "NAME and at least one FILE are required")
 			}
 			return nil
 		},
@@ -66,8 +66,8 @@ nothing writes there any more; then the machine takes the host's place.`,
 	}
 	f := cliflag.AddFormat(cmd)
 	flags := cmd.Flags()
-	flags.StringVar(&format, "format", "", strings.Join(transfer.ImageFormats, ", ")+" (default: found by looking)")
-	flags.Uint32Var(&req.Replicas, "replicas", 2, "how many servers keep a copy of each disk: 1, 2 or 3")
+	flags.StringVar(&format, "format", "", strings.Join(transfer.ImageFormats, ", ")+" (default: autodetected)")
+	flags.Uint32Var(&req.Replicas, "replicas", 2, "number of replicas of each disk: 1, 2 or 3")
 	spec.add(cmd)
 	workload.AddPublish(cmd, &ports)
 	addNetworks(sess, cmd, &networks)
@@ -147,7 +147,7 @@ func sendFile(stream machineImport, file vmimport.Upload) error {
 	return out.Flush()
 }
 
-// importWriter sends what is written as a file's data.
+// importWriter sends written bytes as a file's data messages.
 type importWriter struct{ stream machineImport }
 
 func (w importWriter) Write(p []byte) (n int, err error) {
@@ -165,15 +165,16 @@ func exportCommand(sess *session.Session) *cobra.Command {
 	var force bool
 	cmd := &cobra.Command{
 		Use:   "export NAME FILE.qcow2|FILE.ova",
-		Short: "Save a stopped machine's disks",
-		Long: `Saves a stopped machine as one file: an OVA with all its disks, which other
-products import, or the qcow2 image of one disk. The file is whole or not there.`,
+		Short: "Export a stopped machine's disks",
+		Long: `Exports a stopped machine as one file: an OVA with all its disks, which other
+products can import, or a qcow2 image of one disk. The file is written
+atomically.`,
 		Example: `  argon machine export web web.ova
   argon machine export db data.qcow2 --disk 2`,
 		Args:              command.Takes("NAME", "FILE.qcow2|FILE.ova"),
 		ValidArgsFunction: completion.ThenFiles(sess, completion.MachineNames),
 	}
-	cmd.Flags().Uint32Var(&req.Disk, "disk", 0, "only this disk, from 1")
+	cmd.Flags().Uint32Var(&req.Disk, "disk", 0, "export only the disk with this number, starting at 1")
 	cmd.Flags().BoolVar(&force, "force", false, "overwrite the file")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		req.Name = args[0]
@@ -181,7 +182,7 @@ products import, or the qcow2 image of one disk. The file is whole or not there.
 		case ".qcow2", ".ova":
 			req.Format = ext[1:]
 		default:
-			return fmt.Errorf("machine export: %s: name a file that ends with .qcow2 or .ova", args[1])
+			return fmt.Errorf("machine export: %s: file name must end in .qcow2 or .ova", args[1])
 		}
 		if err := transfer.CheckOverwrite(args[1], force); err != nil {
 			return fmt.Errorf("machine export: %w", err)
@@ -225,7 +226,7 @@ func exportMachine(ctx context.Context, sess *session.Session, c *client.Client,
 		return 0, err
 	}
 	if n == 0 || n != total {
-		return 0, fmt.Errorf("machine export: %d of %d bytes came: try again", n, total)
+		return 0, fmt.Errorf("machine export: received %d of %d bytes: try again", n, total)
 	}
 	if err := out.CloseAtomicallyReplace(); err != nil {
 		return 0, fmt.Errorf("machine export: %w", err)

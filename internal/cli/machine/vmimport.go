@@ -24,9 +24,9 @@ import (
 	"github.com/argon-cluster/argon/internal/image/vmimport"
 )
 
-// This file gives an imported machine what it had elsewhere, as far as nobody has said otherwise.
+// This file applies an imported machine's original settings, unless flags override them.
 
-// importFiles makes a machine of files, whatever product they are of.
+// importFiles creates a machine from the files of any supported product.
 func importFiles(ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.CreateMachineRequest, format string, paths []string) (*argonv1.ImportMachineResponse, error) {
 	if format != "" || slices.ContainsFunc(paths, onlyStreams) {
 		return importStreams(ctx, sess, c, req, format, paths)
@@ -50,13 +50,13 @@ func importFiles(ctx context.Context, sess *session.Session, c *client.Client, r
 	return importMachine(ctx, sess, c, req, m.Uploads)
 }
 
-// onlyStreams reports whether a path is neither a file nor a block device.
+// isStream reports whether a path is neither a regular file nor a block device.
 func onlyStreams(path string) bool {
 	about, err := os.Stat(path)
 	return path == "-" || err != nil || about.Mode().Type()&^os.ModeDevice != 0
 }
 
-// importStreams sends each as it comes.
+// importStreams uploads each source sequentially, without inspecting it.
 func importStreams(ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.CreateMachineRequest, format string, paths []string) (*argonv1.ImportMachineResponse, error) {
 	sources, err := transfer.OpenSources(sess, paths)
 	if err != nil {
@@ -71,13 +71,13 @@ func importStreams(ctx context.Context, sess *session.Session, c *client.Client,
 	return importMachine(ctx, sess, c, req, disks)
 }
 
-// subnet is one of a network; not valid if that has none.
+// subnet is a subnet of a network. The prefix is invalid if the network has none.
 type subnet struct {
 	network string
 	netip.Prefix
 }
 
-// keepNICs is placeCards with the cluster's networks.
+// keepNICs calls placeNICs with the cluster's networks.
 func keepNICs(ctx context.Context, sess *session.Session, c *client.Client, s *argonv1.MachineSpec, had []p2v.NIC) error {
 	if len(had) == 0 {
 		return nil
@@ -92,23 +92,24 @@ func keepNICs(ctx context.Context, sess *session.Session, c *client.Client, s *a
 			subnets = append(subnets, subnet{n.GetNetwork().GetMeta().GetName(), p})
 		}
 	}
-	for _, n := range s.GetNetworks() { // before a host is stopped for it
+	for _, n := range s.GetNetworks() { // validate before the source host is stopped
 		if name := n.GetNetworkId(); name != "" && name != "user" && !slices.ContainsFunc(subnets, func(s subnet) bool { return s.network == name }) {
-			return fmt.Errorf("machine import: there is no network %q: see `argon network ls`", name)
+			return fmt.Errorf("machine import: network %q not found: see `argon network ls`", name)
 		}
 	}
 	sess.Warn(placeNICs(s, had, subnets))
 	return nil
 }
 
-// placeNICs gives a machine's interfaces the addresses of the cards that it had, in their order. If it has
-// none yet, each card goes into the network that has its address; the first one else into the default one.
+// placeNICs gives a machine's interfaces the addresses of its original NICs, in order. If the
+// machine has no interfaces yet, each NIC joins the network that contains its address, and the
+// first NIC falls back to the default network.
 func placeNICs(s *argonv1.MachineSpec, had []p2v.NIC, subnets []subnet) (notes []string) {
 	if len(s.GetNetworks()) == 0 {
 		s.Networks = interfacesFor(had, subnets)
 	}
 	if len(had) > len(s.GetNetworks()) {
-		notes = append(notes, fmt.Sprintf("it had %d network cards, and gets the first %d", len(had), len(s.GetNetworks())))
+		notes = append(notes, fmt.Sprintf("the source has %d NICs; only the first %d are imported", len(had), len(s.GetNetworks())))
 	}
 	for i, n := range s.GetNetworks()[:min(len(had), len(s.GetNetworks()))] {
 		if n.Mac = cmp.Or(n.GetMac(), had[i].MAC); len(n.GetAddresses()) > 0 {
@@ -126,7 +127,7 @@ func placeNICs(s *argonv1.MachineSpec, had []p2v.NIC, subnets []subnet) (notes [
 			}
 		}
 		if len(left) > 0 && !ownAffair {
-			notes = append(notes, fmt.Sprintf("its card %d is in no network that gives it %v: name one with --network", i+1, left))
+			notes = append(notes, fmt.Sprintf("NIC %d is in no network that contains %v: specify one with --network", i+1, left))
 		}
 	}
 	return notes
@@ -147,7 +148,7 @@ func interfacesFor(had []p2v.NIC, subnets []subnet) (list []*argonv1.NetworkInte
 	return list
 }
 
-// remoteConverter returns a converter that has a server convert definitions.
+// remoteConverter returns a converter that converts definitions on a server.
 func remoteConverter(ctx context.Context, c *client.Client) vmimport.Converter {
 	return func(req *argonv1.ConvertMachineDefinitionRequest) (*argonv1.ConvertMachineDefinitionResponse, error) {
 		res, err := client.Call(ctx, c.Machines.ConvertMachineDefinition, req)

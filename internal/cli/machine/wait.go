@@ -17,10 +17,10 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/workload"
 )
 
-// This file waits for machines to be as they were asked to be.
+// This file waits for machines to reach their desired state.
 
-// aim is what a command waits for. Once something else is wanted of the machine
-// nobody works at it any more.
+// waitGoal is the condition that a command waits for. The wait fails if the machine's desired state
+// changes, because the cluster then stops working towards the goal.
 type aim struct {
 	Reached func(*argonv1.Machine) bool
 	wanted  argonv1.DesiredState
@@ -28,7 +28,8 @@ type aim struct {
 
 func UntilRunning() aim { return aim{record.Running, argonv1.DesiredState_DESIRED_STATE_RUNNING} }
 
-// toRunAfter is toRun for one that is to be started again.
+// untilRestarted is like UntilRunning, but also requires an assignment epoch greater than
+// placement.
 func toRunAfter(placement uint64) aim {
 	return aim{func(m *argonv1.Machine) bool { return m.GetAssignment().GetEpoch() > placement && record.Running(m) }, argonv1.DesiredState_DESIRED_STATE_RUNNING}
 }
@@ -39,7 +40,7 @@ func isStopped(m *argonv1.Machine) bool {
 	return m.GetStatus().GetState() == argonv1.MachineState_MACHINE_STATE_STOPPED
 }
 
-// waitAndPrint shows the machine once it is as wanted.
+// waitAndPrint waits until the machine reaches the goal, and prints it.
 func waitAndPrint(ctx context.Context, sess *session.Session, c *client.Client, name string, wait cliflag.Wait, want aim, f output.Format) error {
 	p := sess.StartProgress("machine " + name)
 	v, err := Follow(ctx, c, name, wait, want, p.Set)
@@ -50,7 +51,7 @@ func waitAndPrint(ctx context.Context, sess *session.Session, c *client.Client, 
 	return printMachine(sess, f, v)
 }
 
-// Follow looks until the machine is as wanted, or there is no use in waiting.
+// Follow watches a machine until it reaches the goal or waiting is futile.
 func Follow(ctx context.Context, c *client.Client, name string, wait cliflag.Wait, want aim, say func(string)) (v *argonv1.MachineView, err error) {
 	w := newMachineWait(name, wait, want, time.Now())
 	err = watch.Until(ctx, c.Machines.WatchMachine, &argonv1.WatchMachineRequest{Name: name}, func(res *argonv1.WatchMachineResponse) (bool, error) {
@@ -61,7 +62,7 @@ func Follow(ctx context.Context, c *client.Client, name string, wait cliflag.Wai
 	return v, err
 }
 
-// howItDoes is a line about a machine.
+// statusLine returns a one-line status of a machine.
 func howItDoes(v *argonv1.MachineView) string {
 	m := v.GetMachine()
 	details := v.GetActivity()
@@ -75,17 +76,17 @@ func howItDoes(v *argonv1.MachineView) string {
 	return line
 }
 
-// machineWait is a command's wait for a machine: what it has seen, and since when.
+// machineWait tracks the progress that a command has observed while waiting for a machine.
 type machineWait struct {
 	name  string
 	flags cliflag.Wait
 	aim   aim
 	begun time.Time
-	// looks is what was seen last, and changed when that was new.
+	// lastSeen summarizes the last observation, and changed is when it last changed.
 	looks   string
 	changed time.Time
-	// failures counts those in a row. failing is when the last one was seen first,
-	// and failedAt what its record says of that.
+	// failures counts consecutive failures. failing is when the latest one was first observed, and
+	// failedAt is its timestamp in the record.
 	failures          int
 	failing, failedAt time.Time
 }
@@ -94,7 +95,7 @@ func newMachineWait(name string, flags cliflag.Wait, want aim, now time.Time) *m
 	return &machineWait{name: name, flags: flags, aim: want, begun: now, changed: now}
 }
 
-// judge reports whether the wait is over, and why in vain.
+// evaluate reports whether the goal is reached, or returns an error if the wait has failed.
 func (w *machineWait) judge(v *argonv1.MachineView, now time.Time) (done bool, err error) {
 	m := v.GetMachine()
 	if w.flags.NoWait || w.aim.Reached(m) {
@@ -102,7 +103,7 @@ func (w *machineWait) judge(v *argonv1.MachineView, now time.Time) (done bool, e
 	}
 	reason := cmp.Or(m.GetStatus().GetReason(), "see `argon events --kind machine --name "+w.name+"`")
 	if m.GetRun().GetDesired() != w.aim.wanted {
-		return false, fmt.Errorf("machine %s: it is to be %s now: %s", w.name, record.Word(m.GetRun().GetDesired()), reason)
+		return false, fmt.Errorf("machine %s: desired state changed to %s: %s", w.name, record.Word(m.GetRun().GetDesired()), reason)
 	}
 	if w.fails(m.GetStatus(), now) {
 		return false, fmt.Errorf("machine %s: failed: %s", w.name, reason)
@@ -119,12 +120,12 @@ func (w *machineWait) judge(v *argonv1.MachineView, now time.Time) (done bool, e
 	case w.flags.Timeout > 0 && now.Sub(w.begun) >= w.flags.Timeout:
 		return false, fmt.Errorf("machine %s: still %s after %v: %s", w.name, state, w.flags.Timeout, reason)
 	case w.flags.Timeout == 0 && now.Sub(w.changed) >= stall:
-		return false, fmt.Errorf("machine %s: still %s, and nothing has changed for %v: %s", w.name, state, stall, reason)
+		return false, fmt.Errorf("machine %s: still %s, with no progress for %v: %s", w.name, state, stall, reason)
 	}
 	return false, nil
 }
 
-// fails reports whether it has failed often enough, or for long enough.
+// fails reports whether the machine has failed often enough, or for long enough, to end the wait.
 func (w *machineWait) fails(s *argonv1.MachineStatus, now time.Time) bool {
 	if s.GetState() != argonv1.MachineState_MACHINE_STATE_FAILED {
 		return false

@@ -13,7 +13,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/cliflag"
 )
 
-// What a command that waits for a machine sees, second by second, and how that ends.
+// Each case is a timeline of observed states and the expected result of the wait.
 func TestWaitForMachine(t *testing.T) {
 	begun := time.Date(2026, 5, 1, 12, 0, 0, 0, time.UTC)
 	is := func(state argonv1.MachineState, reason string, change ...func(*argonv1.MachineView)) *argonv1.MachineView {
@@ -47,7 +47,7 @@ func TestWaitForMachine(t *testing.T) {
 		}
 	}
 	type look struct {
-		at   int // seconds after the beginning
+		at   int // seconds since the start
 		view *argonv1.MachineView
 	}
 	for _, tt := range []struct {
@@ -55,25 +55,25 @@ func TestWaitForMachine(t *testing.T) {
 		flags cliflag.Wait
 		aim   aim
 		looks []look
-		says  string // empty: it is reached with the last look
+		says  string // expected error; if empty, the last observation reaches the goal
 	}{
 		{"runs", cliflag.Wait{}, UntilRunning(), []look{{0, is(pending, "")}, {1, is(running, "")}}, ""},
-		{"a large image comes slowly", cliflag.Wait{}, UntilRunning(), []look{
-			{0, is(pending, "its volume web is still being made", copied("1 %"))},
-			{110, is(pending, "its volume web is still being made", copied("2 %"))},
-			{220, is(pending, "its volume web is still being made", copied("3 %"))},
+		{"slow image copy", cliflag.Wait{}, UntilRunning(), []look{
+			{0, is(pending, "volume web is still being created", copied("1 %"))},
+			{110, is(pending, "volume web is still being created", copied("2 %"))},
+			{220, is(pending, "volume web is still being created", copied("3 %"))},
 			{330, is(running, "")},
 		}, ""},
-		{"an image does not come", cliflag.Wait{}, UntilRunning(), []look{
-			{0, is(pending, "its volume web is still being made", copied("1 %"))},
-			{119, is(pending, "its volume web is still being made", copied("1 %"))},
-			{120, is(pending, "its volume web is still being made", copied("1 %"))},
-		}, "still pending, and nothing has changed for 2m0s: its volume web is still being made"},
-		{"no longer than that", cliflag.Wait{Timeout: time.Minute}, UntilRunning(), []look{
+		{"stalled image copy", cliflag.Wait{}, UntilRunning(), []look{
+			{0, is(pending, "volume web is still being created", copied("1 %"))},
+			{119, is(pending, "volume web is still being created", copied("1 %"))},
+			{120, is(pending, "volume web is still being created", copied("1 %"))},
+		}, "still pending, with no progress for 2m0s: volume web is still being created"},
+		{"timeout", cliflag.Wait{Timeout: time.Minute}, UntilRunning(), []look{
 			{0, is(pending, "", copied("1 %"))},
 			{60, is(pending, "", copied("99 %"))},
 		}, "still pending after 1m0s"},
-		{"QEMU dies, and the next one runs", cliflag.Wait{}, UntilRunning(), []look{
+		{"QEMU exits, then starts", cliflag.Wait{}, UntilRunning(), []look{
 			{0, is(starting, "")},
 			{1, is(failed, "QEMU has ended", since(1))},
 			{2, is(failed, "QEMU has ended", since(1))},
@@ -81,25 +81,25 @@ func TestWaitForMachine(t *testing.T) {
 			{4, is(failed, "QEMU has ended", since(4))},
 			{5, is(running, "")},
 		}, ""},
-		{"it fails again and again", cliflag.Wait{}, UntilRunning(), []look{
+		{"repeated failures", cliflag.Wait{}, UntilRunning(), []look{
 			{1, is(failed, "no firmware", since(1))},
 			{2, is(failed, "no firmware", since(2))},
 			{4, is(failed, "no firmware", since(4))},
 		}, "failed: no firmware"},
-		{"it stays failed", cliflag.Wait{}, UntilRunning(), []look{
+		{"persistent failure", cliflag.Wait{}, UntilRunning(), []look{
 			{1, is(failed, "no QEMU", since(1))},
 			{11, is(failed, "no QEMU", since(1))},
 		}, "failed: no QEMU"},
-		{"its checkpoint is damaged", cliflag.Wait{}, UntilRunning(), []look{
+		{"damaged checkpoint", cliflag.Wait{}, UntilRunning(), []look{
 			{0, is(starting, "")},
 			{1, is(stopping, "frame 0 is damaged", wanted(argonv1.DesiredState_DESIRED_STATE_STOPPED, 0))},
-		}, "it is to be stopped now: frame 0 is damaged"},
-		{"a stop may take its time", cliflag.Wait{}, toStand(), []look{
+		}, "desired state changed to stopped: frame 0 is damaged"},
+		{"slow stop", cliflag.Wait{}, toStand(), []look{
 			{0, is(stopping, "", wanted(argonv1.DesiredState_DESIRED_STATE_STOPPED, 600*time.Second))},
 			{599, is(stopping, "", wanted(argonv1.DesiredState_DESIRED_STATE_STOPPED, 600*time.Second))},
 			{601, is(argonv1.MachineState_MACHINE_STATE_STOPPED, "", wanted(argonv1.DesiredState_DESIRED_STATE_STOPPED, 600*time.Second))},
 		}, ""},
-		{"at once", cliflag.Wait{NoWait: true}, UntilRunning(), []look{{0, is(failed, "")}}, ""},
+		{"no wait", cliflag.Wait{NoWait: true}, UntilRunning(), []look{{0, is(failed, "")}}, ""},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			w := newMachineWait("web", tt.flags, tt.aim, begun)
@@ -110,9 +110,9 @@ func TestWaitForMachine(t *testing.T) {
 				case !last && (done || err != nil):
 					t.Fatalf("after %d s: %v, %v", l.at, done, err)
 				case last && tt.says == "" && (!done || err != nil):
-					t.Errorf("in the end: %v, %v", done, err)
+					t.Errorf("final result: %v, %v", done, err)
 				case last && tt.says != "" && (err == nil || !strings.Contains(err.Error(), "machine web: "+tt.says)):
-					t.Errorf("in the end: %v, which does not say %q", err, tt.says)
+					t.Errorf("final error %v does not contain %q", err, tt.says)
 				}
 			}
 		})

@@ -21,7 +21,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/whatif"
 )
 
-// trial is a change of servers that is played through.
+// scenario describes the server changes to simulate.
 type trial struct {
 	lose []string
 	add  int
@@ -33,9 +33,10 @@ func NewCommand(sess *session.Session) *cobra.Command {
 	var t trial
 	cmd := &cobra.Command{
 		Use:   "sim [BACKUP]",
-		Short: "Try what would happen if servers were lost or added",
-		Long: `Plays through what the cluster would do if servers were lost or added: what
-would run, what would wait and why, and what would be copied. Nothing changes.
+		Short: "Simulate the loss or addition of servers",
+		Long: `Simulate how the cluster would react if servers were lost or added: which
+machines would run, which would be pending and why, and how much data would be
+copied. The cluster is not changed.
 
 The simulation uses the controller's planner. It runs on a server, for at most
 one minute. With BACKUP (from "argon cluster backup"), it runs on this host.`,
@@ -46,17 +47,17 @@ one minute. With BACKUP (from "argon cluster backup"), it runs on this host.`,
 		Args: cobra.MaximumNArgs(1),
 	}
 	f := cliflag.AddFormat(cmd)
-	cmd.Flags().StringArrayVar(&t.lose, "lose", nil, "lose this server, or all of this zone; repeated")
-	cmd.Flags().IntVar(&t.add, "add", 0, "add so many servers")
-	cmd.Flags().StringVar(&t.like, "like", "", "those that are added are like this server (default the first)")
+	cmd.Flags().StringArrayVar(&t.lose, "lose", nil, "simulate the loss of this server, or of all servers in this zone (repeatable)")
+	cmd.Flags().IntVar(&t.add, "add", 0, "number of servers to add")
+	cmd.Flags().StringVar(&t.like, "like", "", "server to use as the template for added servers (default: the first)")
 	completion.Flag(sess, cmd, "lose", completion.ServerNames)
 	completion.Flag(sess, cmd, "like", completion.ServerNames)
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error {
 		switch {
 		case t.add < 0 || t.add > whatif.MaxServers:
-			return command.Usagef(cmd, "--add %d: give 1 to %d", t.add, whatif.MaxServers)
+			return command.Usagef(cmd, "invalid --add %d (want 1-%d)", t.add, whatif.MaxServers)
 		case t.add == 0 && len(t.lose) == 0:
-			return command.Usagef(cmd, "say what is to be tried: --lose SERVER, --add NUMBER")
+			return command.Usagef(cmd, "nothing to simulate: specify --lose SERVER or --add NUMBER")
 		}
 		return nil
 	}
@@ -80,7 +81,7 @@ one minute. With BACKUP (from "argon cluster backup"), it runs on this host.`,
 	return cmd
 }
 
-// trialState is how a cluster does, for scripts.
+// clusterSummary is the machine-readable summary of a cluster's state.
 type trialState struct {
 	Servers       int     `json:"servers"`
 	Running       int     `json:"running"`
@@ -93,14 +94,14 @@ type trialState struct {
 	Score         float64 `json:"score"`
 }
 
-// trialResult is what came of it.
+// simResult is the machine-readable result of a simulation.
 type trialResult struct {
 	Now         trialState   `json:"now"`
 	Then        trialState   `json:"then"`
 	CopiedBytes uint64       `json:"copiedBytes"`
 	Waiting     []trialIssue `json:"waiting"`
 	Volumes     []trialIssue `json:"volumes"`
-	// Moves are how many things would go elsewhere so that servers are evenly full.
+	// Moves is the number of moves that rebalancing would make.
 	Moves      int     `json:"moves"`
 	MovedBytes uint64  `json:"movedBytes"`
 	ScoreAfter float64 `json:"scoreAfter"`
@@ -111,10 +112,10 @@ type trialIssue struct {
 	Why  string `json:"why"`
 }
 
-// trialLine is one of the table of before and after.
+// comparisonRow is a row of the before-and-after table.
 type trialLine struct{ what, now, then string }
 
-// mostIssues is how many machines and volumes are named on a screen.
+// maxIssues is the maximum number of machines and volumes listed in the table.
 const mostIssues = 20
 
 func tellTrial(sess *session.Session, r *trialResult) error {
@@ -124,13 +125,13 @@ func tellTrial(sess *session.Session, r *trialResult) error {
 	}
 	err := output.WriteTable(output.NewSheet(sess.Out), []trialLine{
 		count("servers", r.Now.Servers, r.Then.Servers),
-		count("machines that run", r.Now.Running, r.Then.Running),
-		count("machines that wait", r.Now.Waiting, r.Then.Waiting),
-		count("volumes with all replicas", r.Now.VolumesWhole, r.Then.VolumesWhole),
-		count("volumes with too few", r.Now.VolumesThin, r.Then.VolumesThin),
-		count("volumes without any", r.Now.VolumesGone, r.Then.VolumesGone),
-		part("memory given away", r.Now.MemoryPercent, r.Then.MemoryPercent),
-		part("disks filled", r.Now.DiskPercent, r.Then.DiskPercent),
+		count("running machines", r.Now.Running, r.Then.Running),
+		count("pending machines", r.Now.Waiting, r.Then.Waiting),
+		count("healthy volumes", r.Now.VolumesWhole, r.Then.VolumesWhole),
+		count("degraded volumes", r.Now.VolumesThin, r.Then.VolumesThin),
+		count("unavailable volumes", r.Now.VolumesGone, r.Then.VolumesGone),
+		part("memory allocated", r.Now.MemoryPercent, r.Then.MemoryPercent),
+		part("disk used", r.Now.DiskPercent, r.Then.DiskPercent),
 	}, []output.Column[trialLine]{
 		{Name: "what", Value: func(l trialLine) output.Cell { return output.Plain(l.what) }},
 		{Name: "now", Value: func(l trialLine) output.Cell { return output.Plain(l.now) }},
@@ -141,7 +142,7 @@ func tellTrial(sess *session.Session, r *trialResult) error {
 	}
 	fmt.Fprintf(sess.Out, "\n%s would be copied for new replicas\n", humanize.IBytes(r.CopiedBytes))
 	if r.Moves > 0 {
-		fmt.Fprintf(sess.Out, "%s would make servers more even (%s, score %.1f → %.1f)\n",
+		fmt.Fprintf(sess.Out, "%s would rebalance the servers (%s, score %.1f → %.1f)\n",
 			english.Plural(r.Moves, "move", ""), humanize.IBytes(r.MovedBytes), r.Then.Score, r.ScoreAfter)
 	}
 	issues := slices.Concat(r.Waiting, r.Volumes)
@@ -159,7 +160,7 @@ func tellTrial(sess *session.Session, r *trialResult) error {
 	return err
 }
 
-const progressText = "playing it through"
+const progressText = "simulating"
 
 // simulateBackup runs a simulation locally, on the catalog in a backup file.
 func simulateBackup(ctx context.Context, sess *session.Session, file string, req *argonv1.SimulateRequest) (*argonv1.SimulateResponse, error) {

@@ -27,21 +27,20 @@ func NewCommand(sess *session.Session) *cobra.Command {
 	var file string
 	cmd := &cobra.Command{
 		Use:   "support",
-		Short: "Gather what helps to find a fault in one file",
-		Long: `Gathers in one file what helps others to find a fault: of each server that
-answers its log, version, metrics, and what its daemon does and keeps in memory;
-and the cluster's records and last events. What is missing, and why, is in its
-README.
+		Short: "Collect a support bundle",
+		Long: `Collect diagnostic data in one file: the log, version, metrics, and daemon
+activity and memory profiles of each reachable server, and the cluster's records
+and recent events. The bundle's README lists anything that is missing, and why.
 
-It contains no secrets, keys, tokens, environment values, command arguments,
-cloud-init data, URL passwords, or contents of disks and memory. It does contain
-the names, labels and addresses of servers, machines and volumes: review it
-before you share it. If the local server does not answer, its log is read from
-its directory.`,
+The bundle contains no secrets, keys, tokens, environment values, command
+arguments, cloud-init data, URL passwords, or contents of disks and memory. It
+does contain the names, labels and addresses of servers, machines and volumes:
+review it before you share it. If the local server is unreachable, its log is
+read from its directory.`,
 		Example: "  argon support\n  argon support -o fault.tar.gz\n  argon --server 10.0.0.2 support",
 		Args:    command.NoArgs,
 	}
-	cmd.Flags().StringVarP(&file, "output", "o", "", "write to `FILE` (default argon-support-TIME.tar.gz here)")
+	cmd.Flags().StringVarP(&file, "output", "o", "", "write to `FILE` (default argon-support-TIME.tar.gz in the current directory)")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		name := "argon-support-" + sess.Now().UTC().Format("20060102-150405")
 		file = cmp.Or(file, name+".tar.gz")
@@ -70,7 +69,7 @@ its directory.`,
 
 // download writes a bundle to w and returns the items that it lacks.
 func download(ctx context.Context, sess *session.Session, c *client.Client, dir string, w io.Writer) (missing []string, err error) {
-	line := sess.StartProgress("asking for the cluster's state")
+	line := sess.StartProgress("requesting cluster state")
 	defer line.Stop()
 	stream, err := c.Cluster.GetSupportBundle(ctx, connect.NewRequest(&argonv1.GetSupportBundleRequest{Directory: dir}))
 	if err != nil {
@@ -96,8 +95,8 @@ func download(ctx context.Context, sess *session.Session, c *client.Client, dir 
 	return missing, stream.Err()
 }
 
-// writeOffline writes a bundle that contains only the local server's log, if cause says that the
-// local server is unreachable. Otherwise it returns cause.
+// writeOffline writes a bundle that contains only the local server's log if cause indicates that
+// the local server is unreachable. Otherwise it returns cause.
 func writeOffline(ctx context.Context, sess *session.Session, cause error, dir string, w io.Writer) (missing []string, err error) {
 	var unreachable *client.UnreachableError
 	if !errors.As(cause, &unreachable) || !unreachable.Local {
@@ -109,10 +108,10 @@ func writeOffline(ctx context.Context, sess *session.Session, cause error, dir s
 		return nil
 	})
 	if err == nil && log.Len() == 0 {
-		err = errors.New("there is none in " + daemon.LogDir(sess.Dir))
+		err = errors.New("no log found in " + daemon.LogDir(sess.Dir))
 	}
 	if err != nil {
-		return nil, fmt.Errorf("%w; nor can its log be read: %w", cause, err)
+		return nil, fmt.Errorf("%w; read local log: %w", cause, err)
 	}
 	b := supportops.NewBundle(w, dir, sess.Now())
 	missing = []string{b.AddMissing("the cluster's state", command.DescribeError(cause))}

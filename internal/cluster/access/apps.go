@@ -18,15 +18,15 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/internal/loop"
 )
 
-// appGuard protects one member of the programs' etcd. It limits the cost of every request, and
-// limits a confined server to the programs assigned to it (docs/decisions/0069).
+// appGuard protects one member of the app etcd. It limits the cost of every request, and limits a
+// confined server to the apps assigned to it (docs/decisions/0069).
 type appGuard struct {
 	confinement *Policy
 	// etcd is nil until the member has started.
 	etcd atomic.Pointer[etcd.Server]
-	// numbers caches keys.NumberOf by program ID.
+	// numbers caches appetcd.NumberOf by app ID.
 	numbers sync.Map
-	// budgets maps a server's ID to its *keys.ServerBudget.
+	// budgets maps a server's ID to its *appetcd.ServerBudget.
 	budgets sync.Map
 	leases  appetcd.LeaseCount
 }
@@ -48,7 +48,7 @@ func (g *appGuard) options(self string) []grpc.ServerOption {
 func (g *appGuard) server() (*etcdserver.EtcdServer, error) {
 	e := g.etcd.Load()
 	if e == nil || loop.IsClosed(e.Embedded.Server.StoppingNotify()) {
-		return nil, status.Error(codes.Unavailable, "the programs' etcd is starting or stopping")
+		return nil, status.Error(codes.Unavailable, "app etcd is starting or stopping")
 	}
 	return e.Embedded.Server, nil
 }
@@ -97,7 +97,7 @@ func (g *appGuard) authorize(ctx context.Context, serverID string, confinedCert 
 	if err != nil || scope.Check(message) == nil {
 		return scope, err
 	}
-	// The roles, the assignment or the program's number may be newer than what this voter has applied.
+	// The roles, the assignment or the app's number may be newer than this voter's applied state.
 	if err := g.catchUp(ctx); err != nil || !g.confines(serverID, confinedCert) {
 		return nil, err
 	}
@@ -108,7 +108,7 @@ func (g *appGuard) authorize(ctx context.Context, serverID string, confinedCert 
 		return nil, err
 	}
 	if err := scope.Check(message); err != nil {
-		g.confinement.log.Debug("denied a non-voting server access to the programs' etcd", "server", serverID, "err", err)
+		g.confinement.log.Debug("denied a non-voting server access to the app etcd", "server", serverID, "err", err)
 		return nil, status.Error(codes.PermissionDenied, err.Error())
 	}
 	return scope, nil
@@ -120,12 +120,12 @@ func (g *appGuard) catchUp(ctx context.Context) error {
 		return err
 	}
 	if err := server.LinearizableReadNotify(ctx); err != nil {
-		return status.Errorf(codes.Unavailable, "catch up with the programs' etcd: %v", err)
+		return status.Errorf(codes.Unavailable, "catch up with the app etcd: %v", err)
 	}
 	return g.confinement.catchUp(ctx)
 }
 
-// scope returns the programs that have a copy assigned to the server.
+// scope returns the apps that have an instance assigned to the server.
 func (g *appGuard) scope(ctx context.Context, serverID string) (appetcd.Scope, error) {
 	st := g.confinement.State()
 	if st == nil {
@@ -146,8 +146,8 @@ func (g *appGuard) scope(ctx context.Context, serverID string) (appetcd.Scope, e
 	return scope, nil
 }
 
-// containers returns how many container budgets a server may use: one for each copy that is assigned
-// to it, and one more for a copy that has just arrived or left.
+// containers returns how many container budgets a server may use: one for each instance that is
+// assigned to it, and one more for an instance that has just arrived or left.
 func (g *appGuard) containers(serverID string, confinedCert bool) int64 {
 	if !g.confines(serverID, confinedCert) {
 		return unlimitedContainers
@@ -179,7 +179,7 @@ func (g *appGuard) number(ctx context.Context, appID string) (int64, error) {
 }
 
 // stream limits the cost of watches, and checks each message of a confined server's stream. The
-// first message of a stream that programs do not need, such as a snapshot, is denied.
+// first message of a stream that apps do not need, such as a snapshot, is denied.
 func (g *appGuard) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
 	ctx, end := context.WithCancelCause(ss.Context())
 	defer end(nil)
@@ -226,7 +226,7 @@ func (s measuredStream) RecvMsg(m any) error {
 	return appetcd.CheckCost(s.Context(), server.KV(), m)
 }
 
-// watchStream applies a keys.ServerStream to a watch stream.
+// watchStream applies an appetcd.ServerStream to a watch stream.
 type watchStream struct {
 	grpc.ServerStream
 	end   context.CancelCauseFunc
@@ -261,8 +261,8 @@ func (s watchStream) SendMsg(m any) error {
 	return s.ServerStream.SendMsg(m)
 }
 
-// scopedStream ends at the first message outside its server's scope, including an event of a
-// program that has left the server since the watch was created.
+// scopedStream ends at the first message outside its server's scope, including an event of an app
+// that has left the server since the watch was created.
 type scopedStream struct {
 	grpc.ServerStream
 	end          context.CancelCauseFunc

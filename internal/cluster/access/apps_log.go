@@ -11,7 +11,7 @@ import (
 )
 
 const (
-	// logBytesPerEntry limits the average size of the entries in the raft log of the programs' etcd.
+	// logBytesPerEntry limits the average size of the entries in the app etcd's raft log.
 	logBytesPerEntry = 64 << 10
 	// paddingKey never exists, so deleting it takes a log entry but creates no revision.
 	paddingKey = "padding"

@@ -17,7 +17,7 @@ type leaderless struct{ context.Context }
 
 func (leaderless) Err() error { return rpctypes.ErrGRPCNoLeader }
 
-// Clients reconnect after ErrGRPCNoLeader, but give up a watch that was canceled.
+// Clients reconnect after ErrGRPCNoLeader, but abandon a watch that was canceled.
 func TestGuardedWatchReportsLossOfLeader(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	info := &grpc.StreamServerInfo{FullMethod: etcdserverpb.Watch_Watch_FullMethodName}

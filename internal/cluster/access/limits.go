@@ -14,7 +14,7 @@ import (
 )
 
 // The limits of one confined server at the client port of each etcd (docs/decisions/0066). A server
-// normally has one connection, and a few streams for each container that uses the programs' etcd.
+// normally has one connection, and a few streams for each container that uses the app etcd.
 const (
 	MaxEtcdConnections = 64
 	maxEtcdRequests    = 16384

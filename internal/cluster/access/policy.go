@@ -23,23 +23,23 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/pki"
 )
 
-// Policy holds servers to what they may do with one voter's etcds.
+// Policy enforces what other servers may do with one voter's etcd members.
 type Policy struct {
 	log *slog.Logger
 	// gateway serves the typed calls.
 	gateway *confined.Gateway
 	// View is nil until this server has one.
 	View atomic.Pointer[catalog.View]
-	// etcd is the catalog's; nil until it has started.
+	// etcd is the catalog's etcd member, or nil until it has started.
 	etcd atomic.Pointer[etcd.Server]
 	// Pending limits unauthenticated connections to all ports of this server.
 	Pending *peerlimit.Pending
-	// PortLimits apply at each etcd's client port, and maxLeases to each program. Tests lower them.
+	// PortLimits apply at each etcd's client port, and MaxLeases to each app. Tests lower them.
 	PortLimits peerlimit.Limits
 	MaxLeases  int
 }
 
-// Init prepares a zero confinement for use.
+// Init prepares a zero Policy for use.
 func (c *Policy) Init(log *slog.Logger) {
 	c.log = log
 	c.Pending, c.MaxLeases = peerlimit.DefaultPending(), appetcd.MaxLeasesAtVoter
@@ -54,7 +54,7 @@ func (c *Policy) Init(log *slog.Logger) {
 // backend returns this voter's catalog for a typed call.
 func (c *Policy) backend() (confined.Backend, error) {
 	e := c.etcd.Load()
-	if e == nil || loop.IsClosed(e.Embedded.Server.StoppingNotify()) { // etcd panics when it is read after its end
+	if e == nil || loop.IsClosed(e.Embedded.Server.StoppingNotify()) { // etcd panics if it is read after it has stopped
 		return confined.Backend{}, status.Error(codes.Unavailable, "this voter's etcd is starting or stopping")
 	}
 	return confined.Backend{Store: e.Local, View: c.View.Load(), Leases: e.Leases, StartKeys: etcd.RequestAppEtcd}, nil
@@ -66,7 +66,7 @@ func (c *Policy) ProtectCatalog(config *etcd.Config) {
 	config.Services, config.Limits, config.Pending = c.gateway.Register, c.limits, c.Pending
 }
 
-// options are the guards of the catalog's etcd.
+// options returns the interceptors of the catalog etcd.
 func (c *Policy) options(self string) []grpc.ServerOption {
 	return append(c.membersOnly(self), grpc.ChainUnaryInterceptor(c.unary), grpc.ChainStreamInterceptor(c.stream))
 }
@@ -81,7 +81,8 @@ func (c *Policy) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo,
 	return handler(ctx, req)
 }
 
-// caller is the server at the other end, by its certificate; empty if that names none.
+// caller returns the ID of the calling server from its certificate, or "" if the certificate names
+// none.
 func caller(ctx context.Context) (serverID string, confined bool) {
 	p, ok := peer.FromContext(ctx)
 	if !ok {
@@ -94,7 +95,7 @@ func caller(ctx context.Context) (serverID string, confined bool) {
 	return peerServer(info.State)
 }
 
-// peerServer is caller for a TLS connection.
+// peerServer is like caller for a TLS connection.
 func peerServer(state tls.ConnectionState) (serverID string, confined bool) {
 	if len(state.PeerCertificates) == 0 {
 		return "", true
@@ -107,7 +108,7 @@ func peerServer(state tls.ConnectionState) (serverID string, confined bool) {
 	return who.ID, pki.IsConfined(cert)
 }
 
-// State is this voter's view of the catalog; nil while it has none.
+// State returns this voter's view of the catalog, or nil if it has none yet.
 func (c *Policy) State() *catalog.State {
 	if view := c.View.Load(); view != nil {
 		return view.State()
@@ -115,13 +116,13 @@ func (c *Policy) State() *catalog.State {
 	return nil
 }
 
-// catchUp waits until state has the newest records.
+// catchUp waits until State has the latest records.
 func (c *Policy) catchUp(ctx context.Context) error {
 	if c.State() == nil {
 		return etcd.ErrJustStarted
 	}
 	if err := c.View.Load().Sync(ctx); err != nil {
-		return status.Error(codes.Unavailable, "this voter does not know the newest records")
+		return status.Error(codes.Unavailable, "voter's view of the catalog is out of date")
 	}
 	return nil
 }
@@ -181,7 +182,7 @@ func (s directStream) RecvMsg(m any) error {
 // SendMsg implements grpc.ServerStream.
 func (s directStream) SendMsg(m any) error {
 	if err := s.check(); err != nil {
-		s.end() // etcd would keep a watch open that it can't send on
+		s.end() // otherwise etcd would keep open a watch that it cannot send on
 		return err
 	}
 	return s.ServerStream.SendMsg(m)

@@ -9,27 +9,27 @@ import (
 	"github.com/argon-cluster/argon/internal/control/placement/balance"
 )
 
-// Outcome is how a cluster does.
+// Outcome summarizes the state of a simulated cluster.
 type Outcome struct {
-	// Servers are those that answer, Running the machines and copies of programs that run, and
-	// Whole the volumes that have all their replicas.
+	// Servers counts the live servers, Running counts the running machines and app instances, and
+	// Healthy counts the volumes that have all their replicas.
 	Servers, Running, Whole int
-	// Waiting are the machines that should run and don't. Thin are volumes with too few replicas,
-	// Gone those without any that can be reached.
+	// Waiting lists the machines that should be running but are not. Degraded lists the volumes
+	// with too few replicas, and Unavailable lists those with no reachable in-sync replica.
 	Waiting    []*argonv1.Machine
 	Thin, Gone []*argonv1.Volume
-	// Memory and Disk are which part of all servers' is given away.
+	// Memory and Disk are the allocated fractions of all servers' capacity.
 	Memory, Disk float64
-	// Score says how unevenly full servers are (balance.Score), Moves what would be moved for that, up
-	// to some hundreds, and Even the score after them.
+	// Score measures the imbalance between servers (balance.Score). Moves lists the rebalancing
+	// moves, up to maxMoves, and BalancedScore is the score after them.
 	Score, Even float64
 	Moves       []balance.Move
 }
 
-// mostMoves bounds an Outcome's moves.
+// maxMoves limits the number of moves in an Outcome.
 const mostMoves = 500
 
-// Outcome is how the cluster does now.
+// Outcome returns a summary of the cluster's current state.
 func (p *Play) Outcome() Outcome {
 	var o Outcome
 	for m := range p.State.Machines.Values() {

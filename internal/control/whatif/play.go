@@ -17,15 +17,16 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/mirror"
 )
 
-// Play is a cluster that is nothing but records: the plans are the leader's, and servers do at once
-// what they are told. An hour of it passes as fast as it is planned. Not safe for concurrent use.
+// Simulation is a cluster that consists only of records. It runs the leader's planner and assumes
+// that servers complete every action immediately. Simulated time passes as fast as planning allows.
+// It is not safe for concurrent use.
 type Play struct {
-	// State are the records as they have become.
+	// State holds the current records.
 	State *catalog.State
-	// Planning is how long the plans took, and Writes how many changes they made.
+	// Planning is the total time spent planning, and Writes is the number of changes applied.
 	Planning time.Duration
 	Writes   int
-	// Copied is what volumes' new replicas were given, in bytes.
+	// Copied is the amount of data copied to new replicas, in bytes.
 	Copied uint64
 
 	planner *controller.Planner
@@ -34,19 +35,19 @@ type Play struct {
 	changes catalog.Changes
 }
 
-// NewPlay begins with records as they are at an instant. The given state is not changed.
+// NewSimulation starts a simulation from st at the given time. It does not modify st.
 func NewPlay(st *catalog.State, now time.Time) *Play {
 	p := &Play{State: st.Clone(), planner: controller.NewPlanner(), now: now, changes: catalog.Changes{All: true}}
 	p.State.Cluster = proto.CloneOf(st.Cluster)
 	if p.State.Cluster.Settings == nil {
 		p.State.Cluster.Settings = &argonv1.Settings{}
 	}
-	p.State.Cluster.Settings.ScrubOff = true                           // nobody reads disks here
-	p.seen = controller.Observation{}.Observe(st, now.Add(-time.Hour)) // no server has just come
+	p.State.Cluster.Settings.ScrubOff = true                           // there are no disks to scrub
+	p.seen = controller.Observation{}.Observe(st, now.Add(-time.Hour)) // no server counts as recently joined
 	return p
 }
 
-// Lose has servers be lost, all at once.
+// Lose makes the given servers fail simultaneously.
 func (p *Play) Lose(serverIDs ...string) {
 	for _, id := range serverIDs {
 		p.State.Leases.Delete(id)
@@ -59,7 +60,7 @@ func (p *Play) Lose(serverIDs ...string) {
 	}
 }
 
-// Add has a new server join that is like another, but empty.
+// Add adds an empty server that is modeled on like.
 func (p *Play) Add(like *argonv1.Server, name string) {
 	s := proto.CloneOf(like)
 	s.Meta = &argonv1.Meta{Id: catalog.NewID(), Name: name, Created: timestamppb.New(p.now)}
@@ -71,14 +72,14 @@ func (p *Play) Add(like *argonv1.Server, name string) {
 	p.changed(catalog.KindLease, id)
 }
 
-// Settle plans until there was nothing to do for so long, but not for longer than most.
+// Settle runs the planner until it has been idle for quiet, or until most has elapsed.
 func (p *Play) Settle(quiet, most time.Duration) { p.settle(context.Background(), quiet, most) }
 
 // settle is like Settle, but also stops when ctx is done.
 func (p *Play) settle(ctx context.Context, quiet, most time.Duration) {
 	end := p.now.Add(most)
 	for idle := time.Duration(0); idle < quiet && p.now.Before(end) && ctx.Err() == nil; {
-		step := time.Second // what waits for a time is not hurried when all else is done
+		step := time.Second // take larger steps once only timers remain
 		if idle > patient {
 			step = patient
 		}
@@ -91,7 +92,7 @@ func (p *Play) settle(ctx context.Context, quiet, most time.Duration) {
 
 const patient = 10 * time.Second
 
-// plan carries one plan out, and reports whether there was anything in it.
+// plan applies one plan and reports whether it changed anything.
 func (p *Play) plan() (any bool) {
 	p.seen = p.seen.Observe(p.State, p.now)
 	began := time.Now()
@@ -118,7 +119,8 @@ func (p *Play) changed(kind, id string) {
 	p.changes.Add(catalog.Changes{Refs: map[catalog.Ref]struct{}{{Kind: kind, ID: id}: {}}})
 }
 
-// Put changes a record, with what its servers make of that. It is the play's from then on.
+// Put stores a record and applies its servers' reaction to it. The simulation takes ownership of
+// the record.
 func (p *Play) Put(r proto.Message) {
 	switch r := r.(type) {
 	case *argonv1.Machine:
@@ -151,7 +153,7 @@ func (p *Play) delete(r proto.Message) {
 
 func (p *Play) lives(serverID string) bool { return placement.Alive(p.State, serverID) }
 
-// run has a machine's server do what is wanted of it.
+// run simulates a machine's server bringing it to its desired state.
 func (p *Play) run(m *argonv1.Machine) {
 	on := m.GetAssignment()
 	if on.GetServerId() == "" || !p.lives(on.GetServerId()) {
@@ -178,13 +180,13 @@ func (p *Play) attach(volumeID string, h volume.Primary) {
 	}
 }
 
-// heal has a volume's replicas be deleted, dropped and copied as its holder would; where that is gone,
-// as any server with a replica in sync would.
+// heal deletes, drops and resyncs a volume's replicas as its primary would or, if the primary is
+// lost, as any server with an in-sync replica would.
 func (p *Play) heal(v *argonv1.Volume) {
 	v.Replicas = slices.DeleteFunc(v.GetReplicas(), func(r *argonv1.Replica) bool {
 		return record.BeingRemoved(r) && p.lives(r.GetServerId())
 	})
-	if v.GetEpoch() == 0 { // nobody has written to it yet
+	if v.GetEpoch() == 0 { // never written
 		for _, r := range v.GetReplicas() {
 			if p.lives(r.GetServerId()) && !r.GetRetiring() {
 				r.State = argonv1.ReplicaState_REPLICA_STATE_IN_SYNC

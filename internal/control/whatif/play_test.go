@@ -9,8 +9,8 @@ import (
 	"github.com/argon-cluster/argon/test/sim"
 )
 
-// TestPlay: a lost rack's machines run elsewhere, and its replicas are made anew. With too little
-// memory left, some wait, and say why.
+// After a rack is lost, its machines restart elsewhere and its replicas are rebuilt. With too
+// little memory left, some machines stay pending with a reason.
 func TestPlay(t *testing.T) {
 	const servers = 20 // in five racks
 	st := sim.MadeUp(servers, sim.MachinesEach)
@@ -19,24 +19,24 @@ func TestPlay(t *testing.T) {
 	p := whatif.NewPlay(st, time.Now())
 	p.Settle(time.Minute, time.Hour)
 	if p.Writes != 0 {
-		t.Errorf("%d changes of a cluster at rest", p.Writes)
+		t.Errorf("%d changes in an idle cluster", p.Writes)
 	}
 	if o := p.Outcome(); o.Servers != servers || o.Running != all || o.Whole != whole {
 		t.Errorf("before: %+v", o)
 	}
 	p.Lose(rack...)
 	if o := p.Outcome(); o.Servers != servers-len(rack) || len(o.Waiting) != len(rack)*sim.MachinesEach || len(o.Thin) == 0 {
-		t.Errorf("just lost: %d servers, %d wait, %d volumes have too few replicas", o.Servers, len(o.Waiting), len(o.Thin))
+		t.Errorf("after the loss: %d servers, %d pending machines, %d degraded volumes", o.Servers, len(o.Waiting), len(o.Thin))
 	}
 	p.Settle(15*time.Minute, time.Hour)
 	o := p.Outcome()
 	if o.Running != all || o.Whole != whole || len(o.Waiting)+len(o.Thin)+len(o.Gone) != 0 || p.Copied == 0 {
-		t.Errorf("after: %d of %d run, %d of %d volumes are whole, %d bytes copied", o.Running, all, o.Whole, whole, p.Copied)
+		t.Errorf("after recovery: %d of %d machines running, %d of %d volumes healthy, %d bytes copied", o.Running, all, o.Whole, whole, p.Copied)
 	}
 
 	few := sim.MadeUp(servers, sim.MachinesEach)
 	for id, s := range few.Servers.All() {
-		s.Capacity = &argonv1.Resources{Cpus: 64, MemoryBytes: 90 << 30, DiskBytes: 16 << 40} // 20 machines take 80
+		s.Capacity = &argonv1.Resources{Cpus: 64, MemoryBytes: 90 << 30, DiskBytes: 16 << 40} // 20 machines need 80 GiB
 		few.Servers.Put(id, s)
 	}
 	p = whatif.NewPlay(few, time.Now())
@@ -44,11 +44,11 @@ func TestPlay(t *testing.T) {
 	p.Settle(15*time.Minute, time.Hour)
 	o = p.Outcome()
 	if len(o.Waiting) == 0 || o.Running+len(o.Waiting) != all || o.Waiting[0].GetStatus().GetReason() == "" {
-		t.Errorf("without room: %d run, %d wait", o.Running, len(o.Waiting))
+		t.Errorf("with too little memory: %d running, %d pending", o.Running, len(o.Waiting))
 	}
 	p.Add(few.Servers.Get(sim.ID("s", 5)), "new")
 	p.Settle(15*time.Minute, time.Hour)
 	if more := p.Outcome(); more.Running <= o.Running {
-		t.Errorf("with another server %d run, %d before", more.Running, o.Running)
+		t.Errorf("%d machines running after adding a server, %d before", more.Running, o.Running)
 	}
 }

@@ -10,8 +10,8 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/mirror"
 )
 
-// Resync has a volume's in-sync set be those replicas that are reached; catalog.ErrUnchanged if it is.
-// release ends the attachment with that.
+// Resync sets a volume's in-sync set to its reachable replicas. It returns catalog.ErrUnchanged if
+// there is nothing to change. If release is true, it also ends the attachment.
 func Resync(v *argonv1.Volume, reaches func(serverID string) bool, release bool, now time.Time) error {
 	p := mirror.Proposal{Epoch: v.GetEpoch(), Reasons: map[uint32]string{}, Release: release, Clean: release}
 	same, whole := !release, false
@@ -21,17 +21,17 @@ func Resync(v *argonv1.Volume, reaches func(serverID string) bool, release bool,
 			p.InSync = append(p.InSync, mirror.Member{ID: r.GetId(), Incarnation: 1})
 			same, whole = same && record.InSync(r), whole || record.InSync(r)
 		case record.InSync(r):
-			p.Reasons[r.GetId()] = "its server does not answer"
+			p.Reasons[r.GetId()] = "server is unreachable"
 			same = false
 		}
 	}
-	if same || !whole { // there is nothing to copy from
+	if same || !whole { // no change, or no replica to copy from
 		return catalog.ErrUnchanged
 	}
 	return mirror.Apply(v, p, now)
 }
 
-// NeedsResync reports whether Resync has something to do.
+// NeedsResync reports whether Resync would change anything.
 func NeedsResync(v *argonv1.Volume, reaches func(serverID string) bool) bool {
 	return slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool {
 		reached := reaches(r.GetServerId())

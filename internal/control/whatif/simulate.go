@@ -12,7 +12,8 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// MaxServers is the limit on the servers that one simulation adds, and on the names that it loses.
+// MaxServers limits the number of servers that one simulation adds, and the number of names in its
+// list of losses.
 const MaxServers = 5000
 
 // UnknownError reports that a request names a server or zone that does not exist.
@@ -87,7 +88,7 @@ func response(before, after Outcome, copied uint64) *argonv1.SimulateResponse {
 		res.Volumes = append(res.Volumes, &argonv1.SimulateResponse_Problem{Name: v.GetMeta().GetName(), Reason: "all its replicas are lost"})
 	}
 	for _, v := range after.Thin {
-		res.Volumes = append(res.Volumes, &argonv1.SimulateResponse_Problem{Name: v.GetMeta().GetName(), Reason: "it has fewer replicas than it should"})
+		res.Volumes = append(res.Volumes, &argonv1.SimulateResponse_Problem{Name: v.GetMeta().GetName(), Reason: "it has fewer replicas than desired"})
 	}
 	for _, m := range after.Moves {
 		res.MovedBytes += m.Bytes

@@ -35,7 +35,7 @@ func CheckURL(address, sha256 string) error {
 	case err != nil:
 		return fmt.Errorf("%s: invalid URL: percent-encode special characters", redacted)
 	case u.Scheme == "http" && sha256 == "":
-		return fmt.Errorf("%s: anybody on the way could change what comes over http: give --sha256, or an https URL", redacted)
+		return fmt.Errorf("%s: plain http can be tampered with in transit: use --sha256 or an https URL", redacted)
 	case u.Scheme != "https" && u.Scheme != "http":
 		return fmt.Errorf("%s: only https and http URLs and files can be imported", redacted)
 	}

@@ -71,7 +71,7 @@ func (m *Machine) parse(req *argonv1.ConvertMachineDefinitionRequest) (disks []*
 	return nil, fmt.Errorf("unsupported definition format %v", req.GetFormat())
 }
 
-// convert has m.converter convert a definition, applies the result, and returns the disks.
+// convert converts a definition with m.converter, applies the result, and returns the disks.
 func (m *Machine) convert(format argonv1.DefinitionFormat, from io.Reader, disks []string) ([]*definedDisk, error) {
 	text, err := io.ReadAll(io.LimitReader(from, MaxDefinition+1)) // the converter rejects the extra byte
 	if err != nil {
