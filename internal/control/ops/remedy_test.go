@@ -14,11 +14,11 @@ import (
 	"testing"
 )
 
-// adviceSources are the path prefixes of the code that builds warnings and advice for views. Only
+// adviceSources are the path prefixes of the code that builds warnings, advice and README text. Only
 // those texts may name a command.
 var adviceSources = []string{
 	"apiview/", "scope.go", "clusterops/balance.go", "clusterops/client.go", "clusterops/upgrade.go",
-	"machineops/verbs.go", "serverops/disk_add.go",
+	"machineops/verbs.go", "serverops/disk_add.go", "supportops/bundle.go",
 }
 
 // TestErrorsNameNoCommand rejects a CLI command in any string of the operations and their handlers.
