@@ -21,8 +21,8 @@ import (
 	"github.com/argon-cluster/argon/test/sim"
 )
 
-// BenchmarkCopyFailover kills the server of a program's only copy, which has a volume, and of one
-// of several, and measures until they answer elsewhere.
+// BenchmarkCopyFailover kills a server that runs both a singleton app with a volume and one
+// instance of a replicated app. It measures the time until each has recovered on another server.
 func BenchmarkCopyFailover(b *testing.B) {
 	harness.NeedRoot(b)
 	c := harness.Up(b, devcluster.Options{Servers: 3, Netns: true})
@@ -47,12 +47,12 @@ func BenchmarkCopyFailover(b *testing.B) {
 		must(b, home.Start(b.Context()))
 		s = other
 	}
-	report(b, "SIGKILL of all of a server's processes → the only copy writes to its volume elsewhere", one)
-	report(b, "… → all of three copies run", several)
+	report(b, "SIGKILL of all of a server's processes → the singleton writes to its volume on another server", one)
+	report(b, "… → all three instances are running", several)
 }
 
-// first tells when something is so for the first time. It asks again while earlier questions wait for
-// their answers: those to a server that is gone take long.
+// firstTrue returns a channel that receives the time at which is first returns true. It polls
+// concurrently, because a request to a dead server blocks for a long time.
 func first(is func() bool) <-chan time.Time {
 	found := make(chan time.Time, 1)
 	go func() {
@@ -89,7 +89,8 @@ func runsOn(v *argonv1.AppView, server string) bool {
 	return false
 }
 
-// BenchmarkCopies starts 100 copies on three servers, and measures what keeping them takes.
+// BenchmarkCopies starts 100 instances on three servers, and measures the startup time and the
+// memory overhead of their shims.
 func BenchmarkCopies(b *testing.B) {
 	harness.NeedRoot(b)
 	const copies = 100
@@ -98,7 +99,7 @@ func BenchmarkCopies(b *testing.B) {
 	c.Argon(s, "app", "run", "web", harness.Program(b), "--memory", "16MiB")
 	began := time.Now()
 	c.Argon(s, "app", "scale", "web", strconv.Itoa(copies))
-	b.Logf("| 1 → %d copies on 3 servers | %.1f s |", copies, time.Since(began).Seconds())
+	b.Logf("| scale from 1 to %d instances on 3 servers | %.1f s |", copies, time.Since(began).Seconds())
 	keepers, bytes := 0, 0
 	all, err := filepath.Glob("/proc/[0-9]*/cmdline")
 	must(b, err)
@@ -118,12 +119,12 @@ func BenchmarkCopies(b *testing.B) {
 			}
 		}
 	}
-	b.Logf("| memory of Argon's for each of %d copies | %.1f MiB |", keepers, float64(bytes)/float64(max(1, keepers))/(1<<20))
+	b.Logf("| shim memory per instance (%d instances) | %.1f MiB |", keepers, float64(bytes)/float64(max(1, keepers))/(1<<20))
 	b.ReportMetric(0, "ns/op")
 }
 
-// BenchmarkAppScale plans for a program with a copy on each of many servers, which exist only as
-// records: its first plan, an update, and the loss of 200 servers.
+// BenchmarkAppScale measures planning for an app with one instance on each of many servers that
+// exist only as records. It covers the initial plan, an update, and the loss of 200 servers.
 func BenchmarkAppScale(b *testing.B) {
 	for _, n := range []int{50, 500, 5000} {
 		if n > *largest {
@@ -149,18 +150,18 @@ func BenchmarkAppScale(b *testing.B) {
 			p.Settle(time.Minute, time.Hour)
 			b.Logf("| %d servers: %s | %.2f s | %d writes |", n, what, (p.Planning - took).Seconds(), p.Writes-writes)
 		}
-		settle("a copy on each")
+		settle("one instance per server")
 		g = proto.CloneOf(p.State.Apps.Get("g"))
 		g.Revision, g.Updating = 2, true
 		g.Spec.Template.Container.Arguments = []string{"other"}
 		p.Put(g)
-		settle("all are replaced")
+		settle("rolling update")
 		var lost []string
 		for i := range min(200, n/5) {
 			lost = append(lost, sim.ID("s", i))
 		}
 		p.Lose(lost...)
-		settle(fmt.Sprintf("%d are lost", len(lost)))
+		settle(fmt.Sprintf("%d servers lost", len(lost)))
 	}
 	b.ReportMetric(0, "ns/op")
 }

@@ -14,8 +14,9 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// BenchmarkBadDisk counts the seconds in which a disk that goes bad halves the flushed writes of a volume that has a
-// replica there, and of one on other disks of the same servers.
+// BenchmarkBadDisk counts the seconds during which a faulty disk cuts the rate of flushed writes to
+// less than half. It measures one volume with a replica on that disk and one on other disks of the
+// same servers.
 func BenchmarkBadDisk(b *testing.B) {
 	const before, after = 3, 15 // seconds
 	for name, spoil := range map[string]func(*harness.Device){
@@ -51,7 +52,8 @@ func BenchmarkBadDisk(b *testing.B) {
 	}
 }
 
-// flushing makes a volume, which the first server writes and flushes until the benchmark ends, and counts that.
+// startFlushedWrites creates a volume, and writes and flushes it through the first server until the
+// benchmark ends. It returns the write counter.
 func flushing(b *testing.B, c *harness.Cluster, name string, flags ...string) *atomic.Int64 {
 	c.Argon(c.S(1), append([]string{"volume", "create", name, "--size", "16MiB"}, flags...)...)
 	c.Healthy(c.S(1), name)

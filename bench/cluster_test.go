@@ -28,8 +28,8 @@ import (
 	"github.com/argon-cluster/argon/test/sim"
 )
 
-// BenchmarkCluster runs whole clusters of made-up servers (test/sim) and prints what they cost,
-// and how soon they are again what they should be.
+// BenchmarkCluster runs clusters of simulated servers (test/sim) and prints their resource usage
+// and recovery times.
 func BenchmarkCluster(b *testing.B) {
 	for _, n := range []int{50, 500, 5000} {
 		if n > *largest {
@@ -43,7 +43,7 @@ func BenchmarkCluster(b *testing.B) {
 	}
 }
 
-// scaleRun is one cluster's.
+// scaleRun is a benchmark run against one cluster.
 type scaleRun struct {
 	*sim.World
 	b       *testing.B
@@ -63,7 +63,7 @@ func runCluster(b *testing.B, n int) {
 		settings.Lease = durationpb.New(*lease)
 	}
 	if wanted("real") {
-		harness.Binary(b) // not while leases need the processors
+		harness.Binary(b) // build now, so that the build does not starve lease renewals of CPU
 	}
 	began := time.Now()
 	w, err := sim.Start(ctx, sim.Options{
@@ -74,7 +74,7 @@ func runCluster(b *testing.B, n int) {
 	must(b, err)
 	defer w.Close()
 	r := scaleRun{w, b, ctx, n}
-	r.row("made up; leases lost by that", "%.0f s; %d", time.Since(began).Seconds(), w.Lapses())
+	r.row("simulated cluster started; leases lost during startup", "%.0f s; %d", time.Since(began).Seconds(), w.Lapses())
 	if wanted("rest") {
 		r.atRest()
 	}
@@ -91,23 +91,24 @@ func runCluster(b *testing.B, n int) {
 	}
 	must(b, w.Check())
 	heap, collection := w.VoterHeap()
-	r.row("memory that a voter has in use; a collection of it", "%d MiB; %.1f s", heap>>20, collection.Seconds())
+	r.row("voter heap in use; GC duration", "%d MiB; %.1f s", heap>>20, collection.Seconds())
 }
 
-// spareCollections makes Go's collections rare and short. Here one goes through what would be the memory of
-// thousands of hosts, and all of them stand still for it at once: on a busy host for longer than a lease allows.
-// So it waits until two thirds of the host's memory are used, and those are in huge pages.
+// reduceGCPauses makes garbage collections rare and short. In the simulation, one collection scans
+// the memory of thousands of servers and pauses them all at once, on a busy host for longer than a
+// lease. Collection is therefore deferred until two thirds of the host's memory is in use, and that
+// memory is backed by huge pages.
 func spareCollections(b *testing.B) {
 	var host unix.Sysinfo_t
 	must(b, unix.Sysinfo(&host))
 	room := int64(host.Totalram) * int64(host.Unit) * 2 / 3
-	_ = unix.Madvise(make([]byte, room), unix.MADV_HUGEPAGE) // a hint, which stays when the heap uses that again
+	_ = unix.Madvise(make([]byte, room), unix.MADV_HUGEPAGE) // the hint persists when the heap reuses the range
 	debug.FreeOSMemory()
 	percent, limit := debug.SetGCPercent(-1), debug.SetMemoryLimit(room)
 	b.Cleanup(func() { debug.SetGCPercent(percent); debug.SetMemoryLimit(limit) })
 }
 
-// row prints at once: the largest cluster takes minutes.
+// row prints a result immediately, because the largest cluster takes minutes.
 func (r scaleRun) row(what, format string, args ...any) {
 	fmt.Fprintf(os.Stderr, "| %d | %s | %s |\n", r.servers, what, fmt.Sprintf(format, args...))
 }
@@ -125,7 +126,7 @@ func (r scaleRun) step(name string, do func()) {
 	}
 	before, _ := r.Lapses(), r.Margin()
 	do()
-	r.row("… leases that living servers lost by that; the least that was left of one", "%d; %.1f s", r.Lapses()-before, r.Margin().Seconds())
+	r.row("… leases lost by live servers; minimum remaining lease time", "%d; %.1f s", r.Lapses()-before, r.Margin().Seconds())
 }
 
 func (r scaleRun) keep(name string, profile []byte) {
@@ -135,26 +136,26 @@ func (r scaleRun) keep(name string, profile []byte) {
 }
 
 func (r scaleRun) atRest() {
-	time.Sleep(10 * time.Second) // the leader's first plans are no rest
-	r.row("a new leader has made its first plan", "%.2f s", r.FirstPlan().Seconds())
+	time.Sleep(10 * time.Second) // let the leader finish its initial plans
+	r.row("first plan of a new leader", "%.2f s", r.FirstPlan().Seconds())
 	load, err := r.Measure(r.ctx, 20*time.Second)
 	must(r.b, err)
 	r.keep("rest", load.Profile)
-	r.row("at rest: etcd and the leader", "%.2f cores", load.Voters)
-	r.row("at rest: relays", "%.2f cores", load.Relays)
-	r.row("at rest: the made-up servers; Go's runtime for all", "%.2f; %.2f cores", load.Servers, load.Rest)
-	r.row("at rest: writes", "%.0f/s", load.Writes)
+	r.row("idle: etcd and the leader", "%.2f cores", load.Voters)
+	r.row("idle: relays", "%.2f cores", load.Relays)
+	r.row("idle: simulated servers; shared Go runtime", "%.2f; %.2f cores", load.Servers, load.Rest)
+	r.row("idle: writes", "%.0f/s", load.Writes)
 	for _, kind := range slices.Sorted(maps.Keys(load.Keys)) {
-		r.row("… changes below "+kind, "%.0f/s", load.Keys[kind])
+		r.row("… changes under "+kind, "%.0f/s", load.Keys[kind])
 	}
 	load, err = r.MeasureLeases(r.ctx, 10*time.Second)
 	must(r.b, err)
-	r.row("nothing but leases: etcd and the leader", "%.2f cores", load.Voters)
+	r.row("leases only: etcd and the leader", "%.2f cores", load.Voters)
 	size, err := r.CatalogSize(r.ctx)
 	must(r.b, err)
-	r.row("the catalog in etcd", "%d MiB", size>>20)
+	r.row("catalog size in etcd", "%d MiB", size>>20)
 	volumes, networks := r.Peers()
-	r.row("peers of a server, at most: for volumes; for networks", "%d; %d", volumes, networks)
+	r.row("maximum peers per server: volumes; networks", "%d; %d", volumes, networks)
 }
 
 func (r scaleRun) since(began time.Time, what string, good func(sim.Tally) bool) {
@@ -162,42 +163,44 @@ func (r scaleRun) since(began time.Time, what string, good func(sim.Tally) bool)
 	defer cancel()
 	at, err := r.Until(ctx, what, good)
 	if err != nil {
-		r.b.Fatalf("%v; living servers have lost %d leases", err, r.Lapses())
+		r.b.Fatalf("%v; live servers lost %d leases", err, r.Lapses())
 	}
 	r.row(what, "%.1f s, at most %d writes/s", at.Sub(began).Seconds(), r.Peak())
 }
 
-// loseServers loses some racks, and a relay with them.
+// loseServers kills several racks, including one relay.
 func (r scaleRun) loseServers() {
 	lost := sim.Servers(max(0, catalog.RelaysWanted(r.servers+*voters)-1), min(100, r.servers/10))
 	r.Peak()
 	began := time.Now()
 	r.Kill(lost...)
-	r.since(began, fmt.Sprintf("%d servers lost: all machines have another", len(lost)), sim.Tally.Housed)
-	r.since(began, "… all machines run", sim.Tally.Up)
+	r.since(began, fmt.Sprintf("%d servers lost: all machines reassigned", len(lost)), sim.Tally.Housed)
+	r.since(began, "… all machines running", sim.Tally.Up)
 	began = time.Now()
 	r.Restore(lost...)
-	r.since(began, "… they are back at once: all replicas in sync", sim.Tally.Well)
+	r.since(began, "… servers return together: all replicas in sync", sim.Tally.Well)
 	must(r.b, r.AtRest(r.ctx))
 }
 
-// loseRack has one stay away until its replicas are made anew, with the hours that this takes compressed.
+// loseRack keeps a rack down until its replicas have been rebuilt elsewhere. Time is accelerated
+// because that takes hours.
 func (r scaleRun) loseRack() {
 	rack := sim.Servers(r.servers-sim.RackOf(r.servers), sim.RackOf(r.servers))
 	r.Peak()
 	began := time.Now()
 	r.Kill(rack...)
-	r.since(began, fmt.Sprintf("a rack of %d lost for good: all machines run", len(rack)), sim.Tally.Up)
+	r.since(began, fmt.Sprintf("rack of %d permanently lost: all machines running", len(rack)), sim.Tally.Up)
 	r.Compress(60)
-	r.since(time.Now(), "… all replicas are made anew, while a minute passes in a second", sim.Tally.Well)
+	r.since(time.Now(), "… all replicas rebuilt, at 60x simulated time", sim.Tally.Well)
 	r.Compress(1)
 	began = time.Now()
 	r.Restore(rack...)
 	must(r.b, r.AtRest(r.ctx))
-	r.row("… it comes back all the same", "%.1f s, at most %d writes/s", time.Since(began).Seconds(), r.Peak())
+	r.row("… the rack returns after all", "%.1f s, at most %d writes/s", time.Since(began).Seconds(), r.Peak())
 }
 
-// faults are those of sim's TestFaults, where a plan is long enough to be cut short.
+// faults injects the same faults as sim's TestFaults, at a scale where a plan is long enough to be
+// interrupted.
 func (r scaleRun) faults() {
 	if *voters > 3 {
 		must(r.b, r.KillVoter(r.ctx))
@@ -206,20 +209,21 @@ func (r scaleRun) faults() {
 	lost, others, homeless := sim.Servers(r.servers-n, n), sim.Servers(0, r.servers-n), 0
 	began := time.Now()
 	r.Kill(lost...)
-	_, err := r.Until(r.ctx, "the leader has begun", func(now sim.Tally) bool { homeless = now.Homeless; return homeless < n*sim.MachinesEach })
+	_, err := r.Until(r.ctx, "the leader has started reassigning machines", func(now sim.Tally) bool { homeless = now.Homeless; return homeless < n*sim.MachinesEach })
 	must(r.b, err)
 	_, err = r.KillLeader(r.ctx)
 	must(r.b, err)
-	r.since(began, fmt.Sprintf("%d servers lost, and the leader while %d machines had none: all run", n, homeless), sim.Tally.Up)
+	r.since(began, fmt.Sprintf("%d servers lost, then the leader with %d machines unassigned: all running", n, homeless), sim.Tally.Up)
 	must(r.b, r.Flap(r.ctx, others, n, 5))
 	must(r.b, r.CutSome(r.ctx, others, r.servers/2, 2*r.Lease()))
 	began = time.Now()
 	r.Restore(lost...)
 	must(r.b, r.AtRest(r.ctx))
-	r.row("a tenth has flapped, half were cut off: all is at rest", "%.1f s", time.Since(began).Seconds())
+	r.row("10% of servers flapped, half partitioned: cluster healthy", "%.1f s", time.Since(began).Seconds())
 }
 
-// stall has everything stand still for longer than a lease, so that all servers begin anew at the same moment.
+// stall pauses the whole process for longer than a lease, so that all servers lose their leases at
+// the same moment.
 func (r scaleRun) stall() {
 	must(r.b, exec.Command("sh", "-c", fmt.Sprintf("kill -STOP $PPID; sleep %.0f; kill -CONT $PPID", r.Lease().Seconds()+1)).Run())
 	began, before := time.Now(), r.Begun()
@@ -229,18 +233,18 @@ func (r scaleRun) stall() {
 		r.row("… after a stall: machines started; leases lost", "%.0f s: %d; %d", time.Since(began).Seconds(), started, r.Lapses())
 	}
 	must(r.b, r.AtRest(r.ctx))
-	r.row("all have lost their leases at once: all is at rest", "%.0f s", time.Since(began).Seconds())
+	r.row("all leases lost at once: cluster healthy", "%.0f s", time.Since(began).Seconds())
 }
 
 func (r scaleRun) restart() {
 	began, run, together := time.Now(), r.Begun(), min(max(1, r.servers/50), 50)
 	all := sim.Servers(0, r.servers)
-	rand.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] }) // the first ones are the relays
+	rand.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] }) // the first servers are the relays
 	for ids := range slices.Chunk(all, together) {
 		must(r.b, r.Restart(r.ctx, ids...))
 	}
 	must(r.b, r.AtRest(r.ctx))
-	r.row(fmt.Sprintf("all servers restarted, %d at a time", together), "%.0f s, and %d machines with them", time.Since(began).Seconds(), r.Begun()-run)
+	r.row(fmt.Sprintf("all servers restarted, %d at a time", together), "%.0f s, %d machines restarted", time.Since(began).Seconds(), r.Begun()-run)
 }
 
 func (r scaleRun) join() {
@@ -255,11 +259,11 @@ func (r scaleRun) join() {
 func (r scaleRun) loseLeader() {
 	took, err := r.KillLeader(r.ctx)
 	must(r.b, err)
-	r.row("the leader lost: another is elected; from then it has planned", "%.1f; %.1f s", took.Elected.Seconds(), took.Planned.Seconds())
+	r.row("leader lost: time to election; then time to first plan", "%.1f; %.1f s", took.Elected.Seconds(), took.Planned.Seconds())
 }
 
-// realServer has a whole argon join, without workloads, and then be a relay that nobody follows: that
-// shows what its loops make of a catalog of this size.
+// realServer joins a real argon daemon without workloads, then makes it a relay without followers.
+// This measures the cost of its loops on a catalog of this size.
 func (r scaleRun) realServer() {
 	c := harness.Up(r.b, devcluster.Options{Servers: 1, Unformed: true})
 	s := c.S(1)
@@ -276,7 +280,7 @@ func (r scaleRun) realServer() {
 		after, memory := cost(r.b, s)
 		r.row(what, "%.2f cores, %d MiB", (after-before).Seconds()/wait.Seconds(), memory>>20)
 	}
-	measure("a real server among them")
+	measure("one real server")
 	relay, err := r.MakeRelay(r.ctx, joined.GetServer().GetMeta().GetId())
 	must(r.b, err)
 	if relay {

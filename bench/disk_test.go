@@ -6,8 +6,9 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// What a program's requests cost the host, on the kernel of a Debian: first by a loop device, then by
-// the kernel's NBD. Its nanoseconds are instructions.
+// BenchmarkDiskOnDebian measures the host-side cost of an app's I/O requests on a Debian kernel,
+// first through a loop device and then through the kernel's NBD driver. The reported nanoseconds
+// are instruction counts.
 func BenchmarkDiskOnDebian(b *testing.B) {
 	tests := harness.StaticTest(b, "disk.test", "./internal/app/container/disk")
 	const measure = "disk.test -test.run - -test.bench . -test.benchtime 200x"

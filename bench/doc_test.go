@@ -1,9 +1,8 @@
-// Package bench_test measures what operators judge by: how soon a machine is
-// back, what a server costs when idle, how long a cluster takes to form, and
-// how fast a volume is.
+// Package bench_test measures what matters to operators: failover time, the cost of an idle server,
+// cluster formation time and volume performance.
 //
-// What lives here: measurements, printed as tables for docs/performance.md.
-// What must not: assertions about time; a slow machine is no defect.
+// The benchmarks print tables for docs/performance.md. They make no assertions about timing,
+// because a slow host is not a defect.
 package bench_test
 
 import (
@@ -14,13 +13,13 @@ import (
 	"time"
 )
 
-// quantile is the nearest-rank quantile of what was measured.
+// quantile returns the nearest-rank quantile q of the samples.
 func quantile[T cmp.Ordered](all []T, q float64) T {
 	sorted := slices.Sorted(slices.Values(all))
 	return sorted[int(math.Ceil(q*float64(len(sorted))))-1]
 }
 
-// report prints a row and keeps the benchmark's own figure out of the way.
+// report prints a table row and suppresses the default ns/op metric.
 func report(b *testing.B, what string, all []time.Duration) {
 	b.Helper()
 	p50, p99 := quantile(all, 0.5), quantile(all, 0.99)

@@ -12,11 +12,10 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-var rounds = flag.Int("rounds", 20, "how often a server is killed")
+var rounds = flag.Int("rounds", 20, "number of times to kill a server")
 
-// BenchmarkFailover kills the server that runs a machine, and measures until
-// QEMU runs on another one, until the guest's first answer, and, for
-// comparison, how long the guest takes to boot when nothing is wrong.
+// BenchmarkFailover kills the server that runs a machine, and measures the time until QEMU runs on
+// another server and until the guest first responds.
 func BenchmarkFailover(b *testing.B) {
 	c := failoverCluster(b)
 	s := c.S(1)
@@ -24,7 +23,7 @@ func BenchmarkFailover(b *testing.B) {
 	c.Argon(s, "machine", "create", "m", "--image", "tiny", "--memory", "128MiB", "--replicas", "3", "--publish", "8080:80")
 	home := c.ByName(c.Running(s, "m"))
 	w := c.Watch(8080, c.Servers()...)
-	answered := func(after int) { c.Eventually("the guest answers", func() bool { return len(w.Reports()) > after }) }
+	answered := func(after int) { c.Eventually("the guest responds", func() bool { return len(w.Reports()) > after }) }
 	answered(0)
 
 	observer := func(host *devcluster.Server) *devcluster.Server {
@@ -48,8 +47,8 @@ func BenchmarkFailover(b *testing.B) {
 		c.Healthy(observer(next), "m")
 		home = next
 	}
-	report(b, "SIGKILL of all of a server's processes → QEMU runs elsewhere", elsewhere)
-	report(b, "… → the guest has booted and answers over HTTP", back)
+	report(b, "SIGKILL of all of a server's processes → QEMU runs on another server", elsewhere)
+	report(b, "… → the guest has booted and responds over HTTP", back)
 }
 
 // failoverCluster starts three servers that run machines. With -confined they lack the vote role,
@@ -86,13 +85,13 @@ func failoverCluster(b *testing.B) *harness.Cluster {
 	return c
 }
 
-// guestElsewhere waits for a guest's process on another server than home.
+// guestElsewhere waits for a guest process on a server other than home.
 func guestElsewhere(b *testing.B, c *harness.Cluster, home *devcluster.Server) *devcluster.Server {
 	b.Helper()
 	return anotherGuest(b, c, func(s *devcluster.Server, _ int) bool { return s != home })
 }
 
-// anotherGuest waits for a guest that counts and returns the server that it is on.
+// waitForGuest waits for a guest process for which counts returns true, and returns its server.
 func anotherGuest(b *testing.B, c *harness.Cluster, counts func(s *devcluster.Server, pid int) bool) *devcluster.Server {
 	b.Helper()
 	deadline := time.Now().Add(harness.Timeout)
@@ -108,6 +107,6 @@ func anotherGuest(b *testing.B, c *harness.Cluster, counts func(s *devcluster.Se
 		}
 		time.Sleep(2 * time.Millisecond)
 	}
-	b.Fatal("the machine did not start elsewhere")
+	b.Fatal("the machine did not start on another server")
 	return nil
 }

@@ -15,48 +15,50 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// load is one way to use a disk.
+// load describes a fio workload.
 type load struct {
 	name  string
 	rw    string
 	block string
 	depth int
-	// more are arguments of fio. cold: the page cache is emptied before; warm: all is read before.
+	// more holds extra fio arguments. If cold is set, the page cache is dropped before the run. If
+	// warm is set, the whole target is read first.
 	more       []string
 	cold, warm bool
-	// beside is what goes on meanwhile.
+	// background is a workload that runs concurrently.
 	beside *load
 }
 
-// target is something that fio can measure.
+// target is a disk that fio can measure.
 type target struct {
 	name string
 	args []string
-	// drive is what QEMU calls it.
+	// drive is the target's name in QEMU's -drive option.
 	drive string
-	// pids are the processes that serve it.
+	// pids returns the processes that serve the target.
 	pids func() []int
 	end  func()
-	// in is the guest that has it as a disk; nil: fio runs here.
+	// guest is the guest to which the target is attached, or nil if fio runs on the host.
 	in *guest
 }
 
-// result is what one run of fio found; latencies in microseconds. They count from when a request was
-// submitted, and whole from before: a virtual disk does much of its work meanwhile. cpu is the
-// processor time that those who serve the target, and fio, used for 10,000
-// operations, in seconds.
+// result holds the results of one fio run. Latencies are in microseconds and are measured from the
+// end of submission, except for whole, which includes submission because a virtual disk does much
+// of its work then. cpu is the CPU time, in seconds per 10,000 operations, of fio and the processes
+// that serve the target.
 type result struct{ iops, p50, whole, p99, longest, cpu float64 }
 
 func slower(a, b result) int { return cmp.Compare(a.iops, b.iops) }
 
-// median is the run with the median of operations per second.
+// median returns the run with the median IOPS.
 func median(all []result) result {
 	sorted := slices.SortedFunc(slices.Values(all), slower)
 	return sorted[len(sorted)/2]
 }
 
-// quartiles are those of the ratios of a figure, round by round. A shared host changes its speed within seconds, so
-// many short rounds tell more than a few long ones, and a round's ratio more than that of two medians.
+// quartiles returns the quartiles of the per-round ratios of a metric. The speed of a shared host
+// varies within seconds, so many short rounds are more reliable than a few long ones, and per-round
+// ratios are more reliable than a ratio of medians.
 func quartiles(ours, theirs []result, figure func(result) float64) [3]float64 {
 	var ratios []float64
 	for i := range ours {
@@ -72,13 +74,13 @@ func needFio(b *testing.B) {
 	}
 }
 
-// fill writes all of a target.
+// fill writes the whole target once.
 func (t target) fill(b *testing.B) {
 	b.Helper()
 	fio(b, load{rw: "write", block: "1m", depth: 8, more: once}, t, 0)
 }
 
-// job is fio's arguments for a load.
+// job returns the fio arguments for a load.
 func (l load) job(t target, long time.Duration) []string {
 	args := slices.Concat([]string{
 		"--name=" + l.rw, "--new_group", "--rw=" + l.rw, "--bs=" + l.block, fmt.Sprintf("--iodepth=%d", l.depth),
@@ -91,7 +93,7 @@ func (l load) job(t target, long time.Duration) []string {
 	return args
 }
 
-// run runs fio, and returns its report and its processor time.
+// run runs fio and returns its report and CPU time.
 func (t target) run(b *testing.B, jobs []string) ([]byte, time.Duration) {
 	b.Helper()
 	args := append([]string{"--output-format=json", "--eta=never"}, jobs...)
@@ -108,7 +110,7 @@ func (t target) run(b *testing.B, jobs []string) ([]byte, time.Duration) {
 
 func fio(b *testing.B, l load, t target, long time.Duration) result {
 	b.Helper()
-	unix.Sync() // of the run before
+	unix.Sync() // flush the previous run's writes
 	if l.cold {
 		must(b, os.WriteFile("/proc/sys/vm/drop_caches", []byte("1"), 0))
 	}
@@ -143,9 +145,9 @@ func fio(b *testing.B, l load, t target, long time.Duration) result {
 		s = report.Jobs[0].Write
 	}
 	if s.Ops == 0 {
-		b.Fatalf("fio did nothing:\n%s", out)
+		b.Fatalf("fio performed no I/O:\n%s", out)
 	}
-	if l.rw == "write" { // a stream counts until it is on the disk
+	if l.rw == "write" { // sequential writes count only once they are on disk
 		s.IOPS = s.Ops / (s.Ops/s.IOPS + flush.Seconds())
 	}
 	return result{

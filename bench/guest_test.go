@@ -13,8 +13,8 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// BenchmarkInGuest is BenchmarkVolume within an emulated Debian. It has all targets as its disks: a volume, a raw file, and
-// a volume whose disk has no thread of its own.
+// BenchmarkInGuest runs the loads of BenchmarkVolume inside an emulated Debian guest. All targets
+// are attached as disks: a volume, a raw file, and a volume without an I/O thread.
 func BenchmarkInGuest(b *testing.B) {
 	harness.NeedRoot(b)
 	c := harness.Up(b, devcluster.Options{Servers: 2})
@@ -39,7 +39,7 @@ func BenchmarkInGuest(b *testing.B) {
 	compare(b, loads, targets)
 }
 
-// guest is one of test/guest/fio.sh.
+// guest is a running guest built by test/guest/fio.sh.
 type guest struct {
 	pid int
 	in  io.Writer
@@ -58,7 +58,7 @@ func (g *guest) boot(b *testing.B, args []string) {
 	g.await(b)
 }
 
-// run returns what a command has printed.
+// run runs a command in the guest and returns its output.
 func (g *guest) run(b *testing.B, command string) []byte {
 	_, err := fmt.Fprintln(g.in, command)
 	must(b, err)
@@ -72,6 +72,6 @@ func (g *guest) await(b *testing.B) (printed []byte) {
 		}
 		printed = append(append(printed, g.out.Bytes()...), '\n')
 	}
-	b.Fatalf("the guest has ended:\n%s", printed)
+	b.Fatalf("guest exited:\n%s", printed)
 	return nil
 }

@@ -8,8 +8,8 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// BenchmarkHungDisk lets the disk that a server's volumes lie on hang, -rounds times,
-// and measures for how long the guest's longest write waits.
+// BenchmarkHungDisk makes the disk that stores a server's volumes hang, -rounds times, and measures
+// the guest's longest write stall.
 func BenchmarkHungDisk(b *testing.B) {
 	harness.NeedRoot(b)
 	c := harness.Up(b, devcluster.Options{Servers: 3, VolumeDisk: 2 << 30})
@@ -17,13 +17,13 @@ func BenchmarkHungDisk(b *testing.B) {
 	c.Argon(s, "image", "import", "tiny", harness.TinyImage(b))
 	for _, row := range []struct {
 		name string
-		own  bool // the disk of the machine's own server
+		own  bool // hang the disk of the machine's own server
 		what devcluster.Hang
 	}{
-		{"another server's file system takes no writes", false, devcluster.HangsFileSystem},
+		{"another server's file system blocks writes", false, devcluster.HangsFileSystem},
 		{"another server's disk hangs", false, devcluster.HangsDevice},
-		{"the machine's own server's file system takes no writes", true, devcluster.HangsFileSystem},
-		{"the machine's own server's disk hangs", true, devcluster.HangsDevice},
+		{"the local server's file system blocks writes", true, devcluster.HangsFileSystem},
+		{"the local server's disk hangs", true, devcluster.HangsDevice},
 	} {
 		b.Run(row.name, func(b *testing.B) {
 			c := c.For(b)
@@ -38,25 +38,25 @@ func BenchmarkHungDisk(b *testing.B) {
 				stalls = append(stalls, longestCount(b, c, home, bad, row.what))
 				c.Argon(home, "machine", "rm", "m", "--force")
 			}
-			report(b, row.name+" → the guest's longest count", stalls)
+			report(b, row.name+" → longest guest write stall", stalls)
 		})
 	}
 }
 
-// longestCount is how long the guest's longest write took while a disk hung.
+// longestStall hangs a disk and returns the duration of the guest's slowest write.
 func longestCount(b *testing.B, c *harness.Cluster, home, bad *devcluster.Server, what devcluster.Hang) time.Duration {
 	w := c.Watch(8080, home)
 	defer w.Stop()
-	until := func(n uint64) { c.Eventually("the guest counts", func() bool { return w.Highest() >= n }) }
+	until := func(n uint64) { c.Eventually("the guest's counter advances", func() bool { return w.Highest() >= n }) }
 	until(10)
 	c.Healthy(home, "m")
 	must(b, bad.HangDisk(b.Context(), what))
 	from := w.Highest()
-	time.Sleep(200 * time.Millisecond) // what was answered before may still arrive
+	time.Sleep(200 * time.Millisecond) // let earlier responses arrive
 	until(from + 30)
 	last, _ := w.Last()
 	must(b, bad.FreeDisk(b.Context()))
-	b.Logf("the disk of %s hung: the longest count took %v", bad.Name, last.Stall)
+	b.Logf("disk of %s hung: longest write stall %v", bad.Name, last.Stall)
 	c.Healthy(home, "m")
 	return last.Stall
 }

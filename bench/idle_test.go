@@ -15,7 +15,7 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// BenchmarkStart measures from nothing to three joined servers that all vote.
+// BenchmarkStart measures the time to form a cluster of three voters from scratch.
 func BenchmarkStart(b *testing.B) {
 	binary := harness.Binary(b)
 	var took []time.Duration
@@ -29,17 +29,17 @@ func BenchmarkStart(b *testing.B) {
 		must(b, c.Down(b.Context(), devcluster.KeepNothing))
 		must(b, os.RemoveAll(dir))
 	}
-	report(b, "from nothing to three servers that are joined and vote", took)
+	report(b, "form a cluster of three voters from scratch", took)
 }
 
-// idleTime is how long an idle cluster is watched.
+// idleTime is how long an idle cluster is measured.
 const idleTime = time.Minute
 
-// BenchmarkIdle measures what three servers cost that have nothing to do:
-// resident memory, and processor time over a minute.
+// BenchmarkIdle measures the resident memory of three idle servers and their CPU time over one
+// minute.
 func BenchmarkIdle(b *testing.B) {
 	c := harness.Up(b, devcluster.Options{Servers: 3})
-	time.Sleep(idleTime / 2) // what starting needed is given back meanwhile
+	time.Sleep(idleTime / 2) // let memory used during startup be released
 	before := make(map[string]time.Duration)
 	for _, s := range c.Servers() {
 		before[s.Name], _ = cost(b, s)
@@ -55,7 +55,8 @@ func BenchmarkIdle(b *testing.B) {
 	b.ReportMetric(0, "ns/op")
 }
 
-// BenchmarkIdleVolumes measures what an attached volume adds to that, of all servers together.
+// BenchmarkIdleVolumes measures the idle CPU usage that each attached volume adds, summed over all
+// servers.
 func BenchmarkIdleVolumes(b *testing.B) {
 	const volumes = 60
 	for _, binary := range slices.Compact([]string{"", *earlier}) {
@@ -77,11 +78,11 @@ func BenchmarkIdleVolumes(b *testing.B) {
 	}
 }
 
-// clockTick is the kernel's unit in /proc/PID/stat, on every Linux.
+// clockTick is the time unit of /proc/PID/stat on every Linux system.
 const clockTick = 10 * time.Millisecond
 
-// cost is what a server's guard and daemon have used of processors, and what
-// they have in memory: resident, with a page that processes share divided among them.
+// cost returns the CPU time and the proportional set size (PSS) of a server's supervisor and
+// daemon.
 func cost(b *testing.B, s *devcluster.Server) (cpu time.Duration, memory int64) {
 	b.Helper()
 	for _, part := range []devcluster.Part{devcluster.Supervisor, devcluster.Daemon} {
@@ -97,7 +98,7 @@ func cost(b *testing.B, s *devcluster.Server) (cpu time.Duration, memory int64) 
 	return cpu, memory
 }
 
-// cpuTime is what a process has used of processors.
+// cpuTime returns the CPU time that a process has used.
 func cpuTime(b *testing.B, pid int) time.Duration {
 	b.Helper()
 	stat, err := os.ReadFile(filepath.Join("/proc", strconv.Itoa(pid), "stat"))

@@ -17,10 +17,10 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// leadEtcd makes the etcd of one server the leader. Every server must vote.
+// moveEtcdLeader transfers etcd leadership to next. Every server must be a voter.
 func leadEtcd(b *testing.B, c *harness.Cluster, next *devcluster.Server) {
 	b.Helper()
-	c.Eventually("etcd is led by "+next.Name, func() bool {
+	c.Eventually("the etcd leader is "+next.Name, func() bool {
 		ctx, cancel := context.WithTimeout(b.Context(), harness.Timeout)
 		defer cancel()
 		wanted, err := etcdStatus(ctx, b, c, next)
@@ -28,7 +28,7 @@ func leadEtcd(b *testing.B, c *harness.Cluster, next *devcluster.Server) {
 			return err == nil
 		}
 		for _, s := range c.Servers() {
-			// Only the leader gives the leadership away; an election may be under way.
+			// Only the leader can transfer leadership, and an election may be in progress.
 			if st, err := etcdStatus(ctx, b, c, s); err == nil && st.Leader == st.Header.MemberId {
 				_, _ = etcdClient(b, c, s).MoveLeader(ctx, wanted.Header.MemberId)
 			}
@@ -43,7 +43,7 @@ func etcdStatus(ctx context.Context, b *testing.B, c *harness.Cluster, s *devclu
 	return cli.Status(ctx, cli.Endpoints()[0])
 }
 
-// etcdClient is a client of one server's etcd, with that server's certificate.
+// etcdClient returns a client of one server's etcd that uses that server's certificate.
 func etcdClient(b *testing.B, c *harness.Cluster, s *devcluster.Server) *clientv3.Client {
 	b.Helper()
 	config, err := transport.TLSInfo{

@@ -15,16 +15,16 @@ import (
 )
 
 var (
-	losses  = flag.String("losses", "", "the kinds of loss to measure, with commas between; empty: all")
-	leaders = flag.Bool("leaders", false, "the server that is lost leads etcd; otherwise, another one does")
+	losses  = flag.String("losses", "", "comma-separated failure kinds to measure; empty means all")
+	leaders = flag.Bool("leaders", false, "make the failing server the etcd leader instead of a follower")
 )
 
-// loss is a way to lose a server, or only what runs on it, and to have it back.
+// loss describes how to fail a server, or only its guests, and how to restore it.
 type loss struct {
 	name   string
 	lose   func(context.Context, *harness.Cluster, *devcluster.Server) error
 	recall func(context.Context, *harness.Cluster, *devcluster.Server) error
-	// stays: the machine may start again on the same server.
+	// sameServerOK means that the machine may restart on the same server.
 	stays bool
 }
 
@@ -44,7 +44,7 @@ var kinds = []loss{
 	{"qemu", stopGuests, func(context.Context, *harness.Cluster, *devcluster.Server) error { return nil }, true},
 }
 
-// stopGuests stops the QEMUs of a server, and nothing else of it.
+// stopGuests sends SIGSTOP to a server's QEMU processes only.
 func stopGuests(_ context.Context, _ *harness.Cluster, s *devcluster.Server) error {
 	pids, err := s.PIDs(devcluster.Guests)
 	for _, pid := range pids {
@@ -53,7 +53,7 @@ func stopGuests(_ context.Context, _ *harness.Cluster, s *devcluster.Server) err
 	return err
 }
 
-// toOthers does something to the links from a server to each other one.
+// toOthers returns a function that applies do to the links from a server to every other server.
 func toOthers(do func(s *devcluster.Server, ctx context.Context, to *devcluster.Server) error) func(context.Context, *harness.Cluster, *devcluster.Server) error {
 	return func(ctx context.Context, c *harness.Cluster, s *devcluster.Server) error {
 		for _, other := range c.Servers() {
@@ -79,10 +79,10 @@ func runsElsewhere(b *testing.B, c *harness.Cluster, home *devcluster.Server) bo
 	return false
 }
 
-// BenchmarkLosses loses the server that runs a machine in each way there is,
-// -rounds times, and measures until QEMU runs on another one. One that was lost is
-// needed again as soon as it is back: a leader of etcd that is left alone with it has
-// a majority only if they hear each other.
+// BenchmarkLosses fails the server that runs a machine, -rounds times for each kind of failure, and
+// measures the time until QEMU runs on another server. A restored server is needed again
+// immediately: in the next round, the etcd leader has quorum only if it can communicate with that
+// server.
 func BenchmarkLosses(b *testing.B) {
 	harness.NeedRoot(b)
 	c := harness.Up(b, devcluster.Options{Servers: 3, Netns: true, Disk: 2 << 30})
@@ -97,11 +97,11 @@ func BenchmarkLosses(b *testing.B) {
 		b.Run(kind.name, func(b *testing.B) {
 			c := c.For(b)
 			var elsewhere []time.Duration
-			last := "" // who was lost before
+			last := "" // the server that failed in the previous round
 			for range *rounds {
 				c.Healthy(home, "m")
-				// One that has just come back tries out what runs guests there.
-				c.Eventually("no QEMU runs elsewhere", func() bool { return !runsElsewhere(b, c, home) })
+				// A server that has just restarted runs QEMU briefly to probe its hypervisor.
+				c.Eventually("no QEMU runs on another server", func() bool { return !runsElsewhere(b, c, home) })
 				leader := home
 				if !*leaders {
 					leader = c.Other(home.Name, last)
@@ -115,13 +115,13 @@ func BenchmarkLosses(b *testing.B) {
 					return (s != home || kind.stays) && !slices.Contains(before, pid)
 				})
 				elsewhere = append(elsewhere, time.Since(lost))
-				b.Logf("%s is lost: on %s after %.2f s", home.Name, next.Name, time.Since(lost).Seconds())
+				b.Logf("%s failed: restarted on %s after %.2f s", home.Name, next.Name, time.Since(lost).Seconds())
 				must(b, kind.recall(b.Context(), c, home))
 				c.Running(next, "m")
 				c.Healthy(next, "m")
 				home, last = next, home.Name
 			}
-			report(b, kind.name+" → QEMU runs elsewhere", elsewhere)
+			report(b, kind.name+" → QEMU runs on another server", elsewhere)
 		})
 	}
 }

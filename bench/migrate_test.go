@@ -12,14 +12,14 @@ import (
 )
 
 var (
-	migrations    = flag.Int("migrations", 50, "how often a machine is migrated")
-	drainMachines = flag.Int("drain-machines", 10, "how many machines are on the server that is drained")
-	drainParallel = flag.Int("drain-parallel", 2, "how many of them are moved at once")
+	migrations    = flag.Int("migrations", 50, "number of live migrations")
+	drainMachines = flag.Int("drain-machines", 10, "number of machines on the drained server")
+	drainParallel = flag.Int("drain-parallel", 2, "number of machines that the drain migrates concurrently")
 )
 
-// BenchmarkMigration moves a machine of 256 MiB round three servers while it
-// counts and hashes its disk, and measures for how long it stood still: by the
-// servers' clocks, by QEMU's, and how long a block took at most by the guest's.
+// BenchmarkMigration live-migrates a 256 MiB machine around three servers while the guest runs its
+// counter and hashes its disk. It measures the downtime by the servers' clocks and as reported by
+// QEMU, and the slowest block by the guest's clock.
 func BenchmarkMigration(b *testing.B) {
 	c := harness.Up(b, devcluster.Options{Servers: 3})
 	s := c.S(1)
@@ -27,7 +27,7 @@ func BenchmarkMigration(b *testing.B) {
 	c.Argon(s, "machine", "create", "m", "--image", "tiny", "--memory", "256MiB", "--replicas", "2", "--disk", harness.HasherDisk, "--publish", "8080:80")
 	home := c.ByName(c.Running(s, "m"))
 	w := c.Watch(8080, c.Servers()...)
-	c.Eventually("the guest answers", func() bool { return w.Highest() > 0 })
+	c.Eventually("the guest responds", func() bool { return w.Highest() > 0 })
 	h := c.Hash(home, "m", 8080)
 	first, _ := w.Last()
 
@@ -39,18 +39,18 @@ func BenchmarkMigration(b *testing.B) {
 		m := c.Migrate(home, "m", next)
 		still, qemu, took = append(still, m.Still), append(qemu, m.QEMU), append(took, m.Took)
 		blocks := h.Now().Blocks
-		c.Eventually("the guest hashes on", func() bool { return h.Now().Blocks > blocks+2 })
+		c.Eventually("the guest continues hashing", func() bool { return h.Now().Blocks > blocks+2 })
 		now := h.Now()
 		if last, _ := w.Last(); now.Wrong > 0 || last.Boot != first.Boot {
-			b.Fatalf("after %d moves: %+v, boot %s, first %s", len(ups), now, last.Boot, first.Boot)
+			b.Fatalf("after %d migrations: %+v, boot ID %s, want %s", len(ups), now, last.Boot, first.Boot)
 		}
 		must(b, w.Err())
 		ups, home = append(ups, now.Up), next
 	}
 	last := h.Now().Blocks
-	c.Eventually("the guest has read all blocks once more", func() bool { return h.Now().Blocks > last+16 })
+	c.Eventually("the guest has reread all blocks", func() bool { return h.Now().Blocks > last+16 })
 	if now := h.Now(); now.Wrong > 0 {
-		b.Fatalf("%d blocks are not what was written", now.Wrong)
+		b.Fatalf("%d blocks differ from what was written", now.Wrong)
 	}
 	var guest, usual []time.Duration
 	blocks := h.Blocks()
@@ -60,11 +60,11 @@ func BenchmarkMigration(b *testing.B) {
 	for _, block := range blocks {
 		usual = append(usual, block.Took)
 	}
-	reportMillis(b, "the guest stands still, by the servers' clocks", still)
-	reportMillis(b, "… by QEMU's", qemu)
-	reportMillis(b, "the longest that a block of its disk took, by the guest's clock", guest)
-	reportMillis(b, "any block, at any time", usual)
-	report(b, "from the order until it goes on", took)
+	reportMillis(b, "downtime by the servers' clocks", still)
+	reportMillis(b, "… as reported by QEMU", qemu)
+	reportMillis(b, "slowest disk block, by the guest's clock", guest)
+	reportMillis(b, "all blocks, for comparison", usual)
+	report(b, "from the request until the guest resumes", took)
 }
 
 // reportMillis prints a row in milliseconds.
@@ -74,8 +74,8 @@ func reportMillis(b *testing.B, what string, all []time.Duration) {
 	b.Logf("| %s | %d | %s | %s | %s | %s |", what, len(all), ms(slices.Min(all)), ms(quantile(all, 0.5)), ms(quantile(all, 0.99)), ms(slices.Max(all)))
 }
 
-// BenchmarkDrain empties a server of small machines that run, and measures how
-// long that takes; all of them run on.
+// BenchmarkDrain measures the time to drain a server of small running machines. None of the
+// machines may restart.
 func BenchmarkDrain(b *testing.B) {
 	c := harness.Up(b, devcluster.Options{Servers: 3})
 	s, from := c.S(1), c.S(2)
@@ -104,10 +104,10 @@ func BenchmarkDrain(b *testing.B) {
 		v, err := c.Machine(s, name)
 		must(b, err)
 		if now := v.GetMachine().GetStatus().GetStarts(); now != starts[name] {
-			b.Errorf("machine %s was started again: %v", name, v.GetMachine().GetAssignment().GetLastMigration())
+			b.Errorf("machine %s was restarted: %v", name, v.GetMachine().GetAssignment().GetLastMigration())
 		}
 	}
-	b.Logf("| a server with %d running machines is drained, %d at once | %.1f s |", len(names), *drainParallel, took.Seconds())
+	b.Logf("| drain a server with %d running machines, %d at a time | %.1f s |", len(names), *drainParallel, took.Seconds())
 	b.ReportMetric(took.Seconds(), "s/drain")
 	b.ReportMetric(0, "ns/op")
 }

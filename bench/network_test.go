@@ -12,10 +12,10 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// BenchmarkSilence migrates a machine that is in the servers' own network round three
-// servers, and measures for how long its address does not answer there, and how much of that
-// is after the guest went on: until the network leads to where it is, and until it answers. A
-// host outside holds one connection the whole time.
+// BenchmarkSilence live-migrates a machine on a bridged network around three servers and measures
+// how long its address is unreachable. It also measures the time from the guest's resumption until
+// traffic is forwarded to the new server, and until the guest responds. An external host keeps one
+// connection open throughout.
 func BenchmarkSilence(b *testing.B) {
 	harness.NeedRoot(b)
 	c := harness.Up(b, devcluster.Options{Servers: 3, Netns: true})
@@ -45,11 +45,11 @@ func BenchmarkSilence(b *testing.B) {
 		next := c.S((slices.Index(c.Servers(), home)+1)%3 + 1)
 		began := time.Now()
 		m := c.Migrate(home, "m", next)
-		c.Eventually("it answers for a while", func() bool { return len(ping.Answers(m.Resumed)) > 100 })
+		c.Eventually("the guest keeps answering pings", func() bool { return len(ping.Answers(m.Resumed)) > 100 })
 		silent, home = append(silent, ping.Silence(began)), next
 		first, ok := led[next].First(m.Resumed)
 		if !ok {
-			b.Fatalf("nothing is led to %s, and the machine answers", next.Name)
+			b.Fatalf("the machine responds, but no traffic is forwarded to %s", next.Name)
 		}
 		found, answered = append(found, first.Sub(m.Resumed)), append(answered, ping.Answers(m.Resumed)[0].Sub(m.Resumed))
 	}
@@ -57,16 +57,16 @@ func BenchmarkSilence(b *testing.B) {
 	con = c.Console(s, "m")
 	con.Say(fmt.Sprintf("until [ $(wc -l </got) -ge %d ]; do sleep 1; done; echo got $(($(wc -l </got) + 0)) of %d\n", n, n))
 	if got := con.Find(`got (\d+) of \d+`)[1]; got != strconv.Itoa(n) {
-		b.Errorf("%s of %d lines have arrived", got, n)
+		b.Errorf("received %s of %d lines", got, n)
 	}
-	reportMillis(b, "its address does not answer", silent)
-	reportMillis(b, "from when the guest goes on until the network leads to it", found)
-	reportMillis(b, "… until it answers", answered)
-	b.Logf("| connections held | 1 | broken: 0 | lines that went through it: %d |", n)
+	reportMillis(b, "address unreachable", silent)
+	reportMillis(b, "from guest resume until traffic reaches the new server", found)
+	reportMillis(b, "… until the guest responds", answered)
+	b.Logf("| connections held | 1 | broken: 0 | lines sent: %d |", n)
 }
 
-// count sends a line at a time until it is asked how many they were. A connection that breaks
-// fails the benchmark.
+// sendLines sends one line at a time until the returned function is called, which returns the
+// number of lines sent. A broken connection fails the benchmark.
 func count(b *testing.B, conn net.Conn) func() int {
 	stop, sent := make(chan struct{}), make(chan int)
 	go func() {
@@ -78,7 +78,7 @@ func count(b *testing.B, conn net.Conn) func() int {
 			case <-time.After(20 * time.Millisecond):
 			}
 			if _, err := fmt.Fprintln(conn, n); err != nil {
-				b.Errorf("the connection has ended: %v", err)
+				b.Errorf("connection broken: %v", err)
 				<-stop
 				sent <- n
 				return
@@ -88,9 +88,9 @@ func count(b *testing.B, conn net.Conn) func() int {
 	return func() int { close(stop); return <-sent }
 }
 
-// BenchmarkGuests has one guest read from another by one TCP connection: on one server and from
-// one to another, plainly and encrypted, and behind the servers' addresses, as machines in no
-// network do.
+// BenchmarkGuests measures guest-to-guest throughput over one TCP connection: on the same server,
+// between servers with and without encryption, and through a published port between machines that
+// have no network.
 func BenchmarkGuests(b *testing.B) {
 	harness.NeedRoot(b)
 	c := harness.Up(b, devcluster.Options{Servers: 3, Netns: true})
@@ -115,7 +115,7 @@ func BenchmarkGuests(b *testing.B) {
 		by   *harness.Console
 		from string
 	}{
-		{"in no network, by a published port", alone, c.S(2).Address + ":9080"},
+		{"no network, through a published port", alone, c.S(2).Address + ":9080"},
 		{"on one server", reader, "10.78.0.12"},
 		{"on two servers", reader, "10.78.0.13"},
 		{"on two servers, encrypted", reader, "10.79.0.13"},
@@ -130,7 +130,7 @@ func BenchmarkGuests(b *testing.B) {
 			all[i] = append(all[i], zerosMiB/time.Since(began).Seconds())
 		}
 	}
-	b.Log("| from guest to guest | MiB/s, the median | : in no network |")
+	b.Log("| guest to guest | median MiB/s | relative to no network |")
 	for i, w := range ways {
 		slices.Sort(all[i])
 		b.Logf("| %s | %.1f | %.2f |", w.what, all[i][rounds/2], all[i][rounds/2]/all[0][rounds/2])
@@ -138,11 +138,11 @@ func BenchmarkGuests(b *testing.B) {
 	b.ReportMetric(0, "ns/op")
 }
 
-// zerosMiB is how long the file is that quiet guests serve.
+// zerosMiB is the size of the file that quiet guests serve.
 const zerosMiB = 32
 
-// quietGuest starts a machine whose guest has ceased to count: it does so when it finds no dd, and
-// leaves the processor to others then. It serves a file.
+// quietGuest starts a machine that serves a file. It removes dd from the guest, which stops the
+// guest's counter loop and frees the CPU.
 func quietGuest(c *harness.Cluster, name string, on *devcluster.Server, args ...string) *harness.Console {
 	c.Argon(on, append([]string{"machine", "create", name, "--image", "tiny", "--memory", "256MiB", "--replicas", "1", "--on", on.Name}, args...)...)
 	con := c.Console(on, name)

@@ -21,19 +21,18 @@ import (
 )
 
 var (
-	largest  = flag.Int("largest", 5000, "servers of the largest cluster that BenchmarkScale and BenchmarkCluster make up")
-	level    = flag.Int("level", int(slog.LevelError), "what BenchmarkCluster logs; 0: all but details")
-	steps    = flag.String("steps", "rest,leader,loss,rack,restart,join,real", "what BenchmarkCluster does; or stall; or faults, with several voters")
+	largest  = flag.Int("largest", 5000, "number of servers in the largest cluster that BenchmarkScale and BenchmarkCluster simulate")
+	level    = flag.Int("level", int(slog.LevelError), "slog level of BenchmarkCluster; 0 logs everything except debug messages")
+	steps    = flag.String("steps", "rest,leader,loss,rack,restart,join,real", "steps of BenchmarkCluster; also available are stall and, with several voters, faults")
 	lease    = flag.Duration("lease", 0, "lease TTL in BenchmarkCluster; 0 means the default TTL, or 6s above 1,000 servers")
-	voters   = flag.Int("voters", 1, "voters of BenchmarkCluster")
+	voters   = flag.Int("voters", 1, "number of voters in BenchmarkCluster")
 	confine  = flag.Bool("confined", false, "run the workloads of BenchmarkCluster and BenchmarkFailover on servers without the vote role")
 	unshared = flag.Bool("unshared", false, "give each server of BenchmarkCluster its own connections, as confined servers have")
 	profiles = flag.String("profiles", "", "a directory for CPU profiles of BenchmarkCluster's steps")
 )
 
-// BenchmarkScale measures what the planning functions take in clusters that exist only
-// as records: 20 machines and 40 volumes of two replicas for each server. All machines are in one
-// network.
+// BenchmarkScale measures the planning functions on clusters that exist only as records, with 20
+// machines and 40 two-replica volumes per server. All machines are in one network.
 func BenchmarkScale(b *testing.B) {
 	for _, n := range []int{50, 500, 5000} {
 		if n > *largest {
@@ -57,7 +56,7 @@ func BenchmarkScale(b *testing.B) {
 				changes := catalog.Changes{Refs: map[catalog.Ref]struct{}{{Kind: catalog.KindMachine, ID: sim.ID("m", machine)}: {}}}
 				for b.Loop() {
 					if interest.Concerned(st, changes) != (who == "own") {
-						b.Fatal("it is another server's")
+						b.Fatal("Concerned must report only changes to this server's machines")
 					}
 				}
 			})
@@ -68,20 +67,20 @@ func BenchmarkScale(b *testing.B) {
 			is.Status = &argonv1.MachineStatus{Reason: "new"}
 			for b.Loop() {
 				if layout.ChangedBy([]layout.Network{{ID: sim.ID("n", 0)}}, sim.ID("s", 0), was, is) {
-					b.Fatal("it is where it was")
+					b.Fatal("a status change altered the network layout")
 				}
 			}
 		})
 		b.Run(fmt.Sprintf("servers=%d/networks/moved", n), func(b *testing.B) {
 			for b.Loop() {
 				if list := layout.Of(st, sim.ID("s", 0)); len(list) != 1 || len(list[0].Members) != 20*n {
-					b.Fatal("not all are in the network")
+					b.Fatal("the network does not contain all machines")
 				}
 			}
 		})
 		b.Run(fmt.Sprintf("servers=%d/place", n), func(b *testing.B) {
 			m := &argonv1.Machine{Meta: &argonv1.Meta{Id: "new", Name: "new"}, Spec: &argonv1.MachineSpec{MemoryBytes: 1 << 30, Cpus: 1}}
-			l := placement.NewLedger(st.Clone()) // the API's and the leader's follow the catalog
+			l := placement.NewLedger(st.Clone()) // the API's and the leader's ledgers are kept up to date incrementally
 			if _, err := machines.Place(l, m); err != nil {
 				b.Fatal(err)
 			}
@@ -100,8 +99,8 @@ func BenchmarkScale(b *testing.B) {
 	}
 }
 
-// planLosses plans for a cluster that has just lost some of its servers, as a leader does
-// who has planned before.
+// planLosses measures planning right after the loss of some servers, for a leader that has planned
+// before.
 func planLosses(b *testing.B, st *catalog.State, lost int) {
 	now := time.Now()
 	alive := controller.Observation{}.Observe(st, now.Add(-time.Hour))
@@ -112,7 +111,7 @@ func planLosses(b *testing.B, st *catalog.State, lost int) {
 	}
 	p := controller.NewPlanner()
 	p.Plan(st, catalog.Changes{All: true}, now, alive)
-	runtime.GC() // of making the cluster up
+	runtime.GC() // collect the garbage from building the cluster
 	for b.Loop() {
 		seen := alive.Observe(after, now)
 		placed := 0
@@ -122,7 +121,7 @@ func planLosses(b *testing.B, st *catalog.State, lost int) {
 			}
 		}
 		if placed != 20*lost {
-			b.Fatalf("%d servers are lost, and %d machines are placed", lost, placed)
+			b.Fatalf("lost %d servers and placed %d machines, want 20 per server", lost, placed)
 		}
 		b.StopTimer()
 		p.Plan(st, changes, now, alive)
@@ -130,7 +129,7 @@ func planLosses(b *testing.B, st *catalog.State, lost int) {
 	}
 }
 
-// heap is how much memory is in use, in bytes.
+// heap returns the heap memory in use, in bytes.
 func heap() int64 {
 	runtime.GC()
 	var m runtime.MemStats

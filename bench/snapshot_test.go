@@ -11,13 +11,13 @@ import (
 )
 
 var (
-	snapshotTime   = flag.Duration("snapshot-time", time.Minute, "how long random writes are measured before and after a snapshot")
-	snapshotRounds = flag.Int("snapshot-rounds", 5, "how often that is repeated; the median counts")
+	snapshotTime   = flag.Duration("snapshot-time", time.Minute, "how long to measure random writes before and after a snapshot")
+	snapshotRounds = flag.Int("snapshot-rounds", 5, "number of snapshot rounds; the median is reported")
 )
 
-// BenchmarkSnapshot finds what a snapshot costs the writes that follow it: the
-// first write to each block has to bring it up to the new layer. Each round has a
-// volume of its own, filled before, and takes the snapshot under load.
+// BenchmarkSnapshot measures how a snapshot slows down later writes: the first write to each block
+// must copy it up to the new layer. Each round uses its own prefilled volume and takes the snapshot
+// under load.
 func BenchmarkSnapshot(b *testing.B) {
 	needFio(b)
 	c := harness.Up(b, devcluster.Options{Servers: 3})
@@ -38,7 +38,7 @@ func BenchmarkSnapshot(b *testing.B) {
 		must(b, <-taken)
 		b.Logf("round %d: %.0f IOPS, then %.0f", i+1, before[i].iops, after[i].iops)
 		t.end()
-		c.Eventually("the volume is let go", func() bool {
+		c.Eventually("the volume is detached", func() bool {
 			v, err := c.Volume(c.S(1), name)
 			return err == nil && v.GetVolume().GetAttachment() == nil
 		})

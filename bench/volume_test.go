@@ -21,14 +21,14 @@ import (
 )
 
 var (
-	volumeMiB = flag.Int("volume-mib", 2048, "size of the volume that is measured")
-	fioTime   = flag.Duration("fio-time", time.Second, "how long each measurement takes")
-	earlier   = flag.String("before", "", "another build of argon, which is measured by turns with this one")
-	only      = flag.String("loads", "", "only the loads whose names match this")
-	fioRounds = flag.Int("fio-rounds", 9, "how often each is repeated; the median counts")
+	volumeMiB = flag.Int("volume-mib", 2048, "size of the measured volume in MiB")
+	fioTime   = flag.Duration("fio-time", time.Second, "duration of each fio run")
+	earlier   = flag.String("before", "", "path of another argon binary to measure alternately with this build")
+	only      = flag.String("loads", "", "run only the loads whose names match this regular expression")
+	fioRounds = flag.Int("fio-rounds", 9, "number of fio runs per load; the median is reported")
 )
 
-// once goes through the whole target one time.
+// singlePass makes fio process the whole target exactly once.
 var once = []string{"--time_based=0", "--runtime=0"}
 
 var (
@@ -39,7 +39,7 @@ var (
 
 var loads = []load{
 	{name: "4k random write, 1 at a time", rw: "randwrite", block: "4k", depth: 1},
-	{name: "4k random write, 16 at a time", rw: "randwrite", block: "4k", depth: 16}, // QEMU's most
+	{name: "4k random write, 16 at a time", rw: "randwrite", block: "4k", depth: 16}, // QEMU's maximum
 	manyWrites,
 	{name: "4k write + flush, 1 at a time", rw: "randwrite", block: "4k", depth: 1, more: []string{"--fsync=1"}},
 	{name: "4k write + flush, beside a stream", rw: "randwrite", block: "4k", depth: 1, more: []string{"--fsync=1"}, beside: &stream},
@@ -51,10 +51,9 @@ var loads = []load{
 	{name: "4k random write, 32 at a time, after those reads", rw: "randwrite", block: "4k", depth: 32},
 }
 
-// BenchmarkVolume compares a volume with two replicas, used on its holder, with
-// a file on the same disk that is written past the page cache, and, where Ceph
-// is installed, with an RBD image of two replicas. All were filled before, and
-// each round measures one after the other.
+// BenchmarkVolume compares a two-replica volume, accessed on its primary, with a file on the same
+// disk that is accessed with direct I/O and, if Ceph is installed, with a two-replica RBD image.
+// All targets are prefilled, and each round measures them in turn.
 func BenchmarkVolume(b *testing.B) {
 	needFio(b)
 	c := harness.Up(b, devcluster.Options{Servers: 3})
@@ -63,7 +62,7 @@ func BenchmarkVolume(b *testing.B) {
 	if missing := lacking("ceph-mon", "ceph-mgr", "ceph-osd", "ceph", "rbd"); len(missing) == 0 {
 		targets = append(targets, cephImage(b))
 	} else {
-		b.Logf("Ceph is left out: there is no %s here; make needs-ceph installs it", strings.Join(missing, ", "))
+		b.Logf("skipping Ceph: %s not found; run make needs-ceph to install it", strings.Join(missing, ", "))
 	}
 	if len(lacking("nbdkit", "qemu-nbd")) == 0 {
 		targets = append(targets, nbdkit(b, "file", emptyFile(b), "fadvise=random"), nbdkit(b, "null", fmt.Sprintf("%dM", *volumeMiB), "--threads=1"), quorum(b))
@@ -72,7 +71,7 @@ func BenchmarkVolume(b *testing.B) {
 	compare(b, loads, targets)
 }
 
-// standStill reports what the processes of each target use while nothing is asked of them.
+// reportIdleCPU reports the CPU usage of each target's processes while idle.
 func standStill(b *testing.B, targets []target) {
 	const long = idleTime / 3
 	time.Sleep(long)
@@ -86,7 +85,8 @@ func standStill(b *testing.B, targets []target) {
 	}
 }
 
-// BenchmarkCores measures a volume whose servers may use 1, 2, 4 and more cores, as far as there are.
+// BenchmarkCores measures a volume whose servers are limited to 1, 2, 4 and more cores, up to the
+// number available.
 func BenchmarkCores(b *testing.B) {
 	needFio(b)
 	var targets []target
@@ -99,12 +99,12 @@ func BenchmarkCores(b *testing.B) {
 	compare(b, []load{manyWrites, manyReads, stream}, targets)
 }
 
-// compare fills the targets, and measures them by turns beside the first.
+// compare fills the targets, measures them in turn, and reports each relative to the first.
 func compare(b *testing.B, loads []load, targets []target) {
 	for _, t := range targets {
 		t.fill(b)
 	}
-	b.Log("| load | | IOPS | least–most | p50 | with submitting | p99 | p99 : p50 | CPU | the first : this | quartiles | the same of the p50 |")
+	b.Log("| load | | IOPS | min–max | p50 | p50 with submission | p99 | p99 : p50 | CPU | IOPS ratio (first : this) | quartiles | p50 ratio |")
 	for _, l := range loads {
 		if !regexp.MustCompile(*only).MatchString(l.name) {
 			continue
@@ -112,7 +112,7 @@ func compare(b *testing.B, loads []load, targets []target) {
 		results := make([][]result, len(targets))
 		for round := range *fioRounds {
 			for n := range targets {
-				i := (round + n) % len(targets) // none is always the first
+				i := (round + n) % len(targets) // rotate the order of the targets
 				results[i] = append(results[i], fio(b, l, targets[i], *fioTime))
 			}
 		}
@@ -128,7 +128,7 @@ func compare(b *testing.B, loads []load, targets []target) {
 	b.ReportMetric(0, "ns/op")
 }
 
-// lacking is which of some programs are not installed.
+// missingPrograms returns the programs that are not installed.
 func lacking(apps ...string) []string {
 	return slices.DeleteFunc(apps, func(p string) bool {
 		_, err := exec.LookPath(p)
@@ -136,7 +136,7 @@ func lacking(apps ...string) []string {
 	})
 }
 
-// aVolume is a new volume, used on its holder until end.
+// volumeTarget creates a volume and connects to it on its primary.
 func aVolume(b *testing.B, c *harness.Cluster, name string) target {
 	s := c.S(1)
 	c.Argon(s, "volume", "create", name, "--size", fmt.Sprintf("%dMiB", *volumeMiB))
@@ -157,7 +157,8 @@ func aVolume(b *testing.B, c *harness.Cluster, name string) target {
 	}}
 }
 
-// earlierVolume is one of a cluster of the build that -before names; none without that.
+// earlierVolume returns a volume in a cluster that runs the -before binary, or nil if that flag is
+// not set.
 func earlierVolume(b *testing.B, servers int) []target {
 	if *earlier == "" {
 		return nil
@@ -173,15 +174,16 @@ func emptyFile(b *testing.B) string {
 	return file
 }
 
-// nbdkit shows what is left for anything behind an NBD socket: its plugin file keeps one copy in the page cache, without
-// a network, and null does nothing at all.
+// nbdkit returns a baseline for any backend behind an NBD socket. Its file plugin keeps one copy in
+// the page cache without using the network, and its null plugin does nothing.
 func nbdkit(b *testing.B, plugin string, args ...string) target {
 	socket := filepath.Join(b.TempDir(), "socket")
 	return served(b, "nbdkit "+plugin, socket, append([]string{"nbdkit", "--foreground", "--unix", socket, plugin}, args...)...)
 }
 
-// quorum shows what is left for two copies: QEMU's quorum driver writes to a file, and to another process's. That is
-// a volume's way, without TCP, encryption, stamps and failover.
+// quorum returns a baseline for two replicas: QEMU's quorum driver writes to a local file and to a
+// file served by another process. This is a volume's data path without TCP, encryption, stamps and
+// failover.
 func quorum(b *testing.B) target {
 	far, socket := filepath.Join(b.TempDir(), "far"), filepath.Join(b.TempDir(), "socket")
 	second := served(b, "", far, "qemu-nbd", "--persistent", "--format=raw", "--socket", far, emptyFile(b))
@@ -193,7 +195,7 @@ func quorum(b *testing.B) target {
 	return t
 }
 
-// served starts a program that serves NBD at a socket.
+// startNBDServer starts a program that serves NBD on a socket.
 func served(b *testing.B, name, socket string, command ...string) target {
 	cmd := exec.CommandContext(b.Context(), command[0], command[1:]...)
 	cmd.Stderr = os.Stderr
@@ -203,7 +205,7 @@ func served(b *testing.B, name, socket string, command ...string) target {
 		if _, err := os.Stat(socket); err == nil {
 			break
 		} else if time.Since(began) > time.Minute {
-			b.Fatalf("%s does not listen: %v", command[0], err)
+			b.Fatalf("%s is not listening: %v", command[0], err)
 		}
 	}
 	return target{
@@ -217,7 +219,7 @@ func aFile(b *testing.B) target {
 	return target{name: "file", drive: file, args: []string{"--ioengine=libaio", "--direct=1", "--filename=" + file}, pids: func() []int { return nil }}
 }
 
-// cephImage starts a Ceph of its own. See ceph/up.sh.
+// cephImage starts a private Ceph cluster. See ceph/up.sh.
 func cephImage(b *testing.B) target {
 	dir := b.TempDir()
 	up := exec.Command("ceph/up.sh", dir, strconv.Itoa(*volumeMiB))
@@ -233,7 +235,7 @@ func cephImage(b *testing.B) target {
 	})
 	line, err := bufio.NewReader(out).ReadString('\n')
 	if line != "ready\n" {
-		b.Fatalf("Ceph does not start: %q, %v", line, err)
+		b.Fatalf("Ceph failed to start: %q, %v", line, err)
 	}
 	b.Setenv("CEPH_CONF", filepath.Join(dir, "ceph.conf"))
 	return target{name: "ceph", args: []string{"--ioengine=rbd", "--clientname=admin", "--pool=rbd", "--rbdname=bench"}, pids: func() []int {

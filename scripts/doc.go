@@ -1,2 +1,2 @@
-// Package scripts tests what is in this folder: scripts that make calls.
+// Package scripts tests the shell scripts in this directory, which the Makefile calls.
 package scripts

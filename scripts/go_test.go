@@ -11,8 +11,8 @@ import (
 	"github.com/argon-cluster/argon/internal/host/install"
 )
 
-// TestOldGoCanFetch: what an old Go fetches is what go.mod names, and has a
-// checksum for each kind of processor that servers have.
+// TestOldGoCanFetch checks that go.sum has checksums for the toolchain that go.mod names, for every
+// supported architecture, so that an older Go can download it.
 func TestOldGoCanFetch(t *testing.T) {
 	mod, err := os.ReadFile("../go.mod")
 	if err != nil {
@@ -24,19 +24,19 @@ func TestOldGoCanFetch(t *testing.T) {
 	}
 	want := regexp.MustCompile(`(?m)^go (\S+)$`).FindSubmatch(mod)
 	if want == nil {
-		t.Fatal("go.mod names no Go")
+		t.Fatal("go.mod has no go directive")
 	}
 	for machine := range install.Machines {
 		module := "golang.org/toolchain v0.0.1-go" + string(want[1]) + ".linux-" + machine
 		for _, line := range []string{"\n" + module + " h1:", "\n" + module + "/go.mod h1:"} {
 			if !strings.Contains("\n"+string(sums), line) {
-				t.Errorf("go.sum lacks %q: add what `go mod download -json` says of it", strings.TrimSpace(line))
+				t.Errorf("go.sum lacks %q: add the checksums from `go mod download -json`", strings.TrimSpace(line))
 			}
 		}
 	}
 }
 
-// TestFindsGo: the Go that is there is found.
+// TestFindsGo checks that go.sh finds the installed Go.
 func TestFindsGo(t *testing.T) {
 	out, err := exec.Command("./go.sh").Output()
 	if err != nil {

@@ -13,7 +13,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
-// contents counts what is kept apart.
+// contents counts the separately stored content values.
 func contents(t testing.TB, cli *clientv3.Client) int {
 	t.Helper()
 	res, err := cli.Get(t.Context(), "/argon/content/", clientv3.WithPrefix(), clientv3.WithCountOnly())
@@ -27,14 +27,14 @@ func userData(fill string) *argonv1.CloudInit {
 	return &argonv1.CloudInit{User: "alice", UserData: bytes.Repeat([]byte(fill), 60_000)}
 }
 
-// state is the catalog as it is now.
+// state returns the current state of the catalog.
 func state(t testing.TB, s *catalog.Store) *catalog.State {
 	t.Helper()
 	return synced(t, runView(t, s))
 }
 
-// TestLargeValuesAreKeptApart: a change of a machine's status writes no user
-// data, and user data is there for as long as a record refers to it.
+// Updating a machine's status does not rewrite its user data, and user data is kept for as long as
+// a record refers to it.
 func TestLargeValuesAreKeptApart(t *testing.T) {
 	s, cli := newStore(t)
 	ctx := t.Context()
@@ -56,7 +56,7 @@ func TestLargeValuesAreKeptApart(t *testing.T) {
 		t.Helper()
 		whole, err := s.Whole(ctx, m)
 		if err != nil || !bytes.Equal(whole.GetSpec().GetCloudInit().GetUserData(), want.GetUserData()) || whole.GetSpec().GetCloudInit().GetUser() != "alice" {
-			t.Errorf("it has user data of %d bytes, %v", len(whole.GetSpec().GetCloudInit().GetUserData()), err)
+			t.Errorf("got %d bytes of user data, %v", len(whole.GetSpec().GetCloudInit().GetUserData()), err)
 		}
 	}
 	a, b := machine("a"), machine("b")
@@ -66,17 +66,17 @@ func TestLargeValuesAreKeptApart(t *testing.T) {
 	}
 	a, b = get(a), get(b)
 	if n := proto.Size(a); n > 1000 {
-		t.Errorf("the record has %d bytes", n)
+		t.Errorf("record has %d bytes", n)
 	}
 	has(a, userData("a"))
 	if n := contents(t, cli); n != 1 {
-		t.Errorf("%d contents for two machines with the same", n)
+		t.Errorf("%d content values for two machines with the same user data, want 1", n)
 	}
 	a.Status = &argonv1.MachineStatus{Reason: "hello"}
 	put(a)
 	has(get(a), userData("a"))
 
-	// A checkpoint keeps what its machine had then.
+	// A checkpoint keeps the content that its machine had at the time.
 	c := &argonv1.Checkpoint{Meta: &argonv1.Meta{Name: "c"}, Machine: get(a)}
 	if err := s.Checkpoints.Create(ctx, c); err != nil {
 		t.Fatal(err)
@@ -91,7 +91,7 @@ func TestLargeValuesAreKeptApart(t *testing.T) {
 		t.Fatal(err)
 	}
 	has(c.GetMachine(), userData("a"))
-	// And a machine may become what it was: the reference is another one then.
+	// A machine can return to its earlier content, which creates a new reference.
 	a = get(a)
 	a.Spec.CloudInit = c.GetMachine().GetSpec().GetCloudInit()
 	put(a)
@@ -104,27 +104,26 @@ func TestLargeValuesAreKeptApart(t *testing.T) {
 	}
 	has(get(a), userData("a"))
 	if n := contents(t, cli); n != 1 {
-		t.Errorf("%d contents, want that of the one machine that is left", n)
+		t.Errorf("%d content values, want 1 for the remaining machine", n)
 	}
-	// What refers to nothing that there is can't come to be.
+	// A record cannot refer to content that does not exist.
 	gone := machine("gone")
 	gone.Spec.CloudInit = &argonv1.CloudInit{ContentId: strings.Repeat("0", 64)}
 	if err := s.Machines.Create(ctx, gone); !errors.Is(err, catalog.ErrNotFound) {
-		t.Errorf("a machine without its content: %v", err)
+		t.Errorf("Create with missing content: %v, want ErrNotFound", err)
 	}
 	if err := s.Machines.Delete(ctx, get(a)); err != nil {
 		t.Fatal(err)
 	}
 	if n := contents(t, cli); n != 0 {
-		t.Errorf("%d contents are left of nobody", n)
+		t.Errorf("%d unreferenced content values remain", n)
 	}
 	if all := content(t, cli); strings.Contains(all, "content") {
-		t.Errorf("left: %s", all)
+		t.Errorf("content keys remain: %s", all)
 	}
 }
 
-// TestRecordsOfOldKeepTheirContent: before contents were kept apart they were in
-// the record; its next change takes them out.
+// Older records store their content inline. The next update moves it out.
 func TestRecordsOfOldKeepTheirContent(t *testing.T) {
 	s, cli := newStore(t)
 	ctx := t.Context()
@@ -148,15 +147,15 @@ func TestRecordsOfOldKeepTheirContent(t *testing.T) {
 		}
 	}
 	if m, err = s.Machines.Get(ctx, m.GetMeta().GetId()); err != nil || proto.Size(m) > 1000 {
-		t.Errorf("the record has %d bytes, %v", proto.Size(m), err)
+		t.Errorf("record has %d bytes, %v", proto.Size(m), err)
 	}
 	if m, err = s.Whole(ctx, m); err != nil || !bytes.Equal(m.GetSpec().GetCloudInit().GetUserData(), userData("o").GetUserData()) {
-		t.Errorf("it has lost its user data: %v", err)
+		t.Errorf("user data was lost: %v", err)
 	}
 }
 
-// TestSweptContents: what was left by who ended too early, or took a first boot
-// away, goes.
+// The sweep deletes content left behind by an interrupted writer or by the removal of cloud-init
+// data.
 func TestSweptContents(t *testing.T) {
 	s, cli := newStore(t)
 	ctx := t.Context()
@@ -170,24 +169,24 @@ func TestSweptContents(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := s.SweepContent(ctx, old); err != nil || contents(t, cli) != 1 {
-		t.Errorf("%d contents after a sweep by an old view, which can't know: %v", contents(t, cli), err)
+		t.Errorf("%d content values after a sweep with a stale view, want 1: %v", contents(t, cli), err)
 	}
 	now := state(t, s)
 	if _, err := s.Machines.Update(ctx, m.GetMeta().GetId(), func(m *argonv1.Machine) error { m.Spec.CloudInit = userData("m"); return nil }); err != nil {
 		t.Fatal(err)
 	}
 	if err := s.SweepContent(ctx, now); err != nil || contents(t, cli) != 1 {
-		t.Errorf("%d contents: it was swept though it is needed again: %v", contents(t, cli), err)
+		t.Errorf("%d content values: content was swept although it is referenced again: %v", contents(t, cli), err)
 	}
 	if _, err := s.Machines.Update(ctx, m.GetMeta().GetId(), func(m *argonv1.Machine) error { m.Spec.CloudInit = nil; return nil }); err != nil {
 		t.Fatal(err)
 	}
 	if err := s.SweepContent(ctx, state(t, s)); err != nil || contents(t, cli) != 0 {
-		t.Errorf("%d contents are left of nobody: %v", contents(t, cli), err)
+		t.Errorf("%d unreferenced content values remain: %v", contents(t, cli), err)
 	}
 }
 
-// TestFullCatalog: it takes nothing that makes it larger, and everything else.
+// A full catalog rejects writes that would grow it and accepts all others.
 func TestFullCatalog(t *testing.T) {
 	s, _ := newStore(t)
 	ctx := t.Context()
@@ -196,7 +195,7 @@ func TestFullCatalog(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !state(t, s).Full {
-		t.Error("the view does not show that it is full")
+		t.Error("view does not show the catalog as full")
 	}
 	change := func(alter func(*argonv1.Machine)) error {
 		now, err := s.Machines.Get(ctx, m.GetMeta().GetId())
@@ -218,26 +217,26 @@ func TestFullCatalog(t *testing.T) {
 		}
 	}
 	status := func(m *argonv1.Machine) error {
-		m.Status = &argonv1.MachineStatus{Reason: strings.Repeat("what was observed ", 20)}
+		m.Status = &argonv1.MachineStatus{Reason: strings.Repeat("observed condition", 20)}
 		return nil
 	}
 	if _, err := s.Machines.Update(ctx, m.GetMeta().GetId(), status); err != nil {
-		t.Errorf("a status: %v", err)
+		t.Errorf("status update: %v", err)
 	}
 	if err := change(func(m *argonv1.Machine) { m.Run.Desired = argonv1.DesiredState_DESIRED_STATE_REMOVED }); err != nil {
-		t.Errorf("the wish to remove it: %v", err)
+		t.Errorf("removal request: %v", err)
 	}
 	if err := s.Machines.Delete(ctx, gone); err != nil {
-		t.Errorf("a removal: %v", err)
+		t.Errorf("delete: %v", err)
 	}
 	if err := s.SetFull(ctx, false); err != nil {
 		t.Fatal(err)
 	}
 	if state(t, s).Full {
-		t.Error("the view shows that it is full still")
+		t.Error("view still shows the catalog as full")
 	}
 	if err := change(boot); err != nil {
-		t.Errorf("user data when there is room: %v", err)
+		t.Errorf("user data after the catalog is no longer full: %v", err)
 	}
 	made(t, s, "new")
 }

@@ -26,7 +26,7 @@ func (st *State) markDamaged(r Ref, damaged bool) {
 	st.Damaged = next
 }
 
-// addPlaceholder stands in for a damaged record of which no readable version is known.
+// addPlaceholder adds a placeholder for a damaged record that has no known readable version.
 func (st *State) addPlaceholder(r Ref) {
 	// No record has revision 1, so a write of the placeholder conflicts.
 	meta := &argonv1.Meta{Id: r.ID, Name: "damaged-" + strings.ToLower(r.ID), Revision: 1}
@@ -43,7 +43,7 @@ func machinePlaceholder(meta *argonv1.Meta) *argonv1.Machine {
 	return m
 }
 
-// leasePlaceholder keeps a server alive, because the existence of the key is what counts.
+// leasePlaceholder keeps a server alive, because only the existence of the lease key matters.
 func leasePlaceholder(meta *argonv1.Meta) *argonv1.Lease {
 	return &argonv1.Lease{ServerId: meta.GetId()}
 }
@@ -68,6 +68,6 @@ func (v *View) logDamaged(previous, next *State) {
 				continue
 			}
 		}
-		v.log.Error("a catalog record cannot be decoded and is skipped", "kind", r.Kind, "id", r.ID, "revision", next.Revision)
+		v.log.Error("skipping undecodable catalog record", "kind", r.Kind, "id", r.ID, "revision", next.Revision)
 	}
 }

@@ -17,29 +17,26 @@ import (
 // descriptor describes how the records of one kind are stored, indexed and distributed.
 type descriptor[T Record] struct {
 	kind string
-	// prefix is where the records are; the id follows.
+	// prefix is the key prefix of the records. The ID follows it.
 	prefix string
 	fresh  func() T
 	id     func(T) string
 	// nameOf is nil for kinds without names.
 	nameOf func(T) string
-	// prepare fills what a new record lacks.
+	// prepare fills in the defaults of a new record.
 	prepare func(T)
-	// parts makes those that each record of the kind has; nil for kinds without.
+	// parts allocates the submessages that every record of the kind has. It may be nil.
 	parts    func(T)
 	revision func(T) int64
-	// created is the revision that a record was made at; 0 for kinds that do
-	// not keep it.
+	// created returns a record's creation revision, or 0 for kinds that do not store it.
 	created func(T) int64
-	// setRevisions sets those of the last change and of the creation, where the
-	// kind has them.
+	// setRevisions sets the modification and creation revisions, if the kind has them.
 	setRevisions func(r T, changed, created int64)
-	// cloudInit is the part of a record that has what is kept apart from it;
-	// nil for kinds without.
+	// cloudInit returns the part of a record whose content is stored separately. It is nil for
+	// kinds without one.
 	firstBoot func(T) *argonv1.CloudInit
 	claims    claims[T]
-	// records is where a state has those of this kind, linksOf what one of them is
-	// linked to.
+	// records returns a state's records of this kind, and linksOf returns a record's links.
 	records func(*State) *Records[T]
 	linksOf func(T) []string
 
@@ -95,14 +92,14 @@ func (t descriptor[T]) in(records func(*State) *Records[T], linksOf func(T) []st
 	return t
 }
 
-// having declares a function that allocates the submessages that every record has.
+// withParts declares a function that allocates the submessages that every record has.
 func (t descriptor[T]) having(parts func(T)) descriptor[T] {
 	prepare := t.prepare
 	t.parts, t.prepare = parts, func(r T) { parts(r); prepare(r) }
 	return t
 }
 
-// booting declares where a record has its cloud-init data.
+// withCloudInit declares where a record has its cloud-init data.
 func (t descriptor[T]) booting(firstBoot func(T) *argonv1.CloudInit) descriptor[T] {
 	t.firstBoot = firstBoot
 	return t
@@ -141,7 +138,7 @@ func named[T interface {
 	}
 }
 
-// kind is what a state and a transaction need of every kind.
+// kind is the type-independent interface of a descriptor, used by State and Txn.
 type kind interface {
 	name() string
 	properties() properties
@@ -159,27 +156,30 @@ type kind interface {
 	redacted(r Record, disable bool) Record
 	// putPlaceholder adds the substitute for a damaged record, if the kind has one.
 	putPlaceholder(st *State, meta *argonv1.Meta)
-	// begin makes a state's records of this kind ones of its own: those of from, or
-	// none if that is nil.
+	// initRecords initializes st's records of this kind as a clone of from's, or as empty if from
+	// is nil.
 	begin(st, from *State)
-	// relink makes the links of a state's records anew.
+	// relink rebuilds the link index of a state's records.
 	relink(st *State)
-	// apply makes the change of one key.
+	// apply applies the change of one key.
 	apply(st *State, put bool, id string, kv *mvccpb.KeyValue) error
-	// record is the one of an id; nil if there is none. links are its links.
+	// record returns the record with the given ID, or nil if there is none. links returns that
+	// record's links.
 	record(st *State, id string) proto.Message
 	links(st *State, id string) []string
-	// copyRecord puts the record that another state has, if it has one.
+	// copyRecord copies a record from another state, if that state has it.
 	copyRecord(st, from *State, id string)
 	// decodeValue decodes a stored value.
 	decodeValue(value []byte) (Record, error)
-	// take puts a record as another state has it, or removes it if value is nil.
+	// take stores a record that was received from another server, or deletes it if value is nil.
 	take(st *State, id string, value []byte) error
-	// changeOf is what a verb does to a record; ok: it is of this kind.
+	// changeOf returns the change that applies a verb to a record. ok is false if the record is of
+	// another kind.
 	changeOf(r Record, v verb) (c change, ok bool, err error)
 }
 
-// stateKinds are those that a state has; txnKinds can be part of a transaction.
+// stateKinds lists the kinds that a State holds, and txnKinds lists those that can be part of a
+// transaction.
 var (
 	stateKinds = slices.DeleteFunc(slices.Clone(kinds), func(k kind) bool { return !k.properties().inState })
 	txnKinds   = slices.DeleteFunc(slices.Clone(kinds), func(k kind) bool { return !k.properties().transactional })
@@ -198,7 +198,7 @@ func kindOfRecord(r Record) kind {
 	return nil
 }
 
-// kindOf is a record's kind; nil if a state has none of it.
+// kindOf returns the kind of a ref, or nil if a State does not hold that kind.
 func kindOf(r Ref) kind {
 	for _, k := range stateKinds {
 		if k.name() == r.Kind {
@@ -314,7 +314,7 @@ func (t descriptor[T]) take(st *State, id string, value []byte) error {
 	}
 	r := t.fresh()
 	if err := proto.Unmarshal(value, r); err != nil {
-		return fmt.Errorf("catalog: a %s record came damaged: %w", t.kind, err)
+		return fmt.Errorf("catalog: received a damaged %s record: %w", t.kind, err)
 	}
 	t.records(st).Put(id, r)
 	return nil
@@ -329,7 +329,7 @@ func (t descriptor[T]) changeOf(r Record, v verb) (c change, ok bool, err error)
 	return c, true, err
 }
 
-// change finds out what a verb does to a record of any kind.
+// changeOf returns the change that applies a verb to a record of any kind.
 func changeOf(r Record, v verb) (change, error) {
 	for _, k := range txnKinds {
 		if c, ok, err := k.changeOf(r, v); ok {

@@ -8,14 +8,12 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// answerTimeout bounds each request to etcd. An etcd without a majority answers
-// in time that it has none; one that is frozen, or whose host lost its power,
-// would otherwise hold a loop up until the connection is given up. It is longer
-// than the choice of a new etcd leader takes.
+// requestTimeout bounds each request to etcd. A member without quorum reports that promptly, but
+// one that is frozen or has lost power would otherwise block a loop until the connection times out.
+// The timeout is longer than an etcd leader election.
 const answerTimeout = 5 * time.Second
 
-// etcd is a client whose requests are bounded by answerTimeout; watches are
-// not.
+// etcd is a client whose requests, except for watches, are bounded by requestTimeout.
 type etcd struct {
 	*clientv3.Client
 	// confined is nil for a server that is never confined; see OpenConfinable.
@@ -44,9 +42,9 @@ func (e etcd) Delete(ctx context.Context, key string, opts ...clientv3.OpOption)
 	return err
 }
 
-// Txn does what follows if the guards hold, and otherwise reads. If a voter stopped during an
-// earlier attempt, that attempt may be the reason why the guards do not hold: the error is then
-// ErrIndeterminate, and the response has the reads.
+// Txn runs then if the guards hold, and otherwise runs the reads. If a voter stopped during an
+// earlier attempt, that attempt may be why the guards do not hold. In that case the error is
+// ErrIndeterminate and the response contains the reads.
 func (e etcd) Txn(ctx context.Context, guards []clientv3.Cmp, then, otherwise []clientv3.Op) (res *clientv3.TxnResponse, err error) {
 	interrupted, err := retryStopped(ctx, func(ctx context.Context) (err error) {
 		res, err = e.Client.Txn(ctx).If(guards...).Then(then...).Else(otherwise...).Commit()
@@ -58,5 +56,5 @@ func (e etcd) Txn(ctx context.Context, guards []clientv3.Cmp, then, otherwise []
 	return res, err
 }
 
-// absent is the guard that there is no such key.
+// absent returns a comparison that holds if the key does not exist.
 func absent(key string) clientv3.Cmp { return clientv3.Compare(clientv3.ModRevision(key), "=", 0) }

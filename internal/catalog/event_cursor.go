@@ -11,11 +11,11 @@ import (
 // ErrCursor reports a cursor that is malformed or belongs to another history of the catalog.
 var ErrCursor = errors.New("invalid event cursor")
 
-// EventCursor is a position in the order in which events were committed. Event IDs alone are no
-// such position: an ID is chosen before its event is written.
+// EventCursor is a position in the commit order of events. An event ID alone cannot serve as a
+// position, because it is chosen before the event is written.
 type EventCursor struct {
 	revision int64
-	// id is that of the last event passed at that revision; empty: none.
+	// id is the ID of the last event delivered at that revision, or "" for none.
 	id string
 }
 
@@ -36,11 +36,11 @@ func (c EventCursor) compare(o EventCursor) int {
 	return cmp.Or(cmp.Compare(c.revision, o.revision), cmp.Compare(c.id, o.id))
 }
 
-// before returns a position just before the event at c, behind the earlier events of the same
+// before returns a position just before the event at c and after the earlier events of the same
 // transaction.
 func (c EventCursor) before() EventCursor {
 	if last := len(c.id) - 1; last >= 0 {
-		c.id = c.id[:last] + string(rune(c.id[last]-1)) + "~" // "~" sorts behind all characters of IDs
+		c.id = c.id[:last] + string(rune(c.id[last]-1)) + "~" // "~" sorts after all characters used in IDs
 	}
 	return c
 }

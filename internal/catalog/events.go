@@ -20,20 +20,19 @@ import (
 )
 
 const (
-	// MaxEvents is about how many events are kept.
+	// MaxEvents is the approximate number of events that are retained.
 	MaxEvents = 10_000
-	// trimEvery is after how many events a store deletes old ones.
+	// trimEvery is the number of appended events after which a store deletes old ones.
 	trimEvery = 64
-	// appendAtOnce is how many events are written in one transaction.
+	// eventsPerTxn is the maximum number of events written in one transaction.
 	appendAtOnce = 500
 )
 
-// Events is what happened in the cluster. The newest MaxEvents are kept. Safe
-// for concurrent use.
+// Events is the cluster's event log. It retains the latest MaxEvents events, and is safe for
+// concurrent use.
 //
-// Events are numbered by the catalog's revision, not by their time: a server's
-// clock may be wrong by any amount, and what it tells must neither be taken for
-// older nor outlive what comes later.
+// Events are ordered by catalog revision rather than by time. A server's clock may be arbitrarily
+// wrong, and its events must neither appear older than they are nor outlive later events.
 type Events struct {
 	etcd     etcd
 	prefix   string
@@ -41,14 +40,14 @@ type Events struct {
 	appended atomic.Int64
 }
 
-// EventFilter chooses events; what is empty chooses nothing.
+// EventFilter selects events. Empty fields match every event.
 type EventFilter struct {
 	Kind, Name string
-	// ServerID: what this server told of, or what is about it.
+	// ServerID matches events that were emitted by or are about this server.
 	ServerID string
-	// Before is the id of an event: what was written before it.
+	// Before matches events that were written before the event with this ID.
 	Before string
-	// Since and Until are by the clocks of those who told.
+	// Since and Until are compared with the emitting servers' timestamps.
 	Since, Until time.Time
 }
 
@@ -59,7 +58,7 @@ func (f EventFilter) has(ev *argonv1.Event) bool {
 		(f.Since.IsZero() || !at.Before(f.Since)) && (f.Until.IsZero() || !at.After(f.Until))
 }
 
-// Append writes events, in this order. It fills the id and, where it is empty, the time.
+// Append writes events in the given order. It sets each event's ID, and its time if that is empty.
 func (e *Events) Append(ctx context.Context, events ...*argonv1.Event) error {
 	for some := range slices.Chunk(events, appendAtOnce) {
 		if err := e.append(ctx, some); err != nil {
@@ -73,11 +72,11 @@ func (e *Events) append(ctx context.Context, events []*argonv1.Event) error {
 	if remote := e.etcd.remote(); remote != nil && e.prefix == eventsPrefix {
 		return remote.AppendEvents(ctx, events)
 	}
-	// The number is that of a moment before the events are written. Those that are
-	// written at the same time may be in any order.
+	// The sequence number is a revision from just before the write. Concurrently written events may
+	// be ordered either way.
 	res, err := e.etcd.Get(ctx, schemaKey, clientv3.WithCountOnly())
 	if err != nil {
-		return fmt.Errorf("catalog: a number for event %s: %w", events[0].GetReason(), err)
+		return fmt.Errorf("catalog: get sequence number for event %s: %w", events[0].GetReason(), err)
 	}
 	var ops []clientv3.Op
 	apart := rand.Text()[:8]
@@ -102,8 +101,7 @@ func (e *Events) append(ctx context.Context, events []*argonv1.Event) error {
 	return e.trim(ctx, MaxEvents)
 }
 
-// eventID makes an id that sorts by revision, then as the events of one transaction do, and is of one
-// event only.
+// eventID returns a unique ID that sorts by revision and then by position within the transaction.
 func eventID(revision int64, apart string, i int) string {
 	id := fmt.Sprintf("%016x-%s", revision, apart)
 	if i > 0 {
@@ -112,20 +110,19 @@ func eventID(revision int64, apart string, i int) string {
 	return id
 }
 
-// eventNumber is the number that an id was made of; 0 if it is none.
+// eventNumber returns the revision in an event ID, or 0 if the ID is invalid.
 func eventNumber(id string) int64 {
 	number, _, _ := strings.Cut(id, "-")
 	n, _ := strconv.ParseInt(number, 16, 64)
 	return n
 }
 
-// keyAt is where the keys of events begin that have this number or a
-// higher one.
+// keyAt returns the lower bound of the keys of events with the given revision or a later one.
 func (e *Events) keyAt(revision int64) string {
 	return fmt.Sprintf("%s%016x", e.prefix, max(revision, 0))
 }
 
-// trim deletes the oldest of what is too many.
+// trim deletes the oldest events so that no more than most remain.
 func (e *Events) trim(ctx context.Context, most int64) error {
 	res, err := e.etcd.Get(ctx, e.prefix, clientv3.WithPrefix(), clientv3.WithCountOnly())
 	if err != nil {
@@ -145,9 +142,8 @@ func (e *Events) trim(ctx context.Context, most int64) error {
 	return nil
 }
 
-// List reads the newest events, in the order in which they were written: at
-// most limit (0: MaxEvents) of those that the filter chooses. A confined server
-// gets only its own events.
+// List returns the latest events that match the filter, in write order. It returns at most limit
+// events, or MaxEvents if limit is 0. A confined server gets only its own events.
 func (e *Events) List(ctx context.Context, limit int, of EventFilter) ([]*argonv1.Event, error) {
 	if remote := e.etcd.remote(); remote != nil && e.prefix == eventsPrefix {
 		list, err := remote.ListEvents(ctx, limit, of.Kind, of.Name)
@@ -161,10 +157,10 @@ func (e *Events) List(ctx context.Context, limit int, of EventFilter) ([]*argonv
 	return events, err
 }
 
-// list also returns the revision that the list is of.
+// list is like List, but also returns the revision of the result.
 //
-// It reads backwards in steps, so that a short list out of a long history is
-// cheap: etcd itself reads a whole range to turn it round.
+// It reads backwards in growing steps so that a short list from a long history is cheap. For a
+// reverse sort, etcd would read the whole range.
 func (e *Events) list(ctx context.Context, limit int, of EventFilter) (list []storedEvent, revision int64, err error) {
 	if limit <= 0 {
 		limit = MaxEvents
@@ -200,8 +196,8 @@ type storedEvent struct {
 
 func inCommitOrder(a, b storedEvent) int { return a.at.compare(b.at) }
 
-// decodeEvents takes those up to a revision that the filter chooses. A damaged event is replaced
-// by a warning about it.
+// decodeEvents decodes the events up to a revision that match the filter. A damaged event is
+// replaced by a warning about it.
 func decodeEvents(kvs []*mvccpb.KeyValue, revision int64, of EventFilter) []storedEvent {
 	var list []storedEvent
 	for _, kv := range kvs {
@@ -222,10 +218,10 @@ func decodeEvents(kvs []*mvccpb.KeyValue, revision int64, of EventFilter) []stor
 	return list
 }
 
-// Watch calls tell with so many old events and then with each new one, in
-// order, until ctx ends or tell returns an error, which Watch returns. While
-// etcd is away, it waits. begun, if it is not nil, is called as soon as it is
-// settled which events are old; an error of it ends the watch, too.
+// Watch calls handle for the last backlog events and then for each new one, in order, until ctx is
+// done or handle returns an error, which Watch returns. It waits while etcd is unavailable.
+// onStart, if not nil, is called once the backlog has been determined; an error from it also ends
+// the watch.
 func (e *Events) Watch(ctx context.Context, backlog int, of EventFilter, begun func() error, tell func(*argonv1.Event) error) error {
 	start := func(EventCursor) error {
 		if begun == nil {
@@ -236,8 +232,8 @@ func (e *Events) Watch(ctx context.Context, backlog int, of EventFilter, begun f
 	return e.Follow(ctx, backlog, of, start, func(ev *argonv1.Event, _ EventCursor) error { return tell(ev) })
 }
 
-// Follow is like Watch, and also passes cursors for Resume: to begun the position before the first
-// event, and to tell the position behind each event.
+// Follow is like Watch, but also passes cursors for Resume: onStart gets the position before the
+// first event, and handle gets the position after each event.
 func (e *Events) Follow(ctx context.Context, backlog int, of EventFilter, begun func(EventCursor) error, tell func(*argonv1.Event, EventCursor) error) error {
 	list, seen, err := e.list(ctx, max(backlog, 1), of)
 	if err != nil {
@@ -260,7 +256,7 @@ func (e *Events) Follow(ctx context.Context, backlog int, of EventFilter, begun 
 	return e.follower(EventCursor{revision: seen + 1}, of, tell).run(ctx)
 }
 
-// Resume continues a Follow behind a cursor, on any server. It returns ErrCursor if the catalog
+// Resume continues a Follow after a cursor, on any server. It returns ErrCursor if the catalog
 // never reached that position, as after a restore.
 func (e *Events) Resume(ctx context.Context, from EventCursor, of EventFilter, begun func(EventCursor) error, tell func(*argonv1.Event, EventCursor) error) error {
 	res, err := e.etcd.Get(ctx, schemaKey, clientv3.WithCountOnly())
@@ -276,7 +272,7 @@ func (e *Events) Resume(ctx context.Context, from EventCursor, of EventFilter, b
 	return e.follower(from, of, tell).run(ctx)
 }
 
-// follower passes each event behind a cursor to tell, once.
+// follower returns a follower that passes each event after a cursor to handle exactly once.
 func (e *Events) follower(from EventCursor, of EventFilter, tell func(*argonv1.Event, EventCursor) error) *follower {
 	return &follower{etcd: e.etcd, prefix: e.prefix, seen: from.revision - 1, tell: func(kvs []*mvccpb.KeyValue, revision int64) error {
 		list := decodeEvents(kvs, revision, of)
@@ -294,16 +290,16 @@ func (e *Events) follower(from EventCursor, of EventFilter, tell func(*argonv1.E
 	}}
 }
 
-// follower tells of the events that were written after a revision.
+// follower delivers the events that were written after a revision.
 type follower struct {
 	etcd   etcd
 	prefix string
-	// seen is the revision up to which everything was told.
+	// seen is the revision up to which all events have been delivered.
 	seen int64
 	tell func(kvs []*mvccpb.KeyValue, revision int64) error
 }
 
-// run ends with ctx or with an error of tell.
+// run delivers events until ctx is done or deliver returns an error.
 func (f *follower) run(ctx context.Context) error {
 	for failures := 1; ; failures++ {
 		before := f.seen
@@ -316,14 +312,14 @@ func (f *follower) run(ctx context.Context) error {
 		if err := pauses.Wait(ctx, failures); err != nil {
 			return err
 		}
-		// What happened meanwhile may be compacted, so that no watch tells it.
+		// The missed history may have been compacted, in which case a watch cannot deliver it.
 		if err := f.catchUp(ctx); err != nil {
 			return err
 		}
 	}
 }
 
-// watch tells what comes until the watch breaks. Errors are those of tell.
+// watch delivers events until the watch breaks. It returns only errors from deliver.
 func (f *follower) watch(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -343,12 +339,11 @@ func (f *follower) watch(ctx context.Context) error {
 	return nil
 }
 
-// catchUp tells what was written since, by reading it. Errors are those of
-// tell.
+// catchUp reads and delivers the events written since seen. It returns only errors from deliver.
 func (f *follower) catchUp(ctx context.Context) error {
 	res, err := f.etcd.Get(ctx, f.prefix, clientv3.WithPrefix(), clientv3.WithMinModRev(f.seen+1))
 	if err != nil {
-		return nil // the next round tries again
+		return nil // the next round retries
 	}
 	if err := f.tell(res.Kvs, res.Header.Revision); err != nil {
 		return err

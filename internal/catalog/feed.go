@@ -8,24 +8,24 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// Ref names a record: its kind, as its key has it, and its id.
+// Ref identifies a record by its kind, as spelled in its key, and its ID.
 type Ref struct{ Kind, ID string }
 
-// changesHeld is how many changes are told apart: of more than that, a user who has not
-// asked for long has little.
+// maxTrackedChanges is the maximum number of changes tracked individually. A longer list is of
+// little use to a consumer that has fallen that far behind.
 const changesHeld = 100_000
 
-// Changes are the records that differ between two states.
+// Changes lists the records that differ between two states.
 type Changes struct {
-	// All: anything may have changed, and Refs says nothing.
+	// All is true if anything may have changed, in which case Refs is meaningless.
 	All  bool
 	Refs map[Ref]struct{}
 }
 
-// None reports whether there are none.
+// None reports whether nothing has changed.
 func (c Changes) None() bool { return !c.All && len(c.Refs) == 0 }
 
-// Any reports whether there may be one of these kinds.
+// Any reports whether a record of one of the given kinds may have changed.
 func (c Changes) Any(kinds ...string) bool {
 	for r := range c.Refs {
 		if slices.Contains(kinds, r.Kind) {
@@ -35,7 +35,7 @@ func (c Changes) Any(kinds ...string) bool {
 	return c.All
 }
 
-// Add takes later changes in.
+// Add merges later changes into c.
 func (c *Changes) Add(later Changes) {
 	switch {
 	case c.All:
@@ -49,14 +49,15 @@ func (c *Changes) Add(later Changes) {
 	}
 }
 
-// Feed tells one user of a view what has changed since they last asked, so that their
-// work is in proportion to that. Safe for concurrent use.
+// Feed reports to one consumer of a view what has changed since its last call, so that the
+// consumer's work is proportional to the changes. It is safe for concurrent use.
 type Feed struct {
 	view *View
-	got  Changes // needs view.mu
+	got  Changes // guarded by view.mu
 }
 
-// Feed begins one, at which everything is new. It lasts until Close.
+// Feed returns a new feed, whose first Take reports everything as changed. The caller must Close
+// it.
 func (v *View) Feed() *Feed {
 	f := &Feed{view: v, got: Changes{All: true}}
 	v.mu.Lock()
@@ -65,15 +66,15 @@ func (v *View) Feed() *Feed {
 	return f
 }
 
-// Close ends it.
+// Close unregisters the feed.
 func (f *Feed) Close() {
 	f.view.mu.Lock()
 	defer f.view.mu.Unlock()
 	delete(f.view.feeds, f)
 }
 
-// Take is the newest state, nil before the first was read, and what differs in it from
-// the one that Take returned before. A record may be among the changes, and be the same.
+// Take returns the latest state, or nil before the first read, and the changes since the previous
+// Take. The changes may include records that are actually unchanged.
 func (f *Feed) Take() (*State, Changes) {
 	f.view.mu.Lock()
 	defer f.view.mu.Unlock()
@@ -85,7 +86,7 @@ func (f *Feed) Take() (*State, Changes) {
 	return f.view.state, got
 }
 
-// changesOf are what events of the catalog's watch change.
+// changesOf returns the changes in a batch of watch events.
 func changesOf(events []*clientv3.Event) Changes {
 	c := Changes{Refs: make(map[Ref]struct{}, len(events))}
 	for _, e := range events {

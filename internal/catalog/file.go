@@ -22,24 +22,23 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// fileLockTimeout bounds how long a snapshot's file is waited for; nobody else
-// should have it.
+// fileLockTimeout bounds the wait for a snapshot file's lock, which no other process should hold.
 const fileLockTimeout = 5 * time.Second
 
-// revisionBytes is what etcd's keys in a file begin with: two numbers of 64 bits
-// and what is between them.
+// revisionBytes is the length of the revision that starts each key in an etcd file: two 64-bit
+// numbers and a separator.
 const revisionBytes = 8 + 1 + 8
 
-// ReadFile reads the records in a snapshot of etcd, without an etcd. last is the
-// time of the newest event in it, by the clock of who told it; zero if there is
-// none. ErrNoCluster, ErrSchema. It checks the file's structure, not that it is
-// what was written: whoever keeps it does.
+// ReadFile reads the records in an etcd snapshot without running etcd. last is the timestamp of the
+// latest event, by the emitting server's clock, or zero if there is none. It returns ErrNoCluster
+// or ErrSchema as Open does. ReadFile checks the file's structure but not its integrity, which is
+// the caller's responsibility.
 func ReadFile(path string) (st *State, last time.Time, err error) {
 	return readFile(path, func(string) bool { return true })
 }
 
-// ReadHead is ReadFile for the cluster's record and the revision alone. It takes little memory however large
-// the catalog is.
+// ReadHead is like ReadFile, but reads only the cluster record and the revision. It uses little
+// memory regardless of the catalog's size.
 func ReadHead(path string) (*State, error) {
 	st, _, err := readFile(path, func(key string) bool { return key == schemaKey || key == clusterKey })
 	return st, err
@@ -48,7 +47,7 @@ func ReadHead(path string) (*State, error) {
 func readFile(path string, wanted func(key string) bool) (st *State, last time.Time, err error) {
 	kvs, revision, err := latest(path, wanted)
 	if err != nil {
-		return nil, last, fmt.Errorf("catalog: read the records in %s: %w", path, err)
+		return nil, last, fmt.Errorf("catalog: read records from %s: %w", path, err)
 	}
 	version := kvs[schemaKey]
 	if version == nil {
@@ -82,25 +81,26 @@ func readFile(path string, wanted func(key string) bool) (st *State, last time.T
 	return st, last, nil
 }
 
-// ReadSecret reads a secret in a snapshot of etcd. ErrNotFound, also where they were taken out.
+// ReadSecret reads a secret from an etcd snapshot. It returns ErrNotFound if the secret is missing
+// or has been removed by HideSecrets.
 func ReadSecret(path, name string) ([]byte, error) {
 	kvs, _, err := latest(path, func(key string) bool { return key == secretsPrefix+name })
 	if err != nil {
-		return nil, fmt.Errorf("catalog: read the secrets in %s: %w", path, err)
+		return nil, fmt.Errorf("catalog: read secrets from %s: %w", path, err)
 	}
 	kv := kvs[secretsPrefix+name]
-	if kv == nil || len(kv.Value) == 0 { // HideSecrets
+	if kv == nil || len(kv.Value) == 0 { // emptied by HideSecrets
 		return nil, fmt.Errorf("secret %s: %w", name, ErrNotFound)
 	}
 	return kv.Value, nil
 }
 
-// HideSecrets writes a snapshot of etcd into a new file without the cluster's own secrets,
-// tokens, and the private fields of workloads (redact.go). It takes them out of the first file, too.
+// HideSecrets copies an etcd snapshot to a new file without the cluster's internal secrets, tokens,
+// and the private fields of workloads (redact.go). It also removes them from the source file.
 func HideSecrets(from, to string) (err error) {
 	defer func() {
 		if err != nil {
-			err = fmt.Errorf("catalog: take the secrets out of a copy: %w", err)
+			err = fmt.Errorf("catalog: remove secrets from copy: %w", err)
 		}
 	}()
 	src, err := bbolt.Open(from, 0o600, &bbolt.Options{Timeout: fileLockTimeout})
@@ -115,31 +115,32 @@ func HideSecrets(from, to string) (err error) {
 	if err != nil {
 		return err
 	}
-	// Where they were is free now, and has them still: only what is in use comes along.
+	// The freed pages still contain the secrets. Compaction copies only live data.
 	if err := errors.Join(bbolt.Compact(dst, src, compactAtOnce), dst.Close()); err != nil {
 		return err
 	}
 	return appendSum(to)
 }
 
-// compactAtOnce bounds a transaction of Compact, in bytes.
+// compactTxnBytes limits the size of each transaction of bbolt.Compact.
 const compactAtOnce = 1 << 20
 
 // hideSecrets rewrites all revisions of the keys that hold secrets or private fields.
 func hideSecrets(tx *bbolt.Tx) error {
 	b := tx.Bucket(schema.Key.Name())
 	if b == nil {
-		return fmt.Errorf("it holds no keys: %w", fs.ErrInvalid)
+		return fmt.Errorf("file contains no keys: %w", fs.ErrInvalid)
 	}
 	rewritten := map[string][]byte{} // nil deletes the revision
 	err := b.ForEach(func(at, value []byte) error {
 		kv := &mvccpb.KeyValue{}
 		if err := proto.Unmarshal(value, kv); err != nil {
-			return fmt.Errorf("a key is damaged: %w", err)
+			return fmt.Errorf("damaged key: %w", err)
 		}
 		key := string(kv.Key)
 		if strings.HasPrefix(key, contentPrefix) || strings.HasPrefix(key, contentOfPrefix) {
-			// An empty content would be taken for the real one when the same data is stored again.
+			// An empty content value would be mistaken for the real one when the same data is
+			// stored again.
 			rewritten[string(at)] = nil
 			return nil
 		}
@@ -179,22 +180,22 @@ func publicValue(key string, value []byte) ([]byte, error) {
 	return proto.Marshal(redactedForCopy(r))
 }
 
-// appendSum puts a checksum at the end of a file, as etcd does with snapshots.
+// appendSum appends a checksum to a file, as etcd does for snapshots.
 func appendSum(path string) error {
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
 		return err
 	}
 	sum := sha256.New()
-	if _, err = io.Copy(sum, f); err == nil { // which ends at the end
+	if _, err = io.Copy(sum, f); err == nil { // leaves the offset at the end of the file
 		_, err = f.Write(sum.Sum(nil))
 	}
 	return errors.Join(err, f.Close())
 }
 
-// latest is the newest value of each key that was not deleted.
+// latest returns the latest value of each wanted key that has not been deleted.
 func latest(path string, wanted func(key string) bool) (kvs map[string]*mvccpb.KeyValue, revision int64, err error) {
-	if _, err := os.Stat(path); err != nil { // bbolt would make it
+	if _, err := os.Stat(path); err != nil { // bbolt would create a missing file
 		return nil, 0, err
 	}
 	db, err := bbolt.Open(path, 0o600, &bbolt.Options{ReadOnly: true, Timeout: fileLockTimeout})
@@ -204,19 +205,19 @@ func latest(path string, wanted func(key string) bool) (kvs map[string]*mvccpb.K
 	kvs = map[string]*mvccpb.KeyValue{}
 	err = db.View(func(tx *bbolt.Tx) error {
 		for err := range tx.Check() {
-			return fmt.Errorf("its structure is damaged: %w", err)
+			return fmt.Errorf("file structure is damaged: %w", err)
 		}
 		b := tx.Bucket(schema.Key.Name())
 		if b == nil {
-			return fmt.Errorf("it holds no keys: %w", fs.ErrInvalid)
+			return fmt.Errorf("file contains no keys: %w", fs.ErrInvalid)
 		}
 		return b.ForEach(func(at, value []byte) error {
 			if len(at) < revisionBytes {
-				return errors.New("its structure is damaged: a revision is cut")
+				return errors.New("file structure is damaged: truncated revision")
 			}
 			kv := &mvccpb.KeyValue{}
 			if err := proto.Unmarshal(value, kv); err != nil {
-				return fmt.Errorf("a key is damaged: %w", err)
+				return fmt.Errorf("damaged key: %w", err)
 			}
 			revision = max(revision, mvcc.BytesToRev(at).Main)
 			if mvcc.IsTombstone(at) {
@@ -230,25 +231,25 @@ func latest(path string, wanted func(key string) bool) (kvs map[string]*mvccpb.K
 	return kvs, revision, errors.Join(err, db.Close())
 }
 
-// Succeed makes the catalog that of a new incarnation, which begins with one
-// server: c replaces the record about the whole, keyName and key the secret, and
-// own is that server's record. Leases, tokens and certificates of clients, which
-// another authority gave, go. The others keep their records, as lost ones.
+// StartIncarnation turns the catalog into that of a new incarnation that starts with one server. c
+// replaces the cluster record, key is stored as the secret keyName, and own is that server's
+// record. Leases, tokens and client certificates, which the old CA issued, are deleted. The other
+// servers keep their records and count as lost.
 func (s *Store) Succeed(ctx context.Context, c *argonv1.Cluster, keyName string, key []byte, own *argonv1.Server) error {
 	value, err := proto.Marshal(c)
 	if err != nil {
-		return fmt.Errorf("catalog: encode the cluster record: %w", err)
+		return fmt.Errorf("catalog: encode cluster record: %w", err)
 	}
 	err = errors.Join(
 		s.etcd.Put(ctx, clusterKey, string(value)),
 		s.etcd.Put(ctx, secretsPrefix+keyName, string(key)),
 	)
 	if err != nil {
-		return fmt.Errorf("catalog: write the new incarnation: %w", err)
+		return fmt.Errorf("catalog: write new incarnation: %w", err)
 	}
 	for _, gone := range []string{leasePrefix, tokensPrefix, s.Clients.prefix} {
 		if err := s.etcd.Delete(ctx, gone, clientv3.WithPrefix()); err != nil {
-			return fmt.Errorf("catalog: delete what belongs to the old incarnation: %w", err)
+			return fmt.Errorf("catalog: delete records of the old incarnation: %w", err)
 		}
 	}
 	servers, err := s.Servers.List(ctx)

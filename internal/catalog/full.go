@@ -11,21 +11,20 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// ErrFull: the catalog takes nothing that makes it larger.
+// ErrFull indicates that the catalog rejects writes that would grow it.
 var ErrFull = errors.New("the catalog is full")
 
 func errFull() error {
-	return fmt.Errorf("%w: remove machines, volumes, snapshots, checkpoints or user data that nobody needs, then try again (`argon status` shows its size, and whether a disk is full)", ErrFull)
+	return fmt.Errorf("%w: remove unneeded machines, volumes, snapshots, checkpoints or user data, then try again (`argon status` shows its size, and whether a disk is full)", ErrFull)
 }
 
-// smallGrowth is by how much, in bytes, a record may grow in a full catalog. What
-// is wanted of a thing, such as its removal, takes less. It would take millions of
-// such changes to use up what is kept free for them.
+// smallGrowth is the number of bytes by which a record may grow in a full catalog. A change of
+// desired state, such as a removal request, needs less. It would take millions of such changes to
+// exhaust the space reserved for them.
 const smallGrowth = 64
 
-// SetFull says whether the catalog is full: then it takes no new records, no
-// contents, and no change that is limited (Txn.LimitGrowth) and makes a record
-// larger.
+// SetFull marks the catalog as full or not full. A full catalog rejects new records, new content,
+// and transactions that use Txn.LimitGrowth and enlarge a record.
 func (s *Store) SetFull(ctx context.Context, full bool) error {
 	var err error
 	if full {
@@ -34,12 +33,12 @@ func (s *Store) SetFull(ctx context.Context, full bool) error {
 		err = s.etcd.Delete(ctx, fullKey)
 	}
 	if err != nil {
-		return fmt.Errorf("catalog: write whether it is full: %w", err)
+		return fmt.Errorf("catalog: update full flag: %w", err)
 	}
 	return nil
 }
 
-// hasRoom is the guard of what makes the catalog larger.
+// notFullGuard returns the guard for changes that grow the catalog.
 func hasRoom() guard {
 	return guard{key: fullKey, refused: func(*mvccpb.KeyValue) error { return errFull() }}
 }
@@ -54,10 +53,10 @@ func grows(changes []change, p parts) bool {
 	return len(p.carried) > 0
 }
 
-// LimitGrowth makes the transaction fail with ErrFull if the catalog is full
-// and a record in it becomes larger than it is in st. Creating a record always
-// does. It is for what users ask for, not for what is observed: that goes on. Call
-// it when everything has been added.
+// LimitGrowth makes the transaction fail with ErrFull if the catalog is full and the transaction
+// makes a record larger than it is in st. Creating a record always fails in a full catalog. Use it
+// for user requests, not for status updates, which must keep working. Call it after all records
+// have been added.
 func (x *Txn) LimitGrowth(st *State) {
 	for i, c := range x.changes {
 		if c.verb == putting && sizeOf(c.record) > sizeOf(st.find(c.record))+smallGrowth {
@@ -66,7 +65,7 @@ func (x *Txn) LimitGrowth(st *State) {
 	}
 }
 
-// sizeOf is a record's size without who changed it last: that is always written down.
+// sizeOf returns a record's size without its last-change metadata, which is always recorded.
 func sizeOf(r Record) int {
 	size := proto.Size(r)
 	if head, ok := r.(interface{ GetMeta() *argonv1.Meta }); ok {
@@ -75,7 +74,7 @@ func sizeOf(r Record) int {
 	return size
 }
 
-// find is the state's record with the id of another one; nil if there is none.
+// find returns the state's record with the same ID as r, or nil if there is none.
 func (st *State) find(r Record) Record {
 	if k := kindOfRecord(r); k != nil && k.properties().transactional {
 		return k.find(st, r)

@@ -50,13 +50,12 @@ func (s *swapper) outcome(m *argonv1.Machine, err error) catalogtest.Output {
 	case errors.Is(err, catalog.ErrConflict):
 		return catalogtest.Output{Refused: true}
 	case errors.Is(err, catalog.ErrNotFound), errors.Is(err, catalog.ErrExists):
-		s.t.Errorf("an error that has no place here: %v", err)
+		s.t.Errorf("unexpected error: %v", err)
 	}
 	return catalogtest.Output{Unknown: true}
 }
 
-// TestCompareAndSwap: what many clients see of a record that all of them change
-// is what one register could have shown, also when connections break.
+// Concurrent reads and updates of one record are linearizable, even when connections break.
 func TestCompareAndSwap(t *testing.T) {
 	etcd, cli := catalogtest.StartEtcd(t)
 	s := create(t, cli)
@@ -88,7 +87,7 @@ func TestCompareAndSwap(t *testing.T) {
 	}
 }
 
-// TestRegisterModel: the checker finds a lost update and a stale read.
+// The checker detects a lost update and a stale read.
 func TestRegisterModel(t *testing.T) {
 	write := func(call, end, expect int64, value uint64, out catalogtest.Output) porcupine.Operation {
 		return porcupine.Operation{ClientId: int(value), Input: catalogtest.Input{Write: true, Expect: expect, Value: value}, Call: call, Return: end, Output: out}
@@ -105,9 +104,9 @@ func TestRegisterModel(t *testing.T) {
 		{"one write, read", []porcupine.Operation{first, read(3, 4, catalogtest.Output{Revision: 2, Value: 7})}, true},
 		{"stale read", []porcupine.Operation{first, read(3, 4, catalogtest.Output{Revision: 1})}, false},
 		{"lost update", []porcupine.Operation{first, write(1, 3, 1, 8, catalogtest.Output{Revision: 3, Value: 8})}, false},
-		{"refused for nothing", []porcupine.Operation{write(1, 2, 1, 7, catalogtest.Output{Refused: true})}, false},
-		{"unknown that happened", []porcupine.Operation{write(1, 1<<62, 1, 7, catalogtest.Output{Unknown: true}), read(3, 4, catalogtest.Output{Revision: 5, Value: 7})}, true},
-		{"unknown that did not", []porcupine.Operation{write(1, 1<<62, 1, 7, catalogtest.Output{Unknown: true}), read(3, 4, catalogtest.Output{Revision: 1})}, true},
+		{"spurious conflict", []porcupine.Operation{write(1, 2, 1, 7, catalogtest.Output{Refused: true})}, false},
+		{"unknown outcome, committed", []porcupine.Operation{write(1, 1<<62, 1, 7, catalogtest.Output{Unknown: true}), read(3, 4, catalogtest.Output{Revision: 5, Value: 7})}, true},
+		{"unknown outcome, not committed", []porcupine.Operation{write(1, 1<<62, 1, 7, catalogtest.Output{Unknown: true}), read(3, 4, catalogtest.Output{Revision: 1})}, true},
 	} {
 		if got := porcupine.CheckOperations(catalogtest.Model(catalogtest.Register{Revision: 1}), tc.ops); got != tc.want {
 			t.Errorf("%s: %v, want %v", tc.what, got, tc.want)
@@ -115,7 +114,7 @@ func TestRegisterModel(t *testing.T) {
 	}
 }
 
-// TestUpdatesAddUp: no update is lost or done twice when many race.
+// No concurrent update is lost or applied twice.
 func TestUpdatesAddUp(t *testing.T) {
 	s, _ := newStore(t)
 	ctx := t.Context()

@@ -15,7 +15,7 @@ func TestVolumeChanged(t *testing.T) {
 		default:
 		}
 		if (woken == nil) != wakes {
-			t.Errorf("a change of %v wakes the holder of v: %v", changed, !wakes)
+			t.Errorf("change of %v wakes the primary of v: %v", changed, !wakes)
 		}
 	}
 }

@@ -1,19 +1,19 @@
 package catalog
 
-// Interest tells the changes that concern one server from the others, for its loops:
-// also a server that holds everything has no work with what others do. Not safe for
-// concurrent use.
+// Interest filters changes down to those that are relevant to one server's reconcilers. Even a
+// server that holds the full catalog has no work to do for other servers' changes. It is not safe
+// for concurrent use.
 type Interest struct {
 	serverID string
 	near     concerns
 }
 
-// NewInterest makes one to which everything is new.
+// NewInterest returns an Interest whose first call to Concerned reports true.
 func NewInterest(serverID string) *Interest { return &Interest{serverID: serverID} }
 
-// Concerned reports whether changes that led to st concern the server: its own records
-// and what they are made of, the cluster's settings, and who lives. It takes as long as
-// there are changes, and, if they do, as there is of what concerns the server.
+// Concerned reports whether the changes that produced st are relevant to the server: changes to
+// records in its scope, to the cluster settings, or to leases. The cost is linear in the number of
+// changes and, if they affect the scope, in the size of the scope.
 func (i *Interest) Concerned(st *State, changes Changes) bool {
 	if i.near.st == nil || changes.All || i.near.changedBy(st, changes) {
 		i.near = concerning(st, i.serverID, nil)

@@ -27,8 +27,8 @@ func event(put bool, key, value string, revision int64) *clientv3.Event {
 	return &clientv3.Event{Type: t, Kv: &mvccpb.KeyValue{Key: []byte(key), Value: []byte(value), ModRevision: revision}}
 }
 
-// TestRevisionIsWhatWasApplied: a watch that is behind gets changes in parts,
-// under a header that has etcd's newest revision.
+// A lagging watch receives changes in batches whose header has etcd's latest revision. The view's
+// revision must be that of the last applied change.
 func TestRevisionIsWhatWasApplied(t *testing.T) {
 	v := NewView(NewStore(nil), slog.New(slog.DiscardHandler))
 	st := stateAt(3)
@@ -38,31 +38,31 @@ func TestRevisionIsWhatWasApplied(t *testing.T) {
 		want   int64
 		leases int
 	}{
-		{"a part of the changes", clientv3.WatchResponse{
+		{"first batch", clientv3.WatchResponse{
 			Header: &pb.ResponseHeader{Revision: 100},
 			Events: []*clientv3.Event{event(true, leasePrefix+"a", "", 4), event(true, leasePrefix+"b", "", 5)},
 		}, 5, 2},
-		{"the rest", clientv3.WatchResponse{
+		{"second batch", clientv3.WatchResponse{
 			Header: &pb.ResponseHeader{Revision: 100}, Events: []*clientv3.Event{event(false, leasePrefix+"a", "", 9)},
 		}, 9, 1},
-		{"nothing more", clientv3.WatchResponse{Header: &pb.ResponseHeader{Revision: 100}}, 100, 1},
-		{"news from an etcd that is behind", clientv3.WatchResponse{Header: &pb.ResponseHeader{Revision: 50}}, 100, 1},
+		{"progress notification", clientv3.WatchResponse{Header: &pb.ResponseHeader{Revision: 100}}, 100, 1},
+		{"notification from a lagging member", clientv3.WatchResponse{Header: &pb.ResponseHeader{Revision: 50}}, 100, 1},
 	} {
 		next, err := v.advance(st, tc.res)
 		if err != nil || next.Revision != tc.want || next.Leases.Len() != tc.leases {
 			t.Errorf("%s: revision %d with %d leases, %v; want %d with %d", tc.what, next.Revision, next.Leases.Len(), err, tc.want, tc.leases)
 		}
 		if v.State() != next {
-			t.Errorf("%s is not shown", tc.what)
+			t.Errorf("%s was not published", tc.what)
 		}
 		st = next
 	}
 	if next, err := v.advance(st, clientv3.WatchResponse{Canceled: true, CompactRevision: 200}); err == nil || next != st {
-		t.Error("a cancelled watch went on")
+		t.Error("advance accepted a cancelled watch")
 	}
 }
 
-// TestViewNeverGoesBack: an etcd with less than was seen is another one.
+// An etcd with a lower revision than the view has seen is a different etcd.
 func TestViewNeverGoesBack(t *testing.T) {
 	v := NewView(NewStore(nil), slog.New(slog.DiscardHandler))
 	if err := v.publish(stateAt(5), Changes{All: true}); err != nil {
@@ -73,7 +73,7 @@ func TestViewNeverGoesBack(t *testing.T) {
 	}
 }
 
-// TestEdition: a state that was shown does not change under its readers.
+// A published state does not change while it is being read.
 func TestEdition(t *testing.T) {
 	record, err := proto.Marshal(&argonv1.Machine{Meta: &argonv1.Meta{Id: "m"}})
 	if err != nil {
@@ -92,26 +92,25 @@ func TestEdition(t *testing.T) {
 		t.Errorf("machines: %v, then %v, then %v", first.Machines.Len(), second.Machines.Len(), e.Machines.Len())
 	}
 	if got := second.Machines.Get("m").GetMeta().GetRevision(); got != 2 {
-		t.Errorf("the record's revision is %d, want that of its key", got)
+		t.Errorf("record revision = %d, want that of its key", got)
 	}
 	if err := e.apply(true, &mvccpb.KeyValue{Key: []byte(statePrefix + "of-the-future/x"), Value: []byte("x")}); err != nil {
-		t.Errorf("a kind of a newer argon: %v", err)
+		t.Errorf("unknown kind: %v", err)
 	}
 	if err := e.apply(false, &mvccpb.KeyValue{Key: []byte(clusterKey)}); !errors.Is(err, ErrNoCluster) {
-		t.Errorf("the cluster is deleted: %v, want ErrNoCluster", err)
+		t.Errorf("deleting the cluster record: %v, want ErrNoCluster", err)
 	}
 }
 
 func TestTimeout(t *testing.T) {
 	for failures, want := range map[int]time.Duration{1: silence, 2: 2 * silence, 4: answerTimeout, 1 << 40: answerTimeout} {
 		if got := timeout(failures); got != want {
-			t.Errorf("patience(%d) = %s, want %s", failures, got, want)
+			t.Errorf("pageTimeout(%d) = %s, want %s", failures, got, want)
 		}
 	}
 }
 
-// FuzzApply: whatever is in etcd, a state can be made of it or not, but nothing
-// breaks, and nothing ends up in an old state.
+// Applying arbitrary etcd data may fail, but never panics or modifies an old state.
 func FuzzApply(f *testing.F) {
 	for _, key := range []string{"cluster", "server/a", "image/a", "volume/a", "machine/a", "volume-status/a", "lease/a", "checkpoint/a", "x", "", "machine", "machine//"} {
 		f.Add(statePrefix+key, []byte("\x0a\x02\x0a\x00"), true)
@@ -126,10 +125,10 @@ func FuzzApply(f *testing.F) {
 			return st.Servers.Len() + st.Images.Len() + st.Volumes.Len() + st.Machines.Len() + st.VolumeStatus.Len() + st.Leases.Len() + st.Checkpoints.Len()
 		}
 		if size(old) != 0 || old.Cluster != nil {
-			t.Error("the old state was changed")
+			t.Error("old state was modified")
 		}
 		if (err != nil || !put) && size(e) != 0 {
-			t.Errorf("%v, and yet there is a record", err)
+			t.Errorf("state has a record after a delete or error: %v", err)
 		}
 	})
 }
@@ -140,7 +139,7 @@ func stateAt(revision int64) *State {
 	return st
 }
 
-// atEvents are events of a store whose clock the test sets.
+// newStoreAt returns a store whose event clock is controlled by the test.
 func atEvents(t *testing.T, now time.Time) (*Store, *time.Time) {
 	t.Helper()
 	s, err := Create(t.Context(), catalogtest.Start(t), &argonv1.Cluster{Id: "c"})
@@ -209,7 +208,7 @@ func TestListEvents(t *testing.T) {
 	}
 }
 
-// TestEventFilter: each part of a filter chooses, and all must.
+// An event must match every field of a filter.
 func TestEventFilter(t *testing.T) {
 	at := time.Date(2026, 5, 1, 12, 0, 0, 0, time.UTC)
 	ev := &argonv1.Event{Time: timestamppb.New(at), Kind: "machine", SubjectName: "web", SubjectId: "m", ServerId: "s1"}
@@ -222,7 +221,7 @@ func TestEventFilter(t *testing.T) {
 		{EventFilter{Kind: "volume"}, false},
 		{EventFilter{Name: "db"}, false},
 		{EventFilter{ServerID: "s2"}, false},
-		{EventFilter{ServerID: "m"}, true}, // what is about it
+		{EventFilter{ServerID: "m"}, true}, // matches the event's subject
 		{EventFilter{Since: at.Add(1)}, false},
 		{EventFilter{Until: at.Add(-1)}, false},
 	} {
@@ -252,15 +251,15 @@ func TestEventsAreTrimmed(t *testing.T) {
 	}
 	add(10)
 	if err := s.Events.trim(ctx, 10); err != nil || len(list()) != 10 {
-		t.Errorf("after a trim that had nothing to do: %v, %v", list(), err)
+		t.Errorf("after a no-op trim: %v, %v", list(), err)
 	}
 	if err := s.Events.trim(ctx, 3); err != nil || !slices.Equal(list(), []string{"7", "8", "9"}) {
 		t.Errorf("the newest three are %v, %v", list(), err)
 	}
 }
 
-// TestEventsSurviveClocks: a clock that is far ahead, and then is set right,
-// takes nothing away, and the order is that of writing.
+// A clock that is far ahead and is then corrected causes no events to be lost, and events stay in
+// write order.
 func TestEventsSurviveClocks(t *testing.T) {
 	start := time.Date(2026, 5, 1, 12, 0, 0, 0, time.UTC)
 	s, now := atEvents(t, start)
@@ -280,12 +279,11 @@ func TestEventsSurviveClocks(t *testing.T) {
 	}
 	list, err = s.Events.List(t.Context(), 1, EventFilter{})
 	if got := reasons(list); err != nil || !slices.Equal(got, []string{"4"}) {
-		t.Errorf("the newest event is %v, %v; want that of the clock that went back", got, err)
+		t.Errorf("latest event = %v, %v; want the one written after the clock went back", got, err)
 	}
 }
 
-// TestWatchMissesNothing: each event is told once, in order, though the watch
-// breaks and history is compacted.
+// Each event is delivered once and in order, even when the watch breaks and history is compacted.
 func TestWatchMissesNothing(t *testing.T) {
 	etcd, cli := catalogtest.StartEtcd(t)
 	s, err := Create(t.Context(), cli, &argonv1.Cluster{Id: "c"})
@@ -296,7 +294,7 @@ func TestWatchMissesNothing(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	add := func(reason string) {
-		// A clock that goes back: order is that of writing.
+		// The clock goes backwards, but events stay in write order.
 		s.Events.now = func() time.Time { return time.Now().Add(-time.Duration(len(reason)) * time.Hour) }
 		if err := s.Events.Append(ctx, &argonv1.Event{Kind: "machine", SubjectName: "a", Reason: reason}); err != nil {
 			t.Fatal(err)
@@ -316,7 +314,7 @@ func TestWatchMissesNothing(t *testing.T) {
 		t.Helper()
 		for _, w := range want {
 			if got := <-told; got != w {
-				t.Fatalf("told %s, want %s", got, w)
+				t.Fatalf("got event %s, want %s", got, w)
 			}
 		}
 	}
@@ -348,7 +346,7 @@ func TestWatchEndsWithTell(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := s.Events.Watch(t.Context(), 1, EventFilter{}, nil, func(*argonv1.Event) error { return full }); !errors.Is(err, full) {
-		t.Errorf("Watch = %v, want what tell returned", err)
+		t.Errorf("Watch = %v, want the callback's error", err)
 	}
 	if err := s.Events.Append(t.Context(), &argonv1.Event{}); err != nil {
 		t.Fatal(err)
@@ -362,23 +360,24 @@ func TestWatchEndsWithTell(t *testing.T) {
 		return full
 	})
 	if !errors.Is(err, full) {
-		t.Errorf("Watch = %v, want what tell returned for a new event", err)
+		t.Errorf("Watch = %v, want the callback's error for a new event", err)
 	}
 }
 
-// To read everything after an election would keep the voters busy when leases need them most.
+// Reloading the catalog after an election would load the voters just when lease renewals need them
+// most.
 func TestWhenEverythingIsReadAnew(t *testing.T) {
 	for name, tt := range map[string]struct {
 		last clientv3.WatchResponse
 		anew bool
 	}{
-		"the voter ends the watch":  {clientv3.WatchResponse{Canceled: true}, false},
-		"the history was compacted": {clientv3.WatchResponse{Canceled: true, CompactRevision: 7}, true},
-		"a record can't be read":    {clientv3.WatchResponse{}, true},
+		"the voter ends the watch":   {clientv3.WatchResponse{Canceled: true}, false},
+		"the history was compacted":  {clientv3.WatchResponse{Canceled: true, CompactRevision: 7}, true},
+		"a record cannot be decoded": {clientv3.WatchResponse{}, true},
 	} {
 		v := &View{state: NewState(), vain: vainAfter(tt.last)}
 		if anew := v.known() == nil; anew != tt.anew {
-			t.Errorf("%s: everything is read anew: %v", name, anew)
+			t.Errorf("%s: catalog is reloaded: %v", name, anew)
 		}
 	}
 }

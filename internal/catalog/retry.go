@@ -22,7 +22,7 @@ const stoppedPause = 25 * time.Millisecond
 var ErrIndeterminate = errors.New("a voter stopped while the change was being committed, and its outcome is unknown")
 
 // retryStopped calls write again while it fails because a voter is stopping, for at most
-// answerTimeout. write must be safe to repeat. interrupted is the error of the first such attempt.
+// requestTimeout. write must be safe to repeat. interrupted is the error of the first such attempt.
 func retryStopped(ctx context.Context, write func(context.Context) error) (interrupted, err error) {
 	ctx, cancel := context.WithTimeout(ctx, answerTimeout)
 	defer cancel()

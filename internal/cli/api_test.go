@@ -28,7 +28,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/transfer"
 )
 
-// fakeAPI answers with fixed records and remembers what it was asked.
+// fakeAPI responds with fixed records and records the requests it receives.
 type fakeAPI struct {
 	argonv1connect.UnimplementedClusterServiceHandler
 	argonv1connect.UnimplementedServerServiceHandler
@@ -41,18 +41,18 @@ type fakeAPI struct {
 	argonv1connect.UnimplementedFirewallServiceHandler
 	argonv1connect.UnimplementedEventServiceHandler
 
-	// listed is the last request for machines.
+	// listed is the last ListMachines request.
 	listed   *argonv1.ListMachinesRequest
 	mu       sync.Mutex
 	created  *argonv1.CreateMachineRequest
 	imported []byte
-	// states are what GetMachine answers, one after the other; the last stays.
+	// states lists the successive states that GetMachine returns. The last one repeats.
 	states []argonv1.MachineState
-	// busy is for how many answers more the volume is busy with something.
+	// busy is the number of further responses in which the volume has an operation in progress.
 	busy int
-	// asked lists the calls about snapshots, resizing and scrubbing.
+	// asked records the calls about snapshots, resizing and scrubbing.
 	asked []string
-	// more are servers beside the one that is asked.
+	// more lists servers in addition to the one being queried.
 	more []*argonv1.ServerView
 }
 
@@ -76,7 +76,7 @@ var (
 		Kind: &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{Subnets: []string{"10.7.0.0/24"}, Isolated: true}},
 	}}}
 	rule1 = &argonv1.FirewallRuleView{
-		Network: "shop", From: []string{"label:role=app"}, To: []string{"db"}, Machines: []string{"db"}, InactiveReasons: []string{"nobody has that label"},
+		Network: "shop", From: []string{"label:role=app"}, To: []string{"db"}, Machines: []string{"db"}, InactiveReasons: []string{"no machine has that label"},
 		Rule: &argonv1.FirewallRule{Meta: &argonv1.Meta{Name: "db-only"}, Spec: &argonv1.FirewallRuleSpec{
 			Priority: 10, Action: argonv1.FirewallAction_FIREWALL_ACTION_ALLOW,
 			Protocol: argonv1.FirewallProtocol_FIREWALL_PROTOCOL_TCP, Ports: []*argonv1.PortRange{{First: 5432}, {First: 80, Last: 89}},
@@ -200,7 +200,7 @@ func (f *fakeAPI) CreateMachine(_ context.Context, r *connect.Request[argonv1.Cr
 func (f *fakeAPI) GetMachine(context.Context, *connect.Request[argonv1.GetMachineRequest]) (*connect.Response[argonv1.GetMachineResponse], error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if len(f.states) == 0 { // whoever looks whether to go on finds that it was stopped
+	if len(f.states) == 0 { // a client that checks whether to continue sees a stopped machine
 		v := fakeMachine(argonv1.MachineState_MACHINE_STATE_STOPPED)
 		v.Machine.Run.Desired = argonv1.DesiredState_DESIRED_STATE_STOPPED
 		return answer(&argonv1.GetMachineResponse{Machine: v})
@@ -210,7 +210,7 @@ func (f *fakeAPI) GetMachine(context.Context, *connect.Request[argonv1.GetMachin
 	return answer(&argonv1.GetMachineResponse{Machine: fakeMachine(state)})
 }
 
-// WatchMachine shows all that GetMachine would answer, one after the other.
+// WatchMachine streams the successive responses of GetMachine.
 func (f *fakeAPI) WatchMachine(ctx context.Context, _ *connect.Request[argonv1.WatchMachineRequest], s *connect.ServerStream[argonv1.WatchMachineResponse]) error {
 	for last := argonv1.MachineState(-1); ; {
 		res, err := f.GetMachine(ctx, nil)
@@ -229,7 +229,7 @@ func (f *fakeAPI) WatchMachine(ctx context.Context, _ *connect.Request[argonv1.W
 	}
 }
 
-// WatchVolume shows the volume until it is not busy any more.
+// WatchVolume streams the volume until it is no longer busy.
 func (f *fakeAPI) WatchVolume(ctx context.Context, r *connect.Request[argonv1.WatchVolumeRequest], s *connect.ServerStream[argonv1.WatchVolumeResponse]) error {
 	for {
 		res, err := f.GetVolume(ctx, connect.NewRequest(&argonv1.GetVolumeRequest{Name: r.Msg.GetName()}))
@@ -246,7 +246,7 @@ func (f *fakeAPI) WatchVolume(ctx context.Context, r *connect.Request[argonv1.Wa
 	}
 }
 
-// Console answers in capitals and ends at "bye".
+// Console echoes its input in upper case and ends at "bye".
 func (f *fakeAPI) Console(_ context.Context, s *connect.BidiStream[argonv1.ConsoleRequest, argonv1.ConsoleResponse]) error {
 	for {
 		req, err := s.Receive()
@@ -283,7 +283,7 @@ func (f *fakeAPI) WatchEvents(_ context.Context, _ *connect.Request[argonv1.Watc
 	return errors.Join(s.Send(&argonv1.WatchEventsResponse{Event: event1}), s.Send(&argonv1.WatchEventsResponse{Event: event1}))
 }
 
-// serveFake puts the fake behind the socket of a server's directory.
+// serveFake serves the fake on the admin socket of a new data directory.
 func serveFake(t *testing.T, f *fakeAPI) (dir string) {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "argon") // short enough for a socket's path
@@ -324,7 +324,7 @@ func serveFake(t *testing.T, f *fakeAPI) (dir string) {
 	return dir
 }
 
-// result is what one command did.
+// result is the outcome of one command.
 type result struct {
 	code     int
 	out, err string
@@ -347,12 +347,12 @@ func TestRecordsAsTables(t *testing.T) {
 		"volume show db":          {"add a server", "in-sync", "s1", "4GiB on all servers, including 1GiB", "image debian", "1 region repaired", "now: growing to 20 GiB"},
 		"snapshot ls":             {"db", "monday", "ready", "s1,s2", "test"},
 		"snapshot show db monday": {"generation", "7", "2 volumes (01G1)"},
-		"server show s1":          {"4GiB, of that 1GiB for snapshots only", "3GiB"},
+		"server show s1":          {"4GiB, of which 1GiB is used only by snapshots", "3GiB"},
 		"machine ls":              {"web", "running", "512MiB", "8080:80", "for a reason"},
 		"machine show web":        {"web", "desired", "running"},
 		"network ls":              {"shop", "10.7.0.0/24", "none"},
 		"network show shop":       {"10.7.0.2 web (s1)"},
-		"firewall ls":             {"db-only", "shop", "allow in", "label:role=app", "tcp 5432,80-89", "nobody has that label"},
+		"firewall ls":             {"db-only", "shop", "allow in", "label:role=app", "tcp 5432,80-89", "no machine has that label"},
 		"firewall show db-only":   {"machines", "db"},
 		"events":                  {"machine-lost", "its server is gone"},
 		"events -f":               {"machine-lost"},
@@ -363,7 +363,7 @@ func TestRecordsAsTables(t *testing.T) {
 		}
 		for _, w := range want {
 			if !strings.Contains(r.out, w) {
-				t.Errorf("%s: no %q in\n%s", command, w, r.out)
+				t.Errorf("%s: missing %q in\n%s", command, w, r.out)
 			}
 		}
 		if strings.Contains(r.out, "\x1b") || strings.Contains(r.err, "\x1b") {
@@ -391,12 +391,12 @@ func TestRecordsAsData(t *testing.T) {
 			t.Errorf("%s: JSON and YAML differ:\n%v\n%v", command, fromJSON, fromYAML)
 		}
 		if _, list := fromJSON.([]any); list != (strings.HasSuffix(command, " ls") || command == "events") {
-			t.Errorf("%s: a list: %v", command, list)
+			t.Errorf("%s: output is a list: %v", command, list)
 		}
 	}
 	followed := runArgon(dir, "", "events", "-f", "-o", "json")
 	if lines := strings.Split(strings.TrimSpace(followed.out), "\n"); len(lines) != 2 || !json.Valid([]byte(lines[1])) {
-		t.Errorf("events -f: not one event a line:\n%s", followed.out)
+		t.Errorf("events -f: want one event per line:\n%s", followed.out)
 	}
 }
 
@@ -406,12 +406,12 @@ func TestServersErrorIsOneLine(t *testing.T) {
 	if r.code != 1 || r.err != "argon: volume db: in use by machine web: stop it first\n" || r.out != "volume a removed\nvolume c removed\n" {
 		t.Errorf("got %+v", r)
 	}
-	if r := runArgon(dir, "", "image", "rm", "a"); r.code != 1 || !strings.Contains(r.err, "version is older") {
+	if r := runArgon(dir, "", "image", "rm", "a"); r.code != 1 || !strings.Contains(r.err, "runs an older version") {
 		t.Errorf("got %+v", r)
 	}
 }
 
-// TestReasonForPrograms: with -o json an error has a second line, which is data.
+// With -o json, an error has a second, machine-readable line.
 func TestReasonForApps(t *testing.T) {
 	dir := serveFake(t, &fakeAPI{})
 	r := runArgon(dir, "", "volume", "show", "none", "-o", "json")
@@ -441,11 +441,11 @@ func TestMachineCreateWaits(t *testing.T) {
 		code   int
 		want   string
 	}{
-		"until it runs":   {[]argonv1.MachineState{pending, starting, running}, "--cpus=2", 0, "running"},
-		"not when failed": {[]argonv1.MachineState{pending, failed}, "--cpus=2", 1, "machine web: failed: for a reason"},
-		"not for ever":    {[]argonv1.MachineState{pending}, "--timeout=1ms", 1, "still pending after 1ms: for a reason"},
-		"not at all":      {[]argonv1.MachineState{pending}, "--no-wait", 0, "pending"},
-		"not if stopped":  {[]argonv1.MachineState{failed}, "--stopped", 0, "pending"},
+		"waits until running": {[]argonv1.MachineState{pending, starting, running}, "--cpus=2", 0, "running"},
+		"machine fails":       {[]argonv1.MachineState{pending, failed}, "--cpus=2", 1, "machine web: failed: for a reason"},
+		"times out":           {[]argonv1.MachineState{pending}, "--timeout=1ms", 1, "still pending after 1ms: for a reason"},
+		"no wait":             {[]argonv1.MachineState{pending}, "--no-wait", 0, "pending"},
+		"created stopped":     {[]argonv1.MachineState{failed}, "--stopped", 0, "pending"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := &fakeAPI{states: c.states}
@@ -457,7 +457,7 @@ func TestMachineCreateWaits(t *testing.T) {
 				t.Errorf("the server's warning is not shown: %q", r.err)
 			}
 			if q := f.created; q.GetSpec().GetMemoryBytes() != 1<<30 || q.GetDiskBytes() != 10<<30 || q.GetReplicas() != 2 || q.GetSpec().GetPorts()[0].GetGuestPort() != 80 {
-				t.Errorf("asked for %v", q)
+				t.Errorf("unexpected request %v", q)
 			}
 		})
 	}
@@ -478,21 +478,21 @@ func TestImageImport(t *testing.T) {
 			t.Errorf("%s: %+v", source, r)
 		}
 		if string(f.imported) != data {
-			t.Errorf("%s: %d bytes arrived of %d", source, len(f.imported), len(data))
+			t.Errorf("%s: received %d of %d bytes", source, len(f.imported), len(data))
 		}
 	}
 	r := runArgon(dir, data, "image", "import", "bad", file)
 	if r.code != 1 || r.err != "argon: image bad: not an image: give a qcow2 or raw file\n" {
-		t.Errorf("a refused image: %+v", r)
+		t.Errorf("rejected image: %+v", r)
 	}
-	// /proc/self/mem can be opened and not be read at 0.
+	// /proc/self/mem can be opened, but reading it at offset 0 fails.
 	r = runArgon(dir, "", "image", "import", "debian", "/proc/self/mem")
 	if r.code != 1 || !strings.Contains(r.err, "read input: read /proc/self/mem") {
-		t.Errorf("an unreadable file: %+v", r)
+		t.Errorf("unreadable file: %+v", r)
 	}
 }
 
-// An import ends when one side fails, whatever the other waits for.
+// An import ends when either side fails, even if the other is blocked.
 func TestImportEnds(t *testing.T) {
 	f := &fakeAPI{}
 	dir := serveFake(t, f)
@@ -506,17 +506,17 @@ func TestImportEnds(t *testing.T) {
 	silent, end := io.Pipe()
 	t.Cleanup(func() { end.Close() })
 	if got := run("bad", silent); !strings.Contains(got, "not an image") {
-		t.Errorf("refused while there is nothing to send: %s", got)
+		t.Errorf("rejected while waiting for input: %s", got)
 	}
 	data := strings.Repeat("0123456789abcdef", transfer.ImportChunk/16)
 	broken := io.MultiReader(strings.NewReader(data), readerFunc(func([]byte) (int, error) {
 		for !f.has(data) {
 			time.Sleep(time.Millisecond)
 		}
-		return 0, errors.New("the cable is out")
+		return 0, errors.New("simulated read error")
 	}))
-	if got := run("debian", broken); got != "argon: image import: read input: the cable is out\n" {
-		t.Errorf("a reader that fails when all is sent that was read: %s", got)
+	if got := run("debian", broken); got != "argon: image import: read input: simulated read error\n" {
+		t.Errorf("reader fails after all its data was sent: %s", got)
 	}
 }
 
@@ -550,7 +550,7 @@ func TestCompletion(t *testing.T) {
 	} {
 		args := strings.Split(command, " ")
 		var out, errs bytes.Buffer
-		// --dir comes after the hidden command, as from a shell.
+		// --dir follows the hidden command, as it does when a shell invokes completion.
 		args = append([]string{args[0], "--dir", dir}, args[1:]...)
 		if code := Main(args, "test", strings.NewReader(""), &out, &errs); code != 0 || !strings.Contains(out.String(), want) {
 			t.Errorf("%s: %d: %s%s", command, code, out.String(), errs.String())

@@ -13,7 +13,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/workload"
 )
 
-// describeLists summarises the parts of a program that list flags change.
+// describeLists summarizes the parts of an app that list flags change.
 func describeLists(st *catalog.State, s *argonv1.AppSpec) map[string]string {
 	d := map[string]string{
 		"ports": workload.FormatPorts(s.GetTemplate().GetPorts()), "labels": output.Labels(s.GetServerLabels()),
@@ -47,7 +47,7 @@ func TestAppUpdateLists(t *testing.T) {
 		{"--volume a:/a:rw", "volumes", "a:/a:false:16"},
 		{"--remove-volume a", "volumes", ""},
 		{"--remove-volume /a --volume b:/a", "volumes", "b:/a:false:0"},
-		{"--volume b:/a", "error", "given twice: choose another path, or unmount the other volume with --remove-volume /a"},
+		{"--volume b:/a", "error", "duplicate mount path /a: choose another path, or unmount the other volume with --remove-volume /a"},
 		{"--remove-volume b", "error", `--remove-volume "b": no such entry (existing entries: a)`},
 		{"--publish 8443:443", "ports", "8080:80,8443:443"},
 		{"--publish 8080:81", "ports", "8080:81"},

@@ -150,7 +150,7 @@ func isDuration(f protoreflect.FieldDescriptor) bool {
 	return f.Message() != nil && f.Message().FullName() == "google.protobuf.Duration"
 }
 
-// fieldPath leads from a request to one of its fields.
+// fieldPath is the path from a request to one of its fields.
 type fieldPath []protoreflect.FieldDescriptor
 
 func fieldPaths(m protoreflect.MessageDescriptor, parent fieldPath) (paths []fieldPath) {

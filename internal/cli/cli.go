@@ -45,12 +45,12 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/volume"
 )
 
-// Main runs one command and returns the process's exit code: 0 fine, 1 failed,
-// 2 the command was not understood. SIGINT and SIGTERM end the command.
+// Main runs one command and returns the process's exit code: 0 on success, 1 on failure, and 2 for
+// a usage error. SIGINT and SIGTERM cancel the command.
 func Main(args []string, version string, in io.Reader, out, errs io.Writer) int {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
 	defer stop()
-	context.AfterFunc(ctx, stop) // a second signal ends the process at once
+	context.AfterFunc(ctx, stop) // a second signal kills the process immediately
 	out, errs = output.Escaper{W: out}, output.Escaper{W: errs}
 	sess := &session.Session{In: in, Out: out, Err: errs, Version: buildVersion(version), Now: time.Now}
 	root := NewRoot(sess)
@@ -68,18 +68,18 @@ func Main(args []string, version string, in io.Reader, out, errs io.Writer) int 
 func NewRoot(sess *session.Session) *cobra.Command {
 	root := &cobra.Command{
 		Use:   "argon",
-		Short: "Makes a set of Linux servers one machine",
-		Long: `Argon makes a set of ordinary Linux servers one machine: their disks form one
-replicated store, and virtual machines run on any server and start again
-elsewhere when theirs is lost.
+		Short: "Run virtual machines and apps on a cluster of Linux servers",
+		Long: `Argon turns ordinary Linux servers into one cluster. Their disks form a
+replicated store. Virtual machines and apps run on any server, and restart on
+another one when their server is lost.
 
-Commands talk to the server on this host (--dir says which, when there are
-several), or with --server and a client certificate to any server.`,
+Commands connect to the server on this host (--dir selects one if there are
+several), or to any server with --server and a client certificate.`,
 		Example: `  argon server                 # on every server: run the daemon
-  argon init                   # on the first one: make a cluster
+  argon init                   # on the first server: create a cluster
   argon token create           # allow another server to join
-  argon join 10.0.0.1 TOKEN    # on the other one
-  argon demo                   # see it work, on this machine only`,
+  argon join 10.0.0.1 TOKEN    # on the other server
+  argon demo                   # run a demo cluster on this host`,
 		SilenceErrors: true,
 		SilenceUsage:  true,
 		Args:          command.NoArgs,
@@ -93,14 +93,14 @@ several), or with --server and a client certificate to any server.`,
 	flags := root.PersistentFlags()
 	flags.StringVar(&sess.Dir, "dir", "", "data directory of the local server (default $ARGON_DIR or "+client.DefaultDir+")")
 	flags.StringVar(&sess.Socket, "socket", "", "admin socket of a local server that was started with --run-dir")
-	flags.StringVar(&sess.Server, "server", "", "talk to this server, `HOST[:PORT]`, over HTTPS, or to the first of several, separated by commas, that answers (default $ARGON_SERVER, or those that --certs lists)")
+	flags.StringVar(&sess.Server, "server", "", "connect over HTTPS to `HOST[:PORT]`, or to the first server in a comma-separated list that responds (default $ARGON_SERVER, or the list saved in --certs)")
 	flags.StringVar(&sess.Certs, "certs", "", "`DIR` with a client certificate and the list of servers (default $ARGON_CERTS or ~/.config/argon)")
-	addGroup(root, "What runs", machine.NewCommand(sess), image.NewCommand(sess), volume.NewCommand(sess), snapshot.NewCommand(sess), checkpoint.NewCommand(sess),
+	addGroup(root, "Workloads and resources", machine.NewCommand(sess), image.NewCommand(sess), volume.NewCommand(sess), snapshot.NewCommand(sess), checkpoint.NewCommand(sess),
 		app.NewCommand(sess), bus.NewCommand(sess), secret.NewCommand(sess), apply.NewCommand(sess), apply.NewDiffCommand(sess), apply.NewGetCommand(sess),
 		network.NewCommand(sess), floatingip.NewCommand(sess), firewall.NewCommand(sess))
-	addGroup(root, "The cluster", cluster.NewStatusCommand(sess), events.NewCommand(sess), events.NewLogsCommand(sess), support.NewCommand(sess), server.NewCommand(sess), disk.NewCommand(sess), cluster.NewInitCommand(sess), cluster.NewJoinCommand(sess),
+	addGroup(root, "Cluster", cluster.NewStatusCommand(sess), events.NewCommand(sess), events.NewLogsCommand(sess), support.NewCommand(sess), server.NewCommand(sess), disk.NewCommand(sess), cluster.NewInitCommand(sess), cluster.NewJoinCommand(sess),
 		access.NewTokenCommand(sess), access.NewClientCommand(sess), cluster.NewCommand(sess), balance.NewCommand(sess), sim.NewCommand(sess), cluster.NewUpgradeCommand(sess))
-	addGroup(root, "To try it out", dev.NewDemoCommand(sess), dev.NewCommand(sess))
+	addGroup(root, "Demo and development", dev.NewDemoCommand(sess), dev.NewCommand(sess))
 	root.AddCommand(versionCommand(sess), helper.NewTunnelCommand(), helper.NewTPMCommand(), helper.NewShimCommand(sess), helper.NewSetupCommand(sess))
 	root.SetFlagErrorFunc(command.FlagError)
 	root.SetUsageFunc(command.PrintUsage)
@@ -120,7 +120,7 @@ func addGroup(root *cobra.Command, title string, commands ...*cobra.Command) {
 	root.AddCommand(commands...)
 }
 
-// addAliases gives the verbs the other names that people look for.
+// addAliases adds common aliases to the ls and rm commands.
 func addAliases(cmd *cobra.Command) {
 	switch cmd.Name() {
 	case "ls":
@@ -133,8 +133,7 @@ func addAliases(cmd *cobra.Command) {
 	}
 }
 
-// noteRuns notes when a command's body begins: an error from then on is not
-// one of usage.
+// trackStarted sets sess.Started when a command's body starts. Later errors are not usage errors.
 func noteRuns(sess *session.Session, cmd *cobra.Command) {
 	if run := cmd.RunE; run != nil {
 		cmd.RunE = func(cmd *cobra.Command, args []string) error {

@@ -56,7 +56,7 @@ func TestScripts(t *testing.T) {
 	})
 }
 
-// exits runs argon and demands an exit code: exits CODE ARGS...
+// exits runs argon and checks its exit code: exits CODE ARGS...
 func exits(ts *testscript.TestScript, neg bool, args []string) {
 	if neg || len(args) < 1 {
 		ts.Fatalf("usage: exits CODE ARGS...")
@@ -70,15 +70,15 @@ func exits(ts *testscript.TestScript, neg bool, args []string) {
 	}
 }
 
-// validJSON demands that what was printed last is one JSON value.
+// validJSON checks that the last command's output is one JSON value.
 func validJSON(ts *testscript.TestScript, neg bool, _ []string) {
 	if json.Valid([]byte(ts.ReadFile("stdout"))) == neg {
 		ts.Fatalf("valid JSON: %v", !neg)
 	}
 }
 
-// oneLine demands that the last error was exactly one line that begins with
-// "argon: ", and that nothing else was printed.
+// oneLine checks that the last error was exactly one line starting with "argon: ", and that nothing
+// else was printed.
 func oneLine(ts *testscript.TestScript, neg bool, _ []string) {
 	text := ts.ReadFile("stderr")
 	is := strings.HasPrefix(text, "argon: ") && strings.Count(text, "\n") == 1 && strings.HasSuffix(text, "\n")
@@ -106,7 +106,7 @@ func TestEveryCommandIsDocumented(t *testing.T) {
 			t.Errorf("%s: no example", cmd.CommandPath())
 		}
 		if cmd.RunE == nil && cmd.Run == nil {
-			t.Errorf("%s: does nothing", cmd.CommandPath())
+			t.Errorf("%s: no Run function", cmd.CommandPath())
 		}
 	})
 	if count < 40 {
@@ -114,8 +114,8 @@ func TestEveryCommandIsDocumented(t *testing.T) {
 	}
 }
 
-// TestRecordsHaveFormats: whatever prints records takes -o. Listed are those that
-// print a line for people, or something that is no record.
+// Every command that prints records accepts -o. The listed exceptions print a human-readable line
+// or something other than a record.
 func TestRecordsHaveFormats(t *testing.T) {
 	without := strings.Fields(`server server-install client-create client-renew
 		machine-console machine-vnc machine-screenshot machine-export machine-rm
@@ -127,7 +127,7 @@ func TestRecordsHaveFormats(t *testing.T) {
 		name := strings.ReplaceAll(strings.TrimPrefix(cmd.CommandPath(), "argon "), " ", "-")
 		prints := cmd.Annotations[command.GroupAnnotation] == "" && !slices.Contains(without, name)
 		if has := cmd.Flags().Lookup("output") != nil; has != prints {
-			t.Errorf("%s: it has -o: %v", cmd.CommandPath(), has)
+			t.Errorf("%s: has -o = %v", cmd.CommandPath(), has)
 		}
 	})
 }
@@ -137,14 +137,14 @@ func testRoot() *cobra.Command {
 	return NewRoot(sess)
 }
 
-// A flag of a command that is called like one of all commands would take its
-// value, wherever on the line it stands.
+// A local flag with the same name as a global flag would capture its value, wherever it appears on
+// the command line.
 func TestNoFlagHidesAnother(t *testing.T) {
 	root := testRoot()
 	walk(root, func(cmd *cobra.Command) {
 		cmd.LocalNonPersistentFlags().VisitAll(func(f *pflag.Flag) {
 			if cmd != root && root.PersistentFlags().Lookup(f.Name) != nil {
-				t.Errorf("%s: its flag --%s is one of every command", cmd.CommandPath(), f.Name)
+				t.Errorf("%s: flag --%s shadows a global flag", cmd.CommandPath(), f.Name)
 			}
 		})
 	})
@@ -159,7 +159,7 @@ func TestHelpFitsTheScreen(t *testing.T) {
 		for line := range strings.Lines(text) {
 			fits := output.HelpWidth
 			if strings.Contains(cmd.Example, strings.TrimSuffix(line, "\n")) {
-				fits = 90 // examples can't always be broken
+				fits = 90 // examples cannot always be wrapped
 			}
 			if n := utf8.RuneCountInString(strings.TrimSuffix(line, "\n")); n > fits {
 				t.Errorf("%s: a line of %d characters: %s", cmd.CommandPath(), n, line)
@@ -167,14 +167,14 @@ func TestHelpFitsTheScreen(t *testing.T) {
 		}
 		cmd.Flags().VisitAll(func(f *pflag.Flag) {
 			if word, _ := command.FlagUsage(f); word != "" && word == strings.ToLower(word) {
-				t.Errorf("%s: the help of --%s says %s, a word for programmers", cmd.CommandPath(), f.Name, word)
+				t.Errorf("%s: help for --%s shows the type name %s instead of a placeholder", cmd.CommandPath(), f.Name, word)
 			}
 		})
 	})
 }
 
-// TestWholeSizes: a number alone is what people mean by it, what can't be had is
-// made more, and both are said.
+// A number without a unit gets the customary one, and a size is rounded up to whole MiB. Both
+// adjustments are reported.
 func TestWholeSizes(t *testing.T) {
 	for _, tt := range []struct {
 		size cliflag.WholeSize
@@ -182,23 +182,23 @@ func TestWholeSizes(t *testing.T) {
 		want uint64
 		note string
 	}{
-		{cliflag.MemorySize(0), "512", 512 << 20, "512 is taken for 512MiB"},
+		{cliflag.MemorySize(0), "512", 512 << 20, "512 is interpreted as 512MiB"},
 		{cliflag.MemorySize(0), "1GiB", 1 << 30, ""},
 		{cliflag.MemorySize(0), "0", 0, ""},
-		{cliflag.DiskSize(), "20", 20 << 30, "20 is taken for 20GiB"},
-		{cliflag.DiskSize(), "1.5", 3 << 29, "1.5 is taken for 1.5GiB"},
-		{cliflag.DiskSize(), "10GB", 9537 << 20, "10GB is made 9537 MiB: only whole ones can be had"},
-		{cliflag.DiskSize(), "100B", 1 << 20, "100B is made 1 MiB: only whole ones can be had"},
+		{cliflag.DiskSize(), "20", 20 << 30, "20 is interpreted as 20GiB"},
+		{cliflag.DiskSize(), "1.5", 3 << 29, "1.5 is interpreted as 1.5GiB"},
+		{cliflag.DiskSize(), "10GB", 9537 << 20, "10GB is rounded up to 9537 MiB"},
+		{cliflag.DiskSize(), "100B", 1 << 20, "100B is rounded up to 1 MiB"},
 	} {
 		if err := tt.size.Set(tt.text); err != nil || tt.size.Bytes != tt.want || tt.size.Note != tt.note {
 			t.Errorf("%s: %d, %q, %v; want %d, %q", tt.text, tt.size.Bytes, tt.size.Note, err, tt.want, tt.note)
 		}
 	}
 	if s := cliflag.DiskSize(); s.Set("9999999999999") == nil {
-		t.Errorf("ten trillion GiB are %d", s.Bytes)
+		t.Errorf("ten trillion GiB was accepted as %d bytes", s.Bytes)
 	}
 	dir := serveFake(t, &fakeAPI{})
-	if r := runArgon(dir, "", "volume", "resize", "db", "20", "-o", "json"); r.code != 0 || !strings.Contains(r.err, "SIZE: 20 is taken for 20GiB") || !json.Valid([]byte(r.out)) {
+	if r := runArgon(dir, "", "volume", "resize", "db", "20", "-o", "json"); r.code != 0 || !strings.Contains(r.err, "SIZE: 20 is interpreted as 20GiB") || !json.Valid([]byte(r.out)) {
 		t.Errorf("volume resize: %+v", r)
 	}
 }

@@ -16,7 +16,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/command"
 )
 
-// Every command line in the help and in the docs is one that argon understands.
+// Every command line in the help and the docs must parse.
 func TestExamplesAreUnderstood(t *testing.T) {
 	walk(testRoot(), func(cmd *cobra.Command) {
 		for line := range strings.Lines(cmd.Example) {
@@ -68,17 +68,17 @@ func handWrittenPages(t *testing.T) []string {
 	})
 }
 
-// expansion is what the shell makes flags of, or nothing.
+// expansion matches a shell expansion, which may expand to flags or to nothing.
 var expansion = regexp.MustCompile(`\$\{[^}]*\}`)
 
-// inQuotes is one word, whatever is in it.
+// inQuotes matches a quoted string, which counts as one word.
 var inQuotes = regexp.MustCompile(`"[^"]*"`)
 
-// A command ends where the shell or the writer goes on.
+// commandLine matches an argon command up to the next shell operator or comment.
 var commandLine = regexp.MustCompile(`(?:^|\| |&& |\$\(|do |ssh \S+ )argon ([a-z-][^#&|<>();]*)`)
 
-// check looks at the commands of one line, and returns how many there were. One
-// that is not whole is only spoken of.
+// check parses the commands in one line and returns how many there were. If whole is false, a
+// command is only mentioned and may lack arguments.
 func check(t *testing.T, where, line string, whole bool) int {
 	t.Helper()
 	line = strings.TrimSpace(line)
@@ -97,8 +97,7 @@ func check(t *testing.T, where, line string, whole bool) int {
 	return found
 }
 
-// understood finds the command and reads its flags and arguments, but does
-// nothing.
+// parseCommand finds the command and parses its flags and arguments without running it.
 func understood(args []string, whole bool) error {
 	root := testRoot()
 	cmd, rest, err := root.Find(args)
@@ -113,7 +112,7 @@ func understood(args []string, whole bool) error {
 		return cmd.ValidateArgs(cmd.Flags().Args())
 	}
 	if cmd.Annotations[command.GroupAnnotation] != "" && len(cmd.Flags().Args()) > 0 {
-		return fmt.Errorf("no command %q", cmd.Flags().Args())
+		return fmt.Errorf("unknown command %q", cmd.Flags().Args())
 	}
 	return nil
 }

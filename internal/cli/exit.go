@@ -21,12 +21,11 @@ var (
 	required = regexp.MustCompile(`^required flag\(s\) "(\S+?)".* not set$`)
 )
 
-// flagsTogether says in plain words what the library says of flags that need or exclude each
-// other.
+// rewordFlagError rewrites cobra's errors about required and mutually exclusive flags.
 func flagsTogether(err error) error {
 	text := err.Error()
 	if m := excluded.FindStringSubmatch(text); m != nil {
-		return &command.UsageError{Text: fmt.Sprintf("--%s and --%s exclude each other: give one", m[1], m[2])}
+		return &command.UsageError{Text: fmt.Sprintf("--%s and --%s are mutually exclusive", m[1], m[2])}
 	}
 	for _, missing := range []*regexp.Regexp{together, required} {
 		if m := missing.FindStringSubmatch(text); m != nil {
@@ -36,7 +35,7 @@ func flagsTogether(err error) error {
 	return err
 }
 
-// exit prints the error, if any, as one line and chooses the exit code.
+// exit prints the error, if any, and returns the exit code.
 func exit(sess *session.Session, err error) int {
 	if err == nil {
 		return command.ExitOK
@@ -58,14 +57,14 @@ func exit(sess *session.Session, err error) int {
 	return command.ExitFailed
 }
 
-// tellReason adds to the error of a command with -o json what the server says to
-// programs about it, as one line of JSON.
+// printErrorDetail prints the server's machine-readable error detail as one line of JSON if the
+// command ran with -o json.
 func tellReason(sess *session.Session, cmd *cobra.Command, err error) {
 	detail, f := client.DetailOf(err), cmd.Flag("output")
 	if detail == nil || f == nil || f.Value.String() != string(output.JSON) {
 		return
 	}
 	if data, err := output.ToJSON(detail); err == nil {
-		_ = json.NewEncoder(sess.Err).Encode(data) // the exit code says enough
+		_ = json.NewEncoder(sess.Err).Encode(data) // the exit code already reports the failure
 	}
 }

@@ -24,7 +24,7 @@ func inOneLine(m interface{ String() string }) string {
 	return strings.Join(strings.Fields(m.String()), " ")
 }
 
-// TestRuleFlags: what is asked for is what the flags say; without a request they make no sense.
+// The request matches the flags. Cases with an empty request have invalid flags.
 func TestRuleFlags(t *testing.T) {
 	const create = "firewall create x --network shop "
 	for command, want := range map[string]string{
@@ -47,10 +47,10 @@ func TestRuleFlags(t *testing.T) {
 		f := &fakeAPI{}
 		r := runArgon(serveFake(t, f), "", strings.Fields(command)...)
 		if got := strings.Join(f.asked, "; "); got != want || (r.code == 0) != (want != "") {
-			t.Errorf("%s: exit code %d, %s\nasked for %s\nwant      %s", command, r.code, r.err, got, want)
+			t.Errorf("%s: exit code %d, %s\nrequest %s\nwant    %s", command, r.code, r.err, got, want)
 		}
-		if want != "" && !strings.Contains(r.err, "does nothing now: nobody has that label") {
-			t.Errorf("%s: it does not say that it is in vain: %s", command, r.err)
+		if want != "" && !strings.Contains(r.err, "is inactive: no machine has that label") {
+			t.Errorf("%s: no warning that the rule is inactive: %s", command, r.err)
 		}
 	}
 }

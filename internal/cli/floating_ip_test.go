@@ -28,7 +28,7 @@ func (f *fakeAPI) SetFloatingIP(_ context.Context, r *connect.Request[argonv1.Se
 
 func (f *fakeAPI) GetFloatingIP(_ context.Context, r *connect.Request[argonv1.GetFloatingIPRequest]) (*connect.Response[argonv1.GetFloatingIPResponse], error) {
 	v := address(r.Msg.GetName(), &argonv1.FloatingIPSpec{Ips: []string{"192.0.2.50"}, To: &argonv1.FloatingIPTarget{MachineId: "web"}})
-	v.Server, v.Problem = "", "machine web does not run"
+	v.Server, v.Problem = "", "machine web is not running"
 	return answer(&argonv1.GetFloatingIPResponse{FloatingIp: v})
 }
 
@@ -41,7 +41,7 @@ func (f *fakeAPI) RemoveFloatingIP(_ context.Context, r *connect.Request[argonv1
 	return answer(&argonv1.RemoveFloatingIPResponse{})
 }
 
-// What an address leads to is shown as it was given.
+// A floating IP's target is displayed as it was specified.
 func TestAddress(t *testing.T) {
 	const create = "floating-ip create site --network office --ip 192.0.2.50 --to "
 	for command, want := range map[string]string{
@@ -50,7 +50,7 @@ func TestAddress(t *testing.T) {
 		create + "web:443/tcp,53,53/udp":    " web:443,53,53/udp ",
 		"floating-ip set site --to db:5432": " db:5432 ",
 		"floating-ip ls":                    "192.0.2.50",
-		"floating-ip show site":             "machine web does not run",
+		"floating-ip show site":             "machine web is not running",
 		"floating-ip rm site mail":          "floating IP mail removed",
 	} {
 		if r := runArgon(serveFake(t, &fakeAPI{}), "", strings.Fields(command)...); r.code != 0 || !strings.Contains(r.out, want) {
@@ -58,16 +58,16 @@ func TestAddress(t *testing.T) {
 		}
 	}
 	for command, want := range map[string]string{
-		create + "web:":                          "is no port",
-		create + "web:70000":                     "is no port",
-		create + "web:53/icmp":                   "is no port",
+		create + "web:":                          "invalid port",
+		create + "web:70000":                     "invalid port",
+		create + "web:53/icmp":                   "invalid port",
 		"floating-ip set site":                   "--to is missing",
 		"floating-ip create site --to web":       "--ip is missing",
 		"floating-ip create site --network shop": "--ip is missing",
 	} {
 		f := &fakeAPI{}
 		if r := runArgon(serveFake(t, f), "", strings.Fields(command)...); r.code == 0 || !strings.Contains(r.err, want) || len(f.asked) > 0 {
-			t.Errorf("%s: %+v, want %q; it asked for %q", command, r, want, f.asked)
+			t.Errorf("%s: %+v, want %q; requests: %q", command, r, want, f.asked)
 		}
 	}
 }

@@ -7,8 +7,8 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/command"
 )
 
-// TestHints: words that other programs know lead to what stands for them here,
-// and never to a command that there is not.
+// Commands and flags known from other tools produce a hint to the argon equivalent, and never to a
+// command that does not exist.
 func TestHints(t *testing.T) {
 	for typed, want := range map[string]string{
 		"restart web":                  "machine",
@@ -46,7 +46,7 @@ func TestHints(t *testing.T) {
 	} {
 		r := runArgon(t.TempDir(), "", strings.Fields(typed)...)
 		if want == "" {
-			continue // whether there is such a command is not for this test
+			continue // this test does not check whether the command exists
 		}
 		if r.code != command.ExitUsage || !strings.Contains(r.err, want) || strings.Count(r.err, "\n") != 1 {
 			t.Errorf("%s: %+v, want %s", typed, r, want)
@@ -54,12 +54,12 @@ func TestHints(t *testing.T) {
 	}
 }
 
-// TestUsageErrors: what was wrong is said once, and refused everywhere alike.
+// A usage error is reported once, in the same form for every command.
 func TestUsageErrors(t *testing.T) {
 	for typed, want := range map[string]string{
-		"status extra":             "argon: \"extra\" is one argument too many: see `argon status --help`\n",
-		"help machine create nope": "argon: \"nope\" is one argument too many: see `argon machine create --help`\n",
-		"help machine nope":        "argon: no command \"nope\": see `argon machine --help`\n",
+		"status extra":             "argon: unexpected argument \"extra\": see `argon status --help`\n",
+		"help machine create nope": "argon: unexpected argument \"nope\": see `argon machine create --help`\n",
+		"help machine nope":        "argon: unknown command \"nope\": see `argon machine --help`\n",
 	} {
 		if r := runArgon(t.TempDir(), "", strings.Fields(typed)...); r.code != command.ExitUsage || r.err != want {
 			t.Errorf("%s: %+v", typed, r)

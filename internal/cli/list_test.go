@@ -8,7 +8,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// TestListFilters: what the flags say reaches the server.
+// Filter flags are sent to the server.
 func TestListFilters(t *testing.T) {
 	f := &fakeAPI{}
 	dir := serveFake(t, f)
@@ -17,9 +17,9 @@ func TestListFilters(t *testing.T) {
 	if r.code != 0 || req.GetServer() != "s2" || req.GetNamePrefix() != "w" || req.GetLabels()["team"] != "shop" || !slices.Equal(req.GetStates(), []argonv1.MachineState{
 		argonv1.MachineState_MACHINE_STATE_RUNNING, argonv1.MachineState_MACHINE_STATE_PAUSED, argonv1.MachineState_MACHINE_STATE_FAILED,
 	}) {
-		t.Errorf("%+v: asked for %v", r, req)
+		t.Errorf("%+v: request %v", r, req)
 	}
-	if r := runArgon(dir, "", "machine", "ls", "--state", "gone"); r.code != 2 || !strings.Contains(r.err, `"gone" is none of pending, starting, running`) {
-		t.Errorf("an unknown state: %+v", r)
+	if r := runArgon(dir, "", "machine", "ls", "--state", "gone"); r.code != 2 || !strings.Contains(r.err, `invalid value "gone" (want one of pending, starting, running`) {
+		t.Errorf("unknown state: %+v", r)
 	}
 }

@@ -16,7 +16,7 @@ func (f *fakeAPI) ReadLog(_ context.Context, r *connect.Request[argonv1.ReadLogR
 	return s.Send(&argonv1.ReadLogResponse{Lines: []string{line}})
 }
 
-// A time says how much of a log is shown, unless a number of lines does as well.
+// --since lifts the default line limit unless -n is also given.
 func TestLogs(t *testing.T) {
 	dir := serveFake(t, &fakeAPI{})
 	for command, want := range map[string]string{

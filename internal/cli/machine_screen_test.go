@@ -20,7 +20,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/machine"
 )
 
-// Display says who it is, then sends back what it gets, and ends at "bye".
+// Display sends an RFB version banner, then echoes its input, and ends at "bye".
 func (f *fakeAPI) Display(_ context.Context, s *connect.BidiStream[argonv1.DisplayRequest, argonv1.DisplayResponse]) error {
 	for first := true; ; first = false {
 		req, err := s.Receive()
@@ -28,7 +28,7 @@ func (f *fakeAPI) Display(_ context.Context, s *connect.BidiStream[argonv1.Displ
 			return nil
 		}
 		if req.GetName() == "off" {
-			return connect.NewError(connect.CodeFailedPrecondition, errors.New("machine off does not run"))
+			return connect.NewError(connect.CodeFailedPrecondition, errors.New("machine off is not running"))
 		}
 		data := req.GetData()
 		if first {
@@ -55,21 +55,21 @@ func TestScreenshot(t *testing.T) {
 		t.Errorf("got %+v", r)
 	}
 	if st, err := os.Stat(path); err != nil || st.Mode().Perm() != 0o600 {
-		t.Errorf("the file: %v, %v", st, err)
+		t.Errorf("stat screenshot: %v, %v", st, err)
 	}
 	bad := filepath.Join(t.TempDir(), "bad.png")
-	if r := runArgon(dir, "", "machine", "screenshot", "bad", bad); r.code != 1 || !strings.Contains(r.err, "no picture") {
+	if r := runArgon(dir, "", "machine", "screenshot", "bad", bad); r.code != 1 || !strings.Contains(r.err, "invalid PNG") {
 		t.Errorf("got %+v", r)
 	}
 	if _, err := os.Stat(bad); err == nil {
-		t.Error("what is no picture was saved")
+		t.Error("invalid PNG was saved")
 	}
 }
 
 func TestVNC(t *testing.T) {
 	dir := serveFake(t, &fakeAPI{})
-	if r := runArgon(dir, "", "machine", "vnc", "off"); r.code != 1 || !strings.Contains(r.err, "does not run") {
-		t.Errorf("one that is off: %+v", r)
+	if r := runArgon(dir, "", "machine", "vnc", "off"); r.code != 1 || !strings.Contains(r.err, "is not running") {
+		t.Errorf("stopped machine: %+v", r)
 	}
 	c, err := client.Dial(client.Options{Socket: client.SocketPath(dir)})
 	if err != nil {
@@ -85,7 +85,7 @@ func TestVNC(t *testing.T) {
 				t.Fatal(hint, err)
 			}
 			if st, err := os.Stat(socket); network == "unix" && (err != nil || st.Mode().Perm() != 0o600) {
-				t.Errorf("the socket: %v, %v", st, err)
+				t.Errorf("stat socket: %v, %v", st, err)
 			}
 			served := make(chan error, 1)
 			go func() {
@@ -108,7 +108,7 @@ func TestVNC(t *testing.T) {
 			}
 			_, _ = io.WriteString(viewer, "bye")
 			if _, err := viewer.Read(got); !errors.Is(err, io.EOF) {
-				t.Errorf("after the screen's end: %v", err)
+				t.Errorf("read after the display closed: %v, want EOF", err)
 			}
 			_ = viewer.Close()
 			cancel()
@@ -117,7 +117,7 @@ func TestVNC(t *testing.T) {
 			}
 			_ = ln.Close()
 			if _, err := os.Stat(socket); network == "unix" && err == nil {
-				t.Error("the socket is left behind")
+				t.Error("socket was not removed")
 			}
 		})
 	}

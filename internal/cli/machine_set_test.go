@@ -15,7 +15,7 @@ func (f *fakeAPI) SetMachine(_ context.Context, r *connect.Request[argonv1.SetMa
 	return answer(&argonv1.SetMachineResponse{Machine: fakeMachine(argonv1.MachineState_MACHINE_STATE_RUNNING)})
 }
 
-// A flag means the same as when the machine is made, and only what is given changes.
+// Flags mean the same as in machine create, and only the given ones change.
 func TestMachineSet(t *testing.T) {
 	for command, want := range map[string]string{
 		"machine set web --memory 2048":           "set web: [memory_bytes], 2048 MiB",
@@ -28,7 +28,7 @@ func TestMachineSet(t *testing.T) {
 		f := &fakeAPI{}
 		r := runArgon(serveFake(t, f), "", strings.Fields(command)...)
 		if got := strings.Join(f.asked, "; "); got != want || (r.code == 0) != (want != "") {
-			t.Errorf("%s: asked for %q, want %q; %+v", command, got, want, r)
+			t.Errorf("%s: request %q, want %q; %+v", command, got, want, r)
 		}
 	}
 }

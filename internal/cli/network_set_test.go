@@ -18,7 +18,7 @@ func (f *fakeAPI) SetNetwork(_ context.Context, r *connect.Request[argonv1.SetNe
 	return answer(&argonv1.SetNetworkResponse{Network: network1})
 }
 
-// TestNetworkSet: only what was said is changed, and none takes it away.
+// Only the given flags change, and the value "none" clears a setting.
 func TestNetworkSet(t *testing.T) {
 	for line, want := range map[string]string{
 		"set office --gateway 192.0.2.1":                        `name:"office" spec:{bridged:{gateway:"192.0.2.1"}} update_mask:{paths:"bridged.gateway"}`,
@@ -36,12 +36,12 @@ func TestNetworkSet(t *testing.T) {
 		r := runArgon(serveFake(t, api), "", append([]string{"network"}, strings.Fields(line)...)...)
 		if want == "" {
 			if r.code != command.ExitUsage || len(api.asked) > 0 {
-				t.Errorf("%s: exit code %d, asked for %q: %s", line, r.code, api.asked, r.err)
+				t.Errorf("%s: exit code %d, requests %q: %s", line, r.code, api.asked, r.err)
 			}
 			continue
 		}
 		if got := strings.Join(api.asked, "; "); r.code != command.ExitOK || got != want {
-			t.Errorf("%s: exit code %d, asked for\n%s\nwant\n%s\n%s", line, r.code, got, want, r.err)
+			t.Errorf("%s: exit code %d, request\n%s\nwant\n%s\n%s", line, r.code, got, want, r.err)
 		}
 	}
 }

@@ -20,8 +20,7 @@ func (f *fakeAPI) TraceNetwork(_ context.Context, r *connect.Request[argonv1.Tra
 	return answer(way)
 }
 
-// TestNetworkTrace: a way is printed a hop on each line, and one that ends early ends in an
-// exit code.
+// A trace prints one hop per line, and a dropped packet results in a non-zero exit code.
 func TestNetworkTrace(t *testing.T) {
 	dir := serveFake(t, &fakeAPI{})
 	for line, want := range map[string]struct {

@@ -17,7 +17,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/workload"
 )
 
-// told closes a channel when a word was written to it.
+// wordWatcher closes done once word has been written to it.
 type told struct {
 	word string
 	seen bytes.Buffer
@@ -33,8 +33,7 @@ func (w *told) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// TestQuietConsoleIsLeft: the console of a machine that prints nothing more is
-// left by the key and by each signal, and the terminal is as it was.
+// The detach key and each signal close an idle console and restore the terminal.
 func TestQuietConsoleIsLeft(t *testing.T) {
 	dir := serveFake(t, &fakeAPI{})
 	for name, leave := range map[string]func(person *os.File) error{
@@ -46,10 +45,10 @@ func TestQuietConsoleIsLeft(t *testing.T) {
 		"SIGHUP":  func(*os.File) error { return syscall.Kill(os.Getpid(), syscall.SIGHUP) },
 	} {
 		if name == "SIGHUP" && signal.Ignored(syscall.SIGHUP) {
-			t.Log("SIGHUP is ignored here, as under nohup, and commands leave it so")
+			t.Log("SIGHUP is ignored in this process, as under nohup, and commands keep ignoring it")
 			continue
 		}
-		for range 5 { // without the repair, some rounds end
+		for range 5 { // the bug is a race, so some rounds pass even without the fix
 			person, app := clitest.OpenTerminal(t)
 			before, err := unix.IoctlGetTermios(int(app.Fd()), unix.TCGETS)
 			if err != nil {
@@ -70,26 +69,26 @@ func TestQuietConsoleIsLeft(t *testing.T) {
 					t.Errorf("%s: exit code %d", name, code)
 				}
 			case <-time.After(30 * time.Second):
-				t.Fatalf("%s: the console of a quiet machine can't be left", name)
+				t.Fatalf("%s: cannot detach from an idle console", name)
 			}
 			after, err := unix.IoctlGetTermios(int(app.Fd()), unix.TCGETS)
 			if err != nil || *after != *before {
-				t.Errorf("%s: the terminal is not as it was: %v", name, err)
+				t.Errorf("%s: terminal settings were not restored: %v", name, err)
 			}
 		}
 	}
 }
 
-// TestConsoleOfAMachineThatIsStarted: it says what it waits for, can be left
-// meanwhile, and opens when the machine runs.
+// The console of a starting machine reports that it is waiting, can be detached in the meantime,
+// and opens once the machine runs.
 func TestConsoleOfAMachineThatIsStarted(t *testing.T) {
 	pending, starting := argonv1.MachineState_MACHINE_STATE_PENDING, argonv1.MachineState_MACHINE_STATE_STARTING
 	for name, tt := range map[string]struct {
 		states []argonv1.MachineState
 		leave  func(person *os.File) error
 	}{
-		"it runs":           {states: []argonv1.MachineState{pending, starting, argonv1.MachineState_MACHINE_STATE_RUNNING}},
-		"left with the key": {states: []argonv1.MachineState{pending}},
+		"machine starts": {states: []argonv1.MachineState{pending, starting, argonv1.MachineState_MACHINE_STATE_RUNNING}},
+		"detach key":     {states: []argonv1.MachineState{pending}},
 		"SIGTERM": {states: []argonv1.MachineState{starting}, leave: func(*os.File) error {
 			return syscall.Kill(os.Getpid(), syscall.SIGTERM)
 		}},
@@ -97,7 +96,7 @@ func TestConsoleOfAMachineThatIsStarted(t *testing.T) {
 		dir := serveFake(t, &fakeAPI{states: tt.states})
 		person, app := clitest.OpenTerminal(t)
 		out := &told{word: "WEB", done: make(chan struct{})}
-		errs := &told{word: "machine web does not run yet (for a reason): its console opens when it does; ctrl-] leaves\n", done: make(chan struct{})}
+		errs := &told{word: "machine web is not running yet (for a reason); waiting to open its console; ctrl-] detaches\n", done: make(chan struct{})}
 		ended := make(chan int, 1)
 		go func() {
 			ended <- Main([]string{"--dir", dir, "machine", "console", "web"}, "test", app, out, errs)
@@ -107,14 +106,14 @@ func TestConsoleOfAMachineThatIsStarted(t *testing.T) {
 			select {
 			case <-done:
 			case code := <-ended:
-				t.Fatalf("%s: it ended with %d before %s", name, code, what)
+				t.Fatalf("%s: exited with code %d before %s", name, code, what)
 			case <-time.After(30 * time.Second):
-				t.Fatalf("%s: never %s", name, what)
+				t.Fatalf("%s: timed out waiting for %s", name, what)
 			}
 		}
-		await("it said what it waits for", errs.done)
+		await("the waiting message", errs.done)
 		if len(tt.states) > 1 {
-			await("it opened", out.done)
+			await("the console output", out.done)
 		}
 		if tt.leave == nil {
 			tt.leave = func(person *os.File) error {
@@ -131,7 +130,7 @@ func TestConsoleOfAMachineThatIsStarted(t *testing.T) {
 				t.Errorf("%s: exit code %d", name, code)
 			}
 		case <-time.After(30 * time.Second):
-			t.Fatalf("%s: it can't be left", name)
+			t.Fatalf("%s: cannot detach", name)
 		}
 	}
 }

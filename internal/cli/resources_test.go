@@ -36,8 +36,8 @@ var richDocuments = map[string][]string{
 	"firewall": {`spec: {networkId: default, action: deny, from: [{subnet: 192.0.2.0/24}], to: [{machineId: target}], ports: [{first: 80, last: 89}]}`},
 }
 
-// TestGetRoundTrip checks for every kind that an export differs in nothing from the cluster, has
-// no credentials, and recreates the resource.
+// TestGetRoundTrip checks for every kind that an export matches the cluster, has no credentials,
+// and recreates the resource.
 func TestGetRoundTrip(t *testing.T) {
 	t.Parallel()
 	a := newApplyTester(t)

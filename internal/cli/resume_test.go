@@ -16,8 +16,8 @@ import (
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 )
 
-// reloading is a daemon that breaks its first stream after the responses in before, is unavailable
-// once, and then answers with what resume makes of the request. A final error ends the command.
+// reloading simulates a daemon that breaks its first stream after the responses in before, is
+// unavailable once, and then responds with the result of resume. A final error ends the command.
 func reloading[Req, Res any](before []*Res, resume func(*Req) *Res) http.Handler {
 	var calls atomic.Int32
 	return connect.NewServerStreamHandler("", func(_ context.Context, r *connect.Request[Req], s *connect.ServerStream[Res]) error {

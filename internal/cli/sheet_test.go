@@ -20,8 +20,8 @@ import (
 	volumecmd "github.com/argon-cluster/argon/internal/cli/volume"
 )
 
-// The longest names and many addresses: every table fits a terminal, and whatever
-// it does not show is said. Who reads from a pipe gets records whole.
+// Even with the longest names and many addresses, every table fits a terminal and reports what it
+// omits. Output to a pipe is not truncated.
 func TestTablesFitTheScreen(t *testing.T) {
 	name := strings.Repeat("rack12-", 8) + "server1"
 	meta := &argonv1.Meta{Name: name, Id: strings.Repeat("0", 26), Created: timestamppb.New(time.Now().Add(-time.Hour))}
@@ -73,11 +73,11 @@ func TestTablesFitTheScreen(t *testing.T) {
 			t.Fatal(err)
 		}
 		if !strings.Contains(piped.String(), name) {
-			t.Errorf("%s: a pipe does not get the whole name:\n%s", what, &piped)
+			t.Errorf("%s: piped output lacks the full name:\n%s", what, &piped)
 		}
 		whole := strings.Fields(piped.String())
 		if last := strings.ToLower(whole[0]); !strings.Contains(strings.ToLower(out.String()), last) {
-			t.Errorf("%s: the first column is not there:\n%s", what, &out)
+			t.Errorf("%s: first column is missing:\n%s", what, &out)
 		}
 
 	}
@@ -85,7 +85,7 @@ func TestTablesFitTheScreen(t *testing.T) {
 	if err := output.WriteTable(output.Sheet{W: &out, Width: 40}, []*argonv1.ServerView{server}, servercmd.Columns(sess)); err != nil {
 		t.Fatal(err)
 	}
-	if !strings.Contains(out.String(), "no room here for") || !strings.Contains(out.String(), "age") {
-		t.Errorf("it does not say what is left out:\n%s", &out)
+	if !strings.Contains(out.String(), "columns not shown") || !strings.Contains(out.String(), "age") {
+		t.Errorf("omitted columns are not reported:\n%s", &out)
 	}
 }

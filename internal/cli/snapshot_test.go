@@ -13,7 +13,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// note remembers a call.
+// note records a call.
 func (f *fakeAPI) note(format string, args ...any) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -82,10 +82,10 @@ func TestSnapshotCommands(t *testing.T) {
 		"snapshot rm db monday tuesday":             {[]string{`remove "db" "" monday false`, `remove "db" "" tuesday false`}, "snapshot db/tuesday removed"},
 		"snapshot rm db/monday web/monday":          {[]string{`remove "db" "" monday false`, `remove "web" "" monday false`}, "snapshot web/monday removed"},
 		"snapshot create db/monday":                 {[]string{`create "db" "" monday map[]`}, "ready"},
-		"snapshot rollback db/monday":               {[]string{`rollback "db" "" monday`}, "volume db is as in snapshot monday again"},
+		"snapshot rollback db/monday":               {[]string{`rollback "db" "" monday`}, "volume db rolled back to snapshot monday"},
 		"snapshot rm db monday --flatten":           {[]string{`remove "db" "" monday true`}, "snapshot db/monday removed"},
 		"snapshot rm db monday --flatten --no-wait": {[]string{`remove "db" "" monday true`}, "removed once volume test is flattened"},
-		"snapshot rollback db monday":               {[]string{`rollback "db" "" monday`}, "volume db is as in snapshot monday again"},
+		"snapshot rollback db monday":               {[]string{`rollback "db" "" monday`}, "volume db rolled back to snapshot monday"},
 		"snapshot rollback db monday --no-wait":     {[]string{`rollback "db" "" monday`}, "is being rolled back"},
 		"volume resize db 40GiB":                    {[]string{"resize db 42949672960"}, "10GiB"},
 		"volume flatten db":                         {nil, "db"},
@@ -98,7 +98,7 @@ func TestSnapshotCommands(t *testing.T) {
 			t.Errorf("%s: %+v, want %q", command, r, want.says)
 		}
 		if !slices.Equal(f.asked, want.asked) {
-			t.Errorf("%s: asked for %q, want %q", command, f.asked, want.asked)
+			t.Errorf("%s: requests %q, want %q", command, f.asked, want.asked)
 		}
 	}
 }

@@ -22,8 +22,8 @@ import (
 	"github.com/argon-cluster/argon/internal/daemon"
 )
 
-// diagnose has a server that lacks a file and names another that leads out of its
-// directory, and one that does not answer.
+// diagnose simulates two servers. One fails to produce a file and returns a path that escapes its
+// directory. The other is unreachable.
 func diagnose(_ context.Context, req *argonv1.DiagnoseRequest, s ops.Sender[argonv1.DiagnoseResponse]) error {
 	if req.GetServer() != "" {
 		return ops.Errorf(ops.ReasonUnavailable, "connection refused")
@@ -42,7 +42,7 @@ func diagnose(_ context.Context, req *argonv1.DiagnoseRequest, s ops.Sender[argo
 	return nil
 }
 
-// unpack is what a support file holds, by name without the directory that all is in.
+// unpack returns the files of a support bundle, by path without the top-level directory.
 func unpack(t *testing.T, path string) map[string]string {
 	t.Helper()
 	f, err := os.Open(path)
@@ -51,7 +51,7 @@ func unpack(t *testing.T, path string) map[string]string {
 	}
 	defer f.Close()
 	if info, err := f.Stat(); err != nil || info.Mode().Perm() != 0o600 {
-		t.Errorf("others may read it: %v, %v", info.Mode(), err)
+		t.Errorf("bundle has mode %v, want 0600: %v", info.Mode(), err)
 	}
 	z, err := gzip.NewReader(f)
 	if err != nil {
@@ -92,22 +92,22 @@ func TestSupport(t *testing.T) {
 		}
 	}
 	if strings.Contains(files["status.json"], "S3CRET") {
-		t.Error("status.json has the password of a URL")
+		t.Error("status.json contains a URL password")
 	}
 	if !strings.Contains(r.err, "missing: server s2: connection refused\n") {
-		t.Errorf("it does not say what is missing: %s", r.err)
+		t.Errorf("missing items are not reported: %s", r.err)
 	}
 }
 
-// A server that does not run has left its log.
+// The bundle of a stopped server contains its log.
 func TestSupportOfStoppedServer(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(t.TempDir(), "fault.tar.gz")
 	if r := runArgon(dir, "", "support", "-o", path); r.code != 1 || !strings.Contains(r.err, "no argon server answers") {
-		t.Errorf("of no server: %+v", r)
+		t.Errorf("without a server: %+v", r)
 	}
 	if _, err := os.Stat(path); err == nil {
-		t.Error("there is a file with nothing in it")
+		t.Error("an empty bundle was written")
 	}
 	if err := os.MkdirAll(daemon.LogDir(dir), 0o700); err != nil {
 		t.Fatal(err)
@@ -121,7 +121,7 @@ func TestSupportOfStoppedServer(t *testing.T) {
 	}
 	files := unpack(t, path)
 	if files["servers/this-server/argon.log"] != "its last words\n" || !strings.Contains(files["README"], "no argon server answers") {
-		t.Errorf("it holds %q", files)
+		t.Errorf("bundle contains %q", files)
 	}
 }
 

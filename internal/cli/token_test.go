@@ -12,6 +12,6 @@ func TestTokenCreateSaysForHowMany(t *testing.T) {
 		t.Errorf("%+v", r)
 	}
 	if want := []string{"a token for 2 servers and 10m0s"}; !slices.Equal(f.asked, want) {
-		t.Errorf("asked for %q, want %q", f.asked, want)
+		t.Errorf("requests %q, want %q", f.asked, want)
 	}
 }

@@ -19,8 +19,7 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/nbd/nbdclient"
 )
 
-// devUp makes a cluster of one server for the rest of a script. Sockets in it need
-// short paths.
+// devUp starts a one-server cluster for the rest of a script. Its sockets need short paths.
 func devUp(ts *testscript.TestScript, _ bool, _ []string) {
 	dir, err := os.MkdirTemp("", "argon-cli-")
 	ts.Check(err)
@@ -28,14 +27,15 @@ func devUp(ts *testscript.TestScript, _ bool, _ []string) {
 	ts.Setenv("ARGON_DIR", filepath.Join(dir, "s1"))
 	ts.Defer(func() {
 		if err := ts.Exec("argon", "dev", "down", "--dir", dir); err != nil {
-			ts.Logf("ending the cluster: %v", err)
+			ts.Logf("stop cluster: %v", err)
 		}
 		_ = os.RemoveAll(dir)
 	})
 	ts.Check(ts.Exec("argon", "dev", "up", "--servers", "1", "--dir", dir))
 }
 
-// apiExamples runs what docs/reference/api-conventions.md says about the API on a server: apidoc PAGE.
+// apiExamples runs the API examples of docs/reference/api-conventions.md against a server: apidoc
+// PAGE.
 func apiExamples(ts *testscript.TestScript, _ bool, args []string) {
 	page, err := os.ReadFile(args[0])
 	ts.Check(err)
@@ -56,7 +56,7 @@ func apiExamples(ts *testscript.TestScript, _ bool, args []string) {
 	}
 }
 
-// backupExample writes the script for backups of docs/how-to/snapshots.md to a file, for
+// backupExample writes the backup script from docs/how-to/snapshots.md to a file, changed to store
 // backups in ./backup: backupdoc PAGE FILE.
 func backupExample(ts *testscript.TestScript, _ bool, args []string) {
 	page, err := os.ReadFile(args[0])
@@ -70,7 +70,7 @@ func backupExample(ts *testscript.TestScript, _ bool, args []string) {
 	ts.Check(os.WriteFile(ts.MkAbs(args[1]), []byte("set -e\n"+script+"\n"), 0o600))
 }
 
-// randomFile makes a file: random FILE SIZE.
+// randomFile creates a file of random bytes: random FILE SIZE.
 func randomFile(ts *testscript.TestScript, _ bool, args []string) {
 	n, err := bytesize.Parse(args[1])
 	ts.Check(err)
@@ -79,7 +79,7 @@ func randomFile(ts *testscript.TestScript, _ bool, args []string) {
 	ts.Check(os.WriteFile(ts.MkAbs(args[0]), b, 0o600))
 }
 
-// spoil changes the bytes of a file from an offset on: spoil FILE OFFSET.
+// spoil corrupts a file's bytes starting at an offset: spoil FILE OFFSET.
 func spoil(ts *testscript.TestScript, _ bool, args []string) {
 	off, err := bytesize.Parse(args[1])
 	ts.Check(err)
@@ -92,21 +92,21 @@ func spoil(ts *testscript.TestScript, _ bool, args []string) {
 	ts.Check(os.WriteFile(ts.MkAbs(args[0]), b, 0o600))
 }
 
-// cut writes what a file begins with to another: cut FROM TO.
+// cut writes a truncated copy of a file: cut FROM TO.
 func cut(ts *testscript.TestScript, _ bool, args []string) {
 	b := ts.ReadFile(args[0])
 	ts.Check(os.WriteFile(ts.MkAbs(args[1]), []byte(b[:len(b)-10]), 0o600))
 }
 
-// smaller demands that a file is less than half of another: smaller FILE FILE.
+// smaller checks that a file is less than half the size of another: smaller FILE FILE.
 func smaller(ts *testscript.TestScript, _ bool, args []string) {
 	if a, b := len(ts.ReadFile(args[0])), len(ts.ReadFile(args[1])); a >= b/2 {
 		ts.Fatalf("%s has %d bytes, %s %d", args[0], a, args[1], b)
 	}
 }
 
-// writes writes a part of a file to where it is in a volume, as an NBD client:
-// writes VOLUME FILE OFFSET SIZE.
+// writes writes a range of a file to the same offset of a volume, as an NBD client: writes VOLUME
+// FILE OFFSET SIZE.
 func writes(ts *testscript.TestScript, _ bool, args []string) {
 	off, err := bytesize.Parse(args[2])
 	ts.Check(err)

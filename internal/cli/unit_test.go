@@ -16,11 +16,11 @@ import (
 	"github.com/argon-cluster/argon/internal/host/install"
 )
 
-// systemd starts a server again for ever, except where that can't help.
+// systemd restarts a server indefinitely, except after errors that a restart cannot fix.
 func TestUnitKnowsWhatIsFinal(t *testing.T) {
 	for _, line := range []string{"StartLimitIntervalSec=0", "Restart=always", "Type=notify", "TimeoutStartSec=infinity", fmt.Sprintf("RestartPreventExitStatus=%d", command.ExitFinal)} {
 		if !strings.Contains(install.Unit, "\n"+line+"\n") {
-			t.Errorf("the unit has no line %s", line)
+			t.Errorf("unit lacks the line %s", line)
 		}
 	}
 	for _, tt := range []struct {
@@ -32,7 +32,7 @@ func TestUnitKnowsWhatIsFinal(t *testing.T) {
 		{identity.ErrLayout, command.ExitFinal},
 		{catalog.ErrSchema, command.ExitFinal},
 		{cluster.ErrNotRunning, command.ExitFailed},
-		{os.ErrPermission, command.ExitFailed}, // a disk may be mounted read-only, and repaired
+		{os.ErrPermission, command.ExitFailed}, // a disk may be mounted read-only and repaired later
 	} {
 		sess := &session.Session{Err: new(strings.Builder), Started: true}
 		if got := exit(sess, fmt.Errorf("server: %w", errors.Join(tt.err, errors.New("and more")))); got != tt.want {

@@ -17,7 +17,7 @@ import (
 func versionCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "version",
-		Short:   "Show the version of this program",
+		Short:   "Show the argon version",
 		Example: "  argon version\n  argon version -o json",
 		Args:    command.NoArgs,
 	}
@@ -34,8 +34,8 @@ func versionCommand(sess *session.Session) *cobra.Command {
 	return cmd
 }
 
-// buildVersion is what the linker was told, else the module's version, else
-// the commit, as far as the build knows them.
+// buildVersion returns the version set by the linker, or else the module version, or else the
+// commit from the build information.
 func buildVersion(linked string) string {
 	info, ok := debug.ReadBuildInfo()
 	if linked != "" || !ok {

@@ -37,10 +37,10 @@ func TestNoBus(t *testing.T) {
 	w := newWorld(t)
 	withKeys(w)
 	for want, change := range map[string]func(*argonv1.AppSpec){
-		"bus b: it is Argon's own program": func(s *argonv1.AppSpec) { s.Template.Container.ImageId = "app" },
-		"bus b: it has one copy":           func(s *argonv1.AppSpec) { s.Instances = 2 },
-		"are fixed: leave them out":        func(s *argonv1.AppSpec) { s.Template.Container.Command = []string{"sh"} },
-		"bus b: it has one volume": func(s *argonv1.AppSpec) {
+		"bus b: a bus is built in":              func(s *argonv1.AppSpec) { s.Template.Container.ImageId = "app" },
+		"bus b: a bus has exactly one instance": func(s *argonv1.AppSpec) { s.Instances = 2 },
+		"are fixed: omit them":                  func(s *argonv1.AppSpec) { s.Template.Container.Command = []string{"sh"} },
+		"bus b: a bus has exactly one volume": func(s *argonv1.AppSpec) {
 			s.Volumes = []*argonv1.AppVolume{{Local: true}}
 		},
 		`share name "A b"`: func(s *argonv1.AppSpec) {

@@ -49,7 +49,7 @@ func TestSetNetwork(t *testing.T) {
 		{"no range", "lab", nil, "bridged.range", ops.ReasonInvalid, "which are free"},
 		{"gateway outside the subnet", "lab", &argonv1.Bridged{Gateway: "192.0.3.1"}, "bridged.gateway", ops.ReasonInvalid, "192.0.3.1 is not in"},
 		{"gateway is a machine's address", "lab", &argonv1.Bridged{Gateway: "192.0.2.20"}, "bridged.gateway", ops.ReasonInUse, "machine low has 192.0.2.20"},
-		{"gateway is a floating IP", "lab", &argonv1.Bridged{Gateway: "192.0.2.50"}, "bridged.gateway", ops.ReasonInUse, "floating-ip near is 192.0.2.50"},
+		{"gateway is a floating IP", "lab", &argonv1.Bridged{Gateway: "192.0.2.50"}, "bridged.gateway", ops.ReasonInUse, "floating-ip near has the address 192.0.2.50"},
 		{"remove a BGP peer that a floating IP needs", "lab", nil, "bridged.bgp_peer", ops.ReasonInUse, "floating-ip far"},
 		{"no AS", "lab", &argonv1.Bridged{BgpPeer: &argonv1.BgpPeer{Address: "192.0.2.1"}}, "bridged.bgp_peer", ops.ReasonInvalid, "which AS"},
 		{"change the bridge", "lab", &argonv1.Bridged{Bridge: "br0"}, "bridged.bridge", ops.ReasonInvalid, "can't be changed"},

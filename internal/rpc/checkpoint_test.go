@@ -16,9 +16,8 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
 )
 
-// withRunning is a world with machine web, of two disks, running on server a.
-// Its agents make replicas and take snapshots; what becomes of checkpoints is
-// each test's to say.
+// withRunning returns a world in which machine web, with two disks, runs on server a. Its fake
+// agents create replicas and take snapshots. Each test decides what happens to checkpoints.
 func withRunning(t *testing.T) *world {
 	t.Helper()
 	w := withVolume(t, "root")
@@ -33,7 +32,7 @@ func withRunning(t *testing.T) *world {
 	return w
 }
 
-// machine changes the record of machine web behind the API's back.
+// machine updates the record of machine web directly, bypassing the API.
 func (w *world) machine(change func(*argonv1.Machine)) {
 	w.t.Helper()
 	m, err := w.store.Machines.ByName(w.t.Context(), "web")
@@ -45,7 +44,7 @@ func (w *world) machine(change func(*argonv1.Machine)) {
 	w.must(err)
 }
 
-// checkpoint changes a checkpoint's record behind the API's back.
+// checkpoint updates a checkpoint's record directly, bypassing the API.
 func (w *world) checkpoint(name string, change func(*argonv1.Checkpoint)) {
 	w.t.Helper()
 	c, err := w.store.Checkpoints.ByName(w.t.Context(), name)
@@ -57,8 +56,8 @@ func (w *world) checkpoint(name string, change func(*argonv1.Checkpoint)) {
 	w.must(err)
 }
 
-// saves takes each checkpoint that is wanted, as the machine's agent and the
-// leader would, until the test ends.
+// completeCheckpoints completes every requested checkpoint, as the agent and the leader would,
+// until the test ends.
 func (w *world) saves() {
 	ctx, cancel := context.WithCancel(context.Background())
 	var done sync.WaitGroup
@@ -80,7 +79,7 @@ func (w *world) saves() {
 	w.t.Cleanup(func() { cancel(); done.Wait() })
 }
 
-// save makes one checkpoint whole; a conflict is seen again.
+// save completes one checkpoint. After a conflict, the next pass retries.
 func (w *world) save(ctx context.Context, st *catalog.State, id string) {
 	c := proto.CloneOf(st.Checkpoints.Get(id))
 	m := proto.CloneOf(st.Machines.Get(c.GetMachineId()))
@@ -107,7 +106,7 @@ func (w *world) save(ctx context.Context, st *catalog.State, id string) {
 	_ = txn.Put(c).Commit(ctx)
 }
 
-// checkpointed is a world whose machine web has checkpoint then, and has stopped.
+// checkpointed returns a world in which machine web is stopped and has a checkpoint named "then".
 func checkpointed(t *testing.T) *world {
 	t.Helper()
 	w := withRunning(t)
@@ -118,7 +117,7 @@ func checkpointed(t *testing.T) *world {
 	return w
 }
 
-// rests makes machine web stop.
+// stopWeb stops machine web and records it as stopped.
 func (w *world) rests() {
 	w.t.Helper()
 	_, err := call(w.t, w.machines.StopMachine, &argonv1.StopMachineRequest{Name: "web"})
@@ -128,7 +127,7 @@ func (w *world) rests() {
 	})
 }
 
-// server changes a server's record.
+// server updates a server's record.
 func (w *world) server(id string, change func(*argonv1.Server)) {
 	w.t.Helper()
 	_, err := w.store.Servers.Update(w.t.Context(), id, func(s *argonv1.Server) error {
@@ -138,7 +137,7 @@ func (w *world) server(id string, change func(*argonv1.Server)) {
 	w.must(err)
 }
 
-// kept is what must not change when a call is refused.
+// allRecords returns the records that a rejected call must leave unchanged.
 func (w *world) kept() []proto.Message {
 	w.t.Helper()
 	w.must(w.view.Sync(w.t.Context()))
@@ -170,8 +169,7 @@ func (w *world) clone(name string) error {
 	return err
 }
 
-// What a checkpoint is made of has gone: nothing goes on from it, and nothing
-// changes.
+// A checkpoint with a missing part cannot be resumed or cloned, and the attempt changes nothing.
 func TestCheckpointWithoutItsParts(t *testing.T) {
 	snapshot := func(change func(*argonv1.Volume, *argonv1.Snapshot)) func(w *world) {
 		return func(w *world) { w.record("data", func(v *argonv1.Volume) { change(v, v.GetSnapshots()[0]) }) }
@@ -188,23 +186,23 @@ func TestCheckpointWithoutItsParts(t *testing.T) {
 		}
 	}
 	for says, change := range map[string]func(w *world){
-		"the snapshot of its disk data is gone": snapshot(func(v *argonv1.Volume, _ *argonv1.Snapshot) { v.Snapshots = nil }),
-		"snapshot of its disk data is gone":     snapshot(func(_ *argonv1.Volume, s *argonv1.Snapshot) { s.Removing = true }),
+		"the snapshot of its disk data no longer exists": snapshot(func(v *argonv1.Volume, _ *argonv1.Snapshot) { v.Snapshots = nil }),
+		"snapshot of its disk data no longer exists":     snapshot(func(_ *argonv1.Volume, s *argonv1.Snapshot) { s.Removing = true }),
 		"its disk": func(w *world) {
 			v, err := w.store.Volumes.ByName(w.t.Context(), "data")
 			w.must(err)
 			w.must(w.store.Volumes.Delete(w.t.Context(), v))
 		},
-		"the volume with its memory has no replica in sync": memory(func(v *argonv1.Volume) {
+		"its memory volume has no replica in sync": memory(func(v *argonv1.Volume) {
 			for _, r := range v.GetReplicas() {
 				r.State = argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC
 			}
 		}),
-		"the volume with its memory is in sync only on servers that are down": memory(func(v *argonv1.Volume) {
+		"its memory volume is in sync only on servers that are down": memory(func(v *argonv1.Volume) {
 			v.Replicas = v.GetReplicas()[:1]
 			v.Replicas[0].ServerId = "Z"
 		}),
-		"the volume with its memory is gone": func(w *world) {
+		"its memory volume no longer exists": func(w *world) {
 			c, err := w.store.Checkpoints.ByName(w.t.Context(), "then")
 			w.must(err)
 			v, err := w.store.Volumes.Get(w.t.Context(), c.GetMemoryVolumeId())
@@ -219,18 +217,17 @@ func TestCheckpointWithoutItsParts(t *testing.T) {
 			wantError(t, w.resumeFrom("then", ""), connect.CodeFailedPrecondition, says)
 			wantError(t, w.clone("twin"), connect.CodeFailedPrecondition, says)
 			if !sameRecords(before, w.kept()) {
-				t.Error("something has changed")
+				t.Error("rejected call changed the catalog")
 			}
 			view, err := call(t, w.checks.GetCheckpoint, &argonv1.GetCheckpointRequest{Name: "then"})
 			if err != nil || view.GetCheckpoint().GetUnusableReason() == "" {
-				t.Errorf("it is listed as %v, %v", view, err)
+				t.Errorf("GetCheckpoint() = %v, %v; want an unusable reason", view, err)
 			}
 		})
 	}
 }
 
-// Servers on which a machine can't go on, from a checkpoint or from where it was
-// suspended.
+// A machine cannot resume on an unsuitable server, whether from a checkpoint or from a suspend.
 func TestResumeWhereItCantBe(t *testing.T) {
 	full := func(w *world) {
 		w.server("B", func(s *argonv1.Server) { s.Capacity.MemoryBytes = 1 << 30 })
@@ -246,13 +243,13 @@ func TestResumeWhereItCantBe(t *testing.T) {
 		"drained": {"b", func(w *world) {
 			w.server("B", func(s *argonv1.Server) { s.Drain = &argonv1.Drain{} })
 		}, connect.CodeFailedPrecondition, "server b is drained"},
-		"a witness": {"b", func(w *world) {
+		"witness": {"b", func(w *world) {
 			w.server("B", func(s *argonv1.Server) { s.Witness = true })
 		}, connect.CodeFailedPrecondition, "server b is a witness"},
 		"down": {"c", func(w *world) {
 			w.must(w.store.Servers.Create(w.t.Context(), &argonv1.Server{Meta: &argonv1.Meta{Id: "C", Name: "c"}, Roles: record.AllRoles()}))
 		}, connect.CodeFailedPrecondition, "server c is down"},
-		"none has room": {"", func(w *world) {
+		"no server has capacity": {"", func(w *world) {
 			full(w)
 			w.server("A", func(s *argonv1.Server) { s.Capacity.MemoryBytes = 1 << 30 })
 		}, connect.CodeResourceExhausted, "memory free"},
@@ -263,16 +260,16 @@ func TestResumeWhereItCantBe(t *testing.T) {
 			before := w.kept()
 			wantError(t, w.resumeFrom("then", c.server), c.code, c.says)
 			if !sameRecords(before, w.kept()) {
-				t.Error("something has changed")
+				t.Error("rejected call changed the catalog")
 			}
-			// The same machine, suspended.
+			// Repeat with the machine suspended.
 			w.machine(func(m *argonv1.Machine) {
 				m.Run.Desired, m.Run.Resume = argonv1.DesiredState_DESIRED_STATE_SUSPENDED, &argonv1.Resume{CheckpointId: "x"}
 			})
 			before = w.kept()
 			wantError(t, w.resumeFrom("", c.server), c.code, c.says)
 			if !sameRecords(before, w.kept()) {
-				t.Error("something of the suspended machine has changed")
+				t.Error("rejected resume of the suspended machine changed the catalog")
 			}
 		})
 	}
@@ -291,13 +288,13 @@ func TestCheckpointsAreRefused(t *testing.T) {
 	before := w.kept()
 	wantError(t, take("later"), connect.CodeFailedPrecondition, "is stopped")
 	wantError(t, suspend(), connect.CodeFailedPrecondition, "is stopped")
-	wantError(t, w.clone("web"), connect.CodeAlreadyExists, `machine "web" exists already`)
-	wantError(t, w.clone("data"), connect.CodeAlreadyExists, `volume "data" exists already`)
+	wantError(t, w.clone("web"), connect.CodeAlreadyExists, `machine "web" already exists`)
+	wantError(t, w.clone("data"), connect.CodeAlreadyExists, `volume "data" already exists`)
 	wantError(t, w.clone("No"), connect.CodeInvalidArgument, "machine name")
 	wantError(t, w.resumeFrom("none", ""), connect.CodeNotFound, `checkpoint "none"`)
 	wantError(t, w.resumeFrom("", ""), connect.CodeFailedPrecondition, "is not suspended")
 	if !sameRecords(before, w.kept()) {
-		t.Error("something has changed")
+		t.Error("rejected call changed the catalog")
 	}
 	for state, says := range map[argonv1.CheckpointState]string{
 		argonv1.CheckpointState_CHECKPOINT_STATE_TAKING: "it is taking", argonv1.CheckpointState_CHECKPOINT_STATE_FAILED: "it is failed", argonv1.CheckpointState_CHECKPOINT_STATE_REMOVING: "it is removing",
@@ -313,20 +310,20 @@ func TestCheckpointsAreRefused(t *testing.T) {
 		m.Status = &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_RUNNING, ServerId: "A", Epoch: m.GetAssignment().GetEpoch()}
 	})
 	before = w.kept()
-	wantError(t, take("then"), connect.CodeAlreadyExists, `checkpoint "then" exists already`)
+	wantError(t, take("then"), connect.CodeAlreadyExists, `checkpoint "then" already exists`)
 	wantError(t, take("Then"), connect.CodeInvalidArgument, "checkpoint name")
 	wantError(t, w.resumeFrom("then", ""), connect.CodeFailedPrecondition, "stop it first")
 	for _, id := range []string{"A", "B"} {
 		w.server(id, func(s *argonv1.Server) { s.Used = &argonv1.Resources{DiskBytes: 99 << 30} })
 	}
-	wantError(t, take("later"), connect.CodeResourceExhausted, "no room for its memory")
-	wantError(t, suspend(), connect.CodeResourceExhausted, "no room for its memory")
+	wantError(t, take("later"), connect.CodeResourceExhausted, "no capacity for the machine's memory")
+	wantError(t, suspend(), connect.CodeResourceExhausted, "no capacity for the machine's memory")
 	if !sameRecords(before, w.kept()) {
-		t.Error("something has changed")
+		t.Error("rejected call changed the catalog")
 	}
 }
 
-// Two operators act at once: one wins, the other is told.
+// Of two conflicting concurrent calls, one succeeds and the other gets an error.
 func TestTwoAtOnce(t *testing.T) {
 	take := func(w *world) error {
 		_, err := call(w.t, w.machines.CheckpointMachine, &argonv1.CheckpointMachineRequest{Name: "web"})
@@ -356,14 +353,14 @@ func TestTwoAtOnce(t *testing.T) {
 			checkpointed,
 			func(w *world) error { return w.resumeFrom("then", "a") }, func(w *world) error { return w.resumeFrom("then", "b") },
 		},
-		"resume from it and remove it": {
+		"resume from and remove a checkpoint": {
 			checkpointed, func(w *world) error { return w.resumeFrom("then", "") },
 			func(w *world) error {
 				_, err := call(w.t, w.checks.RemoveCheckpoint, &argonv1.RemoveCheckpointRequest{Name: "then"})
 				return err
 			},
 		},
-		"clone it twice to one name": {
+		"clone twice to the same name": {
 			checkpointed, func(w *world) error { return w.clone("twin") }, func(w *world) error { return w.clone("twin") },
 		},
 	} {
@@ -373,8 +370,7 @@ func TestTwoAtOnce(t *testing.T) {
 			for _, call := range []func(w *world) error{c.a, c.b} {
 				go func() { told <- call(w) }()
 			}
-			// Whoever won waits until the checkpoint is taken: the other one is
-			// told before that.
+			// The winner waits until the checkpoint is taken, so the loser returns first.
 			errs := []error{<-told}
 			w.saves()
 			errs = append(errs, <-told)
@@ -384,20 +380,20 @@ func TestTwoAtOnce(t *testing.T) {
 				case err == nil:
 					won++
 				case code != connect.CodeFailedPrecondition && code != connect.CodeAlreadyExists && code != connect.CodeNotFound:
-					t.Errorf("got %v", err)
+					t.Errorf("unexpected error: %v", err)
 				}
 			}
 			if won != 1 {
-				t.Errorf("%d of 2 won: %v", won, errs)
+				t.Errorf("%d of 2 calls succeeded, want 1: %v", won, errs)
 			}
 		})
 	}
 }
 
-// What goes on from a checkpoint knows that it is another one than the one that
-// went on before; a machine whose memory knows no such device gets none.
+// Each guest that resumes from a checkpoint gets a new VM generation ID. A machine that was saved
+// without that device gets none.
 func TestGenerations(t *testing.T) {
-	for name, old := range map[string]bool{"with the device": false, "made before there was one": true} {
+	for name, old := range map[string]bool{"with generation ID device": false, "without generation ID device": true} {
 		t.Run(name, func(t *testing.T) {
 			w := withRunning(t)
 			if old {
@@ -419,7 +415,7 @@ func TestGenerations(t *testing.T) {
 				return generation("web")
 			}()} {
 				if (g == "") != old || g != "" && seen[g] {
-					t.Errorf("generation %q, after %v", g, seen)
+					t.Errorf("unexpected generation ID %q; already seen: %v", g, seen)
 				}
 				seen[g] = true
 			}

@@ -14,7 +14,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops/clusterops"
 )
 
-// asClient serves the API to a client with this certificate.
+// asClient returns clients whose calls are made with the given certificate.
 func (w *world) asClient(serial, name string) *world {
 	w.t.Helper()
 	remote := &world{t: w.t, local: w.local}
@@ -26,8 +26,8 @@ func (w *world) asClient(serial, name string) *world {
 	return remote
 }
 
-// A certificate that is revoked is refused, and what it has under way ends: a
-// console that is only listened to, and events that are only waited for.
+// A revoked certificate is rejected and its open streams end, including idle console and event
+// streams.
 func TestRevokedClient(t *testing.T) {
 	w := newWorld(t)
 	for serial, name := range map[string]string{"1": "alice", "2": "alice", "3": "bob"} {
@@ -53,15 +53,15 @@ func TestRevokedClient(t *testing.T) {
 	res, err := bob.cluster.RevokeClient(t.Context(), connect.NewRequest(&argonv1.RevokeClientRequest{Client: "alice"}))
 	w.must(err)
 	if n := len(res.Msg.GetRevoked()); n != 2 {
-		t.Errorf("%d revoked", n)
+		t.Errorf("%d certificates revoked, want 2", n)
 	}
 	for events.Receive() {
 	}
 	if events.Err() == nil {
-		t.Error("the events end as if they were all")
+		t.Error("event stream ended without an error")
 	}
 	if _, err := console.Receive(); err == nil {
-		t.Error("the console goes on")
+		t.Error("console stream is still open")
 	}
 	wantError(t, status(alice), connect.CodePermissionDenied, "revoked")
 	w.must(status(bob))
@@ -70,10 +70,11 @@ func TestRevokedClient(t *testing.T) {
 	w.must(err)
 	for _, c := range list.Msg.GetClients() {
 		if revoked := c.GetRevoked() != nil; revoked != (c.GetClient() == "alice") || revoked && c.GetRevokedBy() != "client bob" {
-			t.Errorf("listed: %v", c)
+			t.Errorf("unexpected list entry: %v", c)
 		}
 	}
-	// By its serial number, also one's own; the socket is always open.
+	// A client can revoke by serial number, including its own certificate. The admin socket keeps
+	// working.
 	_, err = bob.cluster.RevokeClient(t.Context(), connect.NewRequest(&argonv1.RevokeClientRequest{Client: "3"}))
 	w.must(err)
 	w.must(w.view.Sync(t.Context()))
@@ -83,8 +84,8 @@ func TestRevokedClient(t *testing.T) {
 	wantError(t, err, connect.CodeNotFound, "[LIST client]")
 }
 
-// A certificate from before they were written down is listed once it is used, and
-// can be revoked.
+// A certificate that was issued before certificates were recorded is listed after its first use,
+// and can be revoked.
 func TestUnrecordedClient(t *testing.T) {
 	w := newWorld(t)
 	old := w.asClient("9", "dave")
@@ -96,7 +97,7 @@ func TestUnrecordedClient(t *testing.T) {
 	list, err := w.cluster.ListClients(t.Context(), connect.NewRequest(&argonv1.ListClientsRequest{}))
 	w.must(err)
 	if c := list.Msg.GetClients(); len(c) != 1 || c[0].GetClient() != "dave" || c[0].GetSerial() != "9" {
-		t.Errorf("listed: %v", c)
+		t.Errorf("unexpected client list: %v", c)
 	}
 	_, err = w.cluster.RevokeClient(t.Context(), connect.NewRequest(&argonv1.RevokeClientRequest{Client: "dave"}))
 	w.must(err)

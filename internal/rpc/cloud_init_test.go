@@ -30,16 +30,16 @@ func TestFirstBoot(t *testing.T) {
 	m, err := w.parts.Store.Whole(t.Context(), record())
 	w.must(err)
 	if b := m.GetSpec().GetCloudInit(); b.GetRevision() != 1 || b.GetPasswordHash() != "$6$a$b" || !bytes.Equal(b.GetUserData(), boot.GetUserData()) {
-		t.Errorf("recorded: %v", b)
+		t.Errorf("unexpected stored cloud-init: %v", b)
 	}
 	if n := m.GetSpec().GetNetworks(); m.GetSpec().GetFirmware() != argonv1.Firmware_FIRMWARE_UEFI || len(n) != 2 || n[0].GetMac() == n[1].GetMac() || !strings.HasPrefix(n[0].GetMac(), "52:54:00:") {
-		t.Errorf("recorded: %v, %v", m.GetSpec().GetFirmware(), m.GetSpec().GetNetworks())
+		t.Errorf("unexpected stored firmware or NICs: %v, %v", m.GetSpec().GetFirmware(), m.GetSpec().GetNetworks())
 	}
 	list, err := call(t, w.machines.ListMachines, &argonv1.ListMachinesRequest{})
 	w.must(err)
 	for _, shown := range []*argonv1.Machine{res.GetMachine().GetMachine(), list.GetMachines()[0].GetMachine()} {
 		if b := shown.GetSpec().GetCloudInit(); b.GetUser() != "alice" || b.GetPasswordHash() != "" || b.GetUserData() != nil || b.GetNetworkConfig() != nil || b.GetContentId() != "" {
-			t.Errorf("shown: %v", b)
+			t.Errorf("unexpected cloud-init in the response: %v", b)
 		}
 	}
 	set := func(b *argonv1.CloudInit, revision uint32) {
@@ -50,9 +50,9 @@ func TestFirstBoot(t *testing.T) {
 			t.Errorf("revision %d, want %d", got, revision)
 		}
 	}
-	set(boot, 1) // the same again
+	set(boot, 1) // An identical configuration keeps the revision.
 	set(&argonv1.CloudInit{User: "bob"}, 2)
-	// What the catalog keeps can't be had by naming it.
+	// A caller cannot obtain stored content by naming its ID.
 	set(&argonv1.CloudInit{User: "bob", ContentId: m.GetSpec().GetCloudInit().GetContentId()}, 2)
 	set(nil, 0)
 
@@ -65,7 +65,7 @@ func TestFirstBoot(t *testing.T) {
 	wantError(t, err, connect.CodeInvalidArgument, "at most 65536")
 }
 
-// A machine can have a disk from an image and volumes behind it.
+// A machine can have a boot disk from an image, followed by existing volumes.
 func TestSeveralDisks(t *testing.T) {
 	w := newWorld(t)
 	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*ops.MiB))
@@ -76,11 +76,11 @@ func TestSeveralDisks(t *testing.T) {
 	res, err := call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "web", Image: "debian", Spec: &argonv1.MachineSpec{VolumeIds: []string{"data"}}})
 	w.must(err)
 	if got := strings.Join(res.GetMachine().GetVolumeNames(), " "); got != "web data" {
-		t.Errorf("its disks are %s", got)
+		t.Errorf("disks = %s", got)
 	}
 }
 
-// A machine may come with its hardware addresses; nobody gets another one's.
+// A machine can be created with explicit MAC addresses, but not with another machine's.
 func TestHardwareAddresses(t *testing.T) {
 	w := newWorld(t)
 	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*ops.MiB))
@@ -99,10 +99,10 @@ func TestHardwareAddresses(t *testing.T) {
 		code connect.Code
 		says string
 	}{
-		{[]string{"00:50:56:aa:bb:cc"}, connect.CodeFailedPrecondition, "machine a has the hardware address"},
-		{[]string{"01:50:56:aa:bb:cc"}, connect.CodeInvalidArgument, "not the hardware address of a network card"},
-		{[]string{"nonsense"}, connect.CodeInvalidArgument, "not the hardware address"},
-		{[]string{"00:50:56:00:00:01", "00-50-56-00-00-01"}, connect.CodeInvalidArgument, "given twice"},
+		{[]string{"00:50:56:aa:bb:cc"}, connect.CodeFailedPrecondition, "machine a has MAC address"},
+		{[]string{"01:50:56:aa:bb:cc"}, connect.CodeInvalidArgument, "want a unicast address"},
+		{[]string{"nonsense"}, connect.CodeInvalidArgument, "invalid MAC address"},
+		{[]string{"00:50:56:00:00:01", "00-50-56-00-00-01"}, connect.CodeInvalidArgument, "duplicate MAC address"},
 	} {
 		_, err := create("b", c.macs...)
 		wantError(t, err, c.code, c.says)
@@ -112,7 +112,7 @@ func TestHardwareAddresses(t *testing.T) {
 	of := nics("00:50:56:aa:bb:cc", "00:50:56:00:00:01")
 	warnings := networkops.ClearDuplicateMACs(st, of)
 	if of[0].GetMac() != "" || of[1].GetMac() != "00:50:56:00:00:01" || len(warnings) != 1 {
-		t.Errorf("of an import: %v, %q", of, warnings)
+		t.Errorf("after ClearDuplicateMACs: %v, warnings %q", of, warnings)
 	}
 }
 

@@ -8,7 +8,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// What a stopped machine printed last is read where it ran last.
+// A stopped machine's console log is read from the server that last ran it.
 func TestReadConsoleLog(t *testing.T) {
 	w := newWorld(t)
 	for id, m := range map[string]*argonv1.Machine{

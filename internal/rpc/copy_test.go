@@ -12,8 +12,8 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
-// A copy has disks of its own, made of a snapshot of the other's, which goes unless
-// they stay clones of it.
+// A clone has its own disks, created from a snapshot of the source's disks. The snapshot is removed
+// unless the clone is linked.
 func TestCopyMachine(t *testing.T) {
 	w := newWorld(t)
 	w.agents()
@@ -25,7 +25,7 @@ func TestCopyMachine(t *testing.T) {
 		return call(t, w.machines.CopyMachine, &argonv1.CopyMachineRequest{Name: name, Copy: as, Linked: linked, Stopped: true})
 	}
 	_, err = duplicate("web", "web", false)
-	wantError(t, err, connect.CodeAlreadyExists, "exists already")
+	wantError(t, err, connect.CodeAlreadyExists, "already exists")
 	_, err = duplicate("nope", "x", false)
 	wantError(t, err, connect.CodeNotFound, "nope")
 	_, err = duplicate("web", "root", false)
@@ -44,7 +44,7 @@ func TestCopyMachine(t *testing.T) {
 		return removing, kept
 	}
 	if removing, kept := snapshots(); removing+kept > 0 {
-		t.Errorf("a copy that failed leaves %d snapshots", removing+kept)
+		t.Errorf("failed clone left %d snapshots", removing+kept)
 	}
 	for _, linked := range []bool{false, true} {
 		name := map[bool]string{false: "whole", true: "linked"}[linked]
@@ -52,21 +52,21 @@ func TestCopyMachine(t *testing.T) {
 		w.must(err)
 		m := res.GetMachine().GetMachine()
 		if m.GetSpec().GetCpus() != 2 || len(m.GetSpec().GetPorts()) > 0 || strings.Join(res.GetMachine().GetVolumeNames(), " ") != name || len(res.GetNotes()) == 0 {
-			t.Errorf("it is %v", res)
+			t.Errorf("unexpected clone: %v", res)
 		}
 		st, err := w.parts.CurrentState(t.Context())
 		w.must(err)
 		v, _ := ops.ByName(&st.Volumes, name)
 		if v.GetOwnerMachineId() != m.GetMeta().GetId() || v.GetBase().GetVolumeId() == "" || v.GetBase().GetFlattening() == linked {
-			t.Errorf("its disk is %v", v)
+			t.Errorf("unexpected clone disk: %v", v)
 		}
 	}
 	if removing, kept := snapshots(); removing != 1 || kept != 1 {
-		t.Errorf("%d snapshots go, %d stay, want one of each", removing, kept)
+		t.Errorf("%d snapshots being removed and %d kept, want one of each", removing, kept)
 	}
 }
 
-// A disk that the guest is about to let go of is no part of the copy.
+// A disk that is being detached is not cloned.
 func TestCopyWithoutDetached(t *testing.T) {
 	w := newWorld(t)
 	w.agents()
@@ -86,6 +86,6 @@ func TestCopyWithoutDetached(t *testing.T) {
 	res, err := call(t, w.machines.CopyMachine, &argonv1.CopyMachineRequest{Name: "web", Copy: "twin", Stopped: true})
 	w.must(err)
 	if got := res.GetMachine().GetVolumeNames(); len(got) != 1 {
-		t.Errorf("it has disks %v", got)
+		t.Errorf("clone has disks %v, want one", got)
 	}
 }

@@ -9,21 +9,21 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
-// A cluster is made with a network, if its server can have some. Machines are in it that are
-// told nothing else.
+// A new cluster gets a default network if its server supports networks. Machines join it unless
+// they specify otherwise.
 func TestFirstNetwork(t *testing.T) {
 	for _, test := range []struct {
 		name    string
 		can     bool
 		subnets []string
-		want    string // the network's first subnet; empty: there is none
+		want    string // the network's first subnet, or empty for no network
 		fails   string
 	}{
 		{name: "usual", can: true, want: "10.128.0.0/16"},
 		{name: "another subnet", can: true, subnets: []string{"10.20.0.0/24"}, want: "10.20.0.0/24"},
 		{name: "none", can: true, subnets: []string{"none"}},
-		{name: "not possible"},
-		{name: "no subnet", can: true, subnets: []string{"10.20.0.1"}, fails: "is no subnet"},
+		{name: "networks unsupported"},
+		{name: "invalid subnet", can: true, subnets: []string{"10.20.0.1"}, fails: "invalid subnet"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			w := newWorld(t)
@@ -55,7 +55,7 @@ func TestFirstNetwork(t *testing.T) {
 				got += n.GetNetwork().GetSpec().GetOverlay().GetSubnets()[0]
 			}
 			if got != test.want {
-				t.Errorf("the cluster begins with the subnet %q, want %q", got, test.want)
+				t.Errorf("initial subnet = %q, want %q", got, test.want)
 			}
 		})
 	}

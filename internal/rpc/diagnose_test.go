@@ -15,7 +15,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// diagnose gathers the files that a server tells.
+// diagnose collects the files that a server returns.
 func (w *world) diagnose(req *argonv1.DiagnoseRequest) (files map[string][]byte, problems []string, err error) {
 	w.t.Helper()
 	stream, err := w.servers.Diagnose(w.t.Context(), connect.NewRequest(req))
@@ -32,7 +32,7 @@ func (w *world) diagnose(req *argonv1.DiagnoseRequest) (files map[string][]byte,
 	return files, problems, stream.Err()
 }
 
-// plant puts secrets where there can be any: in a machine's first boot, an image's
+// plantSecrets puts secrets everywhere they can occur: in a machine's cloud-init data, an image's
 // source, an event and the log.
 func (w *world) plant() {
 	w.t.Helper()
@@ -60,7 +60,7 @@ func TestDiagnose(t *testing.T) {
 	}
 	for file, want := range map[string]string{
 		"about.json": `"version": "test"`, "argon.log": "fetch https://x/y refused", "metrics.txt": "argon_guests 1",
-		"goroutines.txt": "TestDiagnose", "heap.pprof": "\x1f\x8b", // it is compressed
+		"goroutines.txt": "TestDiagnose", "heap.pprof": "\x1f\x8b", // gzip magic number
 		"records/machines.json": "alice", "records/images.json": "debian", "records/servers.json": "127.0.0.1",
 		"records/checkpoints.json": `"c"`, "records/cluster.json": "test", "records/events.json": "https://x/y is not there", "records/volumes.json": "",
 	} {
@@ -68,7 +68,7 @@ func TestDiagnose(t *testing.T) {
 			t.Errorf("%s lacks %q: %.300s", file, want, files[file])
 		}
 		if bytes.Contains(files[file], []byte("CRET")) {
-			t.Errorf("%s has a secret: %.300s", file, files[file])
+			t.Errorf("%s contains a secret: %.300s", file, files[file])
 		}
 	}
 	if !bytes.Contains(files["records/machines.json"], []byte("DB_PASSWORD=REDACTED")) {
@@ -77,14 +77,14 @@ func TestDiagnose(t *testing.T) {
 	if len(files["argon.log"]) < 400_000 {
 		t.Errorf("the log has %d bytes", len(files["argon.log"]))
 	}
-	// It is for when the cluster does not work.
+	// Diagnose must work without a functioning cluster.
 	w.local.parts = nil
 	if files, _, err = w.diagnose(&argonv1.DiagnoseRequest{Records: true}); err != nil || len(files["argon.log"]) == 0 || len(files["records/servers.json"]) > 0 {
-		t.Errorf("before there is a cluster: %v, %v", slices.Sorted(maps.Keys(files)), err)
+		t.Errorf("without a cluster: %v, %v", slices.Sorted(maps.Keys(files)), err)
 	}
 }
 
-// Another server is asked in turn, and one that does not answer is an error.
+// The call is forwarded to another server, and fails if that server is unreachable.
 func TestDiagnoseAnother(t *testing.T) {
 	w := newWorld(t)
 	there := *w.parts
@@ -101,15 +101,15 @@ func TestDiagnoseAnother(t *testing.T) {
 	wantError(t, err, connect.CodeUnavailable, "connection refused")
 }
 
-// A field that is called like a secret is marked as one, or stands here with the reason
-// why it is none.
+// Every field whose name suggests a secret is either marked debug_redact or listed here with the
+// reason why it is public.
 func TestSecretsAreMarked(t *testing.T) {
 	public := map[string]string{
-		"ca_certificate_pem": "all servers show it", "other_ca_certificate_pem": "all servers show it", "former_ca_certificates_pem": "all servers show them", "succession_certificates_pem": "all servers show them",
-		"certificate_serial": "it names a certificate",
-		"public_key":         "all servers show it",
-		"secret_key_id":      "it names a key", "key_id": "it names a key",
-		"next_secret_key_id": "it names a key", "former_secret_key_id": "it names a key", "forgotten_secret_key_ids": "they name keys",
+		"ca_certificate_pem": "published by every server", "other_ca_certificate_pem": "published by every server", "former_ca_certificates_pem": "published by every server", "succession_certificates_pem": "published by every server",
+		"certificate_serial": "identifies a certificate",
+		"public_key":         "published by every server",
+		"secret_key_id":      "identifies a key", "key_id": "identifies a key",
+		"next_secret_key_id": "identifies a key", "former_secret_key_id": "identifies a key", "forgotten_secret_key_ids": "identify keys",
 	}
 	secret := regexp.MustCompile(`secret|passw|token|hash|key|user_data|private|credential|certificate|network_config`)
 	var records []protoreflect.MessageDescriptor
@@ -138,6 +138,6 @@ func TestSecretsAreMarked(t *testing.T) {
 		}
 	}
 	if found < 8 {
-		t.Errorf("only %d fields are called like secrets", found)
+		t.Errorf("only %d fields have names that suggest secrets", found)
 	}
 }

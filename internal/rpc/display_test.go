@@ -20,8 +20,7 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// fakeGuests has one guest, of the machine that runs. Its screen sends back what
-// it gets.
+// fakeGuests has a single guest, for the running machine. Its display echoes its input.
 type fakeGuests struct {
 	resets int
 	mu     sync.Mutex
@@ -74,7 +73,7 @@ func (f *fakeGuests) Thaw(context.Context, string) error {
 	return nil
 }
 
-// withMachine is a world with a machine that runs on the server that is asked.
+// withMachine returns a world with a machine that runs on the local server.
 func withMachine(t *testing.T) (*world, *fakeGuests) {
 	t.Helper()
 	w := newWorld(t)
@@ -123,13 +122,14 @@ func TestScreenshot(t *testing.T) {
 	}
 }
 
-// The browser's way to a screen: the same bytes, and the same rights.
+// The WebSocket display endpoint carries the same bytes and enforces the same permissions as the
+// RPC.
 func TestWebDisplay(t *testing.T) {
 	w, _ := withMachine(t)
 	api := New(w.local, w.parts.Log)
 	server := httptest.NewServer(ForSocket(api.Handler()))
 	defer server.Close()
-	closed := httptest.NewServer(api.Handler()) // nobody has a right
+	closed := httptest.NewServer(api.Handler()) // no authenticated caller
 	defer closed.Close()
 
 	c, _, err := websocket.Dial(t.Context(), server.URL+"/vnc?machine=web", &websocket.DialOptions{Subprotocols: []string{"binary"}})
@@ -147,10 +147,10 @@ func TestWebDisplay(t *testing.T) {
 		origin string
 		status int
 	}{
-		"without a right":  {closed.URL + "/vnc?machine=web", "", http.StatusUnauthorized},
-		"another's page":   {server.URL + "/vnc?machine=web", "https://evil.example", http.StatusForbidden},
+		"unauthenticated":  {closed.URL + "/vnc?machine=web", "", http.StatusUnauthorized},
+		"cross-origin":     {server.URL + "/vnc?machine=web", "https://evil.example", http.StatusForbidden},
 		"no such machine":  {server.URL + "/vnc?machine=none", "", http.StatusNotFound},
-		"one that is off":  {server.URL + "/vnc?machine=off", "", http.StatusConflict},
+		"stopped machine":  {server.URL + "/vnc?machine=off", "", http.StatusConflict},
 		"no machine named": {server.URL + "/vnc", "", http.StatusNotFound},
 	} {
 		header := http.Header{}
@@ -160,7 +160,7 @@ func TestWebDisplay(t *testing.T) {
 		conn, res, err := websocket.Dial(t.Context(), c.url, &websocket.DialOptions{HTTPHeader: header})
 		if err == nil {
 			_ = conn.CloseNow()
-			t.Errorf("%s: it was let in", name)
+			t.Errorf("%s: connection was accepted", name)
 			continue
 		}
 		if res == nil || res.StatusCode != c.status {
@@ -169,7 +169,7 @@ func TestWebDisplay(t *testing.T) {
 	}
 }
 
-// File systems rest until the caller is gone, and go on whatever happens.
+// File systems stay frozen until the caller disconnects, and are always thawed.
 func TestQuiesce(t *testing.T) {
 	w, guests := withMachine(t)
 	ctx, cancel := context.WithCancel(t.Context())
@@ -184,11 +184,11 @@ func TestQuiesce(t *testing.T) {
 	<-thawed
 	_ = stream.Close()
 
-	guests.calls, guests.freeze = nil, errors.New("it does not")
+	guests.calls, guests.freeze = nil, errors.New("freeze failed")
 	stream, err = w.machines.QuiesceMachine(t.Context(), connect.NewRequest(&argonv1.QuiesceMachineRequest{Name: "web"}))
 	w.must(err)
 	if stream.Receive() || stream.Err() == nil || strings.Join(guests.calls, " ") != "freeze thaw" {
-		t.Errorf("a freeze that fails: %v, %v", stream.Err(), guests.calls)
+		t.Errorf("after a failed freeze: error %v, calls %v", stream.Err(), guests.calls)
 	}
 	_ = stream.Close()
 }
@@ -202,12 +202,12 @@ func TestQuiesced(t *testing.T) {
 		quiet      bool
 		calls      string
 	}{
-		"rests":          {nil, nil, "A", true, "freeze do thaw"},
-		"do fails":       {nil, boom, "A", true, "freeze do thaw"},
-		"freeze fails":   {boom, nil, "A", false, "freeze thaw do"},
-		"no agent":       {hypervisor.ErrNoAgent, nil, "A", false, "freeze do"},
-		"does not run":   {nil, nil, "", false, "do"},
-		"no guest there": {fs.ErrNotExist, nil, "A", false, "freeze do"},
+		"rests":        {nil, nil, "A", true, "freeze do thaw"},
+		"do fails":     {nil, boom, "A", true, "freeze do thaw"},
+		"freeze fails": {boom, nil, "A", false, "freeze thaw do"},
+		"no agent":     {hypervisor.ErrNoAgent, nil, "A", false, "freeze do"},
+		"not running":  {nil, nil, "", false, "do"},
+		"no guest":     {fs.ErrNotExist, nil, "A", false, "freeze do"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			guests.calls, guests.freeze = nil, c.freeze
@@ -216,7 +216,7 @@ func TestQuiesced(t *testing.T) {
 				return c.do
 			})
 			if quiet := notQuiet == nil; quiet != c.quiet || !errors.Is(err, c.do) || strings.Join(guests.calls, " ") != c.calls {
-				t.Errorf("quiet %v, %v, %v", quiet, err, guests.calls)
+				t.Errorf("quiesced = %v, error %v, calls %v", quiet, err, guests.calls)
 			}
 		})
 	}

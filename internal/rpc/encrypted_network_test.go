@@ -10,8 +10,8 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
-// TestEncryptedNetworks: a network is encrypted if all servers' kernels do that, or if somebody
-// says so and all servers can.
+// A network is encrypted by default if all servers have kernel WireGuard, and on request if all
+// servers support encryption.
 func TestEncryptedNetworks(t *testing.T) {
 	w := newWorld(t)
 	encrypt := func(id string, e *argonv1.Encryption) {
@@ -49,10 +49,10 @@ func TestEncryptedNetworks(t *testing.T) {
 	} {
 		encrypt("B", tt.b)
 		if got, err := create(tt.asked); err != nil || got != tt.want {
-			t.Errorf("a server has %v; %v is asked for: %v, %v", tt.b, tt.asked, got, err)
+			t.Errorf("server encryption %v, requested %v: got %v, %v", tt.b, tt.asked, got, err)
 		}
 	}
 	if _, err := create(yes); whyNot(err) != ops.ReasonUnsuitable || !strings.Contains(err.Error(), "server b ") {
-		t.Errorf("a server that can't encrypt: %v", err)
+		t.Errorf("with a server that cannot encrypt: %v", err)
 	}
 }

@@ -13,7 +13,7 @@ import (
 )
 
 func addDetail(err *connect.Error, detail *argonv1.ErrorDetail) {
-	if d, failed := connect.NewErrorDetail(detail); failed == nil { // it always can be encoded
+	if d, failed := connect.NewErrorDetail(detail); failed == nil { // Encoding cannot fail.
 		err.AddDetail(d)
 	}
 }
@@ -30,7 +30,7 @@ func (a *API) asConnect(ctx context.Context, procedure string, err error) error 
 	}
 	reason := ops.Classify(ctx, err)
 	if reason == ops.ReasonInternal {
-		a.log.Error("a call failed", "procedure", procedure, "err", err)
+		a.log.Error("RPC failed", "procedure", procedure, "err", err)
 	}
 	return toConnect(ops.Errorf(reason, "%s", strings.Join(strings.Fields(err.Error()), " ")).Suggest(ops.RemediesOf(err)...))
 }

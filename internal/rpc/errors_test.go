@@ -20,8 +20,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
-// TestErrorsHaveReasons: the API's errors are made where they get a reason, and
-// nowhere else.
+// API errors are created only by constructors that attach a reason code.
 func TestErrorsHaveReasons(t *testing.T) {
 	files, err := fs.Glob(os.DirFS("."), "*.go")
 	if err != nil {
@@ -47,8 +46,7 @@ func TestErrorsHaveReasons(t *testing.T) {
 	}
 }
 
-// TestReasonsArrive: callers see the reason of whatever a handler returns, and what
-// it is about.
+// Callers receive the reason code and the affected resource of any error that a handler returns.
 func TestReasonsArrive(t *testing.T) {
 	w := newWorld(t)
 	w.must(w.parts.Store.Machines.Create(t.Context(), &argonv1.Machine{
@@ -60,7 +58,7 @@ func TestReasonsArrive(t *testing.T) {
 	images, err := w.as(serverB).images.FetchImage(t.Context(), connect.NewRequest(&argonv1.FetchImageRequest{Id: "none"}))
 	w.must(err)
 	for images.Receive() {
-		t.Error("an image that there is not")
+		t.Error("received data for a missing image")
 	}
 	defer images.Close()
 	for _, tt := range []struct {

@@ -30,8 +30,8 @@ func within(subnet string) *argonv1.FirewallPeer {
 
 type parties = []*argonv1.FirewallPeer
 
-// newFirewall is a world with machines web and db in network shop, desk in the LAN office, and
-// alone in none.
+// newFirewall returns a world with machines web and db in network shop, desk in the bridged network
+// office, and alone in no network.
 func newFirewall(t *testing.T) *world {
 	w := newWorld(t)
 	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*ops.MiB))
@@ -57,7 +57,7 @@ func (w *world) createRule(name string, s *argonv1.FirewallRuleSpec) (*argonv1.F
 	return res.GetRule(), err
 }
 
-// order lists the rules as they are asked.
+// order lists the rules in evaluation order.
 func (w *world) order(network string) string {
 	w.t.Helper()
 	res, err := call(w.t, w.firewall.ListFirewallRules, &argonv1.ListFirewallRulesRequest{Network: network})
@@ -76,52 +76,52 @@ func TestFirewallRules(t *testing.T) {
 	app, err := w.createRule("app", &argonv1.FirewallRuleSpec{NetworkId: "shop", Action: allows, To: parties{called("db")}, From: parties{labelled("role=app"), within("192.0.2.7")}})
 	w.must(err)
 	if got := fmt.Sprint(app.GetNetwork(), app.GetFrom(), app.GetTo(), app.GetMachines()); got != "shop[label:role=app 192.0.2.7/32] [db] [db]" {
-		t.Errorf("it is shown as %s", got)
+		t.Errorf("rule view = %s", got)
 	}
 	if idle := app.GetInactiveReasons(); len(idle) != 1 || !strings.Contains(idle[0], "rule last") {
-		t.Errorf("behind one that fits all: %q", idle)
+		t.Errorf("inactive reasons for a shadowed rule = %q", idle)
 	}
 	set := func(name string, spec *argonv1.FirewallRuleSpec, paths ...string) (*argonv1.FirewallRuleView, error) {
 		res, err := call(t, w.firewall.SetFirewallRule, &argonv1.SetFirewallRuleRequest{Name: name, Spec: spec, UpdateMask: &fieldmaskpb.FieldMask{Paths: paths}})
 		return res.GetRule(), err
 	}
 	if _, err := set("app", &argonv1.FirewallRuleSpec{Priority: 10}, "priority"); whyNot(err) != ops.ReasonInUse {
-		t.Errorf("a priority that is taken: %v", err)
+		t.Errorf("duplicate priority: %v", err)
 	}
 	if _, err := set("app", &argonv1.FirewallRuleSpec{NetworkId: "office"}, "network_id"); whyNot(err) != ops.ReasonInvalid {
-		t.Errorf("another network: %v", err)
+		t.Errorf("changing the network: %v", err)
 	}
 	app, err = set("app", &argonv1.FirewallRuleSpec{Priority: 5, From: parties{labelled("role=app")}}, "priority", "from")
 	w.must(err)
 	if idle := app.GetInactiveReasons(); w.order("shop") != "app5 last10" || w.order("office") != "" || len(idle) != 1 || !strings.Contains(idle[0], "label:role=app") {
-		t.Errorf("in the order %s; a label that nobody has: %q", w.order(""), idle)
+		t.Errorf("rule order %s; inactive reasons for an unused label: %q", w.order(""), idle)
 	}
 	_, err = call(t, w.machines.SetMachine, &argonv1.SetMachineRequest{Name: "web", Labels: map[string]string{"role": "app"}})
 	w.must(err)
 	shown, err := call(t, w.firewall.GetFirewallRule, &argonv1.GetFirewallRuleRequest{Name: "app"})
 	if w.must(err); len(shown.GetRule().GetInactiveReasons()) > 0 {
-		t.Errorf("a label that web has: %q", shown.GetRule().GetInactiveReasons())
+		t.Errorf("inactive reasons for a label that web has: %q", shown.GetRule().GetInactiveReasons())
 	}
 	if _, err := call(t, w.firewall.SetFirewallRule, &argonv1.SetFirewallRuleRequest{Name: "app", Revision: 1}); whyNot(err) != ops.ReasonConflict {
-		t.Errorf("a change of what somebody has changed: %v", err)
+		t.Errorf("update with a stale revision: %v", err)
 	}
 
 	w.machineGoes("db")
 	app, err = set("app", &argonv1.FirewallRuleSpec{Ports: []*argonv1.PortRange{{First: 80}}}, "ports")
 	if w.must(err); len(app.GetMachines()) > 0 || len(app.GetInactiveReasons()) == 0 {
-		t.Errorf("a rule for a machine that is gone is about %v: %q", app.GetMachines(), app.GetInactiveReasons())
+		t.Errorf("rule for a removed machine matches %v; inactive reasons: %q", app.GetMachines(), app.GetInactiveReasons())
 	}
 	w.machineGoes("web")
 	_, err = call(t, w.networks.RemoveNetwork, &argonv1.RemoveNetworkRequest{Name: "shop"})
 	if whyNot(err) != ops.ReasonInUse || !strings.Contains(err.Error(), "firewall rules app, last") {
-		t.Errorf("a network that has rules goes: %v", err)
+		t.Errorf("removing a network with rules: %v", err)
 	}
 	for _, name := range []string{"app", "last"} {
 		_, err := call(t, w.firewall.RemoveFirewallRule, &argonv1.RemoveFirewallRuleRequest{Name: name})
 		w.must(err)
 	}
 	if _, err = call(t, w.firewall.GetFirewallRule, &argonv1.GetFirewallRuleRequest{Name: "app"}); whyNot(err) != ops.ReasonNotFound {
-		t.Errorf("a rule that is gone: %v", err)
+		t.Errorf("getting a removed rule: %v", err)
 	}
 	_, err = call(t, w.networks.RemoveNetwork, &argonv1.RemoveNetworkRequest{Name: "shop"})
 	w.must(err)
@@ -142,21 +142,21 @@ func TestRulesThatAreNone(t *testing.T) {
 		spec *argonv1.FirewallRuleSpec
 		want argonv1.ErrorReason
 	}{
-		"no network":                {&argonv1.FirewallRuleSpec{Action: denies}, ops.ReasonInvalid},
-		"a network that is none":    {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "none"}, ops.ReasonNotFound},
-		"neither allow nor deny":    {&argonv1.FirewallRuleSpec{NetworkId: "shop"}, ops.ReasonInvalid},
-		"a priority that is taken":  {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", Priority: 7}, ops.ReasonInUse},
-		"a machine that is none":    {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", To: parties{called("none")}}, ops.ReasonNotFound},
-		"one in no network":         {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", From: parties{called("alone")}}, ops.ReasonUnsuitable},
-		"one in another":            {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", To: parties{called("desk")}}, ops.ReasonUnsuitable},
-		"a label without a value":   {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", To: parties{labelled("role")}}, ops.ReasonInvalid},
-		"a subnet for a machine":    {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", To: parties{within("10.7.0.2")}}, ops.ReasonInvalid},
-		"likewise on the way out":   {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", Egress: true, From: parties{within("10.7.0.2")}}, ops.ReasonInvalid},
-		"no subnet":                 {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", From: parties{within("10.7.0.2/24")}}, ops.ReasonInvalid},
-		"nobody":                    {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", From: parties{{}}}, ops.ReasonInvalid},
-		"ports of ICMP":             {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", Protocol: argonv1.FirewallProtocol_FIREWALL_PROTOCOL_ICMP, Ports: []*argonv1.PortRange{{First: 1}}}, ops.ReasonInvalid},
-		"ports upside down":         {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", Ports: []*argonv1.PortRange{{First: 2, Last: 1}}}, ops.ReasonInvalid},
-		"others in a LAN by labels": {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "office", To: parties{called("desk")}, From: parties{labelled("role=app")}}, ops.ReasonInvalid},
+		"no network":                           {&argonv1.FirewallRuleSpec{Action: denies}, ops.ReasonInvalid},
+		"unknown network":                      {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "none"}, ops.ReasonNotFound},
+		"neither allow nor deny":               {&argonv1.FirewallRuleSpec{NetworkId: "shop"}, ops.ReasonInvalid},
+		"duplicate priority":                   {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", Priority: 7}, ops.ReasonInUse},
+		"unknown machine":                      {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", To: parties{called("none")}}, ops.ReasonNotFound},
+		"machine in no network":                {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", From: parties{called("alone")}}, ops.ReasonUnsuitable},
+		"machine in another network":           {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", To: parties{called("desk")}}, ops.ReasonUnsuitable},
+		"a label without a value":              {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", To: parties{labelled("role")}}, ops.ReasonInvalid},
+		"subnet as ingress destination":        {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", To: parties{within("10.7.0.2")}}, ops.ReasonInvalid},
+		"subnet as egress source":              {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", Egress: true, From: parties{within("10.7.0.2")}}, ops.ReasonInvalid},
+		"invalid subnet":                       {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", From: parties{within("10.7.0.2/24")}}, ops.ReasonInvalid},
+		"nobody":                               {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", From: parties{{}}}, ops.ReasonInvalid},
+		"ports with ICMP":                      {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", Protocol: argonv1.FirewallProtocol_FIREWALL_PROTOCOL_ICMP, Ports: []*argonv1.PortRange{{First: 1}}}, ops.ReasonInvalid},
+		"reversed port range":                  {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", Ports: []*argonv1.PortRange{{First: 2, Last: 1}}}, ops.ReasonInvalid},
+		"label as source in a bridged network": {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "office", To: parties{called("desk")}, From: parties{labelled("role=app")}}, ops.ReasonInvalid},
 	} {
 		if _, err := w.createRule("bad", tt.spec); whyNot(err) != tt.want {
 			t.Errorf("%s: %v, want %v", what, err, tt.want)
@@ -165,11 +165,11 @@ func TestRulesThatAreNone(t *testing.T) {
 	_, err = w.createRule("office", &argonv1.FirewallRuleSpec{Action: denies, NetworkId: "office", To: parties{called("desk")}, From: parties{within("192.0.2.0/24")}})
 	w.must(err)
 	if _, err := w.createRule("first", &argonv1.FirewallRuleSpec{NetworkId: "shop", Action: denies}); whyNot(err) != ops.ReasonExists {
-		t.Errorf("a name that is taken: %v", err)
+		t.Errorf("duplicate name: %v", err)
 	}
 }
 
-// TestRulesForNobody: a rule that names addresses from where nobody ever comes is shown as idle.
+// A rule is reported as inactive if no traffic can come from the addresses that it names.
 func TestRulesForNobody(t *testing.T) {
 	w := newFirewall(t)
 	for name, spec := range map[string]*argonv1.NetworkSpec{
@@ -182,7 +182,7 @@ func TestRulesForNobody(t *testing.T) {
 	w.must(err)
 	for from, want := range map[string]string{
 		"shop 10.8.0.7":                "10.8.0.7/32 is in network lab",
-		"shop 10.8.0.7 192.0.2.7":      "", // the other one may come
+		"shop 10.8.0.7 192.0.2.7":      "", // The second address is reachable.
 		"shop 10.7.0.99":               "",
 		"shop 10.0.0.0/8":              "",
 		"cellar 192.0.2.7 10.8.0.0/24": "isolated",
@@ -196,13 +196,13 @@ func TestRulesForNobody(t *testing.T) {
 		v, err := w.createRule("rule", spec)
 		w.must(err)
 		if got := strings.Join(v.GetInactiveReasons(), "; "); (got == "") != (want == "") || !strings.Contains(got, want) {
-			t.Errorf("from %s: idle as %q, want %q", from, got, want)
+			t.Errorf("from %s: inactive reasons %q, want %q", from, got, want)
 		}
 		_, err = call(t, w.firewall.RemoveFirewallRule, &argonv1.RemoveFirewallRuleRequest{Name: "rule"})
 		w.must(err)
 	}
 
-	// What comes by an address outside may have its own.
+	// Traffic through a floating IP can have any source address.
 	web, err := w.store.Machines.ByName(t.Context(), "web")
 	w.must(err)
 	office, err := w.store.Networks.ByName(t.Context(), "office")
@@ -213,6 +213,6 @@ func TestRulesForNobody(t *testing.T) {
 	}))
 	v, err := w.createRule("rule", &argonv1.FirewallRuleSpec{NetworkId: "shop", Action: allows, From: parties{within("10.8.0.7")}})
 	if w.must(err); len(v.GetInactiveReasons()) > 0 {
-		t.Errorf("with an address that leads there: idle as %q", v.GetInactiveReasons())
+		t.Errorf("with a floating IP: inactive reasons %q, want none", v.GetInactiveReasons())
 	}
 }

@@ -8,7 +8,8 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
-// office has server A lead to a network outside, and makes machines in a network of Argon's.
+// office creates the bridged network office, to which only server A has a bridge, and two overlay
+// networks. It also creates the given machines, each written as NAME@NETWORK.
 func (w *world) office(machines ...string) {
 	w.t.Helper()
 	for _, id := range []string{"A", "B"} {
@@ -37,7 +38,7 @@ func (w *world) office(machines ...string) {
 	}
 }
 
-// follow makes an address, or says why it can't be.
+// createFloatingIP creates a floating IP and returns any error.
 func (w *world) follow(name, network, ip, machine string, ports ...uint32) error {
 	to := &argonv1.FloatingIPTarget{MachineId: machine}
 	for _, p := range ports {
@@ -47,7 +48,7 @@ func (w *world) follow(name, network, ip, machine string, ports ...uint32) error
 	return err
 }
 
-// An address leads to one machine, and is nobody else's.
+// A floating IP targets one machine and conflicts with every other use of its address.
 func TestAddresses(t *testing.T) {
 	w := newWorld(t)
 	w.agents()
@@ -59,28 +60,28 @@ func TestAddresses(t *testing.T) {
 		want argonv1.ErrorReason
 		says string
 	}{
-		"its name is taken":         {w.follow("site", "office", "192.0.2.60", "db"), ops.ReasonExists, "site"},
-		"the address is":            {w.follow("new", "office", "192.0.2.50", "db"), ops.ReasonInUse, "floating-ip site has 192.0.2.50"},
-		"it is a server's":          {w.follow("new", "office", "127.0.0.1", "db"), ops.ReasonInvalid, "no IP address"},
-		"it is a machine's":         {w.follow("new", "office", "10.1.0.9", "db"), ops.ReasonInUse, "network shop has"},
-		"it holds on a link only":   {w.follow("new", "office", "fe80::1", "db"), ops.ReasonInvalid, "no IP address"},
-		"two of a kind":             {w.follow("new", "office", "192.0.2.60,192.0.2.61", "db"), ops.ReasonInvalid, "one of IPv4 and one of IPv6"},
-		"one of both is taken":      {w.follow("new", "office", "192.0.2.50,2001:db8::50", "db"), ops.ReasonInUse, "floating-ip site has 192.0.2.50"},
-		"it is none":                {w.follow("new", "office", "site", "db"), ops.ReasonInvalid, "no IP address"},
-		"the port leads elsewhere":  {w.follow("new", "office", "192.0.2.60", "web", 80, 443), ops.ReasonInUse, "floating-ip site"},
-		"all ports, and some do":    {w.follow("new", "office", "192.0.2.60", "web"), ops.ReasonInUse, "already: name others"},
-		"a port twice":              {w.follow("new", "office", "192.0.2.60", "db", 80, 80), ops.ReasonInvalid, "port 80"},
-		"a port that is none":       {w.follow("new", "office", "192.0.2.60", "db", 70000), ops.ReasonInvalid, "port 70000"},
-		"no such machine":           {w.follow("new", "office", "192.0.2.60", "none"), ops.ReasonNotFound, "machine"},
-		"no such network":           {w.follow("new", "none", "192.0.2.60", "db"), ops.ReasonNotFound, "network"},
-		"a network of Argon's":      {w.follow("new", "shop", "192.0.2.60", "db"), ops.ReasonInvalid, "--bridge"},
-		"an isolated machine":       {w.follow("new", "office", "192.0.2.60", "wine"), ops.ReasonUnsuitable, "isolated"},
-		"one in the LAN itself":     {w.follow("new", "office", "192.0.2.60", "desk"), ops.ReasonUnsuitable, "no address of its own"},
-		"one behind its server":     {w.follow("new", "office", "192.0.2.60", "old"), ops.ReasonUnsuitable, "no address of its own"},
-		"its network goes":          {w.remove("office"), ops.ReasonInUse, "machine desk is still attached"},
-		"its machine goes":          {w.removeMachine("web"), ops.ReasonInUse, "mail, site"},
-		"its machine leaves":        {w.enter("web", "cellar"), ops.ReasonInUse, "is the target of floating IP"},
-		"a network with its subnet": {w.overlap("192.0.2.0/24"), ops.ReasonInUse, "floating-ip"},
+		"duplicate name":                    {w.follow("site", "office", "192.0.2.60", "db"), ops.ReasonExists, "site"},
+		"duplicate address":                 {w.follow("new", "office", "192.0.2.50", "db"), ops.ReasonInUse, "floating-ip site has 192.0.2.50"},
+		"server address":                    {w.follow("new", "office", "127.0.0.1", "db"), ops.ReasonInvalid, "not a valid host IP address"},
+		"address in a machine network":      {w.follow("new", "office", "10.1.0.9", "db"), ops.ReasonInUse, "network shop has"},
+		"link-local address":                {w.follow("new", "office", "fe80::1", "db"), ops.ReasonInvalid, "not a valid host IP address"},
+		"two addresses of one family":       {w.follow("new", "office", "192.0.2.60,192.0.2.61", "db"), ops.ReasonInvalid, "one IPv4 and one IPv6"},
+		"one of two addresses is taken":     {w.follow("new", "office", "192.0.2.50,2001:db8::50", "db"), ops.ReasonInUse, "floating-ip site has 192.0.2.50"},
+		"not an address":                    {w.follow("new", "office", "site", "db"), ops.ReasonInvalid, "not a valid host IP address"},
+		"port already forwarded":            {w.follow("new", "office", "192.0.2.60", "web", 80, 443), ops.ReasonInUse, "floating-ip site"},
+		"all ports, some already forwarded": {w.follow("new", "office", "192.0.2.60", "web"), ops.ReasonInUse, "choose other ports"},
+		"duplicate port":                    {w.follow("new", "office", "192.0.2.60", "db", 80, 80), ops.ReasonInvalid, "port 80"},
+		"invalid port":                      {w.follow("new", "office", "192.0.2.60", "db", 70000), ops.ReasonInvalid, "port 70000"},
+		"no such machine":                   {w.follow("new", "office", "192.0.2.60", "none"), ops.ReasonNotFound, "machine"},
+		"no such network":                   {w.follow("new", "none", "192.0.2.60", "db"), ops.ReasonNotFound, "network"},
+		"overlay network":                   {w.follow("new", "shop", "192.0.2.60", "db"), ops.ReasonInvalid, "--bridge"},
+		"isolated machine":                  {w.follow("new", "office", "192.0.2.60", "wine"), ops.ReasonUnsuitable, "isolated"},
+		"machine in the bridged network":    {w.follow("new", "office", "192.0.2.60", "desk"), ops.ReasonUnsuitable, "no known address"},
+		"machine with user-mode networking": {w.follow("new", "office", "192.0.2.60", "old"), ops.ReasonUnsuitable, "no known address"},
+		"remove its network":                {w.remove("office"), ops.ReasonInUse, "machine desk is still attached"},
+		"remove its machine":                {w.removeMachine("web"), ops.ReasonInUse, "mail, site"},
+		"machine leaves its network":        {w.enter("web", "cellar"), ops.ReasonInUse, "is the target of floating IP"},
+		"overlapping network":               {w.overlap("192.0.2.0/24"), ops.ReasonInUse, "floating-ip"},
 	} {
 		if whyNot(tc.err) != tc.want || !strings.Contains(tc.err.Error(), tc.says) {
 			t.Errorf("%s: %v, want %v: %s", what, tc.err, tc.want, tc.says)
@@ -88,8 +89,8 @@ func TestAddresses(t *testing.T) {
 	}
 
 	shown, err := call(t, w.follows.GetFloatingIP, &argonv1.GetFloatingIPRequest{Name: "site"})
-	if w.must(err); shown.GetFloatingIp().GetServer() != "" || !strings.Contains(shown.GetFloatingIp().GetProblem(), "web does not run") {
-		t.Errorf("while its machine is stopped: %v", shown)
+	if w.must(err); shown.GetFloatingIp().GetServer() != "" || !strings.Contains(shown.GetFloatingIp().GetProblem(), "web is not running") {
+		t.Errorf("floating IP of a stopped machine: %v", shown)
 	}
 	for _, tt := range []struct{ on, server, problem string }{{"A", "a", ""}, {"B", "", "server b, which machine web runs on, has no bridge br0"}} {
 		w.goesOn("web", tt.on)
@@ -102,10 +103,10 @@ func TestAddresses(t *testing.T) {
 	old := shown.GetFloatingIp().GetFloatingIp().GetMeta().GetRevision()
 	set, err := call(t, w.follows.SetFloatingIP, &argonv1.SetFloatingIPRequest{Name: "site", Revision: old, To: &argonv1.FloatingIPTarget{MachineId: "db"}})
 	if w.must(err); set.GetFloatingIp().GetMachine() != "db" || len(set.GetFloatingIp().GetFloatingIp().GetSpec().GetTo().GetPorts()) > 0 {
-		t.Errorf("it is to lead to db: %v", set)
+		t.Errorf("floating IP after retargeting to db: %v", set)
 	}
 	if _, err := call(t, w.follows.SetFloatingIP, &argonv1.SetFloatingIPRequest{Name: "site", Revision: old, To: &argonv1.FloatingIPTarget{MachineId: "web"}}); err == nil {
-		t.Error("it is changed by somebody who has not seen what it is")
+		t.Error("update with a stale revision succeeded")
 	}
 	for _, name := range []string{"site", "mail"} {
 		_, err := call(t, w.follows.RemoveFloatingIP, &argonv1.RemoveFloatingIPRequest{Name: name})
@@ -113,7 +114,7 @@ func TestAddresses(t *testing.T) {
 	}
 	list, err := call(t, w.follows.ListFloatingIPs, &argonv1.ListFloatingIPsRequest{})
 	if w.must(err); len(list.GetFloatingIps()) > 0 {
-		t.Errorf("after they were removed: %v", list)
+		t.Errorf("list after removal: %v", list)
 	}
 	w.must(w.removeMachine("web"))
 	w.must(w.follow("site", "office", "192.0.2.50", "db"))
@@ -139,12 +140,12 @@ func (w *world) overlap(subnet string) error {
 	return err
 }
 
-// goesOn has a machine that is there run on a server.
+// markRunning records an existing machine as running on a server.
 func (w *world) goesOn(name, serverID string) {
 	w.t.Helper()
 	m, ok := ops.ByName(&w.view.State().Machines, name)
 	if !ok {
-		w.t.Fatalf("there is no machine %s", name)
+		w.t.Fatalf("machine %s not found", name)
 	}
 	_, err := w.store.Machines.Update(w.t.Context(), m.GetMeta().GetId(), func(m *argonv1.Machine) error {
 		m.Run.Desired, m.Assignment.ServerId = argonv1.DesiredState_DESIRED_STATE_RUNNING, serverID

@@ -25,18 +25,17 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops/clusterops"
 )
 
-// This file: a server that holds only its own part of the catalog has calls that need
-// more answered by one that holds all of it. The call goes there as it came, with who
-// made it.
+// This file forwards calls from a server that holds only its part of the catalog to a voter, which
+// holds all of it. The request is forwarded unchanged, together with the caller's identity.
 
-// vouched names, in a call between servers, who made it.
+// callerHeader is the header that carries the original caller in a call between servers.
 const vouched = "Argon-Caller"
 
-// apiPrefix is what the paths of all procedures begin with.
+// apiPrefix is the common path prefix of all procedures.
 const apiPrefix = "/argon.v1."
 
-// answeredHere reports whether a server with a part of the catalog answers a call
-// itself: it is about that server, or another server has handed it on.
+// handledLocally reports whether a server with a partial catalog handles a call itself, because the
+// call is about that server or another server has forwarded it.
 func answeredHere(r *http.Request) bool {
 	switch r.URL.Path {
 	case argonv1connect.ClusterServiceInitProcedure, argonv1connect.ClusterServiceJoinProcedure,
@@ -52,7 +51,7 @@ func answeredHere(r *http.Request) bool {
 	return !strings.HasPrefix(r.URL.Path, apiPrefix) || byServer && r.Header.Get(forwarded) != ""
 }
 
-// throughVoter has a voter answer what this server can't.
+// throughVoter forwards the calls that this server cannot handle to a voter.
 func (a *API) throughVoter(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		p := a.local.Parts()
@@ -67,7 +66,7 @@ func (a *API) throughVoter(h http.Handler) http.Handler {
 		}
 		c := ops.CallerFrom(r.Context())
 		err := a.authorize(r.Context(), r.URL.Path)
-		if err == nil && c.By != nil { // not from one to the next for ever
+		if err == nil && c.By != nil { // Prevent forwarding loops.
 			err = ops.Errorf(ops.ReasonUnavailable, "%w", catalog.ErrPart)
 		}
 		if err != nil {
@@ -79,10 +78,10 @@ func (a *API) throughVoter(h http.Handler) http.Handler {
 				Suggest(ops.Remedy(ops.ActionShow, "cluster", "")))
 		}
 		if r.URL.Path == argonv1connect.ClusterServiceStatusProcedure || r.URL.Path == argonv1connect.ClusterServiceCheckUpgradeProcedure {
-			// What this server knows is better than nothing.
+			// If no voter responds, fall back to this server's own view.
 			asked, err := io.ReadAll(io.LimitReader(r.Body, maxAdmission))
 			if err != nil {
-				return // the caller is gone
+				return // The caller has disconnected.
 			}
 			body := func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(asked)), nil }
 			r = r.Clone(r.Context())
@@ -96,7 +95,7 @@ func (a *API) throughVoter(h http.Handler) http.Handler {
 	})
 }
 
-// refuseCall answers one that nobody has read.
+// refuseCall responds with an error to a request whose body has not been read.
 func (a *API) refuseCall(w http.ResponseWriter, r *http.Request, err error) {
 	var coded *connect.Error
 	if errors.As(a.asConnect(r.Context(), r.URL.Path, err), &coded) {
@@ -104,7 +103,7 @@ func (a *API) refuseCall(w http.ResponseWriter, r *http.Request, err error) {
 	}
 }
 
-// forward hands a call on to a voter, in whose name is the caller's.
+// forward proxies a call to a voter on behalf of the caller.
 func (a *API) forward(w http.ResponseWriter, r *http.Request, p *ops.Parts, c ops.Caller, failed func(http.ResponseWriter, *http.Request, error)) {
 	who, err := json.Marshal(c)
 	if err != nil {
@@ -119,21 +118,21 @@ func (a *API) forward(w http.ResponseWriter, r *http.Request, p *ops.Parts, c op
 		Transport:     anyVoter{p.View, a.local.Peers()},
 		FlushInterval: -1,
 		ErrorHandler:  failed,
-		ErrorLog:      log.New(io.Discard, "", 0), // the caller is told
+		ErrorLog:      log.New(io.Discard, "", 0), // Errors are returned to the caller.
 	}
 	proxy.ServeHTTP(w, r)
 }
 
-// anyVoter carries a request to a voter, or to the next one if it can't be reached.
+// anyVoter sends a request to a voter, and tries the next one if that voter is unreachable.
 type anyVoter struct {
 	view  *catalog.View
 	peers Peers
 }
 
-// RoundTrip implements http.RoundTripper. A request that has GetBody can be made again,
-// whatever became of it.
+// RoundTrip implements http.RoundTripper. A request with GetBody is retried after any error, and
+// other requests only after a dial error.
 func (v anyVoter) RoundTrip(req *http.Request) (*http.Response, error) {
-	err := errors.New("none is known")
+	err := errors.New("no voter is known")
 	for _, s := range peer.VotersFor(v.view.State(), v.view.ToldBy()) {
 		var base *url.URL
 		var there http.RoundTripper
@@ -148,7 +147,7 @@ func (v anyVoter) RoundTrip(req *http.Request) (*http.Response, error) {
 				return nil, err
 			}
 		case req.Body != nil:
-			out.Body = io.NopCloser(req.Body) // the next one may need it
+			out.Body = io.NopCloser(req.Body) // Keep the body open for the next attempt.
 		}
 		var res *http.Response
 		if res, err = there.RoundTrip(out); err == nil {
@@ -156,23 +155,24 @@ func (v anyVoter) RoundTrip(req *http.Request) (*http.Response, error) {
 		}
 		var dial *net.OpError
 		if req.GetBody == nil && (!errors.As(err, &dial) || dial.Op != "dial") {
-			return nil, err // it may have been heard
+			return nil, err // The voter may have received the request.
 		}
 	}
 	return nil, err
 }
 
-// vouchedFor is who made a call that a server hands on; c itself if nobody else did.
+// originalCaller returns the caller of a call that a server has forwarded, or c if the call was not
+// forwarded.
 func vouchedFor(c ops.Caller, header string) (ops.Caller, error) {
 	if c.Kind != ops.Server || header == "" {
 		return c, nil
 	}
 	var who ops.Caller
 	if err := json.Unmarshal([]byte(header), &who); err != nil {
-		return c, fmt.Errorf("the server does not say who calls: %w", err)
+		return c, fmt.Errorf("decode forwarded caller: %w", err)
 	}
 	if who.Kind == ops.Server {
-		return c, errors.New("a server calls in another one's name")
+		return c, errors.New("a server cannot forward a call on behalf of another server")
 	}
 	who.By = &c
 	return who, nil

@@ -20,7 +20,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops/opstest"
 )
 
-// asServer has every call come from a server of the cluster.
+// asServer makes every call come from the given cluster server.
 func asServer(h http.Handler, c ops.Caller) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		who, err := vouchedFor(c, r.Header.Get(vouched))
@@ -32,8 +32,8 @@ func asServer(h http.Handler, c ops.Caller) http.Handler {
 	})
 }
 
-// TestCallsThroughAVoter: a server that holds its part of the catalog answers as one
-// that holds all of it, and its callers have no other rights there than here.
+// A server with a partial catalog responds like one with the full catalog, and forwarding does not
+// change its callers' permissions.
 func TestCallsThroughAVoter(t *testing.T) {
 	w := newWorld(t)
 	w.agents()
@@ -46,7 +46,7 @@ func TestCallsThroughAVoter(t *testing.T) {
 	voter := httptest.NewUnstartedServer(asServer(New(w.local, w.parts.Log).Handler(), ops.Caller{Kind: ops.Server, ID: "B", Serial: b.GetCertificateSerial()}))
 	voter.EnableHTTP2 = true
 	voter.StartTLS()
-	end := sync.OnceFunc(func() { // Close alone waits for streams that nobody ends
+	end := sync.OnceFunc(func() { // Close alone would wait for open streams.
 		_ = voter.Listener.Close()
 		voter.CloseClientConnections()
 		voter.Close()
@@ -55,7 +55,7 @@ func TestCallsThroughAVoter(t *testing.T) {
 	at, err := url.Parse(voter.URL)
 	w.must(err)
 
-	// B holds its part, which it is told by A.
+	// B holds a partial catalog, which it streams from A.
 	view := catalog.NewView(w.store, slog.New(slog.DiscardHandler)).From(catalog.Source{
 		ServerID: "B", Whole: func(*catalog.State) bool { return false },
 		Follow: func(ctx context.Context, _ *argonv1.Server) catalog.Stream {
@@ -79,28 +79,28 @@ func TestCallsThroughAVoter(t *testing.T) {
 	}
 	list, err := part.volumes.ListVolumes(t.Context(), connect.NewRequest(&argonv1.ListVolumesRequest{}))
 	if err != nil || len(list.Msg.GetVolumes()) != 1 {
-		t.Errorf("it lists %v, %v", list, err)
+		t.Errorf("ListVolumes() = %v, %v", list, err)
 	}
 	_, err = part.volumes.GetVolume(t.Context(), connect.NewRequest(&argonv1.GetVolumeRequest{Name: "x"}))
 	if connect.CodeOf(err) != connect.CodeNotFound || !strings.Contains(opstest.Describe(err), "[LIST volume]") {
-		t.Errorf("of no volume it says %v", err)
+		t.Errorf("GetVolume of a missing volume: %v", err)
 	}
 	status, err := part.cluster.Status(t.Context(), connect.NewRequest(&argonv1.StatusRequest{}))
 	if err != nil || status.Msg.GetServer().GetMeta().GetName() != "b" || status.Msg.GetVolumesTotal() != 1 {
-		t.Errorf("its status is %v, %v", status, err)
+		t.Errorf("Status() = %v, %v", status, err)
 	}
 	end()
 	status, err = part.cluster.Status(t.Context(), connect.NewRequest(&argonv1.StatusRequest{}))
 	if err != nil || status.Msg.GetServer().GetMeta().GetName() != "b" {
-		t.Errorf("without a voter its status is %v, %v", status, err)
+		t.Errorf("Status() without a voter = %v, %v", status, err)
 	}
 	_, err = part.volumes.ListVolumes(t.Context(), connect.NewRequest(&argonv1.ListVolumesRequest{}))
 	if connect.CodeOf(err) != connect.CodeUnavailable {
-		t.Errorf("without a voter it lists volumes: %v", err)
+		t.Errorf("ListVolumes without a voter: %v, want Unavailable", err)
 	}
 }
 
-// TestOnlyServersVouch: what others say of who calls counts for nothing.
+// The caller header is ignored unless a server sends it.
 func TestOnlyServersVouch(t *testing.T) {
 	admin, err := json.Marshal(ops.Caller{Kind: ops.Admin})
 	if err != nil {
@@ -109,12 +109,12 @@ func TestOnlyServersVouch(t *testing.T) {
 	for _, tc := range []struct{ from, want ops.CallerKind }{{ops.Server, ops.Admin}, {ops.Client, ops.Client}, {ops.Monitor, ops.Monitor}, {ops.Nobody, ops.Nobody}} {
 		got, err := vouchedFor(ops.Caller{Kind: tc.from, ID: "x"}, string(admin))
 		if err != nil || got.Kind != tc.want || (got.By != nil) != (tc.from == ops.Server) {
-			t.Errorf("a caller of kind %d that names an administrator is %+v, %v", tc.from, got, err)
+			t.Errorf("caller of kind %d claiming to be an administrator: got %+v, %v", tc.from, got, err)
 		}
 	}
 	for _, said := range []string{"{", `{"Kind":4,"ID":"another"}`} {
 		if got, err := vouchedFor(ops.Caller{Kind: ops.Server}, said); err == nil {
-			t.Errorf("a server that says %s is %+v", said, got)
+			t.Errorf("caller header %s was accepted as %+v", said, got)
 		}
 	}
 }

@@ -10,8 +10,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
-// TestFullCatalog: what makes it larger is refused, and says what to do; what
-// makes room is done.
+// A full catalog rejects calls that would grow it, with advice, and accepts calls that free space.
 func TestFullCatalog(t *testing.T) {
 	w := newWorld(t)
 	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*ops.MiB))
@@ -32,7 +31,7 @@ func TestFullCatalog(t *testing.T) {
 	_, err = call(t, w.machines.SetCloudInit, &argonv1.SetCloudInitRequest{Name: "web", CloudInit: &argonv1.CloudInit{PasswordHash: "$6$a$" + strings.Repeat("b", 80)}})
 	wantError(t, err, connect.CodeResourceExhausted, says)
 	status, err := call(t, w.cluster.Status, &argonv1.StatusRequest{})
-	if err != nil || !status.GetCatalog().GetFull() || status.GetCatalog().GetQuotaBytes() != 1000 || !strings.Contains(status.GetWarnings()[0], "takes nothing new") {
+	if err != nil || !status.GetCatalog().GetFull() || status.GetCatalog().GetQuotaBytes() != 1000 || !strings.Contains(status.GetWarnings()[0], "rejects new data") {
 		t.Errorf("status: %v, %v", status, err)
 	}
 	_, err = call(t, w.machines.StartMachine, &argonv1.StartMachineRequest{Name: "web"})

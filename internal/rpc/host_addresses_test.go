@@ -7,8 +7,8 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// What a server's host has on any of its links is nobody else's: no network's, no machine's, and
-// no address's that follows one.
+// An address on any of a server's interfaces cannot be used by a network, a machine or a floating
+// IP.
 func TestHostAddresses(t *testing.T) {
 	w := newWorld(t)
 	w.agents()
@@ -34,14 +34,14 @@ func TestHostAddresses(t *testing.T) {
 		err  error
 		says string
 	}{
-		"a network with its subnet":       {w.overlap("192.0.2.0/24"), "server a has"},
-		"a range with its address":        {tooNear, "server a has 10.91.0.1"},
-		"a machine":                       {asks("m", "10.91.0.1"), "server a has the address 10.91.0.1"},
-		"an address that follows":         {w.follow("new", "lab", "10.91.0.1", "web"), "server a has 10.91.0.1"},
-		"one that the gateway has":        {w.follow("new", "lab", "10.91.0.254", "web"), "gateway"},
-		"one that is for all":             {w.follow("new", "lab", "10.91.0.255", "web"), "not for one machine"},
-		"one that none would answer for":  {w.follow("new", "office", "198.51.100.7", "web"), "none would answer"},
-		"what is no address of a machine": {asks("m", "foo"), "no IP address"},
+		"network containing a server address":      {w.overlap("192.0.2.0/24"), "of server a"},
+		"range containing a server address":        {tooNear, "server a has 10.91.0.1"},
+		"machine with a server address":            {asks("m", "10.91.0.1"), "server a has the address 10.91.0.1"},
+		"floating IP with a server address":        {w.follow("new", "lab", "10.91.0.1", "web"), "server a has 10.91.0.1"},
+		"floating IP with the gateway address":     {w.follow("new", "lab", "10.91.0.254", "web"), "gateway"},
+		"floating IP with the broadcast address":   {w.follow("new", "lab", "10.91.0.255", "web"), "network or broadcast address"},
+		"floating IP outside the servers' subnets": {w.follow("new", "office", "198.51.100.7", "web"), "none would answer"},
+		"machine with an invalid address":          {asks("m", "foo"), "invalid IP address"},
 	} {
 		if tc.err == nil || !strings.Contains(tc.err.Error(), tc.says) {
 			t.Errorf("%s: %v, want %q", what, tc.err, tc.says)

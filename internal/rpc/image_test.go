@@ -16,8 +16,8 @@ import (
 	"github.com/argon-cluster/argon/internal/image"
 )
 
-// Etcd was asked to record an image, and has not answered: the data stays. It goes
-// where it is known that there is no record.
+// If etcd does not respond to the write that records an image, the image's data is kept. It is
+// deleted only if the record is known not to exist.
 func TestImageThatMayBeRecorded(t *testing.T) {
 	w := newWorld(t)
 	store, err := catalog.Open(t.Context(), w.etcd.Client("slow"))
@@ -42,7 +42,7 @@ func TestImageThatMayBeRecorded(t *testing.T) {
 	err = imageops.RecordImage(t.Context(), &slow, late, &argonv1.ImportImageRequest_Header{Name: "late"}, staged(late))
 	wantError(t, err, connect.CodeUnavailable, "")
 	if !isHere(late) {
-		t.Error("data that may be recorded is gone")
+		t.Error("data of a possibly recorded image was deleted")
 	}
 	w.etcd.Thaw("slow")
 
@@ -51,14 +51,14 @@ func TestImageThatMayBeRecorded(t *testing.T) {
 	gone, cancel := context.WithCancel(t.Context())
 	cancel()
 	if err := imageops.RecordImage(gone, w.parts, twice, &argonv1.ImportImageRequest_Header{Name: "gone"}, staged(twice)); !errors.Is(err, context.Canceled) {
-		t.Errorf("the caller is gone: %v", err)
+		t.Errorf("RecordImage with a canceled context: %v", err)
 	}
 	if isHere(twice) {
-		t.Error("data that is not recorded is left")
+		t.Error("data of an unrecorded image was kept")
 	}
 }
 
-// An image may have hundreds of clones, which one transaction detaches.
+// An image may have hundreds of clones, which a single transaction marks for flattening.
 func TestImageOfMany(t *testing.T) {
 	w := newWorld(t)
 	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(ops.MiB))

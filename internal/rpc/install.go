@@ -20,11 +20,11 @@ import (
 	"github.com/argon-cluster/argon/internal/host/install"
 )
 
-// This file: what a new server fetches with nothing but a shell and curl. The
-// command that does it names this server's key, so nobody else can answer; the
-// token in its address is its right to be answered. See decision 0028.
+// This file serves the install script and binary, which a new server fetches with only a shell and
+// curl. The install command pins this server's key, which prevents impersonation, and the token in
+// the URL authorizes the request. See decision 0028.
 
-// installWithin bounds how long a program may take to send.
+// installTimeout bounds the time to send the binary.
 const installWithin = 10 * time.Minute
 
 //go:embed install.sh
@@ -32,8 +32,8 @@ var installText string
 
 var installTemplate = template.Must(template.New("install.sh").Parse(installText))
 
-// installScript sends the script; or, where it can't, one that says why: its
-// reader is a shell.
+// installScript sends the install script. On failure it sends a script that prints the error,
+// because the response is piped into a shell.
 func (a *API) installScript(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Content-Type", "text/x-shellscript; charset=utf-8")
 	w.Header().Set("Cache-Control", "no-store")
@@ -49,21 +49,21 @@ func (a *API) installScript(w http.ResponseWriter, r *http.Request) {
 		"Fetch": fmt.Sprintf("curl -fsSk --pinnedpubkey 'sha256//%s' 'https://%s%s%s/argon'", p.Members.KeyPin(), address, clusterops.InstallPath, token),
 	})
 	if err != nil {
-		a.log.Debug("an installation script was not sent", "err", err)
+		a.log.Debug("failed to send install script", "err", err)
 	}
 }
 
-// installApp sends the program that this server runs.
+// installBinary sends this server's executable.
 func (a *API) installApp(w http.ResponseWriter, r *http.Request) {
 	if _, err := a.mayInstall(r); err != nil {
 		a.refuseWeb(w, r, err)
 		return
 	}
-	// The file that runs, also where an upgrade has put another in its place.
+	// This is the running executable, even if an upgrade has replaced it on disk.
 	f, err := os.Open("/proc/self/exe")
 	if err != nil {
-		a.log.Error("the program can't be sent", "err", err)
-		http.Error(w, "this server can't read its own program: "+oneLine(err), http.StatusInternalServerError)
+		a.log.Error("failed to open own executable", "err", err)
+		http.Error(w, "this server cannot read its own executable: "+oneLine(err), http.StatusInternalServerError)
 		return
 	}
 	defer f.Close()
@@ -72,7 +72,7 @@ func (a *API) installApp(w http.ResponseWriter, r *http.Request) {
 	http.ServeContent(w, r, "", time.Time{}, f)
 }
 
-// mayInstall reports whether a request has a token that lets a server join.
+// mayInstall returns an error unless the request has a valid join token.
 func (a *API) mayInstall(r *http.Request) (*ops.Parts, error) {
 	p, err := a.parts()
 	if err != nil {

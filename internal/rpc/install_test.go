@@ -18,7 +18,7 @@ import (
 	"github.com/argon-cluster/argon/internal/host/install"
 )
 
-// fetch reads what the API serves to somebody without a certificate.
+// fetch makes a GET request without a client certificate.
 func (w *world) fetch(client *http.Client, url string) (int, []byte) {
 	w.t.Helper()
 	req, err := http.NewRequestWithContext(w.t.Context(), http.MethodGet, url, nil)
@@ -31,8 +31,7 @@ func (w *world) fetch(client *http.Client, url string) (int, []byte) {
 	return res.StatusCode, body
 }
 
-// A new server gets the script and the program by a token, and nothing by
-// anything else.
+// A new server gets the install script and the binary only with a valid token.
 func TestInstallByToken(t *testing.T) {
 	w := newWorld(t)
 	s := w.strangers()
@@ -51,24 +50,24 @@ func TestInstallByToken(t *testing.T) {
 		}
 	}
 	if out, err := shell(t, script, "-n"); err != nil {
-		t.Errorf("the script: %v: %s", err, out)
+		t.Errorf("script syntax check: %v: %s", err, out)
 	}
 	own, err := os.ReadFile("/proc/self/exe")
 	w.must(err)
 	if status, app := w.fetch(s.Client(), s.URL+clusterops.InstallPath+token.GetToken()+"/argon"); status != http.StatusOK || sha256.Sum256(app) != sha256.Sum256(own) {
-		t.Errorf("the program: %d, %d bytes", status, len(app))
+		t.Errorf("binary download: status %d, %d bytes", status, len(app))
 	}
 
 	if status, body := w.fetch(s.Client(), s.URL+clusterops.InstallPath+"argon1.y/argon"); status != http.StatusForbidden || len(body) > 200 {
 		t.Errorf("a bad token got %d, %d bytes", status, len(body))
 	}
-	// The reader of the script is a shell: it must hear why, and fail.
+	// The script is piped into a shell, so it must print the error and fail.
 	_, script = w.fetch(s.Client(), s.URL+clusterops.InstallPath+"argon1.y")
 	if out, err := shell(t, script); err == nil || string(out) != "argon: token refused: it's not one\n" {
 		t.Errorf("a bad token: %v, %q", err, out)
 	}
 	_, err = call(t, w.cluster.CreateToken, &argonv1.CreateTokenRequest{Servers: 1001})
-	wantError(t, err, connect.CodeInvalidArgument, "at most 1000")
+	wantError(t, err, connect.CodeInvalidArgument, "limit 1000")
 }
 
 func shell(t *testing.T, script []byte, args ...string) ([]byte, error) {

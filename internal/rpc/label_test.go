@@ -8,7 +8,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// Servers get labels where they are, or while they are away.
+// A server's labels can be changed even while it is down.
 func TestServerLabels(t *testing.T) {
 	w := newWorld(t)
 	w.must(w.store.Servers.Create(t.Context(), &argonv1.Server{Meta: &argonv1.Meta{Id: "L", Name: "l"}, Roles: record.AllRoles()}))
@@ -20,7 +20,7 @@ func TestServerLabels(t *testing.T) {
 		res, err := call(t, w.servers.SetServer, &argonv1.SetServerRequest{Name: "l", Labels: c.set, RemoveLabels: c.remove})
 		w.must(err)
 		if got := fmt.Sprint(res.GetServer().GetServer().GetMeta().GetLabels()); got != c.want {
-			t.Errorf("its labels are %s, want %s", got, c.want)
+			t.Errorf("labels = %s, want %s", got, c.want)
 		}
 	}
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
-// A LAN is where a server has a bridge to it, and only there.
+// A bridged network is available only on servers that have its bridge.
 func TestLANs(t *testing.T) {
 	w := newWorld(t)
 	for id, bridges := range map[string][]string{"A": {"br0", "br1"}, "B": {"br1"}} {
@@ -29,7 +29,7 @@ func TestLANs(t *testing.T) {
 	}
 	office, err := create("office", "br0")
 	if w.must(err); len(office.GetUnavailableServers()) != 1 || office.GetUnavailableServers()[0] != "b" {
-		t.Errorf("a LAN that server b has no bridge to: %v", office)
+		t.Errorf("network without a bridge on server b: %v", office)
 	}
 	for _, tc := range []struct {
 		bridge string
@@ -37,8 +37,8 @@ func TestLANs(t *testing.T) {
 		says   string
 	}{
 		{"br0", ops.ReasonInUse, "network office"},
-		{"br7", ops.ReasonUnsuitable, "there are br0, br1"},
-		{"", ops.ReasonInvalid, "which bridge"},
+		{"br7", ops.ReasonUnsuitable, "available devices: br0, br1"},
+		{"", ops.ReasonInvalid, "specify the bridge"},
 	} {
 		if _, err := create("other", tc.bridge); whyNot(err) != tc.want || !strings.Contains(err.Error(), tc.says) {
 			t.Errorf("bridge %q: %v, want %v", tc.bridge, err, tc.want)
@@ -47,26 +47,26 @@ func TestLANs(t *testing.T) {
 	_, err = w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*ops.MiB))
 	w.must(err)
 	if _, err := call(t, w.machines.CreateMachine, joins("m", "office=192.0.2.7")); whyNot(err) != ops.ReasonInvalid {
-		t.Errorf("an address that Argon does not give: %v", err)
+		t.Errorf("static address in a network without address management: %v", err)
 	}
 	published := joins("m", "office")
 	published.Spec.Ports = []*argonv1.PublishedPort{{ClusterPort: 8080, GuestPort: 80}}
 	if _, err := call(t, w.machines.CreateMachine, published); whyNot(err) != ops.ReasonInvalid {
-		t.Errorf("a port that leads nowhere: %v", err)
+		t.Errorf("creating a machine with a published port: %v", err)
 	}
-	for _, name := range []string{"m", "n"} { // neither has an address to be told apart by
+	for _, name := range []string{"m", "n"} { // Machines without addresses must not conflict.
 		_, err := call(t, w.machines.CreateMachine, joins(name, "office"))
 		w.must(err)
 	}
 	w.managedLAN()
 	_, err = call(t, w.machines.SetMachine, &argonv1.SetMachineRequest{Name: "m", Publish: published.GetSpec().GetPorts()})
 	if whyNot(err) != ops.ReasonInvalid {
-		t.Errorf("a port that is to lead nowhere: %v", err)
+		t.Errorf("publishing a port on an existing machine: %v", err)
 	}
 }
 
-// managedLAN: where Argon gives a LAN's addresses, machines get those of the range; who asks
-// for one may have any that nobody is known to have.
+// testManagedAddresses checks a bridged network whose addresses Argon assigns. Machines get
+// addresses from the range, but may request any address that is not known to be in use.
 func (w *world) managedLAN() {
 	w.t.Helper()
 	servers := map[string]string{"A": "192.0.2.11", "B": "192.0.2.12"}
@@ -91,17 +91,17 @@ func (w *world) managedLAN() {
 		want                  argonv1.ErrorReason
 		says                  string
 	}{
-		{"", span, "", ops.ReasonInvalid, "of a subnet"},
+		{"", span, "", ops.ReasonInvalid, "requires a subnet"},
 		{subnet, "", "", ops.ReasonInvalid, "--range"},
 		{"fd00::/64", "fd00::10-fd00::20", "", ops.ReasonInvalid, "IPv4"},
-		{subnet, "192.0.2.100", "", ops.ReasonInvalid, "write it like"},
+		{subnet, "192.0.2.100", "", ops.ReasonInvalid, "invalid address range"},
 		{subnet, "192.0.2.100-192.0.3.1", "", ops.ReasonInvalid, "192.0.3.1 is not in"},
-		{subnet, "192.0.2.100-192.0.2.255", "", ops.ReasonInvalid, "192.0.2.255 is not for one"},
+		{subnet, "192.0.2.100-192.0.2.255", "", ops.ReasonInvalid, "192.0.2.255 is the network or broadcast address"},
 		{subnet, "192.0.2.10-192.0.2.20", "", ops.ReasonInUse, "which is in the range"},
 		{subnet, span, "192.0.3.1", ops.ReasonInvalid, "192.0.3.1 is not in"},
-		{subnet, span, "192.0.2.100", ops.ReasonInvalid, "the gateway has"},
-		{subnet, span, "router", ops.ReasonInvalid, "no IP address"},
-		{"10.7.3.0/24", "10.7.3.4-10.7.3.9", "", ops.ReasonInUse, "network shop has"},
+		{subnet, span, "192.0.2.100", ops.ReasonInvalid, "gateway address 192.0.2.100 is in the range"},
+		{subnet, span, "router", ops.ReasonInvalid, "not an IP address"},
+		{"10.7.3.0/24", "10.7.3.4-10.7.3.9", "", ops.ReasonInUse, "of network shop"},
 		{subnet, span, "192.0.2.1", 0, ""},
 	} {
 		if err := create(tc.subnet, tc.span, tc.gateway); whyNot(err) != tc.want || err != nil && !strings.Contains(err.Error(), tc.says) {
@@ -109,7 +109,7 @@ func (w *world) managedLAN() {
 		}
 	}
 	if _, err := call(w.t, w.networks.CreateNetwork, &argonv1.CreateNetworkRequest{Name: "more", Spec: overlay("192.0.0.0/16")}); whyNot(err) != ops.ReasonInUse {
-		w.t.Errorf("an overlay with the LAN's addresses: %v", err)
+		w.t.Errorf("overlay that overlaps the bridged network: %v", err)
 	}
 	for i, tc := range []struct {
 		address string
@@ -132,13 +132,13 @@ func (w *world) managedLAN() {
 		if err == nil {
 			got := res.GetMachine().GetMachine().GetSpec().GetNetworks()[0].GetAddresses()[0]
 			if in := strings.HasPrefix(got, "192.0.2.10"); in != (tc.address == "") {
-				w.t.Errorf("asked for %q, it has %s", tc.address, got)
+				w.t.Errorf("requested %q, got %s", tc.address, got)
 			}
 		}
 	}
 }
 
-// TestCards: a network card gets bridges only where that was said, and a VLAN is one network.
+// Bridges are created for a NIC only on request, and each VLAN belongs to one network.
 func TestNICs(t *testing.T) {
 	w := newWorld(t)
 	for id, nics := range map[string][]*argonv1.HostNic{"A": {{Name: "eth0", Own: true}}, "B": {{Name: "eth0", Problem: "cut off"}}} {
@@ -160,25 +160,25 @@ func TestNICs(t *testing.T) {
 			t.Errorf("%v: %v, want %v", lan, err, want)
 		}
 	}
-	refused(&argonv1.Bridged{Bridge: "eth0"}, ops.ReasonUnsuitable, "is a network card")
-	refused(&argonv1.Bridged{Bridge: "eth7", Nic: true}, ops.ReasonUnsuitable, "there are eth0")
+	refused(&argonv1.Bridged{Bridge: "eth0"}, ops.ReasonUnsuitable, "is a NIC")
+	refused(&argonv1.Bridged{Bridge: "eth7", Nic: true}, ops.ReasonUnsuitable, "available devices: eth0")
 	refused(&argonv1.Bridged{Bridge: "eth0", Vlan: 20}, ops.ReasonUnsuitable, "module 8021q")
 	for says, peer := range map[string]*argonv1.BgpPeer{
-		"no IP address": {Address: "router", As: 64512, OwnAs: 64512}, "in which AS": {Address: "192.0.2.1", As: 64512},
+		"not a valid unicast IP address": {Address: "router", As: 64512, OwnAs: 64512}, "specify the AS numbers": {Address: "192.0.2.1", As: 64512},
 	} {
 		refused(&argonv1.Bridged{Bridge: "eth0", Nic: true, BgpPeer: peer}, ops.ReasonInvalid, says)
 	}
 	office, err := create("office", &argonv1.Bridged{Bridge: "eth0", Nic: true})
 	if w.must(err); strings.Join(office.GetUnavailableServers(), " ") != "a b" || strings.Join(office.GetProblems(), " ") != "b: cut off" {
-		t.Errorf("before the servers have made their bridges: %v", office)
+		t.Errorf("before the servers have created their bridges: %v", office)
 	}
 	_, err = w.store.Servers.Update(t.Context(), "A", func(s *argonv1.Server) error { record.SetCapability(s, record.CapVLANs, true); return nil })
 	w.must(err)
 	phones, err := create("phones", &argonv1.Bridged{Bridge: "eth0", Vlan: 20})
-	if w.must(err); strings.Join(phones.GetUnavailableServers(), " ") != "b" || !strings.Contains(strings.Join(phones.GetProblems(), " "), "b: its kernel has no VLANs") {
-		t.Errorf("a VLAN where server b can have none: %v", phones)
+	if w.must(err); strings.Join(phones.GetUnavailableServers(), " ") != "b" || !strings.Contains(strings.Join(phones.GetProblems(), " "), "b: its kernel does not support VLANs") {
+		t.Errorf("VLAN that server b does not support: %v", phones)
 	}
 	refused(&argonv1.Bridged{Bridge: "eth0", Vlan: 20}, ops.ReasonInUse, "network phones")
 	refused(&argonv1.Bridged{Bridge: "eth0", Vlan: 4095}, ops.ReasonInvalid, "1 to 4094")
-	refused(&argonv1.Bridged{Bridge: "eth0", Vlan: 21, Nic: true}, ops.ReasonInvalid, "needs no bridge")
+	refused(&argonv1.Bridged{Bridge: "eth0", Vlan: 21, Nic: true}, ops.ReasonInvalid, "gets its own bridge")
 }

@@ -18,7 +18,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops/opstest"
 )
 
-// TestEveryListHasPages: a new list without pages fails here.
+// Every List RPC must support pagination.
 func TestEveryListHasPages(t *testing.T) {
 	lists := 0
 	protoregistry.GlobalFiles.RangeFilesByPackage("argon.v1", func(d protoreflect.FileDescriptor) bool {
@@ -41,7 +41,7 @@ func TestEveryListHasPages(t *testing.T) {
 	}
 }
 
-// many puts some of each kind into the catalog.
+// populate adds several records of each kind to the catalog.
 func many(w *world) {
 	txn := w.parts.Store.Txn()
 	for i, name := range []string{"b", "a", "a-1", "ab", "c"} {
@@ -71,7 +71,7 @@ func many(w *world) {
 	w.must(txn.Commit(w.t.Context()))
 }
 
-// names lists by pages of two, and takes names out of what comes.
+// listNames lists with a page size of two and returns the names of the items.
 func names[Req, Res, T any, Q interface {
 	*Req
 	proto.Message
@@ -148,11 +148,10 @@ func TestListsByPages(t *testing.T) {
 		}
 	}
 	_, err := call(t, w.machines.ListMachines, &argonv1.ListMachinesRequest{PageToken: "%"})
-	wantError(t, err, connect.CodeInvalidArgument, "is no page token")
+	wantError(t, err, connect.CodeInvalidArgument, "invalid page token")
 }
 
-// TestPagesSurviveChanges: the next page goes on behind what the last one ended with,
-// also if that is gone.
+// The next page continues after the last item of the previous page, even if that item was deleted.
 func TestPagesSurviveChanges(t *testing.T) {
 	w := newWorld(t)
 	many(w)

@@ -11,7 +11,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops/apiview"
 )
 
-// What a local volume can't do is refused when it is asked for, not waited for.
+// Operations that a local volume does not support fail immediately instead of blocking.
 func TestLocalVolumes(t *testing.T) {
 	w := newWorld(t)
 	w.agents()
@@ -26,9 +26,9 @@ func TestLocalVolumes(t *testing.T) {
 		t.Errorf("got %v", res)
 	}
 	for what, m := range map[string]*argonv1.CreateVolumeRequest{
-		"one server":    {Name: "x", Replicas: 2},
-		"begins empty":  {Name: "x", Image: "debian"},
-		"begins empty:": {Name: "x", SnapshotVolume: "scratch", Snapshot: "s"},
+		"cannot be replicated":                       {Name: "x", Replicas: 2},
+		"cannot be cloned from an image":             {Name: "x", Image: "debian"},
+		"cannot be cloned from an image or snapshot": {Name: "x", SnapshotVolume: "scratch", Snapshot: "s"},
 	} {
 		_, err := create(m)
 		wantError(t, err, connect.CodeInvalidArgument, what)
@@ -36,13 +36,13 @@ func TestLocalVolumes(t *testing.T) {
 	_, err = create(&argonv1.CreateVolumeRequest{Name: "x", On: "nowhere"})
 	wantError(t, err, connect.CodeNotFound, "nowhere")
 	_, err = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "x", SizeBytes: ops.MiB, On: "b"})
-	wantError(t, err, connect.CodeInvalidArgument, "only a local volume")
+	wantError(t, err, connect.CodeInvalidArgument, "only for a local volume")
 	_, err = call(t, w.snaps.CreateSnapshot, &argonv1.CreateSnapshotRequest{Volume: "scratch", Name: "s"})
-	wantError(t, err, connect.CodeFailedPrecondition, "is local")
+	wantError(t, err, connect.CodeFailedPrecondition, "is a local volume")
 	_, err = call(t, w.volumes.ScrubVolume, &argonv1.ScrubVolumeRequest{Name: "scratch"})
-	wantError(t, err, connect.CodeFailedPrecondition, "is local")
+	wantError(t, err, connect.CodeFailedPrecondition, "is a local volume")
 	_, err = call(t, w.volumes.PromoteReplica, &argonv1.PromoteReplicaRequest{Volume: "scratch", Server: "b", AcceptLoss: true})
-	wantError(t, err, connect.CodeFailedPrecondition, "is local")
+	wantError(t, err, connect.CodeFailedPrecondition, "is a local volume")
 	_, err = call(t, w.servers.DrainServer, &argonv1.DrainServerRequest{Name: "b", Evacuate: true})
 	wantError(t, err, connect.CodeFailedPrecondition, "volume scratch is local to it")
 	_, err = call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "db", Spec: &argonv1.MachineSpec{VolumeIds: []string{"scratch"}}})
@@ -57,14 +57,14 @@ func TestLocalVolumes(t *testing.T) {
 	w.must(err)
 	_, err = call(t, w.servers.DrainServer, &argonv1.DrainServerRequest{Name: "b"})
 	w.must(err)
-	// It would stop, and could start nowhere.
+	// A restart would stop the machine and leave no server to start it on.
 	_, err = call(t, w.machines.RestartMachine, &argonv1.RestartMachineRequest{Name: "db"})
-	wantError(t, err, connect.CodeResourceExhausted, "scratch is local to server b, which takes no machine now")
+	wantError(t, err, connect.CodeResourceExhausted, "scratch is local to server b, which is not accepting machines")
 	st, err = w.parts.CurrentState(t.Context())
 	w.must(err)
 	b, _ := ops.ByName(&st.Servers, "b")
-	if costs := strings.Join(apiview.RemovalRisks(st, b), "\n"); !strings.Contains(costs, "nowhere again, as their local disks are lost: machine db") || strings.Contains(costs, "elsewhere") {
-		t.Errorf("its removal costs:\n%s", costs)
+	if costs := strings.Join(apiview.RemovalRisks(st, b), "\n"); !strings.Contains(costs, "cannot be restarted, because local disks are lost: machine db") || strings.Contains(costs, "elsewhere") {
+		t.Errorf("unexpected removal risks:\n%s", costs)
 	}
 	_, err = call(t, w.machines.RemoveMachine, &argonv1.RemoveMachineRequest{Name: "db", KeepVolumes: true, Force: true})
 	w.must(err)

@@ -26,7 +26,7 @@ func (w *world) log(req *argonv1.ReadLogRequest) ([]string, error) {
 	return lines, stream.Err()
 }
 
-// keep gives a server a log of some lines.
+// writeLog creates a server log with the given lines.
 func (l *fakeLocal) keep(t *testing.T, lines ...string) {
 	l.logs = t.TempDir()
 	out := logfile.New(l.logs, io.Discard)
@@ -36,7 +36,7 @@ func (l *fakeLocal) keep(t *testing.T, lines ...string) {
 	out.Close()
 }
 
-// The log of the server that is asked, and of another one, which is asked in turn.
+// ReadLog returns the receiving server's log, or forwards the request to the named server.
 func TestReadLog(t *testing.T) {
 	w := newWorld(t)
 	there := *w.parts
@@ -56,15 +56,15 @@ func TestReadLog(t *testing.T) {
 	}
 	_, err := w.log(&argonv1.ReadLogRequest{Server: "z"})
 	wantError(t, err, connect.CodeNotFound, "[LIST server]")
-	there.ServerID = "C" // who is handed it hands it on to nobody
+	there.ServerID = "C" // a forwarded request is never forwarded again
 	_, err = w.log(&argonv1.ReadLogRequest{Server: "b"})
-	wantError(t, err, connect.CodeFailedPrecondition, "server b is another one")
+	wantError(t, err, connect.CodeFailedPrecondition, "server b was forwarded to the wrong server")
 	w.setPeers(noPeer{})
 	_, err = w.log(&argonv1.ReadLogRequest{Server: "b"})
-	wantError(t, err, connect.CodeUnavailable, "server b does not answer (connection refused): read its log there")
+	wantError(t, err, connect.CodeUnavailable, "server b is not responding (connection refused): read its log on that server")
 }
 
-// noPeer is a server that can't be reached.
+// noPeer simulates an unreachable server.
 type noPeer struct{ Peers }
 
 func (noPeer) Servers(string) (argonv1connect.ServerServiceClient, error) {

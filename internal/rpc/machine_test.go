@@ -23,21 +23,21 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
 )
 
-// disk is a raw disk that can be imported.
+// disk returns a raw disk image that can be imported.
 func disk(size int) []byte {
 	d := make([]byte, size)
 	d[510], d[511], d[1000] = 0x55, 0xaa, 1
 	return d
 }
 
-// importImage sends an image in pieces and returns what came back last.
+// importImage uploads an image in chunks and returns the imported image.
 func (w *world) importImage(header *argonv1.ImportImageRequest_Header, data []byte) (*argonv1.Image, error) {
 	w.t.Helper()
 	stream := w.images.ImportImage(w.t.Context())
 	_ = stream.Send(&argonv1.ImportImageRequest{Part: &argonv1.ImportImageRequest_Header_{Header: header}})
 	for piece := range chunks(data, 100_000) {
 		if stream.Send(&argonv1.ImportImageRequest{Part: &argonv1.ImportImageRequest_Data{Data: piece}}) != nil {
-			break // Receive tells why
+			break // Receive returns the error
 		}
 	}
 	_ = stream.CloseRequest()
@@ -92,14 +92,14 @@ func TestImages(t *testing.T) {
 		copy(got[stream.Msg().GetOffset():], stream.Msg().GetData())
 	}
 	if stream.Err() != nil || !bytes.Equal(got, disk(2*ops.MiB)) {
-		t.Errorf("fetched something else, %v", stream.Err())
+		t.Errorf("fetched image differs from the imported one; stream error: %v", stream.Err())
 	}
 
 	_, err = call(t, w.images.RemoveImage, &argonv1.RemoveImageRequest{Name: "debian"})
 	w.must(err)
 	list, err := call(t, w.images.ListImages, &argonv1.ListImagesRequest{})
 	if err != nil || len(list.GetImages()) != 0 {
-		t.Errorf("still there: %v, %v", list, err)
+		t.Errorf("ListImages after removal = %v, %v; want none", list, err)
 	}
 }
 
@@ -123,12 +123,12 @@ func TestImageInUse(t *testing.T) {
 	view, err := call(t, w.volumes.GetVolume, &argonv1.GetVolumeRequest{Name: "web"})
 	w.must(err)
 	if len(res.GetWaitsFor()) != 1 || !view.GetVolume().GetVolume().GetBase().GetFlattening() || len(view.GetVolume().GetActivity()) != 2 {
-		t.Errorf("detaching: waits for %v, %v", res.GetWaitsFor(), view)
+		t.Errorf("flatten: waiting for %v, volume %v", res.GetWaitsFor(), view)
 	}
 	_, err = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "x", Image: "debian"})
 	wantError(t, err, connect.CodeFailedPrecondition, "being removed")
 
-	// The agents are done, and the leader has noticed.
+	// Simulate the agents finishing the flatten and the leader recording it.
 	_, err = w.store.Volumes.Update(t.Context(), view.GetVolume().GetVolume().GetMeta().GetId(), func(v *argonv1.Volume) error {
 		v.Base = nil
 		return nil
@@ -155,16 +155,16 @@ func TestMachines(t *testing.T) {
 	}
 	v, err := call(t, w.volumes.GetVolume, &argonv1.GetVolumeRequest{Name: "web"})
 	if err != nil || v.GetVolume().GetVolume().GetSizeBytes() != 3*ops.MiB {
-		t.Errorf("its disk: %v, %v", v, err)
+		t.Errorf("boot disk: %v, %v", v, err)
 	}
 	w.agents()
 	for says, c := range map[string]struct {
 		code   connect.Code
 		change func(*argonv1.CreateMachineRequest)
 	}{
-		`"web" exists`: {connect.CodeAlreadyExists, func(*argonv1.CreateMachineRequest) {}},
-		"published by": {connect.CodeFailedPrecondition, func(r *argonv1.CreateMachineRequest) { r.Name = "x" }},
-		`image "none"`: {connect.CodeNotFound, func(r *argonv1.CreateMachineRequest) { r.Name, r.Spec.Ports, r.Image = "x", nil, "none" }},
+		`"web" already exists`: {connect.CodeAlreadyExists, func(*argonv1.CreateMachineRequest) {}},
+		"published by":         {connect.CodeFailedPrecondition, func(r *argonv1.CreateMachineRequest) { r.Name = "x" }},
+		`image "none"`:         {connect.CodeNotFound, func(r *argonv1.CreateMachineRequest) { r.Name, r.Spec.Ports, r.Image = "x", nil, "none" }},
 		"disk of machine": {connect.CodeFailedPrecondition, func(r *argonv1.CreateMachineRequest) {
 			r.Name, r.Spec.Ports, r.Image, r.Spec.VolumeIds = "x", nil, "", []string{"web"}
 		}},
@@ -175,13 +175,13 @@ func TestMachines(t *testing.T) {
 		"KVM": {connect.CodeResourceExhausted, func(r *argonv1.CreateMachineRequest) {
 			r.Name, r.Spec.Ports, r.Spec.Acceleration = "x", nil, argonv1.Acceleration_ACCELERATION_KVM
 		}},
-		"less than image":  {connect.CodeInvalidArgument, func(r *argonv1.CreateMachineRequest) { r.Name, r.Spec.Ports, r.DiskBytes = "x", nil, ops.MiB }},
-		"server a for API": {connect.CodeFailedPrecondition, func(r *argonv1.CreateMachineRequest) { r.Name, r.Spec.Ports = "x", ports(7440, 1) }},
+		"too small for image": {connect.CodeInvalidArgument, func(r *argonv1.CreateMachineRequest) { r.Name, r.Spec.Ports, r.DiskBytes = "x", nil, ops.MiB }},
+		"server a for API":    {connect.CodeFailedPrecondition, func(r *argonv1.CreateMachineRequest) { r.Name, r.Spec.Ports = "x", ports(7440, 1) }},
 	} {
 		_, err := create(c.change)
 		wantError(t, err, c.code, says)
 		if _, err := call(t, w.machines.GetMachine, &argonv1.GetMachineRequest{Name: "x"}); connect.CodeOf(err) != connect.CodeNotFound {
-			t.Errorf("%s: something was made: %v", says, err)
+			t.Errorf("%s: GetMachine after a failed create: %v, want not found", says, err)
 		}
 	}
 	_, err = call(t, w.volumes.RemoveVolume, &argonv1.RemoveVolumeRequest{Name: "web"})
@@ -191,11 +191,11 @@ func TestMachines(t *testing.T) {
 
 	stopped, err := call(t, w.machines.StopMachine, &argonv1.StopMachineRequest{Name: "web"})
 	if err != nil || stopped.GetMachine().GetMachine().GetRun().GetDesired() != argonv1.DesiredState_DESIRED_STATE_STOPPED || stopped.GetMachine().GetMachine().GetRun().GetForceStop() {
-		t.Errorf("stopping: %v, %v", stopped, err)
+		t.Errorf("StopMachine = %v, %v", stopped, err)
 	}
 	started, err := call(t, w.machines.StartMachine, &argonv1.StartMachineRequest{Name: "web"})
 	if err != nil || started.GetMachine().GetMachine().GetRun().GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING {
-		t.Errorf("starting: %v, %v", started, err)
+		t.Errorf("StartMachine = %v, %v", started, err)
 	}
 	_, err = call(t, w.machines.RemoveMachine, &argonv1.RemoveMachineRequest{Name: "web", Force: true})
 	w.must(err)
@@ -222,7 +222,8 @@ func TestKeepVolumes(t *testing.T) {
 	wantError(t, err, 0, "")
 }
 
-// TestOnlyOneGetsIt lets many ask for the same at once.
+// TestConcurrentClaims checks that exactly one of several concurrent requests gets a volume, port
+// or name.
 func TestOnlyOneGetsIt(t *testing.T) {
 	w := newWorld(t)
 	w.agents()
@@ -264,7 +265,7 @@ func TestOnlyOneGetsIt(t *testing.T) {
 	}
 }
 
-// console makes machine M on a server and opens its console.
+// console creates machine M on a server and opens its console.
 func (w *world) console(serverID string) *connect.BidiStreamForClient[argonv1.ConsoleRequest, argonv1.ConsoleResponse] {
 	w.t.Helper()
 	w.must(w.store.Machines.Create(w.t.Context(), &argonv1.Machine{Meta: &argonv1.Meta{Id: "M", Name: "web"}, Assignment: &argonv1.Assignment{ServerId: serverID}}))
@@ -296,7 +297,7 @@ func echo(t *testing.T, stream *connect.BidiStreamForClient[argonv1.ConsoleReque
 	_ = stream.CloseResponse()
 }
 
-// onePeer is server B's API: the same handlers, with B's parts.
+// onePeer is server B's API, which uses the same handlers with B's parts.
 type onePeer struct {
 	machines argonv1connect.MachineServiceClient
 	volumes  argonv1connect.VolumeServiceClient
@@ -338,10 +339,10 @@ func TestConsoleThatIsNotThere(t *testing.T) {
 		code    connect.Code
 		says    string
 	}{
-		"no machine":  {&argonv1.Machine{Meta: &argonv1.Meta{Name: "other"}}, connect.CodeNotFound, "web"},
-		"not running": {&argonv1.Machine{Meta: &argonv1.Meta{Name: "web"}}, connect.CodeFailedPrecondition, "[START machine web]"},
-		"not yet":     {&argonv1.Machine{Meta: &argonv1.Meta{Name: "web"}, Assignment: &argonv1.Assignment{ServerId: "A"}}, connect.CodeFailedPrecondition, "yet"},
-		"server down": {&argonv1.Machine{Meta: &argonv1.Meta{Name: "web"}, Assignment: &argonv1.Assignment{ServerId: "Z"}}, connect.CodeUnavailable, "down"},
+		"no machine":      {&argonv1.Machine{Meta: &argonv1.Meta{Name: "other"}}, connect.CodeNotFound, "web"},
+		"not running":     {&argonv1.Machine{Meta: &argonv1.Meta{Name: "web"}}, connect.CodeFailedPrecondition, "[START machine web]"},
+		"not started yet": {&argonv1.Machine{Meta: &argonv1.Meta{Name: "web"}, Assignment: &argonv1.Assignment{ServerId: "A"}}, connect.CodeFailedPrecondition, "yet"},
+		"server down":     {&argonv1.Machine{Meta: &argonv1.Meta{Name: "web"}, Assignment: &argonv1.Assignment{ServerId: "Z"}}, connect.CodeUnavailable, "down"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := newWorld(t)
@@ -401,14 +402,15 @@ func TestServers(t *testing.T) {
 	_, err = call(t, w.servers.RemoveServer, &argonv1.RemoveServerRequest{Name: "b"})
 	wantError(t, err, 0, "")
 	_, err = call(t, w.servers.RemoveServer, &argonv1.RemoveServerRequest{Name: "a"})
-	wantError(t, err, connect.CodeFailedPrecondition, "last one")
+	wantError(t, err, connect.CodeFailedPrecondition, "last server")
 	status, err := call(t, w.cluster.Status, &argonv1.StatusRequest{})
 	if err != nil || status.GetState() != argonv1.ClusterState_CLUSTER_STATE_READY || status.GetLeaderId() != "A" || status.GetCluster().GetName() != "test" || len(status.GetServers()) != 1 {
 		t.Errorf("status: %v, %v", status, err)
 	}
 }
 
-// Two operators remove a server each, and each has seen that the other one stays.
+// Two operators concurrently remove one server each, both assuming that the other server stays.
+// Only one removal may commit.
 func TestServersAreRemovedOneByOne(t *testing.T) {
 	w := newWorld(t)
 	w.addServer("c")
@@ -422,9 +424,9 @@ func TestServersAreRemovedOneByOne(t *testing.T) {
 		}
 		w.must(txns[0].Commit(t.Context()))
 		if err := txns[1].Commit(t.Context()); err == nil {
-			t.Errorf("%s is removed after %s by somebody who does not know of that", pair[1], pair[0])
+			t.Errorf("removal of %s committed on a state from before the removal of %s", pair[1], pair[0])
 		}
-		w.addServer(pair[0]) // anew
+		w.addServer(pair[0]) // add it back
 		w.must(w.view.Sync(t.Context()))
 	}
 }
@@ -454,13 +456,13 @@ func TestSetCluster(t *testing.T) {
 	wantError(t, err, connect.CodeInvalidArgument, "at least")
 	for _, n := range []uint32{0, 300} {
 		_, err = call(t, w.cluster.SetCluster, set(&argonv1.Settings{CpuOvercommit: n}, "cpu_overcommit"))
-		wantError(t, err, connect.CodeInvalidArgument, "give 1 to 100")
+		wantError(t, err, connect.CodeInvalidArgument, "want 1 to 100")
 	}
 	_, err = call(t, w.cluster.SetCluster, set(nil, "colour"))
 	wantError(t, err, connect.CodeInvalidArgument, `no field "colour"`)
 	for _, s := range []*argonv1.Settings{nil, {Lease: durationpb.New(time.Second)}} {
 		_, err = call(t, w.cluster.SetCluster, set(s, "lease"))
-		wantError(t, err, connect.CodeInvalidArgument, "give 2")
+		wantError(t, err, connect.CodeInvalidArgument, "invalid lease")
 	}
 	status, err := call(t, w.cluster.Status, &argonv1.StatusRequest{})
 	if err != nil || status.GetCluster().GetName() != "test" || status.GetCluster().GetSettings().GetScrubInterval().AsDuration() != 24*time.Hour {
@@ -471,7 +473,7 @@ func TestSetCluster(t *testing.T) {
 func TestTokensAndClients(t *testing.T) {
 	w := newWorld(t)
 	_, err := call(t, w.cluster.CreateToken, &argonv1.CreateTokenRequest{Ttl: durationpb.New(31 * 24 * time.Hour)})
-	wantError(t, err, connect.CodeInvalidArgument, "at most")
+	wantError(t, err, connect.CodeInvalidArgument, "(limit ")
 	token, err := call(t, w.cluster.CreateToken, &argonv1.CreateTokenRequest{})
 	if err != nil || token.GetToken() == "" {
 		t.Errorf("got %v, %v", token, err)

@@ -12,12 +12,12 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
-// This file: what monitoring systems and profilers read, which speak plain HTTP.
+// This file serves the plain HTTP endpoints for monitoring systems and profilers.
 
-// metricsPath is where every server shows its metrics.
+// metricsPath is the URL path at which every server exposes its metrics.
 const metricsPath = "/metrics"
 
-// metrics answers whoever may call the API, and who may read metrics only.
+// metrics serves metrics to API callers and to metrics-only clients.
 func (a *API) metrics(w http.ResponseWriter, r *http.Request) {
 	if err := a.authorize(r.Context(), metricsPath); err != nil {
 		a.refuseWeb(w, r, err)
@@ -26,11 +26,11 @@ func (a *API) metrics(w http.ResponseWriter, r *http.Request) {
 	a.local.Metrics().ServeHTTP(w, r)
 }
 
-// profiles are those of net/http/pprof, for who has the local socket: a profile can
-// hold a server up.
+// profiles returns the net/http/pprof handlers. They are restricted to the local socket, because
+// profiling can stall a server.
 func (a *API) profiles() http.Handler {
 	mux := http.NewServeMux()
-	mux.HandleFunc("/debug/pprof/", pprof.Index) // has all but these
+	mux.HandleFunc("/debug/pprof/", pprof.Index) // serves all profiles except those below
 	mux.HandleFunc("/debug/pprof/profile", pprof.Profile)
 	mux.HandleFunc("/debug/pprof/symbol", pprof.Symbol)
 	mux.HandleFunc("/debug/pprof/trace", pprof.Trace)
@@ -43,13 +43,13 @@ func (a *API) profiles() http.Handler {
 	})
 }
 
-// refuseWeb says in plain text why a request was not answered.
+// writeHTTPError responds to a request with a plain-text error.
 func (a *API) refuseWeb(w http.ResponseWriter, r *http.Request, err error) {
 	err = a.asConnect(r.Context(), r.URL.Path, err)
 	http.Error(w, oneLine(err), webStatus(connect.CodeOf(err)))
 }
 
-// WriteMetrics has the handler of scrapes write into a file.
+// writeMetrics writes the output of the metrics handler to w.
 func (a *API) writeMetrics(ctx context.Context, w io.Writer) error {
 	r, err := http.NewRequestWithContext(ctx, http.MethodGet, metricsPath, nil)
 	if err != nil {
@@ -58,12 +58,12 @@ func (a *API) writeMetrics(ctx context.Context, w io.Writer) error {
 	answer := &fileResponse{Writer: w, header: http.Header{}, code: http.StatusOK}
 	a.local.Metrics().ServeHTTP(answer, r)
 	if answer.code != http.StatusOK {
-		return fmt.Errorf("the server answers %s", http.StatusText(answer.code))
+		return fmt.Errorf("metrics handler returned %s", http.StatusText(answer.code))
 	}
 	return nil
 }
 
-// fileResponse is an http.ResponseWriter.
+// fileResponse is an http.ResponseWriter that writes the body to an io.Writer.
 type fileResponse struct {
 	io.Writer
 	header http.Header

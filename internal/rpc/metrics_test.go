@@ -12,8 +12,8 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
-// Metrics are for who may call the API, and for who may read nothing else; profiles
-// only for the local administrator.
+// Metrics are available to API callers and metrics-only clients. Profiles are available only to the
+// local administrator.
 func TestWhoMayLook(t *testing.T) {
 	w := newWorld(t)
 	w.must(w.store.Clients.Create(t.Context(), &argonv1.ClientCertificate{Serial: "7", Client: "old", MetricsOnly: true, Revoked: timestamppb.Now()}))
@@ -35,10 +35,10 @@ func TestWhoMayLook(t *testing.T) {
 			answer := httptest.NewRecorder()
 			h.ServeHTTP(answer, r)
 			if answer.Code != want {
-				t.Errorf("%+v reads %s: %d, want %d: %s", c.caller, path, answer.Code, want, answer.Body)
+				t.Errorf("caller %+v: GET %s = %d, want %d: %s", c.caller, path, answer.Code, want, answer.Body)
 			}
 			if path == metricsPath && want == http.StatusOK && !strings.Contains(answer.Body.String(), "argon_guests") {
-				t.Errorf("%+v reads %s", c.caller, answer.Body)
+				t.Errorf("caller %+v: metrics lack argon_guests: %s", c.caller, answer.Body)
 			}
 		}
 	}

@@ -13,7 +13,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// runs records a machine that runs on server a, and changes it.
+// addRunningMachine records a machine that runs on server a, after applying the given changes.
 func (w *world) runs(name string, change ...func(*argonv1.Machine)) *argonv1.Machine {
 	w.t.Helper()
 	m := &argonv1.Machine{
@@ -35,7 +35,7 @@ func TestMigrate(t *testing.T) {
 	w.must(err)
 	mig := res.GetMachine().GetMachine().GetAssignment().GetMigration()
 	if mig.GetToServerId() != "B" || mig.GetEpoch() != 4 || mig.GetDeadline().AsTime().Sub(mig.GetSince().AsTime()).Seconds() != 7 {
-		t.Errorf("the order is %v", mig)
+		t.Errorf("migration = %v", mig)
 	}
 	cancelled, err := call(t, w.machines.CancelMigration, &argonv1.CancelMigrationRequest{Name: "web"})
 	if err != nil || !cancelled.GetMachine().GetMachine().GetAssignment().GetMigration().GetCancel() {
@@ -43,8 +43,8 @@ func TestMigrate(t *testing.T) {
 	}
 }
 
-// A machine that can't leave, or can't go there, stays, and whoever asked is told
-// why.
+// A migration with an unsuitable machine or target is rejected with the reason, and the machine
+// stays unchanged.
 func TestMigrationIsRefused(t *testing.T) {
 	w := newWorld(t)
 	w.must(w.store.Servers.Create(t.Context(), &argonv1.Server{
@@ -53,30 +53,30 @@ func TestMigrationIsRefused(t *testing.T) {
 	for name, c := range map[string]struct {
 		to     string
 		change func(*argonv1.Machine)
-		server func(*argonv1.Server) // b
+		server func(*argonv1.Server) // applied to server b
 		code   connect.Code
 		says   string
 	}{
 		"an unknown machine":                 {change: func(m *argonv1.Machine) { m.Meta.Name = "other" }, code: connect.CodeNotFound, says: `"web"`},
 		"an unknown server":                  {to: "z", code: connect.CodeNotFound, says: `"z"`},
-		"the same server":                    {to: "a", code: connect.CodeFailedPrecondition, says: "it runs there already"},
-		"a server that is down":              {to: "down", code: connect.CodeFailedPrecondition, says: "it is down"},
+		"the same server":                    {to: "a", code: connect.CodeFailedPrecondition, says: "already running there"},
+		"a server that is down":              {to: "down", code: connect.CodeFailedPrecondition, says: "the server is down"},
 		"a witness":                          {to: "b", server: func(s *argonv1.Server) { s.Witness = true }, code: connect.CodeFailedPrecondition, says: "is a witness"},
-		"a drained server":                   {to: "b", server: func(s *argonv1.Server) { s.Drain = &argonv1.Drain{} }, code: connect.CodeFailedPrecondition, says: "it is drained"},
-		"none but a drained one":             {server: func(s *argonv1.Server) { s.Drain = &argonv1.Drain{} }, code: connect.CodeResourceExhausted, says: "it can go nowhere"},
+		"a drained server":                   {to: "b", server: func(s *argonv1.Server) { s.Drain = &argonv1.Drain{} }, code: connect.CodeFailedPrecondition, says: "the server is drained"},
+		"only a drained server":              {server: func(s *argonv1.Server) { s.Drain = &argonv1.Drain{} }, code: connect.CodeResourceExhausted, says: "no migration target"},
 		"a full server":                      {to: "b", server: func(s *argonv1.Server) { s.Capacity.MemoryBytes = 2 << 30 }, code: connect.CodeFailedPrecondition, says: "of memory free"},
-		"full but for what running it takes": {to: "b", server: func(s *argonv1.Server) { s.Capacity.MemoryBytes = 41 << 30 / 9 }, code: connect.CodeFailedPrecondition, says: "what running it takes"},
-		"none but a full one":                {server: func(s *argonv1.Server) { s.Capacity.MemoryBytes = 2 << 30 }, code: connect.CodeResourceExhausted, says: "memory free"},
-		"too few processors":                 {to: "b", change: func(m *argonv1.Machine) { m.Spec.Cpus = 17 }, code: connect.CodeFailedPrecondition, says: "16 CPUs free"},
+		"no memory for the overhead":         {to: "b", server: func(s *argonv1.Server) { s.Capacity.MemoryBytes = 41 << 30 / 9 }, code: connect.CodeFailedPrecondition, says: "plus overhead"},
+		"only a full server":                 {server: func(s *argonv1.Server) { s.Capacity.MemoryBytes = 2 << 30 }, code: connect.CodeResourceExhausted, says: "memory free"},
+		"too few CPUs":                       {to: "b", change: func(m *argonv1.Machine) { m.Spec.Cpus = 17 }, code: connect.CodeFailedPrecondition, says: "16 CPUs free"},
 		"without KVM":                        {to: "b", change: func(m *argonv1.Machine) { m.Status.Acceleration = argonv1.Acceleration_ACCELERATION_KVM }, code: connect.CodeFailedPrecondition, says: "runs on KVM"},
-		"one with disks on NVMe":             {change: func(m *argonv1.Machine) { m.Spec.Model = &argonv1.Model{DiskBus: argonv1.DiskBus_DISK_BUS_NVME} }, code: connect.CodeFailedPrecondition, says: "on NVMe"},
-		"a stopped machine":                  {change: func(m *argonv1.Machine) { m.Run.Desired = argonv1.DesiredState_DESIRED_STATE_STOPPED }, code: connect.CodeFailedPrecondition, says: "does not run"},
-		"a suspended machine":                {change: func(m *argonv1.Machine) { m.Run.Desired = argonv1.DesiredState_DESIRED_STATE_SUSPENDED }, code: connect.CodeFailedPrecondition, says: "does not run"},
-		"one that is being removed":          {change: func(m *argonv1.Machine) { m.Run.Desired = argonv1.DesiredState_DESIRED_STATE_REMOVED }, code: connect.CodeFailedPrecondition, says: "being removed"},
-		"one that starts":                    {change: func(m *argonv1.Machine) { m.Status.State = argonv1.MachineState_MACHINE_STATE_STARTING }, code: connect.CodeFailedPrecondition, says: "is starting now"},
-		"one that was just placed anew":      {change: func(m *argonv1.Machine) { m.Assignment.Epoch = 4 }, code: connect.CodeFailedPrecondition, says: "only be migrated while it runs"},
-		"one that leaves a drained one":      {change: func(m *argonv1.Machine) { m.Assignment.Move = &argonv1.Move{FromServerId: "A", Epoch: 3} }, code: connect.CodeFailedPrecondition, says: "leaving its server already"},
-		"one whose server is down":           {change: func(m *argonv1.Machine) { m.Assignment.ServerId = "D" }, code: connect.CodeFailedPrecondition, says: "is down"},
+		"a machine with NVMe disks":          {change: func(m *argonv1.Machine) { m.Spec.Model = &argonv1.Model{DiskBus: argonv1.DiskBus_DISK_BUS_NVME} }, code: connect.CodeFailedPrecondition, says: "has NVMe disks"},
+		"a stopped machine":                  {change: func(m *argonv1.Machine) { m.Run.Desired = argonv1.DesiredState_DESIRED_STATE_STOPPED }, code: connect.CodeFailedPrecondition, says: "is not running"},
+		"a suspended machine":                {change: func(m *argonv1.Machine) { m.Run.Desired = argonv1.DesiredState_DESIRED_STATE_SUSPENDED }, code: connect.CodeFailedPrecondition, says: "is not running"},
+		"a machine being removed":            {change: func(m *argonv1.Machine) { m.Run.Desired = argonv1.DesiredState_DESIRED_STATE_REMOVED }, code: connect.CodeFailedPrecondition, says: "being removed"},
+		"a starting machine":                 {change: func(m *argonv1.Machine) { m.Status.State = argonv1.MachineState_MACHINE_STATE_STARTING }, code: connect.CodeFailedPrecondition, says: "is starting, and"},
+		"a machine that was just reassigned": {change: func(m *argonv1.Machine) { m.Assignment.Epoch = 4 }, code: connect.CodeFailedPrecondition, says: "only be migrated while it is running"},
+		"a machine leaving a drained server": {change: func(m *argonv1.Machine) { m.Assignment.Move = &argonv1.Move{FromServerId: "A", Epoch: 3} }, code: connect.CodeFailedPrecondition, says: "already being moved off its server"},
+		"a machine whose server is down":     {change: func(m *argonv1.Machine) { m.Assignment.ServerId = "D" }, code: connect.CodeFailedPrecondition, says: "is down"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			w.change("B", func(s *argonv1.Server) {
@@ -95,7 +95,7 @@ func TestMigrationIsRefused(t *testing.T) {
 			now, err := w.store.Machines.Get(t.Context(), m.GetMeta().GetId())
 			w.must(err)
 			if now.GetAssignment().GetMigration() != nil || now.GetAssignment().GetLastEpoch() != 0 {
-				t.Errorf("the machine is now %v", now)
+				t.Errorf("rejected migration changed the machine: %v", now)
 			}
 			w.must(w.store.Machines.Delete(t.Context(), now))
 		})
@@ -111,7 +111,7 @@ func (w *world) change(serverID string, change func(*argonv1.Server)) {
 	w.must(err)
 }
 
-// A checkpoint is being taken of it: its memory can't go elsewhere meanwhile.
+// A machine cannot be migrated while a checkpoint of it is being taken.
 func TestMigrationWaitsForCheckpoint(t *testing.T) {
 	w := newWorld(t)
 	m := w.runs("web")
@@ -119,10 +119,10 @@ func TestMigrationWaitsForCheckpoint(t *testing.T) {
 		Meta: &argonv1.Meta{Id: catalog.NewID(), Name: "c"}, MachineId: m.GetMeta().GetId(), State: argonv1.CheckpointState_CHECKPOINT_STATE_TAKING,
 	}))
 	_, err := call(t, w.machines.MigrateMachine, &argonv1.MigrateMachineRequest{Name: "web"})
-	wantError(t, err, connect.CodeFailedPrecondition, "a checkpoint of it is being taken")
+	wantError(t, err, connect.CodeFailedPrecondition, "a checkpoint is in progress")
 }
 
-// Several operators give orders at once. One wins, and the others are told.
+// Of several concurrent migration requests, one succeeds and the others get an error.
 func TestTwoMigrateAtOnce(t *testing.T) {
 	w := newWorld(t)
 	w.addServer("c")
@@ -131,12 +131,12 @@ func TestTwoMigrateAtOnce(t *testing.T) {
 		{Name: "web", ToServer: "b"}, {Name: "web", ToServer: "c"}, {Name: "web"}, {Name: "web", ToServer: "b"},
 	})
 	if len(failed) != 3 {
-		t.Fatalf("%d of 4 orders were refused", len(failed))
+		t.Fatalf("%d of 4 requests failed, want 3", len(failed))
 	}
 	for _, err := range failed {
 		wantError(t, err, connect.CodeFailedPrecondition, "being migrated to server")
 	}
-	// The end of one that is under way, twice: that is what both want.
+	// Canceling a migration in progress is idempotent.
 	for range 2 {
 		_, err := call(t, w.machines.CancelMigration, &argonv1.CancelMigrationRequest{Name: "web"})
 		wantError(t, err, 0, "")
@@ -146,19 +146,19 @@ func TestTwoMigrateAtOnce(t *testing.T) {
 	wantError(t, err, connect.CodeFailedPrecondition, "is not being migrated")
 }
 
-// Two machines are sent at once to a server that has room for one.
+// Two machines are migrated concurrently to a server that has capacity for only one.
 func TestTwoMigrateToOnePlace(t *testing.T) {
 	w := newWorld(t)
 	w.runs("web")
 	w.runs("mail")
 	failed := w.migrateAll([]*argonv1.MigrateMachineRequest{{Name: "web", ToServer: "b"}, {Name: "mail", ToServer: "b"}})
 	if len(failed) != 1 {
-		t.Fatalf("%d of 2 orders were refused", len(failed))
+		t.Fatalf("%d of 2 requests failed, want 1", len(failed))
 	}
 	wantError(t, failed[0], connect.CodeFailedPrecondition, "of memory free")
 }
 
-// migrateAll gives orders at once, and returns why some were refused.
+// migrateAll sends the requests concurrently and returns the errors of those that failed.
 func (w *world) migrateAll(orders []*argonv1.MigrateMachineRequest) (failed []error) {
 	var wg sync.WaitGroup
 	var mu sync.Mutex

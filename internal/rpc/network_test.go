@@ -20,7 +20,8 @@ func overlay(subnets ...string) *argonv1.NetworkSpec {
 	return &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{Subnets: subnets}}}
 }
 
-// joins is a machine with interfaces in networks, each "NETWORK" or "NETWORK=ADDRESS".
+// machineInNetworks returns a request for a machine with one NIC per network, each given as
+// "NETWORK" or "NETWORK=ADDRESS".
 func joins(name string, networks ...string) *argonv1.CreateMachineRequest {
 	req := &argonv1.CreateMachineRequest{Name: name, Image: "debian", Stopped: true, Spec: &argonv1.MachineSpec{}}
 	for _, n := range networks {
@@ -51,7 +52,7 @@ func TestNetworks(t *testing.T) {
 	}
 	knows(false)
 	if _, err := create("early", nil); whyNot(err) != ops.ReasonUnsuitable || !strings.Contains(err.Error(), "server b ") {
-		t.Errorf("a network while a server knows of none: %v", err)
+		t.Errorf("create a network while a server lacks network support: %v", err)
 	}
 	knows(true)
 	free, err := create("free", nil)
@@ -59,7 +60,7 @@ func TestNetworks(t *testing.T) {
 	small, err := create("small", overlay("192.168.7.0/29"))
 	w.must(err)
 	if p := record.Subnets(free); len(p) != 2 || p[0].Bits() != networkops.PoolBits || !networkops.Pool.Contains(p[0].Addr()) || p[1].Bits() != 64 || !p[1].Addr().IsPrivate() || free.GetVni() == small.GetVni() {
-		t.Errorf("without a subnet: %v; then %v", free, small)
+		t.Errorf("network with default subnets: %v; next network: %v", free, small)
 	}
 	_, err = create("both", overlay("fd12:3456::/64", "192.168.8.0/24"))
 	w.must(err)
@@ -74,32 +75,32 @@ func TestNetworks(t *testing.T) {
 		}
 	}
 	if _, err := create("small", nil); whyNot(err) != ops.ReasonExists {
-		t.Errorf("a name that is taken: %v", err)
+		t.Errorf("duplicate name: %v", err)
 	}
 
 	first, err := call(t, w.machines.CreateMachine, joins("first", "small=192.168.7.4", "free", ""))
 	w.must(err)
 	has := first.GetMachine().GetMachine().GetSpec().GetNetworks()
 	if has[0].GetNetworkId() != small.GetMeta().GetId() || has[0].GetAddresses()[0] != "192.168.7.4" || !record.Subnets(free)[0].Contains(netip.MustParseAddr(has[1].GetAddresses()[0])) || has[2].GetNetworkId() != "" {
-		t.Errorf("its interfaces: %v", has)
+		t.Errorf("NICs = %v", has)
 	}
 	second, err := call(t, w.machines.CreateMachine, joins("dual", "both=fd12:3456::7", "later"))
 	w.must(err)
 	has = second.GetMachine().GetMachine().GetSpec().GetNetworks()
 	if a := has[0].GetAddresses(); len(a) != 2 || a[1] != "fd12:3456::7" || !strings.HasPrefix(a[0], "192.168.8.") || len(has[1].GetAddresses()) != 1 {
-		t.Errorf("its interfaces: %v", has)
+		t.Errorf("NICs = %v", has)
 	}
 	for what, tc := range map[string]struct {
 		req  *argonv1.CreateMachineRequest
 		want argonv1.ErrorReason
 	}{
-		"an address twice":             {joins("bad", "small=192.168.7.4"), ops.ReasonInUse},
-		"one outside":                  {joins("bad", "small=192.168.8.4"), ops.ReasonInvalid},
-		"the gateway's":                {joins("bad", "small=192.168.7.1"), ops.ReasonInvalid},
-		"no address":                   {joins("bad", "small=me"), ops.ReasonInvalid},
+		"duplicate address":            {joins("bad", "small=192.168.7.4"), ops.ReasonInUse},
+		"address outside the subnet":   {joins("bad", "small=192.168.8.4"), ops.ReasonInvalid},
+		"gateway address":              {joins("bad", "small=192.168.7.1"), ops.ReasonInvalid},
+		"invalid address":              {joins("bad", "small=me"), ops.ReasonInvalid},
 		"an address without a network": {joins("bad", "=192.168.7.4"), ops.ReasonInvalid},
-		"a network twice":              {joins("bad", "free", "free"), ops.ReasonInvalid},
-		"a network that is not there":  {joins("bad", "none"), ops.ReasonNotFound},
+		"duplicate network":            {joins("bad", "free", "free"), ops.ReasonInvalid},
+		"unknown network":              {joins("bad", "none"), ops.ReasonNotFound},
 	} {
 		if _, err := call(t, w.machines.CreateMachine, tc.req); whyNot(err) != tc.want {
 			t.Errorf("%s: %v, want %v", what, err, tc.want)
@@ -107,7 +108,8 @@ func TestNetworks(t *testing.T) {
 	}
 	w.changesNetworks(first.GetMachine().GetMachine(), free.GetMeta().GetId())
 
-	// The rest of a small network's addresses, all at once: each is given away once.
+	// Allocate the remaining addresses of a small network concurrently. Each must be assigned only
+	// once.
 	var all sync.WaitGroup
 	errs := make([]error, 5)
 	for i := range errs {
@@ -119,7 +121,7 @@ func TestNetworks(t *testing.T) {
 		if whyNot(err) == ops.ReasonTooMany {
 			none++
 		} else if err != nil {
-			t.Errorf("a machine in a network that others join: %v", err)
+			t.Errorf("concurrent CreateMachine: %v", err)
 		}
 	}
 	shown, err := call(t, w.networks.GetNetwork, &argonv1.GetNetworkRequest{Name: "small"})
@@ -129,12 +131,12 @@ func TestNetworks(t *testing.T) {
 		list = append(list, m.GetAddresses()...)
 	}
 	if none != 1 || fmt.Sprint(list) != "[192.168.7.2 192.168.7.3 192.168.7.4 192.168.7.5 192.168.7.6]" || shown.GetNetwork().GetInterfaces() != 5 {
-		t.Errorf("%d found no address; in the network are %v", none, list)
+		t.Errorf("%d machines got no address, want 1; assigned addresses: %v", none, list)
 	}
 
 	_, err = call(t, w.networks.RemoveNetwork, &argonv1.RemoveNetworkRequest{Name: "free"})
 	if whyNot(err) != ops.ReasonInUse || !strings.Contains(err.Error(), "machine first is still attached") {
-		t.Errorf("a network that is used goes: %v", err)
+		t.Errorf("remove a network in use: %v", err)
 	}
 	_, err = create("empty", overlay("172.16.0.0/16"))
 	w.must(err)
@@ -146,7 +148,7 @@ func TestNetworks(t *testing.T) {
 	}
 }
 
-// whyNot is the reason that an error gives to programs.
+// reasonOf returns the reason code in an error's details.
 func whyNot(err error) argonv1.ErrorReason {
 	var coded *connect.Error
 	if !errors.As(err, &coded) {
@@ -160,8 +162,8 @@ func whyNot(err error) argonv1.ErrorReason {
 	return argonv1.ErrorReason_ERROR_REASON_UNSPECIFIED
 }
 
-// changesNetworks has a stopped machine leave all its networks, and come back to them: what it
-// does not need is free, and where it stays it keeps its address.
+// checkNetworkChanges makes a stopped machine leave all its networks and rejoin them. Addresses in
+// the networks that it leaves are released, and it keeps its address in a network where it stays.
 func (w *world) changesNetworks(was *argonv1.Machine, stays string) {
 	w.t.Helper()
 	set := func(networks ...string) (*argonv1.Machine, error) {
@@ -172,15 +174,15 @@ func (w *world) changesNetworks(was *argonv1.Machine, stays string) {
 	w.must(err)
 	has, had := left.GetSpec().GetNetworks(), was.GetSpec().GetNetworks()
 	if len(has) != 1 || has[0].GetNetworkId() != stays || has[0].GetAddresses()[0] != had[1].GetAddresses()[0] || has[0].GetMac() != had[0].GetMac() {
-		w.t.Errorf("it stays in one network: %v, and had %v", has, had)
+		w.t.Errorf("NICs after leaving all but one network = %v, were %v", has, had)
 	}
 	_, err = call(w.t, w.machines.CreateMachine, joins("second", "small=192.168.7.4"))
-	w.must(err) // the address is free
+	w.must(err) // the address was released
 	if _, err := set("small=192.168.7.4", "free"); whyNot(err) != ops.ReasonInUse {
-		w.t.Errorf("an address that another has now: %v", err)
+		w.t.Errorf("request an address that another machine now has: %v", err)
 	}
 	_, err = call(w.t, w.machines.SetMachine, &argonv1.SetMachineRequest{Name: "second", Spec: joins("second", "").GetSpec()})
-	w.must(err) // and again
+	w.must(err) // release the address again
 	_, err = set("")
 	w.must(err)
 	_, err = set("small=192.168.7.4", "free", "")

@@ -22,7 +22,8 @@ type Peers interface {
 	Volumes(serverID string) (argonv1connect.VolumeServiceClient, error)
 	Servers(serverID string) (argonv1connect.ServerServiceClient, error)
 	Images(serverID string) (argonv1connect.ImageServiceClient, error)
-	// API is for any call: where the server's API is, and what carries calls there.
+	// API returns the base URL of a server's API and the transport to reach it, for arbitrary
+	// calls.
 	API(serverID string) (base *url.URL, transport http.RoundTripper, err error)
 }
 

@@ -90,7 +90,7 @@ func checkAudience(c ops.Caller, perm *argonv1.Permission) error {
 	case audience == argonv1.Audience_AUDIENCE_SERVERS && (c.Kind != ops.Server || c.By != nil):
 		return ops.Errorf(ops.ReasonNotAllowed, "only servers of the cluster may make this call")
 	case c.Kind == ops.Monitor && perm.GetResource() != "metrics":
-		return ops.Errorf(ops.ReasonNotAllowed, "the certificate of %s is good for %s only", c.ID, metricsPath)
+		return ops.Errorf(ops.ReasonNotAllowed, "the certificate of %s is valid only for %s", c.ID, metricsPath)
 	}
 	return nil
 }
@@ -113,11 +113,11 @@ func (a *API) authorizeServer(ctx context.Context, c ops.Caller, perm *argonv1.P
 	return checkServer(st, c, perm)
 }
 
-// mayIntroduce lets servers in, also while the catalog can't be read: that is what
-// introductions are for. One that is known to be removed stays out.
+// authorizeIntroduction admits servers even while the catalog is unreadable, which is when
+// introductions are needed. It rejects a server that is known to have been removed.
 func (a *API) mayIntroduce(c ops.Caller) error {
 	if c.Kind != ops.Server || c.By != nil {
-		return ops.Errorf(ops.ReasonNotAllowed, "only servers introduce themselves")
+		return ops.Errorf(ops.ReasonNotAllowed, "only servers may call Introduce")
 	}
 	if p := a.local.Parts(); p != nil {
 		if st := p.View.State(); st != nil && !stillKnown(st, c) {
@@ -127,13 +127,12 @@ func (a *API) mayIntroduce(c ops.Caller) error {
 	return nil
 }
 
-// stillClient refuses certificates that were revoked. One that no record knows was
-// signed by an argon that kept none: it is written down now, so that it can be
-// revoked.
+// checkClientNotRevoked rejects revoked client certificates. A certificate without a record was
+// issued by a version that did not record them. It is recorded now so that it can be revoked.
 func (a *API) stillClient(ctx context.Context, c ops.Caller) error {
 	p := a.local.Parts()
 	if p == nil {
-		return nil // there is nothing to be had yet
+		return nil // there is no cluster to access yet
 	}
 	rec := p.View.State().Clients.Get(c.Serial)
 	if rec.GetRevoked() != nil {
@@ -150,7 +149,7 @@ func errRevoked(c ops.Caller) error {
 		Suggest(ops.Remedy(ops.ActionCreate, "client", ""))
 }
 
-// noteClient fails only so that the next call tries again.
+// recordClient records a client certificate. A failure is only logged, and the next call retries.
 func (a *API) noteClient(ctx context.Context, p *ops.Parts, c ops.Caller) {
 	bounded, cancel := context.WithTimeout(ctx, ops.CatalogTimeout)
 	defer cancel()
@@ -159,6 +158,6 @@ func (a *API) noteClient(ctx context.Context, p *ops.Parts, c ops.Caller) {
 		MetricsOnly: c.Kind == ops.Monitor,
 	})
 	if err != nil && !errors.Is(err, catalog.ErrExists) {
-		a.log.Warn("a client certificate from before they were recorded can't be", "client", c.ID, "err", err)
+		a.log.Warn("failed to record legacy client certificate", "client", c.ID, "err", err)
 	}
 }

@@ -64,7 +64,7 @@ func TestRemoveAppIsGuarded(t *testing.T) {
 	w.must(err)
 	_, err = call(t, w.apps.RemoveApp, &argonv1.RemoveAppRequest{Name: "app"})
 	if client.DetailOf(err).GetReason() != ops.ReasonProtected {
-		t.Fatalf("removing a protected program: %v", err)
+		t.Fatalf("removing a protected app: %v", err)
 	}
 	set, err := call(t, w.apps.SetApp, &argonv1.SetAppRequest{Name: "app", DeletionProtection: proto.Bool(false)})
 	w.must(err)
@@ -76,7 +76,7 @@ func TestRemoveAppIsGuarded(t *testing.T) {
 			unknown = context.DeadlineExceeded
 		}
 		_, err = call(t, w.apps.RemoveApp, &argonv1.RemoveAppRequest{Name: "app", Force: true})
-		wantLosses(t, err, "the keys and queues of program app")
+		wantLosses(t, err, "the keys and queues of app app")
 	}
 }
 

@@ -49,7 +49,7 @@ func TestSetVolumeReplicas(t *testing.T) {
 	_, err = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "scratch", SizeBytes: ops.MiB, Store: argonv1.VolumeStore_VOLUME_STORE_LOCAL})
 	w.must(err)
 	_, err = set(&argonv1.SetVolumeRequest{Name: "scratch", Replicas: 2})
-	wantError(t, err, connect.CodeFailedPrecondition, "is local")
+	wantError(t, err, connect.CodeFailedPrecondition, "is a local volume")
 }
 
 func TestSetMachineReplicas(t *testing.T) {
@@ -85,7 +85,7 @@ func TestSetAppReplicas(t *testing.T) {
 	res, err := call(t, w.apps.SetApp, &argonv1.SetAppRequest{Name: "default", Spec: spec})
 	w.must(err)
 	if w.wantReplicas(1, "bus-default"); res.GetApp().GetApp().GetRevision() != 1 {
-		t.Error("changing the replica count restarts the program")
+		t.Error("changing the replica count restarts the app")
 	}
 
 	// An unrelated update keeps a count that was set on the volume itself.

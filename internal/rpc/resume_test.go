@@ -17,7 +17,7 @@ import (
 	"github.com/argon-cluster/argon/internal/host/logfile"
 )
 
-// firstOf returns the first n responses of a stream, and breaks it.
+// firstOf returns the first n responses of a stream and then cancels it.
 func firstOf[Req, Res any](t *testing.T, n int, open func(context.Context, *connect.Request[Req]) (*connect.ServerStreamForClient[Res], error), req *Req) (list []*Res, err error) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
@@ -50,14 +50,14 @@ func TestWatchEventsResumes(t *testing.T) {
 	w.must(err)
 	fromNow, err := firstOf(t, 1, w.events.WatchEvents, &argonv1.WatchEventsRequest{Bookmark: true})
 	w.must(err)
-	write("d", "e") // while nobody is connected
+	write("d", "e") // while no client is connected
 	all := []string{"a", "b", "c", "d", "e"}
 	for i, at := range append(seen, fromNow...) {
 		want := all[min(i, 3):]
 		rest, err := firstOf(t, len(want), w.events.WatchEvents, &argonv1.WatchEventsRequest{Cursor: at.GetCursor()})
 		w.must(err)
 		if !slices.EqualFunc(rest, want, func(r *argonv1.WatchEventsResponse, reason string) bool { return r.GetEvent().GetReason() == reason }) {
-			t.Errorf("behind response %d: got %v, want %q", i, rest, want)
+			t.Errorf("resume after response %d: got %v, want %q", i, rest, want)
 		}
 	}
 	for _, cursor := range []string{"nonsense", "99999999:"} {
@@ -79,14 +79,14 @@ func TestReadLogResumes(t *testing.T) {
 	for i, at := range seen {
 		got, err := w.log(&argonv1.ReadLogRequest{Cursor: at.GetCursor()})
 		if want := []string{"same", "same", "new"}[i:]; err != nil || !slices.Equal(got, want) {
-			t.Errorf("behind response %d: got %q, %v, want %q", i, got, err, want)
+			t.Errorf("resume after response %d: got %q, %v, want %q", i, got, err, want)
 		}
 	}
 	_, err = w.log(&argonv1.ReadLogRequest{Cursor: "1:2:3"})
 	wantError(t, err, connect.CodeInvalidArgument, "cursor")
 }
 
-// sinceEcho are copies whose only line is the time from which their log was asked for.
+// sinceEcho is a stub whose instance logs consist of one line: the requested start time.
 type sinceEcho struct{ ops.Copies }
 
 func (sinceEcho) ReadLog(ctx context.Context, _ string, q logfile.Query, send func(container.Line) error) error {

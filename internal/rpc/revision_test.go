@@ -14,9 +14,10 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops/machineops"
 )
 
-// TestChangesHaveRevisions: what sets or removes a record can say what it has read.
+// TestChangesHaveRevisions checks that every Set and Remove request can carry the revision that the
+// caller read.
 func TestChangesHaveRevisions(t *testing.T) {
-	// These have no record of their own, or can't be changed.
+	// These calls have no record of their own, or their record is immutable.
 	without := map[string]bool{"SetCluster": true, "RemoveSnapshot": true, "SetServer": true}
 	found := 0
 	protoregistry.GlobalFiles.RangeFilesByPackage("argon.v1", func(d protoreflect.FileDescriptor) bool {
@@ -40,7 +41,8 @@ func TestChangesHaveRevisions(t *testing.T) {
 	}
 }
 
-// TestRevisions: a change is refused if somebody else was faster, and only then.
+// TestRevisions checks that a change is rejected if and only if another user changed the record
+// first.
 func TestRevisions(t *testing.T) {
 	w := newWorld(t)
 	made := func() int64 {
@@ -58,7 +60,7 @@ func TestRevisions(t *testing.T) {
 		return res.GetMachine().GetMachine().GetMeta().GetRevision(), err
 	}
 	first := made()
-	// The cluster's own changes are in nobody's way.
+	// The cluster's own updates do not cause conflicts.
 	_, err := w.parts.Store.Machines.Update(t.Context(), ops.SortedRecords(&w.parts.View.State().Machines)[0].GetMeta().GetId(), func(m *argonv1.Machine) error {
 		m.Status = &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_STOPPED}
 		return nil
@@ -69,11 +71,11 @@ func TestRevisions(t *testing.T) {
 	_, err = label(first, "2")
 	wantError(t, err, connect.CodeAborted, "last by server a at ")
 	if d := client.DetailOf(err); d.GetReason() != ops.ReasonConflict || d.GetChangedBy() != "server a" || d.GetChanged() == nil {
-		t.Errorf("the detail is %v", d)
+		t.Errorf("error detail = %v", d)
 	}
 	_, err = call(t, w.machines.RemoveMachine, &argonv1.RemoveMachineRequest{Name: "web", Revision: first})
 	wantError(t, err, connect.CodeAborted, "last by server a at ")
-	// Who has read the last change may go on, and who does not ask always may.
+	// A request succeeds if it carries the latest revision or none at all.
 	_, err = label(second, "3")
 	w.must(err)
 	third, err := label(0, "4")
@@ -82,5 +84,5 @@ func TestRevisions(t *testing.T) {
 	w.must(w.parts.Store.Machines.Delete(t.Context(), ops.SortedRecords(&w.parts.View.State().Machines)[0]))
 	made()
 	_, err = label(third, "5")
-	wantError(t, err, connect.CodeAborted, "made anew")
+	wantError(t, err, connect.CodeAborted, "recreated")
 }

@@ -110,7 +110,7 @@ func TestSecret(t *testing.T) {
 	}
 
 	_, err = call(t, w.secrets.RemoveSecret, &argonv1.RemoveSecretRequest{Name: "db"})
-	wantError(t, err, connect.CodeFailedPrecondition, "program app uses it")
+	wantError(t, err, connect.CodeFailedPrecondition, "used by app app")
 	_, err = call(t, w.apps.SetApp, &argonv1.SetAppRequest{Name: "app", Spec: using()})
 	w.must(err)
 	_, err = call(t, w.secrets.RemoveSecret, &argonv1.RemoveSecretRequest{Name: "db"})
@@ -140,7 +140,7 @@ func TestSecretUses(t *testing.T) {
 		_, err := call(t, w.apps.CreateApp, &argonv1.CreateAppRequest{Name: "app", Spec: using(tt.uses...)})
 		wantError(t, err, tt.code, tt.want)
 	}
-	for value, want := range map[string]string{"": "give 1 byte to", string(make([]byte, secretops.MaxSecret+1)): "give 1 byte to"} {
+	for value, want := range map[string]string{"": "want 1 byte to", string(make([]byte, secretops.MaxSecret+1)): "want 1 byte to"} {
 		_, err := call(t, w.secrets.SetSecret, &argonv1.SetSecretRequest{Name: "key", Value: []byte(value)})
 		wantError(t, err, connect.CodeInvalidArgument, want)
 	}
@@ -173,5 +173,5 @@ func TestSecretKeyIsForServers(t *testing.T) {
 		t.Errorf("FetchSecretKey = %v, %v", res, err)
 	}
 	_, err = secretHandler{api}.FetchSecretKey(t.Context(), connect.NewRequest(&argonv1.FetchSecretKeyRequest{Id: "../lock"}))
-	wantError(t, err, connect.CodeNotFound, "no key of secrets")
+	wantError(t, err, connect.CodeNotFound, "no secret encryption key")
 }

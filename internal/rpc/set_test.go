@@ -134,7 +134,7 @@ func TestSetDevicesOfARunningMachine(t *testing.T) {
 		w.must(err)
 		m := v.GetMachine()
 		mac := m.GetSpec().GetNetworks()[1].GetMac()
-		want := []string{"disk data stays until the guest lets go of it or stops", "the guest is being given network card " + mac}
+		want := []string{"detaching disk data: waiting for the guest to release it or stop", "adding NIC " + mac}
 		if !slices.Equal(v.GetPendingHotplug(), want) || len(m.GetSpec().GetVolumeIds()) != 2 || len(m.GetAssignment().GetActiveHardware().GetNetworks()) != 1 {
 			t.Errorf("pending hotplug %q; machine %v", v.GetPendingHotplug(), m)
 		}

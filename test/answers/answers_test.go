@@ -10,7 +10,7 @@ import (
 	"github.com/argon-cluster/argon/internal/network/networktest"
 )
 
-// Two hosts may have an address one after the other, as often as they like.
+// Two hosts may own an address one after the other any number of times, but never at the same time.
 func TestTurns(t *testing.T) {
 	type said struct {
 		host string
@@ -23,13 +23,13 @@ func TestTurns(t *testing.T) {
 		turns   int
 	}{
 		{"one", []said{{"a", 2}, {"a", 4}, {"a", 5}, {"a", 6}}, false, 1},
-		{"one that was away", []said{{"a", 2}, {"a", 40}}, false, 2},
-		{"one after the other", []said{{"a", 2}, {"a", 4}, {"b", 5}, {"b", 6}, {"b", 8}}, false, 2},
-		{"and back", []said{{"a", 2}, {"b", 4}, {"b", 40}, {"a", 41}, {"a", 42}}, false, 4},
-		{"two answer one question", []said{{"a", 2}, {"a", 4}, {"b", 4}}, true, 2},
-		{"by turns", []said{{"a", 2}, {"b", 4}, {"a", 6}}, true, 2},
-		{"one says so while the other answers", []said{{"a", 2}, {"b", 3}, {"a", 4}}, true, 2},
-		{"an answer that took long", []said{{"b", 5}, {"a", 4}}, false, 2},
+		{"one host with a gap", []said{{"a", 2}, {"a", 40}}, false, 2},
+		{"handover", []said{{"a", 2}, {"a", 4}, {"b", 5}, {"b", 6}, {"b", 8}}, false, 2},
+		{"handover and back", []said{{"a", 2}, {"b", 4}, {"b", 40}, {"a", 41}, {"a", 42}}, false, 4},
+		{"two replies to one request", []said{{"a", 2}, {"a", 4}, {"b", 4}}, true, 2},
+		{"alternating replies", []said{{"a", 2}, {"b", 4}, {"a", 6}}, true, 2},
+		{"announcement while the other replies", []said{{"a", 2}, {"b", 3}, {"a", 4}}, true, 2},
+		{"delayed reply", []said{{"b", 5}, {"a", 4}}, false, 2},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			var list turns
@@ -40,14 +40,14 @@ func TestTurns(t *testing.T) {
 				several = several || len(others) > 0
 			}
 			if several != tt.several || len(list) != tt.turns {
-				t.Errorf("several at once: %v, in %d turns: %+v", several, len(list), list)
+				t.Errorf("conflict: %v, in %d turns: %+v", several, len(list), list)
 			}
 		})
 	}
 }
 
-// TestAnswers: a second host that answers for an address is found out, whether it is asked or
-// says so itself; one that takes the address over is none.
+// TestWatch checks that a second host with the same address is detected, whether it replies or
+// announces itself, and that a takeover is not reported as a conflict.
 func TestWatch(t *testing.T) {
 	ip := netip.MustParseAddr("10.91.0.50")
 	client := networktest.NewHost(t)
@@ -97,18 +97,18 @@ func TestWatch(t *testing.T) {
 		t.Helper()
 		for deadline := time.Now().Add(30 * time.Second); !is(); time.Sleep(askEvery) {
 			if time.Now().After(deadline) {
-				t.Fatalf("not so: %s; heard was %+v", what, w.Turns(ip))
+				t.Fatalf("timed out waiting until %s; observed %+v", what, w.Turns(ip))
 			}
 		}
 	}
 	has("s1", true)
-	until("one answers", func() bool { return len(w.Turns(ip)) == 1 })
+	until("one host replies", func() bool { return len(w.Turns(ip)) == 1 })
 	has("s1", false)
 	has("s2", true)
-	until("another one answers", func() bool { return len(w.Turns(ip)) == 2 })
+	until("the other host replies", func() bool { return len(w.Turns(ip)) == 2 })
 	if several := w.Several(); len(several) > 0 {
-		t.Fatalf("they took turns: %v", several)
+		t.Fatalf("takeover reported as a conflict: %v", several)
 	}
 	has("s1", true)
-	until("both answer", func() bool { return w.Several()[ip] != "" })
+	until("both hosts reply", func() bool { return w.Several()[ip] != "" })
 }

@@ -11,7 +11,8 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// A host's disk becomes that of a machine. The host is this one, and the disk that of the tiny guest.
+// TestImportOfHost imports a host's disk as a machine. The host is the local one, and the disk is
+// the tiny guest's image.
 func TestImportOfHost(t *testing.T) {
 	t.Parallel()
 	c := harness.Up(t, devcluster.Options{Servers: 2})
@@ -19,15 +20,15 @@ func TestImportOfHost(t *testing.T) {
 	host := []string{"machine", "import", machine, "--ssh", "HOST=this", "--ssh-command", "env", "--disk", harness.TinyImage(t), "--replicas", "2"}
 	c.Argon(s, host...)
 	c.Healthy(s, machine)
-	if err := c.ArgonFails(s, "machine", "import", machine, "--ssh", "HOST=this", "--ssh-command", "env", "--disk", "/nowhere"); !strings.Contains(err, "can't be read") {
-		t.Errorf("a disk that is not there: %s", err)
+	if err := c.ArgonFails(s, "machine", "import", machine, "--ssh", "HOST=this", "--ssh-command", "env", "--disk", "/nowhere"); !strings.Contains(err, "cannot read") {
+		t.Errorf("import of a missing disk: %s", err)
 	}
 	c.Argon(s, "volume", "create", "mine", "--size", "1MiB")
 	small := filepath.Join(t.TempDir(), "small")
 	must(t, os.WriteFile(small, make([]byte, 1<<20), 0o600))
-	for name, want := range map[string]string{"mine": "would be overwritten", machine: "to which it was copied"} {
+	for name, want := range map[string]string{"mine": "is not from an earlier copy of a host", machine: "but its earlier copy in volume"} {
 		if err := c.ArgonFails(s, "machine", "import", name, "--ssh", "HOST=this", "--ssh-command", "env", "--disk", small); !strings.Contains(err, want) {
-			t.Errorf("into somebody's volume, or from a disk that has shrunk: %s", err)
+			t.Errorf("import into an unrelated volume, or from a disk that has shrunk: %s", err)
 		}
 	}
 	c.Argon(s, append(host, "--last", "--stop", "sync", "--hardware", "virtio", "--firmware", "bios", "--memory", "128MiB", "--networks", "1", "--publish", "8080:80")...)
@@ -36,9 +37,10 @@ func TestImportOfHost(t *testing.T) {
 	counts(c, c.Watch(port, c.Servers()...), 3)
 }
 
-// A Debian without drivers for virtual machines plays an old host, in a cluster of its own. Its disk is copied
-// twice while its PostgreSQL commits, and once more when that has stopped. The machine that comes of it has its
-// hardware address and every transaction that was confirmed, also after it has moved and lost its server.
+// TestOldHost runs a P2V import of a Debian guest without virtio drivers, which simulates an old
+// host in a separate cluster. The disk is copied twice while PostgreSQL commits, and once more
+// after PostgreSQL has stopped. The resulting machine must keep the MAC address and every confirmed
+// transaction, also after a live migration and a server failure.
 func TestOldHost(t *testing.T) {
 	t.Parallel()
 	const mac = "00:25:90:12:34:56"
@@ -62,8 +64,8 @@ func TestOldHost(t *testing.T) {
 		return string(said)
 	}
 	stop := db.write()
-	if said := absorb("--hardware", "virtio"); !strings.Contains(said, "driver for disks on virtio") || !strings.Contains(said, "--hardware legacy") {
-		t.Error("it is not said that it won't boot, and what to do")
+	if said := absorb("--hardware", "virtio"); !strings.Contains(said, "has the driver for virtio disks") || !strings.Contains(said, "--hardware legacy") {
+		t.Error("output does not warn that the machine will not boot and suggest a fix")
 	}
 	before := db.confirmed.Load()
 	if absorb("--hardware", "legacy"); db.confirmed.Load() == before {
@@ -78,7 +80,7 @@ func TestOldHost(t *testing.T) {
 
 	c.Argon(s, "machine", "start", "new")
 	if nics := c.Argon(s, "machine", "network", "ls", "new"); !strings.Contains(nics, mac) {
-		t.Errorf("its cards:\n%s", nics)
+		t.Errorf("NICs lack the host's MAC address:\n%s", nics)
 	}
 	home := c.ByName(c.Running(s, "new"))
 	db.url = databaseAt(home)
@@ -87,7 +89,7 @@ func TestOldHost(t *testing.T) {
 	c.Migrate(home, "new", next)
 	c.Argon(home, "machine", "checkpoint", "new")
 	stop, before = db.write(), db.confirmed.Load()
-	c.Eventually("it commits there", func() bool { return db.confirmed.Load() > before+20 })
+	c.Eventually("the database commits on the new server", func() bool { return db.confirmed.Load() > before+20 })
 	c.Healthy(home, "new")
 	must(t, next.Kill(t.Context()))
 	stop()

@@ -12,14 +12,14 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// isolated makes a network namespace with one interface and no route but to its
-// own network, and starts an unconfigured server there.
+// startIsolatedServer creates a network namespace with one interface and only a route to its own
+// subnet, and starts an unconfigured server in it.
 func isolated(t *testing.T, address string) (dir string) {
 	t.Helper()
 	ns := fmt.Sprintf("argon-address-%d", os.Getpid())
 	add := []string{"-n", ns, "addr", "add", address, "dev", "eth0"}
 	if strings.Contains(address, ":") {
-		add = append(add, "nodad") // nobody else is there to have it
+		add = append(add, "nodad") // no other host can have the address
 	}
 	for _, args := range [][]string{
 		{"netns", "add", ns},
@@ -36,7 +36,7 @@ func isolated(t *testing.T, address string) (dir string) {
 			t.Cleanup(func() { _ = exec.Command("ip", "netns", "del", ns).Run() })
 		}
 	}
-	dir, err := os.MkdirTemp("", "argon-e2e-") // short enough for a socket's path
+	dir, err := os.MkdirTemp("", "argon-e2e-") // short enough for a socket path
 	must(t, err)
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
 	server := exec.Command("ip", "netns", "exec", ns, harness.Binary(t), "server", "--dir", dir)
@@ -50,13 +50,13 @@ func isolated(t *testing.T, address string) (dir string) {
 			return dir
 		}
 		if time.Now().After(deadline) {
-			t.Fatal("the server does not start")
+			t.Fatal("server did not start")
 		}
 	}
 }
 
-// A host without a default route takes the address that it has, and never loopback.
-// Where it has none, init says so and leaves the server unconfigured.
+// TestAddressWithoutDefaultRoute checks that a host without a default route uses its own address,
+// never loopback. If it has no usable address, init fails and leaves the server unconfigured.
 func TestAddressWithoutDefaultRoute(t *testing.T) {
 	t.Parallel()
 	harness.NeedRoot(t)
@@ -76,7 +76,7 @@ func TestAddressWithoutDefaultRoute(t *testing.T) {
 				if err == nil || !strings.Contains(out, "--address") {
 					t.Errorf("init: %v: %s", err, out)
 				}
-				// And with what it says to give it works.
+				// Init succeeds with the flag that the error suggests.
 				out, err = argon("init", "--name", "s1", "--address", strings.Split(tt.address, "/")[0])
 				tt.want = "169.254.7.7"
 			}

@@ -13,8 +13,8 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// A program runs in three copies. Others reach it by its port, and machines by its name; it is
-// replaced copy by copy, and goes back when it is replaced by what does not work.
+// TestApp runs an app with three instances. Clients reach it by its port, and machines by its name.
+// It is updated one instance at a time, and rolls back after a failed update.
 func TestApp(t *testing.T) {
 	t.Parallel()
 	c := clusters.Get(t, harness.Namespaces)
@@ -24,7 +24,7 @@ func TestApp(t *testing.T) {
 	all := func(version string) {
 		t.Helper()
 		seen := map[string]bool{}
-		c.Eventually("all copies answer as "+version, func() bool {
+		c.Eventually("all instances respond with version "+version, func() bool {
 			for server := range 3 {
 				seen[page(server+1)] = true
 			}
@@ -34,45 +34,45 @@ func TestApp(t *testing.T) {
 	all("one")
 
 	if err := c.ArgonFails(c.S(2), "app", "exec", "web", "--instance", "3", "--", "/web", "fail"); !strings.Contains(err, "exit status 3: it fails") {
-		t.Errorf("a command that fails says %q", err)
+		t.Errorf("failing command returned %q", err)
 	}
 	if out := c.Argon(c.S(2), "app", "logs", "web", "--instance", "3", "-n", "1"); !strings.Contains(out, "3 | beat") {
-		t.Errorf("the log of copy 3 is %q", out)
+		t.Errorf("log of instance 3 = %q", out)
 	}
 
-	// What one copy tells the cluster, another one is told.
+	// A key that one instance stores is visible to another.
 	c.Argon(s, "app", "exec", "web", "--instance", "1", "--", "/web", "ask", "PUT", "/kv/color", "red")
 	if out := c.Argon(s, "app", "exec", "web", "--instance", "2", "--", "/web", "ask", "GET", "/kv/color"); out != "red" {
-		t.Errorf("copy 2 is told %q", out)
+		t.Errorf("instance 2 read %q, want red", out)
 	}
 
 	c.Argon(s, "app", "update", "web", "--", "two")
 	all("two")
-	if err := c.ArgonFails(s, "app", "update", "web", "--", "fail"); !strings.Contains(err, "goes back to what it was") {
-		t.Errorf("an update that fails says: %s", err)
+	if err := c.ArgonFails(s, "app", "update", "web", "--", "fail"); !strings.Contains(err, "update failed, rolling back") {
+		t.Errorf("failed update returned: %s", err)
 	}
 	all("two")
 	v, err := c.ProgramView(s, "web")
 	must(t, err)
 	if h := v.GetApp().GetHistory(); len(h) == 0 || !strings.Contains(h[len(h)-1].GetFailure(), "exit status 3") {
-		t.Errorf("nobody is told why the update came to nothing: %v", h)
+		t.Errorf("history lacks the cause of the failed update: %v", h)
 	}
 
-	// A server dies; all three run on the others.
+	// After a server fails, all three instances run on the others.
 	must(t, c.S(3).Kill(t.Context()))
-	c.Eventually("all copies run again", func() bool {
+	c.Eventually("all instances run again", func() bool {
 		v, err := c.ProgramView(s, "web")
 		return err == nil && v.GetHealthy() == 3 && !slices.ContainsFunc(v.GetInstances(), func(m *argonv1.MachineView) bool { return m.GetServerName() == c.S(3).Name })
 	})
 	c.Argon(s, "app", "scale", "web", "1")
 	c.Argon(s, "app", "rm", "web", "--force", "--yes")
 	if got := page(1); got != "" {
-		t.Errorf("a program that was removed answers %q", got)
+		t.Errorf("removed app responded with %q", got)
 	}
 }
 
-// Of one copy there is never more than one, whatever happens to its server, and its data is there
-// again.
+// TestOneCopy checks that a singleton never has more than one running instance and keeps its data,
+// whatever fault hits its server.
 func TestOneCopy(t *testing.T) {
 	t.Parallel()
 	c := clusters.Get(t, harness.Namespaces)
@@ -87,11 +87,11 @@ func TestOneCopy(t *testing.T) {
 		what     string
 		do, undo func(s *devcluster.Server) error
 	}{
-		{"it is cut off", func(s *devcluster.Server) error { return s.Cut(t.Context()) }, func(s *devcluster.Server) error { return s.Heal(t.Context()) }},
+		{"its server is partitioned", func(s *devcluster.Server) error { return s.Cut(t.Context()) }, func(s *devcluster.Server) error { return s.Heal(t.Context()) }},
 		{"its daemon hangs", func(s *devcluster.Server) error { return s.Pause(t.Context(), devcluster.Daemon) }, func(s *devcluster.Server) error { return s.Resume() }},
-		{"its guard is killed", func(s *devcluster.Server) error { return s.Kill(t.Context(), devcluster.Supervisor) }, func(s *devcluster.Server) error { return s.Start(t.Context()) }},
-		{"all its processes stand still", func(s *devcluster.Server) error { return s.Pause(t.Context()) }, func(s *devcluster.Server) error { return s.Resume() }},
-		{"it dies", func(s *devcluster.Server) error { return s.Kill(t.Context()) }, func(s *devcluster.Server) error { return s.Start(t.Context()) }},
+		{"its supervisor is killed", func(s *devcluster.Server) error { return s.Kill(t.Context(), devcluster.Supervisor) }, func(s *devcluster.Server) error { return s.Start(t.Context()) }},
+		{"all processes of its server are paused", func(s *devcluster.Server) error { return s.Pause(t.Context()) }, func(s *devcluster.Server) error { return s.Resume() }},
+		{"its server dies", func(s *devcluster.Server) error { return s.Kill(t.Context()) }, func(s *devcluster.Server) error { return s.Start(t.Context()) }},
 	} {
 		for range 5 {
 			add()
@@ -99,7 +99,7 @@ func TestOneCopy(t *testing.T) {
 		must(t, fault.do(home))
 		other := c.Other(home.Name)
 		next := ""
-		c.Eventually("the copy runs elsewhere when "+fault.what, func() bool {
+		c.Eventually("the instance runs on another server when "+fault.what, func() bool {
 			v, err := c.ProgramView(other, "db")
 			if err != nil || v.GetHealthy() != 1 {
 				return false
@@ -114,17 +114,18 @@ func TestOneCopy(t *testing.T) {
 	}
 	runs := slices.SortedFunc(maps.Values(c.Runs(id)), func(a, b harness.Run) int { return a.Began.Compare(b.Began) })
 	if len(runs) < 6 {
-		t.Errorf("only %d runs are known", len(runs))
+		t.Errorf("recorded only %d runs", len(runs))
 	}
 	for i, r := range runs[1:] {
 		if before := runs[i]; r.Began.Before(before.End) {
-			t.Errorf("on %s and %s it ran at the same time, for %v", before.Server, r.Server, before.End.Sub(r.Began).Round(time.Millisecond))
+			t.Errorf("instances on %s and %s overlapped for %v", before.Server, r.Server, before.End.Sub(r.Began).Round(time.Millisecond))
 		}
 	}
 }
 
-// The examples do what they say, though a server dies: one computes on all servers, and gives the
-// right result; the other has one copy lead, and gives no number twice.
+// TestExamples checks that the example apps work despite a server failure. The primes app computes
+// the right result across all servers. The tickets app elects a leader and never issues a number
+// twice.
 func TestExamples(t *testing.T) {
 	t.Parallel()
 	c := clusters.Get(t, harness.Namespaces)
@@ -135,11 +136,11 @@ func TestExamples(t *testing.T) {
 	draw := func(n int) {
 		t.Helper()
 		for end := len(given) + n; len(given) < end; {
-			c.Eventually("there is a ticket", func() bool {
+			c.Eventually("a ticket is issued", func() bool {
 				for server := range 2 {
 					if ticket := c.Get("http://" + c.S(server+1).Address + ":8080/"); ticket != "" {
 						if given[ticket] {
-							t.Fatalf("number %s is given twice", ticket)
+							t.Fatalf("ticket %s was issued twice", ticket)
 						}
 						given[ticket] = true
 						return true
@@ -153,24 +154,25 @@ func TestExamples(t *testing.T) {
 	must(t, c.S(3).Kill(t.Context()))
 	draw(150)
 	c.Argon(s, "app", "restart", "tickets")
-	draw(50) // all copies are others
-	c.Eventually("the sum is right", func() bool {
+	draw(50) // all instances have been replaced
+	c.Eventually("the prime count is correct", func() bool {
 		out, err := s.Exec(t.Context(), "app", "logs", "primes")
 		return err == nil && strings.Contains(out, "there are 1270607 primes below 20000000")
 	})
 }
 
-// adder has the program at a port add to the number on its volume, which must never go back.
+// adder returns a function that makes the app at a port increment the counter on its volume. The
+// counter must never go backwards.
 func adder(c *harness.Cluster, port string) func() {
 	t, number := c.T, 0
 	return func() {
 		t.Helper()
-		c.Eventually("the program adds to its data", func() bool {
+		c.Eventually("the app increments its counter", func() bool {
 			for _, s := range c.Servers() {
 				var n int
 				if _, err := fmt.Sscan(c.Get("http://"+s.Address+":"+port+"/add"), &n); err == nil {
 					if n <= number {
-						t.Fatalf("%d comes after %d", n, number)
+						t.Fatalf("counter is %d after %d", n, number)
 					}
 					number = n
 					return true

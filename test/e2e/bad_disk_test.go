@@ -7,8 +7,8 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// What may happen to the disk that a server's volumes lie on: the machine goes on,
-// wherever it runs, and so does whoever removes a volume.
+// TestBadDisks injects faults into the disk that stores a server's volumes. The machine must keep
+// running wherever it runs, and volume removal must still work.
 func TestBadDisks(t *testing.T) {
 	t.Parallel()
 	harness.NeedRoot(t)
@@ -19,18 +19,18 @@ func TestBadDisks(t *testing.T) {
 		story{"the disk of a replica hangs", func(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 			diskHangs(t, c, home, c.Other(home.Name), devcluster.HangsDevice)
 		}},
-		story{"the file system below the machine hangs", func(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
+		story{"the file system of the primary hangs", func(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 			diskHangs(t, c, home, home, devcluster.HangsFileSystem)
 		}},
-		story{"the disk below the machine hangs", func(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
+		story{"the disk of the primary hangs", func(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 			diskHangs(t, c, home, home, devcluster.HangsDevice)
 		}},
 		story{"the disk of a replica fails", diskFails},
 	)
 }
 
-// diskHangs lets the disk of a server hang until the machine has gone on, and a volume
-// with a replica there was removed.
+// diskHangs hangs a server's disk until the machine has made progress and a volume with a replica
+// on that disk has been removed.
 func diskHangs(t *testing.T, c *harness.Cluster, home, bad *devcluster.Server, what devcluster.Hang) {
 	w := c.Watch(port, home)
 	goesOn := worksWithout(t, c, home, w)
@@ -40,7 +40,7 @@ func diskHangs(t *testing.T, c *harness.Cluster, home, bad *devcluster.Server, w
 	wholeAgain(t, c, home, w)
 }
 
-// diskFails lets all that is asked of a disk fail; what was not synced there is lost.
+// diskFails fails all I/O to a disk. Unsynced writes are lost.
 func diskFails(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	bad := c.Other(home.Name)
 	w := c.Watch(port, home)
@@ -53,7 +53,8 @@ func diskFails(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	wholeAgain(t, c, home, w)
 }
 
-// worksWithout makes a volume, and tells what must go on with a disk of no use.
+// prepareProgressCheck creates a volume and returns a function that checks that the guest and
+// volume removal make progress despite a bad disk.
 func worksWithout(t *testing.T, c *harness.Cluster, home *devcluster.Server, w *harness.Watcher) func() {
 	t.Helper()
 	c.Argon(home, "volume", "create", "spare", "--size", "8MiB", "--replicas", "3")
@@ -61,20 +62,19 @@ func worksWithout(t *testing.T, c *harness.Cluster, home *devcluster.Server, w *
 	counts(c, w, 10)
 	return func() {
 		t.Helper()
-		counts(c, w, 1) // it may have been on its way
+		counts(c, w, 1) // this response may already have been in flight
 		counts(c, w, 20)
 		c.Argon(home, "volume", "rm", "spare")
 		c.Eventually("the volume is gone", func() bool { _, err := c.Volume(home, "spare"); return err != nil })
 	}
 }
 
-// wholeAgain waits until all replicas are good, and reports whether the guest has
-// noticed anything.
+// awaitRecovery waits until all replicas are healthy, and fails the test if the guest has rebooted.
 func wholeAgain(t *testing.T, c *harness.Cluster, home *devcluster.Server, w *harness.Watcher) {
 	t.Helper()
 	c.Healthy(home, machine)
 	counts(c, w, 10)
 	if boots, err := w.Boots(); err != nil || len(boots) != 1 {
-		t.Errorf("the guest was booted %d times, %v", len(boots), err)
+		t.Errorf("guest booted %d times, want 1 (error: %v)", len(boots), err)
 	}
 }

@@ -16,24 +16,25 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// A cluster that is in use gets two servers more: machines and replicas go there by
-// themselves, while a guest counts and hashes its disk, and fio writes and verifies the volumes
-// that no machine has. Nothing moves twice. Then they leave.
+// TestBalance adds two servers to a busy cluster. Machines and replicas must move to them
+// automatically while a guest counts and hashes its disk, and while fio writes and verifies the
+// volumes that belong to no machine. Nothing may move twice. Finally, the two servers are
+// evacuated.
 func TestBalance(t *testing.T) {
 	if _, err := exec.LookPath("fio"); err != nil {
 		t.Skip("needs fio")
 	}
 	c := harness.Up(t, devcluster.Options{Servers: 5})
 	s := c.S(1)
-	for _, n := range []int{4, 5} { // as if they were not there yet
+	for _, n := range []int{4, 5} { // simulate servers that have not joined yet
 		c.Argon(s, "server", "drain", c.S(n).Name, "--evacuate", "--yes")
 	}
 	counting(t, c, "2", "--disk", harness.HasherDisk, "--may-move")
-	for i := range 4 { // the cap keeps them idle: what is busy is not worth a move between servers of one host
+	for i := range 4 { // The cap keeps them idle: moving a busy machine between servers that share a host gains nothing.
 		c.Argon(s, "machine", "create", fmt.Sprintf("idle%d", i), "--image", "tiny", "--memory", "128MiB", "--cpus", "4", "--cpu-cap", "5%", "--replicas", "2")
 	}
 	var ends []func()
-	for i := range 6 { // thin: little lies in them
+	for i := range 6 { // thin volumes with little data
 		c.Argon(s, "volume", "create", fmt.Sprintf("data%d", i), "--size", "40GiB", "--replicas", "2")
 		c.Healthy(s, fmt.Sprintf("data%d", i))
 		ends = append(ends, verified(t, c, c.S(1+i%3), fmt.Sprintf("data%d", i)))
@@ -49,18 +50,18 @@ func TestBalance(t *testing.T) {
 	before := balanceOf(c)
 	c.Argon(s, "cluster", "set", "--balance", "auto", "--balance-rate", "64MiB")
 	var now *argonv1.ShowBalanceResponse
-	c.Eventually("servers are more even, and nothing is left to move", func() bool {
+	c.Eventually("the balance has improved and no moves are left", func() bool {
 		now = balanceOf(c)
 		return now != nil && len(now.GetMoves()) == 0 && now.GetScore() < before.GetScore()*3/4 && strings.Contains(c.Argon(s, "volume", "ls", "--on", "s4"), "data")
 	})
-	t.Logf("the score was %.1f, and is %.1f", before.GetScore(), now.GetScore())
+	t.Logf("score changed from %.1f to %.1f", before.GetScore(), now.GetScore())
 	hashed := h.Now().Blocks
-	c.Eventually("the guest hashes on", func() bool { return h.Now().Blocks > hashed+16 })
+	c.Eventually("the guest keeps hashing", func() bool { return h.Now().Blocks > hashed+16 })
 	if got := h.Now(); got.Wrong > 0 || lastBoot(t, w) != boot {
-		t.Errorf("the guest was restarted, or read what it had not written: %+v", got)
+		t.Errorf("the guest restarted or read corrupt data: %+v", got)
 	}
 	if got := starts(c); !maps.Equal(got, started) {
-		t.Errorf("machines were started so often: %v, and now: %v", started, got)
+		t.Errorf("machine start counts changed from %v to %v", started, got)
 	}
 	movedOnce(t, c)
 	measured(t, c)
@@ -70,7 +71,7 @@ func TestBalance(t *testing.T) {
 	}
 	counts(c, w, 5)
 	if got := starts(c); lastBoot(t, w) != boot || !maps.Equal(got, started) {
-		t.Errorf("a guest was restarted when the servers left: %v, and now: %v", started, got)
+		t.Errorf("a guest restarted during the evacuation: start counts changed from %v to %v", started, got)
 	}
 	var ending sync.WaitGroup
 	for _, end := range ends {
@@ -79,7 +80,7 @@ func TestBalance(t *testing.T) {
 	ending.Wait()
 }
 
-// starts is how often each machine was started, once all five run.
+// startCounts waits until all five machines run and returns how often each was started.
 func starts(c *harness.Cluster) map[string]uint32 {
 	c.T.Helper()
 	times := map[string]uint32{}
@@ -95,8 +96,9 @@ func starts(c *harness.Cluster) map[string]uint32 {
 	return times
 }
 
-// verified has fio write one MiB of a volume after the other, slowly, and verify each. end has it
-// verify all of them again: what the replicas that are left have of it was copied to them.
+// startFioVerifier makes fio slowly write and verify a volume, one MiB at a time. The returned
+// function stops it and verifies all written data again, which checks that the data was copied to
+// the remaining replicas.
 func verified(t *testing.T, c *harness.Cluster, s *devcluster.Server, volume string) (end func()) {
 	t.Helper()
 	uri, _, err := c.Connect(s, volume)
@@ -131,7 +133,8 @@ func verified(t *testing.T, c *harness.Cluster, s *devcluster.Server, volume str
 	}
 }
 
-// measured waits until a server has told what the guest that hashes uses, if servers can tell that here.
+// awaitUsageReport waits until a server reports the resource usage of the hashing guest, if servers
+// can measure usage on this host.
 func measured(t *testing.T, c *harness.Cluster) {
 	t.Helper()
 	c.Eventually("a guest's memory and writes are measured", func() bool {
@@ -153,14 +156,14 @@ func balanceOf(c *harness.Cluster) *argonv1.ShowBalanceResponse {
 	c.T.Helper()
 	res, err := client.Call(c.T.Context(), c.API(c.S(1)).Cluster.ShowBalance, &argonv1.ShowBalanceRequest{})
 	if err != nil {
-		c.T.Logf("asking how evenly full servers are: %v", err)
+		c.T.Logf("ShowBalance: %v", err)
 		return nil
 	}
 	return res
 }
 
-// movedOnce fails if something went to another server twice so that those are evenly full. But a disk
-// may follow its machine.
+// checkMovedOnce fails the test if rebalancing moved anything twice. As an exception, a disk may
+// follow its machine.
 func movedOnce(t *testing.T, c *harness.Cluster) {
 	t.Helper()
 	times, went := map[string]int{}, map[string]string{}
@@ -178,7 +181,7 @@ func movedOnce(t *testing.T, c *harness.Cluster) {
 		case "replica-moves":
 			var id int
 			var to, from string
-			_, err := fmt.Sscanf(strings.ReplaceAll(e.GetMessage(), ",", ""), "replica %d is made on server %s and takes the place of the one on %s", &id, &to, &from)
+			_, err := fmt.Sscanf(strings.ReplaceAll(e.GetMessage(), ",", ""), "creating replica %d on server %s to replace the replica on %s", &id, &to, &from)
 			must(t, err)
 			times[e.GetSubjectName()+" to "+to]++
 			times[e.GetSubjectName()+" from "+from]++
@@ -188,15 +191,15 @@ func movedOnce(t *testing.T, c *harness.Cluster) {
 	for _, h := range hops {
 		again := slices.ContainsFunc(hops, func(o hop) bool { return o.volume == h.volume && o.to == h.from && o.replica < h.replica })
 		if again && !strings.Contains(went[h.volume], "server "+h.to) {
-			t.Errorf("volume %s: what had moved to %s moved on to %s", h.volume, h.from, h.to)
+			t.Errorf("volume %s: replica moved to %s and then again to %s", h.volume, h.from, h.to)
 		}
 	}
 	for what, n := range times {
 		if n > 1 {
-			t.Errorf("%d times: %s", n, what)
+			t.Errorf("moved %d times: %s", n, what)
 		}
 	}
 	if len(times) == 0 {
-		t.Error("no event tells of a move")
+		t.Error("no move event was recorded")
 	}
 }

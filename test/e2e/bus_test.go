@@ -17,9 +17,9 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// Programs put messages into a stream while the server dies on which the bus runs, and then the
-// daemon on the next one. All that was acknowledged is there, and a program that shares it gets it;
-// one that does not sees no stream.
+// TestBus publishes to a stream while the server that runs the bus is killed, and then the daemon
+// of the server that takes over. An app in the same messaging group must receive every acknowledged
+// message, and an app outside the group must not see the stream.
 func TestBus(t *testing.T) {
 	t.Parallel()
 	c := clusters.Get(t, harness.Namespaces)
@@ -37,7 +37,7 @@ func TestBus(t *testing.T) {
 	_, err = shop.CreateStream(t.Context(), jetstream.StreamConfig{Name: "ORDERS", Subjects: []string{"orders.>"}})
 	must(t, err)
 	if _, err := stranger.Stream(t.Context(), "ORDERS"); !errors.Is(err, jetstream.ErrStreamNotFound) {
-		t.Errorf("another program looks for the stream: %v", err)
+		t.Errorf("stream lookup by an app outside the group: got %v, want ErrStreamNotFound", err)
 	}
 	consumer, err := billing.CreateConsumer(t.Context(), "ORDERS", jetstream.ConsumerConfig{Durable: "billing", AckWait: 5 * time.Second})
 	must(t, err)
@@ -47,8 +47,8 @@ func TestBus(t *testing.T) {
 		mu.Lock()
 		defer mu.Unlock()
 		heard[string(m.Data())] = true
-		_ = m.Ack() // else it comes again
-	}, jetstream.PullExpiry(5*time.Second), jetstream.ConsumeErrHandler(func(_ jetstream.ConsumeContext, err error) { t.Log("while it listens:", err) }))
+		_ = m.Ack() // a lost ack only causes a redelivery
+	}, jetstream.PullExpiry(5*time.Second), jetstream.ConsumeErrHandler(func(_ jetstream.ConsumeContext, err error) { t.Log("consume error:", err) }))
 	must(t, err)
 	defer hearing.Stop()
 
@@ -68,13 +68,13 @@ func TestBus(t *testing.T) {
 	must(t, home.Kill(t.Context()))
 	began := time.Now()
 	publish(1)
-	t.Logf("no order was acknowledged for %v", time.Since(began).Round(time.Millisecond))
+	t.Logf("publishing was unavailable for %v", time.Since(began).Round(time.Millisecond))
 	publish(200)
 	v, err = c.ProgramView(other, bus.Standard)
 	must(t, err)
 	must(t, c.ByName(v.GetInstances()[0].GetServerName()).Kill(t.Context(), devcluster.Daemon))
 	publish(50)
-	c.Eventually("all orders that were acknowledged are heard", func() bool {
+	c.Eventually("all acknowledged orders are received", func() bool {
 		mu.Lock()
 		defer mu.Unlock()
 		for n := range next {
@@ -86,7 +86,8 @@ func TestBus(t *testing.T) {
 	})
 }
 
-// jetStreamOf is a client by the socket that a program's copy on a server has.
+// jetStreamOf returns a JetStream client that uses the bus socket of the app's instance on server
+// s.
 func jetStreamOf(t *testing.T, c *harness.Cluster, s *devcluster.Server, app string) jetstream.JetStream {
 	t.Helper()
 	v, err := c.ProgramView(c.S(1), app)
@@ -103,11 +104,11 @@ func jetStreamOf(t *testing.T, c *harness.Cluster, s *devcluster.Server, app str
 		must(t, err)
 		return js
 	}
-	t.Fatalf("program %s does not run on %s", app, s.Name)
+	t.Fatalf("app %s has no instance on %s", app, s.Name)
 	return nil
 }
 
-// socketDialer has a client of NATS use a socket, whatever address it was given.
+// socketDialer connects a NATS client to a Unix socket, ignoring the requested address.
 type socketDialer string
 
 func (d socketDialer) Dial(string, string) (net.Conn, error) { return net.Dial("unix", string(d)) }

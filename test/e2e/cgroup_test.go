@@ -12,14 +12,14 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// The tests of control groups run on a kernel that has version 2 only, whatever
-// this one has: in a guest, in its root group, and in one that was delegated to
-// them, as a service manager does.
+// TestVersion2Only runs the cgroup tests in a guest whose kernel has only cgroup v2, regardless of
+// the host's setup. They run both in the root cgroup and in a delegated one, as under a service
+// manager.
 func TestVersion2Only(t *testing.T) {
 	t.Parallel()
 	qemu, err := exec.LookPath("qemu-system-x86_64")
 	if err != nil {
-		t.Skip("needs QEMU, of the package qemu-system-x86")
+		t.Skip("requires QEMU (package qemu-system-x86)")
 	}
 	program := harness.StaticTest(t, "cgroup.test", "./internal/host/cgroup")
 	st, err := os.Stat(program)
@@ -38,7 +38,7 @@ func TestVersion2Only(t *testing.T) {
 	must(t, cmd.Start())
 	defer func() {
 		cancel()
-		_ = cmd.Wait() // it was killed
+		_ = cmd.Wait() // killed by cancel
 	}()
 	say := func(command, hear string) string {
 		t.Helper()
@@ -47,7 +47,7 @@ func TestVersion2Only(t *testing.T) {
 		must(t, err)
 		for !bytes.Contains(out.Bytes()[before:], []byte(hear)) {
 			if ctx.Err() != nil {
-				t.Fatalf("the guest never says %q:\n%s", hear, out.Bytes())
+				t.Fatalf("timed out waiting for guest output %q:\n%s", hear, out.Bytes())
 			}
 			time.Sleep(10 * time.Millisecond)
 		}
@@ -61,17 +61,17 @@ func TestVersion2Only(t *testing.T) {
 		passes  []string
 	}{
 		{"mkdir /sys/fs/cgroup/svc; echo '+cpu +memory' >/sys/fs/cgroup/cgroup.subtree_control; " +
-			"sh -c \"echo \\$\\$ >/sys/fs/cgroup/svc/cgroup.procs; exec " + run + "TestSet/as\"", []string{"TestSet/as_it_is"}},
-		{"TMPDIR=/run " + run + "'TestEnd|TestSweep|TestSet'", []string{"TestEnd/as_it_is", "TestSweep/as_it_is", "TestSet/as_it_is"}},
+			"sh -c \"echo \\$\\$ >/sys/fs/cgroup/svc/cgroup.procs; exec " + run + "TestSet/host\"", []string{"TestSet/host_default"}},
+		{"TMPDIR=/run " + run + "'TestDestroy|TestSweep|TestSet'", []string{"TestDestroy/host_default", "TestSweep/host_default", "TestSet/host_default"}},
 	} {
 		said := say(tt.command+"; echo ended $((40 + $?))\n", "ended 4")
 		for _, name := range tt.passes {
 			if n := strings.Count(said, "--- PASS: "+name); n != 5 {
-				t.Errorf("%s passed %d times of 5:\n%s", name, n, said)
+				t.Errorf("%s passed %d times, want 5:\n%s", name, n, said)
 			}
 		}
 		if strings.Contains(said, "FAIL") {
-			t.Errorf("something failed:\n%s", said)
+			t.Errorf("tests failed in the guest:\n%s", said)
 		}
 	}
 }

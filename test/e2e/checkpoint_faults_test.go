@@ -20,8 +20,8 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// Each takes ten seconds or so: some are enough for every day.
-var allFaults = flag.Bool("all-faults", false, "every fault at every step of checkpoints, not only some")
+// Each fault takes about ten seconds, so only a subset runs by default.
+var allFaults = flag.Bool("all-faults", false, "inject every fault at every checkpoint step instead of a subset")
 
 const (
 	cpTaking    = argonv1.CheckpointState_CHECKPOINT_STATE_TAKING
@@ -31,27 +31,29 @@ const (
 	isStopped   = argonv1.MachineState_MACHINE_STATE_STOPPED
 )
 
-// ordeal is one cluster with one guest, to which everything happens.
+// checkpointFixture is the cluster and the single guest that all checkpoint faults are injected
+// into.
 type ordeal struct {
 	*harness.Cluster
 	netns bool
-	// watch sees that nothing acknowledged is lost. With it off the guest may
-	// go back to a checkpoint.
+	// watch verifies that no acknowledged write is lost. It must be stopped before the guest is
+	// restored to a checkpoint.
 	watch *harness.Watcher
-	// kept is a checkpoint that stays, and what the guest said before it.
+	// kept is the guest's last report before the checkpoint named keptName, which lasts for the
+	// whole test.
 	kept counter.Report
 }
 
 const keptName = "kept"
 
-// records are what the API says of the machine at one time.
+// machineRecords holds the machine's records as read from the API at one time.
 type records struct {
 	machine     *argonv1.Machine
 	checkpoints []*argonv1.CheckpointView
 	disk        *argonv1.Volume
 }
 
-// newest is the checkpoint that was asked for last.
+// newest returns the most recently requested checkpoint.
 func (r records) newest() *argonv1.Checkpoint {
 	var c *argonv1.Checkpoint
 	for _, v := range r.checkpoints {
@@ -62,7 +64,7 @@ func (r records) newest() *argonv1.Checkpoint {
 	return c
 }
 
-// steps at which something fails, by what the records say.
+// These predicates recognize, from the records, the steps at which faults are injected.
 var (
 	memoryBegins = func(r records) bool { return r.newest().GetState() == cpTaking }
 	diskIsTaken  = func(r records) bool {
@@ -85,11 +87,13 @@ var (
 	}
 )
 
-// Something fails at a step of a checkpoint, of a suspension or of a resumption
-// elsewhere. Whatever that is: at most one copy runs at any time, and one in the
-// end, or none of a machine that is suspended; a checkpoint that is not whole is
-// not offered, and its space comes back; what was acknowledged is there; and the
-// machine can be checkpointed again.
+// TestCheckpointFaults injects a fault at a step of a checkpoint, a suspend or a resume on another
+// server. After every fault:
+//   - at most one guest has run at any time, and exactly one runs in the end (none if the machine
+//     is suspended);
+//   - an incomplete checkpoint is unusable, and its space is reclaimed;
+//   - no acknowledged write is lost;
+//   - the machine can be checkpointed again.
 func TestCheckpointFaults(t *testing.T) {
 	liveSaving(t)
 	o := newOrdeal(t)
@@ -105,20 +109,20 @@ func TestCheckpointFaults(t *testing.T) {
 	}
 	for _, tt := range []struct {
 		what string
-		from argonv1.MachineState // what the machine is before
+		from argonv1.MachineState // initial state of the machine
 		do   func(o *ordeal, via, to *devcluster.Server) error
 		at   string
 		step func(records) bool
-		// some of the faults, for every day.
+		// some is the subset of faults that runs by default.
 		some []fault
 	}{
-		{"checkpoint", isRunning, checkpointing, "its disk's snapshot is taken", diskIsTaken, []fault{daemonDies}},
-		{"checkpoint", isRunning, checkpointing, "its memory is written", memoryIsWritten, nil},
-		{"suspend", isRunning, suspending, "its memory is written", memoryBegins, []fault{daemonDies, serverIsCut}},
-		{"resume", isSuspended, resuming, "it has a server", isPlaced, []fault{leaderDies}},
-		{"resume", isSuspended, resuming, "its memory is read", isRead, nil},
-		{"resume from a checkpoint", isStopped, goingBack, "it has a server", isPlaced, nil},
-		{"resume from a checkpoint", isStopped, goingBack, "its memory is read", isRead, []fault{guestDies}},
+		{"checkpoint", isRunning, checkpointing, "during disk snapshot", diskIsTaken, []fault{daemonDies}},
+		{"checkpoint", isRunning, checkpointing, "during memory save", memoryIsWritten, nil},
+		{"suspend", isRunning, suspending, "during memory save", memoryBegins, []fault{daemonDies, serverIsCut}},
+		{"resume", isSuspended, resuming, "after placement", isPlaced, []fault{leaderDies}},
+		{"resume", isSuspended, resuming, "during memory restore", isRead, nil},
+		{"resume from a checkpoint", isStopped, goingBack, "after placement", isPlaced, nil},
+		{"resume from a checkpoint", isStopped, goingBack, "during memory restore", isRead, []fault{guestDies}},
 	} {
 		for _, f := range []fault{daemonDies, guestDies, serverDies, leaderDies, serverIsCut} {
 			if !slices.Contains(tt.some, f) && !*allFaults || f == serverIsCut && !o.netns {
@@ -132,7 +136,7 @@ func TestCheckpointFaults(t *testing.T) {
 				o.verify(tt.from == isStopped)
 			})
 			if t.Failed() {
-				return // one guest and one cluster for all: what follows says nothing
+				return // the subtests share one guest and cluster, so later results would be meaningless
 			}
 		}
 	}
@@ -145,8 +149,7 @@ func newOrdeal(t *testing.T) *ordeal {
 	o.watch = o.Watch(port, o.Servers()...)
 	counts(o.Cluster, o.watch, 3)
 	o.neverTwo()
-	// With something in it that does not get smaller, writing the memory takes
-	// a while.
+	// Fill memory with incompressible data so that saving it takes a while.
 	con := o.Console(o.S(1), machine)
 	con.Say("dd if=/dev/urandom of=/run/noise bs=1M count=40 2>/dev/null; echo filled $((6 * 7))\n")
 	con.Hear("filled 42")
@@ -155,7 +158,7 @@ func newOrdeal(t *testing.T) *ordeal {
 	return o
 }
 
-// in lets the helpers fail another test.
+// forTest returns a copy of the fixture whose helpers report failures to t.
 func (o *ordeal) in(t *testing.T) *ordeal {
 	other := *o
 	other.Cluster = &harness.Cluster{Cluster: o.Cluster.Cluster, T: t}
@@ -170,7 +173,7 @@ func (o *ordeal) try(s *devcluster.Server, args ...string) error {
 	return err
 }
 
-// look asks for the records; not ok if a server does not say.
+// readRecords reads the records from server s. ok is false if a request fails.
 func (o *ordeal) look(s *devcluster.Server) (r records, ok bool) {
 	m, err := o.Machine(s, machine)
 	if err != nil {
@@ -186,7 +189,7 @@ func (o *ordeal) look(s *devcluster.Server) (r records, ok bool) {
 	return records{machine: m.GetMachine(), checkpoints: res.GetCheckpoints(), disk: v.GetVolume()}, err == nil
 }
 
-// bring makes the machine what it is to be before something fails.
+// enterState puts the machine into the initial state for a fault.
 func (o *ordeal) bring(state argonv1.MachineState) {
 	o.T.Helper()
 	s := o.S(1)
@@ -194,13 +197,13 @@ func (o *ordeal) bring(state argonv1.MachineState) {
 	case isSuspended:
 		o.Argon(s, "machine", "suspend", machine)
 	case isStopped:
-		o.watch.Stop() // it will go back
+		o.watch.Stop() // the guest will be restored to a checkpoint
 		o.Argon(s, "machine", "stop", machine)
 	}
 }
 
-// strike has something done, and makes something fail when that has come to a
-// step: to the server that does it, or to the one that leads.
+// injectAt starts the operation do and, once it reaches step, injects f into the machine's server
+// or the leader.
 func (o *ordeal) strike(f fault, step func(records) bool, do func(o *ordeal, via, to *devcluster.Server) error) {
 	o.T.Helper()
 	leader := leaderOf(o.Cluster, o.S(1))
@@ -208,7 +211,7 @@ func (o *ordeal) strike(f fault, step func(records) bool, do func(o *ordeal, via
 	if r, ok := o.look(leader); ok && r.machine.GetAssignment().GetServerId() != "" {
 		home = o.ByID(leader, r.machine.GetAssignment().GetServerId())
 	}
-	// The one that is asked lives, wherever the machine is to go.
+	// Send the request to a server that survives the fault, wherever the machine is placed.
 	via := o.Other(home.Name, leader.Name)
 	to := o.Other(via.Name, home.Name)
 	answered := make(chan error, 1)
@@ -219,7 +222,7 @@ func (o *ordeal) strike(f fault, step func(records) bool, do func(o *ordeal, via
 		reached = ok && step(r)
 		select {
 		case err := <-answered:
-			o.T.Logf("it was over before it was seen at that step: %v", err)
+			o.T.Logf("operation finished before the step was observed: %v", err)
 			over = true
 		case <-time.After(time.Millisecond):
 		}
@@ -231,33 +234,33 @@ func (o *ordeal) strike(f fault, step func(records) bool, do func(o *ordeal, via
 	}
 	heal := f.hit(o, at, leader)
 	if r, ok := o.look(via); ok {
-		o.T.Logf("hit %s (the leader is %s): checkpoint %v, machine %v", at.Name, leader.Name, r.newest().GetState(), r.machine.GetStatus().GetState())
+		o.T.Logf("injected fault on %s (leader %s): checkpoint %v, machine %v", at.Name, leader.Name, r.newest().GetState(), r.machine.GetStatus().GetState())
 	}
 	if !over {
-		o.T.Logf("the command says: %v", <-answered)
+		o.T.Logf("command result: %v", <-answered)
 	}
 	heal()
 }
 
-// fault is what fails.
+// fault is a failure to inject.
 type fault string
 
 const (
-	daemonDies  fault = "its daemon is killed"
-	guestDies   fault = "its QEMU is killed"
-	serverDies  fault = "its server is lost"
-	leaderDies  fault = "the leader is lost"
-	serverIsCut fault = "its server is cut off"
+	daemonDies  fault = "daemon killed"
+	guestDies   fault = "QEMU killed"
+	serverDies  fault = "server killed"
+	leaderDies  fault = "leader killed"
+	serverIsCut fault = "server partitioned"
 )
 
-// hit makes it fail, and returns what brings back what was lost.
+// inject injects the fault and returns a function that recovers from it.
 func (f fault) hit(o *ordeal, at, leader *devcluster.Server) (heal func()) {
 	ctx := o.T.Context()
 	switch f {
 	case daemonDies:
 		must(o.T, at.Kill(ctx, devcluster.Daemon))
 		return func() {
-			o.Eventually("the guard starts the daemon again", func() bool {
+			o.Eventually("the supervisor restarts the daemon", func() bool {
 				res, err := o.Status(at)
 				return err == nil && res.GetState() == argonv1.ClusterState_CLUSTER_STATE_READY
 			})
@@ -275,12 +278,12 @@ func (f fault) hit(o *ordeal, at, leader *devcluster.Server) (heal func()) {
 	return func() { must(o.T, at.Start(ctx)) }
 }
 
-// settle waits until nothing is under way any more, and makes the machine run.
+// settle waits until no operation is in progress, and then ensures that the machine is running.
 func (o *ordeal) settle() {
 	o.T.Helper()
 	s := o.S(1)
 	var state argonv1.MachineState
-	o.Eventually("nothing is under way", func() bool {
+	o.Eventually("no operation is in progress", func() bool {
 		r, ok := o.look(s)
 		m := r.machine
 		for _, v := range r.checkpoints {
@@ -300,9 +303,9 @@ func (o *ordeal) settle() {
 		return
 	}
 	if n := len(guestsNow(o.Cluster)); n != 0 {
-		o.T.Errorf("%d guests run of a machine that is %v", n, state)
+		o.T.Errorf("%d guests are running for a machine in state %v, want 0", n, state)
 	}
-	o.T.Logf("the machine ended as %v", state)
+	o.T.Logf("machine settled in state %v", state)
 	if state == isSuspended {
 		o.Argon(s, "machine", "resume", machine)
 	} else {
@@ -312,59 +315,58 @@ func (o *ordeal) settle() {
 	oneCopy(o.Cluster)
 }
 
-// verify looks at what is left: of the guest, of checkpoints that are not whole
-// and of those that are. wentBack: the guest was made what it was at the
-// checkpoint that is kept.
+// verify checks the guest's data and the complete and incomplete checkpoints after a fault.
+// wentBack is true if the guest was restored to the kept checkpoint.
 func (o *ordeal) verify(wentBack bool) {
 	o.T.Helper()
 	s := o.S(1)
 	now := report(o.Cluster, s)
 	if wentBack {
-		// It goes on, or it has booted from the disk as it was then.
+		// The guest has either resumed, or booted from the checkpoint's disk.
 		if now.Count < o.kept.Count || now.Boot != o.kept.Boot && now.Found < o.kept.Count {
-			o.T.Errorf("at the checkpoint the guest had told %+v, and tells %+v", o.kept, now)
+			o.T.Errorf("guest reported %+v at the checkpoint and %+v after the restore", o.kept, now)
 		}
 	} else {
 		counts(o.Cluster, o.watch, 3)
 		if now.Boot != o.kept.Boot && now.Found < o.kept.Count {
-			o.T.Errorf("the guest has found %+v", now)
+			o.T.Errorf("guest lost data across a reboot: %+v", now)
 		}
 	}
 	o.spaceComesBack()
 	o.Argon(s, "machine", "checkpoint", machine, "--name", "again")
 	if v := checkpointed(o.Cluster, s, "again"); v.GetUnusableReason() != "" {
-		o.T.Errorf("the checkpoint after it can't be used: %s", v.GetUnusableReason())
+		o.T.Errorf("checkpoint taken after the fault is unusable: %s", v.GetUnusableReason())
 	}
 	o.Argon(s, "checkpoint", "rm", "again")
 	o.Healthy(s, machine)
 	if v := checkpointed(o.Cluster, s, keptName); v.GetUnusableReason() != "" {
-		o.T.Errorf("a checkpoint of before can't be used any more: %s", v.GetUnusableReason())
+		o.T.Errorf("checkpoint taken before the fault is unusable: %s", v.GetUnusableReason())
 	}
 }
 
-// spaceComesBack expects that the checkpoint that was asked for is whole, or is
-// not offered and nothing is left of it: no volume, no snapshot, no file.
+// checkSpaceReclaimed checks that the requested checkpoint is either complete or rejected as
+// unusable, and that removing it leaves no volume, snapshot or file behind.
 func (o *ordeal) spaceComesBack() {
 	o.T.Helper()
 	s := o.S(1)
 	r, ok := o.look(s)
 	if !ok {
-		o.T.Fatal("the records can't be read")
+		o.T.Fatal("failed to read the records")
 	}
 	if c := r.newest(); c.GetMeta().GetName() == "new" {
 		if c.GetState() != cpReady {
-			if got := o.ArgonFails(s, "machine", "clone", machine, "other", "--checkpoint", "new"); !strings.Contains(got, "can't be used") {
-				o.T.Errorf("a checkpoint that is not whole: %s", got)
+			if got := o.ArgonFails(s, "machine", "clone", machine, "other", "--checkpoint", "new"); !strings.Contains(got, "is unusable") {
+				o.T.Errorf("clone of an incomplete checkpoint: %s", got)
 			}
 		}
 		o.Argon(s, "checkpoint", "rm", "new")
 	}
 	kept := checkpointed(o.Cluster, s, keptName).GetCheckpoint()
-	o.Eventually("nothing is left of checkpoints but of the one that is kept", func() bool {
+	o.Eventually("only the kept checkpoint remains", func() bool {
 		return strings.Count(o.Argon(s, "volume", "ls", "--all"), "memory-") == 1 &&
 			strings.Count(o.Argon(s, "snapshot", "ls"), "checkpoint-") == 1
 	})
-	o.Eventually("no server has files of any other", func() bool {
+	o.Eventually("no server has files of other checkpoints", func() bool {
 		for _, x := range o.Servers() {
 			dirs, err := filepath.Glob(filepath.Join(x.Dir, "volumes", "*"))
 			must(o.T, err)
@@ -378,7 +380,7 @@ func (o *ordeal) spaceComesBack() {
 	})
 }
 
-// guestsNow are the processes of the machine's guests, whatever their server is.
+// machineGuestPIDs returns the PIDs of the machine's guests on all servers.
 func guestsNow(c *harness.Cluster) []int {
 	var pids []int
 	for _, s := range c.Servers() {
@@ -393,18 +395,18 @@ func guestsNow(c *harness.Cluster) []int {
 	return pids
 }
 
-// neverTwo looks all the time, until the test ends, whether two guests of the
-// machine are there at once.
+// watchSingleGuest checks continuously, until the test ends, that two guests of the machine never
+// run at the same time.
 func (o *ordeal) neverTwo() {
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		for ctx.Err() == nil {
 			if first := guestsNow(o.Cluster); len(first) > 1 {
-				// Those that are still there now were there together then.
+				// Processes that appear in both scans existed at the same time.
 				both := slices.DeleteFunc(guestsNow(o.Cluster), func(pid int) bool { return !slices.Contains(first, pid) })
 				if len(both) > 1 {
-					o.T.Errorf("%d guests of one machine run at once", len(both))
+					o.T.Errorf("%d guests of one machine are running at the same time", len(both))
 					return
 				}
 			}

@@ -16,12 +16,12 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// report asks the guest for its count, through server s, until it answers.
+// guestReport polls the guest's counter through server s until it responds.
 func report(c *harness.Cluster, s *devcluster.Server) counter.Report {
 	c.T.Helper()
 	h := &http.Client{Timeout: 5 * time.Second, Transport: &http.Transport{DialContext: c.DialContext, DisableKeepAlives: true}}
 	var r counter.Report
-	c.Eventually("the guest answers", func() bool {
+	c.Eventually("the guest responds", func() bool {
 		var err error
 		r, err = counter.Ask(c.T.Context(), h, "http://"+net.JoinHostPort(s.Address, "8080")+"/")
 		return err == nil
@@ -29,13 +29,13 @@ func report(c *harness.Cluster, s *devcluster.Server) counter.Report {
 	return r
 }
 
-// mark writes a word to a place of the guest's disk that it does not use.
+// writeDiskMarker writes word to an unused sector of the guest's disk.
 func mark(con *harness.Console, word string) {
 	con.Say("echo " + word + " | dd of=/dev/vda2 bs=512 seek=40 conv=sync,fsync,notrunc 2>/dev/null && echo wrote $((6 * 7)) " + word + "\n")
 	con.Hear("wrote 42 " + word)
 }
 
-// checkpointed is the checkpoint of that name, as server s says.
+// getCheckpoint fetches the named checkpoint from server s.
 func checkpointed(c *harness.Cluster, s *devcluster.Server, name string) *argonv1.CheckpointView {
 	c.T.Helper()
 	res, err := client.Call(c.T.Context(), c.API(s).Checkpoints.GetCheckpoint, &argonv1.GetCheckpointRequest{Name: name})
@@ -43,32 +43,32 @@ func checkpointed(c *harness.Cluster, s *devcluster.Server, name string) *argonv
 	return res.GetCheckpoint()
 }
 
-// liveSaving lets guests that are confined have their memory saved while they
-// run on, as docs/how-to/checkpoints.md says.
+// enableLiveSave allows the memory of sandboxed guests to be saved while they keep running, as
+// described in docs/how-to/checkpoints.md.
 func liveSaving(t *testing.T) {
 	t.Helper()
 	const path = "/proc/sys/vm/unprivileged_userfaultfd"
 	old, err := os.ReadFile(path)
 	if err != nil || os.WriteFile(path, []byte("1\n"), 0) != nil {
-		t.Log("guests may have to stand still while their memory is saved here")
+		t.Log("cannot enable unprivileged userfaultfd; guests may be paused while their memory is saved")
 		return
 	}
 	t.Cleanup(func() { _ = os.WriteFile(path, old, 0) })
 }
 
-// What checkpoints and suspension are for.
+// TestCheckpoints covers the main uses of checkpoints and suspend.
 func TestCheckpoints(t *testing.T) {
 	liveSaving(t)
 	tell(t, devcluster.Options{Servers: 3}, "2",
-		story{"it goes on from a checkpoint", resumesFromCheckpoint},
-		story{"it is suspended and resumed", suspendedAndResumed},
-		story{"its server is lost and it is resumed", lostAndResumed}, // whose policy stays
+		story{"resume from a checkpoint", resumesFromCheckpoint},
+		story{"suspend and resume", suspendedAndResumed},
+		story{"resume after server failure", lostAndResumed}, // leaves the failover policy changed
 	)
 }
 
-// A checkpoint is taken while the guest counts; it counts on. Later the machine
-// goes on from there on another server: it is the same boot, with the count of
-// then, also on its disk.
+// resumesFromCheckpoint takes a checkpoint of a guest that keeps counting, and later restores it on
+// another server. The guest must have the same boot ID, and the count and disk contents of the
+// checkpoint.
 func resumesFromCheckpoint(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	other := c.Other(home.Name)
 	before := report(c, other)
@@ -76,14 +76,14 @@ func resumesFromCheckpoint(t *testing.T, c *harness.Cluster, home *devcluster.Se
 	c.Argon(other, "machine", "checkpoint", machine, "--name", "then")
 	mark(c.Console(other, machine), "LATER")
 	v := checkpointed(c, other, "then")
-	t.Logf("the guest stood still for %.1f ms; %d MiB of memory became %d MiB; %s",
+	t.Logf("guest was paused for %.1f ms; %d MiB of memory stored as %d MiB; %s",
 		v.GetCheckpoint().GetPause().AsDuration().Seconds()*1000, v.GetCheckpoint().GetMemoryBytes()>>20, v.GetCheckpoint().GetStoredBytes()>>20, v.GetCheckpoint().GetPauseReason())
 	after := report(c, other)
 	if after.Boot != before.Boot || after.Count < before.Count {
-		t.Errorf("the guest did not go on: %+v, then %+v", before, after)
+		t.Errorf("guest did not keep running: %+v, then %+v", before, after)
 	}
 	if out := c.Argon(other, "volume", "ls"); strings.Contains(out, "memory-") {
-		t.Errorf("volumes of checkpoints are listed:\n%s", out)
+		t.Errorf("volume ls lists checkpoint volumes:\n%s", out)
 	}
 	w := c.Watch(port, other)
 	counts(c, w, 20)
@@ -94,41 +94,41 @@ func resumesFromCheckpoint(t *testing.T, c *harness.Cluster, home *devcluster.Se
 	target := c.Other(c.ByID(other, v.GetCheckpoint().GetServerId()).Name)
 	begun := time.Now()
 	c.Argon(other, "machine", "resume", machine, "--from", "then", "--on", target.Name)
-	t.Logf("it runs on another server %v after it was asked for", time.Since(begun))
+	t.Logf("resuming on another server took %v", time.Since(begun))
 	now := report(c, other)
 	if now.Boot != before.Boot || now.Count < before.Count || now.Count >= last+20 || now.Found != before.Found {
-		t.Errorf("at the checkpoint %+v, now %+v; it had come to %d", before, now, last)
+		t.Errorf("guest reported %+v at the checkpoint and %+v after the restore; its highest count was %d", before, now, last)
 	}
 	if on := c.Running(other, machine); on != target.Name {
-		t.Errorf("it runs on %s, not on %s", on, target.Name)
+		t.Errorf("machine runs on %s, want %s", on, target.Name)
 	}
 	oneCopy(c)
 
-	// Its disk is that of then, as a boot finds it.
+	// After a reboot, the disk must have the contents of the checkpoint.
 	c.Argon(other, "machine", "stop", machine, "--force")
 	c.Argon(other, "machine", "start", machine)
 	if boot := report(c, other); boot.Boot == now.Boot {
-		t.Error("it did not boot")
+		t.Error("guest did not reboot")
 	}
 	con := c.Console(other, machine)
 	con.Say("echo it is $(dd if=/dev/vda2 bs=512 skip=40 count=1 2>/dev/null | tr -d '\\0')\n")
 	con.Hear("it is THEN")
 	c.Argon(other, "checkpoint", "rm", "then")
-	c.Eventually("nothing of the checkpoint is left", func() bool {
+	c.Eventually("the checkpoint is fully removed", func() bool {
 		return !strings.Contains(c.Argon(other, "checkpoint", "ls")+c.Argon(other, "volume", "ls", "--all"), "then") &&
 			!strings.Contains(c.Argon(other, "snapshot", "ls"), "checkpoint-")
 	})
 }
 
-// A machine is suspended: nothing of it runs, its server's memory is free. It
-// goes on where it was, also when the server that it ran on is lost meanwhile;
-// and then its memory is used up.
+// suspendedAndResumed suspends a machine, which ends its guest process and frees the server's
+// memory. The machine must resume where it stopped even if that server has failed meanwhile, and
+// the saved memory must then be removed.
 func suspendedAndResumed(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	other := c.Other(home.Name)
 	before := report(c, other)
 	c.Argon(other, "machine", "suspend", machine)
 	if n := copies(c); n != 0 {
-		t.Errorf("%d guests run of a suspended machine", n)
+		t.Errorf("%d guests are running for a suspended machine, want 0", n)
 	}
 	for args, says := range map[string]string{
 		"machine start " + machine:                      "is suspended",
@@ -145,15 +145,15 @@ func suspendedAndResumed(t *testing.T, c *harness.Cluster, home *devcluster.Serv
 	must(t, home.Kill(t.Context()))
 	begun := time.Now()
 	c.Argon(other, "machine", "resume", machine)
-	t.Logf("it runs on another server %v after it was asked for", time.Since(begun))
+	t.Logf("resuming on another server took %v", time.Since(begun))
 	now := report(c, other)
 	if now.Boot != before.Boot || now.Count < before.Count {
-		t.Errorf("it was at %+v, and is at %+v", before, now)
+		t.Errorf("guest reported %+v before the suspend and %+v after the resume", before, now)
 	}
 	must(t, home.Start(t.Context()))
 	c.Alive(other, home)
 	oneCopy(c)
-	c.Eventually("its memory is used up", func() bool {
+	c.Eventually("the saved memory is removed", func() bool {
 		return !strings.Contains(c.Argon(other, "volume", "ls", "--all"), "memory-")
 	})
 	if got := c.ArgonFails(other, "machine", "resume", machine); !strings.Contains(got, "is not suspended") {
@@ -161,11 +161,11 @@ func suspendedAndResumed(t *testing.T, c *harness.Cluster, home *devcluster.Serv
 	}
 }
 
-// The server of a machine with the policy to be resumed is lost: it goes on from
-// its last checkpoint, the same boot with the count and the disk of then.
+// lostAndResumed kills the server of a machine with the resume failover policy. The machine must
+// resume from its last checkpoint, with the same boot ID and the count and disk of that time.
 func lostAndResumed(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	other := c.Other(home.Name)
-	report(c, other) // it has booted
+	report(c, other) // wait for boot
 	told := func(what string) int { return strings.Count(c.Argon(other, "events", "--limit", "1000"), what) }
 	taken, resumed := told("checkpoint-taken"), told("machine-resumed-from")
 	c.Argon(other, "machine", "set", machine, "--on-loss", "resume", "--checkpoint-interval", "10s", "--keep", "2")
@@ -182,7 +182,7 @@ func lostAndResumed(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 		}
 		return ready == 2 && told("checkpoint-taken") >= taken+3
 	})
-	t.Logf("the last one: it stood still for %.1f ms", last.GetCheckpoint().GetPause().AsDuration().Seconds()*1000)
+	t.Logf("the last checkpoint paused the guest for %.1f ms", last.GetCheckpoint().GetPause().AsDuration().Seconds()*1000)
 	c.Argon(other, "machine", "set", machine, "--checkpoint-interval", "0s")
 	before := report(c, other)
 	w := c.Watch(port, other)
@@ -193,30 +193,30 @@ func lostAndResumed(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	c.Running(other, machine, home.Name)
 	now := report(c, other)
 	if now.Boot != before.Boot || now.Count >= lost+30 {
-		t.Errorf("it was at %+v and came to %d, and is at %+v", before, lost, now)
+		t.Errorf("guest reported %+v and counted to %d before the failure, and reports %+v now", before, lost, now)
 	}
 	must(t, home.Start(t.Context()))
 	c.Alive(other, home)
 	oneCopy(c)
 	if told("machine-resumed-from") == resumed {
-		t.Error("nobody says that it was resumed")
+		t.Error("no machine-resumed-from event was recorded")
 	}
 }
 
-// Another machine goes on from a checkpoint, beside the first.
+// TestCloneFromCheckpoint resumes a clone from a checkpoint while the original keeps running.
 func TestCloneFromCheckpoint(t *testing.T) {
 	liveSaving(t)
 	c := harness.Up(t, devcluster.Options{Servers: 2})
 	home := counting(t, c, "2")
-	report(c, home) // it has booted
+	report(c, home) // wait for boot
 	c.Argon(home, "machine", "checkpoint", machine, "--name", "then")
 	for args, says := range map[string]string{
-		"machine checkpoint " + machine + " --name then":                  "exists already",
+		"machine checkpoint " + machine + " --name then":                  "already exists",
 		"machine checkpoint " + machine + " --name Then":                  "use 1 to 63",
-		"machine clone " + machine + " " + machine + " --checkpoint then": "exists already",
+		"machine clone " + machine + " " + machine + " --checkpoint then": "already exists",
 		"machine resume " + machine + " --from then":                      "stop it first",
-		"volume rm " + volumeOf(c, home, "then"):                          "goes with it",
-		"volume connect " + volumeOf(c, home, "then"):                     "goes with it",
+		"volume rm " + volumeOf(c, home, "then"):                          "is removed with it",
+		"volume connect " + volumeOf(c, home, "then"):                     "is removed with it",
 	} {
 		if got := c.ArgonFails(home, strings.Fields(args)...); !strings.Contains(got, says) {
 			t.Errorf("argon %s: %s", args, got)
@@ -227,17 +227,17 @@ func TestCloneFromCheckpoint(t *testing.T) {
 	con.Say("cat /proc/sys/kernel/random/boot_id\n")
 	con.Hear(report(c, home).Boot)
 	if n := copies(c); n != 2 {
-		t.Errorf("%d guests run", n)
+		t.Errorf("%d guests are running, want 2", n)
 	}
 }
 
-// volumeOf is the name of the volume with a checkpoint's memory.
+// memoryVolumeName returns the name of the volume that holds a checkpoint's memory.
 func volumeOf(c *harness.Cluster, s *devcluster.Server, checkpoint string) string {
 	return "memory-" + strings.ToLower(checkpointed(c, s, checkpoint).GetCheckpoint().GetMeta().GetId())
 }
 
-// One byte of a checkpoint's memory has changed on the disk: that is told with
-// the frame, nothing is started, and the machine's disk is as it was.
+// TestDamagedCheckpoint corrupts one byte of a checkpoint's memory on disk. The error must name the
+// frame, no guest may start, and the machine's disk must be unchanged.
 func TestDamagedCheckpoint(t *testing.T) {
 	c := harness.Up(t, devcluster.Options{Servers: 1})
 	home := counting(t, c, "1")
@@ -248,22 +248,22 @@ func TestDamagedCheckpoint(t *testing.T) {
 	last := w.Highest()
 	w.Stop()
 	c.Argon(home, "machine", "stop", machine)
-	flip(t, home.Dir, id, 2000) // a frame is smaller the better it can be compressed
+	flip(t, home.Dir, id, 2000) // a small offset, because frames may compress well
 	got := c.ArgonFails(home, "machine", "resume", machine, "--from", "then")
-	const says = "frame 0 of the memory is damaged"
+	const says = "memory stream frame 0 is damaged"
 	if out := c.Argon(home, "events", "--limit", "50"); !strings.Contains(got, says) || !strings.Contains(out, says) {
-		t.Errorf("not everybody names the frame: %s\n%s", got, out)
+		t.Errorf("the error and the events must both name the frame: %s\n%s", got, out)
 	}
 	if n := copies(c); n != 0 {
-		t.Errorf("%d guests run", n)
+		t.Errorf("%d guests are running, want 0", n)
 	}
 	c.Argon(home, "machine", "start", machine)
 	if now := report(c, home); now.Found < last {
-		t.Errorf("its disk has %d, and had %d", now.Found, last)
+		t.Errorf("count on disk is %d, want at least %d", now.Found, last)
 	}
 }
 
-// flip changes a byte of what a replica of a volume holds, behind its back.
+// corruptReplicaByte flips a bit directly in the data file of a volume's replica.
 func flip(t *testing.T, dir, volumeID string, at int64) {
 	t.Helper()
 	found := 0
@@ -278,7 +278,7 @@ func flip(t *testing.T, dir, volumeID string, at int64) {
 		defer f.Close()
 		b := make([]byte, 1)
 		if _, err := f.ReadAt(b, at); err != nil {
-			return nil // another file of it
+			return nil // another of the replica's files
 		}
 		found++
 		b[0] ^= 1
@@ -286,6 +286,6 @@ func flip(t *testing.T, dir, volumeID string, at int64) {
 		return err
 	}))
 	if found != 1 {
-		t.Fatalf("%d files hold the memory", found)
+		t.Fatalf("found %d data files for the memory volume, want 1", found)
 	}
 }

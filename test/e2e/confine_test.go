@@ -14,9 +14,9 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// What the kernel says of the real QEMU: a user of its own without capabilities,
-// a seccomp filter, no way to more rights, a control group of its own; and nobody
-// else gets at its monitor or its disk.
+// TestConfinement checks the sandbox of a real QEMU process as the kernel reports it: a dedicated
+// user without capabilities, a seccomp filter, no_new_privs and a dedicated cgroup. Other users
+// must not be able to connect to its monitor or its disk.
 func TestConfinement(t *testing.T) {
 	t.Parallel()
 	c := harness.Up(t, devcluster.Options{Servers: 1})
@@ -34,53 +34,54 @@ func TestConfinement(t *testing.T) {
 	staysOut(t, c, home)
 	show := c.Argon(home, "server", "show", home.Name)
 	if os.Geteuid() != 0 {
-		if !strings.Contains(show, "it is not root") {
-			t.Errorf("who guests run as is not told:\n%s", show)
+		if !strings.Contains(show, "argon is not running as root") {
+			t.Errorf("server show does not report the user that guests run as:\n%s", show)
 		}
 		return
 	}
 	uid := strings.Fields(statusField(status, "Uid"))
 	for _, u := range uid {
 		if u != uid[0] || u == "0" {
-			t.Errorf("QEMU's users are %v", uid)
+			t.Errorf("QEMU's UIDs are %v, want a single non-root UID", uid)
 		}
 	}
 	if gid := strings.Fields(statusField(status, "Gid")); gid[0] != uid[0] {
-		t.Errorf("QEMU's groups are %v", gid)
+		t.Errorf("QEMU's GIDs are %v, want its UID", gid)
 	}
-	if !strings.Contains(show, "a user of its own") {
-		t.Errorf("who guests run as is not told:\n%s", show)
+	if !strings.Contains(show, "runs as its own user") {
+		t.Errorf("server show does not report the user that guests run as:\n%s", show)
 	}
 
 	run := filepath.Join(home.Dir, "run")
 	machines, err := filepath.Glob(filepath.Join(run, "machines", "*"))
 	must(t, err)
 	if len(machines) != 1 {
-		t.Fatalf("guests' directories: %v", machines)
+		t.Fatalf("guest directories: %v, want exactly one", machines)
 	}
 	ownedBy(t, machines[0], 0o700, uid[0])
 	disks, err := filepath.Glob(filepath.Join(run, "volumes", "*.nbd"))
 	must(t, err)
 	if len(disks) != 1 {
-		t.Fatalf("disks' sockets: %v", disks)
+		t.Fatalf("disk sockets: %v, want exactly one", disks)
 	}
 	ownedBy(t, disks[0], 0o600, uid[0])
 	for _, path := range []string{filepath.Join(machines[0], "qmp.sock"), disks[0]} {
 		if err := connectAs(path, 65534); err == nil {
-			t.Errorf("nobody may connect to %s", path)
+			t.Errorf("user nobody can connect to %s", path)
 		}
 	}
 	if err := connectAs(disks[0], uidOf(t, disks[0])); err != nil {
-		t.Errorf("the guest's user: %v", err)
+		t.Errorf("connect as the guest's user: %v", err)
 	}
-	if strings.Contains(show, "control groups") {
+	if strings.Contains(show, "cgroup v") {
 		if groups := procFile(t, pid, "cgroup"); !strings.Contains(groups, filepath.Base(machines[0])) {
-			t.Errorf("QEMU is in no control group of its own:\n%s", groups)
+			t.Errorf("QEMU has no dedicated cgroup:\n%s", groups)
 		}
 	}
 }
 
-// staysOut: the guest does not reach what listens on its host's loopback.
+// checkLoopbackBlocked checks that the guest cannot reach a listener on its host's loopback
+// interface.
 func staysOut(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -100,7 +101,7 @@ func staysOut(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	con.Say("nc 10.0.2.2 " + port + " </dev/null; echo tri''ed $?\n")
 	con.Hear("tried ")
 	if n := came.Load(); n > 0 {
-		t.Errorf("the guest has reached what listens on its host's loopback %d times", n)
+		t.Errorf("guest connected to the host's loopback listener %d times, want 0", n)
 	}
 }
 
@@ -136,8 +137,8 @@ func uidOf(t *testing.T, path string) int {
 	return int(st.Sys().(*syscall.Stat_t).Uid)
 }
 
-// connectAs tries a socket with a user's rights: only this thread's, for a
-// moment.
+// connectAs connects to a socket as the given user. The credentials change only briefly, and only
+// for one thread.
 func connectAs(path string, user int) error {
 	done := make(chan error, 1)
 	go func() {

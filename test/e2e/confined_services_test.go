@@ -55,7 +55,7 @@ func TestServicesOnConfinedServer(t *testing.T) {
 	_, err = jetStreamOf(t, c, voter, "web").Publish(t.Context(), "orders", nil)
 	must(t, err)
 	stranger := jetStreamOf(t, c, worker, "stranger")
-	c.Eventually("another program on the confined server finds no stream", func() bool {
+	c.Eventually("another app on the confined server sees no stream", func() bool {
 		info, err := stranger.AccountInfo(t.Context())
 		return err == nil && info.Streams == 0
 	})

@@ -9,19 +9,19 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// What may happen to the links of a machine's server.
+// TestLinksCut injects network partitions around a machine's server.
 func TestLinksCut(t *testing.T) {
 	t.Parallel()
 	harness.NeedRoot(t)
 	tell(t, devcluster.Options{Servers: 3, Netns: true}, "2",
-		story{"a server is cut off", serverCutOff},
-		story{"the link between replicas is cut", replicaLinkCut},
+		story{"server partitioned", serverCutOff},
+		story{"link between replicas cut", replicaLinkCut},
 	)
 }
 
-// A server is cut off while its machine writes. The majority restarts the
-// machine; the cut server ends its own before that; after healing there is one
-// copy, and no count is lost.
+// serverCutOff partitions a server while its machine writes. The quorum restarts the machine
+// elsewhere, and the partitioned server must stop its guest first. After the partition heals,
+// exactly one guest runs and no count is lost.
 func serverCutOff(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	other := c.Other(home.Name)
 	w := c.Watch(port, other)
@@ -39,30 +39,30 @@ func serverCutOff(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	clocksInOrder(t, w)
 }
 
-// neverTwo watches the processes until a guest runs on another server than
-// home; home's must be gone by then. They share one kernel here, so what is
-// seen of one is comparable with what is seen of the other.
+// awaitExclusiveFailover waits until a guest runs on a server other than home, and checks that the
+// guest on home has exited by then. All servers share one kernel, so observations of their
+// processes can be ordered.
 func neverTwo(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	t.Helper()
 	deadline := time.Now().Add(harness.Timeout)
 	for time.Now().Before(deadline) {
-		// Elsewhere first: whatever home still has afterwards ran at the same
+		// Check the other servers first: a guest that is found on home afterwards ran at the same
 		// time.
 		elsewhere := copies(c, home)
 		here := len(guestPIDs(t, home))
 		switch {
 		case elsewhere > 0 && here > 0:
-			t.Fatalf("a second guest runs while the one on %s still does", home.Name)
+			t.Fatalf("a second guest is running while the guest on %s still runs", home.Name)
 		case elsewhere > 0:
 			return
 		}
 		time.Sleep(3 * time.Millisecond)
 	}
-	t.Fatal("the machine did not start elsewhere")
+	t.Fatal("machine did not start on another server")
 }
 
-// clocksInOrder checks by the guest's own clock that no boot told anything
-// after the next one did.
+// checkBootOrder uses the guest's own clock to check that no boot reported a count after a later
+// boot did.
 func clocksInOrder(t *testing.T, w *harness.Watcher) {
 	t.Helper()
 	last := make(map[string]time.Time)
@@ -72,20 +72,20 @@ func clocksInOrder(t *testing.T, w *harness.Watcher) {
 			boots = append(boots, s.Boot)
 		}
 		if s.Boot != boots[len(boots)-1] {
-			t.Errorf("boot %s told %d after a later boot had begun", s.Boot, s.Count)
+			t.Errorf("boot %s reported %d after a later boot had started", s.Boot, s.Count)
 		}
 		last[s.Boot] = s.Time
 	}
 	for i := 1; i < len(boots); i++ {
 		if !last[boots[i-1]].Before(last[boots[i]]) {
-			t.Errorf("boot %d ended at %v by its clock, the next one was at %v then", i, last[boots[i-1]], last[boots[i]])
+			t.Errorf("boot %d last reported at %v by its clock, which is not before the next boot's %v", i, last[boots[i-1]], last[boots[i]])
 		}
 	}
 }
 
-// Only the link between the two servers that keep the replicas is cut. The
-// machine goes on without a restart, on one replica; after healing both are
-// equal again.
+// replicaLinkCut cuts only the link between the two servers that hold the replicas. The machine
+// must keep running on one replica without a restart, and the replicas must be identical again
+// after the link heals.
 func replicaLinkCut(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	w := c.Watch(port, home)
 	counts(c, w, 10)
@@ -94,7 +94,7 @@ func replicaLinkCut(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 
 	must(t, home.Mute(t.Context(), far))
 	must(t, far.Mute(t.Context(), home))
-	c.Eventually("the replica out of reach leaves the in-sync set", func() bool {
+	c.Eventually("the unreachable replica leaves the in-sync set", func() bool {
 		v, err := c.Volume(home, machine)
 		return err == nil && v.GetHealth() != argonv1.VolumeHealth_VOLUME_HEALTH_HEALTHY
 	})
@@ -107,19 +107,18 @@ func replicaLinkCut(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 		t.Errorf("the guest was restarted: boot %s, then %s", boot, now)
 	}
 
-	// What was written while the link was cut is on the other replica now.
+	// Writes made while the link was cut must now be on the other replica.
 	must(t, home.Kill(t.Context()))
 	other := c.Other(home.Name)
 	w2 := c.Watch(port, other)
 	c.Running(other, machine, home.Name)
-	c.Eventually("the guest answers", func() bool { return w2.Highest() > 0 })
+	c.Eventually("the guest responds", func() bool { return w2.Highest() > 0 })
 	if s := w2.Reports()[0]; s.Count < w.Highest() {
-		t.Errorf("the guest found %d after it had told %d", s.Count, w.Highest())
+		t.Errorf("guest reports count %d after it had acknowledged %d", s.Count, w.Highest())
 	}
 }
 
-// replicaElsewhere is a server that keeps a replica of the machine's disk,
-// other than home.
+// replicaElsewhere returns a server other than home that holds a replica of the machine's disk.
 func replicaElsewhere(t *testing.T, c *harness.Cluster, home *devcluster.Server) *devcluster.Server {
 	t.Helper()
 	v, err := c.Volume(home, machine)
@@ -129,12 +128,12 @@ func replicaElsewhere(t *testing.T, c *harness.Cluster, home *devcluster.Server)
 			return s
 		}
 	}
-	t.Fatalf("no other server than %s keeps a replica", home.Name)
+	t.Fatalf("no server other than %s holds a replica", home.Name)
 	return nil
 }
 
-// The majority of the voters is lost: I/O may stop and guests may end, but
-// when the voters are back, all comes back by itself and nothing is lost.
+// quorumLost kills a majority of the voters. I/O may stall and guests may exit, but when the voters
+// return, everything must recover automatically without data loss.
 func quorumLost(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	w := c.Watch(port, c.Servers()...)
 	counts(c, w, 10)
@@ -145,7 +144,7 @@ func quorumLost(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 			must(t, s.Kill(t.Context()))
 		}
 	}
-	c.Eventually("the guest ends with the lease", func() bool { return len(guestPIDs(t, home)) == 0 })
+	c.Eventually("the guest exits when the lease expires", func() bool { return len(guestPIDs(t, home)) == 0 })
 	for _, s := range lost {
 		must(t, s.Start(t.Context()))
 	}
@@ -155,12 +154,11 @@ func quorumLost(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	oneCopy(c)
 }
 
-// The server dies that leads the cluster, and no machine of its own with it:
-// nothing else is restarted.
+// leaderIsKilled kills the leader while it runs no machine. The machine must not be restarted.
 func leaderIsKilled(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	leader := leaderOf(c, home)
 	for leader == home {
-		// Both move, each where it likes.
+		// Move both the machine and the leadership, and retry until they land on different servers.
 		must(t, home.Kill(t.Context()))
 		next := c.ByName(c.Running(c.Other(home.Name), machine, home.Name))
 		must(t, home.Start(t.Context()))
@@ -180,11 +178,11 @@ func leaderIsKilled(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	c.Healthy(home, machine)
 }
 
-// leaderOf is the server that leads, as server s says.
+// leaderOf returns the leader as reported by server s.
 func leaderOf(c *harness.Cluster, s *devcluster.Server) *devcluster.Server {
 	c.T.Helper()
 	id := ""
-	c.Eventually("somebody leads", func() bool {
+	c.Eventually("a leader is elected", func() bool {
 		res, err := c.Status(s)
 		id = res.GetLeaderId()
 		return err == nil && id != ""

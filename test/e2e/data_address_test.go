@@ -9,8 +9,8 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// What is written goes to the other server by the link for data; when that is cut, by the
-// ordinary one.
+// TestDataAddress checks that replication traffic uses the data link, and falls back to the main
+// link when the data link is cut.
 func TestDataAddress(t *testing.T) {
 	t.Parallel()
 	harness.NeedRoot(t)
@@ -40,26 +40,26 @@ func TestDataAddress(t *testing.T) {
 		return received("eth0") - ordinary, received("eth1") - link
 	}
 	if ordinary, link := write(); link < size || ordinary > size/4 {
-		t.Errorf("of %d bytes the link for data got %d, the ordinary one %d", size, link, ordinary)
+		t.Errorf("wrote %d bytes: the data link received %d, the main link %d", size, link, ordinary)
 	}
 	must(t, other.CutDataLink(t.Context()))
 	write()
 	c.Healthy(s, "data")
 	if ordinary, link := write(); ordinary < size || link > 0 {
-		t.Errorf("of %d bytes the ordinary link got %d, the one that is cut %d", size, ordinary, link)
+		t.Errorf("wrote %d bytes: the main link received %d, the cut data link %d", size, ordinary, link)
 	}
 
-	if out := c.ArgonFails(s, "server", "set", other.Name, "--data-address", other.Address); !strings.Contains(out, "ordinary") {
-		t.Errorf("its ordinary address: %s", out)
+	if out := c.ArgonFails(s, "server", "set", other.Name, "--data-address", other.Address); !strings.Contains(out, "main address") {
+		t.Errorf("setting the main address as the data address: %s", out)
 	}
 	if out := c.Argon(s, "server", "show", other.Name); !strings.Contains(out, other.DataAddress) {
-		t.Errorf("server show has no %s:\n%s", other.DataAddress, out)
+		t.Errorf("server show does not contain %s:\n%s", other.DataAddress, out)
 	}
 	replaceDaemon(c, other, func(*devcluster.Server) error {
 		c.Argon(s, "server", "set", other.Name, "--data-address", "none")
 		return nil
 	})
 	if out := c.Argon(s, "server", "show", other.Name); strings.Contains(out, other.DataAddress) {
-		t.Errorf("server show still has %s:\n%s", other.DataAddress, out)
+		t.Errorf("server show still contains %s:\n%s", other.DataAddress, out)
 	}
 }

@@ -15,13 +15,13 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// database is the guest's PostgreSQL, reached from outside.
+// database is an external client of the guest's PostgreSQL server.
 type database struct {
 	t   *testing.T
 	c   *harness.Cluster
 	url string
-	// confirmed is the highest number whose COMMIT was confirmed; so were all
-	// below it.
+	// confirmed is the highest number whose COMMIT was acknowledged. All lower numbers were
+	// acknowledged too.
 	confirmed atomic.Int64
 }
 
@@ -30,12 +30,12 @@ const (
 	queryWithin   = 20 * time.Second
 )
 
-// databaseAt is its URL at a server that publishes its port.
+// databaseAt returns the database URL for the port published on server s.
 func databaseAt(s *devcluster.Server) string {
 	return fmt.Sprintf("postgres://argon@%s/argon?sslmode=disable", net.JoinHostPort(s.Address, "5432"))
 }
 
-// session runs f with a connection of its own.
+// session runs f on a new connection.
 func (d *database) session(ctx context.Context, f func(context.Context, *pgx.Conn) error) error {
 	short, cancel := context.WithTimeout(ctx, connectWithin)
 	defer cancel()
@@ -51,11 +51,11 @@ func (d *database) session(ctx context.Context, f func(context.Context, *pgx.Con
 	err = f(ctx, conn)
 	short, cancel = context.WithTimeout(context.WithoutCancel(ctx), time.Second)
 	defer cancel()
-	_ = conn.Close(short) // it may be broken already
+	_ = conn.Close(short) // the connection may already be broken
 	return err
 }
 
-// until tries again until f succeeds.
+// retry calls f until it succeeds, and fails the test on timeout.
 func (d *database) until(what string, f func(context.Context, *pgx.Conn) error) {
 	d.t.Helper()
 	var err error
@@ -70,15 +70,14 @@ func (d *database) until(what string, f func(context.Context, *pgx.Conn) error) 
 	d.t.Fatalf("%s: %v", what, err)
 }
 
-// write commits one number after the other until the returned function is
-// called.
+// write commits consecutive numbers until the returned function is called.
 func (d *database) write() (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
 		for ctx.Err() == nil {
-			_ = d.session(ctx, d.insert) // broken by the kill; it connects again
+			_ = d.session(ctx, d.insert) // the kill breaks the connection; reconnect
 			select {
 			case <-ctx.Done():
 			case <-time.After(50 * time.Millisecond):
@@ -91,16 +90,15 @@ func (d *database) write() (stop func()) {
 	}
 }
 
-// insert commits until something breaks.
+// insert commits consecutive numbers until an error occurs.
 func (d *database) insert(ctx context.Context, conn *pgx.Conn) error {
-	// What was committed without a confirmation counts as confirmed once it
-	// is seen.
+	// A commit whose acknowledgement was lost counts as confirmed once it has been read back.
 	var highest int64
 	if err := conn.QueryRow(ctx, "SELECT coalesce(max(n), 0) FROM t").Scan(&highest); err != nil {
 		return err
 	}
 	if confirmed := d.confirmed.Load(); highest < confirmed {
-		d.t.Errorf("LOST: the COMMIT of %d was confirmed, and %d is the highest that is there", confirmed, highest)
+		d.t.Errorf("LOST: COMMIT of %d was confirmed, but the highest stored number is %d", confirmed, highest)
 	}
 	d.confirmed.Store(highest)
 	for n := highest + 1; ; n++ {
@@ -114,9 +112,9 @@ func (d *database) insert(ctx context.Context, conn *pgx.Conn) error {
 	}
 }
 
-// prepare waits for it, and makes the table that write fills.
+// prepare waits for PostgreSQL and creates the table that write fills.
 func (d *database) prepare() {
-	d.until("PostgreSQL answers", func(ctx context.Context, conn *pgx.Conn) error {
+	d.until("PostgreSQL responds", func(ctx context.Context, conn *pgx.Conn) error {
 		var fsync string
 		if err := conn.QueryRow(ctx, "SHOW fsync").Scan(&fsync); err != nil {
 			return err
@@ -129,19 +127,19 @@ func (d *database) prepare() {
 	})
 }
 
-// hasAll fails the test unless every confirmed transaction is there.
+// checkNoLoss fails the test unless every confirmed transaction is present.
 func (d *database) hasAll() {
-	d.until("all that was confirmed is there", func(ctx context.Context, conn *pgx.Conn) error {
+	d.until("all confirmed transactions are present", func(ctx context.Context, conn *pgx.Conn) error {
 		var count, highest int64
 		if err := conn.QueryRow(ctx, "SELECT count(*), coalesce(max(n), 0) FROM t").Scan(&count, &highest); err != nil {
 			return err
 		}
 		last := d.confirmed.Load()
-		// One more may be there: committed, and its confirmation lost.
+		// There may be one extra transaction whose acknowledgement was lost.
 		if count != highest || highest < last || highest > last+1 {
-			d.t.Fatalf("%d transactions were confirmed; %d are there, the highest is %d", last, count, highest)
+			d.t.Fatalf("%d transactions were confirmed; found %d, the highest is %d", last, count, highest)
 		}
-		d.t.Logf("%d transactions were confirmed; %d are there", last, count)
+		d.t.Logf("%d transactions were confirmed; found %d", last, count)
 		return nil
 	})
 }

@@ -17,8 +17,8 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// What the first boot of the guest is given beside user and key. Its name of an
-// interface counts only if cloud-init has read it.
+// These are the cloud-init inputs in addition to the user and the SSH key. The interface name takes
+// effect only if cloud-init has read the configuration.
 const (
 	userData = `#cloud-config
 write_files:
@@ -27,7 +27,7 @@ write_files:
 runcmd:
 - [touch, /etc/cloud/cloud-init.disabled]
 `
-	// As Debian's own images for clouds have it, and one address more.
+	// networkConfig is the configuration of Debian's cloud images plus one static address.
 	networkConfig = `version: 2
 ethernets:
   eth0:
@@ -37,15 +37,15 @@ ethernets:
 `
 )
 
-// The life of a real Debian, built from its packages and unmodified but for what
-// is left out: it is told at its first boot who it is; its file systems rest while
-// a snapshot is taken; its PostgreSQL, fsync on, is used by another machine by its name,
-// and goes to another server under that load without one failed transaction; then its
-// server is killed, and every transaction whose COMMIT was confirmed is there afterwards.
+// TestDebian runs a real Debian guest, built from its packages and unmodified except for omitted
+// files. The guest is configured by cloud-init, and its file systems are frozen for a snapshot.
+// Another machine uses its PostgreSQL server (with fsync on) by name, and no transaction may fail
+// during a live migration under that load. Finally its server is killed, and every confirmed COMMIT
+// must survive.
 func TestDebian(t *testing.T) {
 	t.Parallel()
 	if testing.Short() {
-		t.Skip("builds and boots a whole Debian")
+		t.Skip("builds and boots a full Debian system")
 	}
 	d := newDebian(t)
 	d.firstBoot(t)
@@ -55,17 +55,17 @@ func TestDebian(t *testing.T) {
 	d.losesServer(t)
 }
 
-// debian is the machine of that test.
+// debian is the fixture of TestDebian.
 type debian struct {
 	c    *harness.Cluster
-	home *devcluster.Server // where it runs
+	home *devcluster.Server // the server that runs the machine
 	user *login
 	db   *database
-	// app is the machine that uses the database, at a name: db itself where no machine can be
-	// in a network.
+	// app is the machine that uses the database, and name is the host that it connects to. If
+	// networks are unavailable, app is the database machine itself.
 	app  *login
 	name string
-	// machines is how many there are.
+	// machines is the number of machines.
 	machines int
 }
 
@@ -88,13 +88,14 @@ func newDebian(t *testing.T) *debian {
 			"--publish", "2223:22", "--user", d.app.user, "--ssh-key", d.app.public(), "--network-config", network)
 		d.app.through(s, "2223")
 	}
-	c.Healthy(s, "db") // its disk was made on two servers, which takes a slow one its time
+	c.Healthy(s, "db") // creating the disk on two servers takes a while on a slow host
 	d.home = c.ByName(c.Running(s, "db"))
 	d.through()
 	return d
 }
 
-// through uses the machine's ports at a server that it does not run on.
+// connectRemotely points the clients at the published ports of a server that does not run the
+// machine, and returns that server.
 func (d *debian) through() *devcluster.Server {
 	other := d.c.Other(d.home.Name)
 	d.user.through(other, "2222")
@@ -102,8 +103,8 @@ func (d *debian) through() *devcluster.Server {
 	return other
 }
 
-// cloudInit: the user is there, with the key, and what was given; the cluster
-// shows what the guest says of itself.
+// checkCloudInit checks that the user, the SSH key and the user data were applied, and that the
+// cluster shows the information that the guest reports.
 func (d *debian) firstBoot(t *testing.T) {
 	d.user.eventually(t, "cat /srv/given", "by the user")
 	for command, want := range map[string]string{
@@ -115,7 +116,7 @@ func (d *debian) firstBoot(t *testing.T) {
 			t.Errorf("%s: %q, want %q", command, out, want)
 		}
 	}
-	// Its last stage has run, so nothing of it is to run again.
+	// The last stage of cloud-init has run, so no part of it will run again.
 	d.user.eventually(t, "ls /etc/cloud/cloud-init.disabled", "/etc/cloud/cloud-init.disabled")
 	other := d.through()
 	d.c.Eventually("the machine's addresses are shown", func() bool {
@@ -124,29 +125,29 @@ func (d *debian) firstBoot(t *testing.T) {
 	show := d.c.Argon(other, "machine", "show", "db")
 	for _, want := range []string{"Debian GNU/Linux", "user alice, 1 SSH keys"} {
 		if !strings.Contains(show, want) {
-			t.Errorf("nothing of %q:\n%s", want, show)
+			t.Errorf("output does not contain %q:\n%s", want, show)
 		}
 	}
 }
 
-// restsForSnapshot: the file system is at rest in a snapshot of the machine, and
-// needs no repair; in one of the volume it is as after a power cut.
+// checkSnapshotFreeze checks that a machine snapshot has a frozen file system that needs no journal
+// recovery, while a volume snapshot is only crash-consistent.
 func (d *debian) restsForSnapshot(t *testing.T) {
 	other := d.through()
 	d.c.Argon(other, "machine", "snapshot", "db", "quiet")
-	d.user.prints(t, "echo goes on >~/after && sync")      // its file systems do not rest any more
-	d.c.Argon(other, "snapshot", "create", "db", "abrupt") // of a volume, whatever uses it
+	d.user.prints(t, "echo goes on >~/after && sync")      // the file systems are thawed
+	d.c.Argon(other, "snapshot", "create", "db", "abrupt") // a volume snapshot does not involve the guest
 	if needsRecovery(t, d.c, other, "quiet") || !needsRecovery(t, d.c, other, "abrupt") {
-		t.Error("the file system was not at rest in the machine's snapshot, or was in its volume's")
+		t.Error("want a clean file system in the machine snapshot, and one that needs recovery in the volume snapshot")
 	}
 }
 
-// keepsTime: its clock is right again after it was suspended, though nothing in it
-// asks for the time.
+// keepsTime checks that the guest's clock is corrected after a suspend, although the guest runs no
+// time synchronization.
 func (d *debian) keepsTime(t *testing.T) {
 	other := d.through()
 	behind := func() time.Duration {
-		// What is read is not older than the question: the guest is slow, not ahead.
+		// The reading is taken after this timestamp, so a slow guest cannot inflate the lag.
 		asked := time.Now()
 		seconds, err := strconv.ParseFloat(d.user.prints(t, "date +%s.%N"), 64)
 		must(t, err)
@@ -160,14 +161,14 @@ func (d *debian) keepsTime(t *testing.T) {
 	stood := time.Since(began)
 	d.through()
 	d.user.eventually(t, "echo goes on", "goes on")
-	d.c.Eventually("its clock is set", func() bool { return strings.Contains(d.c.Argon(other, "events"), "machine-clock-set") })
+	d.c.Eventually("the guest's clock is set", func() bool { return strings.Contains(d.c.Argon(other, "events"), "machine-clock-set") })
 	if after := behind(); after-before > stood/2 {
-		t.Errorf("its clock is behind by %v after it stood still for about %v; before, by %v", after, stood, before)
+		t.Errorf("guest clock is %v behind after a suspend of about %v; it was %v behind before", after, stood, before)
 	}
 }
 
-// needsRecovery reports whether the journal of the file system of a snapshot has to
-// be replayed, as its superblock says.
+// needsRecovery reports whether the superblock in a snapshot says that the file system's journal
+// must be replayed.
 func needsRecovery(t *testing.T, c *harness.Cluster, s *devcluster.Server, snapshot string) bool {
 	t.Helper()
 	const (
@@ -182,16 +183,17 @@ func needsRecovery(t *testing.T, c *harness.Cluster, s *devcluster.Server, snaps
 	_, err := u.ReadAt(block, partition+superblock)
 	must(t, err)
 	if binary.LittleEndian.Uint16(block[magicAt:]) != magic {
-		t.Fatal("there is no file system in the snapshot")
+		t.Fatal("snapshot contains no file system")
 	}
 	return binary.LittleEndian.Uint32(block[incompatible:])&recoverFlag != 0
 }
 
-// migratesUnderLoad: four clients in another machine of the same network. (Connections by a
-// published port end with the server that they came through.)
+// migratesUnderLoad live-migrates the database under load from four clients in another machine on
+// the same network. Connections through a published port would end with the server that they came
+// through.
 func (d *debian) migratesUnderLoad(t *testing.T) {
 	pgbench := "pgbench -h " + d.name + " -U argon "
-	d.app.eventually(t, pgbench+"-i -I dtGp argon >/dev/null 2>&1 && echo filled", "filled") // its data is made by PostgreSQL itself
+	d.app.eventually(t, pgbench+"-i -I dtGp argon >/dev/null 2>&1 && echo filled", "filled") // PostgreSQL generates the data server-side
 	boot := d.user.prints(t, "cat /proc/sys/kernel/random/boot_id")
 	d.app.prints(t, "nohup "+pgbench+"-n -c 4 -P 1 -T 36000 argon >load 2>&1 </dev/null & echo $! >pid")
 	d.progress(t, 3)
@@ -212,15 +214,15 @@ func (d *debian) migratesUnderLoad(t *testing.T) {
 			t.Errorf("a transaction failed: %s", line)
 		}
 	}
-	t.Logf("%d transactions; the guest stood still for %v", d.consistent(t), move.Still)
+	t.Logf("%d transactions; the guest was paused for %v", d.consistent(t), move.Still)
 }
 
-// progress waits until the load has told of so many seconds with transactions, and
-// returns how many there are.
+// progress waits until pgbench has reported at least atLeast seconds with transactions, and returns
+// the number of such seconds.
 func (d *debian) progress(t *testing.T, atLeast int) int {
 	t.Helper()
 	n := 0
-	d.c.Eventually(fmt.Sprintf("the load has made progress in %d seconds", atLeast), func() bool {
+	d.c.Eventually(fmt.Sprintf("pgbench reports %d seconds with transactions", atLeast), func() bool {
 		out, err := d.app.runs("cat load")
 		if err != nil {
 			return false
@@ -231,9 +233,8 @@ func (d *debian) progress(t *testing.T, atLeast int) int {
 	return n
 }
 
-// consistent checks what each transaction of pgbench leaves as it is: the sums of
-// accounts, tellers and branches are that of the history. It returns how many
-// transactions there were.
+// consistent checks the pgbench invariant: the sums of accounts, tellers and branches all equal the
+// sum of the history. It returns the number of transactions.
 func (d *debian) consistent(t *testing.T) int64 {
 	t.Helper()
 	var accounts, tellers, branches, history, count int64
@@ -248,8 +249,7 @@ func (d *debian) consistent(t *testing.T) int64 {
 	return count
 }
 
-// losesServer: numbered transactions come from outside, and the server is killed
-// in the middle.
+// losesServer kills the machine's server while an external client commits numbered transactions.
 func (d *debian) losesServer(t *testing.T) {
 	other, db := d.through(), d.db
 	db.prepare()
@@ -257,12 +257,12 @@ func (d *debian) losesServer(t *testing.T) {
 	d.c.Eventually("fifty transactions are confirmed", func() bool { return db.confirmed.Load() >= 50 })
 	must(t, d.home.Kill(t.Context()))
 	d.c.Running(other, "db", d.home.Name)
-	db.until("PostgreSQL answers again", func(ctx context.Context, conn *pgx.Conn) error {
+	db.until("PostgreSQL responds again", func(ctx context.Context, conn *pgx.Conn) error {
 		_, err := conn.Exec(ctx, "SELECT 1")
 		return err
 	})
 	atKill := db.confirmed.Load()
-	d.c.Eventually("it goes on to commit", func() bool { return db.confirmed.Load() >= atKill+20 })
+	d.c.Eventually("commits resume", func() bool { return db.confirmed.Load() >= atKill+20 })
 	stop()
 	db.hasAll()
 	d.consistent(t)

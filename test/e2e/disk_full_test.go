@@ -16,9 +16,9 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// The file system of a server's directory is full to the last block, and what is
-// kept for the catalog carries it: nothing new is taken, what is there can be
-// removed, and the daemon starts again. With room all is as before.
+// TestCatalogOutlivesAFullDisk completely fills the file system of a server's data directory. The
+// catalog must keep working on its reserved space: new records are rejected, existing ones can be
+// removed, and the daemon can restart. Normal operation resumes once space is freed.
 func TestCatalogOutlivesAFullDisk(t *testing.T) {
 	t.Parallel()
 	harness.NeedRoot(t)
@@ -33,8 +33,8 @@ func TestCatalogOutlivesAFullDisk(t *testing.T) {
 
 	filler := filepath.Join(s.Dir, "of-somebody-else")
 	toTheLastBlock(t, filler)
-	c.Eventually("status warns", func() bool { return warns(c, s, "is full: its records live on what was kept") })
-	c.Eventually("nothing new is taken", func() bool {
+	c.Eventually("status warns", func() bool { return warns(c, s, "is full: the catalog is using its reserved space") })
+	c.Eventually("new records are rejected", func() bool {
 		_, err := s.Exec(t.Context(), "token", "create")
 		return err != nil && strings.Contains(err.Error(), "the catalog is full")
 	})
@@ -42,14 +42,14 @@ func TestCatalogOutlivesAFullDisk(t *testing.T) {
 	c.Argon(s, "volume", "rm", "a")
 	c.Eventually("a volume is removed", func() bool { _, err := c.Volume(s, "a"); return err != nil })
 	if now, err := s.PIDs(devcluster.Daemon); err != nil || !slices.Equal(now, daemon) {
-		t.Errorf("the daemon was process %v, is %v, %v", daemon, now, err)
+		t.Errorf("daemon PID changed from %v to %v (error %v)", daemon, now, err)
 	}
 	if out := c.Argon(s, "events"); !strings.Contains(out, "directory-full") || !strings.Contains(out, "catalog-full") {
 		t.Errorf("events:\n%s", out)
 	}
 
 	must(t, s.Kill(t.Context(), devcluster.Daemon))
-	c.Eventually("another daemon serves", func() bool {
+	c.Eventually("a new daemon is ready", func() bool {
 		now, err := s.PIDs(devcluster.Daemon)
 		res, statusErr := c.Status(s)
 		return err == nil && len(now) == 1 && now[0] != daemon[0] && statusErr == nil && res.GetState() == argonv1.ClusterState_CLUSTER_STATE_READY
@@ -57,14 +57,14 @@ func TestCatalogOutlivesAFullDisk(t *testing.T) {
 	c.Argon(s, "volume", "rm", "b")
 
 	must(t, os.Remove(filler))
-	c.Eventually("status warns no more", func() bool { return !warns(c, s, "is full") })
-	c.Eventually("new things are taken", func() bool {
+	c.Eventually("the status warning clears", func() bool { return !warns(c, s, "is full") })
+	c.Eventually("new records are accepted", func() bool {
 		_, err := s.Exec(t.Context(), "volume", "create", "new", "--size", "1MiB", "--replicas", "1")
 		return err == nil
 	})
 }
 
-// toTheLastBlock makes a file of all that is free, also of what only root may use.
+// fillCompletely creates a file that takes all free space, including the blocks reserved for root.
 func toTheLastBlock(t *testing.T, path string) {
 	t.Helper()
 	f, err := os.Create(path)
@@ -90,8 +90,7 @@ func warns(c *harness.Cluster, s *devcluster.Server, what string) bool {
 	return slices.ContainsFunc(res.GetWarnings(), func(w string) bool { return strings.Contains(w, what) })
 }
 
-// changeMuch writes more to the catalog than the blocks that its files had when it
-// was new.
+// churnCatalog writes more to the catalog than fits in the blocks initially allocated to its files.
 func changeMuch(c *harness.Cluster, s *devcluster.Server) {
 	c.T.Helper()
 	api := c.API(s)

@@ -19,9 +19,10 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// Two servers get disks, and a machine's volume moves to them by its class. One disk after the other is slow, hangs,
-// fails and is gone; each time the replica is made on another of that server. One is full for a while. The guest and a
-// program count on, and lose nothing.
+// TestSeveralDisks adds disks to two servers and moves a machine's volume onto them by disk class.
+// In turn, a disk becomes slow, hangs, fails and disappears, and each time the replica is rebuilt
+// on another disk of the same server. One disk is temporarily full. The guest and an app must keep
+// counting without losing data.
 func TestSeveralDisks(t *testing.T) {
 	t.Parallel()
 	first, second, third, tiny := harness.NewDevice(t, 1<<30), harness.NewDevice(t, 1<<30), harness.NewDevice(t, 1<<30), harness.NewDevice(t, 8<<20)
@@ -35,27 +36,27 @@ func TestSeveralDisks(t *testing.T) {
 	refused := func(command, want string) {
 		t.Helper()
 		if got := c.ArgonFails(s, strings.Fields(command)...); !strings.Contains(got, want) {
-			t.Errorf("%s: %s; want %q in it", command, got, want)
+			t.Errorf("%s: got %s, want substring %q", command, got, want)
 		}
 	}
 	told := func(what string) {
 		t.Helper()
-		c.Eventually("an event says: "+what, func() bool { return strings.Contains(argon("events -o json"), what) })
+		c.Eventually("an event contains: "+what, func() bool { return strings.Contains(argon("events -o json"), what) })
 	}
 	lies := func(volume, want string) {
 		t.Helper()
-		c.Eventually(volume+" lies on "+want, func() bool { return placesOf(c, s, volume) == want })
+		c.Eventually(volume+" is stored on "+want, func() bool { return placesOf(c, s, volume) == want })
 		counts(c, w, 3)
 	}
 
 	refused("volume set counter --class nvme", "no disk has class")
 	refused("disk rm s1 main", "add a disk first")
-	refused("disk add s2 --yes "+tiny.Path, "at least")
+	refused("disk add s2 --yes "+tiny.Path, "below the minimum disk size")
 	run(t, "mkfs.ext4", "-q", tiny.Path)
-	refused("disk add s2 --yes "+tiny.Path, "it has ext4 on it")
+	refused("disk add s2 --yes "+tiny.Path, "device contains ext4")
 	refused("disk add s2 "+first.Path, "not confirmed")
 	argon("disk add s2 --class nvme --yes " + first.Path)
-	refused("disk add s2 --yes "+first.Path, "disk d1 already")
+	refused("disk add s2 --yes "+first.Path, "already in use as disk d1")
 	refused("disk add s1 --yes "+first.Path, "is mounted")
 	refused("volume set counter --class nvme", "needs 2 servers")
 	argon("disk add s1 --class nvme " + dir)
@@ -76,24 +77,24 @@ func TestSeveralDisks(t *testing.T) {
 	first.Delay.Store(int64(time.Second))
 	began := time.Now()
 	told(mirror.Slow)
-	t.Logf("a slow disk has held the guest up for %s", time.Since(began))
+	t.Logf("a slow disk stalled the guest for %s", time.Since(began))
 	add()
 	argon("disk add s2 --class nvme --yes " + second.Path)
 	first.Delay.Store(0)
 	first.Hangs.Store(true)
 	add()
-	told("disk d1 (" + first.Path + ") is not used any more")
+	told("disk d1 (" + first.Path + ") is no longer used: ")
 	lies(machine, "s1/d1 s2/d2")
 	argon("disk rm s2 d1")
-	told("disk d1 (" + first.Path + ") is given up")
+	told("disk d1 (" + first.Path + ") is no longer used and can be pulled")
 	first.Hangs.Store(false)
 
 	second.Fails.Store(true)
 	add()
-	told("disk d2 (" + second.Path + ") is not used any more")
+	told("disk d2 (" + second.Path + ") is no longer used: ")
 	argon("disk replace s2 d2 --yes " + third.Path)
 	lies(machine, "s1/d1 s2/d3")
-	told("disk d2 (" + second.Path + ") is given up")
+	told("disk d2 (" + second.Path + ") is no longer used and can be pulled")
 
 	lies("clone", "s1/d1 s2/d3")
 	u, wrote := use(c, s, "clone"), make(chan error, 1)
@@ -108,7 +109,7 @@ func TestSeveralDisks(t *testing.T) {
 	add()
 
 	must(t, other.Kill(t.Context()))
-	must(t, unix.Unmount(filepath.Join(other.Dir, "disks", "d3"), unix.MNT_DETACH)) // as after a boot
+	must(t, unix.Unmount(filepath.Join(other.Dir, "disks", "d3"), unix.MNT_DETACH)) // as after a reboot
 	must(t, other.Start(t.Context()))
 	c.Alive(s, other)
 	argon("volume set counter --class=")
@@ -121,12 +122,12 @@ func TestSeveralDisks(t *testing.T) {
 	add()
 	wholeAgain(t, c, s, w)
 	argon("machine restart counter")
-	c.Eventually("it has found its count", func() bool { boots, _ := w.Boots(); return len(boots) == 2 })
+	c.Eventually("the guest has rebooted and read its count", func() bool { boots, _ := w.Boots(); return len(boots) == 2 })
 	counts(c, w, 3)
 	t.Logf("\n%s\n%s", argon("disk ls"), argon("disk show s2 d3"))
 }
 
-// fillUp leaves a file system 8 MiB, and returns the file that has the rest.
+// fillUp fills a file system except for 8 MiB, and returns the path of the filler file.
 func fillUp(t *testing.T, dir string) string {
 	t.Helper()
 	f, err := os.Create(filepath.Join(dir, "filler"))
@@ -137,7 +138,8 @@ func fillUp(t *testing.T, dir string) string {
 	return f.Name()
 }
 
-// placesOf are the disks of a volume's replicas; empty unless all are in sync.
+// replicaDisks returns the server and disk of each replica of a volume, or "" unless all replicas
+// are in sync.
 func placesOf(c *harness.Cluster, s *devcluster.Server, volume string) string {
 	v, _ := c.Volume(s, volume)
 	var places []string

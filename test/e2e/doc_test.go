@@ -1,11 +1,10 @@
-// Package e2e_test drives clusters of real servers, guests and links through
-// the faults that they must survive.
+// Package e2e_test runs clusters of real servers, guests and network links through the faults that
+// they must survive.
 //
-// What lives here: one file per kind of fault, each test telling one story. Long
-// tests that mostly wait are parallel, so that two at a time run after the
-// others; those that tell how long something took are not.
-// tiers_test.go assigns each test to `make test`, CI or `make test-long`.
-// What must not: helpers that more than one file needs (test/harness).
+// There is one file per kind of fault, and each test covers one scenario. Long tests that mostly
+// wait are parallel, so they run two at a time after the others. Tests that report timings are not
+// parallel. tiers_test.go assigns each test to `make test`, CI or `make test-long`. Helpers that
+// several files need belong in test/harness.
 package e2e_test
 
 import (
@@ -16,14 +15,14 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// The machine of most tests: a guest that counts, its port published.
+// Most tests use this machine, a guest that increments a counter and serves it on a published port.
 const (
 	machine = "counter"
 	port    = 8080
 )
 
-// counting makes a machine that counts on a running cluster and returns the
-// server that runs it.
+// startCounter creates the counter machine on a running cluster and returns the server that runs
+// it.
 func counting(t *testing.T, c *harness.Cluster, replicas string, more ...string) *devcluster.Server {
 	t.Helper()
 	s := c.S(1)
@@ -35,17 +34,17 @@ func counting(t *testing.T, c *harness.Cluster, replicas string, more ...string)
 	return c.ByName(c.Running(s, machine))
 }
 
-// counts waits until the guest has counted on by n from where it is now.
+// awaitCount waits until the guest's count has advanced by n from its current value.
 func counts(c *harness.Cluster, w *harness.Watcher, n uint64) {
 	c.T.Helper()
 	from := w.Highest()
-	c.Eventually("the guest counts on", func() bool { return w.Highest() >= from+n })
+	c.Eventually("the guest's count advances", func() bool { return w.Highest() >= from+n })
 	if err := w.Err(); err != nil {
 		c.T.Fatal(err)
 	}
 }
 
-// copies is how many guests run on all servers together, but those.
+// countGuests returns the number of guests running on all servers except those in not.
 func copies(c *harness.Cluster, not ...*devcluster.Server) int {
 	c.T.Helper()
 	n := 0
@@ -62,13 +61,13 @@ func copies(c *harness.Cluster, not ...*devcluster.Server) int {
 	return n
 }
 
-// oneCopy waits until one guest runs in the whole cluster, and no more.
+// awaitSingleGuest waits until exactly one guest runs in the cluster.
 func oneCopy(c *harness.Cluster) {
 	c.T.Helper()
-	c.Eventually("one guest runs", func() bool { return copies(c) == 1 })
+	c.Eventually("exactly one guest is running", func() bool { return copies(c) == 1 })
 }
 
-// must fails the test for an error.
+// must fails the test if err is not nil.
 func must(t testing.TB, err error) {
 	t.Helper()
 	if err != nil {

@@ -14,8 +14,8 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// A machine's shares change while it runs; then its server is drained: the machine
-// goes elsewhere, and runs on.
+// TestSharesAndDrain changes the limits of a running machine and then drains its server. The
+// machine must keep running on another server.
 func TestSharesAndDrain(t *testing.T) {
 	t.Parallel()
 	c := harness.Up(t, devcluster.Options{Servers: 3})
@@ -26,32 +26,32 @@ func TestSharesAndDrain(t *testing.T) {
 	guest := guestPIDs(t, home)
 
 	if line := c.ArgonFails(other, "machine", "set", machine, "--cpu-cap", "150%"); !strings.Contains(line, "at most 100") {
-		t.Errorf("a cap of more than there is: %s", line)
+		t.Errorf("CPU limit above the vCPU count: %s", line)
 	}
 	if line := c.ArgonFails(other, "machine", "set", machine, "--memory", "1TiB"); !strings.Contains(line, "memory free") {
 		t.Errorf("more memory than any server has: %s", line)
 	}
 	c.Argon(other, "machine", "set", machine, "--cpu-cap", "80%", "--disk-iops", "500", "--network-rate", "10MiB")
-	if strings.Contains(c.Argon(home, "server", "show", home.Name), "limits of processors") {
-		c.Eventually("the guest has its cap", func() bool { return cpuCap(t, home, guest[0]) == "80000" })
+	if strings.Contains(c.Argon(home, "server", "show", home.Name), "limits on processors") {
+		c.Eventually("the guest's CPU limit is applied", func() bool { return cpuCap(t, home, guest[0]) == "80000" })
 	}
 	counts(c, w, 5)
 	if now := guestPIDs(t, home); len(now) != 1 || now[0] != guest[0] {
-		t.Errorf("the guest's process was %v, is %v", guest, now)
+		t.Errorf("guest PID changed from %v to %v", guest, now)
 	}
 
 	evacuates(t, c, home, w)
 
 	if line := c.ArgonFails(other, "server", "rm", home.Name); !strings.Contains(line, "server drain "+home.Name) {
-		t.Errorf("the removal of a server in use: %s", line)
+		t.Errorf("removing a server in use: %s", line)
 	}
 	if line := c.ArgonFails(other, "server", "drain", home.Name); !strings.Contains(line, "not confirmed") {
-		t.Errorf("a drain that nobody confirmed: %s", line)
+		t.Errorf("unconfirmed drain: %s", line)
 	}
 	boot := lastBoot(t, w)
 	c.Argon(other, "server", "drain", home.Name, "--yes", "--timeout", "3m")
 	if on := c.Running(other, machine); on == home.Name {
-		t.Errorf("the machine runs on %s, which is drained", on)
+		t.Errorf("machine runs on drained server %s", on)
 	}
 	oneCopy(c)
 	counts(c, w, 5)
@@ -60,12 +60,12 @@ func TestSharesAndDrain(t *testing.T) {
 	}
 	c.Argon(other, "server", "activate", home.Name)
 	if out := c.Argon(other, "server", "ls"); strings.Contains(out, "drain") {
-		t.Errorf("a server is drained after its activation:\n%s", out)
+		t.Errorf("a server is still drained after activation:\n%s", out)
 	}
 }
 
-// evacuates empties a server that keeps a replica of the disk of a machine that
-// runs elsewhere. The guest goes on, on the replica that was made meanwhile.
+// evacuates evacuates a server that holds a replica of a machine that runs elsewhere. The guest
+// must keep running with the replacement replica.
 func evacuates(t *testing.T, c *harness.Cluster, home *devcluster.Server, w *harness.Watcher) {
 	t.Helper()
 	boot, guest := lastBoot(t, w), guestPIDs(t, home)
@@ -75,24 +75,23 @@ func evacuates(t *testing.T, c *harness.Cluster, home *devcluster.Server, w *har
 	must(t, err)
 	for _, r := range v.GetVolume().GetReplicas() {
 		if r.GetState() != argonv1.ReplicaState_REPLICA_STATE_IN_SYNC || c.ByID(home, r.GetServerId()) == far {
-			t.Errorf("after %s was emptied: %v", far.Name, r)
+			t.Errorf("after evacuating %s: %v", far.Name, r)
 		}
 	}
 	if len(v.GetVolume().GetReplicas()) != 2 || v.GetVolume().GetAttachment() == nil {
-		t.Errorf("after %s was emptied: %v", far.Name, v)
+		t.Errorf("after evacuating %s: %v", far.Name, v)
 	}
 	if files, err := filepath.Glob(filepath.Join(far.Dir, "volumes", v.GetVolume().GetMeta().GetId(), "*")); err != nil || len(files) > 0 {
-		t.Errorf("%s still keeps %v, %v", far.Name, files, err)
+		t.Errorf("%s still has files %v (error %v)", far.Name, files, err)
 	}
 	counts(c, w, 5)
 	if now := guestPIDs(t, home); lastBoot(t, w) != boot || !slices.Equal(now, guest) {
-		t.Errorf("the guest was started anew: %v, then %v", guest, now)
+		t.Errorf("guest was restarted: PID %v, then %v", guest, now)
 	}
 	c.Argon(home, "server", "activate", far.Name)
 }
 
-// cpuCap is what the kernel shows of a guest's cap: microseconds of each tenth of
-// a second.
+// cpuCap returns a guest's cgroup CPU quota, in microseconds per 100 ms period.
 func cpuCap(t *testing.T, s *devcluster.Server, pid int) string {
 	t.Helper()
 	for line := range strings.Lines(procFile(t, pid, "cgroup")) {

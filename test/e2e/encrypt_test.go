@@ -13,12 +13,13 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// Machines on two servers talk over an encrypted network: nothing of it is read on the way, and
-// a connection outlives the daemon of its server. In another network it is read.
+// TestEncryptedNetwork checks that traffic between machines on two servers cannot be read on the
+// wire in an encrypted network, and that a connection survives a restart of a server's daemon. In
+// an unencrypted network the same traffic is readable.
 func TestEncryptedNetwork(t *testing.T) {
 	t.Parallel()
 	harness.NeedRoot(t)
-	// A daemon that was killed has a lease's time to return, on any machine.
+	// Use a long lease so that a killed daemon restarts in time even on a slow host.
 	c := harness.Up(t, devcluster.Options{Servers: 2, Netns: true, Settings: &argonv1.Settings{Lease: durationpb.New(30 * time.Second)}})
 	s, other := c.S(1), c.S(2)
 	outside := strings.Fields(c.Outside())
@@ -50,10 +51,10 @@ func TestEncryptedNetwork(t *testing.T) {
 	web = c.Console(s, "web")
 	arrives("7", "goes on")
 	if heard() {
-		t.Error("what machines say in an encrypted network is read on the way")
+		t.Error("traffic of the encrypted network is readable on the wire")
 	}
 	db = c.Console(s, "db")
 	db.Say("talk 10.79.0.5 8\n")
 	arrives("8", "is open")
-	c.Eventually("it is read where it is not encrypted", heard)
+	c.Eventually("traffic of the unencrypted network is readable on the wire", heard)
 }

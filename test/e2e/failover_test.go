@@ -7,16 +7,16 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// story is one of several that happen to the same machine, one after the other.
-// It is told which server runs the machine, and leaves a cluster that becomes
-// whole again by itself.
+// machineScenario is one of several scenarios that run in sequence against the same machine. It
+// receives the server that runs the machine, and must leave the cluster in a state from which it
+// recovers automatically.
 type story struct {
 	name   string
 	happen func(*testing.T, *harness.Cluster, *devcluster.Server)
 }
 
-// tell lets stories happen on one cluster. Each begins with a machine that runs,
-// with all replicas in sync and every server there.
+// runScenarios runs scenarios on one cluster. Each starts with the machine running, all replicas in
+// sync and all servers up.
 func tell(t *testing.T, o devcluster.Options, replicas string, stories ...story) {
 	t.Helper()
 	whole := harness.Up(t, o)
@@ -31,29 +31,30 @@ func tell(t *testing.T, o devcluster.Options, replicas string, stories ...story)
 			s.happen(t, c, home)
 		})
 		if !ok {
-			return // what comes after it would only fail, too
+			return // later scenarios would fail too
 		}
 	}
 }
 
-// What may happen to a machine's server and its processes, but for its links.
+// TestFailures injects failures of a machine's server and its processes. Link failures are tested
+// separately.
 func TestFailures(t *testing.T) {
 	t.Parallel()
 	tell(t, devcluster.Options{Servers: 3}, "2",
 		story{"daemon dies", daemonIsKilled},
 		story{"daemon hangs", daemonHangs},
-		story{"guard dies", guardIsKilled},
-		story{"guard hangs", guardHangs},
+		story{"supervisor dies", guardIsKilled},
+		story{"supervisor hangs", guardHangs},
 		story{"guest dies", guestIsKilled},
 		story{"server pauses", serverPauses},
-		story{"server is stopped in order", serverStops},
+		story{"server stops gracefully", serverStops},
 		story{"servers die in turn", serversDieInTurn},
-		story{"majority is lost", quorumLost},
+		story{"quorum is lost", quorumLost},
 		story{"all servers die", allServersDie},
 	)
 }
 
-// What a machine must not notice.
+// TestOtherServersFail injects failures that must not affect the machine.
 func TestOtherServersFail(t *testing.T) {
 	t.Parallel()
 	tell(t, devcluster.Options{Servers: 3}, "3",
@@ -62,11 +63,9 @@ func TestOtherServersFail(t *testing.T) {
 	)
 }
 
-// A server dies with all its processes while its machine writes: the machine
-// runs again elsewhere with every count that it had told, and the server is
-// part of the cluster again when it comes back. The same again and again, each
-// time the server that runs the machine: what was resynced before is what the
-// next failover rests on.
+// serversDieInTurn kills a server with all its processes while its machine writes. The machine must
+// restart elsewhere with every acknowledged count, and the server must rejoin when it returns. This
+// is repeated on the machine's new server, so that each failover depends on the previous resync.
 func serversDieInTurn(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	w := c.Watch(port, c.Servers()...)
 	for range 3 {
@@ -83,8 +82,8 @@ func serversDieInTurn(t *testing.T, c *harness.Cluster, home *devcluster.Server)
 	counts(c, w, 10)
 }
 
-// A server without the machine dies, one that keeps a replica: the machine
-// goes on without a restart.
+// replicaServerDies kills a server that holds a replica but does not run the machine. The machine
+// must keep running without a restart.
 func replicaServerDies(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	w := c.Watch(port, home)
 	counts(c, w, 5)
@@ -101,7 +100,7 @@ func replicaServerDies(t *testing.T, c *harness.Cluster, home *devcluster.Server
 	}
 }
 
-// Power fails everywhere at once, and comes back.
+// allServersDie simulates a power failure of the whole cluster, followed by a restart.
 func allServersDie(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	w := c.Watch(port, c.Servers()...)
 	counts(c, w, 10)
@@ -121,7 +120,7 @@ func lastBoot(t *testing.T, w *harness.Watcher) string {
 	t.Helper()
 	s, ok := w.Last()
 	if !ok {
-		t.Fatal("the guest has not answered yet")
+		t.Fatal("guest has not responded yet")
 	}
 	return s.Boot
 }

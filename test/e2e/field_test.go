@@ -23,16 +23,16 @@ import (
 	"github.com/argon-cluster/argon/test/soak"
 )
 
-// Here are cases in which replicated block stores have lost their users' data.
-// Each names the report it is from.
+// These tests reproduce cases in which other replicated block stores lost user data. Each cites the
+// report that it is based on.
 
-// user is an NBD client of a volume on a server.
+// volumeClient is an NBD client of a volume on a server.
 type user struct {
 	*nbdclient.Client
-	end func() // of the connection
+	end func() // closes the connection
 }
 
-// use connects a volume as soon as that is possible on the server.
+// connectVolume connects to a volume on server s, retrying until it succeeds.
 func use(c *harness.Cluster, s *devcluster.Server, volume string) *user {
 	c.T.Helper()
 	var uri string
@@ -52,8 +52,8 @@ func use(c *harness.Cluster, s *devcluster.Server, volume string) *user {
 	})}
 }
 
-// writers are several that write at random places of a ledger's part of the
-// volume: single sectors and runs of them, aligned to nothing else.
+// ledgerWriters is a group of goroutines that write single sectors and runs of sectors at random,
+// sector-aligned offsets in a ledger's range of the volume.
 type writers struct {
 	t      *testing.T
 	enough chan struct{}
@@ -78,15 +78,15 @@ func (w *writers) stop() {
 	w.wg.Wait()
 }
 
-// more waits until so many requests more are done.
+// awaitRequests waits until n more requests have completed.
 func (w *writers) more(c *harness.Cluster, n uint64) {
 	c.T.Helper()
 	before := w.count.Load()
-	c.Eventually("the volume is written", func() bool { return c.T.Failed() || w.count.Load() >= before+n })
+	c.Eventually("writes make progress", func() bool { return c.T.Failed() || w.count.Load() >= before+n })
 }
 
-// sameEverywhere reads the volume on each server that has a replica of it: from
-// that replica. What it reads must be right, and everywhere the same.
+// checkReplicasIdentical reads the volume from the local replica on each server that has one. The
+// data must match the ledger and be identical on all replicas.
 func sameEverywhere(c *harness.Cluster, s *devcluster.Server, volume string, l *soak.Ledger) {
 	c.T.Helper()
 	c.Healthy(s, volume)
@@ -99,14 +99,14 @@ func sameEverywhere(c *harness.Cluster, s *devcluster.Server, volume string, l *
 		on := c.ByID(s, r.GetServerId())
 		u := use(c, on, volume)
 		if err := l.Verify(u.Client, func() {}); err != nil {
-			c.T.Errorf("the replica on %s: %v", on.Name, err)
+			c.T.Errorf("verify replica on %s: %v", on.Name, err)
 		}
 		sum := sumOf(c.T, u.Client)
 		if i == 0 {
 			first = sum
 		}
 		if sum != first {
-			c.T.Errorf("the replica on %s holds something else than the first one", on.Name)
+			c.T.Errorf("replica on %s differs from the first replica", on.Name)
 		}
 		u.end()
 	}
@@ -124,7 +124,7 @@ func sumOf(t testing.TB, client *nbdclient.Client) [sha256.Size]byte {
 	return sha256.Sum256(data)
 }
 
-// fillWith writes random data and flushes it.
+// fillRandom writes n bytes of random data at off and flushes them.
 func fillWith(t *testing.T, client *nbdclient.Client, off, n int64) {
 	t.Helper()
 	data := make([]byte, 4<<20)
@@ -137,7 +137,7 @@ func fillWith(t *testing.T, client *nbdclient.Client, off, n int64) {
 	must(t, client.Flush())
 }
 
-// withReplica is a server with a replica of the volume, other than those.
+// withReplica returns a server that has a replica of the volume and is not listed in not.
 func withReplica(c *harness.Cluster, s *devcluster.Server, volume string, not ...*devcluster.Server) *devcluster.Server {
 	c.T.Helper()
 	v, err := c.Volume(s, volume)
@@ -154,14 +154,14 @@ func withReplica(c *harness.Cluster, s *devcluster.Server, volume string, not ..
 			return on
 		}
 	}
-	c.T.Fatalf("no other server keeps a replica of %s", volume)
+	c.T.Fatalf("no other server has a replica of %s", volume)
 	return nil
 }
 
-// Single sectors are written at unaligned places while a replica is rebuilt,
-// first one that was away, then a new one. Elsewhere that left blocks of 4 KiB
-// half old, half new, and file systems that use sectors of 512 bytes were
-// damaged: longhorn/longhorn#4354, harvester/harvester#2906.
+// TestSectorsDuringRebuild writes single sectors at unaligned offsets during the resync of a
+// returning replica, and then during the rebuild of a new one. In other systems this tore 4 KiB
+// blocks and corrupted file systems with 512-byte sectors: longhorn/longhorn#4354,
+// harvester/harvester#2906.
 func TestSectorsDuringRebuild(t *testing.T) {
 	t.Parallel()
 	const size, ledger = 128 << 20, 32 << 20
@@ -177,14 +177,14 @@ func TestSectorsDuringRebuild(t *testing.T) {
 	away := withReplica(c, home, "data", home)
 	for range 2 {
 		must(t, away.Kill(t.Context()))
-		c.Eventually("the replica that is away leaves the set", func() bool { return inSync(c, home, "data") == 1 })
+		c.Eventually("the offline replica leaves the in-sync set", func() bool { return inSync(c, home, "data") == 1 })
 		w.more(c, 500)
 		must(t, away.Start(t.Context()))
 		w.more(c, 100)
 		c.Healthy(home, "data")
 		w.more(c, 100)
 	}
-	// It stays away: another server gets a new replica, from the first byte on.
+	// The server stays down, so another server builds a new replica from scratch.
 	must(t, away.Kill(t.Context()))
 	c.Eventually("a new replica is in sync", func() bool { return inSync(c, home, "data") == 2 })
 	w.more(c, 500)
@@ -194,9 +194,8 @@ func TestSectorsDuringRebuild(t *testing.T) {
 	sameEverywhere(c, home, "data", l)
 }
 
-// A server is booted again, with a power cut at that. What its replica gets
-// afterwards is what was written meanwhile, not the whole volume:
-// longhorn/longhorn#1940.
+// TestRebootIsNoFullRebuild reboots a server, with and without a power cut. Its replica must then
+// receive only the data written in the meantime, not the whole volume: longhorn/longhorn#1940.
 func TestRebootIsNoFullRebuild(t *testing.T) {
 	harness.NeedRoot(t)
 	const size, ledger, filled = 256 << 20, 8 << 20, 192 << 20
@@ -206,7 +205,7 @@ func TestRebootIsNoFullRebuild(t *testing.T) {
 	l := soak.NewLedger(1, 0, ledger/soak.CellSize, 1)
 	u := use(c, home, "data")
 	fillWith(t, u.Client, ledger, filled)
-	u.end() // a clean end: all replicas are known to be equal
+	u.end() // after a clean detach, all replicas are known to be identical
 
 	for _, cut := range []bool{true, false} {
 		u = use(c, home, "data")
@@ -218,7 +217,7 @@ func TestRebootIsNoFullRebuild(t *testing.T) {
 		} else {
 			must(t, away.Kill(t.Context()))
 		}
-		c.Eventually("the replica that is away leaves the set", func() bool { return inSync(c, home, "data") == 1 })
+		c.Eventually("the offline replica leaves the in-sync set", func() bool { return inSync(c, home, "data") == 1 })
 		w.more(c, 200)
 		w.stop()
 		before, err := away.Received(t.Context())
@@ -227,18 +226,18 @@ func TestRebootIsNoFullRebuild(t *testing.T) {
 		c.Healthy(home, "data")
 		after, err := away.Received(t.Context())
 		must(t, err)
-		// The ledger's part is 8 MiB, and the catalog has something to tell, too.
+		// Allow for the ledger's 8 MiB plus catalog traffic.
 		if got := after - before; got > filled/4 {
-			t.Errorf("power cut %v: the server got %d MiB when it came back, for %d MiB that were written meanwhile", cut, got>>20, ledger>>20)
+			t.Errorf("power cut %v: server received %d MiB after returning, but only %d MiB were written meanwhile", cut, got>>20, ledger>>20)
 		}
 		u.end()
 	}
 	sameEverywhere(c, home, "data", l)
 }
 
-// Power fails at all servers at once; what was not synced is lost, also of
-// their file systems' journals. They come back in any order, and everything
-// that was flushed is there, without an operator: longhorn/longhorn#1035, #8403.
+// TestPowerFailsEverywhere cuts the power to all servers at once, which discards unsynced writes,
+// including those to file system journals. Whatever the order in which the servers return, all
+// flushed data must be available without operator action: longhorn/longhorn#1035, #8403.
 func TestPowerFailsEverywhere(t *testing.T) {
 	t.Parallel()
 	harness.NeedRoot(t)
@@ -264,7 +263,7 @@ func TestPowerFailsEverywhere(t *testing.T) {
 		}
 		must(t, c.PowerCut(t.Context(), c.Servers()...))
 		for _, w := range all {
-			w.wg.Wait() // their connections have ended
+			w.wg.Wait() // the writers exit because their connections have ended
 		}
 		for name, l := range books {
 			homes[name].end()
@@ -277,7 +276,7 @@ func TestPowerFailsEverywhere(t *testing.T) {
 	}
 }
 
-// writeUntilCut is write where the connection may end.
+// writeUntilCut is like startLedgerWriters, but expects the connection to break.
 func writeUntilCut(t *testing.T, l *soak.Ledger, client *nbdclient.Client) *writers {
 	w := &writers{t: t, enough: make(chan struct{})}
 	for range 4 {
@@ -291,8 +290,8 @@ func writeUntilCut(t *testing.T, l *soak.Ledger, client *nbdclient.Client) *writ
 	return w
 }
 
-// startInOrder starts each server when the one before answers; the first of
-// them can't do anything before there is a majority.
+// startInOrder starts each server once the previous one responds. The first server cannot make
+// progress until there is a quorum.
 func startInOrder(t *testing.T, c *harness.Cluster, order []int) {
 	t.Helper()
 	for _, n := range order {
@@ -303,9 +302,9 @@ func startInOrder(t *testing.T, c *harness.Cluster, order []int) {
 	must(t, c.WaitReady(ctx))
 }
 
-// A snapshot of a volume that is being written holds what the volume held at
-// one instant of the time that it took, on every server, also when the volume
-// has been written, trimmed and grown since.
+// TestSnapshotHoldsAnInstant snapshots a volume under write load. On every server, the snapshot
+// must match the volume at a single instant during the call, even after later writes, trims and
+// resizes.
 func TestSnapshotHoldsAnInstant(t *testing.T) {
 	t.Parallel()
 	c := clusters.Get(t, harness.Loopback)
@@ -333,7 +332,7 @@ func TestSnapshotHoldsAnInstant(t *testing.T) {
 	sameEverywhere(c, home, "data", l)
 }
 
-// looksLike reads a clone on each server that has a replica of it.
+// checkCloneMatches checks a clone against p on each server that has a replica of it.
 func looksLike(c *harness.Cluster, s *devcluster.Server, clone string, p *soak.Picture) {
 	c.T.Helper()
 	c.Healthy(s, clone)
@@ -352,26 +351,26 @@ func looksLike(c *harness.Cluster, s *devcluster.Server, clone string, p *soak.P
 			}
 		}
 		if err := p.Check(data); err != nil {
-			c.T.Errorf("%s, read on %s: %v", clone, on.Name, err)
+			c.T.Errorf("read %s on %s: %v", clone, on.Name, err)
 		}
 		u.end()
 	}
 }
 
-// A file of one replica is damaged where nobody looks: what a layer holds, or
-// the table that says what it holds. A scrub finds the first and repairs it from
-// the copy that is as it was recorded; a replica without its table is not
-// trusted, and copied to. Elsewhere such a replica was served, and its damage
-// became the volume's: longhorn/longhorn#1298.
+// TestDamagedLayer silently corrupts a layer's data file or its allocation table on one replica. A
+// scrub must detect corrupt data and repair it from the replica that matches the recorded
+// checksums. A replica with a corrupt table must be distrusted and resynced. In other systems such
+// a replica was served and its corruption spread to the volume: longhorn/longhorn#1298.
 func TestDamagedLayer(t *testing.T) {
 	t.Parallel()
 	for name, tc := range map[string]struct {
-		file   string // of the replica
+		file   string // file name within the replica
 		off, n int64
-		found  string // the event that must tell of it
+		found  string // the expected event
 	}{
 		"data": {"layer-00000000.data", 24 << 20, 64 << 10, "replica-repaired"},
-		// What the layers above do not hold, the lowest does: no data hangs on it.
+		// The lowest layer holds everything that higher layers do not, so no data depends on its
+		// table.
 		"table of the lowest layer":  {"layer-00000000.table", 0, 8192, ""},
 		"table of the highest layer": {"layer-00000001.table", 0, 8192, "resync-started"},
 	} {
@@ -390,27 +389,27 @@ func TestDamagedLayer(t *testing.T) {
 			w.stop()
 			sum := sumOf(t, u.Client)
 			u.end()
-			c.Argon(home, "volume", "scrub", "data", "--wait") // records what is right
+			c.Argon(home, "volume", "scrub", "data", "--wait") // records the checksums
 
 			must(t, far.Kill(t.Context()))
 			damage(t, far, tc.file, tc.off, tc.n)
 			must(t, far.Start(t.Context()))
 			c.Argon(home, "volume", "scrub", "data", "--wait")
-			c.Eventually("an event says "+tc.found, func() bool { return strings.Contains(c.Argon(home, "events"), tc.found) })
+			c.Eventually("an event reports "+tc.found, func() bool { return strings.Contains(c.Argon(home, "events"), tc.found) })
 			sameEverywhere(c, home, "data", l)
 			u = use(c, far, "data")
 			defer u.end()
 			if sumOf(t, u.Client) != sum {
-				t.Error("the volume holds something else than before the damage")
+				t.Error("volume contents differ from before the corruption")
 			}
 		})
 	}
 }
 
-// What only a snapshot holds is damaged in one of two replicas, and then the good
-// one goes away. The damaged one is not exported, and a new replica is given
-// nothing of it; when the good one is back, it is copied from there, and a scrub
-// repairs what is damaged: longhorn/longhorn#1298, for history.
+// TestDamagedSnapshot corrupts data that only a snapshot holds on one of two replicas, and then
+// kills the server of the good replica. The corrupt data must be neither exported nor copied to a
+// new replica. When the good replica returns, the data is copied from there and a scrub repairs the
+// corruption. This is longhorn/longhorn#1298 for snapshots.
 func TestDamagedSnapshot(t *testing.T) {
 	t.Parallel()
 	c := harness.Up(t, devcluster.Options{Servers: 3, Settings: &argonv1.Settings{ReplicaGrace: durationpb.New(5 * time.Second)}})
@@ -423,7 +422,7 @@ func TestDamagedSnapshot(t *testing.T) {
 	want := sumOf(t, u.Client)
 	fillWith(t, u.Client, 8<<20, 16<<20)
 	u.end()
-	c.Argon(home, "volume", "scrub", "data", "--wait") // records what is right
+	c.Argon(home, "volume", "scrub", "data", "--wait") // records the checksums
 	file := filepath.Join(t.TempDir(), "a.raw")
 	says := func(reason string) func() bool {
 		return func() bool { return strings.Contains(c.Argon(far, "events"), reason) }
@@ -434,17 +433,17 @@ func TestDamagedSnapshot(t *testing.T) {
 	must(t, far.Start(t.Context()))
 	c.Healthy(far, "data")
 	if out := c.ArgonFails(far, "volume", "export", "data/a", file); !strings.Contains(out, "does not match its checksum") {
-		t.Errorf("an export of what is damaged: %s", out)
+		t.Errorf("export of a corrupt snapshot: %s", out)
 	}
 	must(t, home.Kill(t.Context()))
-	c.Eventually("an event says that the new replica can't be copied to", says("replica-damaged"))
+	c.Eventually("an event reports that the source for the new replica is damaged", says("replica-damaged"))
 	if n := inSync(c, far, "data"); n != 1 {
-		t.Errorf("%d replicas are in sync", n)
+		t.Errorf("%d replicas are in sync, want 1", n)
 	}
 	must(t, home.Start(t.Context()))
 	c.Healthy(far, "data")
 	c.Argon(far, "volume", "scrub", "data", "--wait")
-	c.Eventually("an event says that it was repaired", says("replica-repaired"))
+	c.Eventually("an event reports the repair", says("replica-repaired"))
 
 	v, err := c.Volume(far, "data")
 	must(t, err)
@@ -454,14 +453,14 @@ func TestDamagedSnapshot(t *testing.T) {
 		got, err := os.ReadFile(file)
 		must(t, err)
 		if sha256.Sum256(got) != want {
-			t.Errorf("%s exports something else than the snapshot was", on.Name)
+			t.Errorf("export from %s differs from the snapshot", on.Name)
 		}
 	}
-	t.Run("nothing tells", func(t *testing.T) { scrubDoesNotGuess(t, c) })
+	t.Run("no recorded checksums", func(t *testing.T) { scrubDoesNotGuess(t, c) })
 }
 
-// scrubDoesNotGuess damages a replica of which nothing was recorded yet: that is
-// told, and each replica stays as it is.
+// scrubDoesNotGuess corrupts a replica that has no recorded checksums yet. The scrub must report
+// the mismatch and leave both replicas unchanged.
 func scrubDoesNotGuess(t *testing.T, c *harness.Cluster) {
 	s := c.S(1)
 	c.Argon(s, "volume", "create", "fresh", "--size", "8MiB")
@@ -486,15 +485,15 @@ func scrubDoesNotGuess(t *testing.T, c *harness.Cluster) {
 	}
 	before := sums()
 	if out := c.ArgonFails(s, "volume", "scrub", "fresh", "--wait"); !strings.Contains(out, "1 region differs, and no replica is known to be good") {
-		t.Errorf("the scrub: %s", out)
+		t.Errorf("scrub: %s", out)
 	}
 	if sums() != before {
-		t.Error("the scrub has changed a replica")
+		t.Error("scrub modified a replica")
 	}
-	c.Eventually("an event tells of it", func() bool { return strings.Contains(c.Argon(s, "events"), "scrub-unclear") })
+	c.Eventually("an event reports the mismatch", func() bool { return strings.Contains(c.Argon(s, "events"), "scrub-unclear") })
 }
 
-// damage writes nonsense into a file of a server's only replica.
+// corruptReplicaFile writes random bytes into a file of the only replica on server s.
 func damage(t *testing.T, s *devcluster.Server, file string, off, n int64) {
 	t.Helper()
 	found, err := filepath.Glob(filepath.Join(s.Dir, "volumes", "*", "*", file))
@@ -504,7 +503,7 @@ func damage(t *testing.T, s *devcluster.Server, file string, off, n int64) {
 	spoil(t, found[0], off, n)
 }
 
-// spoil writes nonsense into a file.
+// corruptFile writes n random bytes into a file at offset off.
 func spoil(t *testing.T, file string, off, n int64) {
 	t.Helper()
 	f, err := os.OpenFile(file, os.O_WRONLY, 0)

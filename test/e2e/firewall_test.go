@@ -7,8 +7,9 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// A machine is reached by whom the firewall lets in, and by nobody else, on whichever server it
-// runs. Published ports lead to it all the same, and who has a connection keeps it.
+// TestFirewall checks that only sources allowed by the firewall reach a machine, on whichever
+// server it runs. Published ports still forward to the machine, and established connections are
+// kept.
 func TestFirewall(t *testing.T) {
 	t.Parallel()
 	c := clusters.Get(t, harness.Namespaces)
@@ -24,26 +25,26 @@ func TestFirewall(t *testing.T) {
 	counts(c, w, 3)
 
 	web := c.Console(s, "web")
-	web.Hear("built-in shell") // what is typed before is lost
+	web.Hear("built-in shell") // earlier input would be lost
 	web.Hear("web has address 10.77.0.")
 	web.Say(`db=$(nslookup db | sed -n '/^Name/,$s/^Address: //p')` + "\n")
 	web.Say(`ask() { printf 'GET / HTTP/1.0\r\n\r\n' | nc -w 5 $db 80 | grep -q boot; }` + "\n")
 	web.Say("ask || ping -c 1 -W 2 $db || echo barred $((6 * 7))\n")
 	web.Hear("barred 42")
-	if out, err := s.Exec(t.Context(), "network", "trace", "web", "db:80"); err == nil || !strings.Contains(out, "rule no-db does not let TCP 80 in") {
-		t.Errorf("a trace does not say what stops it: %v\n%s", err, out)
+	if out, err := s.Exec(t.Context(), "network", "trace", "web", "db:80"); err == nil || !strings.Contains(out, "rule no-db denies TCP 80 in") {
+		t.Errorf("trace does not name the denying rule: %v\n%s", err, out)
 	}
 
-	// A label opens the way, for one port.
+	// Allow one port for sources with a label.
 	c.Argon(s, "firewall", "create", "app-db", "--network", "shop", "--to", "db", "--from", "label:role=app", "--port", "80", "--allow", "--priority", "5")
 	c.Argon(s, "machine", "set", "web", "--label", "role=app")
 	web.Say("until ask; do sleep 1; done; ping -c 1 -W 2 $db || echo let in $((6 * 8))\n")
 	web.Hear("let in 48")
-	if out := c.Argon(s, "network", "trace", "web", "db:80"); !strings.Contains(out, "rule app-db lets TCP 80 in") {
-		t.Errorf("a trace does not say who lets it in:\n%s", out)
+	if out := c.Argon(s, "network", "trace", "web", "db:80"); !strings.Contains(out, "rule app-db allows TCP 80 in") {
+		t.Errorf("trace does not name the allowing rule:\n%s", out)
 	}
 
-	// The rules are there where it goes, before it is.
+	// The rules must be in place on the destination server before the machine arrives.
 	c.Migrate(s, "db", c.S(3))
 	web.Say("until ask; do sleep 1; done; ping -c 1 -W 2 $db || echo likewise $((6 * 9))\n")
 	web.Hear("likewise 54")

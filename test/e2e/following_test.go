@@ -13,11 +13,11 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-var addressMoves = flag.Int("address-moves", 3, "how often TestFollowingAddress moves its machine")
+var addressMoves = flag.Int("address-moves", 3, "number of migrations in TestFollowingAddress")
 
-// An address outside leads to a machine. A client there holds one connection to it while the
-// machine goes from server to server, and finds it again when a server is lost. All the time it
-// is watched that no two servers answer for it.
+// TestFollowingAddress assigns a floating IP to a machine. An external client keeps one connection
+// open across migrations, and reaches the machine again after a server failure. Throughout, no two
+// servers may answer for the address.
 func TestFollowingAddress(t *testing.T) {
 	t.Parallel()
 	site := netip.MustParseAddr("10.91.0.50")
@@ -34,7 +34,7 @@ func TestFollowingAddress(t *testing.T) {
 	con.Hear("web has address 10.77.0.")
 	con.Repeats()
 	if shown := c.Argon(s, "floating-ip", "show", "site"); !strings.Contains(shown, home.Name) {
-		t.Errorf("it runs on %s:\n%s", home.Name, shown)
+		t.Errorf("floating-ip show does not name server %s:\n%s", home.Name, shown)
 	}
 
 	client := c.Converse(site.String() + ":7")
@@ -48,14 +48,14 @@ func TestFollowingAddress(t *testing.T) {
 		home, still, silent = next, append(still, move.Still), append(silent, client.Silence())
 	}
 	client.End()
-	t.Logf("%d lines came back over one connection. In a move the machine stood still for %s, and the client heard nothing for %s",
+	t.Logf("%d lines were echoed over one connection; per migration, the guest was paused for %s, and the client received nothing for %s",
 		client.Back(), spread(still), spread(silent))
 
 	turns := watch.Turns(site)
 	lost, killed := turns[len(turns)-1].Host, time.Now()
 	must(t, home.Kill(t.Context()))
 	c.Running(s, "web", home.Name)
-	c.Eventually("the address leads to the machine on another server", func() bool { return c.Answers(site.String() + ":80") })
+	c.Eventually("the floating IP reaches the machine on another server", func() bool { return c.Answers(site.String() + ":80") })
 	var after time.Duration
 	for _, turn := range watch.Turns(site) {
 		if after == 0 && turn.Began.After(killed) && turn.Host != lost {
@@ -63,18 +63,18 @@ func TestFollowingAddress(t *testing.T) {
 		}
 	}
 	if after == 0 {
-		t.Fatalf("after its server was lost, no other answers for the address: %+v", watch.Turns(site))
+		t.Fatalf("no other server answered for the floating IP after the failure: %+v", watch.Turns(site))
 	}
-	t.Logf("%v after its server was killed the address was answered for by another", after.Round(time.Millisecond))
+	t.Logf("another server answered for the floating IP %v after the kill", after.Round(time.Millisecond))
 	c.Argon(s, "floating-ip", "rm", "site")
-	c.Eventually("nobody answers for an address that was removed", func() bool {
+	c.Eventually("no server answers for the removed floating IP", func() bool {
 		turns := watch.Turns(site)
 		return time.Since(turns[len(turns)-1].Ended) > time.Second
 	})
 }
 
-// spread is the middle one and the longest of some times.
+// medianAndMax formats the median and the maximum of list.
 func spread(list []time.Duration) string {
 	slices.Sort(list)
-	return fmt.Sprintf("%v, and %v at most", list[len(list)/2].Round(time.Millisecond), list[len(list)-1].Round(time.Millisecond))
+	return fmt.Sprintf("%v (max %v)", list[len(list)/2].Round(time.Millisecond), list[len(list)-1].Round(time.Millisecond))
 }

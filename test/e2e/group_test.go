@@ -12,9 +12,9 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// A guest writes each number to its first disk, and when it is there, to its
-// second one. Whatever is taken of both while it does so is of one instant: the
-// second disk has the number of the first, or the one before.
+// TestDisksOfOneInstant checks that snapshots and checkpoints are consistent across disks. The
+// guest writes each number durably to its first disk and then to its second, so the second disk
+// must hold the same number as the first, or the previous one.
 func TestDisksOfOneInstant(t *testing.T) {
 	t.Parallel()
 	liveSaving(t)
@@ -46,25 +46,25 @@ n=0; while :; do n=$((n+1)); put $n /dev/vda2 40; put $n /dev/vdb 0; [ $((n % 5)
 	c.Running(s, "twin")
 	c.Argon(s, "machine", "rm", "twin", "--force", "--keep-volumes")
 	c.Argon(s, "machine", "rm", machine, "--force", "--keep-volumes", "--yes")
-	// The twin has gone on from there: its own numbers are further, in order.
+	// The clone kept running after the checkpoint, so its numbers are higher but still in order.
 	compare(t, c, "twin", "twin-1", last)
 }
 
-// compare looks at what the guest has written to two disks, and returns the
-// number of the first.
+// checkDiskPair checks the numbers that the guest wrote to two disks, and returns the number on the
+// first.
 func compare(t *testing.T, c *harness.Cluster, first, second string, after int) int {
 	t.Helper()
 	a, b := use(c, c.S(1), first), use(c, c.S(1), second)
 	defer a.end()
 	defer b.end()
 	table := sector(t, a.Client, 0)
-	const partition = 446 + 16 // the second one
+	const partition = 446 + 16 // the second partition entry
 	n := number(t, a.Client, int64(binary.LittleEndian.Uint32(table[partition+8:]))+40)
 	m := number(t, b.Client, 0)
 	if n < m || n-m > 1 || n < after {
-		t.Errorf("the first disk has %d, the second %d; before, the first had %d", n, m, after)
+		t.Errorf("first disk has %d, second disk has %d; the first previously had %d", n, m, after)
 	}
-	t.Logf("the first disk has %d, the second %d", n, m)
+	t.Logf("first disk has %d, second disk has %d", n, m)
 	return n
 }
 

@@ -12,8 +12,9 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// A guest is given processors, memory, a disk and a card while it writes, has them after a drain and a failover,
-// and gives them back while it uses them. Meanwhile another machine boots from it, by the network.
+// TestHardwareChanges hot-plugs vCPUs, memory, a disk and a NIC into a guest that is writing. The
+// devices must survive a drain and a failover, and be removable while in use. Meanwhile another
+// machine network-boots from the guest.
 func TestHardwareChanges(t *testing.T) {
 	t.Parallel()
 	c := harness.Up(t, devcluster.Options{Servers: 3, Netns: true})
@@ -38,7 +39,7 @@ func TestHardwareChanges(t *testing.T) {
 	}
 	settled := func() {
 		t.Helper()
-		c.Eventually("the guest has what it is to have", func() bool {
+		c.Eventually("no hardware change is pending", func() bool {
 			m, err := c.Machine(s, machine)
 			return err == nil && len(m.GetPendingHotplug())+len(m.GetPendingRestart()) == 0
 		})
@@ -62,7 +63,7 @@ func TestHardwareChanges(t *testing.T) {
 	c.Argon(s, "server", "drain", "s2", "--yes")
 	until(grown + " && " + nicWorks)
 	if counts(c, w, 3); lastBoot(t, w) != boot {
-		t.Fatal("the guest was restarted by the drain")
+		t.Fatal("the drain restarted the guest")
 	}
 
 	until(`mkdir -p /www/b && mount -r /dev/vda1 /www/b && printf '#!ipxe\nchain b/vmlinuz console=ttyS0 by=wire\n' >/www/s`)
@@ -79,13 +80,14 @@ func TestHardwareChanges(t *testing.T) {
 	s = c.Other(home.Name)
 	killed := time.Now()
 	must(t, home.Kill(t.Context()))
-	c.Eventually("it boots again", func() bool {
+	c.Eventually("the guest boots again", func() bool {
 		now, _ := w.Last()
 		return now.Boot != boot
 	})
-	// It has read its new server's clock, to the second. An emulated guest's may run a little fast from there.
+	// The guest read the new server's clock with one-second precision. An emulated guest's clock
+	// may run slightly fast afterwards.
 	if now, _ := w.Last(); now.Time.Before(killed.Add(-2*time.Second)) || time.Until(now.Time) > time.Minute {
-		t.Errorf("its server was lost at %v, and its clock says %v", killed, now.Time)
+		t.Errorf("server was killed at %v, but the guest's clock reads %v", killed, now.Time)
 	}
 	until(grown + " && " + nicWorks)
 	until("(while dd if=/dev/vdb of=/dev/null bs=64k 2>/dev/null; do :; done &)")
@@ -97,27 +99,27 @@ func TestHardwareChanges(t *testing.T) {
 	counts(c, w, 3)
 }
 
-// badHardware is refused, with what to do.
+// badHardware checks that invalid hardware settings are rejected with advice on how to fix them.
 func badHardware(t *testing.T, c *harness.Cluster) {
 	t.Helper()
 	const create = "machine create bad --image tiny "
 	for command, want := range map[string]string{
-		create + "--floppy tiny":                       "is no floppy",
+		create + "--floppy tiny":                       "is not a floppy image",
 		create + "--hardware toaster":                  "profile ls",
-		create + "--boot-from network --network user":  "in no network",
+		create + "--boot-from network --network user":  "requires the first NIC to be in a network",
 		create + "--boot-from network --network lab":   "--boot-url",
 		create + "--boot-url file:///etc/passwd":       "http or tftp",
 		create + "--secure-boot on --firmware bios":    "--firmware uefi",
 		create + "--iothreads on --disk-bus sata":      "virtio",
 		create + "--secure-boot on --chipset pc":       "q35",
-		create + "--hardware legacy --max-memory 1GiB": "with virtio",
+		create + "--hardware legacy --max-memory 1GiB": "requires virtio",
 		"machine set " + machine + " --cpus 4":         "--max-cpus",
 		"machine start " + machine + " --boot once=cd": "stop it first",
 		"machine cd eject " + machine:                  "is empty",
 		"cluster set --cpu Pentium":                    "EPYC-Rome",
 	} {
 		if got := c.ArgonFails(c.S(1), strings.Fields(command)...); !strings.Contains(got, want) {
-			t.Errorf("%s: %s; want %q in it", command, got, want)
+			t.Errorf("%s: got %s, want substring %q", command, got, want)
 		}
 	}
 }

@@ -13,8 +13,7 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// Every bad input gets one line that says what is wrong, and leaves nothing
-// behind.
+// TestBadInput checks that each invalid input produces a one-line error and leaves nothing behind.
 func TestBadInput(t *testing.T) {
 	t.Parallel()
 	c := clusters.Get(t, harness.Loopback)
@@ -34,7 +33,7 @@ func TestBadInput(t *testing.T) {
 	must(t, err)
 	must(t, os.WriteFile(cut, whole[:len(whole)/2], 0o600))
 	lie, big := filepath.Join(dir, "lie.qcow2"), filepath.Join(dir, "big")
-	const sizeAt = 24 // of the disk inside, in a qcow2 header
+	const sizeAt = 24 // offset of the virtual size in a qcow2 header
 	large := bytes.Clone(whole)
 	binary.BigEndian.PutUint64(large[sizeAt:], 1<<62)
 	must(t, os.WriteFile(lie, large, 0o600))
@@ -46,31 +45,31 @@ func TestBadInput(t *testing.T) {
 	for _, tt := range []struct {
 		name string
 		args []string
-		want string // part of the error
+		want string // substring of the error
 	}{
-		{"a volume's name twice", []string{"volume", "create", "data", "--size", "1GiB"}, `volume "data" exists already`},
-		{"an image's name twice", []string{"image", "import", "tiny", tiny}, `image "tiny" exists already`},
-		{"a machine's name twice", []string{"machine", "create", "m", "--image", "tiny"}, `machine "m" exists already`},
-		{"a name that is none", []string{"volume", "create", "Data!", "--size", "1GiB"}, "use 1 to 63 of a-z"},
-		{"a volume larger than one can be", []string{"volume", "create", "huge", "--size", "1PiB"}, "more than a volume can have"},
-		{"a volume that would grow larger than that", []string{"volume", "resize", "data", "1PiB"}, "more than a volume can have"},
-		{"no replicas", []string{"volume", "create", "none", "--size", "1GiB", "--replicas", "9"}, "1, 2 and 3 are possible"},
-		{"an image that is none", []string{"image", "import", "noise", noise, "--format", "qcow2"}, "noise"},
-		{"an image that was cut", []string{"image", "import", "cut", cut}, "cut"},
-		{"an image that lies about its size", []string{"image", "import", "lie", lie}, "at most"},
-		{"a seed over its limit", []string{"machine", "create", "m2", "--image", "tiny", "--user-data", big}, "at most 65536"},
-		{"an image that is not there", []string{"image", "import", "none", filepath.Join(dir, "none")}, "none"},
-		{"an image with another checksum", []string{"image", "import", "sum", tiny, "--sha256", strings.Repeat("00", 32)}, "checksum"},
-		{"a disk smaller than its image", []string{"machine", "create", "small", "--image", "tiny", "--disk", "1MiB"}, "less than image tiny needs"},
-		{"a machine of no image", []string{"machine", "create", "m2", "--image", "none"}, `image "none" does not exist`},
-		{"a machine of no volume", []string{"machine", "create", "m2", "--volume", "none"}, `volume "none" does not exist`},
+		{"duplicate volume name", []string{"volume", "create", "data", "--size", "1GiB"}, `volume "data" already exists`},
+		{"duplicate image name", []string{"image", "import", "tiny", tiny}, `image "tiny" already exists`},
+		{"duplicate machine name", []string{"machine", "create", "m", "--image", "tiny"}, `machine "m" already exists`},
+		{"invalid name", []string{"volume", "create", "Data!", "--size", "1GiB"}, "use 1 to 63 of a-z"},
+		{"volume too large", []string{"volume", "create", "huge", "--size", "1PiB"}, "exceeds the maximum of"},
+		{"resize beyond the maximum size", []string{"volume", "resize", "data", "1PiB"}, "exceeds the maximum of"},
+		{"invalid replica count", []string{"volume", "create", "none", "--size", "1GiB", "--replicas", "9"}, "want 1, 2 or 3"},
+		{"invalid image", []string{"image", "import", "noise", noise, "--format", "qcow2"}, "noise"},
+		{"truncated image", []string{"image", "import", "cut", cut}, "cut"},
+		{"image with an excessive virtual size", []string{"image", "import", "lie", lie}, "at most"},
+		{"cloud-init data too large", []string{"machine", "create", "m2", "--image", "tiny", "--user-data", big}, "at most 65536"},
+		{"missing image file", []string{"image", "import", "none", filepath.Join(dir, "none")}, "none"},
+		{"image checksum mismatch", []string{"image", "import", "sum", tiny, "--sha256", strings.Repeat("00", 32)}, "checksum"},
+		{"disk smaller than its image", []string{"machine", "create", "small", "--image", "tiny", "--disk", "1MiB"}, "too small for image tiny"},
+		{"machine with an unknown image", []string{"machine", "create", "m2", "--image", "none"}, `image "none" does not exist`},
+		{"machine with an unknown volume", []string{"machine", "create", "m2", "--volume", "none"}, `volume "none" does not exist`},
 		{"more memory than any server has", []string{"machine", "create", "m2", "--image", "tiny", "--memory", "2TiB"}, "memory"},
-		{"a port twice", []string{"machine", "create", "m2", "--image", "tiny", "--publish", "9000:80"}, "9000"},
-		{"a volume that a machine has", []string{"machine", "create", "m2", "--volume", "m"}, "volume m"},
-		{"removing a volume that a machine has", []string{"volume", "rm", "m"}, "machine m"},
-		{"removing a machine that is not there", []string{"machine", "rm", "none"}, `machine "none" does not exist`},
-		{"removing a server with the only replica", []string{"server", "rm", keeper}, keeper},
-		{"a wrong token", []string{"join", c.S(2).Address, "nonsense"}, ""},
+		{"duplicate published port", []string{"machine", "create", "m2", "--image", "tiny", "--publish", "9000:80"}, "9000"},
+		{"volume used by another machine", []string{"machine", "create", "m2", "--volume", "m"}, "volume m"},
+		{"remove a volume in use", []string{"volume", "rm", "m"}, "machine m"},
+		{"remove an unknown machine", []string{"machine", "rm", "none"}, `machine "none" does not exist`},
+		{"remove the server with the only replica", []string{"server", "rm", keeper}, keeper},
+		{"invalid token", []string{"join", c.S(2).Address, "nonsense"}, ""},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			c := c.For(t)
@@ -88,7 +87,7 @@ func TestBadInput(t *testing.T) {
 	c.Running(s, "m")
 }
 
-// everything is all names that the cluster knows.
+// listAllNames returns the names of all servers, images, volumes and machines.
 func everything(c *harness.Cluster, s *devcluster.Server) string {
 	c.T.Helper()
 	var names []string

@@ -7,9 +7,9 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// Servers that have IPv6 addresses and no others make a cluster. Machines on two of them talk by
-// IPv6, with each other, with outside and with a network that is there without Argon; published
-// ports lead to them; and one whose server dies is found by the same address on another.
+// TestIPv6Only runs a cluster whose servers have only IPv6 addresses. Machines on two servers
+// communicate over IPv6 with each other, with external hosts and on a bridged network. Published
+// ports forward to them, and a machine keeps its address after a failover.
 func TestIPv6Only(t *testing.T) {
 	t.Parallel()
 	c := harness.Up(t, devcluster.Options{Servers: 3, Netns: true, IPv6: true})
@@ -22,7 +22,7 @@ func TestIPv6Only(t *testing.T) {
 	home := c.ByName(c.Running(s, "web"))
 	con := c.Console(s, "db")
 	con.Hear("db has address fd")
-	con.Say(`at() { nslookup -type=aaaa $1 | sed -n '/^Name/,$s/^Address: //p'; }` + "\n") // its other programs find no names
+	con.Say(`at() { nslookup -type=aaaa $1 | sed -n '/^Name/,$s/^Address: //p'; }` + "\n") // the guest's other tools cannot resolve names
 	con.Say(`ask() { printf 'GET / HTTP/1.0\r\n\r\n' | nc $(at $1) 80; }` + "\n")
 	con.Say("until ping6 -c 1 $(at web); do sleep 1; done; echo there $((6 * 6))\n")
 	con.Hear("there 36")
@@ -32,7 +32,7 @@ func TestIPv6Only(t *testing.T) {
 	con.Hear("outside 48")
 	con.Say("ip link set eth1 up; ip addr add fd91::5/64 dev eth1; echo in the office $((6 * 3))\n")
 	con.Hear("in the office 18")
-	c.Eventually("the machine answers in the LAN", func() bool {
+	c.Eventually("the machine responds on the LAN", func() bool {
 		conn, err := c.DialContext(t.Context(), "tcp", "[fd91::5]:80")
 		if err == nil {
 			_ = conn.Close()

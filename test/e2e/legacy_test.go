@@ -13,15 +13,16 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// A system whose kernel knows of no virtual machines is installed from a CD onto an empty disk. It then
-// does what others do: it moves, goes on from a checkpoint and from a snapshot, and survives its server.
+// TestOldSystem installs a guest whose kernel has no paravirtualization support from a CD onto an
+// empty disk. The guest must then support migration, checkpoints, snapshots and failover like any
+// other.
 func TestOldSystem(t *testing.T) {
 	t.Parallel()
 	c := clusters.Get(t, harness.Loopback)
 	s := c.S(1)
 	c.Argon(s, "image", "import", "setup", harness.InstallerCD(t))
 	if err := c.ArgonFails(s, "machine", "create", machine, "--image", "setup"); !strings.Contains(err, "is a CD") {
-		t.Errorf("a CD as a disk: %s", err)
+		t.Errorf("creating a disk from a CD image: %s", err)
 	}
 	c.Argon(s, "machine", "create", machine, "--hardware", "legacy", "--cdrom", "setup", "--disk", "1GiB", "--replicas", "2",
 		"--memory", "256MiB", "--publish", "8080:80")
@@ -30,19 +31,19 @@ func TestOldSystem(t *testing.T) {
 	counts(c, w, 3)
 
 	c.Argon(s, "machine", "cd", "eject", machine)
-	c.Eventually("the drive is empty, and the CD's volume gone", func() bool {
+	c.Eventually("the drive is empty and the CD's volume is removed", func() bool {
 		return !strings.Contains(c.Argon(s, "volume", "ls"), "setup")
 	})
 	c.Argon(s, "machine", "cd", "insert", machine, "setup")
 	if err := c.ArgonFails(s, "image", "rm", "setup"); !strings.Contains(err, "--flatten") {
-		t.Errorf("the image of a CD that is in a drive is removed: %s", err)
+		t.Errorf("removing the image of an inserted CD: %s", err)
 	}
 	other := c.Other(home.Name)
 	c.Argon(s, "machine", "migrate", machine, "--to", other.Name)
 	c.Running(s, machine, home.Name)
 	counts(c, w, 3)
 	if err := c.ArgonFails(s, "machine", "set", machine, "--disk-bus", "virtio"); !strings.Contains(err, "machine stop") {
-		t.Errorf("other hardware while it runs: %s", err)
+		t.Errorf("changing the hardware of a running machine: %s", err)
 	}
 	c.Argon(s, "machine", "checkpoint", machine, "--name", "then")
 	c.Argon(s, "machine", "snapshot", machine, "before")
@@ -58,11 +59,12 @@ func TestOldSystem(t *testing.T) {
 	c.Argon(left, "machine", "stop", machine)
 	c.Argon(left, "machine", "resume", machine, "--from", "then")
 	c.Running(left, machine)
-	c.Eventually("it goes on from its memory", func() bool { return strings.Contains(c.Argon(left, "machine", "show", machine), "running") })
+	c.Eventually("the machine resumes from the checkpoint", func() bool { return strings.Contains(c.Argon(left, "machine", "show", machine), "running") })
 }
 
-// Debian's own installer boots from a CD, finds the card of the legacy profile, gets an address, and asks its
-// mirror. The test ends there: the mirror has nothing, and the drivers for disks are among what it would send.
+// TestDebianInstaller boots the Debian installer from a CD and checks that it detects the NIC of
+// the legacy profile, gets an address and contacts its mirror. The test ends there, because the
+// mirror is empty and the installer would download its disk drivers from it.
 func TestDebianInstaller(t *testing.T) {
 	t.Parallel()
 	c := harness.Up(t, devcluster.Options{Servers: 1, Netns: true})
@@ -87,6 +89,6 @@ func TestDebianInstaller(t *testing.T) {
 	con := c.Console(s, machine)
 	con.Hear("Bad archive mirror")
 	if !asked.Load() {
-		t.Errorf("it has not reached its mirror:\n%s", con.Heard())
+		t.Errorf("installer did not contact the mirror:\n%s", con.Heard())
 	}
 }

@@ -15,8 +15,7 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// login is a user of a guest, who comes through a published port of its SSH
-// server with a key.
+// sshLogin is a guest user who logs in with an SSH key through a published port.
 type login struct {
 	c       *harness.Cluster
 	user    string
@@ -24,7 +23,7 @@ type login struct {
 	address string
 }
 
-// newLogin makes a key for a user.
+// newSSHLogin generates a key for user.
 func newLogin(c *harness.Cluster, user string) *login {
 	c.T.Helper()
 	_, secret, err := ed25519.GenerateKey(rand.Reader)
@@ -34,18 +33,17 @@ func newLogin(c *harness.Cluster, user string) *login {
 	return &login{c: c, user: user, key: key}
 }
 
-// public is the key as authorized_keys has it.
+// public returns the public key in authorized_keys format.
 func (l *login) public() string {
 	return strings.TrimSpace(string(ssh.MarshalAuthorizedKey(l.key.PublicKey())))
 }
 
-// through says where the port is open.
+// setAddress sets the server and the published port to connect to.
 func (l *login) through(s *devcluster.Server, port string) {
 	l.address = net.JoinHostPort(s.Address, port)
 }
 
-// runs is what a command prints; an error if it ends with one, or nobody can log
-// in.
+// run runs a command and returns its output. It returns an error if the login or the command fails.
 func (l *login) runs(command string) (string, error) {
 	nc, err := l.c.DialContext(l.c.T.Context(), "tcp", l.address)
 	if err != nil {
@@ -75,7 +73,7 @@ func (l *login) runs(command string) (string, error) {
 	return strings.TrimSpace(string(out)), nil
 }
 
-// prints is runs where it has to succeed.
+// mustRun is like run, but fails the test on error.
 func (l *login) prints(t *testing.T, command string) string {
 	t.Helper()
 	out, err := l.runs(command)
@@ -83,8 +81,8 @@ func (l *login) prints(t *testing.T, command string) string {
 	return out
 }
 
-// eventually tries again until the command prints what is wanted. A first boot
-// with emulated processors has many times as much to do as other waits are for.
+// eventually retries the command until it prints want. The timeout is longer than usual, because a
+// first boot with emulated CPUs is slow.
 func (l *login) eventually(t *testing.T, command, want string) {
 	t.Helper()
 	var out string
@@ -94,5 +92,5 @@ func (l *login) eventually(t *testing.T, command, want string) {
 			return
 		}
 	}
-	t.Fatalf("%s still prints %q, not %q: %v", command, out, want, err)
+	t.Fatalf("%s: got %q, want %q (error %v)", command, out, want, err)
 }

@@ -21,8 +21,8 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// A program runs in a machine of its own, as its image and its user say. It moves while it runs, is
-// there again with what it had written after its server has died, and ends by the power button.
+// TestMachineRun runs an app in its own machine, configured by its image and by flags. The machine
+// live-migrates, keeps its data across a server failure, and shuts down on the power button.
 func TestMachineRun(t *testing.T) {
 	t.Parallel()
 	c := harness.Up(t, devcluster.Options{Servers: 3, Netns: true})
@@ -37,7 +37,7 @@ func TestMachineRun(t *testing.T) {
 
 	get := func(path string) (page string) {
 		t.Helper()
-		c.Eventually("the program answers", func() bool {
+		c.Eventually("the app responds", func() bool {
 			for _, s := range c.Servers() {
 				if page = c.Get("http://" + s.Address + ":8080" + path); page != "" {
 					return true
@@ -48,24 +48,24 @@ func TestMachineRun(t *testing.T) {
 		return page
 	}
 	if page := get("/"); page != "web hello you" {
-		t.Errorf("it answers %q", page)
+		t.Errorf("unexpected response %q", page)
 	}
 	if env := get("/env"); !strings.Contains(env, "COLOR=red") || !strings.Contains(env, "SHAPE=round") {
-		t.Errorf("its environment is %q", env)
+		t.Errorf("unexpected environment %q", env)
 	}
 	if env := get("/env") + "\n"; !strings.Contains(env, "PASSWORD=first-word\n") {
-		t.Errorf("its environment has not its secret: %q", env)
+		t.Errorf("environment lacks the secret: %q", env)
 	}
 	for _, path := range []string{"/run/secrets/password", "/etc/password"} {
 		if text := get("/file" + path); !strings.Contains(text, " first-word ") {
-			t.Errorf("its secret in %s is %q", path, text)
+			t.Errorf("secret file %s contains %q", path, text)
 		}
 	}
 	if mounts := get("/file/proc/mounts"); !strings.Contains(mounts, " /more xfs ") || !strings.Contains(mounts, " /data ext4 ") {
-		t.Errorf("its file systems are %s", mounts)
+		t.Errorf("unexpected mounts: %s", mounts)
 	}
 	if who := get("/who"); who != "7 8 /data" {
-		t.Errorf("it runs as %s", who)
+		t.Errorf("unexpected user, group or working directory: %s", who)
 	}
 	number := func() int {
 		t.Helper()
@@ -81,25 +81,26 @@ func TestMachineRun(t *testing.T) {
 	must(t, home.Kill(t.Context()))
 	c.Running(other, "web", home.Name)
 	if after := number(); after <= before {
-		t.Errorf("after its server died it goes on with %d: it was at %d", after, before)
+		t.Errorf("counter is %d after the failover, want more than %d", after, before)
 	}
 
-	if err := c.ArgonFails(other, "secret", "rm", "password"); !strings.Contains(err, "machine web uses it") {
-		t.Errorf("a secret that is used: %s", err)
+	if err := c.ArgonFails(other, "secret", "rm", "password"); !strings.Contains(err, "used by machine web") {
+		t.Errorf("removing a secret in use: %s", err)
 	}
 
 	c.Argon(other, "machine", "stop", "web")
 	last := ""
-	c.Eventually("its last words are kept", func() bool {
+	c.Eventually("the final console output is kept", func() bool {
 		last, _ = other.Exec(t.Context(), "machine", "console", "web")
 		return strings.Contains(last, "Power down")
 	})
-	if !strings.Contains(last, "was ended by SIGTERM") {
-		t.Errorf("its last words are %q", last)
+	if !strings.Contains(last, "was killed by SIGTERM") {
+		t.Errorf("unexpected final console output %q", last)
 	}
 }
 
-// appArchive is an image of the test's program as docker saves it, which says how it is run.
+// appArchive builds an image of the test program, with its runtime configuration, in the format of
+// docker save.
 func appArchive(t *testing.T) string {
 	t.Helper()
 	layer, err := tarball.LayerFromOpener(func() (io.ReadCloser, error) {

@@ -15,13 +15,13 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// A machine's ordinary life, led through a server that it does not run on.
+// TestMachineLife drives a machine's normal lifecycle through a server that does not run it.
 func TestMachineLife(t *testing.T) {
 	t.Parallel()
 	c := harness.Up(t, devcluster.Options{Servers: 3})
 	home := counting(t, c, "2")
 	other := c.Other(home.Name)
-	// Its port is open on every server's address.
+	// The published port is open on every server's address.
 	for _, s := range c.Servers() {
 		w := c.Watch(port, s)
 		counts(c, w, 3)
@@ -30,40 +30,40 @@ func TestMachineLife(t *testing.T) {
 	w := c.Watch(port, other)
 	counts(c, w, 3)
 
-	// Its console: what it has printed, and what it says to what is typed.
+	// The console shows earlier output and accepts input.
 	con := c.Console(other, machine)
 	con.Hear("boot, counter was 0")
 	con.Say("echo $((6 * 7)) is what it says\n")
 	con.Hear("42 is what it says")
 
-	// Its disk grows while it runs, and its kernel sees that.
+	// The guest kernel sees an online resize of its disk.
 	c.Argon(other, "volume", "resize", machine, "1GiB")
 	con.Say("until [ $(cat /sys/block/vda/size) = $((2048 * 1024)) ]; do sleep 1; done; echo $((1000 + 24)) MiB\n")
 	con.Hear("1024 MiB")
 	counts(c, w, 3)
 
-	// The power button, then a start, and it has lost nothing.
+	// A graceful stop followed by a start loses no data.
 	c.Argon(other, "machine", "stop", machine)
 	if n := copies(c); n != 0 {
-		t.Errorf("%d guests run after the stop", n)
+		t.Errorf("%d guests are running after the stop, want 0", n)
 	}
 	if out := c.Argon(other, "events"); strings.Contains(out, "machine-stop-forced") {
-		t.Errorf("it did not obey its power button:\n%s", out)
+		t.Errorf("guest ignored the power button:\n%s", out)
 	}
-	// What it printed last is still there, on whichever server is asked.
-	c.Eventually("its last words are kept", func() bool {
+	// The final console output remains available from any server.
+	c.Eventually("the final console output is kept", func() bool {
 		out, err := other.Exec(t.Context(), "machine", "console", machine)
 		return err == nil && strings.Contains(string(out), "reboot: Power down")
 	})
 	v, err := c.Volume(other, machine)
 	must(t, err)
 	if !v.GetVolume().GetClean() {
-		t.Error("its volume was not left clean")
+		t.Error("volume is not marked clean")
 	}
 	c.Argon(other, "machine", "start", machine)
 	counts(c, w, 3)
 
-	// Off from inside: it stays off.
+	// A machine that powers itself off stays stopped.
 	con = c.Console(other, machine)
 	con.Hear("boot, counter was")
 	con.Say("poweroff -f\n")
@@ -72,12 +72,13 @@ func TestMachineLife(t *testing.T) {
 		return err == nil && m.GetMachine().GetStatus().GetState() == argonv1.MachineState_MACHINE_STATE_STOPPED
 	})
 	c.Argon(other, "machine", "rm", machine)
-	c.Eventually("nothing of it is left", func() bool {
+	c.Eventually("the machine and its volume are removed", func() bool {
 		return !strings.Contains(c.Argon(other, "machine", "ls")+c.Argon(other, "volume", "ls"), machine)
 	})
 }
 
-// A replica whose server does not come back is made anew on another.
+// TestLostReplicaIsRebuilt checks that a replica is rebuilt on another server if its own does not
+// return.
 func TestLostReplicaIsRebuilt(t *testing.T) {
 	t.Parallel()
 	c := harness.Up(t, devcluster.Options{Servers: 3, Settings: &argonv1.Settings{ReplicaGrace: durationpb.New(2 * time.Second)}})
@@ -100,21 +101,21 @@ func TestLostReplicaIsRebuilt(t *testing.T) {
 		return false
 	})
 	counts(c, w, 5)
-	// The new one is what the machine goes on with when home is lost, too, now
-	// that the first one is back to make a majority.
+	// Restart the first server to keep quorum, and then kill home. The machine must fail over to
+	// the new replica.
 	must(t, lost.Start(t.Context()))
 	c.Healthy(home, machine)
 	must(t, home.Kill(t.Context()))
 	after := c.Watch(port, third)
 	c.Running(third, machine, home.Name)
-	c.Eventually("the guest answers", func() bool { return after.Highest() > 0 })
+	c.Eventually("the guest responds", func() bool { return after.Highest() > 0 })
 	if r := after.Reports()[0]; r.Found < w.Highest() {
-		t.Errorf("the guest found %d after it had told %d", r.Found, w.Highest())
+		t.Errorf("guest read count %d from disk after it had acknowledged %d", r.Found, w.Highest())
 	}
 }
 
-// An administrator without an account on any server uses a certificate; one
-// without a certificate is refused.
+// TestRemoteAdministrator checks that an administrator without an account on any server can
+// authenticate with a certificate, and is rejected without one.
 func TestRemoteAdministrator(t *testing.T) {
 	t.Parallel()
 	c := harness.Up(t, devcluster.Options{Servers: 1})
@@ -135,10 +136,10 @@ func TestRemoteAdministrator(t *testing.T) {
 	foreign := filepath.Join(t.TempDir(), "mallory")
 	other.Argon(other.S(1), "client", "create", "mallory", foreign)
 	if out, err := remote(foreign); err == nil {
-		t.Errorf("with another cluster's certificate:\n%s", out)
+		t.Errorf("request succeeded with another cluster's certificate:\n%s", out)
 	}
 	if out, err := remote(t.TempDir()); err == nil {
-		t.Errorf("without a certificate:\n%s", out)
+		t.Errorf("request succeeded without a certificate:\n%s", out)
 	}
 	c.Argon(s, "client", "rm", "alice")
 	if out, err := remote(certs); err == nil || !strings.Contains(out, "revoked") {
@@ -147,12 +148,12 @@ func TestRemoteAdministrator(t *testing.T) {
 	st, err := os.Stat(filepath.Join(s.Dir, "run", "admin.sock"))
 	must(t, err)
 	if st.Mode().Perm() != 0o600 {
-		t.Errorf("the local socket has mode %v", st.Mode())
+		t.Errorf("admin socket has mode %v, want 0600", st.Mode())
 	}
 }
 
-// followsServers checks that a certificate comes with the list of servers, that the
-// next one is asked where one does not answer, and that the list follows.
+// checkServerList checks that a certificate comes with a server list, that the client tries the
+// next server if one does not respond, and that it then updates the list.
 func followsServers(t *testing.T, certs string, s *devcluster.Server) {
 	t.Helper()
 	list := filepath.Join(certs, "servers")
@@ -163,16 +164,16 @@ func followsServers(t *testing.T, certs string, s *devcluster.Server) {
 	}
 	want := s.Address + ":7440\n"
 	if got := as(); got != want {
-		t.Errorf("the certificate came with the servers %q, want %q", got, want)
+		t.Errorf("server list issued with the certificate is %q, want %q", got, want)
 	}
-	// Nothing listens there.
+	// Put an unreachable address first.
 	must(t, os.WriteFile(list, []byte("127.0.0.1:1\n"+want), 0o600))
 	cmd := exec.Command(harness.Binary(t), "--certs", certs, "server", "ls")
 	cmd.Env = append(os.Environ(), "ARGON_DIR=", "ARGON_SERVER=")
 	if out, err := cmd.CombinedOutput(); err != nil || !strings.Contains(string(out), s.Name) {
-		t.Errorf("by the list: %v\n%s", err, out)
+		t.Errorf("request using the server list: %v\n%s", err, out)
 	}
 	if got := as(); got != want {
-		t.Errorf("afterwards the list is %q, want %q", got, want)
+		t.Errorf("updated server list is %q, want %q", got, want)
 	}
 }

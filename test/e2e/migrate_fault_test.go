@@ -16,44 +16,44 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-var everyStep = flag.Bool("every-step", false, "TestMigrationFaults makes each fault at each step of a migration, not at one")
+var everyStep = flag.Bool("every-step", false, "in TestMigrationFaults, inject each fault at every migration step instead of at one")
 
-// journey is a machine that is on its way.
+// testMigration is a migration in progress.
 type journey struct {
 	c    *harness.Cluster
 	from *devcluster.Server
 	to   *devcluster.Server
-	// third is the server that takes no part.
+	// third is the server that is not involved in the migration.
 	third *devcluster.Server
-	api   *client.Client // of third
+	api   *client.Client // client of third
 	id    string
 }
 
-// steps of a migration, by what the records show; each is also seen when it is
-// past.
+// migrationSteps lists the steps of a migration with predicates on the records. A step also counts
+// as reached once it has passed.
 var steps = []struct {
 	name string
 	at   func(m *argonv1.Machine, v *argonv1.Volume) bool
 }{
-	{"the other server prepares", func(*argonv1.Machine, *argonv1.Volume) bool { return true }},
-	{"the state is sent", func(m *argonv1.Machine, _ *argonv1.Volume) bool {
+	{"the target is preparing", func(*argonv1.Machine, *argonv1.Volume) bool { return true }},
+	{"state is being copied", func(m *argonv1.Machine, _ *argonv1.Volume) bool {
 		return m.GetAssignment().GetMigration().GetPhase() == argonv1.MigrationPhase_MIGRATION_PHASE_COPYING
 	}},
-	{"the disk is let go of", func(_ *argonv1.Machine, v *argonv1.Volume) bool { return v.GetAttachment() == nil }},
-	{"it has moved", func(m *argonv1.Machine, _ *argonv1.Volume) bool { return m.GetAssignment().GetMigration() == nil }},
+	{"the disk is detached", func(_ *argonv1.Machine, v *argonv1.Volume) bool { return v.GetAttachment() == nil }},
+	{"the migration has completed", func(m *argonv1.Machine, _ *argonv1.Volume) bool { return m.GetAssignment().GetMigration() == nil }},
 }
 
-// migrationFaults are what can happen to those that take part.
+// migrationFaults lists the faults to inject into the participants of a migration.
 var migrationFaults = []struct {
 	name string
-	// step is where it is made if not at each.
+	// step is the step at which the fault is injected, unless -every-step is set.
 	step int
 	do   func(t *testing.T, j *journey)
-	// repair undoes it, if it does not repair itself.
+	// repair undoes the fault. It is nil if recovery is automatic.
 	repair func(t *testing.T, j *journey)
-	// root: it needs network namespaces.
+	// root is true if the fault requires network namespaces.
 	root bool
-	// there: only what is on the other server is hit.
+	// there is true if the fault affects only the target server's side.
 	there bool
 }{
 	{name: "the source's daemon is killed", step: 1, do: func(t *testing.T, j *journey) { must(t, j.from.Kill(t.Context(), devcluster.Daemon)) }},
@@ -84,15 +84,15 @@ var migrationFaults = []struct {
 	},
 }
 
-// leader is the server that leads, as far as any that lives knows.
+// leader returns the current leader as reported by the third server.
 func (j *journey) leader() *devcluster.Server { return leaderOf(j.c, j.third) }
 
-// One of those that take part in a migration fails, at a step of it: whatever
-// becomes of the migration, there is one copy of the machine in the end, and what it
-// had told is on its disk. One whose other server failed was never restarted.
+// TestMigrationFaults makes a participant fail at a step of a migration. Whatever the outcome of
+// the migration, exactly one guest runs in the end and every acknowledged count is on its disk. A
+// failure on the target side must not restart the guest.
 func TestMigrationFaults(t *testing.T) {
 	root := os.Geteuid() == 0
-	// A daemon that was killed has a lease's time to return, on a slow machine too.
+	// Use a lease long enough for a killed daemon to restart on a slow host.
 	c := harness.Up(t, devcluster.Options{Servers: 3, Netns: root, Settings: &argonv1.Settings{Lease: durationpb.New(6 * time.Second)}})
 	counting(t, c, "3")
 	w := c.Watch(port, c.Servers()...)
@@ -105,7 +105,7 @@ func TestMigrationFaults(t *testing.T) {
 			}
 			ok := t.Run(fault.name+", when "+step.name, func(t *testing.T) {
 				if fault.root && !root {
-					t.Skip("needs root, to cut links")
+					t.Skip("requires root to cut links")
 				}
 				j := depart(t, c)
 				j.await(step.at)
@@ -118,7 +118,7 @@ func TestMigrationFaults(t *testing.T) {
 				r := j.over(w)
 				t.Logf("from %s to %s: %q, boot %s", j.from.Name, j.to.Name, r.GetFailure(), lastBoot(t, w))
 				if now := lastBoot(t, w); fault.there && r.GetFailure() != "" && now != boot {
-					t.Errorf("it stayed on %s, and was restarted: boot %s, then %s", j.from.Name, boot, now)
+					t.Errorf("machine stayed on %s but was restarted: boot %s, then %s", j.from.Name, boot, now)
 				}
 				clocksInOrder(t, w)
 			})
@@ -129,8 +129,8 @@ func TestMigrationFaults(t *testing.T) {
 	}
 }
 
-// depart gives the order to migrate: to the server that leads, if it can, so that
-// the link that is cut is the one to the leader, too.
+// startMigration requests a migration. It prefers the leader as the target, so that cutting the
+// link also separates the source from the leader.
 func depart(t *testing.T, c *harness.Cluster) *journey {
 	t.Helper()
 	for _, s := range c.Servers() {
@@ -152,7 +152,7 @@ func depart(t *testing.T, c *harness.Cluster) *journey {
 	return j
 }
 
-// await looks all the time until the migration has come to a step, or is over.
+// await polls until the migration reaches a step or ends.
 func (j *journey) await(at func(*argonv1.Machine, *argonv1.Volume) bool) {
 	j.c.T.Helper()
 	deadline := time.Now().Add(harness.Timeout)
@@ -166,11 +166,11 @@ func (j *journey) await(at func(*argonv1.Machine, *argonv1.Volume) bool) {
 			return
 		}
 	}
-	j.c.T.Fatal("the migration does not get anywhere")
+	j.c.T.Fatal("timed out waiting for the migration step")
 }
 
-// over waits until the migration is over and one copy of the machine counts, and
-// returns how it ended.
+// awaitEnd waits until the migration has ended and exactly one guest is counting, and returns the
+// migration report.
 func (j *journey) over(w *harness.Watcher) (r *argonv1.MigrationReport) {
 	j.c.T.Helper()
 	var alive *devcluster.Server
@@ -179,7 +179,7 @@ func (j *journey) over(w *harness.Watcher) (r *argonv1.MigrationReport) {
 			alive = s
 		}
 	}
-	j.c.Eventually("the migration is over", func() bool {
+	j.c.Eventually("the migration has ended", func() bool {
 		v, err := j.c.Machine(alive, machine)
 		r = v.GetMachine().GetAssignment().GetLastMigration()
 		return err == nil && v.GetMachine().GetAssignment().GetMigration() == nil && r.GetId() == j.id
@@ -190,46 +190,46 @@ func (j *journey) over(w *harness.Watcher) (r *argonv1.MigrationReport) {
 	return r
 }
 
-// refuseMigrations asks for migrations that can't be, and gives one up.
+// refuseMigrations checks that invalid migrations are rejected, and cancels a valid one.
 func refuseMigrations(t *testing.T, c *harness.Cluster) {
 	from := c.ByName(c.Running(c.S(1), machine))
 	other := c.Other(from.Name)
 	third := c.Other(from.Name, other.Name)
 	for _, r := range []struct{ says, to string }{
-		{"it runs there already", from.Name},
+		{"the machine is already running there", from.Name},
 		{`server "nowhere" does not exist`, "nowhere"},
 	} {
 		if line := c.ArgonFails(other, "machine", "migrate", machine, "--to", r.to); !strings.Contains(line, r.says) {
-			t.Errorf("to %s: %s", r.to, line)
+			t.Errorf("migrate to %s: %s", r.to, line)
 		}
 	}
 	if line := c.ArgonFails(other, "machine", "migrate", machine, "--cancel"); !strings.Contains(line, "is not being migrated") {
-		t.Errorf("the end of none: %s", line)
+		t.Errorf("cancel without a migration: %s", line)
 	}
 	c.Argon(other, "server", "drain", third.Name, "--yes")
 	if line := c.ArgonFails(other, "machine", "migrate", machine, "--to", third.Name); !strings.Contains(line, "drained") {
-		t.Errorf("to a drained server: %s", line)
+		t.Errorf("migrate to a drained server: %s", line)
 	}
 	c.Argon(other, "server", "activate", third.Name)
 	c.Argon(other, "machine", "create", "stopped", "--image", "tiny", "--memory", "64MiB", "--stopped")
-	if line := c.ArgonFails(other, "machine", "migrate", "stopped"); !strings.Contains(line, "does not run") {
-		t.Errorf("a stopped machine: %s", line)
+	if line := c.ArgonFails(other, "machine", "migrate", "stopped"); !strings.Contains(line, "is not running") {
+		t.Errorf("migrate a stopped machine: %s", line)
 	}
 	c.Argon(other, "machine", "rm", "stopped")
 
-	// Two orders, one after the other: the second is told of the first, which is
-	// given up, or was faster.
+	// A second request is rejected while the first is in progress, unless the first has already
+	// finished. The migration is then cancelled.
 	c.Argon(other, "machine", "migrate", machine, "--to", other.Name, "--no-wait")
 	if out, err := other.Exec(t.Context(), "machine", "migrate", machine, "--to", third.Name); err == nil {
-		t.Logf("the first order was carried out before the second was given:\n%s", out)
-	} else if !strings.Contains(err.Error(), "is being migrated to server "+other.Name) {
-		t.Errorf("a second order: %v", err)
+		t.Logf("the first migration finished before the second request:\n%s", out)
+	} else if !strings.Contains(err.Error(), "is already being migrated to server "+other.Name) {
+		t.Errorf("second migration request: %v", err)
 	}
 	if out, err := other.Exec(t.Context(), "machine", "migrate", machine, "--cancel"); err != nil && !strings.Contains(err.Error(), "too late") &&
 		!strings.Contains(err.Error(), "is not being migrated") {
-		t.Errorf("cancelled: %v\n%s", err, out)
+		t.Errorf("cancel migration: %v\n%s", err, out)
 	}
-	c.Eventually("no migration is under way", func() bool {
+	c.Eventually("no migration is in progress", func() bool {
 		m, err := c.Machine(other, machine)
 		return err == nil && m.GetMachine().GetAssignment().GetMigration() == nil
 	})

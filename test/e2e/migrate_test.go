@@ -14,20 +14,20 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-var moves = flag.Int("moves", 3, "how often TestMigrate moves its machine")
+var moves = flag.Int("moves", 3, "number of migrations in TestMigrate")
 
-// A machine that counts and hashes its disk goes round the servers while it runs,
-// and daemons are replaced in between: it is never restarted, the count never goes
-// back, and each block is what was written to it.
+// TestMigrate live-migrates a machine that counts and hashes its disk from server to server, and
+// restarts daemons in between. The guest must never restart, its count must never decrease, and
+// every block must read back as written.
 func TestMigrate(t *testing.T) {
 	t.Parallel()
-	// A daemon that is replaced has a lease's time to return, on any machine.
+	// Use a long lease so that a daemon restarts in time even on a slow host.
 	c := harness.Up(t, devcluster.Options{Servers: 3, Settings: &argonv1.Settings{Lease: durationpb.New(30 * time.Second)}})
 	home := counting(t, c, "2", "--disk", harness.HasherDisk)
 	w := c.Watch(port, c.Servers()...)
 	counts(c, w, 5)
 	boot, h := lastBoot(t, w), c.Hash(home, machine, port)
-	// It is given a disk and a card while it runs, which go round with it.
+	// Hot-plug a disk and a NIC, which must migrate with the machine.
 	first := c.Other(home.Name)
 	c.Argon(first, "volume", "create", "extra", "--size", "16MiB")
 	c.Argon(first, "machine", "set", machine, "--attach", "extra", "--networks", "2")
@@ -36,23 +36,23 @@ func TestMigrate(t *testing.T) {
 	con.Hear("disk 48")
 	before := h.Now()
 	var all []harness.Move
-	ups := []time.Duration{before.Up} // before the first move, and after each
+	ups := []time.Duration{before.Up} // guest uptime before the first migration and after each
 	for n := range *moves {
 		next := c.S((slices.Index(c.Servers(), home)+1)%3 + 1)
 		all = append(all, c.Migrate(c.S(n%3+1), machine, next))
 		home = next
 		now := h.Now()
-		c.Eventually("the guest hashes on", func() bool { return h.Now().Blocks > now.Blocks+16 })
+		c.Eventually("the guest keeps hashing", func() bool { return h.Now().Blocks > now.Blocks+16 })
 		counts(c, w, 5)
 		if now = h.Now(); now.Wrong > 0 || now.Up < before.Up {
-			t.Fatalf("after %d moves: %+v, before the last one %+v", n+1, now, before)
+			t.Fatalf("after %d migrations: %+v; before the last one: %+v", n+1, now, before)
 		}
 		before, ups = now, append(ups, now.Up)
 		if now := lastBoot(t, w); now != boot {
-			t.Fatalf("the guest was restarted by move %d: boot %s, then %s", n+1, boot, now)
+			t.Fatalf("migration %d restarted the guest: boot %s, then %s", n+1, boot, now)
 		}
 		oneCopy(c)
-		// The next move is while what this server missed is being copied to it.
+		// The next migration then overlaps with the resync of this server's replica.
 		replaceDaemon(c, c.S(n%3+1), func(s *devcluster.Server) error { return s.Reload() })
 	}
 	c.Healthy(home, machine)
@@ -61,16 +61,16 @@ func TestMigrate(t *testing.T) {
 	con.Hear("42 is what it says")
 	con.Hear("moves along\r\n")
 	con.Hear("goes on\r\n")
-	// The guest lets go of both; the disk is another's then.
+	// After the guest releases both devices, another machine can use the disk.
 	c.Argon(home, "machine", "set", machine, "--detach", "extra", "--networks", "1")
 	con.Say("while [ -b /dev/vdb ] || ifconfig eth1 2>/dev/null; do sleep 1; done; echo let go of $((6 * 9))\n")
 	con.Hear("let go of 54")
-	c.Eventually("its disk is free", func() bool { return !strings.Contains(c.Argon(home, "machine", "show", machine), "extra") })
+	c.Eventually("the disk is detached", func() bool { return !strings.Contains(c.Argon(home, "machine", "show", machine), "extra") })
 	c.Argon(home, "machine", "create", "next", "--volume", "extra", "--stopped")
 	counts(c, w, 5)
 	blocks := h.Blocks()
 	for i, m := range all {
-		t.Logf("it stood still for %v, by QEMU for %v; by the guest's clock a block took %v at most; %v from the order until it went on",
+		t.Logf("paused for %v (%v according to QEMU); slowest block took %v by the guest's clock; %v from request to resume",
 			m.Still.Round(time.Millisecond), m.QEMU, harness.Longest(blocks, ups[i], ups[i+1]), m.Took.Round(time.Millisecond))
 	}
 	t.Logf("%d blocks were hashed", before.Blocks)

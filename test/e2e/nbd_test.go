@@ -11,15 +11,14 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// Clients that others wrote use a replicated volume on a server that has a
-// replica and on one that has none: fio writes, trims and flushes at random and
-// reads all again, qemu-img copies images there and back, libnbd finds what the
-// protocol's document promises.
+// TestClients runs third-party NBD clients against a replicated volume, on a server with a replica
+// and on one without. fio writes, trims and flushes at random and verifies the data, qemu-img
+// copies images in both directions, and libnbd checks conformance to the protocol specification.
 func TestClients(t *testing.T) {
 	t.Parallel()
 	for name, pkg := range map[string]string{"fio": "fio", "nbdsh": "python3-libnbd", "nbdinfo": "libnbd-bin", "qemu-img": "qemu-utils"} {
 		if _, err := exec.LookPath(name); err != nil {
-			t.Skipf("needs %s, of the package %s", name, pkg)
+			t.Skipf("requires %s (package %s)", name, pkg)
 		}
 	}
 	c := clusters.Get(t, harness.Loopback)
@@ -40,7 +39,7 @@ func TestClients(t *testing.T) {
 	u := use(c, near, "data")
 	defer u.end()
 	if u.Size != 80<<20 {
-		t.Errorf("a connection after two times 8 MiB of growth is told %d bytes", u.Size)
+		t.Errorf("export size is %d bytes after growing twice by 8 MiB, want 80 MiB", u.Size)
 	}
 	c.Healthy(near, "data")
 }
@@ -70,7 +69,7 @@ func qemuImg(t *testing.T, uri string) {
 	run(t, "qemu-img", "compare", in, out)
 }
 
-// libnbd asks for what only a protocol's letter says.
+// libnbd checks edge cases of the NBD specification.
 func libnbd(t *testing.T, uri string) {
 	t.Helper()
 	run(t, "sh", "-c", `PATH=/usr/bin:/bin exec nbdsh -u "$1" -c "$2"`, "sh", uri, `
@@ -99,7 +98,7 @@ assert h.pread(2048, 0) == bytes(2048)
 `)
 }
 
-// sizeOf is what nbdinfo says.
+// sizeOf returns the export size reported by nbdinfo.
 func sizeOf(t *testing.T, uri string) int64 {
 	t.Helper()
 	var info struct {

@@ -8,9 +8,9 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// Two machines on two servers are in a network: each gets its address, and finds the other
-// by its name. One moves, and its connections go on; then its server dies, and the name and
-// the address answer from another.
+// TestNetwork puts two machines on different servers in one network. Each gets its address and
+// resolves the other by name. Connections survive a migration, and the name and address keep
+// working after a failover.
 func TestNetwork(t *testing.T) {
 	t.Parallel()
 	c := clusters.Get(t, harness.Namespaces)
@@ -27,19 +27,19 @@ func TestNetwork(t *testing.T) {
 		t.Fatalf("both machines are on %s", on)
 	}
 	con := c.Console(s, "db")
-	con.Hear("built-in shell") // what is typed before is lost
+	con.Hear("built-in shell") // earlier input would be lost
 	con.Hear("db has address 10.77.0.")
-	con.Say(`at() { nslookup $1 | sed -n '/^Name/,$s/^Address: //p'; }` + "\n") // its other programs find no names
+	con.Say(`at() { nslookup $1 | sed -n '/^Name/,$s/^Address: //p'; }` + "\n") // the guest's other tools cannot resolve names
 	con.Say(`ask() { printf 'GET / HTTP/1.0\r\n\r\n' | nc $(at $1) 80; }` + "\n")
 	con.Say("until ask web | grep boot; do sleep 1; done; echo found $((6 * 7))\n")
 	con.Hear("found 42")
-	// Its server leads it out, with its own address.
+	// Outbound traffic is masqueraded behind the server's address.
 	con.Say("ping -c 1 10.90.0.254 && echo outside $((6 * 8))\n")
 	con.Hear("outside 48")
 
 	counts(c, w, 5)
 
-	// A connection outlives the way to another server.
+	// A connection survives a live migration.
 	there := c.Console(s, "web")
 	there.Hear("web has address 10.77.0.")
 	there.Say("sleep 10000 | nc -l -p 7 >/got & echo listens $((6 * 3))\n")
@@ -62,19 +62,19 @@ func TestNetwork(t *testing.T) {
 	con.Hear("again 54")
 }
 
-// hostInLAN has a machine in a network that is there without Argon. A host there holds a
-// connection to it while it moves.
+// hostInLAN puts a machine in a bridged network. An external host keeps a connection to the machine
+// across a migration.
 func hostInLAN(t *testing.T, c *harness.Cluster, s, next *devcluster.Server) {
 	t.Helper()
 	c.Argon(s, "network", "create", "office", "--bridge", devcluster.LANBridge)
 	c.Argon(s, "machine", "create", "desk", "--image", "tiny", "--memory", "128MiB", "--network", "office", "--on", s.Name)
 	con := c.Console(s, "desk")
 	con.Hear("built-in shell")
-	con.Say("ifconfig eth0 10.91.0.5 netmask 255.255.255.0\n") // nobody there gives it an address
+	con.Say("ifconfig eth0 10.91.0.5 netmask 255.255.255.0\n") // the network has no DHCP server
 	con.Say("sleep 10000 | nc -l -p 7 >/got & echo listens $((6 * 3))\n")
 	con.Hear("listens 18")
 	var conn net.Conn
-	c.Eventually("the machine answers in the LAN", func() (ok bool) {
+	c.Eventually("the machine responds on the LAN", func() (ok bool) {
 		var err error
 		conn, err = c.DialContext(t.Context(), "tcp", "10.91.0.5:7")
 		return err == nil
@@ -87,7 +87,7 @@ func hostInLAN(t *testing.T, c *harness.Cluster, s, next *devcluster.Server) {
 	con.Say("until grep still /got; do sleep 1; done; echo arrived $((6 * 7))\n")
 	con.Hear("arrived 42")
 
-	// It gets a second card while it runs, and loses it.
+	// Hot-plug and unplug a second NIC.
 	c.Argon(s, "machine", "network", "add", "desk", "shop,ip=10.77.0.9")
 	con.Say("until [ -d /sys/class/net/eth1 ]; do sleep 1; done; ifconfig eth1 up; udhcpc -i eth1 -s /lease -q; ifconfig eth1\n")
 	con.Hear("addr:10.77.0.9")
@@ -95,16 +95,15 @@ func hostInLAN(t *testing.T, c *harness.Cluster, s, next *devcluster.Server) {
 	con.Say("while [ -d /sys/class/net/eth1 ]; do sleep 1; done; echo gone $((6 * 6))\n")
 	con.Hear("gone 36")
 
-	// Once it is stopped it can go into another network than its first: here that which a
-	// cluster begins with.
+	// The first NIC of a stopped machine can change networks, here to the default network.
 	c.Argon(s, "machine", "stop", "desk", "--force")
 	c.Argon(s, "machine", "set", "desk", "--network", "default")
 	c.Argon(s, "machine", "start", "desk")
 	c.Console(s, "desk").Hear("desk has address 10.128.")
 }
 
-// managedLAN has a machine in a network that is there without Argon, which gives it its address
-// all the same. Others there reach it, and it keeps that while it moves.
+// managedLAN puts a machine in a bridged network whose addresses Argon assigns. External hosts can
+// reach the machine, and it keeps its address across a migration.
 func managedLAN(t *testing.T, c *harness.Cluster, s, next *devcluster.Server) {
 	t.Helper()
 	c.Argon(s, "machine", "rm", "desk", "--force")
@@ -116,8 +115,8 @@ func managedLAN(t *testing.T, c *harness.Cluster, s, next *devcluster.Server) {
 	con := c.Console(s, "desk")
 	con.Hear("desk has address 10.91.0.20")
 	answers := func() bool { return c.Answers("10.91.0.20:80") }
-	c.Eventually("the machine answers in the LAN", answers)
+	c.Eventually("the machine responds on the LAN", answers)
 	c.Migrate(s, "desk", next)
-	c.Eventually("the machine answers in the LAN from another server", answers)
+	c.Eventually("the machine responds on the LAN from another server", answers)
 	c.Argon(s, "machine", "rm", "desk", "chair", "--force")
 }

@@ -9,10 +9,10 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// bridged waits until so many servers have made their bridge.
+// awaitBridges waits until n servers have created their bridge.
 func bridged(c *harness.Cluster, s *devcluster.Server, n int) {
 	c.T.Helper()
-	c.Eventually("servers have made their bridges", func() bool {
+	c.Eventually("the servers have created their bridges", func() bool {
 		res, err := client.Call(c.T.Context(), c.API(s).Networks.GetNetwork, &argonv1.GetNetworkRequest{Name: "office"})
 		if problems := res.GetNetwork().GetProblems(); len(problems) > 0 {
 			c.T.Fatal(problems)
@@ -21,9 +21,9 @@ func bridged(c *harness.Cluster, s *devcluster.Server, n int) {
 	})
 }
 
-// The only network card of each server becomes a part of a bridge: the cluster goes on, and a
-// machine is in the network that the servers are in. Without that network the card is as it was,
-// and so it is after a server's daemon was killed.
+// TestNetworkNIC adds each server's only NIC to a bridge. The cluster must keep working, and a
+// machine must be reachable in the servers' network. The NIC is restored when the network is
+// removed, and after a server's daemon is killed.
 func TestNetworkNIC(t *testing.T) {
 	t.Parallel()
 	c := harness.Up(t, devcluster.Options{Servers: 3, Netns: true})
@@ -34,8 +34,8 @@ func TestNetworkNIC(t *testing.T) {
 	c.Argon(s, "machine", "create", "desk", "--image", "tiny", "--memory", "128MiB", "--network", "office,ip=10.90.0.99", "--on", c.S(2).Name)
 	home := c.ByName(c.Running(s, "desk"))
 	answers := func() bool { return c.Answers("10.90.0.99:80") }
-	c.Eventually("the machine answers in the servers' network", answers)
+	c.Eventually("the machine responds in the servers' network", answers)
 	must(t, home.Kill(t.Context()))
 	c.Running(s, "desk", home.Name)
-	c.Eventually("the machine answers from another server", answers)
+	c.Eventually("the machine responds from another server", answers)
 }

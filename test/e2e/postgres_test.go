@@ -16,10 +16,10 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-var databaseKills = flag.Int("database-kills", 2, "how often the server of the database that is a program is killed")
+var databaseKills = flag.Int("database-kills", 2, "number of times to kill the server that runs the database app")
 
-// PostgreSQL runs as the only copy of a program, at an address that follows it. Its server is
-// killed again and again: every COMMIT that was confirmed is there, and there were never two of it.
+// PostgreSQL runs as a singleton app behind a floating IP, and its server is killed repeatedly.
+// Every acknowledged COMMIT must survive, and two instances must never run at once.
 func TestPostgres(t *testing.T) {
 	t.Parallel()
 	archive := harness.PostgresImage(t)
@@ -31,7 +31,7 @@ func TestPostgres(t *testing.T) {
 	c.Argon(s, "floating-ip", "create", "site-db", "--network", "office", "--ip", "10.91.0.50", "--to", "db:5432")
 
 	db := &database{t: t, c: c, url: "postgres://postgres@10.91.0.50/postgres"}
-	db.until("the database answers at its address", func(ctx context.Context, conn *pgx.Conn) error {
+	db.until("the database responds at its floating IP", func(ctx context.Context, conn *pgx.Conn) error {
 		_, err := conn.Exec(ctx, "CREATE TABLE IF NOT EXISTS t (n bigint PRIMARY KEY)")
 		return err
 	})
@@ -43,17 +43,17 @@ func TestPostgres(t *testing.T) {
 		must(t, err)
 		home := c.ByName(v.GetInstances()[0].GetServerName())
 		before := db.confirmed.Load()
-		c.Eventually("some transactions are confirmed", func() bool { return db.confirmed.Load() > before+100 })
+		c.Eventually("transactions are committed", func() bool { return db.confirmed.Load() > before+100 })
 		must(t, home.Kill(t.Context()))
 		s = c.Other(home.Name)
 		killed := db.confirmed.Load()
-		c.Eventually("it goes on elsewhere", func() bool { return db.confirmed.Load() > killed+100 })
+		c.Eventually("commits resume on another server", func() bool { return db.confirmed.Load() > killed+100 })
 		must(t, home.Start(t.Context()))
 		c.Healthy(s, "dbdata")
 	}
 }
 
-// oneDatabase looks until the test ends whether two databases run on the same data.
+// watchSingleDatabase checks until the test ends that two databases never run on the same data.
 func oneDatabase(t *testing.T) {
 	ended := make(chan struct{})
 	looked := make(chan int)
@@ -66,19 +66,20 @@ func oneDatabase(t *testing.T) {
 			case <-time.After(20 * time.Millisecond):
 			}
 			if pids := postmasters(); len(pids) > 1 {
-				t.Errorf("there are %d databases: processes %v", len(pids), pids)
+				t.Errorf("got %d running databases (PIDs %v), want at most 1", len(pids), pids)
 			}
 		}
 	}()
 	t.Cleanup(func() {
 		close(ended)
 		if n := <-looked; n < 100 {
-			t.Errorf("it was looked %d times only", n)
+			t.Errorf("checked only %d times, want at least 100", n)
 		}
 	})
 }
 
-// postmasters are the processes of databases that live, without those that they have just made.
+// postmasters returns the PIDs of live PostgreSQL main processes, excluding children that they have
+// just forked.
 func postmasters() (pids []string) {
 	parents := map[string]string{}
 	all, _ := filepath.Glob("/proc/[0-9]*")

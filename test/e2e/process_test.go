@@ -12,8 +12,8 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// The daemon dies; the guard starts it again, and the guest never notices more
-// than a disk that waits.
+// daemonIsKilled kills the daemon. The supervisor restarts it, and the guest notices only a disk
+// stall.
 func daemonIsKilled(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	w := c.Watch(port, home)
 	counts(c, w, 5)
@@ -23,7 +23,7 @@ func daemonIsKilled(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 		before, err := home.PIDs(devcluster.Daemon)
 		must(t, err)
 		must(t, home.Kill(t.Context(), devcluster.Daemon))
-		c.Eventually("the guard starts the daemon again", func() bool {
+		c.Eventually("the supervisor restarts the daemon", func() bool {
 			now, err := home.PIDs(devcluster.Daemon)
 			return err == nil && len(now) == 1 && now[0] != before[0]
 		})
@@ -33,13 +33,13 @@ func daemonIsKilled(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 		t.Errorf("the guest was restarted: boot %s, then %s", boot, now)
 	}
 	if now := guestPIDs(t, home); !slices.Equal(now, guest) {
-		t.Errorf("the guest's process was %v, is %v", guest, now)
+		t.Errorf("guest PIDs changed from %v to %v", guest, now)
 	}
 	c.Healthy(home, machine)
 }
 
-// The guard dies: guests and daemon must not live on without it, since nobody
-// would end them with the lease.
+// supervisorIsKilled kills the supervisor. The guests and the daemon must not outlive it, because
+// nothing would fence them when the lease expires.
 func guardIsKilled(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	other := c.Other(home.Name)
 	w := c.Watch(port, other)
@@ -52,14 +52,14 @@ func guardIsKilled(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	must(t, home.Start(t.Context()))
 }
 
-// The daemon hangs for longer than the lease: the guard ends the guest before
-// it starts elsewhere.
+// daemonHangs pauses the daemon for longer than the lease. The supervisor fences the guest before
+// it starts on another server.
 func daemonHangs(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	hangs(t, c, home, devcluster.Daemon)
 }
 
-// The guard hangs while the server is cut off: the daemon ends the guest in its
-// place, before it starts elsewhere.
+// supervisorHangs pauses the supervisor, which cuts the server off. The daemon fences the guest
+// instead, before it starts on another server.
 func guardHangs(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	hangs(t, c, home, devcluster.Supervisor)
 }
@@ -78,9 +78,9 @@ func hangs(t *testing.T, c *harness.Cluster, home *devcluster.Server, part devcl
 	counts(c, w, 5)
 }
 
-// A whole server stands still for longer than the lease, guard and guest too,
-// and goes on as if nothing had been: its guest must not write to the disk
-// that another server holds by then.
+// serverPauses pauses a whole server, including its supervisor and guest, for longer than the
+// lease, and then resumes it. Its guest must not write to the volume, which has a new primary by
+// then.
 func serverPauses(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	other := c.Other(home.Name)
 	w := c.Watch(port, other)
@@ -94,8 +94,8 @@ func serverPauses(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	counts(c, w, 5)
 }
 
-// A server is stopped in order, as when its host is rebooted: its machine goes
-// elsewhere and runs on, and the server takes machines again once it is back.
+// serverStops shuts a server down gracefully, as on a host reboot. Its machine migrates without
+// restarting, and the server accepts machines again once it is back.
 func serverStops(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	other := c.Other(home.Name)
 	w := c.Watch(port, other)
@@ -103,14 +103,14 @@ func serverStops(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	boot := lastBoot(t, w)
 	must(t, home.Stop(t.Context()))
 	if on := c.Running(other, machine, home.Name); on == home.Name {
-		t.Errorf("it is still on %s", on)
+		t.Errorf("the machine is still on %s", on)
 	}
 	counts(c, w, 5)
 	if now := lastBoot(t, w); now != boot {
 		t.Errorf("the guest was restarted: boot %s, then %s", boot, now)
 	}
 	must(t, home.Start(t.Context()))
-	c.Eventually(home.Name+" takes machines again", func() bool {
+	c.Eventually(home.Name+" accepts machines again", func() bool {
 		list, err := client.Call(t.Context(), c.API(other).Servers.ListServers, &argonv1.ListServersRequest{})
 		must(t, err)
 		for _, v := range list.GetServers() {
@@ -122,8 +122,8 @@ func serverStops(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	})
 }
 
-// The only server stops: its guest is shut down, not cut off, and its machine
-// starts again with the server.
+// When the only server stops, its guest is shut down gracefully instead of being killed, and the
+// machine starts again with the server.
 func TestOnlyServerStops(t *testing.T) {
 	t.Parallel()
 	c := harness.Up(t, devcluster.Options{Servers: 1})
@@ -134,14 +134,13 @@ func TestOnlyServerStops(t *testing.T) {
 	con := c.Console(home, machine)
 	con.Hear("boot, counter was 0")
 	must(t, home.Stop(t.Context()))
-	// The last that its kernel says when it has shut down; one that is cut off says
-	// nothing.
+	// This is the kernel's last message in a clean shutdown. A killed guest prints nothing.
 	con.Hear("reboot: Power down")
 	log, err := os.ReadFile(home.LogPath())
 	must(t, err)
-	// It had ended before the daemon did: nobody cut it off.
-	asked, ended, left := strings.Index(string(log), "machines that did not move are shut down"),
-		strings.Index(string(log), "a process has ended"), strings.Index(string(log), "does not lead the cluster any more")
+	// The guest exited before the daemon did, so it was not killed.
+	asked, ended, left := strings.Index(string(log), "shutting down remaining machines"),
+		strings.Index(string(log), "process exited"), strings.Index(string(log), "no longer cluster leader")
 	if asked < 0 || ended < asked || left < ended {
 		t.Errorf("the guest was not shut down:\n%s", log)
 	}
@@ -153,7 +152,7 @@ func TestOnlyServerStops(t *testing.T) {
 	counts(c, w, 5)
 }
 
-// Only QEMU dies: the machine starts again on the same server.
+// guestIsKilled kills only QEMU. The machine restarts on the same server.
 func guestIsKilled(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	w := c.Watch(port, home)
 	counts(c, w, 5)

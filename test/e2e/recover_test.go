@@ -12,9 +12,9 @@ import (
 	"github.com/argon-cluster/argon/test/soak"
 )
 
-// Two of three voters are lost, with all that was written on the third one as well.
-// That one goes on by itself. The others are refused when they come back, until one
-// rejoins with its replica. Then the catalog is restored from a backup.
+// Two of three voters are lost, and the third has all written data. The survivor is recovered as
+// the only voter. The others are rejected when they return, until one rejoins with its replica.
+// Finally the catalog is restored from a backup.
 func TestMostVotersAreLost(t *testing.T) {
 	t.Parallel()
 	c := harness.Up(t, devcluster.Options{Servers: 3})
@@ -29,24 +29,24 @@ func TestMostVotersAreLost(t *testing.T) {
 
 	must(t, back.Kill(t.Context()))
 	must(t, gone.Kill(t.Context()))
-	if said := c.ArgonFails(left, "cluster", "recover", "--yes", name); !strings.Contains(said, "another server uses the directory") {
-		t.Errorf("recovery of a server that runs: %s", said)
+	if said := c.ArgonFails(left, "cluster", "recover", "--yes", name); !strings.Contains(said, "another server is using the directory") {
+		t.Errorf("recover on a running server: %s", said)
 	}
 	must(t, left.Stop(t.Context()))
 	if said := c.ArgonFails(left, "cluster", "recover", "--yes", "another"); !strings.Contains(said, "not confirmed") {
-		t.Errorf("recovery of a cluster of another name: %s", said)
+		t.Errorf("recover with the wrong cluster name: %s", said)
 	}
 	out, err := left.Command(t.Context(), "cluster", "recover", "--yes", name).CombinedOutput()
 	must(t, err)
-	for _, says := range []string{"they have 3 servers (s1, s2, s3), 1 volume, 0 machines", "the only voter"} {
+	for _, says := range []string{"they contain 3 servers (s1, s2, s3), 1 volume, 0 machines", "the only voter"} {
 		if !strings.Contains(string(out), says) {
-			t.Errorf("recover does not say %q:\n%s", says, out)
+			t.Errorf("recover output does not contain %q:\n%s", says, out)
 		}
 	}
 	must(t, left.Start(t.Context()))
 	answers(c, left)
 	holds(t, c, left, l)
-	writeSome(t, c, left, l) // what the others never saw
+	writeSome(t, c, left, l) // writes that the other servers never saw
 
 	refused(t, c, back, gone)
 	rejoin(c, left, back)
@@ -62,13 +62,13 @@ func TestMostVotersAreLost(t *testing.T) {
 	must(t, left.Start(t.Context()))
 	answers(c, left)
 	if out := c.Argon(left, "volume", "ls"); !strings.Contains(out, "data") || strings.Contains(out, "later") {
-		t.Errorf("the restored catalog has\n%s", out)
+		t.Errorf("volumes in the restored catalog:\n%s", out)
 	}
 	holds(t, c, left, l)
 	refused(t, c, back)
 }
 
-// writeSome writes a volume on a server, and flushes it.
+// writeSome writes to the volume "data" through a server and flushes it.
 func writeSome(t *testing.T, c *harness.Cluster, s *devcluster.Server, l *soak.Ledger) {
 	t.Helper()
 	u := use(c, s, "data")
@@ -78,7 +78,7 @@ func writeSome(t *testing.T, c *harness.Cluster, s *devcluster.Server, l *soak.L
 	w.stop()
 }
 
-// holds reads it there.
+// verifyData checks the volume "data", read through a server, against the ledger.
 func holds(t *testing.T, c *harness.Cluster, s *devcluster.Server, l *soak.Ledger) {
 	t.Helper()
 	u := use(c, s, "data")
@@ -90,32 +90,32 @@ func holds(t *testing.T, c *harness.Cluster, s *devcluster.Server, l *soak.Ledge
 
 func answers(c *harness.Cluster, s *devcluster.Server) {
 	c.T.Helper()
-	c.Eventually(s.Name+" serves", func() bool {
+	c.Eventually(s.Name+" is ready", func() bool {
 		res, err := c.Status(s)
 		return err == nil && res.GetState() == argonv1.ClusterState_CLUSTER_STATE_READY
 	})
 }
 
-// refused starts servers, which end by themselves, for good.
+// expectRejected starts servers and checks that they exit and refuse to start again.
 func refused(t *testing.T, c *harness.Cluster, all ...*devcluster.Server) {
 	t.Helper()
 	for _, s := range all {
 		if err := s.Start(t.Context()); err != nil {
-			t.Logf("%s: %v", s.Name, err) // it may find out before it answers
+			t.Logf("%s: %v", s.Name, err) // the server may be rejected before it responds
 		}
 	}
 	for _, s := range all {
-		c.Eventually(s.Name+" has ended", func() bool {
+		c.Eventually(s.Name+" has exited", func() bool {
 			pids, err := s.PIDs(devcluster.Supervisor)
 			return err == nil && len(pids) == 0
 		})
 		if err := s.Start(t.Context()); err == nil || !strings.Contains(err.Error(), "recovered without this server") {
-			t.Errorf("%s was started again: %v", s.Name, err)
+			t.Errorf("restart %s: got %v, want a rejection", s.Name, err)
 		}
 	}
 }
 
-// rejoin brings one back.
+// rejoin rejoins server s to the cluster through server at.
 func rejoin(c *harness.Cluster, at, s *devcluster.Server) {
 	c.T.Helper()
 	token, err := client.Call(c.T.Context(), c.API(at).Cluster.CreateToken, &argonv1.CreateTokenRequest{})

@@ -13,8 +13,8 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// A program that copies its data to its other copies itself, etcd, has a local volume for each. It
-// goes on without one of their servers, and has all three again when that is back.
+// An app that replicates its own data (etcd) has a local volume per instance. It keeps working
+// while one server is down, and has all three instances again when that server returns.
 func TestReplicatingApp(t *testing.T) {
 	t.Parallel()
 	c := clusters.Get(t, harness.Namespaces)
@@ -51,7 +51,7 @@ func TestReplicatingApp(t *testing.T) {
 	must(t, c.S(3).Kill(t.Context()))
 	write()
 	must(t, c.S(3).Start(t.Context()))
-	c.Eventually("all copies are well again", func() bool {
+	c.Eventually("all instances are healthy again", func() bool {
 		v, err := c.ProgramView(s, "kv")
 		return err == nil && v.GetHealthy() == 3
 	})
@@ -59,6 +59,6 @@ func TestReplicatingApp(t *testing.T) {
 	all, err := client.Get(t.Context(), "key/", clientv3.WithPrefix(), clientv3.WithCountOnly())
 	must(t, err)
 	if int(all.Count) != written {
-		t.Errorf("of %d keys that were written there are %d", written, all.Count)
+		t.Errorf("wrote %d keys, found %d", written, all.Count)
 	}
 }

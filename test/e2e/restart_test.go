@@ -13,12 +13,12 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// Every daemon of a cluster is replaced, one after the other, first in order, as
-// an upgrade does, then by SIGKILL, while a guest writes: its process and its
-// uptime go on, its console comes back by itself, its port too.
+// Every daemon is restarted in turn while a guest writes, both gracefully, as in an upgrade, and
+// with SIGKILL. The guest keeps its process and uptime, and its console and published port
+// reconnect automatically.
 func TestEveryDaemonRestarts(t *testing.T) {
 	t.Parallel()
-	// A daemon that was killed has a lease's time to return, on any machine.
+	// A killed daemon must return within the lease, so use a long one for slow hosts.
 	c := harness.Up(t, devcluster.Options{Servers: 3, Settings: &argonv1.Settings{Lease: durationpb.New(30 * time.Second)}})
 	home := counting(t, c, "2")
 	other := c.Other(home.Name)
@@ -29,7 +29,7 @@ func TestEveryDaemonRestarts(t *testing.T) {
 	con.Hear("boot, counter was 0")
 
 	for how, restart := range map[string]func(*devcluster.Server) error{
-		"in order": func(s *devcluster.Server) error { return s.Reload() },
+		"graceful": func(s *devcluster.Server) error { return s.Reload() },
 		"killed":   func(s *devcluster.Server) error { return s.Kill(t.Context(), devcluster.Daemon) },
 	} {
 		for _, s := range c.Servers() {
@@ -44,10 +44,10 @@ func TestEveryDaemonRestarts(t *testing.T) {
 		t.Errorf("the guest was restarted: boot %s, then %s", boot, now)
 	}
 	if now := guestPIDs(t, home); !slices.Equal(now, guest) {
-		t.Errorf("the guest's process was %v, is %v", guest, now)
+		t.Errorf("guest PIDs changed from %v to %v", guest, now)
 	}
-	// What a server logs is read on any other; the last words of daemons are in it.
-	if log := c.Argon(other, "logs", home.Name, "-n", "0"); !strings.Contains(log, "the daemon has ended") || !strings.Contains(log, "msg=serving") {
+	// A server's log can be read from any other server, and it includes daemon exits.
+	if log := c.Argon(other, "logs", home.Name, "-n", "0"); !strings.Contains(log, "daemon exited") || !strings.Contains(log, "msg=serving") {
 		t.Errorf("the log of %s is %q", home.Name, log)
 	}
 	con.Say("echo $((6 * 7)) is what it says\n")
@@ -55,14 +55,14 @@ func TestEveryDaemonRestarts(t *testing.T) {
 	c.Healthy(other, machine)
 }
 
-// replaceDaemon waits until another daemon serves.
+// replaceDaemon calls restart and waits until a new daemon is ready.
 func replaceDaemon(c *harness.Cluster, s *devcluster.Server, restart func(*devcluster.Server) error) {
 	c.T.Helper()
 	before, err := s.PIDs(devcluster.Daemon)
 	must(c.T, err)
 	began := time.Now()
 	must(c.T, restart(s))
-	c.Eventually("another daemon serves on "+s.Name, func() bool {
+	c.Eventually("a new daemon is ready on "+s.Name, func() bool {
 		now, err := s.PIDs(devcluster.Daemon)
 		if err != nil || len(now) != 1 || slices.Equal(now, before) {
 			return false
@@ -70,5 +70,5 @@ func replaceDaemon(c *harness.Cluster, s *devcluster.Server, restart func(*devcl
 		res, err := c.Status(s)
 		return err == nil && res.GetState() == argonv1.ClusterState_CLUSTER_STATE_READY
 	})
-	c.T.Logf("%s: another daemon serves after %v", s.Name, time.Since(began).Round(time.Millisecond))
+	c.T.Logf("%s: new daemon ready after %v", s.Name, time.Since(began).Round(time.Millisecond))
 }

@@ -11,22 +11,22 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// A server that never votes does all that others do: machines and programs run there, move, fail over
-// and go on from checkpoints. But the cluster can't be changed from there, and no voter had to refuse
-// anything that its work needs.
+// A server without the vote role works like any other: machines and apps run there, migrate, fail
+// over and resume from checkpoints. The cluster cannot be changed from it, and no voter denies a
+// request that its work requires.
 func TestServerThatNeverVotes(t *testing.T) {
 	t.Parallel()
 	c := harness.Up(t, devcluster.Options{Servers: 4, Netns: true})
 	s, worker := c.S(1), c.S(4)
 	c.Argon(s, "server", "set", worker.Name, "--roles", "compute,store")
-	c.Eventually("its certificate confines it", func() bool {
-		return strings.Contains(logOf(t, worker), "this server's certificate was renewed")
+	c.Eventually("the server has a confined certificate", func() bool {
+		return strings.Contains(logOf(t, worker), "renewed server certificate")
 	})
 	replaceDaemon(c, worker, (*devcluster.Server).Reload)
 	refusals := func() (all []string) {
 		for _, voter := range c.Servers()[:3] {
 			for line := range strings.Lines(logOf(t, voter)) {
-				if strings.Contains(line, "refused at the catalog") {
+				if strings.Contains(line, "denied catalog request") {
 					all = append(all, voter.Name+": "+line)
 				}
 			}
@@ -38,15 +38,15 @@ func TestServerThatNeverVotes(t *testing.T) {
 	if home != worker {
 		c.Migrate(s, machine, worker)
 	}
-	early := refusals() // of what it had begun as one that may vote
+	early := refusals() // from work started while it still had the vote role
 	w := c.Watch(port, c.Servers()...)
 	counts(c, w, 3)
 	if out := c.Argon(worker, "machine", "ls"); !strings.Contains(out, machine) {
-		t.Errorf("it shows\n%s", out)
+		t.Errorf("machine ls on the confined server:\n%s", out)
 	}
 	for _, args := range [][]string{{"machine", "stop", machine}, {"token", "create"}, {"client", "create", "eve", t.TempDir() + "/eve"}, {"cluster", "backup", t.TempDir() + "/copy"}} {
 		if err := c.ArgonFails(worker, args...); !strings.Contains(err, "run the command on s1, s2 or s3") {
-			t.Errorf("argon %v says %q", args, err)
+			t.Errorf("argon %v: got %q", args, err)
 		}
 	}
 
@@ -57,7 +57,7 @@ func TestServerThatNeverVotes(t *testing.T) {
 	c.Argon(s, "secret", "set", "word", "--file", word)
 	c.Argon(s, "secret", "rotate-key")
 	c.Argon(s, "app", "run", "web", harness.Program(t), "--env-secret", "WORD=word", "--instances", "all", "--publish", "8081:80", "--memory", "64MiB", "--health", "http:80/", "--", "one")
-	c.Eventually("a copy runs on each server", func() bool {
+	c.Eventually("an instance runs on each server", func() bool {
 		v, err := c.ProgramView(s, "web")
 		return err == nil && v.GetHealthy() == 4
 	})
@@ -77,7 +77,7 @@ func TestServerThatNeverVotes(t *testing.T) {
 	c.Argon(s, "machine", "stop", machine)
 	c.Argon(s, "machine", "rm", machine, "--force", "--yes")
 	if now := refusals(); len(now) > len(early) {
-		t.Errorf("what it needs is refused:\n%s", strings.Join(now, ""))
+		t.Errorf("voters denied requests of the confined server:\n%s", strings.Join(now, ""))
 	}
 }
 

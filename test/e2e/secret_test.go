@@ -13,8 +13,9 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// The key of secrets changes while all servers are killed, each time a little later on its way. Given
-// again, the command ends it: programs find what their secret says, and no server has an old key.
+// All servers are killed during a rotation of the secret encryption key, slightly later each time.
+// Repeating the command completes the rotation: apps can read their secret, and no server keeps an
+// old key.
 func TestRotateKey(t *testing.T) {
 	t.Parallel()
 	c := harness.Up(t, devcluster.Options{Servers: 3, Netns: true})
@@ -37,14 +38,14 @@ func TestRotateKey(t *testing.T) {
 	first := keys(s)
 	for _, after := range []time.Duration{50 * time.Millisecond, 150 * time.Millisecond, 300 * time.Millisecond} {
 		var rotating sync.WaitGroup
-		rotating.Go(func() { _, _ = s.Exec(t.Context(), "secret", "rotate-key") }) // it may end with its server
+		rotating.Go(func() { _, _ = s.Exec(t.Context(), "secret", "rotate-key") }) // may fail when the server is killed
 		time.Sleep(after)
 		for _, s := range c.Servers() {
 			must(t, s.Kill(t.Context()))
 		}
 		rotating.Wait()
 		started := make(chan error, len(c.Servers()))
-		for _, s := range c.Servers() { // each waits for the others
+		for _, s := range c.Servers() { // each start waits for quorum
 			go func() { started <- s.Start(t.Context()) }()
 		}
 		for range c.Servers() {
@@ -53,14 +54,14 @@ func TestRotateKey(t *testing.T) {
 		must(t, c.WaitReady(t.Context()))
 		c.Argon(c.S(2), "secret", "rotate-key")
 	}
-	c.Eventually("the program has its secret", func() bool {
+	c.Eventually("the app has its secret", func() bool {
 		return strings.Contains(c.Get("http://"+c.S(3).Address+":8080/env"), "WORD=the-word\n")
 	})
 	c.Argon(s, "app", "restart", "env")
-	c.Eventually("copies that start now have it, too", func() bool {
+	c.Eventually("restarted instances have the secret", func() bool {
 		return strings.Contains(c.Get("http://"+c.S(3).Address+":8080/env"), "WORD=the-word\n")
 	})
 	for _, s := range c.Servers() {
-		c.Eventually(s.Name+" has forgotten the first key", func() bool { return !strings.Contains(keys(s), first) })
+		c.Eventually(s.Name+" has deleted the first key", func() bool { return !strings.Contains(keys(s), first) })
 	}
 }

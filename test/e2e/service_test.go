@@ -16,18 +16,17 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// service is a server as a service manager starts it: a process, and a socket that
-// it tells its state on.
+// service runs a server as a service manager would, with a socket for its state notifications.
 type service struct {
 	t   *testing.T
 	dir string
-	// address is where it is reached; of its own for each test.
+	// address is the server's address, which is unique to each test.
 	address string
 	socket  *net.UnixConn
 	heard   []string
 }
 
-// newService has a small file system for its directory.
+// newService returns a service whose data directory is a small tmpfs.
 func newService(t *testing.T, address string) *service {
 	t.Helper()
 	harness.NeedRoot(t)
@@ -44,7 +43,7 @@ func newService(t *testing.T, address string) *service {
 	return s
 }
 
-// start returns the process; it is stopped with the test.
+// start starts the server process, which is stopped when the test ends.
 func (s *service) start() *exec.Cmd {
 	s.t.Helper()
 	cmd := exec.Command(harness.Binary(s.t), "server", "--dir", s.dir, "--address", s.address)
@@ -64,8 +63,8 @@ func (s *service) stop(cmd *exec.Cmd) {
 	must(s.t, cmd.Wait())
 }
 
-// hear waits for a message with all of these in it, one of which may be a line.
-// What comes before must have nothing that is not to be said yet.
+// expectNotification waits for a notification that contains all of parts. If not is set, it must
+// not appear in any notification up to that point.
 func (s *service) hear(not string, parts ...string) {
 	s.t.Helper()
 	must(s.t, s.socket.SetReadDeadline(time.Now().Add(harness.Timeout)))
@@ -73,12 +72,12 @@ func (s *service) hear(not string, parts ...string) {
 	for {
 		n, err := s.socket.Read(buf)
 		if err != nil {
-			s.t.Fatalf("waiting for %q: %v; heard %q", parts, err, s.heard)
+			s.t.Fatalf("waiting for %q: %v; received %q", parts, err, s.heard)
 		}
 		message := string(buf[:n])
 		s.heard = append(s.heard, message)
 		if not != "" && strings.Contains(message, not) {
-			s.t.Fatalf("waiting for %q: heard %q", parts, s.heard)
+			s.t.Fatalf("waiting for %q: unexpected notification in %q", parts, s.heard)
 		}
 		has := true
 		for _, p := range parts {
@@ -92,9 +91,9 @@ func (s *service) hear(not string, parts ...string) {
 
 const isReady = "READY=1"
 
-// A server tells the service manager what it waits for at its start, and goes on by
-// itself when that has come: another daemon ends, its disk can be written, has room,
-// its clock is set.
+// At startup, a server reports to the service manager what it is waiting for, and continues
+// automatically when the condition clears. The conditions are another daemon, a read-only disk, a
+// full disk and a wrong clock.
 func TestServiceWaits(t *testing.T) {
 	t.Parallel()
 	s := newService(t, "127.22.9.1")
@@ -102,7 +101,7 @@ func TestServiceWaits(t *testing.T) {
 	must(t, err)
 	must(t, unix.Flock(int(lock.Fd()), unix.LOCK_EX))
 	cmd := s.start()
-	s.hear(isReady, "STATUS=waits: another server uses the directory")
+	s.hear(isReady, "STATUS=waiting: another server is using the directory")
 	must(t, lock.Close())
 	s.hear("", isReady, "argon init")
 
@@ -111,7 +110,7 @@ func TestServiceWaits(t *testing.T) {
 	if err != nil {
 		t.Fatalf("init: %v: %s", err, out)
 	}
-	s.hear("", isReady, "STATUS=serves its cluster")
+	s.hear("", isReady, "STATUS=serving as a cluster member")
 	must(t, cmd.Process.Signal(unix.SIGHUP))
 	s.hear(isReady, "RELOADING=1", "MONOTONIC_USEC=")
 	s.hear("", isReady)
@@ -121,7 +120,7 @@ func TestServiceWaits(t *testing.T) {
 
 	must(t, unix.Mount("", s.dir, "", unix.MS_REMOUNT|unix.MS_RDONLY, ""))
 	cmd = s.start()
-	s.hear(isReady, "STATUS=waits:", "read-only file system")
+	s.hear(isReady, "STATUS=waiting:", "read-only file system")
 	must(t, unix.Mount("", s.dir, "", unix.MS_REMOUNT, ""))
 	s.hear("", isReady)
 	s.stop(cmd)
@@ -130,16 +129,16 @@ func TestServiceWaits(t *testing.T) {
 	filler := filepath.Join(s.dir, "filler")
 	toTheLastBlock(t, filler)
 	cmd = s.start()
-	s.hear(isReady, "STATUS=waits:", "MiB free")
+	s.hear(isReady, "STATUS=waiting:", "MiB free")
 	must(t, os.Remove(filler))
 	s.hear("", isReady)
 	s.stop(cmd)
 
-	// Its certificate is of a host whose clock was two days ahead.
+	// Issue the server's certificate with a clock that is two days ahead.
 	r, err := recovery.PrepareRecovery(t.Context(), recovery.RecoverOptions{Dir: s.dir, Now: func() time.Time { return time.Now().Add(48 * time.Hour) }})
 	must(t, err)
 	_, err = r.Carry(t.Context())
 	must(t, errors.Join(err, r.Close()))
 	s.start()
-	s.hear(isReady, "STATUS=waits:", "set the clock")
+	s.hear(isReady, "STATUS=waiting:", "set the clock")
 }

@@ -17,11 +17,11 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// The life of snapshots, clones and streams, on one cluster.
+// TestSnapshots covers the lifecycle of snapshots, clones and streams on one cluster.
 func TestSnapshots(t *testing.T) {
 	t.Parallel()
 	if _, err := exec.LookPath("nbdcopy"); err != nil {
-		t.Skip("needs nbdcopy, of the package libnbd-bin")
+		t.Skip("requires nbdcopy (package libnbd-bin)")
 	}
 	c := clusters.Get(t, harness.Loopback)
 	s := c.S(1)
@@ -42,13 +42,13 @@ func TestSnapshots(t *testing.T) {
 	t.Run("clone", func(t *testing.T) {
 		c.Argon(s, "volume", "create", "copy", "--snapshot", "db/monday")
 		if !bytes.Equal(content(t, c, s, "copy"), monday) {
-			t.Error("the clone is not what the snapshot holds")
+			t.Error("the clone differs from the snapshot")
 		}
 		if err := c.ArgonFails(s, "snapshot", "rm", "db", "monday"); !strings.Contains(err, "volume copy is based on snapshot db/monday") {
-			t.Errorf("a snapshot with a clone: %s", err)
+			t.Errorf("remove a snapshot with a clone: %s", err)
 		}
 		if err := c.ArgonFails(s, "volume", "rm", "db"); !strings.Contains(err, "copy") {
-			t.Errorf("a volume whose snapshot has a clone: %s", err)
+			t.Errorf("remove a volume whose snapshot has a clone: %s", err)
 		}
 		put(t, c, s, "copy", tuesday)
 		if !bytes.Equal(content(t, c, s, "db"), tuesday) {
@@ -59,7 +59,7 @@ func TestSnapshots(t *testing.T) {
 		_, end, err := c.Connect(s, "db")
 		must(t, err)
 		if err := c.ArgonFails(s, "snapshot", "rollback", "db", "monday"); !strings.Contains(err, "in use") {
-			t.Errorf("a volume that is connected: %s", err)
+			t.Errorf("roll back a connected volume: %s", err)
 		}
 		end()
 		c.Eventually("the volume can be rolled back", func() bool {
@@ -67,14 +67,14 @@ func TestSnapshots(t *testing.T) {
 			return err == nil
 		})
 		if !bytes.Equal(content(t, c, s, "db"), monday) {
-			t.Error("the volume is not what the snapshot holds")
+			t.Error("the volume differs from the snapshot after the rollback")
 		}
 	})
 	t.Run("streams", func(t *testing.T) { streams(t, c, monday, tuesday) })
 	t.Run("detach", func(t *testing.T) {
 		c.Argon(s, "snapshot", "rm", "db", "monday", "--flatten")
 		if !bytes.Equal(content(t, c, s, "copy"), tuesday) {
-			t.Error("the clone changed as it was detached")
+			t.Error("flattening changed the clone's content")
 		}
 		v, err := c.Volume(s, "copy")
 		must(t, err)
@@ -85,7 +85,7 @@ func TestSnapshots(t *testing.T) {
 	t.Run("accounting", func(t *testing.T) { accounts(t, c) })
 }
 
-// put makes a volume hold something.
+// writeVolume writes data to a volume.
 func put(t *testing.T, c *harness.Cluster, s *devcluster.Server, volume string, data []byte) {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), "data")
@@ -104,7 +104,7 @@ func content(t *testing.T, c *harness.Cluster, s *devcluster.Server, volume stri
 	return run(t, "nbdcopy", uri, "-")
 }
 
-// streams exports and imports, on servers that have the volume and on others.
+// testStreams exports and imports volumes, on servers with and without a replica.
 func streams(t *testing.T, c *harness.Cluster, monday, tuesday []byte) {
 	dir := t.TempDir()
 	file := func(name string) string { return filepath.Join(dir, name) }
@@ -117,14 +117,14 @@ func streams(t *testing.T, c *harness.Cluster, monday, tuesday []byte) {
 		raw := fmt.Sprintf("raw%d", i)
 		c.Argon(s, "volume", "export", "db/tuesday", file(raw))
 		if !bytes.Equal(read(raw), tuesday) {
-			t.Errorf("%s exports something else", s.Name)
+			t.Errorf("the export from %s differs from the snapshot", s.Name)
 		}
 	}
 	s := c.S(2)
 	c.Argon(s, "volume", "export", "db", file("now.qcow2"))
 	c.Argon(s, "volume", "import", "from-qcow2", file("now.qcow2"))
 	if !bytes.Equal(content(t, c, s, "from-qcow2"), monday) {
-		t.Error("qcow2 there and back is something else")
+		t.Error("the qcow2 round trip changed the content")
 	}
 	c.Argon(s, "volume", "export", "db/monday", file("monday.stream"))
 	c.Argon(s, "volume", "export", "db/tuesday", file("tuesday.stream"), "--since", "monday")
@@ -134,22 +134,22 @@ func streams(t *testing.T, c *harness.Cluster, monday, tuesday []byte) {
 
 	c.Argon(s, "volume", "import", "second", file("monday.stream"))
 	if err := c.ArgonFails(s, "volume", "import", "second", file("bad.stream")); !strings.Contains(err, "damaged") {
-		t.Errorf("a damaged stream: %s", err)
+		t.Errorf("import a damaged stream: %s", err)
 	}
 	if !bytes.Equal(content(t, c, s, "second"), monday) {
-		t.Error("a damaged stream has changed the volume, or the first was not imported right")
+		t.Error("the damaged stream changed the volume, or the full stream was imported incorrectly")
 	}
 	c.Argon(s, "volume", "import", "second", file("tuesday.stream"))
 	if !bytes.Equal(content(t, c, s, "second"), tuesday) {
-		t.Error("what differs was not imported right")
+		t.Error("the incremental stream was imported incorrectly")
 	}
 }
 
-// accounts compares what servers say with what lies on their disks.
+// checkAccounting compares each server's reported usage with its actual disk usage.
 func accounts(t *testing.T, c *harness.Cluster) {
 	for _, s := range c.Servers() {
 		var said, found uint64
-		c.Eventually("server "+s.Name+" says what lies on its disk", func() bool {
+		c.Eventually("server "+s.Name+" reports its actual disk usage", func() bool {
 			res, err := client.Call(t.Context(), c.API(s).Servers.GetServer, &argonv1.GetServerRequest{Name: s.Name})
 			if err != nil {
 				return false
@@ -163,16 +163,15 @@ func accounts(t *testing.T, c *harness.Cluster) {
 			must(t, err)
 			return max(said, found)-min(said, found) <= found/100
 		})
-		t.Logf("%s: %d bytes said, %d found", s.Name, said, found)
+		t.Logf("%s: %d bytes reported, %d on disk", s.Name, said, found)
 	}
 }
 
-// A clone of a volume of 1 TiB is made without copying anything, and grows by
-// what is written to it.
+// Cloning a 1 TiB volume copies no data, and the clone grows only by what is written to it.
 func TestHugeVolume(t *testing.T) {
 	t.Parallel()
 	if _, err := exec.LookPath("qemu-io"); err != nil {
-		t.Skip("needs qemu-io, of the package qemu-utils")
+		t.Skip("requires qemu-io (package qemu-utils)")
 	}
 	c := harness.Up(t, devcluster.Options{Servers: 1})
 	s := c.S(1)
@@ -182,12 +181,12 @@ func TestHugeVolume(t *testing.T) {
 	run(t, "qemu-io", "-f", "raw", "-c", "write -P 7 900G 4M", "-c", "flush", uri)
 	c.Argon(s, "snapshot", "create", "huge", "now")
 
-	// It grows while it is attached.
+	// Grow the volume while it is attached.
 	c.Argon(s, "volume", "resize", "huge", "1025GiB")
 	if got, want := strings.TrimSpace(string(run(t, "nbdinfo", "--size", uri))), strconv.Itoa(1025<<30); got != want {
-		t.Errorf("a client that connects now sees a size of %s, want %s", got, want)
+		t.Errorf("size seen by a new client = %s, want %s", got, want)
 	}
-	if err := c.ArgonFails(s, "volume", "resize", "huge", "1TiB"); !strings.Contains(err, "can only grow") {
+	if err := c.ArgonFails(s, "volume", "resize", "huge", "1TiB"); !strings.Contains(err, "cannot shrink") {
 		t.Errorf("shrinking: %s", err)
 	}
 	end()
@@ -202,7 +201,7 @@ func TestHugeVolume(t *testing.T) {
 		return n
 	}
 	if n := used(); n > 1<<20 {
-		t.Errorf("the clone takes %d bytes before anything was written to it", n)
+		t.Errorf("the clone uses %d bytes before any write", n)
 	}
 	uri, end, err = c.Connect(s, "clone")
 	must(t, err)
@@ -210,6 +209,6 @@ func TestHugeVolume(t *testing.T) {
 	run(t, "qemu-io", "-f", "raw", "-c", "read -P 7 900G 4M", "-c", "read -P 0 500G 4M", "-c", "write -P 8 900G 1M", "-c", "flush",
 		"-c", "read -P 8 900G 1M", uri)
 	if n := used(); n > 8<<20 {
-		t.Errorf("the clone takes %d bytes after 1 MiB was written to it", n)
+		t.Errorf("the clone uses %d bytes after a 1 MiB write", n)
 	}
 }

@@ -11,8 +11,8 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// A machine leaves as an OVA and as a qcow2 image, and comes back from each, and
-// from the formats of others, with what was on its disk.
+// A machine is exported as an OVA and as a qcow2 image, and imported again from those and from
+// other formats with its disk content intact.
 func TestMachineTransfer(t *testing.T) {
 	t.Parallel()
 	c := clusters.Get(t, harness.Loopback)
@@ -23,7 +23,7 @@ func TestMachineTransfer(t *testing.T) {
 	dir := t.TempDir()
 	ova, qcow := filepath.Join(dir, "m.ova"), filepath.Join(dir, "m.qcow2")
 	if out := c.ArgonFails(other, "machine", "export", machine, ova); !strings.Contains(out, "`argon machine stop "+machine+"`") {
-		t.Errorf("one that runs:\n%s", out)
+		t.Errorf("export of a running machine:\n%s", out)
 	}
 	c.Argon(other, "machine", "stop", machine)
 	w.Stop()
@@ -48,15 +48,15 @@ func TestMachineTransfer(t *testing.T) {
 	c.Argon(home, "machine", "set", machine, "--networks", "1")
 	c.Argon(home, "machine", "import", "from-ova", ova)
 	if has := nics("from-ova"); len(has) != 2 || has[0] == had[0] || has[1] != had[1] {
-		t.Errorf("of the cards %v, the first of which is taken, it has %v", had, has)
+		t.Errorf("exported MACs %v, imported MACs %v; want only the first replaced, because it is in use", had, has)
 	}
 	show := c.Argon(other, "machine", "show", "from-ova", "-o", "json")
 	if !strings.Contains(show, `"134217728"`) {
-		t.Errorf("the OVA's memory is lost:\n%s", show)
+		t.Errorf("the OVA's memory size was not preserved:\n%s", show)
 	}
 	c.Argon(other, "machine", "import", "two", vmdk, vhdx, "--memory", "128MiB")
 	if show := c.Argon(other, "machine", "show", "two"); !strings.Contains(show, "two, two-2") {
-		t.Errorf("its disks:\n%s", show)
+		t.Errorf("unexpected disks:\n%s", show)
 	}
 	for _, name := range []string{"from-ova", "two"} {
 		c.Argon(other, "machine", "start", name)
@@ -64,11 +64,11 @@ func TestMachineTransfer(t *testing.T) {
 		con.Hear("boot, counter was ")
 		c.Argon(other, "machine", "stop", name, "--force")
 		if found := boots(t, con.Heard()); found < last {
-			t.Errorf("%s found %d, %d was acknowledged", name, found, last)
+			t.Errorf("%s booted with counter %d, but %d was acknowledged", name, found, last)
 		}
 	}
 
-	// What can't be imported leaves nothing behind.
+	// A failed import leaves nothing behind.
 	before := everything(c, other)
 	whole, err := os.ReadFile(vmdk)
 	must(t, err)
@@ -85,12 +85,12 @@ func TestMachineTransfer(t *testing.T) {
 	}
 }
 
-// boots is what a guest found when it booted last.
+// counterAtBoot returns the counter value that the guest printed at its last boot.
 func boots(t *testing.T, printed []byte) uint64 {
 	t.Helper()
 	found := regexp.MustCompile(`boot, counter was (\d+)\s`).FindAllSubmatch(printed, -1)
 	if len(found) == 0 {
-		t.Fatalf("it says nothing of a boot:\n%s", printed)
+		t.Fatalf("no boot message in console output:\n%s", printed)
 	}
 	n, err := strconv.ParseUint(string(found[len(found)-1][1]), 10, 64)
 	must(t, err)

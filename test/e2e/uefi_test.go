@@ -7,8 +7,8 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// UEFI with Secure Boot starts a signed system. What that has the firmware and the TPM remember is there
-// after a migration, after the loss of the server, and as it was then after a checkpoint.
+// UEFI with Secure Boot starts a signed system. The values that the guest stores in the firmware
+// and the TPM survive a migration and a server failure, and are restored with a checkpoint.
 func TestUEFI(t *testing.T) {
 	t.Parallel()
 	c := clusters.Get(t, harness.Loopback)
@@ -31,7 +31,7 @@ func TestUEFI(t *testing.T) {
 	booted := func() {
 		t.Helper()
 		counts(c, w, 5)
-		says("mount -t efivarfs e "+variables+"; od -An -tu1 "+variables+"/SecureBoot-*", " 6 0 0 0 1") // its attributes, and that it is on
+		says("mount -t efivarfs e "+variables+"; od -An -tu1 "+variables+"/SecureBoot-*", " 6 0 0 0 1") // attributes, then 1 for enabled
 	}
 	const recall = "tpm2 nvread -C o -s 1 1; efibootmgr | grep -o :kept. | sort"
 	remember := func(n string) {
@@ -50,14 +50,14 @@ func TestUEFI(t *testing.T) {
 	remember("2")
 	boot := lastBoot(t, w)
 	must(t, c.S(2).Kill(t.Context()))
-	c.Eventually("it boots again", func() bool {
+	c.Eventually("the guest boots again", func() bool {
 		now, _ := w.Last()
 		return now.Boot != boot
 	})
 	booted()
 	says(recall, "2:kept1 :kept2")
 
-	w.Stop() // its count goes back, too
+	w.Stop() // the checkpoint also rewinds the counter
 	must(t, c.S(2).Start(t.Context()))
 	c.Alive(s, c.S(2))
 	c.Argon(s, "machine", "stop", machine, "--force")

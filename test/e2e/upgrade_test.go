@@ -11,8 +11,8 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// Daemons of this commit and of the one before it in one cluster: a machine writes
-// on, fails over between them, and they are restarted in both directions.
+// Daemons built from this commit and the previous one run in one cluster. A machine keeps writing
+// and fails over between them while daemons are upgraded and downgraded.
 func TestOldAndNewDaemons(t *testing.T) {
 	t.Parallel()
 	before, now := previousBinary(t), harness.Binary(t)
@@ -24,7 +24,7 @@ func TestOldAndNewDaemons(t *testing.T) {
 	w := c.Watch(port, c.Servers()...)
 	counts(c, w, 5)
 
-	install(t, now, path) // the guards stay as old as they are
+	install(t, now, path) // the supervisors keep running the old version
 	replaceDaemon(c, other, func(s *devcluster.Server) error { return s.Reload() })
 	counts(c, w, 5)
 	c.Healthy(other, machine)
@@ -32,7 +32,7 @@ func TestOldAndNewDaemons(t *testing.T) {
 	must(t, home.Kill(t.Context()))
 	c.Running(other, machine, home.Name)
 	counts(c, w, 5)
-	must(t, home.Start(t.Context())) // guard and daemon are new
+	must(t, home.Start(t.Context())) // both the supervisor and the daemon are new
 	c.Healthy(other, machine)
 
 	install(t, before, path)
@@ -42,7 +42,7 @@ func TestOldAndNewDaemons(t *testing.T) {
 	oneCopy(c)
 }
 
-// previousBinary builds argon as it was one commit ago.
+// previousBinary builds argon from the previous commit.
 func previousBinary(t *testing.T) string {
 	t.Helper()
 	root, dir := harness.Root(t), t.TempDir()
@@ -50,22 +50,22 @@ func previousBinary(t *testing.T) string {
 	git := exec.Command("git", "archive", "--output", archive, "HEAD~1")
 	git.Dir = root
 	if out, err := git.CombinedOutput(); err != nil {
-		t.Skipf("needs the commit before this one, to build it: %v: %s", err, out)
+		t.Skipf("requires the previous commit: %v: %s", err, out)
 	}
 	tree, binary := filepath.Join(dir, "tree"), filepath.Join(dir, "argon-before")
 	must(t, os.Mkdir(tree, 0o755))
 	if out, err := exec.Command("tar", "-xf", archive, "-C", tree).CombinedOutput(); err != nil {
-		t.Fatalf("unpacking the commit before: %v: %s", err, out)
+		t.Fatalf("unpack previous commit: %v: %s", err, out)
 	}
 	build := harness.Build(binary)
 	build.Dir = tree
 	if out, err := build.CombinedOutput(); err != nil {
-		t.Fatalf("building the commit before: %v: %s", err, out)
+		t.Fatalf("build previous commit: %v: %s", err, out)
 	}
 	return binary
 }
 
-// install puts a program in the place of another that may run.
+// install atomically replaces an executable that may be running.
 func install(t *testing.T, from, to string) {
 	t.Helper()
 	in, err := os.Open(from)

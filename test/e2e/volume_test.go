@@ -18,20 +18,20 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// More replicas than servers: the volume is made, degraded and saying so, and
-// healed when servers come.
+// A volume with more replicas than live servers is created and reported as degraded. It heals when
+// a server becomes available.
 func TestDegradedVolumeHeals(t *testing.T) {
 	t.Parallel()
 	c := clusters.Get(t, harness.Loopback)
 	s, last := c.S(1), c.S(3)
 	must(t, last.Kill(t.Context()))
-	c.Eventually("the lease of the killed server ends", func() bool {
+	c.Eventually("the lease of the killed server expires", func() bool {
 		res, err := c.Status(s)
 		return err == nil && len(res.GetServers()) == 3 && !serverAlive(res, last.Name)
 	})
 	out := c.Argon(s, "volume", "create", "data", "--size", "64MiB", "--replicas", "3")
 	if !strings.Contains(out, "degraded") {
-		t.Errorf("nothing was said of a volume that has fewer replicas than wanted:\n%s", out)
+		t.Errorf("no warning for a volume with too few replicas:\n%s", out)
 	}
 	c.Eventually("two replicas are in sync", func() bool { return inSync(c, s, "data") == 2 })
 	v, err := c.Volume(s, "data")
@@ -69,19 +69,18 @@ func inSync(c *harness.Cluster, s *devcluster.Server, volume string) int {
 	return n
 }
 
-// Clients that others wrote use a volume through `argon volume connect`, on a
-// server with a replica and on one without; the server of the first is killed
-// after a flush.
+// Third-party NBD clients use a volume through `argon volume connect`, on servers with and without
+// a replica. The first client's server is killed after a flush.
 func TestConnect(t *testing.T) {
 	t.Parallel()
 	nbdcopy, err := exec.LookPath("nbdcopy")
 	if err != nil {
-		t.Skip("needs nbdcopy, of the package libnbd-bin")
+		t.Skip("requires nbdcopy (package libnbd-bin)")
 	}
 	c := clusters.Get(t, harness.Loopback)
 	c.Argon(c.S(1), "volume", "create", "data", "--size", "64MiB")
 	data := make([]byte, 64<<20)
-	_, _ = rand.Read(data[8<<20 : 40<<20]) // and holes around it
+	_, _ = rand.Read(data[8<<20 : 40<<20]) // leave holes on both sides
 	file := filepath.Join(t.TempDir(), "data")
 	must(t, os.WriteFile(file, data, 0o600))
 
@@ -94,7 +93,7 @@ func TestConnect(t *testing.T) {
 		extents = append(extents, strings.Join(strings.Fields(line), " "))
 	}
 	if want := []string{"0 8388608 3 hole,zero", "8388608 33554432 0 data", "41943040 25165824 3 hole,zero"}; !slices.Equal(extents, want) {
-		t.Errorf("where the volume has data: %q, want %q", extents, want)
+		t.Errorf("extents = %q, want %q", extents, want)
 	}
 	must(t, first.Kill(t.Context()))
 
@@ -110,13 +109,13 @@ func TestConnect(t *testing.T) {
 			return err == nil
 		})
 		if got := run(t, nbdcopy, uri, "-"); !bytes.Equal(got, data) {
-			t.Errorf("%s reads something else than was written on %s", s.Name, first.Name)
+			t.Errorf("data read on %s differs from data written on %s", s.Name, first.Name)
 		}
 		end()
 	}
 }
 
-// replicaOf is a server with a replica in sync.
+// replicaOf returns a server that has an in-sync replica of the volume.
 func replicaOf(t *testing.T, c *harness.Cluster, volume string) *devcluster.Server {
 	t.Helper()
 	c.Healthy(c.S(1), volume)
@@ -139,14 +138,14 @@ func run(t *testing.T, name string, args ...string) []byte {
 	return out
 }
 
-// A full disk makes the writer wait, says so, and loses nothing: when there is
-// room again it goes on as if nothing had been.
+// A full disk blocks the writer and records an event, but loses no data. Writes resume when space
+// is freed.
 func TestFullDisk(t *testing.T) {
 	t.Parallel()
 	harness.NeedRoot(t)
 	nbdcopy, err := exec.LookPath("nbdcopy")
 	if err != nil {
-		t.Skip("needs nbdcopy, of the package libnbd-bin")
+		t.Skip("requires nbdcopy (package libnbd-bin)")
 	}
 	dir, err := os.MkdirTemp("", "argon-e2e-")
 	must(t, err)
@@ -168,8 +167,8 @@ func TestFullDisk(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "data")
 	must(t, os.WriteFile(file, data, 0o600))
 
-	// Less than what is written stays free above the reserve: replicas take no
-	// more then, and the catalog still does.
+	// Leave less free space above the reserve than the copy needs. Replicas then stop accepting
+	// writes, while the catalog still has space.
 	filler := filepath.Join(dir, "filler")
 	fill(t, dir, filler, 96<<20)
 	copied := make(chan struct{})
@@ -177,18 +176,18 @@ func TestFullDisk(t *testing.T) {
 		defer close(copied)
 		run(t, nbdcopy, "--flush", file, uri)
 	}()
-	c.Eventually("an event says that the disk is full", func() bool {
+	c.Eventually("an event reports the full disk", func() bool {
 		return strings.Contains(c.Argon(home, "events"), "volume-full")
 	})
 	select {
 	case <-copied:
-		t.Fatal("the copy did not wait for room")
+		t.Fatal("the copy did not wait for free space")
 	default:
 	}
 	must(t, os.Remove(filler))
 	<-copied
 	if got := run(t, nbdcopy, uri, "-"); !bytes.Equal(got, data) {
-		t.Error("what was written while the disk was full is not what is read")
+		t.Error("data written while the disk was full reads back differently")
 	}
 	counts(c, w, 5)
 	if now := lastBoot(t, w); now != boot {
@@ -198,7 +197,7 @@ func TestFullDisk(t *testing.T) {
 	c.Healthy(home, "data")
 }
 
-// fill leaves so many bytes free.
+// fill creates the file filler so that only leave bytes remain free.
 func fill(t *testing.T, dir, filler string, leave uint64) {
 	t.Helper()
 	var st unix.Statfs_t

@@ -14,18 +14,18 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// host is a server of its own: a file system over layers that it shares with
-// others, and systemd in namespaces once it is booted.
+// host is a simulated server. It has an overlay file system whose lower layers are shared with
+// other hosts, and once booted it runs systemd in its own namespaces.
 type host struct {
 	t     *testing.T
 	name  string
-	root  string // where its file system is mounted
-	upper string // what it has written
-	init  int    // its first process, as this host sees it; 0: it is off
+	root  string // mount point of the file system
+	upper string // overlay upper directory
+	init  int    // PID of its init as seen by the test; 0 if powered off
 	cmd   *exec.Cmd
 }
 
-// newHost mounts the file system of a host over layers, the uppermost first.
+// newHost mounts a host's overlay file system. The layers are listed from top to bottom.
 func newHost(t *testing.T, name string, layers ...string) *host {
 	t.Helper()
 	dir := t.TempDir()
@@ -45,7 +45,7 @@ func (h *host) unmount() {
 	}
 	out, err := exec.Command("umount", "--recursive", h.root).CombinedOutput()
 	if err != nil {
-		h.t.Errorf("unmounting %s: %v: %s", h.name, err, out)
+		h.t.Errorf("unmount %s: %v: %s", h.name, err, out)
 	}
 	h.root = ""
 }
@@ -68,7 +68,7 @@ func (h *host) has(path string) bool {
 	return err == nil
 }
 
-// here runs a command on the host of the test.
+// runOutside runs a command on the machine that runs the test.
 func (h *host) here(args ...string) string {
 	h.t.Helper()
 	out, err := exec.CommandContext(h.t.Context(), args[0], args[1:]...).CombinedOutput()
@@ -78,7 +78,7 @@ func (h *host) here(args ...string) string {
 	return string(out)
 }
 
-// bind shows a directory of the test's host inside.
+// bind bind-mounts a directory of the test machine into the host.
 func (h *host) bind(from, to string) {
 	h.t.Helper()
 	inside := filepath.Join(h.root, to)
@@ -86,8 +86,7 @@ func (h *host) bind(from, to string) {
 	h.here("mount", "--bind", from, inside)
 }
 
-// prepare has commands of a host that is off reach what they need, the network
-// of the test's host among it.
+// prepare sets up the chroot of a powered-off host, including access to the test machine's network.
 func (h *host) prepare() {
 	h.t.Helper()
 	for _, args := range [][]string{
@@ -103,8 +102,8 @@ func (h *host) prepare() {
 	h.write("/etc/resolv.conf", string(resolv))
 }
 
-// sh runs a line of shell as root in /root: in the host's namespaces, or, while it
-// is off, in its file system.
+// sh runs a shell command as root in /root. It runs in the host's namespaces, or in a chroot while
+// the host is powered off.
 func (h *host) sh(line string) (stdout, stderr string) {
 	h.t.Helper()
 	began := time.Now()
@@ -133,7 +132,7 @@ func (h *host) try(line string) (stdout, stderr string, err error) {
 	return out.String(), errs.String(), err
 }
 
-// boot starts the host, and connects it to the others.
+// boot starts the host and connects it to the network.
 func (h *host) boot(net *network, address string) {
 	h.t.Helper()
 	h.cmd = exec.Command("./boot.sh", h.root)
@@ -141,7 +140,7 @@ func (h *host) boot(net *network, address string) {
 	h.cmd.Stdout, h.cmd.Stderr = &printed, &printed
 	must(h.t, h.cmd.Start())
 	h.t.Cleanup(h.cut)
-	eventually(h.t, h.name+" starts its first process", func() bool {
+	eventually(h.t, h.name+" starts init", func() bool {
 		out, err := os.ReadFile(fmt.Sprintf("/proc/%d/task/%[1]d/children", h.cmd.Process.Pid))
 		child := strings.Fields(string(out))
 		if err != nil || len(child) != 1 {
@@ -162,17 +161,17 @@ func (h *host) boot(net *network, address string) {
 	})
 }
 
-// cut takes the power away.
+// powerOff simulates a power failure.
 func (h *host) cut() {
 	if h.init == 0 {
 		return
 	}
 	h.init = 0
-	_ = h.cmd.Process.Kill() // and the kernel its child, with all in its namespaces
+	_ = h.cmd.Process.Kill() // the kernel then kills its child and everything in its namespaces
 	_ = h.cmd.Wait()
 }
 
-// network joins hosts by a bridge in a namespace of its own.
+// network connects hosts through a bridge in a separate namespace.
 type network struct {
 	t     *testing.T
 	name  string
@@ -184,7 +183,7 @@ func newNetwork(t *testing.T) *network {
 	n.ip("netns", "add", n.name)
 	t.Cleanup(func() {
 		if out, err := exec.Command("ip", "netns", "del", n.name).CombinedOutput(); err != nil {
-			t.Errorf("removing the network: %v: %s", err, out)
+			t.Errorf("delete network namespace: %v: %s", err, out)
 		}
 	})
 	n.ip("-n", n.name, "link", "add", "bridge", "type", "bridge")
@@ -218,7 +217,7 @@ func eventually(t *testing.T, what string, is func() bool) {
 	t.Helper()
 	for deadline := time.Now().Add(harness.Timeout); !is(); time.Sleep(100 * time.Millisecond) {
 		if time.Now().After(deadline) {
-			t.Fatalf("not in time: %s", what)
+			t.Fatalf("timed out waiting until %s", what)
 		}
 	}
 }

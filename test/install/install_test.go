@@ -1,8 +1,8 @@
-// Package install_test goes from plain Debian servers to a machine that survives,
-// by the commands that the guide for newcomers has.
+// Package install_test runs the commands of the getting-started guide on fresh Debian servers, up
+// to a machine that survives a server failure.
 //
-// What lives here: hosts with systemd in namespaces, and that one story. What must
-// not: what a cluster does once it is there (test/e2e).
+// It contains that one scenario and the simulated hosts, which run systemd in namespaces. Tests of
+// an installed cluster belong in test/e2e.
 package install_test
 
 import (
@@ -17,15 +17,15 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// mostCommands is how many lead from empty servers to the first machine.
+// maxGuideCommands is the maximum number of commands from empty servers to the first machine.
 const mostCommands = 8
 
-// step is a command of the guide, and the server where it is typed.
+// step is a command from the guide and the server that it runs on.
 type step struct{ host, line string }
 
 var prompt = regexp.MustCompile(`^    (s1|s2|w)# +(.*)$`)
 
-// guide are the commands of docs/getting-started.md.
+// guideSteps returns the commands in docs/getting-started.md.
 func guide(t *testing.T) []step {
 	t.Helper()
 	page, err := os.ReadFile("../../docs/getting-started.md")
@@ -39,11 +39,11 @@ func guide(t *testing.T) []step {
 	return steps
 }
 
-// goEnvironment has a host share what Go has downloaded and compiled here.
+// goEnvironment lets a host share the test machine's Go module and build caches.
 var goEnvironment []string
 
 func shareGo(t *testing.T, h *host) {
-	// Whom this host believes: there may be a proxy between it and the world.
+	// Use the test machine's trusted CAs, because it may be behind a proxy.
 	goEnvironment = []string{"SSL_CERT_FILE=/etc/ssl/trusted-by-tester.crt"}
 	trusted, err := os.ReadFile("/etc/ssl/certs/ca-certificates.crt")
 	must(t, err)
@@ -60,18 +60,18 @@ func shareGo(t *testing.T, h *host) {
 			h.bind(value, value)
 		}
 	}
-	// Another Go would compile everything anew, for minutes.
+	// A different Go version would spend minutes recompiling everything.
 	root, err := exec.CommandContext(t.Context(), "go", "env", "GOROOT").Output()
 	must(t, err)
 	h.bind(strings.TrimSpace(string(root)), "/usr/local/go")
 }
 
-// From plain Debian to a machine on three servers, one of which is then lost: by
-// what the guide says, in the order that it says, with nothing else on them.
+// TestGuide follows the guide, in order, on three fresh Debian servers with nothing else installed.
+// It then powers off the server that runs the machine.
 func TestGuide(t *testing.T) {
 	harness.NeedRoot(t)
 	if testing.Short() {
-		t.Skip("builds a whole Debian, and installs on three of it")
+		t.Skip("builds a Debian root file system and installs on three hosts")
 	}
 	steps := guide(t)
 	if len(steps) == 0 || len(steps) > mostCommands {
@@ -82,12 +82,12 @@ func TestGuide(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	// Commands that need the world outside run while the host is off.
+	// Commands that need internet access run while the host is powered off.
 	first := newHost(t, "first", base)
 	first.prepare()
 	shareGo(t, first)
 	source := filepath.Join(t.TempDir(), "argon.git")
-	first.here("git", "clone", "--quiet", "--bare", "--dissociate", harness.Root(t), source) // all of it: no other directory is inside
+	first.here("git", "clone", "--quiet", "--bare", "--dissociate", harness.Root(t), source) // a full copy, because the host cannot see other directories
 	first.bind(source, "/src")
 	first.write("/etc/gitconfig", "[url \"file:///src\"]\n\tinsteadOf = https://github.com/argon-cluster/argon\n[safe]\n\tdirectory = *\n")
 	for len(steps) > 0 && !strings.Contains(steps[0].line, "argon server install") {
@@ -106,7 +106,7 @@ func TestGuide(t *testing.T) {
 		if name != "s1" {
 			h.remove(install.Files...)
 		}
-		if name == "w" { // a witness needs no QEMU, and there is no way to get one
+		if name == "w" { // a witness needs no QEMU, and this host cannot download it
 			h.remove("/usr/bin/qemu-system-x86_64", "/usr/bin/qemu-img")
 		}
 		h.boot(g.net, address)
@@ -118,25 +118,25 @@ func TestGuide(t *testing.T) {
 	g.survives()
 }
 
-// installOffline installs on a host that is off: what is missing is added, and the
-// server starts with the host.
+// installOffline installs on a powered-off host. Missing packages must be installed, and the server
+// must be enabled to start at boot.
 func installOffline(t *testing.T, h *host) {
 	t.Helper()
 	_, said := h.sh("argon/bin/argon server install")
-	for _, want := range []string{"installing iproute2 qemu-system-x86 qemu-utils", "wrote " + install.Program, "starts with the host"} {
+	for _, want := range []string{"installing iproute2 qemu-system-x86 qemu-utils", "wrote " + install.Program, "will start at the next boot"} {
 		if !strings.Contains(strings.Replace(said, "installing qemu", "installing iproute2 qemu", 1), want) {
-			t.Errorf("server install says %q, and not %q", said, want)
+			t.Errorf("server install printed %q, want it to contain %q", said, want)
 		}
 	}
 	for _, f := range install.Files {
 		if !h.has(f) {
-			t.Errorf("%s is not there", f)
+			t.Errorf("%s is missing", f)
 		}
 	}
 	if _, said := h.sh("argon/bin/argon server install"); strings.Contains(said, "wrote") {
-		t.Errorf("a second time: %q", said)
+		t.Errorf("second install wrote files: %q", said)
 	}
-	if _, said, err := h.try("argon server install --init"); err == nil || !strings.Contains(said, "without systemd running") {
+	if _, said, err := h.try("argon server install --init"); err == nil || !strings.Contains(said, "because systemd is not running") {
 		t.Errorf("with --init: %v, %q", err, said)
 	}
 }
@@ -153,31 +153,31 @@ func packageInstalls(t *testing.T, base string, builder *host) {
 	h.sh("apt-get update && apt-get install -y --no-install-recommends ./argon.deb")
 	for _, f := range []string{"/usr/lib/sysctl.d/60-argon.conf", "/usr/share/bash-completion/completions/argon", "/etc/systemd/system/multi-user.target.wants/argon.service"} {
 		if !h.has(f) {
-			t.Errorf("the package brings no %s", f)
+			t.Errorf("the package did not install %s", f)
 		}
 	}
 	h.sh("systemctl is-enabled argon && argon --help")
 	if _, said := h.sh("argon server install --witness"); !strings.Contains(said, "installed as a package") || h.has(install.Program) {
-		t.Errorf("server install beside the package: %q", said)
+		t.Errorf("server install with the package installed: %q", said)
 	}
 	h.sh("apt-get purge -y argon")
 	for _, f := range []string{"/usr/bin/argon", "/etc/systemd/system/multi-user.target.wants/argon.service"} {
 		if h.has(f) {
-			t.Errorf("%s stays when the package is removed", f)
+			t.Errorf("%s remains after the package is purged", f)
 		}
 	}
 	h.unmount()
 }
 
-// guided follows the guide on hosts that are up.
+// guideRunner follows the guide on running hosts.
 type guided struct {
 	t     *testing.T
 	hosts map[string]*host
 	net   *network
-	join  string // the line that `argon token create` has printed
+	join  string // the join command that `argon token create` printed
 }
 
-// follow types one command.
+// follow runs one command.
 func (g *guided) follow(s step) {
 	g.t.Helper()
 	line := s.line
@@ -185,7 +185,7 @@ func (g *guided) follow(s step) {
 		g.refusesOthers(g.hosts[s.host])
 		line = g.join + rest
 	}
-	// The world outside is not there: an image of this tree takes its place.
+	// The hosts have no internet access, so substitute an image built from this tree.
 	line = regexp.MustCompile(`https://\S+\.qcow2`).ReplaceAllString(line, "./tiny.img")
 	if strings.Contains(line, "machine create") {
 		image, err := os.ReadFile(harness.TinyImage(g.t))
@@ -202,28 +202,29 @@ func (g *guided) follow(s step) {
 	}
 }
 
-// refusesOthers has somebody else answer the line: nothing of what he sends runs.
+// checkRejectsWrongPin runs the join command with a pin that does not match the server's key, and
+// checks that nothing from the server is executed.
 func (g *guided) refusesOthers(h *host) {
 	g.t.Helper()
 	other := regexp.MustCompile(`sha256//\S+`).ReplaceAllString(g.join, "sha256//"+strings.Repeat("A", 43)+"=")
 	if other == g.join {
-		g.t.Fatalf("no key is named in %q", g.join)
+		g.t.Fatalf("no public key pin in %q", g.join)
 	}
-	// The shell at the end of the line reads nothing, and is content.
+	// The shell at the end of the pipeline gets no input and exits successfully.
 	if _, said, _ := h.try(other); !strings.Contains(said, "pinned public key") || h.has(install.Program) {
-		g.t.Errorf("another key: %q", said)
+		g.t.Errorf("join with a wrong pin: %q", said)
 	}
 }
 
-// survives sees what the guide promises: nothing stands in the way of the loss of
-// any one server, and after it the machine runs on another.
+// checkFailover checks the guide's promise: the cluster tolerates the loss of any one server, and
+// the machine then runs on another.
 func (g *guided) survives() {
 	g.t.Helper()
 	ask := g.hosts["w"]
-	eventually(g.t, "nothing stands in the way of a loss", func() bool {
+	eventually(g.t, "the cluster can tolerate the loss of a server", func() bool {
 		out, _, err := ask.try("argon status")
 		for _, w := range regexp.MustCompile(`(?m)^warning: .*`).FindAllString(out, -1) {
-			if !strings.Contains(w, "KVM") { // which the test's host may not have
+			if !strings.Contains(w, "KVM") { // the test machine may lack KVM
 				return false
 			}
 		}

@@ -1,7 +1,7 @@
-// Package memory has tests keep their files in memory.
+// Package memory makes tests keep their temporary files in memory.
 //
-// What lives here: that choice, for tests of what syncs each of its writes, as etcd does. On a disk
-// they wait for whatever other tests write there, for seconds. What must not: tests of disks.
+// It is for tests of code that syncs every write, such as etcd. On a disk, those syncs can wait for
+// seconds behind the writes of other tests. Tests of disk behavior must not use it.
 package memory
 
 import (
@@ -12,11 +12,11 @@ import (
 
 const (
 	dir = "/dev/shm"
-	// enough is how much room there must be, in bytes: containers often have 64 MiB.
+	// minFreeBytes is the free space required. In containers, /dev/shm often has only 64 MiB.
 	enough = 4 << 30
 )
 
-// Use has all temporary directories made in memory from now on, if there is room. Call it from
+// Use places all later temporary directories in memory, if there is enough space. Call it from
 // TestMain.
 func Use() {
 	var fs unix.Statfs_t

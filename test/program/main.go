@@ -1,7 +1,8 @@
-// Program is what tests run as a program: it says who it is, and prints all the time that it runs.
+// Command program is the app that tests run. It reports its identity and prints a heartbeat for as
+// long as it runs.
 //
-// What lives here: the smallest program that shows whether two copies ran at the same time, and
-// what became of their data. What must not: anything that a real one would not do.
+// It is the smallest app that shows whether two instances ran at the same time and what happened to
+// their data. It must not do anything that a real app would not.
 package main
 
 import (
@@ -22,7 +23,7 @@ import (
 	"time"
 )
 
-// Beat is how often it prints.
+// beat is the heartbeat interval.
 const beat = 20 * time.Millisecond
 
 func main() {
@@ -81,7 +82,7 @@ func main() {
 	os.Exit(1)
 }
 
-// ask asks the cluster for something, and prints the answer.
+// callServices sends a request to the cluster services socket and prints the response.
 func ask(method, path, body string) error {
 	client := http.Client{Transport: &http.Transport{DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, "unix", "/run/argon/cluster.sock")
@@ -104,13 +105,14 @@ func ask(method, path, body string) error {
 	return nil
 }
 
-// counted is what count tells, as the guest that counts does (internal/cli/devcluster/counter).
+// counted is the latest report of count, in the format of the counter guest
+// (internal/cli/devcluster/counter).
 var counted atomic.Pointer[[]byte]
 
-// count adds to the number in its volume all the time, and tells each once it is on the disk.
+// count keeps incrementing the number in its volume, and publishes each value once it is durable.
 func count(run string) {
 	counted.Store(new([]byte))
-	old, _ := os.ReadFile("/data/number") // none is 0
+	old, _ := os.ReadFile("/data/number") // a missing file counts as 0
 	found := cmp.Or(string(old), "0")
 	for ; ; time.Sleep(beat) {
 		n, err := add("/data/number")
@@ -123,13 +125,13 @@ func count(run string) {
 	}
 }
 
-// add adds one to the number in a file, and returns it once it is on the disk.
+// add increments the number in a file and returns it once it is durable.
 func add(path string) (int, error) {
 	old, err := os.ReadFile(path)
 	if err != nil && !os.IsNotExist(err) {
 		return 0, err
 	}
-	n, _ := strconv.Atoi(string(old)) // none is 0
+	n, _ := strconv.Atoi(string(old)) // a missing file counts as 0
 	n++
 	f, err := os.Create(path + ".new")
 	if err != nil {

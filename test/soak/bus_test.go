@@ -15,11 +15,12 @@ import (
 	"github.com/argon-cluster/argon/internal/app/bus"
 )
 
-// postPause is between two messages.
+// publishInterval is the delay between two messages.
 const postPause = 50 * time.Millisecond
 
-// post is a durable queue on a bus. Copies of the keeper put messages into it and take them out while
-// servers fail. What the bus has acknowledged is taken out at some time, or it was lost.
+// queueWorkload exercises a durable queue on the bus. It publishes and consumes messages through
+// the test app's instances while servers fail. A message that the bus acknowledged but never
+// delivers is lost.
 type post struct {
 	k *keeper
 
@@ -33,7 +34,7 @@ func newPost(k *keeper) *post {
 	w.Argon(w.S(1), "bus", "create", "--size", "256MiB", "--replicas", "3")
 	p := &post{k: k, acknowledged: map[string]bool{}, heard: map[string]bool{}}
 	js := p.connect(4)
-	w.Eventually("the queue is there", func() bool {
+	w.Eventually("the queue exists", func() bool {
 		ctx, cancel := context.WithTimeout(w.T.Context(), answerWithin)
 		defer cancel()
 		_, err := js.CreateOrUpdateStream(ctx, jetstream.StreamConfig{Name: "POST", Subjects: []string{"post"}, Retention: jetstream.WorkQueuePolicy})
@@ -45,12 +46,12 @@ func newPost(k *keeper) *post {
 	return p
 }
 
-// connect makes a client that reaches the bus by any server's copy that it finds.
+// connect returns a client that reaches the bus through an instance on any server.
 func (p *post) connect(seed uint64) jetstream.JetStream {
 	w := p.k.w
 	c, err := nats.Connect("nats://argon", nats.SetCustomDialer(&anyCopy{k: p.k, rng: rand.New(rand.NewPCG(w.seed, seed))}),
 		nats.MaxReconnects(-1), nats.RetryOnFailedConnect(true), nats.ReconnectWait(200*time.Millisecond), nats.Timeout(answerWithin),
-		nats.PingInterval(2*time.Second), nats.MaxPingsOutstanding(1), // a server that stands still says nothing
+		nats.PingInterval(2*time.Second), nats.MaxPingsOutstanding(1), // detect a paused server, which sends nothing
 	)
 	if err != nil {
 		w.T.Fatal(err)
@@ -63,7 +64,7 @@ func (p *post) connect(seed uint64) jetstream.JetStream {
 	return js
 }
 
-// anyCopy dials the socket of a copy, on one server or another.
+// anyInstanceDialer dials the socket of an instance on a random server.
 type anyCopy struct {
 	k   *keeper
 	rng *rand.Rand
@@ -76,10 +77,10 @@ func (a *anyCopy) Dial(string, string) (net.Conn, error) {
 			return net.Dial("unix", at)
 		}
 	}
-	return nil, errors.New("no copy of the keeper runs")
+	return nil, errors.New("no instance of the test app is running")
 }
 
-// run puts messages into the queue until ctx ends.
+// run publishes messages until ctx is done.
 func (p *post) run(ctx context.Context) {
 	js := p.connect(5)
 	for n := 0; sleep(ctx, postPause); n++ {
@@ -92,7 +93,7 @@ func (p *post) run(ctx context.Context) {
 	}
 }
 
-// read takes messages out of the queue until ctx ends.
+// read consumes messages until ctx is done.
 func (p *post) read(ctx context.Context) {
 	js := p.connect(6)
 	for ctx.Err() == nil {
@@ -102,10 +103,10 @@ func (p *post) read(ctx context.Context) {
 		for err == nil && ctx.Err() == nil {
 			var m jetstream.Msg
 			if m, err = reader.Next(jetstream.FetchMaxWait(time.Second)); errors.Is(err, nats.ErrTimeout) {
-				err = nil // there is none
+				err = nil // the queue is empty
 			} else if err == nil {
 				p.note(p.heard, string(m.Data()))
-				_ = m.Ack() // else it comes again
+				_ = m.Ack() // on failure the message is redelivered
 			}
 		}
 		sleep(ctx, postPause)
@@ -118,7 +119,7 @@ func (p *post) note(in map[string]bool, message string) {
 	in[message] = true
 }
 
-// missing is how many messages were acknowledged and not heard, and one of them.
+// missing returns the number of messages that were acknowledged but not received, and one example.
 func (p *post) missing() (n int, one string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -130,7 +131,8 @@ func (p *post) missing() (n int, one string) {
 	return n, one
 }
 
-// arrives demands that all messages come out, now that nothing is wrong and none are put in.
+// checkDelivery checks that all acknowledged messages are delivered after the faults and the
+// publisher have stopped.
 func (p *post) arrives() {
 	ctx, stop := context.WithCancel(p.k.w.T.Context())
 	var reading sync.WaitGroup
@@ -141,14 +143,14 @@ func (p *post) arrives() {
 	deadline := time.Now().Add(timeout)
 	for n, one := p.missing(); n > 0; n, one = p.missing() {
 		if time.Now().After(deadline) {
-			p.k.w.T.Errorf("LOST: %d messages, such as %s, were acknowledged by the bus, and never come out", n, one)
+			p.k.w.T.Errorf("LOST: %d messages, such as %s, were acknowledged by the bus but never delivered", n, one)
 			break
 		}
 		sleep(ctx, 100*time.Millisecond)
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.k.w.say("post: %d messages acknowledged, %d heard", len(p.acknowledged), len(p.heard)); len(p.acknowledged) == 0 {
-		p.k.w.T.Error("the bus has never acknowledged a message")
+	if p.k.w.say("queue: %d messages acknowledged, %d received", len(p.acknowledged), len(p.heard)); len(p.acknowledged) == 0 {
+		p.k.w.T.Error("the bus acknowledged no messages")
 	}
 }

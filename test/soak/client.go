@@ -8,13 +8,13 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/nbd/proto"
 )
 
-// ErrWrong says that a volume did what nothing excuses: it lost or damaged
-// something, or answered with an error that it must never give.
-var ErrWrong = errors.New("the volume is wrong")
+// ErrViolation indicates that a volume broke its guarantees: it lost or corrupted data, or returned
+// an error that it must never return.
+var ErrWrong = errors.New("volume violated its guarantees")
 
-// Work lets the ledger use the volume, one request after the other, until it is
-// enough. answered is called after each. An error other than ErrWrong is the
-// end of the connection.
+// Work sends the ledger's requests to the volume one at a time until enough is closed. It calls
+// answered after each request. An error other than ErrViolation means that the connection has
+// ended.
 func (l *Ledger) Work(client *nbdclient.Client, enough <-chan struct{}, answered func()) error {
 	for {
 		select {
@@ -29,19 +29,19 @@ func (l *Ledger) Work(client *nbdclient.Client, enough <-chan struct{}, answered
 			return fmt.Errorf("%w: %w", ErrWrong, wrong)
 		}
 		if err != nil {
-			return fmt.Errorf("writing: %w", ofConnection(err))
+			return fmt.Errorf("write: %w", ofConnection(err))
 		}
 	}
 }
 
-// Verify reads all cells, while nobody works.
+// Verify reads and checks all cells. It must not run concurrently with Work.
 func (l *Ledger) Verify(client *nbdclient.Client, answered func()) error {
 	const chunk = 512
 	buf := make([]byte, chunk*CellSize)
 	for first := 0; first < l.Cells(); first += chunk {
 		p := buf[:min(chunk, l.Cells()-first)*CellSize]
 		if _, err := client.ReadAt(p, l.Off(first)); err != nil {
-			return fmt.Errorf("reading what was written: %w", ofConnection(err))
+			return fmt.Errorf("read back data: %w", ofConnection(err))
 		}
 		answered()
 		if err := l.Observe(first, p); err != nil {
@@ -70,8 +70,7 @@ func call(o *Op) *nbdclient.Call {
 	return c
 }
 
-// ofConnection keeps an error that ends a connection apart from one that the
-// volume must never give.
+// classifyError wraps err in ErrViolation unless it only means that the connection has ended.
 func ofConnection(err error) error {
 	if n := nbdclient.Errno(err); n != 0 && n != proto.ESHUTDOWN {
 		return fmt.Errorf("%w: %w", ErrWrong, err)

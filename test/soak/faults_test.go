@@ -11,19 +11,19 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
 )
 
-// leave is what a full disk has left, in bytes: less than replicas keep free,
-// and enough for the catalog.
+// fullDiskFreeBytes is the space left on a disk by the Full fault. It is less than the reserve that
+// replicas keep free, but enough for the catalog.
 const leave = 40 << 20
 
-// event is a fault's beginning or end.
+// event is the start or the end of a fault.
 type event struct {
 	at   time.Duration
 	step Step
 	ends bool
 }
 
-// carryOut lets the faults of a schedule happen and undoes each, then waits
-// until the time is over.
+// runSchedule injects and reverts each fault of a schedule, then waits for the rest of the
+// duration.
 func (w *world) carryOut(ctx context.Context, steps []Step, during time.Duration) error {
 	var events []event
 	for _, s := range steps {
@@ -102,13 +102,13 @@ func (w *world) do(ctx context.Context, step Step, on []*devcluster.Server) erro
 	case Power, PowerAll:
 		return w.cutPower(ctx, on)
 	}
-	return fmt.Errorf("nobody knows how to make this fault: %s", step.Fault)
+	return fmt.Errorf("unknown fault %s", step.Fault)
 }
 
 func (w *world) undo(ctx context.Context, step Step, on []*devcluster.Server) error {
 	switch step.Fault {
 	case Kill, Quorum, Power, PowerAll:
-		// In any order, not all at the same instant.
+		// Start the servers in random order and at different times.
 		rng := rand.New(rand.NewPCG(w.seed, uint64(step.At)))
 		rng.Shuffle(len(on), func(i, k int) { on[i], on[k] = on[k], on[i] })
 		return w.start(ctx, rng, on)
@@ -134,12 +134,12 @@ func each(on []*devcluster.Server, do func(*devcluster.Server) error) error {
 	return err
 }
 
-// start starts servers one after the other. One that waits for others to
-// answer must not keep these from starting.
+// start starts servers with random delays. It does not wait for one before starting the next,
+// because a server may be waiting for its peers.
 func (w *world) start(ctx context.Context, rng *rand.Rand, on []*devcluster.Server) error {
 	errs := make(chan error, len(on))
 	for _, s := range on {
-		w.say("%s starts", s.Name)
+		w.say("starting %s", s.Name)
 		go func() { errs <- s.Start(ctx) }()
 		sleep(ctx, time.Duration(rng.IntN(2000))*time.Millisecond)
 	}
@@ -150,9 +150,9 @@ func (w *world) start(ctx context.Context, rng *rand.Rand, on []*devcluster.Serv
 	return err
 }
 
-// cutPower cuts the power of servers. Acknowledged writes must survive that
-// without a flush if another replica in sync has them and is not struck; where
-// that is not sure, only flushed ones must.
+// cutPower cuts the power of servers. Acknowledged but unflushed writes must survive if an in-sync
+// replica on a server without faults has them. If that is not certain, only flushed writes must
+// survive.
 func (w *world) cutPower(ctx context.Context, on []*devcluster.Server) error {
 	sure := len(on) == 1 && !w.othersStruck(on[0])
 	for _, j := range w.jobs {
@@ -164,7 +164,7 @@ func (w *world) cutPower(ctx context.Context, on []*devcluster.Server) error {
 	w.say("only flushed writes must survive this: %v", !sure)
 	err := w.PowerCut(ctx, on...)
 	if !sure {
-		w.cuts.Add(1) // for who connected in between
+		w.cuts.Add(1) // for clients that connected in between
 	}
 	return err
 }

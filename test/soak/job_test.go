@@ -23,32 +23,33 @@ import (
 )
 
 const (
-	// writers is how many requests of the ledger are under way.
+	// writers is the number of concurrent ledger requests.
 	writers = 4
-	// stalled is how long nothing may go on before a job tries elsewhere.
+	// stallTimeout is how long a session may make no progress before the job tries another server.
 	stalled = 20 * time.Second
-	// roundWithin bounds one of fio's rounds, which takes seconds. If it takes
-	// so long though requests of the ledger are answered, one has no answer.
+	// fioRoundTimeout bounds one fio round, which normally takes seconds. If it expires while
+	// ledger requests still complete, a fio request has been left unanswered.
 	roundWithin = 2 * time.Minute
 )
 
-// job uses a volume, now on this server, now on that.
+// job runs I/O against one volume, in sessions on varying servers.
 type job struct {
 	w      *world
 	name   string
 	ledger *Ledger
 	rng    *rand.Rand
 	fio    fio
-	size   int64 // that the operator has asked for
+	size   int64 // size that the operator has requested
 	cuts   uint64
 
-	// using is held by whoever uses the volume; wanted asks a session to end.
+	// using is held while the volume is in use. A send on stopSession asks the current session to
+	// end.
 	using  sync.Mutex
 	wanted chan struct{}
 
-	sessions atomic.Uint64 // that read all that they found
-	progress atomic.Uint64 // requests answered
-	cutShort atomic.Uint64 // of these, the ones that something ended
+	sessions atomic.Uint64 // sessions that verified the existing data
+	progress atomic.Uint64 // completed requests
+	cutShort atomic.Uint64 // sessions that ended with an error
 }
 
 func newJob(w *world, n int, name string) *job {
@@ -61,11 +62,11 @@ func newJob(w *world, n int, name string) *job {
 }
 
 func (j *job) String() string {
-	return fmt.Sprintf("%+v, %d sessions, %d of them cut short, fio verified %d rounds of %d",
+	return fmt.Sprintf("%+v, %d sessions, %d interrupted, fio verified %d of %d rounds",
 		j.ledger.Stats(), j.sessions.Load(), j.cutShort.Load(), j.fio.verified, j.fio.round)
 }
 
-// run works until ctx ends. It gives up if the volume can't be had for long.
+// run runs sessions until ctx is done. It fails the test if the volume is unavailable for too long.
 func (j *job) run(ctx context.Context) {
 	lastUsed := time.Now()
 	for ctx.Err() == nil {
@@ -88,15 +89,15 @@ func (j *job) run(ctx context.Context) {
 			j.w.say("%s: %v", j.name, err)
 		}
 		if time.Since(lastUsed) > 2*harness.Timeout {
-			j.w.T.Errorf("%s could not be used for %v: %v", j.name, time.Since(lastUsed), err)
+			j.w.T.Errorf("%s was unavailable for %v: %v", j.name, time.Since(lastUsed), err)
 			return
 		}
 		sleep(ctx, 300*time.Millisecond)
 	}
 }
 
-// followCuts notes power cuts, also those while nobody used the volume: the last
-// one may not have ended clean.
+// notePowerCuts informs the ledger of new power cuts. That includes cuts between sessions, because
+// the last session may not have ended cleanly.
 func (j *job) followCuts() {
 	if now := j.w.cuts.Load(); now != j.cuts {
 		j.cuts = now
@@ -104,7 +105,7 @@ func (j *job) followCuts() {
 	}
 }
 
-// pause returns when nobody uses the volume, and nobody will before release.
+// pause ends the current session and prevents new ones until release is called.
 func (j *job) pause() (release func()) {
 	select {
 	case j.wanted <- struct{}{}:
@@ -118,7 +119,7 @@ func (j *job) pause() (release func()) {
 	return j.using.Unlock
 }
 
-// server is any, rather one that nothing is wrong with.
+// server picks a random server, preferring one without an active fault.
 func (j *job) server() *devcluster.Server {
 	all := j.w.Servers()
 	s := all[j.rng.IntN(len(all))]
@@ -131,7 +132,8 @@ func (j *job) server() *devcluster.Server {
 	return s
 }
 
-// session uses the volume on a server for a while. It reports whether it could.
+// session uses the volume on a server for a while. The used result reports whether it could start
+// I/O.
 func (j *job) session(ctx context.Context, s *devcluster.Server) (used bool, err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -187,24 +189,24 @@ func (j *job) session(ctx context.Context, s *devcluster.Server) (used bool, err
 	return true, nil
 }
 
-// watch ends a session in which nothing goes on.
+// watch cancels a session that makes no progress.
 func (j *job) watch(ctx context.Context, cancel context.CancelCauseFunc) {
 	for ctx.Err() == nil {
 		before := j.progress.Load()
 		sleep(ctx, stalled)
 		if j.progress.Load() == before {
-			cancel(fmt.Errorf("nothing went on for %v", stalled))
+			cancel(fmt.Errorf("no progress for %v", stalled))
 		}
 	}
 }
 
-// fio writes rounds of its own pattern and verifies each.
+// fio writes its own pattern in rounds and verifies each round.
 type fio struct {
 	round, verified int
-	pending         bool // a round was written and flushed, and not yet verified
+	pending         bool // a round was written and flushed but not yet verified
 }
 
-// Sizes of fio's requests, one for each round, in turn.
+// fioBlocks lists the block sizes that fio rounds cycle through.
 var fioBlocks = []string{"4k", "512", "64k", "4k"}
 
 func (f *fio) run(ctx context.Context, uri string, enough <-chan struct{}, j *job) error {
@@ -217,13 +219,13 @@ func (f *fio) run(ctx context.Context, uri string, enough <-chan struct{}, j *jo
 		if !f.pending {
 			f.round++
 			if err := f.start(ctx, uri, j, "--do_verify=0", "--fsync=64", "--end_fsync=1"); err != nil {
-				return fmt.Errorf("fio, writing round %d: %w", f.round, err)
+				return fmt.Errorf("fio: write round %d: %w", f.round, err)
 			}
 			f.pending = true
 			continue
 		}
 		if err := f.start(ctx, uri, j, "--verify_only=1"); err != nil {
-			return fmt.Errorf("fio, verifying round %d: %w", f.round, err)
+			return fmt.Errorf("fio: verify round %d: %w", f.round, err)
 		}
 		f.pending = false
 		f.verified++
@@ -258,7 +260,7 @@ func (f *fio) start(ctx context.Context, uri string, j *job, args ...string) err
 	case ctx.Err() != nil:
 		return context.Cause(ctx)
 	case round.Err() != nil:
-		return fmt.Errorf("%w: a request of fio was not answered for %v", ErrWrong, roundWithin)
+		return fmt.Errorf("%w: fio request unanswered for %v", ErrWrong, roundWithin)
 	case strings.Contains(out.String(), "verify:") || strings.Contains(out.String(), "verify failed"):
 		return fmt.Errorf("%w: %s", ErrWrong, firstLines(out.String(), 20))
 	case err != nil:
@@ -273,7 +275,7 @@ type connection struct {
 	end func()
 }
 
-// connectWithin bounds how long a server may take to attach a volume.
+// connectTimeout bounds how long a server may take to attach a volume.
 const connectWithin = 30 * time.Second
 
 func connect(ctx context.Context, s *devcluster.Server, volume string) (*connection, error) {
@@ -296,12 +298,12 @@ func connect(ctx context.Context, s *devcluster.Server, volume string) (*connect
 	if lines.Scan() && giveUp.Stop() {
 		return &connection{uri: lines.Text(), end: func() {
 			cancel()
-			_ = cmd.Wait() // by the interrupt, or because its server is gone
+			_ = cmd.Wait() // exits on the interrupt, or because its server is gone
 		}}, nil
 	}
 	cancel()
 	_ = cmd.Wait()
-	return nil, fmt.Errorf("volume connect on %s: no answer: %s", s.Name, firstLines(stderr.String(), 2))
+	return nil, fmt.Errorf("volume connect on %s: no response: %s", s.Name, firstLines(stderr.String(), 2))
 }
 
 func (c *connection) dial(ctx context.Context) (*nbdclient.Client, error) {

@@ -17,39 +17,40 @@ import (
 )
 
 const (
-	// keyTime is how long one key is in use: finding out whether what was seen of it fits together
-	// takes the longer the more answers are missing.
+	// keyLifetime is how long each key is used. It is short because the linearizability check slows
+	// down with the number of unanswered requests.
 	keyTime = 8 * time.Second
-	// answerWithin bounds a request of a program's copy.
+	// requestTimeout bounds a request through an app instance.
 	answerWithin = 3 * time.Second
-	// keyPause is between two requests of a copy, and more where the last one had no answer.
+	// keyPause is the delay between two requests of an instance. unansweredPause is added after a
+	// request without a response.
 	keyPause, unansweredPause = 50 * time.Millisecond, 500 * time.Millisecond
 )
 
-// keeper is a program with a copy on each server. All of them read and write one key after the other
-// while servers fail. What they see of a key is what one register could have shown; so what was
-// acknowledged is there in the end.
+// kvWorkload is an app with an instance on each server. All instances read and write one key at a
+// time while servers fail. Each key's history must be linearizable, which implies that no
+// acknowledged write is lost.
 type keeper struct {
 	w *world
-	// copies are their ids, by the names of their servers.
+	// instances maps server names to instance IDs.
 	copies map[string]string
 	keys   []*usedKey
 }
 
-// usedKey is one, with all that was seen of it.
+// usedKey is a key and its history of operations.
 type usedKey struct {
 	name  string
 	first catalogtest.Register
 	*catalogtest.History
 }
 
-// newKeeper runs the program of the resident.
+// newKVWorkload starts the app, reusing the image of the singleton workload.
 func newKeeper(w *world) *keeper {
 	k := &keeper{w: w, copies: map[string]string{}}
 	w.Argon(w.S(1), "app", "run", "keeper", "--image", "db", "--instances", "all", "--memory", "64MiB")
 	v, err := w.ProgramView(w.S(1), "keeper")
 	if err != nil || len(v.GetInstances()) != servers {
-		w.T.Fatalf("keeper has %d copies, %v", len(v.GetInstances()), err)
+		w.T.Fatalf("app has %d instances, want one per server (error: %v)", len(v.GetInstances()), err)
 	}
 	for _, m := range v.GetInstances() {
 		k.copies[m.GetServerName()] = m.GetMachine().GetMeta().GetId()
@@ -57,12 +58,13 @@ func newKeeper(w *world) *keeper {
 	return k
 }
 
-// socket is one of those that the copy on a server has now; empty: there is none.
+// socket returns the current path of the named socket of a server's instance, or "" if there is
+// none.
 func (k *keeper) socket(s *devcluster.Server, name string) string {
 	return harness.CopySocket(s, k.copies[s.Name], name)
 }
 
-// run has the copies use one key after the other.
+// run makes the instances use one key after another until ctx is done.
 func (k *keeper) run(ctx context.Context) {
 	for n := 1; ctx.Err() == nil; n++ {
 		key := k.begin(ctx, fmt.Sprint("key", n))
@@ -81,7 +83,8 @@ func (k *keeper) run(ctx context.Context) {
 	}
 }
 
-// begin makes a key. If nobody knows whether it is there it is another one's turn.
+// createKey creates a key. It returns nil if the outcome is unknown, and the caller moves on to the
+// next key.
 func (k *keeper) begin(ctx context.Context, name string) *usedKey {
 	for _, s := range k.w.Servers() {
 		at := k.socket(s, services.SocketName)
@@ -101,7 +104,7 @@ func (k *keeper) begin(ctx context.Context, name string) *usedKey {
 	return nil
 }
 
-// use has one copy read and write a key, wherever its server finds it then.
+// use reads and writes a key through the instance on s, reconnecting when its socket changes.
 func (k *keeper) use(ctx context.Context, key *usedKey, s *devcluster.Server, who uint64) {
 	id, at := key.Client(), ""
 	var c *client.Client
@@ -110,7 +113,7 @@ func (k *keeper) use(ctx context.Context, key *usedKey, s *devcluster.Server, wh
 		if now == "" {
 			continue
 		}
-		if now != at { // it was started anew
+		if now != at { // the instance was restarted
 			at, c = now, client.ConnectTo(now)
 			defer c.Close()
 		}
@@ -132,7 +135,7 @@ func (k *keeper) read(ctx context.Context, c *client.Client, name string) (out c
 	e, err := c.Get(ctx, name)
 	switch {
 	case errors.Is(err, client.ErrNotFound):
-		k.w.T.Errorf("LOST: key %s is not there any more", name)
+		k.w.T.Errorf("LOST: key %s no longer exists", name)
 		return catalogtest.Output{Unknown: true}
 	case err != nil:
 		return catalogtest.Output{Unknown: true}
@@ -152,8 +155,8 @@ func (*keeper) write(ctx context.Context, c *client.Client, name string, in cata
 	return catalogtest.Output{Unknown: err != nil, Revision: revision, Value: in.Value}
 }
 
-// check reads all keys once more, now that nothing is wrong, and demands that all that was ever seen
-// fits together.
+// check reads every key once more after the faults have ended, and checks that each history is
+// linearizable.
 func (k *keeper) check(ctx context.Context) {
 	operations := 0
 	for _, key := range k.keys {
@@ -168,10 +171,10 @@ func (k *keeper) check(ctx context.Context) {
 		})
 		result, n := key.Check(key.first, time.Minute)
 		if operations += n; result != porcupine.Ok {
-			k.w.T.Errorf("LOST, or seen too early: what copies saw of key %s in %d operations does not fit together: %v", key.name, n, result)
+			k.w.T.Errorf("LOST or read too early: history of key %s (%d operations) is not linearizable: %v", key.name, n, result)
 		}
 	}
-	if k.w.say("keeper: %d operations on %d keys", operations, len(k.keys)); operations == 0 {
-		k.w.T.Error("no key was ever used")
+	if k.w.say("keys: %d operations on %d keys", operations, len(k.keys)); operations == 0 {
+		k.w.T.Error("no key was used")
 	}
 }

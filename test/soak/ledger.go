@@ -1,9 +1,9 @@
-// Package soak lets a cluster of real servers work for a long time while they
-// fail, and finds out whether anything was lost.
+// Package soak runs workloads on a cluster of real servers for a long time while injecting faults,
+// and checks that no data is lost.
 //
-// What lives here: the book of what a volume must hold (Ledger), the plan of
-// faults (Schedule), and the test that runs both. What must not: how a fault is
-// made (internal/cli/devcluster), what one fault alone must lead to (test/e2e).
+// It contains the model of a volume's expected contents (Ledger), the fault plan (Schedule), and
+// the test that runs both. Fault injection belongs in internal/cli/devcluster, and tests of single
+// faults in test/e2e.
 package soak
 
 import (
@@ -14,54 +14,54 @@ import (
 	"sync"
 )
 
-// CellSize is what the book is kept of, in bytes: a sector.
+// CellSize is the unit that a Ledger tracks, in bytes. It is one sector.
 const CellSize = 512
 
-// maxCells is the longest request, in cells.
+// maxCells is the maximum length of a request, in cells.
 const maxCells = 128
 
-// Ledger writes numbered records to the cells of a volume and keeps book of
-// what it was told about each. From that follows what a cell may hold:
+// Ledger generates writes of numbered records to the cells of a volume and tracks the outcome of
+// each. From that it derives what a cell may hold:
 //
-//   - the newest record that was acknowledged, or that was read,
-//   - any that was begun after it and whose end is not known;
-//   - after a power cut of all replicas (see Loosen) what the newest flush
-//     covers, and all that was begun later.
+//   - the newest record that was acknowledged or read;
+//   - any record that was issued after it and whose outcome is unknown;
+//   - after a power cut on all replicas (see NotePowerCut), the record that the newest flush covers
+//     or any later one.
 //
-// What is read once stays: a write that did not happen never happens. Safe for
-// concurrent use.
+// A read settles the outcome: a write that was found not to have happened must never appear later.
+// A Ledger is safe for concurrent use.
 type Ledger struct {
-	tag uint64 // tells this volume's records from others'
-	off int64  // where its cells begin
+	tag uint64 // distinguishes this volume's records from those of other volumes
+	off int64  // byte offset of the first cell
 
 	mu     sync.Mutex
 	rng    *rand.Rand
 	cells  []cell
-	number uint64 // of the newest record
-	acks   uint64 // how many were acknowledged
+	number uint64 // number of the newest record
+	acks   uint64 // count of acknowledgements
 	open   []*Picture
 	stats  Stats
 }
 
-// Stats are what a ledger did.
+// Stats counts a ledger's operations.
 type Stats struct{ Writes, Reads, Flushes, Unknown, Cells uint64 }
 
-// cell is the book of one cell.
+// cell is the write history of one cell.
 type cell struct {
 	busy    bool
-	flushed *mark   // what a flush covers, the newest
-	later   []*mark // what was begun since, oldest first
+	flushed *mark   // newest record covered by a flush
+	later   []*mark // records issued since, oldest first
 }
 
-// mark is a record in the book. Records of zeros are trims.
+// mark is a record in a cell's history. A trim is a record of zeros.
 type mark struct {
 	number uint64
 	zeros  bool
-	since  uint64 // how many were acknowledged when it was begun
-	ack    uint64 // when it was acknowledged or read, 0: not known to be there
+	since  uint64 // value of acks when the write was issued
+	ack    uint64 // value of acks when it was acknowledged or read; 0 if unknown
 }
 
-// NewLedger keeps book of n cells from off on, that hold zeros.
+// NewLedger returns a ledger for n zeroed cells starting at offset off.
 func NewLedger(tag uint64, off int64, n int, seed uint64) *Ledger {
 	l := &Ledger{tag: tag, off: off, rng: rand.New(rand.NewPCG(seed, tag)), cells: make([]cell, n)}
 	for i := range l.cells {
@@ -70,7 +70,7 @@ func NewLedger(tag uint64, off int64, n int, seed uint64) *Ledger {
 	return l
 }
 
-// Kind is what an operation does.
+// Kind is the type of an operation.
 type Kind int
 
 // The kinds of operations.
@@ -83,18 +83,18 @@ const (
 	Flush
 )
 
-// Op is an operation under way; no two touch the same cell.
+// Op is an in-flight operation. No two in-flight operations touch the same cell.
 type Op struct {
 	Kind     Kind
 	Off, Len int64
-	Data     []byte // to be written; for a read, where it goes
+	Data     []byte // data to write, or the buffer for a read
 
 	first, n int
 	number   uint64
-	covers   uint64 // of a flush
+	covers   uint64 // for a flush, the last acknowledgement that it covers
 }
 
-// Begin chooses what to do next.
+// Begin chooses the next operation and records it as in flight.
 func (l *Ledger) Begin() *Op {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -143,8 +143,8 @@ func (l *Ledger) kind() Kind {
 	return Flush
 }
 
-// free finds cells that nobody uses and makes them busy: often one or a few,
-// seldom many.
+// claimRandom picks a range of idle cells and marks them busy. Short ranges are more likely than
+// long ones.
 func (l *Ledger) free() (first, n int) {
 	for {
 		n := 1 + l.rng.IntN(1<<l.rng.IntN(8))
@@ -168,8 +168,8 @@ func (l *Ledger) claim(first, n int) bool {
 	return true
 }
 
-// End notes how an operation ended. An error says that what was read may not
-// be there.
+// End records the outcome of an operation. It returns an error if a read returned data that the
+// cells may not hold.
 func (l *Ledger) End(o *Op, ok bool) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -200,7 +200,7 @@ func (l *Ledger) End(o *Op, ok bool) error {
 	return nil
 }
 
-// settle notes that all up to an acknowledgement is durable.
+// markDurable records that all writes up to the given acknowledgement are durable.
 func (l *Ledger) settle(covers uint64) {
 	for i := range l.cells {
 		l.cells[i].settle(covers)
@@ -216,8 +216,8 @@ func (c *cell) settle(covers uint64) {
 	}
 }
 
-// Loosen notes that power may have failed at all replicas since what is
-// acknowledged by now was: only what was flushed is sure to be there.
+// NotePowerCut records that all replicas may have lost power since the writes acknowledged so far.
+// Only flushed writes are then guaranteed to be present.
 func (l *Ledger) Loosen() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -228,20 +228,20 @@ func (l *Ledger) Loosen() {
 	}
 }
 
-// Observe checks what was read from the cells on, and notes it.
+// Observe checks and records data that was read starting at cell first.
 func (l *Ledger) Observe(first int, data []byte) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.observe(first, data)
 }
 
-// Cells is how many there are, Off where a cell begins.
+// Cells returns the number of cells.
 func (l *Ledger) Cells() int { return len(l.cells) }
 
-// Off is where a cell begins.
+// Off returns the byte offset of a cell.
 func (l *Ledger) Off(cell int) int64 { return l.off + int64(cell)*CellSize }
 
-// Stats are what was done so far.
+// Stats returns the current counters.
 func (l *Ledger) Stats() Stats {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -266,11 +266,11 @@ func (l *Ledger) observe(first int, data []byte) error {
 
 func (l *Ledger) observeCell(index int, data []byte) error {
 	c := &l.cells[index]
-	// The newest that fits: zeros may be of several.
+	// Find the newest matching record, because zeros can match several.
 	from := c.oldest()
 	for i := len(c.later) - 1; i >= max(from, 0); i-- {
 		if l.holds(data, index, c.later[i]) {
-			c.later = c.later[:i+1] // what came later did not happen
+			c.later = c.later[:i+1] // later writes did not happen
 			if c.later[i].ack == 0 {
 				c.later[i].ack = l.acks
 			}
@@ -281,10 +281,11 @@ func (l *Ledger) observeCell(index int, data []byte) error {
 		c.later = nil
 		return nil
 	}
-	return fmt.Errorf("cell %d at %d holds %s; it may hold %s", index, l.Off(index), l.describe(data), c.describe(from))
+	return fmt.Errorf("cell %d at offset %d holds %s, want one of %s", index, l.Off(index), l.describe(data), c.describe(from))
 }
 
-// oldest is the first of later that the cell may hold, -1 for what was flushed.
+// oldest returns the index in later of the oldest record that the cell may hold, or -1 for the
+// flushed record.
 func (c *cell) oldest() int {
 	for i := len(c.later) - 1; i >= 0; i-- {
 		if c.later[i].ack > 0 {
@@ -294,8 +295,8 @@ func (c *cell) oldest() int {
 	return -1
 }
 
-// Records begin with magic, tag, cell and number; all that follows depends on
-// these.
+// recordMagic starts every record. It is followed by the tag, the cell index and the record number,
+// from which the remaining bytes are derived.
 const recordMagic = 0x4147524e4c454447
 
 func (l *Ledger) fill(b []byte, index int, number uint64) {
@@ -324,7 +325,7 @@ func (l *Ledger) describe(data []byte) string {
 	case string(data) == string(make([]byte, CellSize)):
 		return "zeros"
 	case binary.LittleEndian.Uint64(data) != recordMagic:
-		return fmt.Sprintf("no record: %x...", data[:32])
+		return fmt.Sprintf("unrecognized data %x...", data[:32])
 	}
 	return fmt.Sprintf("record %d of cell %d of volume %x", number, index, binary.LittleEndian.Uint64(data[8:]))
 }

@@ -7,7 +7,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// book is a ledger of one cell with helpers to do what a test says.
+// ledgerFixture is a single-cell ledger with test helpers.
 type book struct {
 	*testing.T
 	l *Ledger
@@ -15,7 +15,7 @@ type book struct {
 
 func newBook(t *testing.T) book { return book{t, NewLedger(7, 4096, 1, 1)} }
 
-// begin begins an operation of that kind on the one cell.
+// begin starts an operation of the given kind on the cell.
 func (b book) begin(kind Kind) *Op {
 	b.Helper()
 	for {
@@ -23,7 +23,7 @@ func (b book) begin(kind Kind) *Op {
 		if o.Kind == kind {
 			return o
 		}
-		if o.Kind != Read && o.Kind != Flush { // as if it never was
+		if o.Kind != Read && o.Kind != Flush { // discard the unwanted operation
 			c := &b.l.cells[0]
 			c.later = c.later[:len(c.later)-1]
 			for _, p := range b.l.open {
@@ -50,7 +50,7 @@ func (b book) end(o *Op, ok bool) {
 	}
 }
 
-// sees reads what an operation wrote, nil: zeros.
+// observe simulates reading the data that o wrote, or zeros if o is nil.
 func (b book) sees(o *Op) error {
 	data := make([]byte, CellSize)
 	if o != nil {
@@ -69,7 +69,7 @@ func (b book) may(o *Op) {
 func (b book) mayNot(o *Op) {
 	b.Helper()
 	if err := b.sees(o); err == nil {
-		b.Error("the cell was said to be right")
+		b.Error("ledger accepted data that the cell may not hold")
 	}
 }
 
@@ -100,7 +100,7 @@ func TestUnknownIsEither(t *testing.T) {
 			continue
 		}
 		b.may(first)
-		b.mayNot(unknown) // it did not happen, so it never does
+		b.mayNot(unknown) // a write that did not happen must never appear later
 	}
 }
 
@@ -159,8 +159,8 @@ func TestForeignDataIsFound(t *testing.T) {
 	b.mayNot(&Op{Data: other})
 }
 
-// TestLedgerAgreesWithADisk: whatever a right disk does, the ledger finds no
-// fault; one that loses an acknowledged write is found out.
+// TestLedgerAgreesWithADisk checks that the ledger accepts every behavior of a correct disk, and
+// detects the loss of an acknowledged write.
 func TestLedgerAgreesWithADisk(t *testing.T) {
 	const cells = 16
 	rapid.Check(t, func(t *rapid.T) {
@@ -168,7 +168,7 @@ func TestLedgerAgreesWithADisk(t *testing.T) {
 		disk, durable := make([]byte, cells*CellSize), make([]byte, cells*CellSize)
 		for range rapid.IntRange(1, 200).Draw(t, "steps") {
 			o := l.Begin()
-			// A request whose end is not known happened or did not.
+			// A request with an unknown outcome may or may not have been applied.
 			known := rapid.IntRange(0, 9).Draw(t, "known") > 0
 			happens := known || rapid.Bool().Draw(t, "happens")
 			if happens {
@@ -206,12 +206,12 @@ func TestLedgerAgreesWithADisk(t *testing.T) {
 			t.Fatal(err)
 		}
 		if err := l.Observe(0, disk); err == nil {
-			t.Fatal("a lost write was not found")
+			t.Fatal("a lost write was not detected")
 		}
 	})
 }
 
-// snap takes a picture while f goes on.
+// snap simulates a snapshot that is taken while f runs.
 func (b book) snap(f func()) *Picture {
 	p := b.l.Expose()
 	f()
@@ -238,8 +238,8 @@ func TestPictureHoldsAnInstantOfItsExposure(t *testing.T) {
 	}
 }
 
-// What was acknowledged before something else was begun that the picture has,
-// the picture has, too.
+// TestSnapshotModelKeepsWriteOrder checks that a snapshot that contains a write must also contain
+// every write that was acknowledged before that one was issued.
 func TestPictureKeepsTheOrder(t *testing.T) {
 	l := NewLedger(1, 0, 2, 1)
 	disk := func(marks ...*mark) []byte {
@@ -251,7 +251,7 @@ func TestPictureKeepsTheOrder(t *testing.T) {
 		}
 		return data
 	}
-	write := func(i int) *mark { // one cell
+	write := func(i int) *mark { // writes one cell
 		l.number++
 		m := &mark{number: l.number, since: l.acks}
 		l.cells[i].later = append(l.cells[i].later, m)
@@ -271,12 +271,12 @@ func TestPictureKeepsTheOrder(t *testing.T) {
 		}
 	}
 	if p.Check(disk(nil, second)) == nil {
-		t.Error("the second without the first was said to be right")
+		t.Error("Check accepted the second write without the first")
 	}
 }
 
-// After a rollback the volume is what the picture was; where nobody knows whether
-// it was done, either, until that was read.
+// TestRestore checks that a volume holds the snapshot's contents after a rollback. If the outcome
+// of the rollback is unknown, either state is allowed until the volume is read.
 func TestRestore(t *testing.T) {
 	for name, sure := range map[string]bool{"sure": true, "unsure": false} {
 		t.Run(name, func(t *testing.T) {
@@ -287,17 +287,17 @@ func TestRestore(t *testing.T) {
 			b.do(Flush)
 			p.Restore(sure)
 			if sure && b.l.Observe(0, after.Data) == nil {
-				t.Error("what was written since the snapshot is still there")
+				t.Error("ledger accepted a write from after the snapshot")
 			}
 			if err := b.l.Observe(0, before.Data); err != nil {
 				t.Error(err)
 			}
 			if b.l.Observe(0, after.Data) == nil {
-				t.Error("what was written since the snapshot came back")
+				t.Error("ledger accepted the reappearance of a write from after the snapshot")
 			}
 			next := b.do(Write)
 			if b.l.Observe(0, before.Data) == nil {
-				t.Error("what was written after the rollback is lost")
+				t.Error("ledger accepted the loss of a write after the rollback")
 			}
 			if err := b.l.Observe(0, next.Data); err != nil {
 				t.Error(err)

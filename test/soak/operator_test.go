@@ -14,21 +14,20 @@ import (
 )
 
 const (
-	// commandWithin bounds a command; servers fail meanwhile.
+	// commandTimeout bounds a command that runs while servers fail.
 	commandWithin = time.Minute
-	maxSnapshots  = 4 // of one volume
+	maxSnapshots  = 4 // per volume
 	growBy        = 8 << 20
 	maxSize       = 2 * volumeSize
 )
 
-// operator takes snapshots of volumes in use, looks whether they hold what they
-// must, deletes them, rolls the volumes back to them, and lets these grow and be
-// scrubbed. Commands may fail while servers do.
+// operator runs administrative commands on volumes that are in use. It creates, verifies, removes
+// and rolls back to snapshots, and resizes and scrubs volumes. Commands may fail during faults.
 type operator struct {
 	w         *world
 	rng       *rand.Rand
 	snapshots map[*job]map[string]*Picture
-	// left are clones that could not be removed yet, or may have been made.
+	// leftoverClones lists clones that may exist and have not been removed yet.
 	left  []string
 	named int
 	done  map[string]int
@@ -45,7 +44,7 @@ func newOperator(w *world) *operator {
 	return o
 }
 
-// run does one thing after the other.
+// run performs random operations one at a time until ctx is done.
 func (o *operator) run(ctx context.Context) {
 	for sleep(ctx, time.Duration(500+o.rng.IntN(4000))*time.Millisecond) {
 		o.clean(ctx)
@@ -82,8 +81,7 @@ func (o *operator) choose(j *job) (string, func(context.Context, *job) error) {
 	return "growth", o.grow
 }
 
-// clean removes clones that are left: as long as there is one, its snapshot can't
-// be removed.
+// clean removes leftover clones, which prevent the removal of their snapshots.
 func (o *operator) clean(ctx context.Context) {
 	o.left = slices.DeleteFunc(o.left, func(name string) bool {
 		_, err := o.argon(ctx, "volume", "rm", name)
@@ -96,7 +94,7 @@ func (o *operator) any(j *job) string {
 	return names[o.rng.IntN(len(names))]
 }
 
-// argon runs a command on a server that nothing is wrong with, if there is one.
+// argon runs a command, on a server without an active fault if there is one.
 func (o *operator) argon(ctx context.Context, args ...string) (string, error) {
 	all := o.w.Servers()
 	s := all[o.rng.IntN(len(all))]
@@ -124,7 +122,7 @@ func (o *operator) snapshot(ctx context.Context, j *job) error {
 		return err
 	}
 	if o.w.cuts.Load() != cuts {
-		p = nil // nobody knows what it may hold
+		p = nil // the snapshot's contents are unpredictable
 	}
 	o.snapshots[j][name] = p
 	return nil
@@ -138,14 +136,17 @@ func (o *operator) remove(ctx context.Context, j *job, name string) error {
 	return nil
 }
 
-// gone reports whether what was to be removed is not there, as after a command
-// that had no answer.
-func gone(err error) bool { return strings.Contains(err.Error(), "there is no ") }
+// isNotFound reports whether a removal failed because the object does not exist, as happens when an
+// earlier attempt succeeded without a response.
+func gone(err error) bool {
+	return strings.Contains(err.Error(), "has no snapshot") || strings.Contains(err.Error(), "does not exist")
+}
 
-// clone makes a volume of a snapshot, reads it on some server, and removes it.
+// clone creates a volume from a snapshot and verifies it on a random server. The clone is removed
+// later.
 func (o *operator) clone(ctx context.Context, j *job, name string) error {
 	clone := o.name("c")
-	o.left = append(o.left, clone) // run removes it
+	o.left = append(o.left, clone) // removed by run
 	if _, err := o.argon(ctx, "volume", "create", clone, "--snapshot", j.name+"/"+name); err != nil {
 		return err
 	}
@@ -153,8 +154,8 @@ func (o *operator) clone(ctx context.Context, j *job, name string) error {
 	return o.look(ctx, all[o.rng.IntN(len(all))], clone, j, name)
 }
 
-// rollBack makes a volume that nobody uses what it was in a snapshot. If the
-// command fails nobody knows whether that was done.
+// rollBack pauses the job and rolls its volume back to a snapshot. If the command fails, the
+// outcome is unknown.
 func (o *operator) rollBack(ctx context.Context, j *job, name string) error {
 	p := o.snapshots[j][name]
 	if p == nil {
@@ -166,7 +167,7 @@ func (o *operator) rollBack(ctx context.Context, j *job, name string) error {
 		if _, err = o.argon(ctx, "snapshot", "rollback", j.name, name); err == nil || !strings.Contains(err.Error(), "in use") {
 			break
 		}
-		sleep(ctx, 500*time.Millisecond) // it is being detached
+		sleep(ctx, 500*time.Millisecond) // the volume is still being detached
 	}
 	if err != nil && strings.Contains(err.Error(), "in use") {
 		return err
@@ -176,7 +177,7 @@ func (o *operator) rollBack(ctx context.Context, j *job, name string) error {
 	return err
 }
 
-// scrub compares the replicas: they must be equal, whatever happens.
+// scrub compares the replicas, which must be identical despite any faults.
 func (o *operator) scrub(ctx context.Context, j *job) error {
 	out, err := o.argon(ctx, "volume", "scrub", j.name, "--wait")
 	switch {
@@ -188,7 +189,7 @@ func (o *operator) scrub(ctx context.Context, j *job) error {
 	return err
 }
 
-// look reads the ledger's part of a clone.
+// verifyClone reads the ledger's region of a clone and checks it against the snapshot's model.
 func (o *operator) look(ctx context.Context, s *devcluster.Server, clone string, j *job, name string) error {
 	ctx, cancel := context.WithTimeout(ctx, commandWithin)
 	defer cancel()
@@ -230,8 +231,7 @@ func (o *operator) grow(ctx context.Context, j *job) error {
 	return nil
 }
 
-// check reads every snapshot that is left on each server that has a replica of
-// its volume.
+// check verifies every remaining snapshot on each server that has a replica of its volume.
 func (o *operator) check(ctx context.Context, j *job) error {
 	for _, name := range slices.Sorted(maps.Keys(o.snapshots[j])) {
 		clone := o.name("c")
@@ -251,7 +251,7 @@ func (o *operator) check(ctx context.Context, j *job) error {
 				return err
 			}
 		}
-		// It may still be connected for a moment.
+		// The clone may briefly remain connected.
 		o.w.Eventually(clone+" can be removed", func() bool {
 			_, err := o.argon(ctx, "volume", "rm", clone)
 			return err == nil || gone(err)

@@ -2,14 +2,15 @@ package soak
 
 import "fmt"
 
-// Picture is what a snapshot may hold: what the cells held at one instant of
-// the time that it took.
+// SnapshotModel describes the allowed contents of a snapshot: the state of the cells at some
+// instant while the snapshot was being taken.
 type Picture struct {
 	ledger *Ledger
-	cells  [][]*mark // of each cell, oldest first
+	cells  [][]*mark // candidate records per cell, oldest first
 }
 
-// Expose begins a picture; Close ends it.
+// BeginSnapshot returns a model for a snapshot that starts now. Call Close when the snapshot has
+// been taken.
 func (l *Ledger) Expose() *Picture {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -26,7 +27,7 @@ func (l *Ledger) Expose() *Picture {
 	return p
 }
 
-// Close says that what is begun from now on is not on the picture.
+// Close excludes all writes issued from now on from the snapshot.
 func (p *Picture) Close() {
 	l := p.ledger
 	l.mu.Lock()
@@ -39,7 +40,8 @@ func (p *Picture) Close() {
 	}
 }
 
-// Restore notes that the volume may be what is on the picture again; sure: it is.
+// Restore records that the volume may have been rolled back to the snapshot. If sure is true, it
+// definitely was.
 func (p *Picture) Restore(sure bool) {
 	l := p.ledger
 	l.mu.Lock()
@@ -56,19 +58,19 @@ func (p *Picture) Restore(sure bool) {
 		}
 		may = append(may, p.cells[i]...)
 		c.flushed, c.later = may[0], nil
-		for _, m := range may[1:] { // each may be there or not
+		for _, m := range may[1:] { // each may or may not be present
 			c.later = append(c.later, &mark{number: m.number, zeros: m.zeros, since: l.acks})
 		}
 	}
 }
 
-// Check tells what is wrong with what a snapshot holds.
+// Check returns an error if data is not a valid content of the snapshot.
 func (p *Picture) Check(data []byte) error {
 	l := p.ledger
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	seen := make([]int, len(p.cells)) // which of its marks each cell holds
-	var since uint64                  // what was acknowledged by then is there
+	seen := make([]int, len(p.cells)) // index of the mark that each cell holds
+	var since uint64                  // writes acknowledged up to here must be present
 	for i, marks := range p.cells {
 		b := data[i*CellSize : (i+1)*CellSize]
 		at, zeros := -1, 0
@@ -81,22 +83,22 @@ func (p *Picture) Check(data []byte) error {
 			}
 		}
 		if at < 0 {
-			return fmt.Errorf("snapshot: cell %d holds %s; it may hold %v", i, l.describe(b), marks)
+			return fmt.Errorf("snapshot: cell %d holds %s, want one of %v", i, l.describe(b), marks)
 		}
 		seen[i] = at
-		if m := marks[at]; !m.zeros || zeros == 1 { // else nobody knows which it is
+		if m := marks[at]; !m.zeros || zeros == 1 { // otherwise it is ambiguous which record of zeros this is
 			since = max(since, m.since)
 		}
 	}
 	for i, marks := range p.cells {
 		for _, m := range marks[seen[i]+1:] {
 			if m.ack > 0 && m.ack <= since {
-				return fmt.Errorf("snapshot: cell %d holds %v without %v, which was acknowledged before something was begun that is there", i, marks[seen[i]], m)
+				return fmt.Errorf("snapshot: cell %d holds %v instead of %v, which was acknowledged before another write in the snapshot was issued", i, marks[seen[i]], m)
 			}
 		}
 	}
 	return nil
 }
 
-// Size is how many bytes Check wants.
+// Size returns the number of bytes that Check expects.
 func (p *Picture) Size() int { return len(p.cells) * CellSize }

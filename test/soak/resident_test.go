@@ -11,12 +11,14 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// resident is a program of one copy that counts in its volume, wherever it runs. Whatever happens,
-// what it told once its disk had it is there at its next start, and there are never two of it.
+// singletonWorkload is a singleton app that increments a counter on its volume. Despite any faults,
+// a count that it reported after syncing must be present at its next start, and two instances must
+// never run at once.
 type resident struct {
 	w  *world
 	id string
-	// told is the highest count that it told, starts how often it was seen to begin anew.
+	// reported is the highest count that the app has reported. starts is the number of observed
+	// starts.
 	told   atomic.Uint64
 	starts int
 }
@@ -31,27 +33,28 @@ func newResident(w *world) *resident {
 	return &resident{w: w, id: v.GetInstances()[0].GetMachine().GetMeta().GetId()}
 }
 
-// run asks it all the time, at one server after the other.
+// run polls the app through each server in turn until ctx is done.
 func (r *resident) run(ctx context.Context) {
 	boot := ""
 	for n := 0; sleep(ctx, 100*time.Millisecond); n++ {
 		now, err := counter.Parse([]byte(r.w.Get("http://" + r.w.S(n%servers+1).Address + ":8081/count")))
 		if err != nil {
-			continue // nobody answers, or it has just begun
+			continue // no response, or the app has only just started
 		}
 		if told := r.told.Load(); now.Boot != boot {
 			if boot, r.starts = now.Boot, r.starts+1; now.Found < told {
-				r.w.T.Errorf("LOST: db had told %d, and found %d in its volume", told, now.Found)
+				r.w.T.Errorf("LOST: db reported %d, but found only %d in its volume", told, now.Found)
 			}
 		}
 		r.told.Store(max(r.told.Load(), now.Count))
 	}
 }
 
-// alone demands that it goes on, and that no two of it ever ran at the same time.
+// checkExclusive checks that the app still makes progress and that no two instances ever
+// overlapped.
 func (r *resident) alone() {
 	before := r.told.Load()
-	r.w.Eventually("db counts on", func() bool {
+	r.w.Eventually("db keeps counting", func() bool {
 		now, err := counter.Parse([]byte(r.w.Get("http://" + r.w.S(1).Address + ":8081/count")))
 		return err == nil && now.Count > before
 	})
@@ -63,5 +66,5 @@ func (r *resident) alone() {
 		}
 		last = slices.MaxFunc([]harness.Run{last, run}, func(a, b harness.Run) int { return a.End.Compare(b.End) })
 	}
-	r.w.say("db: counted to %d, in %d runs", r.told.Load(), len(runs))
+	r.w.say("db: counted to %d in %d runs", r.told.Load(), len(runs))
 }

@@ -7,24 +7,24 @@ import (
 	"time"
 )
 
-// Fault is something that goes wrong.
+// Fault is a kind of failure to inject.
 type Fault string
 
-// The faults. All but the daemon's death last for a while.
+// The faults. All except Daemon have a duration.
 const (
-	Kill     Fault = "kill"          // all processes of a server, at once
-	Daemon   Fault = "kill daemon"   // only the daemon; the guard starts another
-	Pause    Fault = "pause"         // a server stands still and goes on
-	Cut      Fault = "cut"           // a server hears nobody, and is heard by nobody
-	Part     Fault = "part"          // two servers don't hear each other
-	Mute     Fault = "mute"          // one is not heard by another one
-	Full     Fault = "fill disk"     // of a server
-	Power    Fault = "cut power"     // of a server: what is not synced is lost
-	Quorum   Fault = "kill majority" // three of five servers
-	PowerAll Fault = "cut all power" // of all servers
+	Kill     Fault = "kill"          // kill all processes of a server at once
+	Daemon   Fault = "kill daemon"   // kill only the daemon; the supervisor restarts it
+	Pause    Fault = "pause"         // pause a server, then resume it
+	Cut      Fault = "cut"           // isolate a server in both directions
+	Part     Fault = "part"          // partition two servers from each other
+	Mute     Fault = "mute"          // drop traffic from one server to another
+	Full     Fault = "fill disk"     // fill a server's disk
+	Power    Fault = "cut power"     // cut a server's power, losing unsynced writes
+	Quorum   Fault = "kill majority" // kill three of five servers
+	PowerAll Fault = "cut all power" // cut the power of all servers
 )
 
-// weights say how often a fault is chosen.
+// weights gives the relative frequency of each fault.
 var weights = []struct {
 	fault  Fault
 	weight int
@@ -36,7 +36,7 @@ var weights = []struct {
 type Step struct {
 	At, Lasts time.Duration
 	Fault     Fault
-	Servers   []int // whom it strikes; the first is silent, for Mute
+	Servers   []int // affected servers; for Mute, the first is the muted sender
 }
 
 func (s Step) String() string {
@@ -47,20 +47,20 @@ func (s Step) String() string {
 	return fmt.Sprintf("%s %s for %s", s.Fault, strings.Join(names, ", "), s.Lasts.Round(time.Millisecond))
 }
 
-// Times of a schedule.
+// Schedule timing.
 const (
 	firstFault = 5 * time.Second
-	// quiet is how long nothing is wrong after a fault that struck most servers.
+	// recoveryPeriod is the fault-free time after a fault that affects most servers.
 	quiet = 15 * time.Second
 )
 
-// Schedule plans faults for so many servers and so long a time; the same seed
-// makes the same one. At most two of the servers are struck at any time, except
-// by faults that strike most of them; nothing else is wrong during these.
+// Schedule plans faults for the given number of servers and duration. The result is deterministic
+// for a seed. At most two servers are affected at any time, except by faults that affect most
+// servers, which never overlap with another fault.
 func Schedule(seed uint64, servers int, during time.Duration) []Step {
 	rng := rand.New(rand.NewPCG(seed, 1))
 	var steps []Step
-	var alone time.Duration // no other fault before
+	var alone time.Duration // no other fault may start before this time
 	for at := firstFault; at < during; at += time.Duration(3000+rng.IntN(7000)) * time.Millisecond {
 		s := Step{At: at, Fault: draw(rng), Lasts: time.Duration(2000+rng.IntN(18000)) * time.Millisecond}
 		if s.At < alone {
@@ -109,7 +109,7 @@ func struck(f Fault, servers int) int {
 	return 1
 }
 
-// ends is when the last of the faults is over.
+// lastEnd returns the time at which the last fault ends.
 func ends(steps []Step) time.Duration {
 	var end time.Duration
 	for _, s := range steps {
@@ -118,8 +118,8 @@ func ends(steps []Step) time.Duration {
 	return end
 }
 
-// free reports whether a fault may be added: no server is struck twice, and not
-// more than two are.
+// canAdd reports whether a fault can be added without affecting a server twice or more than two
+// servers at once.
 func free(steps []Step, s Step) bool {
 	struck := make(map[int]bool)
 	for _, other := range steps {

@@ -14,7 +14,7 @@ func TestSchedule(t *testing.T) {
 		const during = 10 * time.Minute
 		steps := Schedule(seed, 5, during)
 		if !reflect.DeepEqual(steps, Schedule(seed, 5, during)) {
-			t.Fatal("the same seed makes another schedule")
+			t.Fatal("the same seed produced a different schedule")
 		}
 		for i, s := range steps {
 			hit := make(map[int]int)
@@ -34,11 +34,11 @@ func TestSchedule(t *testing.T) {
 			}
 			for n, times := range hit {
 				if times > 1 {
-					t.Fatalf("s%d is struck twice at %v", n+1, s.At)
+					t.Fatalf("s%d has two faults at %v", n+1, s.At)
 				}
 			}
 			if len(hit) > 2 && len(hit) != len(s.Servers) {
-				t.Fatalf("%d servers are struck at %v", len(hit), s.At)
+				t.Fatalf("%d servers have faults at %v", len(hit), s.At)
 			}
 		}
 	})
@@ -51,7 +51,7 @@ func TestScheduleHasEveryFault(t *testing.T) {
 	}
 	for _, w := range weights {
 		if seen[w.fault] == 0 {
-			t.Errorf("never: %s", w.fault)
+			t.Errorf("fault %s was never scheduled", w.fault)
 		}
 	}
 }

@@ -23,55 +23,55 @@ import (
 )
 
 var (
-	minutes = flag.Float64("minutes", 1, "how long servers fail")
-	keys    = flag.Bool("keys", false, "programs use their keys, and a queue on a bus, meanwhile")
-	seed    = flag.Uint64("seed", 0, "of the schedule and of what is written; 0: of the clock")
+	minutes = flag.Float64("minutes", 1, "how long to inject faults, in minutes")
+	keys    = flag.Bool("keys", false, "also exercise the app key-value store and a durable queue on the bus")
+	seed    = flag.Uint64("seed", 0, "seed for the fault schedule and the written data (0 uses the clock)")
 )
 
 const (
 	servers    = 5
 	diskSize   = 2 << 30
 	volumeSize = 64 << 20
-	// The first half of a volume is the ledger's, the second is fio's.
+	// The ledger uses the first half of a volume, and fio uses the second.
 	ledgerSize = 24 << 20
 	fioOffset  = volumeSize / 2
 )
 
-// world is the cluster and all that works on it.
+// world holds the cluster and the workloads that run on it.
 type world struct {
 	*harness.Cluster
 	seed  uint64
 	began time.Time
 	jobs  []*job
 
-	// cuts counts the power cuts after which only flushed data is sure.
+	// cuts counts the power cuts after which only flushed data is guaranteed.
 	cuts atomic.Uint64
 
 	mu     sync.Mutex
-	struck map[string]int // servers that something is wrong with
+	struck map[string]int // number of active faults per server
 }
 
-// TestSoak lets five servers fail in every way while volumes are written,
-// trimmed and flushed, and looks for anything that was lost. A machine wanders about
-// meanwhile, with an address outside that leads to it, a program of one copy counts in its volume,
-// and copies of another one share keys, and a queue on a bus.
+// TestSoak injects every kind of fault into five servers while volumes are written, trimmed and
+// flushed, and checks that nothing is lost. Meanwhile a machine with a floating IP migrates, a
+// singleton app counts on its volume, and the instances of another app share keys and a queue on
+// the bus.
 func TestSoak(t *testing.T) {
 	harness.NeedRoot(t)
 	for app, pkg := range map[string]string{"fio": "fio", "mkfs.ext4": "e2fsprogs", "ip": "iproute2"} {
 		if _, err := exec.LookPath(app); err != nil {
-			t.Skipf("needs %s, of the package %s", app, pkg)
+			t.Skipf("needs %s from package %s", app, pkg)
 		}
 	}
 	if *seed == 0 {
 		*seed = uint64(time.Now().UnixNano())
 	}
 	during := time.Duration(*minutes * float64(time.Minute))
-	t.Logf("to see it again: make soak MINUTES=%v SEED=%d", *minutes, *seed)
+	t.Logf("to reproduce: make soak MINUTES=%v SEED=%d", *minutes, *seed)
 	w := &world{
 		Cluster: harness.Up(t, devcluster.Options{Servers: servers, Netns: true, Disk: diskSize}),
 		seed:    *seed, began: time.Now(), struck: make(map[string]int),
 	}
-	w.Argon(w.S(1), "cluster", "set", "--balance", "replicas") // as usual, and not as in most tests
+	w.Argon(w.S(1), "cluster", "set", "--balance", "replicas") // the default setting, which most tests turn off
 	for i, replicas := range []int{2, 3, 2} {
 		name := fmt.Sprint("v", i+1)
 		w.Argon(w.S(1), "volume", "create", name, "--size", fmt.Sprintf("%dB", volumeSize), "--replicas", fmt.Sprint(replicas))
@@ -101,7 +101,7 @@ func TestSoak(t *testing.T) {
 	if err := w.carryOut(ctx, Schedule(*seed, servers, during), during); err != nil {
 		t.Error(err)
 	}
-	w.say("nothing is wrong any more")
+	w.say("all faults reverted")
 	w.settled()
 	stop()
 	working.Wait()
@@ -122,15 +122,15 @@ func TestSoak(t *testing.T) {
 		w.compared(j)
 		w.accounted(j)
 	}
-	w.say("the operator: %v", o.done)
+	w.say("operator: %v", o.done)
 }
 
-// say prints what happens, with the time since the beginning.
+// logf logs a message with the time since the start of the test.
 func (w *world) say(format string, args ...any) {
 	w.T.Logf("%8.3fs %s", time.Since(w.began).Seconds(), fmt.Sprintf(format, args...))
 }
 
-// settled waits until the cluster is whole and each volume was used since.
+// awaitRecovery waits until the cluster is ready and each volume has been used again.
 func (w *world) settled() {
 	ctx, cancel := context.WithTimeout(w.T.Context(), harness.Timeout)
 	defer cancel()
@@ -139,12 +139,12 @@ func (w *world) settled() {
 	}
 	for _, j := range w.jobs {
 		before := j.sessions.Load()
-		w.Eventually(j.name+" is used by a job that began after the last fault", func() bool { return j.sessions.Load() > before })
+		w.Eventually(j.name+" is used by a session that started after the last fault", func() bool { return j.sessions.Load() > before })
 	}
 }
 
-// check reads a volume that nobody uses, on each server with a replica: reads
-// come from that one. All must hold what the ledger says, and the same.
+// check reads an idle volume on each server that has a replica, so that reads are served by that
+// replica. All replicas must match the ledger and each other.
 func (w *world) check(j *job) {
 	w.Healthy(w.S(1), j.name)
 	v, err := w.Volume(w.S(1), j.name)
@@ -175,7 +175,7 @@ func (w *world) check(j *job) {
 	}
 }
 
-// compared lets the volume's own scrub look at it: it must find nothing.
+// checkScrub scrubs the volume and checks that the scrub finds no differences.
 func (w *world) compared(j *job) {
 	w.Argon(w.S(1), "volume", "scrub", j.name, "--wait")
 	v, err := w.Volume(w.S(1), j.name)
@@ -188,10 +188,10 @@ func (w *world) compared(j *job) {
 	}
 }
 
-// accounted waits until what the cluster says of each replica's space is within
-// 1 % of what its files take.
+// checkUsage waits until each replica's reported usage is within 1% of the disk space that its
+// files occupy.
 func (w *world) accounted(j *job) {
-	w.Eventually(j.name+"'s space is told right", func() bool {
+	w.Eventually(j.name+" reports accurate disk usage", func() bool {
 		v, err := w.Volume(w.S(1), j.name)
 		if err != nil || len(v.GetUsage()) < len(v.GetVolume().GetReplicas()) {
 			return false
@@ -213,7 +213,7 @@ func (w *world) accounted(j *job) {
 	})
 }
 
-// onDisk is what the files of a folder take, as du counts it.
+// diskUsage returns the space that the files in a directory occupy, as counted by du.
 func onDisk(dir string) int64 {
 	var sum int64
 	entries, _ := os.ReadDir(dir)
@@ -226,7 +226,7 @@ func onDisk(dir string) int64 {
 	return sum
 }
 
-// sum reads the whole volume on a server and checks the ledger's part.
+// sum checks the ledger's region on a server and returns a checksum of the whole volume.
 func (w *world) sum(s *devcluster.Server, j *job) (string, error) {
 	ctx, cancel := context.WithTimeout(w.T.Context(), harness.Timeout)
 	defer cancel()
@@ -250,14 +250,15 @@ func (w *world) sum(s *devcluster.Server, j *job) (string, error) {
 	for off := int64(0); off < client.Size; off += int64(len(buf)) {
 		p := buf[:min(int64(len(buf)), client.Size-off)]
 		if _, err := client.ReadAt(p, off); err != nil {
-			return "", fmt.Errorf("reading at %d: %w", off, err)
+			return "", fmt.Errorf("read at offset %d: %w", off, err)
 		}
 		_, _ = hash.Write(p)
 	}
 	return fmt.Sprintf("%x", hash.Sum(nil)[:8]), nil
 }
 
-// allInSync reports whether a volume has all the replicas that it should have.
+// allInSync reports whether a volume has at least two replicas and all desired replicas are in
+// sync.
 func (w *world) allInSync(name string) bool {
 	for _, s := range w.Servers() {
 		if w.isStruck(s.Name) {
@@ -284,7 +285,7 @@ func (w *world) isStruck(name string) bool {
 	return w.struck[name] > 0
 }
 
-// firstLines cuts a text.
+// firstLines returns the first n lines of text.
 func firstLines(text string, n int) string {
 	lines := strings.SplitAfterN(text, "\n", n+1)
 	return strings.TrimSpace(strings.Join(lines[:min(n, len(lines))], ""))

@@ -9,18 +9,18 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// moves is how often the machine moves with a connection held, once nothing is wrong.
+// finalMigrations is the number of migrations with an open connection after the faults have ended.
 const moves = 3
 
-// site is the address outside that leads to the machine.
+// siteIP is the machine's floating IP.
 var site = netip.MustParseAddr("10.91.0.50")
 
-// visitor is a host outside that knows a machine by an address which follows it. The machine
-// moves while servers fail. Whatever happens, never do two servers answer for the address.
+// floatingIPWorkload is an external host that reaches a machine through a floating IP. The machine
+// migrates while servers fail. Two servers must never answer for the address at once.
 type visitor struct {
 	w *world
 	o *operator
-	// moved is how often the machine has moved while servers failed.
+	// moved counts the successful migrations during faults.
 	moved int
 }
 
@@ -34,19 +34,21 @@ func newVisitor(w *world, o *operator) *visitor {
 	return &visitor{w: w, o: o}
 }
 
-// run moves the machine until ctx ends. It may fail while servers do.
+// run migrates the machine until ctx is done. Migrations may fail during faults.
 func (v *visitor) run(ctx context.Context) {
 	for sleep(ctx, 8*time.Second) {
-		// One that is begun is waited for: else the machine moves on while stays looks where it is.
+		// Wait for a migration in progress, or the machine could move while checkConnectionSurvives
+		// looks up its server.
 		if _, err := v.o.argon(context.WithoutCancel(ctx), "machine", "migrate", "web"); err != nil {
-			v.w.say("web stays where it is: %v", firstLines(err.Error(), 1))
+			v.w.say("migration of web failed: %v", firstLines(err.Error(), 1))
 			continue
 		}
 		v.moved++
 	}
 }
 
-// stays holds a connection while the machine moves, now that nothing is wrong.
+// checkConnectionSurvives keeps a connection open while the machine migrates after the faults have
+// ended.
 func (v *visitor) stays() {
 	w, s := v.w, v.w.S(1)
 	w.Healthy(s, "web")
@@ -62,5 +64,5 @@ func (v *visitor) stays() {
 		home = next
 	}
 	talk.GoesOn()
-	w.say("web: moved %d times while servers failed, and %d times with a connection held, over which %d lines came back", v.moved, moves, talk.Back())
+	w.say("web: migrated %d times during faults and %d times with an open connection, which echoed %d lines", v.moved, moves, talk.Back())
 }

@@ -4,7 +4,7 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// Group is a command that only holds others.
+// Group returns a command that only contains subcommands.
 func Group(use, short, example string, commands ...*cobra.Command) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: use, Short: short, Example: example, Args: NoArgs, RunE: NeedsCommand,
@@ -14,38 +14,38 @@ func Group(use, short, example string, commands ...*cobra.Command) *cobra.Comman
 	return cmd
 }
 
-// NoArgs refuses arguments, and names what may stand there instead.
+// NoArgs rejects positional arguments, and suggests a subcommand if one is similar.
 func NoArgs(cmd *cobra.Command, args []string) error {
 	if len(args) == 0 {
 		return nil
 	}
 	if !cmd.HasAvailableSubCommands() {
-		return Usagef(cmd, "%q is one argument too many", args[0])
+		return Usagef(cmd, "unexpected argument %q", args[0])
 	}
 	if near := hintFor(cmd, args[0]); near != "" {
-		return Usagef(cmd, "no command %q, %s", args[0], near)
+		return Usagef(cmd, "unknown command %q, %s", args[0], near)
 	}
 	if near := cmd.SuggestionsFor(args[0]); len(near) > 0 {
-		return Usagef(cmd, "no command %q, did you mean `%s %s`?", args[0], cmd.CommandPath(), near[0])
+		return Usagef(cmd, "unknown command %q, did you mean `%s %s`?", args[0], cmd.CommandPath(), near[0])
 	}
-	return Usagef(cmd, "no command %q", args[0])
+	return Usagef(cmd, "unknown command %q", args[0])
 }
 
-// NeedsCommand is the body of a command that only holds others.
+// NeedsCommand is the body of a command group. It prints the help and returns a usage error.
 func NeedsCommand(cmd *cobra.Command, _ []string) error {
 	cmd.SetOut(cmd.ErrOrStderr())
 	_ = cmd.Help()
-	return &UsageError{"a command is needed: choose one of those above"}
+	return &UsageError{"a command is required: choose one from the list above"}
 }
 
-// Takes demands exactly these arguments, by name.
+// Takes requires exactly the named arguments.
 func Takes(names ...string) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {
 		if len(args) < len(names) {
 			return Usagef(cmd, "%s is missing", names[len(args)])
 		}
 		if len(args) > len(names) {
-			return Usagef(cmd, "%q is one argument too many", args[len(names)])
+			return Usagef(cmd, "unexpected argument %q", args[len(names)])
 		}
 		for i, arg := range args {
 			if arg == "" {
@@ -56,7 +56,7 @@ func Takes(names ...string) cobra.PositionalArgs {
 	}
 }
 
-// TakesSome demands at least one argument.
+// TakesSome requires at least one argument.
 func TakesSome(name string) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {
 		if len(args) == 0 {
@@ -66,13 +66,13 @@ func TakesSome(name string) cobra.PositionalArgs {
 	}
 }
 
-// Exclusive refuses flags that mean different things when given together.
+// Exclusive returns a usage error if both flags are set.
 func Exclusive(cmd *cobra.Command, one, other string) error {
 	if cmd.Flags().Changed(one) && cmd.Flags().Changed(other) {
-		return Usagef(cmd, "--%s and --%s given: choose one", one, other)
+		return Usagef(cmd, "--%s and --%s are mutually exclusive", one, other)
 	}
 	return nil
 }
 
-// GroupAnnotation marks commands that do nothing but hold others.
+// GroupAnnotation marks commands that only contain subcommands.
 const GroupAnnotation = "argon-only-group"

@@ -15,26 +15,26 @@ import (
 	"github.com/argon-cluster/argon/client"
 )
 
-// UsageError: the command line was not understood.
+// UsageError reports an invalid command line.
 type UsageError struct{ Text string }
 
 func (e *UsageError) Error() string { return e.Text }
 
-// ExitError: what is wrong has been said, such as by a process that this one
-// started; only the exit code is left to hand on.
+// ExitError carries only an exit code. The error has already been printed, for example by a child
+// process.
 type ExitError struct{ Code int }
 
-func (e *ExitError) Error() string { return fmt.Sprintf("ended with code %d", e.Code) }
+func (e *ExitError) Error() string { return fmt.Sprintf("exit status %d", e.Code) }
 
-// Usagef makes an error that ends in where to find help.
+// Usagef returns a UsageError that ends with a pointer to the command's help.
 func Usagef(cmd *cobra.Command, format string, args ...any) error {
 	return &UsageError{fmt.Sprintf(format, args...) + ": see `" + cmd.CommandPath() + " --help`"}
 }
 
-// FlagError says what is wrong with a flag, and how it is written.
+// FlagError converts a flag parsing error to a usage error that shows the expected syntax.
 func FlagError(cmd *cobra.Command, err error) error {
 	if rest := cmd.Flags().Args(); len(rest) > 0 && cmd.Annotations[GroupAnnotation] != "" {
-		return NoArgs(cmd, rest) // the flag is of a command that there is not
+		return NoArgs(cmd, rest) // the flag belongs to an unknown subcommand
 	}
 	if unknown := (*pflag.NotExistError)(nil); errors.As(err, &unknown) {
 		if near := flagHintFor(cmd, unknown.GetSpecifiedName()); near != "" {
@@ -48,16 +48,16 @@ func FlagError(cmd *cobra.Command, err error) error {
 	name, value := bad.GetFlag().Name, bad.GetValue()
 	switch bad.GetFlag().Value.Type() {
 	case "duration":
-		return Usagef(cmd, "--%s %q: write a time such as 90s, 10m or 24h", name, value)
+		return Usagef(cmd, "invalid --%s %q (want a duration such as 90s, 10m or 24h)", name, value)
 	case "int", "int64", "uint8", "uint32", "uint64":
-		return Usagef(cmd, "--%s %q: write a whole number that is not negative and not too large", name, value)
+		return Usagef(cmd, "invalid --%s %q (want a non-negative integer within range)", name, value)
 	case "bool":
-		return Usagef(cmd, "--%s %q: write true or false", name, value)
+		return Usagef(cmd, "invalid --%s %q (want true or false)", name, value)
 	}
 	return Usagef(cmd, "--%s %v", name, bad.Unwrap())
 }
 
-// DescribeError makes one line of an error: what, on what, what to do.
+// DescribeError formats an error as one line, including any remedies.
 func DescribeError(err error) string {
 	var unreachable *client.UnreachableError
 	var api *connect.Error
@@ -80,27 +80,27 @@ func describeAPI(err *connect.Error) string {
 	case err.Code() == connect.CodeCanceled:
 		return "interrupted"
 	case err.Code() == connect.CodeUnimplemented:
-		return "the server does not know this command: its version is older than this one (see `argon status`)"
+		return "the server does not support this command because it runs an older version (see `argon status`)"
 	case remote && err.Message() != "":
 		return err.Message() + describeRemedies(client.DetailOf(err).GetRemedies())
 	case !remote && CertificateError(err) != "":
 		return CertificateError(err)
 	case remote:
-		return "the server answered " + err.Code().String() + " and gave no reason: see its log"
+		return "the server returned " + err.Code().String() + " without a reason: see its log"
 	case err.Code() == connect.CodeUnavailable:
-		return "lost the connection to the server (" + err.Message() + "): check that it runs, then try again"
+		return "lost the connection to the server (" + err.Message() + "): check that it is running, then try again"
 	}
-	return "talking to the server: " + err.Message()
+	return "request failed: " + err.Message()
 }
 
-// CertificateError says what is wrong when one side does not believe the other's
-// certificate; "" if that is not what the error is about.
+// CertificateError describes a failed certificate verification on either side. It returns "" for
+// other errors.
 func CertificateError(err error) string {
 	const (
-		other = "this client's certificate and the server are not of the same cluster: check the address, and --certs"
-		clock = "a certificate is not valid at this time: check the clocks of this host and of the server, then make a new certificate with `argon client create`"
+		other = "the client certificate and the server belong to different clusters: check the address and --certs"
+		clock = "a certificate is expired or not yet valid: check the clocks of this host and of the server, then create a new certificate with `argon client create`"
 	)
-	var refused *net.OpError // told by the other side
+	var refused *net.OpError // a TLS alert from the server
 	var invalid x509.CertificateInvalidError
 	switch {
 	case errors.As(err, &invalid) && invalid.Reason == x509.Expired:
@@ -121,6 +121,6 @@ const (
 	ExitOK     = 0
 	ExitFailed = 1
 	ExitUsage  = 2
-	// ExitFinal: a server that is started again ends again; install.Unit knows it.
+	// ExitFinal means that restarting the server would fail again. install.Unit relies on it.
 	ExitFinal = 3
 )

@@ -13,7 +13,7 @@ func CheckHints(t *testing.T, root *cobra.Command) {
 		for _, h := range table {
 			for _, w := range h.words {
 				if seen[w] {
-					t.Errorf("%q stands twice", w)
+					t.Errorf("%q has two hints", w)
 				}
 				seen[w] = true
 			}
@@ -22,7 +22,7 @@ func CheckHints(t *testing.T, root *cobra.Command) {
 				found = found || below(root, path) != nil || below(root, "machine "+path) != nil || below(root, "volume "+path) != nil
 			}
 			if !found {
-				t.Errorf("%v lead nowhere", h.words)
+				t.Errorf("hint for %v names no existing command", h.words)
 			}
 		}
 	}

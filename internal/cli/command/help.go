@@ -12,7 +12,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/output"
 )
 
-// This file: what --help prints below a command's description.
+// This file prints the part of --help that follows a command's description.
 
 // PrintUsage implements the usage function of all commands.
 func PrintUsage(cmd *cobra.Command) error {
@@ -40,7 +40,7 @@ func usageText(cmd *cobra.Command) string {
 	var b strings.Builder
 	section(&b, "Usage", lines)
 	if len(cmd.Aliases) > 0 {
-		section(&b, "Also called", []string{"  " + strings.Join(cmd.Aliases, ", ")})
+		section(&b, "Aliases", []string{"  " + strings.Join(cmd.Aliases, ", ")})
 	}
 	section(&b, "Examples", strings.Split(cmd.Example, "\n"))
 	for _, g := range cmd.Groups() {
@@ -55,10 +55,10 @@ func usageText(cmd *cobra.Command) string {
 		section(&b, s.Title, flagLines(s.Flags))
 	}
 	if cmd.Annotations[GroupAnnotation] == "" {
-		section(&b, "Flags of every command", flagLines(visibleFlags(cmd.InheritedFlags())))
+		section(&b, "Global flags", flagLines(visibleFlags(cmd.InheritedFlags())))
 	}
 	if cmd.HasAvailableSubCommands() {
-		fmt.Fprintf(&b, "\n`%s COMMAND --help` says more of one.\n", cmd.CommandPath())
+		fmt.Fprintf(&b, "\nRun `%s COMMAND --help` for details.\n", cmd.CommandPath())
 	}
 	return b.String()
 }
@@ -117,8 +117,8 @@ func FlagHelp(f *pflag.Flag) (syntax, text string) {
 	return syntax, text
 }
 
-// FlagUsage are what stands for a flag's value, and what the flag is for. What
-// is in `quotes` in that stands for the value, else a word for its type.
+// FlagUsage returns a flag's value placeholder and description. The placeholder is the `quoted`
+// word in the description, or else is derived from the flag's type.
 func FlagUsage(f *pflag.Flag) (word, text string) {
 	kind := f.Value.Type()
 	word, text = pflag.UnquoteUsage(f)
@@ -146,8 +146,8 @@ func FlagUsage(f *pflag.Flag) (word, text string) {
 	return word, text
 }
 
-// SetUpHelp gives cobra's own command the example that all have, and has it
-// refuse what there is no help for.
+// SetUpHelp gives cobra's help command an example, like all other commands, and makes it reject
+// unknown topics.
 func SetUpHelp(root *cobra.Command) {
 	root.InitDefaultHelpCmd()
 	for _, cmd := range root.Commands() {

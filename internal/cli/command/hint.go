@@ -7,20 +7,20 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// This file: what is said to who types a word that another program knows.
+// This file suggests argon's equivalents for commands and flags from other tools.
 
-// hint is what stands here for a word from elsewhere.
+// hint maps words from other tools to argon commands.
 type hint struct {
 	words []string
-	// commands are below the one that was given the word, or from the root; the
-	// first that there is counts.
+	// commands are paths relative to the command that received the word, or to the root. The first
+	// one that exists is suggested.
 	commands []string
-	// say is for what no command stands for.
+	// fallback is the advice to print if none of the commands exists.
 	say string
 }
 
-// verbs are looked for below the command that was given the word, then below
-// `argon machine`, which is what most people mean.
+// verbs are looked up under the command that received the word, and then under `argon machine`,
+// which is what most users mean.
 var verbs = []hint{
 	{words: []string{"ps", "dir"}, commands: []string{"ls"}},
 	{words: []string{"info", "describe", "get", "inspect", "view", "dominfo"}, commands: []string{"show"}},
@@ -32,7 +32,7 @@ var verbs = []hint{
 	{words: []string{"shutdown", "poweroff", "halt", "kill", "down"}, commands: []string{"stop"}},
 	{words: []string{"restart", "reboot"}, commands: []string{"restart"}, say: "use `argon machine stop NAME`, then `argon machine start NAME`"},
 	{words: []string{"reset"}, commands: []string{"reset"}, say: "use `argon machine stop NAME --force`, then `argon machine start NAME`"},
-	{words: []string{"rename", "mv"}, commands: []string{"rename"}, say: "names are for life"},
+	{words: []string{"rename", "mv"}, commands: []string{"rename"}, say: "renaming is not supported"},
 	{words: []string{"copy", "cp", "clone"}, commands: []string{"clone"}},
 	{words: []string{"cloudinit", "first-boot"}, commands: []string{"cloud-init"}},
 	{words: []string{"move", "relocate"}, commands: []string{"migrate"}},
@@ -43,7 +43,7 @@ var verbs = []hint{
 	{words: []string{"uncordon", "enable"}, commands: []string{"server activate", "activate"}},
 }
 
-// nouns stand for commands of the root.
+// nouns map to top-level commands.
 var nouns = []hint{
 	{words: []string{"vms", "qm", "domain", "instance", "instances", "guest", "machines"}, commands: []string{"machine"}},
 	{words: []string{"apps", "program", "programs", "container", "containers", "service", "deployment"}, commands: []string{"app"}},
@@ -63,8 +63,8 @@ var nouns = []hint{
 	{words: []string{"daemon", "serve"}, commands: []string{"server"}},
 }
 
-// flagHints are flags that other programs have; the first that the command has
-// counts.
+// flagHints maps flags of other tools to argon flags. The first one that the command has is
+// suggested.
 var flagHints = []struct{ words, flags []string }{
 	{[]string{"json"}, []string{"output json"}},
 	{[]string{"yaml"}, []string{"output yaml"}},
@@ -87,8 +87,7 @@ var flagHints = []struct{ words, flags []string }{
 	{[]string{"from"}, []string{"checkpoint"}},
 }
 
-// hintFor says what stands for a word that was given to a command; "" if nothing
-// is known.
+// hintFor returns a suggestion for an unknown subcommand, or "" if there is none.
 func hintFor(cmd *cobra.Command, word string) string {
 	word = strings.ToLower(word)
 	root := cmd.Root()
@@ -112,10 +111,11 @@ func hintFor(cmd *cobra.Command, word string) string {
 	return ""
 }
 
-// onlySaid: no command stands for the word; what is said is about machines.
+// isFallback reports whether a hint is fallback advice, which applies only to machines, rather than
+// a suggested command.
 func onlySaid(text string) bool { return !strings.HasPrefix(text, "did you mean") }
 
-// hintIn looks in one table for the first command that there is.
+// hintIn looks up a word in one table and suggests the first command that exists.
 func hintIn(table []hint, word string, parents ...*cobra.Command) string {
 	for _, h := range table {
 		if !slices.Contains(h.words, word) {
@@ -133,7 +133,7 @@ func hintIn(table []hint, word string, parents ...*cobra.Command) string {
 	return ""
 }
 
-// below finds a command below another one by its path; nil if there is none.
+// findSubcommand returns the command at path under cmd, or nil.
 func below(cmd *cobra.Command, path string) *cobra.Command {
 	for _, word := range strings.Fields(path) {
 		i := slices.IndexFunc(cmd.Commands(), func(c *cobra.Command) bool { return c.Name() == word || c.HasAlias(word) })
@@ -145,7 +145,7 @@ func below(cmd *cobra.Command, path string) *cobra.Command {
 	return cmd
 }
 
-// flagHintFor says what stands for a flag; "" if nothing is known.
+// flagHintFor returns a suggestion for an unknown flag, or "" if there is none.
 func flagHintFor(cmd *cobra.Command, name string) string {
 	if name == "version" || cmd == cmd.Root() && (name == "v" || name == "V") {
 		return "did you mean `argon version`?"

@@ -92,7 +92,7 @@ func setMachine(ctx context.Context, sess *session.Session, c *client.Client, re
 		fmt.Fprintf(sess.Err, "volume %s created\n", disk.GetName())
 	}
 	for _, what := range res.GetPendingRestart() {
-		fmt.Fprintf(sess.Err, "machine %s: %s takes effect at the next start\n", req.GetName(), what)
+		fmt.Fprintf(sess.Err, "machine %s: at the next start: %s\n", req.GetName(), what)
 	}
 	for _, what := range res.GetMachine().GetPendingHotplug() {
 		fmt.Fprintf(sess.Err, "machine %s: %s\n", req.GetName(), what)

@@ -15,37 +15,37 @@ func (c Caller) Server() *Caller {
 	return c.By
 }
 
-// Caller is who makes a call.
+// Caller identifies the originator of a call.
 type Caller struct {
 	Kind CallerKind
-	// ID is a server's id, or a client certificate's name.
+	// ID is the server's ID or the client certificate's name.
 	ID string
-	// Serial of a server's or client's certificate, as in its record.
+	// Serial is the serial number of the server or client certificate, in the format of its record.
 	Serial string
-	// Expires is when the certificate does.
+	// Expires is the certificate's expiry time.
 	Expires time.Time
 	// ConfinedCert is set if the certificate is that of a server without the vote role.
 	ConfinedCert bool `json:"-"`
-	// By is the server that hands the call on, and vouches for who made it; nil: it
-	// came from them.
+	// By is the server that forwarded the call and vouches for the caller's identity. It is nil for
+	// a direct call.
 	By *Caller `json:"-"`
 }
 
-// CallerKind says by what right somebody calls.
+// CallerKind describes how a caller was authenticated.
 type CallerKind uint8
 
 // The kinds of callers.
 const (
-	// Nobody came over TLS without a certificate of this cluster.
+	// Anonymous is a caller that connected over TLS without a certificate of this cluster.
 	Nobody CallerKind = iota
-	// Admin came over the local unix socket, whose mode keeps others out.
+	// Admin is a caller on the local Unix socket, which is protected by its file mode.
 	Admin
-	// Client has a client certificate of this cluster.
+	// Client is a caller with a client certificate of this cluster.
 	Client
-	// Monitor has a client certificate that is good for metrics only.
+	// Monitor is a caller with a metrics-only client certificate.
 	Monitor
-	// Server has a server certificate of this cluster; the record decides
-	// whether it still counts.
+	// Server is a caller with a server certificate of this cluster. The server's record determines
+	// whether the certificate is still accepted.
 	Server
 )
 
@@ -56,13 +56,13 @@ func WithCaller(ctx context.Context, c Caller) context.Context {
 	return context.WithValue(ctx, callerKey{}, c)
 }
 
-// CallerFrom returns the caller of an operation. Its kind is Nobody if the context has none.
+// CallerFrom returns the caller of an operation. Its kind is Anonymous if the context has none.
 func CallerFrom(ctx context.Context) Caller {
 	c, _ := ctx.Value(callerKey{}).(Caller)
 	return c
 }
 
-// CallerName is who calls, for records.
+// CallerName returns the name under which the caller appears in records.
 func CallerName(st *catalog.State, serverID string, c Caller) string {
 	switch c.Kind {
 	case Client:
@@ -74,7 +74,7 @@ func CallerName(st *catalog.State, serverID string, c Caller) string {
 	}
 }
 
-// EntryServer is the server that a caller has asked.
+// EntryServer returns the ID of the server that first received the call.
 func (p *Parts) EntryServer(ctx context.Context) string {
 	if by := CallerFrom(ctx).By; by != nil {
 		return by.ID

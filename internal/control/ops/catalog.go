@@ -9,15 +9,15 @@ import (
 )
 
 const (
-	// CatalogTimeout bounds how long a call waits for a majority of the
-	// voters. A change of etcd's leader takes about a second.
+	// CatalogTimeout bounds how long a call waits for a quorum. An etcd leader election takes about
+	// a second.
 	CatalogTimeout = 5 * time.Second
-	// tries bounds how often a change is begun anew because others changed
-	// the same records.
+	// maxUpdateAttempts bounds how often Update tries a transaction that conflicts with concurrent
+	// changes.
 	tries = 20
 )
 
-// CurrentState is the catalog at or after the call's beginning.
+// CurrentState returns a catalog state that is at least as recent as the start of the call.
 func (p *Parts) CurrentState(ctx context.Context) (*catalog.State, error) {
 	bounded, cancel := context.WithTimeout(ctx, CatalogTimeout)
 	defer cancel()
@@ -27,7 +27,7 @@ func (p *Parts) CurrentState(ctx context.Context) (*catalog.State, error) {
 	return p.View.State(), nil
 }
 
-// QuorumError explains why the catalog could not be read or written.
+// QuorumError converts an error from reading or writing the catalog to an API error.
 func QuorumError(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		return ctx.Err()
@@ -42,9 +42,9 @@ func QuorumError(ctx context.Context, err error) error {
 		Suggest(Remedy(ActionShow, "cluster", ""), Remedy(ActionRecover, "cluster", ""))
 }
 
-// Update makes one transaction of what plan puts into it, and begins anew when
-// the records that it was planned from have changed. What plan only read must
-// be put as well if the change depends on it.
+// Update commits the transaction that plan builds, and calls plan again if the records in the
+// transaction have changed in the meantime. If the change depends on a record that plan only reads,
+// plan must put that record too.
 func (p *Parts) Update(ctx context.Context, plan func(st *catalog.State, txn *catalog.Txn) error) error {
 	for range tries {
 		st, err := p.CurrentState(ctx)
@@ -66,10 +66,10 @@ func (p *Parts) Update(ctx context.Context, plan func(st *catalog.State, txn *ca
 			return QuorumError(ctx, err)
 		}
 	}
-	return Errorf(ReasonConflict, "the records change all the time: try again")
+	return Errorf(ReasonConflict, "too many conflicts with concurrent changes: try again")
 }
 
-// UpdateAndRead is change, and returns the catalog as it is then.
+// UpdateAndRead calls Update and returns the resulting catalog state.
 func (p *Parts) UpdateAndRead(ctx context.Context, plan func(st *catalog.State, txn *catalog.Txn) error) (*catalog.State, error) {
 	if err := p.Update(ctx, plan); err != nil {
 		return nil, err
@@ -77,8 +77,8 @@ func (p *Parts) UpdateAndRead(ctx context.Context, plan func(st *catalog.State, 
 	return p.CurrentState(ctx)
 }
 
-// Await looks at the catalog, from a state that has what this call changed on,
-// until done says true.
+// Await waits until done returns true for a catalog state. The first state that it checks includes
+// the changes that this call has made.
 func (p *Parts) Await(ctx context.Context, done func(*catalog.State) bool) (*catalog.State, error) {
 	st, err := p.CurrentState(ctx)
 	if err != nil {

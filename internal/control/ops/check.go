@@ -7,7 +7,7 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// The limits of what can be asked for.
+// Limits and defaults for requests.
 const (
 	MiB = 1 << 20
 
@@ -22,17 +22,17 @@ const (
 
 var goodName = regexp.MustCompile(`^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$`)
 
-// CheckName: names become host names and paths.
+// CheckName returns an error unless name is safe to use in host names and paths.
 func CheckName(kind, name string) error {
 	if goodName.MatchString(name) {
 		return nil
 	}
-	return Invalidf("%s name %q: use 1 to 63 of a-z, 0-9 and '-', with no '-' at either end", kind, name)
+	return Invalidf("invalid %s name %q: use 1 to 63 of a-z, 0-9 and '-', with no '-' at either end", kind, name)
 }
 
 func CheckZone(zone string) error {
 	if len(zone) > maxZone || strings.ContainsFunc(zone, func(r rune) bool { return r <= ' ' || r > '~' }) {
-		return Invalidf("zone %q: use at most %d printable ASCII characters without spaces", zone, maxZone)
+		return Invalidf("invalid zone %q: use at most %d printable ASCII characters without spaces", zone, maxZone)
 	}
 	return nil
 }

@@ -15,7 +15,8 @@ import (
 	"github.com/argon-cluster/argon/internal/image/fetch"
 )
 
-// This file makes the API's errors. Each has a reason, and each reason has a code.
+// This file defines the API's errors. Each error has a reason, and each reason maps to a status
+// code.
 
 // The reason codes of errors. See error.proto for their meanings.
 const (
@@ -48,7 +49,7 @@ const (
 	ReasonInternal      = argonv1.ErrorReason_ERROR_REASON_INTERNAL
 )
 
-// sentinels are the reasons of errors that mean the same wherever they come from.
+// sentinels maps errors to reason codes that apply regardless of where the error arose.
 var sentinels = []struct {
 	err    error
 	reason argonv1.ErrorReason
@@ -71,14 +72,14 @@ var sentinels = []struct {
 	{hypervisor.ErrUnsupported, ReasonUnsuitable},
 }
 
-// Resource is what an error is about. In a message it reads "machine web".
+// Resource identifies the object that an error is about. It is formatted like "machine web".
 type Resource struct{ Kind, Name string }
 
 func (r Resource) String() string { return r.Kind + " " + r.Name }
 
-// Errorf makes an error with the message that fmt.Errorf makes. It is about the
-// first resource among the arguments, if there is one, and inherits the remedies of
-// the errors among them.
+// Errorf returns an error with a message formatted by fmt.Errorf. The first Resource among the
+// arguments, if any, becomes the error's object. The error inherits the remedies of any errors
+// among the arguments.
 func Errorf(reason argonv1.ErrorReason, format string, args ...any) *Error {
 	detail := &argonv1.ErrorDetail{Reason: reason}
 	for _, arg := range args {
@@ -107,7 +108,7 @@ func NotFound(kind, name string) error {
 // AlreadyExists returns the error for a name that is taken.
 func AlreadyExists(kind, name string) error {
 	return NewError(&argonv1.ErrorDetail{Reason: ReasonExists, Kind: kind, Name: name},
-		fmt.Errorf("%s %q exists already: choose another name", kind, name))
+		fmt.Errorf("%s %q already exists: choose another name", kind, name))
 }
 
 // Error is the error of an operation, with a reason code that callers can act on.

@@ -6,7 +6,8 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// RecordEvent appends an event; that it can't be told does not undo what happened.
+// RecordEvent appends an event to the event log. A failure is only logged, because the action has
+// already happened.
 func (p *Parts) RecordEvent(ctx context.Context, severity argonv1.Severity, kind, id, name, reason, message string) {
 	bounded, cancel := context.WithTimeout(context.WithoutCancel(ctx), CatalogTimeout)
 	defer cancel()
@@ -15,6 +16,6 @@ func (p *Parts) RecordEvent(ctx context.Context, severity argonv1.Severity, kind
 		ServerId: p.ServerID, Reason: reason, Message: message,
 	})
 	if err != nil {
-		p.Log.Warn("an event was not recorded", "event", reason, "err", err)
+		p.Log.Warn("failed to record event", "event", reason, "err", err)
 	}
 }

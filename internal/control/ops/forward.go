@@ -12,7 +12,7 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// CallMachineServer hands a call on to the machine's server.
+// CallMachineServer forwards a call to the server that the machine is assigned to.
 func (p *Parts) CallMachineServer(ctx context.Context, m *argonv1.Machine, call func(context.Context, MachinePeer) error) error {
 	machines, err := p.Peers.Machines(m.GetAssignment().GetServerId())
 	if err != nil {
@@ -23,7 +23,7 @@ func (p *Parts) CallMachineServer(ctx context.Context, m *argonv1.Machine, call 
 	return call(ctx, machines)
 }
 
-// CopyResponses sends on what comes from another server, until its end.
+// CopyResponses relays a peer's responses until the stream ends.
 func CopyResponses[M any](there PeerResponses[M], err error, send func(*M) error) error {
 	if err != nil {
 		return err
@@ -37,7 +37,8 @@ func CopyResponses[M any](there PeerResponses[M], err error, send func(*M) error
 	return there.Err()
 }
 
-// HasNoAgent: nothing was asked of the guest.
+// HasNoAgent reports whether err means that no guest agent was reachable, so no request was sent to
+// the guest.
 func HasNoAgent(err error) bool {
 	return errors.Is(err, hypervisor.ErrNoAgent) || errors.Is(err, fs.ErrNotExist)
 }
@@ -48,7 +49,7 @@ func (p *Parts) RemoteServer(ctx context.Context, name string) (*argonv1.Server,
 	if name == "" {
 		return nil, nil
 	}
-	// Not fresh: this is for when things are as they should not be.
+	// Use the cached state, because this must also work when the cluster is unhealthy.
 	there, ok := ByName(&p.View.State().Servers, name)
 	switch {
 	case !ok:
@@ -56,12 +57,12 @@ func (p *Parts) RemoteServer(ctx context.Context, name string) (*argonv1.Server,
 	case there.GetMeta().GetId() == p.ServerID:
 		return nil, nil
 	case IsForwarded(ctx):
-		return nil, Errorf(ReasonUnsuitable, "%s is another one than was asked: try again", Resource{"server", name})
+		return nil, Errorf(ReasonUnsuitable, "call for %s was forwarded to the wrong server: try again", Resource{"server", name})
 	}
 	return there, nil
 }
 
-// ProxyStream has another server answer a call of which both sides send several messages.
+// ProxyStream forwards a bidirectional stream to another server.
 func ProxyStream[Req, Res any](ctx context.Context, stream Stream[Req, Res], first *Req, call func(context.Context) PeerStream[Req, Res]) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -77,7 +78,7 @@ func ProxyStream[Req, Res any](ctx context.Context, stream Stream[Req, Res], fir
 				return
 			}
 			if there.Send(m) != nil {
-				return // Receive tells why
+				return // Receive returns the cause.
 			}
 		}
 	}()
@@ -96,11 +97,12 @@ func ProxyStream[Req, Res any](ctx context.Context, stream Stream[Req, Res], fir
 	}
 }
 
-// GuestError says what can't be had of a guest here.
+// GuestError returns the error for a failure to access a local guest. The what argument names the
+// part that was accessed.
 func (p *Parts) GuestError(m *argonv1.Machine, what string, err error) error {
 	name := m.GetMeta().GetName()
 	if errors.Is(err, fs.ErrNotExist) {
-		return Errorf(ReasonNotRunning, "%s does not run on server %s yet: %s", Resource{"machine", name}, ServerName(p.View.State(), m.GetAssignment().GetServerId()), m.GetStatus().GetReason())
+		return Errorf(ReasonNotRunning, "%s is not running on server %s yet: %s", Resource{"machine", name}, ServerName(p.View.State(), m.GetAssignment().GetServerId()), m.GetStatus().GetReason())
 	}
 	return fmt.Errorf("%s of %s %s: %w", what, record.Noun(m), name, err)
 }

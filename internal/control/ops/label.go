@@ -7,10 +7,11 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// MaxLabels is more than anything needs, and what every server can keep in memory.
+// MaxLabels limits the number of labels per record. It is generous, but small enough for every
+// server to keep all labels in memory.
 const MaxLabels = 32
 
-// SetLabels gives a record labels, after others were taken away.
+// SetLabels deletes the labels in remove from a record, then adds those in set.
 func SetLabels(kind string, meta *argonv1.Meta, set map[string]string, remove []string) error {
 	if len(set)+len(remove) == 0 {
 		return nil
@@ -24,12 +25,12 @@ func SetLabels(kind string, meta *argonv1.Meta, set map[string]string, remove []
 	}
 	for k, v := range set {
 		if k == "" || len(k)+len(v) > 1024 || strings.ContainsAny(k, "=,\n") {
-			return Invalidf("%s: label %.20q: write it KEY=VALUE, at most 1024 bytes", is, k)
+			return Invalidf("%s: invalid label %.20q (want KEY=VALUE, at most 1024 bytes)", is, k)
 		}
 		labels[k] = v
 	}
 	if n := len(labels); n > MaxLabels {
-		return Invalidf("%s: %d labels: at most %d", is, n, MaxLabels)
+		return Invalidf("%s: too many labels: %d (limit %d)", is, n, MaxLabels)
 	}
 	meta.Labels = labels
 	return nil

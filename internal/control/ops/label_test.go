@@ -23,12 +23,12 @@ func TestSetLabels(t *testing.T) {
 		remove    []string
 		says      string
 	}{
-		"nothing":    {nil, map[string]string{"a": "1", "b": "2"}, nil, ""},
-		"another":    {map[string]string{"a": "3", "c": ""}, map[string]string{"a": "3", "b": "2", "c": ""}, nil, ""},
-		"one less":   {nil, map[string]string{"b": "2"}, []string{"a", "none"}, ""},
-		"no key":     {map[string]string{"": "x"}, nil, nil, "write it KEY=VALUE"},
-		"a long one": {map[string]string{"a": strings.Repeat("x", 1024)}, nil, nil, "at most 1024 bytes"},
-		"many":       {many, nil, nil, "34 labels: at most 32"},
+		"nothing":   {nil, map[string]string{"a": "1", "b": "2"}, nil, ""},
+		"another":   {map[string]string{"a": "3", "c": ""}, map[string]string{"a": "3", "b": "2", "c": ""}, nil, ""},
+		"remove":    {nil, map[string]string{"b": "2"}, []string{"a", "none"}, ""},
+		"empty key": {map[string]string{"": "x"}, nil, nil, "want KEY=VALUE"},
+		"too long":  {map[string]string{"a": strings.Repeat("x", 1024)}, nil, nil, "at most 1024 bytes"},
+		"many":      {many, nil, nil, "too many labels: 34 (limit 32)"},
 	} {
 		meta := &argonv1.Meta{Name: "web", Labels: map[string]string{"a": "1", "b": "2"}}
 		err := ops.SetLabels("app", meta, c.set, c.remove)

@@ -14,20 +14,21 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
-// This file: lists, page by page. What is listed has keys, and comes in their order. A
-// page's token is the key of the last thing on it: the next page goes on behind that,
-// whatever was added or removed in between.
+// This file implements pagination. Items are listed in key order, and a page token is the key of
+// the page's last item. The next page starts after that key, regardless of items that were added or
+// removed in between.
 
-// maxPage bounds a page. Who asks for none gets all there is.
+// maxPage is the maximum page size. A request without a page size returns all items.
 const maxPage = 1000
 
-// paged is what all requests for lists have.
+// pageRequest is implemented by all list requests.
 type paged interface {
 	GetPageSize() uint32
 	GetPageToken() string
 }
 
-// Page takes one page of those that are wanted. from gives what there is from a key on.
+// Page returns one page of the items for which wanted returns true. The from function iterates over
+// the items starting at a key.
 func Page[T any](req paged, from func(key string) iter.Seq2[string, T], wanted func(T) bool) (list []T, next string, err error) {
 	after, err := ReadToken(req.GetPageToken())
 	if err != nil {
@@ -51,12 +52,13 @@ func PageToken(key string) string { return base64.RawURLEncoding.EncodeToString(
 func ReadToken(token string) (key string, err error) {
 	b, err := base64.RawURLEncoding.DecodeString(token)
 	if err != nil {
-		return "", Invalidf("%.20q is no page token: give the next_page_token of an answer", token)
+		return "", Invalidf("invalid page token %.20q: use the next_page_token of a previous response", token)
 	}
 	return string(b), nil
 }
 
-// ByNames gives records in the order of their names.
+// ByNames returns a source for Page that yields the records whose names start with prefix, in name
+// order.
 func ByNames[R interface{ GetMeta() *argonv1.Meta }](records *catalog.Records[R], prefix string) func(string) iter.Seq2[string, R] {
 	return func(from string) iter.Seq2[string, R] {
 		return func(yield func(string, R) bool) {
@@ -69,7 +71,7 @@ func ByNames[R interface{ GetMeta() *argonv1.Meta }](records *catalog.Records[R]
 	}
 }
 
-// FromSlice gives what there is little of, in the order of the keys that it gets.
+// FromSlice returns a source for Page that yields the elements of a small slice in key order.
 func FromSlice[T any](list []T, key func(T) string) func(string) iter.Seq2[string, T] {
 	list = slices.SortedStableFunc(slices.Values(list), func(a, b T) int { return cmp.Compare(key(a), key(b)) })
 	return func(string) iter.Seq2[string, T] {
@@ -83,7 +85,7 @@ func FromSlice[T any](list []T, key func(T) string) func(string) iter.Seq2[strin
 	}
 }
 
-// CreationKey is a key that sorts what has no name by its age.
+// CreationKey returns a key that sorts unnamed items by creation time.
 func CreationKey(r interface {
 	GetCreated() *timestamppb.Timestamp
 }, id string,
@@ -91,7 +93,7 @@ func CreationKey(r interface {
 	return fmt.Sprintf("%020d/%s", r.GetCreated().AsTime().UnixNano(), id)
 }
 
-// HasLabels reports whether all labels that are wanted are there.
+// HasLabels reports whether labels contains all wanted labels.
 func HasLabels(labels, wanted map[string]string) bool {
 	for k, v := range wanted {
 		if got, ok := labels[k]; !ok || got != v {
@@ -101,12 +103,12 @@ func HasLabels(labels, wanted map[string]string) bool {
 	return true
 }
 
-// MatchesAny reports whether a value is among those that are wanted; without any, all are.
+// MatchesAny reports whether wanted contains value. An empty list matches every value.
 func MatchesAny[E comparable](value E, wanted []E) bool {
 	return len(wanted) == 0 || slices.Contains(wanted, value)
 }
 
-// ServerID is that of a server that a list is to be about; empty without one.
+// ServerID resolves the server name in a list filter to an ID. It returns "" if name is empty.
 func ServerID(st *catalog.State, name string) (string, error) {
 	if name == "" {
 		return "", nil
@@ -118,7 +120,7 @@ func ServerID(st *catalog.State, name string) (string, error) {
 	return s.GetMeta().GetId(), nil
 }
 
-// MachineID is that of a machine that a list is to be about; empty without one.
+// MachineID resolves the machine name in a list filter to an ID. It returns "" if name is empty.
 func MachineID(st *catalog.State, name string) (string, error) {
 	if name == "" {
 		return "", nil
@@ -130,7 +132,7 @@ func MachineID(st *catalog.State, name string) (string, error) {
 	return m.GetMeta().GetId(), nil
 }
 
-// MapViews are what the API shows of records.
+// MapViews converts records to their API views.
 func MapViews[R, V any](st *catalog.State, records []R, view func(*catalog.State, R) V) []V {
 	list := make([]V, len(records))
 	for i, r := range records {

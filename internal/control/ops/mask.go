@@ -8,11 +8,11 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// Field masks (google.protobuf.FieldMask) say which fields of a message a request
+// This file handles field masks (google.protobuf.FieldMask), which select the fields that a request
 // changes.
 
-// PopulatedPaths are the paths of all fields that a message has a value in. Those of a message
-// in it are named one by one, but for those that are one value, such as a time.
+// PopulatedPaths returns the sorted paths of all populated fields of m. It descends into nested
+// messages, except those that represent a single value, such as a timestamp.
 func PopulatedPaths(m protoreflect.Message, prefix string) []string {
 	var paths []string
 	m.Range(func(f protoreflect.FieldDescriptor, v protoreflect.Value) bool {
@@ -28,13 +28,13 @@ func PopulatedPaths(m protoreflect.Message, prefix string) []string {
 	return paths
 }
 
-// whole reports whether a field is one value to who changes it.
+// isLeafField reports whether a field is updated as a single value.
 func whole(f protoreflect.FieldDescriptor) bool {
 	return f.Message() == nil || f.IsList() || f.IsMap() || f.Message().ParentFile().Package() == "google.protobuf"
 }
 
-// SetField gives a message the value that another one of its kind has at a path; where
-// that has none, the field has none either.
+// SetField copies the field at path to m from another message of the same type. If the field is
+// unset in from, it is cleared in m.
 func SetField(m, from protoreflect.Message, path string) error {
 	name, rest, more := strings.Cut(path, ".")
 	f := m.Descriptor().Fields().ByName(protoreflect.Name(name))

@@ -20,31 +20,33 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/stream"
 )
 
-// Local is this server, whether it is part of a cluster or not. Safe for
-// concurrent use.
+// Local represents this server, whether or not it belongs to a cluster. It is safe for concurrent
+// use.
 type Local interface {
-	// Condition is how it stands to its cluster, and a line about it.
+	// Condition returns the server's membership state and a one-line description of it.
 	Condition() (state argonv1.ClusterState, detail string)
-	// Parts are those of a member; nil until the catalog was first read.
+	// Parts returns the components of a cluster member, or nil until the catalog has first been
+	// read.
 	Parts() *Parts
-	// Init and Join configure this server. They fail if it is configured.
+	// Init and Join configure this server. They fail if it is already configured.
 	Init(ctx context.Context, req *argonv1.InitRequest) (*argonv1.InitResponse, error)
 	Join(ctx context.Context, req *argonv1.JoinRequest) (*argonv1.JoinResponse, error)
-	// Introduce hears from another server where it is.
+	// Introduce handles another server's announcement of its address.
 	Introduce(who Caller, req *argonv1.IntroduceRequest) (*argonv1.IntroduceResponse, error)
-	// Meet leads this server to others of its cluster, and them to it.
+	// Meet contacts other servers of the cluster at the given addresses and exchanges endpoints
+	// with them.
 	Meet(ctx context.Context, addresses []string) ([]*argonv1.ServerEndpoint, error)
-	// Readdress has others reach this server at another address, soon.
+	// Readdress starts changing the address at which other servers reach this one.
 	Readdress(ctx context.Context, address string) error
-	// SetDataAddress has others reach its data port at another address, soon; empty:
-	// at its ordinary one only.
+	// SetDataAddress starts changing the address at which other servers reach this server's data
+	// port. If address is empty, only the main address is used.
 	SetDataAddress(ctx context.Context, address string) error
 	Version() string
-	// LogDir is where this server keeps its log; see package logfile.
+	// LogDir returns the directory of this server's log. See package logfile.
 	LogDir() string
 }
 
-// Parts are what the handlers of a cluster's member work with.
+// Parts holds the components that operations use on a cluster member.
 type Parts struct {
 	ServerID string
 	Store    *catalog.Store
@@ -60,55 +62,56 @@ type Parts struct {
 	Peers    Peers
 	// RunID identifies this run of the daemon, as the server's lease does.
 	RunID string
-	// HasKeys reports whether a program has stored keys or queues.
+	// HasKeys reports whether an app has stored keys or queues.
 	HasKeys func(ctx context.Context, appID string) (bool, error)
-	// Ledgers tell what servers have left.
+	// Ledgers tracks the free capacity of the servers.
 	Ledgers *placement.Ledgers
-	// Lost tells which servers are, and since when this one knows.
+	// Lost returns the lost servers and the time at which this server noticed each loss.
 	Lost func() map[string]time.Time
-	// Secrets has the keys that secrets are sealed with.
+	// Secrets holds the secret encryption keys.
 	Secrets *secret.Keys
-	// SignCertificate certifies a public key for a copy of a program; see credential.Authority.Sign.
+	// SignCertificate issues a certificate for an app instance's public key. See package
+	// credential.
 	SignCertificate func(copyID string, publicKey []byte) (credential.Signed, error)
-	// Route is from which of its addresses this host sends what is for another, and by which
-	// device.
+	// Route returns the source address and the device that this host uses to reach an address.
 	Route func(to netip.Addr) (source netip.Addr, device string, err error)
 	Now   func() time.Time
 	Log   *slog.Logger
 }
 
-// Disks gives this server more of them.
+// Disks adds disks to this server.
 type Disks interface {
-	// Inspect describes what is at a path, or returns why it cannot be a disk.
+	// Inspect describes the storage at path, or returns an error if it cannot be used as a disk.
 	Inspect(ctx context.Context, path string) (*argonv1.AddDiskResponse, error)
-	// Add attaches it. recorded are this server's disks in the catalog.
+	// Add attaches the disk at path. The recorded argument lists this server's disks in the
+	// catalog.
 	Add(ctx context.Context, path, class string, recorded []*argonv1.Disk) (*argonv1.AddDiskResponse, error)
 }
 
-// Members lets servers and administrators in.
+// Members manages cluster membership and the credentials of servers and administrators.
 type Members interface {
 	Admit(ctx context.Context, req *argonv1.AdmitRequest) (*argonv1.AdmitResponse, error)
 	CreateToken(ctx context.Context, servers uint32, ttl time.Duration, roles ...argonv1.Role) (token string, record *argonv1.Token, err error)
 	// Renew signs a new certificate for a server.
 	Renew(ctx context.Context, req *argonv1.RenewCertificateRequest) (*argonv1.RenewCertificateResponse, error)
-	// RotateCA begins to change the authority.
+	// RotateCA starts a CA rotation.
 	RotateCA(ctx context.Context) (*argonv1.Cluster, error)
-	// CheckToken says why a token lets nobody join.
+	// CheckToken returns an error if a join token is not valid.
 	CheckToken(ctx context.Context, token string) error
 	// KeyPin is the SHA-256 of this server's public key, in base64.
 	KeyPin() string
 	ListTokens(ctx context.Context) ([]*argonv1.Token, error)
 	DeleteToken(ctx context.Context, id string) error
 	IssueClient(ctx context.Context, req *argonv1.IssueClientCertificateRequest, ttl time.Duration, by string) (certificatePEM string, err error)
-	// Backup hands over a copy of the catalog, with the cluster's keys.
+	// Backup streams a backup of the catalog, together with the cluster's keys.
 	Backup(ctx context.Context, without bool, send func([]byte) error) error
-	// LeaderID is the server that the controller runs on; empty: none known.
+	// LeaderID returns the ID of the server that runs the controller, or "" if it is unknown.
 	LeaderID(ctx context.Context) string
-	// CatalogUsage is how large the catalog is, and may become.
+	// CatalogLoad returns the catalog's current size and its limit.
 	CatalogLoad(ctx context.Context) (*argonv1.CatalogUsage, error)
 }
 
-// ImageStore keeps the images of this server; see image.Store.
+// ImageStore stores this server's images. See image.Store.
 type ImageStore interface {
 	Import(ctx context.Context, id string, r image.Request, progress func(image.Progress)) (*image.Staged, error)
 	Pack(ctx context.Context, format image.Format, about image.Description, disks []image.Source, progress func(image.Progress)) (*image.Packed, error)
@@ -119,55 +122,57 @@ type ImageStore interface {
 	QCOW2(ctx context.Context, size int64, fill func(*os.File) error, progress func(image.Progress)) (*os.File, error)
 }
 
-// Volumes attaches volumes on this server, and asks replicas about themselves.
+// Volumes attaches volumes on this server and inspects replicas.
 type Volumes interface {
-	// Connect attaches a volume here for a user. Errors say who holds it.
+	// Connect attaches a volume on this server for a user. If the volume is in use, the error names
+	// what is using it.
 	Connect(ctx context.Context, volumeID string) (Connection, error)
-	// Inspect asks a replica, on any server, what it is.
+	// Inspect queries the state of a replica on any server.
 	Inspect(ctx context.Context, v *argonv1.Volume, r *argonv1.Replica) (ReplicaFacts, error)
-	// OpenSnapshot opens what a replica on this server has of a snapshot.
+	// OpenSnapshot opens a snapshot in a replica on this server.
 	OpenSnapshot(volumeID string, replicaID, snapshotID uint32) (SnapshotView, error)
 }
 
-// SnapshotView is a snapshot as one replica has it. It may end before it is
-// closed, when the snapshot is removed.
+// SnapshotView is a snapshot as stored by one replica. If the snapshot is removed, the view may
+// become invalid before it is closed.
 type SnapshotView interface {
 	stream.Snapshot
 	Close() error
 }
 
-// Connection is a volume that is attached here for a user.
+// Connection is a volume that is attached on this server for a user.
 type Connection interface {
 	URI() string
-	// Device is the volume itself.
+	// Device returns the volume's block device.
 	Device() volume.Device
-	// Done is closed when the attachment is over by itself; Err says why.
+	// Done returns a channel that is closed when the attachment ends without a call to Close. Err
+	// returns the cause.
 	Done() <-chan struct{}
 	Err() error
-	// Close gives the connection back.
+	// Close releases the connection.
 	Close()
 }
 
-// ReplicaFacts are what a replica says of itself.
+// ReplicaState is the state that a replica reports.
 type ReplicaFacts struct {
 	Incarnation uint64
-	// Sealed is the highest epoch it has seen.
+	// Sealed is the highest epoch that the replica has seen.
 	Sealed uint64
-	// Whole: no copy to it was begun and not ended, and no write failed.
+	// Complete is true if no copy to the replica is unfinished and no write to it has failed.
 	Whole bool
 }
 
 // Consoles opens the serial consoles of guests on this server.
 type Consoles interface {
-	// Open fails with fs.ErrNotExist when the machine has no guest here.
+	// Open returns fs.ErrNotExist if the machine has no guest on this server.
 	Open(ctx context.Context, machineID string) (io.ReadWriteCloser, error)
-	// Kept is what the machine's last guest here printed last. It fails with
-	// fs.ErrNotExist when there was none.
+	// LastOutput returns the final console output of the machine's most recent guest on this
+	// server. It returns fs.ErrNotExist if there was no such guest.
 	Kept(machineID string) ([]byte, error)
 }
 
-// Guests are those on this server, by their machine. All fail with
-// fs.ErrNotExist when the machine has none here. See hypervisor.Guest.
+// Guests gives access to the guests on this server by machine ID. All methods return fs.ErrNotExist
+// if the machine has no guest on this server. See hypervisor.Guest.
 type Guests interface {
 	Display(ctx context.Context, machineID string) (io.ReadWriteCloser, error)
 	Screenshot(ctx context.Context, machineID string) ([]byte, error)
@@ -176,13 +181,14 @@ type Guests interface {
 	Reset(ctx context.Context, machineID string) error
 }
 
-// Copies are the containers of copies of programs on this server.
+// Instances gives access to the containers of app instances on this server.
 type Copies interface {
-	// ReadLog hands over what a copy's containers here have printed, the oldest line first.
+	// ReadLog streams the output of an instance's containers on this server, oldest line first.
 	ReadLog(ctx context.Context, copyID string, q logfile.Query, send func(container.Line) error) error
-	// Exec runs a command in the one that runs. fs.ErrNotExist: none does.
+	// Exec runs a command in the instance's running container. It returns fs.ErrNotExist if none is
+	// running.
 	Exec(ctx context.Context, copyID string, o container.ExecOptions) (container.Exit, error)
-	// ForgetApp removes the keys of a program of which no copy is left, on any server.
+	// ForgetApp removes the keys of an app that has no instance left on any server.
 	ForgetApp(ctx context.Context, appID string) error
 }
 

@@ -13,7 +13,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/placement"
 )
 
-// ByName finds a record in a snapshot.
+// ByName looks up a record by name and reports whether it exists.
 func ByName[R comparable](records *catalog.Records[R], name string) (R, bool) {
 	var none R
 	r := catalog.Named(records, name)
@@ -27,7 +27,7 @@ func OldestServer(st *catalog.State) *argonv1.Server {
 	return nil
 }
 
-// SummarizeNames lists a few names.
+// SummarizeNames formats the kind and up to three names for use in a message.
 func SummarizeNames(kind string, names []string) string {
 	const few = 3
 	if len(names) > 1 {
@@ -39,18 +39,18 @@ func SummarizeNames(kind string, names []string) string {
 	return kind + " " + strings.Join(names, ", ")
 }
 
-// IsKnownEnum reports whether an enum has a value that this program knows.
+// IsKnownEnum reports whether this binary knows the enum value.
 func IsKnownEnum(e protoreflect.Enum) bool {
 	return e.Descriptor().Values().ByNumber(e.Number()) != nil
 }
 
-// headed is a record of any kind that has a name.
+// namedRecord is a record of any kind that has a name.
 type headed interface{ GetMeta() *argonv1.Meta }
 
-// SortedRecords lists all records of a kind by name.
+// SortedRecords returns all records of a kind, sorted by name.
 func SortedRecords[R headed](records *catalog.Records[R]) []R { return SortByName(records.Values()) }
 
-// SortByName lists some records by name.
+// SortByName returns the records sorted by name.
 func SortByName[R headed](records iter.Seq[R]) []R {
 	return slices.SortedFunc(records, func(a, b R) int { return cmp.Compare(a.GetMeta().GetName(), b.GetMeta().GetName()) })
 }
@@ -73,8 +73,8 @@ func NamesOf(volumes []*argonv1.Volume) []string {
 	return names
 }
 
-// IsConnected reports whether somebody on a living server has the volume attached,
-// not for a machine.
+// IsConnected reports whether the volume is attached on a live server for a user rather than for a
+// machine.
 func IsConnected(st *catalog.State, v *argonv1.Volume) bool {
 	a := v.GetAttachment()
 	return a.GetConnected() && placement.Alive(st, a.GetServerId())

@@ -12,7 +12,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// VoterNames are the voters, as in "s1, s2 or s3".
+// VoterNames returns the names of the voters, as in "s1, s2 or s3".
 func VoterNames(st *catalog.State) string {
 	var names []string
 	for _, s := range st.Voters() {
@@ -51,7 +51,8 @@ func (s Scope) HasMachine(m *argonv1.Machine) bool {
 // HasVolume reports whether the server has the volume attached or stores a replica of it.
 func (s Scope) HasVolume(v *argonv1.Volume) bool { return !s.Confined() || IsVolumeOn(v, s.ConfinedTo) }
 
-// hasImage reports whether the server is to store a copy of the image, or needs it for a container.
+// hasImage reports whether the server is assigned a copy of the image, or needs the image for a
+// container.
 func (s Scope) hasImage(i *argonv1.Image) bool {
 	if !s.Confined() || slices.ContainsFunc(i.GetCopies(), func(c *argonv1.ImageCopy) bool { return c.GetServerId() == s.ConfinedTo }) {
 		return true

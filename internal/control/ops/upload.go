@@ -8,16 +8,16 @@ import (
 	"github.com/argon-cluster/argon/internal/image"
 )
 
-// This file is what all imports share: reading data that a caller sends in
-// messages, and telling him how far it is.
+// This file has the code that all imports share: reading the data that a caller streams, and
+// reporting progress.
 
-// upload is a message of an import's stream: a header, or data.
+// upload is a message in an import stream. It carries either a header or data.
 type upload[H any] interface {
 	GetHeader() *H
 	GetData() []byte
 }
 
-// UploadReader reads the data of an import's stream, after its header.
+// UploadReader reads the data that follows the header in an import stream.
 type UploadReader[H any, M upload[H]] struct {
 	Receive func() (M, error)
 	rest    []byte
@@ -30,7 +30,7 @@ func (r *UploadReader[H, M]) Read(p []byte) (int, error) {
 			return 0, UnwrapEOF(err)
 		}
 		if m.GetHeader() != nil {
-			return 0, Invalidf("an import has only one header")
+			return 0, Invalidf("import stream has more than one header")
 		}
 		r.rest = m.GetData()
 	}
@@ -39,8 +39,8 @@ func (r *UploadReader[H, M]) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// UnwrapEOF makes the error of a stream one of an io.Reader. Connect wraps the
-// io.EOF at the caller's end, and those who read what is compressed compare.
+// UnwrapEOF converts a stream error to an io.Reader error. Connect wraps io.EOF at the end of the
+// request stream, but decompressors compare errors to io.EOF directly.
 func UnwrapEOF(err error) error {
 	if errors.Is(err, io.EOF) {
 		return io.EOF
@@ -48,8 +48,9 @@ func UnwrapEOF(err error) error {
 	return err
 }
 
-// ThrottleProgress tells the caller how far an import is, now and then. That he can't
-// be told shows when the data is read.
+// ThrottleProgress returns a function that sends import progress on each phase change, and
+// otherwise at most once per ProgressInterval. It ignores send errors, because a broken stream is
+// detected when the data is read.
 func ThrottleProgress(send func(image.Progress) error) func(image.Progress) {
 	var last time.Time
 	var phase string

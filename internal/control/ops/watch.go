@@ -9,17 +9,18 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
-// This file: records that are shown again whenever they change.
+// This file implements watches, which send a view again whenever it changes.
 
 const (
-	// watchPause is between two looks at a catalog that changes all the time.
+	// watchThrottle is the minimum interval between two evaluations of a watch.
 	watchPause = 50 * time.Millisecond
-	// quietTime is after which a watch finds out whether there is still a majority.
+	// quorumCheckInterval is how long a watch waits without changes before it checks that there is
+	// still a quorum.
 	quietTime = 5 * time.Second
 )
 
-// Watch sends what there is to see, then again whenever that is something else. It ends
-// with what show or send fails with.
+// Watch sends the view that show returns, and sends it again whenever it changes. It returns any
+// error from show or send.
 func Watch[V proto.Message](ctx context.Context, p *Parts, show func(*catalog.State) (V, error), send func(V) error) error {
 	st, err := p.CurrentState(ctx)
 	if err != nil {
@@ -47,7 +48,7 @@ func Watch[V proto.Message](ctx context.Context, p *Parts, show func(*catalog.St
 	}
 }
 
-// awaitChange waits until the catalog changes, or fails when it can't any more.
+// awaitChange waits until the catalog changes. It returns an error if the quorum is lost.
 func (p *Parts) awaitChange(ctx context.Context, changed <-chan struct{}) error {
 	for {
 		select {

@@ -119,9 +119,9 @@ func TestTrace(t *testing.T) {
 		{"web", "old", 80, web + "STOPPED machine old is on server s3, which is lost"},
 		{"web", "off", 80, web + "STOPPED machine off is not running"},
 		{"off", "web", 80, "STOPPED machine off is not running"},
-		{"web", "10.1.0.77", 80, web + "STOPPED nobody in network shop has the address 10.1.0.77: see `argon network show shop`"},
+		{"web", "10.1.0.77", 80, web + "STOPPED no machine in network shop has the address 10.1.0.77: see `argon network show shop`"},
 		{"web", "10.1.0.1", 53, web + "gateway of network shop, on s1"},
-		{"web", "10.1.0.1", 22, web + "STOPPED the gateway of network shop answers to DHCP, DNS and ping only"},
+		{"web", "10.1.0.1", 22, web + "STOPPED the gateway of network shop answers only DHCP, DNS and ping"},
 		// External destinations.
 		{"web", "198.51.100.7", 443, web + "egress from s1 with source 203.0.113.1; 198.51.100.7 (external, not traced further)"},
 		{"web", "example.org", 443, web + "egress from s1 with a server address as source; example.org (external, not traced further)"},
@@ -134,7 +134,7 @@ func TestTrace(t *testing.T) {
 		{"web", "alone", 80, "STOPPED web and alone share no network: use published port 8080 on another server"},
 		{"web", "alone", 81, "STOPPED web and alone share no network: publish a port with `argon machine set alone --publish`"},
 		{"web", "10.2.0.2", 80, "STOPPED 10.2.0.2 is in network lab, but web is not: there is no routing between networks"},
-		{"desk", "till", 80, "desk (mac-of-desk) on s1; bridge br0 on s1 for network office; the network outside, to bridge br0 of s2; till (mac-of-till) on s2"},
+		{"desk", "till", 80, "desk (mac-of-desk) on s1; bridge br0 on s1 for network office; the external network, to bridge br0 of s2; till (mac-of-till) on s2"},
 		// Floating IPs.
 		{"web", "192.0.2.50", 80, web + "egress from s1 with source 192.0.2.1; floating IP at50, assigned to db; db (10.1.0.3, mac-of-db) on s2"},
 		{"desk", "192.0.2.51", 80, "desk (mac-of-desk) on s1; bridge br0 on s1 for network office; external network; floating IP at51, assigned to db; db (10.1.0.3, mac-of-db) on s2"},

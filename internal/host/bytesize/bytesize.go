@@ -13,10 +13,10 @@ import (
 
 var (
 	sizePattern = regexp.MustCompile(`^([0-9]{1,20}(?:\.[0-9]{1,9})?) ?([A-Za-z]*)$`)
-	errSize     = errors.New("not a size: write it like 512M or 10GiB")
+	errSize     = errors.New("invalid size (want a value such as 512M or 10GiB)")
 )
 
-// Parse reads a size; it must come to whole bytes and fit 63 bits.
+// Parse converts a size to bytes. The size must be a whole number of bytes and fit in 63 bits.
 func Parse(text string) (uint64, error) {
 	m := sizePattern.FindStringSubmatch(strings.TrimSpace(text))
 	if m == nil {

@@ -24,7 +24,7 @@ func FuzzParseBytes(f *testing.F) {
 	f.Add("1.5T")
 	f.Fuzz(func(t *testing.T, text string) {
 		if n, err := Parse(text); err == nil && n >= 1<<63 {
-			t.Errorf("%q: %d does not fit", text, n)
+			t.Errorf("Parse(%q) = %d, which does not fit in 63 bits", text, n)
 		}
 	})
 }

@@ -14,8 +14,8 @@ import (
 	"github.com/argon-cluster/argon/internal/control/placement"
 )
 
-// activity says in words what is going on with a volume, one line for each
-// thing: how far it is, and how long it still takes.
+// activity describes the operations in progress on a volume, one per line, with their progress and
+// estimated remaining time.
 func activity(st *catalog.State, v *argonv1.Volume) []string {
 	if v.GetRemoving() {
 		return nil
@@ -50,7 +50,7 @@ func activity(st *catalog.State, v *argonv1.Volume) []string {
 		case status.GetScrubbedBytes() > 0:
 			say("scrub: %s", progress(status.GetScrubbedBytes(), v.GetSizeBytes(), nil, nil))
 		default:
-			say("scrub: about to begin")
+			say("scrub: starting")
 		}
 	}
 	for _, s := range v.GetSnapshots() {
@@ -64,8 +64,8 @@ func activity(st *catalog.State, v *argonv1.Volume) []string {
 	return append(lines, flattening(st, v)...)
 }
 
-// fetching says how far the copy of the image is that a replica is to be made of;
-// empty if it waits for none.
+// imageFetchProgress describes the progress of the image copy that a replica will be created from,
+// or returns "" if the replica is not waiting for one.
 func fetching(st *catalog.State, v *argonv1.Volume, r *argonv1.Replica) string {
 	i := st.Images.Get(v.GetBase().GetImageId())
 	if i == nil || r.GetState() != creating {
@@ -75,11 +75,11 @@ func fetching(st *catalog.State, v *argonv1.Volume, r *argonv1.Replica) string {
 		if c.GetServerId() != r.GetServerId() || c.GetReady() {
 			continue
 		}
-		what, done := "copied to", c.GetCopiedBytes()
+		what, done := "being copied to", c.GetCopiedBytes()
 		if c.GetCheckedBytes() > 0 {
-			what, done = "checked on", c.GetCheckedBytes()
+			what, done = "being verified on", c.GetCheckedBytes()
 		}
-		how := "about to begin"
+		how := "starting"
 		if done > 0 {
 			how = progress(done, i.GetSizeBytes(), nil, nil)
 		}
@@ -88,7 +88,7 @@ func fetching(st *catalog.State, v *argonv1.Volume, r *argonv1.Replica) string {
 	return ""
 }
 
-// snapshotSize is the size of the volume's snapshot of that name.
+// snapshotSize returns the size of the volume's named snapshot.
 func snapshotSize(v *argonv1.Volume, name string) uint64 {
 	for _, s := range v.GetSnapshots() {
 		if s.GetName() == name {
@@ -98,8 +98,8 @@ func snapshotSize(v *argonv1.Volume, name string) uint64 {
 	return v.GetSizeBytes()
 }
 
-// flattening says which replicas still read from the base that the volume is to be
-// free of.
+// flattening describes the replicas that still read from the base of a volume that is being
+// flattened.
 func flattening(st *catalog.State, v *argonv1.Volume) []string {
 	if !v.GetBase().GetFlattening() {
 		return nil
@@ -109,9 +109,9 @@ func flattening(st *catalog.State, v *argonv1.Volume) []string {
 		if !r.GetBased() {
 			continue
 		}
-		line := fmt.Sprintf("flattening: %s copies what it needs of %s", replicaName(st, v, r.GetId()), baseName(st, v.GetBase()))
+		line := fmt.Sprintf("flattening: %s is copying data from %s", replicaName(st, v, r.GetId()), baseName(st, v.GetBase()))
 		if !placement.Alive(st, r.GetServerId()) {
-			line += ", once its server is back"
+			line += ", waiting for its server to return"
 		} else if u := placement.ReplicaUsage(st, v, r); u != nil {
 			line += ", " + progress(u.GetFlattenedBytes(), v.GetSizeBytes(), nil, nil)
 		}
@@ -129,7 +129,7 @@ func replicaName(st *catalog.State, v *argonv1.Volume, id uint32) string {
 	return fmt.Sprintf("replica %d", id)
 }
 
-// baseName is what users call a base; empty if there is none.
+// baseName returns the user-facing name of a base, or "" if there is none.
 func baseName(st *catalog.State, b *argonv1.Base) string {
 	switch {
 	case b.GetImageId() != "":
@@ -142,16 +142,16 @@ func baseName(st *catalog.State, b *argonv1.Base) string {
 		if s := record.Snapshot(parent, b.GetSnapshotId()); s != nil {
 			return "snapshot " + parent.GetMeta().GetName() + "/" + s.GetName()
 		}
-		return "a snapshot that is gone"
+		return "a deleted snapshot"
 	}
 	return ""
 }
 
-// progress writes how far something is, and from two instants how long it will
-// take if it goes on like that.
+// progress formats the progress of an operation. If started and now are given, it adds the
+// remaining time at the current rate.
 func progress(done, total uint64, started, now *timestamppb.Timestamp) string {
 	if total == 0 {
-		return "about to begin"
+		return "starting"
 	}
 	done = min(done, total)
 	line := fmt.Sprintf("%s of %s (%d %%)", humanize.IBytes(done), humanize.IBytes(total), uint64(float64(done)/float64(total)*100))
@@ -166,7 +166,7 @@ func progress(done, total uint64, started, now *timestamppb.Timestamp) string {
 	return line + ", about " + roughly(left) + " left"
 }
 
-// roughly writes a duration by its two largest units.
+// formatDuration formats a duration using its two largest units.
 func roughly(d time.Duration) string {
 	s := int(d.Round(time.Second).Seconds())
 	switch {

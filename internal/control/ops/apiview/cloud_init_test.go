@@ -7,11 +7,12 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
-// The state that a handler works with has everything.
+// TestViewDoesNotRedactRecord checks that building a view leaves the secrets in the original
+// record.
 func TestOnlyViewsAreWithoutSecrets(t *testing.T) {
 	m := &argonv1.Machine{Meta: &argonv1.Meta{Id: "M"}, Spec: &argonv1.MachineSpec{CloudInit: &argonv1.CloudInit{PasswordHash: "$6$a$b"}}}
 	_ = Machine(&catalog.State{}, m)
 	if m.GetSpec().GetCloudInit().GetPasswordHash() == "" {
-		t.Error("the record itself was changed")
+		t.Error("building the view modified the record")
 	}
 }

@@ -32,13 +32,13 @@ func TestWhatADiskWouldTakeAlong(t *testing.T) {
 
 func TestDiskThatFillsUp(t *testing.T) {
 	for daily, want := range map[uint64]string{
-		0: "", 2 << 30: "", 3 << 30: "disk d1 on server a is full within 10 days", 50 << 30: "disk d1 on server a is full within 1 day",
+		0: "", 2 << 30: "", 3 << 30: "disk d1 on server a will be full within 10 days", 50 << 30: "disk d1 on server a will be full within 1 day",
 	} {
 		st := opstest.NewState("a", "b", "c")
 		opstest.SetDisks(st, "a", 1, 28)
 		st.Usage.Get("a").Disks[1].DailyBytes = daily
-		if got, _, _ := strings.Cut(strings.Join(Warnings(st), "; "), " if it goes on"); got != want {
-			t.Errorf("%d a day: %q, want %q", daily, got, want)
+		if got, _, _ := strings.Cut(strings.Join(Warnings(st), "; "), " at the current rate"); got != want {
+			t.Errorf("%d bytes per day: got %q, want %q", daily, got, want)
 		}
 	}
 }

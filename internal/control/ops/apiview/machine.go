@@ -11,8 +11,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// WithoutSecrets is a machine as it is shown: without what is nobody's business,
-// or long.
+// WithoutSecrets returns a machine for display, without its sensitive or large cloud-init fields.
 func WithoutSecrets(m *argonv1.Machine) *argonv1.Machine {
 	if m.GetSpec().GetCloudInit() == nil {
 		return m
@@ -23,18 +22,17 @@ func WithoutSecrets(m *argonv1.Machine) *argonv1.Machine {
 	return m
 }
 
-// pendingRestart says what of a change a machine that runs gets only when it starts
-// next.
+// PendingRestart lists the changes that take effect only when a running machine next starts.
 func PendingRestart(old, now *argonv1.Machine) []string {
 	if old.GetAssignment().GetServerId() == "" {
 		return nil
 	}
 	old = record.AsStarted(old)
 	var later []string
-	if h := old.GetAssignment().GetActiveHardware(); h != nil { // then old is a copy
+	if h := old.GetAssignment().GetActiveHardware(); h != nil { // in this case AsStarted returned a copy
 		old.Spec.Cpus, old.Spec.MemoryBytes = record.Resized(now)
 		if next := record.HardwareOf(now); next.GetMaxCpus() > max(h.GetCpus(), h.GetMaxCpus()) || next.GetMaxMemoryBytes() > max(h.GetMemoryBytes(), h.GetMaxMemoryBytes()) {
-			later = append(later, "more room to grow")
+			later = append(later, "higher hotplug limits")
 		}
 	}
 	if old.GetSpec().GetCpus() != now.GetSpec().GetCpus() {
@@ -45,12 +43,12 @@ func PendingRestart(old, now *argonv1.Machine) []string {
 	}
 	switch had, has := old.GetSpec().GetCloudInit() != nil, now.GetSpec().GetCloudInit() != nil; {
 	case had && !has:
-		later = append(later, "nothing for cloud-init")
+		later = append(later, "no cloud-init data")
 	case has && !had:
-		later = append(later, "something for cloud-init")
+		later = append(later, "cloud-init data")
 	}
 	if !proto.Equal(old.GetSpec().GetContainer(), now.GetSpec().GetContainer()) {
-		later = append(later, "what its program is told")
+		later = append(later, "new container settings")
 	}
 	return later
 }

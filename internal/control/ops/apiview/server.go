@@ -18,9 +18,8 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
-// HasOnlyInSyncReplica reports whether a server has the only replica in sync. Those of
-// servers that were removed count for nothing, though the record may list them
-// a moment longer.
+// HasOnlyInSyncReplica reports whether a server has a volume's only in-sync replica. Replicas on
+// removed servers are ignored, although the record may briefly still list them.
 func HasOnlyInSyncReplica(st *catalog.State, v *argonv1.Volume, serverID string) bool {
 	here, elsewhere := false, false
 	for _, r := range v.GetReplicas() {
@@ -35,7 +34,7 @@ func HasOnlyInSyncReplica(st *catalog.State, v *argonv1.Volume, serverID string)
 	return here && !elsewhere
 }
 
-// SoleImageCopies names the images of which a server has the only copy.
+// SoleImageCopies returns the names of the images whose only copy is on a server.
 func SoleImageCopies(st *catalog.State, serverID string) []string {
 	var names []string
 	for _, i := range ops.SortByName(st.ImagesOn(serverID)) {
@@ -46,7 +45,7 @@ func SoleImageCopies(st *catalog.State, serverID string) []string {
 	return names
 }
 
-// onlyCopy tells of an image's copies what HasOnlyInSyncReplica does of replicas.
+// onlyCopy is like HasOnlyInSyncReplica, for the copies of an image.
 func onlyCopy(st *catalog.State, i *argonv1.Image, serverID string) bool {
 	here, elsewhere := false, false
 	for _, c := range i.GetCopies() {
@@ -61,7 +60,7 @@ func onlyCopy(st *catalog.State, i *argonv1.Image, serverID string) bool {
 	return here && !elsewhere && !i.GetRemoving()
 }
 
-// diskViews are a server's disks, with what their failure would leave.
+// diskViews returns views of a server's disks, including the impact of each disk's failure.
 func diskViews(st *catalog.State, s *argonv1.Server) (views []*argonv1.DiskView) {
 	id, byName := s.GetMeta().GetId(), map[string]*argonv1.DiskView{}
 	for _, d := range s.GetDisks() {
@@ -89,7 +88,7 @@ func diskViews(st *catalog.State, s *argonv1.Server) (views []*argonv1.DiskView)
 	return views
 }
 
-// fullSoon is from how many days before it a full disk is warned of.
+// diskFullWarningDays is how many days in advance a disk that is filling up triggers a warning.
 const fullSoon = 14
 
 func diskWarnings(st *catalog.State, s *argonv1.Server) (w []string) {
@@ -99,13 +98,14 @@ func diskWarnings(st *catalog.State, s *argonv1.Server) (w []string) {
 		case !record.Works(d):
 			w = append(w, which+" is not used: "+d.GetProblem())
 		case grows && days < fullSoon:
-			w = append(w, fmt.Sprintf("%s is full within %s if it goes on so: see `argon disk ls`", which, english.Plural(int(days)+1, "day", "")))
+			w = append(w, fmt.Sprintf("%s will be full within %s at the current rate: see `argon disk ls`", which, english.Plural(int(days)+1, "day", "")))
 		}
 	}
 	return w
 }
 
-// shutdownWaits lists what, apart from workloads, keeps a drained server from being switched off.
+// shutdownWaits lists the reasons, other than workloads, why a drained server cannot be powered
+// off.
 func shutdownWaits(st *catalog.State, s *argonv1.Server) (waits []string) {
 	id, drain := s.GetMeta().GetId(), s.GetDrain()
 	for _, risk := range placement.ShutdownRisks(st, id) {
@@ -122,7 +122,8 @@ func shutdownWaits(st *catalog.State, s *argonv1.Server) (waits []string) {
 	return waits
 }
 
-// DrainBlockers lists what a drain still waits for. When it is empty, the server can be switched off.
+// DrainBlockers lists what a drain is still waiting for. When the list is empty, the server can be
+// powered off.
 func DrainBlockers(st *catalog.State, s *argonv1.Server) []string {
 	if s.GetDrain() == nil {
 		return nil
@@ -152,23 +153,23 @@ func DrainBlockers(st *catalog.State, s *argonv1.Server) []string {
 	return left
 }
 
-// machineWaits says what keeps a machine on a drained server.
+// machineWaits describes why a machine is still on a drained server.
 func machineWaits(l *placement.Ledger, s *argonv1.Server, m *argonv1.Machine) string {
 	switch {
 	case m.GetAssignment().GetMigration() != nil:
-		return "is on its way, and runs"
+		return "is being live-migrated"
 	case m.GetAssignment().GetMove() != nil:
-		return "is on its way"
+		return "is moving"
 	case workload.ToldToStay(s, m.GetAssignment()):
-		return "stays: its migration was cancelled"
+		return "cannot move: its migration was cancelled"
 	}
 	if _, err := machines.Place(l, m); err != nil {
-		return "stays: " + err.Error()
+		return "cannot move: " + err.Error()
 	}
-	return "waits for its turn"
+	return "is queued to move"
 }
 
-// replicaWaits says what keeps a replica from leaving.
+// replicaWaits describes why a replica has not yet left its server.
 func replicaWaits(st *catalog.State, v *argonv1.Volume, r *argonv1.Replica) string {
 	if record.BeingRemoved(r) {
 		return "is being deleted"
@@ -186,14 +187,14 @@ func replicaWaits(st *catalog.State, v *argonv1.Volume, r *argonv1.Replica) stri
 	}
 	switch {
 	case good >= int(v.GetDesiredReplicas()):
-		return "is about to leave"
+		return "is about to be removed"
 	case len(copying) > 0:
-		return "waits for the one on " + strings.Join(copying, ", ")
+		return "is waiting for the new replica on " + strings.Join(copying, ", ")
 	}
-	return "waits for a server that has room for another; to shrink the cluster, lower its replica count with `argon volume set --replicas`"
+	return "is waiting for a server with capacity for a replacement; to shrink the cluster, lower its replica count with `argon volume set --replicas`"
 }
 
-// removalRisks says what the removal of a server by force would cost.
+// RemovalRisks lists the consequences of forcibly removing a server.
 func RemovalRisks(st *catalog.State, s *argonv1.Server) []string {
 	id := s.GetMeta().GetId()
 	var costs, moved, lost, fewer []string
@@ -223,19 +224,19 @@ func RemovalRisks(st *catalog.State, s *argonv1.Server) []string {
 		}
 	}
 	if len(lost) > 0 {
-		costs = append(costs, "lost for good, as no other replica is in sync: "+ops.SummarizeNames("volume", lost))
+		costs = append(costs, "permanently lost, because no other replica is in sync: "+ops.SummarizeNames("volume", lost))
 	}
 	if images := SoleImageCopies(st, id); len(images) > 0 {
-		costs = append(costs, "lost for good, as no other server has a copy: "+ops.SummarizeNames("image", images))
+		costs = append(costs, "permanently lost, because no other server has a copy: "+ops.SummarizeNames("image", images))
 	}
 	if len(tied) > 0 {
-		costs = append(costs, "started nowhere again, as their local disks are lost: "+ops.SummarizeNames("machine", tied))
+		costs = append(costs, "cannot be restarted, because local disks are lost: "+ops.SummarizeNames("machine", tied))
 	}
 	if len(moved) > 0 {
-		costs = append(costs, "started again elsewhere, where its disks are left: "+ops.SummarizeNames("machine", moved))
+		costs = append(costs, "restarted on another server, if the disks are still available: "+ops.SummarizeNames("machine", moved))
 	}
 	if len(fewer) > 0 {
-		costs = append(costs, "copied anew from the other replicas: "+ops.SummarizeNames("volume", fewer))
+		costs = append(costs, "rebuilt from the other replicas: "+ops.SummarizeNames("volume", fewer))
 	}
 	return costs
 }

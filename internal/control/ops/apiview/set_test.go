@@ -13,7 +13,8 @@ func onePort(cluster, guest uint32) []*argonv1.PublishedPort {
 	return []*argonv1.PublishedPort{{ClusterPort: cluster, GuestPort: guest}}
 }
 
-// What a server can't open, and what waits for the next start, is shown.
+// TestMachineViewProblems checks that a machine's view shows ports that a server cannot open and
+// changes that need a restart.
 func TestShownOfMachine(t *testing.T) {
 	st := opstest.NewState("a", "b", "c")
 	m := &argonv1.Machine{
@@ -28,13 +29,13 @@ func TestShownOfMachine(t *testing.T) {
 	v := Machine(st, m)
 	want := "port 8080 on server b: address already in use"
 	if !slices.Equal(v.GetClosedPorts(), []string{want}) || !slices.Equal(v.GetPendingRestart(), []string{"4 CPUs instead of 1"}) {
-		t.Errorf("closed: %q, next: %q", v.GetClosedPorts(), v.GetPendingRestart())
+		t.Errorf("closed ports = %q, pending restart = %q", v.GetClosedPorts(), v.GetPendingRestart())
 	}
-	if !slices.Contains(Warnings(st), "machine web can't be reached at "+want) {
-		t.Errorf("warned: %q", Warnings(st))
+	if !slices.Contains(Warnings(st), "machine web is unreachable at "+want) {
+		t.Errorf("warnings = %q", Warnings(st))
 	}
 	m.Assignment.ServerId = ""
 	if next := Machine(st, m).GetPendingRestart(); len(next) > 0 {
-		t.Errorf("it does not run, and %q waits", next)
+		t.Errorf("stopped machine has changes pending a restart: %q", next)
 	}
 }

@@ -35,8 +35,8 @@ func TestActivity(t *testing.T) {
 		"growing to 20 GiB",
 		"scrub: 5.0 GiB of 10 GiB (50 %)",
 		"snapshot tuesday: being taken",
-		"flattening: server a copies what it needs of image debian, 3.0 GiB of 10 GiB (30 %)",
-		"flattening: server c copies what it needs of image debian, once its server is back",
+		"flattening: server a is copying data from image debian, 3.0 GiB of 10 GiB (30 %)",
+		"flattening: server c is copying data from image debian, waiting for its server to return",
 	}
 	if got := activity(st, v); !slices.Equal(got, want) {
 		t.Errorf("got\n%s\nwant\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
@@ -47,9 +47,9 @@ func TestActivity(t *testing.T) {
 		copied, checked uint64
 		want            string
 	}{
-		{0, 0, "image debian is copied to a: about to begin"},
-		{1 << 30, 0, "image debian is copied to a: 1.0 GiB of 4.0 GiB (25 %)"},
-		{4 << 30, 3 << 30, "image debian is checked on a: 3.0 GiB of 4.0 GiB (75 %)"},
+		{0, 0, "image debian is being copied to a: starting"},
+		{1 << 30, 0, "image debian is being copied to a: 1.0 GiB of 4.0 GiB (25 %)"},
+		{4 << 30, 3 << 30, "image debian is being verified on a: 3.0 GiB of 4.0 GiB (75 %)"},
 	} {
 		st.Images.Get("I").Copies = []*argonv1.ImageCopy{{ServerId: "a", CopiedBytes: c.copied, CheckedBytes: c.checked}}
 		if got := activity(st, v); got[0] != c.want {
@@ -63,7 +63,7 @@ func TestActivity(t *testing.T) {
 	}
 	for d, want := range map[time.Duration]string{900 * time.Millisecond: "1s", 61 * time.Second: "1m1s", 59*time.Minute + 59*time.Second: "59m59s", 25 * time.Hour: "25h0m"} {
 		if got := roughly(d); got != want {
-			t.Errorf("%v is written %s, want %s", d, got, want)
+			t.Errorf("%v formatted as %s, want %s", d, got, want)
 		}
 	}
 }

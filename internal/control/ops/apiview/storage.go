@@ -10,18 +10,20 @@ import (
 	"github.com/argon-cluster/argon/internal/control/placement"
 )
 
-// CloneBlocker tells of a replica that has to leave and never will by itself; empty: there is none.
+// CloneBlocker describes a replica that must move but is pinned by clones, or returns "" if there
+// is none.
 func CloneBlocker(st *catalog.State, v *argonv1.Volume) string {
 	for _, r := range v.GetReplicas() {
 		if clones := placement.HeldBy(st, v, r); len(clones) > 0 {
-			return fmt.Sprintf("replica %d can't leave disk %s of server %s, as %s based on it there: move those first with `argon volume set`, or `argon volume flatten` them",
+			return fmt.Sprintf("replica %d cannot leave disk %s of server %s because %s based on it there: move the clones first with `argon volume set`, or `argon volume flatten` them",
 				r.GetId(), record.DiskOf(r), ops.ServerName(st, r.GetServerId()), DescribeClones(clones))
 		}
 	}
 	return ""
 }
 
-// placeAdvice tells of a replica that is still where it may not stay; empty: none is.
+// placeAdvice describes a replica that violates its volume's storage requirements, or returns "" if
+// there is none.
 func placeAdvice(st *catalog.State, v *argonv1.Volume) string {
 	if why := CloneBlocker(st, v); why != "" {
 		return why
@@ -35,11 +37,11 @@ func placeAdvice(st *catalog.State, v *argonv1.Volume) string {
 }
 
 func leavesWhen(st *catalog.State, r *argonv1.Replica) string {
-	return fmt.Sprintf("replica %d leaves disk %s of server %s as soon as another is made where it may lie", r.GetId(), record.DiskOf(r), ops.ServerName(st, r.GetServerId()))
+	return fmt.Sprintf("replica %d will leave disk %s of server %s once a replacement is created in a permitted location", r.GetId(), record.DiskOf(r), ops.ServerName(st, r.GetServerId()))
 }
 
-// placeWarnings tell of data on a server without its labels, and of a move that waits for an operator. Any other
-// move is no cause for alarm.
+// placeWarnings warns about data on a server that lacks the required labels, and about a move that
+// needs an operator. Other moves need no warning.
 func placeWarnings(st *catalog.State, v *argonv1.Volume) []string {
 	why := CloneBlocker(st, v)
 	for _, r := range v.GetReplicas() {
@@ -50,10 +52,10 @@ func placeWarnings(st *catalog.State, v *argonv1.Volume) []string {
 	if why == "" {
 		return nil
 	}
-	return []string{fmt.Sprintf("volume %s lies where it may not: %s", v.GetMeta().GetName(), why)}
+	return []string{fmt.Sprintf("volume %s is misplaced: %s", v.GetMeta().GetName(), why)}
 }
 
-// DescribeClones names volumes, as the beginning of a sentence.
+// DescribeClones formats volume names as the subject and verb of a sentence.
 func DescribeClones(clones []*argonv1.Volume) string {
 	if len(clones) == 1 {
 		return ops.SummarizeNames("volume", ops.NamesOf(clones)) + " is"

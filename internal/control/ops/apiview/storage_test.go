@@ -12,7 +12,8 @@ func onlyOn(key, value string) *argonv1.Storage {
 	return &argonv1.Storage{ServerLabels: map[string]string{key: value}}
 }
 
-// A server may lose a label at any time. That data lies where it may not is then a warning, which says what keeps it.
+// TestMisplacedVolumeWarning checks that a volume that is misplaced, for example because its server
+// lost a label, causes a warning that explains what keeps the replica from moving.
 func TestDataOutsideItsRoom(t *testing.T) {
 	st := opstest.NewState("a", "b", "c")
 	st.Servers.Get("a").Meta.Labels = map[string]string{"room": "1"}
@@ -21,11 +22,11 @@ func TestDataOutsideItsRoom(t *testing.T) {
 	says := func(want string) {
 		t.Helper()
 		_, advice := VolumeHealth(st.Relink(), db)
-		if w := Warnings(st.Relink()); len(w) != 1 || w[0] != "volume db lies where it may not: "+advice || !strings.Contains(advice, want) {
-			t.Errorf("the advice is %q, the warnings are %q; want %q", advice, w, want)
+		if w := Warnings(st.Relink()); len(w) != 1 || w[0] != "volume db is misplaced: "+advice || !strings.Contains(advice, want) {
+			t.Errorf("advice = %q, warnings = %q; want %q", advice, w, want)
 		}
 	}
-	says("leaves disk main of server b as soon as another is made")
+	says("will leave disk main of server b once a replacement is created")
 	clone.Base, clone.Replicas[1].Based = &argonv1.Base{VolumeId: "db"}, true
-	says("can't leave disk main of server b, as volume copy is based on it there")
+	says("cannot leave disk main of server b because volume copy is based on it there")
 }

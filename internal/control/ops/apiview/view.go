@@ -18,7 +18,7 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
-// This file turns records into what the API shows: pure functions.
+// This file contains the pure functions that convert records to API views.
 
 const (
 	creating  = argonv1.ReplicaState_REPLICA_STATE_CREATING
@@ -76,8 +76,8 @@ func Machine(st *catalog.State, m *argonv1.Machine) *argonv1.MachineView {
 	return v
 }
 
-// changing says what of a machine's disks and network cards its guest is being given,
-// or is to let go of.
+// pendingHotplug describes the resizes, disks and NICs that are being added to or removed from a
+// machine's guest.
 func changing(st *catalog.State, m *argonv1.Machine) []string {
 	if m.GetAssignment().GetServerId() == "" {
 		return nil
@@ -86,19 +86,19 @@ func changing(st *catalog.State, m *argonv1.Machine) []string {
 	name := func(id string) string { return cmp.Or(st.Volumes.Get(id).GetMeta().GetName(), id) }
 	var lines []string
 	if cpus, memory := record.Resized(m); c.Resize {
-		lines = append(lines, fmt.Sprintf("the guest is being brought to %s and %s of memory", english.Plural(int(cpus), "CPU", ""), humanize.IBytes(memory)))
+		lines = append(lines, fmt.Sprintf("resizing to %s and %s of memory", english.Plural(int(cpus), "CPU", ""), humanize.IBytes(memory)))
 	}
 	for _, id := range c.Attach {
-		lines = append(lines, fmt.Sprintf("the guest is being given disk %s", name(id)))
+		lines = append(lines, fmt.Sprintf("attaching disk %s", name(id)))
 	}
 	for _, id := range c.Detach {
-		lines = append(lines, fmt.Sprintf("disk %s stays until the guest lets go of it or stops", name(id)))
+		lines = append(lines, fmt.Sprintf("detaching disk %s: waiting for the guest to release it or stop", name(id)))
 	}
 	for _, mac := range c.AddNICs {
-		lines = append(lines, fmt.Sprintf("the guest is being given network card %s", mac))
+		lines = append(lines, fmt.Sprintf("adding NIC %s", mac))
 	}
 	for _, mac := range c.RemoveNICs {
-		lines = append(lines, fmt.Sprintf("network card %s stays until the guest lets go of it or stops", mac))
+		lines = append(lines, fmt.Sprintf("removing NIC %s: waiting for the guest to release it or stop", mac))
 	}
 	return lines
 }
@@ -117,7 +117,7 @@ func Volume(st *catalog.State, v *argonv1.Volume) *argonv1.VolumeView {
 	return view
 }
 
-// Healths of a volume.
+// These are the health states of a volume.
 const (
 	healthy      = argonv1.VolumeHealth_VOLUME_HEALTH_HEALTHY
 	degraded     = argonv1.VolumeHealth_VOLUME_HEALTH_DEGRADED
@@ -126,7 +126,7 @@ const (
 	beingRemoved = argonv1.VolumeHealth_VOLUME_HEALTH_REMOVING
 )
 
-// VolumeHealth says how a volume is and what to do about it.
+// VolumeHealth returns a volume's health and advice on what to do about it.
 func VolumeHealth(st *catalog.State, v *argonv1.Volume) (health argonv1.VolumeHealth, advice string) {
 	var set int
 	var good, away, bad, gone, behind, making []string
@@ -141,7 +141,7 @@ func VolumeHealth(st *catalog.State, v *argonv1.Volume) (health argonv1.VolumeHe
 				away = append(away, server)
 			case record.OnBadDisk(st.Servers.Get(r.GetServerId()), r):
 				bad = append(bad, server)
-			case !slices.Contains(good, server): // two on one server are lost together
+			case !slices.Contains(good, server): // two replicas on one server fail together
 				good = append(good, server)
 			}
 		case creating:
@@ -184,29 +184,29 @@ func VolumeHealth(st *catalog.State, v *argonv1.Volume) (health argonv1.VolumeHe
 	return degraded, fmt.Sprintf("%d of %d replicas: add servers with free disk", set, wanted)
 }
 
-// LostLocalVolumeAdvice is what to do about a local volume whose server is gone for good; empty: that is
-// there.
+// LostLocalVolumeAdvice returns advice for a local volume whose server has been removed, or "" if
+// the server still exists.
 func LostLocalVolumeAdvice(st *catalog.State, v *argonv1.Volume) string {
 	if driver.Of(v).Replication || st.Servers.Has(driver.Home(v)) {
 		return ""
 	}
-	return fmt.Sprintf("its server has left the cluster, and no other one has it: remove it with `argon volume rm %s`", v.GetMeta().GetName())
+	return fmt.Sprintf("its server has left the cluster, and no other server has its data: remove it with `argon volume rm %s`", v.GetMeta().GetName())
 }
 
 func creatingAdvice(st *catalog.State, v *argonv1.Volume, making []string) string {
 	if id := v.GetBase().GetImageId(); id != "" && st.Images.Get(id) == nil {
-		return fmt.Sprintf("its image is gone: remove it with `argon volume rm %s`", v.GetMeta().GetName())
+		return fmt.Sprintf("its image no longer exists: remove it with `argon volume rm %s`", v.GetMeta().GetName())
 	}
 	if len(making) == 0 {
-		return "no server has room for it: add servers with free disk"
+		return "no server has enough free space: add servers with free disk"
 	}
-	return "being made on " + strings.Join(making, ", ")
+	return "being created on " + strings.Join(making, ", ")
 }
 
-// scrubAdvice: a difference that nobody can resolve is the operator's.
+// scrubAdvice reports mismatches that the last scrub could not resolve and that need an operator.
 func scrubAdvice(v *argonv1.Volume) string {
 	if n := v.GetScrub().GetUnresolved(); n > 0 {
-		return fmt.Sprintf("the last scrub found %s that differ between replicas, and nothing tells which is right: see `argon events --kind volume` for where, then check what is there, roll the volume back, or delete the snapshot",
+		return fmt.Sprintf("the last scrub found %s that differ between replicas, and cannot determine which is correct: see `argon events --kind volume` for the locations, then check the data, roll the volume back, or delete the snapshot",
 			english.Plural(int(n), "region", ""))
 	}
 	return ""
@@ -222,24 +222,24 @@ func removalAdvice(st *catalog.State, v *argonv1.Volume) string {
 	if len(wait) == 0 {
 		return ""
 	}
-	return fmt.Sprintf("gone once %s is back, or is removed with `argon server rm`", strings.Join(wait, ", "))
+	return fmt.Sprintf("removal completes once %s is back, or is removed with `argon server rm`", strings.Join(wait, ", "))
 }
 
-// CatalogWarnings say that the catalog is about to be full, or is.
+// CatalogWarnings warns that the catalog is full or is filling up.
 func CatalogWarnings(c *argonv1.CatalogUsage) []string {
 	used, quota := c.GetUsedBytes(), c.GetQuotaBytes()
-	is := fmt.Sprintf("the catalog has %s of %s", humanize.IBytes(used), humanize.IBytes(quota))
+	is := fmt.Sprintf("the catalog uses %s of %s", humanize.IBytes(used), humanize.IBytes(quota))
 	switch {
 	case c.GetFull():
-		return []string{is + " and takes nothing new: remove machines, volumes, snapshots, checkpoints or user data that nobody needs"}
+		return []string{is + " and rejects new data: remove unneeded machines, volumes, snapshots, checkpoints or user data"}
 	case used >= quota/2 && quota > 0:
-		return []string{is + ", and takes nothing new from nine tenths on: remove what nobody needs"}
+		return []string{is + ", and rejects new data once nine tenths are used: remove unneeded objects"}
 	}
 	return nil
 }
 
-// processorWarnings say which servers have older processors than the others, by which all machines go, or than
-// the settings ask for.
+// processorWarnings warns about servers whose CPUs are below the configured level or, without one,
+// older than the others, which lowers the level for all machines.
 func processorWarnings(st *catalog.State) []string {
 	set, newest := record.ProcessorSet(st.Cluster.GetSettings()), argonv1.CpuLevel_CPU_LEVEL_UNSPECIFIED
 	hosts := slices.DeleteFunc(ops.SortedRecords(&st.Servers), func(s *argonv1.Server) bool {
@@ -256,7 +256,7 @@ func processorWarnings(st *catalog.State) []string {
 	}
 	if set != argonv1.CpuLevel_CPU_LEVEL_UNSPECIFIED {
 		if older := below(set); older != "" {
-			return []string{fmt.Sprintf("no machine boots on server %s, whose processors are below level %s: `argon cluster set --cpu auto` goes by what all have", older, record.Word(set))}
+			return []string{fmt.Sprintf("machines cannot boot on server %s, whose CPUs are below level %s: `argon cluster set --cpu auto` selects the level common to all servers", older, record.Word(set))}
 		}
 		return nil
 	}
@@ -267,11 +267,12 @@ func processorWarnings(st *catalog.State) []string {
 	if older == "" {
 		return nil
 	}
-	return []string{fmt.Sprintf("machines find processors of level %s only, as server %s has older ones than the others: `argon cluster set --cpu %s` leaves that out for them",
+	return []string{fmt.Sprintf("machines are limited to CPU level %s because server %s has older CPUs than the others: `argon cluster set --cpu %s` raises the level and excludes that server",
 		record.Word(record.ProcessorNow(nil, slices.Values(hosts))), older, record.Word(newest))}
 }
 
-// Warnings say what stands in the way of surviving the loss of any one server.
+// Warnings lists the conditions that would keep the cluster from surviving the loss of any one
+// server.
 func Warnings(st *catalog.State) []string {
 	w := damagedWarnings(st)
 	var voters, down, lacks []string
@@ -292,21 +293,21 @@ func Warnings(st *catalog.State) []string {
 	for _, s := range ops.SortedRecords(&st.Servers) {
 		w = append(w, diskWarnings(st, s)...)
 		if why := s.GetDirectoryProblem(); why != "" {
-			w = append(w, fmt.Sprintf("on server %s %s: its records live on what was kept for them: free some space there", s.GetMeta().GetName(), why))
+			w = append(w, fmt.Sprintf("on server %s %s: the catalog is using its reserved space: free some space there", s.GetMeta().GetName(), why))
 		}
 	}
 	w = append(w, processorWarnings(st)...)
 	if len(down) > 0 {
-		w = append(w, fmt.Sprintf("server %s is down: start it, or `argon server rm --force` it if it is lost for good", strings.Join(down, ", ")))
+		w = append(w, fmt.Sprintf("server %s is down: start it, or `argon server rm --force` it if it is permanently lost", strings.Join(down, ", ")))
 	}
 	switch {
 	case st.Servers.Len() < 3 && len(voters) > 0:
 		w = append(w, fmt.Sprintf("the loss of server %s stops the cluster until it returns: add a third server or witness", strings.Join(voters, " or ")))
 	case len(voters) < 3:
-		w = append(w, fmt.Sprintf("only %d of %d servers vote yet: until three do, the loss of %s stops the cluster", len(voters), st.Servers.Len(), strings.Join(voters, " or ")))
+		w = append(w, fmt.Sprintf("only %d of %d servers are voters so far: until there are three, the loss of %s stops the cluster", len(voters), st.Servers.Len(), strings.Join(voters, " or ")))
 	}
 	if hosts == 1 {
-		w = append(w, "only one server can run machines: they have nowhere to go when it is lost")
+		w = append(w, "only one server can run machines: they cannot fail over if it is lost")
 	}
 	for _, v := range ops.SortedRecords(&st.Volumes) {
 		name := v.GetMeta().GetName()
@@ -319,13 +320,13 @@ func Warnings(st *catalog.State) []string {
 	}
 	for _, m := range ops.SortedRecords(&st.Machines) {
 		for _, c := range closedPorts(st, m) {
-			w = append(w, fmt.Sprintf("machine %s can't be reached at %s", m.GetMeta().GetName(), c))
+			w = append(w, fmt.Sprintf("machine %s is unreachable at %s", m.GetMeta().GetName(), c))
 		}
 	}
 	return append(w, lacks...)
 }
 
-// serverLacks is what machines would miss on a server.
+// missingFeatureWarnings lists the features that machines would lack on a server.
 func serverLacks(s *argonv1.Server) []string {
 	var w []string
 	name := s.GetMeta().GetName()
@@ -333,12 +334,12 @@ func serverLacks(s *argonv1.Server) []string {
 		w = append(w, fmt.Sprintf("server %s has no KVM: its machines are emulated, slowly: %s", name, why))
 	}
 	if why := s.GetNoOutboundReason(); why != "" && !s.GetWitness() {
-		w = append(w, fmt.Sprintf("machines on server %s open no connections: loopback can't be closed to them: %s", name, why))
+		w = append(w, fmt.Sprintf("machines on server %s have no outbound network access: loopback cannot be blocked for them: %s", name, why))
 	}
 	return w
 }
 
-// closedPorts are a machine's published ports that servers which live can't open.
+// closedPorts lists a machine's published ports that live servers cannot open.
 func closedPorts(st *catalog.State, m *argonv1.Machine) []string {
 	if len(m.GetSpec().GetPorts()) == 0 {
 		return nil
@@ -364,7 +365,7 @@ func onlyServer(v *argonv1.Volume) string {
 	return ""
 }
 
-// CountWorkloads fills in the numbers of machines and of programs' copies.
+// CountWorkloads fills in the numbers of machines and app instances.
 func CountWorkloads(res *argonv1.StatusResponse, st *catalog.State) {
 	for m := range st.Machines.Values() {
 		total, running := &res.MachinesTotal, &res.MachinesRunning

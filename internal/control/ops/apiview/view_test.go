@@ -22,21 +22,21 @@ func TestVolumeHealth(t *testing.T) {
 		health   argonv1.VolumeHealth
 		contains string
 	}{
-		"healthy":           {[]string{"a", "b"}, &argonv1.Volume{Replicas: replicas{replica("a", opstest.InSync), replica("b", opstest.InSync)}}, healthy, ""},
-		"being made":        {[]string{"a", "b"}, &argonv1.Volume{Replicas: replicas{replica("a", creating)}}, beingMade, "made on a"},
-		"nowhere":           {[]string{"a"}, &argonv1.Volume{}, beingMade, "add servers"},
-		"server gone":       {[]string{"a"}, &argonv1.Volume{Store: argonv1.VolumeStore_VOLUME_STORE_LOCAL}, unavailable, "argon volume rm"},
-		"lost with it":      {[]string{"a"}, &argonv1.Volume{Store: argonv1.VolumeStore_VOLUME_STORE_LOCAL, Replicas: replicas{replica("x", opstest.InSync)}}, unavailable, "argon volume rm"},
-		"image gone":        {[]string{"a"}, &argonv1.Volume{Base: &argonv1.Base{ImageId: "I"}}, beingMade, "image is gone"},
-		"one server down":   {[]string{"a"}, &argonv1.Volume{Replicas: replicas{replica("a", opstest.InSync), replica("b", opstest.InSync)}}, degraded, "start server b"},
-		"being copied":      {[]string{"a", "b"}, &argonv1.Volume{Replicas: replicas{replica("a", opstest.InSync), replica("b", outOfSync)}}, degraded, "copied to b"},
-		"behind and down":   {[]string{"a"}, &argonv1.Volume{Replicas: replicas{replica("a", opstest.InSync), replica("b", outOfSync)}}, degraded, "start server b"},
-		"too few":           {[]string{"a"}, &argonv1.Volume{Replicas: replicas{replica("a", opstest.InSync)}}, degraded, "add servers"},
-		"all in sync away":  {[]string{"c"}, &argonv1.Volume{Replicas: replicas{replica("a", opstest.InSync), replica("c", outOfSync)}}, unavailable, "start that server"},
-		"server removed":    {[]string{"c"}, &argonv1.Volume{Replicas: replicas{replica("x", opstest.InSync)}}, unavailable, "argon disk add"},
-		"none in sync":      {[]string{"c"}, &argonv1.Volume{Epoch: 1, Replicas: replicas{replica("c", outOfSync)}}, unavailable, "promote"},
-		"removing":          {[]string{"a"}, &argonv1.Volume{Removing: true, Replicas: replicas{replica("a", removing)}}, beingRemoved, ""},
-		"removing, waiting": {nil, &argonv1.Volume{Removing: true, Replicas: replicas{replica("a", removing)}}, beingRemoved, "once a is back"},
+		"healthy":                   {[]string{"a", "b"}, &argonv1.Volume{Replicas: replicas{replica("a", opstest.InSync), replica("b", opstest.InSync)}}, healthy, ""},
+		"creating":                  {[]string{"a", "b"}, &argonv1.Volume{Replicas: replicas{replica("a", creating)}}, beingMade, "created on a"},
+		"nowhere":                   {[]string{"a"}, &argonv1.Volume{}, beingMade, "add servers"},
+		"local without a replica":   {[]string{"a"}, &argonv1.Volume{Store: argonv1.VolumeStore_VOLUME_STORE_LOCAL}, unavailable, "argon volume rm"},
+		"local on a removed server": {[]string{"a"}, &argonv1.Volume{Store: argonv1.VolumeStore_VOLUME_STORE_LOCAL, Replicas: replicas{replica("x", opstest.InSync)}}, unavailable, "argon volume rm"},
+		"image gone":                {[]string{"a"}, &argonv1.Volume{Base: &argonv1.Base{ImageId: "I"}}, beingMade, "image no longer exists"},
+		"one server down":           {[]string{"a"}, &argonv1.Volume{Replicas: replicas{replica("a", opstest.InSync), replica("b", opstest.InSync)}}, degraded, "start server b"},
+		"resyncing":                 {[]string{"a", "b"}, &argonv1.Volume{Replicas: replicas{replica("a", opstest.InSync), replica("b", outOfSync)}}, degraded, "copied to b"},
+		"out of sync and down":      {[]string{"a"}, &argonv1.Volume{Replicas: replicas{replica("a", opstest.InSync), replica("b", outOfSync)}}, degraded, "start server b"},
+		"too few replicas":          {[]string{"a"}, &argonv1.Volume{Replicas: replicas{replica("a", opstest.InSync)}}, degraded, "add servers"},
+		"all in-sync replicas down": {[]string{"c"}, &argonv1.Volume{Replicas: replicas{replica("a", opstest.InSync), replica("c", outOfSync)}}, unavailable, "start that server"},
+		"server removed":            {[]string{"c"}, &argonv1.Volume{Replicas: replicas{replica("x", opstest.InSync)}}, unavailable, "argon disk add"},
+		"none in sync":              {[]string{"c"}, &argonv1.Volume{Epoch: 1, Replicas: replicas{replica("c", outOfSync)}}, unavailable, "promote"},
+		"removing":                  {[]string{"a"}, &argonv1.Volume{Removing: true, Replicas: replicas{replica("a", removing)}}, beingRemoved, ""},
+		"removing, waiting":         {nil, &argonv1.Volume{Removing: true, Replicas: replicas{replica("a", removing)}}, beingRemoved, "once a is back"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			c.volume.Meta, c.volume.DesiredReplicas = &argonv1.Meta{Name: "v"}, 2
@@ -75,15 +75,15 @@ func TestWarnings(t *testing.T) {
 		st   *catalog.State
 		want []string
 	}{
-		"a bad disk":          {bad, []string{"the disk at /volumes on server b is not used: it burns", "volume v is degraded: repair the disk of b"}},
-		"a full disk":         {filled, []string{"on server b the file system of /d is full"}},
-		"no KVM, no ways out": {slow, []string{"server b has no KVM: its machines are emulated, slowly: /dev/kvm is not there", "server c open no connections"}},
-		"all is well":         {opstest.NewState("a", "b", "c"), nil},
-		"two servers":         {two, []string{"the loss of server a stops the cluster"}},
-		"one is down":         {opstest.NewState("a", "b"), []string{"server c is down"}},
-		"one host":            {witness, []string{"only one server can run machines"}},
-		"still growing":       {growing, []string{"only 2 of 3 servers vote"}},
-		"one replica":         {single, []string{"lost with server b"}},
+		"failed disk":                {bad, []string{"the disk at /volumes on server b is not used: it burns", "volume v is degraded: repair the disk of b"}},
+		"full disk":                  {filled, []string{"on server b the file system of /d is full"}},
+		"no KVM, no outbound access": {slow, []string{"server b has no KVM: its machines are emulated, slowly: /dev/kvm is not there", "server c have no outbound network access"}},
+		"healthy":                    {opstest.NewState("a", "b", "c"), nil},
+		"two servers":                {two, []string{"the loss of server a stops the cluster"}},
+		"one server down":            {opstest.NewState("a", "b"), []string{"server c is down"}},
+		"one compute server":         {witness, []string{"only one server can run machines"}},
+		"learner not yet promoted":   {growing, []string{"only 2 of 3 servers are voters"}},
+		"one replica":                {single, []string{"lost with server b"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			got := Warnings(c.st)
@@ -99,7 +99,8 @@ func TestWarnings(t *testing.T) {
 	}
 }
 
-// A server that lowers what all machines find is named, and so is one that has less than was set.
+// TestProcessorWarnings checks that warnings name a server that lowers the cluster's CPU level, and
+// a server that is below the configured level.
 func TestProcessorWarnings(t *testing.T) {
 	const v2, v3, v4 = argonv1.CpuLevel_CPU_LEVEL_V2, argonv1.CpuLevel_CPU_LEVEL_V3, argonv1.CpuLevel_CPU_LEVEL_V4
 	for name, c := range map[string]struct {
@@ -108,16 +109,16 @@ func TestProcessorWarnings(t *testing.T) {
 		idle bool
 		want string
 	}{
-		"all alike":                   {c: v3},
-		"an older one":                {c: v2, want: "level v2 only, as server c has older ones than the others: `argon cluster set --cpu v3`"},
-		"a newer one":                 {c: v4, want: "level v3 only, as server a, b has"},
-		"an older one that runs none": {c: v2, idle: true},
-		"a newer one that runs none":  {c: v4, idle: true},
-		"a level that all have":       {set: &argonv1.Settings{CpuLevel: v2}, c: v2},
-		"a model that all have":       {set: &argonv1.Settings{CpuModel: "Westmere-IBRS"}, c: v2},
-		"each its own":                {set: &argonv1.Settings{CpuLevel: argonv1.CpuLevel_CPU_LEVEL_HOST}, c: v2},
-		"a level that one lacks":      {set: &argonv1.Settings{CpuLevel: v3}, c: v2, want: "no machine boots on server c,"},
-		"a model that one lacks":      {set: &argonv1.Settings{CpuModel: "EPYC-Rome"}, c: v2, want: "no machine boots on server c,"},
+		"same level":               {c: v3},
+		"older server":             {c: v2, want: "CPU level v2 because server c has older CPUs than the others: `argon cluster set --cpu v3`"},
+		"newer server":             {c: v4, want: "CPU level v3 because server a, b has"},
+		"older non-compute server": {c: v2, idle: true},
+		"newer non-compute server": {c: v4, idle: true},
+		"level supported by all":   {set: &argonv1.Settings{CpuLevel: v2}, c: v2},
+		"model supported by all":   {set: &argonv1.Settings{CpuModel: "Westmere-IBRS"}, c: v2},
+		"host CPU":                 {set: &argonv1.Settings{CpuLevel: argonv1.CpuLevel_CPU_LEVEL_HOST}, c: v2},
+		"level unsupported by one": {set: &argonv1.Settings{CpuLevel: v3}, c: v2, want: "machines cannot boot on server c,"},
+		"model unsupported by one": {set: &argonv1.Settings{CpuModel: "EPYC-Rome"}, c: v2, want: "machines cannot boot on server c,"},
 	} {
 		st := opstest.NewState("a", "b", "c")
 		st.Cluster = &argonv1.Cluster{Settings: c.set}
@@ -139,8 +140,8 @@ func TestCatalogWarnings(t *testing.T) {
 	}{
 		{nil, ""}, // no voter answered
 		{&argonv1.CatalogUsage{UsedBytes: 499 * ops.MiB, QuotaBytes: 1000 * ops.MiB}, ""},
-		{&argonv1.CatalogUsage{UsedBytes: 500 * ops.MiB, QuotaBytes: 1000 * ops.MiB}, "500 MiB of 1000 MiB, and takes nothing new from nine tenths on"},
-		{&argonv1.CatalogUsage{UsedBytes: 910 * ops.MiB, QuotaBytes: 1000 * ops.MiB, Full: true}, "910 MiB of 1000 MiB and takes nothing new: remove"},
+		{&argonv1.CatalogUsage{UsedBytes: 500 * ops.MiB, QuotaBytes: 1000 * ops.MiB}, "500 MiB of 1000 MiB, and rejects new data once nine tenths are used"},
+		{&argonv1.CatalogUsage{UsedBytes: 910 * ops.MiB, QuotaBytes: 1000 * ops.MiB, Full: true}, "910 MiB of 1000 MiB and rejects new data: remove"},
 	} {
 		got := strings.Join(CatalogWarnings(c.load), "; ")
 		if (got == "") != (c.want == "") || !strings.Contains(got, c.want) {

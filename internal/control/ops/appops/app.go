@@ -25,10 +25,10 @@ type Apps struct {
 	Parts *ops.Parts
 }
 
-// KeptRevisions is how many revisions of a program are kept.
+// KeptRevisions is the number of revisions kept in an app's history.
 const KeptRevisions = 10
 
-// CreateApp answers once the program is recorded.
+// CreateApp creates an app. It returns once the app is recorded.
 func (s Apps) CreateApp(ctx context.Context, req *argonv1.CreateAppRequest) (*argonv1.CreateAppResponse, error) {
 	name := req.GetName()
 	if err := ops.CheckName("app", name); err != nil {
@@ -38,7 +38,7 @@ func (s Apps) CreateApp(ctx context.Context, req *argonv1.CreateAppRequest) (*ar
 		if _, ok := ops.ByName(&st.Apps, name); ok {
 			return ops.AlreadyExists("app", name)
 		}
-		if _, ok := ops.ByName(&st.Machines, name); ok { // networks know both by their names
+		if _, ok := ops.ByName(&st.Machines, name); ok { // apps and machines share one namespace in networks
 			return ops.AlreadyExists("machine", name)
 		}
 		g := &argonv1.App{
@@ -53,7 +53,7 @@ func (s Apps) CreateApp(ctx context.Context, req *argonv1.CreateAppRequest) (*ar
 		if err := cmp.Or(ops.SetLabels("app", g.GetMeta(), req.GetLabels(), nil), planApp(st, g)); err != nil {
 			return err
 		}
-		// Who publishes ports meets at the oldest server's record; see planMachine.
+		// Transactions that publish ports serialize on the oldest server's record; see planMachine.
 		txn.Create(g).Put(proto.CloneOf(ops.OldestServer(st)))
 		holdGroupOwner(st, g, txn)
 		machineops.GuardSecrets(st, g.GetSpec().GetTemplate(), txn)
@@ -65,7 +65,7 @@ func (s Apps) CreateApp(ctx context.Context, req *argonv1.CreateAppRequest) (*ar
 	return &argonv1.CreateAppResponse{App: view}, nil
 }
 
-// SetApp answers once the change is recorded.
+// SetApp updates an app. It returns once the change is recorded.
 func (s Apps) SetApp(ctx context.Context, req *argonv1.SetAppRequest) (*argonv1.SetAppResponse, error) {
 	view, err := s.change(ctx, req, func(st *catalog.State, g *argonv1.App) error {
 		ops.SetProtection(g.GetMeta(), req.DeletionProtection)
@@ -83,7 +83,7 @@ func (s Apps) SetApp(ctx context.Context, req *argonv1.SetAppRequest) (*argonv1.
 	return &argonv1.SetAppResponse{App: view}, nil
 }
 
-// RollBackApp answers once the change is recorded.
+// RollBackApp returns an app to an earlier revision. It returns once the change is recorded.
 func (s Apps) RollBackApp(ctx context.Context, req *argonv1.RollBackAppRequest) (*argonv1.RollBackAppResponse, error) {
 	view, err := s.change(ctx, req, func(st *catalog.State, g *argonv1.App) error {
 		i := apps.LastGood(g)
@@ -105,7 +105,7 @@ func (s Apps) RollBackApp(ctx context.Context, req *argonv1.RollBackAppRequest) 
 	return &argonv1.RollBackAppResponse{App: view}, nil
 }
 
-// become gives a program another spec. If its copies are to be others it has another revision.
+// applySpec replaces an app's spec. It creates a new revision if the instances must change.
 func become(st *catalog.State, g *argonv1.App, spec *argonv1.AppSpec, now *timestamppb.Timestamp) error {
 	old := proto.CloneOf(g.GetSpec())
 	g.Spec = proto.CloneOf(spec)
@@ -115,12 +115,12 @@ func become(st *catalog.State, g *argonv1.App, spec *argonv1.AppSpec, now *times
 	if !apps.Alike(old, g.GetSpec()) || !apps.SamePlacement(old, g.GetSpec()) {
 		NewRevision(g, old, now)
 	} else if g.GetUpdatePaused() && !proto.Equal(old, spec) {
-		g.UpdatePaused, g.Problem = false, "" // the controller judges the update again
+		g.UpdatePaused, g.Problem = false, "" // the controller reevaluates the update
 	}
 	return nil
 }
 
-// NewRevision has a program's copies become what its spec is now, instead of what it was.
+// NewRevision starts an update of an app's instances from the old spec to its current one.
 func NewRevision(g *argonv1.App, old *argonv1.AppSpec, now *timestamppb.Timestamp) {
 	replaced := &argonv1.AppRevision{Revision: g.GetRevision(), Spec: old, Since: now}
 	if g.GetUpdatePaused() {
@@ -138,10 +138,10 @@ func NewRevision(g *argonv1.App, old *argonv1.AppSpec, now *timestamppb.Timestam
 	g.Updating, g.UpdatePaused = true, false
 }
 
-// StartApp answers once it is recorded.
+// StartApp starts an app. It returns once the request is recorded.
 func (s Apps) StartApp(ctx context.Context, req *argonv1.StartAppRequest) (*argonv1.StartAppResponse, error) {
 	view, err := s.change(ctx, req, func(_ *catalog.State, g *argonv1.App) error {
-		if g.GetSpec().GetJob() != nil && (g.GetRun() == 0 || g.GetRunEnded() != nil) { // now, whatever its time is
+		if g.GetSpec().GetJob() != nil && (g.GetRun() == 0 || g.GetRunEnded() != nil) { // run now, regardless of the schedule
 			g.Run++
 			g.RunStarted, g.RunEnded = timestamppb.New(s.Parts.Now()), nil
 		}
@@ -154,7 +154,7 @@ func (s Apps) StartApp(ctx context.Context, req *argonv1.StartAppRequest) (*argo
 	return &argonv1.StartAppResponse{App: view}, nil
 }
 
-// StopApp answers once it is recorded.
+// StopApp stops an app. It returns once the request is recorded.
 func (s Apps) StopApp(ctx context.Context, req *argonv1.StopAppRequest) (*argonv1.StopAppResponse, error) {
 	view, err := s.change(ctx, req, func(_ *catalog.State, g *argonv1.App) error {
 		g.Desired = argonv1.DesiredState_DESIRED_STATE_STOPPED
@@ -166,7 +166,8 @@ func (s Apps) StopApp(ctx context.Context, req *argonv1.StopAppRequest) (*argonv
 	return &argonv1.StopAppResponse{App: view}, nil
 }
 
-// RestartApp answers once it is recorded: its copies are replaced by the same.
+// RestartApp replaces an app's instances with identical ones. It returns once the request is
+// recorded.
 func (s Apps) RestartApp(ctx context.Context, req *argonv1.RestartAppRequest) (*argonv1.RestartAppResponse, error) {
 	view, err := s.change(ctx, req, func(_ *catalog.State, g *argonv1.App) error {
 		if g.GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING {
@@ -183,7 +184,7 @@ func (s Apps) RestartApp(ctx context.Context, req *argonv1.RestartAppRequest) (*
 	return &argonv1.RestartAppResponse{App: view}, nil
 }
 
-// change changes a program's record, and shows it as it is then.
+// change updates an app's record and returns its new view.
 func (s Apps) change(ctx context.Context, req ops.RecordRequest, change func(*catalog.State, *argonv1.App) error) (*argonv1.AppView, error) {
 	return s.write(ctx, req.GetName(), func(st *catalog.State, txn *catalog.Txn) error {
 		old, err := appOf(st, req)
@@ -210,7 +211,7 @@ func (s Apps) change(ctx context.Context, req ops.RecordRequest, change func(*ca
 	})
 }
 
-// write records a program, and shows it.
+// write commits a transaction and returns the view of the named app.
 func (s Apps) write(ctx context.Context, name string, plan func(*catalog.State, *catalog.Txn) error) (*argonv1.AppView, error) {
 	st, err := s.Parts.UpdateAndRead(ctx, plan)
 	if err != nil {
@@ -223,7 +224,7 @@ func (s Apps) write(ctx context.Context, name string, plan func(*catalog.State, 
 	return AppView(st, g), nil
 }
 
-// appOf is the program that a request is about, unless it is being removed.
+// appOf returns the app that a request names, or an error if the app is being removed.
 func appOf(st *catalog.State, req ops.RecordRequest) (*argonv1.App, error) {
 	g, ok := ops.ByName(&st.Apps, req.GetName())
 	switch {
@@ -259,7 +260,7 @@ func (s Apps) GetApp(ctx context.Context, req *argonv1.GetAppRequest) (*argonv1.
 	return &argonv1.GetAppResponse{App: AppView(st, g)}, nil
 }
 
-// WatchApp implements the call.
+// WatchApp streams an app's view whenever it changes.
 func (s Apps) WatchApp(ctx context.Context, req *argonv1.WatchAppRequest, stream ops.Sender[argonv1.WatchAppResponse]) error {
 	return ops.Watch(ctx, s.Parts, func(st *catalog.State) (*argonv1.AppView, error) {
 		g, ok := ops.ByName(&st.Apps, req.GetName())
@@ -270,7 +271,7 @@ func (s Apps) WatchApp(ctx context.Context, req *argonv1.WatchAppRequest, stream
 	}, func(v *argonv1.AppView) error { return stream.Send(&argonv1.WatchAppResponse{App: v}) })
 }
 
-// RemoveApp answers once nothing of the program is left but its volumes.
+// RemoveApp removes an app. It returns once only the app's volumes remain.
 func (s Apps) RemoveApp(ctx context.Context, req *argonv1.RemoveAppRequest) (*argonv1.RemoveAppResponse, error) {
 	var id string
 	var kept []string
@@ -289,14 +290,14 @@ func (s Apps) RemoveApp(ctx context.Context, req *argonv1.RemoveAppRequest) (*ar
 			}
 		}
 		if g.GetDesired() == argonv1.DesiredState_DESIRED_STATE_REMOVED {
-			return nil // somebody else has begun; wait with them
+			return nil // removal is already in progress; wait for it
 		}
 		if err := cmp.Or(ops.CheckRevision("app", g.GetMeta(), req), ops.CheckUnprotected("app", g.GetMeta())); err != nil {
 			return err
 		}
 		over := g.GetRunEnded() != nil && g.GetSpec().GetJob().GetSchedule() == ""
 		if g.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING && !over && !req.GetForce() {
-			return ops.Errorf(ops.ReasonRunning, "%s runs: stop it first, or remove it with --force", ops.Resource{Kind: "app", Name: req.GetName()})
+			return ops.Errorf(ops.ReasonRunning, "%s is running: stop it first, or remove it with --force", ops.Resource{Kind: "app", Name: req.GetName()})
 		}
 		if err := ops.CheckLosses(ops.Resource{Kind: "app", Name: req.GetName()}, req, appLosses(ctx, s.Parts, st, g)); err != nil {
 			return err
@@ -313,8 +314,8 @@ func (s Apps) RemoveApp(ctx context.Context, req *argonv1.RemoveAppRequest) (*ar
 	if _, err = s.Parts.Await(ctx, func(st *catalog.State) bool { return st.Apps.Get(id) == nil }); err != nil {
 		return nil, err
 	}
-	if err := s.Parts.Copies.ForgetApp(ctx, id); err != nil { // they are in nobody's way
-		s.Parts.Log.Warn("a program's keys are left", "app", req.GetName(), "err", err)
+	if err := s.Parts.Copies.ForgetApp(ctx, id); err != nil { // leftover keys are harmless
+		s.Parts.Log.Warn("failed to delete the app's keys", "app", req.GetName(), "err", err)
 	}
 	slices.Sort(kept)
 	if err != nil {

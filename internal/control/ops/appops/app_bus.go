@@ -16,15 +16,15 @@ import (
 )
 
 const (
-	// busData is where a bus finds its volume, and busSize how large that is if nobody says.
+	// busData is the mount path of a bus's volume, and busSize is the volume's default size.
 	busData = "/data"
 	busSize = 10 << 10 * ops.MiB
-	// busMemory is how much of its memory a bus uses before it gathers what it needs no more, in
-	// hundredths.
+	// busMemory is the percentage of a bus's memory that is set as its garbage collector's limit
+	// (GOMEMLIMIT).
 	busMemory = 80
 )
 
-// appBus fills in what a bus is, and checks whose messages others hear.
+// appBus fills in the fixed settings of a bus, and validates an app's messaging group.
 func appBus(_ *catalog.State, g *argonv1.App) error {
 	s, c, is := g.GetSpec(), g.GetSpec().GetTemplate().GetContainer(), ops.Resource{Kind: "app", Name: g.GetMeta().GetName()}
 	if c.GetMessagingGroup() != "" {
@@ -38,11 +38,11 @@ func appBus(_ *catalog.State, g *argonv1.App) error {
 	is.Kind = "bus"
 	switch {
 	case c.GetImageId() != "" || c.GetMessagingGroup() != "" || len(s.GetAllowMessaging()) > 0 || len(c.GetSecrets()) > 0 || len(s.GetTemplate().GetPorts()) > 0 || len(s.GetTemplate().GetNetworks()) > 0:
-		return ops.Invalidf("%s: it is Argon's own program, and has no image, secrets, networks or ports", is)
+		return ops.Invalidf("%s: a bus is built in and cannot have an image, secrets, networks or ports", is)
 	case s.GetJob() != nil || s.GetEverywhere() || s.GetInstances() > 1:
-		return ops.Invalidf("%s: it has one copy: make another bus to keep more", is)
+		return ops.Invalidf("%s: a bus has exactly one instance: create another bus for more capacity", is)
 	case len(s.GetVolumes()) > 1 || len(s.GetVolumes()) == 1 && (s.GetVolumes()[0].GetLocal() || s.GetVolumes()[0].GetReadOnly()):
-		return ops.Invalidf("%s: it has one volume, which is replicated", is)
+		return ops.Invalidf("%s: a bus has exactly one volume, which must be replicated", is)
 	}
 	if len(s.GetVolumes()) == 0 {
 		s.Volumes = []*argonv1.AppVolume{{}}
@@ -55,7 +55,7 @@ func appBus(_ *catalog.State, g *argonv1.App) error {
 	c.Environment = []string{fmt.Sprintf("GOMEMLIMIT=%d", cmp.Or(s.GetTemplate().GetMemoryBytes(), copyMemory)/100*busMemory)}
 	c.Health = &argonv1.HealthCheck{HttpPath: bus.HealthPath, Port: bus.HealthPort}
 	if overridesBus(given, s) {
-		return ops.Invalidf("%s: its command, environment, health check, volume name and mount path are fixed: leave them out", is)
+		return ops.Invalidf("%s: its command, environment, health check, volume name and mount path are fixed: omit them", is)
 	}
 	return nil
 }

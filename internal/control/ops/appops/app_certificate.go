@@ -9,16 +9,16 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
-// SignAppCertificate certifies a public key for a copy. The method's permission limits a
-// confined server to the copies assigned to it.
+// SignAppCertificate certifies a public key for an instance. The method's permission limits a
+// confined server to the instances assigned to it.
 func (s Apps) SignAppCertificate(_ context.Context, req *argonv1.SignAppCertificateRequest) (*argonv1.SignAppCertificateResponse, error) {
 	id := req.GetMachineId()
 	if s.Parts.View.State().Machines.Get(id).GetInstanceOf() == nil {
-		return nil, ops.Errorf(ops.ReasonNotFound, "sign certificate: %.40q is not a copy of a program", id)
+		return nil, ops.Errorf(ops.ReasonNotFound, "sign certificate: %.40q is not an app instance", id)
 	}
 	signed, err := s.Parts.SignCertificate(id, req.GetPublicKey())
 	if errors.Is(err, credential.ErrPublicKey) {
-		return nil, ops.Invalidf("sign certificate for copy %s: %w", id, err)
+		return nil, ops.Invalidf("sign certificate for instance %s: %w", id, err)
 	}
 	if err != nil {
 		return nil, err

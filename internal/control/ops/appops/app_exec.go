@@ -14,8 +14,8 @@ import (
 
 type execStream = ops.Stream[argonv1.ExecInAppRequest, argonv1.ExecInAppResponse]
 
-// ExecInApp runs a command in a copy, and ends with it, or when the caller goes away. Without
-// one it leads to the copy's own terminal.
+// ExecInApp runs a command in an instance, until the command exits or the caller disconnects.
+// Without a command, it attaches to the instance's own terminal.
 func (s Apps) ExecInApp(ctx context.Context, stream execStream) error {
 	first, err := stream.Receive()
 	if err != nil && !errors.Is(err, io.EOF) {
@@ -23,7 +23,7 @@ func (s Apps) ExecInApp(ctx context.Context, stream execStream) error {
 	}
 	start := first.GetStart()
 	if start.GetName() == "" {
-		return ops.Invalidf("name a program in the first message")
+		return ops.Invalidf("the first message must name an app")
 	}
 	m, err := copyThatRuns(ctx, s.Parts, start.GetName(), start.GetInstance())
 	if err != nil {
@@ -31,7 +31,7 @@ func (s Apps) ExecInApp(ctx context.Context, stream execStream) error {
 	}
 	if at := m.GetAssignment().GetServerId(); at != s.Parts.ServerID {
 		if ops.IsForwarded(ctx) {
-			return ops.Errorf(ops.ReasonNotRunning, "%s has just gone elsewhere: try again", ops.Resource{Kind: "instance", Name: m.GetMeta().GetName()})
+			return ops.Errorf(ops.ReasonNotRunning, "%s has just moved to another server: try again", ops.Resource{Kind: "instance", Name: m.GetMeta().GetName()})
 		}
 		there, err := s.Parts.Peers.Apps(at)
 		if err != nil {
@@ -43,7 +43,8 @@ func (s Apps) ExecInApp(ctx context.Context, stream execStream) error {
 	return execHere(ctx, s.Parts, m, stream, start)
 }
 
-// copyThatRuns is a program's copy of a number, or any; 0: one here rather than elsewhere.
+// runningInstance returns the app's running instance with the given number. For number 0 it returns
+// any running instance, preferring a local one.
 func copyThatRuns(ctx context.Context, p *ops.Parts, app string, number uint32) (*argonv1.Machine, error) {
 	copies, err := copiesOf(ctx, p, app, number)
 	if err != nil {
@@ -73,7 +74,7 @@ func execHere(ctx context.Context, p *ops.Parts, m *argonv1.Machine, stream exec
 		o.Terminal = sizes
 		sizes <- container.Size{Columns: uint16(start.GetColumns()), Rows: uint16(start.GetRows())}
 	}
-	go func() { // ends with the call
+	go func() { // exits when the call ends
 		for {
 			msg, err := stream.Receive()
 			if err != nil {
@@ -83,7 +84,7 @@ func execHere(ctx context.Context, p *ops.Parts, m *argonv1.Machine, stream exec
 				return
 			}
 			if len(msg.GetInput()) > 0 {
-				_, _ = typed.Write(msg.GetInput()) // nobody reads it any more
+				_, _ = typed.Write(msg.GetInput()) // fails once the command has stopped reading
 			}
 			if msg.GetInputEnds() {
 				_ = typed.Close()
@@ -103,7 +104,7 @@ func execHere(ctx context.Context, p *ops.Parts, m *argonv1.Machine, stream exec
 	return out.send(&argonv1.ExecInAppResponse{Ended: true, Code: int32(exit.Code)})
 }
 
-// printer sends what a command prints. Safe for concurrent use.
+// printer sends a command's output to the client. It is safe for concurrent use.
 type printer struct {
 	mu     sync.Mutex
 	stream execStream

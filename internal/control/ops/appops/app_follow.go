@@ -14,13 +14,13 @@ import (
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
-// This file: what a program's copies print from now on, wherever they go.
+// This file follows the logs of an app's instances, even when they move between servers.
 
-// followPause is how long a change may wait until who follows copies looks at it, and how long
-// it takes until a log is asked for again that could not be read.
+// followPause is the delay before a follower reacts to a catalog change, and before it retries a
+// log that could not be read.
 const followPause = 500 * time.Millisecond
 
-// follower reads the logs of copies.
+// follower reads the logs of instances.
 type follower struct {
 	*ops.Parts
 	req *argonv1.ReadAppLogRequest
@@ -29,15 +29,15 @@ type follower struct {
 	send    func(*argonv1.ReadAppLogResponse) error
 
 	mu sync.Mutex
-	// reads are those that are read now.
+	// reads holds the logs that are currently being read.
 	reads map[copyAt]bool
 }
 
-// copyAt is a copy's log on a server.
+// logKey identifies an instance's log on one server.
 type copyAt struct{ copyID, serverID string }
 
-// followCopies hands over what copies print, those to come, too, until ctx ends or the program is
-// no more.
+// followInstances streams the logs of current and future instances until ctx is done or the app is
+// removed.
 func followCopies(ctx context.Context, p *ops.Parts, req *argonv1.ReadAppLogRequest, copies []*argonv1.Machine, send func(*argonv1.ReadAppLogResponse) error) error {
 	f := &follower{Parts: p, req: proto.CloneOf(req), send: send, reads: map[copyAt]bool{}}
 	begun := timestamppb.New(p.Now())
@@ -57,7 +57,7 @@ func followCopies(ctx context.Context, p *ops.Parts, req *argonv1.ReadAppLogRequ
 				})
 			}
 		}
-		f.req.Lines, f.req.Since, f.req.InstanceSince = 0, begun, nil // of those that come later, all
+		f.req.Lines, f.req.Since, f.req.InstanceSince = 0, begun, nil // read later instances' logs in full
 		select {
 		case <-changed:
 			_ = backoff.Sleep(ctx, followPause)
@@ -67,14 +67,14 @@ func followCopies(ctx context.Context, p *ops.Parts, req *argonv1.ReadAppLogRequ
 			return context.Cause(ctx)
 		}
 		st := p.View.State()
-		copies, _ = copiesIn(st, req.GetName(), req.GetInstance()) // there may be none just now
+		copies, _ = copiesIn(st, req.GetName(), req.GetInstance()) // there may be none at the moment
 		if _, ok := ops.ByName(&st.Apps, req.GetName()); !ok && len(copies) == 0 {
 			return nil
 		}
 	}
 }
 
-// begin reports whether a log is to be read that nobody reads yet.
+// startReading reports whether a log needs a new reader, and if so marks it as being read.
 func (f *follower) begin(m *argonv1.Machine, at string) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -86,7 +86,8 @@ func (f *follower) begin(m *argonv1.Machine, at string) bool {
 	return true
 }
 
-// ends reports whether a log that can't be read is not needed any more: its copy is elsewhere.
+// stopIfMoved reports whether an unreadable log is no longer needed because its instance has moved
+// or is gone.
 func (f *follower) ends(m *argonv1.Machine, at string) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -97,10 +98,10 @@ func (f *follower) ends(m *argonv1.Machine, at string) bool {
 	return true
 }
 
-// read hands over what a copy prints on a server. If that does not answer, such as when it is
-// restarted, the log is read on from there once it does.
+// read streams an instance's log from one server. If the server is unreachable, for example during
+// a restart, read resumes where it left off once the server returns.
 func (f *follower) read(ctx context.Context, m *argonv1.Machine, at string, req *argonv1.ReadAppLogRequest) error {
-	var lost error // that the lines can't be sent
+	var lost error // error from sending to the client
 	told := false
 	for {
 		err := copyLog(ctx, f.Parts, m, at, req, func(l *argonv1.ReadAppLogResponse) error {

@@ -11,8 +11,8 @@ import (
 	"github.com/argon-cluster/argon/internal/control/workload/apps"
 )
 
-// A program joins the messaging group of another program (Container.share) only if that program
-// lists it in AppSpec.allow_messaging. Both sides are checked when they are written.
+// An app can join another app's messaging group (Container.messaging_group) only if that app lists
+// it in AppSpec.allow_messaging. Both sides are checked when they are written.
 
 // joinedGroup returns the messaging group that g is about to join, or "" if that does not change.
 func joinedGroup(st *catalog.State, g *argonv1.App) string {
@@ -24,7 +24,7 @@ func joinedGroup(st *catalog.State, g *argonv1.App) string {
 	return group
 }
 
-// checkJoinConsent rejects a program that joins a messaging group without its owner's consent.
+// checkJoinConsent rejects an app that joins a messaging group without its owner's consent.
 func checkJoinConsent(st *catalog.State, g *argonv1.App) error {
 	name, group := g.GetMeta().GetName(), joinedGroup(st, g)
 	if group == "" {
@@ -32,7 +32,7 @@ func checkJoinConsent(st *catalog.State, g *argonv1.App) error {
 	}
 	owner, ok := ops.ByName(&st.Apps, group)
 	if !ok {
-		return ops.Errorf(ops.ReasonUnsuitable, "program %s: cannot join the messaging group of program %s, which does not exist: create it with --allow-messaging %s", name, group, name)
+		return ops.Errorf(ops.ReasonUnsuitable, "app %s: cannot join the messaging group of app %s, which does not exist: create it with --allow-messaging %s", name, group, name)
 	}
 	if !slices.Contains(owner.GetSpec().GetAllowMessaging(), name) {
 		return ops.Errorf(ops.ReasonUnsuitable, "app %s: app %s has not allowed it to join its messaging group", name, group).
@@ -41,8 +41,8 @@ func checkJoinConsent(st *catalog.State, g *argonv1.App) error {
 	return nil
 }
 
-// checkGroupMembers rejects a program whose messaging group has a member that it does not allow.
-// That includes a new program that reuses the name of a removed one.
+// checkGroupMembers rejects an app whose messaging group has a member that it does not allow. That
+// includes a new app that reuses the name of a removed one.
 func checkGroupMembers(st *catalog.State, g *argonv1.App) error {
 	name, allowed := g.GetMeta().GetName(), g.GetSpec().GetAllowMessaging()
 	for _, member := range allowed {

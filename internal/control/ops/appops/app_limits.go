@@ -7,7 +7,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
-// The ranges of the limits on containers and their images.
+// These are the valid ranges of the limits on containers and their images.
 const (
 	MinLayerBytes, MaxLayerBytes                 = 16 * ops.MiB, 1 << 40
 	MinPidsLimit, MaxPidsLimit                   = 32, 1 << 20

@@ -20,8 +20,8 @@ import (
 	"github.com/argon-cluster/argon/internal/host/logfile"
 )
 
-// ReadAppLog hands over what a program's copies have printed, in the order of time. It is kept
-// where a copy runs, or ran last.
+// ReadAppLog streams the output of an app's instances in chronological order. Each log is stored on
+// the server where the instance runs or last ran.
 func (s Apps) ReadAppLog(ctx context.Context, req *argonv1.ReadAppLogRequest, stream ops.Sender[argonv1.ReadAppLogResponse]) error {
 	copies, err := copiesOf(ctx, s.Parts, req.GetName(), req.GetInstance())
 	if err != nil {
@@ -65,7 +65,8 @@ func (s Apps) ReadAppLog(ctx context.Context, req *argonv1.ReadAppLogRequest, st
 	return all.hand(stream.Send)
 }
 
-// copiesOf are a program's copies, or the one of a number.
+// lookupInstances returns an app's instances, or only the one with the given number if it is not
+// zero.
 func copiesOf(ctx context.Context, p *ops.Parts, app string, number uint32) ([]*argonv1.Machine, error) {
 	st, err := p.CurrentState(ctx)
 	if err != nil {
@@ -80,7 +81,7 @@ func copiesIn(st *catalog.State, app string, number uint32) ([]*argonv1.Machine,
 		copies = slices.Collect(st.CopiesOf(g.GetMeta().GetId()))
 	} else {
 		for m := range st.Machines.Values() {
-			if m.GetInstanceOf().GetApp() == app { // this server knows its own only
+			if m.GetInstanceOf().GetApp() == app { // this server sees only its own instances
 				copies = append(copies, m)
 			}
 		}
@@ -98,7 +99,8 @@ func copiesIn(st *catalog.State, app string, number uint32) ([]*argonv1.Machine,
 	return copies, nil
 }
 
-// forCopy returns the request for the log of one copy, with that copy's own starting time.
+// instanceLogRequest returns the request for one instance's log, with that instance's own start
+// time.
 func forCopy(req *argonv1.ReadAppLogRequest, m *argonv1.Machine) *argonv1.ReadAppLogRequest {
 	one := proto.CloneOf(req)
 	if since := one.GetInstanceSince()[m.GetInstanceOf().GetNumber()]; since != nil {
@@ -108,12 +110,13 @@ func forCopy(req *argonv1.ReadAppLogRequest, m *argonv1.Machine) *argonv1.ReadAp
 	return one
 }
 
-// logPlace is the server that has the end of a copy's log; empty: it never ran.
+// logServerID returns the server that has the most recent part of an instance's log, or "" if the
+// instance has never run.
 func logPlace(m *argonv1.Machine) string {
 	return cmp.Or(m.GetAssignment().GetServerId(), m.GetAssignment().GetLastServerId())
 }
 
-// noLog says why a log can't be read now.
+// logUnavailableError explains why a log cannot be read at the moment.
 type noLog string
 
 func (n noLog) Error() string { return string(n) }
@@ -122,7 +125,8 @@ func (n noLog) of(m *argonv1.Machine) *argonv1.ReadAppLogResponse {
 	return &argonv1.ReadAppLogResponse{Instance: m.GetInstanceOf().GetNumber(), Missing: string(n)}
 }
 
-// copyLog reads a copy's log at a server. A noLog says why it can't.
+// readInstanceLog reads an instance's log from the server at. It returns a logUnavailableError if
+// that server cannot provide the log.
 func copyLog(ctx context.Context, p *ops.Parts, m *argonv1.Machine, at string, req *argonv1.ReadAppLogRequest, send func(*argonv1.ReadAppLogResponse) error) error {
 	st := p.View.State()
 	switch {
@@ -131,7 +135,7 @@ func copyLog(ctx context.Context, p *ops.Parts, m *argonv1.Machine, at string, r
 	case at == p.ServerID:
 		return copyLogHere(ctx, p, m, req, send)
 	case st.Servers.Get(at) == nil:
-		return noLog("its server was removed, and its log with it")
+		return noLog("its server was removed along with the log")
 	case !placement.Alive(st, at):
 		return noLog(fmt.Sprintf("its server %s is down", ops.ServerName(st, at)))
 	}
@@ -152,7 +156,7 @@ func copyLog(ctx context.Context, p *ops.Parts, m *argonv1.Machine, at string, r
 		}
 	}
 	if err := stream.Err(); err != nil && ctx.Err() == nil {
-		return noLog(fmt.Sprintf("server %s does not answer: %v", ops.ServerName(st, at), err))
+		return noLog(fmt.Sprintf("server %s is not responding: %v", ops.ServerName(st, at), err))
 	}
 	return nil
 }
@@ -173,7 +177,7 @@ func copyLogHere(ctx context.Context, p *ops.Parts, m *argonv1.Machine, req *arg
 	return err
 }
 
-// printed are the lines of several copies. Safe for concurrent use.
+// logMerger collects the log lines of several instances. It is safe for concurrent use.
 type printed struct {
 	mu    sync.Mutex
 	lines []*argonv1.ReadAppLogResponse
@@ -186,7 +190,7 @@ func (p *printed) take(l *argonv1.ReadAppLogResponse) error {
 	return nil
 }
 
-// hand hands them over.
+// sendSorted sends the collected lines in chronological order.
 func (p *printed) hand(send func(*argonv1.ReadAppLogResponse) error) error {
 	slices.SortStableFunc(p.lines, func(a, b *argonv1.ReadAppLogResponse) int {
 		return a.GetTime().AsTime().Compare(b.GetTime().AsTime())

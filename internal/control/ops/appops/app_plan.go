@@ -23,7 +23,7 @@ import (
 	"github.com/argon-cluster/argon/internal/image"
 )
 
-// This file says what a program may be, and fills in what was left open.
+// This file validates app specs and fills in defaults.
 
 const (
 	maxCopies       = 10_000
@@ -32,7 +32,7 @@ const (
 	copyStopTimeout = 10 * time.Second
 )
 
-// planApp completes what a program is to be, and refuses what can't be had.
+// planApp fills in the defaults of an app's spec and validates it.
 func planApp(st *catalog.State, g *argonv1.App) error {
 	if g.Spec == nil {
 		g.Spec = &argonv1.AppSpec{}
@@ -51,14 +51,14 @@ func planApp(st *catalog.State, g *argonv1.App) error {
 	return nil
 }
 
-// ofApp has an error speak of the program, where it would of a machine.
+// asAppError rewrites an error from the shared machine validation so that it refers to the app.
 func ofApp(g *argonv1.App, err error) error {
 	var coded *ops.Error
 	if !errors.As(err, &coded) {
 		return err
 	}
 	name := g.GetMeta().GetName()
-	return ops.WithMessage(coded, strings.Replace(coded.Error(), "machine "+name, "program "+name, 1))
+	return ops.WithMessage(coded, strings.Replace(coded.Error(), "machine "+name, "app "+name, 1))
 }
 
 func appImage(st *catalog.State, g *argonv1.App) error {
@@ -67,7 +67,7 @@ func appImage(st *catalog.State, g *argonv1.App) error {
 		return nil
 	}
 	if c.GetImageId() == "" {
-		return ops.Invalidf("%s: give the image that it runs", is)
+		return ops.Invalidf("%s: an image is required", is)
 	}
 	i, ok := ops.ByName(&st.Images, c.GetImageId())
 	if !ok {
@@ -79,7 +79,7 @@ func appImage(st *catalog.State, g *argonv1.App) error {
 	case i.GetRemoving():
 		return ops.Errorf(ops.ReasonBeingRemoved, "%s: image %s is being removed", is, i.GetMeta().GetName())
 	case i.GetSourceFormat() != string(image.App):
-		return ops.Errorf(ops.ReasonUnsuitable, "%s: image %s is one of a disk, for machines: import one of a program", is, i.GetMeta().GetName())
+		return ops.Errorf(ops.ReasonUnsuitable, "%s: image %s is a disk image for machines: import an app image instead", is, i.GetMeta().GetName())
 	}
 	c.ImageId = i.GetMeta().GetId()
 	return nil
@@ -94,23 +94,23 @@ func appCopies(_ *catalog.State, g *argonv1.App) error {
 	}
 	switch stop := c.GetStopTimeout().AsDuration(); {
 	case s.GetEverywhere() && (s.GetInstances() > 0 || s.GetSingleton()):
-		return ops.Invalidf("program %s: it is either on all servers, or has so many copies", name)
+		return ops.Invalidf("app %s: running on every server cannot be combined with an instance count or singleton mode", name)
 	case s.GetSingleton() && s.GetInstances() > 1:
-		return ops.Invalidf("program %s: there is never more than one copy of it", name)
+		return ops.Invalidf("app %s: a singleton cannot have more than one instance", name)
 	case s.GetMinAvailable() > 0 && !s.GetEverywhere() && s.GetMinAvailable() >= s.GetInstances():
-		return ops.Invalidf("program %s: of %d copies %d have to run all the time: then none can ever be replaced", name, s.GetInstances(), s.GetMinAvailable())
+		return ops.Invalidf("app %s: with %d instances and a minimum of %d available, no instance could ever be replaced", name, s.GetInstances(), s.GetMinAvailable())
 	case s.GetInstances() > maxCopies:
-		return ops.Invalidf("program %s: %d copies: at most %d", name, s.GetInstances(), maxCopies)
+		return ops.Invalidf("app %s: too many instances: %d (limit %d)", name, s.GetInstances(), maxCopies)
 	case c.GetMemoryBytes()%ops.MiB != 0 || c.GetMemoryBytes() < leastCopyMemory || c.GetMemoryBytes() > machineops.MaxMemory:
-		return ops.Invalidf("program %s: %s of memory for a copy: give %s to %s, in whole MiB", name, humanize.IBytes(c.GetMemoryBytes()), humanize.IBytes(leastCopyMemory), humanize.IBytes(machineops.MaxMemory))
+		return ops.Invalidf("app %s: invalid instance memory %s (want %s to %s, in whole MiB)", name, humanize.IBytes(c.GetMemoryBytes()), humanize.IBytes(leastCopyMemory), humanize.IBytes(machineops.MaxMemory))
 	case c.GetCpus() > machineops.MaxCPUs:
-		return ops.Invalidf("program %s: %d CPUs for a copy: at most %d", name, c.GetCpus(), machineops.MaxCPUs)
+		return ops.Invalidf("app %s: too many CPUs per instance: %d (limit %d)", name, c.GetCpus(), machineops.MaxCPUs)
 	case c.GetRebalance() != argonv1.RebalancePolicy_REBALANCE_POLICY_UNSPECIFIED && !ops.IsKnownEnum(c.GetRebalance()):
-		return ops.Invalidf("program %s: %d is no way to move", name, c.GetRebalance())
+		return ops.Invalidf("app %s: invalid rebalance policy %d", name, c.GetRebalance())
 	case c.GetPriority() != argonv1.Priority_PRIORITY_UNSPECIFIED && !ops.IsKnownEnum(c.GetPriority()):
-		return ops.Invalidf("program %s: %d is no priority", name, c.GetPriority())
+		return ops.Invalidf("app %s: invalid priority %d", name, c.GetPriority())
 	case stop < machineops.MinStopTimeout || stop > machineops.MaxStopTimeout:
-		return ops.Invalidf("program %s: a stop timeout of %v: give %v to %v", name, stop, machineops.MinStopTimeout, machineops.MaxStopTimeout)
+		return ops.Invalidf("app %s: invalid stop timeout %v (want %v to %v)", name, stop, machineops.MinStopTimeout, machineops.MaxStopTimeout)
 	}
 	if err := cmp.Or(ops.CheckZone(s.GetZone()), checkJob(g)); err != nil {
 		return err
@@ -126,17 +126,17 @@ func checkJob(g *argonv1.App) error {
 	limit := j.GetTimeLimit().AsDuration()
 	switch s := g.GetSpec(); {
 	case s.GetInstances() > 0 || s.GetSingleton() || s.GetEverywhere():
-		return ops.Invalidf("program %s: a job has tasks, and no number of copies", name)
+		return ops.Invalidf("app %s: a job takes a task count, not an instance count", name)
 	case j.GetTasks() == 0 || j.GetTasks() > maxCopies:
-		return ops.Invalidf("program %s: %d tasks: give 1 to %d", name, j.GetTasks(), maxCopies)
+		return ops.Invalidf("app %s: invalid task count %d (want 1 to %d)", name, j.GetTasks(), maxCopies)
 	case limit < 0 || limit%time.Second != 0:
-		return ops.Invalidf("program %s: a time of %v for a task: give whole seconds", name, limit)
+		return ops.Invalidf("app %s: invalid task time limit %v (want whole seconds)", name, limit)
 	case j.GetSchedule() == "" && j.GetTimeZone() != "":
-		return ops.Invalidf("program %s: a time zone without a time to begin at", name)
+		return ops.Invalidf("app %s: a time zone requires a schedule", name)
 	}
 	if j.GetSchedule() != "" {
 		if err := apps.CheckTime(j.GetSchedule(), j.GetTimeZone()); err != nil {
-			return ops.Invalidf("program %s: %w", name, err)
+			return ops.Invalidf("app %s: %w", name, err)
 		}
 	}
 	return nil
@@ -146,7 +146,7 @@ func appNetworks(st *catalog.State, g *argonv1.App) error {
 	c, name := g.GetSpec().GetTemplate(), g.GetMeta().GetName()
 	is := ops.Resource{Kind: "app", Name: name}
 	if c.GetContainer().GetBus() {
-		return nil // it has its socket
+		return nil // the bus is reached through its socket
 	}
 	if len(c.GetNetworks()) == 0 {
 		c.Networks = networkops.DefaultInterfaces(st, 1)
@@ -167,9 +167,9 @@ func appNetworks(st *catalog.State, g *argonv1.App) error {
 			return ops.Errorf(ops.ReasonUnsuitable, "%s: network %s does not assign IP addresses, which instances require", is, in.GetMeta().GetName()).
 				Suggest(ops.RemedyWith(ops.ActionCreate, "network", "", "range"))
 		case (len(n.GetAddresses()) > 0 || n.GetMac() != "") && !(g.GetSpec().GetSingleton() || g.GetSpec().GetInstances() == 1):
-			return ops.Invalidf("%s: each of its copies has an address of its own: leave that open", is)
+			return ops.Invalidf("%s: each instance needs its own address: do not specify an IP or MAC address", is)
 		case i == 0 && in.GetSpec().GetBridged() != nil && len(c.GetPorts()) > 0:
-			return ops.Invalidf("%s: its ports can't be published: its copies have addresses of their own in network %s", is, in.GetMeta().GetName())
+			return ops.Invalidf("%s: cannot publish ports: its instances have their own addresses in bridged network %s", is, in.GetMeta().GetName())
 		}
 	}
 	return nil
@@ -183,12 +183,12 @@ func appVolumes(st *catalog.State, g *argonv1.App) error {
 	for _, v := range s.GetVolumes() {
 		own := strings.Contains(v.GetName(), "{instance}")
 		if !own && (s.GetEverywhere() || s.GetInstances() > 1 || s.GetJob().GetTasks() > 1) {
-			return ops.Invalidf("%s: a volume is for one copy: call it %s-{instance}, and each gets one", is, v.GetName())
+			return ops.Invalidf("%s: a volume cannot be shared between instances: name it %s-{instance} to give each instance its own", is, v.GetName())
 		}
 		if old, ok := ops.ByName(&st.Volumes, apps.VolumeName(v, 1)); ok {
 			user := volumeops.MachineUsing(st, old)
 			if user != nil && user.GetInstanceOf().GetAppId() != g.GetMeta().GetId() {
-				return ops.Errorf(ops.ReasonInUse, "%s: volume %s belongs to %s: choose another", is, old.GetMeta().GetName(), volumeops.DescribeOwner(user))
+				return ops.Errorf(ops.ReasonInUse, "%s: volume %s belongs to %s: choose another volume", is, old.GetMeta().GetName(), volumeops.DescribeOwner(user))
 			}
 		} else if err := volumeops.SetStorage(st, apps.NewVolume(v, 1), v.GetStorage()); err != nil {
 			return err
@@ -210,26 +210,26 @@ func AppContainer(_ *catalog.State, g *argonv1.App) error {
 			}
 		}
 		if every := h.GetInterval().AsDuration(); ways != 1 || h.GetPort() > 65535 || h.GetHttpPath() != "" && h.GetPort() == 0 || every < 0 || every > time.Hour {
-			return ops.Invalidf("%s: its health is asked by HTTP, at a port, or by a command: give one, and at most an hour between", is)
+			return ops.Invalidf("%s: invalid health check (want exactly one of HTTP, port or command, and an interval of at most one hour)", is)
 		}
 	}
 	return nil
 }
 
-// appFits refuses a program of which no server could run a copy now.
+// checkAppFits returns an error if no server could currently run an instance of the app.
 func appFits(st *catalog.State, g *argonv1.App) error {
 	if g.GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING || len(apps.Places(st, g)) == 0 && !g.GetSpec().GetEverywhere() {
 		return nil
 	}
 	is := ops.Resource{Kind: "app", Name: g.GetMeta().GetName()}
 	if g.GetSpec().GetEverywhere() && len(apps.Places(st, g)) == 0 {
-		return ops.Errorf(ops.ReasonNoCapacity, "%s: no server has the zone and the labels that it needs", is)
+		return ops.Errorf(ops.ReasonNoCapacity, "%s: no server matches the required zone and labels", is)
 	}
 	next := st.Clone()
 	next.Apps.Put(g.GetMeta().GetId(), g)
 	one := &argonv1.Machine{Meta: &argonv1.Meta{Id: "new"}, Kind: record.KindContainer, Spec: g.GetSpec().GetTemplate(), InstanceOf: &argonv1.InstanceOf{AppId: g.GetMeta().GetId()}}
 	if slices.ContainsFunc(slices.Collect(st.CopiesOf(g.GetMeta().GetId())), record.Well) {
-		return nil // it has its place
+		return nil // a healthy instance is already placed
 	}
 	if _, err := machines.Place(placement.NewLedger(next), one); err != nil {
 		return ops.Errorf(ops.ReasonNoCapacity, "%s: %w", is, err)

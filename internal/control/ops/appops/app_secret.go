@@ -8,11 +8,12 @@ import (
 	"github.com/argon-cluster/argon/internal/host/signals"
 )
 
-// appSecrets has a program's copies get the last value of each secret that it uses.
+// resolveAppSecrets validates the reload signal and points the app at the latest version of each
+// secret that it uses.
 func appSecrets(st *catalog.State, g *argonv1.App) error {
 	c, is := g.GetSpec().GetTemplate().GetContainer(), ops.Resource{Kind: "app", Name: g.GetMeta().GetName()}
 	if _, err := signals.Number(c.GetReloadSignal()); err != nil {
-		return ops.Invalidf("%s: %v: SIGHUP is one", is, err)
+		return ops.Invalidf("%s: %v (want a signal such as SIGHUP)", is, err)
 	}
 	return machineops.CheckSecrets(st, is, c, g.GetSpec().GetVolumes())
 }

@@ -16,7 +16,7 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
-// This file validates updates of programs.
+// This file validates app updates.
 
 const minUpdateDeadline, maxUpdateDeadline = time.Second, 7 * 24 * time.Hour
 
@@ -34,8 +34,8 @@ func checkUpdatePolicy(_ *catalog.State, g *argonv1.App) error {
 	return nil
 }
 
-// checkVolumeChanges rejects a spec that changes a property of an existing volume which a program
-// update cannot change. It can change only the size, upwards, and the replica count.
+// checkVolumeChanges rejects a spec that changes an immutable property of an existing volume. An
+// app update can only grow a volume and change its replica count.
 func checkVolumeChanges(st *catalog.State, g *argonv1.App, spec *argonv1.AppSpec) error {
 	for _, want := range spec.GetVolumes() {
 		i := slices.IndexFunc(g.GetSpec().GetVolumes(), func(v *argonv1.AppVolume) bool { return v.GetName() == want.GetName() })

@@ -10,7 +10,8 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops/opstest"
 )
 
-// A program whose volumes could lie nowhere is refused, and does not wait for ever.
+// TestAppVolumesMustBePlaceable checks that an app whose volumes cannot be placed anywhere is
+// rejected instead of waiting forever.
 func TestAppVolumesMustHaveAPlace(t *testing.T) {
 	g := &argonv1.App{Spec: &argonv1.AppSpec{Volumes: []*argonv1.AppVolume{{Name: "d", Path: "/d", Storage: &argonv1.Storage{Class: "tape"}}}}}
 	opstest.WantError(t, appVolumes(catalog.NewState(), g), connect.CodeInvalidArgument, "no disk has class")

@@ -9,16 +9,16 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
 )
 
-// appLosses lists what is lost with a program. Its volumes stay.
+// appLosses lists the data that is lost when an app is removed. Its volumes are kept.
 func appLosses(ctx context.Context, p *ops.Parts, st *catalog.State, g *argonv1.App) (losses []string) {
 	for m := range st.CopiesOf(g.GetMeta().GetId()) {
 		losses = append(losses, volumeops.MachineLosses(st, m)...)
 	}
 	ctx, cancel := context.WithTimeout(ctx, ops.CatalogTimeout)
 	defer cancel()
-	// A store that does not answer may have keys, and must not make the program irremovable.
+	// An unresponsive store may hold keys, but must not prevent the app's removal.
 	if has, err := p.HasKeys(ctx, g.GetMeta().GetId()); has || err != nil {
-		losses = append(losses, "the keys and queues of program "+g.GetMeta().GetName())
+		losses = append(losses, "the keys and queues of app "+g.GetMeta().GetName())
 	}
 	return losses
 }

@@ -7,7 +7,8 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
-// BackupCluster sends a copy of the catalog; to a server that never votes, one without the cluster's keys.
+// BackupCluster streams a copy of the catalog. A confined server receives a copy without the
+// cluster's keys.
 func (s Cluster) BackupCluster(ctx context.Context, _ *argonv1.BackupClusterRequest, to ops.Sender[argonv1.BackupClusterResponse]) error {
 	caller := ops.CallerScope(ctx, s.Parts.View.State())
 	if caller.Confined() { // A copy stays on this server's disk for as long as the caller takes to read it.

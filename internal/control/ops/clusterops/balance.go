@@ -15,10 +15,10 @@ import (
 	"github.com/argon-cluster/argon/internal/control/placement/balance"
 )
 
-// mostMoves is how many moves are shown.
+// maxListedMoves limits the number of moves in a response.
 const mostMoves = 200
 
-// ShowBalance shows how evenly full servers are, and what would be moved for that.
+// ShowBalance reports the load of each server and the moves that would even it out.
 func (s Cluster) ShowBalance(ctx context.Context, req *argonv1.ShowBalanceRequest) (*argonv1.ShowBalanceResponse, error) {
 	st, err := s.Parts.CurrentState(ctx)
 	if err != nil {
@@ -46,14 +46,17 @@ func (s Cluster) ShowBalance(ctx context.Context, req *argonv1.ShowBalanceReques
 		move.InProgress = true
 		res.Moves = append(res.Moves, move)
 	}
-	// What moves by itself, what would if it were asked to, and what would if nothing held it.
+	// Forecast three rounds: automatic moves, moves that an explicit request would add, and moves
+	// that would happen if nothing were held in place.
 	itself, asked := balance.NewHolds(st, now), balance.NewHolds(asIfRun(st, now), now)
 	first := balance.Options{Replicas: true, Stays: itself.Stays}
 	if !balance.May(st) {
-		first = balance.Options{Stays: func(*argonv1.Machine) string { return "nothing moves by itself: see `argon cluster set --balance`" }}
+		first = balance.Options{Stays: func(*argonv1.Machine) string {
+			return "automatic rebalancing is disabled: see `argon cluster set --balance`"
+		}}
 	}
 	moves, scores := balance.Forecast(ledger, mostMoves, first, balance.Options{Replicas: true, Stays: asked.Stays}, balance.Options{})
-	proposed := !balance.May(st) // or it follows a machine that is; else an earlier round has just not got to it
+	proposed := !balance.May(st) // also set after a skipped machine move; otherwise an earlier round just has not reached the move yet
 	for round, list := range moves {
 		for _, m := range list {
 			move := moveView(st, m)
@@ -63,7 +66,7 @@ func (s Cluster) ShowBalance(ctx context.Context, req *argonv1.ShowBalanceReques
 			if move.GetSkipReason() != "" {
 				proposed = true
 			} else if proposed {
-				move.SkipReason = "it is only proposed: see `argon balance run`"
+				move.SkipReason = "proposed only: see `argon balance run`"
 			}
 			res.Moves = append(res.Moves, move)
 		}
@@ -75,7 +78,7 @@ func (s Cluster) ShowBalance(ctx context.Context, req *argonv1.ShowBalanceReques
 	return res, nil
 }
 
-// assumeRequested is a state with the order to move all once.
+// withRebalanceRequested returns a copy of st in which a one-time rebalance has been requested.
 func asIfRun(st *catalog.State, now time.Time) *catalog.State {
 	next := st.Clone()
 	next.Cluster = proto.CloneOf(st.Cluster)
@@ -90,7 +93,7 @@ func moveView(st *catalog.State, m balance.Move) *argonv1.BalanceMove {
 	}
 }
 
-// RunBalance has all moved that is proposed, once.
+// RunBalance requests a one-time rebalance that carries out all proposed moves.
 func (s Cluster) RunBalance(ctx context.Context, _ *argonv1.RunBalanceRequest) (*argonv1.RunBalanceResponse, error) {
 	st, err := s.Parts.CurrentState(ctx)
 	if err != nil {

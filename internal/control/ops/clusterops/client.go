@@ -17,9 +17,9 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
-// This file: the certificates of remote administrators.
+// This file manages the client certificates of remote administrators.
 
-// ListClients lists them, the oldest first.
+// ListClients lists the unexpired client certificates, oldest first.
 func (s Cluster) ListClients(ctx context.Context, req *argonv1.ListClientsRequest) (*argonv1.ListClientsResponse, error) {
 	st, err := s.Parts.CurrentState(ctx)
 	if err != nil {
@@ -35,8 +35,8 @@ func (s Cluster) ListClients(ctx context.Context, req *argonv1.ListClientsReques
 	return &argonv1.ListClientsResponse{Clients: list, NextPageToken: next}, nil
 }
 
-// RevokeClient also revokes the caller's own certificate, if it is told to: the
-// servers' own sockets always let an administrator in.
+// RevokeClient revokes client certificates by name or serial number. Callers may revoke their own
+// certificate, because a server's local socket always admits an administrator.
 func (s Cluster) RevokeClient(ctx context.Context, req *argonv1.RevokeClientRequest) (*argonv1.RevokeClientResponse, error) {
 	st, err := s.Parts.CurrentState(ctx)
 	if err != nil {
@@ -69,7 +69,7 @@ func (s Cluster) RevokeClient(ctx context.Context, req *argonv1.RevokeClientRequ
 	return res, nil
 }
 
-// apiAddresses are where the servers' APIs are reached.
+// apiAddresses returns the API addresses of all servers.
 func apiAddresses(st *catalog.State) []string {
 	var all []string
 	for _, s := range ops.SortedRecords(&st.Servers) {
@@ -89,11 +89,11 @@ func CertificateWarnings(st *catalog.State, now time.Time) []string {
 		if end == nil || end.AsTime().Sub(now) >= record.CertificateLate {
 			continue
 		}
-		what := "ends"
+		what := "expires"
 		if end.AsTime().Before(now) {
-			what = "ended"
+			what = "expired"
 		}
-		w = append(w, fmt.Sprintf("the certificate of server %s %s at %s: it renews it by itself, while it runs and reaches a voter: see its log",
+		w = append(w, fmt.Sprintf("the certificate of server %s %s on %s: the server renews it automatically while it is running and can reach a voter; check its log",
 			s.GetMeta().GetName(), what, end.AsTime().UTC().Format(time.DateOnly)))
 	}
 	return w
@@ -103,7 +103,7 @@ func caWaits(st *catalog.State, now time.Time) []string {
 	return record.CAWaits(st.Cluster, ops.SortedRecords(&st.Servers), slices.Collect(st.Clients.Values()), now)
 }
 
-// caWarnings name one of those that a change of the authority waits for.
+// caWarnings returns a warning that names the first blocker of a CA rotation, if any.
 func caWarnings(st *catalog.State, now time.Time) []string {
 	waits := caWaits(st, now)
 	if len(waits) == 0 {
@@ -113,5 +113,5 @@ func caWarnings(st *catalog.State, now time.Time) []string {
 	if len(waits) > 1 {
 		more = fmt.Sprintf("; and %d more: see `argon cluster show`", len(waits)-1)
 	}
-	return []string{"the change of the authority waits: " + waits[0] + more}
+	return []string{"CA rotation is blocked: " + waits[0] + more}
 }

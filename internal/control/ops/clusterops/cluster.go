@@ -29,17 +29,16 @@ const (
 	maxTokenServers  = 1000
 	defaultClientTTL = 365 * 24 * time.Hour
 	maxClientTTL     = 10 * 365 * 24 * time.Hour
-	// statusTimeout is how long Status waits for a majority before it says
-	// that there is none.
+	// statusTimeout is how long Status waits for quorum before reporting that there is none.
 	statusTimeout = 2 * time.Second
 )
 
-// Cluster implements the operations on the settings, join tokens, certificates and
-// Backups of a cluster.
+// Cluster implements the operations on the settings, join tokens, certificates and backups of a
+// cluster.
 type Cluster struct {
 	Parts *ops.Parts
-	// backups has the IDs of the confined servers that are receiving a copy of the catalog.
-	// All operations of a server must share it.
+	// Backups holds the IDs of the confined servers that are receiving a copy of the catalog. All
+	// operations of a server must share it.
 	Backups *sync.Map
 }
 
@@ -87,7 +86,7 @@ func checkNewServer(name, zone string) error {
 // maxCPUOvercommit leaves guests at least a hundredth of a CPU.
 const maxCPUOvercommit = 100
 
-// leastBalanceRate catches a rate whose unit was forgotten.
+// minBalanceRate catches a rate that was given without a unit.
 const leastBalanceRate = 1 << 20
 
 const maxScrubInterval = 100 * 365 * 24 * time.Hour
@@ -104,26 +103,26 @@ func checkSettings(set *argonv1.Settings) error {
 		{"scrub interval", set.GetScrubInterval(), time.Second, maxScrubInterval},
 	} {
 		if t := s.time.AsDuration(); t != 0 && (t < s.min || t > s.max || t%time.Second != 0) {
-			return ops.Invalidf("the %s time: %v: give %v to %v, in whole seconds", s.what, t, s.min, s.max)
+			return ops.Invalidf("invalid %s %v (want %v to %v, in whole seconds)", s.what, t, s.min, s.max)
 		}
 	}
 	if _, _, err := balance.ParseHours(set.GetBalanceHours()); err != nil {
-		return ops.Invalidf("when things move so that servers are evenly full: %w", err)
+		return ops.Invalidf("invalid rebalancing hours: %w", err)
 	}
 	if err := fetch.CheckAllowList(set.GetImportAllow()); err != nil {
 		return ops.Invalidf("import allow list: %w", err)
 	}
 	if rate := set.GetBalanceBytesPerSecond(); rate > 0 && rate < leastBalanceRate {
-		return ops.Invalidf("servers filled by %d bytes a second: give 1 MiB at least, or 0 for no limit", rate)
+		return ops.Invalidf("invalid rebalancing rate of %d bytes per second (want at least 1 MiB, or 0 for no limit)", rate)
 	}
 	if name, all := set.GetCpuModel(), record.ProcessorModels(); name != "" && all[name] == 0 {
-		return ops.Invalidf("processors %.40q: give auto, v1 to v4, host, or one of %s", name, strings.Join(slices.Sorted(maps.Keys(all)), ", "))
+		return ops.Invalidf("unknown CPU model %.40q (want auto, v1 to v4, host, or one of %s)", name, strings.Join(slices.Sorted(maps.Keys(all)), ", "))
 	}
 	if p := set.GetCpuLevel(); !ops.IsKnownEnum(p) {
-		return ops.Invalidf("processors %d: give auto, v1, v2, v3, v4 or host", p)
+		return ops.Invalidf("invalid CPU level %d (want auto, v1, v2, v3, v4 or host)", p)
 	}
 	if n := set.GetCpuOvercommit(); n > maxCPUOvercommit {
-		return ops.Invalidf("%d virtual CPUs for each CPU: give 1 to %d", n, maxCPUOvercommit)
+		return ops.Invalidf("invalid CPU overcommit %d (want 1 to %d vCPUs per CPU)", n, maxCPUOvercommit)
 	}
 	return appops.CheckUnpackedImageLimit(set.GetMaxUnpackedImageBytes())
 }
@@ -135,7 +134,8 @@ func (s Cluster) Admit(ctx context.Context, req *argonv1.AdmitRequest) (*argonv1
 	return s.Parts.Members.Admit(ctx, req)
 }
 
-// RenewCertificate is for servers. It is no failure of this one that it refuses who is none.
+// RenewCertificate renews the calling server's certificate. Rejecting a caller that is not a server
+// is not an internal error.
 func (s Cluster) RenewCertificate(ctx context.Context, req *argonv1.RenewCertificateRequest) (*argonv1.RenewCertificateResponse, error) {
 	return s.Parts.Members.Renew(ctx, req)
 }
@@ -145,7 +145,7 @@ func (s Cluster) RotateCa(ctx context.Context, _ *argonv1.RotateCaRequest) (*arg
 	if err != nil {
 		return nil, ops.QuorumError(ctx, err)
 	}
-	s.Parts.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "cluster", c.GetId(), c.GetName(), "authority-changes", "another authority begins to take the place of the present one")
+	s.Parts.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "cluster", c.GetId(), c.GetName(), "authority-changes", "CA rotation started")
 	return &argonv1.RotateCaResponse{Cluster: c}, nil
 }
 
@@ -160,16 +160,16 @@ func (s Bootstrap) Status(ctx context.Context, _ *argonv1.StatusRequest) (*argon
 	defer cancel()
 	if p.View.State().Of != "" {
 		res.State = argonv1.ClusterState_CLUSTER_STATE_NO_QUORUM
-		res.Detail = "no voter answers; what is shown is only what concerns this server"
+		res.Detail = "no voter is responding; showing only the state that concerns this server"
 	} else if _, err := p.CurrentState(bounded); err != nil {
 		if ctx.Err() != nil {
 			return nil, ctx.Err()
 		}
 		res.State = argonv1.ClusterState_CLUSTER_STATE_NO_QUORUM
-		res.Detail = "no majority of the voters answers; what is shown was true when one last did"
+		res.Detail = "no quorum; showing the last state seen with quorum"
 	} else {
 		res.LeaderId = p.Members.LeaderID(bounded)
-		// Without it, if the voter that was asked does not answer in time.
+		// Catalog usage is omitted if the voter does not respond in time.
 		res.Catalog, _ = p.Members.CatalogLoad(bounded)
 	}
 	st := p.View.State()
@@ -208,11 +208,11 @@ func allWarnings(st *catalog.State, load *argonv1.CatalogUsage, now time.Time) [
 	return slices.Concat(apiview.CatalogWarnings(load), apiview.Warnings(st), CertificateWarnings(st, now), caWarnings(st, now))
 }
 
-// Warnings are those that Status has, of what this server knows.
+// Warnings returns the same warnings as Status, based on this server's view of the catalog.
 func Warnings(ctx context.Context, p *ops.Parts) []string {
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
-	load, _ := p.Members.CatalogLoad(ctx) // without it, as there
+	load, _ := p.Members.CatalogLoad(ctx) // optional, as in Status
 	st := p.View.State()
 	if load != nil {
 		load.Full = st.Full
@@ -220,7 +220,8 @@ func Warnings(ctx context.Context, p *ops.Parts) []string {
 	return allWarnings(st, load, p.Now())
 }
 
-// SetCluster changes what is given.
+// SetCluster updates the settings in the request's update mask or, without a mask, the populated
+// ones.
 func (s Cluster) SetCluster(ctx context.Context, req *argonv1.SetClusterRequest) (*argonv1.SetClusterResponse, error) {
 	set, mask := req.GetSettings(), req.GetUpdateMask().GetPaths()
 	if req.UpdateMask == nil {
@@ -231,17 +232,17 @@ func (s Cluster) SetCluster(ctx context.Context, req *argonv1.SetClusterRequest)
 	}
 	for _, path := range mask {
 		if err := ops.SetField((&argonv1.Settings{}).ProtoReflect(), set.ProtoReflect(), path); err != nil {
-			return nil, ops.Invalidf("the cluster's settings: %w", err)
+			return nil, ops.Invalidf("update cluster settings: %w", err)
 		}
 	}
 	if slices.Contains(mask, "lease") && set.GetLease().AsDuration() == 0 {
-		return nil, ops.Invalidf("a lease of 0: give 2 s at least")
+		return nil, ops.Invalidf("invalid lease 0 (want at least 2s)")
 	}
 	if slices.Contains(mask, "replica_grace") && set.GetReplicaGrace().AsDuration() == 0 || slices.Contains(mask, "voter_grace") && set.GetVoterGrace().AsDuration() == 0 {
-		return nil, ops.Invalidf("a grace time of 0: give 1 s at least")
+		return nil, ops.Invalidf("invalid grace period 0 (want at least 1s)")
 	}
 	if slices.Contains(mask, "cpu_overcommit") && set.GetCpuOvercommit() == 0 {
-		return nil, ops.Invalidf("0 virtual CPUs for each CPU: give 1 to %d", maxCPUOvercommit)
+		return nil, ops.Invalidf("invalid CPU overcommit 0 (want 1 to %d vCPUs per CPU)", maxCPUOvercommit)
 	}
 	bounded, cancel := context.WithTimeout(ctx, ops.CatalogTimeout)
 	defer cancel()
@@ -250,7 +251,7 @@ func (s Cluster) SetCluster(ctx context.Context, req *argonv1.SetClusterRequest)
 			c.Settings = &argonv1.Settings{}
 		}
 		for _, path := range mask {
-			_ = ops.SetField(c.GetSettings().ProtoReflect(), set.ProtoReflect(), path) // it is one: see above
+			_ = ops.SetField(c.GetSettings().ProtoReflect(), set.ProtoReflect(), path) // the path was validated above
 		}
 	})
 	if err != nil {
@@ -265,7 +266,7 @@ func (s Cluster) CreateToken(ctx context.Context, req *argonv1.CreateTokenReques
 		ttl = defaultTokenTTL
 	}
 	if ttl > maxTokenTTL {
-		return nil, ops.Invalidf("a token for %v: at most %v", ttl, maxTokenTTL)
+		return nil, ops.Invalidf("invalid token TTL %v (limit %v)", ttl, maxTokenTTL)
 	}
 	st, err := s.Parts.CurrentState(ctx)
 	if err != nil {
@@ -273,7 +274,7 @@ func (s Cluster) CreateToken(ctx context.Context, req *argonv1.CreateTokenReques
 	}
 	servers := max(req.GetServers(), 1)
 	if servers > maxTokenServers {
-		return nil, ops.Invalidf("a token for %d servers: at most %d", servers, maxTokenServers)
+		return nil, ops.Invalidf("too many servers for one token: %d (limit %d)", servers, maxTokenServers)
 	}
 	for _, role := range req.GetRoles() {
 		if !ops.IsKnownEnum(role) {
@@ -328,7 +329,7 @@ func (s Cluster) IssueClientCertificate(ctx context.Context, req *argonv1.IssueC
 		ttl = defaultClientTTL
 	}
 	if ttl < 0 || ttl > maxClientTTL {
-		return nil, ops.Invalidf("a client certificate for %v: at most %v", ttl, maxClientTTL)
+		return nil, ops.Invalidf("invalid client certificate TTL %v (limit %v)", ttl, maxClientTTL)
 	}
 	st, err := s.Parts.CurrentState(ctx)
 	if err != nil {
@@ -337,9 +338,9 @@ func (s Cluster) IssueClientCertificate(ctx context.Context, req *argonv1.IssueC
 	by := ops.CallerName(st, s.Parts.EntryServer(ctx), ops.CallerFrom(ctx))
 	pem, err := s.Parts.Members.IssueClient(ctx, req, ttl, by)
 	if err != nil {
-		return nil, fmt.Errorf("certificate for client %s: %w", req.GetName(), err)
+		return nil, fmt.Errorf("issue certificate for client %s: %w", req.GetName(), err)
 	}
-	s.Parts.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "cluster", "", req.GetName(), "client-created", "a client certificate was made by "+by)
+	s.Parts.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "cluster", "", req.GetName(), "client-created", "client certificate issued by "+by)
 	return &argonv1.IssueClientCertificateResponse{
 		CertificatePem: pem, CaCertificatePem: record.CABundle(st.Cluster), Servers: apiAddresses(st),
 	}, nil

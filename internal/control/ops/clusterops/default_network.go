@@ -11,7 +11,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops/networkops"
 )
 
-// noNetwork is what to ask for at init to have none.
+// noNetwork is the subnet value that makes Init skip the default network.
 const noNetwork = "none"
 
 func (Bootstrap) checkFirstNetwork(subnets []string) error {
@@ -22,7 +22,7 @@ func (Bootstrap) checkFirstNetwork(subnets []string) error {
 	return err
 }
 
-// makeFirstNetwork makes a new cluster's default network.
+// createDefaultNetwork creates a new cluster's default network.
 func (s Bootstrap) makeFirstNetwork(ctx context.Context, subnets []string) error {
 	if slices.Equal(subnets, []string{noNetwork}) {
 		return nil

@@ -9,7 +9,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
-// defaultEvents is how many are listed when no number was given.
+// defaultEventLimit is the number of events listed when the request sets no limit.
 const defaultEvents = 100
 
 // Events lists and watches events.
@@ -39,7 +39,7 @@ func (s Events) ListEvents(ctx context.Context, req *argonv1.ListEventsRequest) 
 		return nil, err
 	}
 	limit = min(limit, catalog.MaxEvents)
-	events, err := events(s.Parts, of).List(ctx, limit+1, of) // one more shows that there is another page
+	events, err := events(s.Parts, of).List(ctx, limit+1, of) // the extra event reveals whether there is another page
 	res := &argonv1.ListEventsResponse{Events: events}
 	if len(events) > limit {
 		res.Events = events[1:]
@@ -56,7 +56,7 @@ func (s Events) WatchEvents(ctx context.Context, req *argonv1.WatchEventsRequest
 	if err != nil {
 		return err
 	}
-	// So that the caller knows that what happens from now on is new.
+	// The first message marks the start of the watch: all later events are new.
 	begun := func(at catalog.EventCursor) error {
 		if req.GetBookmark() {
 			return stream.Send(&argonv1.WatchEventsResponse{Cursor: at.String()})
@@ -70,7 +70,7 @@ func (s Events) WatchEvents(ctx context.Context, req *argonv1.WatchEventsRequest
 		return events(s.Parts, of).Follow(ctx, int(min(req.GetBacklog(), catalog.MaxEvents)), of, begun, send)
 	}
 	if req.GetBacklog() != 0 {
-		return ops.Invalidf("watch events: give either a cursor or a backlog")
+		return ops.Invalidf("watch events: specify a cursor or a backlog, not both")
 	}
 	from, err := catalog.ParseEventCursor(req.GetCursor())
 	if err != nil {
@@ -79,7 +79,7 @@ func (s Events) WatchEvents(ctx context.Context, req *argonv1.WatchEventsRequest
 	return events(s.Parts, of).Resume(ctx, from, of, begun, send)
 }
 
-// events is where those are kept that a filter chooses.
+// eventStore returns the store that holds the events selected by a filter.
 func events(p *ops.Parts, of catalog.EventFilter) *catalog.Events {
 	if of.Kind == record.AuditKind {
 		return p.Store.Audit

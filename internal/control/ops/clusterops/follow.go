@@ -22,7 +22,7 @@ type Catalog struct {
 	Followers *peerlimit.Counter
 }
 
-// FollowCatalog tells a server what concerns it, and nobody else.
+// FollowCatalog streams the calling server's share of the catalog, and no other records.
 func (s Catalog) FollowCatalog(ctx context.Context, stream ops.Stream[argonv1.FollowCatalogRequest, argonv1.FollowCatalogResponse]) error {
 	if id := ops.CallerScope(ctx, s.Parts.View.State()).ConfinedTo; id != "" {
 		if !s.Followers.Acquire(id, 1, MaxFollowStreams) {

@@ -22,7 +22,7 @@ func survivability(st *catalog.State, reserve *argonv1.SpareCapacity) *argonv1.S
 	t := tolerance{st: st, zones: map[string]bool{}}
 	catalogVoters, appVoters := placement.VoterIDs(st)
 	t.addQuorum(catalogVoters, "voters")
-	t.addQuorum(appVoters, "members of the programs' etcd")
+	t.addQuorum(appVoters, "app etcd members")
 	for v := range st.Volumes.Values() {
 		t.addVolume(v)
 	}

@@ -33,10 +33,10 @@ func upgradeBlockers(s *argonv1.StatusResponse) []string {
 		}
 	}
 	if n := s.GetVolumesDegraded(); n > 0 {
-		why = append(why, fmt.Sprintf("not healthy: %d of %s: see `argon volume ls`", n, english.Plural(int(s.GetVolumesTotal()), "volume", "")))
+		why = append(why, fmt.Sprintf("%d of %s not healthy: see `argon volume ls`", n, english.Plural(int(s.GetVolumesTotal()), "volume", "")))
 	}
 	if s.GetLeaderId() == "" {
-		why = append(why, "nobody leads the cluster")
+		why = append(why, "the cluster has no leader")
 	}
 	return why
 }

@@ -19,24 +19,24 @@ func TestUpgradeCheck(t *testing.T) {
 		return &argonv1.StatusResponse{State: argonv1.ClusterState_CLUSTER_STATE_READY, LeaderId: "s1", Servers: []*argonv1.ServerView{server("s1", true), server("s2", true)}}
 	}
 	if why := upgradeBlockers(fine()); len(why) > 0 {
-		t.Errorf("a cluster that is well waits for %v", why)
+		t.Errorf("upgradeBlockers(healthy cluster) = %v, want none", why)
 	}
 	want := []*argonv1.CheckUpgradeResponse_Step{{Server: "s2", Version: "v1"}, {Server: "s1", Version: "v1", Leader: true}}
 	if got := upgradeOrder(fine()); !slices.EqualFunc(got, want, func(a, b *argonv1.CheckUpgradeResponse_Step) bool { return proto.Equal(a, b) }) {
-		t.Errorf("the order is %+v", got)
+		t.Errorf("upgradeOrder = %+v", got)
 	}
 	for says, change := range map[string]func(*argonv1.StatusResponse){
 		"server s2 is down": func(s *argonv1.StatusResponse) { s.Servers[1].Alive = false },
 		"1 of 3 volumes":    func(s *argonv1.StatusResponse) { s.VolumesDegraded, s.VolumesTotal = 1, 3 },
-		"nobody leads":      func(s *argonv1.StatusResponse) { s.LeaderId = "" },
-		"waits for a majority of them": func(s *argonv1.StatusResponse) {
-			s.State, s.Detail = argonv1.ClusterState_CLUSTER_STATE_STARTING, "waits for a majority of them"
+		"no leader":         func(s *argonv1.StatusResponse) { s.LeaderId = "" },
+		"waiting for quorum": func(s *argonv1.StatusResponse) {
+			s.State, s.Detail = argonv1.ClusterState_CLUSTER_STATE_STARTING, "waiting for quorum"
 		},
 	} {
 		s := fine()
 		change(s)
 		if why := upgradeBlockers(s); len(why) != 1 || !strings.Contains(why[0], says) {
-			t.Errorf("it waits for %q, want one that says %q", why, says)
+			t.Errorf("upgradeBlockers = %q, want one containing %q", why, says)
 		}
 	}
 }

@@ -15,9 +15,10 @@ import (
 	"github.com/argon-cluster/argon/internal/image"
 )
 
-// This file: disks that boot programs whose images the cluster has.
+// This file supports building boot disks from app images that are stored in the cluster.
 
-// openApp opens the image of a program. If it is not on this server, at is one that has it.
+// openApp opens an app image. If the image is not on this server, it instead returns the ID of a
+// live server that has a copy.
 func openApp(p *ops.Parts, st *catalog.State, name string) (file *os.File, at string, err error) {
 	i, ok := ops.ByName(&st.Images, name)
 	switch {
@@ -35,15 +36,15 @@ func openApp(p *ops.Parts, st *catalog.State, name string) (file *os.File, at st
 		return c.GetReady() && c.GetServerId() != p.ServerID && placement.Alive(st, c.GetServerId())
 	})
 	if has < 0 {
-		return nil, "", ops.Errorf(ops.ReasonServerDown, "no server that has %s is alive", ops.Resource{Kind: "image", Name: name})
+		return nil, "", ops.Errorf(ops.ReasonServerDown, "no live server has a copy of %s", ops.Resource{Kind: "image", Name: name})
 	}
 	return nil, i.GetCopies()[has].GetServerId(), nil
 }
 
-// importThere has another server import what a header says.
+// forwardImport forwards the import described by header to another server.
 func importThere(ctx context.Context, p *ops.Parts, stream importStream, header *argonv1.ImportImageRequest_Header, serverID string) error {
 	if ops.IsForwarded(ctx) {
-		return ops.Errorf(ops.ReasonUnavailable, "%s has just gone elsewhere: try again", ops.Resource{Kind: "image", Name: strings.TrimPrefix(header.GetUrl(), image.Kept)})
+		return ops.Errorf(ops.ReasonUnavailable, "%s has just moved to another server: try again", ops.Resource{Kind: "image", Name: strings.TrimPrefix(header.GetUrl(), image.Kept)})
 	}
 	there, err := p.Peers.Images(serverID)
 	if err != nil {

@@ -33,9 +33,9 @@ type Images struct {
 
 type importStream = ops.Stream[argonv1.ImportImageRequest, argonv1.ImportImageResponse]
 
-// ImportImage stores the image on the server that is asked and records it;
-// copies on other servers follow by themselves. If the caller goes away before
-// it is recorded nothing is left.
+// ImportImage stores an image on this server and records it in the catalog. It is replicated to
+// other servers in the background. If the caller disconnects before the image is recorded, nothing
+// is left behind.
 func (s Images) ImportImage(ctx context.Context, stream importStream) error {
 	header, err := receiveHeader(stream)
 	if err != nil {
@@ -46,7 +46,7 @@ func (s Images) ImportImage(ctx context.Context, stream importStream) error {
 		return err
 	}
 	if st.Servers.Get(s.Parts.ServerID).GetWitness() {
-		return ops.Errorf(ops.ReasonUnsuitable, "%s is a witness and keeps no images: import on another", ops.Resource{Kind: "server", Name: ops.ServerName(st, s.Parts.ServerID)})
+		return ops.Errorf(ops.ReasonUnsuitable, "%s is a witness and stores no images: import on another server", ops.Resource{Kind: "server", Name: ops.ServerName(st, s.Parts.ServerID)})
 	}
 	if _, ok := ops.ByName(&st.Images, header.GetName()); ok {
 		return ops.AlreadyExists("image", header.GetName())
@@ -73,7 +73,7 @@ func (s Images) ImportImage(ctx context.Context, stream importStream) error {
 		return stream.Send(&argonv1.ImportImageResponse{Phase: g.Phase, DoneBytes: uint64(g.Done), TotalBytes: uint64(g.Total)})
 	}))
 	if err != nil {
-		return fmt.Errorf("image %s: %w", header.GetName(), err)
+		return fmt.Errorf("import image %s: %w", header.GetName(), err)
 	}
 	if err := RecordImage(ctx, s.Parts, id, header, staged); err != nil {
 		return err
@@ -83,7 +83,7 @@ func (s Images) ImportImage(ctx context.Context, stream importStream) error {
 	}
 	record := st.Images.Get(id)
 	if record == nil {
-		return ops.NotFound("image", header.GetName()) // somebody was quick to remove it
+		return ops.NotFound("image", header.GetName()) // removed concurrently
 	}
 	s.Parts.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "image", id, header.GetName(), "image-imported", "imported from "+record.GetSource())
 	return stream.Send(&argonv1.ImportImageResponse{
@@ -98,28 +98,28 @@ func receiveHeader(stream importStream) (*argonv1.ImportImageRequest_Header, err
 	}
 	header := first.GetHeader()
 	if header == nil {
-		return nil, ops.Invalidf("an import begins with the image's header")
+		return nil, ops.Invalidf("import stream must start with the image header")
 	}
 	if err := ops.CheckName("image", header.GetName()); err != nil {
 		return nil, err
 	}
 	if header.GetSha256() != "" && !SHA256Pattern.MatchString(header.GetSha256()) {
-		return nil, ops.Invalidf("image %s: %q is not a SHA-256 checksum: give 64 hexadecimal digits", header.GetName(), header.GetSha256())
+		return nil, ops.Invalidf("image %s: invalid SHA-256 checksum %q (want 64 hexadecimal digits)", header.GetName(), header.GetSha256())
 	}
 	if header.GetSizeBytes() > image.MaxSize {
-		return nil, ops.Invalidf("image %s: %d bytes are too many", header.GetName(), header.GetSizeBytes())
+		return nil, ops.Invalidf("image %s: size of %d bytes is too large", header.GetName(), header.GetSizeBytes())
 	}
 	return header, nil
 }
 
-// RecordImage makes the image known to the cluster. What is staged goes if that
-// fails, unless it is not known whether it has: a record without its data would
-// be worse than data without a record, which the agent deletes when it starts.
+// RecordImage creates the catalog record for a staged image. On failure it discards the staged
+// data, unless the outcome of the commit is unknown: a record without data would be worse than data
+// without a record, which the agent deletes at startup.
 func RecordImage(ctx context.Context, p *ops.Parts, id string, header *argonv1.ImportImageRequest_Header, staged *image.Staged) error {
 	if err := ctx.Err(); err != nil {
 		return errors.Join(err, staged.Discard())
 	}
-	ctx = context.WithoutCancel(ctx) // a caller who goes away now is too late
+	ctx = context.WithoutCancel(ctx) // too late for the caller to cancel
 	tried := false
 	err := p.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		tried = false
@@ -145,7 +145,7 @@ func RecordImage(ctx context.Context, p *ops.Parts, id string, header *argonv1.I
 	return err
 }
 
-// MachineHints are absent if nothing is known.
+// MachineHints converts image hints to their API form. It returns nil if there are none.
 func MachineHints(h image.Hints) *argonv1.MachineHints {
 	if h == (image.Hints{}) {
 		return nil
@@ -196,8 +196,8 @@ func redactSource(i *argonv1.Image) *argonv1.Image {
 	return i
 }
 
-// RemoveImage forgets the image; servers delete their copies. It is refused
-// while volumes are based on it, unless they are to be flattened first.
+// RemoveImage deletes an image's record, after which the servers delete their copies. It fails
+// while volumes are based on the image, unless the request asks to flatten them first.
 func (s Images) RemoveImage(ctx context.Context, req *argonv1.RemoveImageRequest) (*argonv1.RemoveImageResponse, error) {
 	name := req.GetName()
 	res := &argonv1.RemoveImageResponse{}
@@ -210,10 +210,10 @@ func (s Images) RemoveImage(ctx context.Context, req *argonv1.RemoveImageRequest
 			return err
 		}
 		for g := range st.AppsFrom(i.GetMeta().GetId()) {
-			return ops.Errorf(ops.ReasonInUse, "%s is what program %s runs: remove that first, or have it run another", ops.Resource{Kind: "image", Name: name}, g.GetMeta().GetName())
+			return ops.Errorf(ops.ReasonInUse, "%s is in use by app %s: remove the app first, or update it to another image", ops.Resource{Kind: "image", Name: name}, g.GetMeta().GetName())
 		}
 		if g := goesBackTo(st, i.GetMeta().GetId()); g != nil {
-			return ops.Errorf(ops.ReasonInUse, "%s is what program %s was, and may have to be again: wait until its update is done", ops.Resource{Kind: "image", Name: name}, g.GetMeta().GetName())
+			return ops.Errorf(ops.ReasonInUse, "%s may be needed to roll back app %s: wait until its update finishes", ops.Resource{Kind: "image", Name: name}, g.GetMeta().GetName())
 		}
 		based := placement.OnImage(st, i.GetMeta().GetId())
 		if res.WaitsFor = ops.NamesOf(based); len(based) == 0 {
@@ -221,7 +221,7 @@ func (s Images) RemoveImage(ctx context.Context, req *argonv1.RemoveImageRequest
 			return nil
 		}
 		if !req.GetFlatten() {
-			return ops.Errorf(ops.ReasonInUse, "%s based on %s: remove them first, or have them copy what they need of it with --flatten", apiview.DescribeClones(based), ops.Resource{Kind: "image", Name: name})
+			return ops.Errorf(ops.ReasonInUse, "%s based on %s: remove them first, or make them independent of the image with --flatten", apiview.DescribeClones(based), ops.Resource{Kind: "image", Name: name})
 		}
 		i = proto.CloneOf(i)
 		i.Removing = true
@@ -234,8 +234,8 @@ func (s Images) RemoveImage(ctx context.Context, req *argonv1.RemoveImageRequest
 	return res, err
 }
 
-// goesBackTo finds a program that is being updated, and becomes what it was if that does not work,
-// which needs an image.
+// appNeedingRollbackImage returns an app that is being updated and may need the image to roll back
+// if the update fails, or nil.
 func goesBackTo(st *catalog.State, imageID string) *argonv1.App {
 	for g := range st.Apps.Values() {
 		if g.GetUpdating() && slices.ContainsFunc(g.GetHistory(), func(r *argonv1.AppRevision) bool {

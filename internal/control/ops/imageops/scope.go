@@ -7,7 +7,8 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
-// CheckImageAccess tells a server that stores an image whether a confined server may fetch it.
+// CheckImageAccess checks, on behalf of a server that stores an image, whether a confined server
+// may fetch it.
 func (s Images) CheckImageAccess(ctx context.Context, req *argonv1.CheckImageAccessRequest) (*argonv1.CheckImageAccessResponse, error) {
 	st, err := s.Parts.CurrentState(ctx)
 	if err != nil {

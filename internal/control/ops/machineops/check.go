@@ -15,8 +15,8 @@ import (
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
-// checkMachine checks what concerns only the machine itself, and fills in what
-// was left open.
+// checkMachine validates the parts of a request that do not depend on the catalog, and fills in
+// defaults.
 func checkMachine(req *argonv1.CreateMachineRequest) error {
 	name := req.GetName()
 	if err := ops.CheckName("machine", name); err != nil {
@@ -35,17 +35,17 @@ func checkMachine(req *argonv1.CreateMachineRequest) error {
 	}
 	switch {
 	case disks > places:
-		return ops.Invalidf("machine %s: %d disks: at most %d", name, disks, places)
+		return ops.Invalidf("machine %s: too many disks: %d (limit %d)", name, disks, places)
 	case !own && len(volumes) == 0:
-		return ops.Invalidf("machine %s: give an image to make its disk from, or a volume, or a CD to install from", name)
+		return ops.Invalidf("machine %s: an image, a volume or an installation CD is required", name)
 	case own && req.GetImage() == "" && req.GetDiskBytes() == 0:
-		return ops.Invalidf("machine %s: say how large its empty disk is to be, with --disk", name)
+		return ops.Invalidf("machine %s: specify the size of the empty disk with --disk", name)
 	case !own && (req.GetDiskBytes() != 0 || req.GetReplicas() != 0 && req.GetReplicas() != ops.DefaultReplicas):
-		return ops.Invalidf("machine %s: the size and the replicas of a disk go with an image; volumes have theirs", name)
+		return ops.Invalidf("machine %s: disk size and replica count apply only to a new disk, not to existing volumes", name)
 	}
 	for i, v := range volumes {
 		if slices.Contains(volumes[:i], v) {
-			return ops.Invalidf("machine %s: volume %s is given twice", name, v)
+			return ops.Invalidf("machine %s: duplicate volume %s", name, v)
 		}
 	}
 	return nil
@@ -53,13 +53,13 @@ func checkMachine(req *argonv1.CreateMachineRequest) error {
 
 func CheckPorts(machine string, ports []*argonv1.PublishedPort) error {
 	if len(ports) > ops.MaxPorts {
-		return ops.Invalidf("machine %s: %d published ports: at most %d", machine, len(ports), ops.MaxPorts)
+		return ops.Invalidf("machine %s: too many published ports: %d (limit %d)", machine, len(ports), ops.MaxPorts)
 	}
 	seen := map[string]bool{}
 	for _, p := range ports {
 		for _, n := range []uint32{p.GetClusterPort(), p.GetGuestPort()} {
 			if n < 1 || n > 65535 {
-				return ops.Invalidf("machine %s: port %d: use 1 to 65535", machine, n)
+				return ops.Invalidf("machine %s: invalid port %d (want 1-65535)", machine, n)
 			}
 		}
 		port := record.PortWord(p.GetClusterPort(), p.GetUdp())
@@ -71,30 +71,31 @@ func CheckPorts(machine string, ports []*argonv1.PublishedPort) error {
 	return nil
 }
 
-// CheckPortsFree refuses ports that another machine or Argon itself uses: they are
-// the same on every server.
+// CheckPortsFree returns an error if another machine or Argon itself uses one of the ports.
+// Published ports are the same on every server.
 func CheckPortsFree(st *catalog.State, machine string, ports []*argonv1.PublishedPort) error {
 	is := ops.Resource{Kind: "machine", Name: machine}
 	for _, p := range ports {
 		word := record.PortWord(p.GetClusterPort(), p.GetUdp())
 		for _, s := range ops.SortedRecords(&st.Servers) {
 			if what := ownPort(s, p); what != "" {
-				return ops.Errorf(ops.ReasonInUse, "%s: port %s is the one of server %s for %s: publish another", is, word, s.GetMeta().GetName(), what)
+				return ops.Errorf(ops.ReasonInUse, "%s: port %s is used by server %s for %s: publish another port", is, word, s.GetMeta().GetName(), what)
 			}
 		}
 		for m := range st.MachinesAt(p.GetClusterPort()) {
 			same := func(other *argonv1.PublishedPort) bool {
 				return other.GetClusterPort() == p.GetClusterPort() && other.GetUdp() == p.GetUdp()
 			}
-			if cmp.Or(m.GetInstanceOf().GetApp(), m.GetMeta().GetName()) != machine && slices.ContainsFunc(m.GetSpec().GetPorts(), same) { // its own are checked as a whole
-				return ops.Errorf(ops.ReasonInUse, "%s: port %s is published by %s already: choose another", is, word, volumeops.DescribeOwner(m))
+			if cmp.Or(m.GetInstanceOf().GetApp(), m.GetMeta().GetName()) != machine && slices.ContainsFunc(m.GetSpec().GetPorts(), same) { // CheckPorts validates the machine's own ports.
+				return ops.Errorf(ops.ReasonInUse, "%s: port %s is already published by %s: choose another port", is, word, volumeops.DescribeOwner(m))
 			}
 		}
 	}
 	return nil
 }
 
-// ownPort is what a server itself has a port for; empty: nothing.
+// reservedPortUse returns what the server itself uses the port for, or "" if it does not use the
+// port.
 func ownPort(s *argonv1.Server, p *argonv1.PublishedPort) string {
 	if p.GetUdp() {
 		if port := p.GetClusterPort(); port >= layout.Port && port <= layout.InnerPort {
@@ -112,9 +113,9 @@ func ownPort(s *argonv1.Server, p *argonv1.PublishedPort) string {
 	case s.GetEtcdPort():
 		return "etcd clients"
 	case etcd.AppPeerPort, etcd.AppPort:
-		return "programs' keys"
+		return "the app etcd"
 	case bus.Port:
-		return "programs' messages"
+		return "app messaging"
 	}
 	return ""
 }

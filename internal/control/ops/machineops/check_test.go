@@ -22,29 +22,29 @@ func TestCheckMachine(t *testing.T) {
 	req := good()
 	opstest.WantError(t, checkMachine(req), 0, "")
 	if req.GetSpec().GetCpus() != 1 || req.GetSpec().GetMemoryBytes() != 512*ops.MiB || req.GetSpec().GetAcceleration() != argonv1.Acceleration_ACCELERATION_UNSPECIFIED || req.GetSpec().GetStopTimeout().GetSeconds() != 60 {
-		t.Errorf("what was left open became %v", req)
+		t.Errorf("request with defaults = %v", req)
 	}
 	for says, change := range map[string]func(*argonv1.CreateMachineRequest){
-		"machine name":      func(r *argonv1.CreateMachineRequest) { r.Name = "Web" },
-		"CPUs":              func(r *argonv1.CreateMachineRequest) { r.Spec.Cpus = 1000 },
-		"multiple of 1 MiB": func(r *argonv1.CreateMachineRequest) { r.Spec.MemoryBytes = 20*ops.MiB + 1 },
-		"of memory":         func(r *argonv1.CreateMachineRequest) { r.Spec.MemoryBytes = ops.MiB },
-		"acceleration":      func(r *argonv1.CreateMachineRequest) { r.Spec.Acceleration = 9 },
-		"stop timeout":      func(r *argonv1.CreateMachineRequest) { r.Spec.StopTimeout = durationpb.New(100000 * time.Second) },
-		"give an image":     func(r *argonv1.CreateMachineRequest) { r.Image = "" },
-		"17 disks":          func(r *argonv1.CreateMachineRequest) { r.Spec.VolumeIds = make([]string, 16) },
-		"9 networks":        func(r *argonv1.CreateMachineRequest) { r.Spec.Networks = networkops.BlankInterfaces(9) },
-		"use bios or uefi":  func(r *argonv1.CreateMachineRequest) { r.Spec.Firmware = 9 },
-		"no public SSH key": func(r *argonv1.CreateMachineRequest) { r.Spec.CloudInit = &argonv1.CloudInit{SshKeys: []string{"x"}} },
-		"given twice":       func(r *argonv1.CreateMachineRequest) { r.Image, r.Spec.VolumeIds = "", []string{"a", "a"} },
-		"go with an image": func(r *argonv1.CreateMachineRequest) {
+		"machine name":        func(r *argonv1.CreateMachineRequest) { r.Name = "Web" },
+		"CPUs":                func(r *argonv1.CreateMachineRequest) { r.Spec.Cpus = 1000 },
+		"multiple of 1 MiB":   func(r *argonv1.CreateMachineRequest) { r.Spec.MemoryBytes = 20*ops.MiB + 1 },
+		"invalid memory size": func(r *argonv1.CreateMachineRequest) { r.Spec.MemoryBytes = ops.MiB },
+		"acceleration":        func(r *argonv1.CreateMachineRequest) { r.Spec.Acceleration = 9 },
+		"stop timeout":        func(r *argonv1.CreateMachineRequest) { r.Spec.StopTimeout = durationpb.New(100000 * time.Second) },
+		"an image, a volume or an installation CD is required": func(r *argonv1.CreateMachineRequest) { r.Image = "" },
+		"too many disks: 17":     func(r *argonv1.CreateMachineRequest) { r.Spec.VolumeIds = make([]string, 16) },
+		"too many networks: 9":   func(r *argonv1.CreateMachineRequest) { r.Spec.Networks = networkops.BlankInterfaces(9) },
+		"want bios or uefi":      func(r *argonv1.CreateMachineRequest) { r.Spec.Firmware = 9 },
+		"invalid public SSH key": func(r *argonv1.CreateMachineRequest) { r.Spec.CloudInit = &argonv1.CloudInit{SshKeys: []string{"x"}} },
+		"duplicate volume":       func(r *argonv1.CreateMachineRequest) { r.Image, r.Spec.VolumeIds = "", []string{"a", "a"} },
+		"apply only to a new disk": func(r *argonv1.CreateMachineRequest) {
 			r.Image, r.Spec.VolumeIds, r.DiskBytes = "", []string{"a"}, ops.MiB
 		},
-		"disks: at most":          func(r *argonv1.CreateMachineRequest) { r.Spec.VolumeIds = make([]string, 17) },
-		"port 0":                  func(r *argonv1.CreateMachineRequest) { r.Spec.Ports = ports(0, 80) },
-		"port 65536":              func(r *argonv1.CreateMachineRequest) { r.Spec.Ports = ports(80, 65536) },
-		"published twice":         func(r *argonv1.CreateMachineRequest) { r.Spec.Ports = append(ports(80, 80), ports(80, 81)...) },
-		"published ports: at mos": func(r *argonv1.CreateMachineRequest) { r.Spec.Ports = make([]*argonv1.PublishedPort, 65) },
+		"too many disks":           func(r *argonv1.CreateMachineRequest) { r.Spec.VolumeIds = make([]string, 17) },
+		"port 0":                   func(r *argonv1.CreateMachineRequest) { r.Spec.Ports = ports(0, 80) },
+		"port 65536":               func(r *argonv1.CreateMachineRequest) { r.Spec.Ports = ports(80, 65536) },
+		"published twice":          func(r *argonv1.CreateMachineRequest) { r.Spec.Ports = append(ports(80, 80), ports(80, 81)...) },
+		"too many published ports": func(r *argonv1.CreateMachineRequest) { r.Spec.Ports = make([]*argonv1.PublishedPort, 65) },
 	} {
 		t.Run(says, func(t *testing.T) {
 			r := good()

@@ -23,7 +23,7 @@ import (
 )
 
 const (
-	// checkpointTimeout bounds how long a call waits for one to be taken.
+	// checkpointTimeout bounds how long a call waits for a checkpoint to complete.
 	checkpointTimeout = 10 * time.Minute
 
 	cpReady    = argonv1.CheckpointState_CHECKPOINT_STATE_READY
@@ -38,8 +38,8 @@ type Checkpoints struct {
 	Parts *ops.Parts
 }
 
-// CheckpointMachine records the wish and waits until the machine's server has
-// carried it out. If the caller goes away it is taken nevertheless.
+// CheckpointMachine requests a checkpoint and waits until the machine's server has taken it. The
+// checkpoint is taken even if the caller disconnects.
 func (s Machines) CheckpointMachine(ctx context.Context, req *argonv1.CheckpointMachineRequest) (*argonv1.CheckpointMachineResponse, error) {
 	name := req.GetCheckpoint()
 	if name != "" {
@@ -58,8 +58,7 @@ func (s Machines) CheckpointMachine(ctx context.Context, req *argonv1.Checkpoint
 	return &argonv1.CheckpointMachineResponse{Checkpoint: checkpointView(st, st.Checkpoints.Get(c.GetMeta().GetId()))}, nil
 }
 
-// askForCheckpoint records a checkpoint as being wanted, with the volume for its
-// memory.
+// requestCheckpoint creates a pending checkpoint and the volume for its memory.
 func (s Machines) askForCheckpoint(ctx context.Context, machine, name string, purpose argonv1.CheckpointPurpose) (*argonv1.Checkpoint, error) {
 	var c *argonv1.Checkpoint
 	err := s.Parts.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
@@ -76,9 +75,9 @@ func (s Machines) askForCheckpoint(ctx context.Context, machine, name string, pu
 		var memory *argonv1.Volume
 		ids := machines.CheckpointIDs{Checkpoint: catalog.NewID(), Memory: catalog.NewID()}
 		if c, memory, err = machines.NewCheckpoint(st, m, name, purpose, ids, s.Parts.Now()); err != nil {
-			return ops.Errorf(ops.ReasonNoCapacity, "checkpoint of %s: %w", ops.Resource{Kind: "machine", Name: machine}, err)
+			return ops.Errorf(ops.ReasonNoCapacity, "checkpoint %s: %w", ops.Resource{Kind: "machine", Name: machine}, err)
 		}
-		// Two that ask for one at once meet at the machine.
+		// Put the machine as well, so that concurrent requests conflict.
 		m = proto.CloneOf(m)
 		if purpose == argonv1.CheckpointPurpose_CHECKPOINT_PURPOSE_SUSPEND {
 			m.Run.Desired = suspended
@@ -90,28 +89,28 @@ func (s Machines) askForCheckpoint(ctx context.Context, machine, name string, pu
 	return c, err
 }
 
-// savable refuses a machine whose memory can't be saved now.
+// checkCanCheckpoint returns an error if the machine's memory cannot be saved now.
 func savable(st *catalog.State, m *argonv1.Machine) error {
 	name := m.GetMeta().GetName()
 	switch {
 	case record.ToSuspend(m):
-		return ops.Errorf(ops.ReasonSuspended, "%s is suspended, or being suspended", ops.Resource{Kind: "machine", Name: name})
+		return ops.Errorf(ops.ReasonSuspended, "%s is suspended or being suspended", ops.Resource{Kind: "machine", Name: name})
 	case m.GetAssignment().GetMigration() != nil:
-		return ops.Errorf(ops.ReasonBusy, "%s is being migrated to server %s: wait until it is there", ops.Resource{Kind: "machine", Name: name}, ops.ServerName(st, m.GetAssignment().GetMigration().GetToServerId()))
+		return ops.Errorf(ops.ReasonBusy, "%s is being migrated to server %s: wait until the migration finishes", ops.Resource{Kind: "machine", Name: name}, ops.ServerName(st, m.GetAssignment().GetMigration().GetToServerId()))
 	case !record.ToRun(m) || !record.Running(m):
-		return ops.Errorf(ops.ReasonNotRunning, "%s is %s: only the memory of one that runs can be saved", ops.Resource{Kind: "machine", Name: name}, stateWord(m))
+		return ops.Errorf(ops.ReasonNotRunning, "%s is %s: only a running machine's memory can be saved", ops.Resource{Kind: "machine", Name: name}, stateWord(m))
 	case !hardware.Moves(m.GetSpec().GetModel()):
-		return ops.Errorf(ops.ReasonUnsuitable, "%s: its memory can't be saved, as its disks are on NVMe", ops.Resource{Kind: "machine", Name: name})
+		return ops.Errorf(ops.ReasonUnsuitable, "%s: cannot save the memory of a machine with NVMe disks", ops.Resource{Kind: "machine", Name: name})
 	case !placement.Alive(st, m.GetAssignment().GetServerId()):
 		return ops.Errorf(ops.ReasonServerDown, "%s: its server %s is down", ops.Resource{Kind: "machine", Name: name}, ops.ServerName(st, m.GetAssignment().GetServerId()))
 	}
 	if c := machines.BeingSaved(st, m); c != nil {
-		return ops.Errorf(ops.ReasonBusy, "%s: checkpoint %s is being taken already: wait until it is", ops.Resource{Kind: "machine", Name: name}, c.GetMeta().GetName())
+		return ops.Errorf(ops.ReasonBusy, "%s: checkpoint %s is already in progress: wait until it finishes", ops.Resource{Kind: "machine", Name: name}, c.GetMeta().GetName())
 	}
 	for _, id := range m.GetSpec().GetVolumeIds() {
 		v := st.Volumes.Get(id)
 		if len(v.GetSnapshots()) >= volumeops.MaxSnapshots {
-			return ops.Errorf(ops.ReasonTooMany, "%s has %d snapshots, which is all it can have: remove some, or checkpoints", ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()}, volumeops.MaxSnapshots)
+			return ops.Errorf(ops.ReasonTooMany, "%s has reached the limit of %d snapshots: remove snapshots or checkpoints", ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()}, volumeops.MaxSnapshots)
 		}
 	}
 	return nil
@@ -121,8 +120,8 @@ func stateWord(m *argonv1.Machine) string {
 	return record.Word(m.GetStatus().GetState())
 }
 
-// awaitCheckpoint waits until one is taken and also is true, or says why it was
-// not taken.
+// awaitCheckpoint waits until the checkpoint is ready and also returns true. It returns an error if
+// the checkpoint fails or is removed.
 func (s Machines) awaitCheckpoint(ctx context.Context, c *argonv1.Checkpoint, also func(*catalog.State) bool) (*catalog.State, error) {
 	bounded, cancel := context.WithTimeout(ctx, checkpointTimeout)
 	defer cancel()
@@ -132,7 +131,7 @@ func (s Machines) awaitCheckpoint(ctx context.Context, c *argonv1.Checkpoint, al
 		return !record.BeingTaken(c) && (c.GetState() != cpReady || also(st))
 	})
 	if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {
-		return nil, ops.Errorf(ops.ReasonUnavailable, "%s is still being taken", ops.Resource{Kind: "checkpoint", Name: name}).
+		return nil, ops.Errorf(ops.ReasonUnavailable, "%s is still in progress", ops.Resource{Kind: "checkpoint", Name: name}).
 			Suggest(ops.Remedy(ops.ActionShow, "checkpoint", name))
 	}
 	if err != nil {
@@ -142,18 +141,18 @@ func (s Machines) awaitCheckpoint(ctx context.Context, c *argonv1.Checkpoint, al
 	case cpReady:
 		return st, nil
 	case cpFailed:
-		return nil, ops.Errorf(ops.ReasonInterrupted, "%s was not taken: %s", ops.Resource{Kind: "checkpoint", Name: name}, now.GetReason())
+		return nil, ops.Errorf(ops.ReasonInterrupted, "%s failed: %s", ops.Resource{Kind: "checkpoint", Name: name}, now.GetReason())
 	}
-	return nil, ops.Errorf(ops.ReasonBeingRemoved, "%s was removed while it was taken", ops.Resource{Kind: "checkpoint", Name: name})
+	return nil, ops.Errorf(ops.ReasonBeingRemoved, "%s was removed while in progress", ops.Resource{Kind: "checkpoint", Name: name})
 }
 
-// SuspendMachine answers once the machine rests in the store.
+// SuspendMachine suspends a machine and returns once its memory is saved in the store.
 func (s Machines) SuspendMachine(ctx context.Context, req *argonv1.SuspendMachineRequest) (*argonv1.SuspendMachineResponse, error) {
 	c, err := s.askForCheckpoint(ctx, req.GetName(), "", argonv1.CheckpointPurpose_CHECKPOINT_PURPOSE_SUSPEND)
 	if err != nil {
 		return nil, err
 	}
-	// Whoever resumes it at once is served: then it is not suspended any more.
+	// Also stop waiting if the machine has already been resumed.
 	st, err := s.awaitCheckpoint(ctx, c, func(st *catalog.State) bool {
 		m := st.Machines.Get(c.GetMachineId())
 		return m.GetAssignment().GetServerId() == "" || !record.ToSuspend(m)
@@ -163,12 +162,12 @@ func (s Machines) SuspendMachine(ctx context.Context, req *argonv1.SuspendMachin
 	}
 	m := st.Machines.Get(c.GetMachineId())
 	if m == nil {
-		return nil, ops.Errorf(ops.ReasonBeingRemoved, "%s was removed while it was suspended", ops.Resource{Kind: "machine", Name: req.GetName()})
+		return nil, ops.Errorf(ops.ReasonBeingRemoved, "%s was removed while being suspended", ops.Resource{Kind: "machine", Name: req.GetName()})
 	}
 	return &argonv1.SuspendMachineResponse{Machine: apiview.Machine(st, m)}, nil
 }
 
-// ResumeMachine answers once it is recorded what the machine is to go on from.
+// ResumeMachine resumes a machine. It returns once the checkpoint to resume from is recorded.
 func (s Machines) ResumeMachine(ctx context.Context, req *argonv1.ResumeMachineRequest) (*argonv1.ResumeMachineResponse, error) {
 	view, err := s.wantWith(ctx, req, func(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine) error {
 		server, err := targetServer(st, req.GetServer())
@@ -192,7 +191,7 @@ func (s Machines) ResumeMachine(ctx context.Context, req *argonv1.ResumeMachineR
 	return &argonv1.ResumeMachineResponse{Machine: view}, nil
 }
 
-// targetServer is the id of a server that a machine is to run on.
+// targetServer returns the ID of the named server if it can run machines, or "" if name is empty.
 func targetServer(st *catalog.State, name string) (string, error) {
 	if name == "" {
 		return "", nil
@@ -202,9 +201,9 @@ func targetServer(st *catalog.State, name string) (string, error) {
 	case !ok:
 		return "", ops.NotFound("server", name)
 	case server.GetWitness():
-		return "", ops.Errorf(ops.ReasonUnsuitable, "%s is a witness, which runs no machines", ops.Resource{Kind: "server", Name: name})
+		return "", ops.Errorf(ops.ReasonUnsuitable, "%s is a witness and cannot run machines", ops.Resource{Kind: "server", Name: name})
 	case server.GetDrain() != nil:
-		return "", ops.Errorf(ops.ReasonUnsuitable, "%s is drained, and takes no machines", ops.Resource{Kind: "server", Name: name})
+		return "", ops.Errorf(ops.ReasonUnsuitable, "%s is drained and accepts no machines", ops.Resource{Kind: "server", Name: name})
 	case !placement.Alive(st, server.GetMeta().GetId()):
 		return "", ops.Errorf(ops.ReasonServerDown, "%s is down", ops.Resource{Kind: "server", Name: name})
 	}
@@ -215,7 +214,7 @@ func resumeSuspended(m *argonv1.Machine) error {
 	name := m.GetMeta().GetName()
 	switch {
 	case !record.ToSuspend(m):
-		return ops.Errorf(ops.ReasonUnsuitable, "%s is not suspended, it is %s: to make it what it was at a checkpoint, give --from", ops.Resource{Kind: "machine", Name: name}, stateWord(m))
+		return ops.Errorf(ops.ReasonUnsuitable, "%s is not suspended (it is %s): use --from to resume from a checkpoint", ops.Resource{Kind: "machine", Name: name}, stateWord(m))
 	case m.GetRun().GetResume() == nil || m.GetAssignment().GetServerId() != "":
 		return ops.Errorf(ops.ReasonBusy, "%s is still being suspended: try again", ops.Resource{Kind: "machine", Name: name})
 	}
@@ -223,8 +222,8 @@ func resumeSuspended(m *argonv1.Machine) error {
 	return nil
 }
 
-// resumeFrom makes a machine one that goes on from a checkpoint: with what it
-// was made of then.
+// resumeFrom sets up a machine to resume from a checkpoint, with the configuration that it had at
+// that time.
 func resumeFrom(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, checkpoint string) error {
 	name := m.GetMeta().GetName()
 	c, err := usableCheckpoint(st, checkpoint)
@@ -238,12 +237,12 @@ func resumeFrom(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, checkpo
 		return ops.Errorf(ops.ReasonSuspended, "%s is suspended, so it cannot resume from a checkpoint", ops.Resource{Kind: "machine", Name: name}).
 			Suggest(ops.Remedy(ops.ActionResume, "machine", name), ops.Remedy(ops.ActionForceStop, "machine", name))
 	case record.Active(m):
-		return ops.Errorf(ops.ReasonRunning, "%s runs, or is about to: stop it first, as its memory and its disks become those of the checkpoint", ops.Resource{Kind: "machine", Name: name})
+		return ops.Errorf(ops.ReasonRunning, "%s is running or starting: stop it first, because the checkpoint replaces its memory and disks", ops.Resource{Kind: "machine", Name: name})
 	}
 	for _, id := range record.AsStarted(c.GetMachine()).GetSpec().GetVolumeIds() {
 		v := st.Volumes.Get(id)
 		if owner := volumeops.MachineUsing(st, v); owner != nil && owner.GetMeta().GetId() != m.GetMeta().GetId() {
-			return ops.Errorf(ops.ReasonInUse, "%s: its disk %s belongs to machine %s now", ops.Resource{Kind: "checkpoint", Name: checkpoint}, v.GetMeta().GetName(), owner.GetMeta().GetName())
+			return ops.Errorf(ops.ReasonInUse, "%s: its disk %s now belongs to machine %s", ops.Resource{Kind: "checkpoint", Name: checkpoint}, v.GetMeta().GetName(), owner.GetMeta().GetName())
 		}
 		if err := volumeops.CheckIdle(st, v, "resuming from checkpoint "+checkpoint); err != nil {
 			return err
@@ -254,12 +253,13 @@ func resumeFrom(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, checkpo
 	}
 	asThen(m, c)
 	m.Run.Resume = &argonv1.Resume{CheckpointId: c.GetMeta().GetId()}
-	// So that it can't be removed in between.
+	// Put the checkpoint so that a concurrent removal conflicts.
 	txn.Put(proto.CloneOf(c))
 	return nil
 }
 
-// asThen gives a machine the parts that a checkpoint's memory knows.
+// restoreCheckpointSpec gives a machine the configuration that the checkpoint's memory image
+// expects.
 func asThen(m *argonv1.Machine, c *argonv1.Checkpoint) {
 	was := record.AsStarted(c.GetMachine())
 	m.Spec.Cpus, m.Spec.MemoryBytes, m.Spec.VolumeIds = was.GetSpec().GetCpus(), was.GetSpec().GetMemoryBytes(), was.GetSpec().GetVolumeIds()
@@ -275,15 +275,15 @@ func usableCheckpoint(st *catalog.State, name string) (*argonv1.Checkpoint, erro
 	case !ok:
 		return nil, ops.NotFound("checkpoint", name)
 	case record.ForSuspend(c):
-		return nil, ops.Errorf(ops.ReasonUnsuitable, "%s is the memory of a suspended machine: resume that", ops.Resource{Kind: "checkpoint", Name: name})
+		return nil, ops.Errorf(ops.ReasonUnsuitable, "%s holds the memory of a suspended machine: resume the machine instead", ops.Resource{Kind: "checkpoint", Name: name})
 	}
 	if why := machines.Unusable(st, c); why != "" {
-		return nil, ops.Errorf(ops.ReasonUnsuitable, "%s can't be used: %s", ops.Resource{Kind: "checkpoint", Name: name}, why)
+		return nil, ops.Errorf(ops.ReasonUnsuitable, "%s is unusable: %s", ops.Resource{Kind: "checkpoint", Name: name}, why)
 	}
 	return c, nil
 }
 
-// resumable refuses a machine that no server could let go on now.
+// checkCanResume returns an error if no server can currently resume the machine.
 func resumable(st *catalog.State, m *argonv1.Machine) error {
 	if _, err := machines.Place(placement.NewLedger(st), m); err != nil {
 		return ops.Errorf(ops.ReasonNoCapacity, "%s: %w", ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}, err)
@@ -291,7 +291,8 @@ func resumable(st *catalog.State, m *argonv1.Machine) error {
 	return nil
 }
 
-// CloneMachine answers once the other machine is recorded, with its disks.
+// CloneMachine clones a machine from a checkpoint. It returns once the clone and its disks are
+// recorded.
 func (s Machines) CloneMachine(ctx context.Context, req *argonv1.CloneMachineRequest) (*argonv1.CloneMachineResponse, error) {
 	if err := ops.CheckName("machine", req.GetClone()); err != nil {
 		return nil, err
@@ -310,17 +311,17 @@ func (s Machines) CloneMachine(ctx context.Context, req *argonv1.CloneMachineReq
 	return &argonv1.CloneMachineResponse{Machine: apiview.Machine(st, clone), Notes: cloneNotes(req, clone)}, nil
 }
 
-// cloneNotes say what a machine that goes on from another's memory shares with
-// it.
+// cloneNotes returns warnings about the state that a clone resumed from a checkpoint shares with
+// its source.
 func cloneNotes(req *argonv1.CloneMachineRequest, clone *argonv1.Machine) []string {
-	random := "its kernel is told that it is a copy (vmgenid) and takes new random numbers, if it knows that; programs in it may go on with those of the other: make no keys in it before it has booted"
+	random := "the clone's kernel reseeds its random number generator if it supports vmgenid, but running programs may share random state with the source: do not generate keys until the clone has rebooted"
 	if clone.GetRun().GetGenerationId() == "" {
-		random = "its random numbers continue those of the other: make no keys in it before it has booted"
+		random = "the clone shares its random number generator state with the source: do not generate keys until the clone has rebooted"
 	}
 	return []string{
-		fmt.Sprintf("until it boots, %s knows itself by the hostname, machine id, SSH host keys and hardware addresses of %s", req.GetClone(), req.GetName()),
+		fmt.Sprintf("until it reboots, %s has the hostname, machine ID, SSH host keys and MAC addresses of %s", req.GetClone(), req.GetName()),
 		random,
-		"no ports are published for it",
+		"no ports are published for the clone",
 	}
 }
 
@@ -338,7 +339,7 @@ func planClone(p *ops.Parts, st *catalog.State, txn *catalog.Txn, req *argonv1.C
 		return nil, err
 	}
 	if c.GetMachineId() != source.GetMeta().GetId() {
-		return nil, ops.Errorf(ops.ReasonUnsuitable, "%s is not of machine %s", ops.Resource{Kind: "checkpoint", Name: req.GetCheckpoint()}, req.GetName())
+		return nil, ops.Errorf(ops.ReasonUnsuitable, "%s does not belong to machine %s", ops.Resource{Kind: "checkpoint", Name: req.GetCheckpoint()}, req.GetName())
 	}
 	server, err := targetServer(st, req.GetServer())
 	if err != nil {
@@ -381,7 +382,8 @@ func planClone(p *ops.Parts, st *catalog.State, txn *catalog.Txn, req *argonv1.C
 	return m, resumable(st, m)
 }
 
-// ListCheckpoints shows those of machines; what is suspended shows in its state.
+// ListCheckpoints lists the checkpoints of machines. A suspended machine is reported in the
+// machine's state.
 func (s Checkpoints) ListCheckpoints(ctx context.Context, req *argonv1.ListCheckpointsRequest) (*argonv1.ListCheckpointsResponse, error) {
 	st, err := s.Parts.CurrentState(ctx)
 	if err != nil {
@@ -400,7 +402,7 @@ func (s Checkpoints) ListCheckpoints(ctx context.Context, req *argonv1.ListCheck
 	return &argonv1.ListCheckpointsResponse{Checkpoints: ops.MapViews(st, list, checkpointView), NextPageToken: next}, nil
 }
 
-// GetCheckpoint implements the call.
+// GetCheckpoint returns the named checkpoint.
 func (s Checkpoints) GetCheckpoint(ctx context.Context, req *argonv1.GetCheckpointRequest) (*argonv1.GetCheckpointResponse, error) {
 	st, err := s.Parts.CurrentState(ctx)
 	if err != nil {
@@ -413,8 +415,8 @@ func (s Checkpoints) GetCheckpoint(ctx context.Context, req *argonv1.GetCheckpoi
 	return &argonv1.GetCheckpointResponse{Checkpoint: checkpointView(st, c)}, nil
 }
 
-// RemoveCheckpoint answers once nothing can be resumed from it any more; its
-// space comes back after that.
+// RemoveCheckpoint removes a checkpoint. It returns once no machine can resume from it; the space
+// is reclaimed later.
 func (s Checkpoints) RemoveCheckpoint(ctx context.Context, req *argonv1.RemoveCheckpointRequest) (*argonv1.RemoveCheckpointResponse, error) {
 	name := req.GetName()
 	err := s.Parts.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
@@ -426,7 +428,7 @@ func (s Checkpoints) RemoveCheckpoint(ctx context.Context, req *argonv1.RemoveCh
 			return err
 		}
 		for m := range st.MachinesToResume(c.GetMeta().GetId()) {
-			return ops.Errorf(ops.ReasonInUse, "%s: machine %s goes on from it: it can be removed once that runs", ops.Resource{Kind: "checkpoint", Name: name}, m.GetMeta().GetName())
+			return ops.Errorf(ops.ReasonInUse, "%s is needed to resume machine %s: remove it once the machine is running", ops.Resource{Kind: "checkpoint", Name: name}, m.GetMeta().GetName())
 		}
 		switch {
 		case record.BeingTaken(c) && record.ForSuspend(c):

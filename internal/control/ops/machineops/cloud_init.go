@@ -16,8 +16,8 @@ import (
 	"github.com/argon-cluster/argon/internal/image/seed"
 )
 
-// SetCloudInit answers once it is recorded; the machine gets it when it starts
-// next, and cloud-init takes it for that of a new machine.
+// SetCloudInit records a machine's cloud-init configuration. It takes effect at the next start,
+// when cloud-init treats the machine as a new instance.
 func (s Machines) SetCloudInit(ctx context.Context, req *argonv1.SetCloudInitRequest) (*argonv1.SetCloudInitResponse, error) {
 	name := req.GetName()
 	if err := checkFirstBoot(name, req.GetCloudInit()); err != nil {
@@ -25,7 +25,7 @@ func (s Machines) SetCloudInit(ctx context.Context, req *argonv1.SetCloudInitReq
 	}
 	view, err := s.want(ctx, req, func(_ *catalog.State, m *argonv1.Machine) (err error) {
 		if m.GetSpec().GetContainer() != nil {
-			return ops.Errorf(ops.ReasonUnsuitable, "%s runs a program, and no cloud-init", ops.Resource{Kind: "machine", Name: name})
+			return ops.Errorf(ops.ReasonUnsuitable, "%s is a container and does not support cloud-init", ops.Resource{Kind: "machine", Name: name})
 		}
 		m.Spec.CloudInit, err = nextFirstBoot(m.GetSpec().GetCloudInit(), req.GetCloudInit())
 		return err
@@ -36,14 +36,14 @@ func (s Machines) SetCloudInit(ctx context.Context, req *argonv1.SetCloudInitReq
 	return &argonv1.SetCloudInitResponse{Machine: view}, nil
 }
 
-// nextFirstBoot is a machine's first boot after a change. The same as before is
-// no change: cloud-init need not begin anew.
+// nextCloudInit returns a machine's cloud-init configuration after an update. An unchanged
+// configuration keeps its revision, so that cloud-init does not run again.
 func nextFirstBoot(old, next *argonv1.CloudInit) (*argonv1.CloudInit, error) {
 	if next == nil {
 		return nil, nil
 	}
 	next = proto.CloneOf(next)
-	// What the catalog keeps apart is for the catalog to say.
+	// The catalog, not the caller, decides which content is stored separately.
 	next.Revision, next.ContentId = old.GetRevision(), ""
 	was, err := catalog.Apart(old)
 	if err != nil {
@@ -58,7 +58,7 @@ func nextFirstBoot(old, next *argonv1.CloudInit) (*argonv1.CloudInit, error) {
 	}
 	next.Revision++
 	if is.GetContentId() != "" {
-		next.ContentId = old.GetContentId() // which it takes the place of
+		next.ContentId = old.GetContentId() // the content that is being replaced
 	}
 	return next, nil
 }
@@ -70,8 +70,8 @@ func checkFirstBoot(machine string, b *argonv1.CloudInit) error {
 	return nil
 }
 
-// takeHints gives a new machine what the image's own machine had, as far as the
-// caller says nothing and it can be had here, and the network that is usual.
+// applyImageDefaults fills in the fields that the request leaves unset from the image's hints,
+// within the supported limits, and adds the default network.
 func takeHints(ctx context.Context, p *ops.Parts, req *argonv1.CreateMachineRequest) error {
 	st, err := p.CurrentState(ctx)
 	if err != nil {
@@ -87,9 +87,9 @@ func takeHints(ctx context.Context, p *ops.Parts, req *argonv1.CreateMachineRequ
 	}
 	switch s := req.GetSpec(); {
 	case s.GetMemoryBytes() > 0 && s.GetMemoryBytes() < bootdisk.LeastMemory:
-		return ops.Invalidf("machine %s: %s of memory: its program has a kernel of its own, and both need %s", req.GetName(), humanize.IBytes(s.GetMemoryBytes()), humanize.IBytes(bootdisk.LeastMemory))
+		return ops.Invalidf("machine %s: %s of memory is too little: the app and its kernel need at least %s", req.GetName(), humanize.IBytes(s.GetMemoryBytes()), humanize.IBytes(bootdisk.LeastMemory))
 	case s.GetFirmware() == argonv1.Firmware_FIRMWARE_UEFI:
-		return ops.Invalidf("machine %s: image %s boots with a BIOS only", req.GetName(), req.GetImage())
+		return ops.Invalidf("machine %s: image %s boots only with BIOS firmware", req.GetName(), req.GetImage())
 	}
 	return nil
 }

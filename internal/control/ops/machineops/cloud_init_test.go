@@ -7,7 +7,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
-// What an image says of its machine is a default, and nothing more.
+// An image's hardware hints only supply defaults.
 func TestHints(t *testing.T) {
 	for name, c := range map[string]struct {
 		hints *argonv1.MachineHints
@@ -15,16 +15,16 @@ func TestHints(t *testing.T) {
 		cpus  uint32
 		mib   uint64
 	}{
-		"none":          {nil, &argonv1.CreateMachineRequest{}, 0, 0},
-		"some":          {&argonv1.MachineHints{Cpus: 3, MemoryBytes: 1536 * ops.MiB}, &argonv1.CreateMachineRequest{}, 3, 1536},
-		"others wanted": {&argonv1.MachineHints{Cpus: 3, MemoryBytes: 1536 * ops.MiB}, &argonv1.CreateMachineRequest{Spec: &argonv1.MachineSpec{Cpus: 1, MemoryBytes: ops.MiB}}, 1, 1},
-		"odd":           {&argonv1.MachineHints{Cpus: 100000, MemoryBytes: 100*ops.MiB + 5}, &argonv1.CreateMachineRequest{}, MaxCPUs, 100},
-		"impossible":    {&argonv1.MachineHints{MemoryBytes: 1 << 60}, &argonv1.CreateMachineRequest{}, 0, 0},
+		"none":                      {nil, &argonv1.CreateMachineRequest{}, 0, 0},
+		"some":                      {&argonv1.MachineHints{Cpus: 3, MemoryBytes: 1536 * ops.MiB}, &argonv1.CreateMachineRequest{}, 3, 1536},
+		"overridden by the request": {&argonv1.MachineHints{Cpus: 3, MemoryBytes: 1536 * ops.MiB}, &argonv1.CreateMachineRequest{Spec: &argonv1.MachineSpec{Cpus: 1, MemoryBytes: ops.MiB}}, 1, 1},
+		"odd":                       {&argonv1.MachineHints{Cpus: 100000, MemoryBytes: 100*ops.MiB + 5}, &argonv1.CreateMachineRequest{}, MaxCPUs, 100},
+		"impossible":                {&argonv1.MachineHints{MemoryBytes: 1 << 60}, &argonv1.CreateMachineRequest{}, 0, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			applyHints(c.req, c.hints)
 			if c.req.GetSpec().GetCpus() != c.cpus || c.req.GetSpec().GetMemoryBytes() != c.mib*ops.MiB {
-				t.Errorf("got %d processors, %d bytes", c.req.GetSpec().GetCpus(), c.req.GetSpec().GetMemoryBytes())
+				t.Errorf("got %d vCPUs, %d bytes", c.req.GetSpec().GetCpus(), c.req.GetSpec().GetMemoryBytes())
 			}
 		})
 	}

@@ -12,17 +12,17 @@ import (
 	"github.com/argon-cluster/argon/internal/control/placement"
 )
 
-// consolePiece is how much is read from a console at once, in bytes.
+// consoleBufferSize is the size of a console read, in bytes.
 const consolePiece = 16 << 10
 
 type consoleStream = ops.Stream[argonv1.ConsoleRequest, argonv1.ConsoleResponse]
 
-// Console carries bytes between the caller and a guest's serial console. It
-// ends when the guest does, or when the caller goes away.
+// Console connects the caller to a guest's serial console. It returns when the guest exits or the
+// caller disconnects.
 func (s Machines) Console(ctx context.Context, stream consoleStream) error {
 	first, err := stream.Receive()
 	if errors.Is(err, io.EOF) {
-		return ops.Invalidf("name the machine in the first message")
+		return ops.Invalidf("the first message must name the machine")
 	}
 	if err != nil {
 		return err
@@ -46,15 +46,15 @@ func (s Machines) Console(ctx context.Context, stream consoleStream) error {
 	})
 }
 
-// findGuest finds the server of a machine that runs. A call that another server
-// handed on is served here or not at all.
+// findGuest looks up a running machine and reports whether the call should be served on this
+// server. A forwarded call is never forwarded again.
 func findGuest(ctx context.Context, p *ops.Parts, name string) (m *argonv1.Machine, here bool, err error) {
 	st, err := p.CurrentState(ctx)
 	if err != nil {
 		return nil, false, err
 	}
 	m, ok := ops.ByName(&st.Machines, name)
-	if !ok && st.Of != "" { // it may run elsewhere
+	if !ok && st.Of != "" { // The view is partial, and the machine may run on another server.
 		m, err = p.Store.Machines.ByName(ctx, name)
 		if err != nil && !errors.Is(err, catalog.ErrNotFound) {
 			return nil, false, ops.QuorumError(ctx, err)
@@ -79,7 +79,7 @@ func findGuest(ctx context.Context, p *ops.Parts, name string) (m *argonv1.Machi
 	return m, false, nil
 }
 
-// behind is a console whose history begins behind what was shown already.
+// skipShownHistory wraps a console to omit the history that the caller has already seen.
 func behind(console io.ReadWriteCloser, shown []byte) io.ReadWriteCloser {
 	if len(shown) == 0 {
 		return console
@@ -87,13 +87,14 @@ func behind(console io.ReadWriteCloser, shown []byte) io.ReadWriteCloser {
 	return &resumed{ReadWriteCloser: console, shown: shown}
 }
 
-// resumed leaves out of the first read, which has the history, what was shown.
+// resumedConsole drops output that was already shown from the first read, which contains the
+// history.
 type resumed struct {
 	io.ReadWriteCloser
 	shown, rest []byte
 }
 
-// historySize is what a console tells of the past at most, in bytes.
+// historySize is the maximum size of a console's history, in bytes.
 const historySize = 64 << 10
 
 func (r *resumed) Read(p []byte) (int, error) {
@@ -117,14 +118,13 @@ func (r *resumed) Read(p []byte) (int, error) {
 	return r.ReadWriteCloser.Read(p)
 }
 
-// Pipe copies between a caller and something of a guest's, and ends when either
-// side does. The goroutine that reads from the caller ends with the handler's
-// stream.
+// Pipe copies data between a caller and a guest's console or display until either side ends. The
+// goroutine that reads from the caller exits when the handler's stream is closed.
 func Pipe(ctx context.Context, guest io.ReadWriteCloser, first []byte, receive func() ([]byte, error), send func([]byte) error) error {
 	stop := context.AfterFunc(ctx, func() { _ = guest.Close() })
 	defer stop()
 	go func() {
-		// The stream ends when the handler returns, and with it this.
+		// This goroutine exits when the handler returns and closes the stream.
 		data := first
 		for {
 			if len(data) > 0 {
@@ -134,7 +134,7 @@ func Pipe(ctx context.Context, guest io.ReadWriteCloser, first []byte, receive f
 			}
 			var err error
 			if data, err = receive(); err != nil {
-				return // the caller sends no more, and may go on reading
+				return // the caller has finished sending, but may still read
 			}
 		}
 	}()
@@ -147,17 +147,17 @@ func Pipe(ctx context.Context, guest io.ReadWriteCloser, first []byte, receive f
 				return err
 			}
 		}
-		var refused *ops.Error // by the machine's server
+		var refused *ops.Error // returned by the machine's server
 		if errors.As(err, &refused) && ctx.Err() == nil {
 			return err
 		}
 		if err != nil {
-			return nil // the guest ended, or the caller went away
+			return nil // the guest exited or the caller disconnected
 		}
 	}
 }
 
-// forwardConsole has the server that runs the machine answer.
+// forwardConsole proxies the stream to the server that runs the machine.
 func forwardConsole(ctx context.Context, p *ops.Parts, stream consoleStream, first *argonv1.ConsoleRequest, serverID string) error {
 	machines, err := p.Peers.Machines(serverID)
 	if err != nil {

@@ -10,7 +10,8 @@ import (
 	"github.com/argon-cluster/argon/internal/control/placement"
 )
 
-// ReadConsoleLog implements the service: it is kept where the machine ran last.
+// ReadConsoleLog returns a stopped machine's console log, which is stored on the server where it
+// last ran.
 func (s Machines) ReadConsoleLog(ctx context.Context, req *argonv1.ReadConsoleLogRequest) (*argonv1.ReadConsoleLogResponse, error) {
 	st, err := s.Parts.CurrentState(ctx)
 	if err != nil {
@@ -40,7 +41,7 @@ func (s Machines) ReadConsoleLog(ctx context.Context, req *argonv1.ReadConsoleLo
 	case at == "" || ops.IsForwarded(ctx) || st.Servers.Get(at) == nil:
 		return nil, nothing
 	case !placement.Alive(st, at):
-		return nil, ops.Errorf(ops.ReasonUnavailable, "%s does not run, and server %s, where it ran last, is down", ops.Resource{Kind: "machine", Name: name}, ops.ServerName(st, at))
+		return nil, ops.Errorf(ops.ReasonUnavailable, "%s is not running, and server %s, where it last ran, is down", ops.Resource{Kind: "machine", Name: name}, ops.ServerName(st, at))
 	}
 	there, err := s.Parts.Peers.Machines(m.GetAssignment().GetLastServerId())
 	if err != nil {

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// pieces reads one piece at a time.
+// chunkReader returns at most one chunk per Read.
 type pieces struct {
 	io.Writer
 	list []string
@@ -25,20 +25,20 @@ func (p *pieces) Read(b []byte) (int, error) {
 
 func (p *pieces) Close() error { return nil }
 
-// Whoever was connected before gets what is new, and what is new only.
+// A client that reconnects receives exactly the output that it has not seen.
 func TestBehind(t *testing.T) {
 	for name, c := range map[string]struct {
 		shown string
 		list  []string
 		want  string
 	}{
-		"first time":           {"", []string{"abc", "def"}, "abcdef"},
-		"nothing new":          {"abc", []string{"abc", "def"}, "def"},
-		"something new":        {"ab", []string{"xabc", "def"}, "cdef"},
-		"twice the same":       {"a\n", []string{"a\na\nb", "c"}, "bc"},
-		"too long ago":         {"zz", []string{"abc", "def"}, "abcdef"},
-		"the guest is another": {"login:", []string{"boot"}, "boot"},
-		"gone meanwhile":       {"x", nil, ""},
+		"first connection":               {"", []string{"abc", "def"}, "abcdef"},
+		"no new output":                  {"abc", []string{"abc", "def"}, "def"},
+		"new output":                     {"ab", []string{"xabc", "def"}, "cdef"},
+		"repeated output":                {"a\n", []string{"a\na\nb", "c"}, "bc"},
+		"seen output no longer buffered": {"zz", []string{"abc", "def"}, "abcdef"},
+		"guest restarted":                {"login:", []string{"boot"}, "boot"},
+		"console closed":                 {"x", nil, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			got, err := io.ReadAll(behind(&pieces{list: c.list}, []byte(c.shown)))

@@ -18,11 +18,11 @@ import (
 	"github.com/argon-cluster/argon/internal/volume"
 )
 
-// CheckMounts refuses volumes that no program could have mounted, and cleans their paths.
+// CheckMounts validates an app's volume mounts and cleans their paths.
 func CheckMounts(is ops.Resource, volumes []*argonv1.AppVolume) error {
 	seen := map[string]bool{}
 	if len(volumes) > ops.MaxDisks {
-		return ops.Invalidf("%s: %d volumes: at most %d", is, len(volumes), ops.MaxDisks)
+		return ops.Invalidf("%s: too many volumes: %d (limit %d)", is, len(volumes), ops.MaxDisks)
 	}
 	for _, v := range volumes {
 		if err := ops.CheckName("volume", apps.VolumeName(v, 1)); err != nil {
@@ -30,19 +30,19 @@ func CheckMounts(is ops.Resource, volumes []*argonv1.AppVolume) error {
 		}
 		switch at := path.Clean(v.GetPath()); {
 		case !path.IsAbs(at) || at == "/":
-			return ops.Invalidf("%s: volume %s at %q: give the path of a directory in it, such as /data", is, v.GetName(), v.GetPath())
+			return ops.Invalidf("%s: volume %s: invalid mount path %q (want an absolute directory path such as /data)", is, v.GetName(), v.GetPath())
 		case strings.Contains(at, ":"):
 			return ops.Invalidf("%s: volume %s: mount path %q contains a colon: remove options such as :ro and :rw, and set readOnly for a read-only mount", is, v.GetName(), v.GetPath())
 		case seen[v.GetName()]:
-			return ops.Invalidf("%s: volume %s is given twice", is, v.GetName())
+			return ops.Invalidf("%s: duplicate volume %s", is, v.GetName())
 		case seen[at]:
-			return ops.Invalidf("%s: volume %s: mount path %s is given twice: choose another path, or unmount the other volume with --remove-volume %[3]s", is, v.GetName(), at)
+			return ops.Invalidf("%s: volume %s: duplicate mount path %s: choose another path, or unmount the other volume with --remove-volume %[3]s", is, v.GetName(), at)
 		case v.GetSizeBytes()%ops.MiB != 0 || v.GetSizeBytes() > volume.MaxSize:
-			return ops.Invalidf("%s: volume %s: a size of %d bytes: give whole MiB, at most %s", is, v.GetName(), v.GetSizeBytes(), humanize.IBytes(volume.MaxSize))
+			return ops.Invalidf("%s: volume %s: invalid size of %d bytes (want whole MiB, at most %s)", is, v.GetName(), v.GetSizeBytes(), humanize.IBytes(volume.MaxSize))
 		case v.GetReplicas() > ops.MaxReplicas || v.GetLocal() && v.GetReplicas() > 1:
-			return ops.Invalidf("%s: volume %s: %d replicas: give 1, 2 or 3; a local one has none", is, v.GetName(), v.GetReplicas())
+			return ops.Invalidf("%s: volume %s: invalid replica count %d (want 1-3; a local volume is not replicated)", is, v.GetName(), v.GetReplicas())
 		case !slices.Contains([]string{"", "ext4", "xfs"}, v.GetFileSystem()):
-			return ops.Invalidf("%s: volume %s: file system %q: ext4 and xfs are there", is, v.GetName(), v.GetFileSystem())
+			return ops.Invalidf("%s: volume %s: unsupported file system %q (want ext4 or xfs)", is, v.GetName(), v.GetFileSystem())
 		default:
 			seen[at], seen[v.GetName()], v.Path = true, true, at
 		}
@@ -50,26 +50,26 @@ func CheckMounts(is ops.Resource, volumes []*argonv1.AppVolume) error {
 	return nil
 }
 
-// CheckEnvironment refuses an environment and a directory that no program could have.
+// CheckEnvironment validates a container's environment variables and working directory.
 func CheckEnvironment(is ops.Resource, c *argonv1.Container) error {
 	for _, e := range c.GetEnvironment() {
 		if name, _, ok := strings.Cut(e, "="); !ok || name == "" || strings.Contains(e, "\x00") {
-			return ops.Invalidf("%s: environment %.30q: write it NAME=VALUE", is, e)
+			return ops.Invalidf("%s: invalid environment variable %.30q (want NAME=VALUE)", is, e)
 		}
 	}
 	if c.GetWorkDir() != "" && !path.IsAbs(c.GetWorkDir()) {
-		return ops.Invalidf("%s: working directory %q: give a path from / on", is, c.GetWorkDir())
+		return ops.Invalidf("%s: working directory %q is not an absolute path", is, c.GetWorkDir())
 	}
 	return nil
 }
 
-// maxSecretUses is more than a program needs.
+// maxSecretUses limits the number of secret references in a container.
 const maxSecretUses = 100
 
 var variableName = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_]*$`)
 
-// CheckSecrets completes which secrets a program finds where, with the versions that are the last
-// now, and refuses what is not there or not possible.
+// CheckSecrets validates a container's secret references, fills in default paths, and sets each
+// reference to the secret's latest version.
 func CheckSecrets(st *catalog.State, is ops.Resource, c *argonv1.Container, volumes []*argonv1.AppVolume) error {
 	seen := map[string]bool{}
 	for _, e := range c.GetEnvironment() {
@@ -80,7 +80,7 @@ func CheckSecrets(st *catalog.State, is ops.Resource, c *argonv1.Container, volu
 		seen[path.Clean(v.GetPath())] = true
 	}
 	if len(c.GetSecrets()) > maxSecretUses {
-		return ops.Invalidf("%s: it uses %d secrets: at most %d", is, len(c.GetSecrets()), maxSecretUses)
+		return ops.Invalidf("%s: too many secrets: %d (limit %d)", is, len(c.GetSecrets()), maxSecretUses)
 	}
 	for _, use := range c.GetSecrets() {
 		s, ok := ops.ByName(&st.Secrets, use.GetName())
@@ -95,23 +95,23 @@ func CheckSecrets(st *catalog.State, is ops.Resource, c *argonv1.Container, volu
 		where := cmp.Or(use.GetVariable(), use.GetPath())
 		switch {
 		case use.GetVariable() != "" && use.GetPath() != "":
-			return ops.Invalidf("%s: secret %s is in a variable or in a file: give one", is, use.GetName())
+			return ops.Invalidf("%s: secret %s: variable and path are mutually exclusive", is, use.GetName())
 		case use.GetVariable() != "" && !variableName.MatchString(use.GetVariable()):
-			return ops.Invalidf("%s: secret %s: %.30q is no name of a variable", is, use.GetName(), use.GetVariable())
+			return ops.Invalidf("%s: secret %s: invalid variable name %.30q", is, use.GetName(), use.GetVariable())
 		case use.GetPath() != "" && (!path.IsAbs(use.GetPath()) || use.GetPath() == "/"):
-			return ops.Invalidf("%s: secret %s: %.30q is no path of a file from / on", is, use.GetName(), use.GetPath())
+			return ops.Invalidf("%s: secret %s: %.30q is not an absolute file path", is, use.GetName(), use.GetPath())
 		case strings.Contains(use.GetPath(), ":"):
 			return ops.Invalidf("%s: secret %s: path %.60q contains a colon: remove options such as :ro; secret files are always read-only", is, use.GetName(), use.GetPath())
 		case seen[where]:
-			return ops.Invalidf("%s: %s is given twice, as secret %s, too", is, where, use.GetName())
+			return ops.Invalidf("%s: %s is already in use and cannot also hold secret %s", is, where, use.GetName())
 		}
 		seen[where] = true
 	}
 	return nil
 }
 
-// GuardSecrets has a change come to nothing if a secret that is used is removed or set at the same
-// time.
+// GuardSecrets makes the transaction conflict if a secret that the spec uses is removed or updated
+// concurrently.
 func GuardSecrets(st *catalog.State, s *argonv1.MachineSpec, txn *catalog.Txn) {
 	held := map[string]bool{}
 	for _, use := range s.GetContainer().GetSecrets() {

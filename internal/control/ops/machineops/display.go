@@ -11,11 +11,11 @@ import (
 
 type displayStream = ops.Stream[argonv1.DisplayRequest, argonv1.DisplayResponse]
 
-// Display carries bytes between the caller's viewer and a guest's screen.
+// Display connects the caller's viewer to a guest's display.
 func (s Machines) Display(ctx context.Context, stream displayStream) error {
 	first, err := stream.Receive()
 	if errors.Is(err, io.EOF) {
-		return ops.Invalidf("name the machine in the first message")
+		return ops.Invalidf("the first message must name the machine")
 	}
 	if err != nil {
 		return err
@@ -32,7 +32,7 @@ func (s Machines) Display(ctx context.Context, stream displayStream) error {
 	})
 }
 
-// OpenDisplay opens a machine's screen, wherever it runs.
+// OpenDisplay opens a machine's display on whichever server runs it.
 func OpenDisplay(ctx context.Context, p *ops.Parts, name string) (io.ReadWriteCloser, error) {
 	m, here, err := findGuest(ctx, p, name)
 	if err != nil {
@@ -58,7 +58,7 @@ func OpenDisplay(ctx context.Context, p *ops.Parts, name string) (io.ReadWriteCl
 	return &remoteDisplay{stream: there, cancel: cancel}, nil
 }
 
-// remoteDisplay is the screen of a guest on another server.
+// remoteDisplay is the display of a guest on another server.
 type remoteDisplay struct {
 	stream ops.PeerStream[argonv1.DisplayRequest, argonv1.DisplayResponse]
 	cancel context.CancelFunc
@@ -93,10 +93,10 @@ func (r *remoteDisplay) Close() error {
 	return nil
 }
 
-// screenPiece is how much of a screenshot one message carries.
+// screenshotChunkSize is the maximum number of screenshot bytes in one message.
 const screenPiece = 256 << 10
 
-// Screenshot sends a PNG of what a guest's screen shows.
+// Screenshot streams a PNG of a guest's display.
 func (s Machines) Screenshot(ctx context.Context, req *argonv1.ScreenshotRequest, stream ops.Sender[argonv1.ScreenshotResponse]) error {
 	m, here, err := findGuest(ctx, s.Parts, req.GetName())
 	if err != nil {

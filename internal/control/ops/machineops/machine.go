@@ -26,14 +26,14 @@ type Machines struct {
 	Freezer *volumeops.Freezer
 }
 
-// CreateMachine answers once the machine is recorded, with its disk: from then
-// on the cluster makes it run, whatever happens to who asked.
+// CreateMachine returns once the machine and its disk are recorded in the catalog. The cluster then
+// starts the machine even if the caller disconnects.
 func (s Machines) CreateMachine(ctx context.Context, req *argonv1.CreateMachineRequest) (*argonv1.CreateMachineResponse, error) {
 	return s.createMachine(ctx, req, false)
 }
 
-// createMachine is CreateMachine; owns says that the volumes were made with the
-// machine, and go with it.
+// createMachine implements CreateMachine. If owns is true, the existing volumes were created for
+// the machine and are removed with it.
 func (s Machines) createMachine(ctx context.Context, m *argonv1.CreateMachineRequest, owns bool) (*argonv1.CreateMachineResponse, error) {
 	if err := takeHints(ctx, s.Parts, m); err != nil {
 		return nil, err
@@ -63,14 +63,14 @@ func (s Machines) createMachine(ctx context.Context, m *argonv1.CreateMachineReq
 	return res, nil
 }
 
-// planMachine puts a new machine into a transaction, and the disk it is to get;
-// disk is nil when it uses volumes that exist. See createMachine for owns.
+// planMachine adds a new machine and its boot disk to txn. disk is nil if the machine uses only
+// existing volumes. See createMachine for owns.
 func planMachine(p *ops.Parts, st *catalog.State, txn *catalog.Txn, req *argonv1.CreateMachineRequest, owns bool) (m *argonv1.Machine, disk *argonv1.Volume, err error) {
 	name := req.GetName()
 	if _, ok := ops.ByName(&st.Machines, name); ok {
 		return nil, nil, ops.AlreadyExists("machine", name)
 	}
-	if _, ok := ops.ByName(&st.Apps, name); ok { // networks know both by their names
+	if _, ok := ops.ByName(&st.Apps, name); ok { // machines and apps share one namespace on networks
 		return nil, nil, ops.AlreadyExists("app", name)
 	}
 	if err := CheckPortsFree(st, name, req.GetSpec().GetPorts()); err != nil {
@@ -110,7 +110,7 @@ func planMachine(p *ops.Parts, st *catalog.State, txn *catalog.Txn, req *argonv1
 	if err := planOwnApp(p, st, txn, m, req); err != nil {
 		return nil, nil, err
 	}
-	if req.GetImage() != "" || len(m.GetSpec().GetVolumeIds()) == 0 { // an empty one, for a CD to install onto
+	if req.GetImage() != "" || len(m.GetSpec().GetVolumeIds()) == 0 { // without an image, an empty disk to install onto from a CD
 		if disk, err = volumeops.PlanCreate(p, st, txn, volumeops.CreateOptions{Name: name, Size: req.GetDiskBytes(), Replicas: req.GetReplicas(), Image: req.GetImage(), Storage: req.GetStorage(), Machine: m.GetMeta().GetId()}); err != nil {
 			return nil, nil, err
 		}
@@ -131,26 +131,27 @@ func planMachine(p *ops.Parts, st *catalog.State, txn *catalog.Txn, req *argonv1
 		}
 	}
 	if len(req.GetSpec().GetPorts()) > 0 {
-		// Ports are unique among all machines: two calls that publish some
-		// meet at one record, that of the oldest server.
+		// Published ports are unique across machines. Writing the oldest server's record makes
+		// concurrent transactions that publish ports conflict.
 		txn.Put(proto.CloneOf(ops.OldestServer(st)))
 	}
 	txn.Create(m)
 	return m, disk, nil
 }
 
-// takeVolume has a volume be a new machine's, by its name. See createMachine for owns.
+// claimVolume claims the named volume for a new machine and returns its ID. See createMachine for
+// owns.
 func takeVolume(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, volume string, owns bool) (id string, err error) {
 	v, ok := ops.ByName(&st.Volumes, volume)
 	if !ok {
 		return "", ops.NotFound("volume", volume)
 	}
-	// The volume is written so that no other machine can take it, and nobody remove it.
+	// Write the volume so that a concurrent claim or removal conflicts with this transaction.
 	v = proto.CloneOf(v)
-	if owns { // its import is complete
+	if owns { // the import is complete
 		v.OwnerMachineId, v.TemporaryFor = m.GetMeta().GetId(), nil
 	}
-	if err := cmp.Or(volumeops.CheckFree(st, v, "making machine "+m.GetMeta().GetName()), volumeops.CheckImportComplete(v)); err != nil {
+	if err := cmp.Or(volumeops.CheckFree(st, v, "create machine "+m.GetMeta().GetName()), volumeops.CheckImportComplete(v)); err != nil {
 		return "", err
 	}
 	v.Trust = argonv1.VolumeTrust_VOLUME_TRUST_UNTRUSTED
@@ -158,14 +159,14 @@ func takeVolume(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, volume 
 	return v.GetMeta().GetId(), nil
 }
 
-// placeable refuses a machine that no server could run now.
+// checkPlaceable returns an error if no server can currently run the machine.
 func placeable(l *placement.Ledger, m *argonv1.Machine) error {
 	at, err := machines.Place(l, m)
 	if err != nil {
 		return ops.Errorf(ops.ReasonNoCapacity, "%s: %w", ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}, err)
 	}
 	if on := m.GetRun().GetStartOn(); on != "" && at != on {
-		return ops.Errorf(ops.ReasonNoCapacity, "%s: server %s has not the memory, the CPUs or the acceleration for it: choose another, or leave the choice to the cluster", ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}, ops.ServerName(l.State(), on))
+		return ops.Errorf(ops.ReasonNoCapacity, "%s: server %s lacks the required memory, CPUs or acceleration: choose another server, or let the cluster choose", ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}, ops.ServerName(l.State(), on))
 	}
 	return nil
 }
@@ -202,11 +203,12 @@ func (s Machines) GetMachine(ctx context.Context, req *argonv1.GetMachineRequest
 	return &argonv1.GetMachineResponse{Machine: apiview.Machine(st, m)}, nil
 }
 
-// StartMachine answers once it is recorded that the machine should run.
+// StartMachine returns once the desired state is recorded. It does not wait for the machine to
+// start.
 func (s Machines) StartMachine(ctx context.Context, req *argonv1.StartMachineRequest) (*argonv1.StartMachineResponse, error) {
 	view, err := s.want(ctx, req, func(st *catalog.State, m *argonv1.Machine) error {
 		if record.ToRun(m) && req.GetBootOnce() != argonv1.BootFrom_BOOT_FROM_UNSPECIFIED {
-			return ops.Errorf(ops.ReasonRunning, "%s runs, or is about to: stop it first", ops.Resource{Kind: "machine", Name: req.GetName()})
+			return ops.Errorf(ops.ReasonRunning, "%s is running or starting: stop it first", ops.Resource{Kind: "machine", Name: req.GetName()})
 		}
 		if record.ToRun(m) {
 			return nil
@@ -217,7 +219,7 @@ func (s Machines) StartMachine(ctx context.Context, req *argonv1.StartMachineReq
 		}
 		for _, id := range m.GetSpec().GetVolumeIds() {
 			if v := st.Volumes.Get(id); v == nil || v.GetRemoving() {
-				return ops.Errorf(ops.ReasonUnsuitable, "%s: its volume %s is gone: remove the machine", ops.Resource{Kind: "machine", Name: req.GetName()}, id)
+				return ops.Errorf(ops.ReasonUnsuitable, "%s: volume %s no longer exists: remove the machine", ops.Resource{Kind: "machine", Name: req.GetName()}, id)
 			}
 		}
 		m.Run.Desired, m.Run.ForceStop, m.Run.BootOnce = argonv1.DesiredState_DESIRED_STATE_RUNNING, false, req.GetBootOnce()
@@ -229,10 +231,11 @@ func (s Machines) StartMachine(ctx context.Context, req *argonv1.StartMachineReq
 	return &argonv1.StartMachineResponse{Machine: view}, nil
 }
 
-// StopMachine answers once it is recorded that the machine should stop.
+// StopMachine returns once the desired state is recorded. It does not wait for the machine to stop.
 func (s Machines) StopMachine(ctx context.Context, req *argonv1.StopMachineRequest) (*argonv1.StopMachineResponse, error) {
 	view, err := s.want(ctx, req, func(st *catalog.State, m *argonv1.Machine) error {
-		// What it was to go on from is given up; that of a suspended one is lost.
+		// Stopping cancels any pending resume, which discards the saved memory of a suspended
+		// machine.
 		memory := record.ForSuspend(st.Checkpoints.Get(m.GetRun().GetResume().GetCheckpointId()))
 		if memory && !req.GetForce() {
 			return ops.Errorf(ops.ReasonWouldLoseData, "%s is suspended, and its memory would be lost: resume it first, or stop it with --force", ops.Resource{Kind: "machine", Name: req.GetName()})
@@ -248,13 +251,13 @@ func (s Machines) StopMachine(ctx context.Context, req *argonv1.StopMachineReque
 	return &argonv1.StopMachineResponse{Machine: view}, nil
 }
 
-// want changes what a machine should do, and returns it as it is then.
+// updateMachine changes a machine's record and returns the updated view.
 func (s Machines) want(ctx context.Context, req ops.RecordRequest, change func(*catalog.State, *argonv1.Machine) error) (*argonv1.MachineView, error) {
 	return s.wantWith(ctx, req, func(st *catalog.State, _ *catalog.Txn, m *argonv1.Machine) error { return change(st, m) })
 }
 
-// wantWith is want with more than the machine in the transaction. The machine may
-// get another name.
+// updateMachineTxn is like updateMachine, but change may add other records to the transaction and
+// may rename the machine.
 func (s Machines) wantWith(ctx context.Context, req ops.RecordRequest, change func(*catalog.State, *catalog.Txn, *argonv1.Machine) error) (*argonv1.MachineView, error) {
 	var id string
 	name := req.GetName()
@@ -291,9 +294,9 @@ func (s Machines) wantWith(ctx context.Context, req ops.RecordRequest, change fu
 	return apiview.Machine(st, m), nil
 }
 
-// RemoveMachine answers once nothing of the machine is left, nor of the disks that
-// were made with it, unless they are kept. Volumes that were made apart stay. What
-// is left on servers that are down goes when they return.
+// RemoveMachine returns once the machine and the disks that it owns are removed, unless the request
+// keeps the disks. Volumes that were created separately are kept. Servers that are down clean up
+// when they return.
 func (s Machines) RemoveMachine(ctx context.Context, req *argonv1.RemoveMachineRequest) (*argonv1.RemoveMachineResponse, error) {
 	var machineID string
 	var volumeIDs, kept []string
@@ -308,7 +311,7 @@ func (s Machines) RemoveMachine(ctx context.Context, req *argonv1.RemoveMachineR
 		}
 		machineID, volumeIDs, kept = m.GetMeta().GetId(), nil, nil
 		if m.GetRun().GetDesired() == argonv1.DesiredState_DESIRED_STATE_REMOVED && !req.GetForce() {
-			return nil // somebody else has begun; wait with them
+			return nil // removal is already in progress; wait for it
 		}
 		if err := ops.CheckRevision("machine", m.GetMeta(), req); err != nil {
 			return err
@@ -356,10 +359,10 @@ func (s Machines) RemoveMachine(ctx context.Context, req *argonv1.RemoveMachineR
 	return &argonv1.RemoveMachineResponse{KeptVolumes: kept}, nil
 }
 
-// removable refuses to remove a machine that runs, unless it is forced.
+// checkRemovable returns an error if the machine is running or starting and force is false.
 func removable(m *argonv1.Machine, force bool) error {
 	if force || !record.ToRun(m) && record.AtRest(m) {
 		return nil
 	}
-	return ops.Errorf(ops.ReasonRunning, "%s runs, or is about to: stop it first, or remove it with --force", ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()})
+	return ops.Errorf(ops.ReasonRunning, "%s is running or starting: stop it first, or remove it with --force", ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()})
 }

@@ -14,10 +14,10 @@ import (
 	"github.com/argon-cluster/argon/internal/image"
 )
 
-// This file: machines that run the program of an image. What is told to it is as for a copy of a
-// program (program_plan.go).
+// This file handles machines that run the app of an app image. The app is configured in the same
+// way as an app instance.
 
-// planOwnApp completes what a new machine's program is told, and gives it its volumes.
+// planMachineApp completes the app configuration of a new machine and attaches the app's volumes.
 func planOwnApp(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, req *argonv1.CreateMachineRequest) error {
 	c, is := m.GetSpec().GetContainer(), ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}
 	if c == nil && len(req.GetVolumes()) == 0 {
@@ -29,11 +29,11 @@ func planOwnApp(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Ma
 		return ops.Errorf(ops.ReasonUnsuitable, "%s: app settings and volume mounts require a machine created from an app image", is).
 			Suggest(ops.Remedy(ops.ActionRunAppImage, "machine", ""))
 	case len(m.GetSpec().GetVolumeIds()) > 0:
-		return ops.Invalidf("%s: say where its program has its volumes: give them with their paths", is)
+		return ops.Invalidf("%s: volumes of a machine that runs an app must be specified with mount paths", is)
 	case m.GetSpec().GetCloudInit() != nil:
-		return ops.Invalidf("%s: it runs a program, and no cloud-init that a first boot would be for", is)
+		return ops.Invalidf("%s: a machine that runs an app does not support cloud-init", is)
 	}
-	m.Spec.CloudInit = &argonv1.CloudInit{Revision: 1} // by which it is told
+	m.Spec.CloudInit = &argonv1.CloudInit{Revision: 1} // carries the app configuration to the guest
 	if err := cmp.Or(CheckMounts(is, req.GetVolumes()), checkOwnApp(st, txn, m, req.GetVolumes())); err != nil {
 		return err
 	}
@@ -49,7 +49,7 @@ func planOwnApp(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Ma
 	return nil
 }
 
-// volumeAt takes a volume for a machine's program, or makes it if it is not there.
+// claimOrCreateVolume claims a volume for a machine's app, creating it if it does not exist.
 func volumeAt(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, v *argonv1.AppVolume, storage *argonv1.Storage) (id string, err error) {
 	if _, there := ops.ByName(&st.Volumes, v.GetName()); there {
 		return takeVolume(st, txn, m, v.GetName(), false)
@@ -66,8 +66,8 @@ func volumeAt(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Mach
 	return made.GetMeta().GetId(), err
 }
 
-// checkOwnApp refuses what a machine's program can't have. Its secrets can't be removed
-// meanwhile.
+// checkMachineApp validates the configuration of a machine's app. It guards txn against concurrent
+// removal of the app's secrets.
 func checkOwnApp(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, volumes []*argonv1.AppVolume) error {
 	c, is := m.GetSpec().GetContainer(), ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}
 	only := &argonv1.Container{
@@ -75,7 +75,7 @@ func checkOwnApp(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, volume
 		User: c.GetUser(), WorkDir: c.GetWorkDir(), Mounts: c.GetMounts(), Secrets: c.GetSecrets(),
 	}
 	if !proto.Equal(c, only) {
-		return ops.Invalidf("%s: it has a command, arguments, environment, user, directory and secrets: the rest is for programs in containers", is)
+		return ops.Invalidf("%s: only command, arguments, environment, user, working directory and secrets can be set; other settings apply only to apps in containers", is)
 	}
 	if err := cmp.Or(CheckEnvironment(is, c), CheckSecrets(st, is, c, volumes)); err != nil {
 		return err
@@ -87,11 +87,12 @@ func checkOwnApp(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, volume
 	return nil
 }
 
-// setOwnApp has a machine's program be told something else, from its next start on.
+// setMachineApp validates a change to the configuration of a machine's app. The change takes effect
+// at the next start.
 func setOwnApp(st *catalog.State, txn *catalog.Txn, old, m *argonv1.Machine) error {
 	was, is := old.GetSpec().GetContainer(), m.GetSpec().GetContainer()
 	if was == nil || is == nil || !slices.EqualFunc(was.GetMounts(), is.GetMounts(), func(a, b *argonv1.Mount) bool { return proto.Equal(a, b) }) {
-		return ops.Errorf(ops.ReasonUnsuitable, "%s: that it runs a program, and where that has its volumes, is said when it is made", ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()})
+		return ops.Errorf(ops.ReasonUnsuitable, "%s: whether the machine runs an app, and the app's mounts, cannot be changed after creation", ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()})
 	}
 	var volumes []*argonv1.AppVolume
 	for _, mount := range is.GetMounts() {

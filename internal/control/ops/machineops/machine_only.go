@@ -8,10 +8,10 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
-// The catalog stores a program's copies as machine records (docs/decisions/0045). This file keeps
-// operations and settings that need a virtual machine away from them.
+// The catalog stores app instances as machine records (docs/decisions/0045). This file rejects
+// operations and settings that require a virtual machine when they are applied to an instance.
 
-// rejectCopy returns an error if m is a copy of a program. It accepts a nil m.
+// rejectInstance returns an error if m is an app instance. It accepts a nil m.
 func rejectCopy(m *argonv1.Machine) error {
 	if c := m.GetInstanceOf(); c != nil {
 		return ops.Errorf(ops.ReasonUnsuitable, "%s is an instance of app %s, not a virtual machine", ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}, c.GetApp()).
@@ -20,7 +20,7 @@ func rejectCopy(m *argonv1.Machine) error {
 	return nil
 }
 
-// virtualMachine returns the named machine, unless it is a copy of a program.
+// virtualMachine returns the named machine, or an error if it is an app instance.
 func virtualMachine(st *catalog.State, name string) (*argonv1.Machine, error) {
 	m, ok := ops.ByName(&st.Machines, name)
 	if !ok {

@@ -16,25 +16,26 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 )
 
-// This file: what volumes are to a machine beside its disks. What is in a drive is made of an image, and goes
-// when it is ejected. What its firmware and its TPM remember is made with the machine. All are there on every
-// server, as disks are, and are in snapshots and checkpoints.
+// This file handles a machine's volumes other than disks. A CD or floppy is created from an image
+// and removed when it is ejected. Firmware and TPM state volumes are created with the machine. Like
+// disks, all of them are available on every server and are included in snapshots and checkpoints.
 
 const cd, floppy = argonv1.Medium_MEDIUM_CD, argonv1.Medium_MEDIUM_FLOPPY
 
-// onlyDisks are those of some volumes that are disks.
+// onlyDisks returns the IDs in ids that refer to disks.
 func onlyDisks(st *catalog.State, ids []string) []string {
 	return slices.DeleteFunc(slices.Clone(ids), func(id string) bool { return st.Volumes.Get(id).GetMedium() != argonv1.Medium_MEDIUM_UNSPECIFIED })
 }
 
-// addStores gives a machine the volumes in which its hardware remembers something, if it has none. One with UEFI
-// of before starts with settings as new each time.
+// addStateVolumes creates any firmware and TPM state volumes that the machine lacks. An older UEFI
+// machine without one starts with default firmware settings on every boot.
 func addStores(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, first *argonv1.Volume) error {
 	for _, medium := range hardware.Stores(m.GetSpec()) {
 		if mediumOf(st, m, medium) != nil {
 			continue
 		}
-		// It has the keys to the first disk, and so is kept as that is.
+		// The volume holds the keys to the first disk, so it gets the same replica count and
+		// storage.
 		want := volumeops.CreateOptions{Name: ownName(st, m, record.Word(medium)), Size: ops.MiB, Replicas: first.GetDesiredReplicas(), Storage: first.GetStorage(), Medium: medium}
 		if err := addMedium(p, st, txn, m, want); err != nil {
 			return err
@@ -45,7 +46,7 @@ func addStores(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Mac
 
 func addMedium(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, want volumeops.CreateOptions) error {
 	if len(record.WantedDisks(m)) >= hypervisor.MaxDisks {
-		return ops.Invalidf("machine %s: its %s needs one of %d places for volumes: have fewer disks", m.GetMeta().GetName(), record.Word(want.Medium), hypervisor.MaxDisks)
+		return ops.Invalidf("machine %s: no volume slot left for %s (limit %d): detach a disk", m.GetMeta().GetName(), record.Word(want.Medium), hypervisor.MaxDisks)
 	}
 	want.Machine = m.GetMeta().GetId()
 	v, err := volumeops.PlanCreate(p, st, txn, want)
@@ -56,8 +57,9 @@ func addMedium(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Mac
 	return nil
 }
 
-// ownName is what such a volume is called: after the machine, and what it is. A machine that was renamed or
-// removed may have left one of that name, and a guest may not have let go of its last CD yet.
+// mediumName derives a volume name from the machine's name and what. It adds a random suffix if the
+// name is taken, which happens if a renamed or removed machine left such a volume, or the guest has
+// not yet released its previous CD.
 func ownName(st *catalog.State, m *argonv1.Machine, what string) string {
 	name := strings.TrimRight(fmt.Sprintf("%.40s-%.15s", m.GetMeta().GetName(), what), "-")
 	if _, taken := ops.ByName(&st.Volumes, name); taken {
@@ -66,7 +68,8 @@ func ownName(st *catalog.State, m *argonv1.Machine, what string) string {
 	return name
 }
 
-// mediumOf is a machine's volume of a kind; nil: it has none, or its guest is to let go of it.
+// mediumOf returns the machine's volume of the given medium, or nil if there is none or it is being
+// detached.
 func mediumOf(st *catalog.State, m *argonv1.Machine, is argonv1.Medium) *argonv1.Volume {
 	for _, id := range record.WantedDisks(m) {
 		if v := st.Volumes.Get(id); v.GetMedium() == is {
@@ -76,7 +79,7 @@ func mediumOf(st *catalog.State, m *argonv1.Machine, is argonv1.Medium) *argonv1
 	return nil
 }
 
-// setDrive puts an image into a drive, in the place of what is there, or only takes that out.
+// setDrive inserts an image into a drive, replacing the current medium, or ejects the medium.
 func setDrive(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, drive argonv1.Medium, image string, eject bool) error {
 	old := mediumOf(st, m, drive)
 	switch {
@@ -95,7 +98,7 @@ func setDrive(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Mach
 		} else {
 			m.Spec.VolumeIds = slices.DeleteFunc(m.GetSpec().GetVolumeIds(), func(one string) bool { return one == id })
 		}
-		gone := proto.CloneOf(old) // once the guest has let go of it
+		gone := proto.CloneOf(old) // removed once the guest has released it
 		gone.Removing = true
 		txn.Put(gone)
 	}
@@ -105,21 +108,22 @@ func setDrive(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Mach
 	return addMedium(p, st, txn, m, volumeops.CreateOptions{Name: ownName(st, m, image), Image: image, Medium: drive})
 }
 
-// checkBoot refuses a machine that would look in vain for what it is to boot from: a network, or this once a drive.
+// checkBoot returns an error if the machine cannot boot from the network as configured, or if its
+// one-time boot drive is empty.
 func checkBoot(st *catalog.State, m *argonv1.Machine) error {
 	s, once, about := m.GetSpec(), m.GetRun().GetBootOnce(), ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}
 	switch {
 	case !ops.IsKnownEnum(once):
-		return ops.Invalidf("machine %s: %d is nothing to boot from", m.GetMeta().GetName(), once)
+		return ops.Invalidf("machine %s: invalid boot device %d", m.GetMeta().GetName(), once)
 	case once == argonv1.BootFrom_BOOT_FROM_CD && mediumOf(st, m, cd) == nil, once == argonv1.BootFrom_BOOT_FROM_FLOPPY && mediumOf(st, m, floppy) == nil:
 		return ops.Errorf(ops.ReasonUnsuitable, "%s: the %s drive is empty", about, record.Word(once)).
 			Suggest(ops.RemedyWith(ops.ActionInsertMedium, "machine", about.Name, record.Word(once)))
 	case !hardware.BootsFromNetwork(s.GetModel(), once):
 		return nil
 	case len(s.GetNetworks()) == 0 || s.GetNetworks()[0].GetNetworkId() == "":
-		return ops.Errorf(ops.ReasonUnsuitable, "%s: its first card is in no network to boot from: give it one with --network", about)
+		return ops.Errorf(ops.ReasonUnsuitable, "%s: network boot requires the first NIC to be in a network: specify one with --network", about)
 	case len(s.GetNetworks()[0].GetAddresses()) > 0 && s.GetBootUrl() == "":
-		return ops.Errorf(ops.ReasonUnsuitable, "%s: nobody in its network tells it what to boot: say that with --boot-url", about)
+		return ops.Errorf(ops.ReasonUnsuitable, "%s: network boot requires a boot URL on this network: specify one with --boot-url", about)
 	}
 	return nil
 }

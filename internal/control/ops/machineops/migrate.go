@@ -16,11 +16,11 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 )
 
-// MigrateMachine answers once the order is recorded: the two servers' agents
-// carry it out.
+// MigrateMachine returns once the migration is recorded. The agents of the source and destination
+// servers carry it out.
 func (s Machines) MigrateMachine(ctx context.Context, req *argonv1.MigrateMachineRequest) (*argonv1.MigrateMachineResponse, error) {
 	if req.GetTimeout().AsDuration() < 0 {
-		return nil, ops.Invalidf("a migration can't be given up after %v", req.GetTimeout().AsDuration())
+		return nil, ops.Invalidf("invalid migration timeout %v", req.GetTimeout().AsDuration())
 	}
 	timeout := cmp.Or(req.GetTimeout().AsDuration(), workload.MigrationTime)
 	view, err := s.wantWith(ctx, req, func(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine) error {
@@ -29,8 +29,8 @@ func (s Machines) MigrateMachine(ctx context.Context, req *argonv1.MigrateMachin
 			return err
 		}
 		workload.OrderMigration(m.Assignment, catalog.NewID(), to, s.Parts.Now(), timeout)
-		// Two that go to one server at once meet at its record: there may be
-		// room for one only.
+		// Write the destination's record so that concurrent migrations to it conflict, because it
+		// may have capacity for only one of them.
 		txn.Put(proto.CloneOf(st.Servers.Get(to)))
 		return nil
 	})
@@ -40,8 +40,8 @@ func (s Machines) MigrateMachine(ctx context.Context, req *argonv1.MigrateMachin
 	return &argonv1.MigrateMachineResponse{Machine: view}, nil
 }
 
-// migrationTarget is the id of the server that a machine is to go to, or why it
-// can't go.
+// migrationTarget returns the ID of the destination server, or an error that explains why the
+// machine cannot migrate.
 func migrationTarget(st *catalog.State, m *argonv1.Machine, server string) (string, error) {
 	name := m.GetMeta().GetName()
 	if err := migratable(st, m); err != nil {
@@ -59,12 +59,12 @@ func migrationTarget(st *catalog.State, m *argonv1.Machine, server string) (stri
 		return "", ops.NotFound("server", server)
 	}
 	if err := machines.CanReceive(st, m, s.GetMeta().GetId()); err != nil {
-		return "", ops.Errorf(ops.ReasonUnsuitable, "%s can't go to server %s: %v", ops.Resource{Kind: "machine", Name: name}, server, err)
+		return "", ops.Errorf(ops.ReasonUnsuitable, "cannot migrate %s to server %s: %v", ops.Resource{Kind: "machine", Name: name}, server, err)
 	}
 	return s.GetMeta().GetId(), nil
 }
 
-// migratable refuses a machine that can't leave its server while it runs.
+// checkMigratable returns an error if the machine cannot be live-migrated.
 func migratable(st *catalog.State, m *argonv1.Machine) error {
 	name, status := m.GetMeta().GetName(), m.GetStatus()
 	switch mig := m.GetAssignment().GetMigration(); {
@@ -72,23 +72,23 @@ func migratable(st *catalog.State, m *argonv1.Machine) error {
 		return ops.Errorf(ops.ReasonBusy, "%s is already being migrated to server %s; wait for the migration to finish", ops.Resource{Kind: "machine", Name: name}, ops.ServerName(st, mig.GetToServerId())).
 			Suggest(ops.Remedy(ops.ActionCancelMigration, "machine", name))
 	case m.GetAssignment().GetMove() != nil:
-		return ops.Errorf(ops.ReasonBusy, "%s is leaving its server already", ops.Resource{Kind: "machine", Name: name})
+		return ops.Errorf(ops.ReasonBusy, "%s is already being moved off its server", ops.Resource{Kind: "machine", Name: name})
 	case !record.ToRun(m):
-		return ops.Errorf(ops.ReasonNotRunning, "%s does not run: it goes to another server when it is started", ops.Resource{Kind: "machine", Name: name})
+		return ops.Errorf(ops.ReasonNotRunning, "%s is not running: it is placed on a server when it starts", ops.Resource{Kind: "machine", Name: name})
 	case !record.Running(m):
-		return ops.Errorf(ops.ReasonNotRunning, "%s is %s now, and can only be migrated while it runs", ops.Resource{Kind: "machine", Name: name}, record.Word(status.GetState()))
+		return ops.Errorf(ops.ReasonNotRunning, "%s is %s, and can only be migrated while it is running", ops.Resource{Kind: "machine", Name: name}, record.Word(status.GetState()))
 	case !hardware.Moves(m.GetSpec().GetModel()):
-		return ops.Errorf(ops.ReasonUnsuitable, "%s can't move while it runs, as its disks are on NVMe: it can once it is stopped", ops.Resource{Kind: "machine", Name: name})
+		return ops.Errorf(ops.ReasonUnsuitable, "%s has NVMe disks and cannot be live-migrated: stop it to move it", ops.Resource{Kind: "machine", Name: name})
 	case machines.BeingSaved(st, m) != nil:
-		return ops.Errorf(ops.ReasonBusy, "%s: a checkpoint of it is being taken: wait until it is there", ops.Resource{Kind: "machine", Name: name})
+		return ops.Errorf(ops.ReasonBusy, "%s: a checkpoint is in progress: wait for it to finish", ops.Resource{Kind: "machine", Name: name})
 	case !placement.Alive(st, m.GetAssignment().GetServerId()):
-		return ops.Errorf(ops.ReasonServerDown, "%s: its server %s is down", ops.Resource{Kind: "machine", Name: name}, ops.ServerName(st, m.GetAssignment().GetServerId()))
+		return ops.Errorf(ops.ReasonServerDown, "%s: server %s is down", ops.Resource{Kind: "machine", Name: name}, ops.ServerName(st, m.GetAssignment().GetServerId()))
 	}
 	return nil
 }
 
-// CancelMigration answers once it is recorded that a migration is to be given
-// up. It may be over before that: then the machine has moved.
+// CancelMigration returns once the cancellation is recorded. The migration may complete before the
+// cancellation takes effect, in which case the machine has moved.
 func (s Machines) CancelMigration(ctx context.Context, req *argonv1.CancelMigrationRequest) (*argonv1.CancelMigrationResponse, error) {
 	view, err := s.want(ctx, req, func(st *catalog.State, m *argonv1.Machine) error {
 		if m.GetAssignment().GetMigration() == nil {

@@ -7,8 +7,8 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
-// QuiesceMachine freezes a guest's file systems until the caller ends the call, is gone, or takes
-// too long. They are thawed in any case.
+// QuiesceMachine freezes a guest's file systems until the caller cancels the call or disconnects,
+// or the freeze times out. The file systems are always thawed afterwards.
 func (s Machines) QuiesceMachine(ctx context.Context, req *argonv1.QuiesceMachineRequest, stream ops.Sender[argonv1.QuiesceMachineResponse]) error {
 	m, here, err := findGuest(ctx, s.Parts, req.GetName())
 	if err != nil {

@@ -20,8 +20,8 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
-// SetMachine answers once the change is recorded. What can be changed while the
-// machine runs, its agent changes from then on.
+// SetMachine returns once the change is recorded. The machine's agent then applies the settings
+// that can change while the machine is running.
 func (s Machines) SetMachine(ctx context.Context, req *argonv1.SetMachineRequest) (*argonv1.SetMachineResponse, error) {
 	var later []string
 	view, err := s.wantWith(ctx, req, func(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine) (err error) {
@@ -34,8 +34,8 @@ func (s Machines) SetMachine(ctx context.Context, req *argonv1.SetMachineRequest
 	return &argonv1.SetMachineResponse{Machine: view, PendingRestart: later}, nil
 }
 
-// alter makes the changes that are asked for, and says what of them waits for the
-// machine's next start.
+// planUpdate applies the requested changes to m and returns those that take effect only at the next
+// start.
 func alter(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, req *argonv1.SetMachineRequest) (later []string, err error) {
 	old, name := st.Machines.Get(m.GetMeta().GetId()), m.GetMeta().GetName()
 	if err := setSpec(name, m.GetSpec(), req.GetSpec(), req.GetUpdateMask()); err != nil {
@@ -50,7 +50,7 @@ func alter(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Machine
 		}
 	}
 	if m.GetRun().GetResume() != nil && (old.GetSpec().GetCpus() != m.GetSpec().GetCpus() || old.GetSpec().GetMemoryBytes() != m.GetSpec().GetMemoryBytes()) {
-		return nil, ops.Errorf(ops.ReasonSuspended, "%s goes on from its memory, which fits on what it had only: let it go on first", ops.Resource{Kind: "machine", Name: name})
+		return nil, ops.Errorf(ops.ReasonSuspended, "%s: cannot change vCPUs or memory before it resumes from saved memory: resume it first", ops.Resource{Kind: "machine", Name: name})
 	}
 	if err := setPorts(st, txn, m, req); err != nil {
 		return nil, err
@@ -84,7 +84,8 @@ func alter(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Machine
 	return later, placeable(p.Ledgers.Of(st), m)
 }
 
-// checkResize refuses to give a guest that runs what its server has not.
+// checkResize returns an error if a running machine would grow beyond the free capacity of its
+// server, or during a migration.
 func checkResize(st *catalog.State, old, m *argonv1.Machine) error {
 	at, about := m.GetAssignment().GetServerId(), ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}
 	hadCPUs, hadMemory := record.Resized(old)
@@ -93,7 +94,7 @@ func checkResize(st *catalog.State, old, m *argonv1.Machine) error {
 		return nil
 	}
 	if m.GetAssignment().GetMigration() != nil {
-		return ops.Errorf(ops.ReasonBusy, "%s is on its way to another server: wait until it is there", about)
+		return ops.Errorf(ops.ReasonBusy, "%s is being migrated: wait for the migration to finish", about)
 	}
 	if free := placement.Free(st, at); cpus > hadCPUs+free.GetCpus() || memory > hadMemory+free.GetMemoryBytes() {
 		return ops.Errorf(ops.ReasonNoCapacity, "%s: server %s has only %d CPUs and %s of memory free: migrate the machine first",
@@ -102,7 +103,7 @@ func checkResize(st *catalog.State, old, m *argonv1.Machine) error {
 	return nil
 }
 
-// setPorts publishes ports, and publishes others no more.
+// setPorts publishes and unpublishes ports.
 func setPorts(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, req *argonv1.SetMachineRequest) error {
 	name := m.GetMeta().GetName()
 	closed := map[bool][]uint32{false: req.GetUnpublish(), true: req.GetUnpublishUdp()}
@@ -130,12 +131,12 @@ func setPorts(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, req *argo
 	if err := networkops.CheckPortsRoutable(st, m); err != nil {
 		return err
 	}
-	txn.Put(proto.CloneOf(ops.OldestServer(st))) // where all that publish meet; see planMachine
+	txn.Put(proto.CloneOf(ops.OldestServer(st))) // serializes port publishing; see planMachine
 	return nil
 }
 
-// setDevices changes disks, network interfaces and firmware. A guest that runs is
-// given, and lets go of, all but what it boots from.
+// setDevices changes disks, NICs and firmware. On a running machine, all devices except the boot
+// device are hot-plugged or hot-unplugged.
 func setDevices(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, req *argonv1.SetMachineRequest) error {
 	old, name := st.Machines.Get(m.GetMeta().GetId()), m.GetMeta().GetName()
 	stopped := req.GetBoot() != "" || changes(req, "firmware") || changes(req, "acceleration") || changesBelow(req, "model")
@@ -148,19 +149,19 @@ func setDevices(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Ma
 		return nil
 	}
 	if len(m.GetSpec().GetContainer().GetMounts()) > 0 && (len(req.GetDetach()) > 0 || req.GetBoot() != "") {
-		return ops.Errorf(ops.ReasonUnsuitable, "%s: its program has its volumes where it was told at the beginning: make another machine, with the same ones", ops.Resource{Kind: "machine", Name: name})
+		return ops.Errorf(ops.ReasonUnsuitable, "%s: the app's volume mounts cannot be changed after creation: create another machine with the same volumes", ops.Resource{Kind: "machine", Name: name})
 	}
 	switch runs := m.GetAssignment().GetServerId() != ""; {
 	case record.KeepsMemory(m):
-		return ops.Errorf(ops.ReasonSuspended, "%s is suspended, or goes on from its memory, which fits on what it had only: resume it first", ops.Resource{Kind: "machine", Name: name})
+		return ops.Errorf(ops.ReasonSuspended, "%s is suspended or resuming from saved memory, so its devices cannot change: resume it first", ops.Resource{Kind: "machine", Name: name})
 	case record.Active(m) && stopped:
 		return ops.Errorf(ops.ReasonRunning, "%s is running or starting: boot device, firmware, acceleration and hardware can only be changed while it is stopped", ops.Resource{Kind: "machine", Name: name}).
 			Suggest(ops.Remedy(ops.ActionStop, "machine", name))
 	case runs && !record.ToRun(m):
 		return ops.Errorf(ops.ReasonBusy, "%s is stopping: wait until it has stopped", ops.Resource{Kind: "machine", Name: name})
 	case m.GetAssignment().GetMigration() != nil || m.GetAssignment().GetMove() != nil:
-		return ops.Errorf(ops.ReasonBusy, "%s is on its way to another server, or is restarted: wait until it runs again", ops.Resource{Kind: "machine", Name: name})
-	case runs: // also where an older server has started it, and did not record this
+		return ops.Errorf(ops.ReasonBusy, "%s is being migrated or restarted: wait until it is running again", ops.Resource{Kind: "machine", Name: name})
+	case runs: // also covers a machine started by an older server that did not record this
 		m.Assignment.ActiveHardware = record.InForce(old)
 	}
 	if changes(req, "firmware") || changesBelow(req, "model") {
@@ -180,7 +181,7 @@ func setDevices(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Ma
 	return setNetworks(st, m, old)
 }
 
-// setDisks lets go of disks, then takes others, then says which one boots.
+// setDisks detaches disks, attaches disks and selects the boot disk, in that order.
 func setDisks(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, req *argonv1.SetMachineRequest) error {
 	name := m.GetMeta().GetName()
 	if runs := m.GetAssignment().GetServerId() != ""; runs && changesDisks(req) && !hardware.Plugs(m.GetSpec().GetModel()) {
@@ -195,7 +196,7 @@ func setDisks(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Mach
 			return ops.Errorf(ops.ReasonUnsuitable, "%s: volume %s is not attached", ops.Resource{Kind: "machine", Name: name}, volume).
 				Suggest(ops.Remedy(ops.ActionShow, "machine", name))
 		case slices.Contains(hardware.Stores(m.GetSpec()), v.GetMedium()):
-			return ops.Errorf(ops.ReasonUnsuitable, "%s: volume %s is what its %s remembers, and goes with it", ops.Resource{Kind: "machine", Name: name}, volume, record.Word(v.GetMedium()))
+			return ops.Errorf(ops.ReasonUnsuitable, "%s: volume %s holds the machine's %s state and cannot be detached", ops.Resource{Kind: "machine", Name: name}, volume, record.Word(v.GetMedium()))
 		case runs && i == 0:
 			return ops.Errorf(ops.ReasonRunning, "%s is running from boot volume %s", ops.Resource{Kind: "machine", Name: name}, volume).
 				Suggest(ops.Remedy(ops.ActionStop, "machine", name))
@@ -206,7 +207,7 @@ func setDisks(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Mach
 		default:
 			m.Spec.VolumeIds = slices.Delete(m.GetSpec().GetVolumeIds(), i, i+1)
 		}
-		if v.GetOwnerMachineId() == m.GetMeta().GetId() { // it does not go with the machine any more
+		if v.GetOwnerMachineId() == m.GetMeta().GetId() { // the volume is no longer removed with the machine
 			v = proto.CloneOf(v)
 			v.OwnerMachineId, v.Trust = "", argonv1.VolumeTrust_VOLUME_TRUST_UNTRUSTED
 			txn.Put(v)
@@ -222,9 +223,9 @@ func setDisks(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Mach
 			continue
 		}
 		if slices.Contains(req.GetDetach(), volume) || slices.Contains(m.GetSpec().GetVolumeIds(), v.GetMeta().GetId()) {
-			return ops.Invalidf("machine %s: volume %s is given twice, or is a disk of it already", name, volume)
+			return ops.Invalidf("machine %s: volume %s is specified twice or is already attached", name, volume)
 		}
-		if err := volumeops.CheckFree(st, v, "attaching it to machine "+name); err != nil {
+		if err := volumeops.CheckFree(st, v, "attach to machine "+name); err != nil {
 			return err
 		}
 		if err := volumeops.CheckImportComplete(v); err != nil {
@@ -236,7 +237,7 @@ func setDisks(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Mach
 		}
 		v = proto.CloneOf(v)
 		v.Trust = argonv1.VolumeTrust_VOLUME_TRUST_UNTRUSTED
-		txn.Put(v) // so that no other machine can take it, and nobody remove it
+		txn.Put(v) // conflicts with a concurrent claim or removal
 		m.Spec.VolumeIds = append(m.Spec.VolumeIds, v.GetMeta().GetId())
 	}
 	if err := createDisks(p, st, txn, m, req.GetCreateDisks()); err != nil {
@@ -246,18 +247,18 @@ func setDisks(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Mach
 		v, _ := ops.ByName(&st.Volumes, volume)
 		i := slices.Index(m.GetSpec().GetVolumeIds(), v.GetMeta().GetId())
 		if i < 0 {
-			return ops.Errorf(ops.ReasonUnsuitable, "%s: volume %s is no disk of it: attach it with --attach %s", ops.Resource{Kind: "machine", Name: name}, volume, volume)
+			return ops.Errorf(ops.ReasonUnsuitable, "%s: volume %s is not attached: attach it with --attach %s", ops.Resource{Kind: "machine", Name: name}, volume, volume)
 		}
 		m.Spec.VolumeIds = slices.Insert(slices.Delete(m.GetSpec().GetVolumeIds(), i, i+1), 0, v.GetMeta().GetId())
 	}
-	// What was put into its drive just now has no record yet.
+	// A medium that this transaction inserts has no record yet.
 	known := slices.DeleteFunc(slices.Clone(m.GetSpec().GetVolumeIds()), func(id string) bool { return !st.Volumes.Has(id) })
 	n, places := len(onlyDisks(st, known))+len(req.GetCreateDisks()), hardware.Places(m.GetSpec().GetModel())
 	switch {
 	case n == 0:
-		return ops.Errorf(ops.ReasonUnsuitable, "%s: it would have no disk left", ops.Resource{Kind: "machine", Name: name})
+		return ops.Errorf(ops.ReasonUnsuitable, "%s: cannot detach the last disk", ops.Resource{Kind: "machine", Name: name})
 	case n > places:
-		return ops.Invalidf("machine %s: %d disks: at most %d", name, n, places)
+		return ops.Invalidf("machine %s: too many disks: %d (limit %d)", name, n, places)
 	}
 	return nil
 }

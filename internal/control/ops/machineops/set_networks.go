@@ -14,19 +14,19 @@ import (
 	"github.com/argon-cluster/argon/internal/control/workload/machines"
 )
 
-// This file changes which networks a machine is in. A guest that runs is given a new network
-// card for each interface that becomes another, and lets go of the old one: so it asks for
-// its address again, whatever its system is.
+// This file changes the networks of a machine. On a running guest, each changed interface is
+// replaced by hot-plugging a new NIC and unplugging the old one, so that any guest OS requests its
+// address again.
 
-// askNetworks gives a machine the interfaces that a request asks for, and reports whether it
-// asks for any.
+// applyNetworkRequest sets the interfaces that req asks for on m, and reports whether req changes
+// the networks.
 func askNetworks(st *catalog.State, m, old *argonv1.Machine, req *argonv1.SetMachineRequest) (bool, error) {
 	name := m.GetMeta().GetName()
 	switch whole := changes(req, "networks"); {
 	case len(req.GetJoinNetworks())+len(req.GetLeaveNetworks()) == 0:
 		return whole, nil
 	case whole:
-		return false, ops.Invalidf("machine %s: give either all its networks, or those that it joins and leaves", name)
+		return false, ops.Invalidf("machine %s: specify either the full list of networks or the networks to join and leave, not both", name)
 	}
 	var list []*argonv1.NetworkInterface
 	for _, n := range old.GetSpec().GetNetworks() {
@@ -42,7 +42,7 @@ func askNetworks(st *catalog.State, m, old *argonv1.Machine, req *argonv1.SetMac
 			return false, ops.Errorf(ops.ReasonUnsuitable, "%s is not in network %s", ops.Resource{Kind: "machine", Name: name}, left).
 				Suggest(ops.Remedy(ops.ActionShow, "machine", name))
 		}
-		if again := slices.IndexFunc(joins, is); again >= 0 { // it gets another address, in the same place
+		if again := slices.IndexFunc(joins, is); again >= 0 { // leave and rejoin: a new address in the same slot
 			if m.GetAssignment().GetServerId() == "" {
 				joins[again].Mac = cmp.Or(joins[again].GetMac(), list[i].GetMac())
 			}
@@ -55,22 +55,22 @@ func askNetworks(st *catalog.State, m, old *argonv1.Machine, req *argonv1.SetMac
 	for _, n := range joins {
 		id := networkops.NetworkID(st, n.GetNetworkId())
 		if id != "" && slices.ContainsFunc(list, func(has *argonv1.NetworkInterface) bool { return has.GetNetworkId() == id }) {
-			return false, ops.Errorf(ops.ReasonExists, "%s is in network %s already", ops.Resource{Kind: "machine", Name: name}, n.GetNetworkId())
+			return false, ops.Errorf(ops.ReasonExists, "%s is already in network %s", ops.Resource{Kind: "machine", Name: name}, n.GetNetworkId())
 		}
 	}
 	m.Spec.Networks = append(list, joins...)
 	return true, networkops.CheckNetworks(name, m.GetSpec().GetNetworks())
 }
 
-// setNetworks has a machine be in the networks that its spec names now.
+// setNetworks joins the machine to the networks in its updated spec.
 func setNetworks(st *catalog.State, m, old *argonv1.Machine) error {
 	is, had := ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}, old.GetSpec().GetNetworks()
 	if len(m.GetSpec().GetNetworks()) == 0 {
-		return ops.Invalidf("%s: 0 network interfaces: give 1 to %d", is, networkops.MaxNetworks)
+		return ops.Invalidf("%s: no network interfaces (want 1-%d)", is, networkops.MaxNetworks)
 	}
 	for _, n := range m.GetSpec().GetNetworks() {
 		n.NetworkId = networkops.NetworkID(st, n.GetNetworkId())
-		// Where it stays it keeps its address, if no other is asked for.
+		// An interface that stays in its network keeps its addresses unless others are requested.
 		if i := slices.IndexFunc(had, func(h *argonv1.NetworkInterface) bool { return h.GetNetworkId() == n.GetNetworkId() }); i >= 0 && len(n.GetAddresses()) == 0 {
 			n.Addresses = had[i].GetAddresses()
 		}
@@ -83,16 +83,15 @@ func setNetworks(st *catalog.State, m, old *argonv1.Machine) error {
 	} else if err := plugNetworks(st, m, old); err != nil {
 		return err
 	}
-	// One without a hardware address may have got another's.
+	// Validate again, because a generated MAC address may duplicate that of another interface.
 	return cmp.Or(networkops.CheckNetworks(m.GetMeta().GetName(), m.GetSpec().GetNetworks()), networkops.JoinNetworks(st, m), networkops.CheckPortsRoutable(st, m), networkops.CheckFloatingIPsRoutable(st, m))
 }
 
-// plugNetworks gives each interface that is not as it was a hardware address that the guest
-// has not got yet.
+// hotplugNetworks assigns each changed interface a MAC address that the guest does not have yet.
 func plugNetworks(st *catalog.State, m, old *argonv1.Machine) error {
 	name, wanted, had := m.GetMeta().GetName(), m.GetSpec().GetNetworks(), old.GetSpec().GetNetworks()
 	is := ops.Resource{Kind: "machine", Name: name}
-	if len(had) == 0 { // QEMU gave the one that it has its address
+	if len(had) == 0 { // QEMU chose the MAC address of the only NIC
 		return ops.Errorf(ops.ReasonRunning, "%s: its virtual hardware predates NIC hot-plug, so NICs cannot change while it is running", is).
 			Suggest(ops.Remedy(ops.ActionStop, "machine", name))
 	}
@@ -109,15 +108,15 @@ func plugNetworks(st *catalog.State, m, old *argonv1.Machine) error {
 		case before != nil:
 			n.Mac = before.GetMac()
 		case slices.Contains(busy, n.GetMac()):
-			return ops.Errorf(ops.ReasonRunning, "%s: its guest has a network card %s, which it has to let go of first: give the new one another hardware address, or stop the machine", is, n.GetMac())
+			return ops.Errorf(ops.ReasonRunning, "%s: the guest has not released the NIC with MAC address %s: use another MAC address for the new NIC, or stop the machine", is, n.GetMac())
 		}
 	}
 	m.Spec.Networks = machines.Interfaces(m.GetMeta().GetId(), wanted, nil, busy...)
 	return reaches(st, m)
 }
 
-// asBefore is the interface that there was of what is asked for; nil: it is to be another. One
-// in no network is known by its place, or by its hardware address.
+// matchInterface returns the existing interface that matches the requested one, or nil if a new NIC
+// is needed. An interface that is in no network is matched by position or by MAC address.
 func asBefore(asked *argonv1.NetworkInterface, place int, had []*argonv1.NetworkInterface) *argonv1.NetworkInterface {
 	is := func(h *argonv1.NetworkInterface) bool {
 		return asked.GetNetworkId() == h.GetNetworkId() && slices.Equal(asked.GetAddresses(), h.GetAddresses()) &&
@@ -132,12 +131,13 @@ func asBefore(asked *argonv1.NetworkInterface, place int, had []*argonv1.Network
 	return nil
 }
 
-// reaches refuses networks that the server that a machine runs on does not reach.
+// checkNetworksReachable returns an error if the machine's server cannot reach one of the machine's
+// networks.
 func reaches(st *catalog.State, m *argonv1.Machine) error {
 	s := st.Servers.Get(m.GetAssignment().GetServerId())
 	is, on := ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}, s.GetMeta().GetName()
 	if record.InNetwork(m) && !record.HasCapability(s, record.CapNetworks) {
-		return ops.Errorf(ops.ReasonUnsuitable, "%s runs on server %s, which can't have networks: see that server's log, or migrate the machine first", is, on)
+		return ops.Errorf(ops.ReasonUnsuitable, "%s runs on server %s, which does not support networks: check that server's log, or migrate the machine first", is, on)
 	}
 	for _, n := range m.GetSpec().GetNetworks() {
 		if lan := st.Networks.Get(n.GetNetworkId()).GetSpec().GetBridged(); lan != nil && !record.Leads(s, lan) {

@@ -22,8 +22,8 @@ import (
 	"github.com/argon-cluster/argon/internal/image/fetch"
 )
 
-// What a machine is: what a new one has that nobody said anything about, what can
-// be had, and how it is changed. All that concerns one field is here.
+// Limits of a machine spec. This file holds the defaults, validation and update rules of all spec
+// fields.
 
 const (
 	minCPUs, MaxCPUs               = 1, 255
@@ -33,7 +33,7 @@ const (
 	maxCheckpoints                 = 32
 )
 
-// specOf is the spec of a new machine, to be filled in.
+// specOf returns the spec of req, allocating it if necessary.
 func specOf(req *argonv1.CreateMachineRequest) *argonv1.MachineSpec {
 	if req.Spec == nil {
 		req.Spec = &argonv1.MachineSpec{}
@@ -41,7 +41,7 @@ func specOf(req *argonv1.CreateMachineRequest) *argonv1.MachineSpec {
 	return req.Spec
 }
 
-// CompleteSpec fills in what was left open of a new machine.
+// CompleteSpec fills in the defaults for a new machine.
 func CompleteSpec(s *argonv1.MachineSpec) {
 	s.Cpus = cmp.Or(s.GetCpus(), 1)
 	s.MemoryBytes = cmp.Or(s.GetMemoryBytes(), 512*ops.MiB)
@@ -62,45 +62,44 @@ func CompleteSpec(s *argonv1.MachineSpec) {
 	}
 }
 
-// maxWord is how long a word may be that machines are apart or together by.
+// maxAffinityLen is the maximum length of an affinity or anti-affinity group name.
 const maxWord = 63
 
-// checkSpec refuses what makes no sense for any machine, or can't be had. It writes
-// hardware addresses as the catalog does.
+// checkSpec validates a machine spec and normalizes its MAC addresses to the catalog's format.
 func checkSpec(name string, s *argonv1.MachineSpec) error {
 	stop, every := s.GetStopTimeout().AsDuration(), s.GetCheckpointInterval().AsDuration()
 	for _, d := range []*durationpb.Duration{s.GetStopTimeout(), s.GetCheckpointInterval()} {
-		if d != nil && (!d.IsValid() || d.GetNanos() != 0) { // one that is not valid could never be shown
-			return ops.Invalidf("machine %s: a time of %v: give whole seconds", name, d.AsDuration())
+		if d != nil && (!d.IsValid() || d.GetNanos() != 0) { // an invalid duration could not be displayed
+			return ops.Invalidf("machine %s: invalid duration %v (want whole seconds)", name, d.AsDuration())
 		}
 	}
 	switch {
 	case s.GetCpus() < minCPUs || s.GetCpus() > MaxCPUs:
-		return ops.Invalidf("machine %s: %d CPUs: give %d to %d", name, s.GetCpus(), minCPUs, MaxCPUs)
+		return ops.Invalidf("machine %s: invalid vCPU count %d (want %d-%d)", name, s.GetCpus(), minCPUs, MaxCPUs)
 	case s.GetMemoryBytes()%ops.MiB != 0:
-		return ops.Invalidf("machine %s: %d bytes of memory are not a multiple of 1 MiB", name, s.GetMemoryBytes())
+		return ops.Invalidf("machine %s: memory size of %d bytes is not a multiple of 1 MiB", name, s.GetMemoryBytes())
 	case s.GetMemoryBytes() < minMemory || s.GetMemoryBytes() > MaxMemory:
-		return ops.Invalidf("machine %s: %s of memory: give %s to %s", name, humanize.IBytes(s.GetMemoryBytes()), humanize.IBytes(minMemory), humanize.IBytes(MaxMemory))
+		return ops.Invalidf("machine %s: invalid memory size %s (want %s to %s)", name, humanize.IBytes(s.GetMemoryBytes()), humanize.IBytes(minMemory), humanize.IBytes(MaxMemory))
 	case !ops.IsKnownEnum(s.GetAcceleration()):
-		return ops.Invalidf("machine %s: acceleration %s: use auto, kvm or tcg", name, record.Word(s.GetAcceleration()))
+		return ops.Invalidf("machine %s: invalid acceleration %s (want auto, kvm or tcg)", name, record.Word(s.GetAcceleration()))
 	case !ops.IsKnownEnum(s.GetFirmware()):
-		return ops.Invalidf("machine %s: firmware %s: use bios or uefi", name, record.Word(s.GetFirmware()))
+		return ops.Invalidf("machine %s: invalid firmware %s (want bios or uefi)", name, record.Word(s.GetFirmware()))
 	case s.GetRebalance() != argonv1.RebalancePolicy_REBALANCE_POLICY_UNSPECIFIED && !ops.IsKnownEnum(s.GetRebalance()):
-		return ops.Invalidf("machine %s: %d is no way to move", name, s.GetRebalance())
+		return ops.Invalidf("machine %s: invalid rebalance policy %d", name, s.GetRebalance())
 	case s.GetPriority() != argonv1.Priority_PRIORITY_UNSPECIFIED && !ops.IsKnownEnum(s.GetPriority()):
-		return ops.Invalidf("machine %s: %d is no priority", name, s.GetPriority())
+		return ops.Invalidf("machine %s: invalid priority %d", name, s.GetPriority())
 	case len(s.GetAntiAffinity()) > maxWord || len(s.GetAffinity()) > maxWord:
-		return ops.Invalidf("machine %s: what it is apart from or together with: use %d letters at most", name, maxWord)
+		return ops.Invalidf("machine %s: affinity or anti-affinity group name is too long (limit %d characters)", name, maxWord)
 	case !ops.IsKnownEnum(s.GetOnLoss()):
-		return ops.Invalidf("machine %s: %s on the loss of its server: use restart or resume", name, record.Word(s.GetOnLoss()))
+		return ops.Invalidf("machine %s: invalid failover policy %s (want restart or resume)", name, record.Word(s.GetOnLoss()))
 	case stop < MinStopTimeout || stop > MaxStopTimeout:
-		return ops.Invalidf("machine %s: a stop timeout of %v: give %v to %v", name, stop, MinStopTimeout, MaxStopTimeout)
+		return ops.Invalidf("machine %s: invalid stop timeout %v (want %v to %v)", name, stop, MinStopTimeout, MaxStopTimeout)
 	case every != 0 && every < minCheckpointEvery:
-		return ops.Invalidf("machine %s: a checkpoint every %v: at most every %v", name, every, minCheckpointEvery)
+		return ops.Invalidf("machine %s: invalid checkpoint interval %v (want at least %v)", name, every, minCheckpointEvery)
 	case every != 0 && !hardware.Moves(s.GetModel()):
-		return ops.Invalidf("machine %s: the memory of one with disks on NVMe can't be saved: leave its checkpoints out, or have another --disk-bus", name)
+		return ops.Invalidf("machine %s: checkpoints are not supported with NVMe disks: disable periodic checkpoints, or use another --disk-bus", name)
 	case s.GetCheckpointsKept() > maxCheckpoints:
-		return ops.Invalidf("machine %s: %d checkpoints kept: at most %d", name, s.GetCheckpointsKept(), maxCheckpoints)
+		return ops.Invalidf("machine %s: too many checkpoints to keep: %d (limit %d)", name, s.GetCheckpointsKept(), maxCheckpoints)
 	}
 	if err := checkHardware(s); err != nil {
 		return ops.Invalidf("machine %s: %w", name, err)
@@ -109,36 +108,37 @@ func checkSpec(name string, s *argonv1.MachineSpec) error {
 		checkFirstBoot(name, s.GetCloudInit()), CheckPorts(name, s.GetPorts()))
 }
 
-// maxBootURL is what fits into an option of DHCP, in bytes.
+// maxBootURL is the maximum length of a DHCP option, in bytes.
 const maxBootURL = 255
 
-// checkHardware refuses parts that don't fit together.
+// checkHardware returns an error if the hardware settings are incompatible with each other.
 func checkHardware(s *argonv1.MachineSpec) error {
 	u, err := url.Parse(s.GetBootUrl())
 	switch most := s.GetMaxMemoryBytes(); {
 	case s.GetBootUrl() != "" && (err != nil || u.Scheme != "http" && u.Scheme != "tftp" || u.Host == "" || len(s.GetBootUrl()) > maxBootURL):
-		return fmt.Errorf("%.60q is nothing to boot: give an http or tftp URL of %d bytes at most", fetch.Redact(s.GetBootUrl()), maxBootURL)
+		return fmt.Errorf("invalid boot URL %.60q (want an http or tftp URL of at most %d bytes)", fetch.Redact(s.GetBootUrl()), maxBootURL)
 	case err == nil && u.User != nil:
 		return errors.New("a boot URL cannot contain credentials, because DHCP and listings expose it: give --boot-url without them")
 	case hardware.SecureBoot(s.GetModel()) && s.GetFirmware() != argonv1.Firmware_FIRMWARE_UEFI:
-		return errors.New("a BIOS has no Secure Boot: give --firmware uefi, too")
+		return errors.New("BIOS does not support Secure Boot: add --firmware uefi")
 	case s.GetMaxCpus() != 0 && (s.GetMaxCpus() < s.GetCpus() || s.GetMaxCpus() > MaxCPUs):
-		return fmt.Errorf("room for %d CPUs: give --max-cpus %d to %d, or 0", s.GetMaxCpus(), s.GetCpus(), MaxCPUs)
+		return fmt.Errorf("invalid maximum vCPU count %d (want --max-cpus %d to %d, or 0)", s.GetMaxCpus(), s.GetCpus(), MaxCPUs)
 	case most != 0 && (most < s.GetMemoryBytes() || most > MaxMemory):
-		return fmt.Errorf("room for %s of memory: give --max-memory %s to %s, or 0", humanize.IBytes(most), humanize.IBytes(s.GetMemoryBytes()), humanize.IBytes(MaxMemory))
+		return fmt.Errorf("invalid maximum memory %s (want --max-memory %s to %s, or 0)", humanize.IBytes(most), humanize.IBytes(s.GetMemoryBytes()), humanize.IBytes(MaxMemory))
 	case most != 0 && hardware.Plain(s.GetModel()):
-		return errors.New("only a guest with virtio takes memory while it runs: give --max-memory 0")
+		return errors.New("memory hot-plug requires virtio: use --max-memory 0")
 	}
 	return hardware.Check(s.GetModel())
 }
 
-// setApart are the fields of a spec that are not changed by a mask, and what does it.
+// unmaskableFields maps the spec fields that an update mask cannot change to the way to change
+// them.
 var setApart = map[string]string{
 	"volume_ids": "attach, detach and boot", "ports": "publish and unpublish", "cloud_init": "SetCloudInit",
 }
 
-// setSpec gives a spec the fields of another that a mask names. Without a mask that
-// is all that the other one says.
+// setSpec copies the fields that mask names from to into s. A nil mask selects all populated fields
+// of to.
 func setSpec(name string, s, to *argonv1.MachineSpec, mask *fieldmaskpb.FieldMask) error {
 	paths := mask.GetPaths()
 	if mask == nil {
@@ -147,7 +147,7 @@ func setSpec(name string, s, to *argonv1.MachineSpec, mask *fieldmaskpb.FieldMas
 	for _, path := range paths {
 		field, _, _ := strings.Cut(path, ".")
 		if how := setApart[field]; how != "" {
-			return ops.Invalidf("machine %s: %s can't be set by a mask: use %s", name, field, how)
+			return ops.Invalidf("machine %s: %s cannot be set with an update mask: use %s", name, field, how)
 		}
 		if err := ops.SetField(s.ProtoReflect(), to.ProtoReflect(), path); err != nil {
 			return ops.Invalidf("machine %s: %w", name, err)
@@ -159,17 +159,17 @@ func setSpec(name string, s, to *argonv1.MachineSpec, mask *fieldmaskpb.FieldMas
 	return nil
 }
 
-// changes reports whether a request to change a machine is about a field of its spec.
+// updatesField reports whether req updates the given spec field.
 func changes(req *argonv1.SetMachineRequest, field string) bool {
 	return slices.Contains(changed(req), field)
 }
 
-// changesBelow is changes for a field that has fields itself.
+// updatesFieldTree reports whether req updates the given spec field or any of its subfields.
 func changesBelow(req *argonv1.SetMachineRequest, field string) bool {
 	return slices.ContainsFunc(changed(req), func(path string) bool { return path == field || strings.HasPrefix(path, field+".") })
 }
 
-// changed are the fields of a spec that a request is about.
+// updatedPaths returns the paths of the spec fields that req updates.
 func changed(req *argonv1.SetMachineRequest) []string {
 	if req.UpdateMask == nil {
 		return ops.PopulatedPaths(req.GetSpec().ProtoReflect(), "")

@@ -26,10 +26,9 @@ import (
 
 type machineImport = ops.Stream[argonv1.ImportMachineRequest, argonv1.ImportMachineResponse]
 
-// ImportMachine makes volumes of the files that come, on servers that the
-// cluster chooses, and a machine of the volumes. Nothing is recorded before all
-// files are here and found whole; if anything fails later, or the caller goes
-// away, the volumes are removed again.
+// ImportMachine creates volumes from the uploaded files, on servers that the cluster chooses, and a
+// machine that uses them. Nothing is recorded until all files have been received and verified. If a
+// later step fails or the caller disconnects, the volumes are removed.
 func (s Machines) ImportMachine(ctx context.Context, stream machineImport) error {
 	first, err := stream.Receive()
 	if err != nil && !errors.Is(err, io.EOF) {
@@ -37,7 +36,7 @@ func (s Machines) ImportMachine(ctx context.Context, stream machineImport) error
 	}
 	req := first.GetMachine()
 	if req == nil || req.GetImage() != "" || len(req.GetSpec().GetVolumeIds()) > 0 {
-		return ops.Invalidf("an import begins with the machine, without an image and volumes")
+		return ops.Invalidf("the first message of an import must describe the machine, without an image or volumes")
 	}
 	if err := mayImport(ctx, s.Parts, req); err != nil {
 		return err
@@ -58,18 +57,18 @@ func (s Machines) ImportMachine(ctx context.Context, stream machineImport) error
 	if err != nil {
 		return err
 	}
-	s.Parts.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "machine", view.GetMachine().GetMeta().GetId(), req.GetName(), "machine-imported", "its disks came from elsewhere")
+	s.Parts.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "machine", view.GetMachine().GetMeta().GetId(), req.GetName(), "machine-imported", "imported from disk files")
 	return stream.Send(&argonv1.ImportMachineResponse{Phase: "done", Machine: view, Warnings: warnings})
 }
 
-// mayImport refuses early what would be refused in the end.
+// checkImport rejects, before the upload, a request that would fail afterwards.
 func mayImport(ctx context.Context, p *ops.Parts, req *argonv1.CreateMachineRequest) error {
 	st, err := p.CurrentState(ctx)
 	if err != nil {
 		return err
 	}
 	if st.Servers.Get(p.ServerID).GetWitness() {
-		return ops.Errorf(ops.ReasonUnsuitable, "%s is a witness and has no disks: import on another", ops.Resource{Kind: "server", Name: ops.ServerName(st, p.ServerID)})
+		return ops.Errorf(ops.ReasonUnsuitable, "%s is a witness and has no disks: import on another server", ops.Resource{Kind: "server", Name: ops.ServerName(st, p.ServerID)})
 	}
 	if err := ops.CheckName("machine", req.GetName()); err != nil {
 		return err
@@ -87,8 +86,8 @@ func mayImport(ctx context.Context, p *ops.Parts, req *argonv1.CreateMachineRequ
 	return err
 }
 
-// receiveDisks takes in all files. What it returns is to be closed, also with an
-// error. The first OVA's words about its machine fill in what req leaves open.
+// receiveDisks receives all files. The caller must close the results, even on error. The machine
+// description in the first OVA fills in the fields that req leaves unset.
 func receiveDisks(ctx context.Context, p *ops.Parts, stream machineImport, req *argonv1.CreateMachineRequest, say func(image.Progress)) ([]*image.Given, error) {
 	in := &filesReader{stream: stream}
 	var given []*image.Given
@@ -102,7 +101,7 @@ func receiveDisks(ctx context.Context, p *ops.Parts, stream machineImport, req *
 			return given, err
 		}
 		if file.GetSha256() != "" && !imageops.SHA256Pattern.MatchString(file.GetSha256()) {
-			return given, ops.Invalidf("%q is not a SHA-256 checksum: give 64 hexadecimal digits", file.GetSha256())
+			return given, ops.Invalidf("invalid SHA-256 checksum %q (want 64 hexadecimal digits)", file.GetSha256())
 		}
 		g, err := p.Images.Receive(ctx, image.Request{
 			Data: in, Format: image.Format(file.GetFormat()), SHA256: file.GetSha256(), Size: int64(min(file.GetSizeBytes(), image.MaxSize)),
@@ -112,22 +111,22 @@ func receiveDisks(ctx context.Context, p *ops.Parts, stream machineImport, req *
 		}
 		given = append(given, g)
 		if disks += len(g.Disks()); disks > ops.MaxDisks {
-			return given, ops.Invalidf("%d disks: at most %d", disks, ops.MaxDisks)
+			return given, ops.Invalidf("too many disks: %d (limit %d)", disks, ops.MaxDisks)
 		}
 		applyHints(req, imageops.MachineHints(g.Hints))
 		takeNICs(p.View.State(), req.GetSpec(), g)
 		req.Spec.Model = hardware.Keep(g.Model, req.GetSpec().GetModel())
 	}
 	if model := req.GetSpec().GetModel(); disks > hardware.Places(model) {
-		return given, ops.Invalidf("%d disks don't fit on %s: give another --disk-bus", disks, hardware.Bus(model))
+		return given, ops.Invalidf("%d disks do not fit on %s: use another --disk-bus", disks, hardware.Bus(model))
 	}
 	if disks == 0 {
-		return given, ops.Invalidf("give at least one disk")
+		return given, ops.Invalidf("at least one disk is required")
 	}
 	return given, nil
 }
 
-// takeNICs gives a machine the cards of the one that it is made from, as far as nobody has said otherwise.
+// inheritNICs gives a machine the NICs of its source machine, unless the request specifies its own.
 func takeNICs(st *catalog.State, s *argonv1.MachineSpec, g *image.Given) {
 	if n := max(len(g.MACs), int(imageops.MachineHints(g.Hints).GetNetworks())); len(s.GetNetworks()) == 0 && n > 0 {
 		s.Networks = networkops.DefaultInterfaces(st, min(n, networkops.MaxNetworks))
@@ -140,16 +139,16 @@ func takeNICs(st *catalog.State, s *argonv1.MachineSpec, g *image.Given) {
 	}
 }
 
-// filesReader reads one file after the other from an import's stream.
+// filesReader reads successive files from an import stream.
 type filesReader struct {
 	stream machineImport
 	rest   []byte
-	after  *argonv1.ImportMachineRequest_File // begins what comes next
+	after  *argonv1.ImportMachineRequest_File // header of the next file
 	begun  bool
 }
 
-// next is the next file; io.EOF after the last. What of the one before was not
-// read is skipped.
+// next advances to the next file, skipping any unread data of the previous one. It returns io.EOF
+// after the last file.
 func (r *filesReader) next() (*argonv1.ImportMachineRequest_File, error) {
 	if _, err := io.Copy(io.Discard, r); err != nil {
 		return nil, err
@@ -162,7 +161,7 @@ func (r *filesReader) next() (*argonv1.ImportMachineRequest_File, error) {
 	return file, nil
 }
 
-// Read implements io.Reader, up to the end of one file.
+// Read implements io.Reader for the current file.
 func (r *filesReader) Read(p []byte) (int, error) {
 	for len(r.rest) == 0 {
 		if r.after != nil {
@@ -176,7 +175,7 @@ func (r *filesReader) Read(p []byte) (int, error) {
 		case m.GetFile() != nil:
 			r.after = m.GetFile()
 		case m.GetMachine() != nil || !r.begun:
-			return 0, ops.Invalidf("an import has one machine, then files, each before its data")
+			return 0, ops.Invalidf("invalid import stream (want one machine, then files, each followed by its data)")
 		default:
 			r.rest = m.GetData()
 		}
@@ -186,7 +185,7 @@ func (r *filesReader) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// machineOf makes the volumes, fills them, and makes the machine.
+// createImportedMachine creates and fills the volumes, and then creates the machine.
 func machineOf(ctx context.Context, p *ops.Parts, s Machines, req *argonv1.CreateMachineRequest, given []*image.Given, say func(image.Progress)) (*argonv1.MachineView, []string, error) {
 	st, err := p.CurrentState(ctx)
 	if err != nil {
@@ -217,7 +216,7 @@ func machineOf(ctx context.Context, p *ops.Parts, s Machines, req *argonv1.Creat
 	return nil, nil, errors.Join(err, dropVolumes(context.WithoutCancel(ctx), p, names))
 }
 
-// makeVolumes makes one for each disk, called like the machine.
+// createVolumes creates one volume for each disk, named after the machine.
 func makeVolumes(ctx context.Context, p *ops.Parts, req *argonv1.CreateMachineRequest, given []*image.Given) ([]string, error) {
 	run, err := volumeops.CurrentDaemonRun(ctx, p)
 	if err != nil {
@@ -262,7 +261,7 @@ func fillVolumes(ctx context.Context, uris []string, given []*image.Given, say f
 	for _, g := range given {
 		for i := range g.Disks() {
 			if err := g.WriteDisk(ctx, i, uris[n], copying(say)); err != nil {
-				return fmt.Errorf("filling disk %d: %w", n+1, err)
+				return fmt.Errorf("write disk %d: %w", n+1, err)
 			}
 			n++
 		}
@@ -270,13 +269,13 @@ func fillVolumes(ctx context.Context, uris []string, given []*image.Given, say f
 	return nil
 }
 
-// copying calls a conversion what it is to the user.
+// copying wraps a progress callback so that a conversion is reported as the "copying" phase.
 func copying(say func(image.Progress)) func(image.Progress) {
 	return func(x image.Progress) { say(image.Progress{Phase: "copying", Done: x.Done, Total: x.Total}) }
 }
 
-// attachedHere runs do while a volume is attached here. It is told to end when the
-// attachment does.
+// withAttached runs do while a volume is attached on this server. The context passed to do is
+// canceled if the attachment ends.
 func attachedHere(ctx context.Context, p *ops.Parts, volume string, do func(ctx context.Context, uri string) error) error {
 	st, err := p.CurrentState(ctx)
 	if err != nil {
@@ -288,7 +287,7 @@ func attachedHere(ctx context.Context, p *ops.Parts, volume string, do func(ctx 
 	}
 	c, err := p.Volumes.Connect(ctx, v.GetMeta().GetId())
 	if err != nil {
-		return ops.Errorf(ops.ReasonInUse, "connecting %s: %w", ops.Resource{Kind: "volume", Name: volume}, err)
+		return ops.Errorf(ops.ReasonInUse, "connect %s: %w", ops.Resource{Kind: "volume", Name: volume}, err)
 	}
 	defer c.Close()
 	ctx, cancel := context.WithCancel(ctx)
@@ -307,12 +306,12 @@ func attachedHere(ctx context.Context, p *ops.Parts, volume string, do func(ctx 
 	cancel()
 	<-ended
 	if err != nil && lost && c.Err() != nil {
-		return ops.Errorf(ops.ReasonInterrupted, "%s is not attached here any more: %w", ops.Resource{Kind: "volume", Name: volume}, c.Err())
+		return ops.Errorf(ops.ReasonInterrupted, "%s is no longer attached to this server: %w", ops.Resource{Kind: "volume", Name: volume}, c.Err())
 	}
 	return err
 }
 
-// dropVolumes takes back what an import has made.
+// dropVolumes removes the volumes that a failed import created.
 func dropVolumes(ctx context.Context, p *ops.Parts, names []string) error {
 	if len(names) == 0 {
 		return nil
@@ -329,8 +328,8 @@ func dropVolumes(ctx context.Context, p *ops.Parts, names []string) error {
 	})
 }
 
-// ExportMachine sends a stopped machine's disks as one file. A machine that is
-// started meanwhile gets its disks, and the export ends.
+// ExportMachine streams a stopped machine's disks as one file. If the machine is started in the
+// meantime, it takes over its disks and the export is aborted.
 func (s Machines) ExportMachine(ctx context.Context, req *argonv1.ExportMachineRequest, stream ops.Sender[argonv1.ExportMachineResponse]) error {
 	st, err := s.Parts.CurrentState(ctx)
 	if err != nil {
@@ -354,7 +353,7 @@ func (s Machines) ExportMachine(ctx context.Context, req *argonv1.ExportMachineR
 	var volumes []string
 	for _, id := range ids {
 		if st.Volumes.Get(id) == nil {
-			return ops.Errorf(ops.ReasonUnsuitable, "%s: its volume %s is gone", ops.Resource{Kind: "machine", Name: name}, id)
+			return ops.Errorf(ops.ReasonUnsuitable, "%s: volume %s no longer exists", ops.Resource{Kind: "machine", Name: name}, id)
 		}
 		volumes = append(volumes, st.Volumes.Get(id).GetMeta().GetName())
 	}
@@ -385,7 +384,7 @@ func (s Machines) ExportMachine(ctx context.Context, req *argonv1.ExportMachineR
 	return err
 }
 
-// allAttachedHere is attachedHere for several.
+// withAllAttached is like withAttached, for several volumes.
 func allAttachedHere(ctx context.Context, p *ops.Parts, volumes, before []string, do func(ctx context.Context, uris []string) error) error {
 	if len(volumes) == 0 {
 		return do(ctx, before)
@@ -406,7 +405,7 @@ func throttledExport(stream ops.Sender[argonv1.ExportMachineResponse]) func(imag
 	}
 }
 
-// exportWriter sends what is written.
+// exportWriter sends written data on an export stream.
 type exportWriter struct {
 	stream      ops.Sender[argonv1.ExportMachineResponse]
 	done, total int64

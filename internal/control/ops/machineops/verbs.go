@@ -18,9 +18,9 @@ import (
 	"github.com/argon-cluster/argon/internal/control/workload/machines"
 )
 
-// This file: what is done to a machine as a whole: reset, restart, copy.
+// This file implements operations on a whole machine: reset, restart and copy.
 
-// ResetMachine has the machine's server press the reset button.
+// ResetMachine performs a hard reset of a machine's guest.
 func (s Machines) ResetMachine(ctx context.Context, req *argonv1.ResetMachineRequest) (*argonv1.ResetMachineResponse, error) {
 	m, here, err := findGuest(ctx, s.Parts, req.GetName())
 	if err != nil {
@@ -40,12 +40,11 @@ func (s Machines) ResetMachine(ctx context.Context, req *argonv1.ResetMachineReq
 	if err := s.Parts.Guests.Reset(ctx, m.GetMeta().GetId()); err != nil {
 		return nil, s.Parts.GuestError(m, "reset", err)
 	}
-	s.Parts.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "machine", m.GetMeta().GetId(), m.GetMeta().GetName(), "machine-reset", "somebody has reset it")
+	s.Parts.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "machine", m.GetMeta().GetId(), m.GetMeta().GetName(), "machine-reset", "reset by a user")
 	return &argonv1.ResetMachineResponse{Machine: apiview.Machine(s.Parts.View.State(), m)}, nil
 }
 
-// RestartMachine answers once it is recorded that the machine is to stop, and to
-// start again.
+// RestartMachine restarts a machine. It returns once the request is recorded.
 func (s Machines) RestartMachine(ctx context.Context, req *argonv1.RestartMachineRequest) (*argonv1.RestartMachineResponse, error) {
 	view, err := s.want(ctx, req, func(st *catalog.State, m *argonv1.Machine) error {
 		name := m.GetMeta().GetName()
@@ -60,14 +59,14 @@ func (s Machines) RestartMachine(ctx context.Context, req *argonv1.RestartMachin
 			return ops.Errorf(ops.ReasonBusy, "%s is being migrated to server %s; wait for the migration to finish", ops.Resource{Kind: "machine", Name: name}, ops.ServerName(st, m.GetAssignment().GetMigration().GetToServerId())).
 				Suggest(ops.Remedy(ops.ActionCancelMigration, "machine", name))
 		case machines.BeingSaved(st, m) != nil:
-			return ops.Errorf(ops.ReasonBusy, "%s: a checkpoint of it is being taken: wait until it is there", ops.Resource{Kind: "machine", Name: name})
+			return ops.Errorf(ops.ReasonBusy, "%s: a checkpoint is being taken: wait for it to finish", ops.Resource{Kind: "machine", Name: name})
 		case m.GetAssignment().GetMove() == nil:
 			if err := placeable(s.Parts.Ledgers.Of(st), m); err != nil {
-				return err // it would stop, and stay so
+				return err // otherwise the machine would stop and stay stopped
 			}
 			workload.OrderRestart(m.Assignment, s.Parts.Now())
 		case !m.GetAssignment().GetMove().GetRestart():
-			return ops.Errorf(ops.ReasonBusy, "%s is leaving its server, and starts again elsewhere", ops.Resource{Kind: "machine", Name: name})
+			return ops.Errorf(ops.ReasonBusy, "%s is leaving its server and will restart on another one", ops.Resource{Kind: "machine", Name: name})
 		}
 		m.Run.ForceStop = m.GetRun().GetForceStop() || req.GetForce()
 		return nil
@@ -78,9 +77,9 @@ func (s Machines) RestartMachine(ctx context.Context, req *argonv1.RestartMachin
 	return &argonv1.RestartMachineResponse{Machine: view}, nil
 }
 
-// CopyMachine takes a snapshot of a machine's disks, and makes another machine of
-// clones of it. Unless they are to stay that, the clones get all data of their own in
-// the background, and the snapshot goes when they have.
+// CopyMachine snapshots a machine's disks and creates another machine from clones of that snapshot.
+// Unless the copy is linked, the clones are flattened in the background and the snapshot is then
+// removed.
 func (s Machines) CopyMachine(ctx context.Context, req *argonv1.CopyMachineRequest) (*argonv1.CopyMachineResponse, error) {
 	source, name := req.GetName(), req.GetCopy()
 	if err := ops.CheckName("machine", name); err != nil {
@@ -116,16 +115,16 @@ func (s Machines) CopyMachine(ctx context.Context, req *argonv1.CopyMachineReque
 		made = now
 	}
 	notes := []string{
-		fmt.Sprintf("its disks hold what those of %s held: hostname, machine id, SSH host keys, static addresses", source),
+		fmt.Sprintf("its disks have the same contents as those of %s, including the hostname, machine ID, SSH host keys and static addresses", source),
 		"no ports are published for it: argon machine set " + name + " --publish",
 	}
 	if req.GetLinked() {
-		notes = append(notes, fmt.Sprintf("its disks read from snapshot %s of those of %s, which stays as long", snapshot, source))
+		notes = append(notes, fmt.Sprintf("its disks depend on snapshot %s of the disks of %s, which is kept for as long as they do", snapshot, source))
 	}
 	return &argonv1.CopyMachineResponse{Machine: apiview.Machine(st, made), Notes: notes}, nil
 }
 
-// planCopy makes a machine like another one, with clones of a snapshot of its disks.
+// planCopy plans a copy of a machine whose disks are clones of a snapshot of the source's disks.
 func planCopy(p *ops.Parts, st *catalog.State, txn *catalog.Txn, req *argonv1.CopyMachineRequest, snapshot string) (*argonv1.Machine, error) {
 	source, err := virtualMachine(st, req.GetName())
 	if err != nil {

@@ -14,14 +14,14 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
-// This file changes networks that are in use.
+// This file implements changes to networks that are in use.
 
-// changeable are the fields of a network that its machines and servers can learn anew. With any
-// other it would be another network.
+// changeable lists the network fields that machines and servers can pick up after creation.
+// Changing any other field requires a new network.
 var changeable = []string{"bridged.range", "bridged.gateway", "bridged.bgp_peer"}
 
-// SetNetwork answers once the change is recorded. Servers carry it out from then on; machines
-// hear of a new gateway when they ask for their address again.
+// SetNetwork updates a network. It returns once the change is recorded, and servers then apply it.
+// Machines learn of a new gateway when they next renew their address.
 func (s Networks) SetNetwork(ctx context.Context, req *argonv1.SetNetworkRequest) (*argonv1.SetNetworkResponse, error) {
 	var id string
 	st, err := s.Parts.UpdateAndRead(ctx, func(st *catalog.State, txn *catalog.Txn) error {
@@ -51,7 +51,7 @@ func (s Networks) SetNetwork(ctx context.Context, req *argonv1.SetNetworkRequest
 	return &argonv1.SetNetworkResponse{Network: networkView(st, n)}, nil
 }
 
-// alterNetwork is a network with the changes that are asked for.
+// alterNetwork returns a copy of a network with the requested changes.
 func alterNetwork(st *catalog.State, old *argonv1.Network, req *argonv1.SetNetworkRequest) (*argonv1.Network, error) {
 	is, n := ops.Resource{Kind: "network", Name: old.GetMeta().GetName()}, proto.CloneOf(old)
 	paths := req.GetUpdateMask().GetPaths()
@@ -62,11 +62,11 @@ func alterNetwork(st *catalog.State, old *argonv1.Network, req *argonv1.SetNetwo
 		below := func(field string) bool { return path == field || strings.HasPrefix(path, field+".") }
 		switch {
 		case !slices.ContainsFunc(changeable, below):
-			return nil, ops.Invalidf("%s: %s can't be changed: make another network, and have the machines move there", is, path)
+			return nil, ops.Invalidf("%s: %s cannot be changed: create another network and move the machines to it", is, path)
 		case old.GetSpec().GetBridged() == nil:
-			return nil, ops.Invalidf("%s: only networks that were made with --bridge have that", is)
+			return nil, ops.Invalidf("%s: this setting applies only to networks created with --bridge", is)
 		case !below("bridged.bgp_peer") && len(old.GetSpec().GetBridged().GetSubnets()) == 0:
-			return nil, ops.Invalidf("%s: its machines get their addresses from others there, and the gateway as well", is)
+			return nil, ops.Invalidf("%s: its machines get their addresses and gateway from outside the cluster", is)
 		}
 		if err := ops.SetField(n.GetSpec().ProtoReflect(), proto.CloneOf(req.GetSpec()).ProtoReflect(), path); err != nil {
 			return nil, ops.Invalidf("%s: %w", is, err)
@@ -86,7 +86,8 @@ func alterNetwork(st *catalog.State, old *argonv1.Network, req *argonv1.SetNetwo
 	return n, nil
 }
 
-// checkChanged refuses what would leave out those who are in a LAN, or be in their way.
+// checkChanged rejects a change to a bridged network that would exclude or conflict with addresses
+// in use.
 func checkChanged(st *catalog.State, is ops.Resource, old *argonv1.Network, lan *argonv1.Bridged) error {
 	if err := checkAddresses(st, is, lan); err != nil {
 		return err
@@ -99,7 +100,7 @@ func checkChanged(st *catalog.State, is ops.Resource, old *argonv1.Network, lan 
 		a := firstAddress(m)
 		switch {
 		case a.IsValid() && a.String() == lan.GetGateway():
-			return ops.Errorf(ops.ReasonInUse, "%s: machine %s has %s, so the gateway can't", is, m.GetMachine(), a)
+			return ops.Errorf(ops.ReasonInUse, "%s: machine %s has %s, so it cannot be the gateway", is, m.GetMachine(), a)
 		case had.Contains(a) && !has.Contains(a):
 			return ops.Errorf(ops.ReasonInUse, "%s: machine %s has address %s, which is outside range %s", is, m.GetMachine(), a, has).
 				Suggest(ops.RemedyWith(ops.ActionChangeAddress, "machine", m.GetMachine(), old.GetMeta().GetName()))
@@ -108,12 +109,12 @@ func checkChanged(st *catalog.State, is ops.Resource, old *argonv1.Network, lan 
 	for a := range st.AddressesIn(old.GetMeta().GetId()) {
 		follows := ops.Resource{Kind: "floating-ip", Name: a.GetMeta().GetName()}
 		for _, text := range a.GetSpec().GetIps() {
-			ip, _ := netip.ParseAddr(text) // the catalog has good ones only
+			ip, _ := netip.ParseAddr(text) // validated before it was stored
 			if text == lan.GetGateway() {
-				return ops.Errorf(ops.ReasonInUse, "%s: %s is %s, so the gateway can't have it", is, follows, ip)
+				return ops.Errorf(ops.ReasonInUse, "%s: %s has address %s, so it cannot be the gateway", is, follows, ip)
 			}
 			if lan.GetBgpPeer() == nil && near(st, follows, ip) != nil {
-				return ops.Errorf(ops.ReasonInUse, "%s: only a BGP peer leads to %s (%s): remove that first", is, follows, ip)
+				return ops.Errorf(ops.ReasonInUse, "%s: %s (%s) is reachable only through a BGP peer: remove it first", is, follows, ip)
 			}
 		}
 	}

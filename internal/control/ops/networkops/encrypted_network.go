@@ -11,13 +11,13 @@ import (
 // unencryptedWarning is shown for every overlay network without encryption.
 const unencryptedWarning = "not encrypted: a host on the servers' network can read this network's traffic and inject packets"
 
-// planEncryption decides whether servers encrypt what they send each other for a network. It
-// costs little where kernels do it: they do then, unless somebody has said that they shall not.
+// planEncryption decides whether servers encrypt a network's traffic. In-kernel encryption is
+// cheap, so it is the default if every server supports it.
 func planEncryption(st *catalog.State, name string, overlay *argonv1.Overlay) error {
 	kernels := true
 	for _, s := range ops.SortedRecords(&st.Servers) {
 		if s.GetWitness() {
-			continue // it has no machines
+			continue // a witness runs no machines
 		}
 		if overlay.GetEncrypted() && s.GetEncryption() == nil {
 			return ops.Errorf(ops.ReasonUnsuitable, "%s: server %s has not reported support for encryption: upgrade the server and check its log, or use an unencrypted network", ops.Resource{Kind: "network", Name: name}, s.GetMeta().GetName())

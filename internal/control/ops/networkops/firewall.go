@@ -21,8 +21,8 @@ type Firewall struct {
 	Parts *ops.Parts
 }
 
-// CreateFirewallRule answers once the rule is recorded. Servers hold their machines to it from
-// then on.
+// CreateFirewallRule creates a rule. It returns once the rule is recorded, and servers then enforce
+// it.
 func (s Firewall) CreateFirewallRule(ctx context.Context, req *argonv1.CreateFirewallRuleRequest) (*argonv1.CreateFirewallRuleResponse, error) {
 	if err := ops.CheckName("rule", req.GetName()); err != nil {
 		return nil, err
@@ -30,7 +30,7 @@ func (s Firewall) CreateFirewallRule(ctx context.Context, req *argonv1.CreateFir
 	view, err := s.write(ctx, req.GetName(), func(st *catalog.State, txn *catalog.Txn) (*argonv1.FirewallRule, error) {
 		r, err := planRule(st, req)
 		if err == nil {
-			// Servers that join meet it at the oldest one's record; see planNetwork.
+			// Serialize with joining servers on the oldest server's record; see planNetwork.
 			txn.Create(r).Put(proto.CloneOf(ops.OldestServer(st)))
 		}
 		return r, err
@@ -41,7 +41,7 @@ func (s Firewall) CreateFirewallRule(ctx context.Context, req *argonv1.CreateFir
 	return &argonv1.CreateFirewallRuleResponse{Rule: view}, nil
 }
 
-// SetFirewallRule answers once the change is recorded.
+// SetFirewallRule updates a rule. It returns once the change is recorded.
 func (s Firewall) SetFirewallRule(ctx context.Context, req *argonv1.SetFirewallRuleRequest) (*argonv1.SetFirewallRuleResponse, error) {
 	view, err := s.write(ctx, req.GetName(), func(st *catalog.State, txn *catalog.Txn) (*argonv1.FirewallRule, error) {
 		old, err := ruleOf(st, req)
@@ -62,13 +62,13 @@ func (s Firewall) SetFirewallRule(ctx context.Context, req *argonv1.SetFirewallR
 	return &argonv1.SetFirewallRuleResponse{Rule: view}, nil
 }
 
-// write records what plan makes of a rule, and shows it.
+// write commits the rule that plan produces and returns its view.
 func (s Firewall) write(ctx context.Context, name string, plan func(*catalog.State, *catalog.Txn) (*argonv1.FirewallRule, error)) (*argonv1.FirewallRuleView, error) {
 	st, err := s.Parts.UpdateAndRead(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		r, err := plan(st, txn)
 		if err == nil && !txn.Empty() {
-			// Two that take the same priority meet at the network's record, and so does who
-			// removes that.
+			// Writing the network's record serializes this with another rule that takes the same
+			// priority, and with the network's removal.
 			txn.Put(proto.CloneOf(st.Networks.Get(r.GetSpec().GetNetworkId())))
 		}
 		return err
@@ -113,7 +113,7 @@ func (s Firewall) GetFirewallRule(ctx context.Context, req *argonv1.GetFirewallR
 	return &argonv1.GetFirewallRuleResponse{Rule: ruleView(st, r)}, nil
 }
 
-// RemoveFirewallRule forgets the rule; servers ask it no more.
+// RemoveFirewallRule deletes a rule. Servers then stop enforcing it.
 func (s Firewall) RemoveFirewallRule(ctx context.Context, req *argonv1.RemoveFirewallRuleRequest) (*argonv1.RemoveFirewallRuleResponse, error) {
 	err := s.Parts.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		r, err := ruleOf(st, req)
@@ -128,7 +128,7 @@ func (s Firewall) RemoveFirewallRule(ctx context.Context, req *argonv1.RemoveFir
 	return &argonv1.RemoveFirewallRuleResponse{}, nil
 }
 
-// ruleOf is the rule that a request is about.
+// ruleOf returns the rule that a request names.
 func ruleOf(st *catalog.State, req ops.RecordRequest) (*argonv1.FirewallRule, error) {
 	r, ok := ops.ByName(&st.Firewall, req.GetName())
 	if !ok {
@@ -155,29 +155,29 @@ func ruleView(st *catalog.State, r *argonv1.FirewallRule) *argonv1.FirewallRuleV
 		}
 	}
 	if len(v.GetMachines()) == 0 {
-		v.InactiveReasons = append(v.InactiveReasons, "no machine in the network is one that it is about")
+		v.InactiveReasons = append(v.InactiveReasons, "it applies to no machine in the network")
 	}
 	if !slices.ContainsFunc(in, func(m *argonv1.Machine) bool { return record.Among(others, m) }) && len(others) > 0 {
 		if outside := record.Outside(others); len(outside) == 0 {
-			v.InactiveReasons = append(v.InactiveReasons, "nobody in the network is one of "+strings.Join(partyWords(st, others), ", "))
+			v.InactiveReasons = append(v.InactiveReasons, "no machine in the network matches "+strings.Join(partyWords(st, others), ", "))
 		} else if why := apart(st, r, outside); why != "" {
 			v.InactiveReasons = append(v.InactiveReasons, why)
 		}
 	}
 	if by := hiddenBy(st, r); by != nil {
-		v.InactiveReasons = append(v.InactiveReasons, fmt.Sprintf("rule %s fits all that it fits, and is asked first", by.GetMeta().GetName()))
+		v.InactiveReasons = append(v.InactiveReasons, fmt.Sprintf("shadowed by rule %s, which is evaluated first", by.GetMeta().GetName()))
 	}
 	return v
 }
 
-// apart says why nobody with these addresses is ever heard of in a rule's network; empty:
-// somebody may be.
+// unreachableSubnetsReason explains why no traffic in a rule's network can involve the given
+// subnets, or returns "" if some can.
 func apart(st *catalog.State, r *argonv1.FirewallRule, outside []netip.Prefix) (why string) {
 	n := st.Networks.Get(r.GetSpec().GetNetworkId())
 	if n.GetSpec().GetOverlay() == nil {
-		return "" // outside everybody may reach everybody
+		return "" // any address can reach a bridged network
 	}
-	led := false // others get there by an address outside, and may keep their own
+	led := false // traffic through a floating IP may keep its source address
 	for m := range st.MachinesIn(n.GetMeta().GetId()) {
 		for range st.AddressesTo(m.GetMeta().GetId()) {
 			led = true
@@ -190,9 +190,9 @@ func apart(st *catalog.State, r *argonv1.FirewallRule, outside []netip.Prefix) (
 		case slices.ContainsFunc(record.Subnets(n), own):
 			return ""
 		case n.GetSpec().GetOverlay().GetIsolated():
-			why = fmt.Sprintf("%s is outside of the network, which is isolated", p)
+			why = fmt.Sprintf("%s is outside the network, which is isolated", p)
 		case other != nil && !led:
-			why = fmt.Sprintf("%s is in network %s: machines of different networks do not reach each other", p, other.GetMeta().GetName())
+			why = fmt.Sprintf("%s is in network %s: machines in different networks cannot reach each other", p, other.GetMeta().GetName())
 		default:
 			return ""
 		}
@@ -200,7 +200,8 @@ func apart(st *catalog.State, r *argonv1.FirewallRule, outside []netip.Prefix) (
 	return why
 }
 
-// overlayAround is the network of Argon's that has all these addresses; nil: none.
+// overlayContaining returns the overlay network that contains the whole prefix, or nil if there is
+// none.
 func overlayAround(st *catalog.State, p netip.Prefix) *argonv1.Network {
 	for n := range st.Networks.Values() {
 		around := func(subnet netip.Prefix) bool { return subnet.Bits() <= p.Bits() && subnet.Contains(p.Addr()) }
@@ -211,7 +212,7 @@ func overlayAround(st *catalog.State, p netip.Prefix) *argonv1.Network {
 	return nil
 }
 
-// partyWords are a side of a rule as the commands write it. A machine that is gone has no name.
+// formatPeers formats one side of a rule in CLI syntax. A removed machine has no name.
 func partyWords(st *catalog.State, side []*argonv1.FirewallPeer) (list []string) {
 	for _, p := range side {
 		switch id := p.GetMachineId(); {
@@ -226,8 +227,8 @@ func partyWords(st *catalog.State, side []*argonv1.FirewallPeer) (list []string)
 	return list
 }
 
-// hiddenBy is a rule that is asked before another one, and fits whatever that fits; nil if none
-// is found: only what is written alike is compared.
+// shadowedBy returns a rule that is evaluated before r and matches everything that r matches, or
+// nil if it finds none. Peers and ports are compared only literally.
 func hiddenBy(st *catalog.State, r *argonv1.FirewallRule) *argonv1.FirewallRule {
 	s := r.GetSpec()
 	covers := func(wide, narrow []*argonv1.FirewallPeer) bool {

@@ -13,11 +13,11 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
-// This file says what a rule of the firewall can be: functions on values.
+// This file contains the pure functions that validate firewall rules.
 
 const (
 	maxPriority = 1_000_000
-	// priorityStep leaves room for rules in between.
+	// priorityStep leaves gaps for inserting rules.
 	priorityStep = 10
 	maxParties   = 64
 	maxRanges    = 32
@@ -26,11 +26,11 @@ const (
 func planRule(st *catalog.State, req *argonv1.CreateFirewallRuleRequest) (*argonv1.FirewallRule, error) {
 	is := ops.Resource{Kind: "rule", Name: req.GetName()}
 	if _, ok := ops.ByName(&st.Firewall, req.GetName()); ok {
-		return nil, ops.Errorf(ops.ReasonExists, "%s exists already: choose another name", is)
+		return nil, ops.Errorf(ops.ReasonExists, "%s already exists: choose another name", is)
 	}
 	spec := proto.CloneOf(req.GetSpec())
 	if spec.GetNetworkId() == "" {
-		return nil, ops.Invalidf("%s: say for which network it is", is)
+		return nil, ops.Invalidf("%s: a network is required", is)
 	}
 	n := st.Networks.Get(spec.GetNetworkId())
 	if n == nil {
@@ -50,7 +50,7 @@ func planRule(st *catalog.State, req *argonv1.CreateFirewallRuleRequest) (*argon
 	return r, checkRule(st, r, nil)
 }
 
-// alterRule is a rule with the changes that are asked for.
+// alterRule returns a copy of a rule with the requested changes.
 func alterRule(st *catalog.State, old *argonv1.FirewallRule, req *argonv1.SetFirewallRuleRequest) (*argonv1.FirewallRule, error) {
 	is := ops.Resource{Kind: "rule", Name: req.GetName()}
 	r := proto.CloneOf(old)
@@ -60,7 +60,7 @@ func alterRule(st *catalog.State, old *argonv1.FirewallRule, req *argonv1.SetFir
 	}
 	for _, path := range paths {
 		if path == "network_id" {
-			return nil, ops.Invalidf("%s: it stays in its network: make another one there", is)
+			return nil, ops.Invalidf("%s: the network cannot be changed: create a new rule in the other network", is)
 		}
 		if err := ops.SetField(r.GetSpec().ProtoReflect(), proto.CloneOf(req.GetSpec()).ProtoReflect(), path); err != nil {
 			return nil, ops.Invalidf("%s: %w", is, err)
@@ -69,27 +69,27 @@ func alterRule(st *catalog.State, old *argonv1.FirewallRule, req *argonv1.SetFir
 	return r, checkRule(st, r, old.GetSpec())
 }
 
-// checkRule refuses what makes no sense, and names that nobody has. It writes machines' ids for
-// their names. old is what the rule was.
+// checkRule validates a rule and replaces machine names in it with IDs. old is the rule's previous
+// spec.
 func checkRule(st *catalog.State, r *argonv1.FirewallRule, old *argonv1.FirewallRuleSpec) error {
 	is, s := ops.Resource{Kind: "rule", Name: r.GetMeta().GetName()}, r.GetSpec()
 	switch {
 	case s.GetAction() == argonv1.FirewallAction_FIREWALL_ACTION_UNSPECIFIED || !ops.IsKnownEnum(s.GetAction()):
-		return ops.Invalidf("%s: say whether it allows or denies", is)
+		return ops.Invalidf("%s: an action is required (allow or deny)", is)
 	case !ops.IsKnownEnum(s.GetProtocol()):
-		return ops.Invalidf("%s: its protocol is none of tcp, udp, icmp", is)
+		return ops.Invalidf("%s: invalid protocol (want tcp, udp or icmp)", is)
 	case s.GetProtocol() == argonv1.FirewallProtocol_FIREWALL_PROTOCOL_ICMP && len(s.GetPorts()) > 0:
 		return ops.Invalidf("%s: ICMP has no ports", is)
 	case s.GetPriority() < 1 || s.GetPriority() > maxPriority:
-		return ops.Invalidf("%s: priority %d: give 1 to %d", is, s.GetPriority(), maxPriority)
+		return ops.Invalidf("%s: invalid priority %d (want 1-%d)", is, s.GetPriority(), maxPriority)
 	case len(s.GetFrom()) > maxParties || len(s.GetTo()) > maxParties:
-		return ops.Invalidf("%s: it names more than %d on one side: give machines a label", is, maxParties)
+		return ops.Invalidf("%s: more than %d peers on one side: use a label to group machines", is, maxParties)
 	case len(s.GetPorts()) > maxRanges:
-		return ops.Invalidf("%s: %d ranges of ports: at most %d", is, len(s.GetPorts()), maxRanges)
+		return ops.Invalidf("%s: too many port ranges: %d (limit %d)", is, len(s.GetPorts()), maxRanges)
 	}
 	for _, p := range s.GetPorts() {
 		if p.GetFirst() < 1 || p.GetFirst() > 65535 || p.GetLast() > 65535 || p.GetLast() != 0 && p.GetLast() < p.GetFirst() {
-			return ops.Invalidf("%s: ports %d to %d: give some of 1 to 65535, the lower one first", is, p.GetFirst(), max(p.GetFirst(), p.GetLast()))
+			return ops.Invalidf("%s: invalid port range %d-%d (want 1-65535, lower port first)", is, p.GetFirst(), max(p.GetFirst(), p.GetLast()))
 		}
 	}
 	for other := range st.RulesFor(s.GetNetworkId()) {
@@ -100,18 +100,19 @@ func checkRule(st *catalog.State, r *argonv1.FirewallRule, old *argonv1.Firewall
 	return checkSides(st, r, old)
 }
 
-// checkSides checks whom a rule names. Who was named before may be gone since.
+// checkSides validates a rule's peers. Peers that were already in the rule are not rechecked,
+// because they may have been removed since.
 func checkSides(st *catalog.State, r *argonv1.FirewallRule, old *argonv1.FirewallRuleSpec) error {
 	is, n := ops.Resource{Kind: "rule", Name: r.GetMeta().GetName()}, st.Networks.Get(r.GetSpec().GetNetworkId())
 	machines, others := record.Sides(r.GetSpec())
 	for _, p := range machines {
 		if p.GetSubnet() != "" {
-			return ops.Invalidf("%s: %s is where the machines of network %s are to be named, by name or label: a rule is about what they are sent, and with --out about what they send", is, p.GetSubnet(), n.GetMeta().GetName())
+			return ops.Invalidf("%s: subnet %s is not allowed where machines of network %s must be selected by name or label: a rule applies to their inbound traffic, or with --out to their outbound traffic", is, p.GetSubnet(), n.GetMeta().GetName())
 		}
 	}
 	for _, p := range others {
 		if p.GetSubnet() == "" && n.GetSpec().GetBridged() != nil {
-			return ops.Invalidf("%s: give addresses of those whom machines talk to: Argon does not know which others have in network %s", is, n.GetMeta().GetName())
+			return ops.Invalidf("%s: peers must be given as addresses: Argon does not know the addresses of other hosts in network %s", is, n.GetMeta().GetName())
 		}
 	}
 	before := slices.Concat(old.GetFrom(), old.GetTo())
@@ -126,7 +127,7 @@ func checkSides(st *catalog.State, r *argonv1.FirewallRule, old *argonv1.Firewal
 	return nil
 }
 
-// checkParty refuses a party that is none, and writes it as the catalog does.
+// checkFirewallPeer validates a peer and converts it to the canonical form stored in the catalog.
 func checkParty(st *catalog.State, is ops.Resource, n *argonv1.Network, p *argonv1.FirewallPeer) error {
 	switch kind := p.GetKind().(type) {
 	case *argonv1.FirewallPeer_MachineId:
@@ -143,7 +144,7 @@ func checkParty(st *catalog.State, is ops.Resource, n *argonv1.Network, p *argon
 		kind.MachineId = m.GetMeta().GetId()
 	case *argonv1.FirewallPeer_Label:
 		if key, _, ok := strings.Cut(kind.Label, "="); !ok || key == "" || len(kind.Label) > 1024 {
-			return ops.Invalidf("%s: label %.50q: write it label:KEY=VALUE", is, kind.Label)
+			return ops.Invalidf("%s: invalid label %.50q (want label:KEY=VALUE)", is, kind.Label)
 		}
 	case *argonv1.FirewallPeer_Subnet:
 		subnet, err := netip.ParsePrefix(kind.Subnet)
@@ -154,11 +155,11 @@ func checkParty(st *catalog.State, is ops.Resource, n *argonv1.Network, p *argon
 		case err != nil || subnet.Addr().Is4In6():
 			return ops.Invalidf("%s: %.50q is neither an address nor a subnet such as 192.0.2.0/24", is, kind.Subnet)
 		case subnet != subnet.Masked():
-			return ops.Invalidf("%s: subnet %s begins at %s: write %s", is, subnet, subnet.Masked().Addr(), subnet.Masked())
+			return ops.Invalidf("%s: subnet %s has host bits set: its network address is %s, so use %s", is, subnet, subnet.Masked().Addr(), subnet.Masked())
 		}
 		kind.Subnet = subnet.String()
 	default:
-		return ops.Invalidf("%s: it names somebody who is neither a machine, a label nor a subnet", is)
+		return ops.Invalidf("%s: a peer must be a machine, a label or a subnet", is)
 	}
 	return nil
 }

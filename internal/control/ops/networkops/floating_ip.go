@@ -16,9 +16,9 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
-// This file has addresses of networks outside that lead to machines.
+// This file implements floating IPs: addresses in bridged networks that are forwarded to machines.
 
-// maxAddressPorts is more than anybody names; who needs more leads all there.
+// maxAddressPorts limits the ports of a floating IP. A user who needs more can forward all ports.
 const maxAddressPorts = 100
 
 // FloatingIPs implements the operations on floating IPs.
@@ -26,8 +26,8 @@ type FloatingIPs struct {
 	Parts *ops.Parts
 }
 
-// CreateFloatingIP answers once the address is recorded. The machine's server answers for it from
-// then on.
+// CreateFloatingIP creates a floating IP. It returns once the IP is recorded, and the machine's
+// server then answers for it.
 func (s FloatingIPs) CreateFloatingIP(ctx context.Context, req *argonv1.CreateFloatingIPRequest) (*argonv1.CreateFloatingIPResponse, error) {
 	if err := ops.CheckName("floating-ip", req.GetName()); err != nil {
 		return nil, err
@@ -37,7 +37,8 @@ func (s FloatingIPs) CreateFloatingIP(ctx context.Context, req *argonv1.CreateFl
 		if err != nil {
 			return nil, err
 		}
-		// See planTarget; and a network that takes the address for its subnet meets this there.
+		// See planTarget for m. The oldest server's record serializes this with a new network whose
+		// subnet contains the address.
 		txn.Create(a).Put(m).Put(proto.CloneOf(ops.OldestServer(st)))
 		return a, nil
 	})
@@ -47,7 +48,7 @@ func (s FloatingIPs) CreateFloatingIP(ctx context.Context, req *argonv1.CreateFl
 	return &argonv1.CreateFloatingIPResponse{FloatingIp: view}, nil
 }
 
-// change writes an address down, and shows it as it is then.
+// change commits the floating IP that plan produces and returns its view.
 func (s FloatingIPs) change(ctx context.Context, plan func(*ops.Parts, *catalog.State, *catalog.Txn) (*argonv1.FloatingIP, error)) (*argonv1.FloatingIPView, error) {
 	var a *argonv1.FloatingIP
 	st, err := s.Parts.UpdateAndRead(ctx, func(st *catalog.State, txn *catalog.Txn) (err error) {
@@ -77,10 +78,10 @@ func planAddress(st *catalog.State, req *argonv1.CreateFloatingIPRequest) (*argo
 		}
 	}
 	if n.GetSpec().GetBridged().GetVlan() != 0 {
-		return nil, nil, ops.Invalidf("%s: network %s is a VLAN, in which the servers have no part: name another", is, n.GetMeta().GetName())
+		return nil, nil, ops.Invalidf("%s: network %s is a VLAN, in which the servers have no addresses: use another network", is, n.GetMeta().GetName())
 	}
 	if n.GetSpec().GetBridged() == nil {
-		return nil, nil, ops.Invalidf("%s: nobody outside finds an address of network %s: name a network that was made with --bridge", is, n.GetMeta().GetName())
+		return nil, nil, ops.Invalidf("%s: network %s is not reachable from outside the cluster: use a network created with --bridge", is, n.GetMeta().GetName())
 	}
 	ips, err := freeIPs(st, n, is, req.GetSpec().GetIps())
 	if err != nil {
@@ -91,8 +92,8 @@ func planAddress(st *catalog.State, req *argonv1.CreateFloatingIPRequest) (*argo
 	return a, m, err
 }
 
-// freeIPs are those that were asked for, if nobody has them that the cluster knows of: one of IPv4,
-// one of IPv6, or both.
+// freeIPs validates the requested addresses, none of which may be known to be in use. They must be
+// one IPv4 address, one IPv6 address, or one of each.
 func freeIPs(st *catalog.State, n *argonv1.Network, is ops.Resource, asked []string) (free []string, err error) {
 	kinds := map[bool]bool{}
 	for _, text := range asked {
@@ -103,7 +104,7 @@ func freeIPs(st *catalog.State, n *argonv1.Network, is ops.Resource, asked []str
 		free, kinds[ip.Is4()] = append(free, ip.String()), true
 	}
 	if len(free) == 0 || len(kinds) < len(free) {
-		return nil, ops.Invalidf("%s: give it one IP address of its network that nobody has there, or one of IPv4 and one of IPv6", is)
+		return nil, ops.Invalidf("%s: specify one unused IP address of its network, or one IPv4 and one IPv6 address", is)
 	}
 	return free, nil
 }
@@ -111,18 +112,19 @@ func freeIPs(st *catalog.State, n *argonv1.Network, is ops.Resource, asked []str
 func freeIP(st *catalog.State, n *argonv1.Network, is ops.Resource, asked string) (netip.Addr, error) {
 	ip, err := netip.ParseAddr(asked)
 	if err != nil || ip.Is4In6() || ip.Zone() != "" || !ip.IsGlobalUnicast() {
-		return netip.Addr{}, ops.Invalidf("%s: %.50q is no IP address that a host can have", is, asked)
+		return netip.Addr{}, ops.Invalidf("%s: %.50q is not a valid host IP address", is, asked)
 	}
 	taken, whose := takenSubnets(st)
-	own := record.Subnets(n) // where it is outside, it is to be one of these
+	own := record.Subnets(n) // the address may be in the bridged network's own subnets
 	if i := slices.IndexFunc(taken, func(p netip.Prefix) bool { return p.Contains(ip) && !slices.Contains(own, p) }); i >= 0 {
 		return netip.Addr{}, ops.Errorf(ops.ReasonInUse, "%s: %s has %s: choose another", is, whose[i], ip)
 	}
 	return ip, freeInLAN(st, n, is, ip)
 }
 
-// planTarget has an address lead to a machine, which has to be put: so it is not removed at the
-// same time, and no other address comes to lead there.
+// planTarget assigns a floating IP to a machine. The caller must put the returned machine in the
+// transaction, so that it conflicts with the machine's removal and with the assignment of another
+// floating IP.
 func planTarget(st *catalog.State, a *argonv1.FloatingIP, asked *argonv1.FloatingIPTarget) (*argonv1.Machine, error) {
 	is := ops.Resource{Kind: "floating-ip", Name: a.GetMeta().GetName()}
 	to := proto.CloneOf(asked)
@@ -147,13 +149,13 @@ func planTarget(st *catalog.State, a *argonv1.FloatingIP, asked *argonv1.Floatin
 	}
 	for other := range st.AddressesTo(to.GetMachineId()) {
 		if other.GetMeta().GetId() != a.GetMeta().GetId() && other.GetSpec().GetNetworkId() == a.GetSpec().GetNetworkId() && sameKind(a, other) && record.Meet(to, other.GetSpec().GetTo()) {
-			return nil, ops.Errorf(ops.ReasonInUse, "%s: floating-ip %s leads to these ports of the machine already: name others (--to %s:PORT), or have that one lead elsewhere", is, other.GetMeta().GetName(), name)
+			return nil, ops.Errorf(ops.ReasonInUse, "%s: floating-ip %s already forwards to these ports of the machine: choose other ports (--to %s:PORT), or reassign that floating IP", is, other.GetMeta().GetName(), name)
 		}
 	}
 	return m, nil
 }
 
-// sameKind reports whether both have an address of IPv4, or both one of IPv6.
+// sameFamily reports whether two floating IPs have an address family in common.
 func sameKind(a, b *argonv1.FloatingIP) bool {
 	is6 := func(ip string) bool { return strings.Contains(ip, ":") }
 	return slices.ContainsFunc(a.GetSpec().GetIps(), func(one string) bool {
@@ -161,7 +163,8 @@ func sameKind(a, b *argonv1.FloatingIP) bool {
 	})
 }
 
-// unreachable says why no address outside can lead to a machine as it is set up now.
+// unreachable explains why a floating IP cannot be forwarded to a machine as it is currently
+// configured, or returns "" if it can.
 func unreachable(st *catalog.State, a *argonv1.FloatingIP, m *argonv1.Machine) string {
 	for _, text := range a.GetSpec().GetIps() {
 		ip, _ := netip.ParseAddr(text)
@@ -169,7 +172,7 @@ func unreachable(st *catalog.State, a *argonv1.FloatingIP, m *argonv1.Machine) s
 		n := st.Networks.Get(i.GetNetworkId())
 		switch {
 		case n == nil:
-			return fmt.Sprintf("machine %s has no address of its own that the cluster knows and %s could lead to: it needs to be in a network of Argon's", m.GetMeta().GetName(), ip)
+			return fmt.Sprintf("machine %s has no known address to which %s could be forwarded: it must be in a network whose addresses Argon manages", m.GetMeta().GetName(), ip)
 		case n.GetSpec().GetOverlay().GetIsolated():
 			return fmt.Sprintf("machine %s is in network %s, which is isolated", m.GetMeta().GetName(), n.GetMeta().GetName())
 		}
@@ -177,8 +180,8 @@ func unreachable(st *catalog.State, a *argonv1.FloatingIP, m *argonv1.Machine) s
 	return ""
 }
 
-// CheckFloatingIPsRoutable refuses to have a machine be in other networks where no address outside that leads
-// to it could any more.
+// CheckFloatingIPsRoutable rejects a change of a machine's networks that would make it unreachable
+// for one of its floating IPs.
 func CheckFloatingIPsRoutable(st *catalog.State, m *argonv1.Machine) error {
 	for a := range st.AddressesTo(m.GetMeta().GetId()) {
 		if why := unreachable(st, a, m); why != "" {
@@ -191,13 +194,13 @@ func CheckFloatingIPsRoutable(st *catalog.State, m *argonv1.Machine) error {
 
 func checkAddressPorts(is ops.Resource, ports []*argonv1.FloatingIPPort) error {
 	if len(ports) > maxAddressPorts {
-		return ops.Invalidf("%s: %d ports: name at most %d, or none, which is all", is, len(ports), maxAddressPorts)
+		return ops.Invalidf("%s: too many ports: %d (limit %d; specify none to forward all ports)", is, len(ports), maxAddressPorts)
 	}
 	seen := map[string]bool{}
 	for _, p := range ports {
 		key := fmt.Sprint(p.GetPort(), p.GetUdp())
 		if p.GetPort() == 0 || p.GetPort() > math.MaxUint16 || seen[key] {
-			return ops.Invalidf("%s: port %d is none, or is given twice", is, p.GetPort())
+			return ops.Invalidf("%s: invalid or duplicate port %d", is, p.GetPort())
 		}
 		seen[key] = true
 	}
@@ -211,9 +214,9 @@ func addressView(st *catalog.State, a *argonv1.FloatingIP) *argonv1.FloatingIPVi
 	server := ops.ServerName(st, on)
 	switch {
 	case m == nil:
-		v.Problem = "its machine is gone"
+		v.Problem = "its machine no longer exists"
 	case on == "" || !record.HasGuest(m):
-		v.Problem = fmt.Sprintf("machine %s does not run", v.Machine)
+		v.Problem = fmt.Sprintf("machine %s is not running", v.Machine)
 	case slices.Contains(v.UnavailableServers, server):
 		v.Problem = fmt.Sprintf("server %s, which machine %s runs on, has no bridge %s", server, v.Machine, n.GetSpec().GetBridged().GetBridge())
 	default:
@@ -249,7 +252,7 @@ func (s FloatingIPs) GetFloatingIP(ctx context.Context, req *argonv1.GetFloating
 	return &argonv1.GetFloatingIPResponse{FloatingIp: addressView(st, a)}, nil
 }
 
-// SetFloatingIP has an address lead elsewhere.
+// SetFloatingIP reassigns a floating IP.
 func (s FloatingIPs) SetFloatingIP(ctx context.Context, req *argonv1.SetFloatingIPRequest) (*argonv1.SetFloatingIPResponse, error) {
 	view, err := s.change(ctx, func(p *ops.Parts, st *catalog.State, txn *catalog.Txn) (*argonv1.FloatingIP, error) {
 		old, ok := ops.ByName(&st.FloatingIPs, req.GetName())
@@ -274,7 +277,7 @@ func (s FloatingIPs) SetFloatingIP(ctx context.Context, req *argonv1.SetFloating
 	return &argonv1.SetFloatingIPResponse{FloatingIp: view}, nil
 }
 
-// RemoveFloatingIP forgets the address. Its server ceases to answer for it.
+// RemoveFloatingIP deletes a floating IP. Its server then stops answering for it.
 func (s FloatingIPs) RemoveFloatingIP(ctx context.Context, req *argonv1.RemoveFloatingIPRequest) (*argonv1.RemoveFloatingIPResponse, error) {
 	err := s.Parts.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		a, ok := ops.ByName(&st.FloatingIPs, req.GetName())
@@ -293,8 +296,8 @@ func (s FloatingIPs) RemoveFloatingIP(ctx context.Context, req *argonv1.RemoveFl
 	return &argonv1.RemoveFloatingIPResponse{}, nil
 }
 
-// CheckNoFloatingIPs refuses to remove what addresses need: what they are found at would be gone without a
-// word.
+// CheckNoFloatingIPs rejects the removal of a resource that floating IPs depend on, which would
+// silently break them.
 func CheckNoFloatingIPs(is ops.Resource, addresses []*argonv1.FloatingIP) error {
 	if len(addresses) == 0 {
 		return nil
@@ -308,5 +311,5 @@ func CheckNoFloatingIPs(is ops.Resource, addresses []*argonv1.FloatingIP) error 
 		return ops.Errorf(ops.ReasonInUse, "%s is the target of floating IP %s, which must be reassigned or removed first", is, strings.Join(names, ", ")).
 			Suggest(ops.Remedy(ops.ActionUpdate, "floating-ip", ""))
 	}
-	return ops.Errorf(ops.ReasonInUse, "%s: %s is an address of it: remove that first", is, strings.Join(names, ", "))
+	return ops.Errorf(ops.ReasonInUse, "%s is used by floating IP %s: remove that first", is, strings.Join(names, ", "))
 }

@@ -16,11 +16,11 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// MaxNetworks is what the places on a guest's PCI bus leave.
+// MaxNetworks is the maximum number of NICs, limited by the slots on a guest's PCI bus.
 const MaxNetworks = hypervisor.MaxNetworks
 
-// CloneInterfaces are interfaces for a machine that is made like another: in the same networks, with
-// addresses of its own.
+// CloneInterfaces returns the interfaces for a clone of a machine: in the same networks, but
+// without its addresses.
 func CloneInterfaces(list []*argonv1.NetworkInterface) []*argonv1.NetworkInterface {
 	others := BlankInterfaces(max(1, len(list)))
 	for i, n := range list {
@@ -29,7 +29,7 @@ func CloneInterfaces(list []*argonv1.NetworkInterface) []*argonv1.NetworkInterfa
 	return others
 }
 
-// BlankInterfaces are so many interfaces, whose hardware addresses are left open.
+// BlankInterfaces returns n interfaces without MAC addresses.
 func BlankInterfaces(n int) []*argonv1.NetworkInterface {
 	list := make([]*argonv1.NetworkInterface, n)
 	for i := range list {
@@ -38,16 +38,16 @@ func BlankInterfaces(n int) []*argonv1.NetworkInterface {
 	return list
 }
 
-// CheckNetworks checks what a machine's interfaces are to be, and writes the
-// addresses as the catalog does.
+// CheckNetworks validates a machine's interfaces and converts their MAC addresses to canonical
+// form.
 func CheckNetworks(name string, list []*argonv1.NetworkInterface) error {
 	if n := len(list); n > MaxNetworks {
-		return ops.Invalidf("machine %s: %d networks: at most %d", name, n, MaxNetworks)
+		return ops.Invalidf("machine %s: too many networks: %d (limit %d)", name, n, MaxNetworks)
 	}
 	seen := map[string]bool{}
 	for _, n := range list {
 		if (n.GetNetworkId() == "" || n.GetNetworkId() == userMode) && len(n.GetAddresses()) > 0 {
-			return ops.Invalidf("machine %s: address %s without a network: say which one it is of", name, n.GetAddresses()[0])
+			return ops.Invalidf("machine %s: address %s requires a network", name, n.GetAddresses()[0])
 		}
 		if n.GetMac() == "" {
 			continue
@@ -57,31 +57,31 @@ func CheckNetworks(name string, list []*argonv1.NetworkInterface) error {
 			return ops.Invalidf("machine %s: %w", name, err)
 		}
 		if seen[mac] {
-			return ops.Invalidf("machine %s: the hardware address %s is given twice", name, mac)
+			return ops.Invalidf("machine %s: duplicate MAC address %s", name, mac)
 		}
 		n.Mac, seen[mac] = mac, true
 	}
 	return nil
 }
 
-// CheckMACsFree refuses hardware addresses that another machine has.
+// CheckMACsFree rejects MAC addresses that another machine has.
 func CheckMACsFree(st *catalog.State, machine string, list []*argonv1.NetworkInterface) error {
 	for _, n := range list {
 		for user := range st.MachinesWithMAC(n.GetMac()) {
 			if user.GetMeta().GetName() != machine {
-				return ops.Errorf(ops.ReasonInUse, "%s: machine %s has the hardware address %s: choose another", ops.Resource{Kind: "machine", Name: machine}, user.GetMeta().GetName(), n.GetMac())
+				return ops.Errorf(ops.ReasonInUse, "%s: machine %s has MAC address %s: choose another", ops.Resource{Kind: "machine", Name: machine}, user.GetMeta().GetName(), n.GetMac())
 			}
 		}
 	}
 	return nil
 }
 
-// ClearDuplicateMACs leaves the addresses open that machines have already, such as the one
-// that a copy was made of, and says so.
+// ClearDuplicateMACs clears the MAC addresses that existing machines already have, such as the
+// source of a copy, and returns a warning for each.
 func ClearDuplicateMACs(st *catalog.State, list []*argonv1.NetworkInterface) (warnings []string) {
 	for _, n := range list {
 		for user := range st.MachinesWithMAC(n.GetMac()) {
-			warnings = append(warnings, fmt.Sprintf("machine %s has the hardware address %s: a network card gets another one", user.GetMeta().GetName(), n.GetMac()))
+			warnings = append(warnings, fmt.Sprintf("machine %s has MAC address %s: the NIC gets a new one", user.GetMeta().GetName(), n.GetMac()))
 			n.Mac = ""
 			break
 		}
@@ -89,8 +89,8 @@ func ClearDuplicateMACs(st *catalog.State, list []*argonv1.NetworkInterface) (wa
 	return warnings
 }
 
-// JoinNetworks gives a machine's interfaces their networks' ids, and addresses where
-// none were asked for.
+// JoinNetworks resolves the networks of a machine's interfaces to IDs, and allocates addresses
+// where none were requested.
 func JoinNetworks(st *catalog.State, m *argonv1.Machine) error {
 	is, seen := ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}, map[string]bool{}
 	for _, i := range m.GetSpec().GetNetworks() {
@@ -114,8 +114,8 @@ func JoinNetworks(st *catalog.State, m *argonv1.Machine) error {
 	return nil
 }
 
-// addresses are those of a machine in a network, one of each subnet: that which is asked
-// for, or a free one.
+// addresses returns a machine's addresses in a network, one per subnet: the requested one, or else
+// a free one.
 func addresses(st *catalog.State, m *argonv1.Machine, n *argonv1.Network, asked []string) (list []string, err error) {
 	is, of := ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}, n.GetMeta().GetName()
 	primary := func(a netip.Addr) string {
@@ -127,7 +127,7 @@ func addresses(st *catalog.State, m *argonv1.Machine, n *argonv1.Network, asked 
 		return ""
 	}
 	if n.GetSpec().GetBridged() != nil && len(record.Subnets(n)) == 0 && len(asked) > 0 {
-		return nil, ops.Invalidf("%s: network %s gives no addresses: the machine asks for one there, as any host, or is set up with one", is, of)
+		return nil, ops.Invalidf("%s: network %s does not assign addresses: the machine must use the external DHCP server or a static configuration", is, of)
 	}
 	rest := slices.Clone(asked)
 	for _, p := range record.Subnets(n) {
@@ -156,19 +156,19 @@ func addresses(st *catalog.State, m *argonv1.Machine, n *argonv1.Network, asked 
 	}
 	if len(rest) > 0 {
 		if _, err := netip.ParseAddr(rest[0]); err != nil {
-			return nil, ops.Invalidf("%s: %.50q is no IP address", is, rest[0])
+			return nil, ops.Invalidf("%s: invalid IP address %.50q", is, rest[0])
 		}
 		var subnets []string
 		for _, p := range record.Subnets(n) {
 			subnets = append(subnets, p.String())
 		}
-		return nil, ops.Invalidf("%s: %s is no address of network %s, or one too many: it has one of %s", is, rest[0], of, strings.Join(subnets, " and one of "))
+		return nil, ops.Invalidf("%s: address %s is not in network %s, or is a second address in the same subnet (want one in %s)", is, rest[0], of, strings.Join(subnets, " and one in "))
 	}
 	return list, nil
 }
 
-// DefaultInterfaces are those of a machine that nobody said anything about: the first is in the
-// default network, if there is one.
+// DefaultInterfaces returns the interfaces of a machine that specifies none. The first is in the
+// default network, if that exists.
 func DefaultInterfaces(st *catalog.State, n int) []*argonv1.NetworkInterface {
 	list := BlankInterfaces(max(1, n))
 	if usual, ok := ops.ByName(&st.Networks, record.DefaultNetwork); ok {
@@ -177,10 +177,11 @@ func DefaultInterfaces(st *catalog.State, n int) []*argonv1.NetworkInterface {
 	return list
 }
 
-// userMode is what the network of an interface that is in none is called.
+// userMode is the network name for an interface that is in no network and uses user-mode
+// networking.
 const userMode = "user"
 
-// NetworkID finds a network by its name or its id; what is neither is returned as it is.
+// NetworkID resolves a network name or ID to an ID. An unknown value is returned unchanged.
 func NetworkID(st *catalog.State, name string) string {
 	if name == userMode {
 		return ""

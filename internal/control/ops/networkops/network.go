@@ -15,10 +15,11 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
-// maxNumber is the highest that 24 bits have (RFC 7348).
+// maxVNI is the highest VXLAN network identifier, which has 24 bits (RFC 7348).
 const maxNumber = 1<<24 - 1
 
-// Networks get their subnets from pool unless told otherwise, so large each.
+// Pool is the range from which networks get their default subnets, each with a prefix length of
+// PoolBits.
 var Pool = netip.MustParsePrefix("10.128.0.0/9")
 
 const PoolBits = 16
@@ -28,15 +29,16 @@ type Networks struct {
 	Parts *ops.Parts
 }
 
-// CreateNetwork answers once the network is recorded. A server makes its part of it when
-// it gets a machine that is in it.
+// CreateNetwork returns once the network is recorded. A server sets up its part of the network when
+// it gets a machine in it.
 func (s Networks) CreateNetwork(ctx context.Context, req *argonv1.CreateNetworkRequest) (*argonv1.CreateNetworkResponse, error) {
 	var n *argonv1.Network
 	st, err := s.Parts.UpdateAndRead(ctx, func(st *catalog.State, txn *catalog.Txn) (err error) {
 		if n, err = planNetwork(st, req); err != nil {
 			return err
 		}
-		// Two calls that take overlapping subnets meet at this record; see planMachine.
+		// Rewriting the server record makes concurrent calls with overlapping subnets conflict. See
+		// planMachine.
 		txn.Create(n).Put(proto.CloneOf(ops.OldestServer(st)))
 		return nil
 	})
@@ -54,8 +56,8 @@ func planNetwork(st *catalog.State, req *argonv1.CreateNetworkRequest) (*argonv1
 	if err := freeName(st, name); err != nil {
 		return nil, err
 	}
-	// One that knows of none would run machines without theirs. So might one that is lost, when
-	// it comes back: it is asked, too, as long as it is in the cluster.
+	// A server without network support would run machines without their networks. That includes a
+	// lost server, which may come back, so check every member of the cluster.
 	for _, s := range ops.SortedRecords(&st.Servers) {
 		if !record.HasCapability(s, record.CapNetworks) {
 			return nil, ops.Errorf(ops.ReasonUnsuitable, "%s: server %s has not reported support for networks: run the server as root and check its log, or remove the server if it is permanently lost", ops.Resource{Kind: "network", Name: name}, s.GetMeta().GetName())
@@ -75,13 +77,13 @@ func planNetwork(st *catalog.State, req *argonv1.CreateNetworkRequest) (*argonv1
 	return n, err
 }
 
-// freeName refuses a name that no new network can have.
+// checkNewName rejects a name that is invalid, reserved or taken.
 func freeName(st *catalog.State, name string) error {
 	if err := ops.CheckName("network", name); err != nil {
 		return err
 	}
 	if name == userMode {
-		return ops.Invalidf("network %s: a machine that is in no network is said to be in that: choose another name", name)
+		return ops.Invalidf("network %s: this name is reserved for user-mode networking: choose another name", name)
 	}
 	if _, ok := ops.ByName(&st.Networks, name); ok {
 		return ops.AlreadyExists("network", name)
@@ -99,7 +101,7 @@ func planOverlay(st *catalog.State, is *argonv1.Meta, asked *argonv1.Overlay) (*
 	if len(overlay.GetSubnets()) == 0 {
 		p, err := ipam.FreeSubnet(Pool, PoolBits, taken)
 		if err != nil {
-			return nil, ops.Errorf(ops.ReasonTooMany, "%s: %w: give it a subnet of another range", ops.Resource{Kind: "network", Name: name}, err)
+			return nil, ops.Errorf(ops.ReasonTooMany, "%s: %w: specify a subnet in another range", ops.Resource{Kind: "network", Name: name}, err)
 		}
 		overlay.Subnets = []string{p.String(), ipam.UniqueLocal(is.GetId()).String()}
 	}
@@ -111,7 +113,7 @@ func planOverlay(st *catalog.State, is *argonv1.Meta, asked *argonv1.Overlay) (*
 	for _, p := range own {
 		overlay.Subnets = append(overlay.Subnets, p.String())
 		if i := ipam.Overlapping(p, taken); i >= 0 {
-			return nil, ops.Errorf(ops.ReasonInUse, "%s: subnet %s has addresses in common with %s, which %s has: choose another", ops.Resource{Kind: "network", Name: name}, p, taken[i], whose[i])
+			return nil, ops.Errorf(ops.ReasonInUse, "%s: subnet %s overlaps %s of %s: choose another", ops.Resource{Kind: "network", Name: name}, p, taken[i], whose[i])
 		}
 	}
 	if err := planEncryption(st, name, overlay); err != nil {
@@ -120,8 +122,8 @@ func planOverlay(st *catalog.State, is *argonv1.Meta, asked *argonv1.Overlay) (*
 	return &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Overlay{Overlay: overlay}}, nil
 }
 
-// ParseSubnets reads those of one network: at most one of each kind, that of IPv4 first. So are
-// the addresses of machines, and a published port leads to the first.
+// ParseSubnets parses the subnets of one network: at most one per address family, with IPv4 first.
+// A machine's addresses have the same order, and published ports are forwarded to the first.
 func ParseSubnets(network string, subnets []string) (list []netip.Prefix, err error) {
 	for _, text := range subnets {
 		p, err := ipam.ParseSubnet(text)
@@ -129,7 +131,7 @@ func ParseSubnets(network string, subnets []string) (list []netip.Prefix, err er
 			return nil, ops.Invalidf("network %s: %w", network, err)
 		}
 		if i := slices.IndexFunc(list, func(o netip.Prefix) bool { return o.Addr().Is4() == p.Addr().Is4() }); i >= 0 {
-			return nil, ops.Invalidf("network %s: %s and %s are of one kind: give it one subnet of IPv4, one of IPv6, or one of each", network, list[i], p)
+			return nil, ops.Invalidf("network %s: %s and %s have the same address family: specify one IPv4 subnet, one IPv6 subnet, or one of each", network, list[i], p)
 		}
 		list = append(list, p)
 	}
@@ -137,8 +139,9 @@ func ParseSubnets(network string, subnets []string) (list []netip.Prefix, err er
 	return list, nil
 }
 
-// takenSubnets are those of other networks, the servers' own addresses, and those that follow
-// machines: what a server sends there must not end in a network of machines.
+// takenSubnets returns the subnets of existing networks, the servers' addresses and the floating
+// IPs, with the owner of each. Traffic from a server to these addresses must not be routed into a
+// new network.
 func takenSubnets(st *catalog.State) (taken []netip.Prefix, whose []string) {
 	for n := range st.Networks.Values() {
 		for _, p := range record.Subnets(n) {
@@ -160,7 +163,7 @@ func takenSubnets(st *catalog.State) (taken []netip.Prefix, whose []string) {
 	return taken, whose
 }
 
-// freeNumber is the lowest that no network has.
+// freeVNI returns the lowest unused VNI.
 func freeNumber(st *catalog.State) (uint32, error) {
 	taken := map[uint32]bool{}
 	for n := range st.Networks.Values() {
@@ -171,7 +174,7 @@ func freeNumber(st *catalog.State) (uint32, error) {
 			return n, nil
 		}
 	}
-	return 0, ops.Errorf(ops.ReasonTooMany, "there are as many networks as there can be")
+	return 0, ops.Errorf(ops.ReasonTooMany, "maximum number of networks reached")
 }
 
 func networkView(st *catalog.State, n *argonv1.Network) *argonv1.NetworkView {
@@ -189,7 +192,7 @@ func networkView(st *catalog.State, n *argonv1.Network) *argonv1.NetworkView {
 	return v
 }
 
-// members are who is in a network, by their addresses.
+// members returns the interfaces in a network, sorted by address.
 func members(st *catalog.State, n *argonv1.Network) []*argonv1.NetworkMember {
 	var list []*argonv1.NetworkMember
 	for m := range st.MachinesIn(n.GetMeta().GetId()) {
@@ -243,7 +246,7 @@ func (s Networks) GetNetwork(ctx context.Context, req *argonv1.GetNetworkRequest
 	return &argonv1.GetNetworkResponse{Network: networkView(st, n), Members: members(st, n)}, nil
 }
 
-// RemoveNetwork forgets the network; servers take down what they have of it.
+// RemoveNetwork deletes the network's record. Servers then tear down their parts of it.
 func (s Networks) RemoveNetwork(ctx context.Context, req *argonv1.RemoveNetworkRequest) (*argonv1.RemoveNetworkResponse, error) {
 	name := req.GetName()
 	err := s.Parts.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {

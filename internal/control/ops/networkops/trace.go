@@ -10,7 +10,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/trace"
 )
 
-// TraceNetwork answers from the records that this server has now.
+// TraceNetwork traces a packet using this server's current view of the catalog.
 func (s Networks) TraceNetwork(ctx context.Context, req *argonv1.TraceNetworkRequest) (*argonv1.TraceNetworkResponse, error) {
 	st, err := s.Parts.CurrentState(ctx)
 	if err != nil {
@@ -25,7 +25,7 @@ func (s Networks) TraceNetwork(ctx context.Context, req *argonv1.TraceNetworkReq
 		return nil, ops.NotFound("machine", req.GetTo())
 	}
 	if req.GetPort() > 65535 || req.GetUdp() && req.GetPort() == 0 {
-		return nil, ops.Invalidf("port %d: give one of 1 to 65535", req.GetPort())
+		return nil, ops.Invalidf("invalid port %d (want 1 to 65535)", req.GetPort())
 	}
 	on := ops.ServerName(st, from.GetAssignment().GetServerId())
 	way := trace.Of(st, trace.Question{
@@ -35,27 +35,28 @@ func (s Networks) TraceNetwork(ctx context.Context, req *argonv1.TraceNetworkReq
 	return &argonv1.TraceNetworkResponse{Hops: way.Hops, DropReason: way.Stopped}, nil
 }
 
-// routeTimeout is how long another server may take to say which way it has.
+// routeTimeout bounds a route lookup on another server.
 const routeTimeout = 2 * time.Second
 
-// route asks a server. Who traces what does not get through may have one that does not answer.
+// route looks up a route on a server. The lookup has a timeout, because an unresponsive server may
+// be the very fault being traced.
 func (s Networks) route(ctx context.Context, server string, to netip.Addr) trace.Route {
 	ctx, cancel := context.WithTimeout(ctx, routeTimeout)
 	defer cancel()
 	res, err := s.FindRoute(ops.WithForwarded(ctx, false), &argonv1.FindRouteRequest{Server: server, Address: to.String()})
 	if err != nil {
-		s.Parts.Log.Debug("a server's route is not known", "server", server, "to", to, "err", err)
+		s.Parts.Log.Debug("route lookup failed", "server", server, "to", to, "err", err)
 		return trace.Route{Unknown: true}
 	}
 	source, _ := netip.ParseAddr(res.GetSource())
 	return trace.Route{Source: source, Device: res.GetDevice()}
 }
 
-// FindRoute asks the kernel, here or on another server.
+// FindRoute looks up a route in the kernel of this or another server.
 func (s Networks) FindRoute(ctx context.Context, req *argonv1.FindRouteRequest) (*argonv1.FindRouteResponse, error) {
 	to, err := netip.ParseAddr(req.GetAddress())
 	if err != nil {
-		return nil, ops.Invalidf("%.50q is no IP address", req.GetAddress())
+		return nil, ops.Invalidf("invalid IP address %.50q", req.GetAddress())
 	}
 	there, err := s.Parts.RemoteServer(ctx, req.GetServer())
 	if err != nil {

@@ -56,7 +56,8 @@ func Describe(err error) string {
 	return text
 }
 
-// PutVolume adds a volume of 10 GiB that is in sync on some disks, written SERVER/DISK.
+// PutVolume adds a 10 GiB volume with in-sync replicas on the given disks, each written as
+// SERVER/DISK.
 func PutVolume(st *catalog.State, name string, disks ...string) *argonv1.Volume {
 	v := &argonv1.Volume{Meta: &argonv1.Meta{Id: name, Name: name}, SizeBytes: 10 << 30, Epoch: 1, DesiredReplicas: uint32(len(disks))}
 	for i, at := range disks {
@@ -67,7 +68,7 @@ func PutVolume(st *catalog.State, name string, disks ...string) *argonv1.Volume 
 	return v
 }
 
-// SetDisks gives a server disks that have so many GiB free, of 100: main, d1 and so on.
+// SetDisks gives a server one 100 GiB disk (main, d1 and so on) for each given amount of free GiB.
 func SetDisks(st *catalog.State, id string, free ...uint64) *argonv1.Server {
 	s, usage := st.Servers.Get(id), &argonv1.Usage{}
 	s.Capacity, s.Used = &argonv1.Resources{}, &argonv1.Resources{}
@@ -85,8 +86,7 @@ func SetDisks(st *catalog.State, id string, free ...uint64) *argonv1.Server {
 	return s
 }
 
-// Demote makes servers non-voters.
-// demote makes the given servers non-voters.
+// Demote makes the given servers non-voters.
 func Demote(st *catalog.State, ids ...string) {
 	for _, id := range ids {
 		st.Servers.Get(id).VoterRole = argonv1.VoterRole_VOTER_ROLE_CLIENT

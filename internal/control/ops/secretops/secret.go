@@ -25,17 +25,18 @@ type Secrets struct {
 	Parts *ops.Parts
 }
 
-// MaxSecret bounds what a secret says, in bytes: copies of the catalog are full of what is in it.
+// MaxSecret is the maximum size of a secret's value in bytes. It is limited because every copy of
+// the catalog includes all secrets.
 const MaxSecret = 64 << 10
 
-// SetSecret answers once it is recorded, for all programs that use it, too.
+// SetSecret returns once the value is recorded and all apps that use the secret refer to it.
 func (s Secrets) SetSecret(ctx context.Context, req *argonv1.SetSecretRequest) (*argonv1.SetSecretResponse, error) {
 	name, value := req.GetName(), req.GetValue()
 	if err := ops.CheckName("secret", name); err != nil {
 		return nil, err
 	}
 	if len(value) == 0 || len(value) > MaxSecret {
-		return nil, ops.Invalidf("%s: it has %d bytes: give 1 byte to %s", ops.Resource{Kind: "secret", Name: name}, len(value), humanize.IBytes(MaxSecret))
+		return nil, ops.Invalidf("%s: invalid size of %d bytes (want 1 byte to %s)", ops.Resource{Kind: "secret", Name: name}, len(value), humanize.IBytes(MaxSecret))
 	}
 	same := false
 	st, err := s.Parts.UpdateAndRead(ctx, func(st *catalog.State, txn *catalog.Txn) error {
@@ -90,8 +91,8 @@ func noSecretKey(name string, err error) error {
 	return err
 }
 
-// neededValues are those of a secret that copies have, or that programs would go back to by
-// themselves.
+// neededValues returns the versions of a secret that instances use or that an automatic rollback of
+// an app would need.
 func neededValues(st *catalog.State, s *argonv1.Secret) (kept []*argonv1.SecretValue) {
 	used := map[uint32]bool{secret.Latest(s): true}
 	note := func(spec *argonv1.MachineSpec) {
@@ -115,11 +116,11 @@ func neededValues(st *catalog.State, s *argonv1.Secret) (kept []*argonv1.SecretV
 	return kept[max(0, len(kept)-keptValues):]
 }
 
-// keptValues bounds how many there are, and so how large the record is.
+// keptValues bounds the number of retained versions, and thus the size of the record.
 const keptValues = 8
 
-// withLatest is a program whose copies are to have a secret's last value; nil if they have. One that
-// went back to what it was has not.
+// withLatest returns a new revision of an app that uses a secret's latest version, or nil if the
+// app already does. An app that was rolled back may not.
 func withLatest(g *argonv1.App, s *argonv1.Secret, now *timestamppb.Timestamp) *argonv1.App {
 	g = proto.CloneOf(g)
 	old := proto.CloneOf(g.GetSpec())
@@ -147,7 +148,7 @@ func (s Secrets) ListSecrets(ctx context.Context, req *argonv1.ListSecretsReques
 	return &argonv1.ListSecretsResponse{Secrets: ops.MapViews(st, list, secretView), NextPageToken: next}, nil
 }
 
-// secretView is a secret without what it says.
+// secretView returns the view of a secret, without its values.
 func secretView(st *catalog.State, s *argonv1.Secret) *argonv1.SecretView {
 	s = proto.CloneOf(s)
 	for _, v := range s.GetValues() {
@@ -158,8 +159,8 @@ func secretView(st *catalog.State, s *argonv1.Secret) *argonv1.SecretView {
 	return v
 }
 
-// secretUsers are the names of the programs that use a secret, or whose copies still have it, and
-// those of the machines that use it.
+// secretUsers returns the names of the apps that use a secret or whose instances still have it, and
+// the names of the machines that use it.
 func secretUsers(st *catalog.State, name string) (apps, machines []string) {
 	for g := range st.AppsWith(name) {
 		apps = append(apps, g.GetMeta().GetName())
@@ -176,7 +177,7 @@ func secretUsers(st *catalog.State, name string) (apps, machines []string) {
 	return slices.Compact(apps), machines
 }
 
-// RemoveSecret answers once it is gone.
+// RemoveSecret deletes a secret that is not in use.
 func (s Secrets) RemoveSecret(ctx context.Context, req *argonv1.RemoveSecretRequest) (*argonv1.RemoveSecretResponse, error) {
 	name := req.GetName()
 	err := s.Parts.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
@@ -189,10 +190,10 @@ func (s Secrets) RemoveSecret(ctx context.Context, req *argonv1.RemoveSecretRequ
 		}
 		apps, machines := secretUsers(st, name)
 		if len(apps) > 0 {
-			return ops.Errorf(ops.ReasonInUse, "%s: program %s uses it: update that without it first", ops.Resource{Kind: "secret", Name: name}, strings.Join(apps, ", "))
+			return ops.Errorf(ops.ReasonInUse, "%s: used by app %s: remove the secret from the app first", ops.Resource{Kind: "secret", Name: name}, strings.Join(apps, ", "))
 		}
 		if len(machines) > 0 {
-			return ops.Errorf(ops.ReasonInUse, "%s: machine %s uses it: have that be without it first", ops.Resource{Kind: "secret", Name: name}, strings.Join(machines, ", "))
+			return ops.Errorf(ops.ReasonInUse, "%s: used by machine %s: remove the secret from the machine first", ops.Resource{Kind: "secret", Name: name}, strings.Join(machines, ", "))
 		}
 		txn.Delete(old)
 		return nil
@@ -203,11 +204,11 @@ func (s Secrets) RemoveSecret(ctx context.Context, req *argonv1.RemoveSecretRequ
 	return &argonv1.RemoveSecretResponse{}, nil
 }
 
-// FetchSecretKey gives another server a key that this one has.
+// FetchSecretKey returns one of this server's secret encryption keys to another server.
 func (s Secrets) FetchSecretKey(_ context.Context, req *argonv1.FetchSecretKeyRequest) (*argonv1.FetchSecretKeyResponse, error) {
 	key, err := s.Parts.Secrets.Own(req.GetId())
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, ops.Errorf(ops.ReasonNotFound, "this server has no key of secrets %.20q", req.GetId())
+		return nil, ops.Errorf(ops.ReasonNotFound, "this server has no secret encryption key %.20q", req.GetId())
 	}
 	if err != nil {
 		return nil, err

@@ -12,7 +12,8 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
-// RotateSecretKey has the leader change the key that secrets are sealed with, and tells how that goes.
+// RotateSecretKey starts a rotation of the secret encryption key, which the leader carries out, and
+// streams its progress.
 func (s Secrets) RotateSecretKey(ctx context.Context, req *argonv1.RotateSecretKeyRequest, stream ops.Sender[argonv1.RotateSecretKeyResponse]) error {
 	from, err := beginRotation(ctx, s.Parts, req.GetFrom())
 	if err != nil {
@@ -37,9 +38,9 @@ func (s Secrets) RotateSecretKey(ctx context.Context, req *argonv1.RotateSecretK
 	return err
 }
 
-// beginRotation makes the next key, if no other one is about to take the place of the old one. One
-// that went with the only server that had it is given up. It returns which key is replaced; was is
-// that which the caller knows of.
+// beginRotation creates the next key unless a rotation is already in progress. A pending key that
+// was lost with the only server that had it is abandoned. beginRotation returns the ID of the key
+// that is being replaced. was is the ID that the caller expects.
 func beginRotation(ctx context.Context, p *ops.Parts, was string) (from string, err error) {
 	st, err := p.CurrentState(ctx)
 	if err != nil {
@@ -49,7 +50,7 @@ func beginRotation(ctx context.Context, p *ops.Parts, was string) (from string, 
 	from = cmp.Or(st.Cluster.GetFormerSecretKeyId(), st.Cluster.GetSecretKeyId())
 	switch {
 	case from == "":
-		return "", ops.Errorf(ops.ReasonUnavailable, "the cluster has no key of secrets yet: try again")
+		return "", ops.Errorf(ops.ReasonUnavailable, "the cluster has no secret encryption key yet: try again")
 	case was != "" && was != from, st.Cluster.GetFormerSecretKeyId() != "":
 		return from, nil
 	case next != "":
@@ -63,12 +64,12 @@ func beginRotation(ctx context.Context, p *ops.Parts, was string) (from string, 
 		return "", err
 	}
 	c, err := p.Store.ChangeCluster(ctx, func(c *argonv1.Cluster) { secret.Begin(c, made, lost) })
-	if err != nil { // it may have begun all the same
+	if err != nil { // The rotation may have started anyway.
 		return "", ops.QuorumError(ctx, err)
 	}
 	if c.GetNextSecretKeyId() != made {
 		return from, p.Secrets.Forget(made)
 	}
-	p.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "cluster", "", c.GetName(), "secret-key-changed", "another key takes the place of the one that secrets are sealed with")
+	p.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "cluster", "", c.GetName(), "secret-key-changed", "secret encryption key rotation started")
 	return from, nil
 }

@@ -36,7 +36,7 @@ func TestMayRemoveServer(t *testing.T) {
 		v.Store, v.Replicas = argonv1.VolumeStore_VOLUME_STORE_LOCAL, v.GetReplicas()[:1]
 	}
 	both := func(st *catalog.State) { sole(st); st.Volumes.Get("V").Replicas[1].State = opstest.InSync }
-	// The other replica in sync is on a server that was removed a moment ago.
+	// The other in-sync replica is on a server that was just removed.
 	gone := func(st *catalog.State) { both(st); st.Volumes.Get("V").Replicas[1].ServerId = "X" }
 	image := func(st *catalog.State) {
 		st.Images.Put("I", &argonv1.Image{Meta: &argonv1.Meta{Name: "debian"}, Copies: []*argonv1.ImageCopy{
@@ -51,23 +51,23 @@ func TestMayRemoveServer(t *testing.T) {
 		force   bool
 		says    string
 	}{
-		"lost, nothing on it":         {},
-		"alive, nothing on it":        {changes: changes{alive}},
-		"alive, another has the data": {changes: changes{alive, both}, says: "[EVACUATE server a]"},
-		"lost, another has the data":  {changes: changes{both}},
-		"runs a machine":              {changes: changes{alive, machine}, says: "[DRAIN server a]"},
-		"a machine is lost with it":   {changes: changes{machine}, says: "runs machine web"},
-		"has the only replica":        {changes: changes{alive, sole}, says: "only in-sync replica of volume data"},
-		"lost with the only replica":  {changes: changes{sole}, says: "--force"},
-		"has a local volume":          {changes: changes{alive, local, machine}, says: "volume data is local to it and cannot be moved: remove"},
-		"lost with a local volume":    {changes: changes{local}, says: "--force"},
-		"the others are removed":      {changes: changes{gone}, says: "--force"},
-		"has the only copy":           {changes: changes{alive, image}, says: "only copy of image debian [EVACUATE server a]"},
-		"lost with the only copy":     {changes: changes{image}, says: "only copy of image debian: start it"},
-		"another has a copy":          {changes: changes{alive, copied}},
-		"forced, lost":                {changes: changes{machine, sole}, force: true},
-		"forced, alive":               {changes: changes{alive}, force: true, says: "is alive"},
-		"the last one":                {changes: changes{last}, force: true, says: "last one"},
+		"down, empty":                        {},
+		"alive, empty":                       {changes: changes{alive}},
+		"alive, data replicated":             {changes: changes{alive, both}, says: "[EVACUATE server a]"},
+		"down, data replicated":              {changes: changes{both}},
+		"runs a machine":                     {changes: changes{alive, machine}, says: "[DRAIN server a]"},
+		"down with a machine":                {changes: changes{machine}, says: "runs machine web"},
+		"has the only replica":               {changes: changes{alive, sole}, says: "only in-sync replica of volume data"},
+		"down with the only replica":         {changes: changes{sole}, says: "--force"},
+		"has a local volume":                 {changes: changes{alive, local, machine}, says: "volume data is local to it and cannot be moved: remove"},
+		"down with a local volume":           {changes: changes{local}, says: "--force"},
+		"other replica's server was removed": {changes: changes{gone}, says: "--force"},
+		"has the only copy":                  {changes: changes{alive, image}, says: "only copy of image debian [EVACUATE server a]"},
+		"down with the only copy":            {changes: changes{image}, says: "only copy of image debian: start it"},
+		"another server has a copy":          {changes: changes{alive, copied}},
+		"forced, down":                       {changes: changes{machine, sole}, force: true},
+		"forced, alive":                      {changes: changes{alive}, force: true, says: "is alive"},
+		"last server":                        {changes: changes{last}, force: true, says: "last server"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			st := base()
@@ -90,28 +90,28 @@ func TestMayDrain(t *testing.T) {
 		evacuate bool
 		says     string
 	}{
-		"nothing on it": {func(*catalog.State) {}, true, ""},
-		"it keeps the only replica in sync, and there is room": {func(st *catalog.State) {
+		"empty server": {func(*catalog.State) {}, true, ""},
+		"only in-sync replica, free space elsewhere": {func(st *catalog.State) {
 			st.Volumes.Get("V").Replicas = st.Volumes.Get("V").Replicas[:1]
 		}, true, ""},
-		"it keeps the only replica in sync, and there is no room": {func(st *catalog.State) {
+		"only in-sync replica, no free space elsewhere": {func(st *catalog.State) {
 			st.Volumes.Get("V").Replicas = st.Volumes.Get("V").Replicas[:1]
 			st.Servers.Get("B").Used = &argonv1.Resources{DiskBytes: room}
-		}, true, "only replica in sync of volume data, and no other server has room"},
-		"the same, but replicas stay": {func(st *catalog.State) {
+		}, true, "only in-sync replica of volume data, and no other server has enough free space"},
+		"only in-sync replica, no evacuation": {func(st *catalog.State) {
 			st.Volumes.Get("V").Replicas = st.Volumes.Get("V").Replicas[:1]
 			st.Servers.Get("B").Used = &argonv1.Resources{DiskBytes: room}
 		}, false, ""},
-		"the other replica is being copied to": {func(st *catalog.State) {
+		"the other replica is resyncing": {func(st *catalog.State) {
 			st.Volumes.Get("V").Replicas[1].State = argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC
 			st.Servers.Get("B").Used = &argonv1.Resources{DiskBytes: room}
 		}, true, ""},
 		"the other replica's server is down": {func(st *catalog.State) {
 			st.Volumes.Get("V").Replicas[1].State = argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC
 			st.Leases.Delete("B")
-		}, true, "only replica in sync of volume data"},
-		"the other one is drained": {func(st *catalog.State) { st.Servers.Get("B").Drain = &argonv1.Drain{} }, true, "the last one that takes"},
-		"it is a witness":          {func(st *catalog.State) { st.Servers.Get("A").Witness = true }, true, "is a witness"},
+		}, true, "only in-sync replica of volume data"},
+		"the other server is drained": {func(st *catalog.State) { st.Servers.Get("B").Drain = &argonv1.Drain{} }, true, "the last server that accepts"},
+		"witness":                     {func(st *catalog.State) { st.Servers.Get("A").Witness = true }, true, "is a witness"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			st := catalog.NewState()

@@ -23,25 +23,25 @@ import (
 	"github.com/argon-cluster/argon/internal/host/logfile"
 )
 
-// This file: what `argon support` gathers of a server.
+// This file collects a server's part of the `argon support` bundle.
 
 const (
-	// diagnosePiece is how much of a file one message carries, in bytes.
+	// diagnoseChunkSize is the maximum number of file bytes in one message.
 	diagnosePiece = 256 << 10
-	// diagnosedEvents is how many of the last events are handed over, and
-	// eventsTimeout how long the catalog may take for them.
+	// diagnosedEvents is the number of recent events to include, and eventsTimeout bounds the time
+	// to read them.
 	diagnosedEvents = 1000
 	eventsTimeout   = 5 * time.Second
 )
 
-// diagnosis writes one file of what is told of a server.
+// diagnosticFile writes one file of a server's support bundle.
 type diagnosis struct {
 	name  string
 	write func(context.Context, io.Writer) error
 }
 
-// Diagnose implements the service. A file that can't be had does not keep the others
-// back.
+// Diagnose streams a server's diagnostic files. A failure to produce one file does not affect the
+// others.
 func (s Host) Diagnose(ctx context.Context, req *argonv1.DiagnoseRequest, stream ops.Sender[argonv1.DiagnoseResponse]) error {
 	there, err := s.elsewhere(ctx, req.GetServer())
 	if err != nil {
@@ -92,12 +92,12 @@ func (s Host) diagnoseThere(ctx context.Context, there *argonv1.Server, m *argon
 	return ops.CopyResponses(files, err, stream.Send)
 }
 
-// fileStream sends what is written to it as the pieces of a file.
+// fileStream is a writer that sends its data as chunks of a file.
 type fileStream struct {
 	file   string
 	send   func(*argonv1.DiagnoseResponse) error
 	rest   []byte
-	failed error // the caller is gone
+	failed error // set once sending has failed
 }
 
 // Write implements io.Writer.
@@ -113,7 +113,7 @@ func (p *fileStream) Write(b []byte) (int, error) {
 	return len(b), p.failed
 }
 
-// description is what a server says of itself.
+// description is the content of about.json.
 type description struct {
 	Version   string   `json:"version"`
 	State     string   `json:"state"`
@@ -130,7 +130,7 @@ func (s Host) writeAbout(_ context.Context, w io.Writer) error {
 	var host unix.Utsname
 	var now unix.Sysinfo_t
 	if err := errors.Join(unix.Uname(&host), unix.Sysinfo(&now)); err != nil {
-		return fmt.Errorf("asking the kernel about the host: %w", err)
+		return fmt.Errorf("query host information: %w", err)
 	}
 	a := description{
 		Version: s.Local.Version(), Time: time.Now().Format(time.RFC3339), Command: os.Args, Go: runtime.Version(),
@@ -154,8 +154,8 @@ func (s Host) writeLog(ctx context.Context, w io.Writer) error {
 	})
 }
 
-// recordFiles are the cluster's records, one JSON object a line, as this server knows
-// them: that it is behind may be the fault.
+// recordFiles returns the cluster's records, one JSON object per line. It uses this server's view,
+// because a stale view may be the fault under investigation.
 func recordFiles(p *ops.Parts) []diagnosis {
 	st := p.View.State()
 	return []diagnosis{
@@ -195,11 +195,11 @@ func writeEvents(ctx context.Context, p *ops.Parts, w io.Writer) error {
 	return nil
 }
 
-// writeRecord writes one line.
+// writeRecord writes a redacted record as one line of JSON.
 func writeRecord(w io.Writer, m proto.Message) error {
 	text, err := protojson.Marshal(redact.Message(m))
 	if err != nil {
-		return fmt.Errorf("writing a record: %w", err)
+		return fmt.Errorf("encode record: %w", err)
 	}
 	_, err = w.Write(append(text, '\n'))
 	return err

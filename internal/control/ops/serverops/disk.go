@@ -10,7 +10,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/placement"
 )
 
-// This file: the disks of servers.
+// This file implements the operations on servers' disks.
 
 func checkClass(class string) error {
 	if class == "" {
@@ -19,7 +19,7 @@ func checkClass(class string) error {
 	return ops.CheckName("class", class)
 }
 
-// SetDisk implements the service.
+// SetDisk changes a disk's class or whether it is being evacuated.
 func (s Servers) SetDisk(ctx context.Context, req *argonv1.SetDiskRequest) (*argonv1.SetDiskResponse, error) {
 	view, err := s.changeServer(ctx, req, "", "", func(st *catalog.State, server *argonv1.Server) error {
 		d := record.Disk(server, req.GetDisk())
@@ -33,7 +33,7 @@ func (s Servers) SetDisk(ctx context.Context, req *argonv1.SetDiskRequest) (*arg
 			d.Leaving = req.GetLeaving()
 		}
 		if stuck := stranded(st, server, d); len(stuck) > 0 {
-			return ops.Errorf(ops.ReasonWouldLoseData, "%s: disk %s holds %s, for which no other has room: add a disk first", ops.Resource{Kind: "server", Name: req.GetName()}, req.GetDisk(), ops.SummarizeNames("volume", stuck))
+			return ops.Errorf(ops.ReasonWouldLoseData, "%s: disk %s holds %s, and no other disk has enough free space: add a disk first", ops.Resource{Kind: "server", Name: req.GetName()}, req.GetDisk(), ops.SummarizeNames("volume", stuck))
 		}
 		return checkClass(req.GetClass())
 	})
@@ -43,8 +43,8 @@ func (s Servers) SetDisk(ctx context.Context, req *argonv1.SetDiskRequest) (*arg
 	return &argonv1.SetDiskResponse{Server: view}, nil
 }
 
-// stranded are the volumes whose replicas would have to leave a disk, and have nowhere to go. next is its server as
-// it would be.
+// stranded returns the volumes whose replicas would have to leave a disk but fit nowhere else. next
+// is the disk's server after the change.
 func stranded(st *catalog.State, next *argonv1.Server, d *argonv1.Disk) []string {
 	id, after := next.GetMeta().GetId(), st.Clone()
 	after.Servers.Put(id, next)

@@ -42,7 +42,8 @@ func (s Servers) AddDisk(ctx context.Context, req *argonv1.AddDiskRequest) (*arg
 	return attachDisk(ctx, s.Parts, there, req)
 }
 
-// addDisk inspects, attaches and adopts a disk of the server there, or of this server if there is nil.
+// addDisk inspects, attaches and adopts a disk of the given remote server, or of this server if
+// remote is nil.
 func addDisk(ctx context.Context, p *ops.Parts, there *argonv1.Server, m *argonv1.AddDiskRequest) (*argonv1.AddDiskResponse, error) {
 	serverID := cmp.Or(there.GetMeta().GetId(), p.ServerID)
 	step := &argonv1.AddDiskRequest{Server: m.GetServer(), Path: m.GetPath(), Class: m.GetClass(), AttachOnly: true, DryRun: true}
@@ -117,7 +118,7 @@ func previewAdoption(p *ops.Parts, st *catalog.State, serverID string, disk *arg
 		lines, changes = append(lines, line), changes || len(changed) > 0
 	}
 	if disk.GetAttached() && !changes {
-		return nil, fmt.Errorf("that is disk %s already: give another device, or a file system of its own", disk.GetDisk())
+		return nil, fmt.Errorf("already in use as disk %s: specify another device or a separate file system", disk.GetDisk())
 	}
 	return lines, nil
 }

@@ -21,17 +21,16 @@ import (
 
 const maxParallel = 64
 
-// DrainServer answers once it is recorded that the server is to be emptied. Asked
-// again it changes how.
+// DrainServer returns once the drain is recorded. Calling it again updates the drain's options.
 func (s Servers) DrainServer(ctx context.Context, req *argonv1.DrainServerRequest) (*argonv1.DrainServerResponse, error) {
 	parallel := req.GetParallel()
 	if parallel == 0 {
 		parallel = record.DefaultParallel
 	}
 	if parallel > maxParallel {
-		return nil, ops.Invalidf("server %s: %d machines moved at once: at most %d", req.GetName(), parallel, maxParallel)
+		return nil, ops.Invalidf("server %s: cannot move %d machines in parallel: at most %d", req.GetName(), parallel, maxParallel)
 	}
-	view, err := s.changeServer(ctx, req, "server-drained", "is drained: machines leave it, nothing is placed on it", func(st *catalog.State, server *argonv1.Server) error {
+	view, err := s.changeServer(ctx, req, "server-drained", "is drained: its machines are moved off and nothing new is placed on it", func(st *catalog.State, server *argonv1.Server) error {
 		drain := &argonv1.Drain{Since: server.GetDrain().GetSince(), Evacuate: req.GetEvacuate(), Parallel: parallel, AllowDowntime: req.GetAllowDowntime()}
 		if drain.Since == nil {
 			drain.Since = timestamppb.New(s.Parts.Now())
@@ -45,10 +44,10 @@ func (s Servers) DrainServer(ctx context.Context, req *argonv1.DrainServerReques
 	return &argonv1.DrainServerResponse{Server: view}, nil
 }
 
-// ActivateServer answers once it is recorded. Machines do not come back by
-// themselves.
+// ActivateServer ends a drain and returns once that is recorded. Machines do not move back
+// automatically.
 func (s Servers) ActivateServer(ctx context.Context, req *argonv1.ActivateServerRequest) (*argonv1.ActivateServerResponse, error) {
-	view, err := s.changeServer(ctx, req, "server-activated", "takes machines and replicas again", func(_ *catalog.State, server *argonv1.Server) error {
+	view, err := s.changeServer(ctx, req, "server-activated", "accepts machines and replicas again", func(_ *catalog.State, server *argonv1.Server) error {
 		server.Drain = nil
 		return nil
 	})
@@ -58,8 +57,8 @@ func (s Servers) ActivateServer(ctx context.Context, req *argonv1.ActivateServer
 	return &argonv1.ActivateServerResponse{Server: view}, nil
 }
 
-// changeServer changes a server's record, and tells of it if it did; without a reason it is
-// no news.
+// changeServer updates a server's record. If the record changed and reason is not empty, it emits
+// an event.
 func (s Servers) changeServer(ctx context.Context, req ops.RecordRequest, reason, message string, change func(*catalog.State, *argonv1.Server) error) (*argonv1.ServerView, error) {
 	name, changed := req.GetName(), false
 	st, err := s.Parts.UpdateAndRead(ctx, func(st *catalog.State, txn *catalog.Txn) error {
@@ -93,18 +92,18 @@ func (s Servers) changeServer(ctx context.Context, req ops.RecordRequest, reason
 	return apiview.Server(st, server), nil
 }
 
-// mayDrain refuses to drain a server when what is on it could go nowhere. next is
-// the server as it would be.
+// mayDrain rejects a drain if the server's workloads or data would have nowhere to go. next is the
+// server with its drain set.
 func mayDrain(st *catalog.State, next *argonv1.Server) error {
 	id, name := next.GetMeta().GetId(), next.GetMeta().GetName()
 	if next.GetWitness() {
-		return ops.Errorf(ops.ReasonUnsuitable, "%s is a witness: it has nothing to be drained of", ops.Resource{Kind: "server", Name: name})
+		return ops.Errorf(ops.ReasonUnsuitable, "%s is a witness and has nothing to drain", ops.Resource{Kind: "server", Name: name})
 	}
 	others := slices.ContainsFunc(ops.SortedRecords(&st.Servers), func(o *argonv1.Server) bool {
 		return o.GetMeta().GetId() != id && record.Runs(o)
 	})
 	if !others {
-		return ops.Errorf(ops.ReasonUnsuitable, "%s is the last one that takes machines and replicas: activate or add another first", ops.Resource{Kind: "server", Name: name})
+		return ops.Errorf(ops.ReasonUnsuitable, "%s is the last server that accepts machines and replicas: activate or add another first", ops.Resource{Kind: "server", Name: name})
 	}
 	if !next.GetDrain().GetEvacuate() {
 		return nil
@@ -122,11 +121,11 @@ func mayDrain(st *catalog.State, next *argonv1.Server) error {
 		}
 	}
 	if len(local) > 0 {
-		return ops.Errorf(ops.ReasonUnsuitable, "%s can't be evacuated: %s, and can't leave it: remove what is not needed, or drain it without --evacuate",
+		return ops.Errorf(ops.ReasonUnsuitable, "%s cannot be evacuated: %s and cannot move: remove unneeded volumes, or drain it without --evacuate",
 			ops.Resource{Kind: "server", Name: name}, isLocal(local))
 	}
 	if len(stuck) > 0 {
-		return ops.Errorf(ops.ReasonWouldLoseData, "%s keeps the only replica in sync of %s, and no other server has room for one: add disk, or a server", ops.Resource{Kind: "server", Name: name}, ops.SummarizeNames("volume", stuck))
+		return ops.Errorf(ops.ReasonWouldLoseData, "%s has the only in-sync replica of %s, and no other server has enough free space: add a disk or a server", ops.Resource{Kind: "server", Name: name}, ops.SummarizeNames("volume", stuck))
 	}
 	return nil
 }
@@ -165,11 +164,11 @@ func isLocal(volumes []string) string {
 	return ops.SummarizeNames("volume", volumes) + " are local to it"
 }
 
-// copyFits reports whether another server has, or could get, a replica of a volume.
+// replicaFits reports whether another server has, or could get, a replica of a volume.
 func copyFits(st *catalog.State, v *argonv1.Volume) bool {
 	for _, r := range v.GetReplicas() {
 		if s := st.Servers.Get(r.GetServerId()); s != nil && s.GetDrain() == nil && !record.BeingRemoved(r) && placement.Alive(st, r.GetServerId()) {
-			return true // it is being copied to
+			return true // This replica is being resynced.
 		}
 	}
 	found, _ := placement.PlaceReplicas(st, placement.More(st, v, 1))

@@ -57,15 +57,15 @@ func TestDrainCompletesOnlyWhenServerCanBeSwitchedOff(t *testing.T) {
 		"another voter is drained": {change: func(st *catalog.State) { st.Servers.Get("c").Drain = &argonv1.Drain{} }, waits: "remove server c", refused: true},
 		"the only voter of two":    {change: twoServers, waits: "until its vote has moved"},
 		"both vote for the moment": {change: func(st *catalog.State) { st.Servers.Delete("c") }, waits: "until its vote has moved"},
-		"the other one never votes": {
+		"the other server lacks the vote role": {
 			change: func(st *catalog.State) { twoServers(st); record.SetRole(st.Servers.Get("b"), record.RoleVote, false) }, waits: "it is the only voter", refused: true,
 		},
 		"the vote has moved": {change: func(st *catalog.State) { st.Servers.Delete("c"); opstest.Demote(st, "a") }},
-		"the programs' etcd has not followed": {change: func(st *catalog.State) {
+		"the app etcd member has not moved": {change: func(st *catalog.State) {
 			st.Servers.Delete("c")
 			opstest.Demote(st, "a")
 			st.Cluster = &argonv1.Cluster{AppEtcd: &argonv1.AppEtcd{Members: []*argonv1.AppEtcdMember{{ServerId: "a", MemberId: 1}}}}
-		}, waits: "programs' etcd"},
+		}, waits: "app etcd"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			st := opstest.NewState("a", "b", "c")
@@ -76,10 +76,10 @@ func TestDrainCompletesOnlyWhenServerCanBeSwitchedOff(t *testing.T) {
 			}
 			st = st.Relink()
 			if got := strings.Join(apiview.DrainBlockers(st, a), "; "); !strings.Contains(got, c.waits) || c.waits == "" && got != "" {
-				t.Errorf("the drain waits for %q, want %q", got, c.waits)
+				t.Errorf("DrainBlockers = %q, want %q", got, c.waits)
 			}
 			if err := refuseDowntime(st, a); (err != nil) != c.refused {
-				t.Errorf("refusal: %v, want one: %v", err, c.refused)
+				t.Errorf("refuseDowntime = %v, want error: %v", err, c.refused)
 			}
 		})
 	}

@@ -10,7 +10,7 @@ import (
 	"github.com/argon-cluster/argon/internal/host/logfile"
 )
 
-// ReadLog implements the service: from this server's files, or from another server.
+// ReadLog streams a server's log, from local files or by forwarding the call.
 func (s Host) ReadLog(ctx context.Context, req *argonv1.ReadLogRequest, stream ops.Sender[argonv1.ReadLogResponse]) error {
 	there, err := s.elsewhere(ctx, req.GetServer())
 	if err != nil {
@@ -43,7 +43,7 @@ func (s Host) ReadLog(ctx context.Context, req *argonv1.ReadLogRequest, stream o
 	})
 }
 
-// elsewhere is the server that is asked about, where that is not this one; nil: it is.
+// remoteServer returns the named server, or nil if the name is empty or refers to this server.
 func (s Host) elsewhere(ctx context.Context, name string) (*argonv1.Server, error) {
 	if name == "" {
 		return nil, nil
@@ -55,7 +55,7 @@ func (s Host) elsewhere(ctx context.Context, name string) (*argonv1.Server, erro
 	return p.RemoteServer(ctx, name)
 }
 
-// readThere passes on another server's log.
+// readRemoteLog relays another server's log.
 func (s Host) readThere(ctx context.Context, there *argonv1.Server, m *argonv1.ReadLogRequest, send func(*argonv1.ReadLogResponse) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -70,7 +70,7 @@ func (s Host) readThere(ctx context.Context, there *argonv1.Server, m *argonv1.R
 	}
 	var gone *ops.Error
 	if errors.As(err, &gone) && (ops.IsUnavailable(gone) || !gone.Remote) {
-		return ops.Errorf(ops.ReasonUnavailable, "%s does not answer (%s): read its log there, in log/argon.log of its data directory", ops.Resource{Kind: "server", Name: m.GetServer()}, gone.Error())
+		return ops.Errorf(ops.ReasonUnavailable, "%s is not responding (%s): read its log on that server, in log/argon.log of its data directory", ops.Resource{Kind: "server", Name: m.GetServer()}, gone.Error())
 	}
 	return err
 }

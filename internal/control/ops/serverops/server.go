@@ -87,21 +87,21 @@ func PlanServerRemoval(st *catalog.State, txn *catalog.Txn, req *argonv1.RemoveS
 	if err := mayRemove(st, server, req.GetForce()); err != nil {
 		return err
 	}
-	// It may go because others stay. Two removals at once meet at one record:
-	// the oldest of those others, which both write, or one of them deletes.
+	// The removal is valid only if other servers remain. Concurrent removals conflict on the record
+	// of the oldest remaining server, which both write or one of them deletes.
 	others := st.Clone()
 	others.Servers.Delete(server.GetMeta().GetId())
 	txn.Delete(server).Put(proto.CloneOf(ops.OldestServer(others)))
 	return nil
 }
 
-// mayRemove refuses to remove a server that something needs. force gives up
-// what is on a server that is lost.
+// checkRemovable returns an error if the server is still needed. With force, the workloads and data
+// of a server that is down are abandoned.
 func mayRemove(st *catalog.State, s *argonv1.Server, force bool) error {
 	id, name := s.GetMeta().GetId(), s.GetMeta().GetName()
 	alive := placement.Alive(st, id)
 	if st.Servers.Len() == 1 {
-		return ops.Errorf(ops.ReasonUnsuitable, "%s is the last one: a cluster has at least one", ops.Resource{Kind: "server", Name: name})
+		return ops.Errorf(ops.ReasonUnsuitable, "%s is the last server in the cluster and cannot be removed", ops.Resource{Kind: "server", Name: name})
 	}
 	if force && alive {
 		return ops.Errorf(ops.ReasonRunning, "%s is alive: stop the server process before removing the server by force", ops.Resource{Kind: "server", Name: name})
@@ -139,7 +139,7 @@ func mayRemove(st *catalog.State, s *argonv1.Server, force bool) error {
 		return ops.Errorf(ops.ReasonWouldLoseData, "%s has the only in-sync replica of %s", ops.Resource{Kind: "server", Name: name}, ops.SummarizeNames("volume", volumes)).
 			Suggest(ops.Remedy(ops.ActionEvacuate, "server", name))
 	case len(volumes) > 0:
-		return ops.Errorf(ops.ReasonWouldLoseData, "%s keeps the only replica in sync of %s: start it, or give its data up with --force", ops.Resource{Kind: "server", Name: name}, ops.SummarizeNames("volume", volumes))
+		return ops.Errorf(ops.ReasonWouldLoseData, "%s has the only in-sync replica of %s: start the server, or discard its data with --force", ops.Resource{Kind: "server", Name: name}, ops.SummarizeNames("volume", volumes))
 	case len(replicas) > 0 && alive:
 		return ops.Errorf(ops.ReasonInUse, "%s has replicas of %s", ops.Resource{Kind: "server", Name: name}, ops.SummarizeNames("volume", replicas)).
 			Suggest(ops.Remedy(ops.ActionEvacuate, "server", name))
@@ -147,7 +147,7 @@ func mayRemove(st *catalog.State, s *argonv1.Server, force bool) error {
 		return ops.Errorf(ops.ReasonWouldLoseData, "%s has the only copy of %s", ops.Resource{Kind: "server", Name: name}, ops.SummarizeNames("image", images)).
 			Suggest(ops.Remedy(ops.ActionEvacuate, "server", name))
 	case len(images) > 0:
-		return ops.Errorf(ops.ReasonWouldLoseData, "%s keeps the only copy of %s: start it, or give them up with --force", ops.Resource{Kind: "server", Name: name}, ops.SummarizeNames("image", images))
+		return ops.Errorf(ops.ReasonWouldLoseData, "%s has the only copy of %s: start the server, or discard its images with --force", ops.Resource{Kind: "server", Name: name}, ops.SummarizeNames("image", images))
 	}
 	return nil
 }

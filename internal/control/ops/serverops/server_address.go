@@ -10,8 +10,8 @@ import (
 	"github.com/argon-cluster/argon/internal/control/placement"
 )
 
-// SetServer changes a server's labels, or its address; that the server itself does, and
-// says so in its record once it is there.
+// SetServer changes a server's labels, address or data address. An address change is forwarded to
+// that server, which updates its record once it uses the new address.
 func (s Servers) SetServer(ctx context.Context, req *argonv1.SetServerRequest) (*argonv1.SetServerResponse, error) {
 	name, address := req.GetName(), req.GetAddress()
 	if len(req.GetLabels())+len(req.GetRemoveLabels()) > 0 && address+req.GetDataAddress() == "" {
@@ -24,7 +24,7 @@ func (s Servers) SetServer(ctx context.Context, req *argonv1.SetServerRequest) (
 		return &argonv1.SetServerResponse{Server: view}, nil
 	}
 	if (address == "") == (req.GetDataAddress() == "") {
-		return nil, ops.Invalidf("server %s: give an address, a data address or labels, one at a time", name)
+		return nil, ops.Invalidf("server %s: specify exactly one of address, data address or labels", name)
 	}
 	st, err := s.Parts.CurrentState(ctx)
 	if err != nil {
@@ -42,10 +42,10 @@ func (s Servers) SetServer(ctx context.Context, req *argonv1.SetServerRequest) (
 		return &argonv1.SetServerResponse{Server: apiview.Server(st, server)}, nil
 	}
 	if ops.IsForwarded(ctx) {
-		return nil, ops.Errorf(ops.ReasonUnsuitable, "%s is another one than was asked: try again", ops.Resource{Kind: "server", Name: name})
+		return nil, ops.Errorf(ops.ReasonUnsuitable, "%s is not the server that received the forwarded request: try again", ops.Resource{Kind: "server", Name: name})
 	}
 	if !placement.Alive(st, id) && address == "" {
-		return nil, ops.Errorf(ops.ReasonServerDown, "%s does not answer: start it first", ops.Resource{Kind: "server", Name: name})
+		return nil, ops.Errorf(ops.ReasonServerDown, "%s is not responding: start it first", ops.Resource{Kind: "server", Name: name})
 	}
 	if !placement.Alive(st, id) {
 		return nil, ops.Errorf(ops.ReasonServerDown, "%s does not respond at %s; start it with --address %s", ops.Resource{Kind: "server", Name: name}, server.GetAddress(), address).
@@ -58,7 +58,7 @@ func (s Servers) SetServer(ctx context.Context, req *argonv1.SetServerRequest) (
 	return servers.SetServer(ctx, req)
 }
 
-// readdress changes an address of this server.
+// changeLocalAddress changes the address or the data address of this server.
 func (s Servers) readdress(ctx context.Context, req *argonv1.SetServerRequest) error {
 	switch data := req.GetDataAddress(); data {
 	case "":
@@ -70,10 +70,10 @@ func (s Servers) readdress(ctx context.Context, req *argonv1.SetServerRequest) e
 	}
 }
 
-// DiscoverServers works without a catalog.
+// DiscoverServers contacts the servers at the given addresses. It works without a catalog.
 func (s Host) DiscoverServers(ctx context.Context, req *argonv1.DiscoverServersRequest) (*argonv1.DiscoverServersResponse, error) {
 	if len(req.GetAddresses()) == 0 {
-		return nil, ops.Invalidf("give the address of another server of the cluster")
+		return nil, ops.Invalidf("the address of another server in the cluster is required")
 	}
 	met, err := s.Local.Meet(ctx, req.GetAddresses())
 	if err != nil {
@@ -82,7 +82,7 @@ func (s Host) DiscoverServers(ctx context.Context, req *argonv1.DiscoverServersR
 	return &argonv1.DiscoverServersResponse{Discovered: met}, nil
 }
 
-// Introduce works without a catalog.
+// Introduce handles an introduction from another server. It works without a catalog.
 func (s Host) Introduce(ctx context.Context, req *argonv1.IntroduceRequest) (*argonv1.IntroduceResponse, error) {
 	res, err := s.Local.Introduce(ops.CallerFrom(ctx), req)
 	if err != nil {

@@ -12,22 +12,23 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
-// SetServerRoles says what a server is for. What it has of the rest leaves it.
+// SetServerRoles sets the roles of a server. Anything that depends on a removed role is moved off
+// the server.
 func (s Servers) SetServerRoles(ctx context.Context, req *argonv1.SetServerRolesRequest) (*argonv1.SetServerRolesResponse, error) {
 	name, roles := req.GetName(), req.GetRoles()
 	var words []string
 	if len(roles) == 0 {
-		return nil, ops.Invalidf("server %s: for nothing: give one of compute, store, vote", name)
+		return nil, ops.Invalidf("server %s: at least one role is required (compute, store or vote)", name)
 	}
 	for _, r := range roles {
 		if !ops.IsKnownEnum(r) {
-			return nil, ops.Invalidf("server %s: %s: give compute, store, vote", name, record.Word(r))
+			return nil, ops.Invalidf("server %s: invalid role %s (want compute, store or vote)", name, record.Word(r))
 		}
 		words = append(words, record.Word(r))
 	}
-	view, err := s.changeServer(ctx, req, "server-roles", "is for "+strings.Join(words, ", ")+" now", func(st *catalog.State, server *argonv1.Server) error {
+	view, err := s.changeServer(ctx, req, "server-roles", "roles set to "+strings.Join(words, ", "), func(st *catalog.State, server *argonv1.Server) error {
 		if server.GetWitness() {
-			return ops.Errorf(ops.ReasonUnsuitable, "%s is a witness: it only votes; remove it, and have it join again without --witness", ops.Resource{Kind: "server", Name: name})
+			return ops.Errorf(ops.ReasonUnsuitable, "%s is a witness and can only vote: remove it and rejoin it without --witness", ops.Resource{Kind: "server", Name: name})
 		}
 		record.SetRoles(server, roles)
 		return staysPossible(st, server)
@@ -38,8 +39,9 @@ func (s Servers) SetServerRoles(ctx context.Context, req *argonv1.SetServerRoles
 	return &argonv1.SetServerRolesResponse{Server: view}, nil
 }
 
-// staysPossible refuses to take from the cluster the last server that is for something. next is
-// the server as it would be.
+// checkRolesCovered returns an error if a role change would leave the cluster without a server for
+// some role, or take the store role from a server with local volumes. next is the server's record
+// after the change.
 func staysPossible(st *catalog.State, next *argonv1.Server) error {
 	after := st.Clone()
 	after.Servers.Put(next.GetMeta().GetId(), next)
@@ -48,11 +50,11 @@ func staysPossible(st *catalog.State, next *argonv1.Server) error {
 		has  func(*argonv1.Server) bool
 	}{
 		{"runs machines", record.Runs},
-		{"keeps volumes", record.Keeps},
+		{"stores volumes", record.Keeps},
 		{"votes", func(s *argonv1.Server) bool { return record.HasRole(s, record.RoleVote) }},
 	} {
 		if !slices.ContainsFunc(ops.SortedRecords(&after.Servers), role.has) {
-			return ops.Errorf(ops.ReasonUnsuitable, "%s is the last one that %s", ops.Resource{Kind: "server", Name: next.GetMeta().GetName()}, role.what)
+			return ops.Errorf(ops.ReasonUnsuitable, "%s is the last server that %s", ops.Resource{Kind: "server", Name: next.GetMeta().GetName()}, role.what)
 		}
 	}
 	if record.HasRole(next, record.RoleStore) {
@@ -60,7 +62,7 @@ func staysPossible(st *catalog.State, next *argonv1.Server) error {
 	}
 	for v := range st.VolumesOn(next.GetMeta().GetId()) {
 		if driver.Home(v) == next.GetMeta().GetId() {
-			return ops.Errorf(ops.ReasonUnsuitable, "%s has to keep volume %s, which is local to it: remove that first", ops.Resource{Kind: "server", Name: next.GetMeta().GetName()}, v.GetMeta().GetName())
+			return ops.Errorf(ops.ReasonUnsuitable, "%s needs the store role for local volume %s: remove the volume first", ops.Resource{Kind: "server", Name: next.GetMeta().GetName()}, v.GetMeta().GetName())
 		}
 	}
 	return nil

@@ -13,16 +13,16 @@ import (
 	"github.com/argon-cluster/argon/internal/host/logfile"
 )
 
-const readme = `What %s gathered at %s.
+const readme = `Support bundle collected by %s at %s.
 
-status.json            what "argon status" says
-records/               the cluster's records, one JSON object a line, without secrets
-servers/NAME/          of each server:
-  about.json           versions, and how the daemon was started
-  argon.log            what the daemon and the guard logged
-  metrics.txt          as Prometheus reads them
-  goroutines.txt       what the daemon was doing
-  heap.pprof           what it keeps in memory: go tool pprof heap.pprof
+status.json            output of "argon status"
+records/               the cluster's records, one JSON object per line, without secrets
+servers/NAME/          diagnostics of each server:
+  about.json           versions and daemon startup options
+  argon.log            daemon and supervisor log
+  metrics.txt          metrics in the Prometheus text format
+  goroutines.txt       goroutine dump of the daemon
+  heap.pprof           heap profile of the daemon: go tool pprof heap.pprof
 
 Missing: %s
 `

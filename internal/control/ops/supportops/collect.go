@@ -133,7 +133,7 @@ func (c Collector) diagnostics(ctx context.Context, req *argonv1.DiagnoseRequest
 				}
 				return
 			case <-time.After(idleTimeout):
-				yield(nil, fmt.Errorf("it has sent nothing for %v", idleTimeout))
+				yield(nil, fmt.Errorf("no data received for %v", idleTimeout))
 				return
 			}
 		}

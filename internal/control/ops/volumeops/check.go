@@ -14,27 +14,27 @@ import (
 	"github.com/argon-cluster/argon/internal/volume"
 )
 
-// RoundUpMiB rounds bytes up: volumes are made of whole MiB.
+// RoundUpMiB rounds bytes up to a multiple of 1 MiB, the granularity of volume sizes.
 func RoundUpMiB(bytes uint64) uint64 { return (bytes + ops.MiB - 1) / ops.MiB * ops.MiB }
 
-// checkVolumeSize also fills in the size of what the volume is made from,
-// rounded up.
+// checkVolumeSize validates and returns the size of a volume. A size of zero defaults to the size
+// of the source, rounded up to 1 MiB.
 func checkVolumeSize(name string, size uint64, from origin) (uint64, error) {
 	smallest := RoundUpMiB(from.size)
 	if size == 0 {
 		size = smallest
 	}
 	if size < smallest {
-		return 0, ops.Invalidf("volume %s: %s is less than %s needs: give at least %s",
+		return 0, ops.Invalidf("volume %s: size %s is too small for %s (want at least %s)",
 			name, humanize.IBytes(size), from.what, humanize.IBytes(smallest))
 	}
 	switch {
 	case size == 0:
-		return 0, ops.Invalidf("volume %s: give a size, or an image or a snapshot to take it from", name)
+		return 0, ops.Invalidf("volume %s: a size, a source image or a source snapshot is required", name)
 	case size%ops.MiB != 0:
-		return 0, ops.Invalidf("volume %s: a size of %d bytes is not a multiple of 1 MiB", name, size)
+		return 0, ops.Invalidf("volume %s: size of %d bytes is not a multiple of 1 MiB", name, size)
 	case size > volume.MaxSize:
-		return 0, ops.Invalidf("volume %s: %s is more than a volume can have, %s", name, humanize.IBytes(size), humanize.IBytes(volume.MaxSize))
+		return 0, ops.Invalidf("volume %s: size %s exceeds the maximum of %s", name, humanize.IBytes(size), humanize.IBytes(volume.MaxSize))
 	}
 	return size, nil
 }
@@ -44,12 +44,13 @@ func CheckReplicas(name string, n uint32) (uint32, error) {
 		return ops.DefaultReplicas, nil
 	}
 	if n > ops.MaxReplicas {
-		return 0, ops.Invalidf("volume %s: %d replicas: give 1, 2 or 3", name, n)
+		return 0, ops.Invalidf("volume %s: invalid replica count %d (want 1, 2 or 3)", name, n)
 	}
 	return n, nil
 }
 
-// CheckFree refuses a volume that something uses or that is going away.
+// CheckFree returns an error if the volume belongs to a workload or a checkpoint, or is being
+// removed.
 func CheckFree(st *catalog.State, v *argonv1.Volume, what string) error {
 	name := v.GetMeta().GetName()
 	if v.GetRemoving() {
@@ -58,7 +59,7 @@ func CheckFree(st *catalog.State, v *argonv1.Volume, what string) error {
 	if m := MachineUsing(st, v); m != nil {
 		other := m.GetMeta().GetName()
 		if record.IsContainer(m) {
-			return ops.Errorf(ops.ReasonInUse, "%s: %s is one of %s: remove that first, or update it without the volume", what, ops.Resource{Kind: "volume", Name: name}, DescribeOwner(m))
+			return ops.Errorf(ops.ReasonInUse, "%s: %s is used by %s: remove the app first, or update it without the volume", what, ops.Resource{Kind: "volume", Name: name}, DescribeOwner(m))
 		}
 		if slices.Contains(m.GetRun().GetDetaching(), v.GetMeta().GetId()) {
 			return ops.Errorf(ops.ReasonInUse, "%s: %s is being detached, and the guest of machine %s has not released it yet", what, ops.Resource{Kind: "volume", Name: name}, other).
@@ -70,15 +71,16 @@ func CheckFree(st *catalog.State, v *argonv1.Volume, what string) error {
 	return CheckNotInternal(st, v, what)
 }
 
-// CheckNotInternal refuses one that the cluster keeps for itself.
+// CheckNotInternal returns an error if the cluster manages the volume to hold a checkpoint's
+// memory.
 func CheckNotInternal(st *catalog.State, v *argonv1.Volume, what string) error {
 	if id := v.GetCheckpointId(); id != "" {
-		return ops.Errorf(ops.ReasonInUse, "%s: %s holds the memory of checkpoint %s, and goes with it", what, ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()}, cmp.Or(st.Checkpoints.Get(id).GetMeta().GetName(), id))
+		return ops.Errorf(ops.ReasonInUse, "%s: %s holds the memory of checkpoint %s and is removed with it", what, ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()}, cmp.Or(st.Checkpoints.Get(id).GetMeta().GetName(), id))
 	}
 	return nil
 }
 
-// CheckUnused also refuses one that somebody has connected.
+// CheckUnused is like CheckFree, but also returns an error if a client is connected to the volume.
 func CheckUnused(st *catalog.State, v *argonv1.Volume, what string) error {
 	if err := CheckFree(st, v, what); err != nil {
 		return err
@@ -89,11 +91,11 @@ func CheckUnused(st *catalog.State, v *argonv1.Volume, what string) error {
 	return nil
 }
 
-// CheckIdle refuses one whose content somebody may be using: a machine that
-// runs or is about to, or a connection.
+// CheckIdle returns an error if the volume's data may be in use: by a connected client, or by a
+// machine that is running, starting or suspended.
 func CheckIdle(st *catalog.State, v *argonv1.Volume, what string) error {
 	if m := MachineUsing(st, v); m != nil && (record.Active(m) || record.ToSuspend(m)) {
-		return ops.Errorf(ops.ReasonRunning, "%s: %s runs on volume %s, is about to, or is suspended: stop it first", what, ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}, v.GetMeta().GetName())
+		return ops.Errorf(ops.ReasonRunning, "%s: %s uses volume %s and is running, starting or suspended: stop it first", what, ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}, v.GetMeta().GetName())
 	}
 	if ops.IsConnected(st, v) {
 		return ops.Errorf(ops.ReasonInUse, "%s: %s is in use by a connected client, an export or an import on server %s, which must end first", what, ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()}, ops.ServerName(st, v.GetAttachment().GetServerId()))
@@ -101,7 +103,7 @@ func CheckIdle(st *catalog.State, v *argonv1.Volume, what string) error {
 	return nil
 }
 
-// MachineUsing is the machine that has the volume as a disk.
+// MachineUsing returns the machine that has the volume as a disk, or nil.
 func MachineUsing(st *catalog.State, v *argonv1.Volume) *argonv1.Machine {
 	for m := range st.MachinesOf(v.GetMeta().GetId()) {
 		return m
@@ -109,15 +111,17 @@ func MachineUsing(st *catalog.State, v *argonv1.Volume) *argonv1.Machine {
 	return nil
 }
 
-// DescribeOwner names a machine, or the program that a copy is of, in an error.
+// DescribeOwner names a machine, or the app that an instance belongs to, for use in an error
+// message.
 func DescribeOwner(m *argonv1.Machine) string {
 	if c := m.GetInstanceOf(); c != nil {
-		return "program " + c.GetApp()
+		return "app " + c.GetApp()
 	}
 	return "machine " + m.GetMeta().GetName()
 }
 
-// promise ranks a server's replicas of one volume, where it has two: the higher, the more it can give.
+// replicaRank ranks the replicas of a volume on a server that has two of them. A replica with a
+// higher rank has more usable data.
 func promise(s *argonv1.Server, r *argonv1.Replica) uint64 {
 	switch {
 	case r.GetState() == argonv1.ReplicaState_REPLICA_STATE_CREATING || record.BeingRemoved(r) || record.OnBadDisk(s, r):
@@ -128,5 +132,5 @@ func promise(s *argonv1.Server, r *argonv1.Replica) uint64 {
 	return 1 + r.GetEqualBefore()
 }
 
-// maxFloppy is what the largest ones hold, in bytes.
+// maxFloppy is the capacity of the largest floppy disk format, in bytes.
 const maxFloppy = 2880 << 10

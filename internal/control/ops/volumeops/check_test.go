@@ -22,14 +22,14 @@ func TestCheckVolumeSize(t *testing.T) {
 		want  uint64
 		says  string
 	}{
-		"one MiB":               {size: ops.MiB, want: ops.MiB},
-		"nothing":               {says: "give a size"},
-		"odd":                   {size: ops.MiB + 512, says: "multiple of 1 MiB"},
-		"too large":             {size: 65 << 40, says: "more than a volume can have"},
-		"the image's":           {image: image(3 * ops.MiB), want: 3 * ops.MiB},
-		"the image's, odd":      {image: image(3*ops.MiB - 512), want: 3 * ops.MiB},
-		"larger than the image": {size: 5 * ops.MiB, image: image(3 * ops.MiB), want: 5 * ops.MiB},
-		"smaller than it":       {size: 2 * ops.MiB, image: image(3 * ops.MiB), says: "at least 3.0 MiB"},
+		"one MiB":                {size: ops.MiB, want: ops.MiB},
+		"nothing":                {says: "a size, a source image or a source snapshot is required"},
+		"odd":                    {size: ops.MiB + 512, says: "multiple of 1 MiB"},
+		"too large":              {size: 65 << 40, says: "exceeds the maximum"},
+		"image size":             {image: image(3 * ops.MiB), want: 3 * ops.MiB},
+		"unaligned image size":   {image: image(3*ops.MiB - 512), want: 3 * ops.MiB},
+		"larger than the image":  {size: 5 * ops.MiB, image: image(3 * ops.MiB), want: 5 * ops.MiB},
+		"smaller than the image": {size: 2 * ops.MiB, image: image(3 * ops.MiB), says: "at least 3.0 MiB"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			got, err := checkVolumeSize("v", c.size, c.image)
@@ -77,7 +77,7 @@ func TestPromotable(t *testing.T) {
 			v, r, err := promotable(st.Relink(), req)
 			opstest.WantError(t, err, c.code, says)
 			if err == nil && (v != st.Volumes.Get("V") || r.GetId() != 1) {
-				t.Errorf("chose %v of %v", r, v)
+				t.Errorf("got replica %v of volume %v", r, v)
 			}
 		})
 	}
@@ -99,6 +99,6 @@ func TestWhatIsLost(t *testing.T) {
 		}
 	}
 	if got := whatIsLost(v, proto.CloneOf(r), ops.ReplicaFacts{Incarnation: 7, Sealed: 9}); strings.Contains(got, "nothing") {
-		t.Errorf("a catalog that is behind: %q", got)
+		t.Errorf("with a stale catalog: got %q, want a data loss", got)
 	}
 }

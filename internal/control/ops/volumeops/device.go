@@ -8,14 +8,14 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/stream"
 )
 
-// atOnce is how many requests of an import are under way at once.
+// importQueueDepth is the maximum number of in-flight requests of an import.
 const atOnce = 8
 
-// deviceWriter writes the records of a stream to a volume, several at once:
-// they do not overlap. Not safe for concurrent use.
+// deviceWriter writes the records of a stream to a volume. Records do not overlap, so several are
+// in flight at a time. It is not safe for concurrent use.
 type deviceWriter struct {
 	device volume.Device
-	slots  chan []byte // buffers that are free
+	slots  chan []byte // free buffers
 
 	wg  sync.WaitGroup
 	mu  sync.Mutex
@@ -30,7 +30,7 @@ func newDeviceWriter(d volume.Device) *deviceWriter {
 	return w
 }
 
-// put starts to write a record, and returns what went wrong with earlier ones.
+// put starts writing a record. It returns the errors of earlier writes.
 func (w *deviceWriter) put(r stream.Record) error {
 	buf := <-w.slots
 	if err := w.failure(); err != nil {
@@ -71,13 +71,13 @@ func (w *deviceWriter) failure() error {
 	return w.err
 }
 
-// wait waits for what is under way.
+// wait waits for all in-flight requests and returns their errors.
 func (w *deviceWriter) wait() error {
 	w.wg.Wait()
 	return w.failure()
 }
 
-// finish also makes it survive a power cut.
+// finish waits for all in-flight requests and then flushes the device.
 func (w *deviceWriter) finish() error {
 	if err := w.wait(); err != nil {
 		return err

@@ -25,20 +25,20 @@ const (
 	formatQCOW2  = "qcow2"
 	formatStream = "stream"
 
-	// ExportChunkSize is how much data one message carries at most.
+	// ExportChunkSize is the maximum number of data bytes in one message.
 	ExportChunkSize = 1 << 20
 )
 
 type exportStream = ops.Sender[argonv1.ExportVolumeResponse]
 
-// ExportVolume reads a snapshot on a server that has it. If none is named, one
-// is taken for the export only.
+// ExportVolume streams a snapshot from a server that has it. If the request names no snapshot, a
+// temporary one is taken.
 func (s Volumes) ExportVolume(ctx context.Context, req *argonv1.ExportVolumeRequest, to exportStream) error {
 	if !slices.Contains([]string{formatRaw, formatQCOW2, formatStream}, req.GetFormat()) {
-		return ops.Invalidf("volume %s: format %q: use raw, qcow2 or stream", req.GetVolume(), req.GetFormat())
+		return ops.Invalidf("volume %s: invalid format %q (want raw, qcow2 or stream)", req.GetVolume(), req.GetFormat())
 	}
 	if req.GetSince() != "" && req.GetFormat() != formatStream {
-		return ops.Invalidf("volume %s: only a stream can hold what differs from a snapshot", req.GetVolume())
+		return ops.Invalidf("volume %s: an incremental export requires the stream format", req.GetVolume())
 	}
 	if req.GetSnapshot() == "" {
 		name, remove, err := TemporarySnapshot(ctx, s.Parts, s.Freezer, req.GetVolume(), "", "export")
@@ -64,13 +64,13 @@ func (s Volumes) ExportVolume(ctx context.Context, req *argonv1.ExportVolumeRequ
 	return err
 }
 
-// toExport is what an export reads.
+// exportPlan describes the source and format of an export.
 type toExport struct {
 	volume         *argonv1.Volume
-	snapshot, base *argonv1.Snapshot // base is nil for all of it
+	snapshot, base *argonv1.Snapshot // base is nil for a full export
 	cluster        string
 	format         string
-	// servers have the snapshot and live.
+	// servers lists the live servers that have the snapshot.
 	servers []string
 }
 
@@ -112,7 +112,7 @@ func planExport(ctx context.Context, p *ops.Parts, m *argonv1.ExportVolumeReques
 	return what, nil
 }
 
-// header is that of a stream.
+// header returns the stream header for the export.
 func (e toExport) header() stream.Header {
 	h := stream.Header{
 		ClusterID: e.cluster, VolumeID: e.volume.GetMeta().GetId(), VolumeName: e.volume.GetMeta().GetName(),
@@ -128,7 +128,7 @@ func pointOf(s *argonv1.Snapshot) stream.Point {
 	return stream.Point{ID: s.GetId(), Generation: s.GetGeneration(), Name: s.GetName()}
 }
 
-// open finds the replica here that has the snapshot.
+// openSnapshot opens the snapshot on the best local replica that has it.
 func openSnapshot(p *ops.Parts, e toExport) (ops.SnapshotView, error) {
 	own := p.View.State().Servers.Get(p.ServerID)
 	better := func(a, b *argonv1.Replica) int { return cmp.Compare(promise(own, b), promise(own, a)) }
@@ -136,15 +136,15 @@ func openSnapshot(p *ops.Parts, e toExport) (ops.SnapshotView, error) {
 		if r.GetServerId() == p.ServerID && slices.Contains(e.snapshot.GetReplicaIds(), r.GetId()) {
 			view, err := p.Volumes.OpenSnapshot(e.volume.GetMeta().GetId(), r.GetId(), e.snapshot.GetId())
 			if err != nil {
-				return nil, fmt.Errorf("snapshot %s of volume %s: %w", e.snapshot.GetName(), e.volume.GetMeta().GetName(), err)
+				return nil, fmt.Errorf("open snapshot %s of volume %s: %w", e.snapshot.GetName(), e.volume.GetMeta().GetName(), err)
 			}
 			return view, nil
 		}
 	}
-	return nil, ops.Errorf(ops.ReasonUnavailable, "this server has %s of volume %s no more: try again", ops.Resource{Kind: "snapshot", Name: e.snapshot.GetName()}, e.volume.GetMeta().GetName())
+	return nil, ops.Errorf(ops.ReasonUnavailable, "%s of volume %s is no longer on this server: try again", ops.Resource{Kind: "snapshot", Name: e.snapshot.GetName()}, e.volume.GetMeta().GetName())
 }
 
-// export reads the snapshot here.
+// export streams the snapshot from a local replica.
 func export(ctx context.Context, p *ops.Parts, e toExport, to exportStream) error {
 	view, err := openSnapshot(p, e)
 	if err != nil {
@@ -180,7 +180,8 @@ func export(ctx context.Context, p *ops.Parts, e toExport, to exportStream) erro
 	return w.Close()
 }
 
-// exportQCOW2 makes the file here first: its parts are not written in order.
+// exportQCOW2 builds the qcow2 file locally before sending it, because the format is not written
+// sequentially.
 func exportQCOW2(ctx context.Context, p *ops.Parts, view ops.SnapshotView, size int64, to exportStream, tell *exportProgress) error {
 	fill := func(f *os.File) error {
 		return stream.Walk(ctx, view, size, 0, fileSink{f}, func(done int64) { tell.show("reading", done, size) })
@@ -191,12 +192,12 @@ func exportQCOW2(ctx context.Context, p *ops.Parts, view ops.SnapshotView, size 
 	}
 	defer f.Close()
 	if _, err := io.CopyBuffer(dataWriter{to}, struct{ io.Reader }{f}, make([]byte, ExportChunkSize)); err != nil {
-		return fmt.Errorf("sending the qcow2 file: %w", err)
+		return fmt.Errorf("send qcow2 file: %w", err)
 	}
 	return ctx.Err()
 }
 
-// forwardExport has a server that has the snapshot export it.
+// forwardExport relays the export from a server that has the snapshot.
 func forwardExport(ctx context.Context, p *ops.Parts, m *argonv1.ExportVolumeRequest, serverID string, to exportStream) error {
 	volumes, err := p.Peers.Volumes(serverID)
 	if err != nil {
@@ -215,7 +216,7 @@ func forwardExport(ctx context.Context, p *ops.Parts, m *argonv1.ExportVolumeReq
 	return there.Err()
 }
 
-// dataWriter sends what is written.
+// dataWriter sends the bytes written to it as data messages.
 type dataWriter struct{ to exportStream }
 
 func (w dataWriter) Write(p []byte) (int, error) {
@@ -228,7 +229,7 @@ func (w dataWriter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// rawSink sends a disk from its beginning to its end.
+// rawSink sends a raw disk image sequentially.
 type rawSink struct {
 	to   exportStream
 	next int64
@@ -245,7 +246,7 @@ func (r *rawSink) Data(off int64, p []byte) error {
 
 func (r *rawSink) Zeros(int64, int64) error { return nil }
 
-// skip says that there is nothing up to an offset.
+// skip sends a run of zeros up to offset off.
 func (r *rawSink) skip(off int64) error {
 	n := off - r.next
 	if n <= 0 {
@@ -255,7 +256,7 @@ func (r *rawSink) skip(off int64) error {
 	return r.to.Send(&argonv1.ExportVolumeResponse{Part: &argonv1.ExportVolumeResponse_Zeros{Zeros: uint64(n)}})
 }
 
-// fileSink writes into an empty file of the right size.
+// fileSink writes to an empty file that already has the final size.
 type fileSink struct{ f *os.File }
 
 func (s fileSink) Data(off int64, p []byte) error {
@@ -265,8 +266,8 @@ func (s fileSink) Data(off int64, p []byte) error {
 
 func (fileSink) Zeros(int64, int64) error { return nil }
 
-// exportProgress tells the caller how far the server is, now and then. That it
-// can't be told shows when data is sent.
+// exportProgress sends rate-limited progress reports to the caller. It ignores send errors, which
+// surface when data is sent.
 type exportProgress struct {
 	to    exportStream
 	last  time.Time
@@ -283,8 +284,8 @@ func (e *exportProgress) show(phase string, done, total int64) {
 	}}})
 }
 
-// differs reports whether a volume was written to between two snapshots, on
-// whichever server can tell.
+// modifiedBetween reports whether a volume was written to between two snapshots. It asks another
+// server if this one does not have the data.
 func differs(ctx context.Context, p *ops.Parts, volume, since, until string) (bool, error) {
 	m := &argonv1.ExportVolumeRequest{Volume: volume, Snapshot: until, Since: since, Format: formatStream}
 	what, err := planExport(ctx, p, m)
@@ -319,9 +320,9 @@ func differs(ctx context.Context, p *ops.Parts, volume, since, until string) (bo
 	return err == nil, ignore(err, io.EOF)
 }
 
-var errTouched = errors.New("something is there")
+var errTouched = errors.New("volume was modified")
 
-// tripwire ends a walk at the first thing that it finds.
+// changeDetector is a sink that aborts a walk at the first changed extent.
 type tripwire struct{}
 
 func (tripwire) Data(int64, []byte) error { return errTouched }

@@ -19,8 +19,7 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/stream"
 )
 
-// Labels say where an imported snapshot comes from, and that a volume is being
-// filled.
+// These labels mark a volume that is being imported and record the origin of an imported snapshot.
 const (
 	labelImporting = "argon/importing"
 	labelOrigin    = "argon/origin"
@@ -28,9 +27,9 @@ const (
 
 type importVolumeStream = ops.Stream[argonv1.ImportVolumeRequest, argonv1.ImportVolumeResponse]
 
-// ImportVolume makes a volume of what it is sent, or brings one up to date with
-// a stream. All of it is received and checked before anything is changed: a
-// stream that is damaged, or cut off, leaves nothing behind.
+// ImportVolume creates a volume from uploaded data, or updates one from an incremental stream. The
+// whole upload is received and verified before anything is changed, so a corrupt or truncated
+// stream leaves nothing behind.
 func (s Volumes) ImportVolume(ctx context.Context, from importVolumeStream) error {
 	first, err := from.Receive()
 	if err != nil && !errors.Is(err, io.EOF) {
@@ -38,7 +37,7 @@ func (s Volumes) ImportVolume(ctx context.Context, from importVolumeStream) erro
 	}
 	header := first.GetHeader()
 	if header == nil {
-		return ops.Invalidf("an import begins with the volume's header")
+		return ops.Invalidf("an import must start with the volume header")
 	}
 	if err := ops.CheckName("volume", header.GetName()); err != nil {
 		return err
@@ -48,7 +47,7 @@ func (s Volumes) ImportVolume(ctx context.Context, from importVolumeStream) erro
 		return err
 	}
 	if st.Servers.Get(s.Parts.ServerID).GetWitness() {
-		return ops.Errorf(ops.ReasonUnsuitable, "%s is a witness and keeps no data: import on another", ops.Resource{Kind: "server", Name: ops.ServerName(st, s.Parts.ServerID)})
+		return ops.Errorf(ops.ReasonUnsuitable, "%s is a witness and stores no data: import on another server", ops.Resource{Kind: "server", Name: ops.ServerName(st, s.Parts.ServerID)})
 	}
 	i := &importing{Parts: s.Parts, freezer: s.Freezer, header: header, tell: ops.ThrottleProgress(func(g image.Progress) error {
 		return from.Send(&argonv1.ImportVolumeResponse{Progress: &argonv1.Progress{Phase: g.Phase, DoneBytes: uint64(g.Done), TotalBytes: uint64(g.Total)}})
@@ -78,7 +77,7 @@ func (s Volumes) ImportVolume(ctx context.Context, from importVolumeStream) erro
 	return from.Send(res)
 }
 
-// about puts in front what an error is about.
+// prefixError prefixes the message of err with its subject, preserving the reason code.
 func about(what string, err error) error {
 	var coded *ops.Error
 	if errors.As(err, &coded) {
@@ -87,17 +86,17 @@ func about(what string, err error) error {
 	return fmt.Errorf("%s: %w", what, err)
 }
 
-// importing is one import under way.
+// importer holds the state of one import.
 type importing struct {
 	*ops.Parts
 	freezer *Freezer
 	header  *argonv1.ImportVolumeRequest_Header
 	tell    func(image.Progress)
-	// said is what was imported, for the event.
+	// summary describes the import for the event log.
 	said string
 }
 
-// image makes a volume of a disk image.
+// importImage creates a volume from a disk image.
 func (i *importing) image(ctx context.Context, data io.Reader) (*argonv1.Volume, error) {
 	if err := i.nameIsFree(ctx); err != nil {
 		return nil, err
@@ -111,7 +110,7 @@ func (i *importing) image(ctx context.Context, data io.Reader) (*argonv1.Volume,
 	defer given.Close()
 	disks := given.Disks()
 	if len(disks) != 1 {
-		return nil, ops.Invalidf("the file holds %d disks: a volume is one", len(disks))
+		return nil, ops.Invalidf("file contains %d disks (want exactly 1)", len(disks))
 	}
 	i.said = "imported from a " + string(given.Format) + " file"
 	size := RoundUpMiB(uint64(disks[0]))
@@ -124,13 +123,13 @@ func (i *importing) nameIsFree(ctx context.Context) error {
 		return err
 	}
 	if _, ok := ops.ByName(&st.Volumes, i.header.GetName()); ok {
-		return ops.Errorf(ops.ReasonExists, "it exists already: choose another name (only a stream of what differs from its newest snapshot can be imported into it)")
+		return ops.Errorf(ops.ReasonExists, "already exists: choose another name (an existing volume accepts only an incremental stream based on its newest snapshot)")
 	}
 	return nil
 }
 
-// fill makes a new volume and has it written to. Until that is done nobody
-// else can use it, and if it fails the volume goes.
+// createAndFill creates a volume and calls write to fill it. The volume is unavailable to other
+// users until then, and is removed on failure.
 func (i *importing) fill(ctx context.Context, size uint64, write func(context.Context, ops.Connection) error) (*argonv1.Volume, error) {
 	run, err := CurrentDaemonRun(ctx, i.Parts)
 	if err != nil {
@@ -170,11 +169,11 @@ func (i *importing) fill(ctx context.Context, size uint64, write func(context.Co
 	return v, nil
 }
 
-// connected writes to a volume while it is attached here.
+// withConnection calls write while the volume is attached to this server.
 func (i *importing) connected(ctx context.Context, id string, write func(context.Context, ops.Connection) error) error {
 	c, err := i.Volumes.Connect(ctx, id)
 	if err != nil {
-		return ops.Errorf(ops.ReasonInUse, "connecting it: %w", err)
+		return ops.Errorf(ops.ReasonInUse, "connect volume: %w", err)
 	}
 	defer c.Close()
 	if err := distrust(ctx, i.Parts, id); err != nil {
@@ -190,7 +189,7 @@ func (i *importing) connected(ctx context.Context, id string, write func(context
 		defer close(over)
 		select {
 		case <-c.Done():
-			cancel(fmt.Errorf("it is not attached here any more: %w", c.Err()))
+			cancel(fmt.Errorf("volume is no longer attached to this server: %w", c.Err()))
 		case <-stop.Done():
 		}
 	}()
@@ -200,7 +199,7 @@ func (i *importing) connected(ctx context.Context, id string, write func(context
 	return nil
 }
 
-// giveUp removes a volume that was not filled.
+// removePartial removes a volume whose import failed.
 func (i *importing) giveUp(ctx context.Context, id string) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*ops.CatalogTimeout)
 	defer cancel()
@@ -217,7 +216,7 @@ func (i *importing) giveUp(ctx context.Context, id string) error {
 	return nil
 }
 
-// stream receives a stream, checks it, and only then applies it.
+// importStream receives and verifies a whole stream, and then applies it.
 func (i *importing) stream(ctx context.Context, data io.Reader) (*argonv1.Volume, error) {
 	spool, err := i.Images.Spool()
 	if err != nil {
@@ -229,7 +228,7 @@ func (i *importing) stream(ctx context.Context, data io.Reader) (*argonv1.Volume
 		if errors.Is(err, stream.ErrDamaged) || errors.Is(err, stream.ErrUnknown) {
 			return nil, ops.Invalidf("%w; nothing was changed", err)
 		}
-		return nil, fmt.Errorf("receiving the stream: %w", err)
+		return nil, fmt.Errorf("receive stream: %w", err)
 	}
 	if err := ops.CheckName("snapshot", h.Snapshot.Name); err != nil {
 		return nil, err
@@ -249,7 +248,7 @@ func (i *importing) stream(ctx context.Context, data io.Reader) (*argonv1.Volume
 	return v, i.mark(ctx, h)
 }
 
-// mark keeps what was imported as a snapshot, which a later stream begins from.
+// createBaseSnapshot snapshots the imported data as the base for a later incremental stream.
 func (i *importing) mark(ctx context.Context, h stream.Header) error {
 	ids, err := askForSnapshots(ctx, i.Parts, &argonv1.CreateSnapshotRequest{
 		Volume: i.header.GetName(), Name: h.Snapshot.Name, Labels: map[string]string{labelOrigin: originLabel(h.VolumeID, h.Snapshot)},
@@ -258,25 +257,24 @@ func (i *importing) mark(ctx context.Context, h stream.Header) error {
 		_, err = awaitSnapshots(ctx, i.Parts, ids, h.Snapshot.Name)
 	}
 	if err != nil {
-		return fmt.Errorf("it was imported, but without a snapshot that a later stream could begin from: %w", err)
+		return fmt.Errorf("imported, but failed to create the base snapshot for later incremental streams: %w", err)
 	}
 	return nil
 }
 
-// originLabel names a snapshot for all clusters and times.
+// originLabel returns a globally unique identifier for a snapshot.
 func originLabel(volumeID string, p stream.Point) string {
 	return volumeID + "/" + strconv.FormatUint(uint64(p.ID), 10) + "/" + strconv.FormatUint(p.Generation, 10)
 }
 
-// isOrigin reports whether a snapshot is the one that a stream speaks of: itself,
-// or as it was imported here.
+// isOrigin reports whether s is the snapshot that a stream refers to, or an imported copy of it.
 func isOrigin(v *argonv1.Volume, s *argonv1.Snapshot, volumeID string, p stream.Point) bool {
 	return s.GetLabels()[labelOrigin] == originLabel(volumeID, p) ||
 		v.GetMeta().GetId() == volumeID && s.GetId() == p.ID && s.GetGeneration() == p.Generation
 }
 
-// advance brings a volume up to date that has the stream's base as its newest
-// snapshot and was not written to since.
+// applyIncremental applies an incremental stream. The stream's base must be the volume's newest
+// snapshot, and the volume must be unmodified since then.
 func (i *importing) advance(ctx context.Context, h stream.Header, apply func(context.Context, ops.Connection) error) (*argonv1.Volume, error) {
 	name := i.header.GetName()
 	st, err := i.CurrentState(ctx)
@@ -285,7 +283,7 @@ func (i *importing) advance(ctx context.Context, h stream.Header, apply func(con
 	}
 	v, ok := ops.ByName(&st.Volumes, name)
 	if !ok {
-		return nil, ops.Errorf(ops.ReasonUnsuitable, "the stream is what differs from %s: import that one first", ops.Resource{Kind: "snapshot", Name: h.VolumeName + "/" + h.Base.Name})
+		return nil, ops.Errorf(ops.ReasonUnsuitable, "incremental stream is based on %s: import that snapshot first", ops.Resource{Kind: "snapshot", Name: h.VolumeName + "/" + h.Base.Name})
 	}
 	base, err := advanceable(st, v, h)
 	if err != nil {
@@ -312,11 +310,12 @@ func (i *importing) advance(ctx context.Context, h stream.Header, apply func(con
 		}
 		return nil, err
 	}
-	i.said = fmt.Sprintf("brought from snapshot %s to %s by a stream", base.GetName(), h.Snapshot.Name)
+	i.said = fmt.Sprintf("updated from snapshot %s to %s by an incremental stream", base.GetName(), h.Snapshot.Name)
 	return v, i.mark(ctx, h)
 }
 
-// advanceable finds the snapshot that the stream begins from.
+// incrementalBase checks that an incremental stream can be applied to the volume, and returns its
+// base snapshot.
 func advanceable(st *catalog.State, v *argonv1.Volume, h stream.Header) (*argonv1.Snapshot, error) {
 	if err := CheckIdle(st, v, "importing"); err != nil {
 		return nil, err
@@ -333,19 +332,19 @@ func advanceable(st *catalog.State, v *argonv1.Volume, h stream.Header) (*argonv
 	}
 	switch {
 	case newest == nil || !isOrigin(v, newest, h.VolumeID, h.Base):
-		return nil, ops.Errorf(ops.ReasonUnsuitable, "the stream is what differs from %s, and that is not the newest snapshot here", ops.Resource{Kind: "snapshot", Name: h.VolumeName + "/" + h.Base.Name})
+		return nil, ops.Errorf(ops.ReasonUnsuitable, "incremental stream is based on %s, which is not the volume's newest snapshot", ops.Resource{Kind: "snapshot", Name: h.VolumeName + "/" + h.Base.Name})
 	case !record.Taken(newest) || newest.GetRemoving():
-		return nil, ops.Errorf(ops.ReasonBusy, "its %s is still being taken, or removed: try again", ops.Resource{Kind: "snapshot", Name: newest.GetName()})
+		return nil, ops.Errorf(ops.ReasonBusy, "%s is still being taken or removed: try again", ops.Resource{Kind: "snapshot", Name: newest.GetName()})
 	case snapshotOf(v, h.Snapshot.Name) != nil:
-		return nil, ops.Errorf(ops.ReasonExists, "it has a %s already", ops.Resource{Kind: "snapshot", Name: h.Snapshot.Name})
+		return nil, ops.Errorf(ops.ReasonExists, "%s already exists", ops.Resource{Kind: "snapshot", Name: h.Snapshot.Name})
 	}
 	return newest, nil
 }
 
-// CheckImportComplete refuses a volume that an import fills, or should have filled.
+// CheckImportComplete returns an error if the volume's import is in progress or was interrupted.
 func CheckImportComplete(v *argonv1.Volume) error {
 	if v.GetMeta().GetLabels()[labelImporting] != "" || v.GetTemporaryFor() != nil {
-		return ops.Errorf(ops.ReasonBusy, "%s is being imported, or its import was cut short: then remove it", ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()})
+		return ops.Errorf(ops.ReasonBusy, "%s is still being imported; if the import was interrupted, remove the volume", ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()})
 	}
 	return nil
 }
@@ -364,7 +363,7 @@ func (i *importing) grow(ctx context.Context, v *argonv1.Volume, size uint64) er
 	return err
 }
 
-// unwritten refuses a volume that has more than its newest snapshot.
+// checkUnmodified returns an error if the volume was written to after the snapshot base.
 func (i *importing) unwritten(ctx context.Context, base *argonv1.Snapshot) error {
 	name := i.header.GetName()
 	now, remove, err := TemporarySnapshot(ctx, i.Parts, i.freezer, name, "", "import")
@@ -383,7 +382,7 @@ func (i *importing) unwritten(ctx context.Context, base *argonv1.Snapshot) error
 	return nil
 }
 
-// takeBack undoes what was applied of a stream that could not be applied whole.
+// rollBack undoes a partially applied stream.
 func (i *importing) takeBack(ctx context.Context, id string, base *argonv1.Snapshot) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*ops.CatalogTimeout)
 	defer cancel()
@@ -401,10 +400,10 @@ func (i *importing) takeBack(ctx context.Context, id string, base *argonv1.Snaps
 	return nil
 }
 
-// apply writes a stream that was found whole to the volume.
+// apply writes a verified stream to the volume.
 func (i *importing) apply(ctx context.Context, spool *image.Spool, c ops.Connection) error {
 	if _, err := spool.Seek(0, io.SeekStart); err != nil {
-		return fmt.Errorf("reading what was received: %w", err)
+		return fmt.Errorf("rewind spool file: %w", err)
 	}
 	r, err := stream.NewReader(spool)
 	if err != nil {
@@ -429,7 +428,7 @@ func (i *importing) apply(ctx context.Context, spool *image.Spool, c ops.Connect
 	}
 }
 
-// spooling keeps what is read, and reports how much that is.
+// spoolReader copies the data that it reads to a spool file and reports progress.
 type spooling struct {
 	ctx   context.Context
 	from  io.Reader
@@ -446,7 +445,7 @@ func (s *spooling) Read(p []byte) (int, error) {
 	n, err := s.from.Read(p)
 	if n > 0 {
 		if _, werr := s.to.Write(p[:n]); werr != nil {
-			return 0, fmt.Errorf("keeping what was received: %w", werr)
+			return 0, fmt.Errorf("write spool file: %w", werr)
 		}
 		s.done += int64(n)
 		s.tell(image.Progress{Phase: "receiving", Done: s.done, Total: s.total})

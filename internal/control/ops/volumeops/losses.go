@@ -31,7 +31,7 @@ func snapshotLosses(st *catalog.State, v *argonv1.Volume, s *argonv1.Snapshot) [
 	}))
 }
 
-// MachineLosses lists the checkpoints that are lost with a machine or with a program's container.
+// MachineLosses lists the checkpoints that are lost with a machine or an app instance.
 func MachineLosses(st *catalog.State, m *argonv1.Machine) []string {
 	return checkpointLosses(slices.Collect(st.CheckpointsOf(m.GetMeta().GetId())))
 }

@@ -15,8 +15,8 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
-// This file: growing, flattening and scrubbing volumes. Each is a wish in the
-// record that the holder or the agents carry out.
+// This file implements resizing, flattening and scrubbing of volumes. Each operation sets desired
+// state in the volume's record, and the primary or the agents carry it out.
 
 // ResizeVolume returns once the volume, and the workload that uses it, have the new size.
 func (s Volumes) ResizeVolume(ctx context.Context, req *argonv1.ResizeVolumeRequest) (*argonv1.ResizeVolumeResponse, error) {
@@ -46,7 +46,7 @@ func (s Volumes) ResizeVolume(ctx context.Context, req *argonv1.ResizeVolumeRequ
 	}
 	v := st.Volumes.Get(id)
 	if v == nil || v.GetRemoving() {
-		return nil, ops.Errorf(ops.ReasonBeingRemoved, "%s was removed while it grew", ops.Resource{Kind: "volume", Name: req.GetName()})
+		return nil, ops.Errorf(ops.ReasonBeingRemoved, "%s was removed during the resize", ops.Resource{Kind: "volume", Name: req.GetName()})
 	}
 	if err := awaitOnlineResize(ctx, s.Parts, v); err != nil {
 		return nil, err
@@ -54,35 +54,37 @@ func (s Volumes) ResizeVolume(ctx context.Context, req *argonv1.ResizeVolumeRequ
 	return &argonv1.ResizeVolumeResponse{Volume: apiview.Volume(st, v)}, nil
 }
 
-// checkGrowth refuses what is no growth.
+// checkGrowth returns an error if size is invalid or would shrink the volume.
 func checkGrowth(v *argonv1.Volume, size uint64) error {
 	name := v.GetMeta().GetName()
 	if size < v.GetSizeBytes() {
-		return ops.Invalidf("volume %s has %s: it can only grow, since what lies beyond %s would be lost; to have less, copy it to a smaller volume",
+		return ops.Invalidf("volume %s: cannot shrink from %s to %s without losing data; copy the data to a smaller volume instead",
 			name, humanize.IBytes(v.GetSizeBytes()), humanize.IBytes(size))
 	}
 	if size < v.GetDesiredSizeBytes() {
-		return ops.Errorf(ops.ReasonBusy, "%s is growing to %s already: give at least that", ops.Resource{Kind: "volume", Name: name}, humanize.IBytes(v.GetDesiredSizeBytes()))
+		return ops.Errorf(ops.ReasonBusy, "%s is already being resized to %s: specify at least that size", ops.Resource{Kind: "volume", Name: name}, humanize.IBytes(v.GetDesiredSizeBytes()))
 	}
 	_, err := checkVolumeSize(name, size, origin{})
 	return err
 }
 
-// CheckFileSizeLimit refuses a size that a server with a replica can't keep.
+// CheckFileSizeLimit returns an error if size exceeds the file size limit of a server that has a
+// replica.
 func CheckFileSizeLimit(st *catalog.State, v *argonv1.Volume, size uint64) error {
 	for _, id := range record.ReplicaServers(v) {
 		if s := st.Servers.Get(id); !placement.CanHold(s, size) {
-			return ops.Errorf(ops.ReasonUnsuitable, "%s can't grow to %s: the file system of server %s, which has a replica, can't hold more than %s in a volume", ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()}, humanize.IBytes(size), s.GetMeta().GetName(), humanize.IBytes(s.GetCapacity().GetLargestFileBytes()))
+			return ops.Errorf(ops.ReasonUnsuitable, "cannot resize %s to %s: the file system of replica server %s limits a volume to %s", ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()}, humanize.IBytes(size), s.GetMeta().GetName(), humanize.IBytes(s.GetCapacity().GetLargestFileBytes()))
 		}
 	}
 	return nil
 }
 
-// Flatten answers at once; the copying goes on in the background.
+// FlattenVolume starts copying the base's data into a volume. It returns immediately, and the copy
+// continues in the background.
 func (s Volumes) FlattenVolume(ctx context.Context, req *argonv1.FlattenVolumeRequest) (*argonv1.FlattenVolumeResponse, error) {
 	view, err := s.wish(ctx, req, func(_ *catalog.State, v *argonv1.Volume) error {
 		if v.GetBase() == nil {
-			return ops.Errorf(ops.ReasonUnsuitable, "%s has no base: it needs no image and no other volume", ops.Resource{Kind: "volume", Name: req.GetName()})
+			return ops.Errorf(ops.ReasonUnsuitable, "%s has no base: it does not depend on an image or another volume", ops.Resource{Kind: "volume", Name: req.GetName()})
 		}
 		v.Base.Flattening = true
 		return nil
@@ -93,8 +95,8 @@ func (s Volumes) FlattenVolume(ctx context.Context, req *argonv1.FlattenVolumeRe
 	return &argonv1.FlattenVolumeResponse{Volume: view}, nil
 }
 
-// ScrubVolume answers at once; a scrub that is under way, or waits for its
-// turn, is the one that is meant.
+// ScrubVolume requests a scrub and returns immediately. If a scrub is already running or queued, it
+// returns the number of that scrub.
 func (s Volumes) ScrubVolume(ctx context.Context, req *argonv1.ScrubVolumeRequest) (*argonv1.ScrubVolumeResponse, error) {
 	var number uint64
 	view, err := s.wish(ctx, req, func(st *catalog.State, v *argonv1.Volume) error {
@@ -119,7 +121,7 @@ func (s Volumes) ScrubVolume(ctx context.Context, req *argonv1.ScrubVolumeReques
 	return &argonv1.ScrubVolumeResponse{Volume: view, Number: number}, nil
 }
 
-// wish changes a volume's record, and returns the volume as it is then.
+// updateVolume changes a volume's record and returns the updated view.
 func (s Volumes) wish(ctx context.Context, req ops.RecordRequest, change func(*catalog.State, *argonv1.Volume) error) (*argonv1.VolumeView, error) {
 	id, err := changeVolume(ctx, s.Parts, req, change)
 	if err != nil {
@@ -132,7 +134,7 @@ func (s Volumes) wish(ctx context.Context, req ops.RecordRequest, change func(*c
 	if v := st.Volumes.Get(id); v != nil {
 		return apiview.Volume(st, v), nil
 	}
-	return nil, ops.Errorf(ops.ReasonNotFound, "%s is gone", ops.Resource{Kind: "volume", Name: req.GetName()})
+	return nil, ops.Errorf(ops.ReasonNotFound, "%s no longer exists", ops.Resource{Kind: "volume", Name: req.GetName()})
 }
 
 // changeVolume changes the record of a volume that is not being removed.
@@ -140,7 +142,8 @@ func changeVolume(ctx context.Context, p *ops.Parts, req ops.RecordRequest, chan
 	return changeVolumes(ctx, p, req, func(st *catalog.State, v *argonv1.Volume, _ Drafts) error { return change(st, v) })
 }
 
-// changeVolumes is changeVolume for a change that others go with.
+// changeVolumes is like changeVolume, but change may also modify other volumes in the same
+// transaction.
 func changeVolumes(ctx context.Context, p *ops.Parts, req ops.RecordRequest, change func(st *catalog.State, v *argonv1.Volume, others Drafts) error) (id string, err error) {
 	name := req.GetName()
 	err = p.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {

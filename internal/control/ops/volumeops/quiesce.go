@@ -26,7 +26,7 @@ type Freezer struct {
 	held map[string]chan struct{} // by machine ID; closed on unlock
 }
 
-// NewFreezer returns a freezes with the default time limit.
+// NewFreezer returns a Freezer with the default time limit.
 func NewFreezer() *Freezer {
 	return &Freezer{Limit: freezeLimit, held: map[string]chan struct{}{}}
 }
@@ -85,9 +85,9 @@ func holdFreeze(ctx context.Context, cancel context.CancelFunc, hold func(contex
 	}}
 }
 
-// WithFrozen runs do while a machine's file systems are frozen, if its guest has an agent, and
-// otherwise without a freeze. It returns do's error, and in notQuiet why they were not frozen for
-// all of that time.
+// WithFrozen runs do with the machine's file systems frozen if its guest has an agent, and without
+// a freeze otherwise. err is the error from do. notQuiet, if non-nil, explains why the file systems
+// were not frozen for the whole call.
 func (fr *Freezer) WithFrozen(ctx context.Context, p *ops.Parts, m *argonv1.Machine, do func() error) (notQuiet, err error) {
 	var f freeze
 	switch m.GetAssignment().GetServerId() {
@@ -119,7 +119,7 @@ func (fr *Freezer) FreezeLocal(ctx context.Context, p *ops.Parts, m *argonv1.Mac
 	thaw := func() {
 		defer unlock()
 		if err := p.Guests.Thaw(context.WithoutCancel(ctx), id); err != nil {
-			p.Log.Warn("could not thaw a guest's file systems", "machine", m.GetMeta().GetName(), "err", err)
+			p.Log.Warn("failed to thaw guest file systems", "machine", m.GetMeta().GetName(), "err", err)
 		}
 	}
 	switch err := p.Guests.Freeze(ctx, id); {
@@ -134,8 +134,8 @@ func (fr *Freezer) FreezeLocal(ctx context.Context, p *ops.Parts, m *argonv1.Mac
 	return holdFreeze(limited, cancel, func(ctx context.Context) { <-ctx.Done() }, thaw), nil
 }
 
-// freezeRemote has the machine's server freeze its guest. The report of a thaw there may arrive
-// late, so the time limit is also counted here, from before the request.
+// freezeRemote asks the machine's server to freeze the guest. Notice of a remote thaw may arrive
+// late, so the time limit is also enforced locally, starting before the request is sent.
 func (fr *Freezer) freezeRemote(ctx context.Context, p *ops.Parts, m *argonv1.Machine) (freeze, error) {
 	machines, err := p.Peers.Machines(m.GetAssignment().GetServerId())
 	if err != nil {

@@ -89,8 +89,8 @@ func SetMachineReplicas(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine,
 	return nil
 }
 
-// SetAppReplicas applies the replica counts that differ between two specs of a program to its
-// existing volumes. Counts that the new spec leaves unset or unchanged are not applied, so an unrelated
+// SetAppReplicas applies the replica counts that differ between two specs of an app to its existing
+// volumes. Counts that the new spec leaves unset or unchanged are not applied, so an unrelated
 // update does not undo `argon volume set`.
 func SetAppReplicas(st *catalog.State, txn *catalog.Txn, old, next *argonv1.App) error {
 	changed := Drafts{}
@@ -112,7 +112,7 @@ func SetAppReplicas(st *catalog.State, txn *catalog.Txn, old, next *argonv1.App)
 	return nil
 }
 
-// appVolumesOf returns the existing volumes that a program's instances have for one entry of its spec.
+// appVolumesOf returns the existing volumes that an app's instances have for one entry of its spec.
 func appVolumesOf(st *catalog.State, g *argonv1.App, entry *argonv1.AppVolume) (found []*argonv1.Volume) {
 	last := cmp.Or(g.GetSpec().GetInstances(), 1)
 	for m := range st.CopiesOf(g.GetMeta().GetId()) {
@@ -126,7 +126,7 @@ func appVolumesOf(st *catalog.State, g *argonv1.App, entry *argonv1.AppVolume) (
 	return found
 }
 
-// setReplicas drafts a new replica count for those of the volumes that have another one.
+// setReplicas drafts a new replica count for each volume whose count differs.
 func (d Drafts) setReplicas(st *catalog.State, volumes []*argonv1.Volume, replicas uint32) error {
 	for _, v := range volumes {
 		if v.GetRemoving() || v.GetDesiredReplicas() == replicas {

@@ -23,9 +23,9 @@ import (
 )
 
 const (
-	// MaxSnapshots is how many a volume may have. Each makes reading a little
-	// dearer, and a replica keeps 100 in 128 layers, some of which may be of
-	// snapshots that are gone and not compacted yet.
+	// MaxSnapshots is the maximum number of snapshots per volume. Each snapshot makes reads
+	// slightly more expensive. A replica stores 100 snapshots in 128 layers, some of which may
+	// belong to removed snapshots that have not been compacted yet.
 	MaxSnapshots = 96
 	// snapshotTimeout bounds how long a call waits for its snapshot.
 	snapshotTimeout = 2 * time.Minute
@@ -40,7 +40,7 @@ type Snapshots struct {
 	Freezer *Freezer
 }
 
-// findSnapshot finds a snapshot by its names.
+// findSnapshot looks up a snapshot by volume name and snapshot name.
 func findSnapshot(st *catalog.State, volume, name string) (*argonv1.Volume, *argonv1.Snapshot, error) {
 	v, ok := ops.ByName(&st.Volumes, volume)
 	if !ok {
@@ -53,7 +53,7 @@ func findSnapshot(st *catalog.State, volume, name string) (*argonv1.Volume, *arg
 		Suggest(ops.Remedy(ops.ActionListSnapshots, "volume", volume))
 }
 
-// snapshotOf is nil if the volume has none of that name.
+// snapshotOf returns the snapshot of v with the given name, or nil if there is none.
 func snapshotOf(v *argonv1.Volume, name string) *argonv1.Snapshot {
 	for _, s := range v.GetSnapshots() {
 		if s.GetName() == name {
@@ -63,7 +63,7 @@ func snapshotOf(v *argonv1.Volume, name string) *argonv1.Snapshot {
 	return nil
 }
 
-// usableSnapshot refuses one that nothing can be made from.
+// checkSnapshotUsable returns an error if s cannot be cloned or rolled back to.
 func usableSnapshot(v *argonv1.Volume, s *argonv1.Snapshot) error {
 	name := v.GetMeta().GetName() + "/" + s.GetName()
 	switch {
@@ -77,12 +77,11 @@ func usableSnapshot(v *argonv1.Volume, s *argonv1.Snapshot) error {
 	return nil
 }
 
-// subjects are the volumes that a call about a volume, or about all of a
-// machine's, is about. The machine goes into the transaction, so that it has
-// the same disks when that is made.
+// targetVolumes returns the named volume, or all volumes of the named machine. If txn is not nil,
+// the machine is added to it so that its disks cannot change before the commit.
 func subjects(st *catalog.State, txn *catalog.Txn, volume, machine string) ([]*argonv1.Volume, error) {
 	if (volume == "") == (machine == "") {
-		return nil, ops.Invalidf("name either a volume or a machine")
+		return nil, ops.Invalidf("specify either a volume or a machine")
 	}
 	if volume != "" {
 		v, ok := ops.ByName(&st.Volumes, volume)
@@ -110,8 +109,8 @@ func subjects(st *catalog.State, txn *catalog.Txn, volume, machine string) ([]*a
 	return volumes, nil
 }
 
-// CreateSnapshot records the wish and waits until the holders have carried it
-// out. If the caller goes away the snapshot is taken nevertheless.
+// CreateSnapshot records the request and waits until the primaries have taken the snapshot. The
+// snapshot is taken even if the caller disconnects.
 func (s Snapshots) CreateSnapshot(ctx context.Context, req *argonv1.CreateSnapshotRequest) (*argonv1.CreateSnapshotResponse, error) {
 	if err := checkSnapshot(req); err != nil {
 		return nil, err
@@ -129,7 +128,7 @@ func (s Snapshots) CreateSnapshot(ctx context.Context, req *argonv1.CreateSnapsh
 		}
 	}
 	if len(res.GetSnapshots()) < len(ids) {
-		return nil, ops.Errorf(ops.ReasonBeingRemoved, "%s was removed while it was taken", ops.Resource{Kind: "snapshot", Name: req.GetName()})
+		return nil, ops.Errorf(ops.ReasonBeingRemoved, "%s was removed while it was being taken", ops.Resource{Kind: "snapshot", Name: req.GetName()})
 	}
 	return res, nil
 }
@@ -139,18 +138,18 @@ func checkSnapshot(m *argonv1.CreateSnapshotRequest) error {
 		return err
 	}
 	if n := len(m.GetLabels()); n > ops.MaxLabels {
-		return ops.Invalidf("snapshot %s: %d labels: at most %d", m.GetName(), n, ops.MaxLabels)
+		return ops.Invalidf("snapshot %s: too many labels: %d (limit %d)", m.GetName(), n, ops.MaxLabels)
 	}
 	for k, v := range m.GetLabels() {
 		if len(k)+len(v) > 1024 {
-			return ops.Invalidf("snapshot %s: label %.20q is too long: use at most 1024 bytes", m.GetName(), k)
+			return ops.Invalidf("snapshot %s: label %.20q is too long (limit 1024 bytes)", m.GetName(), k)
 		}
 	}
 	return nil
 }
 
-// askForSnapshots records snapshots as being taken, of all the volumes or of
-// none. It returns their ids by those of the volumes. They are temporary unless run is nil.
+// requestSnapshots atomically records a pending snapshot for each volume in the request. It returns
+// the snapshot IDs by volume ID. The snapshots are temporary unless run is nil.
 func askForSnapshots(ctx context.Context, p *ops.Parts, m *argonv1.CreateSnapshotRequest, run *argonv1.DaemonRun) (map[string]uint32, error) {
 	ids := map[string]uint32{}
 	err := p.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
@@ -187,14 +186,14 @@ func askForSnapshots(ctx context.Context, p *ops.Parts, m *argonv1.CreateSnapsho
 	return ids, err
 }
 
-// CheckSnapshotPossible refuses what a holder could not carry out now.
+// CheckSnapshotPossible returns an error if a primary could not take the snapshot now.
 func CheckSnapshotPossible(st *catalog.State, v *argonv1.Volume, name string) error {
 	volume := v.GetMeta().GetName()
 	if err := requireCapability(v, driver.Of(v).Snapshots, "snapshot "+name); err != nil {
 		return err
 	}
 	if snapshotOf(v, name) != nil {
-		return ops.Errorf(ops.ReasonExists, "%s has a snapshot %s already: choose another name", ops.Resource{Kind: "volume", Name: volume}, name)
+		return ops.Errorf(ops.ReasonExists, "%s already has a snapshot named %s: choose another name", ops.Resource{Kind: "volume", Name: volume}, name)
 	}
 	if err := served(st, v, "snapshot "+name); err != nil {
 		return err
@@ -204,12 +203,12 @@ func CheckSnapshotPossible(st *catalog.State, v *argonv1.Volume, name string) er
 		return ops.Errorf(ops.ReasonBusy, "%s: volume %s is being rolled back; wait for the rollback to finish", ops.Resource{Kind: "snapshot", Name: name}, volume).
 			Suggest(ops.Remedy(ops.ActionShow, "volume", volume))
 	case len(v.GetSnapshots()) >= MaxSnapshots:
-		return ops.Errorf(ops.ReasonTooMany, "%s has %d snapshots, which is all it can have: remove some", ops.Resource{Kind: "volume", Name: volume}, MaxSnapshots)
+		return ops.Errorf(ops.ReasonTooMany, "%s has reached the limit of %d snapshots: remove some first", ops.Resource{Kind: "volume", Name: volume}, MaxSnapshots)
 	}
 	return nil
 }
 
-// served refuses a volume that no holder could attach now.
+// checkAttachable returns an error if no server could attach the volume now.
 func served(st *catalog.State, v *argonv1.Volume, what string) error {
 	health, advice := apiview.VolumeHealth(st, v)
 	switch health {
@@ -219,12 +218,12 @@ func served(st *catalog.State, v *argonv1.Volume, what string) error {
 		return ops.Errorf(ops.ReasonUnsuitable, "%s: %s is %s: %s", what, ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()}, record.Word(health), advice)
 	}
 	if !ReplicasSettled(st, v) && v.GetEpoch() == 0 {
-		return ops.Errorf(ops.ReasonBusy, "%s: %s is still being made: try again", what, ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()})
+		return ops.Errorf(ops.ReasonBusy, "%s: %s is still being created: try again", what, ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()})
 	}
 	return nil
 }
 
-// awaitSnapshots waits until none of the snapshots is being taken any more.
+// awaitSnapshots waits until none of the snapshots is pending.
 func awaitSnapshots(ctx context.Context, p *ops.Parts, ids map[string]uint32, name string) (*catalog.State, error) {
 	bounded, cancel := context.WithTimeout(ctx, snapshotTimeout)
 	defer cancel()
@@ -272,13 +271,13 @@ func (s Snapshots) ListSnapshots(ctx context.Context, req *argonv1.ListSnapshots
 	}, nil
 }
 
-// ofVolume is a snapshot with its volume.
+// volumeSnapshot pairs a snapshot with its volume.
 type ofVolume struct {
 	*argonv1.Snapshot
 	volume *argonv1.Volume
 }
 
-// snapshotsOf gives the snapshots of volumes, for a list.
+// snapshotsOf adapts a paged iterator over volumes to one over their snapshots.
 func snapshotsOf(volumes func(string) iter.Seq2[string, *argonv1.Volume]) func(string) iter.Seq2[string, ofVolume] {
 	return func(from string) iter.Seq2[string, ofVolume] {
 		first, _, _ := strings.Cut(from, "\x00")
@@ -317,9 +316,8 @@ func snapshotView(st *catalog.State, v *argonv1.Volume, s *argonv1.Snapshot) *ar
 	return view
 }
 
-// RemoveSnapshot takes the snapshot off the record; replicas give its space
-// back. It is refused while volumes are based on it, unless they are to be
-// flattened first.
+// RemoveSnapshot deletes the snapshot from the volume record, after which the replicas reclaim its
+// space. It fails if the snapshot has clones, unless the request flattens them first.
 func (s Snapshots) RemoveSnapshot(ctx context.Context, req *argonv1.RemoveSnapshotRequest) (*argonv1.RemoveSnapshotResponse, error) {
 	res := &argonv1.RemoveSnapshotResponse{}
 	err := s.Parts.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
@@ -344,8 +342,8 @@ func (s Snapshots) RemoveSnapshot(ctx context.Context, req *argonv1.RemoveSnapsh
 	return res, err
 }
 
-// withSnapshot is like subjects, without those of a machine's volumes that do
-// not have the snapshot.
+// volumesWithSnapshot is like targetVolumes, but omits a machine's volumes that do not have the
+// snapshot.
 func withSnapshot(st *catalog.State, txn *catalog.Txn, volume, machine, name string) ([]*argonv1.Volume, error) {
 	volumes, err := subjects(st, txn, volume, machine)
 	if err != nil {
@@ -367,7 +365,7 @@ func planSnapshotRemoval(st *catalog.State, d Drafts, v *argonv1.Volume, name st
 	full := v.GetMeta().GetName() + "/" + name
 	s := snapshotOf(v, name)
 	if v.GetRollbackTo() == s.GetId() {
-		return nil, ops.Errorf(ops.ReasonBusy, "%s: its volume is being rolled back to it: wait until it is", ops.Resource{Kind: "snapshot", Name: full})
+		return nil, ops.Errorf(ops.ReasonBusy, "%s is the target of a rollback in progress: wait for the rollback to finish", ops.Resource{Kind: "snapshot", Name: full})
 	}
 	clones := placement.Clones(st, v.GetMeta().GetId(), s.GetId())
 	switch {
@@ -375,7 +373,7 @@ func planSnapshotRemoval(st *catalog.State, d Drafts, v *argonv1.Volume, name st
 		next := d.of(v)
 		next.Snapshots = slices.DeleteFunc(next.Snapshots, func(o *argonv1.Snapshot) bool { return o.GetId() == s.GetId() })
 	case !detach:
-		return nil, ops.Errorf(ops.ReasonInUse, "%s based on %s: remove them first, or have them copy what they need of it with --flatten", apiview.DescribeClones(clones), ops.Resource{Kind: "snapshot", Name: full})
+		return nil, ops.Errorf(ops.ReasonInUse, "%s based on %s: remove the clones first, or flatten them with --flatten", apiview.DescribeClones(clones), ops.Resource{Kind: "snapshot", Name: full})
 	default:
 		record.Snapshot(d.of(v), s.GetId()).Removing = true
 		d.Flatten(clones)
@@ -383,8 +381,8 @@ func planSnapshotRemoval(st *catalog.State, d Drafts, v *argonv1.Volume, name st
 	return ops.NamesOf(clones), nil
 }
 
-// Drafts are records of volumes, by id, that one transaction is to write: each
-// once, whatever changes it.
+// Drafts holds modified volume records by ID, so that a transaction writes each record once even if
+// several steps change it.
 type Drafts map[string]*argonv1.Volume
 
 func (d Drafts) of(v *argonv1.Volume) *argonv1.Volume {
@@ -395,7 +393,7 @@ func (d Drafts) of(v *argonv1.Volume) *argonv1.Volume {
 	return d[id]
 }
 
-// Flatten has volumes copy what they need of their bases.
+// Flatten marks the volumes to copy the data that they need from their bases.
 func (d Drafts) Flatten(volumes []*argonv1.Volume) {
 	for _, v := range volumes {
 		d.of(v).Base.Flattening = true
@@ -408,8 +406,8 @@ func (d Drafts) Put(txn *catalog.Txn) {
 	}
 }
 
-// RollBack records the wish; the holder, that an agent attaches for it if need
-// be, serves nobody until it has carried it out.
+// RollBack records a rollback request. The primary serves no I/O until it has completed the
+// rollback. If the volume is not attached, an agent attaches it for that purpose.
 func (s Snapshots) RollBack(ctx context.Context, req *argonv1.RollBackRequest) (*argonv1.RollBackResponse, error) {
 	var ids []string
 	st, err := s.Parts.UpdateAndRead(ctx, func(st *catalog.State, txn *catalog.Txn) error {
@@ -424,7 +422,7 @@ func (s Snapshots) RollBack(ctx context.Context, req *argonv1.RollBackRequest) (
 			}
 			ids = append(ids, v.GetMeta().GetId())
 		}
-		// A machine must not start in between.
+		// Prevent the machine from starting between the check and the commit.
 		if owner := MachineUsing(st, volumes[0]); owner != nil && req.GetMachine() == "" {
 			txn.Put(proto.CloneOf(owner))
 		}
@@ -436,7 +434,7 @@ func (s Snapshots) RollBack(ctx context.Context, req *argonv1.RollBackRequest) (
 	res := &argonv1.RollBackResponse{}
 	for _, id := range ids {
 		if v := st.Volumes.Get(id); v != nil {
-			s.Parts.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "volume", id, v.GetMeta().GetName(), "volume-rollback", "is rolled back to snapshot "+req.GetName())
+			s.Parts.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "volume", id, v.GetMeta().GetName(), "volume-rollback", "rolled back to snapshot "+req.GetName())
 			res.Volumes = append(res.Volumes, apiview.Volume(st, v))
 		}
 	}
@@ -448,7 +446,7 @@ func planRollback(ctx context.Context, p *ops.Parts, st *catalog.State, txn *cat
 	if err != nil {
 		return err
 	}
-	what := "rolling back to snapshot " + name
+	what := "roll back to snapshot " + name
 	if err := usableSnapshot(v, s); err != nil {
 		return err
 	}
@@ -459,11 +457,11 @@ func planRollback(ctx context.Context, p *ops.Parts, st *catalog.State, txn *cat
 		return err
 	}
 	if to := v.GetRollbackTo(); to != 0 {
-		return ops.Errorf(ops.ReasonBusy, "%s: %s is being rolled back to snapshot %s already: wait until it is", what, ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()}, record.Snapshot(v, to).GetName())
+		return ops.Errorf(ops.ReasonBusy, "%s: %s is already being rolled back to snapshot %s: wait for the rollback to finish", what, ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()}, record.Snapshot(v, to).GetName())
 	}
 	for _, o := range v.GetSnapshots() {
 		if !record.Taken(o) {
-			return ops.Errorf(ops.ReasonBusy, "%s: %s of volume %s is being taken: wait until it is", what, ops.Resource{Kind: "snapshot", Name: o.GetName()}, v.GetMeta().GetName())
+			return ops.Errorf(ops.ReasonBusy, "%s: %s of volume %s is being taken: wait for it to finish", what, ops.Resource{Kind: "snapshot", Name: o.GetName()}, v.GetMeta().GetName())
 		}
 	}
 	v = proto.CloneOf(v)

@@ -16,7 +16,7 @@ type snapshotSet struct {
 	// ids are the snapshots' IDs by volume ID. They are set once the snapshots are requested,
 	// even if taking them fails.
 	ids map[string]uint32
-	// state has the snapshots.
+	// state is a catalog state that contains the snapshots.
 	state    *catalog.State
 	warnings []string
 }

@@ -19,9 +19,10 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
-// This file: where volumes may lie.
+// This file manages the placement constraints of volumes.
 
-// SetVolume implements the service.
+// SetVolume updates a volume's labels, deletion protection, replica count and placement
+// constraints.
 func (s Volumes) SetVolume(ctx context.Context, req *argonv1.SetVolumeRequest) (*argonv1.SetVolumeResponse, error) {
 	id, err := changeVolumes(ctx, s.Parts, req, func(st *catalog.State, v *argonv1.Volume, others Drafts) error {
 		if err := ops.SetLabels("volume", v.GetMeta(), req.GetLabels(), req.GetRemoveLabels()); err != nil {
@@ -49,7 +50,7 @@ func (s Volumes) SetVolume(ctx context.Context, req *argonv1.SetVolumeRequest) (
 	return &argonv1.SetVolumeResponse{Volume: apiview.Volume(st, v), Warnings: replicaWarnings(st, v)}, nil
 }
 
-// SetStorage says where a volume may lie, unless too few servers could have it then.
+// SetStorage sets a volume's placement constraints. It fails if too few servers satisfy them.
 func SetStorage(st *catalog.State, v *argonv1.Volume, want *argonv1.Storage) error {
 	if v.Storage = nil; proto.Size(want) == 0 {
 		return nil
@@ -73,10 +74,11 @@ func SetStorage(st *catalog.State, v *argonv1.Volume, want *argonv1.Storage) err
 			Suggest(ops.Remedy(ops.ActionList, "disk", ""))
 	}
 	v.Storage = want
-	return requireCapability(v, driver.Of(v).DataDisks, "it can't be told where to lie")
+	return requireCapability(v, driver.Of(v).DataDisks, "set placement constraints")
 }
 
-// planStorage changes where a volume may lie, unless it could not get there. Its heirs are put among the others.
+// planStorage changes a volume's placement constraints, and fails if the volume could not move to
+// satisfy them. The resulting changes to its descendants are added to others.
 func planStorage(st *catalog.State, v *argonv1.Volume, want *argonv1.Storage, others Drafts) error {
 	was := v.GetStorage().GetServerLabels()
 	if err := SetStorage(st, v, want); err != nil {
@@ -86,13 +88,13 @@ func planStorage(st *catalog.State, v *argonv1.Volume, want *argonv1.Storage, ot
 	for _, heir := range heirs(st, v) {
 		next, own := inherited(heir.GetStorage(), was, want.GetServerLabels())
 		if own != "" {
-			return ops.Errorf(ops.ReasonUnsuitable, "%s: volume %s has its data, and is to stay on %s: change that first, or remove it", is, heir.GetMeta().GetName(), own)
+			return ops.Errorf(ops.ReasonUnsuitable, "%s: volume %s shares its data and is constrained to %s: change that constraint first, or remove that volume", is, heir.GetMeta().GetName(), own)
 		}
 		if maps.Equal(next.GetServerLabels(), heir.GetStorage().GetServerLabels()) {
 			continue
 		}
 		if err := SetStorage(st, others.of(heir), next); err != nil {
-			return fmt.Errorf("%s takes along what was made of it: %w", is, err)
+			return fmt.Errorf("%s: volumes derived from it must move with it: %w", is, err)
 		}
 		after.Volumes.Put(heir.GetMeta().GetId(), others.of(heir))
 	}
@@ -102,7 +104,8 @@ func planStorage(st *catalog.State, v *argonv1.Volume, want *argonv1.Storage, ot
 	return nil
 }
 
-// heirs are the volumes that have a volume's data: its clones, theirs, and the memory of their checkpoints.
+// descendants returns the volumes that contain v's data: its clones, their clones recursively, and
+// the memory volumes of their checkpoints.
 func heirs(st *catalog.State, v *argonv1.Volume) (found []*argonv1.Volume) {
 	id := v.GetMeta().GetId()
 	for c := range st.CheckpointsWith(id) {
@@ -116,8 +119,10 @@ func heirs(st *catalog.State, v *argonv1.Volume) (found []*argonv1.Volume) {
 	return found
 }
 
-// inherited is where an heir may lie when a volume's labels change. It loses none: it may have been given them for
-// its own sake. own is a label of its own that a new one contradicts.
+// inheritStorage returns a descendant's placement constraints after its ancestor's server labels
+// change from was to now. No label is removed, because it may have been set on the descendant
+// explicitly. If one of the descendant's own labels conflicts with a new one, it is returned as
+// own.
 func inherited(has *argonv1.Storage, was, now map[string]string) (next *argonv1.Storage, own string) {
 	next = &argonv1.Storage{ServerLabels: map[string]string{}}
 	proto.Merge(next, has)

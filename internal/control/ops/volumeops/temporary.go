@@ -48,8 +48,8 @@ func TemporarySnapshot(ctx context.Context, p *ops.Parts, freezer *Freezer, volu
 	return name, remove, nil
 }
 
-// removeTemporarySnapshots removes the snapshots that are still temporary, even if ctx has ended.
-// A snapshot with clones goes when they no longer need it.
+// removeTemporarySnapshots removes the snapshots that are still temporary, even if ctx is done. A
+// snapshot with clones is removed once they have been flattened.
 func removeTemporarySnapshots(ctx context.Context, p *ops.Parts, ids map[string]uint32) error {
 	if len(ids) == 0 {
 		return nil

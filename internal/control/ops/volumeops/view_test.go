@@ -15,7 +15,7 @@ func TestGone(t *testing.T) {
 	st.Volumes.Put("empty", &argonv1.Volume{})
 	for id, want := range map[string]bool{"none": true, "half": false, "rest": true, "new": false, "empty": false} {
 		if got := IsRemoved(st, id); got != want {
-			t.Errorf("%s: got %v", id, got)
+			t.Errorf("IsRemoved(%s) = %v", id, got)
 		}
 	}
 }

@@ -22,7 +22,7 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/mirror"
 )
 
-// CreateTimeout bounds how long CreateVolume waits for replicas to be made.
+// CreateTimeout bounds how long CreateVolume waits for replicas to be created.
 const CreateTimeout = 10 * time.Minute
 
 // Volumes implements the operations on volumes and their replicas.
@@ -60,17 +60,17 @@ func (s Volumes) CreateVolume(ctx context.Context, req *argonv1.CreateVolumeRequ
 	}
 	v, ok := ops.ByName(&st.Volumes, req.GetName())
 	if !ok {
-		return nil, ops.Errorf(ops.ReasonBeingRemoved, "%s was removed while it was made", ops.Resource{Kind: "volume", Name: req.GetName()})
+		return nil, ops.Errorf(ops.ReasonBeingRemoved, "%s was removed while it was being created", ops.Resource{Kind: "volume", Name: req.GetName()})
 	}
 	return &argonv1.CreateVolumeResponse{Volume: apiview.Volume(st, v), Warnings: MissingReplicaWarnings(st, v)}, nil
 }
 
-// CreateOptions is what a volume is asked to be.
+// CreateOptions describes a volume to create.
 type CreateOptions struct {
 	Name     string
 	Size     uint64
 	Replicas uint32
-	// Image, or parent and snapshot: what it is to be a clone of.
+	// Image, or Parent and Snapshot, name the source to clone.
 	Image            string
 	Parent, Snapshot string
 	labels           map[string]string
@@ -78,20 +78,20 @@ type CreateOptions struct {
 	// import or a machine is about to write to the volume.
 	trust, Untrusted bool
 	protected        bool
-	// Flatten has a clone copy its base in the background.
+	// Flatten makes a clone copy its base in the background.
 	Flatten bool
 	// TemporaryFor is set for a volume that an import fills.
 	TemporaryFor *argonv1.DaemonRun
-	// Machine is the id of the one that it is made with, and goes with.
+	// Machine is the ID of the owning machine. The volume is created and removed with it.
 	Machine string
 	Store   argonv1.VolumeStore
-	on      string           // the server that keeps a local one; empty: any
-	Medium  argonv1.Medium   // a clone of a snapshot is what its parent is
-	Storage *argonv1.Storage // as well, in what this does not say
+	on      string           // server for a local volume; empty means any
+	Medium  argonv1.Medium   // a snapshot clone inherits its parent's medium
+	Storage *argonv1.Storage // a snapshot clone inherits unset constraints
 }
 
-// PlanCreate puts a new volume into a transaction, with its replicas placed as
-// far as there are servers for them.
+// PlanCreate adds a new volume to txn and places as many of its replicas as there are eligible
+// servers.
 func PlanCreate(p *ops.Parts, st *catalog.State, txn *catalog.Txn, want CreateOptions) (*argonv1.Volume, error) {
 	if old, ok := ops.ByName(&st.Volumes, want.Name); ok {
 		if want.Machine != "" {
@@ -150,7 +150,8 @@ func PlanCreate(p *ops.Parts, st *catalog.State, txn *catalog.Txn, want CreateOp
 	return v, placeVolume(p, st, txn, v, never)
 }
 
-// placeVolume gives a new volume its first replicas. Those of a clone begin where its snapshot is, and move from there.
+// placeVolume places a new volume's initial replicas. A clone's replicas start on servers that have
+// its snapshot and may move later.
 func placeVolume(p *ops.Parts, st *catalog.State, txn *catalog.Txn, v *argonv1.Volume, never []string) error {
 	want := placement.More(st, v, int(v.GetDesiredReplicas()))
 	if want.Never, want.OnlyMain = never, !driver.Of(v).DataDisks; record.OnlyInParent(v) {
@@ -170,19 +171,19 @@ func placeVolume(p *ops.Parts, st *catalog.State, txn *catalog.Txn, v *argonv1.V
 	return nil
 }
 
-// checkStore refuses what a volume's store can't do, and fills in what was left open. It
-// returns the servers that must not keep the volume.
+// checkStore rejects options that the volume's store does not support, and fills in defaults. It
+// returns the servers to exclude from placement.
 func checkStore(st *catalog.State, want *CreateOptions) (never []string, err error) {
 	caps, known := driver.Lookup(want.Store)
 	switch {
 	case !known:
-		return nil, ops.Invalidf("volume %s: there is no store %s", want.Name, want.Store)
+		return nil, ops.Invalidf("volume %s: unknown store %s", want.Name, want.Store)
 	case caps.Replication && want.on != "":
-		return nil, ops.Invalidf("volume %s: only a local volume is made on a server that is named: the cluster chooses those for replicas", want.Name)
+		return nil, ops.Invalidf("volume %s: a server can be specified only for a local volume; replicas are placed automatically", want.Name)
 	case !caps.Replication && want.Replicas > 1:
-		return nil, ops.Invalidf("volume %s: a local volume is on one server: leave --replicas out, or leave --store local out", want.Name)
+		return nil, ops.Invalidf("volume %s: a local volume cannot be replicated: omit --replicas or --store local", want.Name)
 	case !caps.Clones && (want.Image != "" || want.Snapshot != ""):
-		return nil, ops.Invalidf("volume %s: a local volume begins empty: leave the image or the snapshot out, or --store local", want.Name)
+		return nil, ops.Invalidf("volume %s: a local volume cannot be cloned from an image or snapshot: omit the source or --store local", want.Name)
 	case caps.Replication:
 		return nil, nil
 	}
@@ -195,7 +196,7 @@ func checkStore(st *catalog.State, want *CreateOptions) (never []string, err err
 	case !ok:
 		return nil, ops.NotFound("server", want.on)
 	case !placement.Keeps(st, home.GetMeta().GetId()):
-		return nil, ops.Errorf(ops.ReasonUnsuitable, "volume %s: %s is down, drained or a witness, and takes no volumes", want.Name, ops.Resource{Kind: "server", Name: want.on})
+		return nil, ops.Errorf(ops.ReasonUnsuitable, "volume %s: %s cannot store volumes because it is down, drained or a witness", want.Name, ops.Resource{Kind: "server", Name: want.on})
 	}
 	for id := range st.Servers.All() {
 		if id != home.GetMeta().GetId() {
@@ -208,38 +209,39 @@ func checkStore(st *catalog.State, want *CreateOptions) (never []string, err err
 // requireCapability returns an error for the operation what unless the volume's store supports it.
 func requireCapability(v *argonv1.Volume, supported bool, what string) error {
 	if !supported {
-		return ops.Errorf(ops.ReasonUnsuitable, "%s: %s is local: a file on one server, without other replicas and without snapshots", what, ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()})
+		return ops.Errorf(ops.ReasonUnsuitable, "%s: %s is a local volume, which supports neither replication nor snapshots", what, ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()})
 	}
 	return nil
 }
 
-// NameConflict says what to do about a volume whose name a machine's disk would get.
+// NameConflict returns the error for an existing volume that has the name of a machine's new disk.
 func NameConflict(st *catalog.State, v *argonv1.Volume) error {
 	name := v.GetMeta().GetName()
 	detail := &argonv1.ErrorDetail{Reason: ops.ReasonExists, Kind: "volume", Name: name}
 	if m := MachineUsing(st, v); m != nil {
-		return ops.NewError(detail, fmt.Errorf("volume %q exists already, as a disk of %s: choose another name", name, DescribeOwner(m)))
+		return ops.NewError(detail, fmt.Errorf("volume %q already exists as a disk of %s: choose another name", name, DescribeOwner(m)))
 	}
 	return ops.NewError(detail, fmt.Errorf("volume %q already exists and is not attached to a machine; use it with --volume %s, choose another name, or remove it", name, name)).
 		Suggest(ops.Remedy(ops.ActionRemove, "volume", name))
 }
 
-// origin is what a volume is made from.
+// cloneSource is the image or snapshot that a volume is cloned from.
 type origin struct {
 	base *argonv1.Base
-	// what names it, and size is how much it has; both empty if there is none.
+	// what describes the source, and size is its size in bytes. Both are zero if there is no
+	// source.
 	what string
 	size uint64
 }
 
-// baseOf finds what a new volume is to be a clone of. It also goes into the
-// transaction, so that it can't be removed in between.
+// baseOf resolves the clone source of a new volume. It adds the source to txn so that the source
+// cannot be removed before the commit.
 func baseOf(st *catalog.State, txn *catalog.Txn, want CreateOptions) (origin, error) {
 	switch {
 	case want.Image != "" && want.Snapshot != "":
-		return origin{}, ops.Invalidf("volume %s: give either an image or a snapshot", want.Name)
+		return origin{}, ops.Invalidf("volume %s: specify an image or a snapshot, not both", want.Name)
 	case (want.Parent == "") != (want.Snapshot == ""):
-		return origin{}, ops.Invalidf("volume %s: a snapshot is named with its volume: VOLUME/SNAPSHOT", want.Name)
+		return origin{}, ops.Invalidf("volume %s: specify the snapshot as VOLUME/SNAPSHOT", want.Name)
 	case want.Image != "":
 		i, ok := ops.ByName(&st.Images, want.Image)
 		if !ok {
@@ -253,13 +255,13 @@ func baseOf(st *catalog.State, txn *catalog.Txn, want CreateOptions) (origin, er
 				Suggest(ops.Remedy(ops.ActionRunAppImage, "app", ""), ops.Remedy(ops.ActionRunAppImage, "machine", ""))
 		}
 		if size := i.GetSizeBytes(); want.Medium == argonv1.Medium_MEDIUM_FLOPPY && (size > maxFloppy || size%512 != 0) {
-			return origin{}, ops.Errorf(ops.ReasonUnsuitable, "%s: image %s has %s, and is no floppy: those have up to 2,880 KiB, in whole sectors", ops.Resource{Kind: "volume", Name: want.Name}, want.Image, humanize.IBytes(size))
+			return origin{}, ops.Errorf(ops.ReasonUnsuitable, "%s: image %s (%s) is not a floppy image (want whole sectors, at most 2,880 KiB)", ops.Resource{Kind: "volume", Name: want.Name}, want.Image, humanize.IBytes(size))
 		}
 		if isCD := i.GetSourceFormat() == string(image.ISO); isCD != (want.Medium == argonv1.Medium_MEDIUM_CD) {
 			if isCD {
-				return origin{}, ops.Errorf(ops.ReasonUnsuitable, "%s: image %s is a CD, and no disk: put it into a drive with --cdrom %s", ops.Resource{Kind: "volume", Name: want.Name}, want.Image, want.Image)
+				return origin{}, ops.Errorf(ops.ReasonUnsuitable, "%s: image %s is a CD image, not a disk image: attach it with --cdrom %s", ops.Resource{Kind: "volume", Name: want.Name}, want.Image, want.Image)
 			}
-			return origin{}, ops.Errorf(ops.ReasonUnsuitable, "%s: image %s is a disk, and no CD: give one that was made of an ISO file", ops.Resource{Kind: "volume", Name: want.Name}, want.Image)
+			return origin{}, ops.Errorf(ops.ReasonUnsuitable, "%s: image %s is a disk image, not a CD image: use an image imported from an ISO file", ops.Resource{Kind: "volume", Name: want.Name}, want.Image)
 		}
 		txn.Put(proto.CloneOf(i))
 		return origin{&argonv1.Base{ImageId: i.GetMeta().GetId()}, "image " + want.Image, i.GetSizeBytes()}, nil
@@ -278,7 +280,7 @@ func baseOf(st *catalog.State, txn *catalog.Txn, want CreateOptions) (origin, er
 	return origin{}, nil
 }
 
-// ReplicasSettled: no replica is being made any more on a server that is alive.
+// ReplicasSettled reports whether replica creation has finished on all live servers.
 func ReplicasSettled(st *catalog.State, v *argonv1.Volume) bool {
 	for _, r := range v.GetReplicas() {
 		if record.BeingMade(r) && placement.Alive(st, r.GetServerId()) {
@@ -288,33 +290,33 @@ func ReplicasSettled(st *catalog.State, v *argonv1.Volume) bool {
 	return true
 }
 
-// MissingReplicaWarnings says which of a new volume's replicas are not made.
+// MissingReplicaWarnings returns warnings about the replicas of a new volume that have not been
+// created.
 func MissingReplicaWarnings(st *catalog.State, v *argonv1.Volume) []string {
 	var w []string
 	name := v.GetMeta().GetName()
 	for _, r := range v.GetReplicas() {
 		if r.GetState() == argonv1.ReplicaState_REPLICA_STATE_CREATING {
-			w = append(w, fmt.Sprintf("volume %s: the replica on server %s is not made yet: %s",
-				name, ops.ServerName(st, r.GetServerId()), cmp.Or(r.GetReason(), "still under way")))
+			w = append(w, fmt.Sprintf("volume %s: the replica on server %s has not been created yet: %s",
+				name, ops.ServerName(st, r.GetServerId()), cmp.Or(r.GetReason(), "in progress")))
 		}
 	}
 	if advice := apiview.LostLocalVolumeAdvice(st, v); advice != "" {
 		w = append(w, fmt.Sprintf("volume %s: %s", name, advice))
 	} else if have, want := len(v.GetReplicas()), int(v.GetDesiredReplicas()); have < want {
-		w = append(w, fmt.Sprintf("volume %s has %d of %d replicas: the others are made when servers with enough free disk join", name, have, want))
+		w = append(w, fmt.Sprintf("volume %s has %d of %d replicas: the rest will be created when servers with enough free space join", name, have, want))
 	}
 	return append(w, promisedTooMuch(st, v)...)
 }
 
-// promisedTooMuch warns of a thin volume that would not fit if all of it were
-// written.
+// overcommitWarnings warns if a thin-provisioned volume would not fit when fully written.
 func promisedTooMuch(st *catalog.State, v *argonv1.Volume) []string {
 	for _, r := range v.GetReplicas() {
 		if st.Servers.Get(r.GetServerId()) == nil {
 			continue
 		}
 		if free := placement.Free(st, r.GetServerId()).GetDiskBytes(); free < v.GetSizeBytes() {
-			return []string{fmt.Sprintf("volume %s may grow to %s, and server %s has %s of disk free: its writers wait when that is used",
+			return []string{fmt.Sprintf("volume %s can grow to %s, but server %s has only %s free: writes will block if its disk fills up",
 				v.GetMeta().GetName(), humanize.IBytes(v.GetSizeBytes()), ops.ServerName(st, r.GetServerId()), humanize.IBytes(free))}
 		}
 	}
@@ -366,12 +368,12 @@ func (s Volumes) RemoveVolume(ctx context.Context, req *argonv1.RemoveVolumeRequ
 			return ops.NotFound("volume", name)
 		}
 		if id = v.GetMeta().GetId(); v.GetRemoving() {
-			return nil // somebody else has begun; wait with them
+			return nil // removal is already in progress; just wait for it
 		}
 		if err := ops.CheckRevision("volume", v.GetMeta(), req); err != nil {
 			return err
 		}
-		if err := CheckUnused(st, v, "it can't be removed"); err != nil {
+		if err := CheckUnused(st, v, "cannot remove"); err != nil {
 			return err
 		}
 		if err := PlanRemove(s.Parts, st, txn, v); err != nil {
@@ -389,7 +391,7 @@ func (s Volumes) RemoveVolume(ctx context.Context, req *argonv1.RemoveVolumeRequ
 	return &argonv1.RemoveVolumeResponse{}, nil
 }
 
-// PlanRemove refuses to remove a volume that is protected or has clones.
+// PlanRemove marks a volume for removal. It fails if the volume is protected or has clones.
 func PlanRemove(p *ops.Parts, st *catalog.State, txn *catalog.Txn, v *argonv1.Volume) error {
 	if err := ops.CheckUnprotected("volume", v.GetMeta()); err != nil {
 		return err
@@ -404,8 +406,8 @@ func PlanRemove(p *ops.Parts, st *catalog.State, txn *catalog.Txn, v *argonv1.Vo
 	return nil
 }
 
-// IsRemoved: the volume is removed, or all that is left of it is on servers that
-// are down.
+// IsRemoved reports whether the volume is gone, or all of its remaining replicas await removal on
+// servers that are down.
 func IsRemoved(st *catalog.State, id string) bool {
 	v := st.Volumes.Get(id)
 	if v == nil {
@@ -438,12 +440,12 @@ func (s Volumes) ConnectVolume(ctx context.Context, req *argonv1.ConnectVolumeRe
 	if !ok {
 		return ops.NotFound("volume", req.GetName())
 	}
-	if err := errors.Join(CheckFree(st, v, "it can't be connected"), CheckImportComplete(v)); err != nil {
+	if err := errors.Join(CheckFree(st, v, "cannot connect"), CheckImportComplete(v)); err != nil {
 		return err
 	}
 	c, err := s.Parts.Volumes.Connect(ctx, v.GetMeta().GetId())
 	if err != nil {
-		return ops.Errorf(ops.ReasonInUse, "connecting %s: %w", ops.Resource{Kind: "volume", Name: req.GetName()}, err)
+		return ops.Errorf(ops.ReasonInUse, "connect %s: %w", ops.Resource{Kind: "volume", Name: req.GetName()}, err)
 	}
 	defer c.Close()
 	if err := distrust(ctx, s.Parts, v.GetMeta().GetId()); err != nil {
@@ -456,11 +458,12 @@ func (s Volumes) ConnectVolume(ctx context.Context, req *argonv1.ConnectVolumeRe
 	case <-ctx.Done():
 		return nil
 	case <-c.Done():
-		return ops.Errorf(ops.ReasonInterrupted, "%s is not attached here any more: %w", ops.Resource{Kind: "volume", Name: req.GetName()}, cmp.Or(c.Err(), errors.New("the server is stopping")))
+		return ops.Errorf(ops.ReasonInterrupted, "%s is no longer attached to this server: %w", ops.Resource{Kind: "volume", Name: req.GetName()}, cmp.Or(c.Err(), errors.New("the server is stopping")))
 	}
 }
 
-// include has this server know a volume that lies elsewhere, until release is called.
+// includeInView keeps a volume in this server's catalog view until release is called, even if the
+// volume is stored elsewhere.
 func include(ctx context.Context, p *ops.Parts, name string) (release func(), err error) {
 	bounded, cancel := context.WithTimeout(ctx, ops.CatalogTimeout)
 	defer cancel()
@@ -487,10 +490,10 @@ func (s Volumes) PromoteReplica(ctx context.Context, req *argonv1.PromoteReplica
 		}
 		facts, err := s.Parts.Volumes.Inspect(ctx, v, r)
 		if err != nil {
-			return ops.Errorf(ops.ReasonUnavailable, "asking the replica of %s on server %s: %w", ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()}, req.GetServer(), err)
+			return ops.Errorf(ops.ReasonUnavailable, "inspect replica of %s on server %s: %w", ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()}, req.GetServer(), err)
 		}
 		if !facts.Whole {
-			return ops.Errorf(ops.ReasonUnsuitable, "the replica of %s on server %s is not whole: a copy to it was never finished, or its disk failed: choose another", ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()}, req.GetServer())
+			return ops.Errorf(ops.ReasonUnsuitable, "the replica of %s on server %s is incomplete because a resync never finished or its disk failed: choose another replica", ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()}, req.GetServer())
 		}
 		lost = whatIsLost(v, r, facts)
 		promoted = proto.CloneOf(v)
@@ -505,7 +508,7 @@ func (s Volumes) PromoteReplica(ctx context.Context, req *argonv1.PromoteReplica
 		return nil, err
 	}
 	s.Parts.RecordEvent(ctx, argonv1.Severity_SEVERITY_WARNING, "volume", promoted.GetMeta().GetId(), req.GetVolume(), "replica-promoted",
-		fmt.Sprintf("the replica on server %s was made the only one in sync: %s", req.GetServer(), lost))
+		fmt.Sprintf("replica on server %s promoted to the only in-sync replica: %s", req.GetServer(), lost))
 	st, err := s.Parts.CurrentState(ctx)
 	if err != nil {
 		return nil, err
@@ -517,7 +520,8 @@ func (s Volumes) PromoteReplica(ctx context.Context, req *argonv1.PromoteReplica
 	return res, nil
 }
 
-// promotable finds the replica and refuses where nothing needs to be given up.
+// findPromotable returns the replica to promote. It fails if the request does not accept data loss
+// or if promotion is unnecessary.
 func promotable(st *catalog.State, req *argonv1.PromoteReplicaRequest) (*argonv1.Volume, *argonv1.Replica, error) {
 	name := req.GetVolume()
 	v, ok := ops.ByName(&st.Volumes, name)
@@ -534,7 +538,7 @@ func promotable(st *catalog.State, req *argonv1.PromoteReplicaRequest) (*argonv1
 			found = r
 		}
 	}
-	if err := requireCapability(v, driver.Of(v).Replication, "promoting a replica"); err != nil {
+	if err := requireCapability(v, driver.Of(v).Replication, "promote replica"); err != nil {
 		return nil, nil, err
 	}
 	a := v.GetAttachment()
@@ -544,21 +548,21 @@ func promotable(st *catalog.State, req *argonv1.PromoteReplicaRequest) (*argonv1
 	case found == nil || found.GetState() == argonv1.ReplicaState_REPLICA_STATE_CREATING || record.BeingRemoved(found):
 		return nil, nil, ops.Errorf(ops.ReasonUnsuitable, "%s has no replica on server %s that could be promoted", ops.Resource{Kind: "volume", Name: name}, req.GetServer())
 	case !req.GetAcceptLoss():
-		return nil, nil, ops.Errorf(ops.ReasonWouldLoseData, "%s: promoting a replica loses the writes that only others have: say that you accept it with --accept-loss", ops.Resource{Kind: "volume", Name: name})
+		return nil, nil, ops.Errorf(ops.ReasonWouldLoseData, "%s: promoting a replica loses writes that only other replicas have: confirm with --accept-loss", ops.Resource{Kind: "volume", Name: name})
 	case a != nil && placement.Alive(st, a.GetServerId()) && st.VolumeStatus.Get(v.GetMeta().GetId()).GetCondition() == argonv1.VolumeCondition_VOLUME_CONDITION_SERVING:
-		return nil, nil, ops.Errorf(ops.ReasonInUse, "%s is being served on server %s: nothing needs to be promoted; stop what uses it first", ops.Resource{Kind: "volume", Name: name}, ops.ServerName(st, a.GetServerId()))
+		return nil, nil, ops.Errorf(ops.ReasonInUse, "%s is being served by server %s and needs no promotion; to promote anyway, first stop the workload that uses it", ops.Resource{Kind: "volume", Name: name}, ops.ServerName(st, a.GetServerId()))
 	}
 	return v, found, nil
 }
 
-// whatIsLost says in words what the volume goes back to.
+// describeLoss describes the writes that are lost by promoting r.
 func whatIsLost(v *argonv1.Volume, r *argonv1.Replica, facts ops.ReplicaFacts) string {
 	since := r.GetSince().AsTime().UTC().Format(time.RFC3339)
 	switch {
 	case record.InSync(r) && r.GetIncarnation() == facts.Incarnation && facts.Sealed <= v.GetEpoch():
 		return "nothing: this replica is in sync"
 	case record.InSync(r):
-		return "writes that were acknowledged and not flushed before its server restarted"
+		return "writes that were acknowledged but not flushed before its server restarted"
 	}
 	return fmt.Sprintf("everything written after %s, when this replica left the in-sync set (%s)", since, cmp.Or(r.GetReason(), "no reason recorded"))
 }

@@ -70,7 +70,7 @@ func distrust(ctx context.Context, p *ops.Parts, id string) error {
 	return nil
 }
 
-// CheckTrustedVolumes rejects a program whose copies would mount an untrusted volume. The agent
+// CheckTrustedVolumes rejects an app whose instances would mount an untrusted volume. The agent
 // checks again at each start.
 func CheckTrustedVolumes(st *catalog.State, g *argonv1.App) error {
 	for _, place := range apps.Places(st, g) {

@@ -9,7 +9,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops/apiview"
 )
 
-// WatchVolume implements the call.
+// WatchVolume streams a volume's view whenever it changes.
 func (s Volumes) WatchVolume(ctx context.Context, req *argonv1.WatchVolumeRequest, stream ops.Sender[argonv1.WatchVolumeResponse]) error {
 	return ops.Watch(ctx, s.Parts, func(st *catalog.State) (*argonv1.VolumeView, error) {
 		v, ok := ops.ByName(&st.Volumes, req.GetName())
