@@ -32,15 +32,15 @@ func BenchmarkCopyFailover(b *testing.B) {
 	var one, several []time.Duration
 	for range *rounds {
 		c.Healthy(s, "dbdata")
-		v, err := c.ProgramView(s, "db")
+		v, err := c.AppView(s, "db")
 		must(b, err)
 		home := c.ByName(v.GetInstances()[0].GetServerName())
 		other := c.Other(home.Name)
 		killed := time.Now()
 		must(b, home.Kill(b.Context()))
-		db := first(func() bool { return c.Get("http://"+other.Address+":8080/add") != "" })
-		web := first(func() bool {
-			v, err := c.ProgramView(other, "web")
+		db := firstTrue(func() bool { return c.Get("http://"+other.Address+":8080/add") != "" })
+		web := firstTrue(func() bool {
+			v, err := c.AppView(other, "web")
 			return err == nil && v.GetHealthy() == 3 && !runsOn(v, home.Name)
 		})
 		one, several = append(one, (<-db).Sub(killed)), append(several, (<-web).Sub(killed))
@@ -53,7 +53,7 @@ func BenchmarkCopyFailover(b *testing.B) {
 
 // firstTrue returns a channel that receives the time at which is first returns true. It polls
 // concurrently, because a request to a dead server blocks for a long time.
-func first(is func() bool) <-chan time.Time {
+func firstTrue(is func() bool) <-chan time.Time {
 	found := make(chan time.Time, 1)
 	go func() {
 		ended := make(chan struct{})
@@ -100,7 +100,7 @@ func BenchmarkCopies(b *testing.B) {
 	began := time.Now()
 	c.Argon(s, "app", "scale", "web", strconv.Itoa(copies))
 	b.Logf("| scale from 1 to %d instances on 3 servers | %.1f s |", copies, time.Since(began).Seconds())
-	keepers, bytes := 0, 0
+	shims, bytes := 0, 0
 	all, err := filepath.Glob("/proc/[0-9]*/cmdline")
 	must(b, err)
 	for _, path := range all {
@@ -115,11 +115,11 @@ func BenchmarkCopies(b *testing.B) {
 		for line := range strings.Lines(string(text)) {
 			var kib int
 			if n, _ := fmt.Sscanf(line, "Pss: %d kB", &kib); n == 1 {
-				keepers, bytes = keepers+1, bytes+kib<<10
+				shims, bytes = shims+1, bytes+kib<<10
 			}
 		}
 	}
-	b.Logf("| shim memory per instance (%d instances) | %.1f MiB |", keepers, float64(bytes)/float64(max(1, keepers))/(1<<20))
+	b.Logf("| shim memory per instance (%d instances) | %.1f MiB |", shims, float64(bytes)/float64(max(1, shims))/(1<<20))
 	b.ReportMetric(0, "ns/op")
 }
 
@@ -144,7 +144,7 @@ func BenchmarkAppScale(b *testing.B) {
 			Everywhere: true, Template: &argonv1.MachineSpec{MemoryBytes: 64 << 20, Container: &argonv1.Container{ImageId: "i"}},
 		}}
 		st.Apps.Put("g", g)
-		p := whatif.NewPlay(st, now)
+		p := whatif.NewSimulation(st, now)
 		settle := func(what string) {
 			took, writes := p.Planning, p.Writes
 			p.Settle(time.Minute, time.Hour)

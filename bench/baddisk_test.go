@@ -19,7 +19,7 @@ import (
 // same servers.
 func BenchmarkBadDisk(b *testing.B) {
 	const before, after = 3, 15 // seconds
-	for name, spoil := range map[string]func(*harness.Device){
+	for name, injectFault := range map[string]func(*harness.Device){
 		"slow":  func(d *harness.Device) { d.Delay.Store(int64(time.Second)) },
 		"hangs": func(d *harness.Device) { d.Hangs.Store(true) },
 		"fails": func(d *harness.Device) { d.Fails.Store(true) },
@@ -27,17 +27,17 @@ func BenchmarkBadDisk(b *testing.B) {
 		b.Run(name, func(b *testing.B) {
 			good, bad := harness.NewDevice(b, 1<<30), harness.NewDevice(b, 1<<30)
 			c := harness.Up(b, devcluster.Options{Servers: 2})
-			other := flushing(b, c, "other")
+			other := startFlushedWrites(b, c, "other")
 			c.Argon(c.S(1), "disk", "add", "s1", "--class", "x", "--yes", bad.Path)
 			c.Argon(c.S(1), "disk", "add", "s2", "--class", "x", "--yes", good.Path)
-			writes := map[string]*atomic.Int64{"s/other": other, "s/own": flushing(b, c, "own", "--class", "x")}
+			writes := map[string]*atomic.Int64{"s/other": other, "s/own": startFlushedWrites(b, c, "own", "--class", "x")}
 			other.Store(0)
 			time.Sleep(before * time.Second)
 			usual, halved := map[string]int64{}, map[string]float64{}
 			for volume, n := range writes {
 				usual[volume] = n.Swap(0) / before
 			}
-			spoil(bad)
+			injectFault(bad)
 			for range after {
 				time.Sleep(time.Second)
 				for volume, n := range writes {
@@ -54,7 +54,7 @@ func BenchmarkBadDisk(b *testing.B) {
 
 // startFlushedWrites creates a volume, and writes and flushes it through the first server until the
 // benchmark ends. It returns the write counter.
-func flushing(b *testing.B, c *harness.Cluster, name string, flags ...string) *atomic.Int64 {
+func startFlushedWrites(b *testing.B, c *harness.Cluster, name string, flags ...string) *atomic.Int64 {
 	c.Argon(c.S(1), append([]string{"volume", "create", name, "--size", "16MiB"}, flags...)...)
 	c.Healthy(c.S(1), name)
 	uri, _, err := c.Connect(c.S(1), name)

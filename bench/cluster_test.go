@@ -57,12 +57,12 @@ func runCluster(b *testing.B, n int) {
 	settings := &argonv1.Settings{}
 	if n > 1000 { // as docs/how-to/scaling.md advises
 		settings.Lease = durationpb.New(6 * time.Second)
-		spareCollections(b)
+		reduceGCPauses(b)
 	}
 	if *lease != 0 {
 		settings.Lease = durationpb.New(*lease)
 	}
-	if wanted("real") {
+	if stepSelected("real") {
 		harness.Binary(b) // build now, so that the build does not starve lease renewals of CPU
 	}
 	began := time.Now()
@@ -75,8 +75,8 @@ func runCluster(b *testing.B, n int) {
 	defer w.Close()
 	r := scaleRun{w, b, ctx, n}
 	r.row("simulated cluster started; leases lost during startup", "%.0f s; %d", time.Since(began).Seconds(), w.Lapses())
-	if wanted("rest") {
-		r.atRest()
+	if stepSelected("rest") {
+		r.measureIdle()
 	}
 	if *voters > 1 {
 		r.step("leader", r.loseLeader)
@@ -98,13 +98,13 @@ func runCluster(b *testing.B, n int) {
 // the memory of thousands of servers and pauses them all at once, on a busy host for longer than a
 // lease. Collection is therefore deferred until two thirds of the host's memory is in use, and that
 // memory is backed by huge pages.
-func spareCollections(b *testing.B) {
+func reduceGCPauses(b *testing.B) {
 	var host unix.Sysinfo_t
 	must(b, unix.Sysinfo(&host))
-	room := int64(host.Totalram) * int64(host.Unit) * 2 / 3
-	_ = unix.Madvise(make([]byte, room), unix.MADV_HUGEPAGE) // the hint persists when the heap reuses the range
+	heapLimit := int64(host.Totalram) * int64(host.Unit) * 2 / 3
+	_ = unix.Madvise(make([]byte, heapLimit), unix.MADV_HUGEPAGE) // the hint persists when the heap reuses the range
 	debug.FreeOSMemory()
-	percent, limit := debug.SetGCPercent(-1), debug.SetMemoryLimit(room)
+	percent, limit := debug.SetGCPercent(-1), debug.SetMemoryLimit(heapLimit)
 	b.Cleanup(func() { debug.SetGCPercent(percent); debug.SetMemoryLimit(limit) })
 }
 
@@ -113,34 +113,34 @@ func (r scaleRun) row(what, format string, args ...any) {
 	fmt.Fprintf(os.Stderr, "| %d | %s | %s |\n", r.servers, what, fmt.Sprintf(format, args...))
 }
 
-func wanted(step string) bool { return slices.Contains(strings.Split(*steps, ","), step) }
+func stepSelected(step string) bool { return slices.Contains(strings.Split(*steps, ","), step) }
 
 func (r scaleRun) step(name string, do func()) {
-	if !wanted(name) {
+	if !stepSelected(name) {
 		return
 	}
 	if *profiles != "" {
 		var profile bytes.Buffer
 		must(r.b, pprof.StartCPUProfile(&profile))
-		defer func() { pprof.StopCPUProfile(); r.keep(name, profile.Bytes()) }()
+		defer func() { pprof.StopCPUProfile(); r.saveProfile(name, profile.Bytes()) }()
 	}
 	before, _ := r.Lapses(), r.Margin()
 	do()
 	r.row("… leases lost by live servers; minimum remaining lease time", "%d; %.1f s", r.Lapses()-before, r.Margin().Seconds())
 }
 
-func (r scaleRun) keep(name string, profile []byte) {
+func (r scaleRun) saveProfile(name string, profile []byte) {
 	if *profiles != "" {
 		must(r.b, os.WriteFile(filepath.Join(*profiles, fmt.Sprintf("%s-%d.pprof", name, r.servers)), profile, 0o644))
 	}
 }
 
-func (r scaleRun) atRest() {
+func (r scaleRun) measureIdle() {
 	time.Sleep(10 * time.Second) // let the leader finish its initial plans
 	r.row("first plan of a new leader", "%.2f s", r.FirstPlan().Seconds())
 	load, err := r.Measure(r.ctx, 20*time.Second)
 	must(r.b, err)
-	r.keep("rest", load.Profile)
+	r.saveProfile("rest", load.Profile)
 	r.row("idle: etcd and the leader", "%.2f cores", load.Voters)
 	r.row("idle: relays", "%.2f cores", load.Relays)
 	r.row("idle: simulated servers; shared Go runtime", "%.2f; %.2f cores", load.Servers, load.Rest)
@@ -158,7 +158,7 @@ func (r scaleRun) atRest() {
 	r.row("maximum peers per server: volumes; networks", "%d; %d", volumes, networks)
 }
 
-func (r scaleRun) since(began time.Time, what string, good func(sim.Tally) bool) {
+func (r scaleRun) reportTimeUntil(began time.Time, what string, good func(sim.Tally) bool) {
 	ctx, cancel := context.WithTimeout(r.ctx, 2*time.Minute)
 	defer cancel()
 	at, err := r.Until(ctx, what, good)
@@ -170,16 +170,16 @@ func (r scaleRun) since(began time.Time, what string, good func(sim.Tally) bool)
 
 // loseServers kills several racks, including one relay.
 func (r scaleRun) loseServers() {
-	lost := sim.Servers(max(0, catalog.RelaysWanted(r.servers+*voters)-1), min(100, r.servers/10))
+	lost := sim.Servers(max(0, catalog.DesiredRelays(r.servers+*voters)-1), min(100, r.servers/10))
 	r.Peak()
 	began := time.Now()
 	r.Kill(lost...)
-	r.since(began, fmt.Sprintf("%d servers lost: all machines reassigned", len(lost)), sim.Tally.Housed)
-	r.since(began, "… all machines running", sim.Tally.Up)
+	r.reportTimeUntil(began, fmt.Sprintf("%d servers lost: all machines reassigned", len(lost)), sim.Tally.Placed)
+	r.reportTimeUntil(began, "… all machines running", sim.Tally.Up)
 	began = time.Now()
 	r.Restore(lost...)
-	r.since(began, "… servers return together: all replicas in sync", sim.Tally.Well)
-	must(r.b, r.AtRest(r.ctx))
+	r.reportTimeUntil(began, "… servers return together: all replicas in sync", sim.Tally.Healthy)
+	must(r.b, r.WaitForSteadyState(r.ctx))
 }
 
 // loseRack keeps a rack down until its replicas have been rebuilt elsewhere. Time is accelerated
@@ -189,13 +189,13 @@ func (r scaleRun) loseRack() {
 	r.Peak()
 	began := time.Now()
 	r.Kill(rack...)
-	r.since(began, fmt.Sprintf("rack of %d permanently lost: all machines running", len(rack)), sim.Tally.Up)
+	r.reportTimeUntil(began, fmt.Sprintf("rack of %d permanently lost: all machines running", len(rack)), sim.Tally.Up)
 	r.Compress(60)
-	r.since(time.Now(), "… all replicas rebuilt, at 60x simulated time", sim.Tally.Well)
+	r.reportTimeUntil(time.Now(), "… all replicas rebuilt, at 60x simulated time", sim.Tally.Healthy)
 	r.Compress(1)
 	began = time.Now()
 	r.Restore(rack...)
-	must(r.b, r.AtRest(r.ctx))
+	must(r.b, r.WaitForSteadyState(r.ctx))
 	r.row("… the rack returns after all", "%.1f s, at most %d writes/s", time.Since(began).Seconds(), r.Peak())
 }
 
@@ -209,16 +209,16 @@ func (r scaleRun) faults() {
 	lost, others, homeless := sim.Servers(r.servers-n, n), sim.Servers(0, r.servers-n), 0
 	began := time.Now()
 	r.Kill(lost...)
-	_, err := r.Until(r.ctx, "the leader has started reassigning machines", func(now sim.Tally) bool { homeless = now.Homeless; return homeless < n*sim.MachinesEach })
+	_, err := r.Until(r.ctx, "the leader has started reassigning machines", func(now sim.Tally) bool { homeless = now.Unplaced; return homeless < n*sim.MachinesEach })
 	must(r.b, err)
 	_, err = r.KillLeader(r.ctx)
 	must(r.b, err)
-	r.since(began, fmt.Sprintf("%d servers lost, then the leader with %d machines unassigned: all running", n, homeless), sim.Tally.Up)
+	r.reportTimeUntil(began, fmt.Sprintf("%d servers lost, then the leader with %d machines unassigned: all running", n, homeless), sim.Tally.Up)
 	must(r.b, r.Flap(r.ctx, others, n, 5))
 	must(r.b, r.CutSome(r.ctx, others, r.servers/2, 2*r.Lease()))
 	began = time.Now()
 	r.Restore(lost...)
-	must(r.b, r.AtRest(r.ctx))
+	must(r.b, r.WaitForSteadyState(r.ctx))
 	r.row("10% of servers flapped, half partitioned: cluster healthy", "%.1f s", time.Since(began).Seconds())
 }
 
@@ -226,25 +226,25 @@ func (r scaleRun) faults() {
 // the same moment.
 func (r scaleRun) stall() {
 	must(r.b, exec.Command("sh", "-c", fmt.Sprintf("kill -STOP $PPID; sleep %.0f; kill -CONT $PPID", r.Lease().Seconds()+1)).Run())
-	began, before := time.Now(), r.Begun()
+	began, before := time.Now(), r.GuestStarts()
 	for started := 0; started < r.servers*sim.MachinesEach && r.ctx.Err() == nil; {
 		time.Sleep(20 * time.Second)
-		started = r.Begun() - before
+		started = r.GuestStarts() - before
 		r.row("… after a stall: machines started; leases lost", "%.0f s: %d; %d", time.Since(began).Seconds(), started, r.Lapses())
 	}
-	must(r.b, r.AtRest(r.ctx))
+	must(r.b, r.WaitForSteadyState(r.ctx))
 	r.row("all leases lost at once: cluster healthy", "%.0f s", time.Since(began).Seconds())
 }
 
 func (r scaleRun) restart() {
-	began, run, together := time.Now(), r.Begun(), min(max(1, r.servers/50), 50)
+	began, run, together := time.Now(), r.GuestStarts(), min(max(1, r.servers/50), 50)
 	all := sim.Servers(0, r.servers)
 	rand.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] }) // the first servers are the relays
 	for ids := range slices.Chunk(all, together) {
 		must(r.b, r.Restart(r.ctx, ids...))
 	}
-	must(r.b, r.AtRest(r.ctx))
-	r.row(fmt.Sprintf("all servers restarted, %d at a time", together), "%.0f s, %d machines restarted", time.Since(began).Seconds(), r.Begun()-run)
+	must(r.b, r.WaitForSteadyState(r.ctx))
+	r.row(fmt.Sprintf("all servers restarted, %d at a time", together), "%.0f s, %d machines restarted", time.Since(began).Seconds(), r.GuestStarts()-run)
 }
 
 func (r scaleRun) join() {

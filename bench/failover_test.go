@@ -88,11 +88,11 @@ func failoverCluster(b *testing.B) *harness.Cluster {
 // guestElsewhere waits for a guest process on a server other than home.
 func guestElsewhere(b *testing.B, c *harness.Cluster, home *devcluster.Server) *devcluster.Server {
 	b.Helper()
-	return anotherGuest(b, c, func(s *devcluster.Server, _ int) bool { return s != home })
+	return waitForGuest(b, c, func(s *devcluster.Server, _ int) bool { return s != home })
 }
 
 // waitForGuest waits for a guest process for which counts returns true, and returns its server.
-func anotherGuest(b *testing.B, c *harness.Cluster, counts func(s *devcluster.Server, pid int) bool) *devcluster.Server {
+func waitForGuest(b *testing.B, c *harness.Cluster, counts func(s *devcluster.Server, pid int) bool) *devcluster.Server {
 	b.Helper()
 	deadline := time.Now().Add(harness.Timeout)
 	for time.Now().Before(deadline) {

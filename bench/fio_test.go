@@ -26,7 +26,7 @@ type load struct {
 	more       []string
 	cold, warm bool
 	// background is a workload that runs concurrently.
-	beside *load
+	background *load
 }
 
 // target is a disk that fio can measure.
@@ -36,10 +36,10 @@ type target struct {
 	// drive is the target's name in QEMU's -drive option.
 	drive string
 	// pids returns the processes that serve the target.
-	pids func() []int
-	end  func()
+	pids       func() []int
+	disconnect func()
 	// guest is the guest to which the target is attached, or nil if fio runs on the host.
-	in *guest
+	guest *guest
 }
 
 // result holds the results of one fio run. Latencies are in microseconds and are measured from the
@@ -48,11 +48,11 @@ type target struct {
 // that serve the target.
 type result struct{ iops, p50, whole, p99, longest, cpu float64 }
 
-func slower(a, b result) int { return cmp.Compare(a.iops, b.iops) }
+func compareIOPS(a, b result) int { return cmp.Compare(a.iops, b.iops) }
 
 // median returns the run with the median IOPS.
 func median(all []result) result {
-	sorted := slices.SortedFunc(slices.Values(all), slower)
+	sorted := slices.SortedFunc(slices.Values(all), compareIOPS)
 	return sorted[len(sorted)/2]
 }
 
@@ -69,7 +69,7 @@ func quartiles(ours, theirs []result, figure func(result) float64) [3]float64 {
 
 func needFio(b *testing.B) {
 	b.Helper()
-	if missing := lacking("fio"); len(missing) > 0 {
+	if missing := missingPrograms("fio"); len(missing) > 0 {
 		b.Skip("needs fio")
 	}
 }
@@ -77,7 +77,7 @@ func needFio(b *testing.B) {
 // fill writes the whole target once.
 func (t target) fill(b *testing.B) {
 	b.Helper()
-	fio(b, load{rw: "write", block: "1m", depth: 8, more: once}, t, 0)
+	fio(b, load{rw: "write", block: "1m", depth: 8, more: singlePass}, t, 0)
 }
 
 // job returns the fio arguments for a load.
@@ -87,8 +87,8 @@ func (l load) job(t target, long time.Duration) []string {
 		fmt.Sprintf("--size=%dm", *volumeMiB), "--time_based", fmt.Sprintf("--runtime=%dms", long.Milliseconds()), "--randrepeat=0",
 		"--lat_percentiles=1",
 	}, l.more, t.args)
-	if l.beside != nil {
-		return append(args, l.beside.job(t, long)...)
+	if l.background != nil {
+		return append(args, l.background.job(t, long)...)
 	}
 	return args
 }
@@ -97,9 +97,9 @@ func (l load) job(t target, long time.Duration) []string {
 func (t target) run(b *testing.B, jobs []string) ([]byte, time.Duration) {
 	b.Helper()
 	args := append([]string{"--output-format=json", "--eta=never"}, jobs...)
-	if t.in != nil {
-		before := cpuTime(b, t.in.pid)
-		return t.in.run(b, "fio "+strings.Join(args, " ")), cpuTime(b, t.in.pid) - before
+	if t.guest != nil {
+		before := cpuTime(b, t.guest.pid)
+		return t.guest.run(b, "fio "+strings.Join(args, " ")), cpuTime(b, t.guest.pid) - before
 	}
 	cmd := exec.Command("fio", args...)
 	cmd.Stderr = os.Stderr
@@ -115,7 +115,7 @@ func fio(b *testing.B, l load, t target, long time.Duration) result {
 		must(b, os.WriteFile("/proc/sys/vm/drop_caches", []byte("1"), 0))
 	}
 	if l.warm {
-		t.run(b, load{rw: "read", block: "1m", depth: 8, more: once}.job(t, 0))
+		t.run(b, load{rw: "read", block: "1m", depth: 8, more: singlePass}.job(t, 0))
 	}
 	before := cpuOf(b, t)
 	out, own := t.run(b, l.job(t, long))

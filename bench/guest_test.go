@@ -18,7 +18,7 @@ import (
 func BenchmarkInGuest(b *testing.B) {
 	harness.NeedRoot(b)
 	c := harness.Up(b, devcluster.Options{Servers: 2})
-	targets := []target{aVolume(b, c, "bench"), aFile(b), aVolume(b, c, "plain")}
+	targets := []target{volumeTarget(b, c, "bench"), fileTarget(b), volumeTarget(b, c, "plain")}
 	const plain = 2
 	targets[plain].name = "no iothread"
 	targets = append(targets, earlierVolume(b, 2)...)
@@ -33,7 +33,7 @@ func BenchmarkInGuest(b *testing.B) {
 			args, device = append(args, "-object", fmt.Sprintf("iothread,id=t%d", i)), fmt.Sprintf("%s,iothread=t%d", device, i)
 		}
 		args = append(args, "-drive", fmt.Sprintf("if=none,id=d%d,format=raw,cache=none,aio=native,file=%s", i, t.drive), "-device", device)
-		t.in, t.args = g, []string{"--ioengine=libaio", "--direct=1", fmt.Sprintf("--filename=/dev/vd%c", 'b'+i)}
+		t.guest, t.args = g, []string{"--ioengine=libaio", "--direct=1", fmt.Sprintf("--filename=/dev/vd%c", 'b'+i)}
 	}
 	g.boot(b, args)
 	compare(b, loads, targets)

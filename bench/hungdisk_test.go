@@ -35,7 +35,7 @@ func BenchmarkHungDisk(b *testing.B) {
 				if row.own {
 					bad = home
 				}
-				stalls = append(stalls, longestCount(b, c, home, bad, row.what))
+				stalls = append(stalls, longestStall(b, c, home, bad, row.what))
 				c.Argon(home, "machine", "rm", "m", "--force")
 			}
 			report(b, row.name+" → longest guest write stall", stalls)
@@ -44,7 +44,7 @@ func BenchmarkHungDisk(b *testing.B) {
 }
 
 // longestStall hangs a disk and returns the duration of the guest's slowest write.
-func longestCount(b *testing.B, c *harness.Cluster, home, bad *devcluster.Server, what devcluster.Hang) time.Duration {
+func longestStall(b *testing.B, c *harness.Cluster, home, bad *devcluster.Server, what devcluster.Hang) time.Duration {
 	w := c.Watch(8080, home)
 	defer w.Stop()
 	until := func(n uint64) { c.Eventually("the guest's counter advances", func() bool { return w.Highest() >= n }) }

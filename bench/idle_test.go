@@ -62,7 +62,7 @@ func BenchmarkIdleVolumes(b *testing.B) {
 	for _, binary := range slices.Compact([]string{"", *earlier}) {
 		b.Run(filepath.Base(cmp.Or(binary, "this")), func(b *testing.B) {
 			c := harness.Up(b, devcluster.Options{Servers: 2, Binary: binary})
-			first := aVolume(b, c, "first")
+			first := volumeTarget(b, c, "first")
 			share := func() float64 {
 				time.Sleep(3 * time.Second)
 				before := cpuOf(b, first)
@@ -71,7 +71,7 @@ func BenchmarkIdleVolumes(b *testing.B) {
 			}
 			without := share()
 			for i := range volumes {
-				aVolume(b, c, fmt.Sprint("v", i))
+				volumeTarget(b, c, fmt.Sprint("v", i))
 			}
 			b.ReportMetric((share()-without)/volumes, "%CPU/volume")
 		})

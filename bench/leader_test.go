@@ -18,7 +18,7 @@ import (
 )
 
 // moveEtcdLeader transfers etcd leadership to next. Every server must be a voter.
-func leadEtcd(b *testing.B, c *harness.Cluster, next *devcluster.Server) {
+func moveEtcdLeader(b *testing.B, c *harness.Cluster, next *devcluster.Server) {
 	b.Helper()
 	c.Eventually("the etcd leader is "+next.Name, func() bool {
 		ctx, cancel := context.WithTimeout(b.Context(), harness.Timeout)

@@ -21,11 +21,11 @@ var (
 
 // loss describes how to fail a server, or only its guests, and how to restore it.
 type loss struct {
-	name   string
-	lose   func(context.Context, *harness.Cluster, *devcluster.Server) error
-	recall func(context.Context, *harness.Cluster, *devcluster.Server) error
+	name    string
+	lose    func(context.Context, *harness.Cluster, *devcluster.Server) error
+	restore func(context.Context, *harness.Cluster, *devcluster.Server) error
 	// sameServerOK means that the machine may restart on the same server.
-	stays bool
+	sameServerOK bool
 }
 
 func start(ctx context.Context, _ *harness.Cluster, s *devcluster.Server) error { return s.Start(ctx) }
@@ -106,17 +106,17 @@ func BenchmarkLosses(b *testing.B) {
 				if !*leaders {
 					leader = c.Other(home.Name, last)
 				}
-				leadEtcd(b, c, leader)
+				moveEtcdLeader(b, c, leader)
 				before, err := home.PIDs(devcluster.Guests)
 				must(b, err)
 				lost := time.Now()
 				must(b, kind.lose(b.Context(), c, home))
-				next := anotherGuest(b, c, func(s *devcluster.Server, pid int) bool {
-					return (s != home || kind.stays) && !slices.Contains(before, pid)
+				next := waitForGuest(b, c, func(s *devcluster.Server, pid int) bool {
+					return (s != home || kind.sameServerOK) && !slices.Contains(before, pid)
 				})
 				elsewhere = append(elsewhere, time.Since(lost))
 				b.Logf("%s failed: restarted on %s after %.2f s", home.Name, next.Name, time.Since(lost).Seconds())
-				must(b, kind.recall(b.Context(), c, home))
+				must(b, kind.restore(b.Context(), c, home))
 				c.Running(next, "m")
 				c.Healthy(next, "m")
 				home, last = next, home.Name

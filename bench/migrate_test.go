@@ -37,7 +37,7 @@ func BenchmarkMigration(b *testing.B) {
 		c.Healthy(home, "m")
 		next := c.S((slices.Index(c.Servers(), home)+1)%3 + 1)
 		m := c.Migrate(home, "m", next)
-		still, qemu, took = append(still, m.Still), append(qemu, m.QEMU), append(took, m.Took)
+		still, qemu, took = append(still, m.Downtime), append(qemu, m.QEMU), append(took, m.Took)
 		blocks := h.Now().Blocks
 		c.Eventually("the guest continues hashing", func() bool { return h.Now().Blocks > blocks+2 })
 		now := h.Now()

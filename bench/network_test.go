@@ -24,18 +24,18 @@ func BenchmarkSilence(b *testing.B) {
 	c.Argon(s, "network", "create", "office", "--bridge", devcluster.LANBridge)
 	c.Argon(s, "machine", "create", "m", "--image", "tiny", "--memory", "256MiB", "--replicas", "2", "--network", "office")
 	con := c.Console(s, "m")
-	con.Hear("built-in shell")
-	con.Say("ifconfig eth0 10.91.0.5 netmask 255.255.255.0; sleep 100000 | nc -l -p 7 >/got & echo listens $((6 * 3))\n")
-	con.Hear("listens 18")
+	con.Expect("built-in shell")
+	con.Send("ifconfig eth0 10.91.0.5 netmask 255.255.255.0; sleep 100000 | nc -l -p 7 >/got & echo listens $((6 * 3))\n")
+	con.Expect("listens 18")
 	conn, err := c.DialContext(b.Context(), "tcp", "10.91.0.5:7")
 	must(b, err)
 	defer conn.Close()
-	sent := count(b, conn)
+	sent := sendLines(b, conn)
 	ping := c.Ping("10.91.0.5", 2*time.Millisecond)
 
-	led := map[*devcluster.Server]*harness.Led{}
+	led := map[*devcluster.Server]*harness.PingTap{}
 	for _, s := range c.Servers() {
-		led[s] = c.LedTo(s)
+		led[s] = c.TapPings(s)
 	}
 
 	var silent, found, answered []time.Duration
@@ -45,17 +45,17 @@ func BenchmarkSilence(b *testing.B) {
 		next := c.S((slices.Index(c.Servers(), home)+1)%3 + 1)
 		began := time.Now()
 		m := c.Migrate(home, "m", next)
-		c.Eventually("the guest keeps answering pings", func() bool { return len(ping.Answers(m.Resumed)) > 100 })
-		silent, home = append(silent, ping.Silence(began)), next
+		c.Eventually("the guest keeps answering pings", func() bool { return len(ping.Replies(m.Resumed)) > 100 })
+		silent, home = append(silent, ping.LongestGap(began)), next
 		first, ok := led[next].First(m.Resumed)
 		if !ok {
 			b.Fatalf("the machine responds, but no traffic is forwarded to %s", next.Name)
 		}
-		found, answered = append(found, first.Sub(m.Resumed)), append(answered, ping.Answers(m.Resumed)[0].Sub(m.Resumed))
+		found, answered = append(found, first.Sub(m.Resumed)), append(answered, ping.Replies(m.Resumed)[0].Sub(m.Resumed))
 	}
 	n := sent()
 	con = c.Console(s, "m")
-	con.Say(fmt.Sprintf("until [ $(wc -l </got) -ge %d ]; do sleep 1; done; echo got $(($(wc -l </got) + 0)) of %d\n", n, n))
+	con.Send(fmt.Sprintf("until [ $(wc -l </got) -ge %d ]; do sleep 1; done; echo got $(($(wc -l </got) + 0)) of %d\n", n, n))
 	if got := con.Find(`got (\d+) of \d+`)[1]; got != strconv.Itoa(n) {
 		b.Errorf("received %s of %d lines", got, n)
 	}
@@ -67,7 +67,7 @@ func BenchmarkSilence(b *testing.B) {
 
 // sendLines sends one line at a time until the returned function is called, which returns the
 // number of lines sent. A broken connection fails the benchmark.
-func count(b *testing.B, conn net.Conn) func() int {
+func sendLines(b *testing.B, conn net.Conn) func() int {
 	stop, sent := make(chan struct{}), make(chan int)
 	go func() {
 		for n := 0; ; n++ {
@@ -104,8 +104,8 @@ func BenchmarkGuests(b *testing.B) {
 	reader := quietGuest(c, "reader", s, both(11)...)
 	near, far := quietGuest(c, "near", s, both(12)...), quietGuest(c, "far", c.S(2), both(13)...)
 	for i, con := range []*harness.Console{reader, near, far} {
-		con.Say(fmt.Sprintf("ifconfig eth1 10.79.0.%d netmask 255.255.255.0; echo ready $((6 * 5))\n", 11+i))
-		con.Hear("ready 30")
+		con.Send(fmt.Sprintf("ifconfig eth1 10.79.0.%d netmask 255.255.255.0; echo ready $((6 * 5))\n", 11+i))
+		con.Expect("ready 30")
 	}
 	alone := quietGuest(c, "alone", s, "--network", "user")
 	quietGuest(c, "other", c.S(2), "--network", "user", "--publish", "9080:80")
@@ -125,8 +125,8 @@ func BenchmarkGuests(b *testing.B) {
 	for round := range rounds {
 		for i, w := range ways {
 			began := time.Now()
-			w.by.Say(fmt.Sprintf("wget -q -O /dev/null http://%s/zeros && echo read $((%d * 1000 + %d))\n", w.from, round+1, i))
-			w.by.Hear(fmt.Sprintf("read %d", (round+1)*1000+i))
+			w.by.Send(fmt.Sprintf("wget -q -O /dev/null http://%s/zeros && echo read $((%d * 1000 + %d))\n", w.from, round+1, i))
+			w.by.Expect(fmt.Sprintf("read %d", (round+1)*1000+i))
 			all[i] = append(all[i], zerosMiB/time.Since(began).Seconds())
 		}
 	}
@@ -146,8 +146,8 @@ const zerosMiB = 32
 func quietGuest(c *harness.Cluster, name string, on *devcluster.Server, args ...string) *harness.Console {
 	c.Argon(on, append([]string{"machine", "create", name, "--image", "tiny", "--memory", "256MiB", "--replicas", "1", "--on", on.Name}, args...)...)
 	con := c.Console(on, name)
-	con.Hear("built-in shell")
-	con.Say(fmt.Sprintf("busybox dd if=/dev/zero of=/www/zeros bs=1M count=%d; rm /bin/dd; echo serves $((6 * 3))\n", zerosMiB))
-	con.Hear("serves 18")
+	con.Expect("built-in shell")
+	con.Send(fmt.Sprintf("busybox dd if=/dev/zero of=/www/zeros bs=1M count=%d; rm /bin/dd; echo serves $((6 * 3))\n", zerosMiB))
+	con.Expect("serves 18")
 	return con
 }

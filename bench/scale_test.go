@@ -39,7 +39,7 @@ func BenchmarkScale(b *testing.B) {
 			continue
 		}
 		empty := heap()
-		st := sim.MadeUp(n, sim.MachinesEach*n)
+		st := sim.SyntheticState(n, sim.MachinesEach*n)
 		held := heap() - empty
 		b.Run(fmt.Sprintf("servers=%d/change", n), func(b *testing.B) {
 			m := st.Machines.Get(sim.ID("m", 0))

@@ -25,7 +25,7 @@ func BenchmarkSnapshot(b *testing.B) {
 	var before, after []result
 	for i := range *snapshotRounds {
 		name := fmt.Sprintf("bench-%d", i)
-		t := aVolume(b, c, name)
+		t := volumeTarget(b, c, name)
 		t.fill(b)
 		before = append(before, fio(b, l, t, *snapshotTime))
 		taken := make(chan error, 1)
@@ -37,7 +37,7 @@ func BenchmarkSnapshot(b *testing.B) {
 		after = append(after, fio(b, l, t, *snapshotTime))
 		must(b, <-taken)
 		b.Logf("round %d: %.0f IOPS, then %.0f", i+1, before[i].iops, after[i].iops)
-		t.end()
+		t.disconnect()
 		c.Eventually("the volume is detached", func() bool {
 			v, err := c.Volume(c.S(1), name)
 			return err == nil && v.GetVolume().GetAttachment() == nil

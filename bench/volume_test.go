@@ -29,7 +29,7 @@ var (
 )
 
 // singlePass makes fio process the whole target exactly once.
-var once = []string{"--time_based=0", "--runtime=0"}
+var singlePass = []string{"--time_based=0", "--runtime=0"}
 
 var (
 	manyWrites = load{name: "4k random write, 32 at a time", rw: "randwrite", block: "4k", depth: 32}
@@ -42,11 +42,11 @@ var loads = []load{
 	{name: "4k random write, 16 at a time", rw: "randwrite", block: "4k", depth: 16}, // QEMU's maximum
 	manyWrites,
 	{name: "4k write + flush, 1 at a time", rw: "randwrite", block: "4k", depth: 1, more: []string{"--fsync=1"}},
-	{name: "4k write + flush, beside a stream", rw: "randwrite", block: "4k", depth: 1, more: []string{"--fsync=1"}, beside: &stream},
+	{name: "4k write + flush, beside a stream", rw: "randwrite", block: "4k", depth: 1, more: []string{"--fsync=1"}, background: &stream},
 	manyReads,
-	{name: "1 MiB write, 8 at a time, until on disk", rw: "write", block: "1m", depth: 8, more: once},
+	{name: "1 MiB write, 8 at a time, until on disk", rw: "write", block: "1m", depth: 8, more: singlePass},
 	{name: "cold 4k random read, 32 at a time", rw: "randread", block: "4k", depth: 32, cold: true},
-	{name: "cold 1 MiB read, 8 at a time", rw: "read", block: "1m", depth: 8, more: once, cold: true},
+	{name: "cold 1 MiB read, 8 at a time", rw: "read", block: "1m", depth: 8, more: singlePass, cold: true},
 	{name: "1 MiB read, 8 at a time", rw: "read", block: "1m", depth: 8},
 	{name: "4k random write, 32 at a time, after those reads", rw: "randwrite", block: "4k", depth: 32},
 }
@@ -57,22 +57,22 @@ var loads = []load{
 func BenchmarkVolume(b *testing.B) {
 	needFio(b)
 	c := harness.Up(b, devcluster.Options{Servers: 3})
-	targets := []target{aVolume(b, c, "bench"), aFile(b)}
+	targets := []target{volumeTarget(b, c, "bench"), fileTarget(b)}
 	targets = append(targets, earlierVolume(b, 3)...)
-	if missing := lacking("ceph-mon", "ceph-mgr", "ceph-osd", "ceph", "rbd"); len(missing) == 0 {
+	if missing := missingPrograms("ceph-mon", "ceph-mgr", "ceph-osd", "ceph", "rbd"); len(missing) == 0 {
 		targets = append(targets, cephImage(b))
 	} else {
 		b.Logf("skipping Ceph: %s not found; run make needs-ceph to install it", strings.Join(missing, ", "))
 	}
-	if len(lacking("nbdkit", "qemu-nbd")) == 0 {
+	if len(missingPrograms("nbdkit", "qemu-nbd")) == 0 {
 		targets = append(targets, nbdkit(b, "file", emptyFile(b), "fadvise=random"), nbdkit(b, "null", fmt.Sprintf("%dM", *volumeMiB), "--threads=1"), quorum(b))
 	}
-	standStill(b, targets)
+	reportIdleCPU(b, targets)
 	compare(b, loads, targets)
 }
 
 // reportIdleCPU reports the CPU usage of each target's processes while idle.
-func standStill(b *testing.B, targets []target) {
+func reportIdleCPU(b *testing.B, targets []target) {
 	const long = idleTime / 3
 	time.Sleep(long)
 	var before []time.Duration
@@ -92,7 +92,7 @@ func BenchmarkCores(b *testing.B) {
 	var targets []target
 	for cores := 1; cores <= runtime.NumCPU(); cores *= 2 {
 		limit := fmt.Sprint("GOMAXPROCS=", cores)
-		t := aVolume(b, harness.Up(b, devcluster.Options{Servers: 2, Env: []string{limit}}), "bench")
+		t := volumeTarget(b, harness.Up(b, devcluster.Options{Servers: 2, Env: []string{limit}}), "bench")
 		t.name = limit
 		targets = append(targets, t)
 	}
@@ -121,7 +121,7 @@ func compare(b *testing.B, loads []load, targets []target) {
 			iops := quartiles(results[0], results[i], func(r result) float64 { return r.iops })
 			p50 := quartiles(results[0], results[i], func(r result) float64 { return r.whole })
 			b.Logf("| %s | %s | %.0f | %.0f–%.0f | %.0f µs | %.0f µs | %.0f µs | %.1f | %.2f s | %.2f | %.2f–%.2f | %.2f |",
-				l.name, t.name, r.iops, slices.MinFunc(results[i], slower).iops, slices.MaxFunc(results[i], slower).iops,
+				l.name, t.name, r.iops, slices.MinFunc(results[i], compareIOPS).iops, slices.MaxFunc(results[i], compareIOPS).iops,
 				r.p50, r.whole, r.p99, r.p99/r.p50, r.cpu, iops[1], iops[0], iops[2], p50[1])
 		}
 	}
@@ -129,7 +129,7 @@ func compare(b *testing.B, loads []load, targets []target) {
 }
 
 // missingPrograms returns the programs that are not installed.
-func lacking(apps ...string) []string {
+func missingPrograms(apps ...string) []string {
 	return slices.DeleteFunc(apps, func(p string) bool {
 		_, err := exec.LookPath(p)
 		return err == nil
@@ -137,7 +137,7 @@ func lacking(apps ...string) []string {
 }
 
 // volumeTarget creates a volume and connects to it on its primary.
-func aVolume(b *testing.B, c *harness.Cluster, name string) target {
+func volumeTarget(b *testing.B, c *harness.Cluster, name string) target {
 	s := c.S(1)
 	c.Argon(s, "volume", "create", name, "--size", fmt.Sprintf("%dMiB", *volumeMiB))
 	c.Healthy(s, name)
@@ -146,7 +146,7 @@ func aVolume(b *testing.B, c *harness.Cluster, name string) target {
 	primary := c.ByID(s, v.GetVolume().GetReplicas()[0].GetServerId())
 	uri, end, err := c.Connect(primary, name)
 	must(b, err)
-	return target{name: "volume", drive: uri, args: []string{"--ioengine=nbd", "--uri=" + uri}, end: end, pids: func() []int {
+	return target{name: "volume", drive: uri, args: []string{"--ioengine=nbd", "--uri=" + uri}, disconnect: end, pids: func() []int {
 		var all []int
 		for _, s := range c.Servers() {
 			pids, err := s.PIDs(devcluster.Daemon)
@@ -163,7 +163,7 @@ func earlierVolume(b *testing.B, servers int) []target {
 	if *earlier == "" {
 		return nil
 	}
-	t := aVolume(b, harness.Up(b, devcluster.Options{Servers: servers, Binary: *earlier}), "bench")
+	t := volumeTarget(b, harness.Up(b, devcluster.Options{Servers: servers, Binary: *earlier}), "bench")
 	t.name = "before"
 	return []target{t}
 }
@@ -178,7 +178,7 @@ func emptyFile(b *testing.B) string {
 // the page cache without using the network, and its null plugin does nothing.
 func nbdkit(b *testing.B, plugin string, args ...string) target {
 	socket := filepath.Join(b.TempDir(), "socket")
-	return served(b, "nbdkit "+plugin, socket, append([]string{"nbdkit", "--foreground", "--unix", socket, plugin}, args...)...)
+	return startNBDServer(b, "nbdkit "+plugin, socket, append([]string{"nbdkit", "--foreground", "--unix", socket, plugin}, args...)...)
 }
 
 // quorum returns a baseline for two replicas: QEMU's quorum driver writes to a local file and to a
@@ -186,8 +186,8 @@ func nbdkit(b *testing.B, plugin string, args ...string) target {
 // failover.
 func quorum(b *testing.B) target {
 	far, socket := filepath.Join(b.TempDir(), "far"), filepath.Join(b.TempDir(), "socket")
-	second := served(b, "", far, "qemu-nbd", "--persistent", "--format=raw", "--socket", far, emptyFile(b))
-	t := served(b, "QEMU's quorum", socket, "qemu-nbd", "--persistent", "--shared=2", "--socket", socket, "--image-opts",
+	second := startNBDServer(b, "", far, "qemu-nbd", "--persistent", "--format=raw", "--socket", far, emptyFile(b))
+	t := startNBDServer(b, "QEMU's quorum", socket, "qemu-nbd", "--persistent", "--shared=2", "--socket", socket, "--image-opts",
 		"driver=quorum,vote-threshold=1,read-pattern=fifo,children.0.driver=file,children.0.filename="+emptyFile(b)+
 			",children.1.driver=nbd,children.1.server.type=unix,children.1.server.path="+far)
 	first := t.pids
@@ -196,7 +196,7 @@ func quorum(b *testing.B) target {
 }
 
 // startNBDServer starts a program that serves NBD on a socket.
-func served(b *testing.B, name, socket string, command ...string) target {
+func startNBDServer(b *testing.B, name, socket string, command ...string) target {
 	cmd := exec.CommandContext(b.Context(), command[0], command[1:]...)
 	cmd.Stderr = os.Stderr
 	must(b, cmd.Start())
@@ -214,7 +214,7 @@ func served(b *testing.B, name, socket string, command ...string) target {
 	}
 }
 
-func aFile(b *testing.B) target {
+func fileTarget(b *testing.B) target {
 	file := emptyFile(b)
 	return target{name: "file", drive: file, args: []string{"--ioengine=libaio", "--direct=1", "--filename=" + file}, pids: func() []int { return nil }}
 }

@@ -72,11 +72,11 @@ type Client struct {
 
 // LastServer returns the address of the server that the client last connected to. It is empty
 // before the first connection, and when using a socket.
-func (c *Client) Answered() string {
+func (c *Client) LastServer() string {
 	if c.remote == nil {
 		return ""
 	}
-	return c.remote.at()
+	return c.remote.lastAddress()
 }
 
 // SocketPath returns the path of the admin socket of the server with the given data directory.
@@ -104,7 +104,7 @@ func Dial(o Options) (*Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	r := &remote{addresses: split(o.Address), config: config}
+	r := &remote{addresses: splitAddresses(o.Address), config: config}
 	if len(r.addresses) == 0 {
 		return nil, fmt.Errorf("client: no server address in %q", o.Address)
 	}
@@ -114,7 +114,7 @@ func Dial(o Options) (*Client, error) {
 }
 
 func newClient(transport *http.Transport, url string) *Client {
-	h := &http.Client{Transport: EndWithContext(transport)}
+	h := &http.Client{Transport: WithCancellation(transport)}
 	return &Client{
 		Cluster:     argonv1connect.NewClusterServiceClient(h, url),
 		Servers:     argonv1connect.NewServerServiceClient(h, url),

@@ -33,18 +33,18 @@ import (
 func TestMain(m *testing.M) { goleak.VerifyTestMain(withExamples{m}) }
 
 // testCA signs the fake cluster's certificates.
-type authority struct {
+type testCA struct {
 	key  *ecdsa.PrivateKey
 	cert *x509.Certificate
 }
 
-func newCA(t *testing.T) *authority {
+func newCA(t *testing.T) *testCA {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		t.Fatal(err)
 	}
-	a := &authority{key: key}
+	a := &testCA{key: key}
 	a.cert = &x509.Certificate{
 		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: "test CA"},
 		NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(time.Hour),
@@ -57,7 +57,7 @@ func newCA(t *testing.T) *authority {
 	return a
 }
 
-func (a *authority) sign(t *testing.T, template *x509.Certificate, public any) []byte {
+func (a *testCA) sign(t *testing.T, template *x509.Certificate, public any) []byte {
 	t.Helper()
 	parent := a.cert
 	der, err := x509.CreateCertificate(rand.Reader, template, parent, public, a.key)
@@ -67,7 +67,7 @@ func (a *authority) sign(t *testing.T, template *x509.Certificate, public any) [
 	return der
 }
 
-func (a *authority) leaf(t *testing.T, name string, public any) []byte {
+func (a *testCA) leaf(t *testing.T, name string, public any) []byte {
 	t.Helper()
 	return a.sign(t, &x509.Certificate{
 		SerialNumber: big.NewInt(2), Subject: pkix.Name{CommonName: name},
@@ -85,7 +85,7 @@ func toPEM(kind string, der []byte) []byte {
 type fakeCluster struct {
 	argonv1connect.UnimplementedClusterServiceHandler
 	t  *testing.T
-	ca *authority
+	ca *testCA
 }
 
 func (f *fakeCluster) Status(context.Context, *connect.Request[argonv1.StatusRequest]) (*connect.Response[argonv1.StatusResponse], error) {
@@ -125,7 +125,7 @@ func (fakeMachines) Console(_ context.Context, s *connect.BidiStream[argonv1.Con
 }
 
 // serve serves the API until the test ends.
-func serve(t *testing.T, l net.Listener, ca *authority, config *tls.Config) {
+func serve(t *testing.T, l net.Listener, ca *testCA, config *tls.Config) {
 	t.Helper()
 	mux := http.NewServeMux()
 	mux.Handle(argonv1connect.NewClusterServiceHandler(&fakeCluster{t: t, ca: ca}))
@@ -159,7 +159,7 @@ func dial(t *testing.T, o client.Options) *client.Client {
 	return c
 }
 
-func onSocket(t *testing.T) (*client.Client, *authority) {
+func onSocket(t *testing.T) (*client.Client, *testCA) {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "argon") // short enough for a socket path
 	if err != nil {
@@ -237,7 +237,7 @@ func TestRemoteClientWithRequestedCredentials(t *testing.T) {
 }
 
 // serveTLS serves the API over TLS, and requires client certificates from ca.
-func serveTLS(t *testing.T, ca *authority) (address string) {
+func serveTLS(t *testing.T, ca *testCA) (address string) {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -291,7 +291,7 @@ func TestUnreachableServer(t *testing.T) {
 	}
 }
 
-func TestDialRefusesNonsense(t *testing.T) {
+func TestDialRejectsInvalidOptions(t *testing.T) {
 	for name, o := range map[string]client.Options{
 		"nothing":                 {},
 		"both":                    {Socket: "/x", Address: "y"},

@@ -17,11 +17,11 @@ import (
 const serverName = "server.argon.internal"
 
 // failoverTimeout is how long to wait for one of several servers before trying the next.
-const nextAfter = 2 * time.Second
+const failoverTimeout = 2 * time.Second
 
 // splitAddresses splits a comma-separated address list, and adds the default port where it is
 // missing.
-func split(list string) []string {
+func splitAddresses(list string) []string {
 	var all []string
 	for _, address := range strings.Split(list, ",") {
 		if address = strings.TrimSpace(address); address == "" {
@@ -44,8 +44,8 @@ type remote struct {
 	mu sync.Mutex
 	// last is the index of the server that responded last. It is meaningful only if connected is
 	// true.
-	last     int
-	answered bool
+	last      int
+	connected bool
 }
 
 func (r *remote) transport() *http.Transport {
@@ -55,10 +55,10 @@ func (r *remote) transport() *http.Transport {
 }
 
 // lastAddress returns the address of the server that responded last, or "".
-func (r *remote) at() string {
+func (r *remote) lastAddress() string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if !r.answered {
+	if !r.connected {
 		return ""
 	}
 	return r.addresses[r.last]
@@ -68,7 +68,7 @@ func (r *remote) dial(ctx context.Context, network, _ string) (net.Conn, error) 
 	r.mu.Lock()
 	first := r.last
 	r.mu.Unlock()
-	bound := nextAfter
+	bound := failoverTimeout
 	if len(r.addresses) == 1 {
 		bound = dialTimeout
 	}
@@ -78,7 +78,7 @@ func (r *remote) dial(ctx context.Context, network, _ string) (net.Conn, error) 
 		conn, err := r.dialOne(ctx, network, r.addresses[i], bound)
 		if err == nil {
 			r.mu.Lock()
-			r.last, r.answered = i, true
+			r.last, r.connected = i, true
 			r.mu.Unlock()
 			return conn, nil
 		}
@@ -113,11 +113,11 @@ func (r *remote) dialOne(ctx context.Context, network, address string, bound tim
 }
 
 // multiError formats several errors on one line.
-type manyErrors []error
+type multiError []error
 
-func oneLine(errs []error) error { return manyErrors(errs) }
+func oneLine(errs []error) error { return multiError(errs) }
 
-func (m manyErrors) Error() string {
+func (m multiError) Error() string {
 	var all []string
 	for _, err := range m {
 		var unreachable *UnreachableError
@@ -129,4 +129,4 @@ func (m manyErrors) Error() string {
 	return strings.Join(all, "; ")
 }
 
-func (m manyErrors) Unwrap() []error { return m }
+func (m multiError) Unwrap() []error { return m }

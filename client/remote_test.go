@@ -44,14 +44,14 @@ func TestOneOfSeveralServers(t *testing.T) {
 	}
 	down, hung, stranger, good := closed(t), frozen(t), serveTLS(t, newCA(t)), serveTLS(t, ca)
 	c := dial(t, client.Options{Address: strings.Join([]string{down, hung, " " + stranger, good}, ","), Credentials: credentials})
-	if at := c.Answered(); at != "" {
+	if at := c.LastServer(); at != "" {
 		t.Errorf("LastServer() = %s before the first call, want none", at)
 	}
 	for range 2 {
 		if _, err := client.Call(t.Context(), c.Cluster.Status, &argonv1.StatusRequest{}); err != nil {
 			t.Fatal(err)
 		}
-		if at := c.Answered(); at != good {
+		if at := c.LastServer(); at != good {
 			t.Errorf("LastServer() = %s, want %s", at, good)
 		}
 		c.Close() // the next call reconnects

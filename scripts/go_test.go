@@ -26,7 +26,7 @@ func TestOldGoCanFetch(t *testing.T) {
 	if want == nil {
 		t.Fatal("go.mod has no go directive")
 	}
-	for machine := range install.Machines {
+	for machine := range install.Architectures {
 		module := "golang.org/toolchain v0.0.1-go" + string(want[1]) + ".linux-" + machine
 		for _, line := range []string{"\n" + module + " h1:", "\n" + module + "/go.mod h1:"} {
 			if !strings.Contains("\n"+string(sums), line) {

@@ -105,23 +105,23 @@ func (c *Client) do(ctx context.Context, method, path string, body []byte, heade
 		return res, nil
 	}
 	defer res.Body.Close()
-	return nil, problem(method+" "+path, res)
+	return nil, responseError(method+" "+path, res)
 }
 
 // responseError converts a non-2xx response to an error.
-func problem(request string, res *http.Response) error {
-	var said struct{ Error string }
-	if err := json.NewDecoder(res.Body).Decode(&said); err != nil {
-		said.Error = res.Status
+func responseError(request string, res *http.Response) error {
+	var payload struct{ Error string }
+	if err := json.NewDecoder(res.Body).Decode(&payload); err != nil {
+		payload.Error = res.Status
 	}
 	kind := map[int]error{
 		http.StatusNotFound: ErrNotFound, http.StatusPreconditionFailed: ErrChanged, http.StatusConflict: ErrLost,
 		http.StatusServiceUnavailable: ErrUnavailable, http.StatusTooManyRequests: ErrUnavailable, http.StatusInsufficientStorage: ErrFull,
 	}[res.StatusCode]
 	if kind == nil {
-		return fmt.Errorf("%s: %s", request, said.Error)
+		return fmt.Errorf("%s: %s", request, payload.Error)
 	}
-	return fmt.Errorf("%s: %w: %s", request, kind, said.Error)
+	return fmt.Errorf("%s: %w: %s", request, kind, payload.Error)
 }
 
 // call sends a request and decodes the JSON response into to, unless to is nil.
@@ -160,8 +160,8 @@ func (c *Client) read(ctx context.Context, method, path string) ([]byte, *http.R
 // returns when ctx is done, a permanent error occurs or yield returns false.
 func follow[T any](ctx context.Context, c *Client, path func() string, yield func(T, error) bool) {
 	for ctx.Err() == nil {
-		going, err := followOnce(ctx, c, path(), yield)
-		if !going {
+		more, err := followOnce(ctx, c, path(), yield)
+		if !more {
 			return
 		}
 		if err != nil && !errors.Is(err, ErrUnavailable) && ctx.Err() == nil {
@@ -176,7 +176,7 @@ func follow[T any](ctx context.Context, c *Client, path func() string, yield fun
 	}
 }
 
-func followOnce[T any](ctx context.Context, c *Client, path string, yield func(T, error) bool) (going bool, err error) {
+func followOnce[T any](ctx context.Context, c *Client, path string, yield func(T, error) bool) (more bool, err error) {
 	res, err := c.do(ctx, http.MethodGet, path, nil)
 	if err != nil {
 		return true, err
@@ -187,9 +187,9 @@ func followOnce[T any](ctx context.Context, c *Client, path string, yield func(T
 		if lines.Decode(&line) != nil {
 			return true, nil
 		}
-		var said struct{ Error string }
-		if _ = json.Unmarshal(line, &said); said.Error != "" {
-			return true, fmt.Errorf("%w: %s", ErrUnavailable, said.Error)
+		var payload struct{ Error string }
+		if _ = json.Unmarshal(line, &payload); payload.Error != "" {
+			return true, fmt.Errorf("%w: %s", ErrUnavailable, payload.Error)
 		}
 		var v T
 		if err := json.Unmarshal(line, &v); err != nil {

@@ -19,8 +19,8 @@ type Lock struct {
 	// it has lost the lock.
 	Number int64
 	held   context.Context
-	end    context.CancelFunc
-	ended  chan struct{}
+	cancel context.CancelFunc
+	done   chan struct{}
 }
 
 // Context returns a context that is canceled when the lock is released or lost.
@@ -28,8 +28,8 @@ func (l *Lock) Context() context.Context { return l.held }
 
 // Unlock releases the lock.
 func (l *Lock) Unlock() {
-	l.end()
-	<-l.ended
+	l.cancel()
+	<-l.done
 }
 
 // Lock blocks until it acquires the named lock. At most one instance of the app holds a lock at a
@@ -57,7 +57,7 @@ func (c *Client) hold(ctx context.Context, path string) (*Lock, error) {
 		end()
 		return nil, errors.Join(ctx.Err(), err)
 	}
-	l := &Lock{held: held, end: end, ended: make(chan struct{})}
+	l := &Lock{held: held, cancel: end, done: make(chan struct{})}
 	var got struct{ Number int64 }
 	answer := json.NewDecoder(res.Body)
 	err = answer.Decode(&got)
@@ -66,7 +66,7 @@ func (c *Client) hold(ctx context.Context, path string) (*Lock, error) {
 	}
 	l.Number = got.Number
 	go func() {
-		defer close(l.ended)
+		defer close(l.done)
 		defer res.Body.Close()
 		defer end()
 		_, _ = io.Copy(io.Discard, res.Body) // Block until either side closes the request.

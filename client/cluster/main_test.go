@@ -19,25 +19,25 @@ import (
 var socket string
 
 func TestMain(m *testing.M) {
-	run := &lifetime{}
+	run := &exampleTB{}
 	etcd := catalogtest.Start(run)
 	socket = serve(run, etcd, "shop", 1)
 	code := m.Run()
-	run.end()
+	run.runCleanups()
 	os.Exit(code)
 }
 
 // exampleTB is a minimal testing.TB for the examples, which run outside any test.
-type lifetime struct {
+type exampleTB struct {
 	testing.TB
-	last []func()
+	cleanups []func()
 }
 
-func (l *lifetime) Helper()          {}
-func (l *lifetime) Cleanup(f func()) { l.last = append(l.last, f) }
-func (l *lifetime) Fatal(v ...any)   { panic(v) }
+func (l *exampleTB) Helper()          {}
+func (l *exampleTB) Cleanup(f func()) { l.cleanups = append(l.cleanups, f) }
+func (l *exampleTB) Fatal(v ...any)   { panic(v) }
 
-func (l *lifetime) TempDir() string {
+func (l *exampleTB) TempDir() string {
 	dir, err := os.MkdirTemp("", "argon-example-")
 	if err != nil {
 		panic(err)
@@ -46,9 +46,9 @@ func (l *lifetime) TempDir() string {
 	return dir
 }
 
-func (l *lifetime) end() {
-	for i := range l.last {
-		l.last[len(l.last)-1-i]()
+func (l *exampleTB) runCleanups() {
+	for i := range l.cleanups {
+		l.cleanups[len(l.cleanups)-1-i]()
 	}
 }
 
@@ -61,10 +61,10 @@ func serve(t testing.TB, etcd *clientv3.Client, app string, index int) (path str
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := &services.Contract{Keys: func(context.Context) (*clientv3.Client, error) { return etcd, nil }, Log: slog.New(slog.DiscardHandler)}
+	c := &services.Server{AppEtcd: func(context.Context) (*clientv3.Client, error) { return etcd, nil }, Log: slog.New(slog.DiscardHandler)}
 	done := make(chan error)
 	go func() {
-		done <- c.Serve(ctx, ln, services.Instance{AppID: app, App: app, Index: index, Copies: 3, Epoch: 1, Server: "s1"})
+		done <- c.Serve(ctx, ln, services.Instance{AppID: app, App: app, Index: index, Instances: 3, Epoch: 1, Server: "s1"})
 	}()
 	t.Cleanup(func() {
 		cancel()

@@ -12,11 +12,11 @@ import (
 const (
 	// workLimit is how long a worker may hold a task without extending its deadline. Work extends
 	// the deadline every extendInterval.
-	workLimit, workPause = 30 * time.Second, 10 * time.Second
+	workLimit, extendInterval = 30 * time.Second, 10 * time.Second
 	// takeWait is how long a single request waits for a task.
 	takeWait = time.Minute
 	// returnTimeout bounds the request with which Work returns an unfinished task to the queue.
-	endTimeout = 2 * time.Second
+	returnTimeout = 2 * time.Second
 )
 
 // Queue is a durable task queue. A task stays in the queue until an instance completes it.
@@ -118,7 +118,7 @@ func (t *Task) work(ctx context.Context, do func(context.Context, *Task) error) 
 		defer cancel()
 		for {
 			select {
-			case <-time.After(workPause):
+			case <-time.After(extendInterval):
 			case <-mine.Done():
 				return
 			}
@@ -131,7 +131,7 @@ func (t *Task) work(ctx context.Context, do func(context.Context, *Task) error) 
 	cancel()
 	keeping.Wait()
 	if err != nil && !errors.Is(err, ErrLost) {
-		ending, cancel := context.WithTimeout(context.WithoutCancel(ctx), endTimeout)
+		ending, cancel := context.WithTimeout(context.WithoutCancel(ctx), returnTimeout)
 		defer cancel()
 		_ = t.Return(ending) // If this fails, the task times out instead.
 	}

@@ -33,7 +33,7 @@ func TestTLS(t *testing.T) {
 			dir = t.TempDir()
 			dirs[secret+app] = dir
 		}
-		if _, err := ca.Renew(dir, credential.Owner{App: app, Copy: 1, Names: []string{app}}, now); err != nil {
+		if _, err := ca.Renew(dir, credential.Owner{App: app, Instance: 1, Names: []string{app}}, now); err != nil {
 			t.Fatal(err)
 		}
 		return cluster.ConnectTo(filepath.Join(dir, "cluster.sock"))

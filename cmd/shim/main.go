@@ -1,4 +1,4 @@
-// Command keeper runs one container: see container.Keep. Argon has it within itself, and
+// Command keeper runs one container: see container.RunShim. Argon has it within itself, and
 // does the same as `argon shim`; alone, it has a small part of the memory.
 package main
 

@@ -26,7 +26,7 @@ const (
 	below = 20_000_000
 	part  = 50_000
 	// maxInFlight is the number of jobs that the leader has outstanding at a time.
-	atOnce = 32
+	maxInFlight = 32
 )
 
 func main() {
@@ -55,14 +55,14 @@ func count(_ context.Context, task []byte) ([]byte, error) {
 	}
 	n := 0
 	for i := max(from, 2); i < from+part; i++ {
-		if prime(i) {
+		if isPrime(i) {
 			n++
 		}
 	}
 	return strconv.AppendInt(nil, int64(n), 10), nil
 }
 
-func prime(n int) bool {
+func isPrime(n int) bool {
 	for d := 2; d*d <= n; d++ {
 		if n%d == 0 {
 			return false
@@ -80,11 +80,11 @@ func lead(ctx context.Context, c *cluster.Client, parts *cluster.Jobs) error {
 	}
 	defer leads.Unlock()
 	all, ctx := errgroup.WithContext(leads.Context())
-	all.SetLimit(atOnce)
+	all.SetLimit(maxInFlight)
 	sums := make([]int, below/part)
 	for i := range sums {
 		all.Go(func() (err error) {
-			sums[i], err = counted(ctx, c, parts, i*part)
+			sums[i], err = countPart(ctx, c, parts, i*part)
 			return err
 		})
 	}
@@ -102,7 +102,7 @@ func lead(ctx context.Context, c *cluster.Client, parts *cluster.Jobs) error {
 
 // countPart returns the number of primes in one range. It stores the result so that the next leader
 // can reuse it.
-func counted(ctx context.Context, c *cluster.Client, parts *cluster.Jobs, from int) (int, error) {
+func countPart(ctx context.Context, c *cluster.Client, parts *cluster.Jobs, from int) (int, error) {
 	key := fmt.Sprintf("counted/%d", from)
 	known, err := c.Get(ctx, key)
 	if err == nil {

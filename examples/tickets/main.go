@@ -32,38 +32,38 @@ const block = 100
 
 func main() {
 	c := cluster.Connect()
-	between, err := c.TLS() // Only instances of this app can connect to each other.
+	peerTLS, err := c.TLS() // Only instances of this app can connect to each other.
 	if err != nil {
 		log.Fatal(err)
 	}
-	m := &machine{c: c, others: http.Client{Transport: &http.Transport{TLSClientConfig: between}, Timeout: 2 * time.Second}}
+	m := &dispenser{c: c, peers: http.Client{Transport: &http.Transport{TLSClientConfig: peerTLS}, Timeout: 2 * time.Second}}
 	go m.lead()
 	go func() {
-		l, err := tls.Listen("tcp", ":7000", between)
+		l, err := tls.Listen("tcp", ":7000", peerTLS)
 		if err == nil {
-			err = http.Serve(l, http.HandlerFunc(m.count))
+			err = http.Serve(l, http.HandlerFunc(m.issue))
 		}
 		log.Fatal(err)
 	}()
-	log.Fatal(http.ListenAndServe(":80", http.HandlerFunc(m.ask)))
+	log.Fatal(http.ListenAndServe(":80", http.HandlerFunc(m.forward)))
 }
 
 // dispenser holds the state of one instance.
-type machine struct {
-	c      *cluster.Client
-	others http.Client
+type dispenser struct {
+	c     *cluster.Client
+	peers http.Client
 
 	mu        sync.Mutex
-	leads     bool
+	isLeader  bool
 	next, end int // The unused part of the reserved block.
 }
 
 // lead campaigns for leadership and enables issuing while this instance is the leader.
-func (m *machine) lead() {
+func (m *dispenser) lead() {
 	set := func(leads bool) {
 		m.mu.Lock()
 		defer m.mu.Unlock()
-		m.leads, m.next, m.end = leads, 0, 0
+		m.isLeader, m.next, m.end = leads, 0, 0
 	}
 	for {
 		lead, err := m.c.Lead(context.Background())
@@ -79,15 +79,15 @@ func (m *machine) lead() {
 }
 
 // issue serves the next number to another instance.
-func (m *machine) count(w http.ResponseWriter, r *http.Request) {
+func (m *dispenser) issue(w http.ResponseWriter, r *http.Request) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if !m.leads {
+	if !m.isLeader {
 		http.Error(w, "this instance is not the leader", http.StatusServiceUnavailable)
 		return
 	}
 	if m.next == m.end {
-		end, err := m.take(r.Context())
+		end, err := m.reserve(r.Context())
 		if err != nil {
 			http.Error(w, err.Error(), http.StatusServiceUnavailable)
 			return
@@ -99,7 +99,7 @@ func (m *machine) count(w http.ResponseWriter, r *http.Request) {
 }
 
 // reserve reserves the next block and returns its last number.
-func (m *machine) take(ctx context.Context) (int, error) {
+func (m *dispenser) reserve(ctx context.Context) (int, error) {
 	taken, err := m.c.Get(ctx, "taken")
 	if err != nil && !errors.Is(err, cluster.ErrNotFound) {
 		return 0, err
@@ -111,13 +111,13 @@ func (m *machine) take(ctx context.Context) (int, error) {
 }
 
 // forward serves a client request by proxying it to the leader.
-func (m *machine) ask(w http.ResponseWriter, r *http.Request) {
+func (m *dispenser) forward(w http.ResponseWriter, r *http.Request) {
 	leader, err := m.c.Leader(r.Context())
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusServiceUnavailable)
 		return
 	}
-	res, err := m.others.Get(fmt.Sprintf("https://tickets-%d:7000/", leader.Index))
+	res, err := m.peers.Get(fmt.Sprintf("https://tickets-%d:7000/", leader.Index))
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusServiceUnavailable)
 		return

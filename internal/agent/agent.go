@@ -93,7 +93,7 @@ func New(o Options) *Agent {
 // running after Run returns, and the next run adopts them. Volumes are detached in the meantime,
 // which guests see as slow disks.
 func (a *Agent) Run(ctx context.Context) error {
-	if err := a.takeStock(ctx); err != nil {
+	if err := a.discover(ctx); err != nil {
 		return err
 	}
 	timer := time.NewTimer(a.Tick)
@@ -112,7 +112,7 @@ func (a *Agent) Run(ctx context.Context) error {
 			a.Passed(time.Since(began))
 		}
 		timer.Reset(next)
-		if a.rest(ctx, timer.C, changed, feed, interest); ctx.Err() != nil {
+		if a.waitForWork(ctx, timer.C, changed, feed, interest); ctx.Err() != nil {
 			a.jobs.Wait()
 			a.volumes.DetachAll(context.WithoutCancel(ctx))
 			return ctx.Err()
@@ -122,7 +122,7 @@ func (a *Agent) Run(ctx context.Context) error {
 
 // waitForWork blocks until another pass may be needed. It ignores catalog changes that do not
 // concern this server.
-func (a *Agent) rest(ctx context.Context, due <-chan time.Time, changed <-chan struct{}, feed *catalog.Feed, interest *catalog.Interest) {
+func (a *Agent) waitForWork(ctx context.Context, due <-chan time.Time, changed <-chan struct{}, feed *catalog.Feed, interest *catalog.Interest) {
 	for {
 		select {
 		case <-ctx.Done():
@@ -142,7 +142,7 @@ func (a *Agent) rest(ctx context.Context, due <-chan time.Time, changed <-chan s
 
 // discover scans local state, retrying until the scan succeeds. It must finish before the first
 // pass, because an undiscovered guest could be started twice.
-func (a *Agent) takeStock(ctx context.Context) error {
+func (a *Agent) discover(ctx context.Context) error {
 	for {
 		err := a.scan(ctx)
 		if err == nil {

@@ -49,4 +49,4 @@ func (a *Agent) ReplicaFound(volumeID string, replicaID uint32) {
 func (a *Agent) Leave(ctx context.Context, timeout time.Duration) { a.shutdown.Leave(ctx, timeout) }
 
 // Arrive lifts the drain that Leave set before the last stop.
-func (a *Agent) Arrive(ctx context.Context) error { return a.shutdown.Arrive(ctx) }
+func (a *Agent) Arrive(ctx context.Context) error { return a.shutdown.Undrain(ctx) }

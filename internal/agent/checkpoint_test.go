@@ -57,7 +57,7 @@ func (w *world) tryCheckpoint(st *catalog.State, purpose argonv1.CheckpointPurpo
 }
 
 // resumeFrom resumes the stopped machine from a checkpoint the way the API does.
-func (w *world) wakeFrom(id string) {
+func (w *world) resumeFrom(id string) {
 	w.t.Helper()
 	if _, err := w.store.Machines.Update(w.t.Context(), "m", func(m *argonv1.Machine) error {
 		m.Run.Desired, m.Run.Resume = wantRunning, &argonv1.Resume{CheckpointId: id}
@@ -67,7 +67,7 @@ func (w *world) wakeFrom(id string) {
 	}
 }
 
-func atRest(state argonv1.MachineState) func(*catalog.State) bool {
+func unassignedInState(state argonv1.MachineState) func(*catalog.State) bool {
 	return func(st *catalog.State) bool {
 		m := st.Machines.Get("m")
 		return m.GetAssignment().GetServerId() == "" && m.GetStatus().GetState() == state
@@ -75,9 +75,9 @@ func atRest(state argonv1.MachineState) func(*catalog.State) bool {
 }
 
 // guestMemory returns the simulated memory of the machine's guest on its assigned server.
-func (w *world) mind() string {
+func (w *world) guestMemory() string {
 	w.t.Helper()
-	return w.hosts[w.view.State().Machines.Get("m").GetAssignment().GetServerId()].guest().Mind()
+	return w.hosts[w.view.State().Machines.Get("m").GetAssignment().GetServerId()].guest().Memory()
 }
 
 func TestCheckpointAndResume(t *testing.T) {
@@ -85,9 +85,9 @@ func TestCheckpointAndResume(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			w := newWorld(t, "a", "b")
 			w.create(2, "a", "b")
-			m := w.runs(0)
+			m := w.waitRunning(0)
 			g := w.hosts[m.GetAssignment().GetServerId()].guest()
-			g.Think("then")
+			g.SetMemory("then")
 			if pausedOnly {
 				g.SavePausedOnly()
 			}
@@ -96,14 +96,14 @@ func TestCheckpointAndResume(t *testing.T) {
 			if c.GetTaken() == nil || (c.GetPauseReason() != "") != pausedOnly || c.GetSnapshots()["v"] == 0 {
 				t.Errorf("unexpected checkpoint: %v", c)
 			}
-			w.tells("checkpoint-taken")
+			w.awaitMachineEvent("checkpoint-taken")
 			w.until("running", func(st *catalog.State) bool { return st.Machines.Get("m").GetStatus().GetState() == stateRunning })
-			g.Think("later")
-			w.want(wantStopped)
-			w.until("stopped", atRest(stateStopped))
-			w.wakeFrom(id)
-			w.runs(m.GetAssignment().GetEpoch())
-			if got := w.mind(); got != "then" || w.guests() != 1 {
+			g.SetMemory("later")
+			w.setDesired(wantStopped)
+			w.until("stopped", unassignedInState(stateStopped))
+			w.resumeFrom(id)
+			w.waitRunning(m.GetAssignment().GetEpoch())
+			if got := w.guestMemory(); got != "then" || w.guests() != 1 {
 				t.Errorf("guest memory is %q; %d guests running", got, w.guests())
 			}
 			if st := w.view.State(); st.Machines.Get("m").GetRun().GetResume() != nil || st.Checkpoints.Get(id).GetState() != cpReady {
@@ -132,7 +132,7 @@ func TestCheckpointOfSeveralDisks(t *testing.T) {
 	}); err != nil {
 		t.Fatal(err)
 	}
-	m := w.runs(0)
+	m := w.waitRunning(0)
 	id := w.checkpoint(manual)
 	st := w.until("taken", func(st *catalog.State) bool { return st.Checkpoints.Get(id).GetState() == cpReady })
 	c := st.Checkpoints.Get(id)
@@ -145,10 +145,10 @@ func TestCheckpointOfSeveralDisks(t *testing.T) {
 	if why := machines.Unusable(st, c); why != "" {
 		t.Error(why)
 	}
-	w.want(wantStopped)
-	w.until("stopped", atRest(stateStopped))
-	w.wakeFrom(id)
-	w.runs(m.GetAssignment().GetEpoch())
+	w.setDesired(wantStopped)
+	w.until("stopped", unassignedInState(stateStopped))
+	w.resumeFrom(id)
+	w.waitRunning(m.GetAssignment().GetEpoch())
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, disk := range []string{"v", "w", "x"} {
@@ -176,7 +176,7 @@ func TestCheckpointFails(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			w := newWorld(t, "a", "b")
 			w.create(2, "a", "b")
-			m := w.runs(0)
+			m := w.waitRunning(0)
 			h := w.hosts[m.GetAssignment().GetServerId()]
 			w.atInstant = func() error { return fail(w, h) }
 			id := w.checkpoint(manual)
@@ -189,7 +189,7 @@ func TestCheckpointFails(t *testing.T) {
 					t.Errorf("leftover snapshot: %v", s)
 				}
 			}
-			w.tells("checkpoint-failed")
+			w.awaitMachineEvent("checkpoint-failed")
 			if h.guest() != nil && h.guest().Prepared() {
 				t.Error("resources prepared for the save were not released")
 			}
@@ -201,10 +201,10 @@ func TestCheckpointFails(t *testing.T) {
 }
 
 // Removing a machine during a checkpoint removes both the machine and the checkpoint.
-func TestRemovedInACheckpoint(t *testing.T) {
+func TestRemoveMachineDuringCheckpoint(t *testing.T) {
 	w := newWorld(t, "a", "b")
 	w.create(2, "a", "b")
-	w.runs(0)
+	w.waitRunning(0)
 	w.atInstant = func() error {
 		_, err := w.store.Machines.Update(context.Background(), "m", func(m *argonv1.Machine) error {
 			m.Run.Desired, m.Run.ForceStop = wantRemoved, true
@@ -226,7 +226,7 @@ func TestRemovedInACheckpoint(t *testing.T) {
 func TestCheckpointWithoutItsDisks(t *testing.T) {
 	w := newWorld(t, "a", "b")
 	w.create(2, "a", "b")
-	w.runs(0)
+	w.waitRunning(0)
 	w.lateDisks = true
 	id := w.checkpoint(manual)
 	asked := w.until("snapshot requested", func(st *catalog.State) bool {
@@ -253,12 +253,12 @@ func TestCheckpointWithoutItsDisks(t *testing.T) {
 
 // If the desired state changes while memory is being restored, the restored guest never resumes and
 // the checkpoint is not consumed.
-func TestNotWokenAfterAll(t *testing.T) {
+func TestResumeCanceledDuringRestore(t *testing.T) {
 	w := newWorld(t, "a", "b")
 	w.create(2, "a", "b")
-	m := w.runs(0)
+	m := w.waitRunning(0)
 	id := w.checkpoint(forSuspend)
-	w.until("suspended", atRest(stateSuspended))
+	w.until("suspended", unassignedInState(stateSuspended))
 	woken := make(chan *fake.Guest, 100)
 	var once sync.Once
 	w.atWake = func(g *fake.Guest) {
@@ -273,18 +273,18 @@ func TestNotWokenAfterAll(t *testing.T) {
 			woken <- g
 		})
 	}
-	w.want(wantRunning)
+	w.setDesired(wantRunning)
 	g := <-woken
 	<-g.Done()
 	if n := g.Resumed(); n != 0 {
 		t.Errorf("guest was resumed %d times", n)
 	}
-	st := w.until("suspended again", atRest(stateSuspended))
+	st := w.until("suspended again", unassignedInState(stateSuspended))
 	if st.Machines.Get("m").GetRun().GetResume().GetCheckpointId() != id || st.Checkpoints.Get(id).GetState() != cpReady {
 		t.Errorf("checkpoint is %v; resume request is %v", st.Checkpoints.Get(id), st.Machines.Get("m").GetRun().GetResume())
 	}
-	w.want(wantRunning)
-	w.runs(m.GetAssignment().GetEpoch())
+	w.setDesired(wantRunning)
+	w.waitRunning(m.GetAssignment().GetEpoch())
 	if w.guests() != 1 {
 		t.Errorf("%d guests running", w.guests())
 	}
@@ -292,10 +292,10 @@ func TestNotWokenAfterAll(t *testing.T) {
 
 // If the daemon is killed while the guest is paused for a checkpoint, the next daemon resumes the
 // guest and fails the checkpoint.
-func TestDaemonEndsInACheckpoint(t *testing.T) {
+func TestDaemonCrashDuringCheckpoint(t *testing.T) {
 	w := newWorld(t, "a")
 	w.create(1, "a")
-	w.runs(0)
+	w.waitRunning(0)
 	h := w.hosts["a"]
 	g := h.guest()
 	stands, ended := make(chan struct{}), make(chan struct{})
@@ -325,11 +325,11 @@ func TestDaemonEndsInACheckpoint(t *testing.T) {
 func TestSuspendAndResume(t *testing.T) {
 	w := newWorld(t, "a", "b")
 	w.create(2, "a", "b")
-	m := w.runs(0)
+	m := w.waitRunning(0)
 	for range 2 { // The second round suspends the resumed guest.
-		w.hosts[w.view.State().Machines.Get("m").GetAssignment().GetServerId()].guest().Think("there")
+		w.hosts[w.view.State().Machines.Get("m").GetAssignment().GetServerId()].guest().SetMemory("there")
 		id := w.checkpoint(forSuspend)
-		st := w.until("suspended", atRest(stateSuspended))
+		st := w.until("suspended", unassignedInState(stateSuspended))
 		if got := st.Machines.Get("m").GetRun().GetResume().GetCheckpointId(); got != id || w.guests() != 0 {
 			t.Fatalf("suspended to checkpoint %q; %d guests running", got, w.guests())
 		}
@@ -341,8 +341,8 @@ func TestSuspendAndResume(t *testing.T) {
 		}); err != nil {
 			t.Fatal(err)
 		}
-		m = w.runs(m.GetAssignment().GetEpoch())
-		if got := w.mind(); got != "there" || w.guests() != 1 {
+		m = w.waitRunning(m.GetAssignment().GetEpoch())
+		if got := w.guestMemory(); got != "there" || w.guests() != 1 {
 			t.Errorf("guest memory is %q; %d guests running", got, w.guests())
 		}
 		w.until("checkpoint consumed", func(st *catalog.State) bool { return st.Checkpoints.Len() == 0 && st.Volumes.Len() == 1 })
@@ -353,7 +353,7 @@ func TestSuspendAndResume(t *testing.T) {
 func TestSuspendFails(t *testing.T) {
 	w := newWorld(t, "a")
 	w.create(1, "a")
-	w.runs(0)
+	w.waitRunning(0)
 	g := w.hosts["a"].guest()
 	g.FailSave(errors.New("no space left"))
 	id := w.checkpoint(forSuspend)
@@ -366,16 +366,16 @@ func TestSuspendFails(t *testing.T) {
 }
 
 // A resume is not retried forever if the saved memory is corrupted after it was verified.
-func TestDamagedAfterTheCheck(t *testing.T) {
+func TestCheckpointCorruptedAfterVerify(t *testing.T) {
 	for name, orStart := range map[string]bool{"explicit resume": false, "resume by policy": true} {
 		t.Run(name, func(t *testing.T) {
 			w := newWorld(t, "a")
 			w.create(1, "a")
-			m := w.runs(0)
+			m := w.waitRunning(0)
 			id := w.checkpoint(manual)
 			st := w.until("taken", func(st *catalog.State) bool { return st.Checkpoints.Get(id).GetState() == cpReady })
-			w.want(wantStopped)
-			w.until("stopped", atRest(stateStopped))
+			w.setDesired(wantStopped)
+			w.until("stopped", unassignedInState(stateStopped))
 			w.hosts["a"].hypervisor.Fail(errors.New("not yet"))
 			if _, err := w.store.Machines.Update(t.Context(), "m", func(m *argonv1.Machine) error {
 				m.Run.Desired, m.Run.Resume = wantRunning, &argonv1.Resume{CheckpointId: id, BootOnFailure: orStart}
@@ -387,18 +387,18 @@ func TestDamagedAfterTheCheck(t *testing.T) {
 			w.damage(st.Checkpoints.Get(id).GetMemoryVolumeId())
 			w.hosts["a"].hypervisor.Fail(nil)
 			if orStart {
-				w.runs(m.GetAssignment().GetEpoch())
+				w.waitRunning(m.GetAssignment().GetEpoch())
 			} else {
-				w.until("stopped again", atRest(stateStopped))
+				w.until("stopped again", unassignedInState(stateStopped))
 			}
-			w.tells("machine-not-resumed")
+			w.awaitMachineEvent("machine-not-resumed")
 		})
 	}
 }
 
 // With the resume failover policy, a lost machine resumes from its last checkpoint. It boots if the
 // checkpoint is missing or corrupt.
-func TestLostAndResumed(t *testing.T) {
+func TestFailoverResumesFromCheckpoint(t *testing.T) {
 	for name, c := range map[string]struct {
 		take, damage bool
 		want         string
@@ -410,14 +410,14 @@ func TestLostAndResumed(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			w := newWorld(t, "a", "b")
 			w.create(2, "a", "b")
-			m := w.runs(0)
+			m := w.waitRunning(0)
 			if _, err := w.store.Machines.Update(t.Context(), "m", func(m *argonv1.Machine) error {
 				m.Spec.OnLoss = argonv1.FailoverPolicy_FAILOVER_POLICY_RESUME
 				return nil
 			}); err != nil {
 				t.Fatal(err)
 			}
-			w.hosts[m.GetAssignment().GetServerId()].guest().Think("then")
+			w.hosts[m.GetAssignment().GetServerId()].guest().SetMemory("then")
 			if c.take {
 				id := w.checkpoint(manual)
 				st := w.until("taken", func(st *catalog.State) bool { return st.Checkpoints.Get(id).GetState() == cpReady })
@@ -426,12 +426,12 @@ func TestLostAndResumed(t *testing.T) {
 				}
 			}
 			w.hosts[m.GetAssignment().GetServerId()].kill()
-			w.runs(m.GetAssignment().GetEpoch())
-			if got := w.mind(); got != c.want || w.guests() != 1 {
+			w.waitRunning(m.GetAssignment().GetEpoch())
+			if got := w.guestMemory(); got != c.want || w.guests() != 1 {
 				t.Errorf("guest memory is %q; %d guests running", got, w.guests())
 			}
 			if c.want == "" {
-				w.tells("machine-not-resumed")
+				w.awaitMachineEvent("machine-not-resumed")
 			}
 		})
 	}

@@ -29,13 +29,13 @@ func allInSync(v *argonv1.Volume, n int) bool {
 func TestMachineSurvivesItsServer(t *testing.T) {
 	w := newWorld(t, "a", "b", "c")
 	w.create(2, "a", "b")
-	first := w.runs(0)
+	first := w.waitRunning(0)
 	if on := first.GetAssignment().GetServerId(); on != "a" && on != "b" {
 		t.Fatalf("machine runs on %s, which has no replica of its disk", on)
 	}
 	w.hosts[first.GetAssignment().GetServerId()].kill()
 
-	second := w.runs(first.GetAssignment().GetEpoch())
+	second := w.waitRunning(first.GetAssignment().GetEpoch())
 	if second.GetAssignment().GetServerId() == first.GetAssignment().GetServerId() || second.GetStatus().GetStarts() != 2 {
 		t.Fatalf("after the loss of %s: %v", first.GetAssignment().GetServerId(), second)
 	}
@@ -52,7 +52,7 @@ func TestMachineSurvivesItsServer(t *testing.T) {
 		t.Errorf("after the return of %s: %v, %d guests", back.id, got, w.guests())
 	}
 	for _, reason := range []string{"machine-placed", "machine-started", "machine-lost"} {
-		w.tells(reason)
+		w.awaitMachineEvent(reason)
 	}
 }
 
@@ -61,7 +61,7 @@ func TestMachineSurvivesItsServer(t *testing.T) {
 func TestGuestHaltedWhileNoDaemonRan(t *testing.T) {
 	w := newWorld(t, "a")
 	w.create(1, "a")
-	w.runs(0)
+	w.waitRunning(0)
 	h := w.hosts["a"]
 	g := h.guest()
 	h.crash()
@@ -75,19 +75,19 @@ func TestGuestHaltedWhileNoDaemonRan(t *testing.T) {
 
 // A hypervisor with no optional capabilities runs machines, also across a daemon restart.
 // Unsupported operations fail without affecting the guest.
-func TestPlainHypervisor(t *testing.T) {
+func TestHypervisorWithoutOptionalCapabilities(t *testing.T) {
 	w := newWorld(t, "a", "b")
 	for _, h := range w.hosts {
-		h.end()
+		h.stopDaemon()
 		h.plain = true
 		h.start()
 	}
 	w.create(2, "a", "b")
-	m := w.runs(0)
+	m := w.waitRunning(0)
 	on, to := w.hosts[m.GetAssignment().GetServerId()], map[string]string{"a": "b", "b": "a"}[m.GetAssignment().GetServerId()]
-	on.end()
+	on.stopDaemon()
 	on.start()
-	if r := w.ended(w.migrate(to)); !strings.Contains(r.GetFailure(), hypervisor.ErrUnsupported.Error()) {
+	if r := w.waitMigrationEnded(w.migrate(to)); !strings.Contains(r.GetFailure(), hypervisor.ErrUnsupported.Error()) {
 		t.Errorf("migration = %v, want an unsupported error", r)
 	}
 	id := w.checkpoint(manual)
@@ -98,23 +98,23 @@ func TestPlainHypervisor(t *testing.T) {
 	if on.hypervisor.Starts() != 1 || w.guests() != 1 {
 		t.Errorf("%d starts, %d guests", on.hypervisor.Starts(), w.guests())
 	}
-	w.want(wantStopped)
-	w.until("stopped", atRest(stateStopped))
+	w.setDesired(wantStopped)
+	w.until("stopped", unassignedInState(stateStopped))
 }
 
-func TestMachineStopsStartsAndGoes(t *testing.T) {
+func TestMachineStopStartRemove(t *testing.T) {
 	w := newWorld(t, "a", "b")
 	w.create(2, "a", "b")
-	m := w.runs(0)
+	m := w.waitRunning(0)
 	stopped := func(st *catalog.State) bool {
 		m, v := st.Machines.Get("m"), st.Volumes.Get("v")
 		return m.GetStatus().GetState() == stateStopped && m.GetAssignment().GetServerId() == "" && v.GetAttachment() == nil && v.GetClean()
 	}
 
-	w.want(wantStopped)
+	w.setDesired(wantStopped)
 	w.until("stopped and unassigned, with a clean volume", stopped)
-	w.want(wantRunning)
-	m = w.runs(m.GetAssignment().GetEpoch())
+	w.setDesired(wantRunning)
+	m = w.waitRunning(m.GetAssignment().GetEpoch())
 
 	w.hosts[m.GetAssignment().GetServerId()].guest().PowerDown(t.Context())
 	st := w.until("stopped by guest poweroff", stopped)
@@ -122,8 +122,8 @@ func TestMachineStopsStartsAndGoes(t *testing.T) {
 		t.Fatalf("machine after guest poweroff: %v", got)
 	}
 
-	w.want(wantRunning)
-	w.runs(m.GetAssignment().GetEpoch())
+	w.setDesired(wantRunning)
+	w.waitRunning(m.GetAssignment().GetEpoch())
 	_, err := w.store.Machines.Update(t.Context(), "m", func(m *argonv1.Machine) error {
 		m.Run.Desired = wantRemoved
 		return nil
@@ -157,7 +157,7 @@ func TestMachineStopsStartsAndGoes(t *testing.T) {
 func TestHaltedGuestIsStartedAgain(t *testing.T) {
 	w := newWorld(t, "a")
 	w.create(1, "a")
-	w.runs(0)
+	w.waitRunning(0)
 	g := w.hosts["a"].guest()
 	g.Set(hypervisor.Status{State: hypervisor.Halted})
 	w.until("seen", func(st *catalog.State) bool {
@@ -174,13 +174,13 @@ func TestHaltedGuestIsStartedAgain(t *testing.T) {
 		s := st.Machines.Get("m").GetStatus()
 		return s.GetState() == stateRunning && s.GetStarts() == 2
 	})
-	w.tells("machine-restarted")
+	w.awaitMachineEvent("machine-restarted")
 }
 
 func TestCrashedGuestIsStartedAgain(t *testing.T) {
 	w := newWorld(t, "a")
 	w.create(1, "a")
-	m := w.runs(0)
+	m := w.waitRunning(0)
 	w.hosts["a"].guest().Exit()
 	w.until("restarted", func(st *catalog.State) bool {
 		s := st.Machines.Get("m").GetStatus()
@@ -189,7 +189,7 @@ func TestCrashedGuestIsStartedAgain(t *testing.T) {
 	if got := w.view.State().Machines.Get("m").GetAssignment().GetEpoch(); got != m.GetAssignment().GetEpoch() {
 		t.Errorf("guest crash reassigned the machine: epoch %d", got)
 	}
-	w.tells("machine-crashed")
+	w.awaitMachineEvent("machine-crashed")
 }
 
 func TestGuestThatCannotStartIsTriedAgain(t *testing.T) {
@@ -203,7 +203,7 @@ func TestGuestThatCannotStartIsTriedAgain(t *testing.T) {
 	w.hosts["a"].mu.Lock()
 	w.hosts["a"].hypervisor.Fail(nil)
 	w.hosts["a"].mu.Unlock()
-	w.runs(0)
+	w.waitRunning(0)
 }
 
 func TestGuestOutlivesItsDaemon(t *testing.T) {
@@ -211,11 +211,11 @@ func TestGuestOutlivesItsDaemon(t *testing.T) {
 		t.Run(how, func(t *testing.T) {
 			w := newWorld(t, "a", "b")
 			w.create(2, "a", "b")
-			m := w.runs(0)
+			m := w.waitRunning(0)
 			h := w.hosts[m.GetAssignment().GetServerId()]
 			guest := h.guest()
 			if how == "clean exit" {
-				h.end()
+				h.stopDaemon()
 			} else {
 				h.crash()
 			}
@@ -239,10 +239,10 @@ func TestGuestOutlivesItsDaemon(t *testing.T) {
 
 // If the daemon is killed after creating a guest but before unpausing it, the next daemon unpauses
 // it.
-func TestGuestThatWasNotLetGo(t *testing.T) {
+func TestDaemonCrashBeforeGuestUnpaused(t *testing.T) {
 	w := newWorld(t, "a")
 	w.create(1, "a")
-	w.runs(0)
+	w.waitRunning(0)
 	h := w.hosts["a"]
 	g := h.guest()
 	h.crash()
@@ -259,7 +259,7 @@ func TestGuestThatWasNotLetGo(t *testing.T) {
 
 // A guest whose hypervisor hangs is killed on a forced stop or after the stop timeout.
 func TestGuestThatHangsIsStopped(t *testing.T) {
-	stopsUnwilling(t, (*fake.Guest).Wedge, func(w *world) {
+	testForcedStop(t, (*fake.Guest).Wedge, func(w *world) {
 		a := w.hosts["a"].agent
 		w.untilHosts("stop job running", func(*host) bool {
 			return a.jobs.Running("machine/m")
@@ -269,7 +269,7 @@ func TestGuestThatHangsIsStopped(t *testing.T) {
 
 // testForcedStop checks that an unresponsive guest is killed on a forced stop and after the stop
 // timeout. begun blocks until the graceful stop has started.
-func stopsUnwilling(t *testing.T, spoil func(*fake.Guest), begun func(*world)) {
+func testForcedStop(t *testing.T, spoil func(*fake.Guest), begun func(*world)) {
 	for name, change := range map[string]func(*argonv1.Machine){
 		"force stop":   func(m *argonv1.Machine) { m.Run.ForceStop = true },
 		"stop timeout": func(m *argonv1.Machine) { m.Spec.StopTimeout = durationpb.New(time.Second) },
@@ -277,9 +277,9 @@ func stopsUnwilling(t *testing.T, spoil func(*fake.Guest), begun func(*world)) {
 		t.Run(name, func(t *testing.T) {
 			w := newWorld(t, "a")
 			w.create(1, "a")
-			w.runs(0)
+			w.waitRunning(0)
 			spoil(w.hosts["a"].guest())
-			w.want(wantStopped)
+			w.setDesired(wantStopped)
 			begun(w)
 			if _, err := w.store.Machines.Update(t.Context(), "m", func(m *argonv1.Machine) error {
 				change(m)
@@ -289,16 +289,16 @@ func stopsUnwilling(t *testing.T, spoil func(*fake.Guest), begun func(*world)) {
 			}
 			w.until("stopped", func(st *catalog.State) bool { return st.Machines.Get("m").GetStatus().GetState() == stateStopped })
 			if name == "stop timeout" {
-				w.tells("machine-stop-forced")
+				w.awaitMachineEvent("machine-stop-forced")
 			}
 		})
 	}
 }
 
-func TestForeignGuestIsKilled(t *testing.T) {
+func TestStaleGuestIsKilled(t *testing.T) {
 	w := newWorld(t, "a", "b")
 	w.create(2, "a", "b")
-	m := w.runs(0)
+	m := w.waitRunning(0)
 	old := w.hosts[m.GetAssignment().GetServerId()]
 	guest := old.guest()
 	// The daemon hangs and its lease ends while its guests keep running. The supervisor would
@@ -308,7 +308,7 @@ func TestForeignGuestIsKilled(t *testing.T) {
 		t.Fatal(err)
 	}
 	old.lease = 0
-	w.runs(m.GetAssignment().GetEpoch())
+	w.waitRunning(m.GetAssignment().GetEpoch())
 	old.start()
 	<-guest.Done()
 	if w.guests() != 1 {
@@ -319,7 +319,7 @@ func TestForeignGuestIsKilled(t *testing.T) {
 func TestGuestOfADeposedPrimaryIsKilled(t *testing.T) {
 	w := newWorld(t, "a")
 	w.create(1, "a")
-	w.runs(0)
+	w.waitRunning(0)
 	guest := w.hosts["a"].guest()
 	w.mu.Lock()
 	primary := w.primaries["v"]
@@ -335,7 +335,7 @@ func TestGuestOfADeposedPrimaryIsKilled(t *testing.T) {
 func TestFullDiskPausesTheMachine(t *testing.T) {
 	w := newWorld(t, "a")
 	w.create(1, "a")
-	w.runs(0)
+	w.waitRunning(0)
 	guest := w.hosts["a"].guest()
 	w.mu.Lock()
 	primary := w.primaries["v"]
@@ -353,8 +353,8 @@ func TestFullDiskPausesTheMachine(t *testing.T) {
 	}
 }
 
-func TestDeafGuestIsStoppedByForce(t *testing.T) {
-	stopsUnwilling(t, (*fake.Guest).Deafen, func(w *world) {
+func TestUnresponsiveGuestIsStoppedByForce(t *testing.T) {
+	testForcedStop(t, (*fake.Guest).IgnorePowerButton, func(w *world) {
 		w.until("stopping", func(st *catalog.State) bool { return st.Machines.Get("m").GetStatus().GetState() == stateStopping })
 	})
 }
@@ -363,7 +363,7 @@ func TestDeafGuestIsStoppedByForce(t *testing.T) {
 func TestGuestSeesItsDiskGrow(t *testing.T) {
 	w := newWorld(t, "a", "b")
 	w.create(2, "a", "b")
-	on := w.hosts[w.runs(0).GetAssignment().GetServerId()]
+	on := w.hosts[w.waitRunning(0).GetAssignment().GetServerId()]
 	guest := on.guest()
 	for _, size := range []uint64{2 << 30, 3 << 30} {
 		if _, err := w.store.Volumes.Update(t.Context(), "v", func(v *argonv1.Volume) error {
@@ -385,8 +385,8 @@ func TestGuestSeesItsDiskGrow(t *testing.T) {
 func TestUnattachedVolumeIsRepaired(t *testing.T) {
 	w := newWorld(t, "a", "b")
 	w.create(3, "a", "b")
-	w.runs(0)
-	w.want(wantStopped)
+	w.waitRunning(0)
+	w.setDesired(wantStopped)
 	w.until("detached", func(st *catalog.State) bool { return st.Volumes.Get("v").GetAttachment() == nil })
 	w.join("c")
 	w.until("repaired and detached", func(st *catalog.State) bool {
@@ -398,12 +398,12 @@ func TestUnattachedVolumeIsRepaired(t *testing.T) {
 func TestConnect(t *testing.T) {
 	w := newWorld(t, "a", "b")
 	w.create(2, "a", "b")
-	m := w.runs(0)
+	m := w.waitRunning(0)
 	here := w.hosts[m.GetAssignment().GetServerId()].agent
 	if _, err := here.Connect(t.Context(), "v"); err == nil || !strings.Contains(err.Error(), "used by machine m") {
 		t.Fatalf("connect a machine's disk: %v", err)
 	}
-	w.stops()
+	w.stopAndDetach()
 	for _, h := range w.hosts {
 		h.catchUp()
 	}
@@ -437,8 +437,8 @@ func TestConnect(t *testing.T) {
 func TestConnectAfterAFailure(t *testing.T) {
 	w := newWorld(t, "a")
 	w.create(1, "a")
-	w.runs(0)
-	w.stops()
+	w.waitRunning(0)
+	w.stopAndDetach()
 	a := w.hosts["a"]
 	a.catchUp()
 	a.mu.Lock()
@@ -458,7 +458,7 @@ func TestConnectAfterAFailure(t *testing.T) {
 		if ctx.Err() != nil || !strings.Contains(err.Error(), "catalog unavailable") {
 			t.Fatalf("after %d failures: %v", failed, err)
 		}
-		time.Sleep(reconcile.OvertakenPause) // Back off like a caller that waits for a checkpoint's memory volume.
+		time.Sleep(reconcile.StaleRetryDelay) // Back off like a caller that waits for a checkpoint's memory volume.
 	}
 }
 
@@ -466,15 +466,15 @@ func TestConnectAfterAFailure(t *testing.T) {
 func TestConnectWhileDetaching(t *testing.T) {
 	w := newWorld(t, "a", "b")
 	w.create(2, "a", "b")
-	w.runs(0)
-	w.stops()
+	w.waitRunning(0)
+	w.stopAndDetach()
 	w.hosts["a"].catchUp()
 	a := w.hosts["a"].agent
 	c, err := a.Connect(t.Context(), "v")
 	if err != nil {
 		t.Fatal(err)
 	}
-	detach := &held{began: make(chan struct{}), goOn: make(chan struct{})}
+	detach := &held{began: make(chan struct{}), release: make(chan struct{})}
 	volumes := a.Volumes.(*fakeVolumes)
 	volumes.holdDetach.Store(detach)
 	c.Close()
@@ -492,7 +492,7 @@ func TestConnectWhileDetaching(t *testing.T) {
 	case <-second.waiting:
 	case <-again:
 		t.Error("the second user did not wait for the next attachment")
-		close(detach.goOn)
+		close(detach.release)
 		return
 	}
 	// With a canceled context, Connect checks the attachment exactly once.
@@ -502,7 +502,7 @@ func TestConnectWhileDetaching(t *testing.T) {
 		t.Errorf("Connect did not wait for the detach to finish (error: %v)", err)
 	}
 	volumes.holdDetach.Store(nil)
-	close(detach.goOn)
+	close(detach.release)
 	if c := <-again; reconcile.Closed(c.Done()) {
 		t.Error("connection closed immediately")
 	} else {
@@ -524,11 +524,11 @@ func (c *waitingContext) Done() <-chan struct{} {
 
 // A maintenance attachment, however long it lasts, yields to a user on another server. Maintenance
 // resumes afterwards.
-func TestMaintenanceMakesWay(t *testing.T) {
+func TestMaintenanceYieldsToConnect(t *testing.T) {
 	w := newWorld(t, "a", "b")
 	w.create(2, "a", "b")
-	w.runs(0)
-	w.stops()
+	w.waitRunning(0)
+	w.stopAndDetach()
 	scrubbed := func(n uint64) {
 		_, err := w.store.Volumes.Update(t.Context(), "v", func(v *argonv1.Volume) error {
 			v.Scrub = &argonv1.Scrub{Requested: 1, Finished: n}
@@ -564,7 +564,7 @@ func TestMaintenanceMakesWay(t *testing.T) {
 	})
 }
 
-func TestReplicasAreMadeFromAnImage(t *testing.T) {
+func TestReplicasCreatedFromImage(t *testing.T) {
 	w := newWorld(t, "a", "b", "c")
 	w.hosts["a"].mu.Lock()
 	w.hosts["a"].images["i"] = true
@@ -620,7 +620,7 @@ func (w *world) evacuate(server string) {
 
 // waitEvacuated waits until the server has no replica of the volume, in the record or on disk, and
 // the desired number of replicas are in sync elsewhere.
-func (w *world) gone(server string) *catalog.State {
+func (w *world) waitEvacuated(server string) *catalog.State {
 	w.t.Helper()
 	st := w.until("replica moved off "+server, func(st *catalog.State) bool {
 		v := st.Volumes.Get("v")
@@ -636,14 +636,14 @@ func (w *world) gone(server string) *catalog.State {
 func TestEvacuationOfADiskInUse(t *testing.T) {
 	w := newWorld(t, "a", "b", "c")
 	w.create(2, "a", "b")
-	m := w.runs(0)
+	m := w.waitRunning(0)
 	home, other := m.GetAssignment().GetServerId(), "a"
 	if home == "a" {
 		other = "b"
 	}
 	g := w.hosts[home].guest()
 	w.evacuate(other)
-	st := w.gone(other)
+	st := w.waitEvacuated(other)
 	if now := st.Machines.Get("m"); now.GetAssignment().GetEpoch() != m.GetAssignment().GetEpoch() || w.hosts[home].guest() != g || st.Volumes.Get("v").GetAttachment().GetServerId() != home {
 		t.Errorf("machine changed from %v to %v", m, now)
 	}
@@ -655,20 +655,20 @@ func TestEvacuationOfADiskInUse(t *testing.T) {
 		t.Fatal(err)
 	}
 	w.evacuate(home)
-	w.gone(home)
+	w.waitEvacuated(home)
 	w.untilHosts("guest left the server", func(h *host) bool { return h.id != home || h.guest() == nil })
-	if now := w.runs(m.GetAssignment().GetEpoch()); now.GetAssignment().GetServerId() == home || w.guests() != 1 {
+	if now := w.waitRunning(m.GetAssignment().GetEpoch()); now.GetAssignment().GetServerId() == home || w.guests() != 1 {
 		t.Errorf("machine runs on %s; %d guests running", now.GetAssignment().GetServerId(), w.guests())
 	}
 }
 
 // A missing replica of an unattached volume is detected when its server returns, not when the
 // volume is next used. The remaining replica is never dropped.
-func TestMissingReplicaIsMadeAnew(t *testing.T) {
+func TestMissingReplicaIsRebuilt(t *testing.T) {
 	w := newWorld(t, "a", "b")
 	w.create(2, "a", "b")
-	w.runs(0)
-	w.want(wantStopped)
+	w.waitRunning(0)
+	w.setDesired(wantStopped)
 	w.until("stopped and detached", func(st *catalog.State) bool {
 		return st.Machines.Get("m").GetAssignment().GetServerId() == "" && st.Volumes.Get("v").GetAttachment() == nil && allInSync(st.Volumes.Get("v"), 2)
 	})
@@ -686,17 +686,17 @@ func TestMissingReplicaIsMadeAnew(t *testing.T) {
 func TestEvacuationKeepsTheLastReplica(t *testing.T) {
 	w := newWorld(t, "a", "b")
 	w.create(1, "a")
-	m := w.runs(0)
+	m := w.waitRunning(0)
 	w.hosts["b"].kill()
 	w.evacuate("a")
-	w.tells("machine-stays")
+	w.awaitMachineEvent("machine-stays")
 	if st := w.view.State(); !allInSync(st.Volumes.Get("v"), 1) || st.Machines.Get("m").GetAssignment().GetEpoch() != m.GetAssignment().GetEpoch() {
 		t.Errorf("%v, %v", st.Volumes.Get("v"), st.Machines.Get("m"))
 	}
 	// The replica moves once another server is available.
 	w.hosts["b"].start()
-	w.gone("a")
-	w.runs(m.GetAssignment().GetEpoch())
+	w.waitEvacuated("a")
+	w.waitRunning(m.GetAssignment().GetEpoch())
 }
 
 // A failed disk blocks nothing. Its server reports the failure, and its replicas are rebuilt
@@ -705,8 +705,8 @@ func TestEvacuationKeepsTheLastReplica(t *testing.T) {
 func TestBadDisk(t *testing.T) {
 	w := newWorld(t, "a", "b", "c")
 	w.create(2, "a", "b")
-	w.runs(0)
-	w.want(wantStopped)
+	w.waitRunning(0)
+	w.setDesired(wantStopped)
 	w.until("stopped and detached", func(st *catalog.State) bool {
 		return st.Machines.Get("m").GetAssignment().GetServerId() == "" && st.Volumes.Get("v").GetAttachment() == nil && allInSync(st.Volumes.Get("v"), 2)
 	})
@@ -733,8 +733,8 @@ func TestBadDisk(t *testing.T) {
 	w.untilHosts("leftover on the other disk deleted", func(h *host) bool { return h != b || len(h.leftovers) == 1 && h.leftovers[0].VolumeID == "v" })
 	problem("")
 	w.untilHosts("leftover on the recovered disk deleted", func(h *host) bool { return h != b || len(h.replicas) == 0 && len(h.leftovers) == 0 })
-	if said := w.tellsOf("server", "b", "disk-failed"); !strings.Contains(said, "serial ZA1234, slot 07) is no longer used: it burns") {
+	if said := w.awaitEvent("server", "b", "disk-failed"); !strings.Contains(said, "serial ZA1234, slot 07) is no longer used: it burns") {
 		t.Errorf("unexpected event message %q", said)
 	}
-	w.tellsOf("server", "b", "disk-repaired")
+	w.awaitEvent("server", "b", "disk-repaired")
 }

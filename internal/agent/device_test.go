@@ -27,7 +27,7 @@ func (w *world) spareVolume(id string, on ...string) {
 }
 
 // updateMachine updates the machine's record the way the API does.
-func (w *world) set(change func(*argonv1.Machine)) {
+func (w *world) updateMachine(change func(*argonv1.Machine)) {
 	w.t.Helper()
 	_, err := w.store.Machines.Update(w.t.Context(), "m", func(m *argonv1.Machine) error {
 		change(m)
@@ -40,14 +40,14 @@ func (w *world) set(change func(*argonv1.Machine)) {
 
 // waitForDisks waits until the guest has exactly the given disks, which map volume IDs to slots,
 // and no device change is pending.
-func (w *world) has(want map[string]int) {
+func (w *world) waitForDisks(want map[string]int) {
 	w.t.Helper()
 	w.untilHosts("guest has the expected disks", func(h *host) bool {
 		m := w.view.State().Machines.Get("m")
 		if m.GetAssignment().GetServerId() != h.id && m.GetAssignment().GetServerId() != "" {
 			return true
 		}
-		if h.guest() == nil || !record.Changing(m).None() {
+		if h.guest() == nil || !record.PendingChange(m).None() {
 			return false
 		}
 		got := h.guest().Spec().Disks
@@ -58,75 +58,75 @@ func (w *world) has(want map[string]int) {
 	})
 }
 
-func getsDisk(id string) func(*argonv1.Machine) {
+func withDiskAttached(id string) func(*argonv1.Machine) {
 	return func(m *argonv1.Machine) { m.Spec.VolumeIds = append(m.Spec.VolumeIds, id) }
 }
 
-func letGoOfDisk(id string) func(*argonv1.Machine) {
+func withDiskDetaching(id string) func(*argonv1.Machine) {
 	return func(m *argonv1.Machine) { m.Run.Detaching = append(m.Run.Detaching, id) }
 }
 
 // Disks are hot-plugged and unplugged while the guest runs. A disk keeps its slot across live
 // migration and resume from a checkpoint, and its volume is detached once the guest releases it.
-func TestDisksComeAndGo(t *testing.T) {
+func TestDiskHotplug(t *testing.T) {
 	w := newWorld(t, "a", "b", "c")
 	w.spareVolume("x", "a", "b")
 	w.spareVolume("y", "a", "b")
 	w.create(2, "a", "b")
-	w.runs(0)
-	w.set(getsDisk("x"))
-	w.has(map[string]int{"v": 0, "x": 1})
-	w.set(getsDisk("y"))
-	w.has(map[string]int{"v": 0, "x": 1, "y": 2})
-	w.set(letGoOfDisk("x"))
-	w.has(map[string]int{"v": 0, "y": 2})
+	w.waitRunning(0)
+	w.updateMachine(withDiskAttached("x"))
+	w.waitForDisks(map[string]int{"v": 0, "x": 1})
+	w.updateMachine(withDiskAttached("y"))
+	w.waitForDisks(map[string]int{"v": 0, "x": 1, "y": 2})
+	w.updateMachine(withDiskDetaching("x"))
+	w.waitForDisks(map[string]int{"v": 0, "y": 2})
 	w.until("x detached", func(st *catalog.State) bool {
 		x := st.Volumes.Get("x")
 		return x.GetAttachment() == nil && x.GetClean() && !slices.Contains(st.Machines.Get("m").GetSpec().GetVolumeIds(), "x")
 	})
 
 	// Disks keep their slots after a migration and a daemon restart on the target.
-	if r := w.ended(w.migrate("c")); r.GetFailure() != "" {
+	if r := w.waitMigrationEnded(w.migrate("c")); r.GetFailure() != "" {
 		t.Fatalf("migration failed: %v", r)
 	}
-	w.has(map[string]int{"v": 0, "y": 2})
+	w.waitForDisks(map[string]int{"v": 0, "y": 2})
 	w.hosts["c"].crash()
 	w.hosts["c"].start()
-	w.set(getsDisk("x"))
-	w.has(map[string]int{"v": 0, "x": 1, "y": 2})
-	if w.runs(0).GetStatus().GetStarts() != 1 {
-		t.Errorf("machine was started %d times", w.runs(0).GetStatus().GetStarts())
+	w.updateMachine(withDiskAttached("x"))
+	w.waitForDisks(map[string]int{"v": 0, "x": 1, "y": 2})
+	if w.waitRunning(0).GetStatus().GetStarts() != 1 {
+		t.Errorf("machine was started %d times", w.waitRunning(0).GetStatus().GetStarts())
 	}
 
 	// Disks keep their slots across suspend and resume.
-	w.set(letGoOfDisk("x"))
-	w.has(map[string]int{"v": 0, "y": 2})
+	w.updateMachine(withDiskDetaching("x"))
+	w.waitForDisks(map[string]int{"v": 0, "y": 2})
 	w.checkpoint(forSuspend)
-	w.until("suspended", atRest(stateSuspended))
-	w.want(wantRunning)
-	w.has(map[string]int{"v": 0, "y": 2})
+	w.until("suspended", unassignedInState(stateSuspended))
+	w.setDesired(wantRunning)
+	w.waitForDisks(map[string]int{"v": 0, "y": 2})
 
 	// After a failover the machine boots again, with its disks in consecutive slots.
-	lost := w.runs(0)
+	lost := w.waitRunning(0)
 	w.hosts[lost.GetAssignment().GetServerId()].kill()
-	w.runs(lost.GetAssignment().GetEpoch())
-	w.has(map[string]int{"v": 0, "y": 1})
-	w.oneRuns()
+	w.waitRunning(lost.GetAssignment().GetEpoch())
+	w.waitForDisks(map[string]int{"v": 0, "y": 1})
+	w.waitForSingleGuest()
 }
 
 // A guest that refuses to release a disk keeps it, and the machine's status reports that. The
 // volume stays attached to the machine. The unplug is retried, and stopping the machine completes
 // it.
-func TestGuestClingsToADisk(t *testing.T) {
+func TestGuestRefusesDiskUnplug(t *testing.T) {
 	w := newWorld(t, "a", "b")
 	w.spareVolume("x", "a", "b")
 	w.create(2, "a", "b")
-	w.runs(0)
-	w.set(getsDisk("x"))
-	w.has(map[string]int{"v": 0, "x": 1})
-	on := w.hosts[w.runs(0).GetAssignment().GetServerId()]
-	on.guest().Cling(true)
-	w.set(letGoOfDisk("x"))
+	w.waitRunning(0)
+	w.updateMachine(withDiskAttached("x"))
+	w.waitForDisks(map[string]int{"v": 0, "x": 1})
+	on := w.hosts[w.waitRunning(0).GetAssignment().GetServerId()]
+	on.guest().HoldDevices(true)
+	w.updateMachine(withDiskDetaching("x"))
 	st := w.until("refusal reported", func(st *catalog.State) bool {
 		return strings.Contains(st.Machines.Get("m").GetStatus().GetDevicesDetail(), "disk x: guest did not release the device")
 	})
@@ -135,20 +135,20 @@ func TestGuestClingsToADisk(t *testing.T) {
 	}
 	// The machine migrates with the disk still attached.
 	other := map[string]string{"a": "b", "b": "a"}[on.id]
-	if r := w.ended(w.migrate(other)); r.GetFailure() != "" {
+	if r := w.waitMigrationEnded(w.migrate(other)); r.GetFailure() != "" {
 		t.Fatalf("migration failed: %v", r)
 	}
 	guest := w.hosts[other].guest()
-	w.has(map[string]int{"v": 0}) // The new guest releases the disk.
+	w.waitForDisks(map[string]int{"v": 0}) // The new guest releases the disk.
 	w.until("x detached", func(st *catalog.State) bool {
 		return st.Volumes.Get("x").GetAttachment() == nil && !slices.Contains(st.Machines.Get("m").GetSpec().GetVolumeIds(), "x") && st.Machines.Get("m").GetStatus().GetDevicesDetail() == ""
 	})
-	w.set(getsDisk("x"))
-	w.has(map[string]int{"v": 0, "x": 1})
-	guest.Cling(true)
-	w.set(letGoOfDisk("x"))
+	w.updateMachine(withDiskAttached("x"))
+	w.waitForDisks(map[string]int{"v": 0, "x": 1})
+	guest.HoldDevices(true)
+	w.updateMachine(withDiskDetaching("x"))
 	w.until("refusal reported", func(st *catalog.State) bool { return st.Machines.Get("m").GetStatus().GetDevicesDetail() != "" })
-	w.want(argonv1.DesiredState_DESIRED_STATE_STOPPED)
+	w.setDesired(argonv1.DesiredState_DESIRED_STATE_STOPPED)
 	w.until("x detached", func(st *catalog.State) bool {
 		return st.Volumes.Get("x").GetAttachment() == nil && !slices.Contains(st.Machines.Get("m").GetSpec().GetVolumeIds(), "x") && st.Machines.Get("m").GetAssignment().GetServerId() == ""
 	})
@@ -156,15 +156,15 @@ func TestGuestClingsToADisk(t *testing.T) {
 
 // A guest that refuses to release memory keeps it, and the machine's status reports that. It
 // migrates with its actual memory size, not the desired one.
-func TestGuestClingsToMemory(t *testing.T) {
+func TestGuestRefusesMemoryUnplug(t *testing.T) {
 	w := newWorld(t, "a", "b")
 	w.create(2, "a", "b")
-	w.runs(0)
-	w.want(wantStopped)
-	w.until("stopped", atRest(stateStopped))
-	w.set(func(m *argonv1.Machine) { m.Spec.MaxCpus, m.Spec.MaxMemoryBytes = 2, 2*gib })
-	w.want(wantRunning)
-	on := w.hosts[w.runs(0).GetAssignment().GetServerId()]
+	w.waitRunning(0)
+	w.setDesired(wantStopped)
+	w.until("stopped", unassignedInState(stateStopped))
+	w.updateMachine(func(m *argonv1.Machine) { m.Spec.MaxCpus, m.Spec.MaxMemoryBytes = 2, 2*gib })
+	w.setDesired(wantRunning)
+	on := w.hosts[w.waitRunning(0).GetAssignment().GetServerId()]
 	has := func(memory uint64, detail string) {
 		t.Helper()
 		w.until("guest has the expected size", func(st *catalog.State) bool {
@@ -173,10 +173,10 @@ func TestGuestClingsToMemory(t *testing.T) {
 			return h.GetCpus() == 2 && h.GetMemoryBytes() == memory && m.GetStatus().GetDevicesDetail() == detail
 		})
 	}
-	w.set(func(m *argonv1.Machine) { m.Spec.Cpus, m.Spec.MemoryBytes = 2, 2*gib })
+	w.updateMachine(func(m *argonv1.Machine) { m.Spec.Cpus, m.Spec.MemoryBytes = 2, 2*gib })
 	has(2*gib, "")
-	on.guest().Cling(true)
-	w.set(func(m *argonv1.Machine) { m.Spec.MemoryBytes = gib })
+	on.guest().HoldDevices(true)
+	w.updateMachine(func(m *argonv1.Machine) { m.Spec.MemoryBytes = gib })
 	has(2*gib, hypervisor.ErrRefused.Error())
 
 	other := w.hosts[map[string]string{"a": "b", "b": "a"}[on.id]]
@@ -188,10 +188,10 @@ func TestGuestClingsToMemory(t *testing.T) {
 		}
 		return nil
 	})
-	if r := w.ended(w.migrate(other.id)); r.GetFailure() != "" {
+	if r := w.waitMigrationEnded(w.migrate(other.id)); r.GetFailure() != "" {
 		t.Fatalf("migration failed: %v", r)
 	}
-	if s := arrives.Load(); s.CPUs != 2 || s.MemoryBytes != 2*gib || s.Room.BootMemoryBytes != gib {
+	if s := arrives.Load(); s.CPUs != 2 || s.MemoryBytes != 2*gib || s.Hotplug.BootMemoryBytes != gib {
 		t.Errorf("unexpected guest spec on the target: %+v", s)
 	}
 	has(gib, "") // The new guest releases the memory.
@@ -199,21 +199,21 @@ func TestGuestClingsToMemory(t *testing.T) {
 
 // After an interrupted hotplug, a disk that is recorded as active but missing from the guest is
 // removed from the record and plugged in again.
-func TestCutShortWhileADiskIsGiven(t *testing.T) {
+func TestInterruptedDiskHotplug(t *testing.T) {
 	w := newWorld(t, "a", "b")
 	w.spareVolume("x", "a", "b")
 	w.create(2, "a", "b")
-	on := w.hosts[w.runs(0).GetAssignment().GetServerId()]
+	on := w.hosts[w.waitRunning(0).GetAssignment().GetServerId()]
 	on.crash()
-	w.set(func(m *argonv1.Machine) {
-		h := record.InForce(m)
+	w.updateMachine(func(m *argonv1.Machine) {
+		h := record.EffectiveHardware(m)
 		h.Disks = append(h.Disks, &argonv1.Device{Id: "x", Slot: 5})
 		m.Assignment.ActiveHardware, m.Spec.VolumeIds = h, append(m.Spec.VolumeIds, "x")
 	})
 	on.start()
-	w.has(map[string]int{"v": 0, "x": 1})
+	w.waitForDisks(map[string]int{"v": 0, "x": 1})
 	w.until("slot recorded", func(st *catalog.State) bool {
-		disks := record.InForce(st.Machines.Get("m")).GetDisks()
+		disks := record.EffectiveHardware(st.Machines.Get("m")).GetDisks()
 		return len(disks) == 2 && disks[1].GetSlot() == 1
 	})
 }

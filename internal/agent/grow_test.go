@@ -12,7 +12,7 @@ import (
 func TestFailedGrowthIsReported(t *testing.T) {
 	w := newWorld(t, "a", "b")
 	w.create(2, "a", "b")
-	guest := w.hosts[w.runs(0).GetAssignment().GetServerId()].guest()
+	guest := w.hosts[w.waitRunning(0).GetAssignment().GetServerId()].guest()
 	const size = 2 << 30
 	reports := func(failure string) func(*catalog.State) bool {
 		return func(st *catalog.State) bool {

@@ -13,7 +13,7 @@ import (
 func TestShutDown(t *testing.T) {
 	w := newWorld(t, "a")
 	w.create(1, "a")
-	w.runs(0)
+	w.waitRunning(0)
 	h := w.hosts["a"]
 	h.agent.machines.ShutDown(t.Context())
 	if n := w.guests(); n != 0 {
@@ -23,7 +23,7 @@ func TestShutDown(t *testing.T) {
 	if now := st.Machines.Get("m"); now.GetRun().GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING || now.GetAssignment().GetMove() != nil || now.GetAssignment().GetServerId() != "a" {
 		t.Errorf("unexpected machine record: %v", now)
 	}
-	h.end()
+	h.stopDaemon()
 	h.start()
 	w.until("running again", func(*catalog.State) bool { return w.guests() == 1 })
 }
@@ -58,7 +58,7 @@ func TestLeaveAppliesTheChecksOfADrain(t *testing.T) {
 	setRole("a", argonv1.VoterRole_VOTER_ROLE_CLIENT)
 	<-left
 	// Had Leave not waited for the vote, the event would name quorum first.
-	if got, want := w.tellsOf("server", "a", "unsafe-shutdown"), "stops although volume v has no in-sync replica on another active server"; got != want {
+	if got, want := w.awaitEvent("server", "a", "unsafe-shutdown"), "stops although volume v has no in-sync replica on another active server"; got != want {
 		t.Errorf("event message = %q, want %q", got, want)
 	}
 }

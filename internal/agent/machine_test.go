@@ -20,12 +20,12 @@ const (
 const wantSuspended = argonv1.DesiredState_DESIRED_STATE_SUSPENDED
 
 // An agent runs a pass when one of its own machines changes, but not when another machine does.
-func TestOthersChangesAreNoWork(t *testing.T) {
+func TestUnrelatedChangesTriggerNoPass(t *testing.T) {
 	w := newWorld(t, "a", "b")
 	w.create(1, "a")
-	w.runs(0)
+	w.waitRunning(0)
 	a := w.hosts["a"]
-	a.end()
+	a.stopDaemon()
 	a.tick = time.Hour
 	a.start()
 	change := func(id string, cpus int) {

@@ -54,7 +54,7 @@ func TestFlattening(t *testing.T) {
 
 // Snapshots that are no longer in the record are deleted locally and their space is reclaimed. A
 // snapshot is kept as long as a clone reads from it.
-func TestSnapshotsAreForgotten(t *testing.T) {
+func TestRemovedSnapshotsAreDeleted(t *testing.T) {
 	w := newWorld(t, "a")
 	h := w.hosts["a"]
 	h.mu.Lock()
@@ -62,7 +62,7 @@ func TestSnapshotsAreForgotten(t *testing.T) {
 	(*fakeReplicas)(h).content("v", 1).inUse = 1
 	h.mu.Unlock()
 	w.create(1, "a")
-	w.runs(0)
+	w.waitRunning(0)
 	_, err := w.store.Volumes.Update(t.Context(), "v", func(v *argonv1.Volume) error {
 		v.NextSnapshotId = 4
 		v.Snapshots = []*argonv1.Snapshot{{Id: 2, State: argonv1.SnapshotState_SNAPSHOT_STATE_READY, ReplicaIds: []uint32{1}}}
@@ -84,7 +84,7 @@ func TestSnapshotsAreForgotten(t *testing.T) {
 	w.untilHosts("all removed snapshots deleted and compacted", holds(2, 4))
 }
 
-func TestUsageIsTold(t *testing.T) {
+func TestUsageIsReported(t *testing.T) {
 	w := newWorld(t, "a")
 	w.until("measured", func(st *catalog.State) bool { return st.Usage.Get("a").GetFreeBytes() == 50*gib })
 }

@@ -36,22 +36,22 @@ func (w *world) migrate(to string) (id string) {
 
 // waitMigrationEnded waits until a migration has ended and exactly one guest runs, on the assigned
 // server. It returns the migration's report.
-func (w *world) ended(id string) *argonv1.MigrationReport {
+func (w *world) waitMigrationEnded(id string) *argonv1.MigrationReport {
 	w.t.Helper()
 	st := w.until("ended", func(st *catalog.State) bool {
 		m := st.Machines.Get("m")
 		return m.GetAssignment().GetMigration().GetId() != id && m.GetAssignment().GetLastMigration().GetId() == id
 	})
-	w.oneRuns()
+	w.waitForSingleGuest()
 	return st.Machines.Get("m").GetAssignment().GetLastMigration()
 }
 
 // waitForSingleGuest waits until exactly one guest exists and is running on the assigned server.
-func (w *world) oneRuns() {
+func (w *world) waitForSingleGuest() {
 	w.t.Helper()
 	deadline := time.Now().Add(30 * time.Second)
 	for {
-		m := w.runs(0)
+		m := w.waitRunning(0)
 		h := w.hosts[m.GetAssignment().GetServerId()]
 		if w.guests() == 1 && h.guest() != nil && h.guest().ID() == machine.GuestID("m", m.GetAssignment().GetEpoch()) {
 			if s, _ := h.guest().Status(w.t.Context()); s.State == hypervisor.Running {
@@ -63,7 +63,7 @@ func (w *world) oneRuns() {
 		}
 		time.Sleep(time.Millisecond)
 	}
-	if wrong := w.census.Wrong(); len(wrong) > 0 {
+	if wrong := w.census.Violations(); len(wrong) > 0 {
 		w.t.Fatal(wrong)
 	}
 }
@@ -71,13 +71,13 @@ func (w *world) oneRuns() {
 func TestMigrationThereAndBack(t *testing.T) {
 	w := newWorld(t, "a", "b", "c")
 	w.create(2, "a", "b")
-	at := w.runs(0).GetAssignment().GetServerId()
+	at := w.waitRunning(0).GetAssignment().GetServerId()
 	first := w.hosts[at].guest().PID()
 	for _, to := range []string{"c", at, "c"} {
-		if r := w.ended(w.migrate(to)); r.GetFailure() != "" || r.GetToServerId() != to {
+		if r := w.waitMigrationEnded(w.migrate(to)); r.GetFailure() != "" || r.GetToServerId() != to {
 			t.Fatalf("migration to %s failed: %v", to, r)
 		}
-		m := w.runs(0)
+		m := w.waitRunning(0)
 		if m.GetAssignment().GetServerId() != to || m.GetStatus().GetStarts() != 1 {
 			t.Errorf("machine is on %s after %d starts", m.GetAssignment().GetServerId(), m.GetStatus().GetStarts())
 		}
@@ -86,7 +86,7 @@ func TestMigrationThereAndBack(t *testing.T) {
 	if w.hosts["c"].guest().PID() == first {
 		t.Error("the guest's process did not change")
 	}
-	w.tells("machine-migrated")
+	w.awaitMachineEvent("machine-migrated")
 }
 
 // Each participant fails at each step of a migration. Two guests never run at the same time, and in
@@ -104,10 +104,10 @@ func TestMigrationFailsAtEachStep(t *testing.T) {
 			{name: "target guest dies", do: func(_ *world, _, to *host) error { to.hypervisor.KillAll(); return broken }},
 			{name: "source guest dies", moves: true, do: func(_ *world, from, _ *host) error { from.hypervisor.KillAll(); return broken }},
 			{name: "canceled", do: func(w *world, _, _ *host) error {
-				return w.update(func(m *argonv1.Machine) { m.Assignment.Migration.Cancel = true })
+				return w.updateIfMigrating(func(m *argonv1.Machine) { m.Assignment.Migration.Cancel = true })
 			}},
 			{name: "migration removed from the record", do: func(w *world, _, _ *host) error {
-				return w.update(func(m *argonv1.Machine) {
+				return w.updateIfMigrating(func(m *argonv1.Machine) {
 					m.Assignment.LastMigration = &argonv1.MigrationReport{Id: m.GetAssignment().GetMigration().GetId(), Failure: "removed by the test"}
 					m.Assignment.Migration = nil
 				})
@@ -115,13 +115,13 @@ func TestMigrationFailsAtEachStep(t *testing.T) {
 			{name: "target server dies", do: func(_ *world, _, to *host) error { to.kill(); return nil }},
 			{name: "source daemon restarts", do: func(_ *world, from, _ *host) error {
 				go func() {
-					from.end()
+					from.stopDaemon()
 					from.start()
 				}()
 				return nil
 			}, moves: true},
 			{name: "target daemon restarts", moves: true, do: func(_ *world, _, to *host) error {
-				to.end()
+				to.stopDaemon()
 				to.start()
 				return nil
 			}},
@@ -129,7 +129,7 @@ func TestMigrationFailsAtEachStep(t *testing.T) {
 			t.Run(step+"/"+fault.name, func(t *testing.T) {
 				w := newWorld(t, "a", "b", "c")
 				w.create(2, "a", "b")
-				from := w.runs(0).GetAssignment().GetServerId()
+				from := w.waitRunning(0).GetAssignment().GetServerId()
 				to, first := "c", w.hosts[from].guest().PID()
 				w.setTransfer(func(_ context.Context, at string) error {
 					if at != step {
@@ -138,8 +138,8 @@ func TestMigrationFailsAtEachStep(t *testing.T) {
 					w.setTransfer(nil)
 					return fault.do(w, w.hosts[from], w.hosts[to])
 				})
-				r := w.ended(w.migrate(to))
-				if now := w.runs(0).GetAssignment().GetServerId(); !fault.moves && now != from {
+				r := w.waitMigrationEnded(w.migrate(to))
+				if now := w.waitRunning(0).GetAssignment().GetServerId(); !fault.moves && now != from {
 					t.Errorf("machine moved to %s from %s: %v", now, from, r)
 				}
 				if !fault.moves && w.hosts[from].guest().PID() != first {
@@ -156,7 +156,7 @@ func (w *world) setTransfer(f func(context.Context, string) error) {
 	w.transfer = f
 }
 
-func (w *world) update(change func(*argonv1.Machine)) error {
+func (w *world) updateIfMigrating(change func(*argonv1.Machine)) error {
 	_, err := w.store.Machines.Update(context.Background(), "m", func(m *argonv1.Machine) error {
 		if m.GetAssignment().GetMigration() == nil {
 			return catalog.ErrUnchanged
@@ -169,12 +169,12 @@ func (w *world) update(change func(*argonv1.Machine)) error {
 
 // The source server dies in the middle of each step. The machine restarts elsewhere, and the
 // waiting target guest is removed.
-func TestServerDiesWhileItSends(t *testing.T) {
+func TestSourceServerDiesDuringMigration(t *testing.T) {
 	for _, step := range []string{"send", "finish", "finished"} {
 		t.Run(step, func(t *testing.T) {
 			w := newWorld(t, "a", "b", "c")
 			w.create(2, "a", "b")
-			m := w.runs(0)
+			m := w.waitRunning(0)
 			from, came, died := w.hosts[m.GetAssignment().GetServerId()], make(chan struct{}), make(chan struct{})
 			w.setTransfer(func(ctx context.Context, at string) error {
 				if at != step {
@@ -193,21 +193,21 @@ func TestServerDiesWhileItSends(t *testing.T) {
 			<-died
 			w.setTransfer(nil)
 			w.until("elsewhere", func(st *catalog.State) bool { return st.Machines.Get("m").GetAssignment().GetServerId() != from.id })
-			w.oneRuns()
+			w.waitForSingleGuest()
 		})
 	}
 }
 
 // The machine is stopped during a migration.
-func TestStopWhileItIsSent(t *testing.T) {
+func TestStopDuringMigration(t *testing.T) {
 	for _, step := range []string{"send", "finish", "finished"} {
 		t.Run(step, func(t *testing.T) {
 			w := newWorld(t, "a", "b", "c")
 			w.create(2, "a", "b")
-			w.runs(0)
+			w.waitRunning(0)
 			w.setTransfer(func(_ context.Context, at string) error {
 				if at == step {
-					w.want(wantStopped)
+					w.setDesired(wantStopped)
 				}
 				return nil
 			})
@@ -217,7 +217,7 @@ func TestStopWhileItIsSent(t *testing.T) {
 				return m.GetStatus().GetState() == stateStopped && m.GetAssignment().GetServerId() == "" && m.GetAssignment().GetMigration() == nil
 			})
 			w.untilHosts("all guests gone", func(h *host) bool { return h.guest() == nil })
-			if wrong := w.census.Wrong(); len(wrong) > 0 {
+			if wrong := w.census.Violations(); len(wrong) > 0 {
 				t.Error(wrong)
 			}
 		})
@@ -225,25 +225,25 @@ func TestStopWhileItIsSent(t *testing.T) {
 }
 
 // The target server cannot run the machine.
-func TestMigrationIsRefusedThere(t *testing.T) {
+func TestMigrationRefusedByTarget(t *testing.T) {
 	w := newWorld(t, "a", "b", "c")
 	w.create(2, "a", "b")
-	from := w.runs(0).GetAssignment().GetServerId()
+	from := w.waitRunning(0).GetAssignment().GetServerId()
 	w.hosts["c"].hypervisor.Fail(errors.New("out of memory"))
-	if r := w.ended(w.migrate("c")); r.GetFailure() != "server c cannot run the machine: out of memory" {
+	if r := w.waitMigrationEnded(w.migrate("c")); r.GetFailure() != "server c cannot run the machine: out of memory" {
 		t.Errorf("got %v", r)
 	}
-	if now := w.runs(0).GetAssignment().GetServerId(); now != from {
+	if now := w.waitRunning(0).GetAssignment().GetServerId(); now != from {
 		t.Errorf("machine moved to %s from %s", now, from)
 	}
-	w.tells("machine-migration-failed")
+	w.awaitMachineEvent("machine-migration-failed")
 }
 
 // A refusal by the target counts as a failure of the source's drain, which otherwise retries forever.
 func TestRefusedMigrationCountsForTheDrain(t *testing.T) {
 	w := newWorld(t, "a", "b")
 	w.create(2, "a", "b")
-	from := w.runs(0).GetAssignment().GetServerId()
+	from := w.waitRunning(0).GetAssignment().GetServerId()
 	w.hosts[map[string]string{"a": "b", "b": "a"}[from]].hypervisor.Fail(errors.New("out of memory"))
 	drained, err := w.store.Servers.Update(t.Context(), from, func(s *argonv1.Server) error {
 		s.Drain = &argonv1.Drain{Since: timestamppb.Now()}
@@ -253,23 +253,23 @@ func TestRefusedMigrationCountsForTheDrain(t *testing.T) {
 		t.Fatal(err)
 	}
 	w.until("the drain has seen the failure", func(st *catalog.State) bool {
-		return workload.FailedToLeave(drained, st.Machines.Get("m").GetAssignment()) != nil
+		return workload.FailedDrainMigration(drained, st.Machines.Get("m").GetAssignment()) != nil
 	})
 }
 
 // If a migration is aborted while a disk is being detached, the guest resumes and is not restarted.
-func TestGivenUpWhileDiskIsDetached(t *testing.T) {
+func TestMigrationAbortedDuringDetach(t *testing.T) {
 	w := newWorld(t, "a", "b", "c")
 	w.create(2, "a", "b")
-	m := w.runs(0)
+	m := w.waitRunning(0)
 	from := w.hosts[m.GetAssignment().GetServerId()]
-	first, hold := from.guest().PID(), &held{began: make(chan struct{}), goOn: make(chan struct{})}
+	first, hold := from.guest().PID(), &held{began: make(chan struct{}), release: make(chan struct{})}
 	volumes := from.agent.Volumes.(*fakeVolumes)
-	volumes.holdOver.Store(hold)
+	volumes.holdAfterDetach.Store(hold)
 	id := w.migrate("c")
 	<-hold.began
-	volumes.holdOver.Store(nil)
-	if err := w.update(func(m *argonv1.Machine) { m.Assignment.Migration.Cancel = true }); err != nil {
+	volumes.holdAfterDetach.Store(nil)
+	if err := w.updateIfMigrating(func(m *argonv1.Machine) { m.Assignment.Migration.Cancel = true }); err != nil {
 		t.Fatal(err)
 	}
 	w.until("migration aborted", func(st *catalog.State) bool {
@@ -280,10 +280,10 @@ func TestGivenUpWhileDiskIsDetached(t *testing.T) {
 		passes++
 		return h != from || passes > 5
 	})
-	close(hold.goOn)
+	close(hold.release)
 	w.until("attached again", func(st *catalog.State) bool { return st.Volumes.Get("v").GetAttachment().GetServerId() == from.id })
-	w.oneRuns()
-	if now := from.guest().PID(); now != first || w.runs(0).GetStatus().GetStarts() != 1 {
+	w.waitForSingleGuest()
+	if now := from.guest().PID(); now != first || w.waitRunning(0).GetStatus().GetStarts() != 1 {
 		t.Errorf("guest was restarted: PID %d, was %d", now, first)
 	}
 }
@@ -293,10 +293,10 @@ func TestGivenUpWhileDiskIsDetached(t *testing.T) {
 func TestMigrationAfterFailure(t *testing.T) {
 	w := newWorld(t, "a", "b", "c")
 	w.create(2, "a", "b")
-	from := w.runs(0).GetAssignment().GetServerId()
+	from := w.waitRunning(0).GetAssignment().GetServerId()
 	first := w.hosts[from].guest().PID()
 	for _, h := range w.hosts {
-		h.end()
+		h.stopDaemon()
 		h.tick = time.Hour
 		h.start()
 	}
@@ -315,32 +315,32 @@ func TestMigrationAfterFailure(t *testing.T) {
 		if r := st.Machines.Get("m").GetAssignment().GetLastMigration(); r.GetFailure() == "" {
 			t.Fatalf("migration did not fail at %s: %v", step, r)
 		}
-		if r := w.ended(w.migrate("c")); r.GetFailure() != "" {
+		if r := w.waitMigrationEnded(w.migrate("c")); r.GetFailure() != "" {
 			t.Errorf("after a failure at %s: %v", step, r)
 		}
-		if r := w.ended(w.migrate(from)); r.GetFailure() != "" {
+		if r := w.waitMigrationEnded(w.migrate(from)); r.GetFailure() != "" {
 			t.Errorf("migration back to the source failed: %v", r)
 		}
 	}
-	if m := w.runs(0); m.GetStatus().GetStarts() != 1 || w.hosts[from].guest().PID() == first {
+	if m := w.waitRunning(0); m.GetStatus().GetStarts() != 1 || w.hosts[from].guest().PID() == first {
 		t.Errorf("machine was started %d times", m.GetStatus().GetStarts())
 	}
 }
 
 // When hypervisors support different machine types, a guest keeps the type that it was started with
 // and cannot migrate to a server that lacks it.
-func TestMigrationKeepsTheKind(t *testing.T) {
+func TestMigrationKeepsMachineType(t *testing.T) {
 	w := newWorld(t, "a", "b", "c", "d")
-	w.hosts["c"].hypervisor.Know("fake-2", "fake-1")
-	w.hosts["d"].hypervisor.Know("fake-2")
+	w.hosts["c"].hypervisor.SetMachineTypes("fake-2", "fake-1")
+	w.hosts["d"].hypervisor.SetMachineTypes("fake-2")
 	w.create(2, "a", "b")
-	from := w.runs(0).GetAssignment().GetServerId()
+	from := w.waitRunning(0).GetAssignment().GetServerId()
 	w.until("machine type reported", func(st *catalog.State) bool { return st.Machines.Get("m").GetStatus().GetMachineType() == "fake-1" })
-	if r := w.ended(w.migrate("d")); !strings.Contains(r.GetFailure(), `server d cannot run the machine: unsupported machine type "fake-1"`) {
+	if r := w.waitMigrationEnded(w.migrate("d")); !strings.Contains(r.GetFailure(), `server d cannot run the machine: unsupported machine type "fake-1"`) {
 		t.Errorf("migration to a server without the machine type: %v", r)
 	}
 	for _, to := range []string{"c", from} {
-		if r := w.ended(w.migrate(to)); r.GetFailure() != "" {
+		if r := w.waitMigrationEnded(w.migrate(to)); r.GetFailure() != "" {
 			t.Fatalf("migration to %s failed: %v", to, r)
 		}
 		if about, _ := w.hosts[to].guest().Platform(t.Context()); about.Machine != "fake-1" {
@@ -348,7 +348,7 @@ func TestMigrationKeepsTheKind(t *testing.T) {
 		}
 	}
 	// Stopping clears the machine type, so the next start uses the newest one.
-	w.want(wantStopped)
+	w.setDesired(wantStopped)
 	w.until("stopped", func(st *catalog.State) bool { return st.Machines.Get("m").GetAssignment().GetServerId() == "" })
 	if kind := w.view.State().Machines.Get("m").GetStatus().GetMachineType(); kind != "" {
 		t.Errorf("stopped machine still has machine type %s", kind)
@@ -360,13 +360,13 @@ func TestMigrationKeepsTheKind(t *testing.T) {
 func TestArrivalIsRecordedLater(t *testing.T) {
 	w := newWorld(t, "a", "b", "c")
 	w.create(2, "a", "b")
-	w.runs(0)
-	w.ended(w.migrate("c"))
+	w.waitRunning(0)
+	w.waitMigrationEnded(w.migrate("c"))
 	to := w.hosts["c"]
 	w.until("recorded", func(st *catalog.State) bool {
 		return st.Machines.Get("m").GetAssignment().GetLastMigration().GetResumed() != nil
 	})
-	to.end()
+	to.stopDaemon()
 	_, err := w.store.Machines.Update(t.Context(), "m", func(m *argonv1.Machine) error {
 		m.Assignment.LastMigration.Resumed = nil
 		return nil
@@ -378,49 +378,49 @@ func TestArrivalIsRecordedLater(t *testing.T) {
 	w.until("recorded again", func(st *catalog.State) bool {
 		return st.Machines.Get("m").GetAssignment().GetLastMigration().GetResumed() != nil
 	})
-	w.oneRuns()
+	w.waitForSingleGuest()
 }
 
 // A migration is aborted when it exceeds its deadline.
 func TestMigrationTakesTooLong(t *testing.T) {
 	w := newWorld(t, "a", "b", "c")
 	w.create(2, "a", "b")
-	from := w.runs(0).GetAssignment().GetServerId()
+	from := w.waitRunning(0).GetAssignment().GetServerId()
 	first := w.hosts[from].guest().PID()
 	w.setTransfer(func(ctx context.Context, at string) error {
 		if at != "send" {
 			return nil
 		}
 		// Make the deadline expire.
-		if err := w.update(func(m *argonv1.Machine) { m.Assignment.Migration.Deadline = timestamppb.Now() }); err != nil {
+		if err := w.updateIfMigrating(func(m *argonv1.Machine) { m.Assignment.Migration.Deadline = timestamppb.Now() }); err != nil {
 			return err
 		}
 		<-ctx.Done()
 		return ctx.Err()
 	})
-	r := w.ended(w.migrate("c"))
+	r := w.waitMigrationEnded(w.migrate("c"))
 	if !strings.Contains(r.GetFailure(), "migration timed out after") || r.GetCancelled() {
 		t.Errorf("got %v", r)
 	}
-	if now := w.runs(0).GetAssignment().GetServerId(); now != from || w.hosts[from].guest().PID() != first {
+	if now := w.waitRunning(0).GetAssignment().GetServerId(); now != from || w.hosts[from].guest().PID() != first {
 		t.Errorf("machine moved to %s from %s", now, from)
 	}
 }
 
 // A migration succeeds even if the requester's clock is hours behind the source server's.
-func TestMigrationByAnotherClock(t *testing.T) {
+func TestMigrationWithClockSkew(t *testing.T) {
 	w := newWorld(t, "a", "b", "c")
 	w.create(2, "a", "b")
-	w.runs(0)
+	w.waitRunning(0)
 	hoursAgo := time.Now().Add(-3 * time.Hour)
 	m, err := w.store.Machines.Update(t.Context(), "m", func(m *argonv1.Machine) error {
-		workload.OrderMigration(m.Assignment, catalog.NewID(), "c", hoursAgo, time.Hour)
+		workload.RequestMigration(m.Assignment, catalog.NewID(), "c", hoursAgo, time.Hour)
 		return nil
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if r := w.ended(m.GetAssignment().GetMigration().GetId()); r.GetFailure() != "" {
+	if r := w.waitMigrationEnded(m.GetAssignment().GetMigration().GetId()); r.GetFailure() != "" {
 		t.Errorf("got %v", r)
 	}
 }
@@ -429,11 +429,11 @@ func TestMigrationByAnotherClock(t *testing.T) {
 func TestMigrationWhileReplicaIsBehind(t *testing.T) {
 	w := newWorld(t, "a", "b", "c")
 	w.create(2, "a", "b")
-	from := w.runs(0).GetAssignment().GetServerId()
+	from := w.waitRunning(0).GetAssignment().GetServerId()
 	behind := map[string]string{"a": "b", "b": "a"}[from]
 	w.hosts[behind].kill()
 	w.until("replica out of sync", func(st *catalog.State) bool { return !allInSync(st.Volumes.Get("v"), 2) })
-	if r := w.ended(w.migrate("c")); r.GetFailure() != "" {
+	if r := w.waitMigrationEnded(w.migrate("c")); r.GetFailure() != "" {
 		t.Fatalf("got %v", r)
 	}
 	w.hosts[behind].start()
@@ -441,7 +441,7 @@ func TestMigrationWhileReplicaIsBehind(t *testing.T) {
 		v := st.Volumes.Get("v")
 		return allInSync(v, 2) && v.GetAttachment().GetServerId() == "c"
 	})
-	if r := w.ended(w.migrate(behind)); r.GetFailure() != "" {
+	if r := w.waitMigrationEnded(w.migrate(behind)); r.GetFailure() != "" {
 		t.Errorf("migration to the resynced server failed: %v", r)
 	}
 }

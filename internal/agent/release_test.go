@@ -11,20 +11,22 @@ import (
 
 // fakeNetworks implements machine.Networks for a host and reports Release calls to the transfer
 // hook.
-type releases struct{ *host }
+type fakeNetworks struct{ *host }
 
-func (releases) Plug(*argonv1.Machine, *argonv1.NetworkInterface) (hypervisor.Network, error) {
+func (fakeNetworks) Plug(*argonv1.Machine, *argonv1.NetworkInterface) (hypervisor.Network, error) {
 	return hypervisor.Network{}, errors.New("no networks in this test")
 }
 
-func (r releases) Release(*argonv1.Machine) error { return r.world.at(context.Background(), "release") }
+func (r fakeNetworks) Release(*argonv1.Machine) error {
+	return r.world.onTransferStep(context.Background(), "release")
+}
 
 // A machine's floating IPs are released while the record still assigns it to the source. If the
 // release fails, the machine stays there.
-func TestRelease(t *testing.T) {
+func TestFloatingIPsReleasedBeforeHandover(t *testing.T) {
 	w := newWorld(t, "a", "b", "c")
 	w.create(2, "a", "b")
-	from := w.runs(0).GetAssignment().GetServerId()
+	from := w.waitRunning(0).GetAssignment().GetServerId()
 	broken := errors.New("netlink request timed out")
 	w.setTransfer(func(_ context.Context, at string) error {
 		if at == "release" {
@@ -32,7 +34,7 @@ func TestRelease(t *testing.T) {
 		}
 		return nil
 	})
-	if r := w.ended(w.migrate("c")); r.GetFailure() != broken.Error() {
+	if r := w.waitMigrationEnded(w.migrate("c")); r.GetFailure() != broken.Error() {
 		t.Errorf("migration did not fail with the release error: %v", r)
 	}
 	released := ""
@@ -44,7 +46,7 @@ func TestRelease(t *testing.T) {
 		released = m.GetAssignment().GetServerId()
 		return err
 	})
-	if r := w.ended(w.migrate("c")); r.GetFailure() != "" || released != from {
+	if r := w.waitMigrationEnded(w.migrate("c")); r.GetFailure() != "" || released != from {
 		t.Errorf("floating IPs were released while the machine was on %q, want %s: %v", released, from, r)
 	}
 }

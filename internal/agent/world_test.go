@@ -66,7 +66,7 @@ type world struct {
 }
 
 // newEmptyWorld returns a cluster with a catalog but no hosts or controller.
-func newRecords(t *testing.T) *world {
+func newEmptyWorld(t *testing.T) *world {
 	t.Helper()
 	c := agenttest.NewCatalog(t)
 	return &world{
@@ -77,11 +77,11 @@ func newRecords(t *testing.T) *world {
 
 func newWorld(t *testing.T, servers ...string) *world {
 	t.Helper()
-	w := newRecords(t)
+	w := newEmptyWorld(t)
 	for _, s := range servers {
 		w.join(s)
 	}
-	observer := w.watched()
+	observer := w.settledObserver()
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
 	wg.Go(func() {
@@ -101,14 +101,14 @@ func newWorld(t *testing.T, servers ...string) *world {
 
 // settledObserver returns an observer that has known the current servers for an hour, so that it
 // does not treat them as newly started.
-func (w *world) watched() *controller.Observer {
+func (w *world) settledObserver() *controller.Observer {
 	w.t.Helper()
 	if err := w.view.Sync(w.t.Context()); err != nil {
 		w.t.Fatal(err)
 	}
 	ago := time.Hour
 	observer := controller.NewObserver(w.view, func() time.Time { return time.Now().Add(-ago) })
-	observer.Look()
+	observer.Refresh()
 	ago = 0
 	return observer
 }
@@ -150,7 +150,7 @@ func (w *world) create(replicas uint32, on ...string) {
 }
 
 // setDesired sets the machine's desired state.
-func (w *world) want(wanted argonv1.DesiredState) {
+func (w *world) setDesired(wanted argonv1.DesiredState) {
 	w.t.Helper()
 	_, err := w.store.Machines.Update(w.t.Context(), "m", func(m *argonv1.Machine) error {
 		m.Run.Desired = wanted
@@ -168,7 +168,7 @@ func (w *world) until(what string, ok func(*catalog.State) bool) *catalog.State 
 }
 
 // waitRunning waits until the machine is running in an epoch later than after.
-func (w *world) runs(after uint64) *argonv1.Machine {
+func (w *world) waitRunning(after uint64) *argonv1.Machine {
 	w.t.Helper()
 	return w.until("running", func(st *catalog.State) bool {
 		s := st.Machines.Get("m").GetStatus()
@@ -186,22 +186,22 @@ func (w *world) guests() int {
 }
 
 // stopAndDetach stops the machine and waits until its volume is detached.
-func (w *world) stops() {
+func (w *world) stopAndDetach() {
 	w.t.Helper()
-	w.want(wantStopped)
+	w.setDesired(wantStopped)
 	w.until("stopped and detached", func(st *catalog.State) bool {
 		return st.Machines.Get("m").GetAssignment().GetServerId() == "" && st.Volumes.Get("v").GetAttachment() == nil
 	})
 }
 
 // awaitMachineEvent waits for an event about the machine.
-func (w *world) tells(reason string) {
+func (w *world) awaitMachineEvent(reason string) {
 	w.t.Helper()
-	w.tellsOf("machine", "m", reason)
+	w.awaitEvent("machine", "m", reason)
 }
 
 // awaitEvent waits for an event and returns its message.
-func (w *world) tellsOf(kind, name, reason string) (message string) {
+func (w *world) awaitEvent(kind, name, reason string) (message string) {
 	w.t.Helper()
 	return w.catalog.AwaitEvent(kind, name, reason)
 }
@@ -264,7 +264,7 @@ func (h *host) start() {
 	h.agent = New(Options{
 		ServerID: h.id, Store: store, View: view, Gate: &fakeGate{view: view, id: h.id},
 		Volumes: &fakeVolumes{host: h, store: store, crashed: h.crashed}, Replicas: (*fakeReplicas)(h), Space: (*fakeSpace)(h), Images: (*fakeImages)(h),
-		Ports: fakePorts{}, Networks: releases{h}, Dirs: fakeDirs{}, Seeds: fakeSeeds{}, Hypervisors: hypervisor.NewRegistry(runs), Transport: fakeTransport{h}, Now: time.Now, Tick: h.tick, StartLimit: w.startLimit,
+		Ports: fakePorts{}, Networks: fakeNetworks{h}, Dirs: fakeDirs{}, Seeds: fakeSeeds{}, Hypervisors: hypervisor.NewRegistry(runs), Transport: fakeTransport{h}, Now: time.Now, Tick: h.tick, StartLimit: w.startLimit,
 		Passed: func(time.Duration) { h.passes.Add(1) }, Log: agenttest.Logger().With("server", h.id),
 	})
 	h.stop, h.done = cancel, make(chan struct{})
@@ -278,10 +278,10 @@ func (h *host) start() {
 }
 
 // stopDaemon stops the daemon gracefully. Its guests keep running.
-func (h *host) end() {
+func (h *host) stopDaemon() {
 	h.stop()
 	<-h.done
-	if twice := h.hypervisor.Twice(); len(twice) > 0 {
+	if twice := h.hypervisor.OverlappingStarts(); len(twice) > 0 {
 		h.world.t.Errorf("server %s started %v while another guest of the machine existed", h.id, twice)
 	}
 }
@@ -289,7 +289,7 @@ func (h *host) end() {
 // crash kills the daemon. Its guests keep running.
 func (h *host) crash() {
 	h.crashed.Store(true)
-	h.end()
+	h.stopDaemon()
 }
 
 // kill kills all of the server's processes at once and revokes its lease.
@@ -386,11 +386,11 @@ func (r *fakeReplicas) List() map[string][]uint32 {
 	return list
 }
 
-func (r *fakeReplicas) Create(req device.ReplicaSpec) (device.Made, error) {
+func (r *fakeReplicas) Create(req device.ReplicaSpec) (device.CreateResult, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if id := req.Base.GetImageId(); id != "" && !r.images[id] {
-		return device.Made{}, fmt.Errorf("image %s not found", id)
+		return device.CreateResult{}, fmt.Errorf("image %s not found", id)
 	}
 	if req.Base != nil {
 		r.content(req.VolumeID, req.ReplicaID).base = 5
@@ -399,9 +399,9 @@ func (r *fakeReplicas) Create(req device.ReplicaSpec) (device.Made, error) {
 		r.replicas[req.VolumeID] = append(r.replicas[req.VolumeID], req.ReplicaID)
 	}
 	if req.Behind || req.Base == nil {
-		return device.Made{Incarnation: 1}, nil
+		return device.CreateResult{Incarnation: 1}, nil
 	}
-	return device.Made{Incarnation: 1, EqualBefore: mirror.FirstGeneration}, nil
+	return device.CreateResult{Incarnation: 1, EqualBefore: mirror.FirstGeneration}, nil
 }
 
 func (r *fakeReplicas) Remove(volumeID string, id uint32) error {
@@ -416,7 +416,7 @@ func (r *fakeReplicas) Remove(volumeID string, id uint32) error {
 
 func (r *fakeReplicas) Disk(string, uint32) string { return record.MainDisk }
 
-func (r *fakeReplicas) Leave(l replica.Leftover) error {
+func (r *fakeReplicas) MarkLeftover(l replica.Leftover) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if !slices.Contains(r.leftovers, l) {
@@ -461,14 +461,14 @@ func (r *fakeReplicas) content(volumeID string, id uint32) *contents {
 	return r.contents[key]
 }
 
-func (r *fakeReplicas) Inside(volumeID string, id uint32) (device.Inside, error) {
+func (r *fakeReplicas) Inspect(volumeID string, id uint32) (device.ReplicaInfo, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	c := r.content(volumeID, id)
-	return device.Inside{Based: c.base > 0, Snapshots: slices.Clone(c.snapshots), Compactable: c.toCompact > 0}, nil
+	return device.ReplicaInfo{Based: c.base > 0, Snapshots: slices.Clone(c.snapshots), Compactable: c.toCompact > 0}, nil
 }
 
-func (r *fakeReplicas) Forget(volumeID string, id, snapshot uint32) error {
+func (r *fakeReplicas) DeleteSnapshot(volumeID string, id, snapshot uint32) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	c := r.content(volumeID, id)
@@ -573,11 +573,11 @@ type fakeVolumes struct {
 	crashed    *atomic.Bool
 	holdDetach atomic.Pointer[held]
 	// holdAfterDetach blocks Detach after the attachment has ended.
-	holdOver atomic.Pointer[held]
+	holdAfterDetach atomic.Pointer[held]
 }
 
 // held blocks an operation until the test releases it.
-type held struct{ began, goOn chan struct{} }
+type held struct{ began, release chan struct{} }
 
 func (f *fakeVolumes) Attach(ctx context.Context, req volume.AttachRequest) (volume.Attachment, error) {
 	w := f.host.world
@@ -595,7 +595,7 @@ func (f *fakeVolumes) Attach(ctx context.Context, req volume.AttachRequest) (vol
 	}
 	v, err := f.store.Volumes.Update(ctx, req.VolumeID, func(v *argonv1.Volume) error {
 		if v.GetEpoch() != req.Epoch {
-			return fmt.Errorf("epoch %d, not %d: %w", v.GetEpoch(), req.Epoch, reconcile.ErrOvertaken)
+			return fmt.Errorf("epoch %d, not %d: %w", v.GetEpoch(), req.Epoch, reconcile.ErrStale)
 		}
 		_, err := mirror.Take(v, device.Primary{ServerID: f.host.id, MachineID: req.MachineID}, time.Now())
 		return err
@@ -694,14 +694,14 @@ func (c fakeTransport) Open(_ context.Context, serverID, guestID string) (net.Co
 		if s, _ := g.Status(context.Background()); g.ID() == guestID && s.State == hypervisor.Receiving {
 			w.mu.Lock()
 			defer w.mu.Unlock()
-			return &fake.Line{To: g, At: w.at}, nil
+			return &fake.MigrationConn{To: g, At: w.onTransferStep}, nil
 		}
 	}
 	return nil, errors.New("no guest is waiting on the target")
 }
 
 // onTransferStep calls the transfer hook, if any, for a migration step.
-func (w *world) at(ctx context.Context, step string) error {
+func (w *world) onTransferStep(ctx context.Context, step string) error {
 	w.mu.Lock()
 	f := w.transfer
 	w.mu.Unlock()
@@ -814,13 +814,13 @@ func (a *fakeAttachment) Detach(ctx context.Context) error {
 	}
 	if hold := a.volumes.holdDetach.Load(); hold != nil {
 		hold.began <- struct{}{}
-		<-hold.goOn
+		<-hold.release
 	}
 	err := a.propose(ctx, true)
 	a.end(err)
-	if hold := a.volumes.holdOver.Load(); hold != nil {
+	if hold := a.volumes.holdAfterDetach.Load(); hold != nil {
 		hold.began <- struct{}{}
-		<-hold.goOn
+		<-hold.release
 	}
 	return err
 }

@@ -78,7 +78,7 @@ func machineClaims() claims[*argonv1.Machine] {
 
 // floatingIPClaims makes floating IPs unique. Servers answer for a floating IP on all their
 // networks, so it must be unique across networks.
-func addressClaims() claims[*argonv1.FloatingIP] {
+func floatingIPClaims() claims[*argonv1.FloatingIP] {
 	return claims[*argonv1.FloatingIP]{
 		own: func(a *argonv1.FloatingIP) (keys []string) {
 			for _, ip := range a.GetSpec().GetIps() {
@@ -95,7 +95,7 @@ func addressClaims() claims[*argonv1.FloatingIP] {
 // changeClaims adds the claim operations for creating or deleting a record.
 func (t descriptor[T]) changeClaims(c *change, r T, v verb) {
 	if below := t.claims.usedBelow; below != nil && v == deleting {
-		c.guards = append(c.guards, guard{key: uniquePrefix + below(r), below: true, refused: conflict})
+		c.guards = append(c.guards, guard{key: uniquePrefix + below(r), noPrefix: true, refused: conflict})
 	}
 	switch v {
 	case creating:

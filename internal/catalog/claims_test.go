@@ -29,10 +29,10 @@ func TestClaims(t *testing.T) {
 	if err := s.Machines.Create(ctx, web); err != nil {
 		t.Fatal(err)
 	}
-	leads := func(name, ip, machine string) *argonv1.FloatingIP {
+	floatingIP := func(name, ip, machine string) *argonv1.FloatingIP {
 		return &argonv1.FloatingIP{Meta: &argonv1.Meta{Name: name}, Spec: &argonv1.FloatingIPSpec{NetworkId: id, Ips: []string{ip}, To: &argonv1.FloatingIPTarget{MachineId: machine}}}
 	}
-	site := leads("site", "192.0.2.50", web.GetMeta().GetId())
+	site := floatingIP("site", "192.0.2.50", web.GetMeta().GetId())
 	if err := s.FloatingIPs.Create(ctx, site); err != nil {
 		t.Fatal(err)
 	}
@@ -43,10 +43,10 @@ func TestClaims(t *testing.T) {
 		"duplicate MAC address":                s.Txn().Create(in("db", id, "m1", "10.0.0.3")),
 		"missing network":                      s.Txn().Create(in("db", "gone", "m2", "10.0.0.3")),
 		"delete network in use":                s.Txn().Delete(proto.CloneOf(shop)),
-		"duplicate floating IP":                s.Txn().Create(leads("other", "192.0.2.50", web.GetMeta().GetId())),
-		"floating IP with a machine's address": s.Txn().Create(leads("other", "10.0.0.2", web.GetMeta().GetId())),
+		"duplicate floating IP":                s.Txn().Create(floatingIP("other", "192.0.2.50", web.GetMeta().GetId())),
+		"floating IP with a machine's address": s.Txn().Create(floatingIP("other", "10.0.0.2", web.GetMeta().GetId())),
 		"machine with a floating IP's address": s.Txn().Create(in("db", id, "m2", "192.0.2.50")),
-		"floating IP for a missing machine":    s.Txn().Create(leads("other", "192.0.2.51", "gone")),
+		"floating IP for a missing machine":    s.Txn().Create(floatingIP("other", "192.0.2.51", "gone")),
 	} {
 		if err := txn.Commit(ctx); !errors.Is(err, catalog.ErrConflict) {
 			t.Errorf("%s: %v, want a conflict", what, err)

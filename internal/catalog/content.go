@@ -22,7 +22,7 @@ import (
 // transaction that finds no reference key.
 
 // contentPart is the part of a record that is stored under a separate key.
-type part struct {
+type contentPart struct {
 	// id is the checksum of the content.
 	id string
 	// data is the content, or nil if the record only refers to it.
@@ -33,23 +33,23 @@ type part struct {
 
 // StripCloudInit returns a copy of b in its stored form, with the large fields replaced by their
 // checksum. Two results are equal only if the full configurations are. It returns nil for nil.
-func Apart(b *argonv1.CloudInit) (*argonv1.CloudInit, error) {
+func StripCloudInit(b *argonv1.CloudInit) (*argonv1.CloudInit, error) {
 	b = proto.CloneOf(b)
-	_, err := setApart(b)
+	_, err := extractContent(b)
 	return b, err
 }
 
 // extractContent moves the large fields out of b. The result's id is empty if there is no content.
-func setApart(b *argonv1.CloudInit) (part, error) {
+func extractContent(b *argonv1.CloudInit) (contentPart, error) {
 	if len(b.GetUserData()) == 0 && len(b.GetNetworkConfig()) == 0 {
-		return part{id: b.GetContentId()}, nil
+		return contentPart{id: b.GetContentId()}, nil
 	}
 	data, err := proto.MarshalOptions{Deterministic: true}.Marshal(&argonv1.CloudInit{UserData: b.GetUserData(), NetworkConfig: b.GetNetworkConfig()})
 	if err != nil {
-		return part{}, fmt.Errorf("catalog: encode cloud-init data: %w", err)
+		return contentPart{}, fmt.Errorf("catalog: encode cloud-init data: %w", err)
 	}
 	sum := sha256.Sum256(data)
-	p := part{id: hex.EncodeToString(sum[:]), data: data, was: b.GetContentId()}
+	p := contentPart{id: hex.EncodeToString(sum[:]), data: data, was: b.GetContentId()}
 	if p.was == p.id {
 		p.was = ""
 	}
@@ -58,7 +58,7 @@ func setApart(b *argonv1.CloudInit) (part, error) {
 }
 
 // WithCloudInit returns the machine with its full cloud-init configuration loaded.
-func (s *Store) Whole(ctx context.Context, m *argonv1.Machine) (*argonv1.Machine, error) {
+func (s *Store) WithCloudInit(ctx context.Context, m *argonv1.Machine) (*argonv1.Machine, error) {
 	id := m.GetSpec().GetCloudInit().GetContentId()
 	if id == "" || len(m.GetSpec().GetCloudInit().GetUserData())+len(m.GetSpec().GetCloudInit().GetNetworkConfig()) > 0 {
 		return m, nil
@@ -68,7 +68,7 @@ func (s *Store) Whole(ctx context.Context, m *argonv1.Machine) (*argonv1.Machine
 	if remote := s.etcd.remote(); remote != nil {
 		content, err = remote.FirstBoot(ctx, m.GetMeta().GetId(), id)
 	} else {
-		content, err = s.FirstBootContent(ctx, id)
+		content, err = s.CloudInitContent(ctx, id)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("catalog: read cloud-init data of machine %q: %w", m.GetMeta().GetName(), err)
@@ -80,7 +80,7 @@ func (s *Store) Whole(ctx context.Context, m *argonv1.Machine) (*argonv1.Machine
 
 // CloudInitContent returns the user data and network configuration with the given content ID, or
 // ErrNotFound.
-func (s *Store) FirstBootContent(ctx context.Context, id string) (*argonv1.CloudInit, error) {
+func (s *Store) CloudInitContent(ctx context.Context, id string) (*argonv1.CloudInit, error) {
 	res, err := s.etcd.Get(ctx, contentPrefix+id)
 	if err != nil {
 		return nil, err
@@ -101,16 +101,16 @@ func contentOf(id, recordKey string) string {
 }
 
 // contentChanges collects the content operations of one transaction.
-type parts struct {
+type contentChanges struct {
 	ops []clientv3.Op
 	// carried holds the contents that the transaction writes, and needed those that it refers to.
 	carried, needed map[string]bool
 	// released lists the contents that lost a reference.
-	left []string
+	released []string
 }
 
-func partsOf(changes []change) parts {
-	p := parts{carried: map[string]bool{}, needed: map[string]bool{}}
+func contentChangesOf(changes []change) contentChanges {
+	p := contentChanges{carried: map[string]bool{}, needed: map[string]bool{}}
 	for _, c := range changes {
 		id := c.part.id
 		if id == "" {
@@ -118,7 +118,7 @@ func partsOf(changes []change) parts {
 		}
 		ref := contentOf(id, c.key)
 		if c.verb == deleting {
-			p.ops, p.left = append(p.ops, clientv3.OpDelete(ref)), append(p.left, id)
+			p.ops, p.released = append(p.ops, clientv3.OpDelete(ref)), append(p.released, id)
 			continue
 		}
 		p.ops = append(p.ops, putOnce(ref, ""))
@@ -127,14 +127,14 @@ func partsOf(changes []change) parts {
 		}
 		p.needed[id] = true
 		if was := c.part.was; was != "" {
-			p.ops, p.left = append(p.ops, clientv3.OpDelete(contentOf(was, c.key))), append(p.left, was)
+			p.ops, p.released = append(p.ops, clientv3.OpDelete(contentOf(was, c.key))), append(p.released, was)
 		}
 	}
 	return p
 }
 
 // guards requires every content that the transaction refers to, but does not write, to exist.
-func (p parts) guards() []guard {
+func (p contentChanges) guards() []guard {
 	var all []guard
 	for id := range p.needed {
 		if !p.carried[id] {

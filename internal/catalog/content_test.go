@@ -35,7 +35,7 @@ func state(t testing.TB, s *catalog.Store) *catalog.State {
 
 // Updating a machine's status does not rewrite its user data, and user data is kept for as long as
 // a record refers to it.
-func TestLargeValuesAreKeptApart(t *testing.T) {
+func TestLargeValuesAreStoredSeparately(t *testing.T) {
 	s, cli := newStore(t)
 	ctx := t.Context()
 	get := func(m *argonv1.Machine) *argonv1.Machine {
@@ -54,7 +54,7 @@ func TestLargeValuesAreKeptApart(t *testing.T) {
 	}
 	has := func(m *argonv1.Machine, want *argonv1.CloudInit) {
 		t.Helper()
-		whole, err := s.Whole(ctx, m)
+		whole, err := s.WithCloudInit(ctx, m)
 		if err != nil || !bytes.Equal(whole.GetSpec().GetCloudInit().GetUserData(), want.GetUserData()) || whole.GetSpec().GetCloudInit().GetUser() != "alice" {
 			t.Errorf("got %d bytes of user data, %v", len(whole.GetSpec().GetCloudInit().GetUserData()), err)
 		}
@@ -124,10 +124,10 @@ func TestLargeValuesAreKeptApart(t *testing.T) {
 }
 
 // Older records store their content inline. The next update moves it out.
-func TestRecordsOfOldKeepTheirContent(t *testing.T) {
+func TestInlineContentIsMigrated(t *testing.T) {
 	s, cli := newStore(t)
 	ctx := t.Context()
-	m := made(t, s, "old")
+	m := mustCreateMachine(t, s, "old")
 	stored := proto.CloneOf(m)
 	stored.Meta.Revision, stored.Meta.CreatedRevision, stored.Spec.CloudInit = 0, 0, userData("o")
 	value, err := proto.Marshal(stored)
@@ -149,14 +149,14 @@ func TestRecordsOfOldKeepTheirContent(t *testing.T) {
 	if m, err = s.Machines.Get(ctx, m.GetMeta().GetId()); err != nil || proto.Size(m) > 1000 {
 		t.Errorf("record has %d bytes, %v", proto.Size(m), err)
 	}
-	if m, err = s.Whole(ctx, m); err != nil || !bytes.Equal(m.GetSpec().GetCloudInit().GetUserData(), userData("o").GetUserData()) {
+	if m, err = s.WithCloudInit(ctx, m); err != nil || !bytes.Equal(m.GetSpec().GetCloudInit().GetUserData(), userData("o").GetUserData()) {
 		t.Errorf("user data was lost: %v", err)
 	}
 }
 
 // The sweep deletes content left behind by an interrupted writer or by the removal of cloud-init
 // data.
-func TestSweptContents(t *testing.T) {
+func TestSweepContent(t *testing.T) {
 	s, cli := newStore(t)
 	ctx := t.Context()
 	m := machine("m")
@@ -190,7 +190,7 @@ func TestSweptContents(t *testing.T) {
 func TestFullCatalog(t *testing.T) {
 	s, _ := newStore(t)
 	ctx := t.Context()
-	m, gone := made(t, s, "m"), made(t, s, "gone")
+	m, gone := mustCreateMachine(t, s, "m"), mustCreateMachine(t, s, "gone")
 	if err := s.SetFull(ctx, true); err != nil {
 		t.Fatal(err)
 	}
@@ -238,5 +238,5 @@ func TestFullCatalog(t *testing.T) {
 	if err := change(boot); err != nil {
 		t.Errorf("user data after the catalog is no longer full: %v", err)
 	}
-	made(t, s, "new")
+	mustCreateMachine(t, s, "new")
 }

@@ -50,7 +50,7 @@ func leasePlaceholder(meta *argonv1.Meta) *argonv1.Lease {
 
 // keepReadable copies the readable versions of damaged records from an earlier state, which may be nil.
 func (st *State) keepReadable(earlier *State) {
-	if earlier == nil || earlier.Of != "" {
+	if earlier == nil || earlier.ScopeServerID != "" {
 		return
 	}
 	for r := range st.Damaged {

@@ -34,7 +34,7 @@ type descriptor[T Record] struct {
 	setRevisions func(r T, changed, created int64)
 	// cloudInit returns the part of a record whose content is stored separately. It is nil for
 	// kinds without one.
-	firstBoot func(T) *argonv1.CloudInit
+	cloudInit func(T) *argonv1.CloudInit
 	claims    claims[T]
 	// records returns a state's records of this kind, and linksOf returns a record's links.
 	records func(*State) *Records[T]
@@ -93,15 +93,15 @@ func (t descriptor[T]) in(records func(*State) *Records[T], linksOf func(T) []st
 }
 
 // withParts declares a function that allocates the submessages that every record has.
-func (t descriptor[T]) having(parts func(T)) descriptor[T] {
+func (t descriptor[T]) withParts(parts func(T)) descriptor[T] {
 	prepare := t.prepare
 	t.parts, t.prepare = parts, func(r T) { parts(r); prepare(r) }
 	return t
 }
 
 // withCloudInit declares where a record has its cloud-init data.
-func (t descriptor[T]) booting(firstBoot func(T) *argonv1.CloudInit) descriptor[T] {
-	t.firstBoot = firstBoot
+func (t descriptor[T]) withCloudInit(firstBoot func(T) *argonv1.CloudInit) descriptor[T] {
+	t.cloudInit = firstBoot
 	return t
 }
 
@@ -158,7 +158,7 @@ type kind interface {
 	putPlaceholder(st *State, meta *argonv1.Meta)
 	// initRecords initializes st's records of this kind as a clone of from's, or as empty if from
 	// is nil.
-	begin(st, from *State)
+	initRecords(st, from *State)
 	// relink rebuilds the link index of a state's records.
 	relink(st *State)
 	// apply applies the change of one key.
@@ -255,7 +255,7 @@ func (t descriptor[T]) putPlaceholder(st *State, meta *argonv1.Meta) {
 	}
 }
 
-func (t descriptor[T]) begin(st, from *State) {
+func (t descriptor[T]) initRecords(st, from *State) {
 	if from == nil {
 		*t.records(st) = Records[T]{linksOf: t.linksOf}
 		return

@@ -11,7 +11,7 @@ import (
 // requestTimeout bounds each request to etcd. A member without quorum reports that promptly, but
 // one that is frozen or has lost power would otherwise block a loop until the connection times out.
 // The timeout is longer than an etcd leader election.
-const answerTimeout = 5 * time.Second
+const requestTimeout = 5 * time.Second
 
 // etcd is a client whose requests, except for watches, are bounded by requestTimeout.
 type etcd struct {
@@ -21,7 +21,7 @@ type etcd struct {
 }
 
 func (e etcd) Get(ctx context.Context, key string, opts ...clientv3.OpOption) (*clientv3.GetResponse, error) {
-	ctx, cancel := context.WithTimeout(ctx, answerTimeout)
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	return e.Client.Get(ctx, key, opts...)
 }

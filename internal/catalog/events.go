@@ -25,7 +25,7 @@ const (
 	// trimEvery is the number of appended events after which a store deletes old ones.
 	trimEvery = 64
 	// eventsPerTxn is the maximum number of events written in one transaction.
-	appendAtOnce = 500
+	eventsPerTxn = 500
 )
 
 // Events is the cluster's event log. It retains the latest MaxEvents events, and is safe for
@@ -51,7 +51,7 @@ type EventFilter struct {
 	Since, Until time.Time
 }
 
-func (f EventFilter) has(ev *argonv1.Event) bool {
+func (f EventFilter) matches(ev *argonv1.Event) bool {
 	at := ev.GetTime().AsTime()
 	return (f.Kind == "" || ev.GetKind() == f.Kind) && (f.Name == "" || ev.GetSubjectName() == f.Name) &&
 		(f.ServerID == "" || ev.GetServerId() == f.ServerID || ev.GetSubjectId() == f.ServerID) &&
@@ -60,7 +60,7 @@ func (f EventFilter) has(ev *argonv1.Event) bool {
 
 // Append writes events in the given order. It sets each event's ID, and its time if that is empty.
 func (e *Events) Append(ctx context.Context, events ...*argonv1.Event) error {
-	for some := range slices.Chunk(events, appendAtOnce) {
+	for some := range slices.Chunk(events, eventsPerTxn) {
 		if err := e.append(ctx, some); err != nil {
 			return err
 		}
@@ -79,12 +79,12 @@ func (e *Events) append(ctx context.Context, events []*argonv1.Event) error {
 		return fmt.Errorf("catalog: get sequence number for event %s: %w", events[0].GetReason(), err)
 	}
 	var ops []clientv3.Op
-	apart := rand.Text()[:8]
+	suffix := rand.Text()[:8]
 	for i, ev := range events {
 		if ev.Time == nil {
 			ev.Time = timestamppb.New(e.now())
 		}
-		ev.Id = eventID(res.Header.Revision, apart, i)
+		ev.Id = eventID(res.Header.Revision, suffix, i)
 		value, err := proto.Marshal(ev)
 		if err != nil {
 			return fmt.Errorf("catalog: encode event %s: %w", ev.GetReason(), err)
@@ -102,8 +102,8 @@ func (e *Events) append(ctx context.Context, events []*argonv1.Event) error {
 }
 
 // eventID returns a unique ID that sorts by revision and then by position within the transaction.
-func eventID(revision int64, apart string, i int) string {
-	id := fmt.Sprintf("%016x-%s", revision, apart)
+func eventID(revision int64, suffix string, i int) string {
+	id := fmt.Sprintf("%016x-%s", revision, suffix)
 	if i > 0 {
 		id += fmt.Sprintf("%03d", i)
 	}
@@ -147,7 +147,7 @@ func (e *Events) trim(ctx context.Context, most int64) error {
 func (e *Events) List(ctx context.Context, limit int, of EventFilter) ([]*argonv1.Event, error) {
 	if remote := e.etcd.remote(); remote != nil && e.prefix == eventsPrefix {
 		list, err := remote.ListEvents(ctx, limit, of.Kind, of.Name)
-		return slices.DeleteFunc(list, func(ev *argonv1.Event) bool { return !of.has(ev) }), err
+		return slices.DeleteFunc(list, func(ev *argonv1.Event) bool { return !of.matches(ev) }), err
 	}
 	list, _, err := e.list(ctx, limit, of)
 	var events []*argonv1.Event
@@ -211,7 +211,7 @@ func decodeEvents(kvs []*mvccpb.KeyValue, revision int64, of EventFilter) []stor
 				Kind: "catalog", Reason: "event-damaged", Message: "the event cannot be decoded",
 			}
 		}
-		if of.has(ev) {
+		if of.matches(ev) {
 			list = append(list, storedEvent{ev, EventCursor{kv.CreateRevision, ev.GetId()}})
 		}
 	}
@@ -222,19 +222,19 @@ func decodeEvents(kvs []*mvccpb.KeyValue, revision int64, of EventFilter) []stor
 // done or handle returns an error, which Watch returns. It waits while etcd is unavailable.
 // onStart, if not nil, is called once the backlog has been determined; an error from it also ends
 // the watch.
-func (e *Events) Watch(ctx context.Context, backlog int, of EventFilter, begun func() error, tell func(*argonv1.Event) error) error {
+func (e *Events) Watch(ctx context.Context, backlog int, of EventFilter, onStart func() error, tell func(*argonv1.Event) error) error {
 	start := func(EventCursor) error {
-		if begun == nil {
+		if onStart == nil {
 			return nil
 		}
-		return begun()
+		return onStart()
 	}
 	return e.Follow(ctx, backlog, of, start, func(ev *argonv1.Event, _ EventCursor) error { return tell(ev) })
 }
 
 // Follow is like Watch, but also passes cursors for Resume: onStart gets the position before the
 // first event, and handle gets the position after each event.
-func (e *Events) Follow(ctx context.Context, backlog int, of EventFilter, begun func(EventCursor) error, tell func(*argonv1.Event, EventCursor) error) error {
+func (e *Events) Follow(ctx context.Context, backlog int, of EventFilter, onStart func(EventCursor) error, tell func(*argonv1.Event, EventCursor) error) error {
 	list, seen, err := e.list(ctx, max(backlog, 1), of)
 	if err != nil {
 		return err
@@ -245,7 +245,7 @@ func (e *Events) Follow(ctx context.Context, backlog int, of EventFilter, begun 
 	if len(list) > 0 { // just before the first event, which may not be the first of its transaction
 		from = list[0].at.before()
 	}
-	if err := begun(from); err != nil {
+	if err := onStart(from); err != nil {
 		return err
 	}
 	for _, ev := range list {
@@ -258,7 +258,7 @@ func (e *Events) Follow(ctx context.Context, backlog int, of EventFilter, begun 
 
 // Resume continues a Follow after a cursor, on any server. It returns ErrCursor if the catalog
 // never reached that position, as after a restore.
-func (e *Events) Resume(ctx context.Context, from EventCursor, of EventFilter, begun func(EventCursor) error, tell func(*argonv1.Event, EventCursor) error) error {
+func (e *Events) Resume(ctx context.Context, from EventCursor, of EventFilter, onStart func(EventCursor) error, tell func(*argonv1.Event, EventCursor) error) error {
 	res, err := e.etcd.Get(ctx, schemaKey, clientv3.WithCountOnly())
 	if err != nil {
 		return fmt.Errorf("catalog: resume events: %w", err)
@@ -266,7 +266,7 @@ func (e *Events) Resume(ctx context.Context, from EventCursor, of EventFilter, b
 	if from.revision > res.Header.Revision+1 {
 		return fmt.Errorf("%w %s: the catalog is older, perhaps because it was restored", ErrCursor, from)
 	}
-	if err := begun(from); err != nil {
+	if err := onStart(from); err != nil {
 		return err
 	}
 	return e.follower(from, of, tell).run(ctx)
@@ -274,7 +274,7 @@ func (e *Events) Resume(ctx context.Context, from EventCursor, of EventFilter, b
 
 // follower returns a follower that passes each event after a cursor to handle exactly once.
 func (e *Events) follower(from EventCursor, of EventFilter, tell func(*argonv1.Event, EventCursor) error) *follower {
-	return &follower{etcd: e.etcd, prefix: e.prefix, seen: from.revision - 1, tell: func(kvs []*mvccpb.KeyValue, revision int64) error {
+	return &follower{etcd: e.etcd, prefix: e.prefix, seen: from.revision - 1, deliver: func(kvs []*mvccpb.KeyValue, revision int64) error {
 		list := decodeEvents(kvs, revision, of)
 		slices.SortFunc(list, inCommitOrder)
 		for _, ev := range list {
@@ -295,8 +295,8 @@ type follower struct {
 	etcd   etcd
 	prefix string
 	// seen is the revision up to which all events have been delivered.
-	seen int64
-	tell func(kvs []*mvccpb.KeyValue, revision int64) error
+	seen    int64
+	deliver func(kvs []*mvccpb.KeyValue, revision int64) error
 }
 
 // run delivers events until ctx is done or deliver returns an error.
@@ -309,7 +309,7 @@ func (f *follower) run(ctx context.Context) error {
 		if f.seen > before {
 			failures = 1
 		}
-		if err := pauses.Wait(ctx, failures); err != nil {
+		if err := followBackoff.Wait(ctx, failures); err != nil {
 			return err
 		}
 		// The missed history may have been compacted, in which case a watch cannot deliver it.
@@ -330,7 +330,7 @@ func (f *follower) watch(ctx context.Context) error {
 			return nil
 		}
 		for _, x := range res.Events {
-			if err := f.tell([]*mvccpb.KeyValue{x.Kv}, x.Kv.ModRevision); err != nil {
+			if err := f.deliver([]*mvccpb.KeyValue{x.Kv}, x.Kv.ModRevision); err != nil {
 				return err
 			}
 			f.seen = x.Kv.ModRevision
@@ -345,7 +345,7 @@ func (f *follower) catchUp(ctx context.Context) error {
 	if err != nil {
 		return nil // the next round retries
 	}
-	if err := f.tell(res.Kvs, res.Header.Revision); err != nil {
+	if err := f.deliver(res.Kvs, res.Header.Revision); err != nil {
 		return err
 	}
 	f.seen = res.Header.Revision

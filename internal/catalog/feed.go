@@ -13,7 +13,7 @@ type Ref struct{ Kind, ID string }
 
 // maxTrackedChanges is the maximum number of changes tracked individually. A longer list is of
 // little use to a consumer that has fallen that far behind.
-const changesHeld = 100_000
+const maxTrackedChanges = 100_000
 
 // Changes lists the records that differ between two states.
 type Changes struct {
@@ -39,7 +39,7 @@ func (c Changes) Any(kinds ...string) bool {
 func (c *Changes) Add(later Changes) {
 	switch {
 	case c.All:
-	case later.All, len(c.Refs)+len(later.Refs) > changesHeld:
+	case later.All, len(c.Refs)+len(later.Refs) > maxTrackedChanges:
 		*c = Changes{All: true}
 	default:
 		if c.Refs == nil {

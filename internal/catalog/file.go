@@ -116,14 +116,14 @@ func HideSecrets(from, to string) (err error) {
 		return err
 	}
 	// The freed pages still contain the secrets. Compaction copies only live data.
-	if err := errors.Join(bbolt.Compact(dst, src, compactAtOnce), dst.Close()); err != nil {
+	if err := errors.Join(bbolt.Compact(dst, src, compactTxnBytes), dst.Close()); err != nil {
 		return err
 	}
 	return appendSum(to)
 }
 
 // compactTxnBytes limits the size of each transaction of bbolt.Compact.
-const compactAtOnce = 1 << 20
+const compactTxnBytes = 1 << 20
 
 // hideSecrets rewrites all revisions of the keys that hold secrets or private fields.
 func hideSecrets(tx *bbolt.Tx) error {
@@ -235,7 +235,7 @@ func latest(path string, wanted func(key string) bool) (kvs map[string]*mvccpb.K
 // replaces the cluster record, key is stored as the secret keyName, and own is that server's
 // record. Leases, tokens and client certificates, which the old CA issued, are deleted. The other
 // servers keep their records and count as lost.
-func (s *Store) Succeed(ctx context.Context, c *argonv1.Cluster, keyName string, key []byte, own *argonv1.Server) error {
+func (s *Store) StartIncarnation(ctx context.Context, c *argonv1.Cluster, keyName string, key []byte, own *argonv1.Server) error {
 	value, err := proto.Marshal(c)
 	if err != nil {
 		return fmt.Errorf("catalog: encode cluster record: %w", err)

@@ -39,12 +39,12 @@ func (s *Store) SetFull(ctx context.Context, full bool) error {
 }
 
 // notFullGuard returns the guard for changes that grow the catalog.
-func hasRoom() guard {
+func notFullGuard() guard {
 	return guard{key: fullKey, refused: func(*mvccpb.KeyValue) error { return errFull() }}
 }
 
 // grows reports whether changes make the catalog larger.
-func grows(changes []change, p parts) bool {
+func grows(changes []change, p contentChanges) bool {
 	for _, c := range changes {
 		if c.grows {
 			return true

@@ -59,7 +59,7 @@ func (s *swapper) outcome(m *argonv1.Machine, err error) catalogtest.Output {
 func TestCompareAndSwap(t *testing.T) {
 	etcd, cli := catalogtest.StartEtcd(t)
 	s := create(t, cli)
-	m := made(t, s, "m")
+	m := mustCreateMachine(t, s, "m")
 	h := catalogtest.NewHistory()
 	var wg sync.WaitGroup
 	for _, name := range []string{"one", "two", "three", "four"} {
@@ -118,7 +118,7 @@ func TestRegisterModel(t *testing.T) {
 func TestUpdatesAddUp(t *testing.T) {
 	s, _ := newStore(t)
 	ctx := t.Context()
-	m := made(t, s, "m")
+	m := mustCreateMachine(t, s, "m")
 	const writers, each = 8, 20
 	var wg sync.WaitGroup
 	for range writers {

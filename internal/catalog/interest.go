@@ -5,7 +5,7 @@ package catalog
 // for concurrent use.
 type Interest struct {
 	serverID string
-	near     concerns
+	scope    serverScope
 }
 
 // NewInterest returns an Interest whose first call to Concerned reports true.
@@ -15,8 +15,8 @@ func NewInterest(serverID string) *Interest { return &Interest{serverID: serverI
 // records in its scope, to the cluster settings, or to leases. The cost is linear in the number of
 // changes and, if they affect the scope, in the size of the scope.
 func (i *Interest) Concerned(st *State, changes Changes) bool {
-	if i.near.st == nil || changes.All || i.near.changedBy(st, changes) {
-		i.near = concerning(st, i.serverID, nil)
+	if i.scope.st == nil || changes.All || i.scope.changedBy(st, changes) {
+		i.scope = computeScope(st, i.serverID, nil)
 		return true
 	}
 	for r := range changes.Refs {

@@ -74,7 +74,7 @@ func TestViewNeverGoesBack(t *testing.T) {
 }
 
 // A published state does not change while it is being read.
-func TestEdition(t *testing.T) {
+func TestPublishedStateIsImmutable(t *testing.T) {
 	record, err := proto.Marshal(&argonv1.Machine{Meta: &argonv1.Meta{Id: "m"}})
 	if err != nil {
 		t.Fatal(err)
@@ -103,8 +103,8 @@ func TestEdition(t *testing.T) {
 }
 
 func TestTimeout(t *testing.T) {
-	for failures, want := range map[int]time.Duration{1: silence, 2: 2 * silence, 4: answerTimeout, 1 << 40: answerTimeout} {
-		if got := timeout(failures); got != want {
+	for failures, want := range map[int]time.Duration{1: watchIdleTimeout, 2: 2 * watchIdleTimeout, 4: requestTimeout, 1 << 40: requestTimeout} {
+		if got := pageTimeout(failures); got != want {
 			t.Errorf("pageTimeout(%d) = %s, want %s", failures, got, want)
 		}
 	}
@@ -140,7 +140,7 @@ func stateAt(revision int64) *State {
 }
 
 // newStoreAt returns a store whose event clock is controlled by the test.
-func atEvents(t *testing.T, now time.Time) (*Store, *time.Time) {
+func newStoreAt(t *testing.T, now time.Time) (*Store, *time.Time) {
 	t.Helper()
 	s, err := Create(t.Context(), catalogtest.Start(t), &argonv1.Cluster{Id: "c"})
 	if err != nil {
@@ -160,7 +160,7 @@ func reasons(list []*argonv1.Event) []string {
 
 func TestListEvents(t *testing.T) {
 	now := time.Date(2026, 5, 1, 12, 0, 0, 0, time.UTC)
-	s, _ := atEvents(t, now)
+	s, _ := newStoreAt(t, now)
 	ctx := t.Context()
 	for _, ev := range []struct {
 		reason, kind, name string
@@ -225,7 +225,7 @@ func TestEventFilter(t *testing.T) {
 		{EventFilter{Since: at.Add(1)}, false},
 		{EventFilter{Until: at.Add(-1)}, false},
 	} {
-		if got := tc.of.has(ev); got != tc.want {
+		if got := tc.of.matches(ev); got != tc.want {
 			t.Errorf("%+v: %v", tc.of, got)
 		}
 	}
@@ -233,7 +233,7 @@ func TestEventFilter(t *testing.T) {
 
 func TestEventsAreTrimmed(t *testing.T) {
 	start := time.Date(2026, 5, 1, 12, 0, 0, 0, time.UTC)
-	s, _ := atEvents(t, start)
+	s, _ := newStoreAt(t, start)
 	ctx := t.Context()
 	add := func(n int) {
 		for i := range n {
@@ -262,7 +262,7 @@ func TestEventsAreTrimmed(t *testing.T) {
 // write order.
 func TestEventsSurviveClocks(t *testing.T) {
 	start := time.Date(2026, 5, 1, 12, 0, 0, 0, time.UTC)
-	s, now := atEvents(t, start)
+	s, now := newStoreAt(t, start)
 	var want []string
 	for i, ahead := range []time.Duration{0, 40 * 24 * time.Hour, 2 * time.Hour, 0, -time.Hour} {
 		*now = start.Add(ahead)
@@ -339,8 +339,8 @@ func TestWatchMissesNothing(t *testing.T) {
 	}
 }
 
-func TestWatchEndsWithTell(t *testing.T) {
-	s, _ := atEvents(t, time.Now())
+func TestWatchReturnsCallbackError(t *testing.T) {
+	s, _ := newStoreAt(t, time.Now())
 	full := errors.New("full")
 	if err := s.Events.Append(t.Context(), &argonv1.Event{}); err != nil {
 		t.Fatal(err)
@@ -366,17 +366,17 @@ func TestWatchEndsWithTell(t *testing.T) {
 
 // Reloading the catalog after an election would load the voters just when lease renewals need them
 // most.
-func TestWhenEverythingIsReadAnew(t *testing.T) {
+func TestReloadAfterWatchFailure(t *testing.T) {
 	for name, tt := range map[string]struct {
-		last clientv3.WatchResponse
-		anew bool
+		last   clientv3.WatchResponse
+		reload bool
 	}{
 		"the voter ends the watch":   {clientv3.WatchResponse{Canceled: true}, false},
 		"the history was compacted":  {clientv3.WatchResponse{Canceled: true, CompactRevision: 7}, true},
 		"a record cannot be decoded": {clientv3.WatchResponse{}, true},
 	} {
-		v := &View{state: NewState(), vain: vainAfter(tt.last)}
-		if anew := v.known() == nil; anew != tt.anew {
+		v := &View{state: NewState(), resumeAttempts: resumeAttemptsAfter(tt.last)}
+		if anew := v.resumableState() == nil; anew != tt.reload {
 			t.Errorf("%s: catalog is reloaded: %v", name, anew)
 		}
 	}

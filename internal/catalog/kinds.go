@@ -49,9 +49,9 @@ var (
 	machines = named(KindMachine,
 		func() *argonv1.Machine { return &argonv1.Machine{} },
 		func(r *argonv1.Machine) **argonv1.Meta { return &r.Meta }).
-		having(machineParts).
+		withParts(machineParts).
 		claiming(machineClaims()).
-		booting(func(m *argonv1.Machine) *argonv1.CloudInit { return m.GetSpec().GetCloudInit() }).
+		withCloudInit(func(m *argonv1.Machine) *argonv1.CloudInit { return m.GetSpec().GetCloudInit() }).
 		in(func(st *State) *Records[*argonv1.Machine] { return &st.Machines }, machineLinks).
 		global(publishesPorts, linkedIDs(func(st *State) *Records[*argonv1.Machine] { return &st.Machines }, published)).
 		private(privacy[*argonv1.Machine]{hidden: hidesMachine, redact: redactMachine, disable: disableMachine}).
@@ -59,7 +59,7 @@ var (
 	checkpoints = named(KindCheckpoint,
 		func() *argonv1.Checkpoint { return &argonv1.Checkpoint{} },
 		func(r *argonv1.Checkpoint) **argonv1.Meta { return &r.Meta }).
-		booting(func(r *argonv1.Checkpoint) *argonv1.CloudInit { return r.GetMachine().GetSpec().GetCloudInit() }).
+		withCloudInit(func(r *argonv1.Checkpoint) *argonv1.CloudInit { return r.GetMachine().GetSpec().GetCloudInit() }).
 		in(func(st *State) *Records[*argonv1.Checkpoint] { return &st.Checkpoints }, checkpointLinks).
 		private(privacy[*argonv1.Checkpoint]{hidden: hidesCheckpoint, redact: redactCheckpoint})
 	networks = named(KindNetwork,
@@ -71,8 +71,8 @@ var (
 	floatingIPs = named(KindFloatingIP,
 		func() *argonv1.FloatingIP { return &argonv1.FloatingIP{} },
 		func(r *argonv1.FloatingIP) **argonv1.Meta { return &r.Meta }).
-		claiming(addressClaims()).
-		in(func(st *State) *Records[*argonv1.FloatingIP] { return &st.FloatingIPs }, addressLinks)
+		claiming(floatingIPClaims()).
+		in(func(st *State) *Records[*argonv1.FloatingIP] { return &st.FloatingIPs }, floatingIPLinks)
 	firewall = named(KindFirewallRule,
 		func() *argonv1.FirewallRule { return &argonv1.FirewallRule{} },
 		func(r *argonv1.FirewallRule) **argonv1.Meta { return &r.Meta }).
@@ -121,7 +121,7 @@ var (
 		id:           (*argonv1.Lease).GetServerId,
 		setRevisions: func(r *argonv1.Lease, changed, _ int64) { r.Revision = changed },
 	}.in(func(st *State) *Records[*argonv1.Lease] { return &st.Leases }, nil).
-		global(isVoterLease, linkedIDs(func(st *State) *Records[*argonv1.Server] { return &st.Servers }, seated)).
+		global(isVoterLease, linkedIDs(func(st *State) *Records[*argonv1.Server] { return &st.Servers }, linkEtcdMember)).
 		asLeaf().
 		withPlaceholder(leasePlaceholder)
 	// volumeStatus has no revision because only a volume's primary writes it.

@@ -24,9 +24,9 @@ func toOrigin(serverID string) string            { return "origin/" + serverID }
 func toLast(serverID string) string              { return "last/" + serverID }
 func toNetwork(id string) string                 { return "network/" + id }
 func toApp(id string) string                     { return "app/" + id }
-func toAlike(word string) string                 { return "app/" + word } // shares the key space of app IDs
+func toAffinityGroup(word string) string         { return "app/" + word } // shares the key space of app IDs
 func toSecret(name string) string                { return "secret/" + name }
-func toOnly(serverID string) string              { return "only/" + serverID }
+func toBoundServer(serverID string) string       { return "only/" + serverID }
 func toMembers(networkID string) string          { return "members/" + networkID } // machines only
 func toMAC(mac string) string                    { return "mac/" + mac }
 func toAddress(networkID, address string) string { return "address/" + networkID + "/" + address }
@@ -35,28 +35,28 @@ func toPort(port uint32) string                  { return "port/" + strconv.Form
 
 // These links have no target. They flag conditions that hold for few records at a time.
 const (
-	moving       = "moving"
-	migrating    = "migrating"
-	unsettled    = "unsettled"
-	lowPriority  = "low-priority"
-	toBeScrubbed = "to-be-scrubbed"
-	everywhere   = "everywhere"
-	published    = "published"
-	seated       = "seated"
-	ofNIC        = "of-card"
-	anyApp       = "app" // the exception: set on every app
+	moving         = "moving"
+	migrating      = "migrating"
+	unsettled      = "unsettled"
+	lowPriority    = "low-priority"
+	toBeScrubbed   = "to-be-scrubbed"
+	everywhere     = "everywhere"
+	published      = "published"
+	linkEtcdMember = "seated"
+	ofNIC          = "of-card"
+	anyApp         = "app" // the exception: set on every app
 )
 
 func serverLinks(s *argonv1.Server) []string {
 	links := []string{toName(s.GetMeta().GetName()), toZone(s.GetZone())}
-	if hasSeat(s) {
-		links = append(links, seated)
+	if isEtcdMember(s) {
+		links = append(links, linkEtcdMember)
 	}
 	return links
 }
 
 // isEtcdMember reports whether a server is a voter or a learner.
-func hasSeat(s *argonv1.Server) bool {
+func isEtcdMember(s *argonv1.Server) bool {
 	return s.GetVoterRole() == argonv1.VoterRole_VOTER_ROLE_VOTER || s.GetVoterRole() == argonv1.VoterRole_VOTER_ROLE_LEARNER
 }
 
@@ -127,7 +127,7 @@ func machineLinks(m *argonv1.Machine) []string {
 		links = append(links, toCheckpoint(id))
 	}
 	if id := m.GetInstanceOf().GetAppId(); id != "" {
-		links = append(links, toApp(id), toOnly(m.GetInstanceOf().GetServerId()))
+		links = append(links, toApp(id), toBoundServer(m.GetInstanceOf().GetServerId()))
 	}
 	links = append(links, usedSecrets(m.GetSpec())...)
 	if id := m.GetAssignment().GetMove().GetFromServerId(); id != "" {
@@ -143,10 +143,10 @@ func machineLinks(m *argonv1.Machine) []string {
 		links = append(links, lowPriority)
 	}
 	if word := m.GetSpec().GetAntiAffinity(); word != "" {
-		links = append(links, toAlike("anti-affinity/"+word))
+		links = append(links, toAffinityGroup("anti-affinity/"+word))
 	}
 	if word := m.GetSpec().GetAffinity(); word != "" {
-		links = append(links, toAlike("affinity/"+word))
+		links = append(links, toAffinityGroup("affinity/"+word))
 	}
 	if id := m.GetAssignment().GetLastServerId(); id != "" {
 		links = append(links, toLast(id))
@@ -162,7 +162,7 @@ func networkLinks(n *argonv1.Network) []string {
 	return links
 }
 
-func addressLinks(a *argonv1.FloatingIP) []string {
+func floatingIPLinks(a *argonv1.FloatingIP) []string {
 	return []string{toName(a.GetMeta().GetName()), toNetwork(a.GetSpec().GetNetworkId()), toMachine(a.GetSpec().GetTo().GetMachineId())}
 }
 
@@ -215,19 +215,19 @@ func (st *State) MachinesOf(volumeID string) iter.Seq[*argonv1.Machine] {
 }
 
 // InstancesOf yields the instances of an app.
-func (st *State) CopiesOf(appID string) iter.Seq[*argonv1.Machine] {
+func (st *State) InstancesOf(appID string) iter.Seq[*argonv1.Machine] {
 	return st.Machines.Linked(toApp(appID))
 }
 
 // MachinesInGroup yields the machines in a placement group. key is an app ID, "anti-affinity/NAME"
 // or "affinity/NAME".
-func (st *State) MachinesAlike(key string) iter.Seq[*argonv1.Machine] {
+func (st *State) MachinesInGroup(key string) iter.Seq[*argonv1.Machine] {
 	return st.Machines.Linked(toApp(key))
 }
 
 // InstancesBoundTo yields the app instances that may run only on the given server.
-func (st *State) CopiesOnlyFor(serverID string) iter.Seq[*argonv1.Machine] {
-	return st.Machines.Linked(toOnly(serverID))
+func (st *State) InstancesBoundTo(serverID string) iter.Seq[*argonv1.Machine] {
+	return st.Machines.Linked(toBoundServer(serverID))
 }
 
 // AppsFrom yields the apps that run an image.
@@ -302,12 +302,12 @@ func (st *State) MachinesWithAddress(networkID, address string) iter.Seq[*argonv
 }
 
 // FloatingIPsOf yields the floating IPs that are assigned to a machine.
-func (st *State) AddressesTo(machineID string) iter.Seq[*argonv1.FloatingIP] {
+func (st *State) FloatingIPsOf(machineID string) iter.Seq[*argonv1.FloatingIP] {
 	return st.FloatingIPs.Linked(toMachine(machineID))
 }
 
 // FloatingIPsIn yields the floating IPs in an external network.
-func (st *State) AddressesIn(networkID string) iter.Seq[*argonv1.FloatingIP] {
+func (st *State) FloatingIPsIn(networkID string) iter.Seq[*argonv1.FloatingIP] {
 	return st.FloatingIPs.Linked(toNetwork(networkID))
 }
 
@@ -370,7 +370,7 @@ func (st *State) CheckpointsOn(serverID string) iter.Seq[*argonv1.Checkpoint] {
 
 // Voters returns the voting servers in ID order.
 func (st *State) Voters() (list []*argonv1.Server) {
-	for s := range st.Servers.Linked(seated) {
+	for s := range st.Servers.Linked(linkEtcdMember) {
 		if s.GetVoterRole() == argonv1.VoterRole_VOTER_ROLE_VOTER {
 			list = append(list, s)
 		}

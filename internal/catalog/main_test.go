@@ -33,7 +33,7 @@ func machine(name string) *argonv1.Machine {
 }
 
 // mustCreateMachine creates a machine in the catalog.
-func made(t testing.TB, s *catalog.Store, name string) *argonv1.Machine {
+func mustCreateMachine(t testing.TB, s *catalog.Store, name string) *argonv1.Machine {
 	t.Helper()
 	m := machine(name)
 	if err := s.Machines.Create(t.Context(), m); err != nil {

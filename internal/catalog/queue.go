@@ -14,7 +14,7 @@ const (
 	queuedEvents  = 256
 	appendTimeout = 10 * time.Second
 	// finalFlushTimeout bounds the time to flush the queue on shutdown.
-	lastAppends = time.Second
+	finalFlushTimeout = time.Second
 )
 
 // EventQueue appends a server's events on behalf of callers that must not block on the catalog. It
@@ -65,7 +65,7 @@ func (q *EventQueue) Run(ctx context.Context) error {
 
 // finish appends the given events and all queued ones.
 func (q *EventQueue) finish(ctx context.Context, events ...*argonv1.Event) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), lastAppends)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), finalFlushTimeout)
 	defer cancel()
 	for {
 		for _, e := range events {

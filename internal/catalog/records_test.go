@@ -12,7 +12,7 @@ import (
 
 // TestStatesAreImmutable compares a series of states, each cloned from the previous one, with plain
 // maps. The link index must be correct, and earlier states must not change.
-func TestStatesStandStill(t *testing.T) {
+func TestStatesAreImmutable(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		id := rapid.SampledFrom([]string{"a", "b", "c", "d", "e"})
 		server := rapid.SampledFrom([]string{"", "s1", "s2", "s3"})
@@ -65,7 +65,7 @@ func TestStatesStandStill(t *testing.T) {
 }
 
 // TestConcurrentClone relies on the race detector to check that Clone does not write to its source.
-func TestStatesAreReadWhileOthersAreMade(t *testing.T) {
+func TestConcurrentClone(t *testing.T) {
 	st := NewState()
 	for i := range 200 {
 		id := fmt.Sprint(i)

@@ -55,7 +55,7 @@ func TestPartHidesPrivateFields(t *testing.T) {
 		st.Machines.Put("m", m)
 		st.Volumes.Put("v", v)
 		news, err := p.advance(st, Changes{Refs: map[Ref]struct{}{{KindMachine, "m"}: {}, {KindVolume, "v"}: {}}}, nil)
-		if part = told(t, part, news, err); !part.Machines.Has("m") {
+		if part = applyUpdates(t, part, news, err); !part.Machines.Has("m") {
 			t.Fatalf("%s: the server does not know the machine", step.name)
 		}
 		for ref, want := range map[Ref]bool{

@@ -76,7 +76,7 @@ func commitRemote(ctx context.Context, remote Remote, changes []change) (int64, 
 
 // readRemoteSources returns the cluster record and the candidate catalog sources for a confined
 // server.
-func readRemoteTellers(ctx context.Context, remote Remote) (*State, error) {
+func readRemoteSources(ctx context.Context, remote Remote) (*State, error) {
 	cluster, sources, err := remote.Sources(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("list the servers that serve the catalog: %w", err)

@@ -24,7 +24,7 @@ var ErrIndeterminate = errors.New("a voter stopped while the change was being co
 // retryStopped calls write again while it fails because a voter is stopping, for at most
 // requestTimeout. write must be safe to repeat. interrupted is the error of the first such attempt.
 func retryStopped(ctx context.Context, write func(context.Context) error) (interrupted, err error) {
-	ctx, cancel := context.WithTimeout(ctx, answerTimeout)
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	for {
 		if err = write(ctx); !errors.Is(err, rpctypes.ErrStopped) {

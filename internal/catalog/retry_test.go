@@ -43,7 +43,7 @@ func TestWriteSurvivesStoppingVoter(t *testing.T) {
 	for name, fault := range map[string]func(func()){"lost": func(func()) {}, "committed": func(propose func()) { propose() }} {
 		t.Run(name, func(t *testing.T) {
 			voter.next = fault
-			m := made(t, s, name)
+			m := mustCreateMachine(t, s, name)
 			voter.next = fault
 			updated, err := addCPU(m.GetMeta().GetId())
 			if err != nil {
@@ -60,7 +60,7 @@ func TestWriteSurvivesStoppingVoter(t *testing.T) {
 		})
 	}
 	t.Run("committed and overwritten", func(t *testing.T) {
-		id := made(t, s, "busy").GetMeta().GetId()
+		id := mustCreateMachine(t, s, "busy").GetMeta().GetId()
 		voter.next = func(propose func()) {
 			propose()
 			_, _ = addCPU(id)

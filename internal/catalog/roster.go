@@ -37,8 +37,8 @@ type roster struct {
 }
 
 type rosterEntry struct {
-	server *argonv1.Server
-	told   *argonv1.CatalogRecord
+	server  *argonv1.Server
+	encoded *argonv1.CatalogRecord
 }
 
 // record returns the encoded summary of a server. The caller must not modify it.
@@ -46,7 +46,7 @@ func (r *roster) record(id string, s *argonv1.Server) (*argonv1.CatalogRecord, e
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if known := r.of[id]; known.server == s {
-		return known.told, nil
+		return known.encoded, nil
 	}
 	told, err := encodeRecord(Ref{KindServer, id}, briefServer(s))
 	if err != nil {
@@ -62,7 +62,7 @@ func (r *roster) record(id string, s *argonv1.Server) (*argonv1.CatalogRecord, e
 // knownServers describes the servers in a partial state, for its next source. It returns nil for a
 // full state.
 func (st *State) knownServers() *argonv1.KnownServers {
-	if st == nil || st.Of == "" {
+	if st == nil || st.ScopeServerID == "" {
 		return nil
 	}
 	return &argonv1.KnownServers{Revision: st.Revision, Count: uint32(st.Servers.Len())}
@@ -70,7 +70,7 @@ func (st *State) knownServers() *argonv1.KnownServers {
 
 // knownServersExist reports whether none of the known servers has been removed. st must be at least
 // as new as known.
-func stillThere(known *argonv1.KnownServers, st *State) bool {
+func knownServersExist(known *argonv1.KnownServers, st *State) bool {
 	if known == nil {
 		return false
 	}

@@ -8,7 +8,7 @@ import (
 )
 
 // A server receives a secret only while it runs an instance that uses the secret.
-func TestSecretConcerns(t *testing.T) {
+func TestSecretScope(t *testing.T) {
 	st := NewState()
 	st.Secrets.Put("S", &argonv1.Secret{Meta: &argonv1.Meta{Id: "S", Name: "db"}})
 	m := &argonv1.Machine{
@@ -16,8 +16,8 @@ func TestSecretConcerns(t *testing.T) {
 		Spec: &argonv1.MachineSpec{Container: &argonv1.Container{Secrets: []*argonv1.SecretRef{{Name: "db"}, {Name: "db", Variable: "X"}}}},
 	}
 	st.Machines.Put("M", m)
-	for server, want := range map[string]extent{"A": whole, "B": nothing} {
-		if got := concerning(st, server, nil).extent(Ref{KindSecret, "S"}, st.Secrets.Get("S")); got != want {
+	for server, want := range map[string]extent{"A": extentFull, "B": extentNone} {
+		if got := computeScope(st, server, nil).extent(Ref{KindSecret, "S"}, st.Secrets.Get("S")); got != want {
 			t.Errorf("server %s: extent = %v, want %v", server, got, want)
 		}
 	}

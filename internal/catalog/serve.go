@@ -20,7 +20,7 @@ import (
 var ErrPart = errors.New("this server has only a partial view of the catalog: ask a voter")
 
 // maxBatchBytes limits the size of the records in one message. A single record may exceed it.
-const maxPiece = 1 << 20
+const maxBatchBytes = 1 << 20
 
 // Requests is the stream of requests from a catalog follower, and Responses is the stream of
 // responses to it.
@@ -28,7 +28,7 @@ type (
 	Requests interface {
 		Receive() (*argonv1.FollowCatalogRequest, error)
 	}
-	Answers interface {
+	Responses interface {
 		Send(*argonv1.FollowCatalogResponse) error
 	}
 )
@@ -37,7 +37,7 @@ type (
 // stream, the view or ctx ends. It returns ErrPart if the view is itself partial. The goroutine
 // that reads requests exits only when that stream ends, so the caller must close the stream after
 // Serve returns.
-func (v *View) Serve(ctx context.Context, serverID string, requests Requests, answers Answers) error {
+func (v *View) Serve(ctx context.Context, serverID string, requests Requests, answers Responses) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	asked := make(chan *argonv1.FollowCatalogRequest)
@@ -65,9 +65,9 @@ func (v *View) Serve(ctx context.Context, serverID string, requests Requests, an
 			}
 		}
 	}()
-	l := v.listen()
-	defer v.leave(l)
-	s := &service{view: v, listener: l, answers: answers, portion: portion{serverID: serverID, roster: &v.roster}}
+	l := v.subscribe()
+	defer v.unsubscribe(l)
+	s := &followerSession{view: v, listener: l, responses: answers, portion: portion{serverID: serverID, roster: &v.roster}}
 	var news <-chan struct{} // nil before the follower's first request and while changes are being batched
 	var gathered <-chan time.Time
 	for {
@@ -81,12 +81,12 @@ func (v *View) Serve(ctx context.Context, serverID string, requests Requests, an
 		case <-ctx.Done():
 			return nil
 		}
-		version := s.portion.told.version
-		if err := s.answer(ctx, req); err != nil {
+		version := s.portion.scope.version
+		if err := s.respond(ctx, req); err != nil {
 			return err
 		}
-		if news = l.wake; s.portion.told.version != version {
-			news, gathered = nil, time.After(time.Duration(s.portion.told.st.Servers.Len())*gatherEach)
+		if news = l.wake; s.portion.scope.version != version {
+			news, gathered = nil, time.After(time.Duration(s.portion.scope.st.Servers.Len())*batchDelayPerServer)
 		}
 	}
 }
@@ -94,24 +94,24 @@ func (v *View) Serve(ctx context.Context, serverID string, requests Requests, an
 // batchDelayPerServer, multiplied by the number of servers, is how long updates are batched after a
 // follower's scope was recomputed. Recomputation takes about a millisecond, and one new machine is
 // often followed by more.
-const gatherEach = 100 * time.Microsecond
+const batchDelayPerServer = 100 * time.Microsecond
 
 // followerSession holds the state for serving one follower.
-type service struct {
-	view     *View
-	listener *listener
-	answers  Answers
-	portion  portion
-	cluster  *argonv1.Cluster
-	full     bool
+type followerSession struct {
+	view      *View
+	listener  *subscriber
+	responses Responses
+	portion   portion
+	cluster   *argonv1.Cluster
+	full      bool
 	// keepalives tracks the goroutines that tell the follower to keep waiting. They send one at a
 	// time.
-	assuring sync.WaitGroup
-	sending  sync.Mutex
+	keepalives sync.WaitGroup
+	sending    sync.Mutex
 }
 
 // respond sends the pending updates. If there are none, it responds only to an explicit request.
-func (s *service) answer(ctx context.Context, req *argonv1.FollowCatalogRequest) error {
+func (s *followerSession) respond(ctx context.Context, req *argonv1.FollowCatalogRequest) error {
 	volumeIDs := s.portion.volumeIDs
 	if req != nil {
 		volumeIDs = req.GetVolumeIds()
@@ -124,8 +124,8 @@ func (s *service) answer(ctx context.Context, req *argonv1.FollowCatalogRequest)
 			volumeIDs = nil // It cannot attach volumes that it was not given.
 		}
 	}
-	st, records, err := s.news(ctx, volumeIDs, req.GetKnownServers())
-	if s.assuring.Wait(); st == nil {
+	st, records, err := s.pendingUpdates(ctx, volumeIDs, req.GetKnownServers())
+	if s.keepalives.Wait(); st == nil {
 		return err
 	}
 	kept := s.portion.kept != nil
@@ -139,20 +139,20 @@ func (s *service) answer(ctx context.Context, req *argonv1.FollowCatalogRequest)
 	s.cluster, s.full = st.Cluster, st.Full
 	for len(records) > 0 {
 		size, n := 0, 0
-		for n < len(records) && (n == 0 || size+len(records[n].GetValue()) <= maxPiece) {
+		for n < len(records) && (n == 0 || size+len(records[n].GetValue()) <= maxBatchBytes) {
 			size += len(records[n].GetValue())
 			n++
 		}
 		if n == len(records) {
 			break
 		}
-		if err := s.answers.Send(&argonv1.FollowCatalogResponse{Revision: st.Revision, Records: records[:n], More: true, ServersKept: kept}); err != nil {
+		if err := s.responses.Send(&argonv1.FollowCatalogResponse{Revision: st.Revision, Records: records[:n], More: true, ServersKept: kept}); err != nil {
 			return err
 		}
 		records = records[n:]
 	}
 	last.Records = records
-	if err := s.answers.Send(last); err != nil || st.Servers.Has(s.portion.serverID) {
+	if err := s.responses.Send(last); err != nil || st.Servers.Has(s.portion.serverID) {
 		return err
 	}
 	return fmt.Errorf("server %s: %w", s.portion.serverID, ErrNotFound) // a removed server gets no further updates
@@ -160,14 +160,14 @@ func (s *service) answer(ctx context.Context, req *argonv1.FollowCatalogRequest)
 
 // pendingUpdates returns the latest state and the records that the follower has not yet received.
 // The state is nil if the call is ending.
-func (s *service) news(ctx context.Context, volumeIDs []string, known *argonv1.KnownServers) (*State, []*argonv1.CatalogRecord, error) {
-	if st := s.view.noNews(s.listener); st != nil && slices.Equal(volumeIDs, s.portion.volumeIDs) {
-		s.portion.told.st = st
+func (s *followerSession) pendingUpdates(ctx context.Context, volumeIDs []string, known *argonv1.KnownServers) (*State, []*argonv1.CatalogRecord, error) {
+	if st := s.view.stateIfUnchanged(s.listener); st != nil && slices.Equal(volumeIDs, s.portion.volumeIDs) {
+		s.portion.scope.st = st
 		return st, nil, nil
 	}
-	queues := []chan struct{}{s.view.turns}
-	if s.portion.told.st == nil {
-		queues = []chan struct{}{s.view.firstTurns, s.view.turns}
+	queues := []chan struct{}{s.view.updateSlots}
+	if s.portion.scope.st == nil {
+		queues = []chan struct{}{s.view.initialSlots, s.view.updateSlots}
 	}
 	for _, turns := range queues {
 		if !s.await(ctx, turns) {
@@ -175,18 +175,18 @@ func (s *service) news(ctx context.Context, volumeIDs []string, known *argonv1.K
 		}
 		defer func() { <-turns }()
 	}
-	st, changes := s.view.news(s.listener)
-	if st == nil || st.Of != "" {
+	st, changes := s.view.takeChanges(s.listener)
+	if st == nil || st.ScopeServerID != "" {
 		return nil, nil, ErrPart
 	}
-	if stillThere(known, st) {
+	if knownServersExist(known, st) {
 		s.portion.kept = known
 	}
 	records, err := s.portion.advance(st, changes, volumeIDs)
 	if err != nil {
 		return nil, nil, fmt.Errorf("catalog: compute updates for server %s: %w", s.portion.serverID, err)
 	}
-	s.view.seated(s.listener, s.portion.told)
+	s.view.setInterests(s.listener, s.portion.scope)
 	return st, records, nil
 }
 
@@ -194,7 +194,7 @@ func (s *service) news(ctx context.Context, volumeIDs []string, known *argonv1.K
 // loss, thousands of followers have updates at once, and this server's lease renewals must not
 // compete with them for CPU. A waiting follower receives keepalives, because reconnecting to
 // another source would cost more.
-func (s *service) await(ctx context.Context, turns chan<- struct{}) bool {
+func (s *followerSession) await(ctx context.Context, turns chan<- struct{}) bool {
 	select {
 	case turns <- struct{}{}:
 		return true
@@ -203,10 +203,10 @@ func (s *service) await(ctx context.Context, turns chan<- struct{}) bool {
 	// Send keepalives from a separate goroutine, so that this one keeps its place in the queue.
 	waiting, over := context.WithCancel(ctx)
 	defer over()
-	s.assuring.Go(func() {
+	s.keepalives.Go(func() {
 		for backoff.Sleep(waiting, s.view.silence/2) == nil {
 			s.sending.Lock()
-			_ = s.answers.Send(&argonv1.FollowCatalogResponse{More: true}) // a broken stream is detected by the next response
+			_ = s.responses.Send(&argonv1.FollowCatalogResponse{More: true}) // a broken stream is detected by the next response
 			s.sending.Unlock()
 		}
 	})
@@ -230,14 +230,14 @@ func (v *View) Include(ctx context.Context, volumeID string) (release func(), er
 			delete(v.volumes, volumeID)
 		}
 		v.mu.Unlock()
-		v.askFor(0)
+		v.requestProgress(0)
 	}
 	for {
 		st, advanced := v.now()
-		if st != nil && (st.Of == "" || st.Volumes.Has(volumeID)) {
+		if st != nil && (st.ScopeServerID == "" || st.Volumes.Has(volumeID)) {
 			return release, nil
 		}
-		v.askFor(0)
+		v.requestProgress(0)
 		select {
 		case <-advanced:
 		case <-ctx.Done():

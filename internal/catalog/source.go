@@ -24,21 +24,21 @@ type Source struct {
 	// one.
 	Whole func(*State) bool
 	// Follow opens a catalog stream to another server. The stream ends with ctx.
-	Follow  func(ctx context.Context, at *argonv1.Server) Stream
-	tellers Tellers
+	Follow func(ctx context.Context, at *argonv1.Server) Stream
+	picker SourcePicker
 	// refused counts the consecutive attempts in which no source responded. fallbackUntil is the
 	// time until which the view holds the full catalog as a result.
-	refused int
-	alone   time.Time
+	refused       int
+	fallbackUntil time.Time
 }
 
 const (
 	// maxRefusals is the number of consecutive failed attempts after which the view falls back to
 	// etcd. The voters may be running an older argon that cannot serve the catalog.
-	refusals = 3
+	maxRefusals = 3
 	// fallbackDuration is how long the view then holds the full catalog, plus a random jitter of up
 	// to the same amount.
-	aloneFor = time.Minute
+	fallbackDuration = time.Minute
 )
 
 // Stream is the client side of a FollowCatalog call.
@@ -52,7 +52,7 @@ var errOtherSource = errors.New("catalog: switching to another source")
 
 // From sets the view's source. Call it before Run.
 func (v *View) From(s Source) *View {
-	s.tellers.ServerID = s.ServerID
+	s.picker.ServerID = s.ServerID
 	v.source = &s
 	return v
 }
@@ -69,10 +69,10 @@ func (v *View) HoldWhole(ctx context.Context) (release func(), err error) {
 	}
 	for {
 		st, advanced := v.now()
-		if st != nil && st.Of == "" {
+		if st != nil && st.ScopeServerID == "" {
 			return release, nil
 		}
-		v.askFor(0)
+		v.requestProgress(0)
 		select {
 		case <-advanced:
 		case <-ctx.Done():
@@ -88,7 +88,7 @@ func (v *View) HoldWhole(ctx context.Context) (release func(), err error) {
 func (v *View) KeepWhole() (release func(), ok bool) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if v.state == nil || v.state.Of != "" {
+	if v.state == nil || v.state.ScopeServerID != "" {
 		return func() {}, false
 	}
 	v.whole++
@@ -105,22 +105,22 @@ func (v *View) needsAll() bool {
 	st, held := v.state, v.whole > 0
 	v.mu.Unlock()
 	// A confined server cannot fall back to reading etcd.
-	alone := time.Now().Before(v.source.alone) && v.store.etcd.remote() == nil
+	alone := time.Now().Before(v.source.fallbackUntil) && v.store.etcd.remote() == nil
 	return held || alone || v.source.Whole(st)
 }
 
 // SourceID returns the ID of the server that the view is currently following, or "" if the view
 // reads from etcd.
-func (v *View) ToldBy() string {
+func (v *View) SourceID() string {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	return v.toldBy
+	return v.sourceID
 }
 
-func (v *View) setToldBy(serverID string) {
+func (v *View) setSourceID(serverID string) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.toldBy = serverID
+	v.sourceID = serverID
 }
 
 // followSource follows the catalog from whichever source is currently appropriate.
@@ -128,7 +128,7 @@ func (v *View) followSource(ctx context.Context, timeout time.Duration) (followe
 	if v.source == nil || v.needsAll() {
 		return v.follow(ctx, timeout)
 	}
-	at, large, err := v.teller(ctx, timeout)
+	at, large, err := v.pickSource(ctx, timeout)
 	if errors.Is(err, ErrNotFound) { // the full catalog shows what happened to this server
 		return v.follow(ctx, timeout)
 	}
@@ -143,17 +143,17 @@ func (v *View) followSource(ctx context.Context, timeout time.Duration) (followe
 		}
 	}
 	followed, err = v.followAt(ctx, at, timeout)
-	v.setToldBy("")
+	v.setSourceID("")
 	if errors.Is(err, errOtherSource) {
 		return followed, err
 	}
-	v.source.tellers.Failed(at.GetMeta().GetId(), time.Now())
+	v.source.picker.Failed(at.GetMeta().GetId(), time.Now())
 	// Hundreds of servers falling back to full reads would overwhelm voters that are merely busy.
 	if v.source.refused++; followed || large {
 		v.source.refused = 0
 	}
-	if v.source.refused >= refusals {
-		v.source.refused, v.source.alone = 0, time.Now().Add(aloneFor+rand.N(aloneFor))
+	if v.source.refused >= maxRefusals {
+		v.source.refused, v.source.fallbackUntil = 0, time.Now().Add(fallbackDuration+rand.N(fallbackDuration))
 	}
 	return followed, fmt.Errorf("follow server %s: %w", at.GetMeta().GetName(), err)
 }
@@ -166,7 +166,7 @@ func (v *View) wantNewest(ctx context.Context, timeout time.Duration) error {
 	if err != nil {
 		return err
 	}
-	v.askFor(revision)
+	v.requestProgress(revision)
 	return nil
 }
 
@@ -176,9 +176,9 @@ func (v *View) followAt(ctx context.Context, at *argonv1.Server, timeout time.Du
 	var reading sync.WaitGroup
 	defer reading.Wait()
 	defer cancel()
-	p := &pupil{view: v, stream: v.source.Follow(ctx, at), cancel: cancel}
+	p := &followClient{view: v, stream: v.source.Follow(ctx, at), cancel: cancel}
 	answers, broken := make(chan *argonv1.FollowCatalogResponse), make(chan error, 1)
-	if err := p.ask(timeout, v.State().knownServers()); err != nil {
+	if err := p.request(timeout, v.State().knownServers()); err != nil {
 		return false, err
 	}
 	reading.Go(func() {
@@ -212,37 +212,37 @@ func (v *View) followAt(ctx context.Context, at *argonv1.Server, timeout time.Du
 			asked = false
 			if !followed {
 				followed = true
-				v.setToldBy(at.GetMeta().GetId())
+				v.setSourceID(at.GetMeta().GetId())
 				v.log.Info("following the catalog from another server", "source", at.GetMeta().GetName())
 			}
-			if v.needsAll() || v.source.tellers.Leaves(v.State(), at.GetMeta().GetId(), time.Now()) {
+			if v.needsAll() || v.source.picker.ShouldSwitch(v.State(), at.GetMeta().GetId(), time.Now()) {
 				return followed, errOtherSource
 			}
 		case err := <-broken:
 			return followed, fmt.Errorf("catalog: stream closed: %w", err)
-		case <-v.ask:
+		case <-v.progressRequests:
 			if v.needsAll() {
 				return followed, errOtherSource
 			}
-			if err := p.ask(v.quietFor(), nil); err != nil {
+			if err := p.request(v.idleTimeout(), nil); err != nil {
 				return followed, err
 			}
 			continue
 		case <-quiet.C:
 			if asked {
-				return followed, fmt.Errorf("catalog: no response for %s", v.quietFor())
+				return followed, fmt.Errorf("catalog: no response for %s", v.idleTimeout())
 			}
-			if err := p.ask(v.quietFor(), nil); err != nil {
+			if err := p.request(v.idleTimeout(), nil); err != nil {
 				return followed, err
 			}
 			asked = true
 		}
-		quiet.Reset(v.quietFor())
+		quiet.Reset(v.idleTimeout())
 	}
 }
 
 // followClient applies the stream of a server's scope to its view.
-type pupil struct {
+type followClient struct {
 	view   *View
 	stream Stream
 	cancel func()
@@ -255,7 +255,7 @@ type pupil struct {
 
 // request asks the source for its current revision. It cancels the stream if sending blocks for
 // longer than timeout.
-func (p *pupil) ask(timeout time.Duration, known *argonv1.KnownServers) error {
+func (p *followClient) request(timeout time.Duration, known *argonv1.KnownServers) error {
 	v := p.view
 	v.mu.Lock()
 	revision := v.wanted
@@ -274,7 +274,7 @@ func (p *pupil) ask(timeout time.Duration, known *argonv1.KnownServers) error {
 
 // take applies a response. whole is true if the response completed a state, which is then
 // published.
-func (p *pupil) take(res *argonv1.FollowCatalogResponse) (whole bool, err error) {
+func (p *followClient) take(res *argonv1.FollowCatalogResponse) (whole bool, err error) {
 	v := p.view
 	if res.GetMore() && len(res.GetRecords()) == 0 {
 		return false, nil // keepalive from a busy source
@@ -285,7 +285,7 @@ func (p *pupil) take(res *argonv1.FollowCatalogResponse) (whole bool, err error)
 			p.next = v.State().Clone()
 		} else {
 			p.next = NewState()
-			p.next.Of = v.source.ServerID
+			p.next.ScopeServerID = v.source.ServerID
 			if res.GetServersKept() {
 				p.next.Servers = v.State().Servers.clone()
 			}
@@ -316,7 +316,7 @@ func (p *pupil) take(res *argonv1.FollowCatalogResponse) (whole bool, err error)
 		p.changes.Refs[Ref{Kind: KindFull}] = struct{}{}
 	}
 	st.Revision = res.GetRevision()
-	if res.GetBehind().AsDuration() > 2*v.quietFor() {
+	if res.GetBehind().AsDuration() > 2*v.idleTimeout() {
 		return false, errors.New("catalog: source server is out of date")
 	}
 	heard := time.Now().Add(-res.GetBehind().AsDuration())
@@ -324,7 +324,7 @@ func (p *pupil) take(res *argonv1.FollowCatalogResponse) (whole bool, err error)
 		p.began = true
 		return true, v.begin(st, heard)
 	}
-	v.hear(heard)
+	v.setLastHeard(heard)
 	if st.Revision == v.State().Revision && p.changes.None() {
 		return true, nil
 	}

@@ -24,17 +24,21 @@ type call struct {
 	err      error
 }
 
-type asking struct{ *call }
+type clientStream struct{ *call }
 
-func (c asking) Send(m *argonv1.FollowCatalogRequest) error { return pass(c.call, c.requests, m) }
+func (c clientStream) Send(m *argonv1.FollowCatalogRequest) error { return pass(c.call, c.requests, m) }
 
-func (c asking) Receive() (*argonv1.FollowCatalogResponse, error) { return next(c.call, c.answers) }
+func (c clientStream) Receive() (*argonv1.FollowCatalogResponse, error) {
+	return next(c.call, c.answers)
+}
 
-type answering struct{ *call }
+type serverStream struct{ *call }
 
-func (c answering) Send(m *argonv1.FollowCatalogResponse) error { return pass(c.call, c.answers, m) }
+func (c serverStream) Send(m *argonv1.FollowCatalogResponse) error { return pass(c.call, c.answers, m) }
 
-func (c answering) Receive() (*argonv1.FollowCatalogRequest, error) { return next(c.call, c.requests) }
+func (c serverStream) Receive() (*argonv1.FollowCatalogRequest, error) {
+	return next(c.call, c.requests)
+}
 
 func pass[M any](c *call, to chan M, m M) error {
 	select {
@@ -78,9 +82,9 @@ func (v *voters) follow(serverID string) func(context.Context, *argonv1.Server) 
 				c.err = errors.New("no such procedure")
 				return
 			}
-			c.err = v.views[at.GetMeta().GetName()].Serve(ctx, serverID, answering{c}, muted{c, v, at.GetMeta().GetName()})
+			c.err = v.views[at.GetMeta().GetName()].Serve(ctx, serverID, serverStream{c}, muted{c, v, at.GetMeta().GetName()})
 		})
-		return asking{c}
+		return clientStream{c}
 	}
 }
 
@@ -100,7 +104,7 @@ func (m muted) Send(r *argonv1.FollowCatalogResponse) error {
 			m.voters.servers.Add(1)
 		}
 	}
-	return answering{m.call}.Send(r)
+	return serverStream{m.call}.Send(r)
 }
 
 // partWorld is a cluster with two voters and one non-voting server.
@@ -161,10 +165,10 @@ func (w *partWorld) run(t *testing.T, name, on string) *argonv1.Machine {
 
 // A non-voter receives the records in its scope as soon as they are written, and is not woken by
 // other changes.
-func TestPartOfACatalog(t *testing.T) {
+func TestPartialView(t *testing.T) {
 	w := newPartWorld(t)
 	mine := w.run(t, "mine", "me")
-	if st := synced(t, w.view); st.Of != w.ids["me"] || st.Machines.Len() != 1 || st.Servers.Len() != 3 || st.Cluster.GetId() != "c" {
+	if st := synced(t, w.view); st.ScopeServerID != w.ids["me"] || st.Machines.Len() != 1 || st.Servers.Len() != 3 || st.Cluster.GetId() != "c" {
 		t.Errorf("partial view has %d machines, %d servers and cluster %v", st.Machines.Len(), st.Servers.Len(), st.Cluster)
 	}
 	changed := w.view.Changed()
@@ -201,7 +205,7 @@ func (firstRequest) Receive() (*argonv1.FollowCatalogRequest, error) {
 }
 
 // A view switches to another voter when its source stops responding.
-func TestPartLeavesASilentVoter(t *testing.T) {
+func TestPartialViewLeavesSilentVoter(t *testing.T) {
 	w := newPartWorld(t)
 	for _, silent := range []string{"one", "two"} { // the view follows one of them
 		w.silent.Store(silent, true)
@@ -215,18 +219,18 @@ func TestPartLeavesASilentVoter(t *testing.T) {
 }
 
 // A server still gets the catalog if the voters are too old to serve partial views.
-func TestPartOfOldVoters(t *testing.T) {
+func TestPartialViewWithOldVoters(t *testing.T) {
 	w := newPartWorld(t)
 	w.run(t, "mine", "me")
 	w.old = true // applies to new calls
-	if st := synced(t, w.newView(t)); st.Of != "" || st.Machines.Len() != 1 {
-		t.Errorf("view has %d machines and is scoped to server %q", st.Machines.Len(), st.Of)
+	if st := synced(t, w.newView(t)); st.ScopeServerID != "" || st.Machines.Len() != 1 {
+		t.Errorf("view has %d machines and is scoped to server %q", st.Machines.Len(), st.ScopeServerID)
 	}
 }
 
 // A server's first state must not be the stale state of a partitioned voter, or the server would
 // treat its own guests as terminated.
-func TestPartBeginsWithTheNewest(t *testing.T) {
+func TestPartialViewStartsAtLatestRevision(t *testing.T) {
 	w := newPartWorld(t)
 	cutOff := catalog.NewView(w.store, slog.New(slog.DiscardHandler))
 	ctx, cancel := context.WithCancel(t.Context())
@@ -248,7 +252,7 @@ func TestPartBeginsWithTheNewest(t *testing.T) {
 
 // A view becomes full when its server becomes a voter, and partial again when it stops voting.
 // Throughout, the view contains the server's scope and its revision never decreases.
-func TestPartBecomesTheWhole(t *testing.T) {
+func TestViewSwitchesBetweenPartialAndFull(t *testing.T) {
 	w := newPartWorld(t)
 	w.run(t, "mine", "me")
 	w.run(t, "other", "one")
@@ -272,19 +276,19 @@ func TestPartBecomesTheWhole(t *testing.T) {
 	})
 	for range 2 {
 		w.votes.Store(true)
-		await(w.view, func(st *catalog.State) bool { return st.Of == "" && st.Machines.Len() == 2 })
+		await(w.view, func(st *catalog.State) bool { return st.ScopeServerID == "" && st.Machines.Len() == 2 })
 		w.votes.Store(false)
-		await(w.view, func(st *catalog.State) bool { return st.Of != "" && st.Machines.Len() == 1 })
+		await(w.view, func(st *catalog.State) bool { return st.ScopeServerID != "" && st.Machines.Len() == 1 })
 	}
 	release, err := w.view.HoldWhole(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
-	if st := synced(t, w.view); st.Of != "" || st.Machines.Len() != 2 {
+	if st := synced(t, w.view); st.ScopeServerID != "" || st.Machines.Len() != 2 {
 		t.Errorf("view has %d machines during HoldWhole, want 2", st.Machines.Len())
 	}
 	release()
-	await(w.view, func(st *catalog.State) bool { return st.Of != "" })
+	await(w.view, func(st *catalog.State) bool { return st.ScopeServerID != "" })
 	cancel()
 	looking.Wait()
 }
@@ -311,7 +315,7 @@ func TestIncludedVolume(t *testing.T) {
 }
 
 // A view that switches sources is not resent the servers it knows, and misses no changes to them.
-func TestPartKeepsServers(t *testing.T) {
+func TestPartialViewKeepsServers(t *testing.T) {
 	w := newPartWorld(t)
 	extra := &argonv1.Server{Meta: &argonv1.Meta{Name: "extra"}, Roles: record.AllRoles()}
 	for _, c := range []struct {
@@ -322,11 +326,11 @@ func TestPartKeepsServers(t *testing.T) {
 		{"joined", w.store.Servers.Create, 4, 2}, // the new server and the follower itself
 		{"was removed", w.store.Servers.Delete, 3, 3},
 	} {
-		for w.view.ToldBy() == "" {
+		for w.view.SourceID() == "" {
 			runtime.Gosched()
 		}
 		w.silent.Clear()
-		w.silent.Store(w.view.State().Servers.Get(w.view.ToldBy()).GetMeta().GetName(), true)
+		w.silent.Store(w.view.State().Servers.Get(w.view.SourceID()).GetMeta().GetName(), true)
 		w.servers.Store(0)
 		begun := w.begun.Load()
 		if err := c.change(t.Context(), extra); err != nil {

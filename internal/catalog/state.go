@@ -37,7 +37,7 @@ type State struct {
 	Full bool
 	// ScopeServerID is the ID of the server whose scope this state holds, or "" for the full
 	// catalog.
-	Of string
+	ScopeServerID string
 	// Damaged holds the records whose stored value cannot be decoded (damaged.go). It is empty in a
 	// partial state, and must not be modified.
 	Damaged map[Ref]struct{}
@@ -47,7 +47,7 @@ type State struct {
 func NewState() *State {
 	st := &State{}
 	for _, k := range stateKinds {
-		k.begin(st, nil)
+		k.initRecords(st, nil)
 	}
 	return st
 }
@@ -56,9 +56,9 @@ func NewState() *State {
 // and each modification copies only a few tree nodes. The records themselves are shared: they are
 // replaced, never modified.
 func (st *State) Clone() *State {
-	next := &State{Revision: st.Revision, Cluster: st.Cluster, Full: st.Full, Of: st.Of, Damaged: st.Damaged}
+	next := &State{Revision: st.Revision, Cluster: st.Cluster, Full: st.Full, ScopeServerID: st.ScopeServerID, Damaged: st.Damaged}
 	for _, k := range stateKinds {
-		k.begin(next, st)
+		k.initRecords(next, st)
 	}
 	return next
 }

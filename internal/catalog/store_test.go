@@ -30,7 +30,7 @@ func TestSchema(t *testing.T) {
 	if c, err := s.Cluster(ctx); err != nil || c.GetId() != "c" || c.GetSchemaVersion() != catalog.SchemaVersion {
 		t.Errorf("Cluster = %v, %v", c, err)
 	}
-	m := made(t, s, "m")
+	m := mustCreateMachine(t, s, "m")
 	for _, tc := range []struct {
 		version, says string
 	}{
@@ -188,10 +188,10 @@ func TestUnavailable(t *testing.T) {
 
 // While etcd is down, requests fail promptly with an Unavailable error. They succeed again once it
 // returns.
-func TestEtcdIsAway(t *testing.T) {
+func TestEtcdUnavailable(t *testing.T) {
 	etcd, cli := catalogtest.StartEtcd(t)
 	s := create(t, cli)
-	m := made(t, s, "m")
+	m := mustCreateMachine(t, s, "m")
 	etcd.Stop()
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()

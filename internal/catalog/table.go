@@ -64,17 +64,17 @@ func (t descriptor[T]) decode(kv *mvccpb.KeyValue) (T, error) {
 
 // encode returns the value for the record's key and the content that is stored separately. The
 // revision belongs to etcd and is not stored.
-func (t descriptor[T]) encode(r T) (value string, apart part, err error) {
+func (t descriptor[T]) encode(r T) (value string, apart contentPart, err error) {
 	stored := proto.CloneOf(r)
 	t.setRevisions(stored, 0, 0)
-	if t.firstBoot != nil {
-		if apart, err = setApart(t.firstBoot(stored)); err != nil {
-			return "", part{}, err
+	if t.cloudInit != nil {
+		if apart, err = extractContent(t.cloudInit(stored)); err != nil {
+			return "", contentPart{}, err
 		}
 	}
 	b, err := proto.Marshal(stored)
 	if err != nil {
-		return "", part{}, fmt.Errorf("catalog: encode %s: %w", t.describe(r), err)
+		return "", contentPart{}, fmt.Errorf("catalog: encode %s: %w", t.describe(r), err)
 	}
 	return string(b), apart, nil
 }

@@ -17,7 +17,7 @@ import (
 func TestRecords(t *testing.T) {
 	s, _ := newStore(t)
 	ctx := t.Context()
-	m := made(t, s, "web")
+	m := mustCreateMachine(t, s, "web")
 	if m.GetMeta().GetId() == "" || m.GetMeta().GetRevision() == 0 || m.GetMeta().GetCreated() == nil {
 		t.Errorf("Create did not fill in the metadata: %v", m.GetMeta())
 	}
@@ -42,19 +42,19 @@ func TestRecords(t *testing.T) {
 	if _, err := s.Machines.ByName(ctx, "web"); !errors.Is(err, catalog.ErrNotFound) {
 		t.Errorf("ByName after Delete: %v, want ErrNotFound", err)
 	}
-	made(t, s, "web") // the name can be reused
+	mustCreateMachine(t, s, "web") // the name can be reused
 }
 
 // A rejected write changes nothing and returns a descriptive error.
-func TestRefusals(t *testing.T) {
+func TestRejectedWrites(t *testing.T) {
 	s, cli := newStore(t)
 	ctx := t.Context()
-	first := made(t, s, "web")
+	first := mustCreateMachine(t, s, "web")
 	web := proto.CloneOf(first)
 	if err := s.Machines.Put(ctx, web); err != nil {
 		t.Fatal(err)
 	}
-	gone := made(t, s, "gone")
+	gone := mustCreateMachine(t, s, "gone")
 	if err := s.Machines.Delete(ctx, proto.CloneOf(gone)); err != nil {
 		t.Fatal(err)
 	}
@@ -147,7 +147,7 @@ var errUsed = errors.New("used")
 func TestUpdateStops(t *testing.T) {
 	s, _ := newStore(t)
 	ctx := t.Context()
-	m := made(t, s, "m")
+	m := mustCreateMachine(t, s, "m")
 	for _, tc := range []struct {
 		stop, want error
 	}{{catalog.ErrUnchanged, nil}, {errUsed, errUsed}} {

@@ -103,7 +103,7 @@ type change struct {
 	verb   verb
 	// grows is true if the change enlarges the catalog. A full catalog rejects such changes.
 	grows  bool
-	part   part
+	part   contentPart
 	guards []guard
 	ops    []clientv3.Op
 }
@@ -120,7 +120,7 @@ type guard struct {
 	// value.
 	present bool
 	// noPrefix requires that no key has key as its prefix.
-	below bool
+	noPrefix bool
 	// refused returns the error for a failed guard. found is the key's actual value, or nil if the
 	// key does not exist.
 	refused func(found *mvccpb.KeyValue) error
@@ -128,7 +128,7 @@ type guard struct {
 
 func (g guard) compare() clientv3.Cmp {
 	switch {
-	case g.below:
+	case g.noPrefix:
 		return clientv3.Compare(clientv3.CreateRevision(g.key), "=", 0).WithPrefix()
 	case g.present:
 		return clientv3.Compare(clientv3.ModRevision(g.key), ">", 0)
@@ -141,7 +141,7 @@ func (g guard) compare() clientv3.Cmp {
 // read returns the operation that fetches the key to diagnose a failed comparison.
 func (g guard) read() clientv3.Op {
 	switch {
-	case g.below:
+	case g.noPrefix:
 		return clientv3.OpGet(g.key, clientv3.WithPrefix(), clientv3.WithLimit(1), clientv3.WithKeysOnly())
 	case g.present:
 		return clientv3.OpGet(g.key, clientv3.WithKeysOnly())
@@ -172,7 +172,7 @@ func changed(found *mvccpb.KeyValue) error {
 func renamed(*mvccpb.KeyValue) error { return errors.New("name cannot be changed") }
 
 // schemaGuard prevents an outdated binary from writing data that a newer one does not expect.
-func ofSchema() guard {
+func schemaGuard() guard {
 	return guard{key: schemaKey, value: strconv.Itoa(SchemaVersion), refused: func(found *mvccpb.KeyValue) error {
 		if found == nil {
 			return errNoCluster()
@@ -234,10 +234,10 @@ func commit(ctx context.Context, e etcd, changes []change) (int64, error) {
 	if remote := e.remote(); remote != nil {
 		return commitRemote(ctx, remote, changes)
 	}
-	apart := partsOf(changes)
-	common := []guard{ofSchema()}
+	apart := contentChangesOf(changes)
+	common := []guard{schemaGuard()}
 	if grows(changes, apart) {
-		common = append(common, hasRoom())
+		common = append(common, notFullGuard())
 	}
 	// Separately stored content goes last, because any other failed guard gives a more useful
 	// error.
@@ -266,7 +266,7 @@ func commit(ctx context.Context, e etcd, changes []change) (int64, error) {
 	if !res.Succeeded {
 		return 0, blame(all, readResults(res))
 	}
-	for _, id := range apart.left {
+	for _, id := range apart.released {
 		// Content that cannot be deleted now is garbage-collected later.
 		_ = dropContent(ctx, e, id)
 	}

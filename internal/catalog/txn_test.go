@@ -17,12 +17,12 @@ import (
 func TestTxnIsAllOrNothing(t *testing.T) {
 	s, cli := newStore(t)
 	ctx := t.Context()
-	old := made(t, s, "web")
+	old := mustCreateMachine(t, s, "web")
 	web := proto.CloneOf(old)
 	if err := s.Machines.Put(ctx, web); err != nil {
 		t.Fatal(err)
 	}
-	gone := made(t, s, "gone")
+	gone := mustCreateMachine(t, s, "gone")
 	if err := s.Machines.Delete(ctx, proto.CloneOf(gone)); err != nil {
 		t.Fatal(err)
 	}
@@ -57,7 +57,7 @@ func TestTxn(t *testing.T) {
 	if txn := s.Txn(); !txn.Empty() || txn.Commit(ctx) != nil {
 		t.Error("new transaction is not empty, or fails to commit")
 	}
-	web, gone := made(t, s, "web"), made(t, s, "gone")
+	web, gone := mustCreateMachine(t, s, "web"), mustCreateMachine(t, s, "gone")
 	disk := &argonv1.Volume{Meta: &argonv1.Meta{Name: "disk"}}
 	change := proto.CloneOf(web)
 	change.Spec.Cpus = 9
@@ -89,7 +89,7 @@ func TestTxn(t *testing.T) {
 }
 
 // Concurrent transfers between records preserve the total.
-func TestTxnsMoveMoney(t *testing.T) {
+func TestConcurrentTxnsPreserveSum(t *testing.T) {
 	s, _ := newStore(t)
 	ctx := t.Context()
 	const accounts, each = 4, 15

@@ -21,17 +21,17 @@ const (
 	// notification, and then how long until the view abandons the watch. An etcd member can be
 	// frozen or lose power without any error on the connection. An expired lease must appear in a
 	// view well within the next lease period.
-	silence = time.Second
+	watchIdleTimeout = time.Second
 	// progressInterval is the time between repeated progress requests. etcd ignores a request while
 	// the watch is behind.
-	askEvery = 20 * time.Millisecond
+	progressInterval = 20 * time.Millisecond
 	// pageSize is the number of records in the first page, and laterPageSize is the number in each
 	// later page. Later pages are larger because etcd counts all remaining keys for every page.
-	pageSize, laterPages = 2000, 10_000
+	pageSize, laterPageSize = 2000, 10_000
 )
 
 // followBackoff is the backoff between attempts to follow the catalog.
-var pauses = backoff.Pauses{First: 50 * time.Millisecond, Longest: time.Second}
+var followBackoff = backoff.Exponential{Initial: 50 * time.Millisecond, Max: time.Second}
 
 // View maintains an up-to-date copy of the catalog for reconciliation loops. It is safe for
 // concurrent use.
@@ -45,18 +45,18 @@ type View struct {
 	// source is nil for a view that always holds the full catalog.
 	source *Source
 	// progressRequests makes Run request a progress notification.
-	ask chan struct{}
+	progressRequests chan struct{}
 	// lastError is the last error that Run logged, or "" while the view is healthy.
-	trouble string
+	lastError string
 	// resumeAttempts counts the attempts to resume the watch from the current state; see
 	// resumableState.
-	vain int
-	lag  lag
+	resumeAttempts int
+	lag            lag
 
 	mu    sync.RWMutex
 	state *State
 	// lastHeard is the time of the last message from the catalog, including progress notifications.
-	heard time.Time
+	lastHeard time.Time
 	// advanced is closed when state is replaced, and changed is closed when a record changes.
 	advanced, changed chan struct{}
 	// among holds channels that are closed when a record of given kinds changes.
@@ -67,28 +67,28 @@ type View struct {
 	ended chan struct{}
 	feeds map[*Feed]struct{}
 	// subscribers tracks the followers that Serve sends updates to.
-	audience audience
-	roster   roster
+	subscribers subscriberIndex
+	roster      roster
 	// updateSlots is a semaphore that limits concurrent update computations for followers. Initial
 	// updates are the most expensive and must acquire initialSlots first, so that other followers
 	// wait behind only a few of them.
-	turns, firstTurns chan struct{}
+	updateSlots, initialSlots chan struct{}
 	// wanted is the highest revision that a caller is waiting for. volumes counts the Include
 	// references by volume, and whole counts the HoldWhole references.
-	wanted  int64
-	volumes map[string]int
-	whole   int
-	toldBy  string // see SourceID
+	wanted   int64
+	volumes  map[string]int
+	whole    int
+	sourceID string // see SourceID
 }
 
 // NewView returns a view. It is empty until Run has read the catalog.
 func NewView(s *Store, log *slog.Logger) *View {
 	turns := max(1, runtime.GOMAXPROCS(0)/2)
 	return &View{
-		store: s, log: log, silence: silence, ask: make(chan struct{}, 1), heard: time.Now(),
+		store: s, log: log, silence: watchIdleTimeout, progressRequests: make(chan struct{}, 1), lastHeard: time.Now(),
 		ended: make(chan struct{}), volumes: map[string]int{}, ofVolume: map[string]chan struct{}{},
 		advanced: make(chan struct{}), changed: make(chan struct{}), feeds: map[*Feed]struct{}{},
-		audience: newAudience(), turns: make(chan struct{}, turns), firstTurns: make(chan struct{}, turns),
+		subscribers: newSubscriberIndex(), updateSlots: make(chan struct{}, turns), initialSlots: make(chan struct{}, turns),
 	}
 }
 
@@ -131,7 +131,7 @@ func (v *View) VolumeChanged(id string) <-chan struct{} {
 }
 
 // wakePrimaries closes the affected VolumeChanged channels. The caller must hold mu.
-func (v *View) wakeHolders(changes Changes) {
+func (v *View) wakePrimaries(changes Changes) {
 	if changes.Any(KindLease) {
 		for _, changed := range v.ofVolume {
 			close(changed)
@@ -156,13 +156,13 @@ type kindsWaiter struct {
 func (v *View) Behind() time.Duration {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
-	return time.Since(v.heard)
+	return time.Since(v.lastHeard)
 }
 
-func (v *View) hear(at time.Time) {
+func (v *View) setLastHeard(at time.Time) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.heard = at
+	v.lastHeard = at
 }
 
 // now returns the current state and a channel that is closed when a newer one is available.
@@ -188,10 +188,10 @@ func (v *View) waitFor(ctx context.Context, revision, wanted int64) error {
 		}
 		// The last write may not have been to a record, in which case the watch reports nothing
 		// unless asked.
-		v.askFor(wanted)
+		v.requestProgress(wanted)
 		select {
 		case <-advanced:
-		case <-time.After(askEvery):
+		case <-time.After(progressInterval):
 		case <-ctx.Done():
 			return fmt.Errorf("catalog: wait for revision %d: %w", revision, ctx.Err())
 		}
@@ -199,12 +199,12 @@ func (v *View) waitFor(ctx context.Context, revision, wanted int64) error {
 }
 
 // requestProgress makes Run request a progress notification.
-func (v *View) askFor(revision int64) {
+func (v *View) requestProgress(revision int64) {
 	v.mu.Lock()
 	v.wanted = max(v.wanted, revision)
 	v.mu.Unlock()
 	select {
-	case v.ask <- struct{}{}:
+	case v.progressRequests <- struct{}{}:
 	default:
 	}
 }
@@ -228,7 +228,7 @@ func (v *View) Run(ctx context.Context) error {
 	v.ended = ended
 	v.mu.Unlock()
 	for failures := 1; ; failures++ {
-		followed, err := v.followSource(ctx, timeout(failures))
+		followed, err := v.followSource(ctx, pageTimeout(failures))
 		if ctx.Err() != nil {
 			return nil
 		}
@@ -239,11 +239,11 @@ func (v *View) Run(ctx context.Context) error {
 		if followed {
 			failures = 1
 		}
-		if err.Error() != v.trouble {
-			v.trouble = err.Error()
+		if err.Error() != v.lastError {
+			v.lastError = err.Error()
 			v.log.Warn("cannot follow the catalog; retrying", "err", err)
 		}
-		if err := pauses.Wait(ctx, failures); err != nil {
+		if err := followBackoff.Wait(ctx, failures); err != nil {
 			return nil
 		}
 	}
@@ -252,23 +252,23 @@ func (v *View) Run(ctx context.Context) error {
 // ScaleTimeout scales a timeout d, chosen for a small cluster, to a cluster with the given number
 // of servers. Thousands of servers that all time out on a briefly busy voter would keep it
 // overloaded indefinitely.
-func Lenient(d time.Duration, servers int) time.Duration {
+func ScaleTimeout(d time.Duration, servers int) time.Duration {
 	const twiceFrom = 1500
 	return d * time.Duration(1+servers/twiceFrom)
 }
 
 // idleTimeout returns the watch idle timeout, scaled to the cluster size.
-func (v *View) quietFor() time.Duration {
+func (v *View) idleTimeout() time.Duration {
 	if st := v.State(); st != nil {
-		return Lenient(v.silence, st.Servers.Len())
+		return ScaleTimeout(v.silence, st.Servers.Len())
 	}
 	return v.silence
 }
 
 // pageTimeout returns the timeout for reading one page of the catalog. It starts short, because a
 // retry may reach a different etcd member.
-func timeout(failures int) time.Duration {
-	return min(silence<<min(failures-1, 10), answerTimeout)
+func pageTimeout(failures int) time.Duration {
+	return min(watchIdleTimeout<<min(failures-1, 10), requestTimeout)
 }
 
 // follow loads the catalog if necessary and then applies changes until an error occurs. followed
@@ -276,7 +276,7 @@ func timeout(failures int) time.Duration {
 func (v *View) follow(ctx context.Context, timeout time.Duration) (followed bool, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	st := v.known()
+	st := v.resumableState()
 	if st == nil {
 		if st, err = v.load(ctx, timeout); err != nil {
 			return false, err
@@ -289,14 +289,14 @@ func (v *View) follow(ctx context.Context, timeout time.Duration) (followed bool
 	// the stream is up to date.
 	ctx = metadata.AppendToOutgoingContext(clientv3.WithRequireLeader(ctx), "argon-watch", "view")
 	// Watch blocks until etcd responds, however long that takes.
-	late := time.AfterFunc(v.quietFor(), cancel)
+	late := time.AfterFunc(v.idleTimeout(), cancel)
 	// Start at the known revision. If nothing has been written since, a watch for the next revision
 	// gets no progress notifications.
 	watch := v.store.etcd.Watch(ctx, statePrefix, clientv3.WithPrefix(), clientv3.WithRev(st.Revision))
 	if !late.Stop() {
-		return false, fmt.Errorf("catalog: watch did not start within %s", v.quietFor())
+		return false, fmt.Errorf("catalog: watch did not start within %s", v.idleTimeout())
 	}
-	quiet := time.NewTimer(v.quietFor())
+	quiet := time.NewTimer(v.idleTimeout())
 	defer quiet.Stop()
 	v.askProgress(ctx)
 	asked := true
@@ -307,27 +307,27 @@ func (v *View) follow(ctx context.Context, timeout time.Duration) (followed bool
 				return followed, errors.New("catalog: watch closed")
 			}
 			if st, err = v.advance(st, res); err != nil {
-				v.vain = vainAfter(res)
+				v.resumeAttempts = resumeAttemptsAfter(res)
 				return followed, err
 			}
-			v.hear(time.Now())
-			v.well()
-			v.vain = 0
+			v.setLastHeard(time.Now())
+			v.markHealthy()
+			v.resumeAttempts = 0
 			asked, followed = false, true
 			if v.source != nil && !v.needsAll() {
 				return followed, errOtherSource
 			}
-		case <-v.ask:
+		case <-v.progressRequests:
 			v.askProgress(ctx)
 			continue
 		case <-quiet.C:
 			if asked {
-				return followed, fmt.Errorf("catalog: no response from watch for %s", v.quietFor())
+				return followed, fmt.Errorf("catalog: no response from watch for %s", v.idleTimeout())
 			}
 			v.askProgress(ctx)
 			asked = true
 		}
-		quiet.Reset(v.quietFor())
+		quiet.Reset(v.idleTimeout())
 	}
 }
 
@@ -336,50 +336,50 @@ func (v *View) begin(st *State, at time.Time) error {
 	if err := v.publish(st, Changes{All: true}); err != nil {
 		return err
 	}
-	v.hear(at)
-	v.well()
+	v.setLastHeard(at)
+	v.markHealthy()
 	return nil
 }
 
-func (v *View) well() {
-	if v.trouble != "" {
+func (v *View) markHealthy() {
+	if v.lastError != "" {
 		v.log.Info("following the catalog again", "revision", v.State().Revision)
-		v.trouble = ""
+		v.lastError = ""
 	}
 }
 
 // maxResumeAttempts is the number of consecutive attempts to resume the watch before the catalog is
 // reloaded.
-const vainly = 2
+const maxResumeAttempts = 2
 
 // resumeAttemptsAfter returns the value of resumeAttempts after a response has ended the watch. A
 // voter that is stopping or has no leader implies nothing about the history, so the watch can
 // resume on the next voter.
-func vainAfter(res clientv3.WatchResponse) int {
+func resumeAttemptsAfter(res clientv3.WatchResponse) int {
 	if res.Err() != nil && res.CompactRevision == 0 {
 		return 0
 	}
-	return vainly
+	return maxResumeAttempts
 }
 
 // resumableState returns the state from which the watch can resume. Resuming matters because
 // reloading a large catalog takes seconds and makes all consumers start over. It returns nil if
 // there is no such state, or if watches from that state delivered nothing, in which case the view
 // may have missed changes or etcd may have been replaced.
-func (v *View) known() *State {
+func (v *View) resumableState() *State {
 	st := v.State()
-	if st == nil || st.Of != "" || v.vain >= vainly {
-		v.vain = 0
+	if st == nil || st.ScopeServerID != "" || v.resumeAttempts >= maxResumeAttempts {
+		v.resumeAttempts = 0
 		return nil
 	}
-	v.vain++
+	v.resumeAttempts++
 	return st
 }
 
 // askProgress requests a progress notification from the watch. A failed request is detected by the
 // idle timeout.
 func (v *View) askProgress(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, askEvery)
+	ctx, cancel := context.WithTimeout(ctx, progressInterval)
 	defer cancel()
 	if err := v.store.etcd.RequestProgress(ctx); err != nil && ctx.Err() == nil {
 		v.log.Debug("catalog watch progress request failed", "err", err)
@@ -418,7 +418,7 @@ func (v *View) load(ctx context.Context, timeout time.Duration) (*State, error) 
 	for {
 		opts := []clientv3.OpOption{clientv3.WithRange(end), clientv3.WithLimit(pageSize)}
 		if st != nil {
-			opts, timeout = append(opts, clientv3.WithRev(st.Revision), clientv3.WithLimit(laterPages)), answerTimeout
+			opts, timeout = append(opts, clientv3.WithRev(st.Revision), clientv3.WithLimit(laterPageSize)), requestTimeout
 		}
 		page, cancel := context.WithTimeout(ctx, timeout)
 		res, err := v.store.etcd.Get(page, from, opts...)
@@ -458,11 +458,11 @@ func (v *View) publish(st *State, changes Changes) error {
 	if v.state != nil && st.Revision < v.state.Revision {
 		return fmt.Errorf("catalog: etcd revision went back to %d from %d: if etcd was restored from a copy, restart argon on this server", st.Revision, v.state.Revision)
 	}
-	if st.Of != "" && v.whole > 0 {
+	if st.ScopeServerID != "" && v.whole > 0 {
 		return errOtherSource // a caller now needs the full catalog
 	}
 	v.logDamaged(v.state, st)
-	v.audience.tell(v.state, st, changes)
+	v.subscribers.notify(v.state, st, changes)
 	v.state = st
 	close(v.advanced)
 	v.advanced = make(chan struct{})
@@ -472,7 +472,7 @@ func (v *View) publish(st *State, changes Changes) error {
 		}
 		close(v.changed)
 		v.changed = make(chan struct{})
-		v.wakeHolders(changes)
+		v.wakePrimaries(changes)
 		for i, w := range v.among {
 			if changes.Any(w.kinds...) {
 				close(w.changed)

@@ -55,13 +55,13 @@ func await(v *catalog.View, wanted func(*catalog.State) bool) {
 }
 
 // fataler is the subset of methods shared by testing.T and rapid.T.
-type fails interface {
+type fataler interface {
 	Fatalf(format string, args ...any)
 	Helper()
 }
 
 // equalsCatalog checks that an idle view matches the tables' contents.
-func equalsCatalog(ctx context.Context, t fails, s *catalog.Store, v *catalog.View) {
+func equalsCatalog(ctx context.Context, t fataler, s *catalog.Store, v *catalog.View) {
 	t.Helper()
 	if err := v.Sync(ctx); err != nil {
 		t.Fatalf("Sync: %v", err)
@@ -76,7 +76,7 @@ func equalsCatalog(ctx context.Context, t fails, s *catalog.Store, v *catalog.Vi
 func sameRecords[T interface {
 	proto.Message
 	GetMeta() *argonv1.Meta
-}](ctx context.Context, t fails, table *catalog.Table[T], shown *catalog.Records[T]) {
+}](ctx context.Context, t fataler, table *catalog.Table[T], shown *catalog.Records[T]) {
 	t.Helper()
 	list, err := table.List(ctx)
 	if err != nil {
@@ -130,7 +130,7 @@ func TestViewEqualsCatalog(t *testing.T) {
 		equalsCatalog(ctx, t, s, v)
 		kept.catchUp(t)
 	})
-	if kept.inParts == 0 {
+	if kept.incremental == 0 {
 		t.Error("feed never delivered an incremental change")
 	}
 }
@@ -140,18 +140,18 @@ type follower struct {
 	feed     *catalog.Feed
 	machines map[string]*argonv1.Machine
 	// incremental counts the incremental updates received.
-	inParts int
+	incremental int
 }
 
 func newFollower(v *catalog.View) *follower { return &follower{feed: v.Feed()} }
 
-func (f *follower) catchUp(t fails) {
+func (f *follower) catchUp(t fataler) {
 	t.Helper()
 	st, changes := f.feed.Take()
 	if changes.All {
 		f.machines = maps.Collect(st.Machines.All())
 	} else if !changes.None() {
-		f.inParts++
+		f.incremental++
 	}
 	for r := range changes.Refs {
 		switch m := st.Machines.Get(r.ID); {
@@ -188,7 +188,7 @@ func alter[T interface {
 }
 
 // compact drops all history.
-func compact(ctx context.Context, t fails, cli *clientv3.Client) {
+func compact(ctx context.Context, t fataler, cli *clientv3.Client) {
 	t.Helper()
 	// Write first, because a revision can be compacted only once.
 	res, err := cli.Put(ctx, "/elsewhere", "")
@@ -209,7 +209,7 @@ func TestViewMissesCompaction(t *testing.T) {
 		t.Fatal(err)
 	}
 	v := runView(t, watching)
-	kept, gone := made(t, s, "kept"), made(t, s, "gone")
+	kept, gone := mustCreateMachine(t, s, "kept"), mustCreateMachine(t, s, "gone")
 	before := synced(t, v)
 	etcd.Cut("view")
 	ctx := t.Context()
@@ -236,7 +236,7 @@ func TestViewSurvivesEtcd(t *testing.T) {
 	etcd, cli := catalogtest.StartEtcd(t)
 	s := create(t, cli)
 	v := runView(t, s)
-	made(t, s, "before")
+	mustCreateMachine(t, s, "before")
 	old := synced(t, v)
 	for i := range 3 {
 		etcd.Stop()
@@ -249,7 +249,7 @@ func TestViewSurvivesEtcd(t *testing.T) {
 			t.Errorf("view lost its state: %v", v.State())
 		}
 		etcd.Start()
-		made(t, s, fmt.Sprint("after", i))
+		mustCreateMachine(t, s, fmt.Sprint("after", i))
 		equalsCatalog(t.Context(), t, s, v)
 	}
 	if v.State().Revision <= old.Revision {
@@ -259,7 +259,7 @@ func TestViewSurvivesEtcd(t *testing.T) {
 
 // A connection that stays open but delivers nothing, as after a power failure, does not keep the
 // view from switching to another voter.
-func TestViewLeavesASilentEtcd(t *testing.T) {
+func TestViewLeavesSilentEtcd(t *testing.T) {
 	etcd, cli := catalogtest.StartEtcd(t)
 	s := create(t, cli)
 	watching, err := catalog.Open(t.Context(), etcd.Client("one", "two"))
@@ -270,7 +270,7 @@ func TestViewLeavesASilentEtcd(t *testing.T) {
 	synced(t, v)
 	for _, name := range []string{"one", "two"} { // the watch is on one of them
 		etcd.Freeze(name)
-		m := made(t, s, name)
+		m := mustCreateMachine(t, s, name)
 		await(v, func(st *catalog.State) bool { return st.Machines.Get(m.GetMeta().GetId()) != nil })
 		etcd.Thaw(name)
 	}
@@ -281,7 +281,7 @@ func TestChangedMissesNothing(t *testing.T) {
 	s, _ := newStore(t)
 	v := runView(t, s)
 	const last = 200
-	m := made(t, s, "m")
+	m := mustCreateMachine(t, s, "m")
 	id := m.GetMeta().GetId()
 	var wg sync.WaitGroup
 	wg.Go(func() {
@@ -330,7 +330,7 @@ func TestOnlyRecordsWakeLoops(t *testing.T) {
 		t.Error("Changed fired although no record changed")
 	default:
 	}
-	made(t, s, "m")
+	mustCreateMachine(t, s, "m")
 	<-changed
 }
 
@@ -352,7 +352,7 @@ func TestWaitEndsWithItsContext(t *testing.T) {
 func TestDamagedRecord(t *testing.T) {
 	s, cli := newStore(t)
 	v := runView(t, s)
-	m := made(t, s, "m")
+	m := mustCreateMachine(t, s, "m")
 	id := m.GetMeta().GetId()
 	synced(t, v)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -363,7 +363,7 @@ func TestDamagedRecord(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	later := made(t, s, "later")
+	later := mustCreateMachine(t, s, "later")
 	for name, view := range map[string]*catalog.View{"a running view": v, "a new view": runView(t, s)} {
 		if err := view.Sync(ctx); err != nil {
 			t.Fatalf("%s stopped at a damaged record: %v", name, err)

@@ -95,10 +95,10 @@ func fakeMachine(state argonv1.MachineState) *argonv1.MachineView {
 	}}
 }
 
-func answer[T any](msg *T) (*connect.Response[T], error) { return connect.NewResponse(msg), nil }
+func respond[T any](msg *T) (*connect.Response[T], error) { return connect.NewResponse(msg), nil }
 
 func (f *fakeAPI) Status(context.Context, *connect.Request[argonv1.StatusRequest]) (*connect.Response[argonv1.StatusResponse], error) {
-	return answer(&argonv1.StatusResponse{
+	return respond(&argonv1.StatusResponse{
 		Catalog: &argonv1.CatalogUsage{UsedBytes: 960 << 20, QuotaBytes: 1 << 30, Full: true},
 		State:   argonv1.ClusterState_CLUSTER_STATE_READY, Cluster: &argonv1.Cluster{Name: "office"}, Server: server1.GetServer(),
 		Servers: append([]*argonv1.ServerView{server1}, f.more...), LeaderId: "01S1", Warnings: []string{"one server only"},
@@ -106,26 +106,26 @@ func (f *fakeAPI) Status(context.Context, *connect.Request[argonv1.StatusRequest
 }
 
 func (f *fakeAPI) ListTokens(context.Context, *connect.Request[argonv1.ListTokensRequest]) (*connect.Response[argonv1.ListTokensResponse], error) {
-	return answer(&argonv1.ListTokensResponse{Tokens: []*argonv1.Token{{Id: "01T1", Expires: created}}})
+	return respond(&argonv1.ListTokensResponse{Tokens: []*argonv1.Token{{Id: "01T1", Expires: created}}})
 }
 
 func (f *fakeAPI) CreateToken(_ context.Context, r *connect.Request[argonv1.CreateTokenRequest]) (*connect.Response[argonv1.CreateTokenResponse], error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.asked = append(f.asked, fmt.Sprintf("a token for %d servers and %v", r.Msg.GetServers(), r.Msg.GetTtl().AsDuration()))
-	return answer(&argonv1.CreateTokenResponse{Token: "argon1.x"})
+	return respond(&argonv1.CreateTokenResponse{Token: "argon1.x"})
 }
 
 func (f *fakeAPI) ListServers(context.Context, *connect.Request[argonv1.ListServersRequest]) (*connect.Response[argonv1.ListServersResponse], error) {
-	return answer(&argonv1.ListServersResponse{Servers: []*argonv1.ServerView{server1}})
+	return respond(&argonv1.ListServersResponse{Servers: []*argonv1.ServerView{server1}})
 }
 
 func (f *fakeAPI) GetServer(context.Context, *connect.Request[argonv1.GetServerRequest]) (*connect.Response[argonv1.GetServerResponse], error) {
-	return answer(&argonv1.GetServerResponse{Server: server1})
+	return respond(&argonv1.GetServerResponse{Server: server1})
 }
 
 func (f *fakeAPI) ListImages(context.Context, *connect.Request[argonv1.ListImagesRequest]) (*connect.Response[argonv1.ListImagesResponse], error) {
-	return answer(&argonv1.ListImagesResponse{})
+	return respond(&argonv1.ListImagesResponse{})
 }
 
 func (f *fakeAPI) ImportImage(_ context.Context, s *connect.BidiStream[argonv1.ImportImageRequest, argonv1.ImportImageResponse]) error {
@@ -152,7 +152,7 @@ func (f *fakeAPI) ImportImage(_ context.Context, s *connect.BidiStream[argonv1.I
 }
 
 func (f *fakeAPI) ListVolumes(context.Context, *connect.Request[argonv1.ListVolumesRequest]) (*connect.Response[argonv1.ListVolumesResponse], error) {
-	return answer(&argonv1.ListVolumesResponse{Volumes: []*argonv1.VolumeView{volume1}})
+	return respond(&argonv1.ListVolumesResponse{Volumes: []*argonv1.VolumeView{volume1}})
 }
 
 func (f *fakeAPI) GetVolume(_ context.Context, r *connect.Request[argonv1.GetVolumeRequest]) (*connect.Response[argonv1.GetVolumeResponse], error) {
@@ -170,28 +170,28 @@ func (f *fakeAPI) GetVolume(_ context.Context, r *connect.Request[argonv1.GetVol
 		f.busy--
 		v.Volume.RollbackTo, v.Volume.Scrub.Finished, v.Volume.Base = 1, 4, &argonv1.Base{ImageId: "i", Flattening: true}
 	}
-	return answer(&argonv1.GetVolumeResponse{Volume: v})
+	return respond(&argonv1.GetVolumeResponse{Volume: v})
 }
 
 func (f *fakeAPI) RemoveVolume(_ context.Context, r *connect.Request[argonv1.RemoveVolumeRequest]) (*connect.Response[argonv1.RemoveVolumeResponse], error) {
 	if r.Msg.GetName() == "db" {
 		return nil, connect.NewError(connect.CodeFailedPrecondition, errors.New("volume db: in use by machine web:\nstop it first"))
 	}
-	return answer(&argonv1.RemoveVolumeResponse{})
+	return respond(&argonv1.RemoveVolumeResponse{})
 }
 
 func (f *fakeAPI) ListMachines(_ context.Context, r *connect.Request[argonv1.ListMachinesRequest]) (*connect.Response[argonv1.ListMachinesResponse], error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.listed = r.Msg
-	return answer(&argonv1.ListMachinesResponse{Machines: []*argonv1.MachineView{fakeMachine(argonv1.MachineState_MACHINE_STATE_RUNNING)}})
+	return respond(&argonv1.ListMachinesResponse{Machines: []*argonv1.MachineView{fakeMachine(argonv1.MachineState_MACHINE_STATE_RUNNING)}})
 }
 
 func (f *fakeAPI) CreateMachine(_ context.Context, r *connect.Request[argonv1.CreateMachineRequest]) (*connect.Response[argonv1.CreateMachineResponse], error) {
 	f.mu.Lock()
 	f.created = r.Msg
 	f.mu.Unlock()
-	return answer(&argonv1.CreateMachineResponse{
+	return respond(&argonv1.CreateMachineResponse{
 		Machine:  fakeMachine(argonv1.MachineState_MACHINE_STATE_PENDING),
 		Warnings: []string{"only one server: one replica"},
 	})
@@ -203,11 +203,11 @@ func (f *fakeAPI) GetMachine(context.Context, *connect.Request[argonv1.GetMachin
 	if len(f.states) == 0 { // a client that checks whether to continue sees a stopped machine
 		v := fakeMachine(argonv1.MachineState_MACHINE_STATE_STOPPED)
 		v.Machine.Run.Desired = argonv1.DesiredState_DESIRED_STATE_STOPPED
-		return answer(&argonv1.GetMachineResponse{Machine: v})
+		return respond(&argonv1.GetMachineResponse{Machine: v})
 	}
 	state := f.states[0]
 	f.states = f.states[min(1, len(f.states)-1):]
-	return answer(&argonv1.GetMachineResponse{Machine: fakeMachine(state)})
+	return respond(&argonv1.GetMachineResponse{Machine: fakeMachine(state)})
 }
 
 // WatchMachine streams the successive responses of GetMachine.
@@ -260,23 +260,23 @@ func (f *fakeAPI) Console(_ context.Context, s *connect.BidiStream[argonv1.Conso
 }
 
 func (f *fakeAPI) GetNetwork(context.Context, *connect.Request[argonv1.GetNetworkRequest]) (*connect.Response[argonv1.GetNetworkResponse], error) {
-	return answer(&argonv1.GetNetworkResponse{Network: network1, Members: []*argonv1.NetworkMember{{Machine: "web", Addresses: []string{"10.7.0.2"}, Server: "s1"}}})
+	return respond(&argonv1.GetNetworkResponse{Network: network1, Members: []*argonv1.NetworkMember{{Machine: "web", Addresses: []string{"10.7.0.2"}, Server: "s1"}}})
 }
 
 func (f *fakeAPI) ListNetworks(context.Context, *connect.Request[argonv1.ListNetworksRequest]) (*connect.Response[argonv1.ListNetworksResponse], error) {
-	return answer(&argonv1.ListNetworksResponse{Networks: []*argonv1.NetworkView{network1}})
+	return respond(&argonv1.ListNetworksResponse{Networks: []*argonv1.NetworkView{network1}})
 }
 
 func (f *fakeAPI) GetFirewallRule(context.Context, *connect.Request[argonv1.GetFirewallRuleRequest]) (*connect.Response[argonv1.GetFirewallRuleResponse], error) {
-	return answer(&argonv1.GetFirewallRuleResponse{Rule: rule1})
+	return respond(&argonv1.GetFirewallRuleResponse{Rule: rule1})
 }
 
 func (f *fakeAPI) ListFirewallRules(context.Context, *connect.Request[argonv1.ListFirewallRulesRequest]) (*connect.Response[argonv1.ListFirewallRulesResponse], error) {
-	return answer(&argonv1.ListFirewallRulesResponse{Rules: []*argonv1.FirewallRuleView{rule1}})
+	return respond(&argonv1.ListFirewallRulesResponse{Rules: []*argonv1.FirewallRuleView{rule1}})
 }
 
 func (f *fakeAPI) ListEvents(context.Context, *connect.Request[argonv1.ListEventsRequest]) (*connect.Response[argonv1.ListEventsResponse], error) {
-	return answer(&argonv1.ListEventsResponse{Events: []*argonv1.Event{event1}})
+	return respond(&argonv1.ListEventsResponse{Events: []*argonv1.Event{event1}})
 }
 
 func (f *fakeAPI) WatchEvents(_ context.Context, _ *connect.Request[argonv1.WatchEventsRequest], s *connect.ServerStream[argonv1.WatchEventsResponse]) error {
@@ -412,7 +412,7 @@ func TestServersErrorIsOneLine(t *testing.T) {
 }
 
 // With -o json, an error has a second, machine-readable line.
-func TestReasonForApps(t *testing.T) {
+func TestErrorReasonAsJSON(t *testing.T) {
 	dir := serveFake(t, &fakeAPI{})
 	r := runArgon(dir, "", "volume", "show", "none", "-o", "json")
 	said, data, _ := strings.Cut(r.err, "\n")

@@ -60,7 +60,7 @@ func Main(args []string, version string, in io.Reader, out, errs io.Writer) int 
 	root.SetErr(errs)
 	cmd, err := root.ExecuteContextC(ctx)
 	code := exit(sess, err)
-	tellReason(sess, cmd, err)
+	printErrorDetail(sess, cmd, err)
 	return code
 }
 
@@ -107,7 +107,7 @@ several), or to any server with --server and a client certificate.`,
 	completion.SetUp(root)
 	command.SetUpHelp(root)
 	addAliases(root)
-	noteRuns(sess, root)
+	trackStarted(sess, root)
 	return root
 }
 
@@ -134,7 +134,7 @@ func addAliases(cmd *cobra.Command) {
 }
 
 // trackStarted sets sess.Started when a command's body starts. Later errors are not usage errors.
-func noteRuns(sess *session.Session, cmd *cobra.Command) {
+func trackStarted(sess *session.Session, cmd *cobra.Command) {
 	if run := cmd.RunE; run != nil {
 		cmd.RunE = func(cmd *cobra.Command, args []string) error {
 			sess.Started = true
@@ -142,6 +142,6 @@ func noteRuns(sess *session.Session, cmd *cobra.Command) {
 		}
 	}
 	for _, c := range cmd.Commands() {
-		noteRuns(sess, c)
+		trackStarted(sess, c)
 	}
 }

@@ -17,7 +17,7 @@ import (
 )
 
 // Every command line in the help and the docs must parse.
-func TestExamplesAreUnderstood(t *testing.T) {
+func TestExamplesParse(t *testing.T) {
 	walk(testRoot(), func(cmd *cobra.Command) {
 		for line := range strings.Lines(cmd.Example) {
 			check(t, cmd.CommandPath(), line, true)
@@ -89,7 +89,7 @@ func check(t *testing.T, where, line string, whole bool) int {
 	for _, m := range commandLine.FindAllStringSubmatch(strings.TrimPrefix(line, "# "), -1) {
 		words := inQuotes.ReplaceAllStringFunc(expansion.ReplaceAllString(m[1], ""), func(s string) string { return strings.ReplaceAll(s, " ", "_") })
 		args := strings.Fields(strings.NewReplacer(`"`, "", `'`, "").Replace(words))
-		if err := understood(args, whole); err != nil {
+		if err := parseCommand(args, whole); err != nil {
 			t.Errorf("%s: argon %s: %v", where, m[1], err)
 		}
 		found++
@@ -98,7 +98,7 @@ func check(t *testing.T, where, line string, whole bool) int {
 }
 
 // parseCommand finds the command and parses its flags and arguments without running it.
-func understood(args []string, whole bool) error {
+func parseCommand(args []string, whole bool) error {
 	root := testRoot()
 	cmd, rest, err := root.Find(args)
 	if err != nil {

@@ -16,18 +16,18 @@ import (
 )
 
 var (
-	excluded = regexp.MustCompile(`^if any flags in the group \[.*\] are set none of the others can be; \[(\S+) (\S+).*\] were all set$`)
-	together = regexp.MustCompile(`^if any flags in the group \[.*\] are set they must all be set; missing \[(\S+).*\]$`)
-	required = regexp.MustCompile(`^required flag\(s\) "(\S+?)".* not set$`)
+	exclusiveFlagsPattern   = regexp.MustCompile(`^if any flags in the group \[.*\] are set none of the others can be; \[(\S+) (\S+).*\] were all set$`)
+	requiredTogetherPattern = regexp.MustCompile(`^if any flags in the group \[.*\] are set they must all be set; missing \[(\S+).*\]$`)
+	requiredFlagPattern     = regexp.MustCompile(`^required flag\(s\) "(\S+?)".* not set$`)
 )
 
 // rewordFlagError rewrites cobra's errors about required and mutually exclusive flags.
-func flagsTogether(err error) error {
+func rewordFlagError(err error) error {
 	text := err.Error()
-	if m := excluded.FindStringSubmatch(text); m != nil {
+	if m := exclusiveFlagsPattern.FindStringSubmatch(text); m != nil {
 		return &command.UsageError{Text: fmt.Sprintf("--%s and --%s are mutually exclusive", m[1], m[2])}
 	}
-	for _, missing := range []*regexp.Regexp{together, required} {
+	for _, missing := range []*regexp.Regexp{requiredTogetherPattern, requiredFlagPattern} {
 		if m := missing.FindStringSubmatch(text); m != nil {
 			return &command.UsageError{Text: fmt.Sprintf("--%s is missing", m[1])}
 		}
@@ -40,18 +40,18 @@ func exit(sess *session.Session, err error) int {
 	if err == nil {
 		return command.ExitOK
 	}
-	if told := (*command.ExitError)(nil); errors.As(err, &told) {
-		return told.Code
+	if exitErr := (*command.ExitError)(nil); errors.As(err, &exitErr) {
+		return exitErr.Code
 	}
 	if !sess.Started {
-		err = flagsTogether(err)
+		err = rewordFlagError(err)
 	}
 	sess.PrintError(err)
 	var wrong *command.UsageError
 	if errors.As(err, &wrong) || !sess.Started {
 		return command.ExitUsage
 	}
-	if daemon.Final(err) {
+	if daemon.IsFatal(err) {
 		return command.ExitFinal
 	}
 	return command.ExitFailed
@@ -59,7 +59,7 @@ func exit(sess *session.Session, err error) int {
 
 // printErrorDetail prints the server's machine-readable error detail as one line of JSON if the
 // command ran with -o json.
-func tellReason(sess *session.Session, cmd *cobra.Command, err error) {
+func printErrorDetail(sess *session.Session, cmd *cobra.Command, err error) {
 	detail, f := client.DetailOf(err), cmd.Flag("output")
 	if detail == nil || f == nil || f.Value.String() != string(output.JSON) {
 		return

@@ -12,12 +12,12 @@ import (
 
 func (f *fakeAPI) CreateFirewallRule(_ context.Context, r *connect.Request[argonv1.CreateFirewallRuleRequest]) (*connect.Response[argonv1.CreateFirewallRuleResponse], error) {
 	f.asked = append(f.asked, inOneLine(r.Msg))
-	return answer(&argonv1.CreateFirewallRuleResponse{Rule: rule1})
+	return respond(&argonv1.CreateFirewallRuleResponse{Rule: rule1})
 }
 
 func (f *fakeAPI) SetFirewallRule(_ context.Context, r *connect.Request[argonv1.SetFirewallRuleRequest]) (*connect.Response[argonv1.SetFirewallRuleResponse], error) {
 	f.asked = append(f.asked, inOneLine(r.Msg))
-	return answer(&argonv1.SetFirewallRuleResponse{Rule: rule1})
+	return respond(&argonv1.SetFirewallRuleResponse{Rule: rule1})
 }
 
 func inOneLine(m interface{ String() string }) string {

@@ -10,7 +10,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-func address(name string, spec *argonv1.FloatingIPSpec) *argonv1.FloatingIPView {
+func fakeFloatingIP(name string, spec *argonv1.FloatingIPSpec) *argonv1.FloatingIPView {
 	return &argonv1.FloatingIPView{
 		FloatingIp: &argonv1.FloatingIP{Meta: &argonv1.Meta{Id: "01A1", Name: name, Created: created}, Spec: spec},
 		Network:    "office", Machine: spec.GetTo().GetMachineId(), Server: "s1", UnavailableServers: []string{"s2"},
@@ -19,30 +19,30 @@ func address(name string, spec *argonv1.FloatingIPSpec) *argonv1.FloatingIPView 
 
 func (f *fakeAPI) CreateFloatingIP(_ context.Context, r *connect.Request[argonv1.CreateFloatingIPRequest]) (*connect.Response[argonv1.CreateFloatingIPResponse], error) {
 	f.note("%s in %s", r.Msg.GetSpec().GetIps(), r.Msg.GetSpec().GetNetworkId())
-	return answer(&argonv1.CreateFloatingIPResponse{FloatingIp: address(r.Msg.GetName(), r.Msg.GetSpec())})
+	return respond(&argonv1.CreateFloatingIPResponse{FloatingIp: fakeFloatingIP(r.Msg.GetName(), r.Msg.GetSpec())})
 }
 
 func (f *fakeAPI) SetFloatingIP(_ context.Context, r *connect.Request[argonv1.SetFloatingIPRequest]) (*connect.Response[argonv1.SetFloatingIPResponse], error) {
-	return answer(&argonv1.SetFloatingIPResponse{FloatingIp: address(r.Msg.GetName(), &argonv1.FloatingIPSpec{To: r.Msg.GetTo()})})
+	return respond(&argonv1.SetFloatingIPResponse{FloatingIp: fakeFloatingIP(r.Msg.GetName(), &argonv1.FloatingIPSpec{To: r.Msg.GetTo()})})
 }
 
 func (f *fakeAPI) GetFloatingIP(_ context.Context, r *connect.Request[argonv1.GetFloatingIPRequest]) (*connect.Response[argonv1.GetFloatingIPResponse], error) {
-	v := address(r.Msg.GetName(), &argonv1.FloatingIPSpec{Ips: []string{"192.0.2.50"}, To: &argonv1.FloatingIPTarget{MachineId: "web"}})
+	v := fakeFloatingIP(r.Msg.GetName(), &argonv1.FloatingIPSpec{Ips: []string{"192.0.2.50"}, To: &argonv1.FloatingIPTarget{MachineId: "web"}})
 	v.Server, v.Problem = "", "machine web is not running"
-	return answer(&argonv1.GetFloatingIPResponse{FloatingIp: v})
+	return respond(&argonv1.GetFloatingIPResponse{FloatingIp: v})
 }
 
 func (f *fakeAPI) ListFloatingIPs(context.Context, *connect.Request[argonv1.ListFloatingIPsRequest]) (*connect.Response[argonv1.ListFloatingIPsResponse], error) {
-	return answer(&argonv1.ListFloatingIPsResponse{FloatingIps: []*argonv1.FloatingIPView{address("site", &argonv1.FloatingIPSpec{Ips: []string{"192.0.2.50"}})}})
+	return respond(&argonv1.ListFloatingIPsResponse{FloatingIps: []*argonv1.FloatingIPView{fakeFloatingIP("site", &argonv1.FloatingIPSpec{Ips: []string{"192.0.2.50"}})}})
 }
 
 func (f *fakeAPI) RemoveFloatingIP(_ context.Context, r *connect.Request[argonv1.RemoveFloatingIPRequest]) (*connect.Response[argonv1.RemoveFloatingIPResponse], error) {
 	f.note("rm %s", r.Msg.GetName())
-	return answer(&argonv1.RemoveFloatingIPResponse{})
+	return respond(&argonv1.RemoveFloatingIPResponse{})
 }
 
 // A floating IP's target is displayed as it was specified.
-func TestAddress(t *testing.T) {
+func TestFloatingIP(t *testing.T) {
 	const create = "floating-ip create site --network office --ip 192.0.2.50 --to "
 	for command, want := range map[string]string{
 		create + "web":                      " web ",

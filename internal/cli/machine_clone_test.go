@@ -13,12 +13,12 @@ import (
 
 func (f *fakeAPI) CopyMachine(_ context.Context, r *connect.Request[argonv1.CopyMachineRequest]) (*connect.Response[argonv1.CopyMachineResponse], error) {
 	f.asked = append(f.asked, "CopyMachine "+inOneLine(r.Msg))
-	return answer(&argonv1.CopyMachineResponse{Machine: fakeMachine(argonv1.MachineState_MACHINE_STATE_PENDING)})
+	return respond(&argonv1.CopyMachineResponse{Machine: fakeMachine(argonv1.MachineState_MACHINE_STATE_PENDING)})
 }
 
 func (f *fakeAPI) CloneMachine(_ context.Context, r *connect.Request[argonv1.CloneMachineRequest]) (*connect.Response[argonv1.CloneMachineResponse], error) {
 	f.asked = append(f.asked, "CloneMachine "+inOneLine(r.Msg))
-	return answer(&argonv1.CloneMachineResponse{Machine: fakeMachine(argonv1.MachineState_MACHINE_STATE_PENDING)})
+	return respond(&argonv1.CloneMachineResponse{Machine: fakeMachine(argonv1.MachineState_MACHINE_STATE_PENDING)})
 }
 
 func TestMachineClone(t *testing.T) {

@@ -90,7 +90,7 @@ func TestVNC(t *testing.T) {
 			served := make(chan error, 1)
 			go func() {
 				served <- machine.ServeViewers(ctx, ln, func(ctx context.Context, conn net.Conn) {
-					if err := machine.CarryDisplay(ctx, c, "web", conn); err != nil {
+					if err := machine.ProxyDisplay(ctx, c, "web", conn); err != nil {
 						t.Error(err)
 					}
 				})

@@ -12,7 +12,7 @@ import (
 
 func (f *fakeAPI) SetMachine(_ context.Context, r *connect.Request[argonv1.SetMachineRequest]) (*connect.Response[argonv1.SetMachineResponse], error) {
 	f.note("set %s: %v, %d MiB", r.Msg.GetName(), r.Msg.GetUpdateMask().GetPaths(), r.Msg.GetSpec().GetMemoryBytes()>>20)
-	return answer(&argonv1.SetMachineResponse{Machine: fakeMachine(argonv1.MachineState_MACHINE_STATE_RUNNING)})
+	return respond(&argonv1.SetMachineResponse{Machine: fakeMachine(argonv1.MachineState_MACHINE_STATE_RUNNING)})
 }
 
 // Flags mean the same as in machine create, and only the given ones change.

@@ -15,7 +15,7 @@ import (
 func (f *fakeAPI) SetNetwork(_ context.Context, r *connect.Request[argonv1.SetNetworkRequest]) (*connect.Response[argonv1.SetNetworkResponse], error) {
 	slices.Sort(r.Msg.GetUpdateMask().GetPaths())
 	f.asked = append(f.asked, inOneLine(r.Msg))
-	return answer(&argonv1.SetNetworkResponse{Network: network1})
+	return respond(&argonv1.SetNetworkResponse{Network: network1})
 }
 
 // Only the given flags change, and the value "none" clears a setting.

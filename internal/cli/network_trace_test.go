@@ -17,7 +17,7 @@ func (f *fakeAPI) TraceNetwork(_ context.Context, r *connect.Request[argonv1.Tra
 	if r.Msg.GetTo() == "db" {
 		way.DropReason = "it is " + fmt.Sprint(r.Msg.GetPort())
 	}
-	return answer(way)
+	return respond(way)
 }
 
 // A trace prints one hop per line, and a dropped packet results in a non-zero exit code.

@@ -18,13 +18,13 @@ import (
 )
 
 // wordWatcher closes done once word has been written to it.
-type told struct {
+type wordWatcher struct {
 	word string
 	seen bytes.Buffer
 	done chan struct{}
 }
 
-func (w *told) Write(p []byte) (int, error) {
+func (w *wordWatcher) Write(p []byte) (int, error) {
 	before := bytes.Contains(w.seen.Bytes(), []byte(w.word))
 	w.seen.Write(p)
 	if !before && bytes.Contains(w.seen.Bytes(), []byte(w.word)) {
@@ -34,7 +34,7 @@ func (w *told) Write(p []byte) (int, error) {
 }
 
 // The detach key and each signal close an idle console and restore the terminal.
-func TestQuietConsoleIsLeft(t *testing.T) {
+func TestDetachFromIdleConsole(t *testing.T) {
 	dir := serveFake(t, &fakeAPI{})
 	for name, leave := range map[string]func(person *os.File) error{
 		"ctrl-]": func(person *os.File) error {
@@ -54,7 +54,7 @@ func TestQuietConsoleIsLeft(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			out := &told{word: "WEB", done: make(chan struct{})}
+			out := &wordWatcher{word: "WEB", done: make(chan struct{})}
 			ended := make(chan int, 1)
 			go func() {
 				ended <- Main([]string{"--dir", dir, "machine", "console", "web"}, "test", app, out, io.Discard)
@@ -81,7 +81,7 @@ func TestQuietConsoleIsLeft(t *testing.T) {
 
 // The console of a starting machine reports that it is waiting, can be detached in the meantime,
 // and opens once the machine runs.
-func TestConsoleOfAMachineThatIsStarted(t *testing.T) {
+func TestConsoleOfStartingMachine(t *testing.T) {
 	pending, starting := argonv1.MachineState_MACHINE_STATE_PENDING, argonv1.MachineState_MACHINE_STATE_STARTING
 	for name, tt := range map[string]struct {
 		states []argonv1.MachineState
@@ -95,8 +95,8 @@ func TestConsoleOfAMachineThatIsStarted(t *testing.T) {
 	} {
 		dir := serveFake(t, &fakeAPI{states: tt.states})
 		person, app := clitest.OpenTerminal(t)
-		out := &told{word: "WEB", done: make(chan struct{})}
-		errs := &told{word: "machine web is not running yet (for a reason); waiting to open its console; ctrl-] detaches\n", done: make(chan struct{})}
+		out := &wordWatcher{word: "WEB", done: make(chan struct{})}
+		errs := &wordWatcher{word: "machine web is not running yet (for a reason); waiting to open its console; ctrl-] detaches\n", done: make(chan struct{})}
 		ended := make(chan int, 1)
 		go func() {
 			ended <- Main([]string{"--dir", dir, "machine", "console", "web"}, "test", app, out, errs)

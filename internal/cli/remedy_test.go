@@ -46,7 +46,7 @@ func TestRemediesAreValidCommands(t *testing.T) {
 				continue
 			}
 			rest, help := strings.CutPrefix(rest, "help ")
-			if err := understood(strings.Fields(rest), !help); err != nil {
+			if err := parseCommand(strings.Fields(rest), !help); err != nil {
 				t.Errorf("%s %s: %s: %v", name, target, line, err)
 			}
 		}

@@ -22,12 +22,12 @@ func (f *fakeAPI) note(format string, args ...any) {
 
 func (f *fakeAPI) CreateSnapshot(_ context.Context, r *connect.Request[argonv1.CreateSnapshotRequest]) (*connect.Response[argonv1.CreateSnapshotResponse], error) {
 	f.note("create %q %q %s %v", r.Msg.GetVolume(), r.Msg.GetMachine(), r.Msg.GetName(), r.Msg.GetLabels())
-	return answer(&argonv1.CreateSnapshotResponse{Snapshots: []*argonv1.SnapshotView{snapshot1}})
+	return respond(&argonv1.CreateSnapshotResponse{Snapshots: []*argonv1.SnapshotView{snapshot1}})
 }
 
 func (f *fakeAPI) ListSnapshots(_ context.Context, r *connect.Request[argonv1.ListSnapshotsRequest]) (*connect.Response[argonv1.ListSnapshotsResponse], error) {
 	f.note("list %q %q", r.Msg.GetVolume(), r.Msg.GetMachine())
-	return answer(&argonv1.ListSnapshotsResponse{Snapshots: []*argonv1.SnapshotView{snapshot1}})
+	return respond(&argonv1.ListSnapshotsResponse{Snapshots: []*argonv1.SnapshotView{snapshot1}})
 }
 
 func (f *fakeAPI) GetSnapshot(context.Context, *connect.Request[argonv1.GetSnapshotRequest]) (*connect.Response[argonv1.GetSnapshotResponse], error) {
@@ -36,7 +36,7 @@ func (f *fakeAPI) GetSnapshot(context.Context, *connect.Request[argonv1.GetSnaps
 	if f.busy--; f.busy < 0 {
 		return nil, connect.NewError(connect.CodeNotFound, errors.New("volume db has no snapshot monday"))
 	}
-	return answer(&argonv1.GetSnapshotResponse{Snapshot: snapshot1})
+	return respond(&argonv1.GetSnapshotResponse{Snapshot: snapshot1})
 }
 
 func (f *fakeAPI) RemoveSnapshot(_ context.Context, r *connect.Request[argonv1.RemoveSnapshotRequest]) (*connect.Response[argonv1.RemoveSnapshotResponse], error) {
@@ -45,25 +45,25 @@ func (f *fakeAPI) RemoveSnapshot(_ context.Context, r *connect.Request[argonv1.R
 	if r.Msg.GetFlatten() {
 		res.WaitsFor = []string{"test"}
 	}
-	return answer(res)
+	return respond(res)
 }
 
 func (f *fakeAPI) RollBack(_ context.Context, r *connect.Request[argonv1.RollBackRequest]) (*connect.Response[argonv1.RollBackResponse], error) {
 	f.note("rollback %q %q %s", r.Msg.GetVolume(), r.Msg.GetMachine(), r.Msg.GetName())
-	return answer(&argonv1.RollBackResponse{Volumes: []*argonv1.VolumeView{volume1}})
+	return respond(&argonv1.RollBackResponse{Volumes: []*argonv1.VolumeView{volume1}})
 }
 
 func (f *fakeAPI) ResizeVolume(_ context.Context, r *connect.Request[argonv1.ResizeVolumeRequest]) (*connect.Response[argonv1.ResizeVolumeResponse], error) {
 	f.note("resize %s %d", r.Msg.GetName(), r.Msg.GetSizeBytes())
-	return answer(&argonv1.ResizeVolumeResponse{Volume: volume1})
+	return respond(&argonv1.ResizeVolumeResponse{Volume: volume1})
 }
 
 func (f *fakeAPI) FlattenVolume(context.Context, *connect.Request[argonv1.FlattenVolumeRequest]) (*connect.Response[argonv1.FlattenVolumeResponse], error) {
-	return answer(&argonv1.FlattenVolumeResponse{Volume: volume1})
+	return respond(&argonv1.FlattenVolumeResponse{Volume: volume1})
 }
 
 func (f *fakeAPI) ScrubVolume(context.Context, *connect.Request[argonv1.ScrubVolumeRequest]) (*connect.Response[argonv1.ScrubVolumeResponse], error) {
-	return answer(&argonv1.ScrubVolumeResponse{Volume: volume1, Number: 5})
+	return respond(&argonv1.ScrubVolumeResponse{Volume: volume1, Number: 5})
 }
 
 func TestSnapshotCommands(t *testing.T) {

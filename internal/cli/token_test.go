@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestTokenCreateSaysForHowMany(t *testing.T) {
+func TestTokenCreateServerCount(t *testing.T) {
 	f := &fakeAPI{}
 	dir := serveFake(t, f)
 	if r := runArgon(dir, "", "token", "create", "--servers", "2", "--ttl", "10m"); r.code != 0 || r.out != "argon1.x\n" {

@@ -17,7 +17,7 @@ import (
 )
 
 // systemd restarts a server indefinitely, except after errors that a restart cannot fix.
-func TestUnitKnowsWhatIsFinal(t *testing.T) {
+func TestUnitDoesNotRestartAfterFatalErrors(t *testing.T) {
 	for _, line := range []string{"StartLimitIntervalSec=0", "Restart=always", "Type=notify", "TimeoutStartSec=infinity", fmt.Sprintf("RestartPreventExitStatus=%d", command.ExitFinal)} {
 		if !strings.Contains(install.Unit, "\n"+line+"\n") {
 			t.Errorf("unit lacks the line %s", line)

@@ -18,7 +18,7 @@ import (
 
 // TestConcurrentAdmissions checks that servers admitted concurrently cannot share an address or a
 // single-use token.
-func TestAdmissionsMeet(t *testing.T) {
+func TestConcurrentAdmissions(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	a := w.first()
@@ -96,7 +96,7 @@ func TestAdmissionWithNetworks(t *testing.T) {
 
 // TestMultiUseToken checks that a token for N servers admits exactly N, even if more join
 // concurrently.
-func TestTokenForSeveral(t *testing.T) {
+func TestMultiUseToken(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	a := w.first()
@@ -142,7 +142,7 @@ func TestTokenForSeveral(t *testing.T) {
 
 // TestExpiredTokenRetention checks that expired tokens are listed for the retention period and then
 // deleted.
-func TestOldTokens(t *testing.T) {
+func TestExpiredTokenRetention(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	a := w.first()
@@ -154,12 +154,12 @@ func TestOldTokens(t *testing.T) {
 		return len(list)
 	}
 	a.token(time.Hour)
-	a.wrong.Store(int64(admission.TokenRetention))
+	a.clockSkew.Store(int64(admission.TokenRetention))
 	a.token(time.Hour)
 	if n := listed(); n != 2 {
 		t.Errorf("got %d tokens within the first token's retention period, want 2", n)
 	}
-	a.wrong.Store(int64(admission.TokenRetention + 2*time.Hour))
+	a.clockSkew.Store(int64(admission.TokenRetention + 2*time.Hour))
 	a.token(time.Hour)
 	if n := listed(); n != 2 {
 		t.Errorf("got %d tokens after the first token's retention period, want 2", n)
@@ -171,7 +171,7 @@ func TestAdmitRefusesLoopback(t *testing.T) {
 	a := newWorld(t).first()
 	_, request, err := pki.NewRequest()
 	mustSucceed(t, err)
-	p, err := a.member.running()
+	p, err := a.member.activeSession()
 	mustSucceed(t, err)
 	elsewhere := *p.Identity
 	elsewhere.Address = "192.0.2.1"

@@ -52,7 +52,7 @@ func TestMeshRoutesNeedTrust(t *testing.T) {
 	var revoked atomic.Bool
 	mesh := bus.NewMesh(bus.MeshOptions{
 		ServerID: voter.member.ID(), ClusterID: "c", Address: voter.options.Address, TLS: voter.member.PeerTLS, Log: voter.options.Log,
-		Keys: func(ctx context.Context) (*clientv3.Client, error) {
+		AppEtcd: func(ctx context.Context) (*clientv3.Client, error) {
 			return voter.member.Membership.AppClient(ctx, voter.view)
 		},
 		AllowPeer: func(tls.ConnectionState) error {
@@ -69,7 +69,7 @@ func TestMeshRoutesNeedTrust(t *testing.T) {
 		t.Fatal(err)
 	}
 	var serving sync.WaitGroup
-	serving.Go(func() { _ = mesh.Serve(t.Context(), ln, bus.Client{CopyID: "c", Account: "p"}) })
+	serving.Go(func() { _ = mesh.Serve(t.Context(), ln, bus.Client{InstanceID: "c", Account: "p"}) })
 	t.Cleanup(serving.Wait)
 	client, err := nats.Connect("nats://argon", nats.SetCustomDialer(unixDialer(socket)), nats.Timeout(timeout), nats.NoReconnect())
 	if err != nil {

@@ -30,7 +30,7 @@ func TestBusBetweenServers(t *testing.T) {
 		b := bus.NewMesh(bus.MeshOptions{
 			ServerID: s.member.ID(), ClusterID: "c", Address: s.options.Address, TLS: s.member.PeerTLS, Log: s.options.Log,
 			AllowPeer: func(state tls.ConnectionState) error { return errorOf(pki.PeerIdentity(state)) },
-			Keys:      func(ctx context.Context) (*clientv3.Client, error) { return s.member.Membership.AppClient(ctx, s.view) },
+			AppEtcd:   func(ctx context.Context) (*clientv3.Client, error) { return s.member.Membership.AppClient(ctx, s.view) },
 		})
 		t.Cleanup(b.Close)
 		socket := filepath.Join(t.TempDir(), bus.SocketName)
@@ -40,7 +40,7 @@ func TestBusBetweenServers(t *testing.T) {
 			t.Fatal(err)
 		}
 		var serving sync.WaitGroup
-		serving.Go(func() { _ = b.Serve(ctx, ln, bus.Client{CopyID: "c", Account: "p"}) })
+		serving.Go(func() { _ = b.Serve(ctx, ln, bus.Client{InstanceID: "c", Account: "p"}) })
 		t.Cleanup(func() { cancel(); serving.Wait() })
 		c, err := nats.Connect("nats://argon", nats.SetCustomDialer(unixDialer(socket)), nats.Timeout(timeout))
 		if err != nil {

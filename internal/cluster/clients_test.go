@@ -13,7 +13,7 @@ import (
 // TestRevocationsSurviveClockSkew checks that a server whose clock is far ahead prunes expired
 // certificates but keeps revocations, because the other servers still consider a revoked
 // certificate unexpired.
-func TestRevocationsSurviveClocks(t *testing.T) {
+func TestRevocationsSurviveClockSkew(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	a := w.first()
@@ -42,7 +42,7 @@ func TestRevocationsSurviveClocks(t *testing.T) {
 			}
 		}
 	}
-	a.wrong.Store(int64(40 * 24 * time.Hour))
+	a.clockSkew.Store(int64(40 * 24 * time.Hour))
 	issue("carol")
 	if list, err = clients.List(t.Context()); err != nil {
 		t.Fatal(err)

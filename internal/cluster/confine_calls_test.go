@@ -157,7 +157,7 @@ func TestCompromisedServer(t *testing.T) {
 		}
 		mine, theirs := create("mine", me), create("theirs", a.member.ID())
 		mustSucceed(t, voter.Secrets.Create(ctx, &argonv1.Secret{Meta: &argonv1.Meta{Name: "s"}, Values: []*argonv1.SecretValue{{Ciphertext: []byte(private)}}}))
-		if m, err := store.Whole(ctx, mine); err != nil || string(m.GetSpec().GetCloudInit().GetUserData()) != private+"mine" {
+		if m, err := store.WithCloudInit(ctx, mine); err != nil || string(m.GetSpec().GetCloudInit().GetUserData()) != private+"mine" {
 			t.Errorf("its own machine is %v, %v", m, err)
 		}
 		if m, err := store.Machines.Get(ctx, theirs.GetMeta().GetId()); err != nil || strings.Contains(m.String(), private) {
@@ -228,7 +228,7 @@ func TestDemotedServer(t *testing.T) {
 	if _, err := b.member.Store().GetSecret(ctx, pki.CAKeySecret); !errors.Is(err, etcd.ErrConfined) {
 		t.Errorf("reading the CA key: got %v, want %v", err, etcd.ErrConfined)
 	}
-	b.works()
+	b.checkWritable()
 	w.until("a confined certificate", func() error {
 		if !pki.IsConfined(b.member.creds.Bundle().Certificate.Leaf) {
 			return errNotYet

@@ -22,7 +22,7 @@ import (
 
 // TestConfinedServer checks that a confined server works normally, and that an intruder on it can
 // obtain neither the cluster's keys nor a vote.
-func TestServerThatNeverVotes(t *testing.T) {
+func TestConfinedServer(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	a := w.first()
@@ -32,7 +32,7 @@ func TestServerThatNeverVotes(t *testing.T) {
 	}
 	b.up()
 	b.settle()
-	b.works()
+	b.checkWritable()
 	if !b.member.Confined() || a.member.Confined() {
 		t.Fatal("only the server without the vote role should have a confined certificate")
 	}
@@ -92,7 +92,7 @@ func TestServerThatNeverVotes(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := r.Carry(t.Context()); (err == nil) != gone {
+		if _, err := r.Execute(t.Context()); (err == nil) != gone {
 			t.Errorf("recover with VotersGone=%v: %v", gone, err)
 		}
 		if err := r.Close(); err != nil {
@@ -102,12 +102,12 @@ func TestServerThatNeverVotes(t *testing.T) {
 	a.down()
 	b.open()
 	b.up()
-	b.works()
+	b.checkWritable()
 }
 
 // TestVoteRoleChange checks that changing a server's vote role updates first its certificate and
 // then its etcd membership.
-func TestServerComesToVote(t *testing.T) {
+func TestVoteRoleChange(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	a := w.first()
@@ -131,11 +131,11 @@ func TestServerComesToVote(t *testing.T) {
 		})
 	}
 	set(false)
-	w.votes(a, a, b, c)
+	w.waitVoters(a, a, b, c)
 	set(true)
-	w.votes(a, a)
-	b.works()
-	c.works()
+	w.waitVoters(a, a)
+	b.checkWritable()
+	c.checkWritable()
 }
 
 // TestNewServerIsNotRefused checks that a voter with a stale view does not mistake a newly joined

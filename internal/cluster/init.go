@@ -24,7 +24,7 @@ import (
 func (m *Member) Init(ctx context.Context, req *argonv1.InitRequest) (*argonv1.InitResponse, error) {
 	m.setup.Lock()
 	defer m.setup.Unlock()
-	address, err := m.mayBegin(req.GetAddress())
+	address, err := m.setupAddress(req.GetAddress())
 	if err != nil {
 		return nil, err
 	}
@@ -33,7 +33,7 @@ func (m *Member) Init(ctx context.Context, req *argonv1.InitRequest) (*argonv1.I
 	}
 	res, err := m.init(ctx, req, address)
 	if err != nil {
-		m.seat.Stop()
+		m.catalogEtcd.Stop()
 		return nil, errors.Join(fmt.Errorf("create cluster %q: %w", req.GetClusterName(), err), m.dir.Clear())
 	}
 	return res, nil
@@ -42,8 +42,8 @@ func (m *Member) Init(ctx context.Context, req *argonv1.InitRequest) (*argonv1.I
 // setupAddress checks that the server may create or join a cluster, and returns the address to use.
 // asked is the address in the request; if it is empty, the address that the server was started with
 // applies. The caller holds m.setup.
-func (m *Member) mayBegin(asked string) (address string, err error) {
-	if id := m.about(); id.ServerID != "" {
+func (m *Member) setupAddress(asked string) (address string, err error) {
+	if id := m.currentIdentity(); id.ServerID != "" {
 		return "", fmt.Errorf("%w: this is server %s of cluster %s: to use the host for another cluster, choose another directory with --dir", ErrConfigured, id.ServerName, id.ClusterName)
 	}
 	switch started := m.opts.Address; {
@@ -82,27 +82,27 @@ func (m *Member) init(ctx context.Context, req *argonv1.InitRequest, address str
 	}
 	id := identity.NewServer(cluster, server)
 	id.Endpoints = []string{identity.URL(server.GetAddress(), int(server.GetEtcdPort()))}
-	if err := m.seat.Start(ctx, m.etcdConfig(id)); err != nil {
+	if err := m.catalogEtcd.Start(ctx, m.etcdConfig(id)); err != nil {
 		return nil, err
 	}
-	server.MemberId, _ = m.seat.ID()
+	server.MemberId, _ = m.catalogEtcd.ID()
 	p := &etcd.Session{Identity: id, Credentials: creds, Cluster: cluster}
 	if p.Client, err = etcd.NewClient(creds, id.Endpoints, nil); err != nil {
 		return nil, err
 	}
-	if p.Store, err = fillCatalog(ctx, p, ca.Key, server); err != nil {
+	if p.Store, err = initCatalog(ctx, p, ca.Key, server); err != nil {
 		return nil, errors.Join(err, p.Client.Close())
 	}
-	if err := m.settle(p); err != nil {
+	if err := m.commitIdentity(p); err != nil {
 		return nil, errors.Join(err, p.Client.Close())
 	}
 	m.mu.Lock()
-	m.parts = p
+	m.session = p
 	m.mu.Unlock()
 	return &argonv1.InitResponse{Cluster: proto.CloneOf(cluster), Server: server}, nil
 }
 
-func fillCatalog(ctx context.Context, p *etcd.Session, caKey crypto.Signer, server *argonv1.Server) (*catalog.Store, error) {
+func initCatalog(ctx context.Context, p *etcd.Session, caKey crypto.Signer, server *argonv1.Server) (*catalog.Store, error) {
 	keyPEM, err := pki.EncodeKey(caKey)
 	if err != nil {
 		return nil, err
@@ -119,7 +119,7 @@ func fillCatalog(ctx context.Context, p *etcd.Session, caKey crypto.Signer, serv
 
 // commitIdentity saves the server's identity and marks setup as complete, which makes the server a
 // member of the cluster.
-func (m *Member) settle(p *etcd.Session) error {
+func (m *Member) commitIdentity(p *etcd.Session) error {
 	if err := m.dir.SaveIdentity(p.Identity); err != nil {
 		return err
 	}

@@ -20,7 +20,7 @@ import (
 func (m *Member) Join(ctx context.Context, req *argonv1.JoinRequest) (*argonv1.JoinResponse, error) {
 	m.setup.Lock()
 	defer m.setup.Unlock()
-	address, err := m.mayBegin(req.GetOwnAddress())
+	address, err := m.setupAddress(req.GetOwnAddress())
 	if err != nil {
 		return nil, err
 	}
@@ -73,7 +73,7 @@ func (m *Member) join(ctx context.Context, req *argonv1.JoinRequest, address str
 	}
 	id := identity.NewServer(res.GetCluster(), res.GetServer())
 	id.Endpoints = res.GetEtcdEndpoints()
-	if err := m.settle(&etcd.Session{Identity: id, Credentials: creds}); err != nil {
+	if err := m.commitIdentity(&etcd.Session{Identity: id, Credentials: creds}); err != nil {
 		return nil, err
 	}
 	return &argonv1.JoinResponse{Cluster: res.GetCluster(), Server: res.GetServer()}, nil

@@ -12,16 +12,16 @@ import (
 const maxIntroducedName = 253
 
 // saveEndpoints persists the servers' endpoints for use when the catalog is unavailable.
-func (m *Member) remember(servers []identity.Endpoint) error {
+func (m *Member) saveEndpoints(servers []identity.Endpoint) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.identity == nil {
 		return nil
 	}
-	return m.rememberLocked(servers)
+	return m.saveEndpointsLocked(servers)
 }
 
-func (m *Member) rememberLocked(servers []identity.Endpoint) error {
+func (m *Member) saveEndpointsLocked(servers []identity.Endpoint) error {
 	endpoints := identity.EtcdURLs(servers)
 	if slices.Equal(endpoints, m.identity.Endpoints) && slices.Equal(servers, m.identity.Servers) {
 		return nil
@@ -38,7 +38,7 @@ func (m *Member) rememberLocked(servers []identity.Endpoint) error {
 // recordedAsConfined reports whether a server was confined when this one last read its record.
 // A server that has lost the vote role can still present its earlier certificate.
 func (m *Member) recordedAsConfined(serverID string) bool {
-	for _, w := range m.about().Servers {
+	for _, w := range m.currentIdentity().Servers {
 		if w.ServerID == serverID {
 			return w.Confined
 		}
@@ -50,7 +50,7 @@ func (m *Member) recordedAsConfined(serverID string) bool {
 // learnEndpoint records the endpoint that a server has announced. If an operator named the server,
 // its certificate alone decides whether it is confined, because it may have been given the vote
 // role while this server was off.
-func (m *Member) learn(news identity.Endpoint, byOperator bool) error {
+func (m *Member) learnEndpoint(news identity.Endpoint, byOperator bool) error {
 	if len(news.Name) > maxIntroducedName {
 		return fmt.Errorf("server %s has a name of %d bytes (limit %d)", news.ServerID, len(news.Name), maxIntroducedName)
 	}
@@ -64,19 +64,19 @@ func (m *Member) learn(news identity.Endpoint, byOperator bool) error {
 	if !changed {
 		return nil
 	}
-	if err := m.rememberLocked(all); err != nil {
+	if err := m.saveEndpointsLocked(all); err != nil {
 		return err
 	}
 	m.opts.Log.Info("learned server address", "server", news.Name, "address", news.Address)
 	if news.Confined {
 		return nil // It is not an etcd endpoint, so there is nothing to reconnect to.
 	}
-	if m.parts != nil {
-		m.parts.Client.SetEndpoints(m.endpointsLocked()...)
+	if m.session != nil {
+		m.session.Client.SetEndpoints(m.endpointsLocked()...)
 	}
-	if m.learnedNews != nil {
-		close(m.learnedNews)
-		m.learnedNews = nil
+	if m.endpointsChangedCh != nil {
+		close(m.endpointsChangedCh)
+		m.endpointsChangedCh = nil
 	}
 	return nil
 }
@@ -93,11 +93,11 @@ func (m *Member) endpointsLocked() []string {
 
 // endpointsChanged returns a channel that is closed when a new endpoint of another unconfined
 // server is learned.
-func (m *Member) whenLearned() <-chan struct{} {
+func (m *Member) endpointsChanged() <-chan struct{} {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.learnedNews == nil {
-		m.learnedNews = make(chan struct{})
+	if m.endpointsChangedCh == nil {
+		m.endpointsChangedCh = make(chan struct{})
 	}
-	return m.learnedNews
+	return m.endpointsChangedCh
 }

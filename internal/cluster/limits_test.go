@@ -43,7 +43,7 @@ func TestEtcdPortsLimitConfinedServers(t *testing.T) {
 	voter := w.server()
 	voter.member.confinement.PortLimits.Bytes = maxBytes
 	voter.create()
-	voter.keys() // This starts the app etcd.
+	voter.appEtcd() // This starts the app etcd.
 	confined := w.joinConfined(voter)
 	served := func(ctx context.Context, conn *grpc.ClientConn) bool {
 		return status.Code(conn.Invoke(ctx, "/no/method", &etcdserverpb.StatusRequest{}, &etcdserverpb.StatusResponse{})) == codes.Unimplemented
@@ -69,7 +69,7 @@ func TestEtcdPortsLimitConfinedServers(t *testing.T) {
 		if len(conns) == 0 || len(conns) > access.MaxEtcdConnections {
 			t.Errorf("port %d served %d connections, want 1 to %d", port, len(conns), access.MaxEtcdConnections)
 		}
-		confined.works()
+		confined.checkWritable()
 		for _, conn := range conns {
 			_ = conn.Close()
 		}
@@ -116,7 +116,7 @@ func TestDemotedServerLosesAppsEtcd(t *testing.T) {
 	demoted := w.join()
 	must(voter.member.Store().Apps.Create(ctx, &argonv1.App{Meta: &argonv1.Meta{Id: "p", Name: "p"}}))
 	const key = "data/p/keys/k"
-	app, raw := voter.appClient("p"), demoted.keys()
+	app, raw := voter.appClient("p"), demoted.appEtcd()
 	watch, err := etcdserverpb.NewWatchClient(raw.ActiveConnection()).Watch(ctx)
 	must(err)
 	must(watch.Send(&etcdserverpb.WatchRequest{RequestUnion: &etcdserverpb.WatchRequest_CreateRequest{CreateRequest: &etcdserverpb.WatchCreateRequest{Key: []byte(key)}}}))

@@ -20,36 +20,36 @@ import (
 const mib = 1 << 20
 
 // randomCloudInit returns n bytes of incompressible user data.
-func random(n int) *argonv1.CloudInit {
+func randomCloudInit(n int) *argonv1.CloudInit {
 	b := make([]byte, n)
 	_, _ = rand.Read(b)
 	return &argonv1.CloudInit{UserData: b}
 }
 
 // createMachine creates a machine with n bytes of user data.
-func (s *testServer) machine(name string, n int) (*argonv1.Machine, error) {
-	m := &argonv1.Machine{Meta: &argonv1.Meta{Name: name}, Spec: &argonv1.MachineSpec{CloudInit: random(n)}}
+func (s *testServer) createMachine(name string, n int) (*argonv1.Machine, error) {
+	m := &argonv1.Machine{Meta: &argonv1.Meta{Name: name}, Spec: &argonv1.MachineSpec{CloudInit: randomCloudInit(n)}}
 	return m, s.member.Store().Machines.Create(s.w.t.Context(), m)
 }
 
 // TestCatalogQuota checks that repeated updates of one record never fill the catalog, that new
 // records are rejected at 90% of the quota while other writes continue, and that deleting records
 // frees space.
-func TestCatalogKeepsRoom(t *testing.T) {
+func TestCatalogQuota(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	w.quota = 24 * mib
 	s := w.first()
 	store, ctx := s.member.Store(), t.Context()
 	pace := func() { time.Sleep(maintenance.Interval / 50) } // A catalog this small could fill up between two maintenance passes.
-	m, err := s.machine("changed", 60_000)
+	m, err := s.createMachine("changed", 60_000)
 	if err != nil {
 		t.Fatal(err)
 	}
 	for i := range 1000 { // This writes more than etcd's own quota.
 		_, err = store.Machines.Update(ctx, m.GetMeta().GetId(), func(m *argonv1.Machine) error {
 			was := m.GetSpec().GetCloudInit().GetContentId()
-			m.Spec.CloudInit = random(60_000)
+			m.Spec.CloudInit = randomCloudInit(60_000)
 			m.Spec.CloudInit.ContentId = was
 			return nil
 		})
@@ -61,7 +61,7 @@ func TestCatalogKeepsRoom(t *testing.T) {
 	var made []*argonv1.Machine
 	for err == nil {
 		var m *argonv1.Machine
-		if m, err = s.machine(fmt.Sprint("m", len(made)), 60_000); err == nil {
+		if m, err = s.createMachine(fmt.Sprint("m", len(made)), 60_000); err == nil {
 			made = append(made, m)
 		}
 		if len(made)*60_000 > 2*int(w.quota) {
@@ -75,7 +75,7 @@ func TestCatalogKeepsRoom(t *testing.T) {
 	if load, err := s.member.Maintenance.CatalogLoad(ctx); err != nil || load.GetUsedBytes() < load.GetQuotaBytes()/2 {
 		t.Errorf("catalog reported full at %v, %v", load, err)
 	}
-	s.works()
+	s.checkWritable()
 	for _, m := range made[:len(made)/2] {
 		if _, err := store.Machines.Update(ctx, m.GetMeta().GetId(), func(m *argonv1.Machine) error {
 			m.Run.Desired = argonv1.DesiredState_DESIRED_STATE_REMOVED
@@ -91,7 +91,7 @@ func TestCatalogKeepsRoom(t *testing.T) {
 		}
 	}
 	w.until("free space in the catalog", func() error {
-		_, err := s.machine("again", 60_000)
+		_, err := s.createMachine("again", 60_000)
 		return err
 	})
 	// The event is written after the space becomes available.
@@ -114,7 +114,7 @@ func TestFullEtcdRecovers(t *testing.T) {
 	ctx, cli := t.Context(), s.member.Client()
 	var err error
 	for i := 0; err == nil; i++ {
-		_, err = cli.Put(ctx, fmt.Sprint("/elsewhere/", i), string(random(500_000).GetUserData()))
+		_, err = cli.Put(ctx, fmt.Sprint("/elsewhere/", i), string(randomCloudInit(500_000).GetUserData()))
 	}
 	if !errors.Is(err, rpctypes.ErrNoSpace) {
 		t.Fatal(err)
@@ -122,9 +122,9 @@ func TestFullEtcdRecovers(t *testing.T) {
 	if _, err := cli.Delete(ctx, "/elsewhere/", clientv3.WithPrefix()); err != nil {
 		t.Fatal(err)
 	}
-	s.works()
+	s.checkWritable()
 	w.until("a successful create", func() error {
-		_, err := s.machine("new", 60_000)
+		_, err := s.createMachine("new", 60_000)
 		return err
 	})
 }
@@ -138,11 +138,11 @@ func TestQuietCatalogRecovers(t *testing.T) {
 	s := w.first()
 	ctx, cli := t.Context(), s.member.Client()
 	for i := range 8 {
-		if _, err := cli.Put(ctx, fmt.Sprint("/elsewhere/", i), string(random(500_000).GetUserData())); err != nil {
+		if _, err := cli.Put(ctx, fmt.Sprint("/elsewhere/", i), string(randomCloudInit(500_000).GetUserData())); err != nil {
 			t.Fatal(err)
 		}
 	}
-	told := func(reason string) {
+	waitForEvent := func(reason string) {
 		w.until(reason, func() error {
 			list, err := s.member.Store().Events.List(ctx, 1, catalog.EventFilter{Kind: "catalog"})
 			if err == nil && (len(list) == 0 || list[0].GetReason() != reason) {
@@ -151,11 +151,11 @@ func TestQuietCatalogRecovers(t *testing.T) {
 			return err
 		})
 	}
-	told("catalog-full")
+	waitForEvent("catalog-full")
 	if _, err := cli.Delete(ctx, "/elsewhere/", clientv3.WithPrefix()); err != nil {
 		t.Fatal(err)
 	}
-	told("catalog-has-room")
+	waitForEvent("catalog-has-room")
 }
 
 // TestDefragmentation checks that the voters defragment their databases one at a time, the leader
@@ -166,10 +166,10 @@ func TestDefragmentation(t *testing.T) {
 	w.quota = 100 * mib
 	a := w.first()
 	b, c := w.join(), w.join()
-	w.votes(a, a, b, c)
+	w.waitVoters(a, a, b, c)
 	ctx := t.Context()
 	for i := range 60 {
-		if _, err := a.member.Client().Put(ctx, fmt.Sprint("/elsewhere/", i), string(random(mib).GetUserData())); err != nil {
+		if _, err := a.member.Client().Put(ctx, fmt.Sprint("/elsewhere/", i), string(randomCloudInit(mib).GetUserData())); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -192,17 +192,17 @@ func TestDefragmentation(t *testing.T) {
 	passes := map[*testServer]func(context.Context) error{}
 	w.until("defragmented databases", func() error {
 		large := 0
-		a.works() // etcd counts pages as free only after a later write.
+		a.checkWritable() // etcd counts pages as free only after a later write.
 		for _, s := range w.all {
-			if e := s.member.seat.Leading(); e != nil {
+			if e := s.member.catalogEtcd.Leading(); e != nil {
 				if passes[s] == nil {
-					passes[s] = s.member.Maintenance.FullCatalogPass(s.member.parts, s.view, e)
+					passes[s] = s.member.Maintenance.FullCatalogPass(s.member.session, s.view, e)
 				}
 				if err := passes[s](ctx); err != nil {
 					return err
 				}
 			}
-			if size := s.size(); size > 10*mib {
+			if size := s.dbSize(); size > 10*mib {
 				large++
 			}
 		}
@@ -215,12 +215,12 @@ func TestDefragmentation(t *testing.T) {
 		if now := s.member.Lease.ID(); now != leases[s] {
 			t.Errorf("server %s has lost its lease", s.member.Name())
 		}
-		s.works()
+		s.checkWritable()
 	}
 }
 
 // dbSize returns the size of the server's etcd database file.
-func (s *testServer) size() (size int64) {
-	s.member.seat.Inspect(func(e *etcd.Server) { size = e.Embedded.Server.Backend().Size() })
+func (s *testServer) dbSize() (size int64) {
+	s.member.catalogEtcd.Inspect(func(e *etcd.Server) { size = e.Embedded.Server.Backend().Size() })
 	return size
 }

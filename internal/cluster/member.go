@@ -78,7 +78,7 @@ type Options struct {
 	Encryption func() *argonv1.Encryption
 	// DiskFull reports whether the data directory's file system is full. Nil means that it never
 	// is.
-	NoRoom func() bool
+	DiskFull func() bool
 	// Now is the wall clock, used for certificates and tokens. It defaults to time.Now.
 	Now func() time.Time
 	// Boottime is the clock that times leases. It defaults to CLOCK_BOOTTIME.
@@ -111,12 +111,12 @@ type Member struct {
 	mu       sync.Mutex
 	identity *identity.Server
 	creds    *pki.Credentials
-	parts    *etcd.Session
+	session  *etcd.Session
 	// endpointsChangedCh is closed when a new endpoint of another server is learned.
-	learnedNews chan struct{}
+	endpointsChangedCh chan struct{}
 
 	// catalogEtcd and appEtcd are this server's members of the catalog etcd and the app etcd.
-	seat, keys etcd.Member
+	catalogEtcd, appEtcd etcd.Member
 	// confinement is the access policy of both etcds.
 	confinement access.Policy
 }
@@ -145,15 +145,15 @@ func Open(opts Options) (*Member, error) {
 	if opts.Encryption == nil {
 		opts.Encryption = func() *argonv1.Encryption { return nil }
 	}
-	if opts.NoRoom == nil {
-		opts.NoRoom = func() bool { return false }
+	if opts.DiskFull == nil {
+		opts.DiskFull = func() bool { return false }
 	}
 	if opts.Boottime == nil {
 		opts.Boottime = boottime.Now
 	}
 	m := &Member{opts: opts, dir: identity.Dir(opts.Dir)}
-	m.seat.Init(m.dir.CatalogData(), opts.Log)
-	m.keys.Init("", opts.Log)
+	m.catalogEtcd.Init(m.dir.CatalogData(), opts.Log)
+	m.appEtcd.Init("", opts.Log)
 	m.confinement.Init(opts.Log)
 	m.buildComponents()
 	if err := errors.Join(m.dir.ResumeStaged(), recovery.ClearCopying(m.dir)); err != nil {
@@ -179,31 +179,31 @@ func Open(opts Options) (*Member, error) {
 // buildComponents connects the components to the member's state and to each other.
 func (m *Member) buildComponents() {
 	o := m.opts
-	m.Admission = admission.NewAdmitter(m.running, o.Now, o.Log)
+	m.Admission = admission.NewAdmitter(m.activeSession, o.Now, o.Log)
 	m.Backups = &recovery.Backups{
-		Session: m.running, Identity: m.about, ClientTLS: m.ClientTLS, Confined: m.Confined,
-		NoRoom: o.NoRoom, Dir: m.dir, Now: o.Now, Log: o.Log,
+		Session: m.activeSession, Identity: m.currentIdentity, ClientTLS: m.ClientTLS, Confined: m.Confined,
+		DiskFull: o.DiskFull, Dir: m.dir, Now: o.Now, Log: o.Log,
 	}
 	m.Discovery = &discovery.Introducer{
-		Identity: m.about, ClientTLS: m.ClientTLS, RecordedAsConfined: m.recordedAsConfined, Learn: m.learn, Log: o.Log,
+		Identity: m.currentIdentity, ClientTLS: m.ClientTLS, RecordedAsConfined: m.recordedAsConfined, Learn: m.learnEndpoint, Log: o.Log,
 	}
-	m.Issuer = &certs.Issuer{Session: m.running, Now: o.Now, Log: o.Log}
+	m.Issuer = &certs.Issuer{Session: m.activeSession, Now: o.Now, Log: o.Log}
 	m.Lease = &lease.Holder{
-		Session: m.running, RunID: catalog.NewID(), ServerCount: &m.servers, Now: o.Now, Boottime: o.Boottime, Log: o.Log,
+		Session: m.activeSession, RunID: catalog.NewID(), ServerCount: &m.servers, Now: o.Now, Boottime: o.Boottime, Log: o.Log,
 	}
-	m.Election = &lease.Election{Session: m.running, Lease: m.Lease, Term: m.seat.Term, Log: o.Log}
+	m.Election = &lease.Election{Session: m.activeSession, Lease: m.Lease, Term: m.catalogEtcd.Term, Log: o.Log}
 	m.Maintenance = &maintenance.Runner{
-		Session: m.running, Catalog: &m.seat, Apps: &m.keys,
-		CatalogQuota: o.CatalogQuota, NoRoom: o.NoRoom, Boottime: o.Boottime, Log: o.Log,
+		Session: m.activeSession, Catalog: &m.catalogEtcd, Apps: &m.appEtcd,
+		CatalogQuota: o.CatalogQuota, DiskFull: o.DiskFull, Boottime: o.Boottime, Log: o.Log,
 	}
 	m.Membership = &membership.Manager{
-		Session: m.running, Identity: m.about, Remember: m.remember, Catalog: &m.seat, Apps: &m.keys,
+		Session: m.activeSession, Identity: m.currentIdentity, SaveEndpoints: m.saveEndpoints, Catalog: &m.catalogEtcd, Apps: &m.appEtcd,
 		CatalogConfig: m.etcdConfig, Access: &m.confinement, ServerCount: &m.servers,
 		Dir: m.dir, Boottime: o.Boottime, Log: o.Log,
 	}
 	m.Renewer = &certs.Renewer{
-		Session: m.running, Identity: m.about, Credentials: m.credentials, ClientTLS: m.ClientTLS,
-		UpdateRecord: m.Membership.UpdateRecord, Catalog: &m.seat,
+		Session: m.activeSession, Identity: m.currentIdentity, Credentials: m.credentials, ClientTLS: m.ClientTLS,
+		UpdateRecord: m.Membership.UpdateRecord, Catalog: &m.catalogEtcd,
 		Dir: m.dir, Now: o.Now, Boottime: o.Boottime, Log: o.Log,
 	}
 }
@@ -241,10 +241,10 @@ func (m *Member) Configured() bool {
 }
 
 // ID returns the server's ID, or an empty string if the server is unconfigured.
-func (m *Member) ID() string { return m.about().ServerID }
+func (m *Member) ID() string { return m.currentIdentity().ServerID }
 
 // Name returns the server's name, or an empty string if the server is unconfigured.
-func (m *Member) Name() string { return m.about().ServerName }
+func (m *Member) Name() string { return m.currentIdentity().ServerName }
 
 // Address returns the server's address and ports. For an unconfigured server, they come from the
 // options.
@@ -252,7 +252,7 @@ func (m *Member) Address() (string, identity.Ports) {
 	if !m.Configured() {
 		return m.opts.Address, m.opts.Ports
 	}
-	id := m.about()
+	id := m.currentIdentity()
 	return id.Address, id.Ports
 }
 
@@ -275,7 +275,7 @@ func (m *Member) Readdress(address string) error {
 	return nil
 }
 
-func (m *Member) about() identity.Server {
+func (m *Member) currentIdentity() identity.Server {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.identity == nil {
@@ -296,7 +296,7 @@ func (m *Member) Start(ctx context.Context) error {
 // start implements Start. The caller holds m.setup.
 func (m *Member) start(ctx context.Context) (err error) {
 	m.mu.Lock()
-	id, creds, running := m.identity, m.creds, m.parts != nil
+	id, creds, running := m.identity, m.creds, m.session != nil
 	m.mu.Unlock()
 	if running {
 		return nil
@@ -308,18 +308,18 @@ func (m *Member) start(ctx context.Context) (err error) {
 	if err := m.dir.SaveIdentity(id); err != nil {
 		return err
 	}
-	whole, err := etcd.HasData(m.dir.CatalogData())
+	hasData, err := etcd.HasData(m.dir.CatalogData())
 	if err != nil {
 		return err
 	}
-	news := m.whenLearned()
-	if whole {
-		if err := m.startKnownEtcd(ctx); err != nil {
+	news := m.endpointsChanged()
+	if hasData {
+		if err := m.startExistingEtcd(ctx); err != nil {
 			return err
 		}
 		defer func() {
 			if err != nil {
-				m.seat.Stop()
+				m.catalogEtcd.Stop()
 			}
 		}()
 	}
@@ -338,15 +338,15 @@ func (m *Member) start(ctx context.Context) (err error) {
 		return errors.Join(err, cli.Close())
 	}
 	m.mu.Lock()
-	m.parts = p
+	m.session = p
 	m.mu.Unlock()
 	return nil
 }
 
 // startExistingEtcd starts etcd from this server's existing data, using the last known addresses of
 // the other members.
-func (m *Member) startKnownEtcd(ctx context.Context) error {
-	id := m.about()
+func (m *Member) startExistingEtcd(ctx context.Context) error {
+	id := m.currentIdentity()
 	urls := map[string]string{}
 	for _, w := range append(slices.Clone(id.Servers), id.Self()) {
 		urls[w.ServerID] = identity.URL(w.Address, w.Ports.Peer)
@@ -354,7 +354,7 @@ func (m *Member) startKnownEtcd(ctx context.Context) error {
 	if err := etcd.ReaddressMembers(m.dir.CatalogData(), urls); err != nil {
 		return err
 	}
-	return m.seat.Start(ctx, m.etcdConfig(&id))
+	return m.catalogEtcd.Start(ctx, m.etcdConfig(&id))
 }
 
 // open opens the catalog as soon as there is quorum, and checks that this server is a member. While
@@ -381,15 +381,15 @@ func (m *Member) open(ctx context.Context, p *etcd.Session, news <-chan struct{}
 			return err
 		}
 		if loop.IsClosed(news) {
-			news = m.whenLearned()
+			news = m.endpointsChanged()
 			m.mu.Lock()
 			p.Client.SetEndpoints(m.endpointsLocked()...)
 			m.mu.Unlock()
-			if err := m.restartLoneEtcd(ctx); err != nil {
+			if err := m.restartLeaderlessEtcd(ctx); err != nil {
 				return err
 			}
 		}
-		if err := backoff.Sleep(ctx, etcd.OpenPause); err != nil {
+		if err := backoff.Sleep(ctx, etcd.OpenRetryInterval); err != nil {
 			return err
 		}
 	}
@@ -397,12 +397,12 @@ func (m *Member) open(ctx context.Context, p *etcd.Session, news <-chan struct{}
 
 // restartLeaderlessEtcd restarts etcd if it has no leader, so that it contacts the other members at
 // their current addresses.
-func (m *Member) restartLoneEtcd(ctx context.Context) error {
-	if !m.seat.Leaderless() {
+func (m *Member) restartLeaderlessEtcd(ctx context.Context) error {
+	if !m.catalogEtcd.Leaderless() {
 		return nil
 	}
-	m.seat.Stop()
-	return m.startKnownEtcd(ctx)
+	m.catalogEtcd.Stop()
+	return m.startExistingEtcd(ctx)
 }
 
 // Stop closes the catalog and stops etcd. It does not release the lease, because guests may outlive
@@ -411,39 +411,39 @@ func (m *Member) Stop() error {
 	m.setup.Lock()
 	defer m.setup.Unlock()
 	m.mu.Lock()
-	p := m.parts
-	m.parts = nil
+	p := m.session
+	m.session = nil
 	m.mu.Unlock()
 	var err error
 	if p != nil {
 		err = errors.Join(p.Client.Close(), p.Apps.Close())
 	}
-	m.keys.Stop()
-	m.seat.Stop()
+	m.appEtcd.Stop()
+	m.catalogEtcd.Stop()
 	return err
 }
 
 // Crash stops the catalog's etcd without transferring leadership, for simulations. The caller must
 // call Stop afterwards.
 func (m *Member) Crash() {
-	if e := m.seat.Leading(); e != nil {
+	if e := m.catalogEtcd.Leading(); e != nil {
 		e.Embedded.Server.HardStop()
 	}
 }
 
 // activeSession returns the session that exists between Start and Stop, or ErrNotRunning.
-func (m *Member) running() (*etcd.Session, error) {
+func (m *Member) activeSession() (*etcd.Session, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.parts == nil {
+	if m.session == nil {
 		return nil, ErrNotRunning
 	}
-	return m.parts, nil
+	return m.session, nil
 }
 
 // Store returns the catalog, or nil if the member is not running.
 func (m *Member) Store() *catalog.Store {
-	if p, err := m.running(); err == nil {
+	if p, err := m.activeSession(); err == nil {
 		return p.Store
 	}
 	return nil
@@ -451,7 +451,7 @@ func (m *Member) Store() *catalog.Store {
 
 // Client returns the etcd client, or nil if the member is not running.
 func (m *Member) Client() *clientv3.Client {
-	if p, err := m.running(); err == nil {
+	if p, err := m.activeSession(); err == nil {
 		return p.Client
 	}
 	return nil
@@ -459,7 +459,7 @@ func (m *Member) Client() *clientv3.Client {
 
 // NewClient creates an etcd client with its own connections. The caller must close it.
 func (m *Member) NewClient() (*clientv3.Client, error) {
-	p, err := m.running()
+	p, err := m.activeSession()
 	if err != nil {
 		return nil, err
 	}
@@ -469,7 +469,7 @@ func (m *Member) NewClient() (*clientv3.Client, error) {
 // NewClientFor is NewClient for a simulated server. The client presents a new certificate that is
 // issued for that server, so voters treat its requests according to the server's roles.
 func (m *Member) NewClientFor(ctx context.Context, s *argonv1.Server) (*clientv3.Client, error) {
-	p, err := m.running()
+	p, err := m.activeSession()
 	if err != nil {
 		return nil, err
 	}
@@ -482,7 +482,7 @@ func (m *Member) NewClientFor(ctx context.Context, s *argonv1.Server) (*clientv3
 
 // Server reads this server's record.
 func (m *Member) Server(ctx context.Context) (*argonv1.Server, error) {
-	p, err := m.running()
+	p, err := m.activeSession()
 	if err != nil {
 		return nil, err
 	}
@@ -547,18 +547,20 @@ func (m *Member) etcdConfig(id *identity.Server) etcd.Config {
 }
 
 // RunsEtcd reports whether this server is currently running a member of the catalog etcd.
-func (m *Member) RunsEtcd() bool { return m.seat.Running() }
+func (m *Member) RunsEtcd() bool { return m.catalogEtcd.Running() }
 
 // HasCatalogReplica reports whether this server has a replica of the catalog, as a voter or a
 // learner.
-func (m *Member) KeepsCatalog() bool {
-	id, _ := m.seat.ID()
+func (m *Member) HasCatalogReplica() bool {
+	id, _ := m.catalogEtcd.ID()
 	return id != 0
 }
 
 // KnownServers returns the number of cluster servers that this server knows of. A server that has
 // just joined knows only their etcd endpoints.
-func (m *Member) Known() int { return max(len(m.about().Servers), len(m.about().Endpoints)) }
+func (m *Member) KnownServers() int {
+	return max(len(m.currentIdentity().Servers), len(m.currentIdentity().Endpoints))
+}
 
 // Confined reports whether this server lacks the vote role.
 func (m *Member) Confined() bool {
@@ -574,7 +576,7 @@ func (m *Member) Pending() *peerlimit.Pending { return m.confinement.Pending }
 // cluster. It returns nil if the member is not running. Manager.Run also detects removal, but it
 // needs a view, which a removed server may never get.
 func (m *Member) Removed() <-chan struct{} {
-	if p, err := m.running(); err == nil {
+	if p, err := m.activeSession(); err == nil {
 		return p.Credentials.Removed.Done
 	}
 	return nil

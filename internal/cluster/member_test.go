@@ -36,7 +36,7 @@ func TestJoin(t *testing.T) {
 		t.Fatal(err)
 	}
 	b.up()
-	b.works()
+	b.checkWritable()
 
 	other := newWorld(t).first()
 	foreign := other.token(time.Hour)
@@ -149,34 +149,34 @@ func TestVotersFollowServers(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	a := w.first()
-	w.votes(a, a)
+	w.waitVoters(a, a)
 	b := w.join()
-	w.votes(a, a)
+	w.waitVoters(a, a)
 	c := w.join()
-	w.votes(a, a, b, c)
+	w.waitVoters(a, a, b, c)
 	d := w.join()
-	b.works()
+	b.checkWritable()
 	b.down()
-	a.works()
-	w.votes(a, a, c, d)
+	a.checkWritable()
+	w.waitVoters(a, a, c, d)
 
 	// The server returns and finds that it is no longer a voter.
 	b.open()
 	b.up()
-	b.works()
-	w.votes(b, a, c, d)
+	b.checkWritable()
+	w.waitVoters(b, a, c, d)
 	w.until("the former voter to delete its data", func() error {
-		if id, _ := b.member.seat.ID(); id != 0 || identity.Exists(b.member.dir.CatalogData()) {
+		if id, _ := b.member.catalogEtcd.ID(); id != 0 || identity.Exists(b.member.dir.CatalogData()) {
 			return errNotYet
 		}
 		return nil
 	})
 	e := w.join()
-	w.votes(e, a, b, c, d, e)
+	w.waitVoters(e, a, b, c, d, e)
 	// The cluster does not depend on the first server.
 	a.down()
 	for _, s := range []*testServer{b, c, d, e} {
-		s.works()
+		s.checkWritable()
 	}
 }
 
@@ -185,7 +185,7 @@ func TestQuorumIsLostAndReturns(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	a, b, c := w.first(), w.join(), w.join()
-	w.votes(a, a, b, c)
+	w.waitVoters(a, a, b, c)
 	for range 2 {
 		a.down()
 		c.down()
@@ -196,10 +196,10 @@ func TestQuorumIsLostAndReturns(t *testing.T) {
 		cancel()
 		c.open()
 		c.up()
-		b.works()
+		b.checkWritable()
 		a.open()
 		a.up()
-		w.votes(a, a, b, c)
+		w.waitVoters(a, a, b, c)
 		a, b, c = b, c, a
 	}
 }
@@ -209,7 +209,7 @@ func TestStopWithoutAQuorum(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	a, b, c := w.first(), w.join(), w.join()
-	w.votes(a, a, b, c)
+	w.waitVoters(a, a, b, c)
 	for _, s := range []*testServer{a, b, c} {
 		s.down()
 	}
@@ -240,12 +240,12 @@ func TestHalfJoinedEtcd(t *testing.T) {
 	}
 	b.open()
 	b.up()
-	b.works()
-	if id, _ := b.member.seat.ID(); id != 0 {
+	b.checkWritable()
+	if id, _ := b.member.catalogEtcd.ID(); id != 0 {
 		t.Errorf("server runs etcd member %x, want none", id)
 	}
 	c := w.join()
-	w.votes(a, a, b, c)
+	w.waitVoters(a, a, b, c)
 }
 
 // TestVoterKeepsItsData checks that a voter keeps its data when its etcd stops and cannot be
@@ -254,7 +254,7 @@ func TestVoterKeepsItsData(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	a, b, c := w.first(), w.join(), w.join()
-	w.votes(a, a, b, c)
+	w.waitVoters(a, a, b, c)
 	b.cancel()
 	b.loops.Wait()
 	b.cancel = nil
@@ -262,11 +262,11 @@ func TestVoterKeepsItsData(t *testing.T) {
 	if err := os.WriteFile(mark, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	parts, err := b.member.running()
+	parts, err := b.member.activeSession()
 	if err != nil {
 		t.Fatal(err)
 	}
-	b.member.seat.Stop()
+	b.member.catalogEtcd.Stop()
 	busy, err := net.Listen("tcp", net.JoinHostPort(b.options.Address, "7442"))
 	if err != nil {
 		t.Fatal(err)
@@ -283,7 +283,7 @@ func TestVoterKeepsItsData(t *testing.T) {
 	if !identity.Exists(mark) {
 		t.Error("etcd data was deleted")
 	}
-	w.votes(a, a, b, c)
+	w.waitVoters(a, a, b, c)
 }
 
 // TestOnlyVoterIsRemoved checks that the only voter, when removed while running, keeps serving
@@ -292,7 +292,7 @@ func TestOnlyVoterIsRemoved(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	a, b := w.first(), w.join()
-	id, _ := a.member.seat.ID()
+	id, _ := a.member.catalogEtcd.ID()
 	rec, err := a.member.Server(t.Context())
 	if err != nil {
 		t.Fatal(err)
@@ -309,7 +309,7 @@ func TestOnlyVoterIsRemoved(t *testing.T) {
 		t.Errorf("got %v", err)
 	}
 	a.down()
-	w.votes(b, b)
+	w.waitVoters(b, b)
 	list, err := b.member.Client().MemberList(ctx)
 	if err != nil || len(list.Members) != 1 || list.Members[0].ID == id {
 		t.Errorf("members %v, %v", list, err)
@@ -411,9 +411,9 @@ func TestClientCertificate(t *testing.T) {
 		t.Errorf("peer identity = %+v", seen)
 	}
 	// etcd does not accept an administrator's certificate as a server's.
-	papers, creds := *a.member.creds.Bundle(), &pki.Credentials{Superseded: pki.NewSignal()}
-	papers.Certificate = own
-	creds.Current.Store(&papers)
+	bundle, creds := *a.member.creds.Bundle(), &pki.Credentials{Superseded: pki.NewSignal()}
+	bundle.Certificate = own
+	creds.Current.Store(&bundle)
 	cli, err := etcd.NewClient(creds, []string{identity.URL(a.options.Address, 7443)}, nil)
 	if err != nil {
 		t.Fatal(err)
@@ -486,7 +486,7 @@ func TestHoldLease(t *testing.T) {
 		}
 		return nil
 	})
-	a.wrong.Store(int64(-24 * time.Hour)) // Step the wall clock.
+	a.clockSkew.Store(int64(-24 * time.Hour)) // Step the wall clock.
 	var until time.Duration
 	before := boottime.Now()
 	if err := a.member.Lease.Hold(t.Context(), 15*time.Second, func(u time.Duration) { until = u }); err != nil {
@@ -499,7 +499,7 @@ func TestHoldLease(t *testing.T) {
 		t.Errorf("published lease TTL = %d s, want 15", got)
 	}
 	// Simulate the restarted daemon.
-	a.wrong.Store(int64(24 * time.Hour))
+	a.clockSkew.Store(int64(24 * time.Hour))
 	ctx, cancel := context.WithCancel(t.Context())
 	limited := errors.New("not limited")
 	err := a.member.Lease.Keep(ctx, a.view, func(u time.Duration) error {
@@ -522,7 +522,7 @@ func TestHoldLease(t *testing.T) {
 
 // TestLeaseTTLChange checks that a new lease TTL takes effect immediately. A shorter TTL takes
 // effect only after the supervisor has been notified.
-func TestLeaseTimeIsChanged(t *testing.T) {
+func TestLeaseTTLChange(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	a := w.first()
@@ -543,9 +543,9 @@ func TestLeaseTimeIsChanged(t *testing.T) {
 // TestSettings checks that explicit settings are kept and that unset ones get defaults.
 func TestSettings(t *testing.T) {
 	seconds := func(n int) *durationpb.Duration { return durationpb.New(time.Duration(n) * time.Second) }
-	said := &argonv1.Settings{Lease: seconds(5), ReplicaGrace: seconds(6), VoterGrace: seconds(7), ScrubInterval: seconds(8), ScrubOff: true, CpuOvercommit: 9, Balance: argonv1.Balance_BALANCE_OFF}
-	if got := withDefaults(said); !proto.Equal(got, said) {
-		t.Errorf("withDefaults(%v) = %v", said, got)
+	explicit := &argonv1.Settings{Lease: seconds(5), ReplicaGrace: seconds(6), VoterGrace: seconds(7), ScrubInterval: seconds(8), ScrubOff: true, CpuOvercommit: 9, Balance: argonv1.Balance_BALANCE_OFF}
+	if got := withDefaults(explicit); !proto.Equal(got, explicit) {
+		t.Errorf("withDefaults(%v) = %v", explicit, got)
 	}
 	if got, want := withDefaults(nil), (&argonv1.Settings{Lease: seconds(3), ReplicaGrace: seconds(600), VoterGrace: seconds(60)}); !proto.Equal(got, want) {
 		t.Errorf("withDefaults(nil) = %v", got)
@@ -555,7 +555,7 @@ func TestSettings(t *testing.T) {
 // TestKnownAfterJoin checks that a newly joined server knows the cluster's size before it reads the
 // whole catalog.
 func TestKnownAfterJoin(t *testing.T) {
-	if m := (&Member{identity: &identity.Server{Endpoints: make([]string, 19)}}); m.Known() != 19 {
-		t.Errorf("known servers = %d, want 19", m.Known())
+	if m := (&Member{identity: &identity.Server{Endpoints: make([]string, 19)}}); m.KnownServers() != 19 {
+		t.Errorf("known servers = %d, want 19", m.KnownServers())
 	}
 }

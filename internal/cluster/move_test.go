@@ -22,7 +22,7 @@ func (s *testServer) move(host int) {
 
 // waitForAddresses waits until the server records and etcd's member list have the servers' current
 // addresses.
-func (w *world) knownAt(asked *testServer, servers ...*testServer) {
+func (w *world) waitForAddresses(asked *testServer, servers ...*testServer) {
 	w.t.Helper()
 	w.until("the new addresses", func() error {
 		ctx := w.t.Context()
@@ -35,7 +35,7 @@ func (w *world) knownAt(asked *testServer, servers ...*testServer) {
 			at[m.ID] = m.PeerURLs[0]
 		}
 		for _, s := range servers {
-			if err := s.knows(at); err != nil {
+			if err := s.checkPeerURLs(at); err != nil {
 				return err
 			}
 		}
@@ -59,46 +59,46 @@ func TestServersMove(t *testing.T) {
 	w := newWorld(t)
 	a, b, c := w.first(), w.join(), w.join()
 	d := w.join()
-	w.votes(a, a, b, c)
+	w.waitVoters(a, a, b, c)
 	for i, s := range []*testServer{b, d, a, c} {
 		s.move(101 + i)
-		s.works()
-		w.knownAt(s, a, b, c, d)
+		s.checkWritable()
+		w.waitForAddresses(s, a, b, c, d)
 		for _, other := range []*testServer{a, b, c, d} {
-			other.works()
+			other.checkWritable()
 		}
 	}
-	w.votes(d, a, b, c)
+	w.waitVoters(d, a, b, c)
 	// Any quorum of voters at their new addresses keeps the cluster available.
 	for _, s := range []*testServer{a, b, c} {
 		s.down()
 		for _, other := range w.all {
 			if other != s {
-				other.works()
+				other.checkWritable()
 			}
 		}
 		s.open()
 		s.up()
-		s.works()
+		s.checkWritable()
 	}
 	// Move all servers at once. Replaying the earlier moves from etcd's log must not restore the
 	// old addresses.
 	w.moveAll(121, a, b, c, d)
-	d.meet(a, b, c)
-	w.knownAtLast(a, b, c, d)
+	d.introduceTo(a, b, c)
+	w.waitForRestart(a, b, c, d)
 }
 
 // waitForRestart waits until the servers have started and their addresses are recorded.
-func (w *world) knownAtLast(servers ...*testServer) {
+func (w *world) waitForRestart(servers ...*testServer) {
 	w.t.Helper()
 	for _, s := range servers {
 		w.until("the catalog to reopen", func() error {
-			_, err := s.member.running()
+			_, err := s.member.activeSession()
 			return err
 		})
-		s.works()
+		s.checkWritable()
 	}
-	w.knownAt(servers[0], servers...)
+	w.waitForAddresses(servers[0], servers...)
 }
 
 // moveAll restarts servers at new addresses, so that none knows the address of another.
@@ -116,7 +116,7 @@ func (w *world) moveAll(host int, servers ...*testServer) {
 }
 
 // introduceTo introduces a server to the others.
-func (s *testServer) meet(others ...*testServer) {
+func (s *testServer) introduceTo(others ...*testServer) {
 	s.w.t.Helper()
 	var addresses []string
 	for _, o := range others {
@@ -136,12 +136,12 @@ func TestAllServersMove(t *testing.T) {
 	a, b, c := w.first(), w.join(), w.join()
 	d := w.join()
 	all := []*testServer{a, b, c, d}
-	w.votes(a, a, b, c)
+	w.waitVoters(a, a, b, c)
 	for round := range 2 {
 		w.moveAll(101+10*round, all...)
-		all[0].meet(all[1:]...)
-		w.knownAtLast(all...)
-		w.votes(a, a, b, c)
+		all[0].introduceTo(all[1:]...)
+		w.waitForRestart(all...)
+		w.waitVoters(a, a, b, c)
 		all = []*testServer{c, a, d, b}
 	}
 }
@@ -153,17 +153,17 @@ func TestOnlyVoterMoves(t *testing.T) {
 	w := newWorld(t)
 	a, b := w.first(), w.join()
 	a.move(101)
-	a.works()
-	b.works()
-	w.knownAt(b, a, b)
+	a.checkWritable()
+	b.checkWritable()
+	w.waitForAddresses(b, a, b)
 	w.moveAll(111, a, b)
-	b.meet(a)
-	w.knownAtLast(b, a)
+	b.introduceTo(a)
+	w.waitForRestart(b, a)
 }
 
 // checkPeerURLs compares the peer URLs in a voter's own etcd with at.
-func (s *testServer) knows(at map[uint64]string) (err error) {
-	s.member.seat.Inspect(func(e *etcd.Server) {
+func (s *testServer) checkPeerURLs(at map[uint64]string) (err error) {
+	s.member.catalogEtcd.Inspect(func(e *etcd.Server) {
 		if e == nil {
 			return
 		}
@@ -179,21 +179,21 @@ func (s *testServer) knows(at map[uint64]string) (err error) {
 
 // TestLogReplayKeepsNewAddress checks that replaying etcd's log at startup does not restore a
 // member's previous address.
-func TestLogDoesNotLeadBack(t *testing.T) {
+func TestLogReplayKeepsNewAddress(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	a := w.first()
 	a.move(101)
-	w.knownAt(a, a)
-	a.works()
+	w.waitForAddresses(a, a)
+	a.checkWritable()
 	a.down()
 	a.options.Address = w.prefix + "111"
 	a.open()
-	if err := a.member.startKnownEtcd(t.Context()); err != nil {
+	if err := a.member.startExistingEtcd(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	var server *etcdserver.EtcdServer
-	a.member.seat.Inspect(func(e *etcd.Server) { server = e.Embedded.Server })
+	a.member.catalogEtcd.Inspect(func(e *etcd.Server) { server = e.Embedded.Server })
 	select {
 	case <-server.ReadyNotify():
 	case <-time.After(timeout):

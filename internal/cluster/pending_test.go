@@ -28,14 +28,14 @@ func (s *testServer) startMesh() {
 	t := s.w.t
 	mesh := bus.NewMesh(bus.MeshOptions{
 		ServerID: "mesh", ClusterID: "c", Address: s.options.Address, TLS: s.member.PeerTLS, Log: s.options.Log, Pending: s.member.Pending(),
-		Keys: func(ctx context.Context) (*clientv3.Client, error) { return s.member.Membership.AppClient(ctx, s.view) },
+		AppEtcd: func(ctx context.Context) (*clientv3.Client, error) { return s.member.Membership.AppClient(ctx, s.view) },
 	})
 	t.Cleanup(mesh.Close)
 	socket := filepath.Join(t.TempDir(), bus.SocketName)
 	ln, err := net.Listen("unix", socket)
 	mustSucceed(t, err)
 	var serving sync.WaitGroup
-	serving.Go(func() { _ = mesh.Serve(t.Context(), ln, bus.Client{CopyID: "c", Account: "p"}) })
+	serving.Go(func() { _ = mesh.Serve(t.Context(), ln, bus.Client{InstanceID: "c", Account: "p"}) })
 	t.Cleanup(serving.Wait)
 	client, err := nats.Connect("nats://argon", nats.SetCustomDialer(unixDialer(socket)), nats.Timeout(timeout), nats.NoReconnect())
 	mustSucceed(t, err)

@@ -15,7 +15,7 @@ func TestRecoverWithSecrets(t *testing.T) {
 	w := newWorld(t)
 	a := w.first()
 	keys := secret.Keys{Dir: secret.Dir(a.options.Dir)}
-	id, err := keys.Make()
+	id, err := keys.Generate()
 	if err != nil {
 		t.Fatal(err)
 	}

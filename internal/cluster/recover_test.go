@@ -26,7 +26,7 @@ func (s *testServer) recover(file string) string {
 	if err != nil {
 		s.w.t.Fatal(err)
 	}
-	if _, err := r.Carry(s.w.t.Context()); err != nil {
+	if _, err := r.Execute(s.w.t.Context()); err != nil {
 		s.w.t.Fatal(err)
 	}
 	if err := r.Close(); err != nil {
@@ -63,7 +63,7 @@ func TestRejoinWithNetworkAndFirewallRule(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	a, b := w.first(), w.join()
-	w.votes(a, a)
+	w.waitVoters(a, a)
 	network := &argonv1.Network{Meta: &argonv1.Meta{Name: "shop"}, Spec: &argonv1.NetworkSpec{
 		Kind: &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{Subnets: []string{"10.7.0.0/16"}}},
 	}}
@@ -89,12 +89,12 @@ func TestRecoverFromOwnEtcd(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	a, b, c := w.first(), w.join(), w.join()
-	w.votes(a, a, b, c)
+	w.waitVoters(a, a, b, c)
 	a.volume("d")
-	if _, err := a.keys().Put(t.Context(), "k", "v"); err != nil {
+	if _, err := a.appEtcd().Put(t.Context(), "k", "v"); err != nil {
 		t.Fatal(err)
 	}
-	w.keepKeys(a, a, b, c)
+	w.waitForAppEtcdMembers(a, a, b, c)
 	for _, s := range w.all {
 		s.down()
 	}
@@ -102,10 +102,10 @@ func TestRecoverFromOwnEtcd(t *testing.T) {
 	if from := a.recover(""); from != "this server's own etcd" {
 		t.Errorf("recovered from %s", from)
 	}
-	a.works()
+	a.checkWritable()
 	a.hasVolume("d")
-	w.votes(a, a)
-	w.keepKeys(a, a)
+	w.waitVoters(a, a)
+	w.waitForAppEtcdMembers(a, a)
 	if list, err := a.member.Store().Servers.List(t.Context()); err != nil || len(list) != 3 {
 		t.Errorf("catalog has %d servers, want 3: %v", len(list), err)
 	}
@@ -143,9 +143,9 @@ func TestRecoverFromOwnEtcd(t *testing.T) {
 		}
 		s.hasVolume("d")
 	}
-	w.votes(a, a, b, c)
-	w.keepKeys(a, a, b, c)
-	if res, err := c.keys().Get(t.Context(), "k"); err != nil || len(res.Kvs) != 1 {
+	w.waitVoters(a, a, b, c)
+	w.waitForAppEtcdMembers(a, a, b, c)
+	if res, err := c.appEtcd().Get(t.Context(), "k"); err != nil || len(res.Kvs) != 1 {
 		t.Errorf("app data after recovery: %v, %v", res, err)
 	}
 }
@@ -161,7 +161,7 @@ func (s *testServer) untilSuperseded() error {
 	s.loops.Go(func() { _ = view.Run(ctx) })
 	s.loops.Go(func() { _ = s.member.Lease.Keep(ctx, s.view, nil, s.renewed) })
 	s.loops.Go(func() {
-		_ = s.member.Election.Lead(ctx, func(ctx context.Context) error { return s.member.Discovery.LeadIntroductions(ctx, view) })
+		_ = s.member.Election.Lead(ctx, func(ctx context.Context) error { return s.member.Discovery.IntroduceToLostServers(ctx, view) })
 	})
 	return s.member.WatchSuccession(ctx)
 }
@@ -177,7 +177,7 @@ func TestRecoverFromCopy(t *testing.T) {
 		t.Fatal(err)
 	}
 	a.volume("later")
-	b.wrong.Store(int64(time.Minute)) // a backup's name has a resolution of one minute
+	b.clockSkew.Store(int64(time.Minute)) // a backup's name has a resolution of one minute
 	if err := b.member.Backups.TakeCopy(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -191,9 +191,9 @@ func TestRecoverFromCopy(t *testing.T) {
 	if from := b.recover(""); !strings.HasPrefix(from, "this server's automatic backup of ") {
 		t.Errorf("recovered from %s", from)
 	}
-	b.works()
+	b.checkWritable()
 	b.hasVolume("d")
-	w.votes(b, b)
+	w.waitVoters(b, b)
 }
 
 func damage(t *testing.T, path string) {
@@ -237,7 +237,7 @@ func TestRestoreBackup(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := r.Carry(t.Context()); err == nil || !strings.Contains(err.Error(), one.why) {
+		if _, err := r.Execute(t.Context()); err == nil || !strings.Contains(err.Error(), one.why) {
 			t.Errorf("%s at %q: %v", one.name, one.address, err)
 		}
 		if err := r.Close(); err != nil {
@@ -248,7 +248,7 @@ func TestRestoreBackup(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := r.Carry(t.Context()); err != nil {
+	if _, err := r.Execute(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	if err := r.Close(); err != nil {
@@ -256,7 +256,7 @@ func TestRestoreBackup(t *testing.T) {
 	}
 	fresh.open()
 	fresh.up()
-	fresh.works()
+	fresh.checkWritable()
 	fresh.hasVolume("d")
 	if fresh.member.ID() != id {
 		t.Errorf("restored server did not take over the identity of s1")
@@ -305,7 +305,7 @@ func TestBadBackups(t *testing.T) {
 	}
 	a.open()
 	a.up()
-	a.works()
+	a.checkWritable()
 }
 
 func listing(t *testing.T, dir string) string {

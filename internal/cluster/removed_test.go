@@ -22,7 +22,7 @@ func TestRemovedServer(t *testing.T) {
 	defer cancel()
 	w := newWorld(t)
 	a, b := w.first(), w.join()
-	store, direct, keys := b.member.Store(), b.member.Client(), b.keys()
+	store, direct, keys := b.member.Store(), b.member.Client(), b.appEtcd()
 	rec, err := b.member.Server(ctx)
 	if err != nil {
 		t.Fatal(err)

@@ -40,7 +40,7 @@ func (s *testServer) aged(left time.Duration) []byte {
 	if err != nil {
 		s.w.t.Fatal(err)
 	}
-	ca, err := certs.CurrentCA(s.w.t.Context(), s.member.parts)
+	ca, err := certs.CurrentCA(s.w.t.Context(), s.member.session)
 	if err != nil {
 		s.w.t.Fatal(err)
 	}
@@ -58,18 +58,18 @@ func (s *testServer) aged(left time.Duration) []byte {
 }
 
 // waitRenewed waits until the server has a new certificate and its record has the new expiry.
-func (s *testServer) isFresh(asked *testServer) {
+func (s *testServer) waitRenewed(asked *testServer) {
 	s.w.t.Helper()
 	s.w.until("certificate renewal of "+s.member.Name(), func() error {
-		papers := s.member.creds.Bundle()
+		bundle := s.member.creds.Bundle()
 		rec, err := asked.member.Store().Servers.Get(s.w.t.Context(), s.member.ID())
 		if err != nil {
 			return err
 		}
-		if left := time.Until(papers.Identity.Expires); left < pki.CertificateLifetime-time.Hour || !rec.GetCertificateExpires().AsTime().Equal(papers.Identity.Expires) {
+		if left := time.Until(bundle.Identity.Expires); left < pki.CertificateLifetime-time.Hour || !rec.GetCertificateExpires().AsTime().Equal(bundle.Identity.Expires) {
 			return fmt.Errorf("certificate is valid for %v; recorded expiry is %v", left, rec.GetCertificateExpires().AsTime())
 		}
-		if rec.GetCertificateSerial() != papers.Identity.Serial {
+		if rec.GetCertificateSerial() != bundle.Identity.Serial {
 			return errors.New("recorded certificate serial differs")
 		}
 		return nil
@@ -87,8 +87,8 @@ func TestCertificatesAreRenewed(t *testing.T) {
 	server, client := a.member.ServerTLS(tls.RequireAndVerifyClientCert), b.member.ClientTLS(a.member.ID())
 	a.up()
 	b.up()
-	a.isFresh(a)
-	b.isFresh(a)
+	a.waitRenewed(a)
+	b.waitRenewed(a)
 	var seen pki.Identity
 	server.VerifyConnection = func(state tls.ConnectionState) (err error) {
 		seen, err = pki.PeerIdentity(state)
@@ -104,20 +104,20 @@ func TestCertificatesAreRenewed(t *testing.T) {
 	if err := handshake(t, within, client); err != nil {
 		t.Errorf("handshake through GetConfigForClient: %v", err)
 	}
-	b.works()
+	b.checkWritable()
 	// The server keeps its identity after a restart.
 	b.down()
 	b.open()
 	b.up()
-	b.works()
+	b.checkWritable()
 }
 
 // All servers of a cluster were off for so long that every certificate has expired.
-func TestServersComeBackAfterLong(t *testing.T) {
+func TestRestartWithExpiredCertificates(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	a, b, c, d := w.first(), w.join(), w.join(), w.join()
-	w.votes(a, a, b, c)
+	w.waitVoters(a, a, b, c)
 	w.age(-time.Hour)
 	for _, s := range w.all {
 		s.serve()
@@ -133,8 +133,8 @@ func TestServersComeBackAfterLong(t *testing.T) {
 	})
 	d.join()
 	for _, s := range w.all {
-		s.isFresh(a)
-		s.works()
+		s.waitRenewed(a)
+		s.checkWritable()
 	}
 }
 

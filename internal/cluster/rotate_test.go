@@ -42,11 +42,11 @@ func (s *testServer) client(name string) string {
 }
 
 // waitRotationBlockedBy waits until what is the only blocker of the CA rotation.
-func (w *world) waitsFor(asked *testServer, what string) {
+func (w *world) waitRotationBlockedBy(asked *testServer, what string) {
 	w.t.Helper()
 	w.until("CA rotation", func() error {
 		st := asked.view.State()
-		waits := record.CAWaits(st.Cluster, slices.Collect(st.Servers.Values()), slices.Collect(st.Clients.Values()), time.Now())
+		waits := record.CARotationBlockers(st.Cluster, slices.Collect(st.Servers.Values()), slices.Collect(st.Clients.Values()), time.Now())
 		if len(waits) != 1 || !strings.HasPrefix(waits[0], what) {
 			return fmt.Errorf("blocked by %q", waits)
 		}
@@ -56,15 +56,15 @@ func (w *world) waitsFor(asked *testServer, what string) {
 
 // The CA is rotated while all servers keep working. First all servers trust both CAs, then clients
 // get new certificates, then servers do, and finally the old CA is dropped.
-func TestCAIsChanged(t *testing.T) {
+func TestCARotation(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	a, b, c, d := w.first(), w.join(), w.join(), w.join()
-	w.votes(a, a, b, c)
-	if _, err := a.keys().Put(t.Context(), "k", "v"); err != nil {
+	w.waitVoters(a, a, b, c)
+	if _, err := a.appEtcd().Put(t.Context(), "k", "v"); err != nil {
 		t.Fatal(err)
 	}
-	w.keepKeys(a, a, b, c)
+	w.waitForAppEtcdMembers(a, a, b, c)
 	before := pki.CAIDs(a.member.creds.Bundle().Trusted)[0]
 	if by := a.client("alice"); by != before {
 		t.Errorf("signed by %s, want %s", by, before)
@@ -78,9 +78,9 @@ func TestCAIsChanged(t *testing.T) {
 		t.Errorf("second RotateCA did not join the rotation in progress: %v", err)
 	}
 	next := record.CAID(changed.GetCaRotation().GetOtherCaCertificatePem())
-	w.waitsFor(a, "client alice ")
+	w.waitRotationBlockedBy(a, "client alice ")
 	for _, s := range w.all {
-		s.works()
+		s.checkWritable()
 		if got := s.member.creds.Bundle(); record.CAID(string(pki.EncodeCertificate(got.Signer))) != before {
 			t.Errorf("%s presents a certificate that alice does not trust yet", s.member.Name())
 		}
@@ -93,7 +93,7 @@ func TestCAIsChanged(t *testing.T) {
 			if got := pki.CAIDs(s.member.creds.Bundle().Trusted); !slices.Equal(got, []string{next}) {
 				return fmt.Errorf("%s trusts %q", s.member.Name(), got)
 			}
-			for _, etcd := range []*etcd.Member{&s.member.seat, &s.member.keys} {
+			for _, etcd := range []*etcd.Member{&s.member.catalogEtcd, &s.member.appEtcd} {
 				if got := etcd.TrustedCAs(); got != nil && !slices.Equal(got, []string{next}) {
 					return fmt.Errorf("an etcd member on %s trusts %q", s.member.Name(), got)
 				}
@@ -102,18 +102,18 @@ func TestCAIsChanged(t *testing.T) {
 		return nil
 	})
 	for _, s := range w.all {
-		s.works()
+		s.checkWritable()
 	}
-	if res, err := d.keys().Get(t.Context(), "k"); err != nil || len(res.Kvs) != 1 {
+	if res, err := d.appEtcd().Get(t.Context(), "k"); err != nil || len(res.Kvs) != 1 {
 		t.Errorf("app data after rotation: %v, %v", res, err)
 	}
 	if _, err := a.member.Store().GetSecret(t.Context(), pki.CAKeySecret); !errors.Is(err, catalog.ErrNotFound) {
 		t.Errorf("old CA key: %v, want ErrNotFound", err)
 	}
 	// A certificate from the old CA is rejected, also by etcd.
-	papers, stranger := *d.member.creds.Bundle(), &pki.Credentials{Superseded: pki.NewSignal()}
-	papers.Certificate = old
-	stranger.Current.Store(&papers)
+	bundle, stranger := *d.member.creds.Bundle(), &pki.Credentials{Superseded: pki.NewSignal()}
+	bundle.Certificate = old
+	stranger.Current.Store(&bundle)
 	if err := handshake(t, a.member.ServerTLS(0), d.member.ClientTLS("")); err != nil {
 		t.Error(err)
 	}
@@ -129,9 +129,9 @@ func TestCAIsChanged(t *testing.T) {
 	}
 	// Servers can still join and restart.
 	e := w.join()
-	e.works()
+	e.checkWritable()
 	b.down()
 	b.open()
 	b.up()
-	b.works()
+	b.checkWritable()
 }

@@ -104,7 +104,7 @@ func TestVoterLimitsWatchesAndLeasesOfConfinedServer(t *testing.T) {
 
 	// The app's first lease is granted elsewhere, as it would be at another voter.
 	mustSucceed(t, errorOf(app.Grant(ctx, 600)))
-	all, err := voter.keys().Leases(ctx)
+	all, err := voter.appEtcd().Leases(ctx)
 	mustSucceed(t, err)
 	id := int64(all.Leases[0].ID)
 	grant := func() error {
@@ -112,7 +112,7 @@ func TestVoterLimitsWatchesAndLeasesOfConfinedServer(t *testing.T) {
 		return errorOf(etcdserverpb.NewLeaseClient(keysPort).LeaseGrant(ctx, &etcdserverpb.LeaseGrantRequest{ID: id, TTL: 600}))
 	}
 	check("app leases", maxLeases-1, "too many leases", grant)
-	mustSucceed(t, errorOf(voter.keys().Revoke(ctx, all.Leases[0].ID)))
+	mustSucceed(t, errorOf(voter.appEtcd().Revoke(ctx, all.Leases[0].ID)))
 	w.until("a revoked lease no longer counts", grant)
 
 	typed := confined.NewClient(catalogPort)

@@ -8,7 +8,7 @@ import (
 // noteSuperseded persists that this server has been superseded, and returns the corresponding
 // error.
 func (m *Member) noteSuperseded() error {
-	id := m.about()
+	id := m.currentIdentity()
 	if err := m.dir.Write(filepath.Base(m.dir.SupersededFile()), nil, 0o600); err != nil {
 		return err
 	}
@@ -18,7 +18,7 @@ func (m *Member) noteSuperseded() error {
 // WatchSuccession blocks until this server meets a peer from a later incarnation of its cluster,
 // and then returns ErrSuperseded. It returns nil when ctx is done.
 func (m *Member) WatchSuccession(ctx context.Context) error {
-	p, err := m.running()
+	p, err := m.activeSession()
 	if err != nil {
 		return err
 	}

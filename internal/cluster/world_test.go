@@ -84,9 +84,9 @@ type testServer struct {
 	served atomic.Pointer[catalog.View]
 
 	// clockSkew is the offset of the server's wall clock, in nanoseconds.
-	wrong atomic.Int64
+	clockSkew atomic.Int64
 	// leading is set while the server runs the leader's loops.
-	reigns atomic.Bool
+	leading atomic.Bool
 
 	mu     sync.Mutex
 	leases []time.Duration // the lease expiry at each renewal
@@ -105,7 +105,7 @@ func (w *world) server() *testServer {
 		CatalogQuota: w.quota,
 		Log:          slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelError})),
 	}}
-	s.options.Now = func() time.Time { return time.Now().Add(time.Duration(s.wrong.Load())) }
+	s.options.Now = func() time.Time { return time.Now().Add(time.Duration(s.clockSkew.Load())) }
 	w.all = append(w.all, s)
 	s.open()
 	return s
@@ -167,12 +167,12 @@ func (s *testServer) join() {
 				return nil
 			}
 			return s.member.Election.Lead(ctx, func(ctx context.Context) error {
-				s.reigns.Store(true)
-				defer s.reigns.Store(false)
+				s.leading.Store(true)
+				defer s.leading.Store(false)
 				var all sync.WaitGroup
 				defer all.Wait()
-				all.Go(func() { _ = s.member.Discovery.LeadIntroductions(ctx, s.view) })
-				all.Go(func() { _ = s.member.Issuer.LeadCAs(ctx, s.view) })
+				all.Go(func() { _ = s.member.Discovery.IntroduceToLostServers(ctx, s.view) })
+				all.Go(func() { _ = s.member.Issuer.RunCARotation(ctx, s.view) })
 				return s.member.Membership.Lead(ctx, s.view)
 			})
 		},
@@ -215,14 +215,14 @@ func (a admissionService) BackupCluster(ctx context.Context, _ *connect.Request[
 }
 
 // discoveryService is the part of the API that server discovery needs.
-type introduction struct {
+type discoveryService struct {
 	argonv1connect.UnimplementedServerServiceHandler
 	member *Member
 }
 
 type peerKey struct{}
 
-func (i introduction) Introduce(ctx context.Context, req *connect.Request[argonv1.IntroduceRequest]) (*connect.Response[argonv1.IntroduceResponse], error) {
+func (i discoveryService) Introduce(ctx context.Context, req *connect.Request[argonv1.IntroduceRequest]) (*connect.Response[argonv1.IntroduceResponse], error) {
 	who, err := pki.PeerIdentity(*ctx.Value(peerKey{}).(*tls.ConnectionState))
 	if err != nil {
 		return nil, err
@@ -237,7 +237,7 @@ func (i introduction) Introduce(ctx context.Context, req *connect.Request[argonv
 // follow streams the catalog from another server, as a confined server must.
 func (s *testServer) follow(ctx context.Context, at *argonv1.Server) catalog.Stream {
 	transport := &http.Transport{TLSClientConfig: s.member.ClientTLS(at.GetMeta().GetId()), ForceAttemptHTTP2: true, DisableKeepAlives: true}
-	api := &http.Client{Transport: client.EndWithContext(transport)}
+	api := &http.Client{Transport: client.WithCancellation(transport)}
 	return argonv1connect.NewCatalogServiceClient(api, "https://"+identity.EndpointOf(at).APIAddress()).FollowCatalog(ctx)
 }
 
@@ -256,7 +256,7 @@ func (c catalogService) FollowCatalog(ctx context.Context, stream *connect.BidiS
 func (s *testServer) api() *http.Server {
 	mux := http.NewServeMux()
 	mux.Handle(argonv1connect.NewClusterServiceHandler(admissionService{member: s.member}))
-	mux.Handle(argonv1connect.NewServerServiceHandler(introduction{member: s.member}))
+	mux.Handle(argonv1connect.NewServerServiceHandler(discoveryService{member: s.member}))
 	mux.Handle(argonv1connect.NewCatalogServiceHandler(catalogService{s}))
 	var protocols http.Protocols
 	protocols.SetHTTP2(true)
@@ -313,7 +313,7 @@ func (w *world) join() *testServer {
 func (s *testServer) settle() {
 	s.w.t.Helper()
 	s.w.until("view", func() error {
-		if s.view.State() == nil || s != s.w.all[0] && len(s.member.about().ShuffledVoters()) == 0 {
+		if s.view.State() == nil || s != s.w.all[0] && len(s.member.currentIdentity().ShuffledVoters()) == 0 {
 			return errNotYet
 		}
 		return nil
@@ -347,7 +347,7 @@ func (w *world) until(what string, f func() error) {
 
 // waitVoters waits until exactly these servers are voters, both in the records and in their running
 // etcd members.
-func (w *world) votes(asked *testServer, servers ...*testServer) {
+func (w *world) waitVoters(asked *testServer, servers ...*testServer) {
 	w.t.Helper()
 	w.until("the voters", func() error {
 		ctx := w.t.Context() // the store bounds each request
@@ -369,7 +369,7 @@ func (w *world) votes(asked *testServer, servers ...*testServer) {
 			if err != nil {
 				return err
 			}
-			if id, failed := s.member.seat.ID(); rec.GetMemberId() != id || id == 0 || failed {
+			if id, failed := s.member.catalogEtcd.ID(); rec.GetMemberId() != id || id == 0 || failed {
 				return fmt.Errorf("%s is recorded as member %x and runs member %x", s.member.Name(), rec.GetMemberId(), id)
 			}
 		}
@@ -378,7 +378,7 @@ func (w *world) votes(asked *testServer, servers ...*testServer) {
 }
 
 // checkWritable checks that the server can write to the catalog.
-func (s *testServer) works() {
+func (s *testServer) checkWritable() {
 	s.w.t.Helper()
 	s.w.until(s.member.Name()+" can write", func() error {
 		_, err := s.member.Store().Servers.Update(s.w.t.Context(), s.member.ID(), func(r *argonv1.Server) error {

@@ -29,8 +29,8 @@ func (s *server) Readdress(ctx context.Context, address string) error {
 	switch {
 	case address == s.Address:
 		return nil
-	case s.started != "":
-		return fmt.Errorf("this server was started with --address %s, which takes precedence; restart it with --address %s or without the flag", s.started, address)
+	case s.explicitAddress != "":
+		return fmt.Errorf("this server was started with --address %s, which takes precedence; restart it with --address %s or without the flag", s.explicitAddress, address)
 	}
 	// Verify that the new address is usable before changing anything.
 	ports, err := s.listenAt(ctx, address)

@@ -58,7 +58,7 @@ import (
 
 // groupSnapshotTimeout is how long a volume may pause while it waits for the other volumes of a
 // group snapshot.
-const meetTimeout = 5 * time.Second
+const groupSnapshotTimeout = 5 * time.Second
 
 // memberParts holds the components that exist only once the server has joined a cluster.
 type memberParts struct {
@@ -121,7 +121,7 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if m.images, err = image.NewStore(image.Options{Dir: s.paths.images(), HTTP: downloads, Free: host.FreeIn, Apps: m.appImages, Log: s.Log}); err != nil {
+	if m.images, err = image.NewStore(image.Options{Dir: s.paths.images(), HTTP: downloads, Free: host.AvailableSpace, Apps: m.appImages, Log: s.Log}); err != nil {
 		return nil, err
 	}
 	m.disks, err = storage.OpenDisks(ctx, storage.DiskOptions{
@@ -135,7 +135,7 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 	m.ports = s.newPorts(m, guestPorts)
 	m.networks = agentnetwork.New(id, s.Address, s.paths.wireguardKey(), m.view, s.nics, s.Log)
 	served := metrics.NewVolumes(m.view.State)
-	meeting := &mirror.Meeting{Timeout: meetTimeout}
+	meeting := &mirror.Barrier{Timeout: groupSnapshotTimeout}
 	store := &mirror.Store{
 		ServerID: id, ClusterID: clusterID, Replicas: m.replicas, Connect: m.peers.DialData,
 		Catalog: storage.Records{Store: m.store}, View: storage.View{View: m.view}, Group: meeting, Note: storage.Notes(m.events, m.view), Log: s.Log,
@@ -148,12 +148,12 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 	stores := volume.NewRegistry(store, files)
 	m.mirror = store
 	volumes := storage.NewVolumes(storage.Options{
-		Stores: stores, Meeting: meeting, Socket: s.paths.nbd, FDStore: s.keeper, Owner: s.users.Of, Metrics: served,
-		Ending: func() bool { return ctx.Err() != nil }, Log: s.Log,
+		Stores: stores, Meeting: meeting, Socket: s.paths.nbd, FDStore: s.fdStore, Owner: s.users.Of, Metrics: served,
+		ShuttingDown: func() bool { return ctx.Err() != nil }, Log: s.Log,
 	})
-	var copies hypervisor.Hypervisor
+	var containerDriver hypervisor.Hypervisor
 	if s.runner != nil {
-		if copies, m.containers, err = s.newContainers(m); err != nil {
+		if containerDriver, m.containers, err = s.newContainers(m); err != nil {
 			return nil, errors.Join(err, m.replicas.Close())
 		}
 	}
@@ -168,7 +168,7 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 		Networks:    m.networks,
 		Dirs:        s.paths.guestDirs(),
 		Seeds:       guestfiles.Seeds{Secrets: m.secrets.Resolve},
-		Hypervisors: hypervisor.NewRegistry(s.Hypervisor, copies),
+		Hypervisors: hypervisor.NewRegistry(s.Hypervisor, containerDriver),
 		Transport:   m.transport,
 		Passed:      s.metrics.Passed, StartLimit: s.StartLimit,
 		Now: time.Now, Log: s.Log,
@@ -230,7 +230,7 @@ func (s *server) newMeter(m *memberParts, volumes *metrics.Volumes) *meter.Meter
 }
 
 // newReporter constructs the component that keeps this server's record up to date.
-func (s *server) newReport(m *memberParts) *serverstatus.Reporter {
+func (s *server) newReporter(m *memberParts) *serverstatus.Reporter {
 	return &serverstatus.Reporter{
 		ServerID: s.member.ID(), Store: m.store, View: m.view, Events: m.events,
 		Observe: func() (*argonv1.Server, error) {
@@ -239,23 +239,23 @@ func (s *server) newReport(m *memberParts) *serverstatus.Reporter {
 				capacity.DiskBytes, used.DiskBytes = total, total-free
 			}
 			busy, busyErr := s.busy.Percent(time.Now())
-			processor, called := host.Processor()
+			processor, cpuName := host.Processor()
 			observed := &argonv1.Server{
 				Capacity: capacity, Used: used, Version: s.Version(),
-				Containment: s.Containment, Confinement: s.Confinement, NoOutboundReason: s.ClosedNetwork,
+				Containment: s.Containment, Confinement: s.Confinement, NoOutboundReason: s.NoOutboundReason,
 				ClosedPorts: m.closed.List(), DirectoryProblem: s.ballast.Problem(),
 				Bridges: m.networks.Bridges(),
 				Nics:    m.networks.NICs(), Encryption: m.networks.Encryption(),
 				HostAddresses: agentnetwork.HostAddresses(s.Log),
-				BusyPercent:   busy, CpuLevel: processor, CpuName: called,
+				BusyPercent:   busy, CpuLevel: processor, CpuName: cpuName,
 			}
 			record.SetCapability(observed, record.CapNetworks, m.networks.Supported())
 			record.SetCapability(observed, record.CapVLANs, m.networks.SupportsVLANs())
-			record.SetCapability(observed, record.CapContainers, s.runner != nil && app.Possible() == nil)
-			record.SetCapability(observed, record.CapTPM, tpm.Possible())
+			record.SetCapability(observed, record.CapContainers, s.runner != nil && app.CheckSupported() == nil)
+			record.SetCapability(observed, record.CapTPM, tpm.Available())
 			return observed, errors.Join(err, busyErr)
 		},
-		PortsChanged: m.closed.Changed(), RoomChanged: s.ballast.Changed(), Log: s.Log,
+		PortsChanged: m.closed.Changed(), SpaceChanged: s.ballast.Changed(), Log: s.Log,
 	}
 }
 
@@ -271,9 +271,9 @@ func (m *memberParts) close(log *slog.Logger) {
 
 // onLeaseRenewed returns a callback that passes each new lease deadline to the supervisor and the
 // agent.
-func (m *memberParts) renewed(ctx context.Context, s *server) func(time.Duration) {
+func (m *memberParts) onLeaseRenewed(ctx context.Context, s *server) func(time.Duration) {
 	return func(until time.Duration) {
-		if err := s.Guard.SetDeadline(ctx, until); err != nil {
+		if err := s.Supervisor.SetDeadline(ctx, until); err != nil {
 			s.Log.Error("failed to send lease deadline to supervisor", "err", err)
 		}
 		m.networks.LeaseRenewed(until)
@@ -285,7 +285,7 @@ func (m *memberParts) renewed(ctx context.Context, s *server) func(time.Duration
 
 func (s *server) openLocal(m *memberParts) (*local.Store, error) {
 	return local.Open(local.Options{
-		ServerID: s.member.ID(), FS: layer.OS{}, Dir: s.paths.local(), RunDir: filepath.Dir(s.paths.nbd("x")), ReserveBytes: host.KeepFree,
+		ServerID: s.member.ID(), FS: layer.OS{}, Dir: s.paths.local(), RunDir: filepath.Dir(s.paths.nbd("x")), ReserveBytes: host.ReservedBytes,
 		Catalog: storage.Records{Store: m.store}, View: storage.View{View: m.view}, Note: storage.Notes(m.events, m.view), Log: s.Log,
 	})
 }
@@ -321,11 +321,11 @@ func (s *server) rpcParts(m *memberParts) *ops.Parts {
 	return &ops.Parts{
 		ServerID: s.member.ID(), Store: m.store, View: m.view, Ledgers: placement.NewLedgers(m.view), Lost: m.observer.Lost,
 		Members: s.member.Admin(), Images: m.images, Disks: m.disks, Peers: rpc.ForwardTo(m.peers, s.member.ID()), Route: fabric.Route, Secrets: m.secrets.Keys(),
-		Volumes:  backend.Volumes{Agent: m.agent, Mirror: m.mirror},
-		Consoles: backend.Consoles{Agent: m.agent, Dirs: s.paths.guestDirs()},
-		Guests:   backend.Guests{Agent: m.agent},
-		Copies:   backend.Instances{Engine: m.containers, Agent: m.agent, Etcd: m.appEtcd, View: m.view},
-		RunID:    s.member.Lease.RunID, HasKeys: func(ctx context.Context, id string) (bool, error) {
+		Volumes:   backend.Volumes{Agent: m.agent, Mirror: m.mirror},
+		Consoles:  backend.Consoles{Agent: m.agent, Dirs: s.paths.guestDirs()},
+		Guests:    backend.Guests{Agent: m.agent},
+		Instances: backend.Instances{Engine: m.containers, Agent: m.agent, Etcd: m.appEtcd, View: m.view},
+		RunID:     s.member.Lease.RunID, HasKeys: func(ctx context.Context, id string) (bool, error) {
 			return s.member.Membership.HasKeys(ctx, m.view, id)
 		},
 		Now: time.Now, Log: s.Log, SignCertificate: m.apps.SignCertificate,

@@ -16,23 +16,23 @@ import (
 
 // newEngine constructs the container engine. Successive containers of an instance share one
 // directory, so that its logs are preserved.
-func engineOf(p paths, runner proc.Runner) (*container.Engine, error) {
-	keeper, err := helpers.Shim(p.dir)
+func newEngine(p paths, runner proc.Runner) (*container.Engine, error) {
+	shimPath, err := helpers.Shim(p.dir)
 	if err != nil {
 		return nil, err
 	}
-	maker, err := helpers.Setup(p.dir)
+	setupPath, err := helpers.Setup(p.dir)
 	if err != nil {
 		return nil, err
 	}
 	return container.New(container.Options{
-		Runner: runner, Shim: keeper, Setup: maker, Dir: func(id string) string { return p.guestDirs().Container(machine.MachineOf(id)) },
+		Runner: runner, Shim: shimPath, Setup: setupPath, Dir: func(id string) string { return p.guestDirs().Container(machine.MachineOf(id)) },
 	}), nil
 }
 
 // newContainers constructs the driver and engine with which the agent runs app instances.
 func (s *server) newContainers(m *memberParts) (hypervisor.Hypervisor, *container.Engine, error) {
-	engine, err := engineOf(s.paths, s.runner)
+	engine, err := newEngine(s.paths, s.runner)
 	if err != nil {
 		return nil, nil, err
 	}

@@ -48,7 +48,7 @@ type Options struct {
 	// Hypervisor runs guests.
 	Hypervisor hypervisor.Hypervisor
 	// Supervisor kills the guests when the deadline passes.
-	Guard Guard
+	Supervisor Supervisor
 	// StopTimeout is how long a graceful stop waits for machines to migrate or shut down. Zero
 	// means no wait.
 	StopTimeout time.Duration
@@ -58,7 +58,7 @@ type Options struct {
 	// as. Both are reported in the server's record.
 	Containment, Confinement string
 	// NoOutboundReason explains why guests have no outbound network access. It is empty if they do.
-	ClosedNetwork string
+	NoOutboundReason string
 	// smallCluster is the cluster size up to which every server holds the whole catalog. Zero
 	// selects the default.
 	smallCluster int
@@ -66,8 +66,8 @@ type Options struct {
 	relays int
 	// users assigns the guests' users, and fdStore keeps sockets open across restarts. If they are
 	// unset, guests run as the daemon's user and no sockets are stored.
-	users  confine.Users
-	keeper storage.FDStore
+	users   confine.Users
+	fdStore storage.FDStore
 	// runner runs app instances, and guests covers all workloads on this server. They are nil if
 	// the server runs none.
 	runner, guests proc.Runner
@@ -79,12 +79,12 @@ type Options struct {
 var ErrRestart = errors.New("daemon is restarting")
 
 // IsFatal reports whether err would recur at every start until an operator resolves it.
-func Final(err error) bool {
+func IsFatal(err error) bool {
 	return errors.Is(err, identity.ErrRemoved) || errors.Is(err, pki.ErrSuperseded) || errors.Is(err, identity.ErrLayout) || errors.Is(err, catalog.ErrSchema)
 }
 
 // Supervisor is the parent process that outlives the daemon.
-type Guard interface {
+type Supervisor interface {
 	// SetDeadline sets the CLOCK_BOOTTIME time until which guests may run.
 	SetDeadline(ctx context.Context, until time.Duration) error
 	// LimitDeadline lowers the deadline to until if it is currently later.
@@ -119,7 +119,7 @@ func (o *Options) runDir() string { return cmp.Or(o.RunDir, DefaultRunDir(o.Dir)
 // port in use or a directory that belongs to another cluster, explain how to fix the problem.
 func Run(ctx context.Context, o Options) error {
 	o.RunDir = o.runDir()
-	g, err := stand(ctx, &o)
+	g, err := acquirePrerequisites(ctx, &o)
 	defer func() { _ = g.lock.Close() }() // Close is safe on a nil file.
 	if ctx.Err() != nil {
 		return nil // Stopped while waiting to start.
@@ -130,7 +130,7 @@ func Run(ctx context.Context, o Options) error {
 	ctx, end := context.WithCancelCause(ctx)
 	defer end(nil)
 	s := &server{
-		started: g.started, restart: func() { end(ErrRestart) },
+		explicitAddress: g.explicitAddress, restart: func() { end(ErrRestart) },
 		Options: o, paths: g.paths, member: g.member, resources: g.resources, disks: g.disks, ballast: g.ballast,
 		metrics:   metrics.New(o.Version, o.Log),
 		listening: make(chan struct{}), configured: make(chan struct{}), ready: make(chan struct{}), stopped: make(chan struct{}),
@@ -138,7 +138,7 @@ func Run(ctx context.Context, o Options) error {
 	if s.member.Configured() {
 		close(s.configured)
 	}
-	s.nics = hostnic.New(hostnic.Options{ServerID: s.member.ID, Notes: s.paths.nics(), Log: o.Log})
+	s.nics = hostnic.New(hostnic.Options{ServerID: s.member.ID, StateFile: s.paths.nics(), Log: o.Log})
 	if err := s.nics.Restore(ctx); err != nil {
 		o.Log.Error("failed to restore NIC configuration", "err", err)
 	}
@@ -156,7 +156,7 @@ type server struct {
 	member *cluster.Member
 	// Host resources and their monitors.
 	resources host.Resources
-	busy      host.Busy
+	busy      host.CPUUsage
 	disks     *disks.Disks
 	ballast   *host.Ballast
 	metrics   *metrics.Server
@@ -168,8 +168,8 @@ type server struct {
 	ports                                 *listeners // valid once listening is closed
 	// explicitAddress is the address that the server was started with, or empty if none was given.
 	// restart stops this daemon so that the supervisor starts a new one.
-	started string
-	restart func()
+	explicitAddress string
+	restart         func()
 
 	// configuring serializes Init and Join.
 	configuring sync.Mutex
@@ -191,7 +191,7 @@ func (s *server) run(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		s.use(ports)
+		s.setListeners(ports)
 	}
 	defer func() {
 		if isClosed(s.listening) {
@@ -222,9 +222,9 @@ func (s *server) run(ctx context.Context) error {
 		}
 	})
 	s.Log.Info("serving", "socket", s.paths.adminSocket(), "dir", s.Dir)
-	g.Go(func() error { return s.tellCondition(ctx) })
+	g.Go(func() error { return s.reportCondition(ctx) })
 	if !isClosed(s.configured) {
-		if err := s.Guard.Ready(ctx); err != nil {
+		if err := s.Supervisor.Ready(ctx); err != nil {
 			s.Log.Error("failed to notify supervisor of readiness", "err", err)
 		}
 	}
@@ -286,7 +286,7 @@ func (s *server) Peers() rpc.Peers {
 	return s.peers
 }
 
-const waitsForQuorum = "waiting for quorum; start the other voters"
+const waitingForQuorum = "waiting for quorum; start the other voters"
 
 // Condition implements rpc.Local.
 func (s *server) Condition() (state argonv1.ClusterState, detail string) {
@@ -294,7 +294,7 @@ func (s *server) Condition() (state argonv1.ClusterState, detail string) {
 	case !isClosed(s.configured):
 		return argonv1.ClusterState_CLUSTER_STATE_UNCONFIGURED, ""
 	case !isClosed(s.ready):
-		return argonv1.ClusterState_CLUSTER_STATE_STARTING, "this server is " + waitsForQuorum
+		return argonv1.ClusterState_CLUSTER_STATE_STARTING, "this server is " + waitingForQuorum
 	}
 	return argonv1.ClusterState_CLUSTER_STATE_READY, ""
 }
@@ -310,36 +310,36 @@ func isClosed(c <-chan struct{}) bool {
 
 // applyMembership performs the Init or Join for configure. It opens the ports before their address
 // is announced to other servers. The caller must hold s.configuring.
-func begin[R any](ctx context.Context, s *server, asked, towards string, do func(address string) (*R, error)) (*R, error) {
+func applyMembership[R any](ctx context.Context, s *server, requested, peerAddress string, do func(address string) (*R, error)) (*R, error) {
 	if isClosed(s.listening) {
-		res, err := do(asked)
-		s.noteMember()
+		res, err := do(requested)
+		s.markConfigured()
 		return res, err
 	}
-	if asked == "" {
+	if requested == "" {
 		var err error
-		if asked, err = discovery.FindAddress(ctx, towards); err != nil {
+		if requested, err = discovery.FindAddress(ctx, peerAddress); err != nil {
 			return nil, err
 		}
 	}
-	ports, err := s.listenAt(ctx, asked)
+	ports, err := s.listenAt(ctx, requested)
 	if err != nil {
 		return nil, err
 	}
-	res, err := do(asked)
+	res, err := do(requested)
 	if !s.member.Configured() {
 		ports.close()
 		return nil, err
 	}
-	s.Address = asked
-	s.use(ports)
-	s.noteMember()
+	s.Address = requested
+	s.setListeners(ports)
+	s.markConfigured()
 	return res, err
 }
 
 // markConfigured lets the member components start if the server has been admitted. A join can fail
 // after admission; the server is then a member and keeps retrying its startup.
-func (s *server) noteMember() {
+func (s *server) markConfigured() {
 	if s.member.Configured() && !isClosed(s.configured) {
 		close(s.configured)
 	}
@@ -369,10 +369,10 @@ func (s *server) Join(ctx context.Context, req *argonv1.JoinRequest) (*argonv1.J
 
 // configure makes this server a cluster member and waits until it is ready. It uses the requested
 // address or, if that is empty, the local address on the route to the server at peerAddress.
-func configure[R any](ctx context.Context, s *server, asked, towards string, do func(address string) (*R, error)) (*R, error) {
+func configure[R any](ctx context.Context, s *server, requested, peerAddress string, do func(address string) (*R, error)) (*R, error) {
 	s.configuring.Lock()
 	defer s.configuring.Unlock()
-	res, err := begin(ctx, s, asked, towards, do)
+	res, err := applyMembership(ctx, s, requested, peerAddress, do)
 	if err != nil {
 		return nil, err
 	}

@@ -22,16 +22,16 @@ import (
 
 // RunSupervised is like Run for a server that runs its guests in QEMU and whose parent process is a
 // supervisor. If qemuBinary is empty, the installed QEMU is used.
-func RunUnderGuard(ctx context.Context, o Options, qemuBinary string) error {
+func RunSupervised(ctx context.Context, o Options, qemuBinary string) error {
 	g, err := supervisor.Connect(ctx)
 	if err != nil {
 		return fmt.Errorf("connect to supervisor: %w", err)
 	}
 	defer g.Close()
-	o.RunDir, o.Guard = o.runDir(), g
+	o.RunDir, o.Supervisor = o.runDir(), g
 	p := paths{dir: o.Dir, runDir: o.RunDir}
 	err = o.await(ctx, func() (err error) {
-		if err := p.make(); err != nil {
+		if err := p.create(); err != nil {
 			return err
 		}
 		o.users, err = findUsers(p, g)
@@ -48,18 +48,18 @@ func RunUnderGuard(ctx context.Context, o Options, qemuBinary string) error {
 		return err
 	}
 	o.Containment, o.Confinement = about.Text, o.users.Describe()
-	o.ClosedNetwork = confine.CloseLoopback(about.Groups, o.serversPorts())
+	o.NoOutboundReason = confine.BlockLoopback(about.Groups, o.clusterPorts())
 	o.Log.Info("guest containment: " + o.Containment + "; " + o.Confinement)
-	if o.ClosedNetwork != "" {
-		o.Log.Warn("outbound network access is disabled for guests because the host's loopback addresses cannot be blocked: " + o.ClosedNetwork)
+	if o.NoOutboundReason != "" {
+		o.Log.Warn("outbound network access is disabled for guests because the host's loopback addresses cannot be blocked: " + o.NoOutboundReason)
 	}
-	copies, machines := proc.Split(g, app.ProcessPrefix)
-	runs := qemu.New(qemu.Options{
+	instances, machines := proc.Split(g, app.ProcessPrefix)
+	driver := qemu.New(qemu.Options{
 		Binary: qemuBinary, Runner: o.users.Runner(machines, machine.MachineOf), Dir: p.machine, Credential: o.users.Credential(),
-		SpoolDir: p.spool(), TPM: []string{"/proc/self/exe", "tpm"}, NoWayOut: o.ClosedNetwork != "", Log: o.Log,
+		SpoolDir: p.spool(), TPM: []string{"/proc/self/exe", "tpm"}, NoOutbound: o.NoOutboundReason != "", Log: o.Log,
 	})
-	defer runs.Close()
-	o.Hypervisor, o.keeper, o.runner, o.guests = runs, g, copies, g
+	defer driver.Close()
+	o.Hypervisor, o.fdStore, o.runner, o.guests = driver, g, instances, g
 
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -94,19 +94,19 @@ func cancelWhen(lost, done <-chan struct{}, cancel func()) func() {
 // findUsers determines the users that guests run as.
 func findUsers(p paths, g *supervisor.Client) (confine.Users, error) {
 	var unable error
-	if !g.Knows("user") {
-		unable = supervisor.ErrOlder
+	if !g.Supports("user") {
+		unable = supervisor.ErrUnsupported
 	}
-	ways := []string{p.runDir, filepath.Dir(p.machine("x")), filepath.Dir(p.nbd("x"))}
+	parents := []string{p.runDir, filepath.Dir(p.machine("x")), filepath.Dir(p.nbd("x"))}
 	if rel, err := filepath.Rel(p.dir, p.runDir); err == nil && !strings.HasPrefix(rel, "..") {
-		ways = append(ways, p.dir) // Everything else in it has private permissions.
+		parents = append(parents, p.dir) // Everything else in it has private permissions.
 	}
-	return confine.Find(unable, p.runDir, ways...)
+	return confine.Find(unable, p.runDir, parents...)
 }
 
 // clusterPorts returns the ports that servers expose to each other and to administrators. They are
 // normally the same on all servers.
-func (o *Options) serversPorts() loopback.Ports {
+func (o *Options) clusterPorts() loopback.Ports {
 	return loopback.Ports{
 		TCP: []uint16{
 			uint16(cmp.Or(o.APIPort, DefaultAPIPort)), uint16(cmp.Or(o.DataPort, DefaultDataPort)),

@@ -57,7 +57,7 @@ func (s *server) listenAt(ctx context.Context, address string) (*listeners, erro
 }
 
 // setListeners publishes the listeners so that they are served. It must be called only once.
-func (s *server) use(l *listeners) {
+func (s *server) setListeners(l *listeners) {
 	s.ports = l
 	close(s.listening)
 }
@@ -99,15 +99,15 @@ func newHTTPServer(h http.Handler, logger *slog.Logger) *http.Server {
 		HTTP2:             &http.HTTP2Config{SendPingTimeout: peer.PingAfter, PingTimeout: peer.PingTimeout},
 		ReadHeaderTimeout: headerTimeout,
 		IdleTimeout:       peer.IdleTimeout,
-		ErrorLog:          log.New(quiet{logger}, "", 0),
+		ErrorLog:          log.New(debugWriter{logger}, "", 0),
 	}
 }
 
 // debugWriter logs HTTP server errors at debug level, because errors on a single connection are
 // rarely significant.
-type quiet struct{ log *slog.Logger }
+type debugWriter struct{ log *slog.Logger }
 
-func (q quiet) Write(p []byte) (int, error) {
+func (q debugWriter) Write(p []byte) (int, error) {
 	q.log.Debug("connection failed", "err", string(p))
 	return len(p), nil
 }

@@ -29,42 +29,44 @@ func (s *server) runMember(ctx context.Context, data net.Listener) error {
 		return err
 	}
 	defer m.close(s.Log)
-	if err := s.Guard.Ready(ctx); err != nil {
+	if err := s.Supervisor.Ready(ctx); err != nil {
 		return err
 	}
 
-	below, endBelow := context.WithCancel(background)
-	defer endBelow()
-	base, below := errgroup.WithContext(below)
-	base.Go(func() error { return m.view.Run(below) })
-	base.Go(func() error { return m.events.Run(below) })
-	base.Go(func() error { return m.gate.Run(below, m.view) })
-	base.Go(func() error { return s.member.Lease.Keep(below, m.view, s.limitLease(below, m), m.renewed(below, s)) })
-	base.Go(func() error { return m.networks.RunFloatingIPs(below) })
-	listen := func(address string) (net.Listener, error) { return listenTCP(below, "data", address, s.DataPort) }
-	base.Go(func() error { return m.data.Serve(below, data, m.dataAddress, listen) })
-	base.Go(func() error { return s.disks.Run(below) })
+	baseCtx, cancelBase := context.WithCancel(background)
+	defer cancelBase()
+	base, baseCtx := errgroup.WithContext(baseCtx)
+	base.Go(func() error { return m.view.Run(baseCtx) })
+	base.Go(func() error { return m.events.Run(baseCtx) })
+	base.Go(func() error { return m.gate.Run(baseCtx, m.view) })
+	base.Go(func() error {
+		return s.member.Lease.Keep(baseCtx, m.view, s.limitLease(baseCtx, m), m.onLeaseRenewed(baseCtx, s))
+	})
+	base.Go(func() error { return m.networks.RunFloatingIPs(baseCtx) })
+	listen := func(address string) (net.Listener, error) { return listenTCP(baseCtx, "data", address, s.DataPort) }
+	base.Go(func() error { return m.data.Serve(baseCtx, data, m.dataAddress, listen) })
+	base.Go(func() error { return s.disks.Run(baseCtx) })
 
-	above, endAbove := context.WithCancel(below)
-	defer endAbove()
+	loopsCtx, cancelLoops := context.WithCancel(baseCtx)
+	defer cancelLoops()
 	leaving := make(chan struct{})
 	stop := context.AfterFunc(ctx, func() {
 		defer close(leaving)
-		defer endAbove()
+		defer cancelLoops()
 		// Guests keep running if the daemon is restarting or has failed.
 		if errors.Is(context.Cause(ctx), context.Canceled) {
-			m.agent.Leave(above, s.StopTimeout)
+			m.agent.Leave(loopsCtx, s.StopTimeout)
 		}
 	})
-	err = s.runAbove(above, m)
-	endAbove()
+	err = s.runLoops(loopsCtx, m)
+	cancelLoops()
 	if !stop() {
 		<-leaving
 	}
 	if errors.Is(context.Cause(ctx), ErrRestart) {
-		s.holdLease(below, m)
+		s.holdLease(baseCtx, m)
 	}
-	endBelow()
+	cancelBase()
 	return errors.Join(err, ignoreCancel(base.Wait()))
 }
 
@@ -74,7 +76,7 @@ const restartTime = 15 * time.Second
 // holdLease extends the lease so that guests keep running across a restart. If that fails, the
 // current lease may still be long enough.
 func (s *server) holdLease(ctx context.Context, m *memberParts) {
-	if err := s.member.Lease.Hold(ctx, restartTime, m.renewed(ctx, s)); err != nil {
+	if err := s.member.Lease.Hold(ctx, restartTime, m.onLeaseRenewed(ctx, s)); err != nil {
 		s.Log.Warn("failed to extend lease for restart", "err", err)
 	}
 }
@@ -83,12 +85,12 @@ func (s *server) holdLease(ctx context.Context, m *memberParts) {
 // supervisor's for running guests, and the kernel's for answering for their addresses.
 func (s *server) limitLease(ctx context.Context, m *memberParts) func(time.Duration) error {
 	return func(until time.Duration) error {
-		return errors.Join(s.Guard.LimitDeadline(ctx, until), m.networks.LimitLease(until))
+		return errors.Join(s.Supervisor.LimitDeadline(ctx, until), m.networks.LimitLease(until))
 	}
 }
 
 // runLoops runs the components that stop first.
-func (s *server) runAbove(ctx context.Context, m *memberParts) error {
+func (s *server) runLoops(ctx context.Context, m *memberParts) error {
 	if err := s.waitForCatalog(ctx, m.view); err != nil {
 		return ignoreCancel(err)
 	}
@@ -111,7 +113,7 @@ func (s *server) runAbove(ctx context.Context, m *memberParts) error {
 		func(ctx context.Context) error { return s.member.Renewer.Run(ctx, m.view) },
 		s.member.WatchSuccession,
 		m.apps.Run,
-		s.newReport(m).Run,
+		s.newReporter(m).Run,
 		func(ctx context.Context) error {
 			return s.candidate().Run(ctx, m.view, func(ctx context.Context) error { return s.lead(ctx, m) })
 		},
@@ -123,13 +125,13 @@ func (s *server) runAbove(ctx context.Context, m *memberParts) error {
 
 // lead runs the leader-only loops.
 func (s *server) lead(ctx context.Context, m *memberParts) error {
-	defer s.metrics.Lead(func() int { return len(clusterops.Warnings(ctx, s.Parts())) })()
+	defer s.metrics.RegisterLeader(func() int { return len(clusterops.Warnings(ctx, s.Parts())) })()
 	g, ctx := errgroup.WithContext(ctx)
 	rotator := keyrotation.Rotator{Store: m.store, View: m.view, Keys: m.secrets.Keys(), Log: s.Log}
 	g.Go(func() error { return s.member.Membership.Lead(ctx, m.view) })
 	g.Go(func() error { return s.member.Membership.LeadRelays(ctx, m.view, s.relays) })
-	g.Go(func() error { return s.member.Issuer.LeadCAs(ctx, m.view) })
-	g.Go(func() error { return s.member.Discovery.LeadIntroductions(ctx, m.view) })
+	g.Go(func() error { return s.member.Issuer.RunCARotation(ctx, m.view) })
+	g.Go(func() error { return s.member.Discovery.IntroduceToLostServers(ctx, m.view) })
 	g.Go(func() error { return rotator.Run(ctx) })
 	g.Go(func() error {
 		return controller.Run(ctx, controller.Options{

@@ -51,7 +51,7 @@ func TestSocketIsPrivateAndReplaced(t *testing.T) {
 func TestDirectory(t *testing.T) {
 	dir := t.TempDir()
 	p := paths{dir: dir, runDir: filepath.Join(dir, "run")}
-	if err := p.make(); err != nil {
+	if err := p.create(); err != nil {
 		t.Fatal(err)
 	}
 	lock, err := p.lock()
@@ -71,7 +71,7 @@ func TestDirectory(t *testing.T) {
 	_ = again.Close()
 
 	long := paths{dir: dir, runDir: filepath.Join(dir, strings.Repeat("x", 100))}
-	if err := long.make(); err == nil || !strings.Contains(err.Error(), "too long") {
+	if err := long.create(); err == nil || !strings.Contains(err.Error(), "too long") {
 		t.Errorf("long directory: %v", err)
 	}
 }

@@ -47,7 +47,7 @@ func (p paths) nbd(volumeID string) string {
 }
 
 // create creates the directories, accessible only to their owner.
-func (p paths) make() error {
+func (p paths) create() error {
 	longest := filepath.Join(p.machine("01ARZ3NDEKTSV4RRFFQ69G5FAV-999999"), "console.sock")
 	if n := len(longest); n > maxSocketPath {
 		return fmt.Errorf("directory path %s is too long for its sockets; use at most %d characters", p.runDir, len(p.runDir)-(n-maxSocketPath))

@@ -24,8 +24,8 @@ type Stopped struct {
 
 // OpenStopped locks a server's directory and fails if it is in use. If create is true, a missing
 // directory is created.
-func OpenStopped(dir string, makeIt bool) (*Stopped, error) {
-	if makeIt {
+func OpenStopped(dir string, create bool) (*Stopped, error) {
+	if create {
 		if err := os.MkdirAll(dir, 0o700); err != nil {
 			return nil, fmt.Errorf("create server directory: %w", err)
 		}

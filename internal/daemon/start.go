@@ -25,7 +25,7 @@ import (
 // unavailable.
 
 // prerequisites holds what a server needs before it can serve, including the lock on its directory.
-type ground struct {
+type prerequisites struct {
 	paths     paths
 	lock      *os.File
 	resources host.Resources
@@ -33,23 +33,23 @@ type ground struct {
 	ballast   *host.Ballast
 	member    *cluster.Member
 	// explicitAddress is the address that the server was started with, or empty if none was given.
-	started string
+	explicitAddress string
 }
 
 // minFreeBytes is the free space that etcd needs in the server's directory in order to start.
-const leastRoom = 8 << 20
+const minFreeBytes = 8 << 20
 
 // acquirePrerequisites acquires all prerequisites, waiting where necessary. The caller must close
 // the lock, even after an error.
-func stand(ctx context.Context, o *Options) (*ground, error) {
-	g := &ground{paths: paths{dir: o.Dir, runDir: o.RunDir}, started: o.Address}
+func acquirePrerequisites(ctx context.Context, o *Options) (*prerequisites, error) {
+	g := &prerequisites{paths: paths{dir: o.Dir, runDir: o.RunDir}, explicitAddress: o.Address}
 	for _, step := range []func() error{
-		g.paths.make,
+		g.paths.create,
 		func() (err error) { g.lock, err = g.paths.lock(); return err },
 		func() (err error) { g.resources, err = host.FindResources(g.paths.volumes()); return err },
 		func() (err error) { g.disks, err = disks.OpenDisks(ctx, g.paths.volumes(), o.Log); return err },
 		func() (err error) { g.ballast, err = host.OpenBallast(o.Dir, o.Log); return err },
-		func() error { return hasRoom(o.Dir, g.ballast) },
+		func() error { return checkFreeSpace(o.Dir, g.ballast) },
 		func() (err error) { g.member, err = o.open(g); return err },
 		func() error { return g.member.CheckClock() },
 	} {
@@ -57,24 +57,24 @@ func stand(ctx context.Context, o *Options) (*ground, error) {
 			return g, err
 		}
 	}
-	return g, o.placeMember(ctx, g)
+	return g, o.resolveEndpoints(ctx, g)
 }
 
 // checkFreeSpace fails if there is too little free space to start, even after releasing the
 // ballast.
-func hasRoom(dir string, b *host.Ballast) error {
-	if err := b.Look(); err != nil {
+func checkFreeSpace(dir string, b *host.Ballast) error {
+	if err := b.Check(); err != nil {
 		return err
 	}
-	free, _, err := host.RoomIn(dir)
-	if err == nil && free < leastRoom {
-		err = fmt.Errorf("file system of %s has %d MiB free but a server needs %d MiB; free up space: %w", dir, free>>20, leastRoom>>20, unix.ENOSPC)
+	free, _, err := host.DiskSpace(dir)
+	if err == nil && free < minFreeBytes {
+		err = fmt.Errorf("file system of %s has %d MiB free but a server needs %d MiB; free up space: %w", dir, free>>20, minFreeBytes>>20, unix.ENOSPC)
 	}
 	return err
 }
 
 // open loads this server's identity.
-func (o *Options) open(g *ground) (*cluster.Member, error) {
+func (o *Options) open(g *prerequisites) (*cluster.Member, error) {
 	capacity, _, err := g.resources.Measure()
 	if err != nil {
 		return nil, err
@@ -82,7 +82,7 @@ func (o *Options) open(g *ground) (*cluster.Member, error) {
 	return cluster.Open(cluster.Options{
 		Dir: o.Dir, Address: o.Address,
 		Ports:    identity.Ports{API: o.APIPort, Data: o.DataPort, Peer: o.PeerPort, Etcd: o.EtcdPort},
-		Capacity: capacity, Version: o.Version, NoRoom: g.ballast.Short, Log: o.Log,
+		Capacity: capacity, Version: o.Version, DiskFull: g.ballast.Full, Log: o.Log,
 		Networks:      func(address string) bool { return agentnetwork.Possible(address) == nil },
 		HostAddresses: func() []string { return agentnetwork.HostAddresses(o.Log) },
 		Encryption:    func() *argonv1.Encryption { return agentnetwork.Encryption(g.paths.wireguardKey(), o.Log) },
@@ -92,7 +92,7 @@ func (o *Options) open(g *ground) (*cluster.Member, error) {
 // resolveEndpoints fills in the address and ports that the options leave unset. A cluster member
 // uses its original ports and its last address. For a server that is not a member yet, the address
 // may remain unset.
-func (o *Options) placeMember(ctx context.Context, g *ground) (err error) {
+func (o *Options) resolveEndpoints(ctx context.Context, g *prerequisites) (err error) {
 	if !g.member.Configured() {
 		o.APIPort = cmp.Or(o.APIPort, DefaultAPIPort)
 		o.DataPort = cmp.Or(o.DataPort, DefaultDataPort)
@@ -102,7 +102,7 @@ func (o *Options) placeMember(ctx context.Context, g *ground) (err error) {
 		return err
 	}
 	address, ports := g.member.Address()
-	o.tell(ctx, false, "waiting for address "+address)
+	o.reportStatus(ctx, false, "waiting for address "+address)
 	if o.Address == "" {
 		if o.Address, err = discovery.AwaitAddress(ctx, address, o.Log); err != nil {
 			return err
@@ -123,16 +123,16 @@ const awaitPause = time.Second
 
 // await calls try until it succeeds, fails with a permanent error, or ctx is done.
 func (o *Options) await(ctx context.Context, try func() error) error {
-	told := ""
+	lastReason := ""
 	for {
 		err := try()
-		if err == nil || !mayPass(err) {
+		if err == nil || !isTransient(err) {
 			return err
 		}
-		if told != err.Error() {
-			told = err.Error()
+		if lastReason != err.Error() {
+			lastReason = err.Error()
 			o.Log.Warn("waiting to start", "for", err)
-			o.tell(ctx, false, "waiting: "+told)
+			o.reportStatus(ctx, false, "waiting: "+lastReason)
 		}
 		select {
 		case <-time.After(awaitPause):
@@ -144,13 +144,13 @@ func (o *Options) await(ctx context.Context, try func() error) error {
 
 // isTransient reports whether err can clear without any change to the server: a previous daemon is
 // still exiting, a disk is full or read-only, or the clock has not been set yet.
-func mayPass(err error) bool {
+func isTransient(err error) bool {
 	return slices.ContainsFunc([]error{errInUse, certs.ErrClock, unix.ENOSPC, unix.EDQUOT, unix.EROFS}, func(one error) bool { return errors.Is(err, one) })
 }
 
 // reportStatus sends a status line to the service manager.
-func (o *Options) tell(ctx context.Context, serving bool, text string) {
-	if err := o.Guard.Status(ctx, serving, text); err != nil && ctx.Err() == nil {
+func (o *Options) reportStatus(ctx context.Context, serving bool, text string) {
+	if err := o.Supervisor.Status(ctx, serving, text); err != nil && ctx.Err() == nil {
 		o.Log.Warn("failed to send status to supervisor", "err", err)
 	}
 }
@@ -158,19 +158,19 @@ func (o *Options) tell(ctx context.Context, serving bool, text string) {
 // reportCondition notifies the service manager that the server is serving, and then reports what it
 // is waiting for. The server counts as serving before it has quorum, because a host's boot must not
 // depend on other hosts.
-func (s *server) tellCondition(ctx context.Context) error {
+func (s *server) reportCondition(ctx context.Context) error {
 	for _, step := range []struct {
 		text  string
 		until <-chan struct{}
 	}{
 		{"serving; not part of a cluster yet: run `argon init` or `argon join`", s.configured},
-		{"serving; " + waitsForQuorum, s.ready},
+		{"serving; " + waitingForQuorum, s.ready},
 		{"serving as a cluster member", nil},
 	} {
 		if step.until != nil && isClosed(step.until) {
 			continue
 		}
-		s.tell(ctx, true, step.text)
+		s.reportStatus(ctx, true, step.text)
 		select {
 		case <-step.until:
 		case <-ctx.Done():

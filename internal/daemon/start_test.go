@@ -20,18 +20,18 @@ import (
 )
 
 // statusRecorder is a Supervisor that records the status lines for the service manager.
-type managerGuard struct {
-	Guard
-	told chan string
+type statusRecorder struct {
+	Supervisor
+	statuses chan string
 }
 
-func (g managerGuard) Status(_ context.Context, serving bool, text string) error {
-	g.told <- fmt.Sprint(serving, " ", text)
+func (g statusRecorder) Status(_ context.Context, serving bool, text string) error {
+	g.statuses <- fmt.Sprint(serving, " ", text)
 	return nil
 }
 
 // A server waits while its clock is wrong in either direction, and continues once the clock is set.
-func TestWaitsForItsClock(t *testing.T) {
+func TestWaitsForClock(t *testing.T) {
 	o := cluster.Options{
 		Dir: t.TempDir(), Address: fmt.Sprintf("127.%d.%d.1", 64+rand.IntN(128), rand.IntN(256)),
 		Ports: identity.Ports{API: 7440, Data: 7441, Peer: 7442, Etcd: 7443}, Log: slog.New(slog.DiscardHandler),
@@ -57,12 +57,12 @@ func TestWaitsForItsClock(t *testing.T) {
 	}
 	for name, by := range map[string]time.Duration{"far behind": -20 * 365 * 24 * time.Hour, "far ahead": 50 * 365 * 24 * time.Hour} {
 		wrong.Store(int64(by))
-		guard := managerGuard{told: make(chan string, 1)}
-		server := &Options{Guard: guard, Log: slog.New(slog.DiscardHandler)}
+		recorder := statusRecorder{statuses: make(chan string, 1)}
+		server := &Options{Supervisor: recorder, Log: slog.New(slog.DiscardHandler)}
 		done := make(chan error, 1)
 		go func() { done <- server.await(t.Context(), m.CheckClock) }()
 		select {
-		case told := <-guard.told:
+		case told := <-recorder.statuses:
 			if !strings.HasPrefix(told, "false waiting: ") || !strings.Contains(told, "set the clock") {
 				t.Errorf("%s: status = %q", name, told)
 			}
@@ -76,7 +76,7 @@ func TestWaitsForItsClock(t *testing.T) {
 	}
 }
 
-func TestMayPass(t *testing.T) {
+func TestIsTransient(t *testing.T) {
 	for _, tt := range []struct {
 		err  error
 		want bool
@@ -89,7 +89,7 @@ func TestMayPass(t *testing.T) {
 		{identity.ErrRemoved, false},
 		{identity.ErrLayout, false},
 	} {
-		if got := mayPass(fmt.Errorf("wrapped: %w", errors.Join(tt.err, errors.New("another error")))); got != tt.want {
+		if got := isTransient(fmt.Errorf("wrapped: %w", errors.Join(tt.err, errors.New("another error")))); got != tt.want {
 			t.Errorf("%v: %v", tt.err, got)
 		}
 	}

@@ -18,7 +18,7 @@ import (
 
 // ReservedBytes is the space on a file system that is reserved for the catalog and the logs.
 // Volumes and images may not use it.
-const KeepFree = 64 << 20
+const ReservedBytes = 64 << 20
 
 // Ballast is a preallocated file that reserves disk space for the catalog. It is deleted when the
 // file system of the server's directory fills up, because etcd terminates the whole process if it
@@ -30,20 +30,20 @@ type Ballast struct {
 	size    uint64
 	changed chan struct{}
 
-	mu    sync.Mutex
-	short bool
+	mu   sync.Mutex
+	full bool
 }
 
 const (
 	// ballastBytes is the default size. On a small file system the size is capped at
 	// 1/ballastDivisor of the total.
-	ballastBytes = 48 << 20
-	ballastPart  = 16
+	ballastBytes   = 48 << 20
+	ballastDivisor = 16
 	// The file is released when free space drops below its size divided by releaseDivisor, and
 	// recreated when free space reaches recreateFactor times its size. Releasing it leaves at most
 	// ReservedBytes free, so volumes cannot consume the released space.
-	shortPart  = 3
-	roomyTimes = 3
+	releaseDivisor = 3
+	recreateFactor = 3
 	// ballastTick is the interval between free space checks. Each costs one system call.
 	ballastTick = 250 * time.Millisecond
 )
@@ -53,20 +53,20 @@ const (
 // full until the file can be created.
 func OpenBallast(dir string, log *slog.Logger) (*Ballast, error) {
 	b := &Ballast{dir: dir, log: log, changed: make(chan struct{}, 1)}
-	_, total, err := RoomIn(dir)
+	_, total, err := DiskSpace(dir)
 	if err != nil {
 		return nil, err
 	}
-	b.size = min(ballastBytes, total/ballastPart)
+	b.size = min(ballastBytes, total/ballastDivisor)
 	_, err = os.Stat(b.path())
-	b.short = err != nil
-	return b, b.Look()
+	b.full = err != nil
+	return b, b.Check()
 }
 
 func (b *Ballast) path() string { return filepath.Join(b.dir, "ballast") }
 
 // DiskSpace returns the free and total bytes of the file system that contains dir.
-func RoomIn(dir string) (free, total uint64, err error) {
+func DiskSpace(dir string) (free, total uint64, err error) {
 	var st unix.Statfs_t
 	if err := unix.Statfs(dir, &st); err != nil {
 		return 0, 0, fmt.Errorf("get free space of %s: %w", dir, err)
@@ -77,16 +77,16 @@ func RoomIn(dir string) (free, total uint64, err error) {
 
 // AvailableSpace is like DiskSpace but returns only the free space that volumes and images may use,
 // which excludes ReservedBytes.
-func FreeIn(dir string) (free, total uint64, err error) {
-	free, total, err = RoomIn(dir)
-	return free - min(free, KeepFree), total, err
+func AvailableSpace(dir string) (free, total uint64, err error) {
+	free, total, err = DiskSpace(dir)
+	return free - min(free, ReservedBytes), total, err
 }
 
 // Full reports whether the file system is full and the catalog is using its reserve.
-func (b *Ballast) Short() bool {
+func (b *Ballast) Full() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.short
+	return b.full
 }
 
 // Changed returns a channel that is signaled when the result of Full changes.
@@ -94,7 +94,7 @@ func (b *Ballast) Changed() <-chan struct{} { return b.changed }
 
 // Problem returns a one-line description of a full file system, or "" if it is not full.
 func (b *Ballast) Problem() string {
-	if !b.Short() {
+	if !b.Full() {
 		return ""
 	}
 	return fmt.Sprintf("the file system of %s is full", b.dir)
@@ -104,14 +104,14 @@ func (b *Ballast) Problem() string {
 func (b *Ballast) Run(ctx context.Context) error {
 	failed := ""
 	for {
-		if err := b.Look(); err == nil {
+		if err := b.Check(); err == nil {
 			failed = ""
 		} else if err.Error() != failed {
 			failed = err.Error()
 			b.log.Error("failed to reserve disk space for the catalog", "err", err)
 		}
 		select {
-		case <-time.After(backoff.OnBeat(ballastTick)):
+		case <-time.After(backoff.UntilNextTick(ballastTick)):
 		case <-ctx.Done():
 			return nil
 		}
@@ -119,19 +119,19 @@ func (b *Ballast) Run(ctx context.Context) error {
 }
 
 // Check releases or recreates the ballast file according to the current free space.
-func (b *Ballast) Look() error {
-	free, _, err := RoomIn(b.dir)
+func (b *Ballast) Check() error {
+	free, _, err := DiskSpace(b.dir)
 	if err != nil {
 		return err
 	}
-	switch was := b.Short(); nextForBallast(was, free, b.size) {
-	case giveUp:
+	switch was := b.Full(); nextBallastStep(was, free, b.size) {
+	case ballastRelease:
 		if err := os.Remove(b.path()); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return fmt.Errorf("remove ballast file: %w", err)
 		}
 		b.set(true)
 		b.log.Error("disk is full; released the space reserved for the catalog; free up disk space", "dir", b.dir, "bytes", b.size)
-	case take:
+	case ballastCreate:
 		if err := b.fill(); err != nil {
 			return err
 		}
@@ -143,7 +143,7 @@ func (b *Ballast) Look() error {
 
 func (b *Ballast) set(short bool) {
 	b.mu.Lock()
-	b.short = short
+	b.full = short
 	b.mu.Unlock()
 	select {
 	case b.changed <- struct{}{}:
@@ -172,18 +172,18 @@ func (b *Ballast) fill() error {
 type ballastStep uint8
 
 const (
-	leaveIt ballastStep = iota
-	giveUp
-	take
+	ballastUnchanged ballastStep = iota
+	ballastRelease
+	ballastCreate
 )
 
 // nextBallastStep decides whether to release or recreate the ballast, given the free space.
-func nextForBallast(short bool, free, size uint64) ballastStep {
+func nextBallastStep(short bool, free, size uint64) ballastStep {
 	switch {
-	case !short && free < size/shortPart:
-		return giveUp
-	case short && free >= roomyTimes*size:
-		return take
+	case !short && free < size/releaseDivisor:
+		return ballastRelease
+	case short && free >= recreateFactor*size:
+		return ballastCreate
 	}
-	return leaveIt
+	return ballastUnchanged
 }

@@ -9,27 +9,27 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-func TestNextForBallast(t *testing.T) {
+func TestNextBallastStep(t *testing.T) {
 	const size = 48 << 20
 	for name, tt := range map[string]struct {
 		short bool
 		free  uint64
 		want  ballastStep
 	}{
-		"plenty of space":                 {false, 1 << 30, leaveIt},
-		"low on space":                    {false, size / 2, leaveIt},
-		"full":                            {false, size/3 - 1, giveUp},
-		"no free blocks":                  {false, 0, giveUp},
-		"still full":                      {true, 0, leaveIt},
-		"only the released space is free": {true, size, leaveIt},
-		"only the reserve is free":        {true, KeepFree + size, leaveIt},
-		"space recovered":                 {true, 3 * size, take},
+		"plenty of space":                 {false, 1 << 30, ballastUnchanged},
+		"low on space":                    {false, size / 2, ballastUnchanged},
+		"full":                            {false, size/3 - 1, ballastRelease},
+		"no free blocks":                  {false, 0, ballastRelease},
+		"still full":                      {true, 0, ballastUnchanged},
+		"only the released space is free": {true, size, ballastUnchanged},
+		"only the reserve is free":        {true, ReservedBytes + size, ballastUnchanged},
+		"space recovered":                 {true, 3 * size, ballastCreate},
 	} {
-		if got := nextForBallast(tt.short, tt.free, size); got != tt.want {
+		if got := nextBallastStep(tt.short, tt.free, size); got != tt.want {
 			t.Errorf("%s: got %v, want %v", name, got, tt.want)
 		}
 	}
-	if size/shortPart+size > KeepFree {
+	if size/releaseDivisor+size > ReservedBytes {
 		t.Error("volumes could consume the released ballast")
 	}
 }
@@ -50,16 +50,16 @@ func TestBallast(t *testing.T) {
 	}
 	is := func(what string, short bool, atLeast uint64) {
 		t.Helper()
-		if err := b.Look(); err != nil {
+		if err := b.Check(); err != nil {
 			t.Fatal(err)
 		}
-		free, _, err := RoomIn(dir)
-		if err != nil || free < atLeast || b.Short() != short || (b.Problem() != "") != short {
-			t.Errorf("%s: free=%d, full=%v, problem=%q, err=%v", what, free, b.Short(), b.Problem(), err)
+		free, _, err := DiskSpace(dir)
+		if err != nil || free < atLeast || b.Full() != short || (b.Problem() != "") != short {
+			t.Errorf("%s: free=%d, full=%v, problem=%q, err=%v", what, free, b.Full(), b.Problem(), err)
 		}
 	}
 	is("initial", false, 0)
-	free, _, _ := RoomIn(dir)
+	free, _, _ := DiskSpace(dir)
 	if want := uint64(64<<20 - 4<<20); free != want {
 		t.Errorf("%d free, want %d", free, want)
 	}
@@ -74,8 +74,8 @@ func TestBallast(t *testing.T) {
 	}
 	is("full", true, b.size)
 	again, err := OpenBallast(dir, slog.New(slog.DiscardHandler))
-	if err != nil || !again.Short() {
-		t.Errorf("after restart: full=%v, err=%v", again.Short(), err)
+	if err != nil || !again.Full() {
+		t.Errorf("after restart: full=%v, err=%v", again.Full(), err)
 	}
 	if err := f.Truncate(1 << 20); err != nil {
 		t.Fatal(err)

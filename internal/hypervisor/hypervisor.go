@@ -35,7 +35,7 @@ type Spec struct {
 	CPUs         int
 	MemoryBytes  int64
 	Acceleration Acceleration // KVM or TCG
-	Room         Room
+	Hotplug      HotplugLimits
 	// Processor is the CPU model under KVM.
 	Processor Processor
 	// Machine is the hypervisor's machine type. Empty selects the newest. A guest restored from
@@ -87,7 +87,7 @@ type Health struct {
 	HTTPPath string
 	Port     uint16
 	Command  []string
-	Every    time.Duration // 0 selects the default
+	Interval time.Duration // 0 selects the default
 }
 
 // Mount describes where a disk is mounted in a container.
@@ -126,7 +126,7 @@ type Disk struct {
 	Bytes int64
 	// ReportErrors passes I/O errors to the guest. Otherwise the guest is paused on an error and
 	// retries the request when it is resumed.
-	ShowErrors bool
+	ReportErrors bool
 	// Iothread gives the disk a dedicated I/O thread. It applies only to virtio.
 	Iothread bool
 }
@@ -152,7 +152,7 @@ const (
 	// Tap is a TAP device on this server.
 	Tap NetworkKind = "tap"
 	// Veth is one end of a veth pair, which moves into the guest.
-	Cable NetworkKind = "cable"
+	Veth NetworkKind = "cable"
 )
 
 // Network is a network interface.
@@ -221,13 +221,13 @@ const (
 	Receiving RunState = "receiving"
 	// Switchover means that the guest is paused while the last of its state is sent to the
 	// destination.
-	Leaving RunState = "leaving"
+	Switchover RunState = "leaving"
 	// Halted means that the guest's process was stopped by a signal, and runs nothing until another
 	// signal continues it.
 	Halted RunState = "halted"
 	// Migrated means that all of the guest's state has reached the destination. It runs here again
 	// only if Resume is called.
-	Left RunState = "left"
+	Migrated RunState = "left"
 )
 
 // PauseReason explains why a guest is Paused. Values other than the constants below come from the
@@ -308,7 +308,7 @@ type Guest interface {
 	Done() <-chan struct{}
 	// ExitReason describes how the guest exited, such as "signal: killed". It returns "" if that is
 	// unknown.
-	Ended() string
+	ExitReason() string
 }
 
 // Platform holds a guest's machine type, as the hypervisor names it, and the hypervisor's version.

@@ -44,7 +44,7 @@ const (
 
 // HotplugLimits is the range within which a Resizer can resize a guest. The zero value allows no
 // change.
-type Room struct {
+type HotplugLimits struct {
 	CPUs int
 	// MemoryBytes is the maximum memory, and BootMemoryBytes is the minimum.
 	MemoryBytes, BootMemoryBytes int64

@@ -225,10 +225,10 @@ type Limiter interface {
 }
 
 // SecretReloader is a Guest whose secret files can be updated while it runs.
-type Listener interface {
+type SecretReloader interface {
 	// ReloadSecrets rewrites the guest's secret files, and sends it the signal if any of them
 	// changed.
-	Tell(ctx context.Context, signal string) error
+	ReloadSecrets(ctx context.Context, signal string) error
 }
 
 // Publisher is a Guest whose published ports can be changed while it runs.
@@ -239,7 +239,7 @@ type Publisher interface {
 }
 
 // GuestAgent is a Guest that may be running a guest agent.
-type Talker interface {
+type GuestAgent interface {
 	// Info queries the guest agent. It returns ErrNoAgent if no agent responds.
 	Info(ctx context.Context) (Info, error)
 	// SetClock has the guest agent set the guest's clock, which stops during a pause, to the host's

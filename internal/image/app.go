@@ -22,11 +22,11 @@ const App Format = "app"
 const AppDisk Format = "app-disk"
 
 // RegistryScheme is the URL prefix of an image in a registry, as in oci://nginx:1.27.
-const Registry = "oci://"
+const RegistryScheme = "oci://"
 
 // ClusterScheme is the URL prefix of an app image in this cluster from which a disk is built, as in
 // image://nginx.
-const Kept = "image://"
+const ClusterScheme = "image://"
 
 // Apps converts app images to a single archive format.
 type Apps interface {
@@ -47,7 +47,7 @@ func (s *Store) importApp(ctx context.Context, id string, r Request, progress fu
 	}
 	file, err := s.archive(ctx, r, progress)
 	if err != nil {
-		return nil, s.explain(err)
+		return nil, s.wrapNoSpace(err)
 	}
 	defer discard(file)
 	if r.Format == AppDisk {
@@ -58,14 +58,14 @@ func (s *Store) importApp(ctx context.Context, id string, r Request, progress fu
 		}
 		defer discard(file)
 		if err := s.apps.Disk(ctx, archive.Name(), file); err != nil {
-			return nil, s.explain(err)
+			return nil, s.wrapNoSpace(err)
 		}
 	}
 	about, err := file.Stat()
 	if err != nil {
 		return nil, err
 	}
-	size, err := padded(file, about.Size())
+	size, err := padToSector(file, about.Size())
 	if err != nil {
 		return nil, err
 	}
@@ -74,10 +74,10 @@ func (s *Store) importApp(ctx context.Context, id string, r Request, progress fu
 		return nil, err
 	}
 	s.mu.Lock()
-	s.fresh[id] = true
+	s.staged[id] = true
 	s.mu.Unlock()
 	staged := &Staged{Format: r.Format, Size: size, SHA256: sum, store: s, id: id}
-	if err := s.keep(file, path); err != nil {
+	if err := s.commit(file, path); err != nil {
 		return nil, errors.Join(err, staged.Discard())
 	}
 	return staged, nil
@@ -85,9 +85,9 @@ func (s *Store) importApp(ctx context.Context, id string, r Request, progress fu
 
 // archive returns a temporary file that contains the archive for r.
 func (s *Store) archive(ctx context.Context, r Request, progress func(Progress)) (*os.File, error) {
-	reference, pulled := strings.CutPrefix(r.URL, Registry)
+	reference, pulled := strings.CutPrefix(r.URL, RegistryScheme)
 	if redacted := fetch.Redact(r.URL); pulled && redacted != r.URL {
-		return nil, refuse("invalid image reference %s: a reference cannot contain credentials", redacted)
+		return nil, notImagef("invalid image reference %s: a reference cannot contain credentials", redacted)
 	}
 	archive, err := s.temp()
 	if err != nil {
@@ -97,11 +97,11 @@ func (s *Store) archive(ctx context.Context, r Request, progress func(Progress))
 	if pulled {
 		phase = "downloading"
 	}
-	out := s.within(&counted{Writer: archive, tell: func(n int64) { progress(Progress{Phase: phase, Done: n}) }})
+	out := s.limitToFreeSpace(&progressWriter{Writer: archive, report: func(n int64) { progress(Progress{Phase: phase, Done: n}) }})
 	if pulled {
 		err = s.apps.Pull(ctx, reference, out)
 	} else {
-		err = s.packed(ctx, r, out, progress)
+		err = s.receiveAndPack(ctx, r, out, progress)
 	}
 	if err != nil {
 		discard(archive)
@@ -111,8 +111,8 @@ func (s *Store) archive(ctx context.Context, r Request, progress func(Progress))
 }
 
 // receiveAndPack receives a file and writes its archive to w.
-func (s *Store) packed(ctx context.Context, r Request, w io.Writer, progress func(Progress)) error {
-	in, err := s.begin(ctx, r, progress)
+func (s *Store) receiveAndPack(ctx context.Context, r Request, w io.Writer, progress func(Progress)) error {
+	in, err := s.openInput(ctx, r, progress)
 	if err != nil {
 		return err
 	}
@@ -125,28 +125,28 @@ func (s *Store) packed(ctx context.Context, r Request, w io.Writer, progress fun
 	if err := os.Chmod(given.Name(), 0o700); err != nil { // the file may be an executable
 		return err
 	}
-	if _, err := copyWith(ctx, s.within(given), in.source, MaxSize); err != nil {
+	if _, err := copyWith(ctx, s.limitToFreeSpace(given), in.source, MaxSize); err != nil {
 		return fmt.Errorf("%s image: %w", in.phase, err)
 	}
 	if err := in.check(r.SHA256); err != nil {
 		return err
 	}
 	if err := s.apps.Pack(given.Name(), r.Name, w); err != nil {
-		return refuse("%s", strings.TrimPrefix(err.Error(), "image "+filepath.Base(given.Name())+": "))
+		return notImagef("%s", strings.TrimPrefix(err.Error(), "image "+filepath.Base(given.Name())+": "))
 	}
 	return nil
 }
 
 // progressWriter reports the total number of bytes written after each write.
-type counted struct {
+type progressWriter struct {
 	io.Writer
-	n    int64
-	tell func(int64)
+	n      int64
+	report func(int64)
 }
 
-func (c *counted) Write(p []byte) (int, error) {
+func (c *progressWriter) Write(p []byte) (int, error) {
 	n, err := c.Writer.Write(p)
 	c.n += int64(n)
-	c.tell(c.n)
+	c.report(c.n)
 	return n, err
 }

@@ -10,9 +10,9 @@ import (
 )
 
 // fakeApps packs files unchanged and builds disks by prefixing the archive with a marker.
-type archives struct{ err error }
+type fakeApps struct{ err error }
 
-func (archives) Pack(path, _ string, w io.Writer) error {
+func (fakeApps) Pack(path, _ string, w io.Writer) error {
 	data, err := os.ReadFile(path)
 	if err == nil {
 		_, err = w.Write(data)
@@ -20,11 +20,11 @@ func (archives) Pack(path, _ string, w io.Writer) error {
 	return err
 }
 
-func (archives) Pull(context.Context, string, io.Writer) error {
+func (fakeApps) Pull(context.Context, string, io.Writer) error {
 	return errors.New("no registry in this test")
 }
 
-func (a archives) Disk(_ context.Context, archive string, disk *os.File) error {
+func (a fakeApps) Disk(_ context.Context, archive string, disk *os.File) error {
 	data, err := os.ReadFile(archive)
 	if err == nil {
 		_, err = disk.Write(append([]byte("disk of "), data...))
@@ -36,7 +36,7 @@ func (a archives) Disk(_ context.Context, archive string, disk *os.File) error {
 func TestAppDisk(t *testing.T) {
 	broken := errors.New("disk build failed")
 	for _, want := range []error{nil, broken} {
-		s := newStore(t, func(o *Options) { o.Apps = archives{want} })
+		s := newStore(t, func(o *Options) { o.Apps = fakeApps{want} })
 		staged, err := s.Import(t.Context(), "a", Request{Data: bytes.NewReader([]byte("web")), Format: AppDisk}, func(Progress) {})
 		if !errors.Is(err, want) {
 			t.Fatalf("got %v, want %v", err, want)
@@ -61,7 +61,7 @@ func TestAppDisk(t *testing.T) {
 
 // An import fails without a panic if the disk's temporary file cannot be created.
 func TestAppDiskWithoutTemporaryFile(t *testing.T) {
-	s := newStore(t, func(o *Options) { o.Apps = archives{} })
+	s := newStore(t, func(o *Options) { o.Apps = fakeApps{} })
 	removeDir := func(p Progress) {
 		if p.Phase == "converting" {
 			if err := os.RemoveAll(s.dir); err != nil {

@@ -16,7 +16,7 @@ import (
 
 // measure validates a disk and determines its virtual size. Disks that would make QEMU open other
 // files on this server are rejected before QEMU sees them.
-func (s *Store) measure(ctx context.Context, g *Given, d *disk) error {
+func (s *Store) measure(ctx context.Context, g *Received, d *disk) error {
 	if d.empty {
 		return checkSize(uint64(d.virtual))
 	}
@@ -29,7 +29,7 @@ func (s *Store) measure(ctx context.Context, g *Given, d *disk) error {
 		d.virtual = d.size
 		return nil
 	}
-	if err := s.fitsDisk(int64(virtual)); err != nil { // 0 if not yet known
+	if err := s.checkCapacity(int64(virtual)); err != nil { // 0 if not yet known
 		return err
 	}
 	if out, err := s.run(ctx, g.input(*d), "check", "-q", "--image-opts"); err != nil && !onlyLeaks(err) {
@@ -41,15 +41,15 @@ func (s *Store) measure(ctx context.Context, g *Given, d *disk) error {
 	if err := checkSize(uint64(d.virtual)); err != nil {
 		return err
 	}
-	if err := s.fitsDisk(d.virtual); err != nil {
+	if err := s.checkCapacity(d.virtual); err != nil {
 		return err
 	}
-	return s.fitsData(ctx, g, *d)
+	return s.checkDataFits(ctx, g, *d)
 }
 
 // checkDataFits returns an error if the disk's data does not fit on this server. It measures for
 // qcow2 output, which counts only non-zero data; a raw measurement would include holes.
-func (s *Store) fitsData(ctx context.Context, g *Given, d disk) error {
+func (s *Store) checkDataFits(ctx context.Context, g *Received, d disk) error {
 	out, err := s.run(ctx, g.input(d), "measure", "--output=json", "--image-opts", "-O", "qcow2")
 	if err != nil {
 		return explainTool(fmt.Sprintf("the %s file is damaged or truncated", d.format), out, err)
@@ -60,7 +60,7 @@ func (s *Store) fitsData(ctx context.Context, g *Given, d disk) error {
 	if err := json.Unmarshal(out, &m); err != nil {
 		return fmt.Errorf("measure image: %w", err)
 	}
-	return s.fits(m.Required)
+	return s.checkFreeSpace(m.Required)
 }
 
 // inspect validates a disk's metadata and returns its virtual size, or 0 if only QEMU can determine
@@ -97,7 +97,7 @@ func onlyLeaks(err error) bool {
 }
 
 // virtualSize asks QEMU for a disk's size and verifies again that the disk is self-contained.
-func (s *Store) virtualSize(ctx context.Context, g *Given, d disk) (int64, error) {
+func (s *Store) virtualSize(ctx context.Context, g *Received, d disk) (int64, error) {
 	out, err := s.run(ctx, g.input(d), "info", "--output=json", "--image-opts")
 	if err != nil {
 		return 0, explainTool(fmt.Sprintf("the %s file is damaged or truncated", d.format), out, err)
@@ -113,9 +113,9 @@ func (s *Store) virtualSize(ctx context.Context, g *Given, d disk) (int64, error
 	}
 	switch {
 	case info.Backing != "":
-		return 0, refuse("the %s file needs a backing file: flatten it first with `qemu-img convert`", d.format)
+		return 0, notImagef("the %s file needs a backing file: flatten it first with `qemu-img convert`", d.format)
 	case info.Encrypted:
-		return 0, refuse("the %s file is encrypted: decrypt it first", d.format)
+		return 0, notImagef("the %s file is encrypted: decrypt it first", d.format)
 	case info.Format != string(d.format):
 		return 0, fmt.Errorf("measure image: format is %s, expected %s", info.Format, d.format)
 	}
@@ -123,7 +123,7 @@ func (s *Store) virtualSize(ctx context.Context, g *Given, d disk) (int64, error
 }
 
 // convertTo writes a disk to a file or, if format is "nbd", to a zeroed volume.
-func (s *Store) convertTo(ctx context.Context, g *Given, d disk, format string, to operand, progress func(Progress)) error {
+func (s *Store) convertTo(ctx context.Context, g *Received, d disk, format string, to operand, progress func(Progress)) error {
 	args := []string{"convert", "-p", "--image-opts", "-O", "raw", "-S", "4k"}
 	if format == "nbd" {
 		args = append(args, "-n", "--target-is-zero", "-t", "writeback")
@@ -168,19 +168,19 @@ func (s *Store) run(ctx context.Context, disk operand, args ...string) ([]byte, 
 
 // maxToolOutput limits the captured output of qemu-img, in bytes. It prints a line for every
 // defect, so its output can be larger than the file.
-const mostSaid = 1 << 20
+const maxToolOutput = 1 << 20
 
 // limitedBuffer keeps the first maxToolOutput bytes written to it. Only one goroutine writes at a
 // time, even when it is both stdout and stderr.
-type firstWords struct{ said []byte }
+type limitedBuffer struct{ data []byte }
 
 // Write implements io.Writer.
-func (w *firstWords) Write(p []byte) (int, error) {
-	w.said = append(w.said, p[:min(len(p), mostSaid-len(w.said))]...)
+func (w *limitedBuffer) Write(p []byte) (int, error) {
+	w.data = append(w.data, p[:min(len(p), maxToolOutput-len(w.data))]...)
 	return len(p), nil
 }
 
-func (s *Store) noTool(err error) error {
+func (s *Store) explainMissingTool(err error) error {
 	if errors.Is(err, exec.ErrNotFound) || errors.Is(err, os.ErrNotExist) {
 		return fmt.Errorf("non-raw images require %s, which is not installed: install qemu-utils or use a raw image", s.tool)
 	}
@@ -202,7 +202,7 @@ func explainTool(what string, out []byte, err error) error {
 	if line == "" {
 		line = err.Error()
 	}
-	return refuse("%s: %s", what, line)
+	return notImagef("%s: %s", what, line)
 }
 
 // scanProgress splits at the carriage returns of a progress display.

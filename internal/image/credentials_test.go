@@ -26,7 +26,7 @@ func TestErrorsHideCredentials(t *testing.T) {
 	server := httptest.NewTLSServer(mux)
 	defer server.Close()
 	host := server.Listener.Addr().String()
-	s := newStore(t, func(o *Options) { o.HTTP, o.Apps = server.Client(), archives{} })
+	s := newStore(t, func(o *Options) { o.HTTP, o.Apps = server.Client(), fakeApps{} })
 	for _, r := range []Request{
 		{URL: "http://user:SECRET@" + host},
 		{URL: "ftp://user:SECRET@" + host},
@@ -35,7 +35,7 @@ func TestErrorsHideCredentials(t *testing.T) {
 		{URL: "https://user:SECRET@" + host + "/loop"},
 		{URL: "https://user:SECRET@" + host + "/plain"},
 		{URL: "https://SECRET@127.0.0.1:1/"},
-		{URL: Registry + "user:SECRET@" + host + "/app", Format: App},
+		{URL: RegistryScheme + "user:SECRET@" + host + "/app", Format: App},
 	} {
 		_, err := s.Import(t.Context(), "A", r, ignore)
 		if err == nil || strings.Contains(err.Error(), "SECRET") || !strings.Contains(err.Error(), "xxxxx") {

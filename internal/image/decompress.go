@@ -15,14 +15,14 @@ func Decompress(r io.Reader) (io.ReadCloser, error) {
 	if err != nil && !errors.Is(err, io.EOF) {
 		return nil, err
 	}
-	u, err := unpack(head, from, src)
+	u, err := openDecompressor(head, from, src)
 	if u == nil || err != nil {
 		return nil, err
 	}
 	return decompressed{u}, nil
 }
 
-type decompressed struct{ *unpacked }
+type decompressed struct{ *decompressor }
 
 // Close implements io.Closer.
 func (d decompressed) Close() error {

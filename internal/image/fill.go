@@ -9,7 +9,7 @@ import (
 
 // Fill writes the file's only disk to an NBD export, which must be zeroed and at least as large as
 // the disk.
-func (g *Given) Fill(ctx context.Context, uri string, progress func(Progress)) error {
+func (g *Received) Fill(ctx context.Context, uri string, progress func(Progress)) error {
 	return g.WriteDisk(ctx, 0, uri, progress)
 }
 
@@ -38,7 +38,7 @@ func (s *Store) Spool() (*Spool, error) {
 		_ = f.Close()
 		return nil, fmt.Errorf("create spool file: %w", err)
 	}
-	return &Spool{file: f, to: s.within(f)}, nil
+	return &Spool{file: f, to: s.limitToFreeSpace(f)}, nil
 }
 
 // QCOW2 calls fill to write a disk into an empty raw file of the given size, and returns the disk
@@ -50,10 +50,10 @@ func (s *Store) QCOW2(ctx context.Context, size int64, fill func(*os.File) error
 	}
 	defer discard(raw)
 	if err := raw.Truncate(size); err != nil {
-		return nil, fmt.Errorf("create raw file: %w", s.explain(err))
+		return nil, fmt.Errorf("create raw file: %w", s.wrapNoSpace(err))
 	}
 	if err := fill(raw); err != nil {
-		return nil, s.explain(err)
+		return nil, s.wrapNoSpace(err)
 	}
 	out, err := s.temp()
 	if err != nil {

@@ -42,21 +42,21 @@ func convert(t testing.TB, raw []byte, options ...string) []byte {
 }
 
 // pack compresses b with the named program.
-func pack(t *testing.T, app string, b []byte, args ...string) []byte {
+func pack(t *testing.T, tool string, b []byte, args ...string) []byte {
 	t.Helper()
-	cmd := exec.Command(app, append(args, "-c")...)
+	cmd := exec.Command(tool, append(args, "-c")...)
 	cmd.Stdin = bytes.NewReader(b)
 	out, err := cmd.Output()
 	if err != nil {
-		t.Fatalf("%s: %v", app, err)
+		t.Fatalf("%s: %v", tool, err)
 	}
 	return out
 }
 
 // oddReader returns at most 997 bytes per read.
-type fewBytes struct{ r io.Reader }
+type oddReader struct{ r io.Reader }
 
-func (f fewBytes) Read(p []byte) (int, error) { return f.r.Read(p[:min(len(p), 997)]) }
+func (f oddReader) Read(p []byte) (int, error) { return f.r.Read(p[:min(len(p), 997)]) }
 
 type entry struct {
 	name string
@@ -154,7 +154,7 @@ func TestFormats(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newStore(t)
-			staged, err := s.Import(t.Context(), "A", Request{Data: fewBytes{bytes.NewReader(c.data)}, SHA256: sum(c.data), Size: int64(len(c.data))}, ignore)
+			staged, err := s.Import(t.Context(), "A", Request{Data: oddReader{bytes.NewReader(c.data)}, SHA256: sum(c.data), Size: int64(len(c.data))}, ignore)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -191,7 +191,7 @@ func withSnapshot(t *testing.T, disk []byte) []byte {
 
 // A raw disk that appears truncated is accepted if the format is explicitly raw, and otherwise
 // rejected with that advice.
-func TestRawThatIsSaid(t *testing.T) {
+func TestExplicitRawFormat(t *testing.T) {
 	beyond := rawDisk(4 * mib)
 	copy(beyond[446:], []byte{0x80, 0, 0, 0, 0x83, 0, 0, 0, 63, 0, 0, 0, 0, 64, 0, 0}) // 16,384 sectors
 	beyond[510], beyond[511] = 0x55, 0xaa
@@ -236,7 +236,7 @@ func sparseTar(t *testing.T, disk []byte) []byte {
 }
 
 // An OVA's disks are ordered as in the machine's descriptor, not as in the archive.
-func TestDisksOfOVA(t *testing.T) {
+func TestOVADiskOrder(t *testing.T) {
 	small, large := convert(t, rawDisk(2*mib), "vmdk", "-o", "subformat=streamOptimized"), convert(t, rawDisk(4*mib), "qcow2")
 	ova := tarOf(t, entry{"web.ovf", ovf("a", "b")}, entry{"a", small}, entry{"b", large})
 	s := newStore(t)
@@ -257,11 +257,11 @@ func TestDisksOfOVA(t *testing.T) {
 }
 
 // patch32 overwrites a little-endian integer in an image's header.
-func lie32(b []byte, at int, n uint32) []byte {
+func patch32(b []byte, at int, n uint32) []byte {
 	return patch(b, at, binary.LittleEndian.AppendUint32(nil, n)...)
 }
 
-func lie64(b []byte, at int, n uint64) []byte {
+func patch64(b []byte, at int, n uint64) []byte {
 	return patch(b, at, binary.LittleEndian.AppendUint64(nil, n)...)
 }
 
@@ -295,14 +295,14 @@ func manyGrains(t *testing.T, vmdk []byte, grains bool) []byte {
 	for i := range tables {
 		le.PutUint32(b[at*vmdkSector+4*i:], first)
 	}
-	return lie64(lie64(b, 56, uint64(at)), 12, uint64(tables*entries)*h.grain)
+	return patch64(patch64(b, 56, uint64(at)), 12, uint64(tables*entries)*h.grain)
 }
 
 // The output of qemu-img for a thoroughly corrupt file is not held in memory in full.
-func TestToolThatSaysMuch(t *testing.T) {
+func TestToolOutputIsLimited(t *testing.T) {
 	s := newStore(t, func(o *Options) { o.Tool = "sh" })
 	out, err := s.qemuImg(t.Context(), []string{"-c", "yes 'qemu-img: wrong' | head -c 20000000 >&2; exit 1"}, nil, nil)
-	if err == nil || len(out) != mostSaid {
+	if err == nil || len(out) != maxToolOutput {
 		t.Errorf("captured %d bytes, error %v", len(out), err)
 	}
 	if err := explainTool("no", out, err); err.Error() != "no: wrong" {
@@ -310,7 +310,7 @@ func TestToolThatSaysMuch(t *testing.T) {
 	}
 }
 
-func TestFormatsThatLie(t *testing.T) {
+func TestMalformedImages(t *testing.T) {
 	disk := rawDisk(4 * mib)
 	vmdk, stream := convert(t, disk, "vmdk"), convert(t, disk, "vmdk", "-o", "subformat=streamOptimized")
 	vdi, vhdx := convert(t, disk, "vdi"), convert(t, disk, "vhdx")
@@ -332,40 +332,40 @@ func TestFormatsThatLie(t *testing.T) {
 		"vmdk, only a header":                     {vmdk[:512], "lists no extents"},
 		"vmdk, truncated in the tables":           {vmdk[:66_000], "truncated"},
 		"vmdk, truncated in the last grain":       {vmdk[:len(vmdk)-5000], "truncated"},
-		"vmdk, zero capacity":                     {lie64(vmdk, 12, 0), "other files"},
-		"vmdk, 2^63":                              {lie64(vmdk, 12, 1<<63), "at most"},
-		"vmdk, -1":                                {lie64(vmdk, 12, 1<<64-1), "at most"},
-		"vmdk, larger than the host disk":         {lie64(vmdk, 12, 1<<36), "truncated"},
-		"vmdk, overstated capacity":               {lie64(vmdk, 12, 1<<20), ""},
-		"vmdk, zero grain size":                   {lie64(vmdk, 20, 0), "damaged"},
-		"vmdk, tables of 2^31":                    {lie32(vmdk, 44, 1<<31), "damaged"},
-		"vmdk, directory out of range":            {lie64(vmdk, 56, 1<<40), "truncated"},
-		"vmdk, directory offset overflows":        {lie64(vmdk, 56, 1<<63), "truncated"},
+		"vmdk, zero capacity":                     {patch64(vmdk, 12, 0), "other files"},
+		"vmdk, 2^63":                              {patch64(vmdk, 12, 1<<63), "at most"},
+		"vmdk, -1":                                {patch64(vmdk, 12, 1<<64-1), "at most"},
+		"vmdk, larger than the host disk":         {patch64(vmdk, 12, 1<<36), "truncated"},
+		"vmdk, overstated capacity":               {patch64(vmdk, 12, 1<<20), ""},
+		"vmdk, zero grain size":                   {patch64(vmdk, 20, 0), "damaged"},
+		"vmdk, tables of 2^31":                    {patch32(vmdk, 44, 1<<31), "damaged"},
+		"vmdk, directory out of range":            {patch64(vmdk, 56, 1<<40), "truncated"},
+		"vmdk, directory offset overflows":        {patch64(vmdk, 56, 1<<63), "truncated"},
 		"vmdk, repeated table":                    {manyGrains(t, vmdk, false), "too many tables or grains"},
 		"vmdk, repeated grain":                    {manyGrains(t, vmdk, true), "too many tables or grains"},
-		"vmdk, descriptor out of range":           {lie64(vmdk, 28, 1<<40), "part of a multi-file disk"},
-		"vmdk, no descriptor":                     {lie64(vmdk, 28, 0), "part of a multi-file disk"},
+		"vmdk, descriptor out of range":           {patch64(vmdk, 28, 1<<40), "part of a multi-file disk"},
+		"vmdk, no descriptor":                     {patch64(vmdk, 28, 0), "part of a multi-file disk"},
 		"vmdk, external extent":                   {inside, "monolithicFlat"},
-		"vmdk, external extent and zero capacity": {lie64(inside, 12, 0), "other files"},
+		"vmdk, external extent and zero capacity": {patch64(inside, 12, 0), "other files"},
 		"vmdk, flat extent":                       {replaced(t, vmdk, "8192 SPARSE", "8192 FLAT"), "other files"},
 		"vmdk, has a parent":                      {replaced(t, vmdk, "parentCID=ffffffff", "parentCID=12345678"), "backing file"},
 		"vmdk, has a parent file name":            {replaced(t, vmdk, "# Extent description", `parentFileNameHint="x"`), "backing file"},
 		"vmdk, unsupported type":                  {replaced(t, vmdk, "monolithicSparse", "vmfsSparse"), "vmfsSparse"},
 		"vmdk descriptor":                         {[]byte(elsewhere), "in other files"},
 		"vmdk, stream, truncated":                 {stream[:len(stream)-40_000], "truncated"},
-		"vmdk, stream, missing footer":            {lie64(stream, 56, vmdkAtEnd), "truncated"},
+		"vmdk, stream, missing footer":            {patch64(stream, 56, vmdkAtEnd), "truncated"},
 		"vdi, only a header":                      {vdi[:512], "truncated"},
 		"vdi, half a header":                      {vdi[:200], "truncated"},
 		"vdi, truncated":                          {vdi[:len(vdi)-5000], "truncated"},
-		"vdi, differencing image":                 {lie32(vdi, 0x4c, 4), "difference"},
+		"vdi, differencing image":                 {patch32(vdi, 0x4c, 4), "difference"},
 		"vdi, has a parent":                       {patch(vdi, 0x1b8, 1, 2, 3, 4), "vdi file is damaged"},
-		"vdi, 2^63":                               {lie64(vdi, 0x170, 1<<63), "at most"},
-		"vdi, larger than the host disk":          {lie64(vdi, 0x170, 1<<45), "no space"},
-		"vdi, 2^31 blocks":                        {lie32(vdi, 0x184, 1<<31), "damaged"},
-		"vdi, overstated block count":             {lie32(vdi, 0x184, 100), "truncated"},
-		"vdi, zero block size":                    {lie32(vdi, 0x178, 0), "damaged"},
-		"vdi, huge block map":                     {lie32(vdi, 0x180, 1<<22), "its block map"},
-		"vdi, zero size":                          {lie64(vdi, 0x170, 0), "empty"},
+		"vdi, 2^63":                               {patch64(vdi, 0x170, 1<<63), "at most"},
+		"vdi, larger than the host disk":          {patch64(vdi, 0x170, 1<<45), "no space"},
+		"vdi, 2^31 blocks":                        {patch32(vdi, 0x184, 1<<31), "damaged"},
+		"vdi, overstated block count":             {patch32(vdi, 0x184, 100), "truncated"},
+		"vdi, zero block size":                    {patch32(vdi, 0x178, 0), "damaged"},
+		"vdi, huge block map":                     {patch32(vdi, 0x180, 1<<22), "its block map"},
+		"vdi, zero size":                          {patch64(vdi, 0x170, 0), "empty"},
 		"vhdx, magic only":                        {vhdx[:64<<10], "damaged or truncated"},
 		"vhdx, truncated":                         {vhdx[:11*mib], "damaged or truncated"},
 		"vhdx, no headers":                        {patch(vhdx, 64<<10, make([]byte, 128<<10)...), "damaged or truncated"},
@@ -399,8 +399,8 @@ func TestFormatsThatLie(t *testing.T) {
 		"gzip with trailing data":                 {append(pack(t, "gzip", disk), "more"...), "gzip"},
 		"gzip, empty":                             {pack(t, "gzip", nil), "empty"},
 		"gzip bomb":                               {bomb, "no space"},
-		"xz, huge window":                         {hungryXZ(t, disk, 0), "window of 4095 MiB"},
-		"xz, huge window in a later block":        {hungryXZ(t, disk, 2), "window of 4095 MiB"},
+		"xz, huge window":                         {hugeWindowXZ(t, disk, 0), "window of 4095 MiB"},
+		"xz, huge window in a later block":        {hugeWindowXZ(t, disk, 2), "window of 4095 MiB"},
 		"zstd, huge window":                       {[]byte("\x28\xb5\x2f\xfd\x00\xff00000000"), "zstd"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -443,7 +443,7 @@ func link(t *testing.T, to string) []byte {
 }
 
 // hugeWindowXZ returns an xz file in which the given block declares the largest possible window.
-func hungryXZ(t *testing.T, b []byte, block int) []byte {
+func hugeWindowXZ(t *testing.T, b []byte, block int) []byte {
 	t.Helper()
 	out := pack(t, "xz", b, "--block-size=1MiB")
 	at := 0
@@ -458,7 +458,7 @@ func hungryXZ(t *testing.T, b []byte, block int) []byte {
 }
 
 // The xz scanner follows every block, whichever options the compressor used.
-func TestXZWatch(t *testing.T) {
+func TestXZScanner(t *testing.T) {
 	disk := rawDisk(4 * mib)
 	for _, args := range [][]string{
 		{"-0"},
@@ -470,7 +470,7 @@ func TestXZWatch(t *testing.T) {
 	} {
 		packed := pack(t, "xz", disk, args...)
 		for name, data := range map[string][]byte{"one": packed, "two": append(bytes.Clone(packed), packed...), "padded": append(append(bytes.Clone(packed), make([]byte, 8)...), packed...)} {
-			w := newXZWatch(fewBytes{bytes.NewReader(data)})
+			w := newXZScanner(oddReader{bytes.NewReader(data)})
 			out, err := io.ReadAll(w)
 			if err != nil || !bytes.Equal(out, data) {
 				t.Errorf("%v, %s: %v", args, name, err)
@@ -556,7 +556,7 @@ func FuzzFormats(f *testing.F) {
 		}
 		_, _ = holdsOneFile(r, size)
 		_, _ = parseOVF(b, map[string]section{"d.vmdk": {0, size}}, r)
-		_, _ = io.Copy(io.Discard, newXZWatch(fewBytes{r}))
-		_ = readDescription(string(b))
+		_, _ = io.Copy(io.Discard, newXZScanner(oddReader{r}))
+		_ = checkDescriptorText(string(b))
 	})
 }

@@ -60,7 +60,7 @@ type Staged struct {
 func (g *Staged) Done() {
 	g.store.mu.Lock()
 	defer g.store.mu.Unlock()
-	delete(g.store.fresh, g.id)
+	delete(g.store.staged, g.id)
 }
 
 // Discard deletes the image.
@@ -87,14 +87,14 @@ func (s *Store) Import(ctx context.Context, id string, r Request, progress func(
 	}
 	defer g.Close()
 	if n := len(g.Disks()); n != 1 {
-		return nil, refuse("the OVA contains %d disks, but an image holds only one: use `argon machine import` to import them all", n)
+		return nil, notImagef("the OVA contains %d disks, but an image holds only one: use `argon machine import` to import them all", n)
 	}
 	if g.disks[0].empty {
-		return nil, refuse("cannot create an image: the OVA's only disk is empty")
+		return nil, notImagef("cannot create an image: the OVA's only disk is empty")
 	}
 	raw, size, err := g.raw(ctx, progress)
 	if err != nil {
-		return nil, s.explain(err)
+		return nil, s.wrapNoSpace(err)
 	}
 	defer discard(raw)
 	sum, err := sumFile(ctx, raw, size, func(done int64) { progress(Progress{"checking", done, size}) })
@@ -102,24 +102,24 @@ func (s *Store) Import(ctx context.Context, id string, r Request, progress func(
 		return nil, err
 	}
 	s.mu.Lock()
-	s.fresh[id] = true
+	s.staged[id] = true
 	s.mu.Unlock()
 	staged := &Staged{Format: g.Format, Hints: g.Hints, Size: size, SHA256: sum, store: s, id: id}
 	head := make([]byte, min(size, peekSize))
 	if err := readAt(io.NewSectionReader(raw, 0, size), head, 0); err != nil {
 		return nil, errors.Join(fmt.Errorf("read image header: %w", err), staged.Discard())
 	}
-	if g.Format == Raw && iso9660.in(head) {
+	if g.Format == Raw && iso9660.matches(head) {
 		staged.Format = ISO
 	}
-	if err := s.keep(raw, path); err != nil {
+	if err := s.commit(raw, path); err != nil {
 		return nil, errors.Join(err, staged.Discard())
 	}
 	return staged, nil
 }
 
 // Received is a file that has been received, decompressed and validated, but not converted.
-type Given struct {
+type Received struct {
 	Format Format
 	// Hints and MACs come from an OVA. MACs holds the address of each NIC, or "" if it is
 	// unspecified.
@@ -148,13 +148,13 @@ type disk struct {
 
 // Receive stores and validates a file, which is kept until Close. It returns the same errors as
 // Import.
-func (s *Store) Receive(ctx context.Context, r Request, progress func(Progress)) (*Given, error) {
+func (s *Store) Receive(ctx context.Context, r Request, progress func(Progress)) (*Received, error) {
 	f, err := s.temp()
 	if err != nil {
 		return nil, err
 	}
-	g := &Given{store: s, file: f}
-	if err = s.take(ctx, g, r, progress); err == nil {
+	g := &Received{store: s, file: f}
+	if err = s.ingest(ctx, g, r, progress); err == nil {
 		for i := range g.disks {
 			if err = s.measure(ctx, g, &g.disks[i]); err != nil {
 				break
@@ -163,16 +163,16 @@ func (s *Store) Receive(ctx context.Context, r Request, progress func(Progress))
 	}
 	if err != nil {
 		g.Close()
-		return nil, s.explain(err)
+		return nil, s.wrapNoSpace(err)
 	}
 	return g, nil
 }
 
 // Close deletes the file.
-func (g *Given) Close() { discard(g.file) }
+func (g *Received) Close() { discard(g.file) }
 
 // Disks returns the virtual sizes of the file's disks, in bytes.
-func (g *Given) Disks() []int64 {
+func (g *Received) Disks() []int64 {
 	sizes := make([]int64, len(g.disks))
 	for i, d := range g.disks {
 		sizes[i] = d.virtual
@@ -181,7 +181,7 @@ func (g *Given) Disks() []int64 {
 }
 
 // raw returns a raw file with the only disk, and its size.
-func (g *Given) raw(ctx context.Context, progress func(Progress)) (*os.File, int64, error) {
+func (g *Received) raw(ctx context.Context, progress func(Progress)) (*os.File, int64, error) {
 	d := g.disks[0]
 	if g.Format == Raw {
 		return g.file, d.virtual, nil
@@ -213,8 +213,8 @@ func hasSize(f *os.File, size int64) error {
 }
 
 // ingest copies the file to local storage and detects its format and disks.
-func (s *Store) take(ctx context.Context, g *Given, r Request, progress func(Progress)) error {
-	in, err := s.begin(ctx, r, progress)
+func (s *Store) ingest(ctx context.Context, g *Received, r Request, progress func(Progress)) error {
+	in, err := s.openInput(ctx, r, progress)
 	if err != nil {
 		return err
 	}
@@ -231,7 +231,7 @@ func (s *Store) take(ctx context.Context, g *Given, r Request, progress func(Pro
 	}
 	g.trusted = r.Format == Raw
 	if g.Format == QCOW2 || g.trusted {
-		whole, err := padded(g.file, size)
+		whole, err := padToSector(g.file, size)
 		if err != nil {
 			return err
 		}
@@ -246,7 +246,7 @@ func (s *Store) take(ctx context.Context, g *Given, r Request, progress func(Pro
 	if lone, err := holdsOneFile(g.file, size); err != nil {
 		return err
 	} else if lone {
-		return s.takeOut(ctx, g, size)
+		return s.extractOnlyFile(ctx, g, size)
 	}
 	held, err := readOVA(ctx, g.file, size)
 	if err != nil {
@@ -267,7 +267,7 @@ type incoming struct {
 }
 
 // openInput opens the input of an import and checks that there is enough free space.
-func (s *Store) begin(ctx context.Context, r Request, progress func(Progress)) (*incoming, error) {
+func (s *Store) openInput(ctx context.Context, r Request, progress func(Progress)) (*incoming, error) {
 	in := &incoming{phase: "receiving", total: r.Size, sum: sha256.New(), close: func() {}}
 	from := r.Data
 	if r.URL != "" {
@@ -277,7 +277,7 @@ func (s *Store) begin(ctx context.Context, r Request, progress func(Progress)) (
 		}
 		from, in.phase, in.total, in.close = body, "downloading", n, func() { _ = body.Close() }
 	}
-	if err := s.fits(in.total); err != nil {
+	if err := s.checkFreeSpace(in.total); err != nil {
 		in.close()
 		return nil, err
 	}
@@ -289,7 +289,7 @@ func (s *Store) begin(ctx context.Context, r Request, progress func(Progress)) (
 // matches any data.
 func (in *incoming) check(want string) error {
 	if in.total > 0 && in.n != in.total {
-		return refuse("image is truncated: received %d of %d bytes", in.n, in.total)
+		return notImagef("image is truncated: received %d of %d bytes", in.n, in.total)
 	}
 	if got := hex.EncodeToString(in.sum.Sum(nil)); want != "" && !strings.EqualFold(got, want) {
 		return fmt.Errorf("image %w: SHA-256 is %s, expected %s", ErrChecksum, got, strings.ToLower(want))
@@ -298,21 +298,21 @@ func (in *incoming) check(want string) error {
 }
 
 // copyIn writes the input to g's file, decompressing it if necessary.
-func (s *Store) copyIn(ctx context.Context, g *Given, src *source, want Format) (int64, error) {
+func (s *Store) copyIn(ctx context.Context, g *Received, src *source, want Format) (int64, error) {
 	buffered := bufio.NewReaderSize(src, peekSize)
 	head, err := peek(buffered)
 	if err != nil {
 		return 0, err
 	}
-	most := int64(MaxSize)
+	limit := int64(MaxSize)
 	content := buffered
-	u, err := unpack(head, buffered, src)
+	u, err := openDecompressor(head, buffered, src)
 	if err != nil {
 		return 0, err
 	}
 	if u != nil {
 		defer u.close()
-		if most, err = s.mostUnpacked(); err != nil {
+		if limit, err = s.maxDecompressedSize(); err != nil {
 			return 0, err
 		}
 		content = bufio.NewReaderSize(u, peekSize)
@@ -320,7 +320,7 @@ func (s *Store) copyIn(ctx context.Context, g *Given, src *source, want Format) 
 			return 0, err
 		}
 	}
-	if g.Format, err = look(head, want); err != nil {
+	if g.Format, err = detectFormat(head, want); err != nil {
 		return 0, err
 	}
 	if g.Format == QCOW2 {
@@ -330,9 +330,9 @@ func (s *Store) copyIn(ctx context.Context, g *Given, src *source, want Format) 
 		}
 	}
 	out := &sparseWriter{f: g.file}
-	n, err := copyWith(ctx, s.within(out), content, most)
+	n, err := copyWith(ctx, s.limitToFreeSpace(out), content, limit)
 	if err == nil && u != nil {
-		err = u.rest(buffered)
+		err = u.checkNoTrailingData(buffered)
 	}
 	if err != nil {
 		return 0, err
@@ -342,7 +342,7 @@ func (s *Store) copyIn(ctx context.Context, g *Given, src *source, want Format) 
 
 // padToSector extends a file to a sector boundary, as QEMU does when reading it, and returns the
 // new size. A qcow2 file can end at any offset, for example after a snapshot table.
-func padded(f *os.File, size int64) (int64, error) {
+func padToSector(f *os.File, size int64) (int64, error) {
 	whole := wholeSectors(size)
 	if whole == size {
 		return size, nil
@@ -365,13 +365,13 @@ func peek(r *bufio.Reader) ([]byte, error) {
 
 // maxDecompressedSize returns the size limit for decompressed data: the file system's capacity,
 // capped at MaxSize.
-func (s *Store) mostUnpacked() (int64, error) {
+func (s *Store) maxDecompressedSize() (int64, error) {
 	_, total, err := s.free(s.dir)
 	return int64(min(total, MaxSize)), err
 }
 
-func copyWith(ctx context.Context, w io.Writer, r io.Reader, most int64) (int64, error) {
-	buf := make([]byte, pieceSize)
+func copyWith(ctx context.Context, w io.Writer, r io.Reader, limit int64) (int64, error) {
+	buf := make([]byte, chunkSize)
 	done := int64(0)
 	for {
 		if err := ctx.Err(); err != nil {
@@ -379,8 +379,8 @@ func copyWith(ctx context.Context, w io.Writer, r io.Reader, most int64) (int64,
 		}
 		n, err := r.Read(buf)
 		if n > 0 {
-			if done += int64(n); done > most {
-				return done, fmt.Errorf("%w: image exceeds the disk capacity of %s", ErrNoSpace, humanize.IBytes(uint64(most)))
+			if done += int64(n); done > limit {
+				return done, fmt.Errorf("%w: image exceeds the disk capacity of %s", ErrNoSpace, humanize.IBytes(uint64(limit)))
 			}
 			if _, werr := w.Write(buf[:n]); werr != nil {
 				return done, werr
@@ -396,7 +396,7 @@ func copyWith(ctx context.Context, w io.Writer, r io.Reader, most int64) (int64,
 }
 
 // checkFreeSpace returns ErrNoSpace if fewer than need bytes are free.
-func (s *Store) fits(need int64) error {
+func (s *Store) checkFreeSpace(need int64) error {
 	free, _, err := s.free(s.dir)
 	if err != nil {
 		return err
@@ -409,7 +409,7 @@ func (s *Store) fits(need int64) error {
 
 // checkCapacity returns ErrNoSpace if a disk's virtual size exceeds the file system's total
 // capacity.
-func (s *Store) fitsDisk(virtual int64) error {
+func (s *Store) checkCapacity(virtual int64) error {
 	_, total, err := s.free(s.dir)
 	if err != nil {
 		return err
@@ -423,22 +423,22 @@ func (s *Store) fitsDisk(virtual int64) error {
 // download opens a URL. Plain HTTP can be tampered with in transit, so it is allowed only with a
 // checksum.
 func (s *Store) download(ctx context.Context, address string, checked bool) (io.ReadCloser, int64, error) {
-	may := func(u *url.URL) bool { return u.Scheme == "https" || u.Scheme == "http" && checked }
+	allowed := func(u *url.URL) bool { return u.Scheme == "https" || u.Scheme == "http" && checked }
 	u, err := url.Parse(address)
 	address = fetch.Redact(address) // from here on it is used in messages only
 	switch {
 	case err == nil && u.Scheme == "http" && u.Host != "" && !checked:
-		return nil, 0, refuse("%q is not https, so the image could be modified in transit: pass --sha256 or use an https URL", address)
-	case err != nil || u.Host == "" || !may(u):
-		return nil, 0, refuse("%q is not an https URL", address)
+		return nil, 0, notImagef("%q is not https, so the image could be modified in transit: pass --sha256 or use an https URL", address)
+	case err != nil || u.Host == "" || !allowed(u):
+		return nil, 0, notImagef("%q is not an https URL", address)
 	}
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, u.String(), nil)
 	if err != nil {
-		return nil, 0, refuse("%q is not an https URL", address)
+		return nil, 0, notImagef("%q is not an https URL", address)
 	}
 	client := *s.http
 	client.CheckRedirect = func(req *http.Request, via []*http.Request) error {
-		if !may(req.URL) {
+		if !allowed(req.URL) {
 			return fmt.Errorf("%s redirects to %s, which is not https", address, fetch.Redact(req.URL.String()))
 		}
 		if len(via) >= 10 {
@@ -456,7 +456,7 @@ func (s *Store) download(ctx context.Context, address string, checked bool) (io.
 	}
 	if res.StatusCode != http.StatusOK {
 		_ = res.Body.Close()
-		return nil, 0, refuse("download %s: server returned %s", address, res.Status)
+		return nil, 0, notImagef("download %s: server returned %s", address, res.Status)
 	}
 	// The length is unknown if the transport decompressed the body.
 	return res.Body, max(res.ContentLength, 0), nil

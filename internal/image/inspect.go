@@ -38,7 +38,7 @@ func ParseFormat(word string) (Format, error) {
 	if f := Format(word); word == "" || slices.Contains(formats, f) {
 		return f, nil
 	}
-	return "", refuse("unknown format %q: use qcow2, raw, vmdk, vdi, vhdx, ova or app", word)
+	return "", notImagef("unknown format %q: use qcow2, raw, vmdk, vdi, vhdx, ova or app", word)
 }
 
 // ErrNotImage indicates that a file cannot be used as an image because it has an unsupported
@@ -57,38 +57,38 @@ const peekSize = 128 << 10
 
 // notImagef returns an error that matches ErrNotImage but has only the formatted text as its
 // message.
-func refuse(format string, args ...any) error {
-	return &notImage{fmt.Sprintf(format, args...)}
+func notImagef(format string, args ...any) error {
+	return &notImageError{fmt.Sprintf(format, args...)}
 }
 
-type notImage struct{ text string }
+type notImageError struct{ text string }
 
-func (e *notImage) Error() string        { return e.text }
-func (e *notImage) Is(target error) bool { return target == ErrNotImage }
+func (e *notImageError) Error() string        { return e.text }
+func (e *notImageError) Is(target error) bool { return target == ErrNotImage }
 
 // detectFormat determines a file's format from its first bytes. want is the format that the user
 // specified, or "". A file without a known signature is treated as raw only if want is Raw.
-func look(head []byte, want Format) (Format, error) {
+func detectFormat(head []byte, want Format) (Format, error) {
 	if _, err := ParseFormat(string(want)); err != nil {
 		return "", err
 	}
 	if len(head) == 0 {
-		return "", refuse("the file is empty")
+		return "", notImagef("the file is empty")
 	}
-	found, known := foreign(head)
+	found, known := identify(head)
 	switch {
 	case known != "" && (want == "" || want == known):
 		return known, nil
 	case known != "" && want == Raw:
-		return "", refuse("the file is %s, not raw: omit the format to detect it automatically", found)
+		return "", notImagef("the file is %s, not raw: omit the format to detect it automatically", found)
 	case want != "" && want != Raw:
-		return "", refuse("the file is not %s: its header indicates %s", want, orUnknown(found))
+		return "", notImagef("the file is not %s: its header indicates %s", want, orUnknown(found))
 	case found != "":
-		return "", refuse("the file is %s, not a disk that can be imported: use qcow2, raw, vmdk, vdi, vhdx or ova", found)
+		return "", notImagef("the file is %s, not a disk that can be imported: use qcow2, raw, vmdk, vdi, vhdx or ova", found)
 	case want == Raw || isDisk(head):
 		return Raw, nil
 	}
-	return "", refuse("the file is neither qcow2, vmdk, vdi, vhdx or ova, nor a raw disk with a partition table or file system: if it is a raw disk, set the format to raw")
+	return "", notImagef("the file is neither qcow2, vmdk, vdi, vhdx or ova, nor a raw disk with a partition table or file system: if it is a raw disk, set the format to raw")
 }
 
 func orUnknown(s string) string {
@@ -98,44 +98,44 @@ func orUnknown(s string) string {
 	return s
 }
 
-type mark struct {
+type signature struct {
 	name  string
 	at    int
 	bytes string
 }
 
 // iso9660 is the signature of a CD's volume descriptor (ECMA-119, section 8.4).
-var iso9660 = mark{"ISO 9660", 0x8001, "CD001"}
+var iso9660 = signature{"ISO 9660", 0x8001, "CD001"}
 
-func (m mark) in(head []byte) bool {
+func (m signature) matches(head []byte) bool {
 	return len(head) >= m.at+len(m.bytes) && string(head[m.at:m.at+len(m.bytes)]) == m.bytes
 }
 
 // identify describes a file by its signature, or returns "" if none matches. format is set only for
 // formats that can be imported.
-func foreign(head []byte) (name string, format Format) {
+func identify(head []byte) (name string, format Format) {
 	for _, f := range []struct {
-		mark
+		signature
 		format Format
 	}{
-		{mark{"qcow2", 0, "QFI\xfb"}, QCOW2},
-		{mark{"vmdk", 0, "KDMV"}, VMDK},
-		{mark{"vhdx", 0, "vhdxfile"}, VHDX},
-		{mark{"vdi", 0x40, "\x7f\x10\xda\xbe"}, VDI},
-		{mark{"ova", 257, "ustar"}, OVA},
-		{mark{"a VMDK descriptor whose data is in other files", 0, "# Disk DescriptorFile"}, ""},
-		{mark{"a legacy VMDK", 0, "COWD"}, ""},
-		{mark{"a VHD image", 0, "conectix"}, ""},
-		{mark{"a QED image", 0, "QED\x00"}, ""},
-		{mark{"compressed with gzip", 0, "\x1f\x8b"}, ""},
-		{mark{"compressed with xz", 0, "\xfd7zXZ\x00"}, ""},
-		{mark{"compressed with zstd", 0, "\x28\xb5\x2f\xfd"}, ""},
-		{mark{"compressed with bzip2", 0, "BZh"}, ""},
-		{mark{"a zip archive", 0, "PK\x03\x04"}, ""},
-		{mark{"an OVF descriptor (import the OVA that contains it)", 0, "<?xml"}, ""},
-		{mark{"an ELF executable", 0, "\x7fELF"}, ""},
+		{signature{"qcow2", 0, "QFI\xfb"}, QCOW2},
+		{signature{"vmdk", 0, "KDMV"}, VMDK},
+		{signature{"vhdx", 0, "vhdxfile"}, VHDX},
+		{signature{"vdi", 0x40, "\x7f\x10\xda\xbe"}, VDI},
+		{signature{"ova", 257, "ustar"}, OVA},
+		{signature{"a VMDK descriptor whose data is in other files", 0, "# Disk DescriptorFile"}, ""},
+		{signature{"a legacy VMDK", 0, "COWD"}, ""},
+		{signature{"a VHD image", 0, "conectix"}, ""},
+		{signature{"a QED image", 0, "QED\x00"}, ""},
+		{signature{"compressed with gzip", 0, "\x1f\x8b"}, ""},
+		{signature{"compressed with xz", 0, "\xfd7zXZ\x00"}, ""},
+		{signature{"compressed with zstd", 0, "\x28\xb5\x2f\xfd"}, ""},
+		{signature{"compressed with bzip2", 0, "BZh"}, ""},
+		{signature{"a zip archive", 0, "PK\x03\x04"}, ""},
+		{signature{"an OVF descriptor (import the OVA that contains it)", 0, "<?xml"}, ""},
+		{signature{"an ELF executable", 0, "\x7fELF"}, ""},
 	} {
-		if f.in(head) {
+		if f.matches(head) {
 			return f.name, f.format
 		}
 	}
@@ -144,7 +144,7 @@ func foreign(head []byte) (name string, format Format) {
 
 // isDisk reports whether head is the start of a bootable or mountable disk.
 func isDisk(head []byte) bool {
-	for _, m := range []mark{
+	for _, m := range []signature{
 		{"boot sector", 510, "\x55\xaa"},
 		{"GPT", 512, "EFI PART"},
 		{"GPT, 4096-byte sectors", 4096, "EFI PART"},
@@ -157,7 +157,7 @@ func isDisk(head []byte) bool {
 		{"LUKS", 0, "LUKS\xba\xbe"},
 		{"swap", 4086, "SWAPSPACE2"},
 	} {
-		if m.in(head) {
+		if m.matches(head) {
 			return true
 		}
 	}
@@ -167,11 +167,11 @@ func isDisk(head []byte) bool {
 func checkSize(n uint64) error {
 	switch {
 	case n == 0:
-		return refuse("the virtual disk is empty")
+		return notImagef("the virtual disk is empty")
 	case n%512 != 0:
-		return refuse("virtual disk size %d is not a multiple of 512, so the file is probably truncated; if it is complete, set the format to raw", n)
+		return notImagef("virtual disk size %d is not a multiple of 512, so the file is probably truncated; if it is complete, set the format to raw", n)
 	case n > MaxSize:
-		return refuse("virtual disk size is %s, but at most %s can be imported", humanize.IBytes(n), humanize.IBytes(MaxSize))
+		return notImagef("virtual disk size is %s, but at most %s can be imported", humanize.IBytes(n), humanize.IBytes(MaxSize))
 	}
 	return nil
 }
@@ -198,7 +198,7 @@ func CheckRawLength(r io.ReaderAt, size int64) error {
 		return err
 	}
 	if declared, what := declaredSize(head); declared > uint64(size) {
-		return refuse("the raw disk is truncated: its %s declares %d bytes, the file has %d", what, declared, size)
+		return notImagef("the raw disk is truncated: its %s declares %d bytes, the file has %d", what, declared, size)
 	}
 	return nil
 }
@@ -216,7 +216,7 @@ func readHead(r io.ReaderAt, size int64) ([]byte, error) {
 // unknown.
 func partitionsEnd(head []byte) uint64 {
 	switch {
-	case len(head) < 1024, iso9660.in(head), !bytes.Equal(head[510:512], []byte{0x55, 0xaa}):
+	case len(head) < 1024, iso9660.matches(head), !bytes.Equal(head[510:512], []byte{0x55, 0xaa}):
 		return 0
 	case string(head[512:520]) == "EFI PART":
 		backup := binary.LittleEndian.Uint64(head[512+32:])

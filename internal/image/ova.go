@@ -20,10 +20,10 @@ import (
 
 // Limits on an OVA. They are far above real-world values, but low enough to bound resource use.
 const (
-	ovaEntries     = 64
-	ovaDescription = 4 << 20
-	ovaDisks       = 16
-	ovaItems       = 4096
+	maxOVAEntries         = 64
+	maxOVADescriptorBytes = 4 << 20
+	maxOVADisks           = 16
+	maxOVAItems           = 4096
 )
 
 // Hints describes the machine that a disk came from. Zero values mean unspecified.
@@ -40,7 +40,7 @@ type Hints struct {
 type section struct{ off, size int64 }
 
 // readOVA parses an OVA (DMTF DSP0243) and returns its disks in the machine's order.
-func readOVA(ctx context.Context, f io.ReaderAt, size int64) (*described, error) {
+func readOVA(ctx context.Context, f io.ReaderAt, size int64) (*ovaContents, error) {
 	files, err := readTar(f, size)
 	if err != nil {
 		return nil, err
@@ -50,7 +50,7 @@ func readOVA(ctx context.Context, f io.ReaderAt, size int64) (*described, error)
 		switch strings.ToLower(path.Ext(name)) {
 		case ".ovf":
 			if description != "" {
-				return nil, refuse("the OVA contains several descriptors: %.60q and %.60q", description, name)
+				return nil, notImagef("the OVA contains several descriptors: %.60q and %.60q", description, name)
 			}
 			description = name
 		case ".mf":
@@ -58,7 +58,7 @@ func readOVA(ctx context.Context, f io.ReaderAt, size int64) (*described, error)
 		}
 	}
 	if description == "" {
-		return nil, refuse("the tar archive is not an OVA: it contains no .ovf file")
+		return nil, notImagef("the tar archive is not an OVA: it contains no .ovf file")
 	}
 	text, err := readSmall(f, files[description], description)
 	if err != nil {
@@ -83,7 +83,7 @@ func readTar(f io.ReaderAt, size int64) (map[string]section, error) {
 			return files, nil
 		}
 		if err != nil {
-			return nil, refuse("the OVA is damaged or truncated: %v", err)
+			return nil, notImagef("the OVA is damaged or truncated: %v", err)
 		}
 		at, err := in.Seek(0, io.SeekCurrent)
 		if err != nil {
@@ -93,17 +93,17 @@ func readTar(f io.ReaderAt, size int64) (map[string]section, error) {
 		switch {
 		case h.Typeflag == tar.TypeDir && name == "":
 			continue // the "./" entry that tar writes when archiving a directory
-		case len(files) == ovaEntries:
-			return nil, refuse("the OVA contains more than %d files", ovaEntries)
+		case len(files) == maxOVAEntries:
+			return nil, notImagef("the OVA contains more than %d files", maxOVAEntries)
 		case h.Typeflag != tar.TypeReg || isSparse(h):
-			return nil, refuse("OVA member %.60q is not a regular file", h.Name)
+			return nil, notImagef("OVA member %.60q is not a regular file", h.Name)
 		case name == "" || name != path.Base(name) || name == ".." || strings.ContainsAny(name, "\\\x00"):
-			return nil, refuse("OVA member %.60q must not have a path", h.Name)
+			return nil, notImagef("OVA member %.60q must not have a path", h.Name)
 		case h.Size > size-at:
-			return nil, refuse("the OVA is truncated: %.60q extends beyond its end", name)
+			return nil, notImagef("the OVA is truncated: %.60q extends beyond its end", name)
 		}
 		if _, twice := files[name]; twice {
-			return nil, refuse("the OVA contains %.60q twice", name)
+			return nil, notImagef("the OVA contains %.60q twice", name)
 		}
 		files[name] = section{at, h.Size}
 	}
@@ -121,8 +121,8 @@ func isSparse(h *tar.Header) bool {
 }
 
 func readSmall(f io.ReaderAt, s section, name string) ([]byte, error) {
-	if s.size > ovaDescription {
-		return nil, refuse("OVA member %.60q is too large for a descriptor or manifest (%s)", name, humanize.IBytes(uint64(s.size)))
+	if s.size > maxOVADescriptorBytes {
+		return nil, notImagef("OVA member %.60q is too large for a descriptor or manifest (%s)", name, humanize.IBytes(uint64(s.size)))
 	}
 	text := make([]byte, s.size)
 	if err := readAt(f, text, s.off); err != nil {
@@ -153,27 +153,27 @@ func checkManifest(ctx context.Context, f io.ReaderAt, files map[string]section,
 			continue
 		}
 		if !ok || !ok2 {
-			return refuse("malformed line in OVA manifest: %.60q", line)
+			return notImagef("malformed line in OVA manifest: %.60q", line)
 		}
 		known, ok := manifestHashes[strings.ReplaceAll(strings.ToUpper(strings.TrimSpace(kind)), "-", "")]
 		if !ok {
-			return refuse("unsupported OVA manifest algorithm %.20q (want SHA1, SHA256, SHA384 or SHA512)", strings.TrimSpace(kind))
+			return notImagef("unsupported OVA manifest algorithm %.20q (want SHA1, SHA256, SHA384 or SHA512)", strings.TrimSpace(kind))
 		}
 		h := known()
 		file = strings.TrimPrefix(file, "./")
 		s, ok := files[file]
 		switch {
 		case !ok:
-			return refuse("the OVA is incomplete: %.60q is listed in its manifest but missing", file)
+			return notImagef("the OVA is incomplete: %.60q is listed in its manifest but missing", file)
 		case seen[file]:
-			return refuse("the OVA is damaged: its manifest lists %.60q twice", file)
+			return notImagef("the OVA is damaged: its manifest lists %.60q twice", file)
 		}
 		seen[file] = true
 		if _, err := copyWith(ctx, h, io.NewSectionReader(f, s.off, s.size), s.size); err != nil {
 			return fmt.Errorf("read OVA: %w", err)
 		}
 		if got := hex.EncodeToString(h.Sum(nil)); !strings.EqualFold(got, strings.TrimSpace(sum)) {
-			return refuse("the OVA is damaged: the checksum of %.60q does not match the manifest", file)
+			return notImagef("the OVA is damaged: the checksum of %.60q does not match the manifest", file)
 		}
 	}
 	return nil

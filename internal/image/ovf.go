@@ -18,7 +18,7 @@ import (
 // This file parses the OVF descriptor of an OVA (DMTF DSP0243).
 
 // ovaContents describes the disks and machine in an OVA.
-type described struct {
+type ovaContents struct {
 	disks []disk
 	hints Hints
 	// macs holds the address of each NIC, or "" if it is unspecified.
@@ -85,20 +85,20 @@ const (
 	ovfOtherBus = 20
 )
 
-func parseOVF(text []byte, files map[string]section, f io.ReaderAt) (*described, error) {
+func parseOVF(text []byte, files map[string]section, f io.ReaderAt) (*ovaContents, error) {
 	var e envelope
 	if err := xml.Unmarshal(text, &e); err != nil {
-		return nil, refuse("parse OVA descriptor: %.120s", err)
+		return nil, notImagef("parse OVA descriptor: %.120s", err)
 	}
 	if len(e.Systems) != 1 {
-		return nil, refuse("the OVA describes %d machines, but only single-machine OVAs can be imported", len(e.Systems))
+		return nil, notImagef("the OVA describes %d machines, but only single-machine OVAs can be imported", len(e.Systems))
 	}
 	hardware := e.Systems[0].Hardware
-	if len(hardware.Items)+len(hardware.Storage)+len(hardware.Ethernet) > ovaItems { // ordering the drives is quadratic
-		return nil, refuse("the OVA describes more than %d hardware items", ovaItems)
+	if len(hardware.Items)+len(hardware.Storage)+len(hardware.Ethernet) > maxOVAItems { // ordering the drives is quadratic
+		return nil, notImagef("the OVA describes more than %d hardware items", maxOVAItems)
 	}
 	items := slices.Concat(hardware.Items, hardware.Storage, hardware.Ethernet)
-	var d described
+	var d ovaContents
 	for _, item := range items {
 		quantity, err := strconv.ParseInt(strings.TrimSpace(item.Quantity), 10, 64)
 		switch {
@@ -209,8 +209,8 @@ func ovfDisks(e envelope, drives []string, files map[string]section, f io.Reader
 			continue
 		}
 		seen[d.ID], seen["file "+d.File] = true, true
-		if len(disks) == ovaDisks {
-			return nil, refuse("the OVA contains more than %d disks", ovaDisks)
+		if len(disks) == maxOVADisks {
+			return nil, notImagef("the OVA contains more than %d disks", maxOVADisks)
 		}
 		found, err := ovfDiskOf(e, d, files, f)
 		if err != nil {
@@ -219,7 +219,7 @@ func ovfDisks(e envelope, drives []string, files map[string]section, f io.Reader
 		disks = append(disks, found)
 	}
 	if len(disks) == 0 {
-		return nil, refuse("the OVA contains no disk")
+		return nil, notImagef("the OVA contains no disk")
 	}
 	return disks, nil
 }
@@ -230,7 +230,7 @@ func ovfDiskOf(e envelope, d ovfDisk, files map[string]section, f io.ReaderAt) (
 		n, err := strconv.ParseUint(strings.TrimSpace(d.Capacity), 10, 62)
 		unit := uint64(ovfUnit(d.Units, 1))
 		if err != nil || n == 0 || n > MaxSize/unit {
-			return disk{}, refuse("OVA disk %.60q has no file and an invalid capacity %.60q", d.ID, d.Capacity)
+			return disk{}, notImagef("OVA disk %.60q has no file and an invalid capacity %.60q", d.ID, d.Capacity)
 		}
 		return disk{empty: true, virtual: wholeSectors(int64(n * unit))}, nil
 	}
@@ -241,20 +241,20 @@ func ovfDiskOf(e envelope, d ovfDisk, files map[string]section, f io.ReaderAt) (
 		s, ok := files[ovfName(file.Href, files)]
 		switch {
 		case !ok:
-			return disk{}, refuse("the OVA does not contain %.60q, which its descriptor references", file.Href)
+			return disk{}, notImagef("the OVA does not contain %.60q, which its descriptor references", file.Href)
 		case file.Compression != "" && file.Compression != "identity", file.Chunk != "":
-			return disk{}, refuse("OVA member %.60q is compressed or split: unpack it first", file.Href)
+			return disk{}, notImagef("OVA member %.60q is compressed or split: unpack it first", file.Href)
 		}
-		format, err := lookAt(io.NewSectionReader(f, s.off, s.size), s.size)
+		format, err := detectFormatAt(io.NewSectionReader(f, s.off, s.size), s.size)
 		if err != nil {
 			return disk{}, fmt.Errorf("OVA member %.60q: %w", file.Href, err)
 		}
 		if format == OVA {
-			return disk{}, refuse("OVA member %.60q is an archive, not a disk", file.Href)
+			return disk{}, notImagef("OVA member %.60q is an archive, not a disk", file.Href)
 		}
 		return disk{format: format, section: s}, nil
 	}
-	return disk{}, refuse("the OVA descriptor does not define file %.60q for disk %.60q", d.File, d.ID)
+	return disk{}, notImagef("the OVA descriptor does not define file %.60q for disk %.60q", d.File, d.ID)
 }
 
 // ovfName resolves a descriptor's file reference to a member name. The reference is a URI, but some
@@ -270,17 +270,17 @@ func ovfName(href string, files map[string]section) string {
 	return name
 }
 
-func lookAt(r io.ReaderAt, size int64) (Format, error) {
+func detectFormatAt(r io.ReaderAt, size int64) (Format, error) {
 	head := make([]byte, min(size, peekSize))
 	if err := readAt(r, head, 0); err != nil {
 		return "", fmt.Errorf("read header: %w", err)
 	}
-	return look(head, "")
+	return detectFormat(head, "")
 }
 
 // ovfUnit converts a unit such as "byte * 2^20" or "MegaBytes" to bytes. It returns fallback if the
 // unit is missing or unknown.
-func ovfUnit(s string, usual int64) int64 {
+func ovfUnit(s string, fallback int64) int64 {
 	s = strings.ToLower(strings.ReplaceAll(s, " ", ""))
 	if power, ok := strings.CutPrefix(s, "byte*2^"); ok {
 		if n, err := strconv.Atoi(power); err == nil && n >= 0 && n <= 40 {
@@ -297,5 +297,5 @@ func ovfUnit(s string, usual int64) int64 {
 	case s == "byte", s == "bytes":
 		return 1
 	}
-	return usual
+	return fallback
 }

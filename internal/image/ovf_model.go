@@ -20,20 +20,20 @@ func ovfModel(own string, controller ovfItem, items []ovfItem) (*argonv1.Model, 
 	if (protojson.UnmarshalOptions{DiscardUnknown: true}).Unmarshal([]byte(own), m) == nil && hardware.Check(m) == nil {
 		return m, nil
 	}
-	had := hardware.Had{Bus: controller.SubType}
+	original := hardware.Original{Bus: controller.SubType}
 	if controller.Type == ovfIDE {
-		had.Bus = "ide"
+		original.Bus = "ide"
 	}
 	if i := slices.IndexFunc(items, func(item ovfItem) bool { return item.Type == ovfEthernet }); i >= 0 {
-		had.NIC = items[i].SubType
+		original.NIC = items[i].SubType
 	}
-	return hardware.Nearest(had)
+	return hardware.Nearest(original)
 }
 
 // ovfController returns the OVF controller closest to the model's disk bus, and the number of disks
 // that it supports.
 func ovfController(m *argonv1.Model) (kind int, subtype string, disks int) {
-	switch hardware.Of(m).GetDiskBus() {
+	switch hardware.Resolve(m).GetDiskBus() {
 	case argonv1.DiskBus_DISK_BUS_IDE:
 		return ovfIDE, "PIIX4", 2
 	case argonv1.DiskBus_DISK_BUS_SATA:
@@ -45,7 +45,7 @@ func ovfController(m *argonv1.Model) (kind int, subtype string, disks int) {
 // ovfNIC returns the OVF NIC subtype closest to the model's NIC.
 func ovfNIC(m *argonv1.Model) string {
 	words := map[argonv1.NicModel]string{argonv1.NicModel_NIC_MODEL_E1000E: "E1000e", argonv1.NicModel_NIC_MODEL_PCNET: "PCNet32"}
-	return cmp.Or(words[hardware.Of(m).GetNic()], "E1000")
+	return cmp.Or(words[hardware.Resolve(m).GetNic()], "E1000")
 }
 
 // virtualBoxHardware holds the settings that VirtualBox writes only in its own section.
@@ -59,7 +59,7 @@ type virtualBoxHardware struct {
 	} `xml:"Network>Adapter"`
 }
 
-func (v virtualBoxHardware) addTo(d *described) {
+func (v virtualBoxHardware) addTo(d *ovaContents) {
 	if strings.HasPrefix(v.Firmware.Type, "EFI") {
 		d.hints.Firmware = "uefi"
 	}

@@ -12,7 +12,7 @@ import (
 
 // The disk bus and NIC model survive a product that drops Argon's own element. VirtualBox adds its
 // own section.
-func TestModelInOthersWords(t *testing.T) {
+func TestModelFromStandardOVF(t *testing.T) {
 	const vbox = `<Machine><Hardware><Firmware type="EFI64"/><Network><Adapter MACAddress="080027000001"/>
 <Adapter enabled="true" MACAddress="080027000002"/></Network></Hardware></Machine></VirtualSystem>`
 	for _, want := range []*argonv1.Model{

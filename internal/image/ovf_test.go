@@ -55,7 +55,7 @@ const vmware = `<?xml version="1.0" encoding="UTF-8"?>
 </Envelope>`
 
 // Descriptors written by other products are imported faithfully.
-func TestDescriptions(t *testing.T) {
+func TestOVFDescriptors(t *testing.T) {
 	boot, data := convert(t, rawDisk(4*mib), "vmdk", "-o", "subformat=streamOptimized"), convert(t, rawDisk(2*mib), "vmdk", "-o", "subformat=streamOptimized")
 	for name, c := range map[string]struct {
 		description, prefix string

@@ -54,24 +54,24 @@ func (s *Store) Pack(ctx context.Context, format Format, about Description, disk
 	case format == QCOW2 && len(disks) == 1:
 		options = []string{"-O", "qcow2"}
 	case format == QCOW2:
-		return nil, refuse("a qcow2 file holds one disk, but there are %d: choose one or export as ova", len(disks))
+		return nil, notImagef("a qcow2 file holds one disk, but there are %d: choose one or export as ova", len(disks))
 	case format == OVA:
 		options = []string{"-O", "vmdk", "-o", "subformat=streamOptimized"}
 	default:
-		return nil, refuse("unsupported export format %q: use qcow2 or ova", format)
+		return nil, notImagef("unsupported export format %q: use qcow2 or ova", format)
 	}
 	p := &Packed{ova: format == OVA}
 	for i, d := range disks {
 		f, err := s.packDisk(ctx, d, options, progress)
 		if err != nil {
 			p.Close()
-			return nil, s.explain(err)
+			return nil, s.wrapNoSpace(err)
 		}
 		p.files = append(p.files, packedFile{name: fmt.Sprintf("%s-disk%d.vmdk", about.Name, i+1), file: f})
 	}
 	if err := p.describe(about, disks); err != nil {
 		p.Close()
-		return nil, s.explain(err)
+		return nil, s.wrapNoSpace(err)
 	}
 	return p, nil
 }
@@ -88,7 +88,7 @@ func (s *Store) packDisk(ctx context.Context, d Source, options []string, progre
 	if err := json.Unmarshal(out, &m); err != nil {
 		return nil, fmt.Errorf("measure volume: %w", err)
 	}
-	if err := s.fits(m.Required); err != nil {
+	if err := s.checkFreeSpace(m.Required); err != nil {
 		return nil, err
 	}
 	f, err := s.temp()
@@ -194,7 +194,7 @@ func (p *Packed) Close() {
 }
 
 // WriteDisk copies disk i to an NBD export, which must be zeroed and at least as large as the disk.
-func (g *Given) WriteDisk(ctx context.Context, i int, uri string, progress func(Progress)) error {
+func (g *Received) WriteDisk(ctx context.Context, i int, uri string, progress func(Progress)) error {
 	if i < 0 || i >= len(g.disks) {
 		return errors.New("disk index out of range")
 	}

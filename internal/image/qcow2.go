@@ -27,7 +27,7 @@ const (
 func parseQCOW2(head []byte) (qcow2Header, error) {
 	h, err := parseQCOW2Layer(head)
 	if err == nil && (binary.BigEndian.Uint64(head[8:]) != 0 || binary.BigEndian.Uint32(head[16:]) != 0) {
-		err = refuse("the qcow2 file needs a backing file: flatten it first with `qemu-img convert -O qcow2`")
+		err = notImagef("the qcow2 file needs a backing file: flatten it first with `qemu-img convert -O qcow2`")
 	}
 	return h, err
 }
@@ -36,7 +36,7 @@ func parseQCOW2(head []byte) (qcow2Header, error) {
 func parseQCOW2Layer(head []byte) (qcow2Header, error) {
 	var h qcow2Header
 	if len(head) < 72 {
-		return h, refuse("the qcow2 file is truncated: it ends inside its header")
+		return h, notImagef("the qcow2 file is truncated: it ends inside its header")
 	}
 	be := binary.BigEndian
 	h.version = be.Uint32(head[4:])
@@ -44,14 +44,14 @@ func parseQCOW2Layer(head []byte) (qcow2Header, error) {
 	h.size = be.Uint64(head[24:])
 	h.l1Entries, h.l1Offset = be.Uint32(head[36:]), be.Uint64(head[40:])
 	if h.version != 2 && h.version != 3 {
-		return h, refuse("unsupported qcow2 version %d", h.version)
+		return h, notImagef("unsupported qcow2 version %d", h.version)
 	}
 	if be.Uint32(head[32:]) != 0 {
-		return h, refuse("the qcow2 file is encrypted: decrypt it first")
+		return h, notImagef("the qcow2 file is encrypted: decrypt it first")
 	}
 	if h.version == 3 {
 		if len(head) < 104 {
-			return h, refuse("the qcow2 file is truncated: it ends inside its header")
+			return h, notImagef("the qcow2 file is truncated: it ends inside its header")
 		}
 		features := be.Uint64(head[72:])
 		h.subclusters, h.zstd = features&featureSubclusters != 0, features&featureCompression != 0
@@ -60,7 +60,7 @@ func parseQCOW2Layer(head []byte) (qcow2Header, error) {
 		}
 	}
 	if h.clusterBits < 9 || h.clusterBits > 21 {
-		return h, refuse("the qcow2 file is damaged: invalid cluster size 2^%d", h.clusterBits)
+		return h, notImagef("the qcow2 file is damaged: invalid cluster size 2^%d", h.clusterBits)
 	}
 	return h, checkSize(h.size)
 }
@@ -68,11 +68,11 @@ func parseQCOW2Layer(head []byte) (qcow2Header, error) {
 func checkFeatures(f uint64) error {
 	switch {
 	case f&featureDataFile != 0:
-		return refuse("the qcow2 file stores its data in another file: flatten it first with `qemu-img convert -O qcow2`")
+		return notImagef("the qcow2 file stores its data in another file: flatten it first with `qemu-img convert -O qcow2`")
 	case f&featureCorrupt != 0:
-		return refuse("the qcow2 file is marked as corrupt: repair it first with `qemu-img check -r all`")
+		return notImagef("the qcow2 file is marked as corrupt: repair it first with `qemu-img check -r all`")
 	case f&^(featureDirty|featureCompression|featureSubclusters) != 0:
-		return refuse("the qcow2 file uses unknown features (%#x)", f)
+		return notImagef("the qcow2 file uses unknown features (%#x)", f)
 	}
 	return nil
 }

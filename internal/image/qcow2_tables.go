@@ -33,7 +33,7 @@ type qcow2Walk struct {
 func checkQCOW2Tables(r io.ReaderAt, size int64, h qcow2Header) error {
 	w := &qcow2Walk{qcow2Header: h, r: r, fileSize: uint64(size)}
 	if h.l1Entries > qcow2MaxL1Bytes/8 {
-		return refuse("the qcow2 file is damaged: its L1 table has %d entries", h.l1Entries)
+		return notImagef("the qcow2 file is damaged: its L1 table has %d entries", h.l1Entries)
 	}
 	l1, l2 := make([]byte, 8*h.l1Entries), make([]byte, w.clusterSize())
 	if err := w.read(l1, h.l1Offset); err != nil {
@@ -51,7 +51,7 @@ func checkQCOW2Tables(r io.ReaderAt, size int64, h qcow2Header) error {
 			return err
 		}
 		if tablesLeft == 0 {
-			return refuse("the qcow2 file is damaged: it has more L2 tables than clusters")
+			return notImagef("the qcow2 file is damaged: it has more L2 tables than clusters")
 		}
 		tablesLeft--
 		if err := w.checkL2(l2, guest); err != nil {
@@ -71,7 +71,7 @@ func (w *qcow2Walk) entrySize() uint64 {
 }
 
 func (w *qcow2Walk) truncated() error {
-	return refuse("the qcow2 file is damaged or truncated: it refers to data beyond its %d bytes", w.fileSize)
+	return notImagef("the qcow2 file is damaged or truncated: it refers to data beyond its %d bytes", w.fileSize)
 }
 
 func (w *qcow2Walk) read(p []byte, offset uint64) error {

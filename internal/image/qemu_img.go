@@ -20,7 +20,7 @@ type operand func(context.Context, *sandbox.Sandbox) (string, error)
 
 // input names a disk in the file for --image-opts. QEMU never probes the format, and sees only
 // the disk's part of the file.
-func (g *Given) input(d disk) operand {
+func (g *Received) input(d disk) operand {
 	return func(_ context.Context, box *sandbox.Sandbox) (string, error) {
 		size := d.size
 		if d.format == QCOW2 { // the only format that may end within a sector
@@ -80,7 +80,7 @@ func (s *Store) qemuImg(ctx context.Context, args []string, disks []operand, onP
 		}
 		args = append(args, arg)
 	}
-	cmd, out := box.Command(ctx, s.tool, args...), &firstWords{}
+	cmd, out := box.Command(ctx, s.tool, args...), &limitedBuffer{}
 	cmd.Stderr = out
 	if onPercent == nil {
 		cmd.Stdout = out
@@ -89,7 +89,7 @@ func (s *Store) qemuImg(ctx context.Context, args []string, disks []operand, onP
 		err = runWithProgress(cmd, onPercent)
 	}
 	if ctx.Err() != nil {
-		return out.said, ctx.Err()
+		return out.data, ctx.Err()
 	}
-	return out.said, s.noTool(err)
+	return out.data, s.explainMissingTool(err)
 }

@@ -18,9 +18,9 @@ import (
 const blockSize = 4096
 
 // chunkSize is the maximum size of one read, write or message, in bytes.
-const pieceSize = 1 << 20
+const chunkSize = 1 << 20
 
-var zeros [pieceSize]byte
+var zeros [chunkSize]byte
 
 // sparseWriter writes sequentially to an empty file and leaves holes for all-zero blocks.
 type sparseWriter struct {
@@ -84,11 +84,11 @@ func eachExtent(f *os.File, size int64, do func(off, n int64) error) error {
 // sumFile returns the hex SHA-256 digest of the whole file without reading its holes.
 func sumFile(ctx context.Context, f *os.File, size int64, progress func(done int64)) (string, error) {
 	h := sha256.New()
-	buf := make([]byte, pieceSize)
+	buf := make([]byte, chunkSize)
 	at := int64(0)
 	skip := func(to int64) error {
 		for at < to && ctx.Err() == nil {
-			n := min(to-at, pieceSize)
+			n := min(to-at, chunkSize)
 			h.Write(zeros[:n])
 			at += n
 			progress(at)
@@ -100,7 +100,7 @@ func sumFile(ctx context.Context, f *os.File, size int64, progress func(done int
 			return err
 		}
 		for at < off+n {
-			part := buf[:min(off+n-at, pieceSize)]
+			part := buf[:min(off+n-at, chunkSize)]
 			if _, err := f.ReadAt(part, at); err != nil {
 				return fmt.Errorf("read %s: %w", f.Name(), err)
 			}
@@ -125,10 +125,10 @@ func sumFile(ctx context.Context, f *os.File, size int64, progress func(done int
 // sendFile calls send for the non-zero parts of the file, in chunks of at most chunkSize bytes.
 // data is valid only during the call.
 func sendFile(ctx context.Context, f *os.File, size int64, send func(off int64, data []byte) error) error {
-	buf := make([]byte, pieceSize)
+	buf := make([]byte, chunkSize)
 	return eachExtent(f, size, func(off, n int64) error {
 		for end := off + n; off < end; {
-			part := buf[:min(end-off, pieceSize)]
+			part := buf[:min(end-off, chunkSize)]
 			if _, err := f.ReadAt(part, off); err != nil && !errors.Is(err, io.EOF) {
 				return fmt.Errorf("read %s: %w", f.Name(), err)
 			}

@@ -7,7 +7,7 @@ import (
 
 // Spool writes fail when the space for images is exhausted, before the file system is completely
 // full.
-func TestSpoolLeavesRoom(t *testing.T) {
+func TestSpoolRespectsFreeSpace(t *testing.T) {
 	s, err := NewStore(Options{Dir: t.TempDir(), Free: func(string) (uint64, uint64, error) { return 0, 1 << 30, nil }})
 	if err != nil {
 		t.Fatal(err)

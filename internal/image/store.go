@@ -59,12 +59,12 @@ type Store struct {
 
 	mu sync.Mutex
 	// staged holds the images that are stored but may not be in the catalog yet. See Staged.
-	fresh map[string]bool
+	staged map[string]bool
 }
 
 // NewStore opens an image directory and deletes the temporary files of interrupted imports.
 func NewStore(o Options) (*Store, error) {
-	s := &Store{dir: o.Dir, log: o.Log, tool: o.Tool, http: o.HTTP, free: o.Free, apps: o.Apps, fresh: map[string]bool{}}
+	s := &Store{dir: o.Dir, log: o.Log, tool: o.Tool, http: o.HTTP, free: o.Free, apps: o.Apps, staged: map[string]bool{}}
 	if s.tool == "" {
 		s.tool = "qemu-img"
 	}
@@ -123,7 +123,7 @@ func (s *Store) List() ([]string, error) {
 	var ids []string
 	for _, e := range entries {
 		id, ok := strings.CutSuffix(e.Name(), suffix)
-		if ok && !strings.HasPrefix(id, ".") && !s.fresh[id] {
+		if ok && !strings.HasPrefix(id, ".") && !s.staged[id] {
 			ids = append(ids, id)
 		}
 	}
@@ -189,7 +189,7 @@ func (s *Store) Send(ctx context.Context, id string, send func(off int64, data [
 }
 
 // Chunk is a part of an image in transit between servers.
-type Piece struct {
+type Chunk struct {
 	Offset int64
 	Data   []byte
 }
@@ -198,7 +198,7 @@ type Piece struct {
 // that no chunk covers are zero. The image becomes visible only after its SHA-256 digest matches
 // sum (hex). progress is called on the calling goroutine with the phases "receiving" and
 // "checking".
-func (s *Store) Fetch(ctx context.Context, id string, size int64, sum string, next func() (Piece, error), progress func(Progress)) error {
+func (s *Store) Fetch(ctx context.Context, id string, size int64, sum string, next func() (Chunk, error), progress func(Progress)) error {
 	path, err := s.path(id)
 	if err != nil {
 		return err
@@ -212,7 +212,7 @@ func (s *Store) Fetch(ctx context.Context, id string, size int64, sum string, ne
 	}
 	defer discard(f)
 	if err := s.receive(ctx, f, size, next, func(done int64) { progress(Progress{"receiving", done, size}) }); err != nil {
-		return fmt.Errorf("fetch image %s: %w", id, s.explain(err))
+		return fmt.Errorf("fetch image %s: %w", id, s.wrapNoSpace(err))
 	}
 	got, err := sumFile(ctx, f, size, func(done int64) { progress(Progress{"checking", done, size}) })
 	if err != nil {
@@ -221,11 +221,11 @@ func (s *Store) Fetch(ctx context.Context, id string, size int64, sum string, ne
 	if got != sum {
 		return fmt.Errorf("fetch image %s: %w: got %s, expected %s", id, ErrChecksum, got, sum)
 	}
-	return s.keep(f, path)
+	return s.commit(f, path)
 }
 
-func (s *Store) receive(ctx context.Context, f *os.File, size int64, next func() (Piece, error), progress func(done int64)) error {
-	room := s.roomCheck()
+func (s *Store) receive(ctx context.Context, f *os.File, size int64, next func() (Chunk, error), progress func(done int64)) error {
+	checkSpace := s.newSpaceCheck()
 	for {
 		p, err := next()
 		if errors.Is(err, io.EOF) {
@@ -237,7 +237,7 @@ func (s *Store) receive(ctx context.Context, f *os.File, size int64, next func()
 		if p.Offset < 0 || p.Offset > size || int64(len(p.Data)) > size-p.Offset {
 			return fmt.Errorf("received data beyond the end of the image")
 		}
-		if err := room(len(p.Data)); err != nil {
+		if err := checkSpace(len(p.Data)); err != nil {
 			return err
 		}
 		if _, err := f.WriteAt(p.Data, p.Offset); err != nil {
@@ -253,7 +253,7 @@ func (s *Store) receive(ctx context.Context, f *os.File, size int64, next func()
 func (s *Store) temp() (*os.File, error) {
 	f, err := os.CreateTemp(s.dir, tempPrefix)
 	if err != nil {
-		return nil, fmt.Errorf("create temporary image file: %w", s.explain(err))
+		return nil, fmt.Errorf("create temporary image file: %w", s.wrapNoSpace(err))
 	}
 	return f, nil
 }
@@ -266,9 +266,9 @@ func discard(f *os.File) {
 }
 
 // commit makes a temporary file durable under its final name.
-func (s *Store) keep(f *os.File, path string) error {
+func (s *Store) commit(f *os.File, path string) error {
 	if err := f.Sync(); err != nil {
-		return fmt.Errorf("sync image file: %w", s.explain(err))
+		return fmt.Errorf("sync image file: %w", s.wrapNoSpace(err))
 	}
 	if err := os.Rename(f.Name(), path); err != nil {
 		return fmt.Errorf("rename image file: %w", err)
@@ -285,7 +285,7 @@ func (s *Store) keep(f *os.File, path string) error {
 }
 
 // wrapNoSpace converts ENOSPC and EDQUOT to ErrNoSpace.
-func (s *Store) explain(err error) error {
+func (s *Store) wrapNoSpace(err error) error {
 	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
 		return s.noSpace()
 	}

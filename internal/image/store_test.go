@@ -298,12 +298,12 @@ func TestImportThatFailsLeavesNothing(t *testing.T) {
 	}{
 		"wrong checksum":         {t.Context(), plenty, Request{Data: bytes.NewReader(disk), SHA256: sum(nil)}, ErrChecksum},
 		"shorter than announced": {t.Context(), plenty, Request{Data: bytes.NewReader(disk), Size: 5 * mib}, ErrNotImage},
-		"the reader fails":       {t.Context(), plenty, Request{Data: io.MultiReader(bytes.NewReader(disk), failing{broken})}, broken},
-		"fails immediately":      {t.Context(), plenty, Request{Data: failing{broken}}, broken},
+		"the reader fails":       {t.Context(), plenty, Request{Data: io.MultiReader(bytes.NewReader(disk), errorReader{broken})}, broken},
+		"fails immediately":      {t.Context(), plenty, Request{Data: errorReader{broken}}, broken},
 		"canceled":               {cancelled, plenty, Request{Data: bytes.NewReader(disk)}, context.Canceled},
 		"no space, raw":          {t.Context(), little, Request{Data: bytes.NewReader(disk), Size: 4 * mib}, ErrNoSpace},
 		"no space, qcow2":        {t.Context(), little, Request{Data: bytes.NewReader(toQCOW2(t, disk))}, ErrNoSpace},
-		"space runs out":         {t.Context(), filling, Request{Data: bytes.NewReader(rawDisk(3 * checkRoomEvery))}, ErrNoSpace},
+		"space runs out":         {t.Context(), filling, Request{Data: bytes.NewReader(rawDisk(3 * spaceCheckInterval))}, ErrNoSpace},
 		"file URL":               {t.Context(), plenty, Request{URL: "file:///etc/passwd"}, ErrNotImage},
 		"not https":              {t.Context(), plenty, Request{URL: "http://localhost/a"}, ErrNotImage},
 	} {
@@ -317,9 +317,9 @@ func TestImportThatFailsLeavesNothing(t *testing.T) {
 	}
 }
 
-type failing struct{ err error }
+type errorReader struct{ err error }
 
-func (f failing) Read([]byte) (int, error) { return 0, f.err }
+func (f errorReader) Read([]byte) (int, error) { return 0, f.err }
 
 func TestWithoutQEMU(t *testing.T) {
 	qcow2 := toQCOW2(t, rawDisk(2*mib))
@@ -380,10 +380,10 @@ func TestFetch(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var pieces []Piece
+	var pieces []Chunk
 	sent := 0
 	if err := a.Send(t.Context(), "A", func(off int64, data []byte) error {
-		pieces = append(pieces, Piece{off, bytes.Clone(data)})
+		pieces = append(pieces, Chunk{off, bytes.Clone(data)})
 		sent += len(data)
 		return nil
 	}); err != nil {
@@ -392,7 +392,7 @@ func TestFetch(t *testing.T) {
 	if sent > 3*mib {
 		t.Errorf("sent %d bytes, want zeros to be skipped", sent)
 	}
-	if err := fetchPieces(t, b, pieces, 8*mib, staged.SHA256); err != nil {
+	if err := fetchChunks(t, b, pieces, 8*mib, staged.SHA256); err != nil {
 		t.Fatal(err)
 	}
 	onlyFiles(t, b, "A.raw")
@@ -400,33 +400,33 @@ func TestFetch(t *testing.T) {
 		t.Error("the bytes differ")
 	}
 
-	damaged := []Piece{{pieces[0].Offset, patch(pieces[0].Data, 100, 99)}}
+	damaged := []Chunk{{pieces[0].Offset, patch(pieces[0].Data, 100, 99)}}
 	for name, c := range map[string]struct {
-		pieces []Piece
+		chunks []Chunk
 		size   int64
 	}{
 		"damaged":        {damaged, 8 * mib},
 		"missing chunk":  {pieces[1:], 8 * mib},
-		"beyond the end": {[]Piece{{8*mib - 1, []byte{1, 2}}}, 8 * mib},
-		"negative":       {[]Piece{{-1, []byte{1}}}, 8 * mib},
-		"overflow":       {[]Piece{{1<<63 - 1, []byte{1}}}, 8 * mib},
+		"beyond the end": {[]Chunk{{8*mib - 1, []byte{1, 2}}}, 8 * mib},
+		"negative":       {[]Chunk{{-1, []byte{1}}}, 8 * mib},
+		"overflow":       {[]Chunk{{1<<63 - 1, []byte{1}}}, 8 * mib},
 		"wrong size":     {pieces, 16 * mib},
 		"zero size":      {pieces, 0},
 	} {
 		s := newStore(t)
-		if err := fetchPieces(t, s, c.pieces, c.size, staged.SHA256); err == nil {
+		if err := fetchChunks(t, s, c.chunks, c.size, staged.SHA256); err == nil {
 			t.Errorf("%s: no error", name)
 		}
 		onlyFiles(t, s)
 	}
 }
 
-func fetchPieces(t *testing.T, s *Store, pieces []Piece, size int64, sum string) error {
+func fetchChunks(t *testing.T, s *Store, pieces []Chunk, size int64, sum string) error {
 	t.Helper()
 	var last Progress
-	err := s.Fetch(t.Context(), "A", size, sum, func() (Piece, error) {
+	err := s.Fetch(t.Context(), "A", size, sum, func() (Chunk, error) {
 		if len(pieces) == 0 {
-			return Piece{}, io.EOF
+			return Chunk{}, io.EOF
 		}
 		p := pieces[0]
 		pieces = pieces[1:]
@@ -483,7 +483,7 @@ func FuzzHeaders(f *testing.F) {
 	f.Add(append([]byte("QFI\xfb\x00\x00\x00\x03"), make([]byte, 200)...))
 	f.Add([]byte("QFI\xfb"))
 	f.Fuzz(func(t *testing.T, head []byte) {
-		format, err := look(head, "")
+		format, err := detectFormat(head, "")
 		if err == nil && format == QCOW2 {
 			if h, err := parseQCOW2(head); err == nil && (h.size == 0 || h.size > MaxSize) {
 				t.Errorf("accepted size %d", h.size)

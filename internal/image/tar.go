@@ -25,7 +25,7 @@ func holdsOneFile(f io.ReaderAt, size int64) (bool, error) {
 		case errors.Is(err, io.EOF):
 			return n == 1, nil
 		case err != nil:
-			return false, refuse("the tar archive is damaged or truncated: %v", err)
+			return false, notImagef("the tar archive is damaged or truncated: %v", err)
 		case h.Typeflag == tar.TypeDir:
 			continue
 		}
@@ -40,40 +40,40 @@ func holdsOneFile(f io.ReaderAt, size int64) (bool, error) {
 func isFile(h *tar.Header) bool { return h.Typeflag == tar.TypeReg || h.Typeflag == tar.TypeGNUSparse }
 
 // extractOnlyFile replaces the received archive with its only file, whatever that file's name.
-func (s *Store) takeOut(ctx context.Context, g *Given, size int64) error {
+func (s *Store) extractOnlyFile(ctx context.Context, g *Received, size int64) error {
 	archive := tar.NewReader(io.NewSectionReader(g.file, 0, size))
 	for {
 		h, err := archive.Next()
 		if err != nil {
-			return refuse("the tar archive is damaged or truncated: %v", err)
+			return notImagef("the tar archive is damaged or truncated: %v", err)
 		}
 		if isFile(h) {
 			break
 		}
 	}
-	most, err := s.mostUnpacked()
+	limit, err := s.maxDecompressedSize()
 	if err != nil {
 		return err
 	}
 	content := bufio.NewReaderSize(archive, peekSize)
 	head, err := peek(content)
 	if err != nil {
-		return refuse("the tar archive is damaged or truncated: %v", err)
+		return notImagef("the tar archive is damaged or truncated: %v", err)
 	}
-	format, err := look(head, "")
+	format, err := detectFormat(head, "")
 	if err != nil {
 		return fmt.Errorf("file in tar archive: %w", err)
 	}
 	if format == OVA {
-		return refuse("the tar archive holds an archive, not a disk: unpack it first")
+		return notImagef("the tar archive holds an archive, not a disk: unpack it first")
 	}
 	file, err := s.temp()
 	if err != nil {
 		return err
 	}
-	n, err := s.copyOut(ctx, file, content, most)
+	n, err := s.copyOut(ctx, file, content, limit)
 	if err == nil && format == QCOW2 {
-		_, err = padded(file, n)
+		_, err = padToSector(file, n)
 	}
 	if err != nil {
 		discard(file)
@@ -85,11 +85,11 @@ func (s *Store) takeOut(ctx context.Context, g *Given, size int64) error {
 	return nil
 }
 
-func (s *Store) copyOut(ctx context.Context, to *os.File, from io.Reader, most int64) (int64, error) {
+func (s *Store) copyOut(ctx context.Context, to *os.File, from io.Reader, limit int64) (int64, error) {
 	out := &sparseWriter{f: to}
-	n, err := copyWith(ctx, s.within(out), from, most)
+	n, err := copyWith(ctx, s.limitToFreeSpace(out), from, limit)
 	if errors.Is(err, io.ErrUnexpectedEOF) {
-		return 0, refuse("the tar archive is truncated")
+		return 0, notImagef("the tar archive is truncated")
 	}
 	if err != nil {
 		return 0, err

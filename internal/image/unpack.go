@@ -16,13 +16,13 @@ import (
 const maxWindow = 128 << 20
 
 // codec is a supported whole-file compression format.
-type packed struct {
-	name string // name of the compression program
-	mark string
-	open func(head []byte, r io.Reader) (io.Reader, func(), error)
+type codec struct {
+	name  string // name of the compression program
+	magic string
+	open  func(head []byte, r io.Reader) (io.Reader, func(), error)
 }
 
-var packers = []packed{
+var codecs = []codec{
 	{"gzip", "\x1f\x8b", openGzip},
 	{"xz", "\xfd7zXZ\x00", openXZ},
 	{"zstd", "\x28\xb5\x2f\xfd", openZstd},
@@ -31,7 +31,7 @@ var packers = []packed{
 
 // decompressor reads the content of a compressed file. Its errors distinguish corrupt data from
 // failures of the underlying reader.
-type unpacked struct {
+type decompressor struct {
 	io.Reader
 	name   string
 	source *source
@@ -39,38 +39,38 @@ type unpacked struct {
 }
 
 // openDecompressor returns a decompressor for the file, or nil if the file is not compressed.
-func unpack(head []byte, from *bufio.Reader, src *source) (*unpacked, error) {
-	for _, p := range packers {
-		if !(mark{p.name, 0, p.mark}).in(head) {
+func openDecompressor(head []byte, from *bufio.Reader, src *source) (*decompressor, error) {
+	for _, p := range codecs {
+		if !(signature{p.name, 0, p.magic}).matches(head) {
 			continue
 		}
 		r, closing, err := p.open(head, from)
-		u := &unpacked{Reader: r, name: p.name, source: src, close: closing}
+		u := &decompressor{Reader: r, name: p.name, source: src, close: closing}
 		if err != nil {
-			return nil, u.explain(err)
+			return nil, u.classifyError(err)
 		}
 		return u, nil
 	}
 	return nil, nil
 }
 
-func (u *unpacked) Read(p []byte) (int, error) {
+func (u *decompressor) Read(p []byte) (int, error) {
 	n, err := u.Reader.Read(p)
 	if err != nil && !errors.Is(err, io.EOF) {
-		err = u.explain(err)
+		err = u.classifyError(err)
 	}
 	return n, err
 }
 
-func (u *unpacked) explain(err error) error {
+func (u *decompressor) classifyError(err error) error {
 	if u.source.err != nil {
 		return u.source.err
 	}
-	var ours *notImage
+	var ours *notImageError
 	if errors.As(err, &ours) {
 		return err
 	}
-	return refuse("the %s file is damaged or truncated: %v", u.name, err)
+	return notImagef("the %s file is damaged or truncated: %v", u.name, err)
 }
 
 func openGzip(_ []byte, r io.Reader) (io.Reader, func(), error) {
@@ -93,9 +93,9 @@ func openZstd(_ []byte, r io.Reader) (io.Reader, func(), error) {
 // openXZ checks each block's window size before the library sees it, because the library allocates
 // whatever size the block declares.
 func openXZ(_ []byte, r io.Reader) (io.Reader, func(), error) {
-	w := newXZWatch(r)
+	w := newXZScanner(r)
 	z, err := xz.NewReader(w)
-	return &watchedXZ{z, w}, func() {}, errors.Join(err, w.err)
+	return &checkedXZReader{z, w}, func() {}, errors.Join(err, w.err)
 }
 
 // source wraps the input as supplied. It counts bytes and records the underlying reader's error.
@@ -119,13 +119,13 @@ func (s *source) Read(p []byte) (int, error) {
 }
 
 // checkNoTrailingData returns an error if any data follows the compressed stream.
-func (u *unpacked) rest(from io.Reader) error {
+func (u *decompressor) checkNoTrailingData(from io.Reader) error {
 	n, err := io.Copy(io.Discard, from)
 	if err != nil {
 		return err
 	}
 	if n > 0 {
-		return refuse("the %s file has %d bytes of trailing data", u.name, n)
+		return notImagef("the %s file has %d bytes of trailing data", u.name, n)
 	}
 	return nil
 }

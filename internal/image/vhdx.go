@@ -12,7 +12,7 @@ import (
 // See [MS-VHDX], section 2.2.3, "Region Table".
 func CheckVHDX(r io.ReaderAt, size int64) error {
 	const tableOffset, tableSize, headerSize, entrySize = 192 << 10, 64 << 10, 16, 32
-	damaged := refuse("the vhdx file is damaged or truncated: its region table does not fit its %d bytes", size)
+	damaged := notImagef("the vhdx file is damaged or truncated: its region table does not fit its %d bytes", size)
 	table := make([]byte, tableSize)
 	if err := readAt(r, table, tableOffset); errors.Is(err, io.EOF) {
 		return damaged

@@ -25,16 +25,16 @@ const (
 	// vmdkAtEnd as the directory offset means that the footer holds the real offset.
 	vmdkAtEnd = 1<<64 - 1
 	// vmdkMaxDescriptor limits how much of a descriptor is read, in bytes.
-	vmdkMaxDescription = 64 << 10
+	vmdkMaxDescriptor = 64 << 10
 	// vmdkQEMUDescriptorBytes is the size of the area after the header from which QEMU reads a
 	// descriptor.
-	vmdkLooksHere = 20 * vmdkSector
+	vmdkQEMUDescriptorBytes = 20 * vmdkSector
 )
 
 func parseVMDK(b []byte) (vmdkHeader, error) {
 	var h vmdkHeader
 	if len(b) < vmdkSector {
-		return h, refuse("the vmdk file is truncated: it ends inside its header")
+		return h, notImagef("the vmdk file is truncated: it ends inside its header")
 	}
 	le := binary.LittleEndian
 	h = vmdkHeader{
@@ -45,14 +45,14 @@ func parseVMDK(b []byte) (vmdkHeader, error) {
 	}
 	switch {
 	case string(b[:4]) != "KDMV" || h.version < 1 || h.version > 3:
-		return h, refuse("the vmdk file is damaged: invalid header")
+		return h, notImagef("the vmdk file is damaged: invalid header")
 	case h.capacity == 0:
 		// With zero capacity, QEMU would read the descriptor and open the files that it lists.
-		return h, refuse("the vmdk file is not self-contained: its data is in other files")
+		return h, notImagef("the vmdk file is not self-contained: its data is in other files")
 	case h.capacity > MaxSize/vmdkSector:
 		return h, checkSize(MaxSize + vmdkSector)
 	case h.grain < 1 || h.grain > 1<<16 || h.grain&(h.grain-1) != 0, h.entries < 1 || h.entries > 512:
-		return h, refuse("the vmdk file is damaged: %d sectors per grain, %d entries per table", h.grain, h.entries)
+		return h, notImagef("the vmdk file is damaged: %d sectors per grain, %d entries per table", h.grain, h.entries)
 	}
 	return h, nil
 }
@@ -63,21 +63,21 @@ func checkVMDK(r io.ReaderAt, size int64) (uint64, error) { return checkExtent(r
 
 // CheckVMDKExtent returns ErrNotImage if a sparse extent is truncated or if QEMU would treat it as
 // a descriptor of other files. The extent may have a parent or be one of several.
-func CheckVMDKPiece(r io.ReaderAt, size int64) error {
+func CheckVMDKExtent(r io.ReaderAt, size int64) error {
 	_, err := checkExtent(r, size, false)
 	return err
 }
 
 // checkExtent validates an extent and returns its capacity in bytes. If standalone is set, the
 // extent must be a complete disk.
-func checkExtent(r io.ReaderAt, size int64, whole bool) (uint64, error) {
+func checkExtent(r io.ReaderAt, size int64, standalone bool) (uint64, error) {
 	b := make([]byte, vmdkSector)
 	if err := readAt(r, b, 0); err != nil {
-		return 0, vmdkCut(err)
+		return 0, vmdkReadError(err)
 	}
 	h, err := parseVMDK(b)
-	if err == nil && whole {
-		err = checkDescription(r, size, h)
+	if err == nil && standalone {
+		err = checkDescriptor(r, size, h)
 	}
 	if err != nil {
 		return 0, err
@@ -85,71 +85,71 @@ func checkExtent(r io.ReaderAt, size int64, whole bool) (uint64, error) {
 	if h.directory == vmdkAtEnd {
 		// The file ends with a footer marker, a copy of the header and an end-of-stream marker.
 		if err := readAt(r, b, size-2*vmdkSector); err != nil {
-			return 0, vmdkCut(err)
+			return 0, vmdkReadError(err)
 		}
 		footer, err := parseVMDK(b)
 		if err != nil || footer.capacity != h.capacity || footer.directory == vmdkAtEnd {
-			return 0, refuse("the vmdk file is truncated: missing footer")
+			return 0, notImagef("the vmdk file is truncated: missing footer")
 		}
 		h = footer
 	}
 	return h.capacity * vmdkSector, checkGrains(r, size, h)
 }
 
-func vmdkCut(err error) error {
+func vmdkReadError(err error) error {
 	if errors.Is(err, io.EOF) {
-		return refuse("the vmdk file is damaged or truncated: it refers to data beyond its end")
+		return notImagef("the vmdk file is damaged or truncated: it refers to data beyond its end")
 	}
 	return fmt.Errorf("read vmdk file: %w", err)
 }
 
 // checkDescriptor validates the embedded descriptor.
-func checkDescription(r io.ReaderAt, size int64, h vmdkHeader) error {
-	here := make([]byte, min(vmdkLooksHere, max(0, size-vmdkSector)))
+func checkDescriptor(r io.ReaderAt, size int64, h vmdkHeader) error {
+	here := make([]byte, min(vmdkQEMUDescriptorBytes, max(0, size-vmdkSector)))
 	if err := readAt(r, here, vmdkSector); err != nil {
-		return vmdkCut(err)
+		return vmdkReadError(err)
 	}
 	if bytes.Contains(here, []byte("parentFileNameHint")) {
-		return refuse("the vmdk file needs a backing file: flatten it first with `qemu-img convert -O vmdk`")
+		return notImagef("the vmdk file needs a backing file: flatten it first with `qemu-img convert -O vmdk`")
 	}
 	if h.descAt == 0 || h.descSize == 0 || h.descAt > uint64(size)/vmdkSector {
-		return refuse("the vmdk file is part of a multi-file disk: convert it first with `qemu-img convert -O qcow2`")
+		return notImagef("the vmdk file is part of a multi-file disk: convert it first with `qemu-img convert -O qcow2`")
 	}
-	text := make([]byte, min(h.descSize*vmdkSector, vmdkMaxDescription, uint64(size)-h.descAt*vmdkSector))
+	text := make([]byte, min(h.descSize*vmdkSector, vmdkMaxDescriptor, uint64(size)-h.descAt*vmdkSector))
 	if err := readAt(r, text, int64(h.descAt*vmdkSector)); err != nil {
-		return vmdkCut(err)
+		return vmdkReadError(err)
 	}
 	text, _, _ = bytes.Cut(text, []byte{0})
-	return readDescription(string(text))
+	return checkDescriptorText(string(text))
 }
 
 // checkDescriptorText returns an error unless the descriptor describes a self-contained,
 // single-file disk.
-func readDescription(text string) error {
+func checkDescriptorText(text string) error {
 	extents := 0
 	for line := range strings.Lines(text) {
 		key, value, _ := strings.Cut(strings.TrimSpace(line), "=")
 		value = strings.Trim(strings.TrimSpace(value), `"`)
 		switch strings.TrimSpace(key) {
 		case "parentFileNameHint":
-			return refuse("the vmdk file needs a backing file: flatten it first with `qemu-img convert -O vmdk`")
+			return notImagef("the vmdk file needs a backing file: flatten it first with `qemu-img convert -O vmdk`")
 		case "parentCID":
 			if !strings.EqualFold(value, "ffffffff") {
-				return refuse("the vmdk file needs a backing file: flatten it first with `qemu-img convert -O vmdk`")
+				return notImagef("the vmdk file needs a backing file: flatten it first with `qemu-img convert -O vmdk`")
 			}
 		case "createType":
 			if value != "monolithicSparse" && value != "streamOptimized" {
-				return refuse("unsupported vmdk type %.40q: only monolithicSparse and streamOptimized can be imported", value)
+				return notImagef("unsupported vmdk type %.40q: only monolithicSparse and streamOptimized can be imported", value)
 			}
 		}
 		if fields := strings.Fields(line); len(fields) >= 3 && (fields[0] == "RW" || fields[0] == "RDONLY" || fields[0] == "NOACCESS") {
 			if extents++; fields[2] != "SPARSE" || extents > 1 {
-				return refuse("the vmdk file stores its data in other files: convert it first with `qemu-img convert -O qcow2`")
+				return notImagef("the vmdk file stores its data in other files: convert it first with `qemu-img convert -O qcow2`")
 			}
 		}
 	}
 	if extents == 0 {
-		return refuse("the vmdk file is damaged: its descriptor lists no extents")
+		return notImagef("the vmdk file is damaged: its descriptor lists no extents")
 	}
 	return nil
 }
@@ -160,7 +160,7 @@ func readDescription(text string) error {
 func checkGrains(r io.ReaderAt, size int64, h vmdkHeader) error {
 	tables := (h.capacity + uint64(h.entries)*h.grain - 1) / (uint64(h.entries) * h.grain)
 	if h.directory > uint64(size)/vmdkSector || tables*4 > uint64(size) {
-		return vmdkCut(io.EOF)
+		return vmdkReadError(io.EOF)
 	}
 	directory := io.NewSectionReader(r, int64(h.directory*vmdkSector), int64(tables*4))
 	some := make([]byte, 64<<10)
@@ -169,7 +169,7 @@ func checkGrains(r io.ReaderAt, size int64, h vmdkHeader) error {
 	for left := int(tables) * 4; left > 0; {
 		part := some[:min(left, len(some))]
 		if _, err := io.ReadFull(directory, part); err != nil {
-			return vmdkCut(io.EOF)
+			return vmdkReadError(io.EOF)
 		}
 		left -= len(part)
 		for ; len(part) > 0; part = part[4:] {
@@ -181,7 +181,7 @@ func checkGrains(r io.ReaderAt, size int64, h vmdkHeader) error {
 				return errTooManyGrains()
 			}
 			if err := readAt(r, table, int64(at)*vmdkSector); err != nil {
-				return vmdkCut(err)
+				return vmdkReadError(err)
 			}
 			n, err := checkTable(r, size, h, table, grainsLeft)
 			if err != nil {
@@ -194,29 +194,29 @@ func checkGrains(r io.ReaderAt, size int64, h vmdkHeader) error {
 }
 
 func errTooManyGrains() error {
-	return refuse("the vmdk file is damaged: too many tables or grains for its size")
+	return notImagef("the vmdk file is damaged: too many tables or grains for its size")
 }
 
 // checkTable validates a grain table and returns its number of grains, which must not exceed limit.
-func checkTable(r io.ReaderAt, size int64, h vmdkHeader, table []byte, most int64) (n int64, err error) {
+func checkTable(r io.ReaderAt, size int64, h vmdkHeader, table []byte, limit int64) (n int64, err error) {
 	for ; len(table) > 0; table = table[4:] {
 		at := int64(binary.LittleEndian.Uint32(table))
 		if at <= 1 {
 			continue // unallocated or zero grain
 		}
-		if n++; n > most {
+		if n++; n > limit {
 			return n, errTooManyGrains()
 		}
 		end := at*vmdkSector + int64(min(h.grain, h.capacity))*vmdkSector
 		if h.flags&vmdkCompressed != 0 {
 			var head [12]byte // grain marker: LBA and size
 			if err := readAt(r, head[:], at*vmdkSector); err != nil {
-				return n, vmdkCut(err)
+				return n, vmdkReadError(err)
 			}
 			end = at*vmdkSector + int64(len(head)) + int64(binary.LittleEndian.Uint32(head[8:]))
 		}
 		if end > size {
-			return n, vmdkCut(io.EOF)
+			return n, vmdkReadError(io.EOF)
 		}
 	}
 	return n, nil

@@ -17,22 +17,22 @@ const (
 var errXZ = errors.New("malformed xz block structure")
 
 // checkedXZReader decompresses an xz file and returns any error from its scanner.
-type watchedXZ struct {
+type checkedXZReader struct {
 	*xz.Reader
-	watch *xzWatch
+	scanner *xzScanner
 }
 
-func (w *watchedXZ) Read(p []byte) (int, error) {
+func (w *checkedXZReader) Read(p []byte) (int, error) {
 	n, err := w.Reader.Read(p)
-	if w.watch.err != nil {
-		err = w.watch.err
+	if w.scanner.err != nil {
+		err = w.scanner.err
 	}
 	return n, err
 }
 
 // xzScanner passes an xz stream through while parsing enough of it to inspect each block header
 // before the decompressor does. It stops at a block whose window exceeds maxWindow.
-type xzWatch struct {
+type xzScanner struct {
 	r   io.Reader
 	err error
 
@@ -45,27 +45,27 @@ type xzWatch struct {
 	packed int // bytes of the current block or index so far, to compute its padding
 }
 
-func newXZWatch(r io.Reader) *xzWatch {
-	w := &xzWatch{r: r}
-	w.want(xzStreamHeader, w.streamHeader)
+func newXZScanner(r io.Reader) *xzScanner {
+	w := &xzScanner{r: r}
+	w.expect(xzStreamHeader, w.streamHeader)
 	return w
 }
 
 // Read implements io.Reader.
-func (w *xzWatch) Read(p []byte) (int, error) {
+func (w *xzScanner) Read(p []byte) (int, error) {
 	if w.err != nil {
 		return 0, w.err
 	}
 	n, err := w.r.Read(p)
-	if w.err = w.see(p[:n]); w.err != nil {
+	if w.err = w.scan(p[:n]); w.err != nil {
 		return 0, w.err
 	}
 	return n, err
 }
 
-func (w *xzWatch) want(n int, then func([]byte) error) { w.need, w.then = n, then }
+func (w *xzScanner) expect(n int, then func([]byte) error) { w.need, w.then = n, then }
 
-func (w *xzWatch) see(p []byte) error {
+func (w *xzScanner) scan(p []byte) error {
 	for len(p) > 0 {
 		if n := min(w.skip, len(p)); n > 0 {
 			w.skip, p = w.skip-n, p[n:]
@@ -85,84 +85,84 @@ func (w *xzWatch) see(p []byte) error {
 	return nil
 }
 
-func (w *xzWatch) streamHeader(b []byte) error {
+func (w *xzScanner) streamHeader(b []byte) error {
 	w.sum = 0
 	if kind := int(b[7] & 0xf); kind > 0 {
 		w.sum = 4 << ((kind - 1) / 3) // three check types of 4 bytes, three of 8, and so on
 	}
-	w.want(1, w.blockBegins)
+	w.expect(1, w.blockBegins)
 	return nil
 }
 
-func (w *xzWatch) blockBegins(b []byte) error {
+func (w *xzScanner) blockBegins(b []byte) error {
 	if b[0] == 0 {
 		w.packed = 1
 		w.index()
 		return nil
 	}
-	w.want((int(b[0])+1)*4-1, w.blockHeader)
+	w.expect((int(b[0])+1)*4-1, w.blockHeader)
 	return nil
 }
 
-func (w *xzWatch) blockHeader(b []byte) error {
+func (w *xzScanner) blockHeader(b []byte) error {
 	window, err := xzWindow(b[:len(b)-4]) // without the CRC
 	if err != nil {
 		return err
 	}
 	if window > maxWindow {
-		return refuse("the xz file requires a window of %d MiB (limit %d MiB)", window>>20, maxWindow>>20)
+		return notImagef("the xz file requires a window of %d MiB (limit %d MiB)", window>>20, maxWindow>>20)
 	}
 	w.packed = 0
-	w.want(1, w.chunk)
+	w.expect(1, w.chunk)
 	return nil
 }
 
 // chunk handles the control byte of an LZMA2 chunk.
-func (w *xzWatch) chunk(b []byte) error {
+func (w *xzScanner) chunk(b []byte) error {
 	w.packed++
 	switch kind := b[0]; {
 	case kind == 0: // end of block
 		w.skip = -w.packed&3 + w.sum
-		w.want(1, w.blockBegins)
+		w.expect(1, w.blockBegins)
 	case kind < 3:
-		w.want(2, w.plainSize)
+		w.expect(2, w.plainSize)
 	case kind >= 0xc0:
-		w.want(5, w.packedSize)
+		w.expect(5, w.packedSize)
 	case kind >= 0x80:
-		w.want(4, w.packedSize)
+		w.expect(4, w.packedSize)
 	default:
 		return errXZ
 	}
 	return nil
 }
 
-func (w *xzWatch) plainSize(b []byte) error {
+func (w *xzScanner) plainSize(b []byte) error {
 	w.data(len(b), int(b[0])<<8+int(b[1])+1)
 	return nil
 }
 
 // packedSize handles the header of a compressed chunk. The first two bytes are the uncompressed
 // size.
-func (w *xzWatch) packedSize(b []byte) error {
+func (w *xzScanner) packedSize(b []byte) error {
 	w.data(len(b), int(b[2])<<8+int(b[3])+1)
 	return nil
 }
 
-func (w *xzWatch) data(header, size int) {
+func (w *xzScanner) data(header, size int) {
 	w.skip = size
 	w.packed += header + size
-	w.want(1, w.chunk)
+	w.expect(1, w.chunk)
 }
 
 // index skips the index: a record count followed by that many pairs, all varints.
-func (w *xzWatch) index() {
+func (w *xzScanner) index() {
 	w.number(w.records)
 }
 
-func (w *xzWatch) records(n uint64) {
+func (w *xzScanner) records(n uint64) {
 	if n == 0 {
 		w.skip = -w.packed&3 + xzIndexSum + xzStreamFooter
-		w.want(1, w.afterStream)
+		w.expect(1, w.afterStream)
 		return
 	}
 	w.number(func(uint64) {
@@ -170,10 +170,10 @@ func (w *xzWatch) records(n uint64) {
 	})
 }
 
-func (w *xzWatch) number(then func(uint64)) {
+func (w *xzScanner) number(then func(uint64)) {
 	var n uint64
 	var shift uint
-	w.want(1, func(b []byte) error {
+	w.expect(1, func(b []byte) error {
 		w.packed++
 		n |= uint64(b[0]&0x7f) << shift
 		if shift += 7; b[0]&0x80 == 0 {
@@ -189,9 +189,9 @@ func (w *xzWatch) number(then func(uint64)) {
 
 // afterStream handles the byte after a stream, which is zero padding or the start of another
 // stream.
-func (w *xzWatch) afterStream(b []byte) error {
+func (w *xzScanner) afterStream(b []byte) error {
 	if first := b[0]; first != 0 {
-		w.want(xzStreamHeader-1, func(rest []byte) error { return w.streamHeader(append([]byte{first}, rest...)) })
+		w.expect(xzStreamHeader-1, func(rest []byte) error { return w.streamHeader(append([]byte{first}, rest...)) })
 	}
 	return nil
 }

@@ -30,7 +30,7 @@ type Publication struct {
 }
 
 // sameBackend reports whether two publications forward to the same guest.
-func (p Publication) leadsTo(o Publication) bool {
+func (p Publication) sameBackend(o Publication) bool {
 	return p.Target == o.Target && p.ServerID == o.ServerID && p.Placement == o.Placement
 }
 
@@ -70,11 +70,11 @@ type Ports struct {
 	rates     rates
 
 	mu        sync.Mutex
-	listeners map[door]*listener
+	listeners map[portKey]*listener
 }
 
 // portKey identifies a published port. TCP and UDP have separate port numbers.
-type door struct {
+type portKey struct {
 	port uint16
 	udp  bool
 }
@@ -95,7 +95,7 @@ func NewPorts(o Options) *Ports {
 		accepted:  make(chan struct{}, o.MaxConns),
 		tunnelled: make(chan struct{}, o.MaxConns),
 		rates:     rates{limit: o.Rate},
-		listeners: map[door]*listener{},
+		listeners: map[portKey]*listener{},
 	}
 }
 
@@ -120,9 +120,9 @@ func (p *Ports) Run(ctx context.Context) error {
 
 // reconcile opens and closes listeners, and reports whether every published port is open.
 func (p *Ports) reconcile(ctx context.Context, published []Publication) bool {
-	want := map[door][]Publication{}
+	want := map[portKey][]Publication{}
 	for _, pub := range published {
-		at := door{pub.Port, pub.Target.UDP}
+		at := portKey{pub.Port, pub.Target.UDP}
 		want[at] = append(want[at], pub)
 	}
 	p.mu.Lock()
@@ -130,7 +130,7 @@ func (p *Ports) reconcile(ctx context.Context, published []Publication) bool {
 	for port, l := range p.listeners {
 		if _, ok := want[port]; !ok {
 			l.close()
-			l.repaired()
+			l.clearBusy()
 			delete(p.listeners, port)
 		}
 	}
@@ -141,7 +141,7 @@ func (p *Ports) reconcile(ctx context.Context, published []Publication) bool {
 			l = &listener{ports: p}
 			p.listeners[port] = l
 		}
-		l.point(pubs)
+		l.setBackends(pubs)
 		good = l.open(ctx) && good
 	}
 	return good
@@ -150,11 +150,11 @@ func (p *Ports) reconcile(ctx context.Context, published []Publication) bool {
 // listener serves one published port. The fields from mu on are shared with its connections. The
 // others are owned by reconcile.
 type listener struct {
-	ports  *Ports
-	socket io.Closer // nil if the port is not open
-	told   bool      // whether Options.Busy was called with an error
-	cancel context.CancelFunc
-	done   sync.WaitGroup
+	ports        *Ports
+	socket       io.Closer // nil if the port is not open
+	reportedBusy bool      // whether Options.Busy was called with an error
+	cancel       context.CancelFunc
+	done         sync.WaitGroup
 
 	// pub is one of pubs, for messages.
 	pub Publication
@@ -162,25 +162,25 @@ type listener struct {
 	mu sync.Mutex
 	// pubs holds the port's publications, and next is the round-robin position.
 	pubs  []Publication
-	turn  int
-	conns map[*carried]struct{}
+	next  int
+	conns map[*forwardedConn]struct{}
 }
 
 // forwardedConn is one accepted connection.
-type carried struct {
+type forwardedConn struct {
 	to     Publication
 	cancel context.CancelFunc
 }
 
 // setBackends directs new connections to the current location of the machine or app instances, and
 // closes connections to backends that are gone.
-func (l *listener) point(pubs []Publication) {
+func (l *listener) setBackends(pubs []Publication) {
 	l.pub = pubs[0]
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.pubs = pubs
 	for c := range l.conns {
-		if !slices.ContainsFunc(pubs, c.to.leadsTo) {
+		if !slices.ContainsFunc(pubs, c.to.sameBackend) {
 			c.cancel()
 		}
 	}
@@ -188,11 +188,11 @@ func (l *listener) point(pubs []Publication) {
 
 // candidates returns the backends to try for a new connection, in round-robin order with unhealthy
 // backends last.
-func (l *listener) turns() []Publication {
+func (l *listener) candidates() []Publication {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.turn++
-	at := l.turn % len(l.pubs)
+	l.next++
+	at := l.next % len(l.pubs)
 	list := slices.Concat(l.pubs[at:], l.pubs[:at])
 	slices.SortStableFunc(list, func(a, b Publication) int {
 		switch {
@@ -214,15 +214,15 @@ func (l *listener) open(ctx context.Context) bool {
 	address := net.JoinHostPort(o.Address, strconv.Itoa(int(l.pub.Port)))
 	socket, serve, err := l.listen(ctx, address)
 	if err != nil {
-		if !l.told && ctx.Err() == nil {
-			l.told = true
+		if !l.reportedBusy && ctx.Err() == nil {
+			l.reportedBusy = true
 			o.Log.Warn("failed to listen on published port", "machine", l.pub.Machine, "port", l.pub.Port, "err", err)
 			o.Busy(l.pub, err)
 		}
 		return false
 	}
 	l.socket = socket
-	l.repaired()
+	l.clearBusy()
 	ctx, l.cancel = context.WithCancel(ctx)
 	l.done.Go(func() { serve(ctx) })
 	return true
@@ -238,9 +238,9 @@ func (l *listener) listen(ctx context.Context, address string) (io.Closer, func(
 }
 
 // clearBusy reports that the port is no longer in use, if it was reported as busy.
-func (l *listener) repaired() {
-	if l.told {
-		l.told = false
+func (l *listener) clearBusy() {
+	if l.reportedBusy {
+		l.reportedBusy = false
 		l.ports.o.Busy(l.pub, nil)
 	}
 }
@@ -278,14 +278,14 @@ func (l *listener) serve(ctx context.Context, ln net.Listener) {
 		}
 		l.done.Go(func() {
 			defer func() { <-l.ports.accepted }()
-			l.carry(ctx, conn)
+			l.forward(ctx, conn)
 		})
 	}
 }
 
 // forward serves one accepted connection until it ends or the machine moves.
-func (l *listener) carry(ctx context.Context, conn net.Conn) {
-	ctx, guest, end := l.lead(ctx)
+func (l *listener) forward(ctx context.Context, conn net.Conn) {
+	ctx, guest, end := l.dialBackend(ctx)
 	if guest == nil {
 		reset(conn)
 		return
@@ -297,12 +297,12 @@ func (l *listener) carry(ctx context.Context, conn net.Conn) {
 // dialBackend connects to one of the port's backends, and returns a nil guest if none is reachable.
 // The returned context is canceled when that backend is removed. The caller must call end when the
 // connection ends.
-func (l *listener) lead(ctx context.Context) (_ context.Context, guest net.Conn, end func()) {
-	for _, pub := range l.turns() {
-		while, end := l.begin(ctx, pub)
-		guest, err := l.ports.reach(while, pub)
+func (l *listener) dialBackend(ctx context.Context) (_ context.Context, guest net.Conn, end func()) {
+	for _, pub := range l.candidates() {
+		connCtx, end := l.track(ctx, pub)
+		guest, err := l.ports.dial(connCtx, pub)
 		if err == nil {
-			return while, guest, end
+			return connCtx, guest, end
 		}
 		end()
 		l.ports.o.Log.Debug("published port backend is unreachable", "machine", pub.Machine, "port", pub.Port, "err", err)
@@ -312,16 +312,16 @@ func (l *listener) lead(ctx context.Context) (_ context.Context, guest net.Conn,
 
 // track registers a connection to a backend, and returns a context that is canceled when the
 // backend is removed. The caller must call end when the connection ends.
-func (l *listener) begin(ctx context.Context, to Publication) (_ context.Context, end func()) {
+func (l *listener) track(ctx context.Context, to Publication) (_ context.Context, end func()) {
 	ctx, cancel := context.WithCancel(ctx)
-	c := &carried{to, cancel}
+	c := &forwardedConn{to, cancel}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.conns == nil {
-		l.conns = map[*carried]struct{}{}
+		l.conns = map[*forwardedConn]struct{}{}
 	}
 	l.conns[c] = struct{}{}
-	if !slices.ContainsFunc(l.pubs, to.leadsTo) { // the backend was just removed
+	if !slices.ContainsFunc(l.pubs, to.sameBackend) { // the backend was just removed
 		cancel()
 	}
 	return ctx, func() {
@@ -333,14 +333,14 @@ func (l *listener) begin(ctx context.Context, to Publication) (_ context.Context
 }
 
 // dial connects to the guest, locally or through a tunnel.
-func (p *Ports) reach(ctx context.Context, pub Publication) (net.Conn, error) {
+func (p *Ports) dial(ctx context.Context, pub Publication) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, headerTimeout)
 	defer cancel()
 	switch pub.ServerID {
 	case "":
 		return nil, fmt.Errorf("machine %s is not running", pub.Machine)
 	case p.o.ServerID:
-		return p.reachLocal(ctx, pub.Target)
+		return p.dialLocal(ctx, pub.Target)
 	}
 	conn, err := p.o.Dial(ctx, pub.ServerID)
 	if err != nil {
@@ -351,12 +351,12 @@ func (p *Ports) reach(ctx context.Context, pub Publication) (net.Conn, error) {
 		return nil, err
 	}
 	if pub.Target.UDP {
-		return &packets{Conn: conn}, nil
+		return &packetStream{Conn: conn}, nil
 	}
 	return conn, nil
 }
 
-func (p *Ports) reachLocal(ctx context.Context, t Target) (net.Conn, error) {
+func (p *Ports) dialLocal(ctx context.Context, t Target) (net.Conn, error) {
 	address, ok := p.o.LocalPort(t)
 	if !ok {
 		return nil, fmt.Errorf("machine %s: port %d is not forwarded on this server", t.MachineID, t.GuestPort)
@@ -367,7 +367,7 @@ func (p *Ports) reachLocal(ctx context.Context, t Target) (net.Conn, error) {
 		return nil, err
 	}
 	// The connection outlives the dial context.
-	return p.rates.of(context.WithoutCancel(ctx), t.MachineID, conn), nil
+	return p.rates.wrap(context.WithoutCancel(ctx), t.MachineID, conn), nil
 }
 
 // ServeTunnel serves a tunnel opened by another server until the tunnel ends or ctx is done, and
@@ -381,7 +381,7 @@ func (p *Ports) ServeTunnel(ctx context.Context, conn net.Conn) {
 	}
 	defer func() { <-p.tunnelled }()
 	if target.UDP {
-		splicePackets(ctx, &packets{Conn: conn}, guest)
+		splicePackets(ctx, &packetStream{Conn: conn}, guest)
 		return
 	}
 	spliceUntil(ctx, conn, guest)
@@ -414,9 +414,9 @@ func (p *Ports) acceptTunnel(ctx context.Context, conn net.Conn) (guest net.Conn
 	}()
 	dialling, cancel := context.WithTimeout(ctx, headerTimeout)
 	defer cancel()
-	guest, err = p.reachLocal(dialling, target)
+	guest, err = p.dialLocal(dialling, target)
 	if err != nil {
-		return nil, target, errors.Join(err, answer(tunnelNowhere))
+		return nil, target, errors.Join(err, answer(tunnelNotFound))
 	}
 	if err := errors.Join(answer(tunnelReady), conn.SetDeadline(time.Time{})); err != nil {
 		_ = guest.Close()

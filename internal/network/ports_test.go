@@ -19,7 +19,7 @@ import (
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // testCluster has two servers, a and b. Each test chooses where its guests run.
-type world struct {
+type testCluster struct {
 	t    *testing.T
 	a, b *Ports
 
@@ -30,8 +30,8 @@ type world struct {
 	addresses map[string]chan string // server and port → listening address
 }
 
-func newWorld(t *testing.T, change ...func(*Options)) *world {
-	w := &world{
+func newTestCluster(t *testing.T, change ...func(*Options)) *testCluster {
+	w := &testCluster{
 		t: t, changed: make(chan struct{}), local: map[Target]string{},
 		addresses: map[string]chan string{},
 	}
@@ -62,7 +62,7 @@ func newWorld(t *testing.T, change ...func(*Options)) *world {
 				_, port, _ := net.SplitHostPort(address)
 				ln, err := net.Listen("tcp", "127.0.0.1:0")
 				if err == nil {
-					w.where(id, port) <- ln.Addr().String()
+					w.listenAddr(id, port) <- ln.Addr().String()
 				}
 				return ln, err
 			},
@@ -83,7 +83,7 @@ func newWorld(t *testing.T, change ...func(*Options)) *world {
 }
 
 // dialTunnel creates a TCP connection and makes b serve its other end.
-func (w *world) dialTunnel(ctx context.Context, done *sync.WaitGroup) (net.Conn, error) {
+func (w *testCluster) dialTunnel(ctx context.Context, done *sync.WaitGroup) (net.Conn, error) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		return nil, err
@@ -101,13 +101,13 @@ func (w *world) dialTunnel(ctx context.Context, done *sync.WaitGroup) (net.Conn,
 	return conn, nil
 }
 
-func (w *world) get() ([]Publication, <-chan struct{}) {
+func (w *testCluster) get() ([]Publication, <-chan struct{}) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.published, w.changed
 }
 
-func (w *world) publish(p ...Publication) {
+func (w *testCluster) publish(p ...Publication) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.published = p
@@ -115,7 +115,7 @@ func (w *world) publish(p ...Publication) {
 	w.changed = make(chan struct{})
 }
 
-func (w *world) where(server, port string) chan string {
+func (w *testCluster) listenAddr(server, port string) chan string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	c := w.addresses[server+port]
@@ -126,7 +126,7 @@ func (w *world) where(server, port string) chan string {
 	return c
 }
 
-func (w *world) dial(address string) *net.TCPConn {
+func (w *testCluster) dial(address string) *net.TCPConn {
 	w.t.Helper()
 	conn, err := net.Dial("tcp", address)
 	if err != nil {
@@ -137,8 +137,8 @@ func (w *world) dial(address string) *net.TCPConn {
 }
 
 // guest serves a target that echoes its input in upper case after the client half-closes.
-func (w *world) guest(target Target) {
-	w.listens(target, func(conn net.Conn) {
+func (w *testCluster) guest(target Target) {
+	w.serveTarget(target, func(conn net.Conn) {
 		b, err := io.ReadAll(conn)
 		if err == nil {
 			_, _ = conn.Write(bytes.ToUpper(b))
@@ -147,7 +147,7 @@ func (w *world) guest(target Target) {
 }
 
 // serveTarget handles connections to a target with serve, which need not close them.
-func (w *world) listens(target Target, serve func(net.Conn)) {
+func (w *testCluster) serveTarget(target Target, serve func(net.Conn)) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		w.t.Fatal(err)
@@ -173,7 +173,7 @@ func (w *world) listens(target Target, serve func(net.Conn)) {
 
 var web = Target{MachineID: "M1", GuestPort: 80}
 
-func ask(t *testing.T, conn *net.TCPConn, what string) (string, error) {
+func roundTrip(t *testing.T, conn *net.TCPConn, what string) (string, error) {
 	t.Helper()
 	if _, err := conn.Write([]byte(what)); err != nil {
 		return "", err
@@ -185,16 +185,16 @@ func ask(t *testing.T, conn *net.TCPConn, what string) (string, error) {
 	return string(b), err
 }
 
-func TestEveryServerLeadsToTheGuest(t *testing.T) {
+func TestEveryServerForwardsToGuest(t *testing.T) {
 	for _, at := range []string{"a", "b"} {
 		t.Run(at, func(t *testing.T) {
-			w := newWorld(t)
+			w := newTestCluster(t)
 			w.guest(web)
 			w.publish(Publication{Port: 8080, Target: web, ServerID: "b"})
-			conn := w.dial(<-w.where(at, "8080"))
+			conn := w.dial(<-w.listenAddr(at, "8080"))
 			// The payload is larger than any buffer on the path.
 			long := strings.Repeat("abc", 1<<20)
-			got, err := ask(t, conn, long)
+			got, err := roundTrip(t, conn, long)
 			if err != nil || got != strings.ToUpper(long) {
 				t.Errorf("got %d bytes, %v", len(got), err)
 			}
@@ -202,7 +202,7 @@ func TestEveryServerLeadsToTheGuest(t *testing.T) {
 	}
 }
 
-func TestMachineThatIsNotThere(t *testing.T) {
+func TestUnreachableMachine(t *testing.T) {
 	for name, p := range map[string]Publication{
 		"not placed":     {Port: 8080, Target: web},
 		"not local":      {Port: 8080, Target: web, ServerID: "a"},
@@ -210,9 +210,9 @@ func TestMachineThatIsNotThere(t *testing.T) {
 		"unknown server": {Port: 8080, Target: web, ServerID: "c"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			w := newWorld(t)
+			w := newTestCluster(t)
 			w.publish(p)
-			wantReset(t, <-w.where("a", "8080"))
+			wantReset(t, <-w.listenAddr("a", "8080"))
 		})
 	}
 }
@@ -231,30 +231,30 @@ func wantReset(t *testing.T, address string) {
 }
 
 func TestConnectionsEndWhenTheMachineMoves(t *testing.T) {
-	w := newWorld(t)
+	w := newTestCluster(t)
 	w.guest(web)
 	w.publish(Publication{Port: 8080, Target: web, ServerID: "b", Placement: 1})
-	address := <-w.where("a", "8080")
+	address := <-w.listenAddr("a", "8080")
 	conn := w.dial(address)
 	if _, err := conn.Write([]byte("before")); err != nil {
 		t.Fatal(err)
 	}
-	w.waitCarried(8080)
+	w.waitForConn(8080)
 	w.publish(Publication{Port: 8080, Target: web, ServerID: "a", Placement: 2})
 	if _, err := conn.Read(make([]byte, 1)); err == nil || errors.Is(err, io.EOF) {
 		t.Errorf("got %v, want a reset", err)
 	}
-	if got, err := ask(t, w.dial(address), "after"); err != nil || got != "AFTER" {
+	if got, err := roundTrip(t, w.dial(address), "after"); err != nil || got != "AFTER" {
 		t.Errorf("after the move: %q, %v", got, err)
 	}
 }
 
 // waitForConn waits until a's listener has registered a connection.
-func (w *world) waitCarried(port uint16) {
+func (w *testCluster) waitForConn(port uint16) {
 	w.t.Helper()
 	for w.t.Context().Err() == nil {
 		w.a.mu.Lock()
-		l := w.a.listeners[door{port: port}]
+		l := w.a.listeners[portKey{port: port}]
 		w.a.mu.Unlock()
 		l.mu.Lock()
 		n := len(l.conns)
@@ -266,12 +266,12 @@ func (w *world) waitCarried(port uint16) {
 }
 
 func TestUnpublishedPortIsClosed(t *testing.T) {
-	w := newWorld(t)
+	w := newTestCluster(t)
 	w.guest(web)
 	w.publish(Publication{Port: 8080, Target: web, ServerID: "a"})
-	address := <-w.where("a", "8080")
+	address := <-w.listenAddr("a", "8080")
 	conn := w.dial(address)
-	w.waitCarried(8080)
+	w.waitForConn(8080)
 	w.publish()
 	if _, err := conn.Read(make([]byte, 1)); err == nil || errors.Is(err, io.EOF) {
 		t.Errorf("got %v, want a reset", err)
@@ -283,19 +283,19 @@ func TestUnpublishedPortIsClosed(t *testing.T) {
 }
 
 func TestPortInUse(t *testing.T) {
-	type told struct {
+	type busyCall struct {
 		port uint16
 		busy bool
 	}
-	busy := make(chan told, 10)
+	busy := make(chan busyCall, 10)
 	var mu sync.Mutex
 	tries := 0
-	w := newWorld(t, func(o *Options) {
+	w := newTestCluster(t, func(o *Options) {
 		listen := o.Listen
 		if o.ServerID != "a" {
 			return
 		}
-		o.Busy = func(p Publication, err error) { busy <- told{p.Port, err != nil} }
+		o.Busy = func(p Publication, err error) { busy <- busyCall{p.Port, err != nil} }
 		o.Listen = func(ctx context.Context, network, address string) (net.Listener, error) {
 			mu.Lock()
 			defer mu.Unlock()
@@ -307,10 +307,10 @@ func TestPortInUse(t *testing.T) {
 	})
 	w.guest(web)
 	w.publish(Publication{Port: 8080, Target: web, ServerID: "a"})
-	if got, err := ask(t, w.dial(<-w.where("a", "8080")), "x"); err != nil || got != "X" {
+	if got, err := roundTrip(t, w.dial(<-w.listenAddr("a", "8080")), "x"); err != nil || got != "X" {
 		t.Errorf("after the port was free: %q, %v", got, err)
 	}
-	for _, want := range []told{{8080, true}, {8080, false}} {
+	for _, want := range []busyCall{{8080, true}, {8080, false}} {
 		if got := <-busy; got != want {
 			t.Errorf("Busy called with %+v, want %+v", got, want)
 		}
@@ -321,14 +321,14 @@ func TestPortInUse(t *testing.T) {
 }
 
 func TestConnectionsAreBounded(t *testing.T) {
-	w := newWorld(t, func(o *Options) { o.MaxConns = 1 })
+	w := newTestCluster(t, func(o *Options) { o.MaxConns = 1 })
 	w.guest(web)
 	w.publish(Publication{Port: 8080, Target: web, ServerID: "b"})
-	address := <-w.where("a", "8080")
+	address := <-w.listenAddr("a", "8080")
 	first := w.dial(address)
-	w.waitCarried(8080)
+	w.waitForConn(8080)
 	wantReset(t, address)
-	if got, err := ask(t, first, "first"); err != nil || got != "FIRST" {
+	if got, err := roundTrip(t, first, "first"); err != nil || got != "FIRST" {
 		t.Errorf("the first connection: %q, %v", got, err)
 	}
 }
@@ -362,7 +362,7 @@ func FuzzHeader(f *testing.F) {
 	}
 	f.Add(good)
 	f.Add([]byte{64, 1, 2})
-	f.Add([]byte{datagrams | 1, 'M', 0, 53})
+	f.Add([]byte{udpFlag | 1, 'M', 0, 53})
 	f.Fuzz(func(t *testing.T, b []byte) {
 		r := bytes.NewReader(b)
 		target, err := readHeader(r)
@@ -378,18 +378,18 @@ func FuzzHeader(f *testing.F) {
 
 // TestLoadBalancing checks that a port with several backends is balanced round-robin, uses an
 // unhealthy backend only as a last resort, and skips backends that do not respond.
-func TestCopies(t *testing.T) {
-	w := newWorld(t)
+func TestLoadBalancing(t *testing.T) {
+	w := newTestCluster(t)
 	var pubs []Publication
 	for _, id := range []string{"M1", "M2", "M3", "M4"} {
 		at := Target{MachineID: id, GuestPort: 80}
 		pubs = append(pubs, Publication{Port: 8080, Target: at, ServerID: "a", Unhealthy: id == "M3"})
 		if id != "M4" { // M4 does not listen
-			w.listens(at, func(conn net.Conn) { _, _ = io.WriteString(conn, id) })
+			w.serveTarget(at, func(conn net.Conn) { _, _ = io.WriteString(conn, id) })
 		}
 	}
 	w.publish(pubs...)
-	at := <-w.where("a", "8080")
+	at := <-w.listenAddr("a", "8080")
 	count := func() map[string]int {
 		n := map[string]int{}
 		for range 12 {

@@ -16,21 +16,21 @@ type rates struct {
 	limit func(machineID string) uint64
 
 	mu  sync.Mutex
-	all map[string]*pace
+	all map[string]*machineLimiter
 }
 
 // machineLimiter holds one machine's rate limiters.
-type pace struct {
+type machineLimiter struct {
 	to, from *rate.Limiter
 	users    int
 }
 
 // chunkSize is the number of bytes transferred at once under a limit. It is small so that
 // connections share the bandwidth fairly.
-const piece = 16 << 10
+const chunkSize = 16 << 10
 
 // wrap applies a machine's limit to conn. Closing the result closes conn.
-func (r *rates) of(ctx context.Context, machineID string, conn net.Conn) net.Conn {
+func (r *rates) wrap(ctx context.Context, machineID string, conn net.Conn) net.Conn {
 	if r.limit == nil {
 		return conn
 	}
@@ -38,30 +38,30 @@ func (r *rates) of(ctx context.Context, machineID string, conn net.Conn) net.Con
 	defer r.mu.Unlock()
 	p := r.all[machineID]
 	if p == nil {
-		p = &pace{to: rate.NewLimiter(rate.Inf, piece), from: rate.NewLimiter(rate.Inf, piece)}
+		p = &machineLimiter{to: rate.NewLimiter(rate.Inf, chunkSize), from: rate.NewLimiter(rate.Inf, chunkSize)}
 		if r.all == nil {
-			r.all = map[string]*pace{}
+			r.all = map[string]*machineLimiter{}
 		}
 		r.all[machineID] = p
 	}
 	p.users++
 	ctx, cancel := context.WithCancel(ctx)
-	return &paced{Conn: conn, rates: r, machineID: machineID, pace: p, ctx: ctx, cancel: cancel}
+	return &limitedConn{Conn: conn, rates: r, machineID: machineID, limiter: p, ctx: ctx, cancel: cancel}
 }
 
 // limitedConn is a connection to a machine whose rate limit may change at any time.
-type paced struct {
+type limitedConn struct {
 	net.Conn
 	rates     *rates
 	machineID string
-	pace      *pace
+	limiter   *machineLimiter
 	ctx       context.Context
 	cancel    context.CancelFunc
 	closing   sync.Once
 }
 
 // wait blocks until l admits n bytes.
-func (c *paced) wait(l *rate.Limiter, n int) error {
+func (c *limitedConn) wait(l *rate.Limiter, n int) error {
 	limit := rate.Inf
 	if bytes := c.rates.limit(c.machineID); bytes > 0 {
 		limit = rate.Limit(bytes)
@@ -70,7 +70,7 @@ func (c *paced) wait(l *rate.Limiter, n int) error {
 		l.SetLimit(limit)
 	}
 	for n > 0 {
-		now := min(n, piece)
+		now := min(n, chunkSize)
 		if err := l.WaitN(c.ctx, now); err != nil {
 			return net.ErrClosed // the wait was canceled because the connection closed
 		}
@@ -80,10 +80,10 @@ func (c *paced) wait(l *rate.Limiter, n int) error {
 }
 
 // Read implements net.Conn. It charges the data to the limiter before it returns.
-func (c *paced) Read(b []byte) (int, error) {
+func (c *limitedConn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
 	if n > 0 {
-		if werr := c.wait(c.pace.from, n); werr != nil && err == nil {
+		if werr := c.wait(c.limiter.from, n); werr != nil && err == nil {
 			err = werr
 		}
 	}
@@ -91,14 +91,14 @@ func (c *paced) Read(b []byte) (int, error) {
 }
 
 // Write implements net.Conn.
-func (c *paced) Write(b []byte) (int, error) {
+func (c *limitedConn) Write(b []byte) (int, error) {
 	done := 0
 	for len(b) > 0 {
-		part := b[:min(len(b), piece)]
+		part := b[:min(len(b), chunkSize)]
 		if _, whole := c.Conn.(*net.UDPConn); whole { // a datagram cannot be split
 			part = b
 		}
-		if err := c.wait(c.pace.to, len(part)); err != nil {
+		if err := c.wait(c.limiter.to, len(part)); err != nil {
 			return done, err
 		}
 		n, err := c.Conn.Write(part)
@@ -111,12 +111,12 @@ func (c *paced) Write(b []byte) (int, error) {
 }
 
 // Close implements net.Conn.
-func (c *paced) Close() error {
+func (c *limitedConn) Close() error {
 	c.closing.Do(func() {
 		c.cancel()
 		c.rates.mu.Lock()
 		defer c.rates.mu.Unlock()
-		if c.pace.users--; c.pace.users == 0 {
+		if c.limiter.users--; c.limiter.users == 0 {
 			delete(c.rates.all, c.machineID)
 		}
 	})
@@ -124,4 +124,6 @@ func (c *paced) Close() error {
 }
 
 // CloseWrite half-closes the connection.
-func (c *paced) CloseWrite() error { return c.Conn.(interface{ CloseWrite() error }).CloseWrite() }
+func (c *limitedConn) CloseWrite() error {
+	return c.Conn.(interface{ CloseWrite() error }).CloseWrite()
+}

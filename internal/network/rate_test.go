@@ -36,9 +36,9 @@ func TestRates(t *testing.T) {
 	r := &rates{limit: func(string) uint64 { return limit.Load() }}
 	guest1, far1 := pair(t)
 	guest2, _ := pair(t)
-	one, two := r.of(t.Context(), "m", guest1).(*paced), r.of(t.Context(), "m", guest2).(*paced)
-	other := r.of(t.Context(), "n", guest2).(*paced)
-	if one.pace != two.pace || one.pace == other.pace {
+	one, two := r.wrap(t.Context(), "m", guest1).(*limitedConn), r.wrap(t.Context(), "m", guest2).(*limitedConn)
+	other := r.wrap(t.Context(), "n", guest2).(*limitedConn)
+	if one.limiter != two.limiter || one.limiter == other.limiter {
 		t.Error("want one limiter per machine")
 	}
 	data := bytes.Repeat([]byte("0123456789abcdef"), 10<<10) // ten chunks
@@ -56,7 +56,7 @@ func TestRates(t *testing.T) {
 		if l > 0 {
 			want = rate.Limit(l)
 		}
-		if got := one.pace.to.Limit(); got != want {
+		if got := one.limiter.to.Limit(); got != want {
 			t.Errorf("limit = %v, want %v", got, want)
 		}
 	}
@@ -74,18 +74,18 @@ func TestRates(t *testing.T) {
 
 // A limited write takes at least the time that the limit implies. This lower bound holds regardless
 // of the load on the test host.
-func TestRateIsKept(t *testing.T) {
+func TestRateIsEnforced(t *testing.T) {
 	r := &rates{limit: func(string) uint64 { return 64 << 10 }}
 	guest, far := pair(t)
-	conn := r.of(t.Context(), "m", guest).(*paced)
+	conn := r.wrap(t.Context(), "m", guest).(*limitedConn)
 	go func() { _, _ = io.Copy(io.Discard, far) }()
 	began := time.Now()
-	if _, err := conn.Write(make([]byte, 3*piece)); err != nil {
+	if _, err := conn.Write(make([]byte, 3*chunkSize)); err != nil {
 		t.Fatal(err)
 	}
 	// The first chunk fits in the burst.
-	if took := time.Since(began); took < 2*time.Second*piece/(64<<10) {
-		t.Errorf("%d bytes at 64 KiB/s took %v", 3*piece, took)
+	if took := time.Since(began); took < 2*time.Second*chunkSize/(64<<10) {
+		t.Errorf("%d bytes at 64 KiB/s took %v", 3*chunkSize, took)
 	}
 	_ = conn.Close()
 }
@@ -99,14 +99,14 @@ func TestRateEndsWithItsConnection(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			r := &rates{limit: func(string) uint64 { return 1 }}
 			guest, far := pair(t)
-			conn := r.of(t.Context(), "m", guest)
+			conn := r.wrap(t.Context(), "m", guest)
 			done := make(chan error, 1)
 			go func() {
-				_, err := conn.Write(make([]byte, 10*piece))
+				_, err := conn.Write(make([]byte, 10*chunkSize))
 				done <- err
 			}()
 			// The first chunk fits in the burst, and then the write blocks.
-			if _, err := io.ReadFull(far, make([]byte, piece)); err != nil {
+			if _, err := io.ReadFull(far, make([]byte, chunkSize)); err != nil {
 				t.Fatal(err)
 			}
 			end(conn)

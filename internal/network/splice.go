@@ -20,7 +20,7 @@ func splice(a, b net.Conn) {
 	var wg sync.WaitGroup
 	for _, d := range [2][2]net.Conn{{a, b}, {b, a}} {
 		wg.Go(func() {
-			if err := carry(d[0], d[1]); err != nil {
+			if err := copyHalf(d[0], d[1]); err != nil {
 				reset(a)
 				reset(b)
 			}
@@ -33,7 +33,7 @@ func splice(a, b net.Conn) {
 
 // copyHalf copies one direction and propagates its EOF as a half-close. The other direction may
 // continue.
-func carry(to, from net.Conn) error {
+func copyHalf(to, from net.Conn) error {
 	if _, err := io.Copy(to, from); err != nil {
 		return err
 	}
@@ -46,7 +46,7 @@ func carry(to, from net.Conn) error {
 
 // reset closes a connection so that the peer sees an error instead of EOF.
 func reset(conn net.Conn) {
-	if slow, ok := conn.(*paced); ok {
+	if slow, ok := conn.(*limitedConn); ok {
 		slow.cancel() // unblocks rate-limited I/O
 		conn = slow.Conn
 	}

@@ -36,15 +36,15 @@ func (t Target) network() string {
 
 // udpFlag marks the header of a tunnel that carries datagrams (see packetStream). Servers that
 // predate the flag reject the ID as too long.
-const datagrams = 1 << 7
+const udpFlag = 1 << 7
 
 // Responses to a header.
 const (
 	tunnelReady byte = 1
 	// tunnelNotFound means that the machine does not run on this server, or does not have that
 	// port.
-	tunnelNowhere byte = 2
-	tunnelBusy    byte = 3
+	tunnelNotFound byte = 2
+	tunnelBusy     byte = 3
 )
 
 // errHeader indicates a malformed tunnel header.
@@ -58,7 +58,7 @@ func appendHeader(b []byte, t Target) ([]byte, error) {
 	}
 	length := byte(len(t.MachineID))
 	if t.UDP {
-		length |= datagrams
+		length |= udpFlag
 	}
 	b = append(b, length)
 	b = append(b, t.MachineID...)
@@ -71,7 +71,7 @@ func readHeader(r io.Reader) (Target, error) {
 	if _, err := io.ReadFull(r, buf[:1]); err != nil {
 		return Target{}, err
 	}
-	n := int(buf[0] &^ datagrams)
+	n := int(buf[0] &^ udpFlag)
 	if n == 0 || n > maxID {
 		return Target{}, fmt.Errorf("%w: machine id of %d bytes", errHeader, n)
 	}
@@ -83,7 +83,7 @@ func readHeader(r io.Reader) (Target, error) {
 			return Target{}, fmt.Errorf("%w: byte %#x in the machine id", errHeader, c)
 		}
 	}
-	t := Target{MachineID: string(buf[1 : 1+n]), GuestPort: binary.BigEndian.Uint16(buf[1+n:]), UDP: buf[0]&datagrams != 0}
+	t := Target{MachineID: string(buf[1 : 1+n]), GuestPort: binary.BigEndian.Uint16(buf[1+n:]), UDP: buf[0]&udpFlag != 0}
 	if t.GuestPort == 0 {
 		return Target{}, fmt.Errorf("%w: port 0", errHeader)
 	}

@@ -17,18 +17,18 @@ import (
 
 const (
 	// flowIdleTimeout is how long a flow may be idle (RFC 4787, REQ-5).
-	silence = 2 * time.Minute
+	flowIdleTimeout = 2 * time.Minute
 	// maxDatagram is the maximum size of a datagram, in bytes.
-	largest = 1<<16 - 1
+	maxDatagram = 1<<16 - 1
 	// flowQueueLen is the number of datagrams queued per flow. Further datagrams are dropped, as on
 	// any network.
-	waiting = 64
+	flowQueueLen = 64
 )
 
 // servePackets forwards the datagrams that arrive on a published port until the port is closed.
 func (l *listener) servePackets(ctx context.Context, conn net.PacketConn) {
-	ways := map[netip.AddrPort]*sender{}
-	buf := make([]byte, largest)
+	flows := map[netip.AddrPort]*udpFlow{}
+	buf := make([]byte, maxDatagram)
 	for {
 		n, address, err := conn.ReadFrom(buf)
 		if errors.Is(err, net.ErrClosed) {
@@ -38,24 +38,24 @@ func (l *listener) servePackets(ctx context.Context, conn net.PacketConn) {
 		if err != nil || !ok {
 			continue // an undeliverable reply, which affects only that client
 		}
-		s := ways[from.AddrPort()]
+		s := flows[from.AddrPort()]
 		if s == nil || s.ended() {
-			if s = l.way(ctx, conn, from, ways); s == nil {
+			if s = l.newFlow(ctx, conn, from, flows); s == nil {
 				continue
 			}
 		}
 		select {
-		case s.came <- bytes.Clone(buf[:n]):
+		case s.queue <- bytes.Clone(buf[:n]):
 		default:
 		}
 	}
 }
 
 // newFlow creates the flow for a new client. It returns nil if there are too many.
-func (l *listener) way(ctx context.Context, conn net.PacketConn, from *net.UDPAddr, ways map[netip.AddrPort]*sender) *sender {
-	for key, s := range ways { // prune flows that ended since the last call
+func (l *listener) newFlow(ctx context.Context, conn net.PacketConn, from *net.UDPAddr, flows map[netip.AddrPort]*udpFlow) *udpFlow {
+	for key, s := range flows { // prune flows that ended since the last call
 		if s.ended() {
-			delete(ways, key)
+			delete(flows, key)
 		}
 	}
 	select {
@@ -63,32 +63,32 @@ func (l *listener) way(ctx context.Context, conn net.PacketConn, from *net.UDPAd
 	default:
 		return nil
 	}
-	s := &sender{conn: conn, address: from, came: make(chan []byte, waiting), end: make(chan struct{})}
-	ways[from.AddrPort()] = s
+	s := &udpFlow{conn: conn, address: from, queue: make(chan []byte, flowQueueLen), end: make(chan struct{})}
+	flows[from.AddrPort()] = s
 	l.done.Go(func() {
 		defer func() { <-l.ports.accepted }()
 		defer close(s.end)
-		ctx, guest, end := l.lead(ctx)
+		ctx, guest, end := l.dialBackend(ctx)
 		if guest == nil {
 			return
 		}
 		defer end()
 		ctx, cancel := context.WithCancel(ctx)
-		splicePackets(ctx, &reader{sender: s, ctx: ctx, cancel: cancel}, guest)
+		splicePackets(ctx, &flowConn{udpFlow: s, ctx: ctx, cancel: cancel}, guest)
 	})
 	return s
 }
 
 // udpFlow is the state of one external client of a published port.
-type sender struct {
+type udpFlow struct {
 	conn    net.PacketConn
 	address net.Addr
-	came    chan []byte
+	queue   chan []byte
 	// end is closed when the flow has ended.
 	end chan struct{}
 }
 
-func (s *sender) ended() bool {
+func (s *udpFlow) ended() bool {
 	select {
 	case <-s.end:
 		return true
@@ -98,27 +98,27 @@ func (s *sender) ended() bool {
 }
 
 // flowConn adapts the client side of a flow to io.ReadWriteCloser.
-type reader struct {
-	*sender
+type flowConn struct {
+	*udpFlow
 	ctx    context.Context
 	cancel context.CancelFunc
 }
 
-func (r *reader) Close() error {
+func (r *flowConn) Close() error {
 	r.cancel()
 	return nil
 }
 
-func (r *reader) Read(b []byte) (int, error) {
+func (r *flowConn) Read(b []byte) (int, error) {
 	select {
-	case packet := <-r.came:
+	case packet := <-r.queue:
 		return copy(b, packet), nil
 	case <-r.ctx.Done():
 		return 0, r.ctx.Err()
 	}
 }
 
-func (r *reader) Write(b []byte) (int, error) { return r.conn.WriteTo(b, r.address) }
+func (r *flowConn) Write(b []byte) (int, error) { return r.conn.WriteTo(b, r.address) }
 
 // splicePackets copies datagrams in both directions until one direction fails, the flow times out,
 // or ctx is done. Each Read and Write transfers one datagram. It closes both ends.
@@ -129,17 +129,17 @@ func splicePackets(ctx context.Context, a, b io.ReadWriteCloser) {
 		_ = a.Close()
 		_ = b.Close()
 	})
-	idle := time.AfterFunc(silence, cancel)
+	idle := time.AfterFunc(flowIdleTimeout, cancel)
 	defer idle.Stop()
 	carry := func(to io.Writer, from io.Reader) {
 		defer cancel()
-		buf := make([]byte, largest)
+		buf := make([]byte, maxDatagram)
 		for {
 			n, err := from.Read(buf)
 			if err != nil {
 				return
 			}
-			idle.Reset(silence)
+			idle.Reset(flowIdleTimeout)
 			if _, err := to.Write(buf[:n]); err != nil {
 				return
 			}
@@ -155,10 +155,10 @@ func splicePackets(ctx context.Context, a, b io.ReadWriteCloser) {
 }
 
 // packetStream frames datagrams on a stream, each prefixed by its length (2 bytes, big endian).
-type packets struct{ net.Conn }
+type packetStream struct{ net.Conn }
 
 // Read reads one datagram, and discards any part that does not fit in b.
-func (p *packets) Read(b []byte) (int, error) {
+func (p *packetStream) Read(b []byte) (int, error) {
 	var length [2]byte
 	if _, err := io.ReadFull(p.Conn, length[:]); err != nil {
 		return 0, err
@@ -173,8 +173,8 @@ func (p *packets) Read(b []byte) (int, error) {
 }
 
 // Write writes one datagram.
-func (p *packets) Write(b []byte) (int, error) {
-	if len(b) > largest {
+func (p *packetStream) Write(b []byte) (int, error) {
+	if len(b) > maxDatagram {
 		return 0, errors.New("datagram is too long")
 	}
 	_, err := p.Conn.Write(append(binary.BigEndian.AppendUint16(make([]byte, 0, 2+len(b)), uint16(len(b))), b...))

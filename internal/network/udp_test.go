@@ -14,7 +14,7 @@ import (
 func TestUDPPort(t *testing.T) {
 	for _, on := range []string{"a", "b"} {
 		t.Run("guest on "+on, func(t *testing.T) {
-			w := newWorld(t, func(o *Options) {
+			w := newTestCluster(t, func(o *Options) {
 				o.Address = map[string]string{"a": "127.0.0.1", "b": "127.0.0.2"}[o.ServerID]
 			})
 			names := Target{MachineID: "M1", GuestPort: 53, UDP: true}
@@ -22,13 +22,13 @@ func TestUDPPort(t *testing.T) {
 			w.guest(web)
 			port := freeUDPPort(t)
 			w.publish(Publication{Port: port, Target: names, ServerID: on}, Publication{Port: port, Target: web, ServerID: on})
-			if got, err := ask(t, w.dial(<-w.where("a", strconv.Itoa(int(port)))), "x"); err != nil || got != "X" {
+			if got, err := roundTrip(t, w.dial(<-w.listenAddr("a", strconv.Itoa(int(port)))), "x"); err != nil || got != "X" {
 				t.Errorf("TCP port: %q, %v", got, err)
 			}
 			var all sync.WaitGroup
 			for _, size := range []int{1, 1400, 40000} {
 				all.Go(func() {
-					if got := askUDP(t, port, strings.Repeat("a", size)); got != strings.Repeat("A", size) {
+					if got := roundTripUDP(t, port, strings.Repeat("a", size)); got != strings.Repeat("A", size) {
 						t.Errorf("sent %d bytes, got %d back: %.20q", size, len(got), got)
 					}
 				})
@@ -39,14 +39,14 @@ func TestUDPPort(t *testing.T) {
 }
 
 // roundTripUDP resends until it gets a reply, because the port may not be open yet.
-func askUDP(t *testing.T, port uint16, question string) string {
+func roundTripUDP(t *testing.T, port uint16, question string) string {
 	conn, err := net.DialUDP("udp", nil, &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1), Port: int(port)})
 	if err != nil {
 		t.Error(err)
 		return ""
 	}
 	defer conn.Close()
-	answer := make([]byte, largest)
+	answer := make([]byte, maxDatagram)
 	for t.Context().Err() == nil {
 		if _, err := conn.Write([]byte(question)); err != nil {
 			continue
@@ -59,7 +59,7 @@ func askUDP(t *testing.T, port uint16, question string) string {
 }
 
 // guestUDP serves a target that echoes each datagram in upper case.
-func (w *world) guestUDP(target Target) {
+func (w *testCluster) guestUDP(target Target) {
 	conn, err := net.ListenPacket("udp", "127.0.0.1:0")
 	if err != nil {
 		w.t.Fatal(err)
@@ -70,7 +70,7 @@ func (w *world) guestUDP(target Target) {
 	w.local[target] = conn.LocalAddr().String()
 	w.mu.Unlock()
 	done.Go(func() {
-		buf := make([]byte, largest)
+		buf := make([]byte, maxDatagram)
 		for {
 			n, from, err := conn.ReadFrom(buf)
 			if err != nil {

@@ -79,7 +79,7 @@ func (a *API) Handler() http.Handler {
 	mux.HandleFunc("GET "+metricsPath, a.metrics)
 	mux.Handle("/debug/pprof/", a.profiles())
 	mux.HandleFunc("GET "+clusterops.InstallPath+"{token}", a.installScript)
-	mux.HandleFunc("GET "+clusterops.InstallPath+"{token}/argon", a.installApp)
+	mux.HandleFunc("GET "+clusterops.InstallPath+"{token}/argon", a.installBinary)
 	return a.whileAuthorized(a.throughVoter(mux))
 }
 

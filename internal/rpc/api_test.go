@@ -48,19 +48,19 @@ type world struct {
 	parts *ops.Parts
 	local *fakeLocal
 
-	cluster  argonv1connect.ClusterServiceClient
-	servers  argonv1connect.ServerServiceClient
-	images   argonv1connect.ImageServiceClient
-	volumes  argonv1connect.VolumeServiceClient
-	machines argonv1connect.MachineServiceClient
-	networks argonv1connect.NetworkServiceClient
-	follows  argonv1connect.FloatingIPServiceClient
-	firewall argonv1connect.FirewallServiceClient
-	snaps    argonv1connect.SnapshotServiceClient
-	checks   argonv1connect.CheckpointServiceClient
-	events   argonv1connect.EventServiceClient
-	apps     argonv1connect.AppServiceClient
-	secrets  argonv1connect.SecretServiceClient
+	cluster     argonv1connect.ClusterServiceClient
+	servers     argonv1connect.ServerServiceClient
+	images      argonv1connect.ImageServiceClient
+	volumes     argonv1connect.VolumeServiceClient
+	machines    argonv1connect.MachineServiceClient
+	networks    argonv1connect.NetworkServiceClient
+	floatingIPs argonv1connect.FloatingIPServiceClient
+	firewall    argonv1connect.FirewallServiceClient
+	snaps       argonv1connect.SnapshotServiceClient
+	checkpoints argonv1connect.CheckpointServiceClient
+	events      argonv1connect.EventServiceClient
+	apps        argonv1connect.AppServiceClient
+	secrets     argonv1connect.SecretServiceClient
 }
 
 // fakeLocal is a Local whose parts are set by the test.
@@ -195,10 +195,10 @@ func (w *world) serve(h http.Handler) {
 	w.volumes = argonv1connect.NewVolumeServiceClient(c, s.URL)
 	w.machines = argonv1connect.NewMachineServiceClient(c, s.URL)
 	w.networks = argonv1connect.NewNetworkServiceClient(c, s.URL)
-	w.follows = argonv1connect.NewFloatingIPServiceClient(c, s.URL)
+	w.floatingIPs = argonv1connect.NewFloatingIPServiceClient(c, s.URL)
 	w.firewall = argonv1connect.NewFirewallServiceClient(c, s.URL)
 	w.snaps = argonv1connect.NewSnapshotServiceClient(c, s.URL)
-	w.checks = argonv1connect.NewCheckpointServiceClient(c, s.URL)
+	w.checkpoints = argonv1connect.NewCheckpointServiceClient(c, s.URL)
 	w.events = argonv1connect.NewEventServiceClient(c, s.URL)
 	w.apps = argonv1connect.NewAppServiceClient(c, s.URL)
 	w.secrets = argonv1connect.NewSecretServiceClient(c, s.URL)
@@ -226,7 +226,7 @@ func (w *world) agentsPass(ctx context.Context, st *catalog.State) {
 	for id, v := range st.Volumes.All() {
 		_, _ = w.store.Volumes.Update(ctx, id, func(v *argonv1.Volume) error {
 			before := proto.CloneOf(v)
-			carryOut(v)
+			reconcileVolume(v)
 			if proto.Equal(before, v) {
 				return catalog.ErrUnchanged
 			}
@@ -245,7 +245,7 @@ func (w *world) agentsPass(ctx context.Context, st *catalog.State) {
 
 // reconcileVolume applies a volume's desired state as the primary and the agents would, except for
 // scrubs and detaches, which are slow.
-func carryOut(v *argonv1.Volume) {
+func reconcileVolume(v *argonv1.Volume) {
 	var all []uint32
 	for _, r := range v.GetReplicas() {
 		if r.GetState() == argonv1.ReplicaState_REPLICA_STATE_CREATING {
@@ -308,7 +308,7 @@ func (fakeMembers) CatalogLoad(context.Context) (*argonv1.CatalogUsage, error) {
 type fakeVolumes struct {
 	err    error
 	closed chan struct{}
-	facts  ops.ReplicaFacts
+	facts  ops.ReplicaState
 	// disks and snapshots hold the contents of volumes and snapshots, by ID.
 	disks     map[string]*fakeDisk
 	snapshots map[string]fakeView
@@ -321,7 +321,7 @@ func (f *fakeVolumes) Connect(_ context.Context, volumeID string) (ops.Connectio
 	return fakeConnection{f.closed, f.disks[volumeID]}, nil
 }
 
-func (f *fakeVolumes) Inspect(context.Context, *argonv1.Volume, *argonv1.Replica) (ops.ReplicaFacts, error) {
+func (f *fakeVolumes) Inspect(context.Context, *argonv1.Volume, *argonv1.Replica) (ops.ReplicaState, error) {
 	return f.facts, f.err
 }
 
@@ -404,8 +404,8 @@ func (fakeConsoles) Open(_ context.Context, machineID string) (io.ReadWriteClose
 	return &fakeConsole{PipeReader: r, w: w, first: bytes.NewReader([]byte("hello"))}, nil
 }
 
-// Kept returns the last output of machine "N".
-func (fakeConsoles) Kept(machineID string) ([]byte, error) {
+// LastOutput returns the last output of machine "N".
+func (fakeConsoles) LastOutput(machineID string) ([]byte, error) {
 	if machineID != "N" {
 		return nil, os.ErrNotExist
 	}
@@ -441,15 +441,15 @@ func TestUnconfigured(t *testing.T) {
 	if err != nil || res.GetState() != argonv1.ClusterState_CLUSTER_STATE_UNCONFIGURED {
 		t.Errorf("status: %v, %v", res, err)
 	}
-	const says = "[CREATE cluster] [JOIN cluster]"
+	const substr = "[CREATE cluster] [JOIN cluster]"
 	_, err = call(t, w.machines.ListMachines, &argonv1.ListMachinesRequest{})
-	wantError(t, err, connect.CodeFailedPrecondition, says)
+	wantError(t, err, connect.CodeFailedPrecondition, substr)
 	_, err = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "v", SizeBytes: ops.MiB})
-	wantError(t, err, connect.CodeFailedPrecondition, says)
+	wantError(t, err, connect.CodeFailedPrecondition, substr)
 	stream := w.images.ImportImage(t.Context())
 	_ = stream.Send(&argonv1.ImportImageRequest{})
 	_, err = stream.Receive()
-	wantError(t, err, connect.CodeFailedPrecondition, says)
+	wantError(t, err, connect.CodeFailedPrecondition, substr)
 	_, err = call(t, w.cluster.Init, &argonv1.InitRequest{ClusterName: "x", ServerName: "Bad"})
 	wantError(t, err, connect.CodeInvalidArgument, "server name")
 	_, err = call(t, w.cluster.Init, &argonv1.InitRequest{ClusterName: "x", ServerName: "a"})
@@ -527,7 +527,7 @@ func TestPromote(t *testing.T) {
 	w.agents()
 	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: ops.MiB})
 	w.must(err)
-	fake := &fakeVolumes{facts: ops.ReplicaFacts{Incarnation: 9, Sealed: 41, Whole: true}}
+	fake := &fakeVolumes{facts: ops.ReplicaState{Incarnation: 9, Sealed: 41, Complete: true}}
 	w.parts.Volumes = fake
 	res, err := call(t, w.volumes.PromoteReplica, &argonv1.PromoteReplicaRequest{Volume: "data", Server: "b", AcceptLoss: true})
 	w.must(err)
@@ -540,7 +540,7 @@ func TestPromote(t *testing.T) {
 			t.Errorf("replica %v", r)
 		}
 	}
-	fake.facts.Whole = false
+	fake.facts.Complete = false
 	_, err = call(t, w.volumes.PromoteReplica, &argonv1.PromoteReplicaRequest{Volume: "data", Server: "a", AcceptLoss: true})
 	wantError(t, err, connect.CodeFailedPrecondition, "not whole")
 	fake.err = errors.New("connection refused")
@@ -550,7 +550,7 @@ func TestPromote(t *testing.T) {
 
 // wantError checks that a handler error has the given code, a matching reason and a message that
 // contains substr. A code of 0 expects no error.
-func wantError(t *testing.T, err error, code connect.Code, says string) {
+func wantError(t *testing.T, err error, code connect.Code, substr string) {
 	t.Helper()
 	if opErr := (*ops.Error)(nil); errors.As(err, &opErr) { // The error did not pass through a handler.
 		err = toConnect(opErr)
@@ -558,10 +558,10 @@ func wantError(t *testing.T, err error, code connect.Code, says string) {
 	if reason := client.DetailOf(err).GetReason(); code != 0 && errcode.FromReason(reason) != code {
 		t.Errorf("%v: unexpected reason %v", err, reason)
 	}
-	wantCode(t, err, code, says)
+	wantCode(t, err, code, substr)
 }
 
-func wantCode(t *testing.T, err error, code connect.Code, says string) {
+func wantCode(t *testing.T, err error, code connect.Code, substr string) {
 	t.Helper()
 	if code == 0 {
 		if err != nil {
@@ -570,8 +570,8 @@ func wantCode(t *testing.T, err error, code connect.Code, says string) {
 		return
 	}
 	var coded *connect.Error
-	if !errors.As(err, &coded) || coded.Code() != code || !strings.Contains(opstest.Describe(coded), says) {
-		t.Errorf("got %v, want %v with %q", opstest.Describe(err), code, says)
+	if !errors.As(err, &coded) || coded.Code() != code || !strings.Contains(opstest.Describe(coded), substr) {
+		t.Errorf("got %v, want %v with %q", opstest.Describe(err), code, substr)
 		return
 	}
 	if strings.Contains(coded.Message(), "\n") {

@@ -9,7 +9,7 @@ import (
 
 // A bus requires only a name. Resubmitting the spec with its defaults filled in is accepted and
 // changes nothing.
-func TestBusIsFilledIn(t *testing.T) {
+func TestBusDefaults(t *testing.T) {
 	w := newWorld(t)
 	withKeys(w)
 	made, err := call(t, w.apps.CreateApp, &argonv1.CreateAppRequest{Name: "default", Spec: busSpec(nil)})
@@ -33,7 +33,7 @@ func busSpec(change func(*argonv1.AppSpec)) *argonv1.AppSpec {
 	return s
 }
 
-func TestNoBus(t *testing.T) {
+func TestInvalidBus(t *testing.T) {
 	w := newWorld(t)
 	withKeys(w)
 	for want, change := range map[string]func(*argonv1.AppSpec){

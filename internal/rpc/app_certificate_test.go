@@ -11,7 +11,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/workload/apps"
 )
 
-func TestConfinedServerActsOnlyForItsCopies(t *testing.T) {
+func TestConfinedServerActsOnlyForItsInstances(t *testing.T) {
 	w := confinedWorld(t)
 	for id, server := range map[string]string{"own": "B", "foreign": "A"} {
 		w.must(w.store.Machines.Create(t.Context(), &argonv1.Machine{

@@ -16,12 +16,12 @@ import (
 )
 
 // loggingInstances fakes instances that log the name of their server.
-type talking struct {
-	ops.Copies
+type loggingInstances struct {
+	ops.Instances
 	at string
 }
 
-func (c talking) ReadLog(ctx context.Context, _ string, q logfile.Query, send func(container.Line) error) error {
+func (c loggingInstances) ReadLog(ctx context.Context, _ string, q logfile.Query, send func(container.Line) error) error {
 	if err := send(container.Line{Stream: container.Stdout, Text: "on " + c.at}); err != nil || !q.Follow {
 		return err
 	}
@@ -40,41 +40,41 @@ func (p appPeer) Apps(string) (argonv1connect.AppServiceClient, error) {
 
 // Following an app's log continues when an instance moves to another server, includes instances
 // created later, and ends when the app is removed.
-func TestFollowCopies(t *testing.T) {
+func TestFollowInstanceLogs(t *testing.T) {
 	w := newWorld(t)
 	there := *w.parts
-	there.ServerID, there.Copies = "B", talking{at: "b"}
+	there.ServerID, there.Instances = "B", loggingInstances{at: "b"}
 	b := &world{t: t, local: &fakeLocal{parts: &there}}
 	b.serve(ForSocket(New(b.local, slog.New(slog.DiscardHandler)).Handler()))
-	w.parts.Copies = talking{at: "a"}
+	w.parts.Instances = loggingInstances{at: "a"}
 	w.setPeers(appPeer{apps: b.apps})
 	g := &argonv1.App{Meta: &argonv1.Meta{Id: "G", Name: "web"}, Spec: &argonv1.AppSpec{Instances: 1}}
 	w.must(w.store.Apps.Create(t.Context(), g))
-	copyOn := func(id, server string, number uint32) *argonv1.Machine {
+	instanceOn := func(id, server string, number uint32) *argonv1.Machine {
 		return &argonv1.Machine{
 			Meta: &argonv1.Meta{Id: id, Name: "web-" + id}, Kind: record.KindContainer, Spec: &argonv1.MachineSpec{},
 			InstanceOf: &argonv1.InstanceOf{AppId: "G", App: "web", Number: number}, Assignment: &argonv1.Assignment{ServerId: server, Epoch: 1},
 		}
 	}
-	w.must(w.store.Machines.Create(t.Context(), copyOn("1", "A", 1)))
+	w.must(w.store.Machines.Create(t.Context(), instanceOn("1", "A", 1)))
 	stream, err := w.apps.ReadAppLog(t.Context(), connect.NewRequest(&argonv1.ReadAppLogRequest{Name: "web", Follow: true}))
 	w.must(err)
 	defer stream.Close()
-	hears := func(number uint32, want string) {
+	expectLine := func(number uint32, want string) {
 		t.Helper()
 		if !stream.Receive() || stream.Msg().GetInstance() != number || string(stream.Msg().GetLine()) != want {
 			t.Fatalf("received %v, %v; want %q from instance %d", stream.Msg(), stream.Err(), want, number)
 		}
 	}
-	hears(1, "on a")
+	expectLine(1, "on a")
 	_, err = w.store.Machines.Update(t.Context(), "1", func(m *argonv1.Machine) error {
 		m.Assignment.ServerId, m.Assignment.Epoch = "B", 2
 		return nil
 	})
 	w.must(err)
-	hears(1, "on b")
-	w.must(w.store.Machines.Create(t.Context(), copyOn("2", "A", 2)))
-	hears(2, "on a")
+	expectLine(1, "on b")
+	w.must(w.store.Machines.Create(t.Context(), instanceOn("2", "A", 2)))
+	expectLine(2, "on a")
 	for m := range w.view.State().Machines.Values() {
 		w.must(w.store.Machines.Delete(t.Context(), m))
 	}

@@ -58,10 +58,10 @@ func TestPlacementChangeStartsUpdate(t *testing.T) {
 	}
 }
 
-func TestCopyOnLostServerIsNotCounted(t *testing.T) {
+func TestInstanceOnLostServerIsNotCounted(t *testing.T) {
 	w := newWorld(t)
 	g := &argonv1.App{Meta: &argonv1.Meta{Id: catalog.NewID(), Name: "web"}, Spec: specWithCommand("serve"), Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING}
-	w.runs("web-1", func(m *argonv1.Machine) {
+	w.addRunningMachine("web-1", func(m *argonv1.Machine) {
 		m.Kind, m.InstanceOf = record.KindContainer, &argonv1.InstanceOf{AppId: g.GetMeta().GetId(), Number: 1}
 	})
 	w.must(w.view.Sync(t.Context()))

@@ -58,7 +58,7 @@ func worldWithApp(t *testing.T) (w *world, volumeID string) {
 
 // Every method of MachineService that names a machine rejects an app instance, unless it only reads
 // the record. New methods are found by reflection.
-func TestMachineMethodsRejectCopies(t *testing.T) {
+func TestMachineMethodsRejectInstances(t *testing.T) {
 	w, _ := worldWithApp(t)
 	server := httptest.NewUnstartedServer(ForSocket(New(w.local, w.parts.Log).Handler()))
 	server.EnableHTTP2 = true
@@ -97,7 +97,7 @@ func TestMachineMethodsRejectCopies(t *testing.T) {
 	}
 }
 
-func TestStatusCountsCopiesApart(t *testing.T) {
+func TestStatusCountsInstancesSeparately(t *testing.T) {
 	w, _ := worldWithApp(t)
 	s, err := call(t, w.cluster.Status, &argonv1.StatusRequest{})
 	w.must(err)

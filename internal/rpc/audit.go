@@ -19,7 +19,7 @@ import (
 
 // auditTimeout bounds how long a call waits for its audit entry to be written. Some calls must work
 // while the catalog is unavailable.
-const auditWithin = time.Second
+const auditTimeout = time.Second
 
 // audit records a call by an administrator or a client, unless it is read-only. The entry also goes
 // to the server's log, even if the catalog write fails.
@@ -39,7 +39,7 @@ func (a *API) audit(ctx context.Context, procedure string, request any, failed e
 	if failed != nil {
 		e.Severity, e.Message = argonv1.Severity_SEVERITY_WARNING, e.GetMessage()+"; failed"
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), auditWithin)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), auditTimeout)
 	defer cancel()
 	// A confined server could displace other entries, with its own calls or with calls that it forwards.
 	recorded := !record.Confined(p.View.State().Servers.Get(p.EntryServer(ctx))) && p.Store.Audit.Append(ctx, e) == nil

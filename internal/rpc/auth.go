@@ -25,8 +25,8 @@ func ForSocket(h http.Handler) http.Handler {
 const (
 	// maxAdmission limits the request size in bytes for a caller without a certificate, and
 	// admissionTimeout limits the time to send the request.
-	maxAdmission    = 64 << 10
-	admissionWithin = 20 * time.Second
+	maxAdmission     = 64 << 10
+	admissionTimeout = 20 * time.Second
 )
 
 // ForTLS attributes every call to the identity in its client certificate, which the TLS layer has
@@ -42,26 +42,26 @@ func ForTLS(h http.Handler, identify func(tls.ConnectionState) (ops.Caller, erro
 				http.Error(w, "certificate does not belong to this cluster", http.StatusForbidden)
 				return
 			}
-			if c, err = vouchedFor(c, r.Header.Get(vouched)); err != nil {
+			if c, err = originalCaller(c, r.Header.Get(callerHeader)); err != nil {
 				http.Error(w, err.Error(), http.StatusBadRequest)
 				return
 			}
 		}
-		if c.Kind == ops.Nobody {
-			if !forNobody(r.URL.Path) {
-				refuse(w, r, toConnect(errNobody()))
+		if c.Kind == ops.Anonymous {
+			if !allowsAnonymous(r.URL.Path) {
+				refuse(w, r, toConnect(errNoCertificate()))
 				return
 			}
 			r.Body = http.MaxBytesReader(w, r.Body, maxAdmission)
 			// If the deadline cannot be set, the worst outcome is a slow call.
-			_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(admissionWithin))
+			_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(admissionTimeout))
 		}
 		h.ServeHTTP(w, r.WithContext(ops.WithCaller(r.Context(), c)))
 	})
 }
 
 // allowsAnonymous reports whether path may be requested without a certificate.
-func forNobody(path string) bool {
+func allowsAnonymous(path string) bool {
 	return permissionOf(path).GetAudience() == argonv1.Audience_AUDIENCE_ANYONE || strings.HasPrefix(path, clusterops.InstallPath)
 }
 
@@ -74,7 +74,7 @@ func refuse(w http.ResponseWriter, r *http.Request, err *connect.Error) {
 	http.Error(w, err.Message(), webStatus(err.Code()))
 }
 
-func errNobody() *ops.Error {
+func errNoCertificate() *ops.Error {
 	return ops.Errorf(ops.ReasonNoCertificate, "client certificate required").
 		Suggest(ops.Remedy(ops.ActionCreate, "client", ""))
 }

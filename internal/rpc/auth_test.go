@@ -24,7 +24,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
-func TestWhoMayCall(t *testing.T) {
+func TestAuthorize(t *testing.T) {
 	w := newWorld(t)
 	admin, nobody := ops.Caller{Kind: ops.Admin}, ops.Caller{}
 	client := ops.Caller{Kind: ops.Client, ID: "alice"}
@@ -112,7 +112,7 @@ func TestNewServerMayCall(t *testing.T) {
 }
 
 // anonymousServer serves the API to callers without a certificate.
-func (w *world) strangers() *httptest.Server {
+func (w *world) anonymousServer() *httptest.Server {
 	s := httptest.NewUnstartedServer(ForTLS(New(w.local, slog.New(slog.DiscardHandler)).Handler(), func(tls.ConnectionState) (ops.Caller, error) {
 		return ops.Caller{}, errors.New("no certificate was sent")
 	}))
@@ -147,9 +147,9 @@ func contentType(m protoreflect.MethodDescriptor) string {
 
 // Without a certificate, only procedures that carry their own credential can be called. Other calls
 // are rejected without waiting for the request body.
-func TestStrangers(t *testing.T) {
+func TestAnonymousCallers(t *testing.T) {
 	w := newWorld(t)
-	s := w.strangers()
+	s := w.anonymousServer()
 	all := procedures()
 	if all[argonv1connect.MachineServiceConsoleProcedure] == "" || len(all) < 40 {
 		t.Fatalf("found only %d procedures", len(all))
@@ -179,7 +179,7 @@ func TestStrangers(t *testing.T) {
 // The size of an anonymous admission request is limited.
 func TestAdmissionIsBounded(t *testing.T) {
 	w := newWorld(t)
-	s := w.strangers()
+	s := w.anonymousServer()
 	cluster := argonv1connect.NewClusterServiceClient(s.Client(), s.URL)
 	server := &argonv1.Server{Meta: &argonv1.Meta{Name: "c"}, Roles: record.AllRoles()}
 	_, err := call(t, cluster.Admit, &argonv1.AdmitRequest{Server: server})

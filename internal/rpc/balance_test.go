@@ -13,19 +13,19 @@ func sized(mebibytes uint64, moves argonv1.RebalancePolicy) func(*argonv1.Machin
 	return func(m *argonv1.Machine) { m.Spec.MemoryBytes, m.Spec.Rebalance = mebibytes*ops.MiB, moves }
 }
 
-func (w *world) showBalance(asIfRun bool) *argonv1.ShowBalanceResponse {
+func (w *world) showBalance(assumeRequested bool) *argonv1.ShowBalanceResponse {
 	w.t.Helper()
-	res, err := call(w.t, w.cluster.ShowBalance, &argonv1.ShowBalanceRequest{AssumeRequested: asIfRun})
+	res, err := call(w.t, w.cluster.ShowBalance, &argonv1.ShowBalanceRequest{AssumeRequested: assumeRequested})
 	w.must(err)
 	return res
 }
 
 // A pinned machine is reported as skipped. It does not count as moved and does not displace a
 // machine that can move.
-func TestBalanceIsOfWhatWillMove(t *testing.T) {
+func TestBalanceSkipsPinnedMachines(t *testing.T) {
 	w := newWorld(t)
-	w.runs("pinned-1", sized(1024, argonv1.RebalancePolicy_REBALANCE_POLICY_NEVER))
-	w.runs("pinned-2", sized(1024, argonv1.RebalancePolicy_REBALANCE_POLICY_NEVER))
+	w.addRunningMachine("pinned-1", sized(1024, argonv1.RebalancePolicy_REBALANCE_POLICY_NEVER))
+	w.addRunningMachine("pinned-2", sized(1024, argonv1.RebalancePolicy_REBALANCE_POLICY_NEVER))
 	shown := w.showBalance(false)
 	if moves := shown.GetMoves(); len(moves) != 1 || moves[0].GetSkipReason() != "it is pinned" || shown.GetScoreAfter() != shown.GetScore() {
 		t.Errorf("all machines pinned: %v", shown)
@@ -35,12 +35,12 @@ func TestBalanceIsOfWhatWillMove(t *testing.T) {
 		t.Errorf("all machines pinned: RunBalance = %v, %v; want no moves", ran, err)
 	}
 
-	w.runs("free", sized(2048, argonv1.RebalancePolicy_REBALANCE_POLICY_UNSPECIFIED))
-	for asIfRun, stays := range map[bool]bool{false: true, true: false} {
-		shown = w.showBalance(asIfRun)
+	w.addRunningMachine("free", sized(2048, argonv1.RebalancePolicy_REBALANCE_POLICY_UNSPECIFIED))
+	for assumeRequested, stays := range map[bool]bool{false: true, true: false} {
+		shown = w.showBalance(assumeRequested)
 		if moves := shown.GetMoves(); len(moves) != 1 || moves[0].GetMachineName() != "free" || moves[0].GetSkipReason() != "" != stays ||
 			shown.GetScoreAfter() >= shown.GetScore() || shown.GetRunning() != nil {
-			t.Errorf("AssumeRequested=%v: %v", asIfRun, shown)
+			t.Errorf("AssumeRequested=%v: %v", assumeRequested, shown)
 		}
 	}
 

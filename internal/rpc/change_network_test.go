@@ -31,11 +31,11 @@ func TestSetNetwork(t *testing.T) {
 		t.Errorf("response leaks the BGP password: %v", res)
 	}
 	for name, at := range map[string]string{"low": "192.0.2.20", "high": "192.0.2.105"} {
-		_, err := call(t, w.machines.CreateMachine, joins(name, "lab="+at))
+		_, err := call(t, w.machines.CreateMachine, machineInNetworks(name, "lab="+at))
 		w.must(err)
 	}
-	w.must(w.follow("near", "lab", "192.0.2.50", "web", 443))
-	w.must(w.follow("far", "lab", "203.0.113.7", "web", 80))
+	w.must(w.createFloatingIP("near", "lab", "192.0.2.50", "web", 443))
+	w.must(w.createFloatingIP("far", "lab", "203.0.113.7", "web", 80))
 	for _, tc := range []struct {
 		what, network string
 		lan           *argonv1.Bridged
@@ -66,7 +66,7 @@ func TestSetNetwork(t *testing.T) {
 		_, err := call(t, w.networks.SetNetwork, &argonv1.SetNetworkRequest{
 			Name: tc.network, Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Bridged{Bridged: tc.lan}}, UpdateMask: &fieldmaskpb.FieldMask{Paths: []string{tc.paths}},
 		})
-		if whyNot(err) != tc.want || err != nil && !strings.Contains(err.Error(), tc.says) {
+		if reasonOf(err) != tc.want || err != nil && !strings.Contains(err.Error(), tc.says) {
 			t.Errorf("%s: %v, want %v, %q", tc.what, err, tc.want, tc.says)
 		}
 	}
@@ -87,7 +87,7 @@ func TestRenameNetwork(t *testing.T) {
 		return err
 	}
 	for to, want := range map[string]argonv1.ErrorReason{"office": ops.ReasonExists, "user": ops.ReasonInvalid, "a b": ops.ReasonInvalid} {
-		if err := rename("shop", to); whyNot(err) != want {
+		if err := rename("shop", to); reasonOf(err) != want {
 			t.Errorf("rename to %s: %v, want %v", to, err, want)
 		}
 	}
@@ -97,7 +97,7 @@ func TestRenameNetwork(t *testing.T) {
 	if err != nil || len(res.GetMembers()) != 1 {
 		t.Errorf("members after rename: %v, %v", res.GetMembers(), err)
 	}
-	if err := rename("shop", "other"); whyNot(err) != ops.ReasonNotFound {
+	if err := rename("shop", "other"); reasonOf(err) != ops.ReasonNotFound {
 		t.Errorf("rename by the old name: %v", err)
 	}
 	_, err = call(t, w.networks.CreateNetwork, &argonv1.CreateNetworkRequest{Name: "shop"})

@@ -58,7 +58,7 @@ func (w *world) checkpoint(name string, change func(*argonv1.Checkpoint)) {
 
 // completeCheckpoints completes every requested checkpoint, as the agent and the leader would,
 // until the test ends.
-func (w *world) saves() {
+func (w *world) completeCheckpoints() {
 	ctx, cancel := context.WithCancel(context.Background())
 	var done sync.WaitGroup
 	done.Go(func() {
@@ -110,15 +110,15 @@ func (w *world) save(ctx context.Context, st *catalog.State, id string) {
 func checkpointed(t *testing.T) *world {
 	t.Helper()
 	w := withRunning(t)
-	w.saves()
+	w.completeCheckpoints()
 	_, err := call(t, w.machines.CheckpointMachine, &argonv1.CheckpointMachineRequest{Name: "web", Checkpoint: "then"})
 	w.must(err)
-	w.rests()
+	w.stopWeb()
 	return w
 }
 
 // stopWeb stops machine web and records it as stopped.
-func (w *world) rests() {
+func (w *world) stopWeb() {
 	w.t.Helper()
 	_, err := call(w.t, w.machines.StopMachine, &argonv1.StopMachineRequest{Name: "web"})
 	w.must(err)
@@ -138,7 +138,7 @@ func (w *world) server(id string, change func(*argonv1.Server)) {
 }
 
 // allRecords returns the records that a rejected call must leave unchanged.
-func (w *world) kept() []proto.Message {
+func (w *world) allRecords() []proto.Message {
 	w.t.Helper()
 	w.must(w.view.Sync(w.t.Context()))
 	st := w.view.State()
@@ -170,9 +170,9 @@ func (w *world) clone(name string) error {
 }
 
 // A checkpoint with a missing part cannot be resumed or cloned, and the attempt changes nothing.
-func TestCheckpointWithoutItsParts(t *testing.T) {
+func TestCheckpointWithMissingParts(t *testing.T) {
 	snapshot := func(change func(*argonv1.Volume, *argonv1.Snapshot)) func(w *world) {
-		return func(w *world) { w.record("data", func(v *argonv1.Volume) { change(v, v.GetSnapshots()[0]) }) }
+		return func(w *world) { w.updateVolume("data", func(v *argonv1.Volume) { change(v, v.GetSnapshots()[0]) }) }
 	}
 	memory := func(change func(*argonv1.Volume)) func(w *world) {
 		return func(w *world) {
@@ -213,13 +213,13 @@ func TestCheckpointWithoutItsParts(t *testing.T) {
 		t.Run(says, func(t *testing.T) {
 			w := checkpointed(t)
 			change(w)
-			before := w.kept()
+			before := w.allRecords()
 			wantError(t, w.resumeFrom("then", ""), connect.CodeFailedPrecondition, says)
 			wantError(t, w.clone("twin"), connect.CodeFailedPrecondition, says)
-			if !sameRecords(before, w.kept()) {
+			if !sameRecords(before, w.allRecords()) {
 				t.Error("rejected call changed the catalog")
 			}
-			view, err := call(t, w.checks.GetCheckpoint, &argonv1.GetCheckpointRequest{Name: "then"})
+			view, err := call(t, w.checkpoints.GetCheckpoint, &argonv1.GetCheckpointRequest{Name: "then"})
 			if err != nil || view.GetCheckpoint().GetUnusableReason() == "" {
 				t.Errorf("GetCheckpoint() = %v, %v; want an unusable reason", view, err)
 			}
@@ -228,15 +228,15 @@ func TestCheckpointWithoutItsParts(t *testing.T) {
 }
 
 // A machine cannot resume on an unsuitable server, whether from a checkpoint or from a suspend.
-func TestResumeWhereItCantBe(t *testing.T) {
+func TestResumeOnUnsuitableServer(t *testing.T) {
 	full := func(w *world) {
 		w.server("B", func(s *argonv1.Server) { s.Capacity.MemoryBytes = 1 << 30 })
 	}
 	for name, c := range map[string]struct {
-		server string
-		change func(w *world)
-		code   connect.Code
-		says   string
+		server      string
+		change      func(w *world)
+		code        connect.Code
+		wantMessage string
 	}{
 		"unknown": {"z", func(*world) {}, connect.CodeNotFound, `server "z" does not exist`},
 		"full":    {"b", full, connect.CodeResourceExhausted, "on server b"},
@@ -257,18 +257,18 @@ func TestResumeWhereItCantBe(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			w := checkpointed(t)
 			c.change(w)
-			before := w.kept()
-			wantError(t, w.resumeFrom("then", c.server), c.code, c.says)
-			if !sameRecords(before, w.kept()) {
+			before := w.allRecords()
+			wantError(t, w.resumeFrom("then", c.server), c.code, c.wantMessage)
+			if !sameRecords(before, w.allRecords()) {
 				t.Error("rejected call changed the catalog")
 			}
 			// Repeat with the machine suspended.
 			w.machine(func(m *argonv1.Machine) {
 				m.Run.Desired, m.Run.Resume = argonv1.DesiredState_DESIRED_STATE_SUSPENDED, &argonv1.Resume{CheckpointId: "x"}
 			})
-			before = w.kept()
-			wantError(t, w.resumeFrom("", c.server), c.code, c.says)
-			if !sameRecords(before, w.kept()) {
+			before = w.allRecords()
+			wantError(t, w.resumeFrom("", c.server), c.code, c.wantMessage)
+			if !sameRecords(before, w.allRecords()) {
 				t.Error("rejected resume of the suspended machine changed the catalog")
 			}
 		})
@@ -285,7 +285,7 @@ func TestCheckpointsAreRefused(t *testing.T) {
 		_, err := call(t, w.machines.SuspendMachine, &argonv1.SuspendMachineRequest{Name: "web"})
 		return err
 	}
-	before := w.kept()
+	before := w.allRecords()
 	wantError(t, take("later"), connect.CodeFailedPrecondition, "is stopped")
 	wantError(t, suspend(), connect.CodeFailedPrecondition, "is stopped")
 	wantError(t, w.clone("web"), connect.CodeAlreadyExists, `machine "web" already exists`)
@@ -293,7 +293,7 @@ func TestCheckpointsAreRefused(t *testing.T) {
 	wantError(t, w.clone("No"), connect.CodeInvalidArgument, "machine name")
 	wantError(t, w.resumeFrom("none", ""), connect.CodeNotFound, `checkpoint "none"`)
 	wantError(t, w.resumeFrom("", ""), connect.CodeFailedPrecondition, "is not suspended")
-	if !sameRecords(before, w.kept()) {
+	if !sameRecords(before, w.allRecords()) {
 		t.Error("rejected call changed the catalog")
 	}
 	for state, says := range map[argonv1.CheckpointState]string{
@@ -309,7 +309,7 @@ func TestCheckpointsAreRefused(t *testing.T) {
 		m.Run.Desired, m.Assignment.ServerId = argonv1.DesiredState_DESIRED_STATE_RUNNING, "A"
 		m.Status = &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_RUNNING, ServerId: "A", Epoch: m.GetAssignment().GetEpoch()}
 	})
-	before = w.kept()
+	before = w.allRecords()
 	wantError(t, take("then"), connect.CodeAlreadyExists, `checkpoint "then" already exists`)
 	wantError(t, take("Then"), connect.CodeInvalidArgument, "checkpoint name")
 	wantError(t, w.resumeFrom("then", ""), connect.CodeFailedPrecondition, "stop it first")
@@ -318,13 +318,13 @@ func TestCheckpointsAreRefused(t *testing.T) {
 	}
 	wantError(t, take("later"), connect.CodeResourceExhausted, "no capacity for the machine's memory")
 	wantError(t, suspend(), connect.CodeResourceExhausted, "no capacity for the machine's memory")
-	if !sameRecords(before, w.kept()) {
+	if !sameRecords(before, w.allRecords()) {
 		t.Error("rejected call changed the catalog")
 	}
 }
 
 // Of two conflicting concurrent calls, one succeeds and the other gets an error.
-func TestTwoAtOnce(t *testing.T) {
+func TestConcurrentCheckpointCalls(t *testing.T) {
 	take := func(w *world) error {
 		_, err := call(w.t, w.machines.CheckpointMachine, &argonv1.CheckpointMachineRequest{Name: "web"})
 		return err
@@ -343,7 +343,7 @@ func TestTwoAtOnce(t *testing.T) {
 		"resume twice": {
 			func(t *testing.T) *world {
 				w := withRunning(t)
-				w.saves()
+				w.completeCheckpoints()
 				w.must(suspend(w))
 				return w
 			},
@@ -356,7 +356,7 @@ func TestTwoAtOnce(t *testing.T) {
 		"resume from and remove a checkpoint": {
 			checkpointed, func(w *world) error { return w.resumeFrom("then", "") },
 			func(w *world) error {
-				_, err := call(w.t, w.checks.RemoveCheckpoint, &argonv1.RemoveCheckpointRequest{Name: "then"})
+				_, err := call(w.t, w.checkpoints.RemoveCheckpoint, &argonv1.RemoveCheckpointRequest{Name: "then"})
 				return err
 			},
 		},
@@ -366,14 +366,14 @@ func TestTwoAtOnce(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := c.before(t)
-			told := make(chan error, 2)
+			results := make(chan error, 2)
 			for _, call := range []func(w *world) error{c.a, c.b} {
-				go func() { told <- call(w) }()
+				go func() { results <- call(w) }()
 			}
 			// The winner waits until the checkpoint is taken, so the loser returns first.
-			errs := []error{<-told}
-			w.saves()
-			errs = append(errs, <-told)
+			errs := []error{<-results}
+			w.completeCheckpoints()
+			errs = append(errs, <-results)
 			won := 0
 			for _, err := range errs {
 				switch code := connect.CodeOf(err); {
@@ -392,17 +392,17 @@ func TestTwoAtOnce(t *testing.T) {
 
 // Each guest that resumes from a checkpoint gets a new VM generation ID. A machine that was saved
 // without that device gets none.
-func TestGenerations(t *testing.T) {
+func TestGenerationIDs(t *testing.T) {
 	for name, old := range map[string]bool{"with generation ID device": false, "without generation ID device": true} {
 		t.Run(name, func(t *testing.T) {
 			w := withRunning(t)
 			if old {
 				w.machine(func(m *argonv1.Machine) { m.Run.GenerationId = "" })
 			}
-			w.saves()
+			w.completeCheckpoints()
 			_, err := call(t, w.machines.CheckpointMachine, &argonv1.CheckpointMachineRequest{Name: "web", Checkpoint: "then"})
 			w.must(err)
-			w.rests()
+			w.stopWeb()
 			w.must(w.clone("twin"))
 			seen := map[string]bool{}
 			generation := func(machine string) string {

@@ -108,7 +108,7 @@ func TestUnrecordedClient(t *testing.T) {
 func TestCertificateWarnings(t *testing.T) {
 	w := newWorld(t)
 	now := time.Now()
-	for id, left := range map[string]time.Duration{"A": record.CertificateLate - time.Hour, "B": record.CertificateLate + time.Hour} {
+	for id, left := range map[string]time.Duration{"A": record.CertificateExpiryWarning - time.Hour, "B": record.CertificateExpiryWarning + time.Hour} {
 		_, err := w.store.Servers.Update(t.Context(), id, func(s *argonv1.Server) error {
 			s.CertificateExpires = timestamppb.New(now.Add(left))
 			return nil

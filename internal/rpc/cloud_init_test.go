@@ -13,7 +13,7 @@ import (
 	"github.com/argon-cluster/argon/internal/image/seed"
 )
 
-func TestFirstBoot(t *testing.T) {
+func TestCloudInit(t *testing.T) {
 	w := newWorld(t)
 	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*ops.MiB))
 	w.must(err)
@@ -27,7 +27,7 @@ func TestFirstBoot(t *testing.T) {
 		m, _ := ops.ByName(&st.Machines, "web")
 		return m
 	}
-	m, err := w.parts.Store.Whole(t.Context(), record())
+	m, err := w.parts.Store.WithCloudInit(t.Context(), record())
 	w.must(err)
 	if b := m.GetSpec().GetCloudInit(); b.GetRevision() != 1 || b.GetPasswordHash() != "$6$a$b" || !bytes.Equal(b.GetUserData(), boot.GetUserData()) {
 		t.Errorf("unexpected stored cloud-init: %v", b)
@@ -81,7 +81,7 @@ func TestSeveralDisks(t *testing.T) {
 }
 
 // A machine can be created with explicit MAC addresses, but not with another machine's.
-func TestHardwareAddresses(t *testing.T) {
+func TestMACAddresses(t *testing.T) {
 	w := newWorld(t)
 	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*ops.MiB))
 	w.must(err)

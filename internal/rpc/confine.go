@@ -75,7 +75,7 @@ func (a *API) authorizeObject(ctx context.Context, procedure string, request any
 	switch {
 	case s.Has(ref):
 		return nil
-	case st.Of != "" && procedure == argonv1connect.ImageServiceFetchImageProcedure:
+	case st.ScopeServerID != "" && procedure == argonv1connect.ImageServiceFetchImageProcedure:
 		// This server's part of the catalog does not include the caller's containers.
 		voter := argonv1connect.NewImageServiceClient(&http.Client{Transport: anyVoter{p.View, a.local.Peers()}}, "https://voter")
 		_, err := voter.CheckImageAccess(ctx, connect.NewRequest(&argonv1.CheckImageAccessRequest{Id: ref.Key, ServerId: s.ConfinedTo}))

@@ -20,7 +20,7 @@ func TestCreateDisksIsAtomic(t *testing.T) {
 	w.must(err)
 	logs := &argonv1.NewDisk{Name: "logs", SizeBytes: 8 * ops.MiB}
 	var full []*argonv1.NewDisk // one too many, with the boot disk
-	for i := range hardware.Places(nil) {
+	for i := range hardware.MaxDisks(nil) {
 		full = append(full, &argonv1.NewDisk{Name: fmt.Sprint("d", i), SizeBytes: ops.MiB})
 	}
 	for name, req := range map[string]*argonv1.SetMachineRequest{

@@ -41,7 +41,7 @@ func TestFirstNetwork(t *testing.T) {
 			_, err = w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*ops.MiB))
 			w.must(err)
 			for name, networks := range map[string][]string{"web": nil, "alone": {"user"}} {
-				res, err := call(t, w.machines.CreateMachine, joins(name, networks...))
+				res, err := call(t, w.machines.CreateMachine, machineInNetworks(name, networks...))
 				w.must(err)
 				is := res.GetMachine().GetMachine().GetSpec().GetNetworks()
 				if in := is[0].GetNetworkId() != ""; len(is) != 1 || in != (name == "web" && test.want != "") {

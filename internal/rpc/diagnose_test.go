@@ -34,7 +34,7 @@ func (w *world) diagnose(req *argonv1.DiagnoseRequest) (files map[string][]byte,
 
 // plantSecrets puts secrets everywhere they can occur: in a machine's cloud-init data, an image's
 // source, an event and the log.
-func (w *world) plant() {
+func (w *world) plantSecrets() {
 	w.t.Helper()
 	w.must(w.store.Machines.Create(w.t.Context(), &argonv1.Machine{Meta: &argonv1.Meta{Id: "M", Name: "web"}, Spec: &argonv1.MachineSpec{CloudInit: &argonv1.CloudInit{
 		User: "alice", SshKeys: []string{"ssh-ed25519 S3CRET"}, PasswordHash: "$6$S3CRET", UserData: []byte("S3CRET"), NetworkConfig: []byte("S3CRET"),
@@ -48,12 +48,12 @@ func (w *world) plant() {
 	w.must(w.store.Images.Create(w.t.Context(), &argonv1.Image{Meta: &argonv1.Meta{Id: "I", Name: "debian"}, Source: "https://u:S3CRET@x/y"}))
 	w.must(w.store.Events.Append(w.t.Context(), &argonv1.Event{Kind: "image", Message: "https://u:S3CRET@x/y?key=S3CRET is not there"}))
 	w.must(w.view.Sync(w.t.Context()))
-	w.local.keep(w.t, "level=WARN err=\"fetch https://u:S3CRET@x/y?sig=S3CRET: refused\"", strings.Repeat("long ", 100_000))
+	w.local.writeLog(w.t, "level=WARN err=\"fetch https://u:S3CRET@x/y?sig=S3CRET: refused\"", strings.Repeat("long ", 100_000))
 }
 
 func TestDiagnose(t *testing.T) {
 	w := newWorld(t)
-	w.plant()
+	w.plantSecrets()
 	files, problems, err := w.diagnose(&argonv1.DiagnoseRequest{Records: true})
 	if err != nil || len(problems) > 0 {
 		t.Fatal(problems, err)
@@ -85,13 +85,13 @@ func TestDiagnose(t *testing.T) {
 }
 
 // The call is forwarded to another server, and fails if that server is unreachable.
-func TestDiagnoseAnother(t *testing.T) {
+func TestDiagnoseOtherServer(t *testing.T) {
 	w := newWorld(t)
 	there := *w.parts
 	there.ServerID = "B"
 	b := &world{t: t, local: &fakeLocal{parts: &there}}
 	b.serve(ForSocket(New(b.local, w.parts.Log).Handler()))
-	b.local.keep(t, "of b")
+	b.local.writeLog(t, "of b")
 	w.setPeers(onePeer{servers: b.servers})
 	if files, _, err := w.diagnose(&argonv1.DiagnoseRequest{Server: "b"}); err != nil || string(files["argon.log"]) != "of b\n" {
 		t.Errorf("%q, %v", files["argon.log"], err)

@@ -10,7 +10,7 @@ import (
 
 func TestDrainOfTheOnlyReplicaNeedsConsent(t *testing.T) {
 	w := withVolume(t, "db")
-	w.record("db", func(v *argonv1.Volume) { v.DesiredReplicas, v.Replicas = 1, v.GetReplicas()[:1] })
+	w.updateVolume("db", func(v *argonv1.Volume) { v.DesiredReplicas, v.Replicas = 1, v.GetReplicas()[:1] })
 	_, err := call(t, w.servers.DrainServer, &argonv1.DrainServerRequest{Name: "a"})
 	wantError(t, err, connect.CodeFailedPrecondition, "--allow-downtime")
 	res, err := call(t, w.servers.DrainServer, &argonv1.DrainServerRequest{Name: "a", AllowDowntime: true})

@@ -52,7 +52,7 @@ func TestEncryptedNetworks(t *testing.T) {
 			t.Errorf("server encryption %v, requested %v: got %v, %v", tt.b, tt.asked, got, err)
 		}
 	}
-	if _, err := create(yes); whyNot(err) != ops.ReasonUnsuitable || !strings.Contains(err.Error(), "server b ") {
+	if _, err := create(yes); reasonOf(err) != ops.ReasonUnsuitable || !strings.Contains(err.Error(), "server b ") {
 		t.Errorf("with a server that cannot encrypt: %v", err)
 	}
 }

@@ -16,19 +16,19 @@ const (
 	denies = argonv1.FirewallAction_FIREWALL_ACTION_DENY
 )
 
-func called(machine string) *argonv1.FirewallPeer {
+func machinePeer(machine string) *argonv1.FirewallPeer {
 	return &argonv1.FirewallPeer{Kind: &argonv1.FirewallPeer_MachineId{MachineId: machine}}
 }
 
-func labelled(label string) *argonv1.FirewallPeer {
+func labelPeer(label string) *argonv1.FirewallPeer {
 	return &argonv1.FirewallPeer{Kind: &argonv1.FirewallPeer_Label{Label: label}}
 }
 
-func within(subnet string) *argonv1.FirewallPeer {
+func subnetPeer(subnet string) *argonv1.FirewallPeer {
 	return &argonv1.FirewallPeer{Kind: &argonv1.FirewallPeer_Subnet{Subnet: subnet}}
 }
 
-type parties = []*argonv1.FirewallPeer
+type peerList = []*argonv1.FirewallPeer
 
 // newFirewall returns a world with machines web and db in network shop, desk in the bridged network
 // office, and alone in no network.
@@ -46,7 +46,7 @@ func newFirewall(t *testing.T) *world {
 		w.must(err)
 	}
 	for name, network := range map[string]string{"web": "shop", "db": "shop", "desk": "office", "alone": ""} {
-		_, err := call(t, w.machines.CreateMachine, joins(name, network))
+		_, err := call(t, w.machines.CreateMachine, machineInNetworks(name, network))
 		w.must(err)
 	}
 	return w
@@ -71,9 +71,9 @@ func (w *world) order(network string) string {
 
 func TestFirewallRules(t *testing.T) {
 	w := newFirewall(t)
-	_, err := w.createRule("last", &argonv1.FirewallRuleSpec{NetworkId: "shop", Action: denies, To: parties{called("db")}})
+	_, err := w.createRule("last", &argonv1.FirewallRuleSpec{NetworkId: "shop", Action: denies, To: peerList{machinePeer("db")}})
 	w.must(err)
-	app, err := w.createRule("app", &argonv1.FirewallRuleSpec{NetworkId: "shop", Action: allows, To: parties{called("db")}, From: parties{labelled("role=app"), within("192.0.2.7")}})
+	app, err := w.createRule("app", &argonv1.FirewallRuleSpec{NetworkId: "shop", Action: allows, To: peerList{machinePeer("db")}, From: peerList{labelPeer("role=app"), subnetPeer("192.0.2.7")}})
 	w.must(err)
 	if got := fmt.Sprint(app.GetNetwork(), app.GetFrom(), app.GetTo(), app.GetMachines()); got != "shop[label:role=app 192.0.2.7/32] [db] [db]" {
 		t.Errorf("rule view = %s", got)
@@ -85,13 +85,13 @@ func TestFirewallRules(t *testing.T) {
 		res, err := call(t, w.firewall.SetFirewallRule, &argonv1.SetFirewallRuleRequest{Name: name, Spec: spec, UpdateMask: &fieldmaskpb.FieldMask{Paths: paths}})
 		return res.GetRule(), err
 	}
-	if _, err := set("app", &argonv1.FirewallRuleSpec{Priority: 10}, "priority"); whyNot(err) != ops.ReasonInUse {
+	if _, err := set("app", &argonv1.FirewallRuleSpec{Priority: 10}, "priority"); reasonOf(err) != ops.ReasonInUse {
 		t.Errorf("duplicate priority: %v", err)
 	}
-	if _, err := set("app", &argonv1.FirewallRuleSpec{NetworkId: "office"}, "network_id"); whyNot(err) != ops.ReasonInvalid {
+	if _, err := set("app", &argonv1.FirewallRuleSpec{NetworkId: "office"}, "network_id"); reasonOf(err) != ops.ReasonInvalid {
 		t.Errorf("changing the network: %v", err)
 	}
-	app, err = set("app", &argonv1.FirewallRuleSpec{Priority: 5, From: parties{labelled("role=app")}}, "priority", "from")
+	app, err = set("app", &argonv1.FirewallRuleSpec{Priority: 5, From: peerList{labelPeer("role=app")}}, "priority", "from")
 	w.must(err)
 	if idle := app.GetInactiveReasons(); w.order("shop") != "app5 last10" || w.order("office") != "" || len(idle) != 1 || !strings.Contains(idle[0], "label:role=app") {
 		t.Errorf("rule order %s; inactive reasons for an unused label: %q", w.order(""), idle)
@@ -102,39 +102,39 @@ func TestFirewallRules(t *testing.T) {
 	if w.must(err); len(shown.GetRule().GetInactiveReasons()) > 0 {
 		t.Errorf("inactive reasons for a label that web has: %q", shown.GetRule().GetInactiveReasons())
 	}
-	if _, err := call(t, w.firewall.SetFirewallRule, &argonv1.SetFirewallRuleRequest{Name: "app", Revision: 1}); whyNot(err) != ops.ReasonConflict {
+	if _, err := call(t, w.firewall.SetFirewallRule, &argonv1.SetFirewallRuleRequest{Name: "app", Revision: 1}); reasonOf(err) != ops.ReasonConflict {
 		t.Errorf("update with a stale revision: %v", err)
 	}
 
-	w.machineGoes("db")
+	w.deleteMachine("db")
 	app, err = set("app", &argonv1.FirewallRuleSpec{Ports: []*argonv1.PortRange{{First: 80}}}, "ports")
 	if w.must(err); len(app.GetMachines()) > 0 || len(app.GetInactiveReasons()) == 0 {
 		t.Errorf("rule for a removed machine matches %v; inactive reasons: %q", app.GetMachines(), app.GetInactiveReasons())
 	}
-	w.machineGoes("web")
+	w.deleteMachine("web")
 	_, err = call(t, w.networks.RemoveNetwork, &argonv1.RemoveNetworkRequest{Name: "shop"})
-	if whyNot(err) != ops.ReasonInUse || !strings.Contains(err.Error(), "firewall rules app, last") {
+	if reasonOf(err) != ops.ReasonInUse || !strings.Contains(err.Error(), "firewall rules app, last") {
 		t.Errorf("removing a network with rules: %v", err)
 	}
 	for _, name := range []string{"app", "last"} {
 		_, err := call(t, w.firewall.RemoveFirewallRule, &argonv1.RemoveFirewallRuleRequest{Name: name})
 		w.must(err)
 	}
-	if _, err = call(t, w.firewall.GetFirewallRule, &argonv1.GetFirewallRuleRequest{Name: "app"}); whyNot(err) != ops.ReasonNotFound {
+	if _, err = call(t, w.firewall.GetFirewallRule, &argonv1.GetFirewallRuleRequest{Name: "app"}); reasonOf(err) != ops.ReasonNotFound {
 		t.Errorf("getting a removed rule: %v", err)
 	}
 	_, err = call(t, w.networks.RemoveNetwork, &argonv1.RemoveNetworkRequest{Name: "shop"})
 	w.must(err)
 }
 
-func (w *world) machineGoes(name string) {
+func (w *world) deleteMachine(name string) {
 	w.t.Helper()
 	m, err := w.store.Machines.ByName(w.t.Context(), name)
 	w.must(err)
 	w.must(w.store.Machines.Delete(w.t.Context(), m))
 }
 
-func TestRulesThatAreNone(t *testing.T) {
+func TestInvalidFirewallRules(t *testing.T) {
 	w := newFirewall(t)
 	_, err := w.createRule("first", &argonv1.FirewallRuleSpec{NetworkId: "shop", Action: denies, Priority: 7})
 	w.must(err)
@@ -146,31 +146,31 @@ func TestRulesThatAreNone(t *testing.T) {
 		"unknown network":                      {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "none"}, ops.ReasonNotFound},
 		"neither allow nor deny":               {&argonv1.FirewallRuleSpec{NetworkId: "shop"}, ops.ReasonInvalid},
 		"duplicate priority":                   {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", Priority: 7}, ops.ReasonInUse},
-		"unknown machine":                      {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", To: parties{called("none")}}, ops.ReasonNotFound},
-		"machine in no network":                {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", From: parties{called("alone")}}, ops.ReasonUnsuitable},
-		"machine in another network":           {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", To: parties{called("desk")}}, ops.ReasonUnsuitable},
-		"a label without a value":              {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", To: parties{labelled("role")}}, ops.ReasonInvalid},
-		"subnet as ingress destination":        {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", To: parties{within("10.7.0.2")}}, ops.ReasonInvalid},
-		"subnet as egress source":              {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", Egress: true, From: parties{within("10.7.0.2")}}, ops.ReasonInvalid},
-		"invalid subnet":                       {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", From: parties{within("10.7.0.2/24")}}, ops.ReasonInvalid},
-		"nobody":                               {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", From: parties{{}}}, ops.ReasonInvalid},
+		"unknown machine":                      {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", To: peerList{machinePeer("none")}}, ops.ReasonNotFound},
+		"machine in no network":                {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", From: peerList{machinePeer("alone")}}, ops.ReasonUnsuitable},
+		"machine in another network":           {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", To: peerList{machinePeer("desk")}}, ops.ReasonUnsuitable},
+		"a label without a value":              {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", To: peerList{labelPeer("role")}}, ops.ReasonInvalid},
+		"subnet as ingress destination":        {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", To: peerList{subnetPeer("10.7.0.2")}}, ops.ReasonInvalid},
+		"subnet as egress source":              {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", Egress: true, From: peerList{subnetPeer("10.7.0.2")}}, ops.ReasonInvalid},
+		"invalid subnet":                       {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", From: peerList{subnetPeer("10.7.0.2/24")}}, ops.ReasonInvalid},
+		"nobody":                               {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", From: peerList{{}}}, ops.ReasonInvalid},
 		"ports with ICMP":                      {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", Protocol: argonv1.FirewallProtocol_FIREWALL_PROTOCOL_ICMP, Ports: []*argonv1.PortRange{{First: 1}}}, ops.ReasonInvalid},
 		"reversed port range":                  {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", Ports: []*argonv1.PortRange{{First: 2, Last: 1}}}, ops.ReasonInvalid},
-		"label as source in a bridged network": {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "office", To: parties{called("desk")}, From: parties{labelled("role=app")}}, ops.ReasonInvalid},
+		"label as source in a bridged network": {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "office", To: peerList{machinePeer("desk")}, From: peerList{labelPeer("role=app")}}, ops.ReasonInvalid},
 	} {
-		if _, err := w.createRule("bad", tt.spec); whyNot(err) != tt.want {
+		if _, err := w.createRule("bad", tt.spec); reasonOf(err) != tt.want {
 			t.Errorf("%s: %v, want %v", what, err, tt.want)
 		}
 	}
-	_, err = w.createRule("office", &argonv1.FirewallRuleSpec{Action: denies, NetworkId: "office", To: parties{called("desk")}, From: parties{within("192.0.2.0/24")}})
+	_, err = w.createRule("office", &argonv1.FirewallRuleSpec{Action: denies, NetworkId: "office", To: peerList{machinePeer("desk")}, From: peerList{subnetPeer("192.0.2.0/24")}})
 	w.must(err)
-	if _, err := w.createRule("first", &argonv1.FirewallRuleSpec{NetworkId: "shop", Action: denies}); whyNot(err) != ops.ReasonExists {
+	if _, err := w.createRule("first", &argonv1.FirewallRuleSpec{NetworkId: "shop", Action: denies}); reasonOf(err) != ops.ReasonExists {
 		t.Errorf("duplicate name: %v", err)
 	}
 }
 
 // A rule is reported as inactive if no traffic can come from the addresses that it names.
-func TestRulesForNobody(t *testing.T) {
+func TestRulesWithUnreachableSources(t *testing.T) {
 	w := newFirewall(t)
 	for name, spec := range map[string]*argonv1.NetworkSpec{
 		"lab": overlay("10.8.0.0/24"), "cellar": {Kind: &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{Subnets: []string{"10.9.0.0/24"}, Isolated: true}}},
@@ -178,7 +178,7 @@ func TestRulesForNobody(t *testing.T) {
 		_, err := call(t, w.networks.CreateNetwork, &argonv1.CreateNetworkRequest{Name: name, Spec: spec})
 		w.must(err)
 	}
-	_, err := call(t, w.machines.CreateMachine, joins("wine", "cellar"))
+	_, err := call(t, w.machines.CreateMachine, machineInNetworks("wine", "cellar"))
 	w.must(err)
 	for from, want := range map[string]string{
 		"shop 10.8.0.7":                "10.8.0.7/32 is in network lab",
@@ -191,7 +191,7 @@ func TestRulesForNobody(t *testing.T) {
 		list := strings.Fields(from)
 		spec := &argonv1.FirewallRuleSpec{NetworkId: list[0], Action: allows}
 		for _, a := range list[1:] {
-			spec.From = append(spec.From, within(a))
+			spec.From = append(spec.From, subnetPeer(a))
 		}
 		v, err := w.createRule("rule", spec)
 		w.must(err)
@@ -211,7 +211,7 @@ func TestRulesForNobody(t *testing.T) {
 		Meta: &argonv1.Meta{Name: "site"},
 		Spec: &argonv1.FloatingIPSpec{NetworkId: office.GetMeta().GetId(), Ips: []string{"192.0.2.50"}, To: &argonv1.FloatingIPTarget{MachineId: web.GetMeta().GetId()}},
 	}))
-	v, err := w.createRule("rule", &argonv1.FirewallRuleSpec{NetworkId: "shop", Action: allows, From: parties{within("10.8.0.7")}})
+	v, err := w.createRule("rule", &argonv1.FirewallRuleSpec{NetworkId: "shop", Action: allows, From: peerList{subnetPeer("10.8.0.7")}})
 	if w.must(err); len(v.GetInactiveReasons()) > 0 {
 		t.Errorf("with a floating IP: inactive reasons %q, want none", v.GetInactiveReasons())
 	}

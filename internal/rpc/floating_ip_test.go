@@ -33,94 +33,94 @@ func (w *world) office(machines ...string) {
 	w.must(err)
 	for _, m := range machines {
 		name, network, _ := strings.Cut(m, "@")
-		_, err := call(w.t, w.machines.CreateMachine, joins(name, network))
+		_, err := call(w.t, w.machines.CreateMachine, machineInNetworks(name, network))
 		w.must(err)
 	}
 }
 
 // createFloatingIP creates a floating IP and returns any error.
-func (w *world) follow(name, network, ip, machine string, ports ...uint32) error {
+func (w *world) createFloatingIP(name, network, ip, machine string, ports ...uint32) error {
 	to := &argonv1.FloatingIPTarget{MachineId: machine}
 	for _, p := range ports {
 		to.Ports = append(to.Ports, &argonv1.FloatingIPPort{Port: p})
 	}
-	_, err := call(w.t, w.follows.CreateFloatingIP, &argonv1.CreateFloatingIPRequest{Name: name, Spec: &argonv1.FloatingIPSpec{NetworkId: network, Ips: strings.Split(ip, ","), To: to}})
+	_, err := call(w.t, w.floatingIPs.CreateFloatingIP, &argonv1.CreateFloatingIPRequest{Name: name, Spec: &argonv1.FloatingIPSpec{NetworkId: network, Ips: strings.Split(ip, ","), To: to}})
 	return err
 }
 
 // A floating IP targets one machine and conflicts with every other use of its address.
-func TestAddresses(t *testing.T) {
+func TestFloatingIPs(t *testing.T) {
 	w := newWorld(t)
 	w.agents()
 	w.office("web@shop", "db@shop", "wine@cellar", "desk@office", "old@")
-	w.must(w.follow("site", "office", "192.0.2.50", "web", 443))
-	w.must(w.follow("mail", "office", "192.0.2.51", "web", 25))
+	w.must(w.createFloatingIP("site", "office", "192.0.2.50", "web", 443))
+	w.must(w.createFloatingIP("mail", "office", "192.0.2.51", "web", 25))
 	for what, tc := range map[string]struct {
 		err  error
 		want argonv1.ErrorReason
 		says string
 	}{
-		"duplicate name":                    {w.follow("site", "office", "192.0.2.60", "db"), ops.ReasonExists, "site"},
-		"duplicate address":                 {w.follow("new", "office", "192.0.2.50", "db"), ops.ReasonInUse, "floating-ip site has 192.0.2.50"},
-		"server address":                    {w.follow("new", "office", "127.0.0.1", "db"), ops.ReasonInvalid, "not a valid host IP address"},
-		"address in a machine network":      {w.follow("new", "office", "10.1.0.9", "db"), ops.ReasonInUse, "network shop has"},
-		"link-local address":                {w.follow("new", "office", "fe80::1", "db"), ops.ReasonInvalid, "not a valid host IP address"},
-		"two addresses of one family":       {w.follow("new", "office", "192.0.2.60,192.0.2.61", "db"), ops.ReasonInvalid, "one IPv4 and one IPv6"},
-		"one of two addresses is taken":     {w.follow("new", "office", "192.0.2.50,2001:db8::50", "db"), ops.ReasonInUse, "floating-ip site has 192.0.2.50"},
-		"not an address":                    {w.follow("new", "office", "site", "db"), ops.ReasonInvalid, "not a valid host IP address"},
-		"port already forwarded":            {w.follow("new", "office", "192.0.2.60", "web", 80, 443), ops.ReasonInUse, "floating-ip site"},
-		"all ports, some already forwarded": {w.follow("new", "office", "192.0.2.60", "web"), ops.ReasonInUse, "choose other ports"},
-		"duplicate port":                    {w.follow("new", "office", "192.0.2.60", "db", 80, 80), ops.ReasonInvalid, "port 80"},
-		"invalid port":                      {w.follow("new", "office", "192.0.2.60", "db", 70000), ops.ReasonInvalid, "port 70000"},
-		"no such machine":                   {w.follow("new", "office", "192.0.2.60", "none"), ops.ReasonNotFound, "machine"},
-		"no such network":                   {w.follow("new", "none", "192.0.2.60", "db"), ops.ReasonNotFound, "network"},
-		"overlay network":                   {w.follow("new", "shop", "192.0.2.60", "db"), ops.ReasonInvalid, "--bridge"},
-		"isolated machine":                  {w.follow("new", "office", "192.0.2.60", "wine"), ops.ReasonUnsuitable, "isolated"},
-		"machine in the bridged network":    {w.follow("new", "office", "192.0.2.60", "desk"), ops.ReasonUnsuitable, "no known address"},
-		"machine with user-mode networking": {w.follow("new", "office", "192.0.2.60", "old"), ops.ReasonUnsuitable, "no known address"},
-		"remove its network":                {w.remove("office"), ops.ReasonInUse, "machine desk is still attached"},
+		"duplicate name":                    {w.createFloatingIP("site", "office", "192.0.2.60", "db"), ops.ReasonExists, "site"},
+		"duplicate address":                 {w.createFloatingIP("new", "office", "192.0.2.50", "db"), ops.ReasonInUse, "floating-ip site has 192.0.2.50"},
+		"server address":                    {w.createFloatingIP("new", "office", "127.0.0.1", "db"), ops.ReasonInvalid, "not a valid host IP address"},
+		"address in a machine network":      {w.createFloatingIP("new", "office", "10.1.0.9", "db"), ops.ReasonInUse, "network shop has"},
+		"link-local address":                {w.createFloatingIP("new", "office", "fe80::1", "db"), ops.ReasonInvalid, "not a valid host IP address"},
+		"two addresses of one family":       {w.createFloatingIP("new", "office", "192.0.2.60,192.0.2.61", "db"), ops.ReasonInvalid, "one IPv4 and one IPv6"},
+		"one of two addresses is taken":     {w.createFloatingIP("new", "office", "192.0.2.50,2001:db8::50", "db"), ops.ReasonInUse, "floating-ip site has 192.0.2.50"},
+		"not an address":                    {w.createFloatingIP("new", "office", "site", "db"), ops.ReasonInvalid, "not a valid host IP address"},
+		"port already forwarded":            {w.createFloatingIP("new", "office", "192.0.2.60", "web", 80, 443), ops.ReasonInUse, "floating-ip site"},
+		"all ports, some already forwarded": {w.createFloatingIP("new", "office", "192.0.2.60", "web"), ops.ReasonInUse, "choose other ports"},
+		"duplicate port":                    {w.createFloatingIP("new", "office", "192.0.2.60", "db", 80, 80), ops.ReasonInvalid, "port 80"},
+		"invalid port":                      {w.createFloatingIP("new", "office", "192.0.2.60", "db", 70000), ops.ReasonInvalid, "port 70000"},
+		"no such machine":                   {w.createFloatingIP("new", "office", "192.0.2.60", "none"), ops.ReasonNotFound, "machine"},
+		"no such network":                   {w.createFloatingIP("new", "none", "192.0.2.60", "db"), ops.ReasonNotFound, "network"},
+		"overlay network":                   {w.createFloatingIP("new", "shop", "192.0.2.60", "db"), ops.ReasonInvalid, "--bridge"},
+		"isolated machine":                  {w.createFloatingIP("new", "office", "192.0.2.60", "wine"), ops.ReasonUnsuitable, "isolated"},
+		"machine in the bridged network":    {w.createFloatingIP("new", "office", "192.0.2.60", "desk"), ops.ReasonUnsuitable, "no known address"},
+		"machine with user-mode networking": {w.createFloatingIP("new", "office", "192.0.2.60", "old"), ops.ReasonUnsuitable, "no known address"},
+		"remove its network":                {w.removeNetwork("office"), ops.ReasonInUse, "machine desk is still attached"},
 		"remove its machine":                {w.removeMachine("web"), ops.ReasonInUse, "mail, site"},
-		"machine leaves its network":        {w.enter("web", "cellar"), ops.ReasonInUse, "is the target of floating IP"},
-		"overlapping network":               {w.overlap("192.0.2.0/24"), ops.ReasonInUse, "floating-ip"},
+		"machine leaves its network":        {w.moveToNetwork("web", "cellar"), ops.ReasonInUse, "is the target of floating IP"},
+		"overlapping network":               {w.createOverlay("192.0.2.0/24"), ops.ReasonInUse, "floating-ip"},
 	} {
-		if whyNot(tc.err) != tc.want || !strings.Contains(tc.err.Error(), tc.says) {
+		if reasonOf(tc.err) != tc.want || !strings.Contains(tc.err.Error(), tc.says) {
 			t.Errorf("%s: %v, want %v: %s", what, tc.err, tc.want, tc.says)
 		}
 	}
 
-	shown, err := call(t, w.follows.GetFloatingIP, &argonv1.GetFloatingIPRequest{Name: "site"})
+	shown, err := call(t, w.floatingIPs.GetFloatingIP, &argonv1.GetFloatingIPRequest{Name: "site"})
 	if w.must(err); shown.GetFloatingIp().GetServer() != "" || !strings.Contains(shown.GetFloatingIp().GetProblem(), "web is not running") {
 		t.Errorf("floating IP of a stopped machine: %v", shown)
 	}
 	for _, tt := range []struct{ on, server, problem string }{{"A", "a", ""}, {"B", "", "server b, which machine web runs on, has no bridge br0"}} {
-		w.goesOn("web", tt.on)
-		shown, err = call(t, w.follows.GetFloatingIP, &argonv1.GetFloatingIPRequest{Name: "site"})
+		w.markRunning("web", tt.on)
+		shown, err = call(t, w.floatingIPs.GetFloatingIP, &argonv1.GetFloatingIPRequest{Name: "site"})
 		if w.must(err); shown.GetFloatingIp().GetServer() != tt.server || shown.GetFloatingIp().GetProblem() != tt.problem {
 			t.Errorf("on server %s: %v", tt.on, shown)
 		}
 	}
 
 	old := shown.GetFloatingIp().GetFloatingIp().GetMeta().GetRevision()
-	set, err := call(t, w.follows.SetFloatingIP, &argonv1.SetFloatingIPRequest{Name: "site", Revision: old, To: &argonv1.FloatingIPTarget{MachineId: "db"}})
+	set, err := call(t, w.floatingIPs.SetFloatingIP, &argonv1.SetFloatingIPRequest{Name: "site", Revision: old, To: &argonv1.FloatingIPTarget{MachineId: "db"}})
 	if w.must(err); set.GetFloatingIp().GetMachine() != "db" || len(set.GetFloatingIp().GetFloatingIp().GetSpec().GetTo().GetPorts()) > 0 {
 		t.Errorf("floating IP after retargeting to db: %v", set)
 	}
-	if _, err := call(t, w.follows.SetFloatingIP, &argonv1.SetFloatingIPRequest{Name: "site", Revision: old, To: &argonv1.FloatingIPTarget{MachineId: "web"}}); err == nil {
+	if _, err := call(t, w.floatingIPs.SetFloatingIP, &argonv1.SetFloatingIPRequest{Name: "site", Revision: old, To: &argonv1.FloatingIPTarget{MachineId: "web"}}); err == nil {
 		t.Error("update with a stale revision succeeded")
 	}
 	for _, name := range []string{"site", "mail"} {
-		_, err := call(t, w.follows.RemoveFloatingIP, &argonv1.RemoveFloatingIPRequest{Name: name})
+		_, err := call(t, w.floatingIPs.RemoveFloatingIP, &argonv1.RemoveFloatingIPRequest{Name: name})
 		w.must(err)
 	}
-	list, err := call(t, w.follows.ListFloatingIPs, &argonv1.ListFloatingIPsRequest{})
+	list, err := call(t, w.floatingIPs.ListFloatingIPs, &argonv1.ListFloatingIPsRequest{})
 	if w.must(err); len(list.GetFloatingIps()) > 0 {
 		t.Errorf("list after removal: %v", list)
 	}
 	w.must(w.removeMachine("web"))
-	w.must(w.follow("site", "office", "192.0.2.50", "db"))
+	w.must(w.createFloatingIP("site", "office", "192.0.2.50", "db"))
 }
 
-func (w *world) remove(network string) error {
+func (w *world) removeNetwork(network string) error {
 	_, err := call(w.t, w.networks.RemoveNetwork, &argonv1.RemoveNetworkRequest{Name: network})
 	return err
 }
@@ -130,18 +130,18 @@ func (w *world) removeMachine(name string) error {
 	return err
 }
 
-func (w *world) enter(machine, network string) error {
-	_, err := call(w.t, w.machines.SetMachine, &argonv1.SetMachineRequest{Name: machine, Spec: joins(machine, network).GetSpec()})
+func (w *world) moveToNetwork(machine, network string) error {
+	_, err := call(w.t, w.machines.SetMachine, &argonv1.SetMachineRequest{Name: machine, Spec: machineInNetworks(machine, network).GetSpec()})
 	return err
 }
 
-func (w *world) overlap(subnet string) error {
+func (w *world) createOverlay(subnet string) error {
 	_, err := call(w.t, w.networks.CreateNetwork, &argonv1.CreateNetworkRequest{Name: "other", Spec: overlay(subnet)})
 	return err
 }
 
 // markRunning records an existing machine as running on a server.
-func (w *world) goesOn(name, serverID string) {
+func (w *world) markRunning(name, serverID string) {
 	w.t.Helper()
 	m, ok := ops.ByName(&w.view.State().Machines, name)
 	if !ok {

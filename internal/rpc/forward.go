@@ -29,14 +29,14 @@ import (
 // holds all of it. The request is forwarded unchanged, together with the caller's identity.
 
 // callerHeader is the header that carries the original caller in a call between servers.
-const vouched = "Argon-Caller"
+const callerHeader = "Argon-Caller"
 
 // apiPrefix is the common path prefix of all procedures.
 const apiPrefix = "/argon.v1."
 
 // handledLocally reports whether a server with a partial catalog handles a call itself, because the
 // call is about that server or another server has forwarded it.
-func answeredHere(r *http.Request) bool {
+func handledLocally(r *http.Request) bool {
 	switch r.URL.Path {
 	case argonv1connect.ClusterServiceInitProcedure, argonv1connect.ClusterServiceJoinProcedure,
 		argonv1connect.ServerServiceDiscoverServersProcedure, argonv1connect.ServerServiceIntroduceProcedure,
@@ -55,7 +55,7 @@ func answeredHere(r *http.Request) bool {
 func (a *API) throughVoter(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		p := a.local.Parts()
-		if p == nil || answeredHere(r) {
+		if p == nil || handledLocally(r) {
 			h.ServeHTTP(w, r)
 			return
 		}
@@ -113,7 +113,7 @@ func (a *API) forward(w http.ResponseWriter, r *http.Request, p *ops.Parts, c op
 	proxy := httputil.ReverseProxy{
 		Rewrite: func(r *httputil.ProxyRequest) {
 			r.Out.URL.Scheme, r.Out.Host = "https", ""
-			r.Out.Header.Set(vouched, string(who))
+			r.Out.Header.Set(callerHeader, string(who))
 		},
 		Transport:     anyVoter{p.View, a.local.Peers()},
 		FlushInterval: -1,
@@ -133,7 +133,7 @@ type anyVoter struct {
 // other requests only after a dial error.
 func (v anyVoter) RoundTrip(req *http.Request) (*http.Response, error) {
 	err := errors.New("no voter is known")
-	for _, s := range peer.VotersFor(v.view.State(), v.view.ToldBy()) {
+	for _, s := range peer.VotersFor(v.view.State(), v.view.SourceID()) {
 		var base *url.URL
 		var there http.RoundTripper
 		if base, there, err = v.peers.API(s.GetMeta().GetId()); err != nil {
@@ -163,7 +163,7 @@ func (v anyVoter) RoundTrip(req *http.Request) (*http.Response, error) {
 
 // originalCaller returns the caller of a call that a server has forwarded, or c if the call was not
 // forwarded.
-func vouchedFor(c ops.Caller, header string) (ops.Caller, error) {
+func originalCaller(c ops.Caller, header string) (ops.Caller, error) {
 	if c.Kind != ops.Server || header == "" {
 		return c, nil
 	}
@@ -184,13 +184,13 @@ const voterStatusTimeout = 15 * time.Second
 // clusterStatus returns the status that the caller would get from the Status RPC: a server with a
 // partial catalog asks a voter first.
 func (a *API) clusterStatus(ctx context.Context) (*argonv1.StatusResponse, error) {
-	if p, c := a.local.Parts(), ops.CallerFrom(ctx); p != nil && p.View.State().Of != "" && c.By == nil {
+	if p, c := a.local.Parts(), ops.CallerFrom(ctx); p != nil && p.View.State().ScopeServerID != "" && c.By == nil {
 		who, err := json.Marshal(c)
 		if err != nil {
 			return nil, err
 		}
 		req := connect.NewRequest(&argonv1.StatusRequest{})
-		req.Header().Set(vouched, string(who))
+		req.Header().Set(callerHeader, string(who))
 		bounded, cancel := context.WithTimeout(ctx, voterStatusTimeout)
 		defer cancel()
 		voter := argonv1connect.NewClusterServiceClient(&http.Client{Transport: anyVoter{p.View, a.local.Peers()}}, "https://voter") // anyVoter replaces the host

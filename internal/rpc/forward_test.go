@@ -23,7 +23,7 @@ import (
 // asServer makes every call come from the given cluster server.
 func asServer(h http.Handler, c ops.Caller) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		who, err := vouchedFor(c, r.Header.Get(vouched))
+		who, err := originalCaller(c, r.Header.Get(callerHeader))
 		if err != nil {
 			http.Error(w, err.Error(), http.StatusBadRequest)
 			return
@@ -101,19 +101,19 @@ func TestCallsThroughAVoter(t *testing.T) {
 }
 
 // The caller header is ignored unless a server sends it.
-func TestOnlyServersVouch(t *testing.T) {
+func TestOnlyServersCanForwardCallers(t *testing.T) {
 	admin, err := json.Marshal(ops.Caller{Kind: ops.Admin})
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, tc := range []struct{ from, want ops.CallerKind }{{ops.Server, ops.Admin}, {ops.Client, ops.Client}, {ops.Monitor, ops.Monitor}, {ops.Nobody, ops.Nobody}} {
-		got, err := vouchedFor(ops.Caller{Kind: tc.from, ID: "x"}, string(admin))
+	for _, tc := range []struct{ from, want ops.CallerKind }{{ops.Server, ops.Admin}, {ops.Client, ops.Client}, {ops.Monitor, ops.Monitor}, {ops.Anonymous, ops.Anonymous}} {
+		got, err := originalCaller(ops.Caller{Kind: tc.from, ID: "x"}, string(admin))
 		if err != nil || got.Kind != tc.want || (got.By != nil) != (tc.from == ops.Server) {
 			t.Errorf("caller of kind %d claiming to be an administrator: got %+v, %v", tc.from, got, err)
 		}
 	}
 	for _, said := range []string{"{", `{"Kind":4,"ID":"another"}`} {
-		if got, err := vouchedFor(ops.Caller{Kind: ops.Server}, said); err == nil {
+		if got, err := originalCaller(ops.Caller{Kind: ops.Server}, said); err == nil {
 			t.Errorf("caller header %s was accepted as %+v", said, got)
 		}
 	}

@@ -27,25 +27,25 @@ func TestHostAddresses(t *testing.T) {
 	tooNear := lan("lab", "10.91.0.1-10.91.0.9")
 	w.must(lan("lab", "10.91.0.100-10.91.0.109"))
 	asks := func(name, ip string) error {
-		_, err := call(t, w.machines.CreateMachine, joins(name, "lab="+ip))
+		_, err := call(t, w.machines.CreateMachine, machineInNetworks(name, "lab="+ip))
 		return err
 	}
 	for what, tc := range map[string]struct {
 		err  error
 		says string
 	}{
-		"network containing a server address":      {w.overlap("192.0.2.0/24"), "of server a"},
+		"network containing a server address":      {w.createOverlay("192.0.2.0/24"), "of server a"},
 		"range containing a server address":        {tooNear, "server a has 10.91.0.1"},
 		"machine with a server address":            {asks("m", "10.91.0.1"), "server a has the address 10.91.0.1"},
-		"floating IP with a server address":        {w.follow("new", "lab", "10.91.0.1", "web"), "server a has 10.91.0.1"},
-		"floating IP with the gateway address":     {w.follow("new", "lab", "10.91.0.254", "web"), "gateway"},
-		"floating IP with the broadcast address":   {w.follow("new", "lab", "10.91.0.255", "web"), "network or broadcast address"},
-		"floating IP outside the servers' subnets": {w.follow("new", "office", "198.51.100.7", "web"), "none would answer"},
+		"floating IP with a server address":        {w.createFloatingIP("new", "lab", "10.91.0.1", "web"), "server a has 10.91.0.1"},
+		"floating IP with the gateway address":     {w.createFloatingIP("new", "lab", "10.91.0.254", "web"), "gateway"},
+		"floating IP with the broadcast address":   {w.createFloatingIP("new", "lab", "10.91.0.255", "web"), "network or broadcast address"},
+		"floating IP outside the servers' subnets": {w.createFloatingIP("new", "office", "198.51.100.7", "web"), "none would answer"},
 		"machine with an invalid address":          {asks("m", "foo"), "invalid IP address"},
 	} {
 		if tc.err == nil || !strings.Contains(tc.err.Error(), tc.says) {
 			t.Errorf("%s: %v, want %q", what, tc.err, tc.says)
 		}
 	}
-	w.must(w.follow("site", "office", "192.0.2.50", "web"))
+	w.must(w.createFloatingIP("site", "office", "192.0.2.50", "web"))
 }

@@ -59,7 +59,7 @@ func TestImageThatMayBeRecorded(t *testing.T) {
 }
 
 // An image may have hundreds of clones, which a single transaction marks for flattening.
-func TestImageOfMany(t *testing.T) {
+func TestRemoveImageWithManyClones(t *testing.T) {
 	w := newWorld(t)
 	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(ops.MiB))
 	w.must(err)

@@ -25,7 +25,7 @@ import (
 // the URL authorizes the request. See decision 0028.
 
 // installTimeout bounds the time to send the binary.
-const installWithin = 10 * time.Minute
+const installTimeout = 10 * time.Minute
 
 //go:embed install.sh
 var installText string
@@ -45,7 +45,7 @@ func (a *API) installScript(w http.ResponseWriter, r *http.Request) {
 	address := clusterops.APIAddress(p.View.State().Servers.Get(p.ServerID))
 	token := r.PathValue("token")
 	err = installTemplate.Execute(w, map[string]string{
-		"Cluster": p.View.State().Cluster.GetName(), "Address": address, "Token": token, "Machine": install.Machines[runtime.GOARCH],
+		"Cluster": p.View.State().Cluster.GetName(), "Address": address, "Token": token, "Machine": install.Architectures[runtime.GOARCH],
 		"Fetch": fmt.Sprintf("curl -fsSk --pinnedpubkey 'sha256//%s' 'https://%s%s%s/argon'", p.Members.KeyPin(), address, clusterops.InstallPath, token),
 	})
 	if err != nil {
@@ -54,9 +54,9 @@ func (a *API) installScript(w http.ResponseWriter, r *http.Request) {
 }
 
 // installBinary sends this server's executable.
-func (a *API) installApp(w http.ResponseWriter, r *http.Request) {
+func (a *API) installBinary(w http.ResponseWriter, r *http.Request) {
 	if _, err := a.mayInstall(r); err != nil {
-		a.refuseWeb(w, r, err)
+		a.writeHTTPError(w, r, err)
 		return
 	}
 	// This is the running executable, even if an upgrade has replaced it on disk.
@@ -67,7 +67,7 @@ func (a *API) installApp(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	defer f.Close()
-	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(installWithin))
+	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(installTimeout))
 	w.Header().Set("Content-Type", "application/octet-stream")
 	http.ServeContent(w, r, "", time.Time{}, f)
 }

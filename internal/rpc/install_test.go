@@ -34,7 +34,7 @@ func (w *world) fetch(client *http.Client, url string) (int, []byte) {
 // A new server gets the install script and the binary only with a valid token.
 func TestInstallByToken(t *testing.T) {
 	w := newWorld(t)
-	s := w.strangers()
+	s := w.anonymousServer()
 	token, err := call(t, w.cluster.CreateToken, &argonv1.CreateTokenRequest{Servers: 2})
 	w.must(err)
 	command := token.GetInstallCommand()
@@ -44,7 +44,7 @@ func TestInstallByToken(t *testing.T) {
 		}
 	}
 	_, script := w.fetch(s.Client(), s.URL+clusterops.InstallPath+token.GetToken())
-	for _, part := range []string{"server install --join 127.0.0.1:7440", "\t\t" + token.GetToken() + "\n", clusterops.InstallPath + token.GetToken() + "/argon'", install.Machines[runtime.GOARCH]} {
+	for _, part := range []string{"server install --join 127.0.0.1:7440", "\t\t" + token.GetToken() + "\n", clusterops.InstallPath + token.GetToken() + "/argon'", install.Architectures[runtime.GOARCH]} {
 		if !bytes.Contains(script, []byte(part)) {
 			t.Errorf("the script lacks %q:\n%s", part, script)
 		}

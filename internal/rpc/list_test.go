@@ -19,7 +19,7 @@ import (
 )
 
 // Every List RPC must support pagination.
-func TestEveryListHasPages(t *testing.T) {
+func TestEveryListIsPaginated(t *testing.T) {
 	lists := 0
 	protoregistry.GlobalFiles.RangeFilesByPackage("argon.v1", func(d protoreflect.FileDescriptor) bool {
 		for i := range d.Services().Len() {
@@ -42,7 +42,7 @@ func TestEveryListHasPages(t *testing.T) {
 }
 
 // populate adds several records of each kind to the catalog.
-func many(w *world) {
+func populate(w *world) {
 	txn := w.parts.Store.Txn()
 	for i, name := range []string{"b", "a", "a-1", "ab", "c"} {
 		at, labels := "A", map[string]string{"n": fmt.Sprint(i % 2)}
@@ -72,7 +72,7 @@ func many(w *world) {
 }
 
 // listNames lists with a page size of two and returns the names of the items.
-func names[Req, Res, T any, Q interface {
+func listNames[Req, Res, T any, Q interface {
 	*Req
 	proto.Message
 	GetPageToken() string
@@ -102,27 +102,27 @@ func names[Req, Res, T any, Q interface {
 
 func TestListsByPages(t *testing.T) {
 	w := newWorld(t)
-	many(w)
+	populate(w)
 	const size = 2
 	machines := func(req *argonv1.ListMachinesRequest) string {
 		req.PageSize = size
-		return names(t, w.machines.ListMachines, req, (*argonv1.ListMachinesResponse).GetMachines, func(v *argonv1.MachineView) string { return v.GetMachine().GetMeta().GetName() })
+		return listNames(t, w.machines.ListMachines, req, (*argonv1.ListMachinesResponse).GetMachines, func(v *argonv1.MachineView) string { return v.GetMachine().GetMeta().GetName() })
 	}
 	volumes := func(req *argonv1.ListVolumesRequest) string {
 		req.PageSize = size
-		return names(t, w.volumes.ListVolumes, req, (*argonv1.ListVolumesResponse).GetVolumes, func(v *argonv1.VolumeView) string { return v.GetVolume().GetMeta().GetName() })
+		return listNames(t, w.volumes.ListVolumes, req, (*argonv1.ListVolumesResponse).GetVolumes, func(v *argonv1.VolumeView) string { return v.GetVolume().GetMeta().GetName() })
 	}
 	images := func(req *argonv1.ListImagesRequest) string {
 		req.PageSize = size
-		return names(t, w.images.ListImages, req, (*argonv1.ListImagesResponse).GetImages, func(v *argonv1.Image) string { return v.GetMeta().GetName() })
+		return listNames(t, w.images.ListImages, req, (*argonv1.ListImagesResponse).GetImages, func(v *argonv1.Image) string { return v.GetMeta().GetName() })
 	}
 	snapshots := func(req *argonv1.ListSnapshotsRequest) string {
 		req.PageSize = size
-		return names(t, w.snaps.ListSnapshots, req, (*argonv1.ListSnapshotsResponse).GetSnapshots, func(v *argonv1.SnapshotView) string { return v.GetVolume() + "/" + v.GetSnapshot().GetName() })
+		return listNames(t, w.snaps.ListSnapshots, req, (*argonv1.ListSnapshotsResponse).GetSnapshots, func(v *argonv1.SnapshotView) string { return v.GetVolume() + "/" + v.GetSnapshot().GetName() })
 	}
 	servers := func(req *argonv1.ListServersRequest) string {
 		req.PageSize = size
-		return names(t, w.servers.ListServers, req, (*argonv1.ListServersResponse).GetServers, func(v *argonv1.ServerView) string { return v.GetServer().GetMeta().GetId() })
+		return listNames(t, w.servers.ListServers, req, (*argonv1.ListServersResponse).GetServers, func(v *argonv1.ServerView) string { return v.GetServer().GetMeta().GetId() })
 	}
 	for i, tt := range []struct{ got, want string }{
 		{machines(&argonv1.ListMachinesRequest{}), "a a-1 ab b c"},
@@ -154,7 +154,7 @@ func TestListsByPages(t *testing.T) {
 // The next page continues after the last item of the previous page, even if that item was deleted.
 func TestPagesSurviveChanges(t *testing.T) {
 	w := newWorld(t)
-	many(w)
+	populate(w)
 	req := &argonv1.ListMachinesRequest{PageSize: 2}
 	one, err := call(t, w.machines.ListMachines, req)
 	w.must(err)

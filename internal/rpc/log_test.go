@@ -27,7 +27,7 @@ func (w *world) log(req *argonv1.ReadLogRequest) ([]string, error) {
 }
 
 // writeLog creates a server log with the given lines.
-func (l *fakeLocal) keep(t *testing.T, lines ...string) {
+func (l *fakeLocal) writeLog(t *testing.T, lines ...string) {
 	l.logs = t.TempDir()
 	out := logfile.New(l.logs, io.Discard)
 	for _, line := range lines {
@@ -44,8 +44,8 @@ func TestReadLog(t *testing.T) {
 	b := &world{t: t, local: &fakeLocal{parts: &there}}
 	b.serve(ForSocket(New(b.local, w.parts.Log).Handler()))
 	w.setPeers(onePeer{servers: b.servers})
-	w.local.keep(t, "a0", "a1", "a2")
-	b.local.keep(t, "b0", "b1", "b2")
+	w.local.writeLog(t, "a0", "a1", "a2")
+	b.local.writeLog(t, "b0", "b1", "b2")
 	for _, c := range []struct {
 		server string
 		want   []string

@@ -224,7 +224,7 @@ func TestKeepVolumes(t *testing.T) {
 
 // TestConcurrentClaims checks that exactly one of several concurrent requests gets a volume, port
 // or name.
-func TestOnlyOneGetsIt(t *testing.T) {
+func TestConcurrentClaims(t *testing.T) {
 	w := newWorld(t)
 	w.agents()
 	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: ops.MiB})
@@ -333,7 +333,7 @@ func TestConsoleOfAnotherServer(t *testing.T) {
 	echo(t, w.console("B"))
 }
 
-func TestConsoleThatIsNotThere(t *testing.T) {
+func TestConsoleUnavailable(t *testing.T) {
 	for name, c := range map[string]struct {
 		machine *argonv1.Machine
 		code    connect.Code

@@ -20,7 +20,7 @@ const metricsPath = "/metrics"
 // metrics serves metrics to API callers and to metrics-only clients.
 func (a *API) metrics(w http.ResponseWriter, r *http.Request) {
 	if err := a.authorize(r.Context(), metricsPath); err != nil {
-		a.refuseWeb(w, r, err)
+		a.writeHTTPError(w, r, err)
 		return
 	}
 	a.local.Metrics().ServeHTTP(w, r)
@@ -36,7 +36,7 @@ func (a *API) profiles() http.Handler {
 	mux.HandleFunc("/debug/pprof/trace", pprof.Trace)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if c := ops.CallerFrom(r.Context()); c.Kind != ops.Admin || c.By != nil {
-			a.refuseWeb(w, r, ops.Errorf(ops.ReasonNotAllowed, "profiles are read only through the server's own unix socket"))
+			a.writeHTTPError(w, r, ops.Errorf(ops.ReasonNotAllowed, "profiles are read only through the server's own unix socket"))
 			return
 		}
 		mux.ServeHTTP(w, r)
@@ -44,7 +44,7 @@ func (a *API) profiles() http.Handler {
 }
 
 // writeHTTPError responds to a request with a plain-text error.
-func (a *API) refuseWeb(w http.ResponseWriter, r *http.Request, err error) {
+func (a *API) writeHTTPError(w http.ResponseWriter, r *http.Request, err error) {
 	err = a.asConnect(r.Context(), r.URL.Path, err)
 	http.Error(w, oneLine(err), webStatus(connect.CodeOf(err)))
 }

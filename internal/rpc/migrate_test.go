@@ -14,7 +14,7 @@ import (
 )
 
 // addRunningMachine records a machine that runs on server a, after applying the given changes.
-func (w *world) runs(name string, change ...func(*argonv1.Machine)) *argonv1.Machine {
+func (w *world) addRunningMachine(name string, change ...func(*argonv1.Machine)) *argonv1.Machine {
 	w.t.Helper()
 	m := &argonv1.Machine{
 		Meta: &argonv1.Meta{Id: catalog.NewID(), Name: name}, Spec: &argonv1.MachineSpec{Cpus: 1, MemoryBytes: 4 << 30},
@@ -30,7 +30,7 @@ func (w *world) runs(name string, change ...func(*argonv1.Machine)) *argonv1.Mac
 
 func TestMigrate(t *testing.T) {
 	w := newWorld(t)
-	w.runs("web")
+	w.addRunningMachine("web")
 	res, err := call(t, w.machines.MigrateMachine, &argonv1.MigrateMachineRequest{Name: "web", Timeout: durationpb.New(7 * time.Second)})
 	w.must(err)
 	mig := res.GetMachine().GetMachine().GetAssignment().GetMigration()
@@ -79,13 +79,13 @@ func TestMigrationIsRefused(t *testing.T) {
 		"a machine whose server is down":     {change: func(m *argonv1.Machine) { m.Assignment.ServerId = "D" }, code: connect.CodeFailedPrecondition, says: "is down"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			w.change("B", func(s *argonv1.Server) {
+			w.updateServer("B", func(s *argonv1.Server) {
 				s.Witness, s.Drain, s.Capacity.MemoryBytes = false, nil, 8<<30
 				if c.server != nil {
 					c.server(s)
 				}
 			})
-			m := w.runs("web", func(m *argonv1.Machine) {
+			m := w.addRunningMachine("web", func(m *argonv1.Machine) {
 				if c.change != nil {
 					c.change(m)
 				}
@@ -102,7 +102,7 @@ func TestMigrationIsRefused(t *testing.T) {
 	}
 }
 
-func (w *world) change(serverID string, change func(*argonv1.Server)) {
+func (w *world) updateServer(serverID string, change func(*argonv1.Server)) {
 	w.t.Helper()
 	_, err := w.store.Servers.Update(w.t.Context(), serverID, func(s *argonv1.Server) error {
 		change(s)
@@ -114,7 +114,7 @@ func (w *world) change(serverID string, change func(*argonv1.Server)) {
 // A machine cannot be migrated while a checkpoint of it is being taken.
 func TestMigrationWaitsForCheckpoint(t *testing.T) {
 	w := newWorld(t)
-	m := w.runs("web")
+	m := w.addRunningMachine("web")
 	w.must(w.store.Checkpoints.Create(t.Context(), &argonv1.Checkpoint{
 		Meta: &argonv1.Meta{Id: catalog.NewID(), Name: "c"}, MachineId: m.GetMeta().GetId(), State: argonv1.CheckpointState_CHECKPOINT_STATE_TAKING,
 	}))
@@ -123,10 +123,10 @@ func TestMigrationWaitsForCheckpoint(t *testing.T) {
 }
 
 // Of several concurrent migration requests, one succeeds and the others get an error.
-func TestTwoMigrateAtOnce(t *testing.T) {
+func TestConcurrentMigrationsOfOneMachine(t *testing.T) {
 	w := newWorld(t)
 	w.addServer("c")
-	w.runs("web")
+	w.addRunningMachine("web")
 	failed := w.migrateAll([]*argonv1.MigrateMachineRequest{
 		{Name: "web", ToServer: "b"}, {Name: "web", ToServer: "c"}, {Name: "web"}, {Name: "web", ToServer: "b"},
 	})
@@ -141,16 +141,16 @@ func TestTwoMigrateAtOnce(t *testing.T) {
 		_, err := call(t, w.machines.CancelMigration, &argonv1.CancelMigrationRequest{Name: "web"})
 		wantError(t, err, 0, "")
 	}
-	w.runs("still")
+	w.addRunningMachine("still")
 	_, err := call(t, w.machines.CancelMigration, &argonv1.CancelMigrationRequest{Name: "still"})
 	wantError(t, err, connect.CodeFailedPrecondition, "is not being migrated")
 }
 
 // Two machines are migrated concurrently to a server that has capacity for only one.
-func TestTwoMigrateToOnePlace(t *testing.T) {
+func TestConcurrentMigrationsToOneServer(t *testing.T) {
 	w := newWorld(t)
-	w.runs("web")
-	w.runs("mail")
+	w.addRunningMachine("web")
+	w.addRunningMachine("mail")
 	failed := w.migrateAll([]*argonv1.MigrateMachineRequest{{Name: "web", ToServer: "b"}, {Name: "mail", ToServer: "b"}})
 	if len(failed) != 1 {
 		t.Fatalf("%d of 2 requests failed, want 1", len(failed))
@@ -159,10 +159,10 @@ func TestTwoMigrateToOnePlace(t *testing.T) {
 }
 
 // migrateAll sends the requests concurrently and returns the errors of those that failed.
-func (w *world) migrateAll(orders []*argonv1.MigrateMachineRequest) (failed []error) {
+func (w *world) migrateAll(requests []*argonv1.MigrateMachineRequest) (failed []error) {
 	var wg sync.WaitGroup
 	var mu sync.Mutex
-	for _, o := range orders {
+	for _, o := range requests {
 		wg.Go(func() {
 			if _, err := call(w.t, w.machines.MigrateMachine, o); err != nil {
 				mu.Lock()

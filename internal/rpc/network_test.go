@@ -22,7 +22,7 @@ func overlay(subnets ...string) *argonv1.NetworkSpec {
 
 // machineInNetworks returns a request for a machine with one NIC per network, each given as
 // "NETWORK" or "NETWORK=ADDRESS".
-func joins(name string, networks ...string) *argonv1.CreateMachineRequest {
+func machineInNetworks(name string, networks ...string) *argonv1.CreateMachineRequest {
 	req := &argonv1.CreateMachineRequest{Name: name, Image: "debian", Stopped: true, Spec: &argonv1.MachineSpec{}}
 	for _, n := range networks {
 		i := &argonv1.NetworkInterface{}
@@ -43,18 +43,18 @@ func TestNetworks(t *testing.T) {
 		res, err := call(t, w.networks.CreateNetwork, &argonv1.CreateNetworkRequest{Name: name, Spec: spec})
 		return res.GetNetwork().GetNetwork(), err
 	}
-	knows := func(is bool) {
+	setNetworkSupport := func(is bool) {
 		_, err := w.store.Servers.Update(t.Context(), "B", func(s *argonv1.Server) error {
 			record.SetCapability(s, record.CapNetworks, is)
 			return nil
 		})
 		w.must(err)
 	}
-	knows(false)
-	if _, err := create("early", nil); whyNot(err) != ops.ReasonUnsuitable || !strings.Contains(err.Error(), "server b ") {
+	setNetworkSupport(false)
+	if _, err := create("early", nil); reasonOf(err) != ops.ReasonUnsuitable || !strings.Contains(err.Error(), "server b ") {
 		t.Errorf("create a network while a server lacks network support: %v", err)
 	}
-	knows(true)
+	setNetworkSupport(true)
 	free, err := create("free", nil)
 	w.must(err)
 	small, err := create("small", overlay("192.168.7.0/29"))
@@ -70,21 +70,21 @@ func TestNetworks(t *testing.T) {
 		"192.168.0.0/16": ops.ReasonInUse, "127.0.0.0/8": ops.ReasonInvalid, "shop": ops.ReasonInvalid, "192.168.7.1/29": ops.ReasonInvalid,
 		"fd12::/16": ops.ReasonInvalid, "fd12:3456::/48": ops.ReasonInUse, "fe80::/64": ops.ReasonInvalid, "fd13::/64,fd14::/64": ops.ReasonInvalid, "10.3.0.0/24,10.4.0.0/24": ops.ReasonInvalid,
 	} {
-		if _, err := create("other", overlay(strings.Split(text, ",")...)); whyNot(err) != want {
+		if _, err := create("other", overlay(strings.Split(text, ",")...)); reasonOf(err) != want {
 			t.Errorf("a network with subnet %s: %v, want %v", text, err, want)
 		}
 	}
-	if _, err := create("small", nil); whyNot(err) != ops.ReasonExists {
+	if _, err := create("small", nil); reasonOf(err) != ops.ReasonExists {
 		t.Errorf("duplicate name: %v", err)
 	}
 
-	first, err := call(t, w.machines.CreateMachine, joins("first", "small=192.168.7.4", "free", ""))
+	first, err := call(t, w.machines.CreateMachine, machineInNetworks("first", "small=192.168.7.4", "free", ""))
 	w.must(err)
 	has := first.GetMachine().GetMachine().GetSpec().GetNetworks()
 	if has[0].GetNetworkId() != small.GetMeta().GetId() || has[0].GetAddresses()[0] != "192.168.7.4" || !record.Subnets(free)[0].Contains(netip.MustParseAddr(has[1].GetAddresses()[0])) || has[2].GetNetworkId() != "" {
 		t.Errorf("NICs = %v", has)
 	}
-	second, err := call(t, w.machines.CreateMachine, joins("dual", "both=fd12:3456::7", "later"))
+	second, err := call(t, w.machines.CreateMachine, machineInNetworks("dual", "both=fd12:3456::7", "later"))
 	w.must(err)
 	has = second.GetMachine().GetMachine().GetSpec().GetNetworks()
 	if a := has[0].GetAddresses(); len(a) != 2 || a[1] != "fd12:3456::7" || !strings.HasPrefix(a[0], "192.168.8.") || len(has[1].GetAddresses()) != 1 {
@@ -94,31 +94,31 @@ func TestNetworks(t *testing.T) {
 		req  *argonv1.CreateMachineRequest
 		want argonv1.ErrorReason
 	}{
-		"duplicate address":            {joins("bad", "small=192.168.7.4"), ops.ReasonInUse},
-		"address outside the subnet":   {joins("bad", "small=192.168.8.4"), ops.ReasonInvalid},
-		"gateway address":              {joins("bad", "small=192.168.7.1"), ops.ReasonInvalid},
-		"invalid address":              {joins("bad", "small=me"), ops.ReasonInvalid},
-		"an address without a network": {joins("bad", "=192.168.7.4"), ops.ReasonInvalid},
-		"duplicate network":            {joins("bad", "free", "free"), ops.ReasonInvalid},
-		"unknown network":              {joins("bad", "none"), ops.ReasonNotFound},
+		"duplicate address":            {machineInNetworks("bad", "small=192.168.7.4"), ops.ReasonInUse},
+		"address outside the subnet":   {machineInNetworks("bad", "small=192.168.8.4"), ops.ReasonInvalid},
+		"gateway address":              {machineInNetworks("bad", "small=192.168.7.1"), ops.ReasonInvalid},
+		"invalid address":              {machineInNetworks("bad", "small=me"), ops.ReasonInvalid},
+		"an address without a network": {machineInNetworks("bad", "=192.168.7.4"), ops.ReasonInvalid},
+		"duplicate network":            {machineInNetworks("bad", "free", "free"), ops.ReasonInvalid},
+		"unknown network":              {machineInNetworks("bad", "none"), ops.ReasonNotFound},
 	} {
-		if _, err := call(t, w.machines.CreateMachine, tc.req); whyNot(err) != tc.want {
+		if _, err := call(t, w.machines.CreateMachine, tc.req); reasonOf(err) != tc.want {
 			t.Errorf("%s: %v, want %v", what, err, tc.want)
 		}
 	}
-	w.changesNetworks(first.GetMachine().GetMachine(), free.GetMeta().GetId())
+	w.checkNetworkChanges(first.GetMachine().GetMachine(), free.GetMeta().GetId())
 
 	// Allocate the remaining addresses of a small network concurrently. Each must be assigned only
 	// once.
 	var all sync.WaitGroup
 	errs := make([]error, 5)
 	for i := range errs {
-		all.Go(func() { _, errs[i] = call(t, w.machines.CreateMachine, joins(fmt.Sprint("m", i), "small")) })
+		all.Go(func() { _, errs[i] = call(t, w.machines.CreateMachine, machineInNetworks(fmt.Sprint("m", i), "small")) })
 	}
 	all.Wait()
 	none := 0
 	for _, err := range errs {
-		if whyNot(err) == ops.ReasonTooMany {
+		if reasonOf(err) == ops.ReasonTooMany {
 			none++
 		} else if err != nil {
 			t.Errorf("concurrent CreateMachine: %v", err)
@@ -135,7 +135,7 @@ func TestNetworks(t *testing.T) {
 	}
 
 	_, err = call(t, w.networks.RemoveNetwork, &argonv1.RemoveNetworkRequest{Name: "free"})
-	if whyNot(err) != ops.ReasonInUse || !strings.Contains(err.Error(), "machine first is still attached") {
+	if reasonOf(err) != ops.ReasonInUse || !strings.Contains(err.Error(), "machine first is still attached") {
 		t.Errorf("remove a network in use: %v", err)
 	}
 	_, err = create("empty", overlay("172.16.0.0/16"))
@@ -149,7 +149,7 @@ func TestNetworks(t *testing.T) {
 }
 
 // reasonOf returns the reason code in an error's details.
-func whyNot(err error) argonv1.ErrorReason {
+func reasonOf(err error) argonv1.ErrorReason {
 	var coded *connect.Error
 	if !errors.As(err, &coded) {
 		return argonv1.ErrorReason_ERROR_REASON_UNSPECIFIED
@@ -164,10 +164,10 @@ func whyNot(err error) argonv1.ErrorReason {
 
 // checkNetworkChanges makes a stopped machine leave all its networks and rejoin them. Addresses in
 // the networks that it leaves are released, and it keeps its address in a network where it stays.
-func (w *world) changesNetworks(was *argonv1.Machine, stays string) {
+func (w *world) checkNetworkChanges(was *argonv1.Machine, stays string) {
 	w.t.Helper()
 	set := func(networks ...string) (*argonv1.Machine, error) {
-		res, err := call(w.t, w.machines.SetMachine, &argonv1.SetMachineRequest{Name: "first", Spec: joins("first", networks...).GetSpec()})
+		res, err := call(w.t, w.machines.SetMachine, &argonv1.SetMachineRequest{Name: "first", Spec: machineInNetworks("first", networks...).GetSpec()})
 		return res.GetMachine().GetMachine(), err
 	}
 	left, err := set("free")
@@ -176,12 +176,12 @@ func (w *world) changesNetworks(was *argonv1.Machine, stays string) {
 	if len(has) != 1 || has[0].GetNetworkId() != stays || has[0].GetAddresses()[0] != had[1].GetAddresses()[0] || has[0].GetMac() != had[0].GetMac() {
 		w.t.Errorf("NICs after leaving all but one network = %v, were %v", has, had)
 	}
-	_, err = call(w.t, w.machines.CreateMachine, joins("second", "small=192.168.7.4"))
+	_, err = call(w.t, w.machines.CreateMachine, machineInNetworks("second", "small=192.168.7.4"))
 	w.must(err) // the address was released
-	if _, err := set("small=192.168.7.4", "free"); whyNot(err) != ops.ReasonInUse {
+	if _, err := set("small=192.168.7.4", "free"); reasonOf(err) != ops.ReasonInUse {
 		w.t.Errorf("request an address that another machine now has: %v", err)
 	}
-	_, err = call(w.t, w.machines.SetMachine, &argonv1.SetMachineRequest{Name: "second", Spec: joins("second", "").GetSpec()})
+	_, err = call(w.t, w.machines.SetMachine, &argonv1.SetMachineRequest{Name: "second", Spec: machineInNetworks("second", "").GetSpec()})
 	w.must(err) // release the address again
 	_, err = set("")
 	w.must(err)

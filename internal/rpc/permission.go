@@ -59,7 +59,7 @@ func (a *API) authorize(ctx context.Context, procedure string) error {
 	case perm == nil:
 		return ops.Errorf(ops.ReasonNotAllowed, "%.100q declares no permission", procedure)
 	case procedure == argonv1connect.ServerServiceIntroduceProcedure:
-		return a.mayIntroduce(c) // must work without the catalog
+		return a.authorizeIntroduction(c) // must work without the catalog
 	}
 	if err := checkAudience(c, perm); err != nil {
 		return err
@@ -73,7 +73,7 @@ func (a *API) authorize(ctx context.Context, procedure string) error {
 		}
 	}
 	if c.Kind == ops.Client || c.Kind == ops.Monitor {
-		return a.stillClient(ctx, c)
+		return a.checkClientNotRevoked(ctx, c)
 	}
 	return nil
 }
@@ -85,8 +85,8 @@ func checkAudience(c ops.Caller, perm *argonv1.Permission) error {
 		return nil
 	case audience == argonv1.Audience_AUDIENCE_ADMIN_SOCKET && (c.Kind != ops.Admin || c.By != nil):
 		return ops.Errorf(ops.ReasonNotAllowed, "this call is accepted only on the server's own unix socket: run the command on that server")
-	case c.Kind == ops.Nobody || c.Kind > ops.Server:
-		return errNobody()
+	case c.Kind == ops.Anonymous || c.Kind > ops.Server:
+		return errNoCertificate()
 	case audience == argonv1.Audience_AUDIENCE_SERVERS && (c.Kind != ops.Server || c.By != nil):
 		return ops.Errorf(ops.ReasonNotAllowed, "only servers of the cluster may make this call")
 	case c.Kind == ops.Monitor && perm.GetResource() != "metrics":
@@ -115,7 +115,7 @@ func (a *API) authorizeServer(ctx context.Context, c ops.Caller, perm *argonv1.P
 
 // authorizeIntroduction admits servers even while the catalog is unreadable, which is when
 // introductions are needed. It rejects a server that is known to have been removed.
-func (a *API) mayIntroduce(c ops.Caller) error {
+func (a *API) authorizeIntroduction(c ops.Caller) error {
 	if c.Kind != ops.Server || c.By != nil {
 		return ops.Errorf(ops.ReasonNotAllowed, "only servers may call Introduce")
 	}
@@ -129,7 +129,7 @@ func (a *API) mayIntroduce(c ops.Caller) error {
 
 // checkClientNotRevoked rejects revoked client certificates. A certificate without a record was
 // issued by a version that did not record them. It is recorded now so that it can be revoked.
-func (a *API) stillClient(ctx context.Context, c ops.Caller) error {
+func (a *API) checkClientNotRevoked(ctx context.Context, c ops.Caller) error {
 	p := a.local.Parts()
 	if p == nil {
 		return nil // there is no cluster to access yet
@@ -139,7 +139,7 @@ func (a *API) stillClient(ctx context.Context, c ops.Caller) error {
 		return errRevoked(c)
 	}
 	if rec == nil && c.By == nil { // a forwarding server could invent any number of clients
-		a.noteClient(ctx, p, c)
+		a.recordClient(ctx, p, c)
 	}
 	return nil
 }
@@ -150,7 +150,7 @@ func errRevoked(c ops.Caller) error {
 }
 
 // recordClient records a client certificate. A failure is only logged, and the next call retries.
-func (a *API) noteClient(ctx context.Context, p *ops.Parts, c ops.Caller) {
+func (a *API) recordClient(ctx context.Context, p *ops.Parts, c ops.Caller) {
 	bounded, cancel := context.WithTimeout(ctx, ops.CatalogTimeout)
 	defer cancel()
 	err := p.Store.Clients.Create(bounded, &argonv1.ClientCertificate{

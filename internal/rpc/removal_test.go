@@ -35,11 +35,11 @@ func TestRemoveVolumeNeedsConsent(t *testing.T) {
 
 func TestRemoveMachineNeedsConsent(t *testing.T) {
 	w := withRunning(t)
-	w.saves()
+	w.completeCheckpoints()
 	made, err := call(t, w.machines.CheckpointMachine, &argonv1.CheckpointMachineRequest{Name: "web", Checkpoint: "then"})
 	w.must(err)
 	c := made.GetCheckpoint().GetCheckpoint()
-	w.record("root", func(v *argonv1.Volume) { v.OwnerMachineId = c.GetMachineId() })
+	w.updateVolume("root", func(v *argonv1.Volume) { v.OwnerMachineId = c.GetMachineId() })
 	w.must(errors.Join(w.snapshot("root", "monday"), w.snapshot("data", "stays")))
 
 	_, err = call(t, w.snaps.RemoveSnapshot, &argonv1.RemoveSnapshotRequest{Volume: "data", Name: "checkpoint-" + c.GetMeta().GetId()})
@@ -98,7 +98,7 @@ func TestDeletionProtection(t *testing.T) {
 		Name: "web", Spec: &argonv1.MachineSpec{VolumeIds: []string{"root"}}, Stopped: true, DeletionProtection: true,
 	})
 	w.must(err)
-	w.record("root", func(v *argonv1.Volume) {
+	w.updateVolume("root", func(v *argonv1.Volume) {
 		v.OwnerMachineId, v.Storage = made.GetMachine().GetMachine().GetMeta().GetId(), &argonv1.Storage{Class: "ssd"}
 	})
 	remove := func() error {

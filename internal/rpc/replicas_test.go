@@ -64,7 +64,7 @@ func TestSetMachineReplicas(t *testing.T) {
 	_, err = call(t, w.machines.SetMachine, &argonv1.SetMachineRequest{Name: "m", Replicas: 1})
 	wantError(t, err, connect.CodeFailedPrecondition, "[UPDATE volume replicas]")
 
-	w.record("own", func(v *argonv1.Volume) { v.OwnerMachineId = id })
+	w.updateVolume("own", func(v *argonv1.Volume) { v.OwnerMachineId = id })
 	memory, err := w.store.Volumes.ByName(t.Context(), "memory")
 	w.must(err)
 	w.must(w.store.Checkpoints.Create(t.Context(), &argonv1.Checkpoint{Meta: &argonv1.Meta{Id: "K", Name: "k"}, MachineId: id, MemoryVolumeId: memory.GetMeta().GetId()}))
@@ -77,7 +77,7 @@ func TestSetMachineReplicas(t *testing.T) {
 func TestSetAppReplicas(t *testing.T) {
 	w := withVolume(t, "bus-default")
 	withKeys(w)
-	w.record("bus-default", func(v *argonv1.Volume) { v.SizeBytes = 10 << 30 })
+	w.updateVolume("bus-default", func(v *argonv1.Volume) { v.SizeBytes = 10 << 30 })
 	made, err := call(t, w.apps.CreateApp, &argonv1.CreateAppRequest{Name: "default", Spec: busSpec(nil)})
 	w.must(err)
 	spec := made.GetApp().GetApp().GetSpec()
@@ -89,7 +89,7 @@ func TestSetAppReplicas(t *testing.T) {
 	}
 
 	// An unrelated update keeps a count that was set on the volume itself.
-	w.record("bus-default", func(v *argonv1.Volume) { v.DesiredReplicas = 3 })
+	w.updateVolume("bus-default", func(v *argonv1.Volume) { v.DesiredReplicas = 3 })
 	spec.Template.MemoryBytes *= 2
 	_, err = call(t, w.apps.SetApp, &argonv1.SetAppRequest{Name: "default", Spec: spec})
 	w.must(err)

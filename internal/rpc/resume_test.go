@@ -87,16 +87,16 @@ func TestReadLogResumes(t *testing.T) {
 }
 
 // sinceEcho is a stub whose instance logs consist of one line: the requested start time.
-type sinceEcho struct{ ops.Copies }
+type sinceEcho struct{ ops.Instances }
 
 func (sinceEcho) ReadLog(ctx context.Context, _ string, q logfile.Query, send func(container.Line) error) error {
 	defer func() { <-ctx.Done() }()
 	return send(container.Line{Text: fmt.Sprint(q.Since.Unix())})
 }
 
-func TestReadAppLogResumesEachCopy(t *testing.T) {
+func TestReadAppLogResumesEachInstance(t *testing.T) {
 	w := newWorld(t)
-	w.parts.Copies = sinceEcho{}
+	w.parts.Instances = sinceEcho{}
 	w.must(w.store.Apps.Create(t.Context(), &argonv1.App{Meta: &argonv1.Meta{Id: "G", Name: "web"}, Spec: &argonv1.AppSpec{Instances: 2}}))
 	for number := uint32(1); number <= 2; number++ {
 		w.must(w.store.Machines.Create(t.Context(), &argonv1.Machine{

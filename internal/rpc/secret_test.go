@@ -23,8 +23,8 @@ import (
 // including an image.
 func withKeys(w *world) {
 	w.t.Helper()
-	w.parts.Secrets = &secret.Keys{Dir: w.t.TempDir(), Ask: func(context.Context, string) ([]byte, error) { return nil, secret.ErrNoKey }}
-	id, err := w.parts.Secrets.Make()
+	w.parts.Secrets = &secret.Keys{Dir: w.t.TempDir(), Fetch: func(context.Context, string) ([]byte, error) { return nil, secret.ErrNoKey }}
+	id, err := w.parts.Secrets.Generate()
 	w.must(err)
 	_, err = w.store.ChangeCluster(w.t.Context(), func(c *argonv1.Cluster) { c.SecretKeyId = id })
 	w.must(err)
@@ -41,7 +41,7 @@ func withKeys(w *world) {
 	}
 }
 
-func using(uses ...*argonv1.SecretRef) *argonv1.AppSpec {
+func specWithSecrets(uses ...*argonv1.SecretRef) *argonv1.AppSpec {
 	return &argonv1.AppSpec{Template: &argonv1.MachineSpec{Container: &argonv1.Container{ImageId: "app", Environment: []string{"MODE=fast"}, Secrets: uses}}}
 }
 
@@ -55,7 +55,7 @@ func TestSecret(t *testing.T) {
 	}
 	_, err := set("first-value")
 	w.must(err)
-	made, err := call(t, w.apps.CreateApp, &argonv1.CreateAppRequest{Name: "app", Spec: using(
+	made, err := call(t, w.apps.CreateApp, &argonv1.CreateAppRequest{Name: "app", Spec: specWithSecrets(
 		&argonv1.SecretRef{Name: "db"}, &argonv1.SecretRef{Name: "db", Variable: "PASSWORD"},
 	)})
 	w.must(err)
@@ -111,7 +111,7 @@ func TestSecret(t *testing.T) {
 
 	_, err = call(t, w.secrets.RemoveSecret, &argonv1.RemoveSecretRequest{Name: "db"})
 	wantError(t, err, connect.CodeFailedPrecondition, "used by app app")
-	_, err = call(t, w.apps.SetApp, &argonv1.SetAppRequest{Name: "app", Spec: using()})
+	_, err = call(t, w.apps.SetApp, &argonv1.SetAppRequest{Name: "app", Spec: specWithSecrets()})
 	w.must(err)
 	_, err = call(t, w.secrets.RemoveSecret, &argonv1.RemoveSecretRequest{Name: "db"})
 	w.must(err)
@@ -120,7 +120,7 @@ func TestSecret(t *testing.T) {
 }
 
 // Invalid secret references are rejected.
-func TestSecretUses(t *testing.T) {
+func TestInvalidSecretRefs(t *testing.T) {
 	w := newWorld(t)
 	withKeys(w)
 	_, err := call(t, w.secrets.SetSecret, &argonv1.SetSecretRequest{Name: "key", Value: []byte("x")})
@@ -137,7 +137,7 @@ func TestSecretUses(t *testing.T) {
 		{[]*argonv1.SecretRef{{Name: "key", Path: "etc/key"}}, connect.CodeInvalidArgument, "no path of a file"},
 		{[]*argonv1.SecretRef{{Name: "key"}, {Name: "key", Path: "/run/secrets/./key"}}, connect.CodeInvalidArgument, "/run/secrets/key is given twice"},
 	} {
-		_, err := call(t, w.apps.CreateApp, &argonv1.CreateAppRequest{Name: "app", Spec: using(tt.uses...)})
+		_, err := call(t, w.apps.CreateApp, &argonv1.CreateAppRequest{Name: "app", Spec: specWithSecrets(tt.uses...)})
 		wantError(t, err, tt.code, tt.want)
 	}
 	for value, want := range map[string]string{"": "want 1 byte to", string(make([]byte, secretops.MaxSecret+1)): "want 1 byte to"} {

@@ -11,7 +11,7 @@ import (
 
 // A running machine gets a new NIC for each network that it joins and for each changed address.
 // Unchanged interfaces keep their NIC, and the first interface cannot be changed.
-func TestNetworksOfARunningMachine(t *testing.T) {
+func TestSetNetworksOfRunningMachine(t *testing.T) {
 	w := newWorld(t)
 	w.agents()
 	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*ops.MiB))
@@ -20,7 +20,7 @@ func TestNetworksOfARunningMachine(t *testing.T) {
 		_, err := call(t, w.networks.CreateNetwork, &argonv1.CreateNetworkRequest{Name: name, Spec: overlay(subnet)})
 		w.must(err)
 	}
-	res, err := call(t, w.machines.CreateMachine, joins("web", "shop", "lab=10.2.0.7", "user"))
+	res, err := call(t, w.machines.CreateMachine, machineInNetworks("web", "shop", "lab=10.2.0.7", "user"))
 	w.must(err)
 	was := res.GetMachine().GetMachine()
 	_, err = w.store.Machines.Update(t.Context(), was.GetMeta().GetId(), func(m *argonv1.Machine) error {
@@ -74,7 +74,7 @@ func TestNetworksOfARunningMachine(t *testing.T) {
 		"join a network twice":               {[]string{"far"}, nil, ops.ReasonExists},
 		"reuse a MAC that is still attached": {[]string{"far=10.3.0.9=" + had[2]}, []string{"far"}, ops.ReasonRunning},
 	} {
-		if _, _, err := set(tc.joins, tc.leaves...); whyNot(err) != tc.want {
+		if _, _, err := set(tc.joins, tc.leaves...); reasonOf(err) != tc.want {
 			t.Errorf("%s: %v, want %v", what, err, tc.want)
 		}
 	}

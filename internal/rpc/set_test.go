@@ -14,7 +14,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops/networkops"
 )
 
-func TestSetParts(t *testing.T) {
+func TestSetMachineFields(t *testing.T) {
 	w := newWorld(t)
 	w.agents()
 	for _, name := range []string{"root", "data"} {
@@ -33,10 +33,10 @@ func TestSetParts(t *testing.T) {
 		res, err := call(t, w.machines.SetMachine, req)
 		return res.GetMachine(), err
 	}
-	refused := func(req *argonv1.SetMachineRequest, code connect.Code, says string) {
+	refused := func(req *argonv1.SetMachineRequest, code connect.Code, substr string) {
 		t.Helper()
 		_, err := set(req)
-		wantError(t, err, code, says)
+		wantError(t, err, code, substr)
 	}
 	refused(&argonv1.SetMachineRequest{Publish: onePort(9090, 80)}, connect.CodeFailedPrecondition, "published by machine other")
 	refused(&argonv1.SetMachineRequest{Publish: onePort(8080, 81)}, connect.CodeInvalidArgument, "published twice")
@@ -163,7 +163,7 @@ func onePort(cluster, guest uint32) []*argonv1.PublishedPort {
 
 // Removing a machine removes the disks that were created with it and keeps the others. Creating a
 // machine whose name conflicts with a kept volume returns advice.
-func TestVolumesMadeApart(t *testing.T) {
+func TestRemoveMachineKeepsSeparateVolumes(t *testing.T) {
 	w := newWorld(t)
 	w.agents()
 	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*ops.MiB))

@@ -29,7 +29,7 @@ func (w *world) snapshot(volume, name string) error {
 }
 
 // updateVolume changes a volume's record directly, bypassing the API.
-func (w *world) record(name string, change func(*argonv1.Volume)) {
+func (w *world) updateVolume(name string, change func(*argonv1.Volume)) {
 	w.t.Helper()
 	v, err := w.store.Volumes.ByName(w.t.Context(), name)
 	w.must(err)
@@ -86,7 +86,7 @@ func TestClones(t *testing.T) {
 	if v := res.GetVolume(); v.GetVolume().GetSizeBytes() != 8*ops.MiB || v.GetBase() != "snapshot db/monday" || len(v.GetVolume().GetReplicas()) != 2 {
 		t.Errorf("got %v", v)
 	}
-	for says, c := range map[string]struct {
+	for substr, c := range map[string]struct {
 		code   connect.Code
 		change func(*argonv1.CreateVolumeRequest)
 	}{
@@ -96,7 +96,7 @@ func TestClones(t *testing.T) {
 		"less than snapshot":     {connect.CodeInvalidArgument, func(r *argonv1.CreateVolumeRequest) { r.Name, r.SizeBytes = "x", ops.MiB }},
 	} {
 		_, err := create(c.change)
-		wantError(t, err, c.code, says)
+		wantError(t, err, c.code, substr)
 	}
 
 	_, err = call(t, w.snaps.RemoveSnapshot, &argonv1.RemoveSnapshotRequest{Volume: "db", Name: "monday"})
@@ -121,7 +121,7 @@ func TestClones(t *testing.T) {
 func TestClonesStayNearTheirParent(t *testing.T) {
 	w := withVolume(t, "db")
 	w.must(w.snapshot("db", "monday"))
-	w.record("db", func(v *argonv1.Volume) { v.Snapshots[0].ReplicaIds = v.Snapshots[0].ReplicaIds[:1] })
+	w.updateVolume("db", func(v *argonv1.Volume) { v.Snapshots[0].ReplicaIds = v.Snapshots[0].ReplicaIds[:1] })
 	parent, err := call(t, w.volumes.GetVolume, &argonv1.GetVolumeRequest{Name: "db"})
 	w.must(err)
 	res, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "copy", SnapshotVolume: "db", Snapshot: "monday"})
@@ -156,7 +156,7 @@ func TestMachineSnapshot(t *testing.T) {
 	_, err = call(t, w.snaps.RemoveSnapshot, &argonv1.RemoveSnapshotRequest{Machine: "web", Name: "monday"})
 	wantError(t, err, connect.CodeFailedPrecondition, "being rolled back to it")
 	for _, name := range []string{"root", "data"} {
-		w.record(name, func(v *argonv1.Volume) { v.RollbackTo = 0 })
+		w.updateVolume(name, func(v *argonv1.Volume) { v.RollbackTo = 0 })
 	}
 	_, err = call(t, w.snaps.RemoveSnapshot, &argonv1.RemoveSnapshotRequest{Machine: "web", Name: "monday"})
 	w.must(err)
@@ -173,11 +173,11 @@ func TestRollbackIsRefused(t *testing.T) {
 		_, err := call(t, w.snaps.RollBack, &argonv1.RollBackRequest{Volume: "db", Name: "monday"})
 		return err
 	}
-	w.record("db", func(v *argonv1.Volume) { v.Attachment = &argonv1.Attachment{ServerId: "B", Connected: true} })
+	w.updateVolume("db", func(v *argonv1.Volume) { v.Attachment = &argonv1.Attachment{ServerId: "B", Connected: true} })
 	wantError(t, roll(), connect.CodeFailedPrecondition, "in use by a connected client")
 	_, err := call(t, w.volumes.RemoveVolume, &argonv1.RemoveVolumeRequest{Name: "db", AcceptLoss: true})
 	wantError(t, err, connect.CodeFailedPrecondition, "in use by a connected client")
-	w.record("db", func(v *argonv1.Volume) { v.Attachment = nil })
+	w.updateVolume("db", func(v *argonv1.Volume) { v.Attachment = nil })
 	_, err = call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "web", Spec: &argonv1.MachineSpec{VolumeIds: []string{"db"}}})
 	w.must(err)
 	wantError(t, roll(), connect.CodeFailedPrecondition, "machine web runs on volume db")
@@ -207,7 +207,7 @@ func TestResize(t *testing.T) {
 	wantError(t, err, connect.CodeNotFound, "none")
 }
 
-func TestScrubIsAskedForOnce(t *testing.T) {
+func TestScrubRequestIsIdempotent(t *testing.T) {
 	w := withVolume(t, "db")
 	scrub := func() uint64 {
 		res, err := call(t, w.volumes.ScrubVolume, &argonv1.ScrubVolumeRequest{Name: "db"})
@@ -217,7 +217,7 @@ func TestScrubIsAskedForOnce(t *testing.T) {
 	if a, b := scrub(), scrub(); a != 1 || b != 1 {
 		t.Errorf("repeated request returned scrub numbers %d and %d, want 1 and 1", a, b)
 	}
-	w.record("db", func(v *argonv1.Volume) { v.Scrub.Finished = 1 })
+	w.updateVolume("db", func(v *argonv1.Volume) { v.Scrub.Finished = 1 })
 	if n := scrub(); n != 2 {
 		t.Errorf("next scrub number = %d, want 2", n)
 	}
@@ -238,7 +238,7 @@ func TestFlatten(t *testing.T) {
 
 // If a clone races with the removal of its snapshot, exactly one succeeds and the other gets an
 // error.
-func TestCloneAgainstRemoval(t *testing.T) {
+func TestCloneRacesWithSnapshotRemoval(t *testing.T) {
 	w := withVolume(t, "db")
 	for i := range 5 {
 		snapshot, clone := fmt.Sprintf("s%d", i), fmt.Sprintf("c%d", i)

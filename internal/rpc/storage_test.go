@@ -17,7 +17,7 @@ func onlyOn(key, value string) *argonv1.Storage {
 
 // Volumes derived from a parent contain its data. They must obey the parent's placement
 // constraints, and must not pin the parent's data to a location that is no longer allowed.
-func TestStorageOfAParent(t *testing.T) {
+func TestParentStorageConstraints(t *testing.T) {
 	w := withVolume(t, "db")
 	for _, id := range []string{"A", "B"} {
 		_, err := w.store.Servers.Update(t.Context(), id, func(s *argonv1.Server) error {
@@ -54,14 +54,14 @@ func TestStorageOfAParent(t *testing.T) {
 		}
 	}
 
-	w.record("second", func(v *argonv1.Volume) { v.Storage = onlyOn("room", "2") })
+	w.updateVolume("second", func(v *argonv1.Volume) { v.Storage = onlyOn("room", "2") })
 	wantError(t, set("db", onlyOn("room", "1")), connect.CodeFailedPrecondition, "volume second has its data, and is to stay on room=2")
-	w.record("second", func(v *argonv1.Volume) { v.Storage, v.DesiredReplicas = nil, 3 })
+	w.updateVolume("second", func(v *argonv1.Volume) { v.Storage, v.DesiredReplicas = nil, 3 })
 	wantCode(t, set("db", onlyOn("room", "1")), errcode.FromReason(ops.ReasonNoCapacity), "volume second needs 3 servers")
 	bound(nil, "db", "copy")
-	w.record("second", func(v *argonv1.Volume) { v.DesiredReplicas = 2 })
+	w.updateVolume("second", func(v *argonv1.Volume) { v.DesiredReplicas = 2 })
 	for _, name := range []string{"db", "copy"} { // An inherited constraint changes with the parent's.
-		w.record(name, func(v *argonv1.Volume) { v.Storage = onlyOn("room", "2") })
+		w.updateVolume(name, func(v *argonv1.Volume) { v.Storage = onlyOn("room", "2") })
 	}
 	w.must(set("db", onlyOn("room", "1")))
 	bound(onlyOn("room", "1"), "db", "copy", "second", "memory")
@@ -70,7 +70,7 @@ func TestStorageOfAParent(t *testing.T) {
 
 	nvme := &argonv1.Storage{Class: "nvme"}
 	wantError(t, set("db", nvme), connect.CodeFailedPrecondition, "volume copy is based on it there")
-	w.record("copy", func(v *argonv1.Volume) { v.Base.Flattening = true })
+	w.updateVolume("copy", func(v *argonv1.Volume) { v.Base.Flattening = true })
 	w.must(set("db", nvme))
 	wantError(t, set("copy", nvme), connect.CodeFailedPrecondition, "volume second is based on it there")
 	w.must(set("second", nvme))

@@ -19,7 +19,7 @@ import (
 
 // withSnapshotData returns a world with one in-memory volume, "db". It has two snapshots: monday,
 // and tuesday, which differs from it in a small part.
-func store(t *testing.T) (w *world, fake *fakeVolumes, monday, tuesday []byte) {
+func withSnapshotData(t *testing.T) (w *world, fake *fakeVolumes, monday, tuesday []byte) {
 	t.Helper()
 	w = withVolume(t, "db")
 	monday = disk(8 * ops.MiB)
@@ -29,7 +29,7 @@ func store(t *testing.T) (w *world, fake *fakeVolumes, monday, tuesday []byte) {
 	clear(tuesday[6*ops.MiB : 6*ops.MiB+64<<10])
 	w.must(w.snapshot("db", "monday"))
 	w.must(w.snapshot("db", "tuesday"))
-	w.record("db", func(v *argonv1.Volume) { v.Snapshots[0].Generation, v.Snapshots[1].Generation = 10, 20 })
+	w.updateVolume("db", func(v *argonv1.Volume) { v.Snapshots[0].Generation, v.Snapshots[1].Generation = 10, 20 })
 	v, err := w.store.Volumes.ByName(t.Context(), "db")
 	w.must(err)
 	id := v.GetMeta().GetId()
@@ -78,19 +78,19 @@ func (w *world) importVolume(name string, data []byte) (*argonv1.VolumeView, err
 // connected.
 func (w *world) diskFor(fake *fakeVolumes, name string, content []byte) *fakeDisk {
 	d := &fakeDisk{data: content}
-	w.parts.Volumes = &named{fake, w, name, d}
+	w.parts.Volumes = &namedVolumes{fake, w, name, d}
 	return d
 }
 
 // namedVolumes looks up a disk by volume name, which a test knows before the ID.
-type named struct {
+type namedVolumes struct {
 	*fakeVolumes
 	w    *world
 	name string
 	disk *fakeDisk
 }
 
-func (n *named) Connect(_ context.Context, id string) (ops.Connection, error) {
+func (n *namedVolumes) Connect(_ context.Context, id string) (ops.Connection, error) {
 	if n.w.view.State().Volumes.Get(id).GetMeta().GetName() != n.name {
 		return nil, errors.New("unexpected volume")
 	}
@@ -98,7 +98,7 @@ func (n *named) Connect(_ context.Context, id string) (ops.Connection, error) {
 }
 
 func TestExport(t *testing.T) {
-	w, _, monday, tuesday := store(t)
+	w, _, monday, tuesday := withSnapshotData(t)
 	raw, err := w.export(&argonv1.ExportVolumeRequest{Volume: "db", Snapshot: "tuesday", Format: "raw"})
 	if err != nil || !bytes.Equal(raw, tuesday) {
 		t.Errorf("raw: %v, equal: %v", err, bytes.Equal(raw, tuesday))
@@ -115,7 +115,7 @@ func TestExport(t *testing.T) {
 	if err != nil || h.Base.Name != "monday" || len(diff) > 3*ops.MiB {
 		t.Errorf("incremental stream: %v, %v, %d bytes", h, err, len(diff))
 	}
-	for says, c := range map[string]struct {
+	for substr, c := range map[string]struct {
 		code connect.Code
 		req  *argonv1.ExportVolumeRequest
 	}{
@@ -125,7 +125,7 @@ func TestExport(t *testing.T) {
 		`no snapshot "friday"`:     {connect.CodeNotFound, &argonv1.ExportVolumeRequest{Volume: "db", Snapshot: "friday", Format: "raw"}},
 	} {
 		_, err := w.export(c.req)
-		wantError(t, err, c.code, says)
+		wantError(t, err, c.code, substr)
 	}
 	// Exporting the current contents takes a temporary snapshot, which is removed even if it cannot
 	// be read.
@@ -140,7 +140,7 @@ func TestExport(t *testing.T) {
 }
 
 func TestImportStreams(t *testing.T) {
-	w, fake, monday, tuesday := store(t)
+	w, fake, monday, tuesday := withSnapshotData(t)
 	whole, err := w.export(&argonv1.ExportVolumeRequest{Volume: "db", Snapshot: "monday", Format: "stream"})
 	w.must(err)
 	diff, err := w.export(&argonv1.ExportVolumeRequest{Volume: "db", Snapshot: "tuesday", Since: "monday", Format: "stream"})
@@ -170,23 +170,23 @@ func TestImportStreams(t *testing.T) {
 	// An incremental stream is rejected if it is damaged or if the volume has been written since
 	// its base, and is rolled back if it cannot be applied completely.
 	id := v.GetVolume().GetMeta().GetId()
-	w.record("copy", func(v *argonv1.Volume) { v.Snapshots[0].Generation = 3 })
+	w.updateVolume("copy", func(v *argonv1.Volume) { v.Snapshots[0].Generation = 3 })
 	_, err = w.importVolume("copy", flip(diff, len(diff)-70))
 	wantError(t, err, connect.CodeInvalidArgument, "nothing was changed")
 	if !bytes.Equal(copied.data, monday) {
 		t.Error("a damaged stream changed the volume")
 	}
-	w.seeNow(fake, id, monday, slices.Concat([]byte{1}, monday[1:]))
+	w.setNextSnapshots(fake, id, monday, slices.Concat([]byte{1}, monday[1:]))
 	_, err = w.importVolume("copy", diff)
 	wantError(t, err, connect.CodeFailedPrecondition, "modified after snapshot monday")
 
-	w.seeNow(fake, id, monday, monday)
+	w.setNextSnapshots(fake, id, monday, monday)
 	copied.fails, copied.after = errors.New("the disk is on fire"), 1
 	_, err = w.importVolume("copy", diff)
 	if err == nil || !bytes.Contains([]byte(err.Error()), []byte("on fire")) {
 		t.Errorf("import to a failing disk: %v", err)
 	}
-	w.record("copy", func(v *argonv1.Volume) {
+	w.updateVolume("copy", func(v *argonv1.Volume) {
 		if v.GetRollbackTo() != 1 {
 			t.Error("partial import was not rolled back")
 		}
@@ -202,7 +202,7 @@ func TestImportStreams(t *testing.T) {
 }
 
 // setNextSnapshots sets the contents of the volume's future snapshots.
-func (w *world) seeNow(fake *fakeVolumes, id string, base, now []byte) {
+func (w *world) setNextSnapshots(fake *fakeVolumes, id string, base, now []byte) {
 	for n := range 20 {
 		fake.snapshots[fmt.Sprint(id, "/", n+2)] = fakeView{data: now, before: base}
 	}
@@ -214,7 +214,7 @@ func flip(b []byte, at int) []byte {
 	return b
 }
 
-func TestImportNonsense(t *testing.T) {
+func TestImportInvalidInput(t *testing.T) {
 	w := newWorld(t)
 	s := w.volumes.ImportVolume(t.Context())
 	_ = s.CloseRequest()

@@ -45,7 +45,7 @@ func (w *world) supportBundle() (files map[string]string, missing []string) {
 
 func TestSupportBundle(t *testing.T) {
 	w := newWorld(t)
-	w.plant()
+	w.plantSecrets()
 	w.changeServer("B", func(s *argonv1.Server) { s.Meta.Labels = map[string]string{"bmc": "https://root:S3CRET@bmc"} })
 	w.setPeers(noPeer{})
 	files, missing := w.supportBundle()
@@ -79,7 +79,7 @@ func TestSupportBundleOnNonVoter(t *testing.T) {
 	w := confinedWorld(t)
 	c := w.partOf()
 	c.parts.Peers = ForwardTo(noPeer{}, "C")
-	c.local.keep(t, "log of c")
+	c.local.writeLog(t, "log of c")
 	c.serve(ForSocket(New(c.local, c.parts.Log).Handler()))
 	files, _ := c.supportBundle()
 	if got := files["d/servers/c/argon.log"]; got != "log of c\n" {

@@ -24,7 +24,7 @@ func TestTraceNetwork(t *testing.T) {
 		"external name":       {&argonv1.TraceNetworkRequest{From: "web", To: "example.org"}, argonv1.ErrorReason_ERROR_REASON_UNSPECIFIED},
 	} {
 		res, err := call(t, w.networks.TraceNetwork, tt.req)
-		if whyNot(err) != tt.want {
+		if reasonOf(err) != tt.want {
 			t.Errorf("%s: %v, want %v", what, err, tt.want)
 		}
 		if err == nil && !strings.Contains(res.GetDropReason(), "web does not run") {
@@ -35,7 +35,7 @@ func TestTraceNetwork(t *testing.T) {
 
 // TestTraceQueriesServer checks that the outbound route is looked up on the machine's server, the
 // only one that knows it.
-func TestTraceAsksTheServer(t *testing.T) {
+func TestTraceQueriesServer(t *testing.T) {
 	w := newWorld(t)
 	route := func(source string) func(netip.Addr) (netip.Addr, string, error) {
 		return func(netip.Addr) (netip.Addr, string, error) { return netip.MustParseAddr(source), "eth0", nil }
@@ -55,7 +55,7 @@ func TestTraceAsksTheServer(t *testing.T) {
 			t.Errorf("got %v, %v, want hop %q", res, err, want)
 		}
 	}
-	if _, err := call(t, w.servers.FindRoute, &argonv1.FindRouteRequest{Address: "there"}); whyNot(err) != ops.ReasonInvalid {
+	if _, err := call(t, w.servers.FindRoute, &argonv1.FindRouteRequest{Address: "there"}); reasonOf(err) != ops.ReasonInvalid {
 		t.Errorf("FindRoute with an invalid address: %v", err)
 	}
 }

@@ -25,7 +25,7 @@ func (w *world) trust(name string) error {
 }
 
 func TestWritersEndTrust(t *testing.T) {
-	w, fake, monday, _ := store(t)
+	w, fake, monday, _ := withSnapshotData(t)
 	create := func(req *argonv1.CreateVolumeRequest) { w.must(second(call(t, w.volumes.CreateVolume, req))) }
 
 	stream, err := w.export(&argonv1.ExportVolumeRequest{Volume: "db", Snapshot: "monday", Format: "stream"})
@@ -61,7 +61,7 @@ func TestWritersEndTrust(t *testing.T) {
 		w.wantTrusted(name, want)
 	}
 	wantError(t, w.trust("attached"), connect.CodeFailedPrecondition, "machine vm can write to it")
-	w.record("db", func(v *argonv1.Volume) { v.Attachment = &argonv1.Attachment{ServerId: "A", Connected: true} })
+	w.updateVolume("db", func(v *argonv1.Volume) { v.Attachment = &argonv1.Attachment{ServerId: "A", Connected: true} })
 	wantError(t, w.trust("db"), connect.CodeFailedPrecondition, "a client is connected")
 }
 
@@ -76,8 +76,8 @@ func TestResumeFromCheckpointEndsTrust(t *testing.T) {
 func TestAppNeedsTrustedVolumes(t *testing.T) {
 	w := withVolume(t, "data-2")
 	withKeys(w)
-	w.record("data-2", func(v *argonv1.Volume) { v.Trust = argonv1.VolumeTrust_VOLUME_TRUST_UNTRUSTED })
-	req := &argonv1.CreateAppRequest{Name: "app", Spec: using()}
+	w.updateVolume("data-2", func(v *argonv1.Volume) { v.Trust = argonv1.VolumeTrust_VOLUME_TRUST_UNTRUSTED })
+	req := &argonv1.CreateAppRequest{Name: "app", Spec: specWithSecrets()}
 	req.Spec.Instances, req.Spec.Volumes = 2, []*argonv1.AppVolume{{Name: "data-{instance}", Path: "/data"}}
 	wantError(t, second(call(t, w.apps.CreateApp, req)), connect.CodeFailedPrecondition, "argon volume trust data-2")
 	w.must(w.trust("data-2"))

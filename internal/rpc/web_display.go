@@ -21,7 +21,7 @@ func (a *API) webDisplay(w http.ResponseWriter, r *http.Request) {
 	ctx := r.Context()
 	screen, err := a.webScreen(ctx, r)
 	if err != nil {
-		a.refuseWeb(w, r, err)
+		a.writeHTTPError(w, r, err)
 		return
 	}
 	defer screen.Close()

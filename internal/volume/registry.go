@@ -54,10 +54,10 @@ func (r Registry) List() map[string][]uint32 {
 }
 
 // Create implements Store.
-func (r Registry) Create(spec ReplicaSpec) (Made, error) {
+func (r Registry) Create(spec ReplicaSpec) (CreateResult, error) {
 	store, err := r.named(spec.Store)
 	if err != nil {
-		return Made{}, err
+		return CreateResult{}, err
 	}
 	return store.Create(spec)
 }

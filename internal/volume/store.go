@@ -22,7 +22,7 @@ type Store interface {
 	// List returns the IDs of the complete replicas on this server, keyed by volume ID.
 	List() map[string][]uint32
 	// Create creates a replica atomically. An existing replica is left unchanged.
-	Create(spec ReplicaSpec) (Made, error)
+	Create(spec ReplicaSpec) (CreateResult, error)
 	// Remove deletes a replica. It is not an error if the replica does not exist.
 	Remove(volumeID string, replicaID uint32) error
 	// Used returns a replica's disk usage.
@@ -36,10 +36,10 @@ type Store interface {
 // another volume's snapshot.
 type Layered interface {
 	// Inspect describes a replica. It returns an error if the replica is not on this server.
-	Inside(volumeID string, replicaID uint32) (Inside, error)
+	Inspect(volumeID string, replicaID uint32) (ReplicaInfo, error)
 	// DeleteSnapshot deletes a snapshot, whose space Compact later reclaims. It is not an error if
 	// the snapshot does not exist.
-	Forget(volumeID string, replicaID, snapshotID uint32) error
+	DeleteSnapshot(volumeID string, replicaID, snapshotID uint32) error
 	// Compact and Flatten each do a bounded amount of work. The caller repeats the call while more
 	// is true.
 	Compact(ctx context.Context, volumeID string, replicaID uint32) (more bool, err error)
@@ -63,7 +63,7 @@ type ReplicaSpec struct {
 }
 
 // CreateResult describes a newly created replica.
-type Made struct {
+type CreateResult struct {
 	// Incarnation distinguishes the replica from an earlier one with the same ID.
 	Incarnation uint64
 	// EqualBefore is the generation before which the replica equals all others. Zero means that it
@@ -72,7 +72,7 @@ type Made struct {
 }
 
 // ReplicaInfo describes the layers of a replica.
-type Inside struct {
+type ReplicaInfo struct {
 	// Based is true if the replica reads from a base.
 	Based bool
 	// Snapshots lists the IDs of the replica's snapshots.

@@ -23,7 +23,7 @@ const MaxSize = 64 << 40
 
 // QueueDepth returns how many of a volume's requests a replica issues to its disk concurrently. It
 // is enough for all cores to keep the disk's queue full.
-func Depth() int { return min(max(32, 16*runtime.GOMAXPROCS(0)), MaxInFlight) }
+func QueueDepth() int { return min(max(32, 16*runtime.GOMAXPROCS(0)), MaxInFlight) }
 
 // MaxInFlight is the maximum number of concurrent client requests per volume.
 const MaxInFlight = 256
@@ -81,13 +81,13 @@ type Request struct {
 	// Retained is set by the device if a hung disk may still access the caller's buffer when it
 	// recovers. The caller must never reuse that buffer. For OpRead, Data then points to a
 	// different buffer that holds the result.
-	Kept bool
+	Retained bool
 	// FUA (force unit access) makes this request durable before Done is called. It applies to
 	// OpWrite, OpZero and OpTrim.
 	FUA bool
 	// Inline lets Submit do disk I/O on the caller's goroutine, which avoids waking another one.
 	// Submit then blocks for as long as the disk hangs, even after Done has been called.
-	Lends bool
+	Inline bool
 	// Done is called exactly once, from any goroutine; it must not block and
 	// must not call back into the device's Submit on the same stack.
 	Done func(error)

@@ -23,10 +23,10 @@ import (
 
 const (
 	// probeInterval is the time between ARP requests for an address.
-	askEvery = 10 * time.Millisecond
+	probeInterval = 10 * time.Millisecond
 	// maxMissedProbes is the number of unanswered requests after which a host's next reply starts a
 	// new Turn.
-	pause = 5
+	maxMissedProbes = 5
 )
 
 // Watch observes ARP traffic until its test ends.
@@ -63,7 +63,7 @@ func Begin(t testing.TB, in func(func() error) error, device string, ips ...neti
 	}
 	var asking, listening sync.WaitGroup
 	ended := make(chan struct{})
-	asking.Go(func() { w.ask(ended) })
+	asking.Go(func() { w.probe(ended) })
 	listening.Go(w.listen)
 	t.Cleanup(func() {
 		close(ended)
@@ -76,8 +76,8 @@ func Begin(t testing.TB, in func(func() error) error, device string, ips ...neti
 
 // probe repeatedly sends an ARP request for each address. Each round uses a different sender MAC
 // address, which the reply echoes, so replies can be matched to requests.
-func (w *Watch) ask(ended <-chan struct{}) {
-	tick := time.NewTicker(askEvery)
+func (w *Watch) probe(ended <-chan struct{}) {
+	tick := time.NewTicker(probeInterval)
 	defer tick.Stop()
 	for {
 		select {
@@ -91,7 +91,7 @@ func (w *Watch) ask(ended <-chan struct{}) {
 		w.mu.Unlock()
 		for _, ip := range w.ips {
 			// The sender IP address is zero, so no host caches it.
-			frame := slices.Concat(broadcast, w.own, []byte{8, 6, 0, 1, 8, 0, 6, 4, 0, request}, asker(asked), make([]byte, 4), make([]byte, 6), ip.AsSlice())
+			frame := slices.Concat(broadcast, w.own, []byte{8, 6, 0, 1, 8, 0, 6, 4, 0, request}, probeMAC(asked), make([]byte, 4), make([]byte, 6), ip.AsSlice())
 			if _, err := w.conn.WriteTo(frame, &packet.Addr{HardwareAddr: broadcast}); err != nil {
 				w.t.Errorf("send ARP request for %s: %v", ip, err)
 				return
@@ -105,7 +105,7 @@ var broadcast = net.HardwareAddr{255, 255, 255, 255, 255, 255}
 const request, reply = 1, 2
 
 // probeMAC returns the sender MAC address for the given request number.
-func asker(question uint32) net.HardwareAddr {
+func probeMAC(question uint32) net.HardwareAddr {
 	return binary.BigEndian.AppendUint32(net.HardwareAddr{2, 'A'}, question)
 }
 
@@ -117,13 +117,13 @@ func (w *Watch) listen() {
 			return // the watch has ended
 		}
 		if n >= 42 {
-			w.heard(frame[14:42], time.Now())
+			w.handleARP(frame[14:42], time.Now())
 		}
 	}
 }
 
 // handleARP records an ARP packet's claim to an address.
-func (w *Watch) heard(arp []byte, now time.Time) {
+func (w *Watch) handleARP(arp []byte, now time.Time) {
 	speaker, to := net.HardwareAddr(arp[8:14]).String(), arp[18:24]
 	ip, _ := netip.AddrFromSlice(arp[14:18])
 	if !slices.Contains(w.ips, ip) {
@@ -132,10 +132,10 @@ func (w *Watch) heard(arp []byte, now time.Time) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	at := 2*int(w.asked) + 1 // unsolicited, after the latest request
-	if question := binary.BigEndian.Uint32(to[2:]); arp[7] == reply && bytes.Equal(to, asker(question)) {
+	if question := binary.BigEndian.Uint32(to[2:]); arp[7] == reply && bytes.Equal(to, probeMAC(question)) {
 		at = 2 * int(question)
 	}
-	list, others := w.turns[ip].said(speaker, at, now)
+	list, others := w.turns[ip].addClaim(speaker, at, now)
 	if w.turns[ip] = list; len(others) > 0 && w.several[ip] == "" {
 		w.several[ip] = fmt.Sprintf("%s and %s", speaker, others[0])
 	}
@@ -143,7 +143,7 @@ func (w *Watch) heard(arp []byte, now time.Time) {
 
 // Conflicts returns the addresses that two hosts have answered for at the same time, with the
 // hosts' MAC addresses.
-func (w *Watch) Several() map[netip.Addr]string {
+func (w *Watch) Conflicts() map[netip.Addr]string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return maps.Clone(w.several)
@@ -170,8 +170,8 @@ type turns []Turn
 // addClaim records that a host claimed the address, and returns the other hosts that did so during
 // its turn. Claims are ordered by request number rather than by time: 2n is a reply to request n,
 // and 2n+1 is an unsolicited claim before the next request.
-func (t turns) said(host string, at int, now time.Time) (_ turns, others []string) {
-	i := slices.IndexFunc(t, func(o Turn) bool { return o.Host == host && at-o.last <= 2*pause })
+func (t turns) addClaim(host string, at int, now time.Time) (_ turns, others []string) {
+	i := slices.IndexFunc(t, func(o Turn) bool { return o.Host == host && at-o.last <= 2*maxMissedProbes })
 	if i < 0 {
 		i, t = len(t), append(t, Turn{Host: host, Began: now, first: at, last: at})
 	}

@@ -36,7 +36,7 @@ func TestTurns(t *testing.T) {
 			several := false
 			for _, s := range tt.said {
 				var others []string
-				list, others = list.said(s.host, s.at, time.Now())
+				list, others = list.addClaim(s.host, s.at, time.Now())
 				several = several || len(others) > 0
 			}
 			if several != tt.several || len(list) != tt.turns {
@@ -95,7 +95,7 @@ func TestWatch(t *testing.T) {
 	w := Begin(t, client.Try, "lan0", ip)
 	until := func(what string, is func() bool) {
 		t.Helper()
-		for deadline := time.Now().Add(30 * time.Second); !is(); time.Sleep(askEvery) {
+		for deadline := time.Now().Add(30 * time.Second); !is(); time.Sleep(probeInterval) {
 			if time.Now().After(deadline) {
 				t.Fatalf("timed out waiting until %s; observed %+v", what, w.Turns(ip))
 			}
@@ -106,9 +106,9 @@ func TestWatch(t *testing.T) {
 	has("s1", false)
 	has("s2", true)
 	until("the other host replies", func() bool { return len(w.Turns(ip)) == 2 })
-	if several := w.Several(); len(several) > 0 {
+	if several := w.Conflicts(); len(several) > 0 {
 		t.Fatalf("takeover reported as a conflict: %v", several)
 	}
 	has("s1", true)
-	until("both hosts reply", func() bool { return w.Several()[ip] != "" })
+	until("both hosts reply", func() bool { return w.Conflicts()[ip] != "" })
 }

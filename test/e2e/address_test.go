@@ -14,7 +14,7 @@ import (
 
 // startIsolatedServer creates a network namespace with one interface and only a route to its own
 // subnet, and starts an unconfigured server in it.
-func isolated(t *testing.T, address string) (dir string) {
+func startIsolatedServer(t *testing.T, address string) (dir string) {
 	t.Helper()
 	ns := fmt.Sprintf("argon-address-%d", os.Getpid())
 	add := []string{"-n", ns, "addr", "add", address, "dev", "eth0"}
@@ -66,7 +66,7 @@ func TestAddressWithoutDefaultRoute(t *testing.T) {
 		{"link-local only", "169.254.7.7/16", ""},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			dir := isolated(t, tt.address)
+			dir := startIsolatedServer(t, tt.address)
 			argon := func(args ...string) (string, error) {
 				out, err := exec.Command(harness.Binary(t), append([]string{"--dir", dir}, args...)...).CombinedOutput()
 				return string(out), err

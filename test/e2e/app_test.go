@@ -52,7 +52,7 @@ func TestApp(t *testing.T) {
 		t.Errorf("failed update returned: %s", err)
 	}
 	all("two")
-	v, err := c.ProgramView(s, "web")
+	v, err := c.AppView(s, "web")
 	must(t, err)
 	if h := v.GetApp().GetHistory(); len(h) == 0 || !strings.Contains(h[len(h)-1].GetFailure(), "exit status 3") {
 		t.Errorf("history lacks the cause of the failed update: %v", h)
@@ -61,7 +61,7 @@ func TestApp(t *testing.T) {
 	// After a server fails, all three instances run on the others.
 	must(t, c.S(3).Kill(t.Context()))
 	c.Eventually("all instances run again", func() bool {
-		v, err := c.ProgramView(s, "web")
+		v, err := c.AppView(s, "web")
 		return err == nil && v.GetHealthy() == 3 && !slices.ContainsFunc(v.GetInstances(), func(m *argonv1.MachineView) bool { return m.GetServerName() == c.S(3).Name })
 	})
 	c.Argon(s, "app", "scale", "web", "1")
@@ -78,7 +78,7 @@ func TestOneCopy(t *testing.T) {
 	c := clusters.Get(t, harness.Namespaces)
 	s := c.S(1)
 	c.Argon(s, "app", "run", "db", harness.Program(t), "--singleton", "--publish", "8080:80", "--memory", "64MiB", "--volume", "dbdata:/data,size=1GiB")
-	v, err := c.ProgramView(s, "db")
+	v, err := c.AppView(s, "db")
 	must(t, err)
 	id := v.GetInstances()[0].GetMachine().GetMeta().GetId()
 	home := c.ByName(v.GetInstances()[0].GetServerName())
@@ -100,7 +100,7 @@ func TestOneCopy(t *testing.T) {
 		other := c.Other(home.Name)
 		next := ""
 		c.Eventually("the instance runs on another server when "+fault.what, func() bool {
-			v, err := c.ProgramView(other, "db")
+			v, err := c.AppView(other, "db")
 			if err != nil || v.GetHealthy() != 1 {
 				return false
 			}

@@ -54,7 +54,7 @@ func TestApply(t *testing.T) {
 		t.Errorf("unexpected output after adding a label:\n%s", out)
 	}
 	c.Eventually("the app's instances have its label", func() bool {
-		v, err := c.ProgramView(s, "shop-web")
+		v, err := c.AppView(s, "shop-web")
 		return err == nil && !slices.ContainsFunc(v.GetInstances(), func(m *argonv1.MachineView) bool { return m.GetMachine().GetMeta().GetLabels()["team"] != "shop" })
 	})
 	one := write("one.yaml", strings.Replace(text, "instances: 2", "instances: 1", 1))

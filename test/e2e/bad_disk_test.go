@@ -12,20 +12,20 @@ import (
 func TestBadDisks(t *testing.T) {
 	t.Parallel()
 	harness.NeedRoot(t)
-	tell(t, devcluster.Options{Servers: 3, VolumeDisk: 1 << 30}, "3",
-		story{"the file system of a replica hangs", func(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
+	runScenarios(t, devcluster.Options{Servers: 3, VolumeDisk: 1 << 30}, "3",
+		machineScenario{"the file system of a replica hangs", func(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 			diskHangs(t, c, home, c.Other(home.Name), devcluster.HangsFileSystem)
 		}},
-		story{"the disk of a replica hangs", func(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
+		machineScenario{"the disk of a replica hangs", func(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 			diskHangs(t, c, home, c.Other(home.Name), devcluster.HangsDevice)
 		}},
-		story{"the file system of the primary hangs", func(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
+		machineScenario{"the file system of the primary hangs", func(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 			diskHangs(t, c, home, home, devcluster.HangsFileSystem)
 		}},
-		story{"the disk of the primary hangs", func(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
+		machineScenario{"the disk of the primary hangs", func(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 			diskHangs(t, c, home, home, devcluster.HangsDevice)
 		}},
-		story{"the disk of a replica fails", diskFails},
+		machineScenario{"the disk of a replica fails", diskFails},
 	)
 }
 
@@ -33,47 +33,47 @@ func TestBadDisks(t *testing.T) {
 // on that disk has been removed.
 func diskHangs(t *testing.T, c *harness.Cluster, home, bad *devcluster.Server, what devcluster.Hang) {
 	w := c.Watch(port, home)
-	goesOn := worksWithout(t, c, home, w)
+	goesOn := prepareProgressCheck(t, c, home, w)
 	must(t, bad.HangDisk(t.Context(), what))
 	goesOn()
 	must(t, bad.FreeDisk(t.Context()))
-	wholeAgain(t, c, home, w)
+	awaitRecovery(t, c, home, w)
 }
 
 // diskFails fails all I/O to a disk. Unsynced writes are lost.
 func diskFails(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	bad := c.Other(home.Name)
 	w := c.Watch(port, home)
-	goesOn := worksWithout(t, c, home, w)
+	goesOn := prepareProgressCheck(t, c, home, w)
 	must(t, bad.BreakDisk())
 	goesOn()
 	must(t, bad.Kill(t.Context()))
 	must(t, bad.RepairDisk(t.Context()))
 	must(t, bad.Start(t.Context()))
-	wholeAgain(t, c, home, w)
+	awaitRecovery(t, c, home, w)
 }
 
 // prepareProgressCheck creates a volume and returns a function that checks that the guest and
 // volume removal make progress despite a bad disk.
-func worksWithout(t *testing.T, c *harness.Cluster, home *devcluster.Server, w *harness.Watcher) func() {
+func prepareProgressCheck(t *testing.T, c *harness.Cluster, home *devcluster.Server, w *harness.Watcher) func() {
 	t.Helper()
 	c.Argon(home, "volume", "create", "spare", "--size", "8MiB", "--replicas", "3")
 	c.Healthy(home, "spare")
-	counts(c, w, 10)
+	awaitCount(c, w, 10)
 	return func() {
 		t.Helper()
-		counts(c, w, 1) // this response may already have been in flight
-		counts(c, w, 20)
+		awaitCount(c, w, 1) // this response may already have been in flight
+		awaitCount(c, w, 20)
 		c.Argon(home, "volume", "rm", "spare")
 		c.Eventually("the volume is gone", func() bool { _, err := c.Volume(home, "spare"); return err != nil })
 	}
 }
 
 // awaitRecovery waits until all replicas are healthy, and fails the test if the guest has rebooted.
-func wholeAgain(t *testing.T, c *harness.Cluster, home *devcluster.Server, w *harness.Watcher) {
+func awaitRecovery(t *testing.T, c *harness.Cluster, home *devcluster.Server, w *harness.Watcher) {
 	t.Helper()
 	c.Healthy(home, machine)
-	counts(c, w, 10)
+	awaitCount(c, w, 10)
 	if boots, err := w.Boots(); err != nil || len(boots) != 1 {
 		t.Errorf("guest booted %d times, want 1 (error: %v)", len(boots), err)
 	}

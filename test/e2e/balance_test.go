@@ -29,7 +29,7 @@ func TestBalance(t *testing.T) {
 	for _, n := range []int{4, 5} { // simulate servers that have not joined yet
 		c.Argon(s, "server", "drain", c.S(n).Name, "--evacuate", "--yes")
 	}
-	counting(t, c, "2", "--disk", harness.HasherDisk, "--may-move")
+	startCounter(t, c, "2", "--disk", harness.HasherDisk, "--may-move")
 	for i := range 4 { // The cap keeps them idle: moving a busy machine between servers that share a host gains nothing.
 		c.Argon(s, "machine", "create", fmt.Sprintf("idle%d", i), "--image", "tiny", "--memory", "128MiB", "--cpus", "4", "--cpu-cap", "5%", "--replicas", "2")
 	}
@@ -37,12 +37,12 @@ func TestBalance(t *testing.T) {
 	for i := range 6 { // thin volumes with little data
 		c.Argon(s, "volume", "create", fmt.Sprintf("data%d", i), "--size", "40GiB", "--replicas", "2")
 		c.Healthy(s, fmt.Sprintf("data%d", i))
-		ends = append(ends, verified(t, c, c.S(1+i%3), fmt.Sprintf("data%d", i)))
+		ends = append(ends, startFioVerifier(t, c, c.S(1+i%3), fmt.Sprintf("data%d", i)))
 	}
 	w := c.Watch(port, c.Servers()...)
-	counts(c, w, 5)
+	awaitCount(c, w, 5)
 	boot, h := lastBoot(t, w), c.Hash(s, machine, port)
-	started := starts(c)
+	started := startCounts(c)
 
 	for _, n := range []int{4, 5} {
 		c.Argon(s, "server", "activate", c.S(n).Name)
@@ -60,17 +60,17 @@ func TestBalance(t *testing.T) {
 	if got := h.Now(); got.Wrong > 0 || lastBoot(t, w) != boot {
 		t.Errorf("the guest restarted or read corrupt data: %+v", got)
 	}
-	if got := starts(c); !maps.Equal(got, started) {
+	if got := startCounts(c); !maps.Equal(got, started) {
 		t.Errorf("machine start counts changed from %v to %v", started, got)
 	}
-	movedOnce(t, c)
-	measured(t, c)
+	checkMovedOnce(t, c)
+	awaitUsageReport(t, c)
 
 	for _, n := range []int{4, 5} {
 		c.Argon(s, "server", "drain", c.S(n).Name, "--evacuate", "--yes", "--timeout", "2m")
 	}
-	counts(c, w, 5)
-	if got := starts(c); lastBoot(t, w) != boot || !maps.Equal(got, started) {
+	awaitCount(c, w, 5)
+	if got := startCounts(c); lastBoot(t, w) != boot || !maps.Equal(got, started) {
 		t.Errorf("a guest restarted during the evacuation: start counts changed from %v to %v", started, got)
 	}
 	var ending sync.WaitGroup
@@ -81,7 +81,7 @@ func TestBalance(t *testing.T) {
 }
 
 // startCounts waits until all five machines run and returns how often each was started.
-func starts(c *harness.Cluster) map[string]uint32 {
+func startCounts(c *harness.Cluster) map[string]uint32 {
 	c.T.Helper()
 	times := map[string]uint32{}
 	c.Eventually("all machines run", func() bool {
@@ -99,7 +99,7 @@ func starts(c *harness.Cluster) map[string]uint32 {
 // startFioVerifier makes fio slowly write and verify a volume, one MiB at a time. The returned
 // function stops it and verifies all written data again, which checks that the data was copied to
 // the remaining replicas.
-func verified(t *testing.T, c *harness.Cluster, s *devcluster.Server, volume string) (end func()) {
+func startFioVerifier(t *testing.T, c *harness.Cluster, s *devcluster.Server, volume string) (end func()) {
 	t.Helper()
 	uri, _, err := c.Connect(s, volume)
 	must(t, err)
@@ -135,7 +135,7 @@ func verified(t *testing.T, c *harness.Cluster, s *devcluster.Server, volume str
 
 // awaitUsageReport waits until a server reports the resource usage of the hashing guest, if servers
 // can measure usage on this host.
-func measured(t *testing.T, c *harness.Cluster) {
+func awaitUsageReport(t *testing.T, c *harness.Cluster) {
 	t.Helper()
 	c.Eventually("a guest's memory and writes are measured", func() bool {
 		told := 0
@@ -164,7 +164,7 @@ func balanceOf(c *harness.Cluster) *argonv1.ShowBalanceResponse {
 
 // checkMovedOnce fails the test if rebalancing moved anything twice. As an exception, a disk may
 // follow its machine.
-func movedOnce(t *testing.T, c *harness.Cluster) {
+func checkMovedOnce(t *testing.T, c *harness.Cluster) {
 	t.Helper()
 	times, went := map[string]int{}, map[string]string{}
 	type hop struct {

@@ -28,7 +28,7 @@ func TestBus(t *testing.T) {
 	c.Argon(s, "app", "run", "shop", harness.Program(t), "--instances", "all", "--allow-messaging", "billing")
 	c.Argon(s, "app", "run", "billing", "--image", "shop", "--instances", "all", "--messaging-group", "shop")
 	c.Argon(s, "app", "run", "stranger", "--image", "shop", "--instances", "all")
-	v, err := c.ProgramView(s, bus.Standard)
+	v, err := c.AppView(s, bus.DefaultName)
 	must(t, err)
 	home := c.ByName(v.GetInstances()[0].GetServerName())
 	other := c.Other(home.Name)
@@ -42,15 +42,15 @@ func TestBus(t *testing.T) {
 	consumer, err := billing.CreateConsumer(t.Context(), "ORDERS", jetstream.ConsumerConfig{Durable: "billing", AckWait: 5 * time.Second})
 	must(t, err)
 	var mu sync.Mutex
-	heard := map[string]bool{}
-	hearing, err := consumer.Consume(func(m jetstream.Msg) {
+	received := map[string]bool{}
+	subscription, err := consumer.Consume(func(m jetstream.Msg) {
 		mu.Lock()
 		defer mu.Unlock()
-		heard[string(m.Data())] = true
+		received[string(m.Data())] = true
 		_ = m.Ack() // a lost ack only causes a redelivery
 	}, jetstream.PullExpiry(5*time.Second), jetstream.ConsumeErrHandler(func(_ jetstream.ConsumeContext, err error) { t.Log("consume error:", err) }))
 	must(t, err)
-	defer hearing.Stop()
+	defer subscription.Stop()
 
 	next := 0
 	publish := func(n int) {
@@ -70,7 +70,7 @@ func TestBus(t *testing.T) {
 	publish(1)
 	t.Logf("publishing was unavailable for %v", time.Since(began).Round(time.Millisecond))
 	publish(200)
-	v, err = c.ProgramView(other, bus.Standard)
+	v, err = c.AppView(other, bus.DefaultName)
 	must(t, err)
 	must(t, c.ByName(v.GetInstances()[0].GetServerName()).Kill(t.Context(), devcluster.Daemon))
 	publish(50)
@@ -78,7 +78,7 @@ func TestBus(t *testing.T) {
 		mu.Lock()
 		defer mu.Unlock()
 		for n := range next {
-			if !heard[strconv.Itoa(n)] {
+			if !received[strconv.Itoa(n)] {
 				return false
 			}
 		}
@@ -90,13 +90,13 @@ func TestBus(t *testing.T) {
 // s.
 func jetStreamOf(t *testing.T, c *harness.Cluster, s *devcluster.Server, app string) jetstream.JetStream {
 	t.Helper()
-	v, err := c.ProgramView(c.S(1), app)
+	v, err := c.AppView(c.S(1), app)
 	must(t, err)
 	for _, m := range v.GetInstances() {
 		if m.GetServerName() != s.Name {
 			continue
 		}
-		socket := harness.CopySocket(s, m.GetMachine().GetMeta().GetId(), bus.SocketName)
+		socket := harness.InstanceSocket(s, m.GetMachine().GetMeta().GetId(), bus.SocketName)
 		conn, err := nats.Connect("nats://argon", nats.SetCustomDialer(socketDialer(socket)), nats.MaxReconnects(-1))
 		must(t, err)
 		t.Cleanup(conn.Close)

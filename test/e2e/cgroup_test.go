@@ -40,21 +40,21 @@ func TestVersion2Only(t *testing.T) {
 		cancel()
 		_ = cmd.Wait() // killed by cancel
 	}()
-	say := func(command, hear string) string {
+	send := func(command, expect string) string {
 		t.Helper()
 		before := len(out.Bytes())
 		_, err := in.Write([]byte(command))
 		must(t, err)
-		for !bytes.Contains(out.Bytes()[before:], []byte(hear)) {
+		for !bytes.Contains(out.Bytes()[before:], []byte(expect)) {
 			if ctx.Err() != nil {
-				t.Fatalf("timed out waiting for guest output %q:\n%s", hear, out.Bytes())
+				t.Fatalf("timed out waiting for guest output %q:\n%s", expect, out.Bytes())
 			}
 			time.Sleep(10 * time.Millisecond)
 		}
 		return string(out.Bytes()[before:])
 	}
-	say("", "count 1")
-	say("mount -t cgroup2 none /sys/fs/cgroup; dd if=/dev/vdb of=/run/t bs=1M 2>/dev/null; chmod 755 /run/t; echo copied $((6 * 7))\n", "copied 42")
+	send("", "count 1")
+	send("mount -t cgroup2 none /sys/fs/cgroup; dd if=/dev/vdb of=/run/t bs=1M 2>/dev/null; chmod 755 /run/t; echo copied $((6 * 7))\n", "copied 42")
 	const run = "/run/t -test.v -test.count=5 -test.run "
 	for _, tt := range []struct {
 		command string
@@ -64,14 +64,14 @@ func TestVersion2Only(t *testing.T) {
 			"sh -c \"echo \\$\\$ >/sys/fs/cgroup/svc/cgroup.procs; exec " + run + "TestSet/host\"", []string{"TestSet/host_default"}},
 		{"TMPDIR=/run " + run + "'TestDestroy|TestSweep|TestSet'", []string{"TestDestroy/host_default", "TestSweep/host_default", "TestSet/host_default"}},
 	} {
-		said := say(tt.command+"; echo ended $((40 + $?))\n", "ended 4")
+		output := send(tt.command+"; echo ended $((40 + $?))\n", "ended 4")
 		for _, name := range tt.passes {
-			if n := strings.Count(said, "--- PASS: "+name); n != 5 {
-				t.Errorf("%s passed %d times, want 5:\n%s", name, n, said)
+			if n := strings.Count(output, "--- PASS: "+name); n != 5 {
+				t.Errorf("%s passed %d times, want 5:\n%s", name, n, output)
 			}
 		}
-		if strings.Contains(said, "FAIL") {
-			t.Errorf("tests failed in the guest:\n%s", said)
+		if strings.Contains(output, "FAIL") {
+			t.Errorf("tests failed in the guest:\n%s", output)
 		}
 	}
 }

@@ -33,7 +33,7 @@ const (
 
 // checkpointFixture is the cluster and the single guest that all checkpoint faults are injected
 // into.
-type ordeal struct {
+type checkpointFixture struct {
 	*harness.Cluster
 	netns bool
 	// watch verifies that no acknowledged write is lost. It must be stopped before the guest is
@@ -47,14 +47,14 @@ type ordeal struct {
 const keptName = "kept"
 
 // machineRecords holds the machine's records as read from the API at one time.
-type records struct {
+type machineRecords struct {
 	machine     *argonv1.Machine
 	checkpoints []*argonv1.CheckpointView
 	disk        *argonv1.Volume
 }
 
 // newest returns the most recently requested checkpoint.
-func (r records) newest() *argonv1.Checkpoint {
+func (r machineRecords) newest() *argonv1.Checkpoint {
 	var c *argonv1.Checkpoint
 	for _, v := range r.checkpoints {
 		if v.GetCheckpoint().GetMeta().GetName() != keptName && v.GetCheckpoint().GetMeta().GetId() > c.GetMeta().GetId() {
@@ -66,11 +66,11 @@ func (r records) newest() *argonv1.Checkpoint {
 
 // These predicates recognize, from the records, the steps at which faults are injected.
 var (
-	memoryBegins = func(r records) bool { return r.newest().GetState() == cpTaking }
-	diskIsTaken  = func(r records) bool {
+	memorySaveStarted     = func(r machineRecords) bool { return r.newest().GetState() == cpTaking }
+	diskSnapshotRequested = func(r machineRecords) bool {
 		return r.newest().GetState() == cpTaking && len(r.newest().GetSnapshots()) > 0
 	}
-	memoryIsWritten = func(r records) bool {
+	memorySaveInProgress = func(r machineRecords) bool {
 		id := r.newest().GetSnapshots()[r.disk.GetMeta().GetId()]
 		for _, s := range r.disk.GetSnapshots() {
 			if id != 0 && s.GetId() == id && s.GetState() == argonv1.SnapshotState_SNAPSHOT_STATE_READY {
@@ -79,10 +79,10 @@ var (
 		}
 		return false
 	}
-	isPlaced = func(r records) bool {
+	isPlaced = func(r machineRecords) bool {
 		return r.machine.GetRun().GetResume() != nil && r.machine.GetAssignment().GetServerId() != ""
 	}
-	isRead = func(r records) bool {
+	memoryRestoreInProgress = func(r machineRecords) bool {
 		return isPlaced(r) && r.machine.GetRun().GetResume().GetVerified() && r.machine.GetStatus().GetState() == argonv1.MachineState_MACHINE_STATE_STARTING
 	}
 )
@@ -95,43 +95,45 @@ var (
 //   - no acknowledged write is lost;
 //   - the machine can be checkpointed again.
 func TestCheckpointFaults(t *testing.T) {
-	liveSaving(t)
-	o := newOrdeal(t)
-	checkpointing := func(o *ordeal, via, _ *devcluster.Server) error {
+	enableLiveSave(t)
+	o := newCheckpointFixture(t)
+	checkpointing := func(o *checkpointFixture, via, _ *devcluster.Server) error {
 		return o.try(via, "machine", "checkpoint", machine, "--name", "new")
 	}
-	suspending := func(o *ordeal, via, _ *devcluster.Server) error { return o.try(via, "machine", "suspend", machine) }
-	resuming := func(o *ordeal, via, to *devcluster.Server) error {
+	suspending := func(o *checkpointFixture, via, _ *devcluster.Server) error {
+		return o.try(via, "machine", "suspend", machine)
+	}
+	resuming := func(o *checkpointFixture, via, to *devcluster.Server) error {
 		return o.try(via, "machine", "resume", machine, "--on", to.Name, "--timeout", "90s")
 	}
-	goingBack := func(o *ordeal, via, to *devcluster.Server) error {
+	goingBack := func(o *checkpointFixture, via, to *devcluster.Server) error {
 		return o.try(via, "machine", "resume", machine, "--from", keptName, "--on", to.Name, "--timeout", "90s")
 	}
 	for _, tt := range []struct {
 		what string
 		from argonv1.MachineState // initial state of the machine
-		do   func(o *ordeal, via, to *devcluster.Server) error
+		do   func(o *checkpointFixture, via, to *devcluster.Server) error
 		at   string
-		step func(records) bool
+		step func(machineRecords) bool
 		// some is the subset of faults that runs by default.
 		some []fault
 	}{
-		{"checkpoint", isRunning, checkpointing, "during disk snapshot", diskIsTaken, []fault{daemonDies}},
-		{"checkpoint", isRunning, checkpointing, "during memory save", memoryIsWritten, nil},
-		{"suspend", isRunning, suspending, "during memory save", memoryBegins, []fault{daemonDies, serverIsCut}},
+		{"checkpoint", isRunning, checkpointing, "during disk snapshot", diskSnapshotRequested, []fault{daemonDies}},
+		{"checkpoint", isRunning, checkpointing, "during memory save", memorySaveInProgress, nil},
+		{"suspend", isRunning, suspending, "during memory save", memorySaveStarted, []fault{daemonDies, serverIsCut}},
 		{"resume", isSuspended, resuming, "after placement", isPlaced, []fault{leaderDies}},
-		{"resume", isSuspended, resuming, "during memory restore", isRead, nil},
+		{"resume", isSuspended, resuming, "during memory restore", memoryRestoreInProgress, nil},
 		{"resume from a checkpoint", isStopped, goingBack, "after placement", isPlaced, nil},
-		{"resume from a checkpoint", isStopped, goingBack, "during memory restore", isRead, []fault{guestDies}},
+		{"resume from a checkpoint", isStopped, goingBack, "during memory restore", memoryRestoreInProgress, []fault{guestDies}},
 	} {
 		for _, f := range []fault{daemonDies, guestDies, serverDies, leaderDies, serverIsCut} {
 			if !slices.Contains(tt.some, f) && !*allFaults || f == serverIsCut && !o.netns {
 				continue
 			}
 			t.Run(fmt.Sprintf("%s/%s/%s", tt.what, tt.at, f), func(t *testing.T) {
-				o := o.in(t)
-				o.bring(tt.from)
-				o.strike(f, tt.step, tt.do)
+				o := o.forTest(t)
+				o.enterState(tt.from)
+				o.injectAt(f, tt.step, tt.do)
 				o.settle()
 				o.verify(tt.from == isStopped)
 			})
@@ -142,31 +144,31 @@ func TestCheckpointFaults(t *testing.T) {
 	}
 }
 
-func newOrdeal(t *testing.T) *ordeal {
+func newCheckpointFixture(t *testing.T) *checkpointFixture {
 	netns := os.Geteuid() == 0
-	o := &ordeal{Cluster: harness.Up(t, devcluster.Options{Servers: 3, Netns: netns}), netns: netns}
-	counting(t, o.Cluster, "2")
+	o := &checkpointFixture{Cluster: harness.Up(t, devcluster.Options{Servers: 3, Netns: netns}), netns: netns}
+	startCounter(t, o.Cluster, "2")
 	o.watch = o.Watch(port, o.Servers()...)
-	counts(o.Cluster, o.watch, 3)
-	o.neverTwo()
+	awaitCount(o.Cluster, o.watch, 3)
+	o.watchSingleGuest()
 	// Fill memory with incompressible data so that saving it takes a while.
 	con := o.Console(o.S(1), machine)
-	con.Say("dd if=/dev/urandom of=/run/noise bs=1M count=40 2>/dev/null; echo filled $((6 * 7))\n")
-	con.Hear("filled 42")
-	o.kept = report(o.Cluster, o.S(1))
+	con.Send("dd if=/dev/urandom of=/run/noise bs=1M count=40 2>/dev/null; echo filled $((6 * 7))\n")
+	con.Expect("filled 42")
+	o.kept = guestReport(o.Cluster, o.S(1))
 	o.Argon(o.S(1), "machine", "checkpoint", machine, "--name", keptName)
 	return o
 }
 
 // forTest returns a copy of the fixture whose helpers report failures to t.
-func (o *ordeal) in(t *testing.T) *ordeal {
+func (o *checkpointFixture) forTest(t *testing.T) *checkpointFixture {
 	other := *o
 	other.Cluster = &harness.Cluster{Cluster: o.Cluster.Cluster, T: t}
 	return &other
 }
 
 // try runs a command that may fail.
-func (o *ordeal) try(s *devcluster.Server, args ...string) error {
+func (o *checkpointFixture) try(s *devcluster.Server, args ...string) error {
 	ctx, cancel := context.WithTimeout(context.Background(), harness.Timeout)
 	defer cancel()
 	_, err := s.Exec(ctx, args...)
@@ -174,7 +176,7 @@ func (o *ordeal) try(s *devcluster.Server, args ...string) error {
 }
 
 // readRecords reads the records from server s. ok is false if a request fails.
-func (o *ordeal) look(s *devcluster.Server) (r records, ok bool) {
+func (o *checkpointFixture) readRecords(s *devcluster.Server) (r machineRecords, ok bool) {
 	m, err := o.Machine(s, machine)
 	if err != nil {
 		return r, false
@@ -186,11 +188,11 @@ func (o *ordeal) look(s *devcluster.Server) (r records, ok bool) {
 	ctx, cancel := context.WithTimeout(o.T.Context(), 10*time.Second)
 	defer cancel()
 	res, err := client.Call(ctx, o.API(s).Checkpoints.ListCheckpoints, &argonv1.ListCheckpointsRequest{})
-	return records{machine: m.GetMachine(), checkpoints: res.GetCheckpoints(), disk: v.GetVolume()}, err == nil
+	return machineRecords{machine: m.GetMachine(), checkpoints: res.GetCheckpoints(), disk: v.GetVolume()}, err == nil
 }
 
 // enterState puts the machine into the initial state for a fault.
-func (o *ordeal) bring(state argonv1.MachineState) {
+func (o *checkpointFixture) enterState(state argonv1.MachineState) {
 	o.T.Helper()
 	s := o.S(1)
 	switch state {
@@ -204,11 +206,11 @@ func (o *ordeal) bring(state argonv1.MachineState) {
 
 // injectAt starts the operation do and, once it reaches step, injects f into the machine's server
 // or the leader.
-func (o *ordeal) strike(f fault, step func(records) bool, do func(o *ordeal, via, to *devcluster.Server) error) {
+func (o *checkpointFixture) injectAt(f fault, step func(machineRecords) bool, do func(o *checkpointFixture, via, to *devcluster.Server) error) {
 	o.T.Helper()
 	leader := leaderOf(o.Cluster, o.S(1))
 	home := leader
-	if r, ok := o.look(leader); ok && r.machine.GetAssignment().GetServerId() != "" {
+	if r, ok := o.readRecords(leader); ok && r.machine.GetAssignment().GetServerId() != "" {
 		home = o.ByID(leader, r.machine.GetAssignment().GetServerId())
 	}
 	// Send the request to a server that survives the fault, wherever the machine is placed.
@@ -218,7 +220,7 @@ func (o *ordeal) strike(f fault, step func(records) bool, do func(o *ordeal, via
 	go func() { answered <- do(o, via, to) }()
 	over := false
 	for reached := false; !reached && !over; {
-		r, ok := o.look(via)
+		r, ok := o.readRecords(via)
 		reached = ok && step(r)
 		select {
 		case err := <-answered:
@@ -227,13 +229,13 @@ func (o *ordeal) strike(f fault, step func(records) bool, do func(o *ordeal, via
 		case <-time.After(time.Millisecond):
 		}
 	}
-	r, _ := o.look(via)
+	r, _ := o.readRecords(via)
 	at := to
 	if id := r.machine.GetAssignment().GetServerId(); id != "" {
 		at = o.ByID(via, id)
 	}
-	heal := f.hit(o, at, leader)
-	if r, ok := o.look(via); ok {
+	heal := f.inject(o, at, leader)
+	if r, ok := o.readRecords(via); ok {
 		o.T.Logf("injected fault on %s (leader %s): checkpoint %v, machine %v", at.Name, leader.Name, r.newest().GetState(), r.machine.GetStatus().GetState())
 	}
 	if !over {
@@ -254,7 +256,7 @@ const (
 )
 
 // inject injects the fault and returns a function that recovers from it.
-func (f fault) hit(o *ordeal, at, leader *devcluster.Server) (heal func()) {
+func (f fault) inject(o *checkpointFixture, at, leader *devcluster.Server) (heal func()) {
 	ctx := o.T.Context()
 	switch f {
 	case daemonDies:
@@ -279,12 +281,12 @@ func (f fault) hit(o *ordeal, at, leader *devcluster.Server) (heal func()) {
 }
 
 // settle waits until no operation is in progress, and then ensures that the machine is running.
-func (o *ordeal) settle() {
+func (o *checkpointFixture) settle() {
 	o.T.Helper()
 	s := o.S(1)
 	var state argonv1.MachineState
 	o.Eventually("no operation is in progress", func() bool {
-		r, ok := o.look(s)
+		r, ok := o.readRecords(s)
 		m := r.machine
 		for _, v := range r.checkpoints {
 			ok = ok && v.GetCheckpoint().GetState() != argonv1.CheckpointState_CHECKPOINT_STATE_REQUESTED && v.GetCheckpoint().GetState() != cpTaking
@@ -299,10 +301,10 @@ func (o *ordeal) settle() {
 		return ok && state == isStopped && m.GetAssignment().GetServerId() == ""
 	})
 	if state == isRunning {
-		oneCopy(o.Cluster)
+		awaitSingleGuest(o.Cluster)
 		return
 	}
-	if n := len(guestsNow(o.Cluster)); n != 0 {
+	if n := len(machineGuestPIDs(o.Cluster)); n != 0 {
 		o.T.Errorf("%d guests are running for a machine in state %v, want 0", n, state)
 	}
 	o.T.Logf("machine settled in state %v", state)
@@ -312,44 +314,44 @@ func (o *ordeal) settle() {
 		o.Argon(s, "machine", "resume", machine, "--from", keptName)
 	}
 	o.Running(s, machine)
-	oneCopy(o.Cluster)
+	awaitSingleGuest(o.Cluster)
 }
 
 // verify checks the guest's data and the complete and incomplete checkpoints after a fault.
 // wentBack is true if the guest was restored to the kept checkpoint.
-func (o *ordeal) verify(wentBack bool) {
+func (o *checkpointFixture) verify(wentBack bool) {
 	o.T.Helper()
 	s := o.S(1)
-	now := report(o.Cluster, s)
+	now := guestReport(o.Cluster, s)
 	if wentBack {
 		// The guest has either resumed, or booted from the checkpoint's disk.
 		if now.Count < o.kept.Count || now.Boot != o.kept.Boot && now.Found < o.kept.Count {
 			o.T.Errorf("guest reported %+v at the checkpoint and %+v after the restore", o.kept, now)
 		}
 	} else {
-		counts(o.Cluster, o.watch, 3)
+		awaitCount(o.Cluster, o.watch, 3)
 		if now.Boot != o.kept.Boot && now.Found < o.kept.Count {
 			o.T.Errorf("guest lost data across a reboot: %+v", now)
 		}
 	}
-	o.spaceComesBack()
+	o.checkSpaceReclaimed()
 	o.Argon(s, "machine", "checkpoint", machine, "--name", "again")
-	if v := checkpointed(o.Cluster, s, "again"); v.GetUnusableReason() != "" {
+	if v := getCheckpoint(o.Cluster, s, "again"); v.GetUnusableReason() != "" {
 		o.T.Errorf("checkpoint taken after the fault is unusable: %s", v.GetUnusableReason())
 	}
 	o.Argon(s, "checkpoint", "rm", "again")
 	o.Healthy(s, machine)
-	if v := checkpointed(o.Cluster, s, keptName); v.GetUnusableReason() != "" {
+	if v := getCheckpoint(o.Cluster, s, keptName); v.GetUnusableReason() != "" {
 		o.T.Errorf("checkpoint taken before the fault is unusable: %s", v.GetUnusableReason())
 	}
 }
 
 // checkSpaceReclaimed checks that the requested checkpoint is either complete or rejected as
 // unusable, and that removing it leaves no volume, snapshot or file behind.
-func (o *ordeal) spaceComesBack() {
+func (o *checkpointFixture) checkSpaceReclaimed() {
 	o.T.Helper()
 	s := o.S(1)
-	r, ok := o.look(s)
+	r, ok := o.readRecords(s)
 	if !ok {
 		o.T.Fatal("failed to read the records")
 	}
@@ -361,7 +363,7 @@ func (o *ordeal) spaceComesBack() {
 		}
 		o.Argon(s, "checkpoint", "rm", "new")
 	}
-	kept := checkpointed(o.Cluster, s, keptName).GetCheckpoint()
+	kept := getCheckpoint(o.Cluster, s, keptName).GetCheckpoint()
 	o.Eventually("only the kept checkpoint remains", func() bool {
 		return strings.Count(o.Argon(s, "volume", "ls", "--all"), "memory-") == 1 &&
 			strings.Count(o.Argon(s, "snapshot", "ls"), "checkpoint-") == 1
@@ -381,7 +383,7 @@ func (o *ordeal) spaceComesBack() {
 }
 
 // machineGuestPIDs returns the PIDs of the machine's guests on all servers.
-func guestsNow(c *harness.Cluster) []int {
+func machineGuestPIDs(c *harness.Cluster) []int {
 	var pids []int
 	for _, s := range c.Servers() {
 		found, _ := s.PIDs(devcluster.Guests)
@@ -397,14 +399,14 @@ func guestsNow(c *harness.Cluster) []int {
 
 // watchSingleGuest checks continuously, until the test ends, that two guests of the machine never
 // run at the same time.
-func (o *ordeal) neverTwo() {
+func (o *checkpointFixture) watchSingleGuest() {
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		for ctx.Err() == nil {
-			if first := guestsNow(o.Cluster); len(first) > 1 {
+			if first := machineGuestPIDs(o.Cluster); len(first) > 1 {
 				// Processes that appear in both scans existed at the same time.
-				both := slices.DeleteFunc(guestsNow(o.Cluster), func(pid int) bool { return !slices.Contains(first, pid) })
+				both := slices.DeleteFunc(machineGuestPIDs(o.Cluster), func(pid int) bool { return !slices.Contains(first, pid) })
 				if len(both) > 1 {
 					o.T.Errorf("%d guests of one machine are running at the same time", len(both))
 					return

@@ -17,26 +17,26 @@ import (
 )
 
 // guestReport polls the guest's counter through server s until it responds.
-func report(c *harness.Cluster, s *devcluster.Server) counter.Report {
+func guestReport(c *harness.Cluster, s *devcluster.Server) counter.Report {
 	c.T.Helper()
 	h := &http.Client{Timeout: 5 * time.Second, Transport: &http.Transport{DialContext: c.DialContext, DisableKeepAlives: true}}
 	var r counter.Report
 	c.Eventually("the guest responds", func() bool {
 		var err error
-		r, err = counter.Ask(c.T.Context(), h, "http://"+net.JoinHostPort(s.Address, "8080")+"/")
+		r, err = counter.Fetch(c.T.Context(), h, "http://"+net.JoinHostPort(s.Address, "8080")+"/")
 		return err == nil
 	})
 	return r
 }
 
 // writeDiskMarker writes word to an unused sector of the guest's disk.
-func mark(con *harness.Console, word string) {
-	con.Say("echo " + word + " | dd of=/dev/vda2 bs=512 seek=40 conv=sync,fsync,notrunc 2>/dev/null && echo wrote $((6 * 7)) " + word + "\n")
-	con.Hear("wrote 42 " + word)
+func writeDiskMarker(con *harness.Console, word string) {
+	con.Send("echo " + word + " | dd of=/dev/vda2 bs=512 seek=40 conv=sync,fsync,notrunc 2>/dev/null && echo wrote $((6 * 7)) " + word + "\n")
+	con.Expect("wrote 42 " + word)
 }
 
 // getCheckpoint fetches the named checkpoint from server s.
-func checkpointed(c *harness.Cluster, s *devcluster.Server, name string) *argonv1.CheckpointView {
+func getCheckpoint(c *harness.Cluster, s *devcluster.Server, name string) *argonv1.CheckpointView {
 	c.T.Helper()
 	res, err := client.Call(c.T.Context(), c.API(s).Checkpoints.GetCheckpoint, &argonv1.GetCheckpointRequest{Name: name})
 	must(c.T, err)
@@ -45,7 +45,7 @@ func checkpointed(c *harness.Cluster, s *devcluster.Server, name string) *argonv
 
 // enableLiveSave allows the memory of sandboxed guests to be saved while they keep running, as
 // described in docs/how-to/checkpoints.md.
-func liveSaving(t *testing.T) {
+func enableLiveSave(t *testing.T) {
 	t.Helper()
 	const path = "/proc/sys/vm/unprivileged_userfaultfd"
 	old, err := os.ReadFile(path)
@@ -58,11 +58,11 @@ func liveSaving(t *testing.T) {
 
 // TestCheckpoints covers the main uses of checkpoints and suspend.
 func TestCheckpoints(t *testing.T) {
-	liveSaving(t)
-	tell(t, devcluster.Options{Servers: 3}, "2",
-		story{"resume from a checkpoint", resumesFromCheckpoint},
-		story{"suspend and resume", suspendedAndResumed},
-		story{"resume after server failure", lostAndResumed}, // leaves the failover policy changed
+	enableLiveSave(t)
+	runScenarios(t, devcluster.Options{Servers: 3}, "2",
+		machineScenario{"resume from a checkpoint", resumesFromCheckpoint},
+		machineScenario{"suspend and resume", suspendedAndResumed},
+		machineScenario{"resume after server failure", lostAndResumed}, // leaves the failover policy changed
 	)
 }
 
@@ -71,14 +71,14 @@ func TestCheckpoints(t *testing.T) {
 // checkpoint.
 func resumesFromCheckpoint(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	other := c.Other(home.Name)
-	before := report(c, other)
-	mark(c.Console(other, machine), "THEN")
+	before := guestReport(c, other)
+	writeDiskMarker(c.Console(other, machine), "THEN")
 	c.Argon(other, "machine", "checkpoint", machine, "--name", "then")
-	mark(c.Console(other, machine), "LATER")
-	v := checkpointed(c, other, "then")
+	writeDiskMarker(c.Console(other, machine), "LATER")
+	v := getCheckpoint(c, other, "then")
 	t.Logf("guest was paused for %.1f ms; %d MiB of memory stored as %d MiB; %s",
 		v.GetCheckpoint().GetPause().AsDuration().Seconds()*1000, v.GetCheckpoint().GetMemoryBytes()>>20, v.GetCheckpoint().GetStoredBytes()>>20, v.GetCheckpoint().GetPauseReason())
-	after := report(c, other)
+	after := guestReport(c, other)
 	if after.Boot != before.Boot || after.Count < before.Count {
 		t.Errorf("guest did not keep running: %+v, then %+v", before, after)
 	}
@@ -86,33 +86,33 @@ func resumesFromCheckpoint(t *testing.T, c *harness.Cluster, home *devcluster.Se
 		t.Errorf("volume ls lists checkpoint volumes:\n%s", out)
 	}
 	w := c.Watch(port, other)
-	counts(c, w, 20)
+	awaitCount(c, w, 20)
 	last := w.Highest()
 	w.Stop()
 	c.Argon(other, "machine", "stop", machine, "--force")
 
 	target := c.Other(c.ByID(other, v.GetCheckpoint().GetServerId()).Name)
-	begun := time.Now()
+	start := time.Now()
 	c.Argon(other, "machine", "resume", machine, "--from", "then", "--on", target.Name)
-	t.Logf("resuming on another server took %v", time.Since(begun))
-	now := report(c, other)
+	t.Logf("resuming on another server took %v", time.Since(start))
+	now := guestReport(c, other)
 	if now.Boot != before.Boot || now.Count < before.Count || now.Count >= last+20 || now.Found != before.Found {
 		t.Errorf("guest reported %+v at the checkpoint and %+v after the restore; its highest count was %d", before, now, last)
 	}
 	if on := c.Running(other, machine); on != target.Name {
 		t.Errorf("machine runs on %s, want %s", on, target.Name)
 	}
-	oneCopy(c)
+	awaitSingleGuest(c)
 
 	// After a reboot, the disk must have the contents of the checkpoint.
 	c.Argon(other, "machine", "stop", machine, "--force")
 	c.Argon(other, "machine", "start", machine)
-	if boot := report(c, other); boot.Boot == now.Boot {
+	if boot := guestReport(c, other); boot.Boot == now.Boot {
 		t.Error("guest did not reboot")
 	}
 	con := c.Console(other, machine)
-	con.Say("echo it is $(dd if=/dev/vda2 bs=512 skip=40 count=1 2>/dev/null | tr -d '\\0')\n")
-	con.Hear("it is THEN")
+	con.Send("echo it is $(dd if=/dev/vda2 bs=512 skip=40 count=1 2>/dev/null | tr -d '\\0')\n")
+	con.Expect("it is THEN")
 	c.Argon(other, "checkpoint", "rm", "then")
 	c.Eventually("the checkpoint is fully removed", func() bool {
 		return !strings.Contains(c.Argon(other, "checkpoint", "ls")+c.Argon(other, "volume", "ls", "--all"), "then") &&
@@ -125,12 +125,12 @@ func resumesFromCheckpoint(t *testing.T, c *harness.Cluster, home *devcluster.Se
 // the saved memory must then be removed.
 func suspendedAndResumed(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	other := c.Other(home.Name)
-	before := report(c, other)
+	before := guestReport(c, other)
 	c.Argon(other, "machine", "suspend", machine)
-	if n := copies(c); n != 0 {
+	if n := countGuests(c); n != 0 {
 		t.Errorf("%d guests are running for a suspended machine, want 0", n)
 	}
-	for args, says := range map[string]string{
+	for args, want := range map[string]string{
 		"machine start " + machine:                      "is suspended",
 		"machine stop " + machine:                       "memory would be lost",
 		"machine suspend " + machine:                    "is suspended",
@@ -138,21 +138,21 @@ func suspendedAndResumed(t *testing.T, c *harness.Cluster, home *devcluster.Serv
 		"machine resume " + machine + " --from nothing": "does not exist",
 		"machine resume " + machine + " --on nowhere":   "does not exist",
 	} {
-		if got := c.ArgonFails(other, strings.Fields(args)...); !strings.Contains(got, says) {
+		if got := c.ArgonFails(other, strings.Fields(args)...); !strings.Contains(got, want) {
 			t.Errorf("argon %s: %s", args, got)
 		}
 	}
 	must(t, home.Kill(t.Context()))
-	begun := time.Now()
+	start := time.Now()
 	c.Argon(other, "machine", "resume", machine)
-	t.Logf("resuming on another server took %v", time.Since(begun))
-	now := report(c, other)
+	t.Logf("resuming on another server took %v", time.Since(start))
+	now := guestReport(c, other)
 	if now.Boot != before.Boot || now.Count < before.Count {
 		t.Errorf("guest reported %+v before the suspend and %+v after the resume", before, now)
 	}
 	must(t, home.Start(t.Context()))
 	c.Alive(other, home)
-	oneCopy(c)
+	awaitSingleGuest(c)
 	c.Eventually("the saved memory is removed", func() bool {
 		return !strings.Contains(c.Argon(other, "volume", "ls", "--all"), "memory-")
 	})
@@ -165,9 +165,9 @@ func suspendedAndResumed(t *testing.T, c *harness.Cluster, home *devcluster.Serv
 // resume from its last checkpoint, with the same boot ID and the count and disk of that time.
 func lostAndResumed(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	other := c.Other(home.Name)
-	report(c, other) // wait for boot
-	told := func(what string) int { return strings.Count(c.Argon(other, "events", "--limit", "1000"), what) }
-	taken, resumed := told("checkpoint-taken"), told("machine-resumed-from")
+	guestReport(c, other) // wait for boot
+	countEvents := func(what string) int { return strings.Count(c.Argon(other, "events", "--limit", "1000"), what) }
+	taken, resumed := countEvents("checkpoint-taken"), countEvents("machine-resumed-from")
 	c.Argon(other, "machine", "set", machine, "--on-loss", "resume", "--checkpoint-interval", "10s", "--keep", "2")
 	var last *argonv1.CheckpointView
 	c.Eventually("three checkpoints were taken, and two are kept", func() bool {
@@ -180,91 +180,91 @@ func lostAndResumed(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 				ready++
 			}
 		}
-		return ready == 2 && told("checkpoint-taken") >= taken+3
+		return ready == 2 && countEvents("checkpoint-taken") >= taken+3
 	})
 	t.Logf("the last checkpoint paused the guest for %.1f ms", last.GetCheckpoint().GetPause().AsDuration().Seconds()*1000)
 	c.Argon(other, "machine", "set", machine, "--checkpoint-interval", "0s")
-	before := report(c, other)
+	before := guestReport(c, other)
 	w := c.Watch(port, other)
-	counts(c, w, 30)
+	awaitCount(c, w, 30)
 	lost := w.Highest()
 	w.Stop()
 	must(t, home.Kill(t.Context()))
 	c.Running(other, machine, home.Name)
-	now := report(c, other)
+	now := guestReport(c, other)
 	if now.Boot != before.Boot || now.Count >= lost+30 {
 		t.Errorf("guest reported %+v and counted to %d before the failure, and reports %+v now", before, lost, now)
 	}
 	must(t, home.Start(t.Context()))
 	c.Alive(other, home)
-	oneCopy(c)
-	if told("machine-resumed-from") == resumed {
+	awaitSingleGuest(c)
+	if countEvents("machine-resumed-from") == resumed {
 		t.Error("no machine-resumed-from event was recorded")
 	}
 }
 
 // TestCloneFromCheckpoint resumes a clone from a checkpoint while the original keeps running.
 func TestCloneFromCheckpoint(t *testing.T) {
-	liveSaving(t)
+	enableLiveSave(t)
 	c := harness.Up(t, devcluster.Options{Servers: 2})
-	home := counting(t, c, "2")
-	report(c, home) // wait for boot
+	home := startCounter(t, c, "2")
+	guestReport(c, home) // wait for boot
 	c.Argon(home, "machine", "checkpoint", machine, "--name", "then")
-	for args, says := range map[string]string{
+	for args, want := range map[string]string{
 		"machine checkpoint " + machine + " --name then":                  "already exists",
 		"machine checkpoint " + machine + " --name Then":                  "use 1 to 63",
 		"machine clone " + machine + " " + machine + " --checkpoint then": "already exists",
 		"machine resume " + machine + " --from then":                      "stop it first",
-		"volume rm " + volumeOf(c, home, "then"):                          "is removed with it",
-		"volume connect " + volumeOf(c, home, "then"):                     "is removed with it",
+		"volume rm " + memoryVolumeName(c, home, "then"):                  "is removed with it",
+		"volume connect " + memoryVolumeName(c, home, "then"):             "is removed with it",
 	} {
-		if got := c.ArgonFails(home, strings.Fields(args)...); !strings.Contains(got, says) {
+		if got := c.ArgonFails(home, strings.Fields(args)...); !strings.Contains(got, want) {
 			t.Errorf("argon %s: %s", args, got)
 		}
 	}
 	c.Argon(home, "machine", "clone", machine, "twin", "--checkpoint", "then")
 	con := c.Console(home, "twin")
-	con.Say("cat /proc/sys/kernel/random/boot_id\n")
-	con.Hear(report(c, home).Boot)
-	if n := copies(c); n != 2 {
+	con.Send("cat /proc/sys/kernel/random/boot_id\n")
+	con.Expect(guestReport(c, home).Boot)
+	if n := countGuests(c); n != 2 {
 		t.Errorf("%d guests are running, want 2", n)
 	}
 }
 
 // memoryVolumeName returns the name of the volume that holds a checkpoint's memory.
-func volumeOf(c *harness.Cluster, s *devcluster.Server, checkpoint string) string {
-	return "memory-" + strings.ToLower(checkpointed(c, s, checkpoint).GetCheckpoint().GetMeta().GetId())
+func memoryVolumeName(c *harness.Cluster, s *devcluster.Server, checkpoint string) string {
+	return "memory-" + strings.ToLower(getCheckpoint(c, s, checkpoint).GetCheckpoint().GetMeta().GetId())
 }
 
 // TestDamagedCheckpoint corrupts one byte of a checkpoint's memory on disk. The error must name the
 // frame, no guest may start, and the machine's disk must be unchanged.
 func TestDamagedCheckpoint(t *testing.T) {
 	c := harness.Up(t, devcluster.Options{Servers: 1})
-	home := counting(t, c, "1")
+	home := startCounter(t, c, "1")
 	c.Argon(home, "machine", "checkpoint", machine, "--name", "then")
-	id := checkpointed(c, home, "then").GetCheckpoint().GetMemoryVolumeId()
+	id := getCheckpoint(c, home, "then").GetCheckpoint().GetMemoryVolumeId()
 	w := c.Watch(port, home)
-	counts(c, w, 20)
+	awaitCount(c, w, 20)
 	last := w.Highest()
 	w.Stop()
 	c.Argon(home, "machine", "stop", machine)
-	flip(t, home.Dir, id, 2000) // a small offset, because frames may compress well
+	corruptReplicaByte(t, home.Dir, id, 2000) // a small offset, because frames may compress well
 	got := c.ArgonFails(home, "machine", "resume", machine, "--from", "then")
-	const says = "memory stream frame 0 is damaged"
-	if out := c.Argon(home, "events", "--limit", "50"); !strings.Contains(got, says) || !strings.Contains(out, says) {
+	const want = "memory stream frame 0 is damaged"
+	if out := c.Argon(home, "events", "--limit", "50"); !strings.Contains(got, want) || !strings.Contains(out, want) {
 		t.Errorf("the error and the events must both name the frame: %s\n%s", got, out)
 	}
-	if n := copies(c); n != 0 {
+	if n := countGuests(c); n != 0 {
 		t.Errorf("%d guests are running, want 0", n)
 	}
 	c.Argon(home, "machine", "start", machine)
-	if now := report(c, home); now.Found < last {
+	if now := guestReport(c, home); now.Found < last {
 		t.Errorf("count on disk is %d, want at least %d", now.Found, last)
 	}
 }
 
 // corruptReplicaByte flips a bit directly in the data file of a volume's replica.
-func flip(t *testing.T, dir, volumeID string, at int64) {
+func corruptReplicaByte(t *testing.T, dir, volumeID string, at int64) {
 	t.Helper()
 	found := 0
 	must(t, filepath.WalkDir(dir, func(path string, d os.DirEntry, err error) error {

@@ -20,7 +20,7 @@ import (
 func TestConfinement(t *testing.T) {
 	t.Parallel()
 	c := harness.Up(t, devcluster.Options{Servers: 1})
-	home := counting(t, c, "1")
+	home := startCounter(t, c, "1")
 	pid := guestPIDs(t, home)[0]
 	status := procFile(t, pid, "status")
 	for field, want := range map[string]string{"Seccomp": "2", "NoNewPrivs": "1", "CapEff": "0000000000000000"} {
@@ -31,7 +31,7 @@ func TestConfinement(t *testing.T) {
 			t.Errorf("%s is %s, want %s", field, got, want)
 		}
 	}
-	staysOut(t, c, home)
+	checkLoopbackBlocked(t, c, home)
 	show := c.Argon(home, "server", "show", home.Name)
 	if os.Geteuid() != 0 {
 		if !strings.Contains(show, "argon is not running as root") {
@@ -82,25 +82,25 @@ func TestConfinement(t *testing.T) {
 
 // checkLoopbackBlocked checks that the guest cannot reach a listener on its host's loopback
 // interface.
-func staysOut(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
+func checkLoopbackBlocked(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	must(t, err)
 	defer ln.Close()
-	var came atomic.Int32
+	var accepted atomic.Int32
 	go func() {
 		for conn, err := ln.Accept(); err == nil; conn, err = ln.Accept() {
-			came.Add(1)
+			accepted.Add(1)
 			_ = conn.Close()
 		}
 	}()
 	con := c.Console(home, machine)
-	con.Hear("count ")
+	con.Expect("count ")
 	_, port, err := net.SplitHostPort(ln.Addr().String())
 	must(t, err)
-	con.Say("nc 10.0.2.2 " + port + " </dev/null; echo tri''ed $?\n")
-	con.Hear("tried ")
-	if n := came.Load(); n > 0 {
+	con.Send("nc 10.0.2.2 " + port + " </dev/null; echo tri''ed $?\n")
+	con.Expect("tried ")
+	if n := accepted.Load(); n > 0 {
 		t.Errorf("guest connected to the host's loopback listener %d times, want 0", n)
 	}
 }

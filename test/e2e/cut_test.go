@@ -13,9 +13,9 @@ import (
 func TestLinksCut(t *testing.T) {
 	t.Parallel()
 	harness.NeedRoot(t)
-	tell(t, devcluster.Options{Servers: 3, Netns: true}, "2",
-		story{"server partitioned", serverCutOff},
-		story{"link between replicas cut", replicaLinkCut},
+	runScenarios(t, devcluster.Options{Servers: 3, Netns: true}, "2",
+		machineScenario{"server partitioned", serverCutOff},
+		machineScenario{"link between replicas cut", replicaLinkCut},
 	)
 }
 
@@ -25,30 +25,30 @@ func TestLinksCut(t *testing.T) {
 func serverCutOff(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	other := c.Other(home.Name)
 	w := c.Watch(port, other)
-	counts(c, w, 10)
+	awaitCount(c, w, 10)
 
 	must(t, home.Cut(t.Context()))
-	neverTwo(t, c, home)
+	awaitExclusiveFailover(t, c, home)
 	c.Running(other, machine, home.Name)
-	counts(c, w, 10)
+	awaitCount(c, w, 10)
 
 	must(t, home.Heal(t.Context()))
 	c.Healthy(other, machine)
-	oneCopy(c)
-	counts(c, w, 10)
-	clocksInOrder(t, w)
+	awaitSingleGuest(c)
+	awaitCount(c, w, 10)
+	checkBootOrder(t, w)
 }
 
 // awaitExclusiveFailover waits until a guest runs on a server other than home, and checks that the
 // guest on home has exited by then. All servers share one kernel, so observations of their
 // processes can be ordered.
-func neverTwo(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
+func awaitExclusiveFailover(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	t.Helper()
 	deadline := time.Now().Add(harness.Timeout)
 	for time.Now().Before(deadline) {
 		// Check the other servers first: a guest that is found on home afterwards ran at the same
 		// time.
-		elsewhere := copies(c, home)
+		elsewhere := countGuests(c, home)
 		here := len(guestPIDs(t, home))
 		switch {
 		case elsewhere > 0 && here > 0:
@@ -63,7 +63,7 @@ func neverTwo(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 
 // checkBootOrder uses the guest's own clock to check that no boot reported a count after a later
 // boot did.
-func clocksInOrder(t *testing.T, w *harness.Watcher) {
+func checkBootOrder(t *testing.T, w *harness.Watcher) {
 	t.Helper()
 	last := make(map[string]time.Time)
 	var boots []string
@@ -88,7 +88,7 @@ func clocksInOrder(t *testing.T, w *harness.Watcher) {
 // after the link heals.
 func replicaLinkCut(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	w := c.Watch(port, home)
-	counts(c, w, 10)
+	awaitCount(c, w, 10)
 	boot := lastBoot(t, w)
 	far := replicaElsewhere(t, c, home)
 
@@ -98,11 +98,11 @@ func replicaLinkCut(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 		v, err := c.Volume(home, machine)
 		return err == nil && v.GetHealth() != argonv1.VolumeHealth_VOLUME_HEALTH_HEALTHY
 	})
-	counts(c, w, 10)
+	awaitCount(c, w, 10)
 	must(t, home.Unmute(t.Context(), far))
 	must(t, far.Unmute(t.Context(), home))
 	c.Healthy(home, machine)
-	counts(c, w, 10)
+	awaitCount(c, w, 10)
 	if now := lastBoot(t, w); now != boot {
 		t.Errorf("the guest was restarted: boot %s, then %s", boot, now)
 	}
@@ -136,7 +136,7 @@ func replicaElsewhere(t *testing.T, c *harness.Cluster, home *devcluster.Server)
 // return, everything must recover automatically without data loss.
 func quorumLost(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	w := c.Watch(port, c.Servers()...)
-	counts(c, w, 10)
+	awaitCount(c, w, 10)
 	var lost []*devcluster.Server
 	for _, s := range c.Servers() {
 		if s != home {
@@ -149,9 +149,9 @@ func quorumLost(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 		must(t, s.Start(t.Context()))
 	}
 	c.Running(home, machine)
-	counts(c, w, 10)
+	awaitCount(c, w, 10)
 	c.Healthy(home, machine)
-	oneCopy(c)
+	awaitSingleGuest(c)
 }
 
 // leaderIsKilled kills the leader while it runs no machine. The machine must not be restarted.
@@ -167,10 +167,10 @@ func leaderIsKilled(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 		leader = leaderOf(c, home)
 	}
 	w := c.Watch(port, home)
-	counts(c, w, 5)
+	awaitCount(c, w, 5)
 	boot := lastBoot(t, w)
 	must(t, leader.Kill(t.Context()))
-	counts(c, w, 20)
+	awaitCount(c, w, 20)
 	if now := lastBoot(t, w); now != boot {
 		t.Errorf("the guest was restarted: boot %s, then %s", boot, now)
 	}

@@ -17,8 +17,8 @@ func TestDataAddress(t *testing.T) {
 	c := harness.Up(t, devcluster.Options{Servers: 2, Netns: true, DataLink: true})
 	s, other := c.S(1), c.S(2)
 	c.Argon(s, "volume", "create", "data", "--size", "64MiB")
-	disk := use(c, s, "data")
-	defer disk.end()
+	disk := connectVolume(c, s, "data")
+	defer disk.disconnect()
 
 	const size = 16 << 20
 	received := func(device string) uint64 {
@@ -27,9 +27,9 @@ func TestDataAddress(t *testing.T) {
 		must(t, err)
 		return n
 	}
-	write := func() (ordinary, link uint64) {
+	write := func() (mainLink, link uint64) {
 		t.Helper()
-		ordinary, link = received("eth0"), received("eth1")
+		mainLink, link = received("eth0"), received("eth1")
 		data := make([]byte, 1<<20)
 		for off := int64(0); off < size; off += int64(len(data)) {
 			_, _ = rand.Read(data)
@@ -37,16 +37,16 @@ func TestDataAddress(t *testing.T) {
 			must(t, err)
 		}
 		must(t, disk.Flush())
-		return received("eth0") - ordinary, received("eth1") - link
+		return received("eth0") - mainLink, received("eth1") - link
 	}
-	if ordinary, link := write(); link < size || ordinary > size/4 {
-		t.Errorf("wrote %d bytes: the data link received %d, the main link %d", size, link, ordinary)
+	if mainLink, link := write(); link < size || mainLink > size/4 {
+		t.Errorf("wrote %d bytes: the data link received %d, the main link %d", size, link, mainLink)
 	}
 	must(t, other.CutDataLink(t.Context()))
 	write()
 	c.Healthy(s, "data")
-	if ordinary, link := write(); ordinary < size || link > 0 {
-		t.Errorf("wrote %d bytes: the main link received %d, the cut data link %d", size, ordinary, link)
+	if mainLink, link := write(); mainLink < size || link > 0 {
+		t.Errorf("wrote %d bytes: the main link received %d, the cut data link %d", size, mainLink, link)
 	}
 
 	if out := c.ArgonFails(s, "server", "set", other.Name, "--data-address", other.Address); !strings.Contains(out, "main address") {

@@ -26,8 +26,8 @@ type database struct {
 }
 
 const (
-	connectWithin = 10 * time.Second
-	queryWithin   = 20 * time.Second
+	dbConnectTimeout = 10 * time.Second
+	dbQueryTimeout   = 20 * time.Second
 )
 
 // databaseAt returns the database URL for the port published on server s.
@@ -37,7 +37,7 @@ func databaseAt(s *devcluster.Server) string {
 
 // session runs f on a new connection.
 func (d *database) session(ctx context.Context, f func(context.Context, *pgx.Conn) error) error {
-	short, cancel := context.WithTimeout(ctx, connectWithin)
+	short, cancel := context.WithTimeout(ctx, dbConnectTimeout)
 	defer cancel()
 	config, err := pgx.ParseConfig(d.url)
 	if err != nil {
@@ -56,11 +56,11 @@ func (d *database) session(ctx context.Context, f func(context.Context, *pgx.Con
 }
 
 // retry calls f until it succeeds, and fails the test on timeout.
-func (d *database) until(what string, f func(context.Context, *pgx.Conn) error) {
+func (d *database) retry(what string, f func(context.Context, *pgx.Conn) error) {
 	d.t.Helper()
 	var err error
 	for deadline := time.Now().Add(harness.Timeout); time.Now().Before(deadline); time.Sleep(200 * time.Millisecond) {
-		ctx, cancel := context.WithTimeout(d.t.Context(), connectWithin+queryWithin)
+		ctx, cancel := context.WithTimeout(d.t.Context(), dbConnectTimeout+dbQueryTimeout)
 		err = d.session(ctx, f)
 		cancel()
 		if err == nil {
@@ -102,7 +102,7 @@ func (d *database) insert(ctx context.Context, conn *pgx.Conn) error {
 	}
 	d.confirmed.Store(highest)
 	for n := highest + 1; ; n++ {
-		short, cancel := context.WithTimeout(ctx, queryWithin)
+		short, cancel := context.WithTimeout(ctx, dbQueryTimeout)
 		_, err := conn.Exec(short, "INSERT INTO t VALUES ($1)", n)
 		cancel()
 		if err != nil {
@@ -114,7 +114,7 @@ func (d *database) insert(ctx context.Context, conn *pgx.Conn) error {
 
 // prepare waits for PostgreSQL and creates the table that write fills.
 func (d *database) prepare() {
-	d.until("PostgreSQL responds", func(ctx context.Context, conn *pgx.Conn) error {
+	d.retry("PostgreSQL responds", func(ctx context.Context, conn *pgx.Conn) error {
 		var fsync string
 		if err := conn.QueryRow(ctx, "SHOW fsync").Scan(&fsync); err != nil {
 			return err
@@ -128,8 +128,8 @@ func (d *database) prepare() {
 }
 
 // checkNoLoss fails the test unless every confirmed transaction is present.
-func (d *database) hasAll() {
-	d.until("all confirmed transactions are present", func(ctx context.Context, conn *pgx.Conn) error {
+func (d *database) checkNoLoss() {
+	d.retry("all confirmed transactions are present", func(ctx context.Context, conn *pgx.Conn) error {
 		var count, highest int64
 		if err := conn.QueryRow(ctx, "SELECT count(*), coalesce(max(n), 0) FROM t").Scan(&count, &highest); err != nil {
 			return err

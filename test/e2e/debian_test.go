@@ -48,8 +48,8 @@ func TestDebian(t *testing.T) {
 		t.Skip("builds and boots a full Debian system")
 	}
 	d := newDebian(t)
-	d.firstBoot(t)
-	d.restsForSnapshot(t)
+	d.checkCloudInit(t)
+	d.checkSnapshotFreeze(t)
 	d.keepsTime(t)
 	d.migratesUnderLoad(t)
 	d.losesServer(t)
@@ -59,11 +59,11 @@ func TestDebian(t *testing.T) {
 type debian struct {
 	c    *harness.Cluster
 	home *devcluster.Server // the server that runs the machine
-	user *login
+	user *sshLogin
 	db   *database
 	// app is the machine that uses the database, and name is the host that it connects to. If
 	// networks are unavailable, app is the database machine itself.
-	app  *login
+	app  *sshLogin
 	name string
 	// machines is the number of machines.
 	machines int
@@ -74,7 +74,7 @@ func newDebian(t *testing.T) *debian {
 	c := harness.Up(t, devcluster.Options{Servers: 3, Netns: devcluster.HasNetns()})
 	s := c.S(1)
 	c.Argon(s, "image", "import", "debian", harness.DebianImage(t))
-	alice, dir := newLogin(c, "alice"), t.TempDir()
+	alice, dir := newSSHLogin(c, "alice"), t.TempDir()
 	given, network := filepath.Join(dir, "user-data"), filepath.Join(dir, "network-config")
 	must(t, os.WriteFile(given, []byte(userData), 0o600))
 	must(t, os.WriteFile(network, []byte(networkConfig), 0o600))
@@ -83,42 +83,42 @@ func newDebian(t *testing.T) *debian {
 		"--user", alice.user, "--ssh-key", alice.public(), "--user-data", given, "--network-config", network)
 	d := &debian{c: c, user: alice, db: &database{t: t, c: c}, app: alice, name: "$(hostname -I | cut -d' ' -f1)", machines: 1}
 	if devcluster.HasNetns() {
-		d.app, d.name, d.machines = newLogin(c, "bob"), "db", 2
+		d.app, d.name, d.machines = newSSHLogin(c, "bob"), "db", 2
 		c.Argon(s, "machine", "create", "app", "--image", "debian", "--no-wait", "--memory", "384MiB",
 			"--publish", "2223:22", "--user", d.app.user, "--ssh-key", d.app.public(), "--network-config", network)
-		d.app.through(s, "2223")
+		d.app.setAddress(s, "2223")
 	}
 	c.Healthy(s, "db") // creating the disk on two servers takes a while on a slow host
 	d.home = c.ByName(c.Running(s, "db"))
-	d.through()
+	d.connectRemotely()
 	return d
 }
 
 // connectRemotely points the clients at the published ports of a server that does not run the
 // machine, and returns that server.
-func (d *debian) through() *devcluster.Server {
+func (d *debian) connectRemotely() *devcluster.Server {
 	other := d.c.Other(d.home.Name)
-	d.user.through(other, "2222")
+	d.user.setAddress(other, "2222")
 	d.db.url = databaseAt(other)
 	return other
 }
 
 // checkCloudInit checks that the user, the SSH key and the user data were applied, and that the
 // cluster shows the information that the guest reports.
-func (d *debian) firstBoot(t *testing.T) {
+func (d *debian) checkCloudInit(t *testing.T) {
 	d.user.eventually(t, "cat /srv/given", "by the user")
 	for command, want := range map[string]string{
 		"hostname":                               "db",
 		"id -un":                                 "alice",
 		"cut -d' ' -f1,2 ~/.ssh/authorized_keys": d.user.public(),
 	} {
-		if out := d.user.prints(t, command); out != want {
+		if out := d.user.mustRun(t, command); out != want {
 			t.Errorf("%s: %q, want %q", command, out, want)
 		}
 	}
 	// The last stage of cloud-init has run, so no part of it will run again.
 	d.user.eventually(t, "ls /etc/cloud/cloud-init.disabled", "/etc/cloud/cloud-init.disabled")
-	other := d.through()
+	other := d.connectRemotely()
 	d.c.Eventually("the machine's addresses are shown", func() bool {
 		return strings.Contains(d.c.Argon(other, "machine", "ls"), "192.0.2.99")
 	})
@@ -132,10 +132,10 @@ func (d *debian) firstBoot(t *testing.T) {
 
 // checkSnapshotFreeze checks that a machine snapshot has a frozen file system that needs no journal
 // recovery, while a volume snapshot is only crash-consistent.
-func (d *debian) restsForSnapshot(t *testing.T) {
-	other := d.through()
+func (d *debian) checkSnapshotFreeze(t *testing.T) {
+	other := d.connectRemotely()
 	d.c.Argon(other, "machine", "snapshot", "db", "quiet")
-	d.user.prints(t, "echo goes on >~/after && sync")      // the file systems are thawed
+	d.user.mustRun(t, "echo goes on >~/after && sync")     // the file systems are thawed
 	d.c.Argon(other, "snapshot", "create", "db", "abrupt") // a volume snapshot does not involve the guest
 	if needsRecovery(t, d.c, other, "quiet") || !needsRecovery(t, d.c, other, "abrupt") {
 		t.Error("want a clean file system in the machine snapshot, and one that needs recovery in the volume snapshot")
@@ -145,25 +145,25 @@ func (d *debian) restsForSnapshot(t *testing.T) {
 // keepsTime checks that the guest's clock is corrected after a suspend, although the guest runs no
 // time synchronization.
 func (d *debian) keepsTime(t *testing.T) {
-	other := d.through()
+	other := d.connectRemotely()
 	behind := func() time.Duration {
 		// The reading is taken after this timestamp, so a slow guest cannot inflate the lag.
-		asked := time.Now()
-		seconds, err := strconv.ParseFloat(d.user.prints(t, "date +%s.%N"), 64)
+		requested := time.Now()
+		seconds, err := strconv.ParseFloat(d.user.mustRun(t, "date +%s.%N"), 64)
 		must(t, err)
-		return asked.Sub(time.Unix(0, int64(seconds*1e9)))
+		return requested.Sub(time.Unix(0, int64(seconds*1e9)))
 	}
 	before := behind()
 	began := time.Now()
 	d.c.Argon(other, "machine", "suspend", "db")
 	d.c.Argon(other, "machine", "resume", "db")
 	d.home = d.c.ByName(d.c.Running(other, "db"))
-	stood := time.Since(began)
-	d.through()
+	suspended := time.Since(began)
+	d.connectRemotely()
 	d.user.eventually(t, "echo goes on", "goes on")
 	d.c.Eventually("the guest's clock is set", func() bool { return strings.Contains(d.c.Argon(other, "events"), "machine-clock-set") })
-	if after := behind(); after-before > stood/2 {
-		t.Errorf("guest clock is %v behind after a suspend of about %v; it was %v behind before", after, stood, before)
+	if after := behind(); after-before > suspended/2 {
+		t.Errorf("guest clock is %v behind after a suspend of about %v; it was %v behind before", after, suspended, before)
 	}
 }
 
@@ -177,8 +177,8 @@ func needsRecovery(t *testing.T, c *harness.Cluster, s *devcluster.Server, snaps
 		incompatible, recoverFlag = 0x60, 0x4
 	)
 	c.Argon(s, "volume", "create", "of-"+snapshot, "--snapshot", "db/"+snapshot, "--replicas", "1")
-	u := use(c, s, "of-"+snapshot)
-	defer u.end()
+	u := connectVolume(c, s, "of-"+snapshot)
+	defer u.disconnect()
 	block := make([]byte, 1024)
 	_, err := u.ReadAt(block, partition+superblock)
 	must(t, err)
@@ -194,27 +194,27 @@ func needsRecovery(t *testing.T, c *harness.Cluster, s *devcluster.Server, snaps
 func (d *debian) migratesUnderLoad(t *testing.T) {
 	pgbench := "pgbench -h " + d.name + " -U argon "
 	d.app.eventually(t, pgbench+"-i -I dtGp argon >/dev/null 2>&1 && echo filled", "filled") // PostgreSQL generates the data server-side
-	boot := d.user.prints(t, "cat /proc/sys/kernel/random/boot_id")
-	d.app.prints(t, "nohup "+pgbench+"-n -c 4 -P 1 -T 36000 argon >load 2>&1 </dev/null & echo $! >pid")
+	boot := d.user.mustRun(t, "cat /proc/sys/kernel/random/boot_id")
+	d.app.mustRun(t, "nohup "+pgbench+"-n -c 4 -P 1 -T 36000 argon >load 2>&1 </dev/null & echo $! >pid")
 	d.progress(t, 3)
 
 	to := d.c.Other(d.home.Name)
 	move := d.c.Migrate(d.home, "db", to)
 	d.home = to
-	d.through()
-	d.c.Eventually("neither machine runs twice", func() bool { return copies(d.c) == d.machines })
+	d.connectRemotely()
+	d.c.Eventually("neither machine runs twice", func() bool { return countGuests(d.c) == d.machines })
 	before := d.progress(t, 1)
 	d.progress(t, before+3)
-	d.app.prints(t, "kill $(cat pid)")
-	if now := d.user.prints(t, "cat /proc/sys/kernel/random/boot_id"); now != boot {
+	d.app.mustRun(t, "kill $(cat pid)")
+	if now := d.user.mustRun(t, "cat /proc/sys/kernel/random/boot_id"); now != boot {
 		t.Error("the guest was restarted")
 	}
-	for line := range strings.Lines(d.app.prints(t, "cat load")) {
+	for line := range strings.Lines(d.app.mustRun(t, "cat load")) {
 		if strings.Contains(line, "progress:") && !strings.Contains(line, " 0 failed") || strings.Contains(line, "aborted") || strings.Contains(line, "ERROR") {
 			t.Errorf("a transaction failed: %s", line)
 		}
 	}
-	t.Logf("%d transactions; the guest was paused for %v", d.consistent(t), move.Still)
+	t.Logf("%d transactions; the guest was paused for %v", d.consistent(t), move.Downtime)
 }
 
 // progress waits until pgbench has reported at least atLeast seconds with transactions, and returns
@@ -223,7 +223,7 @@ func (d *debian) progress(t *testing.T, atLeast int) int {
 	t.Helper()
 	n := 0
 	d.c.Eventually(fmt.Sprintf("pgbench reports %d seconds with transactions", atLeast), func() bool {
-		out, err := d.app.runs("cat load")
+		out, err := d.app.run("cat load")
 		if err != nil {
 			return false
 		}
@@ -238,7 +238,7 @@ func (d *debian) progress(t *testing.T, atLeast int) int {
 func (d *debian) consistent(t *testing.T) int64 {
 	t.Helper()
 	var accounts, tellers, branches, history, count int64
-	d.db.until("the sums can be read", func(ctx context.Context, conn *pgx.Conn) error {
+	d.db.retry("the sums can be read", func(ctx context.Context, conn *pgx.Conn) error {
 		return conn.QueryRow(ctx, `SELECT (SELECT sum(abalance) FROM pgbench_accounts), (SELECT sum(tbalance) FROM pgbench_tellers),
 			(SELECT sum(bbalance) FROM pgbench_branches), coalesce(sum(delta), 0), count(*) FROM pgbench_history`).
 			Scan(&accounts, &tellers, &branches, &history, &count)
@@ -251,19 +251,19 @@ func (d *debian) consistent(t *testing.T) int64 {
 
 // losesServer kills the machine's server while an external client commits numbered transactions.
 func (d *debian) losesServer(t *testing.T) {
-	other, db := d.through(), d.db
+	other, db := d.connectRemotely(), d.db
 	db.prepare()
 	stop := db.write()
 	d.c.Eventually("fifty transactions are confirmed", func() bool { return db.confirmed.Load() >= 50 })
 	must(t, d.home.Kill(t.Context()))
 	d.c.Running(other, "db", d.home.Name)
-	db.until("PostgreSQL responds again", func(ctx context.Context, conn *pgx.Conn) error {
+	db.retry("PostgreSQL responds again", func(ctx context.Context, conn *pgx.Conn) error {
 		_, err := conn.Exec(ctx, "SELECT 1")
 		return err
 	})
 	atKill := db.confirmed.Load()
 	d.c.Eventually("commits resume", func() bool { return db.confirmed.Load() >= atKill+20 })
 	stop()
-	db.hasAll()
+	db.checkNoLoss()
 	d.consistent(t)
 }

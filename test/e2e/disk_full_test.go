@@ -32,13 +32,13 @@ func TestCatalogOutlivesAFullDisk(t *testing.T) {
 	must(t, err)
 
 	filler := filepath.Join(s.Dir, "of-somebody-else")
-	toTheLastBlock(t, filler)
-	c.Eventually("status warns", func() bool { return warns(c, s, "is full: the catalog is using its reserved space") })
+	fillCompletely(t, filler)
+	c.Eventually("status warns", func() bool { return statusWarns(c, s, "is full: the catalog is using its reserved space") })
 	c.Eventually("new records are rejected", func() bool {
 		_, err := s.Exec(t.Context(), "token", "create")
 		return err != nil && strings.Contains(err.Error(), "the catalog is full")
 	})
-	changeMuch(c, s)
+	churnCatalog(c, s)
 	c.Argon(s, "volume", "rm", "a")
 	c.Eventually("a volume is removed", func() bool { _, err := c.Volume(s, "a"); return err != nil })
 	if now, err := s.PIDs(devcluster.Daemon); err != nil || !slices.Equal(now, daemon) {
@@ -57,7 +57,7 @@ func TestCatalogOutlivesAFullDisk(t *testing.T) {
 	c.Argon(s, "volume", "rm", "b")
 
 	must(t, os.Remove(filler))
-	c.Eventually("the status warning clears", func() bool { return !warns(c, s, "is full") })
+	c.Eventually("the status warning clears", func() bool { return !statusWarns(c, s, "is full") })
 	c.Eventually("new records are accepted", func() bool {
 		_, err := s.Exec(t.Context(), "volume", "create", "new", "--size", "1MiB", "--replicas", "1")
 		return err == nil
@@ -65,7 +65,7 @@ func TestCatalogOutlivesAFullDisk(t *testing.T) {
 }
 
 // fillCompletely creates a file that takes all free space, including the blocks reserved for root.
-func toTheLastBlock(t *testing.T, path string) {
+func fillCompletely(t *testing.T, path string) {
 	t.Helper()
 	f, err := os.Create(path)
 	must(t, err)
@@ -83,7 +83,7 @@ func toTheLastBlock(t *testing.T, path string) {
 	}
 }
 
-func warns(c *harness.Cluster, s *devcluster.Server, what string) bool {
+func statusWarns(c *harness.Cluster, s *devcluster.Server, what string) bool {
 	c.T.Helper()
 	res, err := c.Status(s)
 	must(c.T, err)
@@ -91,7 +91,7 @@ func warns(c *harness.Cluster, s *devcluster.Server, what string) bool {
 }
 
 // churnCatalog writes more to the catalog than fits in the blocks initially allocated to its files.
-func changeMuch(c *harness.Cluster, s *devcluster.Server) {
+func churnCatalog(c *harness.Cluster, s *devcluster.Server) {
 	c.T.Helper()
 	api := c.API(s)
 	for i := range 400 {

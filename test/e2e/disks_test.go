@@ -30,7 +30,7 @@ func TestSeveralDisks(t *testing.T) {
 	must(t, unix.Mount("none", dir, "tmpfs", 0, "size=1g"))
 	t.Cleanup(func() { _ = unix.Unmount(dir, unix.MNT_DETACH) })
 	c := harness.Up(t, devcluster.Options{Servers: 2, Netns: true})
-	s, other := counting(t, c, "2", "--on", "s1"), c.S(2)
+	s, other := startCounter(t, c, "2", "--on", "s1"), c.S(2)
 	w := c.Watch(port, s)
 	argon := func(command string) string { t.Helper(); return c.Argon(s, strings.Fields(command)...) }
 	refused := func(command, want string) {
@@ -39,14 +39,14 @@ func TestSeveralDisks(t *testing.T) {
 			t.Errorf("%s: got %s, want substring %q", command, got, want)
 		}
 	}
-	told := func(what string) {
+	awaitEvent := func(what string) {
 		t.Helper()
 		c.Eventually("an event contains: "+what, func() bool { return strings.Contains(argon("events -o json"), what) })
 	}
-	lies := func(volume, want string) {
+	awaitPlacement := func(volume, want string) {
 		t.Helper()
-		c.Eventually(volume+" is stored on "+want, func() bool { return placesOf(c, s, volume) == want })
-		counts(c, w, 3)
+		c.Eventually(volume+" is stored on "+want, func() bool { return replicaDisks(c, s, volume) == want })
+		awaitCount(c, w, 3)
 	}
 
 	refused("volume set counter --class nvme", "no disk has class")
@@ -60,12 +60,12 @@ func TestSeveralDisks(t *testing.T) {
 	refused("disk add s1 --yes "+first.Path, "is mounted")
 	refused("volume set counter --class nvme", "needs 2 servers")
 	argon("disk add s1 --class nvme " + dir)
-	counts(c, w, 3)
+	awaitCount(c, w, 3)
 	argon("snapshot create counter then")
 	argon("volume create clone --snapshot counter/then --class nvme")
-	lies("clone", "s1/d1 s2/d1")
+	awaitPlacement("clone", "s1/d1 s2/d1")
 	argon("volume set counter --class nvme")
-	lies(machine, "s1/d1 s2/d1")
+	awaitPlacement(machine, "s1/d1 s2/d1")
 	refused("disk rm s2 d1", "add a disk first")
 	refused("disk set s2 d1 --class tape", "add a disk first")
 
@@ -76,36 +76,36 @@ func TestSeveralDisks(t *testing.T) {
 
 	first.Delay.Store(int64(time.Second))
 	began := time.Now()
-	told(mirror.Slow)
+	awaitEvent(mirror.Slow)
 	t.Logf("a slow disk stalled the guest for %s", time.Since(began))
 	add()
 	argon("disk add s2 --class nvme --yes " + second.Path)
 	first.Delay.Store(0)
 	first.Hangs.Store(true)
 	add()
-	told("disk d1 (" + first.Path + ") is no longer used: ")
-	lies(machine, "s1/d1 s2/d2")
+	awaitEvent("disk d1 (" + first.Path + ") is no longer used: ")
+	awaitPlacement(machine, "s1/d1 s2/d2")
 	argon("disk rm s2 d1")
-	told("disk d1 (" + first.Path + ") is no longer used and can be pulled")
+	awaitEvent("disk d1 (" + first.Path + ") is no longer used and can be pulled")
 	first.Hangs.Store(false)
 
 	second.Fails.Store(true)
 	add()
-	told("disk d2 (" + second.Path + ") is no longer used: ")
+	awaitEvent("disk d2 (" + second.Path + ") is no longer used: ")
 	argon("disk replace s2 d2 --yes " + third.Path)
-	lies(machine, "s1/d1 s2/d3")
-	told("disk d2 (" + second.Path + ") is no longer used and can be pulled")
+	awaitPlacement(machine, "s1/d1 s2/d3")
+	awaitEvent("disk d2 (" + second.Path + ") is no longer used and can be pulled")
 
-	lies("clone", "s1/d1 s2/d3")
-	u, wrote := use(c, s, "clone"), make(chan error, 1)
+	awaitPlacement("clone", "s1/d1 s2/d3")
+	u, wrote := connectVolume(c, s, "clone"), make(chan error, 1)
 	filler := fillUp(t, filepath.Join(other.Dir, "disks", "d3"))
 	go func() {
 		_, err := u.WriteAt(bytes.Repeat([]byte{1}, 24<<20), 0)
 		wrote <- err
 	}()
-	told("volume-full")
+	awaitEvent("volume-full")
 	must(t, errors.Join(os.Remove(filler), <-wrote))
-	u.end()
+	u.disconnect()
 	add()
 
 	must(t, other.Kill(t.Context()))
@@ -114,16 +114,16 @@ func TestSeveralDisks(t *testing.T) {
 	c.Alive(s, other)
 	argon("volume set counter --class=")
 	add()
-	lies("data", "s1/d1 s2/d3")
-	counts(c, w, 3)
-	lies(machine, "s1/d1 s2/d3")
+	awaitPlacement("data", "s1/d1 s2/d3")
+	awaitCount(c, w, 3)
+	awaitPlacement(machine, "s1/d1 s2/d3")
 	must(t, unix.Unmount(dir, unix.MNT_DETACH))
-	lies(machine, "s1/main s2/d3")
+	awaitPlacement(machine, "s1/main s2/d3")
 	add()
-	wholeAgain(t, c, s, w)
+	awaitRecovery(t, c, s, w)
 	argon("machine restart counter")
 	c.Eventually("the guest has rebooted and read its count", func() bool { boots, _ := w.Boots(); return len(boots) == 2 })
-	counts(c, w, 3)
+	awaitCount(c, w, 3)
 	t.Logf("\n%s\n%s", argon("disk ls"), argon("disk show s2 d3"))
 }
 
@@ -132,7 +132,7 @@ func fillUp(t *testing.T, dir string) string {
 	t.Helper()
 	f, err := os.Create(filepath.Join(dir, "filler"))
 	must(t, err)
-	free, _, err := host.RoomIn(dir)
+	free, _, err := host.DiskSpace(dir)
 	must(t, err)
 	must(t, errors.Join(unix.Fallocate(int(f.Fd()), 0, 0, int64(free)-8<<20), f.Close()))
 	return f.Name()
@@ -140,7 +140,7 @@ func fillUp(t *testing.T, dir string) string {
 
 // replicaDisks returns the server and disk of each replica of a volume, or "" unless all replicas
 // are in sync.
-func placesOf(c *harness.Cluster, s *devcluster.Server, volume string) string {
+func replicaDisks(c *harness.Cluster, s *devcluster.Server, volume string) string {
 	v, _ := c.Volume(s, volume)
 	var places []string
 	for _, r := range v.GetVolume().GetReplicas() {

@@ -23,7 +23,7 @@ const (
 
 // startCounter creates the counter machine on a running cluster and returns the server that runs
 // it.
-func counting(t *testing.T, c *harness.Cluster, replicas string, more ...string) *devcluster.Server {
+func startCounter(t *testing.T, c *harness.Cluster, replicas string, more ...string) *devcluster.Server {
 	t.Helper()
 	s := c.S(1)
 	c.Argon(s, "image", "import", "tiny", harness.TinyImage(t))
@@ -35,7 +35,7 @@ func counting(t *testing.T, c *harness.Cluster, replicas string, more ...string)
 }
 
 // awaitCount waits until the guest's count has advanced by n from its current value.
-func counts(c *harness.Cluster, w *harness.Watcher, n uint64) {
+func awaitCount(c *harness.Cluster, w *harness.Watcher, n uint64) {
 	c.T.Helper()
 	from := w.Highest()
 	c.Eventually("the guest's count advances", func() bool { return w.Highest() >= from+n })
@@ -45,7 +45,7 @@ func counts(c *harness.Cluster, w *harness.Watcher, n uint64) {
 }
 
 // countGuests returns the number of guests running on all servers except those in not.
-func copies(c *harness.Cluster, not ...*devcluster.Server) int {
+func countGuests(c *harness.Cluster, not ...*devcluster.Server) int {
 	c.T.Helper()
 	n := 0
 	for _, s := range c.Servers() {
@@ -62,9 +62,9 @@ func copies(c *harness.Cluster, not ...*devcluster.Server) int {
 }
 
 // awaitSingleGuest waits until exactly one guest runs in the cluster.
-func oneCopy(c *harness.Cluster) {
+func awaitSingleGuest(c *harness.Cluster) {
 	c.T.Helper()
-	c.Eventually("exactly one guest is running", func() bool { return copies(c) == 1 })
+	c.Eventually("exactly one guest is running", func() bool { return countGuests(c) == 1 })
 }
 
 // must fails the test if err is not nil.

@@ -19,10 +19,10 @@ import (
 func TestSharesAndDrain(t *testing.T) {
 	t.Parallel()
 	c := harness.Up(t, devcluster.Options{Servers: 3})
-	home := counting(t, c, "2")
+	home := startCounter(t, c, "2")
 	other := c.Other(home.Name)
 	w := c.Watch(port, other)
-	counts(c, w, 5)
+	awaitCount(c, w, 5)
 	guest := guestPIDs(t, home)
 
 	if line := c.ArgonFails(other, "machine", "set", machine, "--cpu-cap", "150%"); !strings.Contains(line, "at most 100") {
@@ -35,7 +35,7 @@ func TestSharesAndDrain(t *testing.T) {
 	if strings.Contains(c.Argon(home, "server", "show", home.Name), "limits on processors") {
 		c.Eventually("the guest's CPU limit is applied", func() bool { return cpuCap(t, home, guest[0]) == "80000" })
 	}
-	counts(c, w, 5)
+	awaitCount(c, w, 5)
 	if now := guestPIDs(t, home); len(now) != 1 || now[0] != guest[0] {
 		t.Errorf("guest PID changed from %v to %v", guest, now)
 	}
@@ -53,8 +53,8 @@ func TestSharesAndDrain(t *testing.T) {
 	if on := c.Running(other, machine); on == home.Name {
 		t.Errorf("machine runs on drained server %s", on)
 	}
-	oneCopy(c)
-	counts(c, w, 5)
+	awaitSingleGuest(c)
+	awaitCount(c, w, 5)
 	if now := lastBoot(t, w); now != boot {
 		t.Errorf("the guest was restarted: boot %s, then %s:\n%s", boot, now, c.Argon(other, "events"))
 	}
@@ -84,7 +84,7 @@ func evacuates(t *testing.T, c *harness.Cluster, home *devcluster.Server, w *har
 	if files, err := filepath.Glob(filepath.Join(far.Dir, "volumes", v.GetVolume().GetMeta().GetId(), "*")); err != nil || len(files) > 0 {
 		t.Errorf("%s still has files %v (error %v)", far.Name, files, err)
 	}
-	counts(c, w, 5)
+	awaitCount(c, w, 5)
 	if now := guestPIDs(t, home); lastBoot(t, w) != boot || !slices.Equal(now, guest) {
 		t.Errorf("guest was restarted: PID %v, then %v", guest, now)
 	}

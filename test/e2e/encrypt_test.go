@@ -23,7 +23,7 @@ func TestEncryptedNetwork(t *testing.T) {
 	c := harness.Up(t, devcluster.Options{Servers: 2, Netns: true, Settings: &argonv1.Settings{Lease: durationpb.New(30 * time.Second)}})
 	s, other := c.S(1), c.S(2)
 	outside := strings.Fields(c.Outside())
-	heard := networktest.Open(t, outside[len(outside)-1]).Hears("", []byte("word 42 word 42"))
+	sawPlaintext := networktest.Open(t, outside[len(outside)-1]).Capture("", []byte("word 42 word 42"))
 
 	c.Argon(s, "image", "import", "tiny", harness.TinyImage(t))
 	c.Argon(s, "network", "create", "secret", "--encrypt", "--subnet", "10.78.0.0/24")
@@ -33,28 +33,28 @@ func TestEncryptedNetwork(t *testing.T) {
 			"--network", "secret,ip=10.78.0"+at.host, "--network", "open,ip=10.79.0"+at.host)
 	}
 	web, db := c.Console(s, "web"), c.Console(s, "db")
-	web.Hear("web has address 10.78.0.5")
-	db.Hear("db has address 10.78.0.6")
-	web.Say("ifconfig eth1 10.79.0.5 netmask 255.255.255.0; for p in 7 8; do sleep 10000 | nc -l -p $p >/got$p & done; echo listens $((6 * 3))\n")
-	web.Hear("listens 18")
-	db.Say("ifconfig eth1 10.79.0.6 netmask 255.255.255.0; talk() { while sleep 0.1; do echo word $((6 * 7)) word $((6 * 7)); done | nc $1 $2 & }\n")
-	db.Say("talk 10.78.0.5 7; echo talks $((6 * 4))\n")
-	db.Hear("talks 24")
+	web.Expect("web has address 10.78.0.5")
+	db.Expect("db has address 10.78.0.6")
+	web.Send("ifconfig eth1 10.79.0.5 netmask 255.255.255.0; for p in 7 8; do sleep 10000 | nc -l -p $p >/got$p & done; echo listens $((6 * 3))\n")
+	web.Expect("listens 18")
+	db.Send("ifconfig eth1 10.79.0.6 netmask 255.255.255.0; talk() { while sleep 0.1; do echo word $((6 * 7)) word $((6 * 7)); done | nc $1 $2 & }\n")
+	db.Send("talk 10.78.0.5 7; echo talks $((6 * 4))\n")
+	db.Expect("talks 24")
 	arrives := func(port, mark string) {
 		t.Helper()
-		web.Say("a=$(wc -l </got" + port + "); until [ $(wc -l </got" + port + ") -gt $((a + 9)) ]; do sleep 1; done; echo " + mark + " $((6 * 5))\n")
-		web.Hear(mark + " 30")
+		web.Send("a=$(wc -l </got" + port + "); until [ $(wc -l </got" + port + ") -gt $((a + 9)) ]; do sleep 1; done; echo " + mark + " $((6 * 5))\n")
+		web.Expect(mark + " 30")
 	}
 	arrives("7", "arrives")
 	replaceDaemon(c, other, func(s *devcluster.Server) error { return s.Reload() })
 	replaceDaemon(c, other, func(s *devcluster.Server) error { return s.Kill(t.Context(), devcluster.Daemon) })
 	web = c.Console(s, "web")
 	arrives("7", "goes on")
-	if heard() {
+	if sawPlaintext() {
 		t.Error("traffic of the encrypted network is readable on the wire")
 	}
 	db = c.Console(s, "db")
-	db.Say("talk 10.79.0.5 8\n")
+	db.Send("talk 10.79.0.5 8\n")
 	arrives("8", "is open")
-	c.Eventually("traffic of the unencrypted network is readable on the wire", heard)
+	c.Eventually("traffic of the unencrypted network is readable on the wire", sawPlaintext)
 }

@@ -27,13 +27,13 @@ import (
 // report that it is based on.
 
 // volumeClient is an NBD client of a volume on a server.
-type user struct {
+type volumeClient struct {
 	*nbdclient.Client
-	end func() // closes the connection
+	disconnect func() // closes the connection
 }
 
 // connectVolume connects to a volume on server s, retrying until it succeeds.
-func use(c *harness.Cluster, s *devcluster.Server, volume string) *user {
+func connectVolume(c *harness.Cluster, s *devcluster.Server, volume string) *volumeClient {
 	c.T.Helper()
 	var uri string
 	var end func()
@@ -46,7 +46,7 @@ func use(c *harness.Cluster, s *devcluster.Server, volume string) *user {
 	if err != nil {
 		c.T.Fatal(err)
 	}
-	return &user{client, sync.OnceFunc(func() {
+	return &volumeClient{client, sync.OnceFunc(func() {
 		client.Abort()
 		end()
 	})}
@@ -54,18 +54,18 @@ func use(c *harness.Cluster, s *devcluster.Server, volume string) *user {
 
 // ledgerWriters is a group of goroutines that write single sectors and runs of sectors at random,
 // sector-aligned offsets in a ledger's range of the volume.
-type writers struct {
-	t      *testing.T
-	enough chan struct{}
-	wg     sync.WaitGroup
-	count  atomic.Uint64
+type ledgerWriters struct {
+	t     *testing.T
+	done  chan struct{}
+	wg    sync.WaitGroup
+	count atomic.Uint64
 }
 
-func write(t *testing.T, l *soak.Ledger, client *nbdclient.Client) *writers {
-	w := &writers{t: t, enough: make(chan struct{})}
+func startLedgerWriters(t *testing.T, l *soak.Ledger, client *nbdclient.Client) *ledgerWriters {
+	w := &ledgerWriters{t: t, done: make(chan struct{})}
 	for range 4 {
 		w.wg.Go(func() {
-			if err := l.Work(client, w.enough, func() { w.count.Add(1) }); err != nil {
+			if err := l.Work(client, w.done, func() { w.count.Add(1) }); err != nil {
 				t.Error(err)
 			}
 		})
@@ -73,13 +73,13 @@ func write(t *testing.T, l *soak.Ledger, client *nbdclient.Client) *writers {
 	return w
 }
 
-func (w *writers) stop() {
-	close(w.enough)
+func (w *ledgerWriters) stop() {
+	close(w.done)
 	w.wg.Wait()
 }
 
 // awaitRequests waits until n more requests have completed.
-func (w *writers) more(c *harness.Cluster, n uint64) {
+func (w *ledgerWriters) awaitRequests(c *harness.Cluster, n uint64) {
 	c.T.Helper()
 	before := w.count.Load()
 	c.Eventually("writes make progress", func() bool { return c.T.Failed() || w.count.Load() >= before+n })
@@ -87,7 +87,7 @@ func (w *writers) more(c *harness.Cluster, n uint64) {
 
 // checkReplicasIdentical reads the volume from the local replica on each server that has one. The
 // data must match the ledger and be identical on all replicas.
-func sameEverywhere(c *harness.Cluster, s *devcluster.Server, volume string, l *soak.Ledger) {
+func checkReplicasIdentical(c *harness.Cluster, s *devcluster.Server, volume string, l *soak.Ledger) {
 	c.T.Helper()
 	c.Healthy(s, volume)
 	v, err := c.Volume(s, volume)
@@ -97,7 +97,7 @@ func sameEverywhere(c *harness.Cluster, s *devcluster.Server, volume string, l *
 	var first [sha256.Size]byte
 	for i, r := range v.GetVolume().GetReplicas() {
 		on := c.ByID(s, r.GetServerId())
-		u := use(c, on, volume)
+		u := connectVolume(c, on, volume)
 		if err := l.Verify(u.Client, func() {}); err != nil {
 			c.T.Errorf("verify replica on %s: %v", on.Name, err)
 		}
@@ -108,7 +108,7 @@ func sameEverywhere(c *harness.Cluster, s *devcluster.Server, volume string, l *
 		if sum != first {
 			c.T.Errorf("replica on %s differs from the first replica", on.Name)
 		}
-		u.end()
+		u.disconnect()
 	}
 }
 
@@ -125,7 +125,7 @@ func sumOf(t testing.TB, client *nbdclient.Client) [sha256.Size]byte {
 }
 
 // fillRandom writes n bytes of random data at off and flushes them.
-func fillWith(t *testing.T, client *nbdclient.Client, off, n int64) {
+func fillRandom(t *testing.T, client *nbdclient.Client, off, n int64) {
 	t.Helper()
 	data := make([]byte, 4<<20)
 	_, _ = rand.Read(data)
@@ -169,29 +169,29 @@ func TestSectorsDuringRebuild(t *testing.T) {
 	c.Argon(c.S(1), "volume", "create", "data", "--size", "128MiB")
 	home := replicaOf(t, c, "data")
 	l := soak.NewLedger(1, 0, ledger/soak.CellSize, 1)
-	u := use(c, home, "data")
-	fillWith(t, u.Client, ledger, size-ledger)
-	w := write(t, l, u.Client)
-	w.more(c, 500)
+	u := connectVolume(c, home, "data")
+	fillRandom(t, u.Client, ledger, size-ledger)
+	w := startLedgerWriters(t, l, u.Client)
+	w.awaitRequests(c, 500)
 
 	away := withReplica(c, home, "data", home)
 	for range 2 {
 		must(t, away.Kill(t.Context()))
 		c.Eventually("the offline replica leaves the in-sync set", func() bool { return inSync(c, home, "data") == 1 })
-		w.more(c, 500)
+		w.awaitRequests(c, 500)
 		must(t, away.Start(t.Context()))
-		w.more(c, 100)
+		w.awaitRequests(c, 100)
 		c.Healthy(home, "data")
-		w.more(c, 100)
+		w.awaitRequests(c, 100)
 	}
 	// The server stays down, so another server builds a new replica from scratch.
 	must(t, away.Kill(t.Context()))
 	c.Eventually("a new replica is in sync", func() bool { return inSync(c, home, "data") == 2 })
-	w.more(c, 500)
+	w.awaitRequests(c, 500)
 	w.stop()
-	u.end()
+	u.disconnect()
 	must(t, away.Start(t.Context()))
-	sameEverywhere(c, home, "data", l)
+	checkReplicasIdentical(c, home, "data", l)
 }
 
 // TestRebootIsNoFullRebuild reboots a server, with and without a power cut. Its replica must then
@@ -203,14 +203,14 @@ func TestRebootIsNoFullRebuild(t *testing.T) {
 	c.Argon(c.S(1), "volume", "create", "data", "--size", "256MiB")
 	home := replicaOf(t, c, "data")
 	l := soak.NewLedger(1, 0, ledger/soak.CellSize, 1)
-	u := use(c, home, "data")
-	fillWith(t, u.Client, ledger, filled)
-	u.end() // after a clean detach, all replicas are known to be identical
+	u := connectVolume(c, home, "data")
+	fillRandom(t, u.Client, ledger, filled)
+	u.disconnect() // after a clean detach, all replicas are known to be identical
 
 	for _, cut := range []bool{true, false} {
-		u = use(c, home, "data")
-		w := write(t, l, u.Client)
-		w.more(c, 200)
+		u = connectVolume(c, home, "data")
+		w := startLedgerWriters(t, l, u.Client)
+		w.awaitRequests(c, 200)
 		away := withReplica(c, home, "data", home)
 		if cut {
 			must(t, c.PowerCut(t.Context(), away))
@@ -218,7 +218,7 @@ func TestRebootIsNoFullRebuild(t *testing.T) {
 			must(t, away.Kill(t.Context()))
 		}
 		c.Eventually("the offline replica leaves the in-sync set", func() bool { return inSync(c, home, "data") == 1 })
-		w.more(c, 200)
+		w.awaitRequests(c, 200)
 		w.stop()
 		before, err := away.Received(t.Context())
 		must(t, err)
@@ -230,9 +230,9 @@ func TestRebootIsNoFullRebuild(t *testing.T) {
 		if got := after - before; got > filled/4 {
 			t.Errorf("power cut %v: server received %d MiB after returning, but only %d MiB were written meanwhile", cut, got>>20, ledger>>20)
 		}
-		u.end()
+		u.disconnect()
 	}
-	sameEverywhere(c, home, "data", l)
+	checkReplicasIdentical(c, home, "data", l)
 }
 
 // TestPowerFailsEverywhere cuts the power to all servers at once, which discards unsynced writes,
@@ -242,46 +242,46 @@ func TestPowerFailsEverywhere(t *testing.T) {
 	t.Parallel()
 	harness.NeedRoot(t)
 	c := harness.Up(t, devcluster.Options{Servers: 3, Netns: true, Disk: 1 << 30})
-	books := map[string]*soak.Ledger{}
+	ledgers := map[string]*soak.Ledger{}
 	for i, replicas := range []string{"1", "2", "3"} {
 		name := "r" + replicas
 		c.Argon(c.S(1), "volume", "create", name, "--size", "64MiB", "--replicas", replicas)
-		books[name] = soak.NewLedger(uint64(i), 0, 16<<20/soak.CellSize, 1)
+		ledgers[name] = soak.NewLedger(uint64(i), 0, 16<<20/soak.CellSize, 1)
 	}
 	for _, order := range [][]int{{1, 2, 3}, {3, 2, 1}, {2, 3, 1}} {
-		homes := map[string]*user{}
-		var all []*writers
+		homes := map[string]*volumeClient{}
+		var all []*ledgerWriters
 		n := 0
-		for name, l := range books {
+		for name, l := range ledgers {
 			n++
-			homes[name] = use(c, c.S(1+n%3), name)
+			homes[name] = connectVolume(c, c.S(1+n%3), name)
 			must(t, l.Verify(homes[name].Client, func() {}))
 			all = append(all, writeUntilCut(t, l, homes[name].Client))
 		}
 		for _, w := range all {
-			w.more(c, 300)
+			w.awaitRequests(c, 300)
 		}
 		must(t, c.PowerCut(t.Context(), c.Servers()...))
 		for _, w := range all {
 			w.wg.Wait() // the writers exit because their connections have ended
 		}
-		for name, l := range books {
-			homes[name].end()
-			l.Loosen()
+		for name, l := range ledgers {
+			homes[name].disconnect()
+			l.NotePowerCut()
 		}
 		startInOrder(t, c, order)
-		for name, l := range books {
-			sameEverywhere(c, c.S(1), name, l)
+		for name, l := range ledgers {
+			checkReplicasIdentical(c, c.S(1), name, l)
 		}
 	}
 }
 
 // writeUntilCut is like startLedgerWriters, but expects the connection to break.
-func writeUntilCut(t *testing.T, l *soak.Ledger, client *nbdclient.Client) *writers {
-	w := &writers{t: t, enough: make(chan struct{})}
+func writeUntilCut(t *testing.T, l *soak.Ledger, client *nbdclient.Client) *ledgerWriters {
+	w := &ledgerWriters{t: t, done: make(chan struct{})}
 	for range 4 {
 		w.wg.Go(func() {
-			err := l.Work(client, w.enough, func() { w.count.Add(1) })
+			err := l.Work(client, w.done, func() { w.count.Add(1) })
 			if n := nbdclient.Errno(err); n != 0 && n != proto.ESHUTDOWN || err == nil {
 				t.Errorf("before the power cut: %v", err)
 			}
@@ -311,29 +311,29 @@ func TestSnapshotHoldsAnInstant(t *testing.T) {
 	c.Argon(c.S(1), "volume", "create", "data", "--size", "64MiB")
 	home := replicaOf(t, c, "data")
 	l := soak.NewLedger(1, 0, 16<<20/soak.CellSize, 1)
-	u := use(c, home, "data")
-	w := write(t, l, u.Client)
-	pictures := make(map[string]*soak.Picture)
+	u := connectVolume(c, home, "data")
+	w := startLedgerWriters(t, l, u.Client)
+	pictures := make(map[string]*soak.SnapshotModel)
 	for _, name := range []string{"a", "b", "c"} {
-		w.more(c, 500)
-		p := l.Expose()
+		w.awaitRequests(c, 500)
+		p := l.BeginSnapshot()
 		c.Argon(home, "snapshot", "create", "data", name)
 		p.Close()
 		pictures[name] = p
-		w.more(c, 500)
+		w.awaitRequests(c, 500)
 	}
 	for name, p := range pictures {
 		clone := "of-" + name
 		c.Argon(home, "volume", "create", clone, "--snapshot", "data/"+name)
-		looksLike(c, home, clone, p)
+		checkCloneMatches(c, home, clone, p)
 	}
 	w.stop()
-	u.end()
-	sameEverywhere(c, home, "data", l)
+	u.disconnect()
+	checkReplicasIdentical(c, home, "data", l)
 }
 
 // checkCloneMatches checks a clone against p on each server that has a replica of it.
-func looksLike(c *harness.Cluster, s *devcluster.Server, clone string, p *soak.Picture) {
+func checkCloneMatches(c *harness.Cluster, s *devcluster.Server, clone string, p *soak.SnapshotModel) {
 	c.T.Helper()
 	c.Healthy(s, clone)
 	v, err := c.Volume(s, clone)
@@ -342,7 +342,7 @@ func looksLike(c *harness.Cluster, s *devcluster.Server, clone string, p *soak.P
 	}
 	for _, r := range v.GetVolume().GetReplicas() {
 		on := c.ByID(s, r.GetServerId())
-		u := use(c, on, clone)
+		u := connectVolume(c, on, clone)
 		data := make([]byte, p.Size())
 		const chunk = 1 << 20
 		for off := 0; off < len(data); off += chunk {
@@ -353,7 +353,7 @@ func looksLike(c *harness.Cluster, s *devcluster.Server, clone string, p *soak.P
 		if err := p.Check(data); err != nil {
 			c.T.Errorf("read %s on %s: %v", clone, on.Name, err)
 		}
-		u.end()
+		u.disconnect()
 	}
 }
 
@@ -380,25 +380,25 @@ func TestDamagedLayer(t *testing.T) {
 			home := replicaOf(t, c, "data")
 			far := withReplica(c, home, "data", home)
 			l := soak.NewLedger(1, 0, 16<<20/soak.CellSize, 1)
-			u := use(c, home, "data")
-			fillWith(t, u.Client, 16<<20, 32<<20)
-			w := write(t, l, u.Client)
-			w.more(c, 300)
+			u := connectVolume(c, home, "data")
+			fillRandom(t, u.Client, 16<<20, 32<<20)
+			w := startLedgerWriters(t, l, u.Client)
+			w.awaitRequests(c, 300)
 			c.Argon(home, "snapshot", "create", "data", "a")
-			w.more(c, 300)
+			w.awaitRequests(c, 300)
 			w.stop()
 			sum := sumOf(t, u.Client)
-			u.end()
+			u.disconnect()
 			c.Argon(home, "volume", "scrub", "data", "--wait") // records the checksums
 
 			must(t, far.Kill(t.Context()))
-			damage(t, far, tc.file, tc.off, tc.n)
+			corruptReplicaFile(t, far, tc.file, tc.off, tc.n)
 			must(t, far.Start(t.Context()))
 			c.Argon(home, "volume", "scrub", "data", "--wait")
 			c.Eventually("an event reports "+tc.found, func() bool { return strings.Contains(c.Argon(home, "events"), tc.found) })
-			sameEverywhere(c, home, "data", l)
-			u = use(c, far, "data")
-			defer u.end()
+			checkReplicasIdentical(c, home, "data", l)
+			u = connectVolume(c, far, "data")
+			defer u.disconnect()
 			if sumOf(t, u.Client) != sum {
 				t.Error("volume contents differ from before the corruption")
 			}
@@ -416,34 +416,34 @@ func TestDamagedSnapshot(t *testing.T) {
 	c.Argon(c.S(1), "volume", "create", "data", "--size", "32MiB")
 	home := replicaOf(t, c, "data")
 	far := withReplica(c, home, "data", home)
-	u := use(c, home, "data")
-	fillWith(t, u.Client, 0, 32<<20)
+	u := connectVolume(c, home, "data")
+	fillRandom(t, u.Client, 0, 32<<20)
 	c.Argon(home, "snapshot", "create", "data", "a")
 	want := sumOf(t, u.Client)
-	fillWith(t, u.Client, 8<<20, 16<<20)
-	u.end()
+	fillRandom(t, u.Client, 8<<20, 16<<20)
+	u.disconnect()
 	c.Argon(home, "volume", "scrub", "data", "--wait") // records the checksums
 	file := filepath.Join(t.TempDir(), "a.raw")
-	says := func(reason string) func() bool {
+	hasEvent := func(reason string) func() bool {
 		return func() bool { return strings.Contains(c.Argon(far, "events"), reason) }
 	}
 
 	must(t, far.Kill(t.Context()))
-	damage(t, far, "layer-00000000.data", 20<<20, 64<<10)
+	corruptReplicaFile(t, far, "layer-00000000.data", 20<<20, 64<<10)
 	must(t, far.Start(t.Context()))
 	c.Healthy(far, "data")
 	if out := c.ArgonFails(far, "volume", "export", "data/a", file); !strings.Contains(out, "does not match its checksum") {
 		t.Errorf("export of a corrupt snapshot: %s", out)
 	}
 	must(t, home.Kill(t.Context()))
-	c.Eventually("an event reports that the source for the new replica is damaged", says("replica-damaged"))
+	c.Eventually("an event reports that the source for the new replica is damaged", hasEvent("replica-damaged"))
 	if n := inSync(c, far, "data"); n != 1 {
 		t.Errorf("%d replicas are in sync, want 1", n)
 	}
 	must(t, home.Start(t.Context()))
 	c.Healthy(far, "data")
 	c.Argon(far, "volume", "scrub", "data", "--wait")
-	c.Eventually("an event reports the repair", says("replica-repaired"))
+	c.Eventually("an event reports the repair", hasEvent("replica-repaired"))
 
 	v, err := c.Volume(far, "data")
 	must(t, err)
@@ -465,16 +465,16 @@ func scrubDoesNotGuess(t *testing.T, c *harness.Cluster) {
 	s := c.S(1)
 	c.Argon(s, "volume", "create", "fresh", "--size", "8MiB")
 	c.Healthy(s, "fresh")
-	u := use(c, s, "fresh")
-	fillWith(t, u.Client, 0, 8<<20)
-	u.end()
+	u := connectVolume(c, s, "fresh")
+	fillRandom(t, u.Client, 0, 8<<20)
+	u.disconnect()
 	v, err := c.Volume(s, "fresh")
 	must(t, err)
 	var files []string
 	for _, r := range v.GetVolume().GetReplicas() {
 		files = append(files, filepath.Join(c.ByID(s, r.GetServerId()).Dir, "volumes", v.GetVolume().GetMeta().GetId(), fmt.Sprint(r.GetId()), "layer-00000000.data"))
 	}
-	spoil(t, files[1], 3<<20, 4096)
+	corruptFile(t, files[1], 3<<20, 4096)
 	sums := func() (list [2][sha256.Size]byte) {
 		for i, name := range files[:2] {
 			b, err := os.ReadFile(name)
@@ -494,23 +494,23 @@ func scrubDoesNotGuess(t *testing.T, c *harness.Cluster) {
 }
 
 // corruptReplicaFile writes random bytes into a file of the only replica on server s.
-func damage(t *testing.T, s *devcluster.Server, file string, off, n int64) {
+func corruptReplicaFile(t *testing.T, s *devcluster.Server, file string, off, n int64) {
 	t.Helper()
 	found, err := filepath.Glob(filepath.Join(s.Dir, "volumes", "*", "*", file))
 	if err != nil || len(found) != 1 {
 		t.Fatalf("%s of the replica on %s: %q, %v", file, s.Name, found, err)
 	}
-	spoil(t, found[0], off, n)
+	corruptFile(t, found[0], off, n)
 }
 
 // corruptFile writes n random bytes into a file at offset off.
-func spoil(t *testing.T, file string, off, n int64) {
+func corruptFile(t *testing.T, file string, off, n int64) {
 	t.Helper()
 	f, err := os.OpenFile(file, os.O_WRONLY, 0)
 	must(t, err)
 	defer f.Close()
-	nonsense := make([]byte, n)
-	_, _ = rand.Read(nonsense)
-	_, err = f.WriteAt(nonsense, off)
+	garbage := make([]byte, n)
+	_, _ = rand.Read(garbage)
+	_, err = f.WriteAt(garbage, off)
 	must(t, err)
 }

@@ -22,15 +22,15 @@ func TestFirewall(t *testing.T) {
 	c.Argon(s, "machine", "set", "db", "--publish", "8080:80")
 	c.Argon(s, "firewall", "create", "no-db", "--network", "shop", "--to", "db", "--deny")
 	w := c.Watch(port, c.Servers()...)
-	counts(c, w, 3)
+	awaitCount(c, w, 3)
 
 	web := c.Console(s, "web")
-	web.Hear("built-in shell") // earlier input would be lost
-	web.Hear("web has address 10.77.0.")
-	web.Say(`db=$(nslookup db | sed -n '/^Name/,$s/^Address: //p')` + "\n")
-	web.Say(`ask() { printf 'GET / HTTP/1.0\r\n\r\n' | nc -w 5 $db 80 | grep -q boot; }` + "\n")
-	web.Say("ask || ping -c 1 -W 2 $db || echo barred $((6 * 7))\n")
-	web.Hear("barred 42")
+	web.Expect("built-in shell") // earlier input would be lost
+	web.Expect("web has address 10.77.0.")
+	web.Send(`db=$(nslookup db | sed -n '/^Name/,$s/^Address: //p')` + "\n")
+	web.Send(`ask() { printf 'GET / HTTP/1.0\r\n\r\n' | nc -w 5 $db 80 | grep -q boot; }` + "\n")
+	web.Send("ask || ping -c 1 -W 2 $db || echo barred $((6 * 7))\n")
+	web.Expect("barred 42")
 	if out, err := s.Exec(t.Context(), "network", "trace", "web", "db:80"); err == nil || !strings.Contains(out, "rule no-db denies TCP 80 in") {
 		t.Errorf("trace does not name the denying rule: %v\n%s", err, out)
 	}
@@ -38,18 +38,18 @@ func TestFirewall(t *testing.T) {
 	// Allow one port for sources with a label.
 	c.Argon(s, "firewall", "create", "app-db", "--network", "shop", "--to", "db", "--from", "label:role=app", "--port", "80", "--allow", "--priority", "5")
 	c.Argon(s, "machine", "set", "web", "--label", "role=app")
-	web.Say("until ask; do sleep 1; done; ping -c 1 -W 2 $db || echo let in $((6 * 8))\n")
-	web.Hear("let in 48")
+	web.Send("until ask; do sleep 1; done; ping -c 1 -W 2 $db || echo let in $((6 * 8))\n")
+	web.Expect("let in 48")
 	if out := c.Argon(s, "network", "trace", "web", "db:80"); !strings.Contains(out, "rule app-db allows TCP 80 in") {
 		t.Errorf("trace does not name the allowing rule:\n%s", out)
 	}
 
 	// The rules must be in place on the destination server before the machine arrives.
 	c.Migrate(s, "db", c.S(3))
-	web.Say("until ask; do sleep 1; done; ping -c 1 -W 2 $db || echo likewise $((6 * 9))\n")
-	web.Hear("likewise 54")
+	web.Send("until ask; do sleep 1; done; ping -c 1 -W 2 $db || echo likewise $((6 * 9))\n")
+	web.Expect("likewise 54")
 	c.Argon(s, "firewall", "rm", "app-db")
-	web.Say("while ask; do sleep 1; done; echo barred again $((6 * 5))\n")
-	web.Hear("barred again 30")
-	counts(c, w, 3)
+	web.Send("while ask; do sleep 1; done; echo barred again $((6 * 5))\n")
+	web.Expect("barred again 30")
+	awaitCount(c, w, 3)
 }

@@ -31,31 +31,31 @@ func TestFollowingAddress(t *testing.T) {
 	c.Argon(s, "floating-ip", "create", "site", "--network", "office", "--ip", site.String(), "--to", "web")
 	c.Running(s, "web")
 	con := c.Console(s, "web")
-	con.Hear("web has address 10.77.0.")
-	con.Repeats()
+	con.Expect("web has address 10.77.0.")
+	con.StartEchoServer()
 	if shown := c.Argon(s, "floating-ip", "show", "site"); !strings.Contains(shown, home.Name) {
 		t.Errorf("floating-ip show does not name server %s:\n%s", home.Name, shown)
 	}
 
-	client := c.Converse(site.String() + ":7")
-	client.GoesOn()
+	client := c.StartEchoSession(site.String() + ":7")
+	client.WaitForProgress()
 	var still, silent []time.Duration
 	for range *addressMoves {
 		next := c.Other(s.Name, home.Name)
-		client.Silence()
+		client.LongestGap()
 		move := c.Migrate(s, "web", next)
-		client.GoesOn()
-		home, still, silent = next, append(still, move.Still), append(silent, client.Silence())
+		client.WaitForProgress()
+		home, still, silent = next, append(still, move.Downtime), append(silent, client.LongestGap())
 	}
-	client.End()
+	client.Close()
 	t.Logf("%d lines were echoed over one connection; per migration, the guest was paused for %s, and the client received nothing for %s",
-		client.Back(), spread(still), spread(silent))
+		client.Echoed(), medianAndMax(still), medianAndMax(silent))
 
 	turns := watch.Turns(site)
 	lost, killed := turns[len(turns)-1].Host, time.Now()
 	must(t, home.Kill(t.Context()))
 	c.Running(s, "web", home.Name)
-	c.Eventually("the floating IP reaches the machine on another server", func() bool { return c.Answers(site.String() + ":80") })
+	c.Eventually("the floating IP reaches the machine on another server", func() bool { return c.AcceptsTCP(site.String() + ":80") })
 	var after time.Duration
 	for _, turn := range watch.Turns(site) {
 		if after == 0 && turn.Began.After(killed) && turn.Host != lost {
@@ -74,7 +74,7 @@ func TestFollowingAddress(t *testing.T) {
 }
 
 // medianAndMax formats the median and the maximum of list.
-func spread(list []time.Duration) string {
+func medianAndMax(list []time.Duration) string {
 	slices.Sort(list)
 	return fmt.Sprintf("%v (max %v)", list[len(list)/2].Round(time.Millisecond), list[len(list)-1].Round(time.Millisecond))
 }

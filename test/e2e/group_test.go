@@ -17,7 +17,7 @@ import (
 // must hold the same number as the first, or the previous one.
 func TestDisksOfOneInstant(t *testing.T) {
 	t.Parallel()
-	liveSaving(t)
+	enableLiveSave(t)
 	c := harness.Up(t, devcluster.Options{Servers: 2})
 	s := c.S(1)
 	c.Argon(s, "image", "import", "tiny", harness.TinyImage(t))
@@ -26,20 +26,20 @@ func TestDisksOfOneInstant(t *testing.T) {
 	c.Argon(s, "machine", "create", machine, "--image", "tiny", "--volume", "second", "--memory", "128MiB")
 	c.Running(s, machine)
 	con := c.Console(s, machine)
-	con.Hear("count 1")
-	con.Say(`put() { printf '%-511s\n' $1 | dd of=$2 bs=512 seek=$3 conv=fsync,notrunc 2>/dev/null; }
+	con.Expect("count 1")
+	con.Send(`put() { printf '%-511s\n' $1 | dd of=$2 bs=512 seek=$3 conv=fsync,notrunc 2>/dev/null; }
 n=0; while :; do n=$((n+1)); put $n /dev/vda2 40; put $n /dev/vdb 0; [ $((n % 5)) = 0 ] && echo written $n; done &
 `)
 
 	const times = 3
 	last := 0
 	for i := range times {
-		con.Hear(fmt.Sprintf("written %d", 5*(i+1)))
+		con.Expect(fmt.Sprintf("written %d", 5*(i+1)))
 		taken, first, second := fmt.Sprintf("group-%d", i), fmt.Sprintf("first-%d", i), fmt.Sprintf("second-%d", i)
 		c.Argon(s, "machine", "snapshot", machine, taken)
 		c.Argon(s, "volume", "create", first, "--snapshot", machine+"/"+taken)
 		c.Argon(s, "volume", "create", second, "--snapshot", "second/"+taken)
-		last = compare(t, c, first, second, last)
+		last = checkDiskPair(t, c, first, second, last)
 	}
 	c.Argon(s, "machine", "checkpoint", machine, "--name", "then")
 	c.Argon(s, "machine", "clone", machine, "twin", "--checkpoint", "then")
@@ -47,16 +47,16 @@ n=0; while :; do n=$((n+1)); put $n /dev/vda2 40; put $n /dev/vdb 0; [ $((n % 5)
 	c.Argon(s, "machine", "rm", "twin", "--force", "--keep-volumes")
 	c.Argon(s, "machine", "rm", machine, "--force", "--keep-volumes", "--yes")
 	// The clone kept running after the checkpoint, so its numbers are higher but still in order.
-	compare(t, c, "twin", "twin-1", last)
+	checkDiskPair(t, c, "twin", "twin-1", last)
 }
 
 // checkDiskPair checks the numbers that the guest wrote to two disks, and returns the number on the
 // first.
-func compare(t *testing.T, c *harness.Cluster, first, second string, after int) int {
+func checkDiskPair(t *testing.T, c *harness.Cluster, first, second string, after int) int {
 	t.Helper()
-	a, b := use(c, c.S(1), first), use(c, c.S(1), second)
-	defer a.end()
-	defer b.end()
+	a, b := connectVolume(c, c.S(1), first), connectVolume(c, c.S(1), second)
+	defer a.disconnect()
+	defer b.disconnect()
 	table := sector(t, a.Client, 0)
 	const partition = 446 + 16 // the second partition entry
 	n := number(t, a.Client, int64(binary.LittleEndian.Uint32(table[partition+8:]))+40)

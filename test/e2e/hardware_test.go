@@ -28,14 +28,14 @@ func TestHardwareChanges(t *testing.T) {
 	c.Argon(s, "machine", "create", machine, "--image", "tiny", "--memory", "128MiB", "--max-memory", "1GiB", "--max-cpus", "3", "--floppy", "blank",
 		"--network", "lab,ip=10.78.0.9", "--publish", "8080:80", "--replicas", "3", "--on", "s2", "--iothreads", "on")
 	w := c.Watch(port, c.Servers()...)
-	counts(c, w, 3)
-	asked := 0
+	awaitCount(c, w, 3)
+	seq := 0
 	until := func(condition string) {
 		t.Helper()
-		asked++
+		seq++
 		con := c.Console(s, machine)
-		con.Say(fmt.Sprintf("until %s; do sleep 1; done; echo so-$((%d))\n", condition, asked))
-		con.Hear(fmt.Sprint("so-", asked))
+		con.Send(fmt.Sprintf("until %s; do sleep 1; done; echo so-$((%d))\n", condition, seq))
+		con.Expect(fmt.Sprint("so-", seq))
 	}
 	settled := func() {
 		t.Helper()
@@ -62,13 +62,13 @@ func TestHardwareChanges(t *testing.T) {
 	boot := lastBoot(t, w)
 	c.Argon(s, "server", "drain", "s2", "--yes")
 	until(grown + " && " + nicWorks)
-	if counts(c, w, 3); lastBoot(t, w) != boot {
+	if awaitCount(c, w, 3); lastBoot(t, w) != boot {
 		t.Fatal("the drain restarted the guest")
 	}
 
 	until(`mkdir -p /www/b && mount -r /dev/vda1 /www/b && printf '#!ipxe\nchain b/vmlinuz console=ttyS0 by=wire\n' >/www/s`)
 	c.Argon(s, "machine", "create", "diskless", "--disk", "1MiB", "--memory", "128MiB", "--network", "lab", "--boot-from", "network", "--boot-url", "http://10.78.0.9/s")
-	c.Console(s, "diskless").Hear("by=wire")
+	c.Console(s, "diskless").Expect("by=wire")
 	c.Argon(s, "machine", "stop", "diskless", "--force")
 
 	c.Argon(s, "machine", "set", machine, "--memory", "256MiB")
@@ -96,7 +96,7 @@ func TestHardwareChanges(t *testing.T) {
 	c.Argon(s, "machine", "disk", "rm", machine, "extra")
 	settled()
 	until("[ ! -b /dev/vdb -a ! -d /sys/class/net/eth1 ]")
-	counts(c, w, 3)
+	awaitCount(c, w, 3)
 }
 
 // badHardware checks that invalid hardware settings are rejected with advice on how to fix them.

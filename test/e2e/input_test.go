@@ -32,15 +32,15 @@ func TestBadInput(t *testing.T) {
 	whole, err := os.ReadFile(qcow)
 	must(t, err)
 	must(t, os.WriteFile(cut, whole[:len(whole)/2], 0o600))
-	lie, big := filepath.Join(dir, "lie.qcow2"), filepath.Join(dir, "big")
+	oversized, big := filepath.Join(dir, "lie.qcow2"), filepath.Join(dir, "big")
 	const sizeAt = 24 // offset of the virtual size in a qcow2 header
 	large := bytes.Clone(whole)
 	binary.BigEndian.PutUint64(large[sizeAt:], 1<<62)
-	must(t, os.WriteFile(lie, large, 0o600))
+	must(t, os.WriteFile(oversized, large, 0o600))
 	must(t, os.WriteFile(big, bytes.Repeat([]byte("#"), 64<<10+1), 0o600))
 	c.Argon(s, "volume", "create", "alone", "--size", "64MiB", "--replicas", "1")
-	keeper := replicaOf(t, c, "alone").Name
-	before := everything(c, s)
+	replicaServer := replicaOf(t, c, "alone").Name
+	before := listAllNames(c, s)
 
 	for _, tt := range []struct {
 		name string
@@ -56,7 +56,7 @@ func TestBadInput(t *testing.T) {
 		{"invalid replica count", []string{"volume", "create", "none", "--size", "1GiB", "--replicas", "9"}, "want 1, 2 or 3"},
 		{"invalid image", []string{"image", "import", "noise", noise, "--format", "qcow2"}, "noise"},
 		{"truncated image", []string{"image", "import", "cut", cut}, "cut"},
-		{"image with an excessive virtual size", []string{"image", "import", "lie", lie}, "at most"},
+		{"image with an excessive virtual size", []string{"image", "import", "lie", oversized}, "at most"},
 		{"cloud-init data too large", []string{"machine", "create", "m2", "--image", "tiny", "--user-data", big}, "at most 65536"},
 		{"missing image file", []string{"image", "import", "none", filepath.Join(dir, "none")}, "none"},
 		{"image checksum mismatch", []string{"image", "import", "sum", tiny, "--sha256", strings.Repeat("00", 32)}, "checksum"},
@@ -68,7 +68,7 @@ func TestBadInput(t *testing.T) {
 		{"volume used by another machine", []string{"machine", "create", "m2", "--volume", "m"}, "volume m"},
 		{"remove a volume in use", []string{"volume", "rm", "m"}, "machine m"},
 		{"remove an unknown machine", []string{"machine", "rm", "none"}, `machine "none" does not exist`},
-		{"remove the server with the only replica", []string{"server", "rm", keeper}, keeper},
+		{"remove the server with the only replica", []string{"server", "rm", replicaServer}, replicaServer},
 		{"invalid token", []string{"join", c.S(2).Address, "nonsense"}, ""},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -77,7 +77,7 @@ func TestBadInput(t *testing.T) {
 			if strings.Count(strings.TrimSpace(got), "\n") > 0 || !strings.Contains(got, tt.want) {
 				t.Errorf("got %q, want one line with %q", got, tt.want)
 			}
-			if now := everything(c, s); now != before {
+			if now := listAllNames(c, s); now != before {
 				t.Errorf("something was left behind:\n%s\nbefore:\n%s", now, before)
 			}
 		})
@@ -88,7 +88,7 @@ func TestBadInput(t *testing.T) {
 }
 
 // listAllNames returns the names of all servers, images, volumes and machines.
-func everything(c *harness.Cluster, s *devcluster.Server) string {
+func listAllNames(c *harness.Cluster, s *devcluster.Server) string {
 	c.T.Helper()
 	var names []string
 	for _, noun := range []string{"server", "image", "volume", "machine"} {

@@ -21,17 +21,17 @@ func TestIPv6Only(t *testing.T) {
 	w := c.Watch(port, c.Servers()...)
 	home := c.ByName(c.Running(s, "web"))
 	con := c.Console(s, "db")
-	con.Hear("db has address fd")
-	con.Say(`at() { nslookup -type=aaaa $1 | sed -n '/^Name/,$s/^Address: //p'; }` + "\n") // the guest's other tools cannot resolve names
-	con.Say(`ask() { printf 'GET / HTTP/1.0\r\n\r\n' | nc $(at $1) 80; }` + "\n")
-	con.Say("until ping6 -c 1 $(at web); do sleep 1; done; echo there $((6 * 6))\n")
-	con.Hear("there 36")
-	con.Say("until ask web | grep boot; do sleep 1; done; echo found $((6 * 7))\n")
-	con.Hear("found 42")
-	con.Say("until ping6 -c 1 fd90::254; do sleep 1; done; echo outside $((6 * 8))\n")
-	con.Hear("outside 48")
-	con.Say("ip link set eth1 up; ip addr add fd91::5/64 dev eth1; echo in the office $((6 * 3))\n")
-	con.Hear("in the office 18")
+	con.Expect("db has address fd")
+	con.Send(`at() { nslookup -type=aaaa $1 | sed -n '/^Name/,$s/^Address: //p'; }` + "\n") // the guest's other tools cannot resolve names
+	con.Send(`ask() { printf 'GET / HTTP/1.0\r\n\r\n' | nc $(at $1) 80; }` + "\n")
+	con.Send("until ping6 -c 1 $(at web); do sleep 1; done; echo there $((6 * 6))\n")
+	con.Expect("there 36")
+	con.Send("until ask web | grep boot; do sleep 1; done; echo found $((6 * 7))\n")
+	con.Expect("found 42")
+	con.Send("until ping6 -c 1 fd90::254; do sleep 1; done; echo outside $((6 * 8))\n")
+	con.Expect("outside 48")
+	con.Send("ip link set eth1 up; ip addr add fd91::5/64 dev eth1; echo in the office $((6 * 3))\n")
+	con.Expect("in the office 18")
 	c.Eventually("the machine responds on the LAN", func() bool {
 		conn, err := c.DialContext(t.Context(), "tcp", "[fd91::5]:80")
 		if err == nil {
@@ -39,11 +39,11 @@ func TestIPv6Only(t *testing.T) {
 		}
 		return err == nil
 	})
-	counts(c, w, 5)
+	awaitCount(c, w, 5)
 
 	must(t, home.Kill(t.Context()))
 	c.Running(s, "web", home.Name)
-	con.Say("until ask web | grep boot; do sleep 1; done; echo again $((6 * 9))\n")
-	con.Hear("again 54")
-	counts(c, w, 5)
+	con.Send("until ask web | grep boot; do sleep 1; done; echo again $((6 * 9))\n")
+	con.Expect("again 54")
+	awaitCount(c, w, 5)
 }

@@ -28,7 +28,7 @@ func TestOldSystem(t *testing.T) {
 		"--memory", "256MiB", "--publish", "8080:80")
 	home := c.ByName(c.Running(s, machine))
 	w := c.Watch(port, c.Servers()...)
-	counts(c, w, 3)
+	awaitCount(c, w, 3)
 
 	c.Argon(s, "machine", "cd", "eject", machine)
 	c.Eventually("the drive is empty and the CD's volume is removed", func() bool {
@@ -41,19 +41,19 @@ func TestOldSystem(t *testing.T) {
 	other := c.Other(home.Name)
 	c.Argon(s, "machine", "migrate", machine, "--to", other.Name)
 	c.Running(s, machine, home.Name)
-	counts(c, w, 3)
+	awaitCount(c, w, 3)
 	if err := c.ArgonFails(s, "machine", "set", machine, "--disk-bus", "virtio"); !strings.Contains(err, "machine stop") {
 		t.Errorf("changing the hardware of a running machine: %s", err)
 	}
 	c.Argon(s, "machine", "checkpoint", machine, "--name", "then")
 	c.Argon(s, "machine", "snapshot", machine, "before")
-	counts(c, w, 3)
+	awaitCount(c, w, 3)
 
 	c.Healthy(s, machine)
 	must(t, other.Kill(t.Context()))
 	left := c.Other(other.Name)
 	c.Running(left, machine, other.Name)
-	counts(c, w, 3)
+	awaitCount(c, w, 3)
 	must(t, other.Start(t.Context()))
 	c.Alive(left, other)
 	c.Argon(left, "machine", "stop", machine)
@@ -74,10 +74,10 @@ func TestDebianInstaller(t *testing.T) {
 		ln, err = net.Listen("tcp", net.JoinHostPort(devcluster.LANAddress, "0"))
 		return err
 	}))
-	var asked atomic.Bool
+	var requested atomic.Bool
 	mirror := &httptest.Server{Listener: ln, Config: &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if release, _ := path.Match("/debian/dists/*/Release", r.URL.Path); release {
-			asked.Store(true)
+			requested.Store(true)
 		}
 		http.NotFound(w, r)
 	})}}
@@ -87,8 +87,8 @@ func TestDebianInstaller(t *testing.T) {
 	c.Argon(s, "image", "import", "setup", harness.DebianInstallerCD(t, ln.Addr().String()))
 	c.Argon(s, "machine", "create", machine, "--hardware", "legacy", "--cdrom", "setup", "--disk", "4GiB", "--replicas", "1", "--memory", "1GiB", "--network", "user")
 	con := c.Console(s, machine)
-	con.Hear("Bad archive mirror")
-	if !asked.Load() {
-		t.Errorf("installer did not contact the mirror:\n%s", con.Heard())
+	con.Expect("Bad archive mirror")
+	if !requested.Load() {
+		t.Errorf("installer did not contact the mirror:\n%s", con.Output())
 	}
 }

@@ -22,20 +22,20 @@ func TestLocalVolume(t *testing.T) {
 	if _, _, err := c.Connect(other, "scratch"); err == nil || !strings.Contains(err.Error(), "local to server "+home.Name) {
 		t.Errorf("connect on another server: %v", err)
 	}
-	if on := counting(t, c, "1", "--volume", "scratch"); on != home {
+	if on := startCounter(t, c, "1", "--volume", "scratch"); on != home {
 		t.Errorf("machine runs on %s, want the volume's server", on.Name)
 	}
-	counts(c, c.Watch(port, home), 5) // the guest's shell ignores input sent before this point
+	awaitCount(c, c.Watch(port, home), 5) // the guest's shell ignores input sent before this point
 	con := c.Console(home, machine)
-	con.Say("until [ -b /dev/vdb ]; do sleep 1; done; echo stays here | dd of=/dev/vdb conv=fsync; echo disk $((6 * 8))\n")
-	con.Hear("disk 48")
+	con.Send("until [ -b /dev/vdb ]; do sleep 1; done; echo stays here | dd of=/dev/vdb conv=fsync; echo disk $((6 * 8))\n")
+	con.Expect("disk 48")
 	if out := c.ArgonFails(home, "machine", "migrate", machine); !strings.Contains(out, "scratch is local to server "+home.Name) {
 		t.Errorf("migrating a machine with a local volume: %s", out)
 	}
 	replaceDaemon(c, home, (*devcluster.Server).Reload) // the old daemon keeps responding briefly
 	con = c.Console(home, machine)
-	con.Say("echo 3 > /proc/sys/vm/drop_caches; head -n 1 /dev/vdb\n")
-	con.Hear("stays here\r\n")
+	con.Send("echo 3 > /proc/sys/vm/drop_caches; head -n 1 /dev/vdb\n")
+	con.Expect("stays here\r\n")
 	c.Argon(home, "volume", "resize", "scratch", "32MiB")
 	c.Argon(home, "machine", "rm", machine, "--force")
 	c.Argon(home, "volume", "rm", "scratch")

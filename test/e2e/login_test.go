@@ -16,7 +16,7 @@ import (
 )
 
 // sshLogin is a guest user who logs in with an SSH key through a published port.
-type login struct {
+type sshLogin struct {
 	c       *harness.Cluster
 	user    string
 	key     ssh.Signer
@@ -24,27 +24,27 @@ type login struct {
 }
 
 // newSSHLogin generates a key for user.
-func newLogin(c *harness.Cluster, user string) *login {
+func newSSHLogin(c *harness.Cluster, user string) *sshLogin {
 	c.T.Helper()
 	_, secret, err := ed25519.GenerateKey(rand.Reader)
 	must(c.T, err)
 	key, err := ssh.NewSignerFromKey(secret)
 	must(c.T, err)
-	return &login{c: c, user: user, key: key}
+	return &sshLogin{c: c, user: user, key: key}
 }
 
 // public returns the public key in authorized_keys format.
-func (l *login) public() string {
+func (l *sshLogin) public() string {
 	return strings.TrimSpace(string(ssh.MarshalAuthorizedKey(l.key.PublicKey())))
 }
 
 // setAddress sets the server and the published port to connect to.
-func (l *login) through(s *devcluster.Server, port string) {
+func (l *sshLogin) setAddress(s *devcluster.Server, port string) {
 	l.address = net.JoinHostPort(s.Address, port)
 }
 
 // run runs a command and returns its output. It returns an error if the login or the command fails.
-func (l *login) runs(command string) (string, error) {
+func (l *sshLogin) run(command string) (string, error) {
 	nc, err := l.c.DialContext(l.c.T.Context(), "tcp", l.address)
 	if err != nil {
 		return "", err
@@ -74,21 +74,21 @@ func (l *login) runs(command string) (string, error) {
 }
 
 // mustRun is like run, but fails the test on error.
-func (l *login) prints(t *testing.T, command string) string {
+func (l *sshLogin) mustRun(t *testing.T, command string) string {
 	t.Helper()
-	out, err := l.runs(command)
+	out, err := l.run(command)
 	must(t, err)
 	return out
 }
 
 // eventually retries the command until it prints want. The timeout is longer than usual, because a
 // first boot with emulated CPUs is slow.
-func (l *login) eventually(t *testing.T, command, want string) {
+func (l *sshLogin) eventually(t *testing.T, command, want string) {
 	t.Helper()
 	var out string
 	var err error
 	for deadline := time.Now().Add(3 * harness.Timeout); time.Now().Before(deadline); time.Sleep(200 * time.Millisecond) {
-		if out, err = l.runs(command); err == nil && out == want {
+		if out, err = l.run(command); err == nil && out == want {
 			return
 		}
 	}

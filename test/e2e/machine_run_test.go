@@ -117,7 +117,7 @@ func appArchive(t *testing.T) string {
 	img, err := mutate.AppendLayers(empty.Image, layer)
 	must(t, err)
 	img, err = mutate.Config(img, v1.Config{
-		Entrypoint: []string{"app"}, Cmd: []string{"nothing"}, Env: []string{"PATH=/bin", "SHAPE=round"}, User: "7:8", WorkingDir: "/data",
+		Entrypoint: []string{"program"}, Cmd: []string{"nothing"}, Env: []string{"PATH=/bin", "SHAPE=round"}, User: "7:8", WorkingDir: "/data",
 	})
 	must(t, err)
 	tag, err := name.NewTag("example.org/program:1")

@@ -19,32 +19,32 @@ import (
 func TestMachineLife(t *testing.T) {
 	t.Parallel()
 	c := harness.Up(t, devcluster.Options{Servers: 3})
-	home := counting(t, c, "2")
+	home := startCounter(t, c, "2")
 	other := c.Other(home.Name)
 	// The published port is open on every server's address.
 	for _, s := range c.Servers() {
 		w := c.Watch(port, s)
-		counts(c, w, 3)
+		awaitCount(c, w, 3)
 		w.Stop()
 	}
 	w := c.Watch(port, other)
-	counts(c, w, 3)
+	awaitCount(c, w, 3)
 
 	// The console shows earlier output and accepts input.
 	con := c.Console(other, machine)
-	con.Hear("boot, counter was 0")
-	con.Say("echo $((6 * 7)) is what it says\n")
-	con.Hear("42 is what it says")
+	con.Expect("boot, counter was 0")
+	con.Send("echo $((6 * 7)) is what it says\n")
+	con.Expect("42 is what it says")
 
 	// The guest kernel sees an online resize of its disk.
 	c.Argon(other, "volume", "resize", machine, "1GiB")
-	con.Say("until [ $(cat /sys/block/vda/size) = $((2048 * 1024)) ]; do sleep 1; done; echo $((1000 + 24)) MiB\n")
-	con.Hear("1024 MiB")
-	counts(c, w, 3)
+	con.Send("until [ $(cat /sys/block/vda/size) = $((2048 * 1024)) ]; do sleep 1; done; echo $((1000 + 24)) MiB\n")
+	con.Expect("1024 MiB")
+	awaitCount(c, w, 3)
 
 	// A graceful stop followed by a start loses no data.
 	c.Argon(other, "machine", "stop", machine)
-	if n := copies(c); n != 0 {
+	if n := countGuests(c); n != 0 {
 		t.Errorf("%d guests are running after the stop, want 0", n)
 	}
 	if out := c.Argon(other, "events"); strings.Contains(out, "machine-stop-forced") {
@@ -61,12 +61,12 @@ func TestMachineLife(t *testing.T) {
 		t.Error("volume is not marked clean")
 	}
 	c.Argon(other, "machine", "start", machine)
-	counts(c, w, 3)
+	awaitCount(c, w, 3)
 
 	// A machine that powers itself off stays stopped.
 	con = c.Console(other, machine)
-	con.Hear("boot, counter was")
-	con.Say("poweroff -f\n")
+	con.Expect("boot, counter was")
+	con.Send("poweroff -f\n")
 	c.Eventually("the machine is stopped", func() bool {
 		m, err := c.Machine(other, machine)
 		return err == nil && m.GetMachine().GetStatus().GetState() == argonv1.MachineState_MACHINE_STATE_STOPPED
@@ -82,9 +82,9 @@ func TestMachineLife(t *testing.T) {
 func TestLostReplicaIsRebuilt(t *testing.T) {
 	t.Parallel()
 	c := harness.Up(t, devcluster.Options{Servers: 3, Settings: &argonv1.Settings{ReplicaGrace: durationpb.New(2 * time.Second)}})
-	home := counting(t, c, "2")
+	home := startCounter(t, c, "2")
 	w := c.Watch(port, home)
-	counts(c, w, 5)
+	awaitCount(c, w, 5)
 	lost := replicaElsewhere(t, c, home)
 	third := c.Other(home.Name, lost.Name)
 	must(t, lost.Kill(t.Context()))
@@ -100,7 +100,7 @@ func TestLostReplicaIsRebuilt(t *testing.T) {
 		}
 		return false
 	})
-	counts(c, w, 5)
+	awaitCount(c, w, 5)
 	// Restart the first server to keep quorum, and then kill home. The machine must fail over to
 	// the new replica.
 	must(t, lost.Start(t.Context()))
@@ -131,7 +131,7 @@ func TestRemoteAdministrator(t *testing.T) {
 	if out, err := remote(certs); err != nil || !strings.Contains(out, s.Name) {
 		t.Errorf("with a certificate: %v\n%s", err, out)
 	}
-	followsServers(t, certs, s)
+	checkServerList(t, certs, s)
 	other := harness.Up(t, devcluster.Options{Servers: 1})
 	foreign := filepath.Join(t.TempDir(), "mallory")
 	other.Argon(other.S(1), "client", "create", "mallory", foreign)
@@ -154,7 +154,7 @@ func TestRemoteAdministrator(t *testing.T) {
 
 // checkServerList checks that a certificate comes with a server list, that the client tries the
 // next server if one does not respond, and that it then updates the list.
-func followsServers(t *testing.T, certs string, s *devcluster.Server) {
+func checkServerList(t *testing.T, certs string, s *devcluster.Server) {
 	t.Helper()
 	list := filepath.Join(certs, "servers")
 	as := func() string {

@@ -19,7 +19,7 @@ import (
 var everyStep = flag.Bool("every-step", false, "in TestMigrationFaults, inject each fault at every migration step instead of at one")
 
 // testMigration is a migration in progress.
-type journey struct {
+type testMigration struct {
 	c    *harness.Cluster
 	from *devcluster.Server
 	to   *devcluster.Server
@@ -31,7 +31,7 @@ type journey struct {
 
 // migrationSteps lists the steps of a migration with predicates on the records. A step also counts
 // as reached once it has passed.
-var steps = []struct {
+var migrationSteps = []struct {
 	name string
 	at   func(m *argonv1.Machine, v *argonv1.Volume) bool
 }{
@@ -48,33 +48,33 @@ var migrationFaults = []struct {
 	name string
 	// step is the step at which the fault is injected, unless -every-step is set.
 	step int
-	do   func(t *testing.T, j *journey)
+	do   func(t *testing.T, j *testMigration)
 	// repair undoes the fault. It is nil if recovery is automatic.
-	repair func(t *testing.T, j *journey)
+	repair func(t *testing.T, j *testMigration)
 	// root is true if the fault requires network namespaces.
 	root bool
 	// there is true if the fault affects only the target server's side.
 	there bool
 }{
-	{name: "the source's daemon is killed", step: 1, do: func(t *testing.T, j *journey) { must(t, j.from.Kill(t.Context(), devcluster.Daemon)) }},
-	{name: "the target's daemon is killed", step: 3, do: func(t *testing.T, j *journey) { must(t, j.to.Kill(t.Context(), devcluster.Daemon)) }},
-	{name: "the target's QEMU is killed", step: 2, there: true, do: func(t *testing.T, j *journey) { must(t, j.to.Kill(t.Context(), devcluster.Guests)) }},
+	{name: "the source's daemon is killed", step: 1, do: func(t *testing.T, j *testMigration) { must(t, j.from.Kill(t.Context(), devcluster.Daemon)) }},
+	{name: "the target's daemon is killed", step: 3, do: func(t *testing.T, j *testMigration) { must(t, j.to.Kill(t.Context(), devcluster.Daemon)) }},
+	{name: "the target's QEMU is killed", step: 2, there: true, do: func(t *testing.T, j *testMigration) { must(t, j.to.Kill(t.Context(), devcluster.Guests)) }},
 	{
 		name: "the link is cut", step: 2, root: true, there: true,
-		do: func(t *testing.T, j *journey) {
+		do: func(t *testing.T, j *testMigration) {
 			must(t, j.from.Mute(t.Context(), j.to))
 			must(t, j.to.Mute(t.Context(), j.from))
 		},
-		repair: func(t *testing.T, j *journey) {
+		repair: func(t *testing.T, j *testMigration) {
 			must(t, j.from.Unmute(t.Context(), j.to))
 			must(t, j.to.Unmute(t.Context(), j.from))
 		},
 	},
-	{name: "the source's QEMU is killed", step: 2, do: func(t *testing.T, j *journey) { must(t, j.from.Kill(t.Context(), devcluster.Guests)) }},
+	{name: "the source's QEMU is killed", step: 2, do: func(t *testing.T, j *testMigration) { must(t, j.from.Kill(t.Context(), devcluster.Guests)) }},
 	{
 		name: "the leader dies", step: 0,
-		do: func(t *testing.T, j *journey) { must(t, j.leader().Kill(t.Context())) },
-		repair: func(t *testing.T, j *journey) {
+		do: func(t *testing.T, j *testMigration) { must(t, j.leader().Kill(t.Context())) },
+		repair: func(t *testing.T, j *testMigration) {
 			for _, s := range j.c.Servers() {
 				if now, err := s.Condition(); err != nil || now == "stopped" {
 					must(t, s.Start(t.Context()))
@@ -85,7 +85,7 @@ var migrationFaults = []struct {
 }
 
 // leader returns the current leader as reported by the third server.
-func (j *journey) leader() *devcluster.Server { return leaderOf(j.c, j.third) }
+func (j *testMigration) leader() *devcluster.Server { return leaderOf(j.c, j.third) }
 
 // TestMigrationFaults makes a participant fail at a step of a migration. Whatever the outcome of
 // the migration, exactly one guest runs in the end and every acknowledged count is on its disk. A
@@ -94,12 +94,12 @@ func TestMigrationFaults(t *testing.T) {
 	root := os.Geteuid() == 0
 	// Use a lease long enough for a killed daemon to restart on a slow host.
 	c := harness.Up(t, devcluster.Options{Servers: 3, Netns: root, Settings: &argonv1.Settings{Lease: durationpb.New(6 * time.Second)}})
-	counting(t, c, "3")
+	startCounter(t, c, "3")
 	w := c.Watch(port, c.Servers()...)
-	counts(c, w, 3)
+	awaitCount(c, w, 3)
 	t.Run("refused", func(t *testing.T) { refuseMigrations(t, c) })
 	for _, fault := range migrationFaults {
-		for at, step := range steps {
+		for at, step := range migrationSteps {
 			if !*everyStep && at != fault.step {
 				continue
 			}
@@ -107,20 +107,20 @@ func TestMigrationFaults(t *testing.T) {
 				if fault.root && !root {
 					t.Skip("requires root to cut links")
 				}
-				j := depart(t, c)
+				j := startMigration(t, c)
 				j.await(step.at)
 				boot := lastBoot(t, w)
 				fault.do(t, j)
 				if fault.repair != nil {
-					j.over(w)
+					j.awaitEnd(w)
 					fault.repair(t, j)
 				}
-				r := j.over(w)
+				r := j.awaitEnd(w)
 				t.Logf("from %s to %s: %q, boot %s", j.from.Name, j.to.Name, r.GetFailure(), lastBoot(t, w))
 				if now := lastBoot(t, w); fault.there && r.GetFailure() != "" && now != boot {
 					t.Errorf("machine stayed on %s but was restarted: boot %s, then %s", j.from.Name, boot, now)
 				}
-				clocksInOrder(t, w)
+				checkBootOrder(t, w)
 			})
 			if !ok {
 				return
@@ -131,14 +131,14 @@ func TestMigrationFaults(t *testing.T) {
 
 // startMigration requests a migration. It prefers the leader as the target, so that cutting the
 // link also separates the source from the leader.
-func depart(t *testing.T, c *harness.Cluster) *journey {
+func startMigration(t *testing.T, c *harness.Cluster) *testMigration {
 	t.Helper()
 	for _, s := range c.Servers() {
 		c.Healthy(s, machine)
 	}
 	from := c.ByName(c.Running(c.S(1), machine))
 	i := slices.Index(c.Servers(), from)
-	j := &journey{c: c, from: from, to: c.Servers()[(i+1)%3], third: c.Servers()[(i+2)%3]}
+	j := &testMigration{c: c, from: from, to: c.Servers()[(i+1)%3], third: c.Servers()[(i+2)%3]}
 	if leaderOf(c, from) == j.third {
 		j.to, j.third = j.third, j.to
 	}
@@ -153,7 +153,7 @@ func depart(t *testing.T, c *harness.Cluster) *journey {
 }
 
 // await polls until the migration reaches a step or ends.
-func (j *journey) await(at func(*argonv1.Machine, *argonv1.Volume) bool) {
+func (j *testMigration) await(at func(*argonv1.Machine, *argonv1.Volume) bool) {
 	j.c.T.Helper()
 	deadline := time.Now().Add(harness.Timeout)
 	for time.Now().Before(deadline) {
@@ -171,7 +171,7 @@ func (j *journey) await(at func(*argonv1.Machine, *argonv1.Volume) bool) {
 
 // awaitEnd waits until the migration has ended and exactly one guest is counting, and returns the
 // migration report.
-func (j *journey) over(w *harness.Watcher) (r *argonv1.MigrationReport) {
+func (j *testMigration) awaitEnd(w *harness.Watcher) (r *argonv1.MigrationReport) {
 	j.c.T.Helper()
 	var alive *devcluster.Server
 	for _, s := range j.c.Servers() {
@@ -185,8 +185,8 @@ func (j *journey) over(w *harness.Watcher) (r *argonv1.MigrationReport) {
 		return err == nil && v.GetMachine().GetAssignment().GetMigration() == nil && r.GetId() == j.id
 	})
 	j.c.Running(alive, machine)
-	oneCopy(j.c)
-	counts(j.c, w, 3)
+	awaitSingleGuest(j.c)
+	awaitCount(j.c, w, 3)
 	return r
 }
 
@@ -233,5 +233,5 @@ func refuseMigrations(t *testing.T, c *harness.Cluster) {
 		m, err := c.Machine(other, machine)
 		return err == nil && m.GetMachine().GetAssignment().GetMigration() == nil
 	})
-	oneCopy(c)
+	awaitSingleGuest(c)
 }

@@ -23,19 +23,19 @@ func TestMigrate(t *testing.T) {
 	t.Parallel()
 	// Use a long lease so that a daemon restarts in time even on a slow host.
 	c := harness.Up(t, devcluster.Options{Servers: 3, Settings: &argonv1.Settings{Lease: durationpb.New(30 * time.Second)}})
-	home := counting(t, c, "2", "--disk", harness.HasherDisk)
+	home := startCounter(t, c, "2", "--disk", harness.HasherDisk)
 	w := c.Watch(port, c.Servers()...)
-	counts(c, w, 5)
+	awaitCount(c, w, 5)
 	boot, h := lastBoot(t, w), c.Hash(home, machine, port)
 	// Hot-plug a disk and a NIC, which must migrate with the machine.
 	first := c.Other(home.Name)
 	c.Argon(first, "volume", "create", "extra", "--size", "16MiB")
 	c.Argon(first, "machine", "set", machine, "--attach", "extra", "--networks", "2")
 	con := c.Console(first, machine)
-	con.Say("until [ -b /dev/vdb ] && ifconfig eth1; do sleep 1; done; echo moves along | dd of=/dev/vdb conv=fsync; echo disk $((6 * 8))\n")
-	con.Hear("disk 48")
+	con.Send("until [ -b /dev/vdb ] && ifconfig eth1; do sleep 1; done; echo moves along | dd of=/dev/vdb conv=fsync; echo disk $((6 * 8))\n")
+	con.Expect("disk 48")
 	before := h.Now()
-	var all []harness.Move
+	var all []harness.Migration
 	ups := []time.Duration{before.Up} // guest uptime before the first migration and after each
 	for n := range *moves {
 		next := c.S((slices.Index(c.Servers(), home)+1)%3 + 1)
@@ -43,7 +43,7 @@ func TestMigrate(t *testing.T) {
 		home = next
 		now := h.Now()
 		c.Eventually("the guest keeps hashing", func() bool { return h.Now().Blocks > now.Blocks+16 })
-		counts(c, w, 5)
+		awaitCount(c, w, 5)
 		if now = h.Now(); now.Wrong > 0 || now.Up < before.Up {
 			t.Fatalf("after %d migrations: %+v; before the last one: %+v", n+1, now, before)
 		}
@@ -51,27 +51,27 @@ func TestMigrate(t *testing.T) {
 		if now := lastBoot(t, w); now != boot {
 			t.Fatalf("migration %d restarted the guest: boot %s, then %s", n+1, boot, now)
 		}
-		oneCopy(c)
+		awaitSingleGuest(c)
 		// The next migration then overlaps with the resync of this server's replica.
 		replaceDaemon(c, c.S(n%3+1), func(s *devcluster.Server) error { return s.Reload() })
 	}
 	c.Healthy(home, machine)
 	con = c.Console(c.Other(home.Name), machine)
-	con.Say("echo $((6 * 7)) is what it says; head -n 1 /dev/vdb; echo goes on | dd of=/dev/vdb conv=fsync; head -n 1 /dev/vdb\n")
-	con.Hear("42 is what it says")
-	con.Hear("moves along\r\n")
-	con.Hear("goes on\r\n")
+	con.Send("echo $((6 * 7)) is what it says; head -n 1 /dev/vdb; echo goes on | dd of=/dev/vdb conv=fsync; head -n 1 /dev/vdb\n")
+	con.Expect("42 is what it says")
+	con.Expect("moves along\r\n")
+	con.Expect("goes on\r\n")
 	// After the guest releases both devices, another machine can use the disk.
 	c.Argon(home, "machine", "set", machine, "--detach", "extra", "--networks", "1")
-	con.Say("while [ -b /dev/vdb ] || ifconfig eth1 2>/dev/null; do sleep 1; done; echo let go of $((6 * 9))\n")
-	con.Hear("let go of 54")
+	con.Send("while [ -b /dev/vdb ] || ifconfig eth1 2>/dev/null; do sleep 1; done; echo let go of $((6 * 9))\n")
+	con.Expect("let go of 54")
 	c.Eventually("the disk is detached", func() bool { return !strings.Contains(c.Argon(home, "machine", "show", machine), "extra") })
 	c.Argon(home, "machine", "create", "next", "--volume", "extra", "--stopped")
-	counts(c, w, 5)
+	awaitCount(c, w, 5)
 	blocks := h.Blocks()
 	for i, m := range all {
 		t.Logf("paused for %v (%v according to QEMU); slowest block took %v by the guest's clock; %v from request to resume",
-			m.Still.Round(time.Millisecond), m.QEMU, harness.Longest(blocks, ups[i], ups[i+1]), m.Took.Round(time.Millisecond))
+			m.Downtime.Round(time.Millisecond), m.QEMU, harness.Longest(blocks, ups[i], ups[i+1]), m.Took.Round(time.Millisecond))
 	}
 	t.Logf("%d blocks were hashed", before.Blocks)
 }

@@ -36,8 +36,8 @@ func TestClients(t *testing.T) {
 		c.Argon(s, "volume", "resize", "data", fmt.Sprintf("%dB", sizeOf(t, uri)+8<<20))
 		end()
 	}
-	u := use(c, near, "data")
-	defer u.end()
+	u := connectVolume(c, near, "data")
+	defer u.disconnect()
 	if u.Size != 80<<20 {
 		t.Errorf("export size is %d bytes after growing twice by 8 MiB, want 80 MiB", u.Size)
 	}

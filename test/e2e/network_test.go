@@ -27,39 +27,39 @@ func TestNetwork(t *testing.T) {
 		t.Fatalf("both machines are on %s", on)
 	}
 	con := c.Console(s, "db")
-	con.Hear("built-in shell") // earlier input would be lost
-	con.Hear("db has address 10.77.0.")
-	con.Say(`at() { nslookup $1 | sed -n '/^Name/,$s/^Address: //p'; }` + "\n") // the guest's other tools cannot resolve names
-	con.Say(`ask() { printf 'GET / HTTP/1.0\r\n\r\n' | nc $(at $1) 80; }` + "\n")
-	con.Say("until ask web | grep boot; do sleep 1; done; echo found $((6 * 7))\n")
-	con.Hear("found 42")
+	con.Expect("built-in shell") // earlier input would be lost
+	con.Expect("db has address 10.77.0.")
+	con.Send(`at() { nslookup $1 | sed -n '/^Name/,$s/^Address: //p'; }` + "\n") // the guest's other tools cannot resolve names
+	con.Send(`ask() { printf 'GET / HTTP/1.0\r\n\r\n' | nc $(at $1) 80; }` + "\n")
+	con.Send("until ask web | grep boot; do sleep 1; done; echo found $((6 * 7))\n")
+	con.Expect("found 42")
 	// Outbound traffic is masqueraded behind the server's address.
-	con.Say("ping -c 1 10.90.0.254 && echo outside $((6 * 8))\n")
-	con.Hear("outside 48")
+	con.Send("ping -c 1 10.90.0.254 && echo outside $((6 * 8))\n")
+	con.Expect("outside 48")
 
-	counts(c, w, 5)
+	awaitCount(c, w, 5)
 
 	// A connection survives a live migration.
 	there := c.Console(s, "web")
-	there.Hear("web has address 10.77.0.")
-	there.Say("sleep 10000 | nc -l -p 7 >/got & echo listens $((6 * 3))\n")
-	there.Hear("listens 18")
-	con.Say("while sleep 0.1; do echo still there; done | nc $(at web) 7 & echo talks $((6 * 4))\n")
-	con.Hear("talks 24")
+	there.Expect("web has address 10.77.0.")
+	there.Send("sleep 10000 | nc -l -p 7 >/got & echo listens $((6 * 3))\n")
+	there.Expect("listens 18")
+	con.Send("while sleep 0.1; do echo still there; done | nc $(at web) 7 & echo talks $((6 * 4))\n")
+	con.Expect("talks 24")
 	next := c.Other(s.Name, home.Name)
 	c.Migrate(s, "web", next)
 	home = next
 	there = c.Console(s, "web")
-	there.Say("a=$(wc -l </got); until [ $(wc -l </got) -gt $((a + 9)) ]; do sleep 1; done; echo flows on $((6 * 5))\n")
-	there.Hear("flows on 30")
+	there.Send("a=$(wc -l </got); until [ $(wc -l </got) -gt $((a + 9)) ]; do sleep 1; done; echo flows on $((6 * 5))\n")
+	there.Expect("flows on 30")
 
 	hostInLAN(t, c, s, next)
 	managedLAN(t, c, s, next)
 
 	must(t, home.Kill(t.Context()))
 	c.Running(s, "web", home.Name)
-	con.Say("until ask web.shop.argon | grep boot; do sleep 1; done; echo again $((6 * 9))\n")
-	con.Hear("again 54")
+	con.Send("until ask web.shop.argon | grep boot; do sleep 1; done; echo again $((6 * 9))\n")
+	con.Expect("again 54")
 }
 
 // hostInLAN puts a machine in a bridged network. An external host keeps a connection to the machine
@@ -69,10 +69,10 @@ func hostInLAN(t *testing.T, c *harness.Cluster, s, next *devcluster.Server) {
 	c.Argon(s, "network", "create", "office", "--bridge", devcluster.LANBridge)
 	c.Argon(s, "machine", "create", "desk", "--image", "tiny", "--memory", "128MiB", "--network", "office", "--on", s.Name)
 	con := c.Console(s, "desk")
-	con.Hear("built-in shell")
-	con.Say("ifconfig eth0 10.91.0.5 netmask 255.255.255.0\n") // the network has no DHCP server
-	con.Say("sleep 10000 | nc -l -p 7 >/got & echo listens $((6 * 3))\n")
-	con.Hear("listens 18")
+	con.Expect("built-in shell")
+	con.Send("ifconfig eth0 10.91.0.5 netmask 255.255.255.0\n") // the network has no DHCP server
+	con.Send("sleep 10000 | nc -l -p 7 >/got & echo listens $((6 * 3))\n")
+	con.Expect("listens 18")
 	var conn net.Conn
 	c.Eventually("the machine responds on the LAN", func() (ok bool) {
 		var err error
@@ -84,22 +84,22 @@ func hostInLAN(t *testing.T, c *harness.Cluster, s, next *devcluster.Server) {
 	_, err := conn.Write([]byte("still there\n"))
 	must(t, err)
 	con = c.Console(s, "desk")
-	con.Say("until grep still /got; do sleep 1; done; echo arrived $((6 * 7))\n")
-	con.Hear("arrived 42")
+	con.Send("until grep still /got; do sleep 1; done; echo arrived $((6 * 7))\n")
+	con.Expect("arrived 42")
 
 	// Hot-plug and unplug a second NIC.
 	c.Argon(s, "machine", "network", "add", "desk", "shop,ip=10.77.0.9")
-	con.Say("until [ -d /sys/class/net/eth1 ]; do sleep 1; done; ifconfig eth1 up; udhcpc -i eth1 -s /lease -q; ifconfig eth1\n")
-	con.Hear("addr:10.77.0.9")
+	con.Send("until [ -d /sys/class/net/eth1 ]; do sleep 1; done; ifconfig eth1 up; udhcpc -i eth1 -s /lease -q; ifconfig eth1\n")
+	con.Expect("addr:10.77.0.9")
 	c.Argon(s, "machine", "network", "rm", "desk", "shop")
-	con.Say("while [ -d /sys/class/net/eth1 ]; do sleep 1; done; echo gone $((6 * 6))\n")
-	con.Hear("gone 36")
+	con.Send("while [ -d /sys/class/net/eth1 ]; do sleep 1; done; echo gone $((6 * 6))\n")
+	con.Expect("gone 36")
 
 	// The first NIC of a stopped machine can change networks, here to the default network.
 	c.Argon(s, "machine", "stop", "desk", "--force")
 	c.Argon(s, "machine", "set", "desk", "--network", "default")
 	c.Argon(s, "machine", "start", "desk")
-	c.Console(s, "desk").Hear("desk has address 10.128.")
+	c.Console(s, "desk").Expect("desk has address 10.128.")
 }
 
 // managedLAN puts a machine in a bridged network whose addresses Argon assigns. External hosts can
@@ -111,10 +111,10 @@ func managedLAN(t *testing.T, c *harness.Cluster, s, next *devcluster.Server) {
 	c.Argon(s, "network", "create", "office", "--bridge", devcluster.LANBridge, "--subnet", "10.91.0.0/24", "--range", "10.91.0.100-10.91.0.150")
 	c.Argon(s, "machine", "create", "desk", "--image", "tiny", "--memory", "128MiB", "--network", "office,ip=10.91.0.20", "--on", s.Name)
 	c.Argon(s, "machine", "create", "chair", "--image", "tiny", "--memory", "128MiB", "--network", "office", "--on", next.Name)
-	c.Console(s, "chair").Hear("chair has address 10.91.0.1")
+	c.Console(s, "chair").Expect("chair has address 10.91.0.1")
 	con := c.Console(s, "desk")
-	con.Hear("desk has address 10.91.0.20")
-	answers := func() bool { return c.Answers("10.91.0.20:80") }
+	con.Expect("desk has address 10.91.0.20")
+	answers := func() bool { return c.AcceptsTCP("10.91.0.20:80") }
 	c.Eventually("the machine responds on the LAN", answers)
 	c.Migrate(s, "desk", next)
 	c.Eventually("the machine responds on the LAN from another server", answers)

@@ -10,7 +10,7 @@ import (
 )
 
 // awaitBridges waits until n servers have created their bridge.
-func bridged(c *harness.Cluster, s *devcluster.Server, n int) {
+func awaitBridges(c *harness.Cluster, s *devcluster.Server, n int) {
 	c.T.Helper()
 	c.Eventually("the servers have created their bridges", func() bool {
 		res, err := client.Call(c.T.Context(), c.API(s).Networks.GetNetwork, &argonv1.GetNetworkRequest{Name: "office"})
@@ -30,10 +30,10 @@ func TestNetworkNIC(t *testing.T) {
 	s := c.S(1)
 	c.Argon(s, "image", "import", "tiny", harness.TinyImage(t))
 	c.Argon(s, "network", "create", "office", "--bridge", "eth0", "--yes", "--subnet", "10.90.0.0/24", "--range", "10.90.0.100-10.90.0.150")
-	bridged(c, s, 3)
+	awaitBridges(c, s, 3)
 	c.Argon(s, "machine", "create", "desk", "--image", "tiny", "--memory", "128MiB", "--network", "office,ip=10.90.0.99", "--on", c.S(2).Name)
 	home := c.ByName(c.Running(s, "desk"))
-	answers := func() bool { return c.Answers("10.90.0.99:80") }
+	answers := func() bool { return c.AcceptsTCP("10.90.0.99:80") }
 	c.Eventually("the machine responds in the servers' network", answers)
 	must(t, home.Kill(t.Context()))
 	c.Running(s, "desk", home.Name)

@@ -31,15 +31,15 @@ func TestPostgres(t *testing.T) {
 	c.Argon(s, "floating-ip", "create", "site-db", "--network", "office", "--ip", "10.91.0.50", "--to", "db:5432")
 
 	db := &database{t: t, c: c, url: "postgres://postgres@10.91.0.50/postgres"}
-	db.until("the database responds at its floating IP", func(ctx context.Context, conn *pgx.Conn) error {
+	db.retry("the database responds at its floating IP", func(ctx context.Context, conn *pgx.Conn) error {
 		_, err := conn.Exec(ctx, "CREATE TABLE IF NOT EXISTS t (n bigint PRIMARY KEY)")
 		return err
 	})
-	oneDatabase(t)
+	watchSingleDatabase(t)
 	stop := db.write()
 	defer stop()
 	for range *databaseKills {
-		v, err := c.ProgramView(s, "db")
+		v, err := c.AppView(s, "db")
 		must(t, err)
 		home := c.ByName(v.GetInstances()[0].GetServerName())
 		before := db.confirmed.Load()
@@ -54,7 +54,7 @@ func TestPostgres(t *testing.T) {
 }
 
 // watchSingleDatabase checks until the test ends that two databases never run on the same data.
-func oneDatabase(t *testing.T) {
+func watchSingleDatabase(t *testing.T) {
 	ended := make(chan struct{})
 	looked := make(chan int)
 	go func() {

@@ -16,7 +16,7 @@ import (
 // stall.
 func daemonIsKilled(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	w := c.Watch(port, home)
-	counts(c, w, 5)
+	awaitCount(c, w, 5)
 	boot, guest := lastBoot(t, w), guestPIDs(t, home)
 
 	for range 3 {
@@ -27,7 +27,7 @@ func daemonIsKilled(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 			now, err := home.PIDs(devcluster.Daemon)
 			return err == nil && len(now) == 1 && now[0] != before[0]
 		})
-		counts(c, w, 5)
+		awaitCount(c, w, 5)
 	}
 	if now := lastBoot(t, w); now != boot {
 		t.Errorf("the guest was restarted: boot %s, then %s", boot, now)
@@ -40,15 +40,15 @@ func daemonIsKilled(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 
 // supervisorIsKilled kills the supervisor. The guests and the daemon must not outlive it, because
 // nothing would fence them when the lease expires.
-func guardIsKilled(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
+func supervisorIsKilled(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	other := c.Other(home.Name)
 	w := c.Watch(port, other)
-	counts(c, w, 5)
+	awaitCount(c, w, 5)
 	must(t, home.Kill(t.Context(), devcluster.Supervisor))
-	neverTwo(t, c, home)
+	awaitExclusiveFailover(t, c, home)
 	c.Running(other, machine, home.Name)
-	counts(c, w, 5)
-	oneCopy(c)
+	awaitCount(c, w, 5)
+	awaitSingleGuest(c)
 	must(t, home.Start(t.Context()))
 }
 
@@ -60,22 +60,22 @@ func daemonHangs(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 
 // supervisorHangs pauses the supervisor, which cuts the server off. The daemon fences the guest
 // instead, before it starts on another server.
-func guardHangs(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
+func supervisorHangs(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	hangs(t, c, home, devcluster.Supervisor)
 }
 
 func hangs(t *testing.T, c *harness.Cluster, home *devcluster.Server, part devcluster.Part) {
 	other := c.Other(home.Name)
 	w := c.Watch(port, other)
-	counts(c, w, 5)
+	awaitCount(c, w, 5)
 	must(t, home.Pause(t.Context(), part))
-	neverTwo(t, c, home)
+	awaitExclusiveFailover(t, c, home)
 	c.Running(other, machine, home.Name)
-	counts(c, w, 5)
+	awaitCount(c, w, 5)
 	must(t, home.Resume())
 	c.Healthy(other, machine)
-	oneCopy(c)
-	counts(c, w, 5)
+	awaitSingleGuest(c)
+	awaitCount(c, w, 5)
 }
 
 // serverPauses pauses a whole server, including its supervisor and guest, for longer than the
@@ -84,14 +84,14 @@ func hangs(t *testing.T, c *harness.Cluster, home *devcluster.Server, part devcl
 func serverPauses(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	other := c.Other(home.Name)
 	w := c.Watch(port, other)
-	counts(c, w, 5)
+	awaitCount(c, w, 5)
 	must(t, home.Pause(t.Context()))
 	c.Running(other, machine, home.Name)
-	counts(c, w, 5)
+	awaitCount(c, w, 5)
 	must(t, home.Resume())
-	oneCopy(c)
+	awaitSingleGuest(c)
 	c.Healthy(other, machine)
-	counts(c, w, 5)
+	awaitCount(c, w, 5)
 }
 
 // serverStops shuts a server down gracefully, as on a host reboot. Its machine migrates without
@@ -99,13 +99,13 @@ func serverPauses(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 func serverStops(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	other := c.Other(home.Name)
 	w := c.Watch(port, other)
-	counts(c, w, 5)
+	awaitCount(c, w, 5)
 	boot := lastBoot(t, w)
 	must(t, home.Stop(t.Context()))
 	if on := c.Running(other, machine, home.Name); on == home.Name {
 		t.Errorf("the machine is still on %s", on)
 	}
-	counts(c, w, 5)
+	awaitCount(c, w, 5)
 	if now := lastBoot(t, w); now != boot {
 		t.Errorf("the guest was restarted: boot %s, then %s", boot, now)
 	}
@@ -127,15 +127,15 @@ func serverStops(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 func TestOnlyServerStops(t *testing.T) {
 	t.Parallel()
 	c := harness.Up(t, devcluster.Options{Servers: 1})
-	home := counting(t, c, "1")
+	home := startCounter(t, c, "1")
 	w := c.Watch(port, home)
-	counts(c, w, 5)
+	awaitCount(c, w, 5)
 	boot := lastBoot(t, w)
 	con := c.Console(home, machine)
-	con.Hear("boot, counter was 0")
+	con.Expect("boot, counter was 0")
 	must(t, home.Stop(t.Context()))
 	// This is the kernel's last message in a clean shutdown. A killed guest prints nothing.
-	con.Hear("reboot: Power down")
+	con.Expect("reboot: Power down")
 	log, err := os.ReadFile(home.LogPath())
 	must(t, err)
 	// The guest exited before the daemon did, so it was not killed.
@@ -149,20 +149,20 @@ func TestOnlyServerStops(t *testing.T) {
 		r, ok := w.Last()
 		return ok && r.Boot != boot
 	})
-	counts(c, w, 5)
+	awaitCount(c, w, 5)
 }
 
 // guestIsKilled kills only QEMU. The machine restarts on the same server.
 func guestIsKilled(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	w := c.Watch(port, home)
-	counts(c, w, 5)
+	awaitCount(c, w, 5)
 	boot := lastBoot(t, w)
 	must(t, home.Kill(t.Context(), devcluster.Guests))
 	c.Eventually("the guest boots again", func() bool {
 		s, _ := w.Last()
 		return s.Boot != boot
 	})
-	counts(c, w, 5)
+	awaitCount(c, w, 5)
 	if on := c.Running(home, machine); on != home.Name {
 		t.Errorf("the machine moved to %s", on)
 	}

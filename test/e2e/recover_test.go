@@ -44,14 +44,14 @@ func TestMostVotersAreLost(t *testing.T) {
 		}
 	}
 	must(t, left.Start(t.Context()))
-	answers(c, left)
-	holds(t, c, left, l)
+	waitServerReady(c, left)
+	verifyData(t, c, left, l)
 	writeSome(t, c, left, l) // writes that the other servers never saw
 
-	refused(t, c, back, gone)
+	expectRejected(t, c, back, gone)
 	rejoin(c, left, back)
 	c.Eventually("the replica of "+back.Name+" is in sync again", func() bool { return inSync(c, left, "data") >= 2 })
-	holds(t, c, back, l)
+	verifyData(t, c, back, l)
 
 	file := filepath.Join(t.TempDir(), "catalog")
 	c.Argon(left, "cluster", "backup", file)
@@ -60,35 +60,35 @@ func TestMostVotersAreLost(t *testing.T) {
 	must(t, left.Stop(t.Context()))
 	c.Argon(left, "cluster", "restore", file, "--yes", name)
 	must(t, left.Start(t.Context()))
-	answers(c, left)
+	waitServerReady(c, left)
 	if out := c.Argon(left, "volume", "ls"); !strings.Contains(out, "data") || strings.Contains(out, "later") {
 		t.Errorf("volumes in the restored catalog:\n%s", out)
 	}
-	holds(t, c, left, l)
-	refused(t, c, back)
+	verifyData(t, c, left, l)
+	expectRejected(t, c, back)
 }
 
 // writeSome writes to the volume "data" through a server and flushes it.
 func writeSome(t *testing.T, c *harness.Cluster, s *devcluster.Server, l *soak.Ledger) {
 	t.Helper()
-	u := use(c, s, "data")
-	defer u.end()
-	w := write(t, l, u.Client)
-	w.more(c, 300)
+	u := connectVolume(c, s, "data")
+	defer u.disconnect()
+	w := startLedgerWriters(t, l, u.Client)
+	w.awaitRequests(c, 300)
 	w.stop()
 }
 
 // verifyData checks the volume "data", read through a server, against the ledger.
-func holds(t *testing.T, c *harness.Cluster, s *devcluster.Server, l *soak.Ledger) {
+func verifyData(t *testing.T, c *harness.Cluster, s *devcluster.Server, l *soak.Ledger) {
 	t.Helper()
-	u := use(c, s, "data")
-	defer u.end()
+	u := connectVolume(c, s, "data")
+	defer u.disconnect()
 	if err := l.Verify(u.Client, func() {}); err != nil {
 		t.Errorf("%s: %v", s.Name, err)
 	}
 }
 
-func answers(c *harness.Cluster, s *devcluster.Server) {
+func waitServerReady(c *harness.Cluster, s *devcluster.Server) {
 	c.T.Helper()
 	c.Eventually(s.Name+" is ready", func() bool {
 		res, err := c.Status(s)
@@ -97,7 +97,7 @@ func answers(c *harness.Cluster, s *devcluster.Server) {
 }
 
 // expectRejected starts servers and checks that they exit and refuse to start again.
-func refused(t *testing.T, c *harness.Cluster, all ...*devcluster.Server) {
+func expectRejected(t *testing.T, c *harness.Cluster, all ...*devcluster.Server) {
 	t.Helper()
 	for _, s := range all {
 		if err := s.Start(t.Context()); err != nil {
@@ -122,5 +122,5 @@ func rejoin(c *harness.Cluster, at, s *devcluster.Server) {
 	must(c.T, err)
 	c.Argon(s, "cluster", "rejoin", at.Address, token.GetToken())
 	must(c.T, s.Start(c.T.Context()))
-	answers(c, s)
+	waitServerReady(c, s)
 }

@@ -52,7 +52,7 @@ func TestReplicatingApp(t *testing.T) {
 	write()
 	must(t, c.S(3).Start(t.Context()))
 	c.Eventually("all instances are healthy again", func() bool {
-		v, err := c.ProgramView(s, "kv")
+		v, err := c.AppView(s, "kv")
 		return err == nil && v.GetHealthy() == 3
 	})
 	write()

@@ -20,13 +20,13 @@ func TestEveryDaemonRestarts(t *testing.T) {
 	t.Parallel()
 	// A killed daemon must return within the lease, so use a long one for slow hosts.
 	c := harness.Up(t, devcluster.Options{Servers: 3, Settings: &argonv1.Settings{Lease: durationpb.New(30 * time.Second)}})
-	home := counting(t, c, "2")
+	home := startCounter(t, c, "2")
 	other := c.Other(home.Name)
 	w := c.Watch(port, c.Servers()...)
-	counts(c, w, 5)
+	awaitCount(c, w, 5)
 	boot, guest := lastBoot(t, w), guestPIDs(t, home)
 	con := c.Console(other, machine)
-	con.Hear("boot, counter was 0")
+	con.Expect("boot, counter was 0")
 
 	for how, restart := range map[string]func(*devcluster.Server) error{
 		"graceful": func(s *devcluster.Server) error { return s.Reload() },
@@ -35,7 +35,7 @@ func TestEveryDaemonRestarts(t *testing.T) {
 		for _, s := range c.Servers() {
 			c.Healthy(other, machine)
 			replaceDaemon(c, s, restart)
-			counts(c, w, 10)
+			awaitCount(c, w, 10)
 			r, _ := w.Last()
 			t.Logf("%s, %s: the longest stall so far is %v", s.Name, how, r.Stall)
 		}
@@ -50,8 +50,8 @@ func TestEveryDaemonRestarts(t *testing.T) {
 	if log := c.Argon(other, "logs", home.Name, "-n", "0"); !strings.Contains(log, "daemon exited") || !strings.Contains(log, "msg=serving") {
 		t.Errorf("the log of %s is %q", home.Name, log)
 	}
-	con.Say("echo $((6 * 7)) is what it says\n")
-	con.Hear("42 is what it says")
+	con.Send("echo $((6 * 7)) is what it says\n")
+	con.Expect("42 is what it says")
 	c.Healthy(other, machine)
 }
 

@@ -34,13 +34,13 @@ func TestServerThatNeverVotes(t *testing.T) {
 		return all
 	}
 
-	home := counting(t, c, "3")
+	home := startCounter(t, c, "3")
 	if home != worker {
 		c.Migrate(s, machine, worker)
 	}
 	early := refusals() // from work started while it still had the vote role
 	w := c.Watch(port, c.Servers()...)
-	counts(c, w, 3)
+	awaitCount(c, w, 3)
 	if out := c.Argon(worker, "machine", "ls"); !strings.Contains(out, machine) {
 		t.Errorf("machine ls on the confined server:\n%s", out)
 	}
@@ -51,14 +51,14 @@ func TestServerThatNeverVotes(t *testing.T) {
 	}
 
 	c.Argon(s, "machine", "checkpoint", machine, "--name", "then")
-	counts(c, w, 3)
+	awaitCount(c, w, 3)
 	word := filepath.Join(t.TempDir(), "word")
 	must(t, os.WriteFile(word, []byte("the-word"), 0o600))
 	c.Argon(s, "secret", "set", "word", "--file", word)
 	c.Argon(s, "secret", "rotate-key")
 	c.Argon(s, "app", "run", "web", harness.Program(t), "--env-secret", "WORD=word", "--instances", "all", "--publish", "8081:80", "--memory", "64MiB", "--health", "http:80/", "--", "one")
 	c.Eventually("an instance runs on each server", func() bool {
-		v, err := c.ProgramView(s, "web")
+		v, err := c.AppView(s, "web")
 		return err == nil && v.GetHealthy() == 4
 	})
 	c.Argon(s, "app", "exec", "web", "--instance", "4", "--", "/web", "ask", "PUT", "/kv/color", "red")
@@ -69,11 +69,11 @@ func TestServerThatNeverVotes(t *testing.T) {
 
 	must(t, worker.Kill(t.Context()))
 	c.Running(s, machine, worker.Name)
-	counts(c, w, 3)
+	awaitCount(c, w, 3)
 	must(t, worker.Start(t.Context()))
 	c.Healthy(s, machine)
 	c.Migrate(s, machine, worker)
-	counts(c, w, 3)
+	awaitCount(c, w, 3)
 	c.Argon(s, "machine", "stop", machine)
 	c.Argon(s, "machine", "rm", machine, "--force", "--yes")
 	if now := refusals(); len(now) > len(early) {

@@ -21,9 +21,9 @@ type service struct {
 	t   *testing.T
 	dir string
 	// address is the server's address, which is unique to each test.
-	address string
-	socket  *net.UnixConn
-	heard   []string
+	address  string
+	socket   *net.UnixConn
+	received []string
 }
 
 // newService returns a service whose data directory is a small tmpfs.
@@ -65,19 +65,19 @@ func (s *service) stop(cmd *exec.Cmd) {
 
 // expectNotification waits for a notification that contains all of parts. If not is set, it must
 // not appear in any notification up to that point.
-func (s *service) hear(not string, parts ...string) {
+func (s *service) expectNotification(not string, parts ...string) {
 	s.t.Helper()
 	must(s.t, s.socket.SetReadDeadline(time.Now().Add(harness.Timeout)))
 	buf := make([]byte, 4096)
 	for {
 		n, err := s.socket.Read(buf)
 		if err != nil {
-			s.t.Fatalf("waiting for %q: %v; received %q", parts, err, s.heard)
+			s.t.Fatalf("waiting for %q: %v; received %q", parts, err, s.received)
 		}
 		message := string(buf[:n])
-		s.heard = append(s.heard, message)
+		s.received = append(s.received, message)
 		if not != "" && strings.Contains(message, not) {
-			s.t.Fatalf("waiting for %q: unexpected notification in %q", parts, s.heard)
+			s.t.Fatalf("waiting for %q: unexpected notification in %q", parts, s.received)
 		}
 		has := true
 		for _, p := range parts {
@@ -101,44 +101,44 @@ func TestServiceWaits(t *testing.T) {
 	must(t, err)
 	must(t, unix.Flock(int(lock.Fd()), unix.LOCK_EX))
 	cmd := s.start()
-	s.hear(isReady, "STATUS=waiting: another server is using the directory")
+	s.expectNotification(isReady, "STATUS=waiting: another server is using the directory")
 	must(t, lock.Close())
-	s.hear("", isReady, "argon init")
+	s.expectNotification("", isReady, "argon init")
 
 	init := exec.CommandContext(t.Context(), harness.Binary(t), "--dir", s.dir, "init")
 	out, err := init.CombinedOutput()
 	if err != nil {
 		t.Fatalf("init: %v: %s", err, out)
 	}
-	s.hear("", isReady, "STATUS=serving as a cluster member")
+	s.expectNotification("", isReady, "STATUS=serving as a cluster member")
 	must(t, cmd.Process.Signal(unix.SIGHUP))
-	s.hear(isReady, "RELOADING=1", "MONOTONIC_USEC=")
-	s.hear("", isReady)
+	s.expectNotification(isReady, "RELOADING=1", "MONOTONIC_USEC=")
+	s.expectNotification("", isReady)
 	must(t, cmd.Process.Signal(unix.SIGTERM))
-	s.hear("", "STOPPING=1")
+	s.expectNotification("", "STOPPING=1")
 	must(t, cmd.Wait())
 
 	must(t, unix.Mount("", s.dir, "", unix.MS_REMOUNT|unix.MS_RDONLY, ""))
 	cmd = s.start()
-	s.hear(isReady, "STATUS=waiting:", "read-only file system")
+	s.expectNotification(isReady, "STATUS=waiting:", "read-only file system")
 	must(t, unix.Mount("", s.dir, "", unix.MS_REMOUNT, ""))
-	s.hear("", isReady)
+	s.expectNotification("", isReady)
 	s.stop(cmd)
 
 	must(t, os.Remove(filepath.Join(s.dir, "ballast")))
 	filler := filepath.Join(s.dir, "filler")
-	toTheLastBlock(t, filler)
+	fillCompletely(t, filler)
 	cmd = s.start()
-	s.hear(isReady, "STATUS=waiting:", "MiB free")
+	s.expectNotification(isReady, "STATUS=waiting:", "MiB free")
 	must(t, os.Remove(filler))
-	s.hear("", isReady)
+	s.expectNotification("", isReady)
 	s.stop(cmd)
 
 	// Issue the server's certificate with a clock that is two days ahead.
 	r, err := recovery.PrepareRecovery(t.Context(), recovery.RecoverOptions{Dir: s.dir, Now: func() time.Time { return time.Now().Add(48 * time.Hour) }})
 	must(t, err)
-	_, err = r.Carry(t.Context())
+	_, err = r.Execute(t.Context())
 	must(t, errors.Join(err, r.Close()))
 	s.start()
-	s.hear(isReady, "STATUS=waiting:", "set the clock")
+	s.expectNotification(isReady, "STATUS=waiting:", "set the clock")
 }

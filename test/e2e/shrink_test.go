@@ -32,20 +32,20 @@ func TestDiskMovesAndClusterShrinks(t *testing.T) {
 	must(t, unix.Unmount(filepath.Join(s2.Dir, "disks", "d1"), 0))
 	c.Eventually("s2 is lost", func() bool { return strings.Contains(c.Argon(s1, "server", "ls"), "lost") })
 	c.Argon(s1, "disk", "add", "s1", device.Path, "--yes")
-	holds(t, c, s1, l)
+	verifyData(t, c, s1, l)
 
 	must(t, s2.Start(t.Context()))
 	c.Alive(s1, s2)
 	c.Argon(s1, "volume", "set", "data", "--replicas", "2", "--class=")
-	c.Eventually("both servers have a replica", func() bool { return placesOf(c, s1, "data") == "s1/d1 s2/main" })
+	c.Eventually("both servers have a replica", func() bool { return replicaDisks(c, s1, "data") == "s1/d1 s2/main" })
 
 	must(t, s1.Stop(t.Context()))
-	holds(t, c, s2, l)
+	verifyData(t, c, s2, l)
 	must(t, s1.Start(t.Context()))
 	c.Alive(s2, s1)
 
 	c.Argon(s2, "volume", "set", "data", "--replicas", "1")
 	c.Argon(s2, "server", "drain", "s1", "--evacuate", "--yes", "--timeout", "2m")
 	c.Argon(s2, "server", "rm", "s1")
-	holds(t, c, s2, l)
+	verifyData(t, c, s2, l)
 }

@@ -34,9 +34,9 @@ func TestSnapshots(t *testing.T) {
 
 	c.Argon(s, "volume", "create", "db", "--size", "32MiB")
 	c.Healthy(s, "db")
-	put(t, c, s, "db", monday)
+	writeVolume(t, c, s, "db", monday)
 	c.Argon(s, "snapshot", "create", "db", "monday")
-	put(t, c, s, "db", tuesday)
+	writeVolume(t, c, s, "db", tuesday)
 	c.Argon(s, "snapshot", "create", "db", "tuesday")
 
 	t.Run("clone", func(t *testing.T) {
@@ -50,7 +50,7 @@ func TestSnapshots(t *testing.T) {
 		if err := c.ArgonFails(s, "volume", "rm", "db"); !strings.Contains(err, "copy") {
 			t.Errorf("remove a volume whose snapshot has a clone: %s", err)
 		}
-		put(t, c, s, "copy", tuesday)
+		writeVolume(t, c, s, "copy", tuesday)
 		if !bytes.Equal(content(t, c, s, "db"), tuesday) {
 			t.Error("writing to the clone changed its parent")
 		}
@@ -70,7 +70,7 @@ func TestSnapshots(t *testing.T) {
 			t.Error("the volume differs from the snapshot after the rollback")
 		}
 	})
-	t.Run("streams", func(t *testing.T) { streams(t, c, monday, tuesday) })
+	t.Run("streams", func(t *testing.T) { testStreams(t, c, monday, tuesday) })
 	t.Run("detach", func(t *testing.T) {
 		c.Argon(s, "snapshot", "rm", "db", "monday", "--flatten")
 		if !bytes.Equal(content(t, c, s, "copy"), tuesday) {
@@ -82,11 +82,11 @@ func TestSnapshots(t *testing.T) {
 			t.Errorf("still based on %s", v.GetBase())
 		}
 	})
-	t.Run("accounting", func(t *testing.T) { accounts(t, c) })
+	t.Run("accounting", func(t *testing.T) { checkAccounting(t, c) })
 }
 
 // writeVolume writes data to a volume.
-func put(t *testing.T, c *harness.Cluster, s *devcluster.Server, volume string, data []byte) {
+func writeVolume(t *testing.T, c *harness.Cluster, s *devcluster.Server, volume string, data []byte) {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), "data")
 	must(t, os.WriteFile(file, data, 0o600))
@@ -105,7 +105,7 @@ func content(t *testing.T, c *harness.Cluster, s *devcluster.Server, volume stri
 }
 
 // testStreams exports and imports volumes, on servers with and without a replica.
-func streams(t *testing.T, c *harness.Cluster, monday, tuesday []byte) {
+func testStreams(t *testing.T, c *harness.Cluster, monday, tuesday []byte) {
 	dir := t.TempDir()
 	file := func(name string) string { return filepath.Join(dir, name) }
 	read := func(name string) []byte {
@@ -146,7 +146,7 @@ func streams(t *testing.T, c *harness.Cluster, monday, tuesday []byte) {
 }
 
 // checkAccounting compares each server's reported usage with its actual disk usage.
-func accounts(t *testing.T, c *harness.Cluster) {
+func checkAccounting(t *testing.T, c *harness.Cluster) {
 	for _, s := range c.Servers() {
 		var said, found uint64
 		c.Eventually("server "+s.Name+" reports its actual disk usage", func() bool {

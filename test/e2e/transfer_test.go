@@ -16,9 +16,9 @@ import (
 func TestMachineTransfer(t *testing.T) {
 	t.Parallel()
 	c := clusters.Get(t, harness.Loopback)
-	home := counting(t, c, "2")
+	home := startCounter(t, c, "2")
 	w := c.Watch(port, home)
-	counts(c, w, 5)
+	awaitCount(c, w, 5)
 	other := c.Other(home.Name)
 	dir := t.TempDir()
 	ova, qcow := filepath.Join(dir, "m.ova"), filepath.Join(dir, "m.qcow2")
@@ -61,15 +61,15 @@ func TestMachineTransfer(t *testing.T) {
 	for _, name := range []string{"from-ova", "two"} {
 		c.Argon(other, "machine", "start", name)
 		con := c.Console(other, name)
-		con.Hear("boot, counter was ")
+		con.Expect("boot, counter was ")
 		c.Argon(other, "machine", "stop", name, "--force")
-		if found := boots(t, con.Heard()); found < last {
+		if found := counterAtBoot(t, con.Output()); found < last {
 			t.Errorf("%s booted with counter %d, but %d was acknowledged", name, found, last)
 		}
 	}
 
 	// A failed import leaves nothing behind.
-	before := everything(c, other)
+	before := listAllNames(c, other)
 	whole, err := os.ReadFile(vmdk)
 	must(t, err)
 	cut := filepath.Join(dir, "cut.vmdk")
@@ -80,13 +80,13 @@ func TestMachineTransfer(t *testing.T) {
 			t.Errorf("%v:\n%s", args, out)
 		}
 	}
-	if after := everything(c, other); after != before {
+	if after := listAllNames(c, other); after != before {
 		t.Errorf("before:\n%s\nafter:\n%s", before, after)
 	}
 }
 
 // counterAtBoot returns the counter value that the guest printed at its last boot.
-func boots(t *testing.T, printed []byte) uint64 {
+func counterAtBoot(t *testing.T, printed []byte) uint64 {
 	t.Helper()
 	found := regexp.MustCompile(`boot, counter was (\d+)\s`).FindAllSubmatch(printed, -1)
 	if len(found) == 0 {

@@ -22,15 +22,15 @@ func TestUEFI(t *testing.T) {
 		t.Helper()
 		asked++
 		con := c.Console(s, machine)
-		con.Say(fmt.Sprintf("echo answer-$((%d))=$(%s)=\n", asked, command))
+		con.Send(fmt.Sprintf("echo answer-$((%d))=$(%s)=\n", asked, command))
 		if got := con.Find(fmt.Sprintf(`answer-%d=([^=]*)=`, asked))[1]; got != want {
-			t.Fatalf("%s: %q, want %q\n%s", command, got, want, con.Heard())
+			t.Fatalf("%s: %q, want %q\n%s", command, got, want, con.Output())
 		}
 	}
 	const variables = "/sys/firmware/efi/efivars"
 	booted := func() {
 		t.Helper()
-		counts(c, w, 5)
+		awaitCount(c, w, 5)
 		says("mount -t efivarfs e "+variables+"; od -An -tu1 "+variables+"/SecureBoot-*", " 6 0 0 0 1") // attributes, then 1 for enabled
 	}
 	const recall = "tpm2 nvread -C o -s 1 1; efibootmgr | grep -o :kept. | sort"

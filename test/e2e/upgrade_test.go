@@ -19,27 +19,27 @@ func TestOldAndNewDaemons(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "argon")
 	install(t, before, path)
 	c := harness.Up(t, devcluster.Options{Servers: 3, Binary: path})
-	home := counting(t, c, "2")
+	home := startCounter(t, c, "2")
 	other := c.Other(home.Name)
 	w := c.Watch(port, c.Servers()...)
-	counts(c, w, 5)
+	awaitCount(c, w, 5)
 
 	install(t, now, path) // the supervisors keep running the old version
 	replaceDaemon(c, other, func(s *devcluster.Server) error { return s.Reload() })
-	counts(c, w, 5)
+	awaitCount(c, w, 5)
 	c.Healthy(other, machine)
 
 	must(t, home.Kill(t.Context()))
 	c.Running(other, machine, home.Name)
-	counts(c, w, 5)
+	awaitCount(c, w, 5)
 	must(t, home.Start(t.Context())) // both the supervisor and the daemon are new
 	c.Healthy(other, machine)
 
 	install(t, before, path)
 	replaceDaemon(c, home, func(s *devcluster.Server) error { return s.Reload() })
-	counts(c, w, 5)
+	awaitCount(c, w, 5)
 	c.Healthy(other, machine)
-	oneCopy(c)
+	awaitSingleGuest(c)
 }
 
 // previousBinary builds argon from the previous commit.

@@ -155,9 +155,9 @@ func TestFullDisk(t *testing.T) {
 		must(t, os.Remove(dir))
 	})
 	c := harness.Up(t, devcluster.Options{Servers: 3, Dir: filepath.Join(dir, "c")})
-	home := counting(t, c, "2")
+	home := startCounter(t, c, "2")
 	w := c.Watch(port, home)
-	counts(c, w, 5)
+	awaitCount(c, w, 5)
 	boot := lastBoot(t, w)
 	c.Argon(home, "volume", "create", "data", "--size", "128MiB")
 	uri, _, err := c.Connect(home, "data")
@@ -189,7 +189,7 @@ func TestFullDisk(t *testing.T) {
 	if got := run(t, nbdcopy, uri, "-"); !bytes.Equal(got, data) {
 		t.Error("data written while the disk was full reads back differently")
 	}
-	counts(c, w, 5)
+	awaitCount(c, w, 5)
 	if now := lastBoot(t, w); now != boot {
 		t.Errorf("the guest was restarted: boot %s, then %s", boot, now)
 	}

@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-func TestMakeTakesTurns(t *testing.T) {
+func TestMakeSerializesBuilds(t *testing.T) {
 	output := filepath.Join(t.TempDir(), "build", "kernel")
 	// This mimics the guest build scripts. mkdir fails if another build is in progress.
 	const script = `[ -e "$0" ] || { mkdir "$0.new" && sleep 0.2 && mv "$0.new" "$0"; }`

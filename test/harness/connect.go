@@ -16,7 +16,7 @@ import (
 // Connect runs `argon volume connect` on a server. It returns the URI that the command prints and a
 // function that interrupts the command, which also runs at the end of the test. If no URI is
 // printed, the error contains the command's stderr.
-func (c *Cluster) Connect(s *devcluster.Server, volume string) (uri string, end func(), err error) {
+func (c *Cluster) Connect(s *devcluster.Server, volume string) (uri string, disconnect func(), err error) {
 	c.T.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
 	cmd := exec.CommandContext(ctx, Binary(c.T), "--dir", s.Dir, "volume", "connect", volume)
@@ -31,7 +31,7 @@ func (c *Cluster) Connect(s *devcluster.Server, volume string) (uri string, end 
 		cancel()
 		c.T.Fatal(err)
 	}
-	end = func() {
+	disconnect = func() {
 		cancel()
 		_ = cmd.Wait() // The command was interrupted or its server is gone.
 	}
@@ -39,11 +39,11 @@ func (c *Cluster) Connect(s *devcluster.Server, volume string) (uri string, end 
 	for lines.Scan() {
 		for word := range strings.FieldsSeq(lines.Text()) {
 			if strings.HasPrefix(word, "nbd+unix:") {
-				c.T.Cleanup(end)
-				return word, end, nil
+				c.T.Cleanup(disconnect)
+				return word, disconnect, nil
 			}
 		}
 	}
-	end()
+	disconnect()
 	return "", nil, fmt.Errorf("volume connect on %s: %s", s.Name, strings.TrimSpace(stderr.String()))
 }

@@ -17,7 +17,7 @@ type Console struct {
 	stdin io.Writer
 	out   *Buffer
 	// shellReady is true once a shell has responded.
-	answers bool
+	shellReady bool
 }
 
 // Console opens a machine's console through a server. It stays open until the test ends.
@@ -42,9 +42,9 @@ func (c *Cluster) Console(s *devcluster.Server, machine string) *Console {
 
 // Send types s at the console. It first waits for a shell to respond, because input may be partly
 // or wholly lost while the guest boots.
-func (k *Console) Say(s string) {
+func (k *Console) Send(s string) {
 	k.c.T.Helper()
-	if !k.answers {
+	if !k.shellReady {
 		var asked time.Time
 		k.c.Eventually("a shell responds on the console", func() bool {
 			if time.Since(asked) > time.Second {
@@ -53,7 +53,7 @@ func (k *Console) Say(s string) {
 			}
 			return bytes.Contains(k.out.Bytes(), []byte("a shell answers 42"))
 		})
-		k.answers = true
+		k.shellReady = true
 	}
 	k.write(s)
 }
@@ -66,7 +66,7 @@ func (k *Console) write(s string) {
 }
 
 // Expect waits until the console has printed s.
-func (k *Console) Hear(s string) {
+func (k *Console) Expect(s string) {
 	k.c.T.Helper()
 	k.c.Eventually("the console shows "+s, func() bool { return bytes.Contains(k.out.Bytes(), []byte(s)) })
 }
@@ -83,7 +83,7 @@ func (k *Console) Find(pattern string) (found []string) {
 }
 
 // Output returns the console output so far.
-func (k *Console) Heard() []byte { return k.out.Bytes() }
+func (k *Console) Output() []byte { return k.out.Bytes() }
 
 // Buffer is a byte buffer that is safe for concurrent use.
 type Buffer struct {

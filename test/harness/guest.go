@@ -110,7 +110,7 @@ type Watcher struct {
 	mu      sync.Mutex
 	seen    []counter.Report
 	highest uint64
-	wrong   error
+	err     error
 }
 
 // Watch starts a Watcher that runs until the test ends.
@@ -148,9 +148,9 @@ func (w *Watcher) Stop() {
 
 func (w *Watcher) loop(ctx context.Context) {
 	for n := 0; ctx.Err() == nil; n++ {
-		r, err := counter.Ask(ctx, w.http, w.urls[n%len(w.urls)])
+		r, err := counter.Fetch(ctx, w.http, w.urls[n%len(w.urls)])
 		if err == nil {
-			w.note(r)
+			w.record(r)
 		}
 		select {
 		case <-ctx.Done():
@@ -161,14 +161,14 @@ func (w *Watcher) loop(ctx context.Context) {
 
 // record stores a report. It checks that the count never decreases and that a new boot finds the
 // previously acknowledged count on its disk.
-func (w *Watcher) note(r counter.Report) {
+func (w *Watcher) record(r counter.Report) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if r.Count < w.highest && w.wrong == nil {
-		w.wrong = fmt.Errorf("guest reported %d in boot %s after it had acknowledged %d", r.Count, r.Boot, w.highest)
+	if r.Count < w.highest && w.err == nil {
+		w.err = fmt.Errorf("guest reported %d in boot %s after it had acknowledged %d", r.Count, r.Boot, w.highest)
 	}
-	if n := len(w.seen); n > 0 && w.seen[n-1].Boot != r.Boot && r.Found < w.highest && w.wrong == nil {
-		w.wrong = fmt.Errorf("guest found %d on disk in boot %s after it had acknowledged %d", r.Found, r.Boot, w.highest)
+	if n := len(w.seen); n > 0 && w.seen[n-1].Boot != r.Boot && r.Found < w.highest && w.err == nil {
+		w.err = fmt.Errorf("guest found %d on disk in boot %s after it had acknowledged %d", r.Found, r.Boot, w.highest)
 	}
 	w.highest = max(w.highest, r.Count)
 	w.seen = append(w.seen, r)
@@ -202,7 +202,7 @@ func (w *Watcher) Reports() []counter.Report {
 func (w *Watcher) Err() error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.wrong
+	return w.err
 }
 
 // Boots returns the IDs of the boots that responded, in order. It returns an error if a boot

@@ -145,9 +145,9 @@ func (c *Cluster) For(t testing.TB) *Cluster { return &Cluster{Cluster: c.Cluste
 func (c *Cluster) down() {
 	ctx, cancel := context.WithTimeout(context.Background(), Timeout)
 	defer cancel()
-	c.nothingMissed()
+	c.checkNoMissedWork()
 	if c.T.Failed() {
-		c.explain(ctx)
+		c.logDiagnostics(ctx)
 	}
 	if err := stop(c.Cluster); err != nil {
 		c.T.Error(err)
@@ -156,7 +156,7 @@ func (c *Cluster) down() {
 
 // checkNoMissedWork fails the test if a full check of the catalog found work that the leader should
 // already have planned.
-func (c *Cluster) nothingMissed() {
+func (c *Cluster) checkNoMissedWork() {
 	for _, s := range c.Servers() {
 		data, _ := os.ReadFile(s.LogPath())
 		if i := bytes.Index(data, []byte(controller.MissedMessage)); i >= 0 {
@@ -166,7 +166,7 @@ func (c *Cluster) nothingMissed() {
 }
 
 // logDiagnostics logs the events and the tail of each server's log.
-func (c *Cluster) explain(ctx context.Context) {
+func (c *Cluster) logDiagnostics(ctx context.Context) {
 	for _, s := range c.Servers() {
 		short, cancel := context.WithTimeout(ctx, 10*time.Second)
 		if out, err := s.Exec(short, "events"); err == nil {

@@ -15,7 +15,7 @@ import (
 // hashScript is the workload that a Hasher runs in the counting guest. It cyclically writes blocks
 // past the partitions of its disk, and reads each block back from the disk before overwriting it in
 // the next round. It publishes the results and the time that each block took by the guest's clock.
-const hashing = `mkdir -p /run/sums /www
+const hashScript = `mkdir -p /run/sums /www
 cat >/run/hash <<'END'
 n=0 bad=0 last=
 while :; do
@@ -52,7 +52,7 @@ type Hasher struct {
 func (c *Cluster) Hash(s *devcluster.Server, machine string, port int) *Hasher {
 	c.T.Helper()
 	h := &Hasher{c: c, url: guestURL(s, port), http: c.guestClient()}
-	c.typeIn(s, machine, hashing, func() bool {
+	c.typeIn(s, machine, hashScript, func() bool {
 		now, ok := h.now()
 		return ok && now.Blocks > 0
 	})
@@ -81,7 +81,7 @@ func (c *Cluster) typeIn(s *devcluster.Server, machine, text string, done func()
 }
 
 // HashProgress is the guest's report of its progress.
-type Hashed struct {
+type HashProgress struct {
 	// Blocks is the number of blocks written. Wrong is the number that failed verification or could
 	// not be written.
 	Blocks, Wrong int
@@ -90,9 +90,9 @@ type Hashed struct {
 }
 
 // Now returns the guest's current progress.
-func (h *Hasher) Now() Hashed {
+func (h *Hasher) Now() HashProgress {
 	h.c.T.Helper()
-	var now Hashed
+	var now HashProgress
 	h.c.Eventually("the guest reports its progress", func() (ok bool) {
 		now, ok = h.now()
 		return ok
@@ -100,15 +100,15 @@ func (h *Hasher) Now() Hashed {
 	return now
 }
 
-func (h *Hasher) now() (Hashed, bool) {
+func (h *Hasher) now() (HashProgress, bool) {
 	text, err := h.get("hashed.txt")
 	if err != nil {
-		return Hashed{}, false
+		return HashProgress{}, false
 	}
-	var now Hashed
+	var now HashProgress
 	var up int
 	if _, err := fmt.Sscan(text, &now.Blocks, &now.Wrong, &up); err != nil {
-		return Hashed{}, false
+		return HashProgress{}, false
 	}
 	now.Up = hundredths(up)
 	return now, true

@@ -13,7 +13,7 @@ func (c *Cluster) WatchLAN(ips ...netip.Addr) *answers.Watch {
 	c.T.Helper()
 	w := answers.Begin(c.T, c.AtClients, devcluster.LANDevice, ips...)
 	c.T.Cleanup(func() {
-		for ip, hosts := range w.Several() {
+		for ip, hosts := range w.Conflicts() {
 			c.T.Errorf("two hosts answer for %s at the same time: %s", ip, hosts)
 		}
 	})

@@ -14,7 +14,7 @@ type Pinger struct {
 	conn *net.IPConn
 
 	mu      sync.Mutex
-	answers []time.Time
+	replies []time.Time
 }
 
 // Ping pings an IPv4 address at the given interval until the test ends.
@@ -27,7 +27,7 @@ func (c *Cluster) Ping(address string, every time.Duration) *Pinger {
 	ctx, cancel := context.WithCancel(context.Background())
 	p := &Pinger{conn: conn.(*net.IPConn)}
 	var wg sync.WaitGroup
-	wg.Go(func() { p.ask(ctx, every) })
+	wg.Go(func() { p.sendLoop(ctx, every) })
 	wg.Go(p.listen)
 	c.T.Cleanup(func() {
 		cancel()
@@ -37,7 +37,7 @@ func (c *Cluster) Ping(address string, every time.Duration) *Pinger {
 	return p
 }
 
-func (p *Pinger) ask(ctx context.Context, every time.Duration) {
+func (p *Pinger) sendLoop(ctx context.Context, every time.Duration) {
 	tick := time.NewTicker(every)
 	defer tick.Stop()
 	for n := uint16(0); ; n++ {
@@ -52,11 +52,11 @@ func (p *Pinger) ask(ctx context.Context, every time.Duration) {
 
 // echo returns an ICMP echo request with sequence number n.
 func echo(n uint16) []byte {
-	const request, whom = 8 << 8, 0xa490
-	sum := uint32(request) + whom + uint32(n)
+	const request, identifier = 8 << 8, 0xa490
+	sum := uint32(request) + identifier + uint32(n)
 	sum = sum&0xffff + sum>>16
 	check := ^uint16(sum&0xffff + sum>>16)
-	return []byte{request >> 8, 0, byte(check >> 8), byte(check), whom >> 8, whom & 0xff, byte(n >> 8), byte(n)}
+	return []byte{request >> 8, 0, byte(check >> 8), byte(check), identifier >> 8, identifier & 0xff, byte(n >> 8), byte(n)}
 }
 
 func (p *Pinger) listen() {
@@ -71,24 +71,24 @@ func (p *Pinger) listen() {
 		}
 		if n > 0 && b[0] == 0 { // echo reply
 			p.mu.Lock()
-			p.answers = append(p.answers, time.Now())
+			p.replies = append(p.replies, time.Now())
 			p.mu.Unlock()
 		}
 	}
 }
 
 // Replies returns the times of the replies received at or after the given time.
-func (p *Pinger) Answers(after time.Time) []time.Time {
+func (p *Pinger) Replies(after time.Time) []time.Time {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	i, _ := slices.BinarySearchFunc(p.answers, after, time.Time.Compare)
-	return slices.Clone(p.answers[i:])
+	i, _ := slices.BinarySearchFunc(p.replies, after, time.Time.Compare)
+	return slices.Clone(p.replies[i:])
 }
 
 // LongestGap returns the longest interval without a reply since the given time.
-func (p *Pinger) Silence(since time.Time) (longest time.Duration) {
+func (p *Pinger) LongestGap(since time.Time) (longest time.Duration) {
 	last := since
-	for _, t := range p.Answers(since) {
+	for _, t := range p.Replies(since) {
 		longest, last = max(longest, t.Sub(last)), t
 	}
 	return longest

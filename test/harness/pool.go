@@ -93,7 +93,7 @@ func (p *Pool) release(c *Cluster, network Network) {
 		c.down()
 		return
 	}
-	c.nothingMissed()
+	c.checkNoMissedWork()
 	if c.T.Failed() {
 		c.down()
 		return

@@ -63,7 +63,7 @@ var built = struct {
 }{paths: map[string]bool{}}
 
 // AppView fetches an app's view from a server.
-func (c *Cluster) ProgramView(s *devcluster.Server, name string) (*argonv1.AppView, error) {
+func (c *Cluster) AppView(s *devcluster.Server, name string) (*argonv1.AppView, error) {
 	ctx, cancel := context.WithTimeout(c.T.Context(), 10*time.Second)
 	defer cancel()
 	res, err := client.Call(ctx, c.API(s).Apps.GetApp, &argonv1.GetAppRequest{Name: name})
@@ -72,9 +72,9 @@ func (c *Cluster) ProgramView(s *devcluster.Server, name string) (*argonv1.AppVi
 
 // InstanceSocket returns the current path of the named socket of an app instance on a server, or ""
 // if there is none. The path changes each time the instance starts.
-func CopySocket(s *devcluster.Server, copyID, name string) string {
+func InstanceSocket(s *devcluster.Server, instanceID, name string) string {
 	run := filepath.Dir(client.SocketPath(s.Dir))
-	sockets, err := filepath.Glob(filepath.Join(run, "machines", copyID+"-*", "argon", name))
+	sockets, err := filepath.Glob(filepath.Join(run, "machines", instanceID+"-*", "argon", name))
 	if err != nil || len(sockets) == 0 {
 		return ""
 	}
@@ -115,12 +115,12 @@ type Run struct {
 
 // Runs returns an instance's runs on all servers. It reads the logs written by the shims, so the
 // result does not depend on what any server believed at the time.
-func (c *Cluster) Runs(copyID string) map[string]Run {
+func (c *Cluster) Runs(instanceID string) map[string]Run {
 	c.T.Helper()
 	runs := map[string]Run{}
 	for _, s := range c.Servers() {
 		logs := container.New(container.Options{Dir: func(id string) string { return filepath.Join(s.Dir, "containers", id) }})
-		err := logs.ReadLog(c.T.Context(), copyID, logfile.Query{}, func(l container.Line) error {
+		err := logs.ReadLog(c.T.Context(), instanceID, logfile.Query{}, func(l container.Line) error {
 			words := strings.Fields(l.Text)
 			if len(words) != 3 || words[0] != "beat" {
 				return nil

@@ -33,7 +33,7 @@ func newHost(t *testing.T, name string, layers ...string) *host {
 	for _, d := range []string{h.root, h.upper, filepath.Join(dir, "work")} {
 		must(t, os.Mkdir(d, 0o755))
 	}
-	h.here("mount", "-t", "overlay", "-o", fmt.Sprintf("lowerdir=%s,upperdir=%s,workdir=%s", strings.Join(layers, ":"), h.upper, filepath.Join(dir, "work")), "overlay", h.root)
+	h.runOutside("mount", "-t", "overlay", "-o", fmt.Sprintf("lowerdir=%s,upperdir=%s,workdir=%s", strings.Join(layers, ":"), h.upper, filepath.Join(dir, "work")), "overlay", h.root)
 	t.Cleanup(h.unmount)
 	h.write("/etc/hostname", name+"\n")
 	return h
@@ -69,7 +69,7 @@ func (h *host) has(path string) bool {
 }
 
 // runOutside runs a command on the machine that runs the test.
-func (h *host) here(args ...string) string {
+func (h *host) runOutside(args ...string) string {
 	h.t.Helper()
 	out, err := exec.CommandContext(h.t.Context(), args[0], args[1:]...).CombinedOutput()
 	if err != nil {
@@ -83,7 +83,7 @@ func (h *host) bind(from, to string) {
 	h.t.Helper()
 	inside := filepath.Join(h.root, to)
 	must(h.t, os.MkdirAll(inside, 0o755))
-	h.here("mount", "--bind", from, inside)
+	h.runOutside("mount", "--bind", from, inside)
 }
 
 // prepare sets up the chroot of a powered-off host, including access to the test machine's network.
@@ -94,7 +94,7 @@ func (h *host) prepare() {
 		{"mount", "--rbind", "/dev", filepath.Join(h.root, "dev")},
 		{"mount", "--make-rslave", filepath.Join(h.root, "dev")},
 	} {
-		h.here(args...)
+		h.runOutside(args...)
 	}
 	resolv, err := os.ReadFile("/etc/resolv.conf")
 	must(h.t, err)
@@ -139,7 +139,7 @@ func (h *host) boot(net *network, address string) {
 	var printed bytes.Buffer
 	h.cmd.Stdout, h.cmd.Stderr = &printed, &printed
 	must(h.t, h.cmd.Start())
-	h.t.Cleanup(h.cut)
+	h.t.Cleanup(h.powerOff)
 	eventually(h.t, h.name+" starts init", func() bool {
 		out, err := os.ReadFile(fmt.Sprintf("/proc/%d/task/%[1]d/children", h.cmd.Process.Pid))
 		child := strings.Fields(string(out))
@@ -162,7 +162,7 @@ func (h *host) boot(net *network, address string) {
 }
 
 // powerOff simulates a power failure.
-func (h *host) cut() {
+func (h *host) powerOff() {
 	if h.init == 0 {
 		return
 	}
@@ -206,7 +206,7 @@ func (n *network) connect(h *host, address string) {
 	n.ip("-n", n.name, "link", "set", port, "master", "bridge", "up")
 	inside := func(args ...string) {
 		n.t.Helper()
-		h.here(append([]string{"nsenter", "--target", pid, "--net", "ip"}, args...)...)
+		h.runOutside(append([]string{"nsenter", "--target", pid, "--net", "ip"}, args...)...)
 	}
 	inside("address", "add", address+"/24", "dev", "eth0")
 	inside("link", "set", "eth0", "up")

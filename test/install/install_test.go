@@ -18,7 +18,7 @@ import (
 )
 
 // maxGuideCommands is the maximum number of commands from empty servers to the first machine.
-const mostCommands = 8
+const maxGuideCommands = 8
 
 // step is a command from the guide and the server that it runs on.
 type step struct{ host, line string }
@@ -26,7 +26,7 @@ type step struct{ host, line string }
 var prompt = regexp.MustCompile(`^    (s1|s2|w)# +(.*)$`)
 
 // guideSteps returns the commands in docs/getting-started.md.
-func guide(t *testing.T) []step {
+func guideSteps(t *testing.T) []step {
 	t.Helper()
 	page, err := os.ReadFile("../../docs/getting-started.md")
 	must(t, err)
@@ -73,9 +73,9 @@ func TestGuide(t *testing.T) {
 	if testing.Short() {
 		t.Skip("builds a Debian root file system and installs on three hosts")
 	}
-	steps := guide(t)
-	if len(steps) == 0 || len(steps) > mostCommands {
-		t.Fatalf("the guide has %d commands, want 1 to %d: %q", len(steps), mostCommands, steps)
+	steps := guideSteps(t)
+	if len(steps) == 0 || len(steps) > maxGuideCommands {
+		t.Fatalf("the guide has %d commands, want 1 to %d: %q", len(steps), maxGuideCommands, steps)
 	}
 	base := filepath.Join(harness.Root(t), "build", "root")
 	if err := harness.Make(base, exec.CommandContext(t.Context(), "./root.sh", base)); err != nil {
@@ -87,7 +87,7 @@ func TestGuide(t *testing.T) {
 	first.prepare()
 	shareGo(t, first)
 	source := filepath.Join(t.TempDir(), "argon.git")
-	first.here("git", "clone", "--quiet", "--bare", "--dissociate", harness.Root(t), source) // a full copy, because the host cannot see other directories
+	first.runOutside("git", "clone", "--quiet", "--bare", "--dissociate", harness.Root(t), source) // a full copy, because the host cannot see other directories
 	first.bind(source, "/src")
 	first.write("/etc/gitconfig", "[url \"file:///src\"]\n\tinsteadOf = https://github.com/argon-cluster/argon\n[safe]\n\tdirectory = *\n")
 	for len(steps) > 0 && !strings.Contains(steps[0].line, "argon server install") {
@@ -100,7 +100,7 @@ func TestGuide(t *testing.T) {
 	installed := first.upper
 	first.unmount()
 
-	g := &guided{t: t, hosts: map[string]*host{}, net: newNetwork(t)}
+	g := &guideRunner{t: t, hosts: map[string]*host{}, net: newNetwork(t)}
 	for name, address := range map[string]string{"s1": "10.77.0.1", "s2": "10.77.0.2", "w": "10.77.0.3"} {
 		h := newHost(t, name, installed, base)
 		if name != "s1" {
@@ -115,7 +115,7 @@ func TestGuide(t *testing.T) {
 	for _, s := range steps {
 		g.follow(s)
 	}
-	g.survives()
+	g.checkFailover()
 }
 
 // installOffline installs on a powered-off host. Missing packages must be installed, and the server
@@ -123,7 +123,7 @@ func TestGuide(t *testing.T) {
 func installOffline(t *testing.T, h *host) {
 	t.Helper()
 	_, said := h.sh("argon/bin/argon server install")
-	for _, want := range []string{"installing iproute2 qemu-system-x86 qemu-utils", "wrote " + install.Program, "will start at the next boot"} {
+	for _, want := range []string{"installing iproute2 qemu-system-x86 qemu-utils", "wrote " + install.BinaryPath, "will start at the next boot"} {
 		if !strings.Contains(strings.Replace(said, "installing qemu", "installing iproute2 qemu", 1), want) {
 			t.Errorf("server install printed %q, want it to contain %q", said, want)
 		}
@@ -157,7 +157,7 @@ func packageInstalls(t *testing.T, base string, builder *host) {
 		}
 	}
 	h.sh("systemctl is-enabled argon && argon --help")
-	if _, said := h.sh("argon server install --witness"); !strings.Contains(said, "installed as a package") || h.has(install.Program) {
+	if _, said := h.sh("argon server install --witness"); !strings.Contains(said, "installed as a package") || h.has(install.BinaryPath) {
 		t.Errorf("server install with the package installed: %q", said)
 	}
 	h.sh("apt-get purge -y argon")
@@ -170,7 +170,7 @@ func packageInstalls(t *testing.T, base string, builder *host) {
 }
 
 // guideRunner follows the guide on running hosts.
-type guided struct {
+type guideRunner struct {
 	t     *testing.T
 	hosts map[string]*host
 	net   *network
@@ -178,11 +178,11 @@ type guided struct {
 }
 
 // follow runs one command.
-func (g *guided) follow(s step) {
+func (g *guideRunner) follow(s step) {
 	g.t.Helper()
 	line := s.line
 	if rest, is := strings.CutPrefix(line, "curl … | sh"); is {
-		g.refusesOthers(g.hosts[s.host])
+		g.checkRejectsWrongPin(g.hosts[s.host])
 		line = g.join + rest
 	}
 	// The hosts have no internet access, so substitute an image built from this tree.
@@ -204,21 +204,21 @@ func (g *guided) follow(s step) {
 
 // checkRejectsWrongPin runs the join command with a pin that does not match the server's key, and
 // checks that nothing from the server is executed.
-func (g *guided) refusesOthers(h *host) {
+func (g *guideRunner) checkRejectsWrongPin(h *host) {
 	g.t.Helper()
 	other := regexp.MustCompile(`sha256//\S+`).ReplaceAllString(g.join, "sha256//"+strings.Repeat("A", 43)+"=")
 	if other == g.join {
 		g.t.Fatalf("no public key pin in %q", g.join)
 	}
 	// The shell at the end of the pipeline gets no input and exits successfully.
-	if _, said, _ := h.try(other); !strings.Contains(said, "pinned public key") || h.has(install.Program) {
+	if _, said, _ := h.try(other); !strings.Contains(said, "pinned public key") || h.has(install.BinaryPath) {
 		g.t.Errorf("join with a wrong pin: %q", said)
 	}
 }
 
 // checkFailover checks the guide's promise: the cluster tolerates the loss of any one server, and
 // the machine then runs on another.
-func (g *guided) survives() {
+func (g *guideRunner) checkFailover() {
 	g.t.Helper()
 	ask := g.hosts["w"]
 	eventually(g.t, "the cluster can tolerate the loss of a server", func() bool {
@@ -235,7 +235,7 @@ func (g *guided) survives() {
 	if strings.Contains(out, " s2 ") {
 		home = "s2"
 	}
-	g.hosts[home].cut()
+	g.hosts[home].powerOff()
 	eventually(g.t, "the machine runs on the other server", func() bool {
 		out, _, err := ask.try("argon machine show web")
 		return err == nil && regexp.MustCompile(`(?m)^state +running`).MatchString(out) && !regexp.MustCompile(`(?m)^server +`+home+`$`).MatchString(out)

@@ -13,14 +13,14 @@ import (
 const (
 	dir = "/dev/shm"
 	// minFreeBytes is the free space required. In containers, /dev/shm often has only 64 MiB.
-	enough = 4 << 30
+	minFreeBytes = 4 << 30
 )
 
 // Use places all later temporary directories in memory, if there is enough space. Call it from
 // TestMain.
 func Use() {
 	var fs unix.Statfs_t
-	if unix.Statfs(dir, &fs) == nil && int64(fs.Bavail)*fs.Bsize >= enough && unix.Access(dir, unix.W_OK|unix.X_OK) == nil {
+	if unix.Statfs(dir, &fs) == nil && int64(fs.Bavail)*fs.Bsize >= minFreeBytes && unix.Access(dir, unix.W_OK|unix.X_OK) == nil {
 		_ = os.Setenv("TMPDIR", dir)
 	}
 }

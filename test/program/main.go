@@ -32,7 +32,7 @@ func main() {
 		os.Exit(3)
 	}
 	if len(os.Args) > 3 && os.Args[1] == "ask" {
-		if err := ask(os.Args[2], os.Args[3], strings.Join(os.Args[4:], " ")); err != nil {
+		if err := callServices(os.Args[2], os.Args[3], strings.Join(os.Args[4:], " ")); err != nil {
 			fmt.Fprintln(os.Stderr, err)
 			os.Exit(1)
 		}
@@ -83,7 +83,7 @@ func main() {
 }
 
 // callServices sends a request to the cluster services socket and prints the response.
-func ask(method, path, body string) error {
+func callServices(method, path, body string) error {
 	client := http.Client{Transport: &http.Transport{DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, "unix", "/run/argon/cluster.sock")
 	}}}
@@ -120,8 +120,8 @@ func count(run string) {
 			fmt.Fprintln(os.Stderr, err)
 			os.Exit(1)
 		}
-		told := fmt.Appendf(nil, "count %d\nfound %s\nboot %s\ntime %d\n", n, found, run, time.Now().Unix())
-		counted.Store(&told)
+		report := fmt.Appendf(nil, "count %d\nfound %s\nboot %s\ntime %d\n", n, found, run, time.Now().Unix())
+		counted.Store(&report)
 	}
 }
 

@@ -20,11 +20,11 @@ func (c *clock) now() time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	now := time.Now()
-	return now.Add(c.lead(now))
+	return now.Add(c.offsetLocked(now))
 }
 
 // offsetLocked returns the clock's offset from real time. The caller holds c.mu.
-func (c *clock) lead(now time.Time) time.Duration {
+func (c *clock) offsetLocked(now time.Time) time.Duration {
 	return c.ahead + time.Duration(c.gains)*now.Sub(c.since)
 }
 
@@ -36,7 +36,7 @@ func (w *World) Compress(factor int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	now := time.Now()
-	c.ahead, c.since, c.gains = c.lead(now), now, factor-1
+	c.ahead, c.since, c.gains = c.offsetLocked(now), now, factor-1
 }
 
 // Now returns the simulated time that the world's records use.

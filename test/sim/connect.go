@@ -29,7 +29,7 @@ func (w *World) clientFor(r *argonv1.Server) (_ *clientv3.Client, err error) {
 	if record.Confined(r) || w.opts.Unshared {
 		return w.register(w.anyVoter().member.NewClientFor(w.running, r))
 	}
-	if w.sharers%sharing == 0 {
+	if w.sharers%serversPerClient == 0 {
 		if w.shared, err = w.register(w.anyVoter().member.NewClient()); err != nil {
 			return nil, err
 		}

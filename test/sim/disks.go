@@ -33,7 +33,7 @@ func (s *server) attach(ctx context.Context, volumeID, machineID string) error {
 
 // shouldResync reports whether this server must update a volume's replicas. That is the task of the
 // primary or, if the volume is not attached, of the server with the first in-sync replica.
-func (s *server) heals(v *argonv1.Volume) bool {
+func (s *server) shouldResync(v *argonv1.Volume) bool {
 	primary := v.GetAttachment().GetServerId()
 	if primary == "" || primary != s.id && !s.w.reaches(primary) && v.GetAttachment().GetMachineId() == "" {
 		for _, r := range v.GetReplicas() {
@@ -50,11 +50,11 @@ func (s *server) heals(v *argonv1.Volume) bool {
 }
 
 // resync drops unreachable replicas and resyncs stale ones, which takes no time in the simulation.
-func (s *server) heal(ctx context.Context, v *argonv1.Volume) error {
+func (s *server) resync(ctx context.Context, v *argonv1.Volume) error {
 	id, maintenance := v.GetMeta().GetId(), v.GetAttachment().GetMachineId() == ""
 	if maintenance {
 		_, err := s.store.Volumes.Update(ctx, id, func(v *argonv1.Volume) error {
-			if !s.heals(v) {
+			if !s.shouldResync(v) {
 				return catalog.ErrUnchanged
 			}
 			_, err := mirror.Take(v, volume.Primary{ServerID: s.id}, s.w.Now())
@@ -74,13 +74,13 @@ func (s *server) heal(ctx context.Context, v *argonv1.Volume) error {
 }
 
 // reconcileReplica creates or deletes this server's replica of a volume.
-func (s *server) keepReplica(ctx context.Context, volumeID string) error {
+func (s *server) reconcileReplica(ctx context.Context, volumeID string) error {
 	_, err := s.store.Volumes.Update(ctx, volumeID, func(v *argonv1.Volume) error {
 		v.Replicas = slices.DeleteFunc(v.GetReplicas(), func(r *argonv1.Replica) bool {
 			return r.GetServerId() == s.id && record.BeingRemoved(r)
 		})
 		for _, r := range v.GetReplicas() {
-			if r.GetServerId() == s.id && record.BeingMade(r) {
+			if r.GetServerId() == s.id && record.BeingCreated(r) {
 				r.State = argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC
 			}
 		}
@@ -91,7 +91,7 @@ func (s *server) keepReplica(ctx context.Context, volumeID string) error {
 
 // roll advances the generation of one of the volumes that this server's machines write to.
 func (s *server) roll(ctx context.Context) error {
-	id := s.actor.oneHeld()
+	id := s.actor.anyAttachedVolume()
 	if id == "" {
 		return nil
 	}

@@ -42,17 +42,17 @@ func (w *World) down(ids []string, dead bool) {
 		})
 	}
 	all.Wait()
-	w.upset(ids)
+	w.notifyPeers(ids)
 }
 
 // Restore restarts servers that Kill or Cut has stopped.
 func (w *World) Restore(ids ...string) {
-	as(w.running, serversPart, func() {
+	withPartLabel(w.running, serversPart, func() {
 		for _, id := range ids {
 			w.servers[id].start()
 		}
 	})
-	w.upset(ids)
+	w.notifyPeers(ids)
 }
 
 // Lease returns the TTL of a server's lease.
@@ -91,14 +91,14 @@ func (w *World) Restart(ctx context.Context, ids ...string) error {
 	for _, id := range ids {
 		w.servers[id].loops.Wait()
 	}
-	as(w.running, serversPart, func() {
+	withPartLabel(w.running, serversPart, func() {
 		for _, id := range ids {
 			w.servers[id].start()
 		}
 	})
 	for _, id := range ids {
 		for w.firstVoter().view.State().Leases.Get(id).GetRevision() == was[id] {
-			if err := backoff.Sleep(ctx, look); err != nil {
+			if err := backoff.Sleep(ctx, checkInterval); err != nil {
 				return fmt.Errorf("wait for lease of restarted server: %w", err)
 			}
 		}
@@ -154,7 +154,7 @@ func (w *World) admit(ctx context.Context, token string, n int) (*argonv1.Server
 	if err != nil {
 		return nil, err
 	}
-	candidate := madeServer(&argonv1.Meta{Name: ID("s", n)}, n, w.opts.Servers)
+	candidate := syntheticServer(&argonv1.Meta{Name: ID("s", n)}, n, w.opts.Servers)
 	record.SetRole(candidate, record.RoleVote, !w.opts.Confined)
 	res, err := w.firstVoter().member.Admission.Admit(ctx, &argonv1.AdmitRequest{Token: token, CertificateRequest: request, Server: candidate})
 	return res.GetServer(), err
@@ -173,8 +173,8 @@ func (w *World) MakeRelay(ctx context.Context, serverID string) (is bool, err er
 
 // notifyPeers makes the peers of the given servers recheck their reachability, as broken
 // connections would.
-func (w *World) upset(ids []string) {
-	w.watch.afresh(ids)
+func (w *World) notifyPeers(ids []string) {
+	w.watch.invalidate(ids)
 	st := w.firstVoter().view.State()
 	for _, id := range ids {
 		for v := range st.VolumesOn(id) {
@@ -188,32 +188,32 @@ func (w *World) upset(ids []string) {
 }
 
 // leaderTerm records the current leader, and when it was elected and made its first plan.
-type reign struct {
+type leaderTerm struct {
 	mu      sync.Mutex
 	leader  *voter
 	elected time.Time
 	planned time.Time // planned is zero until the first plan.
 }
 
-func (w *World) leads(v *voter) {
-	w.reign.mu.Lock()
-	defer w.reign.mu.Unlock()
-	w.reign.leader, w.reign.elected, w.reign.planned = v, time.Now(), time.Time{}
+func (w *World) recordLeader(v *voter) {
+	w.term.mu.Lock()
+	defer w.term.mu.Unlock()
+	w.term.leader, w.term.elected, w.term.planned = v, time.Now(), time.Time{}
 }
 
 func (w *World) planned(time.Duration) {
-	w.reign.mu.Lock()
-	defer w.reign.mu.Unlock()
-	if w.reign.planned.IsZero() {
-		w.reign.planned = time.Now()
+	w.term.mu.Lock()
+	defer w.term.mu.Unlock()
+	if w.term.planned.IsZero() {
+		w.term.planned = time.Now()
 	}
 }
 
 // FirstPlan returns the time from the leader's election to its first plan.
 func (w *World) FirstPlan() time.Duration {
-	w.reign.mu.Lock()
-	defer w.reign.mu.Unlock()
-	return w.reign.planned.Sub(w.reign.elected)
+	w.term.mu.Lock()
+	defer w.term.mu.Unlock()
+	return w.term.planned.Sub(w.term.elected)
 }
 
 // Takeover holds the time from the loss of a leader to the election of the next, and from then to
@@ -228,13 +228,13 @@ func (w *World) KillLeader(ctx context.Context) (Takeover, error) {
 		return Takeover{}, err
 	}
 	for {
-		w.reign.mu.Lock()
-		leader, elected, planned := w.reign.leader, w.reign.elected, w.reign.planned
-		w.reign.mu.Unlock()
+		w.term.mu.Lock()
+		leader, elected, planned := w.term.leader, w.term.elected, w.term.planned
+		w.term.mu.Unlock()
 		if leader != old && !planned.IsZero() {
 			return Takeover{elected.Sub(began), planned.Sub(elected)}, nil
 		}
-		if err := backoff.Sleep(ctx, look); err != nil {
+		if err := backoff.Sleep(ctx, checkInterval); err != nil {
 			return Takeover{}, fmt.Errorf("wait for new leader: %w", err)
 		}
 	}
@@ -251,9 +251,9 @@ func (w *World) KillVoter(ctx context.Context) error {
 }
 
 func (w *World) leader() *voter {
-	w.reign.mu.Lock()
-	defer w.reign.mu.Unlock()
-	return w.reign.leader
+	w.term.mu.Lock()
+	defer w.term.mu.Unlock()
+	return w.term.leader
 }
 
 var errNoQuorum = errors.New("the remaining voters would not have quorum")
@@ -267,7 +267,7 @@ func (w *World) killVoter(ctx context.Context, lost *voter) error {
 	w.mu.Unlock()
 	lost.crash()
 	for w.firstVoter().view.State().Leases.Has(lost.member.ID()) {
-		if err := backoff.Sleep(ctx, look); err != nil {
+		if err := backoff.Sleep(ctx, checkInterval); err != nil {
 			return fmt.Errorf("wait for lease of killed voter to expire: %w", err)
 		}
 	}

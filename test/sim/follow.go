@@ -18,29 +18,29 @@ import (
 
 // pollInterval returns how long a stub agent waits without updates before it polls its catalog
 // source. A real view waits equally long.
-func (w *World) askEvery() time.Duration {
-	return catalog.Lenient(time.Second, w.opts.Servers)
+func (w *World) pollInterval() time.Duration {
+	return catalog.ScaleTimeout(time.Second, w.opts.Servers)
 }
 
 // serve streams the catalog from a voter or a relay to a server until either stops. Relays serve
 // from a voter's view, because their views would be identical and a dozen would not fit in memory.
-func (w *World) serve(ctx context.Context, tellerID, serverID string, requests catalog.Requests, answers catalog.Answers) (err error) {
+func (w *World) serve(ctx context.Context, sourceID, serverID string, requests catalog.Requests, answers catalog.Responses) (err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	view, part := w.viewOf(tellerID), relaysPart
-	if w.voter(tellerID) != nil {
+	view, part := w.viewOf(sourceID), relaysPart
+	if w.voter(sourceID) != nil {
 		part = votersPart
-	} else if s := w.server(tellerID); s == nil || s.life.Load() == nil {
-		return fmt.Errorf("server %s is unreachable", tellerID)
+	} else if s := w.server(sourceID); s == nil || s.life.Load() == nil {
+		return fmt.Errorf("server %s is unreachable", sourceID)
 	} else {
 		defer context.AfterFunc(*s.life.Load(), cancel)()
 	}
-	as(ctx, part, func() { err = view.Serve(ctx, serverID, requests, answers) })
+	withPartLabel(ctx, part, func() { err = view.Serve(ctx, serverID, requests, answers) })
 	return err
 }
 
-func (w *World) viewOf(tellerID string) *catalog.View {
-	if v := w.voter(tellerID); v != nil {
+func (w *World) viewOf(sourceID string) *catalog.View {
+	if v := w.voter(sourceID); v != nil {
 		return v.view
 	}
 	w.mu.RLock()
@@ -49,13 +49,13 @@ func (w *World) viewOf(tellerID string) *catalog.View {
 }
 
 // streamEnd is one end of a FollowCatalog stream.
-type end[Out, In any] struct {
+type streamEnd[Out, In any] struct {
 	ctx context.Context
 	out chan Out
 	in  chan In
 }
 
-func (e end[Out, In]) Send(m Out) error {
+func (e streamEnd[Out, In]) Send(m Out) error {
 	select {
 	case e.out <- m:
 		return nil
@@ -64,7 +64,7 @@ func (e end[Out, In]) Send(m Out) error {
 	}
 }
 
-func (e end[Out, In]) Receive() (m In, err error) {
+func (e streamEnd[Out, In]) Receive() (m In, err error) {
 	select {
 	case m = <-e.in:
 		return m, nil
@@ -84,19 +84,19 @@ func (s *server) call(ctx context.Context, at *argonv1.Server) catalog.Stream {
 	requests, answers := make(chan request, buffered), make(chan answer, buffered)
 	s.loops.Go(func() {
 		defer cancel()
-		far := end[answer, request]{ctx, answers, requests}
+		far := streamEnd[answer, request]{ctx, answers, requests}
 		_ = s.w.serve(ctx, at.GetMeta().GetId(), s.id, far, far) // The view sees the stream end.
 	})
-	return end[request, answer]{ctx, requests, answers}
+	return streamEnd[request, answer]{ctx, requests, answers}
 }
 
 // follow streams the stub's part of the catalog from the source that a view would choose.
-func (s *standIn) follow(ctx context.Context) {
-	tellers := catalog.Tellers{ServerID: s.id}
+func (s *stubAgent) follow(ctx context.Context) {
+	tellers := catalog.SourcePicker{ServerID: s.id}
 	for ctx.Err() == nil {
 		st := s.w.firstVoter().view.State()
 		at := tellers.Choose(st, time.Now()).GetMeta().GetId()
-		t := &told{server: s, from: s.w.viewOf(at), ctx: ctx, heard: make(chan struct{}, 1)}
+		t := &stubStream{server: s, from: s.w.viewOf(at), ctx: ctx, updated: make(chan struct{}, 1)}
 		t.revision.Store(st.Revision)
 		_ = s.w.serve(ctx, at, s.id, t, t) // After any error, another source is tried.
 		tellers.Failed(at, time.Now())
@@ -105,11 +105,11 @@ func (s *standIn) follow(ctx context.Context) {
 }
 
 // stubStream is a stub agent's end of the catalog stream.
-type told struct {
-	server   *standIn
+type stubStream struct {
+	server   *stubAgent
 	ctx      context.Context
 	from     *catalog.View
-	heard    chan struct{}
+	updated  chan struct{}
 	asked    bool
 	revision atomic.Int64
 	// machines and volumes are the server's records. They are nil until the first response.
@@ -118,14 +118,14 @@ type told struct {
 }
 
 // Receive implements catalog.Requests. It polls when there has been no update for a while.
-func (t *told) Receive() (*argonv1.FollowCatalogRequest, error) {
+func (t *stubStream) Receive() (*argonv1.FollowCatalogRequest, error) {
 	if t.asked {
-		quiet := time.NewTimer(t.server.w.askEvery())
+		quiet := time.NewTimer(t.server.w.pollInterval())
 		defer quiet.Stop()
 		for waiting := true; waiting; {
 			select {
-			case <-t.heard:
-				quiet.Reset(t.server.w.askEvery())
+			case <-t.updated:
+				quiet.Reset(t.server.w.pollInterval())
 			case <-quiet.C:
 				waiting = false
 			case <-t.ctx.Done():
@@ -137,9 +137,9 @@ func (t *told) Receive() (*argonv1.FollowCatalogRequest, error) {
 	return &argonv1.FollowCatalogRequest{Revision: t.revision.Load()}, nil
 }
 
-// Send implements catalog.Answers. Thousands of views would not fit in one process, so it keeps
+// Send implements catalog.Responses. Thousands of views would not fit in one process, so it keeps
 // only the server's machines and volumes, and shares those records with the source.
-func (t *told) Send(res *argonv1.FollowCatalogResponse) error {
+func (t *stubStream) Send(res *argonv1.FollowCatalogResponse) error {
 	s := t.server
 	if t.machines == nil {
 		t.machines, t.volumes = map[string]*argonv1.Machine{}, map[string]*argonv1.Volume{}
@@ -165,7 +165,7 @@ func (t *told) Send(res *argonv1.FollowCatalogResponse) error {
 	t.revision.Store(res.GetRevision())
 	s.machines, s.volumes = t.machines, t.volumes
 	select {
-	case t.heard <- struct{}{}:
+	case t.updated <- struct{}{}:
 	default:
 	}
 	if len(res.GetRecords()) > 0 {

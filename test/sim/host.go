@@ -54,18 +54,18 @@ func (h *host) start(ctx context.Context) func(time.Duration) {
 	view := catalog.NewView(h.store, log).From(catalog.Source{ServerID: h.id, Whole: func(*catalog.State) bool { return false }, Follow: h.call})
 	h.view = view
 	a := agent.New(agent.Options{
-		ServerID: h.id, Store: h.store, View: view, Gate: gate, Hypervisors: hypervisor.NewRegistry(watched{&h.guests, h.server}),
-		Volumes: h, Replicas: &h.replicas, Space: bare{}, Images: noImages{}, Ports: bare{}, Networks: bare{}, Dirs: bare{},
-		Seeds: bare{}, Transport: noWay{}, StartLimit: jobsAtOnce, Now: h.w.Now, Log: log,
+		ServerID: h.id, Store: h.store, View: view, Gate: gate, Hypervisors: hypervisor.NewRegistry(watchedHypervisor{&h.guests, h.server}),
+		Volumes: h, Replicas: &h.replicas, Space: nopResources{}, Images: noImages{}, Ports: nopResources{}, Networks: nopResources{}, Dirs: nopResources{},
+		Seeds: nopResources{}, Transport: noTransport{}, StartLimit: maxConcurrentJobs, Now: h.w.Now, Log: log,
 	})
 	h.loops.Go(func() { _ = view.Run(ctx) })
 	h.loops.Go(func() { _ = gate.Run(ctx, view) })
 	h.loops.Go(func() { _ = a.Run(ctx) })
-	h.loops.Go(func() { h.hold(ctx, view) })
+	h.loops.Go(func() { h.runPrimaries(ctx, view) })
 	return func(until time.Duration) { gate.Renewed(until) }
 }
 
-func (h *host) informed() bool { return h.view.State() != nil }
+func (h *host) synced() bool { return h.view.State() != nil }
 
 func (h *host) has(machineID string) bool {
 	return slices.ContainsFunc(h.guests.Guests(), func(g *fake.Guest) bool { return machine.MachineOf(g.ID()) == machineID })
@@ -73,7 +73,7 @@ func (h *host) has(machineID string) bool {
 
 func (h *host) endGuests() { h.guests.KillAll() }
 
-func (h *host) oneHeld() string {
+func (h *host) anyAttachedVolume() string {
 	for _, a := range h.attachments() {
 		return a.id
 	}
@@ -82,12 +82,12 @@ func (h *host) oneHeld() string {
 
 // watchedHypervisor reports guest starts to the world. Like the supervisor, it starts nothing
 // without a lease.
-type watched struct {
+type watchedHypervisor struct {
 	*fake.Hypervisor
 	on *server
 }
 
-func (h watched) Start(ctx context.Context, spec hypervisor.Spec) (hypervisor.Guest, error) {
+func (h watchedHypervisor) Start(ctx context.Context, spec hypervisor.Spec) (hypervisor.Guest, error) {
 	if !h.on.mayRun() {
 		return nil, errors.New("server lease has expired")
 	}
@@ -99,7 +99,7 @@ func (h watched) Start(ctx context.Context, spec hypervisor.Spec) (hypervisor.Gu
 func (h *host) Attach(ctx context.Context, req agentvolume.AttachRequest) (agentvolume.Attachment, error) {
 	v, err := h.store.Volumes.Update(ctx, req.VolumeID, func(v *argonv1.Volume) error {
 		if v.GetEpoch() != req.Epoch {
-			return reconcile.ErrOvertaken
+			return reconcile.ErrStale
 		}
 		_, err := mirror.Take(v, volume.Primary{ServerID: h.id, MachineID: req.MachineID}, h.w.Now())
 		return err
@@ -136,7 +136,7 @@ func (h *host) attachments() []*attachment {
 }
 
 // runPrimaries simulates the primaries of the attached volumes.
-func (h *host) hold(ctx context.Context, view *catalog.View) {
+func (h *host) runPrimaries(ctx context.Context, view *catalog.View) {
 	for ctx.Err() == nil {
 		changed := view.Changed()
 		var again <-chan time.Time

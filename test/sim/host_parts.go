@@ -32,11 +32,11 @@ func (r *replicas) List() map[string][]uint32 {
 	return list
 }
 
-func (r *replicas) Create(spec volume.ReplicaSpec) (volume.Made, error) {
+func (r *replicas) Create(spec volume.ReplicaSpec) (volume.CreateResult, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.of[spec.VolumeID] = append(r.of[spec.VolumeID], spec.ReplicaID)
-	return volume.Made{Incarnation: 1}, nil
+	return volume.CreateResult{Incarnation: 1}, nil
 }
 
 func (r *replicas) Remove(volumeID string, replicaID uint32) error {
@@ -46,36 +46,38 @@ func (r *replicas) Remove(volumeID string, replicaID uint32) error {
 	return nil
 }
 
-func (*replicas) Disk(string, uint32) string                            { return record.MainDisk }
-func (*replicas) Leave(replica.Leftover) error                          { return errors.ErrUnsupported }
-func (*replicas) Leftovers() ([]replica.Leftover, error)                { return nil, nil }
-func (*replicas) RemoveLeftover(replica.Leftover) error                 { return nil }
-func (*replicas) Inside(string, uint32) (volume.Inside, error)          { return volume.Inside{}, nil }
-func (*replicas) Forget(string, uint32, uint32) error                   { return nil }
+func (*replicas) Disk(string, uint32) string             { return record.MainDisk }
+func (*replicas) MarkLeftover(replica.Leftover) error    { return errors.ErrUnsupported }
+func (*replicas) Leftovers() ([]replica.Leftover, error) { return nil, nil }
+func (*replicas) RemoveLeftover(replica.Leftover) error  { return nil }
+func (*replicas) Inspect(string, uint32) (volume.ReplicaInfo, error) {
+	return volume.ReplicaInfo{}, nil
+}
+func (*replicas) DeleteSnapshot(string, uint32, uint32) error           { return nil }
 func (*replicas) Compact(context.Context, string, uint32) (bool, error) { return false, nil }
 func (*replicas) Flatten(context.Context, string, uint32) (bool, error) { return false, nil }
 
 // nopResources stubs the disk space, ports, networks, directories and seeds of guests that need
 // none.
-type bare struct{}
+type nopResources struct{}
 
-func (bare) Measure() (*argonv1.Usage, error) { return &argonv1.Usage{}, nil }
-func (bare) Disks() []*argonv1.Disk           { return []*argonv1.Disk{{}} }
-func (bare) GiveUp(string) error              { return nil }
-func (bare) Close(string)                     {}
-func (bare) Release(*argonv1.Machine) error   { return nil }
-func (bare) Make(string) (string, error)      { return "", nil }
-func (bare) Remove(string, string)            {}
-func (bare) Kept() []string                   { return nil }
-func (bare) Forget(string)                    {}
+func (nopResources) Measure() (*argonv1.Usage, error) { return &argonv1.Usage{}, nil }
+func (nopResources) Disks() []*argonv1.Disk           { return []*argonv1.Disk{{}} }
+func (nopResources) GiveUp(string) error              { return nil }
+func (nopResources) Close(string)                     {}
+func (nopResources) Release(*argonv1.Machine) error   { return nil }
+func (nopResources) Make(string) (string, error)      { return "", nil }
+func (nopResources) Remove(string, string)            {}
+func (nopResources) Kept() []string                   { return nil }
+func (nopResources) Forget(string)                    {}
 
-func (bare) Write(context.Context, string, *argonv1.Machine) (string, error) { return "", nil }
+func (nopResources) Write(context.Context, string, *argonv1.Machine) (string, error) { return "", nil }
 
-func (bare) Open(context.Context, *argonv1.Machine, string) ([]hypervisor.Port, error) {
+func (nopResources) Open(context.Context, *argonv1.Machine, string) ([]hypervisor.Port, error) {
 	return nil, nil
 }
 
-func (bare) Plug(_ *argonv1.Machine, i *argonv1.NetworkInterface) (hypervisor.Network, error) {
+func (nopResources) Plug(_ *argonv1.Machine, i *argonv1.NetworkInterface) (hypervisor.Network, error) {
 	return hypervisor.Network{MAC: i.GetMac()}, nil
 }
 
@@ -91,8 +93,8 @@ func (noImages) Fetch(context.Context, *argonv1.Image, []*argonv1.Server, func(i
 }
 
 // noTransport implements agent/machine.Transport. Simulated machines do not migrate.
-type noWay struct{}
+type noTransport struct{}
 
-func (noWay) Open(context.Context, string, string) (net.Conn, error) {
+func (noTransport) Open(context.Context, string, string) (net.Conn, error) {
 	return nil, errors.ErrUnsupported
 }

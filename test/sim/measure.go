@@ -27,7 +27,7 @@ import (
 const partLabel = "part"
 
 // withPartLabel runs do, and every goroutine that it starts, with the label of the given part.
-func as(ctx context.Context, part string, do func()) {
+func withPartLabel(ctx context.Context, part string, do func()) {
 	pprof.Do(ctx, pprof.Labels(partLabel, part), func(context.Context) { do() })
 }
 
@@ -112,8 +112,8 @@ func (w *World) Peers() (volumes, networks int) {
 		}
 		for _, n := range layout.Of(st, id) {
 			for _, m := range n.Members {
-				if m.At.IsValid() {
-					tunnels[m.At] = true
+				if m.Endpoint.IsValid() {
+					tunnels[m.Endpoint] = true
 				}
 			}
 		}

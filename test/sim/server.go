@@ -49,13 +49,13 @@ type actor interface {
 	// start starts the actor's loops. renewed must be called after each lease renewal.
 	start(ctx context.Context) (renewed func(until time.Duration))
 	// synced reports whether the actor has received the catalog since it started.
-	informed() bool
+	synced() bool
 	// has reports whether a machine's guest is present. endGuests stops all guests.
 	has(machineID string) bool
 	endGuests()
 	// anyAttachedVolume returns a volume of any machine that runs on the server, or an empty string
 	// if there is none.
-	oneHeld() string
+	anyAttachedVolume() string
 }
 
 // start starts the server with no state except its guests, if they may still run.

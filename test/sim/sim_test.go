@@ -40,31 +40,31 @@ func TestFaults(t *testing.T) {
 
 	lost, others := Servers(0, 1), Servers(1, servers-1)
 	w.Kill(lost...)
-	until("the leader has started to reschedule the lost machines", func(now Tally) bool { return now.Homeless < len(lost)*MachinesEach })
+	until("the leader has started to reschedule the lost machines", func(now Tally) bool { return now.Unplaced < len(lost)*MachinesEach })
 	if _, err := w.KillLeader(ctx); err != nil {
 		t.Fatal(err)
 	}
 	w.Compress(200) // The replica grace period of ten minutes exceeds this test's timeout.
-	until("the cluster is healthy without the lost servers and the leader", Tally.Well)
+	until("the cluster is healthy without the lost servers and the leader", Tally.Healthy)
 	w.Compress(1)
 
 	if err := errors.Join(w.Flap(ctx, others, servers/10, 2), w.CutSome(ctx, others, servers/2, lease+2*time.Second)); err != nil {
 		t.Fatal(err)
 	}
 	w.Restore(lost...)
-	if err := w.AtRest(ctx); err != nil {
+	if err := w.WaitForSteadyState(ctx); err != nil {
 		t.Fatal(err)
 	}
-	run := w.Begun()
+	run := w.GuestStarts()
 	for i := range servers / 10 {
 		if err := w.Restart(ctx, ID("s", i), ID("s", i+servers/2)); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if err := errors.Join(w.Join(ctx, 2), w.AtRest(ctx)); err != nil {
+	if err := errors.Join(w.Join(ctx, 2), w.WaitForSteadyState(ctx)); err != nil {
 		t.Fatal(err)
 	}
-	if n := w.Begun() - run; n > 0 {
+	if n := w.GuestStarts() - run; n > 0 {
 		t.Errorf("restarting daemons restarted %d machines", n)
 	}
 	if err := w.Check(); err != nil {

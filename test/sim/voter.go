@@ -34,7 +34,7 @@ type voter struct {
 	loops  sync.WaitGroup
 	cancel context.CancelFunc
 	// stopMembership stops the loop that keeps its etcd running.
-	unseat func()
+	stopMembership func()
 }
 
 var ports = identity.Ports{API: 7440, Data: 7441, Peer: 7442, Etcd: 7443}
@@ -76,16 +76,16 @@ func (v *voter) run(w *World, address string) error {
 	}
 	mux := http.NewServeMux()
 	mux.Handle(argonv1connect.NewClusterServiceHandler(admission{member: v.member}))
-	mux.Handle(argonv1connect.NewCatalogServiceHandler(telling{v.view}))
+	mux.Handle(argonv1connect.NewCatalogServiceHandler(catalogService{v.view}))
 	api := &http.Server{Handler: withCaller(mux), ReadHeaderTimeout: time.Minute, ErrorLog: slog.NewLogLogger(slog.DiscardHandler, 0)}
 	v.loops.Go(func() { <-ctx.Done(); _ = api.Close() })
 	v.loops.Go(func() {
 		_ = api.Serve(tls.NewListener(listener, v.member.ServerTLS(tls.VerifyClientCertIfGiven, "h2")))
 	})
-	seated, stand := context.WithCancel(ctx)
-	stood := make(chan struct{})
-	v.unseat = func() { stand(); <-stood }
-	v.loops.Go(func() { defer close(stood); _ = v.member.Membership.Run(seated, v.view) })
+	membershipCtx, cancelMembership := context.WithCancel(ctx)
+	membershipDone := make(chan struct{})
+	v.stopMembership = func() { cancelMembership(); <-membershipDone }
+	v.loops.Go(func() { defer close(membershipDone); _ = v.member.Membership.Run(membershipCtx, v.view) })
 	for _, loop := range []func() error{
 		func() error { return v.view.Run(ctx) },
 		func() error { return v.observer.Run(ctx) },
@@ -112,7 +112,7 @@ func (w *World) lead(ctx context.Context, v *voter) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	w.leads(v)
+	w.recordLeader(v)
 	var beside sync.WaitGroup
 	defer beside.Wait()
 	beside.Go(func() { _ = v.member.Membership.LeadRelays(ctx, v.view, 0) })
@@ -128,7 +128,7 @@ func (v *voter) endLoops() {
 
 // crash stops the voter like a power failure, without notifying its peers.
 func (v *voter) crash() {
-	v.unseat() // The loop would otherwise restart etcd.
+	v.stopMembership() // The loop would otherwise restart etcd.
 	v.member.Crash()
 	_ = v.member.Stop() // Stop the member before the loops, so that it cannot resign.
 	v.endLoops()
@@ -149,7 +149,7 @@ func (a admission) Admit(ctx context.Context, req *connect.Request[argonv1.Admit
 }
 
 // catalogService implements the part of the API that a real server needs after it has joined.
-type telling struct{ view *catalog.View }
+type catalogService struct{ view *catalog.View }
 
 type callerKey struct{}
 
@@ -160,7 +160,7 @@ func withCaller(h http.Handler) http.Handler {
 	})
 }
 
-func (t telling) FollowCatalog(ctx context.Context, s *connect.BidiStream[argonv1.FollowCatalogRequest, argonv1.FollowCatalogResponse]) error {
+func (t catalogService) FollowCatalog(ctx context.Context, s *connect.BidiStream[argonv1.FollowCatalogRequest, argonv1.FollowCatalogResponse]) error {
 	return t.view.Serve(ctx, ctx.Value(callerKey{}).(string), s, s)
 }
 
@@ -179,7 +179,7 @@ func (w *World) formVoters(ctx context.Context) error {
 		if st := w.voters[0].view.State(); st != nil && len(st.Voters()) == w.opts.Voters {
 			return nil
 		}
-		if err := backoff.Sleep(ctx, look); err != nil {
+		if err := backoff.Sleep(ctx, checkInterval); err != nil {
 			return errors.Join(errors.New("voters were not promoted"), err)
 		}
 	}

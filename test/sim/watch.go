@@ -15,21 +15,21 @@ import (
 type Tally struct {
 	// Unplaced counts machines without a reachable server, and Down those that are not running.
 	// Degraded counts volumes with fewer reachable in-sync replicas than desired.
-	Homeless, Down, Thin int
+	Unplaced, Down, Degraded int
 }
 
 // Placed, Up and Healthy report successive stages of recovery from a failure.
-func (t Tally) Housed() bool { return t.Homeless == 0 }
-func (t Tally) Up() bool     { return t.Housed() && t.Down == 0 }
-func (t Tally) Well() bool   { return t.Up() && t.Thin == 0 }
+func (t Tally) Placed() bool  { return t.Unplaced == 0 }
+func (t Tally) Up() bool      { return t.Placed() && t.Down == 0 }
+func (t Tally) Healthy() bool { return t.Up() && t.Degraded == 0 }
 
 // watch follows the catalog and keeps the Tally up to date.
 type watch struct {
-	w    *World
-	loop sync.WaitGroup
-	anew chan struct{}
+	w       *World
+	loop    sync.WaitGroup
+	recount chan struct{}
 
-	homeless, down, thin map[string]struct{} // Only the loop accesses these sets.
+	unplaced, down, degraded map[string]struct{} // Only the loop accesses these sets.
 
 	mu      sync.Mutex
 	tally   Tally
@@ -37,29 +37,29 @@ type watch struct {
 	changed chan struct{}
 	// faults counts the times that servers have failed or returned. tallied is the value of faults
 	// that the tally reflects.
-	upsets, tallied int
-	upset           []string // dirtyServers lists the servers that have failed or returned since the last update.
+	faults, tallied int
+	dirtyServers    []string // dirtyServers lists the servers that have failed or returned since the last update.
 	// peak is the highest number of writes per second since Peak was last called.
 	peak int64
 }
 
 func startWatch(w *World) *watch {
 	t := &watch{
-		w: w, anew: make(chan struct{}, 1), changed: make(chan struct{}), upsets: 1,
-		homeless: map[string]struct{}{}, down: map[string]struct{}{}, thin: map[string]struct{}{},
+		w: w, recount: make(chan struct{}, 1), changed: make(chan struct{}), faults: 1,
+		unplaced: map[string]struct{}{}, down: map[string]struct{}{}, degraded: map[string]struct{}{},
 	}
 	t.loop.Go(t.run)
 	return t
 }
 
 // invalidate schedules a recount of everything on the given servers.
-func (t *watch) afresh(serverIDs []string) {
+func (t *watch) invalidate(serverIDs []string) {
 	t.mu.Lock()
-	t.upsets++
-	t.upset = append(t.upset, serverIDs...)
+	t.faults++
+	t.dirtyServers = append(t.dirtyServers, serverIDs...)
 	t.mu.Unlock()
 	select {
-	case t.anew <- struct{}{}:
+	case t.recount <- struct{}{}:
 	default:
 	}
 }
@@ -79,15 +79,15 @@ func (t *watch) run() {
 		}
 		changed := view.Changed()
 		t.mu.Lock()
-		upsets, upset := t.upsets, t.upset
-		t.upset = nil
+		upsets, upset := t.faults, t.dirtyServers
+		t.dirtyServers = nil
 		t.mu.Unlock()
 		if st, changes := feed.Take(); st != nil {
-			t.look(st, changes, upsets, upset)
+			t.update(st, changes, upsets, upset)
 		}
 		select {
 		case <-changed:
-		case <-t.anew:
+		case <-t.recount:
 		case <-tick.C:
 			now := view.State().Revision
 			if before != 0 {
@@ -104,7 +104,7 @@ func (t *watch) run() {
 }
 
 // update recomputes the tally, and marks it as reflecting the given number of faults.
-func (t *watch) look(st *catalog.State, changes catalog.Changes, upsets int, upset []string) {
+func (t *watch) update(st *catalog.State, changes catalog.Changes, upsets int, upset []string) {
 	for _, id := range upset {
 		for m := range st.MachinesOn(id) {
 			t.machine(m.GetMeta().GetId(), m)
@@ -114,9 +114,9 @@ func (t *watch) look(st *catalog.State, changes catalog.Changes, upsets int, ups
 		}
 	}
 	if changes.All {
-		clear(t.homeless)
+		clear(t.unplaced)
 		clear(t.down)
-		clear(t.thin)
+		clear(t.degraded)
 		for id, m := range st.Machines.All() {
 			t.machine(id, m)
 		}
@@ -134,15 +134,15 @@ func (t *watch) look(st *catalog.State, changes catalog.Changes, upsets int, ups
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.tally, t.at, t.tallied = Tally{Homeless: len(t.homeless), Down: len(t.down), Thin: len(t.thin)}, time.Now(), upsets
+	t.tally, t.at, t.tallied = Tally{Unplaced: len(t.unplaced), Down: len(t.down), Degraded: len(t.degraded)}, time.Now(), upsets
 	close(t.changed)
 	t.changed = make(chan struct{})
 }
 
 func (t *watch) machine(id string, m *argonv1.Machine) {
-	housed := m == nil || t.w.reaches(m.GetAssignment().GetServerId())
-	mark(t.homeless, id, !housed)
-	mark(t.down, id, m != nil && !(housed && record.Running(m)))
+	placed := m == nil || t.w.reaches(m.GetAssignment().GetServerId())
+	mark(t.unplaced, id, !placed)
+	mark(t.down, id, m != nil && !(placed && record.Running(m)))
 }
 
 func (t *watch) volume(id string, v *argonv1.Volume) {
@@ -152,7 +152,7 @@ func (t *watch) volume(id string, v *argonv1.Volume) {
 			good++
 		}
 	}
-	mark(t.thin, id, good < int(v.GetDesiredReplicas()))
+	mark(t.degraded, id, good < int(v.GetDesiredReplicas()))
 }
 
 func mark(set map[string]struct{}, id string, in bool) {
@@ -168,7 +168,7 @@ func (w *World) Until(ctx context.Context, what string, good func(Tally) bool) (
 	t := w.watch
 	for {
 		t.mu.Lock()
-		tally, at, changed, stale := t.tally, t.at, t.changed, t.tallied != t.upsets
+		tally, at, changed, stale := t.tally, t.at, t.changed, t.tallied != t.faults
 		t.mu.Unlock()
 		if !stale && good(tally) {
 			return at, nil

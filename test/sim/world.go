@@ -51,14 +51,14 @@ type Options struct {
 
 const (
 	// checkInterval is the polling interval for conditions.
-	look = 20 * time.Millisecond
+	checkInterval = 20 * time.Millisecond
 	// serversPerClient is the number of servers that share one etcd connection, to save file
 	// descriptors.
-	sharing = 50
+	serversPerClient = 50
 	// networkSize is the number of machines in each network.
 	networkSize = 20
 	// startBatchSize is the number of servers that start concurrently at the beginning.
-	atOnce = 50
+	startBatchSize = 50
 )
 
 // World is a simulated cluster in this process. Its methods must be called from one goroutine.
@@ -82,7 +82,7 @@ type World struct {
 	renewals renewals
 	guests   guests
 	watch    *watch
-	reign    reign
+	term     leaderTerm
 	clock    clock
 
 	mu      sync.RWMutex
@@ -112,14 +112,14 @@ func (w *World) begin(ctx context.Context) error {
 		w.opts.Log.Info("finished setup step", "what", what, "after", time.Since(began))
 	}
 	var err error
-	as(ctx, votersPart, func() { err = w.formVoters(ctx) })
+	withPartLabel(ctx, votersPart, func() { err = w.formVoters(ctx) })
 	if err != nil {
 		return err
 	}
 	w.settle()
 	step("voters")
-	st := MadeUp(w.opts.Servers, networkSize)
-	for i := catalog.RelaysWanted(w.opts.Servers + w.opts.Voters); i < w.opts.Servers; i++ {
+	st := SyntheticState(w.opts.Servers, networkSize)
+	for i := catalog.DesiredRelays(w.opts.Servers + w.opts.Voters); i < w.opts.Servers; i++ {
 		record.SetRole(st.Servers.Get(ID("s", i)), record.RoleVote, !w.opts.Confined)
 	}
 	if err := fill(ctx, w.store(), st); err != nil {
@@ -133,7 +133,7 @@ func (w *World) begin(ctx context.Context) error {
 		}
 		s.until.Store(int64(boottime.Now() + time.Hour)) // Pretend that the server has a lease.
 	}
-	if err := w.tellVolumes(ctx, st); err != nil {
+	if err := w.reportVolumeStatus(ctx, st); err != nil {
 		return err
 	}
 	step("volume status")
@@ -146,8 +146,8 @@ func (w *World) begin(ctx context.Context) error {
 	for _, s := range w.servers { // Servers that start slightly later must not be treated as lost.
 		s.up.Store(true)
 	}
-	for ids := range slices.Chunk(slices.Sorted(maps.Keys(w.servers)), atOnce) {
-		as(w.running, serversPart, func() {
+	for ids := range slices.Chunk(slices.Sorted(maps.Keys(w.servers)), startBatchSize) {
+		withPartLabel(w.running, serversPart, func() {
 			for _, id := range ids {
 				w.servers[id].start()
 			}
@@ -157,15 +157,15 @@ func (w *World) begin(ctx context.Context) error {
 		}
 	}
 	step("leases")
-	as(ctx, serversPart, func() { w.watch = startWatch(w) })
+	withPartLabel(ctx, serversPart, func() { w.watch = startWatch(w) })
 	close(w.filled)
-	return w.AtRest(ctx)
+	return w.WaitForSteadyState(ctx)
 }
 
 // startRelays makes the first servers relays, as in a cluster that has grown over time.
 func (w *World) startRelays(ctx context.Context) error {
 	var ids []string
-	for i := range catalog.RelaysWanted(w.opts.Servers + w.opts.Voters) {
+	for i := range catalog.DesiredRelays(w.opts.Servers + w.opts.Voters) {
 		ids = append(ids, ID("s", i))
 		w.servers[ID("s", i)].life.Store(&w.running)
 	}
@@ -179,29 +179,29 @@ func (w *World) startRelays(ctx context.Context) error {
 
 // WaitForSteadyState waits until the records show a healthy cluster and every machine's guest runs
 // on its assigned server.
-func (w *World) AtRest(ctx context.Context) error {
+func (w *World) WaitForSteadyState(ctx context.Context) error {
 	for {
-		if _, err := w.Until(ctx, "the cluster is healthy", Tally.Well); err != nil {
+		if _, err := w.Until(ctx, "the cluster is healthy", Tally.Healthy); err != nil {
 			return err
 		}
-		forgotten := ""
+		missing := ""
 		for id, m := range w.firstVoter().view.State().Machines.All() {
 			if s := w.server(m.GetAssignment().GetServerId()); s == nil || !s.runs(id) {
-				forgotten = id
+				missing = id
 				break
 			}
 		}
-		if forgotten == "" {
+		if missing == "" {
 			return nil
 		}
-		if err := backoff.Sleep(ctx, 10*look); err != nil {
-			return fmt.Errorf("machine %s has no guest: %w", forgotten, err)
+		if err := backoff.Sleep(ctx, 10*checkInterval); err != nil {
+			return fmt.Errorf("machine %s has no guest: %w", missing, err)
 		}
 	}
 }
 
 // reportVolumeStatus writes the status that the volumes' primaries would report.
-func (w *World) tellVolumes(ctx context.Context, st *catalog.State) error {
+func (w *World) reportVolumeStatus(ctx context.Context, st *catalog.State) error {
 	var held []*argonv1.VolumeStatus
 	for v := range st.Volumes.Values() {
 		if v.GetAttachment() != nil {
@@ -220,14 +220,14 @@ func (w *World) tellVolumes(ctx context.Context, st *catalog.State) error {
 func (w *World) add(id string, st *catalog.State, realAgent bool) (*server, error) {
 	s := &server{w: w, id: id, nudge: make(chan struct{}, 1)}
 	var err error
-	as(w.running, serversPart, func() { err = w.connect(s, st.Servers.Get(id)) })
+	withPartLabel(w.running, serversPart, func() { err = w.connect(s, st.Servers.Get(id)) })
 	if err != nil {
 		return nil, fmt.Errorf("connect server %s to the catalog: %w", id, err)
 	}
 	if realAgent {
 		s.actor = newHost(s, st)
 	} else {
-		s.actor = newStandIn(s, st)
+		s.actor = newStubAgent(s, st)
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -247,8 +247,8 @@ func (w *World) endpoints() (urls []string) {
 // allLive waits until a voter sees the servers' leases and the servers have received the catalog.
 func (w *World) allLive(ctx context.Context, ids []string) error {
 	for _, id := range ids {
-		for !w.firstVoter().view.State().Leases.Has(id) || !w.servers[id].actor.informed() {
-			if err := backoff.Sleep(ctx, look); err != nil {
+		for !w.firstVoter().view.State().Leases.Has(id) || !w.servers[id].actor.synced() {
+			if err := backoff.Sleep(ctx, checkInterval); err != nil {
 				return fmt.Errorf("wait for server %s to come up: %w", id, err)
 			}
 		}
@@ -324,10 +324,10 @@ func (w *World) reaches(serverID string) bool {
 
 // guests tracks where each machine's guest was last started.
 type guests struct {
-	mu    sync.Mutex
-	at    map[string]*server
-	begun int
-	twice []string
+	mu         sync.Mutex
+	at         map[string]*server
+	starts     int
+	violations []string
 }
 
 // begin records the start of a guest. It records a violation if another guest of the same machine
@@ -336,17 +336,17 @@ func (g *guests) begin(s *server, machineID string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if before := g.at[machineID]; before != nil && before != s && before.runs(machineID) {
-		g.twice = append(g.twice, fmt.Sprintf("machine %s was started on %s while it ran on %s", machineID, s.id, before.id))
+		g.violations = append(g.violations, fmt.Sprintf("machine %s was started on %s while it ran on %s", machineID, s.id, before.id))
 	}
 	g.at[machineID] = s
-	g.begun++
+	g.starts++
 }
 
 // GuestStarts returns the total number of guests that were started.
-func (w *World) Begun() int {
+func (w *World) GuestStarts() int {
 	w.guests.mu.Lock()
 	defer w.guests.mu.Unlock()
-	return w.guests.begun
+	return w.guests.starts
 }
 
 // Check verifies the invariant that no machine ever ran on two servers at once.
@@ -354,7 +354,7 @@ func (w *World) Check() error {
 	w.guests.mu.Lock()
 	defer w.guests.mu.Unlock()
 	var errs []error
-	for _, twice := range w.guests.twice {
+	for _, twice := range w.guests.violations {
 		errs = append(errs, errors.New(twice))
 	}
 	return errors.Join(errs...)

@@ -16,26 +16,26 @@ import (
 )
 
 // publishInterval is the delay between two messages.
-const postPause = 50 * time.Millisecond
+const publishInterval = 50 * time.Millisecond
 
 // queueWorkload exercises a durable queue on the bus. It publishes and consumes messages through
 // the test app's instances while servers fail. A message that the bus acknowledged but never
 // delivers is lost.
-type post struct {
-	k *keeper
+type queueWorkload struct {
+	k *kvWorkload
 
 	mu           sync.Mutex
 	acknowledged map[string]bool
-	heard        map[string]bool
+	received     map[string]bool
 }
 
-func newPost(k *keeper) *post {
+func newQueueWorkload(k *kvWorkload) *queueWorkload {
 	w := k.w
 	w.Argon(w.S(1), "bus", "create", "--size", "256MiB", "--replicas", "3")
-	p := &post{k: k, acknowledged: map[string]bool{}, heard: map[string]bool{}}
+	p := &queueWorkload{k: k, acknowledged: map[string]bool{}, received: map[string]bool{}}
 	js := p.connect(4)
 	w.Eventually("the queue exists", func() bool {
-		ctx, cancel := context.WithTimeout(w.T.Context(), answerWithin)
+		ctx, cancel := context.WithTimeout(w.T.Context(), requestTimeout)
 		defer cancel()
 		_, err := js.CreateOrUpdateStream(ctx, jetstream.StreamConfig{Name: "POST", Subjects: []string{"post"}, Retention: jetstream.WorkQueuePolicy})
 		if err == nil {
@@ -47,10 +47,10 @@ func newPost(k *keeper) *post {
 }
 
 // connect returns a client that reaches the bus through an instance on any server.
-func (p *post) connect(seed uint64) jetstream.JetStream {
+func (p *queueWorkload) connect(seed uint64) jetstream.JetStream {
 	w := p.k.w
-	c, err := nats.Connect("nats://argon", nats.SetCustomDialer(&anyCopy{k: p.k, rng: rand.New(rand.NewPCG(w.seed, seed))}),
-		nats.MaxReconnects(-1), nats.RetryOnFailedConnect(true), nats.ReconnectWait(200*time.Millisecond), nats.Timeout(answerWithin),
+	c, err := nats.Connect("nats://argon", nats.SetCustomDialer(&anyInstanceDialer{k: p.k, rng: rand.New(rand.NewPCG(w.seed, seed))}),
+		nats.MaxReconnects(-1), nats.RetryOnFailedConnect(true), nats.ReconnectWait(200*time.Millisecond), nats.Timeout(requestTimeout),
 		nats.PingInterval(2*time.Second), nats.MaxPingsOutstanding(1), // detect a paused server, which sends nothing
 	)
 	if err != nil {
@@ -65,15 +65,15 @@ func (p *post) connect(seed uint64) jetstream.JetStream {
 }
 
 // anyInstanceDialer dials the socket of an instance on a random server.
-type anyCopy struct {
-	k   *keeper
+type anyInstanceDialer struct {
+	k   *kvWorkload
 	rng *rand.Rand
 }
 
-func (a *anyCopy) Dial(string, string) (net.Conn, error) {
+func (a *anyInstanceDialer) Dial(string, string) (net.Conn, error) {
 	for _, i := range a.rng.Perm(servers) {
 		s := a.k.w.Servers()[i]
-		if at := a.k.socket(s, bus.SocketName); at != "" && !a.k.w.isStruck(s.Name) {
+		if at := a.k.socket(s, bus.SocketName); at != "" && !a.k.w.hasFault(s.Name) {
 			return net.Dial("unix", at)
 		}
 	}
@@ -81,11 +81,11 @@ func (a *anyCopy) Dial(string, string) (net.Conn, error) {
 }
 
 // run publishes messages until ctx is done.
-func (p *post) run(ctx context.Context) {
+func (p *queueWorkload) run(ctx context.Context) {
 	js := p.connect(5)
-	for n := 0; sleep(ctx, postPause); n++ {
+	for n := 0; sleep(ctx, publishInterval); n++ {
 		message := strconv.Itoa(n)
-		bounded, cancel := context.WithTimeout(ctx, answerWithin)
+		bounded, cancel := context.WithTimeout(ctx, requestTimeout)
 		if _, err := js.Publish(bounded, "post", []byte(message)); err == nil {
 			p.note(p.acknowledged, message)
 		}
@@ -94,10 +94,10 @@ func (p *post) run(ctx context.Context) {
 }
 
 // read consumes messages until ctx is done.
-func (p *post) read(ctx context.Context) {
+func (p *queueWorkload) read(ctx context.Context) {
 	js := p.connect(6)
 	for ctx.Err() == nil {
-		bounded, cancel := context.WithTimeout(ctx, answerWithin)
+		bounded, cancel := context.WithTimeout(ctx, requestTimeout)
 		reader, err := js.Consumer(bounded, "POST", "reader")
 		cancel()
 		for err == nil && ctx.Err() == nil {
@@ -105,26 +105,26 @@ func (p *post) read(ctx context.Context) {
 			if m, err = reader.Next(jetstream.FetchMaxWait(time.Second)); errors.Is(err, nats.ErrTimeout) {
 				err = nil // the queue is empty
 			} else if err == nil {
-				p.note(p.heard, string(m.Data()))
+				p.note(p.received, string(m.Data()))
 				_ = m.Ack() // on failure the message is redelivered
 			}
 		}
-		sleep(ctx, postPause)
+		sleep(ctx, publishInterval)
 	}
 }
 
-func (p *post) note(in map[string]bool, message string) {
+func (p *queueWorkload) note(in map[string]bool, message string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	in[message] = true
 }
 
 // missing returns the number of messages that were acknowledged but not received, and one example.
-func (p *post) missing() (n int, one string) {
+func (p *queueWorkload) missing() (n int, one string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for message := range p.acknowledged {
-		if !p.heard[message] {
+		if !p.received[message] {
 			n, one = n+1, message
 		}
 	}
@@ -133,7 +133,7 @@ func (p *post) missing() (n int, one string) {
 
 // checkDelivery checks that all acknowledged messages are delivered after the faults and the
 // publisher have stopped.
-func (p *post) arrives() {
+func (p *queueWorkload) checkDelivery() {
 	ctx, stop := context.WithCancel(p.k.w.T.Context())
 	var reading sync.WaitGroup
 	reading.Go(func() { p.read(ctx) })
@@ -150,7 +150,7 @@ func (p *post) arrives() {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.k.w.say("queue: %d messages acknowledged, %d received", len(p.acknowledged), len(p.heard)); len(p.acknowledged) == 0 {
+	if p.k.w.logf("queue: %d messages acknowledged, %d received", len(p.acknowledged), len(p.received)); len(p.acknowledged) == 0 {
 		p.k.w.T.Error("the bus acknowledged no messages")
 	}
 }

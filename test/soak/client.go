@@ -10,7 +10,7 @@ import (
 
 // ErrViolation indicates that a volume broke its guarantees: it lost or corrupted data, or returned
 // an error that it must never return.
-var ErrWrong = errors.New("volume violated its guarantees")
+var ErrViolation = errors.New("volume violated its guarantees")
 
 // Work sends the ledger's requests to the volume one at a time until enough is closed. It calls
 // answered after each request. An error other than ErrViolation means that the connection has
@@ -26,10 +26,10 @@ func (l *Ledger) Work(client *nbdclient.Client, enough <-chan struct{}, answered
 		err := client.Do(call(o))
 		answered()
 		if wrong := l.End(o, err == nil); wrong != nil {
-			return fmt.Errorf("%w: %w", ErrWrong, wrong)
+			return fmt.Errorf("%w: %w", ErrViolation, wrong)
 		}
 		if err != nil {
-			return fmt.Errorf("write: %w", ofConnection(err))
+			return fmt.Errorf("write: %w", classifyError(err))
 		}
 	}
 }
@@ -41,11 +41,11 @@ func (l *Ledger) Verify(client *nbdclient.Client, answered func()) error {
 	for first := 0; first < l.Cells(); first += chunk {
 		p := buf[:min(chunk, l.Cells()-first)*CellSize]
 		if _, err := client.ReadAt(p, l.Off(first)); err != nil {
-			return fmt.Errorf("read back data: %w", ofConnection(err))
+			return fmt.Errorf("read back data: %w", classifyError(err))
 		}
 		answered()
 		if err := l.Observe(first, p); err != nil {
-			return fmt.Errorf("%w: %w", ErrWrong, err)
+			return fmt.Errorf("%w: %w", ErrViolation, err)
 		}
 	}
 	return nil
@@ -71,9 +71,9 @@ func call(o *Op) *nbdclient.Call {
 }
 
 // classifyError wraps err in ErrViolation unless it only means that the connection has ended.
-func ofConnection(err error) error {
+func classifyError(err error) error {
 	if n := nbdclient.Errno(err); n != 0 && n != proto.ESHUTDOWN {
-		return fmt.Errorf("%w: %w", ErrWrong, err)
+		return fmt.Errorf("%w: %w", ErrViolation, err)
 	}
 	return err
 }

@@ -13,7 +13,7 @@ import (
 
 // fullDiskFreeBytes is the space left on a disk by the Full fault. It is less than the reserve that
 // replicas keep free, but enough for the catalog.
-const leave = 40 << 20
+const fullDiskFreeBytes = 40 << 20
 
 // event is the start or the end of a fault.
 type event struct {
@@ -24,7 +24,7 @@ type event struct {
 
 // runSchedule injects and reverts each fault of a schedule, then waits for the rest of the
 // duration.
-func (w *world) carryOut(ctx context.Context, steps []Step, during time.Duration) error {
+func (w *world) runSchedule(ctx context.Context, steps []Step, during time.Duration) error {
 	var events []event
 	for _, s := range steps {
 		events = append(events, event{at: s.At, step: s})
@@ -38,7 +38,7 @@ func (w *world) carryOut(ctx context.Context, steps []Step, during time.Duration
 		if !sleep(ctx, e.at-time.Since(began)) {
 			return ctx.Err()
 		}
-		if err := w.happen(ctx, e); err != nil {
+		if err := w.applyEvent(ctx, e); err != nil {
 			return fmt.Errorf("%v (end: %v): %w", e.step, e.ends, err)
 		}
 	}
@@ -55,35 +55,35 @@ func sleep(ctx context.Context, d time.Duration) bool {
 	}
 }
 
-func (w *world) happen(ctx context.Context, e event) error {
+func (w *world) applyEvent(ctx context.Context, e event) error {
 	var on []*devcluster.Server
 	for _, n := range e.step.Servers {
 		on = append(on, w.Servers()[n])
 	}
 	if e.ends {
-		w.say("end of: %v", e.step)
-		if err := w.undo(ctx, e.step, on); err != nil {
+		w.logf("end of: %v", e.step)
+		if err := w.revert(ctx, e.step, on); err != nil {
 			return err
 		}
-		w.note(on, -1)
+		w.addActiveFaults(on, -1)
 		return nil
 	}
-	w.say("%v", e.step)
+	w.logf("%v", e.step)
 	if e.step.Fault != Daemon {
-		w.note(on, +1)
+		w.addActiveFaults(on, +1)
 	}
-	return w.do(ctx, e.step, on)
+	return w.inject(ctx, e.step, on)
 }
 
-func (w *world) note(on []*devcluster.Server, n int) {
+func (w *world) addActiveFaults(on []*devcluster.Server, n int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, s := range on {
-		w.struck[s.Name] += n
+		w.activeFaults[s.Name] += n
 	}
 }
 
-func (w *world) do(ctx context.Context, step Step, on []*devcluster.Server) error {
+func (w *world) inject(ctx context.Context, step Step, on []*devcluster.Server) error {
 	switch step.Fault {
 	case Kill, Quorum:
 		return each(on, func(s *devcluster.Server) error { return s.Kill(ctx) })
@@ -98,14 +98,14 @@ func (w *world) do(ctx context.Context, step Step, on []*devcluster.Server) erro
 	case Mute:
 		return on[0].Mute(ctx, on[1])
 	case Full:
-		return on[0].Fill(leave)
+		return on[0].Fill(fullDiskFreeBytes)
 	case Power, PowerAll:
 		return w.cutPower(ctx, on)
 	}
 	return fmt.Errorf("unknown fault %s", step.Fault)
 }
 
-func (w *world) undo(ctx context.Context, step Step, on []*devcluster.Server) error {
+func (w *world) revert(ctx context.Context, step Step, on []*devcluster.Server) error {
 	switch step.Fault {
 	case Kill, Quorum, Power, PowerAll:
 		// Start the servers in random order and at different times.
@@ -139,7 +139,7 @@ func each(on []*devcluster.Server, do func(*devcluster.Server) error) error {
 func (w *world) start(ctx context.Context, rng *rand.Rand, on []*devcluster.Server) error {
 	errs := make(chan error, len(on))
 	for _, s := range on {
-		w.say("starting %s", s.Name)
+		w.logf("starting %s", s.Name)
 		go func() { errs <- s.Start(ctx) }()
 		sleep(ctx, time.Duration(rng.IntN(2000))*time.Millisecond)
 	}
@@ -154,14 +154,14 @@ func (w *world) start(ctx context.Context, rng *rand.Rand, on []*devcluster.Serv
 // replica on a server without faults has them. If that is not certain, only flushed writes must
 // survive.
 func (w *world) cutPower(ctx context.Context, on []*devcluster.Server) error {
-	sure := len(on) == 1 && !w.othersStruck(on[0])
+	sure := len(on) == 1 && !w.othersFaulty(on[0])
 	for _, j := range w.jobs {
 		sure = sure && w.allInSync(j.name)
 	}
 	if !sure {
 		w.cuts.Add(1)
 	}
-	w.say("only flushed writes must survive this: %v", !sure)
+	w.logf("only flushed writes must survive this: %v", !sure)
 	err := w.PowerCut(ctx, on...)
 	if !sure {
 		w.cuts.Add(1) // for clients that connected in between
@@ -169,10 +169,10 @@ func (w *world) cutPower(ctx context.Context, on []*devcluster.Server) error {
 	return err
 }
 
-func (w *world) othersStruck(not *devcluster.Server) bool {
+func (w *world) othersFaulty(not *devcluster.Server) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for name, n := range w.struck {
+	for name, n := range w.activeFaults {
 		if n > 0 && name != not.Name {
 			return true
 		}

@@ -26,10 +26,10 @@ const (
 	// writers is the number of concurrent ledger requests.
 	writers = 4
 	// stallTimeout is how long a session may make no progress before the job tries another server.
-	stalled = 20 * time.Second
+	stallTimeout = 20 * time.Second
 	// fioRoundTimeout bounds one fio round, which normally takes seconds. If it expires while
 	// ledger requests still complete, a fio request has been left unanswered.
-	roundWithin = 2 * time.Minute
+	fioRoundTimeout = 2 * time.Minute
 )
 
 // job runs I/O against one volume, in sessions on varying servers.
@@ -44,26 +44,26 @@ type job struct {
 
 	// using is held while the volume is in use. A send on stopSession asks the current session to
 	// end.
-	using  sync.Mutex
-	wanted chan struct{}
+	using       sync.Mutex
+	stopSession chan struct{}
 
-	sessions atomic.Uint64 // sessions that verified the existing data
-	progress atomic.Uint64 // completed requests
-	cutShort atomic.Uint64 // sessions that ended with an error
+	sessions    atomic.Uint64 // sessions that verified the existing data
+	progress    atomic.Uint64 // completed requests
+	interrupted atomic.Uint64 // sessions that ended with an error
 }
 
 func newJob(w *world, n int, name string) *job {
 	return &job{
 		w: w, name: name, size: volumeSize,
-		ledger: NewLedger(uint64(n+1), 0, ledgerSize/CellSize, w.seed),
-		wanted: make(chan struct{}, 1),
-		rng:    rand.New(rand.NewPCG(w.seed, uint64(100+n))),
+		ledger:      NewLedger(uint64(n+1), 0, ledgerSize/CellSize, w.seed),
+		stopSession: make(chan struct{}, 1),
+		rng:         rand.New(rand.NewPCG(w.seed, uint64(100+n))),
 	}
 }
 
 func (j *job) String() string {
 	return fmt.Sprintf("%+v, %d sessions, %d interrupted, fio verified %d of %d rounds",
-		j.ledger.Stats(), j.sessions.Load(), j.cutShort.Load(), j.fio.verified, j.fio.round)
+		j.ledger.Stats(), j.sessions.Load(), j.interrupted.Load(), j.fio.verified, j.fio.round)
 }
 
 // run runs sessions until ctx is done. It fails the test if the volume is unavailable for too long.
@@ -73,20 +73,20 @@ func (j *job) run(ctx context.Context) {
 		waited := time.Now()
 		j.using.Lock()
 		lastUsed = lastUsed.Add(time.Since(waited))
-		j.followCuts()
+		j.notePowerCuts()
 		used, err := j.session(ctx, j.server())
-		j.followCuts()
+		j.notePowerCuts()
 		j.using.Unlock()
 		if used {
 			lastUsed = time.Now()
 		}
 		switch {
-		case errors.Is(err, ErrWrong):
+		case errors.Is(err, ErrViolation):
 			j.w.T.Errorf("%s: %v", j.name, err)
 			return
 		case used && err != nil && ctx.Err() == nil:
-			j.cutShort.Add(1)
-			j.w.say("%s: %v", j.name, err)
+			j.interrupted.Add(1)
+			j.w.logf("%s: %v", j.name, err)
 		}
 		if time.Since(lastUsed) > 2*harness.Timeout {
 			j.w.T.Errorf("%s was unavailable for %v: %v", j.name, time.Since(lastUsed), err)
@@ -98,22 +98,22 @@ func (j *job) run(ctx context.Context) {
 
 // notePowerCuts informs the ledger of new power cuts. That includes cuts between sessions, because
 // the last session may not have ended cleanly.
-func (j *job) followCuts() {
+func (j *job) notePowerCuts() {
 	if now := j.w.cuts.Load(); now != j.cuts {
 		j.cuts = now
-		j.ledger.Loosen()
+		j.ledger.NotePowerCut()
 	}
 }
 
 // pause ends the current session and prevents new ones until release is called.
 func (j *job) pause() (release func()) {
 	select {
-	case j.wanted <- struct{}{}:
+	case j.stopSession <- struct{}{}:
 	default:
 	}
 	j.using.Lock()
 	select {
-	case <-j.wanted: // there was no session to end
+	case <-j.stopSession: // there was no session to end
 	default:
 	}
 	return j.using.Unlock
@@ -124,7 +124,7 @@ func (j *job) server() *devcluster.Server {
 	all := j.w.Servers()
 	s := all[j.rng.IntN(len(all))]
 	for range 5 {
-		if !j.w.isStruck(s.Name) {
+		if !j.w.hasFault(s.Name) {
 			break
 		}
 		s = all[j.rng.IntN(len(all))]
@@ -141,7 +141,7 @@ func (j *job) session(ctx context.Context, s *devcluster.Server) (used bool, err
 	if err != nil {
 		return false, err
 	}
-	defer c.end()
+	defer c.close()
 	client, err := c.dial(ctx)
 	if err != nil {
 		return false, err
@@ -178,7 +178,7 @@ func (j *job) session(ctx context.Context, s *devcluster.Server) (used bool, err
 	go func() { work.Wait(); close(done) }()
 	select {
 	case <-until:
-	case <-j.wanted:
+	case <-j.stopSession:
 	case <-ctx.Done():
 	}
 	close(enough)
@@ -193,9 +193,9 @@ func (j *job) session(ctx context.Context, s *devcluster.Server) (used bool, err
 func (j *job) watch(ctx context.Context, cancel context.CancelCauseFunc) {
 	for ctx.Err() == nil {
 		before := j.progress.Load()
-		sleep(ctx, stalled)
+		sleep(ctx, stallTimeout)
 		if j.progress.Load() == before {
-			cancel(fmt.Errorf("no progress for %v", stalled))
+			cancel(fmt.Errorf("no progress for %v", stallTimeout))
 		}
 	}
 }
@@ -242,7 +242,7 @@ func (f *fio) start(ctx context.Context, uri string, j *job, args ...string) err
 		return err
 	}
 	defer os.RemoveAll(dir)
-	round, cancel := context.WithTimeout(ctx, roundWithin)
+	round, cancel := context.WithTimeout(ctx, fioRoundTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(round, "fio", append([]string{
 		"--name=soak", "--ioengine=nbd", "--uri=" + uri, "--rw=" + mode, "--verify=crc32c", "--verify_fatal=1", "--thread=1",
@@ -260,9 +260,9 @@ func (f *fio) start(ctx context.Context, uri string, j *job, args ...string) err
 	case ctx.Err() != nil:
 		return context.Cause(ctx)
 	case round.Err() != nil:
-		return fmt.Errorf("%w: fio request unanswered for %v", ErrWrong, roundWithin)
+		return fmt.Errorf("%w: fio request unanswered for %v", ErrViolation, fioRoundTimeout)
 	case strings.Contains(out.String(), "verify:") || strings.Contains(out.String(), "verify failed"):
-		return fmt.Errorf("%w: %s", ErrWrong, firstLines(out.String(), 20))
+		return fmt.Errorf("%w: %s", ErrViolation, firstLines(out.String(), 20))
 	case err != nil:
 		return fmt.Errorf("%w: %s", err, firstLines(out.String(), 8))
 	}
@@ -271,12 +271,12 @@ func (f *fio) start(ctx context.Context, uri string, j *job, args ...string) err
 
 // connection is a running `argon volume connect`.
 type connection struct {
-	uri string
-	end func()
+	uri   string
+	close func()
 }
 
 // connectTimeout bounds how long a server may take to attach a volume.
-const connectWithin = 30 * time.Second
+const connectTimeout = 30 * time.Second
 
 func connect(ctx context.Context, s *devcluster.Server, volume string) (*connection, error) {
 	ctx, cancel := context.WithCancel(ctx)
@@ -293,10 +293,10 @@ func connect(ctx context.Context, s *devcluster.Server, volume string) (*connect
 		cancel()
 		return nil, fmt.Errorf("volume connect on %s: %w", s.Name, err)
 	}
-	giveUp := time.AfterFunc(connectWithin, cancel)
+	giveUp := time.AfterFunc(connectTimeout, cancel)
 	lines := bufio.NewScanner(out)
 	if lines.Scan() && giveUp.Stop() {
-		return &connection{uri: lines.Text(), end: func() {
+		return &connection{uri: lines.Text(), close: func() {
 			cancel()
 			_ = cmd.Wait() // exits on the interrupt, or because its server is gone
 		}}, nil
@@ -311,7 +311,7 @@ func (c *connection) dial(ctx context.Context) (*nbdclient.Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, connectWithin)
+	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
 	return nbdclient.Dial(ctx, u.Query().Get("socket"), nbdclient.Options{})
 }

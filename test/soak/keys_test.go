@@ -19,9 +19,9 @@ import (
 const (
 	// keyLifetime is how long each key is used. It is short because the linearizability check slows
 	// down with the number of unanswered requests.
-	keyTime = 8 * time.Second
+	keyLifetime = 8 * time.Second
 	// requestTimeout bounds a request through an app instance.
-	answerWithin = 3 * time.Second
+	requestTimeout = 3 * time.Second
 	// keyPause is the delay between two requests of an instance. unansweredPause is added after a
 	// request without a response.
 	keyPause, unansweredPause = 50 * time.Millisecond, 500 * time.Millisecond
@@ -30,11 +30,11 @@ const (
 // kvWorkload is an app with an instance on each server. All instances read and write one key at a
 // time while servers fail. Each key's history must be linearizable, which implies that no
 // acknowledged write is lost.
-type keeper struct {
+type kvWorkload struct {
 	w *world
 	// instances maps server names to instance IDs.
-	copies map[string]string
-	keys   []*usedKey
+	instances map[string]string
+	keys      []*usedKey
 }
 
 // usedKey is a key and its history of operations.
@@ -45,35 +45,35 @@ type usedKey struct {
 }
 
 // newKVWorkload starts the app, reusing the image of the singleton workload.
-func newKeeper(w *world) *keeper {
-	k := &keeper{w: w, copies: map[string]string{}}
+func newKVWorkload(w *world) *kvWorkload {
+	k := &kvWorkload{w: w, instances: map[string]string{}}
 	w.Argon(w.S(1), "app", "run", "keeper", "--image", "db", "--instances", "all", "--memory", "64MiB")
-	v, err := w.ProgramView(w.S(1), "keeper")
+	v, err := w.AppView(w.S(1), "keeper")
 	if err != nil || len(v.GetInstances()) != servers {
 		w.T.Fatalf("app has %d instances, want one per server (error: %v)", len(v.GetInstances()), err)
 	}
 	for _, m := range v.GetInstances() {
-		k.copies[m.GetServerName()] = m.GetMachine().GetMeta().GetId()
+		k.instances[m.GetServerName()] = m.GetMachine().GetMeta().GetId()
 	}
 	return k
 }
 
 // socket returns the current path of the named socket of a server's instance, or "" if there is
 // none.
-func (k *keeper) socket(s *devcluster.Server, name string) string {
-	return harness.CopySocket(s, k.copies[s.Name], name)
+func (k *kvWorkload) socket(s *devcluster.Server, name string) string {
+	return harness.InstanceSocket(s, k.instances[s.Name], name)
 }
 
 // run makes the instances use one key after another until ctx is done.
-func (k *keeper) run(ctx context.Context) {
+func (k *kvWorkload) run(ctx context.Context) {
 	for n := 1; ctx.Err() == nil; n++ {
-		key := k.begin(ctx, fmt.Sprint("key", n))
+		key := k.createKey(ctx, fmt.Sprint("key", n))
 		if key == nil {
 			sleep(ctx, unansweredPause)
 			continue
 		}
 		k.keys = append(k.keys, key)
-		during, cancel := context.WithTimeout(ctx, keyTime)
+		during, cancel := context.WithTimeout(ctx, keyLifetime)
 		var using sync.WaitGroup
 		for i, s := range k.w.Servers() {
 			using.Go(func() { k.use(during, key, s, uint64(i+1)) })
@@ -85,15 +85,15 @@ func (k *keeper) run(ctx context.Context) {
 
 // createKey creates a key. It returns nil if the outcome is unknown, and the caller moves on to the
 // next key.
-func (k *keeper) begin(ctx context.Context, name string) *usedKey {
+func (k *kvWorkload) createKey(ctx context.Context, name string) *usedKey {
 	for _, s := range k.w.Servers() {
 		at := k.socket(s, services.SocketName)
-		if at == "" || k.w.isStruck(s.Name) {
+		if at == "" || k.w.hasFault(s.Name) {
 			continue
 		}
 		c := client.ConnectTo(at)
 		defer c.Close()
-		bounded, cancel := context.WithTimeout(ctx, answerWithin)
+		bounded, cancel := context.WithTimeout(ctx, requestTimeout)
 		defer cancel()
 		revision, err := c.Put(bounded, name, []byte("0"))
 		if err != nil {
@@ -105,7 +105,7 @@ func (k *keeper) begin(ctx context.Context, name string) *usedKey {
 }
 
 // use reads and writes a key through the instance on s, reconnecting when its socket changes.
-func (k *keeper) use(ctx context.Context, key *usedKey, s *devcluster.Server, who uint64) {
+func (k *kvWorkload) use(ctx context.Context, key *usedKey, s *devcluster.Server, who uint64) {
 	id, at := key.Client(), ""
 	var c *client.Client
 	for n := uint64(1); sleep(ctx, keyPause); n++ {
@@ -129,8 +129,8 @@ func (k *keeper) use(ctx context.Context, key *usedKey, s *devcluster.Server, wh
 	}
 }
 
-func (k *keeper) read(ctx context.Context, c *client.Client, name string) (out catalogtest.Output) {
-	ctx, cancel := context.WithTimeout(ctx, answerWithin)
+func (k *kvWorkload) read(ctx context.Context, c *client.Client, name string) (out catalogtest.Output) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	e, err := c.Get(ctx, name)
 	switch {
@@ -145,8 +145,8 @@ func (k *keeper) read(ctx context.Context, c *client.Client, name string) (out c
 	return out
 }
 
-func (*keeper) write(ctx context.Context, c *client.Client, name string, in catalogtest.Input) catalogtest.Output {
-	ctx, cancel := context.WithTimeout(ctx, answerWithin)
+func (*kvWorkload) write(ctx context.Context, c *client.Client, name string, in catalogtest.Input) catalogtest.Output {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	revision, err := c.Swap(ctx, name, fmt.Append(nil, in.Value), in.Expect)
 	if errors.Is(err, client.ErrChanged) {
@@ -157,7 +157,7 @@ func (*keeper) write(ctx context.Context, c *client.Client, name string, in cata
 
 // check reads every key once more after the faults have ended, and checks that each history is
 // linearizable.
-func (k *keeper) check(ctx context.Context) {
+func (k *kvWorkload) check(ctx context.Context) {
 	operations := 0
 	for _, key := range k.keys {
 		k.w.Eventually("key "+key.name+" can be read", func() bool {
@@ -174,7 +174,7 @@ func (k *keeper) check(ctx context.Context) {
 			k.w.T.Errorf("LOST or read too early: history of key %s (%d operations) is not linearizable: %v", key.name, n, result)
 		}
 	}
-	if k.w.say("keys: %d operations on %d keys", operations, len(k.keys)); operations == 0 {
+	if k.w.logf("keys: %d operations on %d keys", operations, len(k.keys)); operations == 0 {
 		k.w.T.Error("no key was used")
 	}
 }

@@ -39,7 +39,7 @@ type Ledger struct {
 	cells  []cell
 	number uint64 // number of the newest record
 	acks   uint64 // count of acknowledgements
-	open   []*Picture
+	open   []*SnapshotModel
 	stats  Stats
 }
 
@@ -103,7 +103,7 @@ func (l *Ledger) Begin() *Op {
 		o.covers = l.acks
 		return o
 	}
-	o.first, o.n = l.free()
+	o.first, o.n = l.claimRandom()
 	o.Off, o.Len = l.off+int64(o.first)*CellSize, int64(o.n)*CellSize
 	if o.Kind == Read || o.Kind == Write || o.Kind == WriteFUA {
 		o.Data = make([]byte, o.Len)
@@ -145,7 +145,7 @@ func (l *Ledger) kind() Kind {
 
 // claimRandom picks a range of idle cells and marks them busy. Short ranges are more likely than
 // long ones.
-func (l *Ledger) free() (first, n int) {
+func (l *Ledger) claimRandom() (first, n int) {
 	for {
 		n := 1 + l.rng.IntN(1<<l.rng.IntN(8))
 		n = min(n, maxCells, len(l.cells))
@@ -182,7 +182,7 @@ func (l *Ledger) End(o *Op, ok bool) error {
 		return nil
 	case o.Kind == Flush:
 		l.stats.Flushes++
-		l.settle(o.covers)
+		l.markDurable(o.covers)
 		return nil
 	case o.Kind == Read:
 		l.stats.Reads++
@@ -194,20 +194,20 @@ func (l *Ledger) End(o *Op, ok bool) error {
 		c := &l.cells[o.first+i]
 		c.later[len(c.later)-1].ack = l.acks
 		if o.Kind == WriteFUA {
-			c.settle(l.acks)
+			c.markDurable(l.acks)
 		}
 	}
 	return nil
 }
 
 // markDurable records that all writes up to the given acknowledgement are durable.
-func (l *Ledger) settle(covers uint64) {
+func (l *Ledger) markDurable(covers uint64) {
 	for i := range l.cells {
-		l.cells[i].settle(covers)
+		l.cells[i].markDurable(covers)
 	}
 }
 
-func (c *cell) settle(covers uint64) {
+func (c *cell) markDurable(covers uint64) {
 	for i := len(c.later) - 1; i >= 0; i-- {
 		if ack := c.later[i].ack; ack > 0 && ack <= covers {
 			c.flushed, c.later = c.later[i], slices.Clone(c.later[i+1:])
@@ -218,7 +218,7 @@ func (c *cell) settle(covers uint64) {
 
 // NotePowerCut records that all replicas may have lost power since the writes acknowledged so far.
 // Only flushed writes are then guaranteed to be present.
-func (l *Ledger) Loosen() {
+func (l *Ledger) NotePowerCut() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for i := range l.cells {

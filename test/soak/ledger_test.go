@@ -8,15 +8,15 @@ import (
 )
 
 // ledgerFixture is a single-cell ledger with test helpers.
-type book struct {
+type ledgerFixture struct {
 	*testing.T
 	l *Ledger
 }
 
-func newBook(t *testing.T) book { return book{t, NewLedger(7, 4096, 1, 1)} }
+func newLedgerFixture(t *testing.T) ledgerFixture { return ledgerFixture{t, NewLedger(7, 4096, 1, 1)} }
 
 // begin starts an operation of the given kind on the cell.
-func (b book) begin(kind Kind) *Op {
+func (b ledgerFixture) begin(kind Kind) *Op {
 	b.Helper()
 	for {
 		o := b.l.Begin()
@@ -36,14 +36,14 @@ func (b book) begin(kind Kind) *Op {
 	}
 }
 
-func (b book) do(kind Kind) *Op {
+func (b ledgerFixture) do(kind Kind) *Op {
 	b.Helper()
 	o := b.begin(kind)
 	b.end(o, true)
 	return o
 }
 
-func (b book) end(o *Op, ok bool) {
+func (b ledgerFixture) end(o *Op, ok bool) {
 	b.Helper()
 	if err := b.l.End(o, ok); err != nil {
 		b.Fatal(err)
@@ -51,7 +51,7 @@ func (b book) end(o *Op, ok bool) {
 }
 
 // observe simulates reading the data that o wrote, or zeros if o is nil.
-func (b book) sees(o *Op) error {
+func (b ledgerFixture) observe(o *Op) error {
 	data := make([]byte, CellSize)
 	if o != nil {
 		copy(data, o.Data)
@@ -59,58 +59,58 @@ func (b book) sees(o *Op) error {
 	return b.l.Observe(0, data)
 }
 
-func (b book) may(o *Op) {
+func (b ledgerFixture) wantAllowed(o *Op) {
 	b.Helper()
-	if err := b.sees(o); err != nil {
+	if err := b.observe(o); err != nil {
 		b.Error(err)
 	}
 }
 
-func (b book) mayNot(o *Op) {
+func (b ledgerFixture) wantRejected(o *Op) {
 	b.Helper()
-	if err := b.sees(o); err == nil {
+	if err := b.observe(o); err == nil {
 		b.Error("ledger accepted data that the cell may not hold")
 	}
 }
 
-func TestAcknowledgedStays(t *testing.T) {
-	b := newBook(t)
-	b.may(nil)
+func TestAcknowledgedWritePersists(t *testing.T) {
+	b := newLedgerFixture(t)
+	b.wantAllowed(nil)
 	first := b.do(Write)
-	b.mayNot(nil)
-	b.may(first)
+	b.wantRejected(nil)
+	b.wantAllowed(first)
 	second := b.do(Write)
-	b.mayNot(first)
-	b.may(second)
+	b.wantRejected(first)
+	b.wantAllowed(second)
 	b.do(Trim)
-	b.mayNot(second)
-	b.may(nil)
+	b.wantRejected(second)
+	b.wantAllowed(nil)
 }
 
-func TestUnknownIsEither(t *testing.T) {
+func TestUnknownOutcomeAllowsBothValues(t *testing.T) {
 	for _, happened := range []bool{false, true} {
-		b := newBook(t)
+		b := newLedgerFixture(t)
 		first := b.do(Write)
 		unknown := b.begin(Write)
 		b.end(unknown, false)
 		if happened {
-			b.may(unknown)
-			b.mayNot(first)
-			b.may(unknown)
+			b.wantAllowed(unknown)
+			b.wantRejected(first)
+			b.wantAllowed(unknown)
 			continue
 		}
-		b.may(first)
-		b.mayNot(unknown) // a write that did not happen must never appear later
+		b.wantAllowed(first)
+		b.wantRejected(unknown) // a write that did not happen must never appear later
 	}
 }
 
-func TestPowerCutSparesWhatWasFlushed(t *testing.T) {
+func TestFlushedWritesSurvivePowerCut(t *testing.T) {
 	for name, tc := range map[string]struct {
 		cover Kind
 		ok    bool
 	}{"flushed": {Flush, true}, "forced": {WriteFUA, true}, "flush not confirmed": {Flush, false}, "only written": {Write, false}} {
 		t.Run(name, func(t *testing.T) {
-			b := newBook(t)
+			b := newLedgerFixture(t)
 			old := b.do(Write)
 			b.do(Flush)
 			kept := old
@@ -124,39 +124,39 @@ func TestPowerCutSparesWhatWasFlushed(t *testing.T) {
 				b.end(b.begin(Flush), tc.ok)
 			}
 			b.do(Write)
-			b.l.Loosen()
-			b.mayNot(nil)
+			b.l.NotePowerCut()
+			b.wantRejected(nil)
 			if tc.ok {
-				b.mayNot(old)
-				b.may(kept)
+				b.wantRejected(old)
+				b.wantAllowed(kept)
 			} else {
-				b.may(old)
+				b.wantAllowed(old)
 			}
 		})
 	}
 }
 
-func TestFlushCoversWhatWasAcknowledgedBefore(t *testing.T) {
-	b := newBook(t)
+func TestFlushCoversEarlierWrites(t *testing.T) {
+	b := newLedgerFixture(t)
 	before := b.do(Write)
 	flush := b.begin(Flush)
 	during := b.do(Write)
 	b.end(flush, true)
-	b.l.Loosen()
-	b.mayNot(nil)
-	b.may(before)
-	b.mayNot(during)
+	b.l.NotePowerCut()
+	b.wantRejected(nil)
+	b.wantAllowed(before)
+	b.wantRejected(during)
 }
 
-func TestForeignDataIsFound(t *testing.T) {
-	b := newBook(t)
+func TestForeignDataIsDetected(t *testing.T) {
+	b := newLedgerFixture(t)
 	o := b.do(Write)
 	torn := bytes.Clone(o.Data)
 	torn[CellSize-1] ^= 1
-	b.mayNot(&Op{Data: torn})
+	b.wantRejected(&Op{Data: torn})
 	other := make([]byte, CellSize)
 	NewLedger(8, 0, 1, 1).fill(other, 0, o.number)
-	b.mayNot(&Op{Data: other})
+	b.wantRejected(&Op{Data: other})
 }
 
 // TestLedgerAgreesWithADisk checks that the ledger accepts every behavior of a correct disk, and
@@ -191,7 +191,7 @@ func TestLedgerAgreesWithADisk(t *testing.T) {
 				t.Fatal(err)
 			}
 			if rapid.IntRange(0, 19).Draw(t, "power") == 0 {
-				l.Loosen()
+				l.NotePowerCut()
 				copy(disk, durable)
 			}
 		}
@@ -212,15 +212,15 @@ func TestLedgerAgreesWithADisk(t *testing.T) {
 }
 
 // snap simulates a snapshot that is taken while f runs.
-func (b book) snap(f func()) *Picture {
-	p := b.l.Expose()
+func (b ledgerFixture) snap(f func()) *SnapshotModel {
+	p := b.l.BeginSnapshot()
 	f()
 	p.Close()
 	return p
 }
 
-func TestPictureHoldsAnInstantOfItsExposure(t *testing.T) {
-	b := newBook(t)
+func TestSnapshotModelAllowsConcurrentWrites(t *testing.T) {
+	b := newLedgerFixture(t)
 	before := b.do(Write)
 	b.do(Flush)
 	var during *Op
@@ -240,7 +240,7 @@ func TestPictureHoldsAnInstantOfItsExposure(t *testing.T) {
 
 // TestSnapshotModelKeepsWriteOrder checks that a snapshot that contains a write must also contain
 // every write that was acknowledged before that one was issued.
-func TestPictureKeepsTheOrder(t *testing.T) {
+func TestSnapshotModelKeepsWriteOrder(t *testing.T) {
 	l := NewLedger(1, 0, 2, 1)
 	disk := func(marks ...*mark) []byte {
 		data := make([]byte, 2*CellSize)
@@ -262,7 +262,7 @@ func TestPictureKeepsTheOrder(t *testing.T) {
 		m.ack = l.acks
 		return m
 	}
-	p := l.Expose()
+	p := l.BeginSnapshot()
 	first, second := write(0), write(1)
 	p.Close()
 	for _, right := range [][]byte{disk(nil, nil), disk(first, nil), disk(first, second)} {
@@ -280,7 +280,7 @@ func TestPictureKeepsTheOrder(t *testing.T) {
 func TestRestore(t *testing.T) {
 	for name, sure := range map[string]bool{"sure": true, "unsure": false} {
 		t.Run(name, func(t *testing.T) {
-			b := newBook(t)
+			b := newLedgerFixture(t)
 			before := b.do(Write)
 			p := b.snap(func() {})
 			after := b.do(Write)

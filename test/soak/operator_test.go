@@ -15,10 +15,10 @@ import (
 
 const (
 	// commandTimeout bounds a command that runs while servers fail.
-	commandWithin = time.Minute
-	maxSnapshots  = 4 // per volume
-	growBy        = 8 << 20
-	maxSize       = 2 * volumeSize
+	commandTimeout = time.Minute
+	maxSnapshots   = 4 // per volume
+	growBy         = 8 << 20
+	maxSize        = 2 * volumeSize
 )
 
 // operator runs administrative commands on volumes that are in use. It creates, verifies, removes
@@ -26,20 +26,20 @@ const (
 type operator struct {
 	w         *world
 	rng       *rand.Rand
-	snapshots map[*job]map[string]*Picture
+	snapshots map[*job]map[string]*SnapshotModel
 	// leftoverClones lists clones that may exist and have not been removed yet.
-	left  []string
-	named int
-	done  map[string]int
+	leftoverClones []string
+	named          int
+	done           map[string]int
 }
 
 func newOperator(w *world) *operator {
 	o := &operator{
 		w: w, rng: rand.New(rand.NewPCG(w.seed, 2)),
-		snapshots: make(map[*job]map[string]*Picture), done: make(map[string]int),
+		snapshots: make(map[*job]map[string]*SnapshotModel), done: make(map[string]int),
 	}
 	for _, j := range w.jobs {
-		o.snapshots[j] = make(map[string]*Picture)
+		o.snapshots[j] = make(map[string]*SnapshotModel)
 	}
 	return o
 }
@@ -54,12 +54,12 @@ func (o *operator) run(ctx context.Context) {
 		switch {
 		case err == nil:
 			o.done[what]++
-		case errors.Is(err, ErrWrong):
+		case errors.Is(err, ErrViolation):
 			o.w.T.Errorf("%s of %s: %v", what, j.name, err)
 			return
 		default:
 			o.done[what+" failed"]++
-			o.w.say("%s of %s: %v", what, j.name, firstLines(err.Error(), 1))
+			o.w.logf("%s of %s: %v", what, j.name, firstLines(err.Error(), 1))
 		}
 	}
 }
@@ -83,9 +83,9 @@ func (o *operator) choose(j *job) (string, func(context.Context, *job) error) {
 
 // clean removes leftover clones, which prevent the removal of their snapshots.
 func (o *operator) clean(ctx context.Context) {
-	o.left = slices.DeleteFunc(o.left, func(name string) bool {
+	o.leftoverClones = slices.DeleteFunc(o.leftoverClones, func(name string) bool {
 		_, err := o.argon(ctx, "volume", "rm", name)
-		return err == nil || gone(err)
+		return err == nil || isNotFound(err)
 	})
 }
 
@@ -99,11 +99,11 @@ func (o *operator) argon(ctx context.Context, args ...string) (string, error) {
 	all := o.w.Servers()
 	s := all[o.rng.IntN(len(all))]
 	for _, other := range all {
-		if o.w.isStruck(s.Name) {
+		if o.w.hasFault(s.Name) {
 			s = other
 		}
 	}
-	ctx, cancel := context.WithTimeout(ctx, commandWithin)
+	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
 	return s.Exec(ctx, args...)
 }
@@ -115,7 +115,7 @@ func (o *operator) name(kind string) string {
 
 func (o *operator) snapshot(ctx context.Context, j *job) error {
 	name, cuts := o.name("s"), o.w.cuts.Load()
-	p := j.ledger.Expose()
+	p := j.ledger.BeginSnapshot()
 	_, err := o.argon(ctx, "snapshot", "create", j.name, name)
 	p.Close()
 	if err != nil {
@@ -129,7 +129,7 @@ func (o *operator) snapshot(ctx context.Context, j *job) error {
 }
 
 func (o *operator) remove(ctx context.Context, j *job, name string) error {
-	if _, err := o.argon(ctx, "snapshot", "rm", j.name, name); err != nil && !gone(err) {
+	if _, err := o.argon(ctx, "snapshot", "rm", j.name, name); err != nil && !isNotFound(err) {
 		return err
 	}
 	delete(o.snapshots[j], name)
@@ -138,7 +138,7 @@ func (o *operator) remove(ctx context.Context, j *job, name string) error {
 
 // isNotFound reports whether a removal failed because the object does not exist, as happens when an
 // earlier attempt succeeded without a response.
-func gone(err error) bool {
+func isNotFound(err error) bool {
 	return strings.Contains(err.Error(), "has no snapshot") || strings.Contains(err.Error(), "does not exist")
 }
 
@@ -146,12 +146,12 @@ func gone(err error) bool {
 // later.
 func (o *operator) clone(ctx context.Context, j *job, name string) error {
 	clone := o.name("c")
-	o.left = append(o.left, clone) // removed by run
+	o.leftoverClones = append(o.leftoverClones, clone) // removed by run
 	if _, err := o.argon(ctx, "volume", "create", clone, "--snapshot", j.name+"/"+name); err != nil {
 		return err
 	}
 	all := o.w.Servers()
-	return o.look(ctx, all[o.rng.IntN(len(all))], clone, j, name)
+	return o.verifyClone(ctx, all[o.rng.IntN(len(all))], clone, j, name)
 }
 
 // rollBack pauses the job and rolls its volume back to a snapshot. If the command fails, the
@@ -182,22 +182,22 @@ func (o *operator) scrub(ctx context.Context, j *job) error {
 	out, err := o.argon(ctx, "volume", "scrub", j.name, "--wait")
 	switch {
 	case err != nil && strings.Contains(err.Error(), "no replica is known to be good"):
-		return fmt.Errorf("%w: %w", ErrWrong, err)
+		return fmt.Errorf("%w: %w", ErrViolation, err)
 	case err == nil && !strings.Contains(out, ", 0 repaired"):
-		return fmt.Errorf("%w: %s", ErrWrong, out)
+		return fmt.Errorf("%w: %s", ErrViolation, out)
 	}
 	return err
 }
 
 // verifyClone reads the ledger's region of a clone and checks it against the snapshot's model.
-func (o *operator) look(ctx context.Context, s *devcluster.Server, clone string, j *job, name string) error {
-	ctx, cancel := context.WithTimeout(ctx, commandWithin)
+func (o *operator) verifyClone(ctx context.Context, s *devcluster.Server, clone string, j *job, name string) error {
+	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
 	c, err := connect(ctx, s, clone)
 	if err != nil {
 		return err
 	}
-	defer c.end()
+	defer c.close()
 	client, err := c.dial(ctx)
 	if err != nil {
 		return err
@@ -207,7 +207,7 @@ func (o *operator) look(ctx context.Context, s *devcluster.Server, clone string,
 	data := make([]byte, ledgerSize)
 	for off := 0; off < len(data); off += 1 << 20 {
 		if _, err := client.ReadAt(data[off:off+1<<20], int64(off)); err != nil {
-			return ofConnection(err)
+			return classifyError(err)
 		}
 	}
 	p := o.snapshots[j][name]
@@ -215,7 +215,7 @@ func (o *operator) look(ctx context.Context, s *devcluster.Server, clone string,
 		return nil
 	}
 	if err := p.Check(data); err != nil {
-		return fmt.Errorf("%w: snapshot %s, read on %s: %w", ErrWrong, name, s.Name, err)
+		return fmt.Errorf("%w: snapshot %s, read on %s: %w", ErrViolation, name, s.Name, err)
 	}
 	return nil
 }
@@ -244,8 +244,8 @@ func (o *operator) check(ctx context.Context, j *job) error {
 		for _, r := range v.GetVolume().GetReplicas() {
 			s := o.w.ByID(o.w.S(1), r.GetServerId())
 			o.w.Eventually(clone+" was read on "+s.Name, func() bool {
-				err = o.look(ctx, s, clone, j, name)
-				return err == nil || errors.Is(err, ErrWrong)
+				err = o.verifyClone(ctx, s, clone, j, name)
+				return err == nil || errors.Is(err, ErrViolation)
 			})
 			if err != nil {
 				return err
@@ -254,7 +254,7 @@ func (o *operator) check(ctx context.Context, j *job) error {
 		// The clone may briefly remain connected.
 		o.w.Eventually(clone+" can be removed", func() bool {
 			_, err := o.argon(ctx, "volume", "rm", clone)
-			return err == nil || gone(err)
+			return err == nil || isNotFound(err)
 		})
 	}
 	return nil

@@ -51,7 +51,7 @@ func (s Step) String() string {
 const (
 	firstFault = 5 * time.Second
 	// recoveryPeriod is the fault-free time after a fault that affects most servers.
-	quiet = 15 * time.Second
+	recoveryPeriod = 15 * time.Second
 )
 
 // Schedule plans faults for the given number of servers and duration. The result is deterministic
@@ -66,17 +66,17 @@ func Schedule(seed uint64, servers int, during time.Duration) []Step {
 		if s.At < alone {
 			continue
 		}
-		s.Servers = rng.Perm(servers)[:struck(s.Fault, servers)]
+		s.Servers = rng.Perm(servers)[:affectedCount(s.Fault, servers)]
 		if len(s.Servers) > 2 {
-			s.At = max(s.At, ends(steps)+time.Second)
-			alone = s.At + s.Lasts + quiet
+			s.At = max(s.At, lastEnd(steps)+time.Second)
+			alone = s.At + s.Lasts + recoveryPeriod
 			steps = append(steps, s)
 			continue
 		}
 		if s.Fault == Daemon {
 			s.Lasts = 0
 		}
-		if free(steps, s) {
+		if canAdd(steps, s) {
 			steps = append(steps, s)
 		}
 	}
@@ -97,7 +97,7 @@ func draw(rng *rand.Rand) Fault {
 	return Kill
 }
 
-func struck(f Fault, servers int) int {
+func affectedCount(f Fault, servers int) int {
 	switch f {
 	case Part, Mute:
 		return 2
@@ -110,7 +110,7 @@ func struck(f Fault, servers int) int {
 }
 
 // lastEnd returns the time at which the last fault ends.
-func ends(steps []Step) time.Duration {
+func lastEnd(steps []Step) time.Duration {
 	var end time.Duration
 	for _, s := range steps {
 		end = max(end, s.At+s.Lasts)
@@ -120,7 +120,7 @@ func ends(steps []Step) time.Duration {
 
 // canAdd reports whether a fault can be added without affecting a server twice or more than two
 // servers at once.
-func free(steps []Step, s Step) bool {
+func canAdd(steps []Step, s Step) bool {
 	struck := make(map[int]bool)
 	for _, other := range steps {
 		if other.At+other.Lasts >= s.At {

@@ -47,8 +47,8 @@ type world struct {
 	// cuts counts the power cuts after which only flushed data is guaranteed.
 	cuts atomic.Uint64
 
-	mu     sync.Mutex
-	struck map[string]int // number of active faults per server
+	mu           sync.Mutex
+	activeFaults map[string]int // number of active faults per server
 }
 
 // TestSoak injects every kind of fault into five servers while volumes are written, trimmed and
@@ -69,7 +69,7 @@ func TestSoak(t *testing.T) {
 	t.Logf("to reproduce: make soak MINUTES=%v SEED=%d", *minutes, *seed)
 	w := &world{
 		Cluster: harness.Up(t, devcluster.Options{Servers: servers, Netns: true, Disk: diskSize}),
-		seed:    *seed, began: time.Now(), struck: make(map[string]int),
+		seed:    *seed, began: time.Now(), activeFaults: make(map[string]int),
 	}
 	w.Argon(w.S(1), "cluster", "set", "--balance", "replicas") // the default setting, which most tests turn off
 	for i, replicas := range []int{2, 3, 2} {
@@ -84,13 +84,13 @@ func TestSoak(t *testing.T) {
 		working.Go(func() { j.run(ctx) })
 	}
 	o := newOperator(w)
-	v := newVisitor(w, &operator{w: w, rng: rand.New(rand.NewPCG(*seed, 3))})
-	r := newResident(w)
-	var k *keeper
-	var p *post
+	v := newFloatingIPWorkload(w, &operator{w: w, rng: rand.New(rand.NewPCG(*seed, 3))})
+	r := newSingletonWorkload(w)
+	var k *kvWorkload
+	var p *queueWorkload
 	if *keys {
-		k = newKeeper(w)
-		p = newPost(k)
+		k = newKVWorkload(w)
+		p = newQueueWorkload(k)
 		working.Go(func() { k.run(ctx) })
 		working.Go(func() { p.run(ctx) })
 		working.Go(func() { p.read(ctx) })
@@ -98,40 +98,40 @@ func TestSoak(t *testing.T) {
 	working.Go(func() { o.run(ctx) })
 	working.Go(func() { r.run(ctx) })
 	working.Go(func() { v.run(ctx) })
-	if err := w.carryOut(ctx, Schedule(*seed, servers, during), during); err != nil {
+	if err := w.runSchedule(ctx, Schedule(*seed, servers, during), during); err != nil {
 		t.Error(err)
 	}
-	w.say("all faults reverted")
-	w.settled()
+	w.logf("all faults reverted")
+	w.awaitRecovery()
 	stop()
 	working.Wait()
-	v.stays()
-	r.alone()
+	v.checkConnectionSurvives()
+	r.checkExclusive()
 	if *keys {
 		k.check(t.Context())
-		p.arrives()
+		p.checkDelivery()
 	}
 	for _, j := range w.jobs {
 		w.check(j)
-		w.say("%s: %v", j.name, j)
+		w.logf("%s: %v", j.name, j)
 		if err := o.check(t.Context(), j); err != nil {
 			t.Errorf("%s: %v", j.name, err)
 		}
 	}
 	for _, j := range w.jobs {
-		w.compared(j)
-		w.accounted(j)
+		w.checkScrub(j)
+		w.checkUsage(j)
 	}
-	w.say("operator: %v", o.done)
+	w.logf("operator: %v", o.done)
 }
 
 // logf logs a message with the time since the start of the test.
-func (w *world) say(format string, args ...any) {
+func (w *world) logf(format string, args ...any) {
 	w.T.Logf("%8.3fs %s", time.Since(w.began).Seconds(), fmt.Sprintf(format, args...))
 }
 
 // awaitRecovery waits until the cluster is ready and each volume has been used again.
-func (w *world) settled() {
+func (w *world) awaitRecovery() {
 	ctx, cancel := context.WithTimeout(w.T.Context(), harness.Timeout)
 	defer cancel()
 	if err := w.WaitReady(ctx); err != nil {
@@ -164,7 +164,7 @@ func (w *world) check(j *job) {
 	if n := len(v.GetVolume().GetReplicas()); n != int(v.GetVolume().GetDesiredReplicas()) {
 		w.T.Errorf("%s has %d replicas", j.name, n)
 	}
-	w.say("%s: %v", j.name, sums)
+	w.logf("%s: %v", j.name, sums)
 	for _, sum := range sums {
 		for other, s := range sums {
 			if s != sum {
@@ -176,7 +176,7 @@ func (w *world) check(j *job) {
 }
 
 // checkScrub scrubs the volume and checks that the scrub finds no differences.
-func (w *world) compared(j *job) {
+func (w *world) checkScrub(j *job) {
 	w.Argon(w.S(1), "volume", "scrub", j.name, "--wait")
 	v, err := w.Volume(w.S(1), j.name)
 	if err != nil {
@@ -190,7 +190,7 @@ func (w *world) compared(j *job) {
 
 // checkUsage waits until each replica's reported usage is within 1% of the disk space that its
 // files occupy.
-func (w *world) accounted(j *job) {
+func (w *world) checkUsage(j *job) {
 	w.Eventually(j.name+" reports accurate disk usage", func() bool {
 		v, err := w.Volume(w.S(1), j.name)
 		if err != nil || len(v.GetUsage()) < len(v.GetVolume().GetReplicas()) {
@@ -203,7 +203,7 @@ func (w *world) accounted(j *job) {
 				}
 				s := w.ByID(w.S(1), r.GetServerId())
 				dir := filepath.Join(s.Dir, "volumes", v.GetVolume().GetMeta().GetId(), fmt.Sprint(r.GetId()))
-				is, told := onDisk(dir), int64(u.GetUsedBytes())
+				is, told := diskUsage(dir), int64(u.GetUsedBytes())
 				if max(is-told, told-is)*100 > is {
 					return false
 				}
@@ -214,7 +214,7 @@ func (w *world) accounted(j *job) {
 }
 
 // diskUsage returns the space that the files in a directory occupy, as counted by du.
-func onDisk(dir string) int64 {
+func diskUsage(dir string) int64 {
 	var sum int64
 	entries, _ := os.ReadDir(dir)
 	for _, e := range entries {
@@ -236,7 +236,7 @@ func (w *world) sum(s *devcluster.Server, j *job) (string, error) {
 		c, err = connect(ctx, s, j.name)
 		return err == nil
 	})
-	defer c.end()
+	defer c.close()
 	client, err := c.dial(ctx)
 	if err != nil {
 		return "", err
@@ -261,7 +261,7 @@ func (w *world) sum(s *devcluster.Server, j *job) (string, error) {
 // sync.
 func (w *world) allInSync(name string) bool {
 	for _, s := range w.Servers() {
-		if w.isStruck(s.Name) {
+		if w.hasFault(s.Name) {
 			continue
 		}
 		v, err := w.Volume(s, name)
@@ -279,10 +279,10 @@ func (w *world) allInSync(name string) bool {
 	return false
 }
 
-func (w *world) isStruck(name string) bool {
+func (w *world) hasFault(name string) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.struck[name] > 0
+	return w.activeFaults[name] > 0
 }
 
 // firstLines returns the first n lines of text.

@@ -19,12 +19,12 @@ import (
 
 // addBusServices mounts the Argon binary into the bus's container and adds the sockets through
 // which it serves all accounts.
-func (s *Services) giveBus(to *containerdriver.Service, sockets map[string]func(context.Context, net.Listener) error) error {
+func (s *Services) addBusServices(to *containerdriver.Service, sockets map[string]func(context.Context, net.Listener) error) error {
 	self, err := os.Executable()
 	if err != nil {
 		return fmt.Errorf("find Argon executable: %w", err)
 	}
-	to.Mounts = append(to.Mounts, container.Mount{Source: self, Target: bus.App, ReadOnly: true})
+	to.Mounts = append(to.Mounts, container.Mount{Source: self, Target: bus.BinaryPath, ReadOnly: true})
 	to.Ports[bus.LinkPort] = bus.LinkName
 	sockets[bus.LinkName] = s.messages.ServeLinks
 	sockets[bus.AccountsName] = func(ctx context.Context, l net.Listener) error { return s.messages.ServeAccounts(ctx, l, s.accounts) }
@@ -39,7 +39,7 @@ func (s *Services) accounts(ctx context.Context) iter.Seq[[]string] {
 		for last := []string(nil); ctx.Err() == nil; {
 			changed := s.view.Changed()
 			st, changes := feed.Take()
-			if ofApps(changes) {
+			if affectsApps(changes) {
 				list := apps.Accounts(st)
 				if !slices.Equal(list, last) && !yield(list) {
 					return
@@ -55,7 +55,7 @@ func (s *Services) accounts(ctx context.Context) iter.Seq[[]string] {
 }
 
 // affectsApps reports whether the changes may include an app.
-func ofApps(c catalog.Changes) bool {
+func affectsApps(c catalog.Changes) bool {
 	for r := range c.Refs {
 		if r.Kind == catalog.KindApp {
 			return true

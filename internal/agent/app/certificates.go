@@ -21,24 +21,24 @@ const signTimeout = 3 * time.Second
 
 // renewCertificate replaces the certificate in an instance's directory, and returns the time of the
 // next renewal. A confined server does not have the app CA, so it asks a voter to sign.
-func (s *Services) renewCertificate(ctx context.Context, dir, copyID string) (time.Time, error) {
+func (s *Services) renewCertificate(ctx context.Context, dir, instanceID string) (time.Time, error) {
 	if s.isConfined() {
 		return credential.RenewWith(dir, time.Now(), func(publicKey []byte) (credential.Signed, error) {
-			return s.signAtVoter(ctx, copyID, publicKey)
+			return s.signAtVoter(ctx, instanceID, publicKey)
 		})
 	}
-	ca, owner, err := s.caFor(copyID)
+	ca, owner, err := s.caFor(instanceID)
 	if err != nil {
 		return time.Time{}, err
 	}
 	return ca.Renew(dir, owner, time.Now())
 }
 
-func (s *Services) signAtVoter(ctx context.Context, copyID string, publicKey []byte) (signed credential.Signed, err error) {
+func (s *Services) signAtVoter(ctx context.Context, instanceID string, publicKey []byte) (signed credential.Signed, err error) {
 	err = peer.TryVoters(s.view.State(), func(voter *argonv1.Server) error {
 		ctx, cancel := context.WithTimeout(ctx, signTimeout)
 		defer cancel()
-		req := &argonv1.SignAppCertificateRequest{MachineId: copyID, PublicKey: publicKey}
+		req := &argonv1.SignAppCertificateRequest{MachineId: instanceID, PublicKey: publicKey}
 		res, err := s.peers.AppsAt(voter).SignAppCertificate(ctx, connect.NewRequest(req))
 		if err == nil {
 			signed = credential.Signed{Certificate: res.Msg.GetCertificate(), CA: res.Msg.GetCaCertificate()}
@@ -49,8 +49,8 @@ func (s *Services) signAtVoter(ctx context.Context, copyID string, publicKey []b
 }
 
 // SignCertificate implements ops.Parts.SignCertificate.
-func (s *Services) SignCertificate(copyID string, publicKey []byte) (credential.Signed, error) {
-	ca, owner, err := s.caFor(copyID)
+func (s *Services) SignCertificate(instanceID string, publicKey []byte) (credential.Signed, error) {
+	ca, owner, err := s.caFor(instanceID)
 	if err != nil {
 		return credential.Signed{}, err
 	}
@@ -58,11 +58,11 @@ func (s *Services) SignCertificate(copyID string, publicKey []byte) (credential.
 }
 
 // caFor returns the app CA, and the identity of an instance according to the catalog.
-func (s *Services) caFor(copyID string) (*credential.CA, credential.Owner, error) {
+func (s *Services) caFor(instanceID string) (*credential.CA, credential.Owner, error) {
 	st := s.view.State()
-	c := st.Machines.Get(copyID)
+	c := st.Machines.Get(instanceID)
 	if c.GetInstanceOf() == nil {
-		return nil, credential.Owner{}, fmt.Errorf("instance %s does not exist", copyID)
+		return nil, credential.Owner{}, fmt.Errorf("instance %s does not exist", instanceID)
 	}
 	seed, err := keyrotation.AppCASeed(s.keys, st.Cluster)
 	if err != nil {
@@ -74,7 +74,7 @@ func (s *Services) caFor(copyID string) (*credential.CA, credential.Owner, error
 
 // ownerOf returns the names and addresses for an instance's certificate.
 func ownerOf(st *catalog.State, c *argonv1.Machine) credential.Owner {
-	owner := credential.Owner{App: c.GetInstanceOf().GetApp(), Copy: int(c.GetInstanceOf().GetNumber())}
+	owner := credential.Owner{App: c.GetInstanceOf().GetApp(), Instance: int(c.GetInstanceOf().GetNumber())}
 	for _, name := range []string{owner.App, c.GetMeta().GetName()} {
 		owner.Names = append(owner.Names, name)
 		for _, i := range c.GetSpec().GetNetworks() {

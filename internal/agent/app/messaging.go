@@ -24,7 +24,7 @@ const revalidatePause = time.Second
 
 func (s *Services) newMesh(o Options) *bus.Mesh {
 	return bus.NewMesh(bus.MeshOptions{
-		ServerID: o.ServerID, ClusterID: o.ClusterID, Address: o.Address, TLS: o.PeerTLS, Keys: o.Etcd, Log: o.Log,
+		ServerID: o.ServerID, ClusterID: o.ClusterID, Address: o.Address, TLS: o.PeerTLS, AppEtcd: o.Etcd, Log: o.Log,
 		AllowPeer: func(state tls.ConnectionState) error { return allowRoute(s.view.State(), state) },
 		Confined:  s.isConfined,
 		Pending:   o.Pending,
@@ -75,11 +75,11 @@ func (s *Services) Run(ctx context.Context) error {
 
 // ServeTunnel serves a NATS connection that a confined server tunnels for a container.
 func (s *Services) ServeTunnel(ctx context.Context, conn net.Conn, serverID string) error {
-	return s.messages.ServeTunnel(ctx, conn, func(ctx context.Context, copyID string) (string, <-chan struct{}) {
+	return s.messages.ServeTunnel(ctx, conn, func(ctx context.Context, instanceID string) (string, <-chan struct{}) {
 		changed := s.view.ChangedAmong(catalog.KindMachine)
-		account := apps.AccountOn(s.view.State(), copyID, serverID)
+		account := apps.AccountOn(s.view.State(), instanceID, serverID)
 		if account == "" && s.view.Sync(ctx) == nil { // the assignment may be newer than the view
-			account = apps.AccountOn(s.view.State(), copyID, serverID)
+			account = apps.AccountOn(s.view.State(), instanceID, serverID)
 		}
 		return account, changed
 	})

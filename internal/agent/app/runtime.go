@@ -11,7 +11,7 @@ import (
 const ProcessPrefix = "copy-"
 
 // CheckSupported returns an error if this server cannot run app instances.
-func Possible() error {
+func CheckSupported() error {
 	if os.Geteuid() != 0 {
 		return errors.New("the daemon is not running as root")
 	}

@@ -52,7 +52,7 @@ type Services struct {
 	view                   *catalog.View
 	peers                  *peer.Clients
 	keys                   *secret.Keys
-	contract               *services.Contract
+	clusterServices        *services.Server
 	messages               *bus.Mesh
 	hasConfinedCertificate func() bool
 	log                    *slog.Logger
@@ -62,7 +62,7 @@ type Services struct {
 func NewServices(o Options) *Services {
 	s := &Services{
 		serverID: o.ServerID, view: o.View, peers: o.Peers, keys: o.Keys, hasConfinedCertificate: o.HasConfinedCertificate,
-		contract: &services.Contract{Keys: o.Etcd, Log: o.Log}, log: o.Log,
+		clusterServices: &services.Server{AppEtcd: o.Etcd, Log: o.Log}, log: o.Log,
 	}
 	s.messages = s.newMesh(o)
 	return s
@@ -72,20 +72,20 @@ func NewServices(o Options) *Services {
 func (s *Services) Close() { s.messages.Close() }
 
 // ServeInstance provides the cluster services to an app instance, on sockets in its container.
-func (s *Services) ServeInstance(_ context.Context, guestDir, copyID string) (containerdriver.Service, error) {
+func (s *Services) ServeInstance(_ context.Context, guestDir, instanceID string) (containerdriver.Service, error) {
 	st := s.view.State()
-	c := st.Machines.Get(copyID)
+	c := st.Machines.Get(instanceID)
 	if c.GetInstanceOf() == nil {
-		return containerdriver.Service{}, fmt.Errorf("unknown instance %s", copyID)
+		return containerdriver.Service{}, fmt.Errorf("unknown instance %s", instanceID)
 	}
 	who := identify(st, c)
 	dir := filepath.Join(guestDir, "argon")
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return containerdriver.Service{}, err
 	}
-	client := bus.Client{CopyID: copyID, Account: apps.Account(who.App, c.GetSpec().GetContainer())}
+	client := bus.Client{InstanceID: instanceID, Account: apps.Account(who.App, c.GetSpec().GetContainer())}
 	sockets := map[string]func(context.Context, net.Listener) error{
-		services.SocketName: func(ctx context.Context, l net.Listener) error { return s.contract.Serve(ctx, l, who) },
+		services.SocketName: func(ctx context.Context, l net.Listener) error { return s.clusterServices.Serve(ctx, l, who) },
 		bus.SocketName:      func(ctx context.Context, l net.Listener) error { return s.messages.Serve(ctx, l, client) },
 	}
 	service := containerdriver.Service{
@@ -93,19 +93,19 @@ func (s *Services) ServeInstance(_ context.Context, guestDir, copyID string) (co
 		Ports: map[uint16]string{services.LocalPort: services.SocketName, bus.LocalPort: bus.SocketName},
 	}
 	if c.GetSpec().GetContainer().GetBus() {
-		if err := s.giveBus(&service, sockets); err != nil {
+		if err := s.addBusServices(&service, sockets); err != nil {
 			return containerdriver.Service{}, err
 		}
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	var serving sync.WaitGroup
 	log := s.log.With("app", who.App, "instance", who.Index)
-	serving.Go(credential.Keep(ctx, dir, log, func(ctx context.Context) (time.Time, error) { return s.renewCertificate(ctx, dir, copyID) }))
-	service.End = func() { cancel(); serving.Wait() }
+	serving.Go(credential.Keep(ctx, dir, log, func(ctx context.Context) (time.Time, error) { return s.renewCertificate(ctx, dir, instanceID) }))
+	service.Stop = func() { cancel(); serving.Wait() }
 	for name, serve := range sockets {
-		socket, err := openTo(filepath.Join(dir, name))
+		socket, err := listenPublic(filepath.Join(dir, name))
 		if err != nil {
-			service.End()
+			service.Stop()
 			return containerdriver.Service{}, err
 		}
 		serving.Go(func() { // This runs until the instance exits.
@@ -125,13 +125,13 @@ func identify(st *catalog.State, c *argonv1.Machine) services.Instance {
 		Epoch: c.GetAssignment().GetEpoch(), Server: on.GetMeta().GetName(), Zone: on.GetZone(),
 	}
 	if g := st.Apps.Get(who.AppID); g != nil {
-		who.Copies = len(apps.Places(st, g))
+		who.Instances = len(apps.Slots(st, g))
 	}
 	return who
 }
 
 // listenPublic creates a Unix socket that any process with access to the path may connect to.
-func openTo(path string) (net.Listener, error) {
+func listenPublic(path string) (net.Listener, error) {
 	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) { // left by the previous daemon
 		return nil, err
 	}

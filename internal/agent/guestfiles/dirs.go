@@ -46,14 +46,14 @@ func (d Dirs) Make(guestID string) (string, error) {
 }
 
 // maxRetainedConsoleBytes is the amount of console output that is retained after a guest stops.
-const keptConsole = 64 << 10
+const maxRetainedConsoleBytes = 64 << 10
 
 // Remove deletes a guest's directory and retains the tail of its console log. Errors are ignored: a
 // failure to save the log, for example on a full disk, loses only the log.
 func (d Dirs) Remove(guestID, machineID string) {
 	dir := d.Guest(guestID)
 	if log, err := qemu.ConsoleLog(dir); err == nil && len(log) > 0 && os.MkdirAll(d.consoles(), 0o700) == nil {
-		_ = renameio.WriteFile(d.console(machineID), log[max(0, len(log)-keptConsole):], 0o600)
+		_ = renameio.WriteFile(d.console(machineID), log[max(0, len(log)-maxRetainedConsoleBytes):], 0o600)
 	}
 	_ = os.RemoveAll(dir)
 }

@@ -40,14 +40,14 @@ func TestGuestDirs(t *testing.T) {
 	if again, err := d.Make("M-1"); err != nil || again != dir {
 		t.Errorf("second Make = %s, %v", again, err)
 	}
-	if err := os.WriteFile(filepath.Join(dir, "console.log"), append(bytes.Repeat([]byte("x"), keptConsole), "the end"...), 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(dir, "console.log"), append(bytes.Repeat([]byte("x"), maxRetainedConsoleBytes), "the end"...), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	d.Remove("M-1", "M")
 	if kept := d.Kept(); !slices.Equal(kept, []string{"M"}) {
 		t.Errorf("retained machines = %v, want [M]", kept)
 	}
-	if log, err := d.ConsoleLog("M"); err != nil || len(log) != keptConsole || !bytes.HasSuffix(log, []byte("xthe end")) {
+	if log, err := d.ConsoleLog("M"); err != nil || len(log) != maxRetainedConsoleBytes || !bytes.HasSuffix(log, []byte("xthe end")) {
 		t.Errorf("retained console log: %d bytes, error %v", len(log), err)
 	}
 	d.Remove("M-2", "M") // This guest has no console output.

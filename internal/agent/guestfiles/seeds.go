@@ -27,7 +27,7 @@ func (s Seeds) Write(ctx context.Context, dir string, m *argonv1.Machine) (strin
 			return "", err
 		}
 		m = proto.CloneOf(m)
-		if m.Spec.CloudInit.UserData, err = orderFor(m.GetSpec().GetContainer(), resolved).UserData(); err != nil {
+		if m.Spec.CloudInit.UserData, err = initConfigFor(m.GetSpec().GetContainer(), resolved).UserData(); err != nil {
 			return "", err
 		}
 	}
@@ -40,8 +40,8 @@ func (s Seeds) Write(ctx context.Context, dir string, m *argonv1.Machine) (strin
 }
 
 // initConfigFor builds the init configuration from a container spec and its resolved secrets.
-func orderFor(c *argonv1.Container, resolved secrets.Resolved) initconfig.Order {
-	o := initconfig.Order{
+func initConfigFor(c *argonv1.Container, resolved secrets.Resolved) initconfig.Config {
+	o := initconfig.Config{
 		Command: c.GetCommand(), Arguments: c.GetArguments(), Env: slices.Concat(c.GetEnvironment(), resolved.Variables),
 		User: c.GetUser(), WorkDir: c.GetWorkDir(),
 	}

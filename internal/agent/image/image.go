@@ -17,7 +17,7 @@ import (
 type imageStep uint8
 
 const (
-	asIs imageStep = iota
+	noImageStep imageStep = iota
 	fetch
 	// fetchToRun fetches a copy that the image record does not list. See imageUse.
 	fetchToRun
@@ -53,13 +53,13 @@ func nextForImage(image *argonv1.Image, serverID string, here, hasSource bool, u
 	case c == nil && here && use.read && image != nil:
 		return keepImage
 	case c == nil && here && (use.read || use.run):
-		return asIs
+		return noImageStep
 	case c == nil && here:
 		return deleteImage
 	case c == nil && use.run && hasSource:
 		return fetchToRun
 	case c == nil:
-		return asIs
+		return noImageStep
 	case here && !c.GetReady():
 		return confirm
 	case !here && c.GetReady():
@@ -67,7 +67,7 @@ func nextForImage(image *argonv1.Image, serverID string, here, hasSource bool, u
 	case !here && hasSource:
 		return fetch
 	}
-	return asIs
+	return noImageStep
 }
 
 // imagesToRun returns the IDs of the images that app instances run, or last ran, on the server.
@@ -107,16 +107,16 @@ func (p *Pass) Plan() {
 	for id := range ids {
 		image := p.plan.State.Images.Get(id)
 		from := p.imageSources(image)
-		use := imageUse{read: placement.ImageRead(p.plan.State, id, rc.ServerID), run: toRun[id]}
+		use := imageUse{read: placement.ImageInUse(p.plan.State, id, rc.ServerID), run: toRun[id]}
 		step := nextForImage(image, rc.ServerID, rc.images[id], len(from) > 0, use)
 		j := reconcile.Job{Step: step.String()}
 		switch step {
-		case asIs:
+		case noImageStep:
 			continue
 		case fetch:
-			j.Waits, j.Run = true, func(ctx context.Context) error { return rc.fetch(ctx, image, from) }
+			j.Cancelable, j.Run = true, func(ctx context.Context) error { return rc.fetch(ctx, image, from) }
 		case fetchToRun:
-			j.Waits, j.Run = true, func(ctx context.Context) error { return rc.fetchToRun(ctx, image, from) }
+			j.Cancelable, j.Run = true, func(ctx context.Context) error { return rc.fetchToRun(ctx, image, from) }
 		case confirm:
 			j.Run = func(ctx context.Context) error { return rc.setReady(ctx, id, true) }
 		case recheck:
@@ -176,7 +176,7 @@ func (rc *Reconciler) reportFetch(ctx context.Context, id string) func(copied, c
 		_, err := rc.Store.Images.Update(ctx, id, func(i *argonv1.Image) error {
 			c := copyOn(i, rc.ServerID)
 			if c == nil || c.GetReady() {
-				return reconcile.ErrOvertaken
+				return reconcile.ErrStale
 			}
 			c.CopiedBytes, c.CheckedBytes = uint64(copied), uint64(checked)
 			return nil
@@ -191,13 +191,13 @@ func (rc *Reconciler) setReady(ctx context.Context, id string, ready bool) error
 	_, err := rc.Store.Images.Update(ctx, id, func(i *argonv1.Image) error {
 		c := copyOn(i, rc.ServerID)
 		if c == nil || c.GetReady() == ready {
-			return reconcile.ErrOvertaken
+			return reconcile.ErrStale
 		}
 		c.Ready, c.CopiedBytes, c.CheckedBytes = ready, 0, 0
 		return nil
 	})
 	if errors.Is(err, catalog.ErrNotFound) {
-		return reconcile.ErrOvertaken
+		return reconcile.ErrStale
 	}
 	if err != nil {
 		return fmt.Errorf("record state of image copy: %w", err)
@@ -233,13 +233,13 @@ func (rc *Reconciler) deleteImage(ctx context.Context, id string) error {
 func (rc *Reconciler) Request(ctx context.Context, imageID string) error {
 	_, err := rc.Store.Images.Update(ctx, imageID, func(i *argonv1.Image) error {
 		if copyOn(i, rc.ServerID) != nil {
-			return reconcile.ErrOvertaken
+			return reconcile.ErrStale
 		}
 		i.Copies = append(i.Copies, &argonv1.ImageCopy{ServerId: rc.ServerID})
 		return nil
 	})
 	if errors.Is(err, catalog.ErrNotFound) {
-		return reconcile.ErrOvertaken
+		return reconcile.ErrStale
 	}
 	if err != nil {
 		return fmt.Errorf("request image copy: %w", err)

@@ -21,7 +21,7 @@ func TestFetchIsReported(t *testing.T) {
 	env := w.Env("a")
 	env.Now = func() time.Time { return now }
 	a := New(env, nil)
-	tell := a.reportFetch(t.Context(), "i")
+	report := a.reportFetch(t.Context(), "i")
 	for _, step := range []struct {
 		after                        time.Duration
 		copied, checked              int64
@@ -33,7 +33,7 @@ func TestFetchIsReported(t *testing.T) {
 		{reconcile.ProgressInterval, 4, 3, 4, 3},
 	} {
 		now = now.Add(step.after)
-		tell(step.copied, step.checked)
+		report(step.copied, step.checked)
 		i, err := w.Store.Images.Get(t.Context(), "i")
 		if err != nil {
 			t.Fatal(err)
@@ -62,21 +62,21 @@ func TestNextForImage(t *testing.T) {
 		use          imageUse
 		want         imageStep
 	}{
-		{"not requested", image(), false, true, none, asIs},
+		{"not requested", image(), false, true, none, noImageStep},
 		{"asked", image(asked), false, true, none, fetch},
-		{"requested, no source", image(asked), false, false, none, asIs},
+		{"requested, no source", image(asked), false, false, none, noImageStep},
 		{"fetched", image(asked), true, true, none, confirm},
-		{"ready", image(ready), true, false, none, asIs},
+		{"ready", image(ready), true, false, none, noImageStep},
 		{"ready in the record but missing", image(ready), false, true, none, recheck},
 		{"no longer requested", image(), true, true, none, deleteImage},
 		{"no longer requested, read by a replica", image(), true, true, read, keepImage},
 		{"needed by an instance", image(ready2), false, true, run, fetchToRun},
-		{"needed by an instance, no source", image(), false, false, run, asIs},
+		{"needed by an instance, no source", image(), false, false, run, noImageStep},
 		{"needed by an instance and requested", image(asked), false, true, run, fetch},
-		{"fetched for an instance", image(ready2), true, true, run, asIs},
-		{"fetched for an instance, record deleted", nil, true, false, run, asIs},
+		{"fetched for an instance", image(ready2), true, true, run, noImageStep},
+		{"fetched for an instance, record deleted", nil, true, false, run, noImageStep},
 		{"record deleted", nil, true, false, none, deleteImage},
-		{"record deleted, read by a replica", nil, true, false, read, asIs},
+		{"record deleted, read by a replica", nil, true, false, read, noImageStep},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {

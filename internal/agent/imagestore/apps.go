@@ -18,7 +18,7 @@ import (
 	"github.com/argon-cluster/argon/internal/image/guestinit/initconfig"
 )
 
-// Apps implements image.Programs.
+// Apps implements image.Apps.
 type Apps struct {
 	// dir holds one unpacked tree for each image; spool holds temporary files.
 	dir, spool string
@@ -56,7 +56,7 @@ func NewApps(o AppOptions) (Apps, error) {
 // boot disk is built from it.
 const treePrefix = "tree-"
 
-// Disk implements image.Programs.
+// Disk implements image.Apps.
 func (p Apps) Disk(ctx context.Context, archive string, disk *os.File) (err error) {
 	if os.Geteuid() != 0 {
 		return errors.New("this server does not run as root and cannot set the ownership of the image's files")
@@ -74,12 +74,12 @@ func (p Apps) Disk(ctx context.Context, archive string, disk *os.File) (err erro
 	if err != nil {
 		return err
 	}
-	return bootdisk.Make(ctx, disk, bootdisk.Contents{Kernel: kernel, Tree: tree.Root, Order: orderOf(tree.Config)})
+	return bootdisk.Build(ctx, disk, bootdisk.Contents{Kernel: kernel, Tree: tree.Root, Config: initConfigOf(tree.Config)})
 }
 
 // initConfigOf converts an OCI image configuration to an init configuration.
-func orderOf(c v1.Config) initconfig.Order {
-	return initconfig.Order{
+func initConfigOf(c v1.Config) initconfig.Config {
+	return initconfig.Config{
 		Command: c.Entrypoint, Arguments: c.Cmd, Env: c.Env, User: c.User, WorkDir: c.WorkingDir, StopSignal: c.StopSignal,
 	}
 }
@@ -103,7 +103,7 @@ func (p Apps) Unpacked(ctx context.Context, images *image.Store, id string) (roo
 	return unpackImage(ctx, images.Path(id), dir, p.spool, p.settings())
 }
 
-// Pack implements image.Programs.
+// Pack implements image.Apps.
 func (p Apps) Pack(path, name string, w io.Writer) error {
 	limit, err := newUnpackLimit(p.settings(), p.spool)
 	if err != nil {
@@ -117,7 +117,7 @@ func (p Apps) Pack(path, name string, w io.Writer) error {
 	return img.Write(w)
 }
 
-// Pull implements image.Programs.
+// Pull implements image.Apps.
 func (p Apps) Pull(ctx context.Context, reference string, w io.Writer) error {
 	img, err := rootfs.Pull(ctx, reference, p.transport)
 	if err != nil {

@@ -23,7 +23,7 @@ type unpackLimit struct {
 
 // newUnpackLimit returns the cluster's limit, or half of the free space in dir if that is less.
 func newUnpackLimit(settings *argonv1.Settings, dir string) (unpackLimit, error) {
-	free, _, err := host.FreeIn(dir)
+	free, _, err := host.AvailableSpace(dir)
 	if err != nil {
 		return unpackLimit{}, err
 	}

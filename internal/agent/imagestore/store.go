@@ -63,14 +63,14 @@ func (c Store) fetchFrom(ctx context.Context, i *argonv1.Image, s *argonv1.Serve
 		return err
 	}
 	defer stream.Close()
-	next := func() (image.Piece, error) {
+	next := func() (image.Chunk, error) {
 		if !stream.Receive() {
 			if err := stream.Err(); err != nil {
-				return image.Piece{}, err
+				return image.Chunk{}, err
 			}
-			return image.Piece{}, io.EOF
+			return image.Chunk{}, io.EOF
 		}
-		return image.Piece{Offset: int64(stream.Msg().GetOffset()), Data: stream.Msg().GetData()}, nil
+		return image.Chunk{Offset: int64(stream.Msg().GetOffset()), Data: stream.Msg().GetData()}, nil
 	}
 	return c.Images.Fetch(ctx, i.GetMeta().GetId(), int64(i.GetSizeBytes()), i.GetSha256(), next, func(p image.Progress) {
 		if p.Phase == "checking" {

@@ -18,16 +18,16 @@ import (
 // commit, so exactly one of the guest and the saved memory is valid at any time.
 
 const (
-	cpWanted = argonv1.CheckpointState_CHECKPOINT_STATE_REQUESTED
-	cpTaking = argonv1.CheckpointState_CHECKPOINT_STATE_TAKING
-	cpReady  = argonv1.CheckpointState_CHECKPOINT_STATE_READY
+	cpRequested = argonv1.CheckpointState_CHECKPOINT_STATE_REQUESTED
+	cpTaking    = argonv1.CheckpointState_CHECKPOINT_STATE_TAKING
+	cpReady     = argonv1.CheckpointState_CHECKPOINT_STATE_READY
 )
 
 // checkpointStep is the next action for a checkpoint.
 type checkpointStep uint8
 
 const (
-	letBe checkpointStep = iota
+	noCheckpointStep checkpointStep = iota
 	take
 	// abandon fails a checkpoint that an earlier run of the daemon started.
 	abandon
@@ -45,16 +45,16 @@ func nextForCheckpoint(c *argonv1.Checkpoint, m *argonv1.Machine, serverID strin
 		return take
 	case c.GetState() == cpTaking && c.GetServerId() == serverID:
 		return abandon
-	case c.GetState() == cpWanted && allowed && reconcile.AssignedTo(m, serverID) && canBeSaved(c, m, seen):
+	case c.GetState() == cpRequested && allowed && reconcile.AssignedTo(m, serverID) && canBeSaved(c, m, seen):
 		return take
 	}
-	return letBe
+	return noCheckpointStep
 }
 
 // canBeSaved reports whether the machine's guest is running on this server and its desired state
 // matches the checkpoint's purpose.
 func canBeSaved(c *argonv1.Checkpoint, m *argonv1.Machine, seen machineSeen) bool {
-	if m.GetRun().GetDesired() != record.WantedFor(c) || m.GetRun().GetResume() != nil || m.GetAssignment().GetMigration() != nil || len(seen.guests) != 1 || !seen.disks.ready {
+	if m.GetRun().GetDesired() != record.DesiredFor(c) || m.GetRun().GetResume() != nil || m.GetAssignment().GetMigration() != nil || len(seen.guests) != 1 || !seen.disks.ready {
 		return false
 	}
 	g := seen.guests[0]
@@ -63,14 +63,14 @@ func canBeSaved(c *argonv1.Checkpoint, m *argonv1.Machine, seen machineSeen) boo
 
 // nextForResume returns the next step for a machine that has no guest and should resume from a
 // checkpoint.
-func nextForSleeper(m *argonv1.Machine, disks disksSeen) machineStep {
+func nextForResume(m *argonv1.Machine, disks disksSeen) machineStep {
 	switch {
 	case !m.GetRun().GetResume().GetVerified():
 		return check
 	case disks.ready:
 		return restore
 	}
-	return rest
+	return noMachineStep
 }
 
 // superseded reports whether the machine's saved memory takes precedence over the guest, which must
@@ -83,8 +83,8 @@ func superseded(m *argonv1.Machine, g guestSeen) bool {
 
 // leftPaused reports whether a guest is paused and no job is about to resume it, because the
 // responsible job failed or its daemon exited.
-func leftStanding(m *argonv1.Machine, g guestSeen) bool {
-	return m.GetAssignment().GetMigration() == nil && (g.status.Reason == hypervisor.ByRequest || g.status.State == hypervisor.Left || neverRan(g))
+func leftPaused(m *argonv1.Machine, g guestSeen) bool {
+	return m.GetAssignment().GetMigration() == nil && (g.status.Reason == hypervisor.ByRequest || g.status.State == hypervisor.Migrated || neverRan(g))
 }
 
 // beingSuspended reports whether any run of the daemon is saving the machine's memory for a
@@ -94,6 +94,6 @@ func beingSuspended(st *catalog.State, m *argonv1.Machine) bool {
 	if !record.ToSuspend(m) {
 		return false
 	}
-	c := machines.BeingSaved(st, m)
+	c := machines.PendingCheckpoint(st, m)
 	return c.GetState() == cpTaking && record.ForSuspend(c)
 }

@@ -42,19 +42,19 @@ func (p *Pass) planCheckpoints() {
 		var seen machineSeen
 		local := rc.table.machines[c.GetMachineId()]
 		if local != nil {
-			seen = p.seeMachine("machine/"+c.GetMachineId(), m, local)
+			seen = p.observeMachine("machine/"+c.GetMachineId(), m, local)
 		}
 		step := nextForCheckpoint(c, m, rc.ServerID, seen, p.plan.Running(key) != nil, p.plan.Allowed)
 		j := reconcile.Job{Step: step.String()}
 		switch step {
-		case letBe:
+		case noCheckpointStep:
 			continue
 		case take:
 			var g *guest
 			if local != nil {
 				g = local.guests[m.GetAssignment().GetEpoch()]
 			}
-			j.Waits, j.Run = true, func(ctx context.Context) error { return rc.checkpoints.takeCheckpoint(ctx, c, m, g) }
+			j.Cancelable, j.Run = true, func(ctx context.Context) error { return rc.checkpoints.takeCheckpoint(ctx, c, m, g) }
 		case abandon:
 			j.Run = func(ctx context.Context) error {
 				return rc.checkpoints.failCheckpoint(ctx, c, errors.New("the server's daemon exited before the checkpoint completed"))
@@ -80,7 +80,7 @@ func (p *Pass) ownCheckpoints() map[*argonv1.Checkpoint]bool {
 }
 
 // checkpointResult describes a completed checkpoint.
-type taken struct {
+type checkpointResult struct {
 	mode     hypervisor.SaveMode
 	platform hypervisor.Platform
 	stopped  time.Time
@@ -91,7 +91,7 @@ type taken struct {
 // takeCheckpoint takes a checkpoint from start to finish, or marks it as failed.
 func (cp *checkpoints) takeCheckpoint(ctx context.Context, c *argonv1.Checkpoint, m *argonv1.Machine, g *guest) error {
 	if g == nil {
-		return reconcile.ErrOvertaken
+		return reconcile.ErrStale
 	}
 	unlock, err := cp.hotplug.lockDevices(ctx, m, g)
 	if err != nil {
@@ -101,7 +101,7 @@ func (cp *checkpoints) takeCheckpoint(ctx context.Context, c *argonv1.Checkpoint
 	if err := cp.table.enter(ctx, g, saveBegan, "", nil); err != nil {
 		return err
 	}
-	defer cp.table.note(func() { _ = cp.table.turn(g, saveEnded, "") })
+	defer cp.table.update(func() { _ = cp.table.transition(g, saveEnded, "") })
 	c, err = cp.beginCheckpoint(ctx, c, m)
 	if err != nil {
 		return err
@@ -115,33 +115,33 @@ func (cp *checkpoints) takeCheckpoint(ctx context.Context, c *argonv1.Checkpoint
 	// A guest that was saved for a suspend may resume only after the failure is recorded.
 	ferr := cp.failCheckpoint(context.WithoutCancel(ctx), c, err)
 	if ferr == nil || !record.ForSuspend(c) {
-		ferr = errors.Join(ferr, cp.letGoOn(ctx, g, stop{}))
+		ferr = errors.Join(ferr, cp.resumeGuest(ctx, g, guestPause{}))
 	}
 	return errors.Join(err, ferr)
 }
 
 // resumeGuest resumes a paused guest. It is safe to call on a running guest.
-func (cp *checkpoints) letGoOn(ctx context.Context, g *guest, after stop) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), goOnTimeout)
+func (cp *checkpoints) resumeGuest(ctx context.Context, g *guest, after guestPause) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), checkpointStepTimeout)
 	defer cancel()
 	select {
 	case <-g.handle.Done():
 		return nil
 	default:
 	}
-	if err := g.goOn(ctx, after); err != nil {
+	if err := g.resume(ctx, after); err != nil {
 		return fmt.Errorf("resume guest: %w", err)
 	}
 	return nil
 }
 
-const goOnTimeout = 10 * time.Second
+const checkpointStepTimeout = 10 * time.Second
 
 // beginCheckpoint records that this server is taking the checkpoint.
 func (cp *checkpoints) beginCheckpoint(ctx context.Context, c *argonv1.Checkpoint, m *argonv1.Machine) (*argonv1.Checkpoint, error) {
 	now, err := cp.Store.Checkpoints.Update(ctx, c.GetMeta().GetId(), func(c *argonv1.Checkpoint) error {
-		if c.GetState() != cpWanted {
-			return reconcile.ErrOvertaken
+		if c.GetState() != cpRequested {
+			return reconcile.ErrStale
 		}
 		c.State, c.ServerId, c.Epoch = cpTaking, cp.ServerID, m.GetAssignment().GetEpoch()
 		c.Machine = proto.CloneOf(m)
@@ -149,7 +149,7 @@ func (cp *checkpoints) beginCheckpoint(ctx context.Context, c *argonv1.Checkpoin
 		return nil
 	})
 	if errors.Is(err, catalog.ErrNotFound) {
-		return nil, reconcile.ErrOvertaken
+		return nil, reconcile.ErrStale
 	}
 	if err != nil {
 		return nil, fmt.Errorf("record checkpoint start: %w", err)
@@ -159,8 +159,8 @@ func (cp *checkpoints) beginCheckpoint(ctx context.Context, c *argonv1.Checkpoin
 
 // save writes the guest's memory to the store, with disk snapshots from the same point in time. For
 // a suspend, the guest remains paused afterwards.
-func (cp *checkpoints) save(ctx context.Context, c *argonv1.Checkpoint, m *argonv1.Machine, g *guest) (taken, error) {
-	var t taken
+func (cp *checkpoints) save(ctx context.Context, c *argonv1.Checkpoint, m *argonv1.Machine, g *guest) (checkpointResult, error) {
+	var t checkpointResult
 	suspend := record.ForSuspend(c)
 	memory, err := cp.connectMemory(ctx, c)
 	if err != nil {
@@ -194,7 +194,7 @@ func (cp *checkpoints) save(ctx context.Context, c *argonv1.Checkpoint, m *argon
 	defer saved.Memory.Close()
 	t.stopped, t.pause = saved.Stopped, saved.Pause
 	if !t.mode.Live && !suspend {
-		if err := g.goOn(ctx, stop{}); err != nil {
+		if err := g.resume(ctx, guestPause{}); err != nil {
 			return t, fmt.Errorf("resume guest: %w", err)
 		}
 		t.pause = time.Since(saved.Stopped)
@@ -207,7 +207,7 @@ func (cp *checkpoints) save(ctx context.Context, c *argonv1.Checkpoint, m *argon
 
 // dropSave releases the resources that PrepareSave acquired, if the save did not happen.
 func (cp *checkpoints) dropSave(ctx context.Context, g *guest, saver hypervisor.Saver) {
-	ctx, cancel := answering(context.WithoutCancel(ctx), cp.Tick)
+	ctx, cancel := withHypervisorTimeout(context.WithoutCancel(ctx), cp.Tick)
 	defer cancel()
 	if err := saver.DropSave(ctx); err != nil && !reconcile.Closed(g.handle.Done()) {
 		cp.Log.Warn("failed to release resources prepared for saving guest", "guest", g.id, "err", err)
@@ -272,16 +272,16 @@ func (cp *checkpoints) connectMemory(ctx context.Context, c *argonv1.Checkpoint)
 		select {
 		case <-ctx.Done():
 			return nil, fmt.Errorf("attach memory volume: %w", err)
-		case <-time.After(reconcile.OvertakenPause):
+		case <-time.After(reconcile.StaleRetryDelay):
 		}
 	}
 }
 
 // await watches the catalog until the condition returns true or an error.
-func (cp *checkpoints) await(ctx context.Context, so func(*catalog.State) (bool, error)) error {
+func (cp *checkpoints) await(ctx context.Context, cond func(*catalog.State) (bool, error)) error {
 	for {
 		changed := cp.View.Changed()
-		if ok, err := so(cp.View.State()); ok || err != nil {
+		if ok, err := cond(cp.View.State()); ok || err != nil {
 			return err
 		}
 		select {
@@ -295,7 +295,7 @@ func (cp *checkpoints) await(ctx context.Context, so func(*catalog.State) (bool,
 // snapshotDisks requests a snapshot of every disk at a single point in time, and pauses the guest
 // for it. It returns the epochs of the attachments that take the snapshots.
 func (cp *checkpoints) snapshotDisks(ctx context.Context, c *argonv1.Checkpoint, m *argonv1.Machine, g *guest) (map[string]uint64, error) {
-	epochs, err := cp.askForSnapshots(ctx, c, m)
+	epochs, err := cp.requestSnapshots(ctx, c, m)
 	if err != nil {
 		return nil, err
 	}
@@ -310,7 +310,7 @@ func (cp *checkpoints) snapshotDisks(ctx context.Context, c *argonv1.Checkpoint,
 
 // requestSnapshots atomically adds a pending snapshot to each of the machine's volumes and records
 // the snapshot IDs in the checkpoint.
-func (cp *checkpoints) askForSnapshots(ctx context.Context, c *argonv1.Checkpoint, m *argonv1.Machine) (map[string]uint64, error) {
+func (cp *checkpoints) requestSnapshots(ctx context.Context, c *argonv1.Checkpoint, m *argonv1.Machine) (map[string]uint64, error) {
 	for {
 		txn, epochs := cp.Store.Txn(), map[string]uint64{}
 		next, err := cp.Store.Checkpoints.Get(ctx, c.GetMeta().GetId())
@@ -318,7 +318,7 @@ func (cp *checkpoints) askForSnapshots(ctx context.Context, c *argonv1.Checkpoin
 			return nil, err
 		}
 		if next.GetState() != cpTaking {
-			return nil, reconcile.ErrOvertaken
+			return nil, reconcile.ErrStale
 		}
 		next.Snapshots = map[string]uint32{}
 		for _, id := range record.AsStarted(m).GetSpec().GetVolumeIds() {
@@ -385,14 +385,14 @@ func (cp *checkpoints) awaitSnapshots(ctx context.Context, c *argonv1.Checkpoint
 
 // commitCheckpoint marks the checkpoint as ready. From then on a suspended machine resumes from the
 // checkpoint, and its guest must not run again.
-func (cp *checkpoints) commitCheckpoint(ctx context.Context, c *argonv1.Checkpoint, m *argonv1.Machine, g *guest, t taken) error {
+func (cp *checkpoints) commitCheckpoint(ctx context.Context, c *argonv1.Checkpoint, m *argonv1.Machine, g *guest, t checkpointResult) error {
 	// The job is canceled as soon as the view shows the commit, which may be before the commit's
 	// response arrives.
-	bounded, cancel := context.WithTimeout(context.WithoutCancel(ctx), goOnTimeout)
+	bounded, cancel := context.WithTimeout(context.WithoutCancel(ctx), checkpointStepTimeout)
 	defer cancel()
 	err := cp.change(bounded, c, func(c *argonv1.Checkpoint, now *argonv1.Machine) error {
 		if c.GetState() != cpTaking || c.GetServerId() != cp.ServerID || !reconcile.AssignedTo(now, cp.ServerID) || now.GetAssignment().GetEpoch() != m.GetAssignment().GetEpoch() {
-			return reconcile.ErrOvertaken
+			return reconcile.ErrStale
 		}
 		c.State, c.Taken, c.Pause = cpReady, timestamppb.New(t.stopped), durationpb.New(t.pause)
 		c.MemoryBytes, c.StoredBytes, c.PauseReason = t.totals.Raw, t.totals.Stored, t.mode.Reason
@@ -401,7 +401,7 @@ func (cp *checkpoints) commitCheckpoint(ctx context.Context, c *argonv1.Checkpoi
 			return nil
 		}
 		if !record.ToSuspend(now) || now.GetRun().GetResume() != nil {
-			return reconcile.ErrOvertaken
+			return reconcile.ErrStale
 		}
 		now.Run.Resume = &argonv1.Resume{CheckpointId: c.GetMeta().GetId()}
 		return nil
@@ -419,22 +419,22 @@ func (cp *checkpoints) commitCheckpoint(ctx context.Context, c *argonv1.Checkpoi
 // failCheckpoint marks a checkpoint as failed. If it was for a suspend, the machine's desired state
 // reverts to running.
 func (cp *checkpoints) failCheckpoint(ctx context.Context, c *argonv1.Checkpoint, why error) error {
-	ctx, cancel := context.WithTimeout(ctx, goOnTimeout)
+	ctx, cancel := context.WithTimeout(ctx, checkpointStepTimeout)
 	defer cancel()
-	var told *argonv1.Machine
+	var affected *argonv1.Machine
 	err := cp.change(ctx, c, func(c *argonv1.Checkpoint, m *argonv1.Machine) error {
 		if c.GetState() != cpTaking {
-			return reconcile.ErrOvertaken
+			return reconcile.ErrStale
 		}
 		record.FailCheckpoint(c, m, why.Error())
-		told = m
+		affected = m
 		return nil
 	})
 	if err != nil {
 		return fmt.Errorf("record checkpoint failure: %w", err)
 	}
-	if told != nil {
-		cp.Emit(ctx, record.MachineEvent(told, argonv1.Severity_SEVERITY_WARNING, "checkpoint-failed",
+	if affected != nil {
+		cp.Emit(ctx, record.MachineEvent(affected, argonv1.Severity_SEVERITY_WARNING, "checkpoint-failed",
 			fmt.Sprintf("checkpoint %s failed: %v", c.GetMeta().GetName(), why)))
 	}
 	return nil

@@ -23,9 +23,9 @@ const manual = argonv1.CheckpointPurpose_CHECKPOINT_PURPOSE_MANUAL
 
 func TestNextForCheckpoint(t *testing.T) {
 	running := machineSeen{guests: []guestSeen{runningGuest()}, disks: disksSeen{ready: true, held: true}}
-	wantedNow := &argonv1.Checkpoint{State: cpWanted, Purpose: manual}
+	wantedNow := &argonv1.Checkpoint{State: cpRequested, Purpose: manual}
 	begun := &argonv1.Checkpoint{State: cpTaking, Purpose: manual, ServerId: "a", Epoch: 3}
-	toSuspend := &argonv1.Checkpoint{State: cpWanted, Purpose: forSuspend}
+	toSuspend := &argonv1.Checkpoint{State: cpRequested, Purpose: forSuspend}
 	for _, tt := range []struct {
 		name   string
 		c      *argonv1.Checkpoint
@@ -36,18 +36,18 @@ func TestNextForCheckpoint(t *testing.T) {
 		want   checkpointStep
 	}{
 		{name: "wanted", c: wantedNow, m: placed(wantRunning), seen: running, want: take},
-		{name: "requested, no lease", c: wantedNow, m: placed(wantRunning), seen: running, barred: true, want: letBe},
-		{name: "machine on another server", c: wantedNow, m: &argonv1.Machine{Assignment: &argonv1.Assignment{ServerId: "b", Epoch: 3}, Run: &argonv1.MachineRun{Desired: wantRunning}}, seen: running, want: letBe},
-		{name: "no guest", c: wantedNow, m: placed(wantRunning), seen: machineSeen{}, want: letBe},
-		{name: "stops", c: wantedNow, m: placed(wantStopped), seen: running, want: letBe},
-		{name: "leaves", c: wantedNow, m: on(wantRunning, func(m *argonv1.Machine) { m.Assignment.Migration = &argonv1.Migration{} }), seen: running, want: letBe},
-		{name: "resuming from a checkpoint", c: wantedNow, m: on(wantRunning, resumes("x")), seen: running, want: letBe},
+		{name: "requested, no lease", c: wantedNow, m: placed(wantRunning), seen: running, barred: true, want: noCheckpointStep},
+		{name: "machine on another server", c: wantedNow, m: &argonv1.Machine{Assignment: &argonv1.Assignment{ServerId: "b", Epoch: 3}, Run: &argonv1.MachineRun{Desired: wantRunning}}, seen: running, want: noCheckpointStep},
+		{name: "no guest", c: wantedNow, m: placed(wantRunning), seen: machineSeen{}, want: noCheckpointStep},
+		{name: "stops", c: wantedNow, m: placed(wantStopped), seen: running, want: noCheckpointStep},
+		{name: "leaves", c: wantedNow, m: placedWith(wantRunning, func(m *argonv1.Machine) { m.Assignment.Migration = &argonv1.Migration{} }), seen: running, want: noCheckpointStep},
+		{name: "resuming from a checkpoint", c: wantedNow, m: placedWith(wantRunning, resumes("x")), seen: running, want: noCheckpointStep},
 		{name: "in progress", c: begun, m: placed(wantRunning), seen: running, begun: true, want: take},
 		{name: "started by an earlier run", c: begun, m: placed(wantRunning), seen: running, want: abandon},
-		{name: "started on another server", c: &argonv1.Checkpoint{State: cpTaking, ServerId: "b"}, m: placed(wantRunning), seen: running, want: letBe},
-		{name: "already completed", c: &argonv1.Checkpoint{State: cpReady, ServerId: "a"}, m: placed(wantRunning), seen: running, begun: true, want: letBe},
+		{name: "started on another server", c: &argonv1.Checkpoint{State: cpTaking, ServerId: "b"}, m: placed(wantRunning), seen: running, want: noCheckpointStep},
+		{name: "already completed", c: &argonv1.Checkpoint{State: cpReady, ServerId: "a"}, m: placed(wantRunning), seen: running, begun: true, want: noCheckpointStep},
 		{name: "suspend", c: toSuspend, m: placed(wantSuspended), seen: running, want: take},
-		{name: "suspend canceled", c: toSuspend, m: placed(wantRunning), seen: running, want: letBe},
+		{name: "suspend canceled", c: toSuspend, m: placed(wantRunning), seen: running, want: noCheckpointStep},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			if got := nextForCheckpoint(tt.c, tt.m, "a", tt.seen, tt.begun, !tt.barred); got != tt.want {
@@ -59,10 +59,10 @@ func TestNextForCheckpoint(t *testing.T) {
 
 // A daemon that finds a paused guest during a suspend does not know the outcome of the save. It
 // must not resume the guest until the record shows that the save failed.
-func TestFoundWhileItIsSuspended(t *testing.T) {
+func TestGuestAdoptedDuringSuspend(t *testing.T) {
 	found := func(state argonv1.CheckpointState, wanted argonv1.DesiredState) machineStep {
 		g := &guest{guestSeen: runningGuest()}
-		standing(&g.guestSeen)
+		pausedByRequest(&g.guestSeen)
 		g.phase.is = arriving // This is the phase that adopt sets.
 		local := &machine{guests: map[uint64]*guest{3: g}}
 		a := newReconciler(reconcile.Env{ServerID: "a", Now: func() time.Time { return noon }}, Options{})
@@ -76,29 +76,29 @@ func TestFoundWhileItIsSuspended(t *testing.T) {
 		defer p.End()
 		plan.Begin(st, func(int64) bool { return true })
 		defer plan.End()
-		step, _ := nextForMachine(m, "a", p.seeMachine("machine/m", m, local), true, noon)
+		step, _ := nextForMachine(m, "a", p.observeMachine("machine/m", m, local), true, noon)
 		return step
 	}
-	if got := found(cpTaking, wantSuspended); got != rest {
+	if got := found(cpTaking, wantSuspended); got != noMachineStep {
 		t.Errorf("step while the checkpoint is in progress = %v", got)
 	}
-	if got := found(cpFailed, wantRunning); got != goOn {
+	if got := found(cpFailed, wantRunning); got != resumeAfterMigration {
 		t.Errorf("step after the checkpoint failed = %v", got)
 	}
 }
 
 // Reading a large memory image is slow, so progress is reported periodically.
-func TestReadingIsFollowed(t *testing.T) {
-	now, said := noon, []string(nil)
-	r := &followed{
-		Reader: iotest.OneByteReader(strings.NewReader("memory")), total: 6, told: noon,
-		now:  func() time.Time { now = now.Add(time.Second); return now },
-		tell: func(far string) { said = append(said, far) },
+func TestMemoryReadProgress(t *testing.T) {
+	now, reports := noon, []string(nil)
+	r := &progressReader{
+		Reader: iotest.OneByteReader(strings.NewReader("memory")), total: 6, lastReport: noon,
+		now:    func() time.Time { now = now.Add(time.Second); return now },
+		report: func(far string) { reports = append(reports, far) },
 	}
 	if got, err := io.ReadAll(r); err != nil || string(got) != "memory" {
 		t.Errorf("%q, %v", got, err)
 	}
-	if want := []string{"3 B of 6 B", "6 B of 6 B"}; !slices.Equal(said, want) {
-		t.Errorf("progress reports = %q, want %q", said, want)
+	if want := []string{"3 B of 6 B", "6 B of 6 B"}; !slices.Equal(reports, want) {
+		t.Errorf("progress reports = %q, want %q", reports, want)
 	}
 }

@@ -26,7 +26,7 @@ func containerOf(m *argonv1.Machine) *hypervisor.Container {
 		LayerBytes: int64(c.GetWritableLayerBytes()), PidsLimit: c.GetPidsLimit(),
 	}
 	if h := c.GetHealth(); h != nil {
-		is.Health = &hypervisor.Health{HTTPPath: h.GetHttpPath(), Port: uint16(h.GetPort()), Command: h.GetCommand(), Every: h.GetInterval().AsDuration()}
+		is.Health = &hypervisor.Health{HTTPPath: h.GetHttpPath(), Port: uint16(h.GetPort()), Command: h.GetCommand(), Interval: h.GetInterval().AsDuration()}
 	}
 	for _, at := range c.GetMounts() {
 		is.Mounts = append(is.Mounts, hypervisor.Mount{Path: at.GetPath(), ReadOnly: at.GetReadOnly(), FileSystem: at.GetFileSystem()})
@@ -35,25 +35,25 @@ func containerOf(m *argonv1.Machine) *hypervisor.Container {
 }
 
 // exitCoder is implemented by guests that have an exit code.
-type ender interface{ Code() int }
+type exitCoder interface{ Code() int }
 
 // recordTaskResult records the result of a job's task and sets its desired state to stopped, so
 // that it is not restarted.
-func (rc *Reconciler) endTask(ctx context.Context, m *argonv1.Machine, g *guest) error {
-	end := &argonv1.TaskResult{Code: -1, Description: g.handle.Ended(), Time: timestamppb.New(rc.Now())}
-	if e, ok := g.handle.(ender); ok {
+func (rc *Reconciler) recordTaskResult(ctx context.Context, m *argonv1.Machine, g *guest) error {
+	end := &argonv1.TaskResult{Code: -1, Description: g.handle.ExitReason(), Time: timestamppb.New(rc.Now())}
+	if e, ok := g.handle.(exitCoder); ok {
 		end.Code = int32(e.Code())
 	}
 	epoch := m.GetAssignment().GetEpoch()
 	_, err := rc.Store.Machines.Update(ctx, m.GetMeta().GetId(), func(m *argonv1.Machine) error {
 		if !reconcile.AssignedTo(m, rc.ServerID) || m.GetAssignment().GetEpoch() != epoch || !record.ToRunHere(m) {
-			return reconcile.ErrOvertaken
+			return reconcile.ErrStale
 		}
 		m.InstanceOf.Result, m.Run.Desired = end, argonv1.DesiredState_DESIRED_STATE_STOPPED
 		observation{state: stateStopping, reason: end.GetDescription()}.apply(m, rc.ServerID, rc.Now())
 		return nil
 	})
-	if errors.Is(err, reconcile.ErrOvertaken) || errors.Is(err, catalog.ErrNotFound) {
+	if errors.Is(err, reconcile.ErrStale) || errors.Is(err, catalog.ErrNotFound) {
 		return nil
 	}
 	if err != nil {

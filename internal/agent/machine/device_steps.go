@@ -36,8 +36,8 @@ type hotplug struct {
 const (
 	// unplugTimeoutTicks is how long a guest has to release a device, and hotplugRetryTicks is the
 	// interval between attempts. Both are in ticks.
-	letGoWithin = 5
-	changeEvery = 10
+	unplugTimeoutTicks = 5
+	hotplugRetryTicks  = 10
 )
 
 // errChanging is returned when an operation that depends on a guest's devices must wait for a
@@ -51,24 +51,24 @@ func (hp *hotplug) changeGuest(ctx context.Context, m *argonv1.Machine, g *guest
 	case g.changing <- struct{}{}:
 		defer func() { <-g.changing }()
 	default:
-		return reconcile.ErrOvertaken
+		return reconcile.ErrStale
 	}
 	removed, err := hp.changeDevices(ctx, m, g)
 	switch {
-	case errors.Is(err, reconcile.ErrOvertaken), ctx.Err() != nil:
+	case errors.Is(err, reconcile.ErrStale), ctx.Err() != nil:
 		return err
-	case errors.Is(err, hypervisor.ErrUnsupported) && record.Changing(m).None():
+	case errors.Is(err, hypervisor.ErrUnsupported) && record.PendingChange(m).None():
 		err = nil
 	}
-	hp.table.note(func() {
+	hp.table.update(func() {
 		// A guest may still release a device after the unplug request has been withdrawn.
-		g.hardware.clings = errors.Is(err, hypervisor.ErrHeld) || g.hardware.clings && !removed
-		g.hardware.asked, g.hardware.after, g.hardware.detail = err != nil || g.hardware.clings, time.Time{}, ""
+		g.hardware.unplugPending = errors.Is(err, hypervisor.ErrHeld) || g.hardware.unplugPending && !removed
+		g.hardware.recheck, g.hardware.after, g.hardware.detail = err != nil || g.hardware.unplugPending, time.Time{}, ""
 		if err != nil {
 			g.hardware.detail = strings.ReplaceAll(err.Error(), "\n", "; ")
 		}
-		if g.hardware.asked {
-			g.hardware.after = hp.Now().Add(changeEvery * hp.Tick)
+		if g.hardware.recheck {
+			g.hardware.after = hp.Now().Add(hotplugRetryTicks * hp.Tick)
 		}
 	})
 	if err != nil {
@@ -85,13 +85,13 @@ func (hp *hotplug) changeDevices(ctx context.Context, m *argonv1.Machine, g *gue
 		return false, err
 	}
 	var failed []error
-	c := record.Changing(m)
-	for _, d := range record.InForce(m).GetDisks() {
+	c := record.PendingChange(m)
+	for _, d := range record.EffectiveHardware(m).GetDisks() {
 		if slices.Contains(c.Detach, d.GetId()) {
 			failed = append(failed, hp.removeDevice(ctx, "disk "+hp.volumeName(d.GetId()), g.plugger.RemoveDisk, d))
 		}
 	}
-	for _, d := range record.InForce(m).GetNetworks() {
+	for _, d := range record.EffectiveHardware(m).GetNetworks() {
 		if slices.Contains(c.RemoveNICs, d.GetId()) {
 			failed = append(failed, hp.removeDevice(ctx, "NIC "+d.GetId(), g.plugger.RemoveNetwork, d))
 		}
@@ -103,10 +103,10 @@ func (hp *hotplug) changeDevices(ctx context.Context, m *argonv1.Machine, g *gue
 		}
 	}
 	for _, id := range c.Attach {
-		failed = append(failed, hp.giveDisk(ctx, m, g, id))
+		failed = append(failed, hp.plugDisk(ctx, m, g, id))
 	}
 	for _, mac := range c.AddNICs {
-		failed = append(failed, hp.giveNIC(ctx, m, g, mac))
+		failed = append(failed, hp.plugNIC(ctx, m, g, mac))
 	}
 	return removed, errors.Join(append(failed, hp.resize(ctx, m, g))...)
 }
@@ -123,18 +123,18 @@ func (g *guest) resizer(h *argonv1.Hardware) hypervisor.Resizer {
 
 // resize changes a guest's vCPUs and memory to the desired size and records the resulting size.
 func (hp *hotplug) resize(ctx context.Context, m *argonv1.Machine, g *guest) error {
-	r := g.resizer(record.InForce(m))
+	r := g.resizer(record.EffectiveHardware(m))
 	if r == nil {
-		if record.Changing(m).Resize {
+		if record.PendingChange(m).Resize {
 			return hypervisor.ErrUnsupported
 		}
 		return nil
 	}
 	cpus, memory := record.Resized(m)
-	waiting, enough := context.WithTimeout(ctx, letGoWithin*hp.Tick)
+	waiting, enough := context.WithTimeout(ctx, unplugTimeoutTicks*hp.Tick)
 	defer enough()
 	refused := r.Resize(waiting, hypervisor.Size{CPUs: int(cpus), MemoryBytes: int64(memory)})
-	bounded, cancel := answering(ctx, hp.Tick)
+	bounded, cancel := withHypervisorTimeout(ctx, hp.Tick)
 	defer cancel()
 	has, err := r.Size(bounded)
 	if err != nil {
@@ -156,7 +156,7 @@ func sizeOf(h *argonv1.Hardware) hypervisor.Size {
 }
 
 func (hp *hotplug) removeDevice(ctx context.Context, what string, remove func(context.Context, int) error, d *argonv1.Device) error {
-	ctx, cancel := context.WithTimeout(ctx, letGoWithin*hp.Tick)
+	ctx, cancel := context.WithTimeout(ctx, unplugTimeoutTicks*hp.Tick)
 	defer cancel()
 	if err := remove(ctx, int(d.GetSlot())); err != nil {
 		return fmt.Errorf("%s: %w", what, err)
@@ -181,14 +181,14 @@ func (hp *hotplug) volumeName(id string) string {
 
 // matchDevices removes devices that the guest does not have from the machine's record.
 func (hp *hotplug) matchDevices(ctx context.Context, m *argonv1.Machine, g *guest) (*argonv1.Machine, error) {
-	bounded, cancel := answering(ctx, hp.Tick)
+	bounded, cancel := withHypervisorTimeout(ctx, hp.Tick)
 	defer cancel()
 	has, err := g.devices(bounded)
 	if err != nil {
 		return nil, err
 	}
 	return hp.recordDevices(ctx, m, func(now *argonv1.Machine) error {
-		h := record.InForce(now)
+		h := record.EffectiveHardware(now)
 		gone := func(slots []int) func(*argonv1.Device) bool {
 			return func(d *argonv1.Device) bool { return !slices.Contains(slots, int(d.GetSlot())) }
 		}
@@ -212,25 +212,25 @@ func (hp *hotplug) recordDevices(ctx context.Context, m *argonv1.Machine, change
 	defer cancel()
 	now, err := hp.Store.Machines.Update(ctx, m.GetMeta().GetId(), func(now *argonv1.Machine) error {
 		if !reconcile.AssignedTo(now, hp.ServerID) || now.GetAssignment().GetEpoch() != m.GetAssignment().GetEpoch() || now.GetAssignment().GetMigration() != nil || now.GetRun().GetResume() != nil {
-			return reconcile.ErrOvertaken
+			return reconcile.ErrStale
 		}
 		return change(now)
 	})
 	if errors.Is(err, catalog.ErrNotFound) {
-		return nil, reconcile.ErrOvertaken
+		return nil, reconcile.ErrStale
 	}
-	if err != nil && !errors.Is(err, reconcile.ErrOvertaken) {
+	if err != nil && !errors.Is(err, reconcile.ErrStale) {
 		return nil, fmt.Errorf("record devices of machine %s: %w", m.GetMeta().GetName(), err)
 	}
 	return now, err
 }
 
 // plugDisk hot-plugs a disk if its volume is ready on this server.
-func (hp *hotplug) giveDisk(ctx context.Context, m *argonv1.Machine, g *guest, id string) error {
+func (hp *hotplug) plugDisk(ctx context.Context, m *argonv1.Machine, g *guest, id string) error {
 	if _, serves, _ := hp.volumes.Disk(id, m.GetMeta().GetId()); !serves {
 		return nil
 	}
-	return hp.give(ctx, m, g, id, hypervisor.MaxDisks, diskList, func(ctx context.Context, d *argonv1.Device) error {
+	return hp.plugDevice(ctx, m, g, id, hypervisor.MaxDisks, diskList, func(ctx context.Context, d *argonv1.Device) error {
 		disk, err := hp.launcher.diskOf(m, d)
 		if err == nil {
 			err = g.plugger.AddDisk(ctx, disk)
@@ -242,8 +242,8 @@ func (hp *hotplug) giveDisk(ctx context.Context, m *argonv1.Machine, g *guest, i
 	})
 }
 
-func (hp *hotplug) giveNIC(ctx context.Context, m *argonv1.Machine, g *guest, mac string) error {
-	return hp.give(ctx, m, g, mac, hypervisor.MaxNetworks, nicList, func(ctx context.Context, d *argonv1.Device) error {
+func (hp *hotplug) plugNIC(ctx context.Context, m *argonv1.Machine, g *guest, mac string) error {
+	return hp.plugDevice(ctx, m, g, mac, hypervisor.MaxNetworks, nicList, func(ctx context.Context, d *argonv1.Device) error {
 		n, err := hp.launcher.connect(m, d)
 		if err != nil {
 			return err
@@ -261,16 +261,16 @@ func diskList(h *argonv1.Hardware) *[]*argonv1.Device { return &h.Disks }
 func nicList(h *argonv1.Hardware) *[]*argonv1.Device { return &h.Networks }
 
 // plugDevice records a device in the first free slot and then hot-plugs it.
-func (hp *hotplug) give(ctx context.Context, m *argonv1.Machine, g *guest, id string, most int, list func(*argonv1.Hardware) *[]*argonv1.Device, add func(context.Context, *argonv1.Device) error) error {
+func (hp *hotplug) plugDevice(ctx context.Context, m *argonv1.Machine, g *guest, id string, maxSlots int, list func(*argonv1.Hardware) *[]*argonv1.Device, add func(context.Context, *argonv1.Device) error) error {
 	var d *argonv1.Device
 	_, err := hp.recordDevices(ctx, m, func(now *argonv1.Machine) error {
-		c := record.Changing(now)
-		h := record.InForce(now)
+		c := record.PendingChange(now)
+		h := record.EffectiveHardware(now)
 		devices := list(h)
-		slot := freeSlot(*devices, most)
+		slot := freeSlot(*devices, maxSlots)
 		switch {
 		case !slices.Contains(c.Attach, id) && !slices.Contains(c.AddNICs, id):
-			return reconcile.ErrOvertaken
+			return reconcile.ErrStale
 		case slot < 0:
 			return errors.New("no free slot on the guest's bus until the guest releases a device")
 		}
@@ -282,7 +282,7 @@ func (hp *hotplug) give(ctx context.Context, m *argonv1.Machine, g *guest, id st
 	if err != nil {
 		return err
 	}
-	bounded, cancel := answering(ctx, hp.Tick)
+	bounded, cancel := withHypervisorTimeout(ctx, hp.Tick)
 	defer cancel()
 	if err := add(bounded, d); err != nil {
 		_, match := hp.matchDevices(ctx, m, g)
@@ -292,8 +292,8 @@ func (hp *hotplug) give(ctx context.Context, m *argonv1.Machine, g *guest, id st
 }
 
 // freeSlot returns the lowest unused slot, or -1 if there is none.
-func freeSlot(devices []*argonv1.Device, most int) int {
-	for slot := range most {
+func freeSlot(devices []*argonv1.Device, maxSlots int) int {
+	for slot := range maxSlots {
 		if !slices.ContainsFunc(devices, func(d *argonv1.Device) bool { return int(d.GetSlot()) == slot }) {
 			return slot
 		}
@@ -307,7 +307,7 @@ func (hp *hotplug) lockDevices(ctx context.Context, m *argonv1.Machine, g *guest
 	select {
 	case g.changing <- struct{}{}:
 	default:
-		return nil, reconcile.ErrOvertaken
+		return nil, reconcile.ErrStale
 	}
 	defer func() {
 		if err != nil {
@@ -318,11 +318,11 @@ func (hp *hotplug) lockDevices(ctx context.Context, m *argonv1.Machine, g *guest
 	if err != nil {
 		return nil, fmt.Errorf("read devices of machine %s: %w", m.GetMeta().GetName(), err)
 	}
-	h := record.InForce(now)
-	if !proto.Equal(h, record.InForce(m)) {
-		return nil, reconcile.ErrOvertaken // The view will catch up shortly.
+	h := record.EffectiveHardware(now)
+	if !proto.Equal(h, record.EffectiveHardware(m)) {
+		return nil, reconcile.ErrStale // The view will catch up shortly.
 	}
-	bounded, cancel := answering(ctx, hp.Tick)
+	bounded, cancel := withHypervisorTimeout(ctx, hp.Tick)
 	defer cancel()
 	has, err := g.devices(bounded)
 	if errors.Is(err, hypervisor.ErrUnsupported) {
@@ -336,7 +336,7 @@ func (hp *hotplug) lockDevices(ctx context.Context, m *argonv1.Machine, g *guest
 		return nil, fmt.Errorf("query guest devices: %w", err)
 	}
 	if size != sizeOf(h) || !slices.Equal(has.Disks, slotsOf(h.GetDisks())) || len(h.GetNetworks()) > 0 && !slices.Equal(has.Networks, slotsOf(h.GetNetworks())) {
-		hp.table.note(func() { g.hardware.asked, g.hardware.after = true, time.Time{} })
+		hp.table.update(func() { g.hardware.recheck, g.hardware.after = true, time.Time{} })
 		return nil, errChanging
 	}
 	return func() { <-g.changing }, nil

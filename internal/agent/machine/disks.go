@@ -12,14 +12,14 @@ import (
 )
 
 // observeDisks summarizes the attachments that a machine's guest needs or uses.
-func (p *Pass) seeDisks(m *argonv1.Machine) disksSeen {
+func (p *Pass) observeDisks(m *argonv1.Machine) disksSeen {
 	seen := disksSeen{ready: true}
 	for _, id := range p.disksOf(m) {
 		disk := p.volumes.DiskState(id, m.GetMeta().GetId())
 		seen.sizes = append(seen.sizes, p.plan.State.Volumes.Get(id).GetSizeBytes())
-		seen.ready = seen.ready && disk.Waits == ""
+		seen.ready = seen.ready && disk.WaitReason == ""
 		seen.held, seen.full = seen.held || disk.Held, seen.full || disk.Full
-		seen.waits, seen.over = cmp.Or(seen.waits, disk.Waits), cmp.Or(disk.Over, seen.over)
+		seen.waits, seen.over = cmp.Or(seen.waits, disk.WaitReason), cmp.Or(disk.FailReason, seen.over)
 	}
 	return seen
 }
@@ -36,13 +36,13 @@ func (p *Pass) disksOf(m *argonv1.Machine) []string {
 		woken.Assignment.ActiveHardware = record.HardwareAt(m, c)
 		return record.AsStarted(woken).GetSpec().GetVolumeIds()
 	}
-	return record.WantedDisks(m)
+	return record.DesiredDisks(m)
 }
 
 // hasPluggableDisk reports whether a volume that is waiting to be hot-plugged into the machine's
 // guest is ready.
-func (p *Pass) spare(m *argonv1.Machine) bool {
-	return slices.ContainsFunc(record.Changing(m).Attach, func(id string) bool {
+func (p *Pass) hasPluggableDisk(m *argonv1.Machine) bool {
+	return slices.ContainsFunc(record.PendingChange(m).Attach, func(id string) bool {
 		return p.volumes.Serves(id, m.GetMeta().GetId())
 	})
 }

@@ -20,11 +20,11 @@ func (hp *hotplug) growDisks(ctx context.Context, m *argonv1.Machine, g *guest, 
 	case g.changing <- struct{}{}:
 		defer func() { <-g.changing }()
 	default:
-		return reconcile.ErrOvertaken
+		return reconcile.ErrStale
 	}
 	var results []*argonv1.DiskSize
 	var failed error
-	for i, d := range record.InForce(m).GetDisks() {
+	for i, d := range record.EffectiveHardware(m).GetDisks() {
 		disk, err := hp.launcher.diskOf(m, d)
 		hp.table.mu.Lock()
 		previous := g.hardware.reported
@@ -47,7 +47,7 @@ func (hp *hotplug) growDisks(ctx context.Context, m *argonv1.Machine, g *guest, 
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	hp.table.note(func() {
+	hp.table.update(func() {
 		if g.hardware.reported = results; failed == nil {
 			g.hardware.sizes = sizes
 		}
@@ -74,7 +74,7 @@ func needsGrowth(previous []*argonv1.DiskSize, want *argonv1.DiskSize) bool {
 // saves a second status write after the first growDisks.
 func (l *launcher) initialDiskSizes(m *argonv1.Machine) (sizes []*argonv1.DiskSize) {
 	st := l.View.State()
-	for _, d := range record.InForce(m).GetDisks() {
+	for _, d := range record.EffectiveHardware(m).GetDisks() {
 		sizes = append(sizes, &argonv1.DiskSize{VolumeId: d.GetId(), SizeBytes: st.Volumes.Get(d.GetId()).GetSizeBytes()})
 	}
 	return sizes

@@ -15,13 +15,13 @@ import (
 
 // pollGuestAgent periodically queries the guest agent until the guest exits. It first thaws an
 // adopted guest, in case the previous daemon exited with the guest's file systems frozen.
-func (mon *monitor) listen(ctx context.Context, g *guest) {
+func (mon *monitor) pollGuestAgent(ctx context.Context, g *guest) {
 	if freezer, ok := g.handle.(hypervisor.Freezer); ok && g.found {
 		if err := freezer.Thaw(ctx); err != nil && !errors.Is(err, hypervisor.ErrNoAgent) {
 			mon.Log.Debug("failed to thaw adopted guest", "guest", g.id, "err", err)
 		}
 	}
-	talker, ok := g.handle.(hypervisor.Talker)
+	talker, ok := g.handle.(hypervisor.GuestAgent)
 	if !ok {
 		return
 	}
@@ -31,7 +31,7 @@ func (mon *monitor) listen(ctx context.Context, g *guest) {
 			return
 		case <-g.handle.Done():
 			return
-		case after := <-g.stood:
+		case after := <-g.pauses:
 			mon.setClock(ctx, g, talker, after)
 		case <-time.After(pause):
 		}
@@ -39,25 +39,25 @@ func (mon *monitor) listen(ctx context.Context, g *guest) {
 		info := &argonv1.GuestInfo{Hostname: found.Hostname, Os: found.OS, Addresses: found.Addresses}
 		switch {
 		case err == nil:
-			pause = askAgain * mon.Tick
+			pause = agentPollTicks * mon.Tick
 		case errors.Is(err, hypervisor.ErrNoAgent):
-			info, pause = nil, askEvery*mon.Tick
+			info, pause = nil, agentProbeTicks*mon.Tick
 		default: // The agent is busy or the guest is frozen.
-			pause = askEvery * mon.Tick
+			pause = agentProbeTicks * mon.Tick
 			continue
 		}
 		mon.table.mu.Lock()
 		same := proto.Equal(g.info, info)
 		mon.table.mu.Unlock()
 		if !same {
-			mon.table.note(func() { g.info = info })
+			mon.table.update(func() { g.info = info })
 		}
 	}
 }
 
 // guestPause describes a pause during which the guest's clock was stopped. machine and since, the
 // start of the pause, are set only if the pause warrants an event.
-type stop struct {
+type guestPause struct {
 	machine *argonv1.Machine
 	since   time.Time
 	// forDisk is set if the guest was paused for disk I/O and may pause again immediately.
@@ -65,16 +65,16 @@ type stop struct {
 }
 
 // resume resumes a paused guest and signals pollGuestAgent to set its clock.
-func (g *guest) goOn(ctx context.Context, after stop) error {
+func (g *guest) resume(ctx context.Context, after guestPause) error {
 	if err := g.handle.Resume(ctx); err != nil {
 		return err
 	}
 	select {
-	case <-g.stood: // Discard an earlier pause that has not been handled yet.
+	case <-g.pauses: // Discard an earlier pause that has not been handled yet.
 	default:
 	}
 	select {
-	case g.stood <- after:
+	case g.pauses <- after:
 	default: // A concurrent caller has just signaled.
 	}
 	return nil
@@ -85,7 +85,7 @@ func (g *guest) goOn(ctx context.Context, after stop) error {
 const clockTries = 10
 
 // setClock sets a guest's clock after a pause. No job waits for it.
-func (mon *monitor) setClock(ctx context.Context, g *guest, talker hypervisor.Talker, after stop) {
+func (mon *monitor) setClock(ctx context.Context, g *guest, talker hypervisor.GuestAgent, after guestPause) {
 	var err error
 	for range clockTries {
 		if err = talker.SetClock(ctx); err == nil {
@@ -102,10 +102,10 @@ func (mon *monitor) setClock(ctx context.Context, g *guest, talker hypervisor.Ta
 	if after.forDisk {
 		// A guest is resumed repeatedly while its disk is full. Treat that as a single pause and
 		// report it when it ends.
-		if err != nil && mon.waitsAgain(ctx, g) {
+		if err != nil && mon.pausedForDisk(ctx, g) {
 			return
 		}
-		mon.table.note(func() { g.waitedSince = time.Time{} })
+		mon.table.update(func() { g.waitedSince = time.Time{} })
 		if err == nil {
 			return
 		}
@@ -127,8 +127,8 @@ func (mon *monitor) setClock(ctx context.Context, g *guest, talker hypervisor.Ta
 
 // pausedForDisk reports whether the guest is paused for disk I/O. It queries the hypervisor,
 // because the cached status may predate the resume.
-func (mon *monitor) waitsAgain(ctx context.Context, g *guest) bool {
-	ctx, cancel := answering(ctx, mon.Tick)
+func (mon *monitor) pausedForDisk(ctx context.Context, g *guest) bool {
+	ctx, cancel := withHypervisorTimeout(ctx, mon.Tick)
 	defer cancel()
 	now, err := g.handle.Status(ctx)
 	return err == nil && now.Reason == hypervisor.ByDisk

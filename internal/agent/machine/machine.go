@@ -98,20 +98,20 @@ type portsSeen struct {
 type secretsSeen struct {
 	// notified lists the secret versions that the guest knows about. unknown is set for an adopted
 	// guest.
-	told    string
-	unknown bool
+	notified string
+	unknown  bool
 }
 
 // hardwareSeen tracks the reconciliation of a guest's disks and NICs.
 type hardwareSeen struct {
 	// unplugPending is set if the guest was asked to release a device and has not done so.
-	clings bool
+	unplugPending bool
 	// recheck is set if the devices must be reconciled again, because an unplug is pending, a
 	// change failed, or the guest was adopted. After a failure, after is the time of the next
 	// attempt and detail describes the error.
-	asked  bool
-	after  time.Time
-	detail string
+	recheck bool
+	after   time.Time
+	detail  string
 	// sizes holds the disk sizes last announced to the guest, or nil if they are unknown.
 	sizes []uint64
 	// reported holds the result of the last attempt to announce each disk's size.
@@ -119,7 +119,7 @@ type hardwareSeen struct {
 }
 
 // isSaving reports whether the guest's memory is being saved.
-func (g *guestSeen) isSaved() bool { return g.suspending || g.phase.is == saving }
+func (g *guestSeen) isSaving() bool { return g.suspending || g.phase.is == saving }
 
 // machineSeen is the observed state of a machine on this server.
 type machineSeen struct {
@@ -149,14 +149,14 @@ type disksSeen struct {
 	// sizes holds the recorded volume sizes in bytes.
 	sizes []uint64
 	// pluggable is set if a volume that is waiting to be hot-plugged is ready.
-	spare bool
+	pluggable bool
 }
 
 // machineStep is the next action for a machine.
 type machineStep uint8
 
 const (
-	rest machineStep = iota
+	noMachineStep machineStep = iota
 	// adopt connects to a guest that was found running.
 	adopt
 	start
@@ -178,15 +178,15 @@ const (
 	// receive creates a guest that waits for an incoming migration, and announceReady records that
 	// the guest is waiting.
 	receive
-	announceIt
+	announceReady
 	// resumeAfterMigration resumes a guest that a migration left paused.
-	goOn
+	resumeAfterMigration
 	// forward applies the recorded published ports to a guest.
 	forward
 	// change applies the recorded disks and NICs to a guest.
 	change
 	// reloadSecrets notifies a guest that its secrets have changed.
-	inform
+	reloadSecrets
 )
 
 func (s machineStep) String() string {
@@ -197,51 +197,51 @@ func (s machineStep) String() string {
 // nil if the machine is not in the catalog.
 func nextForMachine(m *argonv1.Machine, serverID string, seen machineSeen, allowed bool, now time.Time) (machineStep, uint64) {
 	for _, g := range seen.guests {
-		if step := nextForGuest(m, serverID, g, seen.disks, allowed, now); step != rest {
+		if step := nextForGuest(m, serverID, g, seen.disks, allowed, now); step != noMachineStep {
 			return step, g.epoch
 		}
 	}
 	if len(seen.guests) > 0 || !allowed || now.Before(seen.retryAt) || !record.ToRunHere(m) {
-		return rest, 0
+		return noMachineStep, 0
 	}
 	switch {
 	case reconcile.MigratesTo(m, serverID) && m.GetAssignment().GetMigration().GetPhase() == preparing && seen.disks.ready:
 		return receive, m.GetAssignment().GetMigration().GetEpoch()
 	case !reconcile.AssignedTo(m, serverID):
-		return rest, 0
+		return noMachineStep, 0
 	case m.GetRun().GetResume() != nil:
-		return nextForSleeper(m, seen.disks), m.GetAssignment().GetEpoch()
+		return nextForResume(m, seen.disks), m.GetAssignment().GetEpoch()
 	case seen.disks.ready:
 		return start, m.GetAssignment().GetEpoch()
 	}
-	return rest, 0
+	return noMachineStep, 0
 }
 
 // nextForGuest returns the next step for one guest. The order of the cases matters: a guest that
 // must not run here is killed before anything else is considered.
 func nextForGuest(m *argonv1.Machine, serverID string, g guestSeen, disks disksSeen, allowed bool, now time.Time) machineStep {
 	current := reconcile.AssignedTo(m, serverID) && m.GetAssignment().GetEpoch() == g.epoch
-	awaited := expected(m, serverID, g) && disks.over == ""
+	awaited := isMigrationTarget(m, serverID, g) && disks.over == ""
 	switch {
 	case g.exited:
 		return reap
 	case !g.adopted:
 		return adopt
 	case awaited && m.GetAssignment().GetMigration().GetPhase() == preparing && g.status.State == hypervisor.Receiving:
-		return announceIt
+		return announceReady
 	case awaited:
-		return rest
+		return noMachineStep
 	case !current, disks.over != "", g.status.State == hypervisor.ShutDown, superseded(m, g):
 		return kill
-	case g.isSaved() || record.ToSuspend(m) && !inTransit(g):
-		return rest // Wait until the save succeeds or fails.
-	case goesOn(m, g):
+	case g.isSaving() || record.ToSuspend(m) && !inTransit(g):
+		return noMachineStep // Wait until the save succeeds or fails.
+	case shouldResumeAfterMigration(m, g):
 		if !allowed {
-			return rest
+			return noMachineStep
 		}
-		return goOn
+		return resumeAfterMigration
 	case inTransit(g) && !m.GetRun().GetForceStop(), record.ToSuspend(m):
-		return rest // If the guest should stop, its migration is aborted first.
+		return noMachineStep // If the guest should stop, its migration is aborted first.
 	}
 	if !record.ToRunHere(m) {
 		return nextForStop(m, g, now)
@@ -249,10 +249,10 @@ func nextForGuest(m *argonv1.Machine, serverID string, g guestSeen, disks disksS
 	if g.isHalted(now) {
 		return kill // It is then restarted.
 	}
-	if leftStanding(m, g) && allowed && now.Sub(g.resumedAt) >= reconcile.FirstPause {
+	if leftPaused(m, g) && allowed && now.Sub(g.resumedAt) >= reconcile.FirstPause {
 		return resume
 	}
-	if standsStill(g) && (!disks.full || now.Sub(g.resumedAt) >= resumeEvery) && now.Sub(g.resumedAt) >= reconcile.FirstPause {
+	if pausedByIOError(g) && (!disks.full || now.Sub(g.resumedAt) >= resumeInterval) && now.Sub(g.resumedAt) >= reconcile.FirstPause {
 		return resume
 	}
 	if g.limits.unknown || g.limits.set != limitsOf(m) {
@@ -261,26 +261,26 @@ func nextForGuest(m *argonv1.Machine, serverID string, g guestSeen, disks disksS
 	if g.ports.unknown || !slices.Equal(g.ports.set, portsOf(m)) {
 		return forward
 	}
-	if m.GetSpec().GetContainer().GetReloadSignal() != "" && (g.secrets.unknown || g.secrets.told != secretsOf(m)) {
-		return inform
+	if m.GetSpec().GetContainer().GetReloadSignal() != "" && (g.secrets.unknown || g.secrets.notified != secretsOf(m)) {
+		return reloadSecrets
 	}
 	if disks.ready && !slices.Equal(g.hardware.sizes, disks.sizes) {
 		return grow
 	}
-	if changes(m, g, disks) && !now.Before(g.hardware.after) {
+	if needsDeviceChange(m, g, disks) && !now.Before(g.hardware.after) {
 		return change
 	}
-	return rest
+	return noMachineStep
 }
 
 // haltTimeout is how long a guest's process may be seen halted before it is replaced. The process
 // has already been unresponsive for a second when it is first seen halted.
-const haltedFor = 2 * time.Second
+const haltTimeout = 2 * time.Second
 
 // isHalted reports whether a guest has been halted for too long. There is no way to know whether it
 // would ever continue.
 func (g *guestSeen) isHalted(now time.Time) bool {
-	return !g.haltedAt.IsZero() && now.Sub(g.haltedAt) >= haltedFor
+	return !g.haltedAt.IsZero() && now.Sub(g.haltedAt) >= haltTimeout
 }
 
 // limitsOf returns the desired limits of a machine's guest.
@@ -294,12 +294,12 @@ func limitsOf(m *argonv1.Machine) hypervisor.Limits {
 
 // needsDeviceChange reports whether a guest's devices need to be reconciled. Devices do not change
 // during a migration, because the target guest is built from them.
-func changes(m *argonv1.Machine, g guestSeen, disks disksSeen) bool {
+func needsDeviceChange(m *argonv1.Machine, g guestSeen, disks disksSeen) bool {
 	if m.GetAssignment().GetMigration() != nil || g.status.State != hypervisor.Running || record.IsContainer(m) { // A container is replaced instead.
 		return false
 	}
-	c := record.Changing(m)
-	return g.hardware.asked || disks.spare || c.Resize || len(c.Detach)+len(c.AddNICs)+len(c.RemoveNICs) > 0
+	c := record.PendingChange(m)
+	return g.hardware.recheck || disks.pluggable || c.Resize || len(c.Detach)+len(c.AddNICs)+len(c.RemoveNICs) > 0
 }
 
 // secretsOf returns the names and versions of the secrets that are mounted in a machine's guest as
@@ -318,7 +318,7 @@ func secretsOf(m *argonv1.Machine) string {
 func portsOf(m *argonv1.Machine) []string {
 	var ports []string
 	for _, p := range m.GetSpec().GetPorts() {
-		ports = append(ports, record.PortWord(p.GetGuestPort(), p.GetUdp()))
+		ports = append(ports, record.FormatPort(p.GetGuestPort(), p.GetUdp()))
 	}
 	slices.Sort(ports)
 	return slices.Compact(ports)
@@ -329,22 +329,22 @@ func portsOf(m *argonv1.Machine) []string {
 // the request and do nothing. It kills the guest on a forced stop or after the stop timeout, even
 // if pressing the button keeps failing. A paused guest is resumed first so that it can shut down.
 func nextForStop(m *argonv1.Machine, g guestSeen, now time.Time) machineStep {
-	most := stopTimeout(m)
+	gracePeriod := stopTimeout(m)
 	switch {
 	case m.GetRun().GetForceStop(), neverRan(g):
 		return kill
-	case !g.stop.since.IsZero() && now.Sub(g.stop.since) >= most:
+	case !g.stop.since.IsZero() && now.Sub(g.stop.since) >= gracePeriod:
 		return kill
-	case leftStanding(m, g):
+	case leftPaused(m, g):
 		if now.Sub(g.resumedAt) >= reconcile.FirstPause {
 			return resume
 		}
 	case g.stop.pressedAt.IsZero():
 		return pressPower
-	case !g.stop.pressedAgain && now.Sub(g.stop.pressedAt) >= most/2:
+	case !g.stop.pressedAgain && now.Sub(g.stop.pressedAt) >= gracePeriod/2:
 		return pressAgain
 	}
-	return rest
+	return noMachineStep
 }
 
 // stopTimeout returns how long a machine's guest has to shut down.
@@ -359,7 +359,7 @@ func stopTimeout(m *argonv1.Machine) time.Duration {
 // not shut down within the stop timeout, the button press is forgotten, and a later poweroff counts
 // as the guest's own.
 func (g *guestSeen) noteStop(m *argonv1.Machine, now time.Time) {
-	stops := toldToStop(m, *g)
+	stops := stopRequested(m, *g)
 	switch {
 	case stops && g.stop.since.IsZero():
 		g.stop.since = now
@@ -372,7 +372,7 @@ func (g *guestSeen) noteStop(m *argonv1.Machine, now time.Time) {
 }
 
 // pausedByIOError reports whether a guest was paused by an I/O error because its disk was full.
-func standsStill(g guestSeen) bool {
+func pausedByIOError(g guestSeen) bool {
 	return g.status.Reason == hypervisor.ByDisk
 }
 
@@ -383,7 +383,7 @@ func neverRan(g guestSeen) bool {
 }
 
 // stopRequested reports whether a running guest should be shut down with its power button.
-func toldToStop(m *argonv1.Machine, g guestSeen) bool {
-	w := record.WantedHere(m)
-	return m != nil && w != argonv1.DesiredState_DESIRED_STATE_RUNNING && w != argonv1.DesiredState_DESIRED_STATE_SUSPENDED && g.adopted && !g.isSaved() && !inTransit(g)
+func stopRequested(m *argonv1.Machine, g guestSeen) bool {
+	w := record.DesiredHere(m)
+	return m != nil && w != argonv1.DesiredState_DESIRED_STATE_RUNNING && w != argonv1.DesiredState_DESIRED_STATE_SUSPENDED && g.adopted && !g.isSaving() && !inTransit(g)
 }

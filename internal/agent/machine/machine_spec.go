@@ -39,7 +39,7 @@ func (l *launcher) hardwareOn(accel hypervisor.Acceleration) func(*argonv1.Machi
 			h.CdDrive, h.FloppyDrive = h.CdDrive || is == argonv1.Medium_MEDIUM_CD, h.FloppyDrive || is == argonv1.Medium_MEDIUM_FLOPPY
 		}
 		if st := l.View.State(); accel == hypervisor.KVM {
-			record.SetProcessor(h, record.ProcessorNow(st.Cluster.GetSettings(), st.Servers.Values()), st.Servers.Get(l.ServerID))
+			record.SetProcessor(h, record.EffectiveCPULevel(st.Cluster.GetSettings(), st.Servers.Values()), st.Servers.Get(l.ServerID))
 			h.CpuModel = st.Cluster.GetSettings().GetCpuModel()
 		}
 		return h
@@ -58,16 +58,16 @@ func (l *launcher) spec(ctx context.Context, m *argonv1.Machine, g *guest) (hype
 	}
 	spec := hypervisor.Spec{
 		ID: g.id, Name: m.GetMeta().GetName(), CPUs: int(m.GetSpec().GetCpus()), MemoryBytes: int64(m.GetSpec().GetMemoryBytes()),
-		Acceleration: g.acceleration, Limits: limitsOf(m), Ports: ports, Dir: dir, Firmware: hypervisor.Firmware(record.Word(m.GetSpec().GetFirmware())),
+		Acceleration: g.acceleration, Limits: limitsOf(m), Ports: ports, Dir: dir, Firmware: hypervisor.Firmware(record.FormatEnum(m.GetSpec().GetFirmware())),
 		Generation: m.GetRun().GetGenerationId(), Container: containerOf(m),
 	}
-	g.ports.set, g.secrets.told = portsOf(m), secretsOf(m)
+	g.ports.set, g.secrets.notified = portsOf(m), secretsOf(m)
 	g.hardware.reported = l.initialDiskSizes(m)
-	h := record.InForce(m)
-	spec.Model, spec.Processor = hardware.Guest(m.GetSpec().GetModel(), h), hypervisor.Processor(cmp.Or(h.GetCpuModel(), record.Word(h.GetCpuLevel())))
-	spec.Room = hypervisor.Room{CPUs: int(h.GetMaxCpus()), MemoryBytes: int64(h.GetMaxMemoryBytes()), BootMemoryBytes: int64(h.GetBootMemoryBytes())}
+	h := record.EffectiveHardware(m)
+	spec.Model, spec.Processor = hardware.Guest(m.GetSpec().GetModel(), h), hypervisor.Processor(cmp.Or(h.GetCpuModel(), record.FormatEnum(h.GetCpuLevel())))
+	spec.Hotplug = hypervisor.HotplugLimits{CPUs: int(h.GetMaxCpus()), MemoryBytes: int64(h.GetMaxMemoryBytes()), BootMemoryBytes: int64(h.GetBootMemoryBytes())}
 	if m.GetSpec().GetCloudInit() != nil {
-		whole, err := l.Store.Whole(ctx, m)
+		whole, err := l.Store.WithCloudInit(ctx, m)
 		if err != nil {
 			return hypervisor.Spec{}, err
 		}
@@ -114,17 +114,17 @@ func (l *launcher) diskOf(m *argonv1.Machine, d *argonv1.Device) (hypervisor.Dis
 // that the record never shows a finished run as still running, and that a machine that was moved or
 // stopped in the meantime is not started. announce also records the result of hardware as the
 // active hardware, and returns the machine with that hardware applied.
-func (l *launcher) announce(ctx context.Context, id string, number uint64, hardware func(*argonv1.Machine) *argonv1.Hardware) (*argonv1.Machine, error) {
+func (l *launcher) announce(ctx context.Context, id string, epoch uint64, hardware func(*argonv1.Machine) *argonv1.Hardware) (*argonv1.Machine, error) {
 	m, err := l.Store.Machines.Update(ctx, id, func(m *argonv1.Machine) error {
-		if !reconcile.AssignedTo(m, l.ServerID) || m.GetAssignment().GetEpoch() != number || !record.ToRunHere(m) {
-			return reconcile.ErrOvertaken
+		if !reconcile.AssignedTo(m, l.ServerID) || m.GetAssignment().GetEpoch() != epoch || !record.ToRunHere(m) {
+			return reconcile.ErrStale
 		}
 		m.Assignment.ActiveHardware = hardware(m)
 		observation{state: stateStarting}.apply(m, l.ServerID, l.Now())
 		return nil
 	})
 	if errors.Is(err, catalog.ErrNotFound) {
-		return nil, reconcile.ErrOvertaken
+		return nil, reconcile.ErrStale
 	}
 	if err != nil {
 		return nil, fmt.Errorf("record machine start: %w", err)
@@ -133,7 +133,7 @@ func (l *launcher) announce(ctx context.Context, id string, number uint64, hardw
 }
 
 // cleanUp releases the ports and directory of a guest that has exited or failed to start.
-func (l *launcher) clearAway(g *guest) {
+func (l *launcher) cleanUp(g *guest) {
 	l.ports.Close(g.id)
 	machineID, _, _ := parseGuestID(g.id)
 	l.dirs.Remove(g.id, machineID)

@@ -71,7 +71,7 @@ func (p *Pass) planMachine(id string, m *argonv1.Machine, local *machine) {
 		local.epoch, local.restartAt = epoch, time.Time{}
 		p.plan.ResetBackoff(key)
 	}
-	seen := p.seeMachine(key, m, local)
+	seen := p.observeMachine(key, m, local)
 	if o, ok := observe(m, rc.ServerID, seen, p.plan.Allowed); ok && rc.differs(o, m, p.plan.Now) {
 		name := p.serverName()
 		p.plan.Add("status/"+id, reconcile.Job{Step: fmt.Sprint(o), Run: func(ctx context.Context) error { return rc.report(ctx, m, name, o) }})
@@ -79,7 +79,7 @@ func (p *Pass) planMachine(id string, m *argonv1.Machine, local *machine) {
 	p.planMigration(id, m, local)
 	p.planArrival(id, m, local)
 	step, epoch := nextForMachine(m, rc.ServerID, seen, p.plan.Allowed, p.plan.Now)
-	if step == rest {
+	if step == noMachineStep {
 		return
 	}
 	key, j := p.machineJob(id, step, m, local.guests[epoch], seen)
@@ -99,11 +99,11 @@ func (p *Pass) machineJob(id string, step machineStep, m *argonv1.Machine, g *gu
 	case adopt:
 		j.Run = func(ctx context.Context) error { return rc.adopt(ctx, id, m, g) }
 	case start:
-		j.Waits, j.Run = true, func(ctx context.Context) error { return rc.start(ctx, m) }
+		j.Cancelable, j.Run = true, func(ctx context.Context) error { return rc.start(ctx, m) }
 	case pressPower:
-		j.Waits, j.Run = true, func(ctx context.Context) error { return rc.pressPower(ctx, g) }
+		j.Cancelable, j.Run = true, func(ctx context.Context) error { return rc.pressPower(ctx, g) }
 	case pressAgain:
-		j.Waits, j.Run = true, func(ctx context.Context) error { return rc.pressAgain(ctx, g) }
+		j.Cancelable, j.Run = true, func(ctx context.Context) error { return rc.pressAgain(ctx, g) }
 	case kill:
 		why := seen.disks.over
 		if why == "" && g.isHalted(p.plan.Now) {
@@ -122,10 +122,10 @@ func (p *Pass) machineJob(id string, step machineStep, m *argonv1.Machine, g *gu
 		key = "ports/" + id
 		j.Step = fmt.Sprint(portsOf(m))
 		j.Run = func(ctx context.Context) error { return rc.forward(ctx, m, g) }
-	case inform:
+	case reloadSecrets:
 		key = "secrets/" + id
 		j.Step = secretsOf(m)
-		j.Run = func(ctx context.Context) error { return rc.inform(ctx, m, g) }
+		j.Run = func(ctx context.Context) error { return rc.reloadSecrets(ctx, m, g) }
 	case grow:
 		key = "disks/" + id
 		sizes := seen.disks.sizes
@@ -133,21 +133,21 @@ func (p *Pass) machineJob(id string, step machineStep, m *argonv1.Machine, g *gu
 		j.Run = func(ctx context.Context) error { return rc.hotplug.growDisks(ctx, m, g, sizes) }
 	case change:
 		key = "devices/" + id
-		c := record.Changing(m)
+		c := record.PendingChange(m)
 		j.Step = fmt.Sprint(c)
 		j.Run = func(ctx context.Context) error { return rc.hotplug.changeGuest(ctx, m, g) }
 	case check:
 		c, st := p.plan.State.Checkpoints.Get(m.GetRun().GetResume().GetCheckpointId()), p.plan.State
-		j.Waits, j.Run = true, func(ctx context.Context) error { return rc.checkpoints.check(ctx, st, m, c) }
+		j.Cancelable, j.Run = true, func(ctx context.Context) error { return rc.checkpoints.check(ctx, st, m, c) }
 	case restore:
 		c := p.plan.State.Checkpoints.Get(m.GetRun().GetResume().GetCheckpointId())
-		j.Waits, j.Run = true, func(ctx context.Context) error { return rc.checkpoints.restore(ctx, m, c) }
+		j.Cancelable, j.Run = true, func(ctx context.Context) error { return rc.checkpoints.restore(ctx, m, c) }
 	case receive:
-		j.Waits, j.Run = true, func(ctx context.Context) error { return rc.migrations.receive(ctx, m) }
-	case announceIt:
+		j.Cancelable, j.Run = true, func(ctx context.Context) error { return rc.migrations.receive(ctx, m) }
+	case announceReady:
 		j.Run = func(ctx context.Context) error { return rc.migrations.announceReceiver(ctx, m) }
-	case goOn:
-		j.Run = func(ctx context.Context) error { return rc.migrations.goOn(ctx, g) }
+	case resumeAfterMigration:
+		j.Run = func(ctx context.Context) error { return rc.migrations.resumeGuest(ctx, g) }
 	case reap:
 		allowed := p.plan.Allowed
 		j.Run = func(ctx context.Context) error { return rc.reap(ctx, m, g, allowed) }
@@ -156,23 +156,23 @@ func (p *Pass) machineJob(id string, step machineStep, m *argonv1.Machine, g *gu
 }
 
 // observeMachine collects the observed state on which the decisions are based.
-func (p *Pass) seeMachine(key string, m *argonv1.Machine, local *machine) machineSeen {
+func (p *Pass) observeMachine(key string, m *argonv1.Machine, local *machine) machineSeen {
 	seen := machineSeen{doing: local.doing}
 	suspending := beingSuspended(p.plan.State, m)
 	for _, g := range local.guests {
 		g.noteStop(m, p.plan.Now)
 		if g.phase.is == restored && m.GetRun().GetResume() == nil {
-			_ = p.rc.table.turn(g, recordCounts, "") // This transition is always valid here.
+			_ = p.rc.table.transition(g, restoreSettled, "") // This transition is always valid here.
 		}
 		one := g.guestSeen
 		one.suspending = suspending
 		seen.guests = append(seen.guests, one)
 	}
-	if seen.disks = p.seeDisks(m); p.rc.table.leaves(m.GetMeta().GetId()) {
+	if seen.disks = p.observeDisks(m); p.rc.table.isHandingOver(m.GetMeta().GetId()) {
 		seen.disks = disksSeen{waits: "its volumes are moving to another server"} // The detach is intentional.
 	}
-	seen.disks.spare = len(local.guests) > 0 && p.spare(m)
-	if why := p.lacks(m); why != "" && len(local.guests) == 0 {
+	seen.disks.pluggable = len(local.guests) > 0 && p.hasPluggableDisk(m)
+	if why := p.missingPrerequisite(m); why != "" && len(local.guests) == 0 {
 		seen.disks.ready, seen.disks.waits = false, cmp.Or(seen.disks.waits, why)
 	}
 	switch {
@@ -181,7 +181,7 @@ func (p *Pass) seeMachine(key string, m *argonv1.Machine, local *machine) machin
 	case local.waitingSince.IsZero():
 		local.waitingSince = p.plan.Now
 	}
-	if len(local.guests) > 0 && !seen.disks.full && p.plan.Now.Sub(local.waitingSince) < timeout {
+	if len(local.guests) > 0 && !seen.disks.full && p.plan.Now.Sub(local.waitingSince) < diskWaitGrace {
 		seen.disks.waits = ""
 	}
 	if retryAt, err := p.plan.Failure(key); err != nil {
@@ -190,7 +190,7 @@ func (p *Pass) seeMachine(key string, m *argonv1.Machine, local *machine) machin
 	if local.crashes > 0 && p.plan.Now.Before(local.restartAt) {
 		seen.failure, seen.retryAt = local.crash, local.restartAt
 	}
-	if running := p.plan.Running(key); running != nil && running.Waits {
+	if running := p.plan.Running(key); running != nil && running.Cancelable {
 		seen.failure = "" // A start is in progress.
 	}
 	return seen
@@ -198,7 +198,7 @@ func (p *Pass) seeMachine(key string, m *argonv1.Machine, local *machine) machin
 
 // missingPrerequisite describes what this server still needs before it can run a machine. It
 // returns "" if nothing is missing.
-func (p *Pass) lacks(m *argonv1.Machine) string {
+func (p *Pass) missingPrerequisite(m *argonv1.Machine) string {
 	if id := m.GetSpec().GetContainer().GetImageId(); record.IsContainer(m) {
 		if id != "" && !p.images.Has(id) {
 			return fmt.Sprintf("image %s is being copied to the server", cmp.Or(p.plan.State.Images.Get(id).GetMeta().GetName(), id))
@@ -206,7 +206,7 @@ func (p *Pass) lacks(m *argonv1.Machine) string {
 		return ""
 	}
 	_, failure := p.plan.Failure("probe")
-	if _, err := p.rc.accelerates(failure); errors.Is(err, errNotProbed) {
+	if _, err := p.rc.probedLocked(failure); errors.Is(err, errNotProbed) {
 		return err.Error()
 	}
 	return ""
@@ -226,31 +226,31 @@ func (rc *Reconciler) differs(o observation, m *argonv1.Machine, now time.Time) 
 func (rc *Reconciler) report(ctx context.Context, seen *argonv1.Machine, serverName string, o observation) error {
 	var old *argonv1.MachineStatus
 	m, err := rc.Store.Machines.Update(ctx, seen.GetMeta().GetId(), func(m *argonv1.Machine) error {
-		if !reconcile.AssignedTo(m, rc.ServerID) || m.GetAssignment().GetEpoch() != seen.GetAssignment().GetEpoch() || record.WantedHere(m) != record.WantedHere(seen) ||
+		if !reconcile.AssignedTo(m, rc.ServerID) || m.GetAssignment().GetEpoch() != seen.GetAssignment().GetEpoch() || record.DesiredHere(m) != record.DesiredHere(seen) ||
 			!proto.Equal(m.GetStatus(), seen.GetStatus()) {
-			return reconcile.ErrOvertaken
+			return reconcile.ErrStale
 		}
 		old = m.GetStatus()
 		if !o.apply(m, rc.ServerID, rc.Now()) {
-			return reconcile.ErrOvertaken
+			return reconcile.ErrStale
 		}
 		return nil
 	})
 	if errors.Is(err, catalog.ErrNotFound) {
-		return reconcile.ErrOvertaken
+		return reconcile.ErrStale
 	}
 	if err != nil {
 		return fmt.Errorf("report machine state %v: %w", o.state, err)
 	}
-	rc.Emit(ctx, tell(m, old, serverName))
+	rc.Emit(ctx, statusEvent(m, old, serverName))
 	return nil
 }
 
 // adopt connects to a guest that was found running.
 func (rc *Reconciler) adopt(ctx context.Context, id string, m *argonv1.Machine, g *guest) error {
-	ctx, cancel := answering(ctx, rc.Tick)
+	ctx, cancel := withHypervisorTimeout(ctx, rc.Tick)
 	defer cancel()
-	handle, err := g.by.Adopt(ctx, g.id)
+	handle, err := g.driver.Adopt(ctx, g.id)
 	if errors.Is(err, os.ErrNotExist) {
 		rc.table.mu.Lock()
 		defer rc.table.mu.Unlock()
@@ -270,20 +270,20 @@ func (rc *Reconciler) adopt(ctx context.Context, id string, m *argonv1.Machine, 
 		return fmt.Errorf("adopt guest %s: %w", g.id, err)
 	}
 	rc.table.mu.Lock()
-	g.found, g.limits.unknown, g.ports.unknown, g.secrets.unknown, g.hardware.asked, g.info = true, true, true, true, true, m.GetStatus().GetGuest()
+	g.found, g.limits.unknown, g.ports.unknown, g.secrets.unknown, g.hardware.recheck, g.info = true, true, true, true, true, m.GetStatus().GetGuest()
 	g.hardware.reported = m.GetStatus().GetDiskSizes()
 	if status.State == hypervisor.Receiving || status.Reason == hypervisor.ByRequest {
-		_ = rc.table.turn(g, stateAwaited, "") // The job that paused the guest no longer exists.
+		_ = rc.table.transition(g, receiveBegan, "") // The job that paused the guest no longer exists.
 	}
 	rc.table.mu.Unlock()
-	rc.table.take(ctx, g, handle, status)
+	rc.table.markAdopted(ctx, g, handle, status)
 	return nil
 }
 
 // start starts the guest of a machine whose disks are all ready.
 func (rc *Reconciler) start(ctx context.Context, m *argonv1.Machine) error {
 	id, epoch := m.GetMeta().GetId(), m.GetAssignment().GetEpoch()
-	by, accel, err := rc.runs(m)
+	by, accel, err := rc.driverFor(m)
 	if err != nil {
 		return err
 	}
@@ -297,14 +297,14 @@ func (rc *Reconciler) start(ctx context.Context, m *argonv1.Machine) error {
 	if err == nil {
 		var handle hypervisor.Guest
 		if handle, err = by.Start(ctx, spec); err == nil {
-			rc.table.take(ctx, g, handle, hypervisor.Status{State: hypervisor.Running, Unhealthy: spec.Container != nil && spec.Container.Health != nil})
+			rc.table.markAdopted(ctx, g, handle, hypervisor.Status{State: hypervisor.Running, Unhealthy: spec.Container != nil && spec.Container.Health != nil})
 			rc.table.mu.Lock()
 			defer rc.table.mu.Unlock()
 			rc.table.machine(id).guests[epoch] = g
 			return nil
 		}
 	}
-	rc.launcher.clearAway(g)
+	rc.launcher.cleanUp(g)
 	return fmt.Errorf("start guest: %w", err)
 }
 
@@ -317,7 +317,7 @@ func kindOf(m *argonv1.Machine) hypervisor.Kind {
 }
 
 // driverFor returns the driver and the acceleration with which this server runs a machine.
-func (rc *Reconciler) runs(m *argonv1.Machine) (hypervisor.Hypervisor, hypervisor.Acceleration, error) {
+func (rc *Reconciler) driverFor(m *argonv1.Machine) (hypervisor.Hypervisor, hypervisor.Acceleration, error) {
 	driver := rc.drivers.For(kindOf(m))
 	if driver == nil {
 		return nil, "", fmt.Errorf("this server has no driver that can run a %s", kindOf(m))
@@ -329,7 +329,7 @@ func (rc *Reconciler) runs(m *argonv1.Machine) (hypervisor.Hypervisor, hyperviso
 	if err != nil {
 		return nil, "", err
 	}
-	switch want := hypervisor.Acceleration(record.Word(m.GetSpec().GetAcceleration())); {
+	switch want := hypervisor.Acceleration(record.FormatEnum(m.GetSpec().GetAcceleration())); {
 	case want == hypervisor.TCG:
 		return driver, want, nil
 	case want == hypervisor.KVM && probe.Acceleration != hypervisor.KVM:
@@ -352,7 +352,7 @@ func (rc *Reconciler) limit(ctx context.Context, g *guest, limits hypervisor.Lim
 	case err != nil:
 		return fmt.Errorf("set limits: %w", err)
 	}
-	rc.table.note(func() { g.limits.set, g.limits.unknown, g.limits.detail = limits, false, detail })
+	rc.table.update(func() { g.limits.set, g.limits.unknown, g.limits.detail = limits, false, detail })
 	return nil
 }
 
@@ -360,7 +360,7 @@ func (rc *Reconciler) limit(ctx context.Context, g *guest, limits hypervisor.Lim
 func (rc *Reconciler) forward(ctx context.Context, m *argonv1.Machine, g *guest) error {
 	ports, err := rc.ports.Open(ctx, m, g.id)
 	if err == nil {
-		ctx, cancel := answering(ctx, rc.Tick)
+		ctx, cancel := withHypervisorTimeout(ctx, rc.Tick)
 		defer cancel()
 		var publisher hypervisor.Publisher
 		if publisher, err = hypervisor.As[hypervisor.Publisher](g.handle); err == nil {
@@ -370,27 +370,27 @@ func (rc *Reconciler) forward(ctx context.Context, m *argonv1.Machine, g *guest)
 	if err != nil {
 		return fmt.Errorf("publish ports: %w", err)
 	}
-	rc.table.note(func() { g.ports.set, g.ports.unknown = portsOf(m), false })
+	rc.table.update(func() { g.ports.set, g.ports.unknown = portsOf(m), false })
 	return nil
 }
 
 // reloadSecrets notifies a guest of the secret versions in its record.
-func (rc *Reconciler) inform(ctx context.Context, m *argonv1.Machine, g *guest) error {
-	ctx, cancel := answering(ctx, rc.Tick)
+func (rc *Reconciler) reloadSecrets(ctx context.Context, m *argonv1.Machine, g *guest) error {
+	ctx, cancel := withHypervisorTimeout(ctx, rc.Tick)
 	defer cancel()
-	listener, err := hypervisor.As[hypervisor.Listener](g.handle)
+	listener, err := hypervisor.As[hypervisor.SecretReloader](g.handle)
 	if err == nil {
-		err = listener.Tell(ctx, m.GetSpec().GetContainer().GetReloadSignal())
+		err = listener.ReloadSecrets(ctx, m.GetSpec().GetContainer().GetReloadSignal())
 	}
 	if err != nil {
 		return fmt.Errorf("notify guest of changed secrets: %w", err)
 	}
-	rc.table.note(func() { g.secrets = secretsSeen{told: secretsOf(m)} })
+	rc.table.update(func() { g.secrets = secretsSeen{notified: secretsOf(m)} })
 	return nil
 }
 
 // withHypervisorTimeout returns a context that bounds one hypervisor request. A hung request must
 // not block the machine's next job, which may be to kill the guest.
-func answering(ctx context.Context, tick time.Duration) (context.Context, context.CancelFunc) {
-	return context.WithTimeout(ctx, answerWithin*tick)
+func withHypervisorTimeout(ctx context.Context, tick time.Duration) (context.Context, context.CancelFunc) {
+	return context.WithTimeout(ctx, hypervisorTimeoutTicks*tick)
 }

@@ -41,7 +41,7 @@ func runningGuest() guestSeen {
 	return guestSeen{epoch: 3, adopted: true, status: hypervisor.Status{State: hypervisor.Running}}
 }
 
-func standing(g *guestSeen) {
+func pausedByRequest(g *guestSeen) {
 	g.status = hypervisor.Status{State: hypervisor.Paused, Reason: hypervisor.ByRequest}
 }
 
@@ -51,7 +51,7 @@ func fresh(g *guestSeen) {
 }
 
 // placedWith returns placed(wanted) with the changes applied.
-func on(wanted argonv1.DesiredState, changes ...func(*argonv1.Machine)) *argonv1.Machine {
+func placedWith(wanted argonv1.DesiredState, changes ...func(*argonv1.Machine)) *argonv1.Machine {
 	m := placed(wanted)
 	for _, change := range changes {
 		change(m)
@@ -89,20 +89,20 @@ func TestNextForMachine(t *testing.T) {
 		want    machineStep
 	}{
 		{name: "start", machine: placed(wantRunning), seen: ready, want: start},
-		{name: "no start without a lease", machine: placed(wantRunning), seen: ready, barred: true, want: rest},
-		{name: "no start before disks are ready", machine: placed(wantRunning), want: rest},
-		{name: "no start during backoff", machine: placed(wantRunning), seen: machineSeen{disks: ready.disks, retryAt: noon.Add(1)}, want: rest},
+		{name: "no start without a lease", machine: placed(wantRunning), seen: ready, barred: true, want: noMachineStep},
+		{name: "no start before disks are ready", machine: placed(wantRunning), want: noMachineStep},
+		{name: "no start during backoff", machine: placed(wantRunning), seen: machineSeen{disks: ready.disks, retryAt: noon.Add(1)}, want: noMachineStep},
 		{name: "start after backoff", machine: placed(wantRunning), seen: machineSeen{disks: ready.disks, retryAt: noon}, want: start},
-		{name: "no start when stopped", machine: placed(wantStopped), seen: ready, want: rest},
-		{name: "no start when removed", machine: placed(wantRemoved), seen: ready, want: rest},
-		{name: "assigned to another server", machine: &argonv1.Machine{Assignment: &argonv1.Assignment{ServerId: "b", Epoch: 3}, Run: &argonv1.MachineRun{Desired: wantRunning}}, seen: ready, want: rest},
+		{name: "no start when stopped", machine: placed(wantStopped), seen: ready, want: noMachineStep},
+		{name: "no start when removed", machine: placed(wantRemoved), seen: ready, want: noMachineStep},
+		{name: "assigned to another server", machine: &argonv1.Machine{Assignment: &argonv1.Assignment{ServerId: "b", Epoch: 3}, Run: &argonv1.MachineRun{Desired: wantRunning}}, seen: ready, want: noMachineStep},
 		{name: "limits changed", machine: limited(placed(wantRunning)), seen: with(func(*guestSeen) {}), want: limit},
 		{name: "limits unknown", machine: placed(wantRunning), seen: with(func(g *guestSeen) { g.limits.unknown = true }), want: limit},
-		{name: "limits already applied", machine: limited(placed(wantRunning)), seen: with(func(g *guestSeen) { g.limits.set = limitsOf(limited(placed(wantRunning))) }), want: rest},
+		{name: "limits already applied", machine: limited(placed(wantRunning)), seen: with(func(g *guestSeen) { g.limits.set = limitsOf(limited(placed(wantRunning))) }), want: noMachineStep},
 		{name: "stop takes priority over limits", machine: limited(placed(wantStopped)), seen: with(func(*guestSeen) {}), want: pressPower},
-		{name: "unassigned", machine: &argonv1.Machine{Run: &argonv1.MachineRun{Desired: wantRunning}, Assignment: &argonv1.Assignment{Epoch: 3}}, seen: ready, want: rest},
-		{name: "runs", machine: placed(wantRunning), seen: with(func(*guestSeen) {}), want: rest},
-		{name: "running without a lease is left to the supervisor", machine: placed(wantRunning), seen: with(func(*guestSeen) {}), barred: true, want: rest},
+		{name: "unassigned", machine: &argonv1.Machine{Run: &argonv1.MachineRun{Desired: wantRunning}, Assignment: &argonv1.Assignment{Epoch: 3}}, seen: ready, want: noMachineStep},
+		{name: "runs", machine: placed(wantRunning), seen: with(func(*guestSeen) {}), want: noMachineStep},
+		{name: "running without a lease is left to the supervisor", machine: placed(wantRunning), seen: with(func(*guestSeen) {}), barred: true, want: noMachineStep},
 		{name: "found running", machine: placed(wantRunning), seen: with(func(g *guestSeen) { g.adopted = false }), want: adopt},
 		{name: "found running without a record", seen: with(func(g *guestSeen) { g.adopted = false }), want: adopt},
 		{name: "machine removed", seen: with(func(*guestSeen) {}), want: kill},
@@ -110,58 +110,58 @@ func TestNextForMachine(t *testing.T) {
 		{name: "old epoch", machine: placed(wantRunning), seen: with(func(g *guestSeen) { g.epoch = 2 }), want: kill},
 		{name: "old epoch, exited", machine: placed(wantRunning), seen: with(func(g *guestSeen) { g.epoch, g.exited = 2, true }), want: reap},
 		{name: "attachment ended", machine: placed(wantRunning), seen: machineSeen{guests: []guestSeen{runningGuest()}, disks: disksSeen{over: "deposed"}}, want: kill},
-		{name: "briefly halted", machine: placed(wantRunning), seen: with(func(g *guestSeen) { g.haltedAt = noon.Add(1 - haltedFor) }), want: rest},
-		{name: "halted", machine: placed(wantRunning), seen: with(func(g *guestSeen) { g.haltedAt = noon.Add(-haltedFor) }), want: kill},
+		{name: "briefly halted", machine: placed(wantRunning), seen: with(func(g *guestSeen) { g.haltedAt = noon.Add(1 - haltTimeout) }), want: noMachineStep},
+		{name: "halted", machine: placed(wantRunning), seen: with(func(g *guestSeen) { g.haltedAt = noon.Add(-haltTimeout) }), want: kill},
 		{name: "halted during handover", machine: placed(wantRunning), seen: with(func(g *guestSeen) {
-			g.status.State, g.haltedAt, g.phase.is = hypervisor.Halted, noon.Add(-haltedFor), handingOver
+			g.status.State, g.haltedAt, g.phase.is = hypervisor.Halted, noon.Add(-haltTimeout), handingOver
 		}), want: kill},
-		{name: "halted during save", machine: placed(wantRunning), seen: with(func(g *guestSeen) { g.haltedAt, g.phase.is = noon.Add(-haltedFor), saving }), want: rest},
+		{name: "halted during save", machine: placed(wantRunning), seen: with(func(g *guestSeen) { g.haltedAt, g.phase.is = noon.Add(-haltTimeout), saving }), want: noMachineStep},
 		{name: "powered off", machine: placed(wantRunning), seen: with(func(g *guestSeen) { g.status.State = hypervisor.ShutDown }), want: kill},
 		{name: "disk resized", machine: placed(wantRunning), seen: grown(with(func(g *guestSeen) { g.hardware.sizes = []uint64{1} })), want: grow},
-		{name: "disk size already announced", machine: placed(wantRunning), seen: grown(with(func(g *guestSeen) { g.hardware.sizes = []uint64{2} })), want: rest},
+		{name: "disk size already announced", machine: placed(wantRunning), seen: grown(with(func(g *guestSeen) { g.hardware.sizes = []uint64{2} })), want: noMachineStep},
 		{name: "disk resized but not ready", machine: placed(wantRunning), seen: func() machineSeen {
 			s := grown(with(func(*guestSeen) {}))
 			s.disks.ready = false
 			return s
-		}(), want: rest},
+		}(), want: noMachineStep},
 		{name: "gone", machine: placed(wantRunning), seen: with(func(g *guestSeen) { g.exited = true }), want: reap},
 		{name: "stop", machine: placed(wantStopped), seen: with(func(*guestSeen) {}), want: pressPower},
 		{name: "remove", machine: placed(wantRemoved), seen: with(func(*guestSeen) {}), want: pressPower},
-		{name: "still stopping", machine: placed(wantStopped), seen: with(func(g *guestSeen) { g.stop.pressedAt = noon.Add(-4 * time.Second) }), want: rest},
+		{name: "still stopping", machine: placed(wantStopped), seen: with(func(g *guestSeen) { g.stop.pressedAt = noon.Add(-4 * time.Second) }), want: noMachineStep},
 		{name: "first button press ignored", machine: placed(wantStopped), seen: with(func(g *guestSeen) { g.stop.pressedAt = noon.Add(-5 * time.Second) }), want: pressAgain},
-		{name: "stopping, pressed twice", machine: placed(wantStopped), seen: with(func(g *guestSeen) { g.stop.pressedAt, g.stop.pressedAgain = noon.Add(-9*time.Second), true }), want: rest},
+		{name: "stopping, pressed twice", machine: placed(wantStopped), seen: with(func(g *guestSeen) { g.stop.pressedAt, g.stop.pressedAgain = noon.Add(-9*time.Second), true }), want: noMachineStep},
 		{name: "stop timeout", machine: placed(wantStopped), seen: with(func(g *guestSeen) {
 			g.stop.pressedAt, g.stop.since = noon.Add(-9*time.Second), noon.Add(-10*time.Second)
 		}), want: kill},
 		{name: "button press fails", machine: placed(wantStopped), seen: with(func(g *guestSeen) { g.stop.since = noon.Add(-9 * time.Second) }), want: pressPower},
 		{name: "button press fails until the timeout", machine: placed(wantStopped), seen: with(func(g *guestSeen) { g.stop.since = noon.Add(-10 * time.Second) }), want: kill},
-		{name: "stop resumes a paused guest", machine: placed(wantStopped), seen: with(standing), want: resume},
-		{name: "stop, just resumed", machine: placed(wantStopped), seen: with(func(g *guestSeen) { standing(g); g.resumedAt = noon.Add(-time.Millisecond) }), want: rest},
-		{name: "stop, paused until the timeout", machine: placed(wantStopped), seen: with(func(g *guestSeen) { standing(g); g.stop.since = noon.Add(-10 * time.Second) }), want: kill},
+		{name: "stop resumes a paused guest", machine: placed(wantStopped), seen: with(pausedByRequest), want: resume},
+		{name: "stop, just resumed", machine: placed(wantStopped), seen: with(func(g *guestSeen) { pausedByRequest(g); g.resumedAt = noon.Add(-time.Millisecond) }), want: noMachineStep},
+		{name: "stop, paused until the timeout", machine: placed(wantStopped), seen: with(func(g *guestSeen) { pausedByRequest(g); g.stop.since = noon.Add(-10 * time.Second) }), want: kill},
 		{name: "never unpaused", machine: placed(wantRunning), seen: with(fresh), want: resume},
-		{name: "never unpaused, no lease", machine: placed(wantRunning), seen: with(fresh), barred: true, want: rest},
+		{name: "never unpaused, no lease", machine: placed(wantRunning), seen: with(fresh), barred: true, want: noMachineStep},
 		{name: "never unpaused, stop", machine: placed(wantStopped), seen: with(fresh), want: kill},
 		{name: "force stop", machine: func() *argonv1.Machine { m := placed(wantStopped); m.Run.ForceStop = true; return m }(), seen: with(func(*guestSeen) {}), want: kill},
 		{name: "disk no longer full", machine: placed(wantRunning), seen: with(ioError), want: resume},
-		{name: "left paused by an interrupted job", machine: placed(wantRunning), seen: with(standing), want: resume},
-		{name: "paused for a checkpoint", machine: placed(wantRunning), seen: with(func(g *guestSeen) { standing(g); g.phase.is = saving }), want: rest},
-		{name: "paused for a migration", machine: on(wantRunning, func(m *argonv1.Machine) { m.Assignment.Migration = &argonv1.Migration{} }), seen: with(standing), want: rest},
-		{name: "suspending", machine: placed(wantSuspended), seen: with(standing), want: rest},
-		{name: "suspended", machine: on(wantSuspended, resumes("c")), seen: with(standing), want: kill},
-		{name: "suspended, without a guest", machine: on(wantSuspended, resumes("c")), seen: ready, want: rest},
-		{name: "restore interrupted in an earlier run", machine: on(wantRunning, resumes("c")), seen: with(standing), want: kill},
-		{name: "restored, stale view", machine: on(wantRunning, resumes("c")), seen: with(func(g *guestSeen) { g.phase = guestPhase{restored, "c"} }), want: rest},
-		{name: "restored, and suspended again", machine: on(wantSuspended, resumes("d")), seen: with(func(g *guestSeen) { g.phase = guestPhase{restored, "c"} }), want: kill},
-		{name: "resume, checkpoint not verified", machine: on(wantRunning, resumes("c")), seen: machineSeen{}, want: check},
-		{name: "resume, no lease", machine: on(wantRunning, resumes("c")), seen: ready, barred: true, want: rest},
-		{name: "resume, disks not ready", machine: on(wantRunning, resumes("c"), checked), seen: machineSeen{}, want: rest},
-		{name: "resume from checkpoint", machine: on(wantRunning, resumes("c"), checked), seen: ready, want: restore},
-		{name: "resumed just now", machine: placed(wantRunning), seen: with(func(g *guestSeen) { ioError(g); g.resumedAt = noon.Add(-time.Millisecond) }), want: rest},
+		{name: "left paused by an interrupted job", machine: placed(wantRunning), seen: with(pausedByRequest), want: resume},
+		{name: "paused for a checkpoint", machine: placed(wantRunning), seen: with(func(g *guestSeen) { pausedByRequest(g); g.phase.is = saving }), want: noMachineStep},
+		{name: "paused for a migration", machine: placedWith(wantRunning, func(m *argonv1.Machine) { m.Assignment.Migration = &argonv1.Migration{} }), seen: with(pausedByRequest), want: noMachineStep},
+		{name: "suspending", machine: placed(wantSuspended), seen: with(pausedByRequest), want: noMachineStep},
+		{name: "suspended", machine: placedWith(wantSuspended, resumes("c")), seen: with(pausedByRequest), want: kill},
+		{name: "suspended, without a guest", machine: placedWith(wantSuspended, resumes("c")), seen: ready, want: noMachineStep},
+		{name: "restore interrupted in an earlier run", machine: placedWith(wantRunning, resumes("c")), seen: with(pausedByRequest), want: kill},
+		{name: "restored, stale view", machine: placedWith(wantRunning, resumes("c")), seen: with(func(g *guestSeen) { g.phase = guestPhase{restored, "c"} }), want: noMachineStep},
+		{name: "restored, and suspended again", machine: placedWith(wantSuspended, resumes("d")), seen: with(func(g *guestSeen) { g.phase = guestPhase{restored, "c"} }), want: kill},
+		{name: "resume, checkpoint not verified", machine: placedWith(wantRunning, resumes("c")), seen: machineSeen{}, want: check},
+		{name: "resume, no lease", machine: placedWith(wantRunning, resumes("c")), seen: ready, barred: true, want: noMachineStep},
+		{name: "resume, disks not ready", machine: placedWith(wantRunning, resumes("c"), checked), seen: machineSeen{}, want: noMachineStep},
+		{name: "resume from checkpoint", machine: placedWith(wantRunning, resumes("c"), checked), seen: ready, want: restore},
+		{name: "resumed just now", machine: placed(wantRunning), seen: with(func(g *guestSeen) { ioError(g); g.resumedAt = noon.Add(-time.Millisecond) }), want: noMachineStep},
 		{name: "disk is full", machine: placed(wantRunning), seen: func() machineSeen {
 			s := with(func(g *guestSeen) { ioError(g); g.resumedAt = noon.Add(-2 * time.Second) })
 			s.disks.full = true
 			return s
-		}(), want: rest},
+		}(), want: noMachineStep},
 		{name: "disk is full, periodic retry", machine: placed(wantRunning), seen: func() machineSeen {
 			s := with(func(g *guestSeen) { ioError(g); g.resumedAt = noon.Add(-time.Minute) })
 			s.disks.full = true
@@ -179,7 +179,7 @@ func TestNextForMachine(t *testing.T) {
 }
 
 // A guest that ignores its power button returns to running when the stop is withdrawn.
-func TestDeafGuestIsWantedAgain(t *testing.T) {
+func TestStopWithdrawnAfterIgnoredPowerButton(t *testing.T) {
 	g := runningGuest()
 	state := func(m *argonv1.Machine, at time.Time) argonv1.MachineState {
 		g.noteStop(m, at)
@@ -211,7 +211,7 @@ func TestDeafGuestIsWantedAgain(t *testing.T) {
 }
 
 // A machine's old guest is killed before its new guest may start.
-func TestOldGuestGoesFirst(t *testing.T) {
+func TestOldGuestIsKilledFirst(t *testing.T) {
 	old := runningGuest()
 	old.epoch = 2
 	seen := machineSeen{guests: []guestSeen{old}, disks: disksSeen{ready: true}}
@@ -291,7 +291,7 @@ func TestStatusCountsStartsAndKeepsTheTime(t *testing.T) {
 		if m.GetStatus().GetStarts() != starts || !m.GetStatus().GetSince().AsTime().Equal(since) {
 			t.Fatalf("after %v: %v, want %d starts since %v", o, m.GetStatus(), starts, since)
 		}
-		if got := tell(m, old, "a").GetReason(); changed && got != event {
+		if got := statusEvent(m, old, "a").GetReason(); changed && got != event {
 			t.Fatalf("event of %v is %q, want %q", o, got, event)
 		}
 	}

@@ -28,7 +28,7 @@ func (p *Pass) Watch(ctx context.Context) {
 			if g.adopted && !g.watched {
 				g.watched = true
 				p.rc.jobs.Go(func() { p.rc.monitor.watch(ctx, g) })
-				p.rc.jobs.Go(func() { p.rc.monitor.listen(ctx, g) })
+				p.rc.jobs.Go(func() { p.rc.monitor.pollGuestAgent(ctx, g) })
 			}
 		}
 	}
@@ -44,13 +44,13 @@ func (mon *monitor) watch(ctx context.Context, g *guest) {
 			return
 		case <-g.handle.Done():
 			last, err := g.handle.Status(ctx)
-			mon.table.note(func() {
+			mon.table.update(func() {
 				g.exited = true
 				g.poweredOff = g.status.State == hypervisor.ShutDown || (err == nil && last.State == hypervisor.ShutDown)
 			})
 			return
 		case <-tick.C:
-			_ = mon.table.ask(ctx, g) // The next tick retries.
+			_ = mon.table.refreshStatus(ctx, g) // The next tick retries.
 		}
 	}
 }
@@ -59,28 +59,28 @@ func (mon *monitor) watch(ctx context.Context, g *guest) {
 // desired state becomes stopped, because its user does not want it restarted. A guest that crashed
 // is restarted with increasing backoff.
 func (rc *Reconciler) reap(ctx context.Context, m *argonv1.Machine, g *guest, allowed bool) error {
-	byItself := reconcile.AssignedTo(m, rc.ServerID) && m.GetAssignment().GetEpoch() == g.epoch &&
+	unrequested := reconcile.AssignedTo(m, rc.ServerID) && m.GetAssignment().GetEpoch() == g.epoch &&
 		record.ToRunHere(m) && g.stop.pressedAt.IsZero() && !g.killed
 	var crash string
 	switch {
-	case byItself && m.GetInstanceOf().GetRun() > 0:
-		if err := rc.endTask(ctx, m, g); err != nil {
+	case unrequested && m.GetInstanceOf().GetRun() > 0:
+		if err := rc.recordTaskResult(ctx, m, g); err != nil {
 			return err
 		}
-	case byItself && g.poweredOff:
-		if err := rc.stayOff(ctx, m); err != nil {
+	case unrequested && g.poweredOff:
+		if err := rc.recordPowerOff(ctx, m); err != nil {
 			return err
 		}
-	case byItself && allowed:
+	case unrequested && allowed:
 		if crash = "guest process exited unexpectedly"; record.IsContainer(m) {
 			crash = "container exited"
 		}
-		if how := g.handle.Ended(); how != "" {
+		if how := g.handle.ExitReason(); how != "" {
 			crash += " (" + how + ")"
 		}
 		rc.Emit(ctx, record.MachineEvent(m, argonv1.Severity_SEVERITY_ERROR, "machine-crashed", crash+"; restarting"))
 	}
-	rc.launcher.clearAway(g)
+	rc.launcher.cleanUp(g)
 	rc.table.mu.Lock()
 	defer rc.table.mu.Unlock()
 	machineID, _, _ := parseGuestID(g.id)
@@ -97,18 +97,18 @@ func (rc *Reconciler) reap(ctx context.Context, m *argonv1.Machine, g *guest, al
 }
 
 // recordPowerOff sets a machine's desired state to stopped after its guest powered itself off.
-func (rc *Reconciler) stayOff(ctx context.Context, m *argonv1.Machine) error {
+func (rc *Reconciler) recordPowerOff(ctx context.Context, m *argonv1.Machine) error {
 	const why = "powered off from inside"
 	epoch := m.GetAssignment().GetEpoch()
 	_, err := rc.Store.Machines.Update(ctx, m.GetMeta().GetId(), func(m *argonv1.Machine) error {
 		if !reconcile.AssignedTo(m, rc.ServerID) || m.GetAssignment().GetEpoch() != epoch || !record.ToRunHere(m) {
-			return reconcile.ErrOvertaken
+			return reconcile.ErrStale
 		}
 		m.Run.Desired = argonv1.DesiredState_DESIRED_STATE_STOPPED
 		observation{state: stateStopping, reason: why}.apply(m, rc.ServerID, rc.Now())
 		return nil
 	})
-	if errors.Is(err, reconcile.ErrOvertaken) || errors.Is(err, catalog.ErrNotFound) {
+	if errors.Is(err, reconcile.ErrStale) || errors.Is(err, catalog.ErrNotFound) {
 		return nil
 	}
 	if err != nil {

@@ -35,7 +35,7 @@ func TestHostileReasonIsSanitized(t *testing.T) {
 
 // refusingAgent is a guest agent that fails to set the clock.
 type refusingAgent struct {
-	hypervisor.Talker
+	hypervisor.GuestAgent
 	err error
 }
 
@@ -48,7 +48,7 @@ func TestGuestAgentErrorInEvent(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	after := stop{machine: &argonv1.Machine{Meta: &argonv1.Meta{Id: "m", Name: "m"}}, since: noon}
+	after := guestPause{machine: &argonv1.Machine{Meta: &argonv1.Meta{Id: "m", Name: "m"}}, since: noon}
 	a := &monitor{Env: w.Env("a")}
 	a.Tick = time.Millisecond
 	a.setClock(t.Context(), &guest{handle: handle}, refusingAgent{err: errors.New(strings.Repeat(directive, 1000))}, after)

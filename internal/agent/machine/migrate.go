@@ -21,13 +21,13 @@ const (
 
 // isMigrationTarget reports whether a local guest is the target of the machine's current migration.
 // Such a guest may exist but must not run.
-func expected(m *argonv1.Machine, serverID string, g guestSeen) bool {
+func isMigrationTarget(m *argonv1.Machine, serverID string, g guestSeen) bool {
 	return reconcile.MigratesTo(m, serverID) && m.GetAssignment().GetMigration().GetEpoch() == g.epoch
 }
 
 // checkIncomingMigration returns nil if the machine is being migrated from the given server to the
 // given guest on this server, and an error otherwise.
-func awaitsState(st *catalog.State, serverID, from, guestID string) error {
+func checkIncomingMigration(st *catalog.State, serverID, from, guestID string) error {
 	if st != nil {
 		for m := range st.MachinesOn(serverID) {
 			mig := m.GetAssignment().GetMigration()
@@ -44,14 +44,14 @@ func awaitsState(st *catalog.State, serverID, from, guestID string) error {
 // it or can own it while this server holds its lease. A target guest qualifies because the handover
 // was committed. A source guest qualifies because its migration was removed from the record, so the
 // handover can no longer commit. A later migration does not keep the source guest paused.
-func goesOn(m *argonv1.Machine, g guestSeen) bool {
+func shouldResumeAfterMigration(m *argonv1.Machine, g guestSeen) bool {
 	switch mig := m.GetAssignment().GetMigration(); {
 	case g.phase.is == arriving:
 		return true
 	case mig != nil && (g.phase.of == "" || g.phase.of == mig.GetId()):
 		return false
 	}
-	return handsOver(g) || g.status.State == hypervisor.Leaving || g.status.State == hypervisor.Left
+	return handsOver(g) || g.status.State == hypervisor.Switchover || g.status.State == hypervisor.Migrated
 }
 
 // justArrived reports whether a machine has migrated to this server and the time at which it
@@ -72,7 +72,7 @@ func beingSent(m *argonv1.Machine, g guestSeen) bool {
 // paused briefly or does not own the machine yet.
 func inTransit(g guestSeen) bool {
 	switch g.status.State {
-	case hypervisor.Receiving, hypervisor.Leaving, hypervisor.Left:
+	case hypervisor.Receiving, hypervisor.Switchover, hypervisor.Migrated:
 		return true
 	}
 	return g.phase.is == arriving || handsOver(g)
@@ -89,11 +89,11 @@ func handsOver(g guestSeen) bool {
 type migrationStep uint8
 
 const (
-	stay migrationStep = iota
+	noMigrationStep migrationStep = iota
 	// send transfers the guest and hands the machine over to the target.
 	send
 	// abortMigration removes the migration from the record.
-	giveUp
+	abortMigration
 )
 
 func (s migrationStep) String() string { return [...]string{"none", "send", "abort"}[s] }
@@ -111,14 +111,14 @@ type migrationSeen struct {
 	target      string
 	targetAlive bool
 	// elapsed is how long this run of the daemon has known about the migration.
-	lasts time.Duration
+	elapsed time.Duration
 }
 
 // nextForMigration returns the source server's next step and, for abortMigration, the reason.
 func nextForMigration(m *argonv1.Machine, serverID string, seen migrationSeen, allowed bool) (step migrationStep, why string) {
 	mig := m.GetAssignment().GetMigration()
 	if mig == nil || !reconcile.AssignedTo(m, serverID) || !allowed {
-		return stay, ""
+		return noMigrationStep, ""
 	}
 	// The deadline was set by another server, whose clock may differ, so convert it to a duration
 	// and measure that locally.
@@ -126,23 +126,23 @@ func nextForMigration(m *argonv1.Machine, serverID string, seen migrationSeen, a
 	g := seen.guest
 	switch {
 	case mig.GetCancel():
-		return giveUp, "migration was canceled"
+		return abortMigration, "migration was canceled"
 	case !record.ToRunHere(m):
-		return giveUp, "machine is stopping"
+		return abortMigration, "machine is stopping"
 	case !seen.targetAlive:
-		return giveUp, fmt.Sprintf("server %s was lost", seen.target)
-	case seen.lasts >= limit:
-		return giveUp, fmt.Sprintf("migration timed out after %v", limit.Round(time.Second))
+		return abortMigration, fmt.Sprintf("server %s was lost", seen.target)
+	case seen.elapsed >= limit:
+		return abortMigration, fmt.Sprintf("migration timed out after %v", limit.Round(time.Second))
 	case g == nil || g.exited || g.status.State == hypervisor.ShutDown:
-		return giveUp, "guest exited"
+		return abortMigration, "guest exited"
 	case seen.sending:
 		return send, ""
-	case !g.adopted || goesOn(m, *g) || mig.GetPhase() == preparing:
-		return stay, ""
+	case !g.adopted || shouldResumeAfterMigration(m, *g) || mig.GetPhase() == preparing:
+		return noMigrationStep, ""
 	case mig.GetPhase() == copying && !inTransit(*g) && seen.unattached:
-		return stay, ""
+		return noMigrationStep, ""
 	case mig.GetPhase() == copying && !inTransit(*g):
 		return send, ""
 	}
-	return giveUp, "source server was interrupted"
+	return abortMigration, "source server was interrupted"
 }

@@ -36,21 +36,21 @@ type migrations struct {
 func (p *Pass) planMigration(id string, m *argonv1.Machine, local *machine) {
 	rc, key := p.rc, "migration/"+id
 	g := local.guests[m.GetAssignment().GetEpoch()]
-	seen := p.seeMigration(key, m, local)
+	seen := p.observeMigration(key, m, local)
 	step, why := nextForMigration(m, rc.ServerID, seen, p.plan.Allowed)
 	j := reconcile.Job{Step: step.String() + " " + m.GetAssignment().GetMigration().GetId()}
 	switch step {
-	case stay:
+	case noMigrationStep:
 		return
 	case send:
-		j.Waits, j.Run = true, func(ctx context.Context) error { return rc.migrations.send(ctx, m, g) }
-	case giveUp:
-		j.Run = func(ctx context.Context) error { return rc.migrations.giveUp(ctx, m, g, why) }
+		j.Cancelable, j.Run = true, func(ctx context.Context) error { return rc.migrations.send(ctx, m, g) }
+	case abortMigration:
+		j.Run = func(ctx context.Context) error { return rc.migrations.abort(ctx, m, g, why) }
 	}
 	p.plan.Add(key, j)
 }
 
-func (p *Pass) seeMigration(key string, m *argonv1.Machine, local *machine) migrationSeen {
+func (p *Pass) observeMigration(key string, m *argonv1.Machine, local *machine) migrationSeen {
 	to, g := m.GetAssignment().GetMigration().GetToServerId(), local.guests[m.GetAssignment().GetEpoch()]
 	seen := migrationSeen{target: to, targetAlive: p.plan.State.Leases.Get(to) != nil}
 	if s := p.plan.State.Servers.Get(to); s != nil {
@@ -59,7 +59,7 @@ func (p *Pass) seeMigration(key string, m *argonv1.Machine, local *machine) migr
 	if id := m.GetAssignment().GetMigration().GetId(); id != local.migration {
 		local.migration, local.orderedAt = id, p.plan.Now
 	}
-	seen.lasts = p.plan.Now.Sub(local.orderedAt)
+	seen.elapsed = p.plan.Now.Sub(local.orderedAt)
 	if g != nil {
 		seen.guest = &g.guestSeen
 	}
@@ -76,10 +76,10 @@ func (p *Pass) seeMigration(key string, m *argonv1.Machine, local *machine) migr
 // guest keeps running here.
 func (mg *migrations) send(ctx context.Context, m *argonv1.Machine, g *guest) error {
 	err := mg.migrate(ctx, m, g)
-	if err == nil || ctx.Err() != nil || errors.Is(err, reconcile.ErrOvertaken) {
+	if err == nil || ctx.Err() != nil || errors.Is(err, reconcile.ErrStale) {
 		return err // The next pass decides what follows.
 	}
-	return mg.giveUp(ctx, m, g, err.Error())
+	return mg.abort(ctx, m, g, err.Error())
 }
 
 func (mg *migrations) migrate(ctx context.Context, m *argonv1.Machine, g *guest) error {
@@ -96,12 +96,12 @@ func (mg *migrations) migrate(ctx context.Context, m *argonv1.Machine, g *guest)
 	if err := mg.table.enter(ctx, g, sendBegan, mig.GetId(), nil); err != nil {
 		return err
 	}
-	defer mg.table.note(func() { _ = mg.table.turn(g, sendEnded, "") })
+	defer mg.table.update(func() { _ = mg.table.transition(g, sendEnded, "") })
 	// QEMU does not respond while it waits for the target to read the last of the state, so an
 	// abort must close the connection first.
-	line, cut := context.WithCancel(ctx)
-	defer cut()
-	conn, err := mg.transport.Open(line, mig.GetToServerId(), GuestID(m.GetMeta().GetId(), mig.GetEpoch()))
+	connCtx, closeConn := context.WithCancel(ctx)
+	defer closeConn()
+	conn, err := mg.transport.Open(connCtx, mig.GetToServerId(), GuestID(m.GetMeta().GetId(), mig.GetEpoch()))
 	if err != nil {
 		return err
 	}
@@ -113,7 +113,7 @@ func (mg *migrations) migrate(ctx context.Context, m *argonv1.Machine, g *guest)
 	}
 	paused := mg.Now()
 	// The disks are detached from here on. The target attaches them once it owns the machine.
-	if err := mg.table.enter(ctx, g, disksLeave, "", func() { g.status.State = hypervisor.Leaving }); err != nil {
+	if err := mg.table.enter(ctx, g, disksReleased, "", func() { g.status.State = hypervisor.Switchover }); err != nil {
 		return err
 	}
 	if err := mg.volumes.AwaitDetached(ctx, m.GetSpec().GetVolumeIds()); err != nil {
@@ -123,7 +123,7 @@ func (mg *migrations) migrate(ctx context.Context, m *argonv1.Machine, g *guest)
 	if err != nil {
 		return err
 	}
-	mg.table.note(func() { g.status.State = hypervisor.Left })
+	mg.table.update(func() { g.status.State = hypervisor.Migrated })
 	// The target answers for the floating IPs once it owns the machine.
 	if err := mg.networks.Release(m); err != nil {
 		return err
@@ -146,8 +146,8 @@ func (mg *migrations) handOver(ctx context.Context, m *argonv1.Machine, report *
 			if last := now.GetAssignment().GetLastMigration(); last.GetId() == report.GetId() && last.GetFailure() == "" {
 				return catalog.ErrUnchanged // An earlier attempt was committed.
 			}
-			if !mg.orders(now, m) || now.GetAssignment().GetMigration().GetCancel() || !record.ToRun(now) {
-				return reconcile.ErrOvertaken
+			if !mg.stillCurrent(now, m) || now.GetAssignment().GetMigration().GetCancel() || !record.ToRun(now) {
+				return reconcile.ErrStale
 			}
 			report.Ended = timestamppb.New(mg.Now())
 			now.Assignment.ServerId, now.Assignment.Epoch = mig.GetToServerId(), mig.GetEpoch()
@@ -161,8 +161,8 @@ func (mg *migrations) handOver(ctx context.Context, m *argonv1.Machine, report *
 			mg.Emit(ctx, record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-migrated",
 				fmt.Sprintf("migrated to %s", mg.serverName(mig.GetToServerId()))))
 			return nil
-		case errors.Is(err, reconcile.ErrOvertaken), errors.Is(err, catalog.ErrNotFound):
-			return reconcile.ErrOvertaken
+		case errors.Is(err, reconcile.ErrStale), errors.Is(err, catalog.ErrNotFound):
+			return reconcile.ErrStale
 		}
 		mg.Log.Warn("migration handover outcome unknown; machine stays paused until the catalog responds", "machine", m.GetMeta().GetName(), "err", err)
 		select {
@@ -174,7 +174,7 @@ func (mg *migrations) handOver(ctx context.Context, m *argonv1.Machine, report *
 }
 
 // stillCurrent reports whether the record now still has the migration on which a step was decided.
-func (mg *migrations) orders(now, decided *argonv1.Machine) bool {
+func (mg *migrations) stillCurrent(now, decided *argonv1.Machine) bool {
 	return reconcile.AssignedTo(now, mg.ServerID) && now.GetAssignment().GetEpoch() == decided.GetAssignment().GetEpoch() &&
 		now.GetAssignment().GetMigration() != nil && now.GetAssignment().GetMigration().GetId() == decided.GetAssignment().GetMigration().GetId()
 }
@@ -189,7 +189,7 @@ func (mg *migrations) serverName(id string) string {
 
 // abort ends a migration and leaves the guest on this server. The migration is removed from the
 // record first, so that the handover can no longer commit.
-func (mg *migrations) giveUp(ctx context.Context, m *argonv1.Machine, g *guest, why string) error {
+func (mg *migrations) abort(ctx context.Context, m *argonv1.Machine, g *guest, why string) error {
 	// Finish the abort even if the daemon is shutting down.
 	ctx = context.WithoutCancel(ctx)
 	if g != nil && g.handle != nil && !reconcile.Closed(g.handle.Done()) {
@@ -202,9 +202,9 @@ func (mg *migrations) giveUp(ctx context.Context, m *argonv1.Machine, g *guest, 
 	if err := mg.decline(ctx, m, why); err != nil {
 		return err
 	}
-	mg.table.note(func() {
+	mg.table.update(func() {
 		if g != nil {
-			_ = mg.table.turn(g, orderGone, "")
+			_ = mg.table.transition(g, migrationAborted, "")
 		}
 	})
 	return nil
@@ -213,14 +213,14 @@ func (mg *migrations) giveUp(ctx context.Context, m *argonv1.Machine, g *guest, 
 // stopSending cancels a guest's transfer so that it runs again. It refreshes the guest's status,
 // because the next migration may start before the next poll.
 func (mg *migrations) stopSending(ctx context.Context, g *guest) error {
-	if err := g.sendsNothing(ctx); err != nil {
+	if err := g.cancelTransfer(ctx); err != nil {
 		return err
 	}
-	return mg.table.ask(ctx, g)
+	return mg.table.refreshStatus(ctx, g)
 }
 
 // cancelTransfer cancels the guest's outgoing transfer, if there is one.
-func (g *guest) sendsNothing(ctx context.Context) error {
+func (g *guest) cancelTransfer(ctx context.Context) error {
 	if migrator, ok := g.handle.(hypervisor.Migrator); ok {
 		return migrator.StopSending(ctx)
 	}
@@ -234,13 +234,13 @@ func (mg *migrations) decline(ctx context.Context, m *argonv1.Machine, why strin
 	mig := m.GetAssignment().GetMigration()
 	_, err := mg.Store.Machines.Update(ctx, m.GetMeta().GetId(), func(now *argonv1.Machine) error {
 		if now.GetAssignment().GetMigration() == nil || now.GetAssignment().GetMigration().GetId() != mig.GetId() {
-			return reconcile.ErrOvertaken
+			return reconcile.ErrStale
 		}
 		source := mg.View.State().Servers.Get(now.GetAssignment().GetServerId()) // The target also calls decline.
 		workload.EndMigration(now.Assignment, source, mg.Now(), why)
 		return nil
 	})
-	if errors.Is(err, reconcile.ErrOvertaken) || errors.Is(err, catalog.ErrNotFound) {
+	if errors.Is(err, reconcile.ErrStale) || errors.Is(err, catalog.ErrNotFound) {
 		return nil
 	}
 	if err != nil {
@@ -253,7 +253,7 @@ func (mg *migrations) decline(ctx context.Context, m *argonv1.Machine, why strin
 
 // reportProgress returns a callback that records transfer progress at most once per
 // transferProgressInterval, and a function that stops the recording.
-func (mg *migrations) reportProgress(ctx context.Context, m *argonv1.Machine) (tell func(hypervisor.Transfer), stop func()) {
+func (mg *migrations) reportProgress(ctx context.Context, m *argonv1.Machine) (report func(hypervisor.Transfer), stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	latest := make(chan hypervisor.Transfer, 1)
 	var wg sync.WaitGroup
@@ -266,20 +266,20 @@ func (mg *migrations) reportProgress(ctx context.Context, m *argonv1.Machine) (t
 				return
 			}
 			select {
-			case <-time.After(transferEvery):
+			case <-time.After(transferProgressInterval):
 			case <-ctx.Done():
 				return
 			}
 		}
 	})
-	tell = func(t hypervisor.Transfer) {
+	report = func(t hypervisor.Transfer) {
 		select {
 		case <-latest:
 		default:
 		}
 		latest <- t // This is the only sender, so it cannot block.
 	}
-	return tell, func() {
+	return report, func() {
 		cancel()
 		wg.Wait()
 	}
@@ -287,13 +287,13 @@ func (mg *migrations) reportProgress(ctx context.Context, m *argonv1.Machine) (t
 
 func (mg *migrations) recordProgress(ctx context.Context, m *argonv1.Machine, t hypervisor.Transfer) {
 	_, err := mg.Store.Machines.Update(ctx, m.GetMeta().GetId(), func(now *argonv1.Machine) error {
-		if !mg.orders(now, m) {
-			return reconcile.ErrOvertaken
+		if !mg.stillCurrent(now, m) {
+			return reconcile.ErrStale
 		}
 		now.Assignment.Migration.Progress = progressOf(t)
 		return nil
 	})
-	if err != nil && ctx.Err() == nil && !errors.Is(err, reconcile.ErrOvertaken) {
+	if err != nil && ctx.Err() == nil && !errors.Is(err, reconcile.ErrStale) {
 		mg.Log.Debug("failed to record migration progress", "machine", m.GetMeta().GetName(), "err", err)
 	}
 }
@@ -308,9 +308,9 @@ func progressOf(t hypervisor.Transfer) *argonv1.MigrationProgress {
 // receive creates a guest that waits for the incoming migration. If that fails, the machine stays
 // on the source server.
 func (mg *migrations) receive(ctx context.Context, m *argonv1.Machine) error {
-	id, number := m.GetMeta().GetId(), m.GetAssignment().GetMigration().GetEpoch()
-	g := newGuest(GuestID(id, number), mg.drivers.For(kindOf(m)), guestSeen{
-		epoch: number, acceleration: hypervisor.Acceleration(record.Word(m.GetStatus().GetAcceleration())),
+	id, epoch := m.GetMeta().GetId(), m.GetAssignment().GetMigration().GetEpoch()
+	g := newGuest(GuestID(id, epoch), mg.drivers.For(kindOf(m)), guestSeen{
+		epoch: epoch, acceleration: hypervisor.Acceleration(record.FormatEnum(m.GetStatus().GetAcceleration())),
 		limits: limitsSeen{unknown: limitsOf(m) != hypervisor.Limits{}},
 	})
 	spec, err := mg.launcher.spec(ctx, record.AsStarted(m), g)
@@ -318,20 +318,20 @@ func (mg *migrations) receive(ctx context.Context, m *argonv1.Machine) error {
 	if err == nil {
 		spec.Machine = m.GetStatus().GetMachineType()
 		var receiver hypervisor.Receiver
-		if receiver, err = hypervisor.As[hypervisor.Receiver](g.by); err == nil {
+		if receiver, err = hypervisor.As[hypervisor.Receiver](g.driver); err == nil {
 			g.handle, err = receiver.Receive(ctx, spec)
 		}
 	}
 	if err == nil {
-		mg.table.take(ctx, g, g.handle, hypervisor.Status{State: hypervisor.Receiving})
-		mg.table.note(func() {
-			_ = mg.table.turn(g, stateAwaited, "")
-			mg.table.machine(id).guests[number] = g
+		mg.table.markAdopted(ctx, g, g.handle, hypervisor.Status{State: hypervisor.Receiving})
+		mg.table.update(func() {
+			_ = mg.table.transition(g, receiveBegan, "")
+			mg.table.machine(id).guests[epoch] = g
 		})
 		return mg.announceReceiver(ctx, m)
 	}
-	mg.launcher.clearAway(g)
-	if ctx.Err() != nil || errors.Is(err, reconcile.ErrOvertaken) {
+	mg.launcher.cleanUp(g)
+	if ctx.Err() != nil || errors.Is(err, reconcile.ErrStale) {
 		return err
 	}
 	return mg.decline(ctx, m, fmt.Sprintf("server %s cannot run the machine: %v", mg.serverName(mg.ServerID), err))
@@ -342,13 +342,13 @@ func (mg *migrations) announceReceiver(ctx context.Context, m *argonv1.Machine) 
 	_, err := mg.Store.Machines.Update(ctx, m.GetMeta().GetId(), func(now *argonv1.Machine) error {
 		mig := now.GetAssignment().GetMigration()
 		if mig == nil || mig.GetId() != m.GetAssignment().GetMigration().GetId() || mig.GetPhase() != preparing {
-			return reconcile.ErrOvertaken
+			return reconcile.ErrStale
 		}
 		mig.Phase = copying
 		return nil
 	})
-	if errors.Is(err, reconcile.ErrOvertaken) || errors.Is(err, catalog.ErrNotFound) {
-		return reconcile.ErrOvertaken
+	if errors.Is(err, reconcile.ErrStale) || errors.Is(err, catalog.ErrNotFound) {
+		return reconcile.ErrStale
 	}
 	if err != nil {
 		return fmt.Errorf("record that the target guest is ready: %w", err)
@@ -357,24 +357,24 @@ func (mg *migrations) announceReceiver(ctx context.Context, m *argonv1.Machine) 
 }
 
 // resumeGuest resumes a guest that a migration left paused.
-func (mg *migrations) goOn(ctx context.Context, g *guest) error {
-	ctx, cancel := answering(ctx, mg.Tick)
+func (mg *migrations) resumeGuest(ctx context.Context, g *guest) error {
+	ctx, cancel := withHypervisorTimeout(ctx, mg.Tick)
 	defer cancel()
-	if err := g.sendsNothing(ctx); err != nil {
+	if err := g.cancelTransfer(ctx); err != nil {
 		return fmt.Errorf("resume guest %s after migration: %w", g.id, err)
 	}
 	status, err := g.handle.Status(ctx)
 	if err == nil && status.State != hypervisor.Running && status.State != hypervisor.ShutDown {
-		err, status = g.goOn(ctx, stop{}), hypervisor.Status{State: hypervisor.Running}
+		err, status = g.resume(ctx, guestPause{}), hypervisor.Status{State: hypervisor.Running}
 	}
 	if err != nil {
 		return fmt.Errorf("resume guest %s after migration: %w", g.id, err)
 	}
 	at := mg.Now()
-	mg.table.note(func() {
-		g.wentOn = at
-		g.does(status, at)
-		_ = mg.table.turn(g, wentOn, "")
+	mg.table.update(func() {
+		g.resumedAfterMigration = at
+		g.setStatus(status, at)
+		_ = mg.table.transition(g, guestResumed, "")
 	})
 	return nil
 }
@@ -385,7 +385,7 @@ func (p *Pass) planArrival(id string, m *argonv1.Machine, local *machine) {
 	if g == nil || !justArrived(m, rc.ServerID, g.guestSeen) {
 		return
 	}
-	at := g.wentOn
+	at := g.resumedAfterMigration
 	if at.IsZero() {
 		at = p.plan.Now // Only an earlier run of the daemon knew the exact time.
 	}
@@ -396,13 +396,13 @@ func (mg *migrations) recordArrival(ctx context.Context, m *argonv1.Machine, at 
 	_, err := mg.Store.Machines.Update(ctx, m.GetMeta().GetId(), func(now *argonv1.Machine) error {
 		last := now.GetAssignment().GetLastMigration()
 		if last.GetId() != m.GetAssignment().GetLastMigration().GetId() || last.GetResumed() != nil {
-			return reconcile.ErrOvertaken
+			return reconcile.ErrStale
 		}
 		last.Resumed = timestamppb.New(at)
 		return nil
 	})
-	if errors.Is(err, reconcile.ErrOvertaken) || errors.Is(err, catalog.ErrNotFound) {
-		return reconcile.ErrOvertaken
+	if errors.Is(err, reconcile.ErrStale) || errors.Is(err, catalog.ErrNotFound) {
+		return reconcile.ErrStale
 	}
 	if err != nil {
 		return fmt.Errorf("record resume time: %w", err)
@@ -414,7 +414,7 @@ const (
 	// handOverPause is the delay between attempts to commit a handover.
 	handOverPause = 50 * time.Millisecond
 	// transferProgressInterval is how often transfer progress is recorded.
-	transferEvery = time.Second
+	transferProgressInterval = time.Second
 	// stopSendingTimeout bounds one attempt to cancel a transfer.
 	stopSendingTimeout = 15 * time.Second
 )

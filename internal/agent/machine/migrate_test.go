@@ -15,7 +15,7 @@ import (
 )
 
 // migrating returns a machine on server a with epoch 3 that is migrating to server b with epoch 5.
-func leaving(phase argonv1.MigrationPhase, change ...func(*argonv1.Machine)) *argonv1.Machine {
+func migrating(phase argonv1.MigrationPhase, change ...func(*argonv1.Machine)) *argonv1.Machine {
 	m := placed(wantRunning)
 	m.Assignment.LastEpoch = 5
 	m.Assignment.Migration = &argonv1.Migration{
@@ -28,14 +28,14 @@ func leaving(phase argonv1.MigrationPhase, change ...func(*argonv1.Machine)) *ar
 	return m
 }
 
-func in(state hypervisor.RunState) *guestSeen {
+func guestInState(state hypervisor.RunState) *guestSeen {
 	g := runningGuest()
 	g.status.State = state
 	return &g
 }
 
 func TestNextForMigration(t *testing.T) {
-	running := migrationSeen{guest: in(hypervisor.Running), target: "b", targetAlive: true}
+	running := migrationSeen{guest: guestInState(hypervisor.Running), target: "b", targetAlive: true}
 	with := func(change func(*migrationSeen)) migrationSeen {
 		s := running
 		change(&s)
@@ -49,36 +49,36 @@ func TestNextForMigration(t *testing.T) {
 		want    migrationStep
 		why     string
 	}{
-		{name: "none", machine: placed(wantRunning), seen: running, want: stay},
-		{name: "assigned to another server", machine: leaving(copying, func(m *argonv1.Machine) { m.Assignment.ServerId = "c" }), seen: running, want: stay},
-		{name: "without a lease", machine: leaving(copying), seen: running, barred: true, want: stay},
-		{name: "target is preparing", machine: leaving(preparing), seen: running, want: stay},
-		{name: "send", machine: leaving(copying), seen: running, want: send},
-		{name: "disks not attached yet", machine: leaving(copying), seen: with(func(s *migrationSeen) { s.unattached = true }), want: stay},
-		{name: "already sent, disks released", machine: leaving(copying), seen: with(func(s *migrationSeen) { s.unattached, s.guest = true, in(hypervisor.Left) }), want: giveUp, why: "source server was interrupted"},
-		{name: "paused by a full disk", machine: leaving(copying), seen: with(func(s *migrationSeen) { s.guest = in(hypervisor.Paused) }), want: send},
-		{name: "transfer in progress", machine: leaving(copying), seen: with(func(s *migrationSeen) { s.sending, s.guest = true, in(hypervisor.Leaving) }), want: send},
-		{name: "transfer completed by this run", machine: leaving(copying), seen: with(func(s *migrationSeen) { s.sending, s.guest = true, in(hypervisor.Left) }), want: send},
-		{name: "not adopted yet", machine: leaving(copying), seen: with(func(s *migrationSeen) { s.guest = &guestSeen{epoch: 3} }), want: stay},
-		{name: "just arrived, must resume first", machine: leaving(copying), seen: with(func(s *migrationSeen) { s.guest = in(hypervisor.Paused); s.guest.phase.is = arriving }), want: stay},
-		{name: "paused by an earlier run", machine: leaving(copying), seen: with(func(s *migrationSeen) { s.guest = in(hypervisor.Leaving) }), want: giveUp, why: "source server was interrupted"},
-		{name: "transfer completed by an earlier run", machine: leaving(copying), seen: with(func(s *migrationSeen) { s.guest = in(hypervisor.Left) }), want: giveUp, why: "source server was interrupted"},
-		{name: "paused by an earlier migration", machine: leaving(copying), seen: with(func(s *migrationSeen) { s.guest = in(hypervisor.Left); s.guest.phase.of = "h" }), want: stay},
-		{name: "disks released for an earlier migration", machine: leaving(copying), seen: with(func(s *migrationSeen) {
-			s.guest = in(hypervisor.Running)
+		{name: "none", machine: placed(wantRunning), seen: running, want: noMigrationStep},
+		{name: "assigned to another server", machine: migrating(copying, func(m *argonv1.Machine) { m.Assignment.ServerId = "c" }), seen: running, want: noMigrationStep},
+		{name: "without a lease", machine: migrating(copying), seen: running, barred: true, want: noMigrationStep},
+		{name: "target is preparing", machine: migrating(preparing), seen: running, want: noMigrationStep},
+		{name: "send", machine: migrating(copying), seen: running, want: send},
+		{name: "disks not attached yet", machine: migrating(copying), seen: with(func(s *migrationSeen) { s.unattached = true }), want: noMigrationStep},
+		{name: "already sent, disks released", machine: migrating(copying), seen: with(func(s *migrationSeen) { s.unattached, s.guest = true, guestInState(hypervisor.Migrated) }), want: abortMigration, why: "source server was interrupted"},
+		{name: "paused by a full disk", machine: migrating(copying), seen: with(func(s *migrationSeen) { s.guest = guestInState(hypervisor.Paused) }), want: send},
+		{name: "transfer in progress", machine: migrating(copying), seen: with(func(s *migrationSeen) { s.sending, s.guest = true, guestInState(hypervisor.Switchover) }), want: send},
+		{name: "transfer completed by this run", machine: migrating(copying), seen: with(func(s *migrationSeen) { s.sending, s.guest = true, guestInState(hypervisor.Migrated) }), want: send},
+		{name: "not adopted yet", machine: migrating(copying), seen: with(func(s *migrationSeen) { s.guest = &guestSeen{epoch: 3} }), want: noMigrationStep},
+		{name: "just arrived, must resume first", machine: migrating(copying), seen: with(func(s *migrationSeen) { s.guest = guestInState(hypervisor.Paused); s.guest.phase.is = arriving }), want: noMigrationStep},
+		{name: "paused by an earlier run", machine: migrating(copying), seen: with(func(s *migrationSeen) { s.guest = guestInState(hypervisor.Switchover) }), want: abortMigration, why: "source server was interrupted"},
+		{name: "transfer completed by an earlier run", machine: migrating(copying), seen: with(func(s *migrationSeen) { s.guest = guestInState(hypervisor.Migrated) }), want: abortMigration, why: "source server was interrupted"},
+		{name: "paused by an earlier migration", machine: migrating(copying), seen: with(func(s *migrationSeen) { s.guest = guestInState(hypervisor.Migrated); s.guest.phase.of = "h" }), want: noMigrationStep},
+		{name: "disks released for an earlier migration", machine: migrating(copying), seen: with(func(s *migrationSeen) {
+			s.guest = guestInState(hypervisor.Running)
 			s.guest.phase = guestPhase{handingOver, "h"}
-		}), want: stay},
-		{name: "running after an earlier migration", machine: leaving(copying), seen: with(func(s *migrationSeen) { s.guest = in(hypervisor.Running); s.guest.phase.of = "h" }), want: send},
-		{name: "sent, outcome not recorded", machine: leaving(copying), seen: with(func(s *migrationSeen) { s.guest = in(hypervisor.Left); s.guest.phase.of = "i" }), want: giveUp, why: "source server was interrupted"},
-		{name: "cancelled", machine: leaving(copying, func(m *argonv1.Machine) { m.Assignment.Migration.Cancel = true }), seen: with(func(s *migrationSeen) { s.sending = true }), want: giveUp, why: "migration was canceled"},
-		{name: "canceled while preparing", machine: leaving(preparing, func(m *argonv1.Machine) { m.Assignment.Migration.Cancel = true }), seen: running, want: giveUp, why: "migration was canceled"},
-		{name: "stopping", machine: leaving(copying, func(m *argonv1.Machine) { m.Run.Desired = wantStopped }), seen: running, want: giveUp, why: "machine is stopping"},
-		{name: "target lost", machine: leaving(copying), seen: with(func(s *migrationSeen) { s.targetAlive = false }), want: giveUp, why: "server b was lost"},
-		{name: "target lost while preparing", machine: leaving(preparing), seen: with(func(s *migrationSeen) { s.targetAlive = false }), want: giveUp, why: "server b was lost"},
-		{name: "just before the deadline", machine: leaving(copying), seen: with(func(s *migrationSeen) { s.lasts = 119 * time.Second }), want: send},
-		{name: "deadline passed", machine: leaving(copying), seen: with(func(s *migrationSeen) { s.lasts = 2 * time.Minute }), want: giveUp, why: "migration timed out after 2m0s"},
-		{name: "no guest", machine: leaving(preparing), seen: with(func(s *migrationSeen) { s.guest = nil }), want: giveUp, why: "guest exited"},
-		{name: "guest powered off", machine: leaving(copying), seen: with(func(s *migrationSeen) { s.guest = in(hypervisor.ShutDown) }), want: giveUp, why: "guest exited"},
+		}), want: noMigrationStep},
+		{name: "running after an earlier migration", machine: migrating(copying), seen: with(func(s *migrationSeen) { s.guest = guestInState(hypervisor.Running); s.guest.phase.of = "h" }), want: send},
+		{name: "sent, outcome not recorded", machine: migrating(copying), seen: with(func(s *migrationSeen) { s.guest = guestInState(hypervisor.Migrated); s.guest.phase.of = "i" }), want: abortMigration, why: "source server was interrupted"},
+		{name: "cancelled", machine: migrating(copying, func(m *argonv1.Machine) { m.Assignment.Migration.Cancel = true }), seen: with(func(s *migrationSeen) { s.sending = true }), want: abortMigration, why: "migration was canceled"},
+		{name: "canceled while preparing", machine: migrating(preparing, func(m *argonv1.Machine) { m.Assignment.Migration.Cancel = true }), seen: running, want: abortMigration, why: "migration was canceled"},
+		{name: "stopping", machine: migrating(copying, func(m *argonv1.Machine) { m.Run.Desired = wantStopped }), seen: running, want: abortMigration, why: "machine is stopping"},
+		{name: "target lost", machine: migrating(copying), seen: with(func(s *migrationSeen) { s.targetAlive = false }), want: abortMigration, why: "server b was lost"},
+		{name: "target lost while preparing", machine: migrating(preparing), seen: with(func(s *migrationSeen) { s.targetAlive = false }), want: abortMigration, why: "server b was lost"},
+		{name: "just before the deadline", machine: migrating(copying), seen: with(func(s *migrationSeen) { s.elapsed = 119 * time.Second }), want: send},
+		{name: "deadline passed", machine: migrating(copying), seen: with(func(s *migrationSeen) { s.elapsed = 2 * time.Minute }), want: abortMigration, why: "migration timed out after 2m0s"},
+		{name: "no guest", machine: migrating(preparing), seen: with(func(s *migrationSeen) { s.guest = nil }), want: abortMigration, why: "guest exited"},
+		{name: "guest powered off", machine: migrating(copying), seen: with(func(s *migrationSeen) { s.guest = guestInState(hypervisor.ShutDown) }), want: abortMigration, why: "guest exited"},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -92,9 +92,9 @@ func TestNextForMigration(t *testing.T) {
 
 // This test covers the steps that the source and target choose for the guests of a migrating
 // machine.
-func TestNextForMachineOnItsWay(t *testing.T) {
+func TestNextForMachineDuringMigration(t *testing.T) {
 	guest := func(state hypervisor.RunState, epoch uint64, change ...func(*guestSeen)) machineSeen {
-		g := *in(state)
+		g := *guestInState(state)
 		g.epoch = epoch
 		for _, c := range change {
 			c(&g)
@@ -113,30 +113,30 @@ func TestNextForMachineOnItsWay(t *testing.T) {
 		barred  bool
 		want    machineStep
 	}{
-		{name: "target creates a receiving guest", server: "b", machine: leaving(preparing), seen: ready, want: receive},
-		{name: "no receive without a lease", server: "b", machine: leaving(preparing), seen: ready, barred: true, want: rest},
-		{name: "no receive before disk sockets exist", server: "b", machine: leaving(preparing), want: rest},
-		{name: "no second receiving guest", server: "b", machine: leaving(copying), seen: ready, want: rest},
-		{name: "old guest is killed first", server: "b", machine: leaving(preparing), seen: guest(hypervisor.Running, 2), want: kill},
-		{name: "no receive on a third server", server: "c", machine: leaving(preparing), seen: ready, want: rest},
-		{name: "target announces readiness", server: "b", machine: leaving(preparing), seen: guest(hypervisor.Receiving, 5, comes), want: announceIt},
-		{name: "waits", server: "b", machine: leaving(copying), seen: guest(hypervisor.Receiving, 5, comes), want: rest},
-		{name: "received, waiting for handover", server: "b", machine: leaving(copying), seen: guest(hypervisor.Paused, 5, comes), want: rest},
-		{name: "guest of an earlier attempt", server: "b", machine: leaving(copying), seen: guest(hypervisor.Receiving, 4, comes), want: kill},
+		{name: "target creates a receiving guest", server: "b", machine: migrating(preparing), seen: ready, want: receive},
+		{name: "no receive without a lease", server: "b", machine: migrating(preparing), seen: ready, barred: true, want: noMachineStep},
+		{name: "no receive before disk sockets exist", server: "b", machine: migrating(preparing), want: noMachineStep},
+		{name: "no second receiving guest", server: "b", machine: migrating(copying), seen: ready, want: noMachineStep},
+		{name: "old guest is killed first", server: "b", machine: migrating(preparing), seen: guest(hypervisor.Running, 2), want: kill},
+		{name: "no receive on a third server", server: "c", machine: migrating(preparing), seen: ready, want: noMachineStep},
+		{name: "target announces readiness", server: "b", machine: migrating(preparing), seen: guest(hypervisor.Receiving, 5, comes), want: announceReady},
+		{name: "waits", server: "b", machine: migrating(copying), seen: guest(hypervisor.Receiving, 5, comes), want: noMachineStep},
+		{name: "received, waiting for handover", server: "b", machine: migrating(copying), seen: guest(hypervisor.Paused, 5, comes), want: noMachineStep},
+		{name: "guest of an earlier attempt", server: "b", machine: migrating(copying), seen: guest(hypervisor.Receiving, 4, comes), want: kill},
 		{name: "migration removed", server: "b", machine: placed(wantRunning), seen: guest(hypervisor.Paused, 5, comes), want: kill},
-		{name: "handover committed", server: "b", machine: there, seen: guest(hypervisor.Paused, 5, comes), want: goOn},
-		{name: "handover committed, no lease", server: "b", machine: there, seen: guest(hypervisor.Paused, 5, comes), barred: true, want: rest},
-		{name: "running on the target", server: "b", machine: there, seen: guest(hypervisor.Running, 5), want: rest},
-		{name: "sends", server: "a", machine: leaving(copying), seen: guest(hypervisor.Running, 3), want: rest},
-		{name: "source paused", server: "a", machine: leaving(copying), seen: guest(hypervisor.Leaving, 3), want: rest},
-		{name: "was sent", server: "a", machine: leaving(copying), seen: guest(hypervisor.Left, 3), want: rest},
-		{name: "sent, then aborted", server: "a", machine: placed(wantRunning), seen: guest(hypervisor.Left, 3), want: goOn},
-		{name: "sent by an earlier, aborted migration", server: "a", machine: leaving(copying), seen: guest(hypervisor.Left, 3, func(g *guestSeen) { g.phase.of = "h" }), want: goOn},
-		{name: "running with disks released", server: "a", machine: placed(wantRunning), seen: guest(hypervisor.Running, 3, func(g *guestSeen) { g.phase.is = handingOver }), want: goOn},
-		{name: "sent and handed over", server: "a", machine: there, seen: guest(hypervisor.Left, 3), want: kill},
-		{name: "sent, stop resumes the guest first", server: "a", machine: placed(wantStopped), seen: guest(hypervisor.Left, 3), want: goOn},
-		{name: "sending, stop aborts the migration first", server: "a", machine: leaving(copying, func(m *argonv1.Machine) { m.Run.Desired = wantStopped }), seen: guest(hypervisor.Left, 3), want: rest},
-		{name: "force stop", server: "a", machine: leaving(copying, func(m *argonv1.Machine) { m.Run.Desired, m.Run.ForceStop = wantStopped, true }), seen: guest(hypervisor.Left, 3), want: kill},
+		{name: "handover committed", server: "b", machine: there, seen: guest(hypervisor.Paused, 5, comes), want: resumeAfterMigration},
+		{name: "handover committed, no lease", server: "b", machine: there, seen: guest(hypervisor.Paused, 5, comes), barred: true, want: noMachineStep},
+		{name: "running on the target", server: "b", machine: there, seen: guest(hypervisor.Running, 5), want: noMachineStep},
+		{name: "sends", server: "a", machine: migrating(copying), seen: guest(hypervisor.Running, 3), want: noMachineStep},
+		{name: "source paused", server: "a", machine: migrating(copying), seen: guest(hypervisor.Switchover, 3), want: noMachineStep},
+		{name: "was sent", server: "a", machine: migrating(copying), seen: guest(hypervisor.Migrated, 3), want: noMachineStep},
+		{name: "sent, then aborted", server: "a", machine: placed(wantRunning), seen: guest(hypervisor.Migrated, 3), want: resumeAfterMigration},
+		{name: "sent by an earlier, aborted migration", server: "a", machine: migrating(copying), seen: guest(hypervisor.Migrated, 3, func(g *guestSeen) { g.phase.of = "h" }), want: resumeAfterMigration},
+		{name: "running with disks released", server: "a", machine: placed(wantRunning), seen: guest(hypervisor.Running, 3, func(g *guestSeen) { g.phase.is = handingOver }), want: resumeAfterMigration},
+		{name: "sent and handed over", server: "a", machine: there, seen: guest(hypervisor.Migrated, 3), want: kill},
+		{name: "sent, stop resumes the guest first", server: "a", machine: placed(wantStopped), seen: guest(hypervisor.Migrated, 3), want: resumeAfterMigration},
+		{name: "sending, stop aborts the migration first", server: "a", machine: migrating(copying, func(m *argonv1.Machine) { m.Run.Desired = wantStopped }), seen: guest(hypervisor.Migrated, 3), want: noMachineStep},
+		{name: "force stop", server: "a", machine: migrating(copying, func(m *argonv1.Machine) { m.Run.Desired, m.Run.ForceStop = wantStopped, true }), seen: guest(hypervisor.Migrated, 3), want: kill},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -148,25 +148,25 @@ func TestNextForMachineOnItsWay(t *testing.T) {
 }
 
 // Given the same record, at most one server lets its guest run, whatever the guests' states.
-func TestOneServerLetsItRun(t *testing.T) {
-	states := []hypervisor.RunState{hypervisor.Running, hypervisor.Paused, hypervisor.Receiving, hypervisor.Leaving, hypervisor.Left}
+func TestAtMostOneServerRunsGuest(t *testing.T) {
+	states := []hypervisor.RunState{hypervisor.Running, hypervisor.Paused, hypervisor.Receiving, hypervisor.Switchover, hypervisor.Migrated}
 	rapid.Check(t, func(t *rapid.T) {
 		m := placed(rapid.SampledFrom([]argonv1.DesiredState{wantRunning, wantStopped}).Draw(t, "wanted"))
 		m.Assignment.ServerId = rapid.SampledFrom([]string{"a", "b", ""}).Draw(t, "server")
 		if rapid.Bool().Draw(t, "migrating") {
-			m.Assignment.Migration = leaving(rapid.SampledFrom([]argonv1.MigrationPhase{preparing, copying}).Draw(t, "phase")).GetAssignment().GetMigration()
+			m.Assignment.Migration = migrating(rapid.SampledFrom([]argonv1.MigrationPhase{preparing, copying}).Draw(t, "phase")).GetAssignment().GetMigration()
 		}
 		m.Assignment.Epoch = rapid.SampledFrom([]uint64{3, 5}).Draw(t, "epoch")
 		lets := 0
 		for _, server := range []string{"a", "b"} {
-			g := *in(rapid.SampledFrom(states).Draw(t, server+" state"))
+			g := *guestInState(rapid.SampledFrom(states).Draw(t, server+" state"))
 			g.phase = guestPhase{
 				is: rapid.SampledFrom(slices.Collect(maps.Keys(transitions))).Draw(t, server+" phase"),
 				of: rapid.SampledFrom([]string{"", "h", "i"}).Draw(t, server+" phase of"),
 			}
 			g.epoch = map[string]uint64{"a": 3, "b": 5}[server]
 			step, _ := nextForMachine(m, server, machineSeen{guests: []guestSeen{g}, disks: disksSeen{ready: true}}, true, noon)
-			if step == goOn || step == resume || step == start {
+			if step == resumeAfterMigration || step == resume || step == start {
 				lets++
 				if !reconcile.AssignedTo(m, server) || m.GetAssignment().GetEpoch() != g.epoch {
 					t.Errorf("server %s runs a guest that does not own the machine", server)
@@ -181,15 +181,15 @@ func TestOneServerLetsItRun(t *testing.T) {
 
 // A guest that is paused briefly for a migration is not reported as paused. A guest that is paused
 // for another reason is.
-func TestObserveGuestThatIsSent(t *testing.T) {
+func TestObserveMigratingGuest(t *testing.T) {
 	for _, tt := range []struct {
 		reason hypervisor.PauseReason
 		sentBy string
 		want   bool
 	}{{hypervisor.ByRequest, "i", false}, {hypervisor.ByDisk, "i", true}, {hypervisor.ByRequest, "h", true}, {hypervisor.ByRequest, "", true}} {
-		g := *in(hypervisor.Paused)
+		g := *guestInState(hypervisor.Paused)
 		g.status.Reason, g.phase.of = tt.reason, tt.sentBy
-		o, ok := observe(leaving(copying), "a", machineSeen{guests: []guestSeen{g}, disks: disksSeen{ready: true}}, true)
+		o, ok := observe(migrating(copying), "a", machineSeen{guests: []guestSeen{g}, disks: disksSeen{ready: true}}, true)
 		if ok != tt.want || ok && o.state != statePaused {
 			t.Errorf("pause reason %q, migration %q: ok = %v, state = %v", tt.reason, tt.sentBy, ok, o.state)
 		}

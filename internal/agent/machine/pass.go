@@ -29,16 +29,16 @@ func (p *Pass) End() { p.rc.table.mu.Unlock() }
 // ShutDown is called, and from then on a copy in which every machine is ordered off this server.
 func (p *Pass) DesiredState(st *catalog.State) *catalog.State {
 	if p.rc.table.leaving {
-		return withNobodyHere(st, p.rc.ServerID)
+		return withMachinesOrderedOff(st, p.rc.ServerID)
 	}
 	return st
 }
 
 // Guests describes the guests on this server for the volume reconciler.
 func (p *Pass) Guests() volume.Guests {
-	guests := volume.Guests{Current: p.guestFates(), HandingOver: map[string]bool{}}
+	guests := volume.Guests{Current: p.currentGuests(), HandingOver: map[string]bool{}}
 	for id := range guests.Current {
-		if p.rc.table.leaves(id) {
+		if p.rc.table.isHandingOver(id) {
 			guests.HandingOver[id] = true
 		}
 	}
@@ -55,19 +55,19 @@ func (p *Pass) Plan(volumes VolumeStates, images ImageStates) {
 
 // currentGuests returns, for each machine with guests on this server, whether all of them belong to
 // the current assignment and may stay.
-func (p *Pass) guestFates() map[string]bool {
-	fates := map[string]bool{}
+func (p *Pass) currentGuests() map[string]bool {
+	current := map[string]bool{}
 	for id, local := range p.rc.table.machines {
 		m := p.plan.State.Machines.Get(id)
 		for epoch := range local.guests {
 			stays := reconcile.AssignedTo(m, p.rc.ServerID) && m.GetAssignment().GetEpoch() == epoch
-			if before, ok := fates[id]; ok {
+			if before, ok := current[id]; ok {
 				stays = stays && before
 			}
-			fates[id] = stays
+			current[id] = stays
 		}
 	}
-	return fates
+	return current
 }
 
 // serverName returns this server's name.

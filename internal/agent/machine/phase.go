@@ -38,21 +38,21 @@ type phaseEvent uint8
 
 const (
 	// receiveBegan means that the guest is the target of a migration.
-	stateAwaited phaseEvent = iota
+	receiveBegan phaseEvent = iota
 	// restoreSettled means that the view shows the record as it is after the restore, or that it is
 	// unknown whether the restore was recorded.
-	recordCounts
+	restoreSettled
 	// guestResumed means that the guest was resumed after a migration paused it.
-	wentOn
+	guestResumed
 	saveBegan
 	saveEnded
 	sendBegan
 	// disksReleased means that the guest's disks are detached from now on.
-	disksLeave
+	disksReleased
 	// sendEnded means that the sending job has finished, successfully or not.
 	sendEnded
 	// migrationAborted means that the migration was removed from the record.
-	orderGone
+	migrationAborted
 )
 
 func (e phaseEvent) String() string {
@@ -68,12 +68,12 @@ func (e phaseEvent) String() string {
 // guest may be resumed before the sending job learns that the migration was aborted. It stays in
 // the sending phase until that job finishes.
 var transitions = map[phase]map[phaseEvent]phase{
-	steady:      {stateAwaited: arriving, wentOn: steady, saveBegan: saving, sendBegan: sending, sendEnded: steady, orderGone: steady},
-	restored:    {recordCounts: steady, orderGone: restored},
-	arriving:    {wentOn: steady, orderGone: arriving},
-	saving:      {wentOn: saving, saveEnded: steady, orderGone: saving},
-	sending:     {wentOn: sending, disksLeave: handingOver, sendEnded: steady},
-	handingOver: {wentOn: steady, sendEnded: handingOver, orderGone: steady},
+	steady:      {receiveBegan: arriving, guestResumed: steady, saveBegan: saving, sendBegan: sending, sendEnded: steady, migrationAborted: steady},
+	restored:    {restoreSettled: steady, migrationAborted: restored},
+	arriving:    {guestResumed: steady, migrationAborted: arriving},
+	saving:      {guestResumed: saving, saveEnded: steady, migrationAborted: saving},
+	sending:     {guestResumed: sending, disksReleased: handingOver, sendEnded: steady},
+	handingOver: {guestResumed: steady, sendEnded: handingOver, migrationAborted: steady},
 }
 
 // guestPhase is a guest's phase together with the operation that it refers to.
@@ -102,7 +102,7 @@ func (p guestPhase) after(e phaseEvent, of string) (guestPhase, error) {
 
 // transition changes a guest's phase. An invalid transition is a bug, and is logged and rejected.
 // The caller must hold mu.
-func (t *guestTable) turn(g *guest, e phaseEvent, of string) error {
+func (t *guestTable) transition(g *guest, e phaseEvent, of string) error {
 	next, err := g.phase.after(e, of)
 	if err != nil {
 		t.Log.Error("invalid guest phase transition; this is a bug in argon", "guest", g.id, "err", err)
@@ -121,7 +121,7 @@ func (t *guestTable) enter(ctx context.Context, g *guest, e phaseEvent, of strin
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	if err := t.turn(g, e, of); err != nil {
+	if err := t.transition(g, e, of); err != nil {
 		return err
 	}
 	if with != nil {

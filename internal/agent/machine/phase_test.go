@@ -25,26 +25,26 @@ func TestPhases(t *testing.T) {
 		{"migration", guestPhase{}, []step{
 			{sendBegan, "i", guestPhase{sending, "i"}, false},
 			{saveBegan, "", guestPhase{sending, "i"}, true},
-			{disksLeave, "", guestPhase{handingOver, "i"}, false},
+			{disksReleased, "", guestPhase{handingOver, "i"}, false},
 			{saveBegan, "", guestPhase{handingOver, "i"}, true},
 			{sendBegan, "j", guestPhase{handingOver, "i"}, true},
 			{sendEnded, "", guestPhase{handingOver, "i"}, false},
 		}},
 		{"aborted after transfer", guestPhase{handingOver, "i"}, []step{
-			{orderGone, "", guestPhase{steady, "i"}, false},
-			{wentOn, "", guestPhase{steady, "i"}, false},
+			{migrationAborted, "", guestPhase{steady, "i"}, false},
+			{guestResumed, "", guestPhase{steady, "i"}, false},
 			{sendBegan, "j", guestPhase{sending, "j"}, false},
 		}},
 		{"resumed before the sender sees the abort", guestPhase{sending, "i"}, []step{
-			{wentOn, "", guestPhase{sending, "i"}, false},
+			{guestResumed, "", guestPhase{sending, "i"}, false},
 			{sendEnded, "", guestPhase{steady, "i"}, false},
 		}},
-		{"disks are released only while sending", guestPhase{}, []step{{disksLeave, "", guestPhase{}, true}}},
+		{"disks are released only while sending", guestPhase{}, []step{{disksReleased, "", guestPhase{}, true}}},
 		{"incoming migration", guestPhase{}, []step{
-			{stateAwaited, "", guestPhase{arriving, ""}, false},
+			{receiveBegan, "", guestPhase{arriving, ""}, false},
 			{sendBegan, "i", guestPhase{arriving, ""}, true},
 			{saveBegan, "", guestPhase{arriving, ""}, true},
-			{wentOn, "", guestPhase{}, false},
+			{guestResumed, "", guestPhase{}, false},
 		}},
 		{"save", guestPhase{}, []step{
 			{saveBegan, "", guestPhase{is: saving}, false},
@@ -55,15 +55,15 @@ func TestPhases(t *testing.T) {
 		}},
 		{"restore", guestPhase{restored, "c"}, []step{
 			{saveBegan, "", guestPhase{restored, "c"}, true},
-			{orderGone, "", guestPhase{restored, "c"}, false},
-			{recordCounts, "", guestPhase{}, false},
+			{migrationAborted, "", guestPhase{restored, "c"}, false},
+			{restoreSettled, "", guestPhase{}, false},
 			{saveBegan, "", guestPhase{is: saving}, false},
 		}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			a, g := newReconciler(reconcile.Env{Log: slog.New(slog.DiscardHandler)}, Options{}), newGuest("m-1", nil, guestSeen{phase: tt.begin})
 			for _, s := range tt.steps {
-				if err := a.table.turn(g, s.e, s.of); g.phase != s.want || (err != nil) != s.bad {
+				if err := a.table.transition(g, s.e, s.of); g.phase != s.want || (err != nil) != s.bad {
 					t.Fatalf("%v: got phase %v, error %v; want phase %v, rejected %v", s.e, g.phase, err, s.want, s.bad)
 				}
 			}
@@ -73,10 +73,10 @@ func TestPhases(t *testing.T) {
 
 // For any sequence of events, a guest's disks are released only while it is being sent, and the
 // guest can return to steady.
-func TestPhasesEnd(t *testing.T) {
+func TestPhasesReturnToSteady(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		p := guestPhase{is: rapid.SampledFrom([]phase{steady, restored}).Draw(t, "begins")}
-		for _, e := range rapid.SliceOf(rapid.Map(rapid.IntRange(0, int(orderGone)), func(n int) phaseEvent { return phaseEvent(n) })).Draw(t, "events") {
+		for _, e := range rapid.SliceOf(rapid.Map(rapid.IntRange(0, int(migrationAborted)), func(n int) phaseEvent { return phaseEvent(n) })).Draw(t, "events") {
 			before := p.is
 			next, err := p.after(e, "")
 			if err == nil && next.is == handingOver && before != sending && before != handingOver {
@@ -84,7 +84,7 @@ func TestPhasesEnd(t *testing.T) {
 			}
 			p = next
 		}
-		for _, e := range []phaseEvent{recordCounts, saveEnded, sendEnded, wentOn} {
+		for _, e := range []phaseEvent{restoreSettled, saveEnded, sendEnded, guestResumed} {
 			p, _ = p.after(e, "")
 		}
 		if p.is != steady {

@@ -13,7 +13,7 @@ import (
 // This file stops, kills and resumes guests.
 
 func (rc *Reconciler) pressPower(ctx context.Context, g *guest) error {
-	ctx, cancel := answering(ctx, rc.Tick)
+	ctx, cancel := withHypervisorTimeout(ctx, rc.Tick)
 	defer cancel()
 	if err := g.handle.PowerDown(ctx); err != nil {
 		return fmt.Errorf("press power button: %w", err)
@@ -25,7 +25,7 @@ func (rc *Reconciler) pressPower(ctx context.Context, g *guest) error {
 }
 
 func (rc *Reconciler) pressAgain(ctx context.Context, g *guest) error {
-	ctx, cancel := answering(ctx, rc.Tick)
+	ctx, cancel := withHypervisorTimeout(ctx, rc.Tick)
 	defer cancel()
 	if err := g.handle.PressPower(ctx); err != nil {
 		return fmt.Errorf("press power button again: %w", err)
@@ -38,38 +38,38 @@ func (rc *Reconciler) pressAgain(ctx context.Context, g *guest) error {
 
 // kill terminates a guest immediately. restartReason explains why the guest is being restarted, or
 // is empty if it is not.
-func (rc *Reconciler) kill(ctx context.Context, m *argonv1.Machine, g *guest, restarts string) error {
+func (rc *Reconciler) kill(ctx context.Context, m *argonv1.Machine, g *guest, restartReason string) error {
 	rc.table.mu.Lock()
 	// A guest that has already powered itself off does not count as killed.
 	g.killed = g.status.State != hypervisor.ShutDown
-	deaf := g.killed && !g.stop.since.IsZero() && !neverRan(g.guestSeen) && !m.GetRun().GetForceStop()
+	stopTimedOut := g.killed && !g.stop.since.IsZero() && !neverRan(g.guestSeen) && !m.GetRun().GetForceStop()
 	rc.table.mu.Unlock()
 	if err := g.handle.Kill(ctx); err != nil {
 		return fmt.Errorf("kill guest %s: %w", g.id, err)
 	}
-	if deaf {
+	if stopTimedOut {
 		rc.Emit(ctx, record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-stop-forced", "guest did not shut down in time and was killed"))
 	}
-	if restarts != "" && reconcile.AssignedTo(m, rc.ServerID) && m.GetAssignment().GetEpoch() == g.epoch {
-		rc.Emit(ctx, record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-restarted", restarts))
+	if restartReason != "" && reconcile.AssignedTo(m, rc.ServerID) && m.GetAssignment().GetEpoch() == g.epoch {
+		rc.Emit(ctx, record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-restarted", restartReason))
 	}
 	return nil
 }
 
 func (rc *Reconciler) resume(ctx context.Context, m *argonv1.Machine, g *guest) error {
-	var after stop
+	var after guestPause
 	rc.table.mu.Lock()
 	g.resumedAt = rc.Now()
-	if standsStill(g.guestSeen) {
+	if pausedByIOError(g.guestSeen) {
 		if g.waitedSince.IsZero() {
 			g.waitedSince = g.resumedAt
 		}
-		after = stop{machine: m, since: g.waitedSince, forDisk: true}
+		after = guestPause{machine: m, since: g.waitedSince, forDisk: true}
 	}
 	rc.table.mu.Unlock()
-	ctx, cancel := answering(ctx, rc.Tick)
+	ctx, cancel := withHypervisorTimeout(ctx, rc.Tick)
 	defer cancel()
-	if err := g.goOn(ctx, after); err != nil {
+	if err := g.resume(ctx, after); err != nil {
 		return fmt.Errorf("resume guest %s: %w", g.id, err)
 	}
 	return nil

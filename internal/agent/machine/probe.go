@@ -23,7 +23,7 @@ func (p *Pass) planProbe() {
 	if rc.table.probe != nil || server == nil || server.GetWitness() {
 		return
 	}
-	p.plan.Add("probe", reconcile.Job{Step: "probe", Waits: true, Run: func(ctx context.Context) error { return rc.findAcceleration(ctx, server) }})
+	p.plan.Add("probe", reconcile.Job{Step: "probe", Cancelable: true, Run: func(ctx context.Context) error { return rc.findAcceleration(ctx, server) }})
 }
 
 func (rc *Reconciler) findAcceleration(ctx context.Context, server *argonv1.Server) error {
@@ -37,16 +37,16 @@ func (rc *Reconciler) findAcceleration(ctx context.Context, server *argonv1.Serv
 	}
 	_, err = rc.Store.Servers.Update(ctx, rc.ServerID, func(s *argonv1.Server) error {
 		if s.GetAcceleration() == accelerationOf(probe.Acceleration) && s.GetAccelerationDetail() == probe.Reason {
-			return reconcile.ErrOvertaken
+			return reconcile.ErrStale
 		}
 		s.Acceleration, s.AccelerationDetail = accelerationOf(probe.Acceleration), probe.Reason
 		return nil
 	})
-	if err != nil && !errors.Is(err, reconcile.ErrOvertaken) {
+	if err != nil && !errors.Is(err, reconcile.ErrStale) {
 		return fmt.Errorf("record acceleration: %w", err)
 	}
 	if probe.Reason != "" {
-		rc.tellOnce(ctx, &argonv1.Event{
+		rc.emitOnce(ctx, &argonv1.Event{
 			Severity: argonv1.Severity_SEVERITY_WARNING, Kind: "server", SubjectId: rc.ServerID, SubjectName: server.GetMeta().GetName(),
 			Reason: "acceleration-fallback", Message: fmt.Sprintf("guests fall back to %s, which is slow: %s", probe.Acceleration, probe.Reason),
 		})
@@ -61,13 +61,13 @@ func (rc *Reconciler) findAcceleration(ctx context.Context, server *argonv1.Serv
 
 // accelerationOf converts a hypervisor's acceleration to its API value.
 func accelerationOf(a hypervisor.Acceleration) argonv1.Acceleration {
-	is, _ := record.FromWord[argonv1.Acceleration](string(a))
+	is, _ := record.ParseEnum[argonv1.Acceleration](string(a))
 	return is
 }
 
 // emitOnce emits an event unless an identical one is among the subject's most recent events. Every
 // run of the daemon would otherwise repeat it.
-func (rc *Reconciler) tellOnce(ctx context.Context, e *argonv1.Event) {
+func (rc *Reconciler) emitOnce(ctx context.Context, e *argonv1.Event) {
 	last, err := rc.Store.Events.List(ctx, 20, catalog.EventFilter{Kind: e.GetKind(), Name: e.GetSubjectName()})
 	if err != nil {
 		rc.Log.Warn("failed to list events", "err", err)
@@ -84,11 +84,11 @@ func (rc *Reconciler) tellOnce(ctx context.Context, e *argonv1.Event) {
 func (rc *Reconciler) probed() (hypervisor.Probe, error) {
 	rc.table.mu.Lock()
 	defer rc.table.mu.Unlock()
-	return rc.accelerates(rc.jobs.LastError("probe"))
+	return rc.probedLocked(rc.jobs.LastError("probe"))
 }
 
 // probedLocked is probed for callers that hold mu. failure is the error of the last probe job.
-func (rc *Reconciler) accelerates(failure error) (hypervisor.Probe, error) {
+func (rc *Reconciler) probedLocked(failure error) (hypervisor.Probe, error) {
 	if rc.table.probe != nil {
 		return *rc.table.probe, nil
 	}

@@ -18,16 +18,16 @@ const (
 	longRun = time.Minute
 	// diskWaitGrace is how long a guest's disk may be blocked before its machine is reported as
 	// paused. A failed replica is detected within this time.
-	timeout = 2 * time.Second
+	diskWaitGrace = 2 * time.Second
 	// resumeInterval is how often a guest that is paused by a full disk is resumed.
-	resumeEvery = 10 * time.Second
+	resumeInterval = 10 * time.Second
 	// hypervisorTimeoutTicks is how many ticks a hypervisor has to respond before the step is
 	// retried or another step is chosen.
-	answerWithin = 15
+	hypervisorTimeoutTicks = 15
 	// agentProbeTicks is the interval between guest agent queries until the agent responds, and
 	// agentPollTicks is the interval after that. Both are in ticks.
-	askEvery = 3
-	askAgain = 15
+	agentProbeTicks = 3
+	agentPollTicks  = 15
 )
 
 // Options holds the dependencies of a Reconciler.
@@ -95,7 +95,7 @@ func (rc *Reconciler) LastStart(machineID string) time.Time {
 	rc.table.mu.Lock()
 	defer rc.table.mu.Unlock()
 	if m := rc.table.machines[machineID]; m != nil {
-		return m.begunAt
+		return m.lastStart
 	}
 	return time.Time{}
 }
@@ -129,11 +129,11 @@ func (rc *Reconciler) Scan(ctx context.Context) error {
 // and an error otherwise. The source's view may be ahead of this server's, so Awaits syncs with the
 // catalog, bounded by ctx, before it refuses.
 func (rc *Reconciler) Awaits(ctx context.Context, fromServerID, guestID string) error {
-	if awaitsState(rc.View.State(), rc.ServerID, fromServerID, guestID) == nil {
+	if checkIncomingMigration(rc.View.State(), rc.ServerID, fromServerID, guestID) == nil {
 		return nil
 	}
 	if err := rc.View.Sync(ctx); err != nil {
 		return fmt.Errorf("check whether guest %q expects a migration: %w", guestID, err)
 	}
-	return awaitsState(rc.View.State(), rc.ServerID, fromServerID, guestID)
+	return checkIncomingMigration(rc.View.State(), rc.ServerID, fromServerID, guestID)
 }

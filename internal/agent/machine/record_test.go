@@ -17,7 +17,7 @@ import (
 
 // A job completes its write and emits its event even if it is canceled, because the view may show
 // the write before the response arrives.
-func TestRecordedAlthoughTheStepEnds(t *testing.T) {
+func TestWriteCompletesAfterJobCanceled(t *testing.T) {
 	ended, cancel := context.WithCancel(context.Background())
 	cancel()
 	for name, c := range map[string]struct {
@@ -59,7 +59,7 @@ func TestRecordedAlthoughTheStepEnds(t *testing.T) {
 
 // A stale observation does not overwrite newer status: a machine that was stopped and has started
 // again is not reported as stopped.
-func TestReportOfThePast(t *testing.T) {
+func TestStaleReportIsRejected(t *testing.T) {
 	w := agenttest.NewCatalog(t)
 	m := &argonv1.Machine{
 		Meta: &argonv1.Meta{Id: "m", Name: "m"}, Assignment: &argonv1.Assignment{ServerId: "a", Epoch: 1}, Run: &argonv1.MachineRun{Desired: wantStopped},
@@ -77,7 +77,7 @@ func TestReportOfThePast(t *testing.T) {
 	}); err != nil {
 		t.Fatal(err)
 	}
-	if err := a.report(t.Context(), seen, "a", observation{state: stateStopped}); !errors.Is(err, reconcile.ErrOvertaken) {
+	if err := a.report(t.Context(), seen, "a", observation{state: stateStopped}); !errors.Is(err, reconcile.ErrStale) {
 		t.Errorf("stale report returned %v, want ErrOvertaken", err)
 	}
 }

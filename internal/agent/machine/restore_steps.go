@@ -21,9 +21,9 @@ import (
 // This file resumes machines from checkpoints.
 
 // unusableError reports that a checkpoint is permanently unusable.
-type unusable struct{ error }
+type unusableError struct{ error }
 
-func (e unusable) Unwrap() error { return e.error }
+func (e unusableError) Unwrap() error { return e.error }
 
 // check verifies the entire memory image of the checkpoint that a machine resumes from, and then
 // requests a rollback of its disks. Nothing is changed before verification succeeds, so a corrupt
@@ -33,19 +33,19 @@ func (cp *checkpoints) check(ctx context.Context, st *catalog.State, m *argonv1.
 	if err == nil {
 		err = cp.rollDisksBack(ctx, m, c)
 	}
-	var useless unusable
-	if errors.As(err, &useless) {
-		return cp.refuse(ctx, m, useless)
+	var permanent unusableError
+	if errors.As(err, &permanent) {
+		return cp.refuse(ctx, m, permanent)
 	}
 	return err
 }
 
 func (cp *checkpoints) checkMemory(ctx context.Context, st *catalog.State, m *argonv1.Machine, c *argonv1.Checkpoint) error {
 	if c == nil {
-		return unusable{errors.New("checkpoint no longer exists")}
+		return unusableError{errors.New("checkpoint no longer exists")}
 	}
 	if why := machines.Unusable(st, c); why != "" {
-		return unusable{fmt.Errorf("checkpoint %s: %s", c.GetMeta().GetName(), why)}
+		return unusableError{fmt.Errorf("checkpoint %s: %s", c.GetMeta().GetName(), why)}
 	}
 	return cp.withMemory(ctx, m, c, "checked", func(r io.Reader) error {
 		_, err := io.Copy(io.Discard, r)
@@ -68,36 +68,36 @@ func (cp *checkpoints) withMemory(ctx context.Context, m *argonv1.Machine, c *ar
 	r, err := checkpoint.NewReader(checkpoint.NewSource(ctx, dev), c.GetMeta().GetId())
 	if err == nil {
 		defer r.Close()
-		defer cp.table.say(m.GetMeta().GetId(), "")
-		err = use(&followed{
-			Reader: r, now: cp.Now, total: c.GetMemoryBytes(), told: cp.Now(),
-			tell: func(far string) {
-				cp.table.say(m.GetMeta().GetId(), fmt.Sprintf("memory of checkpoint %s is being %s: %s", c.GetMeta().GetName(), what, far))
+		defer cp.table.setActivity(m.GetMeta().GetId(), "")
+		err = use(&progressReader{
+			Reader: r, now: cp.Now, total: c.GetMemoryBytes(), lastReport: cp.Now(),
+			report: func(progress string) {
+				cp.table.setActivity(m.GetMeta().GetId(), fmt.Sprintf("memory of checkpoint %s is being %s: %s", c.GetMeta().GetName(), what, progress))
 			},
 		})
 	}
 	if errors.Is(err, checkpoint.ErrDamaged) || errors.Is(err, checkpoint.ErrVersion) {
-		return unusable{fmt.Errorf("checkpoint %s: %w", c.GetMeta().GetName(), err)}
+		return unusableError{fmt.Errorf("checkpoint %s: %w", c.GetMeta().GetName(), err)}
 	}
 	return err
 }
 
 // progressReader is a reader that periodically reports its progress.
-type followed struct {
+type progressReader struct {
 	io.Reader
 	now         func() time.Time
-	tell        func(far string)
+	report      func(progress string)
 	done, total uint64
-	told        time.Time
+	lastReport  time.Time
 }
 
 // Read implements io.Reader.
-func (f *followed) Read(p []byte) (int, error) {
+func (f *progressReader) Read(p []byte) (int, error) {
 	n, err := f.Reader.Read(p)
 	f.done += uint64(n)
-	if now := f.now(); now.Sub(f.told) >= reconcile.ProgressInterval {
-		f.told = now
-		f.tell(fmt.Sprintf("%s of %s", humanize.IBytes(f.done), humanize.IBytes(f.total)))
+	if now := f.now(); now.Sub(f.lastReport) >= reconcile.ProgressInterval {
+		f.lastReport = now
+		f.report(fmt.Sprintf("%s of %s", humanize.IBytes(f.done), humanize.IBytes(f.total)))
 	}
 	return n, err
 }
@@ -110,8 +110,8 @@ func (cp *checkpoints) rollDisksBack(ctx context.Context, m *argonv1.Machine, c 
 		if err != nil {
 			return err
 		}
-		if !cp.still(now, m) || now.GetRun().GetResume().GetVerified() {
-			return reconcile.ErrOvertaken
+		if !cp.stillCurrent(now, m) || now.GetRun().GetResume().GetVerified() {
+			return reconcile.ErrStale
 		}
 		now.Run.Resume.Verified = true
 		txn := cp.Store.Txn().Put(now)
@@ -125,7 +125,7 @@ func (cp *checkpoints) rollDisksBack(ctx context.Context, m *argonv1.Machine, c 
 				return err
 			}
 			if s := record.Snapshot(v, snapshot); !record.Taken(s) {
-				return unusable{fmt.Errorf("checkpoint %s: snapshot of disk %s no longer exists", c.GetMeta().GetName(), v.GetMeta().GetName())}
+				return unusableError{fmt.Errorf("checkpoint %s: snapshot of disk %s no longer exists", c.GetMeta().GetName(), v.GetMeta().GetName())}
 			}
 			v.RollbackTo = snapshot
 			txn.Put(v)
@@ -137,7 +137,7 @@ func (cp *checkpoints) rollDisksBack(ctx context.Context, m *argonv1.Machine, c 
 }
 
 // stillCurrent reports whether the record now still has the same resume request as m.
-func (cp *checkpoints) still(now, m *argonv1.Machine) bool {
+func (cp *checkpoints) stillCurrent(now, m *argonv1.Machine) bool {
 	return reconcile.AssignedTo(now, cp.ServerID) && now.GetAssignment().GetEpoch() == m.GetAssignment().GetEpoch() && record.ToRun(now) &&
 		now.GetRun().GetResume() != nil && now.GetRun().GetResume().GetCheckpointId() == m.GetRun().GetResume().GetCheckpointId()
 }
@@ -150,8 +150,8 @@ func (cp *checkpoints) refuse(ctx context.Context, m *argonv1.Machine, why error
 	bounded, cancel := reconcile.WriteContext(ctx)
 	defer cancel()
 	_, err := cp.Store.Machines.Update(bounded, m.GetMeta().GetId(), func(now *argonv1.Machine) error {
-		if !cp.still(now, m) {
-			return reconcile.ErrOvertaken
+		if !cp.stillCurrent(now, m) {
+			return reconcile.ErrStale
 		}
 		switch {
 		case now.GetRun().GetResume().GetBootOnFailure():
@@ -167,8 +167,8 @@ func (cp *checkpoints) refuse(ctx context.Context, m *argonv1.Machine, why error
 		}
 		return nil
 	})
-	if errors.Is(err, reconcile.ErrOvertaken) || errors.Is(err, catalog.ErrNotFound) {
-		return reconcile.ErrOvertaken
+	if errors.Is(err, reconcile.ErrStale) || errors.Is(err, catalog.ErrNotFound) {
+		return reconcile.ErrStale
 	}
 	if err != nil {
 		return fmt.Errorf("record resume failure: %w", err)
@@ -181,19 +181,19 @@ func (cp *checkpoints) refuse(ctx context.Context, m *argonv1.Machine, why error
 // before the vCPUs start. Until then the saved memory is authoritative, and afterwards the guest
 // is.
 func (cp *checkpoints) restore(ctx context.Context, m *argonv1.Machine, c *argonv1.Checkpoint) error {
-	id, number := m.GetMeta().GetId(), m.GetAssignment().GetEpoch()
-	m, err := cp.launcher.announce(ctx, id, number, func(*argonv1.Machine) *argonv1.Hardware { return record.HardwareAt(m, c) })
+	id, epoch := m.GetMeta().GetId(), m.GetAssignment().GetEpoch()
+	m, err := cp.launcher.announce(ctx, id, epoch, func(*argonv1.Machine) *argonv1.Hardware { return record.HardwareAt(m, c) })
 	if err != nil {
 		return err
 	}
-	accel := hypervisor.Acceleration(record.Word(c.GetPlatform().GetAcceleration()))
-	g := newGuest(GuestID(id, number), cp.drivers.For(kindOf(m)), guestSeen{epoch: number, acceleration: accel, phase: guestPhase{restored, c.GetMeta().GetId()}})
+	accel := hypervisor.Acceleration(record.FormatEnum(c.GetPlatform().GetAcceleration()))
+	g := newGuest(GuestID(id, epoch), cp.drivers.For(kindOf(m)), guestSeen{epoch: epoch, acceleration: accel, phase: guestPhase{restored, c.GetMeta().GetId()}})
 	spec, err := cp.launcher.spec(ctx, m, g)
 	defer closeDevices(spec.Networks...)
 	if err == nil {
 		spec.Machine = c.GetPlatform().GetMachineType()
 		err = cp.withMemory(ctx, m, c, "read", func(r io.Reader) error {
-			restorer, err := hypervisor.As[hypervisor.Restorer](g.by)
+			restorer, err := hypervisor.As[hypervisor.Restorer](g.driver)
 			if err == nil {
 				g.handle, err = restorer.Restore(ctx, spec, r)
 			}
@@ -204,28 +204,28 @@ func (cp *checkpoints) restore(ctx context.Context, m *argonv1.Machine, c *argon
 		if g.handle != nil {
 			err = errors.Join(err, g.handle.Kill(context.WithoutCancel(ctx)))
 		}
-		cp.launcher.clearAway(g)
-		var useless unusable
-		if errors.As(err, &useless) { // The memory was corrupted after verification.
-			return cp.refuse(ctx, m, useless)
+		cp.launcher.cleanUp(g)
+		var permanent unusableError
+		if errors.As(err, &permanent) { // The memory was corrupted after verification.
+			return cp.refuse(ctx, m, permanent)
 		}
 		return fmt.Errorf("resume from checkpoint %s: %w", c.GetMeta().GetName(), err)
 	}
 	err = cp.consume(ctx, m, c, g)
-	if errors.Is(err, reconcile.ErrOvertaken) {
+	if errors.Is(err, reconcile.ErrStale) {
 		return err
 	}
 	status := hypervisor.Status{State: hypervisor.Running}
 	if err != nil {
 		status = hypervisor.Status{State: hypervisor.Paused, Reason: hypervisor.ByRequest}
 	}
-	cp.table.take(ctx, g, g.handle, status)
+	cp.table.markAdopted(ctx, g, g.handle, status)
 	cp.table.mu.Lock()
 	defer cp.table.mu.Unlock()
 	if err != nil {
-		_ = cp.table.turn(g, recordCounts, "")
+		_ = cp.table.transition(g, restoreSettled, "")
 	}
-	cp.table.machine(id).guests[number] = g
+	cp.table.machine(id).guests[epoch] = g
 	return err
 }
 
@@ -238,8 +238,8 @@ func (cp *checkpoints) consume(ctx context.Context, m *argonv1.Machine, c *argon
 			if now.GetRun().GetResume() == nil && reconcile.AssignedTo(now, cp.ServerID) && now.GetAssignment().GetEpoch() == m.GetAssignment().GetEpoch() {
 				return catalog.ErrUnchanged // An earlier attempt with an unknown outcome was committed.
 			}
-			if !cp.still(now, m) {
-				return reconcile.ErrOvertaken
+			if !cp.stillCurrent(now, m) {
+				return reconcile.ErrStale
 			}
 			now.Run.Resume = nil
 			return nil
@@ -247,21 +247,21 @@ func (cp *checkpoints) consume(ctx context.Context, m *argonv1.Machine, c *argon
 		cancel()
 		switch {
 		case err == nil:
-			if err := cp.letGoOn(ctx, g, stop{machine: m, since: c.GetTaken().AsTime()}); err != nil {
+			if err := cp.resumeGuest(ctx, g, guestPause{machine: m, since: c.GetTaken().AsTime()}); err != nil {
 				cp.Log.Warn("failed to resume guest; will retry", "guest", g.id, "err", err)
 			}
 			cp.Emit(ctx, record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-resumed",
 				fmt.Sprintf("resumed from the checkpoint taken at %s", c.GetTaken().AsTime().UTC().Format("2006-01-02 15:04:05 MST"))))
 			return nil
-		case errors.Is(err, reconcile.ErrOvertaken), errors.Is(err, catalog.ErrNotFound):
+		case errors.Is(err, reconcile.ErrStale), errors.Is(err, catalog.ErrNotFound):
 			killed := g.handle.Kill(context.WithoutCancel(ctx))
-			cp.launcher.clearAway(g)
-			return errors.Join(reconcile.ErrOvertaken, killed)
+			cp.launcher.cleanUp(g)
+			return errors.Join(reconcile.ErrStale, killed)
 		}
 		select {
 		case <-ctx.Done(): // A later pass finds the guest and reads the outcome from the record.
 			return err
-		case <-time.After(reconcile.OvertakenPause):
+		case <-time.After(reconcile.StaleRetryDelay):
 		}
 	}
 }

@@ -39,12 +39,12 @@ func (rc *Reconciler) ShutDown(ctx context.Context) {
 
 // withMachinesOrderedOff returns a copy of the catalog in which every machine on the server is
 // ordered to move, so that its guest is stopped and no new one is started.
-func withNobodyHere(st *catalog.State, serverID string) *catalog.State {
+func withMachinesOrderedOff(st *catalog.State, serverID string) *catalog.State {
 	next := st.Clone()
 	for m := range st.MachinesOn(serverID) {
 		if m.GetAssignment().GetServerId() == serverID && m.GetAssignment().GetMigration() == nil {
 			m = proto.CloneOf(m)
-			workload.OrderMove(m.Assignment, time.Time{})
+			workload.RequestMove(m.Assignment, time.Time{})
 			next.Machines.Put(m.GetMeta().GetId(), m)
 		}
 	}

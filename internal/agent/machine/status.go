@@ -102,7 +102,7 @@ func observeGuest(m *argonv1.Machine, g guestSeen, disks disksSeen) observation 
 	switch {
 	case record.ToSuspend(m):
 		o.state = stateSuspending
-	case g.isSaved():
+	case g.isSaving():
 		// The pause for a save is brief and is not reported.
 	case !record.ToRunHere(m) || !g.stop.pressedAt.IsZero():
 		o.state = stateStopping
@@ -159,7 +159,7 @@ func (o observation) hasGuest() bool {
 }
 
 // statusEvent returns the event for a status change, or nil if there is none.
-func tell(m *argonv1.Machine, old *argonv1.MachineStatus, serverName string) *argonv1.Event {
+func statusEvent(m *argonv1.Machine, old *argonv1.MachineStatus, serverName string) *argonv1.Event {
 	now := m.GetStatus()
 	if now.GetState() == old.GetState() && now.GetEpoch() == old.GetEpoch() {
 		switch {
@@ -175,7 +175,7 @@ func tell(m *argonv1.Machine, old *argonv1.MachineStatus, serverName string) *ar
 	case stateRunning:
 		if started {
 			return record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-started",
-				fmt.Sprintf("running on %s (%s)", serverName, record.Word(now.GetAcceleration())))
+				fmt.Sprintf("running on %s (%s)", serverName, record.FormatEnum(now.GetAcceleration())))
 		}
 		if old.GetState() == statePaused {
 			return record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-unpaused", "resumed")
@@ -183,7 +183,7 @@ func tell(m *argonv1.Machine, old *argonv1.MachineStatus, serverName string) *ar
 	case statePaused:
 		if started { // A disk was not ready at startup.
 			return record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-started",
-				fmt.Sprintf("running on %s (%s), but paused: %s", serverName, record.Word(now.GetAcceleration()), now.GetReason()))
+				fmt.Sprintf("running on %s (%s), but paused: %s", serverName, record.FormatEnum(now.GetAcceleration()), now.GetReason()))
 		}
 		return record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-paused", "paused: "+now.GetReason())
 	case stateSuspended:

@@ -37,7 +37,7 @@ type machine struct {
 	// forgotten, because the new one may have a different spec.
 	epoch uint64
 	// lastStart is the time of the last attempt to start a guest.
-	begunAt time.Time
+	lastStart time.Time
 	// doing describes a slow operation that precedes the guest's start.
 	doing string
 	// migration is the ID of the last migration seen, and orderedAt is when it was first seen.
@@ -51,13 +51,13 @@ type machine struct {
 type guest struct {
 	id string
 	// driver is the hypervisor that runs the guest.
-	by     hypervisor.Hypervisor
+	driver hypervisor.Hypervisor
 	handle hypervisor.Guest // nil until adopted
 	// plugger is handle as a Plugger, or nil if the guest does not support hotplug.
 	plugger hypervisor.Plugger
 	since   time.Time
 	// statusSeq counts status updates.
-	noted uint64
+	statusSeq uint64
 	// watched is set once a goroutine monitors the guest.
 	watched bool
 	// found is set if the guest was started by an earlier run of the daemon.
@@ -65,20 +65,20 @@ type guest struct {
 	// killed is set if the agent killed the guest, so its exit is not a crash.
 	killed bool
 	// resumedAfterMigration is when the guest was resumed after a migration.
-	wentOn time.Time
+	resumedAfterMigration time.Time
 	// waitedSince is when the guest's clock began to fall behind because of a blocked disk, or zero
 	// once that has been handled.
 	waitedSince time.Time
 	// changing is held while the guest's devices are being changed or must not change.
 	changing chan struct{}
 	// pauses passes the most recent pause to the goroutine that sets the guest's clock.
-	stood chan stop
+	pauses chan guestPause
 	guestSeen
 }
 
 // newGuest returns the entry for a guest that is about to start or was found running.
 func newGuest(id string, by hypervisor.Hypervisor, seen guestSeen) *guest {
-	return &guest{id: id, by: by, guestSeen: seen, stood: make(chan stop, 1), changing: make(chan struct{}, 1)}
+	return &guest{id: id, driver: by, guestSeen: seen, pauses: make(chan guestPause, 1), changing: make(chan struct{}, 1)}
 }
 
 // machine returns a machine's entry, creating it if necessary. The caller must hold mu.
@@ -92,7 +92,7 @@ func (t *guestTable) machine(id string) *machine {
 }
 
 // update calls change with mu held and triggers a pass.
-func (t *guestTable) note(change func()) {
+func (t *guestTable) update(change func()) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	change()
@@ -101,7 +101,7 @@ func (t *guestTable) note(change func()) {
 
 // markAdopted stores a guest's handle and current status. The next pass starts monitoring the
 // guest.
-func (t *guestTable) take(ctx context.Context, g *guest, handle hypervisor.Guest, now hypervisor.Status) {
+func (t *guestTable) markAdopted(ctx context.Context, g *guest, handle hypervisor.Guest, now hypervisor.Status) {
 	about, err := handle.Platform(ctx)
 	if err != nil {
 		t.Log.Warn("failed to query guest machine type", "guest", g.id, "err", err)
@@ -110,14 +110,14 @@ func (t *guestTable) take(ctx context.Context, g *guest, handle hypervisor.Guest
 	defer t.mu.Unlock()
 	g.plugger, _ = handle.(hypervisor.Plugger)
 	g.handle, g.adopted, g.since, g.machineType = handle, true, t.Now(), about.Machine
-	g.does(now, g.since) // Count a halt from now, because the guest may have run during the query.
+	g.setStatus(now, g.since) // Count a halt from now, because the guest may have run during the query.
 }
 
 // refreshStatus queries a guest's status and stores it. It discards the reply if the status was
 // updated during the query, because the reply may be older.
-func (t *guestTable) ask(ctx context.Context, g *guest) error {
+func (t *guestTable) refreshStatus(ctx context.Context, g *guest) error {
 	t.mu.Lock()
-	noted := g.noted
+	noted := g.statusSeq
 	t.mu.Unlock()
 	now, err := g.handle.Status(ctx)
 	if err != nil {
@@ -125,7 +125,7 @@ func (t *guestTable) ask(ctx context.Context, g *guest) error {
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if g.noted == noted && g.does(now, t.Now()) {
+	if g.statusSeq == noted && g.setStatus(now, t.Now()) {
 		t.jobs.Wake()
 	}
 	return nil
@@ -133,8 +133,8 @@ func (t *guestTable) ask(ctx context.Context, g *guest) error {
 
 // setStatus stores the guest's status and reports whether it changed. The caller must hold
 // guestTable.mu.
-func (g *guest) does(now hypervisor.Status, at time.Time) bool {
-	if g.noted++; now == g.status {
+func (g *guest) setStatus(now hypervisor.Status, at time.Time) bool {
+	if g.statusSeq++; now == g.status {
 		return false
 	}
 	g.status, g.haltedAt = now, time.Time{}
@@ -146,7 +146,7 @@ func (g *guest) does(now hypervisor.Status, at time.Time) bool {
 
 // isHandingOver reports whether a local guest of the machine is handing its disks over. The caller
 // must hold mu.
-func (t *guestTable) leaves(machineID string) bool {
+func (t *guestTable) isHandingOver(machineID string) bool {
 	m := t.machines[machineID]
 	if m == nil {
 		return false
@@ -161,7 +161,7 @@ func (t *guestTable) leaves(machineID string) bool {
 
 // setActivity describes the slow operation in progress for a machine that has no guest yet. An
 // empty description clears it.
-func (t *guestTable) say(machineID, what string) {
+func (t *guestTable) setActivity(machineID, what string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if m := t.machine(machineID); m.doing != what {

@@ -26,7 +26,7 @@ type Meter struct {
 	state    func() *catalog.State
 	volumes  *metrics.Volumes
 
-	work            host.Work
+	work            host.WorkloadCPU
 	network, writes host.Rates
 }
 
@@ -50,11 +50,11 @@ func (w *Meter) Measure() ([]*argonv1.WorkloadUsage, error) {
 	for _, r := range running {
 		pids[machine.MachineOf(strings.TrimPrefix(r.ID, app.ProcessPrefix))] = r.PID
 	}
-	used, err := cgroup.Used(pids)
+	used, err := cgroup.ReadUsage(pids)
 	if err != nil {
 		return nil, err
 	}
-	devices, err := hostnic.Carried()
+	devices, err := hostnic.TrafficBytes()
 	if err != nil {
 		return nil, err
 	}
@@ -62,7 +62,7 @@ func (w *Meter) Measure() ([]*argonv1.WorkloadUsage, error) {
 }
 
 // usage computes average rates from the per-workload and per-device counters.
-func (w *Meter) usage(now time.Time, used map[string]cgroup.Use, devices map[string]uint64) (list []*argonv1.WorkloadUsage) {
+func (w *Meter) usage(now time.Time, used map[string]cgroup.Usage, devices map[string]uint64) (list []*argonv1.WorkloadUsage) {
 	worked, carried, written := map[string]time.Duration{}, map[string]uint64{}, map[string]uint64{}
 	for id, u := range used {
 		worked[id] = u.CPU

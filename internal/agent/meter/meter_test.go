@@ -19,11 +19,11 @@ func TestWorkloadUsage(t *testing.T) {
 	st.Machines.Put("m", &argonv1.Machine{Spec: &argonv1.MachineSpec{VolumeIds: []string{"v", "w"}, Networks: []*argonv1.NetworkInterface{{Mac: "a"}, {Mac: "b"}}}})
 	state := func() *catalog.State { return st }
 	w, now := &Meter{state: state, volumes: metrics.NewVolumes(state)}, time.Now()
-	w.usage(now, map[string]cgroup.Use{"m": {}}, nil)
+	w.usage(now, map[string]cgroup.Usage{"m": {}}, nil)
 	for _, id := range []string{"v", "w", "another's"} {
 		w.volumes.Open(id).Wrote(1000)
 	}
-	got := w.usage(now.Add(10*time.Second), map[string]cgroup.Use{"m": {CPU: time.Second, MemoryBytes: 7}},
+	got := w.usage(now.Add(10*time.Second), map[string]cgroup.Usage{"m": {CPU: time.Second, MemoryBytes: 7}},
 		map[string]uint64{layout.TapName("m", "a"): 100, layout.TapName("m", "b"): 200, "eth0": 5000})
 	want := &argonv1.WorkloadUsage{MachineId: "m", CpuPercent: 10, MemoryBytes: 7, NetworkBytesPerSecond: 30, WrittenBytesPerSecond: 200}
 	if len(got) != 1 || !proto.Equal(got[0], want) {

@@ -72,11 +72,11 @@ func (s *Server) Passed(took time.Duration) { s.pass.Observe(took.Seconds()) }
 func (s *Server) Planned(took time.Duration) { s.plan.Observe(took.Seconds()) }
 
 // Add registers additional collectors.
-func (s *Server) Add(these ...prometheus.Collector) { s.registry.MustRegister(these...) }
+func (s *Server) Add(extra ...prometheus.Collector) { s.registry.MustRegister(extra...) }
 
 // RegisterLeader exports the leader-only metric, the number of warnings in `argon status`, until
 // end is called.
-func (s *Server) Lead(warnings func() int) (end func()) {
+func (s *Server) RegisterLeader(warnings func() int) (end func()) {
 	c := prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "argon_cluster_warnings",
 		Help: "Number of warnings in `argon status`. Exported only by the leader.",
@@ -88,7 +88,7 @@ func (s *Server) Lead(warnings func() int) (end func()) {
 // Handler serves scrapes in the Prometheus text format or another negotiated format. votes reports
 // whether this server runs an etcd member, in which case etcd's metrics are included.
 func (s *Server) Handler(votes func() bool) http.Handler {
-	return promhttp.HandlerFor(prometheus.Gatherers{s.registry, etcdFigures(votes)}, promhttp.HandlerOpts{
+	return promhttp.HandlerFor(prometheus.Gatherers{s.registry, etcdMetrics(votes)}, promhttp.HandlerOpts{
 		// A failing collector must not hide the other metrics.
 		ErrorHandling: promhttp.ContinueOnError,
 		ErrorLog:      scrapeErrors{s.log},
@@ -102,7 +102,7 @@ type scrapeErrors struct{ log *slog.Logger }
 func (l scrapeErrors) Println(v ...any) { l.log.Warn("failed to gather some metrics", "err", v) }
 
 // etcdMetrics gathers etcd's metrics, which are available only from the default registry.
-func etcdFigures(votes func() bool) prometheus.GathererFunc {
+func etcdMetrics(votes func() bool) prometheus.GathererFunc {
 	return func() ([]*dto.MetricFamily, error) {
 		if !votes() {
 			return nil, nil

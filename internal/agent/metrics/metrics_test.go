@@ -36,7 +36,7 @@ func (attached) Counters() mirror.Counters {
 }
 
 // newTestServer returns a Server with all collectors registered.
-func shown(t *testing.T) (s *Server, served *Volumes, st *catalog.State) {
+func newTestServer(t *testing.T) (s *Server, served *Volumes, st *catalog.State) {
 	t.Helper()
 	st = catalog.NewState()
 	st.Revision = 7
@@ -59,7 +59,7 @@ func shown(t *testing.T) (s *Server, served *Volumes, st *catalog.State) {
 		ServerID: "S", State: state, Behind: func() time.Duration { return time.Second }, Events: func() int { return 3 },
 		Load: func() agent.Load { return agent.Load{Running: 1, Waiting: 2, Guests: 1, Machines: []string{"M", "C"}} },
 	})
-	t.Cleanup(s.Lead(func() int { return 4 }))
+	t.Cleanup(s.RegisterLeader(func() int { return 4 }))
 	return s, served, st
 }
 
@@ -83,8 +83,8 @@ func wantLines(t *testing.T, text string, want bool, lines ...string) {
 	}
 }
 
-func TestWhatIsShown(t *testing.T) {
-	s, served, st := shown(t)
+func TestExportedMetrics(t *testing.T) {
+	s, served, st := newTestServer(t)
 	v := served.Open("V")
 	v.Attach(attached{argonv1.VolumeCondition_VOLUME_CONDITION_WAITING})
 	v.Took(volume.OpWrite, 3*time.Millisecond)
@@ -140,10 +140,10 @@ func TestWhatIsShown(t *testing.T) {
 }
 
 // Leader metrics are removed when leadership ends and registered again for the next term.
-func TestLead(t *testing.T) {
+func TestLeaderMetrics(t *testing.T) {
 	s := New("v1", slog.New(slog.DiscardHandler))
 	for range 2 {
-		end := s.Lead(func() int { return 0 })
+		end := s.RegisterLeader(func() int { return 0 })
 		wantLines(t, scrape(t, s, false), true, "argon_cluster_warnings 0")
 		end()
 		wantLines(t, scrape(t, s, false), false, "argon_cluster_warnings 0")
@@ -152,7 +152,7 @@ func TestLead(t *testing.T) {
 
 // Metric names follow the Prometheus conventions.
 func TestConventions(t *testing.T) {
-	s, served, _ := shown(t)
+	s, served, _ := newTestServer(t)
 	served.Open("V").Attach(attached{argonv1.VolumeCondition_VOLUME_CONDITION_SERVING})
 	problems, err := promlint.New(bytes.NewBufferString(scrape(t, s, false))).Lint()
 	if err != nil {
@@ -169,7 +169,7 @@ var metricName = regexp.MustCompile(`\b(?:argon|etcd|process|go)_[a-z0-9_]+[a-z0
 
 // Every documented metric is exported, and every exported Argon metric is documented.
 func TestDocumentation(t *testing.T) {
-	s, served, _ := shown(t)
+	s, served, _ := newTestServer(t)
 	served.Open("V").Attach(attached{argonv1.VolumeCondition_VOLUME_CONDITION_SERVING})
 	there := map[string]bool{}
 	for line := range strings.Lines(scrape(t, s, true)) {

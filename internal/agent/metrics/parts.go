@@ -24,18 +24,18 @@ type Parts struct {
 }
 
 var (
-	viewRevision  = desc("argon_catalog_revision", "Catalog revision of the server's view.")
-	viewBehind    = desc("argon_catalog_behind_seconds", "Time since the server last heard from the catalog. Up to 1 second is normal.")
-	agentSteps    = desc("argon_agent_steps", "Number of agent jobs that are running, or waiting to be retried after a failure.", "state")
-	eventsWaiting = desc("argon_events_waiting", "Number of events waiting to be written to the catalog.")
-	guests        = desc("argon_guests", "Number of guest processes on this server.")
-	machines      = desc("argon_machines", "Number of machines assigned to this server, by state.", "state")
-	copies        = desc("argon_app_instances", "Number of app instances assigned to this server, by state.", "state")
-	copyState     = desc("argon_app_instance_state", "1 for the current state of an app instance on this server.", "app", "app_instance", "state")
-	machineState  = desc("argon_machine_state", "1 for the current state of a machine on this server.", "machine", "state")
-	diskProblem   = desc("argon_disk_unusable", "1 while a disk that holds the server's replicas is unusable.")
-	diskFree      = desc("argon_disk_free_bytes", "Free space on the server's disks, excluding failed and retired disks.")
-	diskSize      = desc("argon_disk_size_bytes", "Total size of the server's disks, excluding failed and retired disks.")
+	viewRevision     = desc("argon_catalog_revision", "Catalog revision of the server's view.")
+	viewBehind       = desc("argon_catalog_behind_seconds", "Time since the server last heard from the catalog. Up to 1 second is normal.")
+	agentSteps       = desc("argon_agent_steps", "Number of agent jobs that are running, or waiting to be retried after a failure.", "state")
+	eventsWaiting    = desc("argon_events_waiting", "Number of events waiting to be written to the catalog.")
+	guests           = desc("argon_guests", "Number of guest processes on this server.")
+	machines         = desc("argon_machines", "Number of machines assigned to this server, by state.", "state")
+	appInstances     = desc("argon_app_instances", "Number of app instances assigned to this server, by state.", "state")
+	appInstanceState = desc("argon_app_instance_state", "1 for the current state of an app instance on this server.", "app", "app_instance", "state")
+	machineState     = desc("argon_machine_state", "1 for the current state of a machine on this server.", "machine", "state")
+	diskProblem      = desc("argon_disk_unusable", "1 while a disk that holds the server's replicas is unusable.")
+	diskFree         = desc("argon_disk_free_bytes", "Free space on the server's disks, excluding failed and retired disks.")
+	diskSize         = desc("argon_disk_size_bytes", "Total size of the server's disks, excluding failed and retired disks.")
 )
 
 // Describe implements prometheus.Collector. It sends no descriptors, because the set of series
@@ -68,16 +68,16 @@ func (p Parts) Collect(out chan<- prometheus.Metric) {
 }
 
 func (p Parts) machines(st *catalog.State, load agent.Load, out chan<- prometheus.Metric) {
-	count, copyCount := map[string]int{}, map[string]int{}
+	count, instanceCount := map[string]int{}, map[string]int{}
 	for _, id := range load.Machines {
 		m := st.Machines.Get(id)
 		if m == nil || m.GetAssignment().GetServerId() != p.ServerID {
 			continue // The machine is leaving or migrating to this server.
 		}
-		state := word(m.GetStatus().GetState())
+		state := stateLabel(m.GetStatus().GetState())
 		if c := m.GetInstanceOf(); c != nil {
-			copyCount[state]++
-			out <- gauge(copyState, 1, c.GetApp(), m.GetMeta().GetName(), state)
+			instanceCount[state]++
+			out <- gauge(appInstanceState, 1, c.GetApp(), m.GetMeta().GetName(), state)
 			continue
 		}
 		count[state]++
@@ -86,15 +86,15 @@ func (p Parts) machines(st *catalog.State, load agent.Load, out chan<- prometheu
 	// Export every state, so that alerting rules see 0 instead of a missing series.
 	for n := range argonv1.MachineState_name {
 		if state := argonv1.MachineState(n); state != argonv1.MachineState_MACHINE_STATE_UNSPECIFIED {
-			out <- gauge(machines, count[word(state)], word(state))
-			out <- gauge(copies, copyCount[word(state)], word(state))
+			out <- gauge(machines, count[stateLabel(state)], stateLabel(state))
+			out <- gauge(appInstances, instanceCount[stateLabel(state)], stateLabel(state))
 		}
 	}
 }
 
 // stateLabel returns a state's name as the CLI prints it. A machine with no observed state counts
 // as pending.
-func word(s argonv1.MachineState) string {
+func stateLabel(s argonv1.MachineState) string {
 	s = max(s, argonv1.MachineState_MACHINE_STATE_PENDING)
-	return record.Word(s)
+	return record.FormatEnum(s)
 }

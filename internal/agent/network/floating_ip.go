@@ -19,27 +19,27 @@ import (
 func (n *Reconciler) Release(m *argonv1.Machine) error {
 	id := m.GetMeta().GetId()
 	n.mu.Lock()
-	answered := slices.ContainsFunc(layout.Answered(n.list), func(a layout.Address) bool { return a.Machine == id })
+	answered := slices.ContainsFunc(layout.ActiveFloatingIPs(n.list), func(a layout.FloatingIP) bool { return a.Machine == id })
 	if answered {
 		n.released[id] = m.GetAssignment().GetMigration().GetId()
-		n.list = answerable(n.list, n.released)
+		n.list = withoutReleased(n.list, n.released)
 	}
 	n.mu.Unlock()
 	if !answered {
 		return nil
 	}
 	n.wake()
-	return n.fabric.Settle()
+	return n.fabric.ReleaseStaleIPs()
 }
 
 // withoutReleased returns the networks without the floating IPs that this server has released
 // because their machines are about to migrate. released maps machine IDs to migration IDs. If a
 // migration fails, it disappears from the record and the floating IP belongs to this server again.
-func answerable(list []layout.Network, released map[string]string) []layout.Network {
+func withoutReleased(list []layout.Network, released map[string]string) []layout.Network {
 	list = slices.Clone(list)
 	for i, n := range list {
-		list[i].Addresses = slices.DeleteFunc(slices.Clone(n.Addresses), func(a layout.Address) bool {
-			return a.Leaves != "" && released[a.Machine] == a.Leaves
+		list[i].FloatingIPs = slices.DeleteFunc(slices.Clone(n.FloatingIPs), func(a layout.FloatingIP) bool {
+			return a.OutgoingMigration != "" && released[a.Machine] == a.OutgoingMigration
 		})
 	}
 	return list
@@ -59,7 +59,7 @@ func (n *Reconciler) LimitLease(until time.Duration) error { return n.addresses.
 // wake triggers another iteration of RunFloatingIPs.
 func (n *Reconciler) wake() {
 	select {
-	case n.longer <- struct{}{}:
+	case n.wakeCh <- struct{}{}:
 	default:
 	}
 }
@@ -73,7 +73,7 @@ func (n *Reconciler) RunFloatingIPs(ctx context.Context) error {
 			ended = time.After(left)
 		}
 		select {
-		case <-n.longer:
+		case <-n.wakeCh:
 		case <-ended:
 		case <-ctx.Done():
 		}
@@ -95,7 +95,7 @@ func (n *Reconciler) serve(list []layout.Network) error {
 	n.served = list
 	n.mu.Unlock()
 	n.wake()
-	return n.answer(list)
+	return n.updateServices(list)
 }
 
 // routes returns the floating IPs to announce to each router. Nothing is announced without the
@@ -115,7 +115,7 @@ func (n *Reconciler) routes() map[layout.Router]bgp.Routes {
 		is4    bool
 	}
 	hops := map[way]netip.Addr{} // many addresses share a next hop
-	for _, a := range layout.Answered(answerable(n.served, n.released)) {
+	for _, a := range layout.ActiveFloatingIPs(withoutReleased(n.served, n.released)) {
 		routes, known := all[a.Router]
 		if !known {
 			continue

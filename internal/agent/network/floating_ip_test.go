@@ -11,9 +11,9 @@ import (
 
 // A floating IP released for a migration stays released until that migration is gone from the
 // record, which means that the machine has stayed.
-func TestAnswerable(t *testing.T) {
+func TestWithoutReleased(t *testing.T) {
 	of := func(leaves string) []layout.Network {
-		return []layout.Network{{Addresses: []layout.Address{{Machine: "web", Leaves: leaves}, {Machine: "db"}}}}
+		return []layout.Network{{FloatingIPs: []layout.FloatingIP{{Machine: "web", OutgoingMigration: leaves}, {Machine: "db"}}}}
 	}
 	for _, tt := range []struct {
 		name     string
@@ -28,10 +28,10 @@ func TestAnswerable(t *testing.T) {
 		{"second migration", map[string]string{"web": "m1"}, "m2", 2},
 	} {
 		list := of(tt.leaves)
-		if got := layout.Addresses(answerable(list, tt.released)); len(got) != tt.want {
+		if got := layout.FloatingIPs(withoutReleased(list, tt.released)); len(got) != tt.want {
 			t.Errorf("%s: %v", tt.name, got)
 		}
-		if len(layout.Addresses(list)) != 2 {
+		if len(layout.FloatingIPs(list)) != 2 {
 			t.Errorf("%s: the input was modified", tt.name)
 		}
 	}
@@ -40,7 +40,7 @@ func TestAnswerable(t *testing.T) {
 // Routers learn only the floating IPs that this server answers for: none without the lease, and
 // none that it has released.
 func TestRoutes(t *testing.T) {
-	r := layout.Router{IP: netip.MustParseAddr("192.0.2.1"), AS: 64513, Own: 64512}
+	r := layout.Router{IP: netip.MustParseAddr("192.0.2.1"), AS: 64513, LocalAS: 64512}
 	site, mail := netip.MustParseAddr("192.0.2.50"), netip.MustParseAddr("192.0.2.51")
 	for _, tt := range []struct {
 		name     string
@@ -54,8 +54,8 @@ func TestRoutes(t *testing.T) {
 		{"no lease", []layout.Router{r}, 0, nil, 0},
 		{"no router", nil, time.Hour, nil, 0},
 	} {
-		n := &Reconciler{hop: func(layout.Address) netip.Addr { return r.IP }, routers: tt.routers, released: tt.released, served: []layout.Network{{Addresses: []layout.Address{
-			{IP: site, Machine: "web", Leaves: "m1", Router: r}, {IP: mail, Machine: "mail", Router: r}, {IP: mail, Machine: "asked for"},
+		n := &Reconciler{hop: func(layout.FloatingIP) netip.Addr { return r.IP }, routers: tt.routers, released: tt.released, served: []layout.Network{{FloatingIPs: []layout.FloatingIP{
+			{IP: site, Machine: "web", OutgoingMigration: "m1", Router: r}, {IP: mail, Machine: "mail", Router: r}, {IP: mail, Machine: "asked for"},
 		}}}}
 		n.lease.Store(int64(boottime.Now() + tt.lease))
 		got := n.routes()

@@ -21,21 +21,21 @@ func (n *Reconciler) RunNICs(ctx context.Context) error {
 	if n.possible() != nil {
 		return nil
 	}
-	return n.nics.Run(ctx, n.wantedNICs)
+	return n.nics.Run(ctx, n.desiredNICs)
 }
 
-func (n *Reconciler) wantedNICs() (hostnic.Wanted, <-chan struct{}) {
+func (n *Reconciler) desiredNICs() (hostnic.DesiredState, <-chan struct{}) {
 	changed, st := n.view.ChangedAmong(catalog.KindNetwork, catalog.KindServer), n.view.State()
-	w := hostnic.Wanted{Bridges: layout.NICBridges(st)}
+	w := hostnic.DesiredState{Bridges: layout.NICBridges(st)}
 	if len(w.Bridges) == 0 {
 		return w, changed
 	}
 	for s := range st.Servers.Values() {
 		if s.GetMeta().GetId() != n.serverID {
-			w.Others = append(w.Others, net.JoinHostPort(s.GetAddress(), strconv.Itoa(int(s.GetApiPort()))))
+			w.Peers = append(w.Peers, net.JoinHostPort(s.GetAddress(), strconv.Itoa(int(s.GetApiPort()))))
 		}
 	}
-	slices.Sort(w.Others)
+	slices.Sort(w.Peers)
 	return w, changed
 }
 

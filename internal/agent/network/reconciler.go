@@ -36,14 +36,14 @@ type Reconciler struct {
 	log       *slog.Logger
 	fabric    *fabric.Fabric
 	services  []*gateway.Set
-	addresses *filter.Addresses
+	addresses *filter.FloatingIPs
 	// lease is the expiry of this server's lease. wakeCh signals that the kernel needs an update.
 	lease  atomic.Int64
-	longer chan struct{}
+	wakeCh chan struct{}
 	// speaker announces to routers the floating IPs that the kernel answers for.
 	speaker *bgp.Speaker
 	// hop returns the host address that routers use as the next hop for a floating IP.
-	hop func(layout.Address) netip.Addr
+	hop func(layout.FloatingIP) netip.Addr
 	// possible returns an error if this host cannot have networks, and vlans if it cannot have
 	// VLANs.
 	possible, vlans func() error
@@ -69,12 +69,12 @@ type Reconciler struct {
 // New returns the Reconciler of the server at address. key is the path of its WireGuard private key.
 func New(serverID, address, key string, view *catalog.View, nics *hostnic.NICs, log *slog.Logger) *Reconciler {
 	n := &Reconciler{
-		serverID: serverID, view: view, log: log, feed: view.Feed(), nics: nics, vlans: sync.OnceValue(fabric.VLANsPossible),
+		serverID: serverID, view: view, log: log, feed: view.Feed(), nics: nics, vlans: sync.OnceValue(fabric.CheckVLANSupport),
 		services: []*gateway.Set{
-			gateway.New(dhcp.Begin), gateway.New(dhcp.Begin6), gateway.New(advertise.Begin), gateway.New(dns.Begin),
-			gateway.NewAt(layout.Network.Asking, dhcp.BeginAt),
+			gateway.New(dhcp.Start), gateway.New(dhcp.Start6), gateway.New(advertise.Start), gateway.New(dns.Start),
+			gateway.NewPerDevice(layout.Network.DHCPTaps, dhcp.StartOnDevice),
 		},
-		addresses: filter.NewAddresses(boottime.Now), longer: make(chan struct{}, 1), speaker: bgp.New(address, log), hop: fabric.Hop, released: map[string]string{},
+		addresses: filter.NewFloatingIPs(boottime.Now), wakeCh: make(chan struct{}, 1), speaker: bgp.New(address, log), hop: fabric.Hop, released: map[string]string{},
 		possible: sync.OnceValue(func() error {
 			err := Possible(address)
 			if err != nil {
@@ -93,9 +93,9 @@ func New(serverID, address, key string, view *catalog.View, nics *hostnic.NICs, 
 	n.encryption = sync.OnceValue(func() *argonv1.Encryption { return Encryption(key, log) })
 	encrypts := wireguard.New(wireguard.Options{ServerID: serverID, Key: key, Process: []string{"/proc/self/exe", "tunnel"}})
 	n.fabric = fabric.New(fabric.Options{
-		ServerID: serverID, Address: address, Networks: n.now,
-		Protect: filter.Apply, Encrypt: encrypts.Equal, Lead: n.addresses.Apply, Serve: n.serve, Log: log,
-		Protected: func() bool { return filter.Stands() && n.addresses.Stand() && encrypts.Stands() },
+		ServerID: serverID, Address: address, Networks: n.current,
+		Protect: filter.Apply, Encrypt: encrypts.Reconcile, ForwardFloatingIPs: n.addresses.Apply, Serve: n.serve, Log: log,
+		Protected: func() bool { return filter.Installed() && n.addresses.Installed() && encrypts.Installed() },
 	})
 	return n
 }
@@ -109,7 +109,7 @@ func Possible(address string) error {
 	case a.IsLoopback():
 		return fmt.Errorf("address %s is a loopback address, but networks must reach other servers", a)
 	}
-	return fabric.Possible(filter.Apply)
+	return fabric.CheckSupport(filter.Apply)
 }
 
 // Clear removes the network configuration of a server that has left its cluster.
@@ -117,7 +117,7 @@ func Clear(serverID string, log *slog.Logger) error {
 	nothing := func([]layout.Network) error { return nil }
 	return fabric.New(fabric.Options{
 		ServerID: serverID, Networks: func() ([]layout.Network, <-chan struct{}) { return nil, nil },
-		Protect: filter.Apply, Protected: filter.Stands, Lead: filter.NewAddresses(boottime.Now).Apply,
+		Protect: filter.Apply, Protected: filter.Installed, ForwardFloatingIPs: filter.NewFloatingIPs(boottime.Now).Apply,
 		Encrypt: nothing, Serve: nothing, Log: log,
 	}).Clear()
 }
@@ -150,19 +150,19 @@ func Encryption(key string, log *slog.Logger) *argonv1.Encryption {
 
 // current returns the networks that this server takes part in, and a channel that is closed when
 // the catalog changes.
-func (n *Reconciler) now() ([]layout.Network, <-chan struct{}) {
+func (n *Reconciler) current() ([]layout.Network, <-chan struct{}) {
 	changed := n.view.Changed()
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	st, changes := n.feed.Take()
-	if list, concerned := n.follow(st, changes); concerned {
+	if list, concerned := n.applyChanges(st, changes); concerned {
 		n.list = list
 		for i, l := range n.list {
 			if l.HasIPv6() && !n.hasIPv6() {
 				n.list[i] = l.WithoutIPv6()
 			}
 		}
-		n.list = answerable(n.list, n.released)
+		n.list = withoutReleased(n.list, n.released)
 		n.routers = layout.Routers(st, n.serverID)
 		n.wake()
 	}
@@ -173,32 +173,32 @@ func (n *Reconciler) now() ([]layout.Network, <-chan struct{}) {
 // applyChanges returns this server's networks after the changes, and reports whether the changes
 // affect it. Most do not. Networks may have very many members, so machine changes are applied
 // incrementally, at a cost linear in their number. The caller holds mu.
-func (n *Reconciler) follow(st *catalog.State, c catalog.Changes) (list []layout.Network, concerned bool) {
-	anew := c.All || n.state == nil && len(c.Refs) > 0
+func (n *Reconciler) applyChanges(st *catalog.State, c catalog.Changes) (list []layout.Network, concerned bool) {
+	rebuild := c.All || n.state == nil && len(c.Refs) > 0
 	var machines []layout.Change
 	for r := range c.Refs {
 		switch r.Kind {
 		case catalog.KindNetwork, catalog.KindFirewallRule:
-			anew = true
+			rebuild = true
 		case catalog.KindServer:
-			anew = anew || layout.ChangedByServer(n.state.Servers.Get(r.ID), st.Servers.Get(r.ID))
+			rebuild = rebuild || layout.ChangedByServer(n.state.Servers.Get(r.ID), st.Servers.Get(r.ID))
 			concerned = concerned || r.ID == n.serverID // its BGP routers may have changed
 		case catalog.KindFloatingIP:
 			concerned = true
 		case catalog.KindMachine:
-			if anew {
+			if rebuild {
 				continue
 			}
-			if change := (layout.Change{Was: n.state.Machines.Get(r.ID), Is: st.Machines.Get(r.ID)}); layout.ChangedBy(n.list, n.serverID, change.Was, change.Is) {
+			if change := (layout.Change{Old: n.state.Machines.Get(r.ID), New: st.Machines.Get(r.ID)}); layout.ChangedBy(n.list, n.serverID, change.Old, change.New) {
 				machines, concerned = append(machines, change), true
 			}
 		}
 	}
 	switch {
-	case anew:
+	case rebuild:
 		return layout.Of(st, n.serverID), true
 	case concerned:
-		return layout.After(n.list, st, n.serverID, machines), true
+		return layout.Update(n.list, st, n.serverID, machines), true
 	}
 	return nil, false
 }
@@ -208,7 +208,7 @@ func (n *Reconciler) follow(st *catalog.State, c catalog.Changes) (list []layout
 func (n *Reconciler) Run(ctx context.Context) error {
 	defer n.feed.Close()
 	err := n.fabric.Run(ctx)
-	return errors.Join(err, n.answer(nil))
+	return errors.Join(err, n.updateServices(nil))
 }
 
 // Supported reports whether this server can connect machines to networks. It is always true for a
@@ -230,7 +230,7 @@ func (n *Reconciler) Bridges() []string {
 		n.log.Warn("failed to list host bridges", "err", err)
 		return n.view.State().Servers.Get(n.serverID).GetBridges()
 	}
-	return append(list, n.nics.Made()...)
+	return append(list, n.nics.Bridged()...)
 }
 
 // SupportsVLANs reports whether this host can attach machines to VLANs.
@@ -240,7 +240,7 @@ func (n *Reconciler) SupportsVLANs() bool { return n.vlans() == nil }
 func (n *Reconciler) Encryption() *argonv1.Encryption { return n.encryption() }
 
 // updateServices configures DHCP, DNS and router advertisements for the given networks.
-func (n *Reconciler) answer(list []layout.Network) error {
+func (n *Reconciler) updateServices(list []layout.Network) error {
 	var failed []error
 	for _, l := range n.services {
 		failed = append(failed, l.Update(list))
@@ -251,7 +251,7 @@ func (n *Reconciler) answer(list []layout.Network) error {
 // Plug implements agent/machine.Networks.
 func (n *Reconciler) Plug(m *argonv1.Machine, i *argonv1.NetworkInterface) (hypervisor.Network, error) {
 	if record.IsContainer(m) {
-		is, err := n.plugCopy(m, i)
+		is, err := n.plugContainer(m, i)
 		is.MTU = n.mtu(i)
 		return is, err
 	}
@@ -273,8 +273,8 @@ func (n *Reconciler) mtu(i *argonv1.NetworkInterface) int {
 }
 
 // plugContainer creates the veth end for an interface of an app instance.
-func (n *Reconciler) plugCopy(m *argonv1.Machine, i *argonv1.NetworkInterface) (is hypervisor.Network, err error) {
-	is = hypervisor.Network{Kind: hypervisor.Cable, MAC: i.GetMac()}
+func (n *Reconciler) plugContainer(m *argonv1.Machine, i *argonv1.NetworkInterface) (is hypervisor.Network, err error) {
+	is = hypervisor.Network{Kind: hypervisor.Veth, MAC: i.GetMac()}
 	network := n.view.State().Networks.Get(i.GetNetworkId())
 	is.Domain = network.GetMeta().GetName() + "." + dhcp.Domain
 	lan := network.GetSpec().GetBridged()
@@ -294,7 +294,7 @@ func (n *Reconciler) plugCopy(m *argonv1.Machine, i *argonv1.NetworkInterface) (
 		switch {
 		case lan != nil:
 		case p.Addr().Is6():
-			is.Gateways = append(is.Gateways, ipam.Link)
+			is.Gateways = append(is.Gateways, ipam.LinkLocalGateway)
 		default:
 			is.Gateways = append(is.Gateways, ipam.Gateway(p))
 		}
@@ -305,7 +305,7 @@ func (n *Reconciler) plugCopy(m *argonv1.Machine, i *argonv1.NetworkInterface) (
 	if a, err := netip.ParseAddr(lan.GetGateway()); err == nil {
 		is.Gateways = append(is.Gateways, a)
 	}
-	is.End, err = n.fabric.Cable(i.GetNetworkId(), m.GetMeta().GetId(), i.GetMac())
-	is.Drop = func() { n.fabric.DropCable(is.End) }
+	is.End, err = n.fabric.Veth(i.GetNetworkId(), m.GetMeta().GetId(), i.GetMac())
+	is.Drop = func() { n.fabric.DeleteVeth(is.End) }
 	return is, err
 }

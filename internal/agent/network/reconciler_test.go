@@ -9,7 +9,7 @@ import (
 )
 
 // The most frequent catalog changes do not affect the network layout.
-func TestConcernNetworks(t *testing.T) {
+func TestRelevantChanges(t *testing.T) {
 	of := func(kind string) catalog.Changes {
 		return catalog.Changes{Refs: map[catalog.Ref]struct{}{{Kind: kind, ID: "x"}: {}}}
 	}
@@ -35,13 +35,13 @@ func TestConcernNetworks(t *testing.T) {
 		{of(catalog.KindFloatingIP), true},
 	} {
 		n := &Reconciler{serverID: "a", state: catalog.NewState()}
-		if _, got := n.follow(now, tt.changes); got != tt.want {
+		if _, got := n.applyChanges(now, tt.changes); got != tt.want {
 			t.Errorf("%v: %v", tt.changes, got)
 		}
 	}
 	n := &Reconciler{serverID: "a", state: now.Clone()}
 	n.state.Servers.Put("x", &argonv1.Server{Address: "192.0.2.1", Used: &argonv1.Resources{DiskBytes: 1}, Roles: record.AllRoles()})
-	if _, concerned := n.follow(now, of(catalog.KindServer)); concerned {
+	if _, concerned := n.applyChanges(now, of(catalog.KindServer)); concerned {
 		t.Error("another server's disk usage affected the network layout")
 	}
 }

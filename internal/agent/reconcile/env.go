@@ -29,7 +29,7 @@ const (
 	FirstPause   = time.Second
 	longestPause = time.Minute
 	// StaleRetryDelay gives the view time to catch up after ErrStale.
-	OvertakenPause = 50 * time.Millisecond
+	StaleRetryDelay = 50 * time.Millisecond
 	// recordTimeout bounds a catalog write before it is retried.
 	recordTimeout = 5 * time.Second
 	// eventTimeout bounds how long writing an event may delay its job.
@@ -65,7 +65,7 @@ func Closed(c <-chan struct{}) bool {
 
 // ErrStale means that a record changed after a decision was based on it. It is not a failure: the
 // decision is made again once the view shows the change.
-var ErrOvertaken = errors.New("record changed concurrently")
+var ErrStale = errors.New("record changed concurrently")
 
 // WriteContext returns a context for a catalog write that has a timeout but ignores cancellation.
 // The view may show the write before its response arrives. The step is then no longer planned and
@@ -76,5 +76,5 @@ func WriteContext(ctx context.Context) (context.Context, context.CancelFunc) {
 
 // Pause returns the backoff after the given number of consecutive failures.
 func Pause(failures int) time.Duration {
-	return backoff.Pauses{First: FirstPause, Longest: longestPause}.After(failures)
+	return backoff.Exponential{Initial: FirstPause, Max: longestPause}.After(failures)
 }

@@ -51,7 +51,7 @@ func (p *Plan) ResetBackoff(key string) { delete(p.runner.failed, key) }
 
 // Execute starts the planned jobs and cancels the cancelable jobs that are no longer planned. It
 // returns the time until the next pass is due.
-func (p *Plan) Execute(ctx context.Context) time.Duration { return p.runner.carryOut(ctx, p) }
+func (p *Plan) Execute(ctx context.Context) time.Duration { return p.runner.execute(ctx, p) }
 
 // End wakes the goroutines that wait for the pass, and unlocks the Runner.
 func (p *Plan) End() {

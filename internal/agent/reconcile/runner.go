@@ -33,7 +33,7 @@ type Job struct {
 	// for its object.
 	Step string
 	// Cancelable marks a job that may block for a long time and can be canceled.
-	Waits bool
+	Cancelable bool
 	// Urgent makes the job ignore the backoff from a failure of a different step of the same
 	// object.
 	Urgent bool
@@ -51,10 +51,10 @@ type retry struct {
 
 // execute starts the planned jobs that are not running and cancels the running jobs that are no
 // longer planned. It returns the time until the earliest backoff expires.
-func (rn *Runner) carryOut(ctx context.Context, p *Plan) time.Duration {
+func (rn *Runner) execute(ctx context.Context, p *Plan) time.Duration {
 	next := rn.env.Tick
 	for key, running := range rn.running {
-		if next, ok := p.jobs[key]; running.Waits && (!ok || next.Step != running.Step) {
+		if next, ok := p.jobs[key]; running.Cancelable && (!ok || next.Step != running.Step) {
 			running.cancel()
 		}
 	}
@@ -105,9 +105,9 @@ func (rn *Runner) finish(key, step string, err error, cancelled bool) {
 	switch {
 	case err == nil:
 		delete(rn.failed, key)
-	case errors.Is(err, ErrOvertaken):
+	case errors.Is(err, ErrStale):
 		// The view will show the change soon.
-		rn.failed[key] = retry{step: step, at: rn.env.Now().Add(OvertakenPause)}
+		rn.failed[key] = retry{step: step, at: rn.env.Now().Add(StaleRetryDelay)}
 	case !cancelled:
 		r := retry{step: step, failures: rn.failed[key].failures + 1, err: err}
 		r.at = rn.env.Now().Add(Pause(r.failures))

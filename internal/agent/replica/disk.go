@@ -47,11 +47,11 @@ func (p *Pass) planDisk() {
 	}
 	for _, d := range p.own.GetDisks() {
 		if d.GetLeaving() && d.GetName() != "" && !anyReplicaOn(p.plan.State, rc.ServerID, d.GetName()) {
-			p.plan.Add("disk/"+d.GetName(), reconcile.Job{Step: "retire", Run: func(context.Context) error { return rc.giveUpDisk(d.GetName()) }})
+			p.plan.Add("disk/"+d.GetName(), reconcile.Job{Step: "retire", Run: func(context.Context) error { return rc.retireDisk(d.GetName()) }})
 		}
 	}
 	for l := range rc.disk.leftovers {
-		if record.Works(record.Disk(p.own, l.Disk)) {
+		if record.DiskHealthy(record.Disk(p.own, l.Disk)) {
 			p.plan.Add(fmt.Sprintf("leftover/%s/%d", l.VolumeID, l.ReplicaID), reconcile.Job{Step: "delete", Run: func(context.Context) error { return rc.removeLeftover(l) }})
 		}
 	}
@@ -68,7 +68,7 @@ func (rc *Reconciler) ReplicaFound(volumeID string, replicaID uint32) {
 
 // retireDisk stops using a disk on which no replica is recorded, and notes how many unrecorded
 // replicas it holds.
-func (rc *Reconciler) giveUpDisk(name string) error {
+func (rc *Reconciler) retireDisk(name string) error {
 	rc.mu.Lock()
 	count := 0
 	for volumeID, ids := range rc.replicas {
@@ -126,7 +126,7 @@ func (rc *Reconciler) recordDisks(ctx context.Context) error {
 	is, err := rc.Store.Servers.Update(bounded, rc.ServerID, func(s *argonv1.Server) error {
 		was = proto.CloneOf(s)
 		if s.Disks = withObserved(rc.View.State(), s, rc.space.Disks(), rc.Now()); sameDisks(was.GetDisks(), s.GetDisks()) {
-			return reconcile.ErrOvertaken
+			return reconcile.ErrStale
 		}
 		return nil
 	})
@@ -144,26 +144,26 @@ func (rc *Reconciler) recordDisks(ctx context.Context) error {
 
 // diskEvents returns the events for disks that were added, failed, recovered or were removed.
 func diskEvents(was, is *argonv1.Server, unrecorded map[string]int) (events []*argonv1.Event) {
-	tell := func(d *argonv1.Disk, severity argonv1.Severity, reason, what string) {
+	emit := func(d *argonv1.Disk, severity argonv1.Severity, reason, what string) {
 		events = append(events, record.ServerEvent(is, severity, reason, record.DescribeDisk(d)+" "+what))
 	}
 	for _, d := range is.GetDisks() {
 		switch before := record.Disk(was, record.DiskName(d)); {
-		case record.Works(before) && !record.Works(d):
-			tell(d, argonv1.Severity_SEVERITY_ERROR, "disk-failed", "is no longer used: "+d.GetProblem()+"; its replicas are being rebuilt elsewhere")
-		case !record.Works(before) && record.Works(d):
-			tell(d, argonv1.Severity_SEVERITY_INFO, "disk-repaired", "has recovered")
+		case record.DiskHealthy(before) && !record.DiskHealthy(d):
+			emit(d, argonv1.Severity_SEVERITY_ERROR, "disk-failed", "is no longer used: "+d.GetProblem()+"; its replicas are being rebuilt elsewhere")
+		case !record.DiskHealthy(before) && record.DiskHealthy(d):
+			emit(d, argonv1.Severity_SEVERITY_INFO, "disk-repaired", "has recovered")
 		case before == nil && d.GetName() != "":
-			tell(d, argonv1.Severity_SEVERITY_INFO, "disk-added", "was added")
+			emit(d, argonv1.Severity_SEVERITY_INFO, "disk-added", "was added")
 		}
 	}
 	for _, d := range was.GetDisks() {
 		switch n := unrecorded[d.GetName()]; {
 		case record.Disk(is, record.DiskName(d)) != nil:
 		case n > 0:
-			tell(d, argonv1.Severity_SEVERITY_WARNING, "disk-removed", fmt.Sprintf("is no longer used, but still holds replicas that the catalog does not know (%d): keep it if that data is needed", n))
+			emit(d, argonv1.Severity_SEVERITY_WARNING, "disk-removed", fmt.Sprintf("is no longer used, but still holds replicas that the catalog does not know (%d): keep it if that data is needed", n))
 		default:
-			tell(d, argonv1.Severity_SEVERITY_INFO, "disk-removed", "is no longer used and can be pulled")
+			emit(d, argonv1.Severity_SEVERITY_INFO, "disk-removed", "is no longer used and can be pulled")
 		}
 	}
 	return events
@@ -172,7 +172,7 @@ func diskEvents(was, is *argonv1.Server, unrecorded map[string]int) (events []*a
 // planDiskChoice records the disk of a new replica before anything is created on it, so that the
 // leader knows what to rebuild if the disk hangs. A replica that already exists predates the
 // server's second disk or a catalog restore.
-func (p *Pass) planChoice(disks *placement.Disks, v *argonv1.Volume, r *argonv1.Replica, exists bool) {
+func (p *Pass) planDiskChoice(disks *placement.Disks, v *argonv1.Volume, r *argonv1.Replica, exists bool) {
 	var name string
 	if exists {
 		name = p.rc.storage.Disk(v.GetMeta().GetId(), r.GetId())
@@ -185,7 +185,7 @@ func (p *Pass) planChoice(disks *placement.Disks, v *argonv1.Volume, r *argonv1.
 	p.plan.Add(replicaJob(v, r), reconcile.Job{Step: "choose disk", Run: func(ctx context.Context) error {
 		_, err := p.rc.updateReplica(ctx, v, r.GetId(), func(_ *argonv1.Volume, r *argonv1.Replica) error {
 			if !record.AwaitsDisk(r) {
-				return reconcile.ErrOvertaken
+				return reconcile.ErrStale
 			}
 			r.Disk = name
 			return nil
@@ -196,17 +196,17 @@ func (p *Pass) planChoice(disks *placement.Disks, v *argonv1.Volume, r *argonv1.
 
 // deferRemoval removes a replica from the record although its disk is unusable. Its files are
 // deleted when the disk recovers.
-func (rc *Reconciler) leaveReplica(ctx context.Context, v *argonv1.Volume, r *argonv1.Replica) error {
+func (rc *Reconciler) deferRemoval(ctx context.Context, v *argonv1.Volume, r *argonv1.Replica) error {
 	volumeID, replicaID := v.GetMeta().GetId(), r.GetId()
 	left := Leftover{volumeID, replicaID, record.DiskOf(r)}
-	if err := rc.storage.Leave(left); err != nil {
+	if err := rc.storage.MarkLeftover(left); err != nil {
 		return fmt.Errorf("mark replica %d on a failed disk for deletion: %w", replicaID, err)
 	}
 	rc.mu.Lock()
 	rc.replicas[volumeID] = slices.DeleteFunc(rc.replicas[volumeID], func(id uint32) bool { return id == replicaID })
 	rc.disk.leftovers[left] = true
 	rc.mu.Unlock()
-	return rc.strikeReplica(ctx, v, replicaID)
+	return rc.removeFromRecord(ctx, v, replicaID)
 }
 
 func (rc *Reconciler) removeLeftover(l Leftover) error {

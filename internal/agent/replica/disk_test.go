@@ -11,7 +11,7 @@ import (
 )
 
 // A disk that the server does not find, as after a restore, may be pulled only if it is known to be empty.
-func TestMissingDiskIsNotGivenUp(t *testing.T) {
+func TestMissingDiskIsNotRetired(t *testing.T) {
 	for name, c := range map[string]struct {
 		leaving, replica bool
 		unrecorded       int

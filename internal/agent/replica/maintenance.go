@@ -39,7 +39,7 @@ func (s maintenanceStep) String() string {
 // nextMaintenance returns a replica's next maintenance step and the snapshots to delete, which
 // exist locally but were removed from the record. A snapshot whose ID the record has not yet
 // allocated is newer than the view and is kept.
-func nextInside(v *argonv1.Volume, r *argonv1.Replica, seen device.Inside) (step maintenanceStep, forget []uint32) {
+func nextMaintenance(v *argonv1.Volume, r *argonv1.Replica, seen device.ReplicaInfo) (step maintenanceStep, forget []uint32) {
 	for _, id := range seen.Snapshots {
 		recorded := slices.ContainsFunc(v.GetSnapshots(), func(s *argonv1.Snapshot) bool { return s.GetId() == id })
 		if !recorded && id < v.GetNextSnapshotId() {
@@ -65,37 +65,37 @@ func (p *Pass) planMaintenance() {
 	rc := p.rc
 	for v, r := range placement.ReplicasOn(p.plan.State, rc.ServerID) {
 		if slices.Contains(rc.replicas[v.GetMeta().GetId()], r.GetId()) {
-			p.planInside(v, r)
+			p.planReplicaMaintenance(v, r)
 		}
 	}
 }
 
-func (p *Pass) planInside(v *argonv1.Volume, r *argonv1.Replica) {
+func (p *Pass) planReplicaMaintenance(v *argonv1.Volume, r *argonv1.Replica) {
 	rc, id := p.rc, v.GetMeta().GetId()
 	key := fmt.Sprintf("upkeep/%s/%d", id, r.GetId())
-	seen, err := rc.storage.Inside(id, r.GetId())
+	seen, err := rc.storage.Inspect(id, r.GetId())
 	if err != nil {
 		return // the replica was just removed
 	}
-	step, forget := nextInside(v, r, seen)
+	step, forget := nextMaintenance(v, r, seen)
 	j := reconcile.Job{Step: step.String()}
 	switch step {
 	case settled:
 		return
 	case forgetSnapshots:
-		j.Waits, j.Run = true, func(ctx context.Context) error { return rc.forgetSnapshots(ctx, id, r.GetId(), forget) }
+		j.Cancelable, j.Run = true, func(ctx context.Context) error { return rc.forgetSnapshots(ctx, id, r.GetId(), forget) }
 	case recordFlattened:
 		j.Run = func(ctx context.Context) error { return rc.recordFlattened(ctx, v, r.GetId()) }
 	case copyBase:
-		j.Waits, j.Run = true, func(ctx context.Context) error { return rc.copyBase(ctx, v, r.GetId()) }
+		j.Cancelable, j.Run = true, func(ctx context.Context) error { return rc.copyBase(ctx, v, r.GetId()) }
 	case compact:
-		j.Waits, j.Run = true, func(ctx context.Context) error { return rc.compact(ctx, id, r.GetId()) }
+		j.Cancelable, j.Run = true, func(ctx context.Context) error { return rc.compact(ctx, id, r.GetId()) }
 	}
 	p.plan.Add(key, j)
 }
 
 func (rc *Reconciler) compact(ctx context.Context, volumeID string, replicaID uint32) error {
-	return rc.gently(ctx, func() (bool, error) { return rc.storage.Compact(ctx, volumeID, replicaID) })
+	return rc.runThrottled(ctx, func() (bool, error) { return rc.storage.Compact(ctx, volumeID, replicaID) })
 }
 
 // forgetSnapshots deletes as many snapshots as it can. A snapshot that a local clone still reads
@@ -103,7 +103,7 @@ func (rc *Reconciler) compact(ctx context.Context, volumeID string, replicaID ui
 func (rc *Reconciler) forgetSnapshots(ctx context.Context, volumeID string, replicaID uint32, ids []uint32) error {
 	var failed error
 	for _, id := range ids {
-		if err := rc.storage.Forget(volumeID, replicaID, id); err != nil {
+		if err := rc.storage.DeleteSnapshot(volumeID, replicaID, id); err != nil {
 			failed = errors.Join(failed, fmt.Errorf("delete snapshot %d: %w", id, err))
 		}
 	}
@@ -114,7 +114,7 @@ func (rc *Reconciler) forgetSnapshots(ctx context.Context, volumeID string, repl
 }
 
 func (rc *Reconciler) copyBase(ctx context.Context, v *argonv1.Volume, replicaID uint32) error {
-	err := rc.gently(ctx, func() (bool, error) { return rc.storage.Flatten(ctx, v.GetMeta().GetId(), replicaID) })
+	err := rc.runThrottled(ctx, func() (bool, error) { return rc.storage.Flatten(ctx, v.GetMeta().GetId(), replicaID) })
 	if err != nil {
 		return fmt.Errorf("flatten replica %d: %w", replicaID, err)
 	}
@@ -124,7 +124,7 @@ func (rc *Reconciler) copyBase(ctx context.Context, v *argonv1.Volume, replicaID
 func (rc *Reconciler) recordFlattened(ctx context.Context, v *argonv1.Volume, replicaID uint32) error {
 	_, err := rc.updateReplica(ctx, v, replicaID, func(_ *argonv1.Volume, r *argonv1.Replica) error {
 		if !r.GetBased() {
-			return reconcile.ErrOvertaken
+			return reconcile.ErrStale
 		}
 		r.Based = false
 		return nil
@@ -138,20 +138,20 @@ func (rc *Reconciler) recordFlattened(ctx context.Context, v *argonv1.Volume, re
 // runThrottled runs a long operation step by step, one operation at a time on this server. After
 // each step it pauses for as long as the step took, which leaves at least half of the disk's time
 // to guests.
-func (rc *Reconciler) gently(ctx context.Context, step func() (more bool, err error)) error {
+func (rc *Reconciler) runThrottled(ctx context.Context, step func() (more bool, err error)) error {
 	select {
-	case rc.mover <- struct{}{}:
-		defer func() { <-rc.mover }()
+	case rc.throttleSem <- struct{}{}:
+		defer func() { <-rc.throttleSem }()
 	case <-ctx.Done():
 		return ctx.Err()
 	}
 	for {
-		begun := rc.Now()
+		started := rc.Now()
 		more, err := step()
 		if err != nil || !more {
 			return err
 		}
-		pause := time.NewTimer(min(max(rc.Now().Sub(begun), shortestRest), longestRest))
+		pause := time.NewTimer(min(max(rc.Now().Sub(started), minThrottlePause), maxThrottlePause))
 		select {
 		case <-pause.C:
 		case <-ctx.Done():

@@ -12,33 +12,33 @@ import (
 	device "github.com/argon-cluster/argon/internal/volume"
 )
 
-func TestNextInside(t *testing.T) {
+func TestNextMaintenance(t *testing.T) {
 	const inSync = argonv1.ReplicaState_REPLICA_STATE_IN_SYNC
 	flattening := &argonv1.Base{ImageId: "i", Flattening: true}
 	for _, tt := range []struct {
 		name   string
 		v      *argonv1.Volume
 		r      *argonv1.Replica
-		seen   device.Inside
+		seen   device.ReplicaInfo
 		want   maintenanceStep
 		forget []uint32
 	}{
 		{name: "nothing to do", r: &argonv1.Replica{State: inSync}},
-		{name: "compactable", r: &argonv1.Replica{State: inSync}, seen: device.Inside{Compactable: true}, want: compact},
+		{name: "compactable", r: &argonv1.Replica{State: inSync}, seen: device.ReplicaInfo{Compactable: true}, want: compact},
 		{
 			name: "a snapshot was removed", v: &argonv1.Volume{NextSnapshotId: 4, Snapshots: []*argonv1.Snapshot{{Id: 2}}},
-			r: &argonv1.Replica{State: inSync}, seen: device.Inside{Snapshots: []uint32{1, 2, 3, 4}}, want: forgetSnapshots, forget: []uint32{1, 3},
+			r: &argonv1.Replica{State: inSync}, seen: device.ReplicaInfo{Snapshots: []uint32{1, 2, 3, 4}}, want: forgetSnapshots, forget: []uint32{1, 3},
 		},
 		{
 			name: "snapshot newer than the view", v: &argonv1.Volume{NextSnapshotId: 4},
-			r: &argonv1.Replica{State: inSync}, seen: device.Inside{Snapshots: []uint32{4, 5}},
+			r: &argonv1.Replica{State: inSync}, seen: device.ReplicaInfo{Snapshots: []uint32{4, 5}},
 		},
 		{
 			name: "volume being removed", v: &argonv1.Volume{NextSnapshotId: 4, Removing: true},
-			r: &argonv1.Replica{State: inSync}, seen: device.Inside{Snapshots: []uint32{1}},
+			r: &argonv1.Replica{State: inSync}, seen: device.ReplicaInfo{Snapshots: []uint32{1}},
 		},
-		{name: "based, not flattening", v: &argonv1.Volume{Base: &argonv1.Base{ImageId: "i"}}, r: &argonv1.Replica{State: inSync, Based: true}, seen: device.Inside{Based: true}},
-		{name: "flattening", v: &argonv1.Volume{Base: flattening}, r: &argonv1.Replica{State: inSync, Based: true}, seen: device.Inside{Based: true}, want: copyBase},
+		{name: "based, not flattening", v: &argonv1.Volume{Base: &argonv1.Base{ImageId: "i"}}, r: &argonv1.Replica{State: inSync, Based: true}, seen: device.ReplicaInfo{Based: true}},
+		{name: "flattening", v: &argonv1.Volume{Base: flattening}, r: &argonv1.Replica{State: inSync, Based: true}, seen: device.ReplicaInfo{Based: true}, want: copyBase},
 		{name: "flattened, not recorded", v: &argonv1.Volume{Base: flattening}, r: &argonv1.Replica{State: inSync, Based: true}, want: recordFlattened},
 		{name: "base dropped by a full resync", v: &argonv1.Volume{Base: &argonv1.Base{ImageId: "i"}}, r: &argonv1.Replica{State: inSync, Based: true}, want: recordFlattened},
 	} {
@@ -46,7 +46,7 @@ func TestNextInside(t *testing.T) {
 			if tt.v == nil {
 				tt.v = &argonv1.Volume{}
 			}
-			step, forget := nextInside(tt.v, tt.r, tt.seen)
+			step, forget := nextMaintenance(tt.v, tt.r, tt.seen)
 			if step != tt.want || !slices.Equal(forget, tt.forget) {
 				t.Errorf("got %v %v, want %v %v", step, forget, tt.want, tt.forget)
 			}
@@ -54,7 +54,7 @@ func TestNextInside(t *testing.T) {
 	}
 }
 
-func TestWorthTelling(t *testing.T) {
+func TestShouldReport(t *testing.T) {
 	at := time.Unix(1000, 0)
 	usage := func(after time.Duration, used, free uint64) *argonv1.Usage {
 		return &argonv1.Usage{
@@ -69,18 +69,18 @@ func TestWorthTelling(t *testing.T) {
 	}{
 		"unchanged":                    {usage(time.Second, 1000, 1000), false},
 		"little":                       {usage(time.Second, 1004, 1000), false},
-		"small change, much later":     {usage(tellAtLeast, 1004, 1000), true},
-		"unchanged, much later":        {usage(tellAtLeast, 1000, 1000), false},
+		"small change, much later":     {usage(maxReportDelay, 1004, 1000), true},
+		"unchanged, much later":        {usage(maxReportDelay, 1000, 1000), false},
 		"small change, clock set back": {usage(-2*time.Hour, 1004, 1000), true},
 		"much":                         {usage(time.Second, 1010, 1000), true},
 		"less free space":              {usage(time.Second, 1000, 900), true},
 		"replica removed":              {&argonv1.Usage{}, true},
 	} {
-		if got := worthTelling(known, c.now); got != c.want {
+		if got := shouldReport(known, c.now); got != c.want {
 			t.Errorf("%s: %v", name, got)
 		}
 	}
-	if !worthTelling(nil, known) {
+	if !shouldReport(nil, known) {
 		t.Error("the first measurement was not reported")
 	}
 }
@@ -93,13 +93,13 @@ func TestFill(t *testing.T) {
 		state  fill
 		reason string
 	}{
-		{50 * gib, roomy, ""},
-		{4 * gib, low, "disk-low"},
-		{4 * gib, low, ""},
-		{5*gib + gib/4, low, ""}, // near the threshold
-		{2 * gib, full, "disk-full"},
-		{4 * gib, low, ""},
-		{6 * gib, roomy, "disk-roomy"},
+		{50 * gib, fillOK, ""},
+		{4 * gib, fillLow, "disk-low"},
+		{4 * gib, fillLow, ""},
+		{5*gib + gib/4, fillLow, ""}, // near the threshold
+		{2 * gib, fillFull, "disk-full"},
+		{4 * gib, fillLow, ""},
+		{6 * gib, fillOK, "disk-roomy"},
 	} {
 		u := &argonv1.Usage{FreeBytes: step.free, TotalBytes: 100 * gib, ReserveBytes: gib}
 		next := fillOf(u, 5*gib, state)

@@ -15,13 +15,13 @@ import (
 // undocumented methods.
 type Storage interface {
 	List() map[string][]uint32
-	Create(spec device.ReplicaSpec) (device.Made, error)
+	Create(spec device.ReplicaSpec) (device.CreateResult, error)
 	Remove(volumeID string, replicaID uint32) error
 	// Disk returns the name of the disk that holds a replica.
 	Disk(volumeID string, replicaID uint32) string
 	// MarkLeftover records a leftover without touching its disk. Leftovers lists the recorded
 	// leftovers, and RemoveLeftover deletes one.
-	Leave(Leftover) error
+	MarkLeftover(Leftover) error
 	Leftovers() ([]Leftover, error)
 	RemoveLeftover(Leftover) error
 	device.Layered
@@ -48,8 +48,8 @@ type Space interface {
 const (
 	// minThrottlePause and maxThrottlePause bound the pause after each step of a long disk
 	// operation.
-	shortestRest = time.Millisecond
-	longestRest  = time.Second
+	minThrottlePause = time.Millisecond
+	maxThrottlePause = time.Second
 )
 
 // ImageRequester requests images that new replicas are based on.
@@ -72,8 +72,8 @@ type Reconciler struct {
 	storage Storage
 	space   Space
 	images  ImageRequester
-	// mover is a semaphore that admits one flattening or compaction at a time.
-	mover chan struct{}
+	// throttleSem is a semaphore that admits one flattening or compaction at a time.
+	throttleSem chan struct{}
 
 	// mu guards the fields below.
 	mu       sync.Mutex
@@ -85,9 +85,9 @@ type Reconciler struct {
 func New(env reconcile.Env, storage Storage, space Space, images ImageRequester) *Reconciler {
 	return &Reconciler{
 		Env: env, storage: storage, space: space, images: images,
-		mover:    make(chan struct{}, 1),
-		replicas: map[string][]uint32{},
-		disk:     diskUse{leftovers: map[Leftover]bool{}, unrecorded: map[string]int{}},
+		throttleSem: make(chan struct{}, 1),
+		replicas:    map[string][]uint32{},
+		disk:        diskUse{leftovers: map[Leftover]bool{}, unrecorded: map[string]int{}},
 	}
 }
 

@@ -27,10 +27,10 @@ const (
 	fetchImage
 	createReplica
 	// markReplicaMissing removes a replica whose data is missing from the in-sync set.
-	giveUpReplica
+	markReplicaMissing
 	removeReplica
 	// deferReplicaRemoval postpones the deletion of a replica whose disk is unusable.
-	leaveReplica
+	deferReplicaRemoval
 )
 
 func (s replicaStep) String() string {
@@ -38,7 +38,7 @@ func (s replicaStep) String() string {
 }
 
 // observedReplica is the local state of a replica and of its base.
-type replicaSeen struct {
+type observedReplica struct {
 	// exists is set if the replica is stored on this server.
 	exists bool
 	// spare is set if the volume is detached and another replica is in sync on a live server.
@@ -57,12 +57,12 @@ type replicaSeen struct {
 // the first attachment. A base image is fetched for that purpose. A base snapshot of another volume
 // is never fetched, so a replica on a server without it starts empty. So does a replica of a volume
 // in use whose image is unavailable.
-func nextForReplica(v *argonv1.Volume, r *argonv1.Replica, seen replicaSeen) (step replicaStep, behind bool) {
+func nextForReplica(v *argonv1.Volume, r *argonv1.Replica, seen observedReplica) (step replicaStep, behind bool) {
 	fresh, base := v.GetEpoch() == 0, v.GetBase()
 	removing := record.BeingRemoved(r)
 	switch {
 	case removing && seen.bad:
-		return leaveReplica, false
+		return deferReplicaRemoval, false
 	case removing:
 		return removeReplica, false
 	case seen.bad:
@@ -73,7 +73,7 @@ func nextForReplica(v *argonv1.Volume, r *argonv1.Replica, seen replicaSeen) (st
 		switch {
 		case base == nil:
 			return createReplica, !fresh
-		case !record.MadeFromBase(v, r):
+		case !record.CreatedFromBase(v, r):
 			return createReplica, true
 		case seen.hasBase:
 			return createReplica, false
@@ -93,7 +93,7 @@ func nextForReplica(v *argonv1.Volume, r *argonv1.Replica, seen replicaSeen) (st
 		// A primary would detect the missing replica, but until one attaches, the volume would
 		// appear redundant.
 		if !seen.exists && seen.spare {
-			return giveUpReplica, false
+			return markReplicaMissing, false
 		}
 	}
 	return keep, false
@@ -103,11 +103,11 @@ func (p *Pass) planReplicas() {
 	rc := p.rc
 	disks := sync.OnceValue(func() *placement.Disks { return placement.DisksOf(p.plan.State, p.own, rc.disk.usage) })
 	for v, r := range placement.ReplicasOn(p.plan.State, rc.ServerID) {
-		seen := p.seeBase(v, r)
+		seen := p.observeBase(v, r)
 		seen.bad = record.OnBadDisk(p.own, r)
 		seen.exists = slices.Contains(rc.replicas[v.GetMeta().GetId()], r.GetId())
 		if record.AwaitsDisk(r) && len(p.own.GetDisks()) > 1 {
-			p.planChoice(disks(), v, r, seen.exists)
+			p.planDiskChoice(disks(), v, r, seen.exists)
 			continue
 		}
 		seen.spare = v.GetAttachment() == nil && slices.ContainsFunc(v.GetReplicas(), func(o *argonv1.Replica) bool {
@@ -123,15 +123,15 @@ func replicaJob(v *argonv1.Volume, r *argonv1.Replica) string {
 }
 
 // observeBase checks whether a volume's base is stored on this server.
-func (p *Pass) seeBase(v *argonv1.Volume, r *argonv1.Replica) replicaSeen {
+func (p *Pass) observeBase(v *argonv1.Volume, r *argonv1.Replica) observedReplica {
 	rc, base := p.rc, v.GetBase()
 	if id := base.GetImageId(); id != "" {
 		image := p.plan.State.Images.Get(id)
-		return replicaSeen{baseRecorded: image != nil, hasBase: p.images.Has(id), fetchable: p.images.Fetchable(image)}
+		return observedReplica{baseRecorded: image != nil, hasBase: p.images.Has(id), fetchable: p.images.Fetchable(image)}
 	}
 	parent := p.plan.State.Volumes.Get(base.GetVolumeId())
 	snapshot := record.Snapshot(parent, base.GetSnapshotId())
-	return replicaSeen{
+	return observedReplica{
 		baseRecorded: snapshot != nil,
 		hasBase:      placement.HasParent(p.plan.State, v, rc.ServerID, record.DiskOf(r)),
 	}
@@ -146,15 +146,15 @@ func (p *Pass) addReplica(step replicaStep, v *argonv1.Volume, r *argonv1.Replic
 	case fetchImage:
 		j.Run = func(ctx context.Context) error { return rc.images.Request(ctx, v.GetBase().GetImageId()) }
 	case createReplica:
-		j.Waits, j.Run = true, func(ctx context.Context) error { return rc.createReplica(ctx, v, r, behind) }
-	case giveUpReplica:
-		j.Run = func(ctx context.Context) error { return rc.giveUpReplica(ctx, v, r) }
+		j.Cancelable, j.Run = true, func(ctx context.Context) error { return rc.createReplica(ctx, v, r, behind) }
+	case markReplicaMissing:
+		j.Run = func(ctx context.Context) error { return rc.markMissing(ctx, v, r) }
 	case removeReplica:
 		j.Run = func(ctx context.Context) error { return rc.removeReplica(ctx, v, r.GetId()) }
-	case leaveReplica:
+	case deferReplicaRemoval:
 		// Use a separate key, because an earlier job for this replica may be hanging.
 		key = "leave/" + key
-		j.Run = func(ctx context.Context) error { return rc.leaveReplica(ctx, v, r) }
+		j.Run = func(ctx context.Context) error { return rc.deferRemoval(ctx, v, r) }
 	}
 	p.plan.Add(key, j)
 }
@@ -168,11 +168,11 @@ func (rc *Reconciler) createReplica(ctx context.Context, v *argonv1.Volume, r *a
 	made, err := rc.storage.Create(req)
 	if err != nil {
 		err = fmt.Errorf("create replica %d: %w", replicaID, err)
-		rc.explain(ctx, v, replicaID, err.Error())
+		rc.recordCreateFailure(ctx, v, replicaID, err.Error())
 		return err
 	}
 	rc.ReplicaFound(volumeID, replicaID)
-	return rc.enlist(ctx, v, req, made)
+	return rc.recordCreated(ctx, v, req, made)
 }
 
 // recordCreated records that a replica was created. A replica with the same initial content as the
@@ -180,12 +180,12 @@ func (rc *Reconciler) createReplica(ctx context.Context, v *argonv1.Volume, r *a
 // attaching takes the first epoch. Otherwise the replica lacks the later writes or, if it shares no
 // data with the others, everything. Its base must still be the recorded one, because a base that no
 // replica needs may be deleted.
-func (rc *Reconciler) enlist(ctx context.Context, v *argonv1.Volume, req device.ReplicaSpec, made device.Made) error {
+func (rc *Reconciler) recordCreated(ctx context.Context, v *argonv1.Volume, req device.ReplicaSpec, made device.CreateResult) error {
 	bounded, cancel := reconcile.WriteContext(ctx)
 	defer cancel()
 	_, err := rc.updateReplica(bounded, v, req.ReplicaID, func(v *argonv1.Volume, r *argonv1.Replica) error {
 		if r.GetState() != argonv1.ReplicaState_REPLICA_STATE_CREATING || req.Base != nil && !proto.Equal(req.Base, v.GetBase()) {
-			return reconcile.ErrOvertaken
+			return reconcile.ErrStale
 		}
 		if record.DiskOf(r) != req.Disk { // a second disk was added during creation
 			r.Disk = req.Disk
@@ -211,16 +211,16 @@ func (rc *Reconciler) enlist(ctx context.Context, v *argonv1.Volume, req device.
 
 // recordCreateFailure records why a replica cannot be created, unless that reason is already
 // recorded.
-func (rc *Reconciler) explain(ctx context.Context, v *argonv1.Volume, replicaID uint32, why string) {
+func (rc *Reconciler) recordCreateFailure(ctx context.Context, v *argonv1.Volume, replicaID uint32, why string) {
 	_, err := rc.updateReplica(ctx, v, replicaID, func(_ *argonv1.Volume, r *argonv1.Replica) error {
 		if r.GetReason() == why {
-			return reconcile.ErrOvertaken
+			return reconcile.ErrStale
 		}
 		r.Reason = why
 		return nil
 	})
 	switch {
-	case errors.Is(err, reconcile.ErrOvertaken):
+	case errors.Is(err, reconcile.ErrStale):
 	case err != nil:
 		rc.Log.Warn("failed to record replica creation error", "volume", v.GetMeta().GetName(), "replica", replicaID, "err", err)
 	default:
@@ -231,14 +231,14 @@ func (rc *Reconciler) explain(ctx context.Context, v *argonv1.Volume, replicaID 
 // markMissing records that a replica's data is gone because its disk was replaced or the data is
 // corrupt. The same transaction checks that the volume is still detached and that another replica
 // is in sync.
-func (rc *Reconciler) giveUpReplica(ctx context.Context, v *argonv1.Volume, missing *argonv1.Replica) error {
+func (rc *Reconciler) markMissing(ctx context.Context, v *argonv1.Volume, missing *argonv1.Replica) error {
 	const why = "missing from its server's disk and will be rebuilt"
 	bounded, cancel := reconcile.WriteContext(ctx)
 	defer cancel()
 	_, err := rc.updateReplica(bounded, v, missing.GetId(), func(v *argonv1.Volume, r *argonv1.Replica) error {
 		other := slices.ContainsFunc(v.GetReplicas(), func(o *argonv1.Replica) bool { return o != r && record.InSync(o) })
 		if !record.InSync(r) || r.GetIncarnation() != missing.GetIncarnation() || v.GetAttachment() != nil || !other {
-			return reconcile.ErrOvertaken
+			return reconcile.ErrStale
 		}
 		r.State, r.Reason, r.Since = argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC, why, timestamppb.New(rc.Now())
 		return nil
@@ -258,14 +258,14 @@ func (rc *Reconciler) removeReplica(ctx context.Context, v *argonv1.Volume, repl
 	rc.mu.Lock()
 	rc.replicas[volumeID] = slices.DeleteFunc(rc.replicas[volumeID], func(id uint32) bool { return id == replicaID })
 	rc.mu.Unlock()
-	return rc.strikeReplica(ctx, v, replicaID)
+	return rc.removeFromRecord(ctx, v, replicaID)
 }
 
 // removeFromRecord removes a replica from the volume's record.
-func (rc *Reconciler) strikeReplica(ctx context.Context, v *argonv1.Volume, replicaID uint32) error {
+func (rc *Reconciler) removeFromRecord(ctx context.Context, v *argonv1.Volume, replicaID uint32) error {
 	_, err := rc.updateReplica(ctx, v, replicaID, func(v *argonv1.Volume, r *argonv1.Replica) error {
 		if !record.BeingRemoved(r) {
-			return reconcile.ErrOvertaken
+			return reconcile.ErrStale
 		}
 		v.Replicas = slices.DeleteFunc(v.Replicas, func(o *argonv1.Replica) bool { return o == r })
 		return nil
@@ -284,10 +284,10 @@ func (rc *Reconciler) updateReplica(ctx context.Context, v *argonv1.Volume, repl
 				return change(v, r)
 			}
 		}
-		return reconcile.ErrOvertaken
+		return reconcile.ErrStale
 	})
 	if errors.Is(err, catalog.ErrNotFound) {
-		return nil, reconcile.ErrOvertaken
+		return nil, reconcile.ErrStale
 	}
 	return v, err
 }

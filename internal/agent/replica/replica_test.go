@@ -19,35 +19,35 @@ func TestNextForReplica(t *testing.T) {
 		state  argonv1.ReplicaState
 		epoch  uint64
 		base   *argonv1.Base
-		seen   replicaSeen
+		seen   observedReplica
 		want   replicaStep
 		behind bool
 	}{
 		{name: "empty volume", state: creating, want: createReplica},
-		{name: "created but not yet recorded", state: creating, seen: replicaSeen{exists: true}, want: createReplica},
-		{name: "from an image", state: creating, base: image, seen: replicaSeen{baseRecorded: true, hasBase: true}, want: createReplica},
-		{name: "from an image that is elsewhere", state: creating, base: image, seen: replicaSeen{baseRecorded: true}, want: fetchImage},
+		{name: "created but not yet recorded", state: creating, seen: observedReplica{exists: true}, want: createReplica},
+		{name: "from an image", state: creating, base: image, seen: observedReplica{baseRecorded: true, hasBase: true}, want: createReplica},
+		{name: "from an image that is elsewhere", state: creating, base: image, seen: observedReplica{baseRecorded: true}, want: fetchImage},
 		{name: "from an image that is gone", state: creating, base: image, want: keep},
-		{name: "from a snapshot", state: creating, base: parent, seen: replicaSeen{baseRecorded: true, hasBase: true}, want: createReplica},
-		{name: "from a snapshot that is elsewhere", state: creating, base: parent, seen: replicaSeen{baseRecorded: true}, want: createReplica, behind: true},
-		{name: "already written, image is local", state: creating, base: image, epoch: 1, seen: replicaSeen{baseRecorded: true, hasBase: true}, want: createReplica},
-		{name: "already written, image is fetchable", state: creating, base: image, epoch: 1, seen: replicaSeen{baseRecorded: true, fetchable: true}, want: fetchImage},
-		{name: "already written, image is unavailable", state: creating, base: image, epoch: 1, seen: replicaSeen{baseRecorded: true}, want: createReplica, behind: true},
-		{name: "already written, flattening", state: creating, base: &argonv1.Base{ImageId: "i", Flattening: true}, epoch: 1, seen: replicaSeen{baseRecorded: true, hasBase: true}, want: createReplica, behind: true},
+		{name: "from a snapshot", state: creating, base: parent, seen: observedReplica{baseRecorded: true, hasBase: true}, want: createReplica},
+		{name: "from a snapshot that is elsewhere", state: creating, base: parent, seen: observedReplica{baseRecorded: true}, want: createReplica, behind: true},
+		{name: "already written, image is local", state: creating, base: image, epoch: 1, seen: observedReplica{baseRecorded: true, hasBase: true}, want: createReplica},
+		{name: "already written, image is fetchable", state: creating, base: image, epoch: 1, seen: observedReplica{baseRecorded: true, fetchable: true}, want: fetchImage},
+		{name: "already written, image is unavailable", state: creating, base: image, epoch: 1, seen: observedReplica{baseRecorded: true}, want: createReplica, behind: true},
+		{name: "already written, flattening", state: creating, base: &argonv1.Base{ImageId: "i", Flattening: true}, epoch: 1, seen: observedReplica{baseRecorded: true, hasBase: true}, want: createReplica, behind: true},
 		{name: "already written, no base", state: creating, epoch: 1, want: createReplica, behind: true},
-		{name: "already written, from a snapshot", state: creating, base: parent, epoch: 1, seen: replicaSeen{baseRecorded: true, hasBase: true}, want: createReplica},
-		{name: "in sync", state: inSync, seen: replicaSeen{exists: true}, want: keep},
+		{name: "already written, from a snapshot", state: creating, base: parent, epoch: 1, seen: observedReplica{baseRecorded: true, hasBase: true}, want: createReplica},
+		{name: "in sync", state: inSync, seen: observedReplica{exists: true}, want: keep},
 		{name: "only in-sync replica is missing: not replaced by an empty one", state: inSync, want: keep},
-		{name: "in sync and missing, with a spare", state: inSync, seen: replicaSeen{spare: true}, want: giveUpReplica},
-		{name: "in sync, with a spare", state: inSync, seen: replicaSeen{exists: true, spare: true}, want: keep},
-		{name: "behind", state: outOfSync, seen: replicaSeen{exists: true}, epoch: 1, want: keep},
+		{name: "in sync and missing, with a spare", state: inSync, seen: observedReplica{spare: true}, want: markReplicaMissing},
+		{name: "in sync, with a spare", state: inSync, seen: observedReplica{exists: true, spare: true}, want: keep},
+		{name: "behind", state: outOfSync, seen: observedReplica{exists: true}, epoch: 1, want: keep},
 		{name: "behind and missing", state: outOfSync, epoch: 1, want: createReplica, behind: true},
-		{name: "removing", state: removing, seen: replicaSeen{exists: true}, want: removeReplica},
+		{name: "removing", state: removing, seen: observedReplica{exists: true}, want: removeReplica},
 		{name: "removing, already deleted", state: removing, want: removeReplica},
-		{name: "bad disk: new", state: creating, seen: replicaSeen{bad: true}, want: keep},
-		{name: "bad disk: in sync and missing", state: inSync, seen: replicaSeen{bad: true, spare: true}, want: keep},
-		{name: "bad disk: behind and missing", state: outOfSync, epoch: 1, seen: replicaSeen{bad: true}, want: keep},
-		{name: "bad disk: removing", state: removing, seen: replicaSeen{bad: true, exists: true}, want: leaveReplica},
+		{name: "bad disk: new", state: creating, seen: observedReplica{bad: true}, want: keep},
+		{name: "bad disk: in sync and missing", state: inSync, seen: observedReplica{bad: true, spare: true}, want: keep},
+		{name: "bad disk: behind and missing", state: outOfSync, epoch: 1, seen: observedReplica{bad: true}, want: keep},
+		{name: "bad disk: removing", state: removing, seen: observedReplica{bad: true, exists: true}, want: deferReplicaRemoval},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {

@@ -21,16 +21,16 @@ import (
 const (
 	// measureInterval is how often disk usage is measured. maxReportDelay is how long a small
 	// change may go unreported.
-	measureEvery = 5 * time.Second
-	tellAtLeast  = 10 * time.Minute
+	measureInterval = 5 * time.Second
+	maxReportDelay  = 10 * time.Minute
 	// workloadReportInterval is the minimum time between reports caused by workload CPU usage,
 	// which changes constantly.
-	tellWork = time.Minute
+	workloadReportInterval = time.Minute
 )
 
 func (p *Pass) planUsage() {
 	rc := p.rc
-	if p.plan.Now.Sub(rc.disk.measured) < measureEvery {
+	if p.plan.Now.Sub(rc.disk.measured) < measureInterval {
 		return
 	}
 	known, server := p.plan.State.Usage.Get(rc.ServerID), p.plan.State.Servers.Get(rc.ServerID)
@@ -50,11 +50,11 @@ func (rc *Reconciler) measure(ctx context.Context, known *argonv1.Usage, server 
 	now := rc.Now()
 	u.ServerId, u.Measured = rc.ServerID, timestamppb.New(now)
 	u.FreeBytes, u.TotalBytes = record.Space(server, u.GetDisks())
-	for _, e := range rc.judge(server, u) {
+	for _, e := range rc.updateFill(server, u) {
 		rc.Emit(ctx, e)
 	}
 	tooSoon := now.Sub(known.GetMeasured().AsTime()).Abs() < record.ReportPause(rc.View.State().Servers.Len())
-	if tooSoon || !worthTelling(known, u) {
+	if tooSoon || !shouldReport(known, u) {
 		return nil
 	}
 	if err := rc.Store.PutUsage(ctx, u); err != nil {
@@ -64,7 +64,7 @@ func (rc *Reconciler) measure(ctx context.Context, known *argonv1.Usage, server 
 }
 
 // updateFill stores a measurement and returns the events for disks whose fill level changed.
-func (rc *Reconciler) judge(server *argonv1.Server, u *argonv1.Usage) (events []*argonv1.Event) {
+func (rc *Reconciler) updateFill(server *argonv1.Server, u *argonv1.Usage) (events []*argonv1.Event) {
 	rc.mu.Lock()
 	defer rc.mu.Unlock()
 	before := rc.disk.fill
@@ -81,40 +81,40 @@ func (rc *Reconciler) judge(server *argonv1.Server, u *argonv1.Usage) (events []
 
 // shouldReport reports whether new usage should be written to the catalog. A change of more than
 // 0.5% is reported immediately, and any other change within maxReportDelay.
-func worthTelling(known, now *argonv1.Usage) bool {
+func shouldReport(known, now *argonv1.Usage) bool {
 	if known == nil || len(known.GetReplicas()) != len(now.GetReplicas()) {
 		return true
 	}
 	// The clock may have been set back between the measurements.
-	if now.GetMeasured().AsTime().Sub(known.GetMeasured().AsTime()).Abs() >= tellAtLeast {
+	if now.GetMeasured().AsTime().Sub(known.GetMeasured().AsTime()).Abs() >= maxReportDelay {
 		same := proto.CloneOf(now)
 		same.Measured = known.GetMeasured()
 		return !proto.Equal(known, same)
 	}
-	if now.GetMeasured().AsTime().Sub(known.GetMeasured().AsTime()) >= tellWork && busier(known.GetWorkloads(), now.GetWorkloads()) {
+	if now.GetMeasured().AsTime().Sub(known.GetMeasured().AsTime()) >= workloadReportInterval && cpuUsageChanged(known.GetWorkloads(), now.GetWorkloads()) {
 		return true
 	}
 	for i, r := range now.GetReplicas() {
 		k := known.GetReplicas()[i]
 		if k.GetVolumeId() != r.GetVolumeId() || k.GetReplicaId() != r.GetReplicaId() ||
-			far(k.GetUsedBytes(), r.GetUsedBytes()) || far(k.GetSnapshotBytes(), r.GetSnapshotBytes()) ||
-			far(k.GetFlattenedBytes(), r.GetFlattenedBytes()) {
+			differsNotably(k.GetUsedBytes(), r.GetUsedBytes()) || differsNotably(k.GetSnapshotBytes(), r.GetSnapshotBytes()) ||
+			differsNotably(k.GetFlattenedBytes(), r.GetFlattenedBytes()) {
 			return true
 		}
 	}
 	for _, d := range now.GetDisks() { // a retired disk is not included in the totals
-		if far(record.DiskUsage(known, d.GetName()).GetFreeBytes(), d.GetFreeBytes()) {
+		if differsNotably(record.DiskUsage(known, d.GetName()).GetFreeBytes(), d.GetFreeBytes()) {
 			return true
 		}
 	}
-	return far(known.GetImagesBytes(), now.GetImagesBytes()) || far(known.GetFreeBytes(), now.GetFreeBytes()) ||
+	return differsNotably(known.GetImagesBytes(), now.GetImagesBytes()) || differsNotably(known.GetFreeBytes(), now.GetFreeBytes()) ||
 		known.GetTotalBytes() != now.GetTotalBytes()
 }
 
 // cpuUsageChanged reports whether a workload is new, or its CPU usage has changed by more than half
 // a CPU and more than a quarter of its previous value. Other workload metrics never trigger a
 // report; they are sent with the next one.
-func busier(known, now []*argonv1.WorkloadUsage) bool {
+func cpuUsageChanged(known, now []*argonv1.WorkloadUsage) bool {
 	was := map[string]uint32{}
 	for _, w := range known {
 		was[w.GetMachineId()] = w.GetCpuPercent()
@@ -126,49 +126,49 @@ func busier(known, now []*argonv1.WorkloadUsage) bool {
 	})
 }
 
-func far(a, b uint64) bool { return max(a, b)-min(a, b) > max(a, b)/200 }
+func differsNotably(a, b uint64) bool { return max(a, b)-min(a, b) > max(a, b)/200 }
 
 // fill is a disk's fill level, as reported in events.
 type fill uint8
 
 const (
 	fillUnknown fill = iota
-	roomy
-	low
-	full
+	fillOK
+	fillLow
+	fillFull
 )
 
 // fillOf classifies a measurement. keep is the space that placement keeps free.
 func fillOf(u *argonv1.Usage, keep uint64, before fill) fill {
 	free := u.GetFreeBytes()
 	// Apply hysteresis, so that a disk near the threshold does not emit a stream of events.
-	if before == low || before == full {
+	if before == fillLow || before == fillFull {
 		keep += keep / 10
 	}
 	switch {
 	case u.GetTotalBytes() == 0:
 		return before
 	case free <= 2*u.GetReserveBytes():
-		return full
+		return fillFull
 	case free < keep:
-		return low
+		return fillLow
 	}
-	return roomy
+	return fillOK
 }
 
 // fillEvent returns the event for a change of fill level, or nil if none is needed.
 func fillEvent(s *argonv1.Server, disk string, before, now fill, free string) *argonv1.Event {
 	e := &argonv1.Event{Kind: "server", SubjectId: s.GetMeta().GetId(), SubjectName: s.GetMeta().GetName()}
 	switch {
-	case now == before || now == roomy && before == fillUnknown:
+	case now == before || now == fillOK && before == fillUnknown:
 		return nil
-	case now == full:
+	case now == fillFull:
 		e.Severity, e.Reason = argonv1.Severity_SEVERITY_ERROR, "disk-full"
 		e.Message = fmt.Sprintf("disk %s is almost full (%s free) and writes will block soon; remove snapshots or volumes, or add disk space", disk, free)
-	case now == low && before != full:
+	case now == fillLow && before != fillFull:
 		e.Severity, e.Reason = argonv1.Severity_SEVERITY_WARNING, "disk-low"
 		e.Message = fmt.Sprintf("disk %s has %s free, less than its reserve, and gets no new replicas; remove snapshots or volumes, or add disk space", disk, free)
-	case now == roomy:
+	case now == fillOK:
 		e.Severity, e.Reason = argonv1.Severity_SEVERITY_INFO, "disk-roomy"
 		e.Message = fmt.Sprintf("disk %s has %s free again", disk, free)
 	default:

@@ -26,12 +26,12 @@ import (
 
 const (
 	// fetchTimeout bounds a request to another server for a key or secret.
-	keyAskTime = 5 * time.Second
+	fetchTimeout = 5 * time.Second
 	// maxKeySources limits how many servers are asked for a key. Any of them should have it.
-	keyServersAsked = 10
+	maxKeySources = 10
 )
 
-var keyPauses = backoff.Pauses{First: time.Second, Longest: time.Minute}
+var keyPauses = backoff.Exponential{Initial: time.Second, Max: time.Minute}
 
 // Manager owns a server's secret encryption keys.
 type Manager struct {
@@ -46,7 +46,7 @@ type Manager struct {
 // New returns a Manager that stores its keys in dir.
 func New(serverID, dir string, store *catalog.Store, view *catalog.View, peers *peer.Clients, log *slog.Logger) *Manager {
 	m := &Manager{serverID: serverID, store: store, view: view, peers: peers, log: log}
-	m.keys = &secret.Keys{Dir: dir, Ask: m.askSecretKey}
+	m.keys = &secret.Keys{Dir: dir, Fetch: m.fetchSecretKey}
 	return m
 }
 
@@ -77,7 +77,7 @@ func (m *Manager) Run(ctx context.Context) error {
 		changed := m.view.Changed()
 		goal := keyGoalOf(m.view.State(), m.serverID)
 		if c := goal.cluster; c.GetSecretKeyId() == "" || goal != followed {
-			if err := m.followSecretKey(ctx, goal); err != nil {
+			if err := m.syncSecretKeys(ctx, goal); err != nil {
 				if failures++; failures == 1 {
 					m.log.Warn("cannot update the secret encryption keys; retrying", "key", c.GetSecretKeyId(), "next", c.GetNextSecretKeyId(), "err", err)
 				}
@@ -96,17 +96,17 @@ func (m *Manager) Run(ctx context.Context) error {
 	}
 }
 
-// followSecretKey fetches and deletes keys to meet the goal, and records the newest key that this
+// syncSecretKeys fetches and deletes keys to meet the goal, and records the newest key that this
 // server has.
-func (m *Manager) followSecretKey(ctx context.Context, goal keyGoal) error {
+func (m *Manager) syncSecretKeys(ctx context.Context, goal keyGoal) error {
 	c := goal.cluster
 	switch {
 	case goal.onVoter:
-		return m.keys.ForgetAll()
+		return m.keys.DeleteAll()
 	case goal.confined:
 		return nil
 	case c.GetSecretKeyId() == "":
-		return m.makeSecretKey(ctx)
+		return m.createFirstKey(ctx)
 	}
 	needed, forgotten := secret.Needed(c)
 	var err error
@@ -115,7 +115,7 @@ func (m *Manager) followSecretKey(ctx context.Context, goal keyGoal) error {
 		err = errors.Join(err, failed)
 	}
 	for _, id := range forgotten {
-		err = errors.Join(err, m.keys.Forget(id))
+		err = errors.Join(err, m.keys.Delete(id))
 	}
 	newest := secret.Newest(c)
 	if err != nil || m.view.State().Servers.Get(m.serverID).GetSecretKeyId() == newest {
@@ -132,8 +132,8 @@ func (m *Manager) followSecretKey(ctx context.Context, goal keyGoal) error {
 }
 
 // createFirstKey generates the cluster's first key, unless another server has already done so.
-func (m *Manager) makeSecretKey(ctx context.Context) error {
-	made, err := m.keys.Make()
+func (m *Manager) createFirstKey(ctx context.Context) error {
+	made, err := m.keys.Generate()
 	if err != nil {
 		return err
 	}
@@ -142,13 +142,13 @@ func (m *Manager) makeSecretKey(ctx context.Context) error {
 		return err
 	}
 	if c.GetSecretKeyId() != made {
-		return m.keys.Forget(made)
+		return m.keys.Delete(made)
 	}
 	return nil
 }
 
 // fetchSecretKey requests a key from live servers, voters first.
-func (m *Manager) askSecretKey(ctx context.Context, id string) ([]byte, error) {
+func (m *Manager) fetchSecretKey(ctx context.Context, id string) ([]byte, error) {
 	st := m.view.State()
 	var alive []*argonv1.Server
 	for serverID, s := range st.Servers.All() {
@@ -164,8 +164,8 @@ func (m *Manager) askSecretKey(ctx context.Context, id string) ([]byte, error) {
 	}
 	slices.SortStableFunc(alive, func(a, b *argonv1.Server) int { return cmp.Compare(rank(a), rank(b)) })
 	why := secret.ErrNoKey
-	for _, s := range alive[:min(len(alive), keyServersAsked)] {
-		key, err := m.askOneForKey(ctx, s, id)
+	for _, s := range alive[:min(len(alive), maxKeySources)] {
+		key, err := m.fetchKeyFrom(ctx, s, id)
 		if err == nil {
 			return key, nil
 		}
@@ -176,8 +176,8 @@ func (m *Manager) askSecretKey(ctx context.Context, id string) ([]byte, error) {
 	return nil, why
 }
 
-func (m *Manager) askOneForKey(ctx context.Context, s *argonv1.Server, id string) ([]byte, error) {
-	ctx, cancel := context.WithTimeout(ctx, keyAskTime)
+func (m *Manager) fetchKeyFrom(ctx context.Context, s *argonv1.Server, id string) ([]byte, error) {
+	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
 	defer cancel()
 	res, err := m.peers.SecretsAt(s).FetchSecretKey(ctx, connect.NewRequest(&argonv1.FetchSecretKeyRequest{Id: id}))
 	if err != nil {
@@ -227,8 +227,8 @@ func (m *Manager) secretValue(ctx context.Context, of *argonv1.Machine, use *arg
 // fetchSecretValue asks each live voter in turn, starting with the one that serves this server's view.
 func (m *Manager) fetchSecretValue(ctx context.Context, st *catalog.State, req *argonv1.FetchSecretValueRequest) ([]byte, error) {
 	err := errors.New("no voter is alive")
-	for _, voter := range peer.VotersFor(st, m.view.ToldBy()) {
-		bounded, cancel := context.WithTimeout(ctx, keyAskTime)
+	for _, voter := range peer.VotersFor(st, m.view.SourceID()) {
+		bounded, cancel := context.WithTimeout(ctx, fetchTimeout)
 		res, failed := m.peers.SecretsAt(voter).FetchSecretValue(bounded, connect.NewRequest(req))
 		cancel()
 		if failed == nil {

@@ -14,11 +14,11 @@ import (
 
 // A server that becomes confined deletes its key, but not before a voter has it, and asks for no other.
 func TestConfinedServerDeletesItsSecretKey(t *testing.T) {
-	keys := &secret.Keys{Dir: t.TempDir(), Ask: func(context.Context, string) ([]byte, error) {
+	keys := &secret.Keys{Dir: t.TempDir(), Fetch: func(context.Context, string) ([]byte, error) {
 		t.Error("a confined server asked for a key")
 		return nil, secret.ErrNoKey
 	}}
-	id, err := keys.Make()
+	id, err := keys.Generate()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -31,10 +31,10 @@ func TestConfinedServerDeletesItsSecretKey(t *testing.T) {
 		st.Cluster = &argonv1.Cluster{SecretKeyId: id}
 		st.Servers.Put("worker", &argonv1.Server{Roles: []argonv1.Role{record.RoleCompute, record.RoleStore}})
 		st.Servers.Put("voter", &argonv1.Server{VoterRole: argonv1.VoterRole_VOTER_ROLE_VOTER, SecretKeyId: tt.voterHas, Roles: record.AllRoles()})
-		if err := m.followSecretKey(t.Context(), keyGoalOf(st, m.serverID)); err != nil {
+		if err := m.syncSecretKeys(t.Context(), keyGoalOf(st, m.serverID)); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := keys.Own(id); errors.Is(err, fs.ErrNotExist) != tt.deleted {
+		if _, err := keys.Local(id); errors.Is(err, fs.ErrNotExist) != tt.deleted {
 			t.Errorf("voter has key %q: read the local key: %v; want deleted = %v", tt.voterHas, err, tt.deleted)
 		}
 	}

@@ -17,11 +17,11 @@ import (
 const (
 	// sampleInterval is how often a server samples its capacity and usage. maxReportDelay is how
 	// long a small change may go unreported.
-	reportEvery   = 5 * time.Second
-	reportAtLeast = 10 * time.Minute
+	sampleInterval = 5 * time.Second
+	maxReportDelay = 10 * time.Minute
 	// busyThreshold is the change in CPU utilization, in percentage points, above which a report is
 	// sent.
-	busyDiffers = 15
+	busyThreshold = 15
 )
 
 // Reporter keeps the observed fields of this server's record up to date. All fields are required.
@@ -35,25 +35,25 @@ type Reporter struct {
 	// report).
 	Observe func() (*argonv1.Server, error)
 	// PortsChanged and SpaceChanged trigger an immediate report.
-	PortsChanged, RoomChanged <-chan struct{}
-	Log                       *slog.Logger
+	PortsChanged, SpaceChanged <-chan struct{}
+	Log                        *slog.Logger
 }
 
 // Run reports until ctx is done.
 func (r *Reporter) Run(ctx context.Context) error {
-	tick := time.NewTicker(reportEvery)
+	tick := time.NewTicker(sampleInterval)
 	defer tick.Stop()
-	var told time.Time
+	var lastReport time.Time
 	for {
-		if err := r.tell(ctx, time.Since(told)); err == nil {
-			told = time.Now()
+		if err := r.publish(ctx, time.Since(lastReport)); err == nil {
+			lastReport = time.Now()
 		} else if ctx.Err() == nil && !errors.Is(err, catalog.ErrUnchanged) {
 			r.Log.Warn("failed to report server status", "err", err)
 		}
 		select {
 		case <-tick.C:
 		case <-r.PortsChanged:
-		case <-r.RoomChanged:
+		case <-r.SpaceChanged:
 		case <-ctx.Done():
 			return nil
 		}
@@ -62,18 +62,18 @@ func (r *Reporter) Run(ctx context.Context) error {
 
 // publish writes the current observations, or returns catalog.ErrUnchanged if no report is needed.
 // sinceLast is the time since the last report.
-func (r *Reporter) tell(ctx context.Context, untold time.Duration) error {
+func (r *Reporter) publish(ctx context.Context, sinceLast time.Duration) error {
 	now, err := r.Observe()
 	if err != nil {
 		return err
 	}
 	st := r.View.State()
 	known := st.Servers.Get(r.ServerID)
-	if known == nil || untold < record.ReportPause(st.Servers.Len()) && !factsDiffer(known, now) ||
-		!reportDiffers(known, now) && (untold < reportAtLeast || proto.Equal(known.GetUsed(), now.GetUsed())) {
+	if known == nil || sinceLast < record.ReportPause(st.Servers.Len()) && !factsDiffer(known, now) ||
+		!reportDiffers(known, now) && (sinceLast < maxReportDelay || proto.Equal(known.GetUsed(), now.GetUsed())) {
 		return catalog.ErrUnchanged
 	}
-	ctx, cancel := context.WithTimeout(ctx, reportEvery)
+	ctx, cancel := context.WithTimeout(ctx, sampleInterval)
 	defer cancel()
 	was := ""
 	_, err = r.Store.Servers.Update(ctx, r.ServerID, func(s *argonv1.Server) error {
@@ -84,7 +84,7 @@ func (r *Reporter) tell(ctx context.Context, untold time.Duration) error {
 	if err != nil {
 		return fmt.Errorf("update server record: %w", err)
 	}
-	if e := roomEvent(known, was, now.GetDirectoryProblem()); e != nil {
+	if e := directoryEvent(known, was, now.GetDirectoryProblem()); e != nil {
 		r.Events.Put(e)
 	}
 	return nil
@@ -107,7 +107,7 @@ func report(s, now *argonv1.Server) {
 func reportDiffers(known, now *argonv1.Server) bool {
 	if known.GetCapacity() == nil || resourcesDiffer(now.GetCapacity(), known.GetCapacity(), now.GetCapacity()) ||
 		resourcesDiffer(now.GetCapacity(), known.GetUsed(), now.GetUsed()) ||
-		max(known.GetBusyPercent(), now.GetBusyPercent())-min(known.GetBusyPercent(), now.GetBusyPercent()) > busyDiffers {
+		max(known.GetBusyPercent(), now.GetBusyPercent())-min(known.GetBusyPercent(), now.GetBusyPercent()) > busyThreshold {
 		return true
 	}
 	return factsDiffer(known, now)
@@ -133,7 +133,7 @@ func resourcesDiffer(capacity, a, b *argonv1.Resources) bool {
 
 // directoryEvent returns the event for a data directory that has filled up or has free space again,
 // or nil if neither happened.
-func roomEvent(s *argonv1.Server, was, is string) *argonv1.Event {
+func directoryEvent(s *argonv1.Server, was, is string) *argonv1.Event {
 	e := &argonv1.Event{Kind: "server", SubjectId: s.GetMeta().GetId(), SubjectName: s.GetMeta().GetName()}
 	switch {
 	case was == "" && is != "":

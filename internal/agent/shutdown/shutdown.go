@@ -40,7 +40,7 @@ const (
 	leaveParallel = 4
 	// moveIdleTimeout is how long no machine may be moving before the remaining ones are assumed to
 	// have no target.
-	nothingMoves = 3 * time.Second
+	moveIdleTimeout = 3 * time.Second
 	// markTimeout bounds an update of this server's record. markPause is the delay between
 	// attempts.
 	markTimeout = 2 * time.Second
@@ -62,13 +62,13 @@ func (c *Coordinator) Leave(ctx context.Context, timeout time.Duration) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	moves := machinesOn(st, c.ServerID) > 0 && othersTake(st, c.ServerID)
+	moves := machinesOn(st, c.ServerID) > 0 && hasMoveTarget(st, c.ServerID)
 	announced := (moves || hasTemporaryRisk(st, c.ServerID)) && c.announceLeaving(ctx)
 	if announced && moves {
 		c.Log.Info("stopping: moving machines to other servers", "machines", machinesOn(st, c.ServerID))
 		// Reserve half of the time for shutting down the machines that do not move.
 		moving, cancel := context.WithTimeout(ctx, timeout/2)
-		awaitMoves(moving, c.View, c.ServerID, nothingMoves)
+		awaitMoves(moving, c.View, c.ServerID, moveIdleTimeout)
 		cancel()
 	}
 	if n := machinesOn(c.View.State(), c.ServerID); n > 0 && ctx.Err() == nil {
@@ -135,7 +135,7 @@ func (c *Coordinator) reportShutdownRisks(ctx context.Context) {
 }
 
 // Undrain lifts the drain that Leave set. It is called after the server starts again.
-func (c *Coordinator) Arrive(ctx context.Context) error {
+func (c *Coordinator) Undrain(ctx context.Context) error {
 	if !c.View.State().Servers.Get(c.ServerID).GetDrain().GetLeaving() {
 		return nil
 	}
@@ -216,7 +216,7 @@ func machineMoves(st *catalog.State, serverID string) bool {
 }
 
 // hasMoveTarget reports whether any other server accepts machines.
-func othersTake(st *catalog.State, serverID string) bool {
+func hasMoveTarget(st *catalog.State, serverID string) bool {
 	for id := range st.Servers.All() {
 		if id != serverID && placement.Runs(st, id) {
 			return true

@@ -25,23 +25,23 @@ type attachment struct {
 	// stopNBD stops accepting requests without waiting for those in flight.
 	stopNBD context.CancelFunc
 	// forget is called when the attachment ends.
-	forget func()
-	watch  sync.WaitGroup
-	ended  sync.Once
+	forget      func()
+	watch       sync.WaitGroup
+	cleanupOnce sync.Once
 }
 
 // serveNBD exports an attachment over NBD and, on success, takes ownership of it. See nbd.Options
 // for hangUp.
-func serveNBD(m volume.Attachment, disk hypervisor.Disk, hangUp bool, ln net.Listener, shown *metrics.Volume, forget func(), log *slog.Logger) (*attachment, error) {
+func serveNBD(m volume.Attachment, disk hypervisor.Disk, hangUp bool, ln net.Listener, stats *metrics.Volume, forget func(), log *slog.Logger) (*attachment, error) {
 	ctx, stop := context.WithCancel(context.Background())
 	server, err := nbd.Serve(ctx, nbd.Options{
-		Listener: ln, Device: m, Export: disk.Export, HangUp: hangUp, Took: shown.Took, Wrote: shown.Wrote, Log: log.With("volume", disk.Export),
+		Listener: ln, Device: m, Export: disk.Export, HangUp: hangUp, ObserveLatency: stats.Took, ObserveWrite: stats.Wrote, Log: log.With("volume", disk.Export),
 	})
 	if err != nil {
 		stop()
 		return nil, fmt.Errorf("serve volume %s: %w", disk.Export, err)
 	}
-	shown.Attach(m)
+	stats.Attach(m)
 	return newAttachment(m, server, stop, disk, forget), nil
 }
 
@@ -73,12 +73,12 @@ func (a *attachment) Disk() hypervisor.Disk { return a.disk }
 func (a *attachment) Device() volume.Device { return a.Attachment }
 
 // Err implements agentvolume.Attachment.
-func (a *attachment) Err() error { return startAfresh(a.Attachment.Err()) }
+func (a *attachment) Err() error { return markRestartRequired(a.Attachment.Err()) }
 
 // markRestartRequired marks errors after which the guest must be restarted rather than resumed.
-func startAfresh(err error) error {
+func markRestartRequired(err error) error {
 	if errors.Is(err, mirror.ErrRestarted) {
-		return fmt.Errorf("%w: %w", agentvolume.ErrStartAfresh, err)
+		return fmt.Errorf("%w: %w", agentvolume.ErrGuestRestartRequired, err)
 	}
 	return err
 }
@@ -88,7 +88,7 @@ func startAfresh(err error) error {
 func (a *attachment) Detach(ctx context.Context) error {
 	a.stopNBD()
 	err := a.Attachment.Detach(ctx)
-	a.end()
+	a.cleanup()
 	return err
 }
 
@@ -96,12 +96,12 @@ func (a *attachment) Detach(ctx context.Context) error {
 func (a *attachment) Abandon() {
 	a.stopNBD()
 	a.Attachment.Abandon()
-	a.end()
+	a.cleanup()
 }
 
 // cleanup closes the NBD server, waits for the watcher and releases the attachment.
-func (a *attachment) end() {
-	a.ended.Do(func() {
+func (a *attachment) cleanup() {
+	a.cleanupOnce.Do(func() {
 		// Close can only return a socket error, which the NBD server logs itself.
 		_ = a.nbd.Close()
 		a.watch.Wait()

@@ -80,7 +80,7 @@ func (f failingFile) Sync() error {
 }
 
 // An I/O error in one replica takes its disk out of use, unless it is the only disk.
-func TestReplicaBlamesItsDisk(t *testing.T) {
+func TestReplicaErrorFailsDisk(t *testing.T) {
 	must := func(err error) {
 		t.Helper()
 		if err != nil {

@@ -44,7 +44,7 @@ func OpenDisks(ctx context.Context, o DiskOptions) (*Disks, error) {
 	}
 	d := &Disks{host: o.Host, options: replica.Options{
 		FS: layer.OS{}, Other: o.LocalDir, ClusterID: o.ClusterID, BootID: boot,
-		ReserveBytes: host.KeepFree, Images: o.ImagePath, Number: anyIncarnation, Log: o.Log,
+		ReserveBytes: host.ReservedBytes, Images: o.ImagePath, InitialIncarnation: randomIncarnation, Log: o.Log,
 	}}
 	o.Host.Claim(ctx, disks.Owner{ClusterID: o.ClusterID, ServerID: o.Server.GetMeta().GetId()}, o.Server.GetDisks())
 	all := o.Host.All()
@@ -59,7 +59,7 @@ func OpenDisks(ctx context.Context, o DiskOptions) (*Disks, error) {
 
 // randomIncarnation returns a random incarnation number from a range that makes collisions
 // negligible and leaves headroom for increments.
-func anyIncarnation() uint64 { return rand.Uint64N(1<<63-1) + 1 }
+func randomIncarnation() uint64 { return rand.Uint64N(1<<63-1) + 1 }
 
 // Replicas returns the replica stores of all disks.
 func (d *Disks) Replicas() *replica.Disks { return &d.replicas }
@@ -73,14 +73,14 @@ func (d *Disks) open(disk *disks.Disk) error {
 	options.Dir = disk.Path()
 	options.Failed = func() {
 		if len(d.host.All()) > 1 { // a sole disk stays in use, at least to rebuild the replica
-			disk.Failed()
+			disk.RecordIOError()
 		}
 	}
 	store, err := replica.Open(options)
 	if err != nil {
 		return err
 	}
-	disk.UsedBy(store.Suspend, store.Resume, store.Owes)
+	disk.SetHooks(store.Suspend, store.Resume, store.Stalled)
 	d.replicas.Add(disk.Name(), store)
 	if d.found != nil {
 		for _, r := range store.List() {
@@ -95,7 +95,7 @@ func (d *Disks) openOrLose(disk *disks.Disk) {
 		return
 	}
 	if err := d.open(disk); err != nil {
-		disk.Lose(err.Error())
+		disk.MarkMissing(err.Error())
 	}
 }
 
@@ -125,7 +125,7 @@ func (d *Disks) Disks() (list []*argonv1.Disk) {
 
 // GiveUp implements agent/replica.Space.
 func (d *Disks) GiveUp(name string) error {
-	return d.host.GiveUp(name, func() {
+	return d.host.Remove(name, func() {
 		if store := d.replicas.Drop(name); store != nil {
 			_ = store.Close() // the disk's data is no longer needed
 		}

@@ -139,20 +139,20 @@ func (d *twoDisks) number(disk string, snapshot uint32) uint64 {
 
 // skewedGroup is a Group whose members do not wait for each other. The last member to become ready
 // is delayed while more writes happen.
-type apart struct {
+type skewedGroup struct {
 	mu      sync.Mutex
 	more    *sync.Cond
 	written uint64
 	came    map[string]bool
 }
 
-func newApart() *apart {
-	a := &apart{came: map[string]bool{}}
+func newSkewedGroup() *skewedGroup {
+	a := &skewedGroup{came: map[string]bool{}}
 	a.more = sync.NewCond(&a.mu)
 	return a
 }
 
-func (a *apart) Meet(_ context.Context, name string, _ int) error {
+func (a *skewedGroup) Meet(_ context.Context, name string, _ int) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if first := !a.came[name]; first || !strings.HasSuffix(name, "/ready") {
@@ -165,7 +165,7 @@ func (a *apart) Meet(_ context.Context, name string, _ int) error {
 	return nil
 }
 
-func (a *apart) wrote() {
+func (a *skewedGroup) wrote() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.written++
@@ -175,7 +175,7 @@ func (a *apart) wrote() {
 // A writer writes each number to the first disk and, once that is acknowledged, to the second, as
 // fast as possible. In a group snapshot, the second disk must hold the same number as the first, or
 // the previous one.
-func TestGroupIsOfOneInstant(t *testing.T) {
+func TestGroupSnapshotIsConsistent(t *testing.T) {
 	const times = 20
 	wrong := func(group mirror.Group, times uint32, wrote func()) (wrong int) {
 		d := newTwoDisks(t, group)
@@ -207,11 +207,11 @@ func TestGroupIsOfOneInstant(t *testing.T) {
 		wg.Wait()
 		return wrong
 	}
-	if n := wrong(&mirror.Meeting{Timeout: time.Minute}, times, func() {}); n > 0 {
+	if n := wrong(&mirror.Barrier{Timeout: time.Minute}, times, func() {}); n > 0 {
 		t.Errorf("%d of %d group snapshots are inconsistent", n, times)
 	}
 	// Check that the test detects members that do not wait for each other.
-	a := newApart()
+	a := newSkewedGroup()
 	if wrong(a, 3, a.wrote) == 0 {
 		t.Error("no inconsistent snapshot detected although the disks did not wait for each other")
 	}

@@ -51,7 +51,7 @@ func (r Replicas) Disk(volumeID string, replicaID uint32) string {
 	return cmp.Or(r.disks.Of(volumeID, replicaID), record.MainDisk)
 }
 
-func (r Replicas) note(l agentreplica.Leftover) string {
+func (r Replicas) markerPath(l agentreplica.Leftover) string {
 	name := fmt.Sprintf("%s.%d", l.VolumeID, l.ReplicaID)
 	if l.Disk != record.MainDisk {
 		name += "." + l.Disk
@@ -59,9 +59,9 @@ func (r Replicas) note(l agentreplica.Leftover) string {
 	return filepath.Join(r.leftovers, name)
 }
 
-// Leave implements agentreplica.Storage.
-func (r Replicas) Leave(l agentreplica.Leftover) error {
-	if err := os.WriteFile(r.note(l), nil, 0o600); err != nil {
+// MarkLeftover implements agentreplica.Storage.
+func (r Replicas) MarkLeftover(l agentreplica.Leftover) error {
+	if err := os.WriteFile(r.markerPath(l), nil, 0o600); err != nil {
 		return fmt.Errorf("mark replica for deletion: %w", err)
 	}
 	return nil
@@ -88,7 +88,7 @@ func (r Replicas) RemoveLeftover(l agentreplica.Leftover) error {
 	if err := r.Remove(l.VolumeID, l.ReplicaID); err != nil {
 		return err
 	}
-	if err := os.Remove(r.note(l)); err != nil {
+	if err := os.Remove(r.markerPath(l)); err != nil {
 		return fmt.Errorf("remove replica deletion marker: %w", err)
 	}
 	return nil
@@ -116,7 +116,7 @@ func (s Space) GiveUp(name string) error { return s.disks.GiveUp(name) }
 
 // Measure implements agentreplica.Space.
 func (s Space) Measure() (*argonv1.Usage, error) {
-	u := &argonv1.Usage{ReserveBytes: host.KeepFree, Disks: s.disks.host.Measure()}
+	u := &argonv1.Usage{ReserveBytes: host.ReservedBytes, Disks: s.disks.host.Measure()}
 	list := s.store.List()
 	for _, volumeID := range slices.Sorted(maps.Keys(list)) {
 		for _, id := range slices.Sorted(slices.Values(list[volumeID])) {

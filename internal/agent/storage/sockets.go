@@ -22,7 +22,7 @@ type FDStore interface {
 // open, so that a guest that connects during a daemon restart waits instead of being refused. A
 // refused guest would retry with a backoff that grows to many seconds.
 type sockets struct {
-	keeper FDStore // if nil, sockets close when the daemon exits
+	fdStore FDStore // if nil, sockets close when the daemon exits
 	// owner returns the UID that owns a machine's sockets, or 0 for the daemon's user.
 	owner func(machineID string) uint32
 	log   *slog.Logger
@@ -30,9 +30,9 @@ type sockets struct {
 
 // listen adopts the stored socket for path, or creates a new one.
 func (s *sockets) listen(ctx context.Context, path, machineID string) (net.Listener, error) {
-	ln, err := s.again(path)
+	ln, err := s.adopt(path)
 	if ln == nil && err == nil {
-		ln, err = s.anew(ctx, path)
+		ln, err = s.create(ctx, path)
 	}
 	if err != nil {
 		return nil, err
@@ -48,11 +48,11 @@ func (s *sockets) listen(ctx context.Context, path, machineID string) (net.Liste
 }
 
 // adopt returns the stored socket for path, or nil if there is none or the path no longer exists.
-func (s *sockets) again(path string) (net.Listener, error) {
-	if s.keeper == nil {
+func (s *sockets) adopt(path string) (net.Listener, error) {
+	if s.fdStore == nil {
 		return nil, nil
 	}
-	f := s.keeper.Kept(path)
+	f := s.fdStore.Kept(path)
 	if f == nil {
 		return nil, nil
 	}
@@ -67,9 +67,9 @@ func (s *sockets) again(path string) (net.Listener, error) {
 	return ln, nil
 }
 
-func (s *sockets) anew(ctx context.Context, path string) (net.Listener, error) {
+func (s *sockets) create(ctx context.Context, path string) (net.Listener, error) {
 	ln, err := nbd.Listen(ctx, path)
-	if err != nil || s.keeper == nil {
+	if err != nil || s.fdStore == nil {
 		return ln, err
 	}
 	f, err := ln.File()
@@ -77,7 +77,7 @@ func (s *sockets) anew(ctx context.Context, path string) (net.Listener, error) {
 		return nil, errors.Join(fmt.Errorf("store socket %s: %w", path, err), ln.Close())
 	}
 	defer f.Close()
-	if err := s.keeper.Keep(ctx, path, f); err != nil {
+	if err := s.fdStore.Keep(ctx, path, f); err != nil {
 		// The socket still works for as long as this daemon runs.
 		s.log.Warn("failed to store socket; it will not survive a daemon restart", "path", path, "err", err)
 		return ln, nil
@@ -88,10 +88,10 @@ func (s *sockets) anew(ctx context.Context, path string) (net.Listener, error) {
 
 // drop removes a socket that is no longer needed.
 func (s *sockets) drop(ctx context.Context, path string) {
-	if s.keeper == nil {
+	if s.fdStore == nil {
 		return
 	}
-	if err := s.keeper.Drop(ctx, path); err != nil {
+	if err := s.fdStore.Drop(ctx, path); err != nil {
 		s.log.Warn("failed to drop unused socket", "path", path, "err", err)
 	}
 	_ = os.Remove(path)

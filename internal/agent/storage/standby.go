@@ -20,7 +20,7 @@ type standbyAttachment struct {
 	device  *standby.Device
 	nbd     *nbd.Server
 	stopNBD context.CancelFunc
-	shown   *metrics.Volume
+	stats   *metrics.Volume
 	forget  func()
 	ready   chan struct{}
 	done    chan struct{}
@@ -36,14 +36,14 @@ func (v *Volumes) StandBy(ctx context.Context, volumeID, machineID string, size 
 	}
 	shown := v.metrics.Open(volumeID)
 	s := &standbyAttachment{
-		disk: diskOf(volumeID, path), device: standby.New(size), shown: shown, forget: v.forget(ctx, path, shown),
+		disk: diskOf(volumeID, path), device: standby.New(size), stats: shown, forget: v.cleanupFunc(ctx, path, shown),
 		ready: make(chan struct{}), done: make(chan struct{}),
 	}
 	close(s.ready)
 	serving, stop := context.WithCancel(context.Background())
 	s.stopNBD = stop
 	s.nbd, err = nbd.Serve(serving, nbd.Options{
-		Listener: ln, Device: s.device, Export: volumeID, Took: shown.Took, Wrote: shown.Wrote, Log: v.log.With("volume", volumeID),
+		Listener: ln, Device: s.device, Export: volumeID, ObserveLatency: shown.Took, ObserveWrite: shown.Wrote, Log: v.log.With("volume", volumeID),
 	})
 	if err != nil {
 		stop()
@@ -54,9 +54,9 @@ func (v *Volumes) StandBy(ctx context.Context, volumeID, machineID string, size 
 }
 
 // promote hands the queued requests and the clients over to a real attachment.
-func (s *standbyAttachment) become(m volume.Attachment) *attachment {
-	s.device.Give(m)
-	s.shown.Attach(m)
+func (s *standbyAttachment) promote(m volume.Attachment) *attachment {
+	s.device.Activate(m)
+	s.stats.Attach(m)
 	return newAttachment(m, s.nbd, s.stopNBD, s.disk, func() {
 		s.device.Close()
 		s.forget()

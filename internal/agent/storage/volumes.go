@@ -22,19 +22,19 @@ type Volumes struct {
 	stores volume.Store
 	socket func(volumeID string) string
 	// meeting synchronizes the volumes of a machine that are snapshotted together.
-	meeting *mirror.Meeting
+	meeting *mirror.Barrier
 	sockets *sockets
 	metrics *metrics.Volumes
 	// shuttingDown reports whether the daemon is shutting down.
-	ending func() bool
-	log    *slog.Logger
+	shuttingDown func() bool
+	log          *slog.Logger
 }
 
 // Options configures Volumes.
 type Options struct {
 	Stores volume.Store
 	// Meeting synchronizes the volumes of a group snapshot. The mirror store must use the same one.
-	Meeting *mirror.Meeting
+	Meeting *mirror.Barrier
 	// Socket returns the path of a volume's NBD socket.
 	Socket func(volumeID string) string
 	// FDStore keeps the sockets open while the daemon restarts. It may be nil.
@@ -43,15 +43,15 @@ type Options struct {
 	Owner   func(machineID string) uint32
 	Metrics *metrics.Volumes
 	// ShuttingDown reports whether the daemon is shutting down.
-	Ending func() bool
-	Log    *slog.Logger
+	ShuttingDown func() bool
+	Log          *slog.Logger
 }
 
 // NewVolumes returns an implementation of agentvolume.Driver.
 func NewVolumes(o Options) *Volumes {
 	return &Volumes{
-		stores: o.Stores, meeting: o.Meeting, socket: o.Socket, metrics: o.Metrics, ending: o.Ending, log: o.Log,
-		sockets: &sockets{keeper: o.FDStore, owner: o.Owner, log: o.Log},
+		stores: o.Stores, meeting: o.Meeting, socket: o.Socket, metrics: o.Metrics, shuttingDown: o.ShuttingDown, log: o.Log,
+		sockets: &sockets{fdStore: o.FDStore, owner: o.Owner, log: o.Log},
 	}
 }
 
@@ -59,13 +59,13 @@ func NewVolumes(o Options) *Volumes {
 func (v *Volumes) Attach(ctx context.Context, req agentvolume.AttachRequest) (agentvolume.Attachment, error) {
 	m, err := v.stores.Attach(ctx, req.AttachRequest)
 	if errors.Is(err, volume.ErrDeposed) {
-		return nil, fmt.Errorf("%w: %w", reconcile.ErrOvertaken, err)
+		return nil, fmt.Errorf("%w: %w", reconcile.ErrStale, err)
 	}
 	if err != nil {
 		return nil, err
 	}
-	if waits, ok := req.Standby.(*standbyAttachment); ok {
-		return waits.become(m), nil
+	if standby, ok := req.Standby.(*standbyAttachment); ok {
+		return standby.promote(m), nil
 	}
 	a, err := v.serve(ctx, m, req)
 	if err != nil {
@@ -82,24 +82,24 @@ func (v *Volumes) serve(ctx context.Context, m volume.Attachment, req agentvolum
 	if err != nil {
 		return nil, err
 	}
-	shown := v.metrics.Open(req.VolumeID)
+	volumeMetrics := v.metrics.Open(req.VolumeID)
 	disk := diskOf(req.VolumeID, path)
 	// A local volume has no transient failure to wait out, other than a full disk.
-	disk.ShowErrors = !driver.ForStore(req.Store).MasksErrors
-	a, err := serveNBD(m, disk, disk.ShowErrors || req.ForCopy, ln, shown, v.forget(ctx, path, shown), v.log)
+	disk.ReportErrors = !driver.ForStore(req.Store).MasksErrors
+	a, err := serveNBD(m, disk, disk.ReportErrors || req.ForInstance, ln, volumeMetrics, v.cleanupFunc(ctx, path, volumeMetrics), v.log)
 	if err != nil {
-		shown.Close()
+		volumeMetrics.Close()
 	}
 	return a, err
 }
 
 // cleanupFunc returns the function that cleans up a socket when its attachment ends.
-func (v *Volumes) forget(ctx context.Context, path string, shown *metrics.Volume) func() {
+func (v *Volumes) cleanupFunc(ctx context.Context, path string, volumeMetrics *metrics.Volume) func() {
 	return func() {
-		shown.Close()
+		volumeMetrics.Close()
 		// Keep the socket if the daemon is shutting down. The guest keeps running and reconnects to
 		// it.
-		if !v.ending() {
+		if !v.shuttingDown() {
 			v.sockets.drop(context.WithoutCancel(ctx), path)
 		}
 	}
@@ -107,7 +107,7 @@ func (v *Volumes) forget(ctx context.Context, path string, shown *metrics.Volume
 
 // Instant implements agentvolume.Driver.
 func (v *Volumes) Instant(ctx context.Context, group string, volumes int, stop func(context.Context) error) error {
-	return v.meeting.Instant(ctx, group, volumes, stop)
+	return v.meeting.JoinSnapshot(ctx, group, volumes, stop)
 }
 
 // Notes returns a function that records volume notes as events for the operator.

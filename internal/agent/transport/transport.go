@@ -73,23 +73,23 @@ func New(o Options) *Transport {
 // Open connects to the destination guest on another server. It returns one end of a socket pair for
 // the hypervisor and relays the other end over TLS. The connection is closed when ctx is done.
 func (t *Transport) Open(ctx context.Context, serverID, guestID string) (net.Conn, error) {
-	there, err := t.Dial(ctx, serverID)
+	remote, err := t.Dial(ctx, serverID)
 	if err != nil {
 		return nil, err
 	}
-	if err := askForState(ctx, there, guestID); err != nil {
-		return nil, errors.Join(err, there.Close())
+	if err := sendHandshake(ctx, remote, guestID); err != nil {
+		return nil, errors.Join(err, remote.Close())
 	}
 	ours, theirs, err := connectedSockets()
 	if err != nil {
-		return nil, errors.Join(err, there.Close())
+		return nil, errors.Join(err, remote.Close())
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	stop := context.AfterFunc(t.ctx, cancel)
 	t.wg.Go(func() {
 		defer cancel()
 		defer stop()
-		network.Splice(ctx, ours, there)
+		network.Splice(ctx, ours, remote)
 	})
 	return theirs, nil
 }
@@ -121,7 +121,7 @@ func connectedSockets() (a, b net.Conn, err error) {
 }
 
 // sendHandshake identifies the destination guest and waits for the reply.
-func askForState(ctx context.Context, conn net.Conn, guestID string) error {
+func sendHandshake(ctx context.Context, conn net.Conn, guestID string) error {
 	if guestID == "" || len(guestID) > maxGuestID {
 		return fmt.Errorf("invalid guest ID %q: empty or too long", guestID)
 	}

@@ -24,7 +24,7 @@ import (
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // Canceling a migration closes its connection, which unblocks the sender.
-func TestLineEndsWithItsContext(t *testing.T) {
+func TestConnectionClosesWithContext(t *testing.T) {
 	c, _ := receiver(t)
 	there, far := net.Pipe()
 	defer far.Close()
@@ -96,7 +96,7 @@ func receiver(t *testing.T) (c *Transport, follow func()) {
 
 // A migration is accepted even if it arrives before this server's view shows it. Unexpected
 // migrations are refused.
-func TestStateIsAccepted(t *testing.T) {
+func TestAcceptMigration(t *testing.T) {
 	c, follow := receiver(t)
 	socket := hypervisor.IncomingSocket(c.Dir("m-4"))
 	if err := os.MkdirAll(filepath.Dir(socket), 0o700); err != nil {

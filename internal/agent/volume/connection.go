@@ -62,14 +62,14 @@ func (rc *Reconciler) Connect(ctx context.Context, volumeID string) (*Connection
 	rc.mu.Unlock()
 	c := &Connection{rc: rc, id: volumeID}
 	rc.jobs.Wake()
-	late := time.NewTimer(connectionEnds)
+	late := time.NewTimer(remoteDetachWait)
 	defer late.Stop()
-	patient := true
+	waitForRemote := true
 	for {
 		passed := rc.jobs.Passed()
 		rc.mu.Lock()
 		ready, err := rc.connected(c)
-		if err != nil && patient && rc.connectedElsewhere(volumeID) {
+		if err != nil && waitForRemote && rc.connectedElsewhere(volumeID) {
 			err = nil
 		}
 		rc.mu.Unlock()
@@ -84,7 +84,7 @@ func (rc *Reconciler) Connect(ctx context.Context, volumeID string) (*Connection
 		case <-passed:
 		case <-ready:
 		case <-late.C:
-			patient = false
+			waitForRemote = false
 		case <-ctx.Done():
 			c.Close()
 			return nil, fmt.Errorf("connect volume: %w", ctx.Err())
@@ -94,7 +94,7 @@ func (rc *Reconciler) Connect(ctx context.Context, volumeID string) (*Connection
 
 // remoteDetachWait is how long Connect waits for a connection on another server to end. That
 // connection may have just been closed, with its detach still pending.
-const connectionEnds = 5 * time.Second
+const remoteDetachWait = 5 * time.Second
 
 func (rc *Reconciler) connectedElsewhere(volumeID string) bool {
 	at := rc.View.State().Volumes.Get(volumeID).GetAttachment()
@@ -116,7 +116,7 @@ func (rc *Reconciler) connected(c *Connection) (ready <-chan struct{}, err error
 		// The previous failure is ignored while a retry is running. Otherwise every caller would
 		// leave early and thereby cancel the retry.
 		return nil, errors.New(local.why)
-	case local.attachment == nil || local.ending || !v.GetAttachment().GetConnected():
+	case local.attachment == nil || local.detaching || !v.GetAttachment().GetConnected():
 		return nil, nil
 	}
 	c.attachment = local.attachment

@@ -20,12 +20,12 @@ type DiskState struct {
 	Held bool
 	// WaitReason explains why the volume does not serve requests. It is empty if the volume is
 	// ready.
-	Waits string
+	WaitReason string
 	// Full reports whether the volume is waiting for free space.
 	Full bool
 	// FailReason explains why a running guest cannot continue with the volume. It is empty if it
 	// can.
-	Over string
+	FailReason string
 }
 
 // DiskState returns the state of a volume as the disk of a machine. Call it after Plan.
@@ -34,25 +34,25 @@ func (p *Pass) DiskState(volumeID, machineID string) DiskState {
 	name := cmp.Or(p.plan.State.Volumes.Get(volumeID).GetMeta().GetName(), volumeID)
 	switch {
 	case v == nil:
-		return DiskState{Waits: fmt.Sprintf("volume %s no longer exists", name)}
+		return DiskState{WaitReason: fmt.Sprintf("volume %s no longer exists", name)}
 	case v.attachment == nil || v.attached.use < forMachine || v.attached.machineID != machineID:
-		s := DiskState{Waits: cmp.Or(v.why, fmt.Sprintf("volume %s is being attached", name))}
-		if v.afresh {
-			s.Over = ErrStartAfresh.Error()
+		s := DiskState{WaitReason: cmp.Or(v.why, fmt.Sprintf("volume %s is being attached", name))}
+		if v.needsGuestRestart {
+			s.FailReason = ErrGuestRestartRequired.Error()
 		}
 		return s
-	case v.ending:
+	case v.detaching:
 		// This server is detaching it. If the guest keeps running, the volume is attached again.
-		return DiskState{Held: true, Waits: fmt.Sprintf("volume %s is being detached", name)}
+		return DiskState{Held: true, WaitReason: fmt.Sprintf("volume %s is being detached", name)}
 	case reconcile.Closed(v.attachment.Done()):
 		over := fmt.Sprintf("volume %s: %v", name, cmp.Or(v.attachment.Err(), errEnded))
-		return DiskState{Held: true, Waits: over, Over: over}
+		return DiskState{Held: true, WaitReason: over, FailReason: over}
 	}
 	switch st := v.attachment.Status(); {
 	case st.GetCondition() == argonv1.VolumeCondition_VOLUME_CONDITION_FULL:
-		return DiskState{Held: true, Full: true, Waits: fmt.Sprintf("volume %s is full: %s", name, st.GetDetail())}
+		return DiskState{Held: true, Full: true, WaitReason: fmt.Sprintf("volume %s is full: %s", name, st.GetDetail())}
 	case st.GetCondition() == argonv1.VolumeCondition_VOLUME_CONDITION_WAITING || !reconcile.Closed(v.attachment.Ready()):
-		return DiskState{Held: true, Waits: fmt.Sprintf("volume %s is waiting %s", name, st.GetDetail())}
+		return DiskState{Held: true, WaitReason: fmt.Sprintf("volume %s is waiting %s", name, st.GetDetail())}
 	}
 	return DiskState{Held: true}
 }
@@ -61,7 +61,7 @@ func (p *Pass) DiskState(volumeID, machineID string) DiskState {
 func (p *Pass) Serves(volumeID, machineID string) bool {
 	v := p.rc.volumes[volumeID]
 	return v != nil && v.attachment != nil && v.attached.use == forMachine && v.attached.machineID == machineID &&
-		!v.ending && !reconcile.Closed(v.attachment.Done()) && reconcile.Closed(v.attachment.Ready())
+		!v.detaching && !reconcile.Closed(v.attachment.Done()) && reconcile.Closed(v.attachment.Ready())
 }
 
 // AttachedForMachine reports whether a volume is attached for a machine. A standby does not count.
@@ -71,13 +71,13 @@ func (p *Pass) AttachedForMachine(volumeID string) bool {
 }
 
 // Disk returns the endpoint of a machine's volume, and whether the volume has become ready. It returns
-// reconcile.ErrOvertaken if this server has no attachment or standby of the volume for that machine.
+// reconcile.ErrStale if this server has no attachment or standby of the volume for that machine.
 func (rc *Reconciler) Disk(volumeID, machineID string) (disk hypervisor.Disk, ready bool, err error) {
 	rc.mu.Lock()
 	defer rc.mu.Unlock()
 	v := rc.volumes[volumeID]
 	if v == nil || v.attachment == nil || v.attached.machineID != machineID {
-		return hypervisor.Disk{}, false, reconcile.ErrOvertaken
+		return hypervisor.Disk{}, false, reconcile.ErrStale
 	}
 	return v.attachment.Disk(), reconcile.Closed(v.attachment.Ready()), nil
 }

@@ -26,14 +26,14 @@ type Driver interface {
 	StandBy(ctx context.Context, volumeID, machineID string, size int64) (Attachment, error)
 }
 
-// AttachRequest describes the volume to attach. Attach returns ErrOvertaken where a store returns
+// AttachRequest describes the volume to attach. Attach returns ErrStale where a store returns
 // volume.ErrDeposed. Attach, or later the attachment, fails with ErrGuestRestartRequired if a
 // running guest could see its disk revert to an earlier state.
 type AttachRequest struct {
 	device.AttachRequest
 	// ForInstance marks an attachment for an app instance. The host's kernel resends unanswered
 	// requests, and would treat an error reply as a disk error.
-	ForCopy bool
+	ForInstance bool
 	// Standby, if set, is adopted: its clients become clients of the new attachment. It is
 	// unchanged if Attach fails.
 	Standby Attachment
@@ -63,4 +63,4 @@ type Attachment interface {
 
 // ErrGuestRestartRequired ends or refuses an attachment when writes that were acknowledged to the
 // running guest, but never flushed, may be lost. The guest must restart, as after a power failure.
-var ErrStartAfresh = errors.New("unflushed writes may be lost; the guest must restart")
+var ErrGuestRestartRequired = errors.New("unflushed writes may be lost; the guest must restart")

@@ -43,13 +43,13 @@ type volumeSeen struct {
 	// attached is the purpose of the local attachment. Its use is unused if there is none.
 	attached demand
 	// ready is true once the attachment has served requests, and ended is true once it has ended.
-	ready, over bool
+	ready, ended bool
 	// connections is the number of users connected on this server.
 	connections int
 	// yielded is true if the volume was recently released for a user on another server.
-	yields bool
+	yielded bool
 	// handingOver is true if the volume's machine is about to resume on another server.
-	leaves bool
+	handingOver bool
 	// overdue is true if a local machine has waited releaseTimeout for a confined server to release
 	// the volume.
 	overdue bool
@@ -59,19 +59,19 @@ type volumeSeen struct {
 type volumeStep uint8
 
 const (
-	leave volumeStep = iota
+	stepNone volumeStep = iota
 	attach
 	detach
 	// drop discards an attachment that has ended.
 	drop
 	// stepRequestRelease asks the server that has the volume attached for maintenance to release
 	// it.
-	askFor
+	stepRequestRelease
 	// standBy creates the volume's socket for an incoming machine.
 	standBy
 	// stepClearAttachment removes a previous daemon's attachment from the record of a volume that
 	// is being removed. No other server would clear it.
-	letGo
+	stepClearAttachment
 )
 
 func (s volumeStep) String() string {
@@ -83,10 +83,10 @@ func (s volumeStep) String() string {
 // reports whether that guest may keep running.
 func demandFor(st *catalog.State, v *argonv1.Volume, serverID string, seen volumeSeen, guests map[string]bool) demand {
 	id := v.GetMeta().GetId()
-	if seen.leaves {
+	if seen.handingOver {
 		return demand{}
 	}
-	if a := seen.attached; a.use == forMachine && hasKey(guests, a.machineID) && !letGoOf(st, id, a.machineID, guests) {
+	if a := seen.attached; a.use == forMachine && hasKey(guests, a.machineID) && !releasedByGuest(st, id, a.machineID, guests) {
 		return a
 	}
 	for _, m := range machinesOf(st, id) {
@@ -105,7 +105,7 @@ func demandFor(st *catalog.State, v *argonv1.Volume, serverID string, seen volum
 	switch {
 	case seen.connections > 0:
 		return demand{use: forConnection}
-	case keepsUp(st, v, serverID, seen):
+	case shouldMaintain(st, v, serverID, seen):
 		return demand{use: forMaintenance}
 	}
 	return demand{}
@@ -113,7 +113,7 @@ func demandFor(st *catalog.State, v *argonv1.Volume, serverID string, seen volum
 
 // releasedByGuest reports whether a local guest has released a volume, as shown by the machine's
 // record.
-func letGoOf(st *catalog.State, volumeID, machineID string, guests map[string]bool) bool {
+func releasedByGuest(st *catalog.State, volumeID, machineID string, guests map[string]bool) bool {
 	return guests[machineID] && !slices.Contains(st.Machines.Get(machineID).GetSpec().GetVolumeIds(), volumeID)
 }
 
@@ -122,39 +122,39 @@ func letGoOf(st *catalog.State, volumeID, machineID string, guests map[string]bo
 func nextForVolume(st *catalog.State, v *argonv1.Volume, serverID string, seen volumeSeen, want demand, guests map[string]bool, allowed bool) (step volumeStep, why string) {
 	have := seen.attached
 	switch {
-	case have.use != unused && seen.over:
+	case have.use != unused && seen.ended:
 		if have.use == forMachine && hasKey(guests, have.machineID) {
-			return leave, "" // The guest must be killed first.
+			return stepNone, "" // The guest must be killed first.
 		}
 		return drop, ""
 	case have.use == unused && v.GetRemoving() && v.GetAttachment().GetServerId() == serverID:
-		return letGo, ""
+		return stepClearAttachment, ""
 	case have.use == forMaintenance && want.use == forConnection:
-		return leave, "" // The catalog does not distinguish the two, because neither is for a machine.
-	case have.use == forArrival && hasKey(guests, have.machineID) && want.use == unused && !letGoOf(st, v.GetMeta().GetId(), have.machineID, guests):
-		return leave, "" // The guest must be killed first.
-	case have.use != unused && !takesUp(have, want) && (want.use != have.use || want.machineID != have.machineID):
+		return stepNone, "" // The catalog does not distinguish the two, because neither is for a machine.
+	case have.use == forArrival && hasKey(guests, have.machineID) && want.use == unused && !releasedByGuest(st, v.GetMeta().GetId(), have.machineID, guests):
+		return stepNone, "" // The guest must be killed first.
+	case have.use != unused && !adoptsStandby(have, want) && (want.use != have.use || want.machineID != have.machineID):
 		return detach, ""
 	case have.use == unused && want.use == forArrival:
 		return standBy, ""
 	case have.use != want.use && want.use != unused:
 		if !allowed {
-			return leave, "this server is waiting for its lease"
+			return stepNone, "this server is waiting for its lease"
 		}
-		if why := barred(st, v, serverID, want, seen.overdue); why != "" {
-			return leave, why
+		if why := attachBlockedReason(st, v, serverID, want, seen.overdue); why != "" {
+			return stepNone, why
 		}
-		if makesWay(st, v) && v.GetAttachment().GetServerId() != serverID && !seen.overdue {
-			return askFor, ""
+		if isPreemptible(st, v) && v.GetAttachment().GetServerId() != serverID && !seen.overdue {
+			return stepRequestRelease, ""
 		}
 		return attach, ""
 	}
-	return leave, ""
+	return stepNone, ""
 }
 
 // adoptsStandby reports whether the machine for which a standby exists has arrived, so that the
 // attachment adopts the standby.
-func takesUp(have, want demand) bool {
+func adoptsStandby(have, want demand) bool {
 	return have.use == forArrival && want.use == forMachine && have.machineID == want.machineID
 }
 
@@ -162,7 +162,7 @@ func takesUp(have, want demand) bool {
 // A volume can be attached if it is detached, or taken over from a crashed daemon on this server,
 // from a lost server, or from a server whose machine has been reassigned here. It cannot be taken
 // from a live server that is using it, unless its release is overdue.
-func barred(st *catalog.State, v *argonv1.Volume, serverID string, want demand, overdue bool) string {
+func attachBlockedReason(st *catalog.State, v *argonv1.Volume, serverID string, want demand, overdue bool) string {
 	name := v.GetMeta().GetName()
 	if v.GetRemoving() {
 		return fmt.Sprintf("volume %s is being removed", name)
@@ -184,7 +184,7 @@ func barred(st *catalog.State, v *argonv1.Volume, serverID string, want demand, 
 	if m := st.Machines.Get(a.GetMachineId()); m != nil {
 		return fmt.Sprintf("volume %s is attached on server %s for machine %s", name, other, m.GetMeta().GetName())
 	}
-	if makesWay(st, v) {
+	if isPreemptible(st, v) {
 		return "" // The other server yields to a user, and nothing else has a reason to wait for it.
 	}
 	return fmt.Sprintf("volume %s is attached on server %s, by `argon volume connect`, an export or an import", name, other)
@@ -192,7 +192,7 @@ func barred(st *catalog.State, v *argonv1.Volume, serverID string, want demand, 
 
 // isPreemptible reports whether a volume is attached on a live server only for maintenance. That
 // server detaches it when a user needs it elsewhere.
-func makesWay(st *catalog.State, v *argonv1.Volume) bool {
+func isPreemptible(st *catalog.State, v *argonv1.Volume) bool {
 	a := v.GetAttachment()
 	return record.ForMaintenance(a) && placement.Alive(st, a.GetServerId())
 }
@@ -201,8 +201,8 @@ func makesWay(st *catalog.State, v *argonv1.Volume) bool {
 // unclean or has work for a primary. Only one server does: the one that has it attached, or else
 // the live server with the lowest-numbered in-sync replica. A maintenance attachment lasts at least
 // until it is ready, because it has learned nothing before then and would have to start over.
-func keepsUp(st *catalog.State, v *argonv1.Volume, serverID string, seen volumeSeen) bool {
-	if v.GetRemoving() || inUse(st, v) || seen.yields {
+func shouldMaintain(st *catalog.State, v *argonv1.Volume, serverID string, seen volumeSeen) bool {
+	if v.GetRemoving() || inUse(st, v) || seen.yielded {
 		return false
 	}
 	if by := v.GetAttachment().GetRequestedBy(); by != "" && by != serverID && placement.Alive(st, by) {
@@ -216,7 +216,7 @@ func keepsUp(st *catalog.State, v *argonv1.Volume, serverID string, seen volumeS
 	if a != nil && placement.Alive(st, a.GetServerId()) {
 		return a.GetServerId() == serverID // The attachment is left over from a crashed daemon on this server.
 	}
-	return (work || a != nil || !record.Clean(v) && !waitsAfterRestore(st, v)) && keeper(st, v) == serverID
+	return (work || a != nil || !record.Clean(v) && !waitsAfterRestore(st, v)) && maintenanceServer(st, v) == serverID
 }
 
 // waitsAfterRestore reports whether an idle volume stays detached although it is unclean. After a catalog
@@ -232,23 +232,23 @@ func waitsAfterRestore(st *catalog.State, v *argonv1.Volume) bool {
 // never attached waits until its replicas exist, because replicas created from its base afterwards
 // would need a resync.
 func hasWork(st *catalog.State, v *argonv1.Volume) bool {
-	making := func(r *argonv1.Replica) bool {
-		return record.BeingMade(r) && placement.Alive(st, r.GetServerId())
+	creating := func(r *argonv1.Replica) bool {
+		return record.BeingCreated(r) && placement.Alive(st, r.GetServerId())
 	}
-	if v.GetEpoch() == 0 && slices.ContainsFunc(v.GetReplicas(), making) {
+	if v.GetEpoch() == 0 && slices.ContainsFunc(v.GetReplicas(), creating) {
 		return false
 	}
 	behind := slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool {
 		return r.GetState() == argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC && !r.GetRetiring() && placement.Alive(st, r.GetServerId())
 	})
-	asked := slices.ContainsFunc(v.GetSnapshots(), func(s *argonv1.Snapshot) bool {
+	snapshotRequested := slices.ContainsFunc(v.GetSnapshots(), func(s *argonv1.Snapshot) bool {
 		return s.GetState() == argonv1.SnapshotState_SNAPSHOT_STATE_CREATING
 	})
-	return behind || asked || v.GetRollbackTo() != 0 || record.Growing(v) || record.ScrubPending(v)
+	return behind || snapshotRequested || v.GetRollbackTo() != 0 || record.Growing(v) || record.ScrubPending(v)
 }
 
 // maintenanceServer returns the server that maintains a detached volume, or "" if none can.
-func keeper(st *catalog.State, v *argonv1.Volume) string {
+func maintenanceServer(st *catalog.State, v *argonv1.Volume) string {
 	var best *argonv1.Replica
 	for _, r := range v.GetReplicas() {
 		if record.InSync(r) && placement.Alive(st, r.GetServerId()) && (best == nil || r.GetId() < best.GetId()) {

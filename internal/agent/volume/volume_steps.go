@@ -25,13 +25,13 @@ type volume struct {
 	attachment Attachment // nil if not attached
 	watched    bool
 	// detaching is true while the volume is being detached and is no longer available to users.
-	ending bool
+	detaching bool
 	// why explains why the volume is not attached although it should be.
 	why string
 	// needsGuestRestart is true if reattaching was refused because the running guest must exit
 	// first.
-	afresh      bool
-	connections int
+	needsGuestRestart bool
+	connections       int
 	// unclean is the error from the last detach. It is reset when the volume is attached again.
 	unclean error
 	// yielded is when the volume was last released for a user on another server.
@@ -53,10 +53,10 @@ func (rc *Reconciler) volume(id string) *volume {
 	return v
 }
 
-func (v *volume) see(now time.Time) volumeSeen {
-	s := volumeSeen{attached: v.attached, connections: v.connections, yields: now.Sub(v.yielded) < yieldTime}
+func (v *volume) observe(now time.Time) volumeSeen {
+	s := volumeSeen{attached: v.attached, connections: v.connections, yielded: now.Sub(v.yielded) < yieldTime}
 	if v.attachment != nil {
-		s.ready, s.over = reconcile.Closed(v.attachment.Ready()), reconcile.Closed(v.attachment.Done())
+		s.ready, s.ended = reconcile.Closed(v.attachment.Ready()), reconcile.Closed(v.attachment.Done())
 	}
 	return s
 }
@@ -113,9 +113,9 @@ func (p *Pass) ownVolumes() map[string]bool {
 
 func (p *Pass) planVolume(id string, v *argonv1.Volume, local *volume, guests Guests) {
 	rc, key := p.rc, "volume/"+id
-	seen := local.see(p.plan.Now)
+	seen := local.observe(p.plan.Now)
 	for _, m := range machinesOf(p.plan.State, id) {
-		seen.leaves = seen.leaves || guests.HandingOver[m.GetMeta().GetId()]
+		seen.handingOver = seen.handingOver || guests.HandingOver[m.GetMeta().GetId()]
 	}
 	want := demandFor(p.plan.State, v, rc.ServerID, seen, guests.Current)
 	seen.overdue = local.releaseOverdue(p.plan.State, v, rc.ServerID, want, p.plan.Now)
@@ -123,7 +123,7 @@ func (p *Pass) planVolume(id string, v *argonv1.Volume, local *volume, guests Gu
 	step, local.why = nextForVolume(p.plan.State, v, rc.ServerID, seen, want, guests.Current, p.plan.Allowed)
 	j := reconcile.Job{Step: fmt.Sprint(step, want)}
 	switch step {
-	case leave:
+	case stepNone:
 		if local.attachment != nil && local.attached.use != forArrival {
 			p.reportVolume(id, local)
 			p.planConnected(v, local)
@@ -132,23 +132,23 @@ func (p *Pass) planVolume(id string, v *argonv1.Volume, local *volume, guests Gu
 	case standBy:
 		size := int64(v.GetSizeBytes())
 		j.Run = func(ctx context.Context) error { return rc.standBy(ctx, id, size, want) }
-	case askFor:
-		j.Run = func(ctx context.Context) error { return rc.askForVolume(ctx, id) }
+	case stepRequestRelease:
+		j.Run = func(ctx context.Context) error { return rc.requestRelease(ctx, id) }
 	case attach:
-		if local.afresh && want.guestRuns {
+		if local.needsGuestRestart && want.guestRuns {
 			return // The guest must be killed first.
 		}
 		if _, err := p.plan.Failure(key); err != nil {
 			local.why = err.Error()
 		}
-		local.afresh = false
+		local.needsGuestRestart = false
 		req := AttachRequest{AttachRequest: device.AttachRequest{
 			Store: v.GetStore(), VolumeID: id, MachineID: want.machineID, Epoch: v.GetEpoch(), GuestRuns: want.guestRuns,
-		}, ForCopy: record.IsContainer(p.plan.State.Machines.Get(want.machineID))}
+		}, ForInstance: record.IsContainer(p.plan.State.Machines.Get(want.machineID))}
 		if local.attached.use == forArrival {
 			req.Standby = local.attachment
 		}
-		j.Waits, j.Run = true, func(ctx context.Context) error { return rc.attach(ctx, req, want) }
+		j.Cancelable, j.Run = true, func(ctx context.Context) error { return rc.attach(ctx, req, want) }
 	case detach:
 		if by := v.GetAttachment().GetRequestedBy(); by != "" && by != rc.ServerID {
 			local.yielded = p.plan.Now
@@ -157,19 +157,19 @@ func (p *Pass) planVolume(id string, v *argonv1.Volume, local *volume, guests Gu
 		j.Run = func(ctx context.Context) error { return rc.detach(ctx, id, local, users) }
 	case drop:
 		j.Run = func(context.Context) error { return rc.drop(id, local) }
-	case letGo:
+	case stepClearAttachment:
 		epoch := v.GetEpoch()
-		j.Run = func(ctx context.Context) error { return rc.letGo(ctx, id, epoch) }
+		j.Run = func(ctx context.Context) error { return rc.clearAttachment(ctx, id, epoch) }
 	}
 	p.plan.Add(key, j)
 }
 
 // clearAttachment removes a stale attachment from the record of a volume that is being removed.
 // Because of the removal, no new attachment can follow.
-func (rc *Reconciler) letGo(ctx context.Context, id string, epoch uint64) error {
+func (rc *Reconciler) clearAttachment(ctx context.Context, id string, epoch uint64) error {
 	_, err := rc.Store.Volumes.Update(ctx, id, func(v *argonv1.Volume) error {
 		if !v.GetRemoving() || v.GetEpoch() != epoch || v.GetAttachment().GetServerId() != rc.ServerID {
-			return reconcile.ErrOvertaken
+			return reconcile.ErrStale
 		}
 		v.Attachment = nil
 		return nil
@@ -186,7 +186,7 @@ func (rc *Reconciler) attach(ctx context.Context, req AttachRequest, want demand
 	defer rc.mu.Unlock()
 	local := rc.volume(req.VolumeID)
 	if err != nil {
-		local.afresh = errors.Is(err, ErrStartAfresh)
+		local.needsGuestRestart = errors.Is(err, ErrGuestRestartRequired)
 		return fmt.Errorf("attach volume: %w", err)
 	}
 	local.attachment, local.attached, local.unclean = attachment, want, nil
@@ -213,7 +213,7 @@ func (rc *Reconciler) standBy(ctx context.Context, id string, size int64, want d
 func (rc *Reconciler) detach(ctx context.Context, id string, local *volume, users int) error {
 	rc.mu.Lock()
 	again := local.connections > users
-	local.ending = !again
+	local.detaching = !again
 	rc.mu.Unlock()
 	if again {
 		return nil
@@ -249,7 +249,7 @@ func (rc *Reconciler) drop(id string, local *volume) error {
 func (rc *Reconciler) forget(local *volume) {
 	rc.mu.Lock()
 	defer rc.mu.Unlock()
-	local.attachment, local.attached, local.ending = nil, demand{}, false
+	local.attachment, local.attached, local.detaching = nil, demand{}, false
 }
 
 // DetachAll cleanly detaches all volumes when the daemon shuts down, so that the next daemon does
@@ -338,7 +338,7 @@ func (p *Pass) planConnected(v *argonv1.Volume, local *volume) {
 	p.plan.Add("volume-connected/"+id, reconcile.Job{Step: "record", Run: func(ctx context.Context) error {
 		_, err := rc.Store.Volumes.Update(ctx, id, func(v *argonv1.Volume) error {
 			if v.GetEpoch() != epoch || v.GetAttachment() == nil || want && v.GetRollbackTo() != 0 {
-				return reconcile.ErrOvertaken
+				return reconcile.ErrStale
 			}
 			v.Attachment.Connected = want
 			return nil
@@ -352,11 +352,11 @@ func (p *Pass) planConnected(v *argonv1.Volume, local *volume) {
 
 // requestRelease asks the server that has a volume attached for maintenance to release it for a
 // user on this server.
-func (rc *Reconciler) askForVolume(ctx context.Context, id string) error {
+func (rc *Reconciler) requestRelease(ctx context.Context, id string) error {
 	_, err := rc.Store.Volumes.Update(ctx, id, func(v *argonv1.Volume) error {
 		at := v.GetAttachment()
 		if at == nil || at.GetConnected() || at.GetMachineId() != "" || at.GetRequestedBy() == rc.ServerID {
-			return reconcile.ErrOvertaken
+			return reconcile.ErrStale
 		}
 		at.RequestedBy = rc.ServerID
 		return nil

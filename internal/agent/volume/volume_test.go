@@ -71,7 +71,7 @@ func TestNextForVolume(t *testing.T) {
 			change: func(_ *catalog.State, v *argonv1.Volume) {
 				v.Removing, v.Attachment = true, &argonv1.Attachment{ServerId: "a"}
 			},
-			step: letGo,
+			step: stepClearAttachment,
 		},
 		{
 			name: "being removed, attached on another server",
@@ -110,12 +110,12 @@ func TestNextForVolume(t *testing.T) {
 		{
 			name: "attachment ended, guest must exit first", want: forM,
 			change: func(st *catalog.State, _ *argonv1.Volume) { st.Machines.Put("m", withDisk(placed(wantRunning))) },
-			seen:   volumeSeen{attached: forM, over: true}, guests: map[string]bool{"m": true},
+			seen:   volumeSeen{attached: forM, ended: true}, guests: map[string]bool{"m": true},
 		},
 		{
 			name: "over", want: forM, step: drop,
 			change: func(st *catalog.State, _ *argonv1.Volume) { st.Machines.Put("m", withDisk(placed(wantRunning))) },
-			seen:   volumeSeen{attached: forM, over: true},
+			seen:   volumeSeen{attached: forM, ended: true},
 		},
 		{name: "take over from a crashed daemon", want: forM, step: attach, change: attachedElsewhere("a", "m")},
 		{name: "take over from a lost server", want: forM, step: attach, change: attachedElsewhere("c", "")},
@@ -144,17 +144,17 @@ func TestNextForVolume(t *testing.T) {
 		},
 		{
 			name: "connected elsewhere", want: demand{use: forConnection}, why: "attached on server b",
-			change: attachedNowhere(func(v *argonv1.Volume) { v.Attachment = &argonv1.Attachment{ServerId: "b", Connected: true} }),
+			change: withVolumeChange(func(v *argonv1.Volume) { v.Attachment = &argonv1.Attachment{ServerId: "b", Connected: true} }),
 			seen:   volumeSeen{connections: 1},
 		},
 		{
-			name: "request release from remote maintenance", want: demand{use: forConnection}, step: askFor,
-			change: attachedNowhere(func(v *argonv1.Volume) { v.Attachment = &argonv1.Attachment{ServerId: "b"} }),
+			name: "request release from remote maintenance", want: demand{use: forConnection}, step: stepRequestRelease,
+			change: withVolumeChange(func(v *argonv1.Volume) { v.Attachment = &argonv1.Attachment{ServerId: "b"} }),
 			seen:   volumeSeen{connections: 1},
 		},
 		{
 			name: "maintenance yields to another server", step: detach,
-			change: attachedNowhere(func(v *argonv1.Volume) {
+			change: withVolumeChange(func(v *argonv1.Volume) {
 				v.Attachment, v.Clean = &argonv1.Attachment{ServerId: "a", RequestedBy: "b"}, false
 				v.Scrub = &argonv1.Scrub{Requested: 1}
 			}),
@@ -162,12 +162,12 @@ func TestNextForVolume(t *testing.T) {
 		},
 		{
 			name: "last user disconnected", step: detach,
-			change: attachedNowhere(func(v *argonv1.Volume) { v.Attachment = &argonv1.Attachment{ServerId: "a"} }),
+			change: withVolumeChange(func(v *argonv1.Volume) { v.Attachment = &argonv1.Attachment{ServerId: "a"} }),
 			seen:   volumeSeen{attached: demand{use: forConnection}},
 		},
 		{
 			name: "user connects during maintenance", want: demand{use: forConnection},
-			change: attachedNowhere(func(v *argonv1.Volume) { v.Attachment = &argonv1.Attachment{ServerId: "a"} }),
+			change: withVolumeChange(func(v *argonv1.Volume) { v.Attachment = &argonv1.Attachment{ServerId: "a"} }),
 			seen:   volumeSeen{attached: demand{use: forMaintenance}, connections: 1},
 		},
 		{
@@ -213,11 +213,11 @@ func TestNextForVolume(t *testing.T) {
 	}
 }
 
-func attachedNowhere(change func(*argonv1.Volume)) func(*catalog.State, *argonv1.Volume) {
+func withVolumeChange(change func(*argonv1.Volume)) func(*catalog.State, *argonv1.Volume) {
 	return func(_ *catalog.State, v *argonv1.Volume) { change(v) }
 }
 
-func TestWhoKeepsUp(t *testing.T) {
+func TestShouldMaintain(t *testing.T) {
 	restored := func(_ *catalog.State, v *argonv1.Volume) {
 		v.Clean, v.DesiredReplicas, v.EqualBefore, v.Generation = false, 2, 7, 7+record.RestoreGap
 	}
@@ -301,7 +301,7 @@ func TestWhoKeepsUp(t *testing.T) {
 			st, v := threeServers()
 			tt.change(st, v)
 			for _, id := range []string{"a", "b", "c"} {
-				if got := keepsUp(st, v, id, volumeSeen{}); got != (id == tt.want) {
+				if got := shouldMaintain(st, v, id, volumeSeen{}); got != (id == tt.want) {
 					t.Errorf("shouldMaintain on server %s = %v, want only %q", id, got, tt.want)
 				}
 			}
@@ -326,7 +326,7 @@ func TestMaintenanceEnds(t *testing.T) {
 	} {
 		v.Replicas[0].State = tt.state
 		seen := volumeSeen{attached: demand{use: forMaintenance}, ready: tt.ready}
-		if got := keepsUp(st, v, "a", seen); got != tt.want {
+		if got := shouldMaintain(st, v, "a", seen); got != tt.want {
 			t.Errorf("ready=%v, state=%v: shouldMaintain = %v, want %v", tt.ready, tt.state, got, tt.want)
 		}
 	}
@@ -341,11 +341,11 @@ func TestMachineTakesVolumeFromConfinedServer(t *testing.T) {
 		want        demand
 		first, late volumeStep
 	}{
-		{"maintenance", true, &argonv1.Attachment{ServerId: "b"}, forM, askFor, attach},
-		{"a claimed connection", true, &argonv1.Attachment{ServerId: "b", Connected: true}, forM, leave, attach},
-		{"another machine", true, &argonv1.Attachment{ServerId: "b", MachineId: "other"}, forM, leave, leave},
-		{"no machine waiting", true, &argonv1.Attachment{ServerId: "b"}, demand{use: forConnection}, askFor, askFor},
-		{"a voter's maintenance", false, &argonv1.Attachment{ServerId: "b"}, forM, askFor, askFor},
+		{"maintenance", true, &argonv1.Attachment{ServerId: "b"}, forM, stepRequestRelease, attach},
+		{"a claimed connection", true, &argonv1.Attachment{ServerId: "b", Connected: true}, forM, stepNone, attach},
+		{"another machine", true, &argonv1.Attachment{ServerId: "b", MachineId: "other"}, forM, stepNone, stepNone},
+		{"no machine waiting", true, &argonv1.Attachment{ServerId: "b"}, demand{use: forConnection}, stepRequestRelease, stepRequestRelease},
+		{"a voter's maintenance", false, &argonv1.Attachment{ServerId: "b"}, forM, stepRequestRelease, stepRequestRelease},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			st, v := threeServers()

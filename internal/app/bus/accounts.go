@@ -22,7 +22,7 @@ type accounts struct {
 	// trusted is the signer's public key.
 	trusted string
 	// configure sets an account's limits and subject mappings.
-	describe func(*jwt.AccountClaims)
+	configure func(*jwt.AccountClaims)
 	// secret is the key from which the password of each account is derived.
 	secret string
 	server *server.Server
@@ -39,7 +39,7 @@ func newAccounts(secret string, describe func(*jwt.AccountClaims)) (*accounts, e
 	if err != nil {
 		return nil, fmt.Errorf("get public account signing key: %w", err)
 	}
-	return &accounts{signer: signer, trusted: trusted, describe: describe, secret: secret}, nil
+	return &accounts{signer: signer, trusted: trusted, configure: describe, secret: secret}, nil
 }
 
 // keyOf returns the public key by which nats-server identifies the named account.
@@ -76,7 +76,7 @@ func (a *accounts) Check(c server.ClientAuthentication) bool {
 // Fetch implements server.AccountResolver.
 func (a *accounts) Fetch(name string) (string, error) {
 	claims := jwt.NewAccountClaims(name)
-	a.describe(claims)
+	a.configure(claims)
 	return claims.Encode(a.signer)
 }
 

@@ -16,7 +16,7 @@ import (
 
 const (
 	// measureInterval is the interval at which stored messages are compared with the quota.
-	measureEvery = 250 * time.Millisecond
+	measureInterval = 250 * time.Millisecond
 	// idOverhead is the memory that JetStream needs for a message ID, apart from its text.
 	idOverhead = 128
 	// idBatches is the number of steps in which the IDs of one duplicate window expire.
@@ -47,7 +47,7 @@ type idBatch struct {
 
 // measureAccounts measures all accounts periodically until ctx ends.
 func (b *bus) measureAccounts(ctx context.Context) {
-	for backoff.Sleep(ctx, measureEvery) == nil {
+	for backoff.Sleep(ctx, measureInterval) == nil {
 		for _, value := range b.budgets.Range {
 			account := value.(*budget)
 			account.mu.Lock()

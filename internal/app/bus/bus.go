@@ -29,11 +29,11 @@ const (
 )
 
 // BinaryPath is the path of the argon binary in a bus's container.
-const App = "/argon"
+const BinaryPath = "/argon"
 
 // reconnectInterval is the delay before a bus reconnects, for example after its server's daemon
 // restarts.
-const redialEvery = 200 * time.Millisecond
+const reconnectInterval = 200 * time.Millisecond
 
 // Options configures a bus.
 type Options struct {
@@ -64,9 +64,9 @@ type bus struct {
 	system   string
 	accounts *accounts
 	// capacity is the usable storage space, in bytes.
-	room  int64
-	nats  *server.Server
-	quota quota
+	capacity int64
+	nats     *server.Server
+	quota    quota
 	// gates is where the nats-server connects in order to reach Link.
 	gates net.Listener
 	// budgets maps the key of each account that has been linked to its *budget.
@@ -78,7 +78,7 @@ func Run(ctx context.Context, o Options) error {
 	b := &bus{Options: o}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	if err := b.start(func(why string) { cancel(fatal(why)) }); err != nil {
+	if err := b.start(func(why string) { cancel(fatalError(why)) }); err != nil {
 		return err
 	}
 	defer b.nats.WaitForShutdown()
@@ -98,11 +98,11 @@ func Run(ctx context.Context, o Options) error {
 	guarding.Go(func() { b.guard(ctx, sync.OnceFunc(func() { close(ready) })) })
 	select {
 	case <-ready:
-		b.follow(ctx)
+		b.followAccounts(ctx)
 	case <-ctx.Done():
 	}
 	guarding.Wait()
-	if why := fatal(""); errors.As(context.Cause(ctx), &why) {
+	if why := fatalError(""); errors.As(context.Cause(ctx), &why) {
 		return why
 	}
 	return nil
@@ -116,19 +116,19 @@ func (b *bus) guard(ctx context.Context, ready func()) {
 		if err := g.run(ctx, ready); ctx.Err() == nil {
 			b.Log.Warn("failed to check stream definitions; reconnecting", "err", err)
 		}
-		_ = backoff.Sleep(ctx, redialEvery)
+		_ = backoff.Sleep(ctx, reconnectInterval)
 	}
 }
 
 // fatalError is an unrecoverable error reported by the nats-server.
-type fatal string
+type fatalError string
 
-func (f fatal) Error() string { return "fatal nats-server error: " + string(f) }
+func (f fatalError) Error() string { return "fatal nats-server error: " + string(f) }
 
 // busLog logs the nats-server's warnings and errors at their own levels.
 type busLog struct {
 	natsLog
-	giveUp func(why string)
+	onFatal func(why string)
 }
 
 func (l busLog) Warnf(format string, v ...any)  { l.log.Warn(fmt.Sprintf(format, v...)) }
@@ -136,20 +136,20 @@ func (l busLog) Errorf(format string, v ...any) { l.log.Error(fmt.Sprintf(format
 
 // Fatalf reports a fatal error. Unlike nats-server's default logger, it does not exit the process,
 // so that other components can shut down.
-func (l busLog) Fatalf(format string, v ...any) { l.giveUp(fmt.Sprintf(format, v...)) }
+func (l busLog) Fatalf(format string, v ...any) { l.onFatal(fmt.Sprintf(format, v...)) }
 
 // start starts the nats-server, which recovers the messages stored in b.Dir.
 func (b *bus) start(giveUp func(why string)) (err error) {
 	if b.system, err = keyOf(""); err != nil {
 		return err
 	}
-	if b.accounts, err = newAccounts("", b.describe); err != nil {
+	if b.accounts, err = newAccounts("", b.configureAccount); err != nil {
 		return err
 	}
-	if b.room, err = roomIn(b.Dir); err != nil {
+	if b.capacity, err = usableSpace(b.Dir); err != nil {
 		return err
 	}
-	b.quota = quotaFor(debug.SetMemoryLimit(-1), cmp.Or(b.Limit, b.room/4*3))
+	b.quota = quotaFor(debug.SetMemoryLimit(-1), cmp.Or(b.Limit, b.capacity/4*3))
 	if b.nats, err = server.NewServer(b.options(nil)); err != nil {
 		return fmt.Errorf("create nats-server: %w", err)
 	}
@@ -159,7 +159,7 @@ func (b *bus) start(giveUp func(why string)) (err error) {
 }
 
 // configureAccount sets an account's storage limits. Memory-only storage is not allowed.
-func (b *bus) describe(c *jwt.AccountClaims) {
+func (b *bus) configureAccount(c *jwt.AccountClaims) {
 	if c.Subject == b.system {
 		divertDefinitions(c)
 		return
@@ -174,17 +174,17 @@ func (b *bus) options(links []*server.RemoteLeafOpts) *server.Options {
 		ServerName: b.Name, DontListen: true, NoSigs: true, NoLog: true, CustomClientAuthentication: guardAuth{b},
 		HTTPHost: "127.0.0.1", HTTPPort: b.HealthPort,
 		TrustedOperators: []*jwt.OperatorClaims{jwt.NewOperatorClaims(b.accounts.trusted)}, AccountResolver: b.accounts, SystemAccount: b.system,
-		JetStream: true, JetStreamDomain: b.Name, StoreDir: b.Dir, JetStreamMaxStore: b.room, SyncAlways: true,
+		JetStream: true, JetStreamDomain: b.Name, StoreDir: b.Dir, JetStreamMaxStore: b.capacity, SyncAlways: true,
 		// A gate keeps clients below this limit. It applies to messages that the bus sends to its own streams.
 		StreamMaxBufferedSize: 2 * maxQueuedBytes,
 		MaxPending:            maxBatchBytes, // also the default size of a batched direct get
-		LeafNode:              server.LeafNodeOpts{ReconnectInterval: redialEvery, Remotes: links},
+		LeafNode:              server.LeafNodeOpts{ReconnectInterval: reconnectInterval, Remotes: links},
 	}
 }
 
 // usableSpace returns the number of bytes that may be stored in dir. It leaves headroom, because a
 // full disk would stop the whole bus.
-func roomIn(dir string) (int64, error) {
+func usableSpace(dir string) (int64, error) {
 	var disk unix.Statfs_t
 	if err := unix.Statfs(dir, &disk); err != nil {
 		return 0, fmt.Errorf("statfs %s: %w", dir, err)
@@ -193,18 +193,18 @@ func roomIn(dir string) (int64, error) {
 }
 
 // followAccounts keeps the set of linked accounts up to date until ctx is done.
-func (b *bus) follow(ctx context.Context) {
+func (b *bus) followAccounts(ctx context.Context) {
 	for {
-		err := b.hear(ctx)
+		err := b.receiveAccounts(ctx)
 		if ctx.Err() != nil {
 			return
 		}
 		b.Log.Debug("failed to receive the account list", "err", err)
-		_ = backoff.Sleep(ctx, redialEvery)
+		_ = backoff.Sleep(ctx, reconnectInterval)
 	}
 }
 
-func (b *bus) hear(ctx context.Context) error {
+func (b *bus) receiveAccounts(ctx context.Context) error {
 	conn, err := new(net.Dialer).DialContext(ctx, "unix", b.Accounts)
 	if err != nil {
 		return err

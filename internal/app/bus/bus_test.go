@@ -21,14 +21,14 @@ import (
 const busLimit = 16 << 20
 
 // staticAccounts returns a channel that holds a single account list.
-func these(accounts ...string) chan []string {
+func staticAccounts(accounts ...string) chan []string {
 	all := make(chan []string, 1)
 	all <- accounts
 	return all
 }
 
 // startBus runs a bus attached to mesh until the returned function is called.
-func busAt(t *testing.T, mesh *bus.Mesh, name, dir string, accounts <-chan []string, changes ...func(*bus.Options)) (end func()) {
+func startBus(t *testing.T, mesh *bus.Mesh, name, dir string, accounts <-chan []string, changes ...func(*bus.Options)) (end func()) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
@@ -78,7 +78,7 @@ func busAt(t *testing.T, mesh *bus.Mesh, name, dir string, accounts <-chan []str
 }
 
 // eventually retries an operation that may fail while a bus is starting.
-func try(t *testing.T, what string, do func(context.Context) error) {
+func eventually(t *testing.T, what string, do func(context.Context) error) {
 	t.Helper()
 	var err error
 	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); time.Sleep(50 * time.Millisecond) {
@@ -108,10 +108,10 @@ func jetStream(t *testing.T, c *nats.Conn, domain ...string) jetstream.JetStream
 // survive the bus moving to a third server, and that each app has its own streams.
 func TestStreams(t *testing.T) {
 	all, dir := meshes(t, 3), t.TempDir()
-	end := busAt(t, all[1], bus.Standard, dir, these("p", "q"))
+	end := startBus(t, all[1], bus.DefaultName, dir, staticAccounts("p", "q"))
 	p, q := jetStream(t, connect(t, serve(t, all[0], "p"))), jetStream(t, connect(t, serve(t, all[0], "q")))
 	for _, js := range []jetstream.JetStream{p, q} {
-		try(t, "create stream", func(ctx context.Context) error {
+		eventually(t, "create stream", func(ctx context.Context) error {
 			_, err := js.CreateOrUpdateStream(ctx, jetstream.StreamConfig{Name: "ORDERS", Subjects: []string{"orders.>"}})
 			return err
 		})
@@ -122,9 +122,9 @@ func TestStreams(t *testing.T) {
 		}
 	}
 	end()
-	busAt(t, all[2], bus.Standard, dir, these("p", "q"))
+	startBus(t, all[2], bus.DefaultName, dir, staticAccounts("p", "q"))
 	for js, want := range map[jetstream.JetStream]uint64{p: 10, q: 0} {
-		try(t, "get stream", func(ctx context.Context) error {
+		eventually(t, "get stream", func(ctx context.Context) error {
 			s, err := js.Stream(ctx, "ORDERS")
 			if err == nil && s.CachedInfo().State.Msgs != want {
 				t.Errorf("got %d messages, want %d", s.CachedInfo().State.Msgs, want)
@@ -138,13 +138,13 @@ func TestStreams(t *testing.T) {
 // that it reaches another bus by name, and that the storage quota is enforced.
 func TestBuses(t *testing.T) {
 	all := meshes(t, 2)
-	busAt(t, all[0], bus.Standard, t.TempDir(), these("p"))
-	busAt(t, all[1], "orders", t.TempDir(), these("p"))
+	startBus(t, all[0], bus.DefaultName, t.TempDir(), staticAccounts("p"))
+	startBus(t, all[1], "orders", t.TempDir(), staticAccounts("p"))
 	c := connect(t, serve(t, all[1], "p"))
 	js, orders := jetStream(t, c), jetStream(t, c, "orders")
 	for name, js := range map[string]jetstream.JetStream{"standard": js, "other": orders} {
 		var kv jetstream.KeyValue
-		try(t, "create bucket", func(ctx context.Context) (err error) {
+		eventually(t, "create bucket", func(ctx context.Context) (err error) {
 			kv, err = js.CreateOrUpdateKeyValue(ctx, jetstream.KeyValueConfig{Bucket: "settings"})
 			return err
 		})
@@ -179,11 +179,11 @@ func TestBuses(t *testing.T) {
 }
 
 // TestAccountChurn checks that adding and removing accounts does not disturb other accounts.
-func TestAccountsComeAndGo(t *testing.T) {
-	mesh, accounts := meshes(t, 1)[0], these("p")
-	busAt(t, mesh, bus.Standard, t.TempDir(), accounts)
+func TestAccountChurn(t *testing.T) {
+	mesh, accounts := meshes(t, 1)[0], staticAccounts("p")
+	startBus(t, mesh, bus.DefaultName, t.TempDir(), accounts)
 	js := jetStream(t, connect(t, serve(t, mesh, "p")))
-	try(t, "create stream", func(ctx context.Context) error {
+	eventually(t, "create stream", func(ctx context.Context) error {
 		_, err := js.CreateOrUpdateStream(ctx, jetstream.StreamConfig{Name: "ORDERS", Subjects: []string{"orders.>"}})
 		return err
 	})
@@ -196,7 +196,7 @@ func TestAccountsComeAndGo(t *testing.T) {
 		}
 	}
 	late := jetStream(t, connect(t, serve(t, mesh, "new-180")))
-	try(t, "get account info", func(ctx context.Context) error {
+	eventually(t, "get account info", func(ctx context.Context) error {
 		_, err := late.AccountInfo(ctx)
 		return err
 	})

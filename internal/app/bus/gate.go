@@ -40,7 +40,7 @@ const (
 	outputCheckBytes = 2 << 20
 )
 
-var drainPauses = backoff.Pauses{First: 200 * time.Microsecond, Longest: 20 * time.Millisecond}
+var drainPauses = backoff.Exponential{Initial: 200 * time.Microsecond, Max: 20 * time.Millisecond}
 
 // gate relays the leaf node connection of one account inside the bus's process, and applies that
 // account's limits to the input. All traffic of the account passes through this connection.

@@ -80,10 +80,10 @@ func assigned(account string) *assignments {
 	return &assignments{account: account, changed: make(chan struct{})}
 }
 
-func (a *assignments) lookup(_ context.Context, copyID string) (string, <-chan struct{}) {
+func (a *assignments) lookup(_ context.Context, instanceID string) (string, <-chan struct{}) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if copyID == "foreign" {
+	if instanceID == "foreign" {
 		return "", a.changed
 	}
 	return a.account, a.changed
@@ -155,7 +155,7 @@ func TestTunnel(t *testing.T) {
 		t.Fatal(err)
 	}
 	socket := serve(t, confinedMesh(t, voter, a), "p")
-	if got := ask(t, connect(t, socket, nats.NoReconnect()), "who"); got != "local" {
+	if got := awaitReply(t, connect(t, socket, nats.NoReconnect()), "who"); got != "local" {
 		t.Errorf("got reply %q through the tunnel", got)
 	}
 

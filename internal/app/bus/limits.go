@@ -43,20 +43,20 @@ type usage struct {
 // usageTable tracks the usage of each container that has a connection. The zero value is ready to
 // use.
 type usageTable struct {
-	mu     sync.Mutex
-	byCopy map[string]*usage
+	mu         sync.Mutex
+	byInstance map[string]*usage
 }
 
 // admit counts a new connection of a container. The caller calls release when it is closed.
-func (t *usageTable) admit(copyID string) (u *usage, release func(), err error) {
+func (t *usageTable) admit(instanceID string) (u *usage, release func(), err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if u = t.byCopy[copyID]; u == nil {
-		if t.byCopy == nil {
-			t.byCopy = map[string]*usage{}
+	if u = t.byInstance[instanceID]; u == nil {
+		if t.byInstance == nil {
+			t.byInstance = map[string]*usage{}
 		}
 		u = &usage{}
-		t.byCopy[copyID] = u
+		t.byInstance[instanceID] = u
 	}
 	if u.connections >= MaxConnections {
 		return nil, nil, errTooManyConnections
@@ -66,7 +66,7 @@ func (t *usageTable) admit(copyID string) (u *usage, release func(), err error) 
 		t.mu.Lock()
 		defer t.mu.Unlock()
 		if u.connections--; u.connections == 0 {
-			delete(t.byCopy, copyID)
+			delete(t.byInstance, instanceID)
 		}
 	}, nil
 }

@@ -24,15 +24,15 @@ const (
 	// AccountsName is the socket from which a bus reads the account list.
 	AccountsName = "names.sock"
 	// DefaultName is the bus used by clients that name no domain.
-	Standard = "default"
+	DefaultName = "default"
 )
 
 // uncompressed disables compression for links, whose traffic never leaves the host.
 var uncompressed = server.CompressionOpts{Mode: server.CompressionOff}
 
 // routeToDefaultBus maps JetStream requests that name no domain to the default bus.
-func useStandard(c *jwt.AccountClaims) {
-	api := "$JS." + Standard + ".API."
+func routeToDefaultBus(c *jwt.AccountClaims) {
+	api := "$JS." + DefaultName + ".API."
 	for from, to := range map[jwt.Subject]string{"$JS.API.>": ">", "$KV.>": "$KV.>", "$OBJ.>": "$OBJ.>"} {
 		c.AddMapping(from, jwt.WeightedMapping{Subject: jwt.Subject(api + to)})
 	}

@@ -55,8 +55,8 @@ type MeshOptions struct {
 	// DialVoter opens a connection that a voter passes to ServeTunnel.
 	DialVoter func(context.Context) (net.Conn, error)
 	// AppEtcd returns a client of the app etcd, which servers use to discover each other.
-	Keys func(context.Context) (*clientv3.Client, error)
-	Log  *slog.Logger
+	AppEtcd func(context.Context) (*clientv3.Client, error)
+	Log     *slog.Logger
 }
 
 // Mesh is this server's node in the NATS mesh. It starts on first use and is safe for concurrent
@@ -90,7 +90,7 @@ func NewMesh(o MeshOptions) *Mesh {
 // Client identifies a container.
 type Client struct {
 	// InstanceID is the ID of the instance's record. Limits apply per ID.
-	CopyID string
+	InstanceID string
 	// Account is the only account in which the container can publish and subscribe.
 	Account string
 }
@@ -98,13 +98,13 @@ type Client struct {
 // Serve serves a container's socket until ctx ends, and closes the listener.
 func (m *Mesh) Serve(ctx context.Context, ln net.Listener, client Client) error {
 	return m.serve(ctx, ln, func(ctx context.Context, conn net.Conn) error {
-		u, release, err := m.usage.admit(client.CopyID)
+		u, release, err := m.usage.admit(client.InstanceID)
 		if err != nil {
 			return refuse(conn, err)
 		}
 		defer release()
 		if m.confined() {
-			return m.forward(ctx, conn, client.CopyID)
+			return m.forward(ctx, conn, client.InstanceID)
 		}
 		return m.connect(ctx, conn, client.Account, u)
 	})
@@ -205,15 +205,15 @@ func (m *Mesh) start(ctx context.Context) (s *server.Server, leafs string, err e
 
 // launch starts the nats-server. The caller holds m.mu.
 func (m *Mesh) launch(ctx context.Context) error {
-	etcd, err := m.Keys(ctx)
+	etcd, err := m.AppEtcd(ctx)
 	if err != nil {
 		return err
 	}
-	routes, err := m.enter(ctx, etcd)
+	routes, err := m.register(ctx, etcd)
 	if err != nil {
 		return err
 	}
-	known, err := newAccounts(m.secret, useStandard)
+	known, err := newAccounts(m.secret, routeToDefaultBus)
 	if err != nil {
 		return err
 	}
@@ -267,7 +267,7 @@ func (m *Mesh) stop() {
 	if m.nats == nil {
 		return
 	}
-	m.leave(m.etcd)
+	m.deregister(m.etcd)
 	m.stopRoutes()
 	m.nats.Shutdown()
 	m.nats.WaitForShutdown()

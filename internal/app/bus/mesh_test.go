@@ -35,9 +35,9 @@ func meshes(t *testing.T, n int) []*bus.Mesh {
 	for i := range n {
 		b := bus.NewMesh(bus.MeshOptions{
 			ServerID: fmt.Sprint("s", i), ClusterID: "c", Address: fmt.Sprint(prefix, i+1),
-			TLS:  func() *tls.Config { return nil },
-			Keys: func(context.Context) (*clientv3.Client, error) { return etcd, nil },
-			Log:  slog.New(slog.DiscardHandler),
+			TLS:     func() *tls.Config { return nil },
+			AppEtcd: func(context.Context) (*clientv3.Client, error) { return etcd, nil },
+			Log:     slog.New(slog.DiscardHandler),
 		})
 		t.Cleanup(b.Close)
 		all = append(all, b)
@@ -55,7 +55,7 @@ func serve(t *testing.T, b *bus.Mesh, app string) string {
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error)
-	go func() { done <- b.Serve(ctx, ln, bus.Client{CopyID: catalog.NewID(), Account: app}) }()
+	go func() { done <- b.Serve(ctx, ln, bus.Client{InstanceID: catalog.NewID(), Account: app}) }()
 	t.Cleanup(func() {
 		cancel()
 		if err := <-done; err != nil {
@@ -82,7 +82,7 @@ func connect(t *testing.T, socket string, options ...nats.Option) *nats.Conn {
 
 // awaitReply retries a request until it gets a reply, because servers take a moment to discover
 // each other.
-func ask(t *testing.T, c *nats.Conn, subject string) string {
+func awaitReply(t *testing.T, c *nats.Conn, subject string) string {
 	t.Helper()
 	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); time.Sleep(50 * time.Millisecond) {
 		if m, err := c.Request(subject, nil, time.Second); err == nil {
@@ -115,12 +115,12 @@ func TestMessages(t *testing.T) {
 	}
 	answer(a, "who.a", "a")
 	answer(b, "who.b", "b")
-	if got := ask(t, a, "who.b") + ask(t, b, "who.a"); got != "ba" {
+	if got := awaitReply(t, a, "who.b") + awaitReply(t, b, "who.a"); got != "ba" {
 		t.Errorf("%q", got)
 	}
 	late := connect(t, serve(t, all[2], "p")) // joins a mesh that already knows the app
 	answer(late, "who.late", "late")
-	if got := ask(t, late, "who.a") + ask(t, a, "who.late"); got != "alate" {
+	if got := awaitReply(t, late, "who.a") + awaitReply(t, a, "who.late"); got != "alate" {
 		t.Errorf("%q", got)
 	}
 	if err := stranger.Flush(); err != nil {
@@ -140,7 +140,7 @@ func TestMessages(t *testing.T) {
 }
 
 // TestRejectsInvalidHandshake checks that a client that does not speak NATS is disconnected.
-func TestNoNATS(t *testing.T) {
+func TestRejectsInvalidHandshake(t *testing.T) {
 	socket := serve(t, meshes(t, 1)[0], "p")
 	for _, said := range []string{"GET / HTTP/1.1\r\n\r\n", "CONNECT x\r\n", "CONNECT null\r\n", "PING\r\n", strings.Repeat("x", 40<<10)} {
 		conn, err := net.Dial("unix", socket)

@@ -21,7 +21,7 @@ import (
 
 func createStream(t *testing.T, js jetstream.JetStream, config jetstream.StreamConfig) (s jetstream.Stream) {
 	t.Helper()
-	try(t, "create stream "+config.Name, func(ctx context.Context) (err error) {
+	eventually(t, "create stream "+config.Name, func(ctx context.Context) (err error) {
 		s, err = js.CreateOrUpdateStream(ctx, config)
 		return err
 	})
@@ -30,7 +30,7 @@ func createStream(t *testing.T, js jetstream.JetStream, config jetstream.StreamC
 
 func TestStoredMessageLimits(t *testing.T) {
 	mesh := meshes(t, 1)[0]
-	busAt(t, mesh, bus.Standard, t.TempDir(), these("subjects", "ids", "storage", "long", "mirror", "other"),
+	startBus(t, mesh, bus.DefaultName, t.TempDir(), staticAccounts("subjects", "ids", "storage", "long", "mirror", "other"),
 		func(o *bus.Options) { o.SetQuota(10, 4<<10, 1<<20) })
 	open := func(t *testing.T, account string) (jetstream.JetStream, jetstream.Stream) {
 		js := jetStream(t, connect(t, serve(t, mesh, account)))
@@ -51,7 +51,7 @@ func TestStoredMessageLimits(t *testing.T) {
 		t.Run(account, func(t *testing.T) {
 			js, _ := open(t, account)
 			sent := 0
-			try(t, "reach the limit", func(ctx context.Context) error {
+			eventually(t, "reach the limit", func(ctx context.Context) error {
 				sent++
 				if _, err := js.PublishMsg(ctx, tc.message(sent)); err == nil || !strings.Contains(err.Error(), tc.want) {
 					return fmt.Errorf("message %d: got error %v, want %q", sent, err, tc.want)
@@ -64,7 +64,7 @@ func TestStoredMessageLimits(t *testing.T) {
 			if err := js.DeleteStream(t.Context(), "S"); err != nil {
 				t.Fatal(err)
 			}
-			try(t, "publish after freeing the memory", func(ctx context.Context) error {
+			eventually(t, "publish after freeing the memory", func(ctx context.Context) error {
 				if _, err := js.CreateStream(ctx, jetstream.StreamConfig{Name: "T", Subjects: []string{"t"}}); err != nil {
 					return err
 				}
@@ -83,7 +83,7 @@ func TestStoredMessageLimits(t *testing.T) {
 		}
 		createStream(t, js, jetstream.StreamConfig{Name: "M", Mirror: &jetstream.StreamSource{Name: "S"}})
 		expectLimit := func(want int64) {
-			try(t, "read the storage limit", func(ctx context.Context) error {
+			eventually(t, "read the storage limit", func(ctx context.Context) error {
 				info, err := js.AccountInfo(ctx)
 				if err == nil && info.Limits.MaxStore != want {
 					err = fmt.Errorf("got %d, want %d", info.Limits.MaxStore, want)
@@ -102,7 +102,7 @@ func TestStoredMessageLimits(t *testing.T) {
 // A burst is buffered outside the bus, and none of its messages are lost.
 func TestQueuedInputIsLimited(t *testing.T) {
 	mesh, started := meshes(t, 1)[0], make(chan *server.Server, 1)
-	busAt(t, mesh, bus.Standard, t.TempDir(), these("p"), func(o *bus.Options) { o.SendServer(started); o.Limit = 0 })
+	startBus(t, mesh, bus.DefaultName, t.TempDir(), staticAccounts("p"), func(o *bus.Options) { o.SendServer(started); o.Limit = 0 })
 	c, natsServer := connect(t, serve(t, mesh, "p")), <-started
 	js := jetStream(t, c)
 	stream := createStream(t, js, jetstream.StreamConfig{Name: "S", Subjects: []string{"s"}, Compression: jetstream.S2Compression})
@@ -113,7 +113,7 @@ func TestQueuedInputIsLimited(t *testing.T) {
 		}
 	}
 	mostQueued := 0
-	try(t, "store the burst", func(ctx context.Context) error {
+	eventually(t, "store the burst", func(ctx context.Context) error {
 		for name, queue := range *natsServer.Ipqueuesz(&server.IpqueueszOptions{}) {
 			if strings.HasSuffix(name, "messages") {
 				mostQueued = max(mostQueued, queue.Pending, queue.InProgress)
@@ -128,7 +128,7 @@ func TestQueuedInputIsLimited(t *testing.T) {
 	if mostQueued*size > bus.MaxQueuedBytes {
 		t.Errorf("%d bytes were queued in the bus, want at most %d", mostQueued*size, bus.MaxQueuedBytes)
 	}
-	try(t, "read the last message", func(ctx context.Context) error {
+	eventually(t, "read the last message", func(ctx context.Context) error {
 		_, err := stream.GetMsg(ctx, count)
 		return err
 	})
@@ -169,7 +169,7 @@ func TestLinkBacklogIsLimited(t *testing.T) {
 		}
 	}
 	_ = link.SetDeadline(time.Time{})
-	try(t, "wait for the link to close", func(context.Context) error {
+	eventually(t, "wait for the link to close", func(context.Context) error {
 		if _, err := io.WriteString(link, "PONG\r\n"); err == nil {
 			return errors.New("link is still open")
 		}

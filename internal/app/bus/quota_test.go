@@ -15,10 +15,10 @@ import (
 
 func TestDefinitionLimits(t *testing.T) {
 	mesh := meshes(t, 1)[0]
-	busAt(t, mesh, bus.Standard, t.TempDir(), these("p", "q"))
+	startBus(t, mesh, bus.DefaultName, t.TempDir(), staticAccounts("p", "q"))
 	p, q := connect(t, serve(t, mesh, "p")), connect(t, serve(t, mesh, "q"))
 	for _, c := range []*nats.Conn{p, q} {
-		try(t, "create a stream", func(ctx context.Context) error {
+		eventually(t, "create a stream", func(ctx context.Context) error {
 			_, err := jetStream(t, c).CreateStream(ctx, jetstream.StreamConfig{Name: "S", Subjects: []string{"s.>"}, AllowDirect: true})
 			return err
 		})
@@ -66,7 +66,7 @@ func TestDefinitionLimits(t *testing.T) {
 		if _, err := js.Publish(t.Context(), "s.x", nil); err != nil {
 			t.Fatal(err)
 		}
-		try(t, "read the mirror", func(ctx context.Context) error {
+		eventually(t, "read the mirror", func(ctx context.Context) error {
 			_, err := mirror.GetMsg(ctx, 1)
 			return err
 		})

@@ -19,22 +19,22 @@ import (
 const ALPN = "argon-nats/1"
 
 const (
-	maxCopyID     = 64
+	maxInstanceID = 64
 	headerTimeout = 10 * time.Second
 )
 
 // AccountLookup returns the account of an instance that is assigned to the peer of a tunnel, or ""
 // for any other instance. changed is closed when the result may have changed.
-type AccountLookup func(ctx context.Context, copyID string) (account string, changed <-chan struct{})
+type AccountLookup func(ctx context.Context, instanceID string) (account string, changed <-chan struct{})
 
 // forward tunnels a container's connection to a voter.
-func (m *Mesh) forward(ctx context.Context, conn net.Conn, copyID string) error {
+func (m *Mesh) forward(ctx context.Context, conn net.Conn, instanceID string) error {
 	voter, err := m.DialVoter(ctx)
 	if err != nil {
 		return m.unavailable(ctx, fmt.Errorf("open a NATS tunnel to a voter: %w", err))
 	}
 	return splice(ctx, conn, voter, func() error {
-		if _, err := io.WriteString(voter, copyID+"\n"); err != nil {
+		if _, err := io.WriteString(voter, instanceID+"\n"); err != nil {
 			return err
 		}
 		_, err := io.Copy(voter, conn)
@@ -51,17 +51,17 @@ func (m *Mesh) ServeTunnel(ctx context.Context, conn net.Conn, lookup AccountLoo
 	defer cancel()
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
-	copyID, err := readCopyID(conn)
+	instanceID, err := readInstanceID(conn)
 	if err != nil {
 		return fmt.Errorf("read NATS tunnel header: %w", err)
 	}
-	account, changed := lookup(ctx, copyID)
+	account, changed := lookup(ctx, instanceID)
 	if account == "" {
-		return refuse(conn, fmt.Errorf("instance %q is not assigned to this server", copyID))
+		return refuse(conn, fmt.Errorf("instance %q is not assigned to this server", instanceID))
 	}
 	watching.Go(func() {
 		defer cancel()
-		for current := account; current == account; current, changed = lookup(ctx, copyID) {
+		for current := account; current == account; current, changed = lookup(ctx, instanceID) {
 			select {
 			case <-changed:
 			case <-ctx.Done():
@@ -69,7 +69,7 @@ func (m *Mesh) ServeTunnel(ctx context.Context, conn net.Conn, lookup AccountLoo
 			}
 		}
 	})
-	u, release, err := m.usage.admit(copyID)
+	u, release, err := m.usage.admit(instanceID)
 	if err != nil {
 		return refuse(conn, err)
 	}
@@ -78,12 +78,12 @@ func (m *Mesh) ServeTunnel(ctx context.Context, conn net.Conn, lookup AccountLoo
 }
 
 // readInstanceID reads the header of a tunnel, and nothing after it.
-func readCopyID(conn net.Conn) (string, error) {
+func readInstanceID(conn net.Conn) (string, error) {
 	if err := conn.SetReadDeadline(time.Now().Add(headerTimeout)); err != nil {
 		return "", err
 	}
 	var id []byte
-	for b := make([]byte, 1); len(id) <= maxCopyID; id = append(id, b[0]) {
+	for b := make([]byte, 1); len(id) <= maxInstanceID; id = append(id, b[0]) {
 		if _, err := io.ReadFull(conn, b); err != nil {
 			return "", err
 		}

@@ -38,18 +38,18 @@ func (c *Container) PID() int { return c.pid }
 func (c *Container) Done() <-chan struct{} { return c.done }
 
 // Exit returns the container's exit status. It is valid once Done is closed.
-func (c *Container) Exit() (Exit, error) { return exitIn(c.dir, c.runner.Exit(c.id)) }
+func (c *Container) Exit() (Exit, error) { return readExit(c.dir, c.runner.Exit(c.id)) }
 
 // Status returns the container's status, blocking until its volumes are available. It returns
 // ErrEnded if the container has exited.
 func (c *Container) Status(ctx context.Context) (Status, error) {
-	a, err := c.ask(ctx, request{Op: opState})
+	a, err := c.call(ctx, request{Op: opState})
 	return a.Status, err
 }
 
 // Start starts the container's main process. It does nothing if the process has already started.
 func (c *Container) Start(ctx context.Context) error {
-	_, err := c.ask(ctx, request{Op: opStart})
+	_, err := c.call(ctx, request{Op: opStart})
 	return err
 }
 
@@ -57,14 +57,14 @@ func (c *Container) Start(ctx context.Context) error {
 func (c *Container) Signal(ctx context.Context, name string) error {
 	n, err := signals.Number(name)
 	if err == nil {
-		_, err = c.ask(ctx, request{Op: opSignal, Signal: int(n)})
+		_, err = c.call(ctx, request{Op: opSignal, Signal: int(n)})
 	}
 	return err
 }
 
 // Grow expands the volume mounted from source (a Mount's Source) to its new size in bytes.
 func (c *Container) Grow(ctx context.Context, source string, bytes int64) error {
-	_, err := c.ask(ctx, request{Op: opGrow, Volume: source, Bytes: bytes})
+	_, err := c.call(ctx, request{Op: opGrow, Volume: source, Bytes: bytes})
 	return err
 }
 
@@ -75,15 +75,15 @@ func (c *Container) Limit(ctx context.Context, l cgroup.Limits) error {
 }
 
 // Terminate asks the main process to exit, and does not wait for it.
-func (c *Container) End(ctx context.Context) error {
-	_, err := c.ask(ctx, request{Op: opEnd})
+func (c *Container) Terminate(ctx context.Context) error {
+	_, err := c.call(ctx, request{Op: opTerminate})
 	return err
 }
 
 // Stop asks the main process to exit, kills it after the grace period, and waits until all
 // processes have exited. The shim completes the stop even if the caller goes away.
 func (c *Container) Stop(ctx context.Context, grace time.Duration) error {
-	if _, err := c.ask(ctx, request{Op: opStop, Grace: grace}); err != nil && !errors.Is(err, ErrEnded) {
+	if _, err := c.call(ctx, request{Op: opStop, Grace: grace}); err != nil && !errors.Is(err, ErrEnded) {
 		return err
 	}
 	select {
@@ -95,12 +95,12 @@ func (c *Container) Stop(ctx context.Context, grace time.Duration) error {
 }
 
 // flushTimeout bounds the wait for a killed container's writes to reach its volumes.
-const saveTimeout = 10 * time.Second
+const flushTimeout = 10 * time.Second
 
 // Kill kills the container's processes immediately, in any state, and waits until all have exited.
 // Their writes are flushed to the volumes first, unless the volumes do not respond in time.
 func (c *Container) Kill(ctx context.Context) error {
-	saved, cancel := context.WithTimeout(ctx, saveTimeout)
+	saved, cancel := context.WithTimeout(ctx, flushTimeout)
 	defer cancel()
 	_ = c.Stop(saved, 0) // on failure, the shim is killed below along with its children
 	return c.runner.Kill(ctx, c.id)
@@ -110,7 +110,7 @@ func (c *Container) Kill(ctx context.Context) error {
 var ErrEnded = errors.New("container has exited")
 
 // dialInterval is the retry interval while the shim has not yet created its socket.
-const lookEvery = 5 * time.Millisecond
+const dialInterval = 5 * time.Millisecond
 
 // connect connects to the shim, waiting until it listens.
 func (c *Container) connect(ctx context.Context) (link.Conn, error) {
@@ -121,49 +121,49 @@ func (c *Container) connect(ctx context.Context) (link.Conn, error) {
 		}
 		select {
 		case <-c.done:
-			return link.Conn{}, c.ended()
+			return link.Conn{}, c.exitError()
 		case <-ctx.Done():
 			return link.Conn{}, fmt.Errorf("connect to shim of container %s: %w", c.id, errors.Join(ctx.Err(), err))
-		case <-time.After(lookEvery):
+		case <-time.After(dialInterval):
 		}
 	}
 }
 
 // startError is an ErrEnded that describes why the container could not run.
-type failure string
+type startError string
 
-func (f failure) Error() string        { return string(f) }
-func (f failure) Is(target error) bool { return target == ErrEnded }
+func (f startError) Error() string        { return string(f) }
+func (f startError) Is(target error) bool { return target == ErrEnded }
 
 // exitError returns the error for a container that is known to have exited.
-func (c *Container) ended() error {
+func (c *Container) exitError() error {
 	if exit, err := c.Exit(); err == nil && exit.Error != "" {
-		return failure(exit.Error)
+		return startError(exit.Error)
 	}
 	return ErrEnded
 }
 
 // call sends a request to the shim and waits for the response.
-func (c *Container) ask(ctx context.Context, r request, files ...*os.File) (answer, error) {
+func (c *Container) call(ctx context.Context, r request, files ...*os.File) (response, error) {
 	l, err := c.connect(ctx)
 	if err != nil {
-		return answer{}, err
+		return response{}, err
 	}
 	defer l.Close()
 	defer context.AfterFunc(ctx, func() { _ = l.Close() })()
 	if err := l.Send(r, files...); err != nil {
-		return answer{}, c.broken(ctx, err)
+		return response{}, c.connError(ctx, err)
 	}
-	a, _, err := c.hear(ctx, l)
+	a, _, err := c.receive(ctx, l)
 	return a, err
 }
 
 // receive waits for a response from the shim.
-func (c *Container) hear(ctx context.Context, l link.Conn) (answer, []*os.File, error) {
-	var a answer
+func (c *Container) receive(ctx context.Context, l link.Conn) (response, []*os.File, error) {
+	var a response
 	files, err := l.Receive(&a)
 	if err != nil {
-		return a, nil, c.broken(ctx, err)
+		return a, nil, c.connError(ctx, err)
 	}
 	if a.Error != "" {
 		link.CloseAll(files)
@@ -174,10 +174,10 @@ func (c *Container) hear(ctx context.Context, l link.Conn) (answer, []*os.File, 
 
 // connError explains a broken connection to the shim. The usual cause is that the container has
 // exited.
-func (c *Container) broken(ctx context.Context, err error) error {
+func (c *Container) connError(ctx context.Context, err error) error {
 	select {
 	case <-c.done:
-		return c.ended()
+		return c.exitError()
 	case <-ctx.Done():
 		return fmt.Errorf("call shim of container %s: %w", c.id, errors.Join(ctx.Err(), err))
 	case <-time.After(killTimeout):
@@ -187,7 +187,7 @@ func (c *Container) broken(ctx context.Context, err error) error {
 
 // readExit returns the exit status of the container in dir. A shim that was killed leaves no exit
 // file, so the status is then derived from the shim's own exit.
-func exitIn(dir string, keeper *proc.Exit) (Exit, error) {
+func readExit(dir string, keeper *proc.Exit) (Exit, error) {
 	data, err := os.ReadFile(filepath.Join(dir, exitFile))
 	if err == nil {
 		var exit Exit
@@ -200,7 +200,7 @@ func exitIn(dir string, keeper *proc.Exit) (Exit, error) {
 	if keeper.Code == -1 {
 		return Exit{Code: 128 + int(unix.SIGKILL), Signal: unix.SignalName(unix.SIGKILL)}, nil
 	}
-	log, _ := os.ReadFile(filepath.Join(dir, keeperLog)) // best effort: the log only adds detail
+	log, _ := os.ReadFile(filepath.Join(dir, shimLog)) // best effort: the log only adds detail
 	lines := bytes.Split(bytes.TrimSpace(log), []byte("\n"))
-	return Exit{Code: -1, Error: fmt.Sprintf("shim exited with %s: %s", keeper.How, lines[len(lines)-1])}, nil
+	return Exit{Code: -1, Error: fmt.Sprintf("shim exited with %s: %s", keeper.Description, lines[len(lines)-1])}, nil
 }

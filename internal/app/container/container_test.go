@@ -57,8 +57,8 @@ type host struct {
 	dir, root string
 	// groups is the name of the cgroup tree. killSupervisor simulates the supervisor's death as the
 	// kernel sees it.
-	groups   string
-	endGuard func()
+	groups         string
+	killSupervisor func()
 }
 
 func newHost(t *testing.T) *host {
@@ -77,15 +77,15 @@ func newHost(t *testing.T) *host {
 		t.Fatal(err)
 	}
 	thread := proc.NewThread()
-	h.endGuard = sync.OnceFunc(thread.Close)
+	h.killSupervisor = sync.OnceFunc(thread.Close)
 	_, h.limits = tree.Limits()
 	h.processes = proc.New(proc.Options{
 		Thread: thread, Tree: tree, Env: os.Environ(), Allowed: func() error { return nil }, File: func(string) *os.File { return nil },
-		Ended: func(proc.Exit) {}, Log: slog.New(slog.DiscardHandler),
+		OnExit: func(proc.Exit) {}, Log: slog.New(slog.DiscardHandler),
 	})
 	t.Cleanup(func() {
 		h.processes.Close()
-		h.endGuard()
+		h.killSupervisor()
 		tree.Close()
 	})
 	h.root = busybox(t)

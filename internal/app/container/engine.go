@@ -34,24 +34,24 @@ type Engine struct {
 	mu sync.Mutex
 	// starting holds the IDs whose shims are being started. Two containers with one ID would share
 	// a directory.
-	begun map[string]bool
+	starting map[string]bool
 }
 
 // New returns an Engine, which can adopt containers that are already running.
-func New(o Options) *Engine { return &Engine{opts: o, begun: map[string]bool{}} }
+func New(o Options) *Engine { return &Engine{opts: o, starting: map[string]bool{}} }
 
 // reserve prevents other callers from starting a container with this ID until end is called.
-func (e *Engine) begin(id string) (end func(), err error) {
+func (e *Engine) reserve(id string) (end func(), err error) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if e.begun[id] {
+	if e.starting[id] {
 		return nil, proc.ErrExists
 	}
-	e.begun[id] = true
+	e.starting[id] = true
 	return func() {
 		e.mu.Lock()
 		defer e.mu.Unlock()
-		delete(e.begun, id)
+		delete(e.starting, id)
 	}, nil
 }
 
@@ -89,14 +89,14 @@ func (e *Engine) Create(ctx context.Context, s Spec) (*Container, error) {
 
 // errKilledEarly is returned if the shim died without reporting a cause, usually because of the OOM
 // killer.
-const errKilledEarly = failure("container was killed before it could start; if this persists, give it more memory")
+const errKilledEarly = startError("container was killed before it could start; if this persists, give it more memory")
 
 // killTimeout bounds the wait for an unusable container to exit.
 const killTimeout = 10 * time.Second
 
 // launch starts a container's shim.
 func (e *Engine) launch(ctx context.Context, s Spec) (*Container, error) {
-	end, err := e.begin(s.ID)
+	end, err := e.reserve(s.ID)
 	if err != nil {
 		return nil, err
 	}
@@ -112,23 +112,23 @@ func (e *Engine) launch(ctx context.Context, s Spec) (*Container, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("create container directory: %w", err)
 	}
-	for _, name := range []string{exitFile, socketFile, keeperLog} {
+	for _, name := range []string{exitFile, socketFile, shimLog} {
 		if err := os.RemoveAll(filepath.Join(dir, name)); err != nil {
 			return nil, fmt.Errorf("clean container directory: %w", err)
 		}
 	}
 	s.setDefaults()
 	s.Files = withHosts(&s)
-	keeper := e.opts.Shim
+	shimProcess := e.opts.Shim
 	pid, err := e.opts.Runner.Start(ctx, proc.Process{
-		ID: s.ID, Path: keeper[0], Args: slices.Concat(keeper[1:], []string{dir}),
-		Dir: dir, LogPath: filepath.Join(dir, keeperLog), Limits: s.cgroupLimits(), Namespaces: namespaces,
+		ID: s.ID, Path: shimProcess[0], Args: slices.Concat(shimProcess[1:], []string{dir}),
+		Dir: dir, LogPath: filepath.Join(dir, shimLog), Limits: s.cgroupLimits(), Namespaces: namespaces,
 	})
 	if err != nil {
 		return nil, fmt.Errorf("start shim: %w", err)
 	}
 	c := e.container(proc.Running{ID: s.ID, PID: pid})
-	return c, c.order(ctx, Order{s, e.opts.Setup})
+	return c, c.sendConfig(ctx, ShimConfig{s, e.opts.Setup})
 }
 
 // Find adopts a running container, regardless of which process created it. It returns
@@ -176,7 +176,7 @@ func (e *Engine) container(r proc.Running) *Container {
 // Exit returns the exit status of the last container with this ID. It returns os.ErrNotExist if
 // there was none or it has not exited.
 func (e *Engine) Exit(id string) (Exit, error) {
-	return exitIn(e.opts.Dir(id), e.opts.Runner.Exit(id))
+	return readExit(e.opts.Dir(id), e.opts.Runner.Exit(id))
 }
 
 // Remove deletes the state of an exited container, including its log.

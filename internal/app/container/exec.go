@@ -47,20 +47,20 @@ func (c *Container) Exec(ctx context.Context, o ExecOptions) (Exit, error) {
 	}
 	defer l.Close()
 	defer context.AfterFunc(ctx, func() { _ = l.Close() })()
-	p := newPlumbing(o)
-	defer p.end()
+	p := newExecStreams(o)
+	defer p.shutdown()
 	if o.Terminal == nil {
 		if err := p.pipes(); err != nil {
 			return Exit{}, err
 		}
 	}
-	e := runc.App{Args: o.Args, Env: o.Env, WorkDir: o.WorkDir, User: o.User, Terminal: o.Terminal != nil}
+	e := runc.Command{Args: o.Args, Env: o.Env, WorkDir: o.WorkDir, User: o.User, Terminal: o.Terminal != nil}
 	err = l.Send(request{Op: opExec, Exec: &e}, p.theirs...)
 	link.CloseAll(p.theirs)
 	if err != nil {
-		return Exit{}, c.broken(ctx, err)
+		return Exit{}, c.connError(ctx, err)
 	}
-	_, files, err := c.hear(ctx, l)
+	_, files, err := c.receive(ctx, l)
 	if err != nil {
 		return Exit{}, err
 	}
@@ -73,7 +73,7 @@ func (c *Container) Exec(ctx context.Context, o ExecOptions) (Exit, error) {
 			return Exit{}, err
 		}
 	}
-	a, _, err := c.hear(ctx, l)
+	a, _, err := c.receive(ctx, l)
 	if err != nil {
 		return Exit{}, err
 	}
@@ -84,26 +84,28 @@ func (c *Container) Exec(ctx context.Context, o ExecOptions) (Exit, error) {
 }
 
 // execStreams connects a command's standard streams to those of the caller.
-type plumbing struct {
+type execStreams struct {
 	opts ExecOptions
 	// ours holds the local ends of the pipes, or the terminal. theirs holds the command's ends.
 	ours, theirs []*os.File
 	outputs      sync.WaitGroup
-	rest         sync.WaitGroup
+	helpers      sync.WaitGroup
 	stop         chan struct{}
 }
 
-func newPlumbing(o ExecOptions) *plumbing { return &plumbing{opts: o, stop: make(chan struct{})} }
+func newExecStreams(o ExecOptions) *execStreams {
+	return &execStreams{opts: o, stop: make(chan struct{})}
+}
 
 // pipes creates a pipe for each standard stream.
-func (p *plumbing) pipes() error {
+func (p *execStreams) pipes() error {
 	theirs, in, err := os.Pipe()
 	if err != nil {
 		return fmt.Errorf("create stdin pipe: %w", err)
 	}
 	p.theirs, p.ours = append(p.theirs, theirs), append(p.ours, in)
-	p.rest.Go(func() {
-		p.feed(in)
+	p.helpers.Go(func() {
+		p.copyInput(in)
 		_ = in.Close() // signals EOF to the command
 	})
 	for _, to := range []io.Writer{p.opts.Stdout, p.opts.Stderr} {
@@ -112,12 +114,12 @@ func (p *plumbing) pipes() error {
 			return fmt.Errorf("create output pipe: %w", err)
 		}
 		p.theirs, p.ours = append(p.theirs, theirs), append(p.ours, out)
-		p.outputs.Go(func() { take(out, to) })
+		p.outputs.Go(func() { copyOutput(out, to) })
 	}
 	return nil
 }
 
-func (p *plumbing) feed(in *os.File) {
+func (p *execStreams) copyInput(in *os.File) {
 	if p.opts.Stdin != nil {
 		_, _ = io.Copy(in, p.opts.Stdin) // the command need not read all its input
 	}
@@ -125,7 +127,7 @@ func (p *plumbing) feed(in *os.File) {
 
 // copyOutput copies a command's output to a writer. Output that cannot be written is discarded, so
 // that the command does not block.
-func take(from *os.File, to io.Writer) {
+func copyOutput(from *os.File, to io.Writer) {
 	if to != nil {
 		_, _ = io.Copy(to, from)
 	}
@@ -136,7 +138,7 @@ func take(from *os.File, to io.Writer) {
 var errNoTerminal = errors.New("no terminal was allocated for the process")
 
 // terminal connects the command's terminal, and the file from which its output is read.
-func (p *plumbing) terminal(terminal, prints *os.File) error {
+func (p *execStreams) terminal(terminal, prints *os.File) error {
 	defer link.CloseAll([]*os.File{terminal, prints})
 	in, err := pollable(terminal)
 	if err != nil {
@@ -148,9 +150,9 @@ func (p *plumbing) terminal(terminal, prints *os.File) error {
 		return err
 	}
 	p.ours = append(p.ours, out)
-	p.rest.Go(func() { p.feed(in) })
-	p.outputs.Go(func() { take(out, p.opts.Stdout) })
-	p.rest.Go(func() { p.resize(in) })
+	p.helpers.Go(func() { p.copyInput(in) })
+	p.outputs.Go(func() { copyOutput(out, p.opts.Stdout) })
+	p.helpers.Go(func() { p.resize(in) })
 	return nil
 }
 
@@ -167,7 +169,7 @@ func pollable(f *os.File) (*os.File, error) {
 }
 
 // resize forwards window size changes to the terminal.
-func (p *plumbing) resize(t *os.File) {
+func (p *execStreams) resize(t *os.File) {
 	raw, err := t.SyscallConn()
 	if err != nil {
 		return
@@ -189,9 +191,9 @@ func (p *plumbing) resize(t *os.File) {
 
 // drain waits until all output has been delivered, including that of processes that the command
 // left running.
-func (p *plumbing) drain(ctx context.Context) error {
+func (p *execStreams) drain(ctx context.Context) error {
 	all := make(chan struct{})
-	p.rest.Go(func() {
+	p.helpers.Go(func() {
 		p.outputs.Wait()
 		close(all)
 	})
@@ -204,13 +206,13 @@ func (p *plumbing) drain(ctx context.Context) error {
 }
 
 // shutdown closes all files and waits for the copying goroutines.
-func (p *plumbing) end() {
+func (p *execStreams) shutdown() {
 	close(p.stop)
 	if p.opts.Stdin != nil {
 		_ = p.opts.Stdin.Close()
 	}
 	link.CloseAll(p.ours)
 	link.CloseAll(p.theirs)
-	p.rest.Wait()
+	p.helpers.Wait()
 	p.outputs.Wait()
 }

@@ -50,7 +50,7 @@ func placedFiles(files []File) map[string]*placedFile {
 func FileName(i int) string { return strconv.Itoa(i) }
 
 // rewrite replaces a file's content in place, because the container has the file bind-mounted.
-func (k *keeper) rewrite(f *placedFile, data []byte) error {
+func (k *shimState) rewrite(f *placedFile, data []byte) error {
 	fd, err := unix.Openat(int(k.filesDir.Fd()), f.name, unix.O_WRONLY|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return err
@@ -65,7 +65,7 @@ func (k *keeper) rewrite(f *placedFile, data []byte) error {
 }
 
 // updateFiles rewrites files, and signals the main process if any content changed.
-func (k *keeper) change(files []File, s unix.Signal) error {
+func (k *shimState) updateFiles(files []File, s unix.Signal) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	changed := false
@@ -90,10 +90,10 @@ func (k *keeper) change(files []File, s unix.Signal) error {
 
 // UpdateFiles replaces the content of some of the container's Files. If any content changes, the
 // main process receives the named signal, such as SIGHUP.
-func (c *Container) Change(ctx context.Context, files []File, signal string) error {
+func (c *Container) UpdateFiles(ctx context.Context, files []File, signal string) error {
 	n, err := signals.Number(signal)
 	if err != nil {
 		return err
 	}
-	return c.tell(ctx, request{Op: opFiles, Signal: int(n)}, files)
+	return c.callWithPayload(ctx, request{Op: opFiles, Signal: int(n)}, files)
 }

@@ -34,54 +34,54 @@ type Health struct {
 }
 
 const (
-	healthEvery = 5 * time.Second
+	defaultHealthInterval = 5 * time.Second
 	// startupProbeInterval is the probe interval for a container that has not been healthy yet.
 	// After startupPeriod, the normal interval applies and the failure is written to the
 	// container's log.
-	firstLook = 200 * time.Millisecond
-	startTime = 10 * time.Second
+	startupProbeInterval = 200 * time.Millisecond
+	startupPeriod        = 10 * time.Second
 	// failureThreshold is the number of consecutive failed probes that make a healthy container
 	// unhealthy.
-	badAnswers = 2
+	failureThreshold = 2
 )
 
 // monitorHealth probes the container until it exits.
-func (k *keeper) examine(h Health) {
+func (k *shimState) monitorHealth(h Health) {
 	if h.Every == 0 {
-		h.Every = healthEvery
+		h.Every = defaultHealthInterval
 	}
 	for k.state() == Created {
-		if k.pause(firstLook) {
+		if k.sleep(startupProbeInterval) {
 			return
 		}
 	}
-	starts := time.Now().Add(startTime)
+	starts := time.Now().Add(startupPeriod)
 	for bad, was, told := 0, false, false; ; {
 		ctx, cancel := context.WithTimeout(context.Background(), h.Every)
-		err := k.ask(ctx, h)
+		err := k.probe(ctx, h)
 		cancel()
 		if bad++; err == nil {
 			bad, was = 0, true
 		}
-		k.setWell(err == nil || was && bad < badAnswers, err)
+		k.setHealthy(err == nil || was && bad < failureThreshold, err)
 		pause := h.Every
 		switch late := time.Now().After(starts); {
 		case !was && !late:
-			pause = min(pause, firstLook)
+			pause = min(pause, startupProbeInterval)
 		case !was && !told:
 			told = true
 			k.out.write(Shim, fmt.Sprintf("not healthy yet: %v", err))
 		}
-		if k.pause(pause) {
+		if k.sleep(pause) {
 			return
 		}
 	}
 }
 
 // sleep waits for d and reports whether the container exited in the meantime.
-func (k *keeper) pause(d time.Duration) (ended bool) {
+func (k *shimState) sleep(d time.Duration) (ended bool) {
 	select {
-	case <-k.ended:
+	case <-k.exited:
 		return true
 	case <-time.After(d):
 		return false
@@ -89,11 +89,11 @@ func (k *keeper) pause(d time.Duration) (ended bool) {
 }
 
 // setHealthy records a probe result, and logs the error when the container becomes unhealthy.
-func (k *keeper) setWell(well bool, err error) {
+func (k *shimState) setHealthy(healthy bool, err error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	is := Running
-	if !well {
+	if !healthy {
 		is = Unhealthy
 	}
 	if k.status != is && k.status != Created {
@@ -105,11 +105,11 @@ func (k *keeper) setWell(well bool, err error) {
 }
 
 // probe runs one health check and returns an error if it fails.
-func (k *keeper) ask(ctx context.Context, h Health) error {
+func (k *shimState) probe(ctx context.Context, h Health) error {
 	at := net.JoinHostPort("127.0.0.1", strconv.Itoa(int(h.Port)))
 	switch {
 	case h.HTTP != "":
-		return askPage(ctx, at, h.HTTP)
+		return probeHTTP(ctx, at, h.HTTP)
 	case h.Port != 0:
 		conn, err := new(net.Dialer).DialContext(ctx, "tcp", at)
 		if err == nil {
@@ -117,13 +117,13 @@ func (k *keeper) ask(ctx context.Context, h Health) error {
 		}
 		return err
 	}
-	return k.askApp(ctx, h.Args)
+	return k.probeCommand(ctx, h.Args)
 }
 
 // probeHTTP requests path and returns an error unless the status is from 200 to 399. It reads only
 // the status line (RFC 9112, section 4), because net/http's client would use more memory than the
 // rest of the shim.
-func askPage(ctx context.Context, at, path string) error {
+func probeHTTP(ctx context.Context, at, path string) error {
 	page, err := url.ParseRequestURI(path)
 	if err != nil {
 		return err
@@ -153,14 +153,14 @@ func askPage(ctx context.Context, at, path string) error {
 // maxStatusLine is the maximum length of an HTTP status line, in bytes.
 const maxStatusLine = 1 << 10
 
-func (k *keeper) askApp(ctx context.Context, args []string) error {
+func (k *shimState) probeCommand(ctx context.Context, args []string) error {
 	fd, err := unix.MemfdCreate("answer", unix.MFD_CLOEXEC) // the output is never read
 	if err != nil {
 		return err
 	}
 	said := os.NewFile(uintptr(fd), "answer")
 	defer said.Close()
-	one, _, err := k.beginBeside(runc.App{Args: args}, []*os.File{said, said, said})
+	one, _, err := k.startExec(runc.Command{Args: args}, []*os.File{said, said, said})
 	if err != nil {
 		return err
 	}

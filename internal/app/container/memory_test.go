@@ -52,9 +52,9 @@ func TestVolumeUnderMemoryPressure(t *testing.T) {
 	}
 
 	// Check the cgroups before the first write: the deadlock would outlive the test.
-	keeper := fmt.Sprint(c.PID())
-	limited, helpers := memoryCgroup(t, keeper), 0
-	for _, pid := range descendants(keeper) {
+	shimPID := fmt.Sprint(c.PID())
+	limited, helpers := memoryCgroup(t, shimPID), 0
+	for _, pid := range descendants(shimPID) {
 		cmdline, _ := os.ReadFile("/proc/" + pid + "/cmdline")
 		isHelper := strings.Contains(string(cmdline), "\x00setup\x00")
 		if isHelper {

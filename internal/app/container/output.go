@@ -36,7 +36,7 @@ type Line struct {
 }
 
 // maxLineBytes is the length at which a long line is split.
-const maxText = 16 << 10
+const maxLineBytes = 16 << 10
 
 // output writes a container's output to its log. A slow disk blocks the container. A full disk
 // drops lines, and the loss is recorded in the log as soon as possible.
@@ -78,7 +78,7 @@ func (o *output) pipe(s Stream) (*os.File, error) {
 
 // read logs the lines of a stream until it ends.
 func (o *output) read(r io.Reader, s Stream) {
-	in := bufio.NewReaderSize(r, maxText)
+	in := bufio.NewReaderSize(r, maxLineBytes)
 	for {
 		text, err := in.ReadSlice('\n')
 		if len(text) > 0 {

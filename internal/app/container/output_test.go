@@ -21,7 +21,7 @@ func TestLostLines(t *testing.T) {
 	if err := os.Remove(dir); err != nil {
 		t.Fatal(err)
 	}
-	o.read(strings.NewReader("c\n"+strings.Repeat("x", maxText+1)), Stderr)
+	o.read(strings.NewReader("c\n"+strings.Repeat("x", maxLineBytes+1)), Stderr)
 	o.close()
 	var got []string
 	err := logfile.Read(t.Context(), dir, logfile.Query{}, func(text string) error {
@@ -32,7 +32,7 @@ func TestLostLines(t *testing.T) {
 		got = append(got, string(l.Stream)+" "+l.Text)
 		return nil
 	})
-	want := []string{"shim 2 lines are missing here: they could not be written", "err c", "err " + strings.Repeat("x", maxText), "err x"}
+	want := []string{"shim 2 lines are missing here: they could not be written", "err c", "err " + strings.Repeat("x", maxLineBytes), "err x"}
 	if err != nil || strings.Join(got, "\n") != strings.Join(want, "\n") {
 		t.Errorf("%v, got %.200q", err, got)
 	}

@@ -47,12 +47,12 @@ func (r relay) serve(ctx context.Context) {
 			return
 		}
 		if err == nil {
-			all.Go(func() { r.lead(ctx, conn) })
+			all.Go(func() { r.forward(ctx, conn) })
 		}
 	}
 }
 
-func (r relay) lead(ctx context.Context, conn net.Conn) {
+func (r relay) forward(ctx context.Context, conn net.Conn) {
 	host, err := nofollow.Dial(ctx, r.socket)
 	if err != nil {
 		_ = conn.Close()

@@ -55,7 +55,7 @@ func TestRuns(t *testing.T) {
 
 // A container can neither see nor change the host's processes, networks, mounts or sysctls. Its
 // root user is unprivileged on the host.
-func TestApart(t *testing.T) {
+func TestIsolation(t *testing.T) {
 	h := newHost(t)
 	c := h.run(t, shell(`
 echo keepers $(ps | grep -c '[c]ontainer.test')
@@ -109,7 +109,7 @@ func pids(t *testing.T, text string) []int {
 
 // When the shim is killed, or the supervisor kills everything as it does when the lease ends, no
 // process of the container survives, even one that left its session. Nothing is left on the host.
-func TestEndsWithItsKeeper(t *testing.T) {
+func TestExitsWithShim(t *testing.T) {
 	h := newHost(t)
 	mark := fmt.Sprint(3600 + os.Getpid())
 	for name, kill := range map[string]func(pid int) error{
@@ -141,7 +141,7 @@ func TestEndsWithItsKeeper(t *testing.T) {
 }
 
 // A restarted daemon adopts a running container, and the log has no gap.
-func TestNextDaemon(t *testing.T) {
+func TestAdoptAfterDaemonRestart(t *testing.T) {
 	h := newHost(t)
 	h.run(t, shell("i=0; while [ $i -lt 300 ]; do echo $i; i=$((i+1)); sleep 0.001; done; sleep 3600"))
 	next := h.engine()
@@ -246,7 +246,7 @@ func TestCannotRun(t *testing.T) {
 }
 
 // A file that turns out not to be executable at start is reported in the log.
-func TestNoApp(t *testing.T) {
+func TestInvalidExecutable(t *testing.T) {
 	h := newHost(t)
 	s := container.Spec{Args: []string{"/no"}, Files: []container.File{{Target: "/no", Data: []byte("\x7fELF"), Mode: 0o555}}}
 	if exit := wait(t, h.run(t, s)); exit.Code == 0 || !strings.Contains(h.log(t, "a"), "exec format error") {
@@ -306,7 +306,7 @@ func TestMounts(t *testing.T) {
 }
 
 // Files can be updated in a running container, which is signalled once per change.
-func TestChange(t *testing.T) {
+func TestUpdateFiles(t *testing.T) {
 	h := newHost(t)
 	s := shell("trap 'cat /run/key' HUP; cat /run/key; while :; do sleep 0.1; done")
 	s.User = "5:6"
@@ -317,7 +317,7 @@ func TestChange(t *testing.T) {
 	c := h.run(t, s)
 	eventually(t, "the container has read its file", func() bool { return strings.Contains(h.log(t, "a"), "out a long first one") })
 	for _, text := range []string{"second", "second", "third"} {
-		if err := c.Change(t.Context(), file(text), "SIGHUP"); err != nil {
+		if err := c.UpdateFiles(t.Context(), file(text), "SIGHUP"); err != nil {
 			t.Fatal(err)
 		}
 		eventually(t, "the container has read "+text, func() bool { return strings.Contains(h.log(t, "a"), "out "+text) })
@@ -325,7 +325,7 @@ func TestChange(t *testing.T) {
 	if got := h.log(t, "a"); got != "out a long first one\nout second\nout third\n" {
 		t.Errorf("got log:\n%s", got)
 	}
-	if err := c.Change(t.Context(), []container.File{{Target: "/run/other"}}, ""); err == nil {
+	if err := c.UpdateFiles(t.Context(), []container.File{{Target: "/run/other"}}, ""); err == nil {
 		t.Error("updated a file that the container was started without")
 	}
 }

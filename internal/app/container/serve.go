@@ -19,7 +19,7 @@ import (
 // This file implements the shim's handlers for requests from the daemon.
 
 // serve handles requests until the listener is closed and the container's processes have exited.
-func (k *keeper) answerAll(l *net.UnixListener) {
+func (k *shimState) serve(l *net.UnixListener) {
 	var all sync.WaitGroup
 	defer all.Wait()
 	for {
@@ -38,44 +38,44 @@ func (k *keeper) answerAll(l *net.UnixListener) {
 			defer close(stop)
 			all.Go(func() {
 				select {
-				case <-k.ended:
+				case <-k.exited:
 					_ = conn.CloseRead()
 				case <-stop:
 				}
 			})
-			k.answer(link.Conn{UnixConn: conn})
+			k.handle(link.Conn{UnixConn: conn})
 		})
 	}
 }
 
 // containerExitDelay is how long after an executed command's death the container's exit is noticed,
 // if that exit killed the command.
-const withIt = 100 * time.Millisecond
+const containerExitDelay = 100 * time.Millisecond
 
-func (k *keeper) answer(l link.Conn) {
+func (k *shimState) handle(l link.Conn) {
 	var r request
 	files, err := l.Receive(&r)
 	defer link.CloseAll(files)
 	if err != nil {
 		return
 	}
-	a := answer{}
+	a := response{}
 	switch r.Op {
 	case opState:
 	case opStart:
 		err = k.start()
 	case opSignal:
 		err = k.signal(unix.Signal(r.Signal))
-	case opEnd:
-		err = k.end()
+	case opTerminate:
+		err = k.terminate()
 	case opStop:
 		err = k.stop(r.Grace)
 	case opGrow:
-		err = k.maintenance.grow(Growth{r.Volume, r.Bytes})
+		err = k.helper.grow(GrowRequest{r.Volume, r.Bytes})
 	case opFiles:
 		var wanted []File
-		if err = told(files, &wanted); err == nil {
-			err = k.change(wanted, unix.Signal(r.Signal))
+		if err = readPayload(files, &wanted); err == nil {
+			err = k.updateFiles(wanted, unix.Signal(r.Signal))
 		}
 	case opAttach:
 		if err = k.attach(l); err == nil {
@@ -87,7 +87,7 @@ func (k *keeper) answer(l link.Conn) {
 			break
 		}
 		a.Exit, err = k.exec(l, *r.Exec, files)
-		if (err != nil || a.Exit.Signal != "") && (k.killed.Load() || k.pause(withIt)) {
+		if (err != nil || a.Exit.Signal != "") && (k.killed.Load() || k.sleep(containerExitDelay)) {
 			return // the client reports the container's exit instead
 		}
 	default:
@@ -101,17 +101,17 @@ func (k *keeper) answer(l link.Conn) {
 
 // exec runs a command in the container for the client on l, and kills the command if the client
 // disconnects.
-func (k *keeper) exec(l link.Conn, e runc.App, files []*os.File) (*Exit, error) {
-	one, terminal, err := k.beginBeside(e, files)
+func (k *shimState) exec(l link.Conn, e runc.Command, files []*os.File) (*Exit, error) {
+	one, terminal, err := k.startExec(e, files)
 	if err != nil {
 		return nil, err
 	}
 	link.CloseAll(files)
 	if terminal != nil {
-		err = l.Send(answer{}, terminal)
+		err = l.Send(response{}, terminal)
 		_ = terminal.Close()
 	} else {
-		err = l.Send(answer{})
+		err = l.Send(response{})
 	}
 	if err != nil {
 		_ = one.Kill()
@@ -143,7 +143,7 @@ func (k *keeper) exec(l link.Conn, e runc.App, files []*os.File) (*Exit, error) 
 
 // startExec starts an additional process in the container. The environment, working directory and
 // user default to those of the container.
-func (k *keeper) beginBeside(e runc.App, files []*os.File) (one *os.Process, terminal *os.File, err error) {
+func (k *shimState) startExec(e runc.Command, files []*os.File) (one *os.Process, terminal *os.File, err error) {
 	if k.state() == Created {
 		return nil, nil, errors.New("the container has not been started")
 	}
@@ -167,7 +167,7 @@ func (k *keeper) beginBeside(e runc.App, files []*os.File) (one *os.Process, ter
 	if len(files) != link.MaxFiles {
 		return nil, nil, io.ErrUnexpectedEOF
 	}
-	if err := k.users.Give(who, files...); err != nil {
+	if err := k.users.Chown(who, files...); err != nil {
 		return nil, nil, err
 	}
 	return k.runc.Exec(p, [3]*os.File(files))

@@ -162,7 +162,7 @@ type Exit struct {
 const (
 	exitFile   = "exit.json"
 	socketFile = "shim.sock"
-	keeperLog  = "shim.log"
+	shimLog    = "shim.log"
 	logDir     = "log"
 	usersFile  = "users.lock" // in the parent of all container directories
 )

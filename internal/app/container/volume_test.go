@@ -79,7 +79,7 @@ func TestKilledWithVolume(t *testing.T) {
 }
 
 // Killing the shim externally kills the container, and synced data survives on the volume.
-func TestKeeperKilledWithVolume(t *testing.T) {
+func TestShimKilledWithVolume(t *testing.T) {
 	h := newHost(t)
 	_, socket := newVolume(t)
 	s := shell("cat /data/x; echo kept > /data/x; sync -d /data/x; echo ready; while :; do echo more >> /data/y; done")
@@ -98,7 +98,7 @@ func TestKeeperKilledWithVolume(t *testing.T) {
 }
 
 // The next supervisor cleans up the containers of a killed one, even if their volumes are stalled.
-func TestGuardKilledWithVolume(t *testing.T) {
+func TestSupervisorKilledWithVolume(t *testing.T) {
 	h := newHost(t)
 	device, socket := newVolume(t)
 	s := shell("echo ready; while :; do echo more >> /data/y; sync -d /data/y; done")
@@ -107,7 +107,7 @@ func TestGuardKilledWithVolume(t *testing.T) {
 	eventually(t, "the container is writing", func() bool { return strings.Contains(h.log(t, "a"), "ready") })
 	device.Stall()
 	device.AwaitWaiting(1)
-	h.endGuard() // the kernel kills its children
+	h.killSupervisor() // the kernel kills its children
 	if err := cgroup.Clean(h.groups); err != nil {
 		t.Fatal(err)
 	}
@@ -115,7 +115,7 @@ func TestGuardKilledWithVolume(t *testing.T) {
 }
 
 // A stalled volume blocks the container, but does not prevent it from being killed.
-func TestVolumeWaits(t *testing.T) {
+func TestStalledVolume(t *testing.T) {
 	h := newHost(t)
 	device, socket := newVolume(t)
 	s := shell("echo a > /data/a; sync -d /data/a; echo ready; while :; do echo b >> /data/a; sync -d /data/a; done")

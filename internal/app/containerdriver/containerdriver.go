@@ -43,7 +43,7 @@ type Service struct {
 	Environment []string
 	// Ports maps the guest's loopback ports to the sockets in Dir that they forward to.
 	Ports map[uint16]string
-	End   func()
+	Stop  func()
 }
 
 // Hypervisor implements hypervisor.Hypervisor for containers.
@@ -61,7 +61,7 @@ func (h *Hypervisor) Probe(context.Context) (hypervisor.Probe, error) {
 func (h *Hypervisor) Capabilities() hypervisor.Capabilities {
 	return hypervisor.Capabilities{
 		Kinds: []hypervisor.Kind{hypervisor.KindContainer},
-		Disks: []hypervisor.DiskKind{hypervisor.NBD}, Networks: []hypervisor.NetworkKind{hypervisor.Cable},
+		Disks: []hypervisor.DiskKind{hypervisor.NBD}, Networks: []hypervisor.NetworkKind{hypervisor.Veth},
 	}
 }
 
@@ -80,7 +80,7 @@ func (h *Hypervisor) Start(ctx context.Context, s hypervisor.Spec) (_ hypervisor
 	}
 	defer func() {
 		if err != nil {
-			service.End()
+			service.Stop()
 		}
 	}()
 	spec := specOf(s, image, service)
@@ -92,7 +92,7 @@ func (h *Hypervisor) Start(ctx context.Context, s hypervisor.Spec) (_ hypervisor
 		return nil, err
 	}
 	for _, n := range s.Networks {
-		err = errors.Join(err, plug(c.PID(), n))
+		err = errors.Join(err, attachNIC(c.PID(), n))
 	}
 	if err == nil {
 		err = c.Start(ctx)
@@ -104,12 +104,12 @@ func (h *Hypervisor) Start(ctx context.Context, s hypervisor.Spec) (_ hypervisor
 }
 
 func (h *Hypervisor) guest(c *container.Container, s Service) *guest {
-	context.AfterFunc(until(c.Done()), s.End)
+	context.AfterFunc(contextUntil(c.Done()), s.Stop)
 	return &guest{c, h}
 }
 
 // contextUntil returns a context that is canceled when done is closed.
-func until(done <-chan struct{}) context.Context {
+func contextUntil(done <-chan struct{}) context.Context {
 	ctx, end := context.WithCancel(context.Background())
 	go func() {
 		<-done
@@ -130,9 +130,9 @@ func specOf(s hypervisor.Spec, image rootfs.Tree, service Service) container.Spe
 		Mounts: slices.Concat([]container.Mount{{Source: service.Dir, Target: service.Path, ReadOnly: true}}, service.Mounts),
 	}
 	if h := s.Container.Health; h != nil {
-		is.Health = &container.Health{HTTP: h.HTTPPath, Port: h.Port, Args: h.Command, Every: h.Every}
+		is.Health = &container.Health{HTTP: h.HTTPPath, Port: h.Port, Args: h.Command, Every: h.Interval}
 	}
-	is.Files = names(s)
+	is.Files = resolverFiles(s)
 	for port, socket := range service.Ports {
 		is.Relays = append(is.Relays, container.Relay{Port: port, Socket: filepath.Join(service.Dir, socket)})
 	}
@@ -154,7 +154,7 @@ func argsOf(c *hypervisor.Container, image rootfs.Tree) []string {
 }
 
 // resolverFiles returns the container's /etc/hosts, /etc/resolv.conf and /etc/hostname.
-func names(s hypervisor.Spec) []container.File {
+func resolverFiles(s hypervisor.Spec) []container.File {
 	hosts, resolver := "127.0.0.1 localhost\n::1 localhost\n", ""
 	for _, n := range s.Networks {
 		for _, a := range n.Addresses {
@@ -197,7 +197,7 @@ func (h *Hypervisor) List(ctx context.Context) (ids []string, err error) {
 // Publisher.
 type guest struct {
 	*container.Container
-	by *Hypervisor
+	driver *Hypervisor
 }
 
 func (g *guest) Status(ctx context.Context) (hypervisor.Status, error) {
@@ -215,8 +215,8 @@ func (g *guest) Platform(context.Context) (hypervisor.Platform, error) {
 	return hypervisor.Platform{Machine: "container"}, nil
 }
 
-func (g *guest) PowerDown(ctx context.Context) error  { return g.End(ctx) }
-func (g *guest) PressPower(ctx context.Context) error { return g.End(ctx) }
+func (g *guest) PowerDown(ctx context.Context) error  { return g.Terminate(ctx) }
+func (g *guest) PressPower(ctx context.Context) error { return g.Terminate(ctx) }
 
 func (g *guest) Reset(context.Context) error { return hypervisor.ErrUnsupported }
 func (g *guest) Pause(context.Context) error { return hypervisor.ErrUnsupported }
@@ -228,8 +228,8 @@ func (g *guest) Console(context.Context) (io.ReadWriteCloser, error) {
 	return nil, hypervisor.ErrUnsupported
 }
 
-// Ended implements hypervisor.Guest.
-func (g *guest) Ended() string {
+// ExitReason implements hypervisor.Guest.
+func (g *guest) ExitReason() string {
 	exit, err := g.Exit()
 	switch {
 	case err != nil:
@@ -246,20 +246,20 @@ func (g *guest) Ended() string {
 
 // SetLimits implements hypervisor.Limiter.
 func (g *guest) SetLimits(ctx context.Context, l hypervisor.Limits) error {
-	err := g.by.opts.Runner.Limit(ctx, g.ID(), cgroup.Limits{CPUPercent: l.CPUPercent, CPUWeight: l.CPUWeight})
+	err := g.driver.opts.Runner.Limit(ctx, g.ID(), cgroup.Limits{CPUPercent: l.CPUPercent, CPUWeight: l.CPUWeight})
 	if errors.Is(err, proc.ErrCannotLimit) {
 		err = fmt.Errorf("%w: %w", hypervisor.ErrCannotLimit, err)
 	}
 	return err
 }
 
-// Tell implements hypervisor.Listener. It updates the container's secret files.
-func (g *guest) Tell(ctx context.Context, signal string) error {
+// ReloadSecrets implements hypervisor.SecretReloader. It updates the container's secret files.
+func (g *guest) ReloadSecrets(ctx context.Context, signal string) error {
 	var now container.Spec
-	if err := g.by.opts.Secrets(ctx, g.ID(), &now); err != nil {
+	if err := g.driver.opts.Secrets(ctx, g.ID(), &now); err != nil {
 		return err
 	}
-	return g.Change(ctx, now.Files, signal)
+	return g.UpdateFiles(ctx, now.Files, signal)
 }
 
 // GrowDisk implements hypervisor.Grower.

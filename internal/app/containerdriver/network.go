@@ -15,7 +15,7 @@ import (
 
 // attachNIC moves one end of a veth pair into a container as eth0, eth1 and so on. It applies the
 // configuration that a machine would get by DHCP.
-func plug(pid int, n hypervisor.Network) error {
+func attachNIC(pid int, n hypervisor.Network) error {
 	end, err := netlink.LinkByName(n.End)
 	if err == nil {
 		err = netlink.LinkSetNsPid(end, pid)
@@ -23,7 +23,7 @@ func plug(pid int, n hypervisor.Network) error {
 	if err != nil {
 		return fmt.Errorf("move network interface into container: %w", err)
 	}
-	if err := setUp(pid, n); err != nil {
+	if err := configureNIC(pid, n); err != nil {
 		return fmt.Errorf("configure container network interface: %w", err)
 	}
 	return nil
@@ -32,7 +32,7 @@ func plug(pid int, n hypervisor.Network) error {
 // configureNIC configures the interface from outside the container's network namespace. A thread
 // that entered the namespace could stay there if it is the main thread, and the namespace would
 // then outlive its container.
-func setUp(pid int, n hypervisor.Network) error {
+func configureNIC(pid int, n hypervisor.Network) error {
 	ns, err := netns.GetFromPid(pid)
 	if err != nil {
 		return err

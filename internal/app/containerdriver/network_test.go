@@ -17,7 +17,7 @@ import (
 
 // A container's interface gets its address and default route. No thread of this process stays in
 // the container's network namespace, which would leak the namespace.
-func TestPlug(t *testing.T) {
+func TestAttachNIC(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("creating network namespaces requires root")
 	}
@@ -35,7 +35,7 @@ func TestPlug(t *testing.T) {
 		attributes.Name = "argontestplug0"
 		err := netlink.LinkAdd(&netlink.Veth{LinkAttrs: attributes, PeerName: "argontestplug1"})
 		if err == nil {
-			err = plug(inside.Process.Pid, hypervisor.Network{
+			err = attachNIC(inside.Process.Pid, hypervisor.Network{
 				End: "argontestplug1", Addresses: []netip.Prefix{netip.MustParsePrefix("10.9.8.7/24")}, Gateways: []netip.Addr{netip.MustParseAddr("10.9.8.1")},
 			})
 		}

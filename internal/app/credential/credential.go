@@ -38,8 +38,8 @@ const (
 const (
 	// validity is a certificate's lifetime, and renewInterval is how often it is replaced. Renewal
 	// can therefore fail for two days without harm.
-	life    = 72 * time.Hour
-	renewed = 24 * time.Hour
+	validity      = 72 * time.Hour
+	renewInterval = 24 * time.Hour
 	// backdate allows for peers whose clocks are behind.
 	backdate = time.Hour
 )
@@ -81,8 +81,8 @@ func Derive(seed []byte, clusterID string) (*CA, error) {
 
 // Owner identifies the app instance that a certificate is issued to.
 type Owner struct {
-	App  string
-	Copy int
+	App      string
+	Instance int
 	// Names and Addresses are the instance's DNS names and IP addresses.
 	Names     []string
 	Addresses []netip.Addr
@@ -94,10 +94,10 @@ func (a *CA) certify(o Owner, key *ecdsa.PublicKey, now time.Time) ([]byte, erro
 	if err != nil {
 		return nil, err
 	}
-	number := strconv.Itoa(o.Copy)
+	number := strconv.Itoa(o.Instance)
 	template := &x509.Certificate{
 		SerialNumber: serial, Subject: pkix.Name{CommonName: o.App + "-" + number},
-		NotBefore: now.Add(-backdate), NotAfter: now.Add(life),
+		NotBefore: now.Add(-backdate), NotAfter: now.Add(validity),
 		KeyUsage:    x509.KeyUsageDigitalSignature,
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
 		DNSNames:    o.Names, BasicConstraintsValid: true,
@@ -125,7 +125,7 @@ func (a *CA) Sign(o Owner, publicKey []byte, now time.Time) (Signed, error) {
 	}
 	der, err := a.certify(o, key, now)
 	if err != nil {
-		return Signed{}, fmt.Errorf("sign certificate for instance %d of %s: %w", o.Copy, o.App, err)
+		return Signed{}, fmt.Errorf("sign certificate for instance %d of %s: %w", o.Instance, o.App, err)
 	}
 	return Signed{Certificate: der, CA: a.cert.Raw}, nil
 }
@@ -138,7 +138,7 @@ func (a *CA) Renew(dir string, o Owner, now time.Time) (next time.Time, err erro
 // RenewWith writes a new certificate from sign into an instance's directory, and returns the time
 // of the next renewal. It keeps an existing private key, so that key and certificate always match.
 func RenewWith(dir string, now time.Time, sign func(publicKey []byte) (Signed, error)) (next time.Time, err error) {
-	key, err := keyIn(filepath.Join(dir, KeyFile))
+	key, err := loadOrCreateKey(filepath.Join(dir, KeyFile))
 	if err != nil {
 		return time.Time{}, err
 	}
@@ -150,7 +150,7 @@ func RenewWith(dir string, now time.Time, sign func(publicKey []byte) (Signed, e
 	if err != nil {
 		return time.Time{}, err
 	}
-	return now.Add(renewed), errors.Join(
+	return now.Add(renewInterval), errors.Join(
 		write(filepath.Join(dir, CAFile), "CERTIFICATE", signed.CA),
 		write(filepath.Join(dir, CertificateFile), "CERTIFICATE", signed.Certificate),
 	)
@@ -158,7 +158,7 @@ func RenewWith(dir string, now time.Time, sign func(publicKey []byte) (Signed, e
 
 // loadOrCreateKey returns the private key at path. It creates one if the file is missing or
 // invalid.
-func keyIn(path string) (*ecdsa.PrivateKey, error) {
+func loadOrCreateKey(path string) (*ecdsa.PrivateKey, error) {
 	if text, err := readKeyFile(path); err == nil {
 		if block, _ := pem.Decode(text); block != nil {
 			if key, err := x509.ParsePKCS8PrivateKey(block.Bytes); err == nil {

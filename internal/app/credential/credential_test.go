@@ -19,7 +19,7 @@ import (
 	"github.com/argon-cluster/argon/internal/app/credential"
 )
 
-var web2 = credential.Owner{App: "web", Copy: 2, Names: []string{"web", "web-2"}, Addresses: []netip.Addr{netip.MustParseAddr("10.7.0.2")}}
+var web2 = credential.Owner{App: "web", Instance: 2, Names: []string{"web", "web-2"}, Addresses: []netip.Addr{netip.MustParseAddr("10.7.0.2")}}
 
 func check(t *testing.T, err error) {
 	t.Helper()

@@ -12,13 +12,13 @@ import (
 
 // failuresPerWarning is the number of consecutive failures between two warnings: about an hour's
 // worth.
-const warnEvery = 60
+const failuresPerWarning = 60
 
 // Keep keeps the certificate in dir valid. renew replaces the certificate and returns the time of
 // the next renewal. If dir has no certificate, Keep makes the first attempt before it returns, so
 // that the container finds one when it starts. The returned function runs until ctx ends.
 func Keep(ctx context.Context, dir string, log *slog.Logger, renew func(context.Context) (time.Time, error)) (run func()) {
-	retry := backoff.Pauses{First: time.Second, Longest: time.Minute}
+	retry := backoff.Exponential{Initial: time.Second, Max: time.Minute}
 	failures := 0
 	attempt := func() (pause time.Duration) {
 		next, err := renew(ctx)
@@ -29,7 +29,7 @@ func Keep(ctx context.Context, dir string, log *slog.Logger, renew func(context.
 			failures = 0
 			return time.Until(next)
 		}
-		if failures++; failures%warnEvery == 1 && ctx.Err() == nil {
+		if failures++; failures%failuresPerWarning == 1 && ctx.Err() == nil {
 			log.Warn("failed to renew app certificate; retrying", "failures", failures, "err", err)
 		}
 		return retry.After(failures)

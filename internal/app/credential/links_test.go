@@ -18,12 +18,12 @@ func TestRenewIgnoresPlantedLinks(t *testing.T) {
 	for _, name := range []string{KeyFile, KeyFile + ".new", CertificateFile + ".new", CAFile + ".new"} {
 		t.Run(name, func(t *testing.T) {
 			dir, hostKey := t.TempDir(), filepath.Join(t.TempDir(), "host.key")
-			_, err := keyIn(hostKey)
+			_, err := loadOrCreateKey(hostKey)
 			before, readErr := os.ReadFile(hostKey)
 			if err := errors.Join(err, readErr, os.Chmod(hostKey, 0o600), os.Symlink(hostKey, filepath.Join(dir, name))); err != nil {
 				t.Fatal(err)
 			}
-			if _, err := ca.Renew(dir, Owner{App: "web", Copy: 1}, time.Now()); err != nil {
+			if _, err := ca.Renew(dir, Owner{App: "web", Instance: 1}, time.Now()); err != nil {
 				t.Fatal(err)
 			}
 			if after, err := os.ReadFile(hostKey); err != nil || !bytes.Equal(before, after) {

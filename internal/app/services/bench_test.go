@@ -11,7 +11,7 @@ import (
 func BenchmarkPut(b *testing.B) {
 	s := serve(b, catalogtest.Start(b), "p", 1)
 	for i := 0; b.Loop(); i++ {
-		s.ask("PUT", fmt.Sprintf("/kv/%d", i%1000), "x")
+		s.request("PUT", fmt.Sprintf("/kv/%d", i%1000), "x")
 	}
 }
 
@@ -19,10 +19,10 @@ func BenchmarkPut(b *testing.B) {
 func BenchmarkJob(b *testing.B) {
 	s := serve(b, catalogtest.Start(b), "p", 1)
 	for b.Loop() {
-		_, _, job := s.ask("POST", "/jobs/j", "x")
-		_, _, claim := s.ask("POST", "/jobs/j/take", "")
-		s.ask("PUT", claim.Get("Location"), "y")
-		s.ask("DELETE", job.Get("Location"), "")
+		_, _, job := s.request("POST", "/jobs/j", "x")
+		_, _, claim := s.request("POST", "/jobs/j/take", "")
+		s.request("PUT", claim.Get("Location"), "y")
+		s.request("DELETE", job.Get("Location"), "")
 	}
 }
 
@@ -36,7 +36,7 @@ func BenchmarkMemory(b *testing.B) {
 				before := inUse()
 				for i := range copies {
 					if s := serve(b, etcd, "p", i); used {
-						s.ask("GET", "/members", "")
+						s.request("GET", "/members", "")
 						s.http.CloseIdleConnections()
 					}
 				}

@@ -258,7 +258,7 @@ func TestJSON(t *testing.T) {
 		{"POST", "/v3/cluster/member/list", `{}`, `"clientURLs":["http://127.0.0.1:12379"]`},
 		{"POST", "/v3/maintenance/status", `{}`, `"version":"3.`},
 	} {
-		if code, text, _ := s.ask(tc.method, tc.path, tc.body); code != 200 || !strings.Contains(text, tc.want) {
+		if code, text, _ := s.request(tc.method, tc.path, tc.body); code != 200 || !strings.Contains(text, tc.want) {
 			t.Errorf("%s: %d %s; want %s", tc.path, code, text, tc.want)
 		}
 	}

@@ -15,7 +15,7 @@ import (
 // TestKeys runs a sequence of key-value requests.
 func TestKeys(t *testing.T) {
 	s := serve(t, catalogtest.Start(t), "p", 1)
-	_, _, made := s.ask("PUT", "/kv/color", "red")
+	_, _, made := s.request("PUT", "/kv/color", "red")
 	tag := made.Get("ETag")
 	for _, tc := range []struct {
 		method, path, body string
@@ -52,7 +52,7 @@ func TestKeys(t *testing.T) {
 		{"GET", "/nothing", "", nil, 404, "unknown path /nothing"},
 		{"GET", "/", "", nil, 200, `"app":"p","instance":1,"server":"s1"`},
 	} {
-		code, text, _ := s.ask(tc.method, tc.path, tc.body, tc.headers...)
+		code, text, _ := s.request(tc.method, tc.path, tc.body, tc.headers...)
 		if code != tc.code || !strings.Contains(text, tc.want) {
 			t.Errorf("%s %.60s: %d %.200s; want %d %s", tc.method, tc.path, code, text, tc.code, tc.want)
 		}
@@ -96,15 +96,15 @@ func (f *follower) next() map[string]any {
 
 func TestWatchKeys(t *testing.T) {
 	s := serve(t, catalogtest.Start(t), "p", 1)
-	s.ask("PUT", "/kv/a/1", "x")
+	s.request("PUT", "/kv/a/1", "x")
 	f := s.follow(t, "GET", "/kv/a/?prefix&watch")
 	first := f.next()
 	if first["key"] != "a/1" || first["value"] != "x" {
 		t.Error(first)
 	}
-	s.ask("PUT", "/kv/b", "x")
-	s.ask("DELETE", "/kv/a/1", "")
-	s.ask("PUT", "/kv/a/2", "y")
+	s.request("PUT", "/kv/b", "x")
+	s.request("DELETE", "/kv/a/1", "")
+	s.request("PUT", "/kv/a/2", "y")
 	if e := f.next(); e["key"] != "a/1" || e["deleted"] != true {
 		t.Error(e)
 	}
@@ -118,7 +118,7 @@ func TestWatchKeys(t *testing.T) {
 func TestLock(t *testing.T) {
 	etcd := catalogtest.Start(t)
 	a, b := serve(t, etcd, "p", 1), serve(t, etcd, "p", 2)
-	if code, text, _ := a.ask("GET", "/lock/x", ""); code != 404 {
+	if code, text, _ := a.request("GET", "/lock/x", ""); code != 404 {
 		t.Error(code, text)
 	}
 	first := a.follow(t, "POST", "/lock/x")
@@ -126,10 +126,10 @@ func TestLock(t *testing.T) {
 	if had["instance"] != 1.0 {
 		t.Fatal(had)
 	}
-	if code, text, _ := b.ask("POST", "/lock/x?wait=0s", ""); code != 409 || !strings.Contains(text, "held by instance 1 on server s1") {
+	if code, text, _ := b.request("POST", "/lock/x?wait=0s", ""); code != 409 || !strings.Contains(text, "held by instance 1 on server s1") {
 		t.Error(code, text)
 	}
-	if _, text, _ := b.ask("GET", "/lock/x", ""); !strings.Contains(text, `"instance":1`) {
+	if _, text, _ := b.request("GET", "/lock/x", ""); !strings.Contains(text, `"instance":1`) {
 		t.Error(text)
 	}
 	got := make(chan *follower)

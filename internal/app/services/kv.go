@@ -41,7 +41,7 @@ func entryOf(kv *mvccpb.KeyValue) entry {
 }
 
 // serveKeys serves /kv/KEY.
-func (d *desk) serveKeys(w http.ResponseWriter, r *http.Request, key string) error {
+func (d *backend) serveKeys(w http.ResponseWriter, r *http.Request, key string) error {
 	query := r.URL.Query()
 	if len(key) > maxName {
 		return badRequest("key is too long: at most %d bytes", maxName)
@@ -64,13 +64,13 @@ func (d *desk) serveKeys(w http.ResponseWriter, r *http.Request, key string) err
 	return wrongMethod(r, "GET", "PUT", "DELETE")
 }
 
-func (d *desk) getKey(w http.ResponseWriter, r *http.Request, key string) error {
+func (d *backend) getKey(w http.ResponseWriter, r *http.Request, key string) error {
 	res, err := d.keys.Get(r.Context(), key)
 	if err != nil {
 		return err
 	}
 	if len(res.Kvs) == 0 {
-		return problem{http.StatusNotFound, fmt.Sprintf("key %s not found", key)}
+		return httpError{http.StatusNotFound, fmt.Sprintf("key %s not found", key)}
 	}
 	setTag(w, res.Kvs[0].ModRevision)
 	w.Header().Set("Content-Type", "application/octet-stream")
@@ -89,7 +89,7 @@ type keyList struct {
 	More bool `json:"more,omitempty"`
 }
 
-func (d *desk) listKeys(w http.ResponseWriter, r *http.Request, prefix string) error {
+func (d *backend) listKeys(w http.ResponseWriter, r *http.Request, prefix string) error {
 	query := r.URL.Query()
 	limit := int64(maxListed)
 	if text := query.Get("limit"); text != "" {
@@ -124,7 +124,7 @@ func (d *desk) listKeys(w http.ResponseWriter, r *http.Request, prefix string) e
 }
 
 // getPage reads up to limit keys, or fewer if that many do not fit in one response.
-func (d *desk) getPage(ctx context.Context, first string, limit int64, options ...clientv3.OpOption) (*clientv3.GetResponse, error) {
+func (d *backend) getPage(ctx context.Context, first string, limit int64, options ...clientv3.OpOption) (*clientv3.GetResponse, error) {
 	for ; ; limit = max(limit/4, 1) {
 		res, err := d.keys.Get(ctx, first, append(options, clientv3.WithLimit(limit))...)
 		if limit == 1 || !errors.Is(err, appetcd.ErrResponseTooLarge) {
@@ -133,12 +133,12 @@ func (d *desk) getPage(ctx context.Context, first string, limit int64, options .
 	}
 }
 
-func (d *desk) putKey(w http.ResponseWriter, r *http.Request, key string) error {
+func (d *backend) putKey(w http.ResponseWriter, r *http.Request, key string) error {
 	body, err := readBody(w, r)
 	if err != nil {
 		return err
 	}
-	res, err := d.change(r, key, clientv3.OpPut(key, string(body)))
+	res, err := d.applyIfMatch(r, key, clientv3.OpPut(key, string(body)))
 	if err != nil {
 		return err
 	}
@@ -149,12 +149,12 @@ func (d *desk) putKey(w http.ResponseWriter, r *http.Request, key string) error 
 	return nil
 }
 
-func (d *desk) deleteKeys(w http.ResponseWriter, r *http.Request, key string) error {
+func (d *backend) deleteKeys(w http.ResponseWriter, r *http.Request, key string) error {
 	var options []clientv3.OpOption
 	if r.URL.Query().Has("prefix") {
 		options = append(options, clientv3.WithPrefix())
 	}
-	res, err := d.change(r, key, clientv3.OpDelete(key, options...))
+	res, err := d.applyIfMatch(r, key, clientv3.OpDelete(key, options...))
 	if err != nil {
 		return err
 	}
@@ -165,7 +165,7 @@ func (d *desk) deleteKeys(w http.ResponseWriter, r *http.Request, key string) er
 }
 
 // applyIfMatch applies op if the key satisfies the request's preconditions.
-func (d *desk) change(r *http.Request, key string, op clientv3.Op) (*clientv3.TxnResponse, error) {
+func (d *backend) applyIfMatch(r *http.Request, key string, op clientv3.Op) (*clientv3.TxnResponse, error) {
 	conditions, err := conditionsOf(r, key)
 	if err != nil {
 		return nil, err
@@ -179,9 +179,9 @@ func (d *desk) change(r *http.Request, key string, op clientv3.Op) (*clientv3.Tx
 		return res, err
 	}
 	if kvs := res.Responses[0].GetResponseRange().GetKvs(); len(kvs) > 0 {
-		return nil, problem{http.StatusPreconditionFailed, fmt.Sprintf("key %s is at revision %d", key, kvs[0].ModRevision)}
+		return nil, httpError{http.StatusPreconditionFailed, fmt.Sprintf("key %s is at revision %d", key, kvs[0].ModRevision)}
 	}
-	return nil, problem{http.StatusPreconditionFailed, fmt.Sprintf("key %s not found", key)}
+	return nil, httpError{http.StatusPreconditionFailed, fmt.Sprintf("key %s not found", key)}
 }
 
 // conditionsOf parses If-Match and If-None-Match (RFC 9110). Each is a revision, or * for any
@@ -207,7 +207,7 @@ func conditionsOf(r *http.Request, key string) ([]clientv3.Cmp, error) {
 }
 
 // writeSnapshot writes the keys from first to end, page by page, and returns their revision.
-func (d *desk) writeSnapshot(ctx context.Context, out *lines, first, end string) (revision int64, err error) {
+func (d *backend) writeSnapshot(ctx context.Context, out *jsonStream, first, end string) (revision int64, err error) {
 	for {
 		res, err := d.getPage(ctx, first, maxListed, clientv3.WithRange(end), clientv3.WithRev(revision))
 		if err != nil {
@@ -222,7 +222,7 @@ func (d *desk) writeSnapshot(ctx context.Context, out *lines, first, end string)
 }
 
 // writeEntries writes one line for each key. All keys count as unread until the last is written.
-func (d *desk) writeEntries(out *lines, kvs []*mvccpb.KeyValue) error {
+func (d *backend) writeEntries(out *jsonStream, kvs []*mvccpb.KeyValue) error {
 	var size int64
 	for _, kv := range kvs {
 		size += int64(proto.Size(kv))
@@ -239,19 +239,19 @@ func (d *desk) writeEntries(out *lines, kvs []*mvccpb.KeyValue) error {
 
 // watchKeys streams the current keys and then their changes. With the since parameter, it streams
 // only the changes after that revision.
-func (d *desk) watchKeys(w http.ResponseWriter, r *http.Request, key string) error {
+func (d *backend) watchKeys(w http.ResponseWriter, r *http.Request, key string) error {
 	query, ctx := r.URL.Query(), r.Context()
 	var options []clientv3.OpOption
 	end := ""
 	if query.Has("prefix") {
 		options, end = append(options, clientv3.WithPrefix()), clientv3.GetPrefixRangeEnd(key)
 	}
-	out := lines{w: w}
+	out := jsonStream{w: w}
 	since, err := strconv.ParseInt(query.Get("since"), 10, 64)
 	switch {
 	case query.Get("since") == "":
 		if since, err = d.writeSnapshot(ctx, &out, max(key, "\x00"), end); err != nil {
-			return out.end(err)
+			return out.finish(err)
 		}
 	case err != nil || since <= 0:
 		return badRequest("invalid since=%s: want the revision of an earlier response", query.Get("since"))
@@ -259,14 +259,14 @@ func (d *desk) watchKeys(w http.ResponseWriter, r *http.Request, key string) err
 	out.begin()
 	for res := range d.keys.Watch(ctx, key, append(options, clientv3.WithRev(since+1))...) {
 		if err := res.Err(); err != nil {
-			return out.end(err)
+			return out.finish(err)
 		}
 		for _, e := range res.Events {
-			news := entryOf(e.Kv)
+			event := entryOf(e.Kv)
 			if e.Type == clientv3.EventTypeDelete {
-				news.Value, news.Deleted = nil, true
+				event.Value, event.Deleted = nil, true
 			}
-			if out.write(news) != nil {
+			if out.write(event) != nil {
 				return nil
 			}
 		}

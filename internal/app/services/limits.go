@@ -43,9 +43,9 @@ const (
 )
 
 var (
-	errTooManyRequests = problem{http.StatusTooManyRequests, fmt.Sprintf("too many requests in progress (limit: %d per container)", MaxRequests)}
-	errTooMuchInput    = problem{http.StatusTooManyRequests, fmt.Sprintf("too much request data in progress (limit: %d MiB per container)", MaxInputBytes>>20)}
-	errCompressed      = problem{http.StatusUnsupportedMediaType, "compressed gRPC messages are not supported"}
+	errTooManyRequests = httpError{http.StatusTooManyRequests, fmt.Sprintf("too many requests in progress (limit: %d per container)", MaxRequests)}
+	errTooMuchInput    = httpError{http.StatusTooManyRequests, fmt.Sprintf("too much request data in progress (limit: %d MiB per container)", MaxInputBytes>>20)}
+	errCompressed      = httpError{http.StatusUnsupportedMediaType, "compressed gRPC messages are not supported"}
 )
 
 // limitListener rejects connections beyond MaxConnections.
@@ -107,7 +107,7 @@ func (l *limiter) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		r.Body = body
 		l.next.ServeHTTP(w, r)
 	case r.ContentLength > MaxMessageBytes:
-		l.reject(w, r, explain(&http.MaxBytesError{Limit: MaxMessageBytes}))
+		l.reject(w, r, toHTTPError(&http.MaxBytesError{Limit: MaxMessageBytes}))
 	default:
 		r.Body = http.MaxBytesReader(w, body, MaxMessageBytes)
 		l.next.ServeHTTP(w, r)
@@ -116,7 +116,7 @@ func (l *limiter) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 // reject answers in the client's protocol. Writing blocks if the client does not read, so the
 // rejections in progress are limited too.
-func (l *limiter) reject(w http.ResponseWriter, r *http.Request, p problem) {
+func (l *limiter) reject(w http.ResponseWriter, r *http.Request, p httpError) {
 	if !l.rejections.TryAdd(1, maxRejections) {
 		panic(http.ErrAbortHandler) // the documented way to reset a request
 	}

@@ -70,7 +70,7 @@ func TestContainerLimits(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			test(t, serve(t, etcd, name, 1))
-			if code, text, _ := serve(t, etcd, name, 2).ask("PUT", "/kv/other", "x"); code != http.StatusOK {
+			if code, text, _ := serve(t, etcd, name, 2).request("PUT", "/kv/other", "x"); code != http.StatusOK {
 				t.Errorf("another instance is affected: %d %s", code, text)
 			}
 		})
@@ -102,7 +102,7 @@ func testRequestLimit(t *testing.T, s *socket) {
 			t.Fatalf("request %d: status %d", i+1, res.StatusCode)
 		}
 	}
-	if code, text, _ := s.ask("GET", "/kv/a", ""); code != http.StatusTooManyRequests {
+	if code, text, _ := s.request("GET", "/kv/a", ""); code != http.StatusTooManyRequests {
 		t.Errorf("HTTP request over the limit: %d %s", code, text)
 	}
 	if _, err := s.etcd().Get(ctx, "a"); status.Code(err) != codes.ResourceExhausted {
@@ -150,7 +150,7 @@ func testRequestComplexity(t *testing.T, s *socket) {
 	if res, err := stream.Recv(); err == nil {
 		t.Errorf("watch with %d filters: %v", many, res)
 	}
-	if code, text, _ := s.ask("POST", "/v3/kv/txn", `{"compare":[`+strings.Repeat("{},", many)+`{}]}`); code != http.StatusBadRequest || !strings.Contains(text, want) {
+	if code, text, _ := s.request("POST", "/v3/kv/txn", `{"compare":[`+strings.Repeat("{},", many)+`{}]}`); code != http.StatusBadRequest || !strings.Contains(text, want) {
 		t.Errorf("wide transaction in JSON: %d %s", code, text)
 	}
 }
@@ -162,7 +162,7 @@ func testKeyLength(t *testing.T, s *socket) {
 	must(t, err)
 	_, err = c.Get(ctx, longest+"\x00", clientv3.WithFromKey()) // the next page of a listing
 	must(t, err)
-	if code, text, _ := s.ask("POST", "/queue/"+longest, "task"); code >= http.StatusBadRequest {
+	if code, text, _ := s.request("POST", "/queue/"+longest, "task"); code >= http.StatusBadRequest {
 		t.Errorf("queue with the longest name: %d %s", code, text)
 	}
 	if _, err := c.Put(ctx, longest+"k", "v"); !strings.Contains(fmt.Sprint(err), want) {
@@ -172,7 +172,7 @@ func testKeyLength(t *testing.T, s *socket) {
 	if _, err := c.Txn(ctx).Then(nested).Commit(); !strings.Contains(fmt.Sprint(err), want) {
 		t.Errorf("put in a nested transaction: %v", err)
 	}
-	if _, text, _ := s.ask("POST", "/v3/lock/lock", `{"name":"`+strings.Repeat("a2tr", 400)+`"}`); !strings.Contains(text, want) {
+	if _, text, _ := s.request("POST", "/v3/lock/lock", `{"name":"`+strings.Repeat("a2tr", 400)+`"}`); !strings.Contains(text, want) {
 		t.Errorf("lock: %.100s", text)
 	}
 }
@@ -183,7 +183,7 @@ func testInputLimit(t *testing.T, s *socket) {
 	for range services.MaxInputBytes / size {
 		unfinished = append(unfinished, s.send(fmt.Sprintf("PUT /kv/a HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n%s", size, make([]byte, size-1))))
 	}
-	put := func() int { code, _, _ := s.ask("PUT", "/kv/b", strings.Repeat("x", 100)); return code }
+	put := func() int { code, _, _ := s.request("PUT", "/kv/b", strings.Repeat("x", 100)); return code }
 	// A probe in progress can be what rejects one of the uploads, so they are topped up.
 	eventually(t, "unfinished uploads use up the budget", func() bool {
 		if put() == http.StatusTooManyRequests {
@@ -227,7 +227,7 @@ func testLongStream(t *testing.T, s *socket) {
 }
 
 func testBacklog(t *testing.T, s *socket) {
-	s.ask("PUT", "/kv/big", strings.Repeat("x", 1<<20))
+	s.request("PUT", "/kv/big", strings.Repeat("x", 1<<20))
 	for range 2 * appetcd.MaxBacklogBytes >> 20 {
 		if statusOf(t, s.send(get("/kv/big"))) == http.StatusTooManyRequests {
 			return
@@ -237,14 +237,14 @@ func testBacklog(t *testing.T, s *socket) {
 }
 
 func testSlowWatcher(t *testing.T, s *socket) {
-	s.ask("PUT", "/kv/big", "")
+	s.request("PUT", "/kv/big", "")
 	conn := s.send(get("/kv/big?watch"))
 	res, err := http.ReadResponse(bufio.NewReader(conn), nil) //nolint:bodyclose // ends with conn
 	must(t, err)
 	for range appetcd.MaxBacklogBytes>>20 + 8 {
-		s.ask("PUT", "/kv/big", strings.Repeat("x", 1<<20))
+		s.request("PUT", "/kv/big", strings.Repeat("x", 1<<20))
 	}
-	s.ask("DELETE", "/kv/big", "")
+	s.request("DELETE", "/kv/big", "")
 	for lines := bufio.NewReader(res.Body); ; {
 		line, err := lines.ReadString('\n')
 		must(t, err)

@@ -21,11 +21,11 @@ const (
 	leaderPrefix = "leader/"
 	// heartbeatInterval is how often a lock holder is sent an empty line. In a shell pipeline, curl
 	// exits only when it writes to a pipe that has no reader.
-	heartbeat = time.Second
+	heartbeatInterval = time.Second
 )
 
 // lockHolder describes the holder of a lock.
-type claim struct {
+type lockHolder struct {
 	member
 	// Number is a fencing token. It only increases, so the protected resource can reject lower
 	// values.
@@ -35,51 +35,51 @@ type claim struct {
 }
 
 // serveLock serves /lock/NAME.
-func (d *desk) serveLock(w http.ResponseWriter, r *http.Request, name string) error {
+func (d *backend) serveLock(w http.ResponseWriter, r *http.Request, name string) error {
 	if err := checkName("lock", name); err != nil {
 		return err
 	}
-	return d.serveLine(w, r, lockPrefix+name+"/", "no holder for lock "+name)
+	return d.serveLockPrefix(w, r, lockPrefix+name+"/", "no holder for lock "+name)
 }
 
 // serveLeader serves /leader, a lock for which every instance may campaign.
-func (d *desk) serveLeader(w http.ResponseWriter, r *http.Request, rest string) error {
+func (d *backend) serveLeader(w http.ResponseWriter, r *http.Request, rest string) error {
 	if rest != "" {
-		return problem{http.StatusNotFound, "an app has only one leader; use /leader"}
+		return httpError{http.StatusNotFound, "an app has only one leader; use /leader"}
 	}
-	return d.serveLine(w, r, leaderPrefix, "no instance is the leader")
+	return d.serveLockPrefix(w, r, leaderPrefix, "no instance is the leader")
 }
 
-func (d *desk) serveLine(w http.ResponseWriter, r *http.Request, line, free string) error {
+func (d *backend) serveLockPrefix(w http.ResponseWriter, r *http.Request, prefix, free string) error {
 	switch {
 	case r.Method == http.MethodPost:
-		return d.hold(w, r, line)
+		return d.hold(w, r, prefix)
 	case r.Method != http.MethodGet:
 		return wrongMethod(r, "GET", "POST")
 	case r.URL.Query().Has("follow"):
-		return d.follow(w, r, line, func(ctx context.Context) (any, int64, error) { return d.first(ctx, line) })
+		return d.follow(w, r, prefix, func(ctx context.Context) (any, int64, error) { return d.holder(ctx, prefix) })
 	}
-	c, _, err := d.first(r.Context(), line)
+	c, _, err := d.holder(r.Context(), prefix)
 	if err != nil {
 		return err
 	}
 	if c == nil {
-		return problem{http.StatusNotFound, free}
+		return httpError{http.StatusNotFound, free}
 	}
 	reply(w, http.StatusOK, c)
 	return nil
 }
 
 // holder returns the lock's holder, or nil if the lock is free.
-func (d *desk) first(ctx context.Context, line string) (*claim, int64, error) {
-	res, err := d.own.Get(ctx, line, clientv3.WithFirstCreate()...)
+func (d *backend) holder(ctx context.Context, prefix string) (*lockHolder, int64, error) {
+	res, err := d.internal.Get(ctx, prefix, clientv3.WithFirstCreate()...)
 	if err != nil {
 		return nil, 0, err
 	}
 	if len(res.Kvs) == 0 {
 		return nil, res.Header.Revision, nil
 	}
-	c := &claim{Number: res.Kvs[0].CreateRevision, Waiting: res.Count - 1}
+	c := &lockHolder{Number: res.Kvs[0].CreateRevision, Waiting: res.Count - 1}
 	if err := json.Unmarshal(res.Kvs[0].Value, &c.member); err != nil {
 		return nil, 0, fmt.Errorf("decode lock holder: %w", err)
 	}
@@ -87,7 +87,7 @@ func (d *desk) first(ctx context.Context, line string) (*claim, int64, error) {
 }
 
 // hold acquires the lock and holds it while the request's connection is open.
-func (d *desk) hold(w http.ResponseWriter, r *http.Request, line string) error {
+func (d *backend) hold(w http.ResponseWriter, r *http.Request, prefix string) error {
 	timeout, err := duration(r, "wait", -1, 0)
 	if err != nil {
 		return err
@@ -96,32 +96,32 @@ func (d *desk) hold(w http.ResponseWriter, r *http.Request, line string) error {
 	if _, err := readBody(w, r); err != nil {
 		return err
 	}
-	l, err := d.life(r.Context())
+	l, err := d.awaitSession(r.Context())
 	if err != nil {
 		return err
 	}
-	ctx, cancel := l.during(r.Context())
+	ctx, cancel := l.bind(r.Context())
 	defer cancel()
-	key := line + catalog.NewID()
+	key := prefix + catalog.NewID()
 	defer d.drop(l, key) // even after an error, because the put may have been applied
-	res, err := d.own.Put(ctx, key, d.signature(), clientv3.WithLease(l.lease))
+	res, err := d.internal.Put(ctx, key, d.memberJSON(), clientv3.WithLease(l.lease))
 	if err != nil {
 		return err
 	}
 	number := res.Header.Revision
-	if err := d.await(ctx, line, key, number, timeout); err != nil {
+	if err := d.await(ctx, prefix, key, number, timeout); err != nil {
 		return err
 	}
-	out := lines{w: w}
-	if out.write(claim{member: d.who.member(), Number: number}) != nil {
+	out := jsonStream{w: w}
+	if out.write(lockHolder{member: d.instance.member(), Number: number}) != nil {
 		return nil
 	}
-	beat := time.NewTicker(heartbeat)
+	beat := time.NewTicker(heartbeatInterval)
 	defer beat.Stop()
 	for {
 		select {
 		case <-beat.C:
-			if out.beat() != nil {
+			if out.heartbeat() != nil {
 				return nil
 			}
 		case <-ctx.Done():
@@ -132,26 +132,26 @@ func (d *desk) hold(w http.ResponseWriter, r *http.Request, line string) error {
 
 // await waits until key is the oldest under the lock's prefix. A negative timeout waits until ctx
 // is done.
-func (d *desk) await(ctx context.Context, line, key string, number int64, timeout time.Duration) error {
+func (d *backend) await(ctx context.Context, prefix, key string, number int64, timeout time.Duration) error {
 	waiting, cancel := context.WithCancel(ctx)
 	if timeout >= 0 {
 		waiting, cancel = context.WithTimeout(ctx, timeout)
 	}
 	defer cancel()
 	for {
-		before, err := d.own.Get(ctx, line, append(clientv3.WithLastCreate(), clientv3.WithMaxCreateRev(number-1), clientv3.WithKeysOnly())...)
+		before, err := d.internal.Get(ctx, prefix, append(clientv3.WithLastCreate(), clientv3.WithMaxCreateRev(number-1), clientv3.WithKeysOnly())...)
 		if err != nil {
 			return err
 		}
 		if len(before.Kvs) == 0 {
-			return d.stillThere(ctx, key, number)
+			return d.checkStillQueued(ctx, key, number)
 		}
-		err = d.news(waiting, string(before.Kvs[0].Key), before.Header.Revision, clientv3.WithFilterPut())
+		err = d.awaitChange(waiting, string(before.Kvs[0].Key), before.Header.Revision, clientv3.WithFilterPut())
 		switch {
 		case ctx.Err() != nil:
 			return ctx.Err()
 		case waiting.Err() != nil:
-			return d.isTaken(ctx, line)
+			return d.lockHeldError(ctx, prefix)
 		case err != nil:
 			return err
 		}
@@ -160,21 +160,21 @@ func (d *desk) await(ctx context.Context, line, key string, number int64, timeou
 
 // checkStillQueued verifies that key still exists, so that no other waiter can have acquired the
 // lock.
-func (d *desk) stillThere(ctx context.Context, key string, number int64) error {
-	res, err := d.own.Get(ctx, key, clientv3.WithKeysOnly())
+func (d *backend) checkStillQueued(ctx context.Context, key string, number int64) error {
+	res, err := d.internal.Get(ctx, key, clientv3.WithKeysOnly())
 	if err == nil && (len(res.Kvs) == 0 || res.Kvs[0].CreateRevision != number) {
 		err = errors.New("the instance's lease expired while waiting for the lock; try again")
 	}
 	return err
 }
 
-func (d *desk) isTaken(ctx context.Context, line string) error {
-	c, _, err := d.first(ctx, line)
+func (d *backend) lockHeldError(ctx context.Context, prefix string) error {
+	c, _, err := d.holder(ctx, prefix)
 	if err != nil {
 		return err
 	}
 	if c == nil {
-		return problem{http.StatusConflict, "lock was held until now; try again"}
+		return httpError{http.StatusConflict, "lock was held until now; try again"}
 	}
-	return problem{http.StatusConflict, fmt.Sprintf("lock is held by instance %d on server %s", c.Copy, c.Server)}
+	return httpError{http.StatusConflict, fmt.Sprintf("lock is held by instance %d on server %s", c.Instance, c.Server)}
 }

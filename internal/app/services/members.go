@@ -17,14 +17,14 @@ type memberList struct {
 }
 
 // serveMembers serves /members, the list of live instances that have used their socket.
-func (d *desk) serveMembers(w http.ResponseWriter, r *http.Request, rest string) error {
+func (d *backend) serveMembers(w http.ResponseWriter, r *http.Request, rest string) error {
 	if rest != "" {
-		return problem{http.StatusNotFound, "not found; use /members to list all instances"}
+		return httpError{http.StatusNotFound, "not found; use /members to list all instances"}
 	}
 	if r.Method != http.MethodGet {
 		return wrongMethod(r, "GET")
 	}
-	if _, err := d.life(r.Context()); err != nil { // ensures that the caller is listed
+	if _, err := d.awaitSession(r.Context()); err != nil { // ensures that the caller is listed
 		return err
 	}
 	if r.URL.Query().Has("follow") {
@@ -38,8 +38,8 @@ func (d *desk) serveMembers(w http.ResponseWriter, r *http.Request, rest string)
 	return nil
 }
 
-func (d *desk) members(ctx context.Context) (any, int64, error) {
-	res, err := d.own.Get(ctx, memberPrefix, clientv3.WithPrefix())
+func (d *backend) members(ctx context.Context) (any, int64, error) {
+	res, err := d.internal.Get(ctx, memberPrefix, clientv3.WithPrefix())
 	if err != nil {
 		return nil, 0, err
 	}
@@ -51,46 +51,46 @@ func (d *desk) members(ctx context.Context) (any, int64, error) {
 		}
 		list.Members = append(list.Members, m)
 	}
-	slices.SortFunc(list.Members, func(a, b member) int { return cmp.Compare(a.Copy, b.Copy) })
+	slices.SortFunc(list.Members, func(a, b member) int { return cmp.Compare(a.Instance, b.Instance) })
 	return list, res.Header.Revision, nil
 }
 
 // follow streams the result of read, initially and whenever it changes.
-func (d *desk) follow(w http.ResponseWriter, r *http.Request, prefix string, read func(context.Context) (any, int64, error)) error {
-	ctx, out, told := r.Context(), lines{w: w}, ""
+func (d *backend) follow(w http.ResponseWriter, r *http.Request, prefix string, read func(context.Context) (any, int64, error)) error {
+	ctx, out, last := r.Context(), jsonStream{w: w}, ""
 	for {
 		now, revision, err := read(ctx)
 		if err != nil {
-			return out.end(err)
+			return out.finish(err)
 		}
 		text, err := json.Marshal(now)
 		if err != nil {
-			return out.end(err)
+			return out.finish(err)
 		}
-		if string(text) != told {
+		if string(text) != last {
 			if out.write(now) != nil {
 				return nil
 			}
-			told = string(text)
+			last = string(text)
 		}
-		if err := d.news(ctx, prefix, revision, clientv3.WithPrefix()); err != nil {
-			return out.end(err)
+		if err := d.awaitChange(ctx, prefix, revision, clientv3.WithPrefix()); err != nil {
+			return out.finish(err)
 		}
 	}
 }
 
 // awaitChange waits until key has changed after revision.
-func (d *desk) news(ctx context.Context, key string, revision int64, options ...clientv3.OpOption) error {
-	return d.newsOf(ctx, key, revision, func(*clientv3.Event) bool { return true }, options...)
+func (d *backend) awaitChange(ctx context.Context, key string, revision int64, options ...clientv3.OpOption) error {
+	return d.awaitEvent(ctx, key, revision, func(*clientv3.Event) bool { return true }, options...)
 }
 
 // awaitEvent is like awaitChange, but waits only for events that match awaited.
-func (d *desk) newsOf(
+func (d *backend) awaitEvent(
 	ctx context.Context, key string, revision int64, awaited func(*clientv3.Event) bool, options ...clientv3.OpOption,
 ) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	for res := range d.own.Watch(ctx, key, append(options, clientv3.WithRev(revision+1))...) {
+	for res := range d.internal.Watch(ctx, key, append(options, clientv3.WithRev(revision+1))...) {
 		switch {
 		case res.CompactRevision > 0, slices.ContainsFunc(res.Events, awaited):
 			return nil

@@ -23,10 +23,10 @@ import (
 
 const (
 	// defaultClaimTime and maxClaimTime are the default and maximum time limits of a claim.
-	usualLimit, longestLimit = time.Minute, 24 * time.Hour
+	defaultClaimTime, maxClaimTime = time.Minute, 24 * time.Hour
 	// taskPageSize is the number of tasks listed at once. A worker picks at random among up to
 	// maxCandidates unclaimed tasks, so that workers do not all contend for the same one.
-	listedTasks, choice = 256, 16
+	taskPageSize, maxCandidates = 256, 16
 	// smallResult is the size, in bytes, up to which a result uses no more space than its task did.
 	// Such a result is stored even if the app is over its quota; otherwise an overfull queue could
 	// never drain.
@@ -41,25 +41,25 @@ type queue struct {
 	results bool
 }
 
-func (q queue) task(id string) string   { return q.prefix + "task/" + id }
-func (q queue) taker(id string) string  { return q.prefix + "sign/taker/" + id }
-func (q queue) result(id string) string { return q.prefix + "result/" + id }
+func (q queue) task(id string) string     { return q.prefix + "task/" + id }
+func (q queue) claimKey(id string) string { return q.prefix + "sign/taker/" + id }
+func (q queue) result(id string) string   { return q.prefix + "result/" + id }
 
 // signalPrefix is the prefix that waiting workers watch. The added key under it is written with
 // each new task.
-func (q queue) signs() string { return q.prefix + "sign/" }
-func (q queue) added() string { return q.signs() + "added" }
+func (q queue) signalPrefix() string { return q.prefix + "sign/" }
+func (q queue) added() string        { return q.signalPrefix() + "added" }
 
-func (d *desk) serveQueue(w http.ResponseWriter, r *http.Request, rest string) error {
+func (d *backend) serveQueue(w http.ResponseWriter, r *http.Request, rest string) error {
 	return d.serveTasks(w, r, "queue", rest, false)
 }
 
-func (d *desk) serveJobs(w http.ResponseWriter, r *http.Request, rest string) error {
+func (d *backend) serveJobs(w http.ResponseWriter, r *http.Request, rest string) error {
 	return d.serveTasks(w, r, "jobs", rest, true)
 }
 
 // serveTasks serves /queue/NAME and /jobs/NAME.
-func (d *desk) serveTasks(w http.ResponseWriter, r *http.Request, kind, rest string, results bool) error {
+func (d *backend) serveTasks(w http.ResponseWriter, r *http.Request, kind, rest string, results bool) error {
 	name, id, _ := strings.Cut(rest, "/")
 	if err := errors.Join(checkName("queue", name), checkID(id)); err != nil {
 		return err
@@ -76,9 +76,9 @@ func (d *desk) serveTasks(w http.ResponseWriter, r *http.Request, kind, rest str
 	case id == "" || id == "take":
 		return wrongMethod(r, "GET or POST "+q.path, "POST "+q.path+"/take")
 	case claimed && r.Method == http.MethodPost:
-		return d.keepTask(w, r, q, id)
+		return d.extendTask(w, r, q, id)
 	case claimed && (r.Method == http.MethodDelete || r.Method == http.MethodPut && results):
-		return d.endTask(w, r, q, id)
+		return d.completeTask(w, r, q, id)
 	case !claimed && r.Method == http.MethodGet && results:
 		return d.getResult(w, r, q, id)
 	case !claimed && r.Method == http.MethodDelete:
@@ -94,13 +94,13 @@ func checkID(id string) error {
 	return nil
 }
 
-func (d *desk) addTask(w http.ResponseWriter, r *http.Request, q queue) error {
+func (d *backend) addTask(w http.ResponseWriter, r *http.Request, q queue) error {
 	body, err := readBody(w, r)
 	if err != nil {
 		return err
 	}
 	id := catalog.NewID()
-	_, err = d.larger.Txn(r.Context()).Then(clientv3.OpPut(q.task(id), string(body)), clientv3.OpPut(q.added(), "")).Commit()
+	_, err = d.metered.Txn(r.Context()).Then(clientv3.OpPut(q.task(id), string(body)), clientv3.OpPut(q.added(), "")).Commit()
 	if err != nil {
 		return err
 	}
@@ -111,11 +111,11 @@ func (d *desk) addTask(w http.ResponseWriter, r *http.Request, q queue) error {
 	return nil
 }
 
-func (d *desk) countTasks(w http.ResponseWriter, r *http.Request, q queue) error {
+func (d *backend) countTasks(w http.ResponseWriter, r *http.Request, q queue) error {
 	count := func(prefix string) clientv3.Op {
 		return clientv3.OpGet(prefix, clientv3.WithPrefix(), clientv3.WithCountOnly())
 	}
-	res, err := d.own.Txn(r.Context()).Then(count(q.task("")), count(q.taker("")), count(q.result(""))).Commit()
+	res, err := d.internal.Txn(r.Context()).Then(count(q.task("")), count(q.claimKey("")), count(q.result(""))).Commit()
 	if err != nil {
 		return err
 	}
@@ -129,8 +129,8 @@ func (d *desk) countTasks(w http.ResponseWriter, r *http.Request, q queue) error
 }
 
 // takeTask claims a task for the caller, waiting for one if the queue is empty.
-func (d *desk) takeTask(w http.ResponseWriter, r *http.Request, q queue) error {
-	limit, err1 := duration(r, "for", usualLimit, longestLimit)
+func (d *backend) takeTask(w http.ResponseWriter, r *http.Request, q queue) error {
+	limit, err1 := duration(r, "for", defaultClaimTime, maxClaimTime)
 	timeout, err2 := duration(r, "wait", 0, 0)
 	if err := cmp.Or(err1, err2); err != nil {
 		return err
@@ -138,11 +138,11 @@ func (d *desk) takeTask(w http.ResponseWriter, r *http.Request, q queue) error {
 	if _, err := readBody(w, r); err != nil { // see hold
 		return err
 	}
-	l, err := d.life(r.Context())
+	l, err := d.awaitSession(r.Context())
 	if err != nil {
 		return err
 	}
-	ctx, cancel := l.during(r.Context())
+	ctx, cancel := l.bind(r.Context())
 	defer cancel()
 	waiting, stop := context.WithTimeout(ctx, timeout)
 	defer stop()
@@ -152,14 +152,14 @@ func (d *desk) takeTask(w http.ResponseWriter, r *http.Request, q queue) error {
 			return err
 		}
 		if t != nil {
-			d.limitTurn(l, turn{q.taker(t.id), t.number}, limit)
+			d.startClaimTimer(l, taskClaim{q.claimKey(t.id), t.number}, limit)
 			w.Header().Set("Location", fmt.Sprintf("%s/%s?number=%d", q.path, t.id, t.number))
 			w.Header().Set("Content-Type", "application/octet-stream")
 			_, _ = w.Write(t.body)
 			return nil
 		}
 		// Ignore claims by other workers.
-		err = d.newsOf(waiting, q.signs(), revision, func(e *clientv3.Event) bool {
+		err = d.awaitEvent(waiting, q.signalPrefix(), revision, func(e *clientv3.Event) bool {
 			return e.Type == clientv3.EventTypeDelete || string(e.Kv.Key) == q.added()
 		}, clientv3.WithPrefix())
 		switch {
@@ -181,19 +181,19 @@ type task struct {
 }
 
 // tryTake claims an unclaimed task. If there is none, it returns nil and the revision that it read.
-func (d *desk) tryTake(ctx context.Context, q queue, l *life) (*task, int64, error) {
+func (d *backend) tryTake(ctx context.Context, q queue, l *session) (*task, int64, error) {
 	for {
 		id, revision, err := d.freeTask(ctx, q)
 		if err != nil || id == "" {
 			return nil, revision, err
 		}
 		mine := catalog.NewID()
-		res, err := d.own.Txn(ctx).
-			If(clientv3.Compare(clientv3.CreateRevision(q.task(id)), "!=", 0), clientv3.Compare(clientv3.CreateRevision(q.taker(id)), "=", 0)).
-			Then(clientv3.OpPut(q.taker(id), mine, clientv3.WithLease(l.lease)), clientv3.OpGet(q.task(id))).
+		res, err := d.internal.Txn(ctx).
+			If(clientv3.Compare(clientv3.CreateRevision(q.task(id)), "!=", 0), clientv3.Compare(clientv3.CreateRevision(q.claimKey(id)), "=", 0)).
+			Then(clientv3.OpPut(q.claimKey(id), mine, clientv3.WithLease(l.lease)), clientv3.OpGet(q.task(id))).
 			Commit()
 		if err != nil {
-			d.drop(l, q.taker(id), clientv3.Compare(clientv3.Value(q.taker(id)), "=", mine)) // the put may have been applied
+			d.drop(l, q.claimKey(id), clientv3.Compare(clientv3.Value(q.claimKey(id)), "=", mine)) // the put may have been applied
 			return nil, 0, err
 		}
 		if res.Succeeded {
@@ -203,24 +203,24 @@ func (d *desk) tryTake(ctx context.Context, q queue, l *life) (*task, int64, err
 }
 
 // freeTask picks one of the oldest unclaimed tasks. It returns an empty ID if there is none.
-func (d *desk) freeTask(ctx context.Context, q queue) (id string, revision int64, err error) {
+func (d *backend) freeTask(ctx context.Context, q queue) (id string, revision int64, err error) {
 	from, end := q.task(""), clientv3.GetPrefixRangeEnd(q.task(""))
 	for {
-		res, err := d.own.Txn(ctx).Then(
-			clientv3.OpGet(q.taker(""), clientv3.WithPrefix(), clientv3.WithKeysOnly()),
-			clientv3.OpGet(from, clientv3.WithRange(end), clientv3.WithLimit(listedTasks), clientv3.WithKeysOnly()),
+		res, err := d.internal.Txn(ctx).Then(
+			clientv3.OpGet(q.claimKey(""), clientv3.WithPrefix(), clientv3.WithKeysOnly()),
+			clientv3.OpGet(from, clientv3.WithRange(end), clientv3.WithLimit(taskPageSize), clientv3.WithKeysOnly()),
 		).Commit()
 		if err != nil {
 			return "", 0, err
 		}
 		taken := map[string]bool{}
 		for _, kv := range res.Responses[0].GetResponseRange().GetKvs() {
-			taken[strings.TrimPrefix(string(kv.Key), q.taker(""))] = true
+			taken[strings.TrimPrefix(string(kv.Key), q.claimKey(""))] = true
 		}
 		var free []string
 		tasks := res.Responses[1].GetResponseRange()
 		for _, kv := range tasks.GetKvs() {
-			if id := strings.TrimPrefix(string(kv.Key), q.task("")); !taken[id] && len(free) < choice {
+			if id := strings.TrimPrefix(string(kv.Key), q.task("")); !taken[id] && len(free) < maxCandidates {
 				free = append(free, id)
 			}
 		}
@@ -235,7 +235,7 @@ func (d *desk) freeTask(ctx context.Context, q queue) (id string, revision int64
 }
 
 // completeTask completes a task for the worker that claimed it, and removes it from the queue.
-func (d *desk) endTask(w http.ResponseWriter, r *http.Request, q queue, id string) error {
+func (d *backend) completeTask(w http.ResponseWriter, r *http.Request, q queue, id string) error {
 	number, err := numberOf(r)
 	if err != nil {
 		return err
@@ -244,30 +244,30 @@ func (d *desk) endTask(w http.ResponseWriter, r *http.Request, q queue, id strin
 	if err != nil {
 		return err
 	}
-	done := []clientv3.Op{clientv3.OpDelete(q.taker(id)), clientv3.OpDelete(q.task(id))}
+	done := []clientv3.Op{clientv3.OpDelete(q.claimKey(id)), clientv3.OpDelete(q.task(id))}
 	if q.results {
 		done = append(done, clientv3.OpPut(q.result(id), string(body)))
 	}
-	client := d.own
+	client := d.internal
 	if len(body) > smallResult {
-		client = d.larger
+		client = d.metered
 	}
 	res, err := client.Txn(r.Context()).
-		If(clientv3.Compare(clientv3.ModRevision(q.taker(id)), "=", number)).
+		If(clientv3.Compare(clientv3.ModRevision(q.claimKey(id)), "=", number)).
 		Then(done...).Commit()
 	if err != nil {
 		return err
 	}
-	d.taken.end(turn{q.taker(id), number})
+	d.claims.remove(taskClaim{q.claimKey(id), number})
 	if !res.Succeeded {
-		return lost(q, id)
+		return claimLostError(q, id)
 	}
 	w.WriteHeader(http.StatusNoContent)
 	return nil
 }
 
-func lost(q queue, id string) error {
-	return problem{http.StatusConflict, fmt.Sprintf("task %s of %s is no longer claimed by this worker: the claim expired or the task is complete", id, q.path)}
+func claimLostError(q queue, id string) error {
+	return httpError{http.StatusConflict, fmt.Sprintf("task %s of %s is no longer claimed by this worker: the claim expired or the task is complete", id, q.path)}
 }
 
 func numberOf(r *http.Request) (int64, error) {
@@ -280,23 +280,23 @@ func numberOf(r *http.Request) (int64, error) {
 }
 
 // extendTask resets a claim's time limit. A limit of zero releases the task immediately.
-func (d *desk) keepTask(w http.ResponseWriter, r *http.Request, q queue, id string) error {
+func (d *backend) extendTask(w http.ResponseWriter, r *http.Request, q queue, id string) error {
 	number, err1 := numberOf(r)
-	limit, err2 := duration(r, "for", usualLimit, longestLimit)
+	limit, err2 := duration(r, "for", defaultClaimTime, maxClaimTime)
 	if err := cmp.Or(err1, err2); err != nil {
 		return err
 	}
-	if !d.taken.prolong(turn{q.taker(id), number}, limit) {
-		return lost(q, id)
+	if !d.claims.extend(taskClaim{q.claimKey(id), number}, limit) {
+		return claimLostError(q, id)
 	}
 	w.WriteHeader(http.StatusNoContent)
 	return nil
 }
 
 // removeTask deletes a task and its result, even if the task is claimed.
-func (d *desk) removeTask(w http.ResponseWriter, r *http.Request, q queue, id string) error {
-	_, err := d.own.Txn(r.Context()).Then(
-		clientv3.OpDelete(q.task(id)), clientv3.OpDelete(q.taker(id)), clientv3.OpDelete(q.result(id)),
+func (d *backend) removeTask(w http.ResponseWriter, r *http.Request, q queue, id string) error {
+	_, err := d.internal.Txn(r.Context()).Then(
+		clientv3.OpDelete(q.task(id)), clientv3.OpDelete(q.claimKey(id)), clientv3.OpDelete(q.result(id)),
 	).Commit()
 	if err == nil {
 		w.WriteHeader(http.StatusNoContent)
@@ -305,7 +305,7 @@ func (d *desk) removeTask(w http.ResponseWriter, r *http.Request, q queue, id st
 }
 
 // getResult returns a job's result, waiting for it if requested.
-func (d *desk) getResult(w http.ResponseWriter, r *http.Request, q queue, id string) error {
+func (d *backend) getResult(w http.ResponseWriter, r *http.Request, q queue, id string) error {
 	timeout, err := duration(r, "wait", 0, 0)
 	if err != nil {
 		return err
@@ -313,7 +313,7 @@ func (d *desk) getResult(w http.ResponseWriter, r *http.Request, q queue, id str
 	waiting, cancel := context.WithTimeout(r.Context(), timeout)
 	defer cancel()
 	for {
-		res, err := d.own.Txn(r.Context()).Then(clientv3.OpGet(q.result(id)), clientv3.OpGet(q.task(id), clientv3.WithCountOnly())).Commit()
+		res, err := d.internal.Txn(r.Context()).Then(clientv3.OpGet(q.result(id)), clientv3.OpGet(q.task(id), clientv3.WithCountOnly())).Commit()
 		if err != nil {
 			return err
 		}
@@ -323,9 +323,9 @@ func (d *desk) getResult(w http.ResponseWriter, r *http.Request, q queue, id str
 			return nil
 		}
 		if res.Responses[1].GetResponseRange().GetCount() == 0 {
-			return problem{http.StatusNotFound, fmt.Sprintf("%s has no task %s", q.path, id)}
+			return httpError{http.StatusNotFound, fmt.Sprintf("%s has no task %s", q.path, id)}
 		}
-		err = d.news(waiting, q.result(id), res.Header.Revision)
+		err = d.awaitChange(waiting, q.result(id), res.Header.Revision)
 		switch {
 		case r.Context().Err() != nil:
 			return r.Context().Err()

@@ -14,7 +14,7 @@ func TestQueue(t *testing.T) {
 	a, b := serve(t, etcd, "p", 1), serve(t, etcd, "p", 2)
 	want := func(s *socket, method, path, body string, code int, text string) (location string) {
 		t.Helper()
-		got, answer, header := s.ask(method, path, body)
+		got, answer, header := s.request(method, path, body)
 		if got != code || !strings.Contains(answer, text) {
 			t.Errorf("%s %s: %d %s; want %d %s", method, path, got, answer, code, text)
 		}
@@ -65,26 +65,26 @@ func TestJobs(t *testing.T) {
 	for range 4 {
 		workers.Go(func() {
 			for {
-				code, body, header := works.ask("POST", "/jobs/double/take?wait=2s", "")
+				code, body, header := works.request("POST", "/jobs/double/take?wait=2s", "")
 				if code != 200 {
 					return
 				}
-				if code, text, _ := works.ask("PUT", header.Get("Location"), body+body); code != 204 {
+				if code, text, _ := works.request("PUT", header.Get("Location"), body+body); code != 204 {
 					t.Error(code, text)
 				}
 			}
 		})
 	}
 	for i := range tasks {
-		_, _, header := asks.ask("POST", "/jobs/double", fmt.Sprint(i))
+		_, _, header := asks.request("POST", "/jobs/double", fmt.Sprint(i))
 		job := header.Get("Location")
-		if code, result, _ := asks.ask("GET", job+"?wait=1m", ""); code != 200 || result != fmt.Sprintf("%d%d", i, i) {
+		if code, result, _ := asks.request("GET", job+"?wait=1m", ""); code != 200 || result != fmt.Sprintf("%d%d", i, i) {
 			t.Error(code, result)
 		}
-		if code, text, _ := asks.ask("DELETE", job, ""); code != 204 {
+		if code, text, _ := asks.request("DELETE", job, ""); code != 204 {
 			t.Error(code, text)
 		}
-		if code, text, _ := asks.ask("GET", job, ""); code != 404 {
+		if code, text, _ := asks.request("GET", job, ""); code != 404 {
 			t.Error(code, text)
 		}
 	}
@@ -92,21 +92,21 @@ func TestJobs(t *testing.T) {
 }
 
 // TestAppOverQuota checks that an app at its storage quota can still drain its queues.
-func TestFullApp(t *testing.T) {
+func TestAppOverQuota(t *testing.T) {
 	etcd := catalogtest.Start(t)
 	s := serve(t, etcd, "p", 1)
 	for range 3 {
-		s.ask("POST", "/jobs/j", "x")
+		s.request("POST", "/jobs/j", "x")
 	}
 	if _, err := etcd.Put(t.Context(), "full/p", ""); err != nil {
 		t.Fatal(err)
 	}
 	for _, path := range []string{"/jobs/j", "/queue/q"} {
-		if code, text, _ := s.ask("POST", path, "x"); code != 507 || !strings.Contains(text, "storage quota exceeded") {
+		if code, text, _ := s.request("POST", path, "x"); code != 507 || !strings.Contains(text, "storage quota exceeded") {
 			t.Errorf("%s: %d %s", path, code, text)
 		}
 	}
-	if code, text, _ := s.ask("PUT", "/kv/a", "x"); code != 507 {
+	if code, text, _ := s.request("PUT", "/kv/a", "x"); code != 507 {
 		t.Error(code, text)
 	}
 	late := serve(t, etcd, "p", 2) // an instance that starts after the quota is reached
@@ -114,15 +114,15 @@ func TestFullApp(t *testing.T) {
 		result string
 		code   int
 	}{{"done", 204}, {strings.Repeat("x", 1000), 507}} {
-		_, _, header := late.ask("POST", "/jobs/j/take", "")
-		if code, text, _ := late.ask("PUT", header.Get("Location"), tc.result); code != tc.code {
+		_, _, header := late.request("POST", "/jobs/j/take", "")
+		if code, text, _ := late.request("PUT", header.Get("Location"), tc.result); code != tc.code {
 			t.Errorf("result of %d bytes: %d %s", len(tc.result), code, text)
 		}
 	}
 	if has := late.follow(t, "POST", "/lock/x").next(); has["instance"] != 2.0 {
 		t.Error(has)
 	}
-	if code, text, _ := s.ask("DELETE", "/kv/?prefix", ""); code != 200 {
+	if code, text, _ := s.request("DELETE", "/kv/?prefix", ""); code != 200 {
 		t.Error(code, text)
 	}
 }

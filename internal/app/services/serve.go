@@ -29,18 +29,18 @@ const (
 
 // Server serves cluster services to instances. It uses no resources for an instance until the first
 // request.
-type Contract struct {
+type Server struct {
 	// AppEtcd returns a client of the app etcd, waiting until one is available.
-	Keys func(context.Context) (*clientv3.Client, error)
-	Log  *slog.Logger
+	AppEtcd func(context.Context) (*clientv3.Client, error)
+	Log     *slog.Logger
 }
 
 // Serve serves one instance until ctx is done, which must happen when the instance exits, and
 // closes the listener. The instance's locks and claimed tasks are then released.
-func (c *Contract) Serve(ctx context.Context, ln net.Listener, who Instance) error {
+func (c *Server) Serve(ctx context.Context, ln net.Listener, who Instance) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	s := &service{contract: c, who: who, running: ctx, opening: make(chan struct{}, 1), gateway: gateway{address: ln.Addr()}}
+	s := &service{server: c, instance: who, running: ctx, opening: make(chan struct{}, 1), gateway: gateway{address: ln.Addr()}}
 	var protocols http.Protocols
 	protocols.SetHTTP1(true)
 	protocols.SetUnencryptedHTTP2(true)
@@ -49,7 +49,7 @@ func (c *Contract) Serve(ctx context.Context, ln net.Listener, who Instance) err
 		HTTP2:             &http.HTTP2Config{MaxConcurrentStreams: maxStreams, MaxReadFrameSize: minFrameBytes, MaxReceiveBufferPerConnection: receiveWindow},
 		ReadHeaderTimeout: headerTimeout,
 		BaseContext:       func(net.Listener) context.Context { return ctx },
-		ErrorLog:          log.New(quiet{c.Log}, "", 0),
+		ErrorLog:          log.New(debugLogWriter{c.Log}, "", 0),
 	}
 	var closing sync.WaitGroup
 	closing.Go(func() {
@@ -71,17 +71,17 @@ func (c *Contract) Serve(ctx context.Context, ln net.Listener, who Instance) err
 }
 
 // debugLogWriter logs connection errors at debug level, because they are rarely of interest.
-type quiet struct{ log *slog.Logger }
+type debugLogWriter struct{ log *slog.Logger }
 
-func (q quiet) Write(p []byte) (int, error) {
+func (q debugLogWriter) Write(p []byte) (int, error) {
 	q.log.Debug("app connection failed", "err", string(p))
 	return len(p), nil
 }
 
 // service serves one instance.
 type service struct {
-	contract *Contract
-	who      Instance
+	server   *Server
+	instance Instance
 	running  context.Context // done when the instance exits
 	// requests is read-locked by each request. tasks tracks the instance's background goroutines.
 	requests sync.RWMutex
@@ -89,25 +89,25 @@ type service struct {
 
 	// opening is a lock that is held during the first connection to the app etcd.
 	opening chan struct{}
-	opened  *desk
+	opened  *backend
 	gateway gateway
 }
 
 // backend is an instance's connection to the app etcd, created on its first request.
-type desk struct {
+type backend struct {
 	*service
 	// keys is the client for the app's own keys. internal is for the keys that implement locks and
 	// queues, and ignores the storage quota. metered is for the same keys, for writes that use more
 	// space and are subject to the quota.
-	keys, own, larger *clientv3.Client
-	etcd              http.Handler
-	backlog           *appetcd.Gauge
-	presence          presence
-	taken             takenTasks
+	keys, internal, metered *clientv3.Client
+	etcd                    http.Handler
+	backlog                 *appetcd.Gauge
+	current                 currentSession
+	claims                  claimTable
 }
 
 // open returns the backend, creating it on the first request that needs it.
-func (s *service) open(ctx context.Context) (*desk, error) {
+func (s *service) open(ctx context.Context) (*backend, error) {
 	select {
 	case s.opening <- struct{}{}:
 		defer func() { <-s.opening }()
@@ -117,20 +117,20 @@ func (s *service) open(ctx context.Context) (*desk, error) {
 	if s.opened != nil {
 		return s.opened, nil
 	}
-	etcd, err := s.contract.Keys(ctx)
+	etcd, err := s.server.AppEtcd(ctx)
 	if err != nil {
 		return nil, err
 	}
-	app, err := appetcd.Open(ctx, etcd, s.who.AppID)
+	app, err := appetcd.Open(ctx, etcd, s.instance.AppID)
 	if err != nil {
 		return nil, err
 	}
 	space, own := app.Space("keys").WithKeyLimit(maxName), app.Space("own")
 	lasting := context.WithoutCancel(s.running) // cleanup continues after the instance has exited
-	d := &desk{service: s, keys: space.Client(lasting), own: own.Always().Client(lasting), larger: own.Client(lasting)}
+	d := &backend{service: s, keys: space.Client(lasting), internal: own.WithoutQuota().Client(lasting), metered: own.Client(lasting)}
 	d.etcd, d.backlog = newEtcd(space, d.keys), app.Backlog()
-	d.presence.changed = make(chan struct{})
-	s.tasks.Go(d.keepPresence)
+	d.current.changed = make(chan struct{})
+	s.tasks.Go(d.maintainSession)
 	s.opened = d
 	return d, nil
 }
@@ -141,7 +141,7 @@ func (s *service) close() {
 	s.tasks.Wait()
 	s.gateway.close()
 	if s.opened != nil {
-		for _, c := range []*clientv3.Client{s.opened.keys, s.opened.own, s.opened.larger} {
+		for _, c := range []*clientv3.Client{s.opened.keys, s.opened.internal, s.opened.metered} {
 			_ = c.Close() // only stops the client's own goroutines
 		}
 	}
@@ -150,7 +150,7 @@ func (s *service) close() {
 // ServeHTTP implements http.Handler. Paths are not cleaned, because a key may contain "//".
 func (s *service) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if !s.requests.TryRLock() {
-		fail(w, problem{http.StatusServiceUnavailable, "instance has exited"})
+		fail(w, httpError{http.StatusServiceUnavailable, "instance has exited"})
 		return
 	}
 	defer s.requests.RUnlock()
@@ -182,7 +182,7 @@ func (s *service) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		"queue": d.serveQueue, "jobs": d.serveJobs,
 	}[first]
 	if !ok {
-		fail(w, problem{http.StatusNotFound, "unknown path /" + first + "; GET / lists the available paths"})
+		fail(w, httpError{http.StatusNotFound, "unknown path /" + first + "; GET / lists the available paths"})
 		return
 	}
 	if err := serve(w, r, rest); err != nil {
@@ -197,5 +197,5 @@ func (s *service) about() any {
 		member
 		Copies int      `json:"instances"`
 		Paths  []string `json:"paths"`
-	}{s.who.App, s.who.member(), s.who.Copies, []string{"/kv/KEY", "/lock/NAME", "/leader", "/members", "/queue/NAME", "/jobs/NAME"}}
+	}{s.instance.App, s.instance.member(), s.instance.Instances, []string{"/kv/KEY", "/lock/NAME", "/leader", "/members", "/queue/NAME", "/jobs/NAME"}}
 }

@@ -38,12 +38,12 @@ func serve(t testing.TB, etcd *clientv3.Client, app string, i int) *socket {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := &services.Contract{Keys: func(context.Context) (*clientv3.Client, error) { return etcd, nil }, Log: slog.New(slog.DiscardHandler)}
+	c := &services.Server{AppEtcd: func(context.Context) (*clientv3.Client, error) { return etcd, nil }, Log: slog.New(slog.DiscardHandler)}
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		who := services.Instance{AppID: app, App: app, Index: i, Copies: 3, Epoch: 7, Server: fmt.Sprintf("s%d", i)}
+		who := services.Instance{AppID: app, App: app, Index: i, Instances: 3, Epoch: 7, Server: fmt.Sprintf("s%d", i)}
 		if err := c.Serve(ctx, ln, who); err != nil {
 			t.Error(err)
 		}
@@ -58,7 +58,7 @@ func serve(t testing.TB, etcd *clientv3.Client, app string, i int) *socket {
 }
 
 // request sends a request and reads the whole response.
-func (s *socket) ask(method, path, body string, headers ...string) (int, string, http.Header) {
+func (s *socket) request(method, path, body string, headers ...string) (int, string, http.Header) {
 	s.t.Helper()
 	res := s.open(s.t.Context(), method, path, body, headers...)
 	defer res.Body.Close()
@@ -98,14 +98,14 @@ func (s *socket) etcd() *clientv3.Client {
 
 func TestKeysByHTTPAndEtcd(t *testing.T) {
 	s := serve(t, catalogtest.Start(t), "p", 1)
-	if code, text, _ := s.ask("PUT", "/kv/a", "1"); code != 200 {
+	if code, text, _ := s.request("PUT", "/kv/a", "1"); code != 200 {
 		t.Fatal(code, text)
 	}
 	res, err := s.etcd().Get(t.Context(), "a")
 	if err != nil || len(res.Kvs) != 1 || string(res.Kvs[0].Key) != "a" || string(res.Kvs[0].Value) != "1" {
 		t.Errorf("get through the etcd API: %v, %v", res, err)
 	}
-	if code, text, _ := s.ask("GET", "/kv/a", ""); code != 200 || text != "1" {
+	if code, text, _ := s.request("GET", "/kv/a", ""); code != 200 || text != "1" {
 		t.Error(code, text)
 	}
 }

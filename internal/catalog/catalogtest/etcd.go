@@ -220,7 +220,7 @@ func (c *conn) thaw() {
 }
 
 // waitThawed blocks while the connection is frozen.
-func (c *conn) pass() {
+func (c *conn) waitThawed() {
 	for {
 		c.mu.Lock()
 		frozen := c.frozen
@@ -238,12 +238,12 @@ func (c *conn) pass() {
 
 func (c *conn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
-	c.pass()
+	c.waitThawed()
 	return n, err
 }
 
 func (c *conn) Write(b []byte) (int, error) {
-	c.pass()
+	c.waitThawed()
 	return c.Conn.Write(b)
 }
 

@@ -18,7 +18,7 @@ var ErrExhausted = errors.New("pool is exhausted")
 
 // LinkLocalGateway is the link-local address of the gateway in every IPv6 network. It is the same
 // on every server, so a guest's default route stays valid after the guest moves.
-var Link = netip.MustParseAddr("fe80::1")
+var LinkLocalGateway = netip.MustParseAddr("fe80::1")
 
 // reserved is the number of leading addresses in a subnet that machines cannot use: the network
 // address and the gateway.
@@ -45,16 +45,16 @@ func ParseSubnet(text string) (netip.Prefix, error) {
 		return netip.Prefix{}, fmt.Errorf("subnet %s has host bits set: its network address is %s, so use %s", p, p.Masked().Addr(), p.Masked())
 	case p.Bits() < shortest || p.Bits() > longest:
 		return netip.Prefix{}, fmt.Errorf("invalid subnet size %s (want /%d to /%d)", p, shortest, longest)
-	case !ordinary(p) && p.Addr().Is6():
+	case !isAssignable(p) && p.Addr().Is6():
 		return netip.Prefix{}, fmt.Errorf("subnet %s is reserved: use one in fd00::/8, such as %s", p, UniqueLocal(text))
-	case !ordinary(p):
+	case !isAssignable(p):
 		return netip.Prefix{}, fmt.Errorf("subnet %s is reserved: use one in 10.0.0.0/8, 172.16.0.0/12 or 192.168.0.0/16", p)
 	}
 	return p, nil
 }
 
 // isAssignable reports whether a subnet's addresses can be assigned to hosts.
-func ordinary(p netip.Prefix) bool {
+func isAssignable(p netip.Prefix) bool {
 	for _, special := range []string{"0.0.0.0/8", "127.0.0.0/8", "169.254.0.0/16", "224.0.0.0/3", "::/8", "fe80::/10", "ff00::/8"} {
 		if p.Overlaps(netip.MustParsePrefix(special)) {
 			return false
@@ -77,8 +77,8 @@ func Check(p netip.Prefix, a netip.Addr) error {
 // Free returns an address that is not taken, or ErrExhausted if there is none. The search starts at
 // an offset derived from the owner's name, so concurrent allocations rarely collide and a recently
 // released address is rarely reused immediately.
-func Free(p netip.Prefix, whom string, taken func(netip.Addr) bool) (netip.Addr, error) {
-	a, found := search(nth(p, reserved), hosts(p), whom, taken)
+func Free(p netip.Prefix, owner string, taken func(netip.Addr) bool) (netip.Addr, error) {
+	a, found := search(nth(p, reserved), hosts(p), owner, taken)
 	if !found {
 		return a, fmt.Errorf("allocate address in %s: %w", p, ErrExhausted)
 	}
@@ -127,9 +127,9 @@ func hosts(p netip.Prefix) uint64 {
 func last(p netip.Prefix) netip.Addr { return nth(p, 1<<min(p.Addr().BitLen()-p.Bits(), 63)-1) }
 
 // nth returns the address at offset n in a subnet.
-func nth(p netip.Prefix, n uint64) netip.Addr { return behind(p.Addr(), n) }
+func nth(p netip.Prefix, n uint64) netip.Addr { return addOffset(p.Addr(), n) }
 
-func behind(a netip.Addr, n uint64) netip.Addr {
+func addOffset(a netip.Addr, n uint64) netip.Addr {
 	b := a.As16()
 	low, carry := bits.Add64(binary.BigEndian.Uint64(b[8:]), n, 0)
 	binary.BigEndian.PutUint64(b[8:], low)

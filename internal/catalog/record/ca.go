@@ -45,7 +45,7 @@ func TrustsCAs(s *argonv1.Server, c *argonv1.Cluster) bool {
 // must trust the new CA before it issues any certificate, clients must have a new certificate
 // before servers present theirs, and finally the servers must have theirs. The result is empty if
 // the step can proceed or no rotation is in progress.
-func CAWaits(c *argonv1.Cluster, servers []*argonv1.Server, clients []*argonv1.ClientCertificate, now time.Time) []string {
+func CARotationBlockers(c *argonv1.Cluster, servers []*argonv1.Server, clients []*argonv1.ClientCertificate, now time.Time) []string {
 	change := c.GetCaRotation()
 	if change == nil {
 		return nil

@@ -10,7 +10,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-func TestCAWaits(t *testing.T) {
+func TestCARotationBlockers(t *testing.T) {
 	now := time.Now()
 	old, next := CAID("old"), CAID("next")
 	begun := &argonv1.Cluster{CaCertificatePem: "old", CaRotation: &argonv1.CaRotation{OtherCaCertificatePem: "next"}}
@@ -39,7 +39,7 @@ func TestCAWaits(t *testing.T) {
 		{"a server has an old certificate", replaced, server(old, old, next), nil, "server s1 has no certificate"},
 		{"rotation complete", replaced, server(next, next, old), []*argonv1.ClientCertificate{client(old, time.Hour)}, ""},
 	} {
-		got := CAWaits(tt.cluster, tt.servers, tt.clients, now)
+		got := CARotationBlockers(tt.cluster, tt.servers, tt.clients, now)
 		if (len(got) == 0) != (tt.want == "") || len(got) > 1 || len(got) == 1 && !strings.HasPrefix(got[0], tt.want) {
 			t.Errorf("%s: %q, want %q", tt.name, got, tt.want)
 		}

@@ -18,7 +18,7 @@ func ForSuspend(c *argonv1.Checkpoint) bool {
 }
 
 // DesiredFor returns the desired state that a machine must have for a checkpoint to be taken.
-func WantedFor(c *argonv1.Checkpoint) argonv1.DesiredState {
+func DesiredFor(c *argonv1.Checkpoint) argonv1.DesiredState {
 	if ForSuspend(c) {
 		return argonv1.DesiredState_DESIRED_STATE_SUSPENDED
 	}

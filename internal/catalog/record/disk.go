@@ -57,7 +57,7 @@ func DiskUsage(u *argonv1.Usage, name string) *argonv1.DiskUsage {
 // holds the server's images.
 func Space(s *argonv1.Server, measured []*argonv1.DiskUsage) (free, total uint64) {
 	for _, u := range measured {
-		if Takes(Disk(s, u.GetName()), nil) {
+		if AcceptsReplicas(Disk(s, u.GetName()), nil) {
 			free, total = free+u.GetFreeBytes(), total+u.GetTotalBytes()
 		}
 	}
@@ -97,12 +97,12 @@ func BadDisk(s *argonv1.Server) *argonv1.Disk {
 }
 
 // DiskHealthy reports whether a disk has no problem.
-func Works(d *argonv1.Disk) bool { return d.GetProblem() == "" }
+func DiskHealthy(d *argonv1.Disk) bool { return d.GetProblem() == "" }
 
 // AcceptsReplicas reports whether new replicas with the given storage requirements may be placed on
 // a disk, space permitting.
-func Takes(d *argonv1.Disk, want *argonv1.Storage) bool {
-	return Works(d) && !d.GetLeaving() && (want.GetClass() == "" || want.GetClass() == d.GetClass())
+func AcceptsReplicas(d *argonv1.Disk, want *argonv1.Storage) bool {
+	return DiskHealthy(d) && !d.GetLeaving() && (want.GetClass() == "" || want.GetClass() == d.GetClass())
 }
 
 // RoleLabel is a server label that a volume can require. Every server with the vote role counts as
@@ -125,13 +125,13 @@ func MayHold(s *argonv1.Server, want *argonv1.Storage) bool {
 
 // onMatchingDisk reports whether a replica is on a disk of its server that satisfies the predicate,
 // or can still be placed on one.
-func lies(s *argonv1.Server, r *argonv1.Replica, is func(*argonv1.Disk) bool) bool {
+func onMatchingDisk(s *argonv1.Server, r *argonv1.Replica, is func(*argonv1.Disk) bool) bool {
 	return AnyDisk(s, func(d *argonv1.Disk) bool { return (AwaitsDisk(r) || DiskName(d) == DiskOf(r)) && is(d) })
 }
 
 // OnBadDisk reports whether a replica's disk has a problem or is missing. s is the replica's
 // server.
-func OnBadDisk(s *argonv1.Server, r *argonv1.Replica) bool { return !lies(s, r, Works) }
+func OnBadDisk(s *argonv1.Server, r *argonv1.Replica) bool { return !onMatchingDisk(s, r, DiskHealthy) }
 
 // Misplaced reports whether a replica must leave its disk because the disk is bad, being evacuated
 // or of the wrong class, or because its server s lacks a required label.
@@ -144,7 +144,7 @@ func Misplaced(s *argonv1.Server, v *argonv1.Volume, r *argonv1.Replica) bool {
 
 // MayStay reports whether a replica's location satisfies its volume's storage requirements.
 func MayStay(s *argonv1.Server, v *argonv1.Volume, r *argonv1.Replica) bool {
-	return MayHold(s, v.GetStorage()) && lies(s, r, func(d *argonv1.Disk) bool { return Takes(d, v.GetStorage()) })
+	return MayHold(s, v.GetStorage()) && onMatchingDisk(s, r, func(d *argonv1.Disk) bool { return AcceptsReplicas(d, v.GetStorage()) })
 }
 
 // OnlyInParent reports whether a volume is a clone that has no replica yet. Its first replicas can

@@ -19,7 +19,7 @@ func Sides(s *argonv1.FirewallRuleSpec) (machines, others []*argonv1.FirewallPee
 
 // MatchesPeers reports whether a machine matches one side of a rule. An empty side matches every
 // machine.
-func Among(side []*argonv1.FirewallPeer, m *argonv1.Machine) bool {
+func MatchesPeers(side []*argonv1.FirewallPeer, m *argonv1.Machine) bool {
 	return len(side) == 0 || slices.ContainsFunc(side, func(p *argonv1.FirewallPeer) bool {
 		if p.GetLabel() == "" {
 			return p.GetMachineId() != "" && p.GetMachineId() == m.GetMeta().GetId()
@@ -32,7 +32,7 @@ func Among(side []*argonv1.FirewallPeer, m *argonv1.Machine) bool {
 
 // PeerSubnets returns the subnets listed on one side of a rule. They were validated when the rule
 // was created.
-func Outside(side []*argonv1.FirewallPeer) (list []netip.Prefix) {
+func PeerSubnets(side []*argonv1.FirewallPeer) (list []netip.Prefix) {
 	for _, p := range side {
 		if subnet, err := netip.ParsePrefix(p.GetSubnet()); err == nil {
 			list = append(list, subnet)

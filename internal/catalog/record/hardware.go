@@ -13,7 +13,7 @@ func HardwareOf(m *argonv1.Machine) *argonv1.Hardware {
 	s := m.GetSpec()
 	h := &argonv1.Hardware{
 		Cpus: s.GetCpus(), MemoryBytes: s.GetMemoryBytes(), Seed: s.GetCloudInit() != nil,
-		Disks: inARow(WantedDisks(m)), Networks: inARow(macs(m)), BootOnce: m.GetRun().GetBootOnce(),
+		Disks: sequentialDevices(DesiredDisks(m)), Networks: sequentialDevices(macs(m)), BootOnce: m.GetRun().GetBootOnce(),
 	}
 	if s.GetMaxCpus() > s.GetCpus() {
 		h.MaxCpus = s.GetMaxCpus()
@@ -44,7 +44,7 @@ func Resized(m *argonv1.Machine) (cpus uint32, memoryBytes uint64) {
 	return cpus, memoryBytes
 }
 
-func inARow(ids []string) []*argonv1.Device {
+func sequentialDevices(ids []string) []*argonv1.Device {
 	var list []*argonv1.Device
 	for i, id := range ids {
 		list = append(list, &argonv1.Device{Id: id, Slot: uint32(i)})
@@ -61,18 +61,18 @@ func macs(m *argonv1.Machine) []string {
 }
 
 // DesiredDisks returns the volumes that a machine should have, excluding those being detached.
-func WantedDisks(m *argonv1.Machine) []string {
+func DesiredDisks(m *argonv1.Machine) []string {
 	return slices.DeleteFunc(slices.Clone(m.GetSpec().GetVolumeIds()), func(id string) bool { return slices.Contains(m.GetRun().GetDetaching(), id) })
 }
 
 // EffectiveHardware returns the recorded hardware of a machine's guest. The caller owns the result.
-func InForce(m *argonv1.Machine) *argonv1.Hardware {
+func EffectiveHardware(m *argonv1.Machine) *argonv1.Hardware {
 	h := proto.CloneOf(m.GetAssignment().GetActiveHardware())
 	if h == nil {
 		h = HardwareOf(m)
 	}
 	if len(h.GetDisks()) == 0 { // recorded before devices could be hotplugged
-		h.Disks, h.Networks = inARow(m.GetSpec().GetVolumeIds()), inARow(macs(m))
+		h.Disks, h.Networks = sequentialDevices(m.GetSpec().GetVolumeIds()), sequentialDevices(macs(m))
 	}
 	return h
 }
@@ -83,7 +83,7 @@ func AsStarted(m *argonv1.Machine) *argonv1.Machine {
 	if m == nil || m.GetAssignment().GetActiveHardware() == nil {
 		return m
 	}
-	h := InForce(m)
+	h := EffectiveHardware(m)
 	m = proto.CloneOf(m)
 	m.Assignment.ActiveHardware = h
 	m.Spec.Cpus, m.Spec.MemoryBytes = h.GetCpus(), h.GetMemoryBytes()
@@ -109,7 +109,7 @@ func AsStarted(m *argonv1.Machine) *argonv1.Machine {
 // HardwareAt returns the hardware of a guest that resumes from a checkpoint of this machine, or of
 // the machine it was cloned from.
 func HardwareAt(m *argonv1.Machine, c *argonv1.Checkpoint) *argonv1.Hardware {
-	h := InForce(c.GetMachine())
+	h := EffectiveHardware(c.GetMachine())
 	if c.GetMachineId() == m.GetMeta().GetId() {
 		return h
 	}
@@ -142,10 +142,10 @@ func (c Change) None() bool {
 }
 
 // PendingChange returns the difference between a guest's hardware and its machine's spec.
-func Changing(m *argonv1.Machine) Change {
-	h := InForce(m)
+func PendingChange(m *argonv1.Machine) Change {
+	h := EffectiveHardware(m)
 	disks, nics := deviceIDs(h.GetDisks()), deviceIDs(h.GetNetworks())
-	c := Change{Attach: without(WantedDisks(m), disks), Detach: slices.Clone(m.GetRun().GetDetaching())}
+	c := Change{Attach: without(DesiredDisks(m), disks), Detach: slices.Clone(m.GetRun().GetDetaching())}
 	cpus, memory := Resized(m)
 	c.Resize = cpus != h.GetCpus() || memory != h.GetMemoryBytes()
 	if wanted := macs(m); len(wanted) > 0 {
@@ -157,7 +157,7 @@ func Changing(m *argonv1.Machine) Change {
 // EndDetaching removes the disks that were being detached from the record of a machine whose guest
 // no longer exists.
 func EndDetaching(m *argonv1.Machine) {
-	m.Spec.VolumeIds, m.Run.Detaching = WantedDisks(m), nil
+	m.Spec.VolumeIds, m.Run.Detaching = DesiredDisks(m), nil
 }
 
 func deviceIDs(list []*argonv1.Device) []string {

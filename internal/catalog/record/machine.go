@@ -35,7 +35,7 @@ func Running(m *argonv1.Machine) bool {
 
 // Healthy reports whether an instance is running, passes any health check, and is not leaving its
 // server.
-func Well(m *argonv1.Machine) bool {
+func Healthy(m *argonv1.Machine) bool {
 	return Running(m) && !m.GetStatus().GetUnhealthy() && !Leaving(m.GetAssignment())
 }
 
@@ -99,7 +99,7 @@ func KeepsMemory(m *argonv1.Machine) bool { return ToSuspend(m) || m.GetRun().Ge
 func ToRunHere(m *argonv1.Machine) bool { return ToRun(m) && !Leaving(m.GetAssignment()) }
 
 // DesiredHere returns a machine's desired state on its assigned server.
-func WantedHere(m *argonv1.Machine) argonv1.DesiredState {
+func DesiredHere(m *argonv1.Machine) argonv1.DesiredState {
 	if ToRun(m) && !ToRunHere(m) {
 		return argonv1.DesiredState_DESIRED_STATE_STOPPED
 	}

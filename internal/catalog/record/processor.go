@@ -12,9 +12,9 @@ import (
 // guest detects CPU features once, and crashes on a host that lacks some of them.
 
 const (
-	wholeProcessor  = argonv1.CpuLevel_CPU_LEVEL_HOST
-	oldestProcessor = argonv1.CpuLevel_CPU_LEVEL_V1
-	newestProcessor = argonv1.CpuLevel_CPU_LEVEL_V4
+	cpuLevelHost = argonv1.CpuLevel_CPU_LEVEL_HOST
+	minCPULevel  = argonv1.CpuLevel_CPU_LEVEL_V1
+	maxCPULevel  = argonv1.CpuLevel_CPU_LEVEL_V4
 )
 
 // ProcessorModels returns the named CPU models that guests can use, with their levels. Unlike a
@@ -31,7 +31,7 @@ func ProcessorModels() map[string]argonv1.CpuLevel {
 
 // ConfiguredCPULevel returns the guest CPU level that the settings specify, directly or through a
 // model. It returns unspecified if they specify none.
-func ProcessorSet(s *argonv1.Settings) argonv1.CpuLevel {
+func ConfiguredCPULevel(s *argonv1.Settings) argonv1.CpuLevel {
 	if model := s.GetCpuModel(); model != "" {
 		return cmp.Or(ProcessorModels()[model], s.GetCpuLevel())
 	}
@@ -41,19 +41,19 @@ func ProcessorSet(s *argonv1.Settings) argonv1.CpuLevel {
 // ProcessorBelow reports whether a server is known to offer KVM guests less than the given CPU
 // level.
 func ProcessorBelow(s *argonv1.Server, level argonv1.CpuLevel) bool {
-	return s.GetAcceleration() == argonv1.Acceleration_ACCELERATION_KVM && s.GetCpuLevel() >= oldestProcessor && s.GetCpuLevel() < level
+	return s.GetAcceleration() == argonv1.Acceleration_ACCELERATION_KVM && s.GetCpuLevel() >= minCPULevel && s.GetCpuLevel() < level
 }
 
 // EffectiveCPULevel returns the CPU level for guests that are started now: the configured level, or
 // else the highest level common to all servers that run KVM guests.
-func ProcessorNow(s *argonv1.Settings, servers iter.Seq[*argonv1.Server]) argonv1.CpuLevel {
-	if p := ProcessorSet(s); p != argonv1.CpuLevel_CPU_LEVEL_UNSPECIFIED {
+func EffectiveCPULevel(s *argonv1.Settings, servers iter.Seq[*argonv1.Server]) argonv1.CpuLevel {
+	if p := ConfiguredCPULevel(s); p != argonv1.CpuLevel_CPU_LEVEL_UNSPECIFIED {
 		return p
 	}
-	all := newestProcessor
+	all := maxCPULevel
 	for s := range servers {
 		if s.GetAcceleration() == argonv1.Acceleration_ACCELERATION_KVM && HasRole(s, RoleCompute) {
-			all = min(all, max(s.GetCpuLevel(), oldestProcessor)) // an older argon does not report a level
+			all = min(all, max(s.GetCpuLevel(), minCPULevel)) // an older argon does not report a level
 		}
 	}
 	return all
@@ -61,7 +61,7 @@ func ProcessorNow(s *argonv1.Settings, servers iter.Seq[*argonv1.Server]) argonv
 
 // SetProcessor records the CPU of a guest that is started on a server.
 func SetProcessor(h *argonv1.Hardware, p argonv1.CpuLevel, on *argonv1.Server) {
-	if h.CpuLevel = p; p == wholeProcessor {
+	if h.CpuLevel = p; p == cpuLevelHost {
 		h.CpuName = on.GetCpuName()
 	}
 }
@@ -70,10 +70,10 @@ func SetProcessor(h *argonv1.Hardware, p argonv1.CpuLevel, on *argonv1.Server) {
 // CPU.
 func ProcessorFits(h *argonv1.Hardware, s *argonv1.Server) error {
 	switch p := h.GetCpuLevel(); {
-	case p == wholeProcessor && h.GetCpuName() != s.GetCpuName():
+	case p == cpuLevelHost && h.GetCpuName() != s.GetCpuName():
 		return fmt.Errorf("guest uses host CPU passthrough of %s, but the target server has %s: stop the machine first, and see `argon cluster set --cpu`", h.GetCpuName(), s.GetCpuName())
-	case p > wholeProcessor && s.GetCpuLevel() != argonv1.CpuLevel_CPU_LEVEL_UNSPECIFIED && s.GetCpuLevel() < p:
-		return fmt.Errorf("guest was started with CPU level %s, but the target server has %s: stop the machine first", Word(p), Word(s.GetCpuLevel()))
+	case p > cpuLevelHost && s.GetCpuLevel() != argonv1.CpuLevel_CPU_LEVEL_UNSPECIFIED && s.GetCpuLevel() < p:
+		return fmt.Errorf("guest was started with CPU level %s, but the target server has %s: stop the machine first", FormatEnum(p), FormatEnum(s.GetCpuLevel()))
 	}
 	return nil
 }

@@ -18,7 +18,7 @@ const (
 	v4   = argonv1.CpuLevel_CPU_LEVEL_V4
 )
 
-func TestProcessorNow(t *testing.T) {
+func TestEffectiveCPULevel(t *testing.T) {
 	server := func(a argonv1.Acceleration, p argonv1.CpuLevel) *argonv1.Server {
 		return &argonv1.Server{Acceleration: a, CpuLevel: p, Roles: record.AllRoles()}
 	}
@@ -34,7 +34,7 @@ func TestProcessorNow(t *testing.T) {
 		{"unreported level counts as the lowest", 0, []*argonv1.Server{server(kvm, v3), server(kvm, 0)}, v1},
 		{"configured level wins", host, []*argonv1.Server{server(kvm, v3), server(kvm, v2)}, host},
 	} {
-		if got := record.ProcessorNow(&argonv1.Settings{CpuLevel: tt.wish}, slices.Values(tt.servers)); got != tt.want {
+		if got := record.EffectiveCPULevel(&argonv1.Settings{CpuLevel: tt.wish}, slices.Values(tt.servers)); got != tt.want {
 			t.Errorf("%s: %v, want %v", tt.name, got, tt.want)
 		}
 	}

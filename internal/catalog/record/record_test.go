@@ -35,10 +35,10 @@ func TestMachineStates(t *testing.T) {
 			}
 			return strings.Join(is, " ")
 		}
-		got[Word(state)] = meaning()
+		got[FormatEnum(state)] = meaning()
 		m.Run.Desired = argonv1.DesiredState_DESIRED_STATE_SUSPENDED
 		if state == argonv1.MachineState_MACHINE_STATE_SUSPENDED && AtRest(m) {
-			got[Word(state)] += "rests-suspended"
+			got[FormatEnum(state)] += "rests-suspended"
 		}
 		m.Status.Epoch = 1
 		if late := meaning(); late != "" {
@@ -50,7 +50,7 @@ func TestMachineStates(t *testing.T) {
 	}
 }
 
-func TestWantedOfMachine(t *testing.T) {
+func TestDesiredHere(t *testing.T) {
 	on := func(w argonv1.DesiredState, a *argonv1.Assignment) *argonv1.Machine {
 		return &argonv1.Machine{Run: &argonv1.MachineRun{Desired: w}, Assignment: a}
 	}
@@ -70,7 +70,7 @@ func TestWantedOfMachine(t *testing.T) {
 		"has left":                       {on(run, moved), run, true},
 		"is being removed while leaving": {on(argonv1.DesiredState_DESIRED_STATE_REMOVED, leaving), argonv1.DesiredState_DESIRED_STATE_REMOVED, true},
 	} {
-		if here, active := WantedHere(tt.m), Active(tt.m); here != tt.here || active != tt.active {
+		if here, active := DesiredHere(tt.m), Active(tt.m); here != tt.here || active != tt.active {
 			t.Errorf("machine that %s: desired here %v, active %v; want %v, %v", name, here, active, tt.here, tt.active)
 		}
 	}
@@ -101,7 +101,7 @@ func TestFailCheckpoint(t *testing.T) {
 }
 
 // An attachment that ended uncleanly leaves replicas that may differ.
-func TestVolumeWords(t *testing.T) {
+func TestVolumePredicates(t *testing.T) {
 	v := &argonv1.Volume{Replicas: []*argonv1.Replica{
 		{Id: 1, ServerId: "a", State: argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC},
 		{Id: 2, ServerId: "b", State: argonv1.ReplicaState_REPLICA_STATE_CREATING},
@@ -111,7 +111,7 @@ func TestVolumeWords(t *testing.T) {
 	if !Clean(v) || AnyInSync(v) || len(InSyncSet(v)) != 0 {
 		t.Errorf("a new volume is unclean, or in sync: %v", v)
 	}
-	if !BeingMade(v.GetReplicas()[1]) || BeingMade(v.GetReplicas()[2]) || ReadsBase(v, "d") {
+	if !BeingCreated(v.GetReplicas()[1]) || BeingCreated(v.GetReplicas()[2]) || ReadsBase(v, "d") {
 		t.Error("failed replica counts as being created, or a replica being removed reads its base")
 	}
 	v.Epoch, v.Replicas[0].State = 1, argonv1.ReplicaState_REPLICA_STATE_IN_SYNC

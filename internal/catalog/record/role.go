@@ -47,7 +47,7 @@ func SetRole(s *argonv1.Server, role argonv1.Role, granted bool) {
 func RoleList(roles []argonv1.Role) string {
 	words := make([]string, len(roles))
 	for i, r := range roles {
-		words[i] = Word(r)
+		words[i] = FormatEnum(r)
 	}
 	return strings.Join(words, ",")
 }

@@ -10,17 +10,17 @@ import (
 
 // CertificateExpiryWarning is the remaining validity of a server's certificate at which operators
 // are warned that it was not renewed. Renewal has been failing for more than a week by then.
-const CertificateLate = 21 * 24 * time.Hour
+const CertificateExpiryWarning = 21 * 24 * time.Hour
 
 // AcceptsWorkloads reports whether machines and apps may be placed on a server: it has the compute
 // role and is not drained. Liveness and capacity are not checked.
-func Runs(s *argonv1.Server) bool {
+func AcceptsWorkloads(s *argonv1.Server) bool {
 	return HasRole(s, RoleCompute) && s.GetDrain() == nil
 }
 
 // AcceptsData reports whether replicas and images may be placed on a server: it has the store role
 // and is not drained. Liveness and capacity are not checked.
-func Keeps(s *argonv1.Server) bool {
+func AcceptsData(s *argonv1.Server) bool {
 	return HasRole(s, RoleStore) && s.GetDrain() == nil
 }
 

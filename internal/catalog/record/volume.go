@@ -28,7 +28,7 @@ func AnyInSync(v *argonv1.Volume) bool { return slices.ContainsFunc(v.GetReplica
 
 // BeingCreated reports whether a replica is waiting for its server to create it. A replica whose
 // creation failed has a reason set and does not count.
-func BeingMade(r *argonv1.Replica) bool {
+func BeingCreated(r *argonv1.Replica) bool {
 	return r.GetState() == argonv1.ReplicaState_REPLICA_STATE_CREATING && r.GetReason() == ""
 }
 
@@ -84,7 +84,7 @@ func ReplicaServers(v *argonv1.Volume) []string {
 // CreatedFromBase reports whether a replica should be created from its volume's base instead of by
 // a full resync. Later writes do not matter, because they are resynced. The base is not used if the
 // volume has been attached and is being flattened.
-func MadeFromBase(v *argonv1.Volume, r *argonv1.Replica) bool {
+func CreatedFromBase(v *argonv1.Volume, r *argonv1.Replica) bool {
 	return r.GetState() == argonv1.ReplicaState_REPLICA_STATE_CREATING && v.GetBase() != nil &&
 		(v.GetEpoch() == 0 || !v.GetBase().GetFlattening())
 }
@@ -99,7 +99,7 @@ func ReadsBase(v *argonv1.Volume, serverID string) bool {
 
 // NeedsBase is like ReadsBase, but for a single replica.
 func NeedsBase(v *argonv1.Volume, r *argonv1.Replica) bool {
-	return !BeingRemoved(r) && (r.GetBased() || MadeFromBase(v, r))
+	return !BeingRemoved(r) && (r.GetBased() || CreatedFromBase(v, r))
 }
 
 // Snapshot returns a volume's snapshot with the given ID, or nil if there is none.

@@ -52,7 +52,7 @@ func value(f protoreflect.FieldDescriptor, v protoreflect.Value) protoreflect.Va
 	case f.Message() != nil:
 		walk(v.Message())
 	case f.Kind() == protoreflect.StringKind:
-		return protoreflect.ValueOfString(string(logfile.WithoutKeys([]byte(v.String()))))
+		return protoreflect.ValueOfString(string(logfile.Redact([]byte(v.String()))))
 	}
 	return v
 }

@@ -93,7 +93,7 @@ Scaling down removes the highest-numbered instances.`,
 		return nil
 	}
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		return changeApp(ctx, sess, c, args[0], wait, *f, instances.give)
+		return changeApp(ctx, sess, c, args[0], wait, *f, instances.apply)
 	})
 	return cmd
 }
@@ -263,8 +263,8 @@ func Follow(ctx context.Context, sess *session.Session, c *client.Client, name s
 	var v *argonv1.AppView
 	err := watch.Until(ctx, c.Apps.WatchApp, &argonv1.WatchAppRequest{Name: name}, func(res *argonv1.WatchAppResponse) (bool, error) {
 		v = res.GetApp()
-		p.Set(howAppDoes(v))
-		return w.judge(v, time.Now())
+		p.Set(progressLine(v))
+		return w.check(v, time.Now())
 	})
 	p.Stop()
 	return v, err
@@ -277,14 +277,14 @@ type appWait struct {
 	revision       uint32
 	flags          cliflag.Wait
 	begun, changed time.Time
-	looks          string
+	lastProgress   string
 	// failing is when an instance was first seen in the failed state.
 	failing time.Time
 }
 
 // check reports whether the wait is over. It returns an error if the app will not reach its desired
 // state.
-func (w *appWait) judge(v *argonv1.AppView, now time.Time) (bool, error) {
+func (w *appWait) check(v *argonv1.AppView, now time.Time) (bool, error) {
 	g := v.GetApp()
 	for _, r := range g.GetHistory() {
 		if r.GetFailure() != "" && r.GetRevision() == w.revision {
@@ -300,13 +300,13 @@ func (w *appWait) judge(v *argonv1.AppView, now time.Time) (bool, error) {
 	if g.GetUpdatePaused() && (w.flags.Timeout == 0 || w.fails(v, now)) {
 		return false, fmt.Errorf("app %s: %s; it was not rolled back, and continues if the instance becomes healthy (see `argon app logs %[1]s`; to go back, run `argon app rollback %[1]s`)", w.name, g.GetProblem())
 	}
-	if looks := howAppDoes(v); looks != w.looks {
-		w.looks, w.changed = looks, now
+	if looks := progressLine(v); looks != w.lastProgress {
+		w.lastProgress, w.changed = looks, now
 	}
 	why := g.GetProblem()
 	for _, m := range v.GetInstances() {
 		if s := m.GetMachine().GetStatus(); why == "" && s.GetReason() != "" && s.GetState() != argonv1.MachineState_MACHINE_STATE_RUNNING {
-			why = fmt.Sprintf("instance %d is %s: %s", m.GetMachine().GetInstanceOf().GetNumber(), record.Word(s.GetState()), s.GetReason())
+			why = fmt.Sprintf("instance %d is %s: %s", m.GetMachine().GetInstanceOf().GetNumber(), record.FormatEnum(s.GetState()), s.GetReason())
 		} else if why == "" && s.GetUnhealthy() {
 			why = fmt.Sprintf("instance %d is failing its health check: see `argon app logs %s`", m.GetMachine().GetInstanceOf().GetNumber(), w.name)
 		}
@@ -357,7 +357,7 @@ func AtDesiredState(v *argonv1.AppView) bool {
 	return true
 }
 
-func howAppDoes(v *argonv1.AppView) string {
+func progressLine(v *argonv1.AppView) string {
 	line := fmt.Sprintf("app %s: %d of %d instances running", v.GetApp().GetMeta().GetName(), v.GetHealthy(), v.GetDesired())
 	if v.GetApp().GetSpec().GetJob() != nil {
 		line = fmt.Sprintf("app %s: %d of %d tasks done, %d running, %d failed", v.GetApp().GetMeta().GetName(), v.GetDone(), v.GetDesired(), v.GetHealthy(), v.GetFailed())
@@ -388,7 +388,7 @@ var appColumns = []output.Column[*argonv1.AppView]{
 		c := output.Plain(fmt.Sprintf("%d of %d", v.GetHealthy(), v.GetDesired()))
 		switch {
 		case v.GetApp().GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING:
-			c.Text = record.Word(v.GetApp().GetDesired())
+			c.Text = record.FormatEnum(v.GetApp().GetDesired())
 		case v.GetApp().GetSpec().GetJob() != nil:
 			c.Text = fmt.Sprintf("%d of %d done", v.GetDone(), v.GetDesired())
 			if v.GetFailed() > 0 {
@@ -431,7 +431,7 @@ var Details = []output.Column[*argonv1.AppView]{
 	}},
 	{Name: "on update failure", Value: func(v *argonv1.AppView) output.Cell {
 		if action := v.GetApp().GetSpec().GetOnUpdateFailure(); action != argonv1.OnUpdateFailure_ON_UPDATE_FAILURE_UNSPECIFIED {
-			return output.Plain(record.Word(action))
+			return output.Plain(record.FormatEnum(action))
 		}
 		return output.Plain("auto")
 	}},
@@ -550,6 +550,6 @@ func (c *instancesFlag) Set(text string) error {
 	return nil
 }
 
-func (c *instancesFlag) give(s *argonv1.AppSpec) {
+func (c *instancesFlag) apply(s *argonv1.AppSpec) {
 	s.Instances, s.Everywhere = c.instances, c.everywhere
 }

@@ -136,7 +136,7 @@ have a terminal (run --terminal). It keeps running when you detach with ctrl-].`
 		start.Name = args[0]
 		typed := sess.In
 		if output.IsTerminal(sess.In) {
-			typed = &leaving{sess.In, leave}
+			typed = &detachReader{sess.In, leave}
 		}
 		_, err := execInApp(ctx, sess, c, start, typed)
 		return workload.IgnoreDetach(ctx, err)
@@ -145,15 +145,15 @@ have a terminal (run --terminal). It keeps running when you detach with ctrl-].`
 }
 
 // detachReader reads terminal input until the detach key is pressed.
-type leaving struct {
+type detachReader struct {
 	io.Reader
-	leave func()
+	detach func()
 }
 
-func (l *leaving) Read(p []byte) (int, error) {
+func (l *detachReader) Read(p []byte) (int, error) {
 	n, err := l.Reader.Read(p)
 	if i := bytes.IndexByte(p[:n], workload.DetachKey); i >= 0 {
-		l.leave()
+		l.detach()
 		return i, io.EOF
 	}
 	return n, err
@@ -171,7 +171,7 @@ func execInApp(ctx context.Context, sess *session.Session, c *client.Client, sta
 			return 0, fmt.Errorf("app exec: set up terminal: %w", err)
 		}
 		defer func() { _ = term.Restore(int(in.Fd()), old) }()
-		start.Columns, start.Rows = windowOf(in)
+		start.Columns, start.Rows = terminalSize(in)
 	}
 	stream := c.Apps.ExecInApp(ctx)
 	defer stream.CloseResponse()
@@ -192,7 +192,7 @@ func execInApp(ctx context.Context, sess *session.Session, c *client.Client, sta
 			for {
 				select {
 				case <-resized:
-					columns, rows := windowOf(in)
+					columns, rows := terminalSize(in)
 					_ = send(&argonv1.ExecInAppRequest{Columns: columns, Rows: rows}) // Receive reports any error.
 				case <-ctx.Done():
 					return
@@ -200,7 +200,7 @@ func execInApp(ctx context.Context, sess *session.Session, c *client.Client, sta
 			}
 		}()
 	}
-	go typeCommand(typed, send) // A blocked terminal read ends only when the process exits.
+	go forwardInput(typed, send) // A blocked terminal read ends only when the process exits.
 	for {
 		m, err := stream.Receive()
 		if err != nil {
@@ -218,7 +218,7 @@ func execInApp(ctx context.Context, sess *session.Session, c *client.Client, sta
 	}
 }
 
-func windowOf(f *os.File) (columns, rows uint32) {
+func terminalSize(f *os.File) (columns, rows uint32) {
 	w, h, err := term.GetSize(int(f.Fd()))
 	if err != nil {
 		return 80, 24
@@ -226,7 +226,7 @@ func windowOf(f *os.File) (columns, rows uint32) {
 	return uint32(w), uint32(h)
 }
 
-func typeCommand(in io.Reader, send func(*argonv1.ExecInAppRequest) error) {
+func forwardInput(in io.Reader, send func(*argonv1.ExecInAppRequest) error) {
 	buf := make([]byte, 16<<10)
 	for {
 		n, err := in.Read(buf)

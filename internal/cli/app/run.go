@@ -172,29 +172,29 @@ With --timeout, the command keeps waiting for a paused update.
 
 // appFlags holds the flags that define an app's spec.
 type appFlags struct {
-	image                   string
-	instances               instancesFlag
-	one, readOnly, terminal bool
-	ports, networks, env    []string
-	volumes                 []string
-	memory, layer           cliflag.WholeSize
-	cpus, pidsLimit         uint32
-	cpuCap                  workload.CPUCap
-	cpuWeight, least        uint32
-	networkRate             cliflag.ByteSize
-	user, workDir, zone     string
-	serverLabels            map[string]string
-	secrets, envSecrets     []string
-	reloadSignal, share     string
-	allowShare, denyShare   []string
-	health                  string
-	job, pin, mayMove       bool
-	priority                string
-	tasks                   argonv1.Job // job flags that need no parsing
-	taskTime                time.Duration
-	healthEvery, stopWithin time.Duration
-	updateDeadline          time.Duration
-	onUpdateFailure         string
+	image                         string
+	instances                     instancesFlag
+	singleton, readOnly, terminal bool
+	ports, networks, env          []string
+	volumes                       []string
+	memory, layer                 cliflag.WholeSize
+	cpus, pidsLimit               uint32
+	cpuCap                        workload.CPUCap
+	cpuWeight, minAvailable       uint32
+	networkRate                   cliflag.ByteSize
+	user, workDir, zone           string
+	serverLabels                  map[string]string
+	secrets, envSecrets           []string
+	reloadSignal, messagingGroup  string
+	allowMessaging, denyMessaging []string
+	health                        string
+	job, pin, mayMove             bool
+	priority                      string
+	tasks                         argonv1.Job // job flags that need no parsing
+	taskTimeout                   time.Duration
+	healthInterval, stopTimeout   time.Duration
+	updateDeadline                time.Duration
+	onUpdateFailure               string
 }
 
 func (p *appFlags) add(sess *session.Session, cmd *cobra.Command) {
@@ -202,7 +202,7 @@ func (p *appFlags) add(sess *session.Session, cmd *cobra.Command) {
 	f := cmd.Flags()
 	f.StringVar(&p.image, "image", "", "image to run, as `IMAGE|FILE`")
 	f.Var(&p.instances, "instances", "number of instances, or all for one on every server (default 1)")
-	f.BoolVar(&p.one, "singleton", false, "run exactly one instance, which has the app's name")
+	f.BoolVar(&p.singleton, "singleton", false, "run exactly one instance, which has the app's name")
 	f.StringArrayVarP(&p.ports, "publish", "p", nil, "publish a `PORT` on every server's address, such as 8080:80 or 53:53/udp; repeated")
 	f.StringArrayVarP(&p.env, "env", "e", nil, "set the environment variable `NAME=VALUE`; repeated")
 	f.StringVar(&p.reloadSignal, "reload-signal", "", "send `SIGNAL`, such as SIGHUP, instead of replacing instances when secrets in files change")
@@ -217,22 +217,22 @@ func (p *appFlags) add(sess *session.Session, cmd *cobra.Command) {
 	f.Var(&p.cpuCap, "cpu-cap", "CPU limit per instance, such as 50% of one CPU; 0 means no limit")
 	f.Uint32Var(&p.cpuWeight, "cpu-weight", 0, "relative CPU weight under contention, 1 to 10000; the standard weight is 100")
 	f.Var(&p.networkRate, "network-rate", "bandwidth limit per instance and direction, in bytes per second; 0 means no limit")
-	f.Uint32Var(&p.least, "min-available", 0, "keep `N` instances running while others are replaced or moved (default: all but one, or all but a tenth)")
+	f.Uint32Var(&p.minAvailable, "min-available", 0, "keep `N` instances running while others are replaced or moved (default: all but one, or all but a tenth)")
 	f.StringVar(&p.user, "user", "", "run as `USER[:GROUP]` (default: the image's user)")
 	f.StringVar(&p.workDir, "workdir", "", "use `DIR` as the working directory (default: the image's)")
 	f.BoolVar(&p.terminal, "terminal", false, "allocate a terminal for use with argon app attach")
 	f.BoolVar(&p.readOnly, "read-only", false, "allow writes only to volumes and /tmp")
-	f.StringVar(&p.share, "messaging-group", "", "join the messaging group of this `APP`, which must allow that with --allow-messaging")
-	f.StringSliceVar(&p.allowShare, "allow-messaging", nil, "allow this `APP` to join the messaging group with --messaging-group; repeated")
-	f.StringSliceVar(&p.denyShare, "deny-messaging", nil, "withdraw --allow-messaging from this `APP`; repeated")
+	f.StringVar(&p.messagingGroup, "messaging-group", "", "join the messaging group of this `APP`, which must allow that with --allow-messaging")
+	f.StringSliceVar(&p.allowMessaging, "allow-messaging", nil, "allow this `APP` to join the messaging group with --messaging-group; repeated")
+	f.StringSliceVar(&p.denyMessaging, "deny-messaging", nil, "withdraw --allow-messaging from this `APP`; repeated")
 	f.StringVar(&p.zone, "zone", "", "run only on servers in `ZONE`")
 	f.StringToStringVar(&p.serverLabels, "on-label", nil, "run only on servers with the label `KEY=VALUE`; repeated")
 	f.BoolVar(&p.pin, "pin", false, "exclude the app's instances from automatic rebalancing")
 	f.BoolVar(&p.mayMove, "may-move", false, "allow rebalancing to restart instances on other servers, regardless of the cluster settings")
 	f.StringVar(&p.priority, "priority", workload.DefaultPriority, "scheduling priority when capacity is short: low, ordinary, high or highest")
 	f.StringVar(&p.health, "health", "", "health check `PROBE` for each instance: http:PORT/PATH, tcp:PORT or run:COMMAND")
-	f.DurationVar(&p.healthEvery, "health-interval", 0, "interval between health checks (default 5s)")
-	f.DurationVar(&p.stopWithin, "stop-timeout", 0, "time for an instance to exit before it is killed (default 10s)")
+	f.DurationVar(&p.healthInterval, "health-interval", 0, "interval between health checks (default 5s)")
+	f.DurationVar(&p.stopTimeout, "stop-timeout", 0, "time for an instance to exit before it is killed (default 10s)")
 	f.DurationVar(&p.updateDeadline, "update-deadline", 0, "time for each new instance to become healthy during an update (default 2m)")
 	f.StringVar(&p.onUpdateFailure, "on-update-failure", "", "`ACTION` after a failed update: rollback, pause or auto (default: auto, which pauses if the app has volumes)")
 	completion.Words(cmd, "on-update-failure", "auto", "rollback", "pause")
@@ -240,7 +240,7 @@ func (p *appFlags) add(sess *session.Session, cmd *cobra.Command) {
 	f.Uint32Var(&p.tasks.Tasks, "tasks", 1, "number of tasks in a job; each task gets its number in ARGON_INSTANCE")
 	f.Uint32Var(&p.tasks.Parallel, "parallel", 0, "number of a job's tasks that run at the same time; 0 means all")
 	f.Uint32Var(&p.tasks.Retries, "retries", 0, "number of retries for a failed task")
-	f.DurationVar(&p.taskTime, "task-timeout", 0, "maximum run time of a task")
+	f.DurationVar(&p.taskTimeout, "task-timeout", 0, "maximum run time of a task")
 	f.StringVar(&p.tasks.Schedule, "schedule", "", "run the job on a cron `SCHEDULE`, such as \"0 3 * * *\"")
 	f.StringVar(&p.tasks.TimeZone, "time-zone", "", "time zone for --schedule, such as Europe/Berlin (default UTC)")
 	f.BoolVar(&p.tasks.Replace, "replace", false, "stop a job's previous run if it is still active at the scheduled time, instead of skipping the new run")
@@ -282,8 +282,8 @@ func (p *appFlags) read(cmd *cobra.Command, args []string, s *argonv1.AppSpec) (
 			do()
 		}
 	}
-	set("instances", func() { p.instances.give(s) })
-	set("singleton", func() { s.Singleton, s.Instances = p.one, 1 })
+	set("instances", func() { p.instances.apply(s) })
+	set("singleton", func() { s.Singleton, s.Instances = p.singleton, 1 })
 	set("env", func() { c.Environment = mergeEnv(c.GetEnvironment(), p.env) })
 	set("memory", func() { of.MemoryBytes = p.memory.Bytes })
 	set("writable-layer", func() { c.WritableLayerBytes = p.layer.Bytes })
@@ -291,22 +291,26 @@ func (p *appFlags) read(cmd *cobra.Command, args []string, s *argonv1.AppSpec) (
 	set("cpus", func() { of.Cpus = p.cpus })
 	set("user", func() { c.User = p.user })
 	set("workdir", func() { c.WorkDir = p.workDir })
-	set("messaging-group", func() { c.MessagingGroup = p.share })
+	set("messaging-group", func() { c.MessagingGroup = p.messagingGroup })
 	set("allow-messaging", func() {
-		s.AllowMessaging = slices.Compact(slices.Sorted(slices.Values(slices.Concat(s.GetAllowMessaging(), p.allowShare))))
+		s.AllowMessaging = slices.Compact(slices.Sorted(slices.Values(slices.Concat(s.GetAllowMessaging(), p.allowMessaging))))
 	})
 	set("deny-messaging", func() {
-		s.AllowMessaging = slices.DeleteFunc(s.GetAllowMessaging(), func(name string) bool { return slices.Contains(p.denyShare, name) })
+		s.AllowMessaging = slices.DeleteFunc(s.GetAllowMessaging(), func(name string) bool { return slices.Contains(p.denyMessaging, name) })
 	})
 	set("terminal", func() { c.Terminal = p.terminal })
 	set("read-only", func() { c.ReadOnly = p.readOnly })
 	set("zone", func() { s.Zone = p.zone })
 	set("on-label", func() { proto.Merge(s, &argonv1.AppSpec{ServerLabels: p.serverLabels}) })
 	set("update-deadline", func() { s.UpdateDeadline = durationpb.New(p.updateDeadline) })
-	set("stop-timeout", func() { of.StopTimeout = durationpb.New(p.stopWithin) })
-	set("min-available", func() { s.MinAvailable = p.least })
-	set("pin", func() { of.Rebalance = workload.MovesIf(p.pin, argonv1.RebalancePolicy_REBALANCE_POLICY_NEVER) })
-	set("may-move", func() { of.Rebalance = workload.MovesIf(p.mayMove, argonv1.RebalancePolicy_REBALANCE_POLICY_ALWAYS) })
+	set("stop-timeout", func() { of.StopTimeout = durationpb.New(p.stopTimeout) })
+	set("min-available", func() { s.MinAvailable = p.minAvailable })
+	set("pin", func() {
+		of.Rebalance = workload.RebalancePolicyIf(p.pin, argonv1.RebalancePolicy_REBALANCE_POLICY_NEVER)
+	})
+	set("may-move", func() {
+		of.Rebalance = workload.RebalancePolicyIf(p.mayMove, argonv1.RebalancePolicy_REBALANCE_POLICY_ALWAYS)
+	})
 	if given("priority") {
 		if of.Priority, err = workload.ParsePriority(p.priority); err != nil {
 			return command.Usagef(cmd, "--priority %s: %v", p.priority, err)
@@ -343,7 +347,7 @@ func (p *appFlags) read(cmd *cobra.Command, args []string, s *argonv1.AppSpec) (
 func (p *appFlags) readHealth(given func(string) bool, c *argonv1.Container) (err error) {
 	every := c.GetHealth().GetInterval().AsDuration()
 	if given("health-interval") {
-		every = p.healthEvery
+		every = p.healthInterval
 	}
 	switch {
 	case given("health"):
@@ -366,7 +370,7 @@ func (p *appFlags) readJob(given func(string) bool, s *argonv1.AppSpec) {
 		"tasks":        func() { s.Job.Tasks = p.tasks.GetTasks() },
 		"parallel":     func() { s.Job.Parallel = p.tasks.GetParallel() },
 		"retries":      func() { s.Job.Retries = p.tasks.GetRetries() },
-		"task-timeout": func() { s.Job.TimeLimit = durationpb.New(p.taskTime) },
+		"task-timeout": func() { s.Job.TimeLimit = durationpb.New(p.taskTimeout) },
 		"schedule":     func() { s.Job.Schedule = p.tasks.GetSchedule() },
 		"time-zone":    func() { s.Job.TimeZone = p.tasks.GetTimeZone() },
 		"replace":      func() { s.Job.Replace = p.tasks.GetReplace() },

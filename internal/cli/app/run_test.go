@@ -24,7 +24,7 @@ func TestAppLimitFlags(t *testing.T) {
 	}
 }
 
-func TestAppFlagsForPlaces(t *testing.T) {
+func TestAppPlacementFlags(t *testing.T) {
 	var flags appFlags
 	cmd, spec := &cobra.Command{}, &argonv1.AppSpec{}
 	flags.add(&session.Session{}, cmd)

@@ -21,7 +21,7 @@ import (
 // ReplicasFlag is the name of the default balance mode.
 const ReplicasFlag = "replicas"
 
-func balanceWord(b argonv1.Balance) string { return cmp.Or(record.Word(b), ReplicasFlag) }
+func balanceWord(b argonv1.Balance) string { return cmp.Or(record.FormatEnum(b), ReplicasFlag) }
 
 // Settings formats the automatic rebalancing mode and its limits.
 func Settings(s *argonv1.Settings) string {
@@ -65,18 +65,18 @@ The score is 0 when all servers are equally loaded.`,
 	return cmd
 }
 
-func showBalance(ctx context.Context, sess *session.Session, c *client.Client, f output.Format, asIfRun bool) error {
-	res, err := client.Call(ctx, c.Cluster.ShowBalance, &argonv1.ShowBalanceRequest{AssumeRequested: asIfRun})
+func showBalance(ctx context.Context, sess *session.Session, c *client.Client, f output.Format, assumeRequested bool) error {
+	res, err := client.Call(ctx, c.Cluster.ShowBalance, &argonv1.ShowBalanceRequest{AssumeRequested: assumeRequested})
 	if err != nil {
 		return err
 	}
 	if f != output.Table {
 		return output.PrintData(sess.Out, f, res)
 	}
-	return tellBalance(sess, res)
+	return printBalance(sess, res)
 }
 
-func tellBalance(sess *session.Session, res *argonv1.ShowBalanceResponse) error {
+func printBalance(sess *session.Session, res *argonv1.ShowBalanceResponse) error {
 	if err := output.PrintList(sess.Out, output.Table, res.GetServers(), balanceServerColumns); err != nil {
 		return err
 	}

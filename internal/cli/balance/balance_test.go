@@ -12,9 +12,9 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/session"
 )
 
-func TestBalanceIsTold(t *testing.T) {
+func TestPrintBalance(t *testing.T) {
 	var out strings.Builder
-	err := tellBalance(&session.Session{Out: &out, Now: time.Now}, &argonv1.ShowBalanceResponse{
+	err := printBalance(&session.Session{Out: &out, Now: time.Now}, &argonv1.ShowBalanceResponse{
 		Score: 30, ScoreAfter: 12.5, BlockedReason: "server s3 is lost", RemainingTime: durationpb.New(time.Minute),
 		Servers: []*argonv1.BalanceServer{{ServerName: "s1", Cpus: 0.5, Memory: 0.25, Disk: 0.1}},
 		Moves: []*argonv1.BalanceMove{

@@ -66,7 +66,7 @@ throughput.`,
 	cmd.Flags().Var(&memory, "memory", "memory limit of the bus process")
 	cmd.Flags().StringVar(&req.Zone, "zone", "", "run the bus only on servers in `ZONE`")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		req.Name = cmp.Or(append(args, bus.Standard)...)
+		req.Name = cmp.Or(append(args, bus.DefaultName)...)
 		req.SizeBytes, req.MemoryBytes, req.LimitBytes = size.Bytes, memory.Bytes, limit.Bytes
 		if _, err := session.CallWithProgress(ctx, sess, "creating bus "+req.GetName(), c.Apps.CreateBus, req); err != nil {
 			return err

@@ -65,7 +65,7 @@ func checkpointColumns(sess *session.Session) []output.Column[*argonv1.Checkpoin
 		{Name: "name", Value: func(v view) output.Cell { return output.Plain(v.GetCheckpoint().GetMeta().GetName()) }},
 		{Name: "machine", Value: func(v view) output.Cell { return output.Plain(v.GetMachineName()) }},
 		{Name: "state", Value: checkpointState},
-		{Name: "for", Value: func(v view) output.Cell { return output.Plain(record.Word(v.GetCheckpoint().GetPurpose())) }},
+		{Name: "for", Value: func(v view) output.Cell { return output.Plain(record.FormatEnum(v.GetCheckpoint().GetPurpose())) }},
 		{Name: "size", Value: func(v view) output.Cell { return output.Plain(output.Bytes(v.GetCheckpoint().GetStoredBytes())) }},
 		{Name: "pause", Value: func(v view) output.Cell { return output.Plain(formatPause(v.GetCheckpoint())) }},
 		{Name: "age", Value: func(v view) output.Cell {
@@ -94,7 +94,7 @@ func checkpointState(v *argonv1.CheckpointView) output.Cell {
 	case c.GetState() == argonv1.CheckpointState_CHECKPOINT_STATE_FAILED:
 		return output.Cell{Text: "failed", Color: output.Red}
 	}
-	return output.Cell{Text: record.Word(c.GetState()), Color: output.Yellow}
+	return output.Cell{Text: record.FormatEnum(c.GetState()), Color: output.Yellow}
 }
 
 func showCommand(sess *session.Session) *cobra.Command {
@@ -135,7 +135,7 @@ var checkpointDetails = []output.Column[*argonv1.CheckpointView]{
 	}},
 	{Name: "platform", Value: func(v *argonv1.CheckpointView) output.Cell {
 		p := v.GetCheckpoint().GetPlatform()
-		return output.Plain(fmt.Sprintf("%s %s, QEMU %s", p.GetMachineType(), record.Word(p.GetAcceleration()), p.GetHypervisorVersion()))
+		return output.Plain(fmt.Sprintf("%s %s, QEMU %s", p.GetMachineType(), record.FormatEnum(p.GetAcceleration()), p.GetHypervisorVersion()))
 	}},
 	{Name: "id", Value: func(v *argonv1.CheckpointView) output.Cell { return output.Plain(v.GetCheckpoint().GetMeta().GetId()) }},
 }

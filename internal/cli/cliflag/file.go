@@ -9,7 +9,7 @@ import (
 )
 
 // maxFileBytes limits the size of a file that is read into memory. The server has its own limit.
-const mostRead = 1 << 20
+const maxFileBytes = 1 << 20
 
 func ReadSmallFile(flag, path string) ([]byte, error) {
 	if path == "" {
@@ -20,12 +20,12 @@ func ReadSmallFile(flag, path string) ([]byte, error) {
 		return nil, fmt.Errorf("%s: %w", flag, err)
 	}
 	defer file.Close()
-	data, err := io.ReadAll(io.LimitReader(file, mostRead+1))
+	data, err := io.ReadAll(io.LimitReader(file, maxFileBytes+1))
 	switch {
 	case err != nil:
 		return nil, fmt.Errorf("%s: %w", flag, err)
-	case len(data) > mostRead:
-		return nil, fmt.Errorf("%s %s: more than %s: file is too large", flag, path, output.Bytes(mostRead))
+	case len(data) > maxFileBytes:
+		return nil, fmt.Errorf("%s %s: more than %s: file is too large", flag, path, output.Bytes(maxFileBytes))
 	}
 	return data, nil
 }

@@ -48,14 +48,14 @@ func (w Enum[E]) String() string {
 	}
 	var list []string
 	for _, v := range *w.values {
-		list = append(list, record.Word(v))
+		list = append(list, record.FormatEnum(v))
 	}
 	return strings.Join(list, ",")
 }
 
 func (w Enum[E]) Set(s string) error {
 	for word := range strings.SplitSeq(s, ",") {
-		v, ok := record.FromWord[E](word)
+		v, ok := record.ParseEnum[E](word)
 		if !ok || word == "" {
 			return fmt.Errorf("invalid value %q (want one of %s)", word, strings.Join(w.Known(), ", "))
 		}
@@ -71,14 +71,14 @@ func (w Enum[E]) Known() []string {
 	values := none.Descriptor().Values()
 	for i := range values.Len() {
 		if n := values.Get(i).Number(); n != 0 {
-			list = append(list, record.Word(none.Type().New(n)))
+			list = append(list, record.FormatEnum(none.Type().New(n)))
 		}
 	}
 	return list
 }
 
 func ParseEnum[E protoreflect.Enum](word, known string) (E, error) {
-	e, ok := record.FromWord[E](word)
+	e, ok := record.ParseEnum[E](word)
 	if !ok {
 		return e, fmt.Errorf("use %s", known)
 	}

@@ -30,18 +30,18 @@ func CheckReplicas(cmd *cobra.Command, n uint32) error {
 
 // AddStorage adds the flags that constrain volume placement. *to stays nil unless one is given.
 func AddStorage(cmd *cobra.Command, to **argonv1.Storage) {
-	said := func() *argonv1.Storage {
+	storage := func() *argonv1.Storage {
 		*to = cmp.Or(*to, &argonv1.Storage{ServerLabels: map[string]string{}})
 		return *to
 	}
 	cmd.Flags().Func("class", "store the data only on disks of this `CLASS`", func(class string) error {
-		said().Class = class
+		storage().Class = class
 		return nil
 	})
 	cmd.Flags().Func("only-on", "store the data only on servers with label `KEY=VALUE`; repeatable", func(label string) error {
 		key, value, _ := strings.Cut(label, "=")
 		if key != "" && value != "" {
-			said().ServerLabels[key] = value
+			storage().ServerLabels[key] = value
 		} else if label != "" {
 			return errors.New("want KEY=VALUE")
 		}

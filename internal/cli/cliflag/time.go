@@ -19,7 +19,7 @@ type Time struct {
 }
 
 // timeLayouts are the accepted time formats.
-var momentLayouts = []string{time.RFC3339, output.TimeLayout, "2006-01-02T15:04:05", "2006-01-02 15:04", "2006-01-02"}
+var timeLayouts = []string{time.RFC3339, output.TimeLayout, "2006-01-02T15:04:05", "2006-01-02 15:04", "2006-01-02"}
 
 func (m *Time) String() string { return m.text }
 
@@ -30,7 +30,7 @@ func (m *Time) Set(s string) error {
 		*m = Time{ago: ago, text: s}
 		return nil
 	}
-	for _, layout := range momentLayouts {
+	for _, layout := range timeLayouts {
 		if t, err := time.ParseInLocation(layout, s, time.Local); err == nil {
 			*m = Time{time: t, text: s}
 			return nil

@@ -6,7 +6,7 @@ import (
 )
 
 // TestTime checks relative and absolute times.
-func TestMoments(t *testing.T) {
+func TestTime(t *testing.T) {
 	now := time.Date(2026, 11, 26, 12, 0, 0, 0, time.Local)
 	for text, want := range map[string]time.Time{
 		"1h": now.Add(-time.Hour), "2026-11-26": now.Add(-12 * time.Hour), "2026-11-26 11:30": now.Add(-time.Minute * 30),

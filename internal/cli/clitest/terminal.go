@@ -10,17 +10,17 @@ import (
 )
 
 // OpenTerminal opens a pseudoterminal and returns its master (user) and slave (app) ends.
-func OpenTerminal(t *testing.T) (person, app *os.File) {
+func OpenTerminal(t *testing.T) (user, app *os.File) {
 	t.Helper()
-	person, err := os.OpenFile("/dev/ptmx", os.O_RDWR, 0)
+	user, err := os.OpenFile("/dev/ptmx", os.O_RDWR, 0)
 	if err != nil {
 		t.Skip("pseudoterminals are unavailable:", err)
 	}
-	t.Cleanup(func() { _ = person.Close() })
-	if err := unix.IoctlSetPointerInt(int(person.Fd()), unix.TIOCSPTLCK, 0); err != nil {
+	t.Cleanup(func() { _ = user.Close() })
+	if err := unix.IoctlSetPointerInt(int(user.Fd()), unix.TIOCSPTLCK, 0); err != nil {
 		t.Fatal(err)
 	}
-	n, err := unix.IoctlGetInt(int(person.Fd()), unix.TIOCGPTN)
+	n, err := unix.IoctlGetInt(int(user.Fd()), unix.TIOCGPTN)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -29,5 +29,5 @@ func OpenTerminal(t *testing.T) (person, app *os.File) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = app.Close() })
-	return person, app
+	return user, app
 }

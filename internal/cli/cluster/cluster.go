@@ -191,15 +191,15 @@ type settingFlags struct {
 }
 
 // add registers the flags with the given default values.
-func (s *settingFlags) add(flags *pflag.FlagSet, usual settingFlags) {
-	flags.DurationVar(&s.lease, "lease", usual.lease, "how long a server may run machines without renewing its lease")
-	flags.DurationVar(&s.replicas, "replica-grace", usual.replicas, "how long a replica may be unreachable before it is rebuilt elsewhere")
-	flags.DurationVar(&s.voters, "voter-grace", usual.voters, "how long a voter may be unreachable before another server replaces it")
-	flags.DurationVar(&s.scrub, "scrub-interval", usual.scrub, "interval between scrubs of a volume; 0 disables automatic scrubs")
-	flags.Uint32Var(&s.overcommit, "cpu-overcommit", usual.overcommit, "number of vCPUs that may be allocated per physical CPU")
+func (s *settingFlags) add(flags *pflag.FlagSet, defaults settingFlags) {
+	flags.DurationVar(&s.lease, "lease", defaults.lease, "how long a server may run machines without renewing its lease")
+	flags.DurationVar(&s.replicas, "replica-grace", defaults.replicas, "how long a replica may be unreachable before it is rebuilt elsewhere")
+	flags.DurationVar(&s.voters, "voter-grace", defaults.voters, "how long a voter may be unreachable before another server replaces it")
+	flags.DurationVar(&s.scrub, "scrub-interval", defaults.scrub, "interval between scrubs of a volume; 0 disables automatic scrubs")
+	flags.Uint32Var(&s.overcommit, "cpu-overcommit", defaults.overcommit, "number of vCPUs that may be allocated per physical CPU")
 	flags.Var(&s.maxImage, "max-unpacked-image", "maximum size of an unpacked container image (default "+output.Bytes(record.DefaultMaxUnpackedImageBytes)+")")
 	flags.StringVar(&s.cpu, "cpu", "auto", "`PROCESSOR` that KVM guests see: auto (features common to all servers), v1 to v4 (x86-64 levels), a model such as EPYC-Rome, or host (all host features; migrates only between identical CPUs)")
-	flags.StringVar(&s.balance, "balance", usual.balance, "`WHAT` to rebalance automatically: replicas, auto (also machines), propose or off")
+	flags.StringVar(&s.balance, "balance", defaults.balance, "`WHAT` to rebalance automatically: replicas, auto (also machines), propose or off")
 	flags.StringVar(&s.hours, "balance-hours", "", "`HOURS` of the day in UTC during which rebalancing may start, such as 22-6; empty means always")
 	flags.StringSliceVar(&s.importAllow, "import-allow", nil, "replace the list of non-public `HOSTS` that images may be downloaded from: addresses, CIDR prefixes or names, each with an optional port")
 	flags.Var(&s.rate, "balance-rate", "average bytes per second that rebalancing may copy to one server; 0 means no limit")
@@ -227,7 +227,7 @@ func (s *settingFlags) read(cmd *cobra.Command, has func(flag string) bool) (*ar
 	}
 	if has("cpu") {
 		var level bool
-		if set.CpuLevel, level = record.FromWord[argonv1.CpuLevel](strings.TrimPrefix(strings.TrimSuffix(s.cpu, "auto"), "x86-64-")); !level {
+		if set.CpuLevel, level = record.ParseEnum[argonv1.CpuLevel](strings.TrimPrefix(strings.TrimSuffix(s.cpu, "auto"), "x86-64-")); !level {
 			set.CpuModel = s.cpu
 		}
 		mask.Paths = append(mask.Paths, "cpu_level", "cpu_model")
@@ -298,7 +298,7 @@ var clusterFields = []output.Column[*argonv1.Cluster]{
 		return output.Plain(output.Bytes(record.MaxUnpackedImageBytes(c.GetSettings())))
 	}},
 	{Name: "cpu", Value: func(c *argonv1.Cluster) output.Cell {
-		return output.Plain(cmp.Or(c.GetSettings().GetCpuModel(), record.Word(c.GetSettings().GetCpuLevel()), "auto"))
+		return output.Plain(cmp.Or(c.GetSettings().GetCpuModel(), record.FormatEnum(c.GetSettings().GetCpuLevel()), "auto"))
 	}},
 	{Name: "balance", Value: func(c *argonv1.Cluster) output.Cell { return output.Plain(balance.Settings(c.GetSettings())) }},
 	{Name: "import allow", Value: func(c *argonv1.Cluster) output.Cell {
@@ -310,8 +310,8 @@ var clusterFields = []output.Column[*argonv1.Cluster]{
 }
 
 // duration formats a duration setting, using the default if it is 0.
-func duration(d *durationpb.Duration, usual time.Duration) output.Cell {
-	return output.Plain(output.Duration(cmp.Or(d.AsDuration(), usual)))
+func duration(d *durationpb.Duration, defaults time.Duration) output.Cell {
+	return output.Plain(output.Duration(cmp.Or(d.AsDuration(), defaults)))
 }
 
 // NewJoinCommand returns the "argon join" command.

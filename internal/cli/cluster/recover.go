@@ -166,7 +166,7 @@ func recoverCluster(ctx context.Context, sess *session.Session, file string, f r
 	if err := confirm.Ask(ctx, sess, confirm.Flag{Yes: f.yes != ""}, recoveryLines(r), name); err != nil {
 		return err
 	}
-	kept, err := r.Carry(ctx)
+	kept, err := r.Execute(ctx)
 	if err != nil {
 		return err
 	}

@@ -8,7 +8,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-func TestRecoverySummaryCountsCopiesSeparately(t *testing.T) {
+func TestRecoverySummaryCountsInstancesSeparately(t *testing.T) {
 	st := catalog.NewState()
 	st.Machines.Put("vm", &argonv1.Machine{})
 	st.Machines.Put("web-1", &argonv1.Machine{InstanceOf: &argonv1.InstanceOf{Number: 1}, Kind: record.KindContainer})

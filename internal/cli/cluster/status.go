@@ -110,7 +110,7 @@ func statusCatalog(s *argonv1.StatusResponse) output.Cell {
 }
 
 func statusState(s *argonv1.StatusResponse) output.Cell {
-	c := output.Cell{Text: record.Word(s.GetState()), Color: output.Yellow}
+	c := output.Cell{Text: record.FormatEnum(s.GetState()), Color: output.Yellow}
 	if s.GetState() == argonv1.ClusterState_CLUSTER_STATE_READY {
 		c.Color = output.Green
 	}

@@ -13,7 +13,7 @@ import (
 )
 
 // An unknown result is shown neither as healthy nor as a lack of capacity.
-func TestStatusSaysWhatItDoesNotKnow(t *testing.T) {
+func TestStatusShowsUnknownSurvivability(t *testing.T) {
 	const capacity, quorum, unknown = argonv1.SurvivabilityLimit_SURVIVABILITY_LIMIT_CAPACITY, argonv1.SurvivabilityLimit_SURVIVABILITY_LIMIT_QUORUM, argonv1.SurvivabilityLimit_SURVIVABILITY_LIMIT_UNKNOWN
 	for want, s := range map[string]*argonv1.Survivability{
 		"no server failure (limited by capacity: why)":                                                {Limit: capacity, Detail: "why"},
@@ -28,7 +28,7 @@ func TestStatusSaysWhatItDoesNotKnow(t *testing.T) {
 	}
 }
 
-func TestStatusSaysWhatADiskWouldLeave(t *testing.T) {
+func TestStatusShowsDiskFailureImpact(t *testing.T) {
 	type disks = []*argonv1.DiskView
 	several := &argonv1.DiskView{Server: "s1", VolumesLeftWithOneReplica: []string{"a", "b"}}
 	for want, list := range map[string]disks{

@@ -23,7 +23,7 @@ func statusSurvives(status *argonv1.StatusResponse) output.Cell {
 	}
 	switch {
 	case s.GetLimit() != argonv1.SurvivabilityLimit_SURVIVABILITY_LIMIT_UNKNOWN:
-		line.Text += fmt.Sprintf(" (limited by %s: %s)", record.Word(s.GetLimit()), s.GetDetail())
+		line.Text += fmt.Sprintf(" (limited by %s: %s)", record.FormatEnum(s.GetLimit()), s.GetDetail())
 	case s.GetServers() == 0:
 		line.Text = "unknown: simulate a failure with `argon sim --lose`"
 	default:

@@ -17,9 +17,9 @@ func CheckHints(t *testing.T, root *cobra.Command) {
 				}
 				seen[w] = true
 			}
-			found := h.say != ""
+			found := h.fallback != ""
 			for _, path := range h.commands {
-				found = found || below(root, path) != nil || below(root, "machine "+path) != nil || below(root, "volume "+path) != nil
+				found = found || findSubcommand(root, path) != nil || findSubcommand(root, "machine "+path) != nil || findSubcommand(root, "volume "+path) != nil
 			}
 			if !found {
 				t.Errorf("hint for %v names no existing command", h.words)

@@ -16,7 +16,7 @@ type hint struct {
 	// one that exists is suggested.
 	commands []string
 	// fallback is the advice to print if none of the commands exists.
-	say string
+	fallback string
 }
 
 // verbs are looked up under the command that received the word, and then under `argon machine`,
@@ -30,9 +30,9 @@ var verbs = []hint{
 	{words: []string{"del", "destroy", "purge", "erase", "undefine"}, commands: []string{"rm"}},
 	{words: []string{"boot", "up", "unpause"}, commands: []string{"start"}},
 	{words: []string{"shutdown", "poweroff", "halt", "kill", "down"}, commands: []string{"stop"}},
-	{words: []string{"restart", "reboot"}, commands: []string{"restart"}, say: "use `argon machine stop NAME`, then `argon machine start NAME`"},
-	{words: []string{"reset"}, commands: []string{"reset"}, say: "use `argon machine stop NAME --force`, then `argon machine start NAME`"},
-	{words: []string{"rename", "mv"}, commands: []string{"rename"}, say: "renaming is not supported"},
+	{words: []string{"restart", "reboot"}, commands: []string{"restart"}, fallback: "use `argon machine stop NAME`, then `argon machine start NAME`"},
+	{words: []string{"reset"}, commands: []string{"reset"}, fallback: "use `argon machine stop NAME --force`, then `argon machine start NAME`"},
+	{words: []string{"rename", "mv"}, commands: []string{"rename"}, fallback: "renaming is not supported"},
 	{words: []string{"copy", "cp", "clone"}, commands: []string{"clone"}},
 	{words: []string{"cloudinit", "first-boot"}, commands: []string{"cloud-init"}},
 	{words: []string{"move", "relocate"}, commands: []string{"migrate"}},
@@ -97,14 +97,14 @@ func hintFor(cmd *cobra.Command, word string) string {
 		}
 	}
 	at := []*cobra.Command{cmd}
-	if machine := below(root, "machine"); machine != nil && cmd == root {
+	if machine := findSubcommand(root, "machine"); machine != nil && cmd == root {
 		at = append(at, machine)
 	}
 	for _, parent := range at {
-		if c := below(parent, word); c != nil {
+		if c := findSubcommand(parent, word); c != nil {
 			return "did you mean `" + c.CommandPath() + "`?"
 		}
-		if text := hintIn(verbs, word, parent, root); text != "" && (parent.Name() == "machine" || !onlySaid(text)) {
+		if text := hintIn(verbs, word, parent, root); text != "" && (parent.Name() == "machine" || !isFallback(text)) {
 			return text
 		}
 	}
@@ -113,7 +113,7 @@ func hintFor(cmd *cobra.Command, word string) string {
 
 // isFallback reports whether a hint is fallback advice, which applies only to machines, rather than
 // a suggested command.
-func onlySaid(text string) bool { return !strings.HasPrefix(text, "did you mean") }
+func isFallback(text string) bool { return !strings.HasPrefix(text, "did you mean") }
 
 // hintIn looks up a word in one table and suggests the first command that exists.
 func hintIn(table []hint, word string, parents ...*cobra.Command) string {
@@ -123,18 +123,18 @@ func hintIn(table []hint, word string, parents ...*cobra.Command) string {
 		}
 		for _, path := range h.commands {
 			for _, parent := range parents {
-				if c := below(parent, path); c != nil && c.HasParent() {
+				if c := findSubcommand(parent, path); c != nil && c.HasParent() {
 					return "did you mean `" + c.CommandPath() + "`?"
 				}
 			}
 		}
-		return h.say
+		return h.fallback
 	}
 	return ""
 }
 
 // findSubcommand returns the command at path under cmd, or nil.
-func below(cmd *cobra.Command, path string) *cobra.Command {
+func findSubcommand(cmd *cobra.Command, path string) *cobra.Command {
 	for _, word := range strings.Fields(path) {
 		i := slices.IndexFunc(cmd.Commands(), func(c *cobra.Command) bool { return c.Name() == word || c.HasAlias(word) })
 		if i < 0 {

@@ -15,7 +15,7 @@ import (
 )
 
 // lookupTimeout bounds how long the shell waits for names.
-const completeWithin = time.Second
+const lookupTimeout = time.Second
 
 // Lister lists the names of one kind of record.
 type Lister func(ctx context.Context, c *client.Client) ([]string, error)
@@ -60,7 +60,7 @@ func Lookup(sess *session.Session, cmd *cobra.Command, list Lister) ([]cobra.Com
 		return nil, cobra.ShellCompDirectiveNoFileComp
 	}
 	defer c.Close()
-	ctx, cancel := context.WithTimeout(cmd.Context(), completeWithin)
+	ctx, cancel := context.WithTimeout(cmd.Context(), lookupTimeout)
 	defer cancel()
 	found, err := list(ctx, c)
 	if err != nil {

@@ -46,7 +46,7 @@ func Ask(ctx context.Context, sess *session.Session, c Flag, lines []string, wor
 }
 
 // maxLineBytes is the maximum length of an input line.
-const longestLine = 4096
+const maxLineBytes = 4096
 
 // ReadLine reads one line and trims the surrounding whitespace. It returns early if ctx is done, in
 // which case the pending read ends only with the process.
@@ -60,7 +60,7 @@ func ReadLine(ctx context.Context, r io.Reader) (string, error) {
 		var line []byte
 		var err error
 		// Read one byte at a time so that no input after the line is consumed.
-		for b := make([]byte, 1); err == nil && len(line) < longestLine && !bytes.HasSuffix(line, []byte("\n")); {
+		for b := make([]byte, 1); err == nil && len(line) < maxLineBytes && !bytes.HasSuffix(line, []byte("\n")); {
 			var n int
 			n, err = r.Read(b)
 			line = append(line, b[:n]...)

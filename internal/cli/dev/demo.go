@@ -55,7 +55,7 @@ every acknowledged write. The exit code is 0 only if all checks pass.
 			return fmt.Errorf("demo: guest image %s not found: build it with `make demo`, or specify one with --guest", d.guest)
 		}
 		err := d.run(cmd.Context())
-		if end := d.end(context.WithoutCancel(cmd.Context()), keep && err == nil); err == nil {
+		if end := d.finish(context.WithoutCancel(cmd.Context()), keep && err == nil); err == nil {
 			err = end
 		}
 		return err
@@ -73,11 +73,11 @@ type demo struct {
 	cluster *devcluster.Cluster
 	// home initially runs the machine and is killed. observer is another server, which receives all
 	// requests.
-	home, witness *devcluster.Server
-	api           *client.Client // client of observer
-	watch         *countWatch
-	killed        time.Time
-	firstBoot     string
+	home, observer *devcluster.Server
+	api            *client.Client // client of observer
+	watch          *countWatch
+	killed         time.Time
+	firstBoot      string
 	// apps watches the counter app. It is nil if this host cannot run apps.
 	apps     *countWatch
 	firstRun string
@@ -126,7 +126,7 @@ func (d *demo) run(ctx context.Context) error {
 }
 
 // finish shuts the cluster down or, if keep is set, prints commands to try.
-func (d *demo) end(ctx context.Context, keep bool) error {
+func (d *demo) finish(ctx context.Context, keep bool) error {
 	for _, w := range []*countWatch{d.watch, d.apps} {
 		if w != nil {
 			w.stop()
@@ -152,7 +152,7 @@ the cluster is left running; try:
   argon --dir %[2]s volume ls                # its replica is resynced
   argon --dir %[2]s events -f
   argon dev --dir %[1]s down                 # stop and remove everything
-`, dir, d.witness.Dir, demoMachine, d.witness.Address, demoPort, d.home.Name, d.cluster.Outside())
+`, dir, d.observer.Dir, demoMachine, d.observer.Address, demoPort, d.home.Name, d.cluster.Outside())
 	return nil
 }
 
@@ -163,8 +163,8 @@ func (d *demo) up(ctx context.Context) (string, error) {
 	}
 	d.cluster = c
 	// Use any server until the machine has been placed.
-	d.witness = c.Servers()[0]
-	if d.api, err = d.witness.Client(); err != nil {
+	d.observer = c.Servers()[0]
+	if d.api, err = d.observer.Client(); err != nil {
 		return "", err
 	}
 	var names []string
@@ -205,25 +205,25 @@ func (d *demo) create(ctx context.Context) (string, error) {
 	if d.home, err = d.cluster.Server(v.GetServerName()); err != nil {
 		return "", err
 	}
-	return fmt.Sprintf("machine %s runs on %s (%s)", demoMachine, d.home.Name, record.Word(v.GetMachine().GetStatus().GetAcceleration())), d.moveAway()
+	return fmt.Sprintf("machine %s runs on %s (%s)", demoMachine, d.home.Name, record.FormatEnum(v.GetMachine().GetStatus().GetAcceleration())), d.chooseObserver()
 }
 
 // chooseObserver switches the API client to a server other than the one that will be killed.
-func (d *demo) moveAway() error {
+func (d *demo) chooseObserver() error {
 	for _, s := range d.cluster.Servers() {
 		if s != d.home {
-			d.witness = s
+			d.observer = s
 			break
 		}
 	}
 	d.api.Close()
 	var err error
-	d.api, err = d.witness.Client()
+	d.api, err = d.observer.Client()
 	return err
 }
 
 func (d *demo) count(ctx context.Context) (string, error) {
-	d.watch = startWatch(d.cluster, d.witness.Address, demoPort, "")
+	d.watch = startWatch(d.cluster, d.observer.Address, demoPort, "")
 	first, err := d.watch.until(ctx, func(counter.Report) bool { return true })
 	if err != nil {
 		return "", err
@@ -233,7 +233,7 @@ func (d *demo) count(ctx context.Context) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	return fmt.Sprintf("http://%s:%d/ (any server's address works) reported %d, then %d", d.witness.Address, demoPort, first.Count, now.Count), nil
+	return fmt.Sprintf("http://%s:%d/ (any server's address works) reported %d, then %d", d.observer.Address, demoPort, first.Count, now.Count), nil
 }
 
 func (d *demo) kill(ctx context.Context) (string, error) {

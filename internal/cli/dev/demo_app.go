@@ -21,9 +21,9 @@ import (
 
 // These constants configure the demo's apps.
 const (
-	demoWeb, demoWebCopies = "web", 3
-	demoDB, demoDBPort     = "db", 8081
-	demoCopyMemory         = 32 << 20
+	demoWeb, demoWebInstances = "web", 3
+	demoDB, demoDBPort        = "db", 8081
+	demoInstanceMemory        = 32 << 20
 )
 
 func (d *demo) runApps(ctx context.Context) (string, error) {
@@ -49,7 +49,7 @@ func (d *demo) runApps(ctx context.Context) (string, error) {
 		return "", err
 	}
 	run := func(name string, s *argonv1.AppSpec, arguments ...string) error {
-		s.Template = &argonv1.MachineSpec{MemoryBytes: demoCopyMemory, Container: &argonv1.Container{ImageId: demoWeb, Arguments: arguments}}
+		s.Template = &argonv1.MachineSpec{MemoryBytes: demoInstanceMemory, Container: &argonv1.Container{ImageId: demoWeb, Arguments: arguments}}
 		if s.GetSingleton() {
 			s.Template.Ports = []*argonv1.PublishedPort{{ClusterPort: demoDBPort, GuestPort: guestPort}}
 		}
@@ -60,13 +60,13 @@ func (d *demo) runApps(ctx context.Context) (string, error) {
 		return err
 	}
 	err = errors.Join(
-		run(demoWeb, &argonv1.AppSpec{Instances: demoWebCopies}),
+		run(demoWeb, &argonv1.AppSpec{Instances: demoWebInstances}),
 		run(demoDB, &argonv1.AppSpec{Singleton: true, Instances: 1, Volumes: []*argonv1.AppVolume{{Name: "data", Path: "/data", SizeBytes: 1 << 30}}}, "count"),
 	)
 	if err != nil {
 		return "", err
 	}
-	d.apps = startWatch(d.cluster, d.witness.Address, demoDBPort, "count")
+	d.apps = startWatch(d.cluster, d.observer.Address, demoDBPort, "count")
 	first, err := d.apps.until(ctx, func(r counter.Report) bool { return r.Count >= demoCounts })
 	if err != nil {
 		return "", err

@@ -32,8 +32,8 @@ type countWatch struct {
 }
 
 const (
-	askCountEvery  = 50 * time.Millisecond
-	askCountWithin = 2 * time.Second
+	countPollInterval = 50 * time.Millisecond
+	countPollTimeout  = 2 * time.Second
 )
 
 func startWatch(c *devcluster.Cluster, address string, port int, page string) *countWatch {
@@ -42,7 +42,7 @@ func startWatch(c *devcluster.Cluster, address string, port int, page string) *c
 		url:    "http://" + net.JoinHostPort(address, strconv.Itoa(port)) + "/" + page,
 		cancel: cancel,
 		http: &http.Client{
-			Timeout:   askCountWithin,
+			Timeout:   countPollTimeout,
 			Transport: &http.Transport{DialContext: c.DialContext, DisableKeepAlives: true},
 		},
 		highests: make(map[string]uint64),
@@ -58,11 +58,11 @@ func (w *countWatch) stop() {
 }
 
 func (w *countWatch) loop(ctx context.Context) {
-	tick := time.NewTicker(askCountEvery)
+	tick := time.NewTicker(countPollInterval)
 	defer tick.Stop()
 	for {
-		r, err := counter.Ask(ctx, w.http, w.url)
-		w.note(r, err)
+		r, err := counter.Fetch(ctx, w.http, w.url)
+		w.observe(r, err)
 		select {
 		case <-ctx.Done():
 			return
@@ -71,7 +71,7 @@ func (w *countWatch) loop(ctx context.Context) {
 	}
 }
 
-func (w *countWatch) note(r counter.Report, err error) {
+func (w *countWatch) observe(r counter.Report, err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.err = err; err != nil {

@@ -339,7 +339,7 @@ func linkCommand(find findCluster, use, short, example string,
 					return err
 				}
 			}
-			ctx, cancel := context.WithTimeout(cmd.Context(), linkWithin)
+			ctx, cancel := context.WithTimeout(cmd.Context(), linkTimeout)
 			defer cancel()
 			if len(servers) == 1 {
 				return one(servers[0], ctx)
@@ -350,4 +350,4 @@ func linkCommand(find findCluster, use, short, example string,
 }
 
 // linkTimeout bounds the time to change a link.
-const linkWithin = 10 * time.Second
+const linkTimeout = 10 * time.Second

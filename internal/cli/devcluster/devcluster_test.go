@@ -29,11 +29,11 @@ exec sleep 1000
 
 // startProcessTree starts processTree with a marker in its environment. Remaining processes are
 // killed when the test ends.
-func startFamily(t *testing.T) (mark string) {
+func startProcessTree(t *testing.T) (mark string) {
 	t.Helper()
 	mark = t.TempDir()
 	cmd := exec.Command("sh", "-c", processTree)
-	cmd.Env = append(os.Environ(), markName+"="+mark)
+	cmd.Env = append(os.Environ(), markEnv+"="+mark)
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -79,8 +79,8 @@ func waitUntil(t *testing.T, is func() bool) {
 }
 
 func TestKillEndsEveryProcess(t *testing.T) {
-	mark := startFamily(t)
-	other := startFamily(t)
+	mark := startProcessTree(t)
+	other := startProcessTree(t)
 	if err := kill(t.Context(), mark, Parts); err != nil {
 		t.Fatal(err)
 	}
@@ -93,7 +93,7 @@ func TestKillEndsEveryProcess(t *testing.T) {
 }
 
 func TestKillOfOnePartLeavesTheOthers(t *testing.T) {
-	mark := startFamily(t)
+	mark := startProcessTree(t)
 	if err := kill(t.Context(), mark, []Part{Daemon}); err != nil {
 		t.Fatal(err)
 	}
@@ -108,7 +108,7 @@ func TestKillOfOnePartLeavesTheOthers(t *testing.T) {
 }
 
 func TestFreezeAndThaw(t *testing.T) {
-	mark := startFamily(t)
+	mark := startProcessTree(t)
 	frozen, err := freeze(t.Context(), mark, Parts)
 	if err != nil {
 		t.Fatal(err)
@@ -205,7 +205,7 @@ func TestPlanRefuses(t *testing.T) {
 	}
 }
 
-func TestUpSaysWhyAServerEnded(t *testing.T) {
+func TestUpReportsServerExitReason(t *testing.T) {
 	dir := t.TempDir()
 	binary := filepath.Join(dir, "argon")
 	if err := os.WriteFile(binary, []byte("#!/bin/sh\necho 'argon: port 7440 is in use'\nexit 1\n"), 0o700); err != nil {
@@ -253,7 +253,7 @@ func TestWhatIsMissing(t *testing.T) {
 			Servers: []*argonv1.ServerView{server(true, voter), server(true, voter), server(true, voter)},
 		}},
 	} {
-		if got := whatIsMissing(c.status, 3); got != c.want {
+		if got := notReadyReason(c.status, 3); got != c.want {
 			t.Errorf("got %q, want %q", got, c.want)
 		}
 	}

@@ -63,7 +63,7 @@ func withDisks(t *testing.T, n int) *Cluster {
 func bootSeen(s *Server) string { return filepath.Join(filepath.Dir(s.Dir), "boot-of-"+s.Name) }
 
 // bootWriter starts the writer, waits until it has written, and returns the boot ID that it saw.
-func boots(t *testing.T, s *Server) string {
+func bootWriter(t *testing.T, s *Server) string {
 	t.Helper()
 	_ = os.Remove(bootSeen(s))
 	if err := s.spawn(); err != nil {
@@ -84,8 +84,8 @@ func TestPowerCut(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	before := boots(t, cut)
-	boots(t, spared)
+	before := bootWriter(t, cut)
+	bootWriter(t, spared)
 	if err := c.PowerCut(t.Context(), cut); err != nil {
 		t.Fatal(err)
 	}
@@ -101,7 +101,7 @@ func TestPowerCut(t *testing.T) {
 	if condition, err := cut.Condition(); err != nil || condition != "stopped" {
 		t.Errorf("the server is %s, %v", condition, err)
 	}
-	if after := boots(t, cut); after == before || after == string(real) {
+	if after := bootWriter(t, cut); after == before || after == string(real) {
 		t.Errorf("boot id %q, before the cut %q, the kernel's own %q", after, before, real)
 	}
 	// Cut all servers at once, including servers that hold each other's mounts.
@@ -128,7 +128,7 @@ func TestFill(t *testing.T) {
 	}
 }
 
-func TestDisksAreTheirOwn(t *testing.T) {
+func TestDiskFaultsRequireSeparateDisks(t *testing.T) {
 	c := &Cluster{state: state{Servers: []serverState{{Name: "s1"}}}}
 	s := &Server{cluster: c, serverState: &c.state.Servers[0]}
 	if c.PowerCut(t.Context(), s) == nil || s.Fill(0) == nil {

@@ -34,7 +34,7 @@ const (
 	lanEnd = "-lan"
 	// blackholeMAC is an unused MAC address. Packets sent to it are dropped silently, as on a
 	// broken path.
-	nowhere = "02:00:00:00:00:00"
+	blackholeMAC = "02:00:00:00:00:00"
 )
 
 // network manages a cluster's namespaces. Each server has one, with its ends of two veth pairs
@@ -130,12 +130,12 @@ func (n *network) setLink(ctx context.Context, server string, up bool) error {
 }
 
 // blackhole silently drops all packets that a server sends to an address.
-func (n *network) lose(ctx context.Context, server, address string) error {
-	return ip(ctx, "-n", n.namespace(server), "neigh", "replace", address, "lladdr", nowhere, "dev", "eth0", "nud", "permanent")
+func (n *network) blackhole(ctx context.Context, server, address string) error {
+	return ip(ctx, "-n", n.namespace(server), "neigh", "replace", address, "lladdr", blackholeMAC, "dev", "eth0", "nud", "permanent")
 }
 
 // removeBlackhole undoes blackhole, so that the server resolves the address again.
-func (n *network) find(ctx context.Context, server, address string) error {
+func (n *network) removeBlackhole(ctx context.Context, server, address string) error {
 	return ip(ctx, "-n", n.namespace(server), "neigh", "del", address, "dev", "eth0")
 }
 

@@ -105,14 +105,14 @@ func reach(t *testing.T, from, to *Server, within time.Duration) bool {
 }
 
 const (
-	surely = 30 * time.Second        // for connections that must succeed
-	cutFor = 1500 * time.Millisecond // for connections that must fail; longer than a retransmission
+	reachTimeout       = 30 * time.Second        // for connections that must succeed
+	unreachableTimeout = 1500 * time.Millisecond // for connections that must fail; longer than a retransmission
 )
 
 func TestCutAndHeal(t *testing.T) {
 	c, s1, s2 := pair(t, false)
 	arrived := listen(t, c.network, *s2.serverState)
-	if !reach(t, s1, s2, surely) {
+	if !reach(t, s1, s2, reachTimeout) {
 		t.Fatal("s1 cannot reach s2")
 	}
 	if got := <-arrived; got != "hello" {
@@ -127,7 +127,7 @@ func TestCutAndHeal(t *testing.T) {
 	if err := s2.Cut(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if reach(t, s1, s2, cutFor) {
+	if reach(t, s1, s2, unreachableTimeout) {
 		t.Error("s1 reaches s2 over a cut link")
 	}
 	again, err := Open(c.Dir())
@@ -137,7 +137,7 @@ func TestCutAndHeal(t *testing.T) {
 	if err := s2.Heal(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if !reach(t, s1, s2, surely) {
+	if !reach(t, s1, s2, reachTimeout) {
 		t.Error("s1 does not reach s2 after healing")
 	}
 }
@@ -154,7 +154,7 @@ func muteOneWay(t *testing.T, ipv6 bool) {
 	if err := s1.Mute(t.Context(), s2); err != nil {
 		t.Fatal(err)
 	}
-	if reach(t, s1, s2, cutFor) {
+	if reach(t, s1, s2, unreachableTimeout) {
 		t.Error("s1 reaches s2 after Mute")
 	}
 	conn, err := c.DialContext(t.Context(), "tcp", net.JoinHostPort(s1.Address, strconv.Itoa(testPort)))
@@ -165,7 +165,7 @@ func muteOneWay(t *testing.T, ipv6 bool) {
 	if err := s1.Unmute(t.Context(), s2); err != nil {
 		t.Fatal(err)
 	}
-	if !reach(t, s1, s2, surely) || !reach(t, s2, s1, surely) {
+	if !reach(t, s1, s2, reachTimeout) || !reach(t, s2, s1, reachTimeout) {
 		t.Error("s1 and s2 cannot reach each other after Unmute")
 	}
 }

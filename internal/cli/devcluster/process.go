@@ -17,7 +17,7 @@ import (
 
 // markEnv is the environment variable that identifies a server's processes. They all inherit it, so
 // they can be found even after they have been reparented.
-const markName = "ARGON_DEV_SERVER"
+const markEnv = "ARGON_DEV_SERVER"
 
 // Part is a category of a server's processes.
 type Part string
@@ -56,7 +56,7 @@ func processesOf(mark string) ([]process, error) {
 			}
 		}
 	}
-	return family(all), nil
+	return withDescendants(all), nil
 }
 
 // readProcess reads a process's details. It returns false if the process has exited or is a zombie.
@@ -74,7 +74,7 @@ func readProcess(pid int, mark string) (process, bool) {
 	// The environment of other users' processes is unreadable, but those are not part of the
 	// server.
 	environ, _ := os.ReadFile(filepath.Join(dir, "environ"))
-	p.marked = slices.Contains(strings.Split(string(environ), "\x00"), markName+"="+mark)
+	p.marked = slices.Contains(strings.Split(string(environ), "\x00"), markEnv+"="+mark)
 	cmdline, _ := os.ReadFile(filepath.Join(dir, "cmdline"))
 	p.part = partOf(strings.Split(string(cmdline), "\x00"))
 	return p, true
@@ -105,7 +105,7 @@ func partOf(args []string) Part {
 }
 
 // withDescendants returns the marked processes and their descendants.
-func family(all []process) []process {
+func withDescendants(all []process) []process {
 	in := make(map[int]bool)
 	for grown := true; grown; {
 		grown = false
@@ -123,23 +123,23 @@ func family(all []process) []process {
 // not waited for: it will stop before it does anything else, and its disk may be served by a
 // stopped process.
 func freeze(ctx context.Context, mark string, parts []Part) ([]process, error) {
-	told := map[int]bool{}
+	signaled := map[int]bool{}
 	for {
 		found, err := processesOf(mark)
 		if err != nil {
 			return nil, err
 		}
 		found = slices.DeleteFunc(found, func(p process) bool { return !slices.Contains(parts, p.part) })
-		still := true
+		allStopped := true
 		for _, p := range found {
-			if p.state != 'T' && p.state != 't' && (p.state != 'D' || !told[p.pid]) {
-				still, told[p.pid] = false, true
+			if p.state != 'T' && p.state != 't' && (p.state != 'D' || !signaled[p.pid]) {
+				allStopped, signaled[p.pid] = false, true
 				if err := signal(p, mark, unix.SIGSTOP); err != nil {
 					return nil, err
 				}
 			}
 		}
-		if still {
+		if allStopped {
 			return found, nil
 		}
 		if err := pause(ctx); err != nil {
@@ -170,7 +170,7 @@ func kill(ctx context.Context, mark string, parts []Part) error {
 		}
 	}
 	for _, e := range ends {
-		if err := ended(ctx, e); err != nil {
+		if err := waitExited(ctx, e); err != nil {
 			return fmt.Errorf("wait for processes of %s to exit: %w", mark, err)
 		}
 	}
@@ -179,7 +179,7 @@ func kill(ctx context.Context, mark string, parts []Part) error {
 
 // waitExited waits on a pidfd until the process has exited. Until then it may still have files
 // open, even if /proc no longer shows it.
-func ended(ctx context.Context, p unix.PollFd) error {
+func waitExited(ctx context.Context, p unix.PollFd) error {
 	for {
 		if n, err := unix.Poll([]unix.PollFd{p}, 0); n > 0 || err != nil && !errors.Is(err, unix.EINTR) {
 			return err
@@ -191,22 +191,22 @@ func ended(ctx context.Context, p unix.PollFd) error {
 }
 
 // supervisorHeadStart is how long the supervisor runs before the other processes are resumed.
-const guardsTurn = 50 * time.Millisecond
+const supervisorHeadStart = 50 * time.Millisecond
 
 // thaw resumes all processes of a server, starting with the supervisor. A real host that wakes up
 // resumes them together, with the supervisor's timer already expired. Here each signal takes time,
 // and a guest could otherwise run while the supervisor is still stopped.
 func thaw(mark string) error {
 	found, err := processesOf(mark)
-	isGuard := func(p process) bool { return p.part == Supervisor }
+	isSupervisor := func(p process) bool { return p.part == Supervisor }
 	for _, first := range []bool{true, false} {
 		for _, p := range found {
-			if isGuard(p) == first {
+			if isSupervisor(p) == first {
 				err = errors.Join(err, signal(p, mark, unix.SIGCONT))
 			}
 		}
-		if first && slices.ContainsFunc(found, isGuard) {
-			time.Sleep(guardsTurn)
+		if first && slices.ContainsFunc(found, isSupervisor) {
+			time.Sleep(supervisorHeadStart)
 		}
 	}
 	return err
@@ -231,10 +231,10 @@ func signal(p process, mark string, s unix.Signal) error {
 }
 
 // processPollInterval is the interval for polling process state.
-const lookEvery = 5 * time.Millisecond
+const processPollInterval = 5 * time.Millisecond
 
 func pause(ctx context.Context) error {
-	timer := time.NewTimer(lookEvery)
+	timer := time.NewTimer(processPollInterval)
 	defer timer.Stop()
 	select {
 	case <-ctx.Done():

@@ -14,15 +14,15 @@ import (
 )
 
 const (
-	askEvery = 50 * time.Millisecond
+	statusPollInterval = 50 * time.Millisecond
 	// startTimeout is how long a server may take to open its socket, and readyTimeout is how long a
 	// cluster may take to become complete.
-	answerWithin = 30 * time.Second
-	readyWithin  = 60 * time.Second
+	startTimeout = 30 * time.Second
+	readyTimeout = 60 * time.Second
 )
 
 // waitForAPI returns once the server's API responds or the server has exited.
-func (s *Server) waitAnswer(ctx context.Context) error {
+func (s *Server) waitForAPI(ctx context.Context) error {
 	api, err := s.Client()
 	if err != nil {
 		return err
@@ -31,7 +31,7 @@ func (s *Server) waitAnswer(ctx context.Context) error {
 	s.mu.Lock()
 	exited := s.exited
 	s.mu.Unlock()
-	ctx, cancel := context.WithTimeout(ctx, answerWithin)
+	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
 	for {
 		_, err := client.Call(ctx, api.Cluster.Status, &argonv1.StatusRequest{})
@@ -43,7 +43,7 @@ func (s *Server) waitAnswer(ctx context.Context) error {
 			return s.explain("exited during startup", errors.New(s.lastLogLine()))
 		case <-ctx.Done():
 			return s.explain("not responding", err)
-		case <-time.After(askEvery):
+		case <-time.After(statusPollInterval):
 		}
 	}
 }
@@ -60,7 +60,7 @@ func (s *Server) lastLogLine() string {
 // WaitReady waits until every server reports that it is ready, sees all others alive, and sees the
 // expected number of voters.
 func (c *Cluster) WaitReady(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, readyWithin)
+	ctx, cancel := context.WithTimeout(ctx, readyTimeout)
 	defer cancel()
 	return c.each(ctx, func(ctx context.Context, s *Server) error {
 		api, err := s.Client()
@@ -72,7 +72,7 @@ func (c *Cluster) WaitReady(ctx context.Context) error {
 			status, err := client.Call(ctx, api.Cluster.Status, &argonv1.StatusRequest{})
 			missing := "not responding"
 			if err == nil {
-				missing = whatIsMissing(status, len(c.servers))
+				missing = notReadyReason(status, len(c.servers))
 			}
 			if missing == "" {
 				return nil
@@ -81,16 +81,16 @@ func (c *Cluster) WaitReady(ctx context.Context) error {
 			select {
 			case <-ctx.Done():
 				return s.explain(missing, errors.Join(ctx.Err(), err))
-			case <-time.After(askEvery):
+			case <-time.After(statusPollInterval):
 			}
 		}
 	})
 }
 
 // notReadyReason returns why a cluster of the given size is not complete yet, or "" if it is.
-func whatIsMissing(s *argonv1.StatusResponse, servers int) string {
+func notReadyReason(s *argonv1.StatusResponse, servers int) string {
 	if s.GetState() != argonv1.ClusterState_CLUSTER_STATE_READY {
-		return strings.TrimSpace("it is " + record.Word(s.GetState()) + " " + s.GetDetail())
+		return strings.TrimSpace("it is " + record.FormatEnum(s.GetState()) + " " + s.GetDetail())
 	}
 	alive, voters := 0, 0
 	for _, v := range s.GetServers() {

@@ -56,7 +56,7 @@ func (s *Server) Start(ctx context.Context) error {
 	if err := s.spawn(); err != nil {
 		return fmt.Errorf("dev server %s: %w", s.Name, err)
 	}
-	return s.waitAnswer(ctx)
+	return s.waitForAPI(ctx)
 }
 
 func (s *Server) spawn() error {
@@ -75,7 +75,7 @@ func (s *Server) spawn() error {
 		args, attr.Unshareflags = s.onOwnDisk(args), syscall.CLONE_NEWNS
 	}
 	cmd := exec.Command(args[0], args[1:]...)
-	cmd.Env = append(append(os.Environ(), s.cluster.state.Env...), markName+"="+s.Dir)
+	cmd.Env = append(append(os.Environ(), s.cluster.state.Env...), markEnv+"="+s.Dir)
 	cmd.Stdout, cmd.Stderr = log, log
 	cmd.SysProcAttr = attr
 	start := cmd.Start
@@ -242,7 +242,7 @@ func (s *Server) Mute(ctx context.Context, to *Server) error {
 	if err := s.needNetwork(); err != nil {
 		return err
 	}
-	if err := s.cluster.network.lose(ctx, s.Name, to.Address); err != nil {
+	if err := s.cluster.network.blackhole(ctx, s.Name, to.Address); err != nil {
 		return fmt.Errorf("dev server %s: %w", s.Name, err)
 	}
 	return s.cluster.save(func() {
@@ -257,7 +257,7 @@ func (s *Server) Unmute(ctx context.Context, to *Server) error {
 	if !slices.Contains(s.CutFrom, to.Name) {
 		return nil
 	}
-	if err := s.cluster.network.find(ctx, s.Name, to.Address); err != nil {
+	if err := s.cluster.network.removeBlackhole(ctx, s.Name, to.Address); err != nil {
 		return fmt.Errorf("dev server %s: %w", s.Name, err)
 	}
 	return s.cluster.save(func() {

@@ -87,7 +87,7 @@ func showCommand(sess *session.Session) *cobra.Command {
 }
 
 // changeCommand completes a command that changes a server's disks and then lists them.
-func changingDisks(sess *session.Session, cmd *cobra.Command, change func(ctx context.Context, c *client.Client, args []string) error) *cobra.Command {
+func changeCommand(sess *session.Session, cmd *cobra.Command, change func(ctx context.Context, c *client.Client, args []string) error) *cobra.Command {
 	f := cliflag.AddFormat(cmd)
 	cmd.Args, cmd.ValidArgsFunction = command.Takes(strings.Fields(cmd.Use)[1:]...), completion.Args(sess, completion.ServerNames)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
@@ -115,26 +115,26 @@ A disk that this cluster has used before, on any server, is never formatted: its
 replicas are adopted.`,
 		Example: "  argon disk add s1 /dev/nvme1n1 --class nvme\n  argon disk add s2 /mnt/big",
 	}
-	var sure confirm.Flag
-	sure.Add(cmd)
+	var confirmFlag confirm.Flag
+	confirmFlag.Add(cmd)
 	class := cmd.Flags().String("class", "", "disk class that volumes can request, such as nvme")
-	return changingDisks(sess, cmd, func(ctx context.Context, c *client.Client, args []string) error {
-		return addDisk(ctx, sess, c, sure, &argonv1.AddDiskRequest{Server: args[0], Path: args[1], Class: *class})
+	return changeCommand(sess, cmd, func(ctx context.Context, c *client.Client, args []string) error {
+		return addDisk(ctx, sess, c, confirmFlag, &argonv1.AddDiskRequest{Server: args[0], Path: args[1], Class: *class})
 	})
 }
 
 // addDisk adds a disk. It first does a dry run, and asks for confirmation if the disk would be
 // formatted or its replicas adopted.
-func addDisk(ctx context.Context, sess *session.Session, c *client.Client, sure confirm.Flag, req *argonv1.AddDiskRequest) error {
+func addDisk(ctx context.Context, sess *session.Session, c *client.Client, confirmFlag confirm.Flag, req *argonv1.AddDiskRequest) error {
 	req.DryRun = true
 	res, err := client.Call(ctx, c.Servers.AddDisk, req)
 	if err == nil && res.GetFormats() {
 		lines := []string{fmt.Sprintf("%s is %s.", req.GetPath(), res.GetFound()), "It will be formatted. Any raw data on it will be lost."}
-		err = confirm.Ask(ctx, sess, sure, lines, path.Base(req.GetPath()))
+		err = confirm.Ask(ctx, sess, confirmFlag, lines, path.Base(req.GetPath()))
 	}
 	if err == nil && len(res.GetAdoptions()) > 0 {
 		lines := append([]string{fmt.Sprintf("%s is %s. If it is added:", req.GetPath(), res.GetFound())}, res.GetAdoptions()...)
-		err = confirm.Ask(ctx, sess, sure, lines, path.Base(req.GetPath()))
+		err = confirm.Ask(ctx, sess, confirmFlag, lines, path.Base(req.GetPath()))
 	}
 	if err != nil {
 		return err
@@ -154,7 +154,7 @@ func setCommand(sess *session.Session) *cobra.Command {
 	class := cmd.Flags().String("class", "", "disk class; replicas that require another class move off the disk")
 	use := cmd.Flags().Bool("use", false, "cancel the disk's removal")
 	cmd.MarkFlagsOneRequired("class", "use")
-	return changingDisks(sess, cmd, func(ctx context.Context, c *client.Client, args []string) error {
+	return changeCommand(sess, cmd, func(ctx context.Context, c *client.Client, args []string) error {
 		req := &argonv1.SetDiskRequest{Name: args[0], Disk: args[1]}
 		if cmd.Flags().Changed("class") {
 			req.Class = class
@@ -168,7 +168,7 @@ func setCommand(sess *session.Session) *cobra.Command {
 }
 
 func removeCommand(sess *session.Session) *cobra.Command {
-	return changingDisks(sess, &cobra.Command{
+	return changeCommand(sess, &cobra.Command{
 		Use:   "rm SERVER DISK",
 		Short: "Drain and remove a disk",
 		Long: `Move a disk's replicas to other disks while they remain in use. Once the disk is
@@ -187,14 +187,14 @@ func replaceCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "replace SERVER DISK PATH", Short: "Replace a disk with a new one of the same class", Example: "  argon disk replace s1 d2 /dev/sdf",
 	}
-	var sure confirm.Flag
-	sure.Add(cmd)
-	return changingDisks(sess, cmd, func(ctx context.Context, c *client.Client, args []string) error {
+	var confirmFlag confirm.Flag
+	confirmFlag.Add(cmd)
+	return changeCommand(sess, cmd, func(ctx context.Context, c *client.Client, args []string) error {
 		old, err := findDisk(ctx, c, args[0], args[1])
 		if err != nil {
 			return err
 		}
-		if err := addDisk(ctx, sess, c, sure, &argonv1.AddDiskRequest{Server: args[0], Path: args[2], Class: old.GetDisk().GetClass()}); err != nil {
+		if err := addDisk(ctx, sess, c, confirmFlag, &argonv1.AddDiskRequest{Server: args[0], Path: args[2], Class: old.GetDisk().GetClass()}); err != nil {
 			return err
 		}
 		return removeDisk(ctx, c, args)
@@ -224,7 +224,7 @@ var Columns = []output.Column[*argonv1.DiskView]{
 
 func diskState(v *argonv1.DiskView) output.Cell {
 	switch d := v.GetDisk(); {
-	case !record.Works(d):
+	case !record.DiskHealthy(d):
 		return output.Cell{Text: "bad", Color: output.Red}
 	case d.GetLeaving() && v.GetReplicas() > 0:
 		return output.Cell{Text: "emptying", Color: output.Yellow}

@@ -156,7 +156,7 @@ var Columns = []output.Column[*argonv1.Event]{
 }
 
 func eventSeverity(e *argonv1.Event) output.Cell {
-	c := output.Plain(record.Word(e.GetSeverity()))
+	c := output.Plain(record.FormatEnum(e.GetSeverity()))
 	switch e.GetSeverity() {
 	case argonv1.Severity_SEVERITY_WARNING:
 		c.Color = output.Yellow

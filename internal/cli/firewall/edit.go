@@ -84,11 +84,11 @@ func (r *ruleEdits) complete(ctx context.Context, c *client.Client, req *argonv1
 	req.Revision = cmp.Or(req.GetRevision(), view.GetRule().GetMeta().GetRevision())
 	if r.from.given() {
 		req.UpdateMask.Paths = append(req.UpdateMask.Paths, "from")
-		req.Spec.From, err = editParties(&r.from, spec.GetFrom(), view.GetFrom())
+		req.Spec.From, err = editPeers(&r.from, spec.GetFrom(), view.GetFrom())
 	}
 	if r.to.given() && err == nil {
 		req.UpdateMask.Paths = append(req.UpdateMask.Paths, "to")
-		req.Spec.To, err = editParties(&r.to, spec.GetTo(), view.GetTo())
+		req.Spec.To, err = editPeers(&r.to, spec.GetTo(), view.GetTo())
 	}
 	if r.ports.given() && err == nil {
 		req.UpdateMask.Paths = append(req.UpdateMask.Paths, "ports")
@@ -102,12 +102,12 @@ func (r *ruleEdits) complete(ctx context.Context, c *client.Client, req *argonv1
 
 // editPeers applies an edit to a peer list, whose display names are in names. Unchanged entries are
 // not resolved again, because they may refer to removed machines.
-func editParties(e *listEdit, parties []*argonv1.FirewallPeer, names []string) ([]*argonv1.FirewallPeer, error) {
+func editPeers(e *listEdit, peers []*argonv1.FirewallPeer, names []string) ([]*argonv1.FirewallPeer, error) {
 	edited, err := e.apply(slices.Clone(names))
-	result := parseParties(edited)
+	result := parsePeers(edited)
 	for i, name := range edited {
-		if j := slices.Index(names, name); j >= 0 && j < len(parties) {
-			result[i] = parties[j]
+		if j := slices.Index(names, name); j >= 0 && j < len(peers) {
+			result[i] = peers[j]
 		}
 	}
 	return result, err

@@ -204,14 +204,16 @@ var ruleColumns = []output.Column[*argonv1.FirewallRuleView]{
 	{Name: "priority", Value: func(v *argonv1.FirewallRuleView) output.Cell {
 		return output.Number(v.GetRule().GetSpec().GetPriority())
 	}},
-	{Name: "rule", Value: func(v *argonv1.FirewallRuleView) output.Cell { return output.Plain(ruleWords(v.GetRule().GetSpec())) }},
+	{Name: "rule", Value: func(v *argonv1.FirewallRuleView) output.Cell {
+		return output.Plain(formatAction(v.GetRule().GetSpec()))
+	}},
 	{Name: "from", Value: func(v *argonv1.FirewallRuleView) output.Cell {
 		return output.Plain(cmp.Or(strings.Join(v.GetFrom(), ","), "any"))
 	}},
 	{Name: "to", Value: func(v *argonv1.FirewallRuleView) output.Cell {
 		return output.Plain(cmp.Or(strings.Join(v.GetTo(), ","), "any"))
 	}},
-	{Name: "ports", Value: func(v *argonv1.FirewallRuleView) output.Cell { return output.Plain(portWords(v.GetRule().GetSpec())) }},
+	{Name: "ports", Value: func(v *argonv1.FirewallRuleView) output.Cell { return output.Plain(formatPorts(v.GetRule().GetSpec())) }},
 	{Name: "idle", Value: func(v *argonv1.FirewallRuleView) output.Cell {
 		return output.Cell{Text: strings.Join(v.GetInactiveReasons(), "; "), Color: output.Yellow}
 	}},

@@ -44,14 +44,14 @@ func (r *ruleFlags) add(sess *session.Session, cmd *cobra.Command) {
 
 // read returns the spec that the flags describe and a mask of the fields that were set.
 func (r *ruleFlags) read(cmd *cobra.Command) (*argonv1.FirewallRuleSpec, *fieldmaskpb.FieldMask, error) {
-	s := &argonv1.FirewallRuleSpec{From: parseParties(r.from), To: parseParties(r.to), Egress: r.out, Priority: r.priority}
+	s := &argonv1.FirewallRuleSpec{From: parsePeers(r.from), To: parsePeers(r.to), Egress: r.out, Priority: r.priority}
 	if r.allow {
 		s.Action = argonv1.FirewallAction_FIREWALL_ACTION_ALLOW
 	} else if r.deny {
 		s.Action = argonv1.FirewallAction_FIREWALL_ACTION_DENY
 	}
 	var ok bool
-	if s.Protocol, ok = record.FromWord[argonv1.FirewallProtocol](r.protocol); !ok {
+	if s.Protocol, ok = record.ParseEnum[argonv1.FirewallProtocol](r.protocol); !ok {
 		return nil, nil, command.Usagef(cmd, "invalid --protocol %q (want tcp, udp or icmp)", r.protocol)
 	}
 	for _, text := range r.ports {
@@ -79,7 +79,7 @@ func (r *ruleFlags) read(cmd *cobra.Command) (*argonv1.FirewallRuleSpec, *fieldm
 	return s, mask, nil
 }
 
-func parseParties(list []string) (parties []*argonv1.FirewallPeer) {
+func parsePeers(list []string) (peers []*argonv1.FirewallPeer) {
 	for _, text := range list {
 		p := &argonv1.FirewallPeer{Kind: &argonv1.FirewallPeer_MachineId{MachineId: text}}
 		if label, ok := strings.CutPrefix(text, "label:"); ok {
@@ -87,9 +87,9 @@ func parseParties(list []string) (parties []*argonv1.FirewallPeer) {
 		} else if strings.ContainsAny(text, ".:/") { // Machine names contain none of these.
 			p.Kind = &argonv1.FirewallPeer_Subnet{Subnet: text}
 		}
-		parties = append(parties, p)
+		peers = append(peers, p)
 	}
-	return parties
+	return peers
 }
 
 func parseRange(text string) (*argonv1.PortRange, error) {
@@ -108,11 +108,11 @@ func parseRange(text string) (*argonv1.PortRange, error) {
 }
 
 // formatAction formats a rule's action and direction.
-func ruleWords(s *argonv1.FirewallRuleSpec) string {
+func formatAction(s *argonv1.FirewallRuleSpec) string {
 	if s.GetEgress() {
-		return record.Word(s.GetAction()) + " out"
+		return record.FormatEnum(s.GetAction()) + " out"
 	}
-	return record.Word(s.GetAction()) + " in"
+	return record.FormatEnum(s.GetAction()) + " in"
 }
 
 // portRangeTexts formats port ranges as --port takes them.
@@ -127,6 +127,6 @@ func portRangeTexts(ports []*argonv1.PortRange) (list []string) {
 	return list
 }
 
-func portWords(s *argonv1.FirewallRuleSpec) string {
-	return cmp.Or(strings.TrimSpace(record.Word(s.GetProtocol())+" "+strings.Join(portRangeTexts(s.GetPorts()), ",")), "any")
+func formatPorts(s *argonv1.FirewallRuleSpec) string {
+	return cmp.Or(strings.TrimSpace(record.FormatEnum(s.GetProtocol())+" "+strings.Join(portRangeTexts(s.GetPorts()), ",")), "any")
 }

@@ -53,7 +53,7 @@ func ImportApp(ctx context.Context, sess *session.Session, c *client.Client, for
 	}
 	defer data.Close()
 	if header.GetUrl() != "" {
-		header.Name = fetch.ImageName(strings.TrimPrefix(header.GetSource(), image.Registry))
+		header.Name = fetch.ImageName(strings.TrimPrefix(header.GetSource(), image.RegistryScheme))
 	}
 	taken := func(i *argonv1.Image) bool { return i.GetMeta().GetName() == header.GetName() }
 	for n, name := 2, header.GetName(); slices.ContainsFunc(list, taken); n++ {
@@ -69,12 +69,12 @@ func ImportApp(ctx context.Context, sess *session.Session, c *client.Client, for
 func findImage(list []*argonv1.Image, format image.Format, source string) (name, from string) {
 	from = source
 	for _, i := range list {
-		name, has, pulled := i.GetMeta().GetName(), image.Format(i.GetSourceFormat()), i.GetSource() == image.Registry+source
+		name, has, pulled := i.GetMeta().GetName(), image.Format(i.GetSourceFormat()), i.GetSource() == image.RegistryScheme+source
 		switch {
 		case has == format && (name == source || pulled), name == source && format == image.App:
 			return name, ""
 		case name == source, pulled && has == image.App:
-			from = image.Kept + name
+			from = image.ClusterScheme + name
 		}
 	}
 	for _, i := range list {
@@ -99,7 +99,7 @@ func RemoveUnused(ctx context.Context, sess *session.Session, c *client.Client, 
 // OpenApp opens the source of an app image and fills in the header's source fields.
 func OpenApp(sess *session.Session, source string, header *argonv1.ImportImageRequest_Header) (io.ReadCloser, error) {
 	nothing := io.NopCloser(strings.NewReader(""))
-	if strings.HasPrefix(source, "https://") || strings.HasPrefix(source, image.Kept) {
+	if strings.HasPrefix(source, "https://") || strings.HasPrefix(source, image.ClusterScheme) {
 		header.Url, header.Source = source, fetch.Redact(source)
 		return nothing, nil
 	}
@@ -123,6 +123,6 @@ func OpenApp(sess *session.Session, source string, header *argonv1.ImportImageRe
 	if strings.Contains(source, "://") {
 		return nil, fmt.Errorf("%s: give an https URL, a file, or an image reference without a scheme", fetch.Redact(source))
 	}
-	header.Url, header.Source = image.Registry+source, fetch.Redact(image.Registry+source)
+	header.Url, header.Source = image.RegistryScheme+source, fetch.Redact(image.RegistryScheme+source)
 	return nothing, nil
 }

@@ -188,7 +188,7 @@ func formatHints(h *argonv1.MachineHints) string {
 		words = append(words, output.Bytes(n)+" of memory")
 	}
 	if h.GetFirmware() != argonv1.Firmware_FIRMWARE_UNSPECIFIED {
-		words = append(words, record.Word(h.GetFirmware()))
+		words = append(words, record.FormatEnum(h.GetFirmware()))
 	}
 	if n := h.GetNetworks(); n > 1 {
 		words = append(words, fmt.Sprintf("%d networks", n))

@@ -33,7 +33,7 @@ the command copies standard input to the console and runs until interrupted.`,
 		ValidArgsFunction: completion.Args(sess, completion.MachineNames),
 		RunE: sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 			err := console(ctx, sess, c, args[0])
-			if connect.CodeOf(err) != connect.CodeFailedPrecondition || !lastWords(ctx, sess, c, args[0]) {
+			if connect.CodeOf(err) != connect.CodeFailedPrecondition || !printRetainedLog(ctx, sess, c, args[0]) {
 				return err
 			}
 			return nil
@@ -48,7 +48,7 @@ func console(ctx context.Context, sess *session.Session, c *client.Client, name 
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	k := &consoleLink{client: c, name: name, out: output.Raw(sess.Out)}
-	why, waits := k.waits(ctx)
+	why, waits := k.isStarting(ctx)
 	if waits {
 		fmt.Fprintf(sess.Err, "machine %s is not running yet (%s); waiting to open its console; ctrl-] detaches\n", name, why)
 	} else if err := k.open(ctx); err != nil {
@@ -60,15 +60,15 @@ func console(ctx context.Context, sess *session.Session, c *client.Client, name 
 	}
 	defer restore()
 	// A terminal read cannot be interrupted, so this goroutine ends with the process.
-	go typeInto(k, sess.In, cancel)
+	go forwardInput(k, sess.In, cancel)
 	if waits {
 		if err := k.await(ctx); err != nil {
 			return workload.IgnoreDetach(ctx, err)
 		}
 	}
 	for {
-		err = k.show()
-		if ctx.Err() != nil || !k.again(ctx) {
+		err = k.copyOutput()
+		if ctx.Err() != nil || !k.reconnect(ctx) {
 			break
 		}
 	}
@@ -77,7 +77,7 @@ func console(ctx context.Context, sess *session.Session, c *client.Client, name 
 
 // printRetainedLog prints the last console output of a machine that is not running, and reports
 // whether there was any.
-func lastWords(ctx context.Context, sess *session.Session, c *client.Client, name string) bool {
+func printRetainedLog(ctx context.Context, sess *session.Session, c *client.Client, name string) bool {
 	log, err := client.Call(ctx, c.Machines.ReadConsoleLog, &argonv1.ReadConsoleLogRequest{Name: name})
 	if err != nil {
 		return false // The caller's "not running" error is more useful.
@@ -108,7 +108,7 @@ func rawTerminal(sess *session.Session, connected bool) (restore func(), err err
 }
 
 // forwardInput sends input to the console until the detach key is pressed.
-func typeInto(k *consoleLink, in io.Reader, detach func()) {
+func forwardInput(k *consoleLink, in io.Reader, detach func()) {
 	buf := make([]byte, 1024)
 	for {
 		n, err := in.Read(buf)

@@ -41,7 +41,7 @@ const (
 	shownSize = 4 << 10
 	// reconnectTimeout bounds reconnection attempts. A machine whose server fails restarts on
 	// another server within this time.
-	againFor = time.Minute
+	reconnectTimeout = time.Minute
 )
 
 // open connects to the console. Any error comes from the server.
@@ -63,13 +63,13 @@ func (k *consoleLink) open(ctx context.Context) error {
 }
 
 // isStarting reports whether the machine is about to run, and describes its progress.
-func (k *consoleLink) waits(ctx context.Context) (why string, waits bool) {
+func (k *consoleLink) isStarting(ctx context.Context) (why string, waits bool) {
 	res, err := client.Call(ctx, k.client.Machines.GetMachine, &argonv1.GetMachineRequest{Name: k.name})
 	m := res.GetMachine().GetMachine()
 	if err != nil || !record.ToRun(m) || record.HasGuest(m) {
 		return "", false
 	}
-	return cmp.Or(m.GetStatus().GetReason(), record.Word(m.GetStatus().GetState())), true
+	return cmp.Or(m.GetStatus().GetReason(), record.FormatEnum(m.GetStatus().GetState())), true
 }
 
 // await connects once the machine is running. It returns the server's error if the machine is
@@ -81,7 +81,7 @@ func (k *consoleLink) await(ctx context.Context) error {
 			return ctx.Err()
 		case <-time.After(watch.PollInterval):
 		}
-		if _, waits := k.waits(ctx); waits {
+		if _, waits := k.isStarting(ctx); waits {
 			continue
 		}
 		if err := k.open(ctx); !watch.IsTransient(err) {
@@ -108,7 +108,7 @@ func (k *consoleLink) send(typed []byte) {
 
 // copyOutput prints console output until the connection ends. It returns nil if the stream ended
 // normally.
-func (k *consoleLink) show() error {
+func (k *consoleLink) copyOutput() error {
 	for {
 		res, err := k.stream.Receive()
 		if errors.Is(err, io.EOF) {
@@ -127,11 +127,11 @@ func (k *consoleLink) show() error {
 
 // reconnect reopens an ended connection and reports whether it succeeded. It does not try if no
 // output was ever received or the machine should not be running.
-func (k *consoleLink) again(ctx context.Context) bool {
+func (k *consoleLink) reconnect(ctx context.Context) bool {
 	if len(k.shown) == 0 {
 		return false
 	}
-	limit := time.After(againFor)
+	limit := time.After(reconnectTimeout)
 	for {
 		select {
 		case <-ctx.Done():

@@ -95,7 +95,7 @@ type createFlags struct {
 
 func (c *createFlags) add(sess *session.Session, cmd *cobra.Command) {
 	c.disk = cliflag.DiskSize()
-	c.addAny(sess, cmd)
+	c.addCommon(sess, cmd)
 	flags := cmd.Flags()
 	flags.StringVar(&c.req.Image, "image", "", "image for the boot disk, as `NAME|FILE|URL`; a value with a slash is imported first")
 	flags.Var(&c.disk, "disk", "size of the boot disk, such as 20GiB; a bare number means GiB (default: the image's size)")
@@ -110,8 +110,8 @@ func (c *createFlags) add(sess *session.Session, cmd *cobra.Command) {
 }
 
 // addCommon adds the flags that do not depend on the boot source.
-func (c *createFlags) addAny(sess *session.Session, cmd *cobra.Command) {
-	c.spec = usualSpec()
+func (c *createFlags) addCommon(sess *session.Session, cmd *cobra.Command) {
+	c.spec = defaultSpec()
 	c.spec.add(cmd)
 	flags := cmd.Flags()
 	flags.Uint32Var(&c.req.Replicas, "replicas", 2, "number of replicas of the boot disk: 1, 2 or 3")

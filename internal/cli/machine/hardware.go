@@ -22,8 +22,8 @@ import (
 
 // modelFlags holds the flags that select a hardware profile and override its individual fields.
 type modelFlags struct {
-	profile string
-	singly  []modelFlag
+	profile   string
+	overrides []modelFlag
 }
 
 // modelFlag is the flag for one field of a hardware model.
@@ -44,7 +44,7 @@ func newModelFlag[E protoreflect.Enum](flag, field, usage string, put func(*argo
 }
 
 func (h *modelFlags) add(cmd *cobra.Command) {
-	h.singly = []modelFlag{
+	h.overrides = []modelFlag{
 		newModelFlag("chipset", "chipset", "chipset", func(m *argonv1.Model, e argonv1.Chipset) { m.Chipset = e }),
 		newModelFlag("disk-bus", "disk_bus", "disk bus", func(m *argonv1.Model, e argonv1.DiskBus) { m.DiskBus = e }),
 		newModelFlag("iothreads", "iothreads", "one I/O thread per virtio disk", func(m *argonv1.Model, e argonv1.Iothreads) { m.Iothreads = e }),
@@ -59,8 +59,8 @@ func (h *modelFlags) add(cmd *cobra.Command) {
 	}
 	flags := cmd.Flags()
 	flags.StringVar(&h.profile, "hardware", "", "virtual hardware `PROFILE`; see `argon machine profile ls` (default: virtio)")
-	for i := range h.singly {
-		one := &h.singly[i]
+	for i := range h.overrides {
+		one := &h.overrides[i]
 		flags.StringVar(&one.value, one.flag, "", one.usage+": "+strings.Join(one.known, ", ")+" (default: the profile's)")
 		completion.Words(cmd, one.flag, one.known...)
 	}
@@ -73,7 +73,7 @@ func (h *modelFlags) add(cmd *cobra.Command) {
 
 func (h *modelFlags) fields() []specField {
 	fields := []specField{{"hardware", "model.profile", func(m *argonv1.MachineSpec) error { m.Model.Profile = h.profile; return nil }}}
-	for _, one := range h.singly {
+	for _, one := range h.overrides {
 		fields = append(fields, specField{one.flag, one.path, func(m *argonv1.MachineSpec) error { return one.put(m.GetModel(), one.value) }})
 	}
 	return fields
@@ -81,8 +81,8 @@ func (h *modelFlags) fields() []specField {
 
 // formatModel summarizes a machine's hardware in one line.
 func formatModel(m *argonv1.Model) string {
-	whole := hardware.Of(m)
-	parts := []string{record.Word(whole.GetChipset()), "disks on " + record.Word(whole.GetDiskBus()), "NIC " + record.Word(whole.GetNic())}
+	whole := hardware.Resolve(m)
+	parts := []string{record.FormatEnum(whole.GetChipset()), "disks on " + record.FormatEnum(whole.GetDiskBus()), "NIC " + record.FormatEnum(whole.GetNic())}
 	if hardware.Iothreads(m) {
 		parts = append(parts, "iothreads")
 	}
@@ -93,7 +93,7 @@ func formatModel(m *argonv1.Model) string {
 		parts = append(parts, "Secure Boot")
 	}
 	if whole.GetBoot() != argonv1.BootFrom_BOOT_FROM_DISK {
-		parts = append(parts, "boots from "+record.Word(whole.GetBoot()))
+		parts = append(parts, "boots from "+record.FormatEnum(whole.GetBoot()))
 	}
 	return whole.GetProfile() + ": " + strings.Join(parts, ", ")
 }
@@ -111,7 +111,7 @@ func profileListCommand(sess *session.Session) *cobra.Command {
 		}
 		var models []*argonv1.Model
 		for _, p := range hardware.Profiles() {
-			models = append(models, hardware.Of(&argonv1.Model{Profile: p.Name}))
+			models = append(models, hardware.Resolve(&argonv1.Model{Profile: p.Name}))
 		}
 		return output.PrintList(sess.Out, *f, models, nil)
 	}
@@ -127,20 +127,20 @@ func profileShowCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{Use: "show NAME", Short: "Show a profile's settings and the reasons for them", Args: command.Takes("NAME"), Example: "  argon machine profile show legacy"}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = func(_ *cobra.Command, args []string) error {
-		p, ok := hardware.Named(args[0])
+		p, ok := hardware.LookupProfile(args[0])
 		if !ok {
 			return errors.New("unknown profile " + args[0] + ": see `argon machine profile ls`")
 		}
 		if *f == output.Table {
-			return output.WriteTable(output.NewSheet(sess.Out), p.Lines, lineColumns)
+			return output.WriteTable(output.NewSheet(sess.Out), p.Settings, lineColumns)
 		}
-		return output.PrintData(sess.Out, *f, hardware.Of(&argonv1.Model{Profile: p.Name}))
+		return output.PrintData(sess.Out, *f, hardware.Resolve(&argonv1.Model{Profile: p.Name}))
 	}
 	return cmd
 }
 
-var lineColumns = []output.Column[hardware.Line]{
-	{Name: "what", Value: func(l hardware.Line) output.Cell { return output.Plain(strings.ReplaceAll(l.Field(), "_", " ")) }},
-	{Name: "is", Value: func(l hardware.Line) output.Cell { return output.Plain(l.Word()) }},
-	{Name: "why", Value: func(l hardware.Line) output.Cell { return output.Plain(l.Why) }},
+var lineColumns = []output.Column[hardware.Setting]{
+	{Name: "what", Value: func(l hardware.Setting) output.Cell { return output.Plain(strings.ReplaceAll(l.Field(), "_", " ")) }},
+	{Name: "is", Value: func(l hardware.Setting) output.Cell { return output.Plain(l.Word()) }},
+	{Name: "why", Value: func(l hardware.Setting) output.Cell { return output.Plain(l.Why) }},
 }

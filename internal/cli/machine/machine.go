@@ -90,10 +90,10 @@ func Columns(sess *session.Session) []output.Column[*argonv1.MachineView] {
 		{Name: "state", Value: func(v view) output.Cell { return workload.MachineState(v.GetMachine()) }},
 		{Name: "server", Value: func(v view) output.Cell { return output.Plain(v.GetServerName()) }},
 		{Name: "cpus", Value: func(v view) output.Cell {
-			return inForce(v, (*argonv1.Hardware).GetCpus, v.GetMachine().GetSpec().GetCpus(), formatNumber)
+			return activeValue(v, (*argonv1.Hardware).GetCpus, v.GetMachine().GetSpec().GetCpus(), formatNumber)
 		}},
 		{Name: "memory", Value: func(v view) output.Cell {
-			return inForce(v, (*argonv1.Hardware).GetMemoryBytes, v.GetMachine().GetSpec().GetMemoryBytes(), output.Bytes)
+			return activeValue(v, (*argonv1.Hardware).GetMemoryBytes, v.GetMachine().GetSpec().GetMemoryBytes(), output.Bytes)
 		}},
 		{Name: "ports", Value: func(v view) output.Cell {
 			return output.Plain(workload.FormatPorts(v.GetMachine().GetSpec().GetPorts()))
@@ -110,7 +110,7 @@ func Columns(sess *session.Session) []output.Column[*argonv1.MachineView] {
 
 // activeValue shows a hardware value of the running guest, followed by the value for its next start
 // if that differs.
-func inForce[T comparable](v *argonv1.MachineView, of func(*argonv1.Hardware) T, wanted T, show func(T) string) output.Cell {
+func activeValue[T comparable](v *argonv1.MachineView, of func(*argonv1.Hardware) T, wanted T, show func(T) string) output.Cell {
 	has := v.GetMachine().GetAssignment().GetActiveHardware()
 	if len(v.GetPendingRestart()) == 0 || has == nil || of(has) == wanted {
 		return output.Plain(show(wanted))
@@ -123,7 +123,7 @@ func formatNumber(n uint32) string { return strconv.FormatUint(uint64(n), 10) }
 // Details holds the extra columns that are shown for a single machine.
 var Details = []output.Column[*argonv1.MachineView]{
 	{Name: "desired", Value: func(v *argonv1.MachineView) output.Cell {
-		return output.Plain(record.Word(v.GetMachine().GetRun().GetDesired()))
+		return output.Plain(record.FormatEnum(v.GetMachine().GetRun().GetDesired()))
 	}},
 	{Name: "busy", Value: func(v *argonv1.MachineView) output.Cell {
 		if v.CpuPercent == nil {
@@ -149,10 +149,10 @@ var Details = []output.Column[*argonv1.MachineView]{
 	{Name: "protected", Value: func(v *argonv1.MachineView) output.Cell { return output.ProtectionCell(v.GetMachine().GetMeta()) }},
 	{Name: "volumes", Value: func(v *argonv1.MachineView) output.Cell { return output.Plain(strings.Join(v.GetVolumeNames(), ", ")) }},
 	{Name: "acceleration", Value: func(v *argonv1.MachineView) output.Cell {
-		return output.Plain(record.Word(v.GetMachine().GetStatus().GetAcceleration()))
+		return output.Plain(record.FormatEnum(v.GetMachine().GetStatus().GetAcceleration()))
 	}},
 	{Name: "firmware", Value: func(v *argonv1.MachineView) output.Cell {
-		return output.Plain(record.Word(v.GetMachine().GetSpec().GetFirmware()))
+		return output.Plain(record.FormatEnum(v.GetMachine().GetSpec().GetFirmware()))
 	}},
 	{Name: "hardware", Value: func(v *argonv1.MachineView) output.Cell {
 		return output.Plain(formatModel(v.GetMachine().GetSpec().GetModel()))
@@ -176,7 +176,7 @@ var Details = []output.Column[*argonv1.MachineView]{
 		return output.Plain(v.GetMachine().GetStatus().GetLimitsDetail())
 	}},
 	{Name: "on loss", Value: func(v *argonv1.MachineView) output.Cell {
-		return output.Plain(record.Word(v.GetMachine().GetSpec().GetOnLoss()))
+		return output.Plain(record.FormatEnum(v.GetMachine().GetSpec().GetOnLoss()))
 	}},
 	{Name: "checkpoints", Value: func(v *argonv1.MachineView) output.Cell {
 		m := v.GetMachine()
@@ -233,7 +233,7 @@ func startCommand(sess *session.Session) *cobra.Command {
 	boot := cmd.Flags().String("boot", "", "`once=DEVICE`: boot from cd, floppy, network or disk until the next reset")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		word, said := strings.CutPrefix(*boot, "once=")
-		once, known := record.FromWord[argonv1.BootFrom](word)
+		once, known := record.ParseEnum[argonv1.BootFrom](word)
 		if !known || said != (word != "") {
 			return command.Usagef(cmd, "invalid --boot %s (want once=cd, once=floppy, once=network or once=disk)", *boot)
 		}
@@ -264,7 +264,7 @@ is killed after its stop timeout, or immediately with --force.`,
 		if _, err := client.Call(ctx, c.Machines.StopMachine, &argonv1.StopMachineRequest{Name: args[0], Force: force}); err != nil {
 			return err
 		}
-		return waitAndPrint(ctx, sess, c, args[0], wait, toStand(), *f)
+		return waitAndPrint(ctx, sess, c, args[0], wait, untilStopped(), *f)
 	})
 	return cmd
 }

@@ -48,7 +48,7 @@ migration fails before the handover, the machine stays on its current server.`,
 		return command.Exclusive(cmd, "cancel", "to")
 	}
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		v, err := orderMigration(ctx, c, req, args[0], cancel)
+		v, err := requestMigration(ctx, c, req, args[0], cancel)
 		if err != nil {
 			return err
 		}
@@ -69,7 +69,7 @@ migration fails before the handover, the machine stays on its current server.`,
 }
 
 // requestMigration starts a migration, or cancels the one in progress.
-func orderMigration(ctx context.Context, c *client.Client, req *argonv1.MigrateMachineRequest, name string, cancel bool) (*argonv1.MachineView, error) {
+func requestMigration(ctx context.Context, c *client.Client, req *argonv1.MigrateMachineRequest, name string, cancel bool) (*argonv1.MachineView, error) {
 	if cancel {
 		res, err := client.Call(ctx, c.Machines.CancelMigration, &argonv1.CancelMigrationRequest{Name: name})
 		return res.GetMachine(), err
@@ -81,7 +81,7 @@ func orderMigration(ctx context.Context, c *client.Client, req *argonv1.MigrateM
 
 // awaitMigration watches a machine until its migration ends. It returns an error if the outcome is
 // not the requested one.
-func awaitMigration(ctx context.Context, c *client.Client, v *argonv1.MachineView, cancel bool, say func(string)) (*argonv1.MachineView, error) {
+func awaitMigration(ctx context.Context, c *client.Client, v *argonv1.MachineView, cancel bool, progress func(string)) (*argonv1.MachineView, error) {
 	name, id := v.GetMachine().GetMeta().GetName(), v.GetMachine().GetAssignment().GetMigration().GetId()
 	if id == "" {
 		id = v.GetMachine().GetAssignment().GetLastMigration().GetId() // The migration has already ended.
@@ -89,7 +89,7 @@ func awaitMigration(ctx context.Context, c *client.Client, v *argonv1.MachineVie
 	err := watch.Until(ctx, c.Machines.WatchMachine, &argonv1.WatchMachineRequest{Name: name}, func(res *argonv1.WatchMachineResponse) (bool, error) {
 		v = res.GetMachine()
 		if mig := v.GetMachine().GetAssignment().GetMigration(); mig.GetId() == id {
-			say(fmt.Sprintf("machine %s: %s", name, migrationState(mig)))
+			progress(fmt.Sprintf("machine %s: %s", name, migrationState(mig)))
 			return false, nil
 		}
 		return migrated(v, id, cancel)

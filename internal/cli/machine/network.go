@@ -47,7 +47,7 @@ is stopped, because published ports forward to it.`,
 }
 
 // machineNetworkChange returns a command that changes a machine's networks.
-func machineNetworkChange(sess *session.Session, verb, short, long, example string, ask func(*argonv1.SetMachineRequest, *argonv1.NetworkInterface)) *cobra.Command {
+func machineNetworkChange(sess *session.Session, verb, short, long, example string, edit func(*argonv1.SetMachineRequest, *argonv1.NetworkInterface)) *cobra.Command {
 	network := "NETWORK[,ip=IP][,mac=MAC]"
 	if verb == "rm" {
 		network = "NETWORK"
@@ -63,7 +63,7 @@ func machineNetworkChange(sess *session.Session, verb, short, long, example stri
 			return command.Usagef(cmd, "%v", err)
 		}
 		req := &argonv1.SetMachineRequest{Name: args[0]}
-		ask(req, wanted[0])
+		edit(req, wanted[0])
 		return setMachine(ctx, sess, c, req, *f)
 	})
 	return cmd

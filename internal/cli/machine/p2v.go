@@ -27,13 +27,13 @@ import (
 // machine (P2V).
 
 // p2vFlags selects the source host and whether this is the final copy.
-type absorbFlags struct {
+type p2vFlags struct {
 	host, command, stop string
 	disks               []string
 	sudo, last          bool
 }
 
-func (f *absorbFlags) add(cmd *cobra.Command) {
+func (f *p2vFlags) add(cmd *cobra.Command) {
 	flags := cmd.Flags()
 	flags.StringVar(&f.host, "ssh", "", "copy the disks of the running `HOST`, such as root@old; run this on a server")
 	flags.StringVar(&f.command, "ssh-command", "ssh", "SSH command for reaching the source host, such as 'ssh -p 2222'")
@@ -44,7 +44,7 @@ func (f *absorbFlags) add(cmd *cobra.Command) {
 }
 
 // sourceHost returns the source host with the command that runs sh on it.
-func (f *absorbFlags) reach() p2v.Host {
+func (f *p2vFlags) sourceHost() p2v.Host {
 	words := append(strings.Fields(f.command), f.host)
 	if f.sudo {
 		words = append(words, "sudo")
@@ -53,20 +53,20 @@ func (f *absorbFlags) reach() p2v.Host {
 }
 
 // p2vDisk is a disk of the source host and its target volume, which is attached locally at uri.
-type taken struct {
+type p2vDisk struct {
 	disk, volume, uri string
-	about             p2v.About
+	about             p2v.HostInfo
 }
 
 // importHost copies the changes since the previous pass. After the final pass, it creates the
 // machine.
-func absorb(ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.CreateMachineRequest, f *absorbFlags) (*argonv1.MachineView, error) {
+func importHost(ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.CreateMachineRequest, f *p2vFlags) (*argonv1.MachineView, error) {
 	if _, err := client.Call(ctx, c.Machines.GetMachine, &argonv1.GetMachineRequest{Name: req.GetName()}); err == nil {
 		return nil, fmt.Errorf("machine import: machine %s already exists: choose another name", req.GetName())
 	}
 	attached, detach := context.WithCancel(ctx)
 	defer detach()
-	all, err := takeDisks(attached, c, req, f)
+	all, err := prepareDisks(attached, c, req, f)
 	if err != nil {
 		return nil, err
 	}
@@ -96,16 +96,16 @@ func absorb(ctx context.Context, sess *session.Session, c *client.Client, req *a
 }
 
 // prepareDisks inspects the host's disks and keeps their target volumes attached until ctx is done.
-func takeDisks(ctx context.Context, c *client.Client, req *argonv1.CreateMachineRequest, f *absorbFlags) (all []taken, err error) {
+func prepareDisks(ctx context.Context, c *client.Client, req *argonv1.CreateMachineRequest, f *p2vFlags) (all []p2vDisk, err error) {
 	for i, disk := range f.disks {
-		one := taken{disk: disk, volume: req.GetName()}
+		one := p2vDisk{disk: disk, volume: req.GetName()}
 		if i > 0 {
 			one.volume = fmt.Sprintf("%s-%d", req.GetName(), i+1)
 		}
-		if one.about, err = f.reach().Look(ctx, disk); err != nil {
+		if one.about, err = f.sourceHost().Inspect(ctx, disk); err != nil {
 			return nil, fmt.Errorf("machine import: host %s: %w", f.host, err)
 		}
-		if err := volumeFor(ctx, c, one, req); err != nil {
+		if err := ensureVolume(ctx, c, one, req); err != nil {
 			return nil, err
 		}
 		if err := awaitDetached(ctx, c, []string{one.volume}); err != nil {
@@ -143,16 +143,16 @@ func awaitDetached(ctx context.Context, c *client.Client, volumes []string) erro
 }
 
 // copyHost makes one pass over all disks, and prints the host's actual or expected downtime.
-func copyHost(ctx context.Context, sess *session.Session, f *absorbFlags, all []taken) error {
+func copyHost(ctx context.Context, sess *session.Session, f *p2vFlags, all []p2vDisk) error {
 	began := time.Now()
 	if f.last && f.stop != "" {
-		if err := f.reach().Do(ctx, f.stop); err != nil {
+		if err := f.sourceHost().Do(ctx, f.stop); err != nil {
 			return err
 		}
 	}
 	var compared time.Duration
 	for _, one := range all {
-		p, err := copyDisk(ctx, sess, f.reach(), one)
+		p, err := copyDisk(ctx, sess, f.sourceHost(), one)
 		if err != nil {
 			return err
 		}
@@ -169,23 +169,23 @@ func copyHost(ctx context.Context, sess *session.Session, f *absorbFlags, all []
 
 // p2vLabel marks the target volume of a P2V import, and its value is the volume's name. No volume
 // without it is overwritten.
-const absorbedLabel = "absorbed"
+const p2vLabel = "absorbed"
 
 // ensureVolume creates the target volume unless an earlier pass did. Its size is rounded up to
 // whole MiB.
-func volumeFor(ctx context.Context, c *client.Client, one taken, req *argonv1.CreateMachineRequest) error {
+func ensureVolume(ctx context.Context, c *client.Client, one p2vDisk, req *argonv1.CreateMachineRequest) error {
 	const mib = 1 << 20
 	size := (uint64(one.about.Size) + mib - 1) / mib * mib
 	res, err := client.Call(ctx, c.Volumes.GetVolume, &argonv1.GetVolumeRequest{Name: one.volume})
 	switch {
 	case connect.CodeOf(err) == connect.CodeNotFound:
 		_, err := client.Call(ctx, c.Volumes.CreateVolume, &argonv1.CreateVolumeRequest{
-			Name: one.volume, SizeBytes: size, Replicas: req.GetReplicas(), Storage: req.GetStorage(), Labels: map[string]string{absorbedLabel: one.volume},
+			Name: one.volume, SizeBytes: size, Replicas: req.GetReplicas(), Storage: req.GetStorage(), Labels: map[string]string{p2vLabel: one.volume},
 		})
 		return err
 	case err != nil:
 		return err
-	case res.GetVolume().GetVolume().GetMeta().GetLabels()[absorbedLabel] != one.volume:
+	case res.GetVolume().GetVolume().GetMeta().GetLabels()[p2vLabel] != one.volume:
 		return fmt.Errorf("machine import: volume %s exists and is not from an earlier copy of a host: choose another name", one.volume)
 	case res.GetVolume().GetVolume().GetSizeBytes() != size:
 		return fmt.Errorf("machine import: disk %s has size %s, but its earlier copy in volume %s has size %s: choose another name, or remove that volume",
@@ -194,7 +194,7 @@ func volumeFor(ctx context.Context, c *client.Client, one taken, req *argonv1.Cr
 	return nil
 }
 
-func copyDisk(ctx context.Context, sess *session.Session, host p2v.Host, one taken) (p2v.Pass, error) {
+func copyDisk(ctx context.Context, sess *session.Session, host p2v.Host, one p2vDisk) (p2v.Pass, error) {
 	volume, err := nbdclient.DialURI(ctx, one.uri)
 	if err != nil {
 		return p2v.Pass{}, fmt.Errorf("connect to volume %s (run this on the server that the CLI is connected to): %w", one.volume, err)

@@ -122,7 +122,7 @@ timeout, or immediately with --force.`,
 		if err != nil {
 			return err
 		}
-		return waitAndPrint(ctx, sess, c, args[0], wait, toRunAfter(res.GetMachine().GetMachine().GetAssignment().GetEpoch()), *f)
+		return waitAndPrint(ctx, sess, c, args[0], wait, untilRestarted(res.GetMachine().GetMachine().GetAssignment().GetEpoch()), *f)
 	})
 	return cmd
 }

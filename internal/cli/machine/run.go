@@ -78,7 +78,7 @@ The kernel comes from the server that handles the request, which must have one.`
 }
 
 // defaultRunDisk is the default disk size of such a machine, in bytes.
-const usualDisk = 10 << 30
+const defaultRunDisk = 10 << 30
 
 // runFlags configures a machine and the process that it runs.
 type runFlags struct {
@@ -90,8 +90,8 @@ type runFlags struct {
 
 func (r *runFlags) add(sess *session.Session, cmd *cobra.Command) {
 	r.disk = cliflag.DiskSize()
-	r.disk.Bytes = usualDisk
-	r.addAny(sess, cmd)
+	r.disk.Bytes = defaultRunDisk
+	r.addCommon(sess, cmd)
 	f := cmd.Flags()
 	f.StringVar(&r.image, "image", "", "image to run, `IMAGE|FILE`")
 	f.Var(&r.disk, "disk", "size of the thin-provisioned disk; a plain number means GiB")

@@ -55,7 +55,7 @@ Unix socket that only you can access.`,
 		fmt.Fprintf(sess.Err, "the screen of %s is available at %s until ctrl-c; connect with: %s\n", args[0], ln.Addr(), hint)
 		fmt.Fprintln(sess.Out, ln.Addr())
 		return ServeViewers(ctx, ln, func(ctx context.Context, conn net.Conn) {
-			if err := CarryDisplay(ctx, c, args[0], conn); err != nil && ctx.Err() == nil {
+			if err := ProxyDisplay(ctx, c, args[0], conn); err != nil && ctx.Err() == nil {
 				fmt.Fprintf(sess.Err, "machine %s: %s\n", args[0], command.DescribeError(err))
 			}
 		})
@@ -149,7 +149,7 @@ func tryDisplay(ctx context.Context, c *client.Client, name string) error {
 }
 
 // ProxyDisplay copies data between a viewer and a machine's display until either side closes.
-func CarryDisplay(ctx context.Context, c *client.Client, name string, viewer net.Conn) error {
+func ProxyDisplay(ctx context.Context, c *client.Client, name string, viewer net.Conn) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	stream := c.Machines.Display(ctx)
@@ -159,7 +159,7 @@ func CarryDisplay(ctx context.Context, c *client.Client, name string, viewer net
 	defer viewer.Close() // stops the input goroutine
 	typing.Go(func() {
 		defer cancel()
-		sendTyped(stream, viewer)
+		sendInput(stream, viewer)
 	})
 	for {
 		m, err := stream.Receive()
@@ -175,7 +175,7 @@ func CarryDisplay(ctx context.Context, c *client.Client, name string, viewer net
 	}
 }
 
-func sendTyped(stream displayStream, viewer io.Reader) {
+func sendInput(stream displayStream, viewer io.Reader) {
 	buf := make([]byte, 16<<10)
 	for {
 		n, err := viewer.Read(buf)
@@ -220,7 +220,7 @@ operating systems show nothing on the screen after boot; use the console.`,
 }
 
 // maxScreenshotBytes limits the size of a screenshot accepted from a server.
-const maxPicture = 64 << 20
+const maxScreenshotBytes = 64 << 20
 
 func screenshot(ctx context.Context, c *client.Client, name string) ([]byte, error) {
 	stream, err := c.Machines.Screenshot(ctx, connect.NewRequest(&argonv1.ScreenshotRequest{Name: name}))
@@ -230,7 +230,7 @@ func screenshot(ctx context.Context, c *client.Client, name string) ([]byte, err
 	defer stream.Close()
 	var picture []byte
 	for stream.Receive() {
-		if picture = append(picture, stream.Msg().GetData()...); len(picture) > maxPicture {
+		if picture = append(picture, stream.Msg().GetData()...); len(picture) > maxScreenshotBytes {
 			return nil, errors.New("machine screenshot: image is too large")
 		}
 	}

@@ -28,11 +28,11 @@ type specFlags struct {
 	iops                   uint64
 	diskRate, networkRate  cliflag.ByteSize
 	onLoss                 string
-	every                  time.Duration
+	checkpointInterval     time.Duration
 	kept                   uint32
 	pin, mayMove           bool
 	priority               string
-	apart, together        string
+	antiAffinity, affinity string
 	model                  modelFlags
 	maxCPUs                uint32
 	maxMemory              cliflag.WholeSize
@@ -40,7 +40,7 @@ type specFlags struct {
 }
 
 // defaultSpec returns the defaults of a new machine. The server applies them.
-func usualSpec() specFlags {
+func defaultSpec() specFlags {
 	return specFlags{
 		cpus: 1, networks: 1, memory: cliflag.MemorySize(512 << 20), acceleration: "auto", firmware: "bios",
 		stopTimeout: time.Minute, onLoss: "restart", kept: 6, priority: workload.DefaultPriority,
@@ -62,13 +62,13 @@ func (s *specFlags) add(cmd *cobra.Command) {
 	f.Var(&s.diskRate, "disk-rate", "bytes per second over all disks, such as 50MiB; 0 means no limit")
 	f.Var(&s.networkRate, "network-rate", "bytes per second in each direction, per network interface and for all published ports combined; 0 means no limit")
 	f.StringVar(&s.onLoss, "on-loss", s.onLoss, "failover `POLICY` when the machine's server is lost: restart, or resume from the last checkpoint")
-	f.DurationVar(&s.every, "checkpoint-interval", s.every, "interval between automatic checkpoints; 0 disables them")
+	f.DurationVar(&s.checkpointInterval, "checkpoint-interval", s.checkpointInterval, "interval between automatic checkpoints; 0 disables them")
 	f.Uint32Var(&s.kept, "keep", s.kept, "number of automatic checkpoints to keep")
 	f.BoolVar(&s.pin, "pin", false, "exclude this machine from automatic rebalancing")
 	f.BoolVar(&s.mayMove, "may-move", false, "allow rebalancing to live-migrate this machine regardless of the cluster's settings")
 	f.StringVar(&s.priority, "priority", s.priority, "priority when capacity is short: low, ordinary, high or highest")
-	f.StringVar(&s.apart, "anti-affinity", "", "run machines with the same `WORD` on different servers where possible")
-	f.StringVar(&s.together, "affinity", "", "run machines with the same `WORD` on the same server if it has the capacity")
+	f.StringVar(&s.antiAffinity, "anti-affinity", "", "run machines with the same `WORD` on different servers where possible")
+	f.StringVar(&s.affinity, "affinity", "", "run machines with the same `WORD` on the same server if it has the capacity")
 	s.maxMemory = cliflag.MemorySize(0)
 	f.Uint32Var(&s.maxCPUs, "max-cpus", 0, "maximum number of vCPUs for hot-plug")
 	f.Var(&s.maxMemory, "max-memory", "maximum memory size for hot-plug")
@@ -124,23 +124,23 @@ func (s *specFlags) fields() []specField {
 			return err
 		}},
 		{"checkpoint-interval", "checkpoint_interval", func(m *argonv1.MachineSpec) (err error) {
-			if s.every != 0 {
-				m.CheckpointInterval, err = cliflag.WholeSeconds(s.every)
+			if s.checkpointInterval != 0 {
+				m.CheckpointInterval, err = cliflag.WholeSeconds(s.checkpointInterval)
 			}
 			return err
 		}},
 		{"pin", "rebalance", put(func(m *argonv1.MachineSpec) {
-			m.Rebalance = workload.MovesIf(s.pin, argonv1.RebalancePolicy_REBALANCE_POLICY_NEVER)
+			m.Rebalance = workload.RebalancePolicyIf(s.pin, argonv1.RebalancePolicy_REBALANCE_POLICY_NEVER)
 		})},
 		{"may-move", "rebalance", put(func(m *argonv1.MachineSpec) {
-			m.Rebalance = workload.MovesIf(s.mayMove, argonv1.RebalancePolicy_REBALANCE_POLICY_ALWAYS)
+			m.Rebalance = workload.RebalancePolicyIf(s.mayMove, argonv1.RebalancePolicy_REBALANCE_POLICY_ALWAYS)
 		})},
 		{"priority", "priority", func(m *argonv1.MachineSpec) (err error) {
 			m.Priority, err = workload.ParsePriority(s.priority)
 			return err
 		}},
-		{"anti-affinity", "anti_affinity", put(func(m *argonv1.MachineSpec) { m.AntiAffinity = s.apart })},
-		{"affinity", "affinity", put(func(m *argonv1.MachineSpec) { m.Affinity = s.together })},
+		{"anti-affinity", "anti_affinity", put(func(m *argonv1.MachineSpec) { m.AntiAffinity = s.antiAffinity })},
+		{"affinity", "affinity", put(func(m *argonv1.MachineSpec) { m.Affinity = s.affinity })},
 		{"keep", "checkpoints_kept", put(func(m *argonv1.MachineSpec) { m.CheckpointsKept = s.kept })},
 	}...)
 }

@@ -11,7 +11,7 @@ import (
 
 // The field paths are strings, so the compiler does not notice when a field is renamed.
 func TestSpecFieldPathsExist(t *testing.T) {
-	spec := usualSpec()
+	spec := defaultSpec()
 	spec.add(&cobra.Command{})
 	for _, f := range spec.fields() {
 		if _, err := fieldmaskpb.New(&argonv1.MachineSpec{}, f.path); err != nil {

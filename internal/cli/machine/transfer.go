@@ -27,10 +27,10 @@ import (
 
 func importCommand(sess *session.Session) *cobra.Command {
 	req := &argonv1.CreateMachineRequest{}
-	spec := usualSpec()
+	spec := defaultSpec()
 	var format string
 	var ports, networks []string
-	var running absorbFlags
+	var running p2vFlags
 	cmd := &cobra.Command{
 		Use:   "import NAME FILE...",
 		Short: "Import a machine from disk files or a running host",
@@ -91,7 +91,7 @@ all writes stopped, and the machine then replaces the host.`,
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		req.Name, req.Stopped = args[0], true
 		if running.host != "" {
-			made, err := absorb(ctx, sess, c, req, &running)
+			made, err := importHost(ctx, sess, c, req, &running)
 			if err != nil || made == nil {
 				return err
 			}

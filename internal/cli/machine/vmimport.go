@@ -28,7 +28,7 @@ import (
 
 // importFiles creates a machine from the files of any supported product.
 func importFiles(ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.CreateMachineRequest, format string, paths []string) (*argonv1.ImportMachineResponse, error) {
-	if format != "" || slices.ContainsFunc(paths, onlyStreams) {
+	if format != "" || slices.ContainsFunc(paths, isStream) {
 		return importStreams(ctx, sess, c, req, format, paths)
 	}
 	m, err := vmimport.Open(ctx, paths, cmp.Or(os.Getenv("TMPDIR"), "/var/tmp"), func(step string) { fmt.Fprintln(sess.Err, step) }, remoteConverter(ctx, c))
@@ -39,7 +39,7 @@ func importFiles(ctx context.Context, sess *session.Session, c *client.Client, r
 	sess.Warn(m.Notes)
 	s, had := req.GetSpec(), m.Spec
 	s.Cpus, s.MemoryBytes = cmp.Or(s.GetCpus(), had.GetCpus()), cmp.Or(s.GetMemoryBytes(), had.GetMemoryBytes())
-	s.Firmware, s.Model = cmp.Or(s.GetFirmware(), had.GetFirmware()), hardware.Keep(had.GetModel(), s.GetModel())
+	s.Firmware, s.Model = cmp.Or(s.GetFirmware(), had.GetFirmware()), hardware.Merge(had.GetModel(), s.GetModel())
 	var nics []p2v.NIC
 	for _, n := range had.GetNetworks() {
 		nics = append(nics, p2v.NIC{MAC: n.GetMac()})
@@ -51,7 +51,7 @@ func importFiles(ctx context.Context, sess *session.Session, c *client.Client, r
 }
 
 // isStream reports whether a path is neither a regular file nor a block device.
-func onlyStreams(path string) bool {
+func isStream(path string) bool {
 	about, err := os.Stat(path)
 	return path == "-" || err != nil || about.Mode().Type()&^os.ModeDevice != 0
 }
@@ -115,18 +115,18 @@ func placeNICs(s *argonv1.MachineSpec, had []p2v.NIC, subnets []subnet) (notes [
 		if n.Mac = cmp.Or(n.GetMac(), had[i].MAC); len(n.GetAddresses()) > 0 {
 			continue
 		}
-		left, ownAffair := slices.Clone(had[i].Addresses), n.GetNetworkId() != ""
+		left, externallyAddressed := slices.Clone(had[i].Addresses), n.GetNetworkId() != ""
 		for _, sub := range subnets {
 			if sub.network != n.GetNetworkId() || !sub.IsValid() {
 				continue
 			}
-			ownAffair = false
+			externallyAddressed = false
 			if j := slices.IndexFunc(left, sub.Contains); j >= 0 {
 				n.Addresses = append(n.Addresses, left[j].String())
 				left = slices.Delete(left, j, j+1)
 			}
 		}
-		if len(left) > 0 && !ownAffair {
+		if len(left) > 0 && !externallyAddressed {
 			notes = append(notes, fmt.Sprintf("NIC %d is in no network that contains %v: specify one with --network", i+1, left))
 		}
 	}

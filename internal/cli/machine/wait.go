@@ -21,27 +21,29 @@ import (
 
 // waitGoal is the condition that a command waits for. The wait fails if the machine's desired state
 // changes, because the cluster then stops working towards the goal.
-type aim struct {
+type waitGoal struct {
 	Reached func(*argonv1.Machine) bool
-	wanted  argonv1.DesiredState
+	desired argonv1.DesiredState
 }
 
-func UntilRunning() aim { return aim{record.Running, argonv1.DesiredState_DESIRED_STATE_RUNNING} }
+func UntilRunning() waitGoal {
+	return waitGoal{record.Running, argonv1.DesiredState_DESIRED_STATE_RUNNING}
+}
 
 // untilRestarted is like UntilRunning, but also requires an assignment epoch greater than
 // placement.
-func toRunAfter(placement uint64) aim {
-	return aim{func(m *argonv1.Machine) bool { return m.GetAssignment().GetEpoch() > placement && record.Running(m) }, argonv1.DesiredState_DESIRED_STATE_RUNNING}
+func untilRestarted(placement uint64) waitGoal {
+	return waitGoal{func(m *argonv1.Machine) bool { return m.GetAssignment().GetEpoch() > placement && record.Running(m) }, argonv1.DesiredState_DESIRED_STATE_RUNNING}
 }
 
-func toStand() aim { return aim{isStopped, argonv1.DesiredState_DESIRED_STATE_STOPPED} }
+func untilStopped() waitGoal { return waitGoal{isStopped, argonv1.DesiredState_DESIRED_STATE_STOPPED} }
 
 func isStopped(m *argonv1.Machine) bool {
 	return m.GetStatus().GetState() == argonv1.MachineState_MACHINE_STATE_STOPPED
 }
 
 // waitAndPrint waits until the machine reaches the goal, and prints it.
-func waitAndPrint(ctx context.Context, sess *session.Session, c *client.Client, name string, wait cliflag.Wait, want aim, f output.Format) error {
+func waitAndPrint(ctx context.Context, sess *session.Session, c *client.Client, name string, wait cliflag.Wait, want waitGoal, f output.Format) error {
 	p := sess.StartProgress("machine " + name)
 	v, err := Follow(ctx, c, name, wait, want, p.Set)
 	p.Stop()
@@ -52,18 +54,18 @@ func waitAndPrint(ctx context.Context, sess *session.Session, c *client.Client, 
 }
 
 // Follow watches a machine until it reaches the goal or waiting is futile.
-func Follow(ctx context.Context, c *client.Client, name string, wait cliflag.Wait, want aim, say func(string)) (v *argonv1.MachineView, err error) {
+func Follow(ctx context.Context, c *client.Client, name string, wait cliflag.Wait, want waitGoal, say func(string)) (v *argonv1.MachineView, err error) {
 	w := newMachineWait(name, wait, want, time.Now())
 	err = watch.Until(ctx, c.Machines.WatchMachine, &argonv1.WatchMachineRequest{Name: name}, func(res *argonv1.WatchMachineResponse) (bool, error) {
 		v = res.GetMachine()
-		say(howItDoes(v))
-		return w.judge(v, time.Now())
+		say(statusLine(v))
+		return w.evaluate(v, time.Now())
 	})
 	return v, err
 }
 
 // statusLine returns a one-line status of a machine.
-func howItDoes(v *argonv1.MachineView) string {
+func statusLine(v *argonv1.MachineView) string {
 	m := v.GetMachine()
 	details := v.GetActivity()
 	if reason := m.GetStatus().GetReason(); reason != "" {
@@ -78,46 +80,46 @@ func howItDoes(v *argonv1.MachineView) string {
 
 // machineWait tracks the progress that a command has observed while waiting for a machine.
 type machineWait struct {
-	name  string
-	flags cliflag.Wait
-	aim   aim
-	begun time.Time
+	name    string
+	flags   cliflag.Wait
+	goal    waitGoal
+	started time.Time
 	// lastSeen summarizes the last observation, and changed is when it last changed.
-	looks   string
-	changed time.Time
+	lastSeen string
+	changed  time.Time
 	// failures counts consecutive failures. failing is when the latest one was first observed, and
 	// failedAt is its timestamp in the record.
 	failures          int
 	failing, failedAt time.Time
 }
 
-func newMachineWait(name string, flags cliflag.Wait, want aim, now time.Time) *machineWait {
-	return &machineWait{name: name, flags: flags, aim: want, begun: now, changed: now}
+func newMachineWait(name string, flags cliflag.Wait, want waitGoal, now time.Time) *machineWait {
+	return &machineWait{name: name, flags: flags, goal: want, started: now, changed: now}
 }
 
 // evaluate reports whether the goal is reached, or returns an error if the wait has failed.
-func (w *machineWait) judge(v *argonv1.MachineView, now time.Time) (done bool, err error) {
+func (w *machineWait) evaluate(v *argonv1.MachineView, now time.Time) (done bool, err error) {
 	m := v.GetMachine()
-	if w.flags.NoWait || w.aim.Reached(m) {
+	if w.flags.NoWait || w.goal.Reached(m) {
 		return true, nil
 	}
 	reason := cmp.Or(m.GetStatus().GetReason(), "see `argon events --kind machine --name "+w.name+"`")
-	if m.GetRun().GetDesired() != w.aim.wanted {
-		return false, fmt.Errorf("machine %s: desired state changed to %s: %s", w.name, record.Word(m.GetRun().GetDesired()), reason)
+	if m.GetRun().GetDesired() != w.goal.desired {
+		return false, fmt.Errorf("machine %s: desired state changed to %s: %s", w.name, record.FormatEnum(m.GetRun().GetDesired()), reason)
 	}
 	if w.fails(m.GetStatus(), now) {
 		return false, fmt.Errorf("machine %s: failed: %s", w.name, reason)
 	}
-	if looks := fmt.Sprint(howItDoes(v), m.GetAssignment().GetEpoch(), m.GetRun().GetResume().GetVerified()); looks != w.looks {
-		w.looks, w.changed = looks, now
+	if looks := fmt.Sprint(statusLine(v), m.GetAssignment().GetEpoch(), m.GetRun().GetResume().GetVerified()); looks != w.lastSeen {
+		w.lastSeen, w.changed = looks, now
 	}
 	stall := workload.StallTimeout
-	if w.aim.wanted == argonv1.DesiredState_DESIRED_STATE_STOPPED {
+	if w.goal.desired == argonv1.DesiredState_DESIRED_STATE_STOPPED {
 		stall += m.GetSpec().GetStopTimeout().AsDuration()
 	}
 	state := workload.MachineState(m).Text
 	switch {
-	case w.flags.Timeout > 0 && now.Sub(w.begun) >= w.flags.Timeout:
+	case w.flags.Timeout > 0 && now.Sub(w.started) >= w.flags.Timeout:
 		return false, fmt.Errorf("machine %s: still %s after %v: %s", w.name, state, w.flags.Timeout, reason)
 	case w.flags.Timeout == 0 && now.Sub(w.changed) >= stall:
 		return false, fmt.Errorf("machine %s: still %s, with no progress for %v: %s", w.name, state, stall, reason)

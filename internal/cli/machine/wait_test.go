@@ -53,7 +53,7 @@ func TestWaitForMachine(t *testing.T) {
 	for _, tt := range []struct {
 		name  string
 		flags cliflag.Wait
-		aim   aim
+		aim   waitGoal
 		looks []look
 		says  string // expected error; if empty, the last observation reaches the goal
 	}{
@@ -94,7 +94,7 @@ func TestWaitForMachine(t *testing.T) {
 			{0, is(starting, "")},
 			{1, is(stopping, "frame 0 is damaged", wanted(argonv1.DesiredState_DESIRED_STATE_STOPPED, 0))},
 		}, "desired state changed to stopped: frame 0 is damaged"},
-		{"slow stop", cliflag.Wait{}, toStand(), []look{
+		{"slow stop", cliflag.Wait{}, untilStopped(), []look{
 			{0, is(stopping, "", wanted(argonv1.DesiredState_DESIRED_STATE_STOPPED, 600*time.Second))},
 			{599, is(stopping, "", wanted(argonv1.DesiredState_DESIRED_STATE_STOPPED, 600*time.Second))},
 			{601, is(argonv1.MachineState_MACHINE_STATE_STOPPED, "", wanted(argonv1.DesiredState_DESIRED_STATE_STOPPED, 600*time.Second))},
@@ -104,7 +104,7 @@ func TestWaitForMachine(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			w := newMachineWait("web", tt.flags, tt.aim, begun)
 			for i, l := range tt.looks {
-				done, err := w.judge(proto.CloneOf(l.view), begun.Add(time.Duration(l.at)*time.Second))
+				done, err := w.evaluate(proto.CloneOf(l.view), begun.Add(time.Duration(l.at)*time.Second))
 				last := i == len(tt.looks)-1
 				switch {
 				case !last && (done || err != nil):

@@ -26,7 +26,7 @@ var peerFields = map[string][]string{
 	"bgp-hops":     {"bridged.bgp_peer.hops"},
 }
 
-func addPeer(cmd *cobra.Command) *peerFlags {
+func addPeerFlags(cmd *cobra.Command) *peerFlags {
 	f := &peerFlags{}
 	cmd.Flags().StringVar(&f.address, "bgp-peer", "", "`ADDRESS` of the router to announce floating IPs to over BGP (see argon floating-ip)")
 	cmd.Flags().StringVar(&f.as, "bgp-as", "", "AS number of the servers, and of the BGP peer if it differs, as `AS[:AS]`, such as 64512:64513")
@@ -38,7 +38,7 @@ func addPeer(cmd *cobra.Command) *peerFlags {
 
 // parse returns the BGP peer that the flags describe, or nil if there is none.
 func (f *peerFlags) parse() (*argonv1.BgpPeer, error) {
-	if *f == (peerFlags{}) || f.address == notAny {
+	if *f == (peerFlags{}) || f.address == noneValue {
 		return nil, nil
 	}
 	p := &argonv1.BgpPeer{Address: f.address, Hops: uint32(f.hops)}

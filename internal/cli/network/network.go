@@ -68,7 +68,7 @@ machines join one VLAN of the bridge or NIC, and no addresses move.`,
 	sure.Add(cmd)
 	cmd.Flags().StringVar(&lan.Range, "range", "", "address range for the machines of a bridged network, such as 192.0.2.100-192.0.2.150")
 	cmd.Flags().StringVar(&lan.Gateway, "gateway", "", "default gateway of a bridged network")
-	peer := addPeer(cmd)
+	peer := addPeerFlags(cmd)
 	cmd.MarkFlagsRequiredTogether("bgp-peer", "bgp-as")
 	cmd.MarkFlagsMutuallyExclusive("isolated", "no-nat")
 	for _, other := range []string{"isolated", "no-nat", "encrypt"} {
@@ -135,7 +135,7 @@ func showCommand(sess *session.Session) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return output.ShowOne(sess.Out, *f, res, overNetworks(networkColumns(sess)), networkDetails, networkWarnings(res.GetNetwork()))
+		return output.ShowOne(sess.Out, *f, res, responseColumns(networkColumns(sess)), networkDetails, networkWarnings(res.GetNetwork()))
 	})
 	return cmd
 }
@@ -163,8 +163,8 @@ func networkColumns(sess *session.Session) []output.Column[*argonv1.NetworkView]
 	type view = *argonv1.NetworkView
 	return []output.Column[view]{
 		{Name: "name", Value: func(v view) output.Cell { return output.Plain(v.GetNetwork().GetMeta().GetName()) }},
-		{Name: "subnet", Value: func(v view) output.Cell { return output.Plain(whereIs(v.GetNetwork().GetSpec())) }},
-		{Name: "egress", Value: func(v view) output.Cell { return output.Plain(wayOut(v.GetNetwork().GetSpec())) }},
+		{Name: "subnet", Value: func(v view) output.Cell { return output.Plain(subnetText(v.GetNetwork().GetSpec())) }},
+		{Name: "egress", Value: func(v view) output.Cell { return output.Plain(egressText(v.GetNetwork().GetSpec())) }},
 		{Name: "interfaces", Value: func(v view) output.Cell { return output.Number(int(v.GetInterfaces())) }},
 		{Name: "age", Value: func(v view) output.Cell {
 			return output.Plain(output.Age(sess.Now(), v.GetNetwork().GetMeta().GetCreated()))
@@ -172,14 +172,14 @@ func networkColumns(sess *session.Session) []output.Column[*argonv1.NetworkView]
 	}
 }
 
-func whereIs(s *argonv1.NetworkSpec) string {
+func subnetText(s *argonv1.NetworkSpec) string {
 	if lan := s.GetBridged(); lan != nil {
-		return strings.Join(append([]string{record.WayTo(lan)}, lan.GetSubnets()...), ", ")
+		return strings.Join(append([]string{record.BridgedRequirement(lan)}, lan.GetSubnets()...), ", ")
 	}
 	return strings.Join(s.GetOverlay().GetSubnets(), ", ")
 }
 
-func wayOut(s *argonv1.NetworkSpec) string {
+func egressText(s *argonv1.NetworkSpec) string {
 	o := s.GetOverlay()
 	switch {
 	case o == nil:
@@ -192,7 +192,7 @@ func wayOut(s *argonv1.NetworkSpec) string {
 	return "NAT"
 }
 
-func betweenServers(s *argonv1.NetworkSpec) string {
+func encryptionText(s *argonv1.NetworkSpec) string {
 	switch o := s.GetOverlay(); {
 	case o == nil:
 		return "-"
@@ -203,7 +203,7 @@ func betweenServers(s *argonv1.NetworkSpec) string {
 }
 
 // responseColumns adapts the list columns to a GetNetworkResponse.
-func overNetworks(columns []output.Column[*argonv1.NetworkView]) []output.Column[*argonv1.GetNetworkResponse] {
+func responseColumns(columns []output.Column[*argonv1.NetworkView]) []output.Column[*argonv1.GetNetworkResponse] {
 	var list []output.Column[*argonv1.GetNetworkResponse]
 	for _, c := range columns {
 		list = append(list, output.Column[*argonv1.GetNetworkResponse]{Name: c.Name, Value: func(r *argonv1.GetNetworkResponse) output.Cell { return c.Value(r.GetNetwork()) }})
@@ -232,7 +232,7 @@ var networkDetails = []output.Column[*argonv1.GetNetworkResponse]{
 		return output.Plain(strings.Join(lines, ", "))
 	}},
 	{Name: "between servers", Value: func(r *argonv1.GetNetworkResponse) output.Cell {
-		return output.Plain(betweenServers(r.GetNetwork().GetNetwork().GetSpec()))
+		return output.Plain(encryptionText(r.GetNetwork().GetNetwork().GetSpec()))
 	}},
 	{Name: "bgp peer", Value: func(r *argonv1.GetNetworkResponse) output.Cell {
 		return output.Plain(peerText(r.GetNetwork().GetNetwork().GetSpec().GetBridged().GetBgpPeer()))

@@ -24,7 +24,7 @@ func confirmNIC(ctx context.Context, sess *session.Session, c *client.Client, la
 	if err != nil {
 		return err
 	}
-	lines := whatMoves(servers, lan.GetBridge())
+	lines := nicWarnings(servers, lan.GetBridge())
 	if len(lines) == 0 {
 		return nil
 	}
@@ -37,7 +37,7 @@ func confirmNIC(ctx context.Context, sess *session.Session, c *client.Client, la
 
 // nicWarnings describes what happens to the servers' addresses if a NIC is added to bridges. It
 // returns nil if the name is already a bridge or no server has such a NIC.
-func whatMoves(servers []*argonv1.ServerView, name string) []string {
+func nicWarnings(servers []*argonv1.ServerView, name string) []string {
 	var all, own []string
 	for _, v := range servers {
 		s := v.GetServer()

@@ -9,7 +9,7 @@ import (
 )
 
 // The confirmation names the servers whose own addresses would move.
-func TestWhatMoves(t *testing.T) {
+func TestNICWarnings(t *testing.T) {
 	server := func(name string, own bool, bridges ...string) *argonv1.ServerView {
 		return &argonv1.ServerView{Server: &argonv1.Server{
 			Meta: &argonv1.Meta{Name: name}, Roles: record.AllRoles(), Bridges: bridges, Nics: []*argonv1.HostNic{{Name: "eth0", Own: own}, {Name: "eth1"}},
@@ -22,7 +22,7 @@ func TestWhatMoves(t *testing.T) {
 		"br0":  nil,
 		"eth7": nil,
 	} {
-		text := strings.Join(whatMoves(servers, name), "\n")
+		text := strings.Join(nicWarnings(servers, name), "\n")
 		for _, part := range want {
 			if !strings.Contains(text, part) {
 				t.Errorf("%s: %q does not contain %q", name, text, part)

@@ -18,7 +18,7 @@ import (
 )
 
 // noneValue is the flag value that clears an optional setting.
-const notAny = "none"
+const noneValue = "none"
 
 func setCommand(sess *session.Session) *cobra.Command {
 	lan, mask := &argonv1.Bridged{}, &fieldmaskpb.FieldMask{}
@@ -38,9 +38,9 @@ restart.`,
 	f := cliflag.AddFormat(cmd)
 	cmd.Flags().StringVar(&lan.Range, "range", "", "address range for the network's machines, such as 192.0.2.100-192.0.2.150")
 	cmd.Flags().StringVar(&lan.Gateway, "gateway", "", "`ADDRESS` of the default gateway, or \"none\" to remove it")
-	peer := addPeer(cmd)
+	peer := addPeerFlags(cmd)
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) (err error) {
-		if lan.GetGateway() == notAny {
+		if lan.GetGateway() == noneValue {
 			lan.Gateway = ""
 		}
 		if lan.BgpPeer, err = peer.parse(); err != nil {

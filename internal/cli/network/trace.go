@@ -55,7 +55,7 @@ external source address comes from the routing table of the sender's server.`,
 		if err != nil {
 			return err
 		}
-		if err := printWay(sess, *f, res); err != nil || res.GetDropReason() == "" {
+		if err := printPath(sess, *f, res); err != nil || res.GetDropReason() == "" {
 			return err
 		}
 		return &command.ExitError{Code: command.ExitFailed}
@@ -64,7 +64,7 @@ external source address comes from the routing table of the sender's server.`,
 }
 
 // printPath prints one hop per line.
-func printWay(sess *session.Session, f output.Format, way *argonv1.TraceNetworkResponse) error {
+func printPath(sess *session.Session, f output.Format, way *argonv1.TraceNetworkResponse) error {
 	if f != output.Table {
 		return output.PrintData(sess.Out, f, way)
 	}

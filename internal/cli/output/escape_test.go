@@ -6,7 +6,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/clitest"
 )
 
-func TestEscapedTerminalIsStillOne(t *testing.T) {
+func TestIsTerminalThroughEscaper(t *testing.T) {
 	_, terminal := clitest.OpenTerminal(t)
 	if !IsTerminal(Escaper{terminal}) {
 		t.Error("a terminal behind the escaper is not recognised")

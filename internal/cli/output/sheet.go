@@ -30,11 +30,11 @@ func NewSheet(w io.Writer) Sheet {
 
 // gap is the number of spaces between columns. minColumnWidth is the width to which a column may
 // shrink before other columns are omitted.
-const gap, narrow = 2, 8
+const gap, minColumnWidth = 2, 8
 
 // maxRecordRows is the maximum number of rows that a record takes in a table. It fits a
 // 63-character name in the narrowest column.
-const tall = 9
+const maxRecordRows = 9
 
 // WriteTable prints a header line and one line per record.
 func WriteTable[T any](s Sheet, records []T, columns []Column[T]) error {
@@ -53,7 +53,7 @@ func WriteTable[T any](s Sheet, records []T, columns []Column[T]) error {
 	for i := range lines {
 		lines[i] = lines[i][:fits]
 	}
-	s.height = tall
+	s.height = maxRecordRows
 	if err := WriteAligned(s, lines); err != nil || fits == len(columns) {
 		return err
 	}
@@ -98,7 +98,7 @@ func widthsOf(lines [][]Cell, least ...int) []int {
 func (s Sheet) columns(widths []int) int {
 	sum := -gap
 	for i, w := range widths {
-		if sum += gap + min(w, narrow); s.Width > 0 && sum > s.Width && i > 0 {
+		if sum += gap + min(w, minColumnWidth); s.Width > 0 && sum > s.Width && i > 0 {
 			return i
 		}
 	}

@@ -48,8 +48,8 @@ type Progress struct {
 }
 
 const (
-	spinEvery = 120 * time.Millisecond
-	eraseLine = "\r\x1b[K"
+	spinInterval = 120 * time.Millisecond
+	eraseLine    = "\r\x1b[K"
 )
 
 // NewProgress shows text with a spinner on w until Stop is called.
@@ -75,7 +75,7 @@ func (p *Progress) Stop() {
 }
 
 func (p *Progress) spin() {
-	tick := time.NewTicker(spinEvery)
+	tick := time.NewTicker(spinInterval)
 	defer tick.Stop()
 	frames := []rune("⠋⠙⠹⠸⠼⠴⠦⠧⠇⠏")
 	for i := 0; ; i++ {

@@ -39,7 +39,7 @@ read its value.`
 }
 
 // maxSecretInput exceeds the cluster's size limit, so that the server reports an oversized secret.
-const longestSecret = 1 << 20
+const maxSecretInput = 1 << 20
 
 func setCommand(sess *session.Session) *cobra.Command {
 	var file string
@@ -91,9 +91,9 @@ func readSecret(ctx context.Context, sess *session.Session, name, file string) (
 	case file != "-":
 		value, err = os.ReadFile(file)
 	case ok && output.IsTerminal(sess.In):
-		value, err = askSecret(ctx, sess, name, int(in.Fd()))
+		value, err = promptSecret(ctx, sess, name, int(in.Fd()))
 	default:
-		value, err = io.ReadAll(io.LimitReader(sess.In, longestSecret))
+		value, err = io.ReadAll(io.LimitReader(sess.In, maxSecretInput))
 	}
 	if err != nil {
 		return nil, fmt.Errorf("read secret %s: %w", name, err)
@@ -108,7 +108,7 @@ func readSecret(ctx context.Context, sess *session.Session, name, file string) (
 }
 
 // promptSecret prompts twice for a secret's value, without echo.
-func askSecret(ctx context.Context, sess *session.Session, name string, terminal int) ([]byte, error) {
+func promptSecret(ctx context.Context, sess *session.Session, name string, terminal int) ([]byte, error) {
 	was, err := term.GetState(terminal)
 	if err != nil {
 		return nil, err

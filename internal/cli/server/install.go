@@ -17,10 +17,10 @@ import (
 )
 
 // startupTimeout is how long a newly started server may take to respond.
-const answersWithin = 30 * time.Second
+const startupTimeout = 30 * time.Second
 
 // installFlags holds the options of "argon server install".
-type newServer struct {
+type installFlags struct {
 	init                               bool
 	join, token                        string
 	cluster, name, zone, address, data string
@@ -29,7 +29,7 @@ type newServer struct {
 }
 
 func installCommand(sess *session.Session) *cobra.Command {
-	n := &newServer{}
+	n := &installFlags{}
 	cmd := &cobra.Command{
 		Use:   "install",
 		Short: "Install Argon on this host and start the server",
@@ -76,7 +76,7 @@ the executable from the cluster.`,
 }
 
 // installServer installs and starts the server, and creates or joins a cluster if requested.
-func installServer(ctx context.Context, sess *session.Session, n *newServer) error {
+func installServer(ctx context.Context, sess *session.Session, n *installFlags) error {
 	token := ""
 	if n.join != "" {
 		var err error
@@ -87,7 +87,7 @@ func installServer(ctx context.Context, sess *session.Session, n *newServer) err
 	}
 	started, err := install.Run(ctx, install.Options{
 		Witness: n.witness, Completion: n.completion, Output: sess.Err,
-		Say: func(line string) { fmt.Fprintln(sess.Err, line) },
+		Progress: func(line string) { fmt.Fprintln(sess.Err, line) },
 	})
 	switch {
 	case err != nil:
@@ -102,17 +102,17 @@ func installServer(ctx context.Context, sess *session.Session, n *newServer) err
 		return err
 	}
 	defer c.Close()
-	state, err := untilAnswers(ctx, sess, c)
+	state, err := waitForServer(ctx, sess, c)
 	if err != nil {
 		return err
 	}
-	return becomePart(ctx, sess, c, n, token, state)
+	return initOrJoin(ctx, sess, c, n, token, state)
 }
 
 // waitForServer waits until the newly started server responds.
-func untilAnswers(ctx context.Context, sess *session.Session, c *client.Client) (*argonv1.StatusResponse, error) {
+func waitForServer(ctx context.Context, sess *session.Session, c *client.Client) (*argonv1.StatusResponse, error) {
 	defer sess.StartProgress("starting the server").Stop()
-	ctx, cancel := context.WithTimeout(ctx, answersWithin)
+	ctx, cancel := context.WithTimeout(ctx, startupTimeout)
 	defer cancel()
 	for {
 		s, err := client.Call(ctx, c.Cluster.Status, &argonv1.StatusRequest{})
@@ -128,7 +128,7 @@ func untilAnswers(ctx context.Context, sess *session.Session, c *client.Client) 
 }
 
 // initOrJoin creates or joins a cluster, unless the server is already a member of one.
-func becomePart(ctx context.Context, sess *session.Session, c *client.Client, n *newServer, token string, now *argonv1.StatusResponse) error {
+func initOrJoin(ctx context.Context, sess *session.Session, c *client.Client, n *installFlags, token string, now *argonv1.StatusResponse) error {
 	switch {
 	case now.GetState() != argonv1.ClusterState_CLUSTER_STATE_UNCONFIGURED:
 		fmt.Fprintln(sess.Out, "the server is running and is a member of a cluster; see `argon status`")

@@ -178,9 +178,9 @@ var Details = []output.Column[*argonv1.ServerView]{
 	}},
 	{Name: "acceleration", Value: func(v *argonv1.ServerView) output.Cell {
 		if why := v.GetServer().GetAccelerationDetail(); why != "" {
-			return output.Cell{Text: record.Word(v.GetServer().GetAcceleration()) + ": " + why, Color: output.Yellow}
+			return output.Cell{Text: record.FormatEnum(v.GetServer().GetAcceleration()) + ": " + why, Color: output.Yellow}
 		}
-		return output.Plain(record.Word(v.GetServer().GetAcceleration()))
+		return output.Plain(record.FormatEnum(v.GetServer().GetAcceleration()))
 	}},
 	{Name: "allowed roles", Value: func(v *argonv1.ServerView) output.Cell {
 		return output.Plain(record.RoleList(record.Roles(v.GetServer())))
@@ -236,7 +236,7 @@ func volumesOn(u *argonv1.Usage) string {
 
 func serverRole(v *argonv1.ServerView) string {
 	s := v.GetServer()
-	role := record.Word(s.GetVoterRole())
+	role := record.FormatEnum(s.GetVoterRole())
 	if v.GetRelay() {
 		role = "relay"
 	}

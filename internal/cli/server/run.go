@@ -92,7 +92,7 @@ func runServer(sess *session.Session, cmd *cobra.Command, f *serverFlags) error 
 	if f.role == "daemon" {
 		ctx, stop := restartOnHangup(cmd.Context())
 		defer stop()
-		return daemon.RunUnderGuard(ctx, daemon.Options{
+		return daemon.RunSupervised(ctx, daemon.Options{
 			Dir: sess.Dir, RunDir: f.runDir, Address: f.address,
 			APIPort: f.apiPort, DataPort: f.dataPort, PeerPort: f.peerPort, EtcdPort: f.etcdPort,
 			StopTimeout: f.stopTimeout, StartLimit: cmp.Or(f.startLimit, runtime.NumCPU()), Version: sess.Version, Log: log,
@@ -110,7 +110,7 @@ func runServer(sess *session.Session, cmd *cobra.Command, f *serverFlags) error 
 	signal.Notify(restart, syscall.SIGHUP)
 	defer signal.Stop(restart)
 	err = supervisor.Run(cmd.Context(), supervisor.Options{
-		Daemon: f.daemonArgs(self, sess.Dir), Groups: cgroup.Options{Name: cgroup.ServerName(sess.Dir)}, Watchdog: f.watchdog, Restart: restart, StopTimeout: f.stopTimeout, Final: command.ExitFinal, Output: output, Log: log.With("part", "guard"),
+		Daemon: f.daemonArgs(self, sess.Dir), Groups: cgroup.Options{Name: cgroup.ServerName(sess.Dir)}, Watchdog: f.watchdog, Restart: restart, StopTimeout: f.stopTimeout, FatalExitCode: command.ExitFinal, Output: output, Log: log.With("part", "guard"),
 	})
 	if exit := (*supervisor.ExitError)(nil); errors.As(err, &exit) {
 		return &command.ExitError{Code: exit.Code} // the daemon has already printed the reason

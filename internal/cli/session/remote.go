@@ -48,17 +48,17 @@ func (s *Session) listedServers() string {
 }
 
 // refreshTimeout bounds the time that refreshServers adds to a command.
-const followTimeout = 2 * time.Second
+const refreshTimeout = 2 * time.Second
 
 // refreshServers updates the server list saved with the client certificate, and puts the server
 // that responded first. The command has already succeeded, so errors are ignored.
 func (s *Session) refreshServers(ctx context.Context, c *client.Client) {
-	answered := c.Answered()
+	answered := c.LastServer()
 	dir, err := s.CredentialsDir()
 	if answered == "" || err != nil {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, followTimeout)
+	ctx, cancel := context.WithTimeout(ctx, refreshTimeout)
 	defer cancel()
 	list, err := query.ListServers(ctx, c)
 	if err != nil {

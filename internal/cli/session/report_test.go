@@ -14,7 +14,7 @@ import (
 
 // A long error is wrapped on a terminal without splitting a quoted command. In a pipe it is a
 // single line.
-func TestComplain(t *testing.T) {
+func TestPrintError(t *testing.T) {
 	text := "machine web is in network shop, which is isolated: see `argon network show shop` for who else is there"
 	var piped bytes.Buffer
 	(&Session{Err: &piped}).PrintError(errors.New(text))

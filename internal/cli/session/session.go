@@ -68,7 +68,7 @@ func (s *Session) WithClient(run func(ctx context.Context, c *client.Client, arg
 			return err
 		}
 		defer c.Close()
-		ctx, stop := endOnHangup(cmd.Context())
+		ctx, stop := cancelOnHangup(cmd.Context())
 		defer stop()
 		if err := run(ctx, c, args); err != nil {
 			return err
@@ -80,7 +80,7 @@ func (s *Session) WithClient(run func(ctx context.Context, c *client.Client, arg
 
 // cancelOnHangup cancels the context when the terminal hangs up, unless SIGHUP is ignored (nohup).
 // It is not for the server, where SIGHUP requests a restart.
-func endOnHangup(ctx context.Context) (context.Context, context.CancelFunc) {
+func cancelOnHangup(ctx context.Context) (context.Context, context.CancelFunc) {
 	if signal.Ignored(syscall.SIGHUP) {
 		return context.WithCancel(ctx)
 	}

@@ -22,7 +22,7 @@ import (
 )
 
 // scenario describes the server changes to simulate.
-type trial struct {
+type scenario struct {
 	lose []string
 	add  int
 	like string
@@ -30,7 +30,7 @@ type trial struct {
 
 // NewCommand returns the "argon sim" command.
 func NewCommand(sess *session.Session) *cobra.Command {
-	var t trial
+	var t scenario
 	cmd := &cobra.Command{
 		Use:   "sim [BACKUP]",
 		Short: "Simulate the loss or addition of servers",
@@ -82,7 +82,7 @@ one minute. With BACKUP (from "argon cluster backup"), it runs on this host.`,
 }
 
 // clusterSummary is the machine-readable summary of a cluster's state.
-type trialState struct {
+type clusterSummary struct {
 	Servers       int     `json:"servers"`
 	Running       int     `json:"running"`
 	Waiting       int     `json:"waiting"`
@@ -95,35 +95,37 @@ type trialState struct {
 }
 
 // simResult is the machine-readable result of a simulation.
-type trialResult struct {
-	Now         trialState   `json:"now"`
-	Then        trialState   `json:"then"`
-	CopiedBytes uint64       `json:"copiedBytes"`
-	Waiting     []trialIssue `json:"waiting"`
-	Volumes     []trialIssue `json:"volumes"`
+type simResult struct {
+	Now         clusterSummary `json:"now"`
+	Then        clusterSummary `json:"then"`
+	CopiedBytes uint64         `json:"copiedBytes"`
+	Waiting     []simIssue     `json:"waiting"`
+	Volumes     []simIssue     `json:"volumes"`
 	// Moves is the number of moves that rebalancing would make.
 	Moves      int     `json:"moves"`
 	MovedBytes uint64  `json:"movedBytes"`
 	ScoreAfter float64 `json:"scoreAfter"`
 }
 
-type trialIssue struct {
+type simIssue struct {
 	Name string `json:"name"`
 	Why  string `json:"why"`
 }
 
 // comparisonRow is a row of the before-and-after table.
-type trialLine struct{ what, now, then string }
+type comparisonRow struct{ what, now, then string }
 
 // maxIssues is the maximum number of machines and volumes listed in the table.
-const mostIssues = 20
+const maxIssues = 20
 
-func tellTrial(sess *session.Session, r *trialResult) error {
-	count := func(what string, now, then int) trialLine { return trialLine{what, fmt.Sprint(now), fmt.Sprint(then)} }
-	part := func(what string, now, then float64) trialLine {
-		return trialLine{what, fmt.Sprintf("%.0f %%", now), fmt.Sprintf("%.0f %%", then)}
+func printTable(sess *session.Session, r *simResult) error {
+	count := func(what string, now, then int) comparisonRow {
+		return comparisonRow{what, fmt.Sprint(now), fmt.Sprint(then)}
 	}
-	err := output.WriteTable(output.NewSheet(sess.Out), []trialLine{
+	part := func(what string, now, then float64) comparisonRow {
+		return comparisonRow{what, fmt.Sprintf("%.0f %%", now), fmt.Sprintf("%.0f %%", then)}
+	}
+	err := output.WriteTable(output.NewSheet(sess.Out), []comparisonRow{
 		count("servers", r.Now.Servers, r.Then.Servers),
 		count("running machines", r.Now.Running, r.Then.Running),
 		count("pending machines", r.Now.Waiting, r.Then.Waiting),
@@ -132,10 +134,10 @@ func tellTrial(sess *session.Session, r *trialResult) error {
 		count("unavailable volumes", r.Now.VolumesGone, r.Then.VolumesGone),
 		part("memory allocated", r.Now.MemoryPercent, r.Then.MemoryPercent),
 		part("disk used", r.Now.DiskPercent, r.Then.DiskPercent),
-	}, []output.Column[trialLine]{
-		{Name: "what", Value: func(l trialLine) output.Cell { return output.Plain(l.what) }},
-		{Name: "now", Value: func(l trialLine) output.Cell { return output.Plain(l.now) }},
-		{Name: "then", Value: func(l trialLine) output.Cell { return output.Plain(l.then) }},
+	}, []output.Column[comparisonRow]{
+		{Name: "what", Value: func(l comparisonRow) output.Cell { return output.Plain(l.what) }},
+		{Name: "now", Value: func(l comparisonRow) output.Cell { return output.Plain(l.now) }},
+		{Name: "then", Value: func(l comparisonRow) output.Cell { return output.Plain(l.then) }},
 	})
 	if err != nil {
 		return err
@@ -150,11 +152,11 @@ func tellTrial(sess *session.Session, r *trialResult) error {
 		return nil
 	}
 	fmt.Fprintln(sess.Out)
-	err = output.WriteTable(output.NewSheet(sess.Out), issues[:min(mostIssues, len(issues))], []output.Column[trialIssue]{
-		{Name: "unhealthy", Value: func(i trialIssue) output.Cell { return output.Plain(i.Name) }},
-		{Name: "because", Value: func(i trialIssue) output.Cell { return output.Plain(i.Why) }},
+	err = output.WriteTable(output.NewSheet(sess.Out), issues[:min(maxIssues, len(issues))], []output.Column[simIssue]{
+		{Name: "unhealthy", Value: func(i simIssue) output.Cell { return output.Plain(i.Name) }},
+		{Name: "because", Value: func(i simIssue) output.Cell { return output.Plain(i.Why) }},
 	})
-	if more := len(issues) - mostIssues; err == nil && more > 0 {
+	if more := len(issues) - maxIssues; err == nil && more > 0 {
 		fmt.Fprintf(sess.Out, "and %d more: see them with -o json\n", more)
 	}
 	return err
@@ -182,7 +184,7 @@ func explain(err error) error {
 }
 
 func printResult(sess *session.Session, res *argonv1.SimulateResponse, f output.Format) error {
-	r := &trialResult{
+	r := &simResult{
 		Now: stateOf(res.GetBefore()), Then: stateOf(res.GetAfter()), CopiedBytes: res.GetCopiedBytes(),
 		Waiting: issuesOf(res.GetWaiting()), Volumes: issuesOf(res.GetVolumes()),
 		Moves: int(res.GetMoves()), MovedBytes: res.GetMovedBytes(), ScoreAfter: res.GetBalancedScore(),
@@ -190,21 +192,21 @@ func printResult(sess *session.Session, res *argonv1.SimulateResponse, f output.
 	if f != output.Table {
 		return output.WriteData(sess.Out, f, r)
 	}
-	return tellTrial(sess, r)
+	return printTable(sess, r)
 }
 
-func stateOf(s *argonv1.SimulateResponse_Summary) trialState {
-	return trialState{
+func stateOf(s *argonv1.SimulateResponse_Summary) clusterSummary {
+	return clusterSummary{
 		Servers: int(s.GetServers()), Running: int(s.GetRunning()), Waiting: int(s.GetWaiting()),
 		VolumesWhole: int(s.GetVolumesHealthy()), VolumesThin: int(s.GetVolumesDegraded()), VolumesGone: int(s.GetVolumesUnavailable()),
 		MemoryPercent: s.GetMemoryPercent(), DiskPercent: s.GetDiskPercent(), Score: s.GetScore(),
 	}
 }
 
-func issuesOf(problems []*argonv1.SimulateResponse_Problem) []trialIssue {
-	issues := []trialIssue{} // encoded as [], not null
+func issuesOf(problems []*argonv1.SimulateResponse_Problem) []simIssue {
+	issues := []simIssue{} // encoded as [], not null
 	for _, p := range problems {
-		issues = append(issues, trialIssue{p.GetName(), p.GetReason()})
+		issues = append(issues, simIssue{p.GetName(), p.GetReason()})
 	}
 	return issues
 }

@@ -196,7 +196,7 @@ func Columns(sess *session.Session) []output.Column[*argonv1.SnapshotView] {
 		{Name: "servers", Value: func(v view) output.Cell { return output.Plain(strings.Join(v.GetServers(), ",")) }},
 		{Name: "clones", Value: func(v view) output.Cell { return output.Plain(strings.Join(v.GetClones(), ",")) }},
 		{Name: "age", Value: func(v view) output.Cell { return output.Plain(output.Age(sess.Now(), v.GetSnapshot().GetCreated())) }},
-		{Name: "consistency", Value: func(v view) output.Cell { return output.Plain(record.Word(v.GetSnapshot().GetConsistency())) }},
+		{Name: "consistency", Value: func(v view) output.Cell { return output.Plain(record.FormatEnum(v.GetSnapshot().GetConsistency())) }},
 	}
 }
 
@@ -207,7 +207,7 @@ func snapshotState(s *argonv1.Snapshot) output.Cell {
 	case record.Taken(s):
 		return output.Cell{Text: "ready", Color: output.Green}
 	}
-	return output.Cell{Text: record.Word(s.GetState()), Color: output.Yellow}
+	return output.Cell{Text: record.FormatEnum(s.GetState()), Color: output.Yellow}
 }
 
 func showCommand(sess *session.Session) *cobra.Command {

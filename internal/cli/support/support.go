@@ -115,5 +115,5 @@ func writeOffline(ctx context.Context, sess *session.Session, cause error, dir s
 	}
 	b := supportops.NewBundle(w, dir, sess.Now())
 	missing = []string{b.AddMissing("the cluster's state", command.DescribeError(cause))}
-	return missing, errors.Join(b.Add("servers/this-server/argon.log", logfile.WithoutKeys(log.Bytes())), b.Close())
+	return missing, errors.Join(b.Add("servers/this-server/argon.log", logfile.Redact(log.Bytes())), b.Close())
 }

@@ -17,7 +17,7 @@ import (
 )
 
 func setCommand(sess *session.Session) *cobra.Command {
-	var said *argonv1.Storage
+	var requested *argonv1.Storage
 	var removeOnlyOn []string
 	var replicas uint32
 	cmd := &cobra.Command{
@@ -37,7 +37,7 @@ checkpoints inherit the labels, and keep them when the volume loses them.
 		ValidArgsFunction: completion.Args(sess, completion.VolumeNames),
 	}
 	f := cliflag.AddFormat(cmd)
-	cliflag.AddStorage(cmd, &said)
+	cliflag.AddStorage(cmd, &requested)
 	cmd.Flags().StringArrayVar(&removeOnlyOn, "remove-only-on", nil, "stop requiring the server label with this `KEY`; repeatable")
 	cliflag.AddProtectionChange(cmd)
 	cmd.Flags().Uint32Var(&replicas, "replicas", 0, "number of replicas: 1, 2 or 3")
@@ -51,15 +51,15 @@ checkpoints inherit the labels, and keep them when the volume loses them.
 		v := now.GetVolume().GetVolume()
 		want := cmp.Or(v.GetStorage(), &argonv1.Storage{})
 		if cmd.Flags().Changed("class") {
-			want.Class = said.GetClass()
+			want.Class = requested.GetClass()
 		}
 		if err := cliflag.RemoveKeys(want.GetServerLabels(), "remove-only-on", removeOnlyOn); err != nil {
 			return fmt.Errorf("volume %s: %w", args[0], err)
 		}
-		if cmd.Flags().Changed("only-on") && len(said.GetServerLabels()) == 0 {
+		if cmd.Flags().Changed("only-on") && len(requested.GetServerLabels()) == 0 {
 			want.ServerLabels = nil
 		}
-		proto.Merge(want, &argonv1.Storage{ServerLabels: said.GetServerLabels()})
+		proto.Merge(want, &argonv1.Storage{ServerLabels: requested.GetServerLabels()})
 		res, err := client.Call(ctx, c.Volumes.SetVolume, &argonv1.SetVolumeRequest{Name: args[0], Storage: want, Replicas: replicas, DeletionProtection: cliflag.ProtectionChange(cmd), Revision: v.GetMeta().GetRevision()})
 		if err != nil {
 			return err

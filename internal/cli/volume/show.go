@@ -95,7 +95,7 @@ func replicaColumns(sess *session.Session, v *argonv1.VolumeView, byID map[strin
 			return output.Plain(path.Join(cmp.Or(byID[r.GetServerId()], r.GetServerId()), r.GetDisk()))
 		}},
 		{Name: "state", Value: func(r replica) output.Cell {
-			c := output.Cell{Text: record.Word(r.GetState()), Color: output.Yellow}
+			c := output.Cell{Text: record.FormatEnum(r.GetState()), Color: output.Yellow}
 			if record.InSync(r) {
 				c.Color = output.Green
 			}
@@ -130,7 +130,7 @@ func volumeDetails(sess *session.Session, servers map[string]string) []output.Co
 		}},
 		{Name: "epoch", Value: func(v view) output.Cell { return output.Number(v.GetVolume().GetEpoch()) }},
 		{Name: "condition", Value: func(v view) output.Cell {
-			return output.Plain(strings.TrimSpace(record.Word(v.GetStatus().GetCondition()) + " " + v.GetStatus().GetDetail()))
+			return output.Plain(strings.TrimSpace(record.FormatEnum(v.GetStatus().GetCondition()) + " " + v.GetStatus().GetDetail()))
 		}},
 		{Name: "used", Value: func(v view) output.Cell { return output.Plain(usedBytes(v)) }},
 		{Name: "base", Value: func(v view) output.Cell { return output.Plain(v.GetBase()) }},

@@ -78,7 +78,7 @@ only the changes since an earlier snapshot.`,
 			return err
 		}
 		err = exportVolume(ctx, sess, c, req, out)
-		if err = errors.Join(err, out.end(err == nil)); err == nil && out.name != "" {
+		if err = errors.Join(err, out.finish(err == nil)); err == nil && out.name != "" {
 			transfer.PrintWritten(sess, out.name, uint64(out.size))
 		}
 		return err
@@ -132,8 +132,8 @@ type exportFile struct {
 	file *os.File // file is nil for standard output.
 	name string   // name is the final name.
 	// sparse is set if the destination supports holes.
-	seeks bool
-	size  int64
+	sparse bool
+	size   int64
 }
 
 func openExport(sess *session.Session, name string, force bool) (*exportFile, error) {
@@ -157,12 +157,12 @@ func openExport(sess *session.Session, name string, force bool) (*exportFile, er
 	if err != nil {
 		return nil, fmt.Errorf("volume export: %w", err)
 	}
-	return &exportFile{Writer: f, file: f, name: name, seeks: true}, nil
+	return &exportFile{Writer: f, file: f, name: name, sparse: true}, nil
 }
 
 // zeros writes n zero bytes, as a hole if possible.
 func (e *exportFile) zeros(n int64) error {
-	if e.seeks {
+	if e.sparse {
 		e.size += n
 		_, err := e.file.Seek(n, io.SeekCurrent)
 		return err
@@ -185,13 +185,13 @@ func (e *exportFile) data(p []byte) error {
 }
 
 // finish renames a complete file to its final name, or deletes an incomplete one.
-func (e *exportFile) end(whole bool) error {
+func (e *exportFile) finish(complete bool) error {
 	switch {
 	case e.file == nil:
 		return nil
 	case e.name == "":
 		return e.file.Close()
-	case !whole:
+	case !complete:
 		return errors.Join(e.file.Close(), os.Remove(e.file.Name()))
 	}
 	err := errors.Join(e.file.Truncate(e.size), e.file.Sync(), e.file.Close())

@@ -81,7 +81,7 @@ has no snapshots, and ties the machine that uses it to the server.`,
 			}
 		}
 		var known bool
-		if req.Store, known = record.FromWord[argonv1.VolumeStore](store); !known || store == "" {
+		if req.Store, known = record.ParseEnum[argonv1.VolumeStore](store); !known || store == "" {
 			return command.Usagef(cmd, "invalid --store %q (want mirror or local)", store)
 		}
 		if !driver.ForStore(req.GetStore()).Replication && !cmd.Flags().Changed("replicas") {
@@ -155,7 +155,7 @@ func Columns(sess *session.Session) []output.Column[*argonv1.VolumeView] {
 }
 
 func volumeHealth(v *argonv1.VolumeView) output.Cell {
-	c := output.Cell{Text: record.Word(v.GetHealth()), Color: output.Yellow}
+	c := output.Cell{Text: record.FormatEnum(v.GetHealth()), Color: output.Yellow}
 	switch v.GetHealth() {
 	case argonv1.VolumeHealth_VOLUME_HEALTH_HEALTHY:
 		c.Color = output.Green

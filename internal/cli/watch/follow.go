@@ -13,23 +13,23 @@ import (
 // until check reports done. If the server becomes unreachable, it reconnects to the next one.
 func Until[Req, Res any](
 	ctx context.Context, watch func(context.Context, *connect.Request[Req]) (*connect.ServerStreamForClient[Res], error), req *Req,
-	look func(*Res) (done bool, err error),
+	check func(*Res) (done bool, err error),
 ) error {
-	return reconnecting(ctx, watchOutage, func() (heard bool, err error) {
-		err = followOne(ctx, watch, req, func(res *Res) (bool, error) {
-			heard = true
-			return look(res)
+	return reconnecting(ctx, watchOutage, func() (received bool, err error) {
+		err = watchOnce(ctx, watch, req, func(res *Res) (bool, error) {
+			received = true
+			return check(res)
 		})
-		return heard, err
+		return received, err
 	})
 }
 
 // watchOutage is how long a command that waits for a change tries to reconnect.
 const watchOutage = 15 * time.Second
 
-func followOne[Req, Res any](
+func watchOnce[Req, Res any](
 	ctx context.Context, watch func(context.Context, *connect.Request[Req]) (*connect.ServerStreamForClient[Res], error), req *Req,
-	look func(*Res) (done bool, err error),
+	check func(*Res) (done bool, err error),
 ) error {
 	ctx, cancel := context.WithCancel(ctx)
 	var receiving sync.WaitGroup
@@ -50,7 +50,7 @@ func followOne[Req, Res any](
 				return
 			}
 		}
-		ended <- cmp.Or(streamError(ctx, stream.Err()), errServerWent)
+		ended <- cmp.Or(streamError(ctx, stream.Err()), errConnectionLost)
 	})
 	again := time.NewTicker(PollInterval) // Periodic checks let the caller detect a timeout.
 	defer again.Stop()
@@ -65,7 +65,7 @@ func followOne[Req, Res any](
 				continue
 			}
 		}
-		if done, err := look(last); done || err != nil {
+		if done, err := check(last); done || err != nil {
 			return err
 		}
 	}

@@ -23,13 +23,13 @@ const (
 )
 
 // errConnectionLost reports a stream that broke without an explanation from the server.
-var errServerWent = errors.New("lost the connection to the server")
+var errConnectionLost = errors.New("lost the connection to the server")
 
 // streamError classifies the error with which a stream ended.
 func streamError(ctx context.Context, err error) error {
 	if err != nil && ctx.Err() == nil && !IsTransient(err) && command.CertificateError(err) == "" &&
 		(!connect.IsWireError(err) || connect.CodeOf(err) == connect.CodeCanceled) {
-		return fmt.Errorf("%w: %w", errServerWent, err)
+		return fmt.Errorf("%w: %w", errConnectionLost, err)
 	}
 	return err
 }
@@ -44,12 +44,12 @@ func reconnecting(ctx context.Context, outage time.Duration, attempt func() (con
 			broke, failures = time.Now(), 1
 		}
 		switch {
-		case broke.IsZero(), ctx.Err() != nil, !errors.Is(err, errServerWent) && !IsTransient(err):
+		case broke.IsZero(), ctx.Err() != nil, !errors.Is(err, errConnectionLost) && !IsTransient(err):
 			return err
 		case time.Since(broke) > outage:
-			return fmt.Errorf("%w, and could not reconnect for %v: %s", errServerWent, outage, command.DescribeError(err))
+			return fmt.Errorf("%w, and could not reconnect for %v: %s", errConnectionLost, outage, command.DescribeError(err))
 		}
-		if err := (backoff.Pauses{First: reconnectFirst, Longest: reconnectLongest}).Wait(ctx, failures); err != nil {
+		if err := (backoff.Exponential{Initial: reconnectFirst, Max: reconnectLongest}).Wait(ctx, failures); err != nil {
 			return err
 		}
 	}
@@ -84,7 +84,7 @@ func (s Resumable[Req, Res]) Run(ctx context.Context) error {
 			connected = s.Advance(stream.Msg()) || connected
 		}
 		if stream.Err() == nil && connected && !s.Finite {
-			return true, errServerWent
+			return true, errConnectionLost
 		}
 		return connected, streamError(ctx, stream.Err())
 	})

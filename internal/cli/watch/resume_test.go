@@ -15,7 +15,7 @@ func TestReconnectingGivesUp(t *testing.T) {
 			attempts++
 			return everConnected && attempts == 1, down
 		})
-		if errors.Is(err, errServerWent) != everConnected || !everConnected && attempts != 1 {
+		if errors.Is(err, errConnectionLost) != everConnected || !everConnected && attempts != 1 {
 			t.Errorf("connected %v: %v after %d attempts", everConnected, err, attempts)
 		}
 	}

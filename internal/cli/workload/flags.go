@@ -142,8 +142,8 @@ func ParsePriority(word string) (argonv1.Priority, error) {
 	return cliflag.ParseEnum[argonv1.Priority](strings.TrimSuffix(word, DefaultPriority), "low, ordinary, high or highest")
 }
 
-func MovesIf(said bool, m argonv1.RebalancePolicy) argonv1.RebalancePolicy {
-	if said {
+func RebalancePolicyIf(isSet bool, m argonv1.RebalancePolicy) argonv1.RebalancePolicy {
+	if isSet {
 		return m
 	}
 	return argonv1.RebalancePolicy_REBALANCE_POLICY_UNSPECIFIED

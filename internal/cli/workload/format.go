@@ -35,7 +35,7 @@ func Addresses(m *argonv1.Machine) []string {
 
 func MachineState(m *argonv1.Machine) output.Cell {
 	state := m.GetStatus().GetState()
-	c := output.Plain(record.Word(state))
+	c := output.Plain(record.FormatEnum(state))
 	switch state {
 	case argonv1.MachineState_MACHINE_STATE_RUNNING:
 		c.Color = output.Green
@@ -50,7 +50,7 @@ func MachineState(m *argonv1.Machine) output.Cell {
 func FormatPorts(ports []*argonv1.PublishedPort) string {
 	list := make([]string, len(ports))
 	for i, p := range ports {
-		list[i] = fmt.Sprintf("%d:%s", p.GetClusterPort(), record.PortWord(p.GetGuestPort(), p.GetUdp()))
+		list[i] = fmt.Sprintf("%d:%s", p.GetClusterPort(), record.FormatPort(p.GetGuestPort(), p.GetUdp()))
 	}
 	return strings.Join(list, ",")
 }

@@ -37,7 +37,7 @@ const unlimitedContainers = 1 << 30
 // ProtectApps replaces the access checks in config with those for a member of the app etcd.
 func (c *Policy) ProtectApps(config *etcd.Config) {
 	guard := &appGuard{confinement: c}
-	config.Guards, config.Started = guard.options(config.ServerID), &guard.etcd
+	config.Interceptors, config.Started = guard.options(config.ServerID), &guard.etcd
 }
 
 func (g *appGuard) options(self string) []grpc.ServerOption {

@@ -62,7 +62,7 @@ func (c *Policy) backend() (confined.Backend, error) {
 
 // ProtectCatalog adds the access checks, the limits and the typed calls of the catalog etcd to config.
 func (c *Policy) ProtectCatalog(config *etcd.Config) {
-	config.Guards, config.Started = c.options(config.ServerID), &c.etcd
+	config.Interceptors, config.Started = c.options(config.ServerID), &c.etcd
 	config.Services, config.Limits, config.Pending = c.gateway.Register, c.limits, c.Pending
 }
 

@@ -91,9 +91,9 @@ func (c *Policy) isEtcdMember(serverID string) bool {
 // memberStream is a stream that fails on the first message after the calling server is removed.
 type memberStream struct {
 	grpc.ServerStream
-	end         context.CancelFunc
+	cancel      context.CancelFunc
 	confinement *Policy
-	who         string
+	serverID    string
 	renewals    bool
 }
 
@@ -102,7 +102,7 @@ func (s memberStream) RecvMsg(m any) error {
 	if err := s.ServerStream.RecvMsg(m); err != nil {
 		return err
 	}
-	err := s.confinement.CheckMember(s.Context(), s.who)
+	err := s.confinement.CheckMember(s.Context(), s.serverID)
 	if s.renewals && errors.Is(err, etcd.ErrRemovedServer) {
 		return rpctypes.ErrGRPCLeaseNotFound // The server then requests a new lease and gets the real reason.
 	}
@@ -111,8 +111,8 @@ func (s memberStream) RecvMsg(m any) error {
 
 // SendMsg implements grpc.ServerStream.
 func (s memberStream) SendMsg(m any) error {
-	if err := s.confinement.CheckMember(s.Context(), s.who); err != nil {
-		s.end() // Otherwise etcd keeps a watch open that it cannot send on.
+	if err := s.confinement.CheckMember(s.Context(), s.serverID); err != nil {
+		s.cancel() // Otherwise etcd keeps a watch open that it cannot send on.
 		return err
 	}
 	return s.ServerStream.SendMsg(m)

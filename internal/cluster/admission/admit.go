@@ -36,7 +36,7 @@ func NewAdmitter(session func() (*etcd.Session, error), now func() time.Time, lo
 }
 
 // maxAdmitAttempts limits the attempts at an admission that conflicts with concurrent admissions.
-const admitTries = 20
+const maxAdmitAttempts = 20
 
 // Admit is the member's side of Join. It records the token's use in the transaction that creates
 // the server's record, so a token cannot admit more servers than it allows. It returns ErrToken if
@@ -60,7 +60,7 @@ func (a *Admitter) Admit(ctx context.Context, req *argonv1.AdmitRequest) (*argon
 	}
 	for try := 1; ; try++ {
 		res, err := a.TryAdmit(ctx, p, tok, req)
-		if errors.Is(err, catalog.ErrConflict) && try < admitTries {
+		if errors.Is(err, catalog.ErrConflict) && try < maxAdmitAttempts {
 			continue
 		}
 		if err != nil {
@@ -93,12 +93,12 @@ func (a *Admitter) TryAdmit(ctx context.Context, p *etcd.Session, tok Token, req
 	if err != nil {
 		return nil, err
 	}
-	former, err := formerSelf(req, c, servers)
+	former, err := previousRecord(req, c, servers)
 	if err != nil {
 		return nil, err
 	}
 	if former != nil {
-		server = returned(former, server)
+		server = rejoinedRecord(former, server)
 		servers = slices.DeleteFunc(servers, func(s *argonv1.Server) bool { return s.GetMeta().GetId() == server.GetMeta().GetId() })
 	}
 	if err := grantRoles(server, rec, req.GetRoles(), former.GetMeta().GetRevision() != 0); err != nil {
@@ -125,7 +125,7 @@ func (a *Admitter) TryAdmit(ctx context.Context, p *etcd.Session, tok Token, req
 		return nil, err
 	}
 	pki.RecordCertificate(server, cert, record.CAIDs(c))
-	admit(rec, server.GetMeta().GetId())
+	recordTokenUse(rec, server.GetMeta().GetId())
 	// Writing the oldest server's record makes concurrent admissions conflict, which keeps
 	// addresses unique.
 	txn := p.Store.Txn().Put(rec)

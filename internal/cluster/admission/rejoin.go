@@ -15,7 +15,7 @@ import (
 // previousRecord returns the record of a joining server that presents a certificate from an earlier
 // incarnation of the cluster, or nil if it presents none. If the catalog has no record of that
 // server, the result has only an ID and no revision.
-func formerSelf(req *argonv1.AdmitRequest, c *argonv1.Cluster, servers []*argonv1.Server) (*argonv1.Server, error) {
+func previousRecord(req *argonv1.AdmitRequest, c *argonv1.Cluster, servers []*argonv1.Server) (*argonv1.Server, error) {
 	if req.GetFormerCertificatePem() == "" {
 		return nil, nil
 	}
@@ -58,7 +58,7 @@ func verifyFormer(cert *x509.Certificate, c *argonv1.Cluster) (pki.Identity, err
 
 // rejoinedRecord returns the record of a rejoining server, which combines its previous identity
 // with its current address.
-func returned(former, now *argonv1.Server) *argonv1.Server {
+func rejoinedRecord(former, now *argonv1.Server) *argonv1.Server {
 	if former.GetMeta().GetRevision() == 0 {
 		now.Meta.Id = former.GetMeta().GetId()
 		return now

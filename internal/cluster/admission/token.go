@@ -111,7 +111,7 @@ func (t Token) check(rec *argonv1.Token, now time.Time) error {
 
 // recordTokenUse adds an admitted server to the token's record, and marks the token as used once
 // its limit is reached.
-func admit(rec *argonv1.Token, serverID string) {
+func recordTokenUse(rec *argonv1.Token, serverID string) {
 	rec.Admitted = append(rec.Admitted, serverID)
 	if len(rec.GetAdmitted()) >= int(rec.GetServers()) {
 		rec.UsedBy = serverID

@@ -136,16 +136,16 @@ func CheckCost(ctx context.Context, store mvcc.ReadView, request any) error {
 	case f.repeatsReads():
 		return errRepeatedReads
 	}
-	room := MaxResponseBytes
+	remaining := MaxResponseBytes
 	for _, r := range append(f.reads, f.scans...) {
 		if r.GetCountOnly() || !bytes.HasPrefix(r.GetKey(), []byte(dataPrefix)) {
 			continue
 		}
-		loaded, err := measure(ctx, store, r, room)
+		loaded, err := measure(ctx, store, r, remaining)
 		if err != nil {
 			return status.Errorf(codes.Unavailable, "measure request: %v", err)
 		}
-		if room -= loaded; room < 0 {
+		if remaining -= loaded; remaining < 0 {
 			return ErrResponseTooLarge
 		}
 	}
@@ -153,7 +153,7 @@ func CheckCost(ctx context.Context, store mvcc.ReadView, request any) error {
 }
 
 // measure returns the number of bytes that a read loads. It stops once the count exceeds remaining.
-func measure(ctx context.Context, store mvcc.ReadView, r *etcdserverpb.RangeRequest, room int) (loaded int, err error) {
+func measure(ctx context.Context, store mvcc.ReadView, r *etcdserverpb.RangeRequest, remaining int) (loaded int, err error) {
 	options := mvcc.RangeOptions{Limit: valuePage, Rev: min(r.GetRevision(), store.Rev())}
 	if r.GetKeysOnly() && r.GetSortTarget() != etcdserverpb.RangeRequest_VALUE {
 		options.Limit, options.FastKeysOnly = keyPage, true
@@ -162,7 +162,7 @@ func measure(ctx context.Context, store mvcc.ReadView, r *etcdserverpb.RangeRequ
 	if len(end) == 0 {
 		end = nil // to the store, an empty end means all following keys
 	}
-	for from, count := r.GetKey(), int64(0); loaded <= room; {
+	for from, count := r.GetKey(), int64(0); loaded <= remaining; {
 		page, err := store.Range(ctx, from, end, options)
 		if errors.Is(err, mvcc.ErrCompacted) {
 			return 0, nil // etcd reports it

@@ -16,16 +16,16 @@ import (
 type kvServer struct {
 	etcdserverpb.UnimplementedKVServer
 	*Space
-	outside etcdserverpb.KVClient
+	upstream etcdserverpb.KVClient
 }
 
 func (k *kvServer) Range(ctx context.Context, r *etcdserverpb.RangeRequest) (*etcdserverpb.RangeResponse, error) {
 	if err := k.translateRange(r); err != nil {
 		return nil, err
 	}
-	res, err := k.outside.Range(ctx, r)
+	res, err := k.upstream.Range(ctx, r)
 	if err == nil {
-		k.inside(res.Kvs...)
+		k.localize(res.Kvs...)
 	}
 	return res, err
 }
@@ -39,7 +39,7 @@ func (k *kvServer) RangeStream(r *etcdserverpb.RangeRequest, to grpc.ServerStrea
 		return err
 	}
 	defer release()
-	from, err := k.outside.RangeStream(to.Context(), r)
+	from, err := k.upstream.RangeStream(to.Context(), r)
 	if err != nil {
 		return err
 	}
@@ -51,7 +51,7 @@ func (k *kvServer) RangeStream(r *etcdserverpb.RangeRequest, to grpc.ServerStrea
 		if err != nil {
 			return err
 		}
-		k.inside(res.GetRangeResponse().GetKvs()...)
+		k.localize(res.GetRangeResponse().GetKvs()...)
 		if err := to.Send(res); err != nil {
 			return err
 		}
@@ -62,13 +62,13 @@ func (k *kvServer) Put(ctx context.Context, r *etcdserverpb.PutRequest) (*etcdse
 	if err := k.translatePut(r); err != nil {
 		return nil, err
 	}
-	op, header, err := k.grow(ctx, &etcdserverpb.RequestOp{Request: &etcdserverpb.RequestOp_RequestPut{RequestPut: r}})
+	op, header, err := k.applyWithinQuota(ctx, &etcdserverpb.RequestOp{Request: &etcdserverpb.RequestOp_RequestPut{RequestPut: r}})
 	if err != nil {
 		return nil, err
 	}
 	res := op.GetResponsePut()
 	res.Header = header
-	k.inside(res.PrevKv)
+	k.localize(res.PrevKv)
 	return res, nil
 }
 
@@ -76,8 +76,8 @@ func (k *kvServer) DeleteRange(ctx context.Context, r *etcdserverpb.DeleteRangeR
 	if r.Key, r.RangeEnd, err = k.interval(r.Key, r.RangeEnd); err != nil {
 		return nil, err
 	}
-	if res, err = k.outside.DeleteRange(ctx, r); err == nil {
-		k.inside(res.PrevKvs...)
+	if res, err = k.upstream.DeleteRange(ctx, r); err == nil {
+		k.localize(res.PrevKvs...)
 	}
 	return res, err
 }
@@ -90,13 +90,13 @@ func (k *kvServer) Txn(ctx context.Context, r *etcdserverpb.TxnRequest) (*etcdse
 	}
 	var res *etcdserverpb.TxnResponse
 	if puts {
-		op, header, err := k.grow(ctx, &etcdserverpb.RequestOp{Request: &etcdserverpb.RequestOp_RequestTxn{RequestTxn: r}})
+		op, header, err := k.applyWithinQuota(ctx, &etcdserverpb.RequestOp{Request: &etcdserverpb.RequestOp_RequestTxn{RequestTxn: r}})
 		if err != nil {
 			return nil, err
 		}
 		res = op.GetResponseTxn()
 		res.Header = header
-	} else if res, err = k.outside.Txn(ctx, r); err != nil {
+	} else if res, err = k.upstream.Txn(ctx, r); err != nil {
 		return nil, err
 	}
 	k.insideTxn(res)
@@ -106,7 +106,7 @@ func (k *kvServer) Txn(ctx context.Context, r *etcdserverpb.TxnRequest) (*etcdse
 // Compact reports success without compacting. The history is shared by all apps and is compacted
 // automatically.
 func (k *kvServer) Compact(ctx context.Context, r *etcdserverpb.CompactionRequest) (*etcdserverpb.CompactionResponse, error) {
-	res, err := k.outside.Range(ctx, &etcdserverpb.RangeRequest{Key: k.prefix})
+	res, err := k.upstream.Range(ctx, &etcdserverpb.RangeRequest{Key: k.prefix})
 	if err != nil {
 		return nil, err
 	}
@@ -118,8 +118,8 @@ func (k *kvServer) Compact(ctx context.Context, r *etcdserverpb.CompactionReques
 
 // applyWithinQuota runs an operation that adds data, unless the app or the shared etcd is over its
 // quota.
-func (k *kvServer) grow(ctx context.Context, op *etcdserverpb.RequestOp) (*etcdserverpb.ResponseOp, *etcdserverpb.ResponseHeader, error) {
-	res, err := k.outside.Txn(ctx, &etcdserverpb.TxnRequest{Compare: k.room, Success: []*etcdserverpb.RequestOp{op}})
+func (k *kvServer) applyWithinQuota(ctx context.Context, op *etcdserverpb.RequestOp) (*etcdserverpb.ResponseOp, *etcdserverpb.ResponseHeader, error) {
+	res, err := k.upstream.Txn(ctx, &etcdserverpb.TxnRequest{Compare: k.quotaChecks, Success: []*etcdserverpb.RequestOp{op}})
 	if err != nil {
 		return nil, nil, err
 	}
@@ -202,11 +202,11 @@ func (s *Space) insideTxn(r *etcdserverpb.TxnResponse) {
 	for _, op := range r.Responses {
 		switch op := op.Response.(type) {
 		case *etcdserverpb.ResponseOp_ResponseRange:
-			s.inside(op.ResponseRange.Kvs...)
+			s.localize(op.ResponseRange.Kvs...)
 		case *etcdserverpb.ResponseOp_ResponsePut:
-			s.inside(op.ResponsePut.PrevKv)
+			s.localize(op.ResponsePut.PrevKv)
 		case *etcdserverpb.ResponseOp_ResponseDeleteRange:
-			s.inside(op.ResponseDeleteRange.PrevKvs...)
+			s.localize(op.ResponseDeleteRange.PrevKvs...)
 		case *etcdserverpb.ResponseOp_ResponseTxn:
 			s.insideTxn(op.ResponseTxn)
 		}

@@ -19,7 +19,7 @@ import (
 type leaseServer struct {
 	etcdserverpb.UnimplementedLeaseServer
 	*Space
-	outside etcdserverpb.LeaseClient
+	upstream etcdserverpb.LeaseClient
 }
 
 func (l *leaseServer) LeaseGrant(ctx context.Context, r *etcdserverpb.LeaseGrantRequest) (*etcdserverpb.LeaseGrantResponse, error) {
@@ -35,7 +35,7 @@ func (l *leaseServer) LeaseGrant(ctx context.Context, r *etcdserverpb.LeaseGrant
 		if err := l.reserve(ctx, id); err != nil {
 			return nil, err
 		}
-		res, err := l.outside.LeaseGrant(ctx, &etcdserverpb.LeaseGrantRequest{TTL: r.TTL, ID: l.leases | id})
+		res, err := l.upstream.LeaseGrant(ctx, &etcdserverpb.LeaseGrantRequest{TTL: r.TTL, ID: l.leaseBase | id})
 		if !chosen && errors.Is(rpctypes.Error(err), rpctypes.ErrLeaseExist) {
 			continue
 		}
@@ -58,15 +58,15 @@ func (l *leaseServer) reserve(ctx context.Context, id int64) error {
 }
 
 func (l *leaseServer) LeaseRevoke(ctx context.Context, r *etcdserverpb.LeaseRevokeRequest) (*etcdserverpb.LeaseRevokeResponse, error) {
-	id, err := l.existing(r.ID)
+	id, err := l.translateExisting(r.ID)
 	if err != nil {
 		return nil, err
 	}
-	return l.outside.LeaseRevoke(ctx, &etcdserverpb.LeaseRevokeRequest{ID: id})
+	return l.upstream.LeaseRevoke(ctx, &etcdserverpb.LeaseRevokeRequest{ID: id})
 }
 
 // translateExisting translates the ID of a lease that is expected to exist.
-func (l *leaseServer) existing(id int64) (int64, error) {
+func (l *leaseServer) translateExisting(id int64) (int64, error) {
 	if id == 0 {
 		return 0, rpctypes.ErrGRPCLeaseNotFound
 	}
@@ -80,24 +80,24 @@ func (l *leaseServer) LeaseKeepAlive(stream grpc.BidiStreamingServer[etcdserverp
 		}
 		defer l.budget.keepAliveStreams.Add(-1)
 	}
-	ctx, cancel := outgoing(stream.Context())
+	ctx, cancel := requireLeader(stream.Context())
 	defer cancel()
-	outside, err := l.outside.LeaseKeepAlive(ctx)
+	outside, err := l.upstream.LeaseKeepAlive(ctx)
 	if err != nil {
 		return err
 	}
 	return relay(stream, outside, func(r *etcdserverpb.LeaseKeepAliveRequest) error {
-		id, err := l.existing(r.ID)
+		id, err := l.translateExisting(r.ID)
 		if err != nil {
-			id = l.leases // This ID is never granted, so etcd reports it as expired and the stream stays open.
+			id = l.leaseBase // This ID is never granted, so etcd reports it as expired and the stream stays open.
 		}
 		r.ID = id
 		return nil
-	}, func(r *etcdserverpb.LeaseKeepAliveResponse) { r.ID = insideLease(r.ID) })
+	}, func(r *etcdserverpb.LeaseKeepAliveResponse) { r.ID = localLeaseID(r.ID) })
 }
 
 func (l *leaseServer) LeaseTimeToLive(ctx context.Context, r *etcdserverpb.LeaseTimeToLiveRequest) (*etcdserverpb.LeaseTimeToLiveResponse, error) {
-	id, err := l.existing(r.ID)
+	id, err := l.translateExisting(r.ID)
 	if err != nil {
 		return nil, err
 	}
@@ -106,7 +106,7 @@ func (l *leaseServer) LeaseTimeToLive(ctx context.Context, r *etcdserverpb.Lease
 		return nil, err
 	}
 	defer release()
-	res, err := l.outside.LeaseTimeToLive(ctx, &etcdserverpb.LeaseTimeToLiveRequest{ID: id, Keys: r.Keys})
+	res, err := l.upstream.LeaseTimeToLive(ctx, &etcdserverpb.LeaseTimeToLiveRequest{ID: id, Keys: r.Keys})
 	if err != nil {
 		return nil, err
 	}
@@ -135,15 +135,15 @@ func (l *leaseServer) LeaseLeases(ctx context.Context, _ *etcdserverpb.LeaseLeas
 	}
 	defer release()
 	// The list covers all apps. Their leases must not make it fail for this app.
-	res, err := l.outside.LeaseLeases(ctx, &etcdserverpb.LeaseLeasesRequest{}, grpc.MaxCallRecvMsgSize(math.MaxInt32))
+	res, err := l.upstream.LeaseLeases(ctx, &etcdserverpb.LeaseLeasesRequest{}, grpc.MaxCallRecvMsgSize(math.MaxInt32))
 	if err != nil {
 		return nil, err
 	}
 	all := res.Leases
 	res.Leases = nil
 	for _, one := range all {
-		if one.ID&^(1<<leaseBits-1) == l.leases {
-			res.Leases = append(res.Leases, &etcdserverpb.LeaseStatus{ID: insideLease(one.ID)})
+		if one.ID&^(1<<leaseBits-1) == l.leaseBase {
+			res.Leases = append(res.Leases, &etcdserverpb.LeaseStatus{ID: localLeaseID(one.ID)})
 		}
 	}
 	return res, nil

@@ -13,9 +13,9 @@ import (
 )
 
 const (
-	lastNumber   = "apps"
-	numberPrefix = "app/"
-	dataPrefix   = "data/"
+	lastNumberKey = "apps"
+	numberPrefix  = "app/"
+	dataPrefix    = "data/"
 	// FullKey exists while puts are blocked for all apps.
 	FullKey       = "full"
 	fullKeyPrefix = "full/"
@@ -39,7 +39,7 @@ func Open(ctx context.Context, etcd *clientv3.Client, appID string) (*App, error
 	}
 	p := &App{etcd: etcd, id: appID, budget: newBudget()}
 	for p.number == 0 {
-		if err := p.enter(ctx); err != nil {
+		if err := p.loadOrRegister(ctx); err != nil {
 			return nil, fmt.Errorf("open key space of app %s: %w", appID, err)
 		}
 	}
@@ -48,9 +48,9 @@ func Open(ctx context.Context, etcd *clientv3.Client, appID string) (*App, error
 
 // loadOrRegister reads the app's number or, if it has none, tries to register one. The attempt may
 // lose to a concurrent registration.
-func (p *App) enter(ctx context.Context) error {
+func (p *App) loadOrRegister(ctx context.Context) error {
 	own := numberPrefix + p.id
-	res, err := p.etcd.Txn(ctx).Then(clientv3.OpGet(own), clientv3.OpGet(lastNumber)).Commit()
+	res, err := p.etcd.Txn(ctx).Then(clientv3.OpGet(own), clientv3.OpGet(lastNumberKey)).Commit()
 	if err != nil {
 		return err
 	}
@@ -75,13 +75,13 @@ func (p *App) enter(ctx context.Context) error {
 // registration returns the transaction that assigns a number to an app. It succeeds only if the app
 // has none and the number is the next one, which Scope relies on.
 func registration(appID string, number int64) *etcdserverpb.TxnRequest {
-	isNext := absent(lastNumber)
+	isNext := absent(lastNumberKey)
 	if number > 1 {
 		previous := &etcdserverpb.Compare_Value{Value: strconv.AppendInt(nil, number-1, 10)}
-		isNext = &etcdserverpb.Compare{Key: []byte(lastNumber), Target: etcdserverpb.Compare_VALUE, TargetUnion: previous}
+		isNext = &etcdserverpb.Compare{Key: []byte(lastNumberKey), Target: etcdserverpb.Compare_VALUE, TargetUnion: previous}
 	}
 	txn := &etcdserverpb.TxnRequest{Compare: []*etcdserverpb.Compare{isNext, absent(numberPrefix + appID)}}
-	for _, key := range []string{numberPrefix + appID, lastNumber} {
+	for _, key := range []string{numberPrefix + appID, lastNumberKey} {
 		put := &etcdserverpb.PutRequest{Key: []byte(key), Value: strconv.AppendInt(nil, number, 10)}
 		txn.Success = append(txn.Success, &etcdserverpb.RequestOp{Request: &etcdserverpb.RequestOp_RequestPut{RequestPut: put}})
 	}
@@ -104,16 +104,16 @@ func (p *App) Backlog() *Gauge { return &p.budget.backlog }
 func (p *App) Space(name string) *Space {
 	prefix := dataPrefix + p.id + "/" + name + "/"
 	return &Space{
-		etcd: p.etcd, budget: p.budget, prefix: []byte(prefix), end: []byte(clientv3.GetPrefixRangeEnd(prefix)), leases: p.number << leaseBits,
-		room: []*etcdserverpb.Compare{absent(FullKey), absent(fullKeyPrefix + p.id)},
+		etcd: p.etcd, budget: p.budget, prefix: []byte(prefix), end: []byte(clientv3.GetPrefixRangeEnd(prefix)), leaseBase: p.number << leaseBits,
+		quotaChecks: []*etcdserverpb.Compare{absent(FullKey), absent(fullKeyPrefix + p.id)},
 	}
 }
 
 // WithoutQuota returns a copy of the space that is exempt from quotas. It is for small writes that
 // must succeed even when the app is over its quota.
-func (s *Space) Always() *Space {
+func (s *Space) WithoutQuota() *Space {
 	same := *s
-	same.room, same.essential = nil, true
+	same.quotaChecks, same.essential = nil, true
 	return &same
 }
 

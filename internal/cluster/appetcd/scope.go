@@ -111,7 +111,7 @@ func (s Scope) canRead(key, end []byte) bool {
 	name := string(key)
 	directory, id, _ := strings.Cut(name, "/")
 	ofApp := (directory+"/" == numberPrefix || directory+"/" == fullKeyPrefix) && s.has(id)
-	return len(end) == 0 && (name == lastNumber || name == FullKey || ofApp)
+	return len(end) == 0 && (name == lastNumberKey || name == FullKey || ofApp)
 }
 
 // isRegistration reports whether txn is exactly the transaction that assigns a number to an app in

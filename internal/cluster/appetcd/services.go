@@ -22,9 +22,9 @@ func (s *Space) Services() Services { return s.services(false) }
 
 func (s *Space) services(inProcess bool) Services {
 	return Services{
-		KV:    &kvServer{Space: s, outside: limitedKV{clientv3.RetryKVClient(s.etcd), s.budget}},
-		Lease: &leaseServer{Space: s, outside: clientv3.RetryLeaseClient(s.etcd)},
-		Watch: &watchServer{Space: s, outside: etcdserverpb.NewWatchClient(s.etcd.ActiveConnection()), inProcess: inProcess},
+		KV:    &kvServer{Space: s, upstream: limitedKV{clientv3.RetryKVClient(s.etcd), s.budget}},
+		Lease: &leaseServer{Space: s, upstream: clientv3.RetryLeaseClient(s.etcd)},
+		Watch: &watchServer{Space: s, upstream: etcdserverpb.NewWatchClient(s.etcd.ActiveConnection()), inProcess: inProcess},
 	}
 }
 

@@ -21,10 +21,10 @@ type Space struct {
 	// that range.
 	prefix, end []byte
 	// leaseBase is the app's number, shifted to its position in a lease ID.
-	leases int64
+	leaseBase int64
 	// quotaChecks are the comparisons that must succeed for a put to be allowed.
-	room   []*etcdserverpb.Compare
-	budget *budget
+	quotaChecks []*etcdserverpb.Compare
+	budget      *budget
 	// essential exempts the space from the limits on leases. Such a space holds the instance's
 	// membership.
 	essential bool
@@ -64,16 +64,16 @@ func (s *Space) lease(inside int64) (int64, error) {
 	if inside < 0 || inside >= 1<<leaseBits {
 		return 0, rpctypes.ErrGRPCLeaseNotFound
 	}
-	return s.leases | inside, nil
+	return s.leaseBase | inside, nil
 }
 
-func insideLease(outside int64) int64 { return outside & (1<<leaseBits - 1) }
+func localLeaseID(outside int64) int64 { return outside & (1<<leaseBits - 1) }
 
 // localize translates key-value pairs from the shared etcd to the app's view. It skips nil entries.
-func (s *Space) inside(kvs ...*mvccpb.KeyValue) {
+func (s *Space) localize(kvs ...*mvccpb.KeyValue) {
 	for _, kv := range kvs {
 		if kv != nil {
-			kv.Key, kv.Lease = kv.Key[len(s.prefix):], insideLease(kv.Lease)
+			kv.Key, kv.Lease = kv.Key[len(s.prefix):], localLeaseID(kv.Lease)
 		}
 	}
 }

@@ -21,10 +21,10 @@ const (
 
 // SetFull blocks or unblocks puts for all apps.
 func SetFull(ctx context.Context, etcd *clientv3.Client, full bool) error {
-	return mark(ctx, etcd, FullKey, full)
+	return setFullMarker(ctx, etcd, FullKey, full)
 }
 
-func mark(ctx context.Context, etcd *clientv3.Client, key string, full bool) (err error) {
+func setFullMarker(ctx context.Context, etcd *clientv3.Client, key string, full bool) (err error) {
 	if full {
 		_, err = etcd.Put(ctx, key, "")
 	} else {
@@ -37,29 +37,29 @@ func mark(ctx context.Context, etcd *clientv3.Client, key string, full bool) (er
 }
 
 // usageTracker tracks the bytes that each app stores.
-type accounts struct {
-	etcd *clientv3.Client
-	most int64
-	used map[string]int64
-	full map[string]bool
+type usageTracker struct {
+	etcd  *clientv3.Client
+	quota int64
+	used  map[string]int64
+	full  map[string]bool
 }
 
 // EnforceQuota limits each app to quota bytes until ctx is done. Only one process may run it. It
 // observes each change after the commit, so an app can exceed its quota by the amount that it
 // writes in the meantime.
-func Account(ctx context.Context, etcd *clientv3.Client, most int64) error {
-	a := &accounts{etcd: etcd, most: most, used: map[string]int64{}, full: map[string]bool{}}
+func EnforceQuota(ctx context.Context, etcd *clientv3.Client, most int64) error {
+	a := &usageTracker{etcd: etcd, quota: most, used: map[string]int64{}, full: map[string]bool{}}
 	revision, err := a.count(ctx)
 	if err != nil {
 		return fmt.Errorf("measure app usage: %w", err)
 	}
 	for app := range a.used {
-		if err := a.judge(ctx, app); err != nil {
+		if err := a.updateMarker(ctx, app); err != nil {
 			return err
 		}
 	}
 	for app := range a.full { // This clears the markers of removed apps.
-		if err := a.judge(ctx, app); err != nil {
+		if err := a.updateMarker(ctx, app); err != nil {
 			return err
 		}
 	}
@@ -77,7 +77,7 @@ func Account(ctx context.Context, etcd *clientv3.Client, most int64) error {
 			}
 		}
 		for app := range changed {
-			if err := a.judge(ctx, app); err != nil {
+			if err := a.updateMarker(ctx, app); err != nil {
 				return err
 			}
 		}
@@ -102,16 +102,16 @@ func size(kv *mvccpb.KeyValue) int64 {
 
 // updateMarker marks an app as full when it exceeds its quota, and clears the marker when usage
 // falls to 90% of the quota.
-func (a *accounts) judge(ctx context.Context, app string) error {
+func (a *usageTracker) updateMarker(ctx context.Context, app string) error {
 	used, was := a.used[app], a.full[app]
 	if used <= 0 {
 		delete(a.used, app)
 	}
-	full := used > a.most || was && used > a.most/10*9
+	full := used > a.quota || was && used > a.quota/10*9
 	if full == was {
 		return nil
 	}
-	if err := mark(ctx, a.etcd, fullKeyPrefix+app, full); err != nil {
+	if err := setFullMarker(ctx, a.etcd, fullKeyPrefix+app, full); err != nil {
 		return err
 	}
 	if a.full[app] = full; !full {
@@ -121,7 +121,7 @@ func (a *accounts) judge(ctx context.Context, app string) error {
 }
 
 // count measures the usage of all apps at a single revision, reading one page at a time.
-func (a *accounts) count(ctx context.Context) (revision int64, err error) {
+func (a *usageTracker) count(ctx context.Context) (revision int64, err error) {
 	marks, err := a.etcd.Get(ctx, fullKeyPrefix, clientv3.WithPrefix(), clientv3.WithKeysOnly())
 	if err != nil {
 		return 0, err

@@ -39,7 +39,7 @@ func TestQuota(t *testing.T) {
 		done := make(chan struct{})
 		go func() {
 			defer close(done)
-			if err := appetcd.Account(ctx, etcd, most); err != nil && ctx.Err() == nil {
+			if err := appetcd.EnforceQuota(ctx, etcd, most); err != nil && ctx.Err() == nil {
 				t.Error(err)
 			}
 		}()

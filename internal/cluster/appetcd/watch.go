@@ -18,7 +18,7 @@ import (
 type watchServer struct {
 	etcdserverpb.UnimplementedWatchServer
 	*Space
-	outside etcdserverpb.WatchClient
+	upstream etcdserverpb.WatchClient
 	// inProcess means that the client is etcd's own, which always reads (see boundedWatcher).
 	inProcess bool
 }
@@ -30,9 +30,9 @@ func (w *watchServer) Watch(stream grpc.BidiStreamingServer[etcdserverpb.WatchRe
 	defer w.budget.watchStreams.Add(-1)
 	count := newWatchCount(&w.budget.watches, func() int64 { return MaxWatches })
 	defer count.close()
-	ctx, cancel := outgoing(stream.Context())
+	ctx, cancel := requireLeader(stream.Context())
 	defer cancel()
-	outside, err := w.outside.Watch(ctx)
+	outside, err := w.upstream.Watch(ctx)
 	if err != nil {
 		return err
 	}
@@ -45,7 +45,7 @@ func (w *watchServer) Watch(stream grpc.BidiStreamingServer[etcdserverpb.WatchRe
 	return relay(stream, outside, translate, func(r *etcdserverpb.WatchResponse) {
 		count.response(r)
 		for _, e := range r.Events {
-			w.inside(e.Kv, e.PrevKv)
+			w.localize(e.Kv, e.PrevKv)
 		}
 	})
 }
@@ -66,7 +66,7 @@ func (w *watchServer) translate(r *etcdserverpb.WatchRequest, count *watchCount)
 
 // requireLeader returns the context for a stream to the shared etcd. The stream ends if its member
 // loses the leader, so that the client retries on another member.
-func outgoing(ctx context.Context) (context.Context, context.CancelFunc) {
+func requireLeader(ctx context.Context) (context.Context, context.CancelFunc) {
 	return context.WithCancel(clientv3.WithRequireLeader(ctx))
 }
 
@@ -97,7 +97,7 @@ func relay[Q, A any](app grpc.BidiStreamingServer[Q, A], etcd grpc.BidiStreaming
 			case err := <-refused:
 				return err
 			default:
-				return ended(app.Context(), err)
+				return streamError(app.Context(), err)
 			}
 		}
 		in(answer)
@@ -110,7 +110,7 @@ func relay[Q, A any](app grpc.BidiStreamingServer[Q, A], etcd grpc.BidiStreaming
 // streamError converts the error that ended an upstream stream to the error for the app. Clients
 // retry when the server is unavailable, but some do not retry on ErrNoLeader. That error therefore
 // becomes Unavailable, unless the client required a leader.
-func ended(ctx context.Context, err error) error {
+func streamError(ctx context.Context, err error) error {
 	if errors.Is(err, io.EOF) {
 		return nil
 	}

@@ -90,18 +90,18 @@ func catchUpBytes(history backend.Backend, r *etcdserverpb.WatchCreateRequest) i
 
 // Response completes a response before it is sent, or returns ErrEventsTooLarge.
 func (c *WatchCost) Response(ctx context.Context, store mvcc.ReadView, r *etcdserverpb.WatchResponse) error {
-	room := MaxResponseBytes - proto.Size(r)
+	remaining := MaxResponseBytes - proto.Size(r)
 	if c.wantsPrevKV(r) {
 		r.Events = slices.Clone(r.Events) // other watches share the events
 		for i, e := range r.Events {
-			if room < 0 {
+			if remaining < 0 {
 				break
 			}
 			r.Events[i] = &mvccpb.Event{Type: e.GetType(), Kv: e.GetKv(), PrevKv: previous(ctx, store, e)}
-			room -= proto.Size(r.Events[i].GetPrevKv())
+			remaining -= proto.Size(r.Events[i].GetPrevKv())
 		}
 	}
-	if room < 0 {
+	if remaining < 0 {
 		return ErrEventsTooLarge
 	}
 	return nil

@@ -58,7 +58,7 @@ func (i *Issuer) IssueClient(ctx context.Context, req *argonv1.IssueClientCertif
 
 // clientRetention is how long the record of an expired certificate is kept, for the sake of servers
 // whose clocks are behind.
-const clientKept = 7 * 24 * time.Hour
+const clientRetention = 7 * 24 * time.Hour
 
 // dropExpiredClients deletes the records of expired certificates. It keeps revoked ones, of which
 // there are few. Otherwise a server whose clock is ahead could make them valid again on servers
@@ -69,7 +69,7 @@ func dropExpiredClients(ctx context.Context, p *etcd.Session, now time.Time) err
 		return err
 	}
 	for _, rec := range list {
-		if rec.GetRevoked() != nil || now.Sub(rec.GetExpires().AsTime()) < clientKept {
+		if rec.GetRevoked() != nil || now.Sub(rec.GetExpires().AsTime()) < clientRetention {
 			continue
 		}
 		err := p.Store.Clients.Delete(ctx, rec)

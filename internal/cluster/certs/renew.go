@@ -51,12 +51,12 @@ type Renewer struct {
 
 const (
 	// renewCheckInterval is the maximum time between checks of the certificate.
-	renewLook = time.Hour
+	renewCheckInterval = time.Hour
 	// renewTimeout is the timeout for a renewal request to one voter.
 	renewTimeout = 10 * time.Second
 )
 
-var renewPauses = backoff.Pauses{First: 5 * time.Second, Longest: time.Hour}
+var renewPauses = backoff.Exponential{Initial: 5 * time.Second, Max: time.Hour}
 
 // skewGrace is how long after its start a daemon keeps a certificate that seems to be valid for too
 // long. The local clock may be behind, and then every new certificate would be renewed at once.
@@ -78,11 +78,11 @@ func (r *Renewer) Run(ctx context.Context, view *catalog.View) error {
 	if err != nil {
 		return err
 	}
-	trouble := loop.ErrorLog{Log: r.Log, Message: "failed to renew server certificate; retrying"}
-	begun := r.Boottime()
-	for failures, told := 0, false; ctx.Err() == nil; {
+	errLog := loop.ErrorLog{Log: r.Log, Message: "failed to renew server certificate; retrying"}
+	started := r.Boottime()
+	for failures, warned := 0, false; ctx.Err() == nil; {
 		changed, now := view.ChangedAmong(catalog.KindServer, catalog.KindCluster), p.Credentials.Bundle()
-		wait := renewIn(now.Identity.Expires, r.Now(), r.Boottime()-begun)
+		wait := renewIn(now.Identity.Expires, r.Now(), r.Boottime()-started)
 		st := view.State()
 		if now.Signer != now.CA() || st != nil && pki.IsConfined(now.Certificate.Leaf) != record.Confined(st.Servers.Get(p.Identity.ServerID)) {
 			wait = 0
@@ -92,19 +92,19 @@ func (r *Renewer) Run(ctx context.Context, view *catalog.View) error {
 			if err == nil {
 				err = r.UpdateRecord(ctx, p, st) // If this fails, Manager.Run updates the record at the next change.
 			}
-			if !trouble.Report(ctx, err) {
-				failures, told = 0, false
+			if !errLog.Report(ctx, err) {
+				failures, warned = 0, false
 				continue
 			}
 			failures++
-			told = told || tellUnrenewed(ctx, p, r.Now(), err)
+			warned = warned || warnNotRenewed(ctx, p, r.Now(), err)
 			_ = renewPauses.Wait(ctx, failures)
 			continue
 		}
 		if wait == 0 { // There is no view yet, so wait for the records to change.
-			wait = renewLook
+			wait = renewCheckInterval
 		}
-		t := time.NewTimer(min(wait, renewLook))
+		t := time.NewTimer(min(wait, renewCheckInterval))
 		select {
 		case <-changed:
 		case <-t.C:
@@ -117,9 +117,9 @@ func (r *Renewer) Run(ctx context.Context, view *catalog.View) error {
 
 // warnNotRenewed records a warning event if the certificate is about to expire, and reports whether
 // it did.
-func tellUnrenewed(ctx context.Context, p *etcd.Session, now time.Time, why error) bool {
+func warnNotRenewed(ctx context.Context, p *etcd.Session, now time.Time, why error) bool {
 	ends := p.Credentials.Bundle().Identity.Expires
-	if ends.Sub(now) >= record.CertificateLate {
+	if ends.Sub(now) >= record.CertificateExpiryWarning {
 		return false
 	}
 	ctx, cancel := context.WithTimeout(ctx, etcd.MemberTimeout)
@@ -135,7 +135,7 @@ func tellUnrenewed(ctx context.Context, p *etcd.Session, now time.Time, why erro
 // certificate.
 func (r *Renewer) Renew(ctx context.Context) error {
 	creds := r.Credentials()
-	next, err := r.certifyAnew(ctx, creds.Bundle())
+	next, err := r.reissue(ctx, creds.Bundle())
 	if err != nil {
 		return err
 	}
@@ -164,7 +164,7 @@ func (r *Renewer) RenewExpired(ctx context.Context, creds *pki.Credentials) erro
 }
 
 // reissue returns a bundle with a new certificate for the same key.
-func (r *Renewer) certifyAnew(ctx context.Context, was *pki.Bundle) (*pki.Bundle, error) {
+func (r *Renewer) reissue(ctx context.Context, was *pki.Bundle) (*pki.Bundle, error) {
 	_, request, err := pki.RequestForCertificate(&was.Certificate)
 	if err != nil {
 		return nil, err
@@ -172,7 +172,7 @@ func (r *Renewer) certifyAnew(ctx context.Context, was *pki.Bundle) (*pki.Bundle
 	// If this server's etcd has no leader, it may have been removed and be about to stop, so ask
 	// the voters first. Local signing remains the fallback, because every server's certificate may
 	// have expired.
-	ways := []func(context.Context, *pki.Bundle, []byte) (*x509.Certificate, error){r.certifySelf, r.askRenewal}
+	ways := []func(context.Context, *pki.Bundle, []byte) (*x509.Certificate, error){r.signLocally, r.requestRenewal}
 	if r.Catalog.Leaderless() {
 		slices.Reverse(ways)
 	}
@@ -188,7 +188,7 @@ func (r *Renewer) certifyAnew(ctx context.Context, was *pki.Bundle) (*pki.Bundle
 
 // signLocally signs the certificate with the CA key in this server's etcd. It needs no quorum,
 // because after a long outage of all servers there is none until their certificates are renewed.
-func (r *Renewer) certifySelf(ctx context.Context, was *pki.Bundle, request []byte) (*x509.Certificate, error) {
+func (r *Renewer) signLocally(ctx context.Context, was *pki.Bundle, request []byte) (*x509.Certificate, error) {
 	ca, err := pki.FindCA(string(pki.EncodeCertificate(was.CA())), func(name string) ([]byte, error) { return r.Catalog.Secret(ctx, name) })
 	if err != nil {
 		return nil, err
@@ -201,10 +201,10 @@ func (r *Renewer) certifySelf(ctx context.Context, was *pki.Bundle, request []by
 
 // requestRenewal tries each voter in turn. Voters identify this server by the certificate in the
 // request and not by a TLS client certificate, which may have expired.
-func (r *Renewer) askRenewal(ctx context.Context, was *pki.Bundle, request []byte) (*x509.Certificate, error) {
+func (r *Renewer) requestRenewal(ctx context.Context, was *pki.Bundle, request []byte) (*x509.Certificate, error) {
 	why := errors.New("no known voters")
 	for _, s := range r.Identity().ShuffledVoters() {
-		cert, err := r.askRenewalOf(ctx, s, was, request)
+		cert, err := r.requestRenewalFrom(ctx, s, was, request)
 		if err == nil || errors.Is(err, identity.ErrRemoved) {
 			return cert, err
 		}
@@ -213,7 +213,7 @@ func (r *Renewer) askRenewal(ctx context.Context, was *pki.Bundle, request []byt
 	return nil, why
 }
 
-func (r *Renewer) askRenewalOf(ctx context.Context, s identity.Endpoint, was *pki.Bundle, request []byte) (*x509.Certificate, error) {
+func (r *Renewer) requestRenewalFrom(ctx context.Context, s identity.Endpoint, was *pki.Bundle, request []byte) (*x509.Certificate, error) {
 	ctx, cancel := context.WithTimeout(ctx, renewTimeout)
 	defer cancel()
 	config := r.ClientTLS(s.ServerID)

@@ -17,12 +17,12 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/pki"
 )
 
-// This file implements online CA rotation. The cluster record holds the progress, record.CAWaits
+// This file implements online CA rotation. The cluster record holds the progress, record.CARotationBlockers
 // lists what blocks the next step, and the leader takes that step.
 
 // caCheckInterval is the maximum time between checks for the next step. Polling is needed because a
 // client certificate expires without any record changing.
-const caLook = time.Minute
+const caCheckInterval = time.Minute
 
 // RotateCA starts a CA rotation unless one is in progress, and returns the cluster record.
 func (i *Issuer) RotateCA(ctx context.Context) (*argonv1.Cluster, error) {
@@ -84,18 +84,18 @@ func clientCA(ctx context.Context, p *etcd.Session) (string, error) {
 }
 
 // RunCARotation advances CA rotations until ctx is done. It runs on the leader.
-func (i *Issuer) LeadCAs(ctx context.Context, view *catalog.View) error {
+func (i *Issuer) RunCARotation(ctx context.Context, view *catalog.View) error {
 	p, err := i.Session()
 	if err != nil {
 		return err
 	}
-	trouble := loop.ErrorLog{Log: i.Log, Message: "failed to advance CA rotation; retrying"}
+	errLog := loop.ErrorLog{Log: i.Log, Message: "failed to advance CA rotation; retrying"}
 	for ctx.Err() == nil {
 		changed := view.ChangedAmong(catalog.KindServer, catalog.KindClient, catalog.KindCluster)
 		if st := view.State(); st != nil && st.Cluster.GetCaRotation() != nil {
-			trouble.Report(ctx, i.stepCA(ctx, p, st))
+			errLog.Report(ctx, i.stepCA(ctx, p, st))
 		}
-		t := time.NewTimer(caLook)
+		t := time.NewTimer(caCheckInterval)
 		select {
 		case <-changed:
 		case <-t.C:
@@ -108,13 +108,13 @@ func (i *Issuer) LeadCAs(ctx context.Context, view *catalog.View) error {
 
 func (i *Issuer) stepCA(ctx context.Context, p *etcd.Session, st *catalog.State) error {
 	was := st.Cluster
-	if len(record.CAWaits(was, slices.Collect(st.Servers.Values()), slices.Collect(st.Clients.Values()), i.Now())) > 0 {
+	if len(record.CARotationBlockers(was, slices.Collect(st.Servers.Values()), slices.Collect(st.Clients.Values()), i.Now())) > 0 {
 		return nil
 	}
 	reason, message := "authority-replaced", "the new CA now signs server certificates"
 	if was.GetCaRotation().GetReplaced() {
 		reason, message = "authority-forgotten", "all certificates are from the new CA, and the old CA is no longer trusted"
-		if err := forgetCAs(ctx, p, was); err != nil {
+		if err := deleteOldCAs(ctx, p, was); err != nil {
 			return err
 		}
 	}
@@ -141,7 +141,7 @@ func (i *Issuer) stepCA(ctx context.Context, p *etcd.Session, st *catalog.State)
 }
 
 // deleteOldCAs deletes the keys and client certificate records of all CAs except the current one.
-func forgetCAs(ctx context.Context, p *etcd.Session, c *argonv1.Cluster) error {
+func deleteOldCAs(ctx context.Context, p *etcd.Session, c *argonv1.Cluster) error {
 	clients, err := p.Store.Clients.List(ctx)
 	if err != nil {
 		return err

@@ -91,7 +91,7 @@ func (c call) getFirstBoot(ctx context.Context, req *confinedv1.GetCloudInitRequ
 	if err != nil {
 		return nil, err
 	}
-	content, err := c.Store.FirstBootContent(ctx, req.GetContentId())
+	content, err := c.Store.CloudInitContent(ctx, req.GetContentId())
 	return &confinedv1.GetCloudInitResponse{CloudInit: content}, err
 }
 

@@ -16,17 +16,17 @@ const (
 	maxStatus = 32 << 10
 	maxPart   = 8 << 10
 
-	wantedRunning   = argonv1.DesiredState_DESIRED_STATE_RUNNING
-	wantedStopped   = argonv1.DesiredState_DESIRED_STATE_STOPPED
-	wantedSuspended = argonv1.DesiredState_DESIRED_STATE_SUSPENDED
+	desiredRunning   = argonv1.DesiredState_DESIRED_STATE_RUNNING
+	desiredStopped   = argonv1.DesiredState_DESIRED_STATE_STOPPED
+	desiredSuspended = argonv1.DesiredState_DESIRED_STATE_SUSPENDED
 
 	preparing = argonv1.MigrationPhase_MIGRATION_PHASE_PREPARING
 	copying   = argonv1.MigrationPhase_MIGRATION_PHASE_COPYING
 
-	checkpointWanted = argonv1.CheckpointState_CHECKPOINT_STATE_REQUESTED
-	checkpointTaking = argonv1.CheckpointState_CHECKPOINT_STATE_TAKING
-	checkpointReady  = argonv1.CheckpointState_CHECKPOINT_STATE_READY
-	checkpointFailed = argonv1.CheckpointState_CHECKPOINT_STATE_FAILED
+	checkpointRequested = argonv1.CheckpointState_CHECKPOINT_STATE_REQUESTED
+	checkpointTaking    = argonv1.CheckpointState_CHECKPOINT_STATE_TAKING
+	checkpointReady     = argonv1.CheckpointState_CHECKPOINT_STATE_READY
+	checkpointFailed    = argonv1.CheckpointState_CHECKPOINT_STATE_FAILED
 )
 
 // runs reports whether a machine, which may be nil, is assigned to the caller.
@@ -99,9 +99,9 @@ func describes(report *argonv1.MigrationReport, a *argonv1.Assignment) bool {
 func (c checker) run(was, is, next *argonv1.Machine) {
 	old, requested := was.GetRun(), is.GetRun()
 	switch from, to := old.GetDesired(), requested.GetDesired(); {
-	case from == wantedRunning && to == wantedStopped,
-		from == wantedRunning && to == wantedSuspended && old.GetResume() != nil,
-		from == wantedSuspended && to == wantedRunning && old.GetResume() == nil:
+	case from == desiredRunning && to == desiredStopped,
+		from == desiredRunning && to == desiredSuspended && old.GetResume() != nil,
+		from == desiredSuspended && to == desiredRunning && old.GetResume() == nil:
 		next.Run.Desired = to
 	}
 	if requested.GetBootOnce() == argonv1.BootFrom_BOOT_FROM_UNSPECIFIED {
@@ -203,7 +203,7 @@ func disksOf(m *argonv1.Machine) []string {
 func (c checker) checkpoint(was, is, next *argonv1.Checkpoint) error {
 	m := c.st.Machines.Get(was.GetMachineId())
 	switch {
-	case was.GetState() == checkpointWanted && c.runs(m):
+	case was.GetState() == checkpointRequested && c.runs(m):
 		if !sameConfiguration(is.GetMachine(), m) {
 			return denied("record a machine that differs from machine %s", was.GetMachineId())
 		}

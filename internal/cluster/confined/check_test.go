@@ -38,7 +38,7 @@ func fixture() *catalog.State {
 	addMachine := func(id string, a *argonv1.Assignment, volumeIDs ...string) {
 		st.Machines.Put(id, &machine{
 			Meta: meta(id), Spec: &argonv1.MachineSpec{VolumeIds: volumeIDs}, Assignment: a,
-			Run: &argonv1.MachineRun{Desired: wantedRunning}, Status: &argonv1.MachineStatus{},
+			Run: &argonv1.MachineRun{Desired: desiredRunning}, Status: &argonv1.MachineStatus{},
 		})
 	}
 	for i, id := range []string{"me", "other"} {
@@ -54,7 +54,7 @@ func fixture() *catalog.State {
 			Replicas: []*argonv1.Replica{on(1, "me", inSync), on(2, "other", inSync)}, Base: &argonv1.Base{ImageId: "base"},
 			Snapshots: []*argonv1.Snapshot{{Id: 1, State: argonv1.SnapshotState_SNAPSHOT_STATE_READY}}, NextSnapshotId: 2,
 		})
-		st.Checkpoints.Put("c-"+id, &checkpoint{Meta: meta("c-" + id), MachineId: "m-" + id, State: checkpointWanted})
+		st.Checkpoints.Put("c-"+id, &checkpoint{Meta: meta("c-" + id), MachineId: "m-" + id, State: checkpointRequested})
 	}
 	st.Checkpoints.Put("taking", &checkpoint{Meta: meta("taking"), MachineId: "m-me", State: checkpointTaking, ServerId: "me"})
 	addMachine("stopped", &argonv1.Assignment{LastServerId: "me"})
@@ -151,7 +151,7 @@ func TestCheckUpdate(t *testing.T) {
 		{"another server", s("other", func(s *server) { s.Version = "2" }), "another server"},
 
 		{"own machine's status", m("m-me", report), ""},
-		{"own machine powers off", m("m-me", func(m *machine) { m.Run.Desired = wantedStopped }), ""},
+		{"own machine powers off", m("m-me", func(m *machine) { m.Run.Desired = desiredStopped }), ""},
 		{"handing over as the source", m("leaving", handOver), ""},
 		{"handing over as the target", m("arriving", handOver), "assignment.server_id"},
 		{"declining as the target", decline(func(*argonv1.MigrationReport) {}), ""},

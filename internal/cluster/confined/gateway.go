@@ -177,7 +177,7 @@ func (c call) state(ctx context.Context, fresh bool) (*catalog.State, error) {
 		}
 	}
 	st := c.View.State()
-	if st.Of != "" {
+	if st.ScopeServerID != "" {
 		return nil, status.Error(codes.Unavailable, catalog.ErrPart.Error())
 	}
 	return st, nil

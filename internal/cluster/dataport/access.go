@@ -30,7 +30,7 @@ func allow(ctx context.Context, view *catalog.View, state tls.ConnectionState) (
 
 // revoked reports whether AllowServer now rejects a peer that it accepted earlier. The channel is
 // closed when the view changes.
-func barred(view *catalog.View, state tls.ConnectionState) (bool, <-chan struct{}) {
+func revoked(view *catalog.View, state tls.ConnectionState) (bool, <-chan struct{}) {
 	changed := view.Changed()
 	_, err := AllowServer(view.State(), state)
 	return err != nil, changed

@@ -15,7 +15,7 @@ import (
 
 // listenRetryInterval is the delay between attempts to listen on an address that is not assigned
 // yet.
-const linkPause = time.Second
+const listenRetryInterval = time.Second
 
 // Serve serves the data port on the given listener and, if address is not empty, on that data
 // address too. The data address may be assigned after the server starts, so Serve retries it in the
@@ -30,7 +30,7 @@ func (d *Port) Serve(ctx context.Context, ordinary net.Listener, address string,
 		}
 		link.Go(func() {
 			for err != nil {
-				if backoff.Sleep(ctx, linkPause) != nil {
+				if backoff.Sleep(ctx, listenRetryInterval) != nil {
 					return
 				}
 				ln, err = listen(address)

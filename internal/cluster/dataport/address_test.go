@@ -6,7 +6,7 @@ import (
 )
 
 func TestCheckDataAddress(t *testing.T) {
-	for address, says := range map[string]string{
+	for address, wantErr := range map[string]string{
 		"":          "",
 		"eth1":      "specify an IP address",
 		"127.0.0.1": "other servers can reach",
@@ -14,8 +14,8 @@ func TestCheckDataAddress(t *testing.T) {
 		"192.0.2.1": "is not an address of this host",
 	} {
 		err := CheckAddress(t.Context(), address, "10.0.0.1")
-		if (err == nil) != (says == "") || err != nil && !strings.Contains(err.Error(), says) {
-			t.Errorf("%q: %v, want %q", address, err, says)
+		if (err == nil) != (wantErr == "") || err != nil && !strings.Contains(err.Error(), wantErr) {
+			t.Errorf("%q: %v, want %q", address, err, wantErr)
 		}
 	}
 }

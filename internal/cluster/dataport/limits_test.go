@@ -29,7 +29,7 @@ func TestDataPortLimitsUnauthenticatedConnections(t *testing.T) {
 	d := &Port{
 		config:  &tls.Config{Certificates: certified.TLS.Certificates},
 		allow:   func(context.Context, tls.ConnectionState) (string, error) { return "s", nil },
-		barred:  func(tls.ConnectionState) (bool, <-chan struct{}) { return false, nil },
+		revoked: func(tls.ConnectionState) (bool, <-chan struct{}) { return false, nil },
 		limited: func(string) bool { return false },
 		serve:   map[string]Handler{"": echo},
 		pending: peerlimit.NewPending(capacity),

@@ -23,7 +23,7 @@ type Port struct {
 	allow func(context.Context, tls.ConnectionState) (serverID string, err error)
 	// revoked reports whether an accepted peer would now be rejected. changed is closed when the
 	// result may differ.
-	barred func(tls.ConnectionState) (is bool, changed <-chan struct{})
+	revoked func(tls.ConnectionState) (is bool, changed <-chan struct{})
 	// serve has one handler per protocol. A handler owns its connection, closes it, and returns
 	// soon after ctx is done.
 	serve map[string]Handler
@@ -57,7 +57,7 @@ func New(o Options) *Port {
 	return &Port{
 		config: o.TLS, pending: o.Pending, serve: o.Handlers, log: o.Log,
 		allow:   func(ctx context.Context, state tls.ConnectionState) (string, error) { return allow(ctx, o.View, state) },
-		barred:  func(state tls.ConnectionState) (bool, <-chan struct{}) { return barred(o.View, state) },
+		revoked: func(state tls.ConnectionState) (bool, <-chan struct{}) { return revoked(o.View, state) },
 		limited: func(serverID string) bool { return Limited(o.View.State(), serverID) },
 	}
 }
@@ -127,7 +127,7 @@ func (d *Port) whileAllowed(ctx context.Context, state tls.ConnectionState, serv
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	watching.Go(func() {
-		for is, changed := d.barred(state); !is; is, changed = d.barred(state) {
+		for is, changed := d.revoked(state); !is; is, changed = d.revoked(state) {
 			select {
 			case <-changed:
 			case <-ctx.Done():

@@ -10,11 +10,11 @@ import (
 	"go.uber.org/goleak"
 )
 
-func TestRemovedServerIsHungUpOn(t *testing.T) {
+func TestRemovedServerIsDisconnected(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var removed atomic.Bool
 		changed := make(chan struct{})
-		d := &Port{barred: func(tls.ConnectionState) (bool, <-chan struct{}) { return removed.Load(), changed }}
+		d := &Port{revoked: func(tls.ConnectionState) (bool, <-chan struct{}) { return removed.Load(), changed }}
 		d.whileAllowed(t.Context(), tls.ConnectionState{}, func(ctx context.Context) {
 			for _, is := range []bool{false, true} {
 				removed.Store(is)

@@ -36,11 +36,11 @@ func FindAddress(ctx context.Context, towards string) (string, error) {
 	}
 	var routed []netip.Addr
 	if towards != "" {
-		routed = append(routed, sourceTowards(ctx, identity.WithPort(towards, identity.DefaultAPIPort)))
+		routed = append(routed, sourceAddrFor(ctx, identity.WithPort(towards, identity.DefaultAPIPort)))
 	}
 	// Documentation addresses (RFC 5737, RFC 3849) have no specific route, so they select the
 	// default route.
-	routed = append(routed, sourceTowards(ctx, "192.0.2.1:9"), sourceTowards(ctx, "[2001:db8::1]:9"))
+	routed = append(routed, sourceAddrFor(ctx, "192.0.2.1:9"), sourceAddrFor(ctx, "[2001:db8::1]:9"))
 	ip, err := pickAddress(all, routed)
 	if err != nil {
 		return "", err
@@ -53,13 +53,13 @@ func FindAddress(ctx context.Context, towards string) (string, error) {
 // an interface that is up, preferring IPv4 to IPv6.
 func pickAddress(all []hostAddress, routed []netip.Addr) (netip.Addr, error) {
 	for _, ip := range routed {
-		if ip = plain(ip); usable(ip) {
+		if ip = normalizeAddr(ip); usable(ip) {
 			return ip, nil
 		}
 	}
 	var four, six []hostAddress
 	for _, a := range all {
-		a.ip = plain(a.ip)
+		a.ip = normalizeAddr(a.ip)
 		switch {
 		case !a.up || !usable(a.ip):
 		case a.ip.Is4():
@@ -87,7 +87,7 @@ func pickAddress(all []hostAddress, routed []netip.Addr) (netip.Addr, error) {
 }
 
 // normalizeAddr unmaps an IPv4-mapped address and removes the zone.
-func plain(ip netip.Addr) netip.Addr { return ip.Unmap().WithZone("") }
+func normalizeAddr(ip netip.Addr) netip.Addr { return ip.Unmap().WithZone("") }
 
 // usable reports whether other hosts could reach an address.
 func usable(ip netip.Addr) bool { return ip.IsValid() && ip.IsGlobalUnicast() }
@@ -114,7 +114,7 @@ func hostAddresses() ([]hostAddress, error) {
 
 // sourceAddrFor returns the source address that the kernel would use to reach hostPort, or the zero
 // Addr if there is no route. It only performs a route lookup, and sends nothing.
-func sourceTowards(ctx context.Context, hostPort string) netip.Addr {
+func sourceAddrFor(ctx context.Context, hostPort string) netip.Addr {
 	conn, err := new(net.Dialer).DialContext(ctx, "udp", hostPort)
 	if err != nil {
 		return netip.Addr{}
@@ -127,13 +127,13 @@ func sourceTowards(ctx context.Context, hostPort string) netip.Addr {
 const (
 	// addressTimeout is how long a member waits for its address before it adopts another address of
 	// the host. The network may come up after the server starts.
-	addressTimeout = 30 * time.Second
-	addressPause   = time.Second
+	addressTimeout      = 30 * time.Second
+	addressPollInterval = time.Second
 )
 
 // addressWait waits for a member's address to appear, and detects that it has changed.
 type addressWait struct {
-	look func() ([]hostAddress, error)
+	listAddresses func() ([]hostAddress, error)
 	// find returns a replacement address. If it is nil, no other address is acceptable.
 	find           func(ctx context.Context) (string, error)
 	timeout, pause time.Duration
@@ -158,7 +158,7 @@ func AwaitGivenAddress(ctx context.Context, given string, log *slog.Logger) erro
 }
 
 func newAddressWait(log *slog.Logger) addressWait {
-	return addressWait{look: hostAddresses, timeout: addressTimeout, pause: addressPause, log: log}
+	return addressWait{listAddresses: hostAddresses, timeout: addressTimeout, pause: addressPollInterval, log: log}
 }
 
 func (w addressWait) await(ctx context.Context, own string) (string, error) {
@@ -166,13 +166,13 @@ func (w addressWait) await(ctx context.Context, own string) (string, error) {
 	if err != nil || ip.IsLoopback() { // A host answers on more loopback addresses than its interface lists.
 		return own, nil
 	}
-	trouble := loop.ErrorLog{Log: w.log, Message: "waiting for this server's address"}
+	errLog := loop.ErrorLog{Log: w.log, Message: "waiting for this server's address"}
 	for began := time.Now(); ; {
-		all, err := w.look()
+		all, err := w.listAddresses()
 		if err != nil {
 			return "", err
 		}
-		if slices.ContainsFunc(all, func(a hostAddress) bool { return plain(a.ip) == plain(ip) }) {
+		if slices.ContainsFunc(all, func(a hostAddress) bool { return normalizeAddr(a.ip) == normalizeAddr(ip) }) {
 			return own, nil
 		}
 		missing := fmt.Errorf("%s is not an address of this host", own)
@@ -184,7 +184,7 @@ func (w addressWait) await(ctx context.Context, own string) (string, error) {
 			}
 			missing = fmt.Errorf("%w: %w", missing, err)
 		}
-		trouble.Report(ctx, missing)
+		errLog.Report(ctx, missing)
 		if err := backoff.Sleep(ctx, w.pause); err != nil {
 			return "", err
 		}

@@ -87,7 +87,7 @@ func TestAwaitAddress(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			w := addressWait{
-				look: func() ([]hostAddress, error) {
+				listAddresses: func() ([]hostAddress, error) {
 					now := tt.looks[0]
 					tt.looks = tt.looks[min(1, len(tt.looks)-1):]
 					return now, nil
@@ -111,7 +111,7 @@ func TestAwaitAddress(t *testing.T) {
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	w := addressWait{look: func() ([]hostAddress, error) { return nil, nil }, timeout: time.Hour, pause: time.Hour, log: slog.New(slog.DiscardHandler)}
+	w := addressWait{listAddresses: func() ([]hostAddress, error) { return nil, nil }, timeout: time.Hour, pause: time.Hour, log: slog.New(slog.DiscardHandler)}
 	if _, err := w.await(ctx, "10.0.0.1"); !errors.Is(err, context.Canceled) {
 		t.Errorf("canceled wait: got %v, want context.Canceled", err)
 	}

@@ -48,10 +48,10 @@ const (
 	introduceTimeout = 3 * time.Second
 	// seekInterval is the delay between rounds of introductions while the catalog is unreachable.
 	// introduceInterval is the delay between the leader's rounds of introductions to lost servers.
-	seekPause      = time.Second
-	introducePause = 5 * time.Second
+	seekInterval      = time.Second
+	introduceInterval = 5 * time.Second
 	// maxConcurrentIntroductions limits the introductions in flight.
-	introduceAtOnce = 8
+	maxConcurrentIntroductions = 8
 	// maxIntroduction bounds a response after decompression, in bytes. A confined server may send it.
 	maxIntroduction = 1 << 20
 )
@@ -158,7 +158,7 @@ func (i *Introducer) Seek(ctx context.Context) {
 			}
 		})
 		var calls errgroup.Group
-		calls.SetLimit(introduceAtOnce)
+		calls.SetLimit(maxConcurrentIntroductions)
 		for _, w := range hints {
 			calls.Go(func() error {
 				if w.ServerID == "" || w.ServerID == i.Identity().ServerID { // A hint must not be mistaken for an operator's request.
@@ -178,18 +178,18 @@ func (i *Introducer) Seek(ctx context.Context) {
 		close(heard)
 		hearing.Wait()
 		hints = next
-		_ = backoff.Sleep(ctx, seekPause)
+		_ = backoff.Sleep(ctx, seekInterval)
 	}
 }
 
 // IntroduceToLostServers repeatedly introduces this server to lost servers until ctx is done. They
 // may be unable to find the catalog because the voters' addresses have changed. It runs on the
 // leader.
-func (i *Introducer) LeadIntroductions(ctx context.Context, view *catalog.View) error {
+func (i *Introducer) IntroduceToLostServers(ctx context.Context, view *catalog.View) error {
 	for ctx.Err() == nil {
 		st := view.State()
 		var calls errgroup.Group
-		calls.SetLimit(introduceAtOnce)
+		calls.SetLimit(maxConcurrentIntroductions)
 		for id, s := range serversOf(st) {
 			if id == i.Identity().ServerID || st.Leases.Get(id) != nil {
 				continue
@@ -202,7 +202,7 @@ func (i *Introducer) LeadIntroductions(ctx context.Context, view *catalog.View) 
 			})
 		}
 		_ = calls.Wait()
-		_ = backoff.Sleep(ctx, introducePause)
+		_ = backoff.Sleep(ctx, introduceInterval)
 	}
 	return nil
 }

@@ -37,7 +37,7 @@ func (k *AppClient) Connect(creds *pki.Credentials, endpoints []string) (_ *clie
 }
 
 // UpdateEndpoints updates the client's endpoints, if the client exists.
-func (k *AppClient) Follow(endpoints []string) {
+func (k *AppClient) UpdateEndpoints(endpoints []string) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.client != nil && len(endpoints) > 0 && !slices.Equal(k.client.Endpoints(), endpoints) {

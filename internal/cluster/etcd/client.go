@@ -29,21 +29,21 @@ type refusalObserver struct{ creds *pki.Credentials }
 var ErrConfined = status.Error(codes.PermissionDenied, "a server without the vote role has no direct access to the catalog's etcd")
 
 // observeStream is a grpc.StreamClientInterceptor that detects ErrConfined.
-func (o refusalObserver) noteConfinement(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
+func (o refusalObserver) observeStream(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
 	stream, err := open(ctx, desc, cc, method, opts...)
 	if err != nil {
 		return nil, err
 	}
-	return notingStream{stream, o.creds}, nil
+	return observedStream{stream, o.creds}, nil
 }
 
-type notingStream struct {
+type observedStream struct {
 	grpc.ClientStream
 	creds *pki.Credentials
 }
 
 // RecvMsg implements grpc.ClientStream.
-func (s notingStream) RecvMsg(m any) error {
+func (s observedStream) RecvMsg(m any) error {
 	err := s.ClientStream.RecvMsg(m)
 	if errors.Is(err, ErrConfined) {
 		s.creds.Demoted.Store(true)
@@ -52,7 +52,7 @@ func (s notingStream) RecvMsg(m any) error {
 }
 
 // keepAliveTime is the idle time before a keepalive ping. It is the minimum that gRPC allows.
-const pingAfter = 10 * time.Second
+const keepAliveTime = 10 * time.Second
 
 const pingTimeout = 3 * time.Second
 
@@ -60,12 +60,12 @@ const pingTimeout = 3 * time.Second
 // servers in the cluster, and may be nil.
 func NewClient(creds *pki.Credentials, endpoints []string, servers *atomic.Int64) (*clientv3.Client, error) {
 	config := creds.UnconfinedClientTLS() // A confined server must not pose as etcd.
-	silence := &silenceWatch{config: config, servers: servers, silent: silentFor, answers: answersWithin}
+	silence := &silenceWatch{config: config, servers: servers, delay: probeDelay, timeout: probeTimeout}
 	cli, err := clientv3.New(clientv3.Config{
 		Endpoints:            endpoints,
 		TLS:                  config,
 		DialTimeout:          pingTimeout,
-		DialKeepAliveTime:    pingAfter,
+		DialKeepAliveTime:    keepAliveTime,
 		DialKeepAliveTimeout: pingTimeout,
 		Logger:               zap.NewNop(),
 		DialOptions: []grpc.DialOption{
@@ -74,8 +74,8 @@ func NewClient(creds *pki.Credentials, endpoints []string, servers *atomic.Int64
 				Backoff:           grpcbackoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: 2 * time.Second},
 				MinConnectTimeout: pingTimeout,
 			}),
-			grpc.WithChainUnaryInterceptor(refusalObserver{creds}.noteRemoval, withLeader), grpc.WithContextDialer(silence.dial),
-			grpc.WithChainStreamInterceptor(refusalObserver{creds}.noteConfinement),
+			grpc.WithChainUnaryInterceptor(refusalObserver{creds}.observeUnary, withLeader), grpc.WithContextDialer(silence.dial),
+			grpc.WithChainStreamInterceptor(refusalObserver{creds}.observeStream),
 			grpc.WithStaticStreamWindowSize(etcdWindow), grpc.WithStaticConnWindowSize(etcdWindow),
 			grpc.WithIdleTimeout(0),
 		},
@@ -94,7 +94,7 @@ var ErrRemovedServer = status.Error(codes.PermissionDenied, identity.ErrRemoved.
 
 // observeUnary is a grpc.UnaryClientInterceptor that detects ErrRemovedServer and ErrConfined in
 // any of this server's requests.
-func (o refusalObserver) noteRemoval(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+func (o refusalObserver) observeUnary(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
 	err := invoke(ctx, method, req, reply, cc, opts...)
 	if errors.Is(err, ErrRemovedServer) {
 		o.creds.Removed.Notify()

@@ -41,7 +41,7 @@ func ReaddressMembers(data string, urls map[string]string) error {
 	if err != nil {
 		return fmt.Errorf("open etcd database in %s: %w", data, err)
 	}
-	err = changeMembers(db, urls, func(at applied) error { return foldLog(data, at) })
+	err = changeMembers(db, urls, func(at appliedState) error { return snapshotWAL(data, at) })
 	if err := errors.Join(err, db.Close()); err != nil {
 		return fmt.Errorf("update peer URLs in etcd database in %s: %w", data, err)
 	}
@@ -49,16 +49,16 @@ func ReaddressMembers(data string, urls map[string]string) error {
 }
 
 // changeMembers updates the members' peer URLs. If any of them changes, it calls before first.
-func changeMembers(db *bbolt.DB, urls map[string]string, before func(applied) error) error {
+func changeMembers(db *bbolt.DB, urls map[string]string, before func(appliedState) error) error {
 	changed := map[string][]byte{}
-	at := applied{members: &raftpb.ConfState{}}
+	at := appliedState{members: &raftpb.ConfState{}}
 	err := db.View(func(tx *bbolt.Tx) error {
 		b := tx.Bucket(schema.Members.Name())
 		meta := tx.Bucket(schema.Meta.Name())
 		if b == nil || meta == nil {
 			return nil
 		}
-		at.index, at.term = number(meta.Get(schema.MetaConsistentIndexKeyName)), number(meta.Get(schema.MetaTermKeyName))
+		at.index, at.term = decodeUint64(meta.Get(schema.MetaConsistentIndexKeyName)), decodeUint64(meta.Get(schema.MetaTermKeyName))
 		return b.ForEach(func(key, value []byte) error {
 			m := &membership.Member{}
 			if err := json.Unmarshal(value, m); err != nil {
@@ -96,12 +96,12 @@ func changeMembers(db *bbolt.DB, urls map[string]string, before func(applied) er
 }
 
 // appliedState describes the last Raft entry that was applied to etcd's database.
-type applied struct {
+type appliedState struct {
 	index, term uint64
 	members     *raftpb.ConfState
 }
 
-func number(b []byte) uint64 {
+func decodeUint64(b []byte) uint64 {
 	if len(b) != 8 {
 		return 0
 	}
@@ -111,11 +111,11 @@ func number(b []byte) uint64 {
 // snapshotWAL writes a snapshot record to the WAL at the applied index, as etcd does every few
 // thousand entries. Otherwise etcd would replay the earlier entries at startup and restore the old
 // addresses in them.
-func foldLog(data string, at applied) error {
+func snapshotWAL(data string, at appliedState) error {
 	dir := filepath.Join(data, "member", "wal")
-	log, state, entries, err := openLog(dir)
+	log, state, entries, err := openWAL(dir)
 	if errors.Is(err, io.ErrUnexpectedEOF) && wal.Repair(zap.NewNop(), dir) {
-		log, state, entries, err = openLog(dir)
+		log, state, entries, err = openWAL(dir)
 	}
 	if err != nil {
 		return fmt.Errorf("read etcd WAL: %w", err)
@@ -134,7 +134,7 @@ func foldLog(data string, at applied) error {
 }
 
 // openWAL opens etcd's WAL and reads it from the latest snapshot record.
-func openLog(dir string) (*wal.WAL, *raftpb.HardState, []*raftpb.Entry, error) {
+func openWAL(dir string) (*wal.WAL, *raftpb.HardState, []*raftpb.Entry, error) {
 	marks, err := wal.ValidSnapshotEntries(zap.NewNop(), dir)
 	if err != nil {
 		return nil, nil, nil, err

@@ -35,19 +35,19 @@ func (s *Member) Init(data string, log *slog.Logger) { s.data, s.log = data, log
 func (s *Member) Start(ctx context.Context, c Config) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.begin(ctx, c)
+	return s.startLocked(ctx, c)
 }
 
 // Restart stops and starts etcd under one lock, so that callers never observe it as stopped.
 func (s *Member) Restart(ctx context.Context, c Config) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.end()
-	return s.begin(ctx, c)
+	s.stopLocked()
+	return s.startLocked(ctx, c)
 }
 
 // startLocked starts etcd. The caller holds s.mu.
-func (s *Member) begin(ctx context.Context, c Config) error {
+func (s *Member) startLocked(ctx context.Context, c Config) error {
 	trusted, err := c.Dir.CAIDs()
 	if err != nil {
 		return err
@@ -64,11 +64,11 @@ func (s *Member) begin(ctx context.Context, c Config) error {
 func (s *Member) Stop() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.end()
+	s.stopLocked()
 }
 
 // stopLocked stops etcd. The caller holds s.mu.
-func (s *Member) end() {
+func (s *Member) stopLocked() {
 	if s.etcd != nil {
 		s.etcd.close()
 		s.etcd = nil
@@ -79,7 +79,7 @@ func (s *Member) end() {
 func (s *Member) Remove() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.end()
+	s.stopLocked()
 	s.id = 0
 	if s.data == "" {
 		return nil
@@ -155,7 +155,7 @@ func (s *Member) ID() (id uint64, failed bool) {
 func (s *Member) Leading() *Server {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.etcd == nil || !s.etcd.leads() {
+	if s.etcd == nil || !s.etcd.isLeader() {
 		return nil
 	}
 	return s.etcd
@@ -169,7 +169,7 @@ func (s *Member) Term() (term uint64, elected <-chan struct{}) {
 	if s.etcd == nil {
 		return 0, nil
 	}
-	if elected = s.etcd.Embedded.Server.LeaderChangedNotify(); s.etcd.leads() {
+	if elected = s.etcd.Embedded.Server.LeaderChangedNotify(); s.etcd.isLeader() {
 		term = s.etcd.Embedded.Server.Term()
 	}
 	return term, elected

@@ -16,24 +16,24 @@ const (
 	// maxConcurrentWrites is the number of small writes that a voter's etcd processes concurrently.
 	// It is large enough for writes to share each disk sync. maxSmallWriteOps is the maximum number
 	// of operations in a small write.
-	writesAtOnce = 32
-	smallWrite   = 8
+	maxConcurrentWrites = 32
+	maxSmallWriteOps    = 8
 )
 
 // queueWrites returns an interceptor that queues small writes in front of etcd, where waiting is
 // cheap. Thousands arrive at once after the loss of a rack. Leases, the election and the leader's
 // batches bypass the queue, because they must not wait behind those writes.
 func queueWrites() grpc.UnaryServerInterceptor {
-	turns := make(chan struct{}, writesAtOnce)
+	slots := make(chan struct{}, maxConcurrentWrites)
 	return func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
 		txn, _ := req.(*etcdserverpb.TxnRequest)
 		ops := txn.GetSuccess()
-		if len(ops) == 0 || len(ops) > smallWrite || ops[0].GetRequestPut() == nil || ops[0].GetRequestPut().GetLease() != 0 {
+		if len(ops) == 0 || len(ops) > maxSmallWriteOps || ops[0].GetRequestPut() == nil || ops[0].GetRequestPut().GetLease() != 0 {
 			return handler(ctx, req)
 		}
 		select {
-		case turns <- struct{}{}:
-			defer func() { <-turns }()
+		case slots <- struct{}{}:
+			defer func() { <-slots }()
 			return handler(ctx, req)
 		case <-ctx.Done():
 			return nil, status.FromContextError(ctx.Err()).Err()

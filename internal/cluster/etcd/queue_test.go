@@ -19,7 +19,7 @@ func TestQueueWrites(t *testing.T) {
 		request any
 		want    int64
 	}{
-		"small writes": {puts(1, 0), writesAtOnce},
+		"small writes": {puts(1, 0), maxConcurrentWrites},
 		"batches":      {puts(64, 0), 100},
 		"election":     {puts(1, 7), 100},
 		"leases":       {&etcdserverpb.LeaseGrantRequest{}, 100},

@@ -33,7 +33,7 @@ import (
 const (
 	// maxTxnOps limits the size of a transaction. It allows 1,000 records, each with one comparison
 	// for the record and one for its name. An image may have that many clones.
-	etcdOps = 2048
+	maxTxnOps = 2048
 	// etcdHistory is how long old revisions are retained for lagging watches.
 	etcdHistory = "10m"
 	// etcdSnapshotEntries and CatchUpEntries limit the Raft log that etcd keeps in memory.
@@ -64,7 +64,7 @@ type Config struct {
 	Quota int64
 	// Interceptors authorize the requests of other servers. If it is empty, all requests are
 	// allowed.
-	Guards []grpc.ServerOption
+	Interceptors []grpc.ServerOption
 	// Limits returns the options that limit confined servers at the client port.
 	Limits func(transport.TLSInfo) ([]grpc.ServerOption, error)
 	// Pending limits unauthenticated connections to the peer port.
@@ -104,7 +104,7 @@ func startEtcd(ctx context.Context, c Config, log *slog.Logger) (*Server, error)
 	}
 	streams, stopping := context.WithCancel(context.WithoutCancel(ctx))
 	var started atomic.Pointer[Server]
-	steering := newSteering(func() bool { s := started.Load(); return s != nil && s.leads() }, func(ctx context.Context) error {
+	steering := newSteering(func() bool { s := started.Load(); return s != nil && s.isLeader() }, func(ctx context.Context) error {
 		if s := started.Load(); s != nil {
 			return s.Embedded.Server.LinearizableReadNotify(ctx) // All waiters share one read index request.
 		}
@@ -114,7 +114,7 @@ func startEtcd(ctx context.Context, c Config, log *slog.Logger) (*Server, error)
 		grpc.ChainStreamInterceptor(endStreams(streams), steering.stream),
 		grpc.StaticStreamWindowSize(etcdWindow), grpc.StaticConnWindowSize(etcdWindow),
 	)
-	cfg.GRPCAdditionalServerOptions = append(cfg.GRPCAdditionalServerOptions, c.Guards...)
+	cfg.GRPCAdditionalServerOptions = append(cfg.GRPCAdditionalServerOptions, c.Interceptors...)
 	queue := queueWrites()
 	if c.Services != nil {
 		cfg.ServiceRegister = c.Services
@@ -147,11 +147,11 @@ func startEtcd(ctx context.Context, c Config, log *slog.Logger) (*Server, error)
 // watch detects that etcd has stopped, and periodically closes silent peer streams.
 func (s *Server) watch(log *slog.Logger) {
 	defer close(s.done)
-	trouble := loop.ErrorLog{Log: log, Message: "failed to close silent etcd peer streams"}
+	errLog := loop.ErrorLog{Log: log, Message: "failed to close silent etcd peer streams"}
 	for {
 		select {
-		case <-time.After(backoff.OnBeat(streamLook)):
-			trouble.Report(context.Background(), endSilentStreams(s.Embedded.Server.Cluster().Members()))
+		case <-time.After(backoff.UntilNextTick(streamCheckInterval)):
+			errLog.Report(context.Background(), closeSilentStreams(s.Embedded.Server.Cluster().Members()))
 		case <-s.Embedded.Server.StopNotify():
 			close(s.failed)
 			return
@@ -169,7 +169,7 @@ func (s *Server) watch(log *slog.Logger) {
 func (s *Server) ID() uint64 { return uint64(s.Embedded.Server.MemberID()) }
 
 // isLeader reports whether this member is the Raft leader.
-func (s *Server) leads() bool { return uint64(s.Embedded.Server.Leader()) == s.ID() }
+func (s *Server) isLeader() bool { return uint64(s.Embedded.Server.Leader()) == s.ID() }
 
 // close stops etcd, transferring leadership to another member if there is one.
 func (s *Server) close() {
@@ -199,15 +199,15 @@ func endStreams(until context.Context) grpc.StreamServerInterceptor {
 
 // StreamWithContext returns ss with its context replaced by ctx.
 func StreamWithContext(ctx context.Context, ss grpc.ServerStream) grpc.ServerStream {
-	return endingStream{ss, ctx}
+	return contextStream{ss, ctx}
 }
 
-type endingStream struct {
+type contextStream struct {
 	grpc.ServerStream
 	ctx context.Context
 }
 
-func (s endingStream) Context() context.Context { return s.ctx }
+func (s contextStream) Context() context.Context { return s.ctx }
 
 // embed returns etcd's configuration. It requires mutual TLS 1.3, accepts only servers of the
 // cluster, and minimizes memory use and logging.
@@ -250,8 +250,8 @@ func (c Config) embed(ctx context.Context, log *slog.Logger) (*embed.Config, err
 	cfg.TlsMinVersion = "TLS1.3"
 	cfg.TickMs, cfg.ElectionMs = uint(c.Heartbeat.Milliseconds()), uint(c.Election.Milliseconds())
 	cfg.QuotaBackendBytes = HardQuota(c.Quota)
-	cfg.BootstrapDefragThresholdMegabytes = startGain >> 20
-	cfg.MaxTxnOps = etcdOps
+	cfg.BootstrapDefragThresholdMegabytes = bootstrapDefragThreshold >> 20
+	cfg.MaxTxnOps = maxTxnOps
 	cfg.MaxLearners = MaxLearners
 	cfg.SnapshotCount, cfg.SnapshotCatchUpEntries = etcdSnapshotEntries, CatchUpEntries
 	cfg.AutoCompactionMode, cfg.AutoCompactionRetention = embed.CompactorModePeriodic, etcdHistory
@@ -282,7 +282,7 @@ const DefaultCatalogQuota = 1 << 30
 
 // bootstrapDefragThreshold is the number of reclaimable bytes at which etcd defragments at startup,
 // before it serves clients.
-const startGain = 64 << 20
+const bootstrapDefragThreshold = 64 << 20
 
 // HardQuota returns the size at which etcd itself rejects all writes, including those of leases. It
 // applies to the database file, which does not shrink automatically and includes history that has

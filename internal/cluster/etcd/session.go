@@ -51,13 +51,13 @@ type Session struct {
 	Cluster *argonv1.Cluster
 }
 
-const openAttempt = 5 * time.Second
+const openTimeout = 5 * time.Second
 
-const OpenPause = 100 * time.Millisecond
+const OpenRetryInterval = 100 * time.Millisecond
 
 // TryOpenUntil makes one attempt to open the catalog. It returns early if stop is closed.
 func (p *Session) TryOpenUntil(ctx context.Context, stop <-chan struct{}) error {
-	ctx, cancel := context.WithTimeout(ctx, openAttempt)
+	ctx, cancel := context.WithTimeout(ctx, openTimeout)
 	defer cancel()
 	ctx, end := loop.UntilClosed(ctx, stop)
 	defer end()

@@ -13,10 +13,10 @@ import (
 
 const (
 	// probeDelay is how long a connection may be silent after a write before the server is probed.
-	silentFor = time.Second
+	probeDelay = time.Second
 	// probeTimeout is the timeout for a probe. It is shorter than a request may take on a slow
 	// disk, because a probe does not touch the disk.
-	answersWithin = 700 * time.Millisecond
+	probeTimeout = 700 * time.Millisecond
 )
 
 // silenceWatch closes connections to hung servers, whose kernel still accepts data while the
@@ -32,15 +32,15 @@ type silenceWatch struct {
 	// servers holds the number of servers in the cluster. Nil means a small cluster.
 	servers *atomic.Int64
 	// delay and timeout are probeDelay and probeTimeout, except in tests.
-	silent, answers time.Duration
+	delay, timeout time.Duration
 }
 
 // scaled scales a duration to the size of the cluster.
-func (w *silenceWatch) lenient(d time.Duration) time.Duration {
+func (w *silenceWatch) scaled(d time.Duration) time.Duration {
 	if w.servers == nil {
 		return d
 	}
-	return catalog.Lenient(d, int(w.servers.Load()))
+	return catalog.ScaleTimeout(d, int(w.servers.Load()))
 }
 
 // dial is a gRPC dialer that returns a watched connection.
@@ -50,15 +50,15 @@ func (w *silenceWatch) dial(ctx context.Context, address string) (net.Conn, erro
 		return nil, err
 	}
 	asking, cancel := context.WithCancel(context.Background())
-	c := &watchedConn{Conn: conn, watch: w, address: address, asking: asking, cancel: cancel}
-	c.timer = time.AfterFunc(w.silent, c.suspect)
+	c := &watchedConn{Conn: conn, watch: w, address: address, probeCtx: asking, cancel: cancel}
+	c.timer = time.AfterFunc(w.delay, c.probe)
 	c.timer.Stop()
 	return c, nil
 }
 
 // alive reports whether the server at address completes a TLS handshake.
 func (w *silenceWatch) alive(ctx context.Context, address string) bool {
-	ctx, cancel := context.WithTimeout(ctx, w.lenient(w.answers))
+	ctx, cancel := context.WithTimeout(ctx, w.scaled(w.timeout))
 	defer cancel()
 	conn, err := (&tls.Dialer{Config: w.config}).DialContext(ctx, "tcp", address)
 	if err != nil {
@@ -75,9 +75,9 @@ type watchedConn struct {
 	watch   *silenceWatch
 	address string
 	// probeCtx is canceled when the connection is closed.
-	asking context.Context
-	cancel context.CancelFunc
-	reads  atomic.Int64
+	probeCtx context.Context
+	cancel   context.CancelFunc
+	reads    atomic.Int64
 
 	mu    sync.Mutex
 	timer *time.Timer
@@ -87,7 +87,7 @@ type watchedConn struct {
 	sent   bool
 	closed bool
 	// probes tracks the running probe.
-	asked sync.WaitGroup
+	probes sync.WaitGroup
 }
 
 // Write implements net.Conn.
@@ -96,7 +96,7 @@ func (c *watchedConn) Write(p []byte) (int, error) {
 	c.sent = true
 	if !c.unanswered && !c.closed {
 		c.unanswered = true
-		c.timer.Reset(c.watch.lenient(c.watch.silent))
+		c.timer.Reset(c.watch.scaled(c.watch.delay))
 	}
 	c.mu.Unlock()
 	return c.Conn.Write(p)
@@ -122,23 +122,23 @@ func (c *watchedConn) answered() {
 }
 
 // probe checks that the server is alive, and closes the connection if it is not.
-func (c *watchedConn) suspect() {
+func (c *watchedConn) probe() {
 	reads := c.reads.Load()
 	c.mu.Lock()
 	doubtful := c.unanswered && !c.closed
 	if doubtful {
 		c.sent = false
-		c.asked.Add(1)
+		c.probes.Add(1)
 	}
 	c.mu.Unlock()
 	if !doubtful {
 		return
 	}
-	defer c.asked.Done()
-	switch alive := c.watch.alive(c.asking, c.address); {
-	case c.asking.Err() != nil:
+	defer c.probes.Done()
+	switch alive := c.watch.alive(c.probeCtx, c.address); {
+	case c.probeCtx.Err() != nil:
 	case alive || c.reads.Load() != reads: // A busy server may respond late, and complete a handshake even later.
-		c.goOn()
+		c.rearm()
 	default:
 		_ = c.Conn.Close() // Pending reads and writes return the error.
 	}
@@ -146,11 +146,11 @@ func (c *watchedConn) suspect() {
 
 // rearm restarts the timer if there was a write during the probe. Otherwise the next write restarts
 // it, so that an idle connection is not probed repeatedly.
-func (c *watchedConn) goOn() {
+func (c *watchedConn) rearm() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.unanswered && c.sent && !c.closed {
-		c.timer.Reset(c.watch.lenient(c.watch.silent))
+		c.timer.Reset(c.watch.scaled(c.watch.delay))
 		return
 	}
 	c.unanswered = false
@@ -164,6 +164,6 @@ func (c *watchedConn) Close() error {
 	c.mu.Unlock()
 	c.cancel()
 	err := c.Conn.Close()
-	c.asked.Wait()
+	c.probes.Wait()
 	return err
 }

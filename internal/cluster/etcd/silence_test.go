@@ -70,7 +70,7 @@ func newListener(t *testing.T) *listener {
 func (l *listener) connect(t *testing.T) *tls.Conn {
 	t.Helper()
 	config := &tls.Config{InsecureSkipVerify: true}
-	w := &silenceWatch{config: config, silent: 20 * time.Millisecond, answers: 500 * time.Millisecond}
+	w := &silenceWatch{config: config, delay: 20 * time.Millisecond, timeout: 500 * time.Millisecond}
 	conn, err := w.dial(t.Context(), l.Addr().String())
 	if err != nil {
 		t.Fatal(err)
@@ -86,7 +86,7 @@ func (l *listener) connect(t *testing.T) *tls.Conn {
 
 // TestHungServerIsDisconnected checks that a connection to a hung server is closed soon after a
 // write.
-func TestSilenceEndsAConnection(t *testing.T) {
+func TestHungServerIsDisconnected(t *testing.T) {
 	l := newListener(t)
 	c := l.connect(t)
 	l.hangs.Store(true)
@@ -100,7 +100,7 @@ func TestSilenceEndsAConnection(t *testing.T) {
 
 // TestSilentLiveServerStaysConnected checks that a server that is slow or owes no response keeps
 // its connection, and that every silence triggers a probe.
-func TestSilenceOfTheLiving(t *testing.T) {
+func TestSilentLiveServerStaysConnected(t *testing.T) {
 	l := newListener(t)
 	c := l.connect(t)
 	for range 3 {

@@ -23,12 +23,12 @@ const (
 	// heartbeat interval of 1.7 s, and below the lease TTL.
 	streamSilence = 2250 * time.Millisecond
 	// streamCheckInterval is how often the streams are checked.
-	streamLook = 500 * time.Millisecond
+	streamCheckInterval = 500 * time.Millisecond
 )
 
 // closeSilentStreams closes this process's streams from other members that no longer receive data.
 // etcd then reconnects.
-func endSilentStreams(members []*membership.Member) error {
+func closeSilentStreams(members []*membership.Member) error {
 	if len(members) < 2 {
 		return nil
 	}
@@ -40,7 +40,7 @@ func endSilentStreams(members []*membership.Member) error {
 	var failed error
 	for _, f := range open {
 		if fd, err := strconv.Atoi(f.Name()); err == nil && ports[remotePort(fd)] {
-			failed = errors.Join(failed, endIfSilent(fd, ports))
+			failed = errors.Join(failed, closeIfSilent(fd, ports))
 		}
 	}
 	return failed
@@ -48,7 +48,7 @@ func endSilentStreams(members []*membership.Member) error {
 
 // closeIfSilent duplicates the descriptor before it inspects the connection, because the number may
 // be reused at any moment.
-func endIfSilent(fd int, ports map[int]bool) error {
+func closeIfSilent(fd int, ports map[int]bool) error {
 	held, err := unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 0)
 	if err != nil {
 		return nil // The descriptor has been closed.

@@ -24,11 +24,11 @@ import (
 
 const (
 	// standaloneStartTimeout is the time allowed for etcd to replay its log and elect itself.
-	loneStart = time.Minute
+	standaloneStartTimeout = time.Minute
 	// These settings correspond to etcd's default configuration.
-	loneTickMs, loneElectionTicks = 50, 10
-	loneRequestBytes              = 1 << 20
-	loneFiles                     = 5
+	standaloneTickMs, standaloneElectionTicks = 50, 10
+	standaloneMaxRequestBytes                 = 1 << 20
+	standaloneMaxFiles                        = 5
 	// revisionBump is added to the revision in a recovery, so that no client mistakes the new
 	// catalog for an older state of the lost one.
 	revisionBump = 1_000_000
@@ -50,10 +50,10 @@ func StartStandalone(ctx context.Context, dir, name, peer string, forced bool) (
 	s, err := etcdserver.NewServer(config.ServerConfig{
 		Name: name, DataDir: dir, PeerURLs: peers[name], ClientURLs: peers[name],
 		InitialPeerURLsMap: peers, NewCluster: true, ForceNewCluster: forced,
-		TickMs: loneTickMs, ElectionTicks: loneElectionTicks, InitialElectionTickAdvance: true,
+		TickMs: standaloneTickMs, ElectionTicks: standaloneElectionTicks, InitialElectionTickAdvance: true,
 		SnapshotCount: etcdSnapshotEntries, SnapshotCatchUpEntries: CatchUpEntries,
-		MaxSnapFiles: loneFiles, MaxWALFiles: loneFiles,
-		MaxTxnOps: etcdOps, MaxRequestBytes: loneRequestBytes, MaxLearners: MaxLearners,
+		MaxSnapFiles: standaloneMaxFiles, MaxWALFiles: standaloneMaxFiles,
+		MaxTxnOps: maxTxnOps, MaxRequestBytes: standaloneMaxRequestBytes, MaxLearners: MaxLearners,
 		// Recovery needs free space even if the cluster had exhausted its quota.
 		QuotaBackendBytes:   2 * HardQuota(DefaultCatalogQuota),
 		BackendFreelistType: bbolt.FreelistMapType,
@@ -64,7 +64,7 @@ func StartStandalone(ctx context.Context, dir, name, peer string, forced bool) (
 		return nil, fmt.Errorf("start etcd in %s: %w", dir, err)
 	}
 	s.Start()
-	ctx, cancel := context.WithTimeout(ctx, loneStart)
+	ctx, cancel := context.WithTimeout(ctx, standaloneStartTimeout)
 	defer cancel()
 	select {
 	case <-s.ReadyNotify():

@@ -25,23 +25,23 @@ const (
 	RenewalNormal, RenewalGranted, RenewalUrgent = "unhurried", "granted", "in-a-hurry"
 	// maxForwarded is the number of servers for which a follower forwards renewals without
 	// redirecting any. It also limits the forwarded renewals in flight.
-	handedOn = 32
+	maxForwarded = 32
 	// urgentRenewals is the number of renewals that a follower always forwards on an urgent stream,
 	// because that server's link to the leader may be cut.
-	hurriedRenewals = 10
+	urgentRenewals = 10
 )
 
 // steering holds one voter's renewal steering state. It is safe for concurrent use.
 type steering struct {
-	leads func() bool
+	isLeader func() bool
 	// awaitLeader returns nil once a leader has responded, or the reason why none did.
-	led     func(context.Context) error
-	streams atomic.Int64
-	turns   chan struct{}
+	awaitLeader func(context.Context) error
+	streams     atomic.Int64
+	slots       chan struct{}
 }
 
 func newSteering(leads func() bool, led func(context.Context) error) *steering {
-	return &steering{leads: leads, led: led, turns: make(chan struct{}, handedOn)}
+	return &steering{isLeader: leads, awaitLeader: led, slots: make(chan struct{}, maxForwarded)}
 }
 
 // stream is a grpc.StreamServerInterceptor.
@@ -50,9 +50,9 @@ func (s *steering) stream(srv any, ss grpc.ServerStream, _ *grpc.StreamServerInf
 	if len(mark) == 0 {
 		return handler(srv, ss)
 	}
-	r := &steered{ServerStream: ss, steering: s, granted: mark[0] == RenewalGranted}
+	r := &steeredStream{ServerStream: ss, steering: s, granted: mark[0] == RenewalGranted}
 	if mark[0] == RenewalUrgent {
-		r.owed = hurriedRenewals
+		r.owed = urgentRenewals
 	}
 	s.streams.Add(1)
 	defer s.streams.Add(-1)
@@ -61,7 +61,7 @@ func (s *steering) stream(srv any, ss grpc.ServerStream, _ *grpc.StreamServerInf
 
 // steeredStream is one server's renewal stream. etcd alternates between receiving and sending on
 // it.
-type steered struct {
+type steeredStream struct {
 	grpc.ServerStream
 	*steering
 	granted bool
@@ -69,25 +69,25 @@ type steered struct {
 	owed int
 	// stopRelease cancels the automatic release of the stream's slot when the stream ends. It is
 	// nil if the stream holds no slot.
-	keepsTurn func() bool
+	stopRelease func() bool
 }
 
 // RecvMsg implements grpc.ServerStream. If it ends the stream, the server tries the next voter.
-func (r *steered) RecvMsg(m any) error {
-	if r.keepsTurn != nil && r.keepsTurn() {
-		<-r.turns
+func (r *steeredStream) RecvMsg(m any) error {
+	if r.stopRelease != nil && r.stopRelease() {
+		<-r.slots
 	}
-	r.keepsTurn = nil
+	r.stopRelease = nil
 	defer func() { r.granted = false }()
-	if err := r.ServerStream.RecvMsg(m); err != nil || r.leads() {
+	if err := r.ServerStream.RecvMsg(m); err != nil || r.isLeader() {
 		return err
 	}
-	if r.owed--; r.owed < 0 && r.streams.Load() > handedOn {
-		return r.sendAway()
+	if r.owed--; r.owed < 0 && r.streams.Load() > maxForwarded {
+		return r.redirect()
 	}
 	select {
-	case r.turns <- struct{}{}:
-		r.keepsTurn = context.AfterFunc(r.Context(), func() { <-r.turns })
+	case r.slots <- struct{}{}:
+		r.stopRelease = context.AfterFunc(r.Context(), func() { <-r.slots })
 		return nil
 	case <-r.Context().Done():
 		return io.EOF
@@ -96,13 +96,13 @@ func (r *steered) RecvMsg(m any) error {
 
 // redirect ends the stream once a leader exists, unless this voter has become the leader. During an
 // election, servers wait here at no cost. Polling the voters would take CPU time from the election.
-func (r *steered) sendAway() error {
+func (r *steeredStream) redirect() error {
 	if r.granted { // Much of the lease's TTL may have elapsed during the grant.
 		return io.EOF
 	}
 	for {
-		switch err := r.led(r.Context()); {
-		case r.leads():
+		switch err := r.awaitLeader(r.Context()); {
+		case r.isLeader():
 			return nil
 		case err == nil:
 			return io.EOF

@@ -23,7 +23,7 @@ func (e endlessRenewals) Context() context.Context { return e.ctx }
 func (endlessRenewals) RecvMsg(any) error          { return nil }
 
 func TestSteering(t *testing.T) {
-	const all = 3 * handedOn // This exceeds the number of slots.
+	const all = 3 * maxForwarded // This exceeds the number of slots.
 	for name, c := range map[string]struct {
 		leads  bool
 		others int64
@@ -34,7 +34,7 @@ func TestSteering(t *testing.T) {
 		"small cluster":                    {false, 5, []string{RenewalKey, RenewalNormal}, all},
 		"large cluster":                    {false, 5000, []string{RenewalKey, RenewalNormal}, 0},
 		"new lease":                        {false, 5000, []string{RenewalKey, RenewalGranted}, 0},
-		"lease about to expire":            {false, 5000, []string{RenewalKey, RenewalUrgent}, hurriedRenewals},
+		"lease about to expire":            {false, 5000, []string{RenewalKey, RenewalUrgent}, urgentRenewals},
 		"older version without the marker": {false, 5000, nil, all},
 	} {
 		s, got := newSteering(func() bool { return c.leads }, func(context.Context) error { return nil }), 0

@@ -20,14 +20,14 @@ import (
 const (
 	// maxLeaderAttempts limits the attempts at a call that reaches members without a leader. It is
 	// high enough to reach each of five members, even if they are not picked in strict rotation.
-	leaderTries = 10
+	maxLeaderAttempts = 10
 	// leaderRetryInterval is the delay between rounds of attempts, to allow an election to finish.
-	leaderPause = 50 * time.Millisecond
+	leaderRetryInterval = 50 * time.Millisecond
 )
 
 // normalizeStopped converts the errors of a stopping etcd member to ErrGRPCStopped. The client then
 // retries a read at the next voter, and the catalog retries a write that is safe to repeat.
-func lost(err error) error {
+func normalizeStopped(err error) error {
 	s, ok := status.FromError(err)
 	if !ok || s.Code() != codes.Unknown {
 		return err
@@ -48,15 +48,15 @@ func lost(err error) error {
 // link may be intact.
 func withLeader(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
 	if !strings.HasPrefix(method, "/etcdserverpb.KV/") && !strings.HasPrefix(method, confined.MethodPrefix) {
-		return lost(invoke(ctx, method, req, reply, cc, opts...))
+		return normalizeStopped(invoke(ctx, method, req, reply, cc, opts...))
 	}
 	ctx = clientv3.WithRequireLeader(ctx)
 	for try := 1; ; try++ {
-		err := lost(invoke(ctx, method, req, reply, cc, opts...))
-		if err == nil || !errors.Is(rpctypes.Error(err), rpctypes.ErrNoLeader) || try == leaderTries {
+		err := normalizeStopped(invoke(ctx, method, req, reply, cc, opts...))
+		if err == nil || !errors.Is(rpctypes.Error(err), rpctypes.ErrNoLeader) || try == maxLeaderAttempts {
 			return err
 		}
-		if try%2 == 0 && backoff.Sleep(ctx, leaderPause) != nil {
+		if try%2 == 0 && backoff.Sleep(ctx, leaderRetryInterval) != nil {
 			return err
 		}
 	}

@@ -15,7 +15,7 @@ import (
 // repeated after a crash until it completes.
 
 // committedDir returns the directory that holds a committed identity until its files are in place.
-func (d Dir) settled() string { return d.Path("settling") }
+func (d Dir) committedDir() string { return d.Path("settling") }
 
 // identityParts returns the files and directories that make up a server's identity.
 func (d Dir) identityParts() []string {
@@ -40,7 +40,7 @@ func (d Dir) CommitStaged(staged Dir, now time.Time) (kept string, err error) {
 	if err := staged.Sync(); err != nil {
 		return "", err
 	}
-	if err := os.Rename(string(staged), d.settled()); err != nil {
+	if err := os.Rename(string(staged), d.committedDir()); err != nil {
 		return "", fmt.Errorf("install new identity: %w", err)
 	}
 	if err := d.Sync(); err != nil {
@@ -57,16 +57,16 @@ func (d Dir) CommitStaged(staged Dir, now time.Time) (kept string, err error) {
 
 // ResumeStaged moves the files of a committed identity into place, if there is one.
 func (d Dir) ResumeStaged() error {
-	from := Dir(d.settled())
+	from := Dir(d.committedDir())
 	name, err := os.ReadFile(from.Path("kept"))
 	if errors.Is(err, os.ErrNotExist) {
-		return d.removeSettled()
+		return d.removeCommitted()
 	}
 	if err != nil {
 		return fmt.Errorf("read staged identity: %w", err)
 	}
 	if Exists(from.Path("cleared")) {
-		return d.placeSettled(from)
+		return d.installCommitted(from)
 	}
 	kept := Dir(d.Path(filepath.Base(string(name))))
 	if err := os.MkdirAll(string(kept), 0o700); err != nil {
@@ -84,10 +84,10 @@ func (d Dir) ResumeStaged() error {
 	if err := errors.Join(kept.Sync(), d.Sync(), renameio.WriteFile(from.Path("cleared"), nil, 0o600)); err != nil {
 		return fmt.Errorf("back up old identity: %w", err)
 	}
-	return d.placeSettled(from)
+	return d.installCommitted(from)
 }
 
-func (d Dir) placeSettled(from Dir) error {
+func (d Dir) installCommitted(from Dir) error {
 	for _, part := range d.identityParts() {
 		if Exists(from.Path(part)) {
 			if err := os.Rename(from.Path(part), d.Path(part)); err != nil {
@@ -102,11 +102,11 @@ func (d Dir) placeSettled(from Dir) error {
 	if err := os.Remove(from.Path("kept")); err != nil {
 		return fmt.Errorf("install new identity: %w", err)
 	}
-	return errors.Join(from.Sync(), d.removeSettled())
+	return errors.Join(from.Sync(), d.removeCommitted())
 }
 
-func (d Dir) removeSettled() error {
-	if err := os.RemoveAll(d.settled()); err != nil {
+func (d Dir) removeCommitted() error {
+	if err := os.RemoveAll(d.committedDir()); err != nil {
 		return fmt.Errorf("install new identity: %w", err)
 	}
 	return nil

@@ -6,7 +6,7 @@ import (
 )
 
 // TestResumeStaged interrupts the replacement of an identity after each step.
-func TestSettleAgain(t *testing.T) {
+func TestResumeStaged(t *testing.T) {
 	old := map[string]string{"ca.pem": "old", "etcd": "old", "server.json": "old"}
 	staged := map[string]string{"ca.pem": "new", "succession.pem": "new", "server.json": "new"}
 	fresh := func() Dir {
@@ -16,15 +16,15 @@ func TestSettleAgain(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if err := os.Mkdir(d.settled(), 0o700); err != nil {
+		if err := os.Mkdir(d.committedDir(), 0o700); err != nil {
 			t.Fatal(err)
 		}
 		for name, content := range staged {
-			if err := Dir(d.settled()).Write(name, []byte(content), 0o600); err != nil {
+			if err := Dir(d.committedDir()).Write(name, []byte(content), 0o600); err != nil {
 				t.Fatal(err)
 			}
 		}
-		if err := Dir(d.settled()).Write("kept", []byte("before"), 0o600); err != nil {
+		if err := Dir(d.committedDir()).Write("kept", []byte("before"), 0o600); err != nil {
 			t.Fatal(err)
 		}
 		return d
@@ -67,7 +67,7 @@ func TestSettleAgain(t *testing.T) {
 				t.Errorf("step %d: backup of %s is %q: %v", i, name, b, err)
 			}
 		}
-		if Exists(d.Path("etcd")) || Exists(d.settled()) {
+		if Exists(d.Path("etcd")) || Exists(d.committedDir()) {
 			t.Errorf("step %d: old or staged files remain", i)
 		}
 	}

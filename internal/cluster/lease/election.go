@@ -39,15 +39,15 @@ const LeaderKey = "/argon-leader"
 const (
 	resignTimeout = time.Second
 	// electionRetryInterval is the delay after a failed election attempt.
-	leadPause = 100 * time.Millisecond
+	electionRetryInterval = 100 * time.Millisecond
 	// stepDownDelay is the delay after the leader's work has failed, which gives another server the
 	// chance to take over.
-	stepDown = time.Second
+	stepDownDelay = time.Second
 	// campaignTimeout is the timeout for one request, and leaderWatchTimeout for one watch of the
 	// leader key. If the etcd member that serves them has lost power, the next attempt uses another
 	// member.
-	campaignTimeout = time.Second
-	leadWatch       = 3 * time.Second
+	campaignTimeout    = time.Second
+	leaderWatchTimeout = 3 * time.Second
 )
 
 // Lead runs fn whenever this server is the elected leader, until ctx is done. fn's context is
@@ -59,12 +59,12 @@ func (e *Election) Lead(ctx context.Context, fn func(context.Context) error) err
 	if err != nil {
 		return err
 	}
-	trouble := loop.ErrorLog{Log: e.Log, Message: "leader election failed; retrying"}
+	errLog := loop.ErrorLog{Log: e.Log, Message: "leader election failed; retrying"}
 	// claimed is the etcd term in which this server last won. It preempts another leader only once
 	// per term, so that the other server can stay leader if this one's work fails.
 	var claimed uint64
 	for ctx.Err() == nil {
-		pause := leadPause
+		pause := electionRetryInterval
 		lease, err := e.Lease.waitForLease(ctx)
 		if err != nil {
 			return nil
@@ -77,13 +77,13 @@ func (e *Election) Lead(ctx context.Context, fn func(context.Context) error) err
 		switch {
 		case won == 0 && loop.IsClosed(elected):
 			continue
-		case trouble.Report(ctx, err):
+		case errLog.Report(ctx, err):
 		case won > 0:
 			claimed = max(claimed, term)
-			if err := e.reign(ctx, p, lease, won, fn); err != nil && ctx.Err() == nil {
+			if err := e.runAsLeader(ctx, p, lease, won, fn); err != nil && ctx.Err() == nil {
 				e.Log.Warn("leader loop failed; stepping down", "err", err)
 				term, _ = e.Term() // At the time of the election, etcd still reported the previous term.
-				claimed, pause = max(claimed, term), stepDown
+				claimed, pause = max(claimed, term), stepDownDelay
 			}
 			resign(ctx, p, lease)
 		default:
@@ -110,7 +110,7 @@ func (h *Holder) waitForLease(ctx context.Context) (clientv3.LeaseID, error) {
 }
 
 // leaderRecord is the state of the leader key as of an etcd revision.
-type lead struct {
+type leaderRecord struct {
 	// serverID is empty if there is no leader. since is the revision at which the server became the
 	// leader.
 	serverID    string
@@ -119,14 +119,14 @@ type lead struct {
 
 // readLeader reads the leader key with a quorum read. A serializable read would be cheaper, but it
 // makes an etcd that has just stopped panic.
-func readLead(ctx context.Context, p *etcd.Session) (lead, error) {
+func readLeader(ctx context.Context, p *etcd.Session) (leaderRecord, error) {
 	ctx, cancel := context.WithTimeout(ctx, campaignTimeout)
 	defer cancel()
 	res, err := p.Client.Get(ctx, LeaderKey)
 	if err != nil {
-		return lead{}, fmt.Errorf("read leader key: %w", err)
+		return leaderRecord{}, fmt.Errorf("read leader key: %w", err)
 	}
-	l := lead{asOf: res.Header.Revision}
+	l := leaderRecord{asOf: res.Header.Revision}
 	if len(res.Kvs) > 0 {
 		l.serverID, l.since = string(res.Kvs[0].Value), res.Kvs[0].ModRevision
 	}
@@ -136,7 +136,7 @@ func readLead(ctx context.Context, p *etcd.Session) (lead, error) {
 // Campaign tries to become the leader, and returns the revision at which it won. It preempts
 // another leader only if claim is set. Otherwise it waits for the leader to change, and returns 0.
 func Campaign(ctx context.Context, p *etcd.Session, lease clientv3.LeaseID, claim bool) (won int64, err error) {
-	l, err := readLead(ctx, p)
+	l, err := readLeader(ctx, p)
 	if err != nil {
 		return 0, err
 	}
@@ -161,8 +161,8 @@ func Campaign(ctx context.Context, p *etcd.Session, lease clientv3.LeaseID, clai
 }
 
 // awaitChange waits until the leader key changes or the watch times out.
-func awaitChange(ctx context.Context, p *etcd.Session, l lead) error {
-	ctx, cancel := context.WithTimeout(ctx, leadWatch)
+func awaitChange(ctx context.Context, p *etcd.Session, l leaderRecord) error {
+	ctx, cancel := context.WithTimeout(ctx, leaderWatchTimeout)
 	defer cancel()
 	for res := range p.Client.Watch(clientv3.WithRequireLeader(ctx), LeaderKey, clientv3.WithRev(l.asOf+1)) {
 		if err := res.Err(); err != nil && ctx.Err() == nil {
@@ -180,13 +180,13 @@ func awaitChange(ctx context.Context, p *etcd.Session, l lead) error {
 
 // runAsLeader runs fn for as long as this server holds both its lease and the leadership that it
 // won at the given revision.
-func (e *Election) reign(ctx context.Context, p *etcd.Session, lease clientv3.LeaseID, won int64, fn func(context.Context) error) error {
+func (e *Election) runAsLeader(ctx context.Context, p *etcd.Session, lease clientv3.LeaseID, won int64, fn func(context.Context) error) error {
 	ctx, cancel := context.WithCancel(ctx)
-	var looking sync.WaitGroup
-	defer looking.Wait()
+	var watchers sync.WaitGroup
+	defer watchers.Wait()
 	defer cancel()
-	looking.Go(func() { defer cancel(); e.Lease.whileHeld(ctx, lease) })
-	looking.Go(func() { defer cancel(); whileLeading(ctx, p, won) })
+	watchers.Go(func() { defer cancel(); e.Lease.whileHeld(ctx, lease) })
+	watchers.Go(func() { defer cancel(); whileLeading(ctx, p, won) })
 	e.Log.Info("became cluster leader")
 	defer e.Log.Info("no longer cluster leader")
 	if err := fn(ctx); ctx.Err() == nil {
@@ -198,12 +198,12 @@ func (e *Election) reign(ctx context.Context, p *etcd.Session, lease clientv3.Le
 // whileLeading blocks until the leadership won at the given revision is lost, or ctx is done.
 func whileLeading(ctx context.Context, p *etcd.Session, won int64) {
 	for ctx.Err() == nil {
-		l, err := readLead(ctx, p)
+		l, err := readLeader(ctx, p)
 		if err == nil && l.since != won {
 			return
 		}
 		if err != nil || awaitChange(ctx, p, l) != nil {
-			_ = backoff.Sleep(ctx, leadPause)
+			_ = backoff.Sleep(ctx, electionRetryInterval)
 		}
 	}
 }
@@ -246,6 +246,6 @@ func (e *Election) LeaderID(ctx context.Context) string {
 	if err != nil {
 		return ""
 	}
-	l, _ := readLead(ctx, p) // After an error the leader is unknown.
+	l, _ := readLeader(ctx, p) // After an error the leader is unknown.
 	return l.serverID
 }

@@ -57,7 +57,7 @@ func (g *Gate) Allowed(revision int64) bool {
 }
 
 // markSynced records that the revision was read under the given lease.
-func (g *Gate) opened(lease uint64, revision int64) {
+func (g *Gate) markSynced(lease uint64, revision int64) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.lease == lease {
@@ -87,6 +87,6 @@ func (g *Gate) Run(ctx context.Context, view *catalog.View) error {
 				return nil
 			}
 		}
-		g.opened(lease, view.State().Revision)
+		g.markSynced(lease, view.State().Revision)
 	}
 }

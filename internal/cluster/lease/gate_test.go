@@ -18,7 +18,7 @@ func TestGate(t *testing.T) {
 	g.Renewed(110)
 	want(1, false) // The catalog has not been read under this lease.
 	<-g.began
-	g.opened(1, 5)
+	g.markSynced(1, 5)
 	want(4, false)
 	want(5, true)
 	now = 105
@@ -34,9 +34,9 @@ func TestGate(t *testing.T) {
 	g.Renewed(130)
 	want(9, false) // This is a new lease, so other servers may have taken over.
 	<-g.began
-	g.opened(1, 10) // This read belongs to the previous lease.
+	g.markSynced(1, 10) // This read belongs to the previous lease.
 	want(10, false)
-	g.opened(2, 10)
+	g.markSynced(2, 10)
 	want(9, false)
 	want(10, true)
 }

@@ -73,7 +73,7 @@ func (l *leaseState) set(id clientv3.LeaseID, until time.Duration) {
 }
 
 // recordTTL records the TTL of a lease that this server requests, and returns the longest so far.
-func (l *leaseState) lasts(ttl time.Duration) (longest time.Duration) {
+func (l *leaseState) recordTTL(ttl time.Duration) (longest time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.longest = max(l.longest, ttl)
@@ -112,7 +112,7 @@ const manyServers = 1000
 // renewInterval returns the time between renewals in a cluster of the given size. Large clusters
 // renew half as often, provided that this leaves as much time for a retry as the default lease
 // does.
-func (t leaseTimes) pause(servers int) time.Duration {
+func (t leaseTimes) renewInterval(servers int) time.Duration {
 	if servers > manyServers && t.ttl > record.DefaultLease {
 		return 2 * t.interval
 	}
@@ -128,7 +128,7 @@ func (t leaseTimes) retry(servers int) time.Duration {
 // jitter returns a random extra delay that grows with the cluster size and the number of failed
 // attempts. A new attempt costs the voters ten times as much as a renewal, so thousands of servers
 // that retried continuously would starve each other.
-func spread(servers, tries int) time.Duration {
+func jitter(servers, tries int) time.Duration {
 	return rand.N(1 + time.Duration(servers)*retrySpread*(1<<min(tries, 5)-1))
 }
 
@@ -147,16 +147,16 @@ func (h *Holder) Keep(ctx context.Context, view *catalog.View, limit func(until 
 	if err != nil {
 		return err
 	}
-	k := h.keeper(p, timesOf(p.Cluster.GetSettings()), onRenewed)
+	k := h.newRenewer(p, timesOf(p.Cluster.GetSettings()), onRenewed)
 	k.limit = limit
-	k.wanted = func() leaseTimes {
+	k.desired = func() leaseTimes {
 		if st := view.State(); st != nil {
 			return timesOf(st.Cluster.GetSettings())
 		}
 		return timesOf(p.Cluster.GetSettings())
 	}
 	k.servers = func() int { return int(h.ServerCount.Load()) }
-	k.keep(ctx)
+	k.run(ctx)
 	return nil
 }
 
@@ -178,14 +178,14 @@ type Tenant struct {
 // receives deadlines on the boottime.Now clock.
 func KeepFor(ctx context.Context, t Tenant, onRenewed func(until time.Duration)) {
 	typed := func() *confined.Client { return t.Typed }
-	k := &leaseKeeper{
+	k := &leaseRenewer{
 		client: t.Client, leases: confinableLeases{etcdserverpb.NewLeaseClient(t.Client.ActiveConnection()), typed}, typed: typed,
 		store: t.Store, lease: &leaseState{}, boottime: boottime.Now, now: time.Now, log: t.Log,
 		times: timesOf(t.Settings), onRenewed: onRenewed, record: &argonv1.Lease{ServerId: t.ServerID, RunId: catalog.NewID()},
-		trouble: loop.ErrorLog{Log: t.Log, Message: "failed to hold server lease; retrying"},
+		errLog:  loop.ErrorLog{Log: t.Log, Message: "failed to hold server lease; retrying"},
 		servers: func() int { return t.Servers },
 	}
-	k.keep(ctx)
+	k.run(ctx)
 }
 
 // Hold extends this server's lease to last at least d from now without renewals, to cover a daemon
@@ -200,18 +200,18 @@ func (h *Holder) Hold(ctx context.Context, d time.Duration, onRenewed func(until
 	// The normal lease's margin is sufficient, because it is the time needed to stop guests. The
 	// TTL must not be shorter than an earlier one, or the lease would expire before the guests are
 	// stopped.
-	times.ttl = h.lease.lasts(max(times.ttl, d.Round(time.Second)))
-	k := h.keeper(p, times, onRenewed)
-	ctx, cancel := context.WithTimeout(ctx, holdTime)
+	times.ttl = h.lease.recordTTL(max(times.ttl, d.Round(time.Second)))
+	k := h.newRenewer(p, times, onRenewed)
+	ctx, cancel := context.WithTimeout(ctx, holdTimeout)
 	defer cancel()
 	_, err = k.grant(ctx)
 	return err
 }
 
 // holdTimeout limits how long a restart waits for its extended lease.
-const holdTime = time.Second
+const holdTimeout = time.Second
 
-type leaseKeeper struct {
+type leaseRenewer struct {
 	client *clientv3.Client
 	leases etcdserverpb.LeaseClient
 	// typed returns the calls that a confined server uses, and nil otherwise. It may be nil.
@@ -223,53 +223,53 @@ type leaseKeeper struct {
 	log      *slog.Logger
 
 	times     leaseTimes
-	wanted    func() leaseTimes // desired returns the times for the next lease. If it is nil, they stay unchanged.
+	desired   func() leaseTimes // desired returns the times for the next lease. If it is nil, they stay unchanged.
 	servers   func() int        // servers returns the size of the cluster.
 	record    *argonv1.Lease
 	limit     func(until time.Duration) error // limit may be nil.
 	onRenewed func(until time.Duration)
-	renewals  *renewals     // renewals is the open renewal stream, or nil.
-	sent      time.Duration // sent is when the last successful renewal was sent.
-	granted   bool          // granted is set if that renewal was the grant itself.
-	trouble   loop.ErrorLog
+	renewals  *renewalStream // renewals is the open renewal stream, or nil.
+	sent      time.Duration  // sent is when the last successful renewal was sent.
+	granted   bool           // granted is set if that renewal was the grant itself.
+	errLog    loop.ErrorLog
 }
 
-func (h *Holder) keeper(p *etcd.Session, times leaseTimes, onRenewed func(until time.Duration)) *leaseKeeper {
-	return &leaseKeeper{
+func (h *Holder) newRenewer(p *etcd.Session, times leaseTimes, onRenewed func(until time.Duration)) *leaseRenewer {
+	return &leaseRenewer{
 		client: p.Client, leases: confinableLeases{etcdserverpb.NewLeaseClient(p.Client.ActiveConnection()), p.TypedCalls}, typed: p.TypedCalls,
 		store: p.Store, lease: &h.lease, boottime: h.Boottime, now: h.Now, log: h.Log,
 		times: times, onRenewed: onRenewed, record: &argonv1.Lease{ServerId: p.Identity.ServerID, RunId: h.RunID},
-		trouble: loop.ErrorLog{Log: h.Log, Message: "failed to hold server lease; retrying"},
+		errLog: loop.ErrorLog{Log: h.Log, Message: "failed to hold server lease; retrying"},
 	}
 }
 
 // run holds a lease until ctx is done, and replaces it whenever it is lost.
-func (k *leaseKeeper) keep(ctx context.Context) {
+func (k *leaseRenewer) run(ctx context.Context) {
 	defer k.lease.set(clientv3.NoLease, 0)
 	for failures := 0; ctx.Err() == nil; {
 		before := k.sent
-		if k.trouble.Report(ctx, k.hold(ctx)) {
+		if k.errLog.Report(ctx, k.hold(ctx)) {
 			k.lease.set(clientv3.NoLease, 0)
 		}
 		if failures++; k.sent != before {
 			failures = 1
 		}
-		_ = backoff.Sleep(ctx, leaseRetry+spread(k.servers(), failures+1))
+		_ = backoff.Sleep(ctx, leaseRetry+jitter(k.servers(), failures+1))
 	}
 }
 
 // hold acquires a lease and renews it until it is lost or the configured TTL changes.
-func (k *leaseKeeper) hold(ctx context.Context) error {
-	if k.wanted != nil {
-		k.times = k.wanted()
+func (k *leaseRenewer) hold(ctx context.Context) error {
+	if k.desired != nil {
+		k.times = k.desired()
 	}
 	id, err := k.grant(ctx)
 	if err != nil {
 		return err
 	}
-	defer k.endRenewals()
-	for k.wanted == nil || k.wanted() == k.times {
-		if err := backoff.Sleep(ctx, k.sent+k.times.pause(k.servers())-k.boottime()); err != nil {
+	defer k.closeStream()
+	for k.desired == nil || k.desired() == k.times {
+		if err := backoff.Sleep(ctx, k.sent+k.times.renewInterval(k.servers())-k.boottime()); err != nil {
 			return err
 		}
 		if err := k.renew(ctx, id); err != nil {
@@ -280,10 +280,10 @@ func (k *leaseKeeper) hold(ctx context.Context) error {
 }
 
 // grant acquires a lease and writes its lease record.
-func (k *leaseKeeper) grant(ctx context.Context) (clientv3.LeaseID, error) {
+func (k *leaseRenewer) grant(ctx context.Context) (clientv3.LeaseID, error) {
 	ctx, cancel := context.WithTimeout(ctx, k.times.ttl)
 	defer cancel()
-	k.lease.lasts(k.times.ttl)
+	k.lease.recordTTL(k.times.ttl)
 	sent := k.boottime()
 	k.record.Since = timestamppb.New(k.now())
 	k.record.Ttl = durationpb.New(k.times.ttl)
@@ -291,13 +291,13 @@ func (k *leaseKeeper) grant(ctx context.Context) (clientv3.LeaseID, error) {
 	if err != nil {
 		return clientv3.NoLease, err
 	}
-	k.held(id, sent)
-	k.trouble.Last, k.granted = "", true
+	k.recordRenewal(id, sent)
+	k.errLog.Last, k.granted = "", true
 	return id, nil
 }
 
 // replace moves the server's lease record to a new etcd lease with the given deadline.
-func (k *leaseKeeper) replace(ctx context.Context, until time.Duration) (clientv3.LeaseID, error) {
+func (k *leaseRenewer) replace(ctx context.Context, until time.Duration) (clientv3.LeaseID, error) {
 	limit := func() error {
 		if k.limit == nil {
 			return nil
@@ -324,14 +324,14 @@ func (k *leaseKeeper) replace(ctx context.Context, until time.Duration) (clientv
 
 // recordRenewal publishes the new deadline after a renewal that was sent at the given time has
 // succeeded.
-func (k *leaseKeeper) held(id clientv3.LeaseID, sent time.Duration) {
+func (k *leaseRenewer) recordRenewal(id clientv3.LeaseID, sent time.Duration) {
 	k.sent = sent
 	k.lease.set(id, k.until(sent))
 	k.onRenewed(k.until(sent))
 }
 
 // until returns the deadline for a renewal that was sent at the given time.
-func (k *leaseKeeper) until(sent time.Duration) time.Duration {
+func (k *leaseRenewer) until(sent time.Duration) time.Duration {
 	return sent + k.times.ttl - k.times.margin
 }
 

@@ -12,10 +12,10 @@ import (
 // TestDeadlineCountsFromSending checks that the deadline is measured from the request and not from
 // the response.
 func TestDeadlineCountsFromSending(t *testing.T) {
-	k := &leaseKeeper{lease: &leaseState{}, times: timesOf(&argonv1.Settings{Lease: durationpb.New(3 * time.Second)})}
+	k := &leaseRenewer{lease: &leaseState{}, times: timesOf(&argonv1.Settings{Lease: durationpb.New(3 * time.Second)})}
 	var until time.Duration
 	k.onRenewed = func(u time.Duration) { until = u }
-	k.held(1, 10*time.Second)
+	k.recordRenewal(1, 10*time.Second)
 	if want := 10*time.Second + 3*time.Second - 300*time.Millisecond; until != want {
 		t.Errorf("deadline = %v, want %v", until, want)
 	}

@@ -22,9 +22,9 @@ import (
 
 // renewalStream is a stream that is reused for renewals as long as they succeed. A new stream for
 // each renewal would cost the voters several times as much.
-type renewals struct {
-	ctx context.Context
-	end context.CancelFunc
+type renewalStream struct {
+	ctx    context.Context
+	cancel context.CancelFunc
 	// tries carries attempts to one goroutine that lives as long as the stream. done waits for that
 	// goroutine.
 	tries chan func()
@@ -34,8 +34,8 @@ type renewals struct {
 }
 
 // renewalResult is the outcome of one attempt.
-type renewal struct {
-	on   *renewals
+type renewalResult struct {
+	on   *renewalStream
 	sent time.Duration
 	err  error
 }
@@ -46,21 +46,21 @@ type renewal struct {
 // A slow attempt is hedged with another one, and the first response wins. Canceling the slow
 // attempt would be right if its voter had failed. But if the voters are merely slow, no attempt
 // would ever complete, and all servers would stop their guests.
-func (k *leaseKeeper) renew(ctx context.Context, id clientv3.LeaseID) error {
-	answers, over, open := make(chan renewal), make(chan struct{}), map[*renewals]bool{}
+func (k *leaseRenewer) renew(ctx context.Context, id clientv3.LeaseID) error {
+	answers, over, open := make(chan renewalResult), make(chan struct{}), map[*renewalStream]bool{}
 	defer func() {
 		close(over)
 		for r := range open {
 			r.close()
 		}
 	}()
-	sentAway := 0
+	redirects := 0
 	try := func() {
-		r, sent := k.takeRenewals(ctx, sentAway), k.boottime()
+		r, sent := k.takeStream(ctx, redirects), k.boottime()
 		open[r] = true
 		r.tries <- func() {
 			select {
-			case answers <- renewal{r, sent, r.renew(k.leases, id, k.times.ttl)}:
+			case answers <- renewalResult{r, sent, r.renew(k.leases, id, k.times.ttl)}:
 			case <-over:
 			}
 		}
@@ -72,18 +72,18 @@ func (k *leaseKeeper) renew(ctx context.Context, id clientv3.LeaseID) error {
 		select {
 		case <-next.C:
 			try()
-			next.Reset(k.times.attempt + spread(k.servers(), len(open)-1))
+			next.Reset(k.times.attempt + jitter(k.servers(), len(open)-1))
 		case a := <-answers:
 			if delete(open, a.on); a.err == nil {
 				k.renewals, k.granted = a.on, false
-				k.held(id, a.sent)
+				k.recordRenewal(id, a.sent)
 				return nil
 			}
 			if a.on.close(); errors.Is(a.err, errLeaseLost) {
 				return a.err
 			}
-			if errors.Is(a.err, io.EOF) && sentAway < looksAround {
-				sentAway++
+			if errors.Is(a.err, io.EOF) && redirects < maxRedirects {
+				redirects++
 				next.Reset(0) // A redirect means that there is a leader.
 				continue
 			}
@@ -91,7 +91,7 @@ func (k *leaseKeeper) renew(ctx context.Context, id clientv3.LeaseID) error {
 			pause := k.times.retry(k.servers())
 			if k.boottime() > k.until(k.sent) { // The deadline has passed, so a quick retry cannot save any guest.
 				failures++
-				pause += spread(k.servers(), failures)
+				pause += jitter(k.servers(), failures)
 			}
 			next.Reset(pause)
 		case <-ctx.Done():
@@ -103,11 +103,11 @@ func (k *leaseKeeper) renew(ctx context.Context, id clientv3.LeaseID) error {
 // A server follows at most maxRedirects redirects (see etcd/steer.go) for one renewal, or
 // maxLateRedirects once half of its TTL has elapsed. Beyond that, its link to the leader is most
 // likely cut.
-const looksAround, looksAroundLate = 8, 3
+const maxRedirects, maxLateRedirects = 8, 3
 
 // takeStream takes the stream of the last successful renewal if it is available. Otherwise it
 // creates a new one, which goes to the next voter.
-func (k *leaseKeeper) takeRenewals(ctx context.Context, sentAway int) *renewals {
+func (k *leaseRenewer) takeStream(ctx context.Context, redirects int) *renewalStream {
 	if r := k.renewals; r != nil {
 		k.renewals = nil
 		return r
@@ -116,11 +116,11 @@ func (k *leaseKeeper) takeRenewals(ctx context.Context, sentAway int) *renewals 
 	if k.granted {
 		mark = etcd.RenewalGranted
 	}
-	if late := k.boottime()-k.sent >= k.times.ttl/2; sentAway >= looksAround || late && sentAway >= looksAroundLate {
+	if late := k.boottime()-k.sent >= k.times.ttl/2; redirects >= maxRedirects || late && redirects >= maxLateRedirects {
 		mark = etcd.RenewalUrgent
 	}
 	ctx, end := context.WithCancel(metadata.AppendToOutgoingContext(clientv3.WithRequireLeader(ctx), etcd.RenewalKey, mark))
-	r := &renewals{ctx: ctx, end: end, tries: make(chan func())}
+	r := &renewalStream{ctx: ctx, cancel: end, tries: make(chan func())}
 	r.done.Go(func() {
 		for try := range r.tries {
 			try()
@@ -129,13 +129,13 @@ func (k *leaseKeeper) takeRenewals(ctx context.Context, sentAway int) *renewals 
 	return r
 }
 
-func (r *renewals) close() {
-	r.end()
+func (r *renewalStream) close() {
+	r.cancel()
 	close(r.tries)
 	r.done.Wait()
 }
 
-func (k *leaseKeeper) endRenewals() {
+func (k *leaseRenewer) closeStream() {
 	if k.renewals != nil {
 		k.renewals.close()
 		k.renewals = nil
@@ -144,8 +144,8 @@ func (k *leaseKeeper) endRenewals() {
 
 // renew makes one attempt. After an error the stream is unusable. io.EOF means that the voter
 // redirected the server.
-func (r *renewals) renew(leases etcdserverpb.LeaseClient, id clientv3.LeaseID, timeout time.Duration) (err error) {
-	defer time.AfterFunc(timeout, r.end).Stop()
+func (r *renewalStream) renew(leases etcdserverpb.LeaseClient, id clientv3.LeaseID, timeout time.Duration) (err error) {
+	defer time.AfterFunc(timeout, r.cancel).Stop()
 	if r.stream == nil {
 		if r.stream, err = leases.LeaseKeepAlive(r.ctx); err != nil {
 			return err

@@ -18,7 +18,7 @@ import (
 )
 
 // redirecting stands for a voter that responds immediately, and redirects all but urgent renewals.
-const sendsAway = -1
+const redirecting = -1
 
 // slowVoters respond to renewals in round-robin order, each after its own delay.
 type slowVoters struct {
@@ -40,7 +40,7 @@ type slowVoter struct {
 func (slowVoter) Send(*etcdserverpb.LeaseKeepAliveRequest) error { return nil }
 
 func (v slowVoter) Recv() (*etcdserverpb.LeaseKeepAliveResponse, error) {
-	if sent, _ := metadata.FromOutgoingContext(v.ctx); v.after == sendsAway && sent.Get(etcd.RenewalKey)[0] != etcd.RenewalUrgent {
+	if sent, _ := metadata.FromOutgoingContext(v.ctx); v.after == redirecting && sent.Get(etcd.RenewalKey)[0] != etcd.RenewalUrgent {
 		return nil, io.EOF
 	}
 	return &etcdserverpb.LeaseKeepAliveResponse{TTL: 3}, backoff.Sleep(v.ctx, v.after)
@@ -57,20 +57,20 @@ func TestLateRenewal(t *testing.T) {
 		"healthy":                   {[]time.Duration{ms}, ms, 0},
 		"one voter lost":            {[]time.Duration{time.Hour, ms}, 751 * ms, 750 * ms},
 		"all voters slow":           {[]time.Duration{1000 * ms}, 1000 * ms, 0},
-		"third voter is the leader": {[]time.Duration{sendsAway, sendsAway, ms}, ms, 0},
-		"leader unreachable":        {[]time.Duration{sendsAway}, 0, 0},
-		"leader hangs":              {[]time.Duration{time.Hour, sendsAway, sendsAway}, 1500 * ms, 1500 * ms},
+		"third voter is the leader": {[]time.Duration{redirecting, redirecting, ms}, ms, 0},
+		"leader unreachable":        {[]time.Duration{redirecting}, 0, 0},
+		"leader hangs":              {[]time.Duration{time.Hour, redirecting, redirecting}, 1500 * ms, 1500 * ms},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			began, until := time.Now(), time.Duration(0)
-			k := &leaseKeeper{
+			k := &leaseRenewer{
 				leases: &slowVoters{after: c.after}, lease: &leaseState{}, times: timesOf(nil), log: slog.New(slog.DiscardHandler),
 				boottime: func() time.Duration { return time.Since(began) }, servers: func() int { return 0 },
 				onRenewed: func(u time.Duration) { until = u },
 			}
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
-			defer k.endRenewals()
+			defer k.closeStream()
 			if err := k.renew(ctx, 1); err != nil || k.boottime() != c.at || until != k.until(c.sent) {
 				t.Errorf("%s: renewed at %v until %v, %v; want at %v until %v", name, k.boottime(), until, err, c.at, k.until(c.sent))
 			}
@@ -80,14 +80,14 @@ func TestLateRenewal(t *testing.T) {
 
 // TestJitter checks that the jitter grows with failed attempts up to a limit, and is negligible in
 // a small cluster.
-func TestSpread(t *testing.T) {
+func TestJitter(t *testing.T) {
 	for _, c := range []struct {
 		servers, tries int
 		most           time.Duration
 	}{{5000, 0, 0}, {5000, 1, time.Second}, {5000, 3, 7 * time.Second}, {5000, 100, 31 * time.Second}, {5, 100, 31 * time.Millisecond}} {
 		var longest time.Duration
 		for range 1000 {
-			longest = max(longest, spread(c.servers, c.tries))
+			longest = max(longest, jitter(c.servers, c.tries))
 		}
 		if longest > c.most || longest < c.most*9/10 {
 			t.Errorf("%+v: longest delay is %v", c, longest)

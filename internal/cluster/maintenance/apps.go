@@ -19,12 +19,12 @@ import (
 )
 
 // recountInterval is how often the apps' usage is recounted from scratch.
-const recountEvery = time.Hour
+const recountInterval = time.Hour
 
 // appEtcdTarget returns the maintenance target for the app etcd.
-func (r *Runner) keysMaintenance(p *etcd.Session, view *catalog.View) upkept {
-	return upkept{
-		what: "the app etcd", view: view, quota: etcd.AppQuota,
+func (r *Runner) appEtcdTarget(p *etcd.Session, view *catalog.View) etcdTarget {
+	return etcdTarget{
+		name: "the app etcd", view: view, quota: etcd.AppQuota,
 		client: func() *clientv3.Client { return p.Apps.Current() },
 		full: func(e *etcd.Server, _ *catalog.State) bool {
 			res, err := e.Embedded.Server.KV().Range(context.Background(), []byte(appetcd.FullKey), nil, mvcc.RangeOptions{})
@@ -35,9 +35,9 @@ func (r *Runner) keysMaintenance(p *etcd.Session, view *catalog.View) upkept {
 				return err
 			}
 			if !full {
-				return tellRoom(ctx, p, argonv1.Severity_SEVERITY_INFO, "keys-have-room", "the app etcd accepts writes again")
+				return appendQuotaEvent(ctx, p, argonv1.Severity_SEVERITY_INFO, "keys-have-room", "the app etcd accepts writes again")
 			}
-			return tellRoom(ctx, p, argonv1.Severity_SEVERITY_ERROR, "keys-full", "the app etcd is full and rejects puts until space is freed: "+why)
+			return appendQuotaEvent(ctx, p, argonv1.Severity_SEVERITY_ERROR, "keys-full", "the app etcd is full and rejects puts until space is freed: "+why)
 		},
 		sweep: func(ctx context.Context, st *catalog.State) error {
 			return appetcd.Sweep(ctx, p.Apps.Current(), func(ctx context.Context, id string) (bool, error) {
@@ -56,31 +56,31 @@ func (r *Runner) keysMaintenance(p *etcd.Session, view *catalog.View) upkept {
 
 // enforceAppQuotas enforces each app's quota while this server's member is the leader of the app
 // etcd.
-func (r *Runner) accountKeys(ctx context.Context) {
-	trouble := loop.ErrorLog{Log: r.Log, Message: "failed to enforce app quotas; retrying"}
+func (r *Runner) enforceAppQuotas(ctx context.Context) {
+	errLog := loop.ErrorLog{Log: r.Log, Message: "failed to enforce app quotas; retrying"}
 	for ctx.Err() == nil {
 		if e := r.Apps.Leading(); e != nil {
-			trouble.Report(ctx, r.accountWhile(ctx, e))
+			errLog.Report(ctx, r.enforceWhileLeader(ctx, e))
 		}
-		_ = backoff.Sleep(ctx, backoff.OnBeat(Interval))
+		_ = backoff.Sleep(ctx, backoff.UntilNextTick(Interval))
 	}
 }
 
 // enforceWhileLeader enforces the quotas until another member becomes the leader or a recount is
 // due.
-func (r *Runner) accountWhile(ctx context.Context, e *etcd.Server) error {
-	leads, cancel := context.WithTimeout(ctx, recountEvery)
+func (r *Runner) enforceWhileLeader(ctx context.Context, e *etcd.Server) error {
+	leads, cancel := context.WithTimeout(ctx, recountInterval)
 	defer cancel()
 	var looking sync.WaitGroup
 	defer looking.Wait()
 	defer cancel()
 	looking.Go(func() {
 		defer cancel()
-		for r.Apps.Leading() == e && backoff.Sleep(leads, backoff.OnBeat(Interval)) == nil {
+		for r.Apps.Leading() == e && backoff.Sleep(leads, backoff.UntilNextTick(Interval)) == nil {
 		}
 	})
 	client := v3client.New(e.Embedded.Server)
-	err := appetcd.Account(leads, client, appetcd.AppQuota)
+	err := appetcd.EnforceQuota(leads, client, appetcd.AppQuota)
 	if closing := client.Close(); !errors.Is(closing, context.Canceled) {
 		err = errors.Join(err, closing)
 	}

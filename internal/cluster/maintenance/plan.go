@@ -24,12 +24,12 @@ type load struct {
 	// writes.
 	full, alarm bool
 	// diskFull is set if the only voter's file system is full.
-	noRoom bool
+	diskFull bool
 	// floor is the number of bytes in use after the last compaction, or 0 if there was none.
 	floor int64
 	// history is set if there are revisions to compact. cooledDown is set if enough time has passed
 	// since the last compaction.
-	history, rested bool
+	history, cooledDown bool
 	// counted is set if there was a write since the last compaction. Until then, etcd counts freed
 	// pages as used.
 	counted bool
@@ -44,15 +44,15 @@ type load struct {
 type memberLoad struct {
 	id uint64
 	// size is the size of the database file, and used is the part of it that is in use.
-	size, used     int64
-	leads, learner bool
+	size, used        int64
+	isLeader, learner bool
 }
 
 type maintenanceStep struct {
 	kind maintenanceKind
 	// member is the member to defragment or to transfer leadership to.
 	member uint64
-	why    string
+	reason string
 }
 
 type maintenanceKind uint8
@@ -61,15 +61,15 @@ const (
 	noMaintenance maintenanceKind = iota
 	compact
 	markFull
-	markRoom
+	clearFull
 	defragment
-	handOver
+	transferLeadership
 	disarm
 	recount
 )
 
 func (s maintenanceStep) String() string {
-	return fmt.Sprintf("%s (%s)", [...]string{"nothing", "compact", "mark full", "clear full marker", "defragment", "transfer leadership", "disarm", "recount"}[s.kind], s.why)
+	return fmt.Sprintf("%s (%s)", [...]string{"nothing", "compact", "mark full", "clear full marker", "defragment", "transfer leadership", "disarm", "recount"}[s.kind], s.reason)
 }
 
 // planMaintenance returns the next step.
@@ -100,11 +100,11 @@ func (l load) compaction() maintenanceStep {
 	used := l.used()
 	switch {
 	case !l.history:
-	case (l.full || l.alarm) && l.rested:
+	case (l.full || l.alarm) && l.cooledDown:
 		// Deleted records still occupy space as history.
-		return maintenanceStep{kind: compact, why: "database is full"}
+		return maintenanceStep{kind: compact, reason: "database is full"}
 	case used >= l.quota/2 && used-l.floor >= l.quota/16:
-		return maintenanceStep{kind: compact, why: "more than half of the quota is used"}
+		return maintenanceStep{kind: compact, reason: "more than half of the quota is used"}
 	}
 	return maintenanceStep{}
 }
@@ -113,12 +113,12 @@ func (l load) marking() maintenanceStep {
 	used := l.used()
 	switch {
 	case l.alarm: // No marker can be written.
-	case !l.full && l.noRoom:
-		return maintenanceStep{kind: markFull, why: "the file system of the only voter's data directory is full"}
+	case !l.full && l.diskFull:
+		return maintenanceStep{kind: markFull, reason: "the file system of the only voter's data directory is full"}
 	case !l.full && used >= l.quota/10*9:
-		return maintenanceStep{kind: markFull, why: "90% of the quota is used"}
-	case l.full && !l.noRoom && used < l.quota/20*17:
-		return maintenanceStep{kind: markRoom, why: "space is available again"}
+		return maintenanceStep{kind: markFull, reason: "90% of the quota is used"}
+	case l.full && !l.diskFull && used < l.quota/20*17:
+		return maintenanceStep{kind: clearFull, reason: "space is available again"}
 	}
 	return maintenanceStep{}
 }
@@ -131,30 +131,30 @@ func (l load) defragmentation() maintenanceStep {
 	if !l.complete {
 		return maintenanceStep{}
 	}
-	var leader, heir *memberLoad
+	var leader, successor *memberLoad
 	for _, m := range l.members {
 		switch {
-		case m.leads:
+		case m.isLeader:
 			leader = &m
 			continue
-		case l.worth(m, true):
-			return maintenanceStep{kind: defragment, member: m.id, why: "database file has many free pages"}
+		case l.shouldDefragment(m, true):
+			return maintenanceStep{kind: defragment, member: m.id, reason: "database file has many free pages"}
 		case !m.learner:
-			heir = &m
+			successor = &m
 		}
 	}
 	switch {
-	case leader == nil || !l.worth(*leader, heir != nil):
+	case leader == nil || !l.shouldDefragment(*leader, successor != nil):
 		return maintenanceStep{}
-	case heir != nil:
-		return maintenanceStep{kind: handOver, member: heir.id, why: "the leader's database file needs defragmentation"}
+	case successor != nil:
+		return maintenanceStep{kind: transferLeadership, member: successor.id, reason: "the leader's database file needs defragmentation"}
 	}
-	return maintenanceStep{kind: defragment, member: leader.id, why: "database file has many free pages"}
+	return maintenanceStep{kind: defragment, member: leader.id, reason: "database file has many free pages"}
 }
 
 // shouldDefragment reports whether a member's file should be defragmented. A long defragmentation
 // is acceptable if writes are blocked anyway and other members can serve in its place.
-func (l load) worth(m memberLoad, others bool) bool {
+func (l load) shouldDefragment(m memberLoad, others bool) bool {
 	gain := m.size - m.used
 	if l.alarm && others && !l.fits(m) {
 		return gain >= l.quota/16
@@ -172,22 +172,22 @@ func (l load) disarming() maintenanceStep {
 	switch {
 	case !l.alarm || !l.complete:
 	case !slices.ContainsFunc(l.members, func(m memberLoad) bool { return !l.fits(m) }):
-		return maintenanceStep{kind: disarm, why: "space is available again"}
+		return maintenanceStep{kind: disarm, reason: "space is available again"}
 	case !l.history && !l.counted:
-		return maintenanceStep{kind: disarm, why: "to measure the free space"}
+		return maintenanceStep{kind: disarm, reason: "to measure the free space"}
 	}
 	return maintenanceStep{}
 }
 
 // maxRecounts limits the recount steps after a compaction. Two writes are enough unless there are
 // concurrent reads.
-const recountsMost = 10
+const maxRecounts = 10
 
 // recounting forces a write. Pages freed by a compaction count as used until later database
 // transactions have committed, and an idle cluster with a full catalog makes none.
 func (l load) recounting() maintenanceStep {
-	if l.full && !l.alarm && !l.noRoom && !l.history && l.recounts < recountsMost {
-		return maintenanceStep{kind: recount, why: "freed pages may still count as used"}
+	if l.full && !l.alarm && !l.diskFull && !l.history && l.recounts < maxRecounts {
+		return maintenanceStep{kind: recount, reason: "freed pages may still count as used"}
 	}
 	return maintenanceStep{}
 }

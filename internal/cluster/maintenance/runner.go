@@ -28,7 +28,7 @@ type Runner struct {
 	// CatalogQuota is the maximum size of the catalog, in bytes.
 	CatalogQuota int64
 	// DiskFull reports whether the file system of etcd's data is full.
-	NoRoom func() bool
+	DiskFull func() bool
 	// Boottime is the monotonic clock.
 	Boottime func() time.Duration
 	Log      *slog.Logger
@@ -37,13 +37,13 @@ type Runner struct {
 const (
 	// Interval is how often the size of the local etcd is checked, which is cheap. Every
 	// fullCheckEvery checks, all members are queried.
-	Interval  = 500 * time.Millisecond
-	lookEvery = 120
+	Interval       = 500 * time.Millisecond
+	fullCheckEvery = 120
 	// minCompactInterval is the minimum time between compactions that are triggered by a full
 	// catalog and not by the write volume.
-	historyLeast = 2 * time.Second
+	minCompactInterval = 2 * time.Second
 	// sweepInterval is how often unreferenced content is deleted.
-	sweepEvery = time.Hour
+	sweepInterval = time.Hour
 	// defragTimeout is the timeout for one defragmentation.
 	defragTimeout = 5 * time.Minute
 )
@@ -57,17 +57,17 @@ func (r *Runner) Run(ctx context.Context, view *catalog.View) error {
 		return err
 	}
 	var all sync.WaitGroup
-	all.Go(func() { r.keepSmall(ctx, r.Catalog, r.catalogMaintenance(p, view)) })
-	all.Go(func() { r.keepSmall(ctx, r.Apps, r.keysMaintenance(p, view)) })
-	all.Go(func() { r.accountKeys(ctx) })
+	all.Go(func() { r.maintain(ctx, r.Catalog, r.catalogTarget(p, view)) })
+	all.Go(func() { r.maintain(ctx, r.Apps, r.appEtcdTarget(p, view)) })
+	all.Go(func() { r.enforceAppQuotas(ctx) })
 	all.Wait()
 	return nil
 }
 
 // etcdTarget describes an etcd to maintain.
-type upkept struct {
+type etcdTarget struct {
 	// name identifies the etcd in log messages.
-	what  string
+	name  string
 	view  *catalog.View
 	quota int64
 	// client returns the etcd's client, or nil if there is none yet.
@@ -79,34 +79,34 @@ type upkept struct {
 	sweep func(context.Context, *catalog.State) error
 }
 
-func (r *Runner) keepSmall(ctx context.Context, s *etcd.Member, of upkept) {
-	trouble := loop.ErrorLog{Log: r.Log, Message: of.what + ": maintenance failed; retrying"}
-	var u *upkeeper
+func (r *Runner) maintain(ctx context.Context, s *etcd.Member, of etcdTarget) {
+	errLog := loop.ErrorLog{Log: r.Log, Message: of.name + ": maintenance failed; retrying"}
+	var u *maintainer
 	for ctx.Err() == nil {
 		e := s.Leading()
 		switch {
 		case e == nil || of.client() == nil:
 			u = nil
 		case u == nil || u.etcd != e:
-			u = &upkeeper{upkept: of, runner: r, etcd: e}
+			u = &maintainer{etcdTarget: of, runner: r, etcd: e}
 		}
 		if err := s.ReserveFile(); err != nil {
-			r.Log.Debug("failed to reserve disk space for etcd", "of", of.what, "err", err)
+			r.Log.Debug("failed to reserve disk space for etcd", "of", of.name, "err", err)
 		}
 		if u != nil {
 			again, err := u.pass(ctx)
-			if !trouble.Report(ctx, err) && again {
+			if !errLog.Report(ctx, err) && again {
 				continue
 			}
 		}
-		_ = backoff.Sleep(ctx, backoff.OnBeat(Interval))
+		_ = backoff.Sleep(ctx, backoff.UntilNextTick(Interval))
 	}
 }
 
 // catalogTarget returns the maintenance target for the catalog etcd.
-func (r *Runner) catalogMaintenance(p *etcd.Session, view *catalog.View) upkept {
-	return upkept{
-		what: "the catalog", view: view, quota: r.CatalogQuota, client: func() *clientv3.Client { return p.Client },
+func (r *Runner) catalogTarget(p *etcd.Session, view *catalog.View) etcdTarget {
+	return etcdTarget{
+		name: "the catalog", view: view, quota: r.CatalogQuota, client: func() *clientv3.Client { return p.Client },
 		full: func(_ *etcd.Server, st *catalog.State) bool { return st.Full },
 		mark: func(ctx context.Context, full bool, why string) error {
 			if err := p.Store.SetFull(ctx, full); err != nil {
@@ -116,9 +116,9 @@ func (r *Runner) catalogMaintenance(p *etcd.Session, view *catalog.View) upkept 
 				return err
 			}
 			if !full {
-				return tellRoom(ctx, p, argonv1.Severity_SEVERITY_INFO, "catalog-has-room", "the catalog accepts new records again")
+				return appendQuotaEvent(ctx, p, argonv1.Severity_SEVERITY_INFO, "catalog-has-room", "the catalog accepts new records again")
 			}
-			return tellRoom(ctx, p, argonv1.Severity_SEVERITY_ERROR, "catalog-full", "the catalog is full and rejects new records until space is freed: "+why)
+			return appendQuotaEvent(ctx, p, argonv1.Severity_SEVERITY_ERROR, "catalog-full", "the catalog is full and rejects new records until space is freed: "+why)
 		},
 		sweep: p.Store.SweepContent,
 	}
@@ -127,27 +127,27 @@ func (r *Runner) catalogMaintenance(p *etcd.Session, view *catalog.View) upkept 
 // FullCatalogPass returns a function that takes one maintenance step for the catalog after examining
 // every member, which Run does only once a minute. e must be the etcd leader. Tests use it.
 func (r *Runner) FullCatalogPass(p *etcd.Session, view *catalog.View, e *etcd.Server) func(context.Context) error {
-	u := &upkeeper{upkept: r.catalogMaintenance(p, view), runner: r, etcd: e}
+	u := &maintainer{etcdTarget: r.catalogTarget(p, view), runner: r, etcd: e}
 	return func(ctx context.Context) error {
-		u.looks = lookEvery - 1
+		u.checks = fullCheckEvery - 1
 		_, err := u.pass(ctx)
 		return err
 	}
 }
 
-func tellRoom(ctx context.Context, p *etcd.Session, severity argonv1.Severity, reason, message string) error {
+func appendQuotaEvent(ctx context.Context, p *etcd.Session, severity argonv1.Severity, reason, message string) error {
 	return p.Store.Events.Append(ctx, &argonv1.Event{
 		Severity: severity, Kind: "catalog", ServerId: p.Identity.ServerID, Reason: reason, Message: message,
 	})
 }
 
 // maintainer holds a server's maintenance state while its etcd member is the leader.
-type upkeeper struct {
-	upkept
+type maintainer struct {
+	etcdTarget
 	runner *Runner
 	etcd   *etcd.Server
 
-	looks int
+	checks int
 	// before and now are etcd's revisions at the previous and the current check. Only lagging
 	// clients need the history that is older than before.
 	before, now int64
@@ -163,44 +163,44 @@ type upkeeper struct {
 }
 
 // pass takes one maintenance step. again is set if another step may follow immediately.
-func (u *upkeeper) pass(ctx context.Context) (again bool, err error) {
+func (u *maintainer) pass(ctx context.Context) (again bool, err error) {
 	st := u.view.State()
 	if st == nil {
 		return false, nil
 	}
-	l, err := u.look(ctx, st)
+	l, err := u.measure(ctx, st)
 	if err != nil {
 		return false, err
 	}
 	if step := planMaintenance(l); step.kind != noMaintenance {
-		u.runner.Log.Info("etcd maintenance", "of", u.what, "step", step.String(), "used", l.used(), "quota", l.quota)
-		if err := u.carryOut(ctx, step); err != nil {
+		u.runner.Log.Info("etcd maintenance", "of", u.name, "step", step.String(), "used", l.used(), "quota", l.quota)
+		if err := u.execute(ctx, step); err != nil {
 			return false, fmt.Errorf("%v: %w", step, err)
 		}
-		return step.kind != handOver && step.kind != defragment && step.kind != recount, nil
+		return step.kind != transferLeadership && step.kind != defragment && step.kind != recount, nil
 	}
-	return false, u.sweepNow(ctx, st)
+	return false, u.maybeSweep(ctx, st)
 }
 
 // measure collects the input for the planner.
-func (u *upkeeper) look(ctx context.Context, st *catalog.State) (load, error) {
+func (u *maintainer) measure(ctx context.Context, st *catalog.State) (load, error) {
 	server, now := u.etcd.Embedded.Server, u.runner.Boottime()
 	l := load{quota: u.quota, full: u.full(u.etcd, st), recounts: u.recounts}
 	for _, a := range server.Alarms() {
 		l.alarm = l.alarm || a.GetAlarm() == etcdserverpb.AlarmType_NOSPACE
 	}
 	u.before, u.now = u.now, server.KV().Rev()
-	own := memberLoad{id: u.etcd.ID(), size: server.Backend().Size(), used: server.Backend().SizeInUse(), leads: true}
+	own := memberLoad{id: u.etcd.ID(), size: server.Backend().Size(), used: server.Backend().SizeInUse(), isLeader: true}
 	if u.floor = min(u.floor, own.used); u.floor == 0 && u.compacted > 0 {
 		u.floor = own.used
 	}
 	l.floor, l.members = u.floor, []memberLoad{own}
 	l.history = u.before > u.compacted
 	l.counted = u.counted || u.now > u.compacted
-	l.noRoom = u.runner.NoRoom() && aloneVotes(st)
-	l.rested = u.compacted == 0 || now-u.compactedAt >= historyLeast
-	if u.looks++; u.looks%lookEvery == 0 || l.alarm {
-		others, err := u.others(ctx, own.id)
+	l.diskFull = u.runner.DiskFull() && hasSingleVoter(st)
+	l.cooledDown = u.compacted == 0 || now-u.compactedAt >= minCompactInterval
+	if u.checks++; u.checks%fullCheckEvery == 0 || l.alarm {
+		others, err := u.peerLoads(ctx, own.id)
 		if err != nil {
 			return load{}, err
 		}
@@ -211,10 +211,10 @@ func (u *upkeeper) look(ctx context.Context, st *catalog.State) (load, error) {
 
 // hasSingleVoter reports whether there is only one voter. With more voters, the cluster continues
 // without the one whose disk is full.
-func aloneVotes(st *catalog.State) bool { return len(st.Voters()) == 1 }
+func hasSingleVoter(st *catalog.State) bool { return len(st.Voters()) == 1 }
 
 // peerLoads queries the database sizes of the other etcd members.
-func (u *upkeeper) others(ctx context.Context, own uint64) ([]memberLoad, error) {
+func (u *maintainer) peerLoads(ctx context.Context, own uint64) ([]memberLoad, error) {
 	ctx, cancel := context.WithTimeout(ctx, etcd.MemberTimeout)
 	defer cancel()
 	list, err := u.client().MemberList(ctx)
@@ -238,19 +238,19 @@ func (u *upkeeper) others(ctx context.Context, own uint64) ([]memberLoad, error)
 	return all, nil
 }
 
-func (u *upkeeper) carryOut(ctx context.Context, step maintenanceStep) error {
+func (u *maintainer) execute(ctx context.Context, step maintenanceStep) error {
 	bounded, cancel := context.WithTimeout(ctx, etcd.MemberTimeout)
 	defer cancel()
 	switch step.kind {
 	case compact:
 		return u.compact(ctx)
 	case markFull:
-		return u.mark(bounded, true, step.why)
-	case markRoom:
-		return u.mark(bounded, false, step.why)
+		return u.mark(bounded, true, step.reason)
+	case clearFull:
+		return u.mark(bounded, false, step.reason)
 	case defragment:
 		return u.defragment(ctx, step.member)
-	case handOver:
+	case transferLeadership:
 		return u.etcd.Embedded.Server.MoveLeader(bounded, u.etcd.ID(), step.member)
 	case recount:
 		// Granting a lease writes to the database without creating history, and the lease expires
@@ -274,7 +274,7 @@ func (u *upkeeper) carryOut(ctx context.Context, step maintenanceStep) error {
 }
 
 // compact removes the history from before the previous check.
-func (u *upkeeper) compact(ctx context.Context) error {
+func (u *maintainer) compact(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, defragTimeout)
 	defer cancel()
 	if _, err := u.client().Compact(ctx, u.before, clientv3.WithCompactPhysical()); err != nil && !errors.Is(err, rpctypes.ErrCompacted) {
@@ -285,7 +285,7 @@ func (u *upkeeper) compact(ctx context.Context) error {
 	return nil
 }
 
-func (u *upkeeper) defragment(ctx context.Context, member uint64) error {
+func (u *maintainer) defragment(ctx context.Context, member uint64) error {
 	ctx, cancel := context.WithTimeout(ctx, defragTimeout)
 	defer cancel()
 	list, err := u.client().MemberList(ctx)
@@ -296,19 +296,19 @@ func (u *upkeeper) defragment(ctx context.Context, member uint64) error {
 		if m.ID != member || len(m.ClientURLs) == 0 {
 			continue
 		}
-		begun := u.runner.Boottime()
+		start := u.runner.Boottime()
 		if _, err := u.client().Defragment(ctx, m.ClientURLs[0]); err != nil {
 			return err
 		}
-		u.runner.Log.Info("defragmented etcd member", "member", fmt.Sprintf("%x", member), "took", u.runner.Boottime()-begun)
+		u.runner.Log.Info("defragmented etcd member", "member", fmt.Sprintf("%x", member), "took", u.runner.Boottime()-start)
 	}
 	return nil
 }
 
 // maybeSweep deletes orphaned data, at most once per sweepInterval.
-func (u *upkeeper) sweepNow(ctx context.Context, st *catalog.State) error {
+func (u *maintainer) maybeSweep(ctx context.Context, st *catalog.State) error {
 	now := u.runner.Boottime()
-	if u.swept != 0 && now-u.swept < sweepEvery {
+	if u.swept != 0 && now-u.swept < sweepInterval {
 		return nil
 	}
 	u.swept = now

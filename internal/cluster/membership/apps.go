@@ -26,7 +26,7 @@ import (
 
 const (
 	// appEtcdPollInterval is the time between checks of whether the app etcd has started.
-	keysPause = time.Second
+	appEtcdPollInterval = time.Second
 )
 
 // AppMember returns a server's member of the app etcd, or nil if it has none.
@@ -41,7 +41,7 @@ func AppMember(c *argonv1.Cluster, serverID string) *argonv1.AppEtcdMember {
 
 // appEtcdEndpoints returns the client URLs of the app etcd. It returns none before the etcd is
 // bootstrapped.
-func keysEndpoints(st *catalog.State) []string {
+func appEtcdEndpoints(st *catalog.State) []string {
 	var urls []string
 	for _, one := range st.Cluster.GetAppEtcd().GetMembers() {
 		if s := st.Servers.Get(one.GetServerId()); s != nil && one.GetMemberId() != 0 && !one.GetLearner() {
@@ -61,14 +61,14 @@ func (m *Manager) AppClient(ctx context.Context, view *catalog.View) (*clientv3.
 	for {
 		changed := view.Changed()
 		if st := view.State(); st != nil {
-			if endpoints := keysEndpoints(st); len(endpoints) > 0 {
+			if endpoints := appEtcdEndpoints(st); len(endpoints) > 0 {
 				return p.Apps.Connect(p.Credentials, endpoints)
 			}
 			if err := p.RequestAppEtcd(ctx, st); err != nil {
 				return nil, err
 			}
 		}
-		t := time.NewTimer(keysPause)
+		t := time.NewTimer(appEtcdPollInterval)
 		select {
 		case <-changed:
 		case <-t.C:
@@ -81,8 +81,8 @@ func (m *Manager) AppClient(ctx context.Context, view *catalog.View) (*clientv3.
 }
 
 // appCluster returns the app etcd's cluster, or nil if it has not been bootstrapped.
-func (m *Manager) keysAssembly(p *etcd.Session, st *catalog.State) (*assembly, error) {
-	endpoints := keysEndpoints(st)
+func (m *Manager) appCluster(p *etcd.Session, st *catalog.State) (*etcdCluster, error) {
+	endpoints := appEtcdEndpoints(st)
 	if len(endpoints) == 0 {
 		return nil, nil
 	}
@@ -90,14 +90,14 @@ func (m *Manager) keysAssembly(p *etcd.Session, st *catalog.State) (*assembly, e
 	if err != nil {
 		return nil, err
 	}
-	return &assembly{
-		seat: m.Apps, config: m.keysConfig(st), client: client,
+	return &etcdCluster{
+		local: m.Apps, config: m.appEtcdConfig(st), client: client,
 		memberID: func(s *argonv1.Server) uint64 { return AppMember(st.Cluster, s.GetMeta().GetId()).GetMemberId() },
 		peerPort: func(*argonv1.Server) uint32 { return etcd.AppPeerPort },
 	}, nil
 }
 
-func (m *Manager) keysConfig(st *catalog.State) etcd.Config {
+func (m *Manager) appEtcdConfig(st *catalog.State) etcd.Config {
 	id, keys := m.Identity(), st.Cluster.GetAppEtcd().GetId()
 	c := m.CatalogConfig(&id)
 	c.ClusterID, c.Data, c.Quota = keys, m.Dir.AppData(keys), etcd.AppQuota
@@ -110,7 +110,7 @@ func (m *Manager) keysConfig(st *catalog.State) etcd.Config {
 
 // appClusterIfStable returns the app etcd's cluster for the leader to reconcile. It returns nil
 // while the catalog's voters are changing, because the app etcd follows them.
-func (m *Manager) settledKeys(p *etcd.Session, st *catalog.State) (*assembly, error) {
+func (m *Manager) appClusterIfStable(p *etcd.Session, st *catalog.State) (*etcdCluster, error) {
 	voters := 0
 	for s := range st.Servers.Values() {
 		switch s.GetVoterRole() {
@@ -123,12 +123,12 @@ func (m *Manager) settledKeys(p *etcd.Session, st *catalog.State) (*assembly, er
 	if record.VotersWanted(voters) != voters {
 		return nil, nil
 	}
-	return m.keysAssembly(p, st)
+	return m.appCluster(p, st)
 }
 
 // recordAppMembers stores the app etcd's membership in the cluster record, which makes servers
 // start or stop their members.
-func (l *voterLeader) recordKeys(ctx context.Context, st *catalog.State, members []member) error {
+func (l *voterLeader) recordAppMembers(ctx context.Context, st *catalog.State, members []member) error {
 	var all []*argonv1.AppEtcdMember
 	for _, m := range members {
 		if m.server != "" {
@@ -140,7 +140,7 @@ func (l *voterLeader) recordKeys(ctx context.Context, st *catalog.State, members
 	if proto.Equal(st.Cluster.GetAppEtcd(), &argonv1.AppEtcd{Id: id, Members: all}) {
 		return nil
 	}
-	_, err := l.parts.Store.ChangeCluster(ctx, func(c *argonv1.Cluster) {
+	_, err := l.session.Store.ChangeCluster(ctx, func(c *argonv1.Cluster) {
 		if c.GetAppEtcd().GetId() == id {
 			c.AppEtcd.Members = all
 		}
@@ -149,24 +149,24 @@ func (l *voterLeader) recordKeys(ctx context.Context, st *catalog.State, members
 }
 
 // followAppEtcd starts or stops this server's member of the app etcd to match the cluster record.
-func (m *Manager) followKeys(ctx context.Context, p *etcd.Session, st *catalog.State) error {
+func (m *Manager) followAppEtcd(ctx context.Context, p *etcd.Session, st *catalog.State) error {
 	id := st.Cluster.GetAppEtcd().GetId()
 	if id == "" {
 		return nil
 	}
-	endpoints := keysEndpoints(st)
-	p.Apps.Follow(endpoints)
-	config, own := m.keysConfig(st), AppMember(st.Cluster, p.Identity.ServerID)
+	endpoints := appEtcdEndpoints(st)
+	p.Apps.UpdateEndpoints(endpoints)
+	config, own := m.appEtcdConfig(st), AppMember(st.Cluster, p.Identity.ServerID)
 	if own != nil && own.GetMemberId() == 0 {
-		return m.beginKeys(ctx, p, config)
+		return m.bootstrapAppEtcd(ctx, p, config)
 	}
-	if err := m.startKnownKeys(ctx, st, config); err != nil {
+	if err := m.startExistingAppEtcd(ctx, st, config); err != nil {
 		return err
 	}
 	if running, _ := m.Apps.ID(); running == 0 && own == nil || len(endpoints) == 0 {
 		return nil
 	}
-	a, err := m.keysAssembly(p, st) // This also creates the client that maintenance uses.
+	a, err := m.appCluster(p, st) // This also creates the client that maintenance uses.
 	if err != nil {
 		return err
 	}
@@ -175,7 +175,7 @@ func (m *Manager) followKeys(ctx context.Context, p *etcd.Session, st *catalog.S
 
 // startExistingAppEtcd starts the app etcd from this server's existing data. It does so when the
 // daemon starts, and again if etcd has no leader and other servers' addresses have changed.
-func (m *Manager) startKnownKeys(ctx context.Context, st *catalog.State, config etcd.Config) error {
+func (m *Manager) startExistingAppEtcd(ctx context.Context, st *catalog.State, config etcd.Config) error {
 	running, _ := m.Apps.ID()
 	if running != 0 && !m.Apps.Leaderless() {
 		return nil
@@ -203,7 +203,7 @@ func (m *Manager) startKnownKeys(ctx context.Context, st *catalog.State, config 
 //
 // An etcd that is stopped before it has persisted its first member never elects a leader. It is
 // therefore recorded only once it is ready, and the data of an earlier attempt is discarded.
-func (m *Manager) beginKeys(ctx context.Context, p *etcd.Session, config etcd.Config) error {
+func (m *Manager) bootstrapAppEtcd(ctx context.Context, p *etcd.Session, config etcd.Config) error {
 	running, _ := m.Apps.ID()
 	if running == 0 {
 		if err := etcd.RemoveData(config.Data); err != nil {

@@ -27,7 +27,7 @@ const (
 	learnerTick = 200 * time.Millisecond
 	// passDelayPerServer is the delay between passes for each server in the cluster, because a pass
 	// visits all servers.
-	voterLook = 500 * time.Microsecond
+	passDelayPerServer = 500 * time.Microsecond
 )
 
 // Lead reconciles the membership of both etcds one step at a time, until ctx is done. It runs on
@@ -39,11 +39,11 @@ func (m *Manager) Lead(ctx context.Context, view *catalog.View) error {
 		return err
 	}
 	catalogs := m.newVoterLeader(p, view)
-	catalogs.assembly = func(*catalog.State) (*assembly, error) { return m.catalogAssembly(p), nil }
+	catalogs.cluster = func(*catalog.State) (*etcdCluster, error) { return m.catalogCluster(p), nil }
 	catalogs.record = catalogs.recordVoters
 	keys := m.newVoterLeader(p, view)
-	keys.assembly = func(st *catalog.State) (*assembly, error) { return m.settledKeys(p, st) }
-	keys.record, keys.barred = keys.recordKeys, etcd.DoesNotVote
+	keys.cluster = func(st *catalog.State) (*etcdCluster, error) { return m.appClusterIfStable(p, st) }
+	keys.record, keys.ineligible = keys.recordAppMembers, etcd.DoesNotVote
 	var both sync.WaitGroup
 	for _, l := range []*voterLeader{catalogs, keys} {
 		both.Go(func() { l.run(ctx) })
@@ -54,40 +54,40 @@ func (m *Manager) Lead(ctx context.Context, view *catalog.View) error {
 
 // voterLeader reconciles the membership of one etcd.
 type voterLeader struct {
-	parts   *etcd.Session
+	session *etcd.Session
 	manager *Manager
 	view    *catalog.View
 	// cluster returns the etcd to reconcile, or nil if there is nothing to do yet.
-	assembly func(*catalog.State) (*assembly, error)
+	cluster func(*catalog.State) (*etcdCluster, error)
 	// record stores the membership in the catalog.
 	record func(context.Context, *catalog.State, []member) error
 	// ineligible reports whether a server cannot be a member.
-	barred func(*argonv1.Server) bool
+	ineligible func(*argonv1.Server) bool
 	// missing holds the boottime at which this leader first saw each server without a lease.
 	missing map[string]time.Duration
 	// updatedURLs holds the peer URLs that this leader has set in etcd, by member ID.
-	told map[uint64]string
+	updatedURLs map[uint64]string
 }
 
 func (m *Manager) newVoterLeader(p *etcd.Session, view *catalog.View) *voterLeader {
 	return &voterLeader{
-		parts: p, manager: m, view: view, missing: map[string]time.Duration{}, told: map[uint64]string{},
-		barred: func(s *argonv1.Server) bool { return record.LacksRole(s, record.RoleVote) },
+		session: p, manager: m, view: view, missing: map[string]time.Duration{}, updatedURLs: map[uint64]string{},
+		ineligible: func(s *argonv1.Server) bool { return record.LacksRole(s, record.RoleVote) },
 	}
 }
 
 func (l *voterLeader) run(ctx context.Context) {
-	trouble := loop.ErrorLog{Log: l.manager.Log, Message: "failed to reconcile etcd membership; retrying"}
+	errLog := loop.ErrorLog{Log: l.manager.Log, Message: "failed to reconcile etcd membership; retrying"}
 	for ctx.Err() == nil {
 		changed := l.view.ChangedAmong(catalog.KindServer, catalog.KindLease, catalog.KindCluster)
 		again, err := l.pass(ctx)
-		trouble.Report(ctx, err)
+		errLog.Report(ctx, err)
 		// This rate-limits passes, because records may change frequently.
 		_ = backoff.Sleep(ctx, learnerTick)
 		if again {
 			continue
 		}
-		_ = backoff.Sleep(ctx, time.Duration(l.view.State().Servers.Len())*voterLook)
+		_ = backoff.Sleep(ctx, time.Duration(l.view.State().Servers.Len())*passDelayPerServer)
 		t := time.NewTimer(voterTick)
 		select {
 		case <-changed:
@@ -104,7 +104,7 @@ func (l *voterLeader) pass(ctx context.Context) (again bool, err error) {
 	if st == nil {
 		return true, nil
 	}
-	a, err := l.assembly(st)
+	a, err := l.cluster(st)
 	if a == nil || err != nil {
 		return err != nil, err
 	}
@@ -114,18 +114,18 @@ func (l *voterLeader) pass(ctx context.Context) (again bool, err error) {
 	if err != nil {
 		return true, fmt.Errorf("list etcd members: %w", err)
 	}
-	members := a.membersOf(list.Members, &st.Servers, l.told)
+	members := a.membersOf(list.Members, &st.Servers, l.updatedURLs)
 	if err := l.record(ctx, st, members); err != nil {
 		return true, err
 	}
-	step := planVoters(electorate{
-		servers: l.electors(st), members: members,
+	step := planVoters(planInput{
+		servers: l.candidates(st), members: members,
 		grace: record.VoterGrace(st.Cluster.GetSettings()),
 	})
 	if step.kind == noStep {
-		return learning(members), nil
+		return hasLearner(members), nil
 	}
-	err = l.carryOut(ctx, a, st, step)
+	err = l.execute(ctx, a, st, step)
 	if errors.Is(err, rpctypes.ErrMemberLearnerNotReady) || errors.Is(err, rpctypes.ErrUnhealthy) {
 		return true, nil // The learner has not caught up, or not all members are connected yet.
 	}
@@ -136,7 +136,7 @@ func (l *voterLeader) pass(ctx context.Context) (again bool, err error) {
 	return true, nil
 }
 
-func learning(members []member) bool {
+func hasLearner(members []member) bool {
 	for _, m := range members {
 		if m.learner {
 			return true
@@ -149,7 +149,7 @@ func learning(members []member) bool {
 // which is the server's ID. Before that, it is identified by the record or by the peer URL that it
 // was added with. updatedURLs holds the URLs that were already set for members that have moved. It
 // is needed because the list reflects only the knowledge of the member that served it.
-func (a *assembly) membersOf(list []*etcdserverpb.Member, servers *catalog.Records[*argonv1.Server], told map[uint64]string) []member {
+func (a *etcdCluster) membersOf(list []*etcdserverpb.Member, servers *catalog.Records[*argonv1.Server], told map[uint64]string) []member {
 	byPeer, byMember := make(map[string]string, servers.Len()), make(map[uint64]string, servers.Len())
 	for id, s := range servers.All() {
 		byPeer[a.peerURL(s)] = id
@@ -178,11 +178,11 @@ func (a *assembly) membersOf(list []*etcdserverpb.Member, servers *catalog.Recor
 	return members
 }
 
-func (l *voterLeader) electors(st *catalog.State) []elector {
+func (l *voterLeader) candidates(st *catalog.State) []candidate {
 	now := l.manager.Boottime()
-	var all []elector
+	var all []candidate
 	for id, s := range st.Servers.All() {
-		e := elector{id: id, zone: s.GetZone(), barred: l.barred(s), drained: s.GetDrain() != nil}
+		e := candidate{id: id, zone: s.GetZone(), ineligible: l.ineligible(s), drained: s.GetDrain() != nil}
 		if st.Leases.Get(id) != nil {
 			delete(l.missing, id)
 		} else {
@@ -192,14 +192,14 @@ func (l *voterLeader) electors(st *catalog.State) []elector {
 				l.missing[id] = now
 			}
 			// Zero would mean that the server is present.
-			e.away = max(now-since, 1)
+			e.downFor = max(now-since, 1)
 		}
 		all = append(all, e)
 	}
 	return all
 }
 
-func (l *voterLeader) carryOut(ctx context.Context, a *assembly, st *catalog.State, step voterStep) error {
+func (l *voterLeader) execute(ctx context.Context, a *etcdCluster, st *catalog.State, step voterStep) error {
 	var err error
 	switch step.kind {
 	case addLearner:
@@ -207,7 +207,7 @@ func (l *voterLeader) carryOut(ctx context.Context, a *assembly, st *catalog.Sta
 	case readdress:
 		url := a.peerURL(st.Servers.Get(step.server))
 		if _, err = a.client.MemberUpdate(ctx, step.member, []string{url}); err == nil {
-			l.told[step.member] = url
+			l.updatedURLs[step.member] = url
 		}
 	case promote:
 		_, err = a.client.MemberPromote(ctx, step.member)
@@ -233,7 +233,7 @@ func (l *voterLeader) recordVoters(ctx context.Context, st *catalog.State, membe
 		if s.GetVoterRole() == role && s.GetMemberId() == memberID {
 			continue
 		}
-		_, err := l.parts.Store.Servers.Update(ctx, id, func(s *argonv1.Server) error {
+		_, err := l.session.Store.Servers.Update(ctx, id, func(s *argonv1.Server) error {
 			s.VoterRole, s.MemberId = role, memberID
 			return nil
 		})

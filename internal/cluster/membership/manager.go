@@ -34,7 +34,7 @@ type Manager struct {
 	// Identity returns the current contents of server.json.
 	Identity func() identity.Server
 	// SaveEndpoints stores the servers through which the next start can reach the catalog.
-	Remember func([]identity.Endpoint) error
+	SaveEndpoints func([]identity.Endpoint) error
 	// Catalog and Apps are this server's members of the catalog etcd and of the app etcd.
 	Catalog, Apps *etcd.Member
 	// CatalogConfig returns the configuration of this server's member of the catalog etcd.
@@ -69,7 +69,7 @@ func (m *Manager) Run(ctx context.Context, view *catalog.View) error {
 	moved := loop.ErrorLog{Log: m.Log, Message: "failed to update server record; retrying"}
 	keep := loop.ErrorLog{Log: m.Log, Message: "failed to save voter endpoints"}
 	m.Access.View.Store(view)
-	feed, elsewhere := view.Feed(), false // serversChanged means that a server's address may have changed.
+	feed, serversChanged := view.Feed(), false // serversChanged means that a server's address may have changed.
 	defer feed.Close()
 	for ctx.Err() == nil {
 		changed := view.Changed()
@@ -78,7 +78,7 @@ func (m *Manager) Run(ctx context.Context, view *catalog.View) error {
 			return p.CheckMembership(nil)
 		} else if st != nil {
 			m.ServerCount.Store(int64(st.Servers.Len()))
-			elsewhere = elsewhere || changes.Any(catalog.KindServer)
+			serversChanged = serversChanged || changes.Any(catalog.KindServer)
 			own := st.Servers.Get(p.Identity.ServerID)
 			if loop.IsClosed(p.Credentials.Removed.Done) { // A removed server's view receives no more updates.
 				own = nil
@@ -98,10 +98,10 @@ func (m *Manager) Run(ctx context.Context, view *catalog.View) error {
 			if moved.Report(ctx, m.UpdateRecord(ctx, p, st)) {
 				wait = ownVoterRetry
 			}
-			if follow.Report(ctx, errors.Join(m.FollowCatalog(ctx, p, st), m.followKeys(ctx, p, st))) {
+			if follow.Report(ctx, errors.Join(m.FollowCatalog(ctx, p, st), m.followAppEtcd(ctx, p, st))) {
 				wait = ownVoterRetry
 			}
-			elsewhere = elsewhere && keep.Report(ctx, m.followVoters(p, st))
+			serversChanged = serversChanged && keep.Report(ctx, m.followVoters(p, st))
 		}
 		if wait >= 0 {
 			_ = backoff.Sleep(ctx, wait)
@@ -126,7 +126,7 @@ func (m *Manager) UpdateRecord(ctx context.Context, p *etcd.Session, st *catalog
 	log, now := m.Log, p.Credentials.Bundle()
 	is := &argonv1.Server{
 		Address: p.Identity.Address, CertificateExpires: timestamppb.New(now.Identity.Expires),
-		TrustedCas: m.trusts(p), IssuingCa: pki.CAIDs([]*x509.Certificate{now.Signer})[0],
+		TrustedCas: m.trustedCAs(p), IssuingCa: pki.CAIDs([]*x509.Certificate{now.Signer})[0],
 	}
 	holds := func(s *argonv1.Server) bool {
 		return s.GetAddress() == is.GetAddress() && proto.Equal(s.GetCertificateExpires(), is.GetCertificateExpires()) &&
@@ -178,27 +178,27 @@ func (m *Manager) stillMember(ctx context.Context, p *etcd.Session) bool {
 
 // FollowCatalog starts or stops this server's member of the catalog etcd to match its record.
 func (m *Manager) FollowCatalog(ctx context.Context, p *etcd.Session, st *catalog.State) error {
-	return m.catalogAssembly(p).followRecord(ctx, p, st)
+	return m.catalogCluster(p).followRecord(ctx, p, st)
 }
 
 // followRecord starts or stops the local etcd member to match its record.
-func (a *assembly) followRecord(ctx context.Context, p *etcd.Session, st *catalog.State) error {
-	running, failed := a.seat.ID()
+func (a *etcdCluster) followRecord(ctx context.Context, p *etcd.Session, st *catalog.State) error {
+	running, failed := a.local.ID()
 	recorded := running == a.memberID(st.Servers.Get(p.Identity.ServerID))
 	if recorded && !failed {
 		return nil
 	}
 	// etcd's member list is authoritative, because the view may be stale.
-	asking, cancel := context.WithTimeout(ctx, etcd.MemberTimeout)
+	listCtx, cancel := context.WithTimeout(ctx, etcd.MemberTimeout)
 	defer cancel()
-	list, err := a.client.MemberList(asking)
+	list, err := a.client.MemberList(listCtx)
 	if errors.Is(err, etcd.ErrConfined) { // A voter returns this error only to a server that is not a member.
-		return a.seat.Remove()
+		return a.local.Remove()
 	}
 	if err != nil && recorded && running != 0 {
 		// Quorum may be missing because this member is down.
-		a.seat.Stop()
-		return a.seat.Start(context.WithoutCancel(ctx), a.config)
+		a.local.Stop()
+		return a.local.Start(context.WithoutCancel(ctx), a.config)
 	}
 	if err != nil {
 		return fmt.Errorf("list etcd members: %w", err)
@@ -211,9 +211,9 @@ func (a *assembly) followRecord(ctx context.Context, p *etcd.Session, st *catalo
 	case mine >= 0 && members[mine].id == running:
 		// Restart the member with its data, however often that fails. Without its data it would
 		// forget its votes and the entries that it has acknowledged.
-		a.seat.Stop()
+		a.local.Stop()
 	default:
-		if err := a.seat.Remove(); err != nil {
+		if err := a.local.Remove(); err != nil {
 			return err
 		}
 	}
@@ -225,7 +225,7 @@ func (a *assembly) followRecord(ctx context.Context, p *etcd.Session, st *catalo
 
 // join starts etcd as the member that was added for this server. The peers come from etcd's member
 // list, because one of them may belong to a removed server that is handing its vote to this one.
-func (a *assembly) join(ctx context.Context, p *etcd.Session, members []*etcdserverpb.Member, own uint64) error {
+func (a *etcdCluster) join(ctx context.Context, p *etcd.Session, members []*etcdserverpb.Member, own uint64) error {
 	var peers []string
 	for _, one := range members {
 		name := fmt.Sprintf("%x", one.ID) // The names of the other members do not matter.
@@ -239,7 +239,7 @@ func (a *assembly) join(ctx context.Context, p *etcd.Session, members []*etcdser
 	c := a.config
 	c.Peers, c.Joining = strings.Join(peers, ","), true
 	// The context must not be canceled, because etcd retains it.
-	return a.seat.Start(context.WithoutCancel(ctx), c)
+	return a.local.Start(context.WithoutCancel(ctx), c)
 }
 
 // followVoters points the client at the voters, and saves their addresses in server.json for the
@@ -261,5 +261,5 @@ func (m *Manager) followVoters(p *etcd.Session, st *catalog.State) error {
 			enough = append(enough, s)
 		}
 	}
-	return m.Remember(identity.SelectEndpoints(enough))
+	return m.SaveEndpoints(identity.SelectEndpoints(enough))
 }

@@ -14,20 +14,20 @@ import (
 // execute the steps.
 
 // planInput is the input of the voter planner.
-type electorate struct {
-	servers []elector
+type planInput struct {
+	servers []candidate
 	members []member
 	// grace is how long a voter may be down before it is replaced.
 	grace time.Duration
 }
 
 // candidate is a server that is or could become a voter.
-type elector struct {
+type candidate struct {
 	id, zone string
 	// downFor is how long the server has been without a lease, or 0 if it has one.
-	away time.Duration
+	downFor time.Duration
 	// ineligible is set if the server must not be a member of this etcd.
-	barred bool
+	ineligible bool
 	// drained reports whether the server may be switched off at any time.
 	drained bool
 }
@@ -52,7 +52,7 @@ type voterStep struct {
 	// server is the server to add, and member is the member to promote or remove.
 	server string
 	member uint64
-	why    string
+	reason string
 }
 
 type voterStepKind uint8
@@ -68,13 +68,13 @@ const (
 func (s voterStep) String() string {
 	switch s.kind {
 	case addLearner:
-		return fmt.Sprintf("add %s (%s)", s.server, s.why)
+		return fmt.Sprintf("add %s (%s)", s.server, s.reason)
 	case promote:
-		return fmt.Sprintf("promote %x (%s)", s.member, s.why)
+		return fmt.Sprintf("promote %x (%s)", s.member, s.reason)
 	case remove:
-		return fmt.Sprintf("remove %x (%s)", s.member, s.why)
+		return fmt.Sprintf("remove %x (%s)", s.member, s.reason)
 	case readdress:
-		return fmt.Sprintf("update peer URL of %x (%s)", s.member, s.why)
+		return fmt.Sprintf("update peer URL of %x (%s)", s.member, s.reason)
 	}
 	return "nothing"
 }
@@ -87,7 +87,7 @@ func (s voterStep) String() string {
 // removed before its replacement is added, because etcd rejects new members while one is
 // unreachable. No step is taken that would leave the voters that are known to be alive without
 // quorum.
-func planVoters(e electorate) voterStep {
+func planVoters(e planInput) voterStep {
 	for _, step := range []func() voterStep{e.readdressing, e.dropLearner, e.removal, e.addition, e.promotion} {
 		if s := step(); s.kind != noStep {
 			return s
@@ -98,47 +98,47 @@ func planVoters(e electorate) voterStep {
 
 // readdressing updates the peer URL of a member that has moved. It runs first, because other steps
 // may be waiting for that member.
-func (e electorate) readdressing() voterStep {
+func (e planInput) readdressing() voterStep {
 	for _, m := range e.members {
 		if m.moved {
-			return voterStep{kind: readdress, member: m.id, server: m.server, why: "server address changed"}
+			return voterStep{kind: readdress, member: m.id, server: m.server, reason: "server address changed"}
 		}
 	}
 	return voterStep{}
 }
 
 // find returns the server with the given ID, or nil.
-func (e electorate) find(id string) *elector {
-	i := slices.IndexFunc(e.servers, func(s elector) bool { return s.id == id })
+func (e planInput) find(id string) *candidate {
+	i := slices.IndexFunc(e.servers, func(s candidate) bool { return s.id == id })
 	if i < 0 {
 		return nil
 	}
 	return &e.servers[i]
 }
 
-func (e electorate) alive(m member) bool {
+func (e planInput) alive(m member) bool {
 	s := e.find(m.server)
-	return s != nil && s.away == 0
+	return s != nil && s.downFor == 0
 }
 
 // lost reports whether a member's server is not expected to return or should no longer be a member.
-func (e electorate) lost(m member) bool {
+func (e planInput) lost(m member) bool {
 	s := e.find(m.server)
-	return s == nil || s.away >= e.grace || s.barred || s.drained && !m.learner && e.handsOver()
+	return s == nil || s.downFor >= e.grace || s.ineligible || s.drained && !m.learner && e.handsOver()
 }
 
 // hasSuccessor reports whether an undrained server could become a voter.
-func (e electorate) hasSuccessor() bool {
+func (e planInput) hasSuccessor() bool {
 	voters := e.voters()
-	return slices.ContainsFunc(e.servers, func(s elector) bool {
-		return s.away == 0 && !s.barred && !s.drained && !slices.ContainsFunc(voters, func(m member) bool { return m.server == s.id })
+	return slices.ContainsFunc(e.servers, func(s candidate) bool {
+		return s.downFor == 0 && !s.ineligible && !s.drained && !slices.ContainsFunc(voters, func(m member) bool { return m.server == s.id })
 	})
 }
 
 // handsOver reports whether a drained voter is to be replaced: quorum depends on drained voters, and an
 // undrained server can vote instead. The membership must be complete and healthy, so that only one voter
 // is replaced at a time.
-func (e electorate) handsOver() bool {
+func (e planInput) handsOver() bool {
 	voters, staying := e.voters(), 0
 	for _, m := range voters {
 		if !e.alive(m) {
@@ -148,58 +148,58 @@ func (e electorate) handsOver() bool {
 			staying++
 		}
 	}
-	return staying <= len(voters)/2 && len(voters) == e.wanted() && e.hasSuccessor()
+	return staying <= len(voters)/2 && len(voters) == e.desiredVoters() && e.hasSuccessor()
 }
 
 // desiredVoters returns the number of voters that the cluster should have.
-func (e electorate) wanted() int {
-	return record.VotersWanted(len(slices.DeleteFunc(slices.Clone(e.servers), func(s elector) bool { return s.barred })))
+func (e planInput) desiredVoters() int {
+	return record.VotersWanted(len(slices.DeleteFunc(slices.Clone(e.servers), func(s candidate) bool { return s.ineligible })))
 }
 
-func (e electorate) voters() []member {
+func (e planInput) voters() []member {
 	return slices.DeleteFunc(slices.Clone(e.members), func(m member) bool { return m.learner })
 }
 
-func (e electorate) learners() []member {
+func (e planInput) learners() []member {
 	return slices.DeleteFunc(slices.Clone(e.members), func(m member) bool { return !m.learner })
 }
 
 // dropLearner removes a learner that will not become a voter.
-func (e electorate) dropLearner() voterStep {
+func (e planInput) dropLearner() voterStep {
 	for _, m := range e.learners() {
 		switch {
 		case e.lost(m), !e.alive(m) && !m.started:
-			return voterStep{kind: remove, member: m.id, why: "learner's server is lost"}
+			return voterStep{kind: remove, member: m.id, reason: "learner's server is lost"}
 		case e.missing() <= 0:
-			return voterStep{kind: remove, member: m.id, why: "no more voters are needed"}
+			return voterStep{kind: remove, member: m.id, reason: "no more voters are needed"}
 		}
 	}
 	return voterStep{}
 }
 
 // promotion promotes a learner to a voter. etcd rejects that until the learner has caught up.
-func (e electorate) promotion() voterStep {
+func (e planInput) promotion() voterStep {
 	for _, m := range e.learners() {
 		if m.started && e.alive(m) {
-			return voterStep{kind: promote, member: m.id, why: "learner has started"}
+			return voterStep{kind: promote, member: m.id, reason: "learner has started"}
 		}
 	}
 	return voterStep{}
 }
 
 // retainedVoters returns the voters that are not lost.
-func (e electorate) standing() []member {
+func (e planInput) retainedVoters() []member {
 	return slices.DeleteFunc(e.voters(), e.lost)
 }
 
 // missing returns the number of additional voters that are needed.
-func (e electorate) missing() int {
-	return e.wanted() - len(e.standing())
+func (e planInput) missing() int {
+	return e.desiredVoters() - len(e.retainedVoters())
 }
 
 // removal removes a voter whose server has left the cluster, a surplus voter, or a lost voter that
 // can be replaced.
-func (e electorate) removal() voterStep {
+func (e planInput) removal() voterStep {
 	voters := e.voters()
 	slices.SortFunc(voters, e.worstFirst)
 	worst := voters[0]
@@ -207,20 +207,20 @@ func (e electorate) removal() voterStep {
 	switch {
 	case e.find(worst.server) == nil:
 		why = "server was removed"
-	case len(voters) > e.wanted():
+	case len(voters) > e.desiredVoters():
 		why = "more voters than needed"
 	case e.lost(worst) && e.best() != nil:
 		why = "server is lost and can be replaced"
 	default:
 		return voterStep{}
 	}
-	if !e.survives(worst) {
+	if !e.hasQuorumWithout(worst) {
 		return voterStep{}
 	}
-	return voterStep{kind: remove, member: worst.id, why: why}
+	return voterStep{kind: remove, member: worst.id, reason: why}
 }
 
-func (e electorate) worstFirst(a, b member) int {
+func (e planInput) worstFirst(a, b member) int {
 	rank := func(m member) int {
 		switch {
 		case e.find(m.server) == nil:
@@ -243,7 +243,7 @@ func (e electorate) worstFirst(a, b member) int {
 }
 
 // crowding measures how many voters and learners share a server's zones.
-func (e electorate) crowding(server string) uint64 {
+func (e planInput) crowding(server string) uint64 {
 	s := e.find(server)
 	if s == nil {
 		return 0
@@ -259,7 +259,7 @@ func (e electorate) crowding(server string) uint64 {
 
 // hasQuorumWithout reports whether the live voters would have quorum after the removal of the given
 // voter.
-func (e electorate) survives(without member) bool {
+func (e planInput) hasQuorumWithout(without member) bool {
 	alive, all := 0, 0
 	for _, m := range e.voters() {
 		if m.id == without.id {
@@ -274,26 +274,26 @@ func (e electorate) survives(without member) bool {
 }
 
 // addition adds a learner if a voter is missing.
-func (e electorate) addition() voterStep {
+func (e planInput) addition() voterStep {
 	learners := len(e.learners())
 	best := e.best()
 	// A second voter without a third would reduce availability.
-	if best == nil || learners >= min(e.missing(), etcd.MaxLearners) || !e.helps() {
+	if best == nil || learners >= min(e.missing(), etcd.MaxLearners) || !e.canGrow() {
 		return voterStep{}
 	}
 	return voterStep{
 		kind: addLearner, server: best.id,
-		why: fmt.Sprintf("have %d of %d voters", len(e.standing()), e.wanted()),
+		reason: fmt.Sprintf("have %d of %d voters", len(e.retainedVoters()), e.desiredVoters()),
 	}
 }
 
 // best returns the server that should vote next: preferably an undrained one, then one in the zone with
 // the fewest voters, then the oldest. It returns nil if no server can vote.
-func (e electorate) best() *elector {
-	var best *elector
+func (e planInput) best() *candidate {
+	var best *candidate
 	for i, s := range e.servers {
 		member := slices.ContainsFunc(e.members, func(m member) bool { return m.server == s.id })
-		if member || s.away > 0 || s.barred {
+		if member || s.downFor > 0 || s.ineligible {
 			continue
 		}
 		if best != nil && best.drained != s.drained {
@@ -309,13 +309,13 @@ func (e electorate) best() *elector {
 
 // canGrow reports whether enough servers are alive or voting to reach a larger, odd number of
 // voters.
-func (e electorate) helps() bool {
+func (e planInput) canGrow() bool {
 	n := 0
 	for _, s := range e.servers {
-		stands := slices.ContainsFunc(e.standing(), func(m member) bool { return m.server == s.id })
-		if stands || s.away == 0 && !s.barred {
+		stands := slices.ContainsFunc(e.retainedVoters(), func(m member) bool { return m.server == s.id })
+		if stands || s.downFor == 0 && !s.ineligible {
 			n++
 		}
 	}
-	return record.VotersWanted(n) > len(e.standing())
+	return record.VotersWanted(n) > len(e.retainedVoters())
 }

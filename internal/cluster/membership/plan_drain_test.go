@@ -18,11 +18,11 @@ func TestDrainedVoterIsReplaced(t *testing.T) {
 		"two of three, no replacement": {servers: "abc", voters: "abc", drained: "ab", want: "abc"},
 		"growth includes drained ones": {servers: "abc", voters: "a", drained: "b", want: "abc"},
 	} {
-		w := &votersWorld{e: electorateOf(nil)}
+		w := &votersWorld{e: newPlanInput(nil)}
 		for _, id := range strings.Split(c.servers, "") {
-			s := elector{id: id, drained: strings.Contains(c.drained, id)}
+			s := candidate{id: id, drained: strings.Contains(c.drained, id)}
 			if strings.Contains(c.away, id) {
-				s.away = 1
+				s.downFor = 1
 			}
 			if w.e.servers = append(w.e.servers, s); strings.Contains(c.voters, id) {
 				w.e.members = append(w.e.members, voter(w.id(), id))

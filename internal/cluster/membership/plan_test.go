@@ -14,23 +14,23 @@ import (
 const testGrace = time.Minute
 
 // newPlanInput builds a planner input from servers and members.
-func electorateOf(servers []elector, members ...member) electorate {
-	return electorate{servers: servers, members: members, grace: testGrace}
+func newPlanInput(servers []candidate, members ...member) planInput {
+	return planInput{servers: servers, members: members, grace: testGrace}
 }
 
-func here(ids ...string) []elector {
-	var all []elector
+func liveServers(ids ...string) []candidate {
+	var all []candidate
 	for _, id := range ids {
-		all = append(all, elector{id: id})
+		all = append(all, candidate{id: id})
 	}
 	return all
 }
 
-func away(all []elector, id string, d time.Duration) []elector {
+func withServerDown(all []candidate, id string, d time.Duration) []candidate {
 	all = slices.Clone(all)
 	for i := range all {
 		if all[i].id == id {
-			all[i].away = d
+			all[i].downFor = d
 		}
 	}
 	return all
@@ -43,7 +43,7 @@ func learner(n uint64, server string, started bool) member {
 }
 
 func TestPlanVoters(t *testing.T) {
-	abc := here("a", "b", "c")
+	abc := liveServers("a", "b", "c")
 	a, b, c := voter(1, "a"), voter(2, "b"), voter(3, "c")
 	add := func(s string) voterStep { return voterStep{kind: addLearner, server: s} }
 	up := func(m uint64) voterStep { return voterStep{kind: promote, member: m} }
@@ -51,38 +51,38 @@ func TestPlanVoters(t *testing.T) {
 	none := voterStep{}
 	for _, tt := range []struct {
 		name string
-		e    electorate
+		e    planInput
 		want voterStep
 	}{
-		{"one server", electorateOf(here("a"), a), none},
-		{"two servers keep one voter", electorateOf(here("a", "b"), a), none},
-		{"third server adds the first learner", electorateOf(abc, a), add("b")},
-		{"second learner is added before any promotion", electorateOf(abc, a, learner(2, "b", true)), add("c")},
-		{"first learner is promoted", electorateOf(abc, a, learner(2, "b", true), learner(3, "c", false)), up(2)},
-		{"unstarted learner is not promoted", electorateOf(abc, a, b, learner(3, "c", false)), none},
-		{"second learner is promoted", electorateOf(abc, a, b, learner(3, "c", true)), up(3)},
-		{"three", electorateOf(abc, a, b, c), none},
-		{"no second voter while the third server is down", electorateOf(away(abc, "c", time.Second), a), none},
-		{"four servers", electorateOf(here("a", "b", "c", "d"), a, b, c), none},
-		{"five servers", electorateOf(here("a", "b", "c", "d", "e"), a, b, c), add("d")},
-		{"voter briefly down", electorateOf(away(here("a", "b", "c", "d"), "b", time.Second), a, b, c), none},
-		{"lost voter without a replacement", electorateOf(away(abc, "b", testGrace), a, b, c), none},
-		{"lost voter is removed first", electorateOf(away(here("a", "b", "c", "d"), "b", testGrace), a, b, c), drop(2)},
-		{"replacement is added after the removal", electorateOf(away(here("a", "b", "c", "d"), "b", testGrace), a, c), add("d")},
-		{"two of three voters lost leaves no quorum", electorateOf(
-			away(away(here("a", "b", "c", "d"), "b", testGrace), "c", testGrace), a, b, c), none},
-		{"a voter's server was removed", electorateOf(here("a", "b", "d"), a, b, c), drop(3)},
-		{"surplus voters: the lost one is removed", electorateOf(away(here("a", "b", "c", "d"), "b", testGrace), a, b, c, voter(4, "d")), drop(2)},
-		{"surplus voters: the newest is removed", electorateOf(here("a", "b", "c", "d"), a, b, c, voter(4, "d")), drop(4)},
-		{"a learner lost before it started", electorateOf(away(abc, "b", time.Second), a, learner(2, "b", false)), drop(2)},
-		{"a learner that restarts", electorateOf(away(here("a", "b", "c", "d", "e"), "b", time.Second), a, learner(2, "b", true), c, voter(4, "d"), voter(5, "e")), none},
-		{"a learner whose server was removed", electorateOf(here("a", "c"), a, learner(2, "b", true)), drop(2)},
-		{"surplus learner", electorateOf(abc, a, b, c, learner(4, "c", true)), drop(4)},
-		{"zone without a voter is preferred", electorateOf([]elector{{id: "a", zone: "x"}, {id: "b", zone: "x"}, {id: "c", zone: "y"}}, a), add("c")},
+		{"one server", newPlanInput(liveServers("a"), a), none},
+		{"two servers keep one voter", newPlanInput(liveServers("a", "b"), a), none},
+		{"third server adds the first learner", newPlanInput(abc, a), add("b")},
+		{"second learner is added before any promotion", newPlanInput(abc, a, learner(2, "b", true)), add("c")},
+		{"first learner is promoted", newPlanInput(abc, a, learner(2, "b", true), learner(3, "c", false)), up(2)},
+		{"unstarted learner is not promoted", newPlanInput(abc, a, b, learner(3, "c", false)), none},
+		{"second learner is promoted", newPlanInput(abc, a, b, learner(3, "c", true)), up(3)},
+		{"three", newPlanInput(abc, a, b, c), none},
+		{"no second voter while the third server is down", newPlanInput(withServerDown(abc, "c", time.Second), a), none},
+		{"four servers", newPlanInput(liveServers("a", "b", "c", "d"), a, b, c), none},
+		{"five servers", newPlanInput(liveServers("a", "b", "c", "d", "e"), a, b, c), add("d")},
+		{"voter briefly down", newPlanInput(withServerDown(liveServers("a", "b", "c", "d"), "b", time.Second), a, b, c), none},
+		{"lost voter without a replacement", newPlanInput(withServerDown(abc, "b", testGrace), a, b, c), none},
+		{"lost voter is removed first", newPlanInput(withServerDown(liveServers("a", "b", "c", "d"), "b", testGrace), a, b, c), drop(2)},
+		{"replacement is added after the removal", newPlanInput(withServerDown(liveServers("a", "b", "c", "d"), "b", testGrace), a, c), add("d")},
+		{"two of three voters lost leaves no quorum", newPlanInput(
+			withServerDown(withServerDown(liveServers("a", "b", "c", "d"), "b", testGrace), "c", testGrace), a, b, c), none},
+		{"a voter's server was removed", newPlanInput(liveServers("a", "b", "d"), a, b, c), drop(3)},
+		{"surplus voters: the lost one is removed", newPlanInput(withServerDown(liveServers("a", "b", "c", "d"), "b", testGrace), a, b, c, voter(4, "d")), drop(2)},
+		{"surplus voters: the newest is removed", newPlanInput(liveServers("a", "b", "c", "d"), a, b, c, voter(4, "d")), drop(4)},
+		{"a learner lost before it started", newPlanInput(withServerDown(abc, "b", time.Second), a, learner(2, "b", false)), drop(2)},
+		{"a learner that restarts", newPlanInput(withServerDown(liveServers("a", "b", "c", "d", "e"), "b", time.Second), a, learner(2, "b", true), c, voter(4, "d"), voter(5, "e")), none},
+		{"a learner whose server was removed", newPlanInput(liveServers("a", "c"), a, learner(2, "b", true)), drop(2)},
+		{"surplus learner", newPlanInput(abc, a, b, c, learner(4, "c", true)), drop(4)},
+		{"zone without a voter is preferred", newPlanInput([]candidate{{id: "a", zone: "x"}, {id: "b", zone: "x"}, {id: "c", zone: "y"}}, a), add("c")},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			got := planVoters(tt.e)
-			got.why = ""
+			got.reason = ""
 			if got != tt.want {
 				t.Errorf("got %v, want %v", got, tt.want)
 			}
@@ -106,17 +106,17 @@ func TestPlanVotersProperties(t *testing.T) {
 				w.join()
 			},
 			"away": func(t *rapid.T) {
-				w.pick(t).away = time.Duration(rapid.IntRange(1, 2).Draw(t, "how long")) * testGrace / 2
+				w.pick(t).downFor = time.Duration(rapid.IntRange(1, 2).Draw(t, "how long")) * testGrace / 2
 			},
-			"return": func(t *rapid.T) { w.pick(t).away = 0 },
+			"return": func(t *rapid.T) { w.pick(t).downFor = 0 },
 			"remove": func(t *rapid.T) {
 				id := w.pick(t).id
-				w.e.servers = slices.DeleteFunc(w.e.servers, func(s elector) bool { return s.id == id && len(w.e.servers) > 1 })
+				w.e.servers = slices.DeleteFunc(w.e.servers, func(s candidate) bool { return s.id == id && len(w.e.servers) > 1 })
 			},
 			"step": func(*rapid.T) { w.step() },
 		})
 		for i := range w.e.servers {
-			w.e.servers[i].away = 0
+			w.e.servers[i].downFor = 0
 		}
 		for range 40 {
 			if !w.step() {
@@ -135,7 +135,7 @@ func TestPlanVotersProperties(t *testing.T) {
 // votersWorld simulates a cluster in which every step succeeds.
 type votersWorld struct {
 	t      *rapid.T
-	e      electorate
+	e      planInput
 	nextID uint64
 	joined int
 }
@@ -144,12 +144,12 @@ func (w *votersWorld) id() uint64 { w.nextID++; return w.nextID }
 
 func (w *votersWorld) join() {
 	w.joined++
-	w.e.servers = append(w.e.servers, elector{
+	w.e.servers = append(w.e.servers, candidate{
 		id: fmt.Sprintf("s%02d", w.joined), zone: rapid.SampledFrom([]string{"", "x", "y"}).Draw(w.t, "zone"),
 	})
 }
 
-func (w *votersWorld) pick(t *rapid.T) *elector {
+func (w *votersWorld) pick(t *rapid.T) *candidate {
 	return &w.e.servers[rapid.IntRange(0, len(w.e.servers)-1).Draw(t, "server")]
 }
 

@@ -21,16 +21,16 @@ func (m *Manager) LeadRelays(ctx context.Context, view *catalog.View, least int)
 	if err != nil {
 		return err
 	}
-	trouble := loop.ErrorLog{Log: m.Log, Message: "failed to update relays; retrying"}
+	errLog := loop.ErrorLog{Log: m.Log, Message: "failed to update relays; retrying"}
 	l := m.newVoterLeader(p, view)
 	// Relays are trusted, so a confined server cannot be one.
-	l.barred = func(s *argonv1.Server) bool { return record.LacksRole(s, record.RoleVote) || s.GetMemberId() != 0 }
+	l.ineligible = func(s *argonv1.Server) bool { return record.LacksRole(s, record.RoleVote) || s.GetMemberId() != 0 }
 	for ctx.Err() == nil {
 		if st := view.State(); st != nil {
-			are := st.Cluster.GetRelayIds()
-			if next := planRelays(l.electors(st), are, least, record.VoterGrace(st.Cluster.GetSettings())); !slices.Equal(next, are) {
+			current := st.Cluster.GetRelayIds()
+			if next := planRelays(l.candidates(st), current, least, record.VoterGrace(st.Cluster.GetSettings())); !slices.Equal(next, current) {
 				_, err := p.Store.ChangeCluster(ctx, func(c *argonv1.Cluster) { c.RelayIds = next })
-				if !trouble.Report(ctx, err) {
+				if !errLog.Report(ctx, err) {
 					m.Log.Info("changed relays", "servers", next)
 				}
 			}
@@ -42,25 +42,25 @@ func (m *Manager) LeadRelays(ctx context.Context, view *catalog.View, least int)
 
 // planRelays returns the desired relays. Existing relays are kept if possible, because a new one
 // must read the whole catalog. New relays are spread across zones as far as possible.
-func planRelays(servers []elector, are []string, least int, grace time.Duration) (next []string) {
-	wanted := max(least, catalog.RelaysWanted(len(servers)))
+func planRelays(servers []candidate, current []string, least int, grace time.Duration) (next []string) {
+	wanted := max(least, catalog.DesiredRelays(len(servers)))
 	var zones []string
-	var free []elector
+	var free []candidate
 	for _, s := range servers {
 		switch {
-		case s.barred:
-		case slices.Contains(are, s.id) && s.away < grace && len(next) < wanted:
+		case s.ineligible:
+		case slices.Contains(current, s.id) && s.downFor < grace && len(next) < wanted:
 			next, zones = append(next, s.id), append(zones, s.zone)
-		case s.away == 0:
+		case s.downFor == 0:
 			free = append(free, s)
 		}
 	}
 	for len(next) < wanted && len(free) > 0 {
-		best := slices.MinFunc(free, func(a, b elector) int {
+		best := slices.MinFunc(free, func(a, b candidate) int {
 			return cmp.Compare(record.Crowding(a.zone, zones), record.Crowding(b.zone, zones))
 		})
 		next, zones = append(next, best.id), append(zones, best.zone)
-		free = slices.DeleteFunc(free, func(s elector) bool { return s == best })
+		free = slices.DeleteFunc(free, func(s candidate) bool { return s == best })
 	}
 	slices.Sort(next)
 	return next

@@ -20,11 +20,11 @@ func TestPlanRelays(t *testing.T) {
 		"lost relay is replaced":                {servers: 300, away: time.Hour, are: "077 200", want: "005 200"},
 		"relay that became a voter is replaced": {servers: 300, are: "001 200", want: "005 200"},
 	} {
-		var servers []elector
+		var servers []candidate
 		for i := range c.servers {
-			servers = append(servers, elector{id: fmt.Sprintf("%03d", i), zone: fmt.Sprint("rack-", i/40), barred: i < 5})
+			servers = append(servers, candidate{id: fmt.Sprintf("%03d", i), zone: fmt.Sprint("rack-", i/40), ineligible: i < 5})
 		}
-		servers[77].away = c.away
+		servers[77].downFor = c.away
 		if got := strings.Join(planRelays(servers, strings.Fields(c.are), 0, time.Minute), " "); got != c.want {
 			t.Errorf("%s: %q, want %q", name, got, c.want)
 		}

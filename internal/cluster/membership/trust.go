@@ -22,11 +22,11 @@ import (
 
 // restartLeaderTimeout is how long a restarted etcd may be without a leader before the rolling
 // restart continues.
-const leaderSoon = 10 * time.Second
+const restartLeaderTimeout = 10 * time.Second
 
 // followCAs makes this server and its etcds trust the CAs in the cluster record.
 func (m *Manager) followCAs(ctx context.Context, p *etcd.Session, st *catalog.State) error {
-	if err := m.believe(p.Credentials, st.Cluster); err != nil {
+	if err := m.updateTrust(p.Credentials, st.Cluster); err != nil {
 		return err
 	}
 	want := record.CAIDs(st.Cluster)
@@ -36,7 +36,7 @@ func (m *Manager) followCAs(ctx context.Context, p *etcd.Session, st *catalog.St
 		config func() etcd.Config
 	}{
 		{m.Catalog, func() etcd.Config { return m.CatalogConfig(&id) }},
-		{m.Apps, func() etcd.Config { return m.keysConfig(st) }},
+		{m.Apps, func() etcd.Config { return m.appEtcdConfig(st) }},
 	} {
 		if has := one.seat.TrustedCAs(); has == nil || pki.SameCAs(has, want) || !mayRestart(st, p.Identity.ServerID) {
 			continue
@@ -45,15 +45,15 @@ func (m *Manager) followCAs(ctx context.Context, p *etcd.Session, st *catalog.St
 		if err := one.seat.Restart(context.WithoutCancel(ctx), one.config()); err != nil {
 			return err
 		}
-		for begun := m.Boottime(); one.seat.Leaderless() && m.Boottime()-begun < leaderSoon && ctx.Err() == nil; {
-			_ = backoff.Sleep(ctx, etcd.OpenPause)
+		for start := m.Boottime(); one.seat.Leaderless() && m.Boottime()-start < restartLeaderTimeout && ctx.Err() == nil; {
+			_ = backoff.Sleep(ctx, etcd.OpenRetryInterval)
 		}
 	}
 	return nil
 }
 
 // updateTrust updates the trusted CAs, first on disk and then in memory.
-func (m *Manager) believe(creds *pki.Credentials, c *argonv1.Cluster) error {
+func (m *Manager) updateTrust(creds *pki.Credentials, c *argonv1.Cluster) error {
 	now, successions := creds.Bundle(), pki.PEMBlocks([]byte(strings.Join(c.GetSuccessionCertificatesPem(), "")))
 	if slices.Equal(pki.CAIDs(now.Trusted), record.CAIDs(c)) && slices.EqualFunc(now.Successions, successions, bytes.Equal) {
 		return nil
@@ -73,7 +73,7 @@ func (m *Manager) believe(creds *pki.Credentials, c *argonv1.Cluster) error {
 	}
 	// The certificate may have been renewed concurrently.
 	if !creds.Current.CompareAndSwap(now, next) {
-		return m.believe(creds, c)
+		return m.updateTrust(creds, c)
 	}
 	return nil
 }
@@ -92,7 +92,7 @@ func mayRestart(st *catalog.State, self string) bool {
 
 // trustedCAs returns the CAs to publish in this server's record. While a local etcd still trusts a
 // different set, it returns that set.
-func (m *Manager) trusts(p *etcd.Session) []string {
+func (m *Manager) trustedCAs(p *etcd.Session) []string {
 	own := pki.CAIDs(p.Credentials.Bundle().Trusted)
 	for _, s := range []*etcd.Member{m.Catalog, m.Apps} {
 		if has := s.TrustedCAs(); has != nil && !pki.SameCAs(has, own) {

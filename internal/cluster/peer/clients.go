@@ -83,7 +83,7 @@ func (p *Clients) apiOf(s *argonv1.Server) *peerClient {
 	var protocols http.Protocols
 	protocols.SetHTTP2(true)
 	dialer := net.Dialer{Timeout: HandshakeTimeout}
-	c := &peerClient{url: at, http: &http.Client{Transport: client.EndWithContext(&http.Transport{
+	c := &peerClient{url: at, http: &http.Client{Transport: client.WithCancellation(&http.Transport{
 		DialContext:         dialer.DialContext,
 		TLSClientConfig:     p.config(serverID),
 		TLSHandshakeTimeout: HandshakeTimeout,

@@ -18,7 +18,7 @@ const (
 	// linkTimeout is the connect timeout for a data address. linkBackoff is how long an
 	// unresponsive data address is skipped, so that new connections do not all wait for it.
 	linkTimeout = 500 * time.Millisecond
-	silentFor   = 10 * time.Second
+	linkBackoff = 10 * time.Second
 )
 
 // dataLinks chooses the address at which to dial a server's data port. It is safe for concurrent
@@ -28,14 +28,14 @@ type dataLinks struct {
 
 	mu sync.Mutex
 	// skipUntil maps each unresponsive data address to the time until which it is skipped.
-	silent map[string]time.Time
+	skipUntil map[string]time.Time
 }
 
 // connect dials the server's data address if it has one that responds, and its main address
 // otherwise.
 func (l *dataLinks) connect(ctx context.Context, s *argonv1.Server, dial func(address string, timeout time.Duration) (*tls.Conn, error)) (*tls.Conn, error) {
 	link := s.GetDataAddress()
-	if link == "" || l.isSilent(link) {
+	if link == "" || l.inBackoff(link) {
 		return dial(s.GetAddress(), HandshakeTimeout)
 	}
 	conn, err := dial(link, linkTimeout)
@@ -44,7 +44,7 @@ func (l *dataLinks) connect(ctx context.Context, s *argonv1.Server, dial func(ad
 	}
 	refused := errors.Is(err, syscall.ECONNREFUSED) // A refusal is immediate, so it needs no backoff.
 	if !refused && ctx.Err() == nil {
-		l.note(link)
+		l.markUnresponsive(link)
 	}
 	conn, err = dial(s.GetAddress(), HandshakeTimeout)
 	if err != nil || !refused {
@@ -60,17 +60,17 @@ func (l *dataLinks) connect(ctx context.Context, s *argonv1.Server, dial func(ad
 	return better, nil
 }
 
-func (l *dataLinks) isSilent(address string) bool {
+func (l *dataLinks) inBackoff(address string) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.now().Before(l.silent[address])
+	return l.now().Before(l.skipUntil[address])
 }
 
-func (l *dataLinks) note(address string) {
+func (l *dataLinks) markUnresponsive(address string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.silent == nil {
-		l.silent = map[string]time.Time{}
+	if l.skipUntil == nil {
+		l.skipUntil = map[string]time.Time{}
 	}
-	l.silent[address] = l.now().Add(silentFor)
+	l.skipUntil[address] = l.now().Add(linkBackoff)
 }

@@ -33,7 +33,7 @@ func TestDataLinks(t *testing.T) {
 		{"answers", "link", []step{{0, []error{nil}, "link"}, {0, []error{nil}, "link"}}},
 		{"unresponsive address is skipped for a while", "link", []step{
 			{0, []error{silent}, "link ordinary"},
-			{silentFor - 1, nil, "ordinary"},
+			{linkBackoff - 1, nil, "ordinary"},
 			{1, []error{nil}, "link"},
 		}},
 		{"refusing address is tried every time", "link", []step{

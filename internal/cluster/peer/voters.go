@@ -14,13 +14,13 @@ import (
 // VotersFor returns the live voters in the order in which a server should try them. First is
 // source, the voter from which the server follows the catalog, because it is known to respond and
 // each server has chosen its own. A witness stores no data, and comes last.
-func VotersFor(st *catalog.State, toldBy string) []*argonv1.Server {
+func VotersFor(st *catalog.State, source string) []*argonv1.Server {
 	voters := slices.DeleteFunc(st.Voters(), func(s *argonv1.Server) bool { return !st.Leases.Has(s.GetMeta().GetId()) })
 	rank := func(s *argonv1.Server) int {
 		switch {
 		case s.GetWitness():
 			return 2
-		case s.GetMeta().GetId() != toldBy:
+		case s.GetMeta().GetId() != source:
 			return 1
 		}
 		return 0

@@ -28,7 +28,7 @@ import (
 )
 
 const (
-	caLife = 30 * 365 * 24 * time.Hour
+	caLifetime = 30 * 365 * 24 * time.Hour
 	// CertificateLifetime is the lifetime of a server certificate. A server renews it when a third
 	// remains.
 	CertificateLifetime = 90 * 24 * time.Hour
@@ -56,7 +56,7 @@ func caTemplate(serial *big.Int, clusterID string, now time.Time) *x509.Certific
 		SerialNumber:          serial,
 		Subject:               pkix.Name{Organization: []string{"Argon"}, CommonName: "cluster " + clusterID},
 		NotBefore:             now.Add(-Backdate),
-		NotAfter:              now.Add(caLife),
+		NotAfter:              now.Add(caLifetime),
 		KeyUsage:              x509.KeyUsageCertSign,
 		BasicConstraintsValid: true,
 		IsCA:                  true,
@@ -307,8 +307,8 @@ func parseKey(b []byte) (crypto.Signer, error) {
 
 // SamePublicKey reports whether two public keys are equal.
 func SamePublicKey(a, b any) bool {
-	k, ok := a.(interface{ Equal(crypto.PublicKey) bool })
-	return ok && k.Equal(b)
+	k, ok := a.(interface{ Reconcile(crypto.PublicKey) bool })
+	return ok && k.Reconcile(b)
 }
 
 // CAIDs returns the IDs of the given CA certificates.

@@ -130,14 +130,14 @@ func VerifyServerAt(cert *x509.Certificate, at time.Time, trusted ...*x509.Certi
 // ServerTLS returns a TLS configuration for listeners.
 func (c *Credentials) ServerTLS(clients tls.ClientAuthType, protocols []string) *tls.Config {
 	config := &tls.Config{MinVersion: tls.VersionTLS13, ClientAuth: clients, NextProtos: protocols}
-	c.serveFrom(config)
+	c.useCurrentBundle(config)
 	return config
 }
 
 // useCurrentBundle makes a listener's configuration use the current certificate and CAs for each
 // connection. The configuration also works for a single connection, when another configuration's
 // GetConfigForClient returns it.
-func (c *Credentials) serveFrom(config *tls.Config) {
+func (c *Credentials) useCurrentBundle(config *tls.Config) {
 	config.GetCertificate = func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return &c.Bundle().Certificate, nil }
 	config.ClientCAs = c.Bundle().pool
 	config.GetConfigForClient = func(*tls.ClientHelloInfo) (*tls.Config, error) {
@@ -194,7 +194,7 @@ func (c *Credentials) UnconfinedClientTLS() *tls.Config {
 func (c *Credentials) PeerTLS() *tls.Config {
 	config := c.UnconfinedClientTLS()
 	config.ClientAuth = tls.RequireAndVerifyClientCert
-	c.serveFrom(config)
+	c.useCurrentBundle(config)
 	return config
 }
 

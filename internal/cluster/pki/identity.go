@@ -40,7 +40,7 @@ const (
 	identityScheme = "argon"
 	// joinSerialParam is the query parameter in a renewed server certificate that holds the serial
 	// that the server joined with.
-	joinedWith = "joined"
+	joinSerialParam = "joined"
 )
 
 // url encodes the identity as a URI SAN. A server's URI includes a serial number only in a renewed
@@ -48,7 +48,7 @@ const (
 func (i Identity) url() *url.URL {
 	u := &url.URL{Scheme: identityScheme, Host: string(i.Kind), Path: "/" + i.ID}
 	if i.Serial != "" {
-		u.RawQuery = url.Values{joinedWith: {i.Serial}}.Encode()
+		u.RawQuery = url.Values{joinSerialParam: {i.Serial}}.Encode()
 	}
 	return u
 }
@@ -74,7 +74,7 @@ func IdentityOf(cert *x509.Certificate) (Identity, error) {
 			continue
 		}
 		who := Identity{Kind: kind, ID: id, Serial: SerialOf(cert), Expires: cert.NotAfter, Confined: kind == KindServer && IsConfined(cert)}
-		if joined := u.Query().Get(joinedWith); kind == KindServer && joined != "" {
+		if joined := u.Query().Get(joinSerialParam); kind == KindServer && joined != "" {
 			who.Serial = joined
 		}
 		return who, nil

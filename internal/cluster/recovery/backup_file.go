@@ -42,7 +42,7 @@ type CopyHead struct {
 
 // writeCopy atomically writes a backup of the catalog to a file that only its owner can read. If
 // omitKeys is set, the backup excludes the cluster's keys.
-func writeCopy(ctx context.Context, cli *clientv3.Client, path string, now time.Time, without bool) (CopyHead, error) {
+func writeCopy(ctx context.Context, cli *clientv3.Client, path string, now time.Time, omitKeys bool) (CopyHead, error) {
 	work, err := os.MkdirTemp(filepath.Dir(path), ".copying-")
 	if err != nil {
 		return CopyHead{}, fmt.Errorf("back up catalog: %w", err)
@@ -52,7 +52,7 @@ func writeCopy(ctx context.Context, cli *clientv3.Client, path string, now time.
 	if err := etcd.SaveSnapshot(ctx, cli, raw); err != nil {
 		return CopyHead{}, err
 	}
-	if without {
+	if omitKeys {
 		with := raw
 		raw += "-without"
 		if err := catalog.HideSecrets(with, raw); err != nil {
@@ -115,17 +115,17 @@ func readCopyHead(path string) (CopyHead, error) {
 	return head, err
 }
 
-var errNoCopy = errors.New("not a catalog backup, or truncated")
+var errNotBackup = errors.New("not a catalog backup, or truncated")
 
 // parseCopyHead parses the magic and header lines, and returns their total length.
 func parseCopyHead(r *bufio.Reader) (head CopyHead, length int64, err error) {
 	magic := make([]byte, len(CopyMagic))
 	if _, err := io.ReadFull(r, magic); err != nil || string(magic) != CopyMagic {
-		return head, 0, errNoCopy
+		return head, 0, errNotBackup
 	}
 	line, err := r.ReadBytes('\n')
 	if err != nil || json.Unmarshal(line, &head) != nil {
-		return head, 0, errNoCopy
+		return head, 0, errNotBackup
 	}
 	return head, int64(len(magic) + len(line)), nil
 }
@@ -145,12 +145,12 @@ func unpackCopy(path, raw string) (CopyHead, error) {
 		return fail(err)
 	}
 	if !info.Mode().IsRegular() || info.Size() > maxCopy {
-		return fail(errNoCopy)
+		return fail(errNotBackup)
 	}
 	head, length, err := parseCopyHead(bufio.NewReader(io.NewSectionReader(f, 0, maxCopyHead)))
 	body := info.Size() - length - sha256.Size
 	if err != nil || body <= 0 {
-		return fail(errNoCopy)
+		return fail(errNotBackup)
 	}
 	sum := sha256.New()
 	if _, err := io.Copy(sum, io.NewSectionReader(f, 0, length)); err != nil {
@@ -192,7 +192,7 @@ func ReadCopy(path string) (*catalog.State, CopyHead, error) {
 
 // Backup takes a backup of the catalog and passes its bytes to send. If omitKeys is set, the backup
 // excludes the cluster's keys.
-func (b *Backups) Backup(ctx context.Context, without bool, send func([]byte) error) error {
+func (b *Backups) Backup(ctx context.Context, omitKeys bool, send func([]byte) error) error {
 	p, err := b.Session()
 	if err != nil {
 		return err
@@ -203,7 +203,7 @@ func (b *Backups) Backup(ctx context.Context, without bool, send func([]byte) er
 	}
 	defer func() { _ = os.RemoveAll(work) }()
 	path := filepath.Join(work, "copy")
-	if _, err := writeCopy(ctx, p.Client, path, b.Now(), without); err != nil {
+	if _, err := writeCopy(ctx, p.Client, path, b.Now(), omitKeys); err != nil {
 		return err
 	}
 	f, err := os.Open(path)

@@ -38,8 +38,8 @@ type Backups struct {
 	// Confined reports whether this server lacks the vote role.
 	Confined func() bool
 	// DiskFull reports whether the file system of Dir is full.
-	NoRoom func() bool
-	Dir    identity.Dir
+	DiskFull func() bool
+	Dir      identity.Dir
 	// Now is the wall clock.
 	Now func() time.Time
 	Log *slog.Logger
@@ -49,15 +49,15 @@ type Backups struct {
 // cluster recover`.
 
 const (
-	copyEvery = time.Hour
+	backupInterval = time.Hour
 	// backupJitter staggers the servers' backups, so that they do not all run at once.
-	copySpread = 5 * time.Minute
+	backupJitter = 5 * time.Minute
 	// minBackupInterval is the minimum time between two backups. A change to the servers is backed
 	// up after this delay.
-	copyPause = 10 * time.Second
+	minBackupInterval = 10 * time.Second
 	// backupDelayPerServer scales that delay with the cluster's size. In a large cluster some
 	// server's record is always changing, and a backup has hundreds of MiB.
-	copyLook = 100 * time.Millisecond
+	backupDelayPerServer = 100 * time.Millisecond
 	// The retention policy keeps the newest keptHourly backups, and the newest backup of each of
 	// keptDaily days. Their total size is limited to keptBytes, but at least two are kept.
 	keptHourly, keptDaily = 24, 7
@@ -65,34 +65,34 @@ const (
 	copyTimeout           = 2 * time.Minute
 	// partialBackupsPerHour is the combined backup rate of all servers with a partial view of the
 	// catalog. Each backup is of the whole catalog, and there may be thousands of such servers.
-	copiesHourly = 50
-	copySuffix   = ".catalog"
+	partialBackupsPerHour = 50
+	copySuffix            = ".catalog"
 )
 
 // Run writes catalog backups to this server's directory until ctx is done: at startup, every hour,
 // and soon after the set of servers changes. Servers with a partial view back up less often; see
 // partialBackupsPerHour.
 func (b *Backups) Run(ctx context.Context, view *catalog.View) error {
-	trouble := loop.ErrorLog{Log: b.Log, Message: "catalog backup failed; retrying"}
-	copied, pause := "", copyPause
+	errLog := loop.ErrorLog{Log: b.Log, Message: "catalog backup failed; retrying"}
+	copied, pause := "", minBackupInterval
 	for ctx.Err() == nil {
 		st := view.State()
-		if st != nil && st.Of != "" && copied == "" {
-			untilDifferent(ctx, view, serversIn(st), rand.N(copyInterval(st)))
+		if st != nil && st.ScopeServerID != "" && copied == "" {
+			waitForServerChange(ctx, view, serversFingerprint(st), rand.N(copyInterval(st)))
 			st = view.State()
 		}
 		if st != nil {
-			now := serversIn(st)
-			if trouble.Report(ctx, b.TakeCopy(ctx)) {
+			now := serversFingerprint(st)
+			if errLog.Report(ctx, b.TakeCopy(ctx)) {
 				now = ""
 			}
-			copied, pause = now, max(copyPause, time.Duration(st.Servers.Len())*copyLook)
+			copied, pause = now, max(minBackupInterval, time.Duration(st.Servers.Len())*backupDelayPerServer)
 		}
 		if err := backoff.Sleep(ctx, pause); err != nil {
 			return nil
 		}
 		if copied != "" {
-			untilDifferent(ctx, view, copied, copyInterval(st)-rand.N(copySpread))
+			waitForServerChange(ctx, view, copied, copyInterval(st)-rand.N(backupJitter))
 		}
 	}
 	return nil
@@ -100,21 +100,21 @@ func (b *Backups) Run(ctx context.Context, view *catalog.View) error {
 
 // copyInterval returns the time between two backups on this server.
 func copyInterval(st *catalog.State) time.Duration {
-	if st == nil || st.Of == "" {
-		return copyEvery
+	if st == nil || st.ScopeServerID == "" {
+		return backupInterval
 	}
-	return max(copyEvery, copyEvery*time.Duration(st.Servers.Len())/copiesHourly)
+	return max(backupInterval, backupInterval*time.Duration(st.Servers.Len())/partialBackupsPerHour)
 }
 
 // waitForServerChange waits until the servers' fingerprint differs from copied, or until the
 // timeout.
-func untilDifferent(ctx context.Context, view *catalog.View, copied string, most time.Duration) {
-	t := time.NewTimer(most)
+func waitForServerChange(ctx context.Context, view *catalog.View, copied string, timeout time.Duration) {
+	t := time.NewTimer(timeout)
 	defer t.Stop()
 	for {
 		changed := view.ChangedAmong(catalog.KindServer, catalog.KindCluster)
 		st := view.State()
-		if st == nil || serversIn(st) != copied {
+		if st == nil || serversFingerprint(st) != copied {
 			return
 		}
 		select {
@@ -124,15 +124,15 @@ func untilDifferent(ctx context.Context, view *catalog.View, copied string, most
 		case <-ctx.Done():
 			return
 		}
-		_ = backoff.Sleep(ctx, time.Duration(st.Servers.Len())*copyLook)
+		_ = backoff.Sleep(ctx, time.Duration(st.Servers.Len())*backupDelayPerServer)
 	}
 }
 
 // serversFingerprint summarizes the cluster's servers and their certificates. It is constant for a
 // partial view.
-func serversIn(st *catalog.State) string {
-	if st.Of != "" {
-		return st.Of
+func serversFingerprint(st *catalog.State) string {
+	if st.ScopeServerID != "" {
+		return st.ScopeServerID
 	}
 	var all []string
 	for id, s := range st.Servers.All() {
@@ -148,7 +148,7 @@ func (b *Backups) TakeCopy(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if b.NoRoom() {
+	if b.DiskFull() {
 		return fmt.Errorf("back up catalog to %s: %w", b.Dir.Backups(), unix.ENOSPC)
 	}
 	if err := os.MkdirAll(b.Dir.Backups(), 0o700); err != nil {
@@ -159,7 +159,7 @@ func (b *Backups) TakeCopy(ctx context.Context) error {
 	now := b.Now()
 	path := filepath.Join(b.Dir.Backups(), now.UTC().Format(identity.TimeFormat)+copySuffix)
 	if b.Confined() {
-		err = b.askCopy(ctx, path)
+		err = b.fetchCopy(ctx, path)
 	} else {
 		_, err = writeCopy(ctx, p.Client, path, now, false)
 	}
@@ -170,7 +170,7 @@ func (b *Backups) TakeCopy(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	for _, c := range superfluous(all) {
+	for _, c := range selectForPruning(all) {
 		if err := os.Remove(c.Path); err != nil {
 			return fmt.Errorf("delete old catalog backup: %w", err)
 		}
@@ -180,17 +180,17 @@ func (b *Backups) TakeCopy(ctx context.Context) error {
 
 // fetchCopy downloads a backup from a voter. A confined server receives one without the cluster's
 // keys.
-func (b *Backups) askCopy(ctx context.Context, path string) error {
+func (b *Backups) fetchCopy(ctx context.Context, path string) error {
 	why := errors.New("no known voters")
 	for _, s := range b.Identity().ShuffledVoters() {
-		if why = b.askCopyOf(ctx, s, path); why == nil {
+		if why = b.fetchCopyFrom(ctx, s, path); why == nil {
 			return nil
 		}
 	}
 	return fmt.Errorf("fetch catalog backup from a voter: %w", why)
 }
 
-func (b *Backups) askCopyOf(ctx context.Context, s identity.Endpoint, path string) (err error) {
+func (b *Backups) fetchCopyFrom(ctx context.Context, s identity.Endpoint, path string) (err error) {
 	voter, done := s.Client(b.ClientTLS(s.ServerID))
 	defer done()
 	stream, err := voter.BackupCluster(ctx, connect.NewRequest(&argonv1.BackupClusterRequest{}))
@@ -254,7 +254,7 @@ func ListCopies(d identity.Dir) ([]storedCopy, error) {
 
 // selectForPruning returns the backups that the retention policy does not keep. all must be sorted
 // newest first.
-func superfluous(all []storedCopy) []storedCopy {
+func selectForPruning(all []storedCopy) []storedCopy {
 	var drop []storedCopy
 	var bytes int64
 	days := map[string]bool{}

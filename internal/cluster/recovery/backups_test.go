@@ -7,19 +7,19 @@ import (
 
 // TestSelectForPruning checks that the newest backups and one per day are kept, within the size
 // limit.
-func TestSuperfluous(t *testing.T) {
+func TestSelectForPruning(t *testing.T) {
 	start := time.Date(2026, 3, 31, 23, 0, 0, 0, time.UTC)
 	var all []storedCopy
 	for i := range 24 * 14 {
 		all = append(all, storedCopy{size: 1 << 20, head: CopyHead{Taken: start.Add(-time.Duration(i) * time.Hour)}})
 	}
-	if kept := len(all) - len(superfluous(all)); kept != keptHourly+keptDaily-1 {
+	if kept := len(all) - len(selectForPruning(all)); kept != keptHourly+keptDaily-1 {
 		t.Errorf("kept %d backups", kept)
 	}
 	for i := range all {
 		all[i].size = keptBytes
 	}
-	if kept := len(all) - len(superfluous(all)); kept != 2 {
+	if kept := len(all) - len(selectForPruning(all)); kept != 2 {
 		t.Errorf("kept %d large backups, want 2", kept)
 	}
 }

@@ -111,9 +111,9 @@ func (r *Recovery) read(ctx context.Context) error {
 			return fmt.Errorf("%s is a backup of cluster %s (%s), but directory %s belongs to cluster %s (%s): choose another directory with --dir",
 				r.opts.File, head.ClusterName, head.ClusterID, r.dir, r.id.ClusterName, r.id.ClusterID)
 		}
-		return r.take(raw, "the backup of "+head.Taken.Format(time.RFC3339))
+		return r.useSnapshot(raw, "the backup of "+head.Taken.Format(time.RFC3339))
 	}
-	if err := r.readOwn(ctx); err != nil {
+	if err := r.readLocalEtcd(ctx); err != nil {
 		r.Skipped = append(r.Skipped, err)
 	}
 	copies, err := ListCopies(r.dir)
@@ -130,7 +130,7 @@ func (r *Recovery) read(ctx context.Context) error {
 			err = fmt.Errorf("catalog backup %s belongs to another cluster", c.Path)
 		}
 		if err == nil {
-			err = r.take(raw, "this server's automatic backup of "+head.Taken.Format(time.RFC3339))
+			err = r.useSnapshot(raw, "this server's automatic backup of "+head.Taken.Format(time.RFC3339))
 		}
 		if err == nil {
 			return nil
@@ -145,8 +145,8 @@ func (r *Recovery) read(ctx context.Context) error {
 
 // readLocalEtcd reads the records from the local etcd data, if this server was a voter. It works on
 // a copy of the data.
-func (r *Recovery) readOwn(ctx context.Context) error {
-	if whole, err := etcd.HasData(r.dir.CatalogData()); err != nil || !whole {
+func (r *Recovery) readLocalEtcd(ctx context.Context) error {
+	if hasData, err := etcd.HasData(r.dir.CatalogData()); err != nil || !hasData {
 		return err
 	}
 	data := filepath.Join(r.work, "own")
@@ -162,13 +162,13 @@ func (r *Recovery) readOwn(ctx context.Context) error {
 	if err := errors.Join(err, e.Close()); err != nil {
 		return err
 	}
-	return r.take(raw, "this server's own etcd")
+	return r.useSnapshot(raw, "this server's own etcd")
 }
 
 func (r *Recovery) peer() string { return identity.URL(r.id.Address, r.id.Ports.Peer) }
 
 // useSnapshot selects a snapshot as the source of the recovery.
-func (r *Recovery) take(raw, source string) error {
+func (r *Recovery) useSnapshot(raw, source string) error {
 	st, last, err := catalog.ReadFile(raw)
 	if err != nil {
 		return err
@@ -183,8 +183,8 @@ func (r *Recovery) take(raw, source string) error {
 // Execute makes the directory's server the only voter of a new incarnation. It changes the
 // directory atomically at the end, and returns the directory to which the previous contents were
 // moved.
-func (r *Recovery) Carry(ctx context.Context) (kept string, err error) {
-	own, err := r.own()
+func (r *Recovery) Execute(ctx context.Context) (kept string, err error) {
+	own, err := r.serverRecord()
 	if err != nil {
 		return "", err
 	}
@@ -193,7 +193,7 @@ func (r *Recovery) Carry(ctx context.Context) (kept string, err error) {
 	if err := os.Mkdir(string(staged), 0o700); err != nil {
 		return "", fmt.Errorf("create recovery staging directory: %w", err)
 	}
-	c, ca, err := r.succeed(staged)
+	c, ca, err := r.nextIncarnation(staged)
 	if err != nil {
 		return "", err
 	}
@@ -202,10 +202,10 @@ func (r *Recovery) Carry(ctx context.Context) (kept string, err error) {
 	}
 	id := identity.NewServer(c, own)
 	id.Endpoints = []string{identity.URL(own.GetAddress(), int(own.GetEtcdPort()))}
-	if err := r.keepKeys(ctx, staged, c, own); err != nil {
+	if err := r.restoreAppEtcd(ctx, staged, c, own); err != nil {
 		return "", err
 	}
-	if err := r.fill(ctx, staged, c, ca, own); err != nil {
+	if err := r.restoreCatalog(ctx, staged, c, ca, own); err != nil {
 		return "", err
 	}
 	if err := staged.SaveIdentity(id); err != nil {
@@ -215,14 +215,14 @@ func (r *Recovery) Carry(ctx context.Context) (kept string, err error) {
 }
 
 // serverRecord returns the record that this server will have after the recovery.
-func (r *Recovery) own() (*argonv1.Server, error) {
+func (r *Recovery) serverRecord() (*argonv1.Server, error) {
 	if r.id != nil {
 		s := proto.CloneOf(r.State.Servers.Get(r.id.ServerID))
 		if s == nil {
 			s = &argonv1.Server{Meta: &argonv1.Meta{Id: r.id.ServerID, Name: r.id.ServerName}, Version: r.opts.Version, Roles: record.AllRoles()}
 		}
 		identity.SetAddress(s, r.id.Address, r.id.Ports)
-		return s, r.free(s)
+		return s, r.checkConflicts(s)
 	}
 	if !record.ValidAddress(r.opts.Address) {
 		return nil, fmt.Errorf("invalid address %q: use an --address that other servers can reach", r.opts.Address)
@@ -234,11 +234,11 @@ func (r *Recovery) own() (*argonv1.Server, error) {
 		}
 	}
 	identity.SetAddress(s, r.opts.Address, r.opts.Ports)
-	return s, r.free(s)
+	return s, r.checkConflicts(s)
 }
 
 // checkConflicts returns an error if another recorded server has the name or the address of s.
-func (r *Recovery) free(s *argonv1.Server) error {
+func (r *Recovery) checkConflicts(s *argonv1.Server) error {
 	for id, other := range r.State.Servers.All() {
 		if id == s.GetMeta().GetId() {
 			continue
@@ -255,7 +255,7 @@ func (r *Recovery) free(s *argonv1.Server) error {
 
 // nextIncarnation creates the cluster record and the CA of the next incarnation, and has the
 // previous CA certify the new one.
-func (r *Recovery) succeed(staged identity.Dir) (*argonv1.Cluster, *pki.CA, error) {
+func (r *Recovery) nextIncarnation(staged identity.Dir) (*argonv1.Cluster, *pki.CA, error) {
 	former, err := r.formerCA()
 	if errors.Is(err, catalog.ErrNotFound) && r.opts.VotersGone {
 		former, err = nil, nil
@@ -268,7 +268,7 @@ func (r *Recovery) succeed(staged identity.Dir) (*argonv1.Cluster, *pki.CA, erro
 	}
 	c := proto.CloneOf(r.State.Cluster)
 	c.Incarnation++
-	if _, err := (&secret.Keys{Dir: secret.Dir(r.opts.Dir)}).Own(c.GetSecretKeyId()); err != nil {
+	if _, err := (&secret.Keys{Dir: secret.Dir(r.opts.Dir)}).Local(c.GetSecretKeyId()); err != nil {
 		c.SecretKeyId, c.AppsCa = "", nil // Secrets encrypted with the missing key become readable again once the key is restored.
 	}
 	ca, err := pki.NewCA(c.GetId(), r.opts.Now())
@@ -294,7 +294,7 @@ func (r *Recovery) formerCA() (*pki.CA, error) {
 }
 
 // restoreCatalog creates the data of the new catalog etcd.
-func (r *Recovery) fill(ctx context.Context, staged identity.Dir, c *argonv1.Cluster, ca *pki.CA, own *argonv1.Server) (err error) {
+func (r *Recovery) restoreCatalog(ctx context.Context, staged identity.Dir, c *argonv1.Cluster, ca *pki.CA, own *argonv1.Server) (err error) {
 	name, peer := own.GetMeta().GetId(), identity.URL(own.GetAddress(), int(own.GetPeerPort()))
 	if err := etcd.RestoreSnapshot(r.raw, staged.CatalogData(), name, peer, fmt.Sprintf("%s-%d-%s", c.GetId(), c.GetIncarnation(), catalog.NewID())); err != nil {
 		return err
@@ -317,7 +317,7 @@ func (r *Recovery) fill(ctx context.Context, staged identity.Dir, c *argonv1.Clu
 	if err != nil {
 		return err
 	}
-	if err := store.Succeed(ctx, c, pki.CAKeySecret, keyPEM, own); err != nil {
+	if err := store.StartIncarnation(ctx, c, pki.CAKeySecret, keyPEM, own); err != nil {
 		return err
 	}
 	if err := r.advanceGenerations(ctx, store); err != nil {
@@ -336,7 +336,7 @@ func (r *Recovery) fill(ctx context.Context, staged identity.Dir, c *argonv1.Clu
 // Losses describes the data that may be lost, one item per line.
 func (r *Recovery) Losses() []string {
 	lines := []string{"changes made after these records were saved; " + cmp.Or(lastEvent(r.LastEvent), "they contain no event that shows when that was")}
-	if data, err := r.ownKeys(); r.State.Cluster.GetAppEtcd() != nil && (data == "" || err != nil) {
+	if data, err := r.localAppData(); r.State.Cluster.GetAppEtcd() != nil && (data == "" || err != nil) {
 		lines = append(lines, "app data stored in the cluster: keys, queues and jobs")
 	}
 	if _, err := r.formerCA(); errors.Is(err, catalog.ErrNotFound) {
@@ -349,7 +349,7 @@ func (r *Recovery) Losses() []string {
 	if r.id == nil {
 		return append(lines, "data that exists only on servers that do not return")
 	}
-	for _, name := range r.without() {
+	for _, name := range r.volumesWithoutLocalReplica() {
 		lines = append(lines, fmt.Sprintf("volume %s: this server has no in-sync replica", name))
 	}
 	for _, m := range byName(&r.State.Machines) {
@@ -370,7 +370,7 @@ func lastEvent(t time.Time) string {
 
 // volumesWithoutLocalReplica returns the names of the volumes that have no in-sync replica on this
 // server.
-func (r *Recovery) without() []string {
+func (r *Recovery) volumesWithoutLocalReplica() []string {
 	var names []string
 	for _, v := range byName(&r.State.Volumes) {
 		has := slices.ContainsFunc(v.GetReplicas(), func(one *argonv1.Replica) bool {

@@ -17,12 +17,12 @@ import (
 
 // localAppData returns the directory of this server's app etcd data, or an empty string if it has
 // none.
-func (r *Recovery) ownKeys() (data string, err error) {
+func (r *Recovery) localAppData() (data string, err error) {
 	id := r.State.Cluster.GetAppEtcd().GetId()
 	if id == "" || r.id == nil {
 		return "", nil
 	}
-	if whole, err := etcd.HasData(r.dir.AppData(id)); err != nil || !whole {
+	if hasData, err := etcd.HasData(r.dir.AppData(id)); err != nil || !hasData {
 		return "", err
 	}
 	return r.dir.AppData(id), nil
@@ -30,9 +30,9 @@ func (r *Recovery) ownKeys() (data string, err error) {
 
 // restoreAppEtcd stages a copy of the local app etcd data, with this server as the only member. If
 // there is no such data, the app etcd is bootstrapped again on its next use.
-func (r *Recovery) keepKeys(ctx context.Context, staged identity.Dir, c *argonv1.Cluster, own *argonv1.Server) error {
+func (r *Recovery) restoreAppEtcd(ctx context.Context, staged identity.Dir, c *argonv1.Cluster, own *argonv1.Server) error {
 	c.AppEtcd = nil
-	from, err := r.ownKeys()
+	from, err := r.localAppData()
 	if from == "" || err != nil {
 		return err
 	}

@@ -42,13 +42,13 @@ func Rejoin(ctx context.Context, dir, address, tokenText, version string, now ti
 	if pki.FingerprintOf(creds.Bundle().CA()) == tok.Fingerprint {
 		return nil, "", fmt.Errorf("server %s already belongs to that incarnation of cluster %s: start it", id.ServerName, id.ClusterName)
 	}
-	res, key, err := askAgain(ctx, id, creds, address, tok, version)
+	res, key, err := requestReadmission(ctx, id, creds, address, tok, version)
 	if err != nil {
 		return nil, "", err
 	}
 	staged := identity.Dir(d.RecoveryDir())
 	defer func() { err = errors.Join(err, os.RemoveAll(string(staged))) }()
-	if err := stageAnswer(staged, res, key, tok); err != nil {
+	if err := stageIdentity(staged, res, key, tok); err != nil {
 		return nil, "", err
 	}
 	kept, err = d.CommitStaged(staged, now)
@@ -56,7 +56,7 @@ func Rejoin(ctx context.Context, dir, address, tokenText, version string, now ti
 }
 
 // requestReadmission requests admission with the server's existing key.
-func askAgain(ctx context.Context, id *identity.Server, creds *pki.Credentials, address string, tok admission.Token, version string) (*argonv1.AdmitResponse, crypto.Signer, error) {
+func requestReadmission(ctx context.Context, id *identity.Server, creds *pki.Credentials, address string, tok admission.Token, version string) (*argonv1.AdmitResponse, crypto.Signer, error) {
 	own := &creds.Bundle().Certificate
 	key, request, err := pki.RequestForCertificate(own)
 	if err != nil {
@@ -79,7 +79,7 @@ func askAgain(ctx context.Context, id *identity.Server, creds *pki.Credentials, 
 }
 
 // stageIdentity writes the identity from an admission response to the staging directory.
-func stageAnswer(staged identity.Dir, res *argonv1.AdmitResponse, key crypto.Signer, tok admission.Token) error {
+func stageIdentity(staged identity.Dir, res *argonv1.AdmitResponse, key crypto.Signer, tok admission.Token) error {
 	if err := os.RemoveAll(string(staged)); err != nil {
 		return fmt.Errorf("remove earlier recovery directory: %w", err)
 	}

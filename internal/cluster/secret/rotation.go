@@ -23,11 +23,11 @@ type Step uint8
 
 // The steps of a rotation, in order. Idle means that no rotation is in progress.
 const (
-	Rest Step = iota
-	Spread
+	Idle Step = iota
+	Distribute
 	Switch
 	Reseal
-	Forget
+	Retire
 )
 
 // Rotation describes the progress of a key rotation.
@@ -35,7 +35,7 @@ type Rotation struct {
 	Step Step
 	// Pending lists the servers that do not have the next key yet. It excludes confined servers,
 	// which never receive the key.
-	Lack []*argonv1.Server
+	Pending []*argonv1.Server
 	// Old lists the secrets that are still encrypted with the former key.
 	Old []*argonv1.Secret
 }
@@ -48,7 +48,7 @@ func RotationOf(c *argonv1.Cluster, servers iter.Seq[*argonv1.Server], secrets i
 	}
 	for s := range servers {
 		if next != "" && s.GetSecretKeyId() != next && !record.Confined(s) {
-			r.Lack = append(r.Lack, s)
+			r.Pending = append(r.Pending, s)
 		}
 	}
 	for s := range secrets {
@@ -60,9 +60,9 @@ func RotationOf(c *argonv1.Cluster, servers iter.Seq[*argonv1.Server], secrets i
 	case len(r.Old) > 0:
 		r.Step = Reseal
 	case former != "":
-		r.Step = Forget
-	case len(r.Lack) > 0:
-		r.Step = Spread
+		r.Step = Retire
+	case len(r.Pending) > 0:
+		r.Step = Distribute
 	case next != "":
 		r.Step = Switch
 	}
@@ -89,16 +89,16 @@ func SwitchTo(c *argonv1.Cluster, next string, ca *argonv1.SecretValue) {
 
 // maxRetiredKeys limits the list of retired keys that servers must delete. A server that was
 // offline for more rotations than this keeps the older keys.
-const keptForgotten = 16
+const maxRetiredKeys = 16
 
 // Finish completes the rotation by marking the former key for deletion, if former is still the
 // cluster's former key.
-func EndWith(c *argonv1.Cluster, former string) {
+func Finish(c *argonv1.Cluster, former string) {
 	if former == "" || c.GetFormerSecretKeyId() != former {
 		return
 	}
 	all := append(c.GetForgottenSecretKeyIds(), former)
-	c.FormerSecretKeyId, c.ForgottenSecretKeyIds = "", all[max(0, len(all)-keptForgotten):]
+	c.FormerSecretKeyId, c.ForgottenSecretKeyIds = "", all[max(0, len(all)-maxRetiredKeys):]
 }
 
 // Needed returns the IDs of the keys that a server must have, and of the retired keys that it must

@@ -18,40 +18,40 @@ import (
 )
 
 // rotationSim simulates a key rotation in a cluster whose servers may stall or see stale records.
-type rotating struct {
+type rotationSim struct {
 	*rapid.T
-	dir     string
-	cluster *argonv1.Cluster
-	servers map[string]*argonv1.Server
-	secrets map[string]*argonv1.Secret
-	keys    map[string]*Keys
-	says    map[string]string
+	dir        string
+	cluster    *argonv1.Cluster
+	servers    map[string]*argonv1.Server
+	secrets    map[string]*argonv1.Secret
+	keys       map[string]*Keys
+	plaintexts map[string]string
 	// seen is the history of the cluster record. A server may observe any version that is not older
 	// than the last one it saw.
 	seen []*argonv1.Cluster
 	at   map[string]int
 }
 
-func (r *rotating) change(alter func(c *argonv1.Cluster)) {
+func (r *rotationSim) change(alter func(c *argonv1.Cluster)) {
 	r.cluster = proto.CloneOf(r.cluster)
 	alter(r.cluster)
 	r.seen = append(r.seen, r.cluster)
 }
 
-func (r *rotating) any() string {
+func (r *rotationSim) randomServer() string {
 	return rapid.SampledFrom(slices.Sorted(maps.Keys(r.servers))).Draw(r.T, "server")
 }
 
-func (r *rotating) must(err error) {
+func (r *rotationSim) must(err error) {
 	if err != nil {
 		r.Fatal(err)
 	}
 }
 
 // begin simulates the rotate command, which may be killed at any point and run again.
-func (r *rotating) begin(*rapid.T) {
-	at := r.any()
-	made, err := r.keys[at].Make()
+func (r *rotationSim) begin(*rapid.T) {
+	at := r.randomServer()
+	made, err := r.keys[at].Generate()
 	r.must(err)
 	if !rapid.Bool().Draw(r.T, "killed") {
 		r.change(func(c *argonv1.Cluster) { Begin(c, made, "") })
@@ -59,8 +59,8 @@ func (r *rotating) begin(*rapid.T) {
 }
 
 // follow simulates a server reconciling its keys with a version of the cluster record.
-func (r *rotating) follow(*rapid.T) {
-	at := r.any()
+func (r *rotationSim) follow(*rapid.T) {
+	at := r.randomServer()
 	r.at[at] = rapid.IntRange(r.at[at], len(r.seen)-1).Draw(r.T, "record")
 	c := r.seen[r.at[at]]
 	needed, forgotten := Needed(c)
@@ -70,7 +70,7 @@ func (r *rotating) follow(*rapid.T) {
 		}
 	}
 	for _, id := range forgotten {
-		r.must(r.keys[at].Forget(id))
+		r.must(r.keys[at].Delete(id))
 	}
 	if next := c.GetNextSecretKeyId(); next != "" {
 		r.servers[at].SecretKeyId = next
@@ -78,40 +78,40 @@ func (r *rotating) follow(*rapid.T) {
 }
 
 // leaderStep performs one rotation step as the leader.
-func (r *rotating) lead(*rapid.T) {
-	at := r.any()
+func (r *rotationSim) leaderStep(*rapid.T) {
+	at := r.randomServer()
 	switch now := RotationOf(r.cluster, maps.Values(r.servers), maps.Values(r.secrets)); now.Step {
 	case Switch:
 		r.change(func(c *argonv1.Cluster) { SwitchTo(c, c.GetNextSecretKeyId(), nil) })
 	case Reseal: // Only one secret, because leadership may change in between.
 		r.must(r.keys[at].Reseal(context.Background(), r.cluster.GetFormerSecretKeyId(), r.cluster.GetSecretKeyId(), now.Old[0]))
-	case Forget:
-		r.change(func(c *argonv1.Cluster) { EndWith(c, c.GetFormerSecretKeyId()) })
+	case Retire:
+		r.change(func(c *argonv1.Cluster) { Finish(c, c.GetFormerSecretKeyId()) })
 	}
 }
 
-func (r *rotating) set(*rapid.T) {
+func (r *rotationSim) set(*rapid.T) {
 	name := fmt.Sprint(rapid.IntRange(0, 3).Draw(r.T, "secret"))
 	if r.secrets[name] == nil {
 		r.secrets[name] = &argonv1.Secret{Meta: &argonv1.Meta{Id: name, Name: name}}
 	}
-	r.says[name] += "x"
-	r.must(r.keys[r.any()].Add(context.Background(), r.cluster.GetSecretKeyId(), r.secrets[name], []byte(r.says[name]), time.Unix(0, 0)))
+	r.plaintexts[name] += "x"
+	r.must(r.keys[r.randomServer()].Add(context.Background(), r.cluster.GetSecretKeyId(), r.secrets[name], []byte(r.plaintexts[name]), time.Unix(0, 0)))
 }
 
-func (r *rotating) join(*rapid.T) {
+func (r *rotationSim) join(*rapid.T) {
 	if len(r.servers) == 4 {
 		return
 	}
 	id := fmt.Sprint("s", len(r.servers))
 	r.servers[id] = &argonv1.Server{Meta: &argonv1.Meta{Id: id}, Roles: record.AllRoles()}
 	r.at[id] = len(r.seen) - 1
-	r.keys[id] = &Keys{Dir: filepath.Join(r.dir, id), Ask: r.ask}
+	r.keys[id] = &Keys{Dir: filepath.Join(r.dir, id), Fetch: r.fetchKey}
 }
 
-func (r *rotating) ask(_ context.Context, key string) ([]byte, error) {
+func (r *rotationSim) fetchKey(_ context.Context, key string) ([]byte, error) {
 	for _, other := range slices.Sorted(maps.Keys(r.keys)) {
-		if found, err := r.keys[other].Own(key); err == nil {
+		if found, err := r.keys[other].Local(key); err == nil {
 			return found, nil
 		}
 	}
@@ -119,12 +119,12 @@ func (r *rotating) ask(_ context.Context, key string) ([]byte, error) {
 }
 
 // check decrypts all secrets on a server that has no keys yet.
-func (r *rotating) check() {
-	reader := &Keys{Dir: filepath.Join(r.dir, "reader"), Ask: r.ask}
+func (r *rotationSim) check() {
+	reader := &Keys{Dir: filepath.Join(r.dir, "reader"), Fetch: r.fetchKey}
 	defer os.RemoveAll(reader.Dir)
 	for name, s := range r.secrets {
-		if got, err := reader.Open(context.Background(), s, Latest(s)); err != nil || string(got) != r.says[name] {
-			r.Fatalf("secret %s = %q, %v; want %q", name, got, err, r.says[name])
+		if got, err := reader.Open(context.Background(), s, Latest(s)); err != nil || string(got) != r.plaintexts[name] {
+			r.Fatalf("secret %s = %q, %v; want %q", name, got, err, r.plaintexts[name])
 		}
 	}
 }
@@ -133,18 +133,18 @@ func (r *rotating) check() {
 // regardless of crashes between steps and of how late servers observe each step.
 func TestRotation(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
-		r := &rotating{
+		r := &rotationSim{
 			T: rt, dir: t.TempDir(), cluster: &argonv1.Cluster{}, servers: map[string]*argonv1.Server{}, secrets: map[string]*argonv1.Secret{},
-			keys: map[string]*Keys{}, says: map[string]string{}, at: map[string]int{},
+			keys: map[string]*Keys{}, plaintexts: map[string]string{}, at: map[string]int{},
 		}
 		r.seen = []*argonv1.Cluster{r.cluster}
 		r.join(rt)
 		r.join(rt)
-		first, err := r.keys["s0"].Make()
+		first, err := r.keys["s0"].Generate()
 		r.must(err)
 		r.change(func(c *argonv1.Cluster) { c.SecretKeyId = first })
 		rt.Repeat(map[string]func(*rapid.T){
-			"begin": r.begin, "follow": r.follow, "lead": r.lead, "set": r.set, "join": r.join, "": func(*rapid.T) { r.check() },
+			"begin": r.begin, "follow": r.follow, "lead": r.leaderStep, "set": r.set, "join": r.join, "": func(*rapid.T) { r.check() },
 		})
 		for range 3*len(r.secrets) + 10 { // No more faults are injected.
 			for id := range r.servers {
@@ -155,19 +155,19 @@ func TestRotation(t *testing.T) {
 					r.must(err)
 				}
 				for _, key := range forgotten {
-					r.must(r.keys[id].Forget(key))
+					r.must(r.keys[id].Delete(key))
 				}
 				r.servers[id].SecretKeyId = r.cluster.GetNextSecretKeyId()
 			}
-			r.lead(rt)
+			r.leaderStep(rt)
 		}
 		r.check()
-		if now := RotationOf(r.cluster, maps.Values(r.servers), maps.Values(r.secrets)); now.Step != Rest {
+		if now := RotationOf(r.cluster, maps.Values(r.servers), maps.Values(r.secrets)); now.Step != Idle {
 			rt.Errorf("rotation did not finish: %+v", now)
 		}
 		for id, keys := range r.keys {
 			for _, old := range r.cluster.GetForgottenSecretKeyIds() {
-				if _, err := keys.Own(old); err == nil {
+				if _, err := keys.Local(old); err == nil {
 					rt.Errorf("%s still has the key %s", id, old)
 				}
 			}
@@ -179,6 +179,6 @@ func TestRotationDoesNotWaitForConfinedServers(t *testing.T) {
 	c := &argonv1.Cluster{SecretKeyId: "old", NextSecretKeyId: "next"}
 	servers := []*argonv1.Server{{SecretKeyId: "next", Roles: record.AllRoles()}, {Roles: []argonv1.Role{record.RoleCompute, record.RoleStore}}}
 	if r := RotationOf(c, slices.Values(servers), slices.Values([]*argonv1.Secret{})); r.Step != Switch {
-		t.Errorf("step = %d, waiting for %v; want Switch", r.Step, r.Lack)
+		t.Errorf("step = %d, waiting for %v; want Switch", r.Step, r.Pending)
 	}
 }

@@ -40,7 +40,7 @@ type Keys struct {
 	// Dir is the directory that contains the key files.
 	Dir string
 	// Fetch requests a key that is missing locally from the other servers.
-	Ask func(ctx context.Context, id string) ([]byte, error)
+	Fetch func(ctx context.Context, id string) ([]byte, error)
 }
 
 // ErrNoKey is returned when no reachable server has the key.
@@ -53,14 +53,14 @@ func idOf(key []byte) string {
 }
 
 // Generate creates and stores a new key.
-func (k *Keys) Make() (id string, err error) {
+func (k *Keys) Generate() (id string, err error) {
 	key := make([]byte, keySize)
 	_, _ = rand.Read(key) // never fails
-	return idOf(key), k.keep(key)
+	return idOf(key), k.store(key)
 }
 
 // Delete removes a key that is no longer in use. A missing key is not an error.
-func (k *Keys) Forget(id string) error {
+func (k *Keys) Delete(id string) error {
 	if err := os.Remove(filepath.Join(k.Dir, filepath.Base(id))); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("delete secret encryption key: %w", err)
 	}
@@ -68,14 +68,14 @@ func (k *Keys) Forget(id string) error {
 }
 
 // DeleteAll deletes every key from this server.
-func (k *Keys) ForgetAll() error {
+func (k *Keys) DeleteAll() error {
 	if err := os.RemoveAll(k.Dir); err != nil {
 		return fmt.Errorf("delete the secret encryption keys: %w", err)
 	}
 	return nil
 }
 
-func (k *Keys) keep(key []byte) error {
+func (k *Keys) store(key []byte) error {
 	err := os.MkdirAll(k.Dir, 0o700)
 	if err == nil {
 		err = renameio.WriteFile(filepath.Join(k.Dir, idOf(key)), []byte(hex.EncodeToString(key)+"\n"), 0o600)
@@ -100,7 +100,7 @@ func syncDir(dir string) error {
 
 // Local returns a key from local storage. The error wraps fs.ErrNotExist if this server does not
 // have the key.
-func (k *Keys) Own(id string) ([]byte, error) {
+func (k *Keys) Local(id string) ([]byte, error) {
 	if b, err := hex.DecodeString(id); err != nil || len(b) != 8 {
 		return nil, fmt.Errorf("invalid secret encryption key ID %q: %w", id, fs.ErrNotExist)
 	}
@@ -119,18 +119,18 @@ func (k *Keys) Own(id string) ([]byte, error) {
 // Get returns a key, fetching it from another server and storing it locally if necessary. It
 // returns ErrNoKey if no reachable server has the key.
 func (k *Keys) Get(ctx context.Context, id string) ([]byte, error) {
-	key, err := k.Own(id)
+	key, err := k.Local(id)
 	if !errors.Is(err, fs.ErrNotExist) {
 		return key, err
 	}
-	key, err = k.Ask(ctx, id)
+	key, err = k.Fetch(ctx, id)
 	if err != nil {
 		return nil, err
 	}
 	if len(key) != keySize || idOf(key) != id {
 		return nil, fmt.Errorf("fetched key does not match ID %s: %w", id, ErrNoKey)
 	}
-	return key, k.keep(key)
+	return key, k.store(key)
 }
 
 // Add encrypts value with the given key and appends it to s as a new version.
@@ -140,7 +140,7 @@ func (k *Keys) Add(ctx context.Context, keyID string, s *argonv1.Secret, value [
 		return err
 	}
 	next := &argonv1.SecretValue{Version: Latest(s) + 1, Since: timestamppb.New(now), KeyId: keyID}
-	next.Ciphertext = aead.Seal(nil, nil, value, place(s, next.GetVersion()))
+	next.Ciphertext = aead.Seal(nil, nil, value, additionalData(s, next.GetVersion()))
 	s.Values = append(s.Values, next)
 	return nil
 }
@@ -155,7 +155,7 @@ func (k *Keys) Open(ctx context.Context, s *argonv1.Secret, version uint32) ([]b
 		if err != nil {
 			return nil, fmt.Errorf("secret %s: %w", s.GetMeta().GetName(), err)
 		}
-		value, err := aead.Open(nil, nil, v.GetCiphertext(), place(s, version))
+		value, err := aead.Open(nil, nil, v.GetCiphertext(), additionalData(s, version))
 		if err != nil {
 			return nil, fmt.Errorf("secret %s is corrupt: set it again", s.GetMeta().GetName())
 		}
@@ -176,7 +176,7 @@ func (k *Keys) Seal(ctx context.Context, keyID, as string, value []byte) (*argon
 
 // Unseal decrypts a value produced by Seal, using only local keys.
 func (k *Keys) Unseal(v *argonv1.SecretValue, as string) ([]byte, error) {
-	key, err := k.Own(v.GetKeyId())
+	key, err := k.Local(v.GetKeyId())
 	if err != nil {
 		return nil, err
 	}
@@ -205,7 +205,7 @@ func (k *Keys) Reseal(ctx context.Context, former, keyID string, s *argonv1.Secr
 		if err != nil {
 			return err
 		}
-		v.KeyId, v.Ciphertext = keyID, aead.Seal(nil, nil, value, place(s, v.GetVersion()))
+		v.KeyId, v.Ciphertext = keyID, aead.Seal(nil, nil, value, additionalData(s, v.GetVersion()))
 	}
 	return nil
 }
@@ -220,7 +220,7 @@ func Latest(s *argonv1.Secret) uint32 {
 
 // additionalData binds a ciphertext to its secret and version, so that it cannot be substituted for
 // another.
-func place(s *argonv1.Secret, version uint32) []byte {
+func additionalData(s *argonv1.Secret, version uint32) []byte {
 	return fmt.Appendf(nil, "%s/%d", s.GetMeta().GetId(), version)
 }
 

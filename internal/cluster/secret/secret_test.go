@@ -14,11 +14,11 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-func nobody(context.Context, string) ([]byte, error) { return nil, ErrNoKey }
+func fetchNoKey(context.Context, string) ([]byte, error) { return nil, ErrNoKey }
 
 func TestSealAndOpen(t *testing.T) {
-	here := &Keys{Dir: t.TempDir(), Ask: nobody}
-	id, err := here.Make()
+	here := &Keys{Dir: t.TempDir(), Fetch: fetchNoKey}
+	id, err := here.Generate()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -43,8 +43,8 @@ func TestSealAndOpen(t *testing.T) {
 	swapped.Values[0].Ciphertext = s.GetValues()[1].GetCiphertext()
 	other := proto.CloneOf(s)
 	other.Meta.Id = "2"
-	asks := &Keys{Dir: t.TempDir(), Ask: func(_ context.Context, id string) ([]byte, error) { return here.Own(id) }}
-	lied := &Keys{Dir: t.TempDir(), Ask: func(context.Context, string) ([]byte, error) { return make([]byte, keySize), nil }}
+	asks := &Keys{Dir: t.TempDir(), Fetch: func(_ context.Context, id string) ([]byte, error) { return here.Local(id) }}
+	lied := &Keys{Dir: t.TempDir(), Fetch: func(context.Context, string) ([]byte, error) { return make([]byte, keySize), nil }}
 	for _, tt := range []struct {
 		what    string
 		keys    *Keys
@@ -58,14 +58,14 @@ func TestSealAndOpen(t *testing.T) {
 		{"ciphertext of another version", here, swapped, 1, "secret db is corrupt: set it again"},
 		{"ciphertext of another secret", here, other, 1, "secret db is corrupt: set it again"},
 		{"key fetched from a peer", asks, s, 2, "second"},
-		{"no peer has the key", &Keys{Dir: t.TempDir(), Ask: nobody}, s, 2, "secret db: " + ErrNoKey.Error()},
+		{"no peer has the key", &Keys{Dir: t.TempDir(), Fetch: fetchNoKey}, s, 2, "secret db: " + ErrNoKey.Error()},
 		{"peer returns the wrong key", lied, s, 2, "secret db: fetched key does not match ID " + id + ": " + ErrNoKey.Error()},
 	} {
 		if got := open(tt.keys, tt.secret, tt.version); got != tt.want {
 			t.Errorf("%s: %q, want %q", tt.what, got, tt.want)
 		}
 	}
-	asks.Ask = nobody // The fetched key is now stored locally.
+	asks.Fetch = fetchNoKey // The fetched key is now stored locally.
 	if got := open(asks, s, 2); got != "second" {
 		t.Errorf("second Open = %q", got)
 	}
@@ -76,19 +76,19 @@ func TestSealAndOpen(t *testing.T) {
 }
 
 func TestBadKeys(t *testing.T) {
-	k := &Keys{Dir: t.TempDir(), Ask: nobody}
-	id, err := k.Make()
+	k := &Keys{Dir: t.TempDir(), Fetch: fetchNoKey}
+	id, err := k.Generate()
 	if err != nil {
 		t.Fatal(err)
 	}
 	if err := os.WriteFile(filepath.Join(k.Dir, id), []byte("00\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := k.Own(id); err == nil || errors.Is(err, os.ErrNotExist) {
+	if _, err := k.Local(id); err == nil || errors.Is(err, os.ErrNotExist) {
 		t.Errorf("read corrupt key: error = %v", err)
 	}
 	for _, id := range []string{"", "..", "../secret-keys/" + id, "00"} {
-		if _, err := k.Own(id); !errors.Is(err, os.ErrNotExist) {
+		if _, err := k.Local(id); !errors.Is(err, os.ErrNotExist) {
 			t.Errorf("key %q: %v", id, err)
 		}
 	}

@@ -22,7 +22,7 @@ func sizes(text string) (uint64, error) {
 }
 
 // Each error names its file, document and field.
-func TestMistakes(t *testing.T) {
+func TestReadErrors(t *testing.T) {
 	for _, tt := range []struct{ text, want string }{
 		{"kind: app\nname: web\nspec: {copys: 3}", `f, line 1: app web: spec.copys: unknown field (want one of instances, everywhere,`},
 		{"kind: network\nname: a\n---\n\n# the shop\nkind: prog\nname: web", `f, line 5: invalid kind prog (want one of network, volume, machine, app, firewall, floating-ip`},

@@ -37,18 +37,18 @@ func (c Change) String() string { return fmt.Sprintf("%s %s → %s", c.Field, c.
 // that would create the resource in its current state. Redacted fields are not compared.
 func (d *Document) Changes(have proto.Message) []Change {
 	var list []Change
-	compare(d.said, d.Request.ProtoReflect(), have.ProtoReflect(), place{}, func(c Change) { list = append(list, c) })
+	compare(d.present, d.Request.ProtoReflect(), have.ProtoReflect(), fieldPath{}, func(c Change) { list = append(list, c) })
 	return list
 }
 
 // fieldPath is the location of a field.
-type place struct {
+type fieldPath struct {
 	field, mask, path string
 	// inList is set inside a list, where the mask names the whole list rather than an element.
 	inList bool
 }
 
-func (p place) join(field, mask string) place {
+func (p fieldPath) join(field, mask string) fieldPath {
 	p.path += mask
 	if p.field += field; !p.inList {
 		p.mask += mask
@@ -56,11 +56,11 @@ func (p place) join(field, mask string) place {
 	return p
 }
 
-func compare(said map[string]any, want, have protoreflect.Message, in place, differs func(Change)) {
+func compare(present map[string]any, want, have protoreflect.Message, in fieldPath, differs func(Change)) {
 	fields := want.Descriptor().Fields()
 	for i := range fields.Len() {
 		f := fields.Get(i)
-		inside, ok := said[string(f.Name())]
+		inside, ok := present[string(f.Name())]
 		if options, _ := f.Options().(*descriptorpb.FieldOptions); !ok || options.GetDebugRedact() {
 			continue
 		}
@@ -83,8 +83,8 @@ func compare(said map[string]any, want, have protoreflect.Message, in place, dif
 
 // comparedFields returns the fields of a list element that are compared: those in the document and
 // the element's keys, or all fields if it has no keys.
-func comparedFields(said any, element protoreflect.MessageDescriptor) map[string]any {
-	given, _ := said.(map[string]any)
+func comparedFields(present any, element protoreflect.MessageDescriptor) map[string]any {
+	given, _ := present.(map[string]any)
 	fields, keys := map[string]any{}, listKeys(element)
 	for i := range element.Fields().Len() {
 		if f := element.Fields().Get(i); !f.IsList() && (keys == nil || slices.Contains(keys, f.Name())) {
@@ -101,7 +101,7 @@ func isMessage(f protoreflect.FieldDescriptor) bool {
 }
 
 // maxValueLength limits the displayed length of a value.
-const longestShown = 60
+const maxValueLength = 60
 
 // show formats a field's value for a one-line summary.
 func show(f protoreflect.FieldDescriptor, v protoreflect.Value, there bool) string {
@@ -112,31 +112,31 @@ func show(f protoreflect.FieldDescriptor, v protoreflect.Value, there bool) stri
 	case f.IsList():
 		var all []string
 		for i := range v.List().Len() {
-			all = append(all, word(f, v.List().Get(i)))
+			all = append(all, formatValue(f, v.List().Get(i)))
 		}
 		text = "[" + strings.Join(all, ", ") + "]"
 	case f.IsMap():
 		var all []string
 		v.Map().Range(func(key protoreflect.MapKey, v protoreflect.Value) bool {
-			all = append(all, key.String()+"="+word(f.MapValue(), v))
+			all = append(all, key.String()+"="+formatValue(f.MapValue(), v))
 			return true
 		})
 		slices.Sort(all)
 		text = strings.Join(all, ",")
 	default:
-		text = word(f, v)
+		text = formatValue(f, v)
 	}
 	if text == "" {
 		return "none"
 	}
-	if letters := []rune(text); len(letters) > longestShown {
-		text = string(letters[:longestShown]) + "…"
+	if letters := []rune(text); len(letters) > maxValueLength {
+		text = string(letters[:maxValueLength]) + "…"
 	}
 	return text
 }
 
 // formatValue formats a single value.
-func word(f protoreflect.FieldDescriptor, v protoreflect.Value) string {
+func formatValue(f protoreflect.FieldDescriptor, v protoreflect.Value) string {
 	switch {
 	case f.Kind() == protoreflect.EnumKind:
 		return string(f.Enum().Values().ByNumber(v.Enum()).Name())
@@ -158,12 +158,12 @@ func word(f protoreflect.FieldDescriptor, v protoreflect.Value) string {
 
 // Merge applies the document's fields to a request. Fields that the document omits are unchanged.
 func (d *Document) Merge(have proto.Message) {
-	merge(d.said, proto.Clone(d.Request).ProtoReflect(), have.ProtoReflect())
+	merge(d.present, proto.Clone(d.Request).ProtoReflect(), have.ProtoReflect())
 }
 
-func merge(said map[string]any, want, have protoreflect.Message) {
+func merge(present map[string]any, want, have protoreflect.Message) {
 	fields := want.Descriptor().Fields()
-	for name, inside := range said {
+	for name, inside := range present {
 		f := fields.ByName(protoreflect.Name(name))
 		switch {
 		case f.IsList() && f.Message() != nil && listKeys(f.Message()) != nil:
@@ -181,7 +181,7 @@ func merge(said map[string]any, want, have protoreflect.Message) {
 
 // mergeList makes have a list of the wanted elements. Each keeps the unmentioned fields of the
 // existing element with the same keys, wherever that was in the list.
-func mergeList(said []any, want, have protoreflect.List) {
+func mergeList(present []any, want, have protoreflect.List) {
 	var existing []protoreflect.Message
 	for i := range have.Len() {
 		existing = append(existing, have.Get(i).Message())
@@ -190,7 +190,7 @@ func mergeList(said []any, want, have protoreflect.List) {
 	for i := range want.Len() {
 		element := want.Get(i).Message()
 		if j := slices.IndexFunc(existing, func(old protoreflect.Message) bool { return sameKeys(element, old) }); j >= 0 {
-			fields, _ := said[i].(map[string]any)
+			fields, _ := present[i].(map[string]any)
 			merge(fields, element, existing[j])
 			element = existing[j]
 			existing = slices.Delete(existing, j, j+1)

@@ -39,7 +39,7 @@ type Document struct {
 	// Request is the resource's create request.
 	Request proto.Message
 	// present holds the fields that the document sets, by schema name, including nested fields.
-	said map[string]any
+	present map[string]any
 }
 
 func (d *Document) String() string { return d.Kind + " " + d.Name }
@@ -106,17 +106,17 @@ func readOne(text []byte, sizes Sizes) (*Document, error) {
 		return nil, fmt.Errorf("%s: name is required", kind)
 	}
 	t := translator{sizes}
-	if d.said, err = t.message(fields, d.Request.ProtoReflect().Descriptor(), ""); err != nil {
+	if d.present, err = t.message(fields, d.Request.ProtoReflect().Descriptor(), ""); err != nil {
 		return nil, fmt.Errorf("%s: %w", d, err)
 	}
-	if data, err = json.Marshal(d.said); err != nil {
+	if data, err = json.Marshal(d.present); err != nil {
 		return nil, err
 	}
 	if err := protojson.Unmarshal(data, d.Request); err != nil {
 		_, message, _ := strings.Cut(err.Error(), "): ") // drop the position, which refers to the generated JSON
 		return nil, fmt.Errorf("%s: %s", d, message)
 	}
-	omitClusterFields(kind, d.said, d.Request.ProtoReflect(), "")
+	omitClusterFields(kind, d.present, d.Request.ProtoReflect(), "")
 	return d, nil
 }
 

@@ -13,7 +13,7 @@ import (
 // This file executes a step by calling operations.
 
 func writeNetwork(ctx context.Context, c Service, s Step, _ *argonv1.ApplyResponse) (err error) {
-	as := s.as.(*argonv1.CreateNetworkRequest)
+	as := s.desired.(*argonv1.CreateNetworkRequest)
 	if len(s.changes) == 0 {
 		_, err = mutate(ctx, c, c.Networks.CreateNetwork, as)
 		return err
@@ -23,14 +23,14 @@ func writeNetwork(ctx context.Context, c Service, s Step, _ *argonv1.ApplyRespon
 }
 
 func writeVolume(ctx context.Context, c Service, s Step, report *argonv1.ApplyResponse) (err error) {
-	as := s.as.(*argonv1.CreateVolumeRequest)
+	as := s.desired.(*argonv1.CreateVolumeRequest)
 	if len(s.changes) == 0 {
 		res, err := mutate(ctx, c, c.Volumes.CreateVolume, as)
 		report.Warnings = append(report.Warnings, res.GetWarnings()...)
 		return err
 	}
 	if slices.ContainsFunc(s.changes, func(c Change) bool { return under(c.Mask, []string{"storage", "labels", "replicas"}) }) {
-		res, err := mutate(ctx, c, c.Volumes.SetVolume, &argonv1.SetVolumeRequest{Name: s.Name, Storage: as.GetStorage(), Replicas: as.GetReplicas(), Labels: as.GetLabels(), RemoveLabels: s.unlabel})
+		res, err := mutate(ctx, c, c.Volumes.SetVolume, &argonv1.SetVolumeRequest{Name: s.Name, Storage: as.GetStorage(), Replicas: as.GetReplicas(), Labels: as.GetLabels(), RemoveLabels: s.removeLabels})
 		if err != nil {
 			return err
 		}
@@ -48,17 +48,17 @@ func writeVolume(ctx context.Context, c Service, s Step, report *argonv1.ApplyRe
 }
 
 func writeApp(ctx context.Context, c Service, s Step, _ *argonv1.ApplyResponse) (err error) {
-	as := s.as.(*argonv1.CreateAppRequest)
+	as := s.desired.(*argonv1.CreateAppRequest)
 	if len(s.changes) == 0 {
 		_, err = mutate(ctx, c, c.Apps.CreateApp, as)
 		return err
 	}
-	_, err = mutate(ctx, c, c.Apps.SetApp, &argonv1.SetAppRequest{Name: s.Name, Spec: as.GetSpec(), Labels: as.GetLabels(), RemoveLabels: s.unlabel, DeletionProtection: s.protection(), Revision: s.revision})
+	_, err = mutate(ctx, c, c.Apps.SetApp, &argonv1.SetAppRequest{Name: s.Name, Spec: as.GetSpec(), Labels: as.GetLabels(), RemoveLabels: s.removeLabels, DeletionProtection: s.protection(), Revision: s.revision})
 	return err
 }
 
 func writeMachine(ctx context.Context, c Service, s Step, report *argonv1.ApplyResponse) (err error) {
-	as := s.as.(*argonv1.CreateMachineRequest)
+	as := s.desired.(*argonv1.CreateMachineRequest)
 	if len(s.changes) == 0 {
 		res, err := mutate(ctx, c, c.Machines.CreateMachine, as)
 		report.Warnings = append(report.Warnings, res.GetWarnings()...)
@@ -79,7 +79,7 @@ func writeMachine(ctx context.Context, c Service, s Step, report *argonv1.ApplyR
 }
 
 func writeFirewallRule(ctx context.Context, c Service, s Step, _ *argonv1.ApplyResponse) (err error) {
-	as := s.as.(*argonv1.CreateFirewallRuleRequest)
+	as := s.desired.(*argonv1.CreateFirewallRuleRequest)
 	if len(s.changes) == 0 {
 		_, err = mutate(ctx, c, c.Firewall.CreateFirewallRule, as)
 		return err
@@ -89,7 +89,7 @@ func writeFirewallRule(ctx context.Context, c Service, s Step, _ *argonv1.ApplyR
 }
 
 func writeFloatingIP(ctx context.Context, c Service, s Step, _ *argonv1.ApplyResponse) (err error) {
-	as := s.as.(*argonv1.CreateFloatingIPRequest)
+	as := s.desired.(*argonv1.CreateFloatingIPRequest)
 	if len(s.changes) == 0 {
 		_, err = mutate(ctx, c, c.FloatingIPs.CreateFloatingIP, as)
 		return err
@@ -99,12 +99,12 @@ func writeFloatingIP(ctx context.Context, c Service, s Step, _ *argonv1.ApplyRes
 }
 
 func namesMachines(s Step) bool {
-	return slices.ContainsFunc(References(s.as), func(r Reference) bool { return r.Kind == "machine" })
+	return slices.ContainsFunc(References(s.desired), func(r Reference) bool { return r.Kind == "machine" })
 }
 
 // protection returns the new deletion protection, or nil if the step does not change it.
 func (s Step) protection() *bool {
-	as, ok := s.as.(interface{ GetDeletionProtection() bool })
+	as, ok := s.desired.(interface{ GetDeletionProtection() bool })
 	if !ok || !slices.ContainsFunc(s.changes, func(c Change) bool { return c.Mask == "deletion_protection" }) {
 		return nil
 	}
@@ -129,7 +129,7 @@ func changeMachine(ctx context.Context, c Service, s Step, as *argonv1.CreateMac
 	if err != nil {
 		return err
 	}
-	req := &argonv1.SetMachineRequest{Name: s.Name, Spec: as.GetSpec(), UpdateMask: s.mask(), Labels: as.GetLabels(), RemoveLabels: s.unlabel, DeletionProtection: s.protection(), Revision: s.revision}
+	req := &argonv1.SetMachineRequest{Name: s.Name, Spec: as.GetSpec(), UpdateMask: s.mask(), Labels: as.GetLabels(), RemoveLabels: s.removeLabels, DeletionProtection: s.protection(), Revision: s.revision}
 	req.UpdateMask.Paths = slices.DeleteFunc(req.GetUpdateMask().GetPaths(), func(path string) bool { return path == "ports" }) // Ports are handled below.
 	had, want := now.GetMachine().GetMachine().GetSpec().GetPorts(), as.GetSpec().GetPorts()
 	lacks := func(list []*argonv1.PublishedPort, p *argonv1.PublishedPort) bool {

@@ -30,7 +30,7 @@ func (c Service) ListResources(ctx context.Context, req *argonv1.ListResourcesRe
 	if err != nil {
 		return nil, err
 	}
-	if req.GetName() != "" && now.things[req.GetKind()+" "+req.GetName()] == nil {
+	if req.GetName() != "" && now.resources[req.GetKind()+" "+req.GetName()] == nil {
 		return nil, ops.NotFound(req.GetKind(), req.GetName())
 	}
 	res := &argonv1.ListResourcesResponse{}
@@ -39,7 +39,7 @@ func (c Service) ListResources(ctx context.Context, req *argonv1.ListResourcesRe
 			continue
 		}
 		for _, name := range now.namesOf(k.name) {
-			labels := labelsOf(now.things[k.name+" "+name])
+			labels := labelsOf(now.resources[k.name+" "+name])
 			listed := name == req.GetName() || req.GetName() == "" && (k.name != "volume" || !now.partOfMachine(name))
 			if !listed || !ops.HasLabels(labels, req.GetSelector()) {
 				continue
@@ -64,7 +64,7 @@ func (c Service) WatchResources(ctx context.Context, req *argonv1.WatchResources
 
 // namesOf returns the sorted names of the resources of a kind.
 func (p *State) namesOf(kind string) (names []string) {
-	for key := range p.things {
+	for key := range p.resources {
 		if name, ok := strings.CutPrefix(key, kind+" "); ok {
 			names = append(names, name)
 		}
@@ -75,7 +75,7 @@ func (p *State) namesOf(kind string) (names []string) {
 
 // export returns the YAML document of a resource.
 func (p *State) export(k kind, name string) (string, error) {
-	request := proto.Clone(p.things[k.name+" "+name])
+	request := proto.Clone(p.resources[k.name+" "+name])
 	if k.export != nil {
 		k.export(p, request)
 	}
@@ -123,7 +123,7 @@ func (p *State) exportMachine(request proto.Message) {
 // bootDisk returns the disk that was created with a machine and the name of its image. It returns
 // nil if there is no such disk or the image no longer exists.
 func (p *State) bootDisk(machine string) (disk *argonv1.Volume, image string) {
-	m, _ := p.things["machine "+machine].(*argonv1.CreateMachineRequest)
+	m, _ := p.resources["machine "+machine].(*argonv1.CreateMachineRequest)
 	disks := m.GetSpec().GetVolumeIds()
 	i := slices.IndexFunc(disks, func(v string) bool { return !p.auxiliary[v] })
 	if i < 0 || p.ownerOf(disks[i]) != machine {

@@ -11,7 +11,7 @@ import (
 // The field paths are strings, so the compiler does not notice when a field is renamed.
 func TestFieldPathsExist(t *testing.T) {
 	for _, k := range kinds {
-		for _, path := range slices.Concat(k.changeable, k.onlyNew, k.defaulted) {
+		for _, path := range slices.Concat(k.changeable, k.createOnly, k.defaulted) {
 			message := k.request.ProtoReflect().Descriptor()
 			for name := range strings.SplitSeq(path, ".") {
 				field := message.Fields().ByName(protoreflect.Name(name))

@@ -18,7 +18,7 @@ import (
 func (p *State) ignoredFields(documents []*Document) (warnings []string) {
 	for _, d := range documents {
 		var fields creationFields
-		switch have := p.things[d.String()].(type) {
+		switch have := p.resources[d.String()].(type) {
 		case *argonv1.CreateVolumeRequest:
 			fields = p.volumeCreationFields(d.Request.(*argonv1.CreateVolumeRequest))
 		case *argonv1.CreateMachineRequest:

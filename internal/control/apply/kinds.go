@@ -17,7 +17,7 @@ type kind struct {
 	// changeable lists the fields, with their subfields, that can change after creation.
 	changeable []string
 	// createOnly lists the fields that are used only at creation.
-	onlyNew []string
+	createOnly []string
 	// defaulted lists the fields for which a zero value asks the cluster to choose.
 	defaulted []string
 
@@ -45,7 +45,7 @@ var kinds = []kind{
 		name:       "volume",
 		request:    &argonv1.CreateVolumeRequest{},
 		changeable: []string{"deletion_protection", "size_bytes", "replicas", "storage", "labels"},
-		onlyNew:    []string{"image", "snapshot_volume", "snapshot", "on", "trust"},
+		createOnly: []string{"image", "snapshot_volume", "snapshot", "on", "trust"},
 		defaulted:  []string{"size_bytes", "replicas", "store"},
 		read:       (*State).readVolumes,
 		write:      writeVolume,
@@ -60,7 +60,7 @@ var kinds = []kind{
 			"deletion_protection", "stopped", "labels", "spec.cpus", "spec.memory_bytes", "spec.limits", "spec.on_loss", "spec.checkpoint_interval", "spec.checkpoints_kept",
 			"spec.stop_timeout", "spec.ports", "spec.rebalance", "spec.priority", "spec.anti_affinity", "spec.affinity", "spec.container",
 		},
-		onlyNew: []string{
+		createOnly: []string{
 			"image", "storage", "cd", "floppy", "on", "spec.cloud_init", "spec.container.image_id",
 			"volumes.local", "volumes.file_system", "volumes.storage",
 		},

@@ -14,7 +14,7 @@ import (
 func (p *State) alignMachine(have, want *argonv1.CreateMachineRequest) (resizes []*argonv1.ResizeVolumeRequest) {
 	// A size in a machine's document is a minimum: `argon volume resize` may have exceeded it.
 	sizeOf := func(volume string, desired uint64) uint64 {
-		v, _ := p.things["volume "+volume].(*argonv1.CreateVolumeRequest)
+		v, _ := p.resources["volume "+volume].(*argonv1.CreateVolumeRequest)
 		if desired > v.GetSizeBytes() {
 			resizes = append(resizes, &argonv1.ResizeVolumeRequest{Name: volume, SizeBytes: desired})
 		}
@@ -47,7 +47,7 @@ func (p *State) replicasOf(volume string, desired uint32) uint32 {
 	if desired == 0 {
 		return 0
 	}
-	v, _ := p.things["volume "+volume].(*argonv1.CreateVolumeRequest)
+	v, _ := p.resources["volume "+volume].(*argonv1.CreateVolumeRequest)
 	return v.GetReplicas()
 }
 

@@ -20,9 +20,9 @@ type Step struct {
 	// changes is empty if the step creates the resource.
 	changes []Change
 	// removeLabels holds the keys of the labels to remove.
-	unlabel []string
+	removeLabels []string
 	// desired is the create request that describes the resource's desired state.
-	as       proto.Message
+	desired  proto.Message
 	revision int64
 	// resizes grow the volumes of a machine.
 	resizes []*argonv1.ResizeVolumeRequest
@@ -53,7 +53,7 @@ func (p *State) plan(selected, desired []*Document) (steps []Step, err error) {
 	for _, d := range selected {
 		err = errors.Join(err, p.checkReferences(d, desired))
 		Rename(d.Request, p.nameOf)
-		have := p.things[d.String()]
+		have := p.resources[d.String()]
 		if g, ok := d.Request.(*argonv1.CreateAppRequest); ok && have == nil && g.GetSpec().GetTemplate().GetContainer().GetImageId() == "" && !g.GetSpec().GetTemplate().GetContainer().GetBus() {
 			err = errors.Join(err, fmt.Errorf("%s: %s: spec.template.container.imageId is required", d.Where, d))
 		}
@@ -64,11 +64,11 @@ func (p *State) plan(selected, desired []*Document) (steps []Step, err error) {
 			err = errors.Join(err, fmt.Errorf("%s: %s: spec.instances: a new app needs at least one instance", d.Where, d))
 		}
 		if have == nil {
-			steps = append(steps, Step{Document: d, as: d.Request})
+			steps = append(steps, Step{Document: d, desired: d.Request})
 			continue
 		}
 		have = proto.Clone(have)
-		s := Step{Document: d, as: have, revision: p.revisions[d.String()]}
+		s := Step{Document: d, desired: have, revision: p.revisions[d.String()]}
 		switch have := have.(type) {
 		case *argonv1.CreateMachineRequest:
 			s.resizes = p.alignMachine(have, d.Request.(*argonv1.CreateMachineRequest))
@@ -80,7 +80,7 @@ func (p *State) plan(selected, desired []*Document) (steps []Step, err error) {
 		var changes []Change
 		for _, c := range d.Changes(have) {
 			switch {
-			case under(c.Path, kindNamed(d.Kind).onlyNew):
+			case under(c.Path, kindNamed(d.Kind).createOnly):
 			case !under(c.Path, kindNamed(d.Kind).changeable):
 				err = errors.Join(err, fmt.Errorf("%s: %s exists, and apply cannot change its %s from %s to %s", d.Where, d, c.Field, c.From, c.To))
 			default:
@@ -93,7 +93,7 @@ func (p *State) plan(selected, desired []*Document) (steps []Step, err error) {
 			for k := range labelsOf(have) {
 				delete(unlabel, k)
 			}
-			s.changes, s.unlabel = changes, slices.Collect(maps.Keys(unlabel))
+			s.changes, s.removeLabels = changes, slices.Collect(maps.Keys(unlabel))
 			steps = append(steps, s)
 		}
 	}
@@ -119,7 +119,7 @@ func labelsOf(m proto.Message) map[string]string {
 }
 
 // instanceSuffix matches the numeric suffix of an app instance's name.
-var ofInstance = regexp.MustCompile(`-[0-9]+$`)
+var instanceSuffix = regexp.MustCompile(`-[0-9]+$`)
 
 // isFile reports whether an image reference is a local file path.
 func isFile(image string) bool { return strings.HasPrefix(image, ".") || strings.HasPrefix(image, "/") }
@@ -134,7 +134,7 @@ func (p *State) checkReferences(d *Document, desired []*Document) (err error) {
 		}
 		switch {
 		case p.names[r.Kind+" "+r.Name] != "", has(r.Kind, r.Name), r.Kind == "network" && r.Name == "":
-		case r.Kind == "machine" && (has("app", r.Name) || has("app", ofInstance.ReplaceAllString(r.Name, ""))):
+		case r.Kind == "machine" && (has("app", r.Name) || has("app", instanceSuffix.ReplaceAllString(r.Name, ""))):
 		case r.Kind == "app image" && r.Name != "" && !isFile(r.Name): // it may be in a registry
 		case d.Kind == "machine" && r.Kind == "image" && strings.Contains(r.Name, "://"): // it will be downloaded
 		case r.Kind == "app image", r.Kind == "image" && isFile(r.Name):

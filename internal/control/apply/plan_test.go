@@ -10,7 +10,7 @@ import (
 )
 
 // sampleState returns a cluster with a few resources.
-func somewhat() *State {
+func sampleState() *State {
 	p := newState()
 	meta := func(name string) *argonv1.Meta { return &argonv1.Meta{Id: "ID-" + name, Name: name, Revision: 7} }
 	p.add("network", meta("shop"), &argonv1.CreateNetworkRequest{Name: "shop", Spec: &argonv1.NetworkSpec{
@@ -65,7 +65,7 @@ func TestApplyPlans(t *testing.T) {
 			t.Errorf("%s: %v", tt.text, err)
 			continue
 		}
-		steps, err := somewhat().Plan(list)
+		steps, err := sampleState().Plan(list)
 		if tt.err != "" {
 			if err == nil || !strings.Contains(err.Error(), tt.err) {
 				t.Errorf("%s: %v, want %q", tt.text, err, tt.err)

@@ -62,14 +62,14 @@ func (p *State) planPrune(desired []*Document, selector map[string]string) (remo
 		for _, name := range p.namesOf(k.name) {
 			key := k.name + " " + name
 			withMachine := k.name == "volume" && p.ownerOf(name) != ""
-			if k.remove != nil && !declared[key] && !withMachine && ops.HasLabels(labelsOf(p.things[key]), selector) {
+			if k.remove != nil && !declared[key] && !withMachine && ops.HasLabels(labelsOf(p.resources[key]), selector) {
 				removed[key] = true
 				removals = append(removals, p.removal(k.name, name))
 			}
 		}
 	}
-	for _, key := range slices.Sorted(maps.Keys(p.things)) {
-		users = append(users, newUser(key, p.things[key]))
+	for _, key := range slices.Sorted(maps.Keys(p.resources)) {
+		users = append(users, newUser(key, p.resources[key]))
 	}
 	// A resource that is kept also keeps its own dependencies, so repeat until nothing changes.
 	for before := -1; before != len(removals); {
@@ -103,7 +103,7 @@ func (p *State) ownerOf(volume string) string {
 func (p *State) removal(kind, name string) *argonv1.PruneStep {
 	key := kind + " " + name
 	r := &argonv1.PruneStep{Resource: &argonv1.ResourceRef{Kind: kind, Name: name}, Revision: p.revisions[key], Running: p.running[key]}
-	if m, ok := p.things[key].(*argonv1.CreateMachineRequest); ok {
+	if m, ok := p.resources[key].(*argonv1.CreateMachineRequest); ok {
 		r.Volumes = slices.DeleteFunc(slices.Clone(m.GetSpec().GetVolumeIds()), func(v string) bool { return p.ownerOf(v) != name })
 	}
 	return r
@@ -117,7 +117,7 @@ func (p *State) checkUnprotected(r *argonv1.PruneStep) error {
 		all = append(all, &argonv1.ResourceRef{Kind: "volume", Name: v})
 	}
 	for _, one := range all {
-		m, ok := p.things[keyOf(one)].(interface{ GetDeletionProtection() bool })
+		m, ok := p.resources[keyOf(one)].(interface{ GetDeletionProtection() bool })
 		if err := ops.CheckUnprotected(one.GetKind(), &argonv1.Meta{Name: one.GetName(), DeletionProtection: ok && m.GetDeletionProtection()}); err != nil {
 			return err
 		}
@@ -139,7 +139,7 @@ func newUser(key string, request proto.Message) user {
 	for _, r := range References(request) {
 		u.uses[r.Kind+" "+r.Name] = true
 		if r.Kind == "machine" { // it may be an instance of an app
-			u.uses["app "+r.Name], u.uses["app "+ofInstance.ReplaceAllString(r.Name, "")] = true, true
+			u.uses["app "+r.Name], u.uses["app "+instanceSuffix.ReplaceAllString(r.Name, "")] = true, true
 		}
 	}
 	var volumes []*argonv1.AppVolume

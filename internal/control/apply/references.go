@@ -12,7 +12,7 @@ type Reference struct {
 
 // referenceFields maps the full name of each field that refers to a resource to the resource's
 // kind.
-var referring = map[protoreflect.FullName]string{
+var referenceFields = map[protoreflect.FullName]string{
 	"argon.v1.NetworkInterface.network_id":         "network",
 	"argon.v1.FloatingIPSpec.network_id":           "network",
 	"argon.v1.FirewallRuleSpec.network_id":         "network",
@@ -42,7 +42,7 @@ func Rename(m proto.Message, names func(Reference) string) {
 
 func walk(m protoreflect.Message, path string, found func(r Reference, set func(string))) {
 	m.Range(func(f protoreflect.FieldDescriptor, v protoreflect.Value) bool {
-		kind, refers := referring[f.FullName()]
+		kind, refers := referenceFields[f.FullName()]
 		at := path + f.JSONName()
 		switch {
 		case refers && f.IsList():

@@ -145,7 +145,7 @@ func (s Step) deferred() bool {
 func (p *State) imageOf(s Step) *argonv1.StepImage {
 	var source, format string
 	kind := "image"
-	switch as := s.as.(type) {
+	switch as := s.desired.(type) {
 	case *argonv1.CreateAppRequest:
 		if of := as.GetSpec().GetTemplate().GetContainer(); !of.GetBus() {
 			source, format, kind = of.GetImageId(), string(image.App), "app image"
@@ -167,7 +167,7 @@ func (p *State) imageOf(s Step) *argonv1.StepImage {
 
 // setImage makes a step use the named image.
 func (s Step) setImage(name string) {
-	switch as := s.as.(type) {
+	switch as := s.desired.(type) {
 	case *argonv1.CreateAppRequest:
 		as.Spec.Template.Container.ImageId = name
 	case *argonv1.CreateMachineRequest:
@@ -213,7 +213,7 @@ func (p *State) approvedSteps(desired []*Document, approved []*argonv1.ApplyStep
 	for _, a := range approved {
 		r := a.GetResource()
 		byKey[keyOf(r)] = a
-		switch exists := p.things[keyOf(r)] != nil; {
+		switch exists := p.resources[keyOf(r)] != nil; {
 		case exists && a.GetRevision() == 0:
 			return nil, ops.AlreadyExists(r.GetKind(), r.GetName())
 		case !exists && a.GetRevision() != 0:

@@ -20,7 +20,7 @@ import (
 // State is a snapshot of the cluster's resources, keyed by "KIND NAME".
 type State struct {
 	// resources holds the create request that would recreate each resource in its current state.
-	things map[string]proto.Message
+	resources map[string]proto.Message
 	// revisions holds the revision of each resource's record.
 	revisions map[string]int64
 	// names maps the kind and ID or alias of everything that a document may refer to, to its name.
@@ -39,7 +39,7 @@ func newState() *State {
 
 func (p *State) add(kind string, meta *argonv1.Meta, as proto.Message) {
 	of := kind + " " + meta.GetName()
-	p.things[of], p.revisions[of] = as, meta.GetRevision()
+	p.resources[of], p.revisions[of] = as, meta.GetRevision()
 	p.refer(kind, meta, meta.GetName())
 }
 
@@ -61,7 +61,7 @@ func ReadState(ctx context.Context, c Service) (*State, error) {
 	if err := errors.Join(p.readImages(ctx, c), p.readSecretsAndServers(ctx, c)); err != nil {
 		return nil, err
 	}
-	for _, have := range p.things {
+	for _, have := range p.resources {
 		Rename(have, p.nameOf)
 	}
 	return p, nil
@@ -80,7 +80,7 @@ func (p *State) readImages(ctx context.Context, c Service) error {
 			kind = "app image"
 		}
 		words := []string{i.GetMeta().GetName(), i.GetSource()}
-		if reference, ok := strings.CutPrefix(i.GetSource(), image.Registry); ok {
+		if reference, ok := strings.CutPrefix(i.GetSource(), image.RegistryScheme); ok {
 			words = append(words, reference)
 		}
 		p.refer(kind, i.GetMeta(), words...)

@@ -21,7 +21,7 @@ const durationName = "google.protobuf.Duration"
 
 // message translates a message's fields, which may use their JSON or schema names.
 func (t translator) message(fields map[string]any, d protoreflect.MessageDescriptor, path string) (map[string]any, error) {
-	said := map[string]any{}
+	present := map[string]any{}
 	for _, key := range slices.Sorted(maps.Keys(fields)) {
 		f := d.Fields().ByJSONName(key)
 		if f == nil {
@@ -30,16 +30,16 @@ func (t translator) message(fields map[string]any, d protoreflect.MessageDescrip
 		if f == nil {
 			return nil, fmt.Errorf("%s%s: unknown field (want one of %s)", path, key, strings.Join(names(d), ", "))
 		}
-		if _, twice := said[string(f.Name())]; twice {
+		if _, twice := present[string(f.Name())]; twice {
 			return nil, fmt.Errorf("%s%s is given twice", path, key)
 		}
 		value, err := t.field(fields[key], f, path+key)
 		if err != nil {
 			return nil, err
 		}
-		said[string(f.Name())] = value
+		present[string(f.Name())] = value
 	}
-	return said, nil
+	return present, nil
 }
 
 func names(d protoreflect.MessageDescriptor) (list []string) {

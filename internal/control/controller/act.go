@@ -21,8 +21,8 @@ import (
 const (
 	// actionsPerTxn is the maximum number of actions in one transaction, and maxConcurrentTxns is
 	// the maximum number of transactions in flight.
-	together = 64
-	atOnce   = 8
+	actionsPerTxn     = 64
+	maxConcurrentTxns = 8
 )
 
 // act commits all changes before it appends any events, so that no machine waits for the events of
@@ -36,10 +36,10 @@ func (o Options) act(ctx context.Context, p *Planner, actions []Action) error {
 			continue
 		}
 		var made []Action
-		made, failed = o.carryOut(ctx, p, round)
+		made, failed = o.applyRound(ctx, p, round)
 		done = append(done, made...)
 	}
-	if err := o.tell(ctx, done); err != nil {
+	if err := o.appendEvents(ctx, done); err != nil {
 		p.Failed(done...)
 		return errors.Join(failed, err)
 	}
@@ -79,11 +79,11 @@ func idOf(r proto.Message) string {
 
 // applyRound commits the actions of one round and returns the ones that succeeded. It reports the
 // rest to the planner as failed.
-func (o Options) carryOut(ctx context.Context, p *Planner, round []Action) (made []Action, err error) {
+func (o Options) applyRound(ctx context.Context, p *Planner, round []Action) (made []Action, err error) {
 	var mu sync.Mutex
 	var g errgroup.Group // a failed batch does not cancel the others
-	g.SetLimit(atOnce)
-	for some := range slices.Chunk(round, together) {
+	g.SetLimit(maxConcurrentTxns)
+	for some := range slices.Chunk(round, actionsPerTxn) {
 		g.Go(func() error {
 			done, left, err := o.change(ctx, some)
 			mu.Lock()
@@ -154,7 +154,7 @@ func (o Options) clear(ctx context.Context, actions []Action) (done, left []Acti
 			left, failed = append(left, a), cmp.Or(failed, fmt.Errorf("%s: %w", a.Why, err))
 			continue
 		}
-		if done = append(done, a); !a.OnlyNews {
+		if done = append(done, a); !a.EventOnly {
 			o.Log.Info(a.Why)
 		}
 	}
@@ -175,14 +175,14 @@ func (o Options) clearFor(ctx context.Context, a Action) (err error) {
 }
 
 // appendEvents appends the actions' events to the event log.
-func (o Options) tell(ctx context.Context, actions []Action) error {
+func (o Options) appendEvents(ctx context.Context, actions []Action) error {
 	last := map[string]map[string]string{} // by kind and name: the reason of the latest event
 	var events []*argonv1.Event
 	for _, a := range actions {
 		for _, e := range a.Events {
-			if a.OnlyNews {
+			if a.EventOnly {
 				if last[e.GetKind()] == nil {
-					told, err := o.told(ctx, e.GetKind())
+					told, err := o.lastEventReasons(ctx, e.GetKind())
 					if err != nil {
 						return err
 					}
@@ -204,7 +204,7 @@ func (o Options) tell(ctx context.Context, actions []Action) error {
 
 // lastEventReasons returns the reason of the latest event for each object of a kind, by name. A new
 // leader uses it to avoid repeating events that the previous leader emitted.
-func (o Options) told(ctx context.Context, kind string) (map[string]string, error) {
+func (o Options) lastEventReasons(ctx context.Context, kind string) (map[string]string, error) {
 	events, err := o.Store.Events.List(ctx, 0, catalog.EventFilter{Kind: kind})
 	if err != nil {
 		return nil, fmt.Errorf("list %s events: %w", kind, err)

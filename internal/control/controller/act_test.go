@@ -35,7 +35,7 @@ func TestRounds(t *testing.T) {
 }
 
 // Conflicting actions are left for the next plan, and the rest of their batch is committed.
-func TestOvertakenActionsHoldUpNobody(t *testing.T) {
+func TestConflictDoesNotBlockBatch(t *testing.T) {
 	ctx := t.Context()
 	store, err := catalog.Create(ctx, catalogtest.Start(t), &argonv1.Cluster{Id: "c"})
 	if err != nil {
@@ -73,14 +73,14 @@ func TestOvertakenActionsHoldUpNobody(t *testing.T) {
 
 // A step outside the transaction can fail after the commit. No record changes in that case, so the
 // action must be reported as unapplied or nothing would replan it.
-func TestWhatIsNotClearedIsLeft(t *testing.T) {
+func TestFailedClearIsRetried(t *testing.T) {
 	store, err := catalog.Create(t.Context(), catalogtest.Start(t), &argonv1.Cluster{Id: "c"})
 	if err != nil {
 		t.Fatal(err)
 	}
 	ended, end := context.WithCancel(t.Context())
 	end()
-	actions := []Action{{ClearStatus: "v"}, {Why: "news", OnlyNews: true}, {ClearUsage: "s"}, {Balanced: true}}
+	actions := []Action{{ClearStatus: "v"}, {Why: "news", EventOnly: true}, {ClearUsage: "s"}, {Balanced: true}}
 	done, left, err := Options{Store: store, Log: slog.New(slog.DiscardHandler)}.change(ended, actions)
 	if err == nil || len(done) != 1 || len(left) != 3 {
 		t.Errorf("applied %v, unapplied %v, error %v", done, left, err)

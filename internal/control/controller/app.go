@@ -23,49 +23,49 @@ import (
 
 // app plans the next step for an app's instances.
 func (p *Planner) app(g *argonv1.App) {
-	copies := map[uint32]*argonv1.Machine{}
-	for m := range p.st.CopiesOf(g.GetMeta().GetId()) {
-		copies[m.GetInstanceOf().GetNumber()] = m
+	instances := map[uint32]*argonv1.Machine{}
+	for m := range p.st.InstancesOf(g.GetMeta().GetId()) {
+		instances[m.GetInstanceOf().GetNumber()] = m
 	}
 	if g.GetDesired() == argonv1.DesiredState_DESIRED_STATE_REMOVED {
-		for _, m := range copies {
-			p.removeCopy(m)
+		for _, m := range instances {
+			p.removeInstance(m)
 		}
-		if len(copies) == 0 {
+		if len(instances) == 0 {
 			p.removeApp(g)
 		}
 		return
 	}
-	for _, number := range slices.Sorted(maps.Keys(copies)) {
-		p.growVolumes(g, copies[number])
+	for _, number := range slices.Sorted(maps.Keys(instances)) {
+		p.growVolumes(g, instances[number])
 	}
 	if g.GetSpec().GetJob() != nil {
-		p.job(g, copies)
+		p.job(g, instances)
 		return
 	}
 	problem, current := "", []*argonv1.Machine(nil)
-	for _, place := range apps.Places(p.st, g) {
-		m := copies[place.Number]
-		delete(copies, place.Number)
+	for _, place := range apps.Slots(p.st, g) {
+		m := instances[place.Number]
+		delete(instances, place.Number)
 		switch {
 		case m == nil:
-			problem = cmp.Or(problem, p.makeCopy(g, place))
+			problem = cmp.Or(problem, p.createInstance(g, place))
 		case m.GetRun().GetDesired() != argonv1.DesiredState_DESIRED_STATE_REMOVED: // otherwise it is recreated after its removal
-			current = append(current, p.wantCopy(g, m))
+			current = append(current, p.syncInstance(g, m))
 		}
 	}
-	for _, m := range copies {
-		p.removeCopy(m)
+	for _, m := range instances {
+		p.removeInstance(m)
 	}
 	if p.handleFailedUpdate(g, current, problem) {
 		return
 	}
-	p.note(g, current, cmp.Or(problem, p.update(g, current)))
+	p.updateAppStatus(g, current, cmp.Or(problem, p.update(g, current)))
 }
 
 // createInstance plans the creation of an instance record and its missing volumes. On failure it
 // returns the reason, and a later plan retries.
-func (p *Planner) makeCopy(g *argonv1.App, place apps.Place) (problem string) {
+func (p *Planner) createInstance(g *argonv1.App, place apps.Slot) (problem string) {
 	name := apps.Name(g, place.Number)
 	if other := catalog.Named(&p.st.Machines, name); other != nil {
 		return fmt.Sprintf("instance name conflicts with %s %s; rename or remove it", record.Noun(other), name)
@@ -80,7 +80,7 @@ func (p *Planner) makeCopy(g *argonv1.App, place apps.Place) (problem string) {
 	if g.GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING {
 		m.Status.State = argonv1.MachineState_MACHINE_STATE_STOPPED
 	}
-	a, err := p.updateCopy(g, m)
+	a, err := p.updateInstance(g, m)
 	if err != nil {
 		p.wait()
 		return fmt.Sprintf("create instance %d: %v", place.Number, err)
@@ -94,7 +94,7 @@ func (p *Planner) makeCopy(g *argonv1.App, place apps.Place) (problem string) {
 
 // volumeFor builds the record of an instance's volume. Local volumes are spread across servers
 // because they determine where the instances run.
-func (p *Planner) volumeFor(g *argonv1.App, want *argonv1.AppVolume, place apps.Place) (*argonv1.Volume, error) {
+func (p *Planner) volumeFor(g *argonv1.App, want *argonv1.AppVolume, place apps.Slot) (*argonv1.Volume, error) {
 	v := apps.NewVolume(want, place.Number)
 	v.Meta.Id, v.Meta.Created = catalog.NewID(), timestamppb.New(p.now)
 	if g.GetSpec().GetTemplate().GetContainer().GetBus() { // The bus volume holds the messages of all apps.
@@ -104,7 +104,7 @@ func (p *Planner) volumeFor(g *argonv1.App, want *argonv1.AppVolume, place apps.
 	}
 	replicas := placement.Replicas{Count: int(v.GetDesiredReplicas()), SizeBytes: v.GetSizeBytes(), Storage: v.GetStorage()}
 	if want.GetLocal() {
-		replicas.Never = p.notFor(g, place)
+		replicas.Never = p.excludedServers(g, place)
 	}
 	servers, err := p.ledger.PlaceReplicas(replicas)
 	if len(servers) == 0 && want.GetLocal() && place.ServerID == "" { // sharing a server is better than having no volume
@@ -126,15 +126,15 @@ func (p *Planner) volumeFor(g *argonv1.App, want *argonv1.AppVolume, place apps.
 
 // excludedServers returns the servers that should not hold an instance's local volume: servers
 // where the instance cannot run and servers used by other instances of the app.
-func (p *Planner) notFor(g *argonv1.App, place apps.Place) (ids []string) {
+func (p *Planner) excludedServers(g *argonv1.App, place apps.Slot) (ids []string) {
 	has := map[string]bool{}
-	for m := range p.st.CopiesOf(g.GetMeta().GetId()) {
+	for m := range p.st.InstancesOf(g.GetMeta().GetId()) {
 		for _, id := range m.GetSpec().GetVolumeIds() {
 			has[driver.Home(p.st.Volumes.Get(id))] = true
 		}
 	}
 	for id, s := range p.st.Servers.All() {
-		if has[id] && id != place.ServerID || place.ServerID != "" && place.ServerID != id || !apps.Suits(g, s) {
+		if has[id] && id != place.ServerID || place.ServerID != "" && place.ServerID != id || !apps.MatchesServer(g, s) {
 			ids = append(ids, id)
 		}
 	}
@@ -143,14 +143,14 @@ func (p *Planner) notFor(g *argonv1.App, place apps.Place) (ids []string) {
 
 // syncInstance propagates the app's desired state and labels to an instance and returns the
 // resulting record.
-func (p *Planner) wantCopy(g *argonv1.App, m *argonv1.Machine) *argonv1.Machine {
+func (p *Planner) syncInstance(g *argonv1.App, m *argonv1.Machine) *argonv1.Machine {
 	next, why := proto.CloneOf(m), ""
 	if next.Meta.Labels = g.GetMeta().GetLabels(); !maps.Equal(m.GetMeta().GetLabels(), next.GetMeta().GetLabels()) {
 		why = "has new labels"
 	}
 	if m.GetRun().GetDesired() != g.GetDesired() {
 		next.Run.Desired, next.Run.ForceStop = g.GetDesired(), false
-		why = "has new desired state " + record.Word(g.GetDesired())
+		why = "has new desired state " + record.FormatEnum(g.GetDesired())
 	}
 	if why == "" {
 		return m
@@ -159,7 +159,7 @@ func (p *Planner) wantCopy(g *argonv1.App, m *argonv1.Machine) *argonv1.Machine 
 	return next
 }
 
-func (p *Planner) removeCopy(m *argonv1.Machine) {
+func (p *Planner) removeInstance(m *argonv1.Machine) {
 	if m.GetRun().GetDesired() == argonv1.DesiredState_DESIRED_STATE_REMOVED {
 		return
 	}
@@ -177,28 +177,28 @@ func (p *Planner) removeApp(g *argonv1.App) {
 
 // update performs a rolling update of the instances to the app's current revision, keeping enough
 // of them available. It returns the reason if the update cannot proceed.
-func (p *Planner) update(g *argonv1.App, copies []*argonv1.Machine) (problem string) {
-	stale := slices.DeleteFunc(slices.Clone(copies), func(m *argonv1.Machine) bool { return m.GetInstanceOf().GetRevision() == g.GetRevision() })
+func (p *Planner) update(g *argonv1.App, instances []*argonv1.Machine) (problem string) {
+	stale := slices.DeleteFunc(slices.Clone(instances), func(m *argonv1.Machine) bool { return m.GetInstanceOf().GetRevision() == g.GetRevision() })
 	if len(stale) == 0 {
 		return ""
 	}
-	spare := p.spare(g, copies)
+	spare := p.disruptionBudget(g, instances)
 	for _, m := range stale {
-		if record.Well(m) { // replacing an unhealthy instance costs no availability
+		if record.Healthy(m) { // replacing an unhealthy instance costs no availability
 			if spare--; spare < 0 {
 				continue
 			}
 		}
-		problem = cmp.Or(problem, p.replaceCopy(g, m))
+		problem = cmp.Or(problem, p.replaceInstance(g, m))
 	}
 	return problem
 }
 
 // disruptionBudget returns how many more of an app's instances may be stopped now.
-func (p *Planner) spare(g *argonv1.App, copies []*argonv1.Machine) int {
-	n := apps.Spare(g, len(copies))
-	for _, m := range copies {
-		if g.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING && !p.away(m) && !p.isSettled(m) {
+func (p *Planner) disruptionBudget(g *argonv1.App, instances []*argonv1.Machine) int {
+	n := apps.MaxUnavailable(g, len(instances))
+	for _, m := range instances {
+		if g.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING && !p.onLostServer(m) && !p.isSettled(m) {
 			n--
 		}
 	}
@@ -206,58 +206,58 @@ func (p *Planner) spare(g *argonv1.App, copies []*argonv1.Machine) int {
 }
 
 // replaceInstance updates an instance to the app's current revision.
-func (p *Planner) replaceCopy(g *argonv1.App, m *argonv1.Machine) (problem string) {
+func (p *Planner) replaceInstance(g *argonv1.App, m *argonv1.Machine) (problem string) {
 	misplaced := p.misplaced(g, m)
 	if misplaced && record.Running(m) {
-		if why := p.nowhere(m); why != "" {
+		if why := p.unplaceableReason(m); why != "" {
 			p.wait()
 			return fmt.Sprintf("instance %d cannot move to a server with the required zone and labels: %s", m.GetInstanceOf().GetNumber(), why)
 		}
 	}
 	next := proto.CloneOf(m)
-	a, err := p.updateCopy(g, next)
+	a, err := p.updateInstance(g, next)
 	if err != nil {
 		p.wait()
 		return fmt.Sprintf("replace instance %d: %v", m.GetInstanceOf().GetNumber(), err)
 	}
 	mayKeepRunning := !misplaced && m.GetInstanceOf().GetRevision() >= g.GetRestart()
-	if mayKeepRunning && apps.Same(m.GetSpec(), next.GetSpec()) { // for example, after a rollback
-		p.putCopy(a, next, fmt.Sprintf("is unchanged in revision %d", g.GetRevision()))
+	if mayKeepRunning && apps.SameRuntime(m.GetSpec(), next.GetSpec()) { // for example, after a rollback
+		p.putInstance(a, next, fmt.Sprintf("is unchanged in revision %d", g.GetRevision()))
 		return ""
 	}
-	if mayKeepRunning && apps.Hears(m.GetSpec(), next.GetSpec()) {
+	if mayKeepRunning && apps.CanReload(m.GetSpec(), next.GetSpec()) {
 		message := fmt.Sprintf("is signaled to reload secrets for revision %d", g.GetRevision())
-		p.putCopy(a, next, message, record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-told", message))
+		p.putInstance(a, next, message, record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-told", message))
 		return ""
 	}
 	if m.GetAssignment().GetServerId() != "" {
 		next.Run.StartOn = m.GetAssignment().GetServerId()
-		workload.OrderRestart(next.Assignment, p.now)
+		workload.RequestRestart(next.Assignment, p.now)
 	}
 	message := fmt.Sprintf("is replaced by revision %d", g.GetRevision())
-	p.putCopy(a, next, message, record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-replaced", message))
+	p.putInstance(a, next, message, record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-replaced", message))
 	return ""
 }
 
 // misplaced reports whether an instance is on a server that lacks its app's zone or labels.
 func (p *Planner) misplaced(g *argonv1.App, m *argonv1.Machine) bool {
 	server := p.st.Servers.Get(m.GetAssignment().GetServerId())
-	return server != nil && !apps.Suits(g, server)
+	return server != nil && !apps.MatchesServer(g, server)
 }
 
 // onLostServer reports whether an instance is bound to a lost server and therefore cannot be acted
 // on.
-func (p *Planner) away(m *argonv1.Machine) bool {
+func (p *Planner) onLostServer(m *argonv1.Machine) bool {
 	on := m.GetInstanceOf().GetServerId()
 	return on != "" && p.lost(on)
 }
 
-// isSettled reports whether an instance has been healthy for apps.Settled.
+// isSettled reports whether an instance has been healthy for apps.MinHealthyTime.
 func (p *Planner) isSettled(m *argonv1.Machine) bool {
-	if !record.Well(m) {
+	if !record.Healthy(m) {
 		return false
 	}
-	since := m.GetStatus().GetSince().AsTime().Add(apps.Settled)
+	since := m.GetStatus().GetSince().AsTime().Add(apps.MinHealthyTime)
 	if p.now.Before(since) {
 		p.at(since)
 		return false
@@ -266,12 +266,12 @@ func (p *Planner) isSettled(m *argonv1.Machine) bool {
 }
 
 // updateAppStatus records changes to an app's problem and the completion of its update.
-func (p *Planner) note(g *argonv1.App, copies []*argonv1.Machine, problem string) {
+func (p *Planner) updateAppStatus(g *argonv1.App, instances []*argonv1.Machine, problem string) {
 	next := proto.CloneOf(g)
 	next.Problem, next.UpdatePaused = problem, false
 	if g.GetUpdating() && problem == "" {
-		next.Updating = slices.ContainsFunc(copies, func(m *argonv1.Machine) bool {
-			return !p.away(m) && (m.GetInstanceOf().GetRevision() != g.GetRevision() || g.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING && !p.isSettled(m))
+		next.Updating = slices.ContainsFunc(instances, func(m *argonv1.Machine) bool {
+			return !p.onLostServer(m) && (m.GetInstanceOf().GetRevision() != g.GetRevision() || g.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING && !p.isSettled(m))
 		})
 	}
 	if proto.Equal(g, next) {

@@ -11,7 +11,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
-func TestUpdateMovesCopiesToMatchingServers(t *testing.T) {
+func TestUpdateMovesInstancesToMatchingServers(t *testing.T) {
 	fast := map[string]string{"disk": "fast"}
 	for name, tt := range map[string]struct {
 		labels      map[string]string
@@ -23,7 +23,7 @@ func TestUpdateMovesCopiesToMatchingServers(t *testing.T) {
 		"no matching server": {zone: "west", wantProblem: "cannot move"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			r := runs(t, webApp(), "a", "b", "c")
+			r := newAppCluster(t, webApp(), "a", "b", "c")
 			r.Servers.Get("a").Meta.Labels, r.Servers.Get("a").Zone = fast, "east"
 			r.settle()
 			r.expect("web-1@a", "web-2@b", "web-3@c")
@@ -32,8 +32,8 @@ func TestUpdateMovesCopiesToMatchingServers(t *testing.T) {
 				g.History = []*argonv1.AppRevision{{Revision: 1, Spec: proto.CloneOf(g.GetSpec())}}
 				g.Spec.ServerLabels, g.Spec.Zone, g.Revision, g.Updating = tt.labels, tt.zone, 2, true
 			})
-			r.fewest = 3
-			r.pass(time.Minute)
+			r.minHealthy = 3
+			r.advance(time.Minute)
 
 			g := r.Apps.Get("g")
 			if stuck := tt.wantProblem != ""; g.GetUpdating() != stuck || !strings.Contains(g.GetProblem(), tt.wantProblem) {
@@ -46,8 +46,8 @@ func TestUpdateMovesCopiesToMatchingServers(t *testing.T) {
 			if catalog.Named(&r.Machines, "web-1").GetAssignment().GetEpoch() != epoch {
 				t.Error("instance was restarted without moving")
 			}
-			if r.fewest < 2 {
-				t.Errorf("only %d instances ran at one time", r.fewest)
+			if r.minHealthy < 2 {
+				t.Errorf("only %d instances ran at one time", r.minHealthy)
 			}
 		})
 	}

@@ -36,7 +36,7 @@ func updated(g *argonv1.App, command string) *argonv1.App {
 }
 
 // appCluster simulates a cluster with one app and agents that follow their assignments.
-type operated struct {
+type appCluster struct {
 	*testing.T
 	fixture
 	now  time.Time
@@ -46,28 +46,28 @@ type operated struct {
 	// unhealthy is a command whose instances run but fail their health check.
 	unhealthy string
 	// minHealthy is the lowest number of simultaneously healthy instances since it was last set.
-	fewest int
-	told   []string
+	minHealthy   int
+	eventReasons []string
 	// badTask is the number of a task that fails. maxHealthy is the highest number of tasks that
 	// ran at once.
-	badTask uint32
-	most    int
+	badTask    uint32
+	maxHealthy int
 }
 
-func runs(t *testing.T, g *argonv1.App, servers ...string) *operated {
+func newAppCluster(t *testing.T, g *argonv1.App, servers ...string) *appCluster {
 	f := newFixture(servers...)
 	f.Cluster = &argonv1.Cluster{Settings: &argonv1.Settings{}}
 	f.Images.Put("i", &argonv1.Image{Meta: meta("i"), SizeBytes: gib, Copies: []*argonv1.ImageCopy{{ServerId: servers[0], Ready: true}}})
 	f.Apps.Put("g", g)
 	f.Relink()
-	return &operated{T: t, fixture: f, now: noon, seen: f.watched(noon)}
+	return &appCluster{T: t, fixture: f, now: noon, seen: f.watched(noon)}
 }
 
 // advance runs the planner and the simulated agents for d of simulated time.
-func (r *operated) pass(d time.Duration) {
+func (r *appCluster) advance(d time.Duration) {
 	r.Helper()
 	p, changes, told := NewPlanner(), catalog.Changes{All: true}, map[string]bool{}
-	p.told = told
+	p.reportedLost = told
 	for end := r.now.Add(d); r.now.Before(end); r.now = r.now.Add(100 * time.Millisecond) {
 		r.seen = r.seen.Observe(r.State, r.now)
 		plan := p.Plan(r.State, changes, r.now, r.seen)
@@ -76,7 +76,7 @@ func (r *operated) pass(d time.Duration) {
 			for _, ref := range r.carry(a) {
 				changes.Refs[ref] = struct{}{}
 			}
-			r.told = append(r.told, reasons([]Action{a})...)
+			r.eventReasons = append(r.eventReasons, reasons([]Action{a})...)
 			p.Done(a)
 		}
 		well := 0
@@ -85,16 +85,16 @@ func (r *operated) pass(d time.Duration) {
 				r.Machines.Put(id, next)
 				changes.Refs[catalog.Ref{Kind: catalog.KindMachine, ID: id}] = struct{}{}
 			}
-			if record.Well(r.Machines.Get(id)) {
+			if record.Healthy(r.Machines.Get(id)) {
 				well++
 			}
 		}
-		r.fewest, r.most = min(r.fewest, well), max(r.most, well)
+		r.minHealthy, r.maxHealthy = min(r.minHealthy, well), max(r.maxHealthy, well)
 	}
 }
 
 // agent returns an instance as its server's agent would update it, or nil if nothing changes.
-func (r *operated) agent(m *argonv1.Machine) *argonv1.Machine {
+func (r *appCluster) agent(m *argonv1.Machine) *argonv1.Machine {
 	on := m.GetAssignment().GetServerId()
 	if on == "" || !r.Leases.Has(on) || r.now.UnixMilli()/100%3 != 0 { // simulate agent latency
 		return nil
@@ -124,11 +124,11 @@ func (r *operated) agent(m *argonv1.Machine) *argonv1.Machine {
 }
 
 // instances lists the app's instances as NAME@SERVER, healthy ones first.
-func (r *operated) copies() []string {
+func (r *appCluster) instances() []string {
 	var list []string
-	for m := range r.CopiesOf("g") {
+	for m := range r.InstancesOf("g") {
 		text := m.GetMeta().GetName() + "@" + m.GetAssignment().GetServerId()
-		if !record.Well(m) {
+		if !record.Healthy(m) {
 			text = "~" + text
 		}
 		list = append(list, text)
@@ -137,47 +137,47 @@ func (r *operated) copies() []string {
 	return list
 }
 
-func (r *operated) expect(want ...string) {
+func (r *appCluster) expect(want ...string) {
 	r.Helper()
-	if got := r.copies(); !slices.Equal(got, want) {
+	if got := r.instances(); !slices.Equal(got, want) {
 		r.Fatalf("instances are %v, want %v; app: %v", got, want, r.Apps.Get("g"))
 	}
 }
 
-func (r *operated) set(change func(g *argonv1.App)) {
+func (r *appCluster) set(change func(g *argonv1.App)) {
 	g := proto.CloneOf(r.Apps.Get("g"))
 	change(g)
 	r.Apps.Put("g", g)
 }
 
 func TestApp(t *testing.T) {
-	r := runs(t, webApp(), "a", "b", "c")
-	r.pass(time.Second)
+	r := newAppCluster(t, webApp(), "a", "b", "c")
+	r.advance(time.Second)
 	r.expect("web-1@a", "web-2@b", "web-3@c")
 	if n := len(r.Images.Get("i").GetCopies()); n != ImageCopies {
 		t.Errorf("image record has %d copies; per-server cached copies must not be recorded", n)
 	}
 
 	r.set(func(g *argonv1.App) { g.Spec.Instances = 4 })
-	r.pass(time.Second)
+	r.advance(time.Second)
 	r.expect("web-1@a", "web-2@b", "web-3@c", "web-4@a")
 
 	// The instances of a lost server restart elsewhere.
 	r.dead("a")
-	r.pass(time.Second)
+	r.advance(time.Second)
 	r.expect("web-1@b", "web-2@b", "web-3@c", "web-4@c")
 	r.alive("a")
 
 	r.set(func(g *argonv1.App) { g.Spec.Instances = 1 })
-	r.pass(time.Second)
+	r.advance(time.Second)
 	r.expect("web-1@b")
 
 	r.set(func(g *argonv1.App) { g.Desired = argonv1.DesiredState_DESIRED_STATE_STOPPED })
-	r.pass(time.Second)
+	r.advance(time.Second)
 	r.expect("~web-1@")
 
 	r.set(func(g *argonv1.App) { g.Desired = argonv1.DesiredState_DESIRED_STATE_REMOVED })
-	r.pass(time.Second)
+	r.advance(time.Second)
 	if r.expect(); r.Apps.Has("g") {
 		t.Error("app still exists")
 	}
@@ -185,18 +185,18 @@ func TestApp(t *testing.T) {
 
 // Label changes propagate to existing instances without disrupting them.
 func TestAppLabels(t *testing.T) {
-	r := runs(t, webApp(), "a", "b", "c")
-	r.pass(5 * time.Second)
-	r.fewest = 3
+	r := newAppCluster(t, webApp(), "a", "b", "c")
+	r.advance(5 * time.Second)
+	r.minHealthy = 3
 	r.set(func(g *argonv1.App) { g.Meta.Labels = map[string]string{"role": "web"} })
-	r.pass(5 * time.Second)
-	for m := range r.CopiesOf("g") {
+	r.advance(5 * time.Second)
+	for m := range r.InstancesOf("g") {
 		if !maps.Equal(m.GetMeta().GetLabels(), map[string]string{"role": "web"}) {
 			t.Errorf("%s has labels %v", m.GetMeta().GetName(), m.GetMeta().GetLabels())
 		}
 	}
-	if r.fewest < 3 {
-		t.Errorf("minimum running instances = %d, want 3", r.fewest)
+	if r.minHealthy < 3 {
+		t.Errorf("minimum running instances = %d, want 3", r.minHealthy)
 	}
 }
 
@@ -204,25 +204,25 @@ func TestAppLabels(t *testing.T) {
 func TestAppEverywhere(t *testing.T) {
 	g := webApp()
 	g.Spec.Instances, g.Spec.Everywhere = 0, true
-	r := runs(t, g, "a", "b")
-	r.pass(time.Second)
+	r := newAppCluster(t, g, "a", "b")
+	r.advance(time.Second)
 	r.expect("web-1@a", "web-2@b")
 
 	r.dead("a")
-	r.pass(time.Second)
-	if got := r.copies(); !slices.Contains(got, "web-2@b") || len(got) != 2 {
+	r.advance(time.Second)
+	if got := r.instances(); !slices.Contains(got, "web-2@b") || len(got) != 2 {
 		t.Errorf("instances after losing a server: %v", got)
 	}
 	r.alive("a")
 	r.Servers.Put("d", &argonv1.Server{Meta: meta("d"), Roles: record.AllRoles(), Capabilities: []argonv1.Capability{record.CapContainers}, Capacity: r.Servers.Get("a").GetCapacity()})
 	r.alive("d")
-	r.pass(time.Second)
+	r.advance(time.Second)
 	r.expect("web-1@a", "web-2@b", "web-3@d")
 
 	s := proto.CloneOf(r.Servers.Get("b"))
 	s.Drain = &argonv1.Drain{Since: timestamppb.New(r.now)}
 	r.Servers.Put("b", s)
-	r.pass(time.Second)
+	r.advance(time.Second)
 	r.expect("web-1@a", "web-3@d")
 }
 
@@ -230,28 +230,28 @@ func TestAppEverywhere(t *testing.T) {
 func TestUpdate(t *testing.T) {
 	for _, bad := range []string{"", "new"} {
 		t.Run(fmt.Sprintf("bad %q", bad), func(t *testing.T) {
-			r := runs(t, webApp(), "a", "b", "c")
-			r.pass(5 * time.Second)
+			r := newAppCluster(t, webApp(), "a", "b", "c")
+			r.advance(5 * time.Second)
 			r.Apps.Put("g", updated(r.Apps.Get("g"), "good"))
-			r.pass(time.Minute)
-			r.bad, r.fewest = bad, 3
+			r.advance(time.Minute)
+			r.bad, r.minHealthy = bad, 3
 			r.Apps.Put("g", updated(r.Apps.Get("g"), "new"))
-			r.pass(time.Minute)
+			r.advance(time.Minute)
 			r.expect("web-1@a", "web-2@b", "web-3@c")
-			if r.fewest != 2 {
-				t.Errorf("minimum healthy instances = %d, want 2 of 3", r.fewest)
+			if r.minHealthy != 2 {
+				t.Errorf("minimum healthy instances = %d, want 2 of 3", r.minHealthy)
 			}
 			g, want := r.Apps.Get("g"), "new"
 			if bad != "" {
 				want = "good"
-				if last := g.GetHistory()[len(g.GetHistory())-1]; g.GetRevision() != 4 || !strings.Contains(last.GetFailure(), "exit status 1") || !slices.Contains(r.told, "app-rolled-back") {
-					t.Errorf("rollback reason not reported: revision %v, events %v", last, r.told)
+				if last := g.GetHistory()[len(g.GetHistory())-1]; g.GetRevision() != 4 || !strings.Contains(last.GetFailure(), "exit status 1") || !slices.Contains(r.eventReasons, "app-rolled-back") {
+					t.Errorf("rollback reason not reported: revision %v, events %v", last, r.eventReasons)
 				}
 			}
 			if g.GetUpdating() {
 				t.Error("update did not complete")
 			}
-			for m := range r.CopiesOf("g") {
+			for m := range r.InstancesOf("g") {
 				if got := strings.Join(m.GetSpec().GetContainer().GetCommand(), " "); got != want || m.GetInstanceOf().GetRevision() != g.GetRevision() {
 					t.Errorf("%s runs %q at revision %d", m.GetMeta().GetName(), got, m.GetInstanceOf().GetRevision())
 				}
@@ -268,21 +268,21 @@ func TestSecrets(t *testing.T) {
 			g := webApp()
 			g.Spec.Template.Container.ReloadSignal = c.signal
 			g.Spec.Template.Container.Secrets = []*argonv1.SecretRef{{Name: "key", Variable: c.variable, Version: 1}}
-			r := runs(t, g, "a", "b", "c")
-			r.pass(5 * time.Second)
+			r := newAppCluster(t, g, "a", "b", "c")
+			r.advance(5 * time.Second)
 			next := proto.CloneOf(r.Apps.Get("g"))
 			next.Spec.Template.Container.Secrets[0].Version = 2
-			next.Revision, next.Updating, r.fewest = 2, true, 3
+			next.Revision, next.Updating, r.minHealthy = 2, true, 3
 			r.Apps.Put("g", next)
-			r.pass(time.Minute)
+			r.advance(time.Minute)
 			want := 2
 			if c.signal != "" && c.variable == "" {
 				want = 3
 			}
-			if r.fewest != want || r.Apps.Get("g").GetUpdating() {
-				t.Errorf("minimum healthy instances = %d of 3; still updating: %v", r.fewest, r.Apps.Get("g").GetUpdating())
+			if r.minHealthy != want || r.Apps.Get("g").GetUpdating() {
+				t.Errorf("minimum healthy instances = %d of 3; still updating: %v", r.minHealthy, r.Apps.Get("g").GetUpdating())
 			}
-			for m := range r.CopiesOf("g") {
+			for m := range r.InstancesOf("g") {
 				if m.GetSpec().GetContainer().GetSecrets()[0].GetVersion() != 2 {
 					t.Errorf("%s has the old secret version", m.GetMeta().GetName())
 				}
@@ -293,30 +293,30 @@ func TestSecrets(t *testing.T) {
 
 // A restart restarts the instances one at a time even though their spec is unchanged.
 func TestRestart(t *testing.T) {
-	r := runs(t, webApp(), "a", "b", "c")
-	r.pass(5 * time.Second)
+	r := newAppCluster(t, webApp(), "a", "b", "c")
+	r.advance(5 * time.Second)
 	epochs := func() (sum uint64) {
-		for m := range r.CopiesOf("g") {
+		for m := range r.InstancesOf("g") {
 			sum += m.GetAssignment().GetEpoch()
 		}
 		return sum
 	}
 	before := epochs()
-	r.fewest = 3
+	r.minHealthy = 3
 	r.set(func(g *argonv1.App) { g.Revision, g.Restart, g.Updating = 2, 2, true })
-	r.pass(time.Minute)
-	if r.fewest != 2 || epochs() != before+3 || r.Apps.Get("g").GetUpdating() {
-		t.Errorf("minimum healthy instances = %d; %d of 3 restarted", r.fewest, epochs()-before)
+	r.advance(time.Minute)
+	if r.minHealthy != 2 || epochs() != before+3 || r.Apps.Get("g").GetUpdating() {
+		t.Errorf("minimum healthy instances = %d; %d of 3 restarted", r.minHealthy, epochs()-before)
 	}
 }
 
 // Each instance gets and keeps its own volume.
-func TestCopyVolumes(t *testing.T) {
+func TestInstanceVolumes(t *testing.T) {
 	g := webApp()
 	g.Spec.Instances = 2
 	g.Spec.Volumes = []*argonv1.AppVolume{{Name: "data-{instance}", Path: "/data", SizeBytes: gib, Local: true}}
-	r := runs(t, g, "a", "b", "c")
-	r.pass(time.Second)
+	r := newAppCluster(t, g, "a", "b", "c")
+	r.advance(time.Second)
 	var homes []string
 	for _, name := range []string{"data-1", "data-2"} {
 		v := catalog.Named(&r.Volumes, name)
@@ -331,7 +331,7 @@ func TestCopyVolumes(t *testing.T) {
 	if homes[0] == homes[1] {
 		t.Errorf("both local volumes are on %s", homes[0])
 	}
-	r.pass(time.Second)
+	r.advance(time.Second)
 	r.expect("web-1@"+homes[0], "web-2@"+homes[1])
 
 	// A volume that belongs to another workload is not taken over.
@@ -339,7 +339,7 @@ func TestCopyVolumes(t *testing.T) {
 	r.volume("data-3", 1, "a:in")
 	r.Relink()
 	r.set(func(g *argonv1.App) { g.Spec.Instances = 3 })
-	r.pass(time.Second)
+	r.advance(time.Second)
 	if problem := r.Apps.Get("g").GetProblem(); !strings.Contains(problem, "volume data-3 belongs to m") {
 		t.Errorf("problem = %q", problem)
 	}
@@ -351,31 +351,31 @@ func TestLocalVolumesEverywhere(t *testing.T) {
 	g := webApp()
 	g.Spec.Instances, g.Spec.Everywhere = 0, true
 	g.Spec.Volumes = []*argonv1.AppVolume{{Name: "data-{instance}", Path: "/data", SizeBytes: gib, Local: true}}
-	r := runs(t, g, "a", "b")
-	r.pass(time.Second)
+	r := newAppCluster(t, g, "a", "b")
+	r.advance(time.Second)
 	for id, v := range maps.Collect(r.Volumes.All()) {
 		v = proto.CloneOf(v)
 		v.Replicas[0].State = inSync
 		r.Volumes.Put(id, v)
 	}
-	r.pass(time.Second)
+	r.advance(time.Second)
 	r.expect("web-1@a", "web-2@b")
 
 	b := r.Servers.Get("b")
 	away := proto.CloneOf(b)
 	away.Drain = &argonv1.Drain{Since: timestamppb.New(r.now)}
 	r.Servers.Put("b", away)
-	r.pass(time.Second)
+	r.advance(time.Second)
 	r.expect("web-1@a")
 	r.Servers.Put("d", &argonv1.Server{Meta: meta("d"), Roles: record.AllRoles(), Capabilities: []argonv1.Capability{record.CapContainers}, Capacity: b.GetCapacity()})
 	r.alive("d")
-	r.pass(time.Second)
+	r.advance(time.Second)
 	if v := catalog.Named(&r.Volumes, "data-3"); driver.Home(v) != "d" {
-		t.Errorf("new server's instance has volume %v; instances: %v", v, r.copies())
+		t.Errorf("new server's instance has volume %v; instances: %v", v, r.instances())
 	}
 	r.Servers.Put("b", b)
-	r.pass(time.Second)
-	if got := r.copies(); !slices.Contains(got, "web-2@b") {
+	r.advance(time.Second)
+	if got := r.instances(); !slices.Contains(got, "web-2@b") {
 		t.Errorf("instances after b returned: %v", got)
 	}
 }
@@ -390,17 +390,17 @@ func jobApp(job *argonv1.Job) *argonv1.App {
 
 // Tasks run up to the parallelism limit. A failing task is retried and then reported.
 func TestJob(t *testing.T) {
-	r := runs(t, jobApp(&argonv1.Job{Tasks: 7, Parallel: 3, Retries: 2}), "a", "b", "c")
+	r := newAppCluster(t, jobApp(&argonv1.Job{Tasks: 7, Parallel: 3, Retries: 2}), "a", "b", "c")
 	r.badTask = 4
-	r.pass(30 * time.Second)
+	r.advance(30 * time.Second)
 	g := r.Apps.Get("g")
-	if g.GetRunEnded() == nil || !slices.Contains(r.told, "app-failed") {
-		t.Fatalf("job did not finish: %v, %v", g, r.copies())
+	if g.GetRunEnded() == nil || !slices.Contains(r.eventReasons, "app-failed") {
+		t.Fatalf("job did not finish: %v, %v", g, r.instances())
 	}
-	if r.most != 3 {
-		t.Errorf("%d tasks ran at once, want 3", r.most)
+	if r.maxHealthy != 3 {
+		t.Errorf("%d tasks ran at once, want 3", r.maxHealthy)
 	}
-	for m := range r.CopiesOf("g") {
+	for m := range r.InstancesOf("g") {
 		c, tries, want := m.GetInstanceOf(), uint32(1), apps.TaskDone
 		if c.GetNumber() == r.badTask {
 			tries, want = 3, apps.TaskFailed
@@ -412,25 +412,25 @@ func TestJob(t *testing.T) {
 }
 
 // A cron job starts a new run at each scheduled time in its time zone.
-func TestTimedJob(t *testing.T) {
-	r := runs(t, jobApp(&argonv1.Job{Tasks: 2, Schedule: "30 14 * * *", TimeZone: "Europe/Berlin"}), "a", "b")
-	r.pass(time.Second)
+func TestCronJob(t *testing.T) {
+	r := newAppCluster(t, jobApp(&argonv1.Job{Tasks: 2, Schedule: "30 14 * * *", TimeZone: "Europe/Berlin"}), "a", "b")
+	r.advance(time.Second)
 	r.expect()
 	r.now = noon.Add(30 * time.Minute) // Berlin is UTC+2 in May
-	r.pass(10 * time.Second)
+	r.advance(10 * time.Second)
 	if g := r.Apps.Get("g"); g.GetRun() != 1 || g.GetRunEnded() == nil {
 		t.Fatalf("job did not run: %v", g)
 	}
 	r.now = noon.Add(24*time.Hour + 30*time.Minute)
-	r.pass(10 * time.Second)
+	r.advance(10 * time.Second)
 	if g := r.Apps.Get("g"); g.GetRun() != 2 || g.GetRunEnded() == nil {
 		t.Fatalf("job did not run a second time: %v", g)
 	}
 	// After a period without a leader, a missed run starts only if it is slightly overdue, not a
 	// day late.
 	r.now = noon.Add(3*24*time.Hour + 2*time.Hour)
-	r.pass(time.Second)
-	if g := r.Apps.Get("g"); g.GetRun() != 2 || !slices.Contains(r.told, "app-left-out") {
+	r.advance(time.Second)
+	if g := r.Apps.Get("g"); g.GetRun() != 2 || !slices.Contains(r.eventReasons, "app-left-out") {
 		t.Errorf("long-overdue run was started: %v", g)
 	}
 }
@@ -440,9 +440,9 @@ func TestBusVolumeAvoidsConfinedServers(t *testing.T) {
 	g := webApp()
 	g.Spec.Instances, g.Spec.Template.Container.Bus = 1, true
 	g.Spec.Volumes = []*argonv1.AppVolume{{Name: "bus-web", Path: "/data", SizeBytes: gib}}
-	r := runs(t, g, "a", "b", "c")
+	r := newAppCluster(t, g, "a", "b", "c")
 	record.SetRole(r.Servers.Get("b"), record.RoleVote, false)
-	r.pass(time.Second)
+	r.advance(time.Second)
 	v := catalog.Named(&r.Volumes, "bus-web")
 	if got := record.ReplicaServers(v); len(got) != 2 || slices.Contains(got, "b") {
 		t.Fatalf("replicas are on %v, want a and c", got)

@@ -18,20 +18,20 @@ import (
 
 // handleFailedUpdate rolls back or pauses an app's update if a new instance has failed, and reports
 // whether it did either. problem is any other problem of the app.
-func (p *Planner) handleFailedUpdate(g *argonv1.App, copies []*argonv1.Machine, problem string) bool {
+func (p *Planner) handleFailedUpdate(g *argonv1.App, instances []*argonv1.Machine, problem string) bool {
 	good := apps.LastGood(g)
 	if good < 0 || !g.GetUpdating() || g.GetRestart() == g.GetRevision() || g.GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING {
 		return false
 	}
 	deadline := apps.UpdateDeadline(g.GetSpec())
-	i := slices.IndexFunc(copies, func(m *argonv1.Machine) bool {
+	i := slices.IndexFunc(instances, func(m *argonv1.Machine) bool {
 		return m.GetInstanceOf().GetRevision() == g.GetRevision() && p.failed(m, deadline)
 	})
 	if i < 0 {
 		return false
 	}
-	cause := cmp.Or(copies[i].GetStatus().GetReason(), fmt.Sprintf("update deadline of %v exceeded", deadline))
-	why := fmt.Sprintf("instance %d did not become healthy: %s", copies[i].GetInstanceOf().GetNumber(), cause)
+	cause := cmp.Or(instances[i].GetStatus().GetReason(), fmt.Sprintf("update deadline of %v exceeded", deadline))
+	why := fmt.Sprintf("instance %d did not become healthy: %s", instances[i].GetInstanceOf().GetNumber(), cause)
 	if apps.RollsBack(g.GetSpec(), g.GetHistory()[good].GetSpec()) {
 		p.rollBack(g, good, why)
 		return true
@@ -45,7 +45,7 @@ func (p *Planner) handleFailedUpdate(g *argonv1.App, copies []*argonv1.Machine, 
 
 // failed reports whether an instance has exited, or has been unhealthy for longer than deadline.
 func (p *Planner) failed(m *argonv1.Machine, deadline time.Duration) bool {
-	if record.Well(m) || record.Leaving(m.GetAssignment()) || m.GetAssignment().GetServerId() == "" || m.GetStatus().GetEpoch() != m.GetAssignment().GetEpoch() {
+	if record.Healthy(m) || record.Leaving(m.GetAssignment()) || m.GetAssignment().GetServerId() == "" || m.GetStatus().GetEpoch() != m.GetAssignment().GetEpoch() {
 		return false // healthy, or the status describes an earlier assignment
 	}
 	if m.GetStatus().GetState() == argonv1.MachineState_MACHINE_STATE_FAILED {

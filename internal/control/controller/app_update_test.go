@@ -16,8 +16,8 @@ import (
 )
 
 // settle runs the planner, marks new replicas as in sync, and waits for the instances to start.
-func (r *operated) settle() {
-	r.pass(time.Second)
+func (r *appCluster) settle() {
+	r.advance(time.Second)
 	for id, v := range maps.Collect(r.Volumes.All()) {
 		v = proto.CloneOf(v)
 		for _, replica := range v.GetReplicas() {
@@ -25,7 +25,7 @@ func (r *operated) settle() {
 		}
 		r.Volumes.Put(id, v)
 	}
-	r.pass(10 * time.Second)
+	r.advance(10 * time.Second)
 }
 
 func TestFailedUpdate(t *testing.T) {
@@ -53,16 +53,16 @@ func TestFailedUpdate(t *testing.T) {
 			if tt.volume {
 				g.Spec.Volumes = []*argonv1.AppVolume{{Name: "data-{instance}", Path: "/data", SizeBytes: gib}}
 			}
-			r := runs(t, g, "a", "b", "c")
+			r := newAppCluster(t, g, "a", "b", "c")
 			r.settle()
 			g = updated(r.Apps.Get("g"), "new")
 			g.Spec.UpdateDeadline, g.Spec.OnUpdateFailure = durationpb.New(tt.deadline), tt.action
 			r.Apps.Put("g", g)
-			if r.unhealthy, r.told = "new", nil; tt.exits {
+			if r.unhealthy, r.eventReasons = "new", nil; tt.exits {
 				r.bad = "new"
 			}
-			r.pass(150 * time.Second)
-			events := slices.DeleteFunc(r.told, func(e string) bool { return e != "app-rolled-back" && e != "app-update-paused" })
+			r.advance(150 * time.Second)
+			events := slices.DeleteFunc(r.eventReasons, func(e string) bool { return e != "app-rolled-back" && e != "app-update-paused" })
 			g = r.Apps.Get("g")
 			if got := strings.Join(events, " "); got != tt.want || g.GetUpdatePaused() != (tt.want == "app-update-paused") {
 				t.Fatalf("events %q, want %q; app: %v", got, tt.want, g)
@@ -75,7 +75,7 @@ func TestFailedUpdate(t *testing.T) {
 
 			// An update that was not rolled back completes once the instance is healthy.
 			r.unhealthy, r.bad = "", ""
-			r.pass(time.Minute)
+			r.advance(time.Minute)
 			r.expectRunning("new", 3*want)
 			if g := r.Apps.Get("g"); g.GetUpdating() || g.GetUpdatePaused() || g.GetProblem() != "" {
 				t.Errorf("update did not complete: %v", g)
@@ -85,10 +85,10 @@ func TestFailedUpdate(t *testing.T) {
 }
 
 // expectRunning checks how many instances have the given command.
-func (r *operated) expectRunning(command string, want int) {
+func (r *appCluster) expectRunning(command string, want int) {
 	r.Helper()
 	got := 0
-	for m := range r.CopiesOf("g") {
+	for m := range r.InstancesOf("g") {
 		if slices.Contains(m.GetSpec().GetContainer().GetCommand(), command) {
 			got++
 		}
@@ -109,7 +109,7 @@ func TestUpdateAddsVolumes(t *testing.T) {
 				g = jobApp(tt.job)
 			}
 			g.Spec.Volumes = []*argonv1.AppVolume{{Name: "first", Path: "/first", SizeBytes: gib, Local: tt.local}}
-			r := runs(t, g, "a", "b", "c")
+			r := newAppCluster(t, g, "a", "b", "c")
 			r.settle()
 			g = updated(r.Apps.Get("g"), "new")
 			g.Spec.Volumes = append(g.Spec.Volumes, &argonv1.AppVolume{Name: "second", Path: "/second", SizeBytes: gib, Local: tt.local})
@@ -132,19 +132,19 @@ func TestUpdateAddsVolumes(t *testing.T) {
 func TestAppVolumesGrow(t *testing.T) {
 	g := webApp()
 	g.Spec.Volumes = []*argonv1.AppVolume{{Name: "data-{instance}", Path: "/data", SizeBytes: gib}}
-	r := runs(t, g, "a", "b", "c")
+	r := newAppCluster(t, g, "a", "b", "c")
 	r.settle()
-	r.fewest = 3
+	r.minHealthy = 3
 	for _, size := range []uint64{2 * gib, gib} { // a smaller size, as after a rollback, changes nothing
 		r.set(func(g *argonv1.App) { g.Spec.Volumes[0].SizeBytes = size })
-		r.pass(time.Second)
+		r.advance(time.Second)
 		for v := range r.Volumes.Values() {
 			if v.GetDesiredSizeBytes() != 2*gib {
 				t.Errorf("size %d: volume %s has a desired size of %d bytes", size, v.GetMeta().GetName(), v.GetDesiredSizeBytes())
 			}
 		}
 	}
-	if r.Volumes.Len() != 3 || r.fewest != 3 {
-		t.Errorf("%d volumes, and at least %d instances ran; want 3 and 3", r.Volumes.Len(), r.fewest)
+	if r.Volumes.Len() != 3 || r.minHealthy != 3 {
+		t.Errorf("%d volumes, and at least %d instances ran; want 3 and 3", r.Volumes.Len(), r.minHealthy)
 	}
 }

@@ -21,7 +21,7 @@ import (
 // concurrent removal or attachment. The caller adds the instance's record.
 func (p *Planner) provisionVolumes(g *argonv1.App, m *argonv1.Machine) (Action, error) {
 	var a Action
-	place := apps.Place{Number: m.GetInstanceOf().GetNumber(), ServerID: m.GetInstanceOf().GetServerId()}
+	place := apps.Slot{Number: m.GetInstanceOf().GetNumber(), ServerID: m.GetInstanceOf().GetServerId()}
 	for _, want := range g.GetSpec().GetVolumes() {
 		name := apps.VolumeName(want, place.Number)
 		if old := catalog.Named(&p.st.Volumes, name); old != nil {
@@ -69,12 +69,12 @@ func (p *Planner) localHome(g *argonv1.App, number uint32) string {
 
 // updateInstance gives m the app's current spec. It returns the action that provides m's volumes,
 // which must be committed together with m.
-func (p *Planner) updateCopy(g *argonv1.App, m *argonv1.Machine) (Action, error) {
+func (p *Planner) updateInstance(g *argonv1.App, m *argonv1.Machine) (Action, error) {
 	a, err := p.provisionVolumes(g, m)
 	if err != nil {
 		return Action{}, err
 	}
-	if err := apps.Become(p.st, g, m); err != nil {
+	if err := apps.ApplySpec(p.st, g, m); err != nil {
 		p.discardVolumes(a)
 		return Action{}, err
 	}
@@ -83,7 +83,7 @@ func (p *Planner) updateCopy(g *argonv1.App, m *argonv1.Machine) (Action, error)
 
 // putInstance records a changed instance in one transaction with the action that updateInstance
 // returned.
-func (p *Planner) putCopy(a Action, m *argonv1.Machine, what string, events ...*argonv1.Event) {
+func (p *Planner) putInstance(a Action, m *argonv1.Machine, what string, events ...*argonv1.Event) {
 	p.ledger.PutMachine(m)
 	a.Why = fmt.Sprintf("%s %s %s", record.Noun(m), m.GetMeta().GetName(), what)
 	a.Put, a.Events = append(a.Put, m), events

@@ -22,21 +22,21 @@ import (
 
 const (
 	// balanceInterval is the time between searches for further moves.
-	balanceEvery = 5 * time.Second
+	balanceInterval = 5 * time.Second
 	// maxMovesPerServer limits the concurrent moves from or to one server. The cluster as a whole
 	// may run one move for every serversPerMove servers, and at least two.
-	movesOfServer  = 2
-	movesOfCluster = 8
+	maxMovesPerServer = 2
+	serversPerMove    = 8
 )
 
 // balancer holds the state that Balance keeps between calls. A new leader starts without it.
 type balancer struct {
 	// lastSearch is the time of the last search for moves.
-	looked time.Time
-	search balance.Search
-	pace   balance.Pace
+	lastSearch time.Time
+	search     balance.Search
+	pace       balance.Pace
 	// requested is the time of the one-time rebalance request that search belongs to.
-	asked time.Time
+	requested time.Time
 	// measured holds the servers with multiple disks that have reported disk usage since they were
 	// last found balanced.
 	measured btree.Set[string]
@@ -45,24 +45,24 @@ type balancer struct {
 // Balance returns the rebalancing moves to start now, as far as the cluster settings allow. Call it
 // after a plan that produced no actions.
 func (p *Planner) Balance() []Action {
-	if p.now.Before(p.balancer.looked.Add(balanceEvery)) || !balance.May(p.st) || balance.Waits(p.st, p.now, p.seen.Lost) != "" {
+	if p.now.Before(p.balancer.lastSearch.Add(balanceInterval)) || !balance.Enabled(p.st) || balance.WaitReason(p.st, p.now, p.seen.Lost) != "" {
 		return nil
 	}
-	p.balancer.looked, p.actions, p.subject = p.now, nil, catalog.Ref{Kind: catalog.KindCluster}
-	most := max(2, p.st.Leases.Len()/movesOfCluster) - balance.Advancing(p.st, p.now)
-	if asked := p.st.Cluster.GetRebalanceRequested().AsTime(); !asked.Equal(p.balancer.asked) {
-		p.balancer.asked, p.balancer.search = asked, balance.Search{} // previously skipped objects may now be movable
+	p.balancer.lastSearch, p.actions, p.subject = p.now, nil, catalog.Ref{Kind: catalog.KindCluster}
+	most := max(2, p.st.Leases.Len()/serversPerMove) - balance.Advancing(p.st, p.now)
+	if asked := p.st.Cluster.GetRebalanceRequested().AsTime(); !asked.Equal(p.balancer.requested) {
+		p.balancer.requested, p.balancer.search = asked, balance.Search{} // previously skipped objects may now be movable
 	}
-	if p.shift(most); len(p.actions) > 0 {
+	if p.balanceDisks(most); len(p.actions) > 0 {
 		return p.actions
 	}
 	set := p.st.Cluster.GetSettings()
 	holds := balance.NewHolds(p.st, p.now)
 	p.ledger.Settle()
 	moves, even := p.balancer.search.Step(p.ledger.Fork(), balance.Options{
-		Most: most, Replicas: true, Limits: balance.Limits{OfServer: movesOfServer, OfLink: record.LinkMoves(set)},
-		Resting: p.balancer.pace.Resting(p.now, set.GetBalanceBytesPerSecond()),
-		Stays:   holds.Stays,
+		MaxMoves: most, Replicas: true, Limits: balance.Limits{PerServer: maxMovesPerServer, PerLink: record.LinkMoves(set)},
+		Throttled: p.balancer.pace.Throttled(p.now, set.GetBalanceBytesPerSecond()),
+		Stays:     holds.Reason,
 	})
 	for _, m := range moves {
 		p.balancer.pace.Add(m)
@@ -76,12 +76,12 @@ func (p *Planner) Balance() []Action {
 
 // balanceDisks rebalances the disks within at most the given number of servers, moving one replica
 // on each.
-func (p *Planner) shift(most int) {
+func (p *Planner) balanceDisks(most int) {
 	for _, id := range p.balancer.measured.Keys() {
 		if len(p.actions) >= most {
 			return
 		}
-		switch s, known := placement.NextShift(p.st, id); {
+		switch s, known := placement.NextDiskMove(p.st, id); {
 		case !placement.Keeps(p.st, id) || known && s.Volume == nil:
 			p.balancer.measured.Delete(id)
 		case known && len(s.Volume.GetReplicas()) == int(s.Volume.GetDesiredReplicas()):
@@ -94,7 +94,7 @@ func (p *Planner) shift(most int) {
 func (p *Planner) move(m balance.Move) {
 	why := map[string]string{
 		"zones": "is closer to the other replicas", "anti-affinity": "satisfies anti-affinity", "affinity": "satisfies affinity",
-	}[m.Mends]
+	}[m.FixesRule]
 	switch {
 	case m.Volume != nil:
 		p.moveReplica(m.Volume, m.Replica, m.To, "", cmp.Or(why, "has higher usage"))
@@ -106,10 +106,10 @@ func (p *Planner) move(m balance.Move) {
 	next := proto.CloneOf(m.Machine)
 	message := fmt.Sprintf("is moving to server %s, which %s", p.name(m.To), cmp.Or(why, "has lower usage"))
 	if record.IsContainer(m.Machine) { // containers cannot be live-migrated
-		workload.OrderRestart(next.Assignment, p.now)
+		workload.RequestRestart(next.Assignment, p.now)
 		next.Run.StartOn, next.Assignment.LastBalanced = m.To, timestamppb.New(p.now)
 	} else {
-		workload.OrderMigration(next.Assignment, catalog.NewID(), m.To, p.now, workload.MigrationTime)
+		workload.RequestMigration(next.Assignment, catalog.NewID(), m.To, p.now, workload.DefaultMigrationTimeout)
 	}
 	p.putMachine(m.Machine, next, message, record.MachineEvent(next, argonv1.Severity_SEVERITY_INFO, "machine-moves", message))
 }

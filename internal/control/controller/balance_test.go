@@ -20,7 +20,7 @@ import (
 )
 
 // balanceCluster simulates a cluster whose agents complete every action immediately.
-type balanced struct {
+type balanceCluster struct {
 	rapid.TB
 	fixture
 	planner *Planner
@@ -31,7 +31,7 @@ type balanced struct {
 	moved map[string]int
 }
 
-func newBalanced(t rapid.TB, b argonv1.Balance) *balanced {
+func newBalanceCluster(t rapid.TB, b argonv1.Balance) *balanceCluster {
 	f := newFixture("a", "b", "c")
 	f.Cluster = &argonv1.Cluster{Settings: &argonv1.Settings{Balance: b, ScrubOff: true}}
 	for i := range 12 {
@@ -41,11 +41,11 @@ func newBalanced(t rapid.TB, b argonv1.Balance) *balanced {
 		m := f.machine("m"+name, home, wantsRun, isRunning)
 		m.Spec.MemoryBytes, m.Spec.VolumeIds = 3*gib, []string{"v" + name}
 	}
-	return &balanced{TB: t, fixture: f, planner: NewPlanner(), now: noon, seen: f.watched(noon), changes: catalog.Changes{All: true}, moved: map[string]int{}}
+	return &balanceCluster{TB: t, fixture: f, planner: NewPlanner(), now: noon, seen: f.watched(noon), changes: catalog.Changes{All: true}, moved: map[string]int{}}
 }
 
 // settle advances time until the planner is idle.
-func (b *balanced) settle() {
+func (b *balanceCluster) settle() {
 	b.Helper()
 	b.measure()
 	for quiet := 0; quiet < 10; b.now = b.now.Add(time.Second) {
@@ -73,7 +73,7 @@ func (b *balanced) settle() {
 	}
 }
 
-func (b *balanced) carry(r proto.Message) {
+func (b *balanceCluster) carry(r proto.Message) {
 	switch r := proto.Clone(r).(type) {
 	case *argonv1.Machine:
 		if to := r.GetAssignment().GetMigration().GetToServerId(); to != "" {
@@ -125,12 +125,12 @@ func (b *balanced) carry(r proto.Message) {
 	}
 }
 
-func (b *balanced) changed(kind, id string) {
+func (b *balanceCluster) changed(kind, id string) {
 	b.changes.Refs[catalog.Ref{Kind: kind, ID: id}] = struct{}{}
 }
 
 // measure updates each server's reported disk usage.
-func (b *balanced) measure() {
+func (b *balanceCluster) measure() {
 	for id, s := range maps.Collect(b.Servers.All()) {
 		next := proto.CloneOf(s)
 		next.Used = &argonv1.Resources{}
@@ -149,7 +149,7 @@ func (b *balanced) measure() {
 	}
 }
 
-func (b *balanced) grow(servers ...string) {
+func (b *balanceCluster) grow(servers ...string) {
 	more := newFixture(servers...)
 	for id, s := range more.Servers.All() {
 		b.Servers.Put(id, s)
@@ -158,13 +158,13 @@ func (b *balanced) grow(servers ...string) {
 	}
 }
 
-func (b *balanced) score() float64 {
+func (b *balanceCluster) score() float64 {
 	return balance.Score(placement.NewLedger(b.State.Clone()).Loads())
 }
 
 // Two servers added to a full cluster are filled, and nothing moves twice.
 func TestBalanceFillsNewServers(t *testing.T) {
-	b := newBalanced(t, argonv1.Balance_BALANCE_AUTO)
+	b := newBalanceCluster(t, argonv1.Balance_BALANCE_AUTO)
 	b.settle()
 	if len(b.moved) > 0 {
 		t.Errorf("cluster was already balanced, but moved %v", b.moved)
@@ -184,7 +184,7 @@ func TestBalanceFillsNewServers(t *testing.T) {
 
 // Image copies move to new servers, and each image has two copies throughout.
 func TestBalanceMovesImages(t *testing.T) {
-	b := newBalanced(t, argonv1.Balance_BALANCE_UNSPECIFIED)
+	b := newBalanceCluster(t, argonv1.Balance_BALANCE_UNSPECIFIED)
 	for id := range maps.Collect(b.Machines.All()) { // otherwise these would move first
 		b.Machines.Delete(id)
 	}
@@ -210,8 +210,8 @@ func TestBalanceMovesImages(t *testing.T) {
 
 // By default only replicas move. Machines move if their policy allows it or a rebalance is
 // requested.
-func TestBalanceMovesWhatItMay(t *testing.T) {
-	machines := func(b *balanced) (n int) {
+func TestBalancePolicies(t *testing.T) {
+	machines := func(b *balanceCluster) (n int) {
 		for id := range b.moved {
 			if id[0] == 'm' {
 				n++
@@ -221,7 +221,7 @@ func TestBalanceMovesWhatItMay(t *testing.T) {
 	}
 	for name, tt := range map[string]struct {
 		balance            argonv1.Balance
-		change             func(b *balanced)
+		change             func(b *balanceCluster)
 		machines, replicas bool
 	}{
 		"replicas": {machines: false, replicas: true},
@@ -229,21 +229,21 @@ func TestBalanceMovesWhatItMay(t *testing.T) {
 		"propose":  {balance: argonv1.Balance_BALANCE_PROPOSE},
 		"one-time request": {
 			balance: argonv1.Balance_BALANCE_PROPOSE, machines: true, replicas: true,
-			change: func(b *balanced) { b.Cluster.RebalanceRequested = timestamppb.New(b.now) },
+			change: func(b *balanceCluster) { b.Cluster.RebalanceRequested = timestamppb.New(b.now) },
 		},
-		"policy always": {machines: true, replicas: true, change: func(b *balanced) {
+		"policy always": {machines: true, replicas: true, change: func(b *balanceCluster) {
 			for m := range b.Machines.Values() {
 				m.Spec.Rebalance = argonv1.RebalancePolicy_REBALANCE_POLICY_ALWAYS
 			}
 		}},
-		"pinned": {balance: argonv1.Balance_BALANCE_AUTO, replicas: true, change: func(b *balanced) {
+		"pinned": {balance: argonv1.Balance_BALANCE_AUTO, replicas: true, change: func(b *balanceCluster) {
 			for m := range b.Machines.Values() {
 				m.Spec.Rebalance = argonv1.RebalancePolicy_REBALANCE_POLICY_NEVER
 			}
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			b := newBalanced(t, tt.balance)
+			b := newBalanceCluster(t, tt.balance)
 			b.grow("d", "e")
 			if tt.change != nil {
 				tt.change(b)
@@ -261,14 +261,14 @@ func TestBalanceMovesWhatItMay(t *testing.T) {
 
 // A new server is filled no faster than the configured rate, and the rebalance request stays active
 // across the pauses.
-func TestBalanceKeepsThePace(t *testing.T) {
-	b := newBalanced(t, argonv1.Balance_BALANCE_PROPOSE)
+func TestBalanceRateLimit(t *testing.T) {
+	b := newBalanceCluster(t, argonv1.Balance_BALANCE_PROPOSE)
 	b.Cluster.RebalanceRequested, b.Cluster.Settings.BalanceBytesPerSecond = timestamppb.New(b.now), 64<<20
 	b.grow("d")
 	got := func() uint64 { return b.Servers.Get("d").GetUsed().GetDiskBytes() }
 	for b.Cluster.GetRebalanceRequested() != nil {
 		b.settle()
-		if passed := b.now.Sub(noon); got() > uint64(passed.Seconds())*64<<20+movesOfServer*8*gib {
+		if passed := b.now.Sub(noon); got() > uint64(passed.Seconds())*64<<20+maxMovesPerServer*8*gib {
 			t.Fatalf("new server holds %d GiB after %v", got()/gib, passed)
 		}
 	}
@@ -281,7 +281,7 @@ func TestBalanceKeepsThePace(t *testing.T) {
 // desired. carry checks every action.
 func TestBalanceKeepsReplicas(t *testing.T) {
 	rapid.Check(t, func(r *rapid.T) {
-		b := newBalanced(r, argonv1.Balance_BALANCE_AUTO)
+		b := newBalanceCluster(r, argonv1.Balance_BALANCE_AUTO)
 		for v := range b.Volumes.Values() {
 			v.SizeBytes = rapid.Uint64Range(1, 7).Draw(r, "size") * gib
 		}
@@ -326,13 +326,13 @@ func TestMoveEndsForAClone(t *testing.T) {
 
 // Rebalancing waits while a server may still return or a volume may still be repaired, and then
 // resumes.
-func TestBalanceWaitsAWhile(t *testing.T) {
-	for name, harm := range map[string]func(b *balanced){
-		"a lost server": func(b *balanced) { b.dead("e") },
-		"a replica that stays out of sync": func(b *balanced) {
+func TestBalanceWaitsForRecovery(t *testing.T) {
+	for name, harm := range map[string]func(b *balanceCluster){
+		"a lost server": func(b *balanceCluster) { b.dead("e") },
+		"a replica that stays out of sync": func(b *balanceCluster) {
 			b.volume("bad", 2, "a:in", "b:out").Replicas[1].Since = timestamppb.New(noon.Add(-50 * time.Minute))
 		},
-		"images that never arrive": func(b *balanced) {
+		"images that never arrive": func(b *balanceCluster) {
 			for _, name := range []string{"stuck", "stuck too"} {
 				b.Images.Put(name, &argonv1.Image{Meta: meta(name), Copies: []*argonv1.ImageCopy{
 					{ServerId: "a", Ready: true, Moving: true},
@@ -341,14 +341,14 @@ func TestBalanceWaitsAWhile(t *testing.T) {
 				}})
 			}
 		},
-		"stalled moves": func(b *balanced) {
+		"stalled moves": func(b *balanceCluster) {
 			for _, name := range []string{"stuck", "stuck too"} {
 				v := b.volume(name, 2, "a:in", "b:in", "e:out")
 				v.Replicas[0].Moving, v.Replicas[2].Since = true, timestamppb.New(noon.Add(-50*time.Minute))
 			}
 		},
 	} {
-		b := newBalanced(t, argonv1.Balance_BALANCE_AUTO)
+		b := newBalanceCluster(t, argonv1.Balance_BALANCE_AUTO)
 		b.grow("d", "e")
 		harm(b)
 		b.seen = b.watched(noon)

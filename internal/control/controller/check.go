@@ -13,9 +13,9 @@ import (
 
 const (
 	// checkInterval is the time between full plans in a small cluster.
-	checkEvery = 10 * time.Second
+	checkInterval = 10 * time.Second
 	// checkCostRatio limits full plans to 1/checkCostRatio of the elapsed time.
-	checkShare = 1000
+	checkCostRatio = 1000
 	// syncTimeout bounds how long planning waits for a check.
 	syncTimeout = 200 * time.Millisecond
 )
@@ -43,10 +43,10 @@ type finding struct {
 
 // missed returns the actions that incremental planning overlooked. Call it after p has found
 // nothing to do. It starts the next check when one is due.
-func (c *check) missed(ctx context.Context, p *Planner, s sight) []Action {
+func (c *check) missed(ctx context.Context, p *Planner, s planInput) []Action {
 	if c.found == nil {
 		if time.Now().After(c.next) {
-			c.begin(s)
+			c.start(s)
 		}
 		return nil
 	}
@@ -59,7 +59,7 @@ func (c *check) missed(ctx context.Context, p *Planner, s sight) []Action {
 			c.found <- f // retry with the next snapshot
 			return nil
 		}
-		c.found, c.next = nil, time.Now().Add(max(checkEvery, checkShare*f.took))
+		c.found, c.next = nil, time.Now().Add(max(checkInterval, checkCostRatio*f.took))
 		if len(f.records) == 0 {
 			return nil
 		}
@@ -67,7 +67,7 @@ func (c *check) missed(ctx context.Context, p *Planner, s sight) []Action {
 		// missed.
 		actions := p.Plan(s.st, catalog.Changes{Refs: f.records}, s.now, s.seen)
 		for i, a := range actions {
-			if !a.OnlyNews {
+			if !a.EventOnly {
 				c.log.Error(MissedMessage, "change", a.Why, "record", a.subject)
 				actions[i].Events = append(slices.Clone(a.Events), missedEvent(s.st.Cluster, a))
 			}
@@ -78,14 +78,14 @@ func (c *check) missed(ctx context.Context, p *Planner, s sight) []Action {
 	}
 }
 
-func (c *check) begin(s sight) {
+func (c *check) start(s planInput) {
 	found := make(chan finding, 1)
 	c.found = found
 	c.running.Go(func() {
 		began := time.Now()
 		records := map[catalog.Ref]struct{}{}
 		for _, a := range Plan(s.st, s.now, s.seen, nil) {
-			if !a.OnlyNews {
+			if !a.EventOnly {
 				records[a.subject] = struct{}{}
 			}
 		}

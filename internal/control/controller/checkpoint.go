@@ -19,15 +19,15 @@ import (
 // cleans up checkpoints that are no longer needed.
 
 const (
-	beginsWithin = 5 * time.Minute
+	checkpointStartTimeout = 5 * time.Minute
 	// failedCheckpointTTL is how long the record of a failed checkpoint is kept.
-	failureShown = 10 * time.Minute
+	failedCheckpointTTL = 10 * time.Minute
 
-	cpWanted   = argonv1.CheckpointState_CHECKPOINT_STATE_REQUESTED
-	cpTaking   = argonv1.CheckpointState_CHECKPOINT_STATE_TAKING
-	cpReady    = argonv1.CheckpointState_CHECKPOINT_STATE_READY
-	cpFailed   = argonv1.CheckpointState_CHECKPOINT_STATE_FAILED
-	cpRemoving = argonv1.CheckpointState_CHECKPOINT_STATE_REMOVING
+	cpRequested = argonv1.CheckpointState_CHECKPOINT_STATE_REQUESTED
+	cpTaking    = argonv1.CheckpointState_CHECKPOINT_STATE_TAKING
+	cpReady     = argonv1.CheckpointState_CHECKPOINT_STATE_READY
+	cpFailed    = argonv1.CheckpointState_CHECKPOINT_STATE_FAILED
+	cpRemoving  = argonv1.CheckpointState_CHECKPOINT_STATE_REMOVING
 
 	scheduled = argonv1.CheckpointPurpose_CHECKPOINT_PURPOSE_SCHEDULED
 )
@@ -35,13 +35,13 @@ const (
 func (p *Planner) checkpoint(c *argonv1.Checkpoint) {
 	m := p.st.Machines.Get(c.GetMachineId())
 	switch c.GetState() {
-	case cpWanted, cpTaking:
-		if why := p.hopeless(c, m); why != "" {
+	case cpRequested, cpTaking:
+		if why := p.checkpointAbortReason(c, m); why != "" {
 			p.failCheckpoint(c, m, why)
 		}
 	case cpReady:
 		consumed := record.ForSuspend(c) && m.GetRun().GetResume().GetCheckpointId() != c.GetMeta().GetId()
-		if (m == nil || consumed) && !p.awaited(c) {
+		if (m == nil || consumed) && !p.neededForResume(c) {
 			p.setCheckpoint(c, cpRemoving, "")
 		}
 	case cpFailed, cpRemoving:
@@ -50,12 +50,12 @@ func (p *Planner) checkpoint(c *argonv1.Checkpoint) {
 }
 
 // checkpointAbortReason returns why a checkpoint can no longer be taken, or "" if it still can.
-func (p *Planner) hopeless(c *argonv1.Checkpoint, m *argonv1.Machine) string {
+func (p *Planner) checkpointAbortReason(c *argonv1.Checkpoint, m *argonv1.Machine) string {
 	server := cmp.Or(c.GetServerId(), m.GetAssignment().GetServerId())
 	switch {
 	case m == nil:
 		return "machine no longer exists"
-	case m.GetRun().GetDesired() != record.WantedFor(c):
+	case m.GetRun().GetDesired() != record.DesiredFor(c):
 		return "machine's desired state has changed"
 	case server == "":
 		return "machine is not running"
@@ -63,7 +63,7 @@ func (p *Planner) hopeless(c *argonv1.Checkpoint, m *argonv1.Machine) string {
 		return fmt.Sprintf("server %s is lost", p.name(server))
 	case c.GetState() == cpTaking && (m.GetAssignment().GetServerId() != c.GetServerId() || m.GetAssignment().GetEpoch() != c.GetEpoch()):
 		return "machine has left the server that was taking the checkpoint"
-	case c.GetState() == cpWanted && p.checkpointFor(c, beginsWithin):
+	case c.GetState() == cpRequested && p.checkpointStateOlderThan(c, checkpointStartTimeout):
 		return "timed out waiting to start"
 	}
 	return ""
@@ -95,7 +95,7 @@ func (p *Planner) setCheckpoint(c *argonv1.Checkpoint, state argonv1.CheckpointS
 }
 
 // neededForResume reports whether any machine is waiting to resume from a checkpoint.
-func (p *Planner) awaited(c *argonv1.Checkpoint) bool {
+func (p *Planner) neededForResume(c *argonv1.Checkpoint) bool {
 	for range p.st.MachinesToResume(c.GetMeta().GetId()) {
 		return true
 	}
@@ -112,7 +112,7 @@ func (p *Planner) beingSuspended(m *argonv1.Machine) bool {
 // discard removes a checkpoint's snapshots and memory volume, and then its record. A snapshot that
 // is the base of other volumes stays until they no longer need it.
 func (p *Planner) discard(c *argonv1.Checkpoint) {
-	if p.awaited(c) {
+	if p.neededForResume(c) {
 		return
 	}
 	left := false
@@ -136,7 +136,7 @@ func (p *Planner) discard(c *argonv1.Checkpoint) {
 		p.wait()
 		return
 	}
-	if c.GetState() == cpFailed && p.st.Machines.Get(c.GetMachineId()) != nil && !p.checkpointFor(c, failureShown) {
+	if c.GetState() == cpFailed && p.st.Machines.Get(c.GetMachineId()) != nil && !p.checkpointStateOlderThan(c, failedCheckpointTTL) {
 		return
 	}
 	p.st.Checkpoints.Delete(c.GetMeta().GetId())
@@ -165,14 +165,14 @@ func (p *Planner) putVolume(old, next *argonv1.Volume, what string) {
 // checkpoints.
 func (p *Planner) schedule(m *argonv1.Machine) {
 	every := m.GetSpec().GetCheckpointInterval().AsDuration()
-	busy, ready := machines.BeingSaved(p.st, m) != nil, []*argonv1.Checkpoint{}
+	busy, ready := machines.PendingCheckpoint(p.st, m) != nil, []*argonv1.Checkpoint{}
 	due := p.due(m.GetStatus().GetSince(), every)
 	for _, c := range machines.CheckpointsOf(p.st, m.GetMeta().GetId()) {
 		if c.GetPurpose() != scheduled {
 			continue
 		}
 		due = due && p.due(c.GetMeta().GetCreated(), every)
-		if c.GetState() == cpReady && !p.awaited(c) {
+		if c.GetState() == cpReady && !p.neededForResume(c) {
 			ready = append(ready, c)
 		}
 	}
@@ -185,7 +185,7 @@ func (p *Planner) schedule(m *argonv1.Machine) {
 	c, memory, err := machines.NewCheckpoint(p.st, m, "", scheduled, machines.CheckpointIDs{Checkpoint: catalog.NewID(), Memory: catalog.NewID()}, p.now)
 	if err != nil {
 		p.wait()
-		p.act(Action{Why: "scheduled checkpoint failed", OnlyNews: true, Events: []*argonv1.Event{
+		p.act(Action{Why: "scheduled checkpoint failed", EventOnly: true, Events: []*argonv1.Event{
 			record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "checkpoint-failed", "create scheduled checkpoint: "+err.Error()),
 		}})
 		return

@@ -176,7 +176,7 @@ func TestSchedule(t *testing.T) {
 		{"not due", func(f fixture, _ *argonv1.Machine) { f.checkpoint("c", cpReady, 20*time.Second).Purpose = scheduled }, false, 0},
 		{"due again", func(f fixture, _ *argonv1.Machine) { f.checkpoint("c", cpReady, time.Minute).Purpose = scheduled }, true, 0},
 		{"recent failure", func(f fixture, _ *argonv1.Machine) { f.checkpoint("c", cpFailed, time.Second).Purpose = scheduled }, false, 0},
-		{"checkpoint in progress", func(f fixture, m *argonv1.Machine) { f.checkpoint("c", cpWanted, time.Minute) }, false, 0},
+		{"checkpoint in progress", func(f fixture, m *argonv1.Machine) { f.checkpoint("c", cpRequested, time.Minute) }, false, 0},
 		{"machine not running", func(_ fixture, m *argonv1.Machine) { m.Status.State = starting }, false, 0},
 		{"over the retention limit", func(f fixture, _ *argonv1.Machine) {
 			for _, id := range []string{"c", "d", "e", "f"} {

@@ -64,7 +64,7 @@ func Run(ctx context.Context, o Options) error {
 			plan := p.Plan(s.st, s.changes, s.now, s.seen)
 			took := time.Since(began)
 			if o.Planned(took); c.next.IsZero() { // a new leader plans everything anyway
-				c.next = began.Add(checkShare * took)
+				c.next = began.Add(checkCostRatio * took)
 			}
 			if len(p.backlog) == 0 && !changes(plan) {
 				if plan = append(plan, c.missed(ctx, p, s)...); len(plan) == 0 {
@@ -92,5 +92,5 @@ func Run(ctx context.Context, o Options) error {
 
 // changes reports whether a plan changes a record.
 func changes(plan []Action) bool {
-	return slices.ContainsFunc(plan, func(a Action) bool { return !a.OnlyNews })
+	return slices.ContainsFunc(plan, func(a Action) bool { return !a.EventOnly })
 }

@@ -32,7 +32,7 @@ func TestDisksComeAndGo(t *testing.T) {
 				v = a.Put[0].(*argonv1.Volume)
 				f.Volumes.Put("v", v)
 			}
-			f.playAgents(v, does)
+			f.simulateAgents(v, does)
 			if on := record.ReplicaServers(&argonv1.Volume{Replicas: record.InSyncSet(v)}); len(slices.Compact(on)) < 2 || len(v.GetReplicas()) > 12 {
 				t.Fatalf("unexpected replicas: %v", v.GetReplicas())
 			}
@@ -59,7 +59,7 @@ func TestDisksComeAndGo(t *testing.T) {
 }
 
 // simulateAgents advances some of a volume's replicas by one step.
-func (f fixture) playAgents(v *argonv1.Volume, does func() bool) {
+func (f fixture) simulateAgents(v *argonv1.Volume, does func() bool) {
 	v.Replicas = slices.DeleteFunc(v.Replicas, func(r *argonv1.Replica) bool { return record.BeingRemoved(r) && does() })
 	for _, r := range v.GetReplicas() {
 		switch s := f.Servers.Get(r.GetServerId()); {
@@ -95,7 +95,7 @@ func TestNewDiskIsFilled(t *testing.T) {
 		}
 		for _, a := range actions {
 			v := a.Put[0].(*argonv1.Volume)
-			f.playAgents(v, func() bool { return true })
+			f.simulateAgents(v, func() bool { return true })
 			f.Volumes.Put(v.GetMeta().GetId(), v)
 		}
 	}
@@ -125,7 +125,7 @@ func TestParentLeavesWithItsClone(t *testing.T) {
 						s.ReplicaIds = append(s.ReplicaIds, r.GetId())
 					}
 				}
-				f.playAgents(v, func() bool { return true })
+				f.simulateAgents(v, func() bool { return true })
 				f.Volumes.Put(v.GetMeta().GetId(), v)
 			}
 		}

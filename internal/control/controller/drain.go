@@ -29,7 +29,7 @@ func (p *Planner) drained(serverID string) bool {
 }
 
 // drainReason describes why machines must leave a server.
-func emptied(s *argonv1.Server) string {
+func drainReason(s *argonv1.Server) string {
 	if s.GetDrain() != nil {
 		return "is drained"
 	}
@@ -54,30 +54,30 @@ func (p *Planner) beginMove(m *argonv1.Machine) {
 	p.wait() // until the move has started
 	from := m.GetAssignment().GetServerId()
 	server := p.st.Servers.Get(from)
-	if p.moving(from) >= record.Parallel(server.GetDrain()) || record.Running(m) && machines.BeingSaved(p.st, m) != nil {
+	if p.moving(from) >= record.Parallel(server.GetDrain()) || record.Running(m) && machines.PendingCheckpoint(p.st, m) != nil {
 		return
 	}
-	if g := p.st.Apps.Get(m.GetInstanceOf().GetAppId()); g != nil && record.Well(m) && p.spare(g, slices.Collect(p.st.CopiesOf(g.GetMeta().GetId()))) < 1 {
+	if g := p.st.Apps.Get(m.GetInstanceOf().GetAppId()); g != nil && record.Healthy(m) && p.disruptionBudget(g, slices.Collect(p.st.InstancesOf(g.GetMeta().GetId()))) < 1 {
 		return // until more of the app's instances are healthy
 	}
-	if workload.ToldToStay(server, m.GetAssignment()) {
-		p.stays(m, "migration was cancelled; stop the machine or migrate it again")
+	if workload.DrainMigrationCanceled(server, m.GetAssignment()) {
+		p.reportCannotMove(m, "migration was cancelled; stop the machine or migrate it again")
 		return
 	}
 	next := proto.CloneOf(m)
-	message := fmt.Sprintf("is leaving server %s, which %s", p.name(from), emptied(server))
-	to, err := p.whileItRuns(m)
+	message := fmt.Sprintf("is leaving server %s, which %s", p.name(from), drainReason(server))
+	to, err := p.migrationTarget(m)
 	if err == nil {
-		workload.OrderMigration(next.Assignment, catalog.NewID(), to, p.now, workload.MigrationTime)
+		workload.RequestMigration(next.Assignment, catalog.NewID(), to, p.now, workload.DefaultMigrationTimeout)
 		message += ", by live migration"
 		p.putMachine(m, next, message, record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-moves", message))
 		return
 	}
-	if why := p.nowhere(m); why != "" {
-		p.stays(m, why)
+	if why := p.unplaceableReason(m); why != "" {
+		p.reportCannotMove(m, why)
 		return
 	}
-	workload.OrderMove(next.Assignment, p.now)
+	workload.RequestMove(next.Assignment, p.now)
 	message += fmt.Sprintf(": restarting it on another server because %v", err)
 	p.putMachine(m, next, message, record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-moves", message))
 }
@@ -85,27 +85,27 @@ func (p *Planner) beginMove(m *argonv1.Machine) {
 // migrationTarget chooses the target server for a live migration, or returns why the machine cannot
 // be live-migrated. One failed attempt rules out live migration, unless the attempt's target server
 // has itself failed.
-func (p *Planner) whileItRuns(m *argonv1.Machine) (serverID string, err error) {
-	failed := workload.FailedToLeave(p.st.Servers.Get(m.GetAssignment().GetServerId()), m.GetAssignment())
+func (p *Planner) migrationTarget(m *argonv1.Machine) (serverID string, err error) {
+	failed := workload.FailedDrainMigration(p.st.Servers.Get(m.GetAssignment().GetServerId()), m.GetAssignment())
 	switch {
 	case record.IsContainer(m):
 		return "", errors.New("it is an app instance")
 	case !record.Running(m):
 		return "", errors.New("it is not running")
-	case !hardware.Moves(m.GetSpec().GetModel()):
+	case !hardware.Migratable(m.GetSpec().GetModel()):
 		return "", errors.New("it uses NVMe disks")
 	case failed != nil && placement.Alive(p.st, failed.GetToServerId()):
 		return "", fmt.Errorf("live migration failed: %s", failed.GetFailure())
 	}
-	return machines.PlaceElsewhere(p.settled(m), m)
+	return machines.PlaceElsewhere(p.projectedLedger(m), m)
 }
 
 // unplaceableReason returns why a machine cannot currently run on another server, or "" if it can.
-func (p *Planner) nowhere(m *argonv1.Machine) string {
+func (p *Planner) unplaceableReason(m *argonv1.Machine) string {
 	if waits := p.waitsForDisk(m); waits != "" {
 		return waits
 	}
-	if _, err := machines.Place(p.settled(m), m); err != nil {
+	if _, err := machines.Place(p.projectedLedger(m), m); err != nil {
 		return err.Error()
 	}
 	return ""
@@ -113,7 +113,7 @@ func (p *Planner) nowhere(m *argonv1.Machine) string {
 
 // projectedLedger returns a ledger in which all moving machines, except the given one, have been
 // placed, so that the capacity they will need is not counted as free.
-func (p *Planner) settled(but *argonv1.Machine) *placement.Ledger {
+func (p *Planner) projectedLedger(but *argonv1.Machine) *placement.Ledger {
 	ledger := p.ledger.Fork()
 	for m := range p.st.MachinesMoving() {
 		if m.GetMeta().GetId() == but.GetMeta().GetId() || !record.Leaving(m.GetAssignment()) {
@@ -130,10 +130,10 @@ func (p *Planner) settled(but *argonv1.Machine) *placement.Ledger {
 
 // cancelMove cancels the move of a stopped machine that no longer fits anywhere else. The machine
 // restarts on its original server.
-func (p *Planner) goBack(m *argonv1.Machine, why string) {
+func (p *Planner) cancelMove(m *argonv1.Machine, why string) {
 	next := proto.CloneOf(m)
 	next.Assignment.Move = nil
-	message := fmt.Sprintf("is restarting on server %s, which %s: %s", p.name(m.GetAssignment().GetServerId()), emptied(p.st.Servers.Get(m.GetAssignment().GetServerId())), why)
+	message := fmt.Sprintf("is restarting on server %s, which %s: %s", p.name(m.GetAssignment().GetServerId()), drainReason(p.st.Servers.Get(m.GetAssignment().GetServerId())), why)
 	p.putMachine(m, next, message, record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-stays", message))
 }
 
@@ -153,10 +153,10 @@ func (p *Planner) moving(from string) int {
 
 // reportCannotMove emits a one-time event that explains why a machine cannot leave a drained
 // server.
-func (p *Planner) stays(m *argonv1.Machine, why string) {
-	message := fmt.Sprintf("cannot leave server %s, which %s: %s", p.name(m.GetAssignment().GetServerId()), emptied(p.st.Servers.Get(m.GetAssignment().GetServerId())), why)
+func (p *Planner) reportCannotMove(m *argonv1.Machine, why string) {
+	message := fmt.Sprintf("cannot leave server %s, which %s: %s", p.name(m.GetAssignment().GetServerId()), drainReason(p.st.Servers.Get(m.GetAssignment().GetServerId())), why)
 	p.act(Action{
-		Why: fmt.Sprintf("machine %s %s", m.GetMeta().GetName(), message), OnlyNews: true,
+		Why: fmt.Sprintf("machine %s %s", m.GetMeta().GetName(), message), EventOnly: true,
 		Events: []*argonv1.Event{record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-stays", message)},
 	})
 }

@@ -58,7 +58,7 @@ func TestDrainMovesMachines(t *testing.T) {
 	}
 	// sent gives a machine a pending migration to b; failed gives it a failed one.
 	sent := func(m *argonv1.Machine) *argonv1.Machine {
-		workload.OrderMigration(m.Assignment, "i", "b", noon, time.Minute)
+		workload.RequestMigration(m.Assignment, "i", "b", noon, time.Minute)
 		return m
 	}
 	failed := func(m *argonv1.Machine) *argonv1.MigrationReport {
@@ -344,7 +344,7 @@ func TestDrainEnds(t *testing.T) {
 			}
 			changed := false
 			for _, a := range f.plan(0) {
-				changed = changed || !a.OnlyNews
+				changed = changed || !a.EventOnly
 				apply(t, f, a)
 			}
 			moving := 0
@@ -356,7 +356,7 @@ func TestDrainEnds(t *testing.T) {
 			if most := max(int(limit), 1); moving > most && (limit != 0 || moving > record.DefaultParallel) {
 				t.Fatalf("%d concurrent moves, limit is %d", moving, limit)
 			}
-			if acted := act(t, f); !acted && !changed {
+			if acted := stepAgents(t, f); !acted && !changed {
 				break
 			}
 		}
@@ -406,10 +406,10 @@ func countInSync(v *argonv1.Volume) int {
 }
 
 // migrated completes a machine's migration as its agent would.
-func migrated(m *argonv1.Machine, well bool) {
+func migrated(m *argonv1.Machine, succeeded bool) {
 	mig := m.GetAssignment().GetMigration()
 	m.Assignment.Migration, m.Assignment.LastMigration = nil, &argonv1.MigrationReport{FromServerId: m.GetAssignment().GetServerId(), ToServerId: mig.GetToServerId(), Ended: timestamppb.New(noon)}
-	if !well {
+	if !succeeded {
 		m.Assignment.LastMigration.Failure = "broken"
 		return
 	}
@@ -419,7 +419,7 @@ func migrated(m *argonv1.Machine, well bool) {
 
 // stepAgents advances the simulated agents and primaries by one step each and reports whether
 // anything changed.
-func act(t *rapid.T, f fixture) bool {
+func stepAgents(t *rapid.T, f fixture) bool {
 	acted := false
 	for id, old := range maps.Collect(f.Machines.All()) {
 		m := proto.CloneOf(old)

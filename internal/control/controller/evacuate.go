@@ -17,7 +17,7 @@ import (
 // evacuation tracks the replacement replicas being copied during one plan.
 type evacuation struct {
 	// state is the catalog state of that plan.
-	of      *catalog.State
+	state   *catalog.State
 	traffic *balance.Traffic
 	// held contains the servers with a replica that is waiting for a copy slot. Placement is
 	// skipped for their other replicas.
@@ -27,9 +27,9 @@ type evacuation struct {
 // evacuationSource returns the server that a replica must leave if evacuation is the only reason
 // for new replicas, and "" otherwise. given lists the replicas that do not count towards the
 // desired number.
-func (p *Planner) unhurried(v *argonv1.Volume, given []*argonv1.Replica, missing int) (serverID string) {
+func (p *Planner) evacuationSource(v *argonv1.Volume, given []*argonv1.Replica, missing int) (serverID string) {
 	if len(given) < missing || slices.ContainsFunc(given, func(r *argonv1.Replica) bool {
-		return !p.expelled(v, r) || !record.InSync(r) || !p.working(r)
+		return !p.mustEvacuate(v, r) || !record.InSync(r) || !p.working(r)
 	}) {
 		return ""
 	}
@@ -37,7 +37,7 @@ func (p *Planner) unhurried(v *argonv1.Volume, given []*argonv1.Replica, missing
 }
 
 // mustEvacuate reports whether a replica must leave its server or its disk.
-func (p *Planner) expelled(v *argonv1.Volume, r *argonv1.Replica) bool {
+func (p *Planner) mustEvacuate(v *argonv1.Volume, r *argonv1.Replica) bool {
 	s := p.st.Servers.Get(r.GetServerId())
 	return evacuated(s) || record.Misplaced(s, v, r)
 }
@@ -48,20 +48,20 @@ func (p *Planner) working(r *argonv1.Replica) bool {
 }
 
 // evacuationThrottled reports whether this plan may start no more replica moves from a server.
-func (p *Planner) heldBack(from string) bool {
-	return p.evacuation.of == p.st && p.evacuation.held[from]
+func (p *Planner) evacuationThrottled(from string) bool {
+	return p.evacuation.state == p.st && p.evacuation.held[from]
 }
 
 // reserveCopy reports whether a volume may be copied to the given servers now, and if so counts the
 // copies against the limits. from is the result of evacuationSource.
-func (p *Planner) takeTurn(v *argonv1.Volume, from string, to []string) bool {
+func (p *Planner) reserveCopy(v *argonv1.Volume, from string, to []string) bool {
 	if from == "" {
 		return true
 	}
-	if p.evacuation.of != p.st {
-		p.evacuation = evacuation{of: p.st, traffic: p.copying(), held: map[string]bool{}}
+	if p.evacuation.state != p.st {
+		p.evacuation = evacuation{state: p.st, traffic: p.copying(), held: map[string]bool{}}
 	}
-	limits := balance.Limits{OfServer: record.Parallel(p.st.Servers.Get(from).GetDrain()), OfLink: record.LinkMoves(p.st.Cluster.GetSettings())}
+	limits := balance.Limits{PerServer: record.Parallel(p.st.Servers.Get(from).GetDrain()), PerLink: record.LinkMoves(p.st.Cluster.GetSettings())}
 	for _, id := range to {
 		if !p.evacuation.traffic.Allows(balance.Move{Volume: v, From: from, To: id}, limits) {
 			p.evacuation.held[from] = true
@@ -79,9 +79,9 @@ func (p *Planner) takeTurn(v *argonv1.Volume, from string, to []string) bool {
 func (p *Planner) copying() *balance.Traffic {
 	traffic := balance.NewTraffic(p.st)
 	for _, v := range slices.AppendSeq(slices.Collect(p.st.VolumesMoving()), p.st.VolumesUnsettled()) {
-		i := slices.IndexFunc(v.GetReplicas(), func(r *argonv1.Replica) bool { return record.InSync(r) && (r.GetMoving() || p.expelled(v, r)) })
+		i := slices.IndexFunc(v.GetReplicas(), func(r *argonv1.Replica) bool { return record.InSync(r) && (r.GetMoving() || p.mustEvacuate(v, r)) })
 		for _, r := range v.GetReplicas() {
-			if i >= 0 && !record.InSync(r) && !record.BeingRemoved(r) && p.working(r) && !p.expelled(v, r) {
+			if i >= 0 && !record.InSync(r) && !record.BeingRemoved(r) && p.working(r) && !p.mustEvacuate(v, r) {
 				traffic.Add(balance.Move{Volume: v, From: v.GetReplicas()[i].GetServerId(), To: r.GetServerId()})
 			}
 		}

@@ -25,11 +25,11 @@ func (p *Planner) image(i *argonv1.Image) {
 	next, wanted := proto.CloneOf(i), cmp.Or(int(i.GetDesiredReplicas()), ImageCopies)
 	next.Copies = slices.DeleteFunc(next.Copies, func(c *argonv1.ImageCopy) bool {
 		gone := p.st.Servers.Get(c.GetServerId()) == nil
-		leaves := p.evacuated(c.GetServerId()) || p.writtenOff(c.GetServerId())
+		leaves := p.evacuated(c.GetServerId()) || p.lostPastGrace(c.GetServerId())
 		if gone || !leaves && !c.GetMoving() {
 			return gone
 		}
-		if placement.ImageRead(p.st, i.GetMeta().GetId(), c.GetServerId()) {
+		if placement.ImageInUse(p.st, i.GetMeta().GetId(), c.GetServerId()) {
 			if c.Moving = false; leaves {
 				p.wait() // until no replica on that server reads from the copy
 			}
@@ -39,7 +39,7 @@ func (p *Planner) image(i *argonv1.Image) {
 	})
 	var stay, never []string
 	for _, c := range next.GetCopies() {
-		if never = append(never, c.GetServerId()); !p.writtenOff(c.GetServerId()) && !p.evacuated(c.GetServerId()) && !c.GetMoving() {
+		if never = append(never, c.GetServerId()); !p.lostPastGrace(c.GetServerId()) && !p.evacuated(c.GetServerId()) && !c.GetMoving() {
 			stay = append(stay, c.GetServerId())
 		}
 	}

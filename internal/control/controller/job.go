@@ -20,23 +20,23 @@ import (
 const (
 	// initialRetryDelay is the delay before a failed task is retried. It doubles with each attempt,
 	// up to maxRetryDelay.
-	firstRetry, longestRetry = time.Second, 5 * time.Minute
+	initialRetryDelay, maxRetryDelay = time.Second, 5 * time.Minute
 	// maxStartDelay is how late a cron job run may start, for example after a period without a
 	// leader.
-	lateStart = time.Hour
+	maxStartDelay = time.Hour
 )
 
 // job plans the next step for a job's tasks.
-func (p *Planner) job(g *argonv1.App, copies map[uint32]*argonv1.Machine) {
-	if p.begin(g, copies) {
+func (p *Planner) job(g *argonv1.App, instances map[uint32]*argonv1.Machine) {
+	if p.maybeStartRun(g, instances) {
 		return
 	}
 	job := g.GetSpec().GetJob()
-	under, ended, failed := uint32(0), uint32(0), uint32(0)
+	active, ended, failed := uint32(0), uint32(0), uint32(0)
 	problem := ""
 	for number := uint32(1); number <= job.GetTasks(); number++ {
-		m := copies[number]
-		delete(copies, number)
+		m := instances[number]
+		delete(instances, number)
 		switch was := apps.TaskState(g, m); {
 		case was == apps.TaskDone:
 			ended++
@@ -45,34 +45,34 @@ func (p *Planner) job(g *argonv1.App, copies map[uint32]*argonv1.Machine) {
 			failed++
 		case g.GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING:
 			if m != nil {
-				p.wantCopy(g, m)
+				p.syncInstance(g, m)
 			}
 		case g.GetRun() == 0 || g.GetRunEnded() != nil: // waiting for the next run
-		case job.GetParallel() > 0 && under >= job.GetParallel():
+		case job.GetParallel() > 0 && active >= job.GetParallel():
 		case m == nil:
-			under++
-			problem = cmp.Or(problem, p.makeCopy(g, apps.Place{Number: number}))
+			active++
+			problem = cmp.Or(problem, p.createInstance(g, apps.Slot{Number: number}))
 		default:
-			if under++; was == apps.TaskRuns {
+			if active++; was == apps.TaskRunning {
 				p.limitTask(g, m)
 			} else {
 				problem = cmp.Or(p.startTask(g, m), problem)
 			}
 		}
 	}
-	for _, m := range copies {
-		p.removeCopy(m)
+	for _, m := range instances {
+		p.removeInstance(m)
 	}
 	if g.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING && g.GetRun() > 0 && g.GetRunEnded() == nil && ended == job.GetTasks() {
 		p.endRun(g, failed)
 		return
 	}
-	p.note(g, nil, problem)
+	p.updateAppStatus(g, nil, problem)
 }
 
 // maybeStartRun starts a job's next run if it is due. It reports whether it has handled the job for
 // this plan.
-func (p *Planner) begin(g *argonv1.App, copies map[uint32]*argonv1.Machine) bool {
+func (p *Planner) maybeStartRun(g *argonv1.App, instances map[uint32]*argonv1.Machine) bool {
 	if g.GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING {
 		return false
 	}
@@ -86,12 +86,12 @@ func (p *Planner) begin(g *argonv1.App, copies map[uint32]*argonv1.Machine) bool
 		due, err := apps.Due(g)
 		switch {
 		case err != nil:
-			p.note(g, nil, err.Error())
+			p.updateAppStatus(g, nil, err.Error())
 			return true
 		case p.now.Before(due):
 			p.at(due)
 			return false
-		case runs && !job.GetReplace(), p.now.Sub(due) > lateStart:
+		case runs && !job.GetReplace(), p.now.Sub(due) > maxStartDelay:
 			// Skip this run. The next one is computed from the current time.
 			why := "the previous run is still active"
 			if !runs {
@@ -102,9 +102,9 @@ func (p *Planner) begin(g *argonv1.App, copies map[uint32]*argonv1.Machine) bool
 			return true
 		}
 	}
-	if runs && slices.ContainsFunc(values(copies), func(m *argonv1.Machine) bool { return m.GetAssignment().GetServerId() != "" }) {
-		for _, m := range copies { // stop the previous run's tasks first
-			p.removeCopy(m)
+	if runs && slices.ContainsFunc(values(instances), func(m *argonv1.Machine) bool { return m.GetAssignment().GetServerId() != "" }) {
+		for _, m := range instances { // stop the previous run's tasks first
+			p.removeInstance(m)
 		}
 		return true
 	}
@@ -149,14 +149,14 @@ func (p *Planner) startTask(g *argonv1.App, m *argonv1.Machine) (problem string)
 	c := m.GetInstanceOf()
 	again := c.GetRun() == g.GetRun()
 	if again {
-		pause := min(firstRetry<<min(c.GetAttempts()-1, 16), longestRetry)
+		pause := min(initialRetryDelay<<min(c.GetAttempts()-1, 16), maxRetryDelay)
 		if next := c.GetResult().GetTime().AsTime().Add(pause); p.now.Before(next) {
 			p.at(next)
 			return ""
 		}
 	}
 	next := proto.CloneOf(m)
-	a, err := p.updateCopy(g, next)
+	a, err := p.updateInstance(g, next)
 	if err != nil {
 		p.wait()
 		return fmt.Sprintf("start task %d: %v", c.GetNumber(), err)
@@ -166,7 +166,7 @@ func (p *Planner) startTask(g *argonv1.App, m *argonv1.Machine) (problem string)
 		next.InstanceOf.Attempts = c.GetAttempts() + 1
 	}
 	next.Run.Desired, next.Run.ForceStop = argonv1.DesiredState_DESIRED_STATE_RUNNING, false
-	p.putCopy(a, next, fmt.Sprintf("is starting for job run %d", g.GetRun()))
+	p.putInstance(a, next, fmt.Sprintf("is starting for job run %d", g.GetRun()))
 	return ""
 }
 

@@ -35,8 +35,8 @@ func (p *Planner) machine(m *argonv1.Machine) {
 	case workload.Place:
 		p.place(m)
 	case workload.Move:
-		if why := p.nowhere(m); why != "" {
-			p.goBack(m, why)
+		if why := p.unplaceableReason(m); why != "" {
+			p.cancelMove(m, why)
 			return
 		}
 		p.place(m)
@@ -51,14 +51,14 @@ func (p *Planner) machine(m *argonv1.Machine) {
 // asWorkload extracts the fields that determine a machine's assignment. An unknown desired state,
 // written by a newer version of argon, is left for that version to handle.
 func asWorkload(m *argonv1.Machine) workload.Workload {
-	w := workload.Workload{Assignment: m.GetAssignment(), AtRest: record.AtRest(m), Arrived: record.Arrived(m)}
+	w := workload.Workload{Assignment: m.GetAssignment(), Stopped: record.AtRest(m), Arrived: record.Arrived(m)}
 	switch m.GetRun().GetDesired() {
 	case argonv1.DesiredState_DESIRED_STATE_RUNNING:
-		w.Wanted = workload.ToRun
+		w.Desired = workload.ToRun
 	case argonv1.DesiredState_DESIRED_STATE_REMOVED:
-		w.Wanted = workload.ToRemove
+		w.Desired = workload.ToRemove
 	case argonv1.DesiredState_DESIRED_STATE_STOPPED, argonv1.DesiredState_DESIRED_STATE_SUSPENDED:
-		w.Wanted = workload.ToRest
+		w.Desired = workload.ToStop
 	}
 	return w
 }
@@ -94,7 +94,7 @@ func (p *Planner) unplace(m *argonv1.Machine) {
 // place finds a server for a machine that is unassigned or whose server is lost.
 func (p *Planner) place(m *argonv1.Machine) {
 	if on := m.GetAssignment(); on.GetMove().GetPreemptedBy() != "" && !p.lost(on.GetServerId()) {
-		p.yield(m)
+		p.unassignPreempted(m)
 		return
 	}
 	next := proto.CloneOf(m)
@@ -127,7 +127,7 @@ func (p *Planner) place(m *argonv1.Machine) {
 	serverID, err := machines.Place(p.ledger, next)
 	if err != nil {
 		p.wait()
-		if waits := p.makeRoom(next); waits != "" {
+		if waits := p.preemptFor(next); waits != "" {
 			p.setStatus(next, argonv1.MachineState_MACHINE_STATE_PENDING, join(prefix, waits))
 			p.putMachine(m, next, waits, events...)
 			return
@@ -176,7 +176,7 @@ func (p *Planner) endMigration(m *argonv1.Machine, why string) {
 func (p *Planner) waitsForDisk(m *argonv1.Machine) string {
 	for _, id := range m.GetSpec().GetVolumeIds() {
 		v := p.st.Volumes.Get(id)
-		if p.beingMade(v) {
+		if p.beingCreated(v) {
 			return fmt.Sprintf("volume %s is still being created", v.GetMeta().GetName())
 		}
 		set := record.InSyncSet(v)
@@ -207,14 +207,14 @@ func (p *Planner) waitsForDisk(m *argonv1.Machine) string {
 // a replica of a never-attached volume. Creation takes only a moment, whereas attaching first would
 // leave the volume without that replica for longer. A replica whose server is still fetching the
 // image is not waited for, as long as another replica is in sync.
-func (p *Planner) beingMade(v *argonv1.Volume) bool {
+func (p *Planner) beingCreated(v *argonv1.Volume) bool {
 	if v.GetEpoch() != 0 {
 		return false
 	}
 	from := placement.BaseServers(p.st, v)
 	return slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool {
 		atHand := v.GetBase() == nil || slices.Contains(from, r.GetServerId())
-		return record.BeingMade(r) && placement.Alive(p.st, r.GetServerId()) && atHand
+		return record.BeingCreated(r) && placement.Alive(p.st, r.GetServerId()) && atHand
 	})
 }
 
@@ -247,11 +247,11 @@ func (p *Planner) setStatus(m *argonv1.Machine, state argonv1.MachineState, reas
 }
 
 func join(parts ...string) string {
-	var said []string
+	var nonEmpty []string
 	for _, s := range parts {
 		if s != "" {
-			said = append(said, s)
+			nonEmpty = append(nonEmpty, s)
 		}
 	}
-	return strings.Join(said, "; ")
+	return strings.Join(nonEmpty, "; ")
 }

@@ -291,7 +291,7 @@ func TestMachines(t *testing.T) {
 	}
 }
 
-func TestMachineIsRemovedOnceNothingOfItRuns(t *testing.T) {
+func TestMachineIsRemovedOnceStopped(t *testing.T) {
 	for name, cluster := range map[string]func() fixture{
 		"stopped":        func() fixture { f := newFixture("a"); f.machine("m", "a", remove, stopped); return f },
 		"never placed":   func() fixture { f := newFixture("a"); f.machine("m", "", remove, pending); return f },
@@ -307,7 +307,7 @@ func TestMachineIsRemovedOnceNothingOfItRuns(t *testing.T) {
 }
 
 // Machines placed by the same plan are not allocated the same memory.
-func TestOnePlanGivesMemoryAwayOnce(t *testing.T) {
+func TestPlanDoesNotOvercommitMemory(t *testing.T) {
 	f := newFixture("a", "b", "c").dead("c")
 	for i := range 5 {
 		f.machine(fmt.Sprintf("m%d", i), "c", run, running).Spec.MemoryBytes = 8 * gib

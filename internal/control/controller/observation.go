@@ -50,12 +50,12 @@ func (o Observation) Observe(st *catalog.State, now time.Time) Observation {
 	}
 	settled := false
 	for id, l := range st.Leases.All() {
-		next.leases[id] = saw(o.leases, id, l.GetRevision(), now)
-		settled = settled || !young(next.leases[id], st, now)
+		next.leases[id] = updateSighting(o.leases, id, l.GetRevision(), now)
+		settled = settled || !isRecent(next.leases[id], st, now)
 	}
 	for id := range st.Servers.All() {
-		next.servers[id] = saw(o.servers, id, 0, now)
-		if placement.Alive(st, id) || !settled || young(next.servers[id], st, now) {
+		next.servers[id] = updateSighting(o.servers, id, 0, now)
+		if placement.Alive(st, id) || !settled || isRecent(next.servers[id], st, now) {
 			continue
 		}
 		next.Lost[id] = now
@@ -64,25 +64,25 @@ func (o Observation) Observe(st *catalog.State, now time.Time) Observation {
 		}
 	}
 	for id, c := range st.Checkpoints.All() {
-		next.checkpoints[id] = saw(o.checkpoints, id, int64(c.GetState()), now)
+		next.checkpoints[id] = updateSighting(o.checkpoints, id, int64(c.GetState()), now)
 	}
 	return next
 }
 
 // updateSighting returns the sighting of a record that currently exists.
-func saw(before map[string]sighting, id string, version int64, now time.Time) sighting {
+func updateSighting(before map[string]sighting, id string, version int64, now time.Time) sighting {
 	if s, known := before[id]; known && s.version == version {
 		return s
 	}
 	return sighting{version: version, at: now}
 }
 
-func young(s sighting, st *catalog.State, now time.Time) bool {
+func isRecent(s sighting, st *catalog.State, now time.Time) bool {
 	return now.Sub(s.at) < 2*leaseTime(st)
 }
 
 // checkpointStateAge returns how long the observer has seen a checkpoint in its current state.
-func (o Observation) checkpointIs(c *argonv1.Checkpoint, now time.Time) time.Duration {
+func (o Observation) checkpointStateAge(c *argonv1.Checkpoint, now time.Time) time.Duration {
 	s, known := o.checkpoints[c.GetMeta().GetId()]
 	if !known {
 		return 0
@@ -91,7 +91,7 @@ func (o Observation) checkpointIs(c *argonv1.Checkpoint, now time.Time) time.Dur
 }
 
 // observeInterval is the time between observations on a server that is not the leader.
-const observeEvery = time.Second
+const observeInterval = time.Second
 
 // Observer keeps an Observation up to date. Every server runs one, whether or not it is the leader.
 // Otherwise a new leader would have to observe for two lease periods before it could declare a
@@ -119,12 +119,12 @@ func NewObserver(view *catalog.View, now func() time.Time) *Observer {
 // own share of the catalog cannot lead. It does not observe, and it discards its observation, which
 // could be long out of date when it resumes.
 func (o *Observer) Run(ctx context.Context) error {
-	tick := time.NewTicker(observeEvery)
+	tick := time.NewTicker(observeInterval)
 	defer tick.Stop()
 	for {
 		if st := o.view.State(); st != nil {
-			if st.Of == "" {
-				o.Look()
+			if st.ScopeServerID == "" {
+				o.Refresh()
 			} else {
 				o.forget()
 			}
@@ -138,10 +138,10 @@ func (o *Observer) Run(ctx context.Context) error {
 }
 
 // Refresh updates the observation once, outside the regular interval.
-func (o *Observer) Look() {
+func (o *Observer) Refresh() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.look()
+	o.refreshLocked()
 }
 
 // Lost returns the Lost map of the latest Observation. The caller must not modify it.
@@ -158,7 +158,7 @@ func (o *Observer) forget() {
 }
 
 // planInput is a consistent snapshot of the inputs to a plan.
-type sight struct {
+type planInput struct {
 	st *catalog.State // nil until the catalog is first read
 	// changes holds the changes since the previous snapshot.
 	changes catalog.Changes
@@ -167,11 +167,11 @@ type sight struct {
 }
 
 // take returns the input for the next plan. Only the leader calls it.
-func (o *Observer) take() sight {
+func (o *Observer) take() planInput {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	st, now := o.look()
-	s := sight{st: st, changes: o.changes, now: now, seen: o.seen}
+	st, now := o.refreshLocked()
+	s := planInput{st: st, changes: o.changes, now: now, seen: o.seen}
 	if st != nil {
 		o.changes = catalog.Changes{}
 	}
@@ -180,10 +180,10 @@ func (o *Observer) take() sight {
 
 // refreshLocked recomputes the observation when a relevant record has changed, and periodically to
 // account for elapsed time. The caller must hold mu.
-func (o *Observer) look() (*catalog.State, time.Time) {
+func (o *Observer) refreshLocked() (*catalog.State, time.Time) {
 	st, changes := o.feed.Take()
 	now := o.now()
-	if st != nil && (o.seen.changedBy(st, changes) || now.Sub(o.at) >= observeEvery) {
+	if st != nil && (o.seen.changedBy(st, changes) || now.Sub(o.at) >= observeInterval) {
 		o.seen, o.at = o.seen.Observe(st, now), now
 	}
 	o.changes.Add(changes)

@@ -74,7 +74,7 @@ func TestLost(t *testing.T) {
 
 // A failed server is declared lost after the same delay regardless of the servers' clocks, even if
 // they are stepped.
-func TestClocksOfOthersDoNotCount(t *testing.T) {
+func TestLossDetectionIgnoresRemoteClocks(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		wrong := rapid.Custom(func(t *rapid.T) *timestamppb.Timestamp {
 			return timestamppb.New(noon.Add(time.Duration(rapid.Int64Range(-1e5, 1e5).Draw(t, "seconds ahead")) * time.Second))
@@ -99,7 +99,7 @@ func TestClocksOfOthersDoNotCount(t *testing.T) {
 }
 
 // After a clock error, periodic work still recurs, and does not recur immediately.
-func TestIntervalsSurviveClocks(t *testing.T) {
+func TestIntervalsTolerateClockErrors(t *testing.T) {
 	p := NewPlanner()
 	p.now = noon
 	for _, tt := range []struct {
@@ -118,7 +118,7 @@ func TestIntervalsSurviveClocks(t *testing.T) {
 	}
 }
 
-func TestServersThatGoAndComeBackAreNews(t *testing.T) {
+func TestServerLossAndReturnEvents(t *testing.T) {
 	f := newFixture("a", "b").dead("a")
 	seen, p := f.watched(noon), NewPlanner()
 	var plan []Action
@@ -155,12 +155,12 @@ func TestServersThatGoAndComeBackAreNews(t *testing.T) {
 
 // A checkpoint that never starts is aborted, and a failed one is removed, after a timeout measured
 // by the leader's clock.
-func TestCheckpointsWaitByTheLeadersClock(t *testing.T) {
+func TestCheckpointTimeoutsUseLeaderClock(t *testing.T) {
 	for _, ahead := range []time.Duration{-48 * time.Hour, 0, 48 * time.Hour} {
 		f := newFixture("a", "b")
 		m := f.machine("m", "a", argonv1.DesiredState_DESIRED_STATE_RUNNING, argonv1.MachineState_MACHINE_STATE_RUNNING)
 		m.Spec.VolumeIds = []string{"v"}
-		f.checkpoint("c", cpWanted, -ahead)
+		f.checkpoint("c", cpRequested, -ahead)
 		seen := f.watched(noon)
 		state := func(after time.Duration) argonv1.CheckpointState {
 			now := noon.Add(after)
@@ -174,10 +174,10 @@ func TestCheckpointsWaitByTheLeadersClock(t *testing.T) {
 			}
 			return c.GetState()
 		}
-		if got := state(beginsWithin - time.Second); got != cpWanted {
+		if got := state(checkpointStartTimeout - time.Second); got != cpRequested {
 			t.Errorf("clock %v ahead: state %v before the timeout", ahead, got)
 		}
-		if got := state(beginsWithin + time.Second); got != cpFailed {
+		if got := state(checkpointStartTimeout + time.Second); got != cpFailed {
 			t.Errorf("clock %v ahead: state %v after the timeout", ahead, got)
 		}
 	}

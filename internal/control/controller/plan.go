@@ -31,7 +31,7 @@ type Action struct {
 	Events []*argonv1.Event
 	// EventOnly marks an action that changes no record. Its event is emitted only if the latest
 	// event about the same subject has a different reason.
-	OnlyNews bool
+	EventOnly bool
 
 	// subject is the record for which the action was planned.
 	subject catalog.Ref
@@ -58,8 +58,8 @@ func (p *Planner) due(last *timestamppb.Timestamp, every time.Duration) bool {
 
 // checkpointStateOlderThan reports whether a checkpoint has been in its current state for at least
 // limit.
-func (p *Planner) checkpointFor(c *argonv1.Checkpoint, limit time.Duration) bool {
-	left := limit - p.seen.checkpointIs(c, p.now)
+func (p *Planner) checkpointStateOlderThan(c *argonv1.Checkpoint, limit time.Duration) bool {
+	left := limit - p.seen.checkpointStateAge(c, p.now)
 	if left > 0 {
 		p.at(p.now.Add(left))
 	}
@@ -75,7 +75,7 @@ func (p *Planner) lost(serverID string) bool {
 
 // lostPastGrace reports whether a server has been lost for longer than the grace period, so that
 // its data is re-replicated elsewhere.
-func (p *Planner) writtenOff(serverID string) bool {
+func (p *Planner) lostPastGrace(serverID string) bool {
 	if p.st.Servers.Get(serverID) == nil {
 		return true
 	}
@@ -111,13 +111,13 @@ func (p *Planner) name(serverID string) string {
 // server emits an event when a server is lost or returns.
 func (p *Planner) server(s *argonv1.Server) {
 	id := s.GetMeta().GetId()
-	tell := func(reason, message string, severity argonv1.Severity) {
-		p.act(Action{Why: message, OnlyNews: true, Events: []*argonv1.Event{record.ServerEvent(s, severity, reason, message)}})
+	emit := func(reason, message string, severity argonv1.Severity) {
+		p.act(Action{Why: message, EventOnly: true, Events: []*argonv1.Event{record.ServerEvent(s, severity, reason, message)}})
 	}
 	switch {
-	case p.lost(id) && !p.told[id]:
-		tell("server-lost", "server "+p.name(id)+" is lost: its lease expired", argonv1.Severity_SEVERITY_ERROR)
-	case p.told[id] && placement.Alive(p.st, id):
-		tell("server-returned", "server "+p.name(id)+" is back", argonv1.Severity_SEVERITY_INFO)
+	case p.lost(id) && !p.reportedLost[id]:
+		emit("server-lost", "server "+p.name(id)+" is lost: its lease expired", argonv1.Severity_SEVERITY_ERROR)
+	case p.reportedLost[id] && placement.Alive(p.st, id):
+		emit("server-returned", "server "+p.name(id)+" is back", argonv1.Severity_SEVERITY_INFO)
 	}
 }

@@ -42,7 +42,7 @@ type Planner struct {
 	// ledger tracks st and applies changes to its machines, volumes and images.
 	ledger *placement.Ledger
 	// reportedLost holds the servers for which a server-lost event has been emitted.
-	told map[string]bool
+	reportedLost map[string]bool
 
 	balancer   balancer
 	evacuation evacuation
@@ -54,24 +54,24 @@ type Planner struct {
 	slice   int
 
 	waiting map[catalog.Ref]struct{}
-	times   *btree.BTreeG[appointment]
+	times   *btree.BTreeG[replanTimer]
 	// scrubQueue holds the volumes that are waiting to be scrubbed, one at a time.
-	turns btree.Set[string]
+	scrubQueue btree.Set[string]
 }
 
 // replanTimer is the time at which a record must be replanned.
-type appointment struct {
+type replanTimer struct {
 	at     time.Time
 	record catalog.Ref
 }
 
-func (a appointment) before(b appointment) bool {
+func (a replanTimer) before(b replanTimer) bool {
 	return cmp.Or(a.at.Compare(b.at), cmp.Compare(a.record.Kind, b.record.Kind), cmp.Compare(a.record.ID, b.record.ID)) < 0
 }
 
 // NewPlanner returns a Planner whose first plan covers the whole catalog.
 func NewPlanner() *Planner {
-	return &Planner{told: map[string]bool{}, waiting: map[catalog.Ref]struct{}{}, times: btree.NewBTreeG(appointment.before)}
+	return &Planner{reportedLost: map[string]bool{}, waiting: map[catalog.Ref]struct{}{}, times: btree.NewBTreeG(replanTimer.before)}
 }
 
 // Plan returns the actions to take now. changes lists the changes since the state of the previous
@@ -80,7 +80,7 @@ func (p *Planner) Plan(st *catalog.State, changes catalog.Changes, now time.Time
 	todo := p.todo(st, changes, now, seen)
 	p.now, p.seen, p.actions = now, seen, nil
 	p.st = st.Clone()
-	if todo.anew {
+	if todo.reset {
 		p.ledger = placement.NewLedger(p.st)
 		p.ledger.Settle() // pay this cost now rather than during a failover
 	} else {
@@ -97,8 +97,8 @@ func (p *Planner) Plan(st *catalog.State, changes catalog.Changes, now time.Time
 	each(p, todo, catalog.KindVolume, &st.VolumeStatus, p.status)
 	each(p, todo, catalog.KindUsage, &st.Usage, p.usage)
 	each(p, todo, catalog.KindImage, &st.Images, p.image)
-	for !p.scrubbing && p.turns.Len() > 0 {
-		next, _ := p.turns.PopMin()
+	for !p.scrubbing && p.scrubQueue.Len() > 0 {
+		next, _ := p.scrubQueue.PopMin()
 		each(p, todoOf(catalog.Ref{Kind: catalog.KindVolume, ID: next}), catalog.KindVolume, &st.Volumes, p.volume)
 	}
 	return p.actions
@@ -128,7 +128,7 @@ func each[T any](p *Planner, todo todo, kind string, records *catalog.Records[T]
 // servers that have already been reported as lost.
 func Plan(st *catalog.State, now time.Time, seen Observation, told map[string]bool) []Action {
 	p := NewPlanner()
-	p.told = told
+	p.reportedLost = told
 	return p.Plan(st, catalog.Changes{All: true}, now, seen)
 }
 
@@ -141,12 +141,12 @@ func (p *Planner) act(a Action) {
 func (p *Planner) wait() { p.waiting[p.subject] = struct{}{} }
 
 // at requeues the current record at time t.
-func (p *Planner) at(t time.Time) { p.times.Set(appointment{t, p.subject}) }
+func (p *Planner) at(t time.Time) { p.times.Set(replanTimer{t, p.subject}) }
 
 // Done records that an action of the last plan was applied.
 func (p *Planner) Done(a Action) {
 	if a.subject.Kind == catalog.KindServer {
-		p.told[a.subject.ID] = p.lost(a.subject.ID)
+		p.reportedLost[a.subject.ID] = p.lost(a.subject.ID)
 	}
 }
 
@@ -160,7 +160,7 @@ func (p *Planner) Failed(actions ...Action) {
 // scrubbing reports whether a scrub is in progress or ready to start.
 func scrubbing(st *catalog.State) bool {
 	for v := range st.VolumesToScrub() {
-		if scrubable(st, v) {
+		if scrubbable(st, v) {
 			return true
 		}
 	}

@@ -19,10 +19,10 @@ import (
 
 // Whatever happens to a cluster, once incremental planning has nothing left to do, a full plan
 // finds nothing either.
-func TestPlansOfChangesMissNothing(t *testing.T) {
+func TestIncrementalPlansMissNothing(t *testing.T) {
 	actions := 0
 	rapid.Check(t, func(t *rapid.T) {
-		w := newChanging(t)
+		w := newRandomCluster(t)
 		for range rapid.IntRange(1, 25).Draw(t, "changes") {
 			w.change()
 			actions += w.settle()
@@ -35,7 +35,7 @@ func TestPlansOfChangesMissNothing(t *testing.T) {
 }
 
 // randomCluster is a small cluster that undergoes random changes.
-type changing struct {
+type randomCluster struct {
 	*rapid.T
 	fixture
 	now     time.Time
@@ -44,7 +44,7 @@ type changing struct {
 	changes catalog.Changes
 }
 
-func newChanging(t *rapid.T) *changing {
+func newRandomCluster(t *rapid.T) *randomCluster {
 	f := newFixture("a", "b")
 	f.Cluster = &argonv1.Cluster{Settings: &argonv1.Settings{}}
 	m := f.machine("m", "a", argonv1.DesiredState_DESIRED_STATE_RUNNING, argonv1.MachineState_MACHINE_STATE_RUNNING)
@@ -59,20 +59,20 @@ func newChanging(t *rapid.T) *changing {
 		Meta: meta("i"), SizeBytes: gib, Copies: []*argonv1.ImageCopy{{ServerId: "a", Ready: true}, {ServerId: "b", Ready: true}},
 	})
 	f.Relink()
-	return &changing{T: t, fixture: f, now: noon, seen: f.watched(noon), planner: NewPlanner(), changes: catalog.Changes{All: true}}
+	return &randomCluster{T: t, fixture: f, now: noon, seen: f.watched(noon), planner: NewPlanner(), changes: catalog.Changes{All: true}}
 }
 
-func (w *changing) pick(what string, from ...string) string {
+func (w *randomCluster) pick(what string, from ...string) string {
 	return rapid.SampledFrom(from).Draw(w.T, what)
 }
-func (w *changing) maybe(what string) bool { return rapid.Bool().Draw(w.T, what) }
+func (w *randomCluster) maybe(what string) bool { return rapid.Bool().Draw(w.T, what) }
 
-func (w *changing) touch(kind, id string) {
+func (w *randomCluster) touch(kind, id string) {
 	w.changes.Add(catalog.Changes{Refs: map[catalog.Ref]struct{}{{Kind: kind, ID: id}: {}}})
 }
 
 // change applies one random change made by a user, a server, or the passage of time.
-func (w *changing) change() {
+func (w *randomCluster) change() {
 	server := w.pick("server", "a", "b")
 	switch w.pick("happens", "lease", "server", "machine", "machine", "status", "volume", "volume", "replica", "image", "checkpoint", "time", "attachment", "usage", "app", "app", "copy") {
 	case "lease":
@@ -103,7 +103,7 @@ func (w *changing) change() {
 	case "app":
 		w.changeApp()
 	case "copy":
-		if ids := slices.Sorted(w.copies()); len(ids) > 0 {
+		if ids := slices.Sorted(w.instances()); len(ids) > 0 {
 			w.report(w.pick("copy", ids...))
 		}
 	case "usage":
@@ -112,9 +112,9 @@ func (w *changing) change() {
 	}
 }
 
-func (w *changing) copies() iter.Seq[string] {
+func (w *randomCluster) instances() iter.Seq[string] {
 	return func(yield func(string) bool) {
-		for m := range w.CopiesOf("g") {
+		for m := range w.InstancesOf("g") {
 			if !yield(m.GetMeta().GetId()) {
 				return
 			}
@@ -122,7 +122,7 @@ func (w *changing) copies() iter.Seq[string] {
 	}
 }
 
-func (w *changing) changeApp() {
+func (w *randomCluster) changeApp() {
 	g := proto.CloneOf(w.Apps.Get("g"))
 	if g == nil {
 		g = webApp()
@@ -149,7 +149,7 @@ func (w *changing) changeApp() {
 	w.touch(catalog.KindApp, "g")
 }
 
-func (w *changing) changeServer(id string) {
+func (w *randomCluster) changeServer(id string) {
 	s := proto.CloneOf(w.Servers.Get(id))
 	switch w.pick("server", "drain", "evacuate", "serves", "disk", "small") {
 	case "drain":
@@ -168,7 +168,7 @@ func (w *changing) changeServer(id string) {
 	w.touch(catalog.KindServer, id)
 }
 
-func (w *changing) changeMachine(id string) {
+func (w *randomCluster) changeMachine(id string) {
 	m := proto.CloneOf(w.Machines.Get(id))
 	if m == nil {
 		m = &argonv1.Machine{
@@ -190,7 +190,7 @@ func (w *changing) changeMachine(id string) {
 }
 
 // report simulates a status report from a machine's agent.
-func (w *changing) report(id string) {
+func (w *randomCluster) report(id string) {
 	m := proto.CloneOf(w.Machines.Get(id))
 	if m == nil {
 		return
@@ -211,7 +211,7 @@ func (w *changing) report(id string) {
 	w.touch(catalog.KindMachine, id)
 }
 
-func (w *changing) changeVolume(id string) {
+func (w *randomCluster) changeVolume(id string) {
 	v := proto.CloneOf(w.Volumes.Get(id))
 	if v == nil {
 		v = &argonv1.Volume{Meta: meta(id), SizeBytes: gib, NextReplicaId: 1}
@@ -240,7 +240,7 @@ func (w *changing) changeVolume(id string) {
 }
 
 // changeReplica simulates a server reporting or deleting a replica.
-func (w *changing) changeReplica(id string) {
+func (w *randomCluster) changeReplica(id string) {
 	v := proto.CloneOf(w.Volumes.Get(id))
 	if len(v.GetReplicas()) == 0 {
 		return
@@ -257,7 +257,7 @@ func (w *changing) changeReplica(id string) {
 }
 
 // attach simulates a server attaching or detaching a volume.
-func (w *changing) attach(id, server string) {
+func (w *randomCluster) attach(id, server string) {
 	v := proto.CloneOf(w.Volumes.Get(id))
 	if v == nil {
 		return
@@ -274,7 +274,7 @@ func (w *changing) attach(id, server string) {
 	w.touch(catalog.KindVolume, id)
 }
 
-func (w *changing) changeImage() {
+func (w *randomCluster) changeImage() {
 	i := proto.CloneOf(w.Images.Get("i"))
 	switch {
 	case i == nil:
@@ -290,13 +290,13 @@ func (w *changing) changeImage() {
 	w.touch(catalog.KindImage, "i")
 }
 
-func (w *changing) changeCheckpoint(server string) {
+func (w *randomCluster) changeCheckpoint(server string) {
 	c := proto.CloneOf(w.Checkpoints.Get("c"))
 	if c == nil {
 		c = &argonv1.Checkpoint{Meta: meta("c"), MachineId: "m", Snapshots: map[string]uint32{"v": 1}}
 	}
 	c.ServerId = server
-	c.State = rapid.SampledFrom([]argonv1.CheckpointState{cpWanted, cpTaking, cpReady, cpFailed, cpRemoving}).Draw(w.T, "state")
+	c.State = rapid.SampledFrom([]argonv1.CheckpointState{cpRequested, cpTaking, cpReady, cpFailed, cpRemoving}).Draw(w.T, "state")
 	if c.Purpose = scheduled; w.maybe("suspends") {
 		c.Purpose = forSuspend
 	}
@@ -306,7 +306,7 @@ func (w *changing) changeCheckpoint(server string) {
 
 // settle plans and applies actions until none remain, and returns the number of changes. Some
 // actions fail on their first attempts.
-func (w *changing) settle() int {
+func (w *randomCluster) settle() int {
 	for n, round := 0, 0; ; round++ {
 		w.now = w.now.Add(time.Millisecond)
 		w.seen = w.seen.Observe(w.State, w.now)
@@ -320,9 +320,9 @@ func (w *changing) settle() int {
 				changed++
 				continue
 			}
-			if !a.OnlyNews {
+			if !a.EventOnly {
 				changed++
-				w.carryOut(a)
+				w.applyAction(a)
 			}
 			w.planner.Done(a)
 		}
@@ -335,7 +335,7 @@ func (w *changing) settle() int {
 	}
 }
 
-func (w *changing) carryOut(a Action) {
+func (w *randomCluster) applyAction(a Action) {
 	for _, r := range w.carry(a) {
 		w.touch(r.Kind, r.ID)
 	}
@@ -402,9 +402,9 @@ func refOf(r proto.Message) catalog.Ref {
 	panic(fmt.Sprintf("unexpected record type %T", r))
 }
 
-func (w *changing) compare() {
-	for _, a := range Plan(w.State, w.now, w.seen, maps.Clone(w.planner.told)) {
-		if !a.OnlyNews {
+func (w *randomCluster) compare() {
+	for _, a := range Plan(w.State, w.now, w.seen, maps.Clone(w.planner.reportedLost)) {
+		if !a.EventOnly {
 			w.Fatalf("full plan found a missed action for %v: %s", a.subject, a.Why)
 		}
 	}

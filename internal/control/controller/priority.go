@@ -28,7 +28,7 @@ func (p *Planner) byPriority(ids []string) {
 
 // preemptFor stops lower-priority machines to free capacity for a machine that fits nowhere. It
 // returns a description of what the machine is waiting for, or "" if preemption cannot help.
-func (p *Planner) makeRoom(m *argonv1.Machine) (waits string) {
+func (p *Planner) preemptFor(m *argonv1.Machine) (waits string) {
 	id, own := m.GetMeta().GetId(), record.Priority(m)
 	if own < 0 || own == 0 && !p.st.AnyOfLowPriority() {
 		return ""
@@ -44,7 +44,7 @@ func (p *Planner) makeRoom(m *argonv1.Machine) (waits string) {
 			return record.Priority(o) < own && record.ToRun(o) && o.GetAssignment().GetMove() == nil && o.GetAssignment().GetMigration() == nil
 		})
 		for _, o := range others {
-			p.orderToYield(o, m)
+			p.preempt(o, m)
 			names = append(names, o.GetMeta().GetName())
 		}
 	}
@@ -54,9 +54,9 @@ func (p *Planner) makeRoom(m *argonv1.Machine) (waits string) {
 	return fmt.Sprintf("waiting for lower-priority %s to stop", strings.Join(names, ", "))
 }
 
-func (p *Planner) orderToYield(o, to *argonv1.Machine) {
+func (p *Planner) preempt(o, to *argonv1.Machine) {
 	next := proto.CloneOf(o)
-	workload.OrderRestart(next.Assignment, p.now)
+	workload.RequestRestart(next.Assignment, p.now)
 	next.Assignment.Move.PreemptedBy = to.GetMeta().GetId()
 	message := fmt.Sprintf("is preempted by higher-priority %s", to.GetMeta().GetName())
 	p.putMachine(o, next, message, record.MachineEvent(o, argonv1.Severity_SEVERITY_WARNING, "machine-yields", message))
@@ -64,7 +64,7 @@ func (p *Planner) orderToYield(o, to *argonv1.Machine) {
 
 // unassignPreempted unassigns a preempted machine that has stopped. The machine is placed again
 // once there is capacity, after any machines of higher priority.
-func (p *Planner) yield(m *argonv1.Machine) {
+func (p *Planner) unassignPreempted(m *argonv1.Machine) {
 	p.wait()
 	next := proto.CloneOf(m)
 	to := p.st.Machines.Get(m.GetAssignment().GetMove().GetPreemptedBy()).GetMeta().GetName()

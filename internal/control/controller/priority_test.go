@@ -11,7 +11,7 @@ import (
 // When a server is lost and capacity is short, high-priority machines preempt others. Once capacity
 // returns, all machines run.
 func TestPriorities(t *testing.T) {
-	b := newBalanced(t, argonv1.Balance_BALANCE_OFF)
+	b := newBalanceCluster(t, argonv1.Balance_BALANCE_OFF)
 	for m := range b.Machines.Values() { // 3 servers with 18 GiB available and 4 machines each
 		m.Spec.MemoryBytes, m.Spec.VolumeIds = 4*gib, nil
 	}

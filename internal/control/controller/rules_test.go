@@ -13,11 +13,11 @@ import (
 
 // This file tests that every action of the leader respects the placement constraints.
 
-func (b *balanced) on(machine string) string {
+func (b *balanceCluster) on(machine string) string {
 	return b.Machines.Get(machine).GetAssignment().GetServerId()
 }
 
-func (b *balanced) set(server string, change func(*argonv1.Server)) {
+func (b *balanceCluster) set(server string, change func(*argonv1.Server)) {
 	s := proto.CloneOf(b.Servers.Get(server))
 	change(s)
 	b.Servers.Put(server, s)
@@ -26,7 +26,7 @@ func (b *balanced) set(server string, change func(*argonv1.Server)) {
 
 // Two machines are placed, and one is placed again after its server is lost. Without a rule, they
 // would share the one large server in the first case and be spread out in the second.
-func TestApartAndTogether(t *testing.T) {
+func TestAffinityAndAntiAffinity(t *testing.T) {
 	for name, tt := range map[string]struct {
 		spec     *argonv1.MachineSpec
 		large    string
@@ -35,7 +35,7 @@ func TestApartAndTogether(t *testing.T) {
 		"apart":    {spec: &argonv1.MachineSpec{AntiAffinity: "x"}, large: "d"},
 		"together": {spec: &argonv1.MachineSpec{Affinity: "x"}, together: true},
 	} {
-		b := newBalanced(t, argonv1.Balance_BALANCE_OFF)
+		b := newBalanceCluster(t, argonv1.Balance_BALANCE_OFF)
 		b.grow("d", "e", "f", "g")
 		if tt.large != "" {
 			b.set(tt.large, func(s *argonv1.Server) { s.Capacity.Cpus, s.Capacity.MemoryBytes = 1000, 1000*gib })
@@ -56,8 +56,8 @@ func TestApartAndTogether(t *testing.T) {
 
 // Replicas that are restricted by server labels move only to matching servers, during both
 // rebalancing and drains.
-func TestOnlyOnHolds(t *testing.T) {
-	b := newBalanced(t, argonv1.Balance_BALANCE_UNSPECIFIED)
+func TestReplicaServerLabels(t *testing.T) {
+	b := newBalanceCluster(t, argonv1.Balance_BALANCE_UNSPECIFIED)
 	b.grow("d", "e")
 	room := map[string]string{"room": "1"}
 	for _, id := range []string{"a", "b", "c", "e"} {
@@ -82,8 +82,8 @@ func TestOnlyOnHolds(t *testing.T) {
 }
 
 // A server that loses the compute role has its machines live-migrated away and keeps its replicas.
-func TestMachinesLeaveWithTheRole(t *testing.T) {
-	b := newBalanced(t, argonv1.Balance_BALANCE_OFF)
+func TestRemovingComputeRoleMovesMachines(t *testing.T) {
+	b := newBalanceCluster(t, argonv1.Balance_BALANCE_OFF)
 	b.grow("d")
 	b.set("a", func(s *argonv1.Server) {
 		record.SetRoles(s, []argonv1.Role{argonv1.Role_ROLE_STORE, argonv1.Role_ROLE_VOTE})

@@ -20,7 +20,7 @@ import (
 
 // The loss and the return of a server are each reported once, even if its lease carries a timestamp
 // that is hours ahead.
-func TestRunTellsOfLostServers(t *testing.T) {
+func TestRunReportsLostServers(t *testing.T) {
 	cli := catalogtest.Start(t)
 	ctx := t.Context()
 	store, err := catalog.Create(ctx, cli, &argonv1.Cluster{Id: "c"})
@@ -58,7 +58,7 @@ func TestRunTellsOfLostServers(t *testing.T) {
 	if err := view.Sync(ctx); err != nil {
 		t.Fatal(err)
 	}
-	observer.Look()
+	observer.Refresh()
 	passed.Store(int64(time.Minute))
 	loops.Go(func() {
 		_ = Run(running, Options{ServerID: "a", Store: store, Observer: observer, Tick: 10 * time.Millisecond, Log: slog.New(slog.DiscardHandler)})

@@ -15,7 +15,7 @@ import (
 
 // planSnapshots removes deleted replicas from the snapshot records. It drops snapshots that no
 // replica holds, and snapshots marked for removal once no clone depends on them.
-func (p *Planner) snapshots(v *argonv1.Volume) []*argonv1.Event {
+func (p *Planner) planSnapshots(v *argonv1.Volume) []*argonv1.Event {
 	var events []*argonv1.Event
 	v.Snapshots = slices.DeleteFunc(v.Snapshots, func(s *argonv1.Snapshot) bool {
 		if !record.Taken(s) {
@@ -26,7 +26,7 @@ func (p *Planner) snapshots(v *argonv1.Volume) []*argonv1.Event {
 		})
 		switch {
 		case len(s.GetReplicaIds()) == 0:
-			events = append(events, p.lose(v, s))
+			events = append(events, p.loseSnapshot(v, s))
 			return true
 		case s.GetRemoving() && len(placement.Clones(p.st, v.GetMeta().GetId(), s.GetId())) == 0:
 			events = append(events, record.VolumeEvent(v, argonv1.Severity_SEVERITY_INFO, "snapshot-removed",
@@ -40,7 +40,7 @@ func (p *Planner) snapshots(v *argonv1.Volume) []*argonv1.Event {
 
 // loseSnapshot returns the event for a snapshot that was lost with its last replica, and cancels a
 // pending rollback to it.
-func (p *Planner) lose(v *argonv1.Volume, s *argonv1.Snapshot) *argonv1.Event {
+func (p *Planner) loseSnapshot(v *argonv1.Volume, s *argonv1.Snapshot) *argonv1.Event {
 	message := fmt.Sprintf("snapshot %s lost: all replicas that held it are gone", s.GetName())
 	if v.GetRollbackTo() == s.GetId() {
 		v.RollbackTo = 0
@@ -51,7 +51,7 @@ func (p *Planner) lose(v *argonv1.Volume, s *argonv1.Snapshot) *argonv1.Event {
 
 // hasDependents reports whether a replica must stay even if its volume does not need it: a clone's
 // replica on the same server reads from it, or it holds the only copy of a snapshot.
-func (p *Planner) depended(v *argonv1.Volume, r *argonv1.Replica) bool {
+func (p *Planner) hasDependents(v *argonv1.Volume, r *argonv1.Replica) bool {
 	if placement.ParentNeeded(p.st, v.GetMeta().GetId(), r) {
 		return true
 	}
@@ -68,7 +68,7 @@ func (p *Planner) depended(v *argonv1.Volume, r *argonv1.Replica) bool {
 // dropUnusedBase clears a volume's base once no replica reads from it. Before the first attachment,
 // a missing replica would be created from the base. The volume is therefore marked as previously
 // attached, so that such a replica is resynced instead.
-func (p *Planner) base(v *argonv1.Volume) {
+func (p *Planner) dropUnusedBase(v *argonv1.Volume) {
 	if !baseUnused(v) {
 		return
 	}
@@ -80,7 +80,7 @@ func (p *Planner) base(v *argonv1.Volume) {
 
 func baseUnused(v *argonv1.Volume) bool {
 	return v.GetBase() != nil && record.AnyInSync(v) && !slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool {
-		return record.MadeFromBase(v, r) || r.GetBased() && !record.BeingRemoved(r)
+		return record.CreatedFromBase(v, r) || r.GetBased() && !record.BeingRemoved(r)
 	})
 }
 
@@ -90,7 +90,7 @@ func (p *Planner) scrub(v *argonv1.Volume) {
 		return
 	}
 	if p.scrubbing {
-		p.turns.Insert(v.GetMeta().GetId())
+		p.scrubQueue.Insert(v.GetMeta().GetId())
 		return
 	}
 	if v.Scrub == nil {
@@ -104,8 +104,8 @@ func (p *Planner) scrub(v *argonv1.Volume) {
 // queue.
 func (p *Planner) scrubDue(v *argonv1.Volume) bool {
 	settings := p.st.Cluster.GetSettings()
-	p.turns.Delete(v.GetMeta().GetId())
-	if settings.GetScrubOff() || v.GetEpoch() == 0 || !driver.Of(v).Scrub || record.ScrubPending(v) || !scrubable(p.st, v) {
+	p.scrubQueue.Delete(v.GetMeta().GetId())
+	if settings.GetScrubOff() || v.GetEpoch() == 0 || !driver.Of(v).Scrub || record.ScrubPending(v) || !scrubbable(p.st, v) {
 		return false
 	}
 	last := v.GetScrub().GetFinishedAt()
@@ -116,7 +116,7 @@ func (p *Planner) scrubDue(v *argonv1.Volume) bool {
 }
 
 // scrubbable reports whether the volume could be attached, which a scrub requires.
-func scrubable(st *catalog.State, v *argonv1.Volume) bool {
+func scrubbable(st *catalog.State, v *argonv1.Volume) bool {
 	return !v.GetRemoving() && slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool {
 		return record.InSync(r) && placement.Alive(st, r.GetServerId())
 	})

@@ -71,7 +71,7 @@ func TestRemovedSnapshotWaitsForItsClones(t *testing.T) {
 	}
 }
 
-func TestSurplusThatOthersNeedStays(t *testing.T) {
+func TestSurplusReplicaWithDependentsIsKept(t *testing.T) {
 	for name, depend := range map[string]func(f fixture, v *argonv1.Volume){
 		"a clone reads from it":                func(f fixture, v *argonv1.Volume) { snap(v, "s", 1, 2, 3); f.clone("c", v, 1, "c") },
 		"it holds the only copy of a snapshot": func(_ fixture, v *argonv1.Volume) { snap(v, "s", 3) },
@@ -98,7 +98,7 @@ func TestSurplusThatOthersNeedStays(t *testing.T) {
 	}
 }
 
-func TestBaseGoesWithItsLastReader(t *testing.T) {
+func TestUnusedBaseIsDropped(t *testing.T) {
 	f := newFixture("a", "b")
 	f.Images.Put("i", &argonv1.Image{Meta: meta("i"), Copies: []*argonv1.ImageCopy{{ServerId: "a", Ready: true}, {ServerId: "b", Ready: true}}})
 	v := f.volume("v", 2, "a:in", "b:in")
@@ -185,7 +185,7 @@ func TestScrubsAreDueOneByOne(t *testing.T) {
 
 // planVolumes returns a plan without the actions that only report server events.
 func (f fixture) planVolumes(absent time.Duration) []Action {
-	return slices.DeleteFunc(f.plan(absent), func(a Action) bool { return a.OnlyNews })
+	return slices.DeleteFunc(f.plan(absent), func(a Action) bool { return a.EventOnly })
 }
 
 func TestUsageOfARemovedServerIsCleared(t *testing.T) {

@@ -17,7 +17,7 @@ func (p *Planner) abandoned(run *argonv1.DaemonRun) bool {
 		return false
 	}
 	lease := p.st.Leases.Get(run.GetServerId())
-	if lease != nil && lease.GetRunId() != run.GetRunId() || p.writtenOff(run.GetServerId()) {
+	if lease != nil && lease.GetRunId() != run.GetRunId() || p.lostPastGrace(run.GetServerId()) {
 		return true
 	}
 	p.wait() // a change of that server would not replan this volume

@@ -14,7 +14,7 @@ type todo struct {
 	all bool
 	// reset means that all earlier planning state is discarded. Records not listed here are in the
 	// backlog.
-	anew bool
+	reset bool
 	// records holds the IDs by kind. A volume's status is listed under the volume.
 	records map[string]map[string]struct{}
 	// walked maps each server whose records were added to the state that they were read from.
@@ -35,11 +35,11 @@ func (p *Planner) todo(st *catalog.State, changes catalog.Changes, now time.Time
 	_, settings := changes.Refs[catalog.Ref{Kind: catalog.KindCluster}]
 	// A clock step changes which records are due.
 	set := now.Round(0).Sub(p.now.Round(0)) - now.Sub(p.now)
-	if t.anew = p.last == nil || changes.All || settings || set.Abs() > time.Second; t.anew {
+	if t.reset = p.last == nil || changes.All || settings || set.Abs() > time.Second; t.reset {
 		waiting := slices.Collect(maps.Keys(p.waiting))
 		clear(p.waiting)
 		p.times.Clear()
-		p.turns.Clear()
+		p.scrubQueue.Clear()
 		p.backlog = nil
 		if t.all = p.slice == 0 || st.Machines.Len()+st.Volumes.Len() <= p.slice; t.all {
 			return t
@@ -148,7 +148,7 @@ func (t todo) server(st *catalog.State, id string) {
 	for c := range st.CheckpointsOn(id) {
 		t.add(catalog.KindCheckpoint, c.GetMeta().GetId())
 	}
-	for m := range st.CopiesOnlyFor(id) {
+	for m := range st.InstancesBoundTo(id) {
 		t.machine(st, m.GetMeta().GetId())
 	}
 	for g := range st.AppsEverywhere() {

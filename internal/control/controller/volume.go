@@ -21,7 +21,7 @@ const (
 
 // volume keeps a volume at its desired number of replicas, or finishes its removal.
 func (p *Planner) volume(v *argonv1.Volume) {
-	if p.asWanted(v) {
+	if p.volumeSettled(v) {
 		return
 	}
 	next := proto.CloneOf(v)
@@ -35,13 +35,13 @@ func (p *Planner) volume(v *argonv1.Volume) {
 			return
 		}
 	} else {
-		p.forget(next)
-		p.callOff(next)
+		p.dropOrphanReplicas(next)
+		p.cancelReplicaMove(next)
 		events = p.replace(next)
 		p.dropSurplus(next)
 		events = append(events, p.dropAbandoned(next)...)
-		events = append(events, p.snapshots(next)...)
-		p.base(next)
+		events = append(events, p.planSnapshots(next)...)
+		p.dropUnusedBase(next)
 		p.scrub(next)
 	}
 	if proto.Equal(v, next) {
@@ -58,18 +58,20 @@ func (p *Planner) volume(v *argonv1.Volume) {
 // volumeSettled reports whether a volume clearly needs no action. This fast path covers nearly all
 // volumes of a server that was just lost, and cloning and comparing them would take half of that
 // plan's time.
-func (p *Planner) asWanted(v *argonv1.Volume) bool {
-	leaves := func(r *argonv1.Replica) bool { return record.BeingRemoved(r) || r.GetRetiring() || p.givenUp(v, r) }
+func (p *Planner) volumeSettled(v *argonv1.Volume) bool {
+	leaves := func(r *argonv1.Replica) bool {
+		return record.BeingRemoved(r) || r.GetRetiring() || p.needsReplacement(v, r)
+	}
 	return !v.GetRemoving() && v.GetTemporaryFor() == nil && len(v.GetSnapshots()) == 0 && len(v.GetReplicas()) == int(v.GetDesiredReplicas()) &&
 		!slices.ContainsFunc(v.GetReplicas(), leaves) && !baseUnused(v) && !p.scrubDue(v)
 }
 
 // needsReplacement reports whether a replica must be replaced. If a server has two replicas, as
 // after a disk recovers, only one counts: the one in sync, or else the older one.
-func (p *Planner) givenUp(v *argonv1.Volume, r *argonv1.Replica) bool {
+func (p *Planner) needsReplacement(v *argonv1.Volume, r *argonv1.Replica) bool {
 	s := p.st.Servers.Get(r.GetServerId())
 	leaves := func(r *argonv1.Replica) bool { return r.GetMoving() || record.Misplaced(s, v, r) }
-	return p.writtenOff(r.GetServerId()) || evacuated(s) || leaves(r) || slices.ContainsFunc(v.GetReplicas(), func(o *argonv1.Replica) bool {
+	return p.lostPastGrace(r.GetServerId()) || evacuated(s) || leaves(r) || slices.ContainsFunc(v.GetReplicas(), func(o *argonv1.Replica) bool {
 		if o == r || o.GetServerId() != r.GetServerId() || record.BeingRemoved(o) || leaves(o) {
 			return false
 		}
@@ -112,7 +114,7 @@ func (p *Planner) deleteVolume(v *argonv1.Volume) {
 
 // dropOrphanReplicas removes the records of replicas whose servers have left the cluster, because
 // no agent remains to delete them. An in-sync replica is kept unless another replica is in sync.
-func (p *Planner) forget(v *argonv1.Volume) {
+func (p *Planner) dropOrphanReplicas(v *argonv1.Volume) {
 	for _, r := range slices.Clone(v.GetReplicas()) {
 		if p.st.Servers.Get(r.GetServerId()) == nil && p.mayLeave(v, r) {
 			v.Replicas = slices.DeleteFunc(v.Replicas, func(x *argonv1.Replica) bool { return x == r })
@@ -122,7 +124,7 @@ func (p *Planner) forget(v *argonv1.Volume) {
 
 // cancelReplicaMove cancels a rebalancing move, keeping the old replica, if the new replica must
 // leave its disk or if a clone now depends on the old one, which could then never be removed.
-func (p *Planner) callOff(v *argonv1.Volume) {
+func (p *Planner) cancelReplicaMove(v *argonv1.Volume) {
 	if slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool {
 		if r.GetMoving() {
 			return record.InSync(r) && placement.ParentNeeded(p.st, v.GetMeta().GetId(), r)
@@ -148,7 +150,7 @@ func (p *Planner) replace(v *argonv1.Volume) []*argonv1.Event {
 	for _, r := range v.GetReplicas() {
 		switch {
 		case record.BeingRemoved(r):
-		case p.givenUp(v, r):
+		case p.needsReplacement(v, r):
 			given = append(given, r)
 		default:
 			stay = append(stay, r.GetServerId())
@@ -158,20 +160,20 @@ func (p *Planner) replace(v *argonv1.Volume) []*argonv1.Event {
 	if missing <= 0 {
 		return nil
 	}
-	leaves := p.unhurried(v, given, missing)
-	if !p.copyable(v) || p.heldBack(leaves) {
+	leaves := p.evacuationSource(v, given, missing)
+	if !p.copyable(v) || p.evacuationThrottled(leaves) {
 		p.wait()
 		return nil
 	}
 	// An error means that there are too few servers. Use the servers found, and request the rest in
 	// the next plan.
-	want := placement.More(p.st, v, missing)
+	want := placement.AdditionalReplicas(p.st, v, missing)
 	want.Stay = stay
 	found, _ := p.ledger.PlaceReplicas(want)
 	if len(found) < missing {
 		p.wait()
 	}
-	if !p.takeTurn(v, leaves, found) {
+	if !p.reserveCopy(v, leaves, found) {
 		p.wait()
 		return nil
 	}
@@ -185,7 +187,7 @@ func (p *Planner) replace(v *argonv1.Volume) []*argonv1.Event {
 			switch {
 			case given[i].GetMoving():
 				why = "is being rebalanced"
-			case p.writtenOff(from):
+			case p.lostPastGrace(from):
 				severity, why = argonv1.Severity_SEVERITY_WARNING, "has been lost for longer than the grace period"
 			case p.badDisk(given[i]):
 				severity, why = argonv1.Severity_SEVERITY_WARNING, "has a failed disk"
@@ -231,7 +233,7 @@ func (p *Planner) dropSurplus(v *argonv1.Volume) {
 				continue
 			}
 			all = append(all, r)
-			if record.InSync(r) && placement.Alive(p.st, r.GetServerId()) && !p.givenUp(v, r) {
+			if record.InSync(r) && placement.Alive(p.st, r.GetServerId()) && !p.needsReplacement(v, r) {
 				good = append(good, r)
 			}
 		}
@@ -240,12 +242,12 @@ func (p *Planner) dropSurplus(v *argonv1.Volume) {
 		}
 		spare := slices.DeleteFunc(slices.Clone(all), func(r *argonv1.Replica) bool {
 			needed := len(good) == int(v.GetDesiredReplicas()) && slices.Contains(good, r)
-			return needed || !p.mayLeave(v, r) && !p.mayRetire(v, r, good) || p.depended(v, r)
+			return needed || !p.mayLeave(v, r) && !p.mayRetire(v, r, good) || p.hasDependents(v, r)
 		})
 		if len(spare) == 0 {
 			return
 		}
-		if r := slices.MinFunc(spare, p.sparest(v, good)); p.mayLeave(v, r) {
+		if r := slices.MinFunc(spare, p.removalOrder(v, good)); p.mayLeave(v, r) {
 			p.setReplica(r, removing, "surplus replica")
 		} else {
 			r.Retiring = true
@@ -266,7 +268,7 @@ func (p *Planner) mayRetire(v *argonv1.Volume, r *argonv1.Replica, good []*argon
 }
 
 // removalOrder returns a comparison that sorts the most expendable replica first.
-func (p *Planner) sparest(v *argonv1.Volume, good []*argonv1.Replica) func(a, b *argonv1.Replica) int {
+func (p *Planner) removalOrder(v *argonv1.Volume, good []*argonv1.Replica) func(a, b *argonv1.Replica) int {
 	zone := func(r *argonv1.Replica) string { return p.st.Servers.Get(r.GetServerId()).GetZone() }
 	crowding := func(r *argonv1.Replica) uint64 {
 		var others []string

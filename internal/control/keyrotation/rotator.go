@@ -25,7 +25,7 @@ type Rotator struct {
 	Log   *slog.Logger
 }
 
-var keyPauses = backoff.Pauses{First: time.Second, Longest: time.Minute}
+var keyPauses = backoff.Exponential{Initial: time.Second, Max: time.Minute}
 
 // Run performs the steps of each requested rotation until ctx is done.
 func (m Rotator) Run(ctx context.Context) error {
@@ -61,7 +61,7 @@ func (m Rotator) stepSecretKey(ctx context.Context, st *catalog.State, r secret.
 			err = errors.Join(err, m.reseal(ctx, st.Cluster, s.GetMeta().GetId()))
 		}
 		return err
-	case secret.Forget:
+	case secret.Retire:
 		return m.forgetSecretKey(ctx, st.Cluster.GetFormerSecretKeyId())
 	}
 	return nil
@@ -73,7 +73,7 @@ func (m Rotator) switchSecretKey(ctx context.Context, c *argonv1.Cluster) error 
 	if err != nil {
 		return err
 	}
-	ca, err := m.Keys.Seal(ctx, next, ofCA, seed)
+	ca, err := m.Keys.Seal(ctx, next, appCALabel, seed)
 	if err != nil {
 		return err
 	}
@@ -105,21 +105,21 @@ func (m Rotator) forgetSecretKey(ctx context.Context, former string) error {
 			}
 		}
 	}
-	_, err = m.Store.ChangeCluster(ctx, func(c *argonv1.Cluster) { secret.EndWith(c, former) })
+	_, err = m.Store.ChangeCluster(ctx, func(c *argonv1.Cluster) { secret.Finish(c, former) })
 	return err
 }
 
 // appCALabel is the label under which the app CA's seed is encrypted. Changing it makes stored
 // seeds undecryptable.
-const ofCA = "programs' authority"
+const appCALabel = "programs' authority"
 
 // AppCASeed returns the seed from which the app CA is derived. The seed survives key rotation,
 // because apps trust the CA for as long as they run.
 func AppCASeed(keys *secret.Keys, c *argonv1.Cluster) ([]byte, error) {
 	if c.GetAppsCa() != nil {
-		return keys.Unseal(c.GetAppsCa(), ofCA)
+		return keys.Unseal(c.GetAppsCa(), appCALabel)
 	}
-	key, err := keys.Own(c.GetSecretKeyId()) // secrets.Manager.Run fetches it
+	key, err := keys.Local(c.GetSecretKeyId()) // secrets.Manager.Run fetches it
 	if err != nil {
 		return nil, err
 	}

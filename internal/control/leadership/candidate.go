@@ -20,7 +20,7 @@ const (
 	// any of them may become the next voter.
 	smallCluster = 5
 	// eligibilityInterval is how often a server checks whether it may lead.
-	lookEvery = 500 * time.Millisecond
+	eligibilityInterval = 500 * time.Millisecond
 )
 
 // Candidate is one server's part in leader elections.
@@ -34,17 +34,17 @@ type Candidate struct {
 // HoldsWhole reports whether this server should hold the whole catalog rather than only its own
 // share. st is nil before the first read.
 func (c Candidate) HoldsWhole(st *catalog.State) bool {
-	return c.atTheCentre(st) || st != nil && slices.Contains(st.Cluster.GetRelayIds(), c.Member.ID())
+	return c.potentialVoter(st) || st != nil && slices.Contains(st.Cluster.GetRelayIds(), c.Member.ID())
 }
 
 // potentialVoter reports whether this server is a voter or may become the next one.
-func (c Candidate) atTheCentre(st *catalog.State) bool {
+func (c Candidate) potentialVoter(st *catalog.State) bool {
 	if c.Member.Confined() {
 		return false
 	}
 	small := cmp.Or(c.SmallCluster, smallCluster)
 	if st == nil {
-		return c.Member.Known() <= small || c.Member.KeepsCatalog()
+		return c.Member.KnownServers() <= small || c.Member.HasCatalogReplica()
 	}
 	own := st.Servers.Get(c.Member.ID())
 	role := own.GetVoterRole()
@@ -57,14 +57,14 @@ func (c Candidate) atTheCentre(st *catalog.State) bool {
 // they are in a recovered cluster until it has a leader. A confined server cannot read the whole
 // catalog, even if it still has old etcd data.
 func (c Candidate) mayLead(st *catalog.State) bool {
-	return !c.Member.Confined() && (c.atTheCentre(st) || c.Member.KeepsCatalog())
+	return !c.Member.Confined() && (c.potentialVoter(st) || c.Member.HasCatalogReplica())
 }
 
 // Run campaigns whenever this server may lead, and holds the whole catalog during that time.
 func (c Candidate) Run(ctx context.Context, view *catalog.View, fn func(context.Context) error) error {
 	for ctx.Err() == nil {
 		if !c.mayLead(view.State()) {
-			_ = backoff.Sleep(ctx, backoff.OnBeat(lookEvery))
+			_ = backoff.Sleep(ctx, backoff.UntilNextTick(eligibilityInterval))
 			continue
 		}
 		if err := c.leadUntil(ctx, view, fn); err != nil {
@@ -82,7 +82,7 @@ func (c Candidate) leadUntil(ctx context.Context, view *catalog.View, fn func(co
 	defer looking.Wait()
 	looking.Go(func() {
 		defer cancel()
-		for c.mayLead(view.State()) && backoff.Sleep(ctx, backoff.OnBeat(lookEvery)) == nil {
+		for c.mayLead(view.State()) && backoff.Sleep(ctx, backoff.UntilNextTick(eligibilityInterval)) == nil {
 		}
 	})
 	release, err := view.HoldWhole(ctx)

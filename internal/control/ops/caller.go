@@ -37,7 +37,7 @@ type CallerKind uint8
 // The kinds of callers.
 const (
 	// Anonymous is a caller that connected over TLS without a certificate of this cluster.
-	Nobody CallerKind = iota
+	Anonymous CallerKind = iota
 	// Admin is a caller on the local Unix socket, which is protected by its file mode.
 	Admin
 	// Client is a caller with a client certificate of this cluster.

@@ -14,7 +14,7 @@ const (
 	CatalogTimeout = 5 * time.Second
 	// maxUpdateAttempts bounds how often Update tries a transaction that conflicts with concurrent
 	// changes.
-	tries = 20
+	maxUpdateAttempts = 20
 )
 
 // CurrentState returns a catalog state that is at least as recent as the start of the call.
@@ -46,7 +46,7 @@ func QuorumError(ctx context.Context, err error) error {
 // transaction have changed in the meantime. If the change depends on a record that plan only reads,
 // plan must put that record too.
 func (p *Parts) Update(ctx context.Context, plan func(st *catalog.State, txn *catalog.Txn) error) error {
-	for range tries {
+	for range maxUpdateAttempts {
 		st, err := p.CurrentState(ctx)
 		if err != nil {
 			return err

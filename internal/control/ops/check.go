@@ -17,22 +17,22 @@ const (
 	MaxDisks = hypervisor.MaxDisks
 	MaxPorts = 64
 
-	maxZone = 63
+	maxZoneLength = 63
 )
 
-var goodName = regexp.MustCompile(`^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$`)
+var validNamePattern = regexp.MustCompile(`^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$`)
 
 // CheckName returns an error unless name is safe to use in host names and paths.
 func CheckName(kind, name string) error {
-	if goodName.MatchString(name) {
+	if validNamePattern.MatchString(name) {
 		return nil
 	}
 	return Invalidf("invalid %s name %q: use 1 to 63 of a-z, 0-9 and '-', with no '-' at either end", kind, name)
 }
 
 func CheckZone(zone string) error {
-	if len(zone) > maxZone || strings.ContainsFunc(zone, func(r rune) bool { return r <= ' ' || r > '~' }) {
-		return Invalidf("invalid zone %q: use at most %d printable ASCII characters without spaces", zone, maxZone)
+	if len(zone) > maxZoneLength || strings.ContainsFunc(zone, func(r rune) bool { return r <= ' ' || r > '~' }) {
+		return Invalidf("invalid zone %q: use at most %d printable ASCII characters without spaces", zone, maxZoneLength)
 	}
 	return nil
 }

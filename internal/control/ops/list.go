@@ -22,14 +22,14 @@ import (
 const maxPage = 1000
 
 // pageRequest is implemented by all list requests.
-type paged interface {
+type pageRequest interface {
 	GetPageSize() uint32
 	GetPageToken() string
 }
 
 // Page returns one page of the items for which wanted returns true. The from function iterates over
 // the items starting at a key.
-func Page[T any](req paged, from func(key string) iter.Seq2[string, T], wanted func(T) bool) (list []T, next string, err error) {
+func Page[T any](req pageRequest, from func(key string) iter.Seq2[string, T], wanted func(T) bool) (list []T, next string, err error) {
 	after, err := ReadToken(req.GetPageToken())
 	if err != nil {
 		return nil, "", err

@@ -10,7 +10,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
-func TestFewByPages(t *testing.T) {
+func TestPageFromSlice(t *testing.T) {
 	at := func(s int64) *argonv1.Token {
 		return &argonv1.Token{Id: fmt.Sprint(s), Created: &timestamppb.Timestamp{Seconds: s}}
 	}

@@ -17,7 +17,7 @@ func PopulatedPaths(m protoreflect.Message, prefix string) []string {
 	var paths []string
 	m.Range(func(f protoreflect.FieldDescriptor, v protoreflect.Value) bool {
 		path := prefix + string(f.Name())
-		if whole(f) {
+		if isLeafField(f) {
 			paths = append(paths, path)
 		} else {
 			paths = append(paths, PopulatedPaths(v.Message(), path+".")...)
@@ -29,7 +29,7 @@ func PopulatedPaths(m protoreflect.Message, prefix string) []string {
 }
 
 // isLeafField reports whether a field is updated as a single value.
-func whole(f protoreflect.FieldDescriptor) bool {
+func isLeafField(f protoreflect.FieldDescriptor) bool {
 	return f.Message() == nil || f.IsList() || f.IsMap() || f.Message().ParentFile().Package() == "google.protobuf"
 }
 
@@ -39,7 +39,7 @@ func SetField(m, from protoreflect.Message, path string) error {
 	name, rest, more := strings.Cut(path, ".")
 	f := m.Descriptor().Fields().ByName(protoreflect.Name(name))
 	switch {
-	case f == nil || more && whole(f):
+	case f == nil || more && isLeafField(f):
 		return fmt.Errorf("%s has no field %q", m.Descriptor().Name(), path)
 	case more:
 		return SetField(m.Mutable(f).Message(), from.Get(f).Message(), rest)

@@ -51,15 +51,15 @@ type Parts struct {
 	ServerID string
 	Store    *catalog.Store
 	// View must be running.
-	View     *catalog.View
-	Members  Members
-	Images   ImageStore
-	Disks    Disks
-	Volumes  Volumes
-	Consoles Consoles
-	Guests   Guests
-	Copies   Copies
-	Peers    Peers
+	View      *catalog.View
+	Members   Members
+	Images    ImageStore
+	Disks     Disks
+	Volumes   Volumes
+	Consoles  Consoles
+	Guests    Guests
+	Instances Instances
+	Peers     Peers
 	// RunID identifies this run of the daemon, as the server's lease does.
 	RunID string
 	// HasKeys reports whether an app has stored keys or queues.
@@ -117,7 +117,7 @@ type ImageStore interface {
 	Pack(ctx context.Context, format image.Format, about image.Description, disks []image.Source, progress func(image.Progress)) (*image.Packed, error)
 	Send(ctx context.Context, id string, send func(off int64, data []byte) error) error
 	Open(id string) (*os.File, error)
-	Receive(ctx context.Context, r image.Request, progress func(image.Progress)) (*image.Given, error)
+	Receive(ctx context.Context, r image.Request, progress func(image.Progress)) (*image.Received, error)
 	Spool() (*image.Spool, error)
 	QCOW2(ctx context.Context, size int64, fill func(*os.File) error, progress func(image.Progress)) (*os.File, error)
 }
@@ -128,7 +128,7 @@ type Volumes interface {
 	// what is using it.
 	Connect(ctx context.Context, volumeID string) (Connection, error)
 	// Inspect queries the state of a replica on any server.
-	Inspect(ctx context.Context, v *argonv1.Volume, r *argonv1.Replica) (ReplicaFacts, error)
+	Inspect(ctx context.Context, v *argonv1.Volume, r *argonv1.Replica) (ReplicaState, error)
 	// OpenSnapshot opens a snapshot in a replica on this server.
 	OpenSnapshot(volumeID string, replicaID, snapshotID uint32) (SnapshotView, error)
 }
@@ -154,12 +154,12 @@ type Connection interface {
 }
 
 // ReplicaState is the state that a replica reports.
-type ReplicaFacts struct {
+type ReplicaState struct {
 	Incarnation uint64
 	// Sealed is the highest epoch that the replica has seen.
 	Sealed uint64
 	// Complete is true if no copy to the replica is unfinished and no write to it has failed.
-	Whole bool
+	Complete bool
 }
 
 // Consoles opens the serial consoles of guests on this server.
@@ -168,7 +168,7 @@ type Consoles interface {
 	Open(ctx context.Context, machineID string) (io.ReadWriteCloser, error)
 	// LastOutput returns the final console output of the machine's most recent guest on this
 	// server. It returns fs.ErrNotExist if there was no such guest.
-	Kept(machineID string) ([]byte, error)
+	LastOutput(machineID string) ([]byte, error)
 }
 
 // Guests gives access to the guests on this server by machine ID. All methods return fs.ErrNotExist
@@ -182,7 +182,7 @@ type Guests interface {
 }
 
 // Instances gives access to the containers of app instances on this server.
-type Copies interface {
+type Instances interface {
 	// ReadLog streams the output of an instance's containers on this server, oldest line first.
 	ReadLog(ctx context.Context, copyID string, q logfile.Query, send func(container.Line) error) error
 	// Exec runs a command in the instance's running container. It returns fs.ErrNotExist if none is

@@ -45,13 +45,15 @@ func IsKnownEnum(e protoreflect.Enum) bool {
 }
 
 // namedRecord is a record of any kind that has a name.
-type headed interface{ GetMeta() *argonv1.Meta }
+type namedRecord interface{ GetMeta() *argonv1.Meta }
 
 // SortedRecords returns all records of a kind, sorted by name.
-func SortedRecords[R headed](records *catalog.Records[R]) []R { return SortByName(records.Values()) }
+func SortedRecords[R namedRecord](records *catalog.Records[R]) []R {
+	return SortByName(records.Values())
+}
 
 // SortByName returns the records sorted by name.
-func SortByName[R headed](records iter.Seq[R]) []R {
+func SortByName[R namedRecord](records iter.Seq[R]) []R {
 	return slices.SortedFunc(records, func(a, b R) int { return cmp.Compare(a.GetMeta().GetName(), b.GetMeta().GetName()) })
 }
 

@@ -13,10 +13,10 @@ import (
 
 const (
 	// watchThrottle is the minimum interval between two evaluations of a watch.
-	watchPause = 50 * time.Millisecond
+	watchThrottle = 50 * time.Millisecond
 	// quorumCheckInterval is how long a watch waits without changes before it checks that there is
 	// still a quorum.
-	quietTime = 5 * time.Second
+	quorumCheckInterval = 5 * time.Second
 )
 
 // Watch sends the view that show returns, and sends it again whenever it changes. It returns any
@@ -54,12 +54,12 @@ func (p *Parts) awaitChange(ctx context.Context, changed <-chan struct{}) error 
 		select {
 		case <-changed:
 			select {
-			case <-time.After(watchPause):
+			case <-time.After(watchThrottle):
 				return nil
 			case <-ctx.Done():
 				return ctx.Err()
 			}
-		case <-time.After(quietTime):
+		case <-time.After(quorumCheckInterval):
 			if _, err := p.CurrentState(ctx); err != nil {
 				return err
 			}

@@ -40,7 +40,7 @@ func based(clones iter.Seq[*argonv1.Volume], on func(*argonv1.Base) bool) []*arg
 
 // ImageInUse reports whether a replica on a server reads from an image or will be created from it.
 // If so, the server must keep its copy of the image.
-func ImageRead(st *catalog.State, imageID, serverID string) bool {
+func ImageInUse(st *catalog.State, imageID, serverID string) bool {
 	return slices.ContainsFunc(OnImage(st, imageID), func(v *argonv1.Volume) bool { return record.ReadsBase(v, serverID) })
 }
 
@@ -71,7 +71,7 @@ func HeldBy(st *catalog.State, v *argonv1.Volume, parent *argonv1.Replica) []*ar
 }
 
 // PendingBaseServers returns the servers that are still fetching a volume's base image.
-func BaseComing(st *catalog.State, v *argonv1.Volume) []string {
+func PendingBaseServers(st *catalog.State, v *argonv1.Volume) []string {
 	var ids []string
 	for _, c := range st.Images.Get(v.GetBase().GetImageId()).GetCopies() {
 		if !c.GetReady() {
@@ -100,7 +100,7 @@ func BaseServers(st *catalog.State, v *argonv1.Volume) []string {
 	if id := v.GetBase().GetVolumeId(); id != "" {
 		parent := st.Volumes.Get(id)
 		return slices.DeleteFunc(record.SnapshotServers(parent, record.Snapshot(parent, v.GetBase().GetSnapshotId())), func(on string) bool {
-			return !record.AnyDisk(st.Servers.Get(on), func(d *argonv1.Disk) bool { return record.Works(d) && HasParent(st, v, on, record.DiskName(d)) })
+			return !record.AnyDisk(st.Servers.Get(on), func(d *argonv1.Disk) bool { return record.DiskHealthy(d) && HasParent(st, v, on, record.DiskName(d)) })
 		})
 	}
 	var ids []string

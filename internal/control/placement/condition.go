@@ -26,13 +26,13 @@ func (d *Demand) conditions(st *catalog.State) (must []condition, only string, e
 		must = append(must, condition{func(c *candidate) bool { return holds(c.server) }, none})
 	}
 	only = d.On
-	local, err := tied(st, d.Volumes)
+	local, err := pinningVolume(st, d.Volumes)
 	if err != nil {
 		return nil, "", err
 	}
 	if local != nil {
 		home := driver.Home(local)
-		none := tiedTo(st, local)
+		none := localVolumeError(st, local)
 		if !Runs(st, home) {
 			none = fmt.Errorf("%w, which is not accepting machines", none)
 		}
@@ -61,7 +61,7 @@ func (d *Demand) conditions(st *catalog.State) (must []condition, only string, e
 		must = append(must, condition{func(c *candidate) bool { return c.networks }, errors.New("no available server supports networks")})
 	}
 	for _, lan := range d.LANs {
-		add(fmt.Errorf("no available server has %s", record.WayTo(lan)), func(s *argonv1.Server) bool { return record.Leads(s, lan) })
+		add(fmt.Errorf("no available server has %s", record.BridgedRequirement(lan)), func(s *argonv1.Server) bool { return record.SupportsBridged(s, lan) })
 	}
 	if d.KVM {
 		must = append(must, condition{func(c *candidate) bool { return c.kvm }, ErrNoKVM})
@@ -73,7 +73,7 @@ func (d *Demand) conditions(st *catalog.State) (must []condition, only string, e
 		add(errors.New("no available server has a CPU compatible with the one the machine was started on"), func(s *argonv1.Server) bool { return record.ProcessorFits(d.Started, s) == nil })
 	}
 	if d.Level != argonv1.CpuLevel_CPU_LEVEL_UNSPECIFIED {
-		add(fmt.Errorf("no available server has CPU level %s: see `argon cluster set --cpu`", record.Word(d.Level)),
+		add(fmt.Errorf("no available server has CPU level %s: see `argon cluster set --cpu`", record.FormatEnum(d.Level)),
 			func(s *argonv1.Server) bool { return !record.ProcessorBelow(s, d.Level) })
 	}
 	return must, only, nil
@@ -89,7 +89,7 @@ type refusal struct {
 
 // refusalKey returns the refusal key of a demand. ok is false if the demand has other constraints
 // and cannot be cached.
-func (d *Demand) plain(only string, must []condition) (r refusal, ok bool) {
+func (d *Demand) refusalKey(only string, must []condition) (r refusal, ok bool) {
 	r = refusal{d.Need, d.App != "", d.Networks, d.KVM, d.Level}
 	conditions := 0
 	for _, is := range []bool{r.app, r.networks, r.kvm, r.level != argonv1.CpuLevel_CPU_LEVEL_UNSPECIFIED} {

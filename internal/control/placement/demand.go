@@ -29,18 +29,18 @@ type Demand struct {
 	// App is the ID of the app that the workload is an instance of. Instances are spread across
 	// zones first and then servers, as are machines with the same AntiAffinity. Machines with the
 	// same Affinity are placed together.
-	App, Apart, Together string
+	App, AntiAffinity, Affinity string
 	// Networks is true if the workload is attached to a network. LANs lists its bridged networks.
 	Networks bool
 	LANs     []*argonv1.Bridged
 	// ExternalBridges lists the bridges through which the workload is reached. Servers that have
 	// them are preferred.
-	Outside []string
+	ExternalBridges []string
 	// Volumes lists the IDs of the workload's volumes. Servers with more of their data in sync are
 	// preferred. A local volume is available only on its own server.
 	Volumes []string
 	// IgnoreLocality ranks servers by load alone, regardless of where the volumes are.
-	Even bool
+	IgnoreLocality bool
 	// Zone and Labels restrict placement to servers in that zone, or a subzone, and with those
 	// labels. Empty values match any server.
 	Zone   string
@@ -85,7 +85,7 @@ func (l *Ledger) Place(d Demand) (serverID string, err error) {
 		i := l.at(only)
 		all = all[max(i, 0) : i+1]
 	}
-	kind, plain := d.plain(only, must)
+	kind, plain := d.refusalKey(only, must)
 	if err := l.refused[kind]; plain && err != nil && !Runs(l.st, d.At) {
 		return "", err
 	}
@@ -94,7 +94,7 @@ func (l *Ledger) Place(d Demand) (serverID string, err error) {
 	if i := l.at(d.First); i >= 0 && only == "" && take.fits(&l.all[i], must) {
 		return d.First, nil
 	}
-	if take.alike == nil && take.company == nil && len(d.Outside) == 0 { // volume locality is then the top criterion
+	if take.alike == nil && take.company == nil && len(d.ExternalBridges) == 0 { // volume locality is then the top criterion
 		var near []candidate
 		for _, n := range take.near {
 			if n.place >= 0 && (only == "" || only == l.all[n.place].id()) {
@@ -108,7 +108,7 @@ func (l *Ledger) Place(d Demand) (serverID string, err error) {
 	if best := take.best(all, must); best != nil {
 		return best.id(), nil
 	}
-	err = take.whyNone(all, must)
+	err = take.unplaceableError(all, must)
 	if plain {
 		l.refused[kind] = err
 	}
@@ -143,7 +143,7 @@ type chooser struct {
 	near []nearby
 	not  []int
 	// alike is the workload's anti-affinity group, and company is its affinity group.
-	alike, company *alike
+	alike, company *affinityGroup
 }
 
 type nearby struct {
@@ -157,14 +157,14 @@ func (l *Ledger) chooser(d *Demand) *chooser {
 		memory: [2]uint64{d.MemoryBytes + d.EmulatedBytes, d.MemoryBytes + d.OverheadBytes},
 		at:     l.at(d.At),
 	}
-	if !d.Even {
+	if !d.IgnoreLocality {
 		c.near = l.near(d.Volumes)
 	}
 	for _, id := range d.Not {
 		c.not = append(c.not, l.at(id))
 	}
 	if d.On == "" {
-		c.alike, c.company = l.alikeTo(cmp.Or(d.App, apart(d.Apart))), l.alikeTo(together(d.Together))
+		c.alike, c.company = l.groupFor(cmp.Or(d.App, antiAffinityKey(d.AntiAffinity))), l.groupFor(affinityKey(d.Affinity))
 	}
 	return c
 }
@@ -178,7 +178,7 @@ func (t *chooser) free(c *candidate) (cpus uint32, memory uint64) {
 	return c.cpus, c.memory
 }
 
-func (t *chooser) takes(c *candidate) uint64 {
+func (t *chooser) memoryNeeded(c *candidate) uint64 {
 	if c.kvm {
 		return t.memory[1]
 	}
@@ -188,7 +188,7 @@ func (t *chooser) takes(c *candidate) uint64 {
 // fits reports whether a server is eligible for the workload and has enough capacity.
 func (t *chooser) fits(c *candidate, must []condition) bool {
 	cpus, memory := t.free(c)
-	return memory >= t.takes(c) && cpus >= t.CPUs && t.suits(c, must)
+	return memory >= t.memoryNeeded(c) && cpus >= t.CPUs && t.suits(c, must)
 }
 
 // suits reports whether a server is eligible for the workload, regardless of capacity.
@@ -229,8 +229,8 @@ func (r *rank) less(o *rank) bool {
 
 func (t *chooser) rank(c *candidate, r *rank) {
 	r.load = t.load(c)
-	if len(t.Outside) > 0 {
-		r.lacks = lacks(c.server, t.Outside)
+	if len(t.ExternalBridges) > 0 {
+		r.lacks = lacks(c.server, t.ExternalBridges)
 	}
 	if t.alike != nil {
 		r.crowding, r.beside = t.alike.crowding(c.zone), t.alike.on[c.place]
@@ -251,7 +251,7 @@ func (t *chooser) rank(c *candidate, r *rank) {
 // load returns a server's utilization with the workload on it, based on memory or CPUs, whichever
 // is scarcer.
 func (t *chooser) load(c *candidate) float64 {
-	cpus, memory := float64(t.CPUs), float64(t.takes(c))
+	cpus, memory := float64(t.CPUs), float64(t.memoryNeeded(c))
 	if t.at == int(c.place) {
 		cpus -= float64(t.Held.CPUs)
 		memory -= float64(t.Held.MemoryOn(c.server))
@@ -261,7 +261,7 @@ func (t *chooser) load(c *candidate) float64 {
 
 // unplaceableError explains why no server can run a workload. It reports the first condition that
 // none of the remaining servers meets, or else the shortfall in capacity.
-func (t *chooser) whyNone(all []candidate, must []condition) error {
+func (t *chooser) unplaceableError(all []candidate, must []condition) error {
 	var left []*candidate
 	for i := range all {
 		if c := &all[i]; c.runs && !slices.Contains(t.not, int(c.place)) {
@@ -277,7 +277,7 @@ func (t *chooser) whyNone(all []candidate, must []condition) error {
 	if len(left) == 0 {
 		return errors.New("no server is available to run machines")
 	}
-	return t.tooBig(left)
+	return t.capacityError(left)
 }
 
 // lacks returns how many of the given bridges a server does not have.
@@ -292,17 +292,17 @@ func lacks(s *argonv1.Server, bridges []string) (n int) {
 
 // CheckVolumeAccess returns a one-line error if a server cannot access all of the given volumes
 // because one is local to another server.
-func Reach(st *catalog.State, volumeIDs []string, serverID string) error {
-	v, err := tied(st, volumeIDs)
+func CheckVolumeAccess(st *catalog.State, volumeIDs []string, serverID string) error {
+	v, err := pinningVolume(st, volumeIDs)
 	if err != nil || v == nil || driver.Home(v) == serverID {
 		return err
 	}
-	return tiedTo(st, v)
+	return localVolumeError(st, v)
 }
 
 // pinningVolume returns the local volume that pins the user of the given volumes to a server, or
 // nil if there is none. It returns an error if two local volumes are on different servers.
-func tied(st *catalog.State, volumeIDs []string) (*argonv1.Volume, error) {
+func pinningVolume(st *catalog.State, volumeIDs []string) (*argonv1.Volume, error) {
 	var to *argonv1.Volume
 	for _, id := range volumeIDs {
 		v := st.Volumes.Get(id)
@@ -317,7 +317,7 @@ func tied(st *catalog.State, volumeIDs []string) (*argonv1.Volume, error) {
 	return to, nil
 }
 
-func tiedTo(st *catalog.State, v *argonv1.Volume) error {
+func localVolumeError(st *catalog.State, v *argonv1.Volume) error {
 	home := driver.Home(v)
 	return fmt.Errorf("disk %s is local to server %s", v.GetMeta().GetName(), cmp.Or(st.Servers.Get(home).GetMeta().GetName(), home))
 }
@@ -342,20 +342,20 @@ func (l *Ledger) near(volumeIDs []string) (list []nearby) {
 }
 
 // capacityError explains why no server has enough capacity for a workload.
-func (t *chooser) tooBig(all []*candidate) error {
+func (t *chooser) capacityError(all []*candidate) error {
 	most := func(free func(*candidate) uint64) *candidate {
 		return slices.MaxFunc(all, func(a, b *candidate) int { return cmp.Or(cmp.Compare(free(a), free(b)), byName(b, a)) })
 	}
 	memory := func(c *candidate) uint64 { _, m := t.free(c); return m }
 	cpus := func(c *candidate) uint64 { n, _ := t.free(c); return uint64(n) }
-	roomy, quick := most(memory), most(cpus)
+	mostMemory, mostCPUs := most(memory), most(cpus)
 	switch {
-	case memory(roomy) < t.takes(roomy):
+	case memory(mostMemory) < t.memoryNeeded(mostMemory):
 		return fmt.Errorf("no server has %s of memory free (%s plus overhead); the most is %s on server %s",
-			humanize.IBytes(t.takes(roomy)), humanize.IBytes(t.MemoryBytes), humanize.IBytes(memory(roomy)), roomy.name())
-	case cpus(quick) < uint64(t.CPUs):
+			humanize.IBytes(t.memoryNeeded(mostMemory)), humanize.IBytes(t.MemoryBytes), humanize.IBytes(memory(mostMemory)), mostMemory.name())
+	case cpus(mostCPUs) < uint64(t.CPUs):
 		return fmt.Errorf("no server has %d CPUs free; the most is %d on server %s (CPU overcommit ratio %d)",
-			t.CPUs, cpus(quick), quick.name(), t.overcommit)
+			t.CPUs, cpus(mostCPUs), mostCPUs.name(), t.overcommit)
 	}
 	return fmt.Errorf("no server has both %s of memory and %d CPUs free", humanize.IBytes(t.MemoryBytes), t.CPUs)
 }

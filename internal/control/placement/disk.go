@@ -16,8 +16,8 @@ import (
 
 // hasFreeSpace reports whether a disk has need bytes free beyond its reserve. A disk without usage
 // data is assumed to be new.
-func hasRoom(u *argonv1.DiskUsage, need uint64) bool {
-	return u == nil || less(u.GetFreeBytes(), Reserve(u.GetTotalBytes())) >= need
+func hasFreeSpace(u *argonv1.DiskUsage, need uint64) bool {
+	return u == nil || saturatingSub(u.GetFreeBytes(), Reserve(u.GetTotalBytes())) >= need
 }
 
 // Disks tracks the usage of a server's disks while disks are chosen for several replicas.
@@ -36,7 +36,7 @@ func DisksOf(st *catalog.State, s *argonv1.Server, usage *argonv1.Usage) *Disks 
 	for v, r := range ReplicasOn(st, s.GetMeta().GetId()) {
 		if !record.AwaitsDisk(r) {
 			d.promised[record.DiskOf(r)] += v.GetSizeBytes()
-			d.coming[record.DiskOf(r)] += toCome(st, v, r)
+			d.coming[record.DiskOf(r)] += remainingCopyBytes(st, v, r)
 		}
 	}
 	return d
@@ -68,8 +68,8 @@ func (d *Disks) Choose(v *argonv1.Volume) (name string) {
 	}
 	least := math.Inf(1)
 	for _, disk := range d.server.GetDisks() {
-		it, takes := record.DiskName(disk), record.Takes(disk, v.GetStorage())
-		if (takes || record.Works(disk) && record.OnlyInParent(v)) && HasParent(d.st, v, d.server.GetMeta().GetId(), it) {
+		it, takes := record.DiskName(disk), record.AcceptsReplicas(disk, v.GetStorage())
+		if (takes || record.DiskHealthy(disk) && record.OnlyInParent(v)) && HasParent(d.st, v, d.server.GetMeta().GetId(), it) {
 			return it
 		}
 		if load := d.load(it, v); takes && load < least {
@@ -82,7 +82,7 @@ func (d *Disks) Choose(v *argonv1.Volume) (name string) {
 // load scores a disk; lower is better. A disk that is always busy counts as 25% fuller.
 func (d *Disks) load(name string, v *argonv1.Volume) float64 {
 	u := record.DiskUsage(d.usage, name)
-	if u == nil || !hasRoom(u, d.coming[name]+max(leastRoom, CopyBytes(d.st, v))) {
+	if u == nil || !hasFreeSpace(u, d.coming[name]+max(minReplicaBytes, CopyBytes(d.st, v))) {
 		return math.MaxFloat32
 	}
 	return fill(u, 0) + float64(d.promised[name]+v.GetSizeBytes())/float64(max(1, u.GetTotalBytes())) + float64(u.GetBusyPercent())/400
@@ -90,7 +90,7 @@ func (d *Disks) load(name string, v *argonv1.Volume) float64 {
 
 // fill returns the fraction of a disk that would be in use after adding more bytes.
 func fill(u *argonv1.DiskUsage, more uint64) float64 {
-	return float64(less(u.GetTotalBytes(), u.GetFreeBytes())+more) / float64(max(1, u.GetTotalBytes()))
+	return float64(saturatingSub(u.GetTotalBytes(), u.GetFreeBytes())+more) / float64(max(1, u.GetTotalBytes()))
 }
 
 // HasParent reports whether a disk has the snapshot that a volume was cloned from.
@@ -104,10 +104,10 @@ func HasParent(st *catalog.State, v *argonv1.Volume, serverID, disk string) bool
 
 // diskImbalanceThreshold is the tolerated difference in used fraction between two disks of the same
 // class.
-const unevenBy = 0.15
+const diskImbalanceThreshold = 0.15
 
 // DiskMove is the move of a replica to another disk of the same server.
-type Shift struct {
+type DiskMove struct {
 	Volume  *argonv1.Volume
 	Replica *argonv1.Replica
 	To      string
@@ -117,32 +117,32 @@ type Shift struct {
 // cannot be balanced further. The target disk always stays emptier than the source was, so replicas
 // never move back. known is false while a replica on the server is in transition or has no usage
 // data.
-func NextShift(st *catalog.State, serverID string) (best Shift, known bool) {
+func NextDiskMove(st *catalog.State, serverID string) (best DiskMove, known bool) {
 	s, usage := st.Servers.Get(serverID), st.Usage.Get(serverID)
 	var gain float64
 	count := 0
 	for v, r := range ReplicasOn(st, serverID) {
 		measured := ReplicaUsage(st, v, r)
 		if count++; measured == nil || !record.InSync(r) || r.GetMoving() {
-			return Shift{}, false
+			return DiskMove{}, false
 		}
 		from, bytes := record.DiskUsage(usage, record.DiskOf(r)), measured.GetUsedBytes()
-		if bytes < leastRoom || !driver.Of(v).DataDisks || v.GetBase().GetVolumeId() != "" || ParentNeeded(st, v.GetMeta().GetId(), r) {
+		if bytes < minReplicaBytes || !driver.Of(v).DataDisks || v.GetBase().GetVolumeId() != "" || ParentNeeded(st, v.GetMeta().GetId(), r) {
 			continue
 		}
 		for _, d := range s.GetDisks() {
 			to := record.DiskUsage(usage, record.DiskName(d))
-			if to == nil || !record.Takes(d, v.GetStorage()) || d.GetClass() != record.Disk(s, record.DiskOf(r)).GetClass() || !hasRoom(to, bytes) {
+			if to == nil || !record.AcceptsReplicas(d, v.GetStorage()) || d.GetClass() != record.Disk(s, record.DiskOf(r)).GetClass() || !hasFreeSpace(to, bytes) {
 				continue
 			}
 			room := fill(from, 0) - fill(to, bytes)
-			if g := min(room, fill(from, bytes)-fill(from, 0)); fill(from, 0)-fill(to, 0) > unevenBy && room > unevenBy/2 && g > gain {
-				best, gain = Shift{v, r, record.DiskName(d)}, g
+			if g := min(room, fill(from, bytes)-fill(from, 0)); fill(from, 0)-fill(to, 0) > diskImbalanceThreshold && room > diskImbalanceThreshold/2 && g > gain {
+				best, gain = DiskMove{v, r, record.DiskName(d)}, g
 			}
 		}
 	}
 	if count != len(usage.GetReplicas()) {
-		return Shift{}, false
+		return DiskMove{}, false
 	}
 	return best, true
 }

@@ -27,7 +27,7 @@ type Ledger struct {
 	// since it adopted the state.
 	touched, put map[string]part
 	// alike caches the affinity and anti-affinity groups by key.
-	alike map[string]*alike
+	alike map[string]*affinityGroup
 	// refused caches the demands that fit nowhere, until capacity is freed.
 	refused map[refusal]error
 }
@@ -36,13 +36,13 @@ type Ledger struct {
 type part uint8
 
 const (
-	running part = 1 << iota // CPUs and memory
-	keeping                  // disk space
+	partCompute part = 1 << iota // CPUs and memory
+	partStorage                  // disk space
 )
 
 // NewLedger returns a Ledger for st.
 func NewLedger(st *catalog.State) *Ledger {
-	return &Ledger{st: st, zones: &zones{}, touched: map[string]part{}, put: map[string]part{}, alike: map[string]*alike{}, refused: map[refusal]error{}}
+	return &Ledger{st: st, zones: &zones{}, touched: map[string]part{}, put: map[string]part{}, alike: map[string]*affinityGroup{}, refused: map[refusal]error{}}
 }
 
 // State returns the ledger's state, including the changes made through the ledger.
@@ -54,7 +54,7 @@ func (l *Ledger) State() *catalog.State { return l.st }
 func (l *Ledger) Follow(st *catalog.State, changed iter.Seq[string]) {
 	l.st = st
 	for id := range changed {
-		l.touched[id] = running | keeping
+		l.touched[id] = partCompute | partStorage
 	}
 	for id, p := range l.put {
 		l.touched[id] |= p
@@ -77,7 +77,7 @@ func (l *Ledger) Fork() *Ledger {
 func (l *Ledger) ForkTo(st *catalog.State) *Ledger {
 	return &Ledger{
 		st: st.Clone(), all: slices.Clone(l.all), zones: l.zones.clone(),
-		touched: maps.Clone(l.touched), put: maps.Clone(l.put), alike: map[string]*alike{}, refused: map[refusal]error{},
+		touched: maps.Clone(l.touched), put: maps.Clone(l.put), alike: map[string]*affinityGroup{}, refused: map[refusal]error{},
 	}
 }
 
@@ -90,7 +90,7 @@ func (l *Ledger) touch(serverID string, p part) {
 
 // PutMachine adds or replaces a machine.
 func (l *Ledger) PutMachine(m *argonv1.Machine) {
-	l.takeOut(l.st.Machines.Get(m.GetMeta().GetId()))
+	l.releaseMachine(l.st.Machines.Get(m.GetMeta().GetId()))
 	l.touchMachine(m)
 	l.count(m, 1)
 	l.st.Machines.Put(m.GetMeta().GetId(), m)
@@ -98,11 +98,11 @@ func (l *Ledger) PutMachine(m *argonv1.Machine) {
 
 // DeleteMachine removes a machine.
 func (l *Ledger) DeleteMachine(m *argonv1.Machine) {
-	l.takeOut(l.st.Machines.Get(m.GetMeta().GetId()))
+	l.releaseMachine(l.st.Machines.Get(m.GetMeta().GetId()))
 	l.st.Machines.Delete(m.GetMeta().GetId())
 }
 
-func (l *Ledger) takeOut(m *argonv1.Machine) {
+func (l *Ledger) releaseMachine(m *argonv1.Machine) {
 	if m.GetAssignment().GetServerId() != "" {
 		clear(l.refused)
 	}
@@ -111,8 +111,8 @@ func (l *Ledger) takeOut(m *argonv1.Machine) {
 }
 
 func (l *Ledger) touchMachine(m *argonv1.Machine) {
-	l.touch(m.GetAssignment().GetServerId(), running)
-	l.touch(m.GetAssignment().GetMigration().GetToServerId(), running)
+	l.touch(m.GetAssignment().GetServerId(), partCompute)
+	l.touch(m.GetAssignment().GetMigration().GetToServerId(), partCompute)
 }
 
 // PutVolume adds or replaces a volume.
@@ -130,7 +130,7 @@ func (l *Ledger) DeleteVolume(v *argonv1.Volume) {
 
 func (l *Ledger) touchVolume(v *argonv1.Volume) {
 	for _, r := range v.GetReplicas() {
-		l.touch(r.GetServerId(), keeping)
+		l.touch(r.GetServerId(), partStorage)
 	}
 }
 
@@ -149,7 +149,7 @@ func (l *Ledger) DeleteImage(i *argonv1.Image) {
 
 func (l *Ledger) touchImage(i *argonv1.Image) {
 	for _, c := range i.GetCopies() {
-		l.touch(c.GetServerId(), keeping)
+		l.touch(c.GetServerId(), partStorage)
 	}
 }
 
@@ -187,13 +187,13 @@ func (l *Ledger) candidates() []candidate {
 		l.all = make([]candidate, 0, l.st.Servers.Len())
 		for id := range l.st.Servers.All() { // in ID order
 			l.all = append(l.all, candidate{})
-			l.account(&l.all[len(l.all)-1], id, running|keeping)
+			l.account(&l.all[len(l.all)-1], id, partCompute|partStorage)
 		}
 		l.number()
 		clear(l.touched)
 	}
 	for id, p := range l.touched {
-		l.look(id, p)
+		l.refresh(id, p)
 	}
 	clear(l.touched)
 	return l.all
@@ -212,14 +212,14 @@ func (l *Ledger) search(id string) (int, bool) {
 }
 
 // refresh recomputes a server's candidate.
-func (l *Ledger) look(id string, p part) {
+func (l *Ledger) refresh(id string, p part) {
 	i, listed := l.search(id)
 	switch there := l.st.Servers.Has(id); {
 	case there && listed:
 		l.account(&l.all[i], id, p)
 	case there:
 		l.all = slices.Insert(l.all, i, candidate{})
-		l.account(&l.all[i], id, running|keeping)
+		l.account(&l.all[i], id, partCompute|partStorage)
 		l.number()
 	case listed:
 		l.all = slices.Delete(l.all, i, i+1)
@@ -242,22 +242,22 @@ func (l *Ledger) account(c *candidate, id string, p part) {
 	if c.server != s {
 		c.server, c.zone = s, l.zones.number(s.GetZone())
 		c.kvm, c.networks, c.apps = s.GetAcceleration() == argonv1.Acceleration_ACCELERATION_KVM, record.HasCapability(s, record.CapNetworks), record.HasCapability(s, record.CapContainers)
-		p = running | keeping
+		p = partCompute | partStorage
 	}
 	c.runs, c.keeps = Runs(l.st, id), Keeps(l.st, id)
-	if p&running != 0 && !c.runs && !Alive(l.st, id) { // its machines leave one by one, and it accepts no new ones
+	if p&partCompute != 0 && !c.runs && !Alive(l.st, id) { // its machines leave one by one, and it accepts no new ones
 		c.cpus, c.memory, c.running, c.ram, c.perCPU, c.perByte = 0, 0, 0, 0, 0, 0
-	} else if p&running != 0 {
-		cpus, memory := allocatedToRun(l.st, s, id)
-		c.cpus, c.memory = freeToRun(l.st, s, cpus, memory)
+	} else if p&partCompute != 0 {
+		cpus, memory := allocatedCompute(l.st, s, id)
+		c.cpus, c.memory = freeCompute(l.st, s, cpus, memory)
 		c.perCPU = 1 / float64(max(1, have.GetCpus()*record.CPUOvercommit(l.st.Cluster.GetSettings())))
 		c.perByte = 1 / float64(max(1, have.GetMemoryBytes()))
 		c.running, c.ram = float64(cpus)*c.perCPU, float64(memory)*c.perByte
 	}
-	if p&keeping != 0 {
+	if p&partStorage != 0 {
 		size := float64(max(1, have.GetDiskBytes()))
-		coming := awaited(l.st, id)
-		c.disk, c.coming = freeToKeep(s, coming), coming
+		coming := incomingBytes(l.st, id)
+		c.disk, c.coming = freeStorage(s, coming), coming
 		c.full = float64(s.GetUsed().GetDiskBytes()+coming) / size
 		c.promised = float64(promisedDisk(l.st, id)) / size
 	}

@@ -12,7 +12,7 @@ import (
 )
 
 // After any sequence of changes, a ledger matches a new one built from the resulting state.
-func TestLedgerKeepsUp(t *testing.T) {
+func TestLedgerMatchesRebuild(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		f := newFixture()
 		names := []string{"a", "b", "c"}

@@ -58,17 +58,17 @@ func UsedOf(st *catalog.State, s *argonv1.Server, workloads ...*argonv1.Workload
 }
 
 // defaultLinkSpeed is the assumed speed of a NIC that reports none: 10 Gbit/s, in bytes per second.
-const usualLink = 10e9 / 8
+const defaultLinkSpeed = 10e9 / 8
 
 // LinkSpeed returns the speed of a server's NIC in bytes per second, in each direction.
 func LinkSpeed(st *catalog.State, serverID string) float64 {
-	return float64(cmp.Or(st.Usage.Get(serverID).GetLinkBytesPerSecond(), usualLink))
+	return float64(cmp.Or(st.Usage.Get(serverID).GetLinkBytesPerSecond(), defaultLinkSpeed))
 }
 
 // Exclude makes the servers at the given indexes of Loads ineligible until lift is called. The
 // ledger must not be modified in between. Exclude is meant for whole zones, where listing each
 // server in a Demand would cost more than the placement itself.
-func (l *Ledger) Bar(places []int) (lift func()) {
+func (l *Ledger) Exclude(places []int) (lift func()) {
 	all, were := l.candidates(), make([][2]bool, len(places))
 	for n, i := range places {
 		were[n] = [2]bool{all[i].runs, all[i].keeps}

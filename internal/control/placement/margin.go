@@ -93,7 +93,7 @@ func (m *Margin) Covers(groups [][]string, n int) bool {
 			if !t.fits(c, must) {
 				return 0
 			}
-			return min(float64(c.cpus-d.CPUs)/max(1, cpus), float64(c.memory-t.takes(c))/max(1, memory))
+			return min(float64(c.cpus-d.CPUs)/max(1, cpus), float64(c.memory-t.memoryNeeded(c))/max(1, memory))
 		})
 		if parts <= 2 {
 			return false

@@ -25,13 +25,13 @@ func (n Need) MemoryOn(s *argonv1.Server) uint64 {
 }
 
 // instanceOverhead is the memory reserved for running an app instance, in addition to its own.
-const copyOverhead = 16 << 20
+const instanceOverhead = 16 << 20
 
 // NeedOf returns the resources reserved for a machine.
 func NeedOf(m *argonv1.Machine) Need {
 	s := m.GetSpec()
 	if record.IsContainer(m) {
-		return Need{CPUs: s.GetCpus(), MemoryBytes: s.GetMemoryBytes(), OverheadBytes: copyOverhead, EmulatedBytes: copyOverhead}
+		return Need{CPUs: s.GetCpus(), MemoryBytes: s.GetMemoryBytes(), OverheadBytes: instanceOverhead, EmulatedBytes: instanceOverhead}
 	}
 	overhead := func(a hypervisor.Acceleration) uint64 {
 		return uint64(hypervisor.Overhead(int(s.GetCpus()), int64(s.GetMemoryBytes()), a))

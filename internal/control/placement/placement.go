@@ -26,11 +26,11 @@ func Alive(st *catalog.State, serverID string) bool {
 // stopped machines). Disk covers the full size of every replica and image copy, because each may
 // grow to that size. Disk overcommit is unlimited.
 func Allocated(st *catalog.State, serverID string) *argonv1.Resources {
-	cpus, memory := allocatedToRun(st, st.Servers.Get(serverID), serverID)
+	cpus, memory := allocatedCompute(st, st.Servers.Get(serverID), serverID)
 	return &argonv1.Resources{Cpus: cpus, MemoryBytes: memory, DiskBytes: promisedDisk(st, serverID)}
 }
 
-func allocatedToRun(st *catalog.State, s *argonv1.Server, serverID string) (cpus uint32, memory uint64) {
+func allocatedCompute(st *catalog.State, s *argonv1.Server, serverID string) (cpus uint32, memory uint64) {
 	for m := range st.MachinesOn(serverID) {
 		cpus += m.GetSpec().GetCpus()
 		memory += NeedOf(m).MemoryOn(s)
@@ -62,27 +62,27 @@ func Free(st *catalog.State, serverID string) *argonv1.Resources {
 	if s == nil {
 		return &argonv1.Resources{}
 	}
-	cpus, memory := allocatedToRun(st, s, serverID)
-	cpus, memory = freeToRun(st, s, cpus, memory)
-	return &argonv1.Resources{Cpus: cpus, MemoryBytes: memory, DiskBytes: freeToKeep(s, awaited(st, serverID))}
+	cpus, memory := allocatedCompute(st, s, serverID)
+	cpus, memory = freeCompute(st, s, cpus, memory)
+	return &argonv1.Resources{Cpus: cpus, MemoryBytes: memory, DiskBytes: freeStorage(s, incomingBytes(st, serverID))}
 }
 
 // freeCompute returns a server's remaining CPUs and memory, given the allocated amounts.
-func freeToRun(st *catalog.State, s *argonv1.Server, cpus uint32, memory uint64) (uint32, uint64) {
+func freeCompute(st *catalog.State, s *argonv1.Server, cpus uint32, memory uint64) (uint32, uint64) {
 	have := s.GetCapacity()
-	return less(have.GetCpus()*record.CPUOvercommit(st.Cluster.GetSettings()), cpus),
-		less(have.GetMemoryBytes(), min(have.GetMemoryBytes()/10, 2<<30), memory)
+	return saturatingSub(have.GetCpus()*record.CPUOvercommit(st.Cluster.GetSettings()), cpus),
+		saturatingSub(have.GetMemoryBytes(), min(have.GetMemoryBytes()/10, 2<<30), memory)
 }
 
 // freeStorage returns a server's remaining disk space after coming more bytes have arrived.
-func freeToKeep(s *argonv1.Server, coming uint64) uint64 {
+func freeStorage(s *argonv1.Server, coming uint64) uint64 {
 	disk := s.GetCapacity().GetDiskBytes()
-	return less(disk, Reserve(disk), s.GetUsed().GetDiskBytes(), coming)
+	return saturatingSub(disk, Reserve(disk), s.GetUsed().GetDiskBytes(), coming)
 }
 
 // saturatingSub subtracts parts from have, stopping at zero. Allocations can exceed capacity after
 // a server returns with fewer resources.
-func less[T uint32 | uint64](have T, parts ...T) T {
+func saturatingSub[T uint32 | uint64](have T, parts ...T) T {
 	for _, p := range parts {
 		have -= min(have, p)
 	}
@@ -92,12 +92,12 @@ func less[T uint32 | uint64](have T, parts ...T) T {
 // Runs reports whether a server accepts workloads, capacity permitting: it holds its lease, has the
 // required role, and is not drained.
 func Runs(st *catalog.State, serverID string) bool {
-	return Alive(st, serverID) && record.Runs(st.Servers.Get(serverID))
+	return Alive(st, serverID) && record.AcceptsWorkloads(st.Servers.Get(serverID))
 }
 
 // Keeps is like Runs, for replicas and images.
 func Keeps(st *catalog.State, serverID string) bool {
-	return Alive(st, serverID) && record.Keeps(st.Servers.Get(serverID))
+	return Alive(st, serverID) && record.AcceptsData(st.Servers.Get(serverID))
 }
 
 // byName orders candidates by name and then by ID. Names are unique in the catalog, but not in

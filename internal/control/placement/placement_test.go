@@ -531,9 +531,9 @@ func TestSuitableServers(t *testing.T) {
 		{"excluded servers", Demand{Not: []string{"a", "b"}}, "c", ""},
 		{"one server", Demand{On: "d"}, "d", ""},
 		{"required server is excluded", Demand{On: "d", Not: []string{"d"}}, "", "no server is available to run machines"},
-		{"external bridge", Demand{Outside: []string{"br0"}}, "c", ""},
-		{"most external bridges", Demand{Outside: []string{"br0", "br1"}}, "d", ""},
-		{"bridge that no server has", Demand{Outside: []string{"br7"}}, "a", ""},
+		{"external bridge", Demand{ExternalBridges: []string{"br0"}}, "c", ""},
+		{"most external bridges", Demand{ExternalBridges: []string{"br0", "br1"}}, "d", ""},
+		{"bridge that no server has", Demand{ExternalBridges: []string{"br7"}}, "a", ""},
 		{"preferred server", Demand{First: "c"}, "c", ""},
 		{"ineligible preferred server", Demand{First: "c", Zone: "x"}, "a", ""},
 	} {

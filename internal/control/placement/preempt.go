@@ -20,13 +20,13 @@ func (l *Ledger) Preempt(d Demand, mayStop func(*argonv1.Machine) bool) (serverI
 	if err != nil {
 		return "", nil
 	}
-	t, least := l.chooser(&d), loss{}
+	t, least := l.chooser(&d), preemptionCost{}
 	for i := range all {
 		c := &all[i]
 		if only != "" && only != c.id() || !t.suits(c, must) {
 			continue
 		}
-		stopped, cost := l.wouldStop(t, c, mayStop)
+		stopped, cost := l.selectVictims(t, c, mayStop)
 		if stopped != nil && (others == nil || cost.compare(least) < 0) {
 			serverID, others, least = c.id(), stopped, cost
 		}
@@ -35,18 +35,18 @@ func (l *Ledger) Preempt(d Demand, mayStop func(*argonv1.Machine) bool) (serverI
 }
 
 // preemptionCost is the cost of stopping a set of machines.
-type loss struct {
+type preemptionCost struct {
 	priority int // priority is the highest priority among them.
 	memory   uint64
 }
 
-func (a loss) compare(b loss) int {
+func (a preemptionCost) compare(b preemptionCost) int {
 	return cmp.Or(cmp.Compare(a.priority, b.priority), cmp.Compare(a.memory, b.memory))
 }
 
 // selectVictims returns the machines that must stop for the workload to fit on a server, or nil if
 // preemption would not free enough.
-func (l *Ledger) wouldStop(t *chooser, c *candidate, mayStop func(*argonv1.Machine) bool) (stopped []*argonv1.Machine, cost loss) {
+func (l *Ledger) selectVictims(t *chooser, c *candidate, mayStop func(*argonv1.Machine) bool) (stopped []*argonv1.Machine, cost preemptionCost) {
 	var there []*argonv1.Machine
 	for m := range l.st.MachinesOn(c.id()) {
 		if m.GetAssignment().GetServerId() == c.id() && mayStop(m) {
@@ -59,7 +59,7 @@ func (l *Ledger) wouldStop(t *chooser, c *candidate, mayStop func(*argonv1.Machi
 	cpus, memory := t.free(c)
 	cost.priority = -1 << 31
 	for _, m := range there {
-		if cpus >= t.CPUs && memory >= t.takes(c) {
+		if cpus >= t.CPUs && memory >= t.memoryNeeded(c) {
 			break
 		}
 		need := NeedOf(m)
@@ -68,7 +68,7 @@ func (l *Ledger) wouldStop(t *chooser, c *candidate, mayStop func(*argonv1.Machi
 		stopped = append(stopped, m)
 		cost.priority, cost.memory = max(cost.priority, record.Priority(m)), cost.memory+need.MemoryBytes
 	}
-	if cpus < t.CPUs || memory < t.takes(c) {
+	if cpus < t.CPUs || memory < t.memoryNeeded(c) {
 		return nil, cost
 	}
 	return stopped, cost

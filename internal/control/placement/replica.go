@@ -46,10 +46,10 @@ type Replicas struct {
 // AdditionalReplicas returns a request for more replicas of a volume. A server whose replica must
 // leave its disk is preferred for a new one on another disk, so that its machine's data stays
 // local.
-func More(st *catalog.State, v *argonv1.Volume, count int) Replicas {
+func AdditionalReplicas(st *catalog.State, v *argonv1.Volume, count int) Replicas {
 	want := Replicas{
 		Count: count, NeedBytes: CopyBytes(st, v), SizeBytes: max(v.GetSizeBytes(), v.GetDesiredSizeBytes()),
-		Near: BaseServers(st, v), Coming: BaseComing(st, v), Storage: v.GetStorage(),
+		Near: BaseServers(st, v), Coming: PendingBaseServers(st, v), Storage: v.GetStorage(),
 	}
 	for _, r := range v.GetReplicas() {
 		if id := r.GetServerId(); record.Misplaced(st.Servers.Get(id), v, r) {
@@ -62,8 +62,8 @@ func More(st *catalog.State, v *argonv1.Volume, count int) Replicas {
 }
 
 // ReplacementReplica returns a request for a replica that replaces the one on the server from.
-func Another(st *catalog.State, v *argonv1.Volume, from string) Replicas {
-	want := More(st, v, 1)
+func ReplacementReplica(st *catalog.State, v *argonv1.Volume, from string) Replicas {
+	want := AdditionalReplicas(st, v, 1)
 	want.Never = record.ReplicaServers(v)
 	for _, id := range want.Never {
 		if id != from {
@@ -90,15 +90,15 @@ func PlaceReplicas(st *catalog.State, want Replicas) (serverIDs []string, err er
 // PlaceReplicas is like the function PlaceReplicas, for callers that make several placements.
 func (l *Ledger) PlaceReplicas(want Replicas) (serverIDs []string, err error) {
 	all := l.candidates()
-	p := replicaChooser{Replicas: &want, st: l.st, is: make([]relation, len(all)), taken: spread{zones: l.zones}}
+	p := replicaChooser{Replicas: &want, st: l.st, relations: make([]relation, len(all)), taken: spread{zones: l.zones}}
 	p.relate(l)
 	for len(serverIDs) < want.Count {
 		i := p.best(all)
 		if i < 0 {
-			return serverIDs, tooFew(all, want, len(serverIDs))
+			return serverIDs, shortfallError(all, want, len(serverIDs))
 		}
 		serverIDs = append(serverIDs, all[i].id())
-		p.is[i] |= barred
+		p.relations[i] |= barred
 		p.taken.add(all[i].zone, 1)
 	}
 	return serverIDs, nil
@@ -118,8 +118,8 @@ type replicaChooser struct {
 	*Replicas
 	st *catalog.State
 	// relations holds each server's relation to the volume, by candidate index.
-	is    []relation
-	taken spread
+	relations []relation
+	taken     spread
 }
 
 // relate computes each server's relation to the volume.
@@ -127,7 +127,7 @@ func (p *replicaChooser) relate(l *Ledger) {
 	set := func(ids []string, r relation) {
 		for _, id := range ids {
 			if i := l.at(id); i >= 0 {
-				p.is[i] |= r
+				p.relations[i] |= r
 			}
 		}
 	}
@@ -144,7 +144,7 @@ func (p *replicaChooser) relate(l *Ledger) {
 
 // fits reports whether a server can hold a replica.
 func (p *replicaChooser) fits(c *candidate, i int) bool {
-	return c.keeps && p.is[i]&barred == 0 && c.disk >= p.room() && (!p.OnlyNear || p.is[i]&isNear != 0) &&
+	return c.keeps && p.relations[i]&barred == 0 && c.disk >= p.minFreeBytes() && (!p.OnlyNear || p.relations[i]&isNear != 0) &&
 		CanHold(c.server, p.SizeBytes) && record.MayHold(c.server, p.Storage) && p.hasDisk(c)
 }
 
@@ -153,7 +153,7 @@ func (p *replicaChooser) fits(c *candidate, i int) bool {
 // instead of filling a disk.
 func (p *replicaChooser) hasDisk(c *candidate) bool {
 	return record.AnyDisk(c.server, func(d *argonv1.Disk) bool {
-		return p.suits(d) && (len(c.server.GetDisks()) < 2 || hasRoom(record.DiskUsage(p.st.Usage.Get(c.id()), record.DiskName(d)), c.coming+p.room()))
+		return p.suits(d) && (len(c.server.GetDisks()) < 2 || hasFreeSpace(record.DiskUsage(p.st.Usage.Get(c.id()), record.DiskName(d)), c.coming+p.minFreeBytes()))
 	})
 }
 
@@ -161,9 +161,9 @@ func (p *replicaChooser) hasDisk(c *candidate) bool {
 func (r *Replicas) suits(d *argonv1.Disk) bool {
 	main := record.DiskName(d) == record.MainDisk
 	if r.Image {
-		return main && record.Works(d)
+		return main && record.DiskHealthy(d)
 	}
-	return record.Takes(d, r.Storage) && (main || !r.OnlyMain)
+	return record.AcceptsReplicas(d, r.Storage) && (main || !r.OnlyMain)
 }
 
 // best returns the index of the best server for the next replica, or -1 if there is none. Greedily
@@ -182,7 +182,7 @@ func (p *replicaChooser) best(all []candidate) int {
 		if !p.fits(c, i) {
 			continue
 		}
-		r := replicaRank{crowding: p.taken.crowding(c.zone), far: p.far(i), promised: c.promised}
+		r := replicaRank{crowding: p.taken.crowding(c.zone), far: p.baseDistance(i), promised: c.promised}
 		if c.promised > least+crowdedBy {
 			r.full = 1
 		}
@@ -199,11 +199,11 @@ func (p *replicaChooser) best(all []candidate) int {
 const crowdedBy = 0.1
 
 // baseDistance ranks a server by whether it has the replica's base, is receiving it, or lacks it.
-func (p *replicaChooser) far(i int) int {
+func (p *replicaChooser) baseDistance(i int) int {
 	switch {
-	case p.is[i]&isNear != 0:
+	case p.relations[i]&isNear != 0:
 		return 0
-	case p.is[i]&isComing != 0:
+	case p.relations[i]&isComing != 0:
 		return 1
 	}
 	return 2
@@ -230,7 +230,7 @@ func (r *replicaRank) compare(o *replicaRank) int {
 
 // minFreeBytes returns the free space that a server needs. A server whose disk is full up to the
 // reserve gets no replica, not even an empty one.
-func (r Replicas) room() uint64 { return max(r.NeedBytes, leastRoom) }
+func (r Replicas) minFreeBytes() uint64 { return max(r.NeedBytes, minReplicaBytes) }
 
 // CanHold reports whether a server's file system supports a replica of the given size, regardless
 // of free space.
@@ -240,16 +240,16 @@ func CanHold(s *argonv1.Server, sizeBytes uint64) bool {
 }
 
 // minReplicaBytes is the space that a new replica needs for its tables and first writes.
-const leastRoom = 16 << 20
+const minReplicaBytes = 16 << 20
 
 // shortfallError explains why too few servers were found.
-func tooFew(all []candidate, want Replicas, found int) error {
+func shortfallError(all []candidate, want Replicas, found int) error {
 	var open, bad []*candidate
 	unsuited := 0
 	for i := range all {
 		switch c := &all[i]; {
 		case !c.keeps:
-		case !record.AnyDisk(c.server, record.Works):
+		case !record.AnyDisk(c.server, record.DiskHealthy):
 			bad = append(bad, c)
 		case !record.MayHold(c.server, want.Storage) || !record.AnyDisk(c.server, want.suits):
 			unsuited++
@@ -306,10 +306,10 @@ func (want Replicas) missing(open []*candidate, found int) error {
 	if found == 0 {
 		most := slices.MaxFunc(open, func(a, b *candidate) int { return cmp.Or(cmp.Compare(a.disk, b.disk), byName(b, a)) })
 		return fmt.Errorf("no server has %s of disk free; the most is %s on server %s",
-			humanize.IBytes(want.room()), humanize.IBytes(most.disk), most.name())
+			humanize.IBytes(want.minFreeBytes()), humanize.IBytes(most.disk), most.name())
 	}
 	return fmt.Errorf("only %s of the %d needed %s %s of disk free",
-		english.Plural(found, "server", ""), want.Count, hasHave(found), humanize.IBytes(want.room()))
+		english.Plural(found, "server", ""), want.Count, hasHave(found), humanize.IBytes(want.minFreeBytes()))
 }
 
 func isAre(n int) string {

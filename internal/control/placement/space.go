@@ -50,10 +50,10 @@ func ReplicaUsage(st *catalog.State, v *argonv1.Volume, r *argonv1.Replica) *arg
 }
 
 // incomingBytes returns the bytes that running and pending copies will add to a server's disk.
-func awaited(st *catalog.State, serverID string) uint64 {
+func incomingBytes(st *catalog.State, serverID string) uint64 {
 	var sum uint64
 	for v, r := range ReplicasOn(st, serverID) {
-		sum += toCome(st, v, r)
+		sum += remainingCopyBytes(st, v, r)
 	}
 	for i := range st.ImagesOn(serverID) {
 		for _, c := range i.GetCopies() {
@@ -66,9 +66,9 @@ func awaited(st *catalog.State, serverID string) uint64 {
 }
 
 // remainingCopyBytes returns the bytes that remain to be copied to a replica.
-func toCome(st *catalog.State, v *argonv1.Volume, r *argonv1.Replica) uint64 {
+func remainingCopyBytes(st *catalog.State, v *argonv1.Volume, r *argonv1.Replica) uint64 {
 	if record.InSync(r) || record.BeingRemoved(r) {
 		return 0
 	}
-	return less(CopyBytes(st, v), ReplicaUsage(st, v, r).GetUsedBytes())
+	return saturatingSub(CopyBytes(st, v), ReplicaUsage(st, v, r).GetUsedBytes())
 }

@@ -14,7 +14,7 @@ import (
 // Stranded lists the volumes whose replicas must leave a disk but cannot be placed elsewhere. They
 // must all fit together, after the replicas that are leaving other disks.
 func Stranded(st *catalog.State, serverID, disk string) (stuck []*argonv1.Volume) {
-	trial := rehearsal{NewLedger(st.Clone()), map[string]bool{}}
+	trial := moveSimulation{NewLedger(st.Clone()), map[string]bool{}}
 	var here []*argonv1.Volume
 	for v := range st.Volumes.Values() {
 		leaving := slices.DeleteFunc(slices.Clone(v.GetReplicas()), func(r *argonv1.Replica) bool {
@@ -32,19 +32,19 @@ func Stranded(st *catalog.State, serverID, disk string) (stuck []*argonv1.Volume
 // moveSimulation completes each simulated move before it starts the next. Incoming data would
 // otherwise count against each of a server's disks, so two disks with space for half the data each
 // would both appear full.
-type rehearsal struct {
+type moveSimulation struct {
 	*Ledger
 	// cloned holds the servers whose record and usage have been cloned, and may be modified.
-	own map[string]bool
+	cloned map[string]bool
 }
 
 // move allocates space for another replica of a volume, and reports whether the replica was placed
 // or is not needed.
-func (t rehearsal) move(v *argonv1.Volume) bool {
+func (t moveSimulation) move(v *argonv1.Volume) bool {
 	if !driver.Of(v).Replication {
 		return false
 	}
-	want := More(t.st, v, 1)
+	want := AdditionalReplicas(t.st, v, 1)
 	if len(want.Never) >= int(v.GetDesiredReplicas()) {
 		return true
 	}
@@ -55,9 +55,9 @@ func (t rehearsal) move(v *argonv1.Volume) bool {
 	return len(found) > 0
 }
 
-func (t rehearsal) fill(id string, v *argonv1.Volume, bytes uint64) {
-	if !t.own[id] {
-		t.own[id] = true
+func (t moveSimulation) fill(id string, v *argonv1.Volume, bytes uint64) {
+	if !t.cloned[id] {
+		t.cloned[id] = true
 		t.st.Servers.Put(id, proto.CloneOf(t.st.Servers.Get(id)))
 		if usage := t.st.Usage.Get(id); usage != nil {
 			t.st.Usage.Put(id, proto.CloneOf(usage))
@@ -65,8 +65,8 @@ func (t rehearsal) fill(id string, v *argonv1.Volume, bytes uint64) {
 	}
 	s, usage := t.st.Servers.Get(id), t.st.Usage.Get(id)
 	if u := record.DiskUsage(usage, DisksOf(t.st, s, usage).Choose(v)); u != nil {
-		u.FreeBytes = less(u.GetFreeBytes(), bytes)
+		u.FreeBytes = saturatingSub(u.GetFreeBytes(), bytes)
 	}
 	s.Used = &argonv1.Resources{DiskBytes: s.GetUsed().GetDiskBytes() + bytes}
-	t.touch(id, keeping)
+	t.touch(id, partStorage)
 }

@@ -16,11 +16,11 @@ import (
 func Touched(was, is *catalog.State, changes catalog.Changes) map[string]struct{} {
 	t := touched{}
 	for r := range changes.Refs {
-		if r.Kind == catalog.KindVolume && onlyClock(was.Volumes.Get(r.ID), is.Volumes.Get(r.ID)) {
+		if r.Kind == catalog.KindVolume && onlyGenerationChanged(was.Volumes.Get(r.ID), is.Volumes.Get(r.ID)) {
 			continue
 		}
 		for _, st := range []*catalog.State{was, is} {
-			t.by(st, r)
+			t.addRef(st, r)
 		}
 	}
 	delete(t, "")
@@ -29,7 +29,7 @@ func Touched(was, is *catalog.State, changes catalog.Changes) map[string]struct{
 
 // onlyGenerationChanged reports whether a volume's generation has advanced and nothing else has
 // changed. In an idle cluster, nearly all changes are of this kind.
-func onlyClock(was, is *argonv1.Volume) bool {
+func onlyGenerationChanged(was, is *argonv1.Volume) bool {
 	if was == nil || was.GetGeneration() >= is.GetGeneration() {
 		return false
 	}
@@ -40,7 +40,7 @@ func onlyClock(was, is *argonv1.Volume) bool {
 
 type touched map[string]struct{}
 
-func (t touched) by(st *catalog.State, r catalog.Ref) {
+func (t touched) addRef(st *catalog.State, r catalog.Ref) {
 	switch r.Kind {
 	case catalog.KindServer, catalog.KindLease:
 		t[r.ID] = struct{}{}
@@ -48,9 +48,9 @@ func (t touched) by(st *catalog.State, r catalog.Ref) {
 		a := st.Machines.Get(r.ID).GetAssignment()
 		t[a.GetServerId()], t[a.GetMigration().GetToServerId()] = struct{}{}, struct{}{}
 	case catalog.KindVolume:
-		t.primaries(st.Volumes.Get(r.ID))
+		t.addReplicaServers(st.Volumes.Get(r.ID))
 		for c := range st.ClonesOfVolume(r.ID) { // The amount that remains to be copied for a clone depends on the base's size.
-			t.primaries(c)
+			t.addReplicaServers(c)
 		}
 	case catalog.KindImage:
 		for _, c := range st.Images.Get(r.ID).GetCopies() {
@@ -61,14 +61,14 @@ func (t touched) by(st *catalog.State, r catalog.Ref) {
 		for v := range st.VolumesOn(r.ID) {
 			for _, replica := range v.GetReplicas() {
 				if !record.InSync(replica) {
-					t.primaries(v)
+					t.addReplicaServers(v)
 				}
 			}
 		}
 	}
 }
 
-func (t touched) primaries(v *argonv1.Volume) {
+func (t touched) addReplicaServers(v *argonv1.Volume) {
 	for _, r := range v.GetReplicas() {
 		t[r.GetServerId()] = struct{}{}
 	}

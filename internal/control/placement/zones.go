@@ -44,27 +44,27 @@ type spread struct {
 	zones *zones
 	// total counts the members in each zone including its subzones, and direct those in the zone
 	// itself.
-	in, just []int32
+	total, direct []int32
 }
 
 func (s *spread) add(zone int32, n int32) {
-	if missing := len(s.zones.within) - len(s.in); missing > 0 {
-		s.in = append(s.in, make([]int32, missing)...)
-		s.just = append(s.just, make([]int32, missing)...)
+	if missing := len(s.zones.within) - len(s.total); missing > 0 {
+		s.total = append(s.total, make([]int32, missing)...)
+		s.direct = append(s.direct, make([]int32, missing)...)
 	}
 	for _, z := range s.zones.within[zone] {
-		s.in[z] += n
+		s.total[z] += n
 	}
-	s.just[zone] += n
+	s.direct[zone] += n
 }
 
 // crowding returns the same value as record.Crowding, without iterating over all members.
 func (s *spread) crowding(zone int32) (sum uint64) {
 	path := s.zones.within[zone]
 	for i := range record.NestedZones {
-		n := countOf(s.just, zone)
+		n := countOf(s.direct, zone)
 		if i < len(path) {
-			n = countOf(s.in, path[i])
+			n = countOf(s.total, path[i])
 		}
 		sum = sum<<16 | uint64(min(max(0, n), 1<<16-1))
 	}

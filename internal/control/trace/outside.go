@@ -15,7 +15,7 @@ import (
 
 func (w *walk) outside() bool {
 	if w.To.Machine != nil {
-		return w.apart(w.To.Machine)
+		return w.noSharedNetwork(w.To.Machine)
 	}
 	for n := range w.st.Networks.Values() {
 		if slices.ContainsFunc(record.Subnets(n), func(s netip.Prefix) bool { return s.Contains(w.To.Address) }) {
@@ -24,10 +24,10 @@ func (w *walk) outside() bool {
 	}
 	on := w.st.Servers.Get(w.From.GetAssignment().GetServerId())
 	at := w.serverAt(w.To.Address)
-	if at == nil && len(w.places(w.From)) > 0 && w.route().Device == loopback {
+	if at == nil && len(w.attachments(w.From)) > 0 && w.route().Device == loopback {
 		at = on // another address of the sender's server
 	}
-	if !w.leave(on, at) {
+	if !w.egress(on, at) {
 		return false
 	}
 	if !w.UDP && layout.UnderlayOf(w.st, "").IsClusterPort(netip.AddrPortFrom(w.To.Address, w.Port)) {
@@ -41,7 +41,7 @@ func (w *walk) outside() bool {
 
 // noSharedNetwork stops the trace with advice on how to reach a machine that shares no network with
 // the sender.
-func (w *walk) apart(to *argonv1.Machine) bool {
+func (w *walk) noSharedNetwork(to *argonv1.Machine) bool {
 	from, name := w.From.GetMeta().GetName(), to.GetMeta().GetName()
 	advice := fmt.Sprintf("publish a port with `argon machine set %s --publish`", name)
 	for _, i := range to.GetSpec().GetNetworks() {
@@ -52,7 +52,7 @@ func (w *walk) apart(to *argonv1.Machine) bool {
 	}
 	for _, p := range to.GetSpec().GetPorts() {
 		if p.GetGuestPort() == uint32(w.Port) && p.GetUdp() == w.UDP {
-			advice = fmt.Sprintf("use published port %s on another server", record.PortWord(p.GetClusterPort(), p.GetUdp()))
+			advice = fmt.Sprintf("use published port %s on another server", record.FormatPort(p.GetClusterPort(), p.GetUdp()))
 		}
 	}
 	return w.stop("%s and %s share no network: %s", from, name, advice)
@@ -60,8 +60,8 @@ func (w *walk) apart(to *argonv1.Machine) bool {
 
 // egress traces the packet out of the sender's first interface that is not isolated. to is the
 // destination server, or nil if the destination is not a server.
-func (w *walk) leave(on, to *argonv1.Server) bool {
-	places := w.places(w.From)
+func (w *walk) egress(on, to *argonv1.Server) bool {
+	places := w.attachments(w.From)
 	for _, p := range places {
 		if p.Isolated {
 			continue
@@ -82,11 +82,11 @@ func (w *walk) leave(on, to *argonv1.Server) bool {
 		if route.Device == loopback {
 			return true // the packet stays on the server
 		}
-		if a := w.followed(p, route); a != "" {
+		if a := w.floatingSource(p, route); a != "" {
 			return w.hop("egress from %s with floating IP %s as source", p.server, a)
 		}
 		if p.NAT || route == (Route{}) {
-			return w.out(on, route)
+			return w.masquerade(on, route)
 		}
 		return w.hop("egress from %s with source %s (no NAT, requires a return route)", p.server, p.address())
 	}
@@ -97,7 +97,7 @@ func (w *walk) leave(on, to *argonv1.Server) bool {
 	if why := on.GetNoOutboundReason(); why != "" {
 		return w.stop("machines on this server have no outbound network access: %s", why)
 	}
-	return w.out(on, w.route())
+	return w.masquerade(on, w.route())
 }
 
 // route returns the route from the sender's server to the destination. The route to an external
@@ -106,15 +106,15 @@ func (w *walk) route() Route {
 	if !w.To.Address.IsValid() {
 		return Route{Unknown: true}
 	}
-	if w.asked == nil {
+	if w.cachedRoute == nil {
 		r := w.Route(w.To.Address)
-		w.asked = &r
+		w.cachedRoute = &r
 	}
-	return *w.asked
+	return *w.cachedRoute
 }
 
 // masquerade traces the packet out of the server with one of the server's addresses as its source.
-func (w *walk) out(on *argonv1.Server, by Route) bool {
+func (w *walk) masquerade(on *argonv1.Server, by Route) bool {
 	name := on.GetMeta().GetName()
 	switch w.source = by.Source; {
 	case by.Unknown:
@@ -128,8 +128,8 @@ func (w *walk) out(on *argonv1.Server, by Route) bool {
 
 // floatingSource returns the floating IP that becomes the packet's source address, or "" if there
 // is none. Only a floating IP that forwards all ports to the sender qualifies.
-func (w *walk) followed(p place, by Route) string {
-	for _, a := range p.Addresses {
+func (w *walk) floatingSource(p attachment, by Route) string {
+	for _, a := range p.FloatingIPs {
 		if a.Machine == w.From.GetMeta().GetId() && len(a.Ports) == 0 && a.Bridge == by.Device && a.IP.Is4() == w.To.Address.Is4() {
 			w.source = a.IP
 			return a.IP.String()
@@ -140,7 +140,7 @@ func (w *walk) followed(p place, by Route) string {
 
 // targetFloatingIP returns the floating IP that has the destination address, or nil if there is
 // none.
-func (w *walk) follows() *argonv1.FloatingIP {
+func (w *walk) targetFloatingIP() *argonv1.FloatingIP {
 	for a := range w.st.FloatingIPs.Values() {
 		if slices.Contains(a.GetSpec().GetIps(), w.To.Address.String()) {
 			return a
@@ -150,15 +150,15 @@ func (w *walk) follows() *argonv1.FloatingIP {
 }
 
 // viaFloatingIP traces the packet through a floating IP to its machine.
-func (w *walk) led(a *argonv1.FloatingIP) bool {
+func (w *walk) viaFloatingIP(a *argonv1.FloatingIP) bool {
 	on := w.st.Servers.Get(w.From.GetAssignment().GetServerId())
-	if !w.leave(on, nil) {
+	if !w.egress(on, nil) {
 		return false
 	}
 	name, target := a.GetMeta().GetName(), a.GetSpec().GetTo()
 	to := w.st.Machines.Get(target.GetMachineId())
 	w.hop("floating IP %s, assigned to %s", name, to.GetMeta().GetName())
-	if !w.runs(to) {
+	if !w.checkRunning(to) {
 		return false
 	}
 	leads := func(p *argonv1.FloatingIPPort) bool { return p.GetPort() == uint32(w.Port) && p.GetUdp() == w.UDP }
@@ -169,10 +169,10 @@ func (w *walk) led(a *argonv1.FloatingIP) bool {
 	default:
 		return w.stop("floating IP %s does not forward %s: change its ports with `argon floating-ip set`", name, w.kind())
 	}
-	own, _ := record.Behind(w.To.Address, to)
-	for _, there := range w.places(to) {
+	own, _ := record.FloatingIPBackend(w.To.Address, to)
+	for _, there := range w.attachments(to) {
 		if there.own.MAC == own.GetMac() {
-			return w.judged(there, false, w.source) && w.hop("%s", there)
+			return w.checkFirewall(there, false, w.source) && w.hop("%s", there)
 		}
 	}
 	return w.stop("machine %s has no address to forward to", to.GetMeta().GetName())
@@ -193,7 +193,7 @@ func (w *walk) published(at *argonv1.Server) bool {
 		return w.stop("server %s is lost", at.GetMeta().GetName())
 	}
 	w.hop("server %s", at.GetMeta().GetName())
-	port := record.PortWord(uint32(w.Port), w.UDP)
+	port := record.FormatPort(uint32(w.Port), w.UDP)
 	for m := range w.st.MachinesAt(uint32(w.Port)) {
 		for _, p := range m.GetSpec().GetPorts() {
 			if p.GetClusterPort() != uint32(w.Port) || p.GetUdp() != w.UDP {
@@ -205,7 +205,7 @@ func (w *walk) published(at *argonv1.Server) bool {
 				}
 			}
 			w.hop("published port %s, forwarded to port %d of %s", port, p.GetGuestPort(), m.GetMeta().GetName())
-			return w.runs(m) && w.hop("%s on %s", m.GetMeta().GetName(), w.server(m.GetAssignment().GetServerId()))
+			return w.checkRunning(m) && w.hop("%s on %s", m.GetMeta().GetName(), w.server(m.GetAssignment().GetServerId()))
 		}
 	}
 	return true

@@ -20,7 +20,7 @@ import (
 )
 
 // Query describes the first packet of a connection from a machine.
-type Question struct {
+type Query struct {
 	From *argonv1.Machine
 	To   Target
 	// Port is the destination port, TCP unless UDP is set. Zero means a ping.
@@ -43,7 +43,7 @@ type Route struct {
 const loopback = "lo"
 
 // Path is the result of a trace.
-type Way struct {
+type Path struct {
 	// Hops has one line per hop.
 	Hops []string
 	// Stopped is the reason why the packet is dropped, or "" if it is delivered.
@@ -51,44 +51,44 @@ type Way struct {
 }
 
 // Of returns the path that the packet would take now.
-func Of(st *catalog.State, q Question) Way {
-	w := &walk{Question: q, st: st}
+func Of(st *catalog.State, q Query) Path {
+	w := &walk{Query: q, st: st}
 	w.begin()
-	return w.way
+	return w.path
 }
 
 // walk is a trace in progress. Its steps report whether the packet continues.
 type walk struct {
-	Question
-	st  *catalog.State
-	way Way
+	Query
+	st   *catalog.State
+	path Path
 	// source is the packet's source address as seen externally. It is set on egress.
 	source netip.Addr
 	// cachedRoute is the route reported by the sender's server, or nil before the lookup.
-	asked *Route
+	cachedRoute *Route
 }
 
 func (w *walk) hop(format string, args ...any) bool {
-	w.way.Hops = append(w.way.Hops, fmt.Sprintf(format, args...))
+	w.path.Hops = append(w.path.Hops, fmt.Sprintf(format, args...))
 	return true
 }
 
 func (w *walk) stop(format string, args ...any) bool {
-	w.way.Stopped = fmt.Sprintf(format, args...)
+	w.path.Stopped = fmt.Sprintf(format, args...)
 	return false
 }
 
 func (w *walk) begin() bool {
-	if !w.runs(w.From) {
+	if !w.checkRunning(w.From) {
 		return false
 	}
 	if w.To.Machine == w.From {
 		return w.itself()
 	}
-	if a := w.follows(); a != nil {
-		return w.led(a)
+	if a := w.targetFloatingIP(); a != nil {
+		return w.viaFloatingIP(a)
 	}
-	for _, p := range w.places(w.From) {
+	for _, p := range w.attachments(w.From) {
 		if found, goesOn := w.within(p); found {
 			return goesOn
 		}
@@ -101,7 +101,7 @@ func (w *walk) itself() bool {
 }
 
 // checkRunning stops the trace if the machine cannot send or receive packets.
-func (w *walk) runs(m *argonv1.Machine) bool {
+func (w *walk) checkRunning(m *argonv1.Machine) bool {
 	name, on := m.GetMeta().GetName(), m.GetAssignment().GetServerId()
 	switch {
 	case on == "":
@@ -109,7 +109,7 @@ func (w *walk) runs(m *argonv1.Machine) bool {
 	case !placement.Alive(w.st, on):
 		return w.stop("machine %s is on server %s, which is lost", name, w.server(on))
 	case !record.Running(m):
-		return w.stop("machine %s is not running: it is %s", name, cmp.Or(record.Word(m.GetStatus().GetState()), "starting"))
+		return w.stop("machine %s is not running: it is %s", name, cmp.Or(record.FormatEnum(m.GetStatus().GetState()), "starting"))
 	}
 	return true
 }
@@ -120,20 +120,20 @@ func (w *walk) server(id string) string {
 
 // attachment is a machine's connection to a network: its server's view of the network, and the
 // machine's interface.
-type place struct {
+type attachment struct {
 	layout.Network
 	own    layout.Member
 	server string
 }
 
-func (p place) address() netip.Addr {
+func (p attachment) address() netip.Addr {
 	if len(p.own.Addresses) == 0 {
 		return netip.Addr{}
 	}
 	return p.own.Addresses[0]
 }
 
-func (p place) String() string {
+func (p attachment) String() string {
 	what := []string{p.own.MAC}
 	if a := p.address(); a.IsValid() {
 		what = []string{a.String(), p.own.MAC}
@@ -142,14 +142,14 @@ func (p place) String() string {
 }
 
 // attachments returns a machine's network attachments in interface order.
-func (w *walk) places(m *argonv1.Machine) (list []place) {
+func (w *walk) attachments(m *argonv1.Machine) (list []attachment) {
 	on := m.GetAssignment().GetServerId()
 	known := layout.Of(w.st, on)
 	for _, i := range m.GetSpec().GetNetworks() {
 		for _, n := range known {
 			own := slices.IndexFunc(n.Members, func(o layout.Member) bool { return o.MAC == i.GetMac() })
 			if n.ID == i.GetNetworkId() && own >= 0 {
-				list = append(list, place{n, n.Members[own], w.server(on)})
+				list = append(list, attachment{n, n.Members[own], w.server(on)})
 			}
 		}
 	}
@@ -157,9 +157,9 @@ func (w *walk) places(m *argonv1.Machine) (list []place) {
 }
 
 // depart traces the packet from the sender to its server's bridge.
-func (w *walk) depart(p place, to netip.Addr) bool {
+func (w *walk) depart(p attachment, to netip.Addr) bool {
 	w.hop("%s", p)
-	if !w.judged(p, true, to) {
+	if !w.checkFirewall(p, true, to) {
 		return false
 	}
 	if p.LAN != "" {
@@ -169,12 +169,12 @@ func (w *walk) depart(p place, to netip.Addr) bool {
 }
 
 // checkFirewall evaluates the firewall rules at a machine's attachment.
-func (w *walk) judged(p place, out bool, peer netip.Addr) bool {
+func (w *walk) checkFirewall(p attachment, out bool, peer netip.Addr) bool {
 	rules := slices.DeleteFunc(slices.Clone(p.Rules), func(r layout.Rule) bool { return r.Out != out })
 	if !peer.IsValid() && slices.ContainsFunc(rules, func(r layout.Rule) bool { return !r.Anyone }) {
 		w.hop("firewall: skipped rules that match addresses; give an IP address to evaluate them")
 	}
-	rule, passes := filter.Judge(p.Network, out, w.packet(p.own.Tap, peer))
+	rule, passes := filter.Evaluate(p.Network, out, w.packet(p.own.Tap, peer))
 	way := map[bool]string{false: "in", true: "out"}[out]
 	switch {
 	case !passes:

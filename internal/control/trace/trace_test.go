@@ -161,7 +161,7 @@ func TestTrace(t *testing.T) {
 	}
 }
 
-func TestTraceAsksTheFirewall(t *testing.T) {
+func TestTraceFirewall(t *testing.T) {
 	const web, bridge = "web (10.1.0.2, mac-of-web) on s1; ", "bridge of network shop on s1; "
 	for _, tt := range []struct {
 		from, to string
@@ -189,7 +189,7 @@ func traced(t *testing.T, st *catalog.State, from, to string, port uint16) strin
 	if !ok {
 		t.Fatalf("target %s not found", to)
 	}
-	way := Of(st, Question{From: st.Machines.Get(from), To: target, Port: port, Route: twoLinks})
+	way := Of(st, Query{From: st.Machines.Get(from), To: target, Port: port, Route: twoLinks})
 	if way.Stopped != "" {
 		way.Hops = append(way.Hops, "STOPPED "+way.Stopped)
 	}

@@ -12,10 +12,10 @@ import (
 // This file traces packets to destinations in the sender's own network.
 
 // within traces to the target if it belongs to this network.
-func (w *walk) within(p place) (found, goesOn bool) {
+func (w *walk) within(p attachment) (found, continues bool) {
 	a, to := w.To.Address, w.To.Machine
 	if a.IsValid() {
-		if !has(p.Network, a) {
+		if !containsAddr(p.Network, a) {
 			return false, false
 		}
 		if slices.ContainsFunc(p.Subnets, func(s netip.Prefix) bool { return ipam.Gateway(s) == a }) {
@@ -40,25 +40,25 @@ func (w *walk) within(p place) (found, goesOn bool) {
 			a, _ = netip.ParseAddr(text)
 		}
 	}
-	return true, w.depart(p, a) && w.runs(to) && w.arrive(p, to)
+	return true, w.depart(p, a) && w.checkRunning(to) && w.arrive(p, to)
 }
 
-func has(n layout.Network, a netip.Addr) bool {
+func containsAddr(n layout.Network, a netip.Addr) bool {
 	return slices.ContainsFunc(n.Subnets, func(s netip.Prefix) bool { return s.Contains(a) })
 }
 
 // gateway traces to the network's gateway on the server.
-func (w *walk) gateway(p place) bool {
-	const names, addresses = 53, 67
-	if w.Port != 0 && w.Port != names && (w.Port != addresses || !w.UDP) {
+func (w *walk) gateway(p attachment) bool {
+	const dnsPort, dhcpPort = 53, 67
+	if w.Port != 0 && w.Port != dnsPort && (w.Port != dhcpPort || !w.UDP) {
 		return w.stop("the gateway of network %s answers only DHCP, DNS and ping", p.Name)
 	}
 	return w.hop("gateway of network %s, on %s", p.Name, p.server)
 }
 
 // arrive traces from the sender's server to the destination machine.
-func (w *walk) arrive(p place, to *argonv1.Machine) bool {
-	for _, there := range w.places(to) {
+func (w *walk) arrive(p attachment, to *argonv1.Machine) bool {
+	for _, there := range w.attachments(to) {
 		if there.ID != p.ID {
 			continue
 		}
@@ -69,7 +69,7 @@ func (w *walk) arrive(p place, to *argonv1.Machine) bool {
 				w.hop("tunnel to %s", there.server)
 			}
 		}
-		return w.judged(there, false, p.address()) && w.hop("%s", there)
+		return w.checkFirewall(there, false, p.address()) && w.hop("%s", there)
 	}
 	return w.stop("server %s does not know yet that machine %s is in network %s", w.server(to.GetAssignment().GetServerId()), to.GetMeta().GetName(), p.Name)
 }

@@ -13,28 +13,28 @@ import (
 type Outcome struct {
 	// Servers counts the live servers, Running counts the running machines and app instances, and
 	// Healthy counts the volumes that have all their replicas.
-	Servers, Running, Whole int
+	Servers, Running, Healthy int
 	// Waiting lists the machines that should be running but are not. Degraded lists the volumes
 	// with too few replicas, and Unavailable lists those with no reachable in-sync replica.
-	Waiting    []*argonv1.Machine
-	Thin, Gone []*argonv1.Volume
+	Waiting               []*argonv1.Machine
+	Degraded, Unavailable []*argonv1.Volume
 	// Memory and Disk are the allocated fractions of all servers' capacity.
 	Memory, Disk float64
 	// Score measures the imbalance between servers (balance.Score). Moves lists the rebalancing
 	// moves, up to maxMoves, and BalancedScore is the score after them.
-	Score, Even float64
-	Moves       []balance.Move
+	Score, BalancedScore float64
+	Moves                []balance.Move
 }
 
 // maxMoves limits the number of moves in an Outcome.
-const mostMoves = 500
+const maxMoves = 500
 
 // Outcome returns a summary of the cluster's current state.
-func (p *Play) Outcome() Outcome {
+func (p *Simulation) Outcome() Outcome {
 	var o Outcome
 	for m := range p.State.Machines.Values() {
 		switch {
-		case p.lives(m.GetAssignment().GetServerId()) && record.Running(m):
+		case p.alive(m.GetAssignment().GetServerId()) && record.Running(m):
 			o.Running++
 		case record.ToRun(m):
 			o.Waiting = append(o.Waiting, m)
@@ -43,23 +43,23 @@ func (p *Play) Outcome() Outcome {
 	for v := range p.State.Volumes.Values() {
 		good := 0
 		for _, r := range record.InSyncSet(v) {
-			if p.lives(r.GetServerId()) {
+			if p.alive(r.GetServerId()) {
 				good++
 			}
 		}
 		switch {
 		case good >= int(v.GetDesiredReplicas()):
-			o.Whole++
+			o.Healthy++
 		case good == 0:
-			o.Gone = append(o.Gone, v)
+			o.Unavailable = append(o.Unavailable, v)
 		default:
-			o.Thin = append(o.Thin, v)
+			o.Degraded = append(o.Degraded, v)
 		}
 	}
 	l := placement.NewLedger(p.State)
 	var memory, disk, ofMemory, ofDisk float64
 	for _, load := range l.Loads() {
-		if !p.lives(load.Server.GetMeta().GetId()) {
+		if !p.alive(load.Server.GetMeta().GetId()) {
 			continue
 		}
 		o.Servers++
@@ -70,7 +70,7 @@ func (p *Play) Outcome() Outcome {
 	}
 	o.Memory, o.Disk = memory/math.Max(1, ofMemory), disk/math.Max(1, ofDisk)
 	o.Score = balance.Score(l.Loads())
-	moves, scores := balance.Forecast(l, mostMoves, balance.Options{Replicas: true})
-	o.Moves, o.Even = moves[0], scores[0]
+	moves, scores := balance.Forecast(l, maxMoves, balance.Options{Replicas: true})
+	o.Moves, o.BalancedScore = moves[0], scores[0]
 	return o
 }

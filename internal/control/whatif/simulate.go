@@ -35,7 +35,7 @@ func Simulate(ctx context.Context, st *catalog.State, now time.Time, req *argonv
 	if err != nil {
 		return nil, err
 	}
-	p := NewPlay(st, now)
+	p := NewSimulation(st, now)
 	before := p.Outcome()
 	p.Lose(lost...)
 	for i := range req.GetAdd() {
@@ -79,15 +79,15 @@ func modelServer(st *catalog.State, name string) (*argonv1.Server, error) {
 
 func response(before, after Outcome, copied uint64) *argonv1.SimulateResponse {
 	res := &argonv1.SimulateResponse{
-		Before: summary(before), After: summary(after), CopiedBytes: copied, Moves: uint32(len(after.Moves)), BalancedScore: after.Even,
+		Before: summary(before), After: summary(after), CopiedBytes: copied, Moves: uint32(len(after.Moves)), BalancedScore: after.BalancedScore,
 	}
 	for _, m := range after.Waiting {
 		res.Waiting = append(res.Waiting, &argonv1.SimulateResponse_Problem{Name: m.GetMeta().GetName(), Reason: m.GetStatus().GetReason()})
 	}
-	for _, v := range after.Gone {
+	for _, v := range after.Unavailable {
 		res.Volumes = append(res.Volumes, &argonv1.SimulateResponse_Problem{Name: v.GetMeta().GetName(), Reason: "all its replicas are lost"})
 	}
-	for _, v := range after.Thin {
+	for _, v := range after.Degraded {
 		res.Volumes = append(res.Volumes, &argonv1.SimulateResponse_Problem{Name: v.GetMeta().GetName(), Reason: "it has fewer replicas than desired"})
 	}
 	for _, m := range after.Moves {
@@ -99,7 +99,7 @@ func response(before, after Outcome, copied uint64) *argonv1.SimulateResponse {
 func summary(o Outcome) *argonv1.SimulateResponse_Summary {
 	return &argonv1.SimulateResponse_Summary{
 		Servers: uint32(o.Servers), Running: uint32(o.Running), Waiting: uint32(len(o.Waiting)),
-		VolumesHealthy: uint32(o.Whole), VolumesDegraded: uint32(len(o.Thin)), VolumesUnavailable: uint32(len(o.Gone)),
+		VolumesHealthy: uint32(o.Healthy), VolumesDegraded: uint32(len(o.Degraded)), VolumesUnavailable: uint32(len(o.Unavailable)),
 		MemoryPercent: 100 * o.Memory, DiskPercent: 100 * o.Disk, Score: o.Score,
 	}
 }

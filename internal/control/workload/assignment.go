@@ -31,22 +31,22 @@ func Unassign(a *argonv1.Assignment) {
 }
 
 // RequestMove requests that a workload stop on its server and start on another.
-func OrderMove(a *argonv1.Assignment, now time.Time) {
+func RequestMove(a *argonv1.Assignment, now time.Time) {
 	a.Move = &argonv1.Move{FromServerId: a.GetServerId(), Epoch: a.GetEpoch(), Since: timestamppb.New(now)}
 }
 
 // RequestRestart requests that a workload stop and then start again on any server.
-func OrderRestart(a *argonv1.Assignment, now time.Time) {
-	OrderMove(a, now)
+func RequestRestart(a *argonv1.Assignment, now time.Time) {
+	RequestMove(a, now)
 	a.Move.Restart = true
 }
 
 // DefaultMigrationTimeout is the default time after which a migration is aborted.
-const MigrationTime = 10 * time.Minute
+const DefaultMigrationTimeout = 10 * time.Minute
 
 // RequestMigration requests the live migration of a workload to a server. id must be a new, unique
 // ID.
-func OrderMigration(a *argonv1.Assignment, id, toServerID string, now time.Time, limit time.Duration) {
+func RequestMigration(a *argonv1.Assignment, id, toServerID string, now time.Time, limit time.Duration) {
 	a.LastEpoch = record.NextEpoch(a)
 	a.Migration = &argonv1.Migration{
 		Id: id, ToServerId: toServerID, Epoch: a.GetLastEpoch(),
@@ -72,7 +72,7 @@ func EndMigration(a *argonv1.Assignment, from *argonv1.Server, now time.Time, wh
 
 // FailedDrainMigration returns the report of a migration off the drained server that failed during
 // the current drain, or nil if there is none.
-func FailedToLeave(drained *argonv1.Server, a *argonv1.Assignment) *argonv1.MigrationReport {
+func FailedDrainMigration(drained *argonv1.Server, a *argonv1.Assignment) *argonv1.MigrationReport {
 	last := a.GetLastMigration()
 	if last.GetFailure() == "" || last.GetFromServerId() != drained.GetMeta().GetId() || !proto.Equal(last.GetDrainSince(), drained.GetDrain().GetSince()) {
 		return nil
@@ -82,6 +82,6 @@ func FailedToLeave(drained *argonv1.Server, a *argonv1.Assignment) *argonv1.Migr
 
 // DrainMigrationCanceled reports whether a user canceled the workload's migration off the drained
 // server, so that the workload should stay there.
-func ToldToStay(drained *argonv1.Server, a *argonv1.Assignment) bool {
-	return FailedToLeave(drained, a).GetCancelled()
+func DrainMigrationCanceled(drained *argonv1.Server, a *argonv1.Assignment) bool {
+	return FailedDrainMigration(drained, a).GetCancelled()
 }

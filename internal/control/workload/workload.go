@@ -12,13 +12,13 @@ import (
 )
 
 // Desired is the part of a workload's desired state that affects its placement.
-type Wanted uint8
+type Desired uint8
 
 const (
 	// Unknown leaves the workload as it is.
-	Unknown Wanted = iota
+	Unknown Desired = iota
 	// ToStop means that the workload needs no server.
-	ToRest
+	ToStop
 	ToRun
 	// ToRemove means that the workload's record is deleted once it has stopped.
 	ToRemove
@@ -28,11 +28,11 @@ const (
 // server to which it is assigned.
 type (
 	Workload struct {
-		Wanted     Wanted
+		Desired    Desired
 		Assignment *argonv1.Assignment
 		// Stopped is true if the workload has no server or its server reports that it is not
 		// running. Arrived is true if it has progressed as far as it can on that server.
-		AtRest, Arrived bool
+		Stopped, Arrived bool
 	}
 	Server struct {
 		// Lost means that nothing runs on the server any more, regardless of its last report.
@@ -68,17 +68,17 @@ func (s Step) String() string {
 // Next returns the next placement action for a workload.
 func Next(w Workload, on Server) Step {
 	a := w.Assignment
-	placed, rests := a.GetServerId() != "", w.AtRest || on.Lost
+	placed, stopped := a.GetServerId() != "", w.Stopped || on.Lost
 	switch {
-	case w.Wanted == ToRemove && rests:
+	case w.Desired == ToRemove && stopped:
 		return Remove
-	case w.Wanted == ToRest && rests:
+	case w.Desired == ToStop && stopped:
 		return Release
-	case w.Wanted != ToRun:
+	case w.Desired != ToRun:
 		return Stay // Wait until it has stopped.
-	case !placed, on.Lost, record.Restarting(a) && rests:
+	case !placed, on.Lost, record.Restarting(a) && stopped:
 		return Place
-	case record.Leaving(a) && rests:
+	case record.Leaving(a) && stopped:
 		return Move
 	case record.Leaving(a):
 		return Stay

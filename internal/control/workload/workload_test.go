@@ -22,37 +22,37 @@ func TestNext(t *testing.T) {
 		return a
 	}
 	nowhere := &argonv1.Assignment{Epoch: 3}
-	told := func(a *argonv1.Assignment) { OrderMove(a, noon) }
-	restarted := func(a *argonv1.Assignment) { OrderRestart(a, noon) }
-	sent := func(a *argonv1.Assignment) { OrderMigration(a, "i", "b", noon, time.Minute) }
-	moved := func(a *argonv1.Assignment) { OrderMove(a, noon); Assign(a, "b") }
+	moveRequested := func(a *argonv1.Assignment) { RequestMove(a, noon) }
+	restarted := func(a *argonv1.Assignment) { RequestRestart(a, noon) }
+	sent := func(a *argonv1.Assignment) { RequestMigration(a, "i", "b", noon, time.Minute) }
+	moved := func(a *argonv1.Assignment) { RequestMove(a, noon); Assign(a, "b") }
 	lost, drained := Server{Lost: true}, Server{Drained: true}
 	for name, tt := range map[string]struct {
 		w    Workload
 		on   Server
 		want Step
 	}{
-		"new":                                   {Workload{Wanted: ToRun, Assignment: nowhere, AtRest: true}, Server{}, Place},
-		"runs":                                  {Workload{Wanted: ToRun, Assignment: on(), Arrived: true}, Server{}, Stay},
-		"stopped, should run":                   {Workload{Wanted: ToRun, Assignment: on(), AtRest: true}, Server{}, Stay},
-		"lost":                                  {Workload{Wanted: ToRun, Assignment: on(), Arrived: true}, lost, Place},
-		"lost during migration":                 {Workload{Wanted: ToRun, Assignment: on(sent), Arrived: true}, lost, Place},
-		"drained":                               {Workload{Wanted: ToRun, Assignment: on(), Arrived: true}, drained, Leave},
-		"drained, migrating":                    {Workload{Wanted: ToRun, Assignment: on(sent), Arrived: true}, drained, Stay},
-		"move requested, still running":         {Workload{Wanted: ToRun, Assignment: on(told), Arrived: true}, drained, Stay},
-		"move requested, stopped":               {Workload{Wanted: ToRun, Assignment: on(told), AtRest: true}, drained, Move},
-		"move requested, lost":                  {Workload{Wanted: ToRun, Assignment: on(told), Arrived: true}, lost, Place},
-		"restart requested, still running":      {Workload{Wanted: ToRun, Assignment: on(restarted), Arrived: true}, Server{}, Stay},
-		"restart requested, stopped":            {Workload{Wanted: ToRun, Assignment: on(restarted), AtRest: true}, Server{}, Place},
-		"moved, starting":                       {Workload{Wanted: ToRun, Assignment: on(moved)}, Server{}, Stay},
-		"moved, running":                        {Workload{Wanted: ToRun, Assignment: on(moved), Arrived: true}, Server{}, EndMove},
-		"moved to a server that is now drained": {Workload{Wanted: ToRun, Assignment: on(moved)}, drained, Stay},
-		"stop requested, still running":         {Workload{Wanted: ToRest, Assignment: on(), Arrived: true}, drained, Stay},
-		"stop requested, stopped":               {Workload{Wanted: ToRest, Assignment: on(), AtRest: true}, Server{}, Release},
-		"stop requested, lost":                  {Workload{Wanted: ToRest, Assignment: on(), Arrived: true}, lost, Release},
-		"removal requested, still running":      {Workload{Wanted: ToRemove, Assignment: on(), Arrived: true}, Server{}, Stay},
-		"removal requested, stopped":            {Workload{Wanted: ToRemove, Assignment: on(), AtRest: true}, Server{}, Remove},
-		"removal requested, lost":               {Workload{Wanted: ToRemove, Assignment: on(), Arrived: true}, lost, Remove},
+		"new":                                   {Workload{Desired: ToRun, Assignment: nowhere, Stopped: true}, Server{}, Place},
+		"runs":                                  {Workload{Desired: ToRun, Assignment: on(), Arrived: true}, Server{}, Stay},
+		"stopped, should run":                   {Workload{Desired: ToRun, Assignment: on(), Stopped: true}, Server{}, Stay},
+		"lost":                                  {Workload{Desired: ToRun, Assignment: on(), Arrived: true}, lost, Place},
+		"lost during migration":                 {Workload{Desired: ToRun, Assignment: on(sent), Arrived: true}, lost, Place},
+		"drained":                               {Workload{Desired: ToRun, Assignment: on(), Arrived: true}, drained, Leave},
+		"drained, migrating":                    {Workload{Desired: ToRun, Assignment: on(sent), Arrived: true}, drained, Stay},
+		"move requested, still running":         {Workload{Desired: ToRun, Assignment: on(moveRequested), Arrived: true}, drained, Stay},
+		"move requested, stopped":               {Workload{Desired: ToRun, Assignment: on(moveRequested), Stopped: true}, drained, Move},
+		"move requested, lost":                  {Workload{Desired: ToRun, Assignment: on(moveRequested), Arrived: true}, lost, Place},
+		"restart requested, still running":      {Workload{Desired: ToRun, Assignment: on(restarted), Arrived: true}, Server{}, Stay},
+		"restart requested, stopped":            {Workload{Desired: ToRun, Assignment: on(restarted), Stopped: true}, Server{}, Place},
+		"moved, starting":                       {Workload{Desired: ToRun, Assignment: on(moved)}, Server{}, Stay},
+		"moved, running":                        {Workload{Desired: ToRun, Assignment: on(moved), Arrived: true}, Server{}, EndMove},
+		"moved to a server that is now drained": {Workload{Desired: ToRun, Assignment: on(moved)}, drained, Stay},
+		"stop requested, still running":         {Workload{Desired: ToStop, Assignment: on(), Arrived: true}, drained, Stay},
+		"stop requested, stopped":               {Workload{Desired: ToStop, Assignment: on(), Stopped: true}, Server{}, Release},
+		"stop requested, lost":                  {Workload{Desired: ToStop, Assignment: on(), Arrived: true}, lost, Release},
+		"removal requested, still running":      {Workload{Desired: ToRemove, Assignment: on(), Arrived: true}, Server{}, Stay},
+		"removal requested, stopped":            {Workload{Desired: ToRemove, Assignment: on(), Stopped: true}, Server{}, Remove},
+		"removal requested, lost":               {Workload{Desired: ToRemove, Assignment: on(), Arrived: true}, lost, Remove},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if got := Next(tt.w, tt.on); got != tt.want {
@@ -66,7 +66,7 @@ func TestNext(t *testing.T) {
 func TestEpochsOnlyGrow(t *testing.T) {
 	a := &argonv1.Assignment{}
 	Assign(a, "a")
-	OrderMigration(a, "i", "b", noon, time.Minute)
+	RequestMigration(a, "i", "b", noon, time.Minute)
 	sent := a.GetMigration().GetEpoch()
 	EndMigration(a, nil, noon, "b was lost")
 	if Assign(a, "b"); a.GetEpoch() <= sent || sent <= 1 {
@@ -74,13 +74,13 @@ func TestEpochsOnlyGrow(t *testing.T) {
 	}
 }
 
-func TestOrdersEnd(t *testing.T) {
+func TestRequestsAreCleared(t *testing.T) {
 	a := &argonv1.Assignment{ServerId: "a", Epoch: 1}
-	OrderRestart(a, noon)
+	RequestRestart(a, noon)
 	if Assign(a, "a"); a.GetMove() != nil {
 		t.Errorf("restart is still pending after Assign: %v", a)
 	}
-	OrderMove(a, noon)
+	RequestMove(a, noon)
 	if Assign(a, "b"); a.GetMove().GetFromServerId() != "a" {
 		t.Errorf("move lost its source server: %v", a)
 	}
@@ -93,24 +93,24 @@ func TestOrdersEnd(t *testing.T) {
 }
 
 // A failed or canceled migration counts only for the drain during which it ran.
-func TestFailedToLeave(t *testing.T) {
+func TestFailedDrainMigration(t *testing.T) {
 	drained := &argonv1.Server{Meta: &argonv1.Meta{Id: "a"}, Roles: record.AllRoles(), Drain: &argonv1.Drain{Since: timestamppb.New(noon)}}
 	end := func(cancelled bool) *argonv1.Assignment {
 		a := &argonv1.Assignment{ServerId: "a", Epoch: 1}
-		OrderMigration(a, "i", "b", noon, time.Minute)
+		RequestMigration(a, "i", "b", noon, time.Minute)
 		a.Migration.Cancel = cancelled
 		EndMigration(a, drained, noon.Add(time.Second), "because")
 		return a
 	}
-	if a := end(false); FailedToLeave(drained, a) == nil || ToldToStay(drained, a) {
+	if a := end(false); FailedDrainMigration(drained, a) == nil || DrainMigrationCanceled(drained, a) {
 		t.Errorf("after a failure: %v", a)
 	}
-	if a := end(true); !ToldToStay(drained, a) {
+	if a := end(true); !DrainMigrationCanceled(drained, a) {
 		t.Errorf("after a cancellation: %v", a)
 	}
 	again := proto.CloneOf(drained)
 	again.Drain.Since = timestamppb.New(noon.Add(time.Hour))
-	if a := end(true); FailedToLeave(again, a) != nil || ToldToStay(again, a) {
+	if a := end(true); FailedDrainMigration(again, a) != nil || DrainMigrationCanceled(again, a) {
 		t.Errorf("migration also counts for the next drain: %v", a)
 	}
 }

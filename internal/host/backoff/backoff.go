@@ -13,24 +13,24 @@ import (
 
 // Exponential is a backoff policy whose delay doubles from Initial up to Max. Jitter shortens each
 // delay by up to 25%.
-type Pauses struct{ First, Longest time.Duration }
+type Exponential struct{ Initial, Max time.Duration }
 
 // After returns the delay after the given number of consecutive failures, which must be at least 1.
-func (p Pauses) After(failures int) time.Duration {
-	pause := p.First
+func (p Exponential) After(failures int) time.Duration {
+	pause := p.Initial
 	for range failures - 1 {
-		if pause >= p.Longest {
+		if pause >= p.Max {
 			break
 		}
 		pause *= 2
 	}
-	pause = min(pause, p.Longest)
+	pause = min(pause, p.Max)
 	return pause - rand.N(pause/4+1)
 }
 
 // Wait sleeps for the delay that follows the given number of consecutive failures. It returns
 // ctx.Err() if ctx is done first.
-func (p Pauses) Wait(ctx context.Context, failures int) error {
+func (p Exponential) Wait(ctx context.Context, failures int) error {
 	return Sleep(ctx, p.After(failures))
 }
 
@@ -49,7 +49,7 @@ func Sleep(ctx context.Context, d time.Duration) error {
 // UntilNextTick returns the time until the clock reaches the next multiple of interval, which is at
 // most interval. Polling loops use it to coalesce their wakeups: on an idle server, waking the
 // process costs more than the work of all the loops.
-func OnBeat(interval time.Duration) time.Duration {
+func UntilNextTick(interval time.Duration) time.Duration {
 	now := time.Now()
 	return now.Truncate(interval).Add(interval).Sub(now)
 }

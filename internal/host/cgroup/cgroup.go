@@ -79,7 +79,7 @@ func Open(o Options) (*Tree, error) {
 	if own.v2 == "" && len(own.v1) == 0 {
 		return t, nil
 	}
-	if err := t.make(own, o.Name); err != nil {
+	if err := t.create(own, o.Name); err != nil {
 		return nil, err
 	}
 	if err := t.sweep(); err != nil {
@@ -137,12 +137,12 @@ func Join(d Dirs) *Tree { return &Tree{dirs: d} }
 // create creates the parent cgroups in every hierarchy that permits it. A second server
 // accidentally started with the same name gets separate cgroups, so that it does not kill the
 // processes of the first.
-func (t *Tree) make(own groups, name string) error {
+func (t *Tree) create(own groups, name string) error {
 	for {
 		*t = Tree{dirs: Dirs{V1: map[string]string{}}, homes: map[string]string{}}
-		t.makeV2(own.v2, name)
+		t.createV2(own.v2, name)
 		for _, controller := range []string{cpu, memory, pidsController, freezer} {
-			t.makeV1(own.v1[controller], controller, name)
+			t.createV1(own.v1[controller], controller, name)
 		}
 		dir := t.anyDir()
 		if dir == "" {
@@ -171,7 +171,7 @@ func (t *Tree) anyDir() string {
 }
 
 // createV2 creates the v2 parent cgroup and enables the available controllers for its children.
-func (t *Tree) makeV2(own, name string) {
+func (t *Tree) createV2(own, name string) {
 	if own == "" {
 		return
 	}
@@ -186,7 +186,7 @@ func (t *Tree) makeV2(own, name string) {
 		return
 	}
 	t.dirs.V2 = dir
-	if !offers(own, cpu) && !offers(own, memory) && !offers(own, pidsController) {
+	if !hasController(own, cpu) && !hasController(own, memory) && !hasController(own, pidsController) {
 		return
 	}
 	if err := vacate(own, name); err != nil {
@@ -194,7 +194,7 @@ func (t *Tree) makeV2(own, name string) {
 		return
 	}
 	for controller, has := range t.limiters() {
-		if !offers(own, controller) {
+		if !hasController(own, controller) {
 			continue
 		}
 		if err := write(own, "cgroup.subtree_control", "+"+controller); err != nil {
@@ -233,7 +233,7 @@ func vacate(own, name string) error {
 }
 
 // createV1 creates the parent cgroup for one v1 controller.
-func (t *Tree) makeV1(own, controller, name string) {
+func (t *Tree) createV1(own, controller, name string) {
 	limits := t.limiters()[controller]
 	if own == "" || limits != nil && *limits {
 		return
@@ -325,7 +325,7 @@ func (t *Tree) sweep() error {
 	}
 	for _, name := range names {
 		g := &Group{tree: t, name: name}
-		if err := g.End(); err != nil {
+		if err := g.Destroy(); err != nil {
 			return fmt.Errorf("kill leftover process: %w", err)
 		}
 	}

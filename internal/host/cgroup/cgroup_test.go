@@ -146,7 +146,7 @@ func treeName(t *testing.T) string {
 }
 
 // forEachVersion runs test with the host's hierarchies, with only v1 and with only v2.
-func each(t *testing.T, test func(t *testing.T, without string)) {
+func forEachVersion(t *testing.T, test func(t *testing.T, without string)) {
 	t.Run("host default", func(t *testing.T) { test(t, "") })
 	t.Run("v1 only", func(t *testing.T) { test(t, "cgroup2") })
 	t.Run("v2 only", func(t *testing.T) { test(t, "cgroup") })
@@ -178,7 +178,7 @@ func start(t *testing.T, g *Group, script string) (*exec.Cmd, string) {
 	return cmd, strings.TrimSpace(line)
 }
 
-func gone(t *testing.T, pid int) {
+func waitExited(t *testing.T, pid int) {
 	t.Helper()
 	for deadline := time.Now().Add(timeout); ; time.Sleep(time.Millisecond) {
 		stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
@@ -195,14 +195,14 @@ func gone(t *testing.T, pid int) {
 }
 
 // Destroy also kills stopped processes and descendants that started their own session.
-func TestEnd(t *testing.T) {
-	each(t, func(t *testing.T, without string) {
+func TestDestroy(t *testing.T) {
+	forEachVersion(t, func(t *testing.T, without string) {
 		tree := open(t, without)
-		g, err := tree.Make("a")
+		g, err := tree.Create("a")
 		if err != nil {
 			t.Fatal(err)
 		}
-		other, err := tree.Make("b")
+		other, err := tree.Create("b")
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -217,19 +217,19 @@ func TestEnd(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if err := g.End(); err != nil {
+		if err := g.Destroy(); err != nil {
 			t.Fatal(err)
 		}
-		gone(t, cmd.Process.Pid)
-		gone(t, forked)
+		waitExited(t, cmd.Process.Pid)
+		waitExited(t, forked)
 		if err := unix.Kill(bystander.Process.Pid, 0); err != nil {
 			t.Errorf("process in the other group was killed: %v", err)
 		}
 		if err := tree.KillAll(); err != nil {
 			t.Fatal(err)
 		}
-		gone(t, bystander.Process.Pid)
-		if err := other.End(); err != nil {
+		waitExited(t, bystander.Process.Pid)
+		if err := other.Destroy(); err != nil {
 			t.Fatal(err)
 		}
 	})
@@ -238,9 +238,9 @@ func TestEnd(t *testing.T) {
 // Adopting or cleaning the tree of a dead supervisor kills its guests. A second supervisor with the
 // same name leaves a live tree alone.
 func TestSweep(t *testing.T) {
-	each(t, func(t *testing.T, without string) {
+	forEachVersion(t, func(t *testing.T, without string) {
 		tree := open(t, without)
-		g, err := tree.Make("a")
+		g, err := tree.Create("a")
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -261,7 +261,7 @@ func TestSweep(t *testing.T) {
 			if err := Clean(treeName(t)); err != nil {
 				t.Fatal(err)
 			}
-			gone(t, cmd.Process.Pid)
+			waitExited(t, cmd.Process.Pid)
 			if isDir(tree.anyDir()) {
 				t.Error("cgroups still exist after Clean")
 			}
@@ -272,22 +272,22 @@ func TestSweep(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer third.Close()
-		gone(t, cmd.Process.Pid)
+		waitExited(t, cmd.Process.Pid)
 	})
 }
 
 // The kernel reports the limits that were set.
 func TestSet(t *testing.T) {
-	each(t, func(t *testing.T, without string) {
+	forEachVersion(t, func(t *testing.T, without string) {
 		tree := open(t, without)
 		if !tree.cpu || !tree.memory {
 			t.Skip("CPU or memory controller unavailable: ", tree.Describe())
 		}
-		g, err := tree.Make("a")
+		g, err := tree.Create("a")
 		if err != nil {
 			t.Fatal(err)
 		}
-		defer g.End()
+		defer g.Destroy()
 		for _, l := range []Limits{{CPUPercent: 50, CPUWeight: 10, MemoryBytes: 64 << 20}, {}} {
 			if err := g.Set(l); err != nil {
 				t.Fatal(err)
@@ -305,7 +305,7 @@ func TestSet(t *testing.T) {
 	})
 }
 
-func TestNone(t *testing.T) {
+func TestNoCgroups(t *testing.T) {
 	tree, err := Open(Options{Name: treeName(t), Mounts: "nothing", Self: "0::/\n"})
 	if err != nil {
 		t.Fatal(err)

@@ -100,7 +100,7 @@ func (m mount) dir(path string) (string, bool) {
 }
 
 // hasController reports whether the v2 cgroup at dir can delegate the controller.
-func offers(dir, controller string) bool {
+func hasController(dir, controller string) bool {
 	data, err := os.ReadFile(filepath.Join(dir, "cgroup.controllers"))
 	return err == nil && slices.Contains(strings.Fields(string(data)), controller)
 }

@@ -37,7 +37,7 @@ type Limits struct {
 }
 
 // Create creates an empty group.
-func (t *Tree) Make(name string) (*Group, error) {
+func (t *Tree) Create(name string) (*Group, error) {
 	g := &Group{tree: t, name: name}
 	for _, dir := range g.dirs() {
 		if err := mkdir(dir); err != nil {
@@ -90,9 +90,9 @@ func (g *Group) Set(l Limits) error {
 }
 
 // SetCPU applies only the CPU limits.
-func (g *Group) SetProcessors(l Limits) error {
+func (g *Group) SetCPU(l Limits) error {
 	var errs error
-	for _, f := range processorFiles(l, g.tree.dirs, g.tree.cpu) {
+	for _, f := range cpuFiles(l, g.tree.dirs, g.tree.cpu) {
 		errs = errors.Join(errs, write(filepath.Join(f.dir, g.name), f.name, f.value))
 	}
 	return errs
@@ -107,10 +107,10 @@ const cpuPeriod = 100_000
 // limitFiles returns the writes that apply the CPU and memory limits. A controller that is bound to
 // v1 is not available in v2.
 func limitFiles(l Limits, d Dirs, hasCPU, hasMemory bool) []limitFile {
-	return append(processorFiles(l, d, hasCPU), memoryFiles(l, d, hasMemory)...)
+	return append(cpuFiles(l, d, hasCPU), memoryFiles(l, d, hasMemory)...)
 }
 
-func processorFiles(l Limits, d Dirs, has bool) []limitFile {
+func cpuFiles(l Limits, d Dirs, has bool) []limitFile {
 	number := func(n int64) string { return strconv.FormatInt(n, 10) }
 	weight := int64(l.CPUWeight)
 	if weight == 0 {
@@ -167,12 +167,12 @@ func pidsFiles(l Limits, d Dirs, has bool) []limitFile {
 
 // maxKillRounds bounds the passes over a v1 cgroup. Frozen tasks cannot fork, so one pass is enough
 // unless freezing is slow.
-const rounds = 100
+const maxKillRounds = 100
 
 // Kill kills every process in the group and its I/O group, including stopped processes, descendants
 // and processes in the middle of a fork.
 func (g *Group) Kill() error {
-	return errors.Join(g.kill(), notGone(g.ioGroup().kill()))
+	return errors.Join(g.kill(), ignoreNotExist(g.ioGroup().kill()))
 }
 
 // ioGroup returns the I/O group, which exists in one hierarchy at most.
@@ -188,20 +188,20 @@ func (g *Group) kill() error {
 	}
 	dir = filepath.Join(dir, g.name)
 	var err error
-	for range rounds {
+	for range maxKillRounds {
 		if g.tree.dirs.V1[freezer] != "" {
 			// A task that cannot be frozen right now cannot fork either.
 			_ = write(dir, "freezer.state", "FROZEN")
 		}
 		var pids []int
 		if pids, err = processes(dir); err != nil {
-			err = notGone(err)
+			err = ignoreNotExist(err)
 		}
 		for _, pid := range pids {
 			err = errors.Join(err, ignoreESRCH(unix.Kill(pid, unix.SIGKILL)))
 		}
 		if g.tree.dirs.V1[freezer] != "" {
-			err = errors.Join(err, notGone(write(dir, "freezer.state", "THAWED")))
+			err = errors.Join(err, ignoreNotExist(write(dir, "freezer.state", "THAWED")))
 		}
 		if len(pids) == 0 || err != nil {
 			return err
@@ -217,7 +217,7 @@ func ignoreESRCH(err error) error {
 	return err
 }
 
-func notGone(err error) error {
+func ignoreNotExist(err error) error {
 	if errors.Is(err, os.ErrNotExist) || errors.Is(err, unix.ENODEV) {
 		return nil
 	}
@@ -239,13 +239,13 @@ func (g *Group) Release() error { return nbddevice.Release(g.Devices()) }
 const (
 	// destroyTimeout bounds the wait for killed processes to exit. A process blocked in the kernel,
 	// for example on disk I/O, exits only when the operation completes.
-	endTimeout = 10 * time.Second
-	lookEvery  = time.Millisecond
+	destroyTimeout = 10 * time.Second
+	pollInterval   = time.Millisecond
 )
 
 // Destroy kills the group's processes, waits until they have exited, releases their devices and
 // removes the group.
-func (g *Group) End() error {
+func (g *Group) Destroy() error {
 	if g.v2 != nil {
 		defer g.v2.Close()
 	}
@@ -255,16 +255,16 @@ func (g *Group) End() error {
 		if g.remove() || g.empty() {
 			return g.Release()
 		}
-		if time.Since(began) > endTimeout {
-			return fmt.Errorf("processes in cgroup %s did not exit within %v", g.name, endTimeout)
+		if time.Since(began) > destroyTimeout {
+			return fmt.Errorf("processes in cgroup %s did not exit within %v", g.name, destroyTimeout)
 		}
-		if err := notGone(g.Kill()); err != nil {
+		if err := ignoreNotExist(g.Kill()); err != nil {
 			return err
 		}
 		if err := g.Release(); err != nil {
 			return err
 		}
-		time.Sleep(lookEvery)
+		time.Sleep(pollInterval)
 	}
 }
 
@@ -282,10 +282,10 @@ func (g *Group) remove() bool {
 func (g *Group) empty() bool {
 	for _, dir := range append(g.dirs(), g.ioGroup().dirs()...) {
 		pids, err := processes(dir)
-		if err != nil && notGone(err) != nil {
+		if err != nil && ignoreNotExist(err) != nil {
 			return false
 		}
-		if slices.ContainsFunc(pids, runs) {
+		if slices.ContainsFunc(pids, isAlive) {
 			return false
 		}
 	}
@@ -293,7 +293,7 @@ func (g *Group) empty() bool {
 }
 
 // isAlive reports whether a process exists and is not a zombie.
-func runs(pid int) bool {
+func isAlive(pid int) bool {
 	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	if err != nil {
 		return !errors.Is(err, os.ErrNotExist) && !errors.Is(err, unix.ESRCH)

@@ -4,11 +4,11 @@ import "testing"
 
 func TestPidsLimit(t *testing.T) {
 	tree := open(t, "")
-	g, err := tree.Make("a")
+	g, err := tree.Create("a")
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { _ = g.End() })
+	t.Cleanup(func() { _ = g.Destroy() })
 	if err := g.Set(Limits{Pids: 4}); err != nil {
 		t.Fatal(err)
 	}

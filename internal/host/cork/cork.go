@@ -17,7 +17,7 @@ import (
 )
 
 // bufferSize is the size in bytes of the read buffer and the flush threshold for corked writes.
-const size = 128 << 10
+const bufferSize = 128 << 10
 
 // Conn is a buffered connection beneath TLS. TLS makes one system call for each 16 KiB record that
 // it writes and two for each that it reads; Conn batches them. Reads are always buffered. Writes
@@ -28,15 +28,15 @@ type Conn struct {
 	// handshake replaces in until ReadAhead is called.
 	handshake io.Reader
 
-	mu   sync.Mutex
-	held []byte
-	hold bool
+	mu      sync.Mutex
+	pending []byte
+	corked  bool
 }
 
 // New returns a Conn that takes ownership of nc.
 func New(nc net.Conn) *Conn {
 	nc = nonblock.New(nc)
-	return &Conn{Conn: nc, in: bufio.NewReaderSize(nc, size)}
+	return &Conn{Conn: nc, in: bufio.NewReaderSize(nc, bufferSize)}
 }
 
 // NewDeferred is New for an untrusted peer. Until ReadAhead is called, the Conn has no read buffer
@@ -46,11 +46,11 @@ func NewDeferred(nc net.Conn, handshake io.Reader) *Conn {
 }
 
 // ReadAhead allocates the read buffer of a Conn from NewDeferred. It must not run during a Read.
-func (c *Conn) ReadAhead() { c.in, c.handshake = bufio.NewReaderSize(c.Conn, size), nil }
+func (c *Conn) ReadAhead() { c.in, c.handshake = bufio.NewReaderSize(c.Conn, bufferSize), nil }
 
 // ErrTruncated is returned when the TCP connection ends without a TLS close_notify, because the
 // peer died or aborted the connection.
-var ErrCut = errors.New("connection closed unexpectedly")
+var ErrTruncated = errors.New("connection closed unexpectedly")
 
 // Read reads through the buffer and converts io.EOF to ErrTruncated. crypto/tls would otherwise
 // treat a TCP close between two records as a clean end of stream. After a clean close, TLS sees
@@ -62,7 +62,7 @@ func (c *Conn) Read(p []byte) (n int, err error) {
 		n, err = c.handshake.Read(p)
 	}
 	if errors.Is(err, io.EOF) {
-		err = ErrCut
+		err = ErrTruncated
 	}
 	return n, err
 }
@@ -80,11 +80,11 @@ func (c *Conn) Buffered() int {
 func (c *Conn) Write(p []byte) (int, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if !c.hold {
+	if !c.corked {
 		return c.Conn.Write(p)
 	}
-	c.held = append(c.held, p...)
-	if len(c.held) >= size {
+	c.pending = append(c.pending, p...)
+	if len(c.pending) >= bufferSize {
 		if err := c.flush(); err != nil {
 			return 0, err
 		}
@@ -109,7 +109,7 @@ func (c *Conn) Cork() {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.hold = true
+	c.corked = true
 }
 
 // Uncork flushes the buffered writes and stops buffering.
@@ -119,15 +119,15 @@ func (c *Conn) Uncork() error {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.hold = false
+	c.corked = false
 	return c.flush()
 }
 
 func (c *Conn) flush() error {
-	if len(c.held) == 0 {
+	if len(c.pending) == 0 {
 		return nil
 	}
-	_, err := c.Conn.Write(c.held)
-	c.held = c.held[:0]
+	_, err := c.Conn.Write(c.pending)
+	c.pending = c.pending[:0]
 	return err
 }

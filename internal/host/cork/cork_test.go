@@ -13,19 +13,19 @@ import (
 )
 
 // countingConn counts writes, each of which would be a system call.
-type counted struct {
+type countingConn struct {
 	net.Conn
 	writes int
 }
 
-func (c *counted) Write(p []byte) (int, error) {
+func (c *countingConn) Write(p []byte) (int, error) {
 	c.writes++
 	return c.Conn.Write(p)
 }
 
 func TestCork(t *testing.T) {
 	near, far := net.Pipe()
-	lower := &counted{Conn: near}
+	lower := &countingConn{Conn: near}
 	c := cork.New(lower)
 	got := make(chan []byte, 1)
 	go func() {
@@ -93,18 +93,18 @@ func TestOf(t *testing.T) {
 }
 
 // A stream closed with TLS close_notify ends cleanly. A bare TCP close is an error.
-func TestCutIsNoEnd(t *testing.T) {
+func TestTruncationIsNotEOF(t *testing.T) {
 	for name, tt := range map[string]struct {
 		end  func(*tls.Conn) error
 		want error
 	}{
 		"ended":       {(*tls.Conn).Close, nil},
 		"half-closed": {(*tls.Conn).CloseWrite, nil},
-		"aborted":     {func(c *tls.Conn) error { return c.NetConn().Close() }, cork.ErrCut},
+		"aborted":     {func(c *tls.Conn) error { return c.NetConn().Close() }, cork.ErrTruncated},
 		"truncated mid-record": {func(c *tls.Conn) error {
 			_, err := c.NetConn().Write([]byte{23, 3, 3, 0, 100})
 			return errors.Join(err, c.NetConn().Close())
-		}, cork.ErrCut},
+		}, cork.ErrTruncated},
 	} {
 		t.Run(name, func(t *testing.T) {
 			near, far := pair(t)

@@ -30,29 +30,29 @@ var Sysctl string
 
 // Installation paths.
 const (
-	Program        = "/usr/local/bin/argon"
+	BinaryPath     = "/usr/local/bin/argon"
 	unitFile       = "/etc/systemd/system/argon.service"
 	sysctlFile     = "/etc/sysctl.d/60-argon.conf"
 	completionFile = "/usr/local/share/bash-completion/completions/argon"
 )
 
 // Architectures maps each supported GOARCH to its uname machine name.
-var Machines = map[string]string{"amd64": "x86_64", "arm64": "aarch64"}
+var Architectures = map[string]string{"amd64": "x86_64", "arm64": "aarch64"}
 
 // Files lists every path that Run creates, directly or through systemd.
-var Files = []string{Program, unitFile, sysctlFile, completionFile, "/etc/systemd/system/multi-user.target.wants/argon.service"}
+var Files = []string{BinaryPath, unitFile, sysctlFile, completionFile, "/etc/systemd/system/multi-user.target.wants/argon.service"}
 
 // packagedUnits lists the paths at which the Debian package installs the unit. If one exists, the
 // package has installed the other files too.
-var packaged = []string{"/usr/lib/systemd/system/argon.service", "/lib/systemd/system/argon.service"}
+var packagedUnits = []string{"/usr/lib/systemd/system/argon.service", "/lib/systemd/system/argon.service"}
 
 // dependency is a required executable and the Debian package that provides it.
-type need struct{ program, debian string }
+type dependency struct{ program, debian string }
 
 var (
-	needed = []need{{"ip", "iproute2"}}
+	baseDependencies = []dependency{{"ip", "iproute2"}}
 	// workloadDependencies are required to run machines and apps.
-	forWork = []need{{"qemu-system-x86_64", "qemu-system-x86"}, {"qemu-img", "qemu-utils"}, {"runc", "runc"}, {"mkfs.ext4", "e2fsprogs"}}
+	workloadDependencies = []dependency{{"qemu-system-x86_64", "qemu-system-x86"}, {"qemu-img", "qemu-utils"}, {"runc", "runc"}, {"mkfs.ext4", "e2fsprogs"}}
 )
 
 // Options configures Run.
@@ -63,7 +63,7 @@ type Options struct {
 	// Completion is the bash completion script.
 	Completion string
 	// Progress is called with a one-line message for each step.
-	Say func(line string)
+	Progress func(line string)
 	// Output receives the output of failed commands, such as the package manager.
 	Output io.Writer
 
@@ -82,7 +82,7 @@ func Run(ctx context.Context, o Options) (started bool, err error) {
 	if _, err := exec.LookPath("systemctl"); err != nil {
 		return false, errors.New("install: no systemd on this host; configure your init system to run `argon server`")
 	}
-	if err := o.addPrograms(ctx); err != nil {
+	if err := o.installDependencies(ctx); err != nil {
 		return false, err
 	}
 	changed, err := o.putFiles(ctx)
@@ -93,10 +93,10 @@ func Run(ctx context.Context, o Options) (started bool, err error) {
 }
 
 // installDependencies installs any missing executables that the server needs.
-func (o Options) addPrograms(ctx context.Context) error {
-	needs := needed
+func (o Options) installDependencies(ctx context.Context) error {
+	needs := baseDependencies
 	if !o.Witness {
-		needs = append(needs[:len(needs):len(needs)], forWork...)
+		needs = append(needs[:len(needs):len(needs)], workloadDependencies...)
 	}
 	var missing []string
 	for _, n := range needs {
@@ -111,7 +111,7 @@ func (o Options) addPrograms(ctx context.Context) error {
 	if _, err := exec.LookPath("apt-get"); err != nil {
 		return fmt.Errorf("install: apt-get not found; install the equivalents of these Debian packages: %s", list)
 	}
-	o.Say("installing " + list)
+	o.Progress("installing " + list)
 	for _, args := range [][]string{{"update"}, append([]string{"install", "--yes", "--no-install-recommends"}, missing...)} {
 		cmd := exec.CommandContext(ctx, "apt-get", args...)
 		cmd.Env = append(os.Environ(), "DEBIAN_FRONTEND=noninteractive")
@@ -124,9 +124,9 @@ func (o Options) addPrograms(ctx context.Context) error {
 
 // putFiles writes the binary, unit and configuration files, unless a package has installed them.
 func (o Options) putFiles(ctx context.Context) (changed bool, err error) {
-	for _, unit := range packaged {
+	for _, unit := range packagedUnits {
 		if _, err := os.Stat(o.root + unit); err == nil {
-			o.Say("argon is installed as a package; keeping its binary and unit")
+			o.Progress("argon is installed as a package; keeping its binary and unit")
 			return false, nil
 		}
 	}
@@ -139,7 +139,7 @@ func (o Options) putFiles(ctx context.Context) (changed bool, err error) {
 		content []byte
 		mode    os.FileMode
 	}{
-		{Program, program, 0o755},
+		{BinaryPath, program, 0o755},
 		{unitFile, []byte(Unit), 0o644},
 		{sysctlFile, []byte(Sysctl), 0o644},
 		{completionFile, []byte(o.Completion), 0o644},
@@ -149,7 +149,7 @@ func (o Options) putFiles(ctx context.Context) (changed bool, err error) {
 			return false, fmt.Errorf("install: %w", err)
 		}
 		if wrote {
-			o.Say("wrote " + f.path)
+			o.Progress("wrote " + f.path)
 		}
 		changed = changed || wrote
 	}
@@ -183,7 +183,7 @@ func (o Options) start(ctx context.Context, changed bool) (started bool, err err
 		if err := o.systemctl(ctx, "enable", "argon"); err != nil {
 			return false, err
 		}
-		o.Say("systemd is not running; the server will start at the next boot")
+		o.Progress("systemd is not running; the server will start at the next boot")
 		return false, nil
 	}
 	if changed {

@@ -37,7 +37,7 @@ func (h *host) write(path, content string) {
 // install runs the installer and returns the commands that it ran, one per line.
 func (h *host) install(witness bool) (started bool, calls string, err error) {
 	h.write("/calls", "")
-	started, err = Run(h.t.Context(), Options{Witness: witness, Completion: "complete", Say: func(string) {}, Output: &h.printed, root: h.root})
+	started, err = Run(h.t.Context(), Options{Witness: witness, Completion: "complete", Progress: func(string) {}, Output: &h.printed, root: h.root})
 	text, readErr := os.ReadFile(h.root + "/calls")
 	return started, string(text), errors.Join(err, readErr)
 }
@@ -55,13 +55,13 @@ func TestRunIsIdempotent(t *testing.T) {
 			t.Fatalf("run %d: started %v, %v, called:\n%s", i+1, started, err, calls)
 		}
 	}
-	for path, want := range map[string]os.FileMode{Program: 0o755, unitFile: 0o644, sysctlFile: 0o644, completionFile: 0o644} {
+	for path, want := range map[string]os.FileMode{BinaryPath: 0o755, unitFile: 0o644, sysctlFile: 0o644, completionFile: 0o644} {
 		entries, _ := os.ReadDir(filepath.Dir(h.root + path))
 		if info, err := os.Stat(h.root + path); err != nil || info.Mode() != want || len(entries) != 1 {
 			t.Errorf("%s: %v, want mode %v and no other file among %v", path, err, want, entries)
 		}
 	}
-	if unit, _ := os.ReadFile(h.root + unitFile); string(unit) != Unit || !strings.Contains(Unit, "ExecStart="+Program) {
+	if unit, _ := os.ReadFile(h.root + unitFile); string(unit) != Unit || !strings.Contains(Unit, "ExecStart="+BinaryPath) {
 		t.Errorf("the unit does not start the installed program:\n%s", unit)
 	}
 }
@@ -80,12 +80,12 @@ func TestRunInstallsMissingPackages(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			h := newHost(t, strings.Fields(c.has)...)
-			h.write(packaged[0], "the package's unit")
+			h.write(packagedUnits[0], "the package's unit")
 			started, calls, err := h.install(c.witness)
 			if started || calls != c.calls || (err == nil) != (c.err == "") || err != nil && !strings.Contains(err.Error(), c.err) {
 				t.Errorf("started %v, %v, called:\n%s", started, err, calls)
 			}
-			if _, err := os.Stat(h.root + Program); err == nil {
+			if _, err := os.Stat(h.root + BinaryPath); err == nil {
 				t.Error("a second binary was installed beside the package's")
 			}
 		})

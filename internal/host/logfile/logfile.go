@@ -24,16 +24,16 @@ const MaxBytes = 8 << 20
 
 // queueLength is the number of writes that can be queued for the disk. Further writes are dropped,
 // because logging must never block.
-const waiting = 1024
+const queueLength = 1024
 
 // Writer writes to both another writer and the log files. It is safe for concurrent use.
 type Writer struct {
-	out    io.Writer
-	dir    string
-	max    int64
-	pieces chan []byte
-	done   sync.WaitGroup
-	once   sync.Once
+	out   io.Writer
+	dir   string
+	max   int64
+	queue chan []byte
+	done  sync.WaitGroup
+	once  sync.Once
 }
 
 // New returns a Writer that writes to out and to log files in dir, which is created on the first
@@ -41,8 +41,8 @@ type Writer struct {
 func New(dir string, out io.Writer) *Writer { return newWriter(dir, out, MaxBytes) }
 
 func newWriter(dir string, out io.Writer, size int64) *Writer {
-	w := &Writer{out: out, dir: dir, max: size, pieces: make(chan []byte, waiting)}
-	w.done.Go(w.keep)
+	w := &Writer{out: out, dir: dir, max: size, queue: make(chan []byte, queueLength)}
+	w.done.Go(w.writeLoop)
 	return w
 }
 
@@ -50,7 +50,7 @@ func newWriter(dir string, out io.Writer, size int64) *Writer {
 // causes lines to be dropped from the files.
 func (w *Writer) Write(p []byte) (int, error) {
 	select {
-	case w.pieces <- append([]byte(nil), p...):
+	case w.queue <- append([]byte(nil), p...):
 	default:
 	}
 	return w.out.Write(p)
@@ -58,14 +58,14 @@ func (w *Writer) Write(p []byte) (int, error) {
 
 // Close waits for queued writes to reach the files. Write must not be called after Close.
 func (w *Writer) Close() {
-	w.once.Do(func() { close(w.pieces) })
+	w.once.Do(func() { close(w.queue) })
 	w.done.Wait()
 }
 
 // writeLoop drains the queue into the files.
-func (w *Writer) keep() {
+func (w *Writer) writeLoop() {
 	files := Files{Dir: w.dir, Max: w.max}
-	for p := range w.pieces {
+	for p := range w.queue {
 		_, _ = files.Write(p) // The next write reopens the file after an error.
 	}
 	_ = files.Close()
@@ -113,17 +113,17 @@ func (w *Files) open() error {
 		return err
 	}
 	path := filepath.Join(w.Dir, current)
-	if about, err := os.Stat(path); err == nil && about.Size() >= w.Max {
+	if info, err := os.Stat(path); err == nil && info.Size() >= w.Max {
 		_ = os.Rename(path, filepath.Join(w.Dir, previous))
 	}
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
 	if err != nil {
 		return err
 	}
-	about, err := f.Stat()
+	info, err := f.Stat()
 	if err != nil {
 		return errors.Join(err, f.Close())
 	}
-	w.f, w.size = f, about.Size()
+	w.f, w.size = f, info.Size()
 	return nil
 }

@@ -24,7 +24,7 @@ func lines(t *testing.T, dir string, q Query) []string {
 }
 
 // Rotation keeps the most recent lines and bounds disk usage.
-func TestFilesTakeTurns(t *testing.T) {
+func TestRotation(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "log")
 	var out bytes.Buffer
 	w := newWriter(dir, &out, 1000)
@@ -53,7 +53,7 @@ func TestFilesTakeTurns(t *testing.T) {
 }
 
 // A new Writer appends to the log of the previous one.
-func TestNextRun(t *testing.T) {
+func TestAppendAfterRestart(t *testing.T) {
 	dir := t.TempDir()
 	for i := range 2 {
 		w := New(dir, io.Discard)
@@ -66,20 +66,20 @@ func TestNextRun(t *testing.T) {
 }
 
 // An unwritable log directory does not block or fail writes.
-func TestNoRoomForFiles(t *testing.T) {
+func TestUnwritableDirectory(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "file")
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	var out bytes.Buffer
 	w := New(filepath.Join(file, "log"), &out)
-	for range 2 * waiting {
+	for range 2 * queueLength {
 		if _, err := io.WriteString(w, "x\n"); err != nil {
 			t.Fatal(err)
 		}
 	}
 	w.Close()
-	if out.Len() != 4*waiting {
+	if out.Len() != 4*queueLength {
 		t.Errorf("other writer received %d bytes", out.Len())
 	}
 	if got := lines(t, filepath.Join(filepath.Dir(file), "log"), Query{}); got != nil {

@@ -15,7 +15,7 @@ import (
 )
 
 // pollInterval is how often a followed file is checked for new data.
-const lookAgain = 100 * time.Millisecond
+const pollInterval = 100 * time.Millisecond
 
 // maxLine is the length in bytes at which an overlong line is split.
 const maxLine = 64 << 10
@@ -40,7 +40,7 @@ func Read(ctx context.Context, dir string, q Query, send func(line string) error
 
 // ReadWithCursors is like Read but also provides cursors for Query.After. It passes the position
 // before the first line to onStart, and the position after each line to send.
-func ReadWithCursors(ctx context.Context, dir string, q Query, begun func(Cursor) error, send func(string, Cursor) error) error {
+func ReadWithCursors(ctx context.Context, dir string, q Query, onStart func(Cursor) error, send func(string, Cursor) error) error {
 	old, err := readLines(filepath.Join(dir, previous))
 	if err != nil {
 		return err
@@ -60,7 +60,7 @@ func ReadWithCursors(ctx context.Context, dir string, q Query, begun func(Cursor
 	if skipped := len(all) - len(lines); skipped > 0 {
 		start = all[skipped-1].end
 	}
-	if err := begun(start); err != nil {
+	if err := onStart(start); err != nil {
 		return err
 	}
 	for {
@@ -75,7 +75,7 @@ func ReadWithCursors(ctx context.Context, dir string, q Query, begun func(Cursor
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-time.After(lookAgain):
+		case <-time.After(pollInterval):
 		}
 		if lines, err = t.read(); err != nil {
 			return err
@@ -149,13 +149,13 @@ func (t *tail) read() ([]line, error) {
 			}
 			t.end = Cursor{inode: about.Ino}
 		}
-		over := t.isOver() // Check before reading so that writes just before the rotation are not lost.
+		rotated := t.isRotated() // Check before reading so that writes just before the rotation are not lost.
 		data, err := io.ReadAll(t.f)
 		if err != nil {
 			return nil, fmt.Errorf("read log: %w", err)
 		}
 		lines = append(lines, t.split(data)...)
-		if !over {
+		if !rotated {
 			return lines, nil
 		}
 		t.close()
@@ -163,7 +163,7 @@ func (t *tail) read() ([]line, error) {
 }
 
 // isRotated reports whether the open file is no longer the current log file.
-func (t *tail) isOver() bool {
+func (t *tail) isRotated() bool {
 	ours, err := t.f.Stat()
 	if err != nil {
 		return false

@@ -51,21 +51,21 @@ const (
 	blockSize = 512
 	// deadConnTimeout is how long requests wait for a replacement connection, in seconds. It is
 	// effectively infinite.
-	forEver = 1 << 30
+	deadConnTimeout = 1 << 30
 )
 
 // Connect creates a device for a connection to an export with the given size in bytes and
 // transmission flags. The caller may use its copy of the connection only to detect that it has
 // closed.
 func (o *Devices) Connect(conn *os.File, size int64, flags uint16) (*Device, error) {
-	if err := neverFull(conn); err != nil {
+	if err := growSendBuffer(conn); err != nil {
 		return nil, err
 	}
-	answers, err := o.module.tell(cmdConnect, func(a *netlink.AttributeEncoder) {
+	replies, err := o.module.execute(cmdConnect, func(a *netlink.AttributeEncoder) {
 		a.Uint64(attrSizeBytes, uint64(size))
 		a.Uint64(attrBlockSizeBytes, blockSize)
 		a.Uint64(attrServerFlags, uint64(flags))
-		a.Uint64(attrDeadConnTimeout, forEver)
+		a.Uint64(attrDeadConnTimeout, deadConnTimeout)
 		a.String(attrBackendIdentifier, o.owner)
 		addSocket(a, conn)
 	})
@@ -73,7 +73,7 @@ func (o *Devices) Connect(conn *os.File, size int64, flags uint16) (*Device, err
 		return nil, fmt.Errorf("create NBD device: %w", err)
 	}
 	d := &Device{devices: o}
-	if d.number, err = indexIn(answers); err != nil {
+	if d.number, err = parseIndex(replies); err != nil {
 		return nil, err
 	}
 	if err := d.hold(); err != nil {
@@ -89,16 +89,16 @@ func (d *Device) hold() (err error) {
 		return err
 	}
 	queue := filepath.Join("/sys/block", filepath.Base(d.Path()), "queue")
-	for name, value := range settings {
+	for name, value := range queueSettings {
 		if err := os.WriteFile(filepath.Join(queue, name), []byte(value), 0); err != nil {
 			return err
 		}
 	}
-	return d.change(func(a *netlink.AttributeEncoder) { a.Uint64(attrClientFlags, cflagDisconnectOnClose) })
+	return d.reconfigure(func(a *netlink.AttributeEncoder) { a.Uint64(attrClientFlags, cflagDisconnectOnClose) })
 }
 
 // queueSettings are the sysfs settings for a device's request queue.
-var settings = map[string]string{
+var queueSettings = map[string]string{
 	// Requests in flight on a dead connection are resent after this many milliseconds. On a live
 	// connection they keep waiting, and the kernel logs a message.
 	"io_timeout": "5000",
@@ -109,9 +109,9 @@ var settings = map[string]string{
 // growSendBuffer makes the socket's send buffer large enough for all 128 requests that can be in
 // flight. Otherwise the kernel could block on the socket while holding a lock that it needs to
 // disconnect the device.
-func neverFull(conn *os.File) error {
-	const room = 64 << 20
-	if err := unix.SetsockoptInt(int(conn.Fd()), unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, room); err != nil {
+func growSendBuffer(conn *os.File) error {
+	const sendBufferBytes = 64 << 20
+	if err := unix.SetsockoptInt(int(conn.Fd()), unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, sendBufferBytes); err != nil {
 		return fmt.Errorf("set socket send buffer size: %w", err)
 	}
 	return nil
@@ -126,19 +126,19 @@ func path(number uint32) string { return fmt.Sprintf("/dev/nbd%d", number) }
 // that the previous connection is dead, so the caller must retry. Reconnect fails if Release or an
 // operator has disconnected the device.
 func (d *Device) Reconnect(conn *os.File) error {
-	if err := neverFull(conn); err != nil {
+	if err := growSendBuffer(conn); err != nil {
 		return err
 	}
-	return d.change(func(a *netlink.AttributeEncoder) { addSocket(a, conn) })
+	return d.reconfigure(func(a *netlink.AttributeEncoder) { addSocket(a, conn) })
 }
 
 // Resize sets the device's size in bytes.
 func (d *Device) Resize(size int64) error {
-	return d.change(func(a *netlink.AttributeEncoder) { a.Uint64(attrSizeBytes, uint64(size)) })
+	return d.reconfigure(func(a *netlink.AttributeEncoder) { a.Uint64(attrSizeBytes, uint64(size)) })
 }
 
-func (d *Device) change(what func(*netlink.AttributeEncoder)) error {
-	_, err := d.devices.module.tell(cmdReconfigure, func(a *netlink.AttributeEncoder) {
+func (d *Device) reconfigure(what func(*netlink.AttributeEncoder)) error {
+	_, err := d.devices.module.execute(cmdReconfigure, func(a *netlink.AttributeEncoder) {
 		a.Uint32(attrIndex, d.number)
 		a.String(attrBackendIdentifier, d.devices.owner) // The kernel rejects the request without it.
 		what(a)
@@ -159,7 +159,7 @@ func (d *Device) Close() error {
 }
 
 func (m *module) disconnect(number uint32) error {
-	if _, err := m.tell(cmdDisconnect, func(a *netlink.AttributeEncoder) { a.Uint32(attrIndex, number) }); err != nil {
+	if _, err := m.execute(cmdDisconnect, func(a *netlink.AttributeEncoder) { a.Uint32(attrIndex, number) }); err != nil {
 		return fmt.Errorf("disconnect %s: %w", path(number), err)
 	}
 	return nil

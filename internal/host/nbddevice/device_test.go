@@ -80,7 +80,7 @@ func TestConnectDisconnectsAfterFailure(t *testing.T) {
 	want := []request{
 		{1, map[uint16][]byte{
 			2: nlenc.Uint64Bytes(5 << 40), 3: nlenc.Uint64Bytes(512), 5: nlenc.Uint64Bytes(0x105),
-			7: sockets, 8: nlenc.Uint64Bytes(forEver), 10: nlenc.Bytes("owner"),
+			7: sockets, 8: nlenc.Uint64Bytes(deadConnTimeout), 10: nlenc.Bytes("owner"),
 		}},
 		{2, map[uint16][]byte{1: nlenc.Uint32Bytes(absentIndex)}},
 	}
@@ -118,7 +118,7 @@ func TestKernelErrorsAreReturned(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	if _, err := indexIn([]genetlink.Message{{Data: attribute(t, 2, nlenc.Uint64Bytes(1))}}); err == nil {
+	if _, err := parseIndex([]genetlink.Message{{Data: attribute(t, 2, nlenc.Uint64Bytes(1))}}); err == nil {
 		t.Error("a reply without an index was accepted as device 0")
 	}
 }

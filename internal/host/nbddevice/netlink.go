@@ -79,9 +79,9 @@ func dialHost() (conn *genetlink.Conn, err error) {
 func (m *module) close() error { return m.conn.Close() }
 
 // execute sends a command to the module and waits for it to complete.
-func (m *module) tell(command uint8, what func(*netlink.AttributeEncoder)) ([]genetlink.Message, error) {
+func (m *module) execute(command uint8, encode func(*netlink.AttributeEncoder)) ([]genetlink.Message, error) {
 	a := netlink.NewAttributeEncoder()
-	what(a)
+	encode(a)
 	data, err := a.Encode()
 	if err != nil {
 		return nil, err
@@ -104,8 +104,8 @@ func addSocket(a *netlink.AttributeEncoder, conn *os.File) {
 }
 
 // parseIndex extracts the device number from a netlink reply.
-func indexIn(answers []genetlink.Message) (uint32, error) {
-	for _, m := range answers {
+func parseIndex(replies []genetlink.Message) (uint32, error) {
+	for _, m := range replies {
 		a, err := netlink.NewAttributeDecoder(m.Data)
 		if err != nil {
 			return 0, err

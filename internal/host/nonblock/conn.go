@@ -32,11 +32,11 @@ type Conn struct {
 
 // transfer holds the arguments and result of a system call.
 type transfer struct {
-	call func(fd uintptr) bool // created once to avoid allocating a closure per call
-	vec  []unix.Iovec
-	now  bool // do not wait for the socket to become ready
-	n    int
-	err  syscall.Errno
+	call   func(fd uintptr) bool // created once to avoid allocating a closure per call
+	vec    []unix.Iovec
+	noWait bool // do not wait for the socket to become ready
+	n      int
+	err    syscall.Errno
 }
 
 // New wraps the socket nc in a Conn that takes ownership of it. If nc is not a socket, New returns
@@ -71,7 +71,7 @@ func (t *transfer) do(call, fd uintptr) bool {
 		if err != 0 {
 			t.n = 0
 		}
-		return err != unix.EAGAIN || t.now
+		return err != unix.EAGAIN || t.noWait
 	}
 }
 
@@ -103,16 +103,16 @@ func (c *Conn) Write(p []byte) (int, error) {
 
 // WriteAll writes all buffers, in a single system call if the socket has enough space. It does not
 // modify the buffers.
-func (c *Conn) WriteAll(pieces net.Buffers) (int64, error) { return c.write(pieces, false) }
+func (c *Conn) WriteAll(bufs net.Buffers) (int64, error) { return c.write(bufs, false) }
 
 // TryWrite writes as much of the buffers as the socket accepts without blocking.
-func (c *Conn) WriteNow(pieces net.Buffers) (int64, error) { return c.write(pieces, true) }
+func (c *Conn) TryWrite(bufs net.Buffers) (int64, error) { return c.write(bufs, true) }
 
-func (c *Conn) write(pieces net.Buffers, now bool) (int64, error) {
+func (c *Conn) write(bufs net.Buffers, now bool) (int64, error) {
 	t := &c.out
-	t.now = now
+	t.noWait = now
 	t.vec = t.vec[:0]
-	for _, p := range pieces {
+	for _, p := range bufs {
 		if len(p) > 0 {
 			t.vec = append(t.vec, vec(p))
 		}

@@ -39,7 +39,7 @@ func pair(t *testing.T) (near *nonblock.Conn, far net.Conn) {
 
 // randomBuffers returns n random bytes, both whole and split into more buffers than one system call
 // accepts.
-func pieces(n int) (cut net.Buffers, whole []byte) {
+func randomBuffers(n int) (cut net.Buffers, whole []byte) {
 	r := rand.New(rand.NewPCG(1, 2))
 	whole = make([]byte, n)
 	for i := range whole {
@@ -53,9 +53,9 @@ func pieces(n int) (cut net.Buffers, whole []byte) {
 	return cut, whole
 }
 
-func TestBothWays(t *testing.T) {
+func TestEcho(t *testing.T) {
 	near, far := pair(t)
-	cut, whole := pieces(3 << 20) // larger than the socket buffer
+	cut, whole := randomBuffers(3 << 20) // larger than the socket buffer
 	echoed := make(chan error, 1)
 	go func() {
 		_, err := io.CopyN(far, far, int64(len(whole)))
@@ -82,14 +82,14 @@ func TestBothWays(t *testing.T) {
 }
 
 // TryWrite writes as much as fits and returns the byte count.
-func TestWriteNow(t *testing.T) {
+func TestTryWrite(t *testing.T) {
 	near, far := pair(t)
-	cut, whole := pieces(3 << 20)
-	n, err := near.WriteNow(cut)
+	cut, whole := randomBuffers(3 << 20)
+	n, err := near.TryWrite(cut)
 	if err != nil || n == 0 || n == int64(len(whole)) {
 		t.Fatalf("wrote %d of %d bytes, %v; want a partial write", n, len(whole), err)
 	}
-	if more, err := near.WriteNow(cut); more != 0 || err != nil {
+	if more, err := near.TryWrite(cut); more != 0 || err != nil {
 		t.Errorf("wrote %d more bytes to a full socket, %v", more, err)
 	}
 	got := make([]byte, n)
@@ -98,7 +98,7 @@ func TestWriteNow(t *testing.T) {
 	}
 }
 
-func TestEnds(t *testing.T) {
+func TestDeadlineAndClose(t *testing.T) {
 	near, far := pair(t)
 	if err := near.SetReadDeadline(time.Unix(1, 0)); err != nil {
 		t.Fatal(err)

@@ -77,7 +77,7 @@ type Exit struct {
 	// Code is the exit code, or -1 if the process was killed by a signal.
 	Code int `json:"code"`
 	// Description is a readable form, such as "exit status 1" or "signal: killed".
-	How string `json:"how"`
+	Description string `json:"how"`
 }
 
 // maxExits is the number of exits that Exits retains.

@@ -28,7 +28,7 @@ func newProcesses(t *testing.T, allowed func() error) *Processes {
 	thread := NewThread()
 	s := New(Options{
 		Thread: thread, Tree: none, Env: []string{"A=b"}, Allowed: allowed,
-		File: func(string) *os.File { return nil }, Ended: func(Exit) {}, Log: slog.New(slog.DiscardHandler),
+		File: func(string) *os.File { return nil }, OnExit: func(Exit) {}, Log: slog.New(slog.DiscardHandler),
 	})
 	t.Cleanup(func() {
 		s.Close()
@@ -51,7 +51,7 @@ func run(t *testing.T, s *Processes, p Process) error {
 }
 
 // A failed start returns the cause and releases the reserved ID.
-func TestDoesNotStart(t *testing.T) {
+func TestStartFailure(t *testing.T) {
 	s := newProcesses(t, always)
 	for want, p := range map[string]Process{
 		"executable file not found":       {ID: "a", Path: "no-such-program"},
@@ -66,7 +66,7 @@ func TestDoesNotStart(t *testing.T) {
 }
 
 // A process is killed if permission to run is revoked while it starts.
-func TestForbiddenMeanwhile(t *testing.T) {
+func TestDisallowedDuringStart(t *testing.T) {
 	asked, forbidden := 0, errors.New("too late")
 	s := newProcesses(t, func() error {
 		if asked++; asked > 1 {
@@ -78,13 +78,13 @@ func TestForbiddenMeanwhile(t *testing.T) {
 		t.Errorf("got %v", err)
 	}
 	s.Close()
-	if exits := s.Exits(); len(exits) != 1 || exits[0] != (Exit{ID: "a", Code: -1, How: "signal: killed"}) {
+	if exits := s.Exits(); len(exits) != 1 || exits[0] != (Exit{ID: "a", Code: -1, Description: "signal: killed"}) {
 		t.Errorf("exits = %v, want one kill", exits)
 	}
 }
 
 // A process that is killed while it is starting does not survive.
-func TestKilledWhileStarted(t *testing.T) {
+func TestKillDuringStart(t *testing.T) {
 	s := newProcesses(t, always)
 	start, err := s.Reserve("a")
 	if err != nil {

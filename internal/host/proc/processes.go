@@ -31,8 +31,8 @@ type Options struct {
 	// File returns a duplicate of the descriptor named in Process.Files, or nil if there is none.
 	File func(name string) *os.File
 	// OnExit is called after a process and all its descendants have exited.
-	Ended func(Exit)
-	Log   *slog.Logger
+	OnExit func(Exit)
+	Log    *slog.Logger
 }
 
 // Processes manages children of this process. It is safe for concurrent use.
@@ -49,15 +49,15 @@ type Processes struct {
 // process tracks a child and its descendants. pid is 0 while the child is starting, and after it
 // has exited while its descendants are being killed.
 type process struct {
-	pid  int
-	gone chan struct{}
+	pid    int
+	exited chan struct{}
 	// group is nil if cgroups are unavailable.
 	group *cgroup.Group
 	// releasing tracks the release of the process's devices. It must finish before the ID is
 	// reused, because the next process has the same device owner tag.
 	releasing sync.WaitGroup
 	// killRequested is set if Kill was called while the process was starting.
-	doomed bool
+	killRequested bool
 }
 
 // New returns an empty Processes.
@@ -77,7 +77,7 @@ func (s *Processes) Reserve(id string) (start func(Process) (pid int, err error)
 	if err := s.allowed(); err != nil {
 		return nil, err
 	}
-	one := &process{gone: make(chan struct{})}
+	one := &process{exited: make(chan struct{})}
 	s.byID[id] = one
 	return func(p Process) (int, error) { return s.start(p, one) }, nil
 }
@@ -97,13 +97,13 @@ func (s *Processes) start(p Process, one *process) (pid int, err error) {
 	defer s.mu.Unlock()
 	if err != nil {
 		delete(s.byID, p.ID)
-		close(one.gone)
+		close(one.exited)
 		return 0, fmt.Errorf("start %s: %w", p.ID, err)
 	}
 	one.pid = cmd.Process.Pid
 	s.wg.Go(func() { s.wait(p.ID, one, cmd) })
 	err = s.allowed()
-	if one.doomed {
+	if one.killRequested {
 		err = fmt.Errorf("%s was killed while starting", p.ID)
 	}
 	if err != nil {
@@ -148,7 +148,7 @@ func (s *Processes) spawn(p Process, one *process) (_ *exec.Cmd, err error) {
 	}
 	if err := s.opts.Thread.Do(start); err != nil {
 		if one.group != nil {
-			err = errors.Join(err, one.group.End())
+			err = errors.Join(err, one.group.Destroy())
 		}
 		return nil, err
 	}
@@ -160,12 +160,12 @@ func (s *Processes) group(p Process) (*cgroup.Group, error) {
 	if !s.opts.Tree.Usable() {
 		return nil, nil
 	}
-	group, err := s.opts.Tree.Make(p.ID)
+	group, err := s.opts.Tree.Create(p.ID)
 	if err != nil {
 		return nil, err
 	}
 	if err := group.Set(p.Limits); err != nil {
-		return nil, errors.Join(err, group.End())
+		return nil, errors.Join(err, group.Destroy())
 	}
 	return group, nil
 }
@@ -187,19 +187,19 @@ func (s *Processes) wait(id string, one *process, cmd *exec.Cmd) {
 	s.mu.Unlock()
 	// The descendants must be gone before the ID can be reused.
 	if one.group != nil {
-		if err := one.group.End(); err != nil {
+		if err := one.group.Destroy(); err != nil {
 			s.opts.Log.Error("failed to kill descendants of process", "id", id, "err", err)
 		}
 	}
 	one.releasing.Wait()
-	exit := Exit{ID: id, Code: cmd.ProcessState.ExitCode(), How: cmd.ProcessState.String()}
+	exit := Exit{ID: id, Code: cmd.ProcessState.ExitCode(), Description: cmd.ProcessState.String()}
 	s.mu.Lock()
 	delete(s.byID, id)
 	s.exits.Add(exit)
 	s.mu.Unlock()
-	s.opts.Log.Info("process exited", "id", id, "pid", pid, "how", exit.How)
-	close(one.gone)
-	s.opts.Ended(exit)
+	s.opts.Log.Info("process exited", "id", id, "pid", pid, "how", exit.Description)
+	close(one.exited)
+	s.opts.OnExit(exit)
 }
 
 // Kill kills a process and waits until it has exited. An unknown ID is not an error.
@@ -209,7 +209,7 @@ func (s *Processes) Kill(ctx context.Context, id string) error {
 	switch {
 	case one == nil:
 	case one.pid == 0:
-		one.doomed = true
+		one.killRequested = true
 	default:
 		s.signal(id, one)
 	}
@@ -218,7 +218,7 @@ func (s *Processes) Kill(ctx context.Context, id string) error {
 		return nil
 	}
 	select {
-	case <-one.gone:
+	case <-one.exited:
 		return nil
 	case <-ctx.Done():
 		return fmt.Errorf("wait for %s to exit: %w", id, ctx.Err())
@@ -278,7 +278,7 @@ func (s *Processes) Limit(id string, l cgroup.Limits) error {
 		}
 		return fmt.Errorf("%w: it uses %s", ErrCannotLimit, s.opts.Tree.Describe())
 	}
-	return one.group.SetProcessors(l)
+	return one.group.SetCPU(l)
 }
 
 // List returns the running processes.
@@ -300,7 +300,7 @@ func (s *Processes) Done(id string) <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if one := s.byID[id]; one != nil {
-		return one.gone
+		return one.exited
 	}
 	gone := make(chan struct{})
 	close(gone)

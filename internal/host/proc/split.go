@@ -10,25 +10,25 @@ import (
 // Split partitions r into two isolated runners. The first owns the processes whose IDs start with
 // prefix, which it adds and strips transparently. The second owns the rest.
 func Split(r Runner, prefix string) (with, without Runner) {
-	return part{r, prefix}, rest{r, prefix}
+	return prefixRunner{r, prefix}, remainderRunner{r, prefix}
 }
 
-type part struct {
+type prefixRunner struct {
 	all    Runner
 	prefix string
 }
 
 // Start implements Runner.
-func (p part) Start(ctx context.Context, one Process) (int, error) {
+func (p prefixRunner) Start(ctx context.Context, one Process) (int, error) {
 	one.ID = p.prefix + one.ID
 	return p.all.Start(ctx, one)
 }
 
 // Kill implements Runner.
-func (p part) Kill(ctx context.Context, id string) error { return p.all.Kill(ctx, p.prefix+id) }
+func (p prefixRunner) Kill(ctx context.Context, id string) error { return p.all.Kill(ctx, p.prefix+id) }
 
 // List implements Runner.
-func (p part) List(ctx context.Context) ([]Running, error) {
+func (p prefixRunner) List(ctx context.Context) ([]Running, error) {
 	all, err := p.all.List(ctx)
 	mine := []Running{}
 	for _, one := range all {
@@ -40,15 +40,15 @@ func (p part) List(ctx context.Context) ([]Running, error) {
 }
 
 // Limit implements Runner.
-func (p part) Limit(ctx context.Context, id string, l cgroup.Limits) error {
+func (p prefixRunner) Limit(ctx context.Context, id string, l cgroup.Limits) error {
 	return p.all.Limit(ctx, p.prefix+id, l)
 }
 
 // Done implements Runner.
-func (p part) Done(id string) <-chan struct{} { return p.all.Done(p.prefix + id) }
+func (p prefixRunner) Done(id string) <-chan struct{} { return p.all.Done(p.prefix + id) }
 
 // Exit implements Runner.
-func (p part) Exit(id string) *Exit {
+func (p prefixRunner) Exit(id string) *Exit {
 	exit := p.all.Exit(p.prefix + id)
 	if exit == nil {
 		return nil
@@ -58,13 +58,13 @@ func (p part) Exit(id string) *Exit {
 	return &mine
 }
 
-type rest struct {
+type remainderRunner struct {
 	Runner
 	prefix string
 }
 
 // List implements Runner.
-func (r rest) List(ctx context.Context) ([]Running, error) {
+func (r remainderRunner) List(ctx context.Context) ([]Running, error) {
 	all, err := r.Runner.List(ctx)
 	mine := []Running{}
 	for _, one := range all {

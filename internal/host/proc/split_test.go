@@ -7,17 +7,17 @@ import (
 )
 
 // fakeRunner is a Runner that only records process IDs.
-type all struct {
+type fakeRunner struct {
 	Runner
 	ids []string
 }
 
-func (a *all) Start(_ context.Context, p Process) (int, error) {
+func (a *fakeRunner) Start(_ context.Context, p Process) (int, error) {
 	a.ids = append(a.ids, p.ID)
 	return len(a.ids), nil
 }
 
-func (a *all) List(context.Context) ([]Running, error) {
+func (a *fakeRunner) List(context.Context) ([]Running, error) {
 	var list []Running
 	for i, id := range a.ids {
 		list = append(list, Running{ID: id, PID: i + 1})
@@ -25,16 +25,16 @@ func (a *all) List(context.Context) ([]Running, error) {
 	return list, nil
 }
 
-func (a *all) Kill(_ context.Context, id string) error {
+func (a *fakeRunner) Kill(_ context.Context, id string) error {
 	a.ids = slices.DeleteFunc(a.ids, func(one string) bool { return one == id })
 	return nil
 }
 
-func (a *all) Exit(id string) *Exit { return &Exit{ID: id, Code: 3} }
+func (a *fakeRunner) Exit(id string) *Exit { return &Exit{ID: id, Code: 3} }
 
 // Each half of a split runner starts, lists and kills only its own processes.
 func TestSplit(t *testing.T) {
-	shared := &all{}
+	shared := &fakeRunner{}
 	apps, machines := Split(shared, "app-")
 	for _, r := range []Runner{apps, machines} {
 		if _, err := r.Start(t.Context(), Process{ID: "a"}); err != nil {

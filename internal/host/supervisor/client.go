@@ -22,23 +22,23 @@ import (
 
 // ErrNoSupervisor is returned when this process was not started by a supervisor or its supervisor
 // has exited.
-var ErrNoGuard = errors.New("no supervisor")
+var ErrNoSupervisor = errors.New("no supervisor")
 
 // Client is the daemon's end of the connection. It also tracks the deadline and kills the guests
 // itself if the supervisor hangs. It is safe for concurrent use.
 type Client struct {
-	nc      *net.UnixConn
-	reading sync.WaitGroup
-	fence   *fence // nil if cgroups are unavailable
-	ring    *alarm // drives fence
-	knows   []string
-	kept    fdStore
+	nc         *net.UnixConn
+	reading    sync.WaitGroup
+	fence      *fence // nil if cgroups are unavailable
+	fenceAlarm *alarm // drives fence
+	features   []string
+	kept       fdStore
 
-	sending sync.Mutex
+	sendMu sync.Mutex
 
 	mu      sync.Mutex
 	seq     uint64
-	waiting map[uint64]chan answer
+	waiting map[uint64]chan response
 	// running holds a channel for each guest that is known to be running. The channel is closed
 	// when the guest exits.
 	running map[string]chan struct{}
@@ -48,31 +48,31 @@ type Client struct {
 
 // Connect opens the connection that this process inherited from the supervisor.
 func Connect(ctx context.Context) (*Client, error) {
-	fd, err := strconv.Atoi(os.Getenv(fdName))
+	fd, err := strconv.Atoi(os.Getenv(fdEnv))
 	if err != nil {
-		return nil, fmt.Errorf("%s is not set: %w", fdName, ErrNoGuard)
+		return nil, fmt.Errorf("%s is not set: %w", fdEnv, ErrNoSupervisor)
 	}
 	// Child processes must inherit neither the variable nor the descriptor.
-	_ = os.Unsetenv(fdName)
+	_ = os.Unsetenv(fdEnv)
 	unix.CloseOnExec(fd)
 	nc, err := connOf(fd)
 	if err != nil {
 		return nil, err
 	}
 	c := newClient(nc)
-	c.knows = strings.Split(os.Getenv(knowsName), ",")
-	err = c.takeKept(os.Getenv(keptName))
-	_, _ = os.Unsetenv(knowsName), os.Unsetenv(keptName)
+	c.features = strings.Split(os.Getenv(featuresEnv), ",")
+	err = c.inheritFiles(os.Getenv(storedFilesEnv))
+	_, _ = os.Unsetenv(featuresEnv), os.Unsetenv(storedFilesEnv)
 	if err != nil {
 		return nil, errors.Join(err, c.Close())
 	}
 	// Learn which guests are already running.
 	_, err = c.List(ctx)
 	if err == nil {
-		err = c.learnExits(ctx)
+		err = c.loadExits(ctx)
 	}
 	if err == nil {
-		err = c.raiseFence(ctx)
+		err = c.startFence(ctx)
 	}
 	if err != nil {
 		return nil, errors.Join(err, c.Close())
@@ -81,13 +81,13 @@ func Connect(ctx context.Context) (*Client, error) {
 }
 
 func newClient(nc *net.UnixConn) *Client {
-	c := &Client{nc: nc, waiting: map[uint64]chan answer{}, running: map[string]chan struct{}{}, lost: make(chan struct{})}
+	c := &Client{nc: nc, waiting: map[uint64]chan response{}, running: map[string]chan struct{}{}, lost: make(chan struct{})}
 	c.reading.Go(c.read)
 	return c
 }
 
 // startFence makes this process enforce the deadline too.
-func (c *Client) raiseFence(ctx context.Context) error {
+func (c *Client) startFence(ctx context.Context) error {
 	about, err := c.About(ctx)
 	if err != nil {
 		return err
@@ -100,7 +100,7 @@ func (c *Client) raiseFence(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	c.ring, c.fence = ring, &fence{now: boottime.Now, alarm: ring, after: fenceAfter, kill: func() {
+	c.fenceAlarm, c.fence = ring, &fence{now: boottime.Now, alarm: ring, after: fenceAfter, kill: func() {
 		_ = groups.KillAll() // On failure, the supervisor reports the error and the watchdog is the fallback.
 	}}
 	c.reading.Go(func() {
@@ -119,7 +119,7 @@ func (c *Client) Lost() <-chan struct{} { return c.lost }
 func (c *Client) Close() error {
 	err := c.nc.Close()
 	if c.fence != nil {
-		c.ring.close()
+		c.fenceAlarm.close()
 	}
 	c.kept.close()
 	c.reading.Wait()
@@ -136,7 +136,7 @@ func (c *Client) Ready(ctx context.Context) error {
 // Status sends a one-line status to the service manager. serving indicates that startup is
 // complete.
 func (c *Client) Status(ctx context.Context, serving bool, text string) error {
-	if !c.Knows("status") {
+	if !c.Supports("status") {
 		return nil
 	}
 	_, err := c.call(ctx, request{Op: opStatus, Serving: serving, Text: text})
@@ -163,7 +163,7 @@ func (c *Client) LimitDeadline(ctx context.Context, until time.Duration) error {
 			return err
 		}
 	}
-	if !c.Knows("lower") {
+	if !c.Supports("lower") {
 		return nil
 	}
 	_, err := c.call(ctx, request{Op: opLower, Until: until})
@@ -172,15 +172,15 @@ func (c *Client) LimitDeadline(ctx context.Context, until time.Duration) error {
 
 // Start implements proc.Runner. It returns ErrDeadline if no guest may run.
 func (c *Client) Start(ctx context.Context, p proc.Process) (pid int, err error) {
-	if len(p.Files)+len(p.Namespaces) > 0 && !c.Knows("parts") {
-		return 0, fmt.Errorf("guest %s: files and namespaces: %w", p.ID, ErrOlder)
+	if len(p.Files)+len(p.Namespaces) > 0 && !c.Supports("parts") {
+		return 0, fmt.Errorf("guest %s: files and namespaces: %w", p.ID, ErrUnsupported)
 	}
 	// Track the guest before starting it, or its exit notification could arrive first.
-	gone := c.known(p.ID)
+	gone := c.track(p.ID)
 	a, err := c.call(ctx, request{Op: opStart, Process: &p})
 	if err != nil {
 		if !errors.Is(err, proc.ErrExists) {
-			c.forget(p.ID, gone)
+			c.untrack(p.ID, gone)
 		}
 		return 0, fmt.Errorf("guest %s: %w", p.ID, err)
 	}
@@ -197,10 +197,10 @@ func (c *Client) Kill(ctx context.Context, id string) error {
 func (c *Client) Limit(ctx context.Context, id string, l cgroup.Limits) error {
 	var err error
 	switch {
-	case c.Knows("limit"):
+	case c.Supports("limit"):
 		_, err = c.call(ctx, request{Op: opLimit, ID: id, Limits: l})
 	case l != (cgroup.Limits{}):
-		err = fmt.Errorf("%w: %w", proc.ErrCannotLimit, ErrOlder)
+		err = fmt.Errorf("%w: %w", proc.ErrCannotLimit, ErrUnsupported)
 	}
 	if err != nil {
 		return fmt.Errorf("set limits of guest %s: %w", id, err)
@@ -210,8 +210,8 @@ func (c *Client) Limit(ctx context.Context, id string, l cgroup.Limits) error {
 
 // About returns the supervisor's mechanisms for killing and limiting guests.
 func (c *Client) About(ctx context.Context) (About, error) {
-	if !c.Knows("about") {
-		return About{Text: "process groups, no limits: " + ErrOlder.Error()}, nil
+	if !c.Supports("about") {
+		return About{Text: "process groups, no limits: " + ErrUnsupported.Error()}, nil
 	}
 	a, err := c.call(ctx, request{Op: opAbout})
 	if err != nil {
@@ -226,12 +226,12 @@ func (c *Client) About(ctx context.Context) (About, error) {
 // Keep stores a file in the supervisor's fd store under name, so that the next daemon inherits it.
 // An example is a socket that must accept connections while no daemon is running.
 func (c *Client) Keep(ctx context.Context, name string, f *os.File) error {
-	err := ErrOlder
-	if c.Knows("keep") {
+	err := ErrUnsupported
+	if c.Supports("keep") {
 		_, err = c.call(ctx, request{Op: opKeep, ID: name, file: f})
 	}
 	if err == nil {
-		err = c.kept.keepCopy(name, f)
+		err = c.kept.putCopy(name, f)
 	}
 	if err != nil {
 		return fmt.Errorf("store file descriptor %s: %w", name, err)
@@ -241,11 +241,11 @@ func (c *Client) Keep(ctx context.Context, name string, f *os.File) error {
 
 // Kept returns a duplicate of the file stored under name, or nil if there is none. The caller must
 // close it.
-func (c *Client) Kept(name string) *os.File { return c.kept.take(name) }
+func (c *Client) Kept(name string) *os.File { return c.kept.get(name) }
 
 // Drop removes a file from the fd store.
 func (c *Client) Drop(ctx context.Context, name string) error {
-	if !c.Knows("keep") {
+	if !c.Supports("keep") {
 		return nil
 	}
 	c.kept.drop(name)
@@ -254,7 +254,7 @@ func (c *Client) Drop(ctx context.Context, name string) error {
 }
 
 // inheritFiles adopts the files that earlier daemons stored.
-func (c *Client) takeKept(names string) error {
+func (c *Client) inheritFiles(names string) error {
 	if names == "" {
 		return nil
 	}
@@ -265,7 +265,7 @@ func (c *Client) takeKept(names string) error {
 	for i, name := range list {
 		fd := childFD + 1 + i
 		unix.CloseOnExec(fd)
-		if err := c.kept.keep(name, os.NewFile(uintptr(fd), name)); err != nil {
+		if err := c.kept.put(name, os.NewFile(uintptr(fd), name)); err != nil {
 			return err
 		}
 	}
@@ -274,7 +274,7 @@ func (c *Client) takeKept(names string) error {
 
 // Supports reports whether the supervisor, which may be older than the daemon, supports an optional
 // feature.
-func (c *Client) Knows(what string) bool { return slices.Contains(c.knows, what) }
+func (c *Client) Supports(what string) bool { return slices.Contains(c.features, what) }
 
 // List implements proc.Runner.
 func (c *Client) List(ctx context.Context) ([]proc.Running, error) {
@@ -283,14 +283,14 @@ func (c *Client) List(ctx context.Context) ([]proc.Running, error) {
 		return nil, err
 	}
 	for _, r := range a.Guests {
-		c.known(r.ID)
+		c.track(r.ID)
 	}
 	return a.Guests, nil
 }
 
 // loadExits fetches the exits that occurred while no daemon was running.
-func (c *Client) learnExits(ctx context.Context) error {
-	if !c.Knows("exit") {
+func (c *Client) loadExits(ctx context.Context) error {
+	if !c.Supports("exit") {
 		return nil
 	}
 	a, err := c.call(ctx, request{Op: opExits})
@@ -321,7 +321,7 @@ func (c *Client) Done(id string) <-chan struct{} {
 	return gone
 }
 
-func (c *Client) known(id string) chan struct{} {
+func (c *Client) track(id string) chan struct{} {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.running[id] == nil {
@@ -330,7 +330,7 @@ func (c *Client) known(id string) chan struct{} {
 	return c.running[id]
 }
 
-func (c *Client) forget(id string, gone chan struct{}) {
+func (c *Client) untrack(id string, gone chan struct{}) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.running[id] == gone {
@@ -339,8 +339,8 @@ func (c *Client) forget(id string, gone chan struct{}) {
 	}
 }
 
-func (c *Client) call(ctx context.Context, r request) (answer, error) {
-	reply := make(chan answer, 1)
+func (c *Client) call(ctx context.Context, r request) (response, error) {
+	reply := make(chan response, 1)
 	c.mu.Lock()
 	c.seq++
 	r.Seq = c.seq
@@ -353,16 +353,16 @@ func (c *Client) call(ctx context.Context, r request) (answer, error) {
 	}()
 	line, err := json.Marshal(r)
 	if err != nil {
-		return answer{}, fmt.Errorf("encode supervisor request: %w", err)
+		return response{}, fmt.Errorf("encode supervisor request: %w", err)
 	}
 	if len(line) >= maxLine {
-		return answer{}, fmt.Errorf("supervisor request is too large (%d bytes)", len(line))
+		return response{}, fmt.Errorf("supervisor request is too large (%d bytes)", len(line))
 	}
-	c.sending.Lock()
+	c.sendMu.Lock()
 	err = writeMessage(c.nc, append(line, '\n'), r.file)
-	c.sending.Unlock()
+	c.sendMu.Unlock()
 	if err != nil {
-		return answer{}, fmt.Errorf("send supervisor request: %w: %w", ErrNoGuard, err)
+		return response{}, fmt.Errorf("send supervisor request: %w: %w", ErrNoSupervisor, err)
 	}
 	select {
 	case a := <-reply:
@@ -372,10 +372,10 @@ func (c *Client) call(ctx context.Context, r request) (answer, error) {
 		case a := <-reply: // The response arrived just before the connection closed.
 			return a, a.err()
 		default:
-			return answer{}, ErrNoGuard
+			return response{}, ErrNoSupervisor
 		}
 	case <-ctx.Done():
-		return answer{}, fmt.Errorf("wait for supervisor response: %w", ctx.Err())
+		return response{}, fmt.Errorf("wait for supervisor response: %w", ctx.Err())
 	}
 }
 
@@ -384,7 +384,7 @@ func (c *Client) read() {
 	defer close(c.lost)
 	in := lines(c.nc)
 	for in.Scan() {
-		var a answer
+		var a response
 		if err := json.Unmarshal(in.Bytes(), &a); err != nil {
 			_ = c.nc.Close()
 			return

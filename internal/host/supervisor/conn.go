@@ -16,9 +16,9 @@ type conn struct {
 	fdStore *fdStore
 	// ready is called when the daemon reports that it has started.
 	ready   func()
-	manager manager
+	manager serviceManager
 
-	sending sync.Mutex
+	sendMu sync.Mutex
 }
 
 // writeTimeout bounds how long a hung daemon can block a response. Senders block on nothing else.
@@ -60,7 +60,7 @@ func (c *conn) begin(ctx context.Context, r request) (rest func()) {
 	}
 	start, err := c.guests.Reserve(r.Process.ID)
 	return func() {
-		a := answer{Seq: r.Seq}
+		a := response{Seq: r.Seq}
 		if err == nil {
 			a.PID, err = start(*r.Process)
 		}
@@ -70,7 +70,7 @@ func (c *conn) begin(ctx context.Context, r request) (rest func()) {
 }
 
 func (c *conn) handle(ctx context.Context, r request) {
-	a := answer{Seq: r.Seq}
+	a := response{Seq: r.Seq}
 	var err error
 	switch r.Op {
 	case opReady:
@@ -84,7 +84,7 @@ func (c *conn) handle(ctx context.Context, r request) {
 	case opAbout:
 		a.About = c.guests.about()
 	case opKeep:
-		err = c.fdStore.keep(r.ID, r.file)
+		err = c.fdStore.put(r.ID, r.file)
 	case opLower:
 		err = c.guests.lower(r.Until)
 	case opStatus:
@@ -95,8 +95,8 @@ func (c *conn) handle(ctx context.Context, r request) {
 		c.fdStore.drop(r.ID)
 	case opList:
 		// A guest's exit notification must follow every list that includes the guest.
-		c.sending.Lock()
-		defer c.sending.Unlock()
+		c.sendMu.Lock()
+		defer c.sendMu.Unlock()
 		a.Guests = c.guests.List()
 		c.write(a)
 		return
@@ -106,15 +106,15 @@ func (c *conn) handle(ctx context.Context, r request) {
 }
 
 // send writes one response.
-func (c *conn) send(a answer) {
-	c.sending.Lock()
-	defer c.sending.Unlock()
+func (c *conn) send(a response) {
+	c.sendMu.Lock()
+	defer c.sendMu.Unlock()
 	c.write(a)
 }
 
 // write is like send but requires the caller to hold c.sendMu. If the daemon does not accept the
 // response, the connection is closed, which ends the daemon.
-func (c *conn) write(a answer) {
+func (c *conn) write(a response) {
 	line, err := json.Marshal(a)
 	if err == nil {
 		_ = c.nc.SetWriteDeadline(time.Now().Add(writeTimeout))

@@ -23,18 +23,18 @@ type fdStore struct {
 }
 
 // maxStoredFiles limits the store's size, because every daemon inherits each file as a descriptor.
-const maxKept = 4096
+const maxStoredFiles = 4096
 
 // put stores f and takes ownership of it.
-func (s *fdStore) keep(name string, f *os.File) error {
+func (s *fdStore) put(name string, f *os.File) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	old := s.files[name]
 	switch {
 	case name == "":
 		return errors.Join(errors.New("stored file descriptor requires a name"), f.Close())
-	case old == nil && len(s.files) >= maxKept:
-		return errors.Join(fmt.Errorf("fd store is full (%d files)", maxKept), f.Close())
+	case old == nil && len(s.files) >= maxStoredFiles:
+		return errors.Join(fmt.Errorf("fd store is full (%d files)", maxStoredFiles), f.Close())
 	case old != nil:
 		_ = old.Close()
 	}
@@ -46,16 +46,16 @@ func (s *fdStore) keep(name string, f *os.File) error {
 }
 
 // putCopy stores a duplicate of f, so the caller can keep using f.
-func (s *fdStore) keepCopy(name string, f *os.File) error {
+func (s *fdStore) putCopy(name string, f *os.File) error {
 	c, err := duplicate(f)
 	if err != nil {
 		return err
 	}
-	return s.keep(name, c)
+	return s.put(name, c)
 }
 
 // get returns a duplicate of the named file, or nil if there is none.
-func (s *fdStore) take(name string) *os.File {
+func (s *fdStore) get(name string) *os.File {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	f := s.files[name]
@@ -132,13 +132,13 @@ type fileReader struct {
 }
 
 // maxPendingFiles limits both the descriptors received per read and the number queued.
-const maxBeside = 16
+const maxPendingFiles = 16
 
 func (r *fileReader) Read(p []byte) (int, error) {
-	m, err := fdpass.Receive(r.conn, p, maxBeside)
+	m, err := fdpass.Receive(r.conn, p, maxPendingFiles)
 	r.files = append(r.files, m.Files...)
 	switch {
-	case len(m.Files) > 0 && len(r.files) > maxBeside:
+	case len(m.Files) > 0 && len(r.files) > maxPendingFiles:
 		err = fmt.Errorf("received %d file descriptors without a keep request", len(r.files))
 	case errors.Is(err, io.EOF):
 		err = io.EOF // io.Reader requires an unwrapped EOF.
@@ -163,10 +163,10 @@ func (r *fileReader) close() {
 }
 
 // writeMessage writes a whole message. If file is not nil, it is attached to the first byte.
-func writeMessage(nc *net.UnixConn, b []byte, beside *os.File) error {
+func writeMessage(nc *net.UnixConn, b []byte, file *os.File) error {
 	n := 0
-	if beside != nil {
-		err := withFD(beside, func(fd int) (err error) {
+	if file != nil {
+		err := withFD(file, func(fd int) (err error) {
 			n, err = fdpass.Send(nc, b, fd)
 			return err
 		})

@@ -14,10 +14,10 @@ import (
 
 // While no daemon runs, connections to a stored socket wait for the next daemon instead of being
 // refused.
-func TestKeptSocket(t *testing.T) {
-	w := newWorld(t, "")
+func TestStoredSocket(t *testing.T) {
+	w := newHarness(t, "")
 	w.must("ready")
-	if got := w.ask("serve s"); !strings.Contains(got, "nothing is kept") {
+	if got := w.command("serve s"); !strings.Contains(got, "nothing is kept") {
 		t.Fatalf("serve before keep: %q", got)
 	}
 	w.must("keep s")
@@ -25,7 +25,7 @@ func TestKeptSocket(t *testing.T) {
 		daemon := w.must("pid")
 		w.signal(w.cmd.Process.Pid, unix.SIGSTOP) // Delay the daemon's restart.
 		w.signal(daemon, unix.SIGKILL)
-		w.gone(daemon)
+		w.waitExited(daemon)
 		nc, err := net.Dial("unix", filepath.Join(w.dir, "s"))
 		if err != nil {
 			t.Fatalf("dial while no daemon is running: %v", err)
@@ -44,15 +44,15 @@ func TestKeptSocket(t *testing.T) {
 	}
 	daemon := w.must("pid")
 	w.signal(daemon, unix.SIGKILL)
-	w.gone(daemon)
-	if got := w.ask("serve s"); !strings.Contains(got, "nothing is kept") {
+	w.waitExited(daemon)
+	if got := w.command("serve s"); !strings.Contains(got, "nothing is kept") {
 		t.Errorf("serve after drop: %q", got)
 	}
 }
 
 // A daemon that crashes with an unread response resets its connection. The supervisor reports the
 // reset rather than an internal read error.
-func TestConnectionThatIsReset(t *testing.T) {
+func TestConnectionReset(t *testing.T) {
 	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		t.Fatal(err)

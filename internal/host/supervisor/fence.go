@@ -10,7 +10,7 @@ import (
 // supervisor.
 type fence struct {
 	now   func() time.Duration
-	alarm setter
+	alarm alarmSetter
 	// after is the grace period that lets the other fence act first.
 	after time.Duration
 	kill  func()
@@ -20,7 +20,7 @@ type fence struct {
 }
 
 // alarmSetter is the part of alarm that a fence uses.
-type setter interface {
+type alarmSetter interface {
 	set(at time.Duration) error
 }
 

@@ -24,7 +24,7 @@ import (
 
 // blockInKernel vforks a child that neither exits nor execs, which leaves this process blocked in
 // the kernel, in state D in /proc/PID/stat.
-func waitForEver() {
+func blockInKernel() {
 	_, _, errno := unix.RawSyscall6(unix.SYS_CLONE, unix.CLONE_VFORK|uintptr(unix.SIGCHLD), 0, 0, 0, 0, 0)
 	if errno != 0 {
 		os.Exit(1)
@@ -38,7 +38,7 @@ func waitForEver() {
 // one that hides only cgroup v2.
 const noGroups = mountsName + "=nothing"
 
-func oldGroups(t *testing.T) string {
+func v1OnlyEnv(t *testing.T) string {
 	t.Helper()
 	mounts, err := os.ReadFile("/proc/self/mountinfo")
 	if err != nil {
@@ -54,15 +54,15 @@ func oldGroups(t *testing.T) string {
 }
 
 // forEachKillMethod runs test with every mechanism for killing guests.
-func eachWay(t *testing.T, test func(t *testing.T, w *world, groups bool)) {
+func forEachKillMethod(t *testing.T, test func(t *testing.T, w *harness, groups bool)) {
 	for name, env := range map[string][]string{
-		"cgroups": nil, "cgroup v1": {oldGroups(t)}, "process groups": {noGroups},
+		"cgroups": nil, "cgroup v1": {v1OnlyEnv(t)}, "process groups": {noGroups},
 	} {
 		t.Run(name, func(t *testing.T) {
-			w := newWorld(t, "", env...)
-			groups := strings.HasPrefix(w.ask("about"), "cgroup v")
+			w := newHarness(t, "", env...)
+			groups := strings.HasPrefix(w.command("about"), "cgroup v")
 			if want := !strings.HasPrefix(name, "process"); groups != want {
-				t.Skip("not available on this host: ", w.ask("about"))
+				t.Skip("not available on this host: ", w.command("about"))
 			}
 			test(t, w, groups)
 		})
@@ -70,9 +70,9 @@ func eachWay(t *testing.T, test func(t *testing.T, w *world, groups bool)) {
 }
 
 // child waits until a process has a child and returns the child's PID.
-func (w *world) child(of int) (pid int) {
+func (w *harness) child(of int) (pid int) {
 	w.t.Helper()
-	w.until(fmt.Sprintf("process %d has a child", of), func() bool {
+	w.waitUntil(fmt.Sprintf("process %d has a child", of), func() bool {
 		tasks, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/children", of))
 		for _, path := range tasks {
 			data, _ := os.ReadFile(path)
@@ -87,16 +87,16 @@ func (w *world) child(of int) (pid int) {
 }
 
 // A guest and its descendants are killed when the lease expires, whatever state they are in.
-func TestDeadlineEndsWhatIsHardToEnd(t *testing.T) {
+func TestKillGuestInAnyState(t *testing.T) {
 	t.Run("stopped", func(t *testing.T) {
-		eachWay(t, func(_ *testing.T, w *world, _ bool) {
+		forEachKillMethod(t, func(_ *testing.T, w *harness, _ bool) {
 			guest := w.startFor(2*time.Second, "a")
 			w.signal(guest, unix.SIGSTOP)
-			w.gone(guest)
+			w.waitExited(guest)
 		})
 	})
 	t.Run("forked", func(t *testing.T) {
-		eachWay(t, func(t *testing.T, w *world, groups bool) {
+		forEachKillMethod(t, func(t *testing.T, w *harness, groups bool) {
 			if !groups {
 				t.Skip("a new session escapes the process group")
 			}
@@ -104,17 +104,17 @@ func TestDeadlineEndsWhatIsHardToEnd(t *testing.T) {
 			guest := w.must("run a setsid --fork --wait sh -c read<" + w.fifo("never"))
 			forked := w.child(guest)
 			w.must("kill a")
-			w.gone(guest)
+			w.waitExited(guest)
 			if alive(forked) {
 				t.Error("forked child outlived the guest")
 			}
 		})
 	})
 	t.Run("blocked in the kernel", func(t *testing.T) {
-		eachWay(t, func(_ *testing.T, w *world, _ bool) {
+		forEachKillMethod(t, func(_ *testing.T, w *harness, _ bool) {
 			w.must("deadline 1h")
 			guest := w.must("run a env %s=waits %s", roleName, os.Args[0])
-			w.until("the guest is blocked in the kernel", func() bool {
+			w.waitUntil("the guest is blocked in the kernel", func() bool {
 				stats, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", guest))
 				for _, path := range stats {
 					stat, _ := os.ReadFile(path)
@@ -125,13 +125,13 @@ func TestDeadlineEndsWhatIsHardToEnd(t *testing.T) {
 				return false
 			})
 			w.must("kill a")
-			w.gone(guest)
+			w.waitExited(guest)
 		})
 	})
 }
 
 // fifo creates a named pipe that is never written to.
-func (w *world) fifo(name string) string {
+func (w *harness) fifo(name string) string {
 	w.t.Helper()
 	path := filepath.Join(w.dir, name)
 	if err := unix.Mkfifo(path, 0o600); err != nil {
@@ -141,15 +141,15 @@ func (w *world) fifo(name string) string {
 }
 
 // If the supervisor is stalled when the lease expires, the daemon kills the guests.
-func TestGuardHangs(t *testing.T) {
-	eachWay(t, func(t *testing.T, w *world, groups bool) {
+func TestSupervisorHangs(t *testing.T) {
+	forEachKillMethod(t, func(t *testing.T, w *harness, groups bool) {
 		if !groups {
 			t.Skip("only the parent can kill process groups")
 		}
 		w.must("ready")
 		guest := w.startFor(2*time.Second, "a")
 		w.signal(w.cmd.Process.Pid, unix.SIGSTOP)
-		w.gone(guest)
+		w.waitExited(guest)
 		w.signal(w.cmd.Process.Pid, unix.SIGCONT)
 		w.must("done a")
 	})
@@ -157,20 +157,20 @@ func TestGuardHangs(t *testing.T) {
 
 // If the supervisor is killed after a guest has forked, the next supervisor kills the processes
 // that the kernel left running.
-func TestNextGuardEndsWhatIsLeft(t *testing.T) {
-	w := newWorld(t, "")
-	if !strings.HasPrefix(w.ask("about"), "cgroup v") {
-		t.Skip(w.ask("about"))
+func TestNextSupervisorKillsLeftovers(t *testing.T) {
+	w := newHarness(t, "")
+	if !strings.HasPrefix(w.command("about"), "cgroup v") {
+		t.Skip(w.command("about"))
 	}
 	w.must("deadline 1h")
 	guest := w.must("run a setsid --fork --wait sh -c read<" + w.fifo("never"))
 	forked := w.child(guest)
 	w.signal(w.cmd.Process.Pid, unix.SIGKILL)
-	w.gone(guest)
+	w.waitExited(guest)
 	_ = w.cmd.Wait()
 	w.run("")
-	w.gone(forked)
-	if got := w.ask("list"); got != "" {
+	w.waitExited(forked)
+	if got := w.command("list"); got != "" {
 		t.Errorf("still running: %q", got)
 	}
 }
@@ -178,13 +178,13 @@ func TestNextGuardEndsWhatIsLeft(t *testing.T) {
 // On an operator's restart request, the old daemon shuts down gracefully and the guests keep
 // running.
 func TestRestart(t *testing.T) {
-	w := newWorld(t, "")
+	w := newHarness(t, "")
 	w.must("ready")
 	w.must("deadline 1h")
 	daemon, guest := w.must("pid"), w.must("start a")
 	w.signal(w.cmd.Process.Pid, unix.SIGHUP)
-	w.gone(daemon)
-	if got := w.ask("list"); got != fmt.Sprintf("a=%d", guest) {
+	w.waitExited(daemon)
+	if got := w.command("list"); got != fmt.Sprintf("a=%d", guest) {
 		t.Errorf("new daemon lists %q, want a=%d", got, guest)
 	}
 	if _, err := os.Stat(filepath.Join(w.dir, "stopped")); err != nil {
@@ -194,35 +194,35 @@ func TestRestart(t *testing.T) {
 
 // The new daemon after a restart has a shorter lease than the one that covered the restart.
 func TestDeadlineIsLowered(t *testing.T) {
-	w := newWorld(t, "")
+	w := newHarness(t, "")
 	w.must("deadline 1h")
 	guest := w.must("start a")
 	w.must("lower 2h")
 	w.must("start b")
 	w.must("lower 100ms")
-	w.gone(guest)
+	w.waitExited(guest)
 	w.must("done b")
 }
 
 func TestCannotLimit(t *testing.T) {
-	w := newWorld(t, "", noGroups)
+	w := newHarness(t, "", noGroups)
 	w.must("deadline 1h")
 	w.must("start a")
 	w.must("limit a 0") // No limit is requested.
-	if got := w.ask("limit a 30"); !strings.Contains(got, proc.ErrCannotLimit.Error()) {
+	if got := w.command("limit a 30"); !strings.Contains(got, proc.ErrCannotLimit.Error()) {
 		t.Errorf("got %q", got)
 	}
 }
 
 func TestLimit(t *testing.T) {
-	w := newWorld(t, "")
-	if about := w.ask("about"); !strings.Contains(about, "processors") {
+	w := newHarness(t, "")
+	if about := w.command("about"); !strings.Contains(about, "processors") {
 		t.Skip(about)
 	}
 	w.must("deadline 1h")
 	guest := w.must("start a")
 	w.must("limit a 30")
-	if got := w.ask("limit b 30"); !strings.Contains(got, "is not running") {
+	if got := w.command("limit b 30"); !strings.Contains(got, "is not running") {
 		t.Errorf("limit of an unknown guest: %q", got)
 	}
 	self, err := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", guest))
@@ -235,13 +235,13 @@ func TestLimit(t *testing.T) {
 }
 
 // fakeAlarm never fires. Tests call enforce directly.
-type chime struct{}
+type fakeAlarm struct{}
 
-func (chime) set(time.Duration) error { return nil }
+func (fakeAlarm) set(time.Duration) error { return nil }
 
 // The lease clock keeps running while the host is suspended, and the alarm fires immediately on
 // resume. The wall clock is never consulted.
-func TestHostSleeps(t *testing.T) {
+func TestHostSuspend(t *testing.T) {
 	none, err := cgroup.Open(cgroup.Options{Mounts: "nothing"})
 	if err != nil {
 		t.Fatal(err)
@@ -255,7 +255,7 @@ func TestHostSleeps(t *testing.T) {
 		defer mu.Unlock()
 		return clock
 	}
-	g := newGuests(now, chime{}, proc.Options{Thread: th, Tree: none, Ended: func(proc.Exit) {}, Log: slog.New(slog.DiscardHandler)})
+	g := newGuests(now, fakeAlarm{}, proc.Options{Thread: th, Tree: none, OnExit: func(proc.Exit) {}, Log: slog.New(slog.DiscardHandler)})
 	defer g.Close()
 	if err := g.extend(time.Hour + 3*time.Second); err != nil {
 		t.Fatal(err)
@@ -280,7 +280,7 @@ func TestHostSleeps(t *testing.T) {
 		t.Error("watchdog would be fed while a guest runs without a lease")
 	}
 	g.enforce()
-	(&world{t: t}).gone(pid)
+	(&harness{t: t}).waitExited(pid)
 	if _, err := g.Reserve("b"); !errors.Is(err, ErrDeadline) {
 		t.Errorf("Reserve after suspend: got %v, want ErrDeadline", err)
 	}
@@ -293,11 +293,11 @@ func TestWatchdog(t *testing.T) {
 	if err := os.WriteFile(path, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	w := newWorld(t, "", watchdogName+"="+path)
+	w := newHarness(t, "", watchdogName+"="+path)
 	w.must("ready")
 	w.must("deadline 1h")
 	w.must("start a")
-	w.until("the watchdog is fed", func() bool {
+	w.waitUntil("the watchdog is fed", func() bool {
 		data, err := os.ReadFile(path)
 		return err == nil && len(data) > 1
 	})
@@ -315,12 +315,12 @@ func TestWatchdog(t *testing.T) {
 }
 
 // The watchdog stays armed if the supervisor is killed.
-func TestWatchdogOfADeadGuard(t *testing.T) {
+func TestWatchdogStaysArmedAfterKill(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "watchdog")
 	if err := os.WriteFile(path, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	w := newWorld(t, "", watchdogName+"="+path)
+	w := newHarness(t, "", watchdogName+"="+path)
 	w.must("ready")
 	w.signal(w.cmd.Process.Pid, unix.SIGKILL)
 	_ = w.cmd.Wait()
@@ -358,14 +358,14 @@ func TestWatchdogStarves(t *testing.T) {
 
 // An abandoned start request is followed by a kill. Whichever is processed first, nothing is left
 // running.
-func TestKillFindsAStart(t *testing.T) {
+func TestKillRacesWithStart(t *testing.T) {
 	none, err := cgroup.Open(cgroup.Options{Mounts: "nothing"})
 	if err != nil {
 		t.Fatal(err)
 	}
 	th := proc.NewThread()
 	defer th.Close()
-	g := newGuests(boottime.Now, chime{}, proc.Options{Thread: th, Tree: none, Ended: func(proc.Exit) {}, Log: slog.New(slog.DiscardHandler)})
+	g := newGuests(boottime.Now, fakeAlarm{}, proc.Options{Thread: th, Tree: none, OnExit: func(proc.Exit) {}, Log: slog.New(slog.DiscardHandler)})
 	defer g.Close()
 	if err := g.extend(boottime.Now() + time.Hour); err != nil {
 		t.Fatal(err)
@@ -394,7 +394,7 @@ func TestKillFindsAStart(t *testing.T) {
 }
 
 // Lowering the deadline also applies to the daemon's own fence.
-func TestFenceMovesBack(t *testing.T) {
+func TestFenceLower(t *testing.T) {
 	kills := 0
 	ring, err := newAlarm()
 	if err != nil {

@@ -17,7 +17,7 @@ type guests struct {
 }
 
 // newGuests returns an empty set of guests. It overrides o.Allowed and o.Env.
-func newGuests(now func() time.Duration, alarm setter, o proc.Options) *guests {
+func newGuests(now func() time.Duration, alarm alarmSetter, o proc.Options) *guests {
 	g := &guests{}
 	g.fence = &fence{now: now, alarm: alarm, kill: func() {
 		if n := g.KillAll(); n > 0 {
@@ -50,6 +50,6 @@ func (g *guests) about() *About {
 func guestEnv(env []string) []string {
 	return slices.DeleteFunc(env, func(e string) bool {
 		name, _, _ := strings.Cut(e, "=")
-		return slices.Contains([]string{fdName, knowsName, keptName, notifyName}, name)
+		return slices.Contains([]string{fdEnv, featuresEnv, storedFilesEnv, notifyName}, name)
 	})
 }

@@ -59,7 +59,7 @@ type About struct {
 
 // response is one JSON line from the supervisor. It is either the reply to a request or, if Seq is
 // 0, a notification that a guest has exited.
-type answer struct {
+type response struct {
 	Seq    uint64         `json:"seq,omitempty"`
 	Error  string         `json:"error,omitempty"`
 	Code   string         `json:"code,omitempty"`
@@ -76,7 +76,7 @@ type answer struct {
 var codes = map[string]error{"deadline": ErrDeadline, "exists": proc.ErrExists, "limit": proc.ErrCannotLimit}
 
 // fail records err in the response.
-func (a *answer) fail(err error) {
+func (a *response) fail(err error) {
 	if err == nil {
 		return
 	}
@@ -89,7 +89,7 @@ func (a *answer) fail(err error) {
 }
 
 // err returns the error recorded in the response.
-func (a *answer) err() error {
+func (a *response) err() error {
 	switch known := codes[a.Code]; {
 	case known != nil:
 		return known

@@ -14,28 +14,28 @@ const notifyName = "NOTIFY_SOCKET"
 
 // serviceManager notifies the service manager that started the supervisor, such as systemd, if
 // there is one. See sd_notify(3).
-type manager struct{ log *slog.Logger }
+type serviceManager struct{ log *slog.Logger }
 
-func (m manager) tell(lines ...string) {
+func (m serviceManager) notify(lines ...string) {
 	if _, err := daemon.SdNotify(false, strings.Join(lines, "\n")); err != nil {
 		m.log.Warn("failed to notify the service manager", "state", lines[0], "err", err)
 	}
 }
 
 // status reports the server's current activity. serving indicates that startup is complete.
-func (m manager) status(serving bool, text string) {
+func (m serviceManager) status(serving bool, text string) {
 	lines := []string{"STATUS=" + strings.Join(strings.Fields(text), " ")}
 	if serving {
 		lines = append([]string{daemon.SdNotifyReady}, lines...)
 	}
-	m.tell(lines...)
+	m.notify(lines...)
 }
 
 // reloading reports that the running daemon is being replaced.
-func (m manager) reloading() {
-	m.tell(daemon.SdNotifyReloading, strings.TrimSpace(daemon.SdNotifyMonotonicUsec()), "STATUS=restarting the daemon")
+func (m serviceManager) reloading() {
+	m.notify(daemon.SdNotifyReloading, strings.TrimSpace(daemon.SdNotifyMonotonicUsec()), "STATUS=restarting the daemon")
 }
 
-func (m manager) stopping() {
-	m.tell(daemon.SdNotifyStopping, "STATUS=migrating or shutting down machines")
+func (m serviceManager) stopping() {
+	m.notify(daemon.SdNotifyStopping, "STATUS=migrating or shutting down machines")
 }

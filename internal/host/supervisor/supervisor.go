@@ -36,7 +36,7 @@ type Options struct {
 	Restart <-chan os.Signal
 	// FatalExitCode is the exit code with which the daemon reports a permanent failure. The daemon
 	// is then not restarted.
-	Final int
+	FatalExitCode int
 	// StopTimeout is how long a stopping daemon may spend on its machines before it detaches its
 	// volumes.
 	StopTimeout time.Duration
@@ -55,20 +55,20 @@ func (e *ExitError) Error() string { return fmt.Sprintf("daemon exited with code
 const (
 	// fdEnv is the environment variable that tells the daemon which descriptor is its end of the
 	// connection. childFD is that descriptor.
-	fdName  = "ARGON_GUARD_FD"
+	fdEnv   = "ARGON_GUARD_FD"
 	childFD = 3
 	// featuresEnv lists the features that the supervisor supports beyond those of its first
 	// version. After an upgrade, the daemon is newer than the supervisor.
-	knowsName = "ARGON_GUARD_KNOWS"
-	knows     = "about,limit,user,keep,lower,status,exit,parts"
+	featuresEnv       = "ARGON_GUARD_KNOWS"
+	supportedFeatures = "about,limit,user,keep,lower,status,exit,parts"
 	// storedFilesEnv holds the names in the fd store as a JSON array. The corresponding descriptors
 	// follow childFD.
-	keptName = "ARGON_GUARD_KEPT"
+	storedFilesEnv = "ARGON_GUARD_KEPT"
 
 	// stopTimeout is how long a daemon may take to detach its volumes.
 	stopTimeout = 10 * time.Second
 	// stableRunTime is how long a daemon must run for the restart backoff to reset.
-	longRun = time.Minute
+	stableRunTime = time.Minute
 )
 
 // Run runs the daemon and its guests, restarting the daemon whenever it exits. When ctx is done,
@@ -80,34 +80,34 @@ func Run(ctx context.Context, o Options) error {
 		return err
 	}
 	defer groups.Close()
-	ring, err := newAlarm()
+	timer, err := newAlarm()
 	if err != nil {
 		return err
 	}
 	t := proc.NewThread()
 	defer t.Close()
-	g := &guard{opts: o, thread: t, manager: manager{o.Log}}
+	g := &supervisor{opts: o, thread: t, manager: serviceManager{o.Log}}
 	defer context.AfterFunc(ctx, g.manager.stopping)()
-	g.guests = newGuests(boottime.Now, ring, proc.Options{Thread: t, Tree: groups, File: g.fdStore.take, Ended: g.exited, Log: o.Log})
+	g.guests = newGuests(boottime.Now, timer, proc.Options{Thread: t, Tree: groups, File: g.fdStore.get, OnExit: g.exited, Log: o.Log})
 	o.Log.Info("guest process control: " + groups.Describe())
 	var watching sync.WaitGroup
 	watching.Go(func() {
-		for ring.wait() == nil {
+		for timer.wait() == nil {
 			g.guests.enforce()
 		}
 	})
-	err = g.watched(ctx)
+	err = g.runWithWatchdog(ctx)
 	g.guests.Close()
 	g.fdStore.close()
-	ring.close()
+	timer.close()
 	watching.Wait()
 	return err
 }
 
 // runWithWatchdog supervises the daemon while feeding the watchdog, if one is configured.
-func (g *guard) watched(ctx context.Context) error {
+func (g *supervisor) runWithWatchdog(ctx context.Context) error {
 	if g.opts.Watchdog == "" {
-		return g.keepDaemon(ctx)
+		return g.superviseDaemon(ctx)
 	}
 	dog, err := openWatchdog(g.opts.Watchdog)
 	if err != nil {
@@ -116,7 +116,7 @@ func (g *guard) watched(ctx context.Context) error {
 	ended := make(chan struct{})
 	var feeding sync.WaitGroup
 	feeding.Go(func() { dog.run(ended, g.guests.fenced, g.opts.Log) })
-	err = g.keepDaemon(ctx)
+	err = g.superviseDaemon(ctx)
 	g.guests.Close()
 	close(ended)
 	feeding.Wait()
@@ -124,12 +124,12 @@ func (g *guard) watched(ctx context.Context) error {
 }
 
 // supervisor holds the state of a running supervisor.
-type guard struct {
+type supervisor struct {
 	opts    Options
 	thread  *proc.Thread
 	guests  *guests
 	fdStore fdStore
-	manager manager
+	manager serviceManager
 
 	mu      sync.Mutex
 	current *conn
@@ -137,40 +137,40 @@ type guard struct {
 }
 
 // exited notifies the daemon that a guest has exited.
-func (g *guard) exited(how proc.Exit) {
+func (g *supervisor) exited(how proc.Exit) {
 	g.mu.Lock()
 	c := g.current
 	g.mu.Unlock()
 	if c != nil {
-		c.send(answer{Exited: how.ID, Exit: &how})
+		c.send(response{Exited: how.ID, Exit: &how})
 	}
 }
 
-func (g *guard) ready() {
+func (g *supervisor) ready() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.started = true
 }
 
-func (g *guard) everStarted() bool {
+func (g *supervisor) everStarted() bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.started
 }
 
 // restartBackoff is the delay between restarts of a daemon that keeps exiting.
-var pauses = backoff.Pauses{First: 100 * time.Millisecond, Longest: 5 * time.Second}
+var restartBackoff = backoff.Exponential{Initial: 100 * time.Millisecond, Max: 5 * time.Second}
 
 // superviseDaemon runs the daemon and restarts it when it exits.
-func (g *guard) keepDaemon(ctx context.Context) error {
+func (g *supervisor) superviseDaemon(ctx context.Context) error {
 	failures := 0
 	for {
 		began := time.Now()
-		asked, err := g.runDaemonUntilAsked(ctx)
+		restartRequested, err := g.runDaemonUntilRestart(ctx)
 		if ctx.Err() != nil {
 			return nil
 		}
-		if asked {
+		if restartRequested {
 			g.opts.Log.Info("restarting daemon on request")
 			continue
 		}
@@ -178,15 +178,15 @@ func (g *guard) keepDaemon(ctx context.Context) error {
 		ended := errors.As(err, &exit) && exit.Exited()
 		started := g.everStarted()
 		switch {
-		case ended && (!started || exit.ExitCode() == g.opts.Final):
+		case ended && (!started || exit.ExitCode() == g.opts.FatalExitCode):
 			return &ExitError{Code: exit.ExitCode()}
 		case err != nil && exit == nil && !started:
 			return err
 		}
-		if failures++; time.Since(began) > longRun {
+		if failures++; time.Since(began) > stableRunTime {
 			failures = 1
 		}
-		pause := pauses.After(failures)
+		pause := restartBackoff.After(failures)
 		g.manager.status(false, "daemon exited; restarting")
 		g.opts.Log.Error("daemon exited; restarting", "err", err, "pause", pause)
 		if backoff.Sleep(ctx, pause) != nil {
@@ -196,28 +196,28 @@ func (g *guard) keepDaemon(ctx context.Context) error {
 }
 
 // errRestartRequested is the cancellation cause for a requested daemon restart.
-var errAsked = errors.New("daemon restart requested")
+var errRestartRequested = errors.New("daemon restart requested")
 
 // runDaemonUntilRestart runs a daemon until it exits, a restart is requested or ctx is done.
-func (g *guard) runDaemonUntilAsked(ctx context.Context) (asked bool, err error) {
+func (g *supervisor) runDaemonUntilRestart(ctx context.Context) (restartRequested bool, err error) {
 	ctx, stop := context.WithCancelCause(ctx)
 	var waiting sync.WaitGroup
 	waiting.Go(func() {
 		select {
 		case <-g.opts.Restart:
 			g.manager.reloading()
-			stop(errAsked)
+			stop(errRestartRequested)
 		case <-ctx.Done():
 		}
 	})
 	err = g.runDaemon(ctx)
 	stop(nil)
 	waiting.Wait()
-	return errors.Is(context.Cause(ctx), errAsked), err
+	return errors.Is(context.Cause(ctx), errRestartRequested), err
 }
 
 // runDaemon runs a daemon until it exits or ctx is done.
-func (g *guard) runDaemon(ctx context.Context) error {
+func (g *supervisor) runDaemon(ctx context.Context) error {
 	ours, theirs, err := socketPair()
 	if err != nil {
 		return err
@@ -231,7 +231,7 @@ func (g *guard) runDaemon(ctx context.Context) error {
 	}
 	names, files := g.fdStore.all()
 	cmd.ExtraFiles = append([]*os.File{theirs}, files...) // These become childFD and the following descriptors.
-	cmd.Env = append(guestEnv(os.Environ()), fdName+"="+strconv.Itoa(childFD), knowsName+"="+knows, keptName+"="+names)
+	cmd.Env = append(guestEnv(os.Environ()), fdEnv+"="+strconv.Itoa(childFD), featuresEnv+"="+supportedFeatures, storedFilesEnv+"="+names)
 	// Use a separate process group so that Ctrl-C in a terminal reaches only the supervisor, which
 	// then stops the daemon gracefully.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
@@ -277,7 +277,7 @@ func stopWhenDone(ctx context.Context, p *os.Process, machines time.Duration, en
 		return
 	}
 	how := unix.SIGTERM
-	if errors.Is(context.Cause(ctx), errAsked) {
+	if errors.Is(context.Cause(ctx), errRestartRequested) {
 		how, machines = unix.SIGHUP, 0
 	}
 	_ = p.Signal(how) // The daemon may already have exited.

@@ -41,22 +41,22 @@ func TestMain(m *testing.M) {
 	case "":
 		goleak.VerifyTestMain(m)
 	case "guard":
-		os.Exit(beGuard())
+		os.Exit(supervisorMain())
 	case "daemon":
-		os.Exit(beDaemon())
+		os.Exit(daemonMain())
 	case "waits":
-		waitForEver()
+		blockInKernel()
 	}
 }
 
-func beGuard() int {
+func supervisorMain() int {
 	ctx, stop := signal.NotifyContext(context.Background(), unix.SIGTERM)
 	defer stop()
 	_ = os.Setenv(roleName, "daemon")
 	restart := make(chan os.Signal, 1)
 	signal.Notify(restart, unix.SIGHUP)
 	err := Run(ctx, Options{
-		Daemon: []string{os.Args[0]}, Final: finalCode, Watchdog: os.Getenv(watchdogName), Restart: restart,
+		Daemon: []string{os.Args[0]}, FatalExitCode: finalCode, Watchdog: os.Getenv(watchdogName), Restart: restart,
 		Groups: groupsOf(os.Getenv(dirName)),
 		Log:    slog.New(slog.NewTextHandler(os.Stderr, nil)),
 	})
@@ -77,7 +77,7 @@ func groupsOf(dir string) cgroup.Options {
 
 // daemonMain is a fake daemon that executes the commands that the test writes to its socket, one
 // per line.
-func beDaemon() int {
+func daemonMain() int {
 	dir := os.Getenv(dirName)
 	if code, err := os.ReadFile(filepath.Join(dir, "exit")); err == nil {
 		n, _ := strconv.Atoi(string(code))
@@ -110,12 +110,12 @@ func beDaemon() int {
 		go func() {
 			defer nc.Close()
 			line, _ := bufio.NewReader(nc).ReadString('\n')
-			fmt.Fprintln(nc, obey(c, dir, strings.Fields(line)))
+			fmt.Fprintln(nc, executeCommand(c, dir, strings.Fields(line)))
 		}()
 	}
 }
 
-func obey(c *Client, dir string, words []string) string {
+func executeCommand(c *Client, dir string, words []string) string {
 	ctx := context.Background()
 	arg := func(i int) string { return append(words, "", "")[i] }
 	var err error
@@ -150,7 +150,7 @@ func obey(c *Client, dir string, words []string) string {
 		})
 	case "how": // Report how a process exited.
 		if exit := c.Exit(arg(1)); exit != nil {
-			return fmt.Sprintf("%d, %s", exit.Code, exit.How)
+			return fmt.Sprintf("%d, %s", exit.Code, exit.Description)
 		}
 		return "unknown"
 	case "keep": // Store a listening socket.
@@ -216,21 +216,21 @@ func obey(c *Client, dir string, words []string) string {
 }
 
 // harness runs a supervisor and its processes.
-type world struct {
+type harness struct {
 	t   *testing.T
 	dir string
 	cmd *exec.Cmd
 }
 
-func newWorld(t *testing.T, exit string, env ...string) *world {
+func newHarness(t *testing.T, exit string, env ...string) *harness {
 	t.Helper()
-	w := &world{t: t, dir: t.TempDir()}
+	w := &harness{t: t, dir: t.TempDir()}
 	w.run(exit, env...)
 	return w
 }
 
 // run starts the supervisor.
-func (w *world) run(exit string, env ...string) {
+func (w *harness) run(exit string, env ...string) {
 	t := w.t
 	t.Helper()
 	if exit != "" {
@@ -257,10 +257,10 @@ func (w *world) run(exit string, env ...string) {
 }
 
 // command sends a command to the daemon, waiting for one to be running, and returns the reply.
-func (w *world) ask(format string, args ...any) string {
+func (w *harness) command(format string, args ...any) string {
 	w.t.Helper()
 	var reply string
-	w.until("the daemon responds", func() bool {
+	w.waitUntil("the daemon responds", func() bool {
 		nc, err := net.Dial("unix", filepath.Join(w.dir, "control"))
 		if err != nil {
 			return false
@@ -275,9 +275,9 @@ func (w *world) ask(format string, args ...any) string {
 }
 
 // must runs a command that must succeed and returns the PID in the reply, if any.
-func (w *world) must(format string, args ...any) int {
+func (w *harness) must(format string, args ...any) int {
 	w.t.Helper()
-	reply := w.ask(format, args...)
+	reply := w.command(format, args...)
 	if strings.HasPrefix(reply, "error") {
 		w.t.Fatalf(format+": %s", append(args, reply)...)
 	}
@@ -287,18 +287,18 @@ func (w *world) must(format string, args ...any) int {
 
 // startFor starts a guest with a short lease. It retries because on a slow host the lease may
 // expire before the guest starts.
-func (w *world) startFor(lease time.Duration, id string) (pid int) {
+func (w *harness) startFor(lease time.Duration, id string) (pid int) {
 	w.t.Helper()
-	w.until("the guest is started within its lease", func() bool {
+	w.waitUntil("the guest is started within its lease", func() bool {
 		w.must("deadline %v", lease)
 		var err error
-		pid, err = strconv.Atoi(w.ask("start %s", id))
+		pid, err = strconv.Atoi(w.command("start %s", id))
 		return err == nil
 	})
 	return pid
 }
 
-func (w *world) until(what string, f func() bool) {
+func (w *harness) waitUntil(what string, f func() bool) {
 	w.t.Helper()
 	for deadline := time.Now().Add(timeout); !f(); time.Sleep(5 * time.Millisecond) {
 		if time.Now().After(deadline) {
@@ -308,9 +308,9 @@ func (w *world) until(what string, f func() bool) {
 }
 
 // waitExited waits until a process has exited.
-func (w *world) gone(pid int) {
+func (w *harness) waitExited(pid int) {
 	w.t.Helper()
-	w.until(fmt.Sprintf("process %d has exited", pid), func() bool { return !alive(pid) })
+	w.waitUntil(fmt.Sprintf("process %d has exited", pid), func() bool { return !alive(pid) })
 }
 
 func alive(pid int) bool {
@@ -322,40 +322,40 @@ func alive(pid int) bool {
 	return state != "Z" && state != "X"
 }
 
-func (w *world) signal(pid int, s unix.Signal) {
+func (w *harness) signal(pid int, s unix.Signal) {
 	w.t.Helper()
 	if err := unix.Kill(pid, s); err != nil {
 		w.t.Fatal(err)
 	}
 }
 
-func TestDaemonIsStartedAgainAndGuestsStay(t *testing.T) {
-	w := newWorld(t, "")
+func TestGuestsSurviveDaemonRestart(t *testing.T) {
+	w := newHarness(t, "")
 	w.must("ready")
 	w.must("deadline 1h")
 	guest := w.must("start a")
 	for range 3 {
 		daemon := w.must("pid")
 		w.signal(daemon, unix.SIGKILL)
-		w.gone(daemon)
-		if got := w.ask("list"); got != fmt.Sprintf("a=%d", guest) {
+		w.waitExited(daemon)
+		if got := w.command("list"); got != fmt.Sprintf("a=%d", guest) {
 			t.Fatalf("new daemon lists %q, want a=%d", got, guest)
 		}
 	}
 	// The new daemon is notified of the exit of a guest that it did not start.
 	w.signal(guest, unix.SIGKILL)
 	w.must("done a")
-	if got := w.ask("list"); got != "" {
+	if got := w.command("list"); got != "" {
 		t.Errorf("still running: %q", got)
 	}
 }
 
-func TestDeadlineEndsGuests(t *testing.T) {
+func TestDeadlineKillsGuests(t *testing.T) {
 	t.Run("daemon running", func(t *testing.T) {
-		w := newWorld(t, "")
-		w.gone(w.startFor(time.Second, "a"))
+		w := newHarness(t, "")
+		w.waitExited(w.startFor(time.Second, "a"))
 		w.must("done a")
-		if got := w.ask("start b"); !strings.Contains(got, ErrDeadline.Error()) {
+		if got := w.command("start b"); !strings.Contains(got, ErrDeadline.Error()) {
 			t.Errorf("start without a lease: %q", got)
 		}
 		w.must("deadline 1h")
@@ -363,17 +363,17 @@ func TestDeadlineEndsGuests(t *testing.T) {
 	})
 	for name, halt := range map[string]unix.Signal{"daemon hung": unix.SIGSTOP, "daemon killed": unix.SIGKILL} {
 		t.Run(name, func(t *testing.T) {
-			w := newWorld(t, "")
+			w := newHarness(t, "")
 			w.must("ready")
 			daemon := w.must("pid")
 			guest := w.startFor(time.Second, "a")
 			w.signal(daemon, halt)
-			w.gone(guest)
+			w.waitExited(guest)
 			if halt == unix.SIGSTOP {
 				w.signal(daemon, unix.SIGCONT)
 			}
 			w.must("done a") // The supervisor has seen the exit too.
-			if got := w.ask("list"); got != "" {
+			if got := w.command("list"); got != "" {
 				t.Errorf("still running: %q", got)
 			}
 		})
@@ -382,7 +382,7 @@ func TestDeadlineEndsGuests(t *testing.T) {
 
 // A renewal that arrives out of order must not shorten the lease.
 func TestDeadlineNeverMovesBack(t *testing.T) {
-	w := newWorld(t, "")
+	w := newHarness(t, "")
 	w.must("deadline 1h")
 	guest := w.must("start a")
 	w.must("deadline 1ms")
@@ -394,13 +394,13 @@ func TestDeadlineNeverMovesBack(t *testing.T) {
 }
 
 func TestStartAndKill(t *testing.T) {
-	w := newWorld(t, "")
-	if got := w.ask("start a"); !strings.Contains(got, ErrDeadline.Error()) {
+	w := newHarness(t, "")
+	if got := w.command("start a"); !strings.Contains(got, ErrDeadline.Error()) {
 		t.Errorf("start before the first lease: %q", got)
 	}
 	w.must("deadline 1h")
 	a, b := w.must("start a"), w.must("start b")
-	if got := w.ask("start a"); !strings.Contains(got, proc.ErrExists.Error()) {
+	if got := w.command("start a"); !strings.Contains(got, proc.ErrExists.Error()) {
 		t.Errorf("duplicate start: %q", got)
 	}
 	w.must("kill a")
@@ -411,17 +411,17 @@ func TestStartAndKill(t *testing.T) {
 	w.must("start a")
 }
 
-func TestGuardDies(t *testing.T) {
-	w := newWorld(t, "")
+func TestSupervisorDies(t *testing.T) {
+	w := newHarness(t, "")
 	w.must("deadline 1h")
 	daemon, guest := w.must("pid"), w.must("start a")
 	w.signal(w.cmd.Process.Pid, unix.SIGKILL)
-	w.gone(daemon)
-	w.gone(guest)
+	w.waitExited(daemon)
+	w.waitExited(guest)
 }
 
-func TestGuardStops(t *testing.T) {
-	w := newWorld(t, "")
+func TestSupervisorStops(t *testing.T) {
+	w := newHarness(t, "")
 	w.must("ready")
 	w.must("deadline 1h")
 	daemon, guest := w.must("pid"), w.must("start a")
@@ -439,7 +439,7 @@ func TestGuardStops(t *testing.T) {
 
 // A daemon that cannot start reports its error once instead of being restarted forever.
 func TestDaemonCannotStart(t *testing.T) {
-	w := newWorld(t, "2")
+	w := newHarness(t, "2")
 	err := w.cmd.Wait()
 	if exit := (*exec.ExitError)(nil); !errors.As(err, &exit) || exit.ExitCode() != 2 {
 		t.Errorf("supervisor exited with %v, want code 2", err)
@@ -447,8 +447,8 @@ func TestDaemonCannotStart(t *testing.T) {
 }
 
 // A daemon that exits with the fatal code is not restarted, and its guests are killed.
-func TestDaemonEndsForGood(t *testing.T) {
-	w := newWorld(t, "")
+func TestDaemonFatalExit(t *testing.T) {
+	w := newHarness(t, "")
 	w.must("ready")
 	w.must("deadline 1h")
 	guest := w.must("start a")
@@ -471,7 +471,7 @@ func TestDaemonEndsForGood(t *testing.T) {
 func TestGarbage(t *testing.T) {
 	for _, kind := range []string{"garbage", "flood"} {
 		t.Run(kind, func(t *testing.T) {
-			w := newWorld(t, "")
+			w := newHarness(t, "")
 			w.must("ready")
 			w.must("deadline 1h")
 			daemon, guest := w.must("pid"), w.must("start a")
@@ -479,8 +479,8 @@ func TestGarbage(t *testing.T) {
 				fmt.Fprintln(nc, kind)
 				_ = nc.Close()
 			}
-			w.gone(daemon)
-			if got := w.ask("list"); got != fmt.Sprintf("a=%d", guest) {
+			w.waitExited(daemon)
+			if got := w.command("list"); got != fmt.Sprintf("a=%d", guest) {
 				t.Errorf("list = %q, want a=%d", got, guest)
 			}
 		})
@@ -489,19 +489,19 @@ func TestGarbage(t *testing.T) {
 
 // A process's exit status is available to the current daemon and to the next one, even if no daemon
 // was running at the time.
-func TestExitIsKept(t *testing.T) {
-	w := newWorld(t, "")
+func TestExitSurvivesDaemonRestart(t *testing.T) {
+	w := newHarness(t, "")
 	w.must("ready")
 	w.must("deadline 1h")
 	daemon := w.must("pid")
 	b := w.must("start b")
 	w.signal(daemon, unix.SIGSTOP)
 	w.signal(b, unix.SIGKILL)
-	w.gone(b)
+	w.waitExited(b)
 	w.signal(daemon, unix.SIGKILL)
-	w.gone(daemon)
+	w.waitExited(daemon)
 	w.must("done b")
-	if got := w.ask("how b"); got != "-1, signal: killed" {
+	if got := w.command("how b"); got != "-1, signal: killed" {
 		t.Errorf("next daemon reports exit %q", got)
 	}
 }
@@ -511,15 +511,15 @@ func TestFilesAndNamespaces(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("requires root to create namespaces")
 	}
-	w := newWorld(t, "")
+	w := newHarness(t, "")
 	w.must("deadline 1h")
 	w.must("keep web")
-	if got := w.ask("serves a nothing"); !strings.Contains(got, `no stored file descriptor "nothing"`) {
+	if got := w.command("serves a nothing"); !strings.Contains(got, `no stored file descriptor "nothing"`) {
 		t.Errorf("start with a missing socket: %q", got)
 	}
 	w.must("serves a web")
 	w.must("done a")
-	if got := w.ask("how a"); got != "7, exit status 7" {
+	if got := w.command("how a"); got != "7, exit status 7" {
 		t.Errorf("exit = %q", got)
 	}
 	log, err := os.ReadFile(filepath.Join(w.dir, "a.log"))
@@ -527,9 +527,9 @@ func TestFilesAndNamespaces(t *testing.T) {
 	if err = errors.Join(err, lerr); err != nil {
 		t.Fatal(err)
 	}
-	said := strings.Fields(string(log))
-	if len(said) != 2 || !strings.HasPrefix(said[0], "socket:") || !strings.HasPrefix(said[1], "uts:") || said[1] == ours {
-		t.Errorf("process printed %q; the test's namespace is %s", said, ours)
+	fields := strings.Fields(string(log))
+	if len(fields) != 2 || !strings.HasPrefix(fields[0], "socket:") || !strings.HasPrefix(fields[1], "uts:") || fields[1] == ours {
+		t.Errorf("process printed %q; the test's namespace is %s", fields, ours)
 	}
 }
 

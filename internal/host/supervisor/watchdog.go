@@ -14,16 +14,16 @@ import (
 // guests, and is fed only while no guest runs without a lease. The host therefore resets if this
 // process hangs or dies, or if a guest cannot be killed.
 type watchdog struct {
-	file  *os.File
-	every time.Duration
+	file     *os.File
+	interval time.Duration
 }
 
 const (
 	// feedInterval is the feed interval if the driver does not report its timeout, and the maximum
 	// otherwise.
-	feedEvery = time.Second
+	feedInterval = time.Second
 	// feedsPerTimeout is the number of feeds per watchdog timeout.
-	feedsInTime = 4
+	feedsPerTimeout = 4
 	// disarm is the magic close character. Writing it last stops the watchdog
 	// (Documentation/watchdog/watchdog-api.rst).
 	disarm = "V"
@@ -35,9 +35,9 @@ func openWatchdog(path string) (*watchdog, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open watchdog: %w", err)
 	}
-	w := &watchdog{file: f, every: feedEvery}
+	w := &watchdog{file: f, interval: feedInterval}
 	if seconds, err := timeoutOf(f); err == nil && seconds > 0 {
-		w.every = min(w.every, time.Duration(seconds)*time.Second/feedsInTime)
+		w.interval = min(w.interval, time.Duration(seconds)*time.Second/feedsPerTimeout)
 	}
 	return w, nil
 }
@@ -56,7 +56,7 @@ func timeoutOf(f *os.File) (seconds int, err error) {
 // watchdog if safe still returns true.
 func (w *watchdog) run(ended <-chan struct{}, safe func() bool, log *slog.Logger) {
 	defer w.file.Close()
-	tick := time.NewTicker(w.every)
+	tick := time.NewTicker(w.interval)
 	defer tick.Stop()
 	fed := true
 	for {

@@ -84,7 +84,7 @@ func TestRoundTrip(t *testing.T) {
 
 // Corrupting any single byte must produce an error, and the reader must never return data that was
 // not written.
-func TestDamage(t *testing.T) {
+func TestCorruption(t *testing.T) {
 	data := memory(1, 3*frameSize/2)
 	var stream bytes.Buffer
 	write(t, &stream, data)
@@ -109,15 +109,15 @@ func frames(stream []byte) [][]byte {
 		if string(rest[:4]) == trailerMagic {
 			return append(parts, rest)
 		}
-		h, err := parseHead(rest, uint32(len(parts)-1), frameSize)
+		h, err := parseFrameHeader(rest, uint32(len(parts)-1), frameSize)
 		if err != nil {
 			panic(err)
 		}
-		parts, rest = append(parts, rest[:headSize+h.stored]), rest[headSize+h.stored:]
+		parts, rest = append(parts, rest[:frameHeaderSize+h.stored]), rest[frameHeaderSize+h.stored:]
 	}
 }
 
-func TestStreamsThatAreNotWhole(t *testing.T) {
+func TestInvalidStreams(t *testing.T) {
 	var one, other bytes.Buffer
 	write(t, &one, memory(1, 3*frameSize))
 	write(t, &other, memory(2, 3*frameSize))
@@ -153,18 +153,18 @@ func TestNewerVersion(t *testing.T) {
 	var stream bytes.Buffer
 	write(t, &stream, nil)
 	stream.Bytes()[8] = 2
-	seal(stream.Bytes()[:headerSize])
+	putChecksum(stream.Bytes()[:headerSize])
 	if _, _, err := read(stream.Bytes(), id); !errors.Is(err, ErrVersion) {
 		t.Error(err)
 	}
 }
 
 // failingWriter accepts a fixed number of bytes and then fails.
-type failing struct{ left int }
+type failingWriter struct{ left int }
 
 var errBroken = errors.New("broken")
 
-func (f *failing) Write(p []byte) (int, error) {
+func (f *failingWriter) Write(p []byte) (int, error) {
 	if f.left -= len(p); f.left < 0 {
 		return 0, errBroken
 	}
@@ -173,8 +173,8 @@ func (f *failing) Write(p []byte) (int, error) {
 
 func TestWriterFails(t *testing.T) {
 	data := memory(1, 4*frameSize)
-	for _, room := range []int{0, headerSize, headerSize + 100, frameSize} {
-		s, err := NewWriter(&failing{room}, id)
+	for _, capacity := range []int{0, headerSize, headerSize + 100, frameSize} {
+		s, err := NewWriter(&failingWriter{capacity}, id)
 		if err == nil {
 			_, err = s.Write(data)
 			_, end := s.Finish()
@@ -182,7 +182,7 @@ func TestWriterFails(t *testing.T) {
 			s.Close()
 		}
 		if !errors.Is(err, errBroken) {
-			t.Errorf("writer failing after %d bytes: got error %v", room, err)
+			t.Errorf("writer failing after %d bytes: got error %v", capacity, err)
 		}
 	}
 }
@@ -219,20 +219,20 @@ func TestDeviceTooSmall(t *testing.T) {
 }
 
 // hungDevice is a device that never completes a request.
-type waiting struct{}
+type hungDevice struct{}
 
-func (waiting) Size() int64            { return 1 << 30 }
-func (waiting) Submit(*volume.Request) {}
+func (hungDevice) Size() int64            { return 1 << 30 }
+func (hungDevice) Submit(*volume.Request) {}
 
-func TestDeviceThatWaits(t *testing.T) {
+func TestHungDevice(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
-	sink := NewSink(ctx, waiting{})
+	sink := NewSink(ctx, hungDevice{})
 	go cancel()
 	_, err := sink.Write(make([]byte, 20<<20))
 	if !errors.Is(err, context.Canceled) || !errors.Is(sink.Flush(), context.Canceled) {
 		t.Error(err)
 	}
-	if _, err := NewSource(ctx, waiting{}).Read(make([]byte, 1)); !errors.Is(err, context.Canceled) {
+	if _, err := NewSource(ctx, hungDevice{}).Read(make([]byte, 1)); !errors.Is(err, context.Canceled) {
 		t.Error(err)
 	}
 }

@@ -11,35 +11,35 @@ import (
 const (
 	// requestSize is the size of a device request in bytes, and queueDepth is the maximum number of
 	// requests in flight.
-	piece  = 1 << 20
-	pieces = 8
+	requestSize = 1 << 20
+	queueDepth  = 8
 )
 
 // Sink is an io.Writer that writes sequentially to a device, starting at offset 0. It is not safe
 // for concurrent use.
 type Sink struct {
-	ctx     context.Context
-	dev     volume.Device
-	off     int64
-	buf     []byte
-	flying  int
-	results chan error
-	err     error
+	ctx      context.Context
+	dev      volume.Device
+	off      int64
+	buf      []byte
+	inFlight int
+	results  chan error
+	err      error
 }
 
 // NewSink returns a Sink that writes to dev. Device I/O can block indefinitely; canceling ctx
 // aborts the wait.
 func NewSink(ctx context.Context, dev volume.Device) *Sink {
-	return &Sink{ctx: ctx, dev: dev, buf: make([]byte, 0, piece), results: make(chan error, pieces)}
+	return &Sink{ctx: ctx, dev: dev, buf: make([]byte, 0, requestSize), results: make(chan error, queueDepth)}
 }
 
 // Write implements io.Writer.
 func (s *Sink) Write(p []byte) (int, error) {
 	n := len(p)
 	for len(p) > 0 {
-		part := min(len(p), piece-len(s.buf))
+		part := min(len(p), requestSize-len(s.buf))
 		s.buf, p = append(s.buf, p[:part]...), p[part:]
-		if len(s.buf) == piece {
+		if len(s.buf) == requestSize {
 			if err := s.submit(); err != nil {
 				return n - len(p), err
 			}
@@ -57,7 +57,7 @@ func (s *Sink) Flush() error {
 	if err := s.submit(); err != nil {
 		return err
 	}
-	for s.flying > 0 {
+	for s.inFlight > 0 {
 		s.wait()
 	}
 	if s.err == nil {
@@ -70,7 +70,7 @@ func (s *Sink) Flush() error {
 // submit starts an asynchronous write of the buffer and passes ownership of the buffer to the
 // device.
 func (s *Sink) submit() error {
-	if s.flying == pieces {
+	if s.inFlight == queueDepth {
 		s.wait()
 	}
 	n := int64(len(s.buf))
@@ -83,13 +83,13 @@ func (s *Sink) submit() error {
 	}
 	s.start(&volume.Request{Op: volume.OpWrite, Off: s.off, Len: n, Data: s.buf})
 	s.off += n
-	s.buf = make([]byte, 0, piece)
+	s.buf = make([]byte, 0, requestSize)
 	return nil
 }
 
 func (s *Sink) start(r *volume.Request) {
 	r.Done = func(err error) { s.results <- err }
-	s.flying++
+	s.inFlight++
 	s.dev.Submit(r)
 }
 
@@ -98,10 +98,10 @@ func (s *Sink) wait() {
 	var err error
 	select {
 	case err = <-s.results:
-		s.flying--
+		s.inFlight--
 	case <-s.ctx.Done():
 		// Abandon the requests in flight. The device owns their buffers, which are never reused.
-		s.flying, err = 0, s.ctx.Err()
+		s.inFlight, err = 0, s.ctx.Err()
 	}
 	if s.err == nil {
 		s.err = err
@@ -111,14 +111,14 @@ func (s *Sink) wait() {
 // Source is an io.Reader that reads a whole device sequentially, with read-ahead. It is not safe
 // for concurrent use.
 type Source struct {
-	ctx   context.Context
-	dev   volume.Device
-	off   int64
-	ahead []*reading
-	left  []byte
+	ctx    context.Context
+	dev    volume.Device
+	off    int64
+	ahead  []*pendingRead
+	unread []byte
 }
 
-type reading struct {
+type pendingRead struct {
 	volume.Request
 	done chan error
 }
@@ -131,7 +131,7 @@ func NewSource(ctx context.Context, dev volume.Device) *Source {
 
 // Read implements io.Reader.
 func (s *Source) Read(p []byte) (int, error) {
-	for len(s.left) == 0 {
+	for len(s.unread) == 0 {
 		s.readAhead()
 		if len(s.ahead) == 0 {
 			return 0, io.EOF
@@ -145,17 +145,17 @@ func (s *Source) Read(p []byte) (int, error) {
 		case <-s.ctx.Done():
 			return 0, s.ctx.Err()
 		}
-		s.left, s.ahead = first.Data, s.ahead[1:]
+		s.unread, s.ahead = first.Data, s.ahead[1:]
 	}
-	n := copy(p, s.left)
-	s.left = s.left[n:]
+	n := copy(p, s.unread)
+	s.unread = s.unread[n:]
 	return n, nil
 }
 
 func (s *Source) readAhead() {
-	for size := s.dev.Size(); len(s.ahead) < pieces && s.off < size; {
-		n := min(piece, size-s.off)
-		r := &reading{done: make(chan error, 1)}
+	for size := s.dev.Size(); len(s.ahead) < queueDepth && s.off < size; {
+		n := min(requestSize, size-s.off)
+		r := &pendingRead{done: make(chan error, 1)}
 		r.Request = volume.Request{Op: volume.OpRead, Off: s.off, Len: n, Data: make([]byte, n), Done: func(err error) { r.done <- err }}
 		s.dev.Submit(&r.Request)
 		s.ahead = append(s.ahead, r)

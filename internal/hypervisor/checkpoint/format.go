@@ -8,11 +8,11 @@ import (
 )
 
 const (
-	version     = 1
-	headerSize  = 64
-	headSize    = 20
-	trailerSize = 60
-	idSize      = 32
+	version         = 1
+	headerSize      = 64
+	frameHeaderSize = 20
+	trailerSize     = 60
+	idSize          = 32
 
 	headerMagic  = "ARGONMEM"
 	frameMagic   = "FRAM"
@@ -47,7 +47,7 @@ func marshalHeader(id string) ([]byte, error) {
 	binary.LittleEndian.PutUint32(b[8:], version)
 	binary.LittleEndian.PutUint32(b[12:], frameSize)
 	copy(b[16:], id)
-	seal(b)
+	putChecksum(b)
 	return b, nil
 }
 
@@ -56,7 +56,7 @@ func parseHeader(b []byte, id string) (int, error) {
 	switch {
 	case string(b[:8]) != headerMagic:
 		return 0, fmt.Errorf("memory stream header is %w: bad magic number", ErrDamaged)
-	case !sealed(b):
+	case !checksumValid(b):
 		return 0, fmt.Errorf("memory stream header is %w: checksum mismatch", ErrDamaged)
 	}
 	if v := binary.LittleEndian.Uint32(b[8:]); v != version {
@@ -75,45 +75,45 @@ func parseHeader(b []byte, id string) (int, error) {
 }
 
 // frameHeader precedes each frame's payload.
-type head struct {
+type frameHeader struct {
 	number, raw, stored uint32
 	sum                 uint32
 }
 
 // marshalFrameHeader encodes the frame header for a payload.
-func marshalHead(number uint32, raw int, content []byte) []byte {
-	b := make([]byte, headSize)
+func marshalFrameHeader(number uint32, raw int, content []byte) []byte {
+	b := make([]byte, frameHeaderSize)
 	copy(b, frameMagic)
 	binary.LittleEndian.PutUint32(b[4:], number)
 	binary.LittleEndian.PutUint32(b[8:], uint32(raw))
 	binary.LittleEndian.PutUint32(b[12:], uint32(len(content)))
-	binary.LittleEndian.PutUint32(b[16:], headSum(b, content))
+	binary.LittleEndian.PutUint32(b[16:], frameChecksum(b, content))
 	return b
 }
 
-func headSum(b, content []byte) uint32 {
+func frameChecksum(b, content []byte) uint32 {
 	return crc32.Update(crc32.Checksum(b[:16], castagnoli), castagnoli, content)
 }
 
 // parseFrameHeader decodes and validates a frame header. It does not verify the checksum, which
 // also covers the payload.
-func parseHead(b []byte, number uint32, most int) (head, error) {
-	h := head{
+func parseFrameHeader(b []byte, number uint32, maxSize int) (frameHeader, error) {
+	h := frameHeader{
 		number: binary.LittleEndian.Uint32(b[4:]), raw: binary.LittleEndian.Uint32(b[8:]),
 		stored: binary.LittleEndian.Uint32(b[12:]), sum: binary.LittleEndian.Uint32(b[16:]),
 	}
 	switch {
 	case string(b[:4]) != frameMagic:
-		return h, damaged(number, "bad magic number")
+		return h, damagedFrameError(number, "bad magic number")
 	case h.number != number:
-		return h, damaged(number, "unexpected frame number %d", h.number)
-	case h.raw == 0 || int64(h.raw) > int64(most) || h.stored == 0 || h.stored > h.raw:
-		return h, damaged(number, "invalid lengths: %d bytes uncompressed, %d stored", h.raw, h.stored)
+		return h, damagedFrameError(number, "unexpected frame number %d", h.number)
+	case h.raw == 0 || int64(h.raw) > int64(maxSize) || h.stored == 0 || h.stored > h.raw:
+		return h, damagedFrameError(number, "invalid lengths: %d bytes uncompressed, %d stored", h.raw, h.stored)
 	}
 	return h, nil
 }
 
-func damaged(number uint32, format string, args ...any) error {
+func damagedFrameError(number uint32, format string, args ...any) error {
 	return fmt.Errorf("memory stream frame %d is %w: %s", number, ErrDamaged, fmt.Sprintf(format, args...))
 }
 
@@ -131,13 +131,13 @@ func marshalTrailer(t Totals, sum [32]byte) []byte {
 	binary.LittleEndian.PutUint64(b[8:], t.Raw)
 	binary.LittleEndian.PutUint64(b[16:], t.Stored)
 	copy(b[24:], sum[:])
-	seal(b)
+	putChecksum(b)
 	return b
 }
 
 // checkTrailer verifies the trailer against the frames that were read.
 func checkTrailer(b []byte, t Totals, sum [32]byte) error {
-	if !sealed(b) {
+	if !checksumValid(b) {
 		return fmt.Errorf("memory stream trailer after frame %d is %w: checksum mismatch", int64(t.Frames)-1, ErrDamaged)
 	}
 	if string(b) != string(marshalTrailer(t, sum)) {
@@ -147,12 +147,12 @@ func checkTrailer(b []byte, t Totals, sum [32]byte) error {
 }
 
 // putChecksum stores the CRC-32C of the preceding bytes in the last four bytes of b.
-func seal(b []byte) {
+func putChecksum(b []byte) {
 	end := len(b) - 4
 	binary.LittleEndian.PutUint32(b[end:], crc32.Checksum(b[:end], castagnoli))
 }
 
-func sealed(b []byte) bool {
+func checksumValid(b []byte) bool {
 	end := len(b) - 4
 	return binary.LittleEndian.Uint32(b[end:]) == crc32.Checksum(b[:end], castagnoli)
 }

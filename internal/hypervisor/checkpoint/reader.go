@@ -13,15 +13,15 @@ import (
 // Reader decodes a stream. It returns io.EOF only after it has verified the trailer, and it never
 // returns data from a damaged frame. It is not safe for concurrent use.
 type Reader struct {
-	r       io.Reader
-	decoder *zstd.Decoder
-	most    int
-	content []byte // buffer for the stored payload
-	raw     []byte // buffer for the decompressed frame
-	left    []byte // unread part of the current frame
-	err     error
-	totals  Totals
-	heads   hash.Hash
+	r          io.Reader
+	decoder    *zstd.Decoder
+	maxSize    int
+	content    []byte // buffer for the stored payload
+	raw        []byte // buffer for the decompressed frame
+	unread     []byte // unread part of the current frame
+	err        error
+	totals     Totals
+	headerHash hash.Hash
 }
 
 // NewReader reads the stream header and checks that it belongs to checkpoint id. The caller must
@@ -29,7 +29,7 @@ type Reader struct {
 func NewReader(r io.Reader, id string) (*Reader, error) {
 	b := make([]byte, headerSize)
 	if _, err := io.ReadFull(r, b); err != nil {
-		return nil, fmt.Errorf("read memory stream header: %w", ended(err))
+		return nil, fmt.Errorf("read memory stream header: %w", eofAsDamaged(err))
 	}
 	most, err := parseHeader(b, id)
 	if err != nil {
@@ -39,7 +39,7 @@ func NewReader(r io.Reader, id string) (*Reader, error) {
 	if err != nil {
 		return nil, fmt.Errorf("create memory decompressor: %w", err)
 	}
-	return &Reader{r: r, decoder: decoder, most: most, heads: sha256.New()}, nil
+	return &Reader{r: r, decoder: decoder, maxSize: most, headerHash: sha256.New()}, nil
 }
 
 // Close releases the decompressor.
@@ -50,14 +50,14 @@ func (s *Reader) Totals() Totals { return s.totals }
 
 // Read implements io.Reader.
 func (s *Reader) Read(p []byte) (int, error) {
-	for len(s.left) == 0 {
+	for len(s.unread) == 0 {
 		if s.err != nil {
 			return 0, s.err
 		}
 		s.err = s.next()
 	}
-	n := copy(p, s.left)
-	s.left = s.left[n:]
+	n := copy(p, s.unread)
+	s.unread = s.unread[n:]
 	return n, nil
 }
 
@@ -65,36 +65,36 @@ func (s *Reader) Read(p []byte) (int, error) {
 func (s *Reader) next() error {
 	number := s.totals.Frames
 	b := make([]byte, trailerSize)
-	if err := s.fill(b[:headSize], number); err != nil {
+	if err := s.fill(b[:frameHeaderSize], number); err != nil {
 		return err
 	}
 	if string(b[:4]) == trailerMagic {
-		if err := s.fill(b[headSize:], number); err != nil {
+		if err := s.fill(b[frameHeaderSize:], number); err != nil {
 			return err
 		}
-		if err := checkTrailer(b, s.totals, [32]byte(s.heads.Sum(nil))); err != nil {
+		if err := checkTrailer(b, s.totals, [32]byte(s.headerHash.Sum(nil))); err != nil {
 			return err
 		}
 		return io.EOF
 	}
-	h, err := parseHead(b[:headSize], number, s.most)
+	h, err := parseFrameHeader(b[:frameHeaderSize], number, s.maxSize)
 	if err != nil {
 		return err
 	}
 	if cap(s.content) < int(h.stored) {
-		s.content = make([]byte, h.stored, s.most)
+		s.content = make([]byte, h.stored, s.maxSize)
 	}
 	content := s.content[:h.stored]
 	if err := s.fill(content, number); err != nil {
 		return err
 	}
-	if headSum(b, content) != h.sum {
-		return damaged(number, "checksum mismatch")
+	if frameChecksum(b, content) != h.sum {
+		return damagedFrameError(number, "checksum mismatch")
 	}
-	if s.left, err = s.unpack(h, content); err != nil {
+	if s.unread, err = s.decompress(h, content); err != nil {
 		return err
 	}
-	s.heads.Write(b[:headSize])
+	s.headerHash.Write(b[:frameHeaderSize])
 	s.totals.Frames++
 	s.totals.Raw += uint64(h.raw)
 	s.totals.Stored += uint64(h.stored)
@@ -102,29 +102,29 @@ func (s *Reader) next() error {
 }
 
 // decompress returns the uncompressed data of a frame.
-func (s *Reader) unpack(h head, content []byte) ([]byte, error) {
+func (s *Reader) decompress(h frameHeader, content []byte) ([]byte, error) {
 	if h.stored == h.raw {
 		return content, nil
 	}
 	raw, err := s.decoder.DecodeAll(content, s.raw[:0])
 	if err != nil {
-		return nil, damaged(h.number, "decompress: %v", err)
+		return nil, damagedFrameError(h.number, "decompress: %v", err)
 	}
 	if s.raw = raw; len(raw) != int(h.raw) {
-		return nil, damaged(h.number, "expected %d uncompressed bytes, got %d", h.raw, len(raw))
+		return nil, damagedFrameError(h.number, "expected %d uncompressed bytes, got %d", h.raw, len(raw))
 	}
 	return raw, nil
 }
 
 func (s *Reader) fill(b []byte, number uint32) error {
 	if _, err := io.ReadFull(s.r, b); err != nil {
-		return fmt.Errorf("read memory stream frame %d: %w", number, ended(err))
+		return fmt.Errorf("read memory stream frame %d: %w", number, eofAsDamaged(err))
 	}
 	return nil
 }
 
 // eofAsDamaged converts a premature EOF to ErrDamaged.
-func ended(err error) error {
+func eofAsDamaged(err error) error {
 	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
 		return fmt.Errorf("%w: stream is truncated", ErrDamaged)
 	}

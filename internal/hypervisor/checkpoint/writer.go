@@ -14,7 +14,7 @@ import (
 const (
 	// maxQueuedFrames bounds the frames waiting to be written. During a live checkpoint, pages that
 	// the guest is about to overwrite must be accepted immediately.
-	queued = 64
+	maxQueuedFrames = 64
 	// compressors is the number of frames compressed concurrently.
 	compressors = 2
 )
@@ -30,10 +30,10 @@ type Writer struct {
 	wg      sync.WaitGroup
 	closing sync.Once
 
-	mu     sync.Mutex
-	err    error
-	totals Totals
-	heads  hash.Hash
+	mu         sync.Mutex
+	err        error
+	totals     Totals
+	headerHash hash.Hash
 }
 
 // frame is a frame that is being compressed or waiting to be written.
@@ -58,8 +58,8 @@ func NewWriter(w io.Writer, id string) (*Writer, error) {
 		return nil, fmt.Errorf("write memory stream header: %w", err)
 	}
 	s := &Writer{
-		w: w, encoder: encoder, raw: make([]byte, 0, frameSize), heads: sha256.New(),
-		queue: make(chan *frame, queued), slots: make(chan struct{}, compressors),
+		w: w, encoder: encoder, raw: make([]byte, 0, frameSize), headerHash: sha256.New(),
+		queue: make(chan *frame, maxQueuedFrames), slots: make(chan struct{}, compressors),
 	}
 	s.wg.Go(s.drain)
 	return s, nil
@@ -107,7 +107,7 @@ func (s *Writer) drain() {
 		if s.failure() != nil {
 			continue
 		}
-		head := marshalHead(s.totals.Frames, len(f.raw), f.content)
+		head := marshalFrameHeader(s.totals.Frames, len(f.raw), f.content)
 		_, err := s.w.Write(head)
 		if err == nil {
 			_, err = s.w.Write(f.content)
@@ -116,7 +116,7 @@ func (s *Writer) drain() {
 		if err != nil {
 			s.err = fmt.Errorf("write memory stream frame %d: %w", s.totals.Frames, err)
 		}
-		s.heads.Write(head)
+		s.headerHash.Write(head)
 		s.totals.Frames++
 		s.totals.Raw += uint64(len(f.raw))
 		s.totals.Stored += uint64(len(f.content))
@@ -133,12 +133,12 @@ func (s *Writer) failure() error {
 // Finish writes any buffered data and the trailer.
 func (s *Writer) Finish() (Totals, error) {
 	err := s.send()
-	s.end()
+	s.stop()
 	if err = errors.Join(err, s.failure()); err != nil {
 		return Totals{}, err
 	}
 	s.err = errClosed
-	if _, err := s.w.Write(marshalTrailer(s.totals, [32]byte(s.heads.Sum(nil)))); err != nil {
+	if _, err := s.w.Write(marshalTrailer(s.totals, [32]byte(s.headerHash.Sum(nil)))); err != nil {
 		return Totals{}, fmt.Errorf("write memory stream trailer: %w", err)
 	}
 	return s.totals, nil
@@ -151,11 +151,11 @@ func (s *Writer) Close() {
 		s.err = errClosed
 	}
 	s.mu.Unlock()
-	s.end()
+	s.stop()
 }
 
 // stop closes the queue and waits for the background goroutines to exit.
-func (s *Writer) end() {
+func (s *Writer) stop() {
 	s.closing.Do(func() {
 		close(s.queue)
 		s.wg.Wait()

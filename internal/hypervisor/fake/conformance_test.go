@@ -19,7 +19,7 @@ func options(h hypervisor.Hypervisor) hypervisortest.Options {
 	return hypervisortest.Options{
 		Open:    func() (hypervisor.Hypervisor, func()) { return h, func() {} },
 		Spec:    func(id string) hypervisor.Spec { return hypervisor.Spec{ID: id, Disks: make([]hypervisor.Disk, 1)} },
-		Connect: func(g hypervisor.Guest, _ string) (net.Conn, error) { return &Line{To: g.(*Guest)}, nil },
+		Connect: func(g hypervisor.Guest, _ string) (net.Conn, error) { return &MigrationConn{To: g.(*Guest)}, nil },
 	}
 }
 
@@ -29,66 +29,68 @@ func TestPlainConforms(t *testing.T) { hypervisortest.Run(t, options(Plain{&Hype
 
 // Each of these types violates the interface in one way.
 type (
-	careless struct{ *Hypervisor }
-	forgets  struct{ *Hypervisor }
+	ignoresCapabilities struct{ *Hypervisor }
+	neverAdopts         struct{ *Hypervisor }
 	// brokenGuests wraps every guest with a faulty implementation.
-	wrong struct {
+	brokenGuests struct {
 		Plain
-		make func(hypervisor.Guest) hypervisor.Guest
+		wrap func(hypervisor.Guest) hypervisor.Guest
 	}
-	restless struct{ hypervisor.Guest }
-	immortal struct{ hypervisor.Guest }
+	ignoresPause struct{ hypervisor.Guest }
+	ignoresKill  struct{ hypervisor.Guest }
 )
 
-func (h careless) Start(ctx context.Context, s hypervisor.Spec) (hypervisor.Guest, error) {
+func (h ignoresCapabilities) Start(ctx context.Context, s hypervisor.Spec) (hypervisor.Guest, error) {
 	s.Disks[0].Kind, s.Networks = hypervisor.NBD, nil
 	return h.Hypervisor.Start(ctx, s)
 }
 
-func (forgets) Adopt(context.Context, string) (hypervisor.Guest, error) { return nil, os.ErrNotExist }
-
-func (h wrong) Start(ctx context.Context, s hypervisor.Spec) (hypervisor.Guest, error) {
-	g, err := h.Plain.Start(ctx, s)
-	return h.make(g), err
+func (neverAdopts) Adopt(context.Context, string) (hypervisor.Guest, error) {
+	return nil, os.ErrNotExist
 }
 
-func (h wrong) Adopt(ctx context.Context, id string) (hypervisor.Guest, error) {
+func (h brokenGuests) Start(ctx context.Context, s hypervisor.Spec) (hypervisor.Guest, error) {
+	g, err := h.Plain.Start(ctx, s)
+	return h.wrap(g), err
+}
+
+func (h brokenGuests) Adopt(ctx context.Context, id string) (hypervisor.Guest, error) {
 	g, err := h.Plain.Adopt(ctx, id)
 	if err != nil {
 		return nil, err
 	}
-	return h.make(g), nil
+	return h.wrap(g), nil
 }
 
-func (restless) Pause(context.Context) error { return nil }
-func (immortal) Kill(context.Context) error  { return nil }
+func (ignoresPause) Pause(context.Context) error { return nil }
+func (ignoresKill) Kill(context.Context) error   { return nil }
 
 // failureRecorder records the message of a fatal test failure.
-type failure struct {
+type failureRecorder struct {
 	testing.TB
-	said string
+	message string
 }
 
-func (f *failure) Fatalf(format string, args ...any) {
-	f.said = fmt.Sprintf(format, args...)
+func (f *failureRecorder) Fatalf(format string, args ...any) {
+	f.message = fmt.Sprintf(format, args...)
 	runtime.Goexit()
 }
 
 // The conformance suite detects a faulty driver.
 func TestNonconformance(t *testing.T) {
 	for said, h := range map[string]hypervisor.Hypervisor{
-		"a disk of kind RBD":  careless{&Hypervisor{}},
-		"file does not exist": forgets{&Hypervisor{}},
-		"want {State:paused":  wrong{Plain{&Hypervisor{}}, func(g hypervisor.Guest) hypervisor.Guest { return restless{g} }},
-		"is not gone":         wrong{Plain{&Hypervisor{}}, func(g hypervisor.Guest) hypervisor.Guest { return immortal{g} }},
+		"a disk of kind RBD":  ignoresCapabilities{&Hypervisor{}},
+		"file does not exist": neverAdopts{&Hypervisor{}},
+		"want {State:paused":  brokenGuests{Plain{&Hypervisor{}}, func(g hypervisor.Guest) hypervisor.Guest { return ignoresPause{g} }},
+		"is not gone":         brokenGuests{Plain{&Hypervisor{}}, func(g hypervisor.Guest) hypervisor.Guest { return ignoresKill{g} }},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			f := &failure{TB: t}
+			f := &failureRecorder{TB: t}
 			var wg sync.WaitGroup
 			wg.Go(func() { hypervisortest.Run(f, options(h)) })
 			wg.Wait()
-			if !strings.Contains(f.said, said) {
-				t.Errorf("failure message = %q, want %q", f.said, said)
+			if !strings.Contains(f.message, said) {
+				t.Errorf("failure message = %q, want %q", f.message, said)
 			}
 		})
 	}

@@ -12,7 +12,7 @@ import (
 
 // Devices implements hypervisor.Plugger.
 func (g *Guest) Devices(ctx context.Context) (hypervisor.Devices, error) {
-	if err := g.answer(ctx); err != nil {
+	if err := g.blockIfWedged(ctx); err != nil {
 		return hypervisor.Devices{}, err
 	}
 	g.mu.Lock()
@@ -58,10 +58,10 @@ func (g *Guest) AddNetwork(_ context.Context, n hypervisor.Network) error {
 }
 
 // HoldDevices sets whether the guest refuses to release devices and memory.
-func (g *Guest) Cling(clings bool) {
+func (g *Guest) HoldDevices(clings bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.clings = clings
+	g.holdsDevices = clings
 }
 
 // RemoveDisk implements hypervisor.Plugger. If the guest holds its devices, it returns ErrHeld
@@ -69,7 +69,7 @@ func (g *Guest) Cling(clings bool) {
 func (g *Guest) RemoveDisk(_ context.Context, slot int) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if g.clings {
+	if g.holdsDevices {
 		return hypervisor.ErrHeld
 	}
 	g.spec.Disks = slices.DeleteFunc(g.spec.Disks, func(d hypervisor.Disk) bool { return d.Slot == slot })
@@ -80,7 +80,7 @@ func (g *Guest) RemoveDisk(_ context.Context, slot int) error {
 func (g *Guest) RemoveNetwork(_ context.Context, slot int) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if g.clings {
+	if g.holdsDevices {
 		return hypervisor.ErrHeld
 	}
 	g.spec.Networks = slices.DeleteFunc(g.spec.Networks, func(n hypervisor.Network) bool { return n.Slot == slot })
@@ -99,7 +99,7 @@ func (g *Guest) Resize(_ context.Context, to hypervisor.Size) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.spec.CPUs = max(g.spec.CPUs, to.CPUs)
-	if g.clings && to.MemoryBytes < g.spec.MemoryBytes {
+	if g.holdsDevices && to.MemoryBytes < g.spec.MemoryBytes {
 		return hypervisor.ErrRefused
 	}
 	g.spec.MemoryBytes = to.MemoryBytes

@@ -19,12 +19,12 @@ import (
 // Hypervisor runs guests that do nothing. Like real guests they outlive the daemon, so successive
 // daemons can share one Hypervisor. The zero value is ready to use. It is safe for concurrent use.
 type Hypervisor struct {
-	mu     sync.Mutex
-	guests map[string]*Guest
-	starts int
-	fail   error
-	twice  []string
-	kinds  []string
+	mu           sync.Mutex
+	guests       map[string]*Guest
+	starts       int
+	fail         error
+	overlapping  []string
+	machineTypes []string
 	// Census, if set, tracks which guests are running.
 	Census *Census
 }
@@ -56,12 +56,12 @@ func (h *Hypervisor) start(spec hypervisor.Spec, first hypervisor.RunState) (hyp
 	if h.fail != nil {
 		return nil, h.fail
 	}
-	kind, err := h.kind(spec.Machine)
+	kind, err := h.machineType(spec.Machine)
 	if err != nil {
 		return nil, err
 	}
 	if len(h.guests) > 0 {
-		h.twice = append(h.twice, spec.ID)
+		h.overlapping = append(h.overlapping, spec.ID)
 	}
 	if h.guests == nil {
 		h.guests = map[string]*Guest{}
@@ -74,8 +74,8 @@ func (h *Hypervisor) start(spec hypervisor.Spec, first hypervisor.RunState) (hyp
 }
 
 // machineType resolves the machine type for a new guest. The caller must hold h.mu.
-func (h *Hypervisor) kind(wanted string) (string, error) {
-	known := h.kinds
+func (h *Hypervisor) machineType(wanted string) (string, error) {
+	known := h.machineTypes
 	if len(known) == 0 {
 		known = []string{"fake-1"}
 	}
@@ -89,10 +89,10 @@ func (h *Hypervisor) kind(wanted string) (string, error) {
 }
 
 // SetMachineTypes sets the supported machine types, newest first. The default is "fake-1".
-func (h *Hypervisor) Know(kinds ...string) {
+func (h *Hypervisor) SetMachineTypes(kinds ...string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.kinds = kinds
+	h.machineTypes = kinds
 }
 
 // Adopt implements hypervisor.Hypervisor.
@@ -141,10 +141,10 @@ func (h *Hypervisor) Starts() int {
 }
 
 // OverlappingStarts returns the IDs of the guests that were started while another guest existed.
-func (h *Hypervisor) Twice() []string {
+func (h *Hypervisor) OverlappingStarts() []string {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return slices.Clone(h.twice)
+	return slices.Clone(h.overlapping)
 }
 
 // KillAll kills all guests, simulating the loss of their server.
@@ -163,27 +163,27 @@ type Guest struct {
 	done chan struct{}
 	once sync.Once
 
-	mu     sync.Mutex
-	status hypervisor.Status
-	deaf   bool
-	limits hypervisor.Limits
-	grown  map[int]int64
-	info   *hypervisor.Info
+	mu           sync.Mutex
+	status       hypervisor.Status
+	ignoresPower bool
+	limits       hypervisor.Limits
+	grown        map[int]int64
+	info         *hypervisor.Info
 	// clockSet counts the calls to SetClock.
 	clockSet int
 	ports    []hypervisor.Port
 	spec     hypervisor.Spec // reflects hot-plugged devices
 	// holdsDevices makes the guest refuse to release devices.
-	clings bool
+	holdsDevices bool
 	// growErr is the result of GrowDisk.
 	growErr error
 	frozen  bool
-	line    *Line
+	line    *MigrationConn
 	// resumed counts the calls to Resume.
 	resumed int
 	// memory is the guest's memory content, and saveErr is the error that Save returns.
-	mind       string
-	unsaveable error
+	memory     string
+	saveErr    error
 	pausedOnly bool
 	prepared   bool
 	// wedged makes the hypervisor unresponsive until the guest exits.
@@ -197,14 +197,14 @@ func (g *Guest) ID() string { return g.id }
 func (g *Guest) PID() int { return g.pid }
 
 // ExitReason implements hypervisor.Guest.
-func (g *Guest) Ended() string { return "signal: killed" }
+func (g *Guest) ExitReason() string { return "signal: killed" }
 
 // Done implements hypervisor.Guest.
 func (g *Guest) Done() <-chan struct{} { return g.done }
 
 // Status implements hypervisor.Guest.
 func (g *Guest) Status(ctx context.Context) (hypervisor.Status, error) {
-	if err := g.answer(ctx); err != nil {
+	if err := g.blockIfWedged(ctx); err != nil {
 		return hypervisor.Status{}, err
 	}
 	g.mu.Lock()
@@ -231,10 +231,10 @@ func (g *Guest) set(s hypervisor.Status) {
 }
 
 // IgnorePowerButton makes the guest ignore its power button.
-func (g *Guest) Deafen() {
+func (g *Guest) IgnorePowerButton() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.deaf = true
+	g.ignoresPower = true
 }
 
 // Wedge makes the hypervisor stop responding for this guest. Only Kill still works.
@@ -245,7 +245,7 @@ func (g *Guest) Wedge() {
 }
 
 // blockIfWedged blocks while the guest is wedged.
-func (g *Guest) answer(ctx context.Context) error {
+func (g *Guest) blockIfWedged(ctx context.Context) error {
 	g.mu.Lock()
 	wedged := g.wedged
 	g.mu.Unlock()
@@ -263,12 +263,12 @@ func (g *Guest) answer(ctx context.Context) error {
 // PowerDown implements hypervisor.Guest. The guest shuts down immediately unless it ignores its
 // power button.
 func (g *Guest) PowerDown(ctx context.Context) error {
-	if err := g.answer(ctx); err != nil {
+	if err := g.blockIfWedged(ctx); err != nil {
 		return err
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if !g.deaf {
+	if !g.ignoresPower {
 		g.set(hypervisor.Status{State: hypervisor.ShutDown})
 	}
 	return nil
@@ -279,7 +279,7 @@ func (g *Guest) PressPower(ctx context.Context) error { return g.PowerDown(ctx) 
 
 // Resume implements hypervisor.Guest.
 func (g *Guest) Resume(ctx context.Context) error {
-	if err := g.answer(ctx); err != nil {
+	if err := g.blockIfWedged(ctx); err != nil {
 		return err
 	}
 	g.mu.Lock()
@@ -302,7 +302,7 @@ func (g *Guest) SetLimits(_ context.Context, s hypervisor.Limits) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.limits = s
-	if s.CPUPercent == NoLimit {
+	if s.CPUPercent == UnsupportedCPUPercent {
 		return hypervisor.ErrCannotLimit
 	}
 	return nil
@@ -337,7 +337,7 @@ func (g *Guest) Grown(disk int) int64 {
 }
 
 // UnsupportedCPUPercent is a CPU limit that the fake pretends it cannot enforce.
-const NoLimit = 13
+const UnsupportedCPUPercent = 13
 
 // Limits returns the most recently set limits.
 func (g *Guest) Limits() hypervisor.Limits {
@@ -376,7 +376,7 @@ func (g *Guest) Display(ctx context.Context) (io.ReadWriteCloser, error) { retur
 func (g *Guest) Screenshot(context.Context) ([]byte, error) { return []byte("\x89PNG " + g.id), nil }
 
 // SetAgentInfo gives the guest an agent that reports info, or removes the agent if info is nil.
-func (g *Guest) Say(info *hypervisor.Info) {
+func (g *Guest) SetAgentInfo(info *hypervisor.Info) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.info = info

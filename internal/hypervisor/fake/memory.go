@@ -15,7 +15,7 @@ var paused = hypervisor.Status{State: hypervisor.Paused, Reason: hypervisor.ByRe
 
 // Restore implements hypervisor.Restorer.
 func (h *Hypervisor) Restore(_ context.Context, spec hypervisor.Spec, memory io.Reader) (hypervisor.Guest, error) {
-	mind, err := io.ReadAll(memory)
+	content, err := io.ReadAll(memory)
 	if err != nil {
 		return nil, err
 	}
@@ -25,29 +25,29 @@ func (h *Hypervisor) Restore(_ context.Context, spec hypervisor.Spec, memory io.
 	}
 	g := started.(*Guest)
 	g.Set(paused)
-	g.Think(string(mind))
+	g.SetMemory(string(content))
 	return g, nil
 }
 
 // SetMemory sets the guest's memory content.
-func (g *Guest) Think(mind string) {
+func (g *Guest) SetMemory(content string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.mind = mind
+	g.memory = content
 }
 
 // Memory returns the guest's memory content.
-func (g *Guest) Mind() string {
+func (g *Guest) Memory() string {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return g.mind
+	return g.memory
 }
 
 // FailSave makes all subsequent calls to Save fail with err, or succeed again if err is nil.
 func (g *Guest) FailSave(err error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.unsaveable = err
+	g.saveErr = err
 }
 
 // SavePausedOnly disables live saves, so the guest stays paused until its memory is written.
@@ -97,7 +97,7 @@ func (g *Guest) Prepared() bool {
 // Save implements hypervisor.Saver.
 func (g *Guest) Save(_ context.Context, live bool) (hypervisor.Saved, error) {
 	g.mu.Lock()
-	mind, err := g.mind, g.unsaveable
+	content, err := g.memory, g.saveErr
 	g.prepared = false
 	g.mu.Unlock()
 	select {
@@ -108,7 +108,7 @@ func (g *Guest) Save(_ context.Context, live bool) (hypervisor.Saved, error) {
 	if err != nil {
 		return hypervisor.Saved{}, err
 	}
-	saved := hypervisor.Saved{Memory: io.NopCloser(strings.NewReader(mind)), Stopped: time.Now()}
+	saved := hypervisor.Saved{Memory: io.NopCloser(strings.NewReader(content)), Stopped: time.Now()}
 	if live {
 		g.Set(hypervisor.Status{State: hypervisor.Running})
 		saved.Pause = time.Millisecond

@@ -13,9 +13,9 @@ import (
 // Census detects two guests running at the same time, across all servers. The zero value is ready
 // to use, and a nil Census records nothing. It is safe for concurrent use.
 type Census struct {
-	mu      sync.Mutex
-	running []*Guest
-	wrong   []string
+	mu         sync.Mutex
+	running    []*Guest
+	violations []string
 }
 
 func (c *Census) note(g *Guest, runs bool) {
@@ -29,16 +29,16 @@ func (c *Census) note(g *Guest, runs bool) {
 		return
 	}
 	for _, other := range c.running {
-		c.wrong = append(c.wrong, g.id+" started running while "+other.id+" was running")
+		c.violations = append(c.violations, g.id+" started running while "+other.id+" was running")
 	}
 	c.running = append(c.running, g)
 }
 
 // Violations describes each occasion on which two guests ran at the same time.
-func (c *Census) Wrong() []string {
+func (c *Census) Violations() []string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return slices.Clone(c.wrong)
+	return slices.Clone(c.violations)
 }
 
 // Receive implements hypervisor.Receiver.
@@ -47,7 +47,7 @@ func (h *Hypervisor) Receive(_ context.Context, spec hypervisor.Spec) (hyperviso
 }
 
 // MigrationConn is a fake connection that migrates a guest's state to the guest To.
-type Line struct {
+type MigrationConn struct {
 	net.Conn // always nil; no data is transferred
 	To       *Guest
 	// At, if set, is called at each step of a transfer: "send", "finish" and "finished". An error
@@ -57,7 +57,7 @@ type Line struct {
 }
 
 // Close closes the connection. A destination that is still receiving exits.
-func (l *Line) Close() error {
+func (l *MigrationConn) Close() error {
 	l.To.mu.Lock()
 	waits := l.To.status.State == hypervisor.Receiving
 	l.To.mu.Unlock()
@@ -67,7 +67,7 @@ func (l *Line) Close() error {
 	return nil
 }
 
-func (l *Line) at(ctx context.Context, step string) error {
+func (l *MigrationConn) at(ctx context.Context, step string) error {
 	if l.At != nil {
 		if err := l.At(ctx, step); err != nil {
 			return err
@@ -83,7 +83,7 @@ func (l *Line) at(ctx context.Context, step string) error {
 
 // Send implements hypervisor.Migrator. conn must be a *MigrationConn.
 func (g *Guest) Send(ctx context.Context, conn net.Conn, progress func(hypervisor.Transfer)) error {
-	line, ok := conn.(*Line)
+	line, ok := conn.(*MigrationConn)
 	if !ok {
 		return errors.New("connection is not a fake migration connection")
 	}
@@ -99,7 +99,7 @@ func (g *Guest) Send(ctx context.Context, conn net.Conn, progress func(hyperviso
 	if g.status.State != hypervisor.Running {
 		return errors.New("guest is not running")
 	}
-	g.set(hypervisor.Status{State: hypervisor.Leaving})
+	g.set(hypervisor.Status{State: hypervisor.Switchover})
 	return nil
 }
 
@@ -121,7 +121,7 @@ func (g *Guest) Finish(ctx context.Context) (hypervisor.Transfer, error) {
 		g.Set(hypervisor.Status{State: hypervisor.Running})
 		return hypervisor.Transfer{}, err
 	}
-	g.Set(hypervisor.Status{State: hypervisor.Left})
+	g.Set(hypervisor.Status{State: hypervisor.Migrated})
 	return hypervisor.Transfer{TotalBytes: 100, SentBytes: 100}, nil
 }
 
@@ -130,7 +130,7 @@ func (g *Guest) StopSending(context.Context) error {
 	g.mu.Lock()
 	line := g.line
 	g.line = nil
-	if g.status.State == hypervisor.Leaving {
+	if g.status.State == hypervisor.Switchover {
 		g.set(hypervisor.Status{State: hypervisor.Running})
 	}
 	g.mu.Unlock()

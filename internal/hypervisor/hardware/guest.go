@@ -13,31 +13,33 @@ import (
 // Guest returns a guest's virtual hardware, excluding disks and NICs. h holds the hardware settings
 // for this start.
 func Guest(m *argonv1.Model, h *argonv1.Hardware) hypervisor.Model {
-	whole := Of(m)
+	resolved := Resolve(m)
 	g := hypervisor.Model{
-		Chipset: hypervisor.Chipset(unless(record.Word(whole.GetChipset()), "pc")), Pointer: hypervisor.Pointer(unless(record.Word(whole.GetPointer()), "virtio")),
-		Display: hypervisor.Display(unless(record.Word(whole.GetScreen()), "vga")), USBKeyboard: whole.GetKeyboard() == argonv1.Keyboard_KEYBOARD_USB,
-		Boot: hypervisor.Boot(unless(record.Word(whole.GetBoot()), "disk")), BootOnce: hypervisor.Boot(record.Word(h.GetBootOnce())),
-		LocalTime: whole.GetClock() == local, SecureBoot: SecureBoot(m), Plain: Plain(m), FloppyDrive: h.GetFloppyDrive(),
+		Chipset: hypervisor.Chipset(omitDefault(record.FormatEnum(resolved.GetChipset()), "pc")), Pointer: hypervisor.Pointer(omitDefault(record.FormatEnum(resolved.GetPointer()), "virtio")),
+		Display: hypervisor.Display(omitDefault(record.FormatEnum(resolved.GetScreen()), "vga")), USBKeyboard: resolved.GetKeyboard() == argonv1.Keyboard_KEYBOARD_USB,
+		Boot: hypervisor.Boot(omitDefault(record.FormatEnum(resolved.GetBoot()), "disk")), BootOnce: hypervisor.Boot(record.FormatEnum(h.GetBootOnce())),
+		LocalTime: resolved.GetClock() == local, SecureBoot: SecureBoot(m), Plain: Plain(m), FloppyDrive: h.GetFloppyDrive(),
 	}
 	g.CDDrive = h.GetCdDrive() || g.Plain // other guests get a CD drive at the next start after they need one
 	return g
 }
 
 // Plain reports whether the guest is assumed to have no virtio drivers.
-func Plain(m *argonv1.Model) bool { return Of(m).GetDiskBus() != virtio }
+func Plain(m *argonv1.Model) bool { return Resolve(m).GetDiskBus() != virtio }
 
 // SecureBoot reports whether Secure Boot is enabled.
-func SecureBoot(m *argonv1.Model) bool { return Of(m).GetSecureBoot() == secure }
+func SecureBoot(m *argonv1.Model) bool { return Resolve(m).GetSecureBoot() == secure }
 
 // Iothreads reports whether each disk has its own I/O thread.
-func Iothreads(m *argonv1.Model) bool { return Of(m).GetIothreads() == argonv1.Iothreads_IOTHREADS_ON }
+func Iothreads(m *argonv1.Model) bool {
+	return Resolve(m).GetIothreads() == argonv1.Iothreads_IOTHREADS_ON
+}
 
 // Bus returns the name of the model's disk bus.
-func Bus(m *argonv1.Model) string { return record.Word(Of(m).GetDiskBus()) }
+func Bus(m *argonv1.Model) string { return record.FormatEnum(Resolve(m).GetDiskBus()) }
 
 // TPM reports whether the model includes a TPM.
-func TPM(m *argonv1.Model) bool { return m != nil && Of(m).GetTpm() == tpm }
+func TPM(m *argonv1.Model) bool { return m != nil && Resolve(m).GetTpm() == tpm }
 
 // Stores returns the kinds of volume that hold a machine's persistent firmware and TPM state.
 func Stores(s *argonv1.MachineSpec) (list []argonv1.Medium) {
@@ -56,17 +58,17 @@ func Stores(s *argonv1.MachineSpec) (list []argonv1.Medium) {
 // Disk returns the bus on which a volume of the given medium is attached. A firmware or TPM volume
 // that the current hardware does not use stays idle, so its state is kept in case that hardware is
 // enabled again.
-func Disk(s *argonv1.MachineSpec, is argonv1.Medium) hypervisor.Bus {
+func Disk(s *argonv1.MachineSpec, medium argonv1.Medium) hypervisor.Bus {
 	switch {
-	case is == argonv1.Medium_MEDIUM_UNSPECIFIED:
-		return hypervisor.Bus(unless(Bus(s.GetModel()), "virtio"))
-	case is == argonv1.Medium_MEDIUM_CD:
+	case medium == argonv1.Medium_MEDIUM_UNSPECIFIED:
+		return hypervisor.Bus(omitDefault(Bus(s.GetModel()), "virtio"))
+	case medium == argonv1.Medium_MEDIUM_CD:
 		return hypervisor.CDDrive
-	case is == argonv1.Medium_MEDIUM_FLOPPY:
+	case medium == argonv1.Medium_MEDIUM_FLOPPY:
 		return hypervisor.FloppyDrive
-	case !slices.Contains(Stores(s), is):
+	case !slices.Contains(Stores(s), medium):
 		return hypervisor.Idle
-	case is == argonv1.Medium_MEDIUM_TPM:
+	case medium == argonv1.Medium_MEDIUM_TPM:
 		return hypervisor.TPMStore
 	}
 	return hypervisor.FirmwareStore
@@ -75,16 +77,16 @@ func Disk(s *argonv1.MachineSpec, is argonv1.Medium) hypervisor.Bus {
 // BootsFromNetwork reports whether the guest boots from the network, either by default or for this
 // boot only.
 func BootsFromNetwork(m *argonv1.Model, once argonv1.BootFrom) bool {
-	return Of(m).GetBoot() == argonv1.BootFrom_BOOT_FROM_NETWORK || once == argonv1.BootFrom_BOOT_FROM_NETWORK
+	return Resolve(m).GetBoot() == argonv1.BootFrom_BOOT_FROM_NETWORK || once == argonv1.BootFrom_BOOT_FROM_NETWORK
 }
 
 // NIC returns the model of the guest's NICs.
 func NIC(m *argonv1.Model) hypervisor.NIC {
-	return hypervisor.NIC(unless(record.Word(Of(m).GetNic()), "virtio"))
+	return hypervisor.NIC(omitDefault(record.FormatEnum(Resolve(m).GetNic()), "virtio"))
 }
 
 // omitDefault returns word, or "" if word is the default.
-func unless(word, usual string) string {
+func omitDefault(word, usual string) string {
 	if word == usual {
 		return ""
 	}

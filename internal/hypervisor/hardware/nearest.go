@@ -13,7 +13,7 @@ import (
 // This file chooses a hardware model for an imported machine.
 
 // Original describes the hardware of an imported machine on its source hypervisor.
-type Had struct {
+type Original struct {
 	// Bus is the boot disk's bus and NIC is the model of the first NIC, as named by QEMU, libvirt
 	// or OVF. Empty means unspecified.
 	Bus, NIC                        string
@@ -22,7 +22,7 @@ type Had struct {
 
 // Nearest returns the model on which the guest is most likely to boot. notes describes how it
 // differs from the original hardware.
-func Nearest(h Had) (m *argonv1.Model, notes []string) {
+func Nearest(h Original) (m *argonv1.Model, notes []string) {
 	bus, sameBus := nearestBus(h)
 	nic, sameNIC := nearestNIC(h.NIC)
 	m = &argonv1.Model{Chipset: pc, DiskBus: bus, Nic: nic}
@@ -45,15 +45,15 @@ func Nearest(h Had) (m *argonv1.Model, notes []string) {
 		m.SecureBoot = secure
 	}
 	if !sameBus {
-		notes = append(notes, fmt.Sprintf("disk bus changed from %.30q to %s", h.Bus, record.Word(bus)))
+		notes = append(notes, fmt.Sprintf("disk bus changed from %.30q to %s", h.Bus, record.FormatEnum(bus)))
 	}
 	if !sameNIC {
-		notes = append(notes, fmt.Sprintf("NIC model changed from %.30q to %s", h.NIC, record.Word(nic)))
+		notes = append(notes, fmt.Sprintf("NIC model changed from %.30q to %s", h.NIC, record.FormatEnum(nic)))
 	}
 	return m, notes
 }
 
-func nearestBus(h Had) (bus argonv1.DiskBus, same bool) {
+func nearestBus(h Original) (bus argonv1.DiskBus, same bool) {
 	switch word := strings.ToLower(h.Bus); {
 	case word == "", word == "virtio", word == "virtio-blk":
 		return virtio, true
@@ -77,7 +77,7 @@ func nearestNIC(word string) (nic argonv1.NicModel, same bool) {
 		return argonv1.NicModel_NIC_MODEL_UNSPECIFIED, true
 	}
 	for _, nic := range []argonv1.NicModel{argonv1.NicModel_NIC_MODEL_VIRTIO, e1000e, e1000, rtl8139, pcnet, argonv1.NicModel_NIC_MODEL_NE2K} {
-		if strings.HasPrefix(word, record.Word(nic)) {
+		if strings.HasPrefix(word, record.FormatEnum(nic)) {
 			return nic, true
 		}
 	}
@@ -86,11 +86,11 @@ func nearestNIC(word string) (nic argonv1.NicModel, same bool) {
 
 // Merge returns a machine's existing model with the requested fields overridden. A request that
 // names a profile replaces the existing model entirely.
-func Keep(had, asked *argonv1.Model) *argonv1.Model {
-	if had == nil || asked.GetProfile() != "" {
-		return asked
+func Merge(existing, requested *argonv1.Model) *argonv1.Model {
+	if existing == nil || requested.GetProfile() != "" {
+		return requested
 	}
-	m := proto.CloneOf(had)
-	proto.Merge(m, asked)
+	m := proto.CloneOf(existing)
+	proto.Merge(m, requested)
 	return m
 }

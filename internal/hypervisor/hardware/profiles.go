@@ -25,18 +25,18 @@ type Profile struct {
 	// For is a one-line description of the guests that the profile suits.
 	For string
 	// Settings lists the differences from the default profile.
-	Lines []Line
+	Settings []Setting
 }
 
 // Setting is a value for one model field, with the reason that guests need it. The value's enum
 // type identifies the field.
-type Line struct {
+type Setting struct {
 	Value protoreflect.Enum
 	Why   string
 }
 
 // DefaultProfile is the profile of machines that do not specify one.
-const Usual = "virtio"
+const DefaultProfile = "virtio"
 
 const (
 	pc      = argonv1.Chipset_CHIPSET_PC
@@ -61,7 +61,7 @@ const (
 // Profiles returns all profiles. The first is the default.
 func Profiles() []Profile {
 	return []Profile{
-		{Usual, "Linux 2.6.25 and later, and other systems with virtio drivers", []Line{
+		{DefaultProfile, "Linux 2.6.25 and later, and other systems with virtio drivers", []Setting{
 			{pc, "boots fastest and supports disk and NIC hotplug"},
 			{virtio, "best performance"},
 			{argonv1.NicModel_NIC_MODEL_VIRTIO, "best performance"},
@@ -74,24 +74,24 @@ func Profiles() []Profile {
 			{argonv1.SecureBoot_SECURE_BOOT_OFF, "not every OS is signed"},
 			{argonv1.Iothreads_IOTHREADS_OFF, "with iothreads, the guest stalls while a disk is resized"},
 		}},
-		{"modern", "systems from about 2008 or later without virtio drivers", []Line{
+		{"modern", "systems from about 2008 or later without virtio drivers", []Setting{
 			{q35, "these systems expect PCI Express"},
 			{sata, "AHCI is supported by all of these systems"},
 			{e1000e, "Intel 82574L, supported by all of these systems"},
 			{usb, "absolute pointer that tracks the viewer's cursor"},
 		}},
-		{"legacy", "nearly any OS from 1998 or later", []Line{
+		{"legacy", "nearly any OS from 1998 or later", []Setting{
 			{ide, "supported by every OS"},
 			{e1000, "Intel 82540EM, supported since 2002"},
 			{ps2, "supported by every OS"},
 		}},
-		{"old-linux", "Linux 2.2 and 2.4", []Line{
+		{"old-linux", "Linux 2.2 and 2.4", []Setting{
 			{ide, "these kernels predate SATA and virtio"},
 			{rtl8139, "supported since Linux 2.2"},
 			{ps2, "the USB module may be missing"},
 			{cirrus, "XFree86 3 has a driver for it"},
 		}},
-		{"windows-11", "Windows 11 and Server 2025", []Line{
+		{"windows-11", "Windows 11 and Server 2025", []Setting{
 			{q35, "required for Secure Boot"},
 			{sata, "Windows Setup has no virtio driver"},
 			{e1000e, "the driver ships with Windows"},
@@ -100,28 +100,28 @@ func Profiles() []Profile {
 			{tpm, "required by Windows Setup; stores the BitLocker key"},
 			{secure, "required by Windows Setup"},
 		}},
-		{"windows", "existing installations of Windows 7 to 10 and Server 2008 R2 to 2022", []Line{
+		{"windows", "existing installations of Windows 7 to 10 and Server 2008 R2 to 2022", []Setting{
 			{q35, "these systems expect PCI Express"},
 			{sata, "the AHCI driver loads at boot, unlike the virtio driver"},
 			{e1000e, "the driver ships with Windows"},
 			{usb, "absolute pointer that tracks the viewer's cursor"},
 			{local, "Windows keeps the RTC in local time"},
 		}},
-		{"windows-2008", "Windows 2000 to Server 2008", []Line{
+		{"windows-2008", "Windows 2000 to Server 2008", []Setting{
 			{ide, "the AHCI driver is missing or does not load"},
 			{e1000, "the driver ships with Windows or is available from Intel"},
 			{usb, "absolute pointer that tracks the viewer's cursor"},
 			{local, "Windows keeps the RTC in local time"},
 		}},
-		{"solaris-10-x86", "Solaris 10 and OpenSolaris", []Line{
+		{"solaris-10-x86", "Solaris 10 and OpenSolaris", []Setting{
 			{ide, "the AHCI driver fails to detect some of these disks"},
 			{e1000, "e1000g"},
 			{ps2, "supported by every release"},
 		}},
-		{"freebsd", "FreeBSD 9 and later", []Line{{usb, "no driver for the virtio tablet"}}},
-		{"netbsd", "NetBSD 7 and later", []Line{{usb, "no driver for the virtio tablet"}}},
-		{"openbsd", "OpenBSD 5.3 and later", []Line{{usb, "no driver for the virtio tablet"}}},
-		{"sco-openserver", "SCO OpenServer 5 and UnixWare 7", []Line{
+		{"freebsd", "FreeBSD 9 and later", []Setting{{usb, "no driver for the virtio tablet"}}},
+		{"netbsd", "NetBSD 7 and later", []Setting{{usb, "no driver for the virtio tablet"}}},
+		{"openbsd", "OpenBSD 5.3 and later", []Setting{{usb, "no driver for the virtio tablet"}}},
+		{"sco-openserver", "SCO OpenServer 5 and UnixWare 7", []Setting{
 			{ide, "the wd driver is in every kernel"},
 			{pcnet, "AMD PCnet, whose driver ships with the OS"},
 			{ps2, "the only supported pointer"},
@@ -131,7 +131,7 @@ func Profiles() []Profile {
 }
 
 // LookupProfile returns the profile with the given name. An empty name selects the default profile.
-func Named(name string) (Profile, bool) {
+func LookupProfile(name string) (Profile, bool) {
 	all := Profiles()
 	if name == "" {
 		return all[0], true
@@ -145,24 +145,24 @@ func Named(name string) (Profile, bool) {
 
 // Resolve returns a copy of m with every unset field filled in from its profile. An unknown profile
 // is treated as the default profile.
-func Of(m *argonv1.Model) *argonv1.Model {
-	whole := &argonv1.Model{Profile: Usual}
+func Resolve(m *argonv1.Model) *argonv1.Model {
+	resolved := &argonv1.Model{Profile: DefaultProfile}
 	if m != nil {
-		whole = proto.CloneOf(m)
-		whole.Profile = cmp.Or(m.GetProfile(), Usual)
+		resolved = proto.CloneOf(m)
+		resolved.Profile = cmp.Or(m.GetProfile(), DefaultProfile)
 	}
 	if m.GetSecureBoot() == secure {
-		put(whole, q35)
+		setIfUnset(resolved, q35)
 	}
-	p, _ := Named(m.GetProfile())
-	for _, l := range append(p.Lines, Profiles()[0].Lines...) {
-		put(whole, l.Value)
+	p, _ := LookupProfile(m.GetProfile())
+	for _, l := range append(p.Settings, Profiles()[0].Settings...) {
+		setIfUnset(resolved, l.Value)
 	}
-	return whole
+	return resolved
 }
 
 // setIfUnset sets the field of m that has value's type, unless it is already set.
-func put(m *argonv1.Model, value protoreflect.Enum) {
+func setIfUnset(m *argonv1.Model, value protoreflect.Enum) {
 	r := m.ProtoReflect()
 	if f := field(value); !r.Has(f) {
 		r.Set(f, protoreflect.ValueOfEnum(value.Number()))
@@ -181,31 +181,31 @@ func field(value protoreflect.Enum) protoreflect.FieldDescriptor {
 }
 
 // Field returns the name of the model field that the setting applies to.
-func (l Line) Field() string { return string(field(l.Value).Name()) }
+func (l Setting) Field() string { return string(field(l.Value).Name()) }
 
 // Word returns the setting's value in its user-facing spelling.
-func (l Line) Word() string { return record.Word(l.Value) }
+func (l Setting) Word() string { return record.FormatEnum(l.Value) }
 
 // Check returns an error if the model is invalid.
 func Check(m *argonv1.Model) error {
-	if _, ok := Named(m.GetProfile()); !ok {
+	if _, ok := LookupProfile(m.GetProfile()); !ok {
 		return fmt.Errorf("unknown hardware profile %q: see `argon machine profile ls`", m.GetProfile())
 	}
-	if SecureBoot(m) && Of(m).GetChipset() != q35 {
+	if SecureBoot(m) && Resolve(m).GetChipset() != q35 {
 		return errors.New("chipset q35 is required to protect the Secure Boot keys: use chipset q35")
 	}
 	if Iothreads(m) && Plain(m) {
 		return errors.New("iothreads require the virtio disk bus: use --disk-bus virtio or --iothreads off")
 	}
-	if whole := Of(m); whole.GetChipset() == q35 && whole.GetDiskBus() == ide {
+	if resolved := Resolve(m); resolved.GetChipset() == q35 && resolved.GetDiskBus() == ide {
 		return fmt.Errorf("chipset q35 does not support IDE: use sata or chipset pc")
 	}
 	return nil
 }
 
 // MaxDisks returns the number of disks that fit on the model's disk bus.
-func Places(m *argonv1.Model) int {
-	switch whole := Of(m); whole.GetDiskBus() {
+func MaxDisks(m *argonv1.Model) int {
+	switch resolved := Resolve(m); resolved.GetDiskBus() {
 	case ide:
 		return 3 // the CD drive uses the fourth position
 	case sata:
@@ -217,11 +217,11 @@ func Places(m *argonv1.Model) int {
 }
 
 // SupportsHotplug reports whether disks can be attached to a running machine.
-func Plugs(m *argonv1.Model) bool {
-	whole := Of(m)
-	return whole.GetChipset() == pc && whole.GetDiskBus() != ide && whole.GetDiskBus() != sata
+func SupportsHotplug(m *argonv1.Model) bool {
+	resolved := Resolve(m)
+	return resolved.GetChipset() == pc && resolved.GetDiskBus() != ide && resolved.GetDiskBus() != sata
 }
 
 // Migratable reports whether a guest with this hardware can be live-migrated or checkpointed. QEMU
 // cannot serialize the state of an NVMe controller.
-func Moves(m *argonv1.Model) bool { return Of(m).GetDiskBus() != nvme }
+func Migratable(m *argonv1.Model) bool { return Resolve(m).GetDiskBus() != nvme }

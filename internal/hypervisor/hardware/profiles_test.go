@@ -13,18 +13,18 @@ import (
 // model.
 func TestProfiles(t *testing.T) {
 	for _, p := range Profiles() {
-		said := map[string]bool{}
-		for _, l := range p.Lines {
-			if said[l.Field()] || l.Why == "" {
+		seen := map[string]bool{}
+		for _, l := range p.Settings {
+			if seen[l.Field()] || l.Why == "" {
 				t.Errorf("profile %s sets %s twice or gives no reason", p.Name, l.Field())
 			}
-			said[l.Field()] = true
+			seen[l.Field()] = true
 		}
 		m := &argonv1.Model{Profile: p.Name}
 		if err := Check(m); err != nil {
 			t.Errorf("%s: %v", p.Name, err)
 		}
-		whole := Of(m).ProtoReflect()
+		whole := Resolve(m).ProtoReflect()
 		for i := range whole.Descriptor().Fields().Len() {
 			if f := whole.Descriptor().Fields().Get(i); !whole.Has(f) {
 				t.Errorf("profile %s leaves %s unset", p.Name, f.Name())
@@ -33,9 +33,9 @@ func TestProfiles(t *testing.T) {
 	}
 }
 
-func TestOf(t *testing.T) {
+func TestResolve(t *testing.T) {
 	m := &argonv1.Model{Profile: "legacy", Nic: pcnet}
-	if got := Of(m); got.GetNic() != pcnet || got.GetDiskBus() != ide || got.GetChipset() != pc {
+	if got := Resolve(m); got.GetNic() != pcnet || got.GetDiskBus() != ide || got.GetChipset() != pc {
 		t.Errorf("explicit or profile settings were not applied: %v", got)
 	}
 	if got := Guest(nil, nil); got != (hypervisor.Model{}) || Disk(nil, 0) != hypervisor.VirtIO || NIC(nil) != hypervisor.VirtIONIC {

@@ -30,30 +30,30 @@ type Options struct {
 	Connect func(g hypervisor.Guest, dir string) (net.Conn, error)
 }
 
-const patience = 5 * time.Minute // detects hangs; not a performance bound
+const hangTimeout = 5 * time.Minute // detects hangs; not a performance bound
 
 // Run runs the conformance suite against a hypervisor.
 func Run(t testing.TB, o Options) {
 	r := &run{TB: t, Options: o}
-	r.h, r.letGo = o.Open()
-	defer func() { r.letGo() }()
-	r.refuses()
-	g := r.starts("a")
-	g = r.isAdopted(g)
-	r.standsStill(g)
-	r.options(g)
-	g = r.isRestored(g, "b")
-	g = r.migrates(g, "c")
-	r.ends(g)
+	r.h, r.closeHypervisor = o.Open()
+	defer func() { r.closeHypervisor() }()
+	r.testUnsupported()
+	g := r.testStart("a")
+	g = r.testAdopt(g)
+	r.testPause(g)
+	r.testOptionalInterfaces(g)
+	g = r.testSaveRestore(g, "b")
+	g = r.testMigrate(g, "c")
+	r.testShutdown(g)
 }
 
 // run holds the state of one run of the suite.
 type run struct {
 	testing.TB
 	Options
-	h     hypervisor.Hypervisor
-	letGo func()
-	typed int
+	h               hypervisor.Hypervisor
+	closeHypervisor func()
+	typed           int
 }
 
 func (r *run) ok(err error) {
@@ -64,7 +64,7 @@ func (r *run) ok(err error) {
 }
 
 // checkGuests checks that the hypervisor lists exactly the given guests.
-func (r *run) runs(want ...string) {
+func (r *run) checkGuests(want ...string) {
 	r.Helper()
 	got, err := r.h.List(r.Context())
 	if slices.Sort(got); err != nil || !slices.Equal(got, want) {
@@ -73,9 +73,9 @@ func (r *run) runs(want ...string) {
 }
 
 // waitStatus waits until the guest has the given status.
-func (r *run) until(g hypervisor.Guest, want hypervisor.Status) {
+func (r *run) waitStatus(g hypervisor.Guest, want hypervisor.Status) {
 	r.Helper()
-	for deadline := time.Now().Add(patience); ; time.Sleep(10 * time.Millisecond) {
+	for deadline := time.Now().Add(hangTimeout); ; time.Sleep(10 * time.Millisecond) {
 		got, err := g.Status(r.Context())
 		if err == nil && got == want {
 			return
@@ -87,9 +87,9 @@ func (r *run) until(g hypervisor.Guest, want hypervisor.Status) {
 }
 
 // checkAlive waits until the guest echoes a new word on its console.
-func (r *run) lives(g hypervisor.Guest) {
+func (r *run) checkAlive(g hypervisor.Guest) {
 	r.Helper()
-	r.until(g, hypervisor.Status{State: hypervisor.Running})
+	r.waitStatus(g, hypervisor.Status{State: hypervisor.Running})
 	console, err := g.Console(r.Context())
 	r.ok(err)
 	r.typed++
@@ -111,7 +111,7 @@ func (r *run) lives(g hypervisor.Guest) {
 	})
 	defer reading.Wait()
 	defer console.Close()
-	for timeout := time.After(patience); ; {
+	for timeout := time.After(hangTimeout); ; {
 		// Retry, because the guest may not be reading yet or may be in the middle of printing a
 		// line.
 		_, _ = console.Write([]byte(word + "\n"))
@@ -127,7 +127,7 @@ func (r *run) lives(g hypervisor.Guest) {
 
 // testUnsupported checks that specs outside the driver's capabilities are rejected and leave no
 // guest behind.
-func (r *run) refuses() {
+func (r *run) testUnsupported() {
 	has := r.h.Capabilities()
 	if len(has.Kinds) == 0 {
 		r.Error("the driver lists no kind of workload, so a registry would never select it")
@@ -136,31 +136,31 @@ func (r *run) refuses() {
 		if spec := r.Spec("x"); !slices.Contains(has.Disks, kind) {
 			spec.Disks[0].Kind = kind
 			_, err := r.h.Start(r.Context(), spec)
-			r.unsupported(err, "a disk of kind "+string(kind))
+			r.checkUnsupported(err, "a disk of kind "+string(kind))
 		}
 	}
 	for _, kind := range []hypervisor.NetworkKind{hypervisor.UserMode, hypervisor.Tap} {
 		if spec := r.Spec("x"); !slices.Contains(has.Networks, kind) {
 			spec.Networks = []hypervisor.Network{{Kind: kind}}
 			_, err := r.h.Start(r.Context(), spec)
-			r.unsupported(err, "a network of kind "+string(kind))
+			r.checkUnsupported(err, "a network of kind "+string(kind))
 		}
 	}
-	r.runs()
+	r.checkGuests()
 }
 
-func (r *run) unsupported(err error, what string) {
+func (r *run) checkUnsupported(err error, what string) {
 	r.Helper()
 	if !errors.Is(err, hypervisor.ErrUnsupported) {
 		r.Fatalf("%s: %v, want ErrUnsupported", what, err)
 	}
 }
 
-func (r *run) starts(id string) hypervisor.Guest {
+func (r *run) testStart(id string) hypervisor.Guest {
 	g, err := r.h.Start(r.Context(), r.Spec(id))
 	r.ok(err)
-	r.lives(g)
-	r.runs(id)
+	r.checkAlive(g)
+	r.checkGuests(id)
 	if platform, err := g.Platform(r.Context()); g.ID() != id || err != nil || platform.Machine == "" || platform.Version == "" {
 		r.Fatalf("guest %s has ID %s; Platform() = %+v, %v", id, g.ID(), platform, err)
 	}
@@ -168,31 +168,31 @@ func (r *run) starts(id string) hypervisor.Guest {
 }
 
 // testAdopt checks that a restarted daemon adopts the guest of its predecessor.
-func (r *run) isAdopted(g hypervisor.Guest) hypervisor.Guest {
-	r.letGo()
-	r.h, r.letGo = r.Open()
-	r.runs(g.ID())
+func (r *run) testAdopt(g hypervisor.Guest) hypervisor.Guest {
+	r.closeHypervisor()
+	r.h, r.closeHypervisor = r.Open()
+	r.checkGuests(g.ID())
 	again, err := r.h.Adopt(r.Context(), g.ID())
 	r.ok(err)
 	if again.PID() != g.PID() {
 		r.Fatalf("adopted guest has pid %d, want %d", again.PID(), g.PID())
 	}
-	r.lives(again)
+	r.checkAlive(again)
 	if _, err := r.h.Adopt(r.Context(), "nobody"); !errors.Is(err, os.ErrNotExist) {
 		r.Fatalf("adopt nonexistent guest: %v, want ErrNotExist", err)
 	}
 	return again
 }
 
-func (r *run) standsStill(g hypervisor.Guest) {
+func (r *run) testPause(g hypervisor.Guest) {
 	r.ok(g.Pause(r.Context()))
-	r.until(g, hypervisor.Status{State: hypervisor.Paused, Reason: hypervisor.ByRequest})
+	r.waitStatus(g, hypervisor.Status{State: hypervisor.Paused, Reason: hypervisor.ByRequest})
 	r.ok(g.Resume(r.Context()))
-	r.lives(g)
+	r.checkAlive(g)
 }
 
 // testOptionalInterfaces exercises the smaller optional interfaces. The guest has no agent.
-func (r *run) options(g hypervisor.Guest) {
+func (r *run) testOptionalInterfaces(g hypervisor.Guest) {
 	ctx := r.Context()
 	if screen, ok := g.(hypervisor.Screen); ok {
 		picture, err := screen.Screenshot(ctx)
@@ -217,12 +217,12 @@ func (r *run) options(g hypervisor.Guest) {
 		}
 		for _, kind := range []hypervisor.DiskKind{hypervisor.NBD, hypervisor.RBD, hypervisor.Path, hypervisor.CD} {
 			if !slices.Contains(r.h.Capabilities().Disks, kind) {
-				r.unsupported(plugger.AddDisk(ctx, hypervisor.Disk{Slot: 5, Kind: kind}), "hot-plug a disk of kind "+string(kind))
+				r.checkUnsupported(plugger.AddDisk(ctx, hypervisor.Disk{Slot: 5, Kind: kind}), "hot-plug a disk of kind "+string(kind))
 			}
 		}
 	}
 	var silent []error
-	if talker, ok := g.(hypervisor.Talker); ok {
+	if talker, ok := g.(hypervisor.GuestAgent); ok {
 		_, err := talker.Info(ctx)
 		silent = append(silent, err, talker.SetClock(ctx))
 	}
@@ -234,11 +234,11 @@ func (r *run) options(g hypervisor.Guest) {
 			r.Fatalf("agent call %d without an agent: %v, want ErrNoAgent", i, err)
 		}
 	}
-	r.lives(g)
+	r.checkAlive(g)
 }
 
 // testSaveRestore saves a guest's memory and restores it into a new guest.
-func (r *run) isRestored(g hypervisor.Guest, id string) hypervisor.Guest {
+func (r *run) testSaveRestore(g hypervisor.Guest, id string) hypervisor.Guest {
 	saver, saves := g.(hypervisor.Saver)
 	restorer, restores := r.h.(hypervisor.Restorer)
 	if !saves || !restores {
@@ -263,24 +263,24 @@ func (r *run) isRestored(g hypervisor.Guest, id string) hypervisor.Guest {
 
 	spec, broken := r.Spec(id), errors.New("stream interrupted")
 	spec.Machine = platform.Machine
-	if _, err := restorer.Restore(r.Context(), spec, io.MultiReader(bytes.NewReader(memory[:len(memory)/2]), failing{broken})); !errors.Is(err, broken) {
+	if _, err := restorer.Restore(r.Context(), spec, io.MultiReader(bytes.NewReader(memory[:len(memory)/2]), failingReader{broken})); !errors.Is(err, broken) {
 		r.Fatalf("restore from an interrupted stream: %v", err)
 	}
-	r.runs()
+	r.checkGuests()
 	g, err = restorer.Restore(r.Context(), spec, bytes.NewReader(memory))
 	r.ok(err)
-	r.until(g, hypervisor.Status{State: hypervisor.Paused, Reason: hypervisor.ByRequest})
+	r.waitStatus(g, hypervisor.Status{State: hypervisor.Paused, Reason: hypervisor.ByRequest})
 	r.ok(g.Resume(r.Context()))
-	r.lives(g)
+	r.checkAlive(g)
 	return g
 }
 
-type failing struct{ error }
+type failingReader struct{ error }
 
-func (f failing) Read([]byte) (int, error) { return 0, f.error }
+func (f failingReader) Read([]byte) (int, error) { return 0, f.error }
 
 // testMigrate cancels one live migration and then completes a second.
-func (r *run) migrates(g hypervisor.Guest, id string) hypervisor.Guest {
+func (r *run) testMigrate(g hypervisor.Guest, id string) hypervisor.Guest {
 	migrator, migrates := g.(hypervisor.Migrator)
 	receiver, receives := r.h.(hypervisor.Receiver)
 	if !migrates || !receives {
@@ -290,17 +290,17 @@ func (r *run) migrates(g hypervisor.Guest, id string) hypervisor.Guest {
 		spec := r.Spec(id)
 		to, err := receiver.Receive(r.Context(), spec)
 		r.ok(err)
-		r.until(to, hypervisor.Status{State: hypervisor.Receiving})
+		r.waitStatus(to, hypervisor.Status{State: hypervisor.Receiving})
 		conn, err := r.Connect(to, spec.Dir)
 		r.ok(err)
 		err = migrator.Send(r.Context(), conn, func(hypervisor.Transfer) {})
 		if errors.Is(err, hypervisor.ErrUnsupported) {
-			r.lives(g)
+			r.checkAlive(g)
 			r.ok(to.Kill(r.Context()))
 			return nil
 		}
 		r.ok(err)
-		r.until(g, hypervisor.Status{State: hypervisor.Leaving})
+		r.waitStatus(g, hypervisor.Status{State: hypervisor.Switchover})
 		return to
 	}
 	to := send(id + "-never")
@@ -308,38 +308,38 @@ func (r *run) migrates(g hypervisor.Guest, id string) hypervisor.Guest {
 		return g
 	}
 	r.ok(migrator.StopSending(r.Context()))
-	r.lives(g)
+	r.checkAlive(g)
 	r.ok(to.Kill(r.Context()))
 
 	to = send(id)
 	_, err := migrator.Finish(r.Context())
 	r.ok(err)
-	r.until(g, hypervisor.Status{State: hypervisor.Left})
-	r.until(to, hypervisor.Status{State: hypervisor.Paused, Reason: hypervisor.ByRequest})
+	r.waitStatus(g, hypervisor.Status{State: hypervisor.Migrated})
+	r.waitStatus(to, hypervisor.Status{State: hypervisor.Paused, Reason: hypervisor.ByRequest})
 	r.ok(g.Kill(r.Context()))
 	r.ok(to.Resume(r.Context()))
-	r.lives(to)
+	r.checkAlive(to)
 	return to
 }
 
 // testShutdown checks that a guest shuts down when its power button is pressed, and stays listed
 // until it is killed.
-func (r *run) ends(g hypervisor.Guest) {
+func (r *run) testShutdown(g hypervisor.Guest) {
 	r.ok(g.PowerDown(r.Context()))
-	r.until(g, hypervisor.Status{State: hypervisor.ShutDown})
-	r.runs(g.ID())
+	r.waitStatus(g, hypervisor.Status{State: hypervisor.ShutDown})
+	r.checkGuests(g.ID())
 	r.ok(g.Kill(r.Context()))
-	ctx, cancel := context.WithTimeout(r.Context(), patience)
+	ctx, cancel := context.WithTimeout(r.Context(), hangTimeout)
 	defer cancel()
 	select {
 	case <-g.Done():
 	case <-ctx.Done():
 		r.Fatalf("killed guest did not exit")
 	}
-	if how := g.Ended(); how != "signal: killed" {
+	if how := g.ExitReason(); how != "signal: killed" {
 		r.Fatalf("killed guest exited with %q", how)
 	}
-	r.runs()
+	r.checkGuests()
 	if _, err := r.h.Adopt(r.Context(), g.ID()); !errors.Is(err, os.ErrNotExist) {
 		r.Fatalf("adopt killed guest: %v, want ErrNotExist", err)
 	}

@@ -24,12 +24,12 @@ const (
 	// sends no response.
 	shutdownTimeout = time.Second
 
-	maxAddresses = 16
-	maxWord      = 100
+	maxAddresses    = 16
+	maxInfoFieldLen = 100
 )
 
 // withAgent connects to the guest agent and calls fn. Sessions are serialized per guest.
-func (g *guest) talk(ctx context.Context, limit time.Duration, what func(context.Context, *qga.Client) error) error {
+func (g *guest) withAgent(ctx context.Context, limit time.Duration, fn func(context.Context, *qga.Client) error) error {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	select {
@@ -38,7 +38,7 @@ func (g *guest) talk(ctx context.Context, limit time.Duration, what func(context
 	case <-ctx.Done():
 		return fmt.Errorf("guest %s: guest agent is busy: %w", g.id, ctx.Err())
 	}
-	if err := g.listens(ctx); err != nil {
+	if err := g.checkAgentChannel(ctx); err != nil {
 		return err
 	}
 	conn, err := dial(ctx, agentSocket(g.dir), g.pid)
@@ -50,7 +50,7 @@ func (g *guest) talk(ctx context.Context, limit time.Duration, what func(context
 		return fmt.Errorf("guest %s: %w", g.id, errors.Join(hypervisor.ErrNoAgent, err))
 	}
 	defer client.Close()
-	if err := what(ctx, client); err != nil {
+	if err := fn(ctx, client); err != nil {
 		return fmt.Errorf("guest %s: guest agent: %w", g.id, err)
 	}
 	return nil
@@ -58,7 +58,7 @@ func (g *guest) talk(ctx context.Context, limit time.Duration, what func(context
 
 // checkAgentChannel returns ErrNoAgent unless QEMU reports that the guest has the agent channel
 // open. A command sent to a closed channel would be executed by an agent that starts later.
-func (g *guest) listens(ctx context.Context) error {
+func (g *guest) checkAgentChannel(ctx context.Context) error {
 	var channels []struct {
 		Label string `json:"label"`
 		Open  bool   `json:"frontend-open"`
@@ -74,10 +74,10 @@ func (g *guest) listens(ctx context.Context) error {
 	return fmt.Errorf("guest %s: %w", g.id, hypervisor.ErrNoAgent)
 }
 
-// Info implements hypervisor.Talker.
+// Info implements hypervisor.GuestAgent.
 func (g *guest) Info(ctx context.Context) (hypervisor.Info, error) {
 	var info hypervisor.Info
-	err := g.talk(ctx, agentTimeout, func(ctx context.Context, c *qga.Client) error {
+	err := g.withAgent(ctx, agentTimeout, func(ctx context.Context, c *qga.Client) error {
 		var name struct {
 			Name string `json:"host-name"`
 		}
@@ -88,7 +88,7 @@ func (g *guest) Info(ctx context.Context) (hypervisor.Info, error) {
 		}
 		var interfaces []agentInterface
 		var refused error
-		said := 0
+		answered := 0
 		for _, q := range []struct {
 			command string
 			answer  any
@@ -101,16 +101,16 @@ func (g *guest) Info(ctx context.Context) (hypervisor.Info, error) {
 			case err != nil:
 				return err
 			default:
-				said++
+				answered++
 			}
 		}
-		if said == 0 {
+		if answered == 0 {
 			return refused // the guest is frozen, or all commands are disabled
 		}
 		if system.Pretty == "" {
 			system.Pretty = strings.TrimSpace(system.Name + " " + system.Version)
 		}
-		info = hypervisor.Info{Hostname: word(name.Name), OS: word(system.Pretty), Addresses: addresses(interfaces)}
+		info = hypervisor.Info{Hostname: sanitize(name.Name), OS: sanitize(system.Pretty), Addresses: addresses(interfaces)}
 		return nil
 	})
 	return info, err
@@ -139,30 +139,30 @@ func addresses(interfaces []agentInterface) []string {
 }
 
 // sanitize makes a short guest-supplied string safe to display.
-func word(s string) string { return printable(s, maxWord) }
+func sanitize(s string) string { return printable(s, maxInfoFieldLen) }
 
 // printable strips everything but printable ASCII from s, including terminal control characters,
 // and truncates it to limit bytes.
-func printable(s string, most int) string {
+func printable(s string, limit int) string {
 	s = strings.Map(func(r rune) rune {
 		if r < ' ' || r > '~' {
 			return -1
 		}
 		return r
-	}, s[:min(len(s), 4*most)])
-	return strings.TrimSpace(s[:min(len(s), most)])
+	}, s[:min(len(s), 4*limit)])
+	return strings.TrimSpace(s[:min(len(s), limit)])
 }
 
 // Freeze implements hypervisor.Freezer.
 func (g *guest) Freeze(ctx context.Context) error {
-	return g.talk(ctx, freezeTimeout, func(ctx context.Context, c *qga.Client) error {
+	return g.withAgent(ctx, freezeTimeout, func(ctx context.Context, c *qga.Client) error {
 		return c.Execute(ctx, "guest-fsfreeze-freeze", nil, nil)
 	})
 }
 
 // Thaw implements hypervisor.Freezer.
 func (g *guest) Thaw(ctx context.Context) error {
-	return g.talk(ctx, freezeTimeout, func(ctx context.Context, c *qga.Client) error {
+	return g.withAgent(ctx, freezeTimeout, func(ctx context.Context, c *qga.Client) error {
 		return c.Execute(ctx, "guest-fsfreeze-thaw", nil, nil)
 	})
 }
@@ -170,14 +170,14 @@ func (g *guest) Thaw(ctx context.Context) error {
 // clockSlack is the allowed error of a clock that has just been set.
 const clockSlack = 2 * time.Second
 
-// SetClock implements hypervisor.Talker. The agent also sets the hardware clock, and reports an
+// SetClock implements hypervisor.GuestAgent. The agent also sets the hardware clock, and reports an
 // error if the guest lacks the program for that, even though the system clock was set. In that case
 // SetClock reads the clock back to check it. Timer ticks that the guest missed are not reinjected.
 func (g *guest) SetClock(ctx context.Context) error {
 	if err := g.execute(ctx, "rtc-reset-reinjection", nil); err != nil {
 		return err
 	}
-	return g.talk(ctx, agentTimeout, func(ctx context.Context, c *qga.Client) error {
+	return g.withAgent(ctx, agentTimeout, func(ctx context.Context, c *qga.Client) error {
 		refusal := new(qga.Error)
 		err := c.Execute(ctx, "guest-set-time", map[string]int64{"time": time.Now().UnixNano()}, nil)
 		if !errors.As(err, &refusal) {
@@ -193,7 +193,7 @@ func (g *guest) SetClock(ctx context.Context) error {
 
 // PowerDown implements hypervisor.Guest.
 func (g *guest) PowerDown(ctx context.Context) error {
-	err := g.talk(ctx, agentTimeout, func(ctx context.Context, c *qga.Client) error {
+	err := g.withAgent(ctx, agentTimeout, func(ctx context.Context, c *qga.Client) error {
 		short, cancel := context.WithTimeout(ctx, shutdownTimeout)
 		defer cancel()
 		err := c.Execute(short, "guest-shutdown", map[string]string{"mode": "powerdown"}, nil)

@@ -17,15 +17,15 @@ const bootFirst = 0
 
 // fallbackBootIndex holds the boot index of each non-disk device when it is not the first boot
 // device.
-var bootLater = map[hypervisor.Boot]int{hypervisor.FromCD: 100, hypervisor.FromFloppy: 101, hypervisor.FromNetwork: 102}
+var fallbackBootIndex = map[hypervisor.Boot]int{hypervisor.FromCD: 100, hypervisor.FromFloppy: 101, hypervisor.FromNetwork: 102}
 
 // boot applies the boot order and starts a new guest.
 func (g *guest) boot(ctx context.Context, s hypervisor.Spec) error {
 	if first := cmp.Or(s.Model.BootOnce, s.Model.Boot); first != "" {
 		for _, step := range []func() error{
-			func() error { return g.putFirst(ctx, s, s.Model.Boot, first) },
+			func() error { return g.swapFirstBootDevice(ctx, s, s.Model.Boot, first) },
 			func() error { return g.Reset(ctx) }, // QEMU completes the reset before the next command
-			func() error { return g.putFirst(ctx, s, first, s.Model.Boot) },
+			func() error { return g.swapFirstBootDevice(ctx, s, first, s.Model.Boot) },
 		} {
 			if err := step(); err != nil {
 				return fmt.Errorf("set boot device to %s: %w", first, err)
@@ -36,26 +36,26 @@ func (g *guest) boot(ctx context.Context, s hypervisor.Spec) error {
 }
 
 // swapFirstBootDevice replaces the first boot device, effective at the next reset.
-func (g *guest) putFirst(ctx context.Context, s hypervisor.Spec, was, is hypervisor.Boot) error {
-	if was == is {
+func (g *guest) swapFirstBootDevice(ctx context.Context, s hypervisor.Spec, from, to hypervisor.Boot) error {
+	if from == to {
 		return nil
 	}
-	if err := g.setBootIndex(ctx, s, was, bootLater[was]); err != nil {
+	if err := g.setBootIndex(ctx, s, from, fallbackBootIndex[from]); err != nil {
 		return err
 	}
-	return g.setBootIndex(ctx, s, is, bootFirst)
+	return g.setBootIndex(ctx, s, to, bootFirst)
 }
 
 // setBootIndex sets a device's boot index. It does nothing for disks or for devices that the guest
 // lacks.
-func (g *guest) setBootIndex(ctx context.Context, s hypervisor.Spec, of hypervisor.Boot, index int) error {
+func (g *guest) setBootIndex(ctx context.Context, s hypervisor.Spec, kind hypervisor.Boot, index int) error {
 	device, name := "", "bootindex"
 	switch {
-	case of == hypervisor.FromCD && s.Model.CDDrive:
+	case kind == hypervisor.FromCD && s.Model.CDDrive:
 		device = peripherals + cdID
-	case of == hypervisor.FromNetwork && slices.ContainsFunc(s.Networks, func(n hypervisor.Network) bool { return n.BootROM }):
+	case kind == hypervisor.FromNetwork && slices.ContainsFunc(s.Networks, func(n hypervisor.Network) bool { return n.BootROM }):
 		device = peripherals + nicID(0)
-	case of == hypervisor.FromFloppy && s.Model.FloppyDrive:
+	case kind == hypervisor.FromFloppy && s.Model.FloppyDrive:
 		var bus string
 		if err := g.executeWith(ctx, "qom-get", map[string]string{"path": peripherals + floppyID, "property": "parent_bus"}, &bus); err != nil {
 			return err

@@ -21,10 +21,10 @@ import (
 )
 
 // medium attaches another volume with the given content to the guest's spec.
-func (w *world) medium(bus hypervisor.Bus, content []byte) *hypervisor.Disk {
+func (w *fixture) medium(bus hypervisor.Bus, content []byte) *hypervisor.Disk {
 	w.t.Helper()
 	d := hypervisor.Disk{Slot: len(w.spec.Disks), Bus: bus, Socket: filepath.Join(w.dir, string(bus)), Export: "m"}
-	other := &world{t: w.t, disk: volumetest.New(int64(len(content)>>20+2)<<20, 1), spec: hypervisor.Spec{Disks: []hypervisor.Disk{d}}}
+	other := &fixture{t: w.t, disk: volumetest.New(int64(len(content)>>20+2)<<20, 1), spec: hypervisor.Spec{Disks: []hypervisor.Disk{d}}}
 	other.serveDisk()
 	other.write(0, content)
 	w.t.Cleanup(func() { _, _ = other.nbd.Close(), other.disk.Close() })
@@ -44,18 +44,18 @@ func TestBootOrder(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			w := newWorld(t)
+			w := newFixture(t)
 			w.spec.Model = c.model
 			w.spec.Model.FloppyDrive = true
-			floppy := w.medium(hypervisor.FloppyDrive, bytes.Replace(talker(), []byte("booted"), []byte("floppy"), 1))
+			floppy := w.medium(hypervisor.FloppyDrive, bytes.Replace(testBootSector(), []byte("booted"), []byte("floppy"), 1))
 			floppy.Bytes = 1440 << 10
 			g := w.start()
-			console := listen(t, g)
-			console.hear(c.first)
+			console := openConsole(t, g)
+			console.expect(c.first)
 			if err := errors.Join(g.RemoveDisk(t.Context(), floppy.Slot), g.AddDisk(t.Context(), *floppy), g.Reset(t.Context())); err != nil {
 				t.Fatal(err)
 			}
-			console.hear(c.then)
+			console.expect(c.then)
 		})
 	}
 }
@@ -67,11 +67,11 @@ func TestMemtest(t *testing.T) {
 	if err != nil {
 		t.Skip("requires the memtest86+ package: ", err)
 	}
-	w := newWorld(t)
+	w := newFixture(t)
 	w.spec.Model = hypervisor.Model{CDDrive: true, BootOnce: hypervisor.FromCD, Plain: true, Pointer: hypervisor.PS2, Display: hypervisor.Cirrus}
 	w.medium(hypervisor.CDDrive, cd)
 	g := w.start()
-	for deadline := time.Now().Add(3 * patience); time.Now().Before(deadline); time.Sleep(200 * time.Millisecond) {
+	for deadline := time.Now().Add(3 * testTimeout); time.Now().Before(deadline); time.Sleep(200 * time.Millisecond) {
 		screen := must1(png.Decode(bytes.NewReader(must1(g.Screenshot(t.Context())))))
 		if red, _, blue, _ := screen.At(20, screen.Bounds().Dy()*3/4).RGBA(); red == 0 && blue > 0x8000 {
 			return
@@ -81,15 +81,15 @@ func TestMemtest(t *testing.T) {
 }
 
 // TPM state is persisted to its volume before the guest continues.
-func TestTPMRemembers(t *testing.T) {
+func TestTPMStatePersists(t *testing.T) {
 	t.Parallel()
 	if _, err := exec.LookPath(tpm.Emulator); err != nil {
 		t.Skip("needs swtpm: ", err)
 	}
-	w := newWorld(t)
+	w := newFixture(t)
 	store := w.medium(hypervisor.TPMStore, make([]byte, 512))
 	g := w.start()
-	listen(t, g).hear("booted")
+	openConsole(t, g).expect("booted")
 	v := must1(nbdclient.Dial(t.Context(), store.Socket, nbdclient.Options{Export: store.Export}))
 	defer v.Close()
 	kept := make([]byte, tpm.VolumeBytes)
@@ -102,16 +102,16 @@ func TestTPMRemembers(t *testing.T) {
 // A guest without hotplug support gets the new vCPUs but does not accept the new memory.
 func TestResize(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
-	w.spec.Room = hypervisor.Room{CPUs: 3, MemoryBytes: 256 << 20, BootMemoryBytes: w.spec.MemoryBytes}
+	w := newFixture(t)
+	w.spec.Hotplug = hypervisor.HotplugLimits{CPUs: 3, MemoryBytes: 256 << 20, BootMemoryBytes: w.spec.MemoryBytes}
 	g, want := w.start(), hypervisor.Size{CPUs: 2, MemoryBytes: 128 << 20}
-	for within := 100 * time.Millisecond; ; within *= 2 {
-		ctx, cancel := context.WithTimeout(t.Context(), within)
+	for timeout := 100 * time.Millisecond; ; timeout *= 2 {
+		ctx, cancel := context.WithTimeout(t.Context(), timeout)
 		err := g.Resize(ctx, want)
 		if cancel(); errors.Is(err, hypervisor.ErrRefused) {
 			break
 		}
-		if err == nil || within > patience {
+		if err == nil || timeout > testTimeout {
 			t.Fatalf("resize with memory that the guest does not accept: got %v, want ErrRefused", err)
 		}
 	}
@@ -120,8 +120,8 @@ func TestResize(t *testing.T) {
 	}
 }
 
-func TestQEMUKnowsTheModels(t *testing.T) {
-	newWorld(t)
+func TestQEMUSupportsCPUModels(t *testing.T) {
+	newFixture(t)
 	known := strings.Fields(string(must1(exec.Command(DefaultBinary, "-cpu", "help").Output())))
 	for name := range record.ProcessorModels() {
 		if !slices.Contains(known, name) || processor(hypervisor.Processor(name)) != name+",enforce" {

@@ -11,15 +11,15 @@ import (
 
 // reconnectTimeout is how long QEMU tries to reconnect a disk to its volume before it fails I/O. It
 // is effectively infinite.
-const reconnectFor = 365 * 24 * time.Hour
+const reconnectTimeout = 365 * 24 * time.Hour
 
 // openTimeout is how long QEMU waits for a volume's socket at startup.
-const openFor = 20 * time.Second
+const openTimeout = 20 * time.Second
 
 // commandLine returns the QEMU arguments for a guest. The guest starts paused. QEMU also pauses
 // instead of exiting when the guest powers off, so that a shutdown can be distinguished from a
 // crash. noOutbound blocks the guest's outbound network access.
-func commandLine(s hypervisor.Spec, noWayOut bool) ([]string, error) {
+func commandLine(s hypervisor.Spec, noOutbound bool) ([]string, error) {
 	// Another server supplies the name, and QEMU would take KEY=VALUE for an option.
 	if strings.ContainsAny(s.Machine, "=,") {
 		return nil, fmt.Errorf("invalid machine type %.64q", s.Machine)
@@ -39,7 +39,7 @@ func commandLine(s hypervisor.Spec, noWayOut bool) ([]string, error) {
 		"-action", "shutdown=pause",
 		"-S",
 	}
-	args = append(args, accelerate(s.Acceleration, s.Processor)...)
+	args = append(args, accelArgs(s.Acceleration, s.Processor)...)
 	args = append(args,
 		"-chardev", "socket,id=monitor,server=on,wait=off,path="+escape(monitorSocket(s.Dir)),
 		"-mon", "chardev=monitor,mode=control",
@@ -50,8 +50,8 @@ func commandLine(s hypervisor.Spec, noWayOut bool) ([]string, error) {
 	if !s.Model.Plain {
 		args = append(args, randomArgs(s)...)
 	}
-	if s.Room.CPUs > 0 { // the default is one queue per boot vCPU, which could differ on a migration target
-		args = append(args, "-global", fmt.Sprintf("virtio-blk-pci.num-queues=%d", s.Room.CPUs))
+	if s.Hotplug.CPUs > 0 { // the default is one queue per boot vCPU, which could differ on a migration target
+		args = append(args, "-global", fmt.Sprintf("virtio-blk-pci.num-queues=%d", s.Hotplug.CPUs))
 	}
 	if s.Generation != "" {
 		args = append(args, "-device", "vmgenid,guid="+escape(s.Generation))
@@ -89,7 +89,7 @@ func commandLine(s hypervisor.Spec, noWayOut bool) ([]string, error) {
 	if s.Seed != "" {
 		args = append(args, seedArgs(s)...)
 	}
-	return append(args, networkArgs(s.Model.Chipset, s.Networks, s.Ports, noWayOut)...), nil
+	return append(args, networkArgs(s.Model.Chipset, s.Networks, s.Ports, noOutbound)...), nil
 }
 
 // PCI slots are fixed per device, so that adding a disk does not move the guest's NICs. Disks and
@@ -108,8 +108,8 @@ const (
 func addr(slot int) property { return property{"addr", fmt.Sprintf("%#x", slot)} }
 
 // sharedSlotAddr returns the address of a device whose slot may also hold a second function.
-func shared(slot int, has bool) string {
-	if has {
+func sharedSlotAddr(slot int, multifunction bool) string {
+	if multifunction {
 		return addr(slot).String() + ",multifunction=on"
 	}
 	return addr(slot).String()
@@ -149,7 +149,7 @@ func (p properties) args() map[string]any {
 func screenArgs(s hypervisor.Spec) []string {
 	args := []string{"-vnc", "unix:" + escape(displaySocket(s.Dir)), "-device", displays[s.Model.Display] + "," + addr(slotScreen).String()}
 	if s.Model.Pointer == hypervisor.VirtIOPointer {
-		args = append(args, "-device", "virtio-tablet-pci,"+shared(slotPointer, hasUSB(s)))
+		args = append(args, "-device", "virtio-tablet-pci,"+sharedSlotAddr(slotPointer, hasUSB(s)))
 	}
 	return args
 }
@@ -196,7 +196,7 @@ func seedArgs(s hypervisor.Spec) []string {
 	return []string{"-blockdev", "driver=file,node-name=seed,read-only=on,filename=" + escape(s.Seed), "-device", device.text()}
 }
 
-func accelerate(a hypervisor.Acceleration, p hypervisor.Processor) []string {
+func accelArgs(a hypervisor.Acceleration, p hypervisor.Processor) []string {
 	if a == hypervisor.KVM {
 		return []string{"-accel", "kvm", "-cpu", processor(p)}
 	}
@@ -206,7 +206,7 @@ func accelerate(a hypervisor.Acceleration, p hypervisor.Processor) []string {
 
 // networkArgs gives each NIC its own QEMU user-mode network, which has outbound access unless
 // noOutbound is set.
-func networkArgs(chipset hypervisor.Chipset, networks []hypervisor.Network, ports []hypervisor.Port, noWayOut bool) []string {
+func networkArgs(chipset hypervisor.Chipset, networks []hypervisor.Network, ports []hypervisor.Port, noOutbound bool) []string {
 	if len(networks) == 0 {
 		networks = []hypervisor.Network{{}}
 	}
@@ -217,7 +217,7 @@ func networkArgs(chipset hypervisor.Chipset, networks []hypervisor.Network, port
 		}
 		var user strings.Builder
 		fmt.Fprintf(&user, "user,id=%s", networkID(n.Slot))
-		if noWayOut {
+		if noOutbound {
 			user.WriteString(",restrict=on")
 		}
 		if n.Slot == 0 {
@@ -246,7 +246,7 @@ func networkDevice(n hypervisor.Network, chipset hypervisor.Chipset) properties 
 	}
 	p := properties{{"driver", nics[n.NIC]}, {"id", nicID(n.Slot)}, {"netdev", networkID(n.Slot)}, place}
 	if n.BootROM {
-		p = append(p, property{"bootindex", bootLater[hypervisor.FromNetwork]})
+		p = append(p, property{"bootindex", fallbackBootIndex[hypervisor.FromNetwork]})
 	} else {
 		p = append(p, property{"romfile", ""})
 	}

@@ -30,7 +30,7 @@ func TestConformance(t *testing.T) {
 }
 
 func conforms(t *testing.T, m *argonv1.Model) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.spec.Model, w.spec.Disks[0].Bus, w.spec.Networks = hardware.Guest(m, nil), hardware.Disk(&argonv1.MachineSpec{Model: m}, 0), []hypervisor.Network{{NIC: hardware.NIC(m)}}
 	w.spec.Disks[0].Iothread = hardware.Iothreads(m)
 	hypervisortest.Run(t, hypervisortest.Options{

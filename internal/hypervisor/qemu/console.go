@@ -29,20 +29,20 @@ type console struct {
 	pid int // QEMU's PID
 	log *slog.Logger
 
-	mu      sync.Mutex
-	conn    net.Conn // nil while disconnected
-	history []byte
-	printed int // approximate size of the log file in bytes
-	readers map[*reader]bool
-	ended   bool
+	mu       sync.Mutex
+	conn     net.Conn // nil while disconnected
+	history  []byte
+	logBytes int // approximate size of the log file in bytes
+	readers  map[*reader]bool
+	ended    bool
 }
 
 // newConsole returns a console whose history is loaded from the log, which survives daemon
 // restarts.
 func newConsole(dir string, pid int, log *slog.Logger) *console {
 	c := &console{dir: dir, pid: pid, log: log, readers: map[*reader]bool{}}
-	if data, err := readOwn(consoleLog(dir)); err == nil {
-		c.printed = len(data)
+	if data, err := readUntrusted(consoleLog(dir)); err == nil {
+		c.logBytes = len(data)
 		c.history = tail(data)
 	}
 	return c
@@ -53,7 +53,7 @@ func tail(b []byte) []byte { return b[max(0, len(b)-historySize):] }
 // run reads the guest's output until the guest exits or ctx is done. It reads even when there are
 // no readers, because an undrained serial port blocks the guest.
 func (c *console) run(ctx context.Context, done <-chan struct{}) {
-	defer c.end()
+	defer c.finish()
 	for {
 		c.readOnce(ctx, done)
 		select {
@@ -61,7 +61,7 @@ func (c *console) run(ctx context.Context, done <-chan struct{}) {
 			return
 		case <-done:
 			return
-		case <-time.After(lookEvery):
+		case <-time.After(dialInterval):
 		}
 	}
 }
@@ -88,7 +88,7 @@ func (c *console) readOnce(ctx context.Context, done <-chan struct{}) {
 	buf := make([]byte, 16<<10)
 	for {
 		n, err := conn.Read(buf)
-		c.print(buf[:n])
+		c.publish(buf[:n])
 		if err != nil {
 			break
 		}
@@ -101,22 +101,22 @@ func (c *console) readOnce(ctx context.Context, done <-chan struct{}) {
 }
 
 // publish appends output to the history and sends it to all readers.
-func (c *console) print(b []byte) {
+func (c *console) publish(b []byte) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.history = tail(append(c.history, b...))
 	for r := range c.readers {
 		r.add(b)
 	}
-	if c.printed += len(b); c.printed > logSize {
-		c.shorten()
+	if c.logBytes += len(b); c.logBytes > logSize {
+		c.truncateLog()
 	}
 }
 
 // truncateLog cuts the log down to the history. QEMU appends to the log without limit.
-func (c *console) shorten() {
-	c.printed = len(c.history)
-	f, err := openOwn(consoleLog(c.dir), os.O_WRONLY|os.O_APPEND)
+func (c *console) truncateLog() {
+	c.logBytes = len(c.history)
+	f, err := openUntrusted(consoleLog(c.dir), os.O_WRONLY|os.O_APPEND)
 	if err == nil {
 		if err = f.Truncate(0); err == nil {
 			_, err = f.Write(c.history)
@@ -128,7 +128,7 @@ func (c *console) shorten() {
 	}
 }
 
-func (c *console) end() {
+func (c *console) finish() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.ended = true

@@ -14,8 +14,8 @@ import (
 // DEVICE_DELETED event may have been delivered to a previous daemon process.
 
 // deviceIDs returns the set of IDs of the guest's named devices.
-func (g *guest) named(ctx context.Context) (map[string]bool, error) {
-	types, err := g.types(ctx)
+func (g *guest) deviceIDs(ctx context.Context) (map[string]bool, error) {
+	types, err := g.deviceTypes(ctx)
 	names := map[string]bool{}
 	for name := range types {
 		names[name] = true
@@ -24,7 +24,7 @@ func (g *guest) named(ctx context.Context) (map[string]bool, error) {
 }
 
 // deviceTypes returns the QOM types of the guest's named devices, keyed by ID.
-func (g *guest) types(ctx context.Context) (map[string]string, error) {
+func (g *guest) deviceTypes(ctx context.Context) (map[string]string, error) {
 	var list []struct {
 		Name string `json:"name"`
 		Type string `json:"type"`
@@ -40,8 +40,8 @@ func (g *guest) types(ctx context.Context) (map[string]string, error) {
 }
 
 // checkMigratable returns an error if the guest has a device whose state QEMU cannot save.
-func (g *guest) movable(ctx context.Context) error {
-	types, err := g.types(ctx)
+func (g *guest) checkMigratable(ctx context.Context) error {
+	types, err := g.deviceTypes(ctx)
 	if err != nil {
 		return err
 	}
@@ -57,7 +57,7 @@ func (g *guest) movable(ctx context.Context) error {
 // version, whose devices have no IDs. Such guests are recognized by their lack of a named disk,
 // since every guest has a boot disk.
 func (g *guest) Devices(ctx context.Context) (hypervisor.Devices, error) {
-	names, err := g.named(ctx)
+	names, err := g.deviceIDs(ctx)
 	if err != nil {
 		return hypervisor.Devices{}, err
 	}
@@ -84,8 +84,8 @@ func (g *guest) Devices(ctx context.Context) (hypervisor.Devices, error) {
 	return has, nil
 }
 
-func slots(names map[string]bool, name func(int) string, most int) (list []int) {
-	for slot := range most {
+func slots(names map[string]bool, name func(int) string, limit int) (list []int) {
+	for slot := range limit {
 		if names[name(slot)] {
 			list = append(list, slot)
 		}
@@ -98,7 +98,7 @@ func (g *guest) AddDisk(ctx context.Context, d hypervisor.Disk) error {
 	if err := capabilities.CheckDisk(d); err != nil {
 		return err
 	}
-	names, err := g.named(ctx)
+	names, err := g.deviceIDs(ctx)
 	if err != nil {
 		return err
 	}
@@ -112,7 +112,7 @@ func (g *guest) AddDisk(ctx context.Context, d hypervisor.Disk) error {
 	if err := g.dropDisk(ctx, d.Slot); err != nil { // clean up after a previous disk
 		return err
 	}
-	err = g.executeWith(ctx, "blockdev-add", limitedNode(d, servedNode(lowerNode(d.Slot), d)), nil)
+	err = g.executeWith(ctx, "blockdev-add", throttleNode(d, servedNode(lowerNode(d.Slot), d)), nil)
 	if err == nil && d.Iothread {
 		err = g.executeWith(ctx, "object-add", map[string]string{"qom-type": "iothread", "id": iothreadID(d.Slot)}, nil)
 	}
@@ -138,7 +138,7 @@ func (g *guest) dropDisk(ctx context.Context, slot int) error {
 	}
 	if _, is := nodes[diskNode(slot)]; is {
 		err := g.executeWith(ctx, "blockdev-del", map[string]string{"node-name": diskNode(slot)}, nil)
-		for refused := (*qmp.Error)(nil); errors.As(err, &refused) && g.awaitNews(ctx) == nil; {
+		for refused := (*qmp.Error)(nil); errors.As(err, &refused) && g.awaitChange(ctx) == nil; {
 			err = g.executeWith(ctx, "blockdev-del", map[string]string{"node-name": diskNode(slot)}, nil)
 		}
 		if err != nil {
@@ -152,7 +152,7 @@ func (g *guest) dropDisk(ctx context.Context, slot int) error {
 
 // RemoveDisk implements hypervisor.Plugger.
 func (g *guest) RemoveDisk(ctx context.Context, slot int) error {
-	names, err := g.named(ctx)
+	names, err := g.deviceIDs(ctx)
 	if err != nil {
 		return err
 	}
@@ -176,7 +176,7 @@ func (g *guest) AddNetwork(ctx context.Context, n hypervisor.Network) error {
 	if err := capabilities.CheckNetwork(n); err != nil {
 		return err
 	}
-	names, err := g.named(ctx)
+	names, err := g.deviceIDs(ctx)
 	if err != nil {
 		return err
 	}
@@ -188,11 +188,11 @@ func (g *guest) AddNetwork(ctx context.Context, n hypervisor.Network) error {
 	if n.Slot > 0 {
 		args["net"] = subnet(n.Slot)
 	}
-	if g.noWayOut {
+	if g.noOutbound {
 		args["restrict"] = true
 	}
 	if n.Kind == hypervisor.Tap {
-		if err := g.hand(ctx, n.Device, networkID(n.Slot)); err != nil {
+		if err := g.passFD(ctx, n.Device, networkID(n.Slot)); err != nil {
 			return fmt.Errorf("add network backend: %w", err)
 		}
 		args = map[string]any{"type": "tap", "id": networkID(n.Slot), "fd": networkID(n.Slot)}
@@ -237,7 +237,7 @@ func (g *guest) RemoveNetwork(ctx context.Context, slot int) error {
 // unplug asks the guest to release a device and waits until it has. It is safe to retry: QEMU
 // either rejects the duplicate request or asks the guest again.
 func (g *guest) unplug(ctx context.Context, id string) error {
-	names, err := g.named(ctx)
+	names, err := g.deviceIDs(ctx)
 	if err != nil || !names[id] {
 		return err
 	}
@@ -246,12 +246,12 @@ func (g *guest) unplug(ctx context.Context, id string) error {
 		return err
 	}
 	for err != nil || names[id] {
-		if err := g.awaitNews(ctx); ctx.Err() != nil {
+		if err := g.awaitChange(ctx); ctx.Err() != nil {
 			return fmt.Errorf("guest %s: %s: %w", g.id, id, hypervisor.ErrHeld)
 		} else if err != nil {
 			return fmt.Errorf("guest %s: wait for unplug of %s: %w", g.id, id, err)
 		}
-		if names, err = g.named(ctx); err != nil && ctx.Err() == nil {
+		if names, err = g.deviceIDs(ctx); err != nil && ctx.Err() == nil {
 			return err
 		}
 	}
@@ -259,6 +259,6 @@ func (g *guest) unplug(ctx context.Context, id string) error {
 }
 
 // isChangeEvent reports whether e is an event that migration or hotplug code waits for.
-func tellsOfChange(e qmp.Event) bool {
+func isChangeEvent(e qmp.Event) bool {
 	return slices.Contains([]string{"MIGRATION", "DEVICE_DELETED", "DEVICE_UNPLUG_GUEST_ERROR", "DEVICE_TRAY_MOVED", "MEMORY_DEVICE_SIZE_CHANGE"}, e.Name)
 }

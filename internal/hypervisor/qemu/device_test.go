@@ -18,7 +18,7 @@ import (
 // running with both, and the removal can be retried. test/e2e covers a guest that does release
 // them.
 func TestDevices(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	more := volumetest.New(2<<20, 1)
 	defer more.Close()
 	d := hypervisor.Disk{Slot: 4, Socket: filepath.Join(w.dir, "more.nbd"), Export: "more", Serial: "s2", Iothread: true}
@@ -28,8 +28,8 @@ func TestDevices(t *testing.T) {
 	}
 	defer s.Close()
 	g := w.start()
-	c := listen(t, g)
-	c.hear("booted")
+	c := openConsole(t, g)
+	c.expect("booted")
 	has := func(disks, networks []int) {
 		t.Helper()
 		got, err := g.Devices(t.Context())
@@ -62,8 +62,8 @@ func TestDevices(t *testing.T) {
 		}
 	}
 	has([]int{0, 4}, []int{0, 2})
-	c.say("w")
-	c.hear("W")
+	c.send("w")
+	c.expect("W")
 	// Removing an absent device succeeds, and adding a disk whose export does not exist fails.
 	if err := errors.Join(g.RemoveDisk(t.Context(), 7), g.RemoveNetwork(t.Context(), 7)); err != nil {
 		t.Error(err)

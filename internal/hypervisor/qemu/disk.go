@@ -52,8 +52,8 @@ func volumeNode(name string, d hypervisor.Disk) map[string]any {
 		"server": map[string]string{"type": "unix", "path": d.Socket},
 		"export": d.Export, "discard": "unmap",
 		"cache":           map[string]bool{"direct": true},
-		"reconnect-delay": int64(reconnectFor / time.Second),
-		"open-timeout":    int64(openFor / time.Second),
+		"reconnect-delay": int64(reconnectTimeout / time.Second),
+		"open-timeout":    int64(openTimeout / time.Second),
 	}
 }
 
@@ -66,7 +66,7 @@ func servedNode(name string, d hypervisor.Disk) map[string]any {
 }
 
 // throttleNode returns the options of the throttle node. file is the NBD node's options or name.
-func limitedNode(d hypervisor.Disk, file any) map[string]any {
+func throttleNode(d hypervisor.Disk, file any) map[string]any {
 	if d.Bytes > 0 {
 		file = map[string]any{"driver": "raw", "size": d.Bytes, "file": file}
 	}
@@ -77,11 +77,11 @@ func limitedNode(d hypervisor.Disk, file any) map[string]any {
 }
 
 // diskArgs returns the arguments that connect to a volume, which diskDevice then attaches. A full
-// volume pauses the guest instead of returning an I/O error, unless ShowErrors is set. The disk
+// volume pauses the guest instead of returning an I/O error, unless ReportErrors is set. The disk
 // geometry is a fixed placeholder. QEMU would otherwise read the disk at startup to guess one, and
 // an incoming guest's disk cannot be read until the migration completes.
 func diskArgs(d hypervisor.Disk) ([]string, error) {
-	backend, err := json.Marshal(limitedNode(d, volumeNode(lowerNode(d.Slot), d)))
+	backend, err := json.Marshal(throttleNode(d, volumeNode(lowerNode(d.Slot), d)))
 	if err != nil {
 		return nil, fmt.Errorf("disk %d: %w", d.Slot, err)
 	}
@@ -98,7 +98,7 @@ func lowerNode(slot int) string { return diskNode(slot) + "-nbd" }
 // diskDevice returns the properties of a disk's device, whose ID is the name of its node.
 func diskDevice(d hypervisor.Disk, n int, chipset hypervisor.Chipset) properties {
 	onError := "stop"
-	if d.ShowErrors {
+	if d.ReportErrors {
 		onError = "report"
 	}
 	p := append(diskOn(d, n, chipset),
@@ -133,9 +133,9 @@ func (g *guest) GrowDisk(ctx context.Context, d hypervisor.Disk, bytes int64) er
 		return fmt.Errorf("connect to resized volume: %w", err)
 	}
 	if d.Iothread {
-		err = g.withoutIothreads(ctx, func() error { return g.putOn(ctx, d, fresh) })
+		err = g.withoutIothreads(ctx, func() error { return g.reopenOn(ctx, d, fresh) })
 	} else {
-		err = g.putOn(ctx, d, fresh)
+		err = g.reopenOn(ctx, d, fresh)
 	}
 	if err == nil {
 		err = g.executeWith(ctx, "block_resize", map[string]any{"node-name": diskNode(i), "size": bytes}, nil)
@@ -150,8 +150,8 @@ func (g *guest) GrowDisk(ctx context.Context, d hypervisor.Disk, bytes int64) er
 }
 
 // reopenOn moves a disk's throttle node onto another NBD node.
-func (g *guest) putOn(ctx context.Context, d hypervisor.Disk, lower string) error {
-	err := g.executeWith(ctx, "blockdev-reopen", map[string]any{"options": []any{limitedNode(d, lower)}}, nil)
+func (g *guest) reopenOn(ctx context.Context, d hypervisor.Disk, lower string) error {
+	err := g.executeWith(ctx, "blockdev-reopen", map[string]any{"options": []any{throttleNode(d, lower)}}, nil)
 	if refused := (*qmp.Error)(nil); errors.As(err, &refused) {
 		_ = g.executeWith(ctx, "blockdev-del", map[string]string{"node-name": lower}, nil)
 		return fmt.Errorf("guest %s: %w", g.id, hypervisor.ErrOldGuest)

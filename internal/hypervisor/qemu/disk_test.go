@@ -22,7 +22,7 @@ func TestGrowDisk(t *testing.T) {
 }
 
 func growDisk(t *testing.T, iothread bool) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.spec.Disks[0].Iothread = iothread
 	g := w.start()
 	var thread string
@@ -30,8 +30,8 @@ func growDisk(t *testing.T, iothread bool) {
 	if err != nil || (thread != "") != iothread {
 		t.Fatalf("unexpected iothread %q, error %v", thread, err)
 	}
-	c := listen(t, g)
-	c.hear("booted")
+	c := openConsole(t, g)
+	c.expect("booted")
 	stop := keepRunning(t, g)
 	defer stop()
 	for _, bytes := range []int64{2 << 20, 2 << 20, 5 << 20} {
@@ -46,8 +46,8 @@ func growDisk(t *testing.T, iothread bool) {
 		if sizes["disk0"] != bytes || len(sizes) != 2 {
 			t.Errorf("block nodes are %v, want disk0 with %d bytes and one connection", slices.Sorted(maps.Keys(sizes)), bytes)
 		}
-		c.say("w")
-		c.hear("W")
+		c.send("w")
+		c.expect("W")
 	}
 	stop()
 	// Growing beyond the volume's size fails and leaves the disk usable.
@@ -55,10 +55,10 @@ func growDisk(t *testing.T, iothread bool) {
 		t.Error("grew the disk beyond the volume's size")
 	}
 	_ = w.nbd.Close()
-	c.say("w")
+	c.send("w")
 	w.serveDisk()
-	c.hear("W")
-	if got := w.disk.Bytes()[512:1024]; !bytes.Equal(got, talker()) {
+	c.expect("W")
+	if got := w.disk.Bytes()[512:1024]; !bytes.Equal(got, testBootSector()) {
 		t.Error("the guest's write is missing from the disk")
 	}
 	w.disk.Grow(9 << 20)
@@ -82,15 +82,15 @@ func keepRunning(t *testing.T, g *guest) (stop func()) {
 	return func() { over.Store(true); asking.Wait() }
 }
 
-// With ShowErrors, a guest keeps running after an I/O error. Reattaching the volume does not count
+// With ReportErrors, a guest keeps running after an I/O error. Reattaching the volume does not count
 // as an error.
 func TestDiskShowsErrors(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	_ = w.nbd.Close()
-	w.spec.Disks[0].ShowErrors = true
+	w.spec.Disks[0].ReportErrors = true
 	w.serveDisk()
 	var closed atomic.Int32
-	w.disk.Judge(func(r *volume.Request) error {
+	w.disk.SetHook(func(r *volume.Request) error {
 		switch {
 		case r.Op != volume.OpWrite:
 			return nil
@@ -102,18 +102,18 @@ func TestDiskShowsErrors(t *testing.T) {
 		return errors.New("broken")
 	})
 	g := w.start()
-	c := listen(t, g)
-	c.hear("booted")
-	c.say("w")
-	c.hear("W")
-	if got := w.disk.Bytes()[512:1024]; !bytes.Equal(got, talker()) {
+	c := openConsole(t, g)
+	c.expect("booted")
+	c.send("w")
+	c.expect("W")
+	if got := w.disk.Bytes()[512:1024]; !bytes.Equal(got, testBootSector()) {
 		t.Error("the guest's write is missing from the disk")
 	}
-	c.say("w")
+	c.send("w")
 	for closed.Load() < 3 {
 		time.Sleep(time.Millisecond)
 	}
-	c.say("x")
-	c.hear("x")
-	until(t, g, hypervisor.Status{State: hypervisor.Running})
+	c.send("x")
+	c.expect("x")
+	waitForStatus(t, g, hypervisor.Status{State: hypervisor.Running})
 }

@@ -29,29 +29,29 @@ func consoleSocket(dir string) string { return filepath.Join(dir, "console.sock"
 
 // ConsoleLog returns the most recent console output of the guest with the given directory. The
 // content is untrusted: any process running as the guest's user can write it.
-func ConsoleLog(dir string) ([]byte, error) { return readOwn(consoleLog(dir)) }
+func ConsoleLog(dir string) ([]byte, error) { return readUntrusted(consoleLog(dir)) }
 
 func consoleLog(dir string) string    { return filepath.Join(dir, "console.log") }
 func agentSocket(dir string) string   { return filepath.Join(dir, "agent.sock") }
 func displaySocket(dir string) string { return filepath.Join(dir, "vnc.sock") }
 func screenFile(dir string) string    { return filepath.Join(dir, "screen") }
 func varsFile(dir string) string      { return filepath.Join(dir, "vars.fd") }
-func ownLog(dir string) string        { return filepath.Join(dir, "qemu.log") }
+func qemuLogPath(dir string) string   { return filepath.Join(dir, "qemu.log") }
 
 // openUntrusted opens a file in a guest's directory, which the guest may have tampered with. It
 // does not follow symlinks or block on a FIFO.
-func openOwn(path string, flags int) (*os.File, error) {
+func openUntrusted(path string, flags int) (*os.File, error) {
 	return nofollow.OpenFile(path, flags, 0)
 }
 
 // maxReadBytes limits how much is read from a file in a guest's directory.
-const mostRead = 16 << 20
+const maxReadBytes = 16 << 20
 
-func readOwn(path string) ([]byte, error) {
-	f, err := openOwn(path, os.O_RDONLY)
+func readUntrusted(path string) ([]byte, error) {
+	f, err := openUntrusted(path, os.O_RDONLY)
 	if err != nil {
 		return nil, err
 	}
 	defer f.Close()
-	return io.ReadAll(io.LimitReader(f, mostRead))
+	return io.ReadAll(io.LimitReader(f, maxReadBytes))
 }

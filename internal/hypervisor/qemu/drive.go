@@ -33,13 +33,13 @@ func driveArgs(s hypervisor.Spec) (args []string) {
 		if q35 {
 			bus = "ide.5"
 		}
-		add(hypervisor.CDDrive, properties{{"driver", "ide-cd"}, {"bootindex", bootLater[hypervisor.FromCD]}, {"bus", bus}, {"unit", 0}}...)
+		add(hypervisor.CDDrive, properties{{"driver", "ide-cd"}, {"bootindex", fallbackBootIndex[hypervisor.FromCD]}, {"bus", bus}, {"unit", 0}}...)
 	}
 	if s.Model.FloppyDrive {
 		if q35 { // the PC chipset has a built-in floppy controller
 			args = append(args, "-device", "isa-fdc")
 		}
-		args = append(args, "-global", fmt.Sprintf("isa-fdc.bootindexA=%d", bootLater[hypervisor.FromFloppy]))
+		args = append(args, "-global", fmt.Sprintf("isa-fdc.bootindexA=%d", fallbackBootIndex[hypervisor.FromFloppy]))
 		add(hypervisor.FloppyDrive, property{"driver", "floppy"})
 	}
 	return args
@@ -99,7 +99,7 @@ func (g *guest) eject(ctx context.Context, id string) error {
 		if refused := (*qmp.Error)(nil); !errors.As(err, &refused) {
 			return err
 		}
-		if g.awaitNews(ctx) != nil {
+		if g.awaitChange(ctx) != nil {
 			return fmt.Errorf("guest %s is using the CD: %w", g.id, hypervisor.ErrHeld)
 		}
 	}

@@ -77,7 +77,7 @@ func firmwareArgs(s hypervisor.Spec) ([]string, error) {
 // blankVarStore rewrites the arguments of an incoming guest to back its UEFI variables with zeros.
 // QEMU reads the variables at startup, but their volume does not serve I/O until the guest has
 // arrived. The real contents come with the guest's memory.
-func blankSettings(args []string, store hypervisor.Disk) []string {
+func blankVarStore(args []string, store hypervisor.Disk) []string {
 	for i, arg := range args {
 		if node, is := strings.CutSuffix(arg, ",file="+nodeOf(store)); is {
 			args[i] = node + ",file.driver=null-co,file.read-zeroes=on"
@@ -88,7 +88,7 @@ func blankSettings(args []string, store hypervisor.Disk) []string {
 
 // connectVarStore reconnects an incoming guest's UEFI variables to their volume, undoing
 // blankVarStore.
-func (g *guest) connectSettings(ctx context.Context, store hypervisor.Disk) error {
+func (g *guest) connectVarStore(ctx context.Context, store hypervisor.Disk) error {
 	sizes, err := g.nodes(ctx)
 	if err != nil {
 		return err
@@ -99,18 +99,18 @@ func (g *guest) connectSettings(ctx context.Context, store hypervisor.Disk) erro
 
 // initVarStore writes the UEFI variable template to the guest's firmware volume if the volume is
 // still empty.
-func fillFirmware(ctx context.Context, s hypervisor.Spec) error {
+func initVarStore(ctx context.Context, s hypervisor.Spec) error {
 	if d, has := diskIn(s, hypervisor.FirmwareStore); has {
 		volume, err := nbdclient.Dial(ctx, d.Socket, nbdclient.Options{Export: d.Export})
 		if err != nil {
 			return fmt.Errorf("connect to UEFI variable store: %w", err)
 		}
-		return errors.Join(fill(volume, s.Model), volume.Close())
+		return errors.Join(writeVarTemplate(volume, s.Model), volume.Close())
 	}
 	return nil
 }
 
-func fill(volume *nbdclient.Client, m hypervisor.Model) error {
+func writeVarTemplate(volume *nbdclient.Client, m hypervisor.Model) error {
 	head := make([]byte, 512)
 	if _, err := volume.ReadAt(head, 0); err != nil || bytes.ContainsFunc(head, func(r rune) bool { return r != 0 }) {
 		return err

@@ -30,9 +30,9 @@ type guest struct {
 	// use of the display, and connecting to the monitor.
 	agent, screen, dialling chan struct{}
 	// changed is signaled when the migration status changes or a device is removed.
-	news chan struct{}
+	changed chan struct{}
 	// noOutbound blocks the guest's outbound network access. It is set from Options.
-	noWayOut bool
+	noOutbound bool
 	// runState is held in shared mode to query or change the run state. See withoutIothreads.
 	runState *semaphore.Weighted
 
@@ -49,16 +49,16 @@ func (g *guest) ID() string            { return g.id }
 func (g *guest) PID() int              { return g.pid }
 func (g *guest) Done() <-chan struct{} { return g.done }
 
-// Ended implements hypervisor.Guest.
-func (g *guest) Ended() string {
+// ExitReason implements hypervisor.Guest.
+func (g *guest) ExitReason() string {
 	if exit := g.runner.Exit(g.id); exit != nil {
-		return exit.How
+		return exit.Description
 	}
 	return ""
 }
 
 // release closes the monitor connection and the spool file.
-func (g *guest) letGo() {
+func (g *guest) release() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.gone = true
@@ -90,7 +90,7 @@ func (g *guest) executeWith(ctx context.Context, command string, args, result an
 }
 
 // passFD sends a file descriptor to QEMU and registers it under name.
-func (g *guest) hand(ctx context.Context, f *os.File, name string) error {
+func (g *guest) passFD(ctx context.Context, f *os.File, name string) error {
 	client, err := g.monitor(ctx)
 	if err == nil {
 		err = client.ExecuteWith(ctx, f, "getfd", map[string]string{"fdname": name}, nil)
@@ -119,7 +119,7 @@ func (g *guest) monitor(ctx context.Context) (*qmp.Client, error) {
 	if client, err := g.connected(); client != nil || err != nil {
 		return client, err // another caller reconnected
 	}
-	client, err := dialMonitor(ctx, g.dir, g.pid, g.done, heard(g.news))
+	client, err := dialMonitor(ctx, g.dir, g.pid, g.done, notifyOnChange(g.changed))
 	if err != nil {
 		return nil, err
 	}
@@ -162,7 +162,7 @@ func (g *guest) Status(ctx context.Context) (hypervisor.Status, error) {
 	bounded, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
 	var s hypervisor.Status
-	err := g.holding(bounded, 1, func() (err error) {
+	err := g.withRunState(bounded, 1, func() (err error) {
 		s, err = g.status(bounded)
 		return err
 	})
@@ -219,8 +219,8 @@ var (
 		"suspended":      hypervisor.Running, // the guest suspended itself
 		"shutdown":       hypervisor.ShutDown,
 		"inmigrate":      hypervisor.Receiving,
-		"finish-migrate": hypervisor.Leaving,
-		"postmigrate":    hypervisor.Left,
+		"finish-migrate": hypervisor.Switchover,
+		"postmigrate":    hypervisor.Migrated,
 	}
 	pauseReasons = map[string]hypervisor.PauseReason{
 		"paused":    hypervisor.ByRequest,
@@ -232,7 +232,7 @@ var (
 // Resume implements hypervisor.Guest. If the guest was paused by an I/O error, the failed request
 // is retried.
 func (g *guest) Resume(ctx context.Context) error {
-	return g.holding(ctx, 1, func() error { return g.execute(ctx, "cont", nil) })
+	return g.withRunState(ctx, 1, func() error { return g.execute(ctx, "cont", nil) })
 }
 
 // Reset implements hypervisor.Guest.

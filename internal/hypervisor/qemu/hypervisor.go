@@ -42,8 +42,8 @@ type Options struct {
 	TPM []string
 	// NoOutbound restricts user-mode networks to their published ports. Without it, QEMU also lets
 	// guests reach the host's loopback addresses.
-	NoWayOut bool
-	Log      *slog.Logger
+	NoOutbound bool
+	Log        *slog.Logger
 }
 
 // Hypervisor implements hypervisor.Hypervisor with QEMU. It is safe for concurrent use.
@@ -85,7 +85,7 @@ func (h *Hypervisor) binary() (string, error) {
 
 // Start implements hypervisor.Hypervisor.
 func (h *Hypervisor) Start(ctx context.Context, spec hypervisor.Spec) (hypervisor.Guest, error) {
-	if err := fillFirmware(ctx, spec); err != nil {
+	if err := initVarStore(ctx, spec); err != nil {
 		return nil, err
 	}
 	return h.start(ctx, spec, func(g *guest, ctx context.Context) error { return g.boot(ctx, spec) })
@@ -105,7 +105,7 @@ func (h *Hypervisor) start(ctx context.Context, spec hypervisor.Spec, begin func
 		return nil, err
 	}
 	if err := begin(g, ctx); err != nil {
-		return nil, h.giveUp(ctx, spec, err)
+		return nil, h.abortStart(ctx, spec, err)
 	}
 	return g, nil
 }
@@ -132,50 +132,50 @@ func (h *Hypervisor) launch(ctx context.Context, spec hypervisor.Spec, more ...s
 	if err != nil {
 		return nil, err
 	}
-	args, err := commandLine(spec, h.opts.NoWayOut)
+	args, err := commandLine(spec, h.opts.NoOutbound)
 	if err != nil {
 		return nil, err
 	}
-	comes := slices.Contains(more, incoming[0])
-	settings, remembers := diskIn(spec, hypervisor.FirmwareStore)
-	if comes && remembers {
-		args = blankSettings(args, settings)
+	isIncoming := slices.Contains(more, incoming[0])
+	varStore, hasVarStore := diskIn(spec, hypervisor.FirmwareStore)
+	if isIncoming && hasVarStore {
+		args = blankVarStore(args, varStore)
 	}
 	command := slices.Concat([]string{path}, args, more)
 	if d, has := diskIn(spec, hypervisor.TPMStore); has {
-		o := tpm.Options{Self: h.opts.TPM, Socket: d.Socket, Export: d.Export, Dir: spec.Dir, Incoming: comes}
+		o := tpm.Options{Self: h.opts.TPM, Socket: d.Socket, Export: d.Export, Dir: spec.Dir, Incoming: isIncoming}
 		if command, err = tpm.Wrap(o, command); err != nil {
 			return nil, err
 		}
 	}
 	pid, err := h.opts.Runner.Start(ctx, proc.Process{
-		ID: spec.ID, Path: command[0], Args: command[1:], Dir: spec.Dir, LogPath: ownLog(spec.Dir), Limits: limits(spec),
+		ID: spec.ID, Path: command[0], Args: command[1:], Dir: spec.Dir, LogPath: qemuLogPath(spec.Dir), Limits: limits(spec),
 	})
 	if err != nil {
 		// The outcome is unknown, so QEMU may be running despite the error.
-		return nil, h.giveUp(ctx, spec, fmt.Errorf("start QEMU: %w", err))
+		return nil, h.abortStart(ctx, spec, fmt.Errorf("start QEMU: %w", err))
 	}
-	g, err := h.takeUp(ctx, spec.ID, pid)
+	g, err := h.attach(ctx, spec.ID, pid)
 	if err == nil {
 		err = g.addTaps(ctx, spec.Networks)
 	}
-	if err == nil && comes && remembers {
-		err = g.connectSettings(ctx, settings)
+	if err == nil && isIncoming && hasVarStore {
+		err = g.connectVarStore(ctx, varStore)
 	}
 	if err == nil {
 		err = g.setBootIndex(ctx, spec, spec.Model.Boot, bootFirst)
 	}
 	if err != nil {
-		return nil, h.giveUp(ctx, spec, err)
+		return nil, h.abortStart(ctx, spec, err)
 	}
 	return g, nil
 }
 
 // abortStart kills a guest that failed to start and returns the cause.
-func (h *Hypervisor) giveUp(ctx context.Context, spec hypervisor.Spec, why error) error {
+func (h *Hypervisor) abortStart(ctx context.Context, spec hypervisor.Spec, cause error) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), killTimeout)
 	defer cancel()
-	return errors.Join(explain(why, ownLog(spec.Dir)), h.opts.Runner.Kill(ctx, spec.ID))
+	return errors.Join(withQEMULog(cause, qemuLogPath(spec.Dir)), h.opts.Runner.Kill(ctx, spec.ID))
 }
 
 // killTimeout bounds the wait for a failed guest to exit.
@@ -183,13 +183,13 @@ const killTimeout = 10 * time.Second
 
 // withQEMULog prefixes err with the last line of QEMU's log, since err often says only that QEMU
 // exited.
-func explain(err error, log string) error {
-	data, rerr := readOwn(log)
+func withQEMULog(err error, log string) error {
+	data, rerr := readUntrusted(log)
 	if rerr != nil {
 		return err
 	}
 	lines := bytes.Split(bytes.TrimSpace(data), []byte("\n"))
-	last := printable(string(lines[len(lines)-1]), mostSaid)
+	last := printable(string(lines[len(lines)-1]), maxLogLineBytes)
 	if last == "" {
 		return err
 	}
@@ -198,7 +198,7 @@ func explain(err error, log string) error {
 
 // maxLogLineBytes limits the QEMU log line included in an error. The error is stored in the
 // machine's record, and the guest may influence the line.
-const mostSaid = 500
+const maxLogLineBytes = 500
 
 // Adopt implements hypervisor.Hypervisor.
 func (h *Hypervisor) Adopt(ctx context.Context, id string) (hypervisor.Guest, error) {
@@ -208,7 +208,7 @@ func (h *Hypervisor) Adopt(ctx context.Context, id string) (hypervisor.Guest, er
 	}
 	for _, r := range list {
 		if r.ID == id {
-			return h.takeUp(ctx, id, r.PID)
+			return h.attach(ctx, id, r.PID)
 		}
 	}
 	return nil, fmt.Errorf("guest %s: %w", id, os.ErrNotExist)
@@ -228,25 +228,25 @@ func (h *Hypervisor) List(ctx context.Context) ([]string, error) {
 }
 
 // dialInterval is the retry interval for connecting to a socket that QEMU has yet to create.
-const lookEvery = 10 * time.Millisecond
+const dialInterval = 10 * time.Millisecond
 
 // attach connects to a guest that is running or starting.
-func (h *Hypervisor) takeUp(ctx context.Context, id string, pid int) (*guest, error) {
+func (h *Hypervisor) attach(ctx context.Context, id string, pid int) (*guest, error) {
 	dir := h.opts.Dir(id)
 	done := h.opts.Runner.Done(id)
-	news := make(chan struct{}, 1)
+	changed := make(chan struct{}, 1)
 	var client *qmp.Client
 	// A QEMU stopped by a signal does not respond. The monitor is connected after the process
 	// continues; until then the guest's status is Halted.
 	if !isStopped(pid) {
 		var err error
-		if client, err = dialMonitor(ctx, dir, pid, done, heard(news)); err != nil {
+		if client, err = dialMonitor(ctx, dir, pid, done, notifyOnChange(changed)); err != nil {
 			return nil, err
 		}
 	}
 	g := &guest{
-		runState: semaphore.NewWeighted(alone), id: id, pid: pid, dir: dir, spoolDir: h.opts.SpoolDir, runner: h.opts.Runner, done: done, qmp: client, console: newConsole(dir, pid, h.opts.Log),
-		agent: make(chan struct{}, 1), screen: make(chan struct{}, 1), dialling: make(chan struct{}, 1), news: news, noWayOut: h.opts.NoWayOut,
+		runState: semaphore.NewWeighted(exclusiveWeight), id: id, pid: pid, dir: dir, spoolDir: h.opts.SpoolDir, runner: h.opts.Runner, done: done, qmp: client, console: newConsole(dir, pid, h.opts.Log),
+		agent: make(chan struct{}, 1), screen: make(chan struct{}, 1), dialling: make(chan struct{}, 1), changed: changed, noOutbound: h.opts.NoOutbound,
 	}
 	h.wg.Go(func() { g.console.run(h.ctx, done) })
 	h.wg.Go(func() {
@@ -254,7 +254,7 @@ func (h *Hypervisor) takeUp(ctx context.Context, id string, pid int) (*guest, er
 		case <-done:
 		case <-h.ctx.Done():
 		}
-		g.letGo()
+		g.release()
 	})
 	return g, nil
 }
@@ -274,7 +274,7 @@ func dialMonitor(ctx context.Context, dir string, pid int, done <-chan struct{},
 			return nil, errors.New("guest process exited")
 		case <-ctx.Done():
 			return nil, fmt.Errorf("wait for QEMU monitor: %w", err)
-		case <-time.After(lookEvery):
+		case <-time.After(dialInterval):
 		}
 	}
 }

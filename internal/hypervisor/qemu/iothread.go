@@ -16,21 +16,21 @@ import (
 func iothreadID(slot int) string { return diskNode(slot) + "-thread" }
 
 // exclusiveWeight is the semaphore weight that acquires guest.runState exclusively.
-const alone = math.MaxInt32
+const exclusiveWeight = math.MaxInt32
 
 // withRunState calls f while holding the given weight of guest.runState.
-func (g *guest) holding(ctx context.Context, share int64, f func() error) error {
-	if err := g.runState.Acquire(ctx, share); err != nil {
+func (g *guest) withRunState(ctx context.Context, weight int64, f func() error) error {
+	if err := g.runState.Acquire(ctx, weight); err != nil {
 		return fmt.Errorf("guest %s: wait for monitor: %w", g.id, err)
 	}
-	defer g.runState.Release(share)
+	defer g.runState.Release(weight)
 	return f()
 }
 
 // withoutIothreads pauses the guest while change runs. Other callers can neither observe the pause
 // nor resume the guest. On error the guest may be left paused.
 func (g *guest) withoutIothreads(ctx context.Context, change func() error) error {
-	return g.holding(ctx, alone, func() error {
+	return g.withRunState(ctx, exclusiveWeight, func() error {
 		status, err := g.status(ctx)
 		if err != nil {
 			return err

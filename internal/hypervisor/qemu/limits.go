@@ -24,7 +24,7 @@ func throttleLimits(s hypervisor.Limits) map[string]uint64 {
 // limits returns the cgroup limits of the QEMU process. The memory limit covers the guest's memory
 // plus the hypervisor's overhead.
 func limits(s hypervisor.Spec) cgroup.Limits {
-	s.CPUs, s.MemoryBytes = max(s.CPUs, s.Room.CPUs), max(s.MemoryBytes, s.Room.MemoryBytes)
+	s.CPUs, s.MemoryBytes = max(s.CPUs, s.Hotplug.CPUs), max(s.MemoryBytes, s.Hotplug.MemoryBytes)
 	return cgroup.Limits{
 		CPUPercent: s.Limits.CPUPercent, CPUWeight: s.Limits.CPUWeight,
 		MemoryBytes: uint64(s.MemoryBytes + hypervisor.Overhead(s.CPUs, s.MemoryBytes, s.Acceleration)),

@@ -10,7 +10,7 @@ import (
 // QEMU and the runner apply the guest's limits at start and after each change, and the disk keeps
 // working throughout.
 func TestLimits(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.spec.Limits = hypervisor.Limits{CPUPercent: 50, CPUWeight: 10, DiskIOPS: 500, DiskBytesPerSecond: 1 << 20}
 	g := w.start()
 	if want := (cgroup.Limits{CPUPercent: 50, CPUWeight: 10, MemoryBytes: uint64(w.spec.MemoryBytes + hypervisor.Overhead(1, w.spec.MemoryBytes, hypervisor.TCG))}); w.runner.limits != want {
@@ -30,8 +30,8 @@ func TestLimits(t *testing.T) {
 	if iops, bps := disks(); iops != 500 || bps != 1<<20 {
 		t.Errorf("unexpected initial disk limits: %d IOPS, %d bytes/s", iops, bps)
 	}
-	c := listen(t, g)
-	c.hear("booted")
+	c := openConsole(t, g)
+	c.expect("booted")
 	for _, s := range []hypervisor.Limits{{CPUPercent: 150, DiskIOPS: 10}, {CPUWeight: 200, DiskBytesPerSecond: 5 << 20}, {}} {
 		if err := g.SetLimits(t.Context(), s); err != nil {
 			t.Fatal(err)
@@ -42,7 +42,7 @@ func TestLimits(t *testing.T) {
 		if want := (cgroup.Limits{CPUPercent: s.CPUPercent, CPUWeight: s.CPUWeight}); w.runner.limits != want {
 			t.Errorf("CPU limits are %+v, want %+v", w.runner.limits, want)
 		}
-		c.say("w")
-		c.hear("W")
+		c.send("w")
+		c.expect("W")
 	}
 }

@@ -30,13 +30,13 @@ import (
 const (
 	// liveSnapshotCap is the QEMU capability that saves a point-in-time copy of memory while the
 	// guest runs. Each page is saved before the guest can modify it.
-	live = "background-snapshot"
+	liveSnapshotCap = "background-snapshot"
 	// memoryStream is the name under which the file descriptor is passed to QEMU.
 	memoryStream = "memory"
 	// savePollInterval is how often QEMU is polled for progress.
-	lookAfter = 2 * time.Millisecond
+	savePollInterval = 2 * time.Millisecond
 	// deviceStateBytes is an upper bound on the memory of a guest's devices.
-	devicesRoom = 128 << 20
+	deviceStateBytes = 128 << 20
 )
 
 // Pause implements hypervisor.Guest.
@@ -44,7 +44,7 @@ func (g *guest) Pause(ctx context.Context) error {
 	g.mu.Lock()
 	g.pausedAt = time.Now()
 	g.mu.Unlock()
-	return g.holding(ctx, 1, func() error { return g.execute(ctx, "stop", nil) })
+	return g.withRunState(ctx, 1, func() error { return g.execute(ctx, "stop", nil) })
 }
 
 // Platform implements hypervisor.Guest.
@@ -80,21 +80,21 @@ func (g *guest) capabilities(ctx context.Context) (set []capability, err error) 
 // savesLive reports whether the current migration, if any, is a live save.
 func (g *guest) savesLive(ctx context.Context) (bool, error) {
 	set, err := g.capabilities(ctx)
-	return slices.Contains(set, capability{live, true}), err
+	return slices.Contains(set, capability{liveSnapshotCap, true}), err
 }
 
 // PrepareSave implements hypervisor.Saver. If the host kernel or the guest's memory does not
 // support a live save (userfaultfd), QEMU rejects the capability and its reason is returned in the
 // SaveMode.
 func (g *guest) PrepareSave(ctx context.Context) (hypervisor.SaveMode, error) {
-	if err := cmp.Or(g.settle(ctx), g.movable(ctx)); err != nil {
+	if err := cmp.Or(g.resetMigration(ctx), g.checkMigratable(ctx)); err != nil {
 		return hypervisor.SaveMode{}, err
 	}
 	if err := g.openSpool(ctx); err != nil {
 		return hypervisor.SaveMode{}, err
 	}
 	var refused *qmp.Error
-	switch err := g.setCapabilities(ctx, capability{live, true}); {
+	switch err := g.setCapabilities(ctx, capability{liveSnapshotCap, true}); {
 	case errors.As(err, &refused):
 		return hypervisor.SaveMode{Reason: refused.Desc}, nil
 	case err != nil:
@@ -104,7 +104,7 @@ func (g *guest) PrepareSave(ctx context.Context) (hypervisor.SaveMode, error) {
 	g.mu.Lock()
 	spool := g.spool
 	g.mu.Unlock()
-	return hypervisor.SaveMode{Live: true}, g.hand(ctx, spool, memoryStream)
+	return hypervisor.SaveMode{Live: true}, g.passFD(ctx, spool, memoryStream)
 }
 
 // DropSave implements hypervisor.Saver. It closes the spool file and QEMU's descriptor for it.
@@ -137,10 +137,10 @@ func (g *guest) openSpool(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("create spool file for guest memory: %w", err)
 	}
-	room := size.Base + size.Plugged + size.Base/64 + devicesRoom
-	err = errors.Join(os.Remove(f.Name()), unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_KEEP_SIZE, 0, room))
+	spoolBytes := size.Base + size.Plugged + size.Base/64 + deviceStateBytes
+	err = errors.Join(os.Remove(f.Name()), unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_KEEP_SIZE, 0, spoolBytes))
 	if err != nil {
-		return errors.Join(fmt.Errorf("reserve %d bytes for guest memory in %s: %w", room, g.spoolDir, err), f.Close())
+		return errors.Join(fmt.Errorf("reserve %d bytes for guest memory in %s: %w", spoolBytes, g.spoolDir, err), f.Close())
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -153,10 +153,10 @@ func (g *guest) openSpool(ctx context.Context) error {
 
 // resetMigration waits for any migration started by a previous daemon process to finish, and resets
 // the settings left by other kinds of migration.
-func (g *guest) settle(ctx context.Context) error {
+func (g *guest) resetMigration(ctx context.Context) error {
 	if err := g.wait(ctx, func(ctx context.Context) (bool, error) {
 		m, err := g.migration(ctx)
-		return m.over(), err
+		return m.finished(), err
 	}); err != nil {
 		return err
 	}
@@ -180,7 +180,7 @@ func (g *guest) settle(ctx context.Context) error {
 }
 
 // Save implements hypervisor.Saver.
-func (g *guest) Save(ctx context.Context, runsOn bool) (hypervisor.Saved, error) {
+func (g *guest) Save(ctx context.Context, keepRunning bool) (hypervisor.Saved, error) {
 	g.mu.Lock()
 	saved, spool := hypervisor.Saved{Stopped: g.pausedAt}, g.spool
 	g.spool = nil
@@ -188,43 +188,43 @@ func (g *guest) Save(ctx context.Context, runsOn bool) (hypervisor.Saved, error)
 	if spool == nil {
 		return saved, fmt.Errorf("guest %s: save was not prepared", g.id)
 	}
-	memory := &spooled{ctx: ctx, guest: g, file: spool}
-	if err := g.save(ctx, memory, runsOn); err != nil {
+	memory := &spoolReader{ctx: ctx, guest: g, file: spool}
+	if err := g.save(ctx, memory, keepRunning); err != nil {
 		return saved, errors.Join(fmt.Errorf("save memory of guest %s: %w", g.id, err), memory.Close())
 	}
 	saved.Memory = memory
-	if runsOn {
+	if keepRunning {
 		saved.Pause = time.Since(saved.Stopped)
 	}
 	return saved, nil
 }
 
-func (g *guest) save(ctx context.Context, memory *spooled, runsOn bool) error {
-	if !runsOn {
-		if err := errors.Join(g.setCapabilities(ctx, capability{live, false}), g.hand(ctx, memory.file, memoryStream)); err != nil {
+func (g *guest) save(ctx context.Context, memory *spoolReader, keepRunning bool) error {
+	if !keepRunning {
+		if err := errors.Join(g.setCapabilities(ctx, capability{liveSnapshotCap, false}), g.passFD(ctx, memory.file, memoryStream)); err != nil {
 			return err
 		}
 	}
 	if err := g.executeWith(ctx, "migrate", map[string]string{"uri": "fd:" + memoryStream}, nil); err != nil {
 		return err
 	}
-	if runsOn {
-		return g.wait(ctx, g.runs)
+	if keepRunning {
+		return g.wait(ctx, g.isRunning)
 	}
-	memory.whole = true
-	err := g.wait(ctx, g.saved)
+	memory.complete = true
+	err := g.wait(ctx, g.migrationDone)
 	if err != nil {
-		err = errors.Join(err, g.giveUpSaving(context.WithoutCancel(ctx)))
+		err = errors.Join(err, g.cancelSave(context.WithoutCancel(ctx)))
 	}
 	return err
 }
 
 // cancelSave cancels the save of a paused guest.
-func (g *guest) giveUpSaving(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, endTimeout)
+func (g *guest) cancelSave(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, cancelTimeout)
 	defer cancel()
 	return g.wait(ctx, func(ctx context.Context) (bool, error) {
-		if m, err := g.migration(ctx); err != nil || m.over() {
+		if m, err := g.migration(ctx); err != nil || m.finished() {
 			return true, err
 		}
 		return false, g.execute(ctx, "migrate_cancel", nil)
@@ -232,21 +232,21 @@ func (g *guest) giveUpSaving(ctx context.Context) error {
 }
 
 // cancelTimeout bounds how long QEMU may take to cancel a migration.
-const endTimeout = 10 * time.Second
+const cancelTimeout = 10 * time.Second
 
 // spoolReader reads saved memory from the spool file, which QEMU may still be writing.
-type spooled struct {
-	ctx   context.Context
-	guest *guest
-	file  *os.File
-	off   int64
-	whole bool
+type spoolReader struct {
+	ctx      context.Context
+	guest    *guest
+	file     *os.File
+	off      int64
+	complete bool
 }
 
 // Read implements io.Reader.
-func (s *spooled) Read(p []byte) (int, error) {
+func (s *spoolReader) Read(p []byte) (int, error) {
 	for {
-		whole := s.whole
+		whole := s.complete
 		n, err := s.file.ReadAt(p, s.off)
 		if n > 0 {
 			s.off += int64(n)
@@ -255,14 +255,14 @@ func (s *spooled) Read(p []byte) (int, error) {
 		if !errors.Is(err, io.EOF) || whole {
 			return 0, err
 		}
-		if s.whole, err = s.guest.saved(s.ctx); err != nil {
+		if s.complete, err = s.guest.migrationDone(s.ctx); err != nil {
 			return 0, err
 		}
-		if s.whole {
+		if s.complete {
 			continue
 		}
 		select {
-		case <-time.After(lookAfter):
+		case <-time.After(savePollInterval):
 		case <-s.guest.done:
 			return 0, errors.New("guest exited before its memory was saved")
 		case <-s.ctx.Done():
@@ -272,40 +272,40 @@ func (s *spooled) Read(p []byte) (int, error) {
 }
 
 // Close implements io.Closer. QEMU has its own descriptor and still runs the save to completion.
-func (s *spooled) Close() error { return s.file.Close() }
+func (s *spoolReader) Close() error { return s.file.Close() }
 
 // isRunning reports whether the guest's vCPUs are running.
-func (g *guest) runs(ctx context.Context) (bool, error) {
+func (g *guest) isRunning(ctx context.Context) (bool, error) {
 	st, err := g.Status(ctx)
 	if err != nil || st.State == hypervisor.Running {
 		return err == nil, err
 	}
 	// The guest will not resume if the migration failed.
 	m, err := g.migration(ctx)
-	if err == nil && m.over() && m.Status != "completed" {
+	if err == nil && m.finished() && m.Status != "completed" {
 		return false, m.failure()
 	}
 	return false, err
 }
 
 // migrationDone reports whether all memory has been saved or loaded.
-func (g *guest) saved(ctx context.Context) (bool, error) {
+func (g *guest) migrationDone(ctx context.Context) (bool, error) {
 	m, err := g.migration(ctx)
 	switch {
 	case err != nil || m.Status == "completed":
 		return err == nil, err
-	case m.over() && m.Status != "":
+	case m.finished() && m.Status != "":
 		return false, m.failure()
 	}
 	return false, nil
 }
 
 // wait polls cond until it returns true or an error.
-func (g *guest) wait(ctx context.Context, so func(context.Context) (bool, error)) error {
-	tick := time.NewTicker(lookAfter)
+func (g *guest) wait(ctx context.Context, cond func(context.Context) (bool, error)) error {
+	tick := time.NewTicker(savePollInterval)
 	defer tick.Stop()
 	for {
-		if ok, err := so(ctx); ok || err != nil {
+		if ok, err := cond(ctx); ok || err != nil {
 			return err
 		}
 		select {
@@ -331,7 +331,7 @@ func (g *guest) openStream(ctx context.Context) (*net.UnixConn, error) {
 	if err != nil {
 		return nil, fmt.Errorf("create memory stream: %w", err)
 	}
-	if err := g.hand(ctx, theirs, memoryStream); err != nil {
+	if err := g.passFD(ctx, theirs, memoryStream); err != nil {
 		return nil, errors.Join(err, conn.Close())
 	}
 	return conn.(*net.UnixConn), nil
@@ -347,7 +347,7 @@ func (h *Hypervisor) Restore(ctx context.Context, spec hypervisor.Spec, memory i
 		return nil, err
 	}
 	if err := g.load(ctx, memory); err != nil {
-		return nil, h.giveUp(ctx, spec, fmt.Errorf("load guest memory: %w", err))
+		return nil, h.abortStart(ctx, spec, fmt.Errorf("load guest memory: %w", err))
 	}
 	return g, nil
 }
@@ -363,12 +363,12 @@ func (g *guest) load(ctx context.Context, memory io.Reader) error {
 	if err := g.executeWith(ctx, "migrate-incoming", map[string]string{"uri": "fd:" + memoryStream}, nil); err != nil {
 		return err
 	}
-	feed := &feeding{w: ours}
+	feed := &drainingWriter{w: ours}
 	if _, err := io.CopyBuffer(feed, memory, make([]byte, 256<<10)); err != nil {
 		return err
 	}
 	_ = ours.CloseWrite()
-	if err := g.wait(ctx, g.saved); err != nil {
+	if err := g.wait(ctx, g.migrationDone); err != nil {
 		return errors.Join(err, feed.err)
 	}
 	return nil
@@ -377,13 +377,13 @@ func (g *guest) load(ctx context.Context, memory io.Reader) error {
 // drainingWriter writes to QEMU until a write fails and discards the remaining data. QEMU stops
 // reading shortly before the end of the stream, but the source must still be read to EOF to verify
 // it.
-type feeding struct {
+type drainingWriter struct {
 	w   io.Writer
 	err error
 }
 
 // Write implements io.Writer.
-func (f *feeding) Write(p []byte) (int, error) {
+func (f *drainingWriter) Write(p []byte) (int, error) {
 	if f.err == nil {
 		_, f.err = f.w.Write(p)
 	}

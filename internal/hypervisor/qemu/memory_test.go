@@ -49,10 +49,10 @@ func save(t *testing.T, g *guest, live bool) []byte {
 
 // restore creates a guest from saved memory, as another server would. The disk is made unbootable
 // first.
-func (w *world) elsewhere(memory io.Reader, platform hypervisor.Platform) (*guest, error) {
+func (w *fixture) restore(memory io.Reader, platform hypervisor.Platform) (*guest, error) {
 	w.t.Helper()
 	w.write(0, make([]byte, 512))
-	w.spec.ID, w.spec.Dir, w.spec.Machine, w.spec.Generation = "other", w.guestDir("other"), platform.Machine, wokenAs
+	w.spec.ID, w.spec.Dir, w.spec.Machine, w.spec.Generation = "other", w.guestDir("other"), platform.Machine, restoreGenerationID
 	if err := os.MkdirAll(w.spec.Dir, 0o700); err != nil {
 		w.t.Fatal(err)
 	}
@@ -65,8 +65,8 @@ func (w *world) elsewhere(memory io.Reader, platform hypervisor.Platform) (*gues
 
 // The VM generation IDs that test guests have when started and when restored.
 const (
-	startedAs = "4c1b6fd2-0a54-4d0b-8d35-2a6f2b7d9a01"
-	wokenAs   = "0d3b8a37-54a7-4c3a-9f0e-51c7d0a2be02"
+	startGenerationID   = "4c1b6fd2-0a54-4d0b-8d35-2a6f2b7d9a01"
+	restoreGenerationID = "0d3b8a37-54a7-4c3a-9f0e-51c7d0a2be02"
 )
 
 // generation returns a UUID in the byte order that it has in guest memory.
@@ -84,33 +84,33 @@ func generation(t *testing.T, uuid string) []byte {
 
 // A guest resumes from saved memory in another process without booting. The source guest keeps
 // running after a live save and otherwise stays paused.
-func TestWakes(t *testing.T) {
+func TestRestore(t *testing.T) {
 	for name, live := range map[string]bool{"live": true, "paused": false} {
 		t.Run(name, func(t *testing.T) {
-			w := newWorld(t)
+			w := newFixture(t)
 			g := w.start()
-			c := listen(t, g)
-			c.hear("booted")
+			c := openConsole(t, g)
+			c.expect("booted")
 			platform, err := g.Platform(t.Context())
 			if err != nil || !strings.HasPrefix(platform.Machine, "pc-i440fx-") {
 				t.Fatalf("%+v, %v", platform, err)
 			}
 			memory := save(t, g, live)
 			if live {
-				c.say("a")
-				c.hear("a")
+				c.send("a")
+				c.expect("a")
 			} else {
-				until(t, g, hypervisor.Status{State: hypervisor.Left})
+				waitForStatus(t, g, hypervisor.Status{State: hypervisor.Migrated})
 			}
 			if err := g.Kill(t.Context()); err != nil {
 				t.Fatal(err)
 			}
 
-			g, err = w.elsewhere(bytes.NewReader(memory), platform)
+			g, err = w.restore(bytes.NewReader(memory), platform)
 			if err != nil {
 				t.Fatal(err)
 			}
-			until(t, g, hypervisor.Status{State: hypervisor.Paused, Reason: hypervisor.ByRequest})
+			waitForStatus(t, g, hypervisor.Status{State: hypervisor.Paused, Reason: hypervisor.ByRequest})
 			w.runner.mu.Lock()
 			if got := w.runner.limits; got != limits(w.spec) || got.MemoryBytes == 0 {
 				t.Errorf("unexpected cgroup limits %+v", got)
@@ -119,18 +119,18 @@ func TestWakes(t *testing.T) {
 			if err := g.Resume(t.Context()); err != nil {
 				t.Fatal(err)
 			}
-			c = listen(t, g)
+			c = openConsole(t, g)
 			for { // the console connects in the background
 				if _, err := c.rwc.Write([]byte("b")); err == nil {
 					break
 				}
 			}
-			c.hear("b")
-			c.say("w")
-			c.hear("W") // the disk works
+			c.expect("b")
+			c.send("w")
+			c.expect("W") // the disk works
 			// Save the restored guest again.
 			again := save(t, g, live)
-			if !bytes.Contains(memory, generation(t, startedAs)) || !bytes.Contains(again, generation(t, wokenAs)) || bytes.Contains(again, generation(t, startedAs)) {
+			if !bytes.Contains(memory, generation(t, startGenerationID)) || !bytes.Contains(again, generation(t, restoreGenerationID)) || bytes.Contains(again, generation(t, startGenerationID)) {
 				t.Error("the VM generation ID did not change on restore")
 			}
 		})
@@ -149,10 +149,10 @@ type readerFunc func([]byte) (int, error)
 func (f readerFunc) Read(p []byte) (int, error) { return f(p) }
 
 // Restore fails and leaves no guest behind if the stream is truncated or invalid.
-func TestDoesNotWake(t *testing.T) {
-	w := newWorld(t)
+func TestRestoreInvalidStream(t *testing.T) {
+	w := newFixture(t)
 	g := w.start()
-	listen(t, g).hear("booted")
+	openConsole(t, g).expect("booted")
 	platform, err := g.Platform(t.Context())
 	if err != nil {
 		t.Fatal(err)
@@ -172,7 +172,7 @@ func TestDoesNotWake(t *testing.T) {
 		"garbage":            {strings.NewReader(strings.Repeat("no memory ", 1000)), "QEMU"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			if _, err := w.elsewhere(c.memory, platform); err == nil || !strings.Contains(err.Error(), c.says) {
+			if _, err := w.restore(c.memory, platform); err == nil || !strings.Contains(err.Error(), c.says) {
 				t.Errorf("got error %v, want it to contain %q", err, c.says)
 			}
 			if got := must1(w.hypervisor.List(t.Context())); len(got) != 0 {
@@ -183,13 +183,13 @@ func TestDoesNotWake(t *testing.T) {
 }
 
 // An abandoned save leaves the guest intact, whether the daemon canceled it or was killed.
-func TestSaveGivenUp(t *testing.T) {
+func TestSaveAbandoned(t *testing.T) {
 	for name, live := range map[string]bool{"live": true, "paused": false} {
 		t.Run(name, func(t *testing.T) {
-			w := newWorld(t)
+			w := newFixture(t)
 			g := w.start()
-			c := listen(t, g)
-			c.hear("booted")
+			c := openConsole(t, g)
+			c.expect("booted")
 			for range 3 {
 				mode, err := g.PrepareSave(t.Context())
 				if err != nil || live && !mode.Live {
@@ -210,8 +210,8 @@ func TestSaveGivenUp(t *testing.T) {
 				if err := g.Resume(t.Context()); err != nil {
 					t.Fatal(err)
 				}
-				c.say("x")
-				c.hear("x")
+				c.send("x")
+				c.expect("x")
 			}
 			w.hypervisor.Close()
 			c.wg.Wait()
@@ -224,10 +224,10 @@ func TestSaveGivenUp(t *testing.T) {
 
 // The guest can resume after a save is canceled before it completes.
 func TestSaveCancelled(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	g := w.start()
-	c := listen(t, g)
-	c.hear("booted")
+	c := openConsole(t, g)
+	c.expect("booted")
 	if _, err := g.PrepareSave(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -242,18 +242,18 @@ func TestSaveCancelled(t *testing.T) {
 	if err := g.Resume(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	c.say("x")
-	c.hear("x")
+	c.send("x")
+	c.expect("x")
 	save(t, g, false)
 }
 
 // DropSave immediately releases the spool file, which is as large as the guest's memory, in both
 // the daemon and QEMU.
 func TestSaveDropped(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	g := w.start()
-	c := listen(t, g)
-	c.hear("booted")
+	c := openConsole(t, g)
+	c.expect("booted")
 	files := func() (n int) {
 		for _, pid := range []int{os.Getpid(), g.PID()} {
 			links, err := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", pid))
@@ -284,19 +284,19 @@ func TestSaveDropped(t *testing.T) {
 	if n := files(); n != 0 {
 		t.Errorf("%d spool files are still open", n)
 	}
-	c.say("x")
-	c.hear("x")
+	c.send("x")
+	c.expect("x")
 	save(t, g, false)
 }
 
 // A guest is not paused if its spool file cannot be allocated.
-func TestNoRoomToSave(t *testing.T) {
-	w := newWorld(t)
+func TestSaveWithoutSpoolSpace(t *testing.T) {
+	w := newFixture(t)
 	w.hypervisor.Close()
 	w.hypervisor = New(Options{Runner: w.runner, Dir: w.guestDir, SpoolDir: "/proc", Log: slog.New(slog.DiscardHandler)})
 	g := w.start()
 	if _, err := g.PrepareSave(t.Context()); err == nil || !strings.Contains(err.Error(), "memory") {
 		t.Errorf("%v", err)
 	}
-	until(t, g, hypervisor.Status{State: hypervisor.Running})
+	waitForStatus(t, g, hypervisor.Status{State: hypervisor.Running})
 }

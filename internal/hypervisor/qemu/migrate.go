@@ -19,15 +19,15 @@ const (
 	// minDowntime and maxDowntime bound the pause allowed for the final memory transfer. A guest
 	// that dirties memory too fast is throttled and also gets a higher limit as the passes
 	// accumulate.
-	shortest = 30 * time.Millisecond
-	longest  = 500 * time.Millisecond
+	minDowntime = 30 * time.Millisecond
+	maxDowntime = 500 * time.Millisecond
 	// passesPerDoubling is the number of passes over memory after which the downtime limit doubles.
-	passesEach = 8
+	passesPerDoubling = 8
 	// maxBandwidth is the migration bandwidth limit in bytes per second. It is effectively
 	// unlimited.
 	maxBandwidth = 1 << 40
 	// migrationPollInterval is how often migration progress is polled.
-	lookAtTransfer = 100 * time.Millisecond
+	migrationPollInterval = 100 * time.Millisecond
 	// stopSendingTimeout bounds how long QEMU may take to cancel a migration.
 	stopSendingTimeout = 10 * time.Second
 	// streamName is the name under which the migration socket is passed to QEMU.
@@ -36,8 +36,8 @@ const (
 
 // sourceCaps and targetCaps are the migration capabilities enabled on each side.
 var (
-	sending   = []string{"pause-before-switchover", "auto-converge", "return-path", "events"}
-	receiving = []string{"late-block-activate", "return-path", "events"}
+	sourceCaps = []string{"pause-before-switchover", "auto-converge", "return-path", "events"}
+	targetCaps = []string{"late-block-activate", "return-path", "events"}
 )
 
 // migration is QEMU's MigrationInfo.
@@ -68,7 +68,7 @@ func (m *migration) transfer() hypervisor.Transfer {
 }
 
 // finished reports whether no migration is in progress.
-func (m *migration) over() bool {
+func (m *migration) finished() bool {
 	switch m.Status {
 	case "", "none", "completed", "failed", "cancelled":
 		return true
@@ -82,7 +82,7 @@ func (m *migration) failure() error {
 
 // receive makes a new QEMU process listen for an incoming migration.
 func (g *guest) receive(ctx context.Context) error {
-	if err := g.enable(ctx, receiving); err != nil {
+	if err := g.enable(ctx, targetCaps); err != nil {
 		return err
 	}
 	return g.executeWith(ctx, "migrate-incoming", map[string]any{"uri": "unix:" + hypervisor.IncomingSocket(g.dir)}, nil)
@@ -99,16 +99,16 @@ func (g *guest) enable(ctx context.Context, capabilities []string) error {
 // Send implements hypervisor.Migrator.
 func (g *guest) Send(ctx context.Context, conn net.Conn, progress func(hypervisor.Transfer)) error {
 	emulated, err := g.emulated(ctx)
-	if err = cmp.Or(err, g.movable(ctx)); err != nil {
+	if err = cmp.Or(err, g.checkMigratable(ctx)); err != nil {
 		return errors.Join(err, conn.Close())
 	}
 	if err = g.beginSending(ctx, conn, emulated); err == nil {
-		allowed := shortest
+		allowed := minDowntime
 		var last hypervisor.Transfer
 		last, err = g.await(ctx, "pre-switchover", func(t hypervisor.Transfer) (err error) {
 			progress(t)
 			if !emulated {
-				allowed, err = g.allow(ctx, allowed, t.Passes)
+				allowed, err = g.raiseDowntimeLimit(ctx, allowed, t.Passes)
 			}
 			return err
 		})
@@ -137,13 +137,13 @@ func (g *guest) beginSending(ctx context.Context, conn net.Conn, emulated bool) 
 		return fmt.Errorf("guest %s: pass connection to QEMU: %w", g.id, err)
 	}
 	defer f.Close()
-	if err := g.settle(ctx); err != nil {
+	if err := g.resetMigration(ctx); err != nil {
 		return err
 	}
-	if err := g.enable(ctx, sending); err != nil {
+	if err := g.enable(ctx, sourceCaps); err != nil {
 		return err
 	}
-	allowed := shortest
+	allowed := minDowntime
 	if emulated {
 		allowed = 0
 	}
@@ -152,14 +152,14 @@ func (g *guest) beginSending(ctx context.Context, conn net.Conn, emulated bool) 
 	}, nil); err != nil {
 		return err
 	}
-	if err := g.hand(ctx, f, streamName); err != nil {
+	if err := g.passFD(ctx, f, streamName); err != nil {
 		return err
 	}
 	start := func() error {
 		return g.executeWith(ctx, "migrate", map[string]any{"uri": "fd:" + streamName}, nil)
 	}
 	if emulated {
-		return g.standingStill(ctx, start)
+		return g.startPaused(ctx, start)
 	}
 	return start()
 }
@@ -179,7 +179,7 @@ func (g *guest) emulated(ctx context.Context) (bool, error) {
 
 // startPaused starts a migration with the guest paused, and resumes the guest once QEMU has enabled
 // dirty page tracking.
-func (g *guest) standingStill(ctx context.Context, start func() error) error {
+func (g *guest) startPaused(ctx context.Context, start func() error) error {
 	before, err := g.Status(ctx)
 	if err != nil {
 		return err
@@ -191,27 +191,27 @@ func (g *guest) standingStill(ctx context.Context, start func() error) error {
 		return err
 	}
 	err = start()
-	for begun := false; err == nil && !begun; {
+	for started := false; err == nil && !started; {
 		var m *migration
 		if m, err = g.migration(ctx); err != nil {
 			break
 		}
-		if begun = m.Status != "setup" && m.Status != "none"; !begun {
-			err = g.awaitNews(ctx)
+		if started = m.Status != "setup" && m.Status != "none"; !started {
+			err = g.awaitChange(ctx)
 		}
 	}
 	// If the guest has already reached the switchover, it must stay paused.
 	bounded, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopSendingTimeout)
 	defer cancel()
 	if now, serr := g.Status(bounded); serr != nil || now.State == hypervisor.Paused {
-		err = errors.Join(err, serr, g.contUnless(bounded, hypervisor.Leaving))
+		err = errors.Join(err, serr, g.resumeUnless(bounded, hypervisor.Switchover))
 	}
 	return err
 }
 
 // resumeUnless resumes the guest. It ignores a failure if the guest has entered state in the
 // meantime.
-func (g *guest) contUnless(ctx context.Context, state hypervisor.RunState) error {
+func (g *guest) resumeUnless(ctx context.Context, state hypervisor.RunState) error {
 	err := g.Resume(ctx)
 	if err == nil {
 		return nil
@@ -244,7 +244,7 @@ func (g *guest) settled(ctx context.Context) (hypervisor.Transfer, error) {
 		if err != nil {
 			return hypervisor.Transfer{}, err
 		}
-		if s.State != hypervisor.Leaving {
+		if s.State != hypervisor.Switchover {
 			m, err := g.migration(ctx)
 			if err != nil {
 				return hypervisor.Transfer{}, err
@@ -271,8 +271,8 @@ func (g *guest) StopSending(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if m.over() {
-			return g.goOnAfter(ctx, m)
+		if m.finished() {
+			return g.resumeAfterAbort(ctx, m)
 		}
 		if !cancelled {
 			if err := g.execute(ctx, "migrate_cancel", nil); err != nil {
@@ -286,7 +286,7 @@ func (g *guest) StopSending(ctx context.Context) error {
 				return err
 			}
 		}
-		if err := g.awaitNews(ctx); err != nil {
+		if err := g.awaitChange(ctx); err != nil {
 			return fmt.Errorf("guest %s: wait for migration to stop: %w", g.id, err)
 		}
 	}
@@ -305,7 +305,7 @@ func (g *guest) wakeCancelled(ctx context.Context) error {
 
 // resumeAfterAbort resumes a guest whose migration failed or was canceled. QEMU does so only if the
 // guest was running when the switchover began.
-func (g *guest) goOnAfter(ctx context.Context, m *migration) error {
+func (g *guest) resumeAfterAbort(ctx context.Context, m *migration) error {
 	if m.Status != "failed" && m.Status != "cancelled" {
 		return nil
 	}
@@ -314,7 +314,7 @@ func (g *guest) goOnAfter(ctx context.Context, m *migration) error {
 		return err
 	}
 	s, err := g.Status(ctx)
-	if err != nil || s.State != hypervisor.Left && s.Reason != hypervisor.ByRequest {
+	if err != nil || s.State != hypervisor.Migrated && s.Reason != hypervisor.ByRequest {
 		return err
 	}
 	return g.Resume(ctx)
@@ -337,7 +337,7 @@ func (g *guest) await(ctx context.Context, status string, each func(hypervisor.T
 		switch {
 		case m.Status == status:
 			return t, nil
-		case m.over():
+		case m.finished():
 			return t, fmt.Errorf("guest %s: migration ended with status %s: %s", g.id, m.Status, m.Error)
 		}
 		if each != nil {
@@ -345,7 +345,7 @@ func (g *guest) await(ctx context.Context, status string, each func(hypervisor.T
 				return t, err
 			}
 		}
-		if err := g.awaitNews(ctx); err != nil {
+		if err := g.awaitChange(ctx); err != nil {
 			return t, fmt.Errorf("guest %s: wait for migration: %w", g.id, err)
 		}
 	}
@@ -353,8 +353,8 @@ func (g *guest) await(ctx context.Context, status string, each func(hypervisor.T
 
 // raiseDowntimeLimit increases the allowed downtime when the migration has not converged after many
 // passes.
-func (g *guest) allow(ctx context.Context, allowed time.Duration, passes int) (time.Duration, error) {
-	want := min(shortest<<min(passes/passesEach, 10), longest)
+func (g *guest) raiseDowntimeLimit(ctx context.Context, allowed time.Duration, passes int) (time.Duration, error) {
+	want := min(minDowntime<<min(passes/passesPerDoubling, 10), maxDowntime)
 	if want == allowed {
 		return allowed, nil
 	}
@@ -362,11 +362,11 @@ func (g *guest) allow(ctx context.Context, allowed time.Duration, passes int) (t
 }
 
 // awaitChange waits for a change event from QEMU, for at most migrationPollInterval.
-func (g *guest) awaitNews(ctx context.Context) error {
-	timer := time.NewTimer(lookAtTransfer)
+func (g *guest) awaitChange(ctx context.Context) error {
+	timer := time.NewTimer(migrationPollInterval)
 	defer timer.Stop()
 	select {
-	case <-g.news:
+	case <-g.changed:
 	case <-timer.C:
 	case <-g.done:
 		return errors.New("guest process exited")
@@ -377,13 +377,13 @@ func (g *guest) awaitNews(ctx context.Context) error {
 }
 
 // notifyOnChange returns a QMP event handler that signals the channel on each change event.
-func heard(news chan<- struct{}) func(qmp.Event) {
+func notifyOnChange(changed chan<- struct{}) func(qmp.Event) {
 	return func(e qmp.Event) {
-		if !tellsOfChange(e) {
+		if !isChangeEvent(e) {
 			return
 		}
 		select {
-		case news <- struct{}{}:
+		case changed <- struct{}{}:
 		default:
 		}
 	}

@@ -80,7 +80,7 @@ func TestStopSendingResumesGuestDespiteRaces(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				g := &guest{runState: semaphore.NewWeighted(alone), qmp: client, dialling: make(chan struct{}, 1)}
+				g := &guest{runState: semaphore.NewWeighted(exclusiveWeight), qmp: client, dialling: make(chan struct{}, 1)}
 				err = g.StopSending(ctx)
 				_ = ours.Close()
 				serving.Wait()

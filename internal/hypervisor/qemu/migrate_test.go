@@ -15,7 +15,7 @@ import (
 
 // destination starts a migration target for w's guest, on a standby disk that does not serve I/O
 // yet.
-func (w *world) destination() (hypervisor.Guest, *standby.Device) {
+func (w *fixture) destination() (hypervisor.Guest, *standby.Device) {
 	w.t.Helper()
 	spec := w.spec
 	spec.ID, spec.Dir = "h", w.guestDir("h")
@@ -42,7 +42,7 @@ func (w *world) destination() (hypervisor.Guest, *standby.Device) {
 }
 
 // dialTarget connects to the migration target.
-func (w *world) toward() net.Conn {
+func (w *fixture) dialTarget() net.Conn {
 	w.t.Helper()
 	conn, err := net.Dial("unix", hypervisor.IncomingSocket(w.guestDir("h")))
 	if err != nil {
@@ -62,57 +62,57 @@ func status(t *testing.T, g hypervisor.Guest) hypervisor.RunState {
 
 // A guest resumes in another QEMU process, which does not access the disk until it is resumed.
 func TestMigrate(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	g := w.start()
-	c := listen(t, g)
-	c.hear("booted")
+	c := openConsole(t, g)
+	c.expect("booted")
 	h, disk := w.destination()
 	if got := status(t, h); got != hypervisor.Receiving {
 		t.Errorf("target state is %s, want receiving", got)
 	}
-	told := 0
-	if err := g.Send(t.Context(), w.toward(), func(hypervisor.Transfer) { told++ }); err != nil {
+	reports := 0
+	if err := g.Send(t.Context(), w.dialTarget(), func(hypervisor.Transfer) { reports++ }); err != nil {
 		t.Fatal(err)
 	}
-	if got := status(t, g); got != hypervisor.Leaving || told == 0 {
-		t.Errorf("before switchover: guest state is %s, progress was reported %d times", got, told)
+	if got := status(t, g); got != hypervisor.Switchover || reports == 0 {
+		t.Errorf("before switchover: guest state is %s, progress was reported %d times", got, reports)
 	}
 	sent, err := g.Finish(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Logf("%+v", sent)
-	if a, b := status(t, g), status(t, h); a != hypervisor.Left || b != hypervisor.Paused {
+	if a, b := status(t, g), status(t, h); a != hypervisor.Migrated || b != hypervisor.Paused {
 		t.Errorf("after migration: source is %s, target is %s", a, b)
 	}
 	if err := g.Kill(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	disk.Give(w.disk)
+	disk.Activate(w.disk)
 	if err := h.Resume(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	c = listen(t, h)
-	c.say("w")
-	c.hear("W")
+	c = openConsole(t, h)
+	c.send("w")
+	c.expect("W")
 }
 
 // If a migration is canceled before the switchover, the guest resumes and can be migrated again.
-func TestMigrationIsGivenUp(t *testing.T) {
-	w := newWorld(t)
+func TestMigrationCancel(t *testing.T) {
+	w := newFixture(t)
 	g := w.start()
-	c := listen(t, g)
-	c.hear("booted")
+	c := openConsole(t, g)
+	c.expect("booted")
 	h, _ := w.destination()
-	if err := g.Send(t.Context(), w.toward(), func(hypervisor.Transfer) {}); err != nil {
+	if err := g.Send(t.Context(), w.dialTarget(), func(hypervisor.Transfer) {}); err != nil {
 		t.Fatal(err)
 	}
 	if err := g.StopSending(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	until(t, g, hypervisor.Status{State: hypervisor.Running})
-	c.say("x")
-	c.hear("x")
+	waitForStatus(t, g, hypervisor.Status{State: hypervisor.Running})
+	c.send("x")
+	c.expect("x")
 	<-h.Done() // QEMU exits after an incomplete incoming migration
 	if err := os.RemoveAll(w.guestDir("h")); err != nil {
 		t.Fatal(err)
@@ -120,22 +120,22 @@ func TestMigrationIsGivenUp(t *testing.T) {
 
 	ctx, cancel := context.WithCancel(t.Context())
 	h, _ = w.destination()
-	err := g.Send(ctx, w.toward(), func(hypervisor.Transfer) { cancel() })
+	err := g.Send(ctx, w.dialTarget(), func(hypervisor.Transfer) { cancel() })
 	if err == nil {
 		t.Error("Send succeeded despite cancellation")
 	}
-	until(t, g, hypervisor.Status{State: hypervisor.Running})
+	waitForStatus(t, g, hypervisor.Status{State: hypervisor.Running})
 	<-h.Done()
 }
 
 // If the target dies during a migration, the guest resumes on the source.
-func TestMigrationBreaks(t *testing.T) {
-	w := newWorld(t)
+func TestMigrationTargetDies(t *testing.T) {
+	w := newFixture(t)
 	g := w.start()
-	c := listen(t, g)
-	c.hear("booted")
+	c := openConsole(t, g)
+	c.expect("booted")
 	h, _ := w.destination()
-	if err := g.Send(t.Context(), w.toward(), func(hypervisor.Transfer) {}); err != nil {
+	if err := g.Send(t.Context(), w.dialTarget(), func(hypervisor.Transfer) {}); err != nil {
 		t.Fatal(err)
 	}
 	if err := h.Kill(t.Context()); err != nil {
@@ -147,20 +147,20 @@ func TestMigrationBreaks(t *testing.T) {
 	if err := g.StopSending(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	until(t, g, hypervisor.Status{State: hypervisor.Running})
-	c.say("x")
-	c.hear("x")
+	waitForStatus(t, g, hypervisor.Status{State: hypervisor.Running})
+	c.send("x")
+	c.expect("x")
 }
 
 // If a migration is rolled back after the target has all the state, the guest resumes on the
 // source, but only on an explicit Resume.
-func TestMigrationIsTakenBack(t *testing.T) {
-	w := newWorld(t)
+func TestMigrationRollback(t *testing.T) {
+	w := newFixture(t)
 	g := w.start()
-	c := listen(t, g)
-	c.hear("booted")
+	c := openConsole(t, g)
+	c.expect("booted")
 	h, _ := w.destination()
-	if err := g.Send(t.Context(), w.toward(), func(hypervisor.Transfer) {}); err != nil {
+	if err := g.Send(t.Context(), w.dialTarget(), func(hypervisor.Transfer) {}); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := g.Finish(t.Context()); err != nil {
@@ -172,14 +172,14 @@ func TestMigrationIsTakenBack(t *testing.T) {
 	if err := g.StopSending(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if got := status(t, g); got != hypervisor.Left {
+	if got := status(t, g); got != hypervisor.Migrated {
 		t.Errorf("unexpected source state %s", got)
 	}
 	if err := g.Resume(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	c.say("w")
-	c.hear("W")
+	c.send("w")
+	c.expect("W")
 	if _, err := os.Stat(filepath.Join(w.guestDir("g"), "qemu.log")); err != nil {
 		t.Error(err)
 	}

@@ -16,20 +16,20 @@ const publishedNetwork = "net0"
 // SetPorts implements hypervisor.Publisher. QEMU offers port forwarding only through HMP commands,
 // and hostfwd_add prints nothing on success. Established connections survive the removal of their
 // port.
-func (g *guest) SetPorts(ctx context.Context, wanted []hypervisor.Port) error {
-	said, err := g.forPeople(ctx, "info usernet")
+func (g *guest) SetPorts(ctx context.Context, desired []hypervisor.Port) error {
+	output, err := g.executeHMP(ctx, "info usernet")
 	if err != nil {
 		return fmt.Errorf("list forwarded ports: %w", err)
 	}
-	for _, p := range forwards(said) {
+	for _, p := range parseForwards(output) {
 		if err := g.unforward(ctx, p); err != nil {
 			return err
 		}
 	}
-	for _, p := range wanted {
-		said, err := g.forPeople(ctx, fmt.Sprintf("hostfwd_add %s %s:%s:%d-:%d", publishedNetwork, p.Protocol(), p.HostAddress, p.HostPort, p.GuestPort))
-		if err == nil && said != "" {
-			err = fmt.Errorf("guest %s: QEMU reported: %s", g.id, printable(strings.ReplaceAll(said, "\r\n", " "), mostSaid))
+	for _, p := range desired {
+		output, err := g.executeHMP(ctx, fmt.Sprintf("hostfwd_add %s %s:%s:%d-:%d", publishedNetwork, p.Protocol(), p.HostAddress, p.HostPort, p.GuestPort))
+		if err == nil && output != "" {
+			err = fmt.Errorf("guest %s: QEMU reported: %s", g.id, printable(strings.ReplaceAll(output, "\r\n", " "), maxLogLineBytes))
 		}
 		if err != nil {
 			return fmt.Errorf("forward port %d: %w", p.GuestPort, err)
@@ -40,11 +40,11 @@ func (g *guest) SetPorts(ctx context.Context, wanted []hypervisor.Port) error {
 
 // hostForwardRE matches a port forward in the output of `info usernet`: protocol, file descriptor,
 // host address and port, guest address and port.
-var forwarded = regexp.MustCompile(`(TCP|UDP)\[HOST_FORWARD\]\s+\d+\s+(\S+)\s+(\d+)\s+\S+\s+(\d+)\s`)
+var hostForwardRE = regexp.MustCompile(`(TCP|UDP)\[HOST_FORWARD\]\s+\d+\s+(\S+)\s+(\d+)\s+\S+\s+(\d+)\s`)
 
 // parseForwards parses the port forwards in the output of `info usernet`.
-func forwards(said string) (ports []hypervisor.Port) {
-	for _, m := range forwarded.FindAllStringSubmatch(said, -1) {
+func parseForwards(output string) (ports []hypervisor.Port) {
+	for _, m := range hostForwardRE.FindAllStringSubmatch(output, -1) {
 		host, _ := strconv.Atoi(m[3])
 		guest, _ := strconv.Atoi(m[4])
 		ports = append(ports, hypervisor.Port{HostAddress: m[2], HostPort: host, GuestPort: guest, UDP: m[1] == "UDP"})
@@ -54,13 +54,13 @@ func forwards(said string) (ports []hypervisor.Port) {
 
 // unforward removes a port forward. It is not an error if the forward does not exist.
 func (g *guest) unforward(ctx context.Context, p hypervisor.Port) error {
-	_, err := g.forPeople(ctx, fmt.Sprintf("hostfwd_remove %s %s:%s:%d", publishedNetwork, p.Protocol(), p.HostAddress, p.HostPort))
+	_, err := g.executeHMP(ctx, fmt.Sprintf("hostfwd_remove %s %s:%s:%d", publishedNetwork, p.Protocol(), p.HostAddress, p.HostPort))
 	return err
 }
 
 // executeHMP runs a human monitor (HMP) command and returns its output.
-func (g *guest) forPeople(ctx context.Context, command string) (string, error) {
-	var said string
-	err := g.executeWith(ctx, "human-monitor-command", map[string]string{"command-line": command}, &said)
-	return said, err
+func (g *guest) executeHMP(ctx context.Context, command string) (string, error) {
+	var output string
+	err := g.executeWith(ctx, "human-monitor-command", map[string]string{"command-line": command}, &output)
+	return output, err
 }

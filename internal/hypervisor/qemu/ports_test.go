@@ -12,7 +12,7 @@ import (
 // SetPorts adds and removes port forwards on a running QEMU, which listens on exactly the desired
 // ports regardless of its previous state.
 func TestSetPorts(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	port := func(guest int) hypervisor.Port {
 		ln, err := net.Listen("tcp", "127.0.0.1:0")
 		if err != nil {
@@ -35,12 +35,12 @@ func TestSetPorts(t *testing.T) {
 		}
 	}
 	// The existing forwards may have been set by a previous daemon process.
-	for _, wanted := range [][]hypervisor.Port{{http, ssh}, {ssh}, nil, {http}} {
-		if err := g.SetPorts(t.Context(), wanted); err != nil {
+	for _, desired := range [][]hypervisor.Port{{http, ssh}, {ssh}, nil, {http}} {
+		if err := g.SetPorts(t.Context(), desired); err != nil {
 			t.Fatal(err)
 		}
 		for _, p := range []hypervisor.Port{http, ssh} {
-			check(p, slices.Contains(wanted, p))
+			check(p, slices.Contains(desired, p))
 		}
 	}
 	taken, err := net.Listen("tcp", "127.0.0.1:0")

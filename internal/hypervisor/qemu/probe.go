@@ -19,12 +19,12 @@ import (
 const (
 	kvmDevice = "/dev/kvm"
 	// tcgProbeTimeout bounds the boot sector probe under emulation, which normally takes 200 ms.
-	emulatedTime = 30 * time.Second
+	tcgProbeTimeout = 30 * time.Second
 	// minKVMProbeTimeout and maxKVMProbeTimeout clamp the time allowed under KVM. The emulated run
 	// is an unreliable baseline, because this process may have stalled during it.
-	leastTime, mostTime = time.Second / 2, 2 * time.Second
+	minKVMProbeTimeout, maxKVMProbeTimeout = time.Second / 2, 2 * time.Second
 	// kernelProbeTimeout bounds the wait for a kernel's first message.
-	kernelTime = 15 * time.Second
+	kernelProbeTimeout = 15 * time.Second
 )
 
 // Probe implements hypervisor.Hypervisor. It selects KVM only after running a guest with it,
@@ -64,7 +64,7 @@ func (h *Hypervisor) tryKVM(ctx context.Context, path string) error {
 		return fmt.Errorf("cannot use %s: %w", kvmDevice, errors.Unwrap(err))
 	}
 	_ = f.Close()
-	if err := h.pays(ctx, path); err != nil {
+	if err := h.checkKVMSpeed(ctx, path); err != nil {
 		return err
 	}
 	if kernel := hostKernel(h.opts.Credential != nil); kernel != "" {
@@ -75,22 +75,22 @@ func (h *Hypervisor) tryKVM(ctx context.Context, path string) error {
 	return nil
 }
 
-var errNowhere = errors.New("the test guest made no progress")
+var errNoProgress = errors.New("the test guest made no progress")
 
 // checkKVMSpeed returns an error if a guest is slower with KVM than with emulation. On a host that
 // is itself a guest, KVM can take 30 s for what emulation does in 200 ms. The check is retried
 // because other processes compete for the CPUs.
-func (h *Hypervisor) pays(ctx context.Context, path string) (err error) {
+func (h *Hypervisor) checkKVMSpeed(ctx context.Context, path string) (err error) {
 	for range 2 {
 		began := time.Now()
-		if err := bootSector(ctx, path, hypervisor.TCG, emulatedTime, h.opts.Credential); err != nil {
+		if err := bootSector(ctx, path, hypervisor.TCG, tcgProbeTimeout, h.opts.Credential); err != nil {
 			return err
 		}
-		enough := min(max(leastTime, 2*time.Since(began)), mostTime)
-		switch err = bootSector(ctx, path, hypervisor.KVM, enough, h.opts.Credential); {
+		kvmTimeout := min(max(minKVMProbeTimeout, 2*time.Since(began)), maxKVMProbeTimeout)
+		switch err = bootSector(ctx, path, hypervisor.KVM, kvmTimeout, h.opts.Credential); {
 		case err == nil:
 			return nil
-		case errors.Is(err, errNowhere):
+		case errors.Is(err, errNoProgress):
 			err = errors.New("emulation is faster than KVM") // omit the timings, which would differ on every run
 		}
 	}
@@ -99,7 +99,7 @@ func (h *Hypervisor) pays(ctx context.Context, path string) (err error) {
 
 // probeArgs returns the QEMU arguments common to all probes.
 func probeArgs(a hypervisor.Acceleration) []string {
-	return append([]string{"-nodefaults", "-no-user-config", "-machine", "pc", "-m", "256", "-display", "none", "-no-reboot"}, accelerate(a, hypervisor.HostProcessor)...)
+	return append([]string{"-nodefaults", "-no-user-config", "-machine", "pc", "-m", "256", "-display", "none", "-no-reboot"}, accelArgs(a, hypervisor.HostProcessor)...)
 }
 
 // exitCode is QEMU's exit code when the boot sector writes exitValue to isa-debug-exit.
@@ -107,7 +107,7 @@ const exitCode = exitValue<<1 | 1
 
 // bootSector runs a guest that exercises what a real kernel needs first: the BIOS, timer
 // interrupts, page tables and the switch to long mode.
-func bootSector(ctx context.Context, path string, a hypervisor.Acceleration, atMost time.Duration, as *syscall.Credential) error {
+func bootSector(ctx context.Context, path string, a hypervisor.Acceleration, timeout time.Duration, cred *syscall.Credential) error {
 	disk, err := os.CreateTemp("", "argon-probe-*.img")
 	if err != nil {
 		return fmt.Errorf("the test guest's disk could not be created: %w", err)
@@ -118,21 +118,21 @@ func bootSector(ctx context.Context, path string, a hypervisor.Acceleration, atM
 		return fmt.Errorf("the test guest's disk could not be created: %w", err)
 	}
 	_, err = disk.Write(bootBlock())
-	if as != nil {
-		err = errors.Join(err, disk.Chown(int(as.Uid), int(as.Gid)))
+	if cred != nil {
+		err = errors.Join(err, disk.Chown(int(cred.Uid), int(cred.Gid)))
 	}
 	if err != nil {
 		return fmt.Errorf("the test guest's disk could not be created: %w", err)
 	}
 	began := time.Now()
-	short, cancel := context.WithTimeout(ctx, atMost)
+	short, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	out, err := run(short, as, path, append(probeArgs(a),
+	out, err := run(short, cred, path, append(probeArgs(a),
 		"-device", "isa-debug-exit,iobase=0xf4,iosize=4", "-drive", "format=raw,if=ide,file=/proc/self/fd/3"), "", disk)
 	var exit *exec.ExitError
 	switch {
-	case time.Since(began) > atMost: // also if this process stalled while QEMU kept running
-		return errNowhere
+	case time.Since(began) > timeout: // also if this process stalled while QEMU kept running
+		return errNoProgress
 	case errors.As(err, &exit) && exit.ExitCode() == exitCode:
 		return nil
 	}
@@ -140,24 +140,24 @@ func bootSector(ctx context.Context, path string, a hypervisor.Acceleration, atM
 }
 
 // bootKernel boots a bare kernel until it prints its first message.
-func bootKernel(ctx context.Context, path, kernel string, as *syscall.Credential) error {
-	short, cancel := context.WithTimeout(ctx, kernelTime)
+func bootKernel(ctx context.Context, path, kernel string, cred *syscall.Credential) error {
+	short, cancel := context.WithTimeout(ctx, kernelProbeTimeout)
 	defer cancel()
 	const hello = "Linux version"
-	out, err := run(short, as, path, append(probeArgs(hypervisor.KVM), "-serial", "stdio",
+	out, err := run(short, cred, path, append(probeArgs(hypervisor.KVM), "-serial", "stdio",
 		"-kernel", kernel, "-append", "console=ttyS0 earlyprintk=ttyS0 panic=-1"), hello)
 	switch {
 	case bytes.Contains(out, []byte(hello)):
 		return nil
 	case short.Err() != nil:
-		return fmt.Errorf("the test kernel printed nothing within %v", kernelTime)
+		return fmt.Errorf("the test kernel printed nothing within %v", kernelProbeTimeout)
 	}
 	return fmt.Errorf("the test kernel failed to boot: %w", lastLine(out, err))
 }
 
 // hostKernel returns the path of the newest readable kernel on this host, or "" if there is none.
 // If worldReadable is set, all users must be able to read it.
-func hostKernel(anyone bool) string {
+func hostKernel(worldReadable bool) string {
 	found, _ := filepath.Glob("/boot/vmlinuz*")
 	slices.Sort(found)
 	for _, name := range slices.Backward(found) {
@@ -167,7 +167,7 @@ func hostKernel(anyone bool) string {
 		}
 		st, err := f.Stat()
 		_ = f.Close()
-		if err == nil && (!anyone || st.Mode().Perm()&0o004 != 0) {
+		if err == nil && (!worldReadable || st.Mode().Perm()&0o004 != 0) {
 			return name
 		}
 	}
@@ -176,12 +176,12 @@ func hostKernel(anyone bool) string {
 
 // run runs QEMU until it exits, ctx is done, or its output contains until. QEMU inherits files as
 // descriptors 3 and up.
-func run(ctx context.Context, as *syscall.Credential, path string, args []string, until string, files ...*os.File) ([]byte, error) {
+func run(ctx context.Context, cred *syscall.Credential, path string, args []string, until string, files ...*os.File) ([]byte, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, path, args...)
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Credential: as}
-	out := &watched{until: []byte(until), seen: cancel}
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Credential: cred}
+	out := &outputWatcher{until: []byte(until), seen: cancel}
 	cmd.Stdout, cmd.Stderr, cmd.ExtraFiles = out, out, files
 	err := cmd.Run()
 	return out.text, err
@@ -189,16 +189,16 @@ func run(ctx context.Context, as *syscall.Credential, path string, args []string
 
 // outputWatcher collects output and calls seen once it contains until. It serves as both stdout and
 // stderr, so only one goroutine writes to it.
-type watched struct {
+type outputWatcher struct {
 	text, until []byte
 	seen        func()
 }
 
 // maxProbeOutput limits the collected output, in bytes.
-const mostPrinted = 64 << 10
+const maxProbeOutput = 64 << 10
 
-func (w *watched) Write(p []byte) (int, error) {
-	if len(w.text) < mostPrinted {
+func (w *outputWatcher) Write(p []byte) (int, error) {
+	if len(w.text) < maxProbeOutput {
 		w.text = append(w.text, p...)
 	}
 	if len(w.until) > 0 && bytes.Contains(w.text, w.until) {

@@ -42,12 +42,12 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
-const patience = time.Minute // detects hangs; not a performance bound
+const testTimeout = time.Minute // detects hangs; not a performance bound
 
 // testBootSector returns the boot sector of the test guest. The guest prints "booted" and then
 // reads the serial port. On "w" it writes a sector and prints W (or E on error). On "q" or a power
 // button press it powers off. It echoes everything else.
-func talker() []byte {
+func testBootSector() []byte {
 	block := make([]byte, 512)
 	copy(block, []byte{
 		0x31, 0xc0, 0x8e, 0xd8, 0x8e, 0xc0, 0x8e, 0xd0, 0xbc, 0x00, 0x7c, // set up segments and a stack
@@ -69,7 +69,7 @@ func talker() []byte {
 }
 
 // testRunner is a proc.Runner that runs child processes directly.
-type processes struct {
+type testRunner struct {
 	mu    sync.Mutex
 	wg    sync.WaitGroup
 	byID  map[string]*process
@@ -83,7 +83,7 @@ type process struct {
 	done chan struct{}
 }
 
-func (l *processes) Start(_ context.Context, p proc.Process) (int, error) {
+func (l *testRunner) Start(_ context.Context, p proc.Process) (int, error) {
 	log, err := os.OpenFile(p.LogPath, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
 	if err != nil {
 		return 0, err
@@ -103,20 +103,20 @@ func (l *processes) Start(_ context.Context, p proc.Process) (int, error) {
 		_ = cmd.Wait()
 		l.mu.Lock()
 		delete(l.byID, p.ID)
-		l.exits.Add(proc.Exit{ID: p.ID, Code: cmd.ProcessState.ExitCode(), How: cmd.ProcessState.String()})
+		l.exits.Add(proc.Exit{ID: p.ID, Code: cmd.ProcessState.ExitCode(), Description: cmd.ProcessState.String()})
 		l.mu.Unlock()
 		close(one.done)
 	})
 	return cmd.Process.Pid, nil
 }
 
-func (l *processes) find(id string) *process {
+func (l *testRunner) find(id string) *process {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.byID[id]
 }
 
-func (l *processes) Kill(_ context.Context, id string) error {
+func (l *testRunner) Kill(_ context.Context, id string) error {
 	if p := l.find(id); p != nil {
 		_ = p.cmd.Process.Kill()
 		<-p.done
@@ -124,7 +124,7 @@ func (l *processes) Kill(_ context.Context, id string) error {
 	return nil
 }
 
-func (l *processes) List(context.Context) ([]proc.Running, error) {
+func (l *testRunner) List(context.Context) ([]proc.Running, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	var list []proc.Running
@@ -135,7 +135,7 @@ func (l *processes) List(context.Context) ([]proc.Running, error) {
 }
 
 // Limit records the limits for the test to inspect.
-func (l *processes) Limit(_ context.Context, id string, limits cgroup.Limits) error {
+func (l *testRunner) Limit(_ context.Context, id string, limits cgroup.Limits) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.limits = limits
@@ -145,13 +145,13 @@ func (l *processes) Limit(_ context.Context, id string, limits cgroup.Limits) er
 	return nil
 }
 
-func (l *processes) Exit(id string) *proc.Exit {
+func (l *testRunner) Exit(id string) *proc.Exit {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.exits.Find(id)
 }
 
-func (l *processes) Done(id string) <-chan struct{} {
+func (l *testRunner) Done(id string) <-chan struct{} {
 	if p := l.find(id); p != nil {
 		return p.done
 	}
@@ -161,17 +161,17 @@ func (l *processes) Done(id string) <-chan struct{} {
 }
 
 // fixture is one guest with its disk.
-type world struct {
+type fixture struct {
 	t          *testing.T
 	dir        string
-	runner     *processes
+	runner     *testRunner
 	hypervisor *Hypervisor
 	disk       *volumetest.MemDevice
 	nbd        *nbd.Server
 	spec       hypervisor.Spec
 }
 
-func newWorld(t *testing.T) *world {
+func newFixture(t *testing.T) *fixture {
 	t.Helper()
 	if _, err := exec.LookPath(DefaultBinary); err != nil {
 		t.Skip("needs QEMU: ", err)
@@ -180,18 +180,18 @@ func newWorld(t *testing.T) *world {
 	if err != nil {
 		t.Fatal(err)
 	}
-	w := &world{t: t, dir: dir, runner: &processes{byID: map[string]*process{}}, disk: volumetest.New(1<<20, 1)}
+	w := &fixture{t: t, dir: dir, runner: &testRunner{byID: map[string]*process{}}, disk: volumetest.New(1<<20, 1)}
 	w.hypervisor = w.newHypervisor()
 	w.spec = hypervisor.Spec{
 		ID: "g", Name: "a,b", CPUs: 1, MemoryBytes: 64 << 20, Acceleration: hypervisor.TCG,
 		Disks: []hypervisor.Disk{{Socket: filepath.Join(dir, "d.nbd"), Export: "e,x", Serial: "s1"}},
-		Dir:   w.guestDir("g"), Generation: startedAs,
+		Dir:   w.guestDir("g"), Generation: startGenerationID,
 	}
 	if err := os.Mkdir(w.spec.Dir, 0o700); err != nil {
 		t.Fatal(err)
 	}
 	w.serveDisk()
-	w.write(0, talker())
+	w.write(0, testBootSector())
 	t.Cleanup(func() {
 		for _, r := range must1(w.runner.List(context.Background())) {
 			_ = w.runner.Kill(context.Background(), r.ID)
@@ -205,16 +205,16 @@ func newWorld(t *testing.T) *world {
 	return w
 }
 
-func (w *world) guestDir(id string) string { return filepath.Join(w.dir, "guest-"+id) }
+func (w *fixture) guestDir(id string) string { return filepath.Join(w.dir, "guest-"+id) }
 
-func (w *world) newHypervisor() *Hypervisor {
+func (w *fixture) newHypervisor() *Hypervisor {
 	return New(Options{Runner: w.runner, Dir: w.guestDir, TPM: []string{"/proc/self/exe", "tpm"}, Log: slog.New(slog.DiscardHandler)})
 }
 
-func (w *world) serveDisk() {
+func (w *fixture) serveDisk() {
 	w.t.Helper()
 	s, err := nbd.Serve(context.Background(), nbd.Options{
-		SocketPath: w.spec.Disks[0].Socket, Device: w.disk, Export: w.spec.Disks[0].Export, HangUp: w.spec.Disks[0].ShowErrors, Log: slog.New(slog.DiscardHandler),
+		SocketPath: w.spec.Disks[0].Socket, Device: w.disk, Export: w.spec.Disks[0].Export, HangUp: w.spec.Disks[0].ReportErrors, Log: slog.New(slog.DiscardHandler),
 	})
 	if err != nil {
 		w.t.Fatal(err)
@@ -222,7 +222,7 @@ func (w *world) serveDisk() {
 	w.nbd = s
 }
 
-func (w *world) write(off int64, data []byte) {
+func (w *fixture) write(off int64, data []byte) {
 	w.t.Helper()
 	done := make(chan error, 1)
 	w.disk.Submit(&volume.Request{Op: volume.OpWrite, Off: off, Len: int64(len(data)), Data: data, Done: func(err error) { done <- err }})
@@ -231,7 +231,7 @@ func (w *world) write(off int64, data []byte) {
 	}
 }
 
-func (w *world) start() *guest {
+func (w *fixture) start() *guest {
 	w.t.Helper()
 	g, err := w.hypervisor.Start(w.t.Context(), w.spec)
 	if err != nil {
@@ -248,10 +248,10 @@ func must1[T any](v T, err error) T {
 }
 
 // timeoutRunner starts processes but reports a timeout.
-type forgetful struct{ *processes }
+type timeoutRunner struct{ *testRunner }
 
-func (l forgetful) Start(ctx context.Context, p proc.Process) (int, error) {
-	if _, err := l.processes.Start(ctx, p); err != nil {
+func (l timeoutRunner) Start(ctx context.Context, p proc.Process) (int, error) {
+	if _, err := l.testRunner.Start(ctx, p); err != nil {
 		return 0, err
 	}
 	return 0, context.DeadlineExceeded
@@ -259,9 +259,9 @@ func (l forgetful) Start(ctx context.Context, p proc.Process) (int, error) {
 
 // If the runner starts a guest but times out before confirming it, the guest is killed so that its
 // ID can be reused.
-func TestStartWithoutAnAnswer(t *testing.T) {
-	w := newWorld(t)
-	h := New(Options{Runner: forgetful{w.runner}, Dir: w.guestDir, Log: slog.New(slog.DiscardHandler)})
+func TestStartTimeoutKillsGuest(t *testing.T) {
+	w := newFixture(t)
+	h := New(Options{Runner: timeoutRunner{w.runner}, Dir: w.guestDir, Log: slog.New(slog.DiscardHandler)})
 	defer h.Close()
 	if _, err := h.Start(t.Context(), w.spec); !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("got %v", err)
@@ -273,20 +273,20 @@ func TestStartWithoutAnAnswer(t *testing.T) {
 
 // QEMU's last log line is stored in records and may be guest-controlled, so it is truncated and
 // sanitized.
-func TestExplainIsBounded(t *testing.T) {
+func TestQEMULogLineIsBounded(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "qemu.log")
 	if err := os.WriteFile(path, []byte("first\n\x1b[2J"+strings.Repeat("x", 1<<20)), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	err := explain(errors.New("gone"), path)
-	if got := err.Error(); len(got) > mostSaid+100 || strings.ContainsRune(got, '\x1b') || !strings.HasPrefix(got, "QEMU reported: [2Jxxx") {
+	err := withQEMULog(errors.New("gone"), path)
+	if got := err.Error(); len(got) > maxLogLineBytes+100 || strings.ContainsRune(got, '\x1b') || !strings.HasPrefix(got, "QEMU reported: [2Jxxx") {
 		t.Errorf("%d bytes: %.100q", len(got), got)
 	}
 }
 
 // copyFile must not follow a symlink that a previous guest planted at the path of the UEFI variable
 // store.
-func TestFirmwareGoesThroughNoLink(t *testing.T) {
+func TestCopyFileIgnoresSymlink(t *testing.T) {
 	dir := t.TempDir()
 	from, other, to := filepath.Join(dir, "from"), filepath.Join(dir, "other"), filepath.Join(dir, "to")
 	for _, path := range []string{from, other} {
@@ -312,7 +312,7 @@ func TestFirmwareGoesThroughNoLink(t *testing.T) {
 
 // If QEMU hangs after the monitor connection breaks, each caller waits only until its own context
 // is done, regardless of other callers.
-func TestMonitorThatHangs(t *testing.T) {
+func TestHungMonitor(t *testing.T) {
 	dir := t.TempDir()
 	ln, err := net.Listen("unix", monitorSocket(dir))
 	if err != nil {
@@ -332,12 +332,12 @@ func TestMonitorThatHangs(t *testing.T) {
 		t.Fatal(err)
 	}
 	<-client.Done()
-	g := &guest{runState: semaphore.NewWeighted(alone), dir: dir, pid: os.Getpid(), done: make(chan struct{}), qmp: client, dialling: make(chan struct{}, 1), news: make(chan struct{}, 1)}
-	defer g.letGo()
-	patient, giveUp := context.WithCancel(t.Context())
+	g := &guest{runState: semaphore.NewWeighted(exclusiveWeight), dir: dir, pid: os.Getpid(), done: make(chan struct{}), qmp: client, dialling: make(chan struct{}, 1), changed: make(chan struct{}, 1)}
+	defer g.release()
+	firstCtx, cancelFirst := context.WithCancel(t.Context())
 	first := make(chan error, 1)
 	go func() {
-		_, err := g.Status(patient)
+		_, err := g.Status(firstCtx)
 		first <- err
 	}()
 	held, err := ln.Accept() // never respond
@@ -350,7 +350,7 @@ func TestMonitorThatHangs(t *testing.T) {
 	if err := g.PressPower(short); !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("got %v", err)
 	}
-	giveUp()
+	cancelFirst()
 	if err := <-first; !errors.Is(err, context.Canceled) {
 		t.Errorf("first caller got %v, want context.Canceled", err)
 	}
@@ -359,7 +359,7 @@ func TestMonitorThatHangs(t *testing.T) {
 // A guest can replace its sockets with symlinks to other sockets. dial must reject any peer other
 // than the guest's QEMU.
 func TestForeignSocket(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	g := w.start()
 	ln, err := net.Listen("unix", filepath.Join(w.dir, "other.sock"))
 	if err != nil {
@@ -385,20 +385,20 @@ func TestForeignSocket(t *testing.T) {
 }
 
 // consoleSession is an open console.
-type talk struct {
+type consoleSession struct {
 	t    *testing.T
 	rwc  io.ReadWriteCloser
 	seen chan byte
 	wg   sync.WaitGroup
 }
 
-func listen(t *testing.T, g hypervisor.Guest) *talk {
+func openConsole(t *testing.T, g hypervisor.Guest) *consoleSession {
 	t.Helper()
 	rwc, err := g.Console(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := &talk{t: t, rwc: rwc, seen: make(chan byte, 1<<20)}
+	c := &consoleSession{t: t, rwc: rwc, seen: make(chan byte, 1<<20)}
 	c.wg.Go(func() {
 		defer close(c.seen)
 		for b := make([]byte, 100); ; {
@@ -418,7 +418,7 @@ func listen(t *testing.T, g hypervisor.Guest) *talk {
 	return c
 }
 
-func (c *talk) say(s string) {
+func (c *consoleSession) send(s string) {
 	c.t.Helper()
 	if _, err := c.rwc.Write([]byte(s)); err != nil {
 		c.t.Fatal(err)
@@ -426,10 +426,10 @@ func (c *talk) say(s string) {
 }
 
 // expect waits until the guest has printed want.
-func (c *talk) hear(want string) {
+func (c *consoleSession) expect(want string) {
 	c.t.Helper()
 	var got []byte
-	for timeout := time.After(patience); !bytes.Contains(got, []byte(want)); {
+	for timeout := time.After(testTimeout); !bytes.Contains(got, []byte(want)); {
 		select {
 		case b, ok := <-c.seen:
 			if !ok {
@@ -442,10 +442,10 @@ func (c *talk) hear(want string) {
 	}
 }
 
-func until(t *testing.T, g hypervisor.Guest, want hypervisor.Status) {
+func waitForStatus(t *testing.T, g hypervisor.Guest, want hypervisor.Status) {
 	t.Helper()
 	var got hypervisor.Status
-	for deadline := time.Now().Add(patience); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
+	for deadline := time.Now().Add(testTimeout); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
 		var err error
 		if got, err = g.Status(t.Context()); err == nil && got == want {
 			return
@@ -455,30 +455,30 @@ func until(t *testing.T, g hypervisor.Guest, want hypervisor.Status) {
 }
 
 func TestConsole(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	g := w.start()
-	a := listen(t, g)
-	a.hear("booted\n")
-	b := listen(t, g)
-	b.hear("booted\n") // replayed from the history
-	a.say("x")
-	a.hear("x")
-	b.hear("x")
-	b.say("y")
-	a.hear("y")
+	a := openConsole(t, g)
+	a.expect("booted\n")
+	b := openConsole(t, g)
+	b.expect("booted\n") // replayed from the history
+	a.send("x")
+	a.expect("x")
+	b.expect("x")
+	b.send("y")
+	a.expect("y")
 	_ = b.rwc.Close()
-	a.say("z")
-	a.hear("z")
+	a.send("z")
+	a.expect("z")
 }
 
 func TestStatusAndKill(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	g := w.start()
-	until(t, g, hypervisor.Status{State: hypervisor.Running})
+	waitForStatus(t, g, hypervisor.Status{State: hypervisor.Running})
 	if got := must1(w.hypervisor.List(t.Context())); len(got) != 1 || got[0] != "g" || g.ID() != "g" {
 		t.Errorf("unexpected running guests: %v", got)
 	}
-	c := listen(t, g)
+	c := openConsole(t, g)
 	if err := g.Kill(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -494,9 +494,9 @@ func TestStatusAndKill(t *testing.T) {
 
 // While a signal has stopped QEMU, the guest is reported as halted. It resumes when QEMU continues.
 func TestHalted(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	g := w.start()
-	until(t, g, hypervisor.Status{State: hypervisor.Running})
+	waitForStatus(t, g, hypervisor.Status{State: hypervisor.Running})
 	signal := func(s syscall.Signal) {
 		t.Helper()
 		if err := syscall.Kill(g.PID(), s); err != nil {
@@ -504,7 +504,7 @@ func TestHalted(t *testing.T) {
 		}
 	}
 	signal(syscall.SIGSTOP)
-	until(t, g, hypervisor.Status{State: hypervisor.Halted})
+	waitForStatus(t, g, hypervisor.Status{State: hypervisor.Halted})
 	// A newly started daemon sees the same status.
 	w.hypervisor.Close()
 	w.hypervisor = w.newHypervisor()
@@ -514,9 +514,9 @@ func TestHalted(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	until(t, found, hypervisor.Status{State: hypervisor.Halted})
+	waitForStatus(t, found, hypervisor.Status{State: hypervisor.Halted})
 	signal(syscall.SIGCONT)
-	until(t, found, hypervisor.Status{State: hypervisor.Running})
+	waitForStatus(t, found, hypervisor.Status{State: hypervisor.Running})
 	if isStopped(os.Getpid()) || isStopped(1<<30) {
 		t.Error("isStopped returned true for a running or nonexistent process")
 	}
@@ -524,25 +524,25 @@ func TestHalted(t *testing.T) {
 
 // A guest that has powered off reports ShutDown, even to a daemon that started later.
 func TestPowerOff(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	g := w.start()
-	c := listen(t, g)
-	c.hear("booted")
-	c.say("q")
+	c := openConsole(t, g)
+	c.expect("booted")
+	c.send("q")
 	want := hypervisor.Status{State: hypervisor.ShutDown}
-	until(t, g, want)
+	waitForStatus(t, g, want)
 	w.hypervisor.Close()
 	w.hypervisor = w.newHypervisor()
 	g = must1(w.hypervisor.Adopt(t.Context(), "g")).(*guest)
-	until(t, g, want)
+	waitForStatus(t, g, want)
 }
 
 // After a daemon restart, the guest and its console history are adopted.
 func TestAdopt(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	g := w.start()
-	c := listen(t, g)
-	c.hear("booted")
+	c := openConsole(t, g)
+	c.expect("booted")
 	pid := g.PID()
 	w.hypervisor.Close()
 	c.wg.Wait()
@@ -552,8 +552,8 @@ func TestAdopt(t *testing.T) {
 	if g.PID() != pid {
 		t.Errorf("pid %d, was %d", g.PID(), pid)
 	}
-	c = listen(t, g)
-	c.hear("booted")
+	c = openConsole(t, g)
+	c.expect("booted")
 	for {
 		// The console connects in the background.
 		if _, err := c.rwc.Write([]byte("x")); err == nil {
@@ -561,22 +561,22 @@ func TestAdopt(t *testing.T) {
 		}
 		time.Sleep(10 * time.Millisecond)
 	}
-	c.hear("x")
+	c.expect("x")
 }
 
 // If the volume's socket disappears during a write and then returns, the guest sees only a slow
 // disk.
-func TestDiskAway(t *testing.T) {
-	w := newWorld(t)
+func TestDiskReconnect(t *testing.T) {
+	w := newFixture(t)
 	g := w.start()
-	c := listen(t, g)
-	c.hear("booted")
+	c := openConsole(t, g)
+	c.expect("booted")
 	_ = w.nbd.Close()
-	c.say("w")
-	until(t, g, hypervisor.Status{State: hypervisor.Running})
+	c.send("w")
+	waitForStatus(t, g, hypervisor.Status{State: hypervisor.Running})
 	w.serveDisk()
-	c.hear("W")
-	if got := w.disk.Bytes()[512:1024]; !bytes.Equal(got, talker()) {
+	c.expect("W")
+	if got := w.disk.Bytes()[512:1024]; !bytes.Equal(got, testBootSector()) {
 		t.Error("the guest's write is missing from the disk")
 	}
 }
@@ -586,38 +586,38 @@ func TestDiskAway(t *testing.T) {
 func TestDiskFails(t *testing.T) {
 	for _, failure := range []error{volume.ErrNoSpace, errors.New("broken")} {
 		t.Run(failure.Error(), func(t *testing.T) {
-			w := newWorld(t)
+			w := newFixture(t)
 			var fails atomic.Bool
-			w.disk.Judge(func(r *volume.Request) error {
+			w.disk.SetHook(func(r *volume.Request) error {
 				if r.Op == volume.OpWrite && fails.Load() {
 					return failure
 				}
 				return nil
 			})
 			g := w.start()
-			c := listen(t, g)
-			c.hear("booted")
+			c := openConsole(t, g)
+			c.expect("booted")
 			fails.Store(true)
-			c.say("w")
+			c.send("w")
 			for range 2 { // the second iteration follows a retry
-				until(t, g, hypervisor.Status{State: hypervisor.Paused, Reason: hypervisor.ByDisk})
+				waitForStatus(t, g, hypervisor.Status{State: hypervisor.Paused, Reason: hypervisor.ByDisk})
 				if err := g.Resume(t.Context()); err != nil {
 					t.Fatal(err)
 				}
 			}
-			until(t, g, hypervisor.Status{State: hypervisor.Paused, Reason: hypervisor.ByDisk})
+			waitForStatus(t, g, hypervisor.Status{State: hypervisor.Paused, Reason: hypervisor.ByDisk})
 			fails.Store(false)
 			if err := g.Resume(t.Context()); err != nil {
 				t.Fatal(err)
 			}
-			c.hear("W")
+			c.expect("W")
 		})
 	}
 }
 
 // A failed start reports QEMU's own error message and leaves no process behind.
 func TestStartFails(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.spec.Ports = []hypervisor.Port{{HostAddress: "192.0.2.1", HostPort: 1, GuestPort: 80}} // RFC 5737 documentation address
 	_, err := w.hypervisor.Start(t.Context(), w.spec)
 	if err == nil || !strings.Contains(err.Error(), "Could not set up host forwarding rule") {
@@ -652,7 +652,7 @@ func TestBootSector(t *testing.T) {
 		users = append(users, &syscall.Credential{Uid: 65534, Gid: 65534})
 	}
 	for _, as := range users {
-		if err := bootSector(t.Context(), path, hypervisor.TCG, emulatedTime, as); err != nil {
+		if err := bootSector(t.Context(), path, hypervisor.TCG, tcgProbeTimeout, as); err != nil {
 			t.Errorf("as %+v: %v", as, err)
 		}
 	}
@@ -660,7 +660,7 @@ func TestBootSector(t *testing.T) {
 
 // The probe gives a reason exactly when it falls back to TCG.
 func TestProbe(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	p, err := w.hypervisor.Probe(t.Context())
 	if err != nil {
 		t.Fatal(err)
@@ -674,7 +674,7 @@ func TestProbe(t *testing.T) {
 	}
 }
 
-func TestLogIsShortened(t *testing.T) {
+func TestConsoleLogTruncation(t *testing.T) {
 	dir := t.TempDir()
 	if err := os.WriteFile(consoleLog(dir), bytes.Repeat([]byte("old\n"), 100), 0o600); err != nil {
 		t.Fatal(err)
@@ -682,7 +682,7 @@ func TestLogIsShortened(t *testing.T) {
 	c := newConsole(dir, os.Getpid(), slog.New(slog.DiscardHandler))
 	line := append(bytes.Repeat([]byte("x"), 1023), '\n')
 	for range 2 * logSize / len(line) {
-		c.print(line)
+		c.publish(line)
 	}
 	st, err := os.Stat(consoleLog(dir))
 	if err != nil {

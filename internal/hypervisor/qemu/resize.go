@@ -19,53 +19,53 @@ import (
 const moreMemoryID = "more-memory"
 
 func processors(s hypervisor.Spec) string {
-	if s.Room.CPUs == 0 {
+	if s.Hotplug.CPUs == 0 {
 		return strconv.Itoa(s.CPUs)
 	}
-	return fmt.Sprintf("%d,maxcpus=%d", s.CPUs, s.Room.CPUs)
+	return fmt.Sprintf("%d,maxcpus=%d", s.CPUs, s.Hotplug.CPUs)
 }
 
 func memory(s hypervisor.Spec) string {
-	if s.Room.MemoryBytes == 0 {
+	if s.Hotplug.MemoryBytes == 0 {
 		return fmt.Sprintf("%dk", s.MemoryBytes>>10)
 	}
-	return fmt.Sprintf("%dk,maxmem=%dk", s.Room.BootMemoryBytes>>10, s.Room.MemoryBytes>>10)
+	return fmt.Sprintf("%dk,maxmem=%dk", s.Hotplug.BootMemoryBytes>>10, s.Hotplug.MemoryBytes>>10)
 }
 
 // randomArgs returns the arguments for the RNG device and for the virtio-mem device, which shares
 // its PCI slot because no other is free.
 func randomArgs(s hypervisor.Spec) []string {
-	grows := s.Room.MemoryBytes > 0
-	args := []string{"-object", "rng-builtin,id=random", "-device", "virtio-rng-pci,rng=random," + shared(slotRandom, grows)}
+	grows := s.Hotplug.MemoryBytes > 0
+	args := []string{"-object", "rng-builtin,id=random", "-device", "virtio-rng-pci,rng=random," + sharedSlotAddr(slotRandom, grows)}
 	if !grows {
 		return args
 	}
 	return append(args,
-		"-object", fmt.Sprintf("memory-backend-ram,id=more,reserve=off,size=%d", s.Room.MemoryBytes-s.Room.BootMemoryBytes),
-		"-device", fmt.Sprintf("virtio-mem-pci,id=%s,memdev=more,block-size=2M,requested-size=%d,%s.1", moreMemoryID, s.MemoryBytes-s.Room.BootMemoryBytes, addr(slotRandom)))
+		"-object", fmt.Sprintf("memory-backend-ram,id=more,reserve=off,size=%d", s.Hotplug.MemoryBytes-s.Hotplug.BootMemoryBytes),
+		"-device", fmt.Sprintf("virtio-mem-pci,id=%s,memdev=more,block-size=2M,requested-size=%d,%s.1", moreMemoryID, s.MemoryBytes-s.Hotplug.BootMemoryBytes, addr(slotRandom)))
 }
 
 // cpuSlot is a hotpluggable vCPU slot. Path is empty while the slot is free.
-type socket struct {
+type cpuSlot struct {
 	Type  string         `json:"type"`
 	Path  string         `json:"qom-path"`
 	Props map[string]any `json:"props"`
 }
 
 // cpuSlots returns the number of vCPUs and the free slots, in hotplug order.
-func (g *guest) sockets(ctx context.Context) (taken int, free []socket, err error) {
-	var all []socket
+func (g *guest) cpuSlots(ctx context.Context) (taken int, free []cpuSlot, err error) {
+	var all []cpuSlot
 	if err := g.execute(ctx, "query-hotpluggable-cpus", &all); err != nil {
 		return 0, nil, err
 	}
 	slices.Reverse(all) // QEMU lists the slots in reverse order
-	free = slices.DeleteFunc(slices.Clone(all), func(s socket) bool { return s.Path != "" })
+	free = slices.DeleteFunc(slices.Clone(all), func(s cpuSlot) bool { return s.Path != "" })
 	return len(all) - len(free), free, nil
 }
 
 // memorySizes holds a guest's boot memory, and the extra memory requested and actually plugged, in
 // bytes.
-type memorySizes struct{ boot, offered, taken int64 }
+type memorySizes struct{ boot, requested, plugged int64 }
 
 func (g *guest) memorySizes(ctx context.Context) (memorySizes, error) {
 	var summary struct {
@@ -86,17 +86,17 @@ func (g *guest) memorySizes(ctx context.Context) (memorySizes, error) {
 
 // Size implements hypervisor.Resizer.
 func (g *guest) Size(ctx context.Context) (hypervisor.Size, error) {
-	cpus, _, err := g.sockets(ctx)
+	cpus, _, err := g.cpuSlots(ctx)
 	if err != nil {
 		return hypervisor.Size{}, err
 	}
 	m, err := g.memorySizes(ctx)
-	return hypervisor.Size{CPUs: cpus, MemoryBytes: m.boot + max(m.offered, m.taken)}, err
+	return hypervisor.Size{CPUs: cpus, MemoryBytes: m.boot + max(m.requested, m.plugged)}, err
 }
 
 // Resize implements hypervisor.Resizer.
 func (g *guest) Resize(ctx context.Context, to hypervisor.Size) error {
-	cpus, free, err := g.sockets(ctx)
+	cpus, free, err := g.cpuSlots(ctx)
 	if err != nil {
 		return err
 	}
@@ -111,12 +111,12 @@ func (g *guest) Resize(ctx context.Context, to hypervisor.Size) error {
 	}
 	m, err := g.memorySizes(ctx)
 	more := to.MemoryBytes - m.boot
-	if err == nil && m.offered != more {
+	if err == nil && m.requested != more {
 		err = g.executeWith(ctx, "qom-set", map[string]any{"path": peripherals + moreMemoryID, "property": "requested-size", "value": more}, nil)
 	}
-	for err == nil && m.taken != more {
-		has := humanize.IBytes(uint64(m.boot + m.taken))
-		if err = g.awaitNews(ctx); err == nil {
+	for err == nil && m.plugged != more {
+		has := humanize.IBytes(uint64(m.boot + m.plugged))
+		if err = g.awaitChange(ctx); err == nil {
 			m, err = g.memorySizes(ctx)
 		}
 		if ctx.Err() != nil {

@@ -57,7 +57,7 @@ func (g *guest) Screenshot(ctx context.Context) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("take screenshot of guest %s: %w", g.id, err)
 	}
-	f, err := openOwn(path, os.O_RDONLY)
+	f, err := openUntrusted(path, os.O_RDONLY)
 	if err != nil {
 		return nil, fmt.Errorf("read screenshot of guest %s: %w", g.id, err)
 	}
@@ -88,12 +88,12 @@ func asPNG(data []byte) ([]byte, error) {
 
 // readPPM reads a binary portable pixmap as QEMU writes it.
 func readPPM(data []byte) (image.Image, error) {
-	var width, height, most int
-	if _, err := fmt.Fscanf(bytes.NewReader(data[:min(len(data), 64)]), "P6\n%d %d\n%d\n", &width, &height, &most); err != nil {
+	var width, height, maxValue int
+	if _, err := fmt.Fscanf(bytes.NewReader(data[:min(len(data), 64)]), "P6\n%d %d\n%d\n", &width, &height, &maxValue); err != nil {
 		return nil, errors.New("QEMU's screenshot is neither PNG nor PPM")
 	}
-	head := len(fmt.Sprintf("P6\n%d %d\n%d\n", width, height, most))
-	if width < 1 || height < 1 || width > maxPixels || height > maxPixels || most != 255 || head+width*height*3 > len(data) {
+	head := len(fmt.Sprintf("P6\n%d %d\n%d\n", width, height, maxValue))
+	if width < 1 || height < 1 || width > maxPixels || height > maxPixels || maxValue != 255 || head+width*height*3 > len(data) {
 		return nil, fmt.Errorf("QEMU's screenshot is truncated or invalid: %dx%d in %d bytes", width, height, len(data))
 	}
 	pixels := data[head:]

@@ -17,9 +17,9 @@ import (
 
 // The display is available from the start, accepts several clients and supports screenshots.
 func TestScreen(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	g := w.start()
-	listen(t, g).hear("booted")
+	openConsole(t, g).expect("booted")
 	for range 2 {
 		d, err := g.Display(t.Context())
 		if err != nil {
@@ -46,7 +46,7 @@ func TestScreen(t *testing.T) {
 
 // A guest started by an older daemon has no display and returns ErrOldGuest.
 func TestNoScreen(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	g := w.start()
 	if err := os.Remove(displaySocket(w.spec.Dir)); err != nil {
 		t.Fatal(err)
@@ -58,9 +58,9 @@ func TestNoScreen(t *testing.T) {
 
 // Without a guest agent, agent requests fail immediately and PowerDown presses the power button.
 func TestWithoutAgent(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	g := w.start()
-	listen(t, g).hear("booted")
+	openConsole(t, g).expect("booted")
 	if _, err := g.Info(t.Context()); !errors.Is(err, hypervisor.ErrNoAgent) {
 		t.Errorf("info: %v", err)
 	}
@@ -77,9 +77,9 @@ func TestUEFI(t *testing.T) {
 	if _, err := os.Stat(ovmf[0].code); err != nil {
 		t.Skip("needs OVMF: ", err)
 	}
-	w := newWorld(t)
+	w := newFixture(t)
 	w.spec.Firmware, w.spec.MemoryBytes = hypervisor.UEFI, 128<<20
-	listen(t, w.start()).hear("BdsDxe")
+	openConsole(t, w.start()).expect("BdsDxe")
 	if st, err := os.Stat(varsFile(w.spec.Dir)); err != nil || st.Mode().Perm() != 0o600 {
 		t.Errorf("variable store: %v, %v", st, err)
 	}
@@ -87,7 +87,7 @@ func TestUEFI(t *testing.T) {
 
 // The cloud-init seed is a read-only disk after the other disks.
 func TestSeed(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.spec.Seed = filepath.Join(w.spec.Dir, "seed,1")
 	if err := os.WriteFile(w.spec.Seed, make([]byte, 1<<20), 0o400); err != nil {
 		t.Fatal(err)
@@ -129,8 +129,8 @@ func FuzzPPM(f *testing.F) {
 	f.Fuzz(func(_ *testing.T, b []byte) { _, _ = readPPM(b) })
 }
 
-func TestWhatAnAgentSays(t *testing.T) {
-	if got := word("web\x1b[31m\n" + strings.Repeat("x", 500)); got != "web[31m"+strings.Repeat("x", maxWord-7) {
+func TestAgentOutputIsSanitized(t *testing.T) {
+	if got := sanitize("web\x1b[31m\n" + strings.Repeat("x", 500)); got != "web[31m"+strings.Repeat("x", maxInfoFieldLen-7) {
 		t.Errorf("got %q", got)
 	}
 	var i agentInterface

@@ -25,14 +25,14 @@ func dial(ctx context.Context, path string, pid int) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := isFrom(conn, pid); err != nil {
+	if err := checkPeerPID(conn, pid); err != nil {
 		return nil, errors.Join(fmt.Errorf("connect to %s: %w", path, err), conn.Close())
 	}
 	return conn, nil
 }
 
 // checkPeerPID returns errForeign unless the peer of conn is process pid.
-func isFrom(conn net.Conn, pid int) error {
+func checkPeerPID(conn net.Conn, pid int) error {
 	raw, err := conn.(*net.UnixConn).SyscallConn()
 	if err != nil {
 		return err

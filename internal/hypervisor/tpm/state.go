@@ -27,7 +27,7 @@ const (
 )
 
 // errInvalidState indicates a permanent error that retrying cannot fix.
-var errUnfit = errors.New("invalid TPM state")
+var errInvalidState = errors.New("invalid TPM state")
 
 type device interface {
 	io.ReaderAt
@@ -51,7 +51,7 @@ func read(v io.ReaderAt) (state []byte, count uint64, err error) {
 	// The first state goes into the second half, so a non-zero first half indicates corruption.
 	// Replacing a damaged TPM with a new one would silently lose its keys.
 	if count == 0 && !bytes.Equal(all[:stateAt], make([]byte, stateAt)) {
-		return nil, 0, fmt.Errorf("%w: volume is damaged: roll the machine back to a snapshot", errUnfit)
+		return nil, 0, fmt.Errorf("%w: volume is damaged: roll the machine back to a snapshot", errInvalidState)
 	}
 	return state, count, nil
 }
@@ -60,7 +60,7 @@ func read(v io.ReaderAt) (state []byte, count uint64, err error) {
 func write(v device, state []byte) error {
 	end := stateAt + len(state)
 	if end > halfBytes {
-		return fmt.Errorf("%w: too large (%d bytes)", errUnfit, len(state))
+		return fmt.Errorf("%w: too large (%d bytes)", errInvalidState, len(state))
 	}
 	newest, count, err := read(v)
 	if err != nil {

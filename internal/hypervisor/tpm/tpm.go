@@ -39,7 +39,7 @@ type Options struct {
 }
 
 // Available reports whether this server can provide guests with a TPM.
-func Possible() bool {
+func Available() bool {
 	_, err := exec.LookPath(Emulator)
 	return err == nil
 }
@@ -47,7 +47,7 @@ func Possible() bool {
 // Wrap returns a command that starts the proxy and then execs the hypervisor's command. The proxy
 // and the hypervisor therefore share a user and a cgroup, and both outlive the daemon.
 func Wrap(o Options, command []string) ([]string, error) {
-	if !Possible() {
+	if !Available() {
 		return nil, errors.New("no TPM emulator on this server: install swtpm or create the machine with --tpm off")
 	}
 	options, err := json.Marshal(o)
@@ -61,15 +61,15 @@ func Main(args []string) error {
 		return errors.New("this command is for internal use by the server")
 	}
 	if len(args) == 1 {
-		return keep(o, os.NewFile(3, "control"))
+		return runProxy(o, os.NewFile(3, "control"))
 	}
 	ours, theirs, err := socketPair()
 	if err != nil {
 		return err
 	}
-	keeper := exec.Command(o.Self[0], append(o.Self[1:], args[0])...)
-	keeper.ExtraFiles, keeper.Stderr = []*os.File{theirs}, os.Stderr
-	if err := keeper.Start(); err != nil {
+	proxyCmd := exec.Command(o.Self[0], append(o.Self[1:], args[0])...)
+	proxyCmd.ExtraFiles, proxyCmd.Stderr = []*os.File{theirs}, os.Stderr
+	if err := proxyCmd.Start(); err != nil {
 		return fmt.Errorf("start TPM proxy: %w", err)
 	}
 	fd, err := unix.Dup(int(ours.Fd())) // the duplicate is not close-on-exec

@@ -11,23 +11,23 @@ import (
 
 // volume is an in-memory device that truncates each write to writeLimit bytes, unless that is 0.
 type volume struct {
-	data  []byte
-	takes int
+	data       []byte
+	writeLimit int
 }
 
 func (v *volume) Flush() error                            { return nil }
 func (v *volume) ReadAt(p []byte, off int64) (int, error) { return copy(p, v.data[off:]), nil }
 
 func (v *volume) WriteAt(p []byte, off int64) (int, error) {
-	return copy(v.data[off:], p[:cmp.Or(v.takes, len(p))]), nil
+	return copy(v.data[off:], p[:cmp.Or(v.writeLimit, len(p))]), nil
 }
 
-func TestWriteThatIsCutOff(t *testing.T) {
+func TestTornWrite(t *testing.T) {
 	v := &volume{data: make([]byte, VolumeBytes)}
 	var want []byte
 	for i, takes := range []int{sectorBytes, 0, sectorBytes, sectorBytes, 0, 0, sectorBytes} {
 		state := bytes.Repeat([]byte{byte(i + 1)}, 3000)
-		if v.takes = takes; takes == 0 {
+		if v.writeLimit = takes; takes == 0 {
 			want = state
 		}
 		if err := write(v, state); err != nil {
@@ -38,24 +38,24 @@ func TestWriteThatIsCutOff(t *testing.T) {
 		}
 	}
 	v.data[halfBytes+stateAt]++
-	if _, _, err := read(v); !errors.Is(err, errUnfit) {
+	if _, _, err := read(v); !errors.Is(err, errInvalidState) {
 		t.Errorf("read with no intact state: got error %v", err)
 	}
 }
 
-func TestNoAnswerBeforeItIsSaved(t *testing.T) {
+func TestResponseFollowsSave(t *testing.T) {
 	type end struct {
 		io.Reader
 		io.Writer
 	}
-	var heard strings.Builder
+	var received strings.Builder
 	before := "not saved"
-	_ = relay(end{strings.NewReader("command"), &heard}, end{strings.NewReader("answer"), io.Discard}, func() error {
-		before = heard.String()
+	_ = relay(end{strings.NewReader("command"), &received}, end{strings.NewReader("answer"), io.Discard}, func() error {
+		before = received.String()
 		return nil
 	})
-	if before != "" || heard.String() != "answer" {
-		t.Errorf("guest had received %q at save time and %q at the end", before, heard.String())
+	if before != "" || received.String() != "answer" {
+		t.Errorf("guest had received %q at save time and %q at the end", before, received.String())
 	}
 }
 

@@ -17,11 +17,11 @@ type Report struct {
 	kernel  string
 	drivers map[string]bool
 	// disks and nics list the references to devices by location-dependent names.
-	disks, nics []mention
+	disks, nics []deviceRef
 }
 
 // deviceRef is a device name found in a configuration file.
-type mention struct{ file, name string }
+type deviceRef struct{ file, name string }
 
 // bus is a disk bus as Linux sees it.
 type bus struct {
@@ -44,18 +44,18 @@ var buses = []bus{
 
 // Advice returns one line for each problem that would break the machine's boot or networking with
 // its disks on the named bus. It also suggests hardware on which the machine boots unmodified.
-func (r Report) Advice(machine, on string) (lines []string) {
+func (r Report) Advice(machine, busName string) (lines []string) {
 	boots := slices.DeleteFunc(slices.Clone(buses), func(b bus) bool { return len(r.obstacles(b)) > 0 })
-	asked := func(b bus) bool { return b.name == on }
-	if i := slices.IndexFunc(buses, asked); i >= 0 && !slices.ContainsFunc(boots, asked) {
-		way := "no supported hardware boots this guest unmodified: fix it on the original host or from a rescue CD"
+	isRequested := func(b bus) bool { return b.name == busName }
+	if i := slices.IndexFunc(buses, isRequested); i >= 0 && !slices.ContainsFunc(boots, isRequested) {
+		suggestion := "no supported hardware boots this guest unmodified: fix it on the original host or from a rescue CD"
 		if b := boots; len(b) > 0 {
-			way = fmt.Sprintf("to boot it unmodified: argon machine set %s --hardware %s --disk-bus %s", machine, b[0].profile, b[0].name)
+			suggestion = fmt.Sprintf("to boot it unmodified: argon machine set %s --hardware %s --disk-bus %s", machine, b[0].profile, b[0].name)
 			if b[0].name == "ide" {
-				way += " --chipset pc"
+				suggestion += " --chipset pc"
 			}
 		}
-		lines = append(r.obstacles(buses[i]), way)
+		lines = append(r.obstacles(buses[i]), suggestion)
 	}
 	for _, c := range r.nics {
 		lines = append(lines, fmt.Sprintf("%s refers to NIC %s, which may have a different name here: check `ip link` on the console", c.file, c.name))

@@ -38,22 +38,22 @@ func needFUSE(t *testing.T) {
 }
 
 // Unmounting completes even if another mount namespace was created during the inspection.
-func TestHideBesideAContainer(t *testing.T) {
+func TestUnmountWithOtherNamespace(t *testing.T) {
 	needFUSE(t)
-	_, hide, err := diskfs.Mount(0, nil)
+	_, unmount, err := diskfs.Mount(0, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
 	container := exec.Command("sleep", "3600")
 	container.SysProcAttr = &syscall.SysProcAttr{Unshareflags: syscall.CLONE_NEWNS, Pdeathsig: syscall.SIGKILL}
 	err = container.Start()
-	if hide(); err != nil {
+	if unmount(); err != nil {
 		t.Fatal(err)
 	}
 	_, _ = container.Process.Kill(), container.Wait()
 }
 
-func TestLook(t *testing.T) {
+func TestInspect(t *testing.T) {
 	needFUSE(t)
 	for _, c := range []struct {
 		guest, bus string
@@ -75,7 +75,7 @@ func TestLook(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		r, err := Look(t.Context(), []*io.SectionReader{io.NewSectionReader(bytes.NewReader(disk), 0, int64(len(disk)))})
+		r, err := Inspect(t.Context(), []*io.SectionReader{io.NewSectionReader(bytes.NewReader(disk), 0, int64(len(disk)))})
 		got := r.Advice("m", c.bus)
 		if err != nil || len(got) != len(c.want) {
 			t.Fatalf("%s on %s: %q, %v", c.guest, c.bus, got, err)
@@ -95,8 +95,8 @@ func FuzzInspect(f *testing.F) {
 	f.Add("070701" + strings.Repeat("00000008", 13) + "ahci.ko\x00 vmlinuz-1 initrd-1")
 	f.Fuzz(func(t *testing.T, text string) {
 		d := dir{run: func(read func(io.Reader) error, _ ...string) error { return read(strings.NewReader(text)) }}
-		if said := strings.Join(inspect([]dir{d}).Advice("m", "virtio"), ""); strings.ContainsAny(said, "\x1b\r\n") {
-			t.Errorf("%q", said)
+		if advice := strings.Join(inspect([]dir{d}).Advice("m", "virtio"), ""); strings.ContainsAny(advice, "\x1b\r\n") {
+			t.Errorf("%q", advice)
 		}
 	})
 }

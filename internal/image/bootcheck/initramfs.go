@@ -17,18 +17,18 @@ import (
 // maxInitramfs limits the decompressed size of an initramfs, in bytes.
 const maxInitramfs = 2 << 30
 
-var errOther = errors.New("not a cpio archive")
+var errNotCPIO = errors.New("not a cpio archive")
 
 // findModules sets has[m] for each key m that the initramfs contains as a module. It searches the
 // uncompressed archives and a compressed archive that follows them.
 func findModules(from io.Reader, has map[string]bool) error {
 	r := bufio.NewReader(from)
-	if err := listArchives(r, has); !errors.Is(err, errOther) {
+	if err := listArchives(r, has); !errors.Is(err, errNotCPIO) {
 		return err
 	}
 	plain, err := image.Decompress(r)
 	if plain == nil {
-		return cmp.Or(err, errOther)
+		return cmp.Or(err, errNotCPIO)
 	}
 	defer plain.Close()
 	return listArchives(bufio.NewReader(io.LimitReader(plain, maxInitramfs)), has)
@@ -46,7 +46,7 @@ func listArchives(r *bufio.Reader, has map[string]bool) error {
 			_, _ = r.Discard(1)
 			continue
 		case err != nil || string(head[:5]) != "07070":
-			return errOther
+			return errNotCPIO
 		}
 		size, errSize := strconv.ParseUint(string(head[sizeAt:][:8]), 16, 32)
 		nameSize, errName := strconv.ParseUint(string(head[nameSizeAt:][:8]), 16, 32)

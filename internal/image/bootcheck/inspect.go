@@ -13,18 +13,18 @@ import (
 const (
 	// maxText limits the size of a file or listing, in bytes. maxDeviceRefs limits the references
 	// reported per kind of device.
-	maxText     = 1 << 20
-	maxMentions = 8
+	maxText       = 1 << 20
+	maxDeviceRefs = 8
 
-	diskByPlace = `(/dev/(?:(?:[shv]|xv)d[a-z]{1,2}\d{0,3}|nvme\dn\d(?:p\d{1,3})?|cciss/c\dd\d(?:p\d{1,3})?))\b`
+	diskPathPattern = `(/dev/(?:(?:[shv]|xv)d[a-z]{1,2}\d{0,3}|nvme\dn\d(?:p\d{1,3})?|cciss/c\dd\d(?:p\d{1,3})?))\b`
 )
 
 var (
-	inFstab     = regexp.MustCompile(`^\s*` + diskByPlace + `\s`)
+	inFstab     = regexp.MustCompile(`^\s*` + diskPathPattern + `\s`)
 	notAtBoot   = regexp.MustCompile(`\b(noauto|nofail)\b`)
 	firstKernel = regexp.MustCompile(`(?m)^\s*(?:linux\w*|kernel)\s.*`)
-	asRoot      = regexp.MustCompile(`\broot=` + diskByPlace)
-	nicByPlace  = regexp.MustCompile(`(?m)^[^#\n]*?\b(en[ops]\d\w{0,11}|em\d|p\dp\d)\b`)
+	asRoot      = regexp.MustCompile(`\broot=` + diskPathPattern)
+	nicNameRE   = regexp.MustCompile(`(?m)^[^#\n]*?\b(en[ops]\d\w{0,11}|em\d|p\dp\d)\b`)
 	plainName   = regexp.MustCompile(`^[\w@][\w.+~-]{0,99}$`)
 	digits      = regexp.MustCompile(`\d+`)
 )
@@ -80,11 +80,11 @@ func inspect(systems []dir) (r Report) {
 }
 
 // add appends the pattern match found in a file, if any, to list.
-func add(list []mention, file string, found []string) []mention {
-	if found == nil || len(list) == maxMentions || slices.Contains(list, mention{file, found[1]}) {
+func add(list []deviceRef, file string, found []string) []deviceRef {
+	if found == nil || len(list) == maxDeviceRefs || slices.Contains(list, deviceRef{file, found[1]}) {
 		return list
 	}
-	return append(list, mention{file, found[1]})
+	return append(list, deviceRef{file, found[1]})
 }
 
 func (r *Report) readEtc(etc dir) {
@@ -103,7 +103,7 @@ func (r *Report) readEtc(etc dir) {
 	}
 	for _, file := range files {
 		if text := etc.text(file); !strings.Contains(text, "set-name:") { // set-name makes netplan assign the name
-			r.nics = add(r.nics, "/etc/"+file, nicByPlace.FindStringSubmatch(text+"\n"+file))
+			r.nics = add(r.nics, "/etc/"+file, nicNameRE.FindStringSubmatch(text+"\n"+file))
 		}
 	}
 }

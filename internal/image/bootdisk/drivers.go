@@ -17,8 +17,8 @@ import (
 // requiredDrivers must be present in the kernel. optionalDrivers are included if the kernel has
 // them.
 var (
-	needed = []string{"virtio_pci", "virtio_blk", "virtio_net", "ext4", "isofs"}
-	useful = []string{"crc32c_generic", "crc32c_intel", "virtio_rng", "af_packet", "button", "evdev"}
+	requiredDrivers = []string{"virtio_pci", "virtio_blk", "virtio_net", "ext4", "isofs"}
+	optionalDrivers = []string{"crc32c_generic", "crc32c_intel", "virtio_rng", "af_packet", "button", "evdev"}
 )
 
 // driver is an uncompressed kernel module.
@@ -44,14 +44,14 @@ func (k Kernel) drivers() (all, forXFS []driver, err error) {
 	if err != nil {
 		return nil, nil, fmt.Errorf("find kernel modules: %w", err)
 	}
-	for _, name := range needed {
+	for _, name := range requiredDrivers {
 		if files[name] == "" && !strings.Contains(moduleName(string(builtin)), "/"+name+".ko") {
 			return nil, nil, fmt.Errorf("kernel %s has no driver %s: install a different kernel", filepath.Base(k.Modules), name)
 		}
 	}
 	l := loader{files: files, done: map[string]bool{}}
 	ordinary := 0
-	for _, name := range slices.Concat(useful, needed, []string{"xfs"}) {
+	for _, name := range slices.Concat(optionalDrivers, requiredDrivers, []string{"xfs"}) {
 		if name == "xfs" {
 			ordinary = len(l.list)
 		}

@@ -28,10 +28,10 @@ const ext4Size = 64 * mib
 
 // addEmptyFilesystems adds the templates to the archive. XFS is omitted if the server lacks
 // xfsprogs.
-func addEmptyFiles(ctx context.Context, a *archive) error {
-	a.add(initconfig.EmptyFiles, directory, nil)
+func addEmptyFilesystems(ctx context.Context, a *archive) error {
+	a.add(initconfig.EmptyFilesystems, directory, nil)
 	err := addEmpty(ctx, a, "ext4", []int64{ext4Size}, func(file string, size int64) error {
-		return makeFiles(ctx, file, size, "-E", later)
+		return mkfsExt4(ctx, file, size, "-E", lazyInitOptions)
 	})
 	if _, missing := exec.LookPath("mkfs.xfs"); err != nil || missing != nil {
 		return err
@@ -46,13 +46,13 @@ func addEmptyFiles(ctx context.Context, a *archive) error {
 }
 
 func addEmpty(ctx context.Context, a *archive, kind string, sizes []int64, fill func(file string, size int64) error) error {
-	a.add(path.Join(initconfig.EmptyFiles, kind), directory, nil)
+	a.add(path.Join(initconfig.EmptyFilesystems, kind), directory, nil)
 	for _, size := range sizes {
 		pack, err := pack(size, func(file string) error { return fill(file, size) })
 		if err != nil {
 			return err
 		}
-		a.add(path.Join(initconfig.EmptyFiles, kind, strconv.FormatInt(size, 10)), plain, pack)
+		a.add(path.Join(initconfig.EmptyFilesystems, kind, strconv.FormatInt(size, 10)), plain, pack)
 	}
 	return ctx.Err()
 }

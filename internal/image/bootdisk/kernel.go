@@ -54,15 +54,15 @@ const (
 	ramdiskAt      = 0x218
 	heapEndAt      = 0x224
 	commandLineAt  = 0x228
-	prefersAt      = 0x258
+	prefAddressAt  = 0x258
 	initSizeAt     = 0x260
 	headerEnd      = 0x264
 
 	loadedHigh, canUseHeap = 0x01, 0x80
 	// minProtocolVersion is the first version in which the kernel declares its startup memory
 	// needs.
-	knowsItsSize = 0x20a
-	unknown      = 0xff // boot loader without an assigned ID
+	minProtocolVersion = 0x20a
+	undefinedLoaderID  = 0xff // boot loader without an assigned ID
 )
 
 // linux is a kernel image that is ready to be loaded.
@@ -77,7 +77,7 @@ type linux struct {
 func parseLinux(file []byte) (linux, error) {
 	le := binary.LittleEndian
 	if len(file) < headerEnd || string(file[magicAt:magicAt+4]) != "HdrS" ||
-		le.Uint16(file[versionAt:]) < knowsItsSize || file[flagsAt]&loadedHigh == 0 {
+		le.Uint16(file[versionAt:]) < minProtocolVersion || file[flagsAt]&loadedHigh == 0 {
 		return linux{}, errors.New("not an x86 Linux kernel image")
 	}
 	size := (int(file[setupSectorsAt]) + 1) * sectorSize
@@ -87,7 +87,7 @@ func parseLinux(file []byte) (linux, error) {
 	l := linux{setup: make([]byte, setupSize), rest: file[size:]}
 	copy(l.setup, file[:size])
 	const page = 4096
-	free := (le.Uint64(file[prefersAt:]) + uint64(le.Uint32(file[initSizeAt:])) + page - 1) / page * page
+	free := (le.Uint64(file[prefAddressAt:]) + uint64(le.Uint32(file[initSizeAt:])) + page - 1) / page * page
 	if free > 1<<30 {
 		return linux{}, fmt.Errorf("kernel requires %d bytes of memory to start", free)
 	}
@@ -96,9 +96,9 @@ func parseLinux(file []byte) (linux, error) {
 }
 
 // setBootParams sets the kernel's command line and the location of its initramfs.
-func (l linux) tell(commandLine string, ramdisk part) {
+func (l linux) setBootParams(commandLine string, ramdisk loadRegion) {
 	le := binary.LittleEndian
-	l.setup[loaderAt] = unknown
+	l.setup[loaderAt] = undefinedLoaderID
 	l.setup[flagsAt] |= canUseHeap
 	le.PutUint32(l.setup[ramdiskAt:], ramdisk.to)
 	le.PutUint32(l.setup[ramdiskAt+4:], ramdisk.size)

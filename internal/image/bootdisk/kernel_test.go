@@ -45,24 +45,24 @@ func TestParseLinux(t *testing.T) {
 	good := make([]byte, 100*sectorSize)
 	copy(good[magicAt:], "HdrS")
 	good[setupSectorsAt], good[versionAt], good[versionAt+1], good[flagsAt] = 39, 0x0f, 2, loadedHigh
-	binary.LittleEndian.PutUint64(good[prefersAt:], 16*mib)
+	binary.LittleEndian.PutUint64(good[prefAddressAt:], 16*mib)
 	binary.LittleEndian.PutUint32(good[initSizeAt:], 50*mib+1)
 	l, err := parseLinux(good)
 	if err != nil || len(l.setup) != setupSize || len(l.rest) != 60*sectorSize || l.free != 66*mib+4096 {
 		t.Fatalf("got %d and %d bytes, free from %d, %v", len(l.setup), len(l.rest), l.free, err)
 	}
-	l.tell(" quiet ", part{to: 5, size: 6})
+	l.setBootParams(" quiet ", loadRegion{to: 5, size: 6})
 	if at := int(binary.LittleEndian.Uint32(l.setup[commandLineAt:])) - setupAt; string(l.setup[at:at+6]) != "quiet\x00" {
 		t.Errorf("unexpected command line %q", l.setup[at:at+6])
 	}
-	for name, spoil := range map[string]func([]byte) []byte{
+	for name, corrupt := range map[string]func([]byte) []byte{
 		"not a kernel": func([]byte) []byte { return []byte("#!/bin/sh") },
 		"no magic":     func(b []byte) []byte { b[magicAt] = 0; return b },
 		"old protocol": func(b []byte) []byte { b[versionAt] = 9; return b },
 		"truncated":    func(b []byte) []byte { return b[:30*sectorSize] },
-		"too large":    func(b []byte) []byte { b[prefersAt+4] = 1; return b },
+		"too large":    func(b []byte) []byte { b[prefAddressAt+4] = 1; return b },
 	} {
-		if _, err := parseLinux(spoil(slices.Clone(good))); err == nil {
+		if _, err := parseLinux(corrupt(slices.Clone(good))); err == nil {
 			t.Errorf("%s: accepted as a kernel", name)
 		}
 	}

@@ -10,7 +10,7 @@ const (
 	sectorSize = 512
 	// chunkSize is the number of bytes that the loader reads at once and then moves above the first
 	// MiB.
-	pieceSize = 64 * sectorSize
+	chunkSize = 64 * sectorSize
 	// setupAt is the load address of the kernel's real-mode setup code. The setupSize bytes there
 	// hold the code, the heap and stack up to stackTop, and then the command line.
 	setupAt   = 0x10000
@@ -84,15 +84,15 @@ var bootCode = [...]byte{
 }
 
 // loadRegion is a contiguous range of memory that is loaded from disk.
-type part struct {
+type loadRegion struct {
 	to, size uint32 // bytes
 }
 
-func (p part) pieces() uint32 { return (p.size + pieceSize - 1) / pieceSize }
+func (p loadRegion) chunks() uint32 { return (p.size + chunkSize - 1) / chunkSize }
 
 // bootSector returns the first sector of a disk on which the setup code and the given regions
 // follow, each padded to whole chunks. The partition's start and size are in sectors.
-func bootSector(parts []part, partition, sectors uint32) []byte {
+func bootSector(parts []loadRegion, partition, sectors uint32) []byte {
 	s := make([]byte, sectorSize)
 	copy(s, bootCode[:])
 	le := binary.LittleEndian
@@ -107,7 +107,7 @@ func bootSector(parts []part, partition, sectors uint32) []byte {
 	le.PutUint32(packet[8:], 1)
 	for i, p := range parts {
 		le.PutUint32(s[partsAt+8*i:], p.to)
-		le.PutUint16(s[partsAt+8*i+4:], uint16(p.pieces()))
+		le.PutUint16(s[partsAt+8*i+4:], uint16(p.chunks()))
 	}
 	entry := s[partitionAt:]
 	entry[0], entry[4] = 0x80, 0x83 // bootable, type Linux

@@ -25,14 +25,14 @@ func Redact(address string) string {
 	}
 	digest := imageDigest.FindString(rest)
 	rest = strings.TrimSuffix(rest, digest)
-	ca := rest
+	authority := rest
 	// A password with an unescaped "/", "?" or "#" makes the URL invalid. It is still a password.
 	if _, err := url.Parse("//" + rest); err == nil {
 		if end := strings.IndexAny(rest, "/?#"); end >= 0 {
-			ca = rest[:end]
+			authority = rest[:end]
 		}
 	}
-	if at := strings.LastIndex(ca, "@"); at >= 0 {
+	if at := strings.LastIndex(authority, "@"); at >= 0 {
 		rest = mask + rest[at:]
 	}
 	return scheme + "://" + secretParameter.ReplaceAllString(rest, "${1}"+mask) + digest

@@ -18,21 +18,21 @@ import (
 )
 
 // runApp runs the app and returns an error that describes how it exited.
-func runProgram(o initconfig.Order, who *user.ExecUser) error {
+func runApp(o initconfig.Config, runAs *user.ExecUser) error {
 	args, err := o.Args()
 	if err != nil {
 		return err
 	}
-	console, err := openConsole(who)
+	console, err := openConsole(runAs)
 	if err != nil {
 		return err
 	}
 	if o.WorkDir != "" {
-		if err := makePlace(o.WorkDir, who); err != nil {
+		if err := ensureDir(o.WorkDir, runAs); err != nil {
 			return err
 		}
 	}
-	cmd := command(o, args, who, console)
+	cmd := command(o, args, runAs, console)
 	if err := cmd.Start(); err != nil {
 		return fmt.Errorf("start %s: %w", args[0], err)
 	}
@@ -49,16 +49,16 @@ func runProgram(o initconfig.Order, who *user.ExecUser) error {
 
 // userOf resolves the user that the app runs as.
 func userOf(name string) (*user.ExecUser, error) {
-	who, err := user.GetExecUserPath(name, &user.ExecUser{Home: "/"}, "/etc/passwd", "/etc/group")
+	runAs, err := user.GetExecUserPath(name, &user.ExecUser{Home: "/"}, "/etc/passwd", "/etc/group")
 	if err != nil {
 		return nil, fmt.Errorf("look up user %q in the image: %w", name, err)
 	}
-	return who, nil
+	return runAs, nil
 }
 
-func command(o initconfig.Order, args []string, who *user.ExecUser, console *os.File) *exec.Cmd {
-	groups := make([]uint32, len(who.Sgids))
-	for i, g := range who.Sgids {
+func command(o initconfig.Config, args []string, runAs *user.ExecUser, console *os.File) *exec.Cmd {
+	groups := make([]uint32, len(runAs.Sgids))
+	for i, g := range runAs.Sgids {
 		groups[i] = uint32(g)
 	}
 	for _, v := range o.Env {
@@ -67,18 +67,18 @@ func command(o initconfig.Order, args []string, who *user.ExecUser, console *os.
 		}
 	}
 	cmd := exec.Command(args[0], args[1:]...)
-	cmd.Env = append([]string{"HOME=" + who.Home, "TERM=vt220"}, o.Env...)
+	cmd.Env = append([]string{"HOME=" + runAs.Home, "TERM=vt220"}, o.Env...)
 	cmd.Dir = o.WorkDir
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = console, console, console
 	cmd.SysProcAttr = &syscall.SysProcAttr{
 		Setsid: true, Setctty: true,
-		Credential: &syscall.Credential{Uid: uint32(who.Uid), Gid: uint32(who.Gid), Groups: groups},
+		Credential: &syscall.Credential{Uid: uint32(runAs.Uid), Gid: uint32(runAs.Gid), Groups: groups},
 	}
 	return cmd
 }
 
 // openConsole opens the terminal behind the kernel console and changes its owner to the app's user.
-func openConsole(who *user.ExecUser) (*os.File, error) {
+func openConsole(runAs *user.ExecUser) (*os.File, error) {
 	names, err := os.ReadFile("/sys/class/tty/console/active")
 	if err != nil {
 		return nil, err
@@ -91,7 +91,7 @@ func openConsole(who *user.ExecUser) (*os.File, error) {
 	if err != nil {
 		return nil, err
 	}
-	return f, f.Chown(who.Uid, who.Gid)
+	return f, f.Chown(runAs.Uid, runAs.Gid)
 }
 
 // reap waits for process pid, reaping orphaned processes in the meantime.

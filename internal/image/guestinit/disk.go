@@ -58,7 +58,7 @@ func enterRoot(device string) error {
 	if err := unix.Mount(device, root, "ext4", 0, "discard"); err != nil {
 		return fmt.Errorf("mount root file system: %w", err)
 	}
-	if err := growFiles(device, root); err != nil {
+	if err := growExt4(device, root); err != nil {
 		return fmt.Errorf("grow root file system: %w", err)
 	}
 	if err := mountKernel(root); err != nil {
@@ -115,8 +115,8 @@ func growPartition(disk string) error {
 		return err
 	}
 	p := unix.BlkpgPartition{Start: start * sector, Length: wants * sector, Pno: 1}
-	ask := unix.BlkpgIoctlArg{Op: unix.BLKPG_RESIZE_PARTITION, Datalen: int32(unsafe.Sizeof(p)), Data: (*byte)(unsafe.Pointer(&p))}
-	if _, _, errno := unix.Syscall(unix.SYS_IOCTL, f.Fd(), unix.BLKPG, uintptr(unsafe.Pointer(&ask))); errno != 0 {
+	arg := unix.BlkpgIoctlArg{Op: unix.BLKPG_RESIZE_PARTITION, Datalen: int32(unsafe.Sizeof(p)), Data: (*byte)(unsafe.Pointer(&p))}
+	if _, _, errno := unix.Syscall(unix.SYS_IOCTL, f.Fd(), unix.BLKPG, uintptr(unsafe.Pointer(&arg))); errno != 0 {
 		return errno
 	}
 	return nil
@@ -156,7 +156,7 @@ func growXFS(device, at string) error {
 		blocks     uint64
 		maxPercent uint32
 	}{uint64(sectors) * sector / uint64(be.Uint32(super[4:])), uint32(super[127])}
-	if want.blocks < be.Uint64(super[8:])+leastGrowth/uint64(be.Uint32(super[4:])) {
+	if want.blocks < be.Uint64(super[8:])+minXFSGrowth/uint64(be.Uint32(super[4:])) {
 		return nil
 	}
 	root, err := os.Open(at)
@@ -172,10 +172,10 @@ func growXFS(device, at string) error {
 }
 
 // minXFSGrowth is the smallest amount by which XFS can grow, in bytes.
-const leastGrowth = 16 << 20
+const minXFSGrowth = 16 << 20
 
 // growExt4 grows a mounted ext4 to the size of its device.
-func growFiles(device, at string) error {
+func growExt4(device, at string) error {
 	sectors, err := sizeOf(device)
 	if err != nil {
 		return err

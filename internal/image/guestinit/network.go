@@ -18,12 +18,12 @@ import (
 )
 
 // unprivilegedSysctls let any user bind any port and use ping, as in a container.
-var forAll = map[string]string{"ip_unprivileged_port_start": "0", "ping_group_range": "0 2147483647"}
+var unprivilegedSysctls = map[string]string{"ip_unprivileged_port_start": "0", "ping_group_range": "0 2147483647"}
 
 // connect configures all NICs with DHCP, including hotplugged ones, for as long as the machine
 // runs. It returns when the first address is assigned or the timeout expires.
 func connect(timeout time.Duration) error {
-	for name, value := range forAll {
+	for name, value := range unprivilegedSysctls {
 		if err := os.WriteFile(filepath.Join("/proc/sys/net/ipv4", name), []byte(value), 0); err != nil {
 			return fmt.Errorf("set network sysctl: %w", err)
 		}
@@ -38,7 +38,7 @@ func connect(timeout time.Duration) error {
 		for nic := range nics {
 			if i := nic.Attrs().Index; nic.Header.Type == unix.RTM_NEWLINK && !known[i] {
 				known[i] = true
-				begin(nic.Link, first)
+				startNIC(nic.Link, first)
 			}
 		}
 	}()
@@ -51,7 +51,7 @@ func connect(timeout time.Duration) error {
 }
 
 // startNIC brings a NIC up and starts its DHCP clients.
-func begin(nic netlink.Link, first chan<- struct{}) {
+func startNIC(nic netlink.Link, first chan<- struct{}) {
 	about := nic.Attrs()
 	// Assigned addresses are unique, so skip duplicate address detection.
 	err := os.WriteFile(filepath.Join("/proc/sys/net/ipv6/conf", about.Name, "accept_dad"), []byte("0"), 0)
@@ -63,8 +63,8 @@ func begin(nic netlink.Link, first chan<- struct{}) {
 		return
 	}
 	if about.Flags&net.FlagLoopback == 0 {
-		go keep(nic, ask4, first)
-		go keep(nic, ask6, first)
+		go maintainLease(nic, requestDHCP4, first)
+		go maintainLease(nic, requestDHCP6, first)
 	}
 }
 
@@ -73,42 +73,42 @@ type lease struct {
 	address netlink.Addr
 	gateway net.IP
 	// nameservers lists the DNS servers, and domain is the search domain.
-	names  []net.IP
-	domain string
-	lasts  time.Duration
+	nameservers []net.IP
+	domain      string
+	duration    time.Duration
 }
 
-const askAgain = 10 * time.Second
+const dhcpRetryInterval = 10 * time.Second
 
 // maintainLease acquires a lease and renews it before it expires, until the NIC is removed.
-func keep(nic netlink.Link, ask func(context.Context, string) (lease, error), first chan<- struct{}) {
-	var has lease
+func maintainLease(nic netlink.Link, request func(context.Context, string) (lease, error), first chan<- struct{}) {
+	var current lease
 	for {
 		if _, err := netlink.LinkByIndex(nic.Attrs().Index); err != nil {
 			return
 		}
-		l, err := ask(context.Background(), nic.Attrs().Name)
+		l, err := request(context.Background(), nic.Attrs().Name)
 		if err != nil {
-			time.Sleep(askAgain)
+			time.Sleep(dhcpRetryInterval)
 			continue
 		}
-		if has.address.IPNet != nil && !has.address.Equal(l.address) {
-			_ = netlink.AddrDel(nic, &has.address) // the old address may have been reassigned
+		if current.address.IPNet != nil && !current.address.Equal(l.address) {
+			_ = netlink.AddrDel(nic, &current.address) // the old address may have been reassigned
 		}
-		has = l
-		if err := l.use(nic); err != nil {
+		current = l
+		if err := l.apply(nic); err != nil {
 			fmt.Printf("argon: NIC %s: %v\n", nic.Attrs().Name, err)
 		}
 		select {
 		case first <- struct{}{}:
 		default: // another lease was first
 		}
-		time.Sleep(max(l.lasts/2, askAgain))
+		time.Sleep(max(l.duration/2, dhcpRetryInterval))
 	}
 }
 
 // apply configures a NIC's address and default route, and DNS, from the lease.
-func (l lease) use(nic netlink.Link) error {
+func (l lease) apply(nic netlink.Link) error {
 	if err := netlink.AddrReplace(nic, &l.address); err != nil {
 		return fmt.Errorf("add address %s: %w", l.address.IPNet, err)
 	}
@@ -117,11 +117,11 @@ func (l lease) use(nic netlink.Link) error {
 			return fmt.Errorf("add route via %s: %w", l.gateway, err)
 		}
 	}
-	if len(l.names) == 0 {
+	if len(l.nameservers) == 0 {
 		return nil
 	}
 	var text strings.Builder
-	for _, a := range l.names {
+	for _, a := range l.nameservers {
 		fmt.Fprintf(&text, "nameserver %s\n", a)
 	}
 	if l.domain != "" {
@@ -131,7 +131,7 @@ func (l lease) use(nic netlink.Link) error {
 }
 
 // requestDHCP4 requests a DHCPv4 lease.
-func ask4(ctx context.Context, nic string) (l lease, err error) {
+func requestDHCP4(ctx context.Context, nic string) (l lease, err error) {
 	c, err := nclient4.New(nic)
 	if err != nil {
 		return l, err
@@ -143,8 +143,8 @@ func ask4(ctx context.Context, nic string) (l lease, err error) {
 	}
 	m := given.ACK
 	l = lease{
-		address: netlink.Addr{IPNet: &net.IPNet{IP: m.YourIPAddr, Mask: m.SubnetMask()}},
-		names:   m.DNS(), domain: m.DomainName(), lasts: m.IPAddressLeaseTime(time.Hour),
+		address:     netlink.Addr{IPNet: &net.IPNet{IP: m.YourIPAddr, Mask: m.SubnetMask()}},
+		nameservers: m.DNS(), domain: m.DomainName(), duration: m.IPAddressLeaseTime(time.Hour),
 	}
 	if routers := m.Router(); len(routers) > 0 {
 		l.gateway = routers[0]
@@ -154,7 +154,7 @@ func ask4(ctx context.Context, nic string) (l lease, err error) {
 
 // requestDHCP6 requests a DHCPv6 lease. The kernel learns the default route from router
 // advertisements.
-func ask6(ctx context.Context, nic string) (l lease, err error) {
+func requestDHCP6(ctx context.Context, nic string) (l lease, err error) {
 	c, err := nclient6.New(nic)
 	if err != nil {
 		return l, err
@@ -168,5 +168,5 @@ func ask6(ctx context.Context, nic string) (l lease, err error) {
 		return l, errors.New("DHCPv6 reply has no address")
 	}
 	a := m.Options.OneIANA().Options.OneAddress()
-	return lease{address: netlink.Addr{IPNet: &net.IPNet{IP: a.IPv6Addr, Mask: net.CIDRMask(128, 128)}}, lasts: a.ValidLifetime}, nil
+	return lease{address: netlink.Addr{IPNet: &net.IPNet{IP: a.IPv6Addr, Mask: net.CIDRMask(128, 128)}}, duration: a.ValidLifetime}, nil
 }

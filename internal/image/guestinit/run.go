@@ -31,45 +31,45 @@ func run() error {
 	if err := mountKernel("/"); err != nil {
 		return err
 	}
-	initial, err := os.OpenRoot("/") // the initramfs is unreachable by path after enterRoot
+	initramfs, err := os.OpenRoot("/") // the initramfs is unreachable by path after enterRoot
 	if err != nil {
 		return err
 	}
-	if err := loadDrivers(initial, initconfig.Drivers); err != nil {
+	if err := loadDrivers(initramfs, initconfig.Drivers); err != nil {
 		return err
 	}
-	own, err := ownOrder("/order.json")
+	own, err := readImageConfig("/order.json")
 	if err != nil {
 		return err
 	}
-	about, err := readSeed()
+	seedData, err := readSeed()
 	if err != nil {
 		return err
 	}
 	if err := enterRoot("/dev/vda1"); err != nil {
 		return err
 	}
-	o := own.With(about.order)
-	who, err := userOf(o.User)
+	o := own.With(seedData.config)
+	runAs, err := userOf(o.User)
 	if err != nil {
 		return err
 	}
-	if err := mountVolumes(o.Mounts, who, initial); err != nil {
+	if err := mountVolumes(o.Mounts, runAs, initramfs); err != nil {
 		return err
 	}
-	if err := errors.Join(initial.RemoveAll(initconfig.XFSDrivers), initial.RemoveAll(initconfig.EmptyFiles), initial.Close()); err != nil { // free the memory for the app
+	if err := errors.Join(initramfs.RemoveAll(initconfig.XFSDrivers), initramfs.RemoveAll(initconfig.EmptyFilesystems), initramfs.Close()); err != nil { // free the memory for the app
 		return err
 	}
-	if err := placeFiles(o.Files, who); err != nil {
+	if err := mountFiles(o.Files, runAs); err != nil {
 		return err
 	}
-	if err := about.tellName(); err != nil {
+	if err := seedData.setHostname(); err != nil {
 		return err
 	}
 	if err := connect(networkTimeout); err != nil {
 		return err
 	}
-	return runProgram(o, who)
+	return runApp(o, runAs)
 }
 
 // networkTimeout is how long to wait for a first address before starting the app without one.
@@ -77,14 +77,14 @@ const networkTimeout = 30 * time.Second
 
 // loadDrivers loads the modules in dir in name order. It ignores modules that are already loaded or
 // find no device.
-func loadDrivers(initial *os.Root, dir string) error {
-	files, err := fs.ReadDir(initial.FS(), dir)
+func loadDrivers(initramfs *os.Root, dir string) error {
+	files, err := fs.ReadDir(initramfs.FS(), dir)
 	if err != nil {
 		return err
 	}
 	for _, file := range files {
 		name := filepath.Join(dir, file.Name())
-		f, err := initial.Open(name)
+		f, err := initramfs.Open(name)
 		if err != nil {
 			return err
 		}
@@ -93,13 +93,13 @@ func loadDrivers(initial *os.Root, dir string) error {
 			return fmt.Errorf("load driver %s: %w", file.Name(), err)
 		}
 		_ = f.Close()
-		_ = initial.Remove(name) // free the memory for the app
+		_ = initramfs.Remove(name) // free the memory for the app
 	}
 	return nil
 }
 
 // readImageConfig reads the configuration that was stored with the image.
-func ownOrder(path string) (o initconfig.Order, err error) {
+func readImageConfig(path string) (o initconfig.Config, err error) {
 	data, err := os.ReadFile(path)
 	if err == nil {
 		err = json.Unmarshal(data, &o)

@@ -14,8 +14,8 @@ import (
 
 // seed is the machine's configuration from the cloud-init seed disk (image/seed).
 type seed struct {
-	name  string
-	order initconfig.Order
+	name   string
+	config initconfig.Config
 }
 
 // readSeed reads the seed disk. It returns an empty seed if there is none.
@@ -56,13 +56,13 @@ func (s *seed) read(device string) error {
 	}
 	s.name = meta.Name
 	if data, err = os.ReadFile(at + "/user-data"); err == nil {
-		s.order, err = initconfig.FromUserData(data)
+		s.config, err = initconfig.FromUserData(data)
 	}
 	return err
 }
 
 // setHostname sets the host name and writes /etc/hostname and /etc/hosts.
-func (s seed) tellName() error {
+func (s seed) setHostname() error {
 	if s.name == "" {
 		return nil
 	}

@@ -20,12 +20,12 @@ import (
 
 // mountVolumes mounts the disks after the boot disk, in order. initramfs provides the drivers and
 // file system templates. A mount point that the image lacks is created and owned by runAs.
-func mountVolumes(mounts []initconfig.Mount, who *user.ExecUser, initial *os.Root) error {
+func mountVolumes(mounts []initconfig.Mount, runAs *user.ExecUser, initramfs *os.Root) error {
 	for i, m := range mounts {
-		if err := makePlace(m.Path, who); err != nil {
+		if err := ensureDir(m.Path, runAs); err != nil {
 			return err
 		}
-		if err := mountVolume(fmt.Sprintf("/dev/vd%c", 'b'+i), m, initial); err != nil {
+		if err := mountVolume(fmt.Sprintf("/dev/vd%c", 'b'+i), m, initramfs); err != nil {
 			return fmt.Errorf("mount volume at %s: %w", m.Path, err)
 		}
 	}
@@ -33,14 +33,14 @@ func mountVolumes(mounts []initconfig.Mount, who *user.ExecUser, initial *os.Roo
 }
 
 // ensureDir creates dir, owned by runAs, if it does not exist.
-func makePlace(dir string, who *user.ExecUser) error {
+func ensureDir(dir string, runAs *user.ExecUser) error {
 	if _, err := os.Stat(dir); !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
-	return errors.Join(os.MkdirAll(dir, 0o755), os.Chown(dir, who.Uid, who.Gid))
+	return errors.Join(os.MkdirAll(dir, 0o755), os.Chown(dir, runAs.Uid, runAs.Gid))
 }
 
-func mountVolume(device string, m initconfig.Mount, initial *os.Root) error {
+func mountVolume(device string, m initconfig.Mount, initramfs *os.Root) error {
 	if err := awaitFile(device); err != nil {
 		return err
 	}
@@ -50,7 +50,7 @@ func mountVolume(device string, m initconfig.Mount, initial *os.Root) error {
 	}
 	if blank {
 		kind = cmp.Or(m.FileSystem, "ext4")
-		if err := makeFiles(device, kind, initial); err != nil {
+		if err := formatDisk(device, kind, initramfs); err != nil {
 			return fmt.Errorf("create file system: %w", err)
 		}
 	}
@@ -59,12 +59,12 @@ func mountVolume(device string, m initconfig.Mount, initial *os.Root) error {
 		flags = unix.MS_RDONLY
 	}
 	if kind == "xfs" {
-		if err := loadDrivers(initial, initconfig.XFSDrivers); err != nil {
+		if err := loadDrivers(initramfs, initconfig.XFSDrivers); err != nil {
 			return err
 		}
 		options = "discard,nouuid" // clones share a UUID
 	}
-	place, err := os.Stat(m.Path)
+	target, err := os.Stat(m.Path)
 	if err != nil {
 		return err
 	}
@@ -75,14 +75,14 @@ func mountVolume(device string, m initconfig.Mount, initial *os.Root) error {
 		return nil
 	}
 	if blank {
-		if err := settle(m.Path, place); err != nil {
+		if err := initMountRoot(m.Path, target); err != nil {
 			return err
 		}
 	}
 	if kind == "xfs" {
 		return growXFS(device, m.Path)
 	}
-	return growFiles(device, m.Path)
+	return growExt4(device, m.Path)
 }
 
 // fileSystemOn returns the file system type of a disk, or reports that the disk is blank.
@@ -106,13 +106,13 @@ func fileSystemOn(device string) (kind string, blank bool, err error) {
 }
 
 // formatDisk writes the largest file system template that fits to a blank disk.
-func makeFiles(device, kind string, initial *os.Root) error {
+func formatDisk(device, kind string, initramfs *os.Root) error {
 	sectors, err := sizeOf(device)
 	if err != nil {
 		return err
 	}
-	dir := path.Join(initconfig.EmptyFiles, kind)
-	packs, err := fs.ReadDir(initial.FS(), dir)
+	dir := path.Join(initconfig.EmptyFilesystems, kind)
+	packs, err := fs.ReadDir(initramfs.FS(), dir)
 	if err != nil {
 		return fmt.Errorf("the server that built this machine's image had no mkfs.%s: %w", kind, err)
 	}
@@ -125,7 +125,7 @@ func makeFiles(device, kind string, initial *os.Root) error {
 	if name == "" {
 		return fmt.Errorf("the volume is too small for %s", kind)
 	}
-	pack, err := fs.ReadFile(initial.FS(), path.Join(dir, name))
+	pack, err := fs.ReadFile(initramfs.FS(), path.Join(dir, name))
 	if err != nil {
 		return err
 	}
@@ -138,32 +138,32 @@ func makeFiles(device, kind string, initial *os.Root) error {
 
 // initMountRoot gives the root of a new file system the owner and mode of its mount point. It also
 // removes lost+found, because some apps require an empty directory.
-func settle(dir string, was os.FileInfo) error {
-	owner := was.Sys().(*syscall.Stat_t)
+func initMountRoot(dir string, mountPoint os.FileInfo) error {
+	owner := mountPoint.Sys().(*syscall.Stat_t)
 	err := os.Remove(filepath.Join(dir, "lost+found"))
 	if errors.Is(err, os.ErrNotExist) {
 		err = nil
 	}
-	return errors.Join(err, os.Chown(dir, int(owner.Uid), int(owner.Gid)), os.Chmod(dir, was.Mode()))
+	return errors.Join(err, os.Chown(dir, int(owner.Uid), int(owner.Gid)), os.Chmod(dir, mountPoint.Mode()))
 }
 
 // memoryFilesDir is the tmpfs directory for files that must not be written to disk.
-const inMemory = "/run/argon-files"
+const memoryFilesDir = "/run/argon-files"
 
 // mountFiles bind-mounts files at the paths where the app expects them. They are kept in memory and
 // are readable only by the app's user.
-func placeFiles(files []initconfig.File, who *user.ExecUser) error {
-	if err := os.MkdirAll(inMemory, 0o700); err != nil {
+func mountFiles(files []initconfig.File, runAs *user.ExecUser) error {
+	if err := os.MkdirAll(memoryFilesDir, 0o700); err != nil {
 		return err
 	}
 	for i, f := range files {
-		at := filepath.Join(inMemory, strconv.Itoa(i))
-		if err := errors.Join(os.WriteFile(at, f.Data, 0o400), os.Chown(at, who.Uid, who.Gid)); err != nil {
+		at := filepath.Join(memoryFilesDir, strconv.Itoa(i))
+		if err := errors.Join(os.WriteFile(at, f.Data, 0o400), os.Chown(at, runAs.Uid, runAs.Gid)); err != nil {
 			return err
 		}
-		place, err := openPlace(f.Path)
+		target, err := openMountTarget(f.Path)
 		if err == nil {
-			err = errors.Join(place.Close(), unix.Mount(at, f.Path, "", unix.MS_BIND, ""))
+			err = errors.Join(target.Close(), unix.Mount(at, f.Path, "", unix.MS_BIND, ""))
 		}
 		if err != nil {
 			return fmt.Errorf("mount file %s: %w", f.Path, err)
@@ -173,7 +173,7 @@ func placeFiles(files []initconfig.File, who *user.ExecUser) error {
 }
 
 // openMountTarget opens the target of a file bind mount, creating it if necessary.
-func openPlace(path string) (*os.File, error) {
+func openMountTarget(path string) (*os.File, error) {
 	if f, err := os.Open(path); !errors.Is(err, os.ErrNotExist) {
 		return f, err
 	}

@@ -27,7 +27,7 @@ type Pass struct {
 // checksumScript prints one checksum per block, in order. It first drops the disk's cache. Linux
 // caches a block device while any of its partitions is mounted, and file system writes bypass that
 // cache, so the script would otherwise read the previous pass's data.
-const sums = `D=%s
+const checksumScript = `D=%s
 if [ -b "$D" ] && [ $(uname) = Linux ]; then
 	blockdev --flushbufs "$D" || echo 1 >/proc/sys/vm/drop_caches || exit 1
 fi
@@ -39,7 +39,7 @@ done
 `
 
 // sendBlocksScript writes the listed blocks to stdout.
-const blocks = `D=%s
+const sendBlocksScript = `D=%s
 while read n; do
 	dd if="$D" bs=%d skip=$n count=1 2>/dev/null || { echo "cannot read block $n on the host (block size %[2]d bytes)" >&2; exit 1; }
 done <<'END'
@@ -48,23 +48,23 @@ END
 `
 
 // retryHint is the advice appended to the error of a failed copy.
-const again = "fix the problem and run the command again; copied data is kept"
+const retryHint = "fix the problem and run the command again; copied data is kept"
 
 // Copy makes the volume identical to the disk, apart from concurrent writes to the disk. It calls
 // progress with the bytes done and the total, first while comparing and then while copying. A
 // failed Copy can be repeated and keeps the data already copied.
-func (h Host) Copy(ctx context.Context, disk string, about About, to Target, progress func(what string, done, total int64)) (Pass, error) {
+func (h Host) Copy(ctx context.Context, disk string, info HostInfo, to Target, progress func(phase string, done, total int64)) (Pass, error) {
 	began := time.Now()
-	differ, err := h.compare(ctx, disk, about, to, progress)
+	differ, err := h.compare(ctx, disk, info, to, progress)
 	if err != nil {
-		return Pass{}, fmt.Errorf("compare %s: %w; %s", disk, err, again)
+		return Pass{}, fmt.Errorf("compare %s: %w; %s", disk, err, retryHint)
 	}
-	p := Pass{Size: about.Size, Compared: time.Since(began)}
+	p := Pass{Size: info.Size, Compared: time.Since(began)}
 	for _, n := range differ {
-		p.Copied += about.length(n)
+		p.Copied += info.length(n)
 	}
-	if err := h.fetch(ctx, disk, about, differ, to, func(done int64) { progress("copying", done, p.Copied) }); err != nil {
-		return Pass{}, fmt.Errorf("copy %s: %w; %s", disk, err, again)
+	if err := h.fetch(ctx, disk, info, differ, to, func(done int64) { progress("copying", done, p.Copied) }); err != nil {
+		return Pass{}, fmt.Errorf("copy %s: %w; %s", disk, err, retryHint)
 	}
 	if err := to.Flush(); err != nil {
 		return Pass{}, fmt.Errorf("copy %s: flush the volume: %w", disk, err)
@@ -73,47 +73,47 @@ func (h Host) Copy(ctx context.Context, disk string, about About, to Target, pro
 }
 
 // length returns the size of a block in bytes. The last block may be short.
-func (a About) length(block int64) int64 { return min(BlockSize, a.Size-block*BlockSize) }
+func (a HostInfo) length(block int64) int64 { return min(BlockSize, a.Size-block*BlockSize) }
 
 // compare returns the indexes of the blocks that differ.
-func (h Host) compare(ctx context.Context, disk string, about About, with io.ReaderAt, progress func(string, int64, int64)) (differ []int64, err error) {
-	count := (about.Size + BlockSize - 1) / BlockSize
-	err = h.read(ctx, fmt.Sprintf(bourne(sums), quote(disk), count, BlockSize, about.sum), func(out io.Reader) error {
+func (h Host) compare(ctx context.Context, disk string, info HostInfo, with io.ReaderAt, progress func(string, int64, int64)) (differ []int64, err error) {
+	count := (info.Size + BlockSize - 1) / BlockSize
+	err = h.runWithIdleTimeout(ctx, fmt.Sprintf(bourne(checksumScript), quote(disk), count, BlockSize, info.sum), func(out io.Reader) error {
 		lines, own := bufio.NewScanner(out), make([]byte, BlockSize)
 		for n := range count {
 			if !lines.Scan() {
-				return errCutShort
+				return errTruncatedOutput
 			}
-			theirs, err := about.sum.said(lines.Text())
+			theirs, err := info.sum.parse(lines.Text())
 			if err != nil {
 				return err
 			}
-			own := own[:about.length(n)]
+			own := own[:info.length(n)]
 			if _, err := with.ReadAt(own, n*BlockSize); err != nil {
 				return fmt.Errorf("read volume: %w", err)
 			}
-			if about.sum.of(own) != theirs {
+			if info.sum.compute(own) != theirs {
 				differ = append(differ, n)
 			}
-			progress("comparing", min((n+1)*BlockSize, about.Size), about.Size)
+			progress("comparing", min((n+1)*BlockSize, info.Size), info.Size)
 		}
 		return nil
 	})
 	return differ, err
 }
 
-func (h Host) fetch(ctx context.Context, disk string, about About, wanted []int64, to io.WriterAt, progress func(int64)) error {
-	if len(wanted) == 0 {
+func (h Host) fetch(ctx context.Context, disk string, info HostInfo, indexes []int64, to io.WriterAt, progress func(int64)) error {
+	if len(indexes) == 0 {
 		return nil
 	}
-	list := strings.Trim(fmt.Sprint(wanted), "[]")
-	script := fmt.Sprintf(blocks, quote(disk), BlockSize, strings.ReplaceAll(list, " ", "\n"))
-	return h.read(ctx, script, func(out io.Reader) error {
+	list := strings.Trim(fmt.Sprint(indexes), "[]")
+	script := fmt.Sprintf(sendBlocksScript, quote(disk), BlockSize, strings.ReplaceAll(list, " ", "\n"))
+	return h.runWithIdleTimeout(ctx, script, func(out io.Reader) error {
 		data, done := make([]byte, BlockSize), int64(0)
-		for _, n := range wanted {
-			data := data[:about.length(n)]
+		for _, n := range indexes {
+			data := data[:info.length(n)]
 			if _, err := io.ReadFull(out, data); err != nil {
-				return errCutShort
+				return errTruncatedOutput
 			}
 			if _, err := to.WriteAt(data, n*BlockSize); err != nil {
 				return fmt.Errorf("write volume: %w", err)

@@ -39,7 +39,7 @@ type Host struct {
 const BlockSize = 4 << 20
 
 // HostInfo describes a host and one of its disks.
-type About struct {
+type HostInfo struct {
 	System string // as printed by uname
 	Size   int64  // disk size in bytes
 	NICs   []NIC
@@ -54,7 +54,7 @@ LC_ALL=C; export LC_ALL
 
 // inspectScript gathers the HostInfo. If no tool reports the disk's size, it probes at doubling
 // offsets and then bisects.
-const look = `D=%s
+const inspectScript = `D=%s
 [ -r "$D" ] || { echo "cannot read $D: check that it exists and that this user may read it" >&2; exit 1; }
 echo "system $(uname -sr)"
 for t in md5sum 'openssl md5' 'digest -a md5' md5 cksum; do
@@ -81,42 +81,42 @@ exit 0
 `
 
 // Inspect returns information about the host and one of its disks.
-func (h Host) Look(ctx context.Context, disk string) (About, error) {
-	var about About
-	err := h.read(ctx, fmt.Sprintf(bourne(look), quote(disk)), func(out io.Reader) error {
+func (h Host) Inspect(ctx context.Context, disk string) (HostInfo, error) {
+	var info HostInfo
+	err := h.runWithIdleTimeout(ctx, fmt.Sprintf(bourne(inspectScript), quote(disk)), func(out io.Reader) error {
 		var interfaces, devices []string
 		lines := bufio.NewScanner(out)
 		for lines.Scan() {
 			word, rest, _ := strings.Cut(strings.TrimSpace(lines.Text()), " ")
 			switch word {
 			case "system":
-				about.System = rest
+				info.System = rest
 			case "sum":
-				about.sum = checksum(rest)
+				info.sum = checksum(rest)
 			case "size":
 				var mib int64 // sent separately from the bytes, because an old expr is limited to 32 bits
-				_, _ = fmt.Sscan(rest, &about.Size, &mib)
-				about.Size += mib << 20
+				_, _ = fmt.Sscan(rest, &info.Size, &mib)
+				info.Size += mib << 20
 			case "uefi":
-				about.UEFI = true
+				info.UEFI = true
 			case "device":
 				devices = append(devices, path.Base(rest))
 			default:
 				interfaces = append(interfaces, lines.Text())
 			}
 		}
-		about.NICs = readNICs(interfaces, devices)
+		info.NICs = readNICs(interfaces, devices)
 		return lines.Err()
 	})
 	switch {
 	case err != nil:
-		return about, fmt.Errorf("inspect %s: %w", disk, err)
-	case about.sum == "":
-		return about, errors.New("no checksum program on the host: install md5sum, openssl, digest, md5 or cksum")
-	case about.Size <= 0:
-		return about, fmt.Errorf("%s seems to be empty", disk)
+		return info, fmt.Errorf("inspect %s: %w", disk, err)
+	case info.sum == "":
+		return info, errors.New("no checksum program on the host: install md5sum, openssl, digest, md5 or cksum")
+	case info.Size <= 0:
+		return info, fmt.Errorf("%s seems to be empty", disk)
 	}
-	return about, nil
+	return info, nil
 }
 
 // Do runs a command on the host, for example to stop the services that write to the disk.
@@ -129,11 +129,11 @@ func (h Host) Do(ctx context.Context, command string) error {
 
 // errTruncatedOutput indicates that a script's output ended early, because the connection broke or
 // the disk is unreadable or has shrunk.
-var errCutShort = errors.New("unexpected end of output from the host")
+var errTruncatedOutput = errors.New("unexpected end of output from the host")
 
 // exitGracePeriod is how long the shell has to exit and report an error after its output ends. Its
 // children, such as ssh's ProxyCommand, may outlive it and keep its pipes open.
-const goodbye = 5 * time.Second
+const exitGracePeriod = 5 * time.Second
 
 // run runs a script in the host's shell and passes the output to read.
 func (h Host) run(ctx context.Context, script string, read func(io.Reader) error) error {
@@ -141,7 +141,7 @@ func (h Host) run(ctx context.Context, script string, read func(io.Reader) error
 	defer cancel()
 	cmd := exec.CommandContext(running, h.Shell[0], h.Shell[1:]...)
 	var said bytes.Buffer
-	cmd.Stdin, cmd.Stderr, cmd.WaitDelay = strings.NewReader(prelude+script), &said, goodbye
+	cmd.Stdin, cmd.Stderr, cmd.WaitDelay = strings.NewReader(prelude+script), &said, exitGracePeriod
 	out, err := cmd.StdoutPipe()
 	if err != nil {
 		return err
@@ -151,8 +151,8 @@ func (h Host) run(ctx context.Context, script string, read func(io.Reader) error
 	}
 	defer context.AfterFunc(running, func() { _ = out.Close() })()
 	failed := read(out)
-	if errors.Is(failed, errCutShort) {
-		defer time.AfterFunc(goodbye, cancel).Stop()
+	if errors.Is(failed, errTruncatedOutput) {
+		defer time.AfterFunc(exitGracePeriod, cancel).Stop()
 	} else if failed != nil {
 		cancel()
 	}
@@ -167,32 +167,32 @@ func (h Host) run(ctx context.Context, script string, read func(io.Reader) error
 		return context.Cause(ctx)
 	case err == nil || last == "":
 		return cmp.Or(failed, err)
-	case failed == nil || errors.Is(failed, errCutShort):
+	case failed == nil || errors.Is(failed, errTruncatedOutput):
 		return errors.New(last)
 	}
 	return failed
 }
 
 // runWithIdleTimeout is like run, but fails if the script produces no output for Timeout.
-func (h Host) read(ctx context.Context, script string, read func(io.Reader) error) error {
+func (h Host) runWithIdleTimeout(ctx context.Context, script string, read func(io.Reader) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	timeout := cmp.Or(h.Timeout, 5*time.Minute)
 	return h.run(ctx, script, func(out io.Reader) error {
-		return read(watched{out, timeout, func() { cancel(fmt.Errorf("no data from the host for %s", timeout)) }})
+		return read(timeoutReader{out, timeout, func() { cancel(fmt.Errorf("no data from the host for %s", timeout)) }})
 	})
 }
 
 // timeoutReader calls onTimeout if a single read takes too long. Time between reads is spent on the
 // volume and does not count.
-type watched struct {
-	from    io.Reader
-	timeout time.Duration
-	giveUp  func()
+type timeoutReader struct {
+	from      io.Reader
+	timeout   time.Duration
+	onTimeout func()
 }
 
-func (w watched) Read(p []byte) (int, error) {
-	defer time.AfterFunc(w.timeout, w.giveUp).Stop()
+func (w timeoutReader) Read(p []byte) (int, error) {
+	defer time.AfterFunc(w.timeout, w.onTimeout).Stop()
 	return w.from.Read(p)
 }
 
@@ -209,7 +209,7 @@ func quote(s string) string { return "'" + strings.ReplaceAll(s, "'", `'\''`) + 
 type checksum string
 
 // compute returns the checksum that the command would print for data.
-func (c checksum) of(data []byte) string {
+func (c checksum) compute(data []byte) string {
 	if c == "cksum" {
 		return strconv.FormatUint(uint64(cksum(data)), 10)
 	}
@@ -217,15 +217,15 @@ func (c checksum) of(data []byte) string {
 }
 
 // md5RE matches a hex MD5 digest, which may follow a label.
-var hash = regexp.MustCompile(`\b[0-9a-f]{32}\b`)
+var md5RE = regexp.MustCompile(`\b[0-9a-f]{32}\b`)
 
 // parse extracts the checksum from a line of the command's output.
-func (c checksum) said(line string) (string, error) {
+func (c checksum) parse(line string) (string, error) {
 	if c == "cksum" {
 		if sum, _, ok := strings.Cut(strings.TrimSpace(line), " "); ok {
 			return sum, nil
 		}
-	} else if sum := hash.FindString(line); sum != "" {
+	} else if sum := md5RE.FindString(line); sum != "" {
 		return sum, nil
 	}
 	return "", fmt.Errorf("invalid checksum output %q", line)
@@ -256,7 +256,7 @@ func cksum(data []byte) uint32 {
 // Profile returns the hardware profile on which the host is most likely to boot as a machine. That
 // is the one closest to its own hardware, whose drivers are available before the root disk is
 // mounted. disk is the name of the first disk on the host.
-func (a About) Profile(disk string) string {
+func (a HostInfo) Profile(disk string) string {
 	name := disk[strings.LastIndex(disk, "/")+1:]
 	system, version, _ := strings.Cut(a.System, " ")
 	major, _, _ := strings.Cut(version, ".")

@@ -16,9 +16,9 @@ type NIC struct {
 var (
 	// interfaceRE matches the first line of an interface and captures its name without any alias
 	// suffix.
-	begins = regexp.MustCompile(`^(?:\d+: )?([\w.-]+)`)
-	mac    = regexp.MustCompile(`(?i)\b(?:ether|hwaddr|lladdr|address:?)\s+((?:[0-9a-f]{1,2}:){5}[0-9a-f]{1,2})\b`)
-	inet   = regexp.MustCompile(`\binet6? (?:addr: ?)?([0-9a-fA-F.:]+)`)
+	interfaceRE = regexp.MustCompile(`^(?:\d+: )?([\w.-]+)`)
+	mac         = regexp.MustCompile(`(?i)\b(?:ether|hwaddr|lladdr|address:?)\s+((?:[0-9a-f]{1,2}:){5}[0-9a-f]{1,2})\b`)
+	inet        = regexp.MustCompile(`\binet6? (?:addr: ?)?([0-9a-fA-F.:]+)`)
 )
 
 // readNICs parses the output of `ip addr` or `ifconfig -a`. devices lists the physical interfaces,
@@ -27,11 +27,11 @@ func readNICs(lines, devices []string) (nics []NIC) {
 	var names []string
 	macs, addresses, name := map[string]string{}, map[string][]netip.Addr{}, ""
 	for _, line := range lines {
-		if found := begins.FindStringSubmatch(line); found != nil {
+		if found := interfaceRE.FindStringSubmatch(line); found != nil {
 			name = found[1]
 		}
 		if found := mac.FindStringSubmatch(line); found != nil && macs[name] == "" && strings.Trim(found[1], "0:") != "" {
-			names, macs[name] = append(names, name), whole(found[1])
+			names, macs[name] = append(names, name), normalizeMAC(found[1])
 		}
 		if found := inet.FindStringSubmatch(line); found != nil {
 			if a, err := netip.ParseAddr(found[1]); err == nil && a.IsGlobalUnicast() {
@@ -55,7 +55,7 @@ func readNICs(lines, devices []string) (nics []NIC) {
 }
 
 // normalizeMAC lower-cases a MAC address and restores the leading zeros that some systems omit.
-func whole(mac string) string {
+func normalizeMAC(mac string) string {
 	parts := strings.Split(strings.ToLower(mac), ":")
 	for i, p := range parts {
 		parts[i] = strings.Repeat("0", 2-len(p)) + p

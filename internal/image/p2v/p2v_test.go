@@ -35,29 +35,29 @@ func TestCopy(t *testing.T) {
 	}
 	write()
 	h := Host{Shell: []string{"/bin/sh", "-s"}}
-	about, err := h.Look(t.Context(), disk)
-	if err != nil || about.Size != int64(len(content)) || about.System == "" {
-		t.Fatalf("%+v, %v", about, err)
+	info, err := h.Inspect(t.Context(), disk)
+	if err != nil || info.Size != int64(len(content)) || info.System == "" {
+		t.Fatalf("%+v, %v", info, err)
 	}
 	volume := make(memory, len(content))
-	for _, tool := range []checksum{about.sum, "cksum", "openssl md5"} {
-		about.sum = tool
+	for _, tool := range []checksum{info.sum, "cksum", "openssl md5"} {
+		info.sum = tool
 		if _, err := exec.LookPath(strings.Fields(string(tool))[0]); err != nil {
 			continue
 		}
 		content[2*BlockSize+7]++ // in the short last block
 		write()
-		first, err := h.Copy(t.Context(), disk, about, volume, quiet)
+		first, err := h.Copy(t.Context(), disk, info, volume, quiet)
 		if err != nil || !bytes.Equal(volume, content) {
 			t.Fatalf("with %s: got %+v, %v; volume equals disk: %v", tool, first, err, bytes.Equal(volume, content))
 		}
-		if again, err := h.Copy(t.Context(), disk, about, volume, quiet); err != nil || again.Copied != 0 {
+		if again, err := h.Copy(t.Context(), disk, info, volume, quiet); err != nil || again.Copied != 0 {
 			t.Errorf("with %s and no changes: %+v, %v", tool, again, err)
 		}
 	}
 	content[0]++
 	write()
-	if p, err := h.Copy(t.Context(), disk, about, volume, quiet); err != nil || p.Copied != BlockSize || !bytes.Equal(volume, content) {
+	if p, err := h.Copy(t.Context(), disk, info, volume, quiet); err != nil || p.Copied != BlockSize || !bytes.Equal(volume, content) {
 		t.Errorf("after a one-byte change: %+v, %v", p, err)
 	}
 
@@ -67,26 +67,26 @@ func TestCopy(t *testing.T) {
 		t.Fatal(err)
 	}
 	content[BlockSize]++
-	if _, err := h.Copy(t.Context(), disk, about, volume, quiet); err == nil {
+	if _, err := h.Copy(t.Context(), disk, info, volume, quiet); err == nil {
 		t.Error("Copy succeeded for a disk that shrank")
 	}
 	write()
-	if _, err := h.Copy(t.Context(), disk, about, volume, quiet); err != nil || !bytes.Equal(volume, content) {
+	if _, err := h.Copy(t.Context(), disk, info, volume, quiet); err != nil || !bytes.Equal(volume, content) {
 		t.Errorf("next pass: %v", err)
 	}
 }
 
 // An interrupted copy reports the cause, and the next pass copies only the remainder.
-func TestCopyBreaksOff(t *testing.T) {
+func TestCopyInterrupted(t *testing.T) {
 	disk, content := filepath.Join(t.TempDir(), "disk"), make([]byte, 3*BlockSize)
 	_, _ = rand.Read(content)
 	if err := os.WriteFile(disk, content, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	about := About{Size: int64(len(content)), sum: "md5sum"}
+	info := HostInfo{Size: int64(len(content)), sum: "md5sum"}
 	// whileCopying returns a shell that pipes the block-sending script through the given command.
-	whileCopying := func(way string) []string {
-		return []string{"/bin/sh", "-c", `s=$(cat); case $s in *END*) printf '%s\n' "$s" | ` + way + `;; *) sh -c "$s";; esac`}
+	whileCopying := func(filter string) []string {
+		return []string{"/bin/sh", "-c", `s=$(cat); case $s in *END*) printf '%s\n' "$s" | ` + filter + `;; *) sh -c "$s";; esac`}
 	}
 	const drops = "echo 'Connection reset by peer' >&2; exit 255"
 	for name, c := range map[string]struct {
@@ -101,10 +101,10 @@ func TestCopyBreaksOff(t *testing.T) {
 		"hung host":               {Host{Shell: []string{"/bin/sh", "-c", "exec sleep 100000"}, Timeout: time.Millisecond}, "no data from the host", 3},
 	} {
 		volume := make(memory, len(content))
-		if _, err := c.host.Copy(t.Context(), disk, about, volume, quiet); err == nil || !strings.Contains(err.Error(), c.want) || !strings.Contains(err.Error(), "run the command again") {
+		if _, err := c.host.Copy(t.Context(), disk, info, volume, quiet); err == nil || !strings.Contains(err.Error(), c.want) || !strings.Contains(err.Error(), "run the command again") {
 			t.Errorf("%s: %v, want %q", name, err, c.want)
 		}
-		p, err := Host{Shell: []string{"/bin/sh", "-s"}}.Copy(t.Context(), disk, about, volume, quiet)
+		p, err := Host{Shell: []string{"/bin/sh", "-s"}}.Copy(t.Context(), disk, info, volume, quiet)
 		if err != nil || p.Copied != c.rest*BlockSize || !bytes.Equal(volume, content) {
 			t.Errorf("%s: next pass: %+v, %v", name, p, err)
 		}
@@ -112,7 +112,7 @@ func TestCopyBreaksOff(t *testing.T) {
 }
 
 // Writes that bypass the block device's cache, as file system writes do, appear in the next pass.
-func TestCopyIsNotOfTheCache(t *testing.T) {
+func TestCopyBypassesCache(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "disk")
 	if err := os.WriteFile(file, make([]byte, BlockSize), 0o600); err != nil {
 		t.Fatal(err)
@@ -133,35 +133,35 @@ func TestCopyIsNotOfTheCache(t *testing.T) {
 		if err := os.WriteFile(file, bytes.Repeat([]byte{pass}, BlockSize), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := h.Copy(t.Context(), disk, About{Size: BlockSize, sum: "md5sum"}, volume, quiet); err != nil || volume[0] != pass {
+		if _, err := h.Copy(t.Context(), disk, HostInfo{Size: BlockSize, sum: "md5sum"}, volume, quiet); err != nil || volume[0] != pass {
 			t.Errorf("pass %d copied value %d, error %v", pass, volume[0], err)
 		}
 	}
 }
 
 func TestScriptsSuitOldShells(t *testing.T) {
-	if all := prelude + bourne(look) + bourne(sums) + blocks; strings.Contains(all, "$(") {
+	if all := prelude + bourne(inspectScript) + bourne(checksumScript) + sendBlocksScript; strings.Contains(all, "$(") {
 		t.Errorf("scripts contain $(:\n%s", all)
 	}
 }
 
 // On systems without blockdev, the size is found by reading.
-func TestLook(t *testing.T) {
+func TestInspect(t *testing.T) {
 	disk := filepath.Join(t.TempDir(), "disk")
 	if err := os.WriteFile(disk, make([]byte, 5<<20+512), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	// Disable the regular file check, so that no tool reports the size.
 	shell := []string{"/bin/sh", "-c", `sed 's/\[ -f "$D" \]/false/' | /bin/sh -s`}
-	if about, err := (Host{Shell: shell}).Look(t.Context(), disk); err != nil || about.Size != 5<<20+512 {
-		t.Errorf("%+v, %v", about, err)
+	if info, err := (Host{Shell: shell}).Inspect(t.Context(), disk); err != nil || info.Size != 5<<20+512 {
+		t.Errorf("%+v, %v", info, err)
 	}
 	for _, tt := range []struct{ disk, want string }{{disk + "-not", "cannot read"}, {os.DevNull, "empty"}} {
-		if _, err := (Host{Shell: []string{"/bin/sh", "-s"}}).Look(t.Context(), tt.disk); err == nil || !strings.Contains(err.Error(), tt.want) {
+		if _, err := (Host{Shell: []string{"/bin/sh", "-s"}}).Inspect(t.Context(), tt.disk); err == nil || !strings.Contains(err.Error(), tt.want) {
 			t.Errorf("%s: %v, want %q", tt.disk, err, tt.want)
 		}
 	}
-	if got := mac.FindStringSubmatch("	ether 0:3:BA:1:2:3"); got == nil || whole(got[1]) != "00:03:ba:01:02:03" {
+	if got := mac.FindStringSubmatch("	ether 0:3:BA:1:2:3"); got == nil || normalizeMAC(got[1]) != "00:03:ba:01:02:03" {
 		t.Errorf("Solaris-style MAC address parsed as %v", got)
 	}
 }
@@ -176,8 +176,8 @@ func TestProfile(t *testing.T) {
 		{"SCO_SV 3.2", "/dev/rhd00", "sco-openserver"},
 		{"", "disk", "legacy"},
 	} {
-		got := About{System: tt.system}.Profile(tt.disk)
-		if _, known := hardware.Named(got); got != tt.want || !known {
+		got := HostInfo{System: tt.system}.Profile(tt.disk)
+		if _, known := hardware.LookupProfile(got); got != tt.want || !known {
 			t.Errorf("profile for %s on %s is %s, want %s", tt.system, tt.disk, got, tt.want)
 		}
 	}

@@ -19,8 +19,8 @@ const (
 	// noDate is the ISO 9660 encoding of an unspecified date. Each volume descriptor has four
 	// dates.
 	noDate      = "0000000000000000\x00"
-	dates       = 813
-	datesNumber = 4
+	datesOffset = 813
+	numDates    = 4
 )
 
 // Write creates an ISO 9660 seed disk that only its owner can read. The output is reproducible. On
@@ -74,7 +74,7 @@ func write(path string, files []File) (err error) {
 	if err := disk.Finalize(iso9660.FinalizeOptions{Joliet: true, VolumeIdentifier: label}); err != nil {
 		return err
 	}
-	if err := fill(f); err != nil {
+	if err := padToSector(f); err != nil {
 		return err
 	}
 	return clearDates(f)
@@ -82,7 +82,7 @@ func write(path string, files []File) (err error) {
 
 // padToSector pads the image to a whole sector, because the library stops at the end of the last
 // file.
-func fill(f *os.File) error {
+func padToSector(f *os.File) error {
 	st, err := f.Stat()
 	if err != nil {
 		return err
@@ -93,8 +93,8 @@ func fill(f *os.File) error {
 // clearDates removes the creation dates from the volume descriptors, which start at sector 16; see
 // ECMA-119, 8.4.26.
 func clearDates(f *os.File) error {
-	const first, last, most = 16, 255, 8
-	for n := int64(first); n < first+most; n++ {
+	const first, last, maxDescriptors = 16, 255, 8
+	for n := int64(first); n < first+maxDescriptors; n++ {
 		kind := make([]byte, 1)
 		if _, err := f.ReadAt(kind, n*sector); err != nil {
 			return err
@@ -103,7 +103,7 @@ func clearDates(f *os.File) error {
 		case last:
 			return nil
 		case 1, 2: // primary, Joliet
-			if _, err := f.WriteAt(bytes.Repeat([]byte(noDate), datesNumber), n*sector+dates); err != nil {
+			if _, err := f.WriteAt(bytes.Repeat([]byte(noDate), numDates), n*sector+datesOffset); err != nil {
 				return err
 			}
 		}

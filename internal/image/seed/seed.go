@@ -26,34 +26,34 @@ const (
 )
 
 // ErrInvalid indicates an invalid cloud-init configuration.
-var ErrBad = errors.New("invalid cloud-init configuration")
+var ErrInvalid = errors.New("invalid cloud-init configuration")
 
-type badError struct{ text string }
+type invalidError struct{ text string }
 
-func (e *badError) Error() string        { return e.text }
-func (e *badError) Is(target error) bool { return target == ErrBad }
+func (e *invalidError) Error() string        { return e.text }
+func (e *invalidError) Is(target error) bool { return target == ErrInvalid }
 
-func bad(format string, args ...any) error { return &badError{fmt.Sprintf(format, args...)} }
+func invalidf(format string, args ...any) error { return &invalidError{fmt.Sprintf(format, args...)} }
 
 var (
-	goodUser = regexp.MustCompile(`^[a-z_][a-z0-9_-]{0,31}$`)
-	goodHash = regexp.MustCompile(`^\$[0-9a-z]+\$[!-9;-~]+$`)
+	validUserRE = regexp.MustCompile(`^[a-z_][a-z0-9_-]{0,31}$`)
+	validHashRE = regexp.MustCompile(`^\$[0-9a-z]+\$[!-9;-~]+$`)
 )
 
 // Check returns ErrInvalid for input that is too large, or that cloud-init would silently reject or
 // ignore.
 func Check(b *argonv1.CloudInit) error {
 	if n := Size(b); n > MaxBytes {
-		return bad("cloud-init data has %d bytes, but at most %d are allowed: load the rest with #include", n, MaxBytes)
+		return invalidf("cloud-init data has %d bytes, but at most %d are allowed: load the rest with #include", n, MaxBytes)
 	}
-	if b.GetUser() != "" && !goodUser.MatchString(b.GetUser()) {
-		return bad("invalid user %q: use 1 to 32 of a-z, 0-9, '_' and '-', starting with a letter", b.GetUser())
+	if b.GetUser() != "" && !validUserRE.MatchString(b.GetUser()) {
+		return invalidf("invalid user %q: use 1 to 32 of a-z, 0-9, '_' and '-', starting with a letter", b.GetUser())
 	}
-	if h := b.GetPasswordHash(); h != "" && !goodHash.MatchString(h) {
-		return bad("invalid password hash: generate one with `openssl passwd -6`")
+	if h := b.GetPasswordHash(); h != "" && !validHashRE.MatchString(h) {
+		return invalidf("invalid password hash: generate one with `openssl passwd -6`")
 	}
 	if len(b.GetSshKeys()) > maxKeys {
-		return bad("too many SSH keys: %d (at most %d)", len(b.GetSshKeys()), maxKeys)
+		return invalidf("too many SSH keys: %d (at most %d)", len(b.GetSshKeys()), maxKeys)
 	}
 	for _, k := range b.GetSshKeys() {
 		if err := checkKey(k); err != nil {
@@ -79,10 +79,10 @@ func Size(b *argonv1.CloudInit) int {
 func checkKey(line string) error {
 	short := line[:min(len(line), 40)]
 	if strings.ContainsAny(line, "\r\n\x00") {
-		return bad("SSH key %q has more than one line", short)
+		return invalidf("SSH key %q has more than one line", short)
 	}
 	if strings.Contains(line, "PRIVATE KEY") {
-		return bad("got a private SSH key: use the public key, whose file name ends in .pub")
+		return invalidf("got a private SSH key: use the public key, whose file name ends in .pub")
 	}
 	fields := strings.Fields(line)
 	for i := range len(fields) - 1 {
@@ -96,7 +96,7 @@ func checkKey(line string) error {
 			return nil
 		}
 	}
-	return bad("invalid public SSH key %q: pass a line such as \"ssh-ed25519 AAAA... name\" or the key's file", short)
+	return invalidf("invalid public SSH key %q: pass a line such as \"ssh-ed25519 AAAA... name\" or the key's file", short)
 }
 
 // checkYAML catches syntax errors that would otherwise appear only in a log inside the guest. Data
@@ -108,7 +108,7 @@ func checkYAML(what string, data []byte, mark string) error {
 	var v map[string]any
 	if err := yaml.Unmarshal(data, &v); err != nil {
 		line, _, _ := strings.Cut(err.Error(), "\n")
-		return bad("parse %s: %s", what, strings.TrimPrefix(line, "error converting YAML to JSON: "))
+		return invalidf("parse %s: %s", what, strings.TrimPrefix(line, "error converting YAML to JSON: "))
 	}
 	return nil
 }

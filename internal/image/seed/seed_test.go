@@ -47,7 +47,7 @@ func TestCheck(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			err := Check(c.boot)
-			if c.says == "" && err != nil || c.says != "" && (!errors.Is(err, ErrBad) || !strings.Contains(err.Error(), c.says)) {
+			if c.says == "" && err != nil || c.says != "" && (!errors.Is(err, ErrInvalid) || !strings.Contains(err.Error(), c.says)) {
 				t.Errorf("got %v, want %q", err, c.says)
 			}
 			if err != nil && strings.ContainsAny(err.Error(), "\n") {
@@ -97,7 +97,7 @@ func TestFiles(t *testing.T) {
 }
 
 // User input cannot inject YAML structure.
-func TestNothingEscapes(t *testing.T) {
+func TestNoYAMLInjection(t *testing.T) {
 	evil := key + "' \"\\ : {[#&*!|> runcmd: [reboot]"
 	files, err := Files(machine(&argonv1.CloudInit{SshKeys: []string{evil}}))
 	if err != nil {

@@ -80,7 +80,7 @@ func (m *Machine) readIncusIndex(from io.Reader) error {
 		return errors.New("the export is specific to its storage driver: export it without --optimized-storage")
 	}
 	instance := cmp.Or(index.Config.Container, index.Config.Instance, &incusInstance{})
-	m.takeIncus(instance)
+	m.applyIncus(instance)
 	return onlyX86(instance.Architecture)
 }
 
@@ -101,12 +101,12 @@ func hasAlias(n *yamlv3.Node) bool {
 	return n.Kind == yamlv3.AliasNode || slices.ContainsFunc(n.Content, hasAlias)
 }
 
-func (m *Machine) takeIncus(i *incusInstance) {
+func (m *Machine) applyIncus(i *incusInstance) {
 	memory, _ := humanize.ParseBytes(i.Config["limits.memory"])
-	h := had{cpus: incusCPUs(i.Config["limits.cpu"]), memoryBytes: cmp.Or(memory, 1<<30), uefi: i.Config["security.csm"] != "true"}
+	h := sourceConfig{cpus: incusCPUs(i.Config["limits.cpu"]), memoryBytes: cmp.Or(memory, 1<<30), uefi: i.Config["security.csm"] != "true"}
 	h.Q35, h.NIC, h.SecureBoot = true, "virtio", i.Config["security.secureboot"] != "false"
 	h.LocalTime = strings.HasPrefix(strings.ToLower(i.Config["image.os"]), "windows")
-	for _, name := range slices.SortedFunc(maps.Keys(i.Devices), numbered) {
+	for _, name := range slices.SortedFunc(maps.Keys(i.Devices), compareNumbered) {
 		switch d := i.Devices[name]; {
 		case d["type"] == "nic":
 			h.macs = append(h.macs, cmp.Or(d["hwaddr"], i.Config["volatile."+name+".hwaddr"]))
@@ -118,7 +118,7 @@ func (m *Machine) takeIncus(i *incusInstance) {
 			m.note("device %.60q is not imported", name)
 		}
 	}
-	m.take(h)
+	m.applyConfig(h)
 }
 
 // incusCPUs parses a vCPU count, or counts the CPUs in a list such as "0-2,5".

@@ -62,7 +62,7 @@ func (m *Machine) libvirt(domain *chain.File, files chain.Files) (disks []*chain
 		if err != nil {
 			return nil, err
 		}
-		if base := disk.GetBackingSource(); base != "" && d.Whole() {
+		if base := disk.GetBackingSource(); base != "" && d.SelfContained() {
 			return nil, fmt.Errorf("only %s records that %s has the backing file %.200q: record it in the image with `qemu-img rebase -u`", domain.Name(), f.Name(), base)
 		}
 		disks = append(disks, d)
@@ -85,7 +85,7 @@ func (m *Machine) readDomain(from io.Reader) ([]element, error) {
 	if err := onlyX86(os.first("type").attr("arch")); err != nil {
 		return nil, err
 	}
-	h := had{
+	h := sourceConfig{
 		cpus: number(cmp.Or(cpus.attr("current"), cpus.Text)), memoryBytes: scaled(domain.first("memory")),
 		uefi: os.attr("firmware") == "efi" || os.first("loader").attr("type") == "pflash",
 	}
@@ -103,7 +103,7 @@ func (m *Machine) readDomain(from io.Reader) ([]element, error) {
 	if len(devices.all("hostdev"))+len(devices.all("filesystem")) > 0 {
 		m.note("host devices and shared folders are not imported")
 	}
-	m.take(h)
+	m.applyConfig(h)
 	return disks, nil
 }
 

@@ -61,14 +61,14 @@ func (m *Machine) proxmox(ctx context.Context, from io.Reader) error {
 // first. disks must not be empty.
 func (m *Machine) readProxmox(text string, disks []string) []string {
 	conf := parseProxmox(text)
-	slices.SortFunc(disks, numbered)
+	slices.SortFunc(disks, compareNumbered)
 	for _, boots := range append(strings.Split(strings.TrimPrefix(conf["boot"], "order="), ";"), conf["bootdisk"]) {
 		if i := slices.Index(disks, boots); i >= 0 {
 			disks = slices.Concat([]string{boots}, disks[:i], disks[i+1:])
 			break
 		}
 	}
-	h := had{
+	h := sourceConfig{
 		cpus:        cmp.Or(number(conf["vcpus"]), max(1, number(conf["cores"]))*max(1, number(conf["sockets"]))),
 		memoryBytes: number(strings.TrimPrefix(conf["memory"], "current=")) << 20, uefi: conf["bios"] == "ovmf",
 	}
@@ -78,7 +78,7 @@ func (m *Machine) readProxmox(text string, disks []string) []string {
 	if h.Bus = strings.TrimRight(disks[0], digits); h.Bus == "scsi" {
 		h.Bus = cmp.Or(conf["scsihw"], "lsi")
 	}
-	for _, key := range slices.SortedFunc(maps.Keys(conf), numbered) {
+	for _, key := range slices.SortedFunc(maps.Keys(conf), compareNumbered) {
 		switch nic := proxmoxNIC.FindStringSubmatch(conf[key]); {
 		case strings.HasPrefix(key, "net") && nic != nil:
 			h.NIC, h.macs = cmp.Or(h.NIC, nic[1]), append(h.macs, nic[2])
@@ -86,14 +86,14 @@ func (m *Machine) readProxmox(text string, disks []string) []string {
 			m.note("disk %s is not in the backup", key)
 		}
 	}
-	m.take(h)
+	m.applyConfig(h)
 	return disks
 }
 
 const digits = "0123456789"
 
 // compareNumbered orders names so that scsi2 comes before scsi10.
-func numbered(a, b string) int {
+func compareNumbered(a, b string) int {
 	return cmp.Or(cmp.Compare(strings.TrimRight(a, digits), strings.TrimRight(b, digits)), cmp.Compare(len(a), len(b)), cmp.Compare(a, b))
 }
 

@@ -12,15 +12,15 @@ import (
 )
 
 // sourceConfig is a machine's configuration on the source product. Zero values mean unspecified.
-type had struct {
-	hardware.Had
+type sourceConfig struct {
+	hardware.Original
 	cpus, memoryBytes uint64
 	uefi              bool
 	macs              []string
 }
 
 // applyConfig builds m.Spec from the source configuration.
-func (m *Machine) take(h had) {
+func (m *Machine) applyConfig(h sourceConfig) {
 	const mib = 1 << 20
 	m.Spec = &argonv1.MachineSpec{
 		Cpus: uint32(min(h.cpus, math.MaxUint32)), MemoryBytes: (h.memoryBytes + mib - 1) / mib * mib, Firmware: argonv1.Firmware_FIRMWARE_BIOS,
@@ -32,7 +32,7 @@ func (m *Machine) take(h had) {
 	if h.TPM {
 		m.note("the machine gets a new TPM: have the recovery keys of encrypted disks ready")
 	}
-	model, notes := hardware.Nearest(h.Had)
+	model, notes := hardware.Nearest(h.Original)
 	m.Spec.Model, m.Notes = model, append(m.Notes, notes...)
 	for _, text := range h.macs {
 		nic := &argonv1.NetworkInterface{}

@@ -36,10 +36,10 @@ type Machine struct {
 	// Uploads holds the disks, boot disk first.
 	Uploads []Upload
 
-	scratch     string
-	say         func(string)
-	converter   Converter
-	given, made []*os.File
+	scratch              string
+	progress             func(string)
+	converter            Converter
+	inputs, scratchFiles []*os.File
 }
 
 // Upload is a file to send to a server.
@@ -61,7 +61,7 @@ func newMachine() *Machine { return &Machine{Spec: &argonv1.MachineSpec{}} }
 // A Proxmox VE, libvirt or Incus definition is passed to convert.
 func Open(ctx context.Context, paths []string, scratch string, say func(string), convert Converter) (*Machine, error) {
 	m := newMachine()
-	m.scratch, m.say, m.converter = scratch, say, convert
+	m.scratch, m.progress, m.converter = scratch, say, convert
 	files, err := m.open(paths)
 	if err == nil {
 		err = m.read(ctx, files)
@@ -75,10 +75,10 @@ func Open(ctx context.Context, paths []string, scratch string, say func(string),
 
 // Close closes the input files and deletes the scratch files.
 func (m *Machine) Close() {
-	for _, f := range m.made {
+	for _, f := range m.scratchFiles {
 		_ = os.Remove(f.Name())
 	}
-	for _, f := range slices.Concat(m.given, m.made) {
+	for _, f := range slices.Concat(m.inputs, m.scratchFiles) {
 		_ = f.Close()
 	}
 }
@@ -95,7 +95,7 @@ func (m *Machine) open(paths []string) (files chain.Files, err error) {
 		if err != nil {
 			return nil, err
 		}
-		m.given = append(m.given, f)
+		m.inputs = append(m.inputs, f)
 		size, err := f.Seek(0, io.SeekEnd)
 		if err != nil {
 			return nil, err
@@ -148,21 +148,21 @@ func (m *Machine) archive(ctx context.Context, f *chain.File) (is bool, err erro
 	buffered := bufio.NewReaderSize(from, 1<<20)
 	var unpack func(context.Context, io.Reader) error
 	switch head, _ := buffered.Peek(512); {
-	case bytes.HasPrefix(head, []byte(vma.Mark)):
+	case bytes.HasPrefix(head, []byte(vma.Magic)):
 		unpack = m.proxmox
 	case bytes.HasPrefix(head, []byte(incusFolder)):
 		unpack = m.incus
 	default:
 		return false, nil
 	}
-	m.say("unpacking " + f.Name())
+	m.progress("unpacking " + f.Name())
 	return true, unpack(ctx, buffered)
 }
 
 func content(f *chain.File) io.Reader { return io.NewSectionReader(f, 0, f.Size()) }
 
 func (m *Machine) addDisk(ctx context.Context, d *chain.Disk) error {
-	if d.Whole() {
+	if d.SelfContained() {
 		u := Upload{Name: d.Name(), Size: d.Size(), Write: func(w io.Writer) error { _, err := io.Copy(w, content(d.File)); return err }}
 		if d.Raw {
 			u.Format = image.Raw
@@ -170,7 +170,7 @@ func (m *Machine) addDisk(ctx context.Context, d *chain.Disk) error {
 		m.Uploads = append(m.Uploads, u)
 		return nil
 	}
-	m.say("flattening " + d.Name() + " into one file")
+	m.progress("flattening " + d.Name() + " into one file")
 	raw, err := m.addRaw(d.Name())
 	if err != nil {
 		return err
@@ -185,7 +185,7 @@ func (m *Machine) addRaw(name string) (*os.File, error) {
 	if err != nil {
 		return nil, fmt.Errorf("create scratch file for %s: %w", name, err)
 	}
-	m.made = append(m.made, f)
+	m.scratchFiles = append(m.scratchFiles, f)
 	m.Uploads = append(m.Uploads, Upload{Name: name, Format: image.Raw, Write: func(w io.Writer) error {
 		z, err := zstd.NewWriter(w, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(1))
 		if err != nil {

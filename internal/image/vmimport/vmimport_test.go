@@ -53,15 +53,15 @@ func open(t *testing.T, first []byte, others ...string) (summary string, disks [
 		}
 		disks = append(disks, string(data))
 	}
-	s, h := m.Spec, hardware.Of(m.Spec.GetModel())
-	words := []string{record.Word(s.GetFirmware()), record.Word(h.GetChipset()), record.Word(h.GetDiskBus()), record.Word(h.GetNic()), record.Word(h.GetClock())}
+	s, h := m.Spec, hardware.Resolve(m.Spec.GetModel())
+	words := []string{record.FormatEnum(s.GetFirmware()), record.FormatEnum(h.GetChipset()), record.FormatEnum(h.GetDiskBus()), record.FormatEnum(h.GetNic()), record.FormatEnum(h.GetClock())}
 	for _, n := range s.GetNetworks() {
 		words = append(words, n.GetMac())
 	}
 	return fmt.Sprint(s.GetCpus(), s.GetMemoryBytes()>>20, words, slices.DeleteFunc(m.Notes, func(n string) bool { return strings.Contains(n, "UEFI") })), disks, nil
 }
 
-func refused(t *testing.T, want string, first []byte, others ...string) {
+func expectError(t *testing.T, want string, first []byte, others ...string) {
 	t.Helper()
 	if _, _, err := open(t, first, others...); err == nil || !strings.Contains(err.Error(), want) {
 		t.Errorf("%v, want %q", err, want)
@@ -90,9 +90,9 @@ func TestLibvirt(t *testing.T) {
 			t.Errorf("%s, %q, %v", got, disks, err)
 		}
 	}
-	refused(t, `needs "/etc/passwd"`, dumped, "root")
-	refused(t, "two disks", []byte(strings.Replace(domain, "passwd", "root", 1)), "root")
-	refused(t, "x86", []byte(strings.Replace(domain, "i686", "s390x", 1)))
+	expectError(t, `needs "/etc/passwd"`, dumped, "root")
+	expectError(t, "two disks", []byte(strings.Replace(domain, "passwd", "root", 1)), "root")
+	expectError(t, "x86", []byte(strings.Replace(domain, "i686", "s390x", 1)))
 }
 
 const qmConf = `bios: ovmf
@@ -159,14 +159,14 @@ func TestProxmox(t *testing.T) {
 		}
 	}
 	for _, n := range []int{100, 12800, 15000, len(whole) - 512} {
-		refused(t, "truncated", whole[:n])
+		expectError(t, "truncated", whole[:n])
 	}
 	for _, at := range []int{12400, 12800 + 41} {
 		bad := slices.Clone(whole)
 		bad[at]++
-		refused(t, "damaged", bad)
+		expectError(t, "damaged", bad)
 	}
-	refused(t, "damaged", slices.Concat(whole, whole[len(whole)-512:]))
+	expectError(t, "damaged", slices.Concat(whole, whole[len(whole)-512:]))
 }
 
 const index = `name: web
@@ -198,7 +198,7 @@ config:
 //	lxc config device add web vtpm tpm
 //	lxc snapshot web monday
 //	lxc export web lxd.tar.gz
-func TestExportOfLXD(t *testing.T) {
+func TestLXDExport(t *testing.T) {
 	export, err := os.ReadFile("testdata/lxd.tar.gz")
 	must(t, err)
 	got, disks, err := open(t, export)
@@ -231,9 +231,9 @@ func TestIncus(t *testing.T) {
 	if got != `4 1908 [uefi q35 nvme virtio utc 00:16:3e:00:00:01 00:16:3e:00:00:02] [device "data" is not imported]` || !slices.Equal(disks, []string{"now"}) {
 		t.Errorf("%s, %q, %v", got, disks, err)
 	}
-	refused(t, "unpack disk", whole[:len(whole)-1535])
-	refused(t, "--optimized-storage", export(strings.Replace(index, "false", "true", 1)))
-	refused(t, "containers", export(strings.Replace(index, "virtual-machine", "container", 1)))
+	expectError(t, "unpack disk", whole[:len(whole)-1535])
+	expectError(t, "--optimized-storage", export(strings.Replace(index, "false", "true", 1)))
+	expectError(t, "containers", export(strings.Replace(index, "virtual-machine", "container", 1)))
 }
 
 // Any input yields a valid hardware model.
@@ -252,9 +252,9 @@ func FuzzDescriptions(f *testing.F) {
 }
 
 // boundsChecker is a disk of the given size that discards writes and panics if one is out of range.
-type within int64
+type boundsChecker int64
 
-func (size within) WriteAt(p []byte, off int64) (int, error) {
+func (size boundsChecker) WriteAt(p []byte, off int64) (int, error) {
 	if off < 0 || off+int64(len(p)) > int64(size) {
 		panic("write out of range")
 	}
@@ -274,7 +274,7 @@ func FuzzVMA(f *testing.F) {
 		}
 		if a, err := vma.Open(bytes.NewReader(b)); err == nil {
 			for _, d := range a.Devices {
-				d.To = within(d.Size)
+				d.To = boundsChecker(d.Size)
 			}
 			_ = a.Extract(t.Context())
 		}

@@ -23,15 +23,15 @@ import (
 const (
 	// advertiseInterval is the interval between unsolicited advertisements. A host that needs one
 	// sooner sends a router solicitation.
-	every = 200 * time.Second
+	advertiseInterval = 200 * time.Second
 	// lifetime is how long an advertisement stays valid without being refreshed.
 	lifetime = 30 * time.Minute
 )
 
 // The all-nodes and all-routers multicast addresses.
 var (
-	all     = netip.MustParseAddr("ff02::1")
-	routers = netip.MustParseAddr("ff02::2")
+	allNodes   = netip.MustParseAddr("ff02::1")
+	allRouters = netip.MustParseAddr("ff02::2")
 )
 
 // service sends the advertisements of one network.
@@ -44,7 +44,7 @@ type service struct {
 
 // Start starts sending advertisements on a network's bridge. It has the signature that package
 // gateway uses to start services.
-func Begin(now func() layout.Network) (io.Closer, error) {
+func Start(now func() layout.Network) (io.Closer, error) {
 	if !now().HasIPv6() {
 		return io.NopCloser(nil), nil
 	}
@@ -54,7 +54,7 @@ func Begin(now func() layout.Network) (io.Closer, error) {
 	}
 	numbered := *bridge
 	numbered.Name = strconv.Itoa(bridge.Index) // Go caches interface names for a minute, and the bridge may be new
-	conn, _, err := ndp.Listen(&numbered, ndp.Addr(ipam.Link.String()))
+	conn, _, err := ndp.Listen(&numbered, ndp.Addr(ipam.LinkLocalGateway.String()))
 	if err != nil {
 		return nil, err
 	}
@@ -63,14 +63,14 @@ func Begin(now func() layout.Network) (io.Closer, error) {
 	only.SetAll(true)
 	only.Accept(ipv6.ICMPTypeRouterSolicitation)
 	if err = conn.SetICMPFilter(&only); err == nil {
-		err = conn.JoinGroup(routers)
+		err = conn.JoinGroup(allRouters)
 	}
 	if err != nil {
 		_ = conn.Close()
 		return nil, err
 	}
-	go s.answer()
-	go s.repeat()
+	go s.answerSolicitations()
+	go s.advertisePeriodically()
 	return s, nil
 }
 
@@ -81,24 +81,24 @@ func (s *service) Close() error {
 }
 
 // answerSolicitations replies to router solicitations until the socket is closed.
-func (s *service) answer() {
+func (s *service) answerSolicitations() {
 	for {
 		_, _, from, err := s.ReadFrom()
 		if err != nil {
 			return
 		}
 		if from.IsUnspecified() { // the host has no address yet
-			from = all
+			from = allNodes
 		}
-		s.tell(from)
+		s.send(from)
 	}
 }
 
-func (s *service) repeat() {
-	again := time.NewTicker(every)
+func (s *service) advertisePeriodically() {
+	again := time.NewTicker(advertiseInterval)
 	defer again.Stop()
 	for {
-		s.tell(all)
+		s.send(allNodes)
 		select {
 		case <-again.C:
 		case <-s.ended:
@@ -107,8 +107,8 @@ func (s *service) repeat() {
 	}
 }
 
-func (s *service) tell(whom netip.Addr) {
-	_ = s.WriteTo(advertisement(s.now(), s.mac), nil, whom) // the host solicits again if this is lost
+func (s *service) send(dst netip.Addr) {
+	_ = s.WriteTo(advertisement(s.now(), s.mac), nil, dst) // the host solicits again if this is lost
 }
 
 // advertisement returns a network's router advertisement. mac is the gateway's MAC address.

@@ -33,11 +33,11 @@ func TestAdvertisement(t *testing.T) {
 
 // TestStart checks that a machine's kernel learns the default route by solicitation, and does not
 // autoconfigure an address.
-func TestBegin(t *testing.T) {
+func TestStart(t *testing.T) {
 	server, machine := networktest.NewHost(t), networktest.NewHost(t)
 	networktest.Connect(server, networktest.End{Name: shop.Bridge(), Address: "fe80::1/64"}, machine, networktest.End{Name: "eth0"})
 	server.Do(func() error {
-		s, err := Begin(func() layout.Network { return shop })
+		s, err := Start(func() layout.Network { return shop })
 		if err == nil {
 			t.Cleanup(func() { _ = s.Close() })
 		}
@@ -79,12 +79,12 @@ func TestBegin(t *testing.T) {
 
 // TestStartOnRecreatedBridge checks that Start works immediately on a bridge that was deleted and
 // recreated with the same name.
-func TestBeginAnew(t *testing.T) {
+func TestStartOnRecreatedBridge(t *testing.T) {
 	server := networktest.NewHost(t)
 	for range 3 {
 		networktest.Connect(server, networktest.End{Name: shop.Bridge(), Address: "fe80::1/64"}, networktest.NewHost(t), networktest.End{Name: "eth0"})
 		server.Do(func() error {
-			s, err := Begin(func() layout.Network { return shop })
+			s, err := Start(func() layout.Network { return shop })
 			if err != nil {
 				return err
 			}

@@ -22,7 +22,7 @@ const networkd = "/lib/systemd/systemd-networkd"
 
 // runNetworkd starts systemd-networkd without the rest of systemd. As in most images, the
 // configuration does not mention IPv6.
-const asIfBooted = `set -e
+const runNetworkd = `set -e
 mount -t tmpfs run /run
 mount -t sysfs -o ro sys /sys # or it waits for udev
 mkdir -p /run/systemd/network
@@ -44,7 +44,7 @@ func TestNetworkd(t *testing.T) {
 	network.Members = []layout.Member{{Machine: "web", MAC: mac, Tap: "x", Addresses: []netip.Addr{netip.MustParseAddr("fd07::2")}}}
 	networktest.Connect(server, networktest.End{Name: network.Bridge(), Address: "fe80::1/64"}, machine, networktest.End{Name: "eth0", MAC: mac})
 	server.Do(func() error {
-		for _, begin := range []gateway.Begin{Begin, dhcp.Begin6} {
+		for _, begin := range []gateway.StartFunc{Start, dhcp.Start6} {
 			s, err := begin(func() layout.Network { return network })
 			if err != nil {
 				return err
@@ -53,7 +53,7 @@ func TestNetworkd(t *testing.T) {
 		}
 		return nil
 	})
-	cmd := exec.Command("unshare", "--mount", "sh", "-c", asIfBooted)
+	cmd := exec.Command("unshare", "--mount", "sh", "-c", runNetworkd)
 	var said bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &said, &said
 	machine.Do(cmd.Start)

@@ -36,7 +36,7 @@ type Speaker struct {
 // different AS number.
 type session struct {
 	*server.BgpServer
-	told Routes
+	announced Routes
 }
 
 // Routes maps each announced address to its next hop, which is an address of this server.
@@ -64,11 +64,11 @@ func (s *Speaker) Update(routes map[layout.Router]Routes) error {
 	for r, list := range routes {
 		one, err := s.sessions[r], error(nil)
 		if one == nil {
-			one, err = s.begin(r)
+			one, err = s.startSession(r)
 		}
 		if err == nil {
 			s.sessions[r] = one
-			err = one.tell(list)
+			err = one.announce(list)
 		}
 		if err != nil {
 			failed = append(failed, fmt.Errorf("announce BGP routes to router %s: %w", r.IP, err))
@@ -78,11 +78,11 @@ func (s *Speaker) Update(routes map[layout.Router]Routes) error {
 }
 
 // startSession starts a session, which keeps reconnecting until the router responds.
-func (s *Speaker) begin(r layout.Router) (*session, error) {
+func (s *Speaker) startSession(r layout.Router) (*session, error) {
 	b := server.NewBgpServer(server.LoggerOption(s.log.With("router", r.IP), nil))
 	go b.Serve() // Stop waits for Serve to return
 	ctx := context.Background()
-	err := b.StartBgp(ctx, &api.StartBgpRequest{Global: &api.Global{Asn: r.Own, RouterId: s.id.String(), ListenPort: -1}})
+	err := b.StartBgp(ctx, &api.StartBgpRequest{Global: &api.Global{Asn: r.LocalAS, RouterId: s.id.String(), ListenPort: -1}})
 	if err == nil {
 		err = b.AddPeer(ctx, &api.AddPeerRequest{Peer: s.peer(r)})
 	}
@@ -90,7 +90,7 @@ func (s *Speaker) begin(r layout.Router) (*session, error) {
 		b.Stop()
 		return nil, err
 	}
-	return &session{BgpServer: b, told: Routes{}}, nil
+	return &session{BgpServer: b, announced: Routes{}}, nil
 }
 
 // peer converts a router to a GoBGP peer.
@@ -110,32 +110,32 @@ func (s *Speaker) peer(r layout.Router) *api.Peer {
 }
 
 // announce sends the differences between routes and the routes already announced.
-func (s *session) tell(routes Routes) error {
-	for ip, by := range s.told {
+func (s *session) announce(routes Routes) error {
+	for ip, nextHop := range s.announced {
 		if _, stays := routes[ip]; stays {
 			continue
 		}
-		if err := s.DeletePath(apiutil.DeletePathRequest{Paths: []*apiutil.Path{route(ip, by)}}); err != nil {
+		if err := s.DeletePath(apiutil.DeletePathRequest{Paths: []*apiutil.Path{route(ip, nextHop)}}); err != nil {
 			return err
 		}
-		delete(s.told, ip)
+		delete(s.announced, ip)
 	}
-	for ip, by := range routes {
-		if told, is := s.told[ip]; is && told == by {
+	for ip, nextHop := range routes {
+		if told, is := s.announced[ip]; is && told == nextHop {
 			continue
 		}
-		if _, err := s.AddPath(apiutil.AddPathRequest{Paths: []*apiutil.Path{route(ip, by)}}); err != nil {
+		if _, err := s.AddPath(apiutil.AddPathRequest{Paths: []*apiutil.Path{route(ip, nextHop)}}); err != nil {
 			return err
 		}
-		s.told[ip] = by
+		s.announced[ip] = nextHop
 	}
 	return nil
 }
 
 // route returns a host route to ip through nextHop.
-func route(ip, by netip.Addr) *apiutil.Path {
+func route(ip, nextHop netip.Addr) *apiutil.Path {
 	to, _ := bgp.NewIPAddrPrefix(netip.PrefixFrom(ip, ip.BitLen())) // fails only for an invalid prefix
-	here, _ := bgp.NewPathAttributeNextHop(by)
+	here, _ := bgp.NewPathAttributeNextHop(nextHop)
 	family := bgp.RF_IPv4_UC
 	if ip.Is6() {
 		family = bgp.RF_IPv6_UC

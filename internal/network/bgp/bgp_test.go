@@ -33,11 +33,11 @@ func TestRoutes(t *testing.T) {
 		a, b       map[layout.Router]Routes
 		site, mail string
 	}{
-		{"both on a", r.leads(site, "192.0.2.2", mail, "2001:db8::2"), r.leads(), "192.0.2.2", "2001:db8::2"},
-		{"one moves to b", r.leads(mail, "2001:db8::2"), r.leads(site, "192.0.2.3"), "192.0.2.3", "2001:db8::2"},
-		{"one is withdrawn", r.leads(), r.leads(site, "192.0.2.3"), "192.0.2.3", ""},
-		{"b changes its next hop", r.leads(), r.leads(site, "192.0.2.4"), "192.0.2.4", ""},
-		{"one returns and b disconnects", r.leads(mail, "2001:db8::2"), nil, "", "2001:db8::2"},
+		{"both on a", r.routes(site, "192.0.2.2", mail, "2001:db8::2"), r.routes(), "192.0.2.2", "2001:db8::2"},
+		{"one moves to b", r.routes(mail, "2001:db8::2"), r.routes(site, "192.0.2.3"), "192.0.2.3", "2001:db8::2"},
+		{"one is withdrawn", r.routes(), r.routes(site, "192.0.2.3"), "192.0.2.3", ""},
+		{"b changes its next hop", r.routes(), r.routes(site, "192.0.2.4"), "192.0.2.4", ""},
+		{"one returns and b disconnects", r.routes(mail, "2001:db8::2"), nil, "", "2001:db8::2"},
 	} {
 		for s, routes := range map[*Speaker]map[layout.Router]Routes{a: step.a, b: step.b} {
 			if err := s.Update(routes); err != nil {
@@ -47,7 +47,7 @@ func TestRoutes(t *testing.T) {
 		r.wait(step.name, site, step.site)
 		r.wait(step.name, mail, step.mail)
 	}
-	r.forgetsSoon()
+	r.checkHoldTime()
 }
 
 // A session over IPv6 carries routes of both address families.
@@ -62,7 +62,7 @@ func TestRoutesOverIPv6(t *testing.T) {
 	defer r.Stop()
 	s := r.speaker("::1")
 	defer s.Update(nil)
-	if err := s.Update(r.leads("192.0.2.50", "192.0.2.2", "2001:db8::50", "2001:db8::2")); err != nil {
+	if err := s.Update(r.routes("192.0.2.50", "192.0.2.2", "2001:db8::50", "2001:db8::2")); err != nil {
 		t.Fatal(err)
 	}
 	r.wait("IPv4", "192.0.2.50", "192.0.2.2")
@@ -119,16 +119,16 @@ func (r *router) speaker(address string) *Speaker {
 }
 
 // routes builds routes from pairs of address and next hop.
-func (r *router) leads(pairs ...string) map[layout.Router]Routes {
+func (r *router) routes(pairs ...string) map[layout.Router]Routes {
 	routes := Routes{}
 	for pair := range slices.Chunk(pairs, 2) {
 		routes[netip.MustParseAddr(pair[0])] = netip.MustParseAddr(pair[1])
 	}
-	return map[layout.Router]Routes{{IP: r.at.Addr(), AS: 64513, Own: 64512, Password: password, Hops: 2}: routes}
+	return map[layout.Router]Routes{{IP: r.at.Addr(), AS: 64513, LocalAS: 64512, Password: password, Hops: 2}: routes}
 }
 
 // checkHoldTime checks the negotiated hold time.
-func (r *router) forgetsSoon() {
+func (r *router) checkHoldTime() {
 	r.t.Helper()
 	err := r.ListPeer(r.t.Context(), &api.ListPeerRequest{Address: "127.0.0.2"}, func(p *api.Peer) {
 		if got := p.GetTimers().GetState().GetNegotiatedHoldTime(); got != 3 {

@@ -28,7 +28,7 @@ const Domain = "argon"
 
 // Start starts a DHCPv4 server on a network's bridge. It has the signature that package gateway
 // uses to start services.
-func Begin(now func() layout.Network) (io.Closer, error) {
+func Start(now func() layout.Network) (io.Closer, error) {
 	conn, err := server4.NewIPv4UDPConn(now().Bridge(), &net.UDPAddr{Port: dhcpv4.ServerPort})
 	if err != nil {
 		return nil, err
@@ -45,14 +45,14 @@ func serve(conn net.PacketConn, now func() layout.Network) {
 		if err != nil {
 			return
 		}
-		question, err := dhcpv4.FromBytes(buf[:n])
+		req, err := dhcpv4.FromBytes(buf[:n])
 		if err != nil {
 			continue // not a DHCP message
 		}
-		if reply := answer(now(), question); reply != nil {
+		if reply := replyTo(now(), req); reply != nil {
 			to := &net.UDPAddr{IP: net.IPv4bcast, Port: dhcpv4.ClientPort}
-			if !question.ClientIPAddr.IsUnspecified() {
-				to.IP = question.ClientIPAddr
+			if !req.ClientIPAddr.IsUnspecified() {
+				to.IP = req.ClientIPAddr
 			}
 			_, _ = conn.WriteTo(reply.ToBytes(), to) // the client retransmits if this is lost
 		}
@@ -60,8 +60,8 @@ func serve(conn net.PacketConn, now func() layout.Network) {
 }
 
 // replyTo returns the reply to a request, or nil if there should be none.
-func answer(n layout.Network, m *dhcpv4.DHCPv4) *dhcpv4.DHCPv4 {
-	here := n.Here()
+func replyTo(n layout.Network, m *dhcpv4.DHCPv4) *dhcpv4.DHCPv4 {
+	here := n.LocalMembers()
 	i := slices.IndexFunc(here, func(one layout.Member) bool { return one.MAC == m.ClientHWAddr.String() })
 	if i < 0 || m.OpCode != dhcpv4.OpcodeBootRequest {
 		return nil
@@ -70,7 +70,7 @@ func answer(n layout.Network, m *dhcpv4.DHCPv4) *dhcpv4.DHCPv4 {
 	if !ok {
 		return nil
 	}
-	about := termsOf(n, subnet)
+	about := optionsFor(n, subnet)
 	if id := m.ServerIdentifier(); id != nil && !id.Equal(about.server) {
 		return nil // the client selected another server
 	}
@@ -90,7 +90,7 @@ func answer(n layout.Network, m *dhcpv4.DHCPv4) *dhcpv4.DHCPv4 {
 	default:
 		return nil
 	}
-	with := append(about.more,
+	with := append(about.modifiers,
 		dhcpv4.WithOption(dhcpv4.OptServerIdentifier(about.server)),
 		dhcpv4.WithNetmask(net.CIDRMask(subnet.Bits(), 32)),
 		dhcpv4.WithOption(dhcpv4.OptHostName(here[i].Machine)))
@@ -105,23 +105,23 @@ func answer(n layout.Network, m *dhcpv4.DHCPv4) *dhcpv4.DHCPv4 {
 
 // networkOptions holds a network's server identifier, and the options that a machine gets in
 // addition to its address.
-type terms struct {
-	server net.IP
-	more   []dhcpv4.Modifier
+type networkOptions struct {
+	server    net.IP
+	modifiers []dhcpv4.Modifier
 }
 
-func termsOf(n layout.Network, subnet netip.Prefix) terms {
+func optionsFor(n layout.Network, subnet netip.Prefix) networkOptions {
 	if n.LAN != "" {
-		return termsOfLAN(n)
+		return bridgedOptions(n)
 	}
 	gateway := ipam.Gateway(subnet).AsSlice()
-	t := terms{gateway, []dhcpv4.Modifier{
+	t := networkOptions{gateway, []dhcpv4.Modifier{
 		dhcpv4.WithDNS(gateway),
 		dhcpv4.WithOption(dhcpv4.OptDomainName(n.Name + "." + Domain)),
 		dhcpv4.WithGeneric(dhcpv4.OptionInterfaceMTU, binary.BigEndian.AppendUint16(nil, uint16(n.MTU()))),
 	}}
 	if !n.Isolated {
-		t.more = append(t.more, dhcpv4.WithRouter(gateway))
+		t.modifiers = append(t.modifiers, dhcpv4.WithRouter(gateway))
 	}
 	return t
 }

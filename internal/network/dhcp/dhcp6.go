@@ -28,23 +28,23 @@ import (
 
 // Offsets from the start of the IPv6 header. Packets with extension headers are ignored.
 const (
-	protocolAt = 6
-	sourceAt   = 8
-	portAt     = 42
-	questionAt = 48
+	nextHeaderOffset = 6
+	sourceOffset     = 8
+	dstPortOffset    = 42
+	payloadOffset    = 48
 )
 
 // service6 is the DHCPv6 server of one network.
 type service6 struct {
-	now       func() layout.Network
-	mac       net.HardwareAddr
-	questions *packet.Conn
-	answers   net.PacketConn
+	now      func() layout.Network
+	mac      net.HardwareAddr
+	requests *packet.Conn
+	replies  net.PacketConn
 }
 
 // Start6 starts a DHCPv6 server on a network's bridge. It has the signature that package gateway
 // uses to start services.
-func Begin6(now func() layout.Network) (io.Closer, error) {
+func Start6(now func() layout.Network) (io.Closer, error) {
 	if !now().HasIPv6() {
 		return io.NopCloser(nil), nil
 	}
@@ -59,58 +59,58 @@ func Begin6(now func() layout.Network) (io.Closer, error) {
 	}}
 	// Guest firewalls accept replies from this port. The zone is the interface index, because Go
 	// caches interface names for a minute and a network's bridge may be recreated.
-	at := net.UDPAddr{IP: ipam.Link.AsSlice(), Port: dhcpv6.DefaultServerPort, Zone: strconv.Itoa(bridge.Index)}
-	if s.answers, err = here.ListenPacket(context.Background(), "udp6", at.String()); err != nil {
+	at := net.UDPAddr{IP: ipam.LinkLocalGateway.AsSlice(), Port: dhcpv6.DefaultServerPort, Zone: strconv.Itoa(bridge.Index)}
+	if s.replies, err = here.ListenPacket(context.Background(), "udp6", at.String()); err != nil {
 		return nil, err
 	}
 	only, err := bpf.Assemble([]bpf.Instruction{
-		bpf.LoadAbsolute{Off: protocolAt, Size: 1},
+		bpf.LoadAbsolute{Off: nextHeaderOffset, Size: 1},
 		bpf.JumpIf{Cond: bpf.JumpEqual, Val: unix.IPPROTO_UDP, SkipFalse: 3},
-		bpf.LoadAbsolute{Off: portAt, Size: 2},
+		bpf.LoadAbsolute{Off: dstPortOffset, Size: 2},
 		bpf.JumpIf{Cond: bpf.JumpEqual, Val: dhcpv6.DefaultServerPort, SkipFalse: 1},
 		bpf.RetConstant{Val: layout.MTU},
 		bpf.RetConstant{Val: 0},
 	})
 	if err == nil {
-		s.questions, err = packet.Listen(bridge, packet.Datagram, unix.ETH_P_IPV6, &packet.Config{Filter: only})
+		s.requests, err = packet.Listen(bridge, packet.Datagram, unix.ETH_P_IPV6, &packet.Config{Filter: only})
 	}
 	if err != nil {
-		return nil, errors.Join(err, s.answers.Close())
+		return nil, errors.Join(err, s.replies.Close())
 	}
 	go s.serve()
 	return s, nil
 }
 
 // Close implements io.Closer.
-func (s *service6) Close() error { return errors.Join(s.questions.Close(), s.answers.Close()) }
+func (s *service6) Close() error { return errors.Join(s.requests.Close(), s.replies.Close()) }
 
 // serve handles requests until the sockets are closed.
 func (s *service6) serve() {
 	buf := make([]byte, layout.MTU)
 	for {
-		n, from, err := s.questions.ReadFrom(buf)
+		n, from, err := s.requests.ReadFrom(buf)
 		if err != nil {
 			return
 		}
-		if n < questionAt {
+		if n < payloadOffset {
 			continue
 		}
-		question, err := parse6(buf[questionAt:n])
+		question, err := parse6(buf[payloadOffset:n])
 		if err != nil {
 			continue // not a DHCP message
 		}
-		asks := netip.AddrFrom16([16]byte(buf[sourceAt:]))
-		if reply := answer6(s.now(), from.String(), s.mac, question); reply != nil && asks.IsLinkLocalUnicast() {
+		asks := netip.AddrFrom16([16]byte(buf[sourceOffset:]))
+		if reply := replyTo6(s.now(), from.String(), s.mac, question); reply != nil && asks.IsLinkLocalUnicast() {
 			to := &net.UDPAddr{IP: asks.AsSlice(), Port: dhcpv6.DefaultClientPort}
-			_, _ = s.answers.WriteTo(reply.ToBytes(), to) // the client retransmits if this is lost
+			_, _ = s.replies.WriteTo(reply.ToBytes(), to) // the client retransmits if this is lost
 		}
 	}
 }
 
 // replyTo6 returns the reply to the machine with the given MAC address, or nil if there should be
 // none. gateway is the MAC address for the server's DUID, and is the same on all servers.
-func answer6(n layout.Network, mac string, gateway net.HardwareAddr, m *dhcpv6.Message) *dhcpv6.Message {
-	machines := n.Here()
+func replyTo6(n layout.Network, mac string, gateway net.HardwareAddr, m *dhcpv6.Message) *dhcpv6.Message {
+	machines := n.LocalMembers()
 	i := slices.IndexFunc(machines, func(one layout.Member) bool { return one.MAC == mac })
 	if i < 0 {
 		return nil
@@ -132,9 +132,9 @@ func answer6(n layout.Network, mac string, gateway net.HardwareAddr, m *dhcpv6.M
 		} else {
 			r.MessageType = dhcpv6.MessageTypeAdvertise
 		}
-		give(r, m, own)
+		assignAddress(r, m, own)
 	case dhcpv6.MessageTypeRequest, dhcpv6.MessageTypeRenew, dhcpv6.MessageTypeRebind:
-		give(r, m, own)
+		assignAddress(r, m, own)
 	case dhcpv6.MessageTypeConfirm:
 		r.AddOption(confirm(m, own))
 		return r
@@ -156,7 +156,7 @@ func answer6(n layout.Network, mac string, gateway net.HardwareAddr, m *dhcpv6.M
 
 // assignAddress adds the machine's address to r for each IA_NA in the request. Any other address
 // that the client holds is expired immediately.
-func give(r, m *dhcpv6.Message, own netip.Addr) {
+func assignAddress(r, m *dhcpv6.Message, own netip.Addr) {
 	for _, asks := range m.Options.IANA() {
 		gets := &dhcpv6.OptIANA{IaId: asks.IaId, T1: leaseTime / 2, T2: leaseTime * 4 / 5}
 		gets.Options.Add(&dhcpv6.OptIAAddress{IPv6Addr: own.AsSlice(), PreferredLifetime: leaseTime, ValidLifetime: leaseTime})

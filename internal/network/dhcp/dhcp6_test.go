@@ -62,7 +62,7 @@ func TestAnswer6(t *testing.T) {
 		"machine on another server":          {"52:54:00:00:00:03", asks(dhcpv6.MessageTypeSolicit), none, "", 0},
 		"unknown MAC address":                {"52:54:00:00:00:04", asks(dhcpv6.MessageTypeSolicit), none, "", 0},
 	} {
-		got := answer6(shop6(), tc.mac, gateway, tc.question)
+		got := replyTo6(shop6(), tc.mac, gateway, tc.question)
 		if got == nil {
 			if tc.want != none {
 				t.Errorf("%s: no reply", what)
@@ -81,18 +81,18 @@ func TestAnswer6(t *testing.T) {
 			t.Errorf("%s: %s", what, got.Summary())
 		}
 	}
-	if got := answer6(shop(), mac, gateway, asks(dhcpv6.MessageTypeSolicit)); got != nil {
+	if got := replyTo6(shop(), mac, gateway, asks(dhcpv6.MessageTypeSolicit)); got != nil {
 		t.Errorf("got a reply in a network without IPv6: %s", got.Summary())
 	}
 }
 
 // TestStart6 checks that a real client gets its address over a veth pair.
-func TestBegin6(t *testing.T) {
+func TestStart6(t *testing.T) {
 	server, machine := networktest.NewHost(t), networktest.NewHost(t)
 	network := shop6()
 	networktest.Connect(server, networktest.End{Name: network.Bridge(), Address: "fe80::1/64"}, machine, networktest.End{Name: "eth0", MAC: mac, Address: "fe80::77/64"})
 	server.Do(func() error {
-		s, err := Begin6(func() layout.Network { return network })
+		s, err := Start6(func() layout.Network { return network })
 		if err == nil {
 			t.Cleanup(func() { _ = s.Close() })
 		}

@@ -25,7 +25,7 @@ func shop() layout.Network {
 }
 
 // newRequest returns a DHCP request from the given MAC address.
-func asks(t *testing.T, mac string, kind dhcpv4.MessageType, more ...dhcpv4.Modifier) *dhcpv4.DHCPv4 {
+func newRequest(t *testing.T, mac string, kind dhcpv4.MessageType, more ...dhcpv4.Modifier) *dhcpv4.DHCPv4 {
 	hardware, err := net.ParseMAC(mac)
 	if err != nil {
 		t.Fatal(err)
@@ -46,36 +46,36 @@ func TestAnswer(t *testing.T) {
 		want     dhcpv4.MessageType // MessageTypeNone means no reply
 		address  string
 	}{
-		"discover":                   {asks(t, mac, dhcpv4.MessageTypeDiscover), dhcpv4.MessageTypeOffer, "10.7.0.2"},
-		"request":                    {asks(t, mac, dhcpv4.MessageTypeRequest, wants("10.7.0.2")), dhcpv4.MessageTypeAck, "10.7.0.2"},
-		"renew":                      {asks(t, mac, dhcpv4.MessageTypeRequest, dhcpv4.WithClientIP(net.ParseIP("10.7.0.2"))), dhcpv4.MessageTypeAck, "10.7.0.2"},
-		"request of another address": {asks(t, mac, dhcpv4.MessageTypeRequest, wants("10.7.0.3")), dhcpv4.MessageTypeNak, "0.0.0.0"},
-		"request to another server": {asks(t, mac, dhcpv4.MessageTypeRequest, wants("10.7.0.2"),
+		"discover":                   {newRequest(t, mac, dhcpv4.MessageTypeDiscover), dhcpv4.MessageTypeOffer, "10.7.0.2"},
+		"request":                    {newRequest(t, mac, dhcpv4.MessageTypeRequest, wants("10.7.0.2")), dhcpv4.MessageTypeAck, "10.7.0.2"},
+		"renew":                      {newRequest(t, mac, dhcpv4.MessageTypeRequest, dhcpv4.WithClientIP(net.ParseIP("10.7.0.2"))), dhcpv4.MessageTypeAck, "10.7.0.2"},
+		"request of another address": {newRequest(t, mac, dhcpv4.MessageTypeRequest, wants("10.7.0.3")), dhcpv4.MessageTypeNak, "0.0.0.0"},
+		"request to another server": {newRequest(t, mac, dhcpv4.MessageTypeRequest, wants("10.7.0.2"),
 			dhcpv4.WithOption(dhcpv4.OptServerIdentifier(net.ParseIP("10.7.0.9")))), dhcpv4.MessageTypeNone, ""},
-		"release":                   {asks(t, mac, dhcpv4.MessageTypeRelease), dhcpv4.MessageTypeNone, ""},
-		"machine on another server": {asks(t, "52:54:00:00:00:03", dhcpv4.MessageTypeDiscover), dhcpv4.MessageTypeNone, ""},
-		"unknown MAC address":       {asks(t, "52:54:00:00:00:04", dhcpv4.MessageTypeDiscover), dhcpv4.MessageTypeNone, ""},
-		"inform":                    {asks(t, mac, dhcpv4.MessageTypeInform), dhcpv4.MessageTypeAck, "0.0.0.0"},
+		"release":                   {newRequest(t, mac, dhcpv4.MessageTypeRelease), dhcpv4.MessageTypeNone, ""},
+		"machine on another server": {newRequest(t, "52:54:00:00:00:03", dhcpv4.MessageTypeDiscover), dhcpv4.MessageTypeNone, ""},
+		"unknown MAC address":       {newRequest(t, "52:54:00:00:00:04", dhcpv4.MessageTypeDiscover), dhcpv4.MessageTypeNone, ""},
+		"inform":                    {newRequest(t, mac, dhcpv4.MessageTypeInform), dhcpv4.MessageTypeAck, "0.0.0.0"},
 	} {
-		got := answer(shop(), tc.question)
+		got := replyTo(shop(), tc.question)
 		if got == nil != (tc.want == dhcpv4.MessageTypeNone) || got != nil && (got.MessageType() != tc.want || got.YourIPAddr.String() != tc.address) {
 			t.Errorf("%s: %v", what, got)
 		}
 	}
 	isolated := shop()
 	isolated.Isolated = true
-	if got := answer(isolated, asks(t, mac, dhcpv4.MessageTypeDiscover)); got.Router() != nil {
+	if got := replyTo(isolated, newRequest(t, mac, dhcpv4.MessageTypeDiscover)); got.Router() != nil {
 		t.Errorf("isolated network has a router option: %v", got.Router())
 	}
 }
 
 // TestStart checks that a real client gets its address over a veth pair.
-func TestBegin(t *testing.T) {
+func TestStart(t *testing.T) {
 	server, machine := networktest.NewHost(t), networktest.NewHost(t)
 	network := shop()
 	networktest.Connect(server, networktest.End{Name: network.Bridge(), Address: "10.7.0.1/24"}, machine, networktest.End{Name: "eth0", MAC: mac})
 	server.Do(func() error {
-		s, err := Begin(func() layout.Network { return network })
+		s, err := Start(func() layout.Network { return network })
 		if err == nil {
 			t.Cleanup(func() { _ = s.Close() })
 		}

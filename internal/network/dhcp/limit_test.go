@@ -59,10 +59,10 @@ func (r *repeater) Write(p []byte) (int, error) {
 }
 
 func TestBridgedRequestsAreRateLimited(t *testing.T) {
-	request := asks(t, mac, dhcpv4.MessageTypeDiscover)
+	request := newRequest(t, mac, dhcpv4.MessageTypeDiscover)
 	device := &repeater{frame: frame(bytes.Repeat([]byte{2}, 6), request, request), reads: 20 * requestBurst}
 	began := time.Now()
-	serveAt(device, -1, &net.Interface{Name: "x"}, func() layout.Network { return shop() })
+	serveDevice(device, -1, &net.Interface{Name: "x"}, func() layout.Network { return shop() })
 	if allowed := requestBurst + int(time.Since(began).Seconds()+1)*requestsPerSecond; device.writes < requestBurst || device.writes > allowed {
 		t.Errorf("got %d replies, want %d to %d", device.writes, requestBurst, allowed)
 	}

@@ -27,15 +27,15 @@ import (
 const (
 	// recordTTL is the TTL of answers, in seconds. It is short because a machine that is recreated
 	// with the same name has a different address.
-	lifetime = 5
+	recordTTL = 5
 	// maxForwards limits one network's queries that wait for a resolver.
-	atOnce = 512
+	maxForwards = 512
 	// maxStreams limits one network's TCP connections.
-	streamsAtOnce = 128
+	maxStreams = 128
 	// shutdownTimeout bounds the wait for pending replies when a network is removed.
-	lastWords = time.Second
+	shutdownTimeout = time.Second
 	// resolvConf lists this host's resolvers.
-	resolvers = "/etc/resolv.conf"
+	resolvConf = "/etc/resolv.conf"
 	// timeout applies to each resolver.
 	timeout = 3 * time.Second
 )
@@ -49,12 +49,12 @@ type service struct {
 }
 
 func newService(now func() layout.Network) *service {
-	return &service{now: now, forwards: newSlots(atOnce, forwardsPerWorkload), streams: newSlots(streamsAtOnce, streamsPerWorkload)}
+	return &service{now: now, forwards: newSlots(maxForwards, forwardsPerWorkload), streams: newSlots(maxStreams, streamsPerWorkload)}
 }
 
 // Start starts a DNS server on a network's gateway addresses. It has the signature that package
 // gateway uses to start services.
-func Begin(now func() layout.Network) (io.Closer, error) {
+func Start(now func() layout.Network) (io.Closer, error) {
 	s := newService(now)
 	// Bind to the bridge, so that hosts that merely have a route to the gateway's address are not
 	// served.
@@ -88,7 +88,7 @@ func (s *service) serve(d *dns.Server) {
 
 // Close implements io.Closer.
 func (s *service) Close() error {
-	ctx, cancel := context.WithTimeout(context.Background(), lastWords)
+	ctx, cancel := context.WithTimeout(context.Background(), shutdownTimeout)
 	defer cancel()
 	var failed []error
 	for _, d := range s.servers {
@@ -132,7 +132,7 @@ func answer(n layout.Network, q *dns.Msg) *dns.Msg {
 	}
 	for _, r := range records {
 		if head := r.Header(); head.Rrtype == about.Qtype {
-			head.Name, head.Class, head.Ttl = about.Name, dns.ClassINET, lifetime
+			head.Name, head.Class, head.Ttl = about.Name, dns.ClassINET, recordTTL
 			reply.Answer = append(reply.Answer, r)
 		}
 	}
@@ -143,7 +143,7 @@ func answer(n layout.Network, q *dns.Msg) *dns.Msg {
 // name. A known name with nil records does not exist.
 func lookUp(n layout.Network, name string) (records []dns.RR, known bool) {
 	zone := n.Name + "." + dhcp.Domain + "."
-	if a, ok := reversed(name); ok {
+	if a, ok := parseReverseName(name); ok {
 		for m := range n.All() {
 			if slices.Contains(m.Addresses, a) {
 				records = append(records, &dns.PTR{Hdr: dns.RR_Header{Rrtype: dns.TypePTR}, Ptr: m.Machine + "." + zone})
@@ -156,7 +156,7 @@ func lookUp(n layout.Network, name string) (records []dns.RR, known bool) {
 	}
 	machine := strings.TrimSuffix(strings.TrimSuffix(name, "."), "."+strings.TrimSuffix(zone, "."))
 	for m := range n.All() {
-		if runs := m.Here || m.At.IsValid(); m.Machine != machine && (m.App != machine || !runs) {
+		if runs := m.Local || m.Endpoint.IsValid(); m.Machine != machine && (m.App != machine || !runs) {
 			continue // an app's name resolves to all its running instances
 		}
 		for _, a := range m.Addresses {
@@ -172,7 +172,7 @@ func lookUp(n layout.Network, name string) (records []dns.RR, known bool) {
 
 // parseReverseName returns the address in a reverse lookup name, such as 2.0.7.10.in-addr.arpa. or
 // a nibble-format name under ip6.arpa.
-func reversed(name string) (netip.Addr, bool) {
+func parseReverseName(name string) (netip.Addr, bool) {
 	text, four := strings.CutSuffix(name, ".in-addr.arpa.")
 	text, six := strings.CutSuffix(text, ".ip6.arpa.")
 	parts := strings.Split(text, ".")
@@ -199,7 +199,7 @@ func (s *service) forward(workload, network string, q *dns.Msg) []byte {
 		return nil
 	}
 	defer s.forwards.release(workload)
-	config, err := dns.ClientConfigFromFile(resolvers)
+	config, err := dns.ClientConfigFromFile(resolvConf)
 	if err != nil {
 		return nil
 	}

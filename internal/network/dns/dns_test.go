@@ -22,9 +22,9 @@ var shop = layout.Network{
 	Members: []layout.Member{
 		{Machine: "web", Addresses: []netip.Addr{netip.MustParseAddr("10.7.0.2"), netip.MustParseAddr("fd07::2")}},
 		{Machine: "db", Addresses: []netip.Addr{netip.MustParseAddr("10.7.0.3")}},
-		{Machine: "app-1", App: "app", Here: true, Addresses: []netip.Addr{netip.MustParseAddr("10.7.0.4")}},
+		{Machine: "app-1", App: "app", Local: true, Addresses: []netip.Addr{netip.MustParseAddr("10.7.0.4")}},
 		{Machine: "app-2", App: "app", Addresses: []netip.Addr{netip.MustParseAddr("10.7.0.5")}},
-		{Machine: "app-3", App: "app", At: netip.MustParseAddr("192.0.2.2"), Addresses: []netip.Addr{netip.MustParseAddr("10.7.0.6")}},
+		{Machine: "app-3", App: "app", Endpoint: netip.MustParseAddr("192.0.2.2"), Addresses: []netip.Addr{netip.MustParseAddr("10.7.0.6")}},
 	},
 }
 
@@ -77,7 +77,7 @@ func reverse(address string) string {
 }
 
 // TestStart sends real queries over UDP and TCP. Hosts outside the network get no reply.
-func TestBegin(t *testing.T) {
+func TestStart(t *testing.T) {
 	server, machine, outside := networktest.NewHost(t), networktest.NewHost(t), networktest.NewHost(t)
 	network := shop
 	networktest.Connect(server, networktest.End{Name: network.Bridge(), Address: "10.7.0.1/24"}, machine, networktest.End{Name: "eth0", Address: "10.7.0.2/24"})
@@ -90,7 +90,7 @@ func TestBegin(t *testing.T) {
 	machine.Do(func() error { return networktest.End{Name: "eth0", Address: "fd07::2/64"}.Up() })
 	var s io.Closer
 	server.Do(func() (err error) {
-		s, err = Begin(func() layout.Network { return network })
+		s, err = Start(func() layout.Network { return network })
 		return err
 	})
 	ask := func(from *networktest.Host, protocol, at string, timeout time.Duration) error {
@@ -134,7 +134,7 @@ func TestBounds(t *testing.T) {
 	asked, released := make(chan struct{}, 1), make(chan struct{})
 	defer close(released)
 	server.Do(func() (err error) {
-		s, err = Begin(func() layout.Network {
+		s, err = Start(func() layout.Network {
 			if slow.Load() {
 				asked <- struct{}{}
 				<-released
@@ -153,12 +153,12 @@ func TestBounds(t *testing.T) {
 		return &dns.Conn{Conn: conn}
 	}
 	question := new(dns.Msg).SetQuestion("db.", dns.TypeA)
-	for range streamsAtOnce {
+	for range maxStreams {
 		dial("tcp")
 	}
 	client := &dns.Client{Net: "tcp", Timeout: time.Second / 2}
 	if _, _, err := client.ExchangeWithConn(question, dial("tcp")); err == nil {
-		t.Errorf("more than %d connections are served at once", streamsAtOnce)
+		t.Errorf("more than %d connections are served at once", maxStreams)
 	}
 
 	slow.Store(true)
@@ -173,7 +173,7 @@ func TestBounds(t *testing.T) {
 		if err != nil {
 			t.Error(err)
 		}
-	case <-time.After(10 * lastWords):
+	case <-time.After(10 * shutdownTimeout):
 		t.Error("a pending query blocked Close")
 	}
 }

@@ -20,7 +20,7 @@ func TestOneWorkloadCannotHoldAllConnections(t *testing.T) {
 	shop.Subnets = shop.Subnets[:1]
 	var s io.Closer
 	server.Do(func() (err error) {
-		s, err = Begin(func() layout.Network { return shop })
+		s, err = Start(func() layout.Network { return shop })
 		return err
 	})
 	defer s.Close()
@@ -36,10 +36,10 @@ func TestOneWorkloadCannotHoldAllConnections(t *testing.T) {
 		return err
 	}
 	held := 0
-	for held < streamsAtOnce && query("10.7.0.2") == nil {
+	for held < maxStreams && query("10.7.0.2") == nil {
 		held++
 	}
-	if held < streamsPerWorkload || held == streamsAtOnce {
+	if held < streamsPerWorkload || held == maxStreams {
 		t.Fatalf("one workload holds %d connections, want %d", held, streamsPerWorkload)
 	}
 	if err := query("10.7.0.3"); err != nil {

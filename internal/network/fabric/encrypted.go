@@ -28,7 +28,7 @@ func (k *kernel) vxlan(links map[string]netlink.Link, n layout.Network) (*netlin
 func HasWireGuard() bool {
 	failed := make(chan error)
 	go func() {
-		failed <- elsewhere(func() error {
+		failed <- inNewNetns(func() error {
 			a := netlink.NewLinkAttrs()
 			a.Name = layout.WireGuard("trial")
 			return netlink.LinkAdd(&netlink.Wireguard{LinkAttrs: a})

@@ -32,12 +32,12 @@ func TestMain(m *testing.M) {
 }
 
 // enableEncryption sets up WireGuard on a server, and returns the server as a peer.
-func (s *server) encrypts(t testing.TB) layout.Peer {
+func (s *server) enableEncryption(t testing.TB) layout.Peer {
 	id := s.fabric.opts.ServerID
 	path := filepath.Join(t.TempDir(), "key")
 	d := wireguard.New(wireguard.Options{ServerID: id, Key: path, Process: []string{os.Args[0], "tunnel"}})
-	s.fabric.opts.Encrypt, s.fabric.opts.Protect = d.Equal, filter.Apply
-	s.fabric.opts.Protected = d.Stands
+	s.fabric.opts.Encrypt, s.fabric.opts.Protect = d.Reconcile, filter.Apply
+	s.fabric.opts.Protected = d.Installed
 	key, err := wireguard.Key(path)
 	if err != nil {
 		t.Fatal(err)
@@ -47,13 +47,13 @@ func (s *server) encrypts(t testing.TB) layout.Peer {
 }
 
 // encryptedViewFrom is like viewFrom, for a network that is encrypted to a single peer.
-func seenEncrypted(from string, where map[*guest]string, peer layout.Peer) layout.Network {
-	n := seen(from, where)
+func encryptedViewFrom(from string, where map[*guest]string, peer layout.Peer) layout.Network {
+	n := viewFrom(from, where)
 	n.Encrypted, n.Peers = true, []layout.Peer{peer}
 	n.Servers = []netip.Addr{peer.Address}
 	for i, m := range n.Members {
-		if m.At.IsValid() {
-			n.Members[i].At = peer.Inner
+		if m.Endpoint.IsValid() {
+			n.Members[i].Endpoint = peer.Inner
 		}
 	}
 	return n
@@ -69,16 +69,16 @@ func TestEncryptedNetwork(t *testing.T) {
 	s1, s2 := newServer(t, at1), newServer(t, at2)
 	networktest.Connect(s1.Host, networktest.End{Name: "eth0", Address: at1 + "/24"}, s2.Host, networktest.End{Name: "eth0", Address: at2 + "/24"})
 	web, far := newGuest(t, "web", "52:54:00:00:00:02", "10.7.0.2"), newGuest(t, "far", "52:54:00:00:00:04", "10.7.0.4")
-	web.starts(s1)
-	far.starts(s2)
+	web.start(s1)
+	far.start(s2)
 	where := map[*guest]string{web: at1, far: at2}
-	peer1, peer2 := s1.encrypts(t), s2.encrypts(t)
-	encrypted := func(from string, peer layout.Peer) layout.Network { return seenEncrypted(from, where, peer) }
-	heard := s2.Hears("eth0", zeros)
+	peer1, peer2 := s1.enableEncryption(t), s2.enableEncryption(t)
+	encrypted := func(from string, peer layout.Peer) layout.Network { return encryptedViewFrom(from, where, peer) }
+	heard := s2.Capture("eth0", zeros)
 	s1.apply(encrypted(at1, peer2))
 	s2.apply(encrypted(at2, peer1))
-	reaches(t, web, far)
-	reaches(t, far, web)
+	checkReachable(t, web, far)
+	checkReachable(t, far, web)
 	if heard() {
 		t.Fatal("traffic was sent in cleartext")
 	}
@@ -94,13 +94,13 @@ func TestEncryptedNetwork(t *testing.T) {
 
 	// With the device down, traffic takes no other route even if one exists. Reapplying repairs the
 	// device.
-	s1.leadsPast(t, peer2.Inner)
-	web.sends(t, far)
+	s1.addBypassRoute(t, peer2.Inner)
+	web.sendUDP(t, far)
 	if heard() {
 		t.Fatal("traffic was sent in cleartext while the WireGuard device was down")
 	}
 	s1.Do(func() error { return s1.fabric.apply(s1.networks, true) })
-	reaches(t, web, far)
+	checkReachable(t, web, far)
 	s1.Do(func() error {
 		l, err := netlink.LinkByIndex(before)
 		if err != nil {
@@ -108,30 +108,30 @@ func TestEncryptedNetwork(t *testing.T) {
 		}
 		return netlink.LinkDel(l)
 	})
-	if !s1.fabric.robbed() {
+	if !s1.fabric.protectionLost() {
 		t.Error("deletion of the WireGuard device was not detected")
 	}
-	silent(t, web, far)
+	checkUnreachable(t, web, far)
 	s1.Do(func() error { return s1.fabric.apply(s1.networks, true) })
-	reaches(t, web, far)
+	checkReachable(t, web, far)
 
 	// A peer whose key does not match its record is unreachable.
 	wrong := peer2
 	wrong.Key = peer1.Key[:20] + peer2.Key[20:]
 	s1.apply(encrypted(at1, wrong))
-	silent(t, web, far)
+	checkUnreachable(t, web, far)
 	s1.apply(encrypted(at1, peer2))
-	reaches(t, web, far)
+	checkReachable(t, web, far)
 	if heard() {
 		t.Fatal("traffic was sent in cleartext")
 	}
 
 	// As a control, unencrypted traffic is visible.
-	plain1, plain2 := seen(at1, where), seen(at2, where)
+	plain1, plain2 := viewFrom(at1, where), viewFrom(at2, where)
 	plain1.Servers, plain2.Servers = []netip.Addr{peer2.Address}, []netip.Addr{peer1.Address}
 	s1.apply(plain1)
 	s2.apply(plain2)
-	reaches(t, web, far)
+	checkReachable(t, web, far)
 	until(t, "unencrypted traffic is visible on the link", heard)
 	s1.Do(func() error {
 		if _, err := netlink.LinkByName(layout.WireGuard(at1)); err == nil {
@@ -142,7 +142,7 @@ func TestEncryptedNetwork(t *testing.T) {
 }
 
 // addBypassRoute sets the WireGuard device down, and adds another route to an address behind it.
-func (s *server) leadsPast(t *testing.T, to netip.Addr) {
+func (s *server) addBypassRoute(t *testing.T, to netip.Addr) {
 	t.Helper()
 	s.Do(func() error {
 		l, err := netlink.LinkByName(layout.WireGuard(s.fabric.opts.ServerID))
@@ -163,7 +163,7 @@ func (s *server) leadsPast(t *testing.T, to netip.Addr) {
 }
 
 // sendUDP sends datagrams without waiting for a reply.
-func (g *guest) sends(t *testing.T, to *guest) {
+func (g *guest) sendUDP(t *testing.T, to *guest) {
 	t.Helper()
 	g.Do(func() error {
 		conn, err := net.Dial("udp", to.Addresses[0].String()+":9")
@@ -192,7 +192,7 @@ func deviceOf(t *testing.T, s *server) (index int) {
 }
 
 // checkUnreachable fails the test if from can reach to.
-func silent(t *testing.T, from, to *guest) {
+func checkUnreachable(t *testing.T, from, to *guest) {
 	t.Helper()
 	err := from.Try(func() error {
 		conn, err := net.DialTimeout("tcp", to.Addresses[0].String()+":9", 300*time.Millisecond)
@@ -213,17 +213,17 @@ func TestEncryptedNetworkAdmitsOnlyItsPeers(t *testing.T) {
 	s1, s2 := newServer(t, at1), newServer(t, at2)
 	networktest.Connect(s1.Host, networktest.End{Name: "eth0", Address: at1 + "/24"}, s2.Host, networktest.End{Name: "eth0", Address: at2 + "/24"})
 	web, far := newGuest(t, "web", "52:54:00:00:00:02", "10.7.0.2"), newGuest(t, "far", "52:54:00:00:00:04", "10.7.0.4")
-	web.starts(s1)
-	far.starts(s2)
+	web.start(s1)
+	far.start(s2)
 	where := map[*guest]string{web: at1, far: at2}
-	peer1, peer2 := s1.encrypts(t), s2.encrypts(t)
-	private := seenEncrypted(at1, where, peer2)
+	peer1, peer2 := s1.enableEncryption(t), s2.enableEncryption(t)
+	private := encryptedViewFrom(at1, where, peer2)
 	shared := layout.Network{ID: "shared", Number: private.Number + 1, Isolated: true, Encrypted: true, Peers: private.Peers}
 	s1.apply(private, shared)
-	s2.apply(seenEncrypted(at2, where, peer1))
-	reaches(t, far, web)
+	s2.apply(encryptedViewFrom(at2, where, peer1))
+	checkReachable(t, far, web)
 
 	private.Peers = nil
 	s1.apply(private, shared)
-	silent(t, far, web)
+	checkUnreachable(t, far, web)
 }

@@ -32,12 +32,12 @@ import (
 const (
 	// resyncInterval is how often the kernel's state is compared with the desired state, in case
 	// other software has changed it.
-	checkEvery = time.Minute
+	resyncInterval = time.Minute
 	// protectCheckInterval is how often the firewall rules and encryption are checked for
 	// existence.
-	guardEvery = time.Second
+	protectCheckInterval = time.Second
 	// initialBackoff is the delay before the first retry. It doubles up to resyncInterval.
-	firstPause = time.Second
+	initialBackoff = time.Second
 )
 
 // Options configures a Fabric. All fields except ForwardFloatingIPs are required.
@@ -60,7 +60,7 @@ type Options struct {
 	Protected func() bool
 	// ForwardFloatingIPs forwards floating IP traffic to the machines in the networks. If it is
 	// nil, this host answers for no floating IP.
-	Lead func([]layout.Network) error
+	ForwardFloatingIPs func([]layout.Network) error
 	// Serve starts the gateway services of the networks that were set up. It is retried until it
 	// succeeds.
 	Serve func([]layout.Network) error
@@ -73,46 +73,46 @@ type Fabric struct {
 
 	mu sync.Mutex
 	// hostLock gives exclusive control of this host's networks. It is nil until acquired.
-	sole   net.Listener
-	kernel *kernel
+	hostLock net.Listener
+	kernel   *kernel
 	// applied holds the networks that were last applied, and errs the failures from applying them.
 	// served is true once their gateway services run.
-	stands   []layout.Network
-	troubles troubles
-	served   bool
+	applied []layout.Network
+	errs    networkErrors
+	served  bool
 	// ipsReleased is signalled when ReleaseStaleIPs has run.
-	settled chan struct{}
+	ipsReleased chan struct{}
 	// noLeftovers is true once the host is known to have no state from an earlier daemon.
-	looked bool
+	noLeftovers bool
 }
 
 // New returns a Fabric, which does nothing until Run or Tap is called.
-func New(o Options) *Fabric { return &Fabric{opts: o, settled: make(chan struct{}, 1)} }
+func New(o Options) *Fabric { return &Fabric{opts: o, ipsReleased: make(chan struct{}, 1)} }
 
 // Run reconciles the kernel's state with the networks until ctx is done. It is idle while there are
 // no networks.
 func (f *Fabric) Run(ctx context.Context) error {
 	defer f.close()
-	check, guard := time.NewTicker(checkEvery), time.NewTicker(guardEvery)
+	check, guard := time.NewTicker(resyncInterval), time.NewTicker(protectCheckInterval)
 	defer check.Stop()
 	defer guard.Stop()
-	afresh, failed, pause := true, "", firstPause
+	resync, failed, pause := true, "", initialBackoff
 	for {
-		networks, changed, err := f.update(afresh)
+		networks, changed, err := f.update(resync)
 		var again <-chan time.Time
 		if err == nil {
-			failed, pause = "", firstPause
+			failed, pause = "", initialBackoff
 		} else {
 			if err.Error() != failed {
 				f.opts.Log.Warn("failed to configure networks; retrying with backoff", "err", err)
 			}
-			failed, again, pause = err.Error(), time.After(pause), min(2*pause, checkEvery)
+			failed, again, pause = err.Error(), time.After(pause), min(2*pause, resyncInterval)
 		}
 		checks, guards := check.C, guard.C
 		if len(networks) == 0 {
 			checks, guards = nil, nil
 		}
-		afresh = false
+		resync = false
 		for waits := true; waits; {
 			select {
 			case <-changed:
@@ -121,15 +121,15 @@ func (f *Fabric) Run(ctx context.Context) error {
 				waits = reflect.DeepEqual(now, networks) // most changes do not affect the networks
 			case <-again:
 				waits = false
-			case <-f.settled:
+			case <-f.ipsReleased:
 				waits = false
 			case <-checks:
-				afresh, waits = true, false
+				resync, waits = true, false
 			case <-guards:
 				f.announce()
-				if f.robbed() {
+				if f.protectionLost() {
 					f.opts.Log.Warn("firewall rules or WireGuard device were removed externally; restoring them")
-					afresh, waits = true, false
+					resync, waits = true, false
 				}
 			case <-ctx.Done():
 				return ctx.Err()
@@ -140,10 +140,10 @@ func (f *Fabric) Run(ctx context.Context) error {
 
 // protectionLost reports whether the firewall rules or the WireGuard device were installed and have
 // since disappeared.
-func (f *Fabric) robbed() bool {
+func (f *Fabric) protectionLost() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.sole != nil && f.troubles[ofAll] == nil && !f.opts.Protected()
+	return f.hostLock != nil && f.errs[allNetworksKey] == nil && !f.opts.Protected()
 }
 
 // Clear removes everything that this server has created on the host, after the server has left its
@@ -163,26 +163,26 @@ func (f *Fabric) close() {
 // release drops the host lock, so that another server on this host can have networks. The caller
 // holds mu.
 func (f *Fabric) release() {
-	if f.sole != nil {
-		_ = f.sole.Close()
+	if f.hostLock != nil {
+		_ = f.hostLock.Close()
 		f.kernel.handle.Close()
-		f.sole, f.kernel = nil, nil
+		f.hostLock, f.kernel = nil, nil
 	}
 }
 
 // update applies the current networks, and returns them with their change channel.
-func (f *Fabric) update(afresh bool) ([]layout.Network, <-chan struct{}, error) {
+func (f *Fabric) update(resync bool) ([]layout.Network, <-chan struct{}, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	networks, changed := f.opts.Networks() // read under mu, or a stale list could remove what Tap has just created
-	return networks, changed, f.apply(networks, afresh)
+	return networks, changed, f.apply(networks, resync)
 }
 
 // apply reconciles the kernel's state with the networks. If resync is true, it rereads that state
 // first. The caller holds mu.
-func (f *Fabric) apply(networks []layout.Network, afresh bool) error {
-	f.stand(networks, afresh)
-	err := errors.Join(f.troubles.all(), f.serve())
+func (f *Fabric) apply(networks []layout.Network, resync bool) error {
+	f.configure(networks, resync)
+	err := errors.Join(f.errs.all(), f.serve())
 	if err == nil && len(networks) == 0 {
 		f.release()
 	}
@@ -194,8 +194,8 @@ func (f *Fabric) serve() error {
 	if f.served {
 		return nil
 	}
-	err := f.opts.Serve(slices.DeleteFunc(slices.Clone(f.stands), func(n layout.Network) bool {
-		return f.troubles[n.ID] != nil
+	err := f.opts.Serve(slices.DeleteFunc(slices.Clone(f.applied), func(n layout.Network) bool {
+		return f.errs[n.ID] != nil
 	}))
 	f.served = err == nil
 	return err
@@ -203,52 +203,52 @@ func (f *Fabric) serve() error {
 
 // configure creates the networks and their firewall rules as far as possible, and records failures
 // in f.errs. The caller holds mu.
-func (f *Fabric) stand(networks []layout.Network, afresh bool) {
-	if len(networks) == 0 && f.sole == nil {
-		if f.looked = f.looked || os.Geteuid() != 0 || !leftovers(f.opts.ServerID) && !f.opts.Protected(); f.looked {
-			f.stands, f.troubles, f.served = nil, nil, true
+func (f *Fabric) configure(networks []layout.Network, resync bool) {
+	if len(networks) == 0 && f.hostLock == nil {
+		if f.noLeftovers = f.noLeftovers || os.Geteuid() != 0 || !leftovers(f.opts.ServerID) && !f.opts.Protected(); f.noLeftovers {
+			f.applied, f.errs, f.served = nil, nil, true
 			return // leave the host untouched
 		}
 	}
-	if !afresh && len(f.troubles) == 0 && reflect.DeepEqual(networks, f.stands) {
+	if !resync && len(f.errs) == 0 && reflect.DeepEqual(networks, f.applied) {
 		return
 	}
 	// Most migrations are between two other servers. Those change only the kernel's forwarding
 	// entries.
-	far := !afresh && len(f.troubles) == 0 && f.sole != nil && reflect.DeepEqual(here(networks), here(f.stands))
-	f.stands, f.served = networks, false
-	if far {
-		f.troubles = f.kernel.equal(networks)
+	remoteOnly := !resync && len(f.errs) == 0 && f.hostLock != nil && reflect.DeepEqual(localView(networks), localView(f.applied))
+	f.applied, f.served = networks, false
+	if remoteOnly {
+		f.errs = f.kernel.reconcile(networks)
 		return
 	}
-	if err := f.begin(); err != nil {
-		f.troubles, f.served = nil, true // there is no network to serve
+	if err := f.lockHost(); err != nil {
+		f.errs, f.served = nil, true // there is no network to serve
 		if len(networks) > 0 {
-			f.troubles = troubles{ofAll: err}
+			f.errs = networkErrors{allNetworksKey: err}
 		}
 		return
 	}
-	if afresh || len(f.troubles) > 0 {
-		f.kernel.forget()
+	if resync || len(f.errs) > 0 {
+		f.kernel.clearCache()
 	}
 	unencrypted := f.opts.Encrypt(networks)
-	f.troubles = f.kernel.equal(networks)
+	f.errs = f.kernel.reconcile(networks)
 	for _, n := range networks {
 		if n.Encrypted {
-			f.troubles.add(n.ID, unencrypted)
+			f.errs.add(n.ID, unencrypted)
 		}
 	}
-	f.troubles.add(ofAll, f.opts.Protect(networks))
-	if f.troubles[ofAll] == nil {
-		f.troubles.add(ofAddresses, f.answer(networks))
+	f.errs.add(allNetworksKey, f.opts.Protect(networks))
+	if f.errs[allNetworksKey] == nil {
+		f.errs.add(floatingIPsKey, f.syncFloatingIPs(networks))
 	}
 }
 
 // localView returns the networks reduced to their members on this server.
-func here(networks []layout.Network) []layout.Network {
+func localView(networks []layout.Network) []layout.Network {
 	networks = slices.Clone(networks)
 	for i, n := range networks {
-		networks[i].Members, networks[i].Later = n.Here(), nil
+		networks[i].Members, networks[i].Updates = n.LocalMembers(), nil
 	}
 	return networks
 }
@@ -257,8 +257,8 @@ var errNotRoot = errors.New("cannot create networks: argon is not running as roo
 
 // lockHost takes exclusive control of this host's networks. Several servers may share a host, and
 // their device names would collide.
-func (f *Fabric) begin() error {
-	if f.sole != nil {
+func (f *Fabric) lockHost() error {
+	if f.hostLock != nil {
 		return nil
 	}
 	if os.Geteuid() != 0 {
@@ -276,14 +276,14 @@ func (f *Fabric) begin() error {
 	if err != nil {
 		return errors.Join(fmt.Errorf("open netlink handle: %w", err), sole.Close())
 	}
-	f.sole, f.kernel = sole, newKernel(handle, f.opts.Address, f.opts.ServerID)
+	f.hostLock, f.kernel = sole, newKernel(handle, f.opts.Address, f.opts.ServerID)
 	return nil
 }
 
 // Tap creates the tap device of a machine's interface in a network, for its hypervisor. The device
 // disappears when the hypervisor exits. The caller must close the file.
 func (f *Fabric) Tap(networkID, machineID, mac string) (tap *os.File, err error) {
-	err = f.plug(networkID, func() error {
+	err = f.attach(networkID, func() error {
 		tap, err = openTap(layout.TapName(machineID, mac))
 		return err
 	})
@@ -295,11 +295,11 @@ func (f *Fabric) Tap(networkID, machineID, mac string) (tap *os.File, err error)
 
 // Veth creates the veth pair of an app instance's interface, and returns the host name of the peer
 // end. The container takes that end, and the pair is deleted with the container.
-func (f *Fabric) Cable(networkID, copyID, mac string) (end string, err error) {
-	end = layout.CableEnd(copyID, mac)
-	for deadline := time.Now().Add(cableTime); ; time.Sleep(cableTime / 100) {
-		err = f.plug(networkID, func() error { return makeCable(layout.TapName(copyID, mac), end, mac) })
-		if !errors.Is(err, errCableTaken) || time.Now().After(deadline) {
+func (f *Fabric) Veth(networkID, instanceID, mac string) (end string, err error) {
+	end = layout.VethPeerName(instanceID, mac)
+	for deadline := time.Now().Add(vethCleanupTimeout); ; time.Sleep(vethCleanupTimeout / 100) {
+		err = f.attach(networkID, func() error { return createVeth(layout.TapName(instanceID, mac), end, mac) })
+		if !errors.Is(err, errVethInUse) || time.Now().After(deadline) {
 			return end, err
 		}
 	}
@@ -307,18 +307,18 @@ func (f *Fabric) Cable(networkID, copyID, mac string) (end string, err error) {
 
 // vethCleanupTimeout bounds the wait for the kernel to delete an exited container's devices, which
 // it does asynchronously.
-const cableTime = 2 * time.Second
+const vethCleanupTimeout = 2 * time.Second
 
 // DeleteVeth removes a veth pair whose peer end no container has taken. A pair that was taken is
 // deleted with its container.
-func (f *Fabric) DropCable(end string) {
+func (f *Fabric) DeleteVeth(end string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	_ = dropCable(end) // on failure, creating the instance's next pair removes it
+	_ = deleteVeth(end) // on failure, creating the instance's next pair removes it
 }
 
 // attach calls open to create a device, and connects the device to a network.
-func (f *Fabric) plug(networkID string, open func() error) error {
+func (f *Fabric) attach(networkID string, open func() error) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	networks, _ := f.opts.Networks()
@@ -326,21 +326,21 @@ func (f *Fabric) plug(networkID string, open func() error) error {
 	if i < 0 {
 		return fmt.Errorf("network %s is not known on this server yet", networkID)
 	}
-	f.stand(networks, false)
-	if err := f.troubles.of(networkID); err != nil {
+	f.configure(networks, false)
+	if err := f.errs.forNetwork(networkID); err != nil {
 		return err
 	}
 	if err := open(); err != nil {
 		return fmt.Errorf("create interface device in network %s: %w", networks[i].Name, err)
 	}
 	// Attach the new device.
-	if err := f.kernel.equal(networks).of(networkID); err != nil {
+	if err := f.kernel.reconcile(networks).forNetwork(networkID); err != nil {
 		return err
 	}
 	f.served = false // the device may need its own DHCP server
 	_ = f.serve()    // Run retries and logs any failure
-	if len(networks[i].Addresses) > 0 {
-		f.troubles.add(ofAddresses, f.answer(networks)) // the machine can run without them, and Run retries
+	if len(networks[i].FloatingIPs) > 0 {
+		f.errs.add(floatingIPsKey, f.syncFloatingIPs(networks)) // the machine can run without them, and Run retries
 	}
 	return nil
 }

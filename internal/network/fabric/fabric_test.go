@@ -62,7 +62,7 @@ func newGuest(t testing.TB, name, mac, address string) *guest {
 }
 
 // start connects the guest to a server.
-func (g *guest) starts(on *server) {
+func (g *guest) start(on *server) {
 	length := "/24"
 	if g.Addresses[0].Is6() {
 		length = "/64"
@@ -72,7 +72,7 @@ func (g *guest) starts(on *server) {
 }
 
 // stop deletes the guest's veth pair.
-func (g *guest) stops() {
+func (g *guest) stop() {
 	g.Do(func() error {
 		l, err := netlink.LinkByName("eth0")
 		if err != nil {
@@ -84,15 +84,15 @@ func (g *guest) stops() {
 
 // viewFrom returns the network as one server sees it. where maps each guest to its server's
 // address.
-func seen(from string, where map[*guest]string) layout.Network {
+func viewFrom(from string, where map[*guest]string) layout.Network {
 	n := layout.Network{ID: "n", Name: "shop", Number: 70000, Subnets: []netip.Prefix{subnet}}
 	for g, at := range where {
 		m := g.Member
-		if m.Here = at == from; m.Here {
+		if m.Local = at == from; m.Local {
 			m.Tap = layout.TapName(g.Machine, g.MAC)
 			n.Members = slices.Insert(n.Members, 0, m)
 		} else {
-			m.At = netip.MustParseAddr(at)
+			m.Endpoint = netip.MustParseAddr(at)
 			n.Members = append(n.Members, m)
 		}
 	}
@@ -117,7 +117,7 @@ func echo(g *guest) {
 }
 
 // checkReachable sends several packets' worth of data and reads it back.
-func reaches(t *testing.T, from, to *guest) {
+func checkReachable(t *testing.T, from, to *guest) {
 	t.Helper()
 	echo(to)
 	var conn net.Conn
@@ -146,37 +146,37 @@ func TestNetworkAcrossServers(t *testing.T) {
 	web := newGuest(t, "web", "52:54:00:00:00:02", "10.7.0.2")
 	db := newGuest(t, "db", "52:54:00:00:00:03", "10.7.0.3")
 	far := newGuest(t, "far", "52:54:00:00:00:04", "10.7.0.4")
-	web.starts(s1)
-	db.starts(s1)
-	far.starts(s2)
+	web.start(s1)
+	db.start(s1)
+	far.start(s2)
 
 	where := map[*guest]string{web: at1, db: at1, far: at2}
-	s1.apply(seen(at1, where))
-	s2.apply(seen(at2, where))
-	reaches(t, web, db)
-	reaches(t, web, far)
-	reaches(t, far, db)
+	s1.apply(viewFrom(at1, where))
+	s2.apply(viewFrom(at2, where))
+	checkReachable(t, web, db)
+	checkReachable(t, web, far)
+	checkReachable(t, far, db)
 
-	db.stops()
-	db.starts(s2)
+	db.stop()
+	db.start(s2)
 	where[db] = at2
-	s1.apply(seen(at1, where))
-	s2.apply(seen(at2, where))
-	reaches(t, web, db)
-	reaches(t, far, db)
+	s1.apply(viewFrom(at1, where))
+	s2.apply(viewFrom(at2, where))
+	checkReachable(t, web, db)
+	checkReachable(t, far, db)
 
 	// A restarted daemon adopts the existing devices and repairs external changes.
 	s1.fabric.close()
 	s1.Do(func() error {
-		l, err := netlink.LinkByName(seen(at1, where).Tunnel())
+		l, err := netlink.LinkByName(viewFrom(at1, where).Tunnel())
 		if err != nil {
 			return err
 		}
 		return netlink.LinkDel(l)
 	})
 	s1.fabric = New(s1.fabric.opts)
-	s1.apply(seen(at1, where))
-	reaches(t, web, far)
+	s1.apply(viewFrom(at1, where))
+	checkReachable(t, web, far)
 
 	s1.apply()
 	s1.Do(func() error {
@@ -210,7 +210,7 @@ func TestOneFabricOnAHost(t *testing.T) {
 
 // TestForeignDevices checks that devices created by others are kept regardless of their names, and
 // that a server without networks changes nothing and does not take the host lock.
-func TestOthersDevices(t *testing.T) {
+func TestForeignDevices(t *testing.T) {
 	s := newServer(t, "192.0.2.1")
 	foreign := []string{"argon0", "argonb1", "argonb2"}
 	s.Do(func() error {
@@ -233,7 +233,7 @@ func TestOthersDevices(t *testing.T) {
 		return nil
 	}
 	s.Do(func() error { return s.fabric.apply(nil, true) })
-	if s.fabric.sole != nil {
+	if s.fabric.hostLock != nil {
 		t.Error("a server without networks holds the host lock")
 	}
 
@@ -274,21 +274,21 @@ func TestOthersDevices(t *testing.T) {
 func TestRate(t *testing.T) {
 	s := newServer(t, "192.0.2.1")
 	web, db := newGuest(t, "web", "52:54:00:00:00:02", "10.7.0.2"), newGuest(t, "db", "52:54:00:00:00:03", "10.7.0.3")
-	web.starts(s)
-	db.starts(s)
+	web.start(s)
+	db.start(s)
 	where := map[*guest]string{web: "192.0.2.1", db: "192.0.2.1"}
-	s.apply(seen("192.0.2.1", where))
+	s.apply(viewFrom("192.0.2.1", where))
 	web.Rate = 500_000
-	s.apply(seen("192.0.2.1", where))
+	s.apply(viewFrom("192.0.2.1", where))
 	begun := time.Now()
 	for range 10 {
-		reaches(t, db, web) // 100,000 bytes
+		checkReachable(t, db, web) // 100,000 bytes
 	}
 	if took := time.Since(begun); took < time.Second {
 		t.Errorf("received a million bytes in %v, want at least 1s", took)
 	}
 	web.Rate = 0
-	s.apply(seen("192.0.2.1", where))
+	s.apply(viewFrom("192.0.2.1", where))
 	s.Do(func() error {
 		l, err := netlink.LinkByName(layout.TapName("web", web.MAC))
 		if err != nil {

@@ -21,9 +21,9 @@ func TestForgedVXLANFrames(t *testing.T) {
 	networktest.Connect(s.Host, networktest.End{Name: "eth0", Address: at + "/24"}, attacker, networktest.End{Name: "eth0", Address: peer + "/24"})
 	web, db := newGuest(t, "web", "52:54:00:00:00:02", "10.7.0.2"), newGuest(t, "db", "52:54:00:00:00:03", "10.7.0.3")
 	far := newGuest(t, "far", "52:54:00:00:00:04", "10.7.0.4")
-	web.starts(s)
-	db.starts(s)
-	n := seen(at, map[*guest]string{web: at, db: at, far: peer})
+	web.start(s)
+	db.start(s)
+	n := viewFrom(at, map[*guest]string{web: at, db: at, far: peer})
 	n.Servers = []netip.Addr{netip.MustParseAddr(peer)}
 	gateway := gatewayMAC(n).String()
 
@@ -63,7 +63,7 @@ func TestForgedVXLANFrames(t *testing.T) {
 		if tt.dst == gateway {
 			receiver, device = s.Host, n.Bridge()
 		}
-		gotPayload, gotMarker := receiver.Hears(device, payload), web.Hears("eth0", marker)
+		gotPayload, gotMarker := receiver.Capture(device, payload), web.Capture("eth0", marker)
 		inject(tt.src, tt.dst, payload)
 		inject(far.MAC, web.MAC, marker) // a valid frame that follows the forged one
 		until(t, "the valid frame arrives", gotMarker)

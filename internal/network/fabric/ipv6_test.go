@@ -25,22 +25,22 @@ func TestIPv6AcrossServers(t *testing.T) {
 	s1, s2 := newServer(t, at1), newServer(t, at2)
 	networktest.Connect(s1.Host, networktest.End{Name: "eth0", Address: at1 + "/64"}, s2.Host, networktest.End{Name: "eth0", Address: at2 + "/64"})
 	web, db := newGuest(t, "web", "52:54:00:00:00:02", "fd07::2"), newGuest(t, "db", "52:54:00:00:00:03", "fd07::3")
-	web.starts(s1)
-	db.starts(s2)
+	web.start(s1)
+	db.start(s2)
 	where := map[*guest]string{web: at1, db: at2}
 	apply := func() {
 		for at, s := range map[string]*server{at1: s1, at2: s2} {
-			n := seen(at, where)
+			n := viewFrom(at, where)
 			n.Subnets = []netip.Prefix{subnet6}
 			s.apply(n)
 		}
 	}
 	apply()
 	apply() // must be idempotent
-	reaches(t, web, db)
+	checkReachable(t, web, db)
 	for _, s := range []*server{s1, s2} {
 		s.Do(func() error {
-			l, err := netlink.LinkByName(seen(at1, where).Bridge())
+			l, err := netlink.LinkByName(viewFrom(at1, where).Bridge())
 			if err != nil {
 				return err
 			}
@@ -56,16 +56,16 @@ func TestIPv6AcrossServers(t *testing.T) {
 			return err
 		})
 	}
-	db.stops()
-	db.starts(s1)
+	db.stop()
+	db.start(s1)
 	where[db] = at1
 	apply()
-	reaches(t, web, db)
+	checkReachable(t, web, db)
 }
 
 // TestKeepsAdvertisedDefaultRoute checks that a server keeps a default route from router
 // advertisements when it becomes a network's gateway.
-func TestStayHost(t *testing.T) {
+func TestKeepsAdvertisedDefaultRoute(t *testing.T) {
 	s, router := newServer(t, "2001:db8::1"), networktest.NewHost(t)
 	networktest.Connect(s.Host, networktest.End{Name: "eth0", Address: "2001:db8::1/64"}, router, networktest.End{Name: "eth0", Address: "fe80::9/64"})
 	networktest.Connect(s.Host, networktest.End{Name: "eth1"}, router, networktest.End{Name: "eth1"})
@@ -85,7 +85,7 @@ func TestStayHost(t *testing.T) {
 			return conn.WriteTo(&ndp.RouterAdvertisement{RouterLifetime: time.Hour}, nil, netip.MustParseAddr("ff02::1"))
 		})
 	}
-	hasWayOut := func() (found bool) {
+	hasDefaultRoute := func() (found bool) {
 		s.Do(func() error {
 			list, err := netlink.RouteList(nil, netlink.FAMILY_V6)
 			found = slices.ContainsFunc(list, func(r netlink.Route) bool { return r.Gw.Equal(net.ParseIP("fe80::9")) })
@@ -93,14 +93,14 @@ func TestStayHost(t *testing.T) {
 		})
 		return found
 	}
-	until(t, "the host has a default route", func() bool { advertise(); return hasWayOut() })
+	until(t, "the host has a default route", func() bool { advertise(); return hasDefaultRoute() })
 	s.apply(layout.Network{ID: "n", Name: "shop", Number: 1, Subnets: []netip.Prefix{subnet6}})
-	if !hasWayOut() {
+	if !hasDefaultRoute() {
 		t.Error("the host lost its default route")
 	}
 	s.Do(func() error {
-		if is(forward6) != "1" || is(listens("eth0")) != "2" || is(listens("eth1")) != "0" {
-			t.Errorf("forwarding = %s, accept_ra = %s on eth0 and %s on eth1; want 1, 2 and 0", is(forward6), is(listens("eth0")), is(listens("eth1")))
+		if readSysctl(forward6) != "1" || readSysctl(listens("eth0")) != "2" || readSysctl(listens("eth1")) != "0" {
+			t.Errorf("forwarding = %s, accept_ra = %s on eth0 and %s on eth1; want 1, 2 and 0", readSysctl(forward6), readSysctl(listens("eth0")), readSysctl(listens("eth1")))
 		}
 		return nil
 	})

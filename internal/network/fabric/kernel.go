@@ -29,9 +29,9 @@ type kernel struct {
 	mark string
 	// installed caches each device's entries by interface index. A recreated device has a new
 	// index.
-	told map[int]map[entry]struct{}
+	installed map[int]map[entry]struct{}
 	// synced holds the networks whose entries are fully installed, by ID.
-	knows map[string]layout.Network
+	synced map[string]layout.Network
 	// rates caches the rate limit of each tap, by interface index.
 	rates map[int]uint64
 	// announced holds recently acquired floating IPs with pending announcements. See floatingip.go.
@@ -41,7 +41,7 @@ type kernel struct {
 func newKernel(h *netlink.Handle, address, serverID string) *kernel {
 	return &kernel{
 		handle: h, local: net.ParseIP(address), serverID: serverID, mark: layout.Mark(serverID),
-		told: map[int]map[entry]struct{}{}, knows: map[string]layout.Network{}, rates: map[int]uint64{}, announced: map[netip.Addr]announcement{},
+		installed: map[int]map[entry]struct{}{}, synced: map[string]layout.Network{}, rates: map[int]uint64{}, announced: map[netip.Addr]announcement{},
 	}
 }
 
@@ -59,12 +59,12 @@ func isOwn(l netlink.Link, mark string) bool {
 
 // leftovers reports whether an earlier daemon of this server left devices behind.
 func leftovers(serverID string) bool {
-	list, err := whole(netlink.LinkList)
+	list, err := retryDump(netlink.LinkList)
 	return err == nil && slices.ContainsFunc(list, func(l netlink.Link) bool { return isOwn(l, layout.Mark(serverID)) })
 }
 
 // retryDump repeats a netlink dump that was interrupted by a concurrent change.
-func whole[T any](list func() ([]T, error)) (all []T, err error) {
+func retryDump[T any](list func() ([]T, error)) (all []T, err error) {
 	for range 10 {
 		if all, err = list(); !errors.Is(err, netlink.ErrDumpInterrupted) {
 			break
@@ -74,15 +74,15 @@ func whole[T any](list func() ([]T, error)) (all []T, err error) {
 }
 
 // clearCache forces the kernel's state to be read again.
-func (k *kernel) forget() {
-	clear(k.told)
-	clear(k.knows)
+func (k *kernel) clearCache() {
+	clear(k.installed)
+	clear(k.synced)
 	clear(k.rates)
 }
 
 // links returns the devices that this server has created, and all taps, by name.
 func (k *kernel) links() (map[string]netlink.Link, error) {
-	list, err := whole(k.handle.LinkList)
+	list, err := retryDump(k.handle.LinkList)
 	if err != nil {
 		return nil, fmt.Errorf("list network devices: %w", err)
 	}
@@ -97,11 +97,11 @@ func (k *kernel) links() (map[string]netlink.Link, error) {
 
 // reconcile creates the networks and removes this server's other networks. A failure in one network
 // does not affect the others.
-func (k *kernel) equal(networks []layout.Network) troubles {
-	failed := troubles{}
+func (k *kernel) reconcile(networks []layout.Network) networkErrors {
+	failed := networkErrors{}
 	links, err := k.links()
 	if err != nil {
-		failed.add(ofAll, err)
+		failed.add(allNetworksKey, err)
 		return failed
 	}
 	for _, n := range networks {
@@ -109,7 +109,7 @@ func (k *kernel) equal(networks []layout.Network) troubles {
 			failed.add(n.ID, fmt.Errorf("network %s: %w", n.Name, err))
 		}
 	}
-	maps.DeleteFunc(k.knows, func(id string, _ layout.Network) bool {
+	maps.DeleteFunc(k.synced, func(id string, _ layout.Network) bool {
 		return !slices.ContainsFunc(networks, func(n layout.Network) bool { return n.ID == id })
 	})
 	wanted := devices(networks, k.serverID)
@@ -126,10 +126,10 @@ func (k *kernel) equal(networks []layout.Network) troubles {
 
 func (k *kernel) network(links map[string]netlink.Link, n layout.Network) error {
 	if n.LAN != "" {
-		return k.lan(links, n)
+		return k.bridged(links, n)
 	}
 	if !n.Isolated {
-		if err := forward(n); err != nil {
+		if err := enableForwarding(n); err != nil {
 			return err
 		}
 	}
@@ -144,31 +144,31 @@ func (k *kernel) network(links map[string]netlink.Link, n layout.Network) error 
 	if err := setLocked(links[n.Tunnel()], !routedThroughTunnel(n)); err != nil {
 		return err
 	}
-	if err := k.plugAll(links, bridge, n, n.MTU(), func(tap netlink.Link) error {
+	if err := k.attachTaps(links, bridge, n, n.MTU(), func(tap netlink.Link) error {
 		return errors.Join(k.handle.LinkSetLearning(tap, false), k.handle.LinkSetFlood(tap, false))
 	}); err != nil {
 		return err
 	}
-	return k.learn(links, n)
+	return k.syncEntries(links, n)
 }
 
 // syncEntries installs a network's FDB and neighbour entries. If an earlier version of the network
 // is already synced, the cost is proportional to the change.
-func (k *kernel) learn(links map[string]netlink.Link, n layout.Network) error {
-	were, are, follows := n.Since(k.knows[n.ID])
-	delete(k.knows, n.ID) // restored on success
+func (k *kernel) syncEntries(links map[string]netlink.Link, n layout.Network) error {
+	were, are, incremental := n.Since(k.synced[n.ID])
+	delete(k.synced, n.ID) // restored on success
 	for _, device := range []string{n.Bridge(), n.Tunnel()} {
-		follows = follows && k.told[links[device].Attrs().Index] != nil // the device may have been recreated
+		incremental = incremental && k.installed[links[device].Attrs().Index] != nil // the device may have been recreated
 	}
 	members := n.All()
-	if follows {
-		members = slices.Values(append(are, n.Here()...)) // local members may have new devices
+	if incremental {
+		members = slices.Values(append(are, n.LocalMembers()...)) // local members may have new devices
 	}
-	wanted, over := entries(n, members), entries(n, slices.Values(were))
+	wanted, stale := entries(n, members), entries(n, slices.Values(were))
 	// Add before deleting, so that a migrated machine is immediately reachable at its new location.
 	for device, of := range wanted {
 		if l := links[device]; l != nil { // a guest that is not running has no device yet
-			if err := k.tell(l, of); err != nil {
+			if err := k.addEntries(l, of); err != nil {
 				return err
 			}
 		}
@@ -178,14 +178,14 @@ func (k *kernel) learn(links map[string]netlink.Link, n layout.Network) error {
 		if l == nil {
 			continue
 		}
-		if !follows {
-			over[device] = k.told[l.Attrs().Index]
+		if !incremental {
+			stale[device] = k.installed[l.Attrs().Index]
 		}
-		if err := k.untell(l, missing(over[device], of), of); err != nil {
+		if err := k.deleteEntries(l, missing(stale[device], of), of); err != nil {
 			return err
 		}
 	}
-	k.knows[n.ID] = n
+	k.synced[n.ID] = n
 	return nil
 }
 
@@ -200,10 +200,10 @@ func (k *kernel) bridge(l netlink.Link, n layout.Network) (netlink.Link, error) 
 		}
 		l = b
 	}
-	if err := speakIPv6(n); err != nil {
+	if err := enableIPv6(n); err != nil {
 		return nil, err
 	}
-	has, err := whole(func() ([]netlink.Addr, error) { return k.handle.AddrList(l, netlink.FAMILY_ALL) })
+	has, err := retryDump(func() ([]netlink.Addr, error) { return k.handle.AddrList(l, netlink.FAMILY_ALL) })
 	if err != nil {
 		return nil, fmt.Errorf("list addresses: %w", err)
 	}
@@ -259,13 +259,13 @@ func (k *kernel) tunnel(links map[string]netlink.Link, bridge netlink.Link, n la
 
 // attachTaps attaches the guests' devices to their network's bridge. It calls set on each port
 // before the port forwards packets.
-func (k *kernel) plugAll(links map[string]netlink.Link, bridge netlink.Link, n layout.Network, mtu int, set func(port netlink.Link) error) error {
-	for _, m := range n.Here() {
+func (k *kernel) attachTaps(links map[string]netlink.Link, bridge netlink.Link, n layout.Network, mtu int, set func(port netlink.Link) error) error {
+	for _, m := range n.LocalMembers() {
 		tap := links[m.Tap]
 		if tap == nil {
 			continue
 		}
-		if err := k.hold(tap, m.Rate); err != nil {
+		if err := k.setRateLimit(tap, m.Rate); err != nil {
 			return fmt.Errorf("device %s of machine %s: %w", m.Tap, m.Machine, err)
 		}
 		if tap.Attrs().MasterIndex == bridge.Attrs().Index {
@@ -313,15 +313,15 @@ func (k *kernel) add(l netlink.Link, about string) error {
 }
 
 // addEntries installs the wanted entries that a device lacks.
-func (k *kernel) tell(l netlink.Link, wanted map[entry]struct{}) error {
+func (k *kernel) addEntries(l netlink.Link, wanted map[entry]struct{}) error {
 	index := l.Attrs().Index
-	has := k.told[index]
+	has := k.installed[index]
 	if has == nil {
 		var err error
-		if has, err = k.read(l); err != nil {
+		if has, err = k.readEntries(l); err != nil {
 			return err
 		}
-		k.told[index] = has
+		k.installed[index] = has
 	}
 	for _, e := range missing(wanted, has) {
 		if err := k.handle.NeighSet(e.neigh(index)); err != nil {
@@ -333,26 +333,26 @@ func (k *kernel) tell(l netlink.Link, wanted map[entry]struct{}) error {
 }
 
 // deleteEntries deletes a device's stale entries.
-func (k *kernel) untell(l netlink.Link, over []entry, wanted map[entry]struct{}) error {
-	if len(over) == 0 {
+func (k *kernel) deleteEntries(l netlink.Link, stale []entry, wanted map[entry]struct{}) error {
+	if len(stale) == 0 {
 		return nil
 	}
 	index := l.Attrs().Index
-	given := map[netip.Addr]bool{} // reassigned addresses, whose new entries a delete would remove
+	reassigned := map[netip.Addr]bool{} // reassigned addresses, whose new entries a delete would remove
 	for e := range wanted {
-		given[e.ip] = given[e.ip] || e.kind == neighbour
+		reassigned[e.ip] = reassigned[e.ip] || e.kind == neighbourEntry
 	}
-	for _, e := range over {
-		if _, has := k.told[index][e]; !has {
+	for _, e := range stale {
+		if _, has := k.installed[index][e]; !has {
 			continue
 		}
-		if e.kind != neighbour || !given[e.ip] {
+		if e.kind != neighbourEntry || !reassigned[e.ip] {
 			err := k.handle.NeighDel(e.neigh(index))
 			if err != nil && !errors.Is(err, unix.ENOENT) { // ENOENT: already replaced by a newer entry
 				return fmt.Errorf("delete FDB or neighbour entry for %s on %s: %w", e.mac, e.device, err)
 			}
 		}
-		delete(k.told[index], e)
+		delete(k.installed[index], e)
 	}
 	return nil
 }
@@ -362,11 +362,11 @@ func (e entry) neigh(index int) *netlink.Neigh {
 	mac, _ := net.ParseMAC(e.mac) // the catalog holds only valid addresses
 	n := &netlink.Neigh{LinkIndex: index, Family: unix.AF_BRIDGE, HardwareAddr: mac, IP: e.ip.AsSlice()}
 	switch e.kind {
-	case port:
+	case portEntry:
 		n.Flags, n.State = netlink.NTF_MASTER, netlink.NUD_NOARP // PERMANENT would make it a local address of the bridge
-	case tunnel:
+	case tunnelEntry:
 		n.Flags, n.State = netlink.NTF_SELF, netlink.NUD_PERMANENT
-	case neighbour:
+	case neighbourEntry:
 		n.Family, n.State = unix.AF_INET, netlink.NUD_PERMANENT
 		if e.ip.Is6() {
 			n.Family = unix.AF_INET6
@@ -376,10 +376,10 @@ func (e entry) neigh(index int) *netlink.Neigh {
 }
 
 // readEntries returns a device's statically configured entries.
-func (k *kernel) read(l netlink.Link) (map[entry]struct{}, error) {
+func (k *kernel) readEntries(l netlink.Link) (map[entry]struct{}, error) {
 	has := map[entry]struct{}{}
 	for _, family := range []int{unix.AF_BRIDGE, unix.AF_INET, unix.AF_INET6} {
-		list, err := whole(func() ([]netlink.Neigh, error) { return k.handle.NeighList(l.Attrs().Index, family) })
+		list, err := retryDump(func() ([]netlink.Neigh, error) { return k.handle.NeighList(l.Attrs().Index, family) })
 		if err != nil {
 			return nil, fmt.Errorf("list FDB and neighbour entries of %s: %w", l.Attrs().Name, err)
 		}
@@ -388,11 +388,11 @@ func (k *kernel) read(l netlink.Link) (map[entry]struct{}, error) {
 			ip, _ := netip.AddrFromSlice(n.IP)
 			switch {
 			case family != unix.AF_BRIDGE && n.State == netlink.NUD_PERMANENT:
-				e.kind, e.ip = neighbour, ip.Unmap()
+				e.kind, e.ip = neighbourEntry, ip.Unmap()
 			case family == unix.AF_BRIDGE && n.Flags&netlink.NTF_SELF != 0 && ip.IsValid():
-				e.kind, e.ip = tunnel, ip.Unmap()
+				e.kind, e.ip = tunnelEntry, ip.Unmap()
 			case family == unix.AF_BRIDGE && n.Flags&netlink.NTF_SELF == 0 && n.State == netlink.NUD_NOARP:
-				e.kind = port
+				e.kind = portEntry
 			default:
 				continue
 			}
@@ -404,8 +404,8 @@ func (k *kernel) read(l netlink.Link) (map[entry]struct{}, error) {
 
 // createVeth creates a veth pair. It first deletes any pair with the same name that an earlier
 // daemon left behind.
-func makeCable(name, end, mac string) error {
-	if err := dropCable(end); err != nil {
+func createVeth(name, end, mac string) error {
+	if err := deleteVeth(end); err != nil {
 		return err
 	}
 	hardware, err := net.ParseMAC(mac)
@@ -416,15 +416,15 @@ func makeCable(name, end, mac string) error {
 	attributes.Name = name
 	err = netlink.LinkAdd(&netlink.Veth{LinkAttrs: attributes, PeerName: end, PeerHardwareAddr: hardware})
 	if errors.Is(err, unix.EEXIST) {
-		err = errCableTaken
+		err = errVethInUse
 	}
 	return err
 }
 
-var errCableTaken = errors.New("device is in use: the previous container has not exited yet")
+var errVethInUse = errors.New("device is in use: the previous container has not exited yet")
 
 // deleteVeth deletes a veth pair if no container has taken its peer end.
-func dropCable(end string) error {
+func deleteVeth(end string) error {
 	old, err := netlink.LinkByName(end)
 	if err != nil {
 		return nil //nolint:nilerr // there is none

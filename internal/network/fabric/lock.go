@@ -15,7 +15,7 @@ import (
 // tunnel: for a firewall rule that admits it, or for a floating IP during a live migration. Such
 // frames have the gateway's source MAC address, which a locked port drops.
 func routedThroughTunnel(n layout.Network) bool {
-	return len(n.Addresses) > 0 || slices.ContainsFunc(n.Rules, func(r layout.Rule) bool { return r.Allow && !r.Out })
+	return len(n.FloatingIPs) > 0 || slices.ContainsFunc(n.Rules, func(r layout.Rule) bool { return r.Allow && !r.Out })
 }
 
 // setLocked sets the "locked" flag of a bridge port (bridge(8)). A locked port drops frames whose

@@ -18,7 +18,7 @@ import (
 
 // largeNetworkState returns a catalog with one network of the given number of machines, 20 per
 // server.
-func crowd(machines int) *catalog.State {
+func largeNetworkState(machines int) *catalog.State {
 	st := catalog.NewState()
 	st.Networks.Put("shop", &argonv1.Network{Meta: &argonv1.Meta{Id: "shop", Name: "shop"}, Vni: 1, Spec: &argonv1.NetworkSpec{
 		Kind: &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{Subnets: []string{"10.0.0.0/8"}}},
@@ -48,7 +48,7 @@ func BenchmarkMoved(b *testing.B) {
 	const machines = 100_000
 	for where, to := range map[string]string{"elsewhere": "s2", "here": "s0"} {
 		b.Run(where, func(b *testing.B) {
-			st, s := crowd(machines), newServer(b, "11.0.0.1")
+			st, s := largeNetworkState(machines), newServer(b, "11.0.0.1")
 			s.fabric.opts.Protect = filter.Apply
 			list := layout.Of(st, "s0")
 			s.apply(list...)
@@ -60,7 +60,7 @@ func BenchmarkMoved(b *testing.B) {
 				is.Assignment.ServerId = on
 				st = st.Clone()
 				st.Machines.Put("m30", is)
-				list = layout.After(list, st, "s0", []layout.Change{{Was: was, Is: is}})
+				list = layout.Update(list, st, "s0", []layout.Change{{Old: was, New: is}})
 				s.apply(list...)
 			}
 		})
@@ -69,8 +69,8 @@ func BenchmarkMoved(b *testing.B) {
 
 // TestIncrementalUpdate checks that incremental updates produce the same kernel entries as a full
 // sync.
-func TestMoved(t *testing.T) {
-	st, s := crowd(100), newServer(t, "11.0.0.1")
+func TestIncrementalUpdate(t *testing.T) {
+	st, s := largeNetworkState(100), newServer(t, "11.0.0.1")
 	list := layout.Of(st, "s0")
 	s.apply(list...)
 	now := func(id string) *argonv1.Machine { return proto.CloneOf(st.Machines.Get(id)) }
@@ -91,12 +91,12 @@ func TestMoved(t *testing.T) {
 		st = st.Clone()
 		var changes []layout.Change
 		for id, m := range step.machines {
-			changes = append(changes, layout.Change{Was: st.Machines.Get(id), Is: m})
+			changes = append(changes, layout.Change{Old: st.Machines.Get(id), New: m})
 			if st.Machines.Delete(id); m != nil {
 				st.Machines.Put(id, m)
 			}
 		}
-		list = layout.After(list, st, "s0", changes)
+		list = layout.Update(list, st, "s0", changes)
 		s.apply(list...)
 		anew := layout.Of(st, "s0")[0]
 		for _, device := range []string{anew.Bridge(), anew.Tunnel()} {
@@ -105,7 +105,7 @@ func TestMoved(t *testing.T) {
 				if err != nil {
 					return err
 				}
-				has, err := s.fabric.kernel.read(l)
+				has, err := s.fabric.kernel.readEntries(l)
 				if wanted := entries(anew, anew.All())[device]; !maps.Equal(has, wanted) {
 					t.Errorf("%s: device %s lacks %v and has extra %v", step.what, device, missing(wanted, has), missing(has, wanted))
 				}

@@ -28,12 +28,12 @@ type kind uint8
 
 const (
 	// portEntry is a bridge FDB entry: the MAC address is behind this port.
-	port kind = iota
+	portEntry kind = iota
 	// tunnelEntry is a VXLAN FDB entry: the MAC address is on the server at ip.
-	tunnel
+	tunnelEntry
 	// neighbourEntry maps ip to the MAC address. The bridge uses it to answer ARP and NDP for
 	// remote machines, so those requests never cross the tunnel.
-	neighbour
+	neighbourEntry
 )
 
 // entries returns the entries for the given members of a network, by device name.
@@ -47,16 +47,16 @@ func entries(n layout.Network, members iter.Seq[layout.Member]) map[string]map[e
 	}
 	for m := range members {
 		switch {
-		case m.Here:
-			add(entry{kind: port, device: m.Tap, mac: m.MAC})
-		case m.At.IsValid():
-			add(entry{kind: port, device: n.Tunnel(), mac: m.MAC})
-			add(entry{kind: tunnel, device: n.Tunnel(), mac: m.MAC, ip: m.At})
+		case m.Local:
+			add(entry{kind: portEntry, device: m.Tap, mac: m.MAC})
+		case m.Endpoint.IsValid():
+			add(entry{kind: portEntry, device: n.Tunnel(), mac: m.MAC})
+			add(entry{kind: tunnelEntry, device: n.Tunnel(), mac: m.MAC, ip: m.Endpoint})
 		default:
 			continue // not running
 		}
 		for _, a := range m.Addresses {
-			add(entry{kind: neighbour, device: n.Bridge(), mac: m.MAC, ip: a})
+			add(entry{kind: neighbourEntry, device: n.Bridge(), mac: m.MAC, ip: a})
 		}
 	}
 	return all
@@ -75,33 +75,35 @@ func gateways(n layout.Network) []string {
 	for _, p := range n.Subnets {
 		list = append(list, fmt.Sprintf("%s/%d", ipam.Gateway(p), p.Bits()))
 		if p.Addr().Is6() {
-			list = append(list, fmt.Sprintf("%s/64", ipam.Link))
+			list = append(list, fmt.Sprintf("%s/64", ipam.LinkLocalGateway))
 		}
 	}
 	return list
 }
 
 // networkErrors holds failures by network ID. Networks without an entry are working.
-type troubles map[string]error
+type networkErrors map[string]error
 
 const (
 	// allNetworksKey is the key for failures that affect every network.
-	ofAll = ""
+	allNetworksKey = ""
 	// floatingIPsKey is the key for floating IP failures, which do not keep machines from running.
-	ofAddresses = "addresses"
+	floatingIPsKey = "addresses"
 )
 
-func (t troubles) add(of string, err error) {
+func (t networkErrors) add(of string, err error) {
 	if err != nil {
 		t[of] = errors.Join(t[of], err)
 	}
 }
 
 // forNetwork returns the errors that keep a network from working.
-func (t troubles) of(networkID string) error { return errors.Join(t[ofAll], t[networkID]) }
+func (t networkErrors) forNetwork(networkID string) error {
+	return errors.Join(t[allNetworksKey], t[networkID])
+}
 
 // all joins all errors in a deterministic order.
-func (t troubles) all() error {
+func (t networkErrors) all() error {
 	var list []error
 	for _, of := range slices.Sorted(maps.Keys(t)) {
 		list = append(list, t[of])

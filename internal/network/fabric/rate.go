@@ -17,7 +17,7 @@ const queueTime = 100 * time.Millisecond
 
 // setRateLimit limits the traffic to a guest to rate bytes per second, or removes the limit if rate
 // is 0. Excess packets are queued (tc-tbf(8)). Package filter limits the other direction.
-func (k *kernel) hold(tap netlink.Link, rate uint64) error {
+func (k *kernel) setRateLimit(tap netlink.Link, rate uint64) error {
 	index := tap.Attrs().Index
 	if is, known := k.rates[index]; known && is == rate {
 		return nil

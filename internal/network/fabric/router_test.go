@@ -18,7 +18,7 @@ import (
 // of its subnets.
 func TestRoutedAddress(t *testing.T) {
 	o := newOffice(t)
-	o.starts(0)
+	o.startOn(0)
 	o.machine.Do(func() error {
 		ln, err := net.Listen("tcp", ":7")
 		if err == nil {
@@ -28,9 +28,9 @@ func TestRoutedAddress(t *testing.T) {
 		return err
 	})
 	n := o.servers[0].networks[0]
-	n.Addresses = slices.Clone(n.Addresses)
-	n.Addresses[0].IP = netip.MustParseAddr("198.51.100.50")
-	n.Addresses[0].Router = layout.Router{IP: netip.MustParseAddr("10.91.0.254")}
+	n.FloatingIPs = slices.Clone(n.FloatingIPs)
+	n.FloatingIPs[0].IP = netip.MustParseAddr("198.51.100.50")
+	n.FloatingIPs[0].Router = layout.Router{IP: netip.MustParseAddr("10.91.0.254")}
 	o.servers[0].apply(n)
 	o.client.Do(func() error {
 		return netlink.RouteAdd(&netlink.Route{Dst: &net.IPNet{IP: net.IP{198, 51, 100, 50}, Mask: net.CIDRMask(32, 32)}, Gw: net.IP{10, 91, 0, 1}})
@@ -62,7 +62,7 @@ func TestHop(t *testing.T) {
 		{"203.0.113.7", "2001:db8::254", "198.51.100.1"},
 	} {
 		h.Do(func() error {
-			got := Hop(layout.Address{Bridge: "br0", IP: netip.MustParseAddr(tt.ip), Router: layout.Router{IP: netip.MustParseAddr(tt.router)}})
+			got := Hop(layout.FloatingIP{Bridge: "br0", IP: netip.MustParseAddr(tt.ip), Router: layout.Router{IP: netip.MustParseAddr(tt.router)}})
 			if got.String() != tt.want {
 				t.Errorf("router %s: next hop for %s = %s, want %s", tt.router, tt.ip, got, tt.want)
 			}
@@ -70,7 +70,7 @@ func TestHop(t *testing.T) {
 		})
 	}
 	h.Do(func() error {
-		if got := Hop(layout.Address{Bridge: "none", IP: netip.MustParseAddr("203.0.113.7")}); got.IsValid() {
+		if got := Hop(layout.FloatingIP{Bridge: "none", IP: netip.MustParseAddr("203.0.113.7")}); got.IsValid() {
 			t.Errorf("Hop with a missing bridge = %s, want none", got)
 		}
 		return nil

@@ -42,12 +42,12 @@ func until(t *testing.T, what string, is func() bool) {
 
 // TestRulesAreRestored checks that the firewall rules are restored shortly after the host's ruleset
 // is flushed.
-func TestRulesComeBack(t *testing.T) {
+func TestRulesAreRestored(t *testing.T) {
 	s := newServer(t, "192.0.2.1")
-	s.fabric.opts.Protect, s.fabric.opts.Protected = filter.Apply, filter.Stands
+	s.fabric.opts.Protect, s.fabric.opts.Protected = filter.Apply, filter.Installed
 	s.networks = []layout.Network{lab}
 	stand := func() (is bool) {
-		s.Do(func() error { is = filter.Stands(); return nil })
+		s.Do(func() error { is = filter.Installed(); return nil })
 		return is
 	}
 	s.run(t)
@@ -67,14 +67,14 @@ func TestRulesComeBack(t *testing.T) {
 // created by an earlier daemon.
 func TestClear(t *testing.T) {
 	s := newServer(t, "192.0.2.1")
-	s.fabric.opts.Protect, s.fabric.opts.Protected = filter.Apply, filter.Stands
+	s.fabric.opts.Protect, s.fabric.opts.Protected = filter.Apply, filter.Installed
 	s.apply(lab)
 	s.fabric.close() // the earlier daemon exits
 	again := New(s.fabric.opts)
 	s.Do(again.Clear)
 	s.Do(func() error {
 		list, err := netlink.LinkList()
-		if len(list) != 1 || filter.Stands() {
+		if len(list) != 1 || filter.Installed() {
 			t.Errorf("devices or rules remain; devices: %v", list)
 		}
 		return err
@@ -84,7 +84,7 @@ func TestClear(t *testing.T) {
 
 // TestServeFailure checks that the networks are not reconfigured when their gateway services fail
 // to start, for example because a port is in use, nor for catalog changes that affect no network.
-func TestUnserved(t *testing.T) {
+func TestServeFailure(t *testing.T) {
 	s := newServer(t, "192.0.2.1")
 	var made, served atomic.Int32
 	s.fabric.opts.Protect = func([]layout.Network) error { made.Add(1); return nil }
@@ -111,29 +111,29 @@ func TestUnserved(t *testing.T) {
 }
 
 // TestCheckSupport checks that a capable host passes the check, and is left unchanged.
-func TestPossible(t *testing.T) {
-	if err := networktest.NewHost(t).Try(func() error { return Possible(filter.Apply) }); err != nil {
+func TestCheckSupport(t *testing.T) {
+	if err := networktest.NewHost(t).Try(func() error { return CheckSupport(filter.Apply) }); err != nil {
 		t.Error(err)
 	}
 	networktest.NewHost(t).Do(func() error {
-		if err := elsewhere(func() error { return try(filter.Apply) }); err != nil {
+		if err := inNewNetns(func() error { return tryNetwork(filter.Apply) }); err != nil {
 			return err
 		}
 		list, err := netlink.LinkList()
-		if len(list) != 1 || filter.Stands() {
+		if len(list) != 1 || filter.Installed() {
 			t.Errorf("the check left devices or rules behind: %v", list)
 		}
 		return err
 	})
-	if err := Possible(func([]layout.Network) error { return errors.New("no rules") }); err == nil {
+	if err := CheckSupport(func([]layout.Network) error { return errors.New("no rules") }); err == nil {
 		t.Error("the check succeeded although the rules could not be installed")
 	}
 }
 
 // TestRetryDump checks that an interrupted dump is retried.
-func TestWhole(t *testing.T) {
+func TestRetryDump(t *testing.T) {
 	tries := 0
-	got, err := whole(func() ([]int, error) {
+	got, err := retryDump(func() ([]int, error) {
 		if tries++; tries < 3 {
 			return []int{1}, netlink.ErrDumpInterrupted
 		}
@@ -144,7 +144,7 @@ func TestWhole(t *testing.T) {
 	}
 	failed := errors.New("failed")
 	tries = 0
-	if _, err := whole(func() ([]int, error) { tries++; return nil, failed }); !errors.Is(err, failed) || tries != 1 {
+	if _, err := retryDump(func() ([]int, error) { tries++; return nil, failed }); !errors.Is(err, failed) || tries != 1 {
 		t.Errorf("got %v after %d tries", err, tries)
 	}
 }

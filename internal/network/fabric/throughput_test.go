@@ -24,8 +24,8 @@ func BenchmarkThroughput(b *testing.B) {
 	secret, _, farSecret := threeMachines(b, at1, at2, true)
 	h1, h2 := networktest.NewHost(b), networktest.NewHost(b)
 	networktest.Connect(h1, networktest.End{Name: "eth0", Address: at1 + "/24"}, h2, networktest.End{Name: "eth0", Address: at2 + "/24"})
-	tunnelByHand(h1, at1, at2, "10.8.0.1/24")
-	tunnelByHand(h2, at2, at1, "10.8.0.2/24")
+	manualTunnel(h1, at1, at2, "10.8.0.1/24")
+	manualTunnel(h2, at2, at1, "10.8.0.2/24")
 
 	ways := []struct {
 		what     string
@@ -58,26 +58,26 @@ func threeMachines(b *testing.B, at1, at2 string, encrypted bool) (web, db, far 
 	s1, s2 := newServer(b, at1), newServer(b, at2)
 	networktest.Connect(s1.Host, networktest.End{Name: "eth0", Address: at1 + "/24"}, s2.Host, networktest.End{Name: "eth0", Address: at2 + "/24"})
 	web, db, far = newGuest(b, "web", "52:54:00:00:00:02", "10.7.0.2"), newGuest(b, "db", "52:54:00:00:00:03", "10.7.0.3"), newGuest(b, "far", "52:54:00:00:00:04", "10.7.0.4")
-	web.starts(s1)
-	db.starts(s1)
-	far.starts(s2)
+	web.start(s1)
+	db.start(s1)
+	far.start(s2)
 	where := map[*guest]string{web: at1, db: at1, far: at2}
 	if encrypted {
-		peer1, peer2 := s1.encrypts(b), s2.encrypts(b)
-		s1.apply(seenEncrypted(at1, where, peer2))
-		s2.apply(seenEncrypted(at2, where, peer1))
+		peer1, peer2 := s1.enableEncryption(b), s2.enableEncryption(b)
+		s1.apply(encryptedViewFrom(at1, where, peer2))
+		s2.apply(encryptedViewFrom(at2, where, peer1))
 		return web, db, far
 	}
 	for s, way := range map[*server][2]string{s1: {at1, at2}, s2: {at2, at1}} {
-		s.fabric.opts.Protect, s.fabric.opts.Protected = filter.Apply, filter.Stands
-		n := seen(way[0], where)
+		s.fabric.opts.Protect, s.fabric.opts.Protected = filter.Apply, filter.Installed
+		n := viewFrom(way[0], where)
 		n.Servers = []netip.Addr{netip.MustParseAddr(way[1])}
 		s.apply(n)
 	}
 	return web, db, far
 }
 
-func tunnelByHand(h *networktest.Host, from, to, address string) {
+func manualTunnel(h *networktest.Host, from, to, address string) {
 	h.Do(func() error {
 		a := netlink.NewLinkAttrs()
 		a.Name, a.MTU = "tunnel", layout.MTU

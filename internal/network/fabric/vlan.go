@@ -44,7 +44,7 @@ func (k *kernel) vlan(links map[string]netlink.Link, n layout.Network) error {
 	if err := k.handle.LinkSetMaster(links[n.Tunnel()], links[n.Bridge()]); err != nil {
 		return fmt.Errorf("device %s: %w", n.Tunnel(), err)
 	}
-	return k.plugAll(links, links[n.Bridge()], n, parent.Attrs().MTU, func(netlink.Link) error { return nil })
+	return k.attachTaps(links, links[n.Bridge()], n, parent.Attrs().MTU, func(netlink.Link) error { return nil })
 }
 
 // vlanDevices returns the bridge and the VLAN device for a network on the given parent device.
@@ -67,12 +67,12 @@ func sameVLAN(l netlink.Link, wanted *netlink.Vlan) bool {
 var errNoVLANs = errors.New("this host's kernel does not support VLANs (module 8021q)")
 
 // CheckVLANSupport returns an error if this host cannot create VLAN devices.
-func VLANsPossible() error {
+func CheckVLANSupport() error {
 	if os.Geteuid() != 0 {
 		return errNotRoot
 	}
 	failed := make(chan error)
-	go func() { failed <- elsewhere(tryVLAN) }()
+	go func() { failed <- inNewNetns(tryVLAN) }()
 	return <-failed
 }
 

@@ -56,9 +56,9 @@ func limitConnections(limit uint32) error {
 	for _, f := range []struct {
 		family  nftables.TableFamily
 		address nftables.SetDatatype
-		source  place
+		source  packetField
 	}{
-		{nftables.TableFamilyIPv4, nftables.TypeIPAddr, place{networkHeader, 12, 4}},
+		{nftables.TableFamilyIPv4, nftables.TypeIPAddr, packetField{networkHeader, 12, 4}},
 		{nftables.TableFamilyIPv6, nftables.TypeIP6Addr, source6},
 	} {
 		counts := &nftables.Set{
@@ -69,7 +69,7 @@ func limitConnections(limit uint32) error {
 			return err
 		}
 		const key = unix.NFT_REG32_00
-		r.add(join(from(bridges), family(f.family), tracking(expr.CtKeySTATE, expr.CtStateBitNEW), words{
+		r.add(join(from(bridges), family(f.family), conntrackBits(expr.CtKeySTATE, expr.CtStateBitNEW), exprs{
 			&expr.Meta{Key: expr.MetaKeyIIFNAME, Register: key},
 			f.source.load(key + 4),
 			&expr.Hash{Type: expr.HashTypeSym, Modulus: conntrackBuckets, DestRegister: key + 4 + f.source.size/4},

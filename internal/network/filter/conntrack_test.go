@@ -10,15 +10,15 @@ import (
 
 func TestOneWorkloadCannotFillConntrack(t *testing.T) {
 	const limit = 4 * conntrackBuckets
-	w := newWorld(t)
+	w := newTestbed(t)
 	w.apply()
 	w.server.Do(func() error {
 		_, err := new(nftables.Conn).ListTableOfFamily(conntrackTable, nftables.TableFamilyINet)
 		return err
 	})
 	w.server.Do(func() error { return limitConnections(limit) })
-	listen(t, w.outside, beyond+":80")
-	if !reaches(t, w.machine, own, beyond+":80") { // resolves the neighbours
+	listen(t, w.outside, externalAddress+":80")
+	if !reaches(t, w.machine, webAddress, externalAddress+":80") { // resolves the neighbours
 		t.Fatal("the workload cannot connect")
 	}
 	// The second round shows that the counts outlast a replacement of the other tables.
@@ -32,7 +32,7 @@ func TestOneWorkloadCannotFillConntrack(t *testing.T) {
 			}
 			defer conn.Close()
 			for i := 0; i < 8*limit && err == nil; i++ {
-				_, err = conn.WriteToUDP([]byte{0}, &net.UDPAddr{IP: net.ParseIP(beyond), Port: 10000 + round*8*limit + i})
+				_, err = conn.WriteToUDP([]byte{0}, &net.UDPAddr{IP: net.ParseIP(externalAddress), Port: 10000 + round*8*limit + i})
 			}
 			return err
 		})
@@ -45,7 +45,7 @@ func TestOneWorkloadCannotFillConntrack(t *testing.T) {
 		return err
 	})
 	w.db.Do(func() error { return netlink.RouteAdd(&netlink.Route{Gw: net.ParseIP("10.7.0.1")}) })
-	if !reaches(t, w.db, "10.7.0.3", beyond+":80") {
+	if !reaches(t, w.db, "10.7.0.3", externalAddress+":80") {
 		t.Error("another workload cannot connect")
 	}
 }

@@ -11,7 +11,7 @@ import (
 )
 
 // wireGuardPrefix is the name prefix of the WireGuard devices (layout.WireGuard).
-const encrypters = layout.Prefix + "w"
+const wireGuardPrefix = layout.Prefix + "w"
 
 // onlyEncrypted confines the tunnel traffic of encrypted networks to the WireGuard device, in both
 // directions and whatever the state of that device. It also keeps all other traffic off the device.
@@ -22,11 +22,11 @@ func onlyEncrypted(c *nftables.Conn, t *nftables.Table, networks []layout.Networ
 		})}
 	}
 	inner := join(protocol(udp), port(layout.InnerPort))
-	chain("encrypted_out", nftables.ChainHookOutput).add(join(inner, not(to(encrypters)), drop))
+	chain("encrypted_out", nftables.ChainHookOutput).add(join(inner, not(to(wireGuardPrefix)), drop))
 	input := chain("encrypted_in", nftables.ChainHookInput)
 	input.add(
-		join(inner, not(from(encrypters)), drop),
-		join(not(from(encrypters)), accept),
+		join(inner, not(from(wireGuardPrefix)), drop),
+		join(not(from(wireGuardPrefix)), accept),
 	)
 	for _, n := range networks {
 		if !n.Encrypted {
@@ -42,17 +42,17 @@ func onlyEncrypted(c *nftables.Conn, t *nftables.Table, networks []layout.Networ
 		join(protocol(icmp6), accept), // lets an operator ping through the tunnel
 		drop,
 	)
-	chain("encrypted_through", nftables.ChainHookForward).add(join(from(encrypters), drop), join(to(encrypters), drop))
+	chain("encrypted_through", nftables.ChainHookForward).add(join(from(wireGuardPrefix), drop), join(to(wireGuardPrefix), drop))
 	return nil
 }
 
 // vni is the network identifier in the VXLAN header (RFC 7348), counted from the UDP header.
-var vni = place{transportHeader, 8 + 4, 3}
+var vni = packetField{transportHeader, 8 + 4, 3}
 
 // fromPeerOf matches the VXLAN packets of an encrypted network that come from a server with a
 // workload in that network. All encrypted networks share one WireGuard device, which authenticates
 // the source address but accepts any VNI from any peer.
-func fromPeerOf(c *nftables.Conn, t *nftables.Table, n layout.Network) (words, error) {
+func fromPeerOf(c *nftables.Conn, t *nftables.Table, n layout.Network) (exprs, error) {
 	peers := &nftables.Set{Table: t, Name: fmt.Sprintf("peers%d", n.Number), KeyType: nftables.TypeIP6Addr}
 	var elements []nftables.SetElement
 	for _, p := range n.Peers {
@@ -61,12 +61,12 @@ func fromPeerOf(c *nftables.Conn, t *nftables.Table, n layout.Network) (words, e
 	if err := addSet(c, peers, elements); err != nil {
 		return nil, fmt.Errorf("add the peers of network %s: %w", n.Name, err)
 	}
-	inNetwork := words{vni.load(1), equals(binary.BigEndian.AppendUint32(nil, n.Number)[1:])}
-	return join(inNetwork, family(nftables.TableFamilyIPv6), sender(peers, source6.at, source6.size)), nil
+	inNetwork := exprs{vni.load(1), equals(binary.BigEndian.AppendUint32(nil, n.Number)[1:])}
+	return join(inNetwork, family(nftables.TableFamilyIPv6), addressInSet(peers, source6.at, source6.size)), nil
 }
 
 // tunnelPorts matches packets addressed to the servers' VXLAN ports.
-func tunnels() words {
+func tunnelPorts() exprs {
 	between := &expr.Range{Op: expr.CmpOpEq, Register: 1, FromData: []byte{layout.Port >> 8, layout.Port & 0xff}, ToData: []byte{layout.InnerPort >> 8, layout.InnerPort & 0xff}}
 	return append(port(layout.Port)[:1:1], between)
 }

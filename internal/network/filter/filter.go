@@ -39,7 +39,7 @@ const (
 
 // Apply replaces the rules with those for the networks on this server.
 func Apply(networks []layout.Network) error {
-	c, err := nftables.New(nftables.WithSockOptions(roomy))
+	c, err := nftables.New(nftables.WithSockOptions(largeBuffers))
 	if err != nil {
 		return fmt.Errorf("filter: %w", err)
 	}
@@ -48,7 +48,7 @@ func Apply(networks []layout.Network) error {
 	}
 	table := map[nftables.TableFamily]*nftables.Table{}
 	for _, f := range families {
-		table[f] = afresh(c, f, len(networks) > 0)
+		table[f] = resetTable(c, f, len(networks) > 0)
 	}
 	if len(networks) == 0 {
 		removeConntrackLimit(c)
@@ -58,19 +58,19 @@ func Apply(networks []layout.Network) error {
 	}
 	if len(networks) > 0 {
 		err := errors.Join(
-			ownAddresses(c, table[nftables.TableFamilyBridge], networks),
+			antiSpoof(c, table[nftables.TableFamilyBridge], networks),
 			closeClusterPorts(c, table[nftables.TableFamilyBridge], networks[0].Underlay), // identical in all networks
-			intoTunnels(c, table[nftables.TableFamilyINet], networks[0].Servers, networks[0].Underlay.Local),
+			restrictTunnels(c, table[nftables.TableFamilyINet], networks[0].Servers, networks[0].Underlay.Local),
 			onlyEncrypted(c, table[nftables.TableFamilyINet], networks),
-			ways(c, table[nftables.TableFamilyIPv4], networks))
+			forwardingRules(c, table[nftables.TableFamilyIPv4], networks))
 		if err != nil {
 			return fmt.Errorf("filter: %w", err)
 		}
 		dropForgedFrames(c, table[nftables.TableFamilyBridge])
-		hostOnly(c, table[nftables.TableFamilyIPv4], networks)
+		protectHost(c, table[nftables.TableFamilyIPv4], networks)
 		if slices.ContainsFunc(networks, layout.Network.HasIPv6) { // this host may have IPv6 disabled
-			hostOnly(c, table[nftables.TableFamilyIPv6], networks)
-			if err := ways(c, table[nftables.TableFamilyIPv6], networks); err != nil {
+			protectHost(c, table[nftables.TableFamilyIPv6], networks)
+			if err := forwardingRules(c, table[nftables.TableFamilyIPv6], networks); err != nil {
 				return fmt.Errorf("filter: %w", err)
 			}
 		}
@@ -87,7 +87,7 @@ func Apply(networks []layout.Network) error {
 }
 
 // Installed reports whether the tables exist. Other software may have flushed the ruleset.
-func Stands() bool {
+func Installed() bool {
 	c, err := nftables.New()
 	if err != nil {
 		return false
@@ -103,7 +103,7 @@ func Stands() bool {
 
 // largeBuffers enlarges the netlink socket's buffers, because the kernel takes all changes in one
 // batch and acknowledges each rule.
-func roomy(conn *netlink.Conn) error {
+func largeBuffers(conn *netlink.Conn) error {
 	const size = 16 << 20
 	return errors.Join(conn.SetWriteBuffer(size), conn.SetReadBuffer(size))
 }
@@ -115,7 +115,7 @@ func hasTables(c *nftables.Conn) bool {
 
 // resetTable replaces a table with an empty one, or deletes it if it is not wanted. It adds the
 // table first, because deleting a missing table fails.
-func afresh(c *nftables.Conn, family nftables.TableFamily, wanted bool) *nftables.Table {
+func resetTable(c *nftables.Conn, family nftables.TableFamily, wanted bool) *nftables.Table {
 	t := &nftables.Table{Family: family, Name: tableName}
 	c.AddTable(t)
 	c.DelTable(t)
@@ -128,27 +128,27 @@ func afresh(c *nftables.Conn, family nftables.TableFamily, wanted bool) *nftable
 // The sender fields of a RARP packet (RFC 903), counted from the Ethernet header. nft 1.0.6 aborts
 // when it lists a rule that loads from the network header of a protocol it does not know.
 var (
-	rarpSenderMAC = place{linkHeader, 14 + 8, 6}
-	rarpSenderIP  = place{linkHeader, 14 + 14, 4}
+	rarpSenderMAC = packetField{linkHeader, 14 + 8, 6}
+	rarpSenderIP  = packetField{linkHeader, 14 + 14, 4}
 )
 
 // antiSpoof restricts machines to their own addresses in Ethernet, ARP and IP, and prevents them
 // from acting as routers or DHCP servers.
-func ownAddresses(c *nftables.Conn, t *nftables.Table, networks []layout.Network) error {
+func antiSpoof(c *nftables.Conn, t *nftables.Table, networks []layout.Network) error {
 	own := &nftables.Set{
 		Table: t, Name: "own", Concatenation: true,
 		KeyType: nftables.MustConcatSetType(nftables.TypeIFName, nftables.TypeEtherAddr, nftables.TypeIPAddr),
 	}
 	var elements []nftables.SetElement
 	for _, n := range networks {
-		for _, m := range n.Here() {
+		for _, m := range n.LocalMembers() {
 			if !n.Managed() {
 				continue
 			}
 			// A host without an address uses 0.0.0.0 (RFC 2131, RFC 5227).
 			for _, a := range append([]netip.Addr{netip.IPv4Unspecified()}, m.Addresses...) {
 				if a.Is4() {
-					elements = append(elements, nftables.SetElement{Key: speaker(m.Tap, m.MAC, a)})
+					elements = append(elements, nftables.SetElement{Key: senderKey(m.Tap, m.MAC, a)})
 				}
 			}
 		}
@@ -157,12 +157,12 @@ func ownAddresses(c *nftables.Conn, t *nftables.Table, networks []layout.Network
 		Table: t, Name: "hosts", Concatenation: true, KeyType: nftables.MustConcatSetType(nftables.TypeIFName, nftables.TypeEtherAddr),
 	}
 	asking := &nftables.Set{Table: t, Name: "asking", Concatenation: true, KeyType: hosts.KeyType}
-	free, managed := inLANs(networks)
+	free, managed := bridgedNICs(networks)
 	if err := errors.Join(c.AddSet(own, elements), c.AddSet(hosts, free), c.AddSet(asking, managed)); err != nil {
 		return err
 	}
-	host := device(hosts)
-	six, err := ownAddresses6(c, t, networks)
+	host := nicIn(hosts)
+	six, err := antiSpoof6(c, t, networks)
 	if err != nil {
 		return err
 	}
@@ -177,24 +177,24 @@ func ownAddresses(c *nftables.Conn, t *nftables.Table, networks []layout.Network
 	spoken.add(join(not(from(taps)), accept))
 	spoken.add(flood...)
 	for _, n := range networks {
-		for _, m := range n.Here() {
+		for _, m := range n.LocalMembers() {
 			if m.Rate > 0 { // package fabric limits the other direction
-				spoken.add(join(from(m.Tap+"\x00"), faster(m.Rate), drop))
+				spoken.add(join(from(m.Tap+"\x00"), overByteRate(m.Rate), drop))
 			}
 		}
 	}
 	spoken.add(
 		// On a bridged network a machine is an ordinary host, except that it may not send to the
 		// servers' tunnel ports.
-		join(host, protocol(udp), tunnels(), drop),
+		join(host, protocol(udp), tunnelPorts(), drop),
 		join(host, accept),
 		join(protocol(udp), port(68), drop),
 		join(protocol(udp), port(546), drop),
 		join(etherType(ip6), six),
 		// QEMU uses RARP to announce a migrated machine to the physical switches.
-		join(etherType(unix.ETH_P_RARP), together(own, sender6, rarpSenderIP), together(own, rarpSenderMAC, rarpSenderIP), accept),
-		join(etherType(ip4), speaks(own, linkHeader, 6, 12), accept),
-		join(etherType(0x0806), speaks(own, linkHeader, 6, 14), speaks(own, networkHeader, 8, 14), accept),
+		join(etherType(unix.ETH_P_RARP), tupleIn(own, sourceMAC, rarpSenderIP), tupleIn(own, rarpSenderMAC, rarpSenderIP), accept),
+		join(etherType(ip4), ownsAddress(own, linkHeader, 6, 12), accept),
+		join(etherType(0x0806), ownsAddress(own, linkHeader, 6, 14), ownsAddress(own, networkHeader, 8, 14), accept),
 		drop,
 	)
 	// On a bridged network with managed addresses, DHCP requests are answered on the machine's tap
@@ -203,14 +203,14 @@ func ownAddresses(c *nftables.Conn, t *nftables.Table, networks []layout.Network
 	for name, hook := range map[string]*nftables.ChainHook{"asked": nftables.ChainHookForward, "askedhere": nftables.ChainHookInput} {
 		rules{c, t, c.AddChain(&nftables.Chain{
 			Table: t, Name: name, Type: nftables.ChainTypeFilter, Hooknum: hook, Priority: &priority,
-		})}.add(join(device(asking), etherType(0x0800), protocol(udp), port(67), drop))
+		})}.add(join(nicIn(asking), etherType(0x0800), protocol(udp), port(67), drop))
 	}
 	return nil
 }
 
 // senderKey returns the set key for a tap, MAC address and IP address. Each field is padded to
 // whole 4-byte registers.
-func speaker(tap, mac string, a netip.Addr) []byte { return append(nic(tap, mac), a.AsSlice()...) }
+func senderKey(tap, mac string, a netip.Addr) []byte { return append(nic(tap, mac), a.AsSlice()...) }
 
 func nic(tap, mac string) []byte {
 	key := make([]byte, 16, 28)
@@ -221,9 +221,9 @@ func nic(tap, mac string) []byte {
 
 // bridgedNICs returns the machines' interfaces on bridged networks, split into those with unmanaged
 // addresses and those whose addresses Argon manages.
-func inLANs(networks []layout.Network) (free, managed []nftables.SetElement) {
+func bridgedNICs(networks []layout.Network) (free, managed []nftables.SetElement) {
 	for _, n := range networks {
-		for _, m := range n.Here() {
+		for _, m := range n.LocalMembers() {
 			switch key := (nftables.SetElement{Key: nic(m.Tap, m.MAC)}); {
 			case n.LAN == "":
 			case n.Managed():
@@ -237,7 +237,7 @@ func inLANs(networks []layout.Network) (free, managed []nftables.SetElement) {
 }
 
 // restrictTunnels accepts VXLAN packets only from the cluster's servers.
-func intoTunnels(c *nftables.Conn, t *nftables.Table, servers []netip.Addr, local netip.Addr) error {
+func restrictTunnels(c *nftables.Conn, t *nftables.Table, servers []netip.Addr, local netip.Addr) error {
 	of4, of6, err := addressSets(c, t, servers)
 	if err != nil {
 		return err
@@ -252,8 +252,8 @@ func intoTunnels(c *nftables.Conn, t *nftables.Table, servers []netip.Addr, loca
 	)
 	input.add(wrongDestination(local)...)
 	input.add(
-		join(family(nftables.TableFamilyIPv4), sender(of4, 12, 4), accept),
-		join(family(nftables.TableFamilyIPv6), sender(of6, 8, 16), accept),
+		join(family(nftables.TableFamilyIPv4), addressInSet(of4, 12, 4), accept),
+		join(family(nftables.TableFamilyIPv6), addressInSet(of6, 8, 16), accept),
 		drop,
 	)
 	return nil
@@ -271,13 +271,13 @@ func subnets(n layout.Network, t *nftables.Table) (list []netip.Prefix) {
 
 // protectHost blocks machines from this host's services, except for DHCP and DNS on their own
 // gateway.
-func hostOnly(c *nftables.Conn, t *nftables.Table, networks []layout.Network) {
+func protectHost(c *nftables.Conn, t *nftables.Table, networks []layout.Network) {
 	host := rules{c, t, c.AddChain(&nftables.Chain{
 		Table: t, Name: "host", Type: nftables.ChainTypeFilter, Hooknum: nftables.ChainHookInput, Priority: nftables.ChainPriorityFilter,
 	})}
 	host.add(
 		join(not(from(bridges)), accept),
-		join(answers(), accept),
+		join(established(), accept),
 		join(protocol(icmp), accept),
 		join(protocol(icmp6), accept),
 	)
@@ -290,8 +290,8 @@ func hostOnly(c *nftables.Conn, t *nftables.Table, networks []layout.Network) {
 			gateway := destination(ipam.Gateway(p))
 			host.add(join(bridge, protocol(udp), port(53), gateway, accept), join(bridge, protocol(tcp), port(53), gateway, accept))
 			if p.Addr().Is4() { // DHCPv6 requests are read from a packet socket before this chain
-				everybody := destination(netip.AddrFrom4([4]byte{255, 255, 255, 255}))
-				host.add(join(bridge, protocol(udp), port(67), everybody, accept), join(bridge, protocol(udp), port(67), gateway, accept))
+				broadcast := destination(netip.AddrFrom4([4]byte{255, 255, 255, 255}))
+				host.add(join(bridge, protocol(udp), port(67), broadcast, accept), join(bridge, protocol(udp), port(67), gateway, accept))
 			}
 		}
 	}
@@ -300,7 +300,7 @@ func hostOnly(c *nftables.Conn, t *nftables.Table, networks []layout.Network) {
 
 // forwardingRules forwards outbound traffic from the networks that allow it. Inbound traffic is
 // forwarded only for replies, floating IPs, and what the firewall allows.
-func ways(c *nftables.Conn, t *nftables.Table, networks []layout.Network) error {
+func forwardingRules(c *nftables.Conn, t *nftables.Table, networks []layout.Network) error {
 	forward := rules{c, t, c.AddChain(&nftables.Chain{
 		Table: t, Name: "ways", Type: nftables.ChainTypeFilter, Hooknum: nftables.ChainHookForward, Priority: nftables.ChainPriorityFilter,
 	})}
@@ -311,10 +311,10 @@ func ways(c *nftables.Conn, t *nftables.Table, networks []layout.Network) error 
 	for _, n := range networks {
 		forward.add(join(from(n.Bridge()+"\x00"), to(n.Bridge()+"\x00"), accept))
 	}
-	led, err := ledWays(c, t, networks)
+	led, err := floatingIPForwardRules(c, t, networks)
 	forward.add(led...)
 	// A machine must not be able to forge packets for another server's tunnel.
-	forward.add(join(from(bridges), protocol(udp), tunnels(), drop), join(from(bridges), to(bridges), drop))
+	forward.add(join(from(bridges), protocol(udp), tunnelPorts(), drop), join(from(bridges), to(bridges), drop))
 	for _, n := range networks {
 		if n.Isolated {
 			forward.add(join(from(n.Bridge()+"\x00"), drop), join(to(n.Bridge()+"\x00"), drop))
@@ -325,8 +325,8 @@ func ways(c *nftables.Conn, t *nftables.Table, networks []layout.Network) error 
 			}
 		}
 	}
-	forward.add(join(not(to(bridges)), accept), join(answers(), accept))
-	err = errors.Join(err, open(forward, networks))
+	forward.add(join(not(to(bridges)), accept), join(established(), accept))
+	err = errors.Join(err, allowInbound(forward, networks))
 	forward.add(drop)
 	return err
 }

@@ -19,28 +19,28 @@ import (
 )
 
 const (
-	mac    = "52:54:00:00:00:02"
-	own    = "10.7.0.2"
-	beyond = "192.0.2.9"
+	mac             = "52:54:00:00:00:02"
+	webAddress      = "10.7.0.2"
+	externalAddress = "192.0.2.9"
 )
 
 // testbed is a server with two machines, and an external host.
-type world struct {
+type testbed struct {
 	server, machine, db, outside *networktest.Host
 	network                      layout.Network
 }
 
-func newWorld(t *testing.T) *world {
-	w := &world{server: networktest.NewHost(t), machine: networktest.NewHost(t), outside: networktest.NewHost(t)}
+func newTestbed(t *testing.T) *testbed {
+	w := &testbed{server: networktest.NewHost(t), machine: networktest.NewHost(t), outside: networktest.NewHost(t)}
 	w.network = layout.Network{Name: "shop", Number: 1, NAT: true, Subnets: []netip.Prefix{netip.MustParsePrefix("10.7.0.0/24")}}
 	tap := layout.TapName("web", mac)
-	w.network.Members = []layout.Member{{Machine: "web", MAC: mac, Addresses: []netip.Addr{netip.MustParseAddr(own)}, Tap: tap, Here: true}}
-	networktest.Connect(w.server, networktest.End{Name: tap}, w.machine, networktest.End{Name: "eth0", MAC: mac, Address: own + "/24"})
-	networktest.Connect(w.server, networktest.End{Name: "eth0", Address: "192.0.2.1/24"}, w.outside, networktest.End{Name: "eth0", Address: beyond + "/24"})
+	w.network.Members = []layout.Member{{Machine: "web", MAC: mac, Addresses: []netip.Addr{netip.MustParseAddr(webAddress)}, Tap: tap, Local: true}}
+	networktest.Connect(w.server, networktest.End{Name: tap}, w.machine, networktest.End{Name: "eth0", MAC: mac, Address: webAddress + "/24"})
+	networktest.Connect(w.server, networktest.End{Name: "eth0", Address: "192.0.2.1/24"}, w.outside, networktest.End{Name: "eth0", Address: externalAddress + "/24"})
 	const db, other = "52:54:00:00:00:03", "10.7.0.3"
 	w.db = networktest.NewHost(t)
 	tap2 := layout.TapName("db", db)
-	w.network.Members = append(w.network.Members, layout.Member{Machine: "db", MAC: db, Addresses: []netip.Addr{netip.MustParseAddr(other)}, Tap: tap2, Here: true})
+	w.network.Members = append(w.network.Members, layout.Member{Machine: "db", MAC: db, Addresses: []netip.Addr{netip.MustParseAddr(other)}, Tap: tap2, Local: true})
 	networktest.Connect(w.server, networktest.End{Name: tap2}, w.db, networktest.End{Name: "eth0", MAC: db, Address: other + "/24"})
 	w.server.Do(func() error {
 		attributes := netlink.NewLinkAttrs()
@@ -75,7 +75,7 @@ func newWorld(t *testing.T) *world {
 	return w
 }
 
-func (w *world) apply() { w.server.Do(func() error { return Apply([]layout.Network{w.network}) }) }
+func (w *testbed) apply() { w.server.Do(func() error { return Apply([]layout.Network{w.network}) }) }
 
 // listen accepts connections on a host, and returns a channel of their source addresses.
 func listen(t *testing.T, h *networktest.Host, at string) <-chan string {
@@ -103,7 +103,7 @@ const (
 	// timeout bounds the wait for traffic that should pass, even on a busy host.
 	timeout = 20 * time.Second
 	// blockedTimeout is how long to wait for traffic that should be blocked.
-	soon = 700 * time.Millisecond
+	blockedTimeout = 700 * time.Millisecond
 )
 
 // reaches reports whether a host can connect from the given source address.
@@ -113,9 +113,9 @@ func reaches(t *testing.T, h *networktest.Host, source, to string) bool {
 }
 
 // blocked reports whether a host is unable to connect.
-func barred(t *testing.T, h *networktest.Host, source, to string) bool {
+func blocked(t *testing.T, h *networktest.Host, source, to string) bool {
 	t.Helper()
-	return !dial(t, h, source, to, soon)
+	return !dial(t, h, source, to, blockedTimeout)
 }
 
 func dial(t *testing.T, h *networktest.Host, source, to string, within time.Duration) bool {
@@ -161,71 +161,71 @@ func send(h *networktest.Host, to string) {
 }
 
 func TestFilter(t *testing.T) {
-	w := newWorld(t)
-	outside := listen(t, w.outside, beyond+":80")
+	w := newTestbed(t)
+	outside := listen(t, w.outside, externalAddress+":80")
 	listen(t, w.server, ":80")
 	listen(t, w.server, ":53")
 	listen(t, w.machine, ":80")
 	w.apply()
 	w.apply() // must be idempotent
 
-	if !reaches(t, w.machine, own, beyond+":80") {
+	if !reaches(t, w.machine, webAddress, externalAddress+":80") {
 		t.Error("the machine has no outbound access")
 	} else if from := <-outside; from != "192.0.2.1" {
 		t.Errorf("outbound source address = %s, want the server's", from)
 	}
-	if !reaches(t, w.db, "", own+":80") {
+	if !reaches(t, w.db, "", webAddress+":80") {
 		t.Error("machines in one network cannot reach each other")
 	}
-	if !reaches(t, w.machine, own, "10.7.0.1:53") {
+	if !reaches(t, w.machine, webAddress, "10.7.0.1:53") {
 		t.Error("the machine cannot reach DNS on its gateway")
 	}
 	for _, to := range []string{"10.7.0.1:80", "192.0.2.1:80"} {
-		if !barred(t, w.machine, own, to) {
+		if !blocked(t, w.machine, webAddress, to) {
 			t.Errorf("the machine reached its server at %s", to)
 		}
 	}
 	w.server.Do(func() error {
-		if !Stands() {
+		if !Installed() {
 			t.Error("the rules are not installed")
 		}
 		return nil
 	})
-	if !barred(t, w.machine, own, "192.0.2.1:53") {
+	if !blocked(t, w.machine, webAddress, "192.0.2.1:53") {
 		t.Error("the machine reached DNS on a server address other than its gateway")
 	}
-	elsewhere, here := receive(t, w.outside, beyond), receive(t, w.server, "192.0.2.1")
-	send(w.machine, beyond)
+	elsewhere, here := receive(t, w.outside, externalAddress), receive(t, w.server, "192.0.2.1")
+	send(w.machine, externalAddress)
 	send(w.machine, "192.0.2.1")
-	if elsewhere(soon) || here(soon) {
+	if elsewhere(blockedTimeout) || here(blockedTimeout) {
 		t.Error("the machine reached a server's tunnel port")
 	}
-	if !reaches(t, w.server, "", own+":80") {
+	if !reaches(t, w.server, "", webAddress+":80") {
 		t.Error("the server cannot reach the machine, which published ports require")
 	}
 	w.outside.Do(func() error {
 		_, subnet, _ := net.ParseCIDR("10.7.0.0/24")
 		return netlink.RouteAdd(&netlink.Route{Dst: subnet, Gw: net.ParseIP("192.0.2.1")})
 	})
-	if !barred(t, w.outside, "", own+":80") {
+	if !blocked(t, w.outside, "", webAddress+":80") {
 		t.Error("the machine is reachable from outside")
 	}
 
 	w.network.Isolated, w.network.NAT = true, false
 	w.apply()
-	if !barred(t, w.machine, own, beyond+":80") {
+	if !blocked(t, w.machine, webAddress, externalAddress+":80") {
 		t.Error("an isolated network has outbound access")
 	}
 	w.server.Do(func() error { return Apply(nil) })
-	if !reaches(t, w.machine, own, "10.7.0.1:80") {
+	if !reaches(t, w.machine, webAddress, "10.7.0.1:80") {
 		t.Error("rules remain after the networks were removed")
 	}
 }
 
 // TestBridgedNetwork checks that a machine on a bridged network may use any IP address, but only
 // its own MAC address, and cannot reach the servers' tunnels.
-func TestHostInLAN(t *testing.T) {
-	w := newWorld(t)
+func TestBridgedNetwork(t *testing.T) {
+	w := newTestbed(t)
 	w.network.LAN, w.network.Subnets = w.network.Bridge(), nil
 	for i := range w.network.Members {
 		w.network.Members[i].Addresses = nil
@@ -241,11 +241,11 @@ func TestHostInLAN(t *testing.T) {
 	if !reaches(t, w.machine, another, db+":80") {
 		t.Error("the machine cannot use another address of the LAN")
 	}
-	if send(w.machine, db); received(soon) {
+	if send(w.machine, db); received(blockedTimeout) {
 		t.Error("the machine reached a tunnel port")
 	}
 	w.machine.Do(func() error { return networktest.End{Name: "eth0", MAC: "52:54:00:00:00:07"}.Up() })
-	if !barred(t, w.machine, another, db+":80") {
+	if !blocked(t, w.machine, another, db+":80") {
 		t.Error("the machine spoofed a MAC address")
 	}
 }
@@ -273,7 +273,7 @@ func TestTunnels(t *testing.T) {
 		apply := func() { server.Do(func() error { return Apply([]layout.Network{network}) }) }
 		received := receive(t, server, at[0])
 		apply()
-		if send(other, at[0]); received(soon) {
+		if send(other, at[0]); received(blockedTimeout) {
 			t.Errorf("%s reached the tunnel port although it is not a server", at[1])
 		}
 		network.Servers = []netip.Addr{netip.MustParseAddr(at[1])}
@@ -286,7 +286,7 @@ func TestTunnels(t *testing.T) {
 
 // TestSpoofing checks that packets with a spoofed IP or MAC address are dropped.
 func TestSpoofing(t *testing.T) {
-	w := newWorld(t)
+	w := newTestbed(t)
 	listen(t, w.server, ":53")
 	const other = "10.7.0.4"
 	w.machine.Do(func() error { return networktest.End{Name: "eth0", Address: other + "/24"}.Up() })
@@ -294,21 +294,21 @@ func TestSpoofing(t *testing.T) {
 		t.Fatal("the connection fails even without rules")
 	}
 	w.apply()
-	if !barred(t, w.machine, other, "10.7.0.1:53") {
+	if !blocked(t, w.machine, other, "10.7.0.1:53") {
 		t.Error("the machine spoofed an IP address")
 	}
-	if !reaches(t, w.machine, own, "10.7.0.1:53") {
+	if !reaches(t, w.machine, webAddress, "10.7.0.1:53") {
 		t.Error("the machine cannot use its own address")
 	}
 	w.machine.Do(func() error { return networktest.End{Name: "eth0", MAC: "52:54:00:00:00:03"}.Up() })
-	if !barred(t, w.machine, own, "10.7.0.1:53") {
+	if !blocked(t, w.machine, webAddress, "10.7.0.1:53") {
 		t.Error("the machine spoofed a MAC address")
 	}
 }
 
 // TestRate checks that a machine's outbound traffic is rate-limited.
 func TestRate(t *testing.T) {
-	w := newWorld(t)
+	w := newTestbed(t)
 	var from, to net.Conn
 	w.db.Do(func() error {
 		ln, err := net.Listen("tcp", ":80")

@@ -25,10 +25,10 @@ const firewallTable = "argon_firewall"
 
 const (
 	// udpFlowTimeout is how long replies are accepted after a UDP flow's last packet.
-	remembered = 3 * time.Minute
+	udpFlowTimeout = 3 * time.Minute
 	// maxUDPFlows limits the flows tracked on this server. Replies in further flows are treated as
 	// unsolicited.
-	talksHeld = 1 << 18
+	maxUDPFlows = 1 << 18
 )
 
 // direction is the inbound or outbound direction of a machine's device.
@@ -47,26 +47,26 @@ var directions = []direction{
 }
 
 // ipVersion describes an IP version: the offsets and size of the addresses in its header.
-type version struct {
+type ipVersion struct {
 	etherType                 uint16
 	source, destination, size uint32
 	address                   nftables.SetDatatype
 	// flowSet is the name of the set of UDP flows. The set outlives the daemon, so a change to its
 	// layout needs a new name.
-	talks string
+	flowSet string
 }
 
 var (
-	ipv4     = version{0x0800, 12, 16, 4, nftables.TypeIPAddr, "talks4"}
-	ipv6     = version{0x86dd, 8, 24, 16, nftables.TypeIP6Addr, "talks6"}
-	versions = []version{ipv4, ipv6}
+	ipv4     = ipVersion{0x0800, 12, 16, 4, nftables.TypeIPAddr, "talks4"}
+	ipv6     = ipVersion{0x86dd, 8, 24, 16, nftables.TypeIP6Addr, "talks6"}
+	versions = []ipVersion{ipv4, ipv6}
 )
 
 // firewall replaces the firewall table's rules with those of the networks.
 func firewall(c *nftables.Conn, networks []layout.Network) error {
 	t := &nftables.Table{Family: nftables.TableFamilyBridge, Name: firewallTable}
 	c.AddTable(t)
-	taps := judged(networks)
+	taps := filteredTaps(networks)
 	if len(taps) == 0 {
 		c.DelTable(t)
 		if len(networks) > 0 {
@@ -75,58 +75,58 @@ func firewall(c *nftables.Conn, networks []layout.Network) error {
 		return nil
 	}
 	c.FlushTable(t)
-	s := &sets{conn: c, table: t}
+	s := &setBuilder{conn: c, table: t}
 	talks := map[string]*nftables.Set{}
 	for _, v := range versions {
-		talks[v.talks] = s.talks(v)
+		talks[v.flowSet] = s.udpFlows(v)
 	}
 	for _, d := range directions {
 		priority, later := nftables.ChainPriority(-200), nftables.ChainPriority(-100) // after the anti-spoofing chain
 		judge := rules{c, t, c.AddChain(&nftables.Chain{
 			Table: t, Name: d.name, Type: nftables.ChainTypeFilter, Hooknum: d.hook, Priority: &priority,
 		})}
-		judge.add(join(d.of(s.names(taps), true), accept))
-		judge.add(beginNothing()...)
+		judge.add(join(d.deviceIn(s.names(taps), true), accept))
+		judge.add(acceptNonInitial()...)
 		for _, v := range versions {
-			judge.add(join(etherType(v.etherType), protocol(udp), d.talk(v), isIn(talks[v.talks]), accept))
+			judge.add(join(etherType(v.etherType), protocol(udp), d.flowKey(v), flowKnown(talks[v.flowSet]), accept))
 		}
-		for _, j := range judgements(networks, d.out) {
-			judge.add(join(d.of(s.names(j.taps), false), s.fits(j, d.out), verdict(j)))
+		for _, j := range compileRules(networks, d.out) {
+			judge.add(join(d.deviceIn(s.names(j.taps), false), s.conditions(j, d.out), verdict(j)))
 		}
 		// Track the UDP flows that were accepted.
 		remember := rules{c, t, c.AddChain(&nftables.Chain{
 			Table: t, Name: d.name + "_udp", Type: nftables.ChainTypeFilter, Hooknum: d.hook, Priority: &later,
 		})}
-		remember.add(join(d.of(s.names(taps), true), accept))
+		remember.add(join(d.deviceIn(s.names(taps), true), accept))
 		for _, v := range versions {
-			remember.add(join(etherType(v.etherType), protocol(udp), d.talk(v), note(talks[v.talks])))
+			remember.add(join(etherType(v.etherType), protocol(udp), d.flowKey(v), trackFlow(talks[v.flowSet])))
 		}
 	}
 	return s.err
 }
 
 // allowInbound forwards the external traffic that the firewall's rules allow. See forwardingRules.
-func open(forward rules, networks []layout.Network) error {
+func allowInbound(forward rules, networks []layout.Network) error {
 	v := ipv4
 	if forward.table.Family == nftables.TableFamilyIPv6 {
 		v = ipv6
 	}
-	s := &sets{conn: forward.conn, table: forward.table}
+	s := &setBuilder{conn: forward.conn, table: forward.table}
 	for _, n := range networks {
-		list := openings(n, int(v.size))
+		list := inboundAllowRules(n, int(v.size))
 		for _, p := range n.Subnets {
 			if len(list) > 0 && p.Addr().BitLen() == 8*int(v.size) { // an external packet with an internal source is spoofed
 				forward.add(join(to(n.Bridge()+"\x00"), source(p), drop))
 			}
 		}
 		for _, j := range list {
-			forward.add(join(to(n.Bridge()+"\x00"), s.holds(j.machines, v.destination), s.fits(j, false), accept))
+			forward.add(join(to(n.Bridge()+"\x00"), s.addressIn(j.machines, v.destination), s.conditions(j, false), accept))
 		}
 	}
 	return s.err
 }
 
-func verdict(j judgement) words {
+func verdict(j compiledRule) exprs {
 	if j.allow {
 		return accept
 	}
@@ -135,22 +135,22 @@ func verdict(j judgement) words {
 
 // acceptNonInitial returns rules that accept packets which start no flow: non-IP traffic,
 // recognizable replies, and DHCP.
-func beginNothing() []words {
+func acceptNonInitial() []exprs {
 	const (
 		synAck, syn    = 0x12, 0x02
 		ping, ping6    = 8, 128
 		icmpv6         = unix.IPPROTO_ICMPV6
 		client, server = 68, 67 // DHCP ports
 	)
-	list := []words{
+	list := []exprs{
 		join(not(etherType(ipv4.etherType)), not(etherType(ipv6.etherType)), accept),
 		// Later fragments are useless without the first, so they may pass. The exception is a
 		// fragment that overlaps the TCP header, which could rewrite its flags (RFC 1858).
-		join(etherType(ipv4.etherType), protocol(tcp), fragment4(), words{equals([]byte{0, 1})}, drop),
-		join(etherType(ipv6.etherType), protocol(tcp), fragment6(), words{equals([]byte{0, 8})}, drop),
-		join(etherType(ipv4.etherType), fragment4(), not(words{equals([]byte{0, 0})}), accept),
-		join(etherType(ipv6.etherType), fragment6(), not(words{equals([]byte{0, 0})}), accept),
-		join(protocol(tcp), masked(expr.PayloadBaseTransportHeader, 13, []byte{synAck}), not(words{equals([]byte{syn})}), accept),
+		join(etherType(ipv4.etherType), protocol(tcp), fragment4(), exprs{equals([]byte{0, 1})}, drop),
+		join(etherType(ipv6.etherType), protocol(tcp), fragment6(), exprs{equals([]byte{0, 8})}, drop),
+		join(etherType(ipv4.etherType), fragment4(), not(exprs{equals([]byte{0, 0})}), accept),
+		join(etherType(ipv6.etherType), fragment6(), not(exprs{equals([]byte{0, 0})}), accept),
+		join(protocol(tcp), masked(expr.PayloadBaseTransportHeader, 13, []byte{synAck}), not(exprs{equals([]byte{syn})}), accept),
 		join(protocol(icmp), not(icmpType(ping)), accept),
 		join(protocol(icmpv6), not(icmpType(ping6)), accept),
 	}
@@ -160,14 +160,14 @@ func beginNothing() []words {
 	return list
 }
 
-func icmpType(t byte) words {
-	return words{&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Offset: 0, Len: 1}, equals([]byte{t})}
+func icmpType(t byte) exprs {
+	return exprs{&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Offset: 0, Len: 1}, equals([]byte{t})}
 }
 
 // masked loads the bits of a header field that mask selects.
-func masked(in expr.PayloadBase, at uint32, mask []byte) words {
+func masked(in expr.PayloadBase, at uint32, mask []byte) exprs {
 	size := uint32(len(mask))
-	return words{
+	return exprs{
 		&expr.Payload{DestRegister: 1, Base: in, Offset: at, Len: size},
 		&expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: size, Mask: mask, Xor: make([]byte, size)},
 	}
@@ -175,39 +175,39 @@ func masked(in expr.PayloadBase, at uint32, mask []byte) words {
 
 // fragment4 and fragment6 load a fragment's offset in units of eight bytes. In IPv6 the value is
 // shifted left by three bits.
-func fragment4() words { return masked(networkHeader, 6, []byte{0x1f, 0xff}) }
+func fragment4() exprs { return masked(networkHeader, 6, []byte{0x1f, 0xff}) }
 
-func fragment6() words {
-	return words{
+func fragment6() exprs {
+	return exprs{
 		&expr.Exthdr{DestRegister: 1, Type: unix.IPPROTO_FRAGMENT, Offset: 2, Len: 2, Op: expr.ExthdrOpIpv6},
 		&expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: 2, Mask: []byte{0xff, 0xf8}, Xor: make([]byte, 2)},
 	}
 }
 
 // deviceIn matches if the machine's device is in taps or, if none is true, is not.
-func (d direction) of(taps *nftables.Set, none bool) words {
-	return words{
+func (d direction) deviceIn(taps *nftables.Set, none bool) exprs {
+	return exprs{
 		&expr.Meta{Key: d.device, Register: 1},
 		&expr.Lookup{SourceRegister: 1, SetName: taps.Name, SetID: taps.ID, Invert: none},
 	}
 }
 
 // flowKeyRegister is the first register of a flow key.
-const firstOfTalk = unix.NFT_REG32_00
+const flowKeyRegister = unix.NFT_REG32_00
 
 // flowKey loads a UDP flow's key from the machine's point of view, so that it is the same in both
 // directions: the machine's device, address and port, and then the peer's address and port. Without
 // the device, a machine on a bridged network could open flows on behalf of other machines.
-func (d direction) talk(v version) words {
+func (d direction) flowKey(v ipVersion) exprs {
 	own, other := v.source, v.destination
 	ownPort, otherPort := uint32(0), uint32(2)
 	if !d.out {
 		own, other, ownPort, otherPort = other, own, otherPort, ownPort
 	}
-	const at, transportHeader = firstOfTalk + 4, expr.PayloadBaseTransportHeader
+	const at, transportHeader = flowKeyRegister + 4, expr.PayloadBaseTransportHeader
 	long := v.size / 4 // in registers
-	return words{
-		&expr.Meta{Key: d.device, Register: firstOfTalk},
+	return exprs{
+		&expr.Meta{Key: d.device, Register: flowKeyRegister},
 		&expr.Payload{DestRegister: at, Base: networkHeader, Offset: own, Len: v.size},
 		&expr.Payload{DestRegister: at + long, Base: transportHeader, Offset: ownPort, Len: 2},
 		&expr.Payload{DestRegister: at + long + 1, Base: networkHeader, Offset: other, Len: v.size},
@@ -215,37 +215,37 @@ func (d direction) talk(v version) words {
 	}
 }
 
-func isIn(talks *nftables.Set) words {
-	return words{&expr.Lookup{SourceRegister: firstOfTalk, SetName: talks.Name, SetID: talks.ID}}
+func flowKnown(talks *nftables.Set) exprs {
+	return exprs{&expr.Lookup{SourceRegister: flowKeyRegister, SetName: talks.Name, SetID: talks.ID}}
 }
 
-func note(talks *nftables.Set) words {
-	return words{&expr.Dynset{SrcRegKey: firstOfTalk, SetName: talks.Name, SetID: talks.ID, Operation: unix.NFT_DYNSET_OP_UPDATE, Timeout: remembered}}
+func trackFlow(talks *nftables.Set) exprs {
+	return exprs{&expr.Dynset{SrcRegKey: flowKeyRegister, SetName: talks.Name, SetID: talks.ID, Operation: unix.NFT_DYNSET_OP_UPDATE, Timeout: udpFlowTimeout}}
 }
 
 // setBuilder creates the sets that rules look up, and accumulates errors. An anonymous set belongs
 // to one rule and is deleted with it.
-type sets struct {
+type setBuilder struct {
 	conn  *nftables.Conn
 	table *nftables.Table
 	err   error
 }
 
-func (s *sets) add(set *nftables.Set, elements []nftables.SetElement) *nftables.Set {
+func (s *setBuilder) add(set *nftables.Set, elements []nftables.SetElement) *nftables.Set {
 	set.Table = s.table
 	s.err = errors.Join(s.err, s.conn.AddSet(set, elements))
 	return set
 }
 
 // udpFlows returns the set of UDP flows. An existing set keeps its elements.
-func (s *sets) talks(v version) *nftables.Set {
+func (s *setBuilder) udpFlows(v ipVersion) *nftables.Set {
 	return s.add(&nftables.Set{
-		Name: v.talks, Concatenation: true, Dynamic: true, HasTimeout: true, Timeout: remembered, Size: talksHeld,
+		Name: v.flowSet, Concatenation: true, Dynamic: true, HasTimeout: true, Timeout: udpFlowTimeout, Size: maxUDPFlows,
 		KeyType: nftables.MustConcatSetType(nftables.TypeIFName, v.address, nftables.TypeInetService, v.address, nftables.TypeInetService),
 	}, nil)
 }
 
-func (s *sets) names(taps []string) *nftables.Set {
+func (s *setBuilder) names(taps []string) *nftables.Set {
 	elements := make([]nftables.SetElement, len(taps))
 	for i, tap := range taps {
 		elements[i].Key = make([]byte, unix.IFNAMSIZ)
@@ -254,11 +254,11 @@ func (s *sets) names(taps []string) *nftables.Set {
 	return s.add(&nftables.Set{Anonymous: true, Constant: true, KeyType: nftables.TypeIFName}, elements)
 }
 
-func (s *sets) spans(kind nftables.SetDatatype, list []span) *nftables.Set {
+func (s *setBuilder) spans(kind nftables.SetDatatype, list []span) *nftables.Set {
 	var elements []nftables.SetElement
 	for _, one := range list {
 		elements = append(elements, nftables.SetElement{Key: one.first})
-		if end := after(one.last); end != nil {
+		if end := nextValue(one.last); end != nil {
 			elements = append(elements, nftables.SetElement{Key: end, IntervalEnd: true})
 		}
 	}
@@ -266,19 +266,19 @@ func (s *sets) spans(kind nftables.SetDatatype, list []span) *nftables.Set {
 }
 
 // addressIn matches if the address at the given offset is in list.
-func (s *sets) holds(list []span, at uint32) words {
+func (s *setBuilder) addressIn(list []span, at uint32) exprs {
 	v := versionOf(list)
-	return join(etherType(v.etherType), sender(s.spans(v.address, list), at, v.size))
+	return join(etherType(v.etherType), addressInSet(s.spans(v.address, list), at, v.size))
 }
 
 // conditions returns a rule's match conditions, except for the machines that it applies to.
-func (s *sets) fits(j judgement, out bool) (all words) {
+func (s *setBuilder) conditions(j compiledRule, out bool) (all exprs) {
 	if len(j.peers) > 0 {
 		at := versionOf(j.peers).source
 		if out {
 			at = versionOf(j.peers).destination
 		}
-		all = s.holds(j.peers, at)
+		all = s.addressIn(j.peers, at)
 	}
 	if j.protocol != 0 {
 		all = append(all, protocol(j.protocol)...)
@@ -292,7 +292,7 @@ func (s *sets) fits(j judgement, out bool) (all words) {
 	return all
 }
 
-func versionOf(addresses []span) version {
+func versionOf(addresses []span) ipVersion {
 	if len(addresses[0].first) == int(ipv4.size) {
 		return ipv4
 	}

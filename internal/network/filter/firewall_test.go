@@ -17,7 +17,7 @@ import (
 const dbAddress = "10.7.0.3"
 
 // rule adds a firewall rule for the machines with the given member indexes.
-func (w *world) rule(r layout.Rule, machines ...int) {
+func (w *testbed) rule(r layout.Rule, machines ...int) {
 	for _, i := range machines {
 		r.Taps = append(r.Taps, w.network.Members[i].Tap)
 		r.Addresses = append(r.Addresses, w.network.Members[i].Addresses...)
@@ -32,7 +32,7 @@ func only(port uint16) []layout.Ports { return []layout.Ports{{First: port, Last
 // TestFirewall checks that each kind of rule passes the traffic that it allows, and none that it
 // denies.
 func TestFirewall(t *testing.T) {
-	w := newWorld(t)
+	w := newTestbed(t)
 	w.outside.Do(func() error {
 		_, subnet, _ := net.ParseCIDR("10.7.0.0/24")
 		return netlink.RouteAdd(&netlink.Route{Dst: subnet, Gw: net.ParseIP("192.0.2.1")})
@@ -50,14 +50,14 @@ func TestFirewall(t *testing.T) {
 		pass, barred []string
 	}{
 		{"one port for one machine", func() {
-			w.rule(layout.Rule{Allow: true, Peers: prefixes(own + "/32"), Protocols: tcpOnly, Ports: only(80)}, db)
+			w.rule(layout.Rule{Allow: true, Peers: prefixes(webAddress + "/32"), Protocols: tcpOnly, Ports: only(80)}, db)
 			w.rule(layout.Rule{Anyone: true}, db)
 		}, []string{"web db:80", "server db:81", "db outside:80"}, []string{"web db:81", "outside db:80", "web ping db"}},
 		{"one port from outside", func() {
 			w.rule(layout.Rule{Allow: true, Peers: prefixes("192.0.2.0/24"), Protocols: tcpOnly, Ports: only(80)}, db)
 		}, []string{"outside db:80", "web db:81", "web ping db"}, []string{"outside db:81"}},
 		{"first match wins", func() {
-			w.rule(layout.Rule{Peers: prefixes(beyond + "/32"), Protocols: tcpOnly, Ports: only(80)}, db)
+			w.rule(layout.Rule{Peers: prefixes(externalAddress + "/32"), Protocols: tcpOnly, Ports: only(80)}, db)
 			w.rule(layout.Rule{Allow: true, Anyone: true}, db)
 		}, []string{"outside db:81", "web db:80"}, []string{"outside db:80"}},
 		{"no outbound SMTP", func() {
@@ -80,20 +80,20 @@ func TestFirewall(t *testing.T) {
 			}
 		}
 		for _, try := range tt.barred {
-			if w.try(t, try, soon) {
+			if w.try(t, try, blockedTimeout) {
 				t.Errorf("%s: %s was allowed", tt.what, try)
 			}
 		}
 	}
 	w.network.Rules = nil
 	w.apply()
-	if !w.try(t, "web db:81", timeout) || w.try(t, "outside db:80", soon) {
+	if !w.try(t, "web db:81", timeout) || w.try(t, "outside db:80", blockedTimeout) {
 		t.Error("removing the rules did not restore the default policy")
 	}
 }
 
 // try attempts a connection or ping, given as "web db:80" or "web ping db".
-func (w *world) try(t *testing.T, what string, within time.Duration) bool {
+func (w *testbed) try(t *testing.T, what string, within time.Duration) bool {
 	t.Helper()
 	var from, to string
 	if _, err := fmt.Sscanf(what, "%s ping %s", &from, &to); err != nil {
@@ -103,7 +103,7 @@ func (w *world) try(t *testing.T, what string, within time.Duration) bool {
 	}
 	host := map[string]*networktest.Host{"web": w.machine, "db": w.db, "outside": w.outside, "server": w.server}[from]
 	name, port, connects := cut(to)
-	at := map[string]string{"web": own, "db": dbAddress, "outside": beyond, "gateway": "10.7.0.1"}[name]
+	at := map[string]string{"web": webAddress, "db": dbAddress, "outside": externalAddress, "gateway": "10.7.0.1"}[name]
 	if connects {
 		return dial(t, host, "", net.JoinHostPort(at, port), within)
 	}
@@ -136,15 +136,15 @@ func ping(h *networktest.Host, to string, within time.Duration) bool {
 
 // TestEstablishedConnectionsSurvive checks that an established connection survives a rule update,
 // even if the new rules would not allow it.
-func TestConnectionsGoOn(t *testing.T) {
-	w := newWorld(t)
+func TestEstablishedConnectionsSurvive(t *testing.T) {
+	w := newTestbed(t)
 	var ln net.Listener
 	w.db.Do(func() (err error) {
 		ln, err = net.Listen("tcp", ":80")
 		return err
 	})
 	defer ln.Close()
-	w.rule(layout.Rule{Allow: true, Peers: prefixes(own + "/32"), Protocols: []byte{unix.IPPROTO_TCP}}, db)
+	w.rule(layout.Rule{Allow: true, Peers: prefixes(webAddress + "/32"), Protocols: []byte{unix.IPPROTO_TCP}}, db)
 	w.rule(layout.Rule{Anyone: true}, db)
 	w.apply()
 	var from net.Conn
@@ -169,29 +169,29 @@ func TestConnectionsGoOn(t *testing.T) {
 			t.Errorf("established connection was interrupted: %v", err)
 		}
 	}
-	if w.try(t, "web db:80", soon) {
+	if w.try(t, "web db:80", blockedTimeout) {
 		t.Error("a new connection was allowed")
 	}
 }
 
 // udpEndpoint is a UDP socket on a host.
-type letters struct {
+type udpEndpoint struct {
 	net.PacketConn
 	t *testing.T
 }
 
-func post(t *testing.T, h *networktest.Host, at string) letters {
+func listenUDP(t *testing.T, h *networktest.Host, at string) udpEndpoint {
 	var conn net.PacketConn
 	h.Do(func() (err error) {
 		conn, err = net.ListenPacket("udp", at)
 		return err
 	})
 	t.Cleanup(func() { _ = conn.Close() })
-	return letters{conn, t}
+	return udpEndpoint{conn, t}
 }
 
 // reach reports whether a datagram from l arrives at to in time.
-func (l letters) reach(to letters, within time.Duration) bool {
+func (l udpEndpoint) reach(to udpEndpoint, within time.Duration) bool {
 	l.t.Helper()
 	if _, err := l.WriteTo([]byte("x"), to.LocalAddr()); err != nil {
 		l.t.Fatal(err)
@@ -202,11 +202,11 @@ func (l letters) reach(to letters, within time.Duration) bool {
 }
 
 // TestUDPReplies checks that the recipient of a datagram may reply, even after a rule update.
-func TestAnswersByUDP(t *testing.T) {
-	w := newWorld(t)
+func TestUDPReplies(t *testing.T) {
+	w := newTestbed(t)
 	for _, out := range []bool{false, true} {
 		port := map[bool]string{false: ":1000", true: ":2000"}[out]
-		asks, answers, other := post(t, w.db, dbAddress+port), post(t, w.machine, own+port), post(t, w.machine, own+port+"1")
+		asks, answers, other := listenUDP(t, w.db, dbAddress+port), listenUDP(t, w.machine, webAddress+port), listenUDP(t, w.machine, webAddress+port+"1")
 		w.network.Rules = nil
 		w.rule(layout.Rule{Anyone: true}, db) // db receives only replies
 		if out {
@@ -214,7 +214,7 @@ func TestAnswersByUDP(t *testing.T) {
 			w.rule(layout.Rule{Anyone: true, Out: true}, web) // web may send only replies
 		}
 		w.apply()
-		if answers.reach(asks, soon) {
+		if answers.reach(asks, blockedTimeout) {
 			t.Errorf("out=%v: an unsolicited datagram was delivered", out)
 		}
 		if !asks.reach(answers, timeout) {
@@ -224,7 +224,7 @@ func TestAnswersByUDP(t *testing.T) {
 		if !answers.reach(asks, timeout) {
 			t.Errorf("out=%v: the reply was not delivered", out)
 		}
-		if other.reach(asks, soon) {
+		if other.reach(asks, blockedTimeout) {
 			t.Errorf("out=%v: a reply from another port was delivered", out)
 		}
 	}
@@ -232,8 +232,8 @@ func TestAnswersByUDP(t *testing.T) {
 
 // TestExternalSpoofing checks that an external host with a machine's address is not treated as that
 // machine.
-func TestNobodyOutsideIsInside(t *testing.T) {
-	w := newWorld(t)
+func TestExternalSpoofing(t *testing.T) {
+	w := newTestbed(t)
 	w.outside.Do(func() error {
 		_, subnet, _ := net.ParseCIDR("10.7.0.0/24")
 		if err := netlink.RouteAdd(&netlink.Route{Dst: subnet, Gw: net.ParseIP("192.0.2.1")}); err != nil {
@@ -241,21 +241,21 @@ func TestNobodyOutsideIsInside(t *testing.T) {
 		}
 		return networktest.End{Name: "lo", Address: dbAddress + "/32"}.Up()
 	})
-	received, from, pretends := post(t, w.machine, own+":1000"), post(t, w.outside, beyond+":1000"), post(t, w.outside, dbAddress+":1000")
-	w.rule(layout.Rule{Allow: true, Peers: prefixes(dbAddress+"/32", beyond+"/32")}, web)
+	received, from, pretends := listenUDP(t, w.machine, webAddress+":1000"), listenUDP(t, w.outside, externalAddress+":1000"), listenUDP(t, w.outside, dbAddress+":1000")
+	w.rule(layout.Rule{Allow: true, Peers: prefixes(dbAddress+"/32", externalAddress+"/32")}, web)
 	w.apply()
 	if !from.reach(received, timeout) {
 		t.Fatal("an allowed peer was blocked")
 	}
-	if pretends.reach(received, soon) {
+	if pretends.reach(received, blockedTimeout) {
 		t.Error("an external host was treated as db")
 	}
 }
 
 // TestFirewallOnBridgedNetwork checks that rules also apply on a bridged network, including to
 // IPv6.
-func TestFirewallInLAN(t *testing.T) {
-	w := newWorld(t)
+func TestFirewallOnBridgedNetwork(t *testing.T) {
+	w := newTestbed(t)
 	w.network.LAN, w.network.Subnets = w.network.Bridge(), nil
 	for i, h := range []*networktest.Host{w.machine, w.db} {
 		w.network.Members[i].Addresses = nil
@@ -270,24 +270,24 @@ func TestFirewallInLAN(t *testing.T) {
 	}
 	listen(t, w.db, ":80")
 	listen(t, w.db, ":81")
-	asks, answers := post(t, w.db, "[fd00::3]:1000"), post(t, w.machine, "[fd00::2]:1000")
+	asks, answers := listenUDP(t, w.db, "[fd00::3]:1000"), listenUDP(t, w.machine, "[fd00::2]:1000")
 	w.rule(layout.Rule{Allow: true, Peers: []netip.Prefix{netip.MustParsePrefix("fd00::/64")}, Protocols: []byte{unix.IPPROTO_TCP}, Ports: only(80)}, db)
 	w.rule(layout.Rule{Anyone: true}, db)
 	w.apply()
 	if !reaches(t, w.machine, "", "[fd00::3]:80") {
 		t.Error("an allowed port is unreachable")
 	}
-	if !barred(t, w.machine, "", "[fd00::3]:81") || !barred(t, w.machine, "", dbAddress+":80") {
+	if !blocked(t, w.machine, "", "[fd00::3]:81") || !blocked(t, w.machine, "", dbAddress+":80") {
 		t.Error("a denied port is reachable")
 	}
-	if answers.reach(asks, soon) || !asks.reach(answers, timeout) || !answers.reach(asks, timeout) {
+	if answers.reach(asks, blockedTimeout) || !asks.reach(answers, timeout) || !answers.reach(asks, timeout) {
 		t.Error("want UDP to pass only in reply to a request")
 	}
 }
 
 // TestManyRules checks that the kernel accepts a large cluster's rules in one batch.
 func TestManyRules(t *testing.T) {
-	w := newWorld(t)
+	w := newTestbed(t)
 	var far []netip.Prefix
 	for i := range 3000 {
 		far = append(far, netip.PrefixFrom(netip.AddrFrom4([4]byte{10, 8, byte(i / 100), byte(2 * (i % 100))}), 32))

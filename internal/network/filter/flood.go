@@ -15,8 +15,8 @@ import (
 // Every host on a network has to process ARP requests and neighbour solicitations. These are the
 // rate and burst allowed per machine, in packets.
 const (
-	questions       = 200
-	questionsAtOnce = 400
+	arpPerSecond = 200
+	arpBurst     = 400
 )
 
 // The daemon answers DNS queries, DHCP requests and router solicitations. These limits apply to each
@@ -29,8 +29,8 @@ const (
 // floods returns rules that drop a workload's packets above the limits for ARP and neighbour
 // discovery (RFC 4861), for DHCP and router solicitations, and for DNS at the gateway. DHCP is not
 // limited where unmanaged holds: a workload on such a bridged network may be its DHCP server or relay.
-func floods(c *nftables.Conn, t *nftables.Table, networks []layout.Network, unmanaged words) ([]words, error) {
-	tooManyARP, errARP := overRate(c, t, "asked", questions, questionsAtOnce)
+func floods(c *nftables.Conn, t *nftables.Table, networks []layout.Network, unmanaged exprs) ([]exprs, error) {
+	tooManyARP, errARP := overRate(c, t, "asked", arpPerSecond, arpBurst)
 	tooManyDHCP, errDHCP := overRate(c, t, "dhcp_rate", dhcpPerSecond, dhcpBurst)
 	tooManyDNS, errDNS := overRate(c, t, "dns_rate", dnsPerSecond, dnsBurst)
 	if err := errors.Join(errARP, errDHCP, errDNS); err != nil {
@@ -44,11 +44,11 @@ func floods(c *nftables.Conn, t *nftables.Table, networks []layout.Network, unma
 			}
 		}
 	}
-	limitDNS := words{&expr.Verdict{Kind: expr.VerdictJump, Chain: dns.chain.Name}}
-	return []words{
+	limitDNS := exprs{&expr.Verdict{Kind: expr.VerdictJump, Chain: dns.chain.Name}}
+	return []exprs{
 		join(etherType(unix.ETH_P_ARP), tooManyARP, drop),
-		join(protocol(icmp6), message(question), tooManyARP, drop),
-		join(protocol(icmp6), message(routerSolicitation), tooManyDHCP, drop),
+		join(protocol(icmp6), icmp6Type(neighbourSolicitation), tooManyARP, drop),
+		join(protocol(icmp6), icmp6Type(routerSolicitation), tooManyDHCP, drop),
 		join(protocol(udp), port(53), limitDNS),
 		join(protocol(tcp), port(53), limitDNS),
 		join(protocol(udp), port(67), not(unmanaged), tooManyDHCP, drop),
@@ -58,14 +58,14 @@ func floods(c *nftables.Conn, t *nftables.Table, networks []layout.Network, unma
 
 // overRate adds a set with a token bucket for each device, and returns a condition that holds when
 // the packet's device exceeds the rate.
-func overRate(c *nftables.Conn, t *nftables.Table, name string, perSecond uint64, burst uint32) (words, error) {
+func overRate(c *nftables.Conn, t *nftables.Table, name string, perSecond uint64, burst uint32) (exprs, error) {
 	buckets := &nftables.Set{
 		Table: t, Name: name, Dynamic: true, HasTimeout: true, Timeout: time.Minute, KeyType: nftables.TypeIFName,
 	}
 	if err := c.AddSet(buckets, nil); err != nil {
 		return nil, err
 	}
-	return words{
+	return exprs{
 		&expr.Meta{Key: expr.MetaKeyIIFNAME, Register: 1},
 		&expr.Dynset{
 			SrcRegKey: 1, SetName: buckets.Name, SetID: buckets.ID, Operation: unix.NFT_DYNSET_OP_UPDATE, Timeout: time.Minute,

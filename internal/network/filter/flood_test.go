@@ -17,7 +17,7 @@ import (
 // TestFlood checks that a machine's ARP flood is rate-limited, without affecting its neighbours or
 // its other traffic.
 func TestFlood(t *testing.T) {
-	w := newWorld(t)
+	w := newTestbed(t)
 	w.apply()
 	conn := map[string]*packet.Conn{}
 	for name, host := range map[string]func(func() error){"from": w.machine.Do, "to": w.db.Do} {
@@ -45,31 +45,31 @@ func TestFlood(t *testing.T) {
 			}
 		}
 	}()
-	const all = 20 * questionsAtOnce
+	const all = 20 * arpBurst
 	began := time.Now()
 	for range all {
 		if _, err := conn["from"].WriteTo(who, &packet.Addr{HardwareAddr: everybody}); err != nil {
 			t.Fatal(err)
 		}
 	}
-	allowed := questionsAtOnce + int64(time.Since(began).Seconds()+1)*questions
-	time.Sleep(soon)
+	allowed := arpBurst + int64(time.Since(began).Seconds()+1)*arpPerSecond
+	time.Sleep(blockedTimeout)
 	if n := heard.Load(); n == 0 || n > allowed {
 		t.Errorf("sent %d ARP requests, %d were delivered, want at most %d", all, n, allowed)
 	}
-	if !reaches(t, w.machine, own, listenAt(t, w)) {
+	if !reaches(t, w.machine, webAddress, listenAt(t, w)) {
 		t.Error("the machine cannot connect after an ARP flood")
 	}
 }
 
 // listenAt starts a listener on the other machine and returns its address.
-func listenAt(t *testing.T, w *world) string {
+func listenAt(t *testing.T, w *testbed) string {
 	listen(t, w.db, "10.7.0.3:7")
 	return "10.7.0.3:7"
 }
 
 func TestGatewayServicesAreRateLimited(t *testing.T) {
-	w := newWorld(t)
+	w := newTestbed(t)
 	w.apply()
 	for _, tc := range []struct {
 		address          string

@@ -19,25 +19,25 @@ import (
 
 // The packet fields that the rules inspect.
 var (
-	source6  = place{networkHeader, 8, 16}
-	sender6  = place{linkHeader, 6, 6}
-	asked6   = place{transportHeader, 8, 16} // the target address of a solicitation or advertisement
-	option6  = place{transportHeader, 24, 2} // the type and length of the first option
-	adapter6 = place{transportHeader, 26, 6} // the link-layer address in that option
+	source6      = packetField{networkHeader, 8, 16}
+	sourceMAC    = packetField{linkHeader, 6, 6}
+	ndpTarget    = packetField{transportHeader, 8, 16} // the target address of a solicitation or advertisement
+	ndpOption    = packetField{transportHeader, 24, 2} // the type and length of the first option
+	ndpOptionMAC = packetField{transportHeader, 26, 6} // the link-layer address in that option
 )
 
 // Neighbour discovery message types.
 const (
-	routerSolicitation = 133
-	routerHere         = 134
-	question           = 135
-	reply              = 136
-	redirect           = 137
+	routerSolicitation     = 133
+	routerAdvertisement    = 134
+	neighbourSolicitation  = 135
+	neighbourAdvertisement = 136
+	redirect               = 137
 )
 
 // antiSpoof6 adds a chain that accepts only legitimate IPv6 traffic from machines, and returns a
 // jump to it.
-func ownAddresses6(c *nftables.Conn, t *nftables.Table, networks []layout.Network) (words, error) {
+func antiSpoof6(c *nftables.Conn, t *nftables.Table, networks []layout.Network) (exprs, error) {
 	own := &nftables.Set{
 		Table: t, Name: "own6", Concatenation: true,
 		KeyType: nftables.MustConcatSetType(nftables.TypeIFName, nftables.TypeEtherAddr, nftables.TypeIP6Addr),
@@ -47,13 +47,13 @@ func ownAddresses6(c *nftables.Conn, t *nftables.Table, networks []layout.Networ
 	}
 	var addresses, speakers []nftables.SetElement
 	for _, n := range networks {
-		for _, m := range n.Here() {
+		for _, m := range n.LocalMembers() {
 			i := slices.IndexFunc(m.Addresses, netip.Addr.Is6)
 			if n.LAN != "" || i < 0 {
 				continue
 			}
 			speakers = append(speakers, nftables.SetElement{Key: nic(m.Tap, m.MAC)})
-			addresses = append(addresses, nftables.SetElement{Key: speaker(m.Tap, m.MAC, m.Addresses[i])})
+			addresses = append(addresses, nftables.SetElement{Key: senderKey(m.Tap, m.MAC, m.Addresses[i])})
 		}
 	}
 	if err := errors.Join(c.AddSet(own, addresses), c.AddSet(nics, speakers)); err != nil {
@@ -62,69 +62,73 @@ func ownAddresses6(c *nftables.Conn, t *nftables.Table, networks []layout.Networ
 	chain := c.AddChain(&nftables.Chain{Table: t, Name: "spoken6"})
 	r, discovery := rules{c, t, chain}, protocol(icmp6)
 	r.add(
-		join(is(ipam.Link, source6), drop),
-		join(not(discovery), together(own, sender6, source6), accept),
-		join(not(together(nics, sender6)), drop),
+		join(addressIs(ipam.LinkLocalGateway, source6), drop),
+		join(not(discovery), tupleIn(own, sourceMAC, source6), accept),
+		join(not(tupleIn(nics, sourceMAC)), drop),
 		join(not(discovery), linkLocal(source6), accept),
 		join(not(discovery), drop),
-		join(message(routerHere), drop),
-		join(message(redirect), drop),
+		join(icmp6Type(routerAdvertisement), drop),
+		join(icmp6Type(redirect), drop),
 	)
-	r.add(neighbours(own, nics)...)
+	r.add(ndpRules(own, nics)...)
 	r.add(
-		join(discovery, together(own, sender6, source6), accept),
+		join(discovery, tupleIn(own, sourceMAC, source6), accept),
 		join(discovery, linkLocal(source6), accept),
-		join(discovery, is(netip.IPv6Unspecified(), source6), accept), // a host without an address yet
+		join(discovery, addressIs(netip.IPv6Unspecified(), source6), accept), // a host without an address yet
 		drop,
 	)
-	return words{&expr.Verdict{Kind: expr.VerdictJump, Chain: chain.Name}}, nil
+	return exprs{&expr.Verdict{Kind: expr.VerdictJump, Chain: chain.Name}}, nil
 }
 
 // ndpRules returns rules that drop spoofed neighbour discovery messages.
-func neighbours(own, nics *nftables.Set) (list []words) {
+func ndpRules(own, nics *nftables.Set) (list []exprs) {
 	// The message must not be fragmented or follow extension headers (RFC 6980).
-	for _, kind := range []byte{question, reply} {
-		list = append(list, join(message(kind), not(directly(icmp6)), drop))
+	for _, kind := range []byte{neighbourSolicitation, neighbourAdvertisement} {
+		list = append(list, join(icmp6Type(kind), not(nextHeader(icmp6)), drop))
 	}
 	// A solicitation from the unspecified address is duplicate address detection, and claims its
 	// target (RFC 4862).
-	wants := join(message(question), is(netip.IPv6Unspecified(), source6))
-	for _, takes := range []words{message(reply), wants} {
+	wants := join(icmp6Type(neighbourSolicitation), addressIs(netip.IPv6Unspecified(), source6))
+	for _, takes := range []exprs{icmp6Type(neighbourAdvertisement), wants} {
 		list = append(list,
-			join(takes, is(ipam.Link, asked6), drop),
-			join(takes, not(linkLocal(asked6)), not(together(own, sender6, asked6)), drop))
+			join(takes, addressIs(ipam.LinkLocalGateway, ndpTarget), drop),
+			join(takes, not(linkLocal(ndpTarget)), not(tupleIn(own, sourceMAC, ndpTarget)), drop))
 	}
 	list = append(list, join(wants, accept))
 	// Allow only one option, the sender's link-layer address. Further options could hide another
 	// address.
-	for _, one := range []struct{ kind, option byte }{{question, 1}, {reply, 2}} {
+	for _, one := range []struct{ kind, option byte }{{neighbourSolicitation, 1}, {neighbourAdvertisement, 2}} {
 		const bare, whole = 24, 32
-		kind := message(one.kind)
+		kind := icmp6Type(one.kind)
 		list = append(list,
-			join(kind, longer(whole), drop),
-			join(kind, longer(bare), words{option6.load(1)}, not(words{equals([]byte{one.option, 1})}), drop),
-			join(kind, longer(bare), not(together(nics, adapter6)), drop))
+			join(kind, payloadLonger(whole), drop),
+			join(kind, payloadLonger(bare), exprs{ndpOption.load(1)}, not(exprs{equals([]byte{one.option, 1})}), drop),
+			join(kind, payloadLonger(bare), not(tupleIn(nics, ndpOptionMAC)), drop))
 	}
 	return list
 }
 
 // icmp6Type matches an ICMPv6 message type. The caller must already have matched ICMPv6.
-func message(kind byte) words {
-	return words{place{transportHeader, 0, 1}.load(1), equals([]byte{kind})}
+func icmp6Type(kind byte) exprs {
+	return exprs{packetField{transportHeader, 0, 1}.load(1), equals([]byte{kind})}
 }
 
-func is(a netip.Addr, at place) words { return within(netip.PrefixFrom(a, a.BitLen()), at) }
+func addressIs(a netip.Addr, at packetField) exprs {
+	return inPrefix(netip.PrefixFrom(a, a.BitLen()), at)
+}
 
 // linkLocal matches a link-local address.
-func linkLocal(at place) words { return within(netip.MustParsePrefix("fe80::/10"), at) }
+func linkLocal(at packetField) exprs { return inPrefix(netip.MustParsePrefix("fe80::/10"), at) }
 
 // nextHeader matches if the protocol's header directly follows the IPv6 header.
-func directly(p byte) words { return words{place{networkHeader, 6, 1}.load(1), equals([]byte{p})} }
+func nextHeader(p byte) exprs {
+	return exprs{packetField{networkHeader, 6, 1}.load(1), equals([]byte{p})}
+}
 
 // payloadLonger matches if the IPv6 payload length exceeds the given number of bytes.
-func longer(than uint16) words {
-	return words{
-		place{networkHeader, 4, 2}.load(1),
+func payloadLonger(than uint16) exprs {
+	return exprs{
+		packetField{networkHeader, 4, 2}.load(1),
 		&expr.Cmp{Op: expr.CmpOpGt, Register: 1, Data: binary.BigEndian.AppendUint16(nil, than)},
 	}
 }

@@ -11,7 +11,7 @@ import (
 // TestManagedLAN checks that on a bridged network with managed addresses, a machine can use only
 // its own address, and its DHCP requests reach no other host.
 func TestManagedLAN(t *testing.T) {
-	w := newWorld(t)
+	w := newTestbed(t)
 	w.network.LAN = w.network.Bridge()
 	const db, another = "10.7.0.3", "10.7.0.77"
 	listen(t, w.db, ":80")
@@ -39,14 +39,14 @@ func TestManagedLAN(t *testing.T) {
 		t.Fatal("the request does not arrive even without rules")
 	}
 	w.apply()
-	if heard(soon) {
+	if heard(blockedTimeout) {
 		t.Error("another host on the LAN received the DHCP request")
 	}
-	if !reaches(t, w.machine, own, db+":80") {
+	if !reaches(t, w.machine, webAddress, db+":80") {
 		t.Error("the machine cannot use its own address")
 	}
 	w.machine.Do(func() error { return networktest.End{Name: "eth0", Address: another + "/24"}.Up() })
-	if !barred(t, w.machine, another, db+":80") {
+	if !blocked(t, w.machine, another, db+":80") {
 		t.Error("the machine used another address of the LAN")
 	}
 }

@@ -31,17 +31,17 @@ func nft(t *testing.T, h *networktest.Host, args ...string) []byte {
 func everyFeature() []layout.Network {
 	addr := netip.MustParseAddr
 	tap, tap2 := layout.TapName("web", mac), layout.TapName("db", mac)
-	inside := []netip.Addr{addr(own), addr("fd07::2")}
+	inside := []netip.Addr{addr(webAddress), addr("fd07::2")}
 	servers := []netip.Addr{addr("192.0.2.2"), addr("2001:db8::2")}
 	overlay := layout.Network{
 		Number: 1, NAT: true, Subnets: prefixes("10.7.0.0/24", "fd07::/64"), Servers: servers,
 		Underlay: layout.Underlay{Local: addr("192.0.2.1"), Addresses: servers, Ports: []uint16{7440, 7441}},
-		Members:  []layout.Member{{MAC: mac, Addresses: inside, Tap: tap, Here: true, Rate: 1 << 20}},
-		Addresses: []layout.Address{
+		Members:  []layout.Member{{MAC: mac, Addresses: inside, Tap: tap, Local: true, Rate: 1 << 20}},
+		FloatingIPs: []layout.FloatingIP{
 			{IP: addr("192.0.2.50"), Bridge: "br0", To: inside[0], Tap: tap},
-			{IP: addr("192.0.2.51"), Bridge: "br0", To: inside[0], Tap: tap, Ports: []layout.AddressPort{{Number: 80}}},
+			{IP: addr("192.0.2.51"), Bridge: "br0", To: inside[0], Tap: tap, Ports: []layout.FloatingIPPort{{Number: 80}}},
 			{IP: addr("2001:db8::50"), Bridge: "br0", To: inside[1], Tap: tap},
-			{IP: addr("2001:db8::51"), Bridge: "br0", To: inside[1], Tap: tap, Ports: []layout.AddressPort{{Number: 53, UDP: true}}},
+			{IP: addr("2001:db8::51"), Bridge: "br0", To: inside[1], Tap: tap, Ports: []layout.FloatingIPPort{{Number: 53, UDP: true}}},
 		},
 	}
 	for _, out := range []bool{false, true} {
@@ -55,7 +55,7 @@ func everyFeature() []layout.Network {
 	return []layout.Network{
 		overlay,
 		{Number: 2, Isolated: true, Subnets: prefixes("10.8.0.0/24"), Encrypted: true, Peers: []layout.Peer{{Inner: layout.InnerAddress("s2")}}},
-		{Number: 3, LAN: "br0", Members: []layout.Member{{MAC: mac, Tap: tap2, Here: true}}},
+		{Number: 3, LAN: "br0", Members: []layout.Member{{MAC: mac, Tap: tap2, Local: true}}},
 	}
 }
 
@@ -63,13 +63,13 @@ func everyFeature() []layout.Network {
 // list the whole ruleset, and fail if nft does.
 func TestNftListsRules(t *testing.T) {
 	h := networktest.NewHost(t)
-	addresses := NewAddresses(func() time.Duration { return 0 })
+	addresses := NewFloatingIPs(func() time.Duration { return 0 })
 	h.Do(func() error { return Apply(everyFeature()) })
 	h.Do(func() error { return addresses.Apply(everyFeature()) })
 	h.Do(func() error { return addresses.Extend(time.Hour) })
 
 	text := nft(t, h, "list", "ruleset")
-	for _, table := range []string{tableName, firewallTable, addressTable} {
+	for _, table := range []string{tableName, firewallTable, floatingIPTable} {
 		if !bytes.Contains(text, []byte("table bridge "+table)) {
 			t.Errorf("table %s is not listed", table)
 		}
@@ -81,11 +81,11 @@ func TestNftListsRules(t *testing.T) {
 
 // QEMU announces a migrated machine with RARP. The rule must admit only the machine's own addresses.
 func TestRARP(t *testing.T) {
-	w := newWorld(t)
+	w := newTestbed(t)
 	w.apply()
 	const ownMAC, otherMAC = "\x52\x54\x00\x00\x00\x02", "\x52\x54\x00\x00\x00\x03"
 	announce := func(source, sender, ip, tag string) (heard func() bool) {
-		heard = w.db.Hears("eth0", []byte(tag))
+		heard = w.db.Capture("eth0", []byte(tag))
 		frame := "\xff\xff\xff\xff\xff\xff" + source + "\x80\x35\x00\x01\x08\x00\x06\x04\x00\x03" + sender + ip + sender + ip + tag
 		w.machine.Do(func() error {
 			eth0, err := net.InterfaceByName("eth0")

@@ -28,14 +28,14 @@ func closeClusterPorts(c *nftables.Conn, t *nftables.Table, u layout.Underlay) e
 	if err := errors.Join(err, addSet(c, ports, elements)); err != nil {
 		return err
 	}
-	toClusterPort := join(protocol(tcp), words{
-		place{transportHeader, 2, 2}.load(1),
+	toClusterPort := join(protocol(tcp), exprs{
+		packetField{transportHeader, 2, 2}.load(1),
 		&expr.Lookup{SourceRegister: 1, SetName: ports.Name, SetID: ports.ID},
 	})
 	bridgeChain(c, t, "cluster_ports", nftables.ChainHookPrerouting).add(
 		join(not(from(taps)), accept),
-		join(etherType(ip4), sender(servers4, ipv4.destination, ipv4.size), toClusterPort, drop),
-		join(etherType(ip6), sender(servers6, ipv6.destination, ipv6.size), toClusterPort, drop),
+		join(etherType(ip4), addressInSet(servers4, ipv4.destination, ipv4.size), toClusterPort, drop),
+		join(etherType(ip6), addressInSet(servers6, ipv6.destination, ipv6.size), toClusterPort, drop),
 	)
 	return nil
 }
@@ -45,13 +45,13 @@ func closeClusterPorts(c *nftables.Conn, t *nftables.Table, u layout.Underlay) e
 // An attacker therefore has to know a workload's MAC address.
 func dropForgedFrames(c *nftables.Conn, t *nftables.Table) {
 	groupBit := []byte{1, 0, 0, 0, 0, 0}
-	multicast := join(masked(linkHeader, 0, groupBit), words{equals(groupBit)})
+	multicast := join(masked(linkHeader, 0, groupBit), exprs{equals(groupBit)})
 	bridgeChain(c, t, "from_vxlan", nftables.ChainHookPrerouting).add(join(from(vxlans), multicast, drop))
 	bridgeChain(c, t, "from_vxlan_to_host", nftables.ChainHookInput).add(join(from(vxlans), drop))
 }
 
 // wrongDestination returns rules for an inet table that drop packets to any address but local.
-func wrongDestination(local netip.Addr) []words {
+func wrongDestination(local netip.Addr) []exprs {
 	if !local.IsValid() {
 		return nil
 	}
@@ -59,9 +59,9 @@ func wrongDestination(local netip.Addr) []words {
 	if local.Is6() {
 		own, other, v = other, own, ipv6
 	}
-	return []words{
+	return []exprs{
 		join(family(other), drop),
-		join(family(own), not(is(local, place{networkHeader, v.destination, v.size})), drop),
+		join(family(own), not(addressIs(local, packetField{networkHeader, v.destination, v.size})), drop),
 	}
 }
 

@@ -15,10 +15,10 @@ func TestClusterPortsAreClosed(t *testing.T) {
 	for i := range 5000 {
 		underlay.Addresses = append(underlay.Addresses, netip.AddrFrom4([4]byte{10, 99, byte(i >> 8), byte(i)}))
 	}
-	for _, a := range []string{beyond, server4, server6} {
+	for _, a := range []string{externalAddress, server4, server6} {
 		underlay.Addresses = append(underlay.Addresses, netip.MustParseAddr(a))
 	}
-	check := func(t *testing.T, w *world, open, closed []string) {
+	check := func(t *testing.T, w *testbed, open, closed []string) {
 		w.network.Underlay = underlay
 		w.apply()
 		for _, to := range open {
@@ -27,7 +27,7 @@ func TestClusterPortsAreClosed(t *testing.T) {
 			}
 		}
 		for _, to := range closed {
-			if !barred(t, w.machine, "", to) {
+			if !blocked(t, w.machine, "", to) {
 				t.Errorf("connected to cluster port %s", to)
 			}
 		}
@@ -35,14 +35,14 @@ func TestClusterPortsAreClosed(t *testing.T) {
 	addAddress := func(h *networktest.Host, prefix string) { h.Do(networktest.End{Name: "eth0", Address: prefix}.Up) }
 
 	t.Run("overlay", func(t *testing.T) {
-		w := newWorld(t)
+		w := newTestbed(t)
 		addAddress(w.outside, "192.0.2.33/24")
 		listen(t, w.outside, ":80")
 		listen(t, w.outside, ":7440")
-		check(t, w, []string{beyond + ":80", "192.0.2.33:7440"}, []string{beyond + ":7440"})
+		check(t, w, []string{externalAddress + ":80", "192.0.2.33:7440"}, []string{externalAddress + ":7440"})
 	})
 	t.Run("bridged", func(t *testing.T) {
-		w := newWorld(t) // db acts as a server on the same LAN
+		w := newTestbed(t) // db acts as a server on the same LAN
 		w.network.LAN, w.network.Subnets = w.network.Bridge(), nil
 		addAddress(w.db, stranger+"/24")
 		addAddress(w.db, server6+"/64")
@@ -58,9 +58,9 @@ func TestClusterPortsAreClosed(t *testing.T) {
 
 func TestVXLANOnlyToClusterAddress(t *testing.T) {
 	const local, second = "192.0.2.1", "192.0.2.101"
-	w := newWorld(t)
+	w := newTestbed(t)
 	w.server.Do(networktest.End{Name: "eth0", Address: second + "/24"}.Up)
-	w.network.Servers = []netip.Addr{netip.MustParseAddr(beyond)}
+	w.network.Servers = []netip.Addr{netip.MustParseAddr(externalAddress)}
 	w.network.Underlay.Local = netip.MustParseAddr(local)
 	w.apply()
 	atLocal, atSecond := receive(t, w.server, local), receive(t, w.server, second)
@@ -69,7 +69,7 @@ func TestVXLANOnlyToClusterAddress(t *testing.T) {
 	if !atLocal(timeout) {
 		t.Error("a packet to the cluster address was dropped")
 	}
-	if atSecond(soon) {
+	if atSecond(blockedTimeout) {
 		t.Error("a packet to another address of the host was accepted")
 	}
 }

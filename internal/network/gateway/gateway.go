@@ -16,22 +16,22 @@ import (
 
 // StartFunc starts a service on a network's bridge. now returns the network's current state. The
 // service runs until it is closed.
-type Begin func(now func() layout.Network) (io.Closer, error)
+type StartFunc func(now func() layout.Network) (io.Closer, error)
 
 // DeviceStartFunc is like StartFunc, but starts a service on one of the network's devices.
-type BeginAt func(device string, now func() layout.Network) (io.Closer, error)
+type DeviceStartFunc func(device string, now func() layout.Network) (io.Closer, error)
 
 // Set runs one kind of service for each network. It is safe for concurrent use.
 type Set struct {
 	devices func(layout.Network) []string
-	begin   BeginAt
+	start   DeviceStartFunc
 
-	mu   sync.Mutex
-	runs map[place]*running
+	mu       sync.Mutex
+	services map[serviceKey]*running
 }
 
 // serviceKey identifies the device that a service listens on. A recreated device has a new index.
-type place struct {
+type serviceKey struct {
 	network string
 	index   int
 }
@@ -42,14 +42,14 @@ type running struct {
 }
 
 // New returns an empty Set that runs a service on the gateway of each overlay network.
-func New(begin Begin) *Set {
-	return NewAt(layout.Network.Gateways, func(_ string, now func() layout.Network) (io.Closer, error) { return begin(now) })
+func New(begin StartFunc) *Set {
+	return NewPerDevice(layout.Network.Gateways, func(_ string, now func() layout.Network) (io.Closer, error) { return begin(now) })
 }
 
 // NewPerDevice returns an empty Set that runs a service on each device that devices returns for a
 // network.
-func NewAt(devices func(layout.Network) []string, begin BeginAt) *Set {
-	return &Set{devices: devices, begin: begin, runs: map[place]*running{}}
+func NewPerDevice(devices func(layout.Network) []string, begin DeviceStartFunc) *Set {
+	return &Set{devices: devices, start: begin, services: map[serviceKey]*running{}}
 }
 
 // Update starts services for new networks, stops those of removed networks, and passes the current
@@ -59,10 +59,10 @@ func (s *Set) Update(networks []layout.Network) error {
 	defer s.mu.Unlock()
 	there, err := indexes(networks)
 	failed := []error{err}
-	stay := map[place]bool{}
+	stay := map[serviceKey]bool{}
 	for _, n := range networks {
 		for _, device := range s.devices(n) {
-			at := place{n.ID, there[device]}
+			at := serviceKey{n.ID, there[device]}
 			if at.index == 0 && layout.IsTap(device) {
 				continue // a guest that is not running has no device
 			}
@@ -73,18 +73,18 @@ func (s *Set) Update(networks []layout.Network) error {
 			stay[at] = true
 		}
 	}
-	for at, r := range s.runs {
+	for at, r := range s.services {
 		if !stay[at] {
 			failed = append(failed, r.Close())
-			delete(s.runs, at)
+			delete(s.services, at)
 		}
 	}
 	return errors.Join(failed...)
 }
 
 // update passes the network's current state to a device's service, starting it if necessary.
-func (s *Set) update(at place, device string, n layout.Network) (err error) {
-	if r := s.runs[at]; r != nil {
+func (s *Set) update(at serviceKey, device string, n layout.Network) (err error) {
+	if r := s.services[at]; r != nil {
 		r.now.Store(&n)
 		return nil
 	}
@@ -93,10 +93,10 @@ func (s *Set) update(at place, device string, n layout.Network) (err error) {
 	}
 	r := &running{}
 	r.now.Store(&n)
-	if r.Closer, err = s.begin(device, func() layout.Network { return *r.now.Load() }); err != nil {
+	if r.Closer, err = s.start(device, func() layout.Network { return *r.now.Load() }); err != nil {
 		return err
 	}
-	s.runs[at] = r
+	s.services[at] = r
 	return nil
 }
 

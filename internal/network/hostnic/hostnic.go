@@ -30,17 +30,17 @@ import (
 const (
 	// checkInterval is how often a bridged NIC is checked for addresses, which the host's network
 	// manager may assign to it again.
-	checkEvery = 10 * time.Second
+	checkInterval = 10 * time.Second
 	// retryDelay is the delay before another attempt to bridge a NIC. Each attempt may briefly cut
 	// the server off.
-	tryAgain = time.Hour
+	retryDelay = time.Hour
 )
 
 // DesiredState maps each NIC that should be bridged to its bridge's name. Peers holds the host:port
 // addresses of the other servers.
-type Wanted struct {
+type DesiredState struct {
 	Bridges map[string]string
-	Others  []string
+	Peers   []string
 }
 
 // Options configures NICs. All fields are required.
@@ -48,8 +48,8 @@ type Options struct {
 	// ServerID marks the bridges as this server's.
 	ServerID func() string
 	// StateFile is the path of the file that records the bridged NICs.
-	Notes string
-	Log   *slog.Logger
+	StateFile string
+	Log       *slog.Logger
 }
 
 // NICs manages the bridged NICs of one server. It is safe for concurrent use.
@@ -58,13 +58,13 @@ type NICs struct {
 
 	mu sync.Mutex
 	// records holds the contents of the state file, by NIC.
-	notes map[string]note
+	records map[string]nicRecord
 	// problems holds the reason why each failed NIC has no bridge.
 	problems map[string]problem
 }
 
 // nicRecord is the persistent state of a NIC that has a bridge, or is about to get one.
-type note struct {
+type nicRecord struct {
 	Bridge string `json:"bridge"`
 	// Trial is true until connectivity through the new bridge is confirmed. A daemon that finds it
 	// set rolls the change back.
@@ -79,7 +79,7 @@ type problem struct {
 
 // New returns a NICs that is not running yet.
 func New(o Options) *NICs {
-	return &NICs{opts: o, notes: map[string]note{}, problems: map[string]problem{}}
+	return &NICs{opts: o, records: map[string]nicRecord{}, problems: map[string]problem{}}
 }
 
 // Restore recreates the bridges that were lost in a reboot, and rolls back those that were never
@@ -87,21 +87,21 @@ func New(o Options) *NICs {
 func (c *NICs) Restore(ctx context.Context) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	data, err := os.ReadFile(c.opts.Notes)
+	data, err := os.ReadFile(c.opts.StateFile)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
 	if err == nil {
-		err = json.Unmarshal(data, &c.notes)
+		err = json.Unmarshal(data, &c.records)
 	}
 	if err != nil {
 		return fmt.Errorf("read NIC bridge state: %w", err)
 	}
-	for _, nic := range slices.Sorted(maps.Keys(c.notes)) {
-		if n := c.notes[nic]; n.Trial {
-			err = errors.Join(err, c.back(nic))
+	for _, nic := range slices.Sorted(maps.Keys(c.records)) {
+		if n := c.records[nic]; n.Trial {
+			err = errors.Join(err, c.unbridge(nic))
 		} else {
-			c.make(ctx, nic, n.Bridge, n.Others)
+			c.ensureBridge(ctx, nic, n.Bridge, n.Others)
 		}
 	}
 	return err
@@ -109,12 +109,12 @@ func (c *NICs) Restore(ctx context.Context) error {
 
 // Run creates the desired bridges and removes all others until ctx is done. The bridges then remain
 // for the next daemon.
-func (c *NICs) Run(ctx context.Context, wanted func() (Wanted, <-chan struct{})) error {
-	tick := time.NewTicker(checkEvery)
+func (c *NICs) Run(ctx context.Context, wanted func() (DesiredState, <-chan struct{})) error {
+	tick := time.NewTicker(checkInterval)
 	defer tick.Stop()
 	for {
 		now, changed := wanted()
-		c.equal(ctx, now)
+		c.reconcile(ctx, now)
 		for waits := true; waits; {
 			checks := tick.C
 			if len(now.Bridges) == 0 {
@@ -122,7 +122,7 @@ func (c *NICs) Run(ctx context.Context, wanted func() (Wanted, <-chan struct{}))
 			}
 			select {
 			case <-changed:
-				var next Wanted
+				var next DesiredState
 				next, changed = wanted()
 				waits = maps.Equal(next.Bridges, now.Bridges) // most changes do not affect the bridges
 			case <-checks:
@@ -134,19 +134,19 @@ func (c *NICs) Run(ctx context.Context, wanted func() (Wanted, <-chan struct{}))
 	}
 }
 
-func (c *NICs) equal(ctx context.Context, w Wanted) {
+func (c *NICs) reconcile(ctx context.Context, w DesiredState) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for _, nic := range slices.Sorted(maps.Keys(c.notes)) {
-		if w.Bridges[nic] != c.notes[nic].Bridge {
-			if err := c.back(nic); err != nil {
+	for _, nic := range slices.Sorted(maps.Keys(c.records)) {
+		if w.Bridges[nic] != c.records[nic].Bridge {
+			if err := c.unbridge(nic); err != nil {
 				c.opts.Log.Error("failed to move addresses from bridge back to NIC", "nic", nic, "err", err)
 			}
 		}
 	}
 	maps.DeleteFunc(c.problems, func(nic string, _ problem) bool { return w.Bridges[nic] == "" })
 	for _, nic := range slices.Sorted(maps.Keys(w.Bridges)) {
-		c.make(ctx, nic, w.Bridges[nic], w.Others)
+		c.ensureBridge(ctx, nic, w.Bridges[nic], w.Peers)
 	}
 }
 
@@ -155,17 +155,17 @@ func (c *NICs) Release() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	var failed []error
-	for _, nic := range slices.Sorted(maps.Keys(c.notes)) {
-		failed = append(failed, c.back(nic))
+	for _, nic := range slices.Sorted(maps.Keys(c.records)) {
+		failed = append(failed, c.unbridge(nic))
 	}
 	return errors.Join(failed...)
 }
 
 // Bridged returns the NICs that have a working bridge.
-func (c *NICs) Made() (nics []string) {
+func (c *NICs) Bridged() (nics []string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for nic, n := range c.notes {
+	for nic, n := range c.records {
 		if !n.Trial && c.problems[nic].text == "" {
 			nics = append(nics, nic)
 		}
@@ -183,13 +183,13 @@ func (c *NICs) Problem(nic string) string {
 
 // ensureBridge moves a NIC into its bridge if necessary, and records the outcome. The caller holds
 // mu.
-func (c *NICs) make(ctx context.Context, nic, bridge string, others []string) {
-	if p, failed := c.problems[nic]; failed && time.Since(p.since) < tryAgain {
+func (c *NICs) ensureBridge(ctx context.Context, nic, bridge string, others []string) {
+	if p, failed := c.problems[nic]; failed && time.Since(p.since) < retryDelay {
 		return
 	}
-	err := c.try(ctx, nic, bridge, others)
+	err := c.tryBridge(ctx, nic, bridge, others)
 	if errors.Is(err, errNoNIC) {
-		err = c.note(nic, nil)
+		err = c.saveRecord(nic, nil)
 	}
 	if err == nil {
 		delete(c.problems, nic)
@@ -201,7 +201,7 @@ func (c *NICs) make(ctx context.Context, nic, bridge string, others []string) {
 
 var errCutOff = errors.New("lost connectivity after moving the NIC's addresses to a bridge, so the change was rolled back; check whether host firewall rules refer to the NIC")
 
-func (c *NICs) try(ctx context.Context, nic, bridge string, others []string) error {
+func (c *NICs) tryBridge(ctx context.Context, nic, bridge string, others []string) error {
 	k, err := c.kernel(nic, bridge)
 	if err != nil {
 		return err
@@ -211,39 +211,39 @@ func (c *NICs) try(ctx context.Context, nic, bridge string, others []string) err
 	if err != nil {
 		return err
 	}
-	steps, known := Into(h), c.notes[nic]
+	steps, known := PlanBridge(h), c.records[nic]
 	if known.Bridge == bridge && !known.Trial && (len(steps) == 0 || h.Joined) {
-		return k.all(steps) // moves any addresses that the NIC has received since
+		return k.applyAll(steps) // moves any addresses that the NIC has received since
 	}
-	witnesses := k.witnesses(ctx, others, h)
-	if err := c.note(nic, &note{Bridge: bridge, Trial: true}); err != nil {
+	witnesses := k.findProbes(ctx, others, h)
+	if err := c.saveRecord(nic, &nicRecord{Bridge: bridge, Trial: true}); err != nil {
 		return err
 	}
-	if err := k.all(steps); err != nil {
-		return errors.Join(err, c.back(nic))
+	if err := k.applyAll(steps); err != nil {
+		return errors.Join(err, c.unbridge(nic))
 	}
-	if !answered(ctx, witnesses) {
-		return errors.Join(errCutOff, c.back(nic))
+	if !anyProbeSucceeds(ctx, witnesses) {
+		return errors.Join(errCutOff, c.unbridge(nic))
 	}
 	c.opts.Log.Info("moved NIC and its addresses into a bridge", "nic", nic, "bridge", bridge)
-	return c.note(nic, &note{Bridge: bridge, Others: others[:min(len(others), atMost)]})
+	return c.saveRecord(nic, &nicRecord{Bridge: bridge, Others: others[:min(len(others), maxCandidates)]})
 }
 
 // unbridge moves a NIC's addresses back to it and removes its bridge. The caller holds mu.
-func (c *NICs) back(nic string) error {
-	k, err := c.kernel(nic, c.notes[nic].Bridge)
+func (c *NICs) unbridge(nic string) error {
+	k, err := c.kernel(nic, c.records[nic].Bridge)
 	if err != nil {
 		return err
 	}
 	defer k.handle.Close()
 	h, err := k.read()
 	if err == nil {
-		err = k.all(Back(h))
+		err = k.applyAll(PlanUnbridge(h))
 	}
 	if err != nil && !errors.Is(err, errNoNIC) {
 		return err
 	}
-	return c.note(nic, nil)
+	return c.saveRecord(nic, nil)
 }
 
 func (c *NICs) kernel(nic, bridge string) (kernel, error) {
@@ -255,7 +255,7 @@ func (c *NICs) kernel(nic, bridge string) (kernel, error) {
 }
 
 // applyAll executes steps in order, and stops at the first failure.
-func (k kernel) all(steps []Step) error {
+func (k kernel) applyAll(steps []Step) error {
 	for _, s := range steps {
 		if err := k.do(s); err != nil {
 			return err
@@ -265,8 +265,8 @@ func (k kernel) all(steps []Step) error {
 }
 
 // saveRecord persists a NIC's record, or deletes it if n is nil. The caller holds mu.
-func (c *NICs) note(nic string, n *note) error {
-	next := maps.Clone(c.notes)
+func (c *NICs) saveRecord(nic string, n *nicRecord) error {
+	next := maps.Clone(c.records)
 	if n == nil {
 		delete(next, nic)
 	} else {
@@ -274,11 +274,11 @@ func (c *NICs) note(nic string, n *note) error {
 	}
 	data, err := json.Marshal(next)
 	if err == nil {
-		err = renameio.WriteFile(c.opts.Notes, data, 0o600)
+		err = renameio.WriteFile(c.opts.StateFile, data, 0o600)
 	}
 	if err != nil {
 		return fmt.Errorf("write NIC bridge state: %w", err)
 	}
-	c.notes = next
+	c.records = next
 	return nil
 }

@@ -25,14 +25,14 @@ const (
 )
 
 // testbed is a server whose only NIC connects to another server, which routes to a remote address.
-type world struct {
+type testbed struct {
 	server, other *networktest.Host
 	notes         string
 	nics          *NICs
 }
 
-func newWorld(t *testing.T) *world {
-	w := &world{server: networktest.NewHost(t), other: networktest.NewHost(t), notes: filepath.Join(t.TempDir(), "cards")}
+func newTestbed(t *testing.T) *testbed {
+	w := &testbed{server: networktest.NewHost(t), other: networktest.NewHost(t), notes: filepath.Join(t.TempDir(), "cards")}
 	networktest.Connect(w.server, networktest.End{Name: "eth0", Address: own + "/24"}, w.other, networktest.End{Name: "eth0", Address: other + "/24"})
 	w.other.Do(func() error {
 		lo, err := netlink.LinkByName("lo")
@@ -43,17 +43,17 @@ func newWorld(t *testing.T) *world {
 		return netlink.AddrAdd(lo, &a)
 	})
 	w.server.Do(func() error { return netlink.RouteAdd(&netlink.Route{Gw: net.ParseIP(other)}) })
-	w.again()
+	w.restart()
 	return w
 }
 
 // restart simulates a daemon restart.
-func (w *world) again() {
-	w.nics = New(Options{ServerID: func() string { return "A" }, Notes: w.notes, Log: slog.New(slog.DiscardHandler)})
+func (w *testbed) restart() {
+	w.nics = New(Options{ServerID: func() string { return "A" }, StateFile: w.notes, Log: slog.New(slog.DiscardHandler)})
 }
 
 // state describes which device has the server's address, and the default route.
-func (w *world) has() (text string) {
+func (w *testbed) state() (text string) {
 	w.server.Do(func() error {
 		list, err := netlink.AddrList(nil, netlink.FAMILY_V4)
 		if err != nil {
@@ -80,9 +80,9 @@ const (
 	moved  = bridge + " " + other + " by " + bridge + ";"
 )
 
-func (w *world) want(others ...string) {
+func (w *testbed) want(others ...string) {
 	w.server.Do(func() error {
-		w.nics.equal(context.Background(), Wanted{Bridges: map[string]string{"eth0": bridge}, Others: others})
+		w.nics.reconcile(context.Background(), DesiredState{Bridges: map[string]string{"eth0": bridge}, Peers: others})
 		return nil
 	})
 }
@@ -100,7 +100,7 @@ func listen(t *testing.T, h *networktest.Host, at string) {
 
 // TestNIC checks that connections survive while a server's only NIC is bridged and unbridged.
 func TestNIC(t *testing.T) {
-	w := newWorld(t)
+	w := newTestbed(t)
 	listen(t, w.other, ":7440")
 	var conn net.Conn
 	w.server.Do(func() (err error) {
@@ -120,8 +120,8 @@ func TestNIC(t *testing.T) {
 	}
 	flows("initially")
 	w.want("192.0.2.99:7440", other+":7440")
-	if is := w.has(); is != moved || !slices.Equal(w.nics.Made(), []string{"eth0"}) {
-		t.Fatalf("got state %s, want %s; bridged NICs %v, problem %s", is, moved, w.nics.Made(), w.nics.Problem("eth0"))
+	if is := w.state(); is != moved || !slices.Equal(w.nics.Bridged(), []string{"eth0"}) {
+		t.Fatalf("got state %s, want %s; bridged NICs %v, problem %s", is, moved, w.nics.Bridged(), w.nics.Problem("eth0"))
 	}
 	flows("on the bridge")
 
@@ -135,26 +135,26 @@ func TestNIC(t *testing.T) {
 		return netlink.AddrAdd(l, &a)
 	})
 	w.want()
-	if is := w.has(); is != moved {
+	if is := w.state(); is != moved {
 		t.Errorf("after the NIC got its address again: got state %s", is)
 	}
 
 	// Simulate a reboot, which leaves only the NIC with its own configuration.
 	w.server.Do(func() error { return w.nics.Release() })
-	if is := w.has(); is != before {
+	if is := w.state(); is != before {
 		t.Fatalf("after Release: got state %s, want %s", is, before)
 	}
 	flows("back on the NIC")
-	if err := w.nics.note("eth0", &note{Bridge: bridge, Others: []string{other + ":7440"}}); err != nil {
+	if err := w.nics.saveRecord("eth0", &nicRecord{Bridge: bridge, Others: []string{other + ":7440"}}); err != nil {
 		t.Fatal(err)
 	}
-	w.again()
+	w.restart()
 	w.server.Do(func() error { return w.nics.Restore(t.Context()) })
-	if is := w.has(); is != moved {
+	if is := w.state(); is != moved {
 		t.Errorf("after a reboot: got state %s", is)
 	}
-	w.server.Do(func() error { w.nics.equal(t.Context(), Wanted{}); return nil })
-	if is := w.has(); is != before || len(w.nics.Made()) > 0 {
+	w.server.Do(func() error { w.nics.reconcile(t.Context(), DesiredState{}); return nil })
+	if is := w.state(); is != before || len(w.nics.Bridged()) > 0 {
 		t.Errorf("after removing the network: got state %s", is)
 	}
 	flows("finally")
@@ -163,18 +163,18 @@ func TestNIC(t *testing.T) {
 // TestCutOff checks that the change is rolled back if no peer is reachable through the bridge.
 func TestCutOff(t *testing.T) {
 	for what, others := range map[string][]string{"another server": {other + ":7440"}, "the router": nil} {
-		w := newWorld(t)
+		w := newTestbed(t)
 		listen(t, w.other, ":7440")
-		w.server.Do(func() error { return ignore(bridge) })
+		w.server.Do(func() error { return dropInput(bridge) })
 		w.want(others...)
-		if is := w.has(); is != before || len(w.nics.Made()) > 0 || w.nics.Problem("eth0") == "" {
-			t.Errorf("%s is unreachable: got state %s, bridged NICs %v, problem %q", what, is, w.nics.Made(), w.nics.Problem("eth0"))
+		if is := w.state(); is != before || len(w.nics.Bridged()) > 0 || w.nics.Problem("eth0") == "" {
+			t.Errorf("%s is unreachable: got state %s, bridged NICs %v, problem %q", what, is, w.nics.Bridged(), w.nics.Problem("eth0"))
 		}
 	}
 }
 
 // dropInput makes a host drop all input on a device, including ARP.
-func ignore(device string) error {
+func dropInput(device string) error {
 	c, err := nftables.New()
 	if err != nil {
 		return err
@@ -194,9 +194,9 @@ func ignore(device string) error {
 
 // TestInterruptedMove checks that if a daemon exits before it has confirmed connectivity, the next
 // daemon rolls back.
-func TestHalfWay(t *testing.T) {
-	for n := range len(Into(nic())) {
-		w := newWorld(t)
+func TestInterruptedMove(t *testing.T) {
+	for n := range len(PlanBridge(initialHost())) {
+		w := newTestbed(t)
 		w.server.Do(func() error {
 			k, err := w.nics.kernel("eth0", bridge)
 			if err != nil {
@@ -204,14 +204,14 @@ func TestHalfWay(t *testing.T) {
 			}
 			h, err := k.read()
 			if err == nil {
-				err = w.nics.note("eth0", &note{Bridge: bridge, Trial: true})
+				err = w.nics.saveRecord("eth0", &nicRecord{Bridge: bridge, Trial: true})
 			}
-			steps := Into(h)
-			return errors.Join(err, k.all(steps[:min(n, len(steps))]))
+			steps := PlanBridge(h)
+			return errors.Join(err, k.applyAll(steps[:min(n, len(steps))]))
 		})
-		w.again()
+		w.restart()
 		w.server.Do(func() error { return w.nics.Restore(t.Context()) })
-		if is := w.has(); is != before {
+		if is := w.state(); is != before {
 			t.Errorf("interrupted after %d steps: got state %s after Restore", n, is)
 		}
 	}
@@ -220,21 +220,21 @@ func TestHalfWay(t *testing.T) {
 // TestForeign checks that a device created by others is left alone, and that a missing NIC is not
 // an error.
 func TestForeign(t *testing.T) {
-	w := newWorld(t)
+	w := newTestbed(t)
 	w.server.Do(func() error {
 		a := netlink.NewLinkAttrs()
 		a.Name = bridge
 		return netlink.LinkAdd(&netlink.Bridge{LinkAttrs: a})
 	})
 	w.want()
-	if is := w.has(); is != before || w.nics.Problem("eth0") == "" {
+	if is := w.state(); is != before || w.nics.Problem("eth0") == "" {
 		t.Errorf("with a foreign bridge: got state %s, problem %q", is, w.nics.Problem("eth0"))
 	}
 	w.server.Do(func() error {
-		w.nics.equal(t.Context(), Wanted{Bridges: map[string]string{"eth7": "argonl7"}})
+		w.nics.reconcile(t.Context(), DesiredState{Bridges: map[string]string{"eth7": "argonl7"}})
 		return nil
 	})
-	if p := w.nics.Problem("eth7"); p != "" || len(w.nics.Made()) > 0 {
-		t.Errorf("missing NIC: bridged NICs %v, problem %q", w.nics.Made(), p)
+	if p := w.nics.Problem("eth7"); p != "" || len(w.nics.Bridged()) > 0 {
+		t.Errorf("missing NIC: bridged NICs %v, problem %q", w.nics.Bridged(), p)
 	}
 }

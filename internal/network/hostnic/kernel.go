@@ -44,13 +44,13 @@ func (k kernel) read() (h Host, err error) {
 		return h, fmt.Errorf("device %s exists and was not created by this server; remove it if it is unused", k.bridge)
 	default:
 		links = append(links, bridge)
-		h.Made, h.Joined = true, nic.Attrs().MasterIndex == bridge.Attrs().Index
+		h.BridgeExists, h.Joined = true, nic.Attrs().MasterIndex == bridge.Attrs().Index
 	}
 	if master := nic.Attrs().MasterIndex; master != 0 && !h.Joined {
 		return h, errors.New("NIC is a port of another device; specify that device instead")
 	}
 	for place, l := range links {
-		if h.Has[place], err = k.config(l); err != nil {
+		if h.Configs[place], err = k.config(l); err != nil {
 			return h, err
 		}
 	}
@@ -64,7 +64,7 @@ func isGone(err error) bool {
 
 func (k kernel) config(l netlink.Link) (c Config, err error) {
 	for _, family := range []int{netlink.FAMILY_V4, netlink.FAMILY_V6} {
-		addresses, err := whole(func() ([]netlink.Addr, error) { return k.handle.AddrList(l, family) })
+		addresses, err := retryDump(func() ([]netlink.Addr, error) { return k.handle.AddrList(l, family) })
 		if err != nil {
 			return c, fmt.Errorf("list the addresses of %s: %w", l.Attrs().Name, err)
 		}
@@ -73,7 +73,7 @@ func (k kernel) config(l netlink.Link) (c Config, err error) {
 				c.Addresses = append(c.Addresses, a)
 			}
 		}
-		routes, err := whole(func() ([]netlink.Route, error) {
+		routes, err := retryDump(func() ([]netlink.Route, error) {
 			return k.handle.RouteListFiltered(family, &netlink.Route{Table: unix.RT_TABLE_UNSPEC}, netlink.RT_FILTER_TABLE)
 		})
 		if err != nil {
@@ -92,7 +92,7 @@ func (k kernel) config(l netlink.Link) (c Config, err error) {
 }
 
 // retryDump repeats a netlink dump that was interrupted by a concurrent change.
-func whole[T any](list func() ([]T, error)) (all []T, err error) {
+func retryDump[T any](list func() ([]T, error)) (all []T, err error) {
 	for range 10 {
 		if all, err = list(); !errors.Is(err, netlink.ErrDumpInterrupted) {
 			break
@@ -107,8 +107,8 @@ func (k kernel) do(s Step) error {
 	if err != nil {
 		return fmt.Errorf("look up device %s: %w", k.nic, err)
 	}
-	if s.Verb == Make {
-		return k.make(nic)
+	if s.Verb == CreateBridge {
+		return k.createBridge(nic)
 	}
 	bridge, err := k.handle.LinkByName(k.bridge)
 	if err != nil {
@@ -116,32 +116,32 @@ func (k kernel) do(s Step) error {
 	}
 	at := [...]netlink.Link{OnNIC: nic, OnBridge: bridge}[s.At]
 	switch s.Verb {
-	case Join:
+	case JoinBridge:
 		err = k.handle.LinkSetMaster(nic, bridge)
-	case Leave:
+	case LeaveBridge:
 		err = k.handle.LinkSetNoMaster(nic)
-	case Remove:
+	case DeleteBridge:
 		err = k.handle.LinkDel(bridge)
-	case Give:
-		err = k.handle.AddrReplace(at, given(s.Address))
-	case Take:
+	case AddAddress:
+		err = k.handle.AddrReplace(at, permanentAddr(s.Address))
+	case RemoveAddress:
 		if err = k.handle.AddrDel(at, &s.Address); errors.Is(err, syscall.EADDRNOTAVAIL) {
 			err = nil // removed along with the subnet's primary address
 		}
-	case Lead:
+	case MoveRoute:
 		r := s.Route
 		r.LinkIndex, r.Flags = at.Attrs().Index, r.Flags&int(netlink.FLAG_ONLINK)
 		err = k.handle.RouteReplace(&r)
 	}
 	if err != nil {
-		return fmt.Errorf("%s: %w", k.tell(s), err)
+		return fmt.Errorf("%s: %w", k.describe(s), err)
 	}
 	return nil
 }
 
 // permanentAddr returns a copy of an address for another device, without a lifetime. Whatever
 // leased the address does not know about that device, and would not renew it.
-func given(a netlink.Addr) *netlink.Addr {
+func permanentAddr(a netlink.Addr) *netlink.Addr {
 	b := &netlink.Addr{IPNet: a.IPNet, Peer: a.Peer, Broadcast: a.Broadcast, Scope: a.Scope}
 	if a.IP.To4() == nil {
 		b.Flags = unix.IFA_F_NODAD // the address is already in use
@@ -149,7 +149,7 @@ func given(a netlink.Addr) *netlink.Addr {
 	return b
 }
 
-func (k kernel) make(nic netlink.Link) error {
+func (k kernel) createBridge(nic netlink.Link) error {
 	a, off := netlink.NewLinkAttrs(), false
 	// Set the MAC address and MTU explicitly, or the bridge would take them from its ports.
 	a.Name, a.MTU, a.HardwareAddr = k.bridge, nic.Attrs().MTU, nic.Attrs().HardwareAddr
@@ -168,20 +168,20 @@ func (k kernel) make(nic netlink.Link) error {
 }
 
 // describe describes a step for error messages.
-func (k kernel) tell(s Step) string {
+func (k kernel) describe(s Step) string {
 	at := k.names()[s.At]
 	switch s.Verb {
-	case Make:
+	case CreateBridge:
 		return "create bridge " + k.bridge
-	case Join:
+	case JoinBridge:
 		return fmt.Sprintf("add %s to bridge %s", k.nic, k.bridge)
-	case Leave:
+	case LeaveBridge:
 		return fmt.Sprintf("remove %s from bridge %s", k.nic, k.bridge)
-	case Remove:
+	case DeleteBridge:
 		return "delete bridge " + k.bridge
-	case Give:
+	case AddAddress:
 		return fmt.Sprintf("add address %s to %s", s.Address.IPNet, at)
-	case Take:
+	case RemoveAddress:
 		return fmt.Sprintf("remove address %s from %s", s.Address.IPNet, at)
 	default:
 		return fmt.Sprintf("move route to %s to device %s", s.Route.Dst, at)

@@ -21,11 +21,11 @@ type NIC struct {
 
 // List returns this host's NICs that can be bridged or already are. own is the server's address.
 func List(own netip.Addr) ([]NIC, error) {
-	links, err := whole(netlink.LinkList)
+	links, err := retryDump(netlink.LinkList)
 	if err != nil {
 		return nil, fmt.Errorf("list NICs: %w", err)
 	}
-	addresses, err := whole(func() ([]netlink.Addr, error) { return netlink.AddrList(nil, netlink.FAMILY_ALL) })
+	addresses, err := retryDump(func() ([]netlink.Addr, error) { return netlink.AddrList(nil, netlink.FAMILY_ALL) })
 	if err != nil {
 		return nil, fmt.Errorf("list NIC addresses: %w", err)
 	}
@@ -35,11 +35,11 @@ func List(own netip.Addr) ([]NIC, error) {
 			on[a.LinkIndex] = append(on[a.LinkIndex], ip.Unmap())
 		}
 	}
-	return nics(links, on, own), nil
+	return selectNICs(links, on, own), nil
 }
 
 // selectNICs picks the NICs from all devices. on holds each device's addresses, by index.
-func nics(links []netlink.Link, on map[int][]netip.Addr, own netip.Addr) (list []NIC) {
+func selectNICs(links []netlink.Link, on map[int][]netip.Addr, own netip.Addr) (list []NIC) {
 	bridges := map[int]bool{}
 	for _, l := range links {
 		bridges[l.Attrs().Index] = l.Type() == "bridge" && layout.IsNICBridge(l.Attrs().Name)
@@ -51,7 +51,7 @@ func nics(links []netlink.Link, on map[int][]netip.Addr, own netip.Addr) (list [
 		}
 		switch l.Type() {
 		case "device", "bond", "team":
-			if isRadio(a.Name) {
+			if isWireless(a.Name) {
 				continue // an access point accepts only one MAC address per station
 			}
 		case "veth": // a container's NIC, or the host end of one
@@ -67,7 +67,7 @@ func nics(links []netlink.Link, on map[int][]netip.Addr, own netip.Addr) (list [
 	return list
 }
 
-func isRadio(name string) bool {
+func isWireless(name string) bool {
 	_, err := os.Stat("/sys/class/net/" + name + "/wireless")
 	return err == nil
 }

@@ -14,7 +14,7 @@ func TestNICs(t *testing.T) {
 		return netlink.LinkAttrs{Index: index, Name: name, MasterIndex: master, EncapType: "ether"}
 	}
 	own := netip.MustParseAddr("192.0.2.11")
-	got := nics([]netlink.Link{
+	got := selectNICs([]netlink.Link{
 		&netlink.Device{LinkAttrs: netlink.LinkAttrs{Index: 1, Name: "lo", EncapType: "loopback"}},
 		&netlink.Device{LinkAttrs: device(2, "eth0", 3)},
 		&netlink.Bridge{LinkAttrs: device(3, "argonl7", 0)},

@@ -12,20 +12,20 @@ import (
 // can continue in either direction.
 
 // Location is the device that holds an address or route: the NIC or its bridge.
-type Place uint8
+type Location uint8
 
 // The locations.
 const (
-	OnNIC Place = iota
+	OnNIC Location = iota
 	OnBridge
 )
 
 // Host is the state of a NIC and its bridge.
 type Host struct {
 	// BridgeExists is true if the bridge exists, and Joined if the NIC is one of its ports.
-	Made, Joined bool
+	BridgeExists, Joined bool
 	// Configs holds the configuration of each Location.
-	Has [2]Config
+	Configs [2]Config
 }
 
 // Config is a device's addresses and routes. It omits what the kernel derives from them, such as
@@ -39,7 +39,7 @@ type Config struct {
 type Step struct {
 	Verb Verb
 	// At is the device on which an address is added or removed, or to which a route is moved.
-	At      Place
+	At      Location
 	Address netlink.Addr
 	Route   netlink.Route
 }
@@ -49,56 +49,56 @@ type Verb uint8
 
 // The operations.
 const (
-	Make Verb = iota
-	Join
-	Give
-	Lead
-	Take
-	Leave
-	Remove
+	CreateBridge Verb = iota
+	JoinBridge
+	AddAddress
+	MoveRoute
+	RemoveAddress
+	LeaveBridge
+	DeleteBridge
 )
 
 // PlanBridge returns the steps that make the NIC a port of the bridge, and move its configuration
 // there.
-func Into(h Host) (steps []Step) {
-	if !h.Made {
-		steps = append(steps, Step{Verb: Make})
+func PlanBridge(h Host) (steps []Step) {
+	if !h.BridgeExists {
+		steps = append(steps, Step{Verb: CreateBridge})
 	}
 	if !h.Joined {
-		steps = append(steps, Step{Verb: Join})
+		steps = append(steps, Step{Verb: JoinBridge})
 	}
 	return append(steps, move(h, OnNIC, OnBridge)...)
 }
 
 // PlanUnbridge returns the steps that move the configuration back to the NIC, and delete the
 // bridge.
-func Back(h Host) []Step {
-	if !h.Made {
+func PlanUnbridge(h Host) []Step {
+	if !h.BridgeExists {
 		return nil
 	}
 	steps := move(h, OnBridge, OnNIC)
 	if h.Joined {
-		steps = append(steps, Step{Verb: Leave})
+		steps = append(steps, Step{Verb: LeaveBridge})
 	}
-	return append(steps, Step{Verb: Remove})
+	return append(steps, Step{Verb: DeleteBridge})
 }
 
-func move(h Host, from, to Place) (steps []Step) {
-	for _, a := range h.Has[from].Addresses {
-		if !slices.ContainsFunc(h.Has[to].Addresses, func(b netlink.Addr) bool { return a.IPNet.String() == b.IPNet.String() }) {
-			steps = append(steps, Step{Verb: Give, At: to, Address: a})
+func move(h Host, from, to Location) (steps []Step) {
+	for _, a := range h.Configs[from].Addresses {
+		if !slices.ContainsFunc(h.Configs[to].Addresses, func(b netlink.Addr) bool { return a.IPNet.String() == b.IPNet.String() }) {
+			steps = append(steps, Step{Verb: AddAddress, At: to, Address: a})
 		}
 	}
 	// A gateway must be reachable before a route can use it.
 	for _, direct := range []bool{true, false} {
-		for _, r := range h.Has[from].Routes {
+		for _, r := range h.Configs[from].Routes {
 			if (r.Gw == nil) == direct {
-				steps = append(steps, Step{Verb: Lead, At: to, Route: r})
+				steps = append(steps, Step{Verb: MoveRoute, At: to, Route: r})
 			}
 		}
 	}
-	for _, a := range h.Has[from].Addresses {
-		steps = append(steps, Step{Verb: Take, At: from, Address: a})
+	for _, a := range h.Configs[from].Addresses {
+		steps = append(steps, Step{Verb: RemoveAddress, At: from, Address: a})
 	}
 	return steps
 }

@@ -25,8 +25,8 @@ func route(to, through string) netlink.Route {
 }
 
 // initialHost returns a host with an unbridged NIC.
-func nic() (h Host) {
-	h.Has[OnNIC] = Config{
+func initialHost() (h Host) {
+	h.Configs[OnNIC] = Config{
 		Addresses: []netlink.Addr{address("192.0.2.11/24"), address("198.51.100.7/32"), address("fd00::11/64")},
 		Routes:    []netlink.Route{route("0.0.0.0/0", "192.0.2.1"), route("203.0.113.0/24", "")},
 	}
@@ -34,27 +34,27 @@ func nic() (h Host) {
 }
 
 // applyStep returns the host's state after a step.
-func after(h Host, s Step) Host {
-	for i := range h.Has {
-		h.Has[i] = Config{slices.Clone(h.Has[i].Addresses), slices.Clone(h.Has[i].Routes)}
+func applyStep(h Host, s Step) Host {
+	for i := range h.Configs {
+		h.Configs[i] = Config{slices.Clone(h.Configs[i].Addresses), slices.Clone(h.Configs[i].Routes)}
 	}
 	same := func(a netlink.Addr) bool { return a.IPNet.String() == s.Address.IPNet.String() }
 	switch s.Verb {
-	case Make:
-		h.Made = true
-	case Join, Leave:
-		h.Joined = s.Verb == Join
-	case Give:
-		h.Has[s.At].Addresses = append(h.Has[s.At].Addresses, s.Address)
-	case Take:
-		h.Has[s.At].Addresses = slices.DeleteFunc(h.Has[s.At].Addresses, same)
-	case Lead: // there is one route per destination
-		for i := range h.Has {
-			h.Has[i].Routes = slices.DeleteFunc(h.Has[i].Routes, func(r netlink.Route) bool { return r.Dst.String() == s.Route.Dst.String() })
+	case CreateBridge:
+		h.BridgeExists = true
+	case JoinBridge, LeaveBridge:
+		h.Joined = s.Verb == JoinBridge
+	case AddAddress:
+		h.Configs[s.At].Addresses = append(h.Configs[s.At].Addresses, s.Address)
+	case RemoveAddress:
+		h.Configs[s.At].Addresses = slices.DeleteFunc(h.Configs[s.At].Addresses, same)
+	case MoveRoute: // there is one route per destination
+		for i := range h.Configs {
+			h.Configs[i].Routes = slices.DeleteFunc(h.Configs[i].Routes, func(r netlink.Route) bool { return r.Dst.String() == s.Route.Dst.String() })
 		}
-		h.Has[s.At].Routes = append(h.Has[s.At].Routes, s.Route)
-	case Remove:
-		h.Made, h.Has[OnBridge] = false, Config{}
+		h.Configs[s.At].Routes = append(h.Configs[s.At].Routes, s.Route)
+	case DeleteBridge:
+		h.BridgeExists, h.Configs[OnBridge] = false, Config{}
 	}
 	return h
 }
@@ -75,37 +75,37 @@ func (c Config) text() string {
 // TestPlan checks that the host keeps all its addresses and routes after every step, and that both
 // completing and rolling back from there reach the right state.
 func TestPlan(t *testing.T) {
-	all, none := nic().Has[OnNIC].text(), Config{}.text()
+	all, none := initialHost().Configs[OnNIC].text(), Config{}.text()
 	rapid.Check(t, func(t *rapid.T) {
-		h := nic()
+		h := initialHost()
 		for range rapid.IntRange(0, 5).Draw(t, "attempts") {
-			steps := Into(h)
+			steps := PlanBridge(h)
 			if rapid.Bool().Draw(t, "back") {
-				steps = Back(h)
+				steps = PlanUnbridge(h)
 			}
 			for _, s := range steps[:rapid.IntRange(0, len(steps)).Draw(t, "steps")] {
-				h = after(h, s)
-				for _, a := range nic().Has[OnNIC].Addresses {
-					if !slices.ContainsFunc(append(slices.Clone(h.Has[OnNIC].Addresses), h.Has[OnBridge].Addresses...), func(b netlink.Addr) bool { return a.IPNet.String() == b.IPNet.String() }) {
+				h = applyStep(h, s)
+				for _, a := range initialHost().Configs[OnNIC].Addresses {
+					if !slices.ContainsFunc(append(slices.Clone(h.Configs[OnNIC].Addresses), h.Configs[OnBridge].Addresses...), func(b netlink.Addr) bool { return a.IPNet.String() == b.IPNet.String() }) {
 						t.Fatalf("address %s was lost after %+v", a.IPNet, s)
 					}
 				}
-				if n := len(h.Has[OnNIC].Routes) + len(h.Has[OnBridge].Routes); n != 2 {
+				if n := len(h.Configs[OnNIC].Routes) + len(h.Configs[OnBridge].Routes); n != 2 {
 					t.Fatalf("%d routes after %+v, want 2", n, s)
 				}
 			}
 		}
 		on, back := h, h
-		for _, s := range Into(h) {
-			on = after(on, s)
+		for _, s := range PlanBridge(h) {
+			on = applyStep(on, s)
 		}
-		if !on.Made || !on.Joined || on.Has[OnNIC].text() != none || on.Has[OnBridge].text() != all || len(Into(on)) > 0 {
+		if !on.BridgeExists || !on.Joined || on.Configs[OnNIC].text() != none || on.Configs[OnBridge].text() != all || len(PlanBridge(on)) > 0 {
 			t.Fatalf("bridging from %+v gives %+v", h, on)
 		}
-		for _, s := range Back(h) {
-			back = after(back, s)
+		for _, s := range PlanUnbridge(h) {
+			back = applyStep(back, s)
 		}
-		if back.Made || back.Joined || back.Has[OnNIC].text() != all || len(Back(back)) > 0 {
+		if back.BridgeExists || back.Joined || back.Configs[OnNIC].text() != all || len(PlanUnbridge(back)) > 0 {
 			t.Fatalf("unbridging from %+v gives %+v", h, back)
 		}
 	})

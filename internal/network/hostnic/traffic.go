@@ -11,8 +11,8 @@ import (
 
 // TrafficBytes returns the total bytes sent and received by each network device of this host, by
 // name.
-func Carried() (map[string]uint64, error) {
-	links, err := whole(netlink.LinkList)
+func TrafficBytes() (map[string]uint64, error) {
+	links, err := retryDump(netlink.LinkList)
 	if err != nil {
 		return nil, fmt.Errorf("list network devices: %w", err)
 	}

@@ -12,7 +12,7 @@ import (
 )
 
 // Change holds a machine's old and new records. A record is nil if the machine did not exist.
-type Change struct{ Was, Is *argonv1.Machine }
+type Change struct{ Old, New *argonv1.Machine }
 
 // ChangedBy reports whether a change to a machine may affect a server's networks. was and is are
 // the old and new records, or nil. Most changes to a machine are irrelevant to networking.
@@ -22,7 +22,7 @@ func ChangedBy(list []Network, serverID string, was, is *argonv1.Machine) bool {
 			return slices.ContainsFunc(list, func(n Network) bool { return n.ID == i.GetNetworkId() })
 		})
 	}
-	return (near(was) || near(is)) && !proto.Equal(seen(was), seen(is))
+	return (near(was) || near(is)) && !proto.Equal(networkFields(was), networkFields(is))
 }
 
 // ChangedByServer is like ChangedBy for a server's record, whose addresses, ports and key other
@@ -38,7 +38,7 @@ func onServer(m *argonv1.Machine, serverID string) bool {
 }
 
 // networkFields returns the parts of a machine's record that affect networks.
-func seen(m *argonv1.Machine) *argonv1.Machine {
+func networkFields(m *argonv1.Machine) *argonv1.Machine {
 	if len(m.GetSpec().GetNetworks()) == 0 {
 		return nil
 	}
@@ -53,53 +53,53 @@ func seen(m *argonv1.Machine) *argonv1.Machine {
 // Update returns what Of would return after the given machines and any floating IPs have changed,
 // starting from its earlier result list. The cost is proportional to the changes, because every
 // server in a network processes each migration in it.
-func After(list []Network, st *catalog.State, serverID string, changes []Change) []Network {
+func Update(list []Network, st *catalog.State, serverID string, changes []Change) []Network {
 	var next []Network
 	for _, n := range joined(st, serverID) {
 		i := slices.IndexFunc(list, func(l Network) bool { return l.ID == n.GetMeta().GetId() })
-		if i < 0 || len(list[i].Later)+len(changes) > mostLater {
+		if i < 0 || len(list[i].Updates)+len(changes) > maxUpdates {
 			next = append(next, network(st, serverID, n))
 			continue
 		}
 		is := list[i]
-		is.Addresses = nil
-		is.follow(st, serverID, changes)
+		is.FloatingIPs = nil
+		is.applyChanges(st, serverID, changes)
 		next = append(next, is)
 	}
 	return complete(st, serverID, next)
 }
 
 // applyChanges updates a network for the given machine changes.
-func (n *Network) follow(st *catalog.State, serverID string, changes []Change) {
-	news := map[string]Member{}
+func (n *Network) applyChanges(st *catalog.State, serverID string, changes []Change) {
+	updates := map[string]Member{}
 	for _, c := range changes { // removals first, because another machine may now have the interface's addresses
-		for _, i := range interfaces(c.Was, n.ID) {
-			news[i.GetMac()] = Member{MAC: i.GetMac()}
+		for _, i := range interfaces(c.Old, n.ID) {
+			updates[i.GetMac()] = Member{MAC: i.GetMac()}
 		}
 	}
 	for _, c := range changes {
-		for _, i := range interfaces(c.Is, n.ID) {
-			m := member(st, serverID, c.Is, i)
+		for _, i := range interfaces(c.New, n.ID) {
+			m := member(st, serverID, c.New, i)
 			m.Addresses = slices.DeleteFunc(m.Addresses, func(a netip.Addr) bool { return a.Is6() && !n.HasIPv6() }) // see WithoutIPv6
-			news[i.GetMac()] = m
+			updates[i.GetMac()] = m
 		}
 	}
-	n.note(news)
-	n.followRules(st, serverID, changes)
-	n.followPeers(st, serverID, changes)
+	n.addUpdates(updates)
+	n.updateRules(st, serverID, changes)
+	n.updatePeers(st, serverID, changes)
 }
 
 // updateRules rebuilds the rules that refer to a changed machine.
-func (n *Network) followRules(st *catalog.State, serverID string, changes []Change) {
+func (n *Network) updateRules(st *catalog.State, serverID string, changes []Change) {
 	if len(n.Rules) == 0 {
 		return
 	}
 	n.Rules = slices.Clone(n.Rules)
-	for i, r := range inOrder(st, n.ID) {
+	for i, r := range sortedRules(st, n.ID) {
 		if slices.ContainsFunc(changes, func(c Change) bool {
 			var was, is Rule
-			was.count(r.GetSpec(), serverID, c.Was)
-			is.count(r.GetSpec(), serverID, c.Is)
+			was.addMachine(r.GetSpec(), serverID, c.Old)
+			is.addMachine(r.GetSpec(), serverID, c.New)
 			return !reflect.DeepEqual(was, is)
 		}) {
 			n.Rules[i] = rule(st, serverID, r)
@@ -108,13 +108,13 @@ func (n *Network) followRules(st *catalog.State, serverID string, changes []Chan
 }
 
 // updatePeers rechecks whether the affected servers still take part in an encrypted network.
-func (n *Network) followPeers(st *catalog.State, serverID string, changes []Change) {
+func (n *Network) updatePeers(st *catalog.State, serverID string, changes []Change) {
 	if !n.Encrypted {
 		return
 	}
 	concerned := map[string]bool{}
 	for _, c := range changes {
-		for _, id := range slices.Concat(serversOf(c.Was), serversOf(c.Is)) {
+		for _, id := range slices.Concat(serversOf(c.Old), serversOf(c.New)) {
 			concerned[id] = id != serverID
 		}
 	}
@@ -128,5 +128,5 @@ func (n *Network) followPeers(st *catalog.State, serverID string, changes []Chan
 			}
 		}
 	}
-	slices.SortFunc(n.Peers, inPlace)
+	slices.SortFunc(n.Peers, comparePeers)
 }

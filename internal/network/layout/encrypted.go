@@ -71,7 +71,7 @@ func Mark(serverID string) string { return "argon server " + serverID + ", " }
 // tunnelEndpoint returns the tunnel endpoint at which one server reaches another in a network, or
 // the zero address if there is none. A server of the other address family has none: the kernel
 // would refuse its FDB entries, and that would stop the network for all workloads.
-func way(st *catalog.State, networkID, fromID, toID string) netip.Addr {
+func tunnelEndpoint(st *catalog.State, networkID, fromID, toID string) netip.Addr {
 	s := st.Servers.Get(toID)
 	if s != nil && st.Networks.Get(networkID).GetSpec().GetOverlay().GetEncrypted() {
 		return InnerAddress(toID)
@@ -100,7 +100,7 @@ func peers(st *catalog.State, serverID string, n *argonv1.Network) []Peer {
 			seen[id] = true
 		}
 	}
-	slices.SortFunc(list, inPlace)
+	slices.SortFunc(list, comparePeers)
 	return list
 }
 
@@ -117,4 +117,6 @@ func peer(st *catalog.State, id string) (Peer, bool) {
 	return Peer{Key: key, Address: address.Unmap(), Inner: InnerAddress(id)}, err == nil && key != ""
 }
 
-func inPlace(a, b Peer) int { return cmp.Or(a.Inner.Compare(b.Inner), strings.Compare(a.Key, b.Key)) }
+func comparePeers(a, b Peer) int {
+	return cmp.Or(a.Inner.Compare(b.Inner), strings.Compare(a.Key, b.Key))
+}

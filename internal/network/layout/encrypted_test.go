@@ -42,10 +42,10 @@ func TestEncrypted(t *testing.T) {
 	}
 	list := Of(st, "a")
 	plain, secret := list[0], list[1]
-	if plain.Encrypted || plain.Peers != nil || plain.MTU() != MTU || plain.Members[1].At.String() != "192.0.2.4" {
+	if plain.Encrypted || plain.Peers != nil || plain.MTU() != MTU || plain.Members[1].Endpoint.String() != "192.0.2.4" {
 		t.Errorf("unexpected unencrypted network %+v", plain)
 	}
-	if !secret.Encrypted || secret.MTU() != EncryptedMTU || secret.Members[1].At != InnerAddress("b") || secret.Members[3].At != InnerAddress("new") {
+	if !secret.Encrypted || secret.MTU() != EncryptedMTU || secret.Members[1].Endpoint != InnerAddress("b") || secret.Members[3].Endpoint != InnerAddress("new") {
 		t.Errorf("unexpected encrypted network %+v", secret)
 	}
 	got := map[string]string{}
@@ -80,7 +80,7 @@ func TestTunnelEndpointHasOwnAddressFamily(t *testing.T) {
 		st.Servers.Put("own", &argonv1.Server{Address: tt.own, Roles: record.AllRoles()})
 		st.Servers.Put("other", &argonv1.Server{Address: tt.other, Roles: record.AllRoles()})
 		m := &argonv1.Machine{Assignment: &argonv1.Assignment{ServerId: "other"}}
-		if got := member(st, "own", m, &argonv1.NetworkInterface{NetworkId: "n"}).At; got.String() != tt.want {
+		if got := member(st, "own", m, &argonv1.NetworkInterface{NetworkId: "n"}).Endpoint; got.String() != tt.want {
 			t.Errorf("from %s to %s: got endpoint %v, want %s", tt.own, tt.other, got, tt.want)
 		}
 	}

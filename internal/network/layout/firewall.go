@@ -41,13 +41,13 @@ const (
 
 // rules returns a network's rules in evaluation order.
 func rules(st *catalog.State, serverID, networkID string) (list []Rule) {
-	for _, r := range inOrder(st, networkID) {
+	for _, r := range sortedRules(st, networkID) {
 		list = append(list, rule(st, serverID, r))
 	}
 	return list
 }
 
-func inOrder(st *catalog.State, networkID string) []*argonv1.FirewallRule {
+func sortedRules(st *catalog.State, networkID string) []*argonv1.FirewallRule {
 	return slices.SortedFunc(st.RulesFor(networkID), func(a, b *argonv1.FirewallRule) int {
 		return cmp.Or(cmp.Compare(a.GetSpec().GetPriority(), b.GetSpec().GetPriority()), cmp.Compare(a.GetMeta().GetId(), b.GetMeta().GetId()))
 	})
@@ -60,21 +60,21 @@ func rule(st *catalog.State, serverID string, r *argonv1.FirewallRule) Rule {
 		Name: r.GetMeta().GetName(),
 		// An unknown action from a newer version is treated as deny.
 		Out: s.GetEgress(), Allow: s.GetAction() == argonv1.FirewallAction_FIREWALL_ACTION_ALLOW,
-		Anyone: len(others) == 0, Peers: record.Outside(others), Protocols: protocols(s),
+		Anyone: len(others) == 0, Peers: record.PeerSubnets(others), Protocols: protocols(s),
 	}
 	for _, p := range s.GetPorts() {
 		is.Ports = append(is.Ports, Ports{uint16(p.GetFirst()), uint16(max(p.GetFirst(), p.GetLast()))})
 	}
 	for m := range st.MachinesIn(s.GetNetworkId()) {
-		is.count(s, serverID, m)
+		is.addMachine(s, serverID, m)
 	}
 	return is
 }
 
 // addMachine adds a machine to a rule's targets or peers if the rule selects it.
-func (r *Rule) count(s *argonv1.FirewallRuleSpec, serverID string, m *argonv1.Machine) {
+func (r *Rule) addMachine(s *argonv1.FirewallRuleSpec, serverID string, m *argonv1.Machine) {
 	machines, others := record.Sides(s)
-	about, peer := record.Among(machines, m), len(others) > 0 && record.Among(others, m)
+	about, peer := record.MatchesPeers(machines, m), len(others) > 0 && record.MatchesPeers(others, m)
 	if !about && !peer {
 		return
 	}

@@ -56,7 +56,7 @@ type Network struct {
 	// Members holds the network's interfaces on all servers: first those with a local device, then
 	// the others, each sorted by MAC address. Updates holds newer entries that override Members,
 	// and an entry without a machine marks a deletion. Use All or LocalMembers.
-	Members, Later []Member
+	Members, Updates []Member
 	// Rules holds the firewall rules in evaluation order.
 	Rules []Rule
 	// Servers holds the addresses of all other servers, which may send the network's tunnel
@@ -65,7 +65,7 @@ type Network struct {
 	// Underlay is the same for all networks of a server.
 	Underlay Underlay
 	// FloatingIPs holds the floating IPs of the network's machines on this server.
-	Addresses []Address
+	FloatingIPs []FloatingIP
 }
 
 // Member is one interface in a network.
@@ -77,15 +77,15 @@ type Member struct {
 	Addresses []netip.Addr
 	// Tap is the interface's device on this server, or empty. Local is true if the machine is
 	// assigned to this server. An incoming migration has a Tap before it is Local.
-	Tap  string
-	Here bool
+	Tap   string
+	Local bool
 	// Rate is the machine's bandwidth limit in bytes per second in each direction, or 0 for none.
 	Rate uint64
 	// BootURL is the network boot URL of a machine on this server. It may be empty.
 	BootURL string
 	// Endpoint is the tunnel endpoint of the remote server that runs the machine, or zero if there
 	// is none.
-	At netip.Addr
+	Endpoint netip.Addr
 }
 
 // Bridge returns the name of the bridge that connects an overlay's interfaces on this host.
@@ -113,7 +113,7 @@ func (n Network) WithoutIPv6() Network {
 		}
 		return list
 	}
-	n.Members, n.Later = without(n.Members), without(n.Later)
+	n.Members, n.Updates = without(n.Members), without(n.Updates)
 	return n
 }
 
@@ -123,8 +123,8 @@ func IsTap(name string) bool { return strings.HasPrefix(name, tapPrefix) }
 const tapPrefix = Prefix + "t"
 
 // VethPeerName returns the name of a veth pair's container end, until the container takes it.
-func CableEnd(copyID, mac string) string {
-	return Prefix + "e" + strings.TrimPrefix(TapName(copyID, mac), tapPrefix)
+func VethPeerName(instanceID, mac string) string {
+	return Prefix + "e" + strings.TrimPrefix(TapName(instanceID, mac), tapPrefix)
 }
 
 // TapName returns the name of a machine's interface on its host. Linux allows 15 bytes.
@@ -165,10 +165,10 @@ func complete(st *catalog.State, serverID string, list []Network) []Network {
 	if len(list) == 0 {
 		return nil
 	}
-	lead(st, serverID, list)
+	addFloatingIPs(st, serverID, list)
 	servers, underlay := list[0].Servers, list[0].Underlay
 	if servers == nil {
-		servers, underlay = others(st, serverID), UnderlayOf(st, serverID)
+		servers, underlay = otherServers(st, serverID), UnderlayOf(st, serverID)
 	}
 	for i := range list {
 		list[i].Servers, list[i].Underlay = servers, underlay
@@ -176,7 +176,7 @@ func complete(st *catalog.State, serverID string, list []Network) []Network {
 	return list
 }
 
-func others(st *catalog.State, serverID string) (list []netip.Addr) {
+func otherServers(st *catalog.State, serverID string) (list []netip.Addr) {
 	for s := range st.Servers.Values() {
 		if a, err := netip.ParseAddr(s.GetAddress()); err == nil && s.GetMeta().GetId() != serverID {
 			list = append(list, a.Unmap())
@@ -237,8 +237,8 @@ func member(st *catalog.State, serverID string, m *argonv1.Machine, i *argonv1.N
 	if onServer(m, serverID) {
 		is.Tap, is.BootURL = TapName(m.GetMeta().GetId(), i.GetMac()), m.GetSpec().GetBootUrl()
 	}
-	if is.Here = on == serverID; !is.Here {
-		is.At = way(st, i.GetNetworkId(), serverID, on)
+	if is.Local = on == serverID; !is.Local {
+		is.Endpoint = tunnelEndpoint(st, i.GetNetworkId(), serverID, on)
 	}
 	return is
 }

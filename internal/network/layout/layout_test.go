@@ -46,7 +46,7 @@ func TestOf(t *testing.T) {
 			t.Errorf("got other servers %s", others)
 		}
 		for _, m := range n.Members {
-			got = append(got, fmt.Sprintf("%s %v at=%v here=%v tap=%v,", m.Machine, m.Addresses, m.At, m.Here, m.Tap != ""))
+			got = append(got, fmt.Sprintf("%s %v at=%v here=%v tap=%v,", m.Machine, m.Addresses, m.Endpoint, m.Local, m.Tap != ""))
 			if m.Tap != "" && (len(m.Tap) > 15 || !IsTap(m.Tap)) {
 				t.Errorf("invalid tap name %s", m.Tap)
 			}

@@ -11,17 +11,17 @@ import (
 // their cost does not depend on the network's size.
 
 // maxUpdates is the number of overlay entries above which the member list is rebuilt.
-const mostLater = 2000
+const maxUpdates = 2000
 
 // All iterates over the network's current interfaces.
 func (n Network) All() iter.Seq[Member] {
 	return func(yield func(Member) bool) {
 		for _, m := range n.Members {
-			if _, changed := n.later(m.MAC); !changed && !yield(m) {
+			if _, changed := n.findUpdate(m.MAC); !changed && !yield(m) {
 				return
 			}
 		}
-		for _, m := range n.Later {
+		for _, m := range n.Updates {
 			if m.Machine != "" && !yield(m) {
 				return
 			}
@@ -30,13 +30,13 @@ func (n Network) All() iter.Seq[Member] {
 }
 
 // LocalMembers returns the interfaces that have a device on this server.
-func (n Network) Here() (list []Member) {
-	for _, m := range n.Members[:n.far()] {
-		if _, changed := n.later(m.MAC); !changed {
+func (n Network) LocalMembers() (list []Member) {
+	for _, m := range n.Members[:n.firstRemote()] {
+		if _, changed := n.findUpdate(m.MAC); !changed {
 			list = append(list, m)
 		}
 	}
-	for _, m := range n.Later {
+	for _, m := range n.Updates {
 		if m.Tap != "" {
 			list = append(list, m)
 		}
@@ -45,7 +45,7 @@ func (n Network) Here() (list []Member) {
 }
 
 // firstRemote returns the index of the first member without a local device.
-func (n Network) far() int {
+func (n Network) firstRemote() int {
 	if i := slices.IndexFunc(n.Members, func(m Member) bool { return m.Tap == "" }); i >= 0 {
 		return i
 	}
@@ -56,20 +56,20 @@ func byMAC(m Member, mac string) int { return strings.Compare(m.MAC, mac) }
 
 // findUpdate returns the index at which Updates has an interface or would have it, and whether it
 // does.
-func (n Network) later(mac string) (int, bool) {
-	if len(n.Later) == 0 {
+func (n Network) findUpdate(mac string) (int, bool) {
+	if len(n.Updates) == 0 {
 		return 0, false
 	}
-	return slices.BinarySearchFunc(n.Later, mac, byMAC)
+	return slices.BinarySearchFunc(n.Updates, mac, byMAC)
 }
 
 // member returns the current entry for a MAC address. Its Machine is empty if there is no such
 // interface.
 func (n Network) member(mac string) Member {
-	if i, changed := n.later(mac); changed {
-		return n.Later[i]
+	if i, changed := n.findUpdate(mac); changed {
+		return n.Updates[i]
 	}
-	far := n.far()
+	far := n.firstRemote()
 	for _, some := range [][]Member{n.Members[:far], n.Members[far:]} {
 		if i, there := slices.BinarySearchFunc(some, mac, byMAC); there {
 			return some[i]
@@ -80,16 +80,16 @@ func (n Network) member(mac string) Member {
 
 // addUpdates records new entries for interfaces, without modifying the value that n was copied
 // from.
-func (n *Network) note(news map[string]Member) {
-	n.Later = slices.Clone(n.Later)
-	for mac, m := range news {
+func (n *Network) addUpdates(updates map[string]Member) {
+	n.Updates = slices.Clone(n.Updates)
+	for mac, m := range updates {
 		if reflect.DeepEqual(n.member(mac), m) {
 			continue
 		}
-		if i, changed := slices.BinarySearchFunc(n.Later, mac, byMAC); changed {
-			n.Later[i] = m
+		if i, changed := slices.BinarySearchFunc(n.Updates, mac, byMAC); changed {
+			n.Updates[i] = m
 		} else {
-			n.Later = slices.Insert(n.Later, i, m)
+			n.Updates = slices.Insert(n.Updates, i, m)
 		}
 	}
 }
@@ -101,7 +101,7 @@ func (n Network) Since(old Network) (were, are []Member, ok bool) {
 	if len(n.Members) == 0 || len(n.Members) != len(old.Members) || &n.Members[0] != &old.Members[0] {
 		return nil, nil, false
 	}
-	for _, list := range [][]Member{old.Later, n.Later} {
+	for _, list := range [][]Member{old.Updates, n.Updates} {
 		for _, m := range list {
 			were, are = append(were, old.member(m.MAC)), append(are, n.member(m.MAC))
 		}

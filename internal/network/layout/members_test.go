@@ -19,10 +19,10 @@ import (
 
 // TestUpdate checks that incremental updates give the same result as a full computation, for any
 // sequence of machine changes.
-func TestAfter(t *testing.T) {
+func TestUpdate(t *testing.T) {
 	servers, names := []string{"", "a", "b", "c"}, []string{"m1", "m2", "m3", "m4", "m5"}
 	rapid.Check(t, func(t *rapid.T) {
-		st := busy()
+		st := testState()
 		list := Of(st, "a")
 		// Two machines may swap addresses in one step.
 		free := []int{2, 3, 4, 5, 6, 7, 8}
@@ -43,7 +43,7 @@ func TestAfter(t *testing.T) {
 				}
 				i := rapid.IntRange(0, len(free)-1).Draw(t, "address")
 				taken[id] = free[i]
-				m := someone(id, taken[id], rapid.SampledFrom([]string{"shop", "lab", "shop lab"}).Draw(t, "networks"))
+				m := testMachine(id, taken[id], rapid.SampledFrom([]string{"shop", "lab", "shop lab"}).Draw(t, "networks"))
 				free = slices.Delete(free, i, i+1)
 				m.Assignment.ServerId = rapid.SampledFrom(servers).Draw(t, "on")
 				m.Assignment.Migration = &argonv1.Migration{ToServerId: rapid.SampledFrom(servers).Draw(t, "to")}
@@ -54,17 +54,17 @@ func TestAfter(t *testing.T) {
 			for id := range touched {
 				changes = append(changes, Change{st.Machines.Get(id), next.Machines.Get(id)})
 			}
-			was, before := list, told(list)
-			list = After(list, next, "a", changes)
-			if got, want := told(list), told(Of(next, "a")); got != want {
+			was, before := list, formatNetworks(list)
+			list = Update(list, next, "a", changes)
+			if got, want := formatNetworks(list), formatNetworks(Of(next, "a")); got != want {
 				t.Fatalf("incremental result:\n%s\nwant:\n%s", got, want)
 			}
-			if after := told(was); after != before {
+			if after := formatNetworks(was); after != before {
 				t.Fatalf("the previous value was modified:\n%s\nwant:\n%s", after, before)
 			}
 			for i, n := range list {
 				if i < len(was) && was[i].ID == n.ID {
-					since(t, was[i], n)
+					checkSince(t, was[i], n)
 				}
 			}
 			st = next
@@ -73,7 +73,7 @@ func TestAfter(t *testing.T) {
 }
 
 // checkSince checks that applying the result of Since to one value yields the other.
-func since(t *rapid.T, from, to Network) {
+func checkSince(t *rapid.T, from, to Network) {
 	were, are, ok := to.Since(from)
 	if !ok {
 		return // the member list was rebuilt
@@ -83,7 +83,7 @@ func since(t *rapid.T, from, to Network) {
 		has[m.MAC] = m
 	}
 	for i := range were {
-		if old := has[were[i].MAC]; fmt.Sprint(old.Addresses, old.At) != fmt.Sprint(were[i].Addresses, were[i].At) {
+		if old := has[were[i].MAC]; fmt.Sprint(old.Addresses, old.Endpoint) != fmt.Sprint(were[i].Addresses, were[i].Endpoint) {
 			t.Fatalf("Since returned old entry %v, want %v", were[i], old)
 		}
 	}
@@ -102,21 +102,21 @@ func members(all func(func(Member) bool)) string {
 }
 
 // formatNetworks formats a server's networks in a canonical order.
-func told(list []Network) string {
+func formatNetworks(list []Network) string {
 	var lines []string
 	for _, n := range list {
 		for i := range n.Rules {
 			slices.Sort(n.Rules[i].Taps)
 			slices.SortFunc(n.Rules[i].Peers, netip.Prefix.Compare)
 		}
-		lines = append(lines, fmt.Sprint(n.ID, members(n.All()), members(slices.Values(n.Here())), n.Rules, n.Peers, n.Servers, n.Addresses))
+		lines = append(lines, fmt.Sprint(n.ID, members(n.All()), members(slices.Values(n.LocalMembers())), n.Rules, n.Peers, n.Servers, n.FloatingIPs))
 	}
 	return strings.Join(lines, "\n")
 }
 
 // testState returns a catalog with encrypted networks, rules that select machines and labels, and a
 // floating IP.
-func busy() *catalog.State {
+func testState() *catalog.State {
 	st, yes := catalog.NewState(), true
 	for i, id := range []string{"a", "b", "c"} {
 		st.Servers.Put(id, &argonv1.Server{
@@ -143,7 +143,7 @@ func busy() *catalog.State {
 	return st
 }
 
-func someone(id string, address int, networks string) *argonv1.Machine {
+func testMachine(id string, address int, networks string) *argonv1.Machine {
 	m := &argonv1.Machine{Meta: &argonv1.Meta{Id: id, Name: id}, Spec: &argonv1.MachineSpec{}, Assignment: &argonv1.Assignment{}}
 	for i, n := range strings.Fields(networks) {
 		m.Spec.Networks = append(m.Spec.Networks, &argonv1.NetworkInterface{

@@ -12,7 +12,7 @@ import (
 type Router struct {
 	IP netip.Addr
 	// AS is the router's autonomous system number, and LocalAS is that of the servers.
-	AS, Own uint32
+	AS, LocalAS uint32
 	// Password authenticates the session. It may be empty.
 	Password string
 	// Hops is the maximum distance to the router. Zero means that it is directly connected.
@@ -24,7 +24,7 @@ type Router struct {
 func Routers(st *catalog.State, serverID string) (list []Router) {
 	server := st.Servers.Get(serverID)
 	for n := range st.Networks.Values() {
-		if r := routerOf(n); r.IP.IsValid() && record.Leads(server, n.GetSpec().GetBridged()) {
+		if r := routerOf(n); r.IP.IsValid() && record.SupportsBridged(server, n.GetSpec().GetBridged()) {
 			list = append(list, r)
 		}
 	}
@@ -34,5 +34,5 @@ func Routers(st *catalog.State, serverID string) (list []Router) {
 func routerOf(n *argonv1.Network) Router {
 	peer := n.GetSpec().GetBridged().GetBgpPeer()
 	ip, _ := netip.ParseAddr(peer.GetAddress()) // validated when the network was created
-	return Router{IP: ip, AS: peer.GetAs(), Own: peer.GetOwnAs(), Password: peer.GetPassword(), Hops: uint8(peer.GetHops())}
+	return Router{IP: ip, AS: peer.GetAs(), LocalAS: peer.GetOwnAs(), Password: peer.GetPassword(), Hops: uint8(peer.GetHops())}
 }

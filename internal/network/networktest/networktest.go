@@ -26,7 +26,7 @@ func NewHost(t testing.TB) *Host {
 		t.Skip("network namespaces require root")
 	}
 	h := &Host{t: t}
-	h.on(func() {
+	h.onThread(func() {
 		if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
 			t.Errorf("create network namespace: %v", err)
 			return
@@ -52,7 +52,7 @@ func NewHost(t testing.TB) *Host {
 }
 
 // onThread runs f on a dedicated thread that exits afterwards.
-func (h *Host) on(f func()) {
+func (h *Host) onThread(f func()) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
@@ -73,7 +73,7 @@ func (h *Host) Do(f func() error) {
 
 // Try is like Do, but returns the error.
 func (h *Host) Try(f func() error) (err error) {
-	h.on(func() {
+	h.onThread(func() {
 		if err = unix.Setns(int(h.file.Fd()), unix.CLONE_NEWNET); err == nil {
 			err = f()
 		}

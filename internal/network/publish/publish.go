@@ -109,7 +109,7 @@ func Publications(st *catalog.State) []network.Publication {
 				Machine:   m.GetMeta().GetName(),
 				ServerID:  m.GetAssignment().GetServerId(),
 				Placement: m.GetAssignment().GetEpoch(),
-				Unhealthy: record.IsContainer(m) && !record.Well(m),
+				Unhealthy: record.IsContainer(m) && !record.Healthy(m),
 			})
 		}
 	}
@@ -123,7 +123,7 @@ type Closed struct {
 	events *catalog.EventQueue
 
 	mu    sync.Mutex
-	ports map[string]*argonv1.ClosedPort // keyed by record.PortWord
+	ports map[string]*argonv1.ClosedPort // keyed by record.FormatPort
 	// changed is signalled when ports changes.
 	changed chan struct{}
 }
@@ -139,23 +139,23 @@ func (c *Closed) Changed() <-chan struct{} { return c.changed }
 // Busy records that a published port cannot be opened on this server or, if err is nil, that the
 // problem has cleared, and emits an event. It implements network.Options.Busy.
 func (c *Closed) Busy(p network.Publication, err error) {
-	c.note(p, err)
+	c.update(p, err)
 	server := c.server()
 	e := &argonv1.Event{
 		Severity: argonv1.Severity_SEVERITY_WARNING, Kind: "machine", SubjectId: p.Target.MachineID, SubjectName: p.Machine,
-		Reason: "port-busy", Message: fmt.Sprintf("cannot open port %s on server %s: %v; retrying", record.PortWord(uint32(p.Port), p.Target.UDP), server, err),
+		Reason: "port-busy", Message: fmt.Sprintf("cannot open port %s on server %s: %v; retrying", record.FormatPort(uint32(p.Port), p.Target.UDP), server, err),
 	}
 	if err == nil {
 		e.Severity, e.Reason = argonv1.Severity_SEVERITY_INFO, "port-opened"
-		e.Message = fmt.Sprintf("port %s is no longer blocked on server %s", record.PortWord(uint32(p.Port), p.Target.UDP), server)
+		e.Message = fmt.Sprintf("port %s is no longer blocked on server %s", record.FormatPort(uint32(p.Port), p.Target.UDP), server)
 	}
 	c.events.Put(e)
 }
 
-func (c *Closed) note(p network.Publication, err error) {
+func (c *Closed) update(p network.Publication, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	port := record.PortWord(uint32(p.Port), p.Target.UDP)
+	port := record.FormatPort(uint32(p.Port), p.Target.UDP)
 	delete(c.ports, port)
 	if err != nil {
 		c.ports[port] = &argonv1.ClosedPort{Port: uint32(p.Port), Udp: p.Target.UDP, MachineId: p.Target.MachineID, Reason: err.Error()}

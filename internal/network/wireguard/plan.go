@@ -48,7 +48,7 @@ func changes(has *wgtypes.Device, key wgtypes.Key, wanted []layout.Peer) (*wgtyp
 		}
 		stay[one.PublicKey] = true
 		i := slices.IndexFunc(has.Peers, func(h wgtypes.Peer) bool { return h.PublicKey == one.PublicKey })
-		if i < 0 || !knows(has.Peers[i], p) {
+		if i < 0 || !peerMatches(has.Peers[i], p) {
 			c.Peers = append(c.Peers, one)
 		}
 	}
@@ -74,18 +74,18 @@ func peer(p layout.Peer) (wgtypes.PeerConfig, error) {
 	return wgtypes.PeerConfig{
 		PublicKey: key, Endpoint: net.UDPAddrFromAddrPort(netip.AddrPortFrom(p.Address, layout.WireGuardPort)),
 		PersistentKeepaliveInterval: &every,
-		ReplaceAllowedIPs:           true, AllowedIPs: []net.IPNet{only(p)},
+		ReplaceAllowedIPs:           true, AllowedIPs: []net.IPNet{allowedIP(p)},
 	}, nil
 }
 
-func only(p layout.Peer) net.IPNet {
+func allowedIP(p layout.Peer) net.IPNet {
 	return net.IPNet{IP: p.Inner.AsSlice(), Mask: net.CIDRMask(128, 128)}
 }
 
 // peerMatches reports whether a device's peer has the desired configuration.
-func knows(h wgtypes.Peer, p layout.Peer) bool {
+func peerMatches(h wgtypes.Peer, p layout.Peer) bool {
 	at := h.Endpoint.AddrPort()
-	own := only(p)
+	own := allowedIP(p)
 	return at == netip.AddrPortFrom(p.Address, layout.WireGuardPort) &&
 		h.PersistentKeepaliveInterval == keepAlive && len(h.AllowedIPs) == 1 && h.AllowedIPs[0].String() == own.String()
 }

@@ -25,7 +25,7 @@ import (
 
 // backgroundEnv is the environment variable that distinguishes the background process from its
 // launcher, whose exit signals that the device exists.
-const stays = "ARGON_TUNNEL_STAYS"
+const backgroundEnv = "ARGON_TUNNEL_STAYS"
 
 // Inherited file descriptors. The launcher gets only parentFD.
 const (
@@ -35,7 +35,7 @@ const (
 )
 
 // startProcess starts a userspace WireGuard process for the named device.
-func begin(process []string, name string) error {
+func startProcess(process []string, name string) error {
 	fd, err := unix.PidfdOpen(os.Getppid(), 0)
 	if err != nil {
 		return fmt.Errorf("open pidfd of the supervisor: %w", err)
@@ -44,8 +44,8 @@ func begin(process []string, name string) error {
 	defer parent.Close()
 	cmd := exec.Command(process[0], append(process[1:len(process):len(process)], name)...)
 	cmd.ExtraFiles = []*os.File{parent}
-	if said, err := cmd.CombinedOutput(); err != nil {
-		return fmt.Errorf("%w: %s", err, bytes.TrimSpace(said))
+	if output, err := cmd.CombinedOutput(); err != nil {
+		return fmt.Errorf("%w: %s", err, bytes.TrimSpace(output))
 	}
 	return nil
 }
@@ -53,8 +53,8 @@ func begin(process []string, name string) error {
 // Serve is the main function of that process. It creates the device, starts the background process
 // and returns.
 func Serve(ctx context.Context, name string) error {
-	if os.Getenv(stays) != "" {
-		return stay(ctx, name)
+	if os.Getenv(backgroundEnv) != "" {
+		return runBackground(ctx, name)
 	}
 	t, err := tun.CreateTUN(name, layout.InnerMTU)
 	if err != nil {
@@ -69,7 +69,7 @@ func Serve(ctx context.Context, name string) error {
 		return err
 	}
 	cmd := exec.Command(self, os.Args[1:]...)
-	cmd.Env = append(os.Environ(), stays+"=yes")
+	cmd.Env = append(os.Environ(), backgroundEnv+"=yes")
 	cmd.ExtraFiles = []*os.File{os.NewFile(parentFD, "guard"), t.File(), socket}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	return cmd.Start()
@@ -77,7 +77,7 @@ func Serve(ctx context.Context, name string) error {
 
 // runBackground runs WireGuard until ctx is done, the device is removed, or the server's supervisor
 // exits.
-func stay(ctx context.Context, name string) error {
+func runBackground(ctx context.Context, name string) error {
 	if err := unix.SetNonblock(deviceFD, true); err != nil {
 		return err
 	}
@@ -106,7 +106,7 @@ func stay(ctx context.Context, name string) error {
 	}()
 	go func() {
 		defer end()
-		for errors.Is(ended(parentFD), unix.EINTR) {
+		for errors.Is(awaitExit(parentFD), unix.EINTR) {
 		}
 	}()
 	select {
@@ -117,7 +117,7 @@ func stay(ctx context.Context, name string) error {
 }
 
 // awaitExit waits for a process to exit.
-func ended(pidfd int32) error {
+func awaitExit(pidfd int32) error {
 	_, err := unix.Poll([]unix.PollFd{{Fd: pidfd, Events: unix.POLLIN}}, -1)
 	return err
 }

@@ -73,7 +73,7 @@ func New(o Options) *Device { return &Device{opts: o, name: layout.WireGuard(o.S
 
 // Reconcile creates the device if any network is encrypted, and sets its peers to exactly the
 // servers in those networks.
-func (d *Device) Equal(networks []layout.Network) error {
+func (d *Device) Reconcile(networks []layout.Network) error {
 	wanted := slices.ContainsFunc(networks, func(n layout.Network) bool { return n.Encrypted })
 	d.wanted.Store(wanted)
 	if !wanted {
@@ -97,7 +97,7 @@ func (d *Device) Equal(networks []layout.Network) error {
 }
 
 // Installed reports whether the device is up, or is not needed.
-func (d *Device) Stands() bool {
+func (d *Device) Installed() bool {
 	if !d.wanted.Load() {
 		return true
 	}
@@ -115,7 +115,7 @@ func (d *Device) link() (netlink.Link, error) {
 	a.Name = d.name
 	err = netlink.LinkAdd(&netlink.Wireguard{LinkAttrs: a})
 	if errors.Is(err, unix.EOPNOTSUPP) {
-		err = begin(d.opts.Process, d.name)
+		err = startProcess(d.opts.Process, d.name)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("create device: %w", err)

@@ -17,8 +17,8 @@ type Consoles struct {
 	Dirs  guestfiles.Dirs
 }
 
-// Kept implements ops.Consoles.
-func (c Consoles) Kept(machineID string) ([]byte, error) {
+// LastOutput implements ops.Consoles.
+func (c Consoles) LastOutput(machineID string) ([]byte, error) {
 	return c.Dirs.ConsoleLog(machineID)
 }
 

@@ -15,13 +15,13 @@ import (
 type Guests struct{ Agent *agent.Agent }
 
 // find returns a machine's guest as T, or an error if the guest does not support that interface.
-func find[T any](g Guests, machineID string) (can T, err error) {
+func find[T any](g Guests, machineID string) (capability T, err error) {
 	guest, err := g.Agent.Guest(machineID)
 	if errors.Is(err, machine.ErrNotHere) {
-		return can, fs.ErrNotExist
+		return capability, fs.ErrNotExist
 	}
 	if err != nil {
-		return can, err
+		return capability, err
 	}
 	return hypervisor.As[T](guest)
 }

@@ -49,7 +49,7 @@ func nbdURI(d hypervisor.Disk) string {
 
 // Inspect implements ops.Volumes. It seals the replica at an epoch that the replica has already
 // seen. The only effect is that a primary at that epoch must start a new session.
-func (v Volumes) Inspect(ctx context.Context, vol *argonv1.Volume, r *argonv1.Replica) (ops.ReplicaFacts, error) {
+func (v Volumes) Inspect(ctx context.Context, vol *argonv1.Volume, r *argonv1.Replica) (ops.ReplicaState, error) {
 	ctx, cancel := context.WithTimeout(ctx, inspectTimeout)
 	defer cancel()
 	epoch := vol.GetEpoch()
@@ -60,10 +60,10 @@ func (v Volumes) Inspect(ctx context.Context, vol *argonv1.Volume, r *argonv1.Re
 		link, info, err = v.Mirror.Dial(ctx, vol, r, epoch)
 	}
 	if err != nil {
-		return ops.ReplicaFacts{}, fmt.Errorf("replica %d: %w", r.GetId(), err)
+		return ops.ReplicaState{}, fmt.Errorf("replica %d: %w", r.GetId(), err)
 	}
 	link.Close(false)
-	return ops.ReplicaFacts{Incarnation: info.Incarnation, Sealed: epoch, Whole: info.Health == wire.Good}, nil
+	return ops.ReplicaState{Incarnation: info.Incarnation, Sealed: epoch, Complete: info.Health == wire.Good}, nil
 }
 
 // OpenSnapshot implements ops.Volumes.

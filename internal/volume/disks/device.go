@@ -23,7 +23,7 @@ import (
 
 // This file queries the kernel, util-linux and smartctl about block devices.
 
-func sysOf(device uint64) string {
+func sysfsDir(device uint64) string {
 	return fmt.Sprintf("/sys/dev/block/%d:%d", unix.Major(device), unix.Minor(device))
 }
 
@@ -63,7 +63,7 @@ func (h hardware) String() string {
 
 // runTool runs a program from the given Debian package and returns its output. The error includes
 // the first line of its stderr.
-func output(ctx context.Context, debian, app string, args ...string) ([]byte, error) {
+func runTool(ctx context.Context, debian, app string, args ...string) ([]byte, error) {
 	cmd := exec.CommandContext(ctx, app, args...)
 	cmd.WaitDelay = time.Second
 	out, err := cmd.Output()
@@ -91,7 +91,7 @@ func probeDevice(ctx context.Context, path string) (size int64, argonID string, 
 	var probe struct {
 		Signatures []struct{ Type, Label, UUID string }
 	}
-	out, err := output(ctx, "util-linux", "wipefs", "--no-act", "--json", path)
+	out, err := runTool(ctx, "util-linux", "wipefs", "--no-act", "--json", path)
 	if err == nil && len(bytes.TrimSpace(out)) > 0 {
 		err = json.Unmarshal(out, &probe)
 	}
@@ -116,28 +116,28 @@ func probeDevice(ctx context.Context, path string) (size int64, argonID string, 
 }
 
 // smartInterval is the interval between SMART checks.
-const smartEvery = 10 * time.Minute
+const smartInterval = 10 * time.Minute
 
 // watchSMART polls SMART until ctx is done. It reports nothing if smartctl is missing or does not
 // support the device.
 func (d *Disk) watchSMART(ctx context.Context) {
 	for d.hardware.model != "" {
 		// The exit status is a bit mask of findings, so ignore it.
-		out, _ := output(ctx, "smartmontools", "smartctl", "--json", "--health", "--nocheck=standby", d.hardware.device)
+		out, _ := runTool(ctx, "smartmontools", "smartctl", "--json", "--health", "--nocheck=standby", d.hardware.device)
 		if smartFails(out) {
 			d.mu.Lock()
 			d.failing = "SMART predicts imminent failure"
 			d.mu.Unlock()
 		}
-		if backoff.Sleep(ctx, smartEvery) != nil {
+		if backoff.Sleep(ctx, smartInterval) != nil {
 			return
 		}
 	}
 }
 
 func smartFails(report []byte) bool {
-	var said struct {
+	var parsed struct {
 		Status struct{ Passed *bool } `json:"smart_status"`
 	}
-	return json.Unmarshal(report, &said) == nil && said.Status.Passed != nil && !*said.Status.Passed
+	return json.Unmarshal(report, &parsed) == nil && parsed.Status.Passed != nil && !*parsed.Status.Passed
 }

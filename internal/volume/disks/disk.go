@@ -26,12 +26,12 @@ import (
 type Disk struct {
 	path string
 	// entry is the disk's entry in the disk list. It is empty for the main disk.
-	added    added
+	entry    diskEntry
 	device   uint64 // device number of the file system
 	hardware hardware
 	// peerLatency returns the service time of the fastest other disk on this server, or 0 if there
 	// is none.
-	fellows func() time.Duration
+	peerLatency func() time.Duration
 	// mark is a file that records that path is a mount point, so that the underlying directory is
 	// not mistaken for the disk. parent is the directory that contains it.
 	parent, mark string
@@ -42,7 +42,7 @@ type Disk struct {
 	suspend, resume func()
 	// hasWaiters reports whether a request is waiting for the disk and was already waiting at the
 	// previous call.
-	owes func() bool
+	hasWaiters func() bool
 	// used reports whether a replica store was opened on the disk.
 	used bool
 
@@ -53,18 +53,18 @@ type Disk struct {
 	// message, if any.
 	failedAt time.Time
 	failing  string
-	pace     pace
+	latency  latencyTracker
 	growth   growth
 }
 
 const (
 	// diskTick is the interval between samples of the device's counters, and probeInterval the
 	// interval between probes.
-	diskTick     = 250 * time.Millisecond
-	tryDiskEvery = 5 * time.Second
+	diskTick      = 250 * time.Millisecond
+	probeInterval = 5 * time.Second
 	// errorQuarantine is how long a disk stays unused after an I/O error, even if it passes its
 	// probes.
-	distrust = 24 * time.Hour
+	errorQuarantine = 24 * time.Hour
 )
 
 // OpenDisk opens the disk at path, which is inside the server's directory. If a previously mounted
@@ -83,7 +83,7 @@ func OpenDisk(path string, log *slog.Logger) (*Disk, error) {
 	case errors.Is(err, fs.ErrNotExist):
 		err = nil
 	case err == nil && !own:
-		d.miss()
+		d.markUnmounted()
 	}
 	if err != nil {
 		return nil, fmt.Errorf("record mount state of %s: %w", d.path, err)
@@ -94,25 +94,25 @@ func OpenDisk(path string, log *slog.Logger) (*Disk, error) {
 
 func newDisk(path string, log *slog.Logger) *Disk {
 	return &Disk{
-		path: path, log: log, fellows: func() time.Duration { return 0 },
-		suspend: func() {}, resume: func() {}, owes: func() bool { return false },
+		path: path, log: log, peerLatency: func() time.Duration { return 0 },
+		suspend: func() {}, resume: func() {}, hasWaiters: func() bool { return false },
 	}
 }
 
 // identify looks up the disk's device in sysfs.
 func (d *Disk) identify(device uint64) {
 	d.device = device
-	if _, err := os.Stat(sysOf(device)); err == nil {
-		d.stat, d.hardware = filepath.Join(sysOf(device), "stat"), hardwareOf(sysOf(device))
+	if _, err := os.Stat(sysfsDir(device)); err == nil {
+		d.stat, d.hardware = filepath.Join(sysfsDir(device), "stat"), hardwareOf(sysfsDir(device))
 	}
 }
 
 // Name returns the disk's name on its server.
-func (d *Disk) Name() string { return cmp.Or(d.added.Name, record.MainDisk) }
+func (d *Disk) Name() string { return cmp.Or(d.entry.Name, record.MainDisk) }
 
 // RecordIOError records that a replica had an I/O error on the disk. A probe would not detect this,
 // because most of a disk with bad sectors still works.
-func (d *Disk) Failed() {
+func (d *Disk) RecordIOError() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.failedAt = time.Now()
@@ -121,8 +121,8 @@ func (d *Disk) Failed() {
 // SetHooks registers the functions that suspend the use of the disk's replicas while it hangs and
 // resume it afterwards. owes reports whether a request is waiting for the disk and was already
 // waiting at the previous call. SetHooks must be called before Run.
-func (d *Disk) UsedBy(suspend, resume func(), owes func() bool) {
-	d.suspend, d.resume, d.owes, d.used = suspend, resume, owes, true
+func (d *Disk) SetHooks(suspend, resume func(), owes func() bool) {
+	d.suspend, d.resume, d.hasWaiters, d.used = suspend, resume, owes, true
 }
 
 // Path returns the disk's directory.
@@ -137,12 +137,12 @@ func (d *Disk) find() (device uint64, own bool, err error) {
 	return at.Dev, at.Dev != above.Dev, nil
 }
 
-func (d *Disk) miss() {
-	d.Lose(fmt.Sprintf("the disk is no longer mounted: mount it and restart the server or, if it is permanently gone, delete %s before restarting", d.mark))
+func (d *Disk) markUnmounted() {
+	d.MarkMissing(fmt.Sprintf("the disk is no longer mounted: mount it and restart the server or, if it is permanently gone, delete %s before restarting", d.mark))
 }
 
 // MarkMissing takes the disk out of use until the daemon restarts, for the given reason.
-func (d *Disk) Lose(why string) {
+func (d *Disk) MarkMissing(why string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.missing, d.problem = true, why
@@ -153,14 +153,14 @@ func (d *Disk) State() *argonv1.Disk {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	problem := cmp.Or(d.problem, d.failing)
-	if time.Since(d.failedAt) < distrust {
+	if time.Since(d.failedAt) < errorQuarantine {
 		problem = cmp.Or(problem, "the disk returned an I/O error")
 	}
-	if d.pace.slow {
+	if d.latency.slow {
 		problem = cmp.Or(problem, "the disk responds much more slowly than usual")
 	}
 	return &argonv1.Disk{
-		Id: d.added.ID, Name: d.added.Name, Class: d.added.Class, Path: d.path, Problem: problem, Hardware: cmp.Or(d.hardware.String(), d.added.Hardware),
+		Id: d.entry.ID, Name: d.entry.Name, Class: d.entry.Class, Path: d.path, Problem: problem, Hardware: cmp.Or(d.hardware.String(), d.entry.Hardware),
 	}
 }
 
@@ -196,15 +196,15 @@ func (d *Disk) Run(ctx context.Context) error {
 		tried chan error // result of the running probe; nil if there is none
 	)
 	for {
-		counted, fellows := d.counters(), d.fellows()
-		w.see(time.Now(), diskSeen{counted, d.owes()})
+		counted, fellows := d.counters(), d.peerLatency()
+		w.observe(time.Now(), diskSample{counted, d.hasWaiters()})
 		d.mu.Lock()
-		d.pace.see(time.Now(), counted, fellows)
+		d.latency.observe(time.Now(), counted, fellows)
 		d.mu.Unlock()
 		if w.due() {
 			w.begin()
 			tried = make(chan error, 1)
-			go func() { tried <- d.try() }()
+			go func() { tried <- d.probe() }()
 		}
 		if w.hangs() {
 			d.suspend()
@@ -214,8 +214,8 @@ func (d *Disk) Run(ctx context.Context) error {
 		case err := <-tried:
 			tried = nil
 			w.end()
-			d.found(err)
-		case <-time.After(backoff.OnBeat(diskTick)):
+			d.recordProbe(err)
+		case <-time.After(backoff.UntilNextTick(diskTick)):
 		case <-ctx.Done():
 			return nil
 		}
@@ -223,7 +223,7 @@ func (d *Disk) Run(ctx context.Context) error {
 }
 
 // recordProbe records the result of a probe.
-func (d *Disk) found(err error) {
+func (d *Disk) recordProbe(err error) {
 	d.resume()
 	if err != nil {
 		d.set(err.Error())
@@ -233,25 +233,25 @@ func (d *Disk) found(err error) {
 }
 
 // probe writes a small file, syncs it and reads it back from the disk.
-func (d *Disk) try() error {
-	if err := d.added.present(); errors.Is(err, errGone) {
-		d.Lose(err.Error())
+func (d *Disk) probe() error {
+	if err := d.entry.present(); errors.Is(err, errGone) {
+		d.MarkMissing(err.Error())
 		return nil
 	}
 	if _, err := os.Stat(d.mark); err == nil {
 		if _, own, err := d.find(); err == nil && !own {
-			d.miss()
+			d.markUnmounted()
 			return nil
 		}
 	}
 	// The scan for replicas deletes directories with such names.
 	dir := filepath.Join(d.path, ".try")
 	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return cannot("written", err)
+		return probeError("written", err)
 	}
 	f, err := os.OpenFile(filepath.Join(dir, ".try"), os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
-		return cannot("written", err)
+		return probeError("written", err)
 	}
 	defer f.Close()
 	want := bytes.Repeat([]byte(time.Now().Format(time.RFC3339Nano)+"\n"), 64)
@@ -263,12 +263,12 @@ func (d *Disk) try() error {
 		err = f.Sync()
 	}
 	if err != nil {
-		return cannot("written", err)
+		return probeError("written", err)
 	}
 	_ = unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED)
 	is := make([]byte, len(want))
 	if _, err := f.ReadAt(is, 0); err != nil {
-		return cannot("read", err)
+		return probeError("read", err)
 	}
 	if !bytes.Equal(is, want) {
 		return errors.New("the disk returned different data than was written")
@@ -277,7 +277,7 @@ func (d *Disk) try() error {
 }
 
 // probeError returns a probe failure without the name of the probe file.
-func cannot(what string, err error) error {
+func probeError(what string, err error) error {
 	var at *fs.PathError
 	if errors.As(err, &at) {
 		err = at.Err

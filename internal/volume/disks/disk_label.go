@@ -47,7 +47,7 @@ func (d *Disks) Claim(ctx context.Context, owner Owner, recorded []*argonv1.Disk
 		}
 	}
 	for _, r := range recorded {
-		listed := slices.ContainsFunc(d.list.Disks, func(a added) bool { return a.Name == r.GetName() || a.ID == r.GetId() })
+		listed := slices.ContainsFunc(d.list.Disks, func(a diskEntry) bool { return a.Name == r.GetName() || a.ID == r.GetId() })
 		if listed || r.GetId() == "" {
 			continue
 		}
@@ -58,14 +58,14 @@ func (d *Disks) Claim(ctx context.Context, owner Owner, recorded []*argonv1.Disk
 }
 
 func (d *Disks) claim(disk *Disk) {
-	label, err := readLabel(disk.added.Root)
+	label, err := readLabel(disk.entry.Root)
 	if err == nil && !d.owns(label) {
-		disk.Lose("another server has adopted the disk: use `argon disk add` to take it back, or `argon disk rm` to forget it")
-		disk.added.unmount()
+		disk.MarkMissing("another server has adopted the disk: use `argon disk add` to take it back, or `argon disk rm` to forget it")
+		disk.entry.unmount()
 		return
 	}
-	if !proto.Equal(label, d.labelOf(disk.added)) {
-		if err := d.writeLabel(disk.added); err != nil {
+	if !proto.Equal(label, d.labelOf(disk.entry)) {
+		if err := d.writeLabel(disk.entry); err != nil {
 			d.log.Warn("failed to label disk", "disk", disk.Name(), "err", err)
 		}
 	}
@@ -81,7 +81,7 @@ func (d *Disks) reattach(ctx context.Context, r *argonv1.Disk) error {
 	if uuid.Validate(r.GetId()) != nil || diskNumber(r.GetName()) == 0 || !filepath.IsAbs(r.GetPath()) {
 		return errors.New("invalid disk record")
 	}
-	a := added{Name: r.GetName(), Root: filepath.Dir(r.GetPath()), ID: r.GetId(), Class: r.GetClass(), Hardware: r.GetHardware()}
+	a := diskEntry{Name: r.GetName(), Root: filepath.Dir(r.GetPath()), ID: r.GetId(), Class: r.GetClass(), Hardware: r.GetHardware()}
 	mountPoint := filepath.Join(d.dir, a.Name)
 	if a.Device = a.Root == mountPoint || a.present() != nil; a.Device {
 		a.Root = mountPoint
@@ -102,18 +102,18 @@ func (d *Disks) reattach(ctx context.Context, r *argonv1.Disk) error {
 		a.unmount()
 		return err
 	}
-	d.take(d.open(a))
+	d.register(d.open(a))
 	return nil
 }
 
-func (d *Disks) labelOf(a added) *argonv1.DiskLabel {
+func (d *Disks) labelOf(a diskEntry) *argonv1.DiskLabel {
 	return &argonv1.DiskLabel{Id: a.ID, ClusterId: d.owner.ClusterID, ServerId: d.owner.ServerID, Name: a.Name, Class: a.Class}
 }
 
-func (d *Disks) writeLabel(a added) error {
+func (d *Disks) writeLabel(a diskEntry) error {
 	text, err := protojson.MarshalOptions{Multiline: true}.Marshal(d.labelOf(a))
 	if err == nil {
-		err = keep(a.mark(), text)
+		err = writeFileDurably(a.labelPath(), text)
 	}
 	if err != nil {
 		return fmt.Errorf("write label of disk %s: %w", a.Name, err)
@@ -168,8 +168,8 @@ func (d *Disks) describeDevice(ctx context.Context, path, id string, found *argo
 	if err != nil {
 		return err
 	}
-	defer added{Root: root, Device: true}.unmount()
-	if _, err := output(ctx, "mount", "mount", "-t", "xfs", "-o", "ro,norecovery,nouuid,nodev,nosuid,noexec", path, root); err != nil {
+	defer diskEntry{Root: root, Device: true}.unmount()
+	if _, err := runTool(ctx, "mount", "mount", "-t", "xfs", "-o", "ro,norecovery,nouuid,nodev,nosuid,noexec", path, root); err != nil {
 		return fmt.Errorf("cannot read this Argon disk, which may hold the only replica of a volume (try `xfs_repair`): %w", err)
 	}
 	if err := d.describe(root, found); err != nil {
@@ -212,7 +212,7 @@ func (d *Disks) scanReplicas(volumes string) (found []*argonv1.FoundReplica, err
 }
 
 // unmount unmounts a device and removes its mount point. It does nothing for a directory.
-func (a added) unmount() {
+func (a diskEntry) unmount() {
 	if a.Device {
 		_, _ = unix.Unmount(a.Root, unix.MNT_DETACH), os.Remove(a.Root)
 	}

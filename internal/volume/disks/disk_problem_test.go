@@ -18,10 +18,10 @@ import (
 // These tests end at a disk's reported state. The agent's TestBadDisk covers what follows.
 
 // simulatedDisk returns a disk without a real device.
-func madeUp(t *testing.T, name string) *Disk {
+func simulatedDisk(t *testing.T, name string) *Disk {
 	t.Helper()
 	d := newDisk(t.TempDir(), slog.New(slog.DiscardHandler))
-	d.added.Name, d.stat = name, filepath.Join(d.path, "stat")
+	d.entry.Name, d.stat = name, filepath.Join(d.path, "stat")
 	d.hardware = hardware{device: "/dev/" + name, model: "ST8000", serial: "ZA1234", slot: "07"}
 	return d
 }
@@ -30,7 +30,7 @@ func madeUp(t *testing.T, name string) *Disk {
 func watch(t *testing.T, all ...*Disk) {
 	disks := &Disks{changed: make(chan struct{}, 1)}
 	for _, d := range all {
-		disks.take(d)
+		disks.register(d)
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	var done sync.WaitGroup
@@ -44,7 +44,7 @@ func watch(t *testing.T, all ...*Disk) {
 
 func wantProblem(t *testing.T, d *Disk, want string) {
 	t.Helper()
-	if s := d.State(); !strings.Contains(s.GetProblem(), want) || record.Works(s) != (want == "") {
+	if s := d.State(); !strings.Contains(s.GetProblem(), want) || record.DiskHealthy(s) != (want == "") {
 		t.Errorf("disk %s has problem %q, want %q", d.Name(), s.GetProblem(), want)
 	}
 }
@@ -52,21 +52,21 @@ func wantProblem(t *testing.T, d *Disk, want string) {
 func TestSlowDiskIsNotUsed(t *testing.T) {
 	t.Setenv("PATH", "") // no smartctl
 	synctest.Test(t, func(t *testing.T) {
-		all := []*Disk{madeUp(t, "d1"), madeUp(t, "d2")}
+		all := []*Disk{simulatedDisk(t, "d1"), simulatedDisk(t, "d2")}
 		watch(t, all...)
 		var done [2]time.Duration
 		var busy time.Duration
 		works := func(each ...time.Duration) {
-			for range slowFor/paceEvery + 3 {
+			for range slowFor/latencyInterval + 3 {
 				synctest.Wait()
-				busy += paceEvery
+				busy += latencyInterval
 				for i, d := range all {
-					done[i] += paceEvery / each[i]
+					done[i] += latencyInterval / each[i]
 					if err := os.WriteFile(d.stat, fmt.Appendf(nil, "%d 0 0 0 0 0 0 0 0 %d 0", done[i], busy.Milliseconds()), 0o600); err != nil {
 						t.Fatal(err)
 					}
 				}
-				time.Sleep(paceEvery)
+				time.Sleep(latencyInterval)
 			}
 		}
 		works(time.Second, time.Second/2)
@@ -77,7 +77,7 @@ func TestSlowDiskIsNotUsed(t *testing.T) {
 	})
 }
 
-func TestDiskThatSMARTWarnsOf(t *testing.T) {
+func TestSMARTWarning(t *testing.T) {
 	bin := t.TempDir()
 	// Like the real smartctl, the script exits nonzero for a failing disk.
 	script := `#!/bin/sh
@@ -91,9 +91,9 @@ esac
 	}
 	t.Setenv("PATH", bin)
 	synctest.Test(t, func(t *testing.T) {
-		bad, good := madeUp(t, "d1"), madeUp(t, "d2")
+		bad, good := simulatedDisk(t, "d1"), simulatedDisk(t, "d2")
 		watch(t, bad, good)
-		time.Sleep(2 * tryDiskEvery) // Successful probes do not clear the problem.
+		time.Sleep(2 * probeInterval) // Successful probes do not clear the problem.
 		wantProblem(t, bad, "SMART")
 		wantProblem(t, good, "")
 		if got := record.DescribeDisk(bad.State()); got != "disk d1 (/dev/d1, ST8000, serial ZA1234, slot 07)" {
@@ -102,13 +102,13 @@ esac
 	})
 }
 
-func TestDayOfDistrust(t *testing.T) {
+func TestQuarantineAfterIOError(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		d := madeUp(t, "d1")
+		d := simulatedDisk(t, "d1")
 		for range 2 { // Each error restarts the quarantine.
-			d.Failed()
+			d.RecordIOError()
 			time.Sleep(23 * time.Hour)
-			d.found(d.try())
+			d.recordProbe(d.probe())
 			wantProblem(t, d, "I/O error")
 		}
 		time.Sleep(time.Hour)

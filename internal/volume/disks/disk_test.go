@@ -41,12 +41,12 @@ func open(t *testing.T, volumes string) *Disk {
 	if err != nil {
 		t.Fatal(err)
 	}
-	d.found(d.try())
+	d.recordProbe(d.probe())
 	return d
 }
 
 // The host's disk capacity is that of the file system that holds its volumes.
-func TestVolumesOnADiskOfTheirOwn(t *testing.T) {
+func TestVolumesOnSeparateFileSystem(t *testing.T) {
 	volumes := mounted(t)
 	has, err := host.FindResources(volumes)
 	if err != nil {
@@ -62,7 +62,7 @@ func TestVolumesOnADiskOfTheirOwn(t *testing.T) {
 }
 
 // An unmounted disk is not mistaken for an empty one.
-func TestDiskThatIsNotMounted(t *testing.T) {
+func TestUnmountedDisk(t *testing.T) {
 	volumes := mounted(t)
 	d := open(t, volumes)
 	if err := unix.Unmount(volumes, unix.MNT_DETACH); err != nil {
@@ -74,11 +74,11 @@ func TestDiskThatIsNotMounted(t *testing.T) {
 			t.Errorf("problem = %q", s)
 		}
 	}
-	d.found(d.try())
+	d.recordProbe(d.probe())
 	missing(d)
 	missing(open(t, volumes))
 	mount(t, volumes)
-	d.found(d.try())
+	d.recordProbe(d.probe())
 	missing(d) // The disk's contents are unknown until the next start.
 	if s := open(t, volumes).State().GetProblem(); s != "" {
 		t.Errorf("problem after remount: %s", s)
@@ -91,7 +91,7 @@ func TestDiskThatIsNotMounted(t *testing.T) {
 	}
 }
 
-func TestDiskThatCannotBeWritten(t *testing.T) {
+func TestReadOnlyDisk(t *testing.T) {
 	volumes := mounted(t)
 	d := open(t, volumes)
 	remount := func(flags uintptr) {
@@ -99,7 +99,7 @@ func TestDiskThatCannotBeWritten(t *testing.T) {
 		if err := unix.Mount("none", volumes, "tmpfs", unix.MS_REMOUNT|flags, "size=64m"); err != nil {
 			t.Fatal(err)
 		}
-		d.found(d.try())
+		d.recordProbe(d.probe())
 	}
 	remount(unix.MS_RDONLY)
 	if s := d.State().GetProblem(); s != "the disk cannot be written: read-only file system" {
@@ -114,7 +114,7 @@ func TestDiskThatCannotBeWritten(t *testing.T) {
 		t.Fatal(err)
 	}
 	_ = os.RemoveAll(filepath.Join(volumes, ".try"))
-	d.found(d.try())
+	d.recordProbe(d.probe())
 	if s := d.State().GetProblem(); s != "" {
 		t.Errorf("full disk has problem %q", s)
 	}

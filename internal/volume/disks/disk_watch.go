@@ -11,17 +11,17 @@ import (
 // always makes some progress. Without kernel statistics, a disk is hung if a probe takes longer
 // than probeTimeoutNoStats.
 const (
-	standsStill   = time.Second
-	tryTakes      = 2 * time.Second
-	tryTakesAlone = 30 * time.Second
+	stallTime           = time.Second
+	probeTimeout        = 2 * time.Second
+	probeTimeoutNoStats = 30 * time.Second
 )
 
 // diskSample is an external observation of a disk.
-type diskSeen struct {
+type diskSample struct {
 	counters
 	// hasWaiters is true if a request is waiting for the disk and was already waiting at the
 	// previous sample.
-	owes bool
+	hasWaiters bool
 }
 
 // counters holds the kernel's I/O statistics for a device.
@@ -29,7 +29,7 @@ type counters struct {
 	known     bool
 	completed uint64 // all completed requests
 	written   uint64 // completed writes
-	underWay  uint64
+	inFlight  uint64
 	busy      time.Duration // total time with requests in flight
 }
 
@@ -47,7 +47,7 @@ func parseCounters(s string) counters {
 	if len(n) < 11 {
 		return counters{}
 	}
-	c := counters{known: true, completed: n[0] + n[4], written: n[4], underWay: n[8], busy: time.Duration(n[9]) * time.Millisecond}
+	c := counters{known: true, completed: n[0] + n[4], written: n[4], inFlight: n[8], busy: time.Duration(n[9]) * time.Millisecond}
 	for _, i := range []int{11, 15} {
 		if i < len(n) {
 			c.completed += n[i]
@@ -69,26 +69,26 @@ type diskWatch struct {
 	// with nothing in flight may be hung too, if the file system above it rejects or holds back
 	// writes. waited is therefore how long a request has been waiting while the device has written
 	// nothing.
-	still, waited time.Duration
+	stalled, waited time.Duration
 
-	trying bool
-	took   time.Duration // duration of the running probe
-	next   time.Duration // time until the next probe
+	probing bool
+	took    time.Duration // duration of the running probe
+	next    time.Duration // time until the next probe
 }
 
 // observe records a sample of the disk.
-func (w *diskWatch) see(now time.Time, s diskSeen) {
+func (w *diskWatch) observe(now time.Time, s diskSample) {
 	step := min(now.Sub(w.at), 2*diskTick)
 	w.took, w.next = w.took+step, w.next-step
 	counted := s.known && w.last.known
-	w.still = grown(w.still, step, counted && s.underWay > 0 && s.completed == w.last.completed)
+	w.stalled = accumulate(w.stalled, step, counted && s.inFlight > 0 && s.completed == w.last.completed)
 	w.writes = w.writes || counted && s.written != w.last.written
-	w.waited = grown(w.waited, step, w.writes && counted && s.owes && s.written == w.last.written)
+	w.waited = accumulate(w.waited, step, w.writes && counted && s.hasWaiters && s.written == w.last.written)
 	w.at, w.last = now, s.counters
 }
 
 // accumulate returns t+step if on is true, and 0 otherwise.
-func grown(t, step time.Duration, on bool) time.Duration {
+func accumulate(t, step time.Duration, on bool) time.Duration {
 	if !on {
 		return 0
 	}
@@ -96,20 +96,20 @@ func grown(t, step time.Duration, on bool) time.Duration {
 }
 
 // stalledFor reports whether the disk has made no progress for the given duration.
-func (w *diskWatch) stands(long time.Duration) bool { return max(w.still, w.waited) >= long }
+func (w *diskWatch) stalledFor(long time.Duration) bool { return max(w.stalled, w.waited) >= long }
 
 // due reports whether it is time for a probe.
 func (w *diskWatch) due() bool {
-	return !w.trying && (w.next <= 0 || w.stands(standsStill))
+	return !w.probing && (w.next <= 0 || w.stalledFor(stallTime))
 }
 
-func (w *diskWatch) begin() { w.trying, w.took = true, 0 }
+func (w *diskWatch) begin() { w.probing, w.took = true, 0 }
 
 func (w *diskWatch) end() {
-	w.trying, w.next, w.still, w.waited = false, tryDiskEvery, 0, 0
+	w.probing, w.next, w.stalled, w.waited = false, probeInterval, 0, 0
 }
 
 // hangs reports whether the running probe has taken too long.
 func (w *diskWatch) hangs() bool {
-	return w.trying && (w.took >= tryTakesAlone || w.took >= tryTakes && w.stands(standsStill+tryTakes))
+	return w.probing && (w.took >= probeTimeoutNoStats || w.took >= probeTimeout && w.stalledFor(stallTime+probeTimeout))
 }

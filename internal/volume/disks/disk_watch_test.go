@@ -6,47 +6,47 @@ import (
 )
 
 // A hung disk is detected whatever the cause, and a busy disk is not mistaken for one.
-func TestDiskThatHangs(t *testing.T) {
-	const soon = standsStill + tryTakes
-	steady := func(s diskSeen) func(time.Duration) diskSeen {
-		return func(time.Duration) diskSeen { return s }
+func TestHangDetection(t *testing.T) {
+	const soon = stallTime + probeTimeout
+	steady := func(s diskSample) func(time.Duration) diskSample {
+		return func(time.Duration) diskSample { return s }
 	}
 	idle := counters{known: true}
 	for name, c := range map[string]struct {
-		sees  func(at time.Duration) diskSeen
+		sees  func(at time.Duration) diskSample
 		hangs time.Duration
 		mute  bool // the kernel's counters never change
 	}{
-		"device completes no requests":  {steady(diskSeen{counters: counters{known: true, underWay: 5}}), soon, false},
-		"file system blocks writes":     {steady(diskSeen{counters: idle, owes: true}), soon, false},
-		"busy with statistics disabled": {steady(diskSeen{counters: idle, owes: true}), tryTakesAlone, true},
-		"writes blocked while reads complete": {func(at time.Duration) diskSeen {
-			return diskSeen{counters: counters{known: true, completed: uint64(at), underWay: 2}, owes: true}
+		"device completes no requests":  {steady(diskSample{counters: counters{known: true, inFlight: 5}}), soon, false},
+		"file system blocks writes":     {steady(diskSample{counters: idle, hasWaiters: true}), soon, false},
+		"busy with statistics disabled": {steady(diskSample{counters: idle, hasWaiters: true}), probeTimeoutNoStats, true},
+		"writes blocked while reads complete": {func(at time.Duration) diskSample {
+			return diskSample{counters: counters{known: true, completed: uint64(at), inFlight: 2}, hasWaiters: true}
 		}, soon, false},
-		"busy": {func(at time.Duration) diskSeen {
+		"busy": {func(at time.Duration) diskSample {
 			done := uint64(at / time.Second)
-			return diskSeen{counters: counters{known: true, completed: done, written: done, underWay: 5}, owes: true}
-		}, tryTakesAlone, false},
-		"intermittent waiters": {func(at time.Duration) diskSeen {
-			return diskSeen{counters: idle, owes: at%time.Second != 0}
-		}, tryTakesAlone, false},
-		"only the probe hangs":        {steady(diskSeen{counters: idle}), tryTakesAlone, false},
-		"no statistics":               {steady(diskSeen{}), tryTakesAlone, false},
-		"no statistics, with waiters": {steady(diskSeen{owes: true}), tryTakesAlone, false},
+			return diskSample{counters: counters{known: true, completed: done, written: done, inFlight: 5}, hasWaiters: true}
+		}, probeTimeoutNoStats, false},
+		"intermittent waiters": {func(at time.Duration) diskSample {
+			return diskSample{counters: idle, hasWaiters: at%time.Second != 0}
+		}, probeTimeoutNoStats, false},
+		"only the probe hangs":        {steady(diskSample{counters: idle}), probeTimeoutNoStats, false},
+		"no statistics":               {steady(diskSample{}), probeTimeoutNoStats, false},
+		"no statistics, with waiters": {steady(diskSample{hasWaiters: true}), probeTimeoutNoStats, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var w diskWatch
 			now := time.Now()
-			w.see(now, c.sees(0))
+			w.observe(now, c.sees(0))
 			w.begin()
 			if !c.mute {
-				w.see(now, diskSeen{counters: counters{known: true, written: 1}})
-				w.see(now, c.sees(0))
+				w.observe(now, diskSample{counters: counters{known: true, written: 1}})
+				w.observe(now, c.sees(0))
 			}
 			w.end() // The previous probe has just succeeded.
 			tried := time.Duration(-1)
 			for at := diskTick; ; at += diskTick {
-				w.see(now.Add(at), c.sees(at))
+				w.observe(now.Add(at), c.sees(at))
 				if w.due() {
 					w.begin()
 					tried = at
@@ -54,7 +54,7 @@ func TestDiskThatHangs(t *testing.T) {
 				if !w.hangs() {
 					continue
 				}
-				if c.hangs == tryTakesAlone && at-tried != tryTakesAlone || c.hangs == soon && at > soon+diskTick {
+				if c.hangs == probeTimeoutNoStats && at-tried != probeTimeoutNoStats || c.hangs == soon && at > soon+diskTick {
 					t.Errorf("hang detected after %s; probe started after %s", at, tried)
 				}
 				return
@@ -64,13 +64,13 @@ func TestDiskThatHangs(t *testing.T) {
 }
 
 // A stall of this process is not blamed on the disk.
-func TestDiskOfAProcessThatStoodStill(t *testing.T) {
+func TestProcessStallIsNotDiskHang(t *testing.T) {
 	var w diskWatch
-	owing := diskSeen{counters: counters{known: true, underWay: 1}, owes: true}
+	owing := diskSample{counters: counters{known: true, inFlight: 1}, hasWaiters: true}
 	now := time.Now()
-	w.see(now, owing)
+	w.observe(now, owing)
 	w.begin()
-	w.see(now.Add(time.Hour), owing)
+	w.observe(now.Add(time.Hour), owing)
 	if w.hangs() {
 		t.Error("disk reported as hung after a single sample")
 	}

@@ -40,12 +40,12 @@ type Disks struct {
 
 type diskList struct {
 	// Count is the number of disks ever added.
-	Count int     `json:"count"`
-	Disks []added `json:"disks"`
+	Count int         `json:"count"`
+	Disks []diskEntry `json:"disks"`
 }
 
 // diskEntry is the persistent record of an added disk.
-type added struct {
+type diskEntry struct {
 	Name string `json:"name"`
 	// Root contains the replica directory and the label file, which is named after ID. If Device is
 	// true, ID is the UUID of the file system mounted at Root.
@@ -57,18 +57,18 @@ type added struct {
 	Hardware string `json:"hardware"`
 }
 
-func (a added) mark() string    { return filepath.Join(a.Root, labelPrefix+a.ID) }
-func (a added) volumes() string { return filepath.Join(a.Root, "volumes") }
+func (a diskEntry) labelPath() string { return filepath.Join(a.Root, labelPrefix+a.ID) }
+func (a diskEntry) volumes() string   { return filepath.Join(a.Root, "volumes") }
 
 var errGone = errors.New("the disk is missing: reconnect it and restart the server, or replace it if it is lost")
 
 // present returns an error if Root holds something other than this disk, such as the empty mount
 // point.
-func (a added) present() error {
+func (a diskEntry) present() error {
 	if a.ID == "" {
 		return nil
 	}
-	_, err := os.Stat(a.mark())
+	_, err := os.Stat(a.labelPath())
 	if errors.Is(err, fs.ErrNotExist) {
 		return errGone
 	}
@@ -76,11 +76,11 @@ func (a added) present() error {
 }
 
 // mount mounts a device's file system at Root.
-func (a added) mount(ctx context.Context, source string) error {
+func (a diskEntry) mount(ctx context.Context, source string) error {
 	if err := os.MkdirAll(a.Root, 0o700); err != nil {
 		return err
 	}
-	_, err := output(ctx, "mount", "mount", "-t", "xfs", "-o", "noatime,nodev,nosuid", source, a.Root)
+	_, err := runTool(ctx, "mount", "mount", "-t", "xfs", "-o", "noatime,nodev,nosuid", source, a.Root)
 	return err
 }
 
@@ -92,7 +92,7 @@ func OpenDisks(ctx context.Context, main string, log *slog.Logger) (*Disks, erro
 	if err != nil {
 		return nil, err
 	}
-	d.take(first)
+	d.register(first)
 	text, err := os.ReadFile(d.listPath())
 	if errors.Is(err, fs.ErrNotExist) {
 		return d, nil
@@ -106,30 +106,30 @@ func OpenDisks(ctx context.Context, main string, log *slog.Logger) (*Disks, erro
 				log.Error("failed to mount disk", "disk", a.Name, "err", err)
 			}
 		}
-		d.take(d.open(a))
+		d.register(d.open(a))
 	}
 	return d, nil
 }
 
 func (d *Disks) listPath() string { return filepath.Join(d.dir, "list.json") }
 
-func (d *Disks) open(a added) *Disk {
+func (d *Disks) open(a diskEntry) *Disk {
 	disk := newDisk(a.volumes(), d.log)
-	disk.added = a
+	disk.entry = a
 	var st unix.Stat_t
 	if err := cmp.Or(a.present(), unix.Stat(a.volumes(), &st)); err != nil {
-		disk.Lose(err.Error())
+		disk.MarkMissing(err.Error())
 	} else {
 		disk.identify(st.Dev)
 	}
 	return disk
 }
 
-func (d *Disks) take(disk *Disk) {
-	disk.fellows = func() (least time.Duration) {
+func (d *Disks) register(disk *Disk) {
+	disk.peerLatency = func() (least time.Duration) {
 		for _, other := range d.All() {
 			other.mu.Lock()
-			if each := other.pace.each; other != disk && each > 0 && (least == 0 || each < least) {
+			if each := other.latency.recent; other != disk && each > 0 && (least == 0 || each < least) {
 				least = each
 			}
 			other.mu.Unlock()
@@ -189,12 +189,12 @@ func (d *Disks) Run(ctx context.Context) error {
 func (d *Disks) Measure() (list []*argonv1.DiskUsage) {
 	for i, disk := range d.All() {
 		var st unix.Statfs_t
-		if i > 0 && !record.Works(disk.State()) || unix.Statfs(disk.path, &st) != nil {
+		if i > 0 && !record.DiskHealthy(disk.State()) || unix.Statfs(disk.path, &st) != nil {
 			continue
 		}
 		u := &argonv1.DiskUsage{Name: disk.Name(), FreeBytes: st.Bavail * uint64(st.Bsize), TotalBytes: host.UsableBytes(&st)}
 		disk.mu.Lock()
-		u.BusyPercent = uint32(disk.pace.busy*10) * 10 // Round down to 10% steps so that an idle server has no changes to report.
+		u.BusyPercent = uint32(disk.latency.busy*10) * 10 // Round down to 10% steps so that an idle server has no changes to report.
 		u.DailyBytes = disk.growth.daily(reading{time.Now(), u.GetTotalBytes() - u.GetFreeBytes()})
 		disk.mu.Unlock()
 		list = append(list, u)

@@ -27,7 +27,7 @@ import (
 // This file adds and removes disks.
 
 // minDiskBytes is the minimum size of a disk.
-const leastDisk = 1 << 30
+const minDiskBytes = 1 << 30
 
 // Inspect describes what is at a path without changing it: an empty device or directory, an Argon disk with
 // its label and replicas, or a disk that is already attached. For anything else it returns an error.
@@ -63,15 +63,15 @@ func (d *Disks) Inspect(ctx context.Context, path string) (found *argonv1.AddDis
 		return nil, err
 	case found.GetLabel() != nil:
 		found.Found = fmt.Sprintf("an Argon disk of %s with %s", humanize.IBytes(uint64(size)), english.Plural(len(found.GetReplicas()), "replica", ""))
-	case size < leastDisk:
-		return nil, fmt.Errorf("size %s is below the minimum disk size of %s", humanize.IBytes(uint64(size)), humanize.IBytes(leastDisk))
+	case size < minDiskBytes:
+		return nil, fmt.Errorf("size %s is below the minimum disk size of %s", humanize.IBytes(uint64(size)), humanize.IBytes(minDiskBytes))
 	case device:
 		found.Found, found.Formats = "an empty device of "+humanize.IBytes(uint64(size)), true
 	default:
 		found.Found = "an empty directory of " + humanize.IBytes(uint64(size))
 	}
 	if device {
-		found.Found += " (" + hardwareOf(sysOf(on)).String() + ")"
+		found.Found += " (" + hardwareOf(sysfsDir(on)).String() + ")"
 	}
 	return found, nil
 }
@@ -96,7 +96,7 @@ func (d *Disks) inspectDirectory(_ context.Context, path string, found *argonv1.
 			return 0, fmt.Errorf("directory contains %.40q: specify an empty directory or the root of an Argon disk", e.Name())
 		}
 	}
-	_, total, errRoom := host.RoomIn(path)
+	_, total, errRoom := host.DiskSpace(path)
 	return int64(total), cmp.Or(err, errRoom)
 }
 
@@ -111,8 +111,8 @@ func (d *Disks) Add(ctx context.Context, path, class string, recorded []*argonv1
 		return found, err
 	}
 	label := found.GetLabel()
-	a := added{Name: d.nameFor(label, recorded), Root: path, ID: cmp.Or(label.GetId(), uuid.NewString()), Class: cmp.Or(class, label.GetClass())}
-	if slices.ContainsFunc(d.All(), func(disk *Disk) bool { return disk.added.ID == a.ID && disk.used }) {
+	a := diskEntry{Name: d.nameFor(label, recorded), Root: path, ID: cmp.Or(label.GetId(), uuid.NewString()), Class: cmp.Or(class, label.GetClass())}
+	if slices.ContainsFunc(d.All(), func(disk *Disk) bool { return disk.entry.ID == a.ID && disk.used }) {
 		return nil, fmt.Errorf("disk %s has the same ID and was in use since this server started: if this is that disk, restart the server", a.Name)
 	}
 	if err := d.prepare(context.WithoutCancel(ctx), &a, found); err != nil { // A partly created file system would be rejected on the next attempt.
@@ -124,8 +124,8 @@ func (d *Disks) Add(ctx context.Context, path, class string, recorded []*argonv1
 	}
 	disk := d.open(a)
 	use(disk)
-	d.set(slices.DeleteFunc(d.All(), func(old *Disk) bool { return old.added.ID == a.ID }))
-	d.take(disk)
+	d.set(slices.DeleteFunc(d.All(), func(old *Disk) bool { return old.entry.ID == a.ID }))
+	d.register(disk)
 	if disk.Missing() {
 		return nil, fmt.Errorf("disk %s cannot be used: %s", a.Name, disk.State().GetProblem())
 	}
@@ -134,7 +134,7 @@ func (d *Disks) Add(ctx context.Context, path, class string, recorded []*argonv1
 }
 
 // prepare formats and mounts a device as needed, rescans the replicas, and labels and lists the disk.
-func (d *Disks) prepare(ctx context.Context, a *added, found *argonv1.AddDiskResponse) (err error) {
+func (d *Disks) prepare(ctx context.Context, a *diskEntry, found *argonv1.AddDiskResponse) (err error) {
 	var st unix.Stat_t
 	if err := unix.Stat(a.Root, &st); err != nil {
 		return err
@@ -143,7 +143,7 @@ func (d *Disks) prepare(ctx context.Context, a *added, found *argonv1.AddDiskRes
 	if device := a.Root; st.Mode&unix.S_IFMT == unix.S_IFBLK {
 		on, a.Device, a.Root = st.Rdev, true, filepath.Join(d.dir, a.Name)
 		if found.GetFormats() {
-			if _, err := output(ctx, "xfsprogs", "mkfs.xfs", "-q", "-L", fileSystemLabel, "-m", "reflink=1,uuid="+a.ID, device); err != nil {
+			if _, err := runTool(ctx, "xfsprogs", "mkfs.xfs", "-q", "-L", fileSystemLabel, "-m", "reflink=1,uuid="+a.ID, device); err != nil {
 				return err
 			}
 		}
@@ -151,8 +151,8 @@ func (d *Disks) prepare(ctx context.Context, a *added, found *argonv1.AddDiskRes
 			return err
 		}
 	}
-	if _, err := os.Stat(sysOf(on)); err == nil {
-		a.Hardware = hardwareOf(sysOf(on)).String()
+	if _, err := os.Stat(sysfsDir(on)); err == nil {
+		a.Hardware = hardwareOf(sysfsDir(on)).String()
 	}
 	// Inspect did not replay the file system's log, and may have seen an older state.
 	if found.Replicas, err = d.scanReplicas(a.volumes()); err != nil {
@@ -165,11 +165,11 @@ func (d *Disks) prepare(ctx context.Context, a *added, found *argonv1.AddDiskRes
 }
 
 // enlist labels a disk and writes it to the list, in place of an earlier entry for the same disk.
-func (d *Disks) enlist(a added) error {
+func (d *Disks) enlist(a diskEntry) error {
 	if err := d.writeLabel(a); err != nil {
 		return err
 	}
-	others := slices.DeleteFunc(slices.Clone(d.list.Disks), func(old added) bool { return old.ID == a.ID })
+	others := slices.DeleteFunc(slices.Clone(d.list.Disks), func(old diskEntry) bool { return old.ID == a.ID })
 	return d.write(diskList{max(d.list.Count, diskNumber(a.Name)), append(others, a)})
 }
 
@@ -182,7 +182,7 @@ func (d *Disks) nameFor(label *argonv1.DiskLabel, recorded []*argonv1.Disk) stri
 	}
 	last := d.list.Count
 	for _, r := range recorded {
-		listed := slices.ContainsFunc(d.list.Disks, func(a added) bool { return a.Name == r.GetName() })
+		listed := slices.ContainsFunc(d.list.Disks, func(a diskEntry) bool { return a.Name == r.GetName() })
 		same := r.GetId() == label.GetId() && r.GetId() != "" ||
 			r.GetId() == "" && r.GetName() == label.GetName() && label.GetServerId() == d.owner.ServerID // a record from before disks had IDs
 		if same && !listed && diskNumber(r.GetName()) > 0 {
@@ -204,7 +204,7 @@ func diskNumber(name string) int {
 
 func (d *Disks) write(list diskList) error {
 	text, err := json.MarshalIndent(list, "", "  ")
-	if err := cmp.Or(err, os.MkdirAll(d.dir, 0o700), keep(d.listPath(), text)); err != nil {
+	if err := cmp.Or(err, os.MkdirAll(d.dir, 0o700), writeFileDurably(d.listPath(), text)); err != nil {
 		return fmt.Errorf("write disk list: %w", err)
 	}
 	d.list = list
@@ -213,7 +213,7 @@ func (d *Disks) write(list diskList) error {
 
 // writeFileDurably atomically writes a file so that it survives a power failure. Its directory may
 // also be newly created.
-func keep(path string, data []byte) error {
+func writeFileDurably(path string, data []byte) error {
 	dir := filepath.Dir(path)
 	if err := renameio.WriteFile(path, data, 0o600, renameio.WithTempDir(dir)); err != nil {
 		return err
@@ -223,7 +223,7 @@ func keep(path string, data []byte) error {
 
 // Remove takes a disk off the list, calls end and releases the disk. It does not wait for an
 // unhealthy disk, which may never respond.
-func (d *Disks) GiveUp(name string, end func()) error {
+func (d *Disks) Remove(name string, end func()) error {
 	d.changing.Lock()
 	defer d.changing.Unlock()
 	all := d.All()
@@ -232,16 +232,16 @@ func (d *Disks) GiveUp(name string, end func()) error {
 		return nil
 	}
 	disk := all[i]
-	if err := d.write(diskList{d.list.Count, slices.DeleteFunc(slices.Clone(d.list.Disks), func(a added) bool { return a.Name == name })}); err != nil {
+	if err := d.write(diskList{d.list.Count, slices.DeleteFunc(slices.Clone(d.list.Disks), func(a diskEntry) bool { return a.Name == name })}); err != nil {
 		return err
 	}
 	release := func() {
 		// A directory that another server has adopted keeps that server's label.
-		if end(); disk.added.Device || disk.used {
-			disk.added.release()
+		if end(); disk.entry.Device || disk.used {
+			disk.entry.release()
 		}
 	}
-	if record.Works(disk.State()) {
+	if record.DiskHealthy(disk.State()) {
 		release()
 	} else {
 		go release()
@@ -252,10 +252,10 @@ func (d *Disks) GiveUp(name string, end func()) error {
 
 // release unmounts a device, or restores a directory to its original state. It never deletes
 // replicas.
-func (a added) release() {
+func (a diskEntry) release() {
 	if a.Device {
 		a.unmount()
 	} else if a.present() == nil {
-		_, _, _ = os.Remove(a.mark()), os.RemoveAll(filepath.Join(a.volumes(), ".try")), os.Remove(a.volumes())
+		_, _, _ = os.Remove(a.labelPath()), os.RemoveAll(filepath.Join(a.volumes(), ".try")), os.Remove(a.volumes())
 	}
 }

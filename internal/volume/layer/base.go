@@ -80,7 +80,7 @@ func fileExtents(file File, off, n int64, found func(n int64, hole bool) bool) e
 
 // lazyBase is the content below all layers: the base up to its size, and zeros after that. The base
 // is opened on first read, because it may belong to a replica that is opened later.
-type lowest struct {
+type lazyBase struct {
 	ref  BaseRef
 	size int64 // 0 if there is no base
 
@@ -89,7 +89,7 @@ type lowest struct {
 	base Base
 }
 
-func (l *lowest) get() (Base, error) {
+func (l *lazyBase) get() (Base, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.base != nil {
@@ -106,7 +106,7 @@ func (l *lowest) get() (Base, error) {
 	return base, nil
 }
 
-func (l *lowest) close() error {
+func (l *lazyBase) close() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	base := l.base
@@ -118,12 +118,12 @@ func (l *lowest) close() error {
 }
 
 // overlap returns how many bytes of a range fall within the base.
-func (l *lowest) inside(off, n int64) int64 {
+func (l *lazyBase) overlap(off, n int64) int64 {
 	return max(0, min(n, l.size-off))
 }
 
-func (l *lowest) readAt(p []byte, off int64) error {
-	n := l.inside(off, int64(len(p)))
+func (l *lazyBase) readAt(p []byte, off int64) error {
+	n := l.overlap(off, int64(len(p)))
 	clear(p[n:])
 	if n == 0 {
 		return nil
@@ -138,8 +138,8 @@ func (l *lowest) readAt(p []byte, off int64) error {
 	return nil
 }
 
-func (l *lowest) readCached(p []byte, off int64) bool {
-	n := l.inside(off, int64(len(p)))
+func (l *lazyBase) readCached(p []byte, off int64) bool {
+	n := l.overlap(off, int64(len(p)))
 	if n > 0 {
 		base, err := l.get()
 		if err != nil || !base.ReadCached(p[:n], off) {
@@ -150,8 +150,8 @@ func (l *lowest) readCached(p []byte, off int64) bool {
 	return true
 }
 
-func (l *lowest) extents(off, n int64, found func(n int64, hole bool) bool) error {
-	inside := l.inside(off, n)
+func (l *lazyBase) extents(off, n int64, found func(n int64, hole bool) bool) error {
+	inside := l.overlap(off, n)
 	more := true
 	if inside > 0 {
 		base, err := l.get()
@@ -178,6 +178,6 @@ func (f *Files) BaseReadable() bool {
 	if !c.based() {
 		return true
 	}
-	_, err := c.lowest.get()
+	_, err := c.base.get()
 	return err == nil
 }

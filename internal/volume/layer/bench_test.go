@@ -31,13 +31,13 @@ func firstWrites(b *testing.B, block int64) {
 		}
 	}
 	const blocks, writers = 4096, 32
-	sb := someBlock()
+	sb := testSuperblock()
 	sb.RegionSize, sb.Size = uint32(16*block), uint64(block*blocks)
 	must(layer.Create(layer.OS{}, dir, sb))
 	f, err := layer.Open(layer.OS{}, dir, "b", nil)
 	must(err)
 	defer f.Close()
-	must(f.Update(func(sb *layer.Superblock) { sb.Enter("b") }))
+	must(f.Update(func(sb *layer.Superblock) { sb.RecordBoot("b") }))
 	p := make([]byte, layer.RegionSize)
 	for i := range p {
 		p[i] = byte(i)

@@ -31,7 +31,7 @@ type chain struct {
 	entries []Entry       // oldest first
 	layers  []*layerFiles // parallel to entries
 	slots   []uint8       // parallel to entries; the values stored in where
-	lowest  *lowest       // the content below all layers
+	base    *lazyBase     // the content below all layers
 
 	// stamps holds each region's newest stamp across all layers. At 8 bytes per region, it takes 8
 	// MiB per TiB.
@@ -47,8 +47,8 @@ type chain struct {
 }
 
 // newChain builds a chain and computes its derived fields.
-func newChain(entries []Entry, layers []*layerFiles, slots []uint8, low *lowest, stamps, where []atomic.Uint64) *chain {
-	c := &chain{entries: entries, layers: layers, slots: slots, lowest: low, stamps: stamps, where: where}
+func newChain(entries []Entry, layers []*layerFiles, slots []uint8, low *lazyBase, stamps, where []atomic.Uint64) *chain {
+	c := &chain{entries: entries, layers: layers, slots: slots, base: low, stamps: stamps, where: where}
 	c.target = c.group(len(layers) - 1)
 	for i, s := range slots {
 		c.bySlot[s] = layers[i]
@@ -68,7 +68,7 @@ func (c *chain) group(i int) int {
 	return i
 }
 
-func (c *chain) based() bool { return c.lowest.ref != BaseRef{} }
+func (c *chain) based() bool { return c.base.ref != BaseRef{} }
 
 func (c *chain) top() *layerFiles { return c.layers[len(c.layers)-1] }
 

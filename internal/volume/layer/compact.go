@@ -25,12 +25,12 @@ type cursor struct {
 // Compactable reports whether any adjacent layers have no snapshot between them.
 func (f *Files) Compactable() bool {
 	c := f.chain.Load()
-	return c.pair() >= 0
+	return c.mergeableLayer() >= 0
 }
 
 // mergeableLayer returns the index of the lowest layer that can be merged with the layer above it,
 // or -1.
-func (c *chain) pair() int {
+func (c *chain) mergeableLayer() int {
 	return slices.IndexFunc(c.entries[:len(c.entries)-1], func(e Entry) bool { return e.Snapshot == 0 })
 }
 
@@ -44,7 +44,7 @@ func (c *chain) pair() int {
 // that holds a block has its content.
 func (f *Files) MoveDown() (drained bool, err error) {
 	c := f.current()
-	i := c.pair()
+	i := c.mergeableLayer()
 	if i < 0 {
 		return false, nil
 	}
@@ -54,10 +54,10 @@ func (f *Files) MoveDown() (drained bool, err error) {
 	}
 	// A block is dropped if a newer layer also holds it, so that layer's rows must be durable
 	// first.
-	var p *pick
+	var p *movePlan
 	err = c.settle()
 	if err == nil {
-		p, err = f.pickUp(c, i)
+		p, err = f.planMove(c, i)
 	}
 	if err == nil && p.empty() {
 		f.compacting.drained = true
@@ -81,7 +81,7 @@ func (f *Files) current() *chain {
 }
 
 // movePlan describes the work of one compaction step.
-type pick struct {
+type movePlan struct {
 	blocks []int64 // blocks held by the upper layer
 	unused map[int64]bool
 	down   []mark // marks for the lower layer
@@ -89,13 +89,13 @@ type pick struct {
 	next   int    // region at which to continue
 }
 
-func (p *pick) empty() bool { return len(p.down) == 0 }
+func (p *movePlan) empty() bool { return len(p.down) == 0 }
 
 // full reports whether the plan has enough work for one step.
-func (p *pick) full() bool { return len(p.clear) == moveRegions || len(p.down) == stampRegions }
+func (p *movePlan) full() bool { return len(p.clear) == moveRegions || len(p.down) == stampRegions }
 
 // add adds the upper layer's row for a region to the plan.
-func (p *pick) add(g geometry, region int, r row) {
+func (p *movePlan) add(g geometry, region int, r row) {
 	p.next = region + 1
 	p.down = append(p.down, mark{region: region, stamp: r.stamp, set: r.held})
 	if r.held == 0 {
@@ -112,9 +112,9 @@ func (p *pick) add(g geometry, region int, r row) {
 // planMove finds the next regions in which layer i+1 holds blocks or has a newer stamp than the
 // layer below. A layer can have stamps without blocks: while it was the lowest of its group, it
 // received the stamps of in-place writes to the layers above it.
-func (f *Files) pickUp(c *chain, i int) (*pick, error) {
+func (f *Files) planMove(c *chain, i int) (*movePlan, error) {
 	g := f.geometry()
-	p := &pick{unused: map[int64]bool{}}
+	p := &movePlan{unused: map[int64]bool{}}
 	below := c.layers[i].table.stamps()
 	var failed error
 	err := c.layers[i+1].table.rows(f.compacting.region, func(region int, r row) bool {
@@ -137,7 +137,7 @@ func (f *Files) pickUp(c *chain, i int) (*pick, error) {
 
 // findUnused finds the blocks of layer i that are shadowed by a newer layer of its group and are
 // therefore never read.
-func (c *chain) findUnused(g geometry, i int, p *pick) error {
+func (c *chain) findUnused(g geometry, i int, p *movePlan) error {
 	if len(p.clear) == 0 {
 		return nil
 	}
@@ -163,7 +163,7 @@ func (c *chain) findUnused(g geometry, i int, p *pick) error {
 
 // blockWrites blocks in-place writes to the given blocks until release is called. It returns once
 // no such write is in flight.
-func (f *Files) hold(blocks []int64) (release func()) {
+func (f *Files) blockWrites(blocks []int64) (release func()) {
 	m := &moving{blocks: map[int64]bool{}, done: make(chan struct{})}
 	for _, b := range blocks {
 		m.blocks[b] = true
@@ -177,10 +177,10 @@ func (f *Files) hold(blocks []int64) (release func()) {
 	}
 }
 
-func (f *Files) moveDown(c *chain, i int, p *pick) error {
+func (f *Files) moveDown(c *chain, i int, p *movePlan) error {
 	g, lower, upper := f.geometry(), c.layers[i], c.layers[i+1]
 	if i >= c.target {
-		defer f.hold(p.blocks)()
+		defer f.blockWrites(p.blocks)()
 	}
 	for _, b := range p.blocks {
 		if p.unused[b] {
@@ -211,7 +211,7 @@ func (f *Files) moveDown(c *chain, i int, p *pick) error {
 }
 
 // withoutUnused returns the lower layer's marks without the shadowed blocks, which were not copied.
-func (p *pick) withoutUnused(g geometry) []mark {
+func (p *movePlan) withoutUnused(g geometry) []mark {
 	marks := slices.Clone(p.down)
 	for i := range marks {
 		for b := range g.perRegion() {
@@ -260,7 +260,7 @@ func (c *chain) settle() error {
 // DropLayer removes a layer that MoveDown has drained from the chain, and deletes its files.
 func (f *Files) DropLayer() error {
 	c := f.chain.Load()
-	i := c.pair()
+	i := c.mergeableLayer()
 	if i < 0 || !f.compacting.drained || f.compacting.layer != c.entries[i+1].Number {
 		return nil
 	}
@@ -272,7 +272,7 @@ func (f *Files) DropLayer() error {
 		return err
 	}
 	upper := c.layers[i+1]
-	next := newChain(entries, slices.Delete(slices.Clone(c.layers), i+1, i+2), slices.Delete(slices.Clone(c.slots), i+1, i+2), c.lowest, c.stamps, c.where)
+	next := newChain(entries, slices.Delete(slices.Clone(c.layers), i+1, i+2), slices.Delete(slices.Clone(c.slots), i+1, i+2), c.base, c.stamps, c.where)
 	f.replace(next.simplest())
 	f.compacting = cursor{}
 	_ = upper.close()
@@ -287,5 +287,5 @@ func (c *chain) simplest() *chain {
 	if len(c.layers) > 1 || c.based() {
 		return c
 	}
-	return newChain(c.entries, c.layers, []uint8{0}, c.lowest, c.stamps, nil)
+	return newChain(c.entries, c.layers, []uint8{0}, c.base, c.stamps, nil)
 }

@@ -15,7 +15,7 @@ import (
 
 // A layer that was the lowest of the newest group has stamps for regions in which it holds no
 // blocks, from in-place writes to the layers above. Those stamps must survive its compaction.
-func TestTidyingKeepsStamps(t *testing.T) {
+func TestCompactionKeepsStamps(t *testing.T) {
 	m, err := newModel(simfs.New(rand.New(rand.NewPCG(1, 1))), 0, layer.Hooks{})
 	must := orFatal(t)
 	must(err)
@@ -40,38 +40,38 @@ func TestTidyingKeepsStamps(t *testing.T) {
 }
 
 // hookFS calls hooks for operations on data files.
-type watched struct {
+type hookFS struct {
 	layer.OS
 	// before is called ahead of each read and each NextData, and may block it. after is called
 	// after each hole punch.
 	before, after func(file string, off int64)
 }
 
-func (w watched) Open(name string, create bool) (layer.File, error) {
+func (w hookFS) Open(name string, create bool) (layer.File, error) {
 	f, err := w.OS.Open(name, create)
 	if err != nil || !strings.HasSuffix(name, ".data") {
 		return f, err
 	}
-	return watchedFile{f, w, path.Base(name)}, nil
+	return hookFile{f, w, path.Base(name)}, nil
 }
 
-type watchedFile struct {
+type hookFile struct {
 	layer.File
-	w    watched
+	w    hookFS
 	name string
 }
 
-func (f watchedFile) ReadAt(p []byte, off int64) (int, error) {
+func (f hookFile) ReadAt(p []byte, off int64) (int, error) {
 	f.w.before(f.name, off)
 	return f.File.ReadAt(p, off)
 }
 
-func (f watchedFile) NextData(off int64) (start, end int64, ok bool, err error) {
+func (f hookFile) NextData(off int64) (start, end int64, ok bool, err error) {
 	f.w.before(f.name, off)
 	return f.File.NextData(off)
 }
 
-func (f watchedFile) Punch(off, n int64) error {
+func (f hookFile) Punch(off, n int64) error {
 	err := f.File.Punch(off, n)
 	f.w.after(f.name, off)
 	return err
@@ -92,17 +92,17 @@ func awaitStack(inner, outer string) {
 
 // If compaction moves a block that is about to be copied up, the block is copied from its new
 // location.
-func TestTidyingBeforeACopyUp(t *testing.T) {
-	t.Run("first copy-up in a layer", func(t *testing.T) { tidyBeforeCopyUp(t, 0, "(*batch).copyUp(") })
-	t.Run("later copy-up", func(t *testing.T) { tidyBeforeCopyUp(t, 512, "(*Files).fetch(") })
+func TestCompactionBeforeCopyUp(t *testing.T) {
+	t.Run("first copy-up in a layer", func(t *testing.T) { compactBeforeCopyUp(t, 0, "(*batch).copyUp(") })
+	t.Run("later copy-up", func(t *testing.T) { compactBeforeCopyUp(t, 512, "(*Files).fetch(") })
 }
 
 // compactBeforeCopyUp first writes before bytes to another block. reader is the function that then
 // reads the block being copied up.
-func tidyBeforeCopyUp(t *testing.T, before int, reader string) {
+func compactBeforeCopyUp(t *testing.T, before int, reader string) {
 	const elsewhere = 4 << 20
 	var held, release, punched chan struct{} // the hooks do not block while these are nil
-	w := watched{
+	w := hookFS{
 		before: func(file string, off int64) {
 			switch {
 			case held == nil:
@@ -128,7 +128,7 @@ func tidyBeforeCopyUp(t *testing.T, before int, reader string) {
 		}
 		must(f.Snapshot(id+1, uint64(id)+3))
 	}
-	must(f.Forget(2))
+	must(f.DeleteSnapshot(2))
 	must(f.Write(block[:before], 2<<20, 9))
 
 	held, release, punched = make(chan struct{}), make(chan struct{}), make(chan struct{})
@@ -163,11 +163,11 @@ func isClosed(c chan struct{}) bool {
 }
 
 // A hole scan of a large volume does not block a snapshot for its whole duration.
-func TestExtentsHoldNobodyUp(t *testing.T) {
+func TestExtentsDoesNotBlockSnapshot(t *testing.T) {
 	var held, release chan struct{}
 	var f *layer.Files
 	var seen error
-	w := watched{
+	w := hookFS{
 		before: func(_ string, off int64) {
 			switch {
 			case held == nil:
@@ -212,9 +212,9 @@ func TestExtentsHoldNobodyUp(t *testing.T) {
 }
 
 // Usage must not block a snapshot, because all writes wait for the snapshot.
-func TestUsageHoldsNobodyUp(t *testing.T) {
+func TestUsageDoesNotBlockSnapshot(t *testing.T) {
 	var held, release chan struct{}
-	w := watched{
+	w := hookFS{
 		before: func(string, int64) {
 			if held != nil && !isClosed(held) {
 				close(held)
@@ -225,7 +225,7 @@ func TestUsageHoldsNobodyUp(t *testing.T) {
 	}
 	dir := path.Join(t.TempDir(), "v", "1")
 	must := orFatal(t)
-	must(layer.Create(layer.OS{}, dir, someBlock()))
+	must(layer.Create(layer.OS{}, dir, testSuperblock()))
 	f, err := layer.Open(w, dir, "b", nil)
 	must(err)
 	defer f.Close()

@@ -54,8 +54,8 @@ func (r *request) release() {
 // copyUp copies the wanted blocks from their current location. Until the lock is held, compaction
 // may move a block and free its old space. The source blocks are never written.
 func (b *batch) copyUp(r *request) error {
-	wants := b.wants
-	b.wants = nil
+	wants := b.toCopy
+	b.toCopy = nil
 	if b.f.hooks.ForgetCopyUp {
 		return nil
 	}

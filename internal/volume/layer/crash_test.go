@@ -15,13 +15,13 @@ var errStopped = errors.New("simulated process crash")
 
 // crashFS is a file system that simulates a process crash at a given call. If that call is a write,
 // half of it is applied. All later calls fail.
-type stopper struct {
+type crashFS struct {
 	layer.FS
 	left    int // calls until the crash; negative means never
 	stopped bool
 }
 
-func (s *stopper) pass() error {
+func (s *crashFS) pass() error {
 	s.stopped = s.stopped || s.left == 0
 	if s.stopped {
 		return errStopped
@@ -30,7 +30,7 @@ func (s *stopper) pass() error {
 	return nil
 }
 
-func (s *stopper) Open(name string, create bool) (layer.File, error) {
+func (s *crashFS) Open(name string, create bool) (layer.File, error) {
 	if create {
 		if err := s.pass(); err != nil {
 			return nil, err
@@ -40,29 +40,29 @@ func (s *stopper) Open(name string, create bool) (layer.File, error) {
 	if err != nil {
 		return nil, err
 	}
-	return stopFile{f, s}, nil
+	return crashFile{f, s}, nil
 }
 
-func (s *stopper) RemoveAll(name string) error {
+func (s *crashFS) RemoveAll(name string) error {
 	if err := s.pass(); err != nil {
 		return err
 	}
 	return s.FS.RemoveAll(name)
 }
 
-func (s *stopper) SyncDir(dir string) error {
+func (s *crashFS) SyncDir(dir string) error {
 	if err := s.pass(); err != nil {
 		return err
 	}
 	return s.FS.SyncDir(dir)
 }
 
-type stopFile struct {
+type crashFile struct {
 	layer.File
-	s *stopper
+	s *crashFS
 }
 
-func (f stopFile) WriteAt(p []byte, off int64) (int, error) {
+func (f crashFile) WriteAt(p []byte, off int64) (int, error) {
 	before := f.s.stopped
 	if err := f.s.pass(); err != nil {
 		half := len(p) / 2 / volume.SectorSize * volume.SectorSize
@@ -75,29 +75,29 @@ func (f stopFile) WriteAt(p []byte, off int64) (int, error) {
 	return f.File.WriteAt(p, off)
 }
 
-func (f stopFile) Truncate(size int64) error {
+func (f crashFile) Truncate(size int64) error {
 	if err := f.s.pass(); err != nil {
 		return err
 	}
 	return f.File.Truncate(size)
 }
 
-func (f stopFile) Sync() error {
+func (f crashFile) Sync() error {
 	if err := f.s.pass(); err != nil {
 		return err
 	}
 	return f.File.Sync()
 }
 
-func (f stopFile) Punch(off, n int64) error {
+func (f crashFile) Punch(off, n int64) error {
 	if err := f.s.pass(); err != nil {
 		return err
 	}
 	return f.File.Punch(off, n)
 }
 
-func (f stopFile) Share(from layer.File, off, n int64) bool {
-	if other, ok := from.(stopFile); ok {
+func (f crashFile) Share(from layer.File, off, n int64) bool {
+	if other, ok := from.(crashFile); ok {
 		from = other.File
 	}
 	return f.s.pass() == nil && f.File.Share(from, off, n)
@@ -105,14 +105,14 @@ func (f stopFile) Share(from layer.File, off, n int64) bool {
 
 // populatedModel returns a volume with two snapshots, a layer to compact, and both flushed and
 // unflushed data.
-func used(seed uint64, base int, reflinks bool) (*model, *stopper, error) {
+func populatedModel(seed uint64, base int, reflinks bool) (*model, *crashFS, error) {
 	fs := simfs.New(rand.New(rand.NewPCG(seed, 7)))
 	fs.Reflinks = reflinks
 	m, err := newModel(fs, base, layer.Hooks{})
 	if err != nil {
 		return nil, nil, err
 	}
-	s := &stopper{FS: fs, left: -1}
+	s := &crashFS{FS: fs, left: -1}
 	m.open = func() layer.FS { return s }
 	err = errors.Join(
 		m.reopen(),
@@ -125,7 +125,7 @@ func used(seed uint64, base int, reflinks bool) (*model, *stopper, error) {
 }
 
 // crashCase is an operation together with its permitted outcomes.
-type ending struct {
+type crashCase struct {
 	do func(*model) error
 	// appears and vanishes are snapshots that may or may not exist afterwards.
 	appears, vanishes uint32
@@ -133,7 +133,7 @@ type ending struct {
 	emptied bool
 }
 
-func endings() map[string]ending {
+func crashCases() map[string]crashCase {
 	untilDone := func(step func() error, more func() bool) error {
 		for more() {
 			if err := step(); err != nil {
@@ -143,7 +143,7 @@ func endings() map[string]ending {
 		return nil
 	}
 	compact := func(m *model) error { return untilDone(m.compact, m.files.Compactable) }
-	return map[string]ending{
+	return map[string]crashCase{
 		"write partial blocks": {do: func(m *model) error { return m.change(1, 6, false) }},
 		"write whole blocks":   {do: func(m *model) error { return m.change(32, 64, false) }},
 		"zero":                 {do: func(m *model) error { return m.change(5, 70, true) }},
@@ -151,10 +151,10 @@ func endings() map[string]ending {
 		"snapshot":             {do: func(m *model) error { return m.snapshot() }, appears: 4},
 		"snapshot, prepared":   {do: func(m *model) error { return errors.Join(m.files.Prepare(), m.snapshot()) }, appears: 4},
 		"snapshot retaken":     {do: func(m *model) error { return m.files.Snapshot(1, m.generation) }, appears: 1, vanishes: 1},
-		"forget":               {do: func(m *model) error { return m.files.Forget(3) }, vanishes: 3},
+		"forget":               {do: func(m *model) error { return m.files.DeleteSnapshot(3) }, vanishes: 3},
 		"compact":              {do: compact},
 		"compact the writable group": {do: func(m *model) error {
-			if err := m.files.Forget(3); err != nil {
+			if err := m.files.DeleteSnapshot(3); err != nil {
 				return err
 			}
 			return compact(m)
@@ -172,7 +172,7 @@ func endings() map[string]ending {
 // Afterwards every sector must have its old or new content, flushed data and snapshots must be
 // intact, and the volume must remain usable.
 func TestEveryCrashPoint(t *testing.T) {
-	for name, e := range endings() {
+	for name, e := range crashCases() {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			points := 0
@@ -193,8 +193,8 @@ func TestEveryCrashPoint(t *testing.T) {
 	}
 }
 
-func crashAt(e ending, point int, seed uint64, base int, power bool) (stopped bool, err error) {
-	m, s, err := used(seed, base, seed%3 == 0)
+func crashAt(e crashCase, point int, seed uint64, base int, power bool) (stopped bool, err error) {
+	m, s, err := populatedModel(seed, base, seed%3 == 0)
 	if err != nil {
 		return false, err
 	}
@@ -218,7 +218,7 @@ func crashAt(e ending, point int, seed uint64, base int, power bool) (stopped bo
 	if err := m.resume(e, before); err != nil {
 		return stopped, err
 	}
-	return stopped, m.goOn()
+	return stopped, m.exercise()
 }
 
 func (m *model) settled() {
@@ -229,7 +229,7 @@ func (m *model) settled() {
 }
 
 // resume checks that the state after a crash is permitted and adopts it into the model.
-func (m *model) resume(e ending, before content) error {
+func (m *model) resume(e crashCase, before content) error {
 	if e.emptied && m.files.Superblock().Generation == 99 {
 		size := m.sectors()
 		m.volume, m.snapshots = newContent(size), map[uint32]*snapshot{}
@@ -275,7 +275,7 @@ func (m *model) resume(e ending, before content) error {
 }
 
 // exercise runs every kind of operation on the recovered volume.
-func (m *model) goOn() error {
+func (m *model) exercise() error {
 	m.nextID = 10
 	m.generation++
 	for _, do := range []func() error{

@@ -44,7 +44,7 @@ type Files struct {
 	lost    bool
 
 	commit committer
-	recent atomic.Pointer[recent]
+	recent atomic.Pointer[recentWrites]
 	// compacting and flattening track the progress of MoveDown and CopyDown.
 	compacting, flattening cursor
 
@@ -75,7 +75,7 @@ type Hooks struct {
 }
 
 // SetHooks installs hooks. It is for tests only.
-func (f *Files) Break(h Hooks) {
+func (f *Files) SetHooks(h Hooks) {
 	f.hooks = h
 	for _, l := range f.chain.Load().layers {
 		l.table.hooks = h
@@ -95,12 +95,12 @@ func Create(fs FS, dir string, sb Superblock) error {
 	if err := fs.Rename(tmp, dir); err != nil {
 		return errors.Join(fmt.Errorf("rename to %s: %w", dir, err), fs.RemoveAll(tmp))
 	}
-	return SyncAbove(fs, dir)
+	return SyncParents(fs, dir)
 }
 
 // SyncParents makes the name of a file or directory durable. It syncs three levels of parent
 // directories, which may be new as well.
-func SyncAbove(fs FS, dir string) error {
+func SyncParents(fs FS, dir string) error {
 	for range 3 {
 		dir = path.Dir(dir)
 		if err := fs.SyncDir(dir); err != nil {
@@ -182,18 +182,18 @@ func Open(fs FS, dir, bootID string, bases func(BaseRef) (Base, error)) (*Files,
 		return nil, errors.Join(fmt.Errorf("open replica %s: %w", dir, err), block.Close())
 	}
 	f.sb.Store(&sb)
-	low := &lowest{ref: sb.Base, size: int64(sb.BaseSize), open: bases}
+	low := &lazyBase{ref: sb.Base, size: int64(sb.BaseSize), open: bases}
 	if err := f.openLayers(sb, low); err != nil {
 		return nil, errors.Join(fmt.Errorf("open replica %s: %w", dir, err), f.Close())
 	}
-	if err := errors.Join(f.removeOld(), SyncAbove(fs, dir)); err != nil {
+	if err := errors.Join(f.removeOld(), SyncParents(fs, dir)); err != nil {
 		return nil, errors.Join(err, f.Close())
 	}
 	return f, nil
 }
 
 // openLayers opens the layers and builds the chain from their tables.
-func (f *Files) openLayers(sb Superblock, low *lowest) error {
+func (f *Files) openLayers(sb Superblock, low *lazyBase) error {
 	var layers []*layerFiles
 	var slots []uint8
 	var err error
@@ -221,9 +221,9 @@ func (f *Files) openLayers(sb Superblock, low *lowest) error {
 }
 
 // newChainOf returns a chain whose stamps and block map are still empty.
-func newChainOf(layers []*layerFiles, slots []uint8, low *lowest, sb Superblock, g geometry) *chain {
+func newChainOf(layers []*layerFiles, slots []uint8, low *lazyBase, sb Superblock, g geometry) *chain {
 	if len(layers) == 0 { // no layer could be opened
-		return &chain{lowest: low}
+		return &chain{base: low}
 	}
 	var where []atomic.Uint64
 	if len(layers) > 1 || sb.Base != (BaseRef{}) {
@@ -422,14 +422,14 @@ func (f *Files) Reset(change func(*Superblock)) error {
 	old := f.chain.Load()
 	g := newGeometry(next.Size, next.RegionSize)
 	l.table.hooks = f.hooks
-	f.replace(newChain(entries, []*layerFiles{l}, []uint8{0}, &lowest{}, make([]atomic.Uint64, g.regions()), nil))
+	f.replace(newChain(entries, []*layerFiles{l}, []uint8{0}, &lazyBase{}, make([]atomic.Uint64, g.regions()), nil))
 	for _, l := range old.layers {
 		_ = l.close() // no longer in use
 	}
 	f.damaged, f.lost, f.compacting, f.flattening = 0, false, cursor{}, cursor{}
 	// The checksums describe the old content.
 	err = errors.Join(f.closeSums(), f.closeSnapshotSums(), f.fs.RemoveAll(path.Join(f.dir, sumsName)))
-	return errors.Join(err, old.lowest.close(), f.removeOld())
+	return errors.Join(err, old.base.close(), f.removeOld())
 }
 
 // nextNumber returns an unused layer number.
@@ -494,5 +494,5 @@ func (f *Files) Close() error {
 	for _, l := range f.chain.Load().layers {
 		err = errors.Join(err, l.close())
 	}
-	return errors.Join(err, f.closeSums(), f.closeSnapshotSums(), f.chain.Load().lowest.close())
+	return errors.Join(err, f.closeSums(), f.closeSnapshotSums(), f.chain.Load().base.close())
 }

@@ -21,13 +21,13 @@ func (f *Files) Flattened() uint64 {
 const flattenRegions = 512
 
 // FlattenStepBytes returns the maximum number of bytes that one CopyDown call writes.
-func (f *Files) FlattenRoom() int64 { return (moveRegions + 1) * f.geometry().region }
+func (f *Files) FlattenStepBytes() int64 { return (moveRegions + 1) * f.geometry().region }
 
 // CopyDown copies some of the data that only the base holds into the oldest layer. Readable content
 // does not change. If done is true, the base is no longer needed and the caller should call
 // DropBase. CopyDown must not run concurrently with anything that takes or deletes snapshots, or
 // copies or moves blocks down.
-func (f *Files) CopyDown() (whole bool, err error) {
+func (f *Files) CopyDown() (done bool, err error) {
 	c := f.chain.Load()
 	if !c.based() {
 		return false, nil
@@ -65,7 +65,7 @@ func (f *Files) onlyInBase(c *chain) (blocks []int64, next int, err error) {
 			}
 		}
 		s := span{int64(region) * g.region, min(int64(region+1)*g.region, g.size)}
-		err := c.lowest.extents(s.from, s.len(), func(n int64, hole bool) bool {
+		err := c.base.extents(s.from, s.len(), func(n int64, hole bool) bool {
 			if !hole {
 				data += n
 			}
@@ -107,13 +107,13 @@ func (f *Files) copyDown(c *chain, spans []span) error {
 		return nil
 	}
 	if c.target == 0 {
-		f.commit.turn.Lock()
-		defer f.commit.turn.Unlock()
+		f.commit.mu.Lock()
+		defer f.commit.mu.Unlock()
 		var requests []*request
 		for _, s := range spans {
-			requests = append(requests, &request{off: s.from, n: s.len(), keep: true})
+			requests = append(requests, &request{off: s.from, n: s.len(), copyOnly: true})
 		}
-		return f.note(requests)
+		return f.commitBatch(requests)
 	}
 	b := &batch{f: f, c: c, g: f.geometry(), into: c.layers[0], marks: map[int]mark{}, held: map[int64]bool{}}
 	for _, s := range spans {
@@ -151,9 +151,9 @@ func (f *Files) DropBase() error {
 	if err := f.Update(func(sb *Superblock) { sb.Base, sb.BaseSize = BaseRef{}, 0 }); err != nil {
 		return err
 	}
-	next := newChain(c.entries, c.layers, c.slots, &lowest{}, c.stamps, c.where)
+	next := newChain(c.entries, c.layers, c.slots, &lazyBase{}, c.stamps, c.where)
 	f.replace(next.simplest())
 	f.flattening = cursor{}
-	_ = c.lowest.close() // no longer in use
+	_ = c.base.close() // no longer in use
 	return nil
 }

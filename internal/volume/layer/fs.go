@@ -131,12 +131,12 @@ func (OS) Free(dir string) (uint64, error) {
 func (f osFile) ReadCached(p []byte, off int64) bool {
 	n, err := unix.Preadv2(int(f.Fd()), [][]byte{p}, off, unix.RWF_NOWAIT)
 	// Read-ahead may block on the disk, so leave reads that need it to ReadAt.
-	return err == nil && n == len(p) && f.ahead.passes(off, int64(n))
+	return err == nil && n == len(p) && f.ahead.recordIfNoPrefetch(off, int64(n))
 }
 
 func (f osFile) ReadAt(p []byte, off int64) (int, error) {
-	for s := f.ahead.next(off, int64(len(p))); s.len() > 0; s.from += aheadStep {
-		_ = unix.Fadvise(int(f.Fd()), s.from, min(aheadStep, s.len()), unix.FADV_WILLNEED)
+	for s := f.ahead.next(off, int64(len(p))); s.len() > 0; s.from += readAheadStep {
+		_ = unix.Fadvise(int(f.Fd()), s.from, min(readAheadStep, s.len()), unix.FADV_WILLNEED)
 	}
 	return f.File.ReadAt(p, off)
 }
@@ -144,7 +144,7 @@ func (f osFile) ReadAt(p []byte, off int64) (int, error) {
 // writebackThreshold is the write size in bytes from which writeback starts immediately. Otherwise
 // a stream would accumulate in memory while the disk is idle, and the next flush by any client
 // would wait for all of it.
-const writeSoon = 256 << 10
+const writebackThreshold = 256 << 10
 
 // writeStep bounds the size of one write system call, in bytes. Larger writes make the page cache
 // use large folios, and ext4 then visits every block of a folio on each small write to it. That
@@ -160,7 +160,7 @@ func (f osFile) WriteAt(p []byte, off int64) (int, error) {
 			return done, err
 		}
 	}
-	if done >= writeSoon { // the next sync reports any error
+	if done >= writebackThreshold { // the next sync reports any error
 		_ = unix.SyncFileRange(int(f.Fd()), off, int64(done), unix.SYNC_FILE_RANGE_WRITE)
 	}
 	return done, nil

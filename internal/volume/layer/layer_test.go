@@ -36,7 +36,7 @@ func openNew(t *testing.T, fs layer.FS, size uint64) *layer.Files {
 	t.Helper()
 	must := orFatal(t)
 	dir := path.Join(t.TempDir(), "v", "1")
-	sb := someBlock()
+	sb := testSuperblock()
 	sb.Size = size
 	must(layer.Create(layer.OS{}, dir, sb))
 	f, err := layer.Open(fs, dir, "b", nil)
@@ -45,7 +45,7 @@ func openNew(t *testing.T, fs layer.FS, size uint64) *layer.Files {
 	return f
 }
 
-func someBlock() layer.Superblock {
+func testSuperblock() layer.Superblock {
 	return layer.Superblock{
 		Sequence: 1, ClusterID: "c", VolumeID: "v", ReplicaID: 2, RegionSize: layer.RegionSize,
 		Size: 1 << 20, Incarnation: 1, Generation: 1, Health: wire.Good, Clean: true, BootID: "b", Layers: []layer.Entry{{}},
@@ -92,7 +92,7 @@ func drawLayers(t *rapid.T) []layer.Entry {
 
 // The field offsets must match docs/internals/replication.md.
 func TestSuperblockOffsets(t *testing.T) {
-	s := someBlock()
+	s := testSuperblock()
 	s.Sequence, s.Size, s.SealedEpoch, s.Incarnation, s.Generation = 0x11, 0x22, 0x33, 0x44, 0x55
 	s.Layers = []layer.Entry{{Number: 0x66, Snapshot: 0x77, Generation: 0x88, Size: 0x99}, {Number: 0x67}}
 	s.Base, s.BaseSize = layer.BaseRef{Image: "i", Volume: "w", Snapshot: 0xaa}, 0xbb
@@ -112,7 +112,7 @@ func TestSuperblockOffsets(t *testing.T) {
 
 func TestNewerFormatIsLeftAlone(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "v", "1")
-	if err := layer.Create(layer.OS{}, dir, someBlock()); err != nil {
+	if err := layer.Create(layer.OS{}, dir, testSuperblock()); err != nil {
 		t.Fatal(err)
 	}
 	file := filepath.Join(dir, "superblock")
@@ -136,7 +136,7 @@ func TestNewerFormatIsLeftAlone(t *testing.T) {
 }
 
 func FuzzParse(f *testing.F) {
-	b, _ := someBlock().Marshal()
+	b, _ := testSuperblock().Marshal()
 	f.Add(b)
 	f.Add(make([]byte, layer.BlockSize))
 	f.Fuzz(func(t *testing.T, b []byte) {
@@ -148,7 +148,7 @@ func FuzzParse(f *testing.F) {
 
 // After a power cut during a superblock update, Open finds either the old or the new superblock.
 func TestSuperblockSurvivesPowerCuts(t *testing.T) {
-	small := someBlock()
+	small := testSuperblock()
 	small.Size = 4096 // a crash copies the whole file
 	for seed := range uint64(300) {
 		fs := simfs.New(rand.New(rand.NewPCG(seed, 1)))
@@ -183,7 +183,7 @@ func TestDataOnARealDisk(t *testing.T) {
 	if err := os.WriteFile(base, content, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	sb := someBlock()
+	sb := testSuperblock()
 	sb.Base, sb.BaseSize = layer.BaseRef{Image: "image"}, sb.Size
 	if err := layer.Create(layer.OS{}, dir, sb); err != nil {
 		t.Fatal(err)

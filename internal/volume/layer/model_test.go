@@ -31,14 +31,14 @@ type content struct {
 	maybe []map[uint64]bool
 	// stamps holds a lower bound for each region's stamp. durable holds the stamps that must
 	// survive a power cut, whatever happens to the content.
-	stamps, sure []uint64
-	born         map[uint64]uint64 // generation in which each value was written
+	stamps, durable []uint64
+	writtenIn       map[uint64]uint64 // generation in which each value was written
 }
 
 func newContent(sectors int) content {
-	c := content{now: make([]uint64, sectors), maybe: make([]map[uint64]bool, sectors), born: map[uint64]uint64{}}
+	c := content{now: make([]uint64, sectors), maybe: make([]map[uint64]bool, sectors), writtenIn: map[uint64]uint64{}}
 	c.stamps = make([]uint64, regionsFor(sectors))
-	c.sure = slices.Clone(c.stamps)
+	c.durable = slices.Clone(c.stamps)
 	for i := range c.maybe {
 		c.maybe[i] = map[uint64]bool{0: true}
 	}
@@ -54,12 +54,12 @@ func (c *content) grow(sectors int) {
 	more := newContent(sectors)
 	c.now, c.maybe = append(c.now, more.now...), append(c.maybe, more.maybe...)
 	for len(c.stamps) < regionsFor(len(c.now)) {
-		c.stamps, c.sure = append(c.stamps, 0), append(c.sure, 0)
+		c.stamps, c.durable = append(c.stamps, 0), append(c.durable, 0)
 	}
 }
 
 func (c content) clone() content {
-	d := content{now: slices.Clone(c.now), stamps: slices.Clone(c.stamps), sure: slices.Clone(c.sure), born: c.born}
+	d := content{now: slices.Clone(c.now), stamps: slices.Clone(c.stamps), durable: slices.Clone(c.durable), writtenIn: c.writtenIn}
 	for _, m := range c.maybe {
 		d.maybe = append(d.maybe, maps.Clone(m))
 	}
@@ -76,7 +76,7 @@ func (c content) flush() {
 	for i, v := range c.now {
 		c.maybe[i] = map[uint64]bool{v: true}
 	}
-	copy(c.sure, c.stamps)
+	copy(c.durable, c.stamps)
 }
 
 func (c content) bytes() []byte {
@@ -94,7 +94,7 @@ func sectorOf(v uint64) []byte {
 // adopt checks that read is a permitted state and makes it the durable content. A write that
 // survived must have its stamp; a lost write needs none.
 func (c content) adopt(read []byte) error {
-	copy(c.stamps, c.sure)
+	copy(c.stamps, c.durable)
 	for i := range c.now {
 		s := read[i*volume.SectorSize : (i+1)*volume.SectorSize]
 		v := binary.LittleEndian.Uint64(s)
@@ -102,7 +102,7 @@ func (c content) adopt(read []byte) error {
 			return fmt.Errorf("sector %d holds %x..%x, may hold %v", i, s[:8], s[504:], c.maybe[i])
 		}
 		c.now[i] = v
-		c.stamps[regionOf(i)] = max(c.stamps[regionOf(i)], c.born[v])
+		c.stamps[regionOf(i)] = max(c.stamps[regionOf(i)], c.writtenIn[v])
 	}
 	c.flush()
 	return nil
@@ -133,7 +133,7 @@ type model struct {
 func newModel(fs *simfs.FS, baseSize int, hooks layer.Hooks) (*model, error) {
 	m := &model{fs: fs, hooks: hooks, volume: newContent(modelSize / volume.SectorSize), snapshots: map[uint32]*snapshot{}, generation: 2}
 	m.open = func() layer.FS { return fs }
-	sb := someBlock()
+	sb := testSuperblock()
 	sb.RegionSize, sb.Size = modelRegion, modelSize
 	if baseSize > 0 {
 		sb.Base, sb.BaseSize = layer.BaseRef{Image: "image"}, modelSize
@@ -181,8 +181,8 @@ func (m *model) reopen() (err error) {
 	if err != nil {
 		return err
 	}
-	m.files.Break(m.hooks)
-	return m.files.Update(func(sb *layer.Superblock) { sb.Enter(boot) })
+	m.files.SetHooks(m.hooks)
+	return m.files.Update(func(sb *layer.Superblock) { sb.RecordBoot(boot) })
 }
 
 func (m *model) sectors() int { return len(m.volume.now) }
@@ -195,7 +195,7 @@ func (m *model) change(first, n int, zero bool) error {
 		if !zero {
 			m.nextValue++
 			values[i] = m.nextValue
-			m.volume.born[m.nextValue] = m.generation
+			m.volume.writtenIn[m.nextValue] = m.generation
 		}
 		p = append(p, sectorOf(values[i])...)
 	}
@@ -268,7 +268,7 @@ func (m *model) snapshot() error {
 
 func (m *model) forget(id uint32) error {
 	delete(m.snapshots, id)
-	return m.files.Forget(id)
+	return m.files.DeleteSnapshot(id)
 }
 
 // revert restores a range from a snapshot.

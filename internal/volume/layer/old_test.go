@@ -97,7 +97,7 @@ func TestOldReplica(t *testing.T) {
 	if at(f.ReadAt, 5) != "yyyy" || at(v.ReadAt, 5) != "five" || at(f.ReadAt, 6) != "xxxx" {
 		t.Error("unexpected snapshot or volume content")
 	}
-	must(f.Forget(1))
+	must(f.DeleteSnapshot(1))
 	for f.Compactable() {
 		drained, err := f.MoveDown()
 		must(err)

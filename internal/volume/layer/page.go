@@ -79,7 +79,7 @@ type pairState struct {
 // parsePair decodes a pair of pages into rows. It considers only copies with a sequence number up
 // to upTo that are valid in the given boot; boot 0 excludes all provisional copies. Damaged rows
 // get the stamp Unknown.
-func parsePair(pair []byte, page int, upTo, boot uint64, rows []row) (is pairState) {
+func parsePair(pair []byte, page int, upTo, boot uint64, rows []row) (state pairState) {
 	for s := range sectorsPerPage {
 		into := rows[s*rowsPerSector : (s+1)*rowsPerSector]
 		clear(into)
@@ -99,15 +99,15 @@ func parsePair(pair []byte, page int, upTo, boot uint64, rows []row) (is pairSta
 			}
 		}
 		if bad {
-			is.damaged++
+			state.damaged++
 			for i := range into {
 				into[i] = row{stamp: Unknown, held: allHeld}
 			}
 		}
-		is.seq = max(is.seq, newest.number)
-		is.provisional = is.provisional || newest.boot != 0
+		state.seq = max(state.seq, newest.number)
+		state.provisional = state.provisional || newest.boot != 0
 	}
-	return is
+	return state
 }
 
 func blank(b []byte) bool { return !slices.ContainsFunc(b, func(x byte) bool { return x != 0 }) }
@@ -138,7 +138,7 @@ func marshalPage(b []byte, page int, seq sequence, rows []row) {
 
 // parseOldPair is like parsePair for a version 1 table, which has only stamps and one checksum per
 // page. A page with no intact copy counts as one damaged sector.
-func parseOldPair(pair []byte, page int, upTo uint64, rows []row) (is pairState) {
+func parseOldPair(pair []byte, page int, upTo uint64, rows []row) (state pairState) {
 	clear(rows)
 	for i := range rows {
 		rows[i].held = allHeld
@@ -146,23 +146,23 @@ func parseOldPair(pair []byte, page int, upTo uint64, rows []row) (is pairState)
 	for copyOf := range 2 {
 		b := pair[copyOf*BlockSize : (copyOf+1)*BlockSize]
 		n := binary.LittleEndian.Uint64(b[offOldSeq:])
-		if string(b[:len(oldTableMagic)]) != oldTableMagic || n <= is.seq || n > upTo ||
+		if string(b[:len(oldTableMagic)]) != oldTableMagic || n <= state.seq || n > upTo ||
 			binary.LittleEndian.Uint64(b[offOldPage:]) != uint64(page) ||
 			binary.LittleEndian.Uint32(b[offSum:]) != crc32.Checksum(b[:offSum], castagnoli) {
 			continue
 		}
-		is.seq = n
+		state.seq = n
 		for i := range rows {
 			rows[i].stamp = binary.LittleEndian.Uint64(b[offOldStamps+8*i:])
 		}
 	}
-	if is.seq == 0 && !blank(pair) {
-		is.damaged = 1
+	if state.seq == 0 && !blank(pair) {
+		state.damaged = 1
 		for i := range rows {
 			rows[i].stamp = Unknown
 		}
 	}
-	return is
+	return state
 }
 
 func marshalOldPage(b []byte, page int, seq uint64, rows []row) {

@@ -21,7 +21,7 @@ func drawRows(t *rapid.T, n int) []row {
 
 // A page overwrites the older copy sector by sector. After any subset of those writes, each sector
 // reads as old or new. A flipped bit is detected.
-func TestPageOfATable(t *testing.T) {
+func TestTablePageTornWrite(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		pair := make([]byte, pairSize)
 		older, newer, got := drawRows(t, rowsPerPage), drawRows(t, rowsPerPage), make([]row, rowsPerPage)
@@ -37,16 +37,16 @@ func TestPageOfATable(t *testing.T) {
 				copy(want[s*rowsPerSector:], newer[s*rowsPerSector:(s+1)*rowsPerSector])
 			}
 		}
-		if is := parsePair(pair, page, math.MaxUint64, 0, got); is.damaged != 0 || !equalRows(got, want) {
-			t.Fatalf("%d sectors are damaged, or the rows are neither old nor new", is.damaged)
+		if state := parsePair(pair, page, math.MaxUint64, 0, got); state.damaged != 0 || !equalRows(got, want) {
+			t.Fatalf("%d sectors are damaged, or the rows are neither old nor new", state.damaged)
 		}
-		if is := parsePair(pair, page, seq, 0, got); is.damaged != 0 || !equalRows(got, older) {
+		if state := parsePair(pair, page, seq, 0, got); state.damaged != 0 || !equalRows(got, older) {
 			t.Fatal("read rows beyond the sequence limit")
 		}
 		off := int(seq%2)*BlockSize + rapid.IntRange(0, BlockSize-1).Draw(t, "byte")
 		pair[off] ^= 1 << rapid.IntRange(0, 7).Draw(t, "bit")
-		if is := parsePair(pair, page, math.MaxUint64, 0, got); is.damaged != 1 || got[off%BlockSize/sectorSize*rowsPerSector] != (row{Unknown, allHeld}) {
-			t.Fatalf("%d sectors are damaged, want 1", is.damaged)
+		if state := parsePair(pair, page, math.MaxUint64, 0, got); state.damaged != 1 || got[off%BlockSize/sectorSize*rowsPerSector] != (row{Unknown, allHeld}) {
+			t.Fatalf("%d sectors are damaged, want 1", state.damaged)
 		}
 	})
 }
@@ -61,11 +61,11 @@ func TestProvisionalPage(t *testing.T) {
 		other := rapid.Uint64Range(0, maxBoot).Filter(func(n uint64) bool { return n != boot }).Draw(t, "other boot")
 		marshalPage(pair[seq%2*BlockSize:][:BlockSize], 7, sequence{number: seq}, older)
 		marshalPage(pair[(seq+1)%2*BlockSize:][:BlockSize], 7, sequence{seq + 1, boot}, newer)
-		if is := parsePair(pair, 7, math.MaxUint64, boot, got); is != (pairState{seq: seq + 1, provisional: true}) || !equalRows(got, newer) {
-			t.Fatalf("in its boot: %+v", is)
+		if state := parsePair(pair, 7, math.MaxUint64, boot, got); state != (pairState{seq: seq + 1, provisional: true}) || !equalRows(got, newer) {
+			t.Fatalf("in its boot: %+v", state)
 		}
-		if is := parsePair(pair, 7, math.MaxUint64, other, got); is != (pairState{seq: seq}) || !equalRows(got, older) {
-			t.Fatalf("in another boot: %+v", is)
+		if state := parsePair(pair, 7, math.MaxUint64, other, got); state != (pairState{seq: seq}) || !equalRows(got, older) {
+			t.Fatalf("in another boot: %+v", state)
 		}
 	})
 }
@@ -83,8 +83,8 @@ func equalRows(a, b []row) bool {
 func TestMisplacedPage(t *testing.T) {
 	pair := make([]byte, pairSize)
 	marshalPage(pair, 3, sequence{number: 2}, make([]row, rowsPerPage))
-	if is := parsePair(pair, 4, math.MaxUint64, 0, make([]row, rowsPerPage)); is.damaged != sectorsPerPage {
-		t.Errorf("%d sectors are damaged", is.damaged)
+	if state := parsePair(pair, 4, math.MaxUint64, 0, make([]row, rowsPerPage)); state.damaged != sectorsPerPage {
+		t.Errorf("%d sectors are damaged", state.damaged)
 	}
 }
 
@@ -101,21 +101,21 @@ func FuzzParsePair(f *testing.F) {
 		again := make([]byte, BlockSize)
 		if old {
 			rows := make([]row, oldRowsPerPage)
-			if is := parseOldPair(pair, 0, math.MaxUint64, rows); is.seq > 0 && is.damaged > 0 {
+			if state := parseOldPair(pair, 0, math.MaxUint64, rows); state.seq > 0 && state.damaged > 0 {
 				t.Error("an intact page is reported as damaged")
-			} else if is.seq > 0 {
-				marshalOldPage(again, 0, is.seq, rows)
-				if is := parseOldPair(append(again, make([]byte, BlockSize)...), 0, is.seq, rows); is.damaged > 0 {
+			} else if state.seq > 0 {
+				marshalOldPage(again, 0, state.seq, rows)
+				if is := parseOldPair(append(again, make([]byte, BlockSize)...), 0, state.seq, rows); is.damaged > 0 {
 					t.Error("parsed rows do not round-trip")
 				}
 			}
 			return
 		}
 		rows := make([]row, rowsPerPage)
-		if is := parsePair(pair, 0, math.MaxUint64, 0, rows); is.damaged == 0 {
+		if state := parsePair(pair, 0, math.MaxUint64, 0, rows); state.damaged == 0 {
 			marshalPage(again, 0, sequence{number: 1}, rows)
 			got := make([]row, rowsPerPage)
-			if is := parsePair(append(again, make([]byte, BlockSize)...), 0, 1, 0, got); is.damaged > 0 || !equalRows(got, rows) {
+			if state := parsePair(append(again, make([]byte, BlockSize)...), 0, 1, 0, got); state.damaged > 0 || !equalRows(got, rows) {
 				t.Error("parsed rows do not round-trip")
 			}
 		}

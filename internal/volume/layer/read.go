@@ -36,7 +36,7 @@ func (f *Files) ReadAt(p []byte, off int64) error {
 func (c *chain) readSlot(slot uint8, p []byte, off int64) error {
 	l := c.bySlot[slot]
 	if l == nil {
-		return c.lowest.readAt(p, off)
+		return c.base.readAt(p, off)
 	}
 	_, err := l.data.ReadAt(p, off)
 	return err
@@ -59,7 +59,7 @@ func (f *Files) ReadCached(p []byte, off int64) bool {
 		if l := c.bySlot[slot]; l != nil {
 			all = l.data.ReadCached(part, s.from)
 		} else {
-			all = c.lowest.readCached(part, s.from)
+			all = c.base.readCached(part, s.from)
 		}
 		return all, nil
 	})
@@ -77,16 +77,16 @@ func (f *Files) Extents(off, n int64, found func(n int64, hole bool) bool) error
 		return fileExtents(c.top().data, off, n, found)
 	}
 	m := merger{found: found}
-	for at, end := off, off+n; at < end && !m.over; at += extentsStep {
-		if err := f.someExtents(at, min(extentsStep, end-at), &m); err != nil {
+	for at, end := off, off+n; at < end && !m.stopped; at += extentsStep {
+		if err := f.extentsLocking(at, min(extentsStep, end-at), &m); err != nil {
 			return err
 		}
 	}
-	m.end()
+	m.flush()
 	return nil
 }
 
-func (f *Files) someExtents(off, n int64, m *merger) error {
+func (f *Files) extentsLocking(off, n int64, m *merger) error {
 	f.maps.RLock()
 	defer f.maps.RUnlock()
 	c := f.chain.Load()
@@ -98,23 +98,23 @@ func (f *Files) someExtents(off, n int64, m *merger) error {
 
 // merger coalesces adjacent extents of the same kind.
 type merger struct {
-	found func(n int64, hole bool) bool
-	n     int64
-	hole  bool
-	over  bool // found has returned false
+	found   func(n int64, hole bool) bool
+	n       int64
+	hole    bool
+	stopped bool // found has returned false
 }
 
 func (m *merger) add(n int64, hole bool) bool {
 	if m.n > 0 && m.hole != hole {
-		m.end()
+		m.flush()
 	}
 	m.n, m.hole = m.n+n, hole
-	return !m.over
+	return !m.stopped
 }
 
-func (m *merger) end() {
-	if m.n > 0 && !m.over {
-		m.over = !m.found(m.n, m.hole)
+func (m *merger) flush() {
+	if m.n > 0 && !m.stopped {
+		m.stopped = !m.found(m.n, m.hole)
 	}
 	m.n = 0
 }
@@ -136,7 +136,7 @@ func (c *chain) slotExtents(slot uint8, s span, found func(n int64, hole bool) b
 	if l := c.bySlot[slot]; l != nil {
 		return fileExtents(l.data, s.from, s.len(), found)
 	}
-	return c.lowest.extents(s.from, s.len(), found)
+	return c.base.extents(s.from, s.len(), found)
 }
 
 // HasData sets a bit for each grain in the range that may hold non-zero data. The bit layout is

@@ -9,12 +9,12 @@ import "sync/atomic"
 
 // rewriteThreshold is how many regions on a table page must be written again before the others are
 // stamped.
-const writtenAgain = 4
+const rewriteThreshold = 4
 
 // recentWrites records the regions written in a generation and in the last earlier generation that
 // had writes. Stamps cannot provide this, because some were set ahead of writes that never came. It
 // is safe for concurrent use.
-type recent struct {
+type recentWrites struct {
 	generation  uint64
 	now, before regionSet
 }
@@ -34,25 +34,25 @@ func (s regionSet) add(region int) {
 
 // recordWrite records a write and returns the recent writes of its generation, or nil if that
 // generation has passed.
-func (f *Files) wrote(r *request) *recent {
-	g, was := f.geometry(), f.recent.Load()
-	is := was
-	if was == nil || was.generation < r.stamp {
-		is = &recent{generation: r.stamp, now: make(regionSet, (g.regions()+63)/64)}
-		if was != nil {
-			is.before = was.now
+func (f *Files) recordWrite(r *request) *recentWrites {
+	g, prev := f.geometry(), f.recent.Load()
+	cur := prev
+	if prev == nil || prev.generation < r.stamp {
+		cur = &recentWrites{generation: r.stamp, now: make(regionSet, (g.regions()+63)/64)}
+		if prev != nil {
+			cur.before = prev.now
 		}
-		if !f.recent.CompareAndSwap(was, is) {
-			return f.wrote(r)
+		if !f.recent.CompareAndSwap(prev, cur) {
+			return f.recordWrite(r)
 		}
 	}
-	if is.generation != r.stamp {
+	if cur.generation != r.stamp {
 		return nil
 	}
 	for region := r.off / g.region; region*g.region < r.off+r.n; region++ {
-		is.now.add(int(region))
+		cur.now.add(int(region))
 	}
-	return is
+	return cur
 }
 
 // stampRecent stamps the regions that are likely to be written soon, on the table page that the
@@ -61,7 +61,7 @@ func (b *batch) stampRecent(r *request) {
 	own, perPage := int(r.off/b.g.region), b.into.table.perPage()
 	// Only in-place writes need a sync. Those regions have also changed since the last snapshot, so
 	// no export grows.
-	inPlace := func(region int) bool { return b.c.where == nil || b.c.begun(b.g, region) }
+	inPlace := func(region int) bool { return b.c.where == nil || b.c.holdsAny(b.g, region) }
 	if r.recent == nil || b.marks[own].stamp != r.stamp || !inPlace(own) {
 		return
 	}
@@ -76,7 +76,7 @@ func (b *batch) stampRecent(r *request) {
 			likely = append(likely, region)
 		}
 	}
-	if again < writtenAgain {
+	if again < rewriteThreshold {
 		return
 	}
 	for _, region := range likely {

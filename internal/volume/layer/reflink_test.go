@@ -65,7 +65,7 @@ func TestReflinkCopyUp(t *testing.T) {
 			must(f.Write(before[:size-5*region], 0, 1))
 			must(f.SyncData())
 			must(f.Snapshot(1, 2))
-			room, err := f.Free()
+			freeBefore, err := f.Free()
 			must(err)
 
 			// The second write to a region copies up the rest of the region.
@@ -82,7 +82,7 @@ func TestReflinkCopyUp(t *testing.T) {
 			must(f.SyncData())
 			left, err := f.Free()
 			must(err)
-			if took := int64(room) - int64(left); took > size/4 {
+			if took := int64(freeBefore) - int64(left); took > size/4 {
 				t.Errorf("used %d KiB for %d KiB of writes: blocks were copied", took>>10, size/region*3/2)
 			}
 			got := make([]byte, size)

@@ -28,7 +28,7 @@ func (f *Files) Prepare() error {
 	if _, err := f.nextSlot(c, c.entries); err != nil {
 		return err
 	}
-	return f.prepare1()
+	return f.prepareLocked()
 }
 
 // nextSlot returns the slot for a new layer, or ErrTooMany.
@@ -46,7 +46,7 @@ func (f *Files) nextSlot(c *chain, entries []Entry) (uint8, error) {
 	return slot, nil
 }
 
-func (f *Files) prepare1() error {
+func (f *Files) prepareLocked() error {
 	if f.prepared != nil {
 		return nil
 	}
@@ -77,7 +77,7 @@ func (f *Files) Snapshot(id uint32, generation uint64) error {
 	f.preparing.Lock()
 	defer f.preparing.Unlock()
 	c := f.chain.Load()
-	if done, err := c.justMade(id); done || err != nil {
+	if done, err := c.isCurrentSnapshot(id); done || err != nil {
 		return err
 	}
 	entries := slices.Clone(c.entries)
@@ -90,7 +90,7 @@ func (f *Files) Snapshot(id uint32, generation uint64) error {
 	if err != nil {
 		return err
 	}
-	if err := f.prepare1(); err != nil {
+	if err := f.prepareLocked(); err != nil {
 		return err
 	}
 	next := f.prepared
@@ -108,13 +108,13 @@ func (f *Files) Snapshot(id uint32, generation uint64) error {
 	if where == nil {
 		where = make([]atomic.Uint64, f.geometry().words())
 	}
-	f.replace(newChain(entries, append(slices.Clone(c.layers), next.layer), append(slices.Clone(c.slots), slot), c.lowest, c.stamps, where))
+	f.replace(newChain(entries, append(slices.Clone(c.layers), next.layer), append(slices.Clone(c.slots), slot), c.base, c.stamps, where))
 	return nil
 }
 
 // isCurrentSnapshot reports whether the newest snapshot has the given ID and nothing has been
 // written since.
-func (c *chain) justMade(id uint32) (bool, error) {
+func (c *chain) isCurrentSnapshot(id uint32) (bool, error) {
 	n := len(c.entries)
 	if n < 2 || c.entries[n-2].Snapshot != id {
 		return false, nil
@@ -128,7 +128,7 @@ func (f *Files) Snapshots() []Entry {
 }
 
 // DeleteSnapshot deletes a snapshot. Compaction later merges the two layers that it separated.
-func (f *Files) Forget(id uint32) error {
+func (f *Files) DeleteSnapshot(id uint32) error {
 	c := f.chain.Load()
 	i := c.snapshot(id)
 	if i < 0 {
@@ -144,7 +144,7 @@ func (f *Files) Forget(id uint32) error {
 	if err := f.Update(func(sb *Superblock) { sb.Layers = entries }); err != nil {
 		return err
 	}
-	f.replace(newChain(entries, c.layers, c.slots, c.lowest, c.stamps, c.where))
+	f.replace(newChain(entries, c.layers, c.slots, c.base, c.stamps, c.where))
 	// The next Open deletes any leftover file.
 	_ = f.removeSnapshotSums(id)
 	return nil
@@ -181,7 +181,7 @@ func (f *Files) Resize(size int64) error {
 		where = grown(c.where, g.words())
 	}
 	f.flattening = cursor{} // flattening must cover the new space too
-	f.replace(newChain(c.entries, c.layers, c.slots, c.lowest, grown(c.stamps, g.regions()), where))
+	f.replace(newChain(c.entries, c.layers, c.slots, c.base, grown(c.stamps, g.regions()), where))
 	return nil
 }
 

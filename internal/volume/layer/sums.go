@@ -33,13 +33,13 @@ func (s sumRecord) marshal(region int) []byte {
 	binary.LittleEndian.PutUint64(b[offSumStamp:], s.stamp)
 	copy(b[offSumOf:], s.sum[:])
 	binary.LittleEndian.PutUint32(b[offSumLen:], s.length)
-	binary.LittleEndian.PutUint32(b[offSumCheck:], checkOfSum(b, region))
+	binary.LittleEndian.PutUint32(b[offSumCheck:], recordCRC(b, region))
 	return b
 }
 
 // parseSum decodes a record. ok is false if it is not a valid record for the region.
 func parseSum(b []byte, region int) (s sumRecord, ok bool) {
-	if len(b) != sumSize || binary.LittleEndian.Uint32(b[offSumCheck:]) != checkOfSum(b, region) {
+	if len(b) != sumSize || binary.LittleEndian.Uint32(b[offSumCheck:]) != recordCRC(b, region) {
 		return s, false
 	}
 	s.stamp = binary.LittleEndian.Uint64(b[offSumStamp:])
@@ -48,7 +48,7 @@ func parseSum(b []byte, region int) (s sumRecord, ok bool) {
 	return s, s.length > 0
 }
 
-func checkOfSum(b []byte, region int) uint32 {
+func recordCRC(b []byte, region int) uint32 {
 	place := binary.LittleEndian.AppendUint64([]byte(sumsName), uint64(region))
 	return crc32.Update(crc32.Checksum(place, castagnoli), castagnoli, b[:offSumCheck])
 }
@@ -58,28 +58,28 @@ func checkOfSum(b []byte, region int) uint32 {
 func (f *Files) Sum(region int, generation uint64) (wire.Sum, error) {
 	g := f.geometry()
 	off := int64(region) * g.region
-	is, err := f.sumWith(f, off, min(g.region, g.size-off))
+	actual, err := f.computeSum(f, off, min(g.region, g.size-off))
 	if err != nil {
 		return wire.Sum{}, err
 	}
-	is.stamp = f.stampOf(f.chain.Load(), region)
-	out, err := f.judgeSum(region, is)
+	actual.stamp = f.stampOf(f.chain.Load(), region)
+	out, err := f.compareSum(region, actual)
 	recorded := out.State == wire.SumSame
-	if err == nil && out.State == wire.SumNew && is.stamp < generation && is.stamp != Unknown {
-		recorded, err = true, f.recordSum(region, is)
+	if err == nil && out.State == wire.SumNew && actual.stamp < generation && actual.stamp != Unknown {
+		recorded, err = true, f.recordSum(region, actual)
 	}
 	if err == nil && recorded {
-		err = f.handDown(region, is)
+		err = f.inheritSum(region, actual)
 	}
 	return out, err
 }
 
 // compareSum compares a region's checksum with its record, if that is still valid.
-func (f *Files) judgeSum(region int, is sumRecord) (wire.Sum, error) {
-	out := wire.Sum{State: wire.SumNew, Sum: is.sum}
-	was, ok, err := f.volumeRecord(region)
-	if ok && (was.stamp == is.stamp || f.hooks.StaleSums) && was.length == is.length {
-		out.State = compared(was, is)
+func (f *Files) compareSum(region int, actual sumRecord) (wire.Sum, error) {
+	out := wire.Sum{State: wire.SumNew, Sum: actual.sum}
+	stored, ok, err := f.volumeRecord(region)
+	if ok && (stored.stamp == actual.stamp || f.hooks.StaleSums) && stored.length == actual.length {
+		out.State = sumState(stored, actual)
 	}
 	return out, err
 }
@@ -107,10 +107,10 @@ func writeSum(file File, region int, s sumRecord) error {
 	return err
 }
 
-func (f *Files) recordSum(region int, is sumRecord) error {
+func (f *Files) recordSum(region int, actual sumRecord) error {
 	file, err := f.sumsFile()
 	if err == nil {
-		err = writeSum(file, region, is)
+		err = writeSum(file, region, actual)
 	}
 	if err != nil && !IsFull(err) {
 		return fmt.Errorf("replica %s: record checksum: %w", f.dir, err)
@@ -126,7 +126,7 @@ type content interface {
 
 // computeSum returns the checksum record of a range, without the stamp. A range that is entirely a
 // hole is not read.
-func (f *Files) sumWith(c content, off, n int64) (sumRecord, error) {
+func (f *Files) computeSum(c content, off, n int64) (sumRecord, error) {
 	hole := true
 	err := c.Extents(off, n, func(_ int64, h bool) bool {
 		hole = h
@@ -169,9 +169,9 @@ func (f *Files) zeroSum(n int64) [sha256.Size]byte {
 // Verify reports whether p is consistent with the region's checksum record. It returns true if
 // there is no valid record.
 func (f *Files) Verify(region int, p []byte) (bool, error) {
-	is := sumOf(sha256.Sum256(p), int64(len(p)))
-	is.stamp = f.stampOf(f.chain.Load(), region)
-	s, err := f.judgeSum(region, is)
+	actual := sumOf(sha256.Sum256(p), int64(len(p)))
+	actual.stamp = f.stampOf(f.chain.Load(), region)
+	s, err := f.compareSum(region, actual)
 	return s.State != wire.SumDiffers, err
 }
 
@@ -197,7 +197,7 @@ func openSums(fs FS, name string, create bool, regions int) (File, error) {
 		return nil, err
 	}
 	size := int64(regions) * sumSize
-	if is, err := file.Size(); err != nil || is < size {
+	if actual, err := file.Size(); err != nil || actual < size {
 		if err = errors.Join(err, file.Truncate(size)); err != nil {
 			return nil, errors.Join(err, file.Close())
 		}

@@ -53,7 +53,7 @@ type Superblock struct {
 
 // RecordBoot records the boot in which the replica is being opened, and reports whether it was last
 // opened in the same boot. If so, no writes in the page cache were lost.
-func (s *Superblock) Enter(bootID string) (same bool) {
+func (s *Superblock) RecordBoot(bootID string) (same bool) {
 	same = s.BootID == bootID
 	if !same || s.Boots == 0 {
 		s.BootID, s.Boots = bootID, s.Boots+1
@@ -187,8 +187,8 @@ func Parse(b []byte) (Superblock, error) {
 	}
 	s = Superblock{
 		Sequence:    binary.LittleEndian.Uint64(b[offSequence:]),
-		ClusterID:   text(b[offCluster : offCluster+idLen]),
-		VolumeID:    text(b[offVol : offVol+idLen]),
+		ClusterID:   cString(b[offCluster : offCluster+idLen]),
+		VolumeID:    cString(b[offVol : offVol+idLen]),
 		ReplicaID:   binary.LittleEndian.Uint32(b[offReplica:]),
 		RegionSize:  binary.LittleEndian.Uint32(b[offRegion:]),
 		Size:        binary.LittleEndian.Uint64(b[offSize:]),
@@ -197,7 +197,7 @@ func Parse(b []byte) (Superblock, error) {
 		Generation:  binary.LittleEndian.Uint64(b[offGeneration:]),
 		Health:      wire.Health(b[offHealth]),
 		Clean:       b[offClean] == 1,
-		BootID:      text(b[offBoot : offBoot+bootLen]),
+		BootID:      cString(b[offBoot : offBoot+bootLen]),
 		Boots:       binary.LittleEndian.Uint32(b[offBoots:]),
 	}
 	layers := binary.LittleEndian.Uint32(b[offLayers:])
@@ -209,8 +209,8 @@ func Parse(b []byte) (Superblock, error) {
 		return s, nil
 	}
 	s.Base = BaseRef{
-		Image:    text(b[offBaseImage : offBaseImage+idLen]),
-		Volume:   text(b[offBaseVolume : offBaseVolume+idLen]),
+		Image:    cString(b[offBaseImage : offBaseImage+idLen]),
+		Volume:   cString(b[offBaseVolume : offBaseVolume+idLen]),
 		Snapshot: binary.LittleEndian.Uint32(b[offBaseSnap:]),
 	}
 	s.BaseSize = binary.LittleEndian.Uint64(b[offBaseSize:])
@@ -234,7 +234,7 @@ func (s Superblock) check() error {
 }
 
 // cString returns the bytes before the first NUL.
-func text(b []byte) string {
+func cString(b []byte) string {
 	for i, c := range b {
 		if c == 0 {
 			return string(b[:i])

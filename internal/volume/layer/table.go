@@ -71,9 +71,9 @@ func (t *table) fileSize() int64 { return int64(t.pageCount(t.regions)) * pairSi
 func (t *table) load(found func(region int, r row)) (damaged int, err error) {
 	t.commit.Lock()
 	defer t.commit.Unlock()
-	return t.scan(0, math.MaxUint64, func(page int, is pairState, rows []row) bool {
-		t.seqs[page] = is.seq
-		if is.provisional {
+	return t.scan(0, math.MaxUint64, func(page int, state pairState, rows []row) bool {
+		t.seqs[page] = state.seq
+		if state.provisional {
 			t.provisional[page] = true
 		}
 		t.each(page, rows, func(region int, r row) bool { found(region, r); return true })
@@ -101,7 +101,7 @@ func (t *table) each(page int, rows []row, found func(region int, r row) bool) b
 
 // scan reads each written page, starting at page first. If upTo is 0, it reads each page only up to
 // its known sequence number.
-func (t *table) scan(first int, upTo uint64, found func(page int, is pairState, rows []row) bool) (damaged int, err error) {
+func (t *table) scan(first int, upTo uint64, found func(page int, state pairState, rows []row) bool) (damaged int, err error) {
 	t.pages.RLock()
 	defer t.pages.RUnlock()
 	for page := first; page < len(t.seqs); page++ {
@@ -112,12 +112,12 @@ func (t *table) scan(first int, upTo uint64, found func(page int, is pairState, 
 		if page = int(at / pairSize); !ok || page >= len(t.seqs) {
 			break
 		}
-		rows, is, err := t.page(page, cmp.Or(upTo, t.seqs[page]))
+		rows, state, err := t.page(page, cmp.Or(upTo, t.seqs[page]))
 		if err != nil {
 			return 0, err
 		}
-		damaged += is.damaged
-		if !found(page, is, rows) {
+		damaged += state.damaged
+		if !found(page, state, rows) {
 			break
 		}
 	}
@@ -125,10 +125,10 @@ func (t *table) scan(first int, upTo uint64, found func(page int, is pairState, 
 }
 
 // page reads a page.
-func (t *table) page(page int, upTo uint64) (rows []row, is pairState, err error) {
+func (t *table) page(page int, upTo uint64) (rows []row, state pairState, err error) {
 	pair := make([]byte, pairSize)
 	if _, err := t.file.ReadAt(pair, int64(page)*pairSize); err != nil {
-		return nil, is, fmt.Errorf("read table page %d: %w", page, err)
+		return nil, state, fmt.Errorf("read table page %d: %w", page, err)
 	}
 	rows = make([]row, t.perPage())
 	if t.old {
@@ -221,7 +221,7 @@ func (t *table) settle() error {
 	if t.err != nil || len(t.provisional) == 0 || t.hooks.ForgetSettle {
 		return t.err
 	}
-	t.err = final(t.settlePages())
+	t.err = permanent(t.settlePages())
 	return t.err
 }
 
@@ -249,7 +249,7 @@ func (t *table) syncContent() error {
 }
 
 // pageUndo is the content of a page before a change.
-type before struct {
+type pageUndo struct {
 	page int
 	rows []row
 }
@@ -261,7 +261,7 @@ func (t *table) write(marks []mark, boot uint64) error {
 		// The new copies may have reached the disk. Overwrite them in place, where space is already
 		// allocated.
 		for _, b := range done {
-			if t.err = final(t.writePage(b.page, b.rows, sequence{t.seqs[b.page] + 2, boot})); t.err != nil {
+			if t.err = permanent(t.writePage(b.page, b.rows, sequence{t.seqs[b.page] + 2, boot})); t.err != nil {
 				return t.err
 			}
 		}
@@ -276,14 +276,14 @@ func (t *table) write(marks []mark, boot uint64) error {
 
 // writePages applies marks and returns the previous content of each page that was fully or partly
 // written.
-func (t *table) writePages(marks []mark, boot uint64) (done []before, err error) {
+func (t *table) writePages(marks []mark, boot uint64) (done []pageUndo, err error) {
 	for len(marks) > 0 {
 		page := marks[0].region / t.perPage()
 		rows, _, err := t.page(page, t.seqs[page])
 		if err != nil {
 			return done, err
 		}
-		was := before{page, slices.Clone(rows)}
+		was := pageUndo{page, slices.Clone(rows)}
 		for len(marks) > 0 && marks[0].region/t.perPage() == page {
 			r := &rows[marks[0].region%t.perPage()]
 			r.stamp = max(r.stamp, marks[0].stamp)
@@ -355,7 +355,7 @@ func (t *table) resize(regions int) error {
 // syncFile syncs f. A failed sync loses data, so the error is permanent even if the cause is a full
 // disk.
 func syncFile(f File, what string) error {
-	if err := final(f.Sync()); err != nil {
+	if err := permanent(f.Sync()); err != nil {
 		return fmt.Errorf("sync %s: %w", what, err)
 	}
 	return nil
@@ -363,7 +363,7 @@ func syncFile(f File, what string) error {
 
 // permanent hides a full-disk cause from IsFull, so that callers do not retry when space becomes
 // available.
-func final(err error) error {
+func permanent(err error) error {
 	if IsFull(err) {
 		return fmt.Errorf("%v", err)
 	}

@@ -15,21 +15,21 @@ import (
 
 // testRegions is enough regions for three table pages.
 const (
-	testRegion = 512
-	regionsOf  = 1200
-	tableFile  = "/v/1/layer-00000000.table"
+	testRegion  = 512
+	testRegions = 1200
+	tableFile   = "/v/1/layer-00000000.table"
 )
 
-func tabled(t interface{ Fatal(...any) }, fs layer.FS) *layer.Files {
-	sb := someBlock()
-	sb.RegionSize, sb.Size = testRegion, regionsOf*testRegion
+func newTableFiles(t interface{ Fatal(...any) }, fs layer.FS) *layer.Files {
+	sb := testSuperblock()
+	sb.RegionSize, sb.Size = testRegion, testRegions*testRegion
 	if err := layer.Create(fs, "/v/1", sb); err != nil {
 		t.Fatal(err)
 	}
-	return reopened(t, fs)
+	return reopenFiles(t, fs)
 }
 
-func reopened(t interface{ Fatal(...any) }, fs layer.FS) *layer.Files {
+func reopenFiles(t interface{ Fatal(...any) }, fs layer.FS) *layer.Files {
 	f, err := layer.Open(fs, "/v/1", "b", nil)
 	if err != nil {
 		t.Fatal(err)
@@ -39,9 +39,9 @@ func reopened(t interface{ Fatal(...any) }, fs layer.FS) *layer.Files {
 
 // changed returns, for each region, whether it was written since a generation.
 func changed(f *layer.Files, since uint64) []bool {
-	bits := make([]byte, regionsOf/8)
-	f.Changed(since, 0, regionsOf*testRegion, testRegion, bits)
-	is := make([]bool, regionsOf)
+	bits := make([]byte, testRegions/8)
+	f.Changed(since, 0, testRegions*testRegion, testRegion, bits)
+	is := make([]bool, testRegions)
 	for i := range is {
 		is[i] = bits[i/8]&(1<<(i%8)) != 0
 	}
@@ -54,22 +54,22 @@ func changed(f *layer.Files, since uint64) []bool {
 func TestStampsSurvive(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		fs := simfs.New(rand.New(rand.NewPCG(rapid.Uint64().Draw(t, "seed"), 1)))
-		f := tabled(t, fs)
-		sure := make([]uint64, regionsOf)  // required stamp
-		maybe := make([]uint64, regionsOf) // possible stamp, from a failed attempt
+		f := newTableFiles(t, fs)
+		sure := make([]uint64, testRegions)  // required stamp
+		maybe := make([]uint64, testRegions) // possible stamp, from a failed attempt
 		generation := uint64(2)
 		for range rapid.IntRange(1, 40).Draw(t, "steps") {
 			switch rapid.IntRange(0, 9).Draw(t, "step") {
 			case 0:
 				fs.Crash()
-				f = reopened(t, fs)
+				f = reopenFiles(t, fs)
 			case 1:
 				fs.Full = !fs.Full
 			case 2:
 				generation++
 			default:
-				first := rapid.IntRange(0, regionsOf-1).Draw(t, "first")
-				n := min(rapid.SampledFrom([]int{1, 2, 600}).Draw(t, "n"), regionsOf-first)
+				first := rapid.IntRange(0, testRegions-1).Draw(t, "first")
+				n := min(rapid.SampledFrom([]int{1, 2, 600}).Draw(t, "n"), testRegions-first)
 				err := f.Zero(int64(first)*testRegion, int64(n)*testRegion, generation)
 				for r := first; r < first+n; r++ {
 					if err == nil {
@@ -96,7 +96,7 @@ func TestStampsSurvive(t *testing.T) {
 // stamps persist.
 func TestDamagedTable(t *testing.T) {
 	fs := simfs.New(rand.New(rand.NewPCG(1, 1)))
-	f := tabled(t, fs)
+	f := newTableFiles(t, fs)
 	for range 2 { // both copies of both pages
 		for _, r := range []int64{7, 700} {
 			if err := f.Zero(r*testRegion, testRegion, f.Superblock().Generation+5); err != nil {
@@ -113,7 +113,7 @@ func TestDamagedTable(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	f = reopened(t, fs)
+	f = reopenFiles(t, fs)
 	if f.DamagedSectors() != 1 {
 		t.Errorf("%d damaged sectors, want 1", f.DamagedSectors())
 	}
@@ -129,7 +129,7 @@ func TestDamagedTable(t *testing.T) {
 	if err := f.Zero(800*testRegion, testRegion, 200); err != nil {
 		t.Fatal(err)
 	}
-	if !changed(reopened(t, fs), 200)[800] {
+	if !changed(reopenFiles(t, fs), 200)[800] {
 		t.Error("a stamp after the damage was lost")
 	}
 }
@@ -137,8 +137,8 @@ func TestDamagedTable(t *testing.T) {
 // Concurrent writers in one generation share syncs, and none returns before its stamp is set.
 func TestConcurrentStamps(t *testing.T) {
 	dir := t.TempDir()
-	sb := someBlock()
-	sb.RegionSize, sb.Size = testRegion, regionsOf*testRegion
+	sb := testSuperblock()
+	sb.RegionSize, sb.Size = testRegion, testRegions*testRegion
 	if err := layer.Create(layer.OS{}, path.Join(dir, "v", "1"), sb); err != nil {
 		t.Fatal(err)
 	}
@@ -151,7 +151,7 @@ func TestConcurrentStamps(t *testing.T) {
 	for w := range 32 {
 		go func() {
 			var err error
-			for r := w; r < regionsOf && err == nil; r += 32 {
+			for r := w; r < testRegions && err == nil; r += 32 {
 				if err = f.Zero(int64(r)*testRegion, testRegion, 9); err == nil {
 					bits := make([]byte, 1)
 					if f.Changed(9, int64(r)*testRegion, testRegion, testRegion, bits); bits[0] != 1 {
@@ -170,25 +170,25 @@ func TestConcurrentStamps(t *testing.T) {
 }
 
 // partialWriteFS is a file system on which table writes are cut short by a full disk.
-type cramped struct {
+type partialWriteFS struct {
 	layer.FS
 	full *bool
 }
 
-type crampedFile struct {
+type partialWriteFile struct {
 	layer.File
 	full *bool
 }
 
-func (c cramped) Open(name string, create bool) (layer.File, error) {
+func (c partialWriteFS) Open(name string, create bool) (layer.File, error) {
 	f, err := c.FS.Open(name, create)
 	if err == nil && path.Ext(name) == ".table" {
-		return crampedFile{f, c.full}, nil
+		return partialWriteFile{f, c.full}, nil
 	}
 	return f, err
 }
 
-func (f crampedFile) WriteAt(p []byte, off int64) (int, error) {
+func (f partialWriteFile) WriteAt(p []byte, off int64) (int, error) {
 	if !*f.full {
 		return f.File.WriteAt(p, off)
 	}
@@ -198,9 +198,9 @@ func (f crampedFile) WriteAt(p []byte, off int64) (int, error) {
 
 // A partly written page that cannot be rolled back is a permanent error, because its state stays
 // unknown even after space is freed.
-func TestHalfAPage(t *testing.T) {
+func TestPartialPageWrite(t *testing.T) {
 	full := false
-	f := tabled(t, cramped{simfs.New(rand.New(rand.NewPCG(1, 1))), &full})
+	f := newTableFiles(t, partialWriteFS{simfs.New(rand.New(rand.NewPCG(1, 1))), &full})
 	full = true
 	if err := f.Zero(0, testRegion, 5); err == nil || layer.IsFull(err) {
 		t.Errorf("half a page: %v", err)

@@ -36,7 +36,7 @@ func TestThinWrite(t *testing.T) {
 	} {
 		for _, based := range []bool{false, true} {
 			dir := path.Join(t.TempDir(), "v", "1")
-			sb := someBlock()
+			sb := testSuperblock()
 			if sb.Size = size; based {
 				sb.Base, sb.BaseSize = layer.BaseRef{Image: "image"}, size
 			}
@@ -54,8 +54,8 @@ func TestThinWrite(t *testing.T) {
 			}
 			used, _, err := f.Usage()
 			must(err)
-			if most := uint64(layer.DataBytes(p, 0)) + 256<<10; used > most { // allow for tables and the superblock
-				t.Errorf("over %s, based=%v: uses %d bytes, want at most %d", name, based, used, most)
+			if limit := uint64(layer.DataBytes(p, 0)) + 256<<10; used > limit { // allow for tables and the superblock
+				t.Errorf("over %s, based=%v: uses %d bytes, want at most %d", name, based, used, limit)
 			}
 			must(f.Close())
 		}

@@ -16,7 +16,7 @@ import (
 
 // TestCompactionIsInvisible applies the same operations to two volumes, only one of which is
 // compacted and flattened at random times. They must stay equal.
-func TestCompactingShowsNowhere(t *testing.T) {
+func TestCompactionIsInvisible(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		base := rapid.SampledFrom([]int{0, 3 * modelRegion}).Draw(t, "base")
 		var pair [2]*model
@@ -33,7 +33,7 @@ func TestCompactingShowsNowhere(t *testing.T) {
 			do := rapid.SampledFrom([]string{"write", "zero", "snapshot", "forget", "revert"}).Draw(t, "do")
 			id := rapid.Uint32Range(1, pair[0].nextID+1).Draw(t, "id")
 			for _, m := range pair {
-				if err := m.same(do, first, n, id); err != nil {
+				if err := m.apply(do, first, n, id); err != nil {
 					t.Fatal(err)
 				}
 			}
@@ -52,7 +52,7 @@ func TestCompactingShowsNowhere(t *testing.T) {
 	})
 }
 
-func (m *model) same(do string, first, n int, id uint32) error {
+func (m *model) apply(do string, first, n int, id uint32) error {
 	switch {
 	case do == "write" || do == "zero":
 		return m.change(first, n, do == "zero")
@@ -119,7 +119,7 @@ func (f gated) Sync() error {
 
 // Reads and writes continue while compaction waits for the disk. Only writes to the blocks being
 // moved wait.
-func TestTidyingHoldsNobodyUp(t *testing.T) {
+func TestCompactionDoesNotBlockIO(t *testing.T) {
 	g := &gate{waiting: make(chan struct{}, 1)}
 	must := orFatal(t)
 	f := openNew(t, g, 8<<20)
@@ -131,7 +131,7 @@ func TestTidyingHoldsNobodyUp(t *testing.T) {
 	must(f.Snapshot(1, 3))
 	write('b', 0)
 	write('b', 1<<20)
-	must(f.Forget(1))
+	must(f.DeleteSnapshot(1))
 
 	done := make(chan struct{})
 	g.mu.Lock()

@@ -31,7 +31,7 @@ func (f *Files) Usage() (used, snapshots uint64, err error) {
 		at := int64(0)
 		err := fileExtents(l.data, 0, g.size, func(n int64, hole bool) bool {
 			if !hole {
-				snapshots += c.notRead(g, l, span{at, at + n})
+				snapshots += c.shadowedBytes(g, l, span{at, at + n})
 			}
 			at += n
 			return true
@@ -44,7 +44,7 @@ func (f *Files) Usage() (used, snapshots uint64, err error) {
 }
 
 // shadowedBytes returns how many bytes in a range of layer l are superseded by a newer layer.
-func (c *chain) notRead(g geometry, l *layerFiles, s span) (bytes uint64) {
+func (c *chain) shadowedBytes(g geometry, l *layerFiles, s span) (bytes uint64) {
 	for block := s.from / g.block; block*g.block < s.to; block++ {
 		if b := g.span(block); c.bySlot[c.slot(block)] != l {
 			bytes += uint64(min(b.to, s.to) - max(b.from, s.from))

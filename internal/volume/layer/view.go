@@ -95,10 +95,10 @@ func (v *View) leaf(c *chain, g geometry, number int) (*leaf, error) {
 
 // withSlots calls use with the chain and a function that returns the slot of any block in the
 // range. No block moves until use returns.
-func (v *View) with(off, n int64, use func(c *chain, slot func(block int64) uint8) error) error {
+func (v *View) withSlots(off, n int64, use func(c *chain, slot func(block int64) uint8) error) error {
 	v.f.maps.RLock()
 	defer v.f.maps.RUnlock()
-	c, leaves, err := v.around(off, n)
+	c, leaves, err := v.leavesFor(off, n)
 	if err != nil {
 		return err
 	}
@@ -110,7 +110,7 @@ func (v *View) with(off, n int64, use func(c *chain, slot func(block int64) uint
 }
 
 // leavesFor returns the leaves that cover a range.
-func (v *View) around(off, n int64) (*chain, map[int]*leaf, error) {
+func (v *View) leavesFor(off, n int64) (*chain, map[int]*leaf, error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	c, err := v.current()
@@ -135,13 +135,13 @@ func (v *View) Size() int64 {
 }
 
 // overlap returns how many bytes of a range fall within the snapshot.
-func (v *View) inside(off, n int64) int64 { return max(0, min(n, v.Size()-off)) }
+func (v *View) overlap(off, n int64) int64 { return max(0, min(n, v.Size()-off)) }
 
 // ReadAt fills p. Offsets beyond the snapshot's size read as zeros.
 func (v *View) ReadAt(p []byte, off int64) error {
-	n := v.inside(off, int64(len(p)))
+	n := v.overlap(off, int64(len(p)))
 	clear(p[n:])
-	return v.with(off, n, func(c *chain, slot func(int64) uint8) error {
+	return v.withSlots(off, n, func(c *chain, slot func(int64) uint8) error {
 		return c.runs(v.f.geometry(), off, n, slot, func(s span, slot uint8) (bool, error) {
 			return true, c.readSlot(slot, p[s.from-off:s.to-off], s.from)
 		})
@@ -157,12 +157,12 @@ func (v *View) leafSpan() int64 { return rowsPerPage * v.f.geometry().region }
 // Extents calls found for each hole or data extent in the range, until found returns false. found
 // must not use the view. Holes read as zeros.
 func (v *View) Extents(off, n int64, found func(n int64, hole bool) bool) error {
-	inside := v.inside(off, n)
+	inside := v.overlap(off, n)
 	more := true
 	m := merger{found: found}
 	for at := off; more && at < off+inside; at += v.leafSpan() {
 		part := min(v.leafSpan(), off+inside-at)
-		err := v.with(at, part, func(c *chain, slot func(int64) uint8) error {
+		err := v.withSlots(at, part, func(c *chain, slot func(int64) uint8) error {
 			return v.f.extents(c, slot, at, part, func(n int64, hole bool) bool {
 				more = m.add(n, hole)
 				return more
@@ -175,7 +175,7 @@ func (v *View) Extents(off, n int64, found func(n int64, hole bool) bool) error 
 	if more && n > inside {
 		m.add(n-inside, true)
 	}
-	m.end()
+	m.flush()
 	return nil
 }
 
@@ -227,9 +227,9 @@ func (f *Files) LastView(id uint32) (*View, error) {
 // written since the snapshot are left alone. If the snapshot is damaged, Revert changes nothing and
 // returns volume.ErrDamaged.
 func (f *Files) Revert(v *View, off, n int64, generation uint64) error {
-	differs, err := f.since(v, off, n)
+	differs, err := f.divergedSpans(v, off, n)
 	if err == nil && len(differs) > 0 {
-		err = f.fitToRevert(v, off, n)
+		err = f.verifyBeforeRevert(v, off, n)
 	}
 	if err != nil {
 		return err
@@ -244,18 +244,18 @@ func (f *Files) Revert(v *View, off, n int64, generation uint64) error {
 
 // verifyBeforeRevert returns volume.ErrDamaged if the snapshot's range does not match its
 // checksums.
-func (f *Files) fitToRevert(v *View, off, n int64) error {
+func (f *Files) verifyBeforeRevert(v *View, off, n int64) error {
 	if off%f.geometry().region != 0 {
 		return nil // a partial region has no checksum
 	}
-	return v.ReadVerified(make([]byte, v.inside(off, n)), off)
+	return v.ReadVerified(make([]byte, v.overlap(off, n)), off)
 }
 
 // divergedSpans returns the parts of a range that the volume reads from a different layer than the
 // snapshot does.
-func (f *Files) since(v *View, off, n int64) (differs []span, err error) {
-	inside := v.inside(off, n)
-	err = v.with(off, inside, func(c *chain, slot func(int64) uint8) error {
+func (f *Files) divergedSpans(v *View, off, n int64) (differs []span, err error) {
+	inside := v.overlap(off, n)
+	err = v.withSlots(off, inside, func(c *chain, slot func(int64) uint8) error {
 		return c.runs(f.geometry(), off, inside, slot, func(s span, there uint8) (bool, error) {
 			return true, c.runs(f.geometry(), s.from, s.len(), c.slot, func(s span, here uint8) (bool, error) {
 				// One layer may have two slots; see chain.where.
@@ -273,14 +273,14 @@ func (f *Files) since(v *View, off, n int64) (differs []span, err error) {
 }
 
 func (f *Files) revert(v *View, s span, generation uint64) error {
-	type stretch struct {
+	type extent struct {
 		span
 		hole bool
 	}
-	var list []stretch
+	var list []extent
 	at := s.from
 	err := v.Extents(s.from, s.len(), func(n int64, hole bool) bool {
-		list = append(list, stretch{span{at, at + n}, hole})
+		list = append(list, extent{span{at, at + n}, hole})
 		at += n
 		return true
 	})

@@ -20,18 +20,18 @@ type moving struct {
 // Write stamps the range with generation, unless that is 0, and then writes p. On a full disk it
 // fails, possibly after writing part of p.
 func (f *Files) Write(p []byte, off int64, generation uint64) error {
-	return f.carryOut(&request{off: off, n: int64(len(p)), stamp: generation, p: p})
+	return f.execute(&request{off: off, n: int64(len(p)), stamp: generation, p: p})
 }
 
 // WriteThin is like Write but punches holes for the all-zero pages of p, replacing any previous
 // data.
 func (f *Files) WriteThin(p []byte, off int64, generation uint64) error {
-	return f.carryOut(&request{off: off, n: int64(len(p)), stamp: generation, p: p, thin: true})
+	return f.execute(&request{off: off, n: int64(len(p)), stamp: generation, p: p, thin: true})
 }
 
-func (f *Files) carryOut(r *request) error {
-	r.recent = f.wrote(r)
-	if r.n > 0 && f.noted(r.off, r.n, r.stamp) {
+func (f *Files) execute(r *request) error {
+	r.recent = f.recordWrite(r)
+	if r.n > 0 && f.committed(r.off, r.n, r.stamp) {
 		return f.inPlace(r.span(), r.p, r.thin)
 	}
 	return f.change(r)
@@ -148,7 +148,7 @@ func pages(off int64, p []byte, found func(at, n int64, zero bool) error) error 
 		begin, zero := at, false
 		for first := true; at < size; first = false {
 			next := min(size, at+thinPage-(off+at)%thinPage)
-			is := zeros(p[at:next])
+			is := isZero(p[at:next])
 			if first {
 				zero = is
 			}
@@ -164,20 +164,20 @@ func pages(off int64, p []byte, found func(at, n int64, zero bool) error) error 
 	return nil
 }
 
-var noughts [thinPage]byte
+var zeroPage [thinPage]byte
 
 // isZero reports whether p, which is at most one page long, is all zeros.
-func zeros(p []byte) bool { return bytes.Equal(p, noughts[:len(p)]) }
+func isZero(p []byte) bool { return bytes.Equal(p, zeroPage[:len(p)]) }
 
 // Ready reports whether a write to the range could proceed immediately, without a metadata update
 // or a wait for compaction. The range must not be empty.
 func (f *Files) Ready(off, n int64, generation uint64) bool {
 	m := f.moving.Load()
-	return f.noted(off, n, generation) && (m == nil || !m.touches(f.geometry(), span{off, off + n}))
+	return f.committed(off, n, generation) && (m == nil || !m.touches(f.geometry(), span{off, off + n}))
 }
 
 // committed reports whether the range is stamped and the newest group holds its blocks.
-func (f *Files) noted(off, n int64, generation uint64) bool {
+func (f *Files) committed(off, n int64, generation uint64) bool {
 	c, g := f.chain.Load(), f.geometry()
 	return f.stamped(c, g, off, n, generation) && (c.where == nil || c.held(g, off, n))
 }
@@ -212,7 +212,7 @@ func (f *Files) CopyUp(off, n int64) int64 {
 }
 
 // holdsAny reports whether the newest group holds any block of a region.
-func (c *chain) begun(g geometry, region int) bool {
+func (c *chain) holdsAny(g geometry, region int) bool {
 	for b := range g.blocks(region) {
 		if c.writable[c.slot(b)] {
 			return true
@@ -223,13 +223,13 @@ func (c *chain) begun(g geometry, region int) bool {
 
 // request is a change whose metadata must be committed before the change is made.
 type request struct {
-	off, n int64
-	stamp  uint64
-	p      []byte // data to write; nil means zeros
-	thin   bool   // punch holes for zero pages
-	keep   bool   // write nothing; only copy the blocks up
+	off, n   int64
+	stamp    uint64
+	p        []byte // data to write; nil means zeros
+	thin     bool   // punch holes for zero pages
+	copyOnly bool   // write nothing; only copy the blocks up
 
-	recent *recent // recent writes of the generation; nil if unknown
+	recent *recentWrites // recent writes of the generation; nil if unknown
 
 	below []fetched // blocks fetched for copy-up
 	rest  []span    // parts of the range left to write after the commit
@@ -239,21 +239,21 @@ type request struct {
 
 func (r *request) span() span { return span{r.off, r.off + r.n} }
 
-func (r *request) covers(s span) bool { return !r.keep && s.from >= r.off && s.to <= r.off+r.n }
+func (r *request) covers(s span) bool { return !r.copyOnly && s.from >= r.off && s.to <= r.off+r.n }
 
 // committer implements group commit. Requests that arrive during a commit are committed together in
 // the next batch.
 type committer struct {
-	queue   sync.Mutex
+	queueMu sync.Mutex
 	waiting []*request
 
-	turn   sync.Mutex // the commit lock; its holder commits for all waiting requests
+	mu     sync.Mutex // the commit lock; its holder commits for all waiting requests
 	stream stream     // writes that needed a stamp; guarded by mu
 }
 
 // prepare returns once the range is stamped and the newest group holds all of its blocks.
 func (f *Files) prepare(r *request) error {
-	if f.noted(r.off, r.n, r.stamp) {
+	if f.committed(r.off, r.n, r.stamp) {
 		r.rest = []span{r.span()}
 		return nil
 	}
@@ -261,20 +261,20 @@ func (f *Files) prepare(r *request) error {
 	if err := f.fetch(r); err != nil {
 		return err
 	}
-	f.commit.queue.Lock()
+	f.commit.queueMu.Lock()
 	f.commit.waiting = append(f.commit.waiting, r)
-	f.commit.queue.Unlock()
+	f.commit.queueMu.Unlock()
 
-	f.commit.turn.Lock()
-	defer f.commit.turn.Unlock()
+	f.commit.mu.Lock()
+	defer f.commit.mu.Unlock()
 	if r.done {
 		return r.err
 	}
-	f.commit.queue.Lock()
+	f.commit.queueMu.Lock()
 	batch := f.commit.waiting
 	f.commit.waiting = nil
-	f.commit.queue.Unlock()
-	err := f.note(batch)
+	f.commit.queueMu.Unlock()
+	err := f.commitBatch(batch)
 	for _, b := range batch {
 		b.done, b.err = true, err
 	}
@@ -283,13 +283,13 @@ func (f *Files) prepare(r *request) error {
 
 // batch accumulates the metadata changes of several requests.
 type batch struct {
-	f     *Files
-	c     *chain
-	g     geometry
-	into  *layerFiles
-	marks map[int]mark
-	held  map[int64]bool // blocks that into will hold
-	wants []span         // ranges to copy up
+	f      *Files
+	c      *chain
+	g      geometry
+	into   *layerFiles
+	marks  map[int]mark
+	held   map[int64]bool // blocks that into will hold
+	toCopy []span         // ranges to copy up
 }
 
 // commitBatch writes what the requests need and then updates the in-memory state. It first writes
@@ -297,7 +297,7 @@ type batch struct {
 // held, along with the stamps. If possible it leaves both in the page cache until the next flush;
 // otherwise it makes them durable in that order. A power cut at any instant therefore leaves each
 // block with its old or its new content.
-func (f *Files) note(requests []*request) error {
+func (f *Files) commitBatch(requests []*request) error {
 	c := f.chain.Load()
 	b := &batch{f: f, c: c, g: f.geometry(), into: c.layers[c.target], marks: map[int]mark{}, held: map[int64]bool{}}
 	for _, r := range requests {
@@ -323,7 +323,7 @@ func (f *Files) note(requests []*request) error {
 // write writes the table rows.
 func (b *batch) write() error {
 	t, marks := b.into.table, sorted(b.marks)
-	if b.mayWait(marks) {
+	if b.canDefer(marks) {
 		return t.applyProvisional(marks)
 	}
 	if len(b.held) > 0 {
@@ -338,12 +338,12 @@ func (b *batch) write() error {
 // before then, the later writes are lost together with the rows, because they went to blocks that
 // only those rows mark as held. That does not apply to a region in which the newest group already
 // held blocks. Those are written in place, so their stamp must be durable.
-func (b *batch) mayWait(marks []mark) bool {
+func (b *batch) canDefer(marks []mark) bool {
 	if b.into.table.old || b.into.table.boot() == 0 || b.c.where == nil {
 		return false
 	}
 	for _, m := range marks {
-		if m.stamp > b.c.stamps[m.region].Load() && b.c.begun(b.g, m.region) && !b.f.hooks.StampLater {
+		if m.stamp > b.c.stamps[m.region].Load() && b.c.holdsAny(b.g, m.region) && !b.f.hooks.StampLater {
 			return false
 		}
 	}
@@ -394,7 +394,7 @@ func (b *batch) bringUp(r *request) error {
 			if i := slices.IndexFunc(r.below, func(f fetched) bool { return f.span == s }); i >= 0 {
 				r.below[i].wanted = true
 			} else {
-				b.wants = appendSpan(b.wants, s)
+				b.toCopy = appendSpan(b.toCopy, s)
 			}
 			r.rest = appendSpan(r.rest, part)
 		}

@@ -9,7 +9,7 @@ import (
 
 // A large write has started writeback when it returns, so the next flush does not wait for all of
 // it.
-func TestLargeWritesStartForTheDisk(t *testing.T) {
+func TestLargeWritesStartWriteback(t *testing.T) {
 	dir := t.TempDir()
 	var fs unix.Statfs_t
 	if err := unix.Statfs(dir, &fs); err != nil || fs.Type != unix.EXT4_SUPER_MAGIC && fs.Type != unix.XFS_SUPER_MAGIC {

@@ -18,11 +18,11 @@ const (
 	// maxInFlight is the maximum number of concurrent requests.
 	maxInFlight = 256
 	// closeTimeout is how long an abandoned attachment waits for its disk.
-	closeTime = 2 * time.Second
+	closeTimeout = 2 * time.Second
 )
 
 // retryPauses is the backoff for operations that wait for free space or the catalog.
-var retryPauses = backoff.Pauses{First: 100 * time.Millisecond, Longest: time.Second}
+var retryPauses = backoff.Exponential{Initial: 100 * time.Millisecond, Max: time.Second}
 
 // errAbandoned is the error of an attachment that ended uncleanly.
 var errAbandoned = errors.New("attachment was abandoned")
@@ -42,10 +42,10 @@ type attachment struct {
 	opened chan struct{} // closed once file is set and requests can be served
 	ready  chan struct{}
 	// markReady closes ready, when the attachment starts serving or ends.
-	settled func()
-	done    chan struct{}
-	idle    chan struct{}  // closed when nothing uses the file any more
-	wg      sync.WaitGroup // goroutines that use the file or wait for it
+	markReady func()
+	done      chan struct{}
+	idle      chan struct{}  // closed when nothing uses the file any more
+	wg        sync.WaitGroup // goroutines that use the file or wait for it
 
 	file layer.File
 	// syncing is held from checking failed until the result of a sync has been stored there. syncs
@@ -53,15 +53,15 @@ type attachment struct {
 	syncing sync.Mutex
 	syncs   atomic.Uint64
 
-	mu      sync.Mutex
-	closing bool // new requests are rejected
-	over    bool
-	err     error
-	pending map[*volume.Request]bool
-	failed  error // first disk error
-	closed  error // why the file cannot be opened yet
-	full    int   // number of requests waiting for free space
-	noted   map[string]bool
+	mu              sync.Mutex
+	closing         bool // new requests are rejected
+	ended           bool
+	err             error
+	pending         map[*volume.Request]bool
+	failed          error // first disk error
+	openErr         error // why the file cannot be opened yet
+	waitingForSpace int   // number of requests waiting for free space
+	noted           map[string]bool
 }
 
 func newAttachment(s *Store, v *argonv1.Volume) *attachment {
@@ -70,7 +70,7 @@ func newAttachment(s *Store, v *argonv1.Volume) *attachment {
 		slots: make(chan struct{}, maxInFlight), pending: map[*volume.Request]bool{},
 		noted: map[string]bool{}, opened: make(chan struct{}), ready: make(chan struct{}), done: make(chan struct{}), idle: make(chan struct{}),
 	}
-	a.settled = sync.OnceFunc(func() { close(a.ready) })
+	a.markReady = sync.OnceFunc(func() { close(a.ready) })
 	a.size.Store(int64(v.GetSizeBytes()))
 	a.ctx, a.cancel = context.WithCancel(context.Background())
 	return a
@@ -78,11 +78,11 @@ func newAttachment(s *Store, v *argonv1.Volume) *attachment {
 
 // run waits until the previous attachment is idle, starts serving, and then watches the volume's
 // record until the attachment ends.
-func (a *attachment) begin(before *attachment, replicaID uint32, guestRuns bool) {
-	if before != nil {
-		before.end(volume.ErrDeposed)
+func (a *attachment) run(previous *attachment, replicaID uint32, guestRuns bool) {
+	if previous != nil {
+		previous.end(volume.ErrDeposed)
 		select {
-		case <-before.idle:
+		case <-previous.idle:
 		case <-a.ctx.Done():
 			return
 		}
@@ -94,12 +94,12 @@ func (a *attachment) begin(before *attachment, replicaID uint32, guestRuns bool)
 	a.failed = a.store.failure(a.id, guestRuns)
 	a.mu.Unlock()
 	close(a.opened)
-	a.settled()
+	a.markReady()
 	for {
 		changed := a.store.opts.View.VolumeChanged(a.id)
 		var again <-chan time.Time
-		if err := a.follow(a.store.opts.View.Volume(a.id)); err != nil {
-			again = time.After(retryPauses.Longest)
+		if err := a.reconcile(a.store.opts.View.Volume(a.id)); err != nil {
+			again = time.After(retryPauses.Max)
 		}
 		select {
 		case <-changed:
@@ -118,7 +118,7 @@ func (a *attachment) open(replicaID uint32) layer.File {
 			return f
 		}
 		a.mu.Lock()
-		a.closed = err
+		a.openErr = err
 		a.mu.Unlock()
 		if retryPauses.Wait(a.ctx, failures) != nil {
 			return nil
@@ -127,7 +127,7 @@ func (a *attachment) open(replicaID uint32) layer.File {
 }
 
 // reconcile acts on the volume's record.
-func (a *attachment) follow(v *argonv1.Volume) error {
+func (a *attachment) reconcile(v *argonv1.Volume) error {
 	switch {
 	case v.GetEpoch() > a.epoch:
 		go a.end(volume.ErrDeposed)
@@ -160,7 +160,7 @@ func (a *attachment) grow(size int64) error {
 	})
 	if err == nil {
 		a.size.Store(size)
-		a.overcome("growth-delayed")
+		a.clearNote("growth-delayed")
 	}
 	return err
 }
@@ -186,7 +186,7 @@ func (a *attachment) record(ctx context.Context, change func(*argonv1.Volume)) e
 }
 
 // clearNote allows the event with this reason to be reported again.
-func (a *attachment) overcome(reason string) {
+func (a *attachment) clearNote(reason string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	delete(a.noted, reason)
@@ -229,14 +229,14 @@ func (a *attachment) Status() *argonv1.VolumeStatus {
 	defer a.mu.Unlock()
 	st := &argonv1.VolumeStatus{VolumeId: a.id, Condition: argonv1.VolumeCondition_VOLUME_CONDITION_SERVING}
 	switch {
-	case a.over:
+	case a.ended:
 		st.Condition = argonv1.VolumeCondition_VOLUME_CONDITION_REFUSED
-	case a.full > 0:
+	case a.waitingForSpace > 0:
 		st.Condition, st.Detail = argonv1.VolumeCondition_VOLUME_CONDITION_FULL, "the server's disk is full: free up space on it"
 	case a.failed != nil:
 		st.Detail = "but the server's disk failed: writes are rejected and some may be lost; after repairing the disk, restart the workload that uses the volume"
-	case !isClosed(a.opened) && a.closed != nil:
-		st.Condition, st.Detail = argonv1.VolumeCondition_VOLUME_CONDITION_WAITING, fmt.Sprintf("for the volume file: %v", a.closed)
+	case !isClosed(a.opened) && a.openErr != nil:
+		st.Condition, st.Detail = argonv1.VolumeCondition_VOLUME_CONDITION_WAITING, fmt.Sprintf("for the volume file: %v", a.openErr)
 	case !isClosed(a.opened):
 		st.Condition, st.Detail = argonv1.VolumeCondition_VOLUME_CONDITION_WAITING, "for the server's disk to finish earlier requests"
 	}
@@ -256,9 +256,9 @@ func isClosed(c <-chan struct{}) bool {
 func (a *attachment) Detach(ctx context.Context) error {
 	flushed := make(chan error, 1)
 	a.mu.Lock()
-	if !a.over {
+	if !a.ended {
 		a.closing = true
-		a.wg.Go(func() { flushed <- a.settle() })
+		a.wg.Go(func() { flushed <- a.drain() })
 	}
 	a.mu.Unlock()
 	var err error
@@ -281,7 +281,7 @@ func (a *attachment) Detach(ctx context.Context) error {
 }
 
 // drain waits for in-flight requests and then syncs the file.
-func (a *attachment) settle() error {
+func (a *attachment) drain() error {
 	select {
 	case <-a.opened:
 	case <-a.ctx.Done():
@@ -304,12 +304,12 @@ func (a *attachment) Abandon() { a.end(errAbandoned) }
 // disk are failed, and their buffers are marked as retained.
 func (a *attachment) end(err error) {
 	a.mu.Lock()
-	if a.over {
+	if a.ended {
 		a.mu.Unlock()
 		<-a.done
 		return
 	}
-	a.closing, a.over, a.err = true, true, err
+	a.closing, a.ended, a.err = true, true, err
 	a.mu.Unlock()
 	a.cancel()
 	go func() {
@@ -319,7 +319,7 @@ func (a *attachment) end(err error) {
 		}
 		close(a.idle)
 	}()
-	late := time.NewTimer(closeTime)
+	late := time.NewTimer(closeTimeout)
 	defer late.Stop()
 	select {
 	case <-a.idle:
@@ -330,9 +330,9 @@ func (a *attachment) end(err error) {
 	a.pending = nil
 	a.mu.Unlock()
 	for r := range left {
-		r.Kept = true
+		r.Retained = true
 		r.Done(fmt.Errorf("%w: the server's disk is not responding", volume.ErrClosed))
 	}
-	a.settled()
+	a.markReady()
 	close(a.done)
 }

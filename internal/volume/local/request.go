@@ -26,9 +26,9 @@ func (a *attachment) Submit(r *volume.Request) {
 	}
 	a.pending[r] = true
 	// Use a copy, because the caller owns r again after Done, even if the disk is still hung.
-	asked := *r
+	req := *r
 	a.wg.Go(func() {
-		err := a.carryOut(&asked)
+		err := a.execute(&req)
 		a.mu.Lock()
 		mine := a.pending[r]
 		delete(a.pending, r)
@@ -40,7 +40,7 @@ func (a *attachment) Submit(r *volume.Request) {
 	})
 }
 
-func (a *attachment) carryOut(r *volume.Request) error {
+func (a *attachment) execute(r *volume.Request) error {
 	select {
 	case <-a.opened:
 	case <-a.ctx.Done():
@@ -69,16 +69,16 @@ func (a *attachment) carryOut(r *volume.Request) error {
 // change executes a modifying request, waiting for free space if necessary.
 func (a *attachment) change(r *volume.Request) error {
 	for failures := 1; ; failures++ {
-		if err := a.broken(); err != nil {
+		if err := a.diskError(); err != nil {
 			return err
 		}
 		err := a.try(r)
 		if !errors.Is(err, volume.ErrNoSpace) {
-			return a.judge(err)
+			return a.recordFailure(err)
 		}
 		if failures == 1 {
-			a.wait(1)
-			defer a.wait(-1)
+			a.addSpaceWaiters(1)
+			defer a.addSpaceWaiters(-1)
 		}
 		a.note("volume-full", "the server's disk is full and writes are waiting: free up space on it")
 		if retryPauses.Wait(a.ctx, failures) != nil {
@@ -88,17 +88,17 @@ func (a *attachment) change(r *volume.Request) error {
 }
 
 // addSpaceWaiters adjusts the count of requests that wait for free space.
-func (a *attachment) wait(n int) {
+func (a *attachment) addSpaceWaiters(n int) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.full += n; a.full == 0 {
+	if a.waitingForSpace += n; a.waitingForSpace == 0 {
 		delete(a.noted, "volume-full")
 	}
 }
 
 func (a *attachment) try(r *volume.Request) error {
 	if r.Op != volume.OpWrite {
-		return hadRoom(a.file.Punch(r.Off, r.Len))
+		return mapNoSpace(a.file.Punch(r.Off, r.Len))
 	}
 	free, err := a.store.opts.FS.Free(a.store.opts.Dir)
 	if err != nil {
@@ -108,11 +108,11 @@ func (a *attachment) try(r *volume.Request) error {
 		return volume.ErrNoSpace
 	}
 	_, err = a.file.WriteAt(r.Data, r.Off)
-	return hadRoom(err)
+	return mapNoSpace(err)
 }
 
 // mapNoSpace converts a disk-full error to ErrNoSpace.
-func hadRoom(err error) error {
+func mapNoSpace(err error) error {
 	if layer.IsFull(err) {
 		return volume.ErrNoSpace
 	}
@@ -123,21 +123,21 @@ func hadRoom(err error) error {
 // syncs are serialized; otherwise a concurrent sync could succeed before the error is recorded.
 // Callers that arrive during a sync share the next one.
 func (a *attachment) sync() error {
-	begun := a.syncs.Load()
+	started := a.syncs.Load()
 	a.syncing.Lock()
 	defer a.syncing.Unlock()
-	if err := a.broken(); err != nil || a.syncs.Load() > begun {
+	if err := a.diskError(); err != nil || a.syncs.Load() > started {
 		return err
 	}
 	a.syncs.Add(1)
-	return a.judge(a.file.Sync())
+	return a.recordFailure(a.file.Sync())
 }
 
 // recordFailure records a disk error. A later sync may succeed but cannot recover the data that a
 // failed one lost. So no sync is attempted until the volume is attached again, and every write gets
 // the error. A guest that keeps running across a reattach must continue to get it; see
 // Store.failure.
-func (a *attachment) judge(err error) error {
+func (a *attachment) recordFailure(err error) error {
 	if err == nil {
 		return nil
 	}
@@ -148,7 +148,7 @@ func (a *attachment) judge(err error) error {
 	}
 	a.mu.Unlock()
 	if first {
-		if merr := os.WriteFile(a.store.mark(a.id), []byte(err.Error()), 0o600); merr != nil {
+		if merr := os.WriteFile(a.store.failureMarker(a.id), []byte(err.Error()), 0o600); merr != nil {
 			a.store.opts.Log.Error("failed to record disk failure", "volume", a.name, "err", merr)
 		}
 		a.note("disk-failed", fmt.Sprintf("the server's disk failed and the volume has no other replica: %v", err))
@@ -156,7 +156,7 @@ func (a *attachment) judge(err error) error {
 	return err
 }
 
-func (a *attachment) broken() error {
+func (a *attachment) diskError() error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.failed

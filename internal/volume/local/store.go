@@ -125,21 +125,21 @@ func (s *Store) has(volumeID string, id uint32) bool {
 
 // Create implements volume.Store. It rejects a replica that would need a resync, because a local
 // volume has no second replica to copy from.
-func (s *Store) Create(spec volume.ReplicaSpec) (volume.Made, error) {
-	made := volume.Made{Incarnation: 1}
+func (s *Store) Create(spec volume.ReplicaSpec) (volume.CreateResult, error) {
+	result := volume.CreateResult{Incarnation: 1}
 	if s.has(spec.VolumeID, spec.ReplicaID) {
-		return made, nil
+		return result, nil
 	}
 	if spec.Base != nil || spec.Behind {
-		return made, errors.New("a local volume cannot have a base or be resynced")
+		return result, errors.New("a local volume cannot have a base or be resynced")
 	}
 	if err := s.create(spec); err != nil {
-		return made, fmt.Errorf("create file of local volume %s: %w", spec.VolumeID, err)
+		return result, fmt.Errorf("create file of local volume %s: %w", spec.VolumeID, err)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.files[spec.VolumeID] = append(s.files[spec.VolumeID], spec.ReplicaID)
-	return made, nil
+	return result, nil
 }
 
 // create creates the file under a temporary name and then renames it.
@@ -156,7 +156,7 @@ func (s *Store) create(spec volume.ReplicaSpec) error {
 	if err := errors.Join(f.Truncate(int64(spec.SizeBytes)), f.Sync(), f.Close()); err != nil {
 		return errors.Join(err, s.opts.FS.RemoveAll(unfinished))
 	}
-	return errors.Join(s.opts.FS.Rename(unfinished, name), layer.SyncAbove(s.opts.FS, name))
+	return errors.Join(s.opts.FS.Rename(unfinished, name), layer.SyncParents(s.opts.FS, name))
 }
 
 // Remove implements volume.Store.
@@ -202,7 +202,7 @@ func (s *Store) Attach(ctx context.Context, req volume.AttachRequest) (volume.At
 		if err := volume.Deposed(v, req.Epoch); err != nil {
 			return err
 		}
-		r := s.here(v)
+		r := s.localReplica(v)
 		if r == nil {
 			return fmt.Errorf("local volume %s is not on this server", v.GetMeta().GetName())
 		}
@@ -220,14 +220,14 @@ func (s *Store) Attach(ctx context.Context, req volume.AttachRequest) (volume.At
 	a := newAttachment(s, v)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	before := s.last[req.VolumeID]
+	previous := s.last[req.VolumeID]
 	s.last[req.VolumeID] = a
-	a.wg.Go(func() { a.begin(before, s.here(v).GetId(), req.GuestRuns) })
+	a.wg.Go(func() { a.run(previous, s.localReplica(v).GetId(), req.GuestRuns) })
 	return a, nil
 }
 
 // failureMarker returns the path of the file that records a disk failure under a running guest.
-func (s *Store) mark(volumeID string) string {
+func (s *Store) failureMarker(volumeID string) string {
 	return filepath.Join(s.opts.RunDir, volumeID+".failed")
 }
 
@@ -235,10 +235,10 @@ func (s *Store) mark(volumeID string) string {
 // the lost data. For any other attachment it clears the failure.
 func (s *Store) failure(volumeID string, guestRuns bool) error {
 	if !guestRuns {
-		_ = os.Remove(s.mark(volumeID)) // usually does not exist
+		_ = os.Remove(s.failureMarker(volumeID)) // usually does not exist
 		return nil
 	}
-	why, err := os.ReadFile(s.mark(volumeID))
+	why, err := os.ReadFile(s.failureMarker(volumeID))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
@@ -246,7 +246,7 @@ func (s *Store) failure(volumeID string, guestRuns bool) error {
 }
 
 // localReplica returns the volume's in-sync replica on this server, or nil.
-func (s *Store) here(v *argonv1.Volume) *argonv1.Replica {
+func (s *Store) localReplica(v *argonv1.Volume) *argonv1.Replica {
 	for _, r := range v.GetReplicas() {
 		if r.GetServerId() == s.opts.ServerID && record.InSync(r) {
 			return r

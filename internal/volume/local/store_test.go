@@ -24,7 +24,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-func options(w storetest.World) local.Options {
+func options(w storetest.Env) local.Options {
 	return local.Options{
 		ServerID: storetest.ServerID, FS: w.Disk, Dir: filepath.Join(w.Dir, "local"), RunDir: w.Dir,
 		Catalog: w.Records, View: w.Records, Log: slog.New(slog.DiscardHandler),
@@ -32,7 +32,7 @@ func options(w storetest.World) local.Options {
 }
 
 func TestStore(t *testing.T) {
-	storetest.Run(t, func(t *testing.T, w storetest.World) volume.Store {
+	storetest.Run(t, func(t *testing.T, w storetest.Env) volume.Store {
 		s, err := local.Open(options(w))
 		if err != nil {
 			t.Fatal(err)
@@ -44,9 +44,9 @@ func TestStore(t *testing.T) {
 const mib = 1 << 20
 
 // fixture has one 1 MiB volume, V.
-type world struct {
+type fixture struct {
 	*testing.T
-	storetest.World
+	storetest.Env
 	*local.Store
 	notes chan string // reasons of the reported events
 	// opening is called before a file is opened.
@@ -56,7 +56,7 @@ type world struct {
 // fs wraps the fixture's disk.
 type fs struct {
 	*storetest.Disk
-	w *world
+	w *fixture
 }
 
 func (f fs) Open(name string, create bool) (layer.File, error) {
@@ -68,9 +68,9 @@ func (f fs) Open(name string, create bool) (layer.File, error) {
 	return f.Disk.Open(name, create)
 }
 
-func newWorld(t *testing.T) *world {
-	w := &world{T: t, notes: make(chan string, 100)}
-	w.World = storetest.World{Records: storetest.NewRecords(), Disk: &storetest.Disk{FS: layer.OS{}}, Dir: t.TempDir()}
+func newFixture(t *testing.T) *fixture {
+	w := &fixture{T: t, notes: make(chan string, 100)}
+	w.Env = storetest.Env{Records: storetest.NewRecords(), Disk: &storetest.Disk{FS: layer.OS{}}, Dir: t.TempDir()}
 	w.reopen()
 	_, err := w.Create(volume.ReplicaSpec{VolumeID: "V", ReplicaID: 1, SizeBytes: mib})
 	w.must(err)
@@ -81,7 +81,7 @@ func newWorld(t *testing.T) *world {
 	return w
 }
 
-func (w *world) must(err error) {
+func (w *fixture) must(err error) {
 	w.Helper()
 	if err != nil {
 		w.Fatal(err)
@@ -89,9 +89,9 @@ func (w *world) must(err error) {
 }
 
 // reopen simulates a daemon restart.
-func (w *world) reopen() {
+func (w *fixture) reopen() {
 	w.Helper()
-	o := options(w.World)
+	o := options(w.Env)
 	o.FS = fs{w.Disk, w}
 	o.Note = func(_ string, n volume.Note) { w.notes <- n.Reason }
 	s, err := local.Open(o)
@@ -99,9 +99,9 @@ func (w *world) reopen() {
 	w.Store = s
 }
 
-func (w *world) path() string { return filepath.Join(w.Dir, "local", "V.1") }
+func (w *fixture) path() string { return filepath.Join(w.Dir, "local", "V.1") }
 
-func (w *world) attach(guestRuns bool) volume.Attachment {
+func (w *fixture) attach(guestRuns bool) volume.Attachment {
 	w.Helper()
 	a, err := w.Attach(w.Context(), volume.AttachRequest{VolumeID: "V", Epoch: w.Records.Volume("V").GetEpoch(), GuestRuns: guestRuns})
 	w.must(err)
@@ -109,7 +109,7 @@ func (w *world) attach(guestRuns bool) volume.Attachment {
 	return a
 }
 
-func (w *world) change(change func(*argonv1.Volume)) {
+func (w *fixture) change(change func(*argonv1.Volume)) {
 	w.Helper()
 	_, err := w.Records.UpdateVolume(w.Context(), "V", func(v *argonv1.Volume) error {
 		change(v)
@@ -118,7 +118,7 @@ func (w *world) change(change func(*argonv1.Volume)) {
 	w.must(err)
 }
 
-func (w *world) noted(reason string) {
+func (w *fixture) expectEvent(reason string) {
 	w.Helper()
 	select {
 	case got := <-w.notes:
@@ -143,14 +143,14 @@ func start(a volume.Attachment, op volume.Op) <-chan error {
 // A guest that keeps running has lost writes, so its flushes keep failing after a daemon restart. A
 // new guest starts clean.
 func TestFailureOutlivesTheDaemon(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	a := w.attach(false)
 	w.must(<-start(a, volume.OpWrite))
 	w.Disk.Broken.Store(true)
 	if err := <-start(a, volume.OpFlush); err == nil {
 		t.Error("flush succeeded on a broken disk")
 	}
-	w.noted("disk-failed")
+	w.expectEvent("disk-failed")
 	if d := a.Status().GetDetail(); !strings.Contains(d, "disk failed") {
 		t.Errorf("unexpected status detail %q", d)
 	}
@@ -171,24 +171,24 @@ func TestFailureOutlivesTheDaemon(t *testing.T) {
 }
 
 func TestUnreadable(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	a := w.attach(false)
 	w.Disk.Unreadable.Store(true)
 	if err := <-start(a, volume.OpRead); err == nil {
 		t.Error("read succeeded on an unreadable disk")
 	}
-	w.noted("disk-unreadable")
+	w.expectEvent("disk-unreadable")
 }
 
 // A disk error during a resize counts as a disk failure.
 func TestGrowthOnABrokenDisk(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	a := w.attach(false)
 	w.must(<-start(a, volume.OpWrite))
 	w.Disk.OnNextSync(func() error { return syscall.EIO })
 	w.change(func(v *argonv1.Volume) { v.DesiredSizeBytes = 2 * mib })
-	w.noted("disk-failed")
-	w.noted("growth-delayed")
+	w.expectEvent("disk-failed")
+	w.expectEvent("growth-delayed")
 	if err := <-start(a, volume.OpFlush); err == nil {
 		t.Error("flush succeeded after the disk lost data")
 	}
@@ -196,8 +196,8 @@ func TestGrowthOnABrokenDisk(t *testing.T) {
 
 // A restored catalog may record a smaller size than the file has. A resize must not truncate the
 // file.
-func TestGrowthCutsNothing(t *testing.T) {
-	w := newWorld(t)
+func TestResizeNeverTruncates(t *testing.T) {
+	w := newFixture(t)
 	w.change(func(v *argonv1.Volume) { v.SizeBytes, v.DesiredSizeBytes = mib/4, mib/2 })
 	w.attach(false)
 	for changed := w.Records.VolumeChanged("V"); w.Records.Volume("V").GetSizeBytes() != mib/2; changed = w.Records.VolumeChanged("V") {
@@ -213,7 +213,7 @@ func TestGrowthCutsNothing(t *testing.T) {
 
 // A failed attach neither deposes the current primary nor changes the record.
 func TestNoFile(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.must(os.Remove(w.path()))
 	_, err := w.Attach(t.Context(), volume.AttachRequest{VolumeID: "V"})
 	if !errors.Is(err, os.ErrNotExist) || w.Records.Volume("V").GetEpoch() != 0 {
@@ -222,9 +222,9 @@ func TestNoFile(t *testing.T) {
 }
 
 func TestOpenedLater(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	var opened atomic.Int32
-	goOn := make(chan struct{})
+	unblock := make(chan struct{})
 	w.opening = func() error {
 		switch opened.Add(1) {
 		case 1: // the existence check in Attach
@@ -232,7 +232,7 @@ func TestOpenedLater(t *testing.T) {
 		case 2:
 			return syscall.EMFILE
 		}
-		<-goOn
+		<-unblock
 		return nil
 	}
 	a := w.attach(false)
@@ -242,43 +242,43 @@ func TestOpenedLater(t *testing.T) {
 	if got := a.Status().GetCondition(); got != argonv1.VolumeCondition_VOLUME_CONDITION_WAITING {
 		t.Errorf("condition is %s, want waiting", got)
 	}
-	close(goOn)
+	close(unblock)
 	<-a.Ready()
 	w.must(<-start(a, volume.OpWrite))
 }
 
 // A hung disk may finish opening the file after the attachment was abandoned.
 func TestOpenedTooLate(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	var opened atomic.Int32
-	goOn := make(chan struct{})
+	unblock := make(chan struct{})
 	w.opening = func() error {
 		if opened.Add(1) == 2 {
-			<-goOn
+			<-unblock
 		}
 		return nil
 	}
 	a := w.attach(false)
 	a.Abandon()
 	<-a.Ready()
-	close(goOn)
+	close(unblock)
 	w.must(<-start(w.attach(false), volume.OpWrite))
 }
 
 func TestFullAgain(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	a := w.attach(false)
 	for range 2 {
 		w.Disk.Full.Store(true)
 		written := start(a, volume.OpWrite)
-		w.noted("volume-full")
+		w.expectEvent("volume-full")
 		w.Disk.Full.Store(false)
 		w.must(<-written)
 	}
 }
 
 // A created volume and its new parent directories survive a power cut.
-func TestMadeForGood(t *testing.T) {
+func TestCreateIsDurable(t *testing.T) {
 	fs := simfs.New(rand.New(rand.NewPCG(1, 1)))
 	o := local.Options{FS: fs, Dir: "volumes/local", Log: slog.New(slog.DiscardHandler)}
 	s, err := local.Open(o)

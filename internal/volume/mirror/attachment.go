@@ -101,7 +101,7 @@ type Group interface {
 const tick = 100 * time.Millisecond
 
 // proposePauses is the backoff between attempts to update the record.
-var proposePauses = backoff.Pauses{First: tick, Longest: 2 * time.Second}
+var proposePauses = backoff.Exponential{Initial: tick, Max: 2 * time.Second}
 
 // ErrAbandoned is the error of an attachment that ended uncleanly.
 var ErrAbandoned = errors.New("attachment was abandoned")
@@ -132,7 +132,7 @@ type Attachment struct {
 	isReady  bool
 	// While idle is set, ticks fires only for a pending generation roll.
 	ticks *time.Ticker
-	dozes bool
+	idle  bool
 
 	proposals chan Proposal
 	last      chan []Effect // receives the final effects, once
@@ -253,16 +253,16 @@ func (a *Attachment) run(step func(time.Duration) []Effect) { a.do(nil, step) }
 // do is like run for a step that submits request r. The request's messages may be sent, and even
 // completed, on the calling goroutine.
 func (a *Attachment) do(r *volume.Request, step func(time.Duration) []Effect) {
-	quiet := r != nil && r.Lends && len(a.slots) <= few
+	lightLoad := r != nil && r.Inline && len(a.slots) <= maxInlinePending
 	// Under load, writes and large reads are better handed to another CPU core.
-	lent := quiet || r != nil && r.Lends && r.Op == volume.OpRead && r.Len <= volume.SmallRead
+	inline := lightLoad || r != nil && r.Inline && r.Op == volume.OpRead && r.Len <= volume.SmallRead
 	a.mu.Lock()
 	wasEnded := a.core.Ended()
-	var usual struct { // avoids heap allocation in the common case
-		sends [3]sending
+	var scratch struct { // avoids heap allocation in the common case
+		sends [3]outgoing
 		rest  [1]Effect
 	}
-	sends, rest := usual.sends[:0], usual.rest[:0]
+	sends, rest := scratch.sends[:0], scratch.rest[:0]
 	for _, e := range step(time.Since(a.start)) {
 		if !e.Send {
 			rest = append(rest, e)
@@ -274,41 +274,41 @@ func (a *Attachment) do(r *volume.Request, step func(time.Duration) []Effect) {
 		a.isReady = true
 		close(a.ready)
 	}
-	if a.dozes && !a.core.Idle() {
-		a.dozes = false
+	if a.idle && !a.core.Idle() {
+		a.idle = false
 		a.ticks.Reset(tick)
 	}
 	ends := a.core.Ended() && !wasEnded
 	a.mu.Unlock()
-	sendAll(sends, quiet, lent && len(rest) == 0 && !ends)
+	sendAll(sends, lightLoad, inline && len(rest) == 0 && !ends)
 	if ends {
 		// Ending waits for the connections' goroutines, and this may be one of them.
 		a.last <- slices.Clone(rest)
 		return
 	}
 	for _, e := range rest {
-		a.carryOut(e)
+		a.execute(e)
 	}
 }
 
 // sendAll sends to remote replicas first, so that those messages travel while the local disk is
 // busy. Only the last message may run inline, because no work may remain if a disk blocks the
 // goroutine.
-func sendAll(sends []sending, quiet, lent bool) {
-	near := sends[:0]
+func sendAll(sends []outgoing, lightLoad, inline bool) {
+	localSends := sends[:0]
 	for _, s := range sends {
 		if s.local() {
-			near = append(near, s)
+			localSends = append(localSends, s)
 		} else {
-			s.link.Send(s.m, quiet)
+			s.link.Send(s.m, lightLoad)
 		}
 	}
-	for i, s := range near {
-		s.link.Send(s.m, lent && i == len(near)-1)
+	for i, s := range localSends {
+		s.link.Send(s.m, inline && i == len(localSends)-1)
 	}
 }
 
-func (a *Attachment) carryOut(e Effect) {
+func (a *Attachment) execute(e Effect) {
 	switch {
 	case e.Complete != nil:
 		<-a.slots
@@ -355,19 +355,19 @@ func (a *Attachment) finish() {
 			runners = append(runners, a.hangUp(e))
 		}
 	}
-	kept := false
+	retained := false
 	for _, r := range runners {
 		if r != nil {
 			<-r.done
-			kept = kept || r.stuck
+			retained = retained || r.stuck
 		}
 	}
 	for _, e := range rest {
 		if e.Complete != nil {
-			e.Complete.Kept = e.Complete.Kept || kept
+			e.Complete.Retained = e.Complete.Retained || retained
 		}
 		if !e.Drop {
-			a.carryOut(e)
+			a.execute(e)
 		}
 	}
 	a.cancel()
@@ -445,8 +445,8 @@ func (a *Attachment) watchLoop() {
 func (a *Attachment) tick(now time.Duration) []Effect {
 	effects := a.core.Tick(now)
 	if a.core.Idle() {
-		a.dozes = true
-		if a.ticks.Stop(); a.core.OwesRoll() {
+		a.idle = true
+		if a.ticks.Stop(); a.core.RollPending() {
 			a.ticks.Reset(max(tick, a.opts.Config.RollEvery/2))
 		}
 	}

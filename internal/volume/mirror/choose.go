@@ -22,12 +22,12 @@ var (
 )
 
 // replicaProbe is the known state of an in-sync replica during attach.
-type answer struct {
+type replicaProbe struct {
 	up   bool
 	info wire.Info
 	// gone means that the replica's server has no lease, so waiting for it is pointless.
-	gone bool
-	near bool
+	gone  bool
+	local bool
 }
 
 // choice is the set of replicas that an attachment starts with.
@@ -37,8 +37,8 @@ type choice struct {
 	// keep is the new in-sync set. Its first member is the resync source.
 	keep []Member
 	// restarted means that acknowledged but unflushed writes may be lost.
-	afresh bool
-	err    error
+	restarted bool
+	err       error
 }
 
 // choose decides which of the in-sync replicas an attachment starts with.
@@ -51,13 +51,13 @@ type choice struct {
 //
 // After an unclean end, the other replicas may differ from the source in the writes that were in
 // flight, so they leave the set and are resynced.
-func choose(set []Member, answers map[uint32]answer, clean, patient bool) choice {
+func choose(set []Member, answers map[uint32]replicaProbe, clean, mayWait bool) choice {
 	var good, changed, failed []Member
 	near := map[uint32]bool{}
 	unanswered := 0
 	for _, m := range set {
 		a := answers[m.ID]
-		near[m.ID] = a.near
+		near[m.ID] = a.local
 		now := Member{ID: m.ID, Incarnation: a.info.Incarnation}
 		switch {
 		case !a.up:
@@ -72,7 +72,7 @@ func choose(set []Member, answers map[uint32]answer, clean, patient bool) choice
 			changed = append(changed, now)
 		}
 	}
-	nearFirst := func(a, b Member) int {
+	localFirst := func(a, b Member) int {
 		switch {
 		case near[a.ID] == near[b.ID]:
 			return int(a.ID) - int(b.ID)
@@ -82,17 +82,17 @@ func choose(set []Member, answers map[uint32]answer, clean, patient bool) choice
 			return 1
 		}
 	}
-	slices.SortFunc(good, nearFirst)
-	slices.SortFunc(changed, nearFirst)
+	slices.SortFunc(good, localFirst)
+	slices.SortFunc(changed, localFirst)
 	switch {
-	case len(good) > 0 && unanswered > 0 && patient:
+	case len(good) > 0 && unanswered > 0 && mayWait:
 		return choice{wait: true}
 	case len(good) > 0 && clean:
 		return choice{keep: good}
 	case len(good) > 0:
 		return choice{keep: good[:1]}
 	case len(changed) == len(set):
-		return choice{keep: changed[:1], afresh: true}
+		return choice{keep: changed[:1], restarted: true}
 	case len(failed) > 0 && len(failed)+len(changed) == len(set):
 		return choice{err: fmt.Errorf("%d failed, %d restarted with unflushed writes: %w", len(failed), len(changed), ErrReplicasLost)}
 	}

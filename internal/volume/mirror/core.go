@@ -36,7 +36,7 @@ type Config struct {
 	StallAfter time.Duration
 	// A replica whose responses lag another's by more than LateThreshold for SlowAfter leaves the
 	// in-sync set. It is resynced after SlowBackoff, which doubles with each repetition (slow.go).
-	Late, SlowAfter, SlowRest time.Duration
+	LateThreshold, SlowAfter, SlowBackoff time.Duration
 	// RetryAfter is the delay before retrying a write to a full disk or a failed resync.
 	RetryAfter time.Duration
 	// RollEvery is how long writes are stamped with one generation. After a failure, the data
@@ -44,13 +44,13 @@ type Config struct {
 	RollEvery time.Duration
 	// FlushStreak is the number of consecutive flushes, each following a single write, after which
 	// the next flush is predicted (flush.go). Zero disables prediction.
-	FlushHabit int
+	FlushStreak int
 	// Grain is the unit of change lists and resync copies, in bytes. Chunks is the number of
 	// concurrent copies per resyncing replica while the volume is idle.
 	Grain  int64
 	Chunks int
 	// ScrubRate is the scrub speed in bytes per second.
-	ScrubPace int64
+	ScrubRate int64
 	// Break disables protocol rules, so that tests can verify that the checker detects the
 	// violation.
 	Break Breakage
@@ -84,18 +84,18 @@ const (
 // DefaultConfig returns the production settings.
 func DefaultConfig() Config {
 	return Config{
-		Timeout:    2 * time.Second,
-		DropAfter:  time.Second,
-		StallAfter: 20 * time.Second,
-		Late:       250 * time.Millisecond,
-		SlowAfter:  5 * time.Second,
-		SlowRest:   30 * time.Second,
-		RetryAfter: time.Second,
-		RollEvery:  30 * time.Second,
-		FlushHabit: 4,
-		Grain:      wire.Grain,
-		Chunks:     4,
-		ScrubPace:  32 << 20,
+		Timeout:       2 * time.Second,
+		DropAfter:     time.Second,
+		StallAfter:    20 * time.Second,
+		LateThreshold: 250 * time.Millisecond,
+		SlowAfter:     5 * time.Second,
+		SlowBackoff:   30 * time.Second,
+		RetryAfter:    time.Second,
+		RollEvery:     30 * time.Second,
+		FlushStreak:   4,
+		Grain:         wire.Grain,
+		Chunks:        4,
+		ScrubRate:     32 << 20,
 	}
 }
 
@@ -138,24 +138,24 @@ type Core struct {
 	blocked  []*op // waiting for a range lock, in arrival order
 
 	clock    clock
-	flushing flushing
-	take     taking
+	flushing flushState
+	take     snapshotProgress
 	rollback rollback
-	grow     growing
-	scrub    scrubbing
+	grow     resizeState
+	scrub    scrubState
 	facts    []fact // not yet recorded in the catalog
 	// lastRequest is the time of the last client request, or 0 if there was none.
 	lastRequest time.Duration
 
-	proposed  *Proposal
-	barrier   *op // flush of the remaining members before others leave; nil until started
-	flushed   bool
-	timeout   time.Duration // deadline for more responses during attach; 0 until the first
-	quiet     bool          // while closing: everything has been flushed
-	untouched bool          // while closing: nothing was served in this epoch
-	noted     map[string]bool
-	counters  Counters
-	effects   []Effect
+	proposed     *Proposal
+	barrier      *op // flush of the remaining members before others leave; nil until started
+	flushed      bool
+	timeout      time.Duration // deadline for more responses during attach; 0 until the first
+	closeFlushed bool          // while closing: everything has been flushed
+	untouched    bool          // while closing: nothing was served in this epoch
+	noted        map[string]bool
+	counters     Counters
+	effects      []Effect
 }
 
 // Counters holds an attachment's cumulative statistics.
@@ -221,15 +221,15 @@ func (c *Core) event(now time.Duration, step func()) []Effect {
 		c.tryOpen()
 	}
 	if c.phase == settling || c.phase == serving || c.phase == closing {
-		c.review()
+		c.evictMembers()
 		c.retire()
-		c.shed()
+		c.dropSlowReplica()
 		c.tryPropose()
 	}
 	switch c.phase {
 	case serving:
 		c.tryRollback()
-		c.tryCopy()
+		c.tryResync()
 		c.tryTake()
 		c.tryGrow()
 		c.tryScrub()
@@ -246,16 +246,16 @@ func (c *Core) emit(e Effect) { c.effects = append(c.effects, e) }
 func (c *Core) breaks(b Breakage) bool { return c.cfg.Break&b != 0 }
 
 // notify emits an event for the operator.
-func (c *Core) tell(sev argonv1.Severity, reason, format string, args ...any) {
+func (c *Core) notify(sev argonv1.Severity, reason, format string, args ...any) {
 	c.emit(Effect{Note: &volume.Note{Severity: sev, Reason: reason, Message: fmt.Sprintf(format, args...)}})
 }
 
 // notifyOnce emits an event unless one with the same reason and key has been emitted and not
 // cleared.
-func (c *Core) note(sev argonv1.Severity, reason, key, format string, args ...any) {
+func (c *Core) notifyOnce(sev argonv1.Severity, reason, key, format string, args ...any) {
 	if !c.noted[reason+key] {
 		c.noted[reason+key] = true
-		c.tell(sev, reason, format, args...)
+		c.notify(sev, reason, format, args...)
 	}
 }
 
@@ -275,7 +275,7 @@ func (c *Core) Tick(now time.Duration) []Effect {
 // called rarely.
 func (c *Core) Idle() bool {
 	return c.phase == serving && len(c.inflight)+len(c.blocked) == 0 && c.proposed == nil && c.clock.rollingTo == 0 &&
-		!slices.ContainsFunc(c.peers, func(p *peer) bool { return p.role != member || !p.healthy() || p.owes > 0 }) &&
+		!slices.ContainsFunc(c.peers, func(p *peer) bool { return p.role != member || !p.healthy() || p.outstanding > 0 }) &&
 		c.scrub.number == 0 && c.dueSnapshot() == nil && !c.rollback.due(c.volume)
 }
 
@@ -311,7 +311,7 @@ func (c *Core) Detach(now time.Duration) []Effect {
 		c.untouched = c.phase < serving
 		c.phase = closing
 		for _, p := range c.peers {
-			c.stopCopy(p)
+			c.stopResync(p)
 		}
 		if c.rollback.due(c.volume) {
 			c.refuseBlocked(nil)
@@ -335,10 +335,10 @@ func (c *Core) tryRelease() {
 	case c.proposed != nil:
 	case c.untouched:
 		c.propose(Proposal{InSync: c.set, Release: true, Clean: c.cfg.Clean})
-	case c.quiet:
-		c.propose(Proposal{InSync: c.wantedSet(), Release: true, Clean: true})
+	case c.closeFlushed:
+		c.propose(Proposal{InSync: c.desiredSet(), Release: true, Clean: true})
 	case len(c.inflight) == 0 && len(c.blocked) == 0:
-		c.start(&op{verb: wire.Flush, who: members, then: func(*op) { c.quiet = true }})
+		c.start(&op{verb: wire.Flush, to: members, then: func(*op) { c.closeFlushed = true }})
 	}
 }
 
@@ -370,14 +370,14 @@ func errOr(err, other error) error {
 
 // tryOpen starts serving once the source is known.
 func (c *Core) tryOpen() {
-	answers := map[uint32]answer{}
+	answers := map[uint32]replicaProbe{}
 	anyUp := false
 	for _, p := range c.peers {
-		if p.session != 0 && !p.hanging {
-			answers[p.id] = answer{up: true, info: p.info, near: c.near(p)}
+		if p.session != 0 && !p.closing {
+			answers[p.id] = replicaProbe{up: true, info: p.info, local: c.isLocal(p)}
 			anyUp = anyUp || c.inSet(p.id)
 		} else {
-			answers[p.id] = answer{gone: p.gone}
+			answers[p.id] = replicaProbe{gone: p.gone}
 		}
 	}
 	if anyUp && c.timeout == 0 {
@@ -395,7 +395,7 @@ func (c *Core) tryOpen() {
 	if ch.wait {
 		return
 	}
-	if ch.afresh && c.cfg.Continue {
+	if ch.restarted && c.cfg.Continue {
 		c.end(ErrRestarted, false)
 		return
 	}
@@ -441,7 +441,7 @@ func (c *Core) reopen() {
 }
 
 // brokenAnswers falsifies the input of choose according to Config.Break. It is for tests.
-func (c *Core) brokenAnswers(answers map[uint32]answer) ([]Member, map[uint32]answer) {
+func (c *Core) brokenAnswers(answers map[uint32]replicaProbe) ([]Member, map[uint32]replicaProbe) {
 	set := slices.Clone(c.set)
 	for _, p := range c.peers {
 		a := answers[p.id]

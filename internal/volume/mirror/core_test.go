@@ -13,7 +13,7 @@ import (
 )
 
 // servingCore returns a Core that serves v with all in-sync replicas connected.
-func aCore(t *testing.T, v *argonv1.Volume) *Core {
+func servingCore(t *testing.T, v *argonv1.Volume) *Core {
 	t.Helper()
 	v.Attachment = &argonv1.Attachment{ServerId: "a"}
 	cfg := DefaultConfig()
@@ -42,9 +42,9 @@ func sent(effects []Effect, verb wire.Verb) (Effect, bool) {
 // A resize waits for outstanding checksum requests. A replica that grew first would have to reject
 // the request for the old last region, and would count as failed.
 func TestGrowthWaitsForChecksums(t *testing.T) {
-	v := aVolume(inSyncState)
+	v := testVolume(inSyncState)
 	v.SizeBytes = 512
-	c := aCore(t, v)
+	c := servingCore(t, v)
 	v = proto.CloneOf(v)
 	v.Scrub = &argonv1.Scrub{Requested: 1}
 	listed, _ := sent(c.RecordChanged(0, v), wire.Changed)
@@ -64,20 +64,20 @@ func TestGrowthWaitsForChecksums(t *testing.T) {
 
 // A resize on a full disk blocks nothing. The volume keeps serving and grows when space is
 // available.
-func TestGrowthWithoutRoom(t *testing.T) {
-	v := aVolume(inSyncState)
-	c := aCore(t, v)
+func TestGrowthOnFullDisk(t *testing.T) {
+	v := testVolume(inSyncState)
+	c := servingCore(t, v)
 	v = proto.CloneOf(v)
 	v.DesiredSizeBytes = 2 << 20
 	asked, _ := sent(c.RecordChanged(0, v), wire.Resize)
-	told := ""
+	reported := ""
 	for _, e := range c.Reply(0, 1, 1, asked.ID, wire.Info{}, volume.ErrNoSpace) {
 		if e.Note != nil {
-			told = e.Note.Reason
+			reported = e.Note.Reason
 		}
 	}
-	if got := c.Status().GetCondition(); got != argonv1.VolumeCondition_VOLUME_CONDITION_SERVING || told != "growth-delayed" {
-		t.Errorf("got condition %s and event %q, want serving and growth-delayed", got, told)
+	if got := c.Status().GetCondition(); got != argonv1.VolumeCondition_VOLUME_CONDITION_SERVING || reported != "growth-delayed" {
+		t.Errorf("got condition %s and event %q, want serving and growth-delayed", got, reported)
 	}
 	if _, ok := sent(c.Tick(c.cfg.RetryAfter), wire.Resize); !ok {
 		t.Error("resize was not retried")
@@ -86,10 +86,10 @@ func TestGrowthWithoutRoom(t *testing.T) {
 
 // The next primary can detect that a replica was emptied only if its base is no later than the one
 // with which the replica was emptied.
-func TestCopyWaitsForTheRecordOfTheLastOne(t *testing.T) {
-	v := aVolume(inSyncState, behindState)
+func TestResyncWaitsForPreviousOutcome(t *testing.T) {
+	v := testVolume(inSyncState, behindState)
 	v.Replicas[1].EqualBefore = 2
-	c := aCore(t, v)
+	c := servingCore(t, v)
 	c.facts = []fact{{copied: 2, to: 8 << 20, base: 3}}
 	effects := c.PeerUp(0, 2, 1, wire.Info{Incarnation: 1, Health: wire.Failed})
 	if _, early := sent(effects, wire.BeginSync); early {
@@ -114,10 +114,10 @@ func TestCopyWaitsForTheRecordOfTheLastOne(t *testing.T) {
 }
 
 // A failing resync is retried every second, but the failure is reported to the operator only once.
-func TestACopyThatFailsIsToldOnce(t *testing.T) {
-	c := aCore(t, aVolume(inSyncState, behindState))
+func TestResyncFailureIsReportedOnce(t *testing.T) {
+	c := servingCore(t, testVolume(inSyncState, behindState))
 	effects := c.PeerUp(0, 2, 1, wire.Info{Incarnation: 1, Health: wire.Failed})
-	told := 0
+	reported := 0
 	for now := time.Duration(0); now < 10*c.cfg.RetryAfter; now += c.cfg.RetryAfter {
 		begin, ok := sent(effects, wire.BeginSync)
 		if !ok {
@@ -125,20 +125,20 @@ func TestACopyThatFailsIsToldOnce(t *testing.T) {
 		}
 		for _, e := range c.Reply(now, 2, 1, begin.ID, wire.Info{}, errors.New("no")) {
 			if e.Note != nil && e.Note.Reason == "resync-failed" {
-				told++
+				reported++
 			}
 		}
 		effects = c.Tick(now + c.cfg.RetryAfter)
 	}
-	if told != 1 {
-		t.Errorf("failure reported %d times, want 1", told)
+	if reported != 1 {
+		t.Errorf("failure reported %d times, want 1", reported)
 	}
 }
 
 // A buffer that a hung disk may still access is not reused.
-func TestBuffersOfADiskThatHangs(t *testing.T) {
-	v := aVolume(inSyncState, inSyncState)
-	c := aCore(t, v)
+func TestHungDiskRetainsBuffers(t *testing.T) {
+	v := testVolume(inSyncState, inSyncState)
+	c := servingCore(t, v)
 	const n = 512
 	given := make([]byte, n)
 	read := &volume.Request{Op: volume.OpRead, Len: n, Data: given}
@@ -153,10 +153,10 @@ func TestBuffersOfADiskThatHangs(t *testing.T) {
 	}
 	again.Data[0] = 7
 	c.Reply(0, 2, 1, again.ID, wire.Info{}, nil)
-	if !read.Kept || read.Data[0] != 7 {
-		t.Errorf("read returned %d, retained: %t", read.Data[0], read.Kept)
+	if !read.Retained || read.Data[0] != 7 {
+		t.Errorf("read returned %d, retained: %t", read.Data[0], read.Retained)
 	}
-	if !write.Kept {
+	if !write.Retained {
 		t.Error("the write's buffer is not marked as retained")
 	}
 }

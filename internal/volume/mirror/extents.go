@@ -13,7 +13,7 @@ const maxExtents = 512
 // reports nothing. To meet that interface's guarantees, the replica must be trusted both before and
 // after the lookup, so that it had every acknowledged write in between.
 func (a *Attachment) Extents(off, length int64, found func(n int64, hole, zero bool) (more bool)) error {
-	link := a.nearLink()
+	link := a.trustedLocalLink()
 	if link == nil {
 		return nil
 	}
@@ -34,7 +34,7 @@ func (a *Attachment) Extents(off, length int64, found func(n int64, hole, zero b
 	case list = <-listed:
 	case <-link.Done():
 	}
-	if a.nearLink() != link {
+	if a.trustedLocalLink() != link {
 		return nil
 	}
 	for _, e := range list {
@@ -47,11 +47,11 @@ func (a *Attachment) Extents(off, length int64, found func(n int64, hole, zero b
 
 // trustedLocalLink returns the link to the replica on this server, or nil if that replica is not
 // currently trusted.
-func (a *Attachment) nearLink() *localLink {
+func (a *Attachment) trustedLocalLink() *localLink {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for id, r := range a.runners {
-		if link, near := r.link.(*localLink); near && a.core.Trusts(id) {
+		if link, isLocal := r.link.(*localLink); isLocal && a.core.Trusts(id) {
 			return link
 		}
 	}

@@ -11,7 +11,7 @@ import (
 // with FUA, and the following flush has nothing left to do. A wrong prediction costs one sync.
 
 // flushState tracks which changes have been flushed.
-type flushing struct {
+type flushState struct {
 	// plain counts the changes sent without FUA, and covered is how many of them are durable on all
 	// in-sync replicas. They start out different, because the previous primary may have left
 	// unflushed changes.
@@ -23,7 +23,7 @@ type flushing struct {
 
 // predictFlush records a client request and reports whether it is a change that is expected to be
 // followed by a flush.
-func (c *Core) foresee(r *volume.Request) bool {
+func (c *Core) predictFlush(r *volume.Request) bool {
 	f := &c.flushing
 	switch {
 	case r.Op == volume.OpFlush && f.changes == 1:
@@ -34,7 +34,7 @@ func (c *Core) foresee(r *volume.Request) bool {
 		if f.changes++; f.changes > 1 {
 			f.streak = 0
 		}
-		return c.cfg.FlushHabit > 0 && f.streak >= c.cfg.FlushHabit
+		return c.cfg.FlushStreak > 0 && f.streak >= c.cfg.FlushStreak
 	}
 	return false
 }
@@ -48,8 +48,8 @@ func (c *Core) allFlushed() bool {
 
 // trackFlush arranges for a starting client flush to record the changes that it makes durable. It
 // records nothing if a change is in flight, since the flush may not cover that.
-func (c *Core) cover(flush *op) {
-	if slices.ContainsFunc(c.inflight, (*op).plain) && !c.breaks(BreakFlushCoversAll) {
+func (c *Core) trackFlush(flush *op) {
+	if slices.ContainsFunc(c.inflight, (*op).needsFlush) && !c.breaks(BreakFlushCoversAll) {
 		return
 	}
 	upTo := c.flushing.plain
@@ -61,4 +61,4 @@ func (c *Core) cover(flush *op) {
 }
 
 // needsFlush reports whether o is a change that is durable only after a flush.
-func (o *op) plain() bool { return o.changes() && !o.fua }
+func (o *op) needsFlush() bool { return o.changes() && !o.fua }

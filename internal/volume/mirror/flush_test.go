@@ -8,7 +8,7 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-func TestFlushIsForeseen(t *testing.T) {
+func TestFlushPrediction(t *testing.T) {
 	// The client writes (w), flushes (f) and reads (r). The replica receives the same request, a
 	// write with FUA (W), or nothing (-).
 	for name, tt := range map[string]struct{ user, asked string }{
@@ -17,7 +17,7 @@ func TestFlushIsForeseen(t *testing.T) {
 		"a wrong prediction happens once": {"wfwfwfwfwwfwf", "wfwfwfwfWwfwf"},
 		"writes in pairs":                 {"wwfwwfwwfwwfwwf", "wwfwwfwwfwwfwwf"},
 	} {
-		c, asked := aCore(t, aVolume(inSyncState)), ""
+		c, asked := servingCore(t, testVolume(inSyncState)), ""
 		for _, letter := range tt.user {
 			r := &volume.Request{Op: volume.OpFlush}
 			if op, ok := map[rune]volume.Op{'w': volume.OpWrite, 'r': volume.OpRead}[letter]; ok {

@@ -10,10 +10,10 @@ import (
 // as large as the record, and any excess reads as zeros on all of them.
 
 // resizeState is the state of a resize.
-type growing struct {
-	under bool
-	to    uint64
-	done  bool // all in-sync replicas have grown
+type resizeState struct {
+	active bool
+	to     uint64
+	done   bool // all in-sync replicas have grown
 }
 
 // tryGrow starts a resize that the record requests. A resize and the start of a resync exclude each
@@ -21,11 +21,11 @@ type growing struct {
 // because it changes the length of the last region.
 func (c *Core) tryGrow() {
 	g := &c.grow
-	if g.under || c.volume.GetDesiredSizeBytes() <= uint64(c.cfg.Size) || c.anyRole(starting) || c.scrub.busy || c.scrub.repairing > 0 {
+	if g.active || c.volume.GetDesiredSizeBytes() <= uint64(c.cfg.Size) || c.anyRole(starting) || c.scrub.busy || c.scrub.repairing > 0 {
 		return
 	}
-	*g = growing{under: true, to: c.volume.GetDesiredSizeBytes()}
-	c.submit(&op{verb: wire.Resize, who: everyone, len: int64(g.to), then: func(*op) { g.done = true }})
+	*g = resizeState{active: true, to: c.volume.GetDesiredSizeBytes()}
+	c.submit(&op{verb: wire.Resize, to: everyone, len: int64(g.to), then: func(*op) { g.done = true }})
 }
 
 // grown finishes a resize that has been recorded in the catalog.
@@ -33,7 +33,7 @@ func (c *Core) grown(v *argonv1.Volume, to uint64) {
 	if to == 0 {
 		return
 	}
-	c.grow = growing{}
+	c.grow = resizeState{}
 	old := c.cfg.Size
 	c.cfg.Size = max(old, int64(v.GetSizeBytes()))
 	for _, p := range c.peers {
@@ -43,13 +43,13 @@ func (c *Core) grown(v *argonv1.Volume, to uint64) {
 		case cp.listedTo < old: // change lists must end on a byte boundary, so start over
 			p.run++
 			c.dropBlocked(p)
-			cp.todo, cp.going, cp.listing, cp.listedTo, cp.total = nil, nil, false, 0, 0
+			cp.todo, cp.inFlight, cp.listing, cp.listedTo, cp.total = nil, nil, false, 0, 0
 		default:
 			// The new range is already equal: it is empty, and the replica receives every write.
 			more := make([]byte, wire.BitBytes(c.cfg.Size, c.cfg.Grain)-int64(len(cp.todo)))
-			cp.todo, cp.going, cp.listedTo = append(cp.todo, more...), append(cp.going, more...), c.cfg.Size
+			cp.todo, cp.inFlight, cp.listedTo = append(cp.todo, more...), append(cp.inFlight, more...), c.cfg.Size
 		}
 	}
 	c.emit(Effect{Grown: c.cfg.Size})
-	c.tell(argonv1.Severity_SEVERITY_INFO, "volume-grown", "volume resized to %d bytes", c.cfg.Size)
+	c.notify(argonv1.Severity_SEVERITY_INFO, "volume-grown", "volume resized to %d bytes", c.cfg.Size)
 }

@@ -32,18 +32,18 @@ const (
 	// localQueue is large enough for everything that a primary has in flight.
 	localQueue = 4 * volume.MaxInFlight
 	// closeTimeout is how long a closing session waits for in-flight messages.
-	closeTime = 2 * time.Second
+	closeTimeout = 2 * time.Second
 )
 
 // localLink is a Link to a replica on this server that bypasses the network.
 type localLink struct {
-	session Session
-	queue   chan *Message
-	wg      sync.WaitGroup
-	once    sync.Once
-	done    chan struct{}
-	over    chan struct{} // closed by Close
-	left    atomic.Bool   // Close gave up; queued messages are failed instead of executed
+	session   Session
+	queue     chan *Message
+	wg        sync.WaitGroup
+	once      sync.Once
+	done      chan struct{}
+	closing   chan struct{} // closed by Close
+	abandoned atomic.Bool   // Close gave up; queued messages are failed instead of executed
 
 	mu     sync.Mutex
 	closed bool
@@ -55,12 +55,12 @@ type localLink struct {
 
 // NewLocalLink returns a Link that takes ownership of a local session.
 func NewLocalLink(s Session) Link {
-	l := &localLink{session: s, depth: volume.Depth(), queue: make(chan *Message, localQueue), done: make(chan struct{}), over: make(chan struct{})}
+	l := &localLink{session: s, depth: volume.QueueDepth(), queue: make(chan *Message, localQueue), done: make(chan struct{}), closing: make(chan struct{})}
 	l.wg.Go(func() {
 		select {
 		case <-s.Hangs():
 			l.end()
-		case <-l.over:
+		case <-l.closing:
 		}
 	})
 	return l
@@ -122,7 +122,7 @@ func (l *localLink) Close(clean bool) (free bool) {
 	if !l.closed {
 		l.closed = true
 		close(l.queue)
-		close(l.over)
+		close(l.closing)
 	}
 	l.mu.Unlock()
 	ended := make(chan struct{})
@@ -132,7 +132,7 @@ func (l *localLink) Close(clean bool) (free bool) {
 		// If Close fails to mark the replica clean, the next open detects that.
 		_ = l.session.Close(clean)
 	}()
-	late := time.NewTimer(closeTime)
+	late := time.NewTimer(closeTimeout)
 	defer late.Stop()
 	select {
 	case <-ended:
@@ -140,13 +140,13 @@ func (l *localLink) Close(clean bool) (free bool) {
 	case <-l.session.Hangs():
 	case <-late.C:
 	}
-	l.left.Store(true)
+	l.abandoned.Store(true)
 	return false
 }
 
 func (l *localLink) work() {
 	for m := range l.queue {
-		if l.left.Load() {
+		if l.abandoned.Load() {
 			l.finish(m, wire.Info{}, wire.ErrSessionOver)
 			continue
 		}

@@ -11,12 +11,12 @@ import (
 // stuckSession is a local session whose writes block until resume is closed.
 type stuckSession struct {
 	mirror.Session
-	begun, hangs, goesOn chan struct{}
+	started, hangs, resume chan struct{}
 }
 
 func (c stuckSession) Do(*wire.Message) (wire.Info, error) {
-	close(c.begun)
-	<-c.goesOn
+	close(c.started)
+	<-c.resume
 	return wire.Info{}, nil
 }
 
@@ -26,11 +26,11 @@ func (c stuckSession) Close(bool) error { return nil }
 
 // A hung disk blocks neither the writer nor Close. It only retains the buffer.
 func TestLocalDiskHangs(t *testing.T) {
-	c := stuckSession{begun: make(chan struct{}), hangs: make(chan struct{}), goesOn: make(chan struct{})}
+	c := stuckSession{started: make(chan struct{}), hangs: make(chan struct{}), resume: make(chan struct{})}
 	l := mirror.NewLocalLink(c)
 	written := make(chan error, 1)
 	l.Send(&mirror.Message{Message: wire.Message{Verb: wire.Write, Data: make([]byte, 4096), Len: 4096}, Done: func(_ wire.Info, err error) { written <- err }}, false)
-	<-c.begun
+	<-c.started
 	close(c.hangs)
 	<-l.Done()
 	if free := l.Close(false); free {
@@ -41,7 +41,7 @@ func TestLocalDiskHangs(t *testing.T) {
 	if err := <-late; !errors.Is(err, wire.ErrSessionOver) {
 		t.Errorf("message after Close: got %v, want ErrSessionOver", err)
 	}
-	close(c.goesOn)
+	close(c.resume)
 	if err := <-written; err != nil {
 		t.Error(err)
 	}

@@ -23,20 +23,20 @@ const (
 	shared
 	// quiesced allows concurrent reads but no other operation. It captures a point in time of the
 	// whole volume.
-	still
+	quiesced
 	exclusive
 )
 
 // recipients selects the replicas that execute an operation.
-type audience uint8
+type recipients uint8
 
 const (
 	// oneMember is any one member of the in-sync set, for reads.
-	oneMember audience = iota
+	oneMember recipients = iota
 	// members is every replica whose response is required for an acknowledgment.
 	members
 	// nextMembers is the replicas that the next in-sync set will have.
-	stayers
+	nextMembers
 	// writers is members plus the resyncing replicas that receive every write.
 	writers
 	// everyone is writers plus the replicas that are catching up with a snapshot.
@@ -49,7 +49,7 @@ const (
 type op struct {
 	id   uint64
 	verb wire.Verb
-	who  audience
+	to   recipients
 	lock lock
 	// off and len are the range, in bytes.
 	off, len int64
@@ -82,7 +82,7 @@ type op struct {
 	err     error
 
 	// onLocked, if set, is called instead of sending the operation once it has its lock.
-	begun func(*op)
+	onLocked func(*op)
 	// read is called when a member has served the read. It must finish or continue the operation.
 	read func(*op)
 	// then is called when the operation has ended, whatever the outcome.
@@ -93,11 +93,11 @@ func conflict(a, b *op) bool {
 	if a.lock == unlocked || b.lock == unlocked || a.off >= b.off+b.len || b.off >= a.off+a.len {
 		return false
 	}
-	return a.lock+b.lock > shared+still // shared is compatible with shared and quiesced
+	return a.lock+b.lock > shared+quiesced // shared is compatible with shared and quiesced
 }
 
 // changes reports whether o modifies the members' data.
-func (o *op) changes() bool { return o.who != targetOnly && o.verb.Changes() }
+func (o *op) changes() bool { return o.to != targetOnly && o.verb.Changes() }
 
 // current reports whether o belongs to its target's current resync attempt.
 func (o *op) current() bool { return o.target != nil && o.run == o.target.run }
@@ -118,24 +118,24 @@ func (c *Core) Submit(now time.Duration, r *volume.Request) []Effect {
 			return
 		}
 		c.lastRequest = c.now
-		foreseen := c.foresee(r)
+		flushPredicted := c.predictFlush(r)
 		if r.Op == volume.OpFlush && c.allFlushed() {
 			c.emit(Effect{Complete: r})
 			return
 		}
 		o := requestOp(r)
-		o.fua = r.FUA || foreseen
+		o.fua = r.FUA || flushPredicted
 		c.submit(o)
 	})
 }
 
 func requestOp(r *volume.Request) *op {
-	o := &op{off: r.Off, len: r.Len, req: r, data: r.Data, who: writers, lock: exclusive}
+	o := &op{off: r.Off, len: r.Len, req: r, data: r.Data, to: writers, lock: exclusive}
 	switch r.Op {
 	case volume.OpRead:
-		o.verb, o.who, o.lock = wire.Read, oneMember, shared
+		o.verb, o.to, o.lock = wire.Read, oneMember, shared
 	case volume.OpFlush:
-		o.verb, o.who, o.lock = wire.Flush, members, unlocked
+		o.verb, o.to, o.lock = wire.Flush, members, unlocked
 	case volume.OpZero:
 		o.verb = wire.Zero
 	case volume.OpTrim:
@@ -159,19 +159,19 @@ func (c *Core) submit(o *op) {
 }
 
 func (c *Core) mustWait(o *op, earlier []*op) bool {
-	if c.held(o) {
+	if c.heldForRollback(o) {
 		return true
 	}
 	if o.lock == unlocked || c.breaks(BreakNoOrder) {
 		return false
 	}
 	return slices.ContainsFunc(c.inflight, func(other *op) bool { return conflict(o, other) }) ||
-		slices.ContainsFunc(earlier, func(other *op) bool { return conflict(o, other) && !c.held(other) })
+		slices.ContainsFunc(earlier, func(other *op) bool { return conflict(o, other) && !c.heldForRollback(other) })
 }
 
 // heldForRollback reports whether o is a client request that must wait for a rollback. Such a
 // request does not take a place in the lock order.
-func (c *Core) held(o *op) bool { return o.req != nil && c.rollback.due(c.volume) }
+func (c *Core) heldForRollback(o *op) bool { return o.req != nil && c.rollback.due(c.volume) }
 
 // startBlocked starts the queued operations that can now run. An operation never overtakes an
 // earlier one that overlaps it.
@@ -210,18 +210,18 @@ func (c *Core) start(o *op) {
 		c.clock.used = true
 	}
 	if o.req != nil && o.verb == wire.Flush {
-		c.cover(o)
+		c.trackFlush(o)
 	}
-	if o.begun != nil {
-		o.begun(o)
+	if o.onLocked != nil {
+		o.onLocked(o)
 		return
 	}
-	c.ask(o)
+	c.dispatch(o)
 }
 
 // dispatch sends an operation to its recipients.
-func (c *Core) ask(o *op) {
-	if o.who == oneMember {
+func (c *Core) dispatch(o *op) {
+	if o.to == oneMember {
 		c.assignReader(o)
 		return
 	}
@@ -236,11 +236,11 @@ func (c *Core) ask(o *op) {
 
 // mask returns the peer bits of an operation's recipients.
 func (c *Core) mask(o *op) uint32 {
-	switch o.who {
+	switch o.to {
 	case members:
 		return c.requiredMask()
-	case stayers:
-		return c.wantedMask()
+	case nextMembers:
+		return c.desiredMask()
 	case writers:
 		return c.requiredMask() | c.roleMask(syncing)
 	case everyone:
@@ -268,14 +268,14 @@ func (c *Core) send(o *op, p *peer) {
 	if o.each != nil {
 		e.Data = o.each[p.id]
 	}
-	if o.plain() {
+	if o.needsFlush() {
 		c.flushing.plain++
 	}
 	o.held |= p.bit
-	if p.owes == 0 {
-		p.heard = c.now
+	if p.outstanding == 0 {
+		p.lastHeard = c.now
 	}
-	p.owes++
+	p.outstanding++
 	c.emit(e)
 }
 
@@ -286,7 +286,7 @@ func (c *Core) assignReader(o *op) {
 		if !p.healthy() || p.role != member || o.damaged&p.bit != 0 {
 			continue
 		}
-		if o.reader == nil || c.near(p) {
+		if o.reader == nil || c.isLocal(p) {
 			o.reader = p
 		}
 	}
@@ -303,16 +303,16 @@ var errNoReader = errors.New("no reachable replica has the data")
 
 // finish ends an operation that no longer waits for any replica.
 func (c *Core) finish(o *op) {
-	o.who, o.pending = targetOnly, 0
+	o.to, o.pending = targetOnly, 0
 	c.settle(o)
 }
 
 // settle completes and removes an operation once no required response is outstanding.
 func (c *Core) settle(o *op) {
-	switch o.who {
+	switch o.to {
 	case oneMember:
-	case stayers:
-		if o.pending&c.wantedMask() != 0 {
+	case nextMembers:
+		if o.pending&c.desiredMask() != 0 {
 			return
 		}
 	default:
@@ -327,7 +327,7 @@ func (c *Core) settle(o *op) {
 	if o.held != 0 || c.ops[o.id] == nil {
 		return
 	}
-	c.answer(o)
+	c.completeRequest(o)
 	delete(c.ops, o.id)
 	c.inflight = slices.DeleteFunc(c.inflight, func(x *op) bool { return x == o })
 	if o.full != 0 && !c.anyFull() {
@@ -346,7 +346,7 @@ func (o *op) ownTarget() uint32 {
 	return 0
 }
 
-func (c *Core) answer(o *op) {
+func (c *Core) completeRequest(o *op) {
 	if o.req == nil || o.answered {
 		return
 	}
@@ -359,9 +359,9 @@ func (c *Core) settleAll() {
 	for _, o := range slices.Clone(c.inflight) {
 		switch {
 		case c.ops[o.id] == nil:
-		case o.who == oneMember && o.target != nil && !o.current():
+		case o.to == oneMember && o.target != nil && !o.current():
 			c.finish(o)
-		case o.who == oneMember:
+		case o.to == oneMember:
 			if o.reader == nil && o.held == 0 {
 				c.assignReader(o)
 			}
@@ -391,13 +391,13 @@ func (c *Core) anyFull() bool {
 }
 
 func (c *Core) noteFull(o *op, p *peer) {
-	if s := c.take.under; o.verb == wire.Prepare && s != nil { // no client waits for Prepare
-		c.note(argonv1.Severity_SEVERITY_WARNING, "snapshot-delayed", fmt.Sprint(s.GetId()), "snapshot %s is delayed: replica %d is out of space or at its layer limit; delete snapshots or free space on its server", s.GetName(), p.id)
+	if s := c.take.snapshot; o.verb == wire.Prepare && s != nil { // no client waits for Prepare
+		c.notifyOnce(argonv1.Severity_SEVERITY_WARNING, "snapshot-delayed", fmt.Sprint(s.GetId()), "snapshot %s is delayed: replica %d is out of space or at its layer limit; delete snapshots or free space on its server", s.GetName(), p.id)
 		return
 	}
 	if o.verb == wire.Resize {
-		c.note(argonv1.Severity_SEVERITY_WARNING, "growth-delayed", fmt.Sprint(o.len), "resize to %d bytes is delayed: replica %d is out of space; free space on its server", o.len, p.id)
+		c.notifyOnce(argonv1.Severity_SEVERITY_WARNING, "growth-delayed", fmt.Sprint(o.len), "resize to %d bytes is delayed: replica %d is out of space; free space on its server", o.len, p.id)
 		return
 	}
-	c.note(argonv1.Severity_SEVERITY_ERROR, "volume-full", "", "replica %d is out of space and writes are waiting; free space on its server", p.id)
+	c.notifyOnce(argonv1.Severity_SEVERITY_ERROR, "volume-full", "", "replica %d is out of space and writes are waiting; free space on its server", p.id)
 }

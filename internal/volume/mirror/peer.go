@@ -41,14 +41,14 @@ type peer struct {
 	role     role
 
 	// Connection state. session is 0 while disconnected.
-	session   uint64
-	info      wire.Info
-	downSince time.Duration
-	hanging   bool // the session is being closed
-	unwanted  bool // removed from the record; deleted when its session ends
-	gone      bool // its server has no lease
-	owes      int  // number of outstanding messages
-	heard     time.Duration
+	session     uint64
+	info        wire.Info
+	downSince   time.Duration
+	closing     bool // the session is being closed
+	removed     bool // removed from the record; deleted when its session ends
+	gone        bool // its server has no lease
+	outstanding int  // number of outstanding messages
+	lastHeard   time.Duration
 
 	// Member state: the incarnation recorded in the set, and why the replica must leave it.
 	incarnation uint64
@@ -64,16 +64,16 @@ type peer struct {
 	// Resync state. run distinguishes the operations of successive attempts.
 	behind   bool // the record calls for a resync
 	run      int
-	copy     *copying // nil if outside, member or leaving
+	copy     *resyncState // nil if outside, member or leaving
 	nextCopy time.Duration
 	caughtUp bool // a joining replica is ready to enter the set
 }
 
 func (p *peer) healthy() bool {
-	return p.session != 0 && !p.lost && !p.hanging && (p.role == member || p.role == joining && p.caughtUp)
+	return p.session != 0 && !p.lost && !p.closing && (p.role == member || p.role == joining && p.caughtUp)
 }
 
-func (c *Core) near(p *peer) bool { return p.serverID == c.cfg.ServerID }
+func (c *Core) isLocal(p *peer) bool { return p.serverID == c.cfg.ServerID }
 
 func (c *Core) peer(id uint32) *peer {
 	for _, p := range c.peers {
@@ -97,13 +97,13 @@ func (c *Core) addPeer(r *argonv1.Replica) *peer {
 		bit:       1 << bits.TrailingZeros32(^used),
 		downSince: c.now,
 	}
-	p.follow(r)
+	p.update(r)
 	c.peers = append(c.peers, p)
 	return p
 }
 
 // update applies the replica's desired state from the record.
-func (p *peer) follow(r *argonv1.Replica) {
+func (p *peer) update(r *argonv1.Replica) {
 	p.serverID = r.GetServerId() // changes when its disk is adopted by another server
 	p.retiring = r.GetRetiring()
 	p.behind = r.GetState() == argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC && !p.retiring
@@ -112,22 +112,22 @@ func (p *peer) follow(r *argonv1.Replica) {
 // syncPeers applies external changes to the record: added replicas, and the removal of replicas
 // outside the set.
 func (c *Core) syncPeers(v *argonv1.Volume) {
-	there := map[uint32]*argonv1.Replica{}
+	recorded := map[uint32]*argonv1.Replica{}
 	for _, r := range v.GetReplicas() {
 		if r.GetState() != argonv1.ReplicaState_REPLICA_STATE_REMOVING {
-			there[r.GetId()] = r
+			recorded[r.GetId()] = r
 		}
 		p := c.peer(r.GetId())
 		switch {
-		case p == nil && there[r.GetId()] != nil:
+		case p == nil && recorded[r.GetId()] != nil:
 			p = c.addPeer(r)
 			c.emit(Effect{Dial: true, Peer: p.id})
 		case p != nil:
-			p.follow(r)
+			p.update(r)
 		}
 	}
 	for _, p := range slices.Clone(c.peers) {
-		if there[p.id] == nil && p.role != member && p.role != leaving && !p.caughtUp {
+		if recorded[p.id] == nil && p.role != member && p.role != leaving && !p.caughtUp {
 			c.remove(p)
 		}
 	}
@@ -136,9 +136,9 @@ func (c *Core) syncPeers(v *argonv1.Volume) {
 // remove deletes a peer that is no longer in the record. It waits for the session to end, because
 // the connection may access buffers until then.
 func (c *Core) remove(p *peer) {
-	p.unwanted, p.behind = true, false
+	p.removed, p.behind = true, false
 	if p.role != outside {
-		c.abortCopy(p)
+		c.abortResync(p)
 	}
 	if p.session != 0 {
 		c.hangUp(p)
@@ -149,8 +149,8 @@ func (c *Core) remove(p *peer) {
 }
 
 func (c *Core) hangUp(p *peer) {
-	if !p.hanging {
-		p.hanging = true
+	if !p.closing {
+		p.closing = true
 		c.emit(Effect{Hangup: true, Peer: p.id, Session: p.session})
 	}
 }
@@ -172,7 +172,7 @@ func (c *Core) requiredMask() uint32 {
 }
 
 // desiredMask returns the peer bits of desiredSet.
-func (c *Core) wantedMask() uint32 {
+func (c *Core) desiredMask() uint32 {
 	var m uint32
 	for _, p := range c.peers {
 		if p.role == member || p.role == joining && p.caughtUp {
@@ -208,8 +208,8 @@ func (c *Core) PeerUp(now time.Duration, id uint32, session uint64, info wire.In
 		if p.session != 0 {
 			c.down(p)
 		}
-		p.session, p.info, p.hanging, p.owes, p.heard = session, info, false, 0, c.now
-		if p.unwanted {
+		p.session, p.info, p.closing, p.outstanding, p.lastHeard = session, info, false, 0, c.now
+		if p.removed {
 			c.hangUp(p)
 			return
 		}
@@ -218,15 +218,15 @@ func (c *Core) PeerUp(now time.Duration, id uint32, session uint64, info wire.In
 		}
 		switch {
 		case info.Health != wire.Good && !c.breaks(BreakIgnoreFailure):
-			c.loseDisk(p, "disk", errors.New("earlier"))
+			c.markDiskFailed(p, "disk", errors.New("earlier"))
 			return
 		case info.Incarnation != p.incarnation && !c.breaks(BreakIgnoreIncarnation):
-			c.lose(p, "restarted and may have lost writes")
+			c.markLost(p, "restarted and may have lost writes")
 			return
 		}
 		c.sendPending(p)
 		for _, o := range slices.Clone(c.inflight) {
-			if o.who == oneMember && o.reader == nil && o.held == 0 {
+			if o.to == oneMember && o.reader == nil && o.held == 0 {
 				c.assignReader(o)
 			}
 		}
@@ -251,10 +251,10 @@ func (c *Core) PeerDown(now time.Duration, id uint32, session uint64, stuck bool
 			return
 		}
 		if stuck {
-			c.leaveBuffers(p)
+			c.abandonBuffers(p)
 		}
 		c.down(p)
-		if p.unwanted {
+		if p.removed {
 			c.remove(p)
 		}
 	})
@@ -262,7 +262,7 @@ func (c *Core) PeerDown(now time.Duration, id uint32, session uint64, stuck bool
 
 // abandonBuffers gives up the buffers of a peer's outstanding messages. Reads get new buffers, and
 // client requests are marked as retained.
-func (c *Core) leaveBuffers(p *peer) {
+func (c *Core) abandonBuffers(p *peer) {
 	for _, o := range c.inflight {
 		if o.held&p.bit == 0 {
 			continue
@@ -273,13 +273,13 @@ func (c *Core) leaveBuffers(p *peer) {
 			o.data = make([]byte, len(o.data))
 		}
 		if o.req != nil {
-			o.req.Data, o.req.Kept = o.data, true
+			o.req.Data, o.req.Retained = o.data, true
 		}
 	}
 }
 
 func (c *Core) down(p *peer) {
-	p.session, p.hanging, p.owes, p.downSince = 0, false, 0, c.now
+	p.session, p.closing, p.outstanding, p.downSince = 0, false, 0, c.now
 	for _, o := range c.inflight {
 		o.held &^= p.bit
 		o.full &^= p.bit
@@ -290,8 +290,8 @@ func (c *Core) down(p *peer) {
 	switch {
 	case p.role == joining && p.caughtUp:
 		c.leave(p, "connection lost")
-	case p.copied(), p.role == joining:
-		c.abortCopy(p)
+	case p.resyncing(), p.role == joining:
+		c.abortResync(p)
 	}
 	c.settleAll()
 }
@@ -320,7 +320,7 @@ func (c *Core) ServerGone(now time.Duration, serverID string, gone bool) []Effec
 }
 
 // markLost records that a member must leave the set.
-func (c *Core) lose(p *peer, reason string) {
+func (c *Core) markLost(p *peer, reason string) {
 	if p.role != member && p.role != leaving && !p.caughtUp {
 		return
 	}
@@ -328,9 +328,9 @@ func (c *Core) lose(p *peer, reason string) {
 }
 
 // markDiskFailed records that a member reported a disk failure (I8).
-func (c *Core) loseDisk(p *peer, what string, err error) {
+func (c *Core) markDiskFailed(p *peer, what string, err error) {
 	p.failed, p.info.Health = true, wire.Failed
-	c.lose(p, fmt.Sprintf("%s failed: %v", what, err))
+	c.markLost(p, fmt.Sprintf("%s failed: %v", what, err))
 }
 
 // leave starts removing a peer from the set. The removal takes effect once the catalog commits it.
@@ -344,12 +344,12 @@ func (c *Core) leave(p *peer, reason string) {
 }
 
 func (c *Core) putOutside(p *peer) {
-	p.role, p.lost, p.failed, p.nextCopy, p.copy = outside, false, false, max(c.now, p.lag.restsUntil), nil
-	c.forget(p)
+	p.role, p.lost, p.failed, p.nextCopy, p.copy = outside, false, false, max(c.now, p.lag.backoffUntil), nil
+	c.stopWaitingFor(p)
 }
 
 // stopWaitingFor removes the peer from the pending masks of all operations.
-func (c *Core) forget(p *peer) {
+func (c *Core) stopWaitingFor(p *peer) {
 	for _, o := range c.inflight {
 		o.pending &^= p.bit
 		o.full &^= p.bit
@@ -358,9 +358,9 @@ func (c *Core) forget(p *peer) {
 
 // evictMembers finds the members that must leave the set. A member may leave only while another
 // healthy replica remains.
-func (c *Core) review() {
-	c.takeBack()
-	members, hopeless, failed := 0, 0, 0
+func (c *Core) evictMembers() {
+	c.cancelEvictions()
+	members, lostMembers, failed := 0, 0, 0
 	for _, p := range c.peers {
 		if p.role != member {
 			continue
@@ -376,18 +376,18 @@ func (c *Core) review() {
 		}
 		members++
 		if p.lost {
-			hopeless++
+			lostMembers++
 		}
 		if p.failed {
 			failed++
 		}
 	}
-	if members == 0 && c.proposed == nil && c.phase == serving && len(c.wantedSet()) == 0 {
+	if members == 0 && c.proposed == nil && c.phase == serving && len(c.desiredSet()) == 0 {
 		// The surviving replica failed before the change was committed. Only the leaving replicas
 		// remain, and cancelEvictions has rejected all of them.
 		for _, p := range c.peers {
 			if p.role == leaving && p.lost && c.inSet(p.id) {
-				members, hopeless = members+1, hopeless+1
+				members, lostMembers = members+1, lostMembers+1
 				if p.failed {
 					failed++
 				}
@@ -395,7 +395,7 @@ func (c *Core) review() {
 		}
 	}
 	switch {
-	case members == 0 || hopeless < members:
+	case members == 0 || lostMembers < members:
 	case failed > 0:
 		c.end(fmt.Errorf("the disk of the last in-sync replica failed: see `argon volume promote`: %w", ErrReplicasLost), false)
 	default:
@@ -411,17 +411,17 @@ func (c *Core) retire() {
 		return
 	}
 	stay := 0
-	var goes *peer
+	var retiree *peer
 	for _, p := range c.peers {
 		switch {
 		case p.role == member && p.retiring:
-			goes = p
+			retiree = p
 		case p.role == member && p.healthy():
 			stay++
 		}
 	}
-	if goes != nil && stay >= max(1, int(c.volume.GetDesiredReplicas())) {
-		c.leave(goes, retired)
+	if retiree != nil && stay >= max(1, int(c.volume.GetDesiredReplicas())) {
+		c.leave(retiree, retired)
 	}
 }
 
@@ -431,7 +431,7 @@ const retired = "retired because enough other replicas are in sync"
 // cancelEvictions keeps the leaving replicas in the set, where the record still has them, if none
 // of the remaining ones is healthy. While settling they may differ from the source, so reopen
 // chooses another source instead.
-func (c *Core) takeBack() {
+func (c *Core) cancelEvictions() {
 	if c.phase == settling || c.proposed != nil || slices.ContainsFunc(c.peers, (*peer).healthy) {
 		return
 	}
@@ -445,7 +445,7 @@ func (c *Core) takeBack() {
 
 // tickPeer closes the session of a peer that has been unresponsive for too long.
 func (c *Core) tickPeer(p *peer) {
-	if p.session != 0 && p.owes > 0 && c.now-p.heard >= c.cfg.StallAfter {
+	if p.session != 0 && p.outstanding > 0 && c.now-p.lastHeard >= c.cfg.StallAfter {
 		c.hangUp(p)
 	}
 }

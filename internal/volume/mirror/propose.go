@@ -19,19 +19,19 @@ import (
 // the leaving replica is still in the set with all of its data. After a successful flush, a power
 // loss cannot lose an acknowledged write.
 func (c *Core) tryPropose() {
-	want := c.wantedSet()
+	want := c.desiredSet()
 	if c.proposed != nil || c.untouched || len(want) == 0 {
 		return
 	}
 	if sameSet(want, c.set) {
-		if c.hasNews() {
+		if c.hasUpdates() {
 			c.propose(Proposal{InSync: c.set})
 		}
 		return
 	}
 	if c.removes(want) && !c.flushed {
 		if c.barrier == nil {
-			c.barrier = &op{verb: wire.Flush, who: stayers, then: func(o *op) { c.flushed = c.flushed || o == c.barrier }}
+			c.barrier = &op{verb: wire.Flush, to: nextMembers, then: func(o *op) { c.flushed = c.flushed || o == c.barrier }}
 			c.start(c.barrier)
 		}
 		return
@@ -52,8 +52,8 @@ func (c *Core) anyLeaving() bool {
 }
 
 // hasUpdates reports whether there is anything to record other than the set.
-func (c *Core) hasNews() bool {
-	return len(c.ripe()) > 0 || c.take.flushed || c.grow.done || c.rollback.flushed || c.scrub.flushed
+func (c *Core) hasUpdates() bool {
+	return len(c.recordableFacts()) > 0 || c.take.flushed || c.grow.done || c.rollback.flushed || c.scrub.flushed
 }
 
 // record queues a fact for the next proposal.
@@ -61,10 +61,10 @@ func (c *Core) record(f fact) { c.facts = append(c.facts, f) }
 
 // recordableFacts returns the facts that can be recorded now. That a replica has a snapshot can be
 // recorded only once the snapshot itself is ready.
-func (c *Core) ripe() []fact {
+func (c *Core) recordableFacts() []fact {
 	for i, f := range c.facts {
 		s := c.snapshotRecord(f.snapshot)
-		if s.GetState() == argonv1.SnapshotState_SNAPSHOT_STATE_CREATING && !(c.take.flushed && c.take.under.GetId() == s.GetId()) {
+		if s.GetState() == argonv1.SnapshotState_SNAPSHOT_STATE_CREATING && !(c.take.flushed && c.take.snapshot.GetId() == s.GetId()) {
 			return c.facts[:i]
 		}
 	}
@@ -73,7 +73,7 @@ func (c *Core) ripe() []fact {
 
 func (c *Core) propose(p Proposal) {
 	p.Epoch, p.EqualBefore = c.cfg.Epoch, c.clock.equalBefore
-	p.Facts, p.Taken, p.Scrubbed = slices.Clone(c.ripe()), c.take.outcome(), c.scrub.outcome()
+	p.Facts, p.Taken, p.Scrubbed = slices.Clone(c.recordableFacts()), c.take.outcome(), c.scrub.outcome()
 	if c.grow.done {
 		p.Size = c.grow.to
 	}
@@ -130,7 +130,7 @@ func (c *Core) adoptSet() {
 			c.counters.Entered++
 			delete(c.noted, "resync-started"+fmt.Sprint(p.id))
 			delete(c.noted, "resync-failed"+fmt.Sprint(p.id))
-			c.tell(argonv1.Severity_SEVERITY_INFO, "replica-in-sync", "replica %d is in sync", p.id)
+			c.notify(argonv1.Severity_SEVERITY_INFO, "replica-in-sync", "replica %d is in sync", p.id)
 		case !in && p.role == leaving:
 			c.putOutside(p)
 			c.counters.Left++
@@ -138,13 +138,13 @@ func (c *Core) adoptSet() {
 			if p.reason == retired {
 				severity = argonv1.Severity_SEVERITY_INFO
 			}
-			c.tell(severity, "replica-out-of-sync", "replica %d left the in-sync set: %s", p.id, p.reason)
+			c.notify(severity, "replica-out-of-sync", "replica %d left the in-sync set: %s", p.id, p.reason)
 		}
 	}
 }
 
 // desiredSet returns the in-sync set that the peers' states call for.
-func (c *Core) wantedSet() []Member {
+func (c *Core) desiredSet() []Member {
 	var ms []Member
 	for _, p := range c.peers {
 		if p.role == member || (p.role == joining && p.caughtUp) {

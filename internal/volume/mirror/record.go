@@ -102,7 +102,7 @@ func Apply(v *argonv1.Volume, p Proposal, now time.Time) error {
 	}
 	v.Generation = max(v.GetGeneration(), p.Generation)
 	v.EqualBefore = max(v.GetEqualBefore(), p.EqualBefore)
-	applyNews(v, p, now)
+	applyUpdates(v, p, now)
 	if p.Release {
 		v.Attachment = nil
 		v.Clean = p.Clean
@@ -127,7 +127,7 @@ type fact struct {
 func (f fact) about(id uint32) bool { return f.emptied == id || f.reached == id || f.copied == id }
 
 // applyUpdates applies the parts of a proposal that do not concern the set. It is idempotent.
-func applyNews(v *argonv1.Volume, p Proposal, now time.Time) {
+func applyUpdates(v *argonv1.Volume, p Proposal, now time.Time) {
 	for _, s := range v.GetSnapshots() {
 		if t := p.Taken; t != nil && s.GetId() == t.ID && s.GetState() == argonv1.SnapshotState_SNAPSHOT_STATE_CREATING {
 			s.State = argonv1.SnapshotState_SNAPSHOT_STATE_READY
@@ -156,7 +156,7 @@ func applyNews(v *argonv1.Volume, p Proposal, now time.Time) {
 }
 
 func applyFact(v *argonv1.Volume, f fact) {
-	if r := behind(v, f.emptied); r != nil {
+	if r := outOfSyncReplica(v, f.emptied); r != nil {
 		r.EqualBefore, r.CopiedTo, r.CopiedBase, r.Based = 0, 0, 0, false
 	}
 	for _, s := range v.GetSnapshots() {
@@ -169,18 +169,18 @@ func applyFact(v *argonv1.Volume, f fact) {
 		if !slices.Contains(s.GetReplicaIds(), f.reached) {
 			s.ReplicaIds = append(s.ReplicaIds, f.reached)
 		}
-		if r := behind(v, f.reached); r != nil {
+		if r := outOfSyncReplica(v, f.reached); r != nil {
 			r.EqualBefore, r.CopiedTo, r.CopiedBase = s.GetGeneration(), 0, 0
 		}
 	}
-	if r := behind(v, f.copied); r != nil {
+	if r := outOfSyncReplica(v, f.copied); r != nil {
 		r.CopiedTo, r.CopiedBase = f.to, f.base
 	}
 }
 
 // outOfSyncReplica returns the record's replica with this ID if it is out of sync, and nil
 // otherwise.
-func behind(v *argonv1.Volume, id uint32) *argonv1.Replica {
+func outOfSyncReplica(v *argonv1.Volume, id uint32) *argonv1.Replica {
 	for _, r := range v.GetReplicas() {
 		if r.GetId() == id && r.GetState() == argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC {
 			return r

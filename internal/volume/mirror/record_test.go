@@ -15,7 +15,7 @@ const (
 )
 
 // testVolume returns a volume in epoch 4 with one replica per state, numbered from 1.
-func aVolume(states ...argonv1.ReplicaState) *argonv1.Volume {
+func testVolume(states ...argonv1.ReplicaState) *argonv1.Volume {
 	v := &argonv1.Volume{Meta: &argonv1.Meta{Id: "v", Name: "v"}, Epoch: 4, SizeBytes: 1 << 20}
 	for i, s := range states {
 		v.Replicas = append(v.Replicas, &argonv1.Replica{Id: uint32(i + 1), ServerId: string(rune('a' + i)), State: s, Incarnation: 1})
@@ -24,7 +24,7 @@ func aVolume(states ...argonv1.ReplicaState) *argonv1.Volume {
 }
 
 func TestTake(t *testing.T) {
-	v := aVolume(inSyncState, behindState)
+	v := testVolume(inSyncState, behindState)
 	v.Clean = true
 	clean, err := Take(v, volume.Primary{ServerID: "a", MachineID: "m"}, time.Unix(1, 0))
 	if err != nil || !clean {
@@ -36,7 +36,7 @@ func TestTake(t *testing.T) {
 	if clean, _ = Take(v, volume.Primary{ServerID: "b"}, time.Unix(2, 0)); clean {
 		t.Error("a second Take without a release reported a clean end")
 	}
-	if _, err := Take(aVolume(behindState), volume.Primary{}, time.Unix(1, 0)); err == nil {
+	if _, err := Take(testVolume(behindState), volume.Primary{}, time.Unix(1, 0)); err == nil {
 		t.Error("Take succeeded for a volume without an in-sync replica")
 	}
 }
@@ -44,7 +44,7 @@ func TestTake(t *testing.T) {
 func TestApply(t *testing.T) {
 	now := time.Unix(9, 0)
 	taken := func() *argonv1.Volume {
-		v := aVolume(inSyncState, inSyncState, behindState)
+		v := testVolume(inSyncState, inSyncState, behindState)
 		if _, err := Take(v, volume.Primary{ServerID: "a"}, now); err != nil {
 			t.Fatal(err)
 		}
@@ -82,7 +82,7 @@ func TestApply(t *testing.T) {
 }
 
 func TestPromote(t *testing.T) {
-	v := aVolume(inSyncState, behindState)
+	v := testVolume(inSyncState, behindState)
 	if err := Promote(v, Member{ID: 2, Incarnation: 3}, 17, time.Unix(1, 0)); err != nil {
 		t.Fatal(err)
 	}
@@ -97,7 +97,7 @@ func TestPromote(t *testing.T) {
 // A leaving replica inherits the volume's EqualBefore, and never a later one than was true for it.
 func TestEqualBefore(t *testing.T) {
 	now := time.Unix(9, 0)
-	v := aVolume(inSyncState, inSyncState, inSyncState, behindState)
+	v := testVolume(inSyncState, inSyncState, inSyncState, behindState)
 	v.Generation, v.Clean, v.Replicas[3].EqualBefore = 40, true, 3
 	take := func() {
 		if _, err := Take(v, volume.Primary{ServerID: "a"}, now); err != nil {
@@ -141,10 +141,10 @@ func TestEqualBefore(t *testing.T) {
 }
 
 // Resync facts and snapshot results are recorded idempotently, and only where they still apply.
-func TestApplyNews(t *testing.T) {
+func TestApplyUpdates(t *testing.T) {
 	now := time.Unix(9, 0)
 	ready, creating := argonv1.SnapshotState_SNAPSHOT_STATE_READY, argonv1.SnapshotState_SNAPSHOT_STATE_CREATING
-	v := aVolume(inSyncState, inSyncState, behindState)
+	v := testVolume(inSyncState, inSyncState, behindState)
 	v.Snapshots = []*argonv1.Snapshot{
 		{Id: 1, State: ready, Generation: 7, ReplicaIds: []uint32{1, 2, 3}},
 		{Id: 2, State: creating},

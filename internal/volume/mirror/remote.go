@@ -17,20 +17,20 @@ type Remote struct {
 	// Connect opens an authenticated connection to the server.
 	Connect func(context.Context) (net.Conn, error)
 	// ExtraConns is the maximum number of additional connections per session.
-	Lanes int
+	ExtraConns int
 
-	round round
+	pinger idlePinger
 }
 
 // ExtraConnsFor returns Remote.ExtraConns for the given number of CPU cores. One core encrypts one
 // connection, at about 10 Gbit/s.
-func Lanes(cores int) int { return min(max(1, cores/2), 8) }
+func ExtraConnsFor(cores int) int { return min(max(1, cores/2), 8) }
 
 const (
 	// Messages of at least bulkThreshold bytes avoid the first connection, where flushes and small
 	// writes would queue behind them. Another connection is opened when each has saturatedBytes in
 	// flight.
-	bulk, crowded = 64 << 10, 2 << 20
+	bulkThreshold, saturatedBytes = 64 << 10, 2 << 20
 	// joinPause is the delay after a failure to open an additional connection.
 	joinPause = 10 * time.Second
 )
@@ -42,12 +42,12 @@ type remoteLink struct {
 	remote   *Remote
 	greeting wire.Greeting
 	ctx      context.Context // canceled when any connection ends
-	end      context.CancelFunc
+	cancel   context.CancelFunc
 	wg       sync.WaitGroup
-	first    *lane
+	first    *replicaConn
 
 	mu      sync.Mutex
-	more    []*lane
+	extra   []*replicaConn
 	joining bool
 }
 
@@ -59,49 +59,49 @@ func (r *Remote) Link(ctx context.Context, g wire.Greeting) (Link, wire.Info, er
 		return nil, wire.Info{}, err
 	}
 	l.first = first
-	l.ctx, l.end = context.WithCancel(context.Background())
-	l.wg.Go(func() { l.keep(first) })
+	l.ctx, l.cancel = context.WithCancel(context.Background())
+	l.wg.Go(func() { l.supervise(first) })
 	return l, info, nil
 }
 
-func (l *remoteLink) open(ctx context.Context, session uint64) (*lane, wire.Info, error) {
+func (l *remoteLink) open(ctx context.Context, session uint64) (*replicaConn, wire.Info, error) {
 	nc, err := l.remote.Connect(ctx)
 	if err != nil {
 		return nil, wire.Info{}, err
 	}
-	return newLane(ctx, nc, l.greeting, session)
+	return newReplicaConn(ctx, nc, l.greeting, session)
 }
 
 // supervise waits for a connection or the link to end, and then closes both.
-func (l *remoteLink) keep(one *lane) {
-	leave := l.remote.round.enter(one)
+func (l *remoteLink) supervise(conn *replicaConn) {
+	leave := l.remote.pinger.add(conn)
 	select {
-	case <-one.done:
+	case <-conn.done:
 	case <-l.ctx.Done():
 	}
-	l.end()
+	l.cancel()
 	leave()
-	one.close(false)
+	conn.close(false)
 }
 
 func (l *remoteLink) Send(m *Message, now bool) {
-	if len(m.Data) < bulk {
+	if len(m.Data) < bulkThreshold {
 		l.first.Send(m, now)
 		return
 	}
-	l.bulkLane().Send(m, now)
+	l.bulkConn().Send(m, now)
 }
 
 // bulkConn returns the least loaded connection for bulk data. Most volumes never need more than
 // their first connection.
-func (l *remoteLink) bulkLane() *lane {
+func (l *remoteLink) bulkConn() *replicaConn {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	best := l.first
-	if len(l.more) > 0 {
-		best = slices.MinFunc(l.more, func(a, b *lane) int { return cmp.Compare(a.load.Load(), b.load.Load()) })
+	if len(l.extra) > 0 {
+		best = slices.MinFunc(l.extra, func(a, b *replicaConn) int { return cmp.Compare(a.load.Load(), b.load.Load()) })
 	}
-	if best.load.Load() >= crowded && len(l.more) < l.remote.Lanes && l.first.session != 0 && !l.joining && l.ctx.Err() == nil {
+	if best.load.Load() >= saturatedBytes && len(l.extra) < l.remote.ExtraConns && l.first.session != 0 && !l.joining && l.ctx.Err() == nil {
 		l.joining = true
 		l.wg.Go(l.join)
 	}
@@ -112,9 +112,9 @@ func (l *remoteLink) bulkLane() *lane {
 func (l *remoteLink) join() {
 	ctx, cancel := context.WithTimeout(l.ctx, dialTimeout)
 	defer cancel()
-	one, _, err := l.open(ctx, l.first.session)
-	if err == nil && one.session != l.first.session { // the replica is now served by an older version
-		one.close(false)
+	conn, _, err := l.open(ctx, l.first.session)
+	if err == nil && conn.session != l.first.session { // the replica is now served by an older version
+		conn.close(false)
 		err = wire.ErrSessionOver
 	}
 	if err != nil {
@@ -123,8 +123,8 @@ func (l *remoteLink) join() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.joining = false; err == nil {
-		l.more = append(l.more, one)
-		l.wg.Go(func() { l.keep(one) })
+		l.extra = append(l.extra, conn)
+		l.wg.Go(func() { l.supervise(conn) })
 	}
 }
 
@@ -133,7 +133,7 @@ func (l *remoteLink) Done() <-chan struct{} { return l.ctx.Done() }
 func (l *remoteLink) Close(clean bool) (free bool) {
 	l.first.close(clean)
 	l.mu.Lock()
-	l.end() // no new connection can start joining after this
+	l.cancel() // no new connection can start joining after this
 	l.mu.Unlock()
 	l.wg.Wait()
 	return true

@@ -105,7 +105,7 @@ func (s *replicaServer) link(g wire.Greeting) (mirror.Link, wire.Info, error) {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), testWait)
 	defer cancel()
-	remote := &mirror.Remote{Lanes: 3, Connect: func(context.Context) (net.Conn, error) { return net.Dial("tcp", s.ln.Addr().String()) }}
+	remote := &mirror.Remote{ExtraConns: 3, Connect: func(context.Context) (net.Conn, error) { return net.Dial("tcp", s.ln.Addr().String()) }}
 	return remote.Link(ctx, g)
 }
 

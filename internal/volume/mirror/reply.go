@@ -19,13 +19,13 @@ func (c *Core) Reply(now time.Duration, peerID uint32, session, id uint64, info 
 		if p == nil || p.session != session || session == 0 {
 			return
 		}
-		p.owes--
-		p.heard = c.now
+		p.outstanding--
+		p.lastHeard = c.now
 		if o == nil || o.held&p.bit == 0 {
 			return
 		}
 		o.held &^= p.bit
-		if o.who == oneMember {
+		if o.to == oneMember {
 			c.readReply(o, p, err)
 			return
 		}
@@ -40,7 +40,7 @@ func (c *Core) readReply(o *op, p *peer, err error) {
 	case out == wire.OK:
 	case out == wire.Damaged:
 		o.damaged |= p.bit
-		c.note(argonv1.Severity_SEVERITY_ERROR, "replica-damaged", fmt.Sprint(p.id, o.off), "replica %d: %v; not copying from it: run `argon volume scrub`", p.id, err)
+		c.notifyOnce(argonv1.Severity_SEVERITY_ERROR, "replica-damaged", fmt.Sprint(p.id, o.off), "replica %d: %v; not copying from it: run `argon volume scrub`", p.id, err)
 		if c.assignReader(o); o.reader != nil {
 			return
 		}
@@ -48,7 +48,7 @@ func (c *Core) readReply(o *op, p *peer, err error) {
 	case out == wire.NoSnapshot:
 		o.err = err
 	case c.otherHealthy(p):
-		c.loseDisk(p, "read", err)
+		c.markDiskFailed(p, "read", err)
 		c.assignReader(o)
 		return
 	default:
@@ -65,31 +65,31 @@ func (c *Core) changeReply(o *op, p *peer, err error) {
 	switch out := wire.StatusOf(err); {
 	case out == wire.OK:
 		o.pending &^= p.bit
-		c.clockAnswer(o, p)
+		c.recordLatency(o, p)
 		if c.breaks(BreakAckBeforeAll) && o.changes() || c.breaks(BreakFlushBeforeAll) && o.req != nil && o.verb == wire.Flush {
-			c.answer(o)
+			c.completeRequest(o)
 		}
 	case o.pending&p.bit == 0:
 		// The operation no longer needs this peer.
-	case out == wire.NoSpace && !p.copied():
+	case out == wire.NoSpace && !p.resyncing():
 		o.full |= p.bit
 		o.retryAt = c.now + c.cfg.RetryAfter
 		c.noteFull(o, p)
-	case p.copied() || p.role == joining && !p.caughtUp:
-		c.failCopy(p, err)
+	case p.resyncing() || p.role == joining && !p.caughtUp:
+		c.failResync(p, err)
 	case errors.Is(err, volume.ErrDeposed):
 		// The shell detects this and calls Deposed.
 	case out == wire.NoSnapshot:
 		// The snapshot was deleted, which the requester sees in the record.
 		o.pending, o.missing = o.pending&^p.bit, true
 	case out == wire.Damaged && o.verb == wire.Revert && !c.otherHealthy(p):
-		c.note(argonv1.Severity_SEVERITY_ERROR, "rollback-damaged", fmt.Sprint(p.id, o.off), "replica %d: %v; data at offset %d was not rolled back", p.id, err, o.off)
+		c.notifyOnce(argonv1.Severity_SEVERITY_ERROR, "rollback-damaged", fmt.Sprint(p.id, o.off), "replica %d: %v; data at offset %d was not rolled back", p.id, err, o.off)
 		o.pending &^= p.bit
 	case out == wire.Damaged && o.verb == wire.Repair:
 		// The damage is in the base. A scrub of the volume that owns the base repairs it.
 		o.pending, o.err = o.pending&^p.bit, err
 	default:
-		c.loseDisk(p, "disk", err)
+		c.markDiskFailed(p, "disk", err)
 		if c.breaks(BreakIgnoreFailure) {
 			o.pending &^= p.bit
 		}

@@ -26,14 +26,14 @@ type clock struct {
 	mark      uint64
 	flush     *op
 	// reached holds the progress of each resync when the flush started.
-	reached map[*peer]reached
+	reached map[*peer]resyncCheckpoint
 	// equalBefore is the newest generation before which all replicas are equal and flushed.
 	// recorded is its value in the catalog.
 	equalBefore, recorded uint64
 }
 
 // resyncCheckpoint is the progress of a resync. It is valid only while the same attempt is running.
-type reached struct {
+type resyncCheckpoint struct {
 	run  int
 	fact fact
 }
@@ -44,16 +44,16 @@ func (c *Core) tryRoll() {
 	switch {
 	case k.rollingTo != 0:
 		if k.flush == nil && (!c.changesUpTo(k.mark) || c.breaks(BreakRollUnfinished)) {
-			k.flush = &op{verb: wire.Flush, who: everyone, then: c.rollFlushed}
-			k.reached = map[*peer]reached{}
+			k.flush = &op{verb: wire.Flush, to: everyone, then: c.rollFlushed}
+			k.reached = map[*peer]resyncCheckpoint{}
 			for _, p := range c.peers {
-				if f, ok := c.reachedBy(p, k.rollingTo); ok {
-					k.reached[p] = reached{p.run, f}
+				if f, ok := c.resyncProgress(p, k.rollingTo); ok {
+					k.reached[p] = resyncCheckpoint{p.run, f}
 				}
 			}
 			c.start(k.flush)
 		}
-	case c.proposed != nil || c.take.rolling || c.now-k.last < c.cfg.RollEvery || !sameSet(c.wantedSet(), c.set):
+	case c.proposed != nil || c.take.rolling || c.now-k.last < c.cfg.RollEvery || !sameSet(c.desiredSet(), c.set):
 	case k.used || c.anyRole(catching) || c.anyRole(syncing):
 		c.propose(Proposal{InSync: c.set, Generation: k.generation + 1})
 	case k.equalBefore > k.recorded:
@@ -62,7 +62,7 @@ func (c *Core) tryRoll() {
 }
 
 // RollPending reports whether an idle volume still needs a roll, or has yet to record its last one.
-func (c *Core) OwesRoll() bool { return c.clock.used || c.clock.equalBefore > c.clock.recorded }
+func (c *Core) RollPending() bool { return c.clock.used || c.clock.equalBefore > c.clock.recorded }
 
 // rolled updates the clock after a proposal was committed. c.set is still the previous set.
 func (c *Core) rolled(p *Proposal, v *argonv1.Volume) {
@@ -89,7 +89,7 @@ func (c *Core) rollFlushed(o *op) {
 	}
 	k.equalBefore, k.rollingTo, k.flush = k.rollingTo, 0, nil
 	for p, r := range k.reached {
-		if p.run == r.run && p.copied() {
+		if p.run == r.run && p.resyncing() {
 			c.record(r.fact)
 		}
 	}

@@ -39,7 +39,7 @@ func (c *Core) tryRollback() {
 	}
 	s := c.snapshotRecord(c.volume.GetRollbackTo())
 	if s.GetState() != argonv1.SnapshotState_SNAPSHOT_STATE_READY {
-		c.note(argonv1.Severity_SEVERITY_ERROR, "rollback-failed", fmt.Sprint(c.volume.GetRollbackTo()), "rollback failed: the snapshot no longer exists; the volume is unchanged")
+		c.notifyOnce(argonv1.Severity_SEVERITY_ERROR, "rollback-failed", fmt.Sprint(c.volume.GetRollbackTo()), "rollback failed: the snapshot no longer exists; the volume is unchanged")
 		r.flushed = true
 		return
 	}
@@ -48,18 +48,18 @@ func (c *Core) tryRollback() {
 		return
 	}
 	for ; r.chunks < c.cfg.Chunks && r.cursor < c.cfg.Size; r.cursor += c.cfg.Grain {
-		if !has(r.todo, r.cursor/c.cfg.Grain) {
+		if !hasBit(r.todo, r.cursor/c.cfg.Grain) {
 			continue
 		}
 		r.chunks++
 		c.submit(&op{
-			verb: wire.Revert, who: writers, lock: exclusive, snapshot: s.GetId(),
+			verb: wire.Revert, to: writers, lock: exclusive, snapshot: s.GetId(),
 			off: r.cursor, len: min(c.cfg.Grain, c.cfg.Size-r.cursor), then: c.reverted,
 		})
 	}
 	if r.chunks == 0 && r.cursor >= c.cfg.Size {
 		r.flushing = true
-		c.submit(&op{verb: wire.Flush, who: members, then: func(*op) { r.flushing, r.flushed = false, true }})
+		c.submit(&op{verb: wire.Flush, to: members, then: func(*op) { r.flushing, r.flushed = false, true }})
 	}
 }
 
@@ -101,7 +101,7 @@ func (c *Core) rollbackRecorded(snapshot uint32) {
 		return
 	}
 	if s := c.snapshotRecord(snapshot); s != nil {
-		c.tell(argonv1.Severity_SEVERITY_INFO, "rolled-back", "volume rolled back to snapshot %s", s.GetName())
+		c.notify(argonv1.Severity_SEVERITY_INFO, "rolled-back", "volume rolled back to snapshot %s", s.GetName())
 	}
 	c.rollback = rollback{}
 	c.startBlocked()

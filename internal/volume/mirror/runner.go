@@ -34,7 +34,7 @@ const (
 )
 
 // dialPauses is the backoff between attempts to connect to a replica.
-var dialPauses = backoff.Pauses{First: 100 * time.Millisecond, Longest: time.Second}
+var dialPauses = backoff.Exponential{Initial: 100 * time.Millisecond, Max: time.Second}
 
 func (a *Attachment) dial(peer uint32) {
 	r := &runner{a: a, peer: peer, done: make(chan struct{}), hangup: make(chan uint64, 1)}
@@ -73,12 +73,12 @@ func (a *Attachment) hangUp(e Effect) *runner {
 }
 
 // outgoing is a message together with the link to send it on.
-type sending struct {
+type outgoing struct {
 	link Link
 	m    *Message
 }
 
-func (s sending) local() bool {
+func (s outgoing) local() bool {
 	_, is := s.link.(*localLink)
 	return is
 }
@@ -98,7 +98,7 @@ func newDelivery() any {
 }
 
 // message builds the outgoing message for an effect. The caller holds a.mu.
-func (a *Attachment) message(e Effect) (s sending, ok bool) {
+func (a *Attachment) message(e Effect) (s outgoing, ok bool) {
 	r := a.runners[e.Peer]
 	if r == nil || r.link == nil || r.session != e.Session {
 		return s, false // the session has ended, which PeerDown reports
@@ -106,7 +106,7 @@ func (a *Attachment) message(e Effect) (s sending, ok bool) {
 	d := a.deliveries.Get().(*delivery)
 	d.r, d.session, d.id = r, e.Session, e.ID
 	d.m.Message = e.Message
-	return sending{link: r.link, m: &d.m}, true
+	return outgoing{link: r.link, m: &d.m}, true
 }
 
 // done implements Message.Done.
@@ -155,7 +155,7 @@ func (r *runner) connect() bool {
 	link, info, err := a.opts.Dialer.Dial(ctx, v, rep, a.opts.Config.Epoch)
 	cancel()
 	if err != nil {
-		r.refused(err)
+		r.handleDialError(err)
 		return false
 	}
 	session := r.up(link, info)
@@ -193,7 +193,7 @@ func (r *runner) down(link Link, session uint64) {
 
 // handleDialError determines whether a failed dial indicates a newer primary or a catalog that is
 // behind.
-func (r *runner) refused(err error) {
+func (r *runner) handleDialError(err error) {
 	a := r.a
 	var sealed *wire.SealedError
 	if !errors.As(err, &sealed) {

@@ -21,7 +21,7 @@ import (
 // no locks.
 
 // scrubState is the state of a running scrub.
-type scrubbing struct {
+type scrubState struct {
 	number uint64 // number is 0 if no scrub is running.
 	// view is the snapshot being compared, and after is the one compared before it. Nil means the
 	// live volume.
@@ -36,14 +36,14 @@ type scrubbing struct {
 	todo, data []byte
 	listedTo   int64
 
-	cursor    int64
-	busy      bool
-	repairing int // repairing is the number of regions being repaired.
-	next      time.Duration
-	compared  uint64
-	repaired  uint64
-	unclear   uint64
-	flushed   bool
+	cursor          int64
+	busy            bool
+	repairing       int // repairing is the number of regions being repaired.
+	next            time.Duration
+	compared        uint64
+	repaired        uint64
+	unresolvedCount uint64
+	flushed         bool
 }
 
 const (
@@ -60,12 +60,12 @@ const (
 func (c *Core) tryScrub() {
 	s := &c.scrub
 	if s.number == 0 && record.ScrubPending(c.volume) {
-		*s = scrubbing{number: c.volume.GetScrub().GetRequested()}
+		*s = scrubState{number: c.volume.GetScrub().GetRequested()}
 	}
 	if c.volume.GetDesiredSizeBytes() > uint64(c.cfg.Size) {
 		return // The last region differs between replicas until all have been resized.
 	}
-	if s.number == 0 || s.busy || s.repairing > 0 || s.flushed || c.now < s.next || !c.atEase() || c.anyRole(syncing) || c.rollback.due(c.volume) {
+	if s.number == 0 || s.busy || s.repairing > 0 || s.flushed || c.now < s.next || !c.setIsStable() || c.anyRole(syncing) || c.rollback.due(c.volume) {
 		return
 	}
 	s.busy = true
@@ -77,13 +77,13 @@ func (c *Core) tryScrub() {
 		}
 		if n, hole := s.batch(c.cfg.Grain, size); n > 0 {
 			if !hole { // Compensate for a late tick.
-				s.next = max(s.next, c.now-tick) + time.Duration(float64(n)/float64(c.cfg.ScrubPace)*float64(time.Second))
+				s.next = max(s.next, c.now-tick) + time.Duration(float64(n)/float64(c.cfg.ScrubRate)*float64(time.Second))
 			}
 			c.submit(c.sumsOp(s.cursor, n, c.summed))
 			return
 		}
 		if !c.nextScrubView() {
-			c.submit(&op{verb: wire.Flush, who: members, then: func(*op) { s.busy, s.flushed = false, true }})
+			c.submit(&op{verb: wire.Flush, to: members, then: func(*op) { s.busy, s.flushed = false, true }})
 			return
 		}
 	}
@@ -99,20 +99,20 @@ func (c *Core) scrubSize() int64 {
 
 // batch advances the cursor to the next range to compare. It returns the range's length, or 0 if
 // nothing remains, and whether the range is a hole on all members.
-func (s *scrubbing) batch(grain, size int64) (n int64, hole bool) {
-	wanted := func(off int64) bool { return s.view == nil || has(s.todo, off/grain) }
+func (s *scrubState) batch(grain, size int64) (n int64, hole bool) {
+	wanted := func(off int64) bool { return s.view == nil || hasBit(s.todo, off/grain) }
 	for s.cursor < size && !wanted(s.cursor) {
 		s.cursor += grain
 	}
 	if s.cursor >= size {
 		return 0, false
 	}
-	hole = !has(s.data, s.cursor/grain)
+	hole = !hasBit(s.data, s.cursor/grain)
 	most := scrubBatch * grain
 	if hole {
 		most = holeBatch * grain
 	}
-	for at := s.cursor; n < most && at < s.listedTo && wanted(at) && has(s.data, at/grain) != hole; at += grain {
+	for at := s.cursor; n < most && at < s.listedTo && wanted(at) && hasBit(s.data, at/grain) != hole; at += grain {
 		n += grain
 	}
 	return min(n, size-s.cursor), hole
@@ -158,7 +158,7 @@ func (c *Core) listScrub(size int64) {
 // 0 lists all allocated regions.
 func (c *Core) listOp(snapshot uint32, since uint64, off, n int64, then func(*op)) *op {
 	o := &op{
-		verb: wire.Changed, who: members, snapshot: snapshot, generation: since,
+		verb: wire.Changed, to: members, snapshot: snapshot, generation: since,
 		off: off, len: n, each: map[uint32][]byte{}, then: then,
 	}
 	for _, p := range c.peers {
@@ -204,7 +204,7 @@ func (o *op) anyBits() []byte {
 // as damaged.
 func (c *Core) sumsOp(off, n int64, then func(*op)) *op {
 	o := &op{
-		verb: wire.Sums, who: members, lock: shared, off: off, len: n, each: map[uint32][]byte{}, then: then,
+		verb: wire.Sums, to: members, lock: shared, off: off, len: n, each: map[uint32][]byte{}, then: then,
 		generation: max(c.clock.equalBefore, 1),
 	}
 	if c.breaks(BreakSumUnflushed) {
@@ -244,32 +244,32 @@ func (c *Core) summed(o *op) {
 		switch good, bad, v := verdict(sums); v {
 		case repairable:
 			c.repair(off, min(c.cfg.Grain, o.off+o.len-off), good, bad)
-		case unclear:
-			c.noteUnclear(off, s.view)
+		case scrubUnresolved:
+			c.noteUnresolved(off, s.view)
 		}
 	}
 }
 
-func (c *Core) noteUnclear(off int64, view *argonv1.Snapshot) {
-	c.scrub.unclear++
+func (c *Core) noteUnresolved(off int64, view *argonv1.Snapshot) {
+	c.scrub.unresolvedCount++
 	if view == nil {
-		c.tell(argonv1.Severity_SEVERITY_ERROR, "scrub-unclear", "region at offset %d is damaged and no replica is known to be good: restore it from a snapshot or a backup", off)
+		c.notify(argonv1.Severity_SEVERITY_ERROR, "scrub-unclear", "region at offset %d is damaged and no replica is known to be good: restore it from a snapshot or a backup", off)
 		return
 	}
-	c.tell(argonv1.Severity_SEVERITY_ERROR, "scrub-unclear", "region at offset %d of snapshot %s is damaged and no replica is known to be good: delete the snapshot, or do not rely on it", off, view.GetName())
+	c.notify(argonv1.Severity_SEVERITY_ERROR, "scrub-unclear", "region at offset %d of snapshot %s is damaged and no replica is known to be good: delete the snapshot, or do not rely on it", off, view.GetName())
 }
 
-type finding uint8
+type scrubVerdict uint8
 
 const (
-	equal finding = iota
+	equal scrubVerdict = iota
 	repairable
-	unclear
+	scrubUnresolved
 )
 
 // verdict determines which replicas have the good copy of a region. Only a previously recorded
 // checksum counts as evidence. A majority does not.
-func verdict(sums map[uint32]wire.Sum) (good, bad []uint32, f finding) {
+func verdict(sums map[uint32]wire.Sum) (good, bad []uint32, f scrubVerdict) {
 	var known, differs bool
 	var first, right [16]byte
 	for i, id := range sortedIDs(sums) {
@@ -282,7 +282,7 @@ func verdict(sums map[uint32]wire.Sum) (good, bad []uint32, f finding) {
 			continue
 		}
 		if known && s.Sum != right {
-			return nil, nil, unclear // Both versions match a recorded checksum.
+			return nil, nil, scrubUnresolved // Both versions match a recorded checksum.
 		}
 		known, right = true, s.Sum
 	}
@@ -291,7 +291,7 @@ func verdict(sums map[uint32]wire.Sum) (good, bad []uint32, f finding) {
 	case !differs && (!damaged || len(sums) > 1):
 		return nil, nil, equal // Replicas that agree outweigh one replica's recorded checksum.
 	case !known:
-		return nil, nil, unclear
+		return nil, nil, scrubUnresolved
 	}
 	for _, id := range sortedIDs(sums) {
 		if sums[id].Sum == right {
@@ -334,7 +334,7 @@ func (c *Core) repair(off, n int64, good, bad []uint32) {
 		case o.err == nil && !o.missing:
 			c.scrub.repaired++
 		case o.verb == wire.Repair && !o.missing:
-			c.noteUnclear(off, view)
+			c.noteUnresolved(off, view)
 		}
 	}
 	c.submit(o)
@@ -346,7 +346,7 @@ func (c *Core) repairRead(o *op, bad []uint32, view *argonv1.Snapshot) {
 		return
 	}
 	where := fmt.Sprint(o.off)
-	o.verb, o.who, o.generation, o.pending = wire.WriteThin, members, c.clock.generation, 0
+	o.verb, o.to, o.generation, o.pending = wire.WriteThin, members, c.clock.generation, 0
 	if view == nil {
 		c.clock.used = true
 	} else {
@@ -355,7 +355,7 @@ func (c *Core) repairRead(o *op, bad []uint32, view *argonv1.Snapshot) {
 	for _, p := range c.peers {
 		if slices.Contains(bad, p.id) && (p.role == member || p.role == leaving) {
 			o.pending |= p.bit
-			c.tell(argonv1.Severity_SEVERITY_WARNING, "replica-repaired", "replica %d was damaged at offset %s; repairing it from a good replica", p.id, where)
+			c.notify(argonv1.Severity_SEVERITY_WARNING, "replica-repaired", "replica %d was damaged at offset %s; repairing it from a good replica", p.id, where)
 			c.send(o, p)
 		}
 	}
@@ -364,18 +364,18 @@ func (c *Core) repairRead(o *op, bad []uint32, view *argonv1.Snapshot) {
 
 // scrubRecorded finishes a scrub after its result has been committed.
 func (c *Core) scrubRecorded(s *argonv1.Scrub) {
-	c.scrub = scrubbing{}
+	c.scrub = scrubState{}
 	severity := argonv1.Severity_SEVERITY_INFO
 	if s.GetUnresolved() > 0 {
 		severity = argonv1.Severity_SEVERITY_ERROR
 	}
-	c.tell(severity, "scrub-finished", "%d regions compared, %d repaired, %d damaged and unresolved", s.GetRegions(), s.GetRepaired(), s.GetUnresolved())
+	c.notify(severity, "scrub-finished", "%d regions compared, %d repaired, %d damaged and unresolved", s.GetRegions(), s.GetRepaired(), s.GetUnresolved())
 }
 
 // outcome returns the scrub result to record, or nil if the scrub has not finished.
-func (s *scrubbing) outcome() *argonv1.Scrub {
+func (s *scrubState) outcome() *argonv1.Scrub {
 	if !s.flushed {
 		return nil
 	}
-	return &argonv1.Scrub{Finished: s.number, Regions: s.compared, Repaired: s.repaired, Unresolved: s.unclear}
+	return &argonv1.Scrub{Finished: s.number, Regions: s.compared, Repaired: s.repaired, Unresolved: s.unresolvedCount}
 }

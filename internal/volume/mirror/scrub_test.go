@@ -23,7 +23,7 @@ func TestVerdict(t *testing.T) {
 	for _, tt := range []struct {
 		name      string
 		sums      map[uint32]wire.Sum
-		want      finding
+		want      scrubVerdict
 		good, bad []uint32
 	}{
 		{name: "no replicas", sums: nil, want: equal},
@@ -32,11 +32,11 @@ func TestVerdict(t *testing.T) {
 		{name: "one replica corrupted", sums: map[uint32]wire.Sum{1: sum(same, 1), 2: sum(differs, 2)}, want: repairable, good: []uint32{1}, bad: []uint32{2}},
 		{name: "one replica corrupted before its first checksum", sums: map[uint32]wire.Sum{1: sum(same, 1), 2: sum(fresh, 2), 3: sum(same, 1)}, want: repairable, good: []uint32{1, 3}, bad: []uint32{2}},
 		{name: "good replica without a recorded checksum", sums: map[uint32]wire.Sum{1: sum(same, 1), 2: sum(fresh, 1), 3: sum(differs, 3)}, want: repairable, good: []uint32{1, 2}, bad: []uint32{3}},
-		{name: "no recorded checksums", sums: map[uint32]wire.Sum{1: sum(fresh, 1), 2: sum(fresh, 2)}, want: unclear},
-		{name: "majority is not evidence", sums: map[uint32]wire.Sum{1: sum(fresh, 1), 2: sum(fresh, 2), 3: sum(fresh, 1)}, want: unclear},
-		{name: "replicas match their checksums but differ", sums: map[uint32]wire.Sum{1: sum(same, 1), 2: sum(same, 2)}, want: unclear},
-		{name: "both replicas corrupted", sums: map[uint32]wire.Sum{1: sum(differs, 1), 2: sum(differs, 2)}, want: unclear},
-		{name: "only replica corrupted", sums: map[uint32]wire.Sum{1: sum(differs, 1)}, want: unclear},
+		{name: "no recorded checksums", sums: map[uint32]wire.Sum{1: sum(fresh, 1), 2: sum(fresh, 2)}, want: scrubUnresolved},
+		{name: "majority is not evidence", sums: map[uint32]wire.Sum{1: sum(fresh, 1), 2: sum(fresh, 2), 3: sum(fresh, 1)}, want: scrubUnresolved},
+		{name: "replicas match their checksums but differ", sums: map[uint32]wire.Sum{1: sum(same, 1), 2: sum(same, 2)}, want: scrubUnresolved},
+		{name: "both replicas corrupted", sums: map[uint32]wire.Sum{1: sum(differs, 1), 2: sum(differs, 2)}, want: scrubUnresolved},
+		{name: "only replica corrupted", sums: map[uint32]wire.Sum{1: sum(differs, 1)}, want: scrubUnresolved},
 		{name: "only replica", sums: map[uint32]wire.Sum{1: sum(fresh, 1)}, want: equal},
 		{name: "recorded checksum corrupted", sums: map[uint32]wire.Sum{1: sum(same, 1), 2: sum(differs, 1)}, want: equal},
 	} {
@@ -51,11 +51,11 @@ func TestVerdict(t *testing.T) {
 
 // runScrub scrubs a 2 GiB volume whose replica has data in the given number of regions. It returns
 // the compared ranges and the time spent waiting for the rate limit.
-func scrubbed(t *testing.T, regions int) (compared [][2]int64, took time.Duration) {
+func runScrub(t *testing.T, regions int) (compared [][2]int64, took time.Duration) {
 	t.Helper()
-	v := aVolume(inSyncState)
+	v := testVolume(inSyncState)
 	v.SizeBytes = 2 << 30
-	c := aCore(t, v)
+	c := servingCore(t, v)
 	v = proto.CloneOf(v)
 	v.Scrub = &argonv1.Scrub{Requested: 1}
 	effects := c.RecordChanged(0, v)
@@ -67,7 +67,7 @@ func scrubbed(t *testing.T, regions int) (compared [][2]int64, took time.Duratio
 			return compared, took
 		case lists:
 			for g := range min(regions, int(list.Len/c.cfg.Grain)) {
-				set(list.Data, int64(g))
+				setBit(list.Data, int64(g))
 			}
 			effects = c.Reply(took, 1, 1, list.ID, wire.Info{}, nil)
 		case sum:
@@ -87,7 +87,7 @@ func scrubbed(t *testing.T, regions int) (compared [][2]int64, took time.Duratio
 // They are still compared, because a replica may have lost its data there.
 func TestScrubOfHolesIsNotPaced(t *testing.T) {
 	for _, regions := range []int{0, 100, 2048} {
-		compared, took := scrubbed(t, regions)
+		compared, took := runScrub(t, regions)
 		at := int64(0)
 		for _, r := range compared {
 			if r[0] != at {
@@ -98,7 +98,7 @@ func TestScrubOfHolesIsNotPaced(t *testing.T) {
 		if at != 2<<30 {
 			t.Errorf("with data in %d regions: scrub ended at %d", regions, at)
 		}
-		pace := time.Duration(regions) << 20 * time.Second / time.Duration(DefaultConfig().ScrubPace)
+		pace := time.Duration(regions) << 20 * time.Second / time.Duration(DefaultConfig().ScrubRate)
 		if took < pace-time.Second || took > pace+time.Second {
 			t.Errorf("with data in %d regions: scrub took %s, want about %s", regions, took, pace)
 		}
@@ -108,7 +108,7 @@ func TestScrubOfHolesIsNotPaced(t *testing.T) {
 // TestRepairingIsThin checks that a repaired region uses no more space than the good copy, because
 // zero pages are sent as holes.
 func TestRepairingIsThin(t *testing.T) {
-	v := aVolume(inSyncState, inSyncState)
+	v := testVolume(inSyncState, inSyncState)
 	v.Scrub = &argonv1.Scrub{Requested: 1}
 	v.Attachment = &argonv1.Attachment{ServerId: "a"}
 	cfg := DefaultConfig()

@@ -15,12 +15,12 @@ import (
 const (
 	// lateFactor is how many times longer than the fastest member a response must take to count as
 	// late.
-	lateBy = 10
+	lateFactor = 10
 	// busyThroughput is the rate in bytes per second from which a replica counts as busy and not
 	// slow. A deep queue on a narrow link makes every response late.
-	workingPace = 4 << 20
+	busyThroughput = 4 << 20
 	// maxBackoffDoublings limits how often a slow replica's backoff is doubled.
-	longestRest = 6
+	maxBackoffDoublings = 6
 )
 
 // lag tracks how much a member has delayed user requests.
@@ -32,25 +32,25 @@ type lag struct {
 	// written is the number of bytes that the member has written during the run.
 	written int64
 	// strikes is how often the member has recently been dropped for being slow.
-	strikes    int
-	restsUntil time.Duration
+	strikes      int
+	backoffUntil time.Duration
 }
 
 // reset starts a new run.
-func (l *lag) begin(now time.Duration) {
-	*l = lag{from: now, until: now, strikes: l.strikes, restsUntil: l.restsUntil}
+func (l *lag) reset(now time.Duration) {
+	*l = lag{from: now, until: now, strikes: l.strikes, backoffUntil: l.backoffUntil}
 }
 
 // recordLatency records that a member has completed a user's write or flush. A timely write proves
 // little, because it only reached the page cache. A timely flush or FUA write ends the run.
-func (c *Core) clockAnswer(o *op, p *peer) {
+func (c *Core) recordLatency(o *op, p *peer) {
 	if o.req == nil || p.role != member {
 		return
 	}
 	o.first = cmp.Or(o.first, c.now)
-	l, late := &p.lag, c.now-o.first > c.cfg.Late && c.now-o.started > lateBy*(o.first-o.started)
+	l, late := &p.lag, c.now-o.first > c.cfg.LateThreshold && c.now-o.started > lateFactor*(o.first-o.started)
 	if !late && (o.verb == wire.Flush || o.fua) || late && 2*l.waited < o.first-l.from {
-		l.begin(o.first)
+		l.reset(o.first)
 	}
 	if o.verb == wire.Write {
 		l.written += o.len
@@ -59,7 +59,7 @@ func (c *Core) clockAnswer(o *op, p *peer) {
 		return
 	}
 	if more := c.now - max(o.first, l.until); more > 0 {
-		if l.waited += more; more > c.cfg.Late/2 {
+		if l.waited += more; more > c.cfg.LateThreshold/2 {
 			l.waits++
 		}
 	}
@@ -68,22 +68,22 @@ func (c *Core) clockAnswer(o *op, p *peer) {
 
 // dropSlowReplica drops a slow member from the in-sync set, if another healthy member remains. A
 // single long stall is not enough.
-func (c *Core) shed() {
+func (c *Core) dropSlowReplica() {
 	const leastWaits = 3
 	for _, p := range c.peers {
 		l := &p.lag
 		if l.waited < c.cfg.SlowAfter || l.waits < leastWaits || p.role != member || c.phase != serving || c.proposed != nil || c.anyLeaving() {
 			continue
 		}
-		works := float64(l.written) >= workingPace*(l.until-l.from).Seconds()
+		works := float64(l.written) >= busyThroughput*(l.until-l.from).Seconds()
 		if works || !slices.ContainsFunc(c.peers, func(o *peer) bool { return o != p && o.role == member && o.healthy() }) {
-			l.begin(c.now)
+			l.reset(c.now)
 			continue
 		}
-		if c.now-l.restsUntil > c.cfg.SlowRest<<longestRest {
+		if c.now-l.backoffUntil > c.cfg.SlowBackoff<<maxBackoffDoublings {
 			l.strikes = 0
 		}
-		*l = lag{strikes: l.strikes + 1, restsUntil: c.now + c.cfg.SlowRest<<min(l.strikes, longestRest)}
+		*l = lag{strikes: l.strikes + 1, backoffUntil: c.now + c.cfg.SlowBackoff<<min(l.strikes, maxBackoffDoublings)}
 		c.leave(p, Slow)
 	}
 }

@@ -23,7 +23,7 @@ func TestSlowReplica(t *testing.T) {
 		"hiccups":              {ms, 0, []time.Duration{8000 * ms, 2 * ms}, false},
 		"late but rarely used": {ms, 3000 * ms, []time.Duration{400 * ms}, false},
 	} {
-		c, now := aCore(t, aVolume(inSyncState, inSyncState)), time.Second
+		c, now := servingCore(t, testVolume(inSyncState, inSyncState)), time.Second
 		for i := 0; now < 25*time.Second && !c.anyLeaving(); i++ {
 			c.flushing.plain++ // This makes the flush necessary.
 			e, _ := sent(c.Submit(now, &volume.Request{Op: volume.OpFlush}), wire.Flush)
@@ -32,7 +32,7 @@ func TestSlowReplica(t *testing.T) {
 			c.Reply(now, 2, 1, e.ID, wire.Info{}, nil)
 			now += tt.pause
 		}
-		if p := c.peer(2); (p.role == leaving) != tt.leaves || c.peer(1).role != member || tt.leaves && (now > 7*time.Second || p.lag.restsUntil <= now) {
+		if p := c.peer(2); (p.role == leaving) != tt.leaves || c.peer(1).role != member || tt.leaves && (now > 7*time.Second || p.lag.backoffUntil <= now) {
 			t.Errorf("%s: role after %s = %d, lag = %+v", name, now, p.role, p.lag)
 		}
 	}
@@ -40,7 +40,7 @@ func TestSlowReplica(t *testing.T) {
 
 // TestBusyReplica checks that a replica that is late because of high throughput stays in the set.
 func TestBusyReplica(t *testing.T) {
-	c := aCore(t, aVolume(inSyncState, inSyncState))
+	c := servingCore(t, testVolume(inSyncState, inSyncState))
 	c.cfg.Size = 4 << 20
 	for now := time.Second; now < 25*time.Second; now += 400 * time.Millisecond {
 		e, _ := sent(c.Submit(now, &volume.Request{Op: volume.OpWrite, Len: c.cfg.Size}), wire.Write)
@@ -58,7 +58,7 @@ func TestIdle(t *testing.T) {
 		"a request":      func(c *Core) { c.Submit(0, &volume.Request{Op: volume.OpFlush}) },
 		"a lost replica": func(c *Core) { c.PeerDown(0, 2, 1, false) },
 	} {
-		c := aCore(t, aVolume(inSyncState, inSyncState))
+		c := servingCore(t, testVolume(inSyncState, inSyncState))
 		was := c.Idle()
 		if step(c); !was || c.Idle() {
 			t.Errorf("idle before %s: %v; after: %v", name, was, c.Idle())

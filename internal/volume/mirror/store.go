@@ -21,7 +21,7 @@ import (
 // attachments made on this server.
 type Store struct {
 	ServerID, ClusterID string
-	Replicas            replica.Keeper
+	Replicas            replica.Manager
 	// Connect dials another server's data port.
 	Connect func(ctx context.Context, serverID string, protocols ...string) (*tls.Conn, error)
 	Catalog Catalog
@@ -57,13 +57,13 @@ func (s *Store) List() map[string][]uint32 {
 }
 
 // Create implements volume.Store.
-func (s *Store) Create(spec volume.ReplicaSpec) (volume.Made, error) {
+func (s *Store) Create(spec volume.ReplicaSpec) (volume.CreateResult, error) {
 	r := replica.CreateSpec{VolumeID: spec.VolumeID, ReplicaID: spec.ReplicaID, Disk: spec.Disk, Size: int64(spec.SizeBytes), Behind: spec.Behind}
 	if b := spec.Base; b != nil {
 		r.Base = layer.BaseRef{Image: b.GetImageId(), Volume: b.GetVolumeId(), Snapshot: b.GetSnapshotId()}
 	}
 	info, err := s.Replicas.Create(r)
-	made := volume.Made{Incarnation: info.Incarnation}
+	made := volume.CreateResult{Incarnation: info.Incarnation}
 	if spec.Base != nil && !spec.Behind {
 		made.EqualBefore = FirstGeneration
 	}
@@ -86,21 +86,21 @@ func (s *Store) Used(volumeID string, replicaID uint32) (u volume.Used, err erro
 	return u, err
 }
 
-// Inside implements volume.Layered.
-func (s *Store) Inside(volumeID string, replicaID uint32) (volume.Inside, error) {
+// Inspect implements volume.Layered.
+func (s *Store) Inspect(volumeID string, replicaID uint32) (volume.ReplicaInfo, error) {
 	r, err := s.Replicas.Get(volumeID, replicaID)
 	if err != nil {
-		return volume.Inside{}, err
+		return volume.ReplicaInfo{}, err
 	}
-	in := volume.Inside{Based: r.Based(), Compactable: r.Compactable()}
+	in := volume.ReplicaInfo{Based: r.Based(), Compactable: r.Compactable()}
 	for _, s := range r.Snapshots() {
 		in.Snapshots = append(in.Snapshots, s.ID)
 	}
 	return in, nil
 }
 
-// Forget implements volume.Layered.
-func (s *Store) Forget(volumeID string, replicaID, snapshotID uint32) error {
+// DeleteSnapshot implements volume.Layered.
+func (s *Store) DeleteSnapshot(volumeID string, replicaID, snapshotID uint32) error {
 	r, err := s.Replicas.Get(volumeID, replicaID)
 	if err != nil {
 		return err
@@ -129,12 +129,12 @@ func (s *Store) Flatten(ctx context.Context, volumeID string, replicaID uint32) 
 // rollIntervalPerServer is the time that each server adds to the interval between generation rolls.
 // Each roll is a catalog write. With twenty active volumes per server, the whole cluster makes 200
 // per second.
-const rollShare = 100 * time.Millisecond
+const rollIntervalPerServer = 100 * time.Millisecond
 
 // RollEvery returns how long a volume uses one generation in a cluster of the given size
 // (docs/decisions/0050).
 func RollEvery(servers int) time.Duration {
-	return max(DefaultConfig().RollEvery, time.Duration(servers)*rollShare)
+	return max(DefaultConfig().RollEvery, time.Duration(servers)*rollIntervalPerServer)
 }
 
 func (s *Store) rollEvery() time.Duration {
@@ -148,7 +148,7 @@ func (s *Store) rollEvery() time.Duration {
 func (s *Store) Attach(ctx context.Context, req volume.AttachRequest) (volume.Attachment, error) {
 	config := DefaultConfig()
 	config.Continue = req.GuestRuns
-	var group Group = Alone{}
+	var group Group = NoBarrier{}
 	if req.MachineID != "" {
 		group = s.Group
 	}
@@ -178,12 +178,12 @@ func (s *Store) Attach(ctx context.Context, req volume.AttachRequest) (volume.At
 // Dial implements Dialer for both local and remote replicas.
 func (s *Store) Dial(ctx context.Context, v *argonv1.Volume, r *argonv1.Replica, epoch uint64) (Link, wire.Info, error) {
 	if r.GetServerId() == s.ServerID {
-		return s.here(ctx, v.GetMeta().GetId(), r.GetId(), epoch)
+		return s.dialLocal(ctx, v.GetMeta().GetId(), r.GetId(), epoch)
 	}
 	serverID := r.GetServerId()
 	remote, _ := s.remotes.LoadOrStore(serverID, &Remote{
-		Connect: func(ctx context.Context) (net.Conn, error) { return s.Connect(ctx, serverID, wire.Protocol) },
-		Lanes:   Lanes(runtime.GOMAXPROCS(0)),
+		Connect:    func(ctx context.Context) (net.Conn, error) { return s.Connect(ctx, serverID, wire.Protocol) },
+		ExtraConns: ExtraConnsFor(runtime.GOMAXPROCS(0)),
 	})
 	return remote.(*Remote).Link(ctx, wire.Greeting{
 		ClusterID: s.ClusterID, VolumeID: v.GetMeta().GetId(), ReplicaID: r.GetId(), Epoch: epoch,
@@ -192,7 +192,7 @@ func (s *Store) Dial(ctx context.Context, v *argonv1.Volume, r *argonv1.Replica,
 
 // dialLocal opens a link to a local replica. If its disk hangs, ctx ends the wait. A session that
 // is created after that stays unused until the next one replaces it.
-func (s *Store) here(ctx context.Context, volumeID string, replicaID uint32, epoch uint64) (Link, wire.Info, error) {
+func (s *Store) dialLocal(ctx context.Context, volumeID string, replicaID uint32, epoch uint64) (Link, wire.Info, error) {
 	r, err := s.Replicas.Get(volumeID, replicaID)
 	if err != nil {
 		return nil, wire.Info{}, err

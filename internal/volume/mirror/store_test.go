@@ -12,7 +12,7 @@ import (
 )
 
 func TestStore(t *testing.T) {
-	storetest.Run(t, func(t *testing.T, w storetest.World) volume.Store {
+	storetest.Run(t, func(t *testing.T, w storetest.Env) volume.Store {
 		log := slog.New(slog.DiscardHandler)
 		replicas, err := replica.Open(replica.Options{FS: w.Disk, Dir: w.Dir, ClusterID: "c", BootID: "b", Log: log})
 		if err != nil {
@@ -20,7 +20,7 @@ func TestStore(t *testing.T) {
 		}
 		t.Cleanup(func() { _ = replicas.Close() })
 		return &mirror.Store{
-			ServerID: storetest.ServerID, ClusterID: "c", Replicas: replicas, Catalog: w.Records, View: w.Records, Group: mirror.Alone{}, Log: log,
+			ServerID: storetest.ServerID, ClusterID: "c", Replicas: replicas, Catalog: w.Records, View: w.Records, Group: mirror.NoBarrier{}, Log: log,
 		}
 	})
 }

@@ -14,37 +14,37 @@ import (
 
 const (
 	// maxBatch is the maximum number of reads in a batch.
-	batchMost = 8
+	maxBatch = 8
 	// backlog is the number of buffered requests at which the reader counts as behind, however fast
 	// each one is.
-	backlog = 4 * batchMost
+	backlog = 4 * maxBatch
 	// maxHelpers is the maximum number of helpers per connection.
-	helpersMost = 8
+	maxHelpers = 8
 )
 
 // worker is the reader or a helper. It lets the device do I/O on its goroutine. If a disk blocks
 // that goroutine, a new one takes over.
 type worker struct {
-	conn *conn
-	turn *readowner.Turn
-	left []*request // rest of the batch; accessed only by the current owner
+	conn    *conn
+	owner   *readowner.Watchdog
+	pending []*request // rest of the batch; accessed only by the current owner
 }
 
 // submit starts a request and reports whether the calling goroutine is still the owner.
 func (w *worker) submit(r *request, lend bool) (kept bool) {
-	r.dev.Lends = lend && !w.turn.Stuck()
-	mark := w.turn.Begin()
+	r.dev.Inline = lend && !w.owner.Stuck()
+	mark := w.owner.Begin()
 	w.conn.device.Submit(&r.dev)
-	return w.turn.End(mark)
+	return w.owner.End(mark)
 }
 
 // finish submits the rest of the batch and reports whether the calling goroutine is still the
 // owner.
 func (w *worker) finish() (kept bool) {
 	w.conn.gather()
-	for len(w.left) > 0 {
-		r := w.left[0]
-		if w.left = w.left[1:]; !w.submit(r, true) {
+	for len(w.pending) > 0 {
+		r := w.pending[0]
+		if w.pending = w.pending[1:]; !w.submit(r, true) {
 			return false
 		}
 	}
@@ -54,12 +54,12 @@ func (w *worker) finish() (kept bool) {
 
 // help processes batches until the channel is closed or another goroutine takes over.
 func (w *worker) help() {
-	for more := true; more; w.left, more = <-w.conn.batches {
+	for more := true; more; w.pending, more = <-w.conn.batches {
 		if !w.finish() {
 			return
 		}
 	}
-	w.turn.Stop()
+	w.owner.Stop()
 }
 
 // batched reports whether a request can be batched.
@@ -78,20 +78,20 @@ func (c *conn) nextBatched() (proto.Request, bool) {
 // serveBatch starts a read and the batchable reads that follow it. It reports whether the calling
 // goroutine is still the reader.
 func (c *conn) serveBatch(first proto.Request) (kept bool) {
-	batch := make([]*request, 0, batchMost)
+	batch := make([]*request, 0, maxBatch)
 	for h, more := first, true; more; {
 		if r, _ := c.accept(h); r != nil { // accept fails only when reading a write's payload.
 			batch = append(batch, r)
 		}
-		if h, more = c.nextBatched(); !more || len(batch) == batchMost {
+		if h, more = c.nextBatched(); !more || len(batch) == maxBatch {
 			break
 		}
 		_, _ = c.r.Discard(proto.RequestSize)
 	}
-	if c.behind(len(batch)) && c.handOn(batch) {
+	if c.behind(len(batch)) && c.handOff(batch) {
 		return true
 	}
-	c.reader.left = batch
+	c.reader.pending = batch
 	return c.reader.finish()
 }
 
@@ -102,23 +102,23 @@ func (c *conn) behind(reads int) bool {
 	waiting := c.r.Buffered() / proto.RequestSize
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return waiting >= backlog || waiting > 0 && c.flying > reads
+	return waiting >= backlog || waiting > 0 && c.inFlight > reads
 }
 
 // handOff passes a batch to a helper and reports whether one was available. Helpers are started on
 // demand, one for each CPU other than the reader's.
-func (c *conn) handOn(batch []*request) bool {
+func (c *conn) handOff(batch []*request) bool {
 	select {
 	case c.batches <- batch:
 		return true
 	default:
 	}
-	if c.helpers >= min(runtime.GOMAXPROCS(0)-1, helpersMost) {
+	if c.helpers >= min(runtime.GOMAXPROCS(0)-1, maxHelpers) {
 		return false
 	}
 	c.helpers++
-	w := &worker{conn: c, left: batch}
-	w.turn = readowner.New(func() { go w.help() })
+	w := &worker{conn: c, pending: batch}
+	w.owner = readowner.New(func() { go w.help() })
 	go w.help()
 	return true
 }

@@ -44,25 +44,25 @@ func (s session) check(h proto.Request, size int64) proto.Errno {
 		if h.Len > volume.MaxRequest {
 			return proto.EINVAL
 		}
-		return inside(h, size, proto.EINVAL)
+		return checkRange(h, size, proto.EINVAL)
 	case proto.CmdWrite:
 		if h.Len > volume.MaxRequest {
 			return proto.EINVAL
 		}
-		return inside(h, size, proto.ENOSPC)
+		return checkRange(h, size, proto.ENOSPC)
 	case proto.CmdTrim:
-		return inside(h, size, proto.EINVAL)
+		return checkRange(h, size, proto.EINVAL)
 	case proto.CmdWriteZeroes:
 		// Zeroing is fast because no data is sent to the replicas, unless they must allocate space.
 		if h.Flags&proto.CmdFlagFastZero != 0 && h.Flags&proto.CmdFlagNoHole != 0 {
 			return proto.ENOTSUP
 		}
-		return inside(h, size, proto.ENOSPC)
+		return checkRange(h, size, proto.ENOSPC)
 	case proto.CmdBlockStatus:
 		if !s.allocation || h.Len == 0 {
 			return proto.EINVAL
 		}
-		return inside(h, size, proto.EINVAL)
+		return checkRange(h, size, proto.EINVAL)
 	case proto.CmdFlush:
 		if h.Off != 0 || h.Len != 0 {
 			return proto.EINVAL
@@ -74,7 +74,7 @@ func (s session) check(h proto.Request, size int64) proto.Errno {
 
 // checkRange validates a request's range and alignment. beyond is the error for a range that
 // extends past the end of the device.
-func inside(h proto.Request, size int64, beyond proto.Errno) proto.Errno {
+func checkRange(h proto.Request, size int64, beyond proto.Errno) proto.Errno {
 	if h.Off > uint64(size) || uint64(h.Len) > uint64(size)-h.Off {
 		return beyond
 	}

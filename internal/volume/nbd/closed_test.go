@@ -15,7 +15,7 @@ import (
 func TestHangUp(t *testing.T) {
 	d := memDevice(t)
 	path, _ := serveWith(t, nbd.Options{Device: d, HangUp: true})
-	d.Judge(func(r *volume.Request) error {
+	d.SetHook(func(r *volume.Request) error {
 		if r.Op == volume.OpFlush {
 			return errors.New("bad sector")
 		}
@@ -28,7 +28,7 @@ func TestHangUp(t *testing.T) {
 	if _, err := c.ReadAt(make([]byte, 4096), 0); err == nil || nbdclient.Errno(err) != 0 {
 		t.Errorf("closed device: got %v, want a dropped connection", err)
 	}
-	d.Judge(nil)
+	d.SetHook(nil)
 	if _, err := dial(t, path, nbdclient.Options{}).ReadAt(make([]byte, 4096), 0); err != nil {
 		t.Errorf("retry: %v", err)
 	}

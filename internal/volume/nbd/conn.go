@@ -45,18 +45,18 @@ type conn struct {
 
 	writing sync.Mutex // guards out and writes to nc
 	out     net.Buffers
-	now     *nonblock.Conn // nc, or nil if it does not support direct replies
+	direct  *nonblock.Conn // nc, or nil if it does not support direct replies
 
-	mu      sync.Mutex
-	room    sync.Cond  // the reader waits here for capacity
-	work    sync.Cond  // the writer waits here for work
-	idle    []*request // free list
-	ready   []*request // completed and awaiting a reply
-	rest    []byte     // remainder of a partly written reply, sent first
-	flying  int        // requests between take and release
-	bytes   int64      // total size of their buffers
-	nothing bool       // the reader accepts no more requests
-	gathers bool       // a worker will send the ready replies
+	mu         sync.Mutex
+	space      sync.Cond  // the reader waits here for capacity
+	work       sync.Cond  // the writer waits here for work
+	idle       []*request // free list
+	ready      []*request // completed and awaiting a reply
+	rest       []byte     // remainder of a partly written reply, sent first
+	inFlight   int        // requests between take and release
+	bytes      int64      // total size of their buffers
+	readerDone bool       // the reader accepts no more requests
+	gathering  bool       // a worker will send the ready replies
 }
 
 // request is a client's request from when it is read until its reply is written.
@@ -75,7 +75,7 @@ type request struct {
 }
 
 // errnoMessages are the human-readable messages for the errors that check returns.
-var refusals = map[proto.Errno]string{
+var errnoMessages = map[proto.Errno]string{
 	proto.EINVAL:    "invalid request",
 	proto.ENOSPC:    "request beyond the end of the volume",
 	proto.EOVERFLOW: "request is too long",
@@ -90,16 +90,16 @@ func newConn(s *Server, id uint64, nc net.Conn) *conn {
 		log:  s.log.With("client", id),
 		done: make(chan struct{}), batches: make(chan []*request),
 	}
-	c.room.L, c.work.L = &c.mu, &c.mu
-	c.now, _ = nc.(*nonblock.Conn)
+	c.space.L, c.work.L = &c.mu, &c.mu
+	c.direct, _ = nc.(*nonblock.Conn)
 	return c
 }
 
-// stop stops the reader immediately and the writer within answerTime.
+// stop stops the reader immediately and the writer within replyDrainTimeout.
 func (c *conn) stop() {
 	now := time.Now()
 	_ = c.nc.SetReadDeadline(now)
-	_ = c.nc.SetWriteDeadline(now.Add(answerTime))
+	_ = c.nc.SetWriteDeadline(now.Add(replyDrainTimeout))
 }
 
 // serve returns once the connection has ended and none of its requests is in flight.
@@ -121,12 +121,12 @@ func (c *conn) transmit() error {
 	// Workers are not waited for, because a disk may block one forever. The writer waits for all
 	// their requests instead.
 	read := func() {
-		if err := c.read(); !errors.Is(err, errRelieved) {
+		if err := c.read(); !errors.Is(err, errReaderReplaced) {
 			ended <- err
 		}
 	}
-	c.reader = worker{conn: c, turn: readowner.New(func() { go read() })}
-	defer c.reader.turn.Stop()
+	c.reader = worker{conn: c, owner: readowner.New(func() { go read() })}
+	defer c.reader.owner.Stop()
 	go read()
 	err := <-ended
 	close(c.batches)
@@ -137,7 +137,7 @@ func (c *conn) transmit() error {
 }
 
 func (c *conn) handshake() error {
-	if err := c.setDeadline(time.Now().Add(handshakeTime)); err != nil {
+	if err := c.setDeadline(time.Now().Add(handshakeTimeout)); err != nil {
 		return err
 	}
 	h := negotiator{r: c.r, w: c.nc, export: c.server.opts.Export, device: c.device, stopping: c.server.isStopping}
@@ -145,7 +145,7 @@ func (c *conn) handshake() error {
 	if c.session, err = h.run(); err != nil {
 		return err
 	}
-	if !c.server.settle(c) {
+	if !c.server.awaitStaleConns(c) {
 		return errStopping
 	}
 	return c.setDeadline(time.Time{})
@@ -164,10 +164,10 @@ func (c *conn) setDeadline(t time.Time) error {
 }
 
 var (
-	errDisconnect = errors.New("client disconnected")
-	errStopping   = errors.New("server is shutting down")
-	errRelieved   = errors.New("another goroutine took over reading")
-	errHangUp     = errors.New("device closed")
+	errDisconnect     = errors.New("client disconnected")
+	errStopping       = errors.New("server is shutting down")
+	errReaderReplaced = errors.New("another goroutine took over reading")
+	errHangUp         = errors.New("device closed")
 )
 
 // read processes requests until the client or the server ends the connection.
@@ -202,7 +202,7 @@ func (c *conn) read() error {
 		// one at a time would keep few of them in flight.
 		kept = r == nil || c.reader.submit(r, batched(h) || c.r.Buffered() == 0)
 	}
-	return errRelieved
+	return errReaderReplaced
 }
 
 // accept reads the rest of a request and returns it if it must be submitted to the device. It
@@ -236,10 +236,10 @@ func (c *conn) accept(h proto.Request) (*request, error) {
 		if h.Command == proto.CmdRead {
 			r.dev.Data = (*r.buf)[:h.Len]
 		}
-		if h.Command == proto.CmdWrite && c.server.opts.Wrote != nil {
-			c.server.opts.Wrote(uint64(h.Len))
+		if h.Command == proto.CmdWrite && c.server.opts.ObserveWrite != nil {
+			c.server.opts.ObserveWrite(uint64(h.Len))
 		}
-		if c.server.opts.Took != nil {
+		if c.server.opts.ObserveLatency != nil {
 			r.submitted = time.Now()
 		}
 		return r, nil
@@ -255,7 +255,7 @@ func bufferNeeded(h proto.Request) int {
 	case h.Command == proto.CmdBlockStatus:
 		return 4 + 8*maxExtents
 	case h.Flags&proto.CmdFlagNoHole != 0:
-		return int(min(h.Len, provisionPiece))
+		return int(min(h.Len, provisionChunkSize))
 	}
 	return 0
 }
@@ -286,12 +286,12 @@ func (c *conn) take(size int) *request {
 		bytes = bufferSize(size)
 	}
 	c.mu.Lock()
-	for c.flying == maxRequests || c.bytes+bytes > maxBytes {
-		c.gathers = false // Only sending replies frees capacity.
+	for c.inFlight == maxRequests || c.bytes+bytes > maxBytes {
+		c.gathering = false // Only sending replies frees capacity.
 		c.work.Signal()
-		c.room.Wait()
+		c.space.Wait()
 	}
-	c.flying++
+	c.inFlight++
 	c.bytes += bytes
 	var r *request
 	if n := len(c.idle); n > 0 {
@@ -315,20 +315,20 @@ func (c *conn) release(rs ...*request) {
 	for _, r := range rs {
 		if r.buf != nil {
 			bytes += int64(len(*r.buf))
-			if !r.dev.Kept {
+			if !r.dev.Retained {
 				c.server.buffers.put(r.buf)
 			}
 			r.buf = nil
 		}
-		r.dev.Data, r.dev.Kept, r.err = nil, false, nil
+		r.dev.Data, r.dev.Retained, r.err = nil, false, nil
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.flying -= len(rs)
+	c.inFlight -= len(rs)
 	c.bytes -= bytes
 	c.idle = append(c.idle, rs...)
-	c.room.Signal()
-	if c.nothing && c.flying == 0 {
+	c.space.Signal()
+	if c.readerDone && c.inFlight == 0 {
 		c.work.Signal() // The writer can exit.
 	}
 }

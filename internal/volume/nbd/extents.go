@@ -31,7 +31,7 @@ const (
 )
 
 // statusReply builds the payload of a block status chunk.
-type statusAnswer struct {
+type statusReply struct {
 	b    []byte
 	left int64 // bytes of the requested range not yet covered
 	one  bool  // NBD_CMD_FLAG_REQ_ONE
@@ -41,13 +41,13 @@ type statusAnswer struct {
 	lastFlags uint32 // flags of the last extent
 }
 
-func newStatusAnswer(b []byte, length int64, one bool) *statusAnswer {
-	return &statusAnswer{b: binary.BigEndian.AppendUint32(b, allocationID), left: length, one: one}
+func newStatusReply(b []byte, length int64, one bool) *statusReply {
+	return &statusReply{b: binary.BigEndian.AppendUint32(b, allocationID), left: length, one: one}
 }
 
 // add appends an extent and reports whether another may follow. Only the last extent may extend
 // past the requested range, and with REQ_ONE not even that one.
-func (a *statusAnswer) add(n int64, hole, zero bool) bool {
+func (a *statusReply) add(n int64, hole, zero bool) bool {
 	var flags uint32
 	if hole {
 		flags |= proto.StateHole
@@ -78,7 +78,7 @@ func (a *statusAnswer) add(n int64, hole, zero bool) bool {
 
 // payload returns the complete payload. If the device reported no extents, the range is described
 // as unknown.
-func (a *statusAnswer) payload() []byte {
+func (a *statusReply) payload() []byte {
 	if a.n == 0 {
 		a.add(a.left, false, false)
 	}
@@ -87,7 +87,7 @@ func (a *statusAnswer) payload() []byte {
 
 // status writes the reply to a block status request into the request's buffer.
 func (c *conn) status(r *request, h proto.Request) error {
-	a := newStatusAnswer((*r.buf)[:0], int64(h.Len), h.Flags&proto.CmdFlagReqOne != 0)
+	a := newStatusReply((*r.buf)[:0], int64(h.Len), h.Flags&proto.CmdFlagReqOne != 0)
 	if err := c.device.(Extents).Extents(int64(h.Off), int64(h.Len), a.add); err != nil {
 		return err
 	}

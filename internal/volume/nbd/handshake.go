@@ -22,7 +22,7 @@ const preferredBlock = 4096
 const maxOption = 64 << 10
 
 // errAborted means that the client aborted the handshake as the protocol permits.
-var errLeft = errors.New("client aborted the handshake")
+var errAborted = errors.New("client aborted the handshake")
 
 // negotiator runs the server side of one fixed newstyle handshake; see the section "Handshake" of
 // the specification.
@@ -52,7 +52,7 @@ func (h *negotiator) run() (session, error) {
 		if err != nil {
 			return session{}, err
 		}
-		chosen, err := h.answer(opt, data)
+		chosen, err := h.handleOption(opt, data)
 		if err != nil || chosen {
 			return h.session, err
 		}
@@ -104,7 +104,7 @@ func (h *negotiator) next() (proto.Option, []byte, error) {
 }
 
 // handleOption replies to one option and reports whether the transmission phase starts.
-func (h *negotiator) answer(opt proto.Option, data []byte) (bool, error) {
+func (h *negotiator) handleOption(opt proto.Option, data []byte) (bool, error) {
 	h.reply = h.reply[:0]
 	chosen := false
 	switch {
@@ -124,9 +124,9 @@ func (h *negotiator) answer(opt proto.Option, data []byte) (bool, error) {
 		chosen = h.info(opt, data)
 	case opt == proto.OptStructuredReply:
 		h.structuredReply(opt, data)
-	case h.knowsExtents() && opt == proto.OptListMetaContext:
+	case h.supportsExtents() && opt == proto.OptListMetaContext:
 		h.listContexts(opt, data)
-	case h.knowsExtents() && opt == proto.OptSetMetaContext:
+	case h.supportsExtents() && opt == proto.OptSetMetaContext:
 		h.setContexts(opt, data)
 	default:
 		h.fail(opt, proto.RepErrUnsup, "option is not supported")
@@ -135,7 +135,7 @@ func (h *negotiator) answer(opt proto.Option, data []byte) (bool, error) {
 		return false, fmt.Errorf("reply to option %d: %w", opt, err)
 	}
 	if opt == proto.OptAbort {
-		return false, errLeft
+		return false, errAborted
 	}
 	return chosen, nil
 }
@@ -161,7 +161,7 @@ func (h *negotiator) choose(export string) {
 	h.session.allocation = h.session.allocation && h.contextsOf == export
 }
 
-func (h *negotiator) knowsExtents() bool {
+func (h *negotiator) supportsExtents() bool {
 	_, ok := h.device.(Extents)
 	return ok
 }

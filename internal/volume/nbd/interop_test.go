@@ -187,7 +187,7 @@ func TestQemuImgMap(t *testing.T) {
 	}
 	// qemu-img does not read ranges that are reported as zero.
 	var read atomic.Int64
-	d.Judge(func(r *volume.Request) error {
+	d.SetHook(func(r *volume.Request) error {
 		if r.Op == volume.OpRead {
 			read.Add(r.Len)
 		}
@@ -198,7 +198,7 @@ func TestQemuImgMap(t *testing.T) {
 	if n := read.Load(); n > 1<<20 {
 		t.Errorf("%d bytes were read to copy 64 KiB of data", n)
 	}
-	d.Judge(nil)
+	d.SetHook(nil)
 	run(t, "qemu-img", "compare", "-f", "raw", "-F", "raw", uri(path), out)
 }
 

@@ -14,16 +14,16 @@ import (
 
 // blockingDevice simulates a hung disk that blocks the submitting goroutine of each request at
 // offset 0, while another replica completes the request.
-type keeping struct {
+type blockingDevice struct {
 	volume.Device
-	until <-chan struct{}
-	kept  *atomic.Int32
+	until   <-chan struct{}
+	blocked *atomic.Int32
 }
 
-func (d keeping) Submit(r *volume.Request) {
-	keeps := r.Lends && r.Off == 0
+func (d blockingDevice) Submit(r *volume.Request) {
+	keeps := r.Inline && r.Off == 0
 	if keeps {
-		d.kept.Add(1)
+		d.blocked.Add(1)
 	}
 	if d.Device.Submit(r); keeps {
 		<-d.until
@@ -31,10 +31,10 @@ func (d keeping) Submit(r *volume.Request) {
 }
 
 // A disk that blocks the reader does not delay later requests, gathered replies or server shutdown.
-func TestDiskKeepsTheReader(t *testing.T) {
+func TestDiskBlocksReader(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // Disable helpers.
 	var kept atomic.Int32
-	path, server := serve(t, keeping{memDevice(t), t.Context().Done(), &kept})
+	path, server := serve(t, blockingDevice{memDevice(t), t.Context().Done(), &kept})
 	c := dial(t, path, nbdclient.Options{})
 	var reads sync.WaitGroup
 	for i := range int64(64) {
@@ -57,7 +57,7 @@ func TestDiskKeepsTheReader(t *testing.T) {
 func burst(t *testing.T, path string, cmd proto.Command, requests int) {
 	t.Helper()
 	const size, simpleReply = 512, 16
-	conn, _, _, err := nbdclient.Hand(t.Context(), path, nbdclient.Options{Simple: true})
+	conn, _, _, err := nbdclient.DialFile(t.Context(), path, nbdclient.Options{Simple: true})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -82,22 +82,22 @@ func burst(t *testing.T, path string, cmd proto.Command, requests int) {
 
 // A burst of reads is spread across CPUs. A disk that blocks each worker does not delay the other
 // reads in their batches.
-func TestDiskKeepsTheHelpers(t *testing.T) {
+func TestDiskBlocksHelpers(t *testing.T) {
 	const cores = 3
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(cores))
 	var kept atomic.Int32
-	path, _ := serve(t, keeping{memDevice(t), t.Context().Done(), &kept})
+	path, _ := serve(t, blockingDevice{memDevice(t), t.Context().Done(), &kept})
 	if burst(t, path, proto.CmdRead, 200); kept.Load() != cores {
 		t.Errorf("%d goroutines blocked in the disk, want %d", kept.Load(), cores)
 	}
 }
 
 // The reader does not run a write on its own goroutine while more requests are buffered.
-func TestWritesThatWait(t *testing.T) {
+func TestQueuedWritesAreNotInline(t *testing.T) {
 	var lent atomic.Int32
 	over := make(chan struct{})
 	close(over) // This disk never blocks.
-	path, _ := serve(t, keeping{memDevice(t), over, &lent})
+	path, _ := serve(t, blockingDevice{memDevice(t), over, &lent})
 	if burst(t, path, proto.CmdWrite, 16); lent.Load() != 1 {
 		t.Errorf("%d writes ran on the reader's goroutine, want only the last one", lent.Load())
 	}

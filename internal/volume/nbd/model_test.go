@@ -18,11 +18,11 @@ const modelSize = 64 << 10
 // expected device contents. Concurrent requests never conflict, because the device may execute them
 // in any order.
 type pipeline struct {
-	t       *rapid.T
-	clients []*nbdclient.Client
-	model   []byte
-	flying  map[*nbdclient.Call][]byte // expected data of each read
-	done    chan *nbdclient.Call
+	t        *rapid.T
+	clients  []*nbdclient.Client
+	model    []byte
+	inFlight map[*nbdclient.Call][]byte // expected data of each read
+	done     chan *nbdclient.Call
 }
 
 func (p *pipeline) step() {
@@ -40,7 +40,7 @@ func (p *pipeline) step() {
 	case proto.CmdTrim, proto.CmdWriteZeroes:
 		clear(place)
 	}
-	p.flying[call] = want
+	p.inFlight[call] = want
 	rapid.SampledFrom(p.clients).Draw(p.t, "client").Go(call)
 }
 
@@ -71,7 +71,7 @@ func (p *pipeline) draw() *nbdclient.Call {
 }
 
 func (p *pipeline) conflicts(call *nbdclient.Call) bool {
-	for other := range p.flying {
+	for other := range p.inFlight {
 		overlap := call.Off < other.Off+other.Len && other.Off < call.Off+call.Len
 		if overlap && !(call.Command == proto.CmdRead && other.Command == proto.CmdRead) {
 			return true
@@ -85,10 +85,10 @@ func (p *pipeline) await() {
 	if call.Err != nil {
 		p.t.Fatalf("command %d of %d bytes at %d: %v", call.Command, call.Len, call.Off, call.Err)
 	}
-	if want := p.flying[call]; call.Command == proto.CmdRead && !bytes.Equal(call.Data, want) {
+	if want := p.inFlight[call]; call.Command == proto.CmdRead && !bytes.Equal(call.Data, want) {
 		p.t.Fatalf("read of %d bytes at %d differs from the model", call.Len, call.Off)
 	}
-	delete(p.flying, call)
+	delete(p.inFlight, call)
 }
 
 func TestEqualsModel(t *testing.T) {
@@ -102,12 +102,12 @@ func TestEqualsModel(t *testing.T) {
 		const steps = 60
 		p := &pipeline{
 			t: t, clients: []*nbdclient.Client{structured, simple}, model: make([]byte, modelSize),
-			flying: make(map[*nbdclient.Call][]byte), done: make(chan *nbdclient.Call, steps),
+			inFlight: make(map[*nbdclient.Call][]byte), done: make(chan *nbdclient.Call, steps),
 		}
 		for range rapid.IntRange(1, steps).Draw(t, "steps") {
 			p.step()
 		}
-		for len(p.flying) > 0 {
+		for len(p.inFlight) > 0 {
 			p.await()
 		}
 		if err := simple.Flush(); err != nil {

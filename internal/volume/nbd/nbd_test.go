@@ -190,7 +190,7 @@ func TestFlagsReachTheDevice(t *testing.T) {
 	path, _ := serve(t, d)
 	c := dial(t, path, nbdclient.Options{})
 	var last atomic.Pointer[volume.Request]
-	d.Judge(func(r *volume.Request) error {
+	d.SetHook(func(r *volume.Request) error {
 		last.Store(&volume.Request{Op: r.Op, Off: r.Off, Len: r.Len, FUA: r.FUA})
 		return nil
 	})
@@ -230,7 +230,7 @@ func TestProvision(t *testing.T) {
 		t.Fatal(err)
 	}
 	var written atomic.Int64
-	d.Judge(func(r *volume.Request) error {
+	d.SetHook(func(r *volume.Request) error {
 		if r.Op == volume.OpZero {
 			return errors.New("unexpected hole punch")
 		}
@@ -326,7 +326,7 @@ func TestEmptyRequestsDoNothing(t *testing.T) {
 	for name, opts := range dialects {
 		t.Run(name, func(t *testing.T) {
 			d := memDevice(t)
-			d.Judge(func(*volume.Request) error { return errors.New("unexpected device request") })
+			d.SetHook(func(*volume.Request) error { return errors.New("unexpected device request") })
 			path, _ := serve(t, d)
 			c := dial(t, path, opts)
 			for _, cmd := range []proto.Command{proto.CmdRead, proto.CmdWrite, proto.CmdTrim, proto.CmdWriteZeroes} {
@@ -338,7 +338,7 @@ func TestEmptyRequestsDoNothing(t *testing.T) {
 	}
 }
 
-func TestErrorsOfTheDevice(t *testing.T) {
+func TestDeviceErrors(t *testing.T) {
 	for name, opts := range dialects {
 		t.Run(name, func(t *testing.T) {
 			d := memDevice(t)
@@ -350,14 +350,14 @@ func TestErrorsOfTheDevice(t *testing.T) {
 				volume.ErrRange:          proto.EINVAL,
 				errors.New("bad sector"): proto.EIO,
 			} {
-				d.Judge(func(*volume.Request) error { return err })
+				d.SetHook(func(*volume.Request) error { return err })
 				_, readErr := c.ReadAt(make([]byte, 4096), 0)
 				_, writeErr := c.WriteAt(make([]byte, 4096), 0)
 				if nbdclient.Errno(readErr) != want || nbdclient.Errno(writeErr) != want || nbdclient.Errno(c.Flush()) != want {
 					t.Errorf("%v: read %v, write %v", err, readErr, writeErr)
 				}
 			}
-			d.Judge(nil)
+			d.SetHook(nil)
 			if _, err := c.ReadAt(make([]byte, 4096), 0); err != nil {
 				t.Error(err)
 			}
@@ -365,7 +365,7 @@ func TestErrorsOfTheDevice(t *testing.T) {
 	}
 }
 
-func TestOutOfOrderAnswers(t *testing.T) {
+func TestOutOfOrderReplies(t *testing.T) {
 	d := memDevice(t)
 	path, _ := serve(t, d)
 	c := dial(t, path, nbdclient.Options{})
@@ -478,7 +478,7 @@ func TestSocketIsPrivateAndReplaced(t *testing.T) {
 	_ = again.Close()
 }
 
-func TestCloseAnswersWhatIsInFlight(t *testing.T) {
+func TestCloseCompletesInFlightRequests(t *testing.T) {
 	d := memDevice(t)
 	path, s := serve(t, d)
 	c := dial(t, path, nbdclient.Options{})
@@ -504,7 +504,7 @@ func TestCloseAnswersWhatIsInFlight(t *testing.T) {
 	}
 }
 
-func TestContextEndsTheServer(t *testing.T) {
+func TestContextStopsServer(t *testing.T) {
 	ctx, cancel := context.WithCancel(context.Background())
 	s, err := nbd.Serve(ctx, nbd.Options{SocketPath: socketPath(t), Device: memDevice(t), Log: slog.New(slog.DiscardHandler)})
 	if err != nil {
@@ -612,7 +612,7 @@ func TestGarbageHarmsOnlyItsSender(t *testing.T) {
 // A handed-off connection belongs to the caller alone and is ready for requests.
 func TestHand(t *testing.T) {
 	path, _ := serve(t, memDevice(t))
-	conn, size, flags, err := nbdclient.Hand(t.Context(), path, nbdclient.Options{Simple: true})
+	conn, size, flags, err := nbdclient.DialFile(t.Context(), path, nbdclient.Options{Simple: true})
 	if err != nil {
 		t.Fatal(err)
 	}

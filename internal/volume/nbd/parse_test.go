@@ -28,26 +28,26 @@ func optionBytes(opt proto.Option, data string) []byte {
 	return append(b, data...)
 }
 
-func lengthened(s string) string {
+func lengthPrefixed(s string) string {
 	return string(binary.BigEndian.AppendUint32(nil, uint32(len(s)))) + s
 }
 
 // parsedOptionReply is one reply to an option.
-type answered struct {
+type parsedOptionReply struct {
 	opt  proto.Option
 	typ  proto.OptionReply
 	data string
 }
 
-func parseAnswers(t *testing.T, b []byte) []answered {
+func parseOptionReplies(t *testing.T, b []byte) []parsedOptionReply {
 	t.Helper()
-	var all []answered
+	var all []parsedOptionReply
 	for len(b) > 0 {
 		if len(b) < proto.OptionReplySize || binary.BigEndian.Uint64(b) != proto.OptionReplyMagic {
 			t.Fatalf("invalid option reply header %x", b)
 		}
 		n := int(binary.BigEndian.Uint32(b[16:]))
-		all = append(all, answered{
+		all = append(all, parsedOptionReply{
 			opt: proto.Option(binary.BigEndian.Uint32(b[8:])), typ: proto.OptionReply(binary.BigEndian.Uint32(b[12:])),
 			data: string(b[proto.OptionReplySize : proto.OptionReplySize+n]),
 		})
@@ -57,11 +57,11 @@ func parseAnswers(t *testing.T, b []byte) []answered {
 }
 
 // nullDevice is a 1 MiB device that completes every request immediately without doing anything.
-type nothing struct{}
+type nullDevice struct{}
 
-func (nothing) Size() int64              { return 1 << 20 }
-func (nothing) Submit(r *volume.Request) { r.Done(nil) }
-func (nothing) Extents(_, length int64, found func(int64, bool, bool) bool) error {
+func (nullDevice) Size() int64              { return 1 << 20 }
+func (nullDevice) Submit(r *volume.Request) { r.Done(nil) }
+func (nullDevice) Extents(_, length int64, found func(int64, bool, bool) bool) error {
 	found(length, true, true)
 	return nil
 }
@@ -69,7 +69,7 @@ func (nothing) Extents(_, length int64, found func(int64, bool, bool) bool) erro
 // negotiate sends the client's side of a handshake and returns the server's.
 func negotiate(client []byte) ([]byte, session, error) {
 	var out bytes.Buffer
-	h := negotiator{r: bufio.NewReader(bytes.NewReader(client)), w: &out, export: "disk", device: nothing{}, stopping: func() bool { return false }}
+	h := negotiator{r: bufio.NewReader(bytes.NewReader(client)), w: &out, export: "disk", device: nullDevice{}, stopping: func() bool { return false }}
 	s, err := h.run()
 	return out.Bytes(), s, err
 }
@@ -80,7 +80,7 @@ var clientFlags = []byte{0, 0, 0, proto.FlagFixedNewstyle | proto.FlagNoZeroes}
 
 func TestOptions(t *testing.T) {
 	const noInfo, oneName = "\x00\x00", "\x00\x01\x00\x01"
-	query := lengthened("disk") + "\x00\x00\x00\x02" + lengthened("qemu:dirty-bitmap:x") + lengthened("base:allocation")
+	query := lengthPrefixed("disk") + "\x00\x00\x00\x02" + lengthPrefixed("qemu:dirty-bitmap:x") + lengthPrefixed("base:allocation")
 	ack := proto.RepAck
 	for name, tc := range map[string]struct {
 		options [][]byte
@@ -88,37 +88,37 @@ func TestOptions(t *testing.T) {
 	}{
 		"list":                               {[][]byte{optionBytes(proto.OptList, "")}, []proto.OptionReply{proto.RepServer, ack}},
 		"list with data":                     {[][]byte{optionBytes(proto.OptList, "x")}, []proto.OptionReply{proto.RepErrInvalid}},
-		"info":                               {[][]byte{optionBytes(proto.OptInfo, lengthened("disk")+noInfo)}, []proto.OptionReply{proto.RepInfo, proto.RepInfo, ack}},
-		"info with name":                     {[][]byte{optionBytes(proto.OptInfo, lengthened("")+oneName)}, []proto.OptionReply{proto.RepInfo, proto.RepInfo, proto.RepInfo, ack}},
-		"info for an unknown export":         {[][]byte{optionBytes(proto.OptInfo, lengthened("tape")+noInfo)}, []proto.OptionReply{proto.RepErrUnknown}},
+		"info":                               {[][]byte{optionBytes(proto.OptInfo, lengthPrefixed("disk")+noInfo)}, []proto.OptionReply{proto.RepInfo, proto.RepInfo, ack}},
+		"info with name":                     {[][]byte{optionBytes(proto.OptInfo, lengthPrefixed("")+oneName)}, []proto.OptionReply{proto.RepInfo, proto.RepInfo, proto.RepInfo, ack}},
+		"info for an unknown export":         {[][]byte{optionBytes(proto.OptInfo, lengthPrefixed("tape")+noInfo)}, []proto.OptionReply{proto.RepErrUnknown}},
 		"info, name too long":                {[][]byte{optionBytes(proto.OptInfo, "\x00\x00\x00\x05disk")}, []proto.OptionReply{proto.RepErrInvalid}},
-		"info, too few requests":             {[][]byte{optionBytes(proto.OptInfo, lengthened("disk")+"\x00\x02\x00\x00")}, []proto.OptionReply{proto.RepErrInvalid}},
-		"info, trailing data":                {[][]byte{optionBytes(proto.OptInfo, lengthened("disk")+noInfo+"x")}, []proto.OptionReply{proto.RepErrInvalid}},
+		"info, too few requests":             {[][]byte{optionBytes(proto.OptInfo, lengthPrefixed("disk")+"\x00\x02\x00\x00")}, []proto.OptionReply{proto.RepErrInvalid}},
+		"info, trailing data":                {[][]byte{optionBytes(proto.OptInfo, lengthPrefixed("disk")+noInfo+"x")}, []proto.OptionReply{proto.RepErrInvalid}},
 		"info, empty":                        {[][]byte{optionBytes(proto.OptInfo, "")}, []proto.OptionReply{proto.RepErrInvalid}},
-		"go to an unknown export, then list": {[][]byte{optionBytes(proto.OptGo, lengthened("tape")+noInfo), optionBytes(proto.OptList, "")}, []proto.OptionReply{proto.RepErrUnknown, proto.RepServer, ack}},
+		"go to an unknown export, then list": {[][]byte{optionBytes(proto.OptGo, lengthPrefixed("tape")+noInfo), optionBytes(proto.OptList, "")}, []proto.OptionReply{proto.RepErrUnknown, proto.RepServer, ack}},
 		"TLS":                                {[][]byte{optionBytes(proto.OptStartTLS, "")}, []proto.OptionReply{proto.RepErrUnsup}},
 		"unknown option":                     {[][]byte{optionBytes(4711, "some data")}, []proto.OptionReply{proto.RepErrUnsup}},
 		"option too long, then list":         {[][]byte{optionBytes(proto.OptInfo, strings.Repeat("x", maxOption+1)), optionBytes(proto.OptList, "")}, []proto.OptionReply{proto.RepErrTooBig, proto.RepServer, ack}},
 		"structured reply":                   {[][]byte{optionBytes(proto.OptStructuredReply, "")}, []proto.OptionReply{ack}},
 		"structured reply with data":         {[][]byte{optionBytes(proto.OptStructuredReply, "x")}, []proto.OptionReply{proto.RepErrInvalid}},
-		"list all contexts":                  {[][]byte{optionBytes(proto.OptListMetaContext, lengthened("")+"\x00\x00\x00\x00")}, []proto.OptionReply{proto.RepMetaContext, ack}},
-		"list a namespace":                   {[][]byte{optionBytes(proto.OptListMetaContext, lengthened("")+"\x00\x00\x00\x01"+lengthened("base:"))}, []proto.OptionReply{proto.RepMetaContext, ack}},
-		"list another namespace":             {[][]byte{optionBytes(proto.OptListMetaContext, lengthened("")+"\x00\x00\x00\x01"+lengthened("qemu:"))}, []proto.OptionReply{ack}},
+		"list all contexts":                  {[][]byte{optionBytes(proto.OptListMetaContext, lengthPrefixed("")+"\x00\x00\x00\x00")}, []proto.OptionReply{proto.RepMetaContext, ack}},
+		"list a namespace":                   {[][]byte{optionBytes(proto.OptListMetaContext, lengthPrefixed("")+"\x00\x00\x00\x01"+lengthPrefixed("base:"))}, []proto.OptionReply{proto.RepMetaContext, ack}},
+		"list another namespace":             {[][]byte{optionBytes(proto.OptListMetaContext, lengthPrefixed("")+"\x00\x00\x00\x01"+lengthPrefixed("qemu:"))}, []proto.OptionReply{ack}},
 		"set too early":                      {[][]byte{optionBytes(proto.OptSetMetaContext, query)}, []proto.OptionReply{proto.RepErrInvalid}},
 		"set":                                {[][]byte{optionBytes(proto.OptStructuredReply, ""), optionBytes(proto.OptSetMetaContext, query)}, []proto.OptionReply{ack, proto.RepMetaContext, ack}},
-		"set a namespace":                    {[][]byte{optionBytes(proto.OptStructuredReply, ""), optionBytes(proto.OptSetMetaContext, lengthened("")+"\x00\x00\x00\x01"+lengthened("base:"))}, []proto.OptionReply{ack, ack}},
-		"set on an unknown export":           {[][]byte{optionBytes(proto.OptStructuredReply, ""), optionBytes(proto.OptSetMetaContext, lengthened("tape")+query[8:])}, []proto.OptionReply{ack, proto.RepErrUnknown}},
-		"query without namespace":            {[][]byte{optionBytes(proto.OptListMetaContext, lengthened("")+"\x00\x00\x00\x01"+lengthened("base"))}, []proto.OptionReply{proto.RepErrInvalid}},
-		"4 billion queries":                  {[][]byte{optionBytes(proto.OptListMetaContext, lengthened("")+"\xff\xff\xff\xff")}, []proto.OptionReply{proto.RepErrInvalid}},
+		"set a namespace":                    {[][]byte{optionBytes(proto.OptStructuredReply, ""), optionBytes(proto.OptSetMetaContext, lengthPrefixed("")+"\x00\x00\x00\x01"+lengthPrefixed("base:"))}, []proto.OptionReply{ack, ack}},
+		"set on an unknown export":           {[][]byte{optionBytes(proto.OptStructuredReply, ""), optionBytes(proto.OptSetMetaContext, lengthPrefixed("tape")+query[8:])}, []proto.OptionReply{ack, proto.RepErrUnknown}},
+		"query without namespace":            {[][]byte{optionBytes(proto.OptListMetaContext, lengthPrefixed("")+"\x00\x00\x00\x01"+lengthPrefixed("base"))}, []proto.OptionReply{proto.RepErrInvalid}},
+		"4 billion queries":                  {[][]byte{optionBytes(proto.OptListMetaContext, lengthPrefixed("")+"\xff\xff\xff\xff")}, []proto.OptionReply{proto.RepErrInvalid}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			client := slices.Concat(clientFlags, slices.Concat(tc.options...), optionBytes(proto.OptAbort, "ignored"))
 			out, _, err := negotiate(client)
-			if err != errLeft {
+			if err != errAborted {
 				t.Fatalf("after abort: %v", err)
 			}
 			var got []proto.OptionReply
-			for _, a := range parseAnswers(t, out[greetingSize:]) {
+			for _, a := range parseOptionReplies(t, out[greetingSize:]) {
 				got = append(got, a.typ)
 			}
 			if want := append(tc.want, ack); !slices.Equal(got, want) {
@@ -129,12 +129,12 @@ func TestOptions(t *testing.T) {
 }
 
 func TestContextsMustBeSelectedLast(t *testing.T) {
-	set := optionBytes(proto.OptSetMetaContext, lengthened("")+"\x00\x00\x00\x01"+lengthened(proto.BaseAllocation))
-	bad := optionBytes(proto.OptSetMetaContext, lengthened("tape")+"\x00\x00\x00\x00")
-	none := optionBytes(proto.OptSetMetaContext, lengthened("")+"\x00\x00\x00\x00")
-	list := optionBytes(proto.OptListMetaContext, lengthened("disk")+"\x00\x00\x00\x00")
-	named := optionBytes(proto.OptGo, lengthened("disk")+"\x00\x00")
-	structured, gone := optionBytes(proto.OptStructuredReply, ""), optionBytes(proto.OptGo, lengthened("")+"\x00\x00")
+	set := optionBytes(proto.OptSetMetaContext, lengthPrefixed("")+"\x00\x00\x00\x01"+lengthPrefixed(proto.BaseAllocation))
+	bad := optionBytes(proto.OptSetMetaContext, lengthPrefixed("tape")+"\x00\x00\x00\x00")
+	none := optionBytes(proto.OptSetMetaContext, lengthPrefixed("")+"\x00\x00\x00\x00")
+	list := optionBytes(proto.OptListMetaContext, lengthPrefixed("disk")+"\x00\x00\x00\x00")
+	named := optionBytes(proto.OptGo, lengthPrefixed("disk")+"\x00\x00")
+	structured, gone := optionBytes(proto.OptStructuredReply, ""), optionBytes(proto.OptGo, lengthPrefixed("")+"\x00\x00")
 	for name, tc := range map[string]struct {
 		options []byte
 		want    session
@@ -166,7 +166,7 @@ func TestStoppingRefusesOptions(t *testing.T) {
 		want   []proto.OptionReply
 	}{
 		"list":        {optionBytes(proto.OptList, ""), []proto.OptionReply{proto.RepErrShutdown}},
-		"go":          {optionBytes(proto.OptGo, lengthened("disk")+"\x00\x00"), []proto.OptionReply{proto.RepErrShutdown}},
+		"go":          {optionBytes(proto.OptGo, lengthPrefixed("disk")+"\x00\x00"), []proto.OptionReply{proto.RepErrShutdown}},
 		"unknown":     {optionBytes(4711, ""), []proto.OptionReply{proto.RepErrShutdown}},
 		"abort":       {optionBytes(proto.OptAbort, ""), []proto.OptionReply{proto.RepAck}},
 		"export name": {optionBytes(proto.OptExportName, "disk"), nil},
@@ -175,13 +175,13 @@ func TestStoppingRefusesOptions(t *testing.T) {
 			var out bytes.Buffer
 			h := negotiator{
 				r: bufio.NewReader(bytes.NewReader(slices.Concat(clientFlags, tc.option))), w: &out,
-				export: "disk", device: nothing{}, stopping: func() bool { return true },
+				export: "disk", device: nullDevice{}, stopping: func() bool { return true },
 			}
 			if _, err := h.run(); err == nil {
 				t.Error("the transmission phase began")
 			}
 			var got []proto.OptionReply
-			for _, a := range parseAnswers(t, out.Bytes()[greetingSize:]) {
+			for _, a := range parseOptionReplies(t, out.Bytes()[greetingSize:]) {
 				got = append(got, a.typ)
 			}
 			if !slices.Equal(got, tc.want) {
@@ -193,7 +193,7 @@ func TestStoppingRefusesOptions(t *testing.T) {
 
 // stopper is a device that stops its server on the first request.
 type stopper struct {
-	nothing
+	nullDevice
 	server    *Server
 	submitted int
 }
@@ -201,14 +201,14 @@ type stopper struct {
 func (d *stopper) Submit(r *volume.Request) {
 	d.submitted++
 	close(d.server.stopping)
-	d.nothing.Submit(r)
+	d.nullDevice.Submit(r)
 }
 
 func TestProvisionEndsWhenTheServerStops(t *testing.T) {
 	s := &Server{stopping: make(chan struct{})}
 	d := &stopper{server: s}
-	buf := make([]byte, provisionPiece)
-	r := &request{dev: volume.Request{Len: 2 * provisionPiece}, buf: &buf}
+	buf := make([]byte, provisionChunkSize)
+	r := &request{dev: volume.Request{Len: 2 * provisionChunkSize}, buf: &buf}
 	if err := (&conn{server: s, device: d}).provision(r); err != volume.ErrClosed || d.submitted != 1 {
 		t.Errorf("%v after %d requests", err, d.submitted)
 	}
@@ -223,7 +223,7 @@ func TestClippedMessage(t *testing.T) {
 		"nul\x00in between": "nulin between",
 		"not \xff UTF-8":    "not  UTF-8",
 	} {
-		if got := clipped(in); got != want {
+		if got := sanitizeMessage(in); got != want {
 			t.Errorf("%q becomes %q, want %q", in, got, want)
 		}
 	}
@@ -243,16 +243,16 @@ func TestExportNamePadding(t *testing.T) {
 }
 
 func FuzzHandshake(f *testing.F) {
-	f.Add(slices.Concat(clientFlags, optionBytes(proto.OptGo, lengthened("disk")+"\x00\x01\x00\x03")))
+	f.Add(slices.Concat(clientFlags, optionBytes(proto.OptGo, lengthPrefixed("disk")+"\x00\x01\x00\x03")))
 	f.Add(slices.Concat(clientFlags, optionBytes(proto.OptStructuredReply, ""),
-		optionBytes(proto.OptSetMetaContext, lengthened("")+"\x00\x00\x00\x01"+lengthened(proto.BaseAllocation)),
+		optionBytes(proto.OptSetMetaContext, lengthPrefixed("")+"\x00\x00\x00\x01"+lengthPrefixed(proto.BaseAllocation)),
 		optionBytes(proto.OptExportName, "")))
 	f.Add(slices.Concat(clientFlags, optionBytes(proto.OptList, ""), optionBytes(proto.OptAbort, "")))
 	for _, opt := range []proto.Option{proto.OptInfo, proto.OptGo, proto.OptListMetaContext, proto.OptSetMetaContext} {
 		f.Add(slices.Concat(clientFlags, optionBytes(proto.OptStructuredReply, ""),
-			optionBytes(opt, lengthened("disk")+"\x00\x02\x00\x01\x00\x03"),
-			optionBytes(opt, lengthened("disk")+"\x00\x00\x00\x02"+lengthened("base:")+lengthened("qemu:allocation-depth")),
-			optionBytes(opt, "\xff\xff\xff\xffdisk"), optionBytes(proto.OptGo, lengthened("disk")+"\x00\x00")))
+			optionBytes(opt, lengthPrefixed("disk")+"\x00\x02\x00\x01\x00\x03"),
+			optionBytes(opt, lengthPrefixed("disk")+"\x00\x00\x00\x02"+lengthPrefixed("base:")+lengthPrefixed("qemu:allocation-depth")),
+			optionBytes(opt, "\xff\xff\xff\xffdisk"), optionBytes(proto.OptGo, lengthPrefixed("disk")+"\x00\x00")))
 	}
 	f.Add(slices.Concat(clientFlags, optionBytes(proto.OptStartTLS, ""), optionBytes(11, "x"), optionBytes(proto.OptExportName, "disk")))
 	f.Fuzz(func(t *testing.T, client []byte) {
@@ -265,7 +265,7 @@ func FuzzHandshake(f *testing.F) {
 		}
 		// The reply to OptExportName has a different format and comes last.
 		if err != nil {
-			parseAnswers(t, out[greetingSize:])
+			parseOptionReplies(t, out[greetingSize:])
 		}
 	})
 }
@@ -291,7 +291,7 @@ func FuzzTransmission(f *testing.F) {
 		f.Add(b, false)
 	}
 	f.Fuzz(func(t *testing.T, requests []byte, structured bool) {
-		s := &Server{opts: Options{Device: nothing{}}, log: slog.New(slog.DiscardHandler), stopping: make(chan struct{})}
+		s := &Server{opts: Options{Device: nullDevice{}}, log: slog.New(slog.DiscardHandler), stopping: make(chan struct{})}
 		ours, theirs := socketPair(t)
 		c := newConn(s, 1, ours)
 		c.session = session{structured: structured, allocation: structured}
@@ -306,10 +306,10 @@ func FuzzTransmission(f *testing.F) {
 		}()
 		_ = c.transmit()
 		_ = ours.Close()
-		if c.flying != 0 || c.bytes != 0 {
-			t.Errorf("%d requests with %d bytes were not released", c.flying, c.bytes)
+		if c.inFlight != 0 || c.bytes != 0 {
+			t.Errorf("%d requests with %d bytes were not released", c.inFlight, c.bytes)
 		}
-		checkAnswers(t, <-answers, wholeRequests(requests), structured)
+		checkReplies(t, <-answers, wholeRequests(requests), structured)
 	})
 }
 
@@ -355,7 +355,7 @@ func wholeRequests(b []byte) []proto.Request {
 
 // checkReplies expects the replies in request order, because nullDevice completes requests
 // immediately.
-func checkAnswers(t *testing.T, b []byte, requests []proto.Request, structured bool) {
+func checkReplies(t *testing.T, b []byte, requests []proto.Request, structured bool) {
 	t.Helper()
 	for _, h := range requests {
 		if len(b) < proto.SimpleReplySize {
@@ -388,8 +388,8 @@ func checkAnswers(t *testing.T, b []byte, requests []proto.Request, structured b
 
 // TestPartialReplyIsFinishedFirst checks that the remainder of a partially written reply is sent
 // before the next reply, even if the writer had already dequeued that one.
-func TestRestComesFirst(t *testing.T) {
-	s := &Server{opts: Options{Device: nothing{}}, log: slog.New(slog.DiscardHandler), stopping: make(chan struct{})}
+func TestPartialReplyIsFinishedFirst(t *testing.T) {
+	s := &Server{opts: Options{Device: nullDevice{}}, log: slog.New(slog.DiscardHandler), stopping: make(chan struct{})}
 	ours, theirs := socketPair(t)
 	c := newConn(s, 1, ours)
 	var wg sync.WaitGroup
@@ -455,7 +455,7 @@ func TestStatusAnswer(t *testing.T) {
 		"more than 32 bits":             {1 << 31, false, []extent{{1 << 40, true, true}, {512, false, false}}, []uint32{maxExtentLen, 3}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			a := newStatusAnswer(nil, tc.length, tc.one)
+			a := newStatusReply(nil, tc.length, tc.one)
 			for _, e := range tc.found {
 				if !a.add(e.n, e.hole, e.zero) {
 					break

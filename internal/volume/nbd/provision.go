@@ -3,7 +3,7 @@ package nbd
 import "github.com/argon-cluster/argon/internal/volume"
 
 // provisionChunkSize is the number of zero bytes written per device request.
-const provisionPiece = 1 << 20
+const provisionChunkSize = 1 << 20
 
 // provision zeroes the request's range and keeps it allocated, for a write-zeroes request with
 // NBD_CMD_FLAG_NO_HOLE. It writes actual zeros, because the store would punch a hole for a zero
@@ -21,7 +21,7 @@ func (c *conn) provision(r *request) error {
 		w.Data = zeros[:w.Len]
 		c.device.Submit(&w)
 		err := <-done
-		r.dev.Kept = r.dev.Kept || w.Kept // A retained buffer is only read, so the next chunk can reuse it.
+		r.dev.Retained = r.dev.Retained || w.Retained // A retained buffer is only read, so the next chunk can reuse it.
 		if err != nil {
 			return err
 		}

@@ -27,7 +27,7 @@ func appendReply(b []byte, structured bool, r reply) []byte {
 	case !structured:
 		return appendSimple(b, r)
 	case r.errno != 0:
-		message := clipped(r.message)
+		message := sanitizeMessage(r.message)
 		b = appendChunk(b, proto.ReplyError, r.cookie, 6+len(message))
 		b = binary.BigEndian.AppendUint32(b, uint32(r.errno))
 		b = binary.BigEndian.AppendUint16(b, uint16(len(message)))
@@ -45,7 +45,7 @@ func appendReply(b []byte, structured bool, r reply) []byte {
 
 // sanitizeMessage truncates a message and makes it valid UTF-8 without NUL bytes, as clients
 // require.
-func clipped(message string) string {
+func sanitizeMessage(message string) string {
 	message = message[:min(len(message), maxMessage)]
 	return strings.ReplaceAll(strings.ToValidUTF8(message, ""), "\x00", "")
 }

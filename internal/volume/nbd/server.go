@@ -22,13 +22,13 @@ const (
 	// it bounds the server's memory.
 	maxConns = 64
 	// handshakeTimeout is how long a client may take to select the export.
-	handshakeTime = 30 * time.Second
+	handshakeTimeout = 30 * time.Second
 	// replyDrainTimeout is how long a closing server waits for a client to read its outstanding
 	// replies.
-	answerTime = time.Second
+	replyDrainTimeout = time.Second
 	// acceptRetryDelay is the delay after a failed accept, such as one caused by too many open
 	// files.
-	acceptPause = 100 * time.Millisecond
+	acceptRetryDelay = 100 * time.Millisecond
 )
 
 // Options configures a Server.
@@ -48,10 +48,10 @@ type Options struct {
 	HangUp bool
 	// ObserveLatency is called with the device latency of each request. It may be called from any
 	// goroutine and must not block. May be nil.
-	Took func(op volume.Op, d time.Duration)
+	ObserveLatency func(op volume.Op, d time.Duration)
 	// ObserveWrite is called with the size of each write, under the same rules. May be nil.
-	Wrote func(bytes uint64)
-	Log   *slog.Logger
+	ObserveWrite func(bytes uint64)
+	Log          *slog.Logger
 }
 
 // Server serves one export on one socket.
@@ -155,7 +155,7 @@ func (s *Server) accept() {
 				return
 			}
 			select {
-			case <-time.After(acceptPause):
+			case <-time.After(acceptRetryDelay):
 			case <-s.stopping:
 				return
 			}
@@ -197,8 +197,8 @@ func (s *Server) remove(c *conn) {
 // all of its requests. The new client may be the successor of a killed one, or the same one
 // reconnecting, so writes that remain on the old connection must not overwrite newer ones. It
 // reports whether the server is still running.
-func (s *Server) settle(c *conn) bool {
-	for _, gone := range s.goneBefore(c.id) {
+func (s *Server) awaitStaleConns(c *conn) bool {
+	for _, gone := range s.disconnectedBefore(c.id) {
 		select {
 		case <-gone.done:
 		case <-s.stopping:
@@ -210,7 +210,7 @@ func (s *Server) settle(c *conn) bool {
 
 // disconnectedBefore returns the disconnected connections that were accepted before id. It excludes
 // later ones, so that no two connections wait for each other.
-func (s *Server) goneBefore(id uint64) []*conn {
+func (s *Server) disconnectedBefore(id uint64) []*conn {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var gone []*conn

@@ -17,7 +17,7 @@ const stuckAfter = 100 * time.Millisecond
 // Watchdog monitors the worker that owns reading from a connection while it runs an operation that
 // is not expected to block on the disk. If the operation does block, another worker must take over
 // reading. Only the current owner may call Begin.
-type Turn struct {
+type Watchdog struct {
 	lost  func() // hands read ownership to another worker
 	timer *time.Timer
 
@@ -28,22 +28,22 @@ type Turn struct {
 }
 
 // New returns a Watchdog. lost is called from another goroutine when a worker loses read ownership.
-func New(lost func()) *Turn {
-	t := &Turn{lost: lost}
+func New(lost func()) *Watchdog {
+	t := &Watchdog{lost: lost}
 	// The callback uses t.timer, so it must not fire before the assignment.
-	t.timer = time.AfterFunc(math.MaxInt64, t.look)
+	t.timer = time.AfterFunc(math.MaxInt64, t.check)
 	return t
 }
 
 // Begin marks the start of an operation. The result must be passed to End.
-func (t *Turn) Begin() (mark uint64) {
+func (t *Watchdog) Begin() (mark uint64) {
 	mark = t.step.Add(1)
 	t.watch()
 	return mark
 }
 
 // End marks the end of an operation and reports whether the worker still owns reading.
-func (t *Turn) End(mark uint64) (kept bool) {
+func (t *Watchdog) End(mark uint64) (kept bool) {
 	if kept = t.step.CompareAndSwap(mark, mark+1); !kept {
 		t.stuck.Add(-1)
 	}
@@ -52,16 +52,16 @@ func (t *Turn) End(mark uint64) (kept bool) {
 
 // Stuck reports whether a worker that lost ownership is still blocked. The next operation would
 // probably block too, so the current owner should leave disk I/O to other workers.
-func (t *Turn) Stuck() bool { return t.stuck.Load() > 0 }
+func (t *Watchdog) Stuck() bool { return t.stuck.Load() > 0 }
 
 // watch starts the timer unless it is running. The timer does not run while the connection is idle.
-func (t *Turn) watch() {
+func (t *Watchdog) watch() {
 	if t.watching.CompareAndSwap(false, true) {
 		t.timer.Reset(stuckAfter)
 	}
 }
 
-func (t *Turn) look() {
+func (t *Watchdog) check() {
 	s := t.step.Load()
 	under := s%2 == 1
 	if under && s == t.seen && t.step.CompareAndSwap(s, s+1) {
@@ -80,4 +80,4 @@ func (t *Turn) look() {
 }
 
 // Stop stops the watchdog.
-func (t *Turn) Stop() { t.timer.Stop() }
+func (t *Watchdog) Stop() { t.timer.Stop() }

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-func TestTurn(t *testing.T) {
+func TestWatchdog(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var losses atomic.Int32
 		turn := New(func() { losses.Add(1) })

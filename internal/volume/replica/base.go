@@ -19,7 +19,7 @@ func (s *Store) base(ref layer.BaseRef) (layer.Base, error) {
 		}
 		return base, nil
 	}
-	for _, r := range s.of(ref.Volume) {
+	for _, r := range s.replicasOf(ref.Volume) {
 		if v, err := r.openSnapshot(ref.Snapshot); err == nil {
 			return v, nil
 		}
@@ -35,7 +35,7 @@ func closeBase(b layer.Base) error {
 }
 
 // replicasOf returns the local replicas of a volume.
-func (s *Store) of(volumeID string) []*Replica {
+func (s *Store) replicasOf(volumeID string) []*Replica {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var list []*Replica

@@ -51,17 +51,17 @@ func (w *striper) check(sector int64) error {
 		err = w.s.ReadAt(p, sector*512)
 	}
 	if got := binary.LittleEndian.Uint64(p); err == nil && got != w.want[sector] {
-		return &wrong{sector, got, w.want[sector]}
+		return &mismatchError{sector, got, w.want[sector]}
 	}
 	return err
 }
 
-type wrong struct {
+type mismatchError struct {
 	sector    int64
 	got, want uint64
 }
 
-func (e *wrong) Error() string { return "sector differs from the written data" }
+func (e *mismatchError) Error() string { return "sector differs from the written data" }
 
 // TestConcurrentMaintenance writes to the same blocks concurrently while snapshots are created and
 // deleted, layers are compacted, and the replica is flattened.
@@ -80,7 +80,7 @@ func TestConcurrentMaintenance(t *testing.T) {
 	defer func() { d.must(store.Close()) }()
 	_, err = store.Create(replica.CreateSpec{VolumeID: "v", ReplicaID: 1, Size: stripedSize, Base: layer.BaseRef{Image: "i"}})
 	d.must(err)
-	r, s := d.get("v"), d.open2("v", 1)
+	r, s := d.get("v"), d.openSession("v", 1)
 	var writers sync.WaitGroup
 	workers := make([]*striper, stripes)
 	errs := make([]error, stripes)

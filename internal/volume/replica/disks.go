@@ -9,7 +9,7 @@ import (
 )
 
 // Manager manages a set of replicas. It is implemented by Store and Disks.
-type Keeper interface {
+type Manager interface {
 	Get(volumeID string, replicaID uint32) (*Replica, error)
 	List() []Info
 	Create(CreateSpec) (Info, error)

@@ -70,7 +70,7 @@ func hello(epoch uint64) []byte {
 }
 
 // memDir returns a temporary directory, in memory if possible.
-func memory(t *testing.T) string {
+func memDir(t *testing.T) string {
 	dir, err := os.MkdirTemp("/dev/shm", "argon-fuzz-")
 	if err != nil {
 		return t.TempDir()
@@ -107,7 +107,7 @@ func FuzzFrames(f *testing.F) {
 		if len(b) > 8*64 {
 			return
 		}
-		opts := replica.Options{FS: layer.OS{}, Dir: memory(t), ClusterID: "c", BootID: "b", Log: slog.New(slog.DiscardHandler)}
+		opts := replica.Options{FS: layer.OS{}, Dir: memDir(t), ClusterID: "c", BootID: "b", Log: slog.New(slog.DiscardHandler)}
 		store, err := replica.Open(opts)
 		if err != nil {
 			t.Fatal(err)
@@ -116,7 +116,7 @@ func FuzzFrames(f *testing.F) {
 			t.Fatal(err)
 		}
 		frames, n := script(b)
-		converse(t, store, append(hello(1), frames...), 1+n)
+		runSession(t, store, append(hello(1), frames...), 1+n)
 		if err := store.Close(); err != nil {
 			t.Logf("close: %v", err) // a replica may have been marked as failed
 		}
@@ -125,7 +125,7 @@ func FuzzFrames(f *testing.F) {
 		}
 		ping := make([]byte, wire.HeaderSize)
 		wire.Header{Verb: wire.Ping}.Put(ping)
-		if got := converse(t, store, append(hello(2), ping...), 2); got != 2 {
+		if got := runSession(t, store, append(hello(2), ping...), 2); got != 2 {
 			t.Errorf("got %d replies to a hello and a ping, want 2", got)
 		}
 		if err := store.Close(); err != nil {
@@ -136,7 +136,7 @@ func FuzzFrames(f *testing.F) {
 
 // runSession sends a session's frames, checks that the replies are well formed, and returns how
 // many arrived before the server closed the connection, up to requests.
-func converse(t *testing.T, store *replica.Store, session []byte, requests int) (answers int) {
+func runSession(t *testing.T, store *replica.Store, session []byte, requests int) (answers int) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()

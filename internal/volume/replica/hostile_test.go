@@ -41,7 +41,7 @@ func TestPrimaryCannotChangeTheBaseOfAClone(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			d := newDisk(t)
-			parent := d.open2("v", 1)
+			parent := d.openSession("v", 1)
 			d.must(parent.Resize(2 * region))
 			d.write(parent, 0, 'a', 1)
 			d.must(parent.Snapshot(1, 2))
@@ -51,7 +51,7 @@ func TestPrimaryCannotChangeTheBaseOfAClone(t *testing.T) {
 			if err := tt.attack(d, parent); !errors.Is(err, tt.want) {
 				t.Errorf("got %v, want %v", err, tt.want)
 			}
-			if !d.holds(d.open2("clone", 1), 0, 'a') {
+			if !d.holds(d.openSession("clone", 1), 0, 'a') {
 				t.Error("the clone has changed")
 			}
 		})

@@ -22,7 +22,7 @@ func (d *disk) get(volumeID string) *replica.Replica {
 	return r
 }
 
-func (d *disk) open2(volumeID string, epoch uint64) *replica.Session {
+func (d *disk) openSession(volumeID string, epoch uint64) *replica.Session {
 	d.t.Helper()
 	s, _, err := d.get(volumeID).Seal(epoch)
 	d.must(err)
@@ -53,7 +53,7 @@ func (d *disk) untilDone(step func() (more bool, err error)) {
 
 func TestSnapshots(t *testing.T) {
 	d := newDisk(t)
-	s := d.open2("v", 1)
+	s := d.openSession("v", 1)
 	d.write(s, 0, 'a', 1)
 	d.must(s.Snapshot(1, 2))
 	d.must(s.Snapshot(1, 2)) // idempotent
@@ -67,7 +67,7 @@ func TestSnapshots(t *testing.T) {
 	d.write(s, 512, 'c', 3)
 	d.must(s.Flush())
 	d.powerCut()
-	s = d.open2("v", 2)
+	s = d.openSession("v", 2)
 
 	p := make([]byte, 1024)
 	for id, want := range map[uint32]string{1: "a\x00", 2: "b\x00"} {
@@ -113,7 +113,7 @@ func TestSnapshots(t *testing.T) {
 }
 
 // Retaking a snapshot leaves an unused layer behind.
-func TestTakenAnew(t *testing.T) {
+func TestRetakenSnapshotIsCompacted(t *testing.T) {
 	d := newDisk(t)
 	s, _ := d.seal(1)
 	r := d.get("v")
@@ -132,7 +132,7 @@ func TestTakenAnew(t *testing.T) {
 
 func TestTooManySnapshots(t *testing.T) {
 	d := newDisk(t)
-	s := d.open2("v", 1)
+	s := d.openSession("v", 1)
 	for id := range uint32(layer.MaxSnapshots) {
 		d.must(s.Snapshot(id+1, 2))
 	}
@@ -152,9 +152,9 @@ func TestTooManySnapshots(t *testing.T) {
 }
 
 // The space of deleted snapshots is reclaimed and the remaining data is unchanged.
-func TestSpaceComesBack(t *testing.T) {
+func TestSpaceIsReclaimed(t *testing.T) {
 	d := newDisk(t)
-	s, r := d.open2("v", 1), d.get("v")
+	s, r := d.openSession("v", 1), d.get("v")
 	fill := func(b byte, generation uint64) {
 		d.must(s.WriteAt(bytes.Repeat([]byte{b}, region/2), 0, generation, false))
 	}
@@ -192,7 +192,7 @@ func TestSpaceComesBack(t *testing.T) {
 // the snapshot.
 func clone(t *testing.T) *disk {
 	d := newDisk(t)
-	s := d.open2("v", 1)
+	s := d.openSession("v", 1)
 	d.write(s, 0, 'a', 1)
 	d.must(s.Snapshot(1, 2))
 	d.must(s.Flush())
@@ -204,11 +204,11 @@ func clone(t *testing.T) *disk {
 
 func TestClone(t *testing.T) {
 	d := clone(t)
-	w := d.open2("w", 1)
+	w := d.openSession("w", 1)
 	d.write(w, 512, 'c', 1)
 	check := func(when string) {
 		t.Helper()
-		w, v := d.open2("w", 9), d.open2("v", 9)
+		w, v := d.openSession("w", 9), d.openSession("v", 9)
 		if !d.holds(w, 0, 'a') || !d.holds(w, 512, 'c') || !d.holds(w, region, 0) || !d.holds(v, 0, 'b') || !d.holds(v, 512, 0) {
 			t.Errorf("%s: the clone or its origin has the wrong content", when)
 		}
@@ -217,7 +217,7 @@ func TestClone(t *testing.T) {
 	d.restart() // w may be opened before v
 	check("after a restart")
 	v := d.get("v")
-	_, berr := d.open2("v", 10).BeginSync(0, 20, 0)
+	_, berr := d.openSession("v", 10).BeginSync(0, 20, 0)
 	for what, err := range map[string]error{"forget": v.Forget(1), "remove": d.store.Remove("v", 1), "empty": berr} {
 		if !errors.Is(err, replica.ErrInUse) {
 			t.Errorf("%s, while a clone reads it: %v", what, err)
@@ -233,7 +233,7 @@ func TestClone(t *testing.T) {
 	d.must(err)
 	d.must(w.Flush())
 	d.powerCut()
-	w = d.open2("w", 11)
+	w = d.openSession("w", 11)
 	if !d.holds(w, 0, 'a') || !d.holds(w, 512, 'c') {
 		t.Error("flattened clone lost data")
 	}
@@ -263,13 +263,13 @@ func TestBaseGone(t *testing.T) {
 	if err := d.store.RemoveImage("image", func() error { return errors.New("removed") }); !errors.Is(err, replica.ErrInUse) {
 		t.Errorf("remove an image that is in use: %v", err)
 	}
-	s := d.open2("w", 1)
+	s := d.openSession("w", 1)
 	if !d.holds(s, 512, 'i') || !d.holds(s, 1024, 0) {
 		t.Error("replica does not start with the image's content")
 	}
 	d.must(d.fs.RemoveAll("/image"))
 	reopen()
-	s = d.open2("w", 2)
+	s = d.openSession("w", 2)
 	if err := s.ReadAt(make([]byte, 512), 0); !errors.Is(err, layer.ErrBase) {
 		t.Errorf("read without the base: %v", err)
 	}
@@ -291,7 +291,7 @@ func TestBaseGone(t *testing.T) {
 // If a layer's block table is damaged, all reads fail, because they could return stale data.
 func TestDamagedTableOfALayer(t *testing.T) {
 	d := newDisk(t)
-	s := d.open2("v", 1)
+	s := d.openSession("v", 1)
 	d.write(s, 0, 'a', 1)
 	d.must(s.Snapshot(1, 2))
 	d.write(s, 0, 'b', 2)
@@ -326,7 +326,7 @@ func TestDamagedTableOfALayer(t *testing.T) {
 
 func TestSums(t *testing.T) {
 	d := newDisk(t)
-	s := d.open2("v", 1)
+	s := d.openSession("v", 1)
 	d.must(s.Resize(2*region + 1024))
 	d.write(s, 0, 'a', 5)
 	sums := func(generation uint64) [3]wire.Sum {
@@ -372,7 +372,7 @@ func TestSums(t *testing.T) {
 	}
 	sums(8)
 	d.restart()
-	s = d.open2("v", 2)
+	s = d.openSession("v", 2)
 	if got := states(sums(8)); got != [3]uint8{same, same, same} {
 		t.Errorf("after a restart: %v", got)
 	}
@@ -393,9 +393,9 @@ func TestSums(t *testing.T) {
 
 // A replica was emptied, but that was never recorded. The next primary presents the old resync
 // base, which is no longer valid.
-func TestEmptiedIsLaterThanItsBase(t *testing.T) {
+func TestEmptiedReplicaRejectsOldResyncBase(t *testing.T) {
 	d := newDisk(t)
-	s := d.open2("v", 1)
+	s := d.openSession("v", 1)
 	d.write(s, 0, 'a', 5)
 	d.must(s.Snapshot(1, 10))
 	d.fs.FailSync = true
@@ -403,7 +403,7 @@ func TestEmptiedIsLaterThanItsBase(t *testing.T) {
 		t.Fatalf("flush with a failing sync: %v", err)
 	}
 	for epoch := range uint64(2) {
-		s = d.open2("v", epoch+2)
+		s = d.openSession("v", epoch+2)
 		if info, err := s.BeginSync(17, 9, 0); err != nil || !info.Emptied {
 			t.Errorf("in epoch %d: %+v, %v", epoch+2, info, err)
 		}

@@ -42,7 +42,7 @@ func (r *Replica) OpenSnapshot(id uint32) (*layer.View, error) {
 func (r *Replica) Forget(id uint32) error {
 	r.store.basing.Lock()
 	defer r.store.basing.Unlock()
-	if r.store.needed(r.Info().VolumeID, id) {
+	if r.store.usedAsBase(r.Info().VolumeID, id) {
 		return fmt.Errorf("delete snapshot %d: %w", id, ErrInUse)
 	}
 	return r.maintain(func() error {
@@ -51,7 +51,7 @@ func (r *Replica) Forget(id uint32) error {
 		}
 		r.ops.Lock()
 		defer r.ops.Unlock()
-		return r.files.Forget(id)
+		return r.files.DeleteSnapshot(id)
 	})
 }
 
@@ -65,7 +65,7 @@ func (r *Replica) maintain(do func() error) error {
 	if r.health(wire.Good) == wire.Failed {
 		return ErrFailed
 	}
-	return r.outcome("maintain layers", do())
+	return r.classifyError("maintain layers", do())
 }
 
 // Compactable reports whether Compact has work to do. A replica whose disk failed is not compacted,
@@ -126,7 +126,7 @@ func (r *Replica) Flatten(ctx context.Context) (more bool, err error) {
 func (r *Replica) copyDown() (whole bool, err error) {
 	r.ops.RLock()
 	defer r.ops.RUnlock()
-	if err := r.haveRoom(r.files.FlattenRoom()); err != nil {
+	if err := r.checkSpace(r.files.FlattenStepBytes()); err != nil {
 		return false, err
 	}
 	return r.files.CopyDown()
@@ -155,7 +155,7 @@ func (r *Replica) Usage() (used, snapshots uint64, err error) {
 
 // usedAsBase reports whether a snapshot of a volume is the base of a local replica. An id of 0
 // matches any snapshot.
-func (s *Store) needed(volumeID string, id uint32) bool {
+func (s *Store) usedAsBase(volumeID string, id uint32) bool {
 	return s.anyBase(func(b layer.BaseRef) bool { return b.Volume == volumeID && (id == 0 || b.Snapshot == id) })
 }
 
@@ -187,7 +187,7 @@ func (s *Store) anyBase(is func(layer.BaseRef) bool) bool {
 
 // inUse returns ErrInUse if another replica reads from one of the volume's snapshots.
 func (s *Store) inUse(volumeID string) error {
-	if s.needed(volumeID, 0) {
+	if s.usedAsBase(volumeID, 0) {
 		return fmt.Errorf("volume %s: %w", volumeID, ErrInUse)
 	}
 	return nil

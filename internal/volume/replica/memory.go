@@ -11,9 +11,9 @@ func bufferBytes(h wire.Header) int64 {
 	case wire.Revert: // It reads the whole range to verify it.
 		return h.Len
 	case wire.Sums: // It reads one region at a time.
-		return max(h.AnswerBytes(), wire.Grain)
+		return max(h.ResponseBytes(), wire.Grain)
 	}
-	return max(int64(h.Payload), h.AnswerBytes())
+	return max(int64(h.Payload), h.ResponseBytes())
 }
 
 // reserve waits until the peer's memory budget can cover a request. Reading from the connection
@@ -22,8 +22,8 @@ func (c *serverConn) reserve(j *job) error {
 	if c.memory == nil || j.head.Verb == wire.Ping {
 		return nil
 	}
-	n := int64(atOnce) // Pooled buffers count with their full size.
-	if need := bufferBytes(j.head); need > atOnce {
+	n := int64(maxInlineBytes) // Pooled buffers count with their full size.
+	if need := bufferBytes(j.head); need > maxInlineBytes {
 		n = max(need, largePayload)
 	}
 	if !c.memory.TryAcquire(n) {

@@ -39,11 +39,11 @@ type Replica struct {
 	// resync would leave the bad sectors in place.
 	unreadable atomic.Bool
 	// spaceBudget is the number of bytes that may be written before free space is checked again.
-	room atomic.Int64
+	spaceBudget atomic.Int64
 }
 
 // spaceCheckInterval is the maximum number of bytes written between two checks of free space.
-const roomStep = 16 << 20
+const spaceCheckInterval = 16 << 20
 
 // Info returns the replica's identity and state.
 func (r *Replica) Info() Info {
@@ -92,7 +92,7 @@ func (r *Replica) Seal(epoch uint64) (*Session, wire.Info, error) {
 			// Any session may write.
 			sb.Clean = false
 		})
-		if err = r.judge(err); err != nil {
+		if err = r.failOn(err); err != nil {
 			return nil, wire.Info{}, err
 		}
 	}
@@ -114,14 +114,14 @@ func (r *Replica) close() error {
 
 // failOn marks the replica as failed if err is not nil, and persists that if the disk still accepts
 // writes (I8).
-func (r *Replica) judge(err error) error {
+func (r *Replica) failOn(err error) error {
 	if err == nil || r.opts.Hooks.IgnoreFailure {
 		return nil
 	}
 	r.failure.Lock()
 	defer r.failure.Unlock()
 	if !r.failed.Swap(true) {
-		r.blame(err)
+		r.reportDiskError(err)
 		sb := r.files.Superblock()
 		r.opts.Log.Error("replica disk failed; taking replica out of use", "volume", sb.VolumeID, "replica", sb.ReplicaID, "err", err)
 		if uerr := r.files.Update(func(sb *layer.Superblock) { sb.Health = wire.Failed }); uerr != nil {
@@ -133,7 +133,7 @@ func (r *Replica) judge(err error) error {
 
 // reportDiskError calls Options.Failed for an error that affects the whole disk and not only this
 // replica.
-func (r *Replica) blame(err error) {
+func (r *Replica) reportDiskError(err error) {
 	if r.opts.Failed != nil && errors.Is(err, syscall.EIO) {
 		r.opts.Failed()
 	}
@@ -189,7 +189,7 @@ func (s *Session) run(op func(*Replica) error) error {
 }
 
 // doExclusive is like do, but excludes all other operations.
-func (s *Session) alone(op func(*Replica) error) error {
+func (s *Session) doExclusive(op func(*Replica) error) error {
 	defer s.r.store.owed.end(s.r.store.owed.begin())
 	s.r.ops.Lock()
 	defer s.r.ops.Unlock()
@@ -205,7 +205,7 @@ func (s *Session) ReadAt(p []byte, off int64) error {
 		if err := r.check(off, int64(len(p))); err != nil {
 			return err
 		}
-		if err := r.read(r.files.ReadAt(p, off)); err != nil {
+		if err := r.noteReadError(r.files.ReadAt(p, off)); err != nil {
 			return fmt.Errorf("read %d bytes at %d: %w", len(p), off, err)
 		}
 		return nil
@@ -213,12 +213,12 @@ func (s *Session) ReadAt(p []byte, off int64) error {
 }
 
 // noteReadError marks the replica as unreadable if err is a disk error. It returns err.
-func (r *Replica) read(err error) error {
+func (r *Replica) noteReadError(err error) error {
 	if err == nil || errors.Is(err, layer.ErrBase) || errors.Is(err, volume.ErrNoSnapshot) || errors.Is(err, volume.ErrDamaged) || errors.Is(err, volume.ErrRange) {
 		return err
 	}
 	if !r.unreadable.Swap(true) {
-		r.blame(err)
+		r.reportDiskError(err)
 		sb := r.files.Superblock()
 		r.opts.Log.Error("replica disk read failed", "volume", sb.VolumeID, "replica", sb.ReplicaID, "err", err)
 	}
@@ -240,11 +240,11 @@ func (s *Session) WriteThin(p []byte, off int64, generation uint64) error {
 
 // maxInlineBytes is the largest request that TryReadAt and TryWriteAt handle. Copying this much
 // memory takes no longer than waking a goroutine.
-const atOnce = 64 << 10
+const maxInlineBytes = 64 << 10
 
 // TryReadAt reads into p if it can do so without waiting for the disk. Otherwise done is false.
 func (s *Session) TryReadAt(p []byte, off int64) (done bool, err error) {
-	if len(p) > atOnce {
+	if len(p) > maxInlineBytes {
 		return false, nil
 	}
 	err = s.tryDo(func(r *Replica) error {
@@ -262,7 +262,7 @@ func (s *Session) TryReadAt(p []byte, off int64) (done bool, err error) {
 // first, space is available, and no partial page must be read. Otherwise done is false.
 func (s *Session) TryWriteAt(p []byte, off int64, generation uint64) (done bool, err error) {
 	n := int64(len(p))
-	if n == 0 || n > atOnce || (off|n)%pageSize != 0 {
+	if n == 0 || n > maxInlineBytes || (off|n)%pageSize != 0 {
 		return false, nil
 	}
 	err = s.do(func(r *Replica) error {
@@ -284,7 +284,7 @@ const pageSize = 4096
 func (s *Session) Zero(off, n int64, generation uint64, fua bool) error {
 	return s.do(func(r *Replica) error {
 		return r.change(off, n, generation, fua, func(generation uint64) error {
-			if err := r.haveRoom(r.files.CopyUp(off, n)); err != nil {
+			if err := r.checkSpace(r.files.CopyUp(off, n)); err != nil {
 				return err
 			}
 			return r.files.Zero(off, n, generation)
@@ -306,7 +306,7 @@ func (r *Replica) write(p []byte, off int64, generation uint64, fua bool) error 
 	}
 	n := int64(len(p))
 	return r.change(off, n, generation, fua, func(generation uint64) error {
-		if err := r.haveRoom(n + r.files.CopyUp(off, n)); err != nil {
+		if err := r.checkSpace(n + r.files.CopyUp(off, n)); err != nil {
 			return err
 		}
 		return r.files.Write(p, off, generation)
@@ -316,7 +316,7 @@ func (r *Replica) write(p []byte, off int64, generation uint64, fua bool) error 
 func (r *Replica) writeThin(p []byte, off int64, generation uint64, fua bool) error {
 	n := int64(len(p))
 	return r.change(off, n, generation, fua, func(generation uint64) error {
-		if err := r.haveRoom(layer.DataBytes(p, off) + r.files.CopyUp(off, n)); err != nil {
+		if err := r.checkSpace(layer.DataBytes(p, off) + r.files.CopyUp(off, n)); err != nil {
 			return err
 		}
 		return r.files.WriteThin(p, off, generation)
@@ -340,7 +340,7 @@ func (r *Replica) change(off, n int64, generation uint64, fua bool, op func(gene
 		return r.sync()
 	}
 	if err != nil {
-		return r.outcome(fmt.Sprintf("write %d bytes at %d", n, off), err)
+		return r.classifyError(fmt.Sprintf("write %d bytes at %d", n, off), err)
 	}
 	return nil
 }
@@ -348,17 +348,17 @@ func (r *Replica) change(off, n int64, generation uint64, fua bool, op func(gene
 // classifyError handles the error of a modification. A full disk, an unreadable base, and
 // corruption that was detected in time do not affect the replica's data. Other errors fail the
 // replica.
-func (r *Replica) outcome(what string, err error) error {
+func (r *Replica) classifyError(what string, err error) error {
 	switch {
 	case err == nil:
 		return nil
 	case errors.Is(err, volume.ErrNoSpace), layer.IsFull(err):
-		r.room.Store(0)
+		r.spaceBudget.Store(0)
 		return fmt.Errorf("%s: %w", what, volume.ErrNoSpace)
 	case errors.Is(err, layer.ErrBase), errors.Is(err, volume.ErrNoSnapshot), errors.Is(err, volume.ErrDamaged):
 		return fmt.Errorf("%s: %w", what, err)
 	}
-	return r.judge(err)
+	return r.failOn(err)
 }
 
 // Changed sets a bit for each grain of the range that may have been written in generation since or
@@ -370,7 +370,7 @@ func (s *Session) Changed(since uint64, off, n, grain int64, bits []byte) error 
 			return err
 		}
 		if since == 0 {
-			return r.read(r.files.HasData(off, n, grain, bits))
+			return r.noteReadError(r.files.HasData(off, n, grain, bits))
 		}
 		r.files.Changed(since, off, n, grain, bits)
 		return nil
@@ -410,7 +410,7 @@ func (r *Replica) sync() error {
 		return nil
 	}
 	r.syncs.Add(1)
-	return r.judge(r.files.SyncData())
+	return r.failOn(r.files.SyncData())
 }
 
 // BeginSync marks the replica as untrusted before a resync from the primary. size is the volume's
@@ -460,7 +460,7 @@ func (s *Session) BeginSync(base, generation uint64, size int64) (wire.Info, err
 	} else if err = r.files.Update(begin); err == nil {
 		err = r.files.Resize(size)
 	}
-	if err = r.outcome("begin resync", err); err != nil {
+	if err = r.classifyError("begin resync", err); err != nil {
 		return wire.Info{}, err
 	}
 	r.failed.Store(false)
@@ -476,7 +476,7 @@ func (s *Session) EndSync() error {
 		if err := r.sync(); err != nil {
 			return err
 		}
-		return r.judge(r.files.Update(func(sb *layer.Superblock) { sb.Health = wire.Good }))
+		return r.failOn(r.files.Update(func(sb *layer.Superblock) { sb.Health = wire.Good }))
 	})
 }
 
@@ -497,7 +497,7 @@ func (s *Session) Close(clean bool) error {
 	if err := r.sync(); err != nil {
 		return err
 	}
-	return r.judge(r.files.Update(func(sb *layer.Superblock) { sb.Clean = sb.Health == wire.Good }))
+	return r.failOn(r.files.Update(func(sb *layer.Superblock) { sb.Clean = sb.Health == wire.Good }))
 }
 
 func (r *Replica) check(off, n int64) error {
@@ -527,8 +527,8 @@ func (r *Replica) checkBits(off, n, grain int64, bits []byte) error {
 // checkSpace returns volume.ErrNoSpace if writing n bytes would use the reserved space. A
 // completely full file system makes fsync fail, which fails the replica. An operation that
 // allocates nothing, and may free space, is always allowed.
-func (r *Replica) haveRoom(n int64) error {
-	if n == 0 || r.room.Add(-n) > 0 {
+func (r *Replica) checkSpace(n int64) error {
+	if n == 0 || r.spaceBudget.Add(-n) > 0 {
 		return nil
 	}
 	free, err := r.files.Free()
@@ -536,9 +536,9 @@ func (r *Replica) haveRoom(n int64) error {
 		return err
 	}
 	if free < r.opts.ReserveBytes+uint64(n) {
-		r.room.Store(0)
+		r.spaceBudget.Store(0)
 		return volume.ErrNoSpace
 	}
-	r.room.Store(int64(min(free-r.opts.ReserveBytes, roomStep)))
+	r.spaceBudget.Store(int64(min(free-r.opts.ReserveBytes, spaceCheckInterval)))
 	return nil
 }

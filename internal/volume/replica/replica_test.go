@@ -195,7 +195,7 @@ func TestFailedDisk(t *testing.T) {
 }
 
 // A full disk only delays writes and does not fail the replica.
-func TestNoRoom(t *testing.T) {
+func TestDiskFull(t *testing.T) {
 	d := newDisk(t)
 	d.reserve = 1 << 20
 	d.restart()
@@ -271,7 +271,7 @@ func TestCreateAndRemove(t *testing.T) {
 }
 
 // A replica with a corrupt superblock counts as lost and can be recreated.
-func TestCreateInPlaceOfADamagedOne(t *testing.T) {
+func TestCreateReplacesCorruptReplica(t *testing.T) {
 	d := newDisk(t)
 	for off := range int64(2) {
 		d.must(d.fs.Rot("/volumes/v/1/superblock", off*layer.BlockSize+100))

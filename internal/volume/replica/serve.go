@@ -34,7 +34,7 @@ const (
 // Serve serves one connection from a primary, which starts or joins a session, until the connection
 // ends or ctx is done. It closes the connection. It returns an error if the peer sends a malformed
 // request or is rejected by authorize.
-func Serve(ctx context.Context, nc net.Conn, store Keeper, authorize Authorizer) error {
+func Serve(ctx context.Context, nc net.Conn, store Manager, authorize Authorizer) error {
 	defer nc.Close()
 	stop := context.AfterFunc(ctx, func() { _ = nc.Close() })
 	defer stop()
@@ -42,7 +42,7 @@ func Serve(ctx context.Context, nc net.Conn, store Keeper, authorize Authorizer)
 	defer watching.Wait()
 	over := make(chan struct{})
 	defer close(over)
-	c := &serverConn{nc: nc, below: cork.Of(nc), in: bufio.NewReaderSize(nc, 64<<10), out: bufio.NewWriterSize(nc, 64<<10), slots: make(chan struct{}, window)}
+	c := &serverConn{nc: nc, corked: cork.Of(nc), in: bufio.NewReaderSize(nc, 64<<10), out: bufio.NewWriterSize(nc, 64<<10), slots: make(chan struct{}, window)}
 	var suspended <-chan struct{}
 	c.found = func(r *Replica) {
 		suspended = r.store.suspension()
@@ -58,13 +58,13 @@ func Serve(ctx context.Context, nc net.Conn, store Keeper, authorize Authorizer)
 		return err
 	}
 	c.awaitMemory = func(n int64) error { return c.memory.Acquire(ctx, n) }
-	c.turn = readowner.New(c.giveTurn)
-	defer c.turn.Stop()
-	c.depth, c.started = volume.Depth(), 1
+	c.readOwner = readowner.New(c.revokeReadOwnership)
+	defer c.readOwner.Stop()
+	c.depth, c.started = volume.QueueDepth(), 1
 	c.workers.Go(c.work)
 	c.workers.Wait()
 	// A session that was not closed cleanly stays unused until the next session replaces it.
-	if isClosed(suspended) || errors.Is(c.err, io.EOF) || errors.Is(c.err, cork.ErrCut) || ctx.Err() != nil || errors.Is(c.err, net.ErrClosed) {
+	if isClosed(suspended) || errors.Is(c.err, io.EOF) || errors.Is(c.err, cork.ErrTruncated) || ctx.Err() != nil || errors.Is(c.err, net.ErrClosed) {
 		return nil
 	}
 	return c.err
@@ -79,7 +79,7 @@ type serverConn struct {
 	nc          net.Conn
 	session     *Session
 	slots       chan struct{} // one per unanswered request
-	turn        *readowner.Turn
+	readOwner   *readowner.Watchdog
 	found       func(*Replica)      // called with the replica that the primary requested
 	checkSize   func(int64) error   // see Access
 	memory      *semaphore.Weighted // see Access
@@ -104,7 +104,7 @@ type serverConn struct {
 	writing sync.Mutex // guards out, broken and writeBy
 	out     *bufio.Writer
 	outHead [wire.HeaderSize]byte
-	below   *cork.Conn
+	corked  *cork.Conn
 	broken  bool
 	writeBy time.Time    // the write deadline
 	queued  atomic.Int32 // workers waiting to write
@@ -124,14 +124,14 @@ type job struct {
 
 // These pools hold payload buffers. Most payloads are small.
 var (
-	smallPayloads = sync.Pool{New: func() any { b := make([]byte, atOnce); return &b }}
+	smallPayloads = sync.Pool{New: func() any { b := make([]byte, maxInlineBytes); return &b }}
 	largePayloads = sync.Pool{New: func() any { b := make([]byte, largePayload); return &b }}
 )
 
 // alloc sets j.data to a buffer of n bytes. Oversized buffers are not pooled.
-func (j *job) take(n int) {
+func (j *job) alloc(n int) {
 	j.pool = &smallPayloads
-	if n > atOnce {
+	if n > maxInlineBytes {
 		j.pool = &largePayloads
 	}
 	j.buf = j.pool.Get().(*[]byte)
@@ -150,7 +150,7 @@ func (j *job) release() {
 }
 
 // hello seals the replica for the peer. It sets c.session only if the peer may read and write.
-func (c *serverConn) hello(ctx context.Context, store Keeper, authorize Authorizer) error {
+func (c *serverConn) hello(ctx context.Context, store Manager, authorize Authorizer) error {
 	ctx, cancel := context.WithTimeout(ctx, helloTimeout)
 	defer cancel()
 	if err := c.nc.SetReadDeadline(time.Now().Add(helloTimeout)); err != nil {
@@ -178,7 +178,7 @@ func (c *serverConn) hello(ctx context.Context, store Keeper, authorize Authoriz
 	if err == nil {
 		info, err = c.seal(store, g, h.Base, access)
 	}
-	answer.judge(err)
+	answer.setError(err)
 	if err == nil {
 		answer.data = info.Marshal()
 	}
@@ -191,7 +191,7 @@ func (c *serverConn) hello(ctx context.Context, store Keeper, authorize Authoriz
 	return err
 }
 
-func (c *serverConn) seal(store Keeper, g wire.Greeting, join uint64, access Access) (info wire.Info, err error) {
+func (c *serverConn) seal(store Manager, g wire.Greeting, join uint64, access Access) (info wire.Info, err error) {
 	r, err := store.Get(g.VolumeID, g.ReplicaID)
 	if err != nil {
 		return info, err
@@ -218,7 +218,7 @@ func (c *serverConn) seal(store Keeper, g wire.Greeting, join uint64, access Acc
 }
 
 // setError stores err, if not nil, in the response.
-func (j *job) judge(err error) {
+func (j *job) setError(err error) {
 	if err == nil {
 		return
 	}
@@ -245,8 +245,8 @@ func (c *serverConn) work() {
 			return
 		}
 		for ; mine; j, mine = c.finish() {
-			c.carryOut(j)
-			c.answer(j, false)
+			c.execute(j)
+			c.respond(j, false)
 			<-c.slots
 		}
 	}
@@ -300,7 +300,7 @@ func (c *serverConn) read() (j *job, mine bool) {
 			c.err = fmt.Errorf("replica connection from %s: %w", c.nc.RemoteAddr(), err)
 			break
 		}
-		if kept := c.tryOut(j); !kept {
+		if kept := c.tryInline(j); !kept {
 			c.slots <- struct{}{}
 			return j, true
 		}
@@ -313,8 +313,8 @@ func (c *serverConn) read() (j *job, mine bool) {
 			c.reading.Unlock()
 			return j, mine
 		}
-		held = c.in.Buffered() > 0 || c.below.Buffered() > 0
-		c.answer(j, held)
+		held = c.in.Buffered() > 0 || c.corked.Buffered() > 0
+		c.respond(j, held)
 	}
 	c.reading.Unlock()
 	return nil, false
@@ -323,29 +323,29 @@ func (c *serverConn) read() (j *job, mine bool) {
 // tryInline executes a request if it is unlikely to wait for the disk. If the request did block,
 // the worker may have lost read ownership. In that case kept is false and the worker counts as
 // busy.
-func (c *serverConn) tryOut(j *job) (kept bool) {
+func (c *serverConn) tryInline(j *job) (kept bool) {
 	h := j.head
 	if h.Verb == wire.Ping {
 		// A ping checks that the process is alive, not the disk, so answer it inline.
 		j.done = true
 		return true
 	}
-	if h.FUA || h.Verb != wire.Write && (h.Verb != wire.Read || h.Snapshot != 0) || h.Len > atOnce || !c.mayTry() {
+	if h.FUA || h.Verb != wire.Write && (h.Verb != wire.Read || h.Snapshot != 0) || h.Len > maxInlineBytes || !c.mayTry() {
 		return true
 	}
-	mark := c.turn.Begin()
+	mark := c.readOwner.Begin()
 	var err error
 	if h.Verb == wire.Write {
 		j.done, err = c.session.TryWriteAt(j.data, h.Off, h.Generation)
 	} else {
-		j.take(int(h.Len))
+		j.alloc(int(h.Len))
 		j.done, err = c.session.TryReadAt(j.data, h.Off)
 	}
-	kept = c.turn.End(mark)
+	kept = c.readOwner.End(mark)
 	if j.done && h.Verb == wire.Write || !j.done && h.Verb == wire.Read {
 		j.release()
 	}
-	j.judge(err)
+	j.setError(err)
 	return kept
 }
 
@@ -354,12 +354,12 @@ func (c *serverConn) tryOut(j *job) (kept bool) {
 func (c *serverConn) mayTry() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.busy < c.depth && !c.turn.Stuck()
+	return c.busy < c.depth && !c.readOwner.Stuck()
 }
 
 // revokeReadOwnership passes read ownership from a worker that is blocked on the disk to another
 // worker.
-func (c *serverConn) giveTurn() {
+func (c *serverConn) revokeReadOwnership() {
 	c.mu.Lock()
 	c.occupy()
 	c.mu.Unlock()
@@ -380,7 +380,7 @@ func (c *serverConn) next(j *job) error {
 	if j.head, err = wire.ReadHeader(c.in, c.head[:]); err != nil {
 		return err
 	}
-	if err := legal(j.head); err != nil {
+	if err := validateRequest(j.head); err != nil {
 		return err
 	}
 	j.done = false
@@ -388,7 +388,7 @@ func (c *serverConn) next(j *job) error {
 		return err
 	}
 	if n := j.head.Payload; n > 0 {
-		j.take(int(n))
+		j.alloc(int(n))
 		if _, err = io.ReadFull(c.in, j.data); err != nil {
 			c.unreserve(j)
 		}
@@ -397,7 +397,7 @@ func (c *serverConn) next(j *job) error {
 }
 
 // validateRequest rejects headers that no primary would send.
-func legal(h wire.Header) error {
+func validateRequest(h wire.Header) error {
 	payload := int64(0)
 	if h.Verb.Carries() {
 		payload = h.Len
@@ -408,18 +408,18 @@ func legal(h wire.Header) error {
 	return nil
 }
 
-func (c *serverConn) carryOut(j *job) {
+func (c *serverConn) execute(j *job) {
 	if j.done {
 		return
 	}
 	if grows := j.head.Verb == wire.Resize || j.head.Verb == wire.BeginSync; grows && c.checkSize != nil {
 		if err := c.checkSize(j.head.Len); err != nil {
-			j.judge(err)
+			j.setError(err)
 			return
 		}
 	}
-	if n := j.head.AnswerBytes(); n > 0 {
-		j.take(int(n))
+	if n := j.head.ResponseBytes(); n > 0 {
+		j.alloc(int(n))
 		if j.head.Verb == wire.Changed {
 			clear(j.data) // Changed only sets bits.
 		}
@@ -432,13 +432,13 @@ func (c *serverConn) carryOut(j *job) {
 	if j.head.Verb == wire.BeginSync && err == nil {
 		j.data = info.Marshal()
 	}
-	j.judge(err)
+	j.setError(err)
 }
 
 // respond writes a response. Responses that queue up behind a writer are sent with one system call
 // by the last of them. If more is true, the response stays buffered because another follows
 // immediately.
-func (c *serverConn) answer(j *job, more bool) {
+func (c *serverConn) respond(j *job, more bool) {
 	c.queued.Add(1)
 	c.writing.Lock()
 	defer c.writing.Unlock()
@@ -475,7 +475,7 @@ func (c *serverConn) put(j *job) error {
 			return err
 		}
 	}
-	c.below.Cork()
+	c.corked.Cork()
 	j.head.Payload = uint32(len(j.data))
 	j.head.Put(c.outHead[:])
 	if _, err := c.out.Write(c.outHead[:]); err != nil {
@@ -485,4 +485,4 @@ func (c *serverConn) put(j *job) error {
 	return err
 }
 
-func (c *serverConn) send() error { return errors.Join(c.out.Flush(), c.below.Uncork()) }
+func (c *serverConn) send() error { return errors.Join(c.out.Flush(), c.corked.Uncork()) }

@@ -18,7 +18,7 @@ type primary struct {
 	nc net.Conn
 }
 
-func (h primary) ask(head wire.Header, payload []byte) (wire.Header, []byte) {
+func (h primary) roundTrip(head wire.Header, payload []byte) (wire.Header, []byte) {
 	h.t.Helper()
 	head.Payload = uint32(len(payload))
 	b := make([]byte, wire.HeaderSize)
@@ -39,7 +39,7 @@ func (h primary) ask(head wire.Header, payload []byte) (wire.Header, []byte) {
 
 func (h primary) must(head wire.Header, payload []byte) []byte {
 	h.t.Helper()
-	answer, data := h.ask(head, payload)
+	answer, data := h.roundTrip(head, payload)
 	if answer.Status != wire.OK {
 		h.t.Fatalf("request of verb %d: status %d: %s", head.Verb, answer.Status, data)
 	}
@@ -76,7 +76,7 @@ func TestServeSnapshots(t *testing.T) {
 	}
 	d.rot("00000000", 7)
 	verified := wire.Header{Verb: wire.ReadVerified, Snapshot: 1, Len: region}
-	if answer, text := h.ask(verified, nil); answer.Status != wire.Damaged {
+	if answer, text := h.roundTrip(verified, nil); answer.Status != wire.Damaged {
 		t.Errorf("verified read of a corrupt snapshot: status %d: %s", answer.Status, text)
 	}
 	h.must(wire.Header{Verb: wire.Repair, Snapshot: 1, Len: region}, append(bytes.Clone(sector), make([]byte, region-512)...))
@@ -84,7 +84,7 @@ func TestServeSnapshots(t *testing.T) {
 		t.Error("repaired data differs from the original")
 	}
 	for _, verb := range []wire.Verb{wire.Read, wire.Changed, wire.Revert, wire.Sums} {
-		if answer, _ := h.ask(wire.Header{Verb: verb, Snapshot: 2, Len: 512}, nil); answer.Status != wire.NoSnapshot {
+		if answer, _ := h.roundTrip(wire.Header{Verb: verb, Snapshot: 2, Len: 512}, nil); answer.Status != wire.NoSnapshot {
 			t.Errorf("verb %d on a missing snapshot: status %d", verb, answer.Status)
 		}
 	}
@@ -104,7 +104,7 @@ func TestServeSnapshots(t *testing.T) {
 	d.must(err)
 	_, err = f.WriteAt([]byte{1}, 0)
 	d.must(err)
-	if answer, text := h.ask(wire.Header{Verb: wire.ReadVerified, Len: region}, nil); answer.Status != wire.Damaged {
+	if answer, text := h.roundTrip(wire.Header{Verb: wire.ReadVerified, Len: region}, nil); answer.Status != wire.Damaged {
 		t.Errorf("verified read of corrupt data: status %d: %s", answer.Status, text)
 	}
 	info, err := wire.ParseInfo(h.must(wire.Header{Verb: wire.BeginSync, Generation: 10, Len: 3 * region}, nil))

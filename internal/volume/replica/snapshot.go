@@ -18,7 +18,7 @@ func (s *Session) PrepareSnapshot() error {
 		if errors.Is(err, layer.ErrTooMany) {
 			return fmt.Errorf("prepare snapshot: %w: %w", volume.ErrNoSpace, err)
 		}
-		return r.outcome("prepare snapshot", err)
+		return r.classifyError("prepare snapshot", err)
 	})
 }
 
@@ -27,16 +27,16 @@ func (s *Session) PrepareSnapshot() error {
 // with this ID loses its name. Unflushed writes are not durable in the snapshot until the next
 // Flush. Snapshot returns ErrInUse instead of replacing the base of a clone.
 func (s *Session) Snapshot(id uint32, generation uint64) error {
-	return s.alone(func(r *Replica) error {
+	return s.doExclusive(func(r *Replica) error {
 		exists := slices.ContainsFunc(r.Snapshots(), func(s SnapshotInfo) bool { return s.ID == id })
-		if exists && r.store.needed(r.Info().VolumeID, id) {
+		if exists && r.store.usedAsBase(r.Info().VolumeID, id) {
 			return fmt.Errorf("replace snapshot %d: %w", id, ErrInUse)
 		}
 		err := r.files.Snapshot(id, generation)
 		if errors.Is(err, layer.ErrTooMany) {
 			return fmt.Errorf("%w: %w", volume.ErrTooManySnapshots, err)
 		}
-		return r.outcome(fmt.Sprintf("create snapshot %d", id), err)
+		return r.classifyError(fmt.Sprintf("create snapshot %d", id), err)
 	})
 }
 
@@ -49,7 +49,7 @@ func (s *Session) ReadSnapshot(id uint32, p []byte, off int64) error {
 			err = r.check(off, int64(len(p)))
 		}
 		if err == nil {
-			err = r.read(v.ReadAt(p, off))
+			err = r.noteReadError(v.ReadAt(p, off))
 		}
 		if err != nil {
 			return fmt.Errorf("read %d bytes at %d of snapshot %d: %w", len(p), off, id, err)
@@ -69,9 +69,9 @@ func (s *Session) ChangedSnapshot(id uint32, since uint64, off, n, grain int64, 
 		case err != nil:
 			return err
 		case since == 0:
-			return r.read(v.HasData(off, n, grain, bits))
+			return r.noteReadError(v.HasData(off, n, grain, bits))
 		}
-		return r.read(v.Changed(since, off, n, grain, bits))
+		return r.noteReadError(v.Changed(since, off, n, grain, bits))
 	})
 }
 
@@ -85,10 +85,10 @@ func (s *Session) Revert(id uint32, off, n int64, generation uint64) error {
 		if err != nil {
 			return err
 		}
-		if err := r.haveRoom(n); err != nil {
+		if err := r.checkSpace(n); err != nil {
 			return err
 		}
-		return r.outcome(fmt.Sprintf("revert %d bytes at %d to snapshot %d", n, off, id), r.files.Revert(v, off, n, generation))
+		return r.classifyError(fmt.Sprintf("revert %d bytes at %d to snapshot %d", n, off, id), r.files.Revert(v, off, n, generation))
 	})
 }
 
@@ -98,11 +98,11 @@ func (s *Session) Resize(size int64) error {
 	r := s.r
 	r.maintenance.Lock()
 	defer r.maintenance.Unlock()
-	return s.alone(func(r *Replica) error {
+	return s.doExclusive(func(r *Replica) error {
 		if err := checkSize(size); err != nil {
 			return err
 		}
-		return r.outcome(fmt.Sprintf("grow to %d bytes", size), r.files.Resize(size))
+		return r.classifyError(fmt.Sprintf("grow to %d bytes", size), r.files.Resize(size))
 	})
 }
 

@@ -50,7 +50,7 @@ type Options struct {
 	// InitialIncarnation returns the first incarnation of a new replica. It must be unique, or a
 	// reinserted old disk could pass for the replica that replaced it. If it is nil, all replicas
 	// start at 1, which does not distinguish them.
-	Number func() uint64
+	InitialIncarnation func() uint64
 	// Failed is called when the disk returns an I/O error. It may be nil.
 	Failed func()
 	// Hooks disables invariants. It is for tests only.
@@ -97,7 +97,7 @@ type Info struct {
 // Store manages all replicas on one disk. It is safe for concurrent use.
 type Store struct {
 	opts Options
-	owed owed
+	owed stallTracker
 
 	// basing is held while creating a replica that reads another replica's snapshot, and while
 	// deleting snapshots. It is acquired before any replica's locks.
@@ -179,21 +179,21 @@ func (s *Store) open(dir string) (*Replica, error) {
 	}
 	// I7: start a new incarnation if acknowledged writes may have been lost.
 	err = f.Update(func(sb *layer.Superblock) {
-		if same := sb.Enter(s.opts.BootID); !same && !sb.Clean && !s.opts.Hooks.KeepIncarnation {
+		if same := sb.RecordBoot(s.opts.BootID); !same && !sb.Clean && !s.opts.Hooks.KeepIncarnation {
 			sb.Incarnation++
 		}
 	})
 	if err != nil {
 		return nil, errors.Join(err, f.Close())
 	}
-	f.Break(s.opts.Hooks.layers())
+	f.SetHooks(s.opts.Hooks.layers())
 	r := &Replica{opts: s.opts, store: s, files: f, sealed: sb.SealedEpoch}
 	r.failed.Store(sb.Health == wire.Failed && !s.opts.Hooks.IgnoreFailure)
 	if n := f.DamagedSectors(); n > 0 {
 		s.opts.Log.Warn("replica table sectors are corrupt; treating their regions as changed", "volume", sb.VolumeID, "replica", sb.ReplicaID, "sectors", n)
 	}
 	if f.Lost() {
-		_ = r.judge(fmt.Errorf("replica tables no longer map blocks to layers: %w", volume.ErrDamaged))
+		_ = r.failOn(fmt.Errorf("replica tables no longer map blocks to layers: %w", volume.ErrDamaged))
 	}
 	return r, nil
 }
@@ -239,7 +239,7 @@ func (s *Store) create(spec CreateSpec) (*Replica, error) {
 	}
 	sb := layer.Superblock{
 		Sequence: 1, ClusterID: s.opts.ClusterID, VolumeID: spec.VolumeID, ReplicaID: spec.ReplicaID,
-		RegionSize: cmp.Or(s.opts.RegionSize, layer.RegionSize), Size: uint64(spec.Size), Incarnation: s.number(), Generation: 1,
+		RegionSize: cmp.Or(s.opts.RegionSize, layer.RegionSize), Size: uint64(spec.Size), Incarnation: s.initialIncarnation(), Generation: 1,
 		Health: wire.Good, Clean: true, BootID: s.opts.BootID,
 	}
 	switch {
@@ -265,11 +265,11 @@ func (s *Store) create(spec CreateSpec) (*Replica, error) {
 	return s.open(dir)
 }
 
-func (s *Store) number() uint64 {
-	if s.opts.Number == nil {
+func (s *Store) initialIncarnation() uint64 {
+	if s.opts.InitialIncarnation == nil {
 		return 1
 	}
-	return s.opts.Number()
+	return s.opts.InitialIncarnation()
 }
 
 // Suspend ends the sessions of remote primaries and rejects new sessions, so that primaries

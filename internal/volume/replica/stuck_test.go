@@ -20,13 +20,13 @@ type stuckFS struct {
 	layer.FS
 	writes, syncs atomic.Bool
 
-	free   chan struct{} // closed by unblock
-	goesOn func()
+	free    chan struct{} // closed by unblock
+	unblock func()
 }
 
 func newStuckFS() *stuckFS {
 	free := make(chan struct{})
-	return &stuckFS{FS: layer.OS{}, free: free, goesOn: sync.OnceFunc(func() { close(free) })}
+	return &stuckFS{FS: layer.OS{}, free: free, unblock: sync.OnceFunc(func() { close(free) })}
 }
 
 type stuckFile struct {
@@ -124,7 +124,7 @@ func serveStoreOn(t *testing.T, fs *stuckFS) (*pipelined, *replica.Store) {
 	served := make(chan error, 1)
 	go func() { served <- replica.Serve(t.Context(), far, store, allowAll) }()
 	t.Cleanup(func() {
-		fs.goesOn()
+		fs.unblock()
 		_ = near.Close()
 		if err := errors.Join(<-served, store.Close()); err != nil {
 			t.Error(err)
@@ -152,7 +152,7 @@ func TestStuckDisk(t *testing.T) {
 		h.send(page(i), wire.Header{Verb: wire.Ping})
 		h.answer(wire.Ping)
 	}
-	fs.goesOn()
+	fs.unblock()
 	for range writes {
 		h.answer(wire.Write)
 	}
@@ -171,7 +171,7 @@ func TestAnswersDoNotWait(t *testing.T) {
 	fs.writes.Store(true)
 	h.send(page(0), wire.Header{Verb: wire.Ping})
 	h.answer(wire.Ping)
-	fs.goesOn()
+	fs.unblock()
 	for range 2 {
 		head := h.read()
 		if head.Verb != wire.Flush && head.Verb != wire.Write {
@@ -200,7 +200,7 @@ func TestSuspension(t *testing.T) {
 		t.Errorf("Seal: %v, want ErrSuspended", err)
 	}
 	fs.writes.Store(false)
-	fs.goesOn()
+	fs.unblock()
 	store.Resume()
 	s, _, err := r.Seal(2)
 	if err != nil {

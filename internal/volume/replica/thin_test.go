@@ -11,7 +11,7 @@ import (
 
 // A resynced replica uses no more space than its source, although a resync copies whole regions.
 // Its old data is deallocated.
-func TestCopiesStayThin(t *testing.T) {
+func TestResyncStaysThin(t *testing.T) {
 	store, err := replica.Open(replica.Options{FS: layer.OS{}, Dir: t.TempDir(), ClusterID: "c", BootID: "b", Log: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		t.Fatal(err)

@@ -18,7 +18,7 @@ func (s *Session) Sums(off, n int64, generation uint64, out []wire.Sum) error {
 		if err != nil {
 			return err
 		}
-		return r.read(fillSums(out, regions, func(i int) (wire.Sum, error) { return r.files.Sum(first+i, generation) }))
+		return r.noteReadError(fillSums(out, regions, func(i int) (wire.Sum, error) { return r.files.Sum(first+i, generation) }))
 	})
 }
 
@@ -30,7 +30,7 @@ func (s *Session) SnapshotSums(id uint32, off, n int64, out []wire.Sum) error {
 			return err
 		}
 		size := int64(r.files.Superblock().RegionSize)
-		return r.read(fillSums(out, regions, func(i int) (wire.Sum, error) {
+		return r.noteReadError(fillSums(out, regions, func(i int) (wire.Sum, error) {
 			return r.files.SnapshotSum(v, first+i, min(size, n-int64(i)*size))
 		}))
 	})
@@ -56,7 +56,7 @@ func (s *Session) ReadVerified(p []byte, off int64) error {
 		if err != nil {
 			return err
 		}
-		if err := r.read(r.files.ReadAt(p, off)); err != nil {
+		if err := r.noteReadError(r.files.ReadAt(p, off)); err != nil {
 			return fmt.Errorf("read %d bytes at %d: %w", len(p), off, err)
 		}
 		size := int64(r.files.Superblock().RegionSize)
@@ -79,7 +79,7 @@ func (s *Session) ReadSnapshotVerified(id uint32, p []byte, off int64) error {
 	return s.do(func(r *Replica) error {
 		v, _, _, err := r.snapshotRegions(id, off, int64(len(p)))
 		if err == nil {
-			err = r.read(v.ReadVerified(p, off))
+			err = r.noteReadError(v.ReadVerified(p, off))
 		}
 		if err != nil {
 			return fmt.Errorf("read %d bytes at %d of snapshot %d: %w", len(p), off, id, err)
@@ -100,15 +100,15 @@ func (s *Session) Repair(id uint32, p []byte, off int64) error {
 	return s.do(func(r *Replica) error {
 		v, _, _, err := r.snapshotRegions(id, off, int64(len(p)))
 		if err == nil {
-			err = r.haveRoom(int64(len(p)))
+			err = r.checkSpace(int64(len(p)))
 		}
-		if err == nil && r.store.needed(r.Info().VolumeID, 0) {
+		if err == nil && r.store.usedAsBase(r.Info().VolumeID, 0) {
 			err = v.MatchesRecorded(p, off)
 		}
 		if err != nil {
 			return err
 		}
-		return r.outcome(fmt.Sprintf("repair snapshot %d", id), r.files.Repair(v, off, p))
+		return r.classifyError(fmt.Sprintf("repair snapshot %d", id), r.files.Repair(v, off, p))
 	})
 }
 

@@ -27,13 +27,13 @@ func New(size int64) *Device { return &Device{size: size} }
 
 // Size implements volume.Device.
 func (d *Device) Size() int64 {
-	if to := d.given(); to != nil {
+	if to := d.target(); to != nil {
 		return to.Size()
 	}
 	return d.size
 }
 
-func (d *Device) given() volume.Device {
+func (d *Device) target() volume.Device {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.to
@@ -44,7 +44,7 @@ func (d *Device) Submit(r *volume.Request) {
 	d.mu.Lock()
 	to, closed := d.to, d.closed
 	if to == nil && !closed {
-		r.Lends = false // another goroutine will submit it
+		r.Inline = false // another goroutine will submit it
 		d.waiting = append(d.waiting, r)
 	}
 	d.mu.Unlock()
@@ -59,7 +59,7 @@ func (d *Device) Submit(r *volume.Request) {
 
 // Extents forwards to the real device once there is one.
 func (d *Device) Extents(off, n int64, found func(n int64, hole, zero bool) (more bool)) error {
-	if to, ok := d.given().(extents); ok {
+	if to, ok := d.target().(extents); ok {
 		return to.Extents(off, n, found)
 	}
 	return nil
@@ -72,7 +72,7 @@ type extents interface {
 
 // Activate forwards all requests to a device, starting with the queued ones. Only the first call
 // has an effect, and none does after Close.
-func (d *Device) Give(to volume.Device) {
+func (d *Device) Activate(to volume.Device) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.closed || d.to != nil {

@@ -22,7 +22,7 @@ func submit(d volume.Device, op volume.Op, off int64, data []byte) <-chan error 
 }
 
 // Requests are queued and run once there is a device, as do later requests.
-func TestGive(t *testing.T) {
+func TestActivate(t *testing.T) {
 	d, disk := New(size), volumetest.New(2*size, 1)
 	defer disk.Close()
 	defer d.Close()
@@ -36,7 +36,7 @@ func TestGive(t *testing.T) {
 		t.Fatalf("request completed before there was a disk: %v", err)
 	default:
 	}
-	d.Give(disk)
+	d.Activate(disk)
 	if err := <-write; err != nil {
 		t.Fatal(err)
 	}
@@ -50,7 +50,7 @@ func TestGive(t *testing.T) {
 }
 
 // More requests are queued than the device accepts at once.
-func TestGiveManyToAStalledDevice(t *testing.T) {
+func TestActivateStalledDevice(t *testing.T) {
 	d, disk := New(size), volumetest.New(size, 1)
 	defer disk.Close()
 	defer d.Close()
@@ -59,7 +59,7 @@ func TestGiveManyToAStalledDevice(t *testing.T) {
 		answers = append(answers, submit(d, volume.OpWrite, 0, make([]byte, 512)))
 	}
 	disk.Stall()
-	d.Give(disk)
+	d.Activate(disk)
 	disk.Resume()
 	for _, done := range answers {
 		if err := <-done; err != nil {
@@ -78,7 +78,7 @@ func TestClose(t *testing.T) {
 	}
 	disk := volumetest.New(size, 1)
 	defer disk.Close()
-	d.Give(disk)
+	d.Activate(disk)
 	if err := <-submit(d, volume.OpFlush, 0, nil); !errors.Is(err, volume.ErrClosed) {
 		t.Errorf("flush after Close: %v", err)
 	}

@@ -25,7 +25,7 @@ const (
 
 // Env is the environment in which a store is opened. It persists when the store is reopened, as
 // across a server restart.
-type World struct {
+type Env struct {
 	Records *Records
 	Disk    *Disk
 	Dir     string
@@ -33,11 +33,11 @@ type World struct {
 
 // Run runs the conformance suite against a store. open opens the store and closes it with
 // t.Cleanup. It may be called again before the cleanup runs.
-func Run(t *testing.T, open func(t *testing.T, w World) volume.Store) {
+func Run(t *testing.T, open func(t *testing.T, w Env) volume.Store) {
 	for name, test := range map[string]func(*subject){
 		"replicas":           (*subject).replicas,
-		"persistence":        (*subject).contentStays,
-		"request validation": (*subject).requestsAreChecked,
+		"persistence":        (*subject).persistence,
+		"request validation": (*subject).requestValidation,
 		"one primary":        (*subject).onePrimary,
 		"crash":              (*subject).crash,
 		"growth":             (*subject).growth,
@@ -49,7 +49,7 @@ func Run(t *testing.T, open func(t *testing.T, w World) volume.Store) {
 		"unreadable disk":    (*subject).unreadableDisk,
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := &subject{T: t, open: open, w: World{NewRecords(), &Disk{FS: layer.OS{}}, t.TempDir()}}
+			s := &subject{T: t, open: open, w: Env{NewRecords(), &Disk{FS: layer.OS{}}, t.TempDir()}}
 			s.Store = open(t, s.w)
 			test(s)
 		})
@@ -59,8 +59,8 @@ func Run(t *testing.T, open func(t *testing.T, w World) volume.Store) {
 type subject struct {
 	*testing.T
 	volume.Store
-	open func(*testing.T, World) volume.Store
-	w    World
+	open func(*testing.T, Env) volume.Store
+	w    Env
 }
 
 func (s *subject) must(err error) {
@@ -132,7 +132,7 @@ func write(off int64, data []byte) volume.Request {
 }
 
 // checkContent checks that the volume has the given content at off.
-func (s *subject) holds(a volume.Attachment, off int64, want []byte) {
+func (s *subject) checkContent(a volume.Attachment, off int64, want []byte) {
 	s.Helper()
 	got := make([]byte, len(want))
 	s.must(s.do(a, volume.Request{Op: volume.OpRead, Off: off, Len: int64(len(got)), Data: got}))
@@ -141,7 +141,7 @@ func (s *subject) holds(a volume.Attachment, off int64, want []byte) {
 	}
 }
 
-func text(b byte, n int) []byte { return bytes.Repeat([]byte{b}, n) }
+func repeatByte(b byte, n int) []byte { return bytes.Repeat([]byte{b}, n) }
 
 func (s *subject) replicas() {
 	s.create()
@@ -149,12 +149,12 @@ func (s *subject) replicas() {
 		s.Errorf("List() = %v", got)
 	}
 	a := s.attach()
-	s.must(s.do(a, write(0, text('a', 4096))))
+	s.must(s.do(a, write(0, repeatByte('a', 4096))))
 	s.detach(a)
 	_, err := s.Create(volume.ReplicaSpec{VolumeID: volumeID, ReplicaID: 1, SizeBytes: size})
 	s.must(err)
 	a = s.attach()
-	s.holds(a, 0, text('a', 4096)) // a second Create keeps the data
+	s.checkContent(a, 0, repeatByte('a', 4096)) // a second Create keeps the data
 	s.detach(a)
 	if used, err := s.Used(volumeID, 1); err != nil || used.Bytes < 4096 || used.Bytes >= size {
 		s.Errorf("Used() = %+v, %v", used, err)
@@ -170,34 +170,34 @@ func (s *subject) replicas() {
 	}
 }
 
-func (s *subject) contentStays() {
+func (s *subject) persistence() {
 	s.create()
 	a := s.attach()
-	s.holds(a, size-4096, make([]byte, 4096))
-	s.must(s.do(a, write(512, text('a', 1<<20))))
+	s.checkContent(a, size-4096, make([]byte, 4096))
+	s.must(s.do(a, write(512, repeatByte('a', 1<<20))))
 	s.must(s.do(a, volume.Request{Op: volume.OpZero, Off: 4096, Len: 8192}))
 	s.must(s.do(a, volume.Request{Op: volume.OpTrim, Off: 512, Len: 512, FUA: true}))
 	s.must(s.do(a, volume.Request{Op: volume.OpFlush}))
-	want := text('a', 1<<20)
+	want := repeatByte('a', 1<<20)
 	clear(want[:512])
 	clear(want[4096-512:][:8192])
-	s.holds(a, 512, want)
+	s.checkContent(a, 512, want)
 	s.detach(a)
 	if v := s.record(); !v.GetClean() || v.GetAttachment() != nil || v.GetEpoch() != 1 {
 		s.Errorf("record after Detach = %v", v)
 	}
 	s.Store = s.open(s.T, s.w)
-	s.holds(s.attach(), 512, want)
+	s.checkContent(s.attach(), 512, want)
 }
 
-func (s *subject) requestsAreChecked() {
+func (s *subject) requestValidation() {
 	s.create()
 	a := s.attach()
 	if a.Size() != size {
 		s.Errorf("Size() = %d", a.Size())
 	}
 	for _, r := range []volume.Request{
-		write(size, text('a', 512)), write(1, text('a', 512)), write(-512, text('a', 512)),
+		write(size, repeatByte('a', 512)), write(1, repeatByte('a', 512)), write(-512, repeatByte('a', 512)),
 		{Op: volume.OpZero, Off: 512, Len: 1<<63 - 512},
 	} {
 		if err := s.do(a, r); !errors.Is(err, volume.ErrRange) {
@@ -219,7 +219,7 @@ func (s *subject) requestsAreChecked() {
 func (s *subject) onePrimary() {
 	s.create()
 	first := s.attach()
-	s.must(s.do(first, write(0, text('a', 512))))
+	s.must(s.do(first, write(0, repeatByte('a', 512))))
 	if _, err := s.Attach(s.Context(), volume.AttachRequest{VolumeID: volumeID}); !errors.Is(err, volume.ErrDeposed) {
 		s.Errorf("attach with a stale epoch: %v", err)
 	}
@@ -228,10 +228,10 @@ func (s *subject) onePrimary() {
 	if !errors.Is(first.Err(), volume.ErrDeposed) {
 		s.Errorf("first attachment ended with %v, want ErrDeposed", first.Err())
 	}
-	if err := s.do(first, write(0, text('b', 512))); err == nil {
+	if err := s.do(first, write(0, repeatByte('b', 512))); err == nil {
 		s.Error("deposed primary can still write")
 	}
-	s.holds(second, 0, text('a', 512))
+	s.checkContent(second, 0, repeatByte('a', 512))
 	s.detach(second)
 }
 
@@ -240,16 +240,16 @@ func (s *subject) onePrimary() {
 func (s *subject) crash() {
 	s.create()
 	a := s.attach()
-	s.must(s.do(a, write(0, text('a', 512))))
+	s.must(s.do(a, write(0, repeatByte('a', 512))))
 	a.Abandon()
 	if v := s.record(); v.GetClean() || v.GetAttachment().GetServerId() != ServerID {
 		s.Errorf("record after Abandon = %v", v)
 	}
-	if err := s.do(a, write(0, text('b', 512))); !errors.Is(err, volume.ErrClosed) {
+	if err := s.do(a, write(0, repeatByte('b', 512))); !errors.Is(err, volume.ErrClosed) {
 		s.Errorf("write after Abandon: %v", err)
 	}
 	a = s.attach()
-	s.holds(a, 0, text('a', 512))
+	s.checkContent(a, 0, repeatByte('a', 512))
 	s.detach(a)
 }
 
@@ -258,7 +258,7 @@ func (s *subject) crash() {
 func (s *subject) growth() {
 	s.create()
 	a := s.attach()
-	s.must(s.do(a, write(size-512, text('a', 512))))
+	s.must(s.do(a, write(size-512, repeatByte('a', 512))))
 	_, err := s.w.Records.UpdateVolume(s.Context(), volumeID, func(v *argonv1.Volume) error {
 		v.DesiredSizeBytes = 2 * size
 		return nil
@@ -279,29 +279,29 @@ func (s *subject) growth() {
 	if a.Size() != 2*size {
 		s.Errorf("Size() = %d", a.Size())
 	}
-	s.holds(a, size-512, append(text('a', 512), make([]byte, 512)...))
-	s.must(s.do(a, write(2*size-512, text('b', 512))))
+	s.checkContent(a, size-512, append(repeatByte('a', 512), make([]byte, 512)...))
+	s.must(s.do(a, write(2*size-512, repeatByte('b', 512))))
 }
 
 // fullDisk checks that a write to a full disk waits for free space instead of failing.
 func (s *subject) fullDisk() {
 	s.create()
 	a := s.attach()
-	s.waitsForRoom(a, write(0, text('a', 1<<20)))
-	s.holds(a, 0, text('a', 1<<20))
+	s.checkWaitsForSpace(a, write(0, repeatByte('a', 1<<20)))
+	s.checkContent(a, 0, repeatByte('a', 1<<20))
 }
 
 // fullDiskHoles checks that zeroing also waits if it needs space.
 func (s *subject) fullDiskHoles() {
 	s.create()
 	a := s.attach()
-	s.must(s.do(a, write(0, text('a', 1<<20))))
-	s.waitsForRoom(a, volume.Request{Op: volume.OpZero, Off: 0, Len: 1 << 20})
-	s.holds(a, 0, make([]byte, 1<<20))
+	s.must(s.do(a, write(0, repeatByte('a', 1<<20))))
+	s.checkWaitsForSpace(a, volume.Request{Op: volume.OpZero, Off: 0, Len: 1 << 20})
+	s.checkContent(a, 0, make([]byte, 1<<20))
 	s.must(s.do(a, volume.Request{Op: volume.OpFlush}))
 }
 
-func (s *subject) waitsForRoom(a volume.Attachment, r volume.Request) {
+func (s *subject) checkWaitsForSpace(a volume.Attachment, r volume.Request) {
 	s.Helper()
 	s.w.Disk.Full.Store(true)
 	written := s.start(a, r)
@@ -320,7 +320,7 @@ func (s *subject) waitsForRoom(a volume.Attachment, r volume.Request) {
 func (s *subject) brokenDisk() {
 	s.create()
 	a := s.attach()
-	s.must(s.do(a, write(0, text('a', 512))))
+	s.must(s.do(a, write(0, repeatByte('a', 512))))
 	s.w.Disk.Broken.Store(true)
 	if err := s.do(a, volume.Request{Op: volume.OpFlush}); err == nil {
 		s.Error("flush succeeded on a broken disk")
@@ -335,7 +335,7 @@ func (s *subject) brokenDiskFUA() {
 	s.create()
 	a := s.attach()
 	s.w.Disk.Broken.Store(true)
-	r := write(0, text('a', 512))
+	r := write(0, repeatByte('a', 512))
 	r.FUA = true
 	if err := s.do(a, r); err == nil {
 		s.Error("FUA write succeeded on a broken disk")
@@ -351,15 +351,15 @@ func (s *subject) brokenDiskFUA() {
 func (s *subject) diskBreaksOnce() {
 	s.create()
 	a := s.attach()
-	s.must(s.do(a, write(0, text('a', 512))))
-	asked, tell := make(chan struct{}), make(chan struct{})
+	s.must(s.do(a, write(0, repeatByte('a', 512))))
+	syncStarted, failSync := make(chan struct{}), make(chan struct{})
 	s.w.Disk.OnNextSync(func() error {
-		close(asked)
-		<-tell
+		close(syncStarted)
+		<-failSync
 		return syscall.EIO
 	})
 	first := s.start(a, volume.Request{Op: volume.OpFlush})
-	s.wait(asked)
+	s.wait(syncStarted)
 	second := s.start(a, volume.Request{Op: volume.OpFlush})
 	select {
 	case err := <-second:
@@ -367,7 +367,7 @@ func (s *subject) diskBreaksOnce() {
 		second <- err
 	case <-time.After(50 * time.Millisecond): // usually long enough to expose the bug
 	}
-	close(tell)
+	close(failSync)
 	for _, flush := range []<-chan error{first, second} {
 		if err := <-flush; err == nil {
 			s.Error("flush succeeded after data loss")
@@ -379,7 +379,7 @@ func (s *subject) diskBreaksOnce() {
 func (s *subject) unreadableDisk() {
 	s.create()
 	a := s.attach()
-	s.must(s.do(a, write(0, text('a', 4096))))
+	s.must(s.do(a, write(0, repeatByte('a', 4096))))
 	s.w.Disk.Unreadable.Store(true)
 	if err := s.do(a, volume.Request{Op: volume.OpRead, Len: 4096, Data: make([]byte, 4096)}); err == nil {
 		s.Error("read succeeded on an unreadable disk")

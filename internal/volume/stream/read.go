@@ -38,7 +38,7 @@ func NewReader(r io.Reader) (*Reader, error) {
 	if err := s.fill(b); err != nil {
 		return nil, err
 	}
-	if !Looks(b) {
+	if !HasMagic(b) {
 		return nil, fmt.Errorf("%w: bad magic number", ErrDamaged)
 	}
 	n := binary.LittleEndian.Uint32(b[8:])
@@ -60,14 +60,14 @@ func (s *Reader) Header() Header { return s.header }
 // fill reads exactly len(p) bytes and adds them to the stream's hash.
 func (s *Reader) fill(p []byte) error {
 	if _, err := io.ReadFull(s.r, p); err != nil {
-		return cut(err)
+		return wrapTruncation(err)
 	}
 	s.sum.Write(p)
 	return nil
 }
 
 // wrapTruncation converts a premature EOF to ErrDamaged and returns other read errors unchanged.
-func cut(err error) error {
+func wrapTruncation(err error) error {
 	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
 		return fmt.Errorf("%w: truncated", ErrDamaged)
 	}
@@ -88,7 +88,7 @@ func (s *Reader) Next() (Record, error) {
 func (s *Reader) read() (Record, error) {
 	var b [headSize]byte
 	if _, err := io.ReadFull(s.r, b[:]); err != nil {
-		return Record{}, cut(err)
+		return Record{}, wrapTruncation(err)
 	}
 	h, err := parseHead(&b)
 	if err != nil {
@@ -97,12 +97,12 @@ func (s *Reader) read() (Record, error) {
 	if err := s.check(h); err != nil {
 		return Record{}, err
 	}
-	if len(s.buf) < int(h.follow) {
-		s.buf = make([]byte, h.follow)
+	if len(s.buf) < int(h.payloadLen) {
+		s.buf = make([]byte, h.payloadLen)
 	}
-	payload := s.buf[:h.follow]
+	payload := s.buf[:h.payloadLen]
 	if _, err := io.ReadFull(s.r, payload); err != nil {
-		return Record{}, cut(err)
+		return Record{}, wrapTruncation(err)
 	}
 	if crc32.Update(crc32.Checksum(b[:28], table), table, payload) != binary.LittleEndian.Uint32(b[28:]) {
 		return Record{}, fmt.Errorf("%w: checksum mismatch in record at offset %d", ErrDamaged, h.off)
@@ -126,11 +126,11 @@ func (s *Reader) check(h head) error {
 	ok := false
 	switch h.kind {
 	case kindData:
-		ok = int64(h.follow) == h.len && h.len <= MaxData
+		ok = int64(h.payloadLen) == h.len && h.len <= MaxData
 	case kindZeros:
-		ok = h.follow == 0 && !s.header.Whole()
+		ok = h.payloadLen == 0 && !s.header.Whole()
 	case kindEnd:
-		if h.follow != sumSize || h.off != s.header.Size || h.len != s.records {
+		if h.payloadLen != sumSize || h.off != s.header.Size || h.len != s.records {
 			return fmt.Errorf("%w: end record does not match the stream", ErrDamaged)
 		}
 		return nil

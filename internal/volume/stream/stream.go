@@ -103,10 +103,10 @@ func (h Header) Whole() bool { return h.Base.ID == 0 }
 // check rejects a header that would not survive a round trip.
 func (h Header) check() error {
 	for _, t := range []struct {
-		text string
-		room int
+		text  string
+		width int
 	}{{h.ClusterID, 32}, {h.VolumeID, 32}, {h.VolumeName, 64}, {h.Snapshot.Name, 64}, {h.Base.Name, 64}} {
-		if len(t.text) > t.room || !utf8.ValidString(t.text) || strings.ContainsFunc(t.text, unicode.IsControl) {
+		if len(t.text) > t.width || !utf8.ValidString(t.text) || strings.ContainsFunc(t.text, unicode.IsControl) {
 			return fmt.Errorf("invalid name %q", t.text)
 		}
 	}
@@ -172,19 +172,19 @@ func parseHeader(b []byte) (Header, error) {
 }
 
 // HasMagic reports whether head starts with the stream magic number.
-func Looks(head []byte) bool { return strings.HasPrefix(string(head), magic) }
+func HasMagic(head []byte) bool { return strings.HasPrefix(string(head), magic) }
 
 // head is the fixed-size part of a record.
 type head struct {
-	kind     byte
-	follow   uint32
-	off, len int64
+	kind       byte
+	payloadLen uint32
+	off, len   int64
 }
 
 func (h head) marshal(b *[headSize]byte, payload []byte) {
 	le := binary.LittleEndian
 	*b = [headSize]byte{0: h.kind}
-	le.PutUint32(b[4:], h.follow)
+	le.PutUint32(b[4:], h.payloadLen)
 	le.PutUint64(b[8:], uint64(h.off))
 	le.PutUint64(b[16:], uint64(h.len))
 	le.PutUint32(b[28:], crc32.Update(crc32.Checksum(b[:28], table), table, payload))
@@ -192,7 +192,7 @@ func (h head) marshal(b *[headSize]byte, payload []byte) {
 
 func parseHead(b *[headSize]byte) (head, error) {
 	le := binary.LittleEndian
-	h := head{kind: b[0], follow: le.Uint32(b[4:]), off: int64(le.Uint64(b[8:])), len: int64(le.Uint64(b[16:]))}
+	h := head{kind: b[0], payloadLen: le.Uint32(b[4:]), off: int64(le.Uint64(b[8:])), len: int64(le.Uint64(b[16:]))}
 	if b[1]|b[2]|b[3] != 0 || le.Uint32(b[24:]) != 0 {
 		return h, fmt.Errorf("%w: reserved record fields are not zero", ErrDamaged)
 	}

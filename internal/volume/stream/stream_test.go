@@ -51,7 +51,7 @@ func header(size int64) Header {
 }
 
 // encodeStream returns the stream for a snapshot.
-func sendTo(t failer, h Header, m *memory) []byte {
+func encodeStream(t failer, h Header, m *memory) []byte {
 	t.Helper()
 	var b bytes.Buffer
 	w, err := NewWriter(&b, h)
@@ -112,7 +112,7 @@ func TestRoundTrip(t *testing.T) {
 		drawWrites(t, m, 10)
 		whole := header(size)
 		whole.Snapshot = Point{2, 20, "monday"}
-		h, first, err := apply(nil, sendTo(t, whole, m))
+		h, first, err := apply(nil, encodeStream(t, whole, m))
 		if err != nil || h != whole || !bytes.Equal(first, m.data) {
 			t.Fatalf("full: %v, %v; equal: %v", h, err, bytes.Equal(first, m.data))
 		}
@@ -123,7 +123,7 @@ func TestRoundTrip(t *testing.T) {
 		drawWrites(t, later, 25)
 		diff := header(grown)
 		diff.Base = whole.Snapshot
-		b := sendTo(t, diff, later)
+		b := encodeStream(t, diff, later)
 		h, second, err := apply(first, b)
 		if err != nil || h != diff || !bytes.Equal(second, later.data) {
 			t.Fatalf("incremental: %v, %v; equal: %v", h, err, bytes.Equal(second, later.data))
@@ -177,7 +177,7 @@ func TestDamage(t *testing.T) {
 		m := newMemory(h.Size)
 		m.write(0, bytes.Repeat([]byte{7}, 130<<10), 21)
 		m.write(2<<20, bytes.Repeat([]byte{9}, 512), 22)
-		b := sendTo(t, h, m)
+		b := encodeStream(t, h, m)
 		at := rapid.IntRange(0, len(b)-1).Draw(t, "at")
 		bad := slices.Clone(b)
 		switch rapid.SampledFrom([]string{"flip", "cut", "drop", "repeat", "more"}).Draw(t, "how") {
@@ -218,13 +218,13 @@ func TestRecordsBelongTogether(t *testing.T) {
 	for i := range int64(4) {
 		m.write(i<<20, []byte{byte(i + 1)}, 5)
 	}
-	b := sendTo(t, h, m)
+	b := encodeStream(t, h, m)
 	parts := split(b)
 	if len(parts) != 6 {
 		t.Fatalf("%d parts", len(parts))
 	}
 	m.write(1<<20, []byte{99}, 5)
-	other := split(sendTo(t, h, m))
+	other := split(encodeStream(t, h, m))
 	for name, p := range map[string][][]byte{
 		"swapped records":  {parts[0], parts[2], parts[1], parts[3], parts[4], parts[5]},
 		"missing record":   {parts[0], parts[1], parts[3], parts[4], parts[5]},
@@ -236,7 +236,7 @@ func TestRecordsBelongTogether(t *testing.T) {
 		"two streams":      append(slices.Clone(parts), parts...),
 		"no records":       {parts[0], parts[5]},
 		"foreign end":      {parts[0], parts[1], parts[2], parts[3], parts[4], other[5]},
-		"foreign header":   {split(sendTo(t, func() Header { o := h; o.VolumeName = "other"; return o }(), m))[0], parts[1], parts[2], parts[3], parts[4], parts[5]},
+		"foreign header":   {split(encodeStream(t, func() Header { o := h; o.VolumeName = "other"; return o }(), m))[0], parts[1], parts[2], parts[3], parts[4], parts[5]},
 	} {
 		if _, err := Verify(bytes.NewReader(slices.Concat(p...))); !errors.Is(err, ErrDamaged) {
 			t.Errorf("%s: %v", name, err)
@@ -248,9 +248,9 @@ func TestRecordsBelongTogether(t *testing.T) {
 }
 
 // brokenReader returns an error instead of EOF.
-type broken struct{ io.Reader }
+type brokenReader struct{ io.Reader }
 
-func (b broken) Read(p []byte) (int, error) {
+func (b brokenReader) Read(p []byte) (int, error) {
 	n, err := b.Reader.Read(p)
 	if errors.Is(err, io.EOF) {
 		err = errors.New("connection lost")
@@ -258,10 +258,10 @@ func (b broken) Read(p []byte) (int, error) {
 	return n, err
 }
 
-func TestWhoBringsItIsNotTheStream(t *testing.T) {
+func TestReadErrorIsNotDamage(t *testing.T) {
 	h := header(1 << 20)
-	b := sendTo(t, h, newMemory(h.Size))
-	if _, err := Verify(broken{bytes.NewReader(b[:len(b)-1])}); errors.Is(err, ErrDamaged) || err == nil || !strings.Contains(err.Error(), "connection lost") {
+	b := encodeStream(t, h, newMemory(h.Size))
+	if _, err := Verify(brokenReader{bytes.NewReader(b[:len(b)-1])}); errors.Is(err, ErrDamaged) || err == nil || !strings.Contains(err.Error(), "connection lost") {
 		t.Errorf("got %v", err)
 	}
 }
@@ -287,7 +287,7 @@ func TestLaterVersions(t *testing.T) {
 	}
 }
 
-func TestWriterRefusesNonsense(t *testing.T) {
+func TestWriterRejectsInvalidInput(t *testing.T) {
 	for name, h := range map[string]Header{
 		"no size":         {VolumeID: "V", Snapshot: Point{ID: 1}},
 		"half a sector":   {VolumeID: "V", Snapshot: Point{ID: 1}, Size: 100},
@@ -319,7 +319,7 @@ func FuzzReader(f *testing.F) {
 		h.Base = base
 		m := newMemory(h.Size)
 		m.write(512, []byte("hello"), 5)
-		f.Add(sendTo(f, h, m))
+		f.Add(encodeStream(f, h, m))
 	}
 	f.Add([]byte(magic))
 	f.Fuzz(func(t *testing.T, b []byte) {

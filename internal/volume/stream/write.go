@@ -159,6 +159,6 @@ func walkRegion(s Snapshot, p []byte, off int64, to Sink) error {
 	return nil
 }
 
-var noBytes [block]byte
+var zeroBlock [block]byte
 
-func isZero(p []byte) bool { return string(p) == string(noBytes[:len(p)]) }
+func isZero(p []byte) bool { return string(p) == string(zeroBlock[:len(p)]) }

@@ -24,7 +24,7 @@ type MemDevice struct {
 	waiting []*volume.Request
 	stalled bool
 	closed  bool
-	judge   func(*volume.Request) error
+	hook    func(*volume.Request) error
 }
 
 type span struct{ off, len int64 }
@@ -129,10 +129,10 @@ func (d *MemDevice) AwaitWaiting(n int) {
 // SetHook installs a function that is called for each request as it executes. If the function
 // returns an error, the request fails with that error and has no effect. The function must not call
 // the device. A nil function removes the hook.
-func (d *MemDevice) Judge(judge func(*volume.Request) error) {
+func (d *MemDevice) SetHook(judge func(*volume.Request) error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.judge = judge
+	d.hook = judge
 }
 
 // Grow extends the device to size bytes.
@@ -207,8 +207,8 @@ func (d *MemDevice) do(r *volume.Request) error {
 	if r.Off < 0 || r.Len < 0 || r.Off%volume.SectorSize != 0 || r.Len%volume.SectorSize != 0 || r.Off > int64(len(d.data))-r.Len {
 		return fmt.Errorf("%s %d bytes at offset %d (device size %d): %w", r.Op, r.Len, r.Off, len(d.data), volume.ErrRange)
 	}
-	if d.judge != nil {
-		if err := d.judge(r); err != nil {
+	if d.hook != nil {
+		if err := d.hook(r); err != nil {
 			return err
 		}
 	}

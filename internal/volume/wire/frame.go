@@ -42,7 +42,7 @@ const Protocol = "argon-replica/4"
 const HeaderSize = 60
 
 // checksumOffset is the offset of the checksum in a header.
-const sumAt = HeaderSize - 4
+const checksumOffset = HeaderSize - 4
 
 // MaxHello is the maximum size of a Hello payload in bytes. All other payloads are limited to
 // volume.MaxRequest.
@@ -98,7 +98,7 @@ func (h Header) Message(data []byte) Message {
 }
 
 // ResponseBytes returns the length of the response payload that fills the message's data.
-func (h Header) AnswerBytes() int64 {
+func (h Header) ResponseBytes() int64 {
 	switch h.Verb {
 	case Read, ReadVerified:
 		return h.Len
@@ -130,13 +130,13 @@ func (h Header) Put(b []byte) {
 	binary.LittleEndian.PutUint64(b[40:], h.Base)
 	binary.LittleEndian.PutUint32(b[48:], h.Snapshot)
 	binary.LittleEndian.PutUint32(b[52:], h.Payload)
-	binary.LittleEndian.PutUint32(b[sumAt:], crc32.Checksum(b[:sumAt], castagnoli))
+	binary.LittleEndian.PutUint32(b[checksumOffset:], crc32.Checksum(b[:checksumOffset], castagnoli))
 }
 
 // ParseHeader decodes a header. It returns ErrFrame if the header is malformed or exceeds a limit.
 func ParseHeader(b []byte) (Header, error) {
 	if len(b) < HeaderSize || binary.LittleEndian.Uint32(b) != magic ||
-		crc32.Checksum(b[:sumAt], castagnoli) != binary.LittleEndian.Uint32(b[sumAt:]) {
+		crc32.Checksum(b[:checksumOffset], castagnoli) != binary.LittleEndian.Uint32(b[checksumOffset:]) {
 		return Header{}, ErrFrame
 	}
 	h := Header{

@@ -141,7 +141,7 @@ const (
 
 // statusErrors maps each status to its sentinel error, in both directions. The entry is nil if
 // there is none.
-var meanings = [lastStatus + 1]error{
+var statusErrors = [lastStatus + 1]error{
 	NoSpace: volume.ErrNoSpace, Fenced: ErrSessionOver, NoSnapshot: volume.ErrNoSnapshot, Damaged: volume.ErrDamaged,
 }
 
@@ -153,7 +153,7 @@ func StatusOf(err error) Status {
 	if sealed := (*SealedError)(nil); errors.As(err, &sealed) {
 		return Sealed
 	}
-	for s, meaning := range meanings {
+	for s, meaning := range statusErrors {
 		if meaning != nil && errors.Is(err, meaning) {
 			return Status(s)
 		}
@@ -169,7 +169,7 @@ const maxErrorText = 1024
 // stall all writes.
 func (h Header) Err(payload []byte) error {
 	text := strings.ToValidUTF8(string(payload[:min(len(payload), maxErrorText)]), "?")
-	switch meaning := meanings[h.Status]; {
+	switch meaning := statusErrors[h.Status]; {
 	case h.Status == Sealed:
 		return &SealedError{Epoch: h.Generation}
 	case meaning != nil:

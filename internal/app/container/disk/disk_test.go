@@ -55,16 +55,16 @@ const (
 )
 
 // testVolume is a volume on an NBD socket whose server can be restarted.
-type served struct {
+type testVolume struct {
 	device  *volumetest.MemDevice
 	socket  string
 	server  *nbd.Server
-	clients *clients
+	clients *trackingListener
 	// devices is nil if the kernel has no NBD support.
 	devices *nbddevice.Devices
 }
 
-func newVolume(t testing.TB) *served {
+func newVolume(t testing.TB) *testVolume {
 	t.Helper()
 	if os.Geteuid() != 0 {
 		t.Skip("mounting requires root")
@@ -86,10 +86,10 @@ func newVolume(t testing.TB) *served {
 	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
 		t.Fatal(err)
 	}
-	v := &served{device: volumetest.New(size, 1), socket: filepath.Join(t.TempDir(), "nbd"), devices: devices}
-	v.begin(t)
+	v := &testVolume{device: volumetest.New(size, 1), socket: filepath.Join(t.TempDir(), "nbd"), devices: devices}
+	v.startServer(t)
 	t.Cleanup(func() {
-		v.end(t)
+		v.stopServer(t)
 		_ = v.device.Close()
 		if devices != nil {
 			_ = devices.Close()
@@ -98,13 +98,13 @@ func newVolume(t testing.TB) *served {
 	return v
 }
 
-func (v *served) begin(t testing.TB) {
+func (v *testVolume) startServer(t testing.TB) {
 	t.Helper()
 	l, err := nbd.Listen(t.Context(), v.socket)
 	if err != nil {
 		t.Fatal(err)
 	}
-	v.clients = &clients{Listener: l}
+	v.clients = &trackingListener{Listener: l}
 	v.server, err = nbd.Serve(context.Background(), nbd.Options{Device: v.device, Listener: v.clients, Log: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		t.Fatal(err)
@@ -112,44 +112,44 @@ func (v *served) begin(t testing.TB) {
 }
 
 // trackingListener records accepted connections so that a test can close them.
-type clients struct {
+type trackingListener struct {
 	net.Listener
-	mu   sync.Mutex
-	each []net.Conn
+	mu    sync.Mutex
+	conns []net.Conn
 }
 
-func (c *clients) Accept() (net.Conn, error) {
+func (c *trackingListener) Accept() (net.Conn, error) {
 	conn, err := c.Listener.Accept()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.each = append(c.each, conn)
+	c.conns = append(c.conns, conn)
 	return conn, err
 }
 
 // closeConns closes all connections, even those with requests in flight.
-func (c *clients) cut() {
+func (c *trackingListener) closeConns() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for _, conn := range c.each {
+	for _, conn := range c.conns {
 		if conn != nil { // nil if Accept failed
 			_ = conn.Close()
 		}
 	}
-	c.each = nil
+	c.conns = nil
 }
 
-func (v *served) end(t testing.TB) {
+func (v *testVolume) stopServer(t testing.TB) {
 	t.Helper()
 	if err := v.server.Close(); err != nil {
 		t.Error(err)
 	}
 }
 
-func (v *served) options(t testing.TB) disk.Options {
+func (v *testVolume) options(t testing.TB) disk.Options {
 	return disk.Options{Source: v.socket, Serve: []string{"/proc/self/exe", "serve"}, Devices: v.devices, At: filepath.Join(t.TempDir(), "at"), Log: os.Stderr}
 }
 
-func (v *served) mount(t testing.TB) (*disk.Disk, string) {
+func (v *testVolume) mount(t testing.TB) (*disk.Disk, string) {
 	t.Helper()
 	o := v.options(t)
 	d, err := disk.Mount(o)
@@ -176,13 +176,13 @@ func TestMount(t *testing.T) {
 		t.Errorf("new volume: entries = %v, err = %v; want none", entries, err)
 	}
 	data := bytes.Repeat([]byte("argon"), 2_000_000)
-	v.end(t)
+	v.stopServer(t)
 	var serving atomic.Bool
 	var again sync.WaitGroup
 	again.Go(func() {
 		time.Sleep(100 * time.Millisecond)
 		serving.Store(true)
-		v.begin(t)
+		v.startServer(t)
 	})
 	write(t, filepath.Join(at, "a"), data)
 	if !serving.Load() {
@@ -202,7 +202,7 @@ func TestMount(t *testing.T) {
 }
 
 // Requests that are in flight when a connection breaks still complete.
-func TestCut(t *testing.T) {
+func TestConnectionLoss(t *testing.T) {
 	v := newVolume(t)
 	want := bytes.Repeat([]byte("argon"), 600_000)
 	d, at := v.mount(t)
@@ -210,7 +210,7 @@ func TestCut(t *testing.T) {
 	var cutting sync.WaitGroup
 	cutting.Go(func() {
 		v.device.AwaitWaiting(1)
-		v.clients.cut()
+		v.clients.closeConns()
 		v.device.Resume()
 	})
 	write(t, filepath.Join(at, "a"), want)
@@ -344,10 +344,10 @@ func TestNotEmpty(t *testing.T) {
 }
 
 // An interrupted format is repeated.
-func TestHalfMade(t *testing.T) {
+func TestInterruptedFormat(t *testing.T) {
 	v := newVolume(t)
 	var writes atomic.Int32
-	v.device.Judge(func(r *volume.Request) error {
+	v.device.SetHook(func(r *volume.Request) error {
 		if r.Op == volume.OpWrite {
 			if writes.Add(1) > 5 {
 				return errors.New("injected write failure")
@@ -358,7 +358,7 @@ func TestHalfMade(t *testing.T) {
 	if _, err := disk.Mount(v.options(t)); err == nil || writes.Load() <= 5 {
 		t.Fatalf("format was not interrupted: err = %v", err)
 	}
-	v.device.Judge(nil)
+	v.device.SetHook(nil)
 	d, _ := v.mount(t)
 	if err := d.Close(); err != nil {
 		t.Fatal(err)
@@ -369,7 +369,7 @@ func TestHalfMade(t *testing.T) {
 // logged and the mount still succeeds.
 func TestGrown(t *testing.T) {
 	v := newVolume(t)
-	room := func() (bytes uint64, said string) {
+	capacity := func() (bytes uint64, logged string) {
 		var log strings.Builder
 		o := v.options(t)
 		o.Log = &log
@@ -386,11 +386,11 @@ func TestGrown(t *testing.T) {
 		}
 		return about.Blocks * uint64(about.Bsize), log.String()
 	}
-	before, _ := room()
+	before, _ := capacity()
 	v.device.Grow(2 * size)
-	after, said := room()
-	if mayGrow(t) && after < before*3/2 || !mayGrow(t) && !strings.Contains(said, "failed to grow") {
-		t.Errorf("capacity went from %d to %d bytes; log: %s", before, after, said)
+	after, logged := capacity()
+	if mayGrow(t) && after < before*3/2 || !mayGrow(t) && !strings.Contains(logged, "failed to grow") {
+		t.Errorf("capacity went from %d to %d bytes; log: %s", before, after, logged)
 	}
 }
 
@@ -403,20 +403,20 @@ func TestGrowsInUse(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer d.Close()
-	room := func() uint64 {
+	capacity := func() uint64 {
 		var about unix.Statfs_t
 		if err := unix.Statfs(o.At, &about); err != nil {
 			t.Fatal(err)
 		}
 		return about.Blocks * uint64(about.Bsize)
 	}
-	before := room()
+	before := capacity()
 	if err := d.Grow(2 * size); err == nil {
 		t.Error("Grow succeeded beyond the volume's size")
 	}
 	v.device.Grow(2 * size)
 	err = d.Grow(2 * size)
-	if after := room(); mayGrow(t) && (err != nil || after < before*3/2) || !mayGrow(t) && err == nil {
+	if after := capacity(); mayGrow(t) && (err != nil || after < before*3/2) || !mayGrow(t) && err == nil {
 		t.Errorf("capacity went from %d to %d bytes, err = %v", before, after, err)
 	}
 }
@@ -459,7 +459,7 @@ func TestXFS(t *testing.T) {
 	var at string
 	for range 2 {
 		o := v.options(t)
-		o.Make = "xfs"
+		o.FileSystem = "xfs"
 		d, err := disk.Mount(o)
 		if err != nil {
 			t.Fatal(err)

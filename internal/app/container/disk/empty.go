@@ -14,7 +14,7 @@ import (
 // This file detects whether a volume has ever been written to.
 
 // checkEmpty returns an error if the volume contains data.
-func (d *Disk) isEmpty(size int64) error {
+func (d *Disk) checkEmpty(size int64) error {
 	var empty bool
 	var err error
 	if d.front == nil {
@@ -34,7 +34,7 @@ func isEmptyDevice(path string, size int64) (bool, error) {
 		return false, err
 	}
 	defer f.Close()
-	return zeros(f, 0, size)
+	return allZeros(f, 0, size)
 }
 
 func isEmptyVolume(o Options, size int64) (bool, error) {
@@ -47,7 +47,7 @@ func isEmptyVolume(o Options, size int64) (bool, error) {
 	for off := int64(0); off < size; {
 		n, empty, err := v.extent(ctx, off, size-off)
 		if err == nil && !empty {
-			empty, err = zeros(reader{ctx, v}, off, n)
+			empty, err = allZeros(reader{ctx, v}, off, n)
 		}
 		if err != nil || !empty {
 			return false, err
@@ -68,7 +68,7 @@ func (r reader) ReadAt(p []byte, off int64) (int, error) {
 }
 
 // allZeros reports whether the length bytes at off are all zero.
-func zeros(from io.ReaderAt, off, length int64) (bool, error) {
+func allZeros(from io.ReaderAt, off, length int64) (bool, error) {
 	buf, nothing := make([]byte, 1<<20), make([]byte, 1<<20)
 	for end := off + length; off < end; {
 		n, err := from.ReadAt(buf[:min(int64(len(buf)), end-off)], off)

@@ -12,7 +12,7 @@ func FileSystemSize(path string) (int64, error) {
 		return 0, err
 	}
 	for _, kind := range []fileSystem{ext4, xfs} {
-		if strings.HasPrefix(string(data[kind.at:kind.at+8]), kind.magic) {
+		if strings.HasPrefix(string(data[kind.magicOffset:kind.magicOffset+8]), kind.magic) {
 			return kind.size(data[:4096]), nil
 		}
 	}

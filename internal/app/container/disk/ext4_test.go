@@ -15,7 +15,7 @@ import (
 )
 
 // craftedVolume returns a volume with an ext4 whose superblock debugfs has edited.
-func craftedVolume(t *testing.T, edits ...string) *served {
+func craftedVolume(t *testing.T, edits ...string) *testVolume {
 	t.Helper()
 	v := newVolume(t)
 	image := filepath.Join(t.TempDir(), "image")

@@ -17,29 +17,29 @@ import (
 
 // fileSystem describes a supported file system type.
 type fileSystem struct {
-	name    string
-	magic   string
-	at      int64
-	options string
+	name        string
+	magic       string
+	magicOffset int64
+	options     string
 	// size returns the file system's size in bytes, given the start of the device.
 	size func(head []byte) int64
 	// mkfs returns the command that creates a file system in the first kib KiB of device. grow
 	// returns the command that expands it to fill the device.
-	make func(device, kib string) (program string, args []string)
+	mkfs func(device, kib string) (program string, args []string)
 	grow func(device, dir string) (program string, args []string)
 }
 
 var (
 	ext4 = fileSystem{
-		name: "ext4", magic: "\x53\xef", at: 1080, options: ext4Options, size: ext4Size,
-		make: func(device, kib string) (string, []string) {
+		name: "ext4", magic: "\x53\xef", magicOffset: 1080, options: ext4Options, size: ext4Size,
+		mkfs: func(device, kib string) (string, []string) {
 			return "mkfs.ext4", []string{"-q", "-F", "-m", "0", "-E", "nodiscard", device, kib + "k"}
 		},
 		grow: func(device, _ string) (string, []string) { return "resize2fs", []string{device} },
 	}
 	xfs = fileSystem{
-		name: "xfs", magic: "XFSB", at: 0, options: "discard,nouuid", size: xfsSize,
-		make: func(device, kib string) (string, []string) {
+		name: "xfs", magic: "XFSB", magicOffset: 0, options: "discard,nouuid", size: xfsSize,
+		mkfs: func(device, kib string) (string, []string) {
 			return "mkfs.xfs", []string{"-q", "-f", "-K", "-d", "size=" + kib + "k", device}
 		},
 		grow: func(_, dir string) (string, []string) { return "xfs_growfs", []string{dir} },
@@ -60,7 +60,7 @@ func xfsSize(head []byte) int64 {
 }
 
 // tryGrow expands a writable file system to fill its device, and logs any failure.
-func (d *Disk) fill() {
+func (d *Disk) tryGrow() {
 	if d.opts.ReadOnly {
 		return
 	}
@@ -82,42 +82,42 @@ func (d *Disk) grow() error {
 // formatMarker is written to a device while it is being formatted, so that a format interrupted by
 // a crash is not mistaken for data. mkfs may write anywhere in its range, so the marker is in the
 // device's last bytes, which the file system receives only after formatting.
-const mark = "argon: a file system is being made here"
+const formatMarker = "argon: a file system is being made here"
 
 const (
-	markSize = 512
+	markerSize = 512
 	// reservedTail is the space at the end of the device that is withheld from mkfs.
-	tail = 64 << 10
+	reservedTail = 64 << 10
 )
 
 // ensureFileSystem detects the device's file system, or creates one if the device is empty.
-func (d *Disk) fileSystem() (fileSystem, error) {
+func (d *Disk) ensureFileSystem() (fileSystem, error) {
 	b, err := d.bounds()
 	if err != nil {
 		return fileSystem{}, err
 	}
 	all := []fileSystem{ext4, xfs}
-	marked := bytes.HasPrefix(b.end, []byte(mark))
+	marked := bytes.HasPrefix(b.end, []byte(formatMarker))
 	for _, kind := range all {
 		// If the file system covers the last sector, an apparent marker is really a file's content.
-		found := string(b.head[kind.at:kind.at+int64(len(kind.magic))]) == kind.magic
-		if found && (!marked || kind.size(b.head) > b.size-markSize) {
+		found := string(b.head[kind.magicOffset:kind.magicOffset+int64(len(kind.magic))]) == kind.magic
+		if found && (!marked || kind.size(b.head) > b.size-markerSize) {
 			return kind, d.check(kind)
 		}
 	}
 	if !marked {
-		if err := d.isEmpty(b.size); err != nil {
+		if err := d.checkEmpty(b.size); err != nil {
 			return fileSystem{}, err
 		}
 		if d.opts.ReadOnly {
 			return fileSystem{}, errors.New("the volume is empty, and a read-only mount cannot create a file system: mount it read-write once")
 		}
 	}
-	i := slices.IndexFunc(all, func(kind fileSystem) bool { return kind.name == cmp.Or(d.opts.Make, ext4.name) })
+	i := slices.IndexFunc(all, func(kind fileSystem) bool { return kind.name == cmp.Or(d.opts.FileSystem, ext4.name) })
 	if i < 0 {
-		return fileSystem{}, fmt.Errorf("unsupported file system %q (want ext4 or xfs)", d.opts.Make)
+		return fileSystem{}, fmt.Errorf("unsupported file system %q (want ext4 or xfs)", d.opts.FileSystem)
 	}
-	return all[i], d.make(all[i])
+	return all[i], d.format(all[i])
 }
 
 // bounds holds the first and last bytes of a device, and its size in bytes.
@@ -132,7 +132,7 @@ func (d *Disk) bounds() (b bounds, err error) {
 		return b, err
 	}
 	defer f.Close()
-	b.head, b.end = make([]byte, 4096), make([]byte, markSize)
+	b.head, b.end = make([]byte, 4096), make([]byte, markerSize)
 	b.size, err = f.Seek(0, io.SeekEnd)
 	if err == nil && b.size < minSize {
 		return b, fmt.Errorf("volume has %d bytes, but a file system needs at least %d", b.size, minSize)
@@ -141,7 +141,7 @@ func (d *Disk) bounds() (b bounds, err error) {
 		_, err = f.ReadAt(b.head, 0)
 	}
 	if err == nil {
-		_, err = f.ReadAt(b.end, b.size-markSize)
+		_, err = f.ReadAt(b.end, b.size-markerSize)
 	}
 	if err != nil {
 		return b, fmt.Errorf("read device: %w", err)
@@ -162,24 +162,24 @@ func (d *Disk) check(kind fileSystem) error {
 }
 
 // format creates a file system, which becomes valid when the marker is removed.
-func (d *Disk) make(kind fileSystem) error {
-	size, err := d.sign([]byte(mark))
+func (d *Disk) format(kind fileSystem) error {
+	size, err := d.writeMarker([]byte(formatMarker))
 	if err != nil {
 		return err
 	}
-	if err := run(kind.make(d.device, strconv.FormatInt((size-tail)/1024, 10))); err != nil {
+	if err := run(kind.mkfs(d.device, strconv.FormatInt((size-reservedTail)/1024, 10))); err != nil {
 		return err
 	}
-	if err := d.first(kind); err != nil {
+	if err := d.initialize(kind); err != nil {
 		return err
 	}
-	_, err = d.sign(nil)
+	_, err = d.writeMarker(nil)
 	return err
 }
 
 // initialize prepares a new file system. It removes lost+found, because some programs, such as
 // databases, require an empty directory. e2fsck recreates it when needed.
-func (d *Disk) first(kind fileSystem) error {
+func (d *Disk) initialize(kind fileSystem) error {
 	if err := d.mount(kind); err != nil {
 		return err
 	}
@@ -187,15 +187,15 @@ func (d *Disk) first(kind fileSystem) error {
 	if errors.Is(err, os.ErrNotExist) {
 		err = nil
 	}
-	if err == nil && d.opts.First != nil {
-		err = d.opts.First(d.opts.At)
+	if err == nil && d.opts.OnFormat != nil {
+		err = d.opts.OnFormat(d.opts.At)
 	}
 	return errors.Join(err, unix.Unmount(d.opts.At, 0))
 }
 
 // writeMarker syncs all earlier writes, and then writes the marker, or clears it if text is nil. It
 // returns the device's size.
-func (d *Disk) sign(text []byte) (int64, error) {
+func (d *Disk) writeMarker(text []byte) (int64, error) {
 	f, err := os.OpenFile(d.device, os.O_RDWR, 0)
 	if err != nil {
 		return 0, err
@@ -206,7 +206,7 @@ func (d *Disk) sign(text []byte) (int64, error) {
 		err = f.Sync()
 	}
 	if err == nil {
-		_, err = f.WriteAt(append(text, make([]byte, markSize-len(text))...), size-markSize)
+		_, err = f.WriteAt(append(text, make([]byte, markerSize-len(text))...), size-markerSize)
 	}
 	if err == nil {
 		err = f.Sync()

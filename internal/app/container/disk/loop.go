@@ -18,13 +18,13 @@ import (
 
 const (
 	// pollInterval is the interval at which the loop device is checked for release.
-	lookEvery = 5 * time.Millisecond
+	pollInterval = 5 * time.Millisecond
 	// unmountTimeout bounds the wait for the device to be released.
 	unmountTimeout = 10 * time.Second
 )
 
 // loopFrontend is a loop device.
-type looped struct {
+type loopFrontend struct {
 	opts Options
 	// held keeps the device from being autocleared before it is mounted.
 	held   *os.File
@@ -34,8 +34,8 @@ type looped struct {
 }
 
 // newLoopFrontend sets up a loop device, blocking until the volume is served.
-func loop(o Options) (front, error) {
-	l := &looped{opts: o, ended: make(chan struct{})}
+func newLoopFrontend(o Options) (frontend, error) {
+	l := &loopFrontend{opts: o, ended: make(chan struct{})}
 	if err := l.serve(); err != nil {
 		return nil, err
 	}
@@ -48,12 +48,12 @@ func loop(o Options) (front, error) {
 }
 
 // file returns the path of the FUSE file that exposes the volume.
-func (l *looped) file() string { return l.opts.At + ".volume" }
+func (l *loopFrontend) file() string { return l.opts.At + ".volume" }
 
-func (l *looped) path() string          { return l.held.Name() }
-func (l *looped) gone() <-chan struct{} { return l.ended }
+func (l *loopFrontend) path() string          { return l.held.Name() }
+func (l *loopFrontend) gone() <-chan struct{} { return l.ended }
 
-func (l *looped) grow(bytes int64) error {
+func (l *loopFrontend) grow(bytes int64) error {
 	if err := os.Truncate(l.file(), bytes); err != nil { // file.SetAttr queries the volume's size
 		return err
 	}
@@ -61,7 +61,7 @@ func (l *looped) grow(bytes int64) error {
 }
 
 // serve starts the FUSE server and waits until the file is available.
-func (l *looped) serve() error {
+func (l *loopFrontend) serve() error {
 	at := l.file()
 	if err := os.WriteFile(at, nil, 0o600); err != nil {
 		return err
@@ -147,17 +147,17 @@ func attach(path string) (*os.File, error) {
 	}
 }
 
-func (l *looped) inUse() bool {
+func (l *loopFrontend) inUse() bool {
 	_, err := os.Stat(filepath.Join("/sys/block", filepath.Base(l.path()), "loop", "backing_file"))
 	return err == nil
 }
 
-func (l *looped) stop() {
+func (l *loopFrontend) stop() {
 	if l.held != nil {
 		_ = l.held.Close()
 		// The kernel may still be flushing writes.
 		for began := time.Now(); l.inUse() && time.Since(began) < unmountTimeout; {
-			time.Sleep(lookEvery)
+			time.Sleep(pollInterval)
 		}
 	}
 	_ = l.server.Process.Signal(unix.SIGTERM) // the server may have exited already

@@ -33,9 +33,9 @@ type Options struct {
 	At       string
 	ReadOnly bool
 	// FileSystem is the file system to create on an unformatted volume: ext4 (the default) or xfs.
-	Make string
+	FileSystem string
 	// OnFormat is called with the root of a newly created file system, before its first use.
-	First func(dir string) error
+	OnFormat func(dir string) error
 	// Log receives non-fatal errors.
 	Log io.Writer
 }
@@ -47,11 +47,11 @@ type Disk struct {
 	opts   Options
 	device string
 	kind   fileSystem
-	front  front // nil if the source is a block device
+	front  frontend // nil if the source is a block device
 }
 
 // frontend exposes a volume's NBD socket as a block device.
-type front interface {
+type frontend interface {
 	path() string
 	// grow resizes the device to bytes. The volume must already be that large.
 	grow(bytes int64) error
@@ -62,14 +62,14 @@ type front interface {
 }
 
 // newFrontend creates a block device, blocking until the volume is served.
-func newFront(o Options) (front, error) {
+func newFrontend(o Options) (frontend, error) {
 	if o.Devices == nil {
-		return loop(o)
+		return newLoopFrontend(o)
 	}
-	f, err := link(o)
+	f, err := newNBDFrontend(o)
 	if err != nil {
 		fmt.Fprintf(o.Log, "falling back to a loop device for volume %s: %v\n", o.Source, err)
-		return loop(o)
+		return newLoopFrontend(o)
 	}
 	return f, nil
 }
@@ -120,7 +120,7 @@ func Mount(o Options) (_ *Disk, err error) {
 		return nil, err
 	}
 	if about.Mode()&os.ModeSocket != 0 {
-		if d.front, err = newFront(o); err != nil {
+		if d.front, err = newFrontend(o); err != nil {
 			return nil, err
 		}
 		d.device = d.front.path()
@@ -131,13 +131,13 @@ func Mount(o Options) (_ *Disk, err error) {
 // prepare detects or creates the file system, and mounts it.
 func (d *Disk) prepare() error {
 	var err error
-	if d.kind, err = d.fileSystem(); err == nil {
+	if d.kind, err = d.ensureFileSystem(); err == nil {
 		err = d.mount(d.kind)
 	}
 	if err != nil {
 		return err
 	}
-	d.fill()
+	d.tryGrow()
 	return nil
 }
 

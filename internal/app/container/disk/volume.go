@@ -66,7 +66,7 @@ func sizeOf(ctx context.Context, socket string, least int64) (int64, error) {
 }
 
 // pauses is the backoff between attempts to connect, or to write to a full volume.
-var pauses = backoff.Pauses{First: 5 * time.Millisecond, Longest: time.Second}
+var pauses = backoff.Exponential{Initial: 5 * time.Millisecond, Max: time.Second}
 
 // await retries dial until the volume is served.
 func await(ctx context.Context, socket string, log *slog.Logger, dial func() error) error {
@@ -107,7 +107,7 @@ func (v *volume) current(ctx context.Context) (*nbdclient.Client, error) {
 }
 
 // dropClient discards a broken connection.
-func (v *volume) lost(c *nbdclient.Client) {
+func (v *volume) dropClient(c *nbdclient.Client) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if v.client == c {
@@ -138,7 +138,7 @@ func (v *volume) do(ctx context.Context, call *nbdclient.Call) error {
 		case errno != 0 && errno != proto.ESHUTDOWN:
 			return err
 		default:
-			v.lost(c)
+			v.dropClient(c)
 			if failures == 10 {
 				v.log.Error("volume connection keeps failing", "socket", v.socket, "err", err)
 			}
@@ -150,11 +150,11 @@ func (v *volume) do(ctx context.Context, call *nbdclient.Call) error {
 }
 
 // maxStatusBytes is the maximum range of a block status request. NBD lengths have 32 bits.
-const maxAsked = 1 << 30
+const maxStatusBytes = 1 << 30
 
 // extent returns the length of the extent at off, and whether it is known to be zero.
 func (v *volume) extent(ctx context.Context, off, most int64) (n int64, zero bool, err error) {
-	length := min(maxAsked, most)
+	length := min(maxStatusBytes, most)
 	c, err := v.current(ctx)
 	if err != nil || !c.Contexts {
 		return length, false, err

@@ -57,8 +57,8 @@ func Inherited(fd uintptr) (Conn, error) {
 
 // File returns an in-memory file with a JSON payload that is secret or too large for a message. The
 // caller must close it.
-func File(what any) (*os.File, error) {
-	data, err := json.Marshal(what)
+func File(payload any) (*os.File, error) {
+	data, err := json.Marshal(payload)
 	if err != nil {
 		return nil, err
 	}
@@ -74,8 +74,8 @@ func File(what any) (*os.File, error) {
 }
 
 // Read decodes a payload written by File.
-func Read(f *os.File, what any) error {
-	return json.NewDecoder(io.NewSectionReader(f, 0, 1<<40)).Decode(what)
+func Read(f *os.File, payload any) error {
+	return json.NewDecoder(io.NewSectionReader(f, 0, 1<<40)).Decode(payload)
 }
 
 // Send sends a message with attached files.
@@ -102,7 +102,7 @@ func (l Conn) Send(v any, files ...*os.File) error {
 // Receive waits for a message. The caller must close the returned files. Receive returns io.EOF if
 // the peer has closed the connection.
 func (l Conn) Receive(v any) ([]*os.File, error) {
-	size, err := l.next()
+	size, err := l.peekSize()
 	if err != nil {
 		return nil, err
 	}
@@ -124,7 +124,7 @@ func (l Conn) Receive(v any) ([]*os.File, error) {
 
 // peekSize waits for a message and returns its size. Most messages are tiny, and buffers of the
 // maximum size would dominate a shim's memory use.
-func (l Conn) next() (bytes int, err error) {
+func (l Conn) peekSize() (bytes int, err error) {
 	raw, err := l.SyscallConn()
 	if err != nil {
 		return 0, err

@@ -167,7 +167,7 @@ func TestConcurrentUnpacksLeaveFreeSpace(t *testing.T) {
 		t.Skip("needs root")
 	}
 	dir := t.TempDir()
-	if err := unix.Mount("tmpfs", dir, "tmpfs", 0, fmt.Sprintf("size=%d", host.KeepFree+16<<20)); err != nil {
+	if err := unix.Mount("tmpfs", dir, "tmpfs", 0, fmt.Sprintf("size=%d", host.ReservedBytes+16<<20)); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = unix.Unmount(dir, unix.MNT_DETACH) })

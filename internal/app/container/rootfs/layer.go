@@ -32,15 +32,15 @@ type unpacker struct {
 	// pathBytes is the memory that the paths of the current layer use.
 	pathBytes int
 	// created holds the paths of the current layer. Whiteouts apply only to lower layers.
-	made map[string]bool
+	created map[string]bool
 	// dirs caches resolved directory paths. It is cleared when a symlink may have changed.
 	dirs map[string]string
 }
 
 // Whiteout markers, which hide files of lower layers.
 const (
-	hides    = ".wh."
-	hidesAll = ".wh..wh..opq"
+	whiteoutPrefix = ".wh."
+	opaqueWhiteout = ".wh..wh..opq"
 )
 
 const (
@@ -57,12 +57,12 @@ func (u *unpacker) layer(l v1.Layer, want v1.Hash) error {
 	}
 	defer r.Close()
 	sum := sha256.New()
-	c := checked{io.TeeReader(limitedReader{u.ctx, guardedReader{r, u.space}, &u.unread}, sum), func() []byte { return sum.Sum(nil) }}
-	u.made, u.dirs, u.pathBytes = map[string]bool{}, map[string]string{}, 0
+	c := verifyingReader{io.TeeReader(limitedReader{u.ctx, guardedReader{r, u.space}, &u.unread}, sum), func() []byte { return sum.Sum(nil) }}
+	u.created, u.dirs, u.pathBytes = map[string]bool{}, map[string]string{}, 0
 	for t := tar.NewReader(c); ; {
 		h, err := t.Next()
 		if errors.Is(err, io.EOF) {
-			return c.done(want)
+			return c.verify(want)
 		}
 		if err != nil {
 			return readError(err)
@@ -75,29 +75,29 @@ func (u *unpacker) layer(l v1.Layer, want v1.Hash) error {
 
 // entry applies one tar entry.
 func (u *unpacker) entry(h *tar.Header, content io.Reader) error {
-	name, err := inside(h.Name)
+	name, err := cleanPath(h.Name)
 	if err != nil {
 		return err
 	}
 	if name == "." {
-		return u.about(name, h)
+		return u.setAttrs(name, h)
 	}
 	if err := u.reserve(h.Size); err != nil {
 		return err
 	}
-	dir, err := u.dir(path.Dir(name))
+	dir, err := u.resolveDir(path.Dir(name))
 	if err != nil {
 		return err
 	}
 	base := path.Base(name)
-	if base == hidesAll {
-		return u.hideAll(dir)
+	if base == opaqueWhiteout {
+		return u.clearOpaqueDir(dir)
 	}
-	if hidden, ok := strings.CutPrefix(base, hides); ok {
+	if hidden, ok := strings.CutPrefix(base, whiteoutPrefix); ok {
 		if hidden == "" || hidden == "." || hidden == ".." {
 			return errors.New("invalid whiteout")
 		}
-		if at := path.Join(dir, hidden); !u.made[at] {
+		if at := path.Join(dir, hidden); !u.created[at] {
 			return u.remove(at)
 		}
 		return nil
@@ -106,15 +106,15 @@ func (u *unpacker) entry(h *tar.Header, content io.Reader) error {
 	if err := u.remember(at); err != nil {
 		return err
 	}
-	for p := at; !u.made[p]; p = path.Dir(p) {
-		u.made[p] = true // including its parent directories
+	for p := at; !u.created[p]; p = path.Dir(p) {
+		u.created[p] = true // including its parent directories
 	}
-	return u.put(at, h, content)
+	return u.create(at, h, content)
 }
 
 // cleanPath returns the clean relative form of a path. It rejects a path that escapes the image or
 // is too long.
-func inside(name string) (string, error) {
+func cleanPath(name string) (string, error) {
 	clean := path.Clean(strings.TrimLeft(name, "/"))
 	if clean == ".." || strings.HasPrefix(clean, "../") || strings.ContainsRune(clean, 0) {
 		return "", errors.New("path escapes the image root")
@@ -127,14 +127,14 @@ func inside(name string) (string, error) {
 
 // create creates the file for an entry. Devices and FIFOs are skipped, because containers get their
 // own.
-func (u *unpacker) put(at string, h *tar.Header, content io.Reader) error {
+func (u *unpacker) create(at string, h *tar.Header, content io.Reader) error {
 	if h.Typeflag == tar.TypeDir {
 		if about, err := u.root.Lstat(at); err != nil || !about.IsDir() {
 			if err := errors.Join(u.remove(at), u.root.Mkdir(at, 0o755)); err != nil {
 				return err
 			}
 		}
-		return u.about(at, h)
+		return u.setAttrs(at, h)
 	}
 	if err := u.remove(at); err != nil {
 		return err
@@ -147,13 +147,13 @@ func (u *unpacker) put(at string, h *tar.Header, content io.Reader) error {
 		if err := u.root.Symlink(h.Linkname, at); err != nil {
 			return err
 		}
-		return u.own(at, h)
+		return u.chown(at, h)
 	case tar.TypeLink:
-		to, err := inside(h.Linkname)
+		to, err := cleanPath(h.Linkname)
 		if err != nil {
 			return err
 		}
-		dir, err := u.dir(path.Dir(to))
+		dir, err := u.resolveDir(path.Dir(to))
 		if err != nil {
 			return err
 		}
@@ -173,7 +173,7 @@ func (u *unpacker) file(at string, h *tar.Header, content io.Reader) (err error)
 	if _, err := io.Copy(f, content); err != nil {
 		return err
 	}
-	if err := u.about(at, h); err != nil {
+	if err := u.setAttrs(at, h); err != nil {
 		return err
 	}
 	const prefix = "SCHILY.xattr."
@@ -190,15 +190,15 @@ func (u *unpacker) file(at string, h *tar.Header, content io.Reader) (err error)
 
 // setAttrs sets the owner and then the mode. The order matters because chown clears the setuid and
 // setgid bits.
-func (u *unpacker) about(at string, h *tar.Header) error {
-	if err := u.own(at, h); err != nil {
+func (u *unpacker) setAttrs(at string, h *tar.Header) error {
+	if err := u.chown(at, h); err != nil {
 		return err
 	}
 	mode := h.FileInfo().Mode()
 	return u.root.Chmod(at, mode.Perm()|mode&(fs.ModeSetuid|fs.ModeSetgid|fs.ModeSticky))
 }
 
-func (u *unpacker) own(at string, h *tar.Header) error {
+func (u *unpacker) chown(at string, h *tar.Header) error {
 	if os.Geteuid() != 0 {
 		return nil // only root can chown files, and only root can run the image
 	}
@@ -221,10 +221,10 @@ func (u *unpacker) remove(at string) error {
 }
 
 // clearOpaqueDir removes the entries that lower layers have in dir.
-func (u *unpacker) hideAll(dir string) error {
+func (u *unpacker) clearOpaqueDir(dir string) error {
 	var hidden []string
 	err := fs.WalkDir(u.root.FS(), dir, func(at string, d fs.DirEntry, err error) error {
-		if err != nil || at == dir || u.made[at] {
+		if err != nil || at == dir || u.created[at] {
 			return err
 		}
 		hidden = append(hidden, at)
@@ -240,7 +240,7 @@ func (u *unpacker) hideAll(dir string) error {
 }
 
 // resolveDir resolves the symlinks in a directory path, and creates missing directories.
-func (u *unpacker) dir(name string) (string, error) {
+func (u *unpacker) resolveDir(name string) (string, error) {
 	if at, ok := u.dirs[name]; ok || name == "." {
 		return path.Clean(at), nil
 	}

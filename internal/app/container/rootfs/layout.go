@@ -192,11 +192,11 @@ func (l *layout) LayerByDigest(h v1.Hash) (partial.CompressedLayer, error) {
 
 // blob is a blob in a layout. It is verified during unpacking.
 type blob struct {
-	of *layout
-	d  v1.Descriptor
+	layout *layout
+	d      v1.Descriptor
 }
 
 func (b blob) Digest() (v1.Hash, error)            { return b.d.Digest, nil }
-func (b blob) Compressed() (io.ReadCloser, error)  { return b.of.open(blobName(b.d.Digest)) }
+func (b blob) Compressed() (io.ReadCloser, error)  { return b.layout.open(blobName(b.d.Digest)) }
 func (b blob) Size() (int64, error)                { return b.d.Size, nil }
 func (b blob) MediaType() (types.MediaType, error) { return b.d.MediaType, nil }

@@ -99,10 +99,10 @@ func load(path string, o LoadOptions) (*Image, error) {
 		return nil, err
 	}
 	if bytes.HasPrefix(head, []byte("\x7fELF")) {
-		img, err := program(path, cmp.Or(o.Name, filepath.Base(path)), o.Architecture)
+		img, err := imageFromExecutable(path, cmp.Or(o.Name, filepath.Base(path)), o.Architecture)
 		return &Image{Image: img}, err
 	}
-	spool, err := spooled(path, o.Spool, cmp.Or(o.MaxSpoolBytes, math.MaxInt64))
+	spool, err := decompressToSpool(path, o.Spool, cmp.Or(o.MaxSpoolBytes, math.MaxInt64))
 	if err != nil {
 		return nil, err
 	}
@@ -131,7 +131,7 @@ func headOf(path string) ([]byte, error) {
 
 // decompressToSpool decompresses a file into an unlinked temporary file. It returns nil if the file
 // is not compressed.
-func spooled(path, dir string, limit int64) (_ *os.File, err error) {
+func decompressToSpool(path, dir string, limit int64) (_ *os.File, err error) {
 	from, err := os.Open(path)
 	if err != nil {
 		return nil, err
@@ -168,7 +168,7 @@ func loadDir(dir string, o LoadOptions) (v1.Image, error) {
 	if _, err := os.Stat(filepath.Join(dir, indexName)); err == nil {
 		return layoutImage(dirFiles(dir), o.Architecture)
 	}
-	return directory(dir, o.Architecture)
+	return imageFromDir(dir, o.Architecture)
 }
 
 // loadTar detects a tar file's format from its entries and loads it.
@@ -193,7 +193,7 @@ func loadTar(file string, o LoadOptions) (v1.Image, error) {
 		}
 		return img, nil
 	}
-	return tarred(file, o.Architecture)
+	return imageFromTarball(file, o.Architecture)
 }
 
 // tarFiles indexes the offset and length of each file in a tar archive.
@@ -221,7 +221,7 @@ func scan(file string) (tarFiles, error) {
 	for r := tar.NewReader(f); ; {
 		h, err := r.Next()
 		if errors.Is(err, io.EOF) && dataEnd > 0 {
-			return t, hasEnd(f, dataEnd)
+			return t, checkTrailer(f, dataEnd)
 		}
 		if dataEnd == 0 && err != nil {
 			return t, errors.New("unrecognized image format; use a `docker save` archive, an OCI layout, an executable, or a tarball or directory of files")
@@ -229,7 +229,7 @@ func scan(file string) (tarFiles, error) {
 		if err != nil {
 			return t, fmt.Errorf("damaged image: %w", err)
 		}
-		if _, err := inside(h.Name); err != nil {
+		if _, err := cleanPath(h.Name); err != nil {
 			return t, fmt.Errorf("%.200s: %w", h.Name, err)
 		}
 		at, err := f.Seek(0, io.SeekCurrent)
@@ -251,7 +251,7 @@ func scan(file string) (tarFiles, error) {
 
 // checkTrailer rejects a tar file that was truncated between two entries: a block of zeros must
 // follow dataEnd.
-func hasEnd(f *os.File, dataEnd int64) error {
+func checkTrailer(f *os.File, dataEnd int64) error {
 	end := make([]byte, 512)
 	about, err := f.Stat()
 	if err == nil {

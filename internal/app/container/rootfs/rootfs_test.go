@@ -284,7 +284,7 @@ func compile(t *testing.T, path string) {
 }
 
 // A static executable, a directory and a tarball each yield a deterministic image.
-func TestMake(t *testing.T) {
+func TestBuildImage(t *testing.T) {
 	dir := t.TempDir()
 	at := func(name string) string { return filepath.Join(dir, name) }
 	compile(t, at("hello"))
@@ -327,7 +327,7 @@ func TestMake(t *testing.T) {
 }
 
 // Load explains why an input is not a valid image.
-func TestNoImage(t *testing.T) {
+func TestInvalidImage(t *testing.T) {
 	dir := t.TempDir()
 	at := func(name string) string { return filepath.Join(dir, name) }
 	compile(t, at("foreign"))

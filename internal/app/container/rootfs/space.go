@@ -22,7 +22,7 @@ type spaceGuard struct {
 }
 
 func newSpaceGuard(dir string) (*spaceGuard, error) {
-	free, _, err := host.FreeIn(dir)
+	free, _, err := host.AvailableSpace(dir)
 	return &spaceGuard{dir: dir, floor: free / 2}, err
 }
 
@@ -32,7 +32,7 @@ func (g *spaceGuard) use(n int) error {
 		return nil
 	}
 	g.unchecked = 0
-	free, _, err := host.FreeIn(g.dir)
+	free, _, err := host.AvailableSpace(g.dir)
 	if err == nil && free <= g.floor {
 		return errLowSpace
 	}

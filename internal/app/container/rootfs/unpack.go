@@ -30,11 +30,11 @@ type Tree struct {
 
 // Args returns a container's command line: the image's entrypoint followed by args, or by the
 // image's Cmd if args is empty.
-func (t Tree) Args(asked []string) []string {
-	if len(asked) == 0 {
-		asked = t.Config.Cmd
+func (t Tree) Args(args []string) []string {
+	if len(args) == 0 {
+		args = t.Config.Cmd
 	}
-	return append(t.Config.Entrypoint[:len(t.Config.Entrypoint):len(t.Config.Entrypoint)], asked...)
+	return append(t.Config.Entrypoint[:len(t.Config.Entrypoint):len(t.Config.Entrypoint)], args...)
 }
 
 // Open opens a directory created by Unpack. It returns os.ErrNotExist if there is none.
@@ -52,12 +52,12 @@ func Open(dir string) (Tree, error) {
 
 // lockInterval is the polling interval for an image's lock. Each image has its own lock, because a
 // hostile image can take hours to unpack.
-const lockEvery = 20 * time.Millisecond
+const lockInterval = 20 * time.Millisecond
 
 // Unpack atomically unpacks an image to dir. If dir already exists, or another caller is unpacking
 // to it, Unpack returns that tree. maxBytes limits the unpacked size. The parent of dir must be
 // readable only by root, because an image may contain setuid programs.
-func Unpack(ctx context.Context, img v1.Image, dir string, most int64) (Tree, error) {
+func Unpack(ctx context.Context, img v1.Image, dir string, maxBytes int64) (Tree, error) {
 	part := dir + ".part"
 	for {
 		if t, err := Open(dir); err == nil {
@@ -69,12 +69,12 @@ func Unpack(ctx context.Context, img v1.Image, dir string, most int64) (Tree, er
 		}
 		if lock != nil {
 			defer lock.Close()
-			return unpackLocked(ctx, img, dir, part, most)
+			return unpackLocked(ctx, img, dir, part, maxBytes)
 		}
 		select {
 		case <-ctx.Done():
 			return Tree{}, fmt.Errorf("wait for concurrent image unpack: %w", ctx.Err())
-		case <-time.After(lockEvery):
+		case <-time.After(lockInterval):
 		}
 	}
 }
@@ -105,11 +105,11 @@ func tryLockDir(dir string) (*os.File, error) {
 }
 
 // unpackLocked unpacks an image to part, which the caller has locked, and renames part to dir.
-func unpackLocked(ctx context.Context, img v1.Image, dir, part string, most int64) (Tree, error) {
+func unpackLocked(ctx context.Context, img v1.Image, dir, part string, maxBytes int64) (Tree, error) {
 	if t, err := Open(dir); err == nil {
 		return t, os.RemoveAll(part)
 	}
-	if err := unpackTo(ctx, img, part, most); err != nil {
+	if err := unpackTo(ctx, img, part, maxBytes); err != nil {
 		return Tree{}, errors.Join(fmt.Errorf("unpack image: %w", err), os.RemoveAll(part))
 	}
 	if err := os.Rename(part, dir); err != nil {
@@ -118,7 +118,7 @@ func unpackLocked(ctx context.Context, img v1.Image, dir, part string, most int6
 	return Open(dir)
 }
 
-func unpackTo(ctx context.Context, img v1.Image, dir string, most int64) error {
+func unpackTo(ctx context.Context, img v1.Image, dir string, maxBytes int64) error {
 	tree := filepath.Join(dir, treeName)
 	if err := errors.Join(os.RemoveAll(tree), os.Mkdir(tree, 0o755)); err != nil { // a crash may have left one
 		return err
@@ -143,7 +143,7 @@ func unpackTo(ctx context.Context, img v1.Image, dir string, most int64) error {
 		return err
 	}
 	defer root.Close()
-	u := &unpacker{ctx: ctx, root: root, left: most, unread: most, space: space}
+	u := &unpacker{ctx: ctx, root: root, left: maxBytes, unread: maxBytes, space: space}
 	for i, l := range layers {
 		if err := u.layer(l, about.RootFS.DiffIDs[i]); err != nil {
 			return fmt.Errorf("layer %d of %d: %w", i+1, len(layers), err)
@@ -166,13 +166,13 @@ func unpackTo(ctx context.Context, img v1.Image, dir string, most int64) error {
 }
 
 // verifyingReader reads a layer and checks it against the digest in the image.
-type checked struct {
+type verifyingReader struct {
 	io.Reader
 	hash func() []byte
 }
 
 // verify reads the rest of the layer and compares its digest with want.
-func (c checked) done(want v1.Hash) error {
+func (c verifyingReader) verify(want v1.Hash) error {
 	if _, err := io.Copy(io.Discard, c.Reader); err != nil {
 		return readError(err)
 	}

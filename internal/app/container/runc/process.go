@@ -20,7 +20,7 @@ var capabilities = []string{
 const defaultPath = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
 // Process returns the OCI process specification for running e as the given container user.
-func Process(e App, who specs.User) *specs.Process {
+func Process(e Command, who specs.User) *specs.Process {
 	p := &specs.Process{
 		Args: e.Args, Env: e.Env, Cwd: path.Join("/", e.WorkDir), User: who, Terminal: e.Terminal, NoNewPrivileges: true,
 		Capabilities: &specs.LinuxCapabilities{Bounding: capabilities},

@@ -30,8 +30,8 @@ import (
 // private tmpfs mounted over it for everything that runc needs, because a container's users cannot
 // traverse the server's directories. Root is the container's root file system inside it.
 const (
-	Place = "/dev/shm"
-	Root  = Place + "/root"
+	Dir  = "/dev/shm"
+	Root = Dir + "/root"
 )
 
 // Runner runs processes in a shim's single container. runc runs once for each step and then exits,
@@ -41,11 +41,11 @@ type Runner struct {
 	// calls numbers the temporary files passed to runc.
 	calls atomic.Uint64
 	// execMu is held while Exec starts a process.
-	beside sync.Mutex
+	execMu sync.Mutex
 }
 
 // Command describes a process to run in a container.
-type App struct {
+type Command struct {
 	Args    []string `json:"args"`
 	Env     []string `json:"env,omitempty"`
 	WorkDir string   `json:"work_dir,omitempty"`
@@ -63,13 +63,13 @@ var errNoRunc = errors.New("runc was not found: install it (Debian: runc)")
 // Create creates the container and returns its main process, which waits for Start. The process
 // uses stdio or, if the spec requests one, a terminal, which is returned.
 func (r *Runner) Create(b *specs.Spec, stdio [3]*os.File) (one *os.Process, terminal *os.File, err error) {
-	if err := write(filepath.Join(Place, "config.json"), b); err != nil {
+	if err := write(filepath.Join(Dir, "config.json"), b); err != nil {
 		return nil, nil, err
 	}
 	if b.Process.Terminal {
-		return r.runTerminal("create", "--bundle", Place)
+		return r.runTerminal("create", "--bundle", Dir)
 	}
-	one, err = r.run(stdio, "create", "--bundle", Place)
+	one, err = r.run(stdio, "create", "--bundle", Dir)
 	return one, nil, err
 }
 
@@ -87,8 +87,8 @@ func (r *Runner) Exec(p *specs.Process, stdio [3]*os.File) (one *os.Process, ter
 	if err := write(file, p); err != nil {
 		return nil, nil, err
 	}
-	r.beside.Lock()
-	defer r.beside.Unlock()
+	r.execMu.Lock()
+	defer r.execMu.Unlock()
 	before, err := processes()
 	if err != nil {
 		return nil, nil, err
@@ -155,7 +155,7 @@ func write(path string, v any) error {
 }
 
 func (r *Runner) file(kind string) string {
-	return filepath.Join(Place, fmt.Sprintf("%s.%d", kind, r.calls.Add(1)))
+	return filepath.Join(Dir, fmt.Sprintf("%s.%d", kind, r.calls.Add(1)))
 }
 
 // run makes runc start a process, and returns that process.
@@ -210,7 +210,7 @@ func Rlimits(processes uint32) ([]specs.POSIXRlimit, error) {
 func (r *Runner) call(cmd *exec.Cmd, args ...string) error {
 	log := r.file("log")
 	defer os.Remove(log)
-	cmd.Args = append([]string{"runc", "--root", filepath.Join(Place, "runc"), "--rootless=true", "--log", log, "--log-format", "json"}, args...)
+	cmd.Args = append([]string{"runc", "--root", filepath.Join(Dir, "runc"), "--rootless=true", "--log", log, "--log-format", "json"}, args...)
 	err := cmd.Run()
 	if errors.Is(err, exec.ErrNotFound) {
 		return errNoRunc

@@ -20,12 +20,12 @@ type Users struct {
 
 const (
 	// RangeSize is the number of user IDs per container.
-	UsersEach = 1 << 16
+	RangeSize = 1 << 16
 	// firstUser is the lowest ID given to containers. It is above the IDs used for machines
 	// (package confine), and the ranges end below those that systemd leaves unassigned
 	// (UIDS-GIDS.md).
 	firstUser  = 0x7100_0000
-	userRanges = (0x8000_0000 - firstUser) / UsersEach
+	userRanges = (0x8000_0000 - firstUser) / RangeSize
 	// sandboxRanges are the first ranges, which package sandbox uses. They keep their numbers,
 	// because containers that an earlier version started hold locks by number.
 	sandboxRanges = 256
@@ -33,7 +33,7 @@ const (
 
 // AllocateUsers reserves a range that no other container on this server uses. The reservation is a
 // byte-range lock on a shared file, and lasts until the returned file is closed.
-func TakeUsers(path, id string) (Users, *os.File, error) {
+func AllocateUsers(path, id string) (Users, *os.File, error) {
 	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
 		return Users{}, nil, fmt.Errorf("allocate user ID range: %w", err)
@@ -45,7 +45,7 @@ func TakeUsers(path, id string) (Users, *os.File, error) {
 		n := sandboxRanges + (h.Sum32()%usable+i)%usable
 		err = unix.FcntlFlock(f.Fd(), unix.F_OFD_SETLK, &unix.Flock_t{Type: unix.F_WRLCK, Start: int64(n), Len: 1})
 		if err == nil {
-			return Users{First: firstUser + n*UsersEach}, f, nil
+			return Users{First: firstUser + n*RangeSize}, f, nil
 		}
 		if !errors.Is(err, unix.EAGAIN) && !errors.Is(err, unix.EACCES) {
 			break
@@ -75,12 +75,12 @@ func FindUser(root, name string) (specs.User, error) {
 	if err != nil {
 		return specs.User{}, fmt.Errorf("the image has no user %q: %w", name, err)
 	}
-	if found.Uid >= UsersEach || found.Gid >= UsersEach {
-		return specs.User{}, fmt.Errorf("user %q: IDs must not exceed %d", name, UsersEach-1)
+	if found.Uid >= RangeSize || found.Gid >= RangeSize {
+		return specs.User{}, fmt.Errorf("user %q: IDs must not exceed %d", name, RangeSize-1)
 	}
 	who := specs.User{UID: uint32(found.Uid), GID: uint32(found.Gid)}
 	for _, g := range found.Sgids {
-		if g >= 0 && g < UsersEach {
+		if g >= 0 && g < RangeSize {
 			who.AdditionalGids = append(who.AdditionalGids, uint32(g))
 		}
 	}
@@ -106,7 +106,7 @@ func openRegular(dir *os.Root, name string) (*os.File, error) {
 
 // Chown gives a process's stdio pipes to its user, so that the process can reopen them through
 // /dev/stdout.
-func (u Users) Give(who specs.User, files ...*os.File) error {
+func (u Users) Chown(who specs.User, files ...*os.File) error {
 	for _, f := range files {
 		about, err := f.Stat()
 		if err == nil && about.Mode()&os.ModeNamedPipe != 0 { // anything else may be the host's /dev/null

@@ -13,24 +13,24 @@ import (
 
 // Two containers never get the same range, even with the same ID, and a released range can be
 // reused.
-func TestTakeUsers(t *testing.T) {
+func TestAllocateUsers(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "users")
-	first, held, err := TakeUsers(path, "a")
+	first, held, err := AllocateUsers(path, "a")
 	if err != nil {
 		t.Fatal(err)
 	}
-	second, other, err := TakeUsers(path, "a")
+	second, other, err := AllocateUsers(path, "a")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer other.Close()
-	if first == second || first.First < firstUser || first.First%UsersEach != 0 {
+	if first == second || first.First < firstUser || first.First%RangeSize != 0 {
 		t.Errorf("got ranges starting at %#x and %#x, want distinct aligned ranges", first.First, second.First)
 	}
 	if err := held.Close(); err != nil {
 		t.Fatal(err)
 	}
-	again, held, err := TakeUsers(path, "a")
+	again, held, err := AllocateUsers(path, "a")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -80,7 +80,7 @@ func TestUsersDoNotOverlapSandboxes(t *testing.T) {
 	const firstSandbox, sandboxes = 0x7100_0000, 1 << 24 // see package sandbox
 	path := filepath.Join(t.TempDir(), "users")
 	for id := range 500 {
-		u, held, err := TakeUsers(path, strconv.Itoa(id))
+		u, held, err := AllocateUsers(path, strconv.Itoa(id))
 		if err != nil {
 			t.Fatal(err)
 		}

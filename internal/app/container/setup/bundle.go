@@ -31,12 +31,12 @@ func bundle(s *container.Spec, root string, u runc.Users, who specs.User, mounts
 	if err != nil {
 		return nil, err
 	}
-	ids := []specs.LinuxIDMapping{{HostID: u.First, Size: runc.UsersEach}}
+	ids := []specs.LinuxIDMapping{{HostID: u.First, Size: runc.RangeSize}}
 	b := &specs.Spec{
 		Version:  "1.0.2",
 		Root:     &specs.Root{Path: root, Readonly: s.ReadOnly},
 		Hostname: s.Hostname,
-		Process:  runc.Process(runc.App{Args: s.Args, Env: s.Env, WorkDir: s.WorkDir, Terminal: s.Terminal}, who),
+		Process:  runc.Process(runc.Command{Args: s.Args, Env: s.Env, WorkDir: s.WorkDir, Terminal: s.Terminal}, who),
 		Mounts:   all,
 		Linux: &specs.Linux{
 			UIDMappings: ids, GIDMappings: ids, MaskedPaths: masked, ReadonlyPaths: readOnly,

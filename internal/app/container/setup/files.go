@@ -14,7 +14,7 @@ import (
 // placeFiles writes the container's injected files to where runc mounts them from. dir is a
 // writable handle to their directory for the shim. The container cannot write to the files, because
 // each is covered by a read-only mount.
-func (k *maker) placeFiles() (placed []container.Mount, dir *os.File, err error) {
+func (k *creator) placeFiles() (placed []container.Mount, dir *os.File, err error) {
 	// Hold only the directory: a file that is open for writing could not be executed.
 	fd, err := unix.OpenTree(unix.AT_FDCWD, filesDir, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC)
 	if err != nil {
@@ -32,7 +32,7 @@ func (k *maker) placeFiles() (placed []container.Mount, dir *os.File, err error)
 	return placed, dir, nil
 }
 
-func (k *maker) placeFile(f container.File, at string) error {
+func (k *creator) placeFile(f container.File, at string) error {
 	if err := os.WriteFile(at, f.Data, 0o600); err != nil {
 		return err
 	}

@@ -18,10 +18,10 @@ import (
 
 // newUserNamespace creates a user namespace for ID-mapped mounts, through which the container's
 // users own the files.
-func namespace(u runc.Users) (*os.File, error) {
+func newUserNamespace(u runc.Users) (*os.File, error) {
 	// Any process can create the namespace, which then lives as long as the open file.
 	cmd := exec.Command("cat")
-	ids := []syscall.SysProcIDMap{{HostID: int(u.First), Size: runc.UsersEach}}
+	ids := []syscall.SysProcIDMap{{HostID: int(u.First), Size: runc.RangeSize}}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWUSER, UidMappings: ids, GidMappings: ids}
 	in, err := cmd.StdinPipe()
 	if err == nil {

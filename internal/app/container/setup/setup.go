@@ -32,7 +32,7 @@ import (
 const serveVolume = "volume"
 
 // creator creates one container.
-type maker struct {
+type creator struct {
 	spec  container.Spec
 	users runc.Users
 	user  specs.User
@@ -56,29 +56,29 @@ func Run(ctx context.Context, args []string, log io.Writer) error {
 		return errors.New("unexpected arguments")
 	}
 	runtime.GOMAXPROCS(1)
-	keeper, err := link.Inherited(container.MakerFD)
+	shim, err := link.Inherited(container.SetupFD)
 	if err != nil {
 		return err
 	}
-	defer keeper.Close()
-	made, mounts, err := answer(keeper, log)
+	defer shim.Close()
+	made, mounts, err := handleCreate(shim, log)
 	if err != nil {
-		return keeper.Send(container.Made{Error: err.Error()})
+		return shim.Send(container.SetupResponse{Error: err.Error()})
 	}
 	defer mounts.close(log)
-	made.answer.Stays = len(mounts.disks) > 0
-	err = keeper.Send(made.answer, made.files()...)
+	made.response.ServesVolumes = len(mounts.disks) > 0
+	err = shim.Send(made.response, made.files()...)
 	link.CloseAll(made.files())
-	if err != nil || !made.answer.Stays {
+	if err != nil || !made.response.ServesVolumes {
 		return err
 	}
-	return stay(keeper, made.main, mounts, log)
+	return serveVolumes(shim, made.main, mounts, log)
 }
 
 // handleCreate receives the shim's request and creates the container.
-func answer(keeper link.Conn, log io.Writer) (*made, *mounts, error) {
-	var asked container.Making
-	files, err := keeper.Receive(&asked)
+func handleCreate(shim link.Conn, log io.Writer) (*createdContainer, *mounts, error) {
+	var req container.CreateRequest
+	files, err := shim.Receive(&req)
 	defer link.CloseAll(files) // so that the output pipes close when the main process exits
 	if err != nil {
 		return nil, nil, err
@@ -86,23 +86,23 @@ func answer(keeper link.Conn, log io.Writer) (*made, *mounts, error) {
 	if len(files) != link.MaxFiles {
 		return nil, nil, io.ErrUnexpectedEOF
 	}
-	var o container.Order
+	var o container.ShimConfig
 	if err := link.Read(files[0], &o); err != nil {
 		return nil, nil, err
 	}
-	k := &maker{spec: o.Spec, users: asked.Users, serve: append(o.Make[1:len(o.Make):len(o.Make)], serveVolume), log: log}
-	return k.make(asked.Dir, files[1], files[2])
+	k := &creator{spec: o.Spec, users: req.Users, serve: append(o.SetupCommand[1:len(o.SetupCommand):len(o.SetupCommand)], serveVolume), log: log}
+	return k.create(req.Dir, files[1], files[2])
 }
 
 // createdContainer is a container whose main process is waiting to be started.
-type made struct {
-	answer   container.Made
+type createdContainer struct {
+	response container.SetupResponse
 	main     *os.Process
 	filesDir *os.File
 	terminal *os.File // nil without a terminal
 }
 
-func (m *made) files() []*os.File {
+func (m *createdContainer) files() []*os.File {
 	if m.terminal == nil {
 		return []*os.File{m.filesDir}
 	}
@@ -110,15 +110,15 @@ func (m *made) files() []*os.File {
 }
 
 // create creates the container without starting its main process.
-func (k *maker) make(dir string, stdout, stderr *os.File) (_ *made, _ *mounts, err error) {
+func (k *creator) create(dir string, stdout, stderr *os.File) (_ *createdContainer, _ *mounts, err error) {
 	if err := k.prepareVolumes(); err != nil {
 		return nil, nil, err
 	}
 	defer k.ioGroup.Close()
-	if err := ownSystem(); err != nil {
+	if err := setupNamespaces(); err != nil {
 		return nil, nil, err
 	}
-	ns, err := namespace(k.users)
+	ns, err := newUserNamespace(k.users)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -136,7 +136,7 @@ func (k *maker) make(dir string, stdout, stderr *os.File) (_ *made, _ *mounts, e
 	if err != nil {
 		return nil, nil, err
 	}
-	m, err := k.begin(mounts.placed, stdout, stderr)
+	m, err := k.runcCreate(mounts.placed, stdout, stderr)
 	if err == nil {
 		// From here on this process only serves volumes: writeback waits for it to reconnect an NBD device.
 		err = k.ioGroup.Enter()
@@ -149,18 +149,18 @@ func (k *maker) make(dir string, stdout, stderr *os.File) (_ *made, _ *mounts, e
 }
 
 // runcCreate makes runc create the container.
-func (k *maker) begin(placed []container.Mount, stdout, stderr *os.File) (*made, error) {
+func (k *creator) runcCreate(placed []container.Mount, stdout, stderr *os.File) (*createdContainer, error) {
 	files, dir, err := k.placeFiles()
 	if err != nil {
 		return nil, err
 	}
-	m := &made{filesDir: dir}
+	m := &createdContainer{filesDir: dir}
 	b, err := bundle(&k.spec, runc.Root, k.users, k.user, append(placed, files...))
 	if err == nil {
 		b.Process.Rlimits, err = runc.Rlimits(k.spec.PidsLimit)
 	}
 	if err == nil {
-		err = k.users.Give(k.user, stdout, stderr)
+		err = k.users.Chown(k.user, stdout, stderr)
 	}
 	if err == nil {
 		m.main, m.terminal, err = new(runc.Runner).Create(b, [3]*os.File{nil, stdout, stderr})
@@ -169,14 +169,14 @@ func (k *maker) begin(placed []container.Mount, stdout, stderr *os.File) (*made,
 		_ = dir.Close()
 		return nil, err
 	}
-	m.answer = container.Made{PID: m.main.Pid, User: k.user}
+	m.response = container.SetupResponse{PID: m.main.Pid, User: k.user}
 	return m, nil
 }
 
 // serveVolumes keeps a container's volumes mounted until the shim signals that the container has
 // exited. It kills the container if a volume becomes unusable, because the container would
 // otherwise see I/O errors caused only by a host fault.
-func stay(keeper link.Conn, main *os.Process, m *mounts, log io.Writer) error {
+func serveVolumes(shim link.Conn, main *os.Process, m *mounts, log io.Writer) error {
 	debug.FreeOSMemory() // creating the container needed more memory than serving does
 	var ended atomic.Bool
 	defer ended.Store(true)
@@ -189,8 +189,8 @@ func stay(keeper link.Conn, main *os.Process, m *mounts, log io.Writer) error {
 		}()
 	}
 	for {
-		var g container.Growth
-		files, err := keeper.Receive(&g)
+		var g container.GrowRequest
+		files, err := shim.Receive(&g)
 		link.CloseAll(files)
 		if errors.Is(err, io.EOF) {
 			return nil
@@ -198,18 +198,18 @@ func stay(keeper link.Conn, main *os.Process, m *mounts, log io.Writer) error {
 		if err != nil {
 			return err
 		}
-		var a container.Made
+		var a container.SetupResponse
 		if err := m.grow(g); err != nil {
 			a.Error = err.Error()
 		}
-		if err := keeper.Send(a); err != nil {
+		if err := shim.Send(a); err != nil {
 			return err
 		}
 	}
 }
 
 // grow expands a volume to its new size.
-func (m *mounts) grow(g container.Growth) error {
+func (m *mounts) grow(g container.GrowRequest) error {
 	for _, d := range m.disks {
 		if d.Source() == g.Volume {
 			return d.Grow(g.Bytes)

@@ -100,7 +100,7 @@ func TestBundleIsolates(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	ids := []specs.LinuxIDMapping{{HostID: testUsers.First, Size: runc.UsersEach}}
+	ids := []specs.LinuxIDMapping{{HostID: testUsers.First, Size: runc.RangeSize}}
 	for property, holds := range map[string]bool{
 		"user namespace":    slices.Contains(b.Linux.Namespaces, specs.LinuxNamespace{Type: specs.UserNamespace}),
 		"unprivileged IDs":  slices.Equal(b.Linux.UIDMappings, ids) && slices.Equal(b.Linux.GIDMappings, ids),
@@ -124,7 +124,7 @@ func TestBindMapsOwnersAndRestricts(t *testing.T) {
 	if err := errors.Join(unix.Unshare(unix.CLONE_NEWNS), unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, "")); err != nil {
 		t.Fatal(err)
 	}
-	ns, err := namespace(testUsers)
+	ns, err := newUserNamespace(testUsers)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -16,31 +16,31 @@ import (
 
 // Directories under runc.Dir.
 const (
-	sysfsDir  = runc.Place + "/sys"
-	mountsDir = runc.Place + "/mounts"
-	filesDir  = runc.Place + "/files"
-	imageDir  = runc.Place + "/image"
-	layerDir  = runc.Place + "/layer"
+	sysfsDir  = runc.Dir + "/sys"
+	mountsDir = runc.Dir + "/mounts"
+	filesDir  = runc.Dir + "/files"
+	imageDir  = runc.Dir + "/image"
+	layerDir  = runc.Dir + "/layer"
 	upperDir  = layerDir + "/upper"
 	workDir   = layerDir + "/work"
 )
 
 // cgroupDir is the standard cgroup mount point.
-const groupsDir = "/sys/fs/cgroup"
+const cgroupDir = "/sys/fs/cgroup"
 
 // Mount flags that disable devices and setuid programs, or all execution as well.
 const (
-	plain = unix.MS_NOSUID | unix.MS_NODEV
-	quiet = plain | unix.MS_NOEXEC
+	noSuidDev     = unix.MS_NOSUID | unix.MS_NODEV
+	noSuidDevExec = noSuidDev | unix.MS_NOEXEC
 )
 
 // setupNamespaces gives the shim its own view of processes, network and mounts.
-func ownSystem() error {
+func setupNamespaces() error {
 	// Unmounts on the host must propagate here, or their file systems would stay busy.
 	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_SLAVE, ""); err != nil {
 		return fmt.Errorf("set mount propagation to slave: %w", err)
 	}
-	groups, err := hostGroups()
+	groups, err := cloneCgroupMount()
 	if err != nil {
 		return fmt.Errorf("find cgroup mount: %w", err)
 	}
@@ -49,22 +49,22 @@ func ownSystem() error {
 		kind, at string
 		flags    uintptr
 	}{
-		{"proc", "/proc", quiet},
-		{"sysfs", "/sys", quiet},
-		{"tmpfs", runc.Place, plain},
-		{"tmpfs", runc.Root, plain},
-		{"sysfs", sysfsDir, quiet},
-		{"tmpfs", mountsDir, plain},
-		{"tmpfs", filesDir, plain},
+		{"proc", "/proc", noSuidDevExec},
+		{"sysfs", "/sys", noSuidDevExec},
+		{"tmpfs", runc.Dir, noSuidDev},
+		{"tmpfs", runc.Root, noSuidDev},
+		{"sysfs", sysfsDir, noSuidDevExec},
+		{"tmpfs", mountsDir, noSuidDev},
+		{"tmpfs", filesDir, noSuidDev},
 	} {
 		if err := mountNew(m.kind, m.at, m.flags); err != nil {
 			return err
 		}
 	}
-	if err := moveMount(groups, groupsDir, &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY}); err != nil {
+	if err := moveMount(groups, cgroupDir, &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY}); err != nil {
 		return fmt.Errorf("mount cgroups: %w", err)
 	}
-	return ownNetwork()
+	return setupNetwork()
 }
 
 // mountNew mounts a new kernel file system that all users may traverse.
@@ -94,19 +94,19 @@ func moveMount(tree int, at string, attributes *unix.MountAttr) error {
 // cloneCgroupMount returns a detached clone of the host's cgroup v2 mount. The caller attaches it
 // read-only, so that runc leaves the container in the shim's cgroup. A fresh mount would change the
 // host's mount options.
-func hostGroups() (tree int, err error) {
-	for _, path := range []string{groupsDir, groupsDir + "/unified"} {
+func cloneCgroupMount() (tree int, err error) {
+	for _, path := range []string{cgroupDir, cgroupDir + "/unified"} {
 		var about unix.Statfs_t
 		if unix.Statfs(path, &about) == nil && about.Type == unix.CGROUP2_SUPER_MAGIC {
 			return unix.OpenTree(unix.AT_FDCWD, path, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC)
 		}
 	}
-	return -1, fmt.Errorf("cgroup v2 is not mounted; mount cgroup2 at %s/unified", groupsDir)
+	return -1, fmt.Errorf("cgroup v2 is not mounted; mount cgroup2 at %s/unified", cgroupDir)
 }
 
 // setupNetwork configures the shim's network namespace as programs expect: loopback is up, and any
 // user may ping and listen on any port.
-func ownNetwork() error {
+func setupNetwork() error {
 	lo, err := netlink.LinkByName("lo")
 	if err == nil {
 		err = netlink.LinkSetUp(lo)

@@ -31,7 +31,7 @@ type mounts struct {
 
 // prepareVolumes opens the I/O cgroup and the kernel's NBD driver, if the container has volumes.
 // The host's /sys must still be visible.
-func (k *maker) prepareVolumes() (err error) {
+func (k *creator) prepareVolumes() (err error) {
 	if !slices.ContainsFunc(k.spec.Mounts, func(m container.Mount) bool {
 		about, err := os.Stat(m.Source)
 		return err == nil && about.Mode()&os.ModeSocket != 0
@@ -48,7 +48,7 @@ func (k *maker) prepareVolumes() (err error) {
 }
 
 // placeMounts stages the container's mounts, blocking until its volumes are served.
-func (k *maker) placeMounts(ns *os.File) (*mounts, error) {
+func (k *creator) placeMounts(ns *os.File) (*mounts, error) {
 	all := &mounts{}
 	for i, m := range k.spec.Mounts {
 		if err := k.place(all, m, filepath.Join(mountsDir, strconv.Itoa(i)), ns); err != nil {
@@ -59,7 +59,7 @@ func (k *maker) placeMounts(ns *os.File) (*mounts, error) {
 	return all, nil
 }
 
-func (k *maker) place(all *mounts, m container.Mount, at string, ns *os.File) error {
+func (k *creator) place(all *mounts, m container.Mount, at string, ns *os.File) error {
 	source := m.Source
 	about, err := os.Stat(source)
 	if err != nil {
@@ -92,17 +92,17 @@ func (k *maker) place(all *mounts, m container.Mount, at string, ns *os.File) er
 	return err
 }
 
-func (k *maker) mountVolume(m container.Mount, at string) (*disk.Disk, error) {
+func (k *creator) mountVolume(m container.Mount, at string) (*disk.Disk, error) {
 	return disk.Mount(disk.Options{
 		Source: m.Source, Serve: append([]string{"/proc/self/exe"}, k.serve...), Devices: k.devices, IOGroup: k.ioGroup,
-		At: at, ReadOnly: m.ReadOnly, Make: m.FileSystem, Log: k.log,
-		First: func(dir string) error { return k.giveVolume(dir, m.Target) },
+		At: at, ReadOnly: m.ReadOnly, FileSystem: m.FileSystem, Log: k.log,
+		OnFormat: func(dir string) error { return k.chownVolume(dir, m.Target) },
 	})
 }
 
 // chownVolume gives a new volume's root the owner and mode of the image directory that it covers.
 // If there is none, the container's user owns it.
-func (k *maker) giveVolume(dir, target string) error {
+func (k *creator) chownVolume(dir, target string) error {
 	owner, mode := k.user, os.FileMode(0o755)
 	root, err := os.OpenRoot(runc.Root)
 	if err != nil {

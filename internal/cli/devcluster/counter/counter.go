@@ -56,7 +56,7 @@ func Parse(body []byte) (Report, error) {
 const maxReport = 4096
 
 // Fetch requests a report from the guest.
-func Ask(ctx context.Context, c *http.Client, url string) (Report, error) {
+func Fetch(ctx context.Context, c *http.Client, url string) (Report, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, http.NoBody)
 	if err != nil {
 		return Report{}, err

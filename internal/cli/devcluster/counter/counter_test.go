@@ -23,12 +23,12 @@ func TestParse(t *testing.T) {
 	}
 }
 
-func TestAsk(t *testing.T) {
+func TestFetch(t *testing.T) {
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		_, _ = w.Write([]byte("count 2\nfound 1\nboot b\ntime 3\n"))
 	}))
 	defer s.Close()
-	if r, err := Ask(t.Context(), s.Client(), s.URL); err != nil || r.Count != 2 || r.Found != 1 {
+	if r, err := Fetch(t.Context(), s.Client(), s.URL); err != nil || r.Count != 2 || r.Found != 1 {
 		t.Errorf("got %+v, %v", r, err)
 	}
 }

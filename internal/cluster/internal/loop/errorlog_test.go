@@ -9,8 +9,8 @@ import (
 )
 
 func TestLogLimiter(t *testing.T) {
-	var said strings.Builder
-	c := ErrorLog{Log: slog.New(slog.NewTextHandler(&said, nil)), Message: "it rains"}
+	var logged strings.Builder
+	c := ErrorLog{Log: slog.New(slog.NewTextHandler(&logged, nil)), Message: "it rains"}
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
 	wet, cold := errors.New("wet"), errors.New("cold")
@@ -27,8 +27,8 @@ func TestLogLimiter(t *testing.T) {
 		{t.Context(), nil, false, 2},
 		{t.Context(), cold, true, 3},
 	} {
-		if got := c.Report(tt.ctx, tt.err); got != tt.trouble || strings.Count(said.String(), "it rains") != tt.lines {
-			t.Errorf("step %d: Report = %v, log is %q", i, got, said.String())
+		if got := c.Report(tt.ctx, tt.err); got != tt.trouble || strings.Count(logged.String(), "it rains") != tt.lines {
+			t.Errorf("step %d: Report = %v, log is %q", i, got, logged.String())
 		}
 	}
 }

@@ -22,9 +22,9 @@ func activity(st *catalog.State, v *argonv1.Volume) []string {
 	}
 	status := st.VolumeStatus.Get(v.GetMeta().GetId())
 	var lines []string
-	say := func(format string, args ...any) { lines = append(lines, fmt.Sprintf(format, args...)) }
+	addLine := func(format string, args ...any) { lines = append(lines, fmt.Sprintf(format, args...)) }
 	for _, r := range v.GetReplicas() {
-		if line := fetching(st, v, r); line != "" {
+		if line := imageFetchProgress(st, v, r); line != "" {
 			lines = append(lines, line)
 		}
 	}
@@ -33,32 +33,32 @@ func activity(st *catalog.State, v *argonv1.Volume) []string {
 		if c.GetSnapshot() != "" {
 			what = "snapshot " + c.GetSnapshot() + ", "
 		}
-		say("copying to %s: %s%s", replicaName(st, v, c.GetReplicaId()), what,
+		addLine("copying to %s: %s%s", replicaName(st, v, c.GetReplicaId()), what,
 			progress(c.GetDoneBytes(), c.GetTotalBytes(), c.GetStarted(), status.GetUpdated()))
 	}
 	if to := v.GetRollbackTo(); to != 0 {
-		say("rolling back to snapshot %s: %s", record.Snapshot(v, to).GetName(),
+		addLine("rolling back to snapshot %s: %s", record.Snapshot(v, to).GetName(),
 			progress(status.GetRollbackDoneBytes(), status.GetRollbackTotalBytes(), nil, nil))
 	}
 	if record.Growing(v) {
-		say("growing to %s", humanize.IBytes(v.GetDesiredSizeBytes()))
+		addLine("growing to %s", humanize.IBytes(v.GetDesiredSizeBytes()))
 	}
 	if record.ScrubPending(v) {
 		switch name := status.GetScrubbedSnapshot(); {
 		case name != "":
-			say("scrub: snapshot %s, %s", name, progress(status.GetScrubbedBytes(), snapshotSize(v, name), nil, nil))
+			addLine("scrub: snapshot %s, %s", name, progress(status.GetScrubbedBytes(), snapshotSize(v, name), nil, nil))
 		case status.GetScrubbedBytes() > 0:
-			say("scrub: %s", progress(status.GetScrubbedBytes(), v.GetSizeBytes(), nil, nil))
+			addLine("scrub: %s", progress(status.GetScrubbedBytes(), v.GetSizeBytes(), nil, nil))
 		default:
-			say("scrub: starting")
+			addLine("scrub: starting")
 		}
 	}
 	for _, s := range v.GetSnapshots() {
 		if !record.Taken(s) {
-			say("snapshot %s: being taken", s.GetName())
+			addLine("snapshot %s: being taken", s.GetName())
 		}
 		if clones := placement.Clones(st, v.GetMeta().GetId(), s.GetId()); s.GetRemoving() && len(clones) > 0 {
-			say("snapshot %s: removed once %s flattened", s.GetName(), DescribeClones(clones))
+			addLine("snapshot %s: removed once %s flattened", s.GetName(), DescribeClones(clones))
 		}
 	}
 	return append(lines, flattening(st, v)...)
@@ -66,7 +66,7 @@ func activity(st *catalog.State, v *argonv1.Volume) []string {
 
 // imageFetchProgress describes the progress of the image copy that a replica will be created from,
 // or returns "" if the replica is not waiting for one.
-func fetching(st *catalog.State, v *argonv1.Volume, r *argonv1.Replica) string {
+func imageFetchProgress(st *catalog.State, v *argonv1.Volume, r *argonv1.Replica) string {
 	i := st.Images.Get(v.GetBase().GetImageId())
 	if i == nil || r.GetState() != creating {
 		return ""
@@ -163,11 +163,11 @@ func progress(done, total uint64, started, now *timestamppb.Timestamp) string {
 		return line
 	}
 	left := time.Duration(float64(elapsed) * float64(total-done) / float64(done))
-	return line + ", about " + roughly(left) + " left"
+	return line + ", about " + formatDuration(left) + " left"
 }
 
 // formatDuration formats a duration using its two largest units.
-func roughly(d time.Duration) string {
+func formatDuration(d time.Duration) string {
 	s := int(d.Round(time.Second).Seconds())
 	switch {
 	case s < 60:

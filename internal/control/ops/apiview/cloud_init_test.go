@@ -9,7 +9,7 @@ import (
 
 // TestViewDoesNotRedactRecord checks that building a view leaves the secrets in the original
 // record.
-func TestOnlyViewsAreWithoutSecrets(t *testing.T) {
+func TestViewDoesNotRedactRecord(t *testing.T) {
 	m := &argonv1.Machine{Meta: &argonv1.Meta{Id: "M"}, Spec: &argonv1.MachineSpec{CloudInit: &argonv1.CloudInit{PasswordHash: "$6$a$b"}}}
 	_ = Machine(&catalog.State{}, m)
 	if m.GetSpec().GetCloudInit().GetPasswordHash() == "" {

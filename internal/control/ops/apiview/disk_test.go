@@ -9,7 +9,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops/opstest"
 )
 
-func TestWhatADiskWouldTakeAlong(t *testing.T) {
+func TestDiskFailureImpact(t *testing.T) {
 	st := opstest.NewState("a", "b")
 	s := opstest.SetDisks(st, "a", 50, 50)
 	opstest.SetDisks(st, "b", 50, 50, 50).Disks[2].Problem = "it burns"
@@ -30,7 +30,7 @@ func TestWhatADiskWouldTakeAlong(t *testing.T) {
 	}
 }
 
-func TestDiskThatFillsUp(t *testing.T) {
+func TestDiskFullForecast(t *testing.T) {
 	for daily, want := range map[uint64]string{
 		0: "", 2 << 30: "", 3 << 30: "disk d1 on server a will be full within 10 days", 50 << 30: "disk d1 on server a will be full within 1 day",
 	} {

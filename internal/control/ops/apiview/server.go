@@ -89,15 +89,15 @@ func diskViews(st *catalog.State, s *argonv1.Server) (views []*argonv1.DiskView)
 }
 
 // diskFullWarningDays is how many days in advance a disk that is filling up triggers a warning.
-const fullSoon = 14
+const diskFullWarningDays = 14
 
 func diskWarnings(st *catalog.State, s *argonv1.Server) (w []string) {
 	for _, d := range s.GetDisks() {
 		which := record.DescribeDisk(d) + " on server " + s.GetMeta().GetName()
 		switch days, grows := record.DaysLeft(record.DiskUsage(st.Usage.Get(s.GetMeta().GetId()), record.DiskName(d))); {
-		case !record.Works(d):
+		case !record.DiskHealthy(d):
 			w = append(w, which+" is not used: "+d.GetProblem())
-		case grows && days < fullSoon:
+		case grows && days < diskFullWarningDays:
 			w = append(w, fmt.Sprintf("%s will be full within %s at the current rate: see `argon disk ls`", which, english.Plural(int(days)+1, "day", "")))
 		}
 	}
@@ -160,7 +160,7 @@ func machineWaits(l *placement.Ledger, s *argonv1.Server, m *argonv1.Machine) st
 		return "is being live-migrated"
 	case m.GetAssignment().GetMove() != nil:
 		return "is moving"
-	case workload.ToldToStay(s, m.GetAssignment()):
+	case workload.DrainMigrationCanceled(s, m.GetAssignment()):
 		return "cannot move: its migration was cancelled"
 	}
 	if _, err := machines.Place(l, m); err != nil {

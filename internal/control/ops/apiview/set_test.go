@@ -15,7 +15,7 @@ func onePort(cluster, guest uint32) []*argonv1.PublishedPort {
 
 // TestMachineViewProblems checks that a machine's view shows ports that a server cannot open and
 // changes that need a restart.
-func TestShownOfMachine(t *testing.T) {
+func TestMachineViewProblems(t *testing.T) {
 	st := opstest.NewState("a", "b", "c")
 	m := &argonv1.Machine{
 		Meta: &argonv1.Meta{Id: "M", Name: "web"}, Spec: &argonv1.MachineSpec{Cpus: 4, MemoryBytes: 512 * ops.MiB, Ports: onePort(8080, 80)}, Assignment: &argonv1.Assignment{

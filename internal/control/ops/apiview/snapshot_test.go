@@ -62,7 +62,7 @@ func TestActivity(t *testing.T) {
 		t.Errorf("got\n%s\nwithout %s", strings.Join(got, "\n"), want)
 	}
 	for d, want := range map[time.Duration]string{900 * time.Millisecond: "1s", 61 * time.Second: "1m1s", 59*time.Minute + 59*time.Second: "59m59s", 25 * time.Hour: "25h0m"} {
-		if got := roughly(d); got != want {
+		if got := formatDuration(d); got != want {
 			t.Errorf("%v formatted as %s, want %s", d, got, want)
 		}
 	}

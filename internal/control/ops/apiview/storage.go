@@ -30,13 +30,13 @@ func placeAdvice(st *catalog.State, v *argonv1.Volume) string {
 	}
 	for _, r := range record.InSyncSet(v) {
 		if record.Misplaced(st.Servers.Get(r.GetServerId()), v, r) {
-			return leavesWhen(st, r)
+			return describePendingMove(st, r)
 		}
 	}
 	return ""
 }
 
-func leavesWhen(st *catalog.State, r *argonv1.Replica) string {
+func describePendingMove(st *catalog.State, r *argonv1.Replica) string {
 	return fmt.Sprintf("replica %d will leave disk %s of server %s once a replacement is created in a permitted location", r.GetId(), record.DiskOf(r), ops.ServerName(st, r.GetServerId()))
 }
 
@@ -46,7 +46,7 @@ func placeWarnings(st *catalog.State, v *argonv1.Volume) []string {
 	why := CloneBlocker(st, v)
 	for _, r := range v.GetReplicas() {
 		if s := st.Servers.Get(r.GetServerId()); why == "" && s != nil && !record.BeingRemoved(r) && !record.MayHold(s, v.GetStorage()) {
-			why = leavesWhen(st, r)
+			why = describePendingMove(st, r)
 		}
 	}
 	if why == "" {

@@ -14,7 +14,7 @@ func onlyOn(key, value string) *argonv1.Storage {
 
 // TestMisplacedVolumeWarning checks that a volume that is misplaced, for example because its server
 // lost a label, causes a warning that explains what keeps the replica from moving.
-func TestDataOutsideItsRoom(t *testing.T) {
+func TestMisplacedVolumeWarning(t *testing.T) {
 	st := opstest.NewState("a", "b", "c")
 	st.Servers.Get("a").Meta.Labels = map[string]string{"room": "1"}
 	db, clone := opstest.PutVolume(st, "db", "a/main", "b/main"), opstest.PutVolume(st, "copy", "a/main", "b/main")

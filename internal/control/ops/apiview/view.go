@@ -66,7 +66,7 @@ func Machine(st *catalog.State, m *argonv1.Machine) *argonv1.MachineView {
 	}
 	v.PendingRestart = PendingRestart(m, m)
 	v.ClosedPorts = closedPorts(st, m)
-	v.PendingHotplug = changing(st, m)
+	v.PendingHotplug = pendingHotplug(st, m)
 	for _, id := range m.GetSpec().GetVolumeIds() {
 		v.VolumeNames = append(v.VolumeNames, cmp.Or(st.Volumes.Get(id).GetMeta().GetName(), id))
 		if disk := st.Volumes.Get(id); disk != nil {
@@ -78,11 +78,11 @@ func Machine(st *catalog.State, m *argonv1.Machine) *argonv1.MachineView {
 
 // pendingHotplug describes the resizes, disks and NICs that are being added to or removed from a
 // machine's guest.
-func changing(st *catalog.State, m *argonv1.Machine) []string {
+func pendingHotplug(st *catalog.State, m *argonv1.Machine) []string {
 	if m.GetAssignment().GetServerId() == "" {
 		return nil
 	}
-	c := record.Changing(m)
+	c := record.PendingChange(m)
 	name := func(id string) string { return cmp.Or(st.Volumes.Get(id).GetMeta().GetName(), id) }
 	var lines []string
 	if cpus, memory := record.Resized(m); c.Resize {
@@ -122,7 +122,7 @@ const (
 	healthy      = argonv1.VolumeHealth_VOLUME_HEALTH_HEALTHY
 	degraded     = argonv1.VolumeHealth_VOLUME_HEALTH_DEGRADED
 	unavailable  = argonv1.VolumeHealth_VOLUME_HEALTH_UNAVAILABLE
-	beingMade    = argonv1.VolumeHealth_VOLUME_HEALTH_CREATING
+	beingCreated = argonv1.VolumeHealth_VOLUME_HEALTH_CREATING
 	beingRemoved = argonv1.VolumeHealth_VOLUME_HEALTH_REMOVING
 )
 
@@ -161,7 +161,7 @@ func VolumeHealth(st *catalog.State, v *argonv1.Volume) (health argonv1.VolumeHe
 	case LostLocalVolumeAdvice(st, v) != "":
 		return unavailable, LostLocalVolumeAdvice(st, v)
 	case set == 0 && v.GetEpoch() == 0:
-		return beingMade, creatingAdvice(st, v, making)
+		return beingCreated, creatingAdvice(st, v, making)
 	case set == 0:
 		return unavailable, fmt.Sprintf("no replica is in sync: if none can come back, `argon volume promote %s SERVER` trusts a stale one", name)
 	case alive == 0 && len(bad) > 0:
@@ -241,7 +241,7 @@ func CatalogWarnings(c *argonv1.CatalogUsage) []string {
 // processorWarnings warns about servers whose CPUs are below the configured level or, without one,
 // older than the others, which lowers the level for all machines.
 func processorWarnings(st *catalog.State) []string {
-	set, newest := record.ProcessorSet(st.Cluster.GetSettings()), argonv1.CpuLevel_CPU_LEVEL_UNSPECIFIED
+	set, newest := record.ConfiguredCPULevel(st.Cluster.GetSettings()), argonv1.CpuLevel_CPU_LEVEL_UNSPECIFIED
 	hosts := slices.DeleteFunc(ops.SortedRecords(&st.Servers), func(s *argonv1.Server) bool {
 		return s.GetAcceleration() != argonv1.Acceleration_ACCELERATION_KVM || record.LacksRole(s, record.RoleCompute)
 	})
@@ -256,7 +256,7 @@ func processorWarnings(st *catalog.State) []string {
 	}
 	if set != argonv1.CpuLevel_CPU_LEVEL_UNSPECIFIED {
 		if older := below(set); older != "" {
-			return []string{fmt.Sprintf("machines cannot boot on server %s, whose CPUs are below level %s: `argon cluster set --cpu auto` selects the level common to all servers", older, record.Word(set))}
+			return []string{fmt.Sprintf("machines cannot boot on server %s, whose CPUs are below level %s: `argon cluster set --cpu auto` selects the level common to all servers", older, record.FormatEnum(set))}
 		}
 		return nil
 	}
@@ -268,7 +268,7 @@ func processorWarnings(st *catalog.State) []string {
 		return nil
 	}
 	return []string{fmt.Sprintf("machines are limited to CPU level %s because server %s has older CPUs than the others: `argon cluster set --cpu %s` raises the level and excludes that server",
-		record.Word(record.ProcessorNow(nil, slices.Values(hosts))), older, record.Word(newest))}
+		record.FormatEnum(record.EffectiveCPULevel(nil, slices.Values(hosts))), older, record.FormatEnum(newest))}
 }
 
 // Warnings lists the conditions that would keep the cluster from surviving the loss of any one
@@ -288,7 +288,7 @@ func Warnings(st *catalog.State) []string {
 		if !placement.Alive(st, s.GetMeta().GetId()) {
 			down = append(down, name)
 		}
-		lacks = append(lacks, serverLacks(s)...)
+		lacks = append(lacks, missingFeatureWarnings(s)...)
 	}
 	for _, s := range ops.SortedRecords(&st.Servers) {
 		w = append(w, diskWarnings(st, s)...)
@@ -312,7 +312,7 @@ func Warnings(st *catalog.State) []string {
 	for _, v := range ops.SortedRecords(&st.Volumes) {
 		name := v.GetMeta().GetName()
 		if health, advice := VolumeHealth(st, v); health == degraded || health == unavailable {
-			w = append(w, fmt.Sprintf("volume %s is %s: %s", name, record.Word(health), advice))
+			w = append(w, fmt.Sprintf("volume %s is %s: %s", name, record.FormatEnum(health), advice))
 		} else if v.GetDesiredReplicas() == 1 && !v.GetRemoving() && driver.Of(v).Replication {
 			w = append(w, fmt.Sprintf("volume %s has one replica: it is lost with server %s", name, ops.ServerName(st, onlyServer(v))))
 		}
@@ -327,7 +327,7 @@ func Warnings(st *catalog.State) []string {
 }
 
 // missingFeatureWarnings lists the features that machines would lack on a server.
-func serverLacks(s *argonv1.Server) []string {
+func missingFeatureWarnings(s *argonv1.Server) []string {
 	var w []string
 	name := s.GetMeta().GetName()
 	if why := s.GetAccelerationDetail(); why != "" {
@@ -351,7 +351,7 @@ func closedPorts(st *catalog.State, m *argonv1.Machine) []string {
 				return p.GetClusterPort() == c.GetPort() && p.GetUdp() == c.GetUdp()
 			})
 			if published && c.GetMachineId() == m.GetMeta().GetId() && placement.Alive(st, s.GetMeta().GetId()) {
-				w = append(w, fmt.Sprintf("port %s on server %s: %s", record.PortWord(c.GetPort(), c.GetUdp()), s.GetMeta().GetName(), c.GetReason()))
+				w = append(w, fmt.Sprintf("port %s on server %s: %s", record.FormatPort(c.GetPort(), c.GetUdp()), s.GetMeta().GetName(), c.GetReason()))
 			}
 		}
 	}

@@ -23,11 +23,11 @@ func TestVolumeHealth(t *testing.T) {
 		contains string
 	}{
 		"healthy":                   {[]string{"a", "b"}, &argonv1.Volume{Replicas: replicas{replica("a", opstest.InSync), replica("b", opstest.InSync)}}, healthy, ""},
-		"creating":                  {[]string{"a", "b"}, &argonv1.Volume{Replicas: replicas{replica("a", creating)}}, beingMade, "created on a"},
-		"nowhere":                   {[]string{"a"}, &argonv1.Volume{}, beingMade, "add servers"},
+		"creating":                  {[]string{"a", "b"}, &argonv1.Volume{Replicas: replicas{replica("a", creating)}}, beingCreated, "created on a"},
+		"nowhere":                   {[]string{"a"}, &argonv1.Volume{}, beingCreated, "add servers"},
 		"local without a replica":   {[]string{"a"}, &argonv1.Volume{Store: argonv1.VolumeStore_VOLUME_STORE_LOCAL}, unavailable, "argon volume rm"},
 		"local on a removed server": {[]string{"a"}, &argonv1.Volume{Store: argonv1.VolumeStore_VOLUME_STORE_LOCAL, Replicas: replicas{replica("x", opstest.InSync)}}, unavailable, "argon volume rm"},
-		"image gone":                {[]string{"a"}, &argonv1.Volume{Base: &argonv1.Base{ImageId: "I"}}, beingMade, "image no longer exists"},
+		"image gone":                {[]string{"a"}, &argonv1.Volume{Base: &argonv1.Base{ImageId: "I"}}, beingCreated, "image no longer exists"},
 		"one server down":           {[]string{"a"}, &argonv1.Volume{Replicas: replicas{replica("a", opstest.InSync), replica("b", opstest.InSync)}}, degraded, "start server b"},
 		"resyncing":                 {[]string{"a", "b"}, &argonv1.Volume{Replicas: replicas{replica("a", opstest.InSync), replica("b", outOfSync)}}, degraded, "copied to b"},
 		"out of sync and down":      {[]string{"a"}, &argonv1.Volume{Replicas: replicas{replica("a", opstest.InSync), replica("b", outOfSync)}}, degraded, "start server b"},

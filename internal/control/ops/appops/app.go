@@ -75,7 +75,7 @@ func (s Apps) SetApp(ctx context.Context, req *argonv1.SetAppRequest) (*argonv1.
 		if err := checkVolumeChanges(st, g, req.GetSpec()); err != nil {
 			return err
 		}
-		return become(st, g, req.GetSpec(), timestamppb.New(s.Parts.Now()))
+		return applySpec(st, g, req.GetSpec(), timestamppb.New(s.Parts.Now()))
 	})
 	if err != nil {
 		return nil, err
@@ -97,7 +97,7 @@ func (s Apps) RollBackApp(ctx context.Context, req *argonv1.RollBackAppRequest) 
 			return ops.Errorf(ops.ReasonUnsuitable, "%s has no such revision", ops.Resource{Kind: "app", Name: req.GetName()}).
 				Suggest(ops.Remedy(ops.ActionListRevisions, "app", req.GetName()))
 		}
-		return become(st, g, apps.RolledBack(g.GetSpec(), g.GetHistory()[i].GetSpec()), timestamppb.New(s.Parts.Now()))
+		return applySpec(st, g, apps.RolledBack(g.GetSpec(), g.GetHistory()[i].GetSpec()), timestamppb.New(s.Parts.Now()))
 	})
 	if err != nil {
 		return nil, err
@@ -106,13 +106,13 @@ func (s Apps) RollBackApp(ctx context.Context, req *argonv1.RollBackAppRequest) 
 }
 
 // applySpec replaces an app's spec. It creates a new revision if the instances must change.
-func become(st *catalog.State, g *argonv1.App, spec *argonv1.AppSpec, now *timestamppb.Timestamp) error {
+func applySpec(st *catalog.State, g *argonv1.App, spec *argonv1.AppSpec, now *timestamppb.Timestamp) error {
 	old := proto.CloneOf(g.GetSpec())
 	g.Spec = proto.CloneOf(spec)
 	if err := planApp(st, g); err != nil {
 		return err
 	}
-	if !apps.Alike(old, g.GetSpec()) || !apps.SamePlacement(old, g.GetSpec()) {
+	if !apps.SameInstances(old, g.GetSpec()) || !apps.SamePlacement(old, g.GetSpec()) {
 		NewRevision(g, old, now)
 	} else if g.GetUpdatePaused() && !proto.Equal(old, spec) {
 		g.UpdatePaused, g.Problem = false, "" // the controller reevaluates the update
@@ -281,8 +281,8 @@ func (s Apps) RemoveApp(ctx context.Context, req *argonv1.RemoveAppRequest) (*ar
 			return ops.NotFound("app", req.GetName())
 		}
 		id, kept = g.GetMeta().GetId(), nil
-		for m := range st.CopiesOf(id) {
-			if err := networkops.CheckNoFloatingIPs(ops.Resource{Kind: "app", Name: req.GetName()}, slices.Collect(st.AddressesTo(m.GetMeta().GetId()))); err != nil {
+		for m := range st.InstancesOf(id) {
+			if err := networkops.CheckNoFloatingIPs(ops.Resource{Kind: "app", Name: req.GetName()}, slices.Collect(st.FloatingIPsOf(m.GetMeta().GetId()))); err != nil {
 				return err
 			}
 			for _, v := range m.GetSpec().GetVolumeIds() {
@@ -314,7 +314,7 @@ func (s Apps) RemoveApp(ctx context.Context, req *argonv1.RemoveAppRequest) (*ar
 	if _, err = s.Parts.Await(ctx, func(st *catalog.State) bool { return st.Apps.Get(id) == nil }); err != nil {
 		return nil, err
 	}
-	if err := s.Parts.Copies.ForgetApp(ctx, id); err != nil { // leftover keys are harmless
+	if err := s.Parts.Instances.ForgetApp(ctx, id); err != nil { // leftover keys are harmless
 		s.Parts.Log.Warn("failed to delete the app's keys", "app", req.GetName(), "err", err)
 	}
 	slices.Sort(kept)
@@ -327,15 +327,15 @@ func (s Apps) RemoveApp(ctx context.Context, req *argonv1.RemoveAppRequest) (*ar
 func AppView(st *catalog.State, g *argonv1.App) *argonv1.AppView {
 	id := g.GetSpec().GetTemplate().GetContainer().GetImageId()
 	v := &argonv1.AppView{App: g, Image: cmp.Or(st.Images.Get(id).GetMeta().GetName(), id, "(bus)")}
-	if record.Word(g.GetDesired()) == "running" {
-		v.Desired = uint32(len(apps.Places(st, g)))
+	if record.FormatEnum(g.GetDesired()) == "running" {
+		v.Desired = uint32(len(apps.Slots(st, g)))
 	}
-	copies := slices.SortedFunc(st.CopiesOf(g.GetMeta().GetId()), func(a, b *argonv1.Machine) int {
+	instances := slices.SortedFunc(st.InstancesOf(g.GetMeta().GetId()), func(a, b *argonv1.Machine) int {
 		return cmp.Compare(a.GetInstanceOf().GetNumber(), b.GetInstanceOf().GetNumber())
 	})
-	for _, m := range copies {
+	for _, m := range instances {
 		v.Instances = append(v.Instances, apiview.Machine(st, m))
-		if record.Well(m) && placement.Alive(st, m.GetAssignment().GetServerId()) { // a lost server cannot update the status
+		if record.Healthy(m) && placement.Alive(st, m.GetAssignment().GetServerId()) { // a lost server cannot update the status
 			v.Healthy++
 		}
 		if g.GetSpec().GetJob() == nil {

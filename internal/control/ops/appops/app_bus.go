@@ -51,8 +51,8 @@ func appBus(_ *catalog.State, g *argonv1.App) error {
 	s.Singleton = true
 	v := s.GetVolumes()[0]
 	v.Name, v.Path, v.SizeBytes = "bus-"+g.GetMeta().GetName(), busData, cmp.Or(v.GetSizeBytes(), busSize)
-	c.Command, c.ReadOnly = []string{bus.App, "bus", "run", busData}, true
-	c.Environment = []string{fmt.Sprintf("GOMEMLIMIT=%d", cmp.Or(s.GetTemplate().GetMemoryBytes(), copyMemory)/100*busMemory)}
+	c.Command, c.ReadOnly = []string{bus.BinaryPath, "bus", "run", busData}, true
+	c.Environment = []string{fmt.Sprintf("GOMEMLIMIT=%d", cmp.Or(s.GetTemplate().GetMemoryBytes(), defaultInstanceMemory)/100*busMemory)}
 	c.Health = &argonv1.HealthCheck{HttpPath: bus.HealthPath, Port: bus.HealthPort}
 	if overridesBus(given, s) {
 		return ops.Invalidf("%s: its command, environment, health check, volume name and mount path are fixed: omit them", is)
@@ -76,7 +76,7 @@ func (s Apps) CreateBus(ctx context.Context, req *argonv1.CreateBusRequest) (*ar
 		container.Arguments = []string{fmt.Sprintf("--limit=%dMiB", limit/ops.MiB)}
 	}
 	res, err := s.CreateApp(ctx, &argonv1.CreateAppRequest{
-		Name: cmp.Or(req.GetName(), bus.Standard),
+		Name: cmp.Or(req.GetName(), bus.DefaultName),
 		Spec: &argonv1.AppSpec{
 			Singleton: true, Instances: 1, Zone: req.GetZone(),
 			Template: &argonv1.MachineSpec{Container: container, MemoryBytes: req.GetMemoryBytes()},

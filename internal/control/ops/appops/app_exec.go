@@ -25,7 +25,7 @@ func (s Apps) ExecInApp(ctx context.Context, stream execStream) error {
 	if start.GetName() == "" {
 		return ops.Invalidf("the first message must name an app")
 	}
-	m, err := copyThatRuns(ctx, s.Parts, start.GetName(), start.GetInstance())
+	m, err := runningInstance(ctx, s.Parts, start.GetName(), start.GetInstance())
 	if err != nil {
 		return err
 	}
@@ -45,13 +45,13 @@ func (s Apps) ExecInApp(ctx context.Context, stream execStream) error {
 
 // runningInstance returns the app's running instance with the given number. For number 0 it returns
 // any running instance, preferring a local one.
-func copyThatRuns(ctx context.Context, p *ops.Parts, app string, number uint32) (*argonv1.Machine, error) {
-	copies, err := copiesOf(ctx, p, app, number)
+func runningInstance(ctx context.Context, p *ops.Parts, app string, number uint32) (*argonv1.Machine, error) {
+	instances, err := lookupInstances(ctx, p, app, number)
 	if err != nil {
 		return nil, err
 	}
 	var found *argonv1.Machine
-	for _, m := range copies {
+	for _, m := range instances {
 		if record.HasGuest(m) && (found == nil || m.GetAssignment().GetServerId() == p.ServerID) {
 			found = m
 		}
@@ -97,7 +97,7 @@ func execHere(ctx context.Context, p *ops.Parts, m *argonv1.Machine, stream exec
 			}
 		}
 	}()
-	exit, err := p.Copies.Exec(ctx, m.GetMeta().GetId(), o)
+	exit, err := p.Instances.Exec(ctx, m.GetMeta().GetId(), o)
 	if err != nil {
 		return p.GuestError(m, "a command", err)
 	}

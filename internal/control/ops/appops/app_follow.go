@@ -30,26 +30,26 @@ type follower struct {
 
 	mu sync.Mutex
 	// reads holds the logs that are currently being read.
-	reads map[copyAt]bool
+	reads map[logKey]bool
 }
 
 // logKey identifies an instance's log on one server.
-type copyAt struct{ copyID, serverID string }
+type logKey struct{ instanceID, serverID string }
 
 // followInstances streams the logs of current and future instances until ctx is done or the app is
 // removed.
-func followCopies(ctx context.Context, p *ops.Parts, req *argonv1.ReadAppLogRequest, copies []*argonv1.Machine, send func(*argonv1.ReadAppLogResponse) error) error {
-	f := &follower{Parts: p, req: proto.CloneOf(req), send: send, reads: map[copyAt]bool{}}
-	begun := timestamppb.New(p.Now())
+func followInstances(ctx context.Context, p *ops.Parts, req *argonv1.ReadAppLogRequest, instances []*argonv1.Machine, send func(*argonv1.ReadAppLogResponse) error) error {
+	f := &follower{Parts: p, req: proto.CloneOf(req), send: send, reads: map[logKey]bool{}}
+	started := timestamppb.New(p.Now())
 	var reading sync.WaitGroup
 	defer reading.Wait()
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	for {
 		changed := p.View.Changed()
-		for _, m := range copies {
-			if at := logPlace(m); f.begin(m, at) {
-				one := forCopy(f.req, m)
+		for _, m := range instances {
+			if at := logServerID(m); f.startReading(m, at) {
+				one := instanceLogRequest(f.req, m)
 				reading.Go(func() {
 					if err := f.read(ctx, m, at, one); err != nil {
 						cancel(err)
@@ -57,7 +57,7 @@ func followCopies(ctx context.Context, p *ops.Parts, req *argonv1.ReadAppLogRequ
 				})
 			}
 		}
-		f.req.Lines, f.req.Since, f.req.InstanceSince = 0, begun, nil // read later instances' logs in full
+		f.req.Lines, f.req.Since, f.req.InstanceSince = 0, started, nil // read later instances' logs in full
 		select {
 		case <-changed:
 			_ = backoff.Sleep(ctx, followPause)
@@ -67,18 +67,18 @@ func followCopies(ctx context.Context, p *ops.Parts, req *argonv1.ReadAppLogRequ
 			return context.Cause(ctx)
 		}
 		st := p.View.State()
-		copies, _ = copiesIn(st, req.GetName(), req.GetInstance()) // there may be none at the moment
-		if _, ok := ops.ByName(&st.Apps, req.GetName()); !ok && len(copies) == 0 {
+		instances, _ = findInstances(st, req.GetName(), req.GetInstance()) // there may be none at the moment
+		if _, ok := ops.ByName(&st.Apps, req.GetName()); !ok && len(instances) == 0 {
 			return nil
 		}
 	}
 }
 
 // startReading reports whether a log needs a new reader, and if so marks it as being read.
-func (f *follower) begin(m *argonv1.Machine, at string) bool {
+func (f *follower) startReading(m *argonv1.Machine, at string) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	key := copyAt{m.GetMeta().GetId(), at}
+	key := logKey{m.GetMeta().GetId(), at}
 	if at == "" || f.reads[key] {
 		return false
 	}
@@ -88,46 +88,46 @@ func (f *follower) begin(m *argonv1.Machine, at string) bool {
 
 // stopIfMoved reports whether an unreadable log is no longer needed because its instance has moved
 // or is gone.
-func (f *follower) ends(m *argonv1.Machine, at string) bool {
+func (f *follower) stopIfMoved(m *argonv1.Machine, at string) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if now := f.View.State().Machines.Get(m.GetMeta().GetId()); now != nil && logPlace(now) == at {
+	if now := f.View.State().Machines.Get(m.GetMeta().GetId()); now != nil && logServerID(now) == at {
 		return false
 	}
-	delete(f.reads, copyAt{m.GetMeta().GetId(), at})
+	delete(f.reads, logKey{m.GetMeta().GetId(), at})
 	return true
 }
 
 // read streams an instance's log from one server. If the server is unreachable, for example during
 // a restart, read resumes where it left off once the server returns.
 func (f *follower) read(ctx context.Context, m *argonv1.Machine, at string, req *argonv1.ReadAppLogRequest) error {
-	var lost error // error from sending to the client
-	told := false
+	var sendErr error // error from sending to the client
+	reported := false
 	for {
-		err := copyLog(ctx, f.Parts, m, at, req, func(l *argonv1.ReadAppLogResponse) error {
-			told = false
+		err := readInstanceLog(ctx, f.Parts, m, at, req, func(l *argonv1.ReadAppLogResponse) error {
+			reported = false
 			if next := l.GetTime().AsTime().Add(1); next.After(req.GetSince().AsTime()) {
 				req.Lines, req.Since = 0, timestamppb.New(next)
 			}
-			lost = f.hand(l)
-			return lost
+			sendErr = f.sendLine(l)
+			return sendErr
 		})
-		if ctx.Err() != nil || lost != nil {
-			return cmp.Or(lost, ctx.Err())
+		if ctx.Err() != nil || sendErr != nil {
+			return cmp.Or(sendErr, ctx.Err())
 		}
-		if err != nil && !told {
-			told = true
-			if err := f.hand(noLog(err.Error()).of(m)); err != nil {
+		if err != nil && !reported {
+			reported = true
+			if err := f.sendLine(logUnavailableError(err.Error()).response(m)); err != nil {
 				return err
 			}
 		}
-		if backoff.Sleep(ctx, followPause) != nil || f.ends(m, at) {
+		if backoff.Sleep(ctx, followPause) != nil || f.stopIfMoved(m, at) {
 			return nil
 		}
 	}
 }
 
-func (f *follower) hand(l *argonv1.ReadAppLogResponse) error {
+func (f *follower) sendLine(l *argonv1.ReadAppLogResponse) error {
 	f.sending.Lock()
 	defer f.sending.Unlock()
 	return f.send(l)

@@ -23,13 +23,13 @@ import (
 // ReadAppLog streams the output of an app's instances in chronological order. Each log is stored on
 // the server where the instance runs or last ran.
 func (s Apps) ReadAppLog(ctx context.Context, req *argonv1.ReadAppLogRequest, stream ops.Sender[argonv1.ReadAppLogResponse]) error {
-	copies, err := copiesOf(ctx, s.Parts, req.GetName(), req.GetInstance())
+	copies, err := lookupInstances(ctx, s.Parts, req.GetName(), req.GetInstance())
 	if err != nil {
 		return err
 	}
 	if ops.IsForwarded(ctx) {
 		for _, m := range copies {
-			if err := copyLogHere(ctx, s.Parts, m, req, stream.Send); err != nil {
+			if err := readLocalInstanceLog(ctx, s.Parts, m, req, stream.Send); err != nil {
 				return err
 			}
 		}
@@ -41,17 +41,17 @@ func (s Apps) ReadAppLog(ctx context.Context, req *argonv1.ReadAppLogRequest, st
 				return err
 			}
 		}
-		return followCopies(ctx, s.Parts, req, copies, stream.Send)
+		return followInstances(ctx, s.Parts, req, copies, stream.Send)
 	}
-	all := &printed{}
+	all := &logMerger{}
 	var reading sync.WaitGroup
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	for _, m := range copies {
 		reading.Go(func() {
-			err := copyLog(ctx, s.Parts, m, logPlace(m), forCopy(req, m), all.take)
-			if missing := noLog(""); errors.As(err, &missing) {
-				err = all.take(missing.of(m))
+			err := readInstanceLog(ctx, s.Parts, m, logServerID(m), instanceLogRequest(req, m), all.add)
+			if missing := logUnavailableError(""); errors.As(err, &missing) {
+				err = all.add(missing.response(m))
 			}
 			if err != nil {
 				cancel(err)
@@ -62,23 +62,23 @@ func (s Apps) ReadAppLog(ctx context.Context, req *argonv1.ReadAppLogRequest, st
 	if err := context.Cause(ctx); err != nil {
 		return err
 	}
-	return all.hand(stream.Send)
+	return all.sendSorted(stream.Send)
 }
 
 // lookupInstances returns an app's instances, or only the one with the given number if it is not
 // zero.
-func copiesOf(ctx context.Context, p *ops.Parts, app string, number uint32) ([]*argonv1.Machine, error) {
+func lookupInstances(ctx context.Context, p *ops.Parts, app string, number uint32) ([]*argonv1.Machine, error) {
 	st, err := p.CurrentState(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return copiesIn(st, app, number)
+	return findInstances(st, app, number)
 }
 
-func copiesIn(st *catalog.State, app string, number uint32) ([]*argonv1.Machine, error) {
+func findInstances(st *catalog.State, app string, number uint32) ([]*argonv1.Machine, error) {
 	var copies []*argonv1.Machine
 	if g, ok := ops.ByName(&st.Apps, app); ok {
-		copies = slices.Collect(st.CopiesOf(g.GetMeta().GetId()))
+		copies = slices.Collect(st.InstancesOf(g.GetMeta().GetId()))
 	} else {
 		for m := range st.Machines.Values() {
 			if m.GetInstanceOf().GetApp() == app { // this server sees only its own instances
@@ -101,7 +101,7 @@ func copiesIn(st *catalog.State, app string, number uint32) ([]*argonv1.Machine,
 
 // instanceLogRequest returns the request for one instance's log, with that instance's own start
 // time.
-func forCopy(req *argonv1.ReadAppLogRequest, m *argonv1.Machine) *argonv1.ReadAppLogRequest {
+func instanceLogRequest(req *argonv1.ReadAppLogRequest, m *argonv1.Machine) *argonv1.ReadAppLogRequest {
 	one := proto.CloneOf(req)
 	if since := one.GetInstanceSince()[m.GetInstanceOf().GetNumber()]; since != nil {
 		one.Since = since
@@ -112,32 +112,32 @@ func forCopy(req *argonv1.ReadAppLogRequest, m *argonv1.Machine) *argonv1.ReadAp
 
 // logServerID returns the server that has the most recent part of an instance's log, or "" if the
 // instance has never run.
-func logPlace(m *argonv1.Machine) string {
+func logServerID(m *argonv1.Machine) string {
 	return cmp.Or(m.GetAssignment().GetServerId(), m.GetAssignment().GetLastServerId())
 }
 
 // logUnavailableError explains why a log cannot be read at the moment.
-type noLog string
+type logUnavailableError string
 
-func (n noLog) Error() string { return string(n) }
+func (n logUnavailableError) Error() string { return string(n) }
 
-func (n noLog) of(m *argonv1.Machine) *argonv1.ReadAppLogResponse {
+func (n logUnavailableError) response(m *argonv1.Machine) *argonv1.ReadAppLogResponse {
 	return &argonv1.ReadAppLogResponse{Instance: m.GetInstanceOf().GetNumber(), Missing: string(n)}
 }
 
 // readInstanceLog reads an instance's log from the server at. It returns a logUnavailableError if
 // that server cannot provide the log.
-func copyLog(ctx context.Context, p *ops.Parts, m *argonv1.Machine, at string, req *argonv1.ReadAppLogRequest, send func(*argonv1.ReadAppLogResponse) error) error {
+func readInstanceLog(ctx context.Context, p *ops.Parts, m *argonv1.Machine, at string, req *argonv1.ReadAppLogRequest, send func(*argonv1.ReadAppLogResponse) error) error {
 	st := p.View.State()
 	switch {
 	case at == "":
 		return nil
 	case at == p.ServerID:
-		return copyLogHere(ctx, p, m, req, send)
+		return readLocalInstanceLog(ctx, p, m, req, send)
 	case st.Servers.Get(at) == nil:
-		return noLog("its server was removed along with the log")
+		return logUnavailableError("its server was removed along with the log")
 	case !placement.Alive(st, at):
-		return noLog(fmt.Sprintf("its server %s is down", ops.ServerName(st, at)))
+		return logUnavailableError(fmt.Sprintf("its server %s is down", ops.ServerName(st, at)))
 	}
 	there, err := p.Peers.Apps(at)
 	if err != nil {
@@ -156,17 +156,17 @@ func copyLog(ctx context.Context, p *ops.Parts, m *argonv1.Machine, at string, r
 		}
 	}
 	if err := stream.Err(); err != nil && ctx.Err() == nil {
-		return noLog(fmt.Sprintf("server %s is not responding: %v", ops.ServerName(st, at), err))
+		return logUnavailableError(fmt.Sprintf("server %s is not responding: %v", ops.ServerName(st, at), err))
 	}
 	return nil
 }
 
-func copyLogHere(ctx context.Context, p *ops.Parts, m *argonv1.Machine, req *argonv1.ReadAppLogRequest, send func(*argonv1.ReadAppLogResponse) error) error {
+func readLocalInstanceLog(ctx context.Context, p *ops.Parts, m *argonv1.Machine, req *argonv1.ReadAppLogRequest, send func(*argonv1.ReadAppLogResponse) error) error {
 	q := logfile.Query{Lines: int(req.GetLines()), Follow: req.GetFollow()}
 	if req.GetSince() != nil {
 		q.Since = req.GetSince().AsTime()
 	}
-	err := p.Copies.ReadLog(ctx, m.GetMeta().GetId(), q, func(l container.Line) error {
+	err := p.Instances.ReadLog(ctx, m.GetMeta().GetId(), q, func(l container.Line) error {
 		return send(&argonv1.ReadAppLogResponse{
 			Instance: m.GetInstanceOf().GetNumber(), Time: timestamppb.New(l.Time), Line: []byte(l.Text), ErrorStream: l.Stream != container.Stdout,
 		})
@@ -178,12 +178,12 @@ func copyLogHere(ctx context.Context, p *ops.Parts, m *argonv1.Machine, req *arg
 }
 
 // logMerger collects the log lines of several instances. It is safe for concurrent use.
-type printed struct {
+type logMerger struct {
 	mu    sync.Mutex
 	lines []*argonv1.ReadAppLogResponse
 }
 
-func (p *printed) take(l *argonv1.ReadAppLogResponse) error {
+func (p *logMerger) add(l *argonv1.ReadAppLogResponse) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.lines = append(p.lines, proto.CloneOf(l))
@@ -191,7 +191,7 @@ func (p *printed) take(l *argonv1.ReadAppLogResponse) error {
 }
 
 // sendSorted sends the collected lines in chronological order.
-func (p *printed) hand(send func(*argonv1.ReadAppLogResponse) error) error {
+func (p *logMerger) sendSorted(send func(*argonv1.ReadAppLogResponse) error) error {
 	slices.SortStableFunc(p.lines, func(a, b *argonv1.ReadAppLogResponse) int {
 		return a.GetTime().AsTime().Compare(b.GetTime().AsTime())
 	})

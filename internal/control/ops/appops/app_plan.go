@@ -26,10 +26,10 @@ import (
 // This file validates app specs and fills in defaults.
 
 const (
-	maxCopies       = 10_000
-	copyMemory      = 256 * ops.MiB
-	leastCopyMemory = 4 * ops.MiB
-	copyStopTimeout = 10 * time.Second
+	maxInstances               = 10_000
+	defaultInstanceMemory      = 256 * ops.MiB
+	minInstanceMemory          = 4 * ops.MiB
+	defaultInstanceStopTimeout = 10 * time.Second
 )
 
 // planApp fills in the defaults of an app's spec and validates it.
@@ -43,16 +43,16 @@ func planApp(st *catalog.State, g *argonv1.App) error {
 	if g.Spec.Template.Container == nil {
 		g.Spec.Template.Container = &argonv1.Container{}
 	}
-	for _, step := range []func(*catalog.State, *argonv1.App) error{machineops.RejectMachineSettings, checkUpdatePolicy, appBus, checkJoinConsent, checkGroupMembers, appImage, appCopies, appNetworks, appVolumes, AppContainer, appSecrets, appFits} {
+	for _, step := range []func(*catalog.State, *argonv1.App) error{machineops.RejectMachineSettings, checkUpdatePolicy, appBus, checkJoinConsent, checkGroupMembers, resolveAppImage, checkInstanceSettings, resolveAppNetworks, checkAppVolumes, CheckAppContainer, resolveAppSecrets, checkAppFits} {
 		if err := step(st, g); err != nil {
-			return ofApp(g, err)
+			return asAppError(g, err)
 		}
 	}
 	return nil
 }
 
 // asAppError rewrites an error from the shared machine validation so that it refers to the app.
-func ofApp(g *argonv1.App, err error) error {
+func asAppError(g *argonv1.App, err error) error {
 	var coded *ops.Error
 	if !errors.As(err, &coded) {
 		return err
@@ -61,7 +61,7 @@ func ofApp(g *argonv1.App, err error) error {
 	return ops.WithMessage(coded, strings.Replace(coded.Error(), "machine "+name, "app "+name, 1))
 }
 
-func appImage(st *catalog.State, g *argonv1.App) error {
+func resolveAppImage(st *catalog.State, g *argonv1.App) error {
 	c, is := g.GetSpec().GetTemplate().GetContainer(), ops.Resource{Kind: "app", Name: g.GetMeta().GetName()}
 	if c.GetBus() {
 		return nil
@@ -85,12 +85,12 @@ func appImage(st *catalog.State, g *argonv1.App) error {
 	return nil
 }
 
-func appCopies(_ *catalog.State, g *argonv1.App) error {
+func checkInstanceSettings(_ *catalog.State, g *argonv1.App) error {
 	s, name := g.GetSpec(), g.GetMeta().GetName()
 	c := s.GetTemplate()
-	c.MemoryBytes = cmp.Or(c.GetMemoryBytes(), copyMemory)
+	c.MemoryBytes = cmp.Or(c.GetMemoryBytes(), defaultInstanceMemory)
 	if c.GetStopTimeout().AsDuration() == 0 {
-		c.StopTimeout = durationpb.New(copyStopTimeout)
+		c.StopTimeout = durationpb.New(defaultInstanceStopTimeout)
 	}
 	switch stop := c.GetStopTimeout().AsDuration(); {
 	case s.GetEverywhere() && (s.GetInstances() > 0 || s.GetSingleton()):
@@ -99,10 +99,10 @@ func appCopies(_ *catalog.State, g *argonv1.App) error {
 		return ops.Invalidf("app %s: a singleton cannot have more than one instance", name)
 	case s.GetMinAvailable() > 0 && !s.GetEverywhere() && s.GetMinAvailable() >= s.GetInstances():
 		return ops.Invalidf("app %s: with %d instances and a minimum of %d available, no instance could ever be replaced", name, s.GetInstances(), s.GetMinAvailable())
-	case s.GetInstances() > maxCopies:
-		return ops.Invalidf("app %s: too many instances: %d (limit %d)", name, s.GetInstances(), maxCopies)
-	case c.GetMemoryBytes()%ops.MiB != 0 || c.GetMemoryBytes() < leastCopyMemory || c.GetMemoryBytes() > machineops.MaxMemory:
-		return ops.Invalidf("app %s: invalid instance memory %s (want %s to %s, in whole MiB)", name, humanize.IBytes(c.GetMemoryBytes()), humanize.IBytes(leastCopyMemory), humanize.IBytes(machineops.MaxMemory))
+	case s.GetInstances() > maxInstances:
+		return ops.Invalidf("app %s: too many instances: %d (limit %d)", name, s.GetInstances(), maxInstances)
+	case c.GetMemoryBytes()%ops.MiB != 0 || c.GetMemoryBytes() < minInstanceMemory || c.GetMemoryBytes() > machineops.MaxMemory:
+		return ops.Invalidf("app %s: invalid instance memory %s (want %s to %s, in whole MiB)", name, humanize.IBytes(c.GetMemoryBytes()), humanize.IBytes(minInstanceMemory), humanize.IBytes(machineops.MaxMemory))
 	case c.GetCpus() > machineops.MaxCPUs:
 		return ops.Invalidf("app %s: too many CPUs per instance: %d (limit %d)", name, c.GetCpus(), machineops.MaxCPUs)
 	case c.GetRebalance() != argonv1.RebalancePolicy_REBALANCE_POLICY_UNSPECIFIED && !ops.IsKnownEnum(c.GetRebalance()):
@@ -127,22 +127,22 @@ func checkJob(g *argonv1.App) error {
 	switch s := g.GetSpec(); {
 	case s.GetInstances() > 0 || s.GetSingleton() || s.GetEverywhere():
 		return ops.Invalidf("app %s: a job takes a task count, not an instance count", name)
-	case j.GetTasks() == 0 || j.GetTasks() > maxCopies:
-		return ops.Invalidf("app %s: invalid task count %d (want 1 to %d)", name, j.GetTasks(), maxCopies)
+	case j.GetTasks() == 0 || j.GetTasks() > maxInstances:
+		return ops.Invalidf("app %s: invalid task count %d (want 1 to %d)", name, j.GetTasks(), maxInstances)
 	case limit < 0 || limit%time.Second != 0:
 		return ops.Invalidf("app %s: invalid task time limit %v (want whole seconds)", name, limit)
 	case j.GetSchedule() == "" && j.GetTimeZone() != "":
 		return ops.Invalidf("app %s: a time zone requires a schedule", name)
 	}
 	if j.GetSchedule() != "" {
-		if err := apps.CheckTime(j.GetSchedule(), j.GetTimeZone()); err != nil {
+		if err := apps.CheckSchedule(j.GetSchedule(), j.GetTimeZone()); err != nil {
 			return ops.Invalidf("app %s: %w", name, err)
 		}
 	}
 	return nil
 }
 
-func appNetworks(st *catalog.State, g *argonv1.App) error {
+func resolveAppNetworks(st *catalog.State, g *argonv1.App) error {
 	c, name := g.GetSpec().GetTemplate(), g.GetMeta().GetName()
 	is := ops.Resource{Kind: "app", Name: name}
 	if c.GetContainer().GetBus() {
@@ -175,7 +175,7 @@ func appNetworks(st *catalog.State, g *argonv1.App) error {
 	return nil
 }
 
-func appVolumes(st *catalog.State, g *argonv1.App) error {
+func checkAppVolumes(st *catalog.State, g *argonv1.App) error {
 	s, is := g.GetSpec(), ops.Resource{Kind: "app", Name: g.GetMeta().GetName()}
 	if err := machineops.CheckMounts(is, s.GetVolumes()); err != nil {
 		return err
@@ -197,7 +197,7 @@ func appVolumes(st *catalog.State, g *argonv1.App) error {
 	return volumeops.CheckTrustedVolumes(st, g)
 }
 
-func AppContainer(_ *catalog.State, g *argonv1.App) error {
+func CheckAppContainer(_ *catalog.State, g *argonv1.App) error {
 	c, is := g.GetSpec().GetTemplate().GetContainer(), ops.Resource{Kind: "app", Name: g.GetMeta().GetName()}
 	if err := cmp.Or(machineops.CheckEnvironment(is, c), checkContainerLimits(is, c)); err != nil {
 		return err
@@ -217,18 +217,18 @@ func AppContainer(_ *catalog.State, g *argonv1.App) error {
 }
 
 // checkAppFits returns an error if no server could currently run an instance of the app.
-func appFits(st *catalog.State, g *argonv1.App) error {
-	if g.GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING || len(apps.Places(st, g)) == 0 && !g.GetSpec().GetEverywhere() {
+func checkAppFits(st *catalog.State, g *argonv1.App) error {
+	if g.GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING || len(apps.Slots(st, g)) == 0 && !g.GetSpec().GetEverywhere() {
 		return nil
 	}
 	is := ops.Resource{Kind: "app", Name: g.GetMeta().GetName()}
-	if g.GetSpec().GetEverywhere() && len(apps.Places(st, g)) == 0 {
+	if g.GetSpec().GetEverywhere() && len(apps.Slots(st, g)) == 0 {
 		return ops.Errorf(ops.ReasonNoCapacity, "%s: no server matches the required zone and labels", is)
 	}
 	next := st.Clone()
 	next.Apps.Put(g.GetMeta().GetId(), g)
 	one := &argonv1.Machine{Meta: &argonv1.Meta{Id: "new"}, Kind: record.KindContainer, Spec: g.GetSpec().GetTemplate(), InstanceOf: &argonv1.InstanceOf{AppId: g.GetMeta().GetId()}}
-	if slices.ContainsFunc(slices.Collect(st.CopiesOf(g.GetMeta().GetId())), record.Well) {
+	if slices.ContainsFunc(slices.Collect(st.InstancesOf(g.GetMeta().GetId())), record.Healthy) {
 		return nil // a healthy instance is already placed
 	}
 	if _, err := machines.Place(placement.NewLedger(next), one); err != nil {

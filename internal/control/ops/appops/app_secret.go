@@ -10,7 +10,7 @@ import (
 
 // resolveAppSecrets validates the reload signal and points the app at the latest version of each
 // secret that it uses.
-func appSecrets(st *catalog.State, g *argonv1.App) error {
+func resolveAppSecrets(st *catalog.State, g *argonv1.App) error {
 	c, is := g.GetSpec().GetTemplate().GetContainer(), ops.Resource{Kind: "app", Name: g.GetMeta().GetName()}
 	if _, err := signals.Number(c.GetReloadSignal()); err != nil {
 		return ops.Invalidf("%s: %v (want a signal such as SIGHUP)", is, err)

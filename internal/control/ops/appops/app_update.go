@@ -42,7 +42,7 @@ func checkVolumeChanges(st *catalog.State, g *argonv1.App, spec *argonv1.AppSpec
 		if i < 0 {
 			continue
 		}
-		for m := range st.CopiesOf(g.GetMeta().GetId()) {
+		for m := range st.InstancesOf(g.GetMeta().GetId()) {
 			v, ok := ops.ByName(&st.Volumes, apps.VolumeName(want, m.GetInstanceOf().GetNumber()))
 			if !ok {
 				continue

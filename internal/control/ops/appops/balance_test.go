@@ -12,7 +12,7 @@ import (
 
 // TestAppVolumesMustBePlaceable checks that an app whose volumes cannot be placed anywhere is
 // rejected instead of waiting forever.
-func TestAppVolumesMustHaveAPlace(t *testing.T) {
+func TestAppVolumesMustBePlaceable(t *testing.T) {
 	g := &argonv1.App{Spec: &argonv1.AppSpec{Volumes: []*argonv1.AppVolume{{Name: "d", Path: "/d", Storage: &argonv1.Storage{Class: "tape"}}}}}
-	opstest.WantError(t, appVolumes(catalog.NewState(), g), connect.CodeInvalidArgument, "no disk has class")
+	opstest.WantError(t, checkAppVolumes(catalog.NewState(), g), connect.CodeInvalidArgument, "no disk has class")
 }

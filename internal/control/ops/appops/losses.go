@@ -11,7 +11,7 @@ import (
 
 // appLosses lists the data that is lost when an app is removed. Its volumes are kept.
 func appLosses(ctx context.Context, p *ops.Parts, st *catalog.State, g *argonv1.App) (losses []string) {
-	for m := range st.CopiesOf(g.GetMeta().GetId()) {
+	for m := range st.InstancesOf(g.GetMeta().GetId()) {
 		losses = append(losses, volumeops.MachineLosses(st, m)...)
 	}
 	ctx, cancel := context.WithTimeout(ctx, ops.CatalogTimeout)

@@ -24,7 +24,7 @@ func TestContainerLimitRanges(t *testing.T) {
 		{0, 1<<32 - 1, false},
 	} {
 		spec := &argonv1.MachineSpec{Container: &argonv1.Container{WritableLayerBytes: c.layer, PidsLimit: c.pids}}
-		if err := appops.AppContainer(nil, &argonv1.App{Spec: &argonv1.AppSpec{Template: spec}}); (err == nil) != c.valid {
+		if err := appops.CheckAppContainer(nil, &argonv1.App{Spec: &argonv1.AppSpec{Template: spec}}); (err == nil) != c.valid {
 			t.Errorf("layer %d, pids %d: got %v, want valid=%t", c.layer, c.pids, err, c.valid)
 		}
 	}

@@ -16,7 +16,7 @@ import (
 )
 
 // maxListedMoves limits the number of moves in a response.
-const mostMoves = 200
+const maxListedMoves = 200
 
 // ShowBalance reports the load of each server and the moves that would even it out.
 func (s Cluster) ShowBalance(ctx context.Context, req *argonv1.ShowBalanceRequest) (*argonv1.ShowBalanceResponse, error) {
@@ -26,12 +26,12 @@ func (s Cluster) ShowBalance(ctx context.Context, req *argonv1.ShowBalanceReques
 	}
 	running, now := st.Cluster.GetRebalanceRequested(), s.Parts.Now()
 	if req.GetAssumeRequested() {
-		st = asIfRun(st, now)
+		st = withRebalanceRequested(st, now)
 	}
 	ledger := s.Parts.Ledgers.Of(st)
 	loads := ledger.Loads()
 	res := &argonv1.ShowBalanceResponse{
-		Balance: st.Cluster.GetSettings().GetBalance(), Running: running, BlockedReason: balance.Waits(st, now, s.Parts.Lost()), Score: balance.Score(loads),
+		Balance: st.Cluster.GetSettings().GetBalance(), Running: running, BlockedReason: balance.WaitReason(st, now, s.Parts.Lost()), Score: balance.Score(loads),
 	}
 	for _, l := range loads {
 		if l.Runs || l.Keeps {
@@ -41,27 +41,27 @@ func (s Cluster) ShowBalance(ctx context.Context, req *argonv1.ShowBalanceReques
 			})
 		}
 	}
-	for _, m := range balance.UnderWay(st) {
+	for _, m := range balance.InFlight(st) {
 		move := moveView(st, m)
 		move.InProgress = true
 		res.Moves = append(res.Moves, move)
 	}
 	// Forecast three rounds: automatic moves, moves that an explicit request would add, and moves
 	// that would happen if nothing were held in place.
-	itself, asked := balance.NewHolds(st, now), balance.NewHolds(asIfRun(st, now), now)
-	first := balance.Options{Replicas: true, Stays: itself.Stays}
-	if !balance.May(st) {
+	automatic, requested := balance.NewHolds(st, now), balance.NewHolds(withRebalanceRequested(st, now), now)
+	first := balance.Options{Replicas: true, Stays: automatic.Reason}
+	if !balance.Enabled(st) {
 		first = balance.Options{Stays: func(*argonv1.Machine) string {
 			return "automatic rebalancing is disabled: see `argon cluster set --balance`"
 		}}
 	}
-	moves, scores := balance.Forecast(ledger, mostMoves, first, balance.Options{Replicas: true, Stays: asked.Stays}, balance.Options{})
-	proposed := !balance.May(st) // also set after a skipped machine move; otherwise an earlier round just has not reached the move yet
+	moves, scores := balance.Forecast(ledger, maxListedMoves, first, balance.Options{Replicas: true, Stays: requested.Reason}, balance.Options{})
+	proposed := !balance.Enabled(st) // also set after a skipped machine move; otherwise an earlier round just has not reached the move yet
 	for round, list := range moves {
 		for _, m := range list {
 			move := moveView(st, m)
 			if round > 0 && m.Machine != nil {
-				move.SkipReason = cmp.Or(asked.Stays(m.Machine), first.Stays(m.Machine))
+				move.SkipReason = cmp.Or(requested.Reason(m.Machine), first.Stays(m.Machine))
 			}
 			if move.GetSkipReason() != "" {
 				proposed = true
@@ -72,14 +72,14 @@ func (s Cluster) ShowBalance(ctx context.Context, req *argonv1.ShowBalanceReques
 		}
 	}
 	res.ScoreAfter = scores[1]
-	if left := balance.Left(st, moves[0], now); left > 0 {
+	if left := balance.TimeRemaining(st, moves[0], now); left > 0 {
 		res.RemainingTime = durationpb.New(left)
 	}
 	return res, nil
 }
 
 // withRebalanceRequested returns a copy of st in which a one-time rebalance has been requested.
-func asIfRun(st *catalog.State, now time.Time) *catalog.State {
+func withRebalanceRequested(st *catalog.State, now time.Time) *catalog.State {
 	next := st.Clone()
 	next.Cluster = proto.CloneOf(st.Cluster)
 	next.Cluster.RebalanceRequested = timestamppb.New(now)
@@ -89,7 +89,7 @@ func asIfRun(st *catalog.State, now time.Time) *catalog.State {
 func moveView(st *catalog.State, m balance.Move) *argonv1.BalanceMove {
 	return &argonv1.BalanceMove{
 		MachineName: m.Machine.GetMeta().GetName(), VolumeName: m.Volume.GetMeta().GetName(), ImageName: m.Image.GetMeta().GetName(),
-		FromServerName: ops.ServerName(st, m.From), ToServerName: ops.ServerName(st, m.To), Gain: 100 * m.Worth, Bytes: m.Bytes, ViolatedRule: m.Mends,
+		FromServerName: ops.ServerName(st, m.From), ToServerName: ops.ServerName(st, m.To), Gain: 100 * m.Worth, Bytes: m.Bytes, ViolatedRule: m.FixesRule,
 	}
 }
 
@@ -100,9 +100,9 @@ func (s Cluster) RunBalance(ctx context.Context, _ *argonv1.RunBalanceRequest) (
 		return nil, err
 	}
 	now := s.Parts.Now()
-	st = asIfRun(st, now)
-	res := &argonv1.RunBalanceResponse{BlockedReason: balance.Waits(st, now, s.Parts.Lost())}
-	for _, m := range balance.Find(s.Parts.Ledgers.Of(st), balance.Options{Most: mostMoves, Replicas: true, Stays: balance.NewHolds(st, now).Stays}) {
+	st = withRebalanceRequested(st, now)
+	res := &argonv1.RunBalanceResponse{BlockedReason: balance.WaitReason(st, now, s.Parts.Lost())}
+	for _, m := range balance.Find(s.Parts.Ledgers.Of(st), balance.Options{MaxMoves: maxListedMoves, Replicas: true, Stays: balance.NewHolds(st, now).Reason}) {
 		res.Moves = append(res.Moves, moveView(st, m))
 	}
 	if len(res.GetMoves()) == 0 {

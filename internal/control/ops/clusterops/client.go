@@ -86,7 +86,7 @@ func CertificateWarnings(st *catalog.State, now time.Time) []string {
 	var w []string
 	for _, s := range ops.SortedRecords(&st.Servers) {
 		end := s.GetCertificateExpires()
-		if end == nil || end.AsTime().Sub(now) >= record.CertificateLate {
+		if end == nil || end.AsTime().Sub(now) >= record.CertificateExpiryWarning {
 			continue
 		}
 		what := "expires"
@@ -99,13 +99,13 @@ func CertificateWarnings(st *catalog.State, now time.Time) []string {
 	return w
 }
 
-func caWaits(st *catalog.State, now time.Time) []string {
-	return record.CAWaits(st.Cluster, ops.SortedRecords(&st.Servers), slices.Collect(st.Clients.Values()), now)
+func caRotationBlockers(st *catalog.State, now time.Time) []string {
+	return record.CARotationBlockers(st.Cluster, ops.SortedRecords(&st.Servers), slices.Collect(st.Clients.Values()), now)
 }
 
 // caWarnings returns a warning that names the first blocker of a CA rotation, if any.
 func caWarnings(st *catalog.State, now time.Time) []string {
-	waits := caWaits(st, now)
+	waits := caRotationBlockers(st, now)
 	if len(waits) == 0 {
 		return nil
 	}

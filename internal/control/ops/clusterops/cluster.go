@@ -55,12 +55,12 @@ func (s Bootstrap) Init(ctx context.Context, req *argonv1.InitRequest) (*argonv1
 	if err := checkSettings(req.GetSettings()); err != nil {
 		return nil, err
 	}
-	if err := s.checkFirstNetwork(req.GetSubnets()); err != nil {
+	if err := s.checkDefaultNetwork(req.GetSubnets()); err != nil {
 		return nil, err
 	}
 	res, err := s.Local.Init(ctx, req)
 	if err == nil && record.HasCapability(res.GetServer(), record.CapNetworks) {
-		err = s.makeFirstNetwork(ctx, req.GetSubnets())
+		err = s.createDefaultNetwork(ctx, req.GetSubnets())
 	}
 	return res, err
 }
@@ -87,7 +87,7 @@ func checkNewServer(name, zone string) error {
 const maxCPUOvercommit = 100
 
 // minBalanceRate catches a rate that was given without a unit.
-const leastBalanceRate = 1 << 20
+const minBalanceRate = 1 << 20
 
 const maxScrubInterval = 100 * 365 * 24 * time.Hour
 
@@ -112,7 +112,7 @@ func checkSettings(set *argonv1.Settings) error {
 	if err := fetch.CheckAllowList(set.GetImportAllow()); err != nil {
 		return ops.Invalidf("import allow list: %w", err)
 	}
-	if rate := set.GetBalanceBytesPerSecond(); rate > 0 && rate < leastBalanceRate {
+	if rate := set.GetBalanceBytesPerSecond(); rate > 0 && rate < minBalanceRate {
 		return ops.Invalidf("invalid rebalancing rate of %d bytes per second (want at least 1 MiB, or 0 for no limit)", rate)
 	}
 	if name, all := set.GetCpuModel(), record.ProcessorModels(); name != "" && all[name] == 0 {
@@ -158,7 +158,7 @@ func (s Bootstrap) Status(ctx context.Context, _ *argonv1.StatusRequest) (*argon
 	}
 	bounded, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
-	if p.View.State().Of != "" {
+	if p.View.State().ScopeServerID != "" {
 		res.State = argonv1.ClusterState_CLUSTER_STATE_NO_QUORUM
 		res.Detail = "no voter is responding; showing only the state that concerns this server"
 	} else if _, err := p.CurrentState(bounded); err != nil {
@@ -174,7 +174,7 @@ func (s Bootstrap) Status(ctx context.Context, _ *argonv1.StatusRequest) (*argon
 	}
 	st := p.View.State()
 	fillStatus(res, st, p.EntryServer(ctx), p.Now())
-	if st.Of == "" {
+	if st.ScopeServerID == "" {
 		res.SpareCapacity = machines.Reserve(p.Ledgers.Of(st))
 		res.Survivability = survivability(st, res.GetSpareCapacity())
 	}
@@ -200,7 +200,7 @@ func fillStatus(res *argonv1.StatusResponse, st *catalog.State, serverID string,
 	if res.Catalog != nil {
 		res.Catalog.Full = st.Full
 	}
-	res.CaRotationBlockers = caWaits(st, now)
+	res.CaRotationBlockers = caRotationBlockers(st, now)
 	res.Warnings = allWarnings(st, res.Catalog, now)
 }
 

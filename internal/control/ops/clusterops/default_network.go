@@ -14,7 +14,7 @@ import (
 // noNetwork is the subnet value that makes Init skip the default network.
 const noNetwork = "none"
 
-func (Bootstrap) checkFirstNetwork(subnets []string) error {
+func (Bootstrap) checkDefaultNetwork(subnets []string) error {
 	if slices.Equal(subnets, []string{noNetwork}) {
 		return nil
 	}
@@ -23,7 +23,7 @@ func (Bootstrap) checkFirstNetwork(subnets []string) error {
 }
 
 // createDefaultNetwork creates a new cluster's default network.
-func (s Bootstrap) makeFirstNetwork(ctx context.Context, subnets []string) error {
+func (s Bootstrap) createDefaultNetwork(ctx context.Context, subnets []string) error {
 	if slices.Equal(subnets, []string{noNetwork}) {
 		return nil
 	}

@@ -10,7 +10,7 @@ import (
 )
 
 // defaultEventLimit is the number of events listed when the request sets no limit.
-const defaultEvents = 100
+const defaultEventLimit = 100
 
 // Events lists and watches events.
 type Events struct {
@@ -23,9 +23,9 @@ func (s Events) ListEvents(ctx context.Context, req *argonv1.ListEventsRequest) 
 	}
 	limit := int(req.GetLimit())
 	if limit == 0 {
-		limit = defaultEvents
+		limit = defaultEventLimit
 	}
-	of, err := eventsOf(s.Parts, req.GetKind(), req.GetName(), req.GetServer())
+	of, err := eventFilter(s.Parts, req.GetKind(), req.GetName(), req.GetServer())
 	if err != nil {
 		return nil, err
 	}
@@ -39,7 +39,7 @@ func (s Events) ListEvents(ctx context.Context, req *argonv1.ListEventsRequest) 
 		return nil, err
 	}
 	limit = min(limit, catalog.MaxEvents)
-	events, err := events(s.Parts, of).List(ctx, limit+1, of) // the extra event reveals whether there is another page
+	events, err := eventStore(s.Parts, of).List(ctx, limit+1, of) // the extra event reveals whether there is another page
 	res := &argonv1.ListEventsResponse{Events: events}
 	if len(events) > limit {
 		res.Events = events[1:]
@@ -52,12 +52,12 @@ func (s Events) WatchEvents(ctx context.Context, req *argonv1.WatchEventsRequest
 	if _, err := s.Parts.CurrentState(ctx); err != nil {
 		return err
 	}
-	of, err := eventsOf(s.Parts, req.GetKind(), req.GetName(), req.GetServer())
+	of, err := eventFilter(s.Parts, req.GetKind(), req.GetName(), req.GetServer())
 	if err != nil {
 		return err
 	}
 	// The first message marks the start of the watch: all later events are new.
-	begun := func(at catalog.EventCursor) error {
+	started := func(at catalog.EventCursor) error {
 		if req.GetBookmark() {
 			return stream.Send(&argonv1.WatchEventsResponse{Cursor: at.String()})
 		}
@@ -67,7 +67,7 @@ func (s Events) WatchEvents(ctx context.Context, req *argonv1.WatchEventsRequest
 		return stream.Send(&argonv1.WatchEventsResponse{Event: e, Cursor: at.String()})
 	}
 	if req.GetCursor() == "" {
-		return events(s.Parts, of).Follow(ctx, int(min(req.GetBacklog(), catalog.MaxEvents)), of, begun, send)
+		return eventStore(s.Parts, of).Follow(ctx, int(min(req.GetBacklog(), catalog.MaxEvents)), of, started, send)
 	}
 	if req.GetBacklog() != 0 {
 		return ops.Invalidf("watch events: specify a cursor or a backlog, not both")
@@ -76,18 +76,18 @@ func (s Events) WatchEvents(ctx context.Context, req *argonv1.WatchEventsRequest
 	if err != nil {
 		return err
 	}
-	return events(s.Parts, of).Resume(ctx, from, of, begun, send)
+	return eventStore(s.Parts, of).Resume(ctx, from, of, started, send)
 }
 
 // eventStore returns the store that holds the events selected by a filter.
-func events(p *ops.Parts, of catalog.EventFilter) *catalog.Events {
+func eventStore(p *ops.Parts, of catalog.EventFilter) *catalog.Events {
 	if of.Kind == record.AuditKind {
 		return p.Store.Audit
 	}
 	return p.Store.Events
 }
 
-func eventsOf(p *ops.Parts, kind, name, server string) (catalog.EventFilter, error) {
+func eventFilter(p *ops.Parts, kind, name, server string) (catalog.EventFilter, error) {
 	of := catalog.EventFilter{Kind: kind, Name: name}
 	if server != "" {
 		s, ok := ops.ByName(&p.View.State().Servers, server)

@@ -49,7 +49,7 @@ func TestSurvivability(t *testing.T) {
 		st, reserve := opstest.NewState("a", "b", "c"), &argonv1.SpareCapacity{Servers: 2}
 		c.change(st, reserve)
 		s := survivability(st.Relink(), reserve)
-		if got := fmt.Sprintf("%d %s %v", s.GetServers(), record.Word(s.GetLimit()), s.GetCriticalZones()); got != c.summary {
+		if got := fmt.Sprintf("%d %s %v", s.GetServers(), record.FormatEnum(s.GetLimit()), s.GetCriticalZones()); got != c.summary {
 			t.Errorf("%s: %s (%s), want %s", name, got, s.GetDetail(), c.summary)
 		}
 	}

@@ -25,7 +25,7 @@ func (s Bootstrap) CheckUpgrade(ctx context.Context, _ *argonv1.CheckUpgradeRequ
 func upgradeBlockers(s *argonv1.StatusResponse) []string {
 	var why []string
 	if s.GetState() != argonv1.ClusterState_CLUSTER_STATE_READY {
-		why = append(why, cmp.Or(s.GetDetail(), "this server is "+record.Word(s.GetState())))
+		why = append(why, cmp.Or(s.GetDetail(), "this server is "+record.FormatEnum(s.GetState())))
 	}
 	for _, v := range s.GetServers() {
 		if !v.GetAlive() {

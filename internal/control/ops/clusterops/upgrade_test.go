@@ -25,7 +25,7 @@ func TestUpgradeCheck(t *testing.T) {
 	if got := upgradeOrder(fine()); !slices.EqualFunc(got, want, func(a, b *argonv1.CheckUpgradeResponse_Step) bool { return proto.Equal(a, b) }) {
 		t.Errorf("upgradeOrder = %+v", got)
 	}
-	for says, change := range map[string]func(*argonv1.StatusResponse){
+	for wantText, change := range map[string]func(*argonv1.StatusResponse){
 		"server s2 is down": func(s *argonv1.StatusResponse) { s.Servers[1].Alive = false },
 		"1 of 3 volumes":    func(s *argonv1.StatusResponse) { s.VolumesDegraded, s.VolumesTotal = 1, 3 },
 		"no leader":         func(s *argonv1.StatusResponse) { s.LeaderId = "" },
@@ -35,8 +35,8 @@ func TestUpgradeCheck(t *testing.T) {
 	} {
 		s := fine()
 		change(s)
-		if why := upgradeBlockers(s); len(why) != 1 || !strings.Contains(why[0], says) {
-			t.Errorf("upgradeBlockers = %q, want one containing %q", why, says)
+		if why := upgradeBlockers(s); len(why) != 1 || !strings.Contains(why[0], wantText) {
+			t.Errorf("upgradeBlockers = %q, want one containing %q", why, wantText)
 		}
 	}
 }

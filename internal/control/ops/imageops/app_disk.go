@@ -42,9 +42,9 @@ func openApp(p *ops.Parts, st *catalog.State, name string) (file *os.File, at st
 }
 
 // forwardImport forwards the import described by header to another server.
-func importThere(ctx context.Context, p *ops.Parts, stream importStream, header *argonv1.ImportImageRequest_Header, serverID string) error {
+func forwardImport(ctx context.Context, p *ops.Parts, stream importStream, header *argonv1.ImportImageRequest_Header, serverID string) error {
 	if ops.IsForwarded(ctx) {
-		return ops.Errorf(ops.ReasonUnavailable, "%s has just moved to another server: try again", ops.Resource{Kind: "image", Name: strings.TrimPrefix(header.GetUrl(), image.Kept)})
+		return ops.Errorf(ops.ReasonUnavailable, "%s has just moved to another server: try again", ops.Resource{Kind: "image", Name: strings.TrimPrefix(header.GetUrl(), image.ClusterScheme)})
 	}
 	there, err := p.Peers.Images(serverID)
 	if err != nil {

@@ -55,13 +55,13 @@ func (s Images) ImportImage(ctx context.Context, stream importStream) error {
 		URL: header.GetUrl(), Format: image.Format(header.GetFormat()),
 		SHA256: header.GetSha256(), Size: int64(header.GetSizeBytes()), Name: header.GetName(),
 	}
-	if name, ok := strings.CutPrefix(req.URL, image.Kept); ok {
+	if name, ok := strings.CutPrefix(req.URL, image.ClusterScheme); ok {
 		file, at, err := openApp(s.Parts, st, name)
 		if err != nil {
 			return err
 		}
 		if at != "" {
-			return importThere(ctx, s.Parts, stream, header, at)
+			return forwardImport(ctx, s.Parts, stream, header, at)
 		}
 		defer file.Close()
 		req.URL, req.Data = "", file
@@ -150,7 +150,7 @@ func MachineHints(h image.Hints) *argonv1.MachineHints {
 	if h == (image.Hints{}) {
 		return nil
 	}
-	firmware, _ := record.FromWord[argonv1.Firmware](h.Firmware)
+	firmware, _ := record.ParseEnum[argonv1.Firmware](h.Firmware)
 	return &argonv1.MachineHints{Cpus: uint32(h.CPUs), MemoryBytes: uint64(h.MemoryBytes), Firmware: firmware, Networks: uint32(h.Networks)}
 }
 
@@ -212,7 +212,7 @@ func (s Images) RemoveImage(ctx context.Context, req *argonv1.RemoveImageRequest
 		for g := range st.AppsFrom(i.GetMeta().GetId()) {
 			return ops.Errorf(ops.ReasonInUse, "%s is in use by app %s: remove the app first, or update it to another image", ops.Resource{Kind: "image", Name: name}, g.GetMeta().GetName())
 		}
-		if g := goesBackTo(st, i.GetMeta().GetId()); g != nil {
+		if g := appNeedingRollbackImage(st, i.GetMeta().GetId()); g != nil {
 			return ops.Errorf(ops.ReasonInUse, "%s may be needed to roll back app %s: wait until its update finishes", ops.Resource{Kind: "image", Name: name}, g.GetMeta().GetName())
 		}
 		based := placement.OnImage(st, i.GetMeta().GetId())
@@ -236,7 +236,7 @@ func (s Images) RemoveImage(ctx context.Context, req *argonv1.RemoveImageRequest
 
 // appNeedingRollbackImage returns an app that is being updated and may need the image to roll back
 // if the update fails, or nil.
-func goesBackTo(st *catalog.State, imageID string) *argonv1.App {
+func appNeedingRollbackImage(st *catalog.State, imageID string) *argonv1.App {
 	for g := range st.Apps.Values() {
 		if g.GetUpdating() && slices.ContainsFunc(g.GetHistory(), func(r *argonv1.AppRevision) bool {
 			return r.GetFailure() == "" && r.GetSpec().GetTemplate().GetContainer().GetImageId() == imageID

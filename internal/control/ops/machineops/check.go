@@ -29,7 +29,7 @@ func checkMachine(req *argonv1.CreateMachineRequest) error {
 	volumes := req.GetSpec().GetVolumeIds()
 	installs := req.GetCd() != "" || req.GetFloppy() != "" || hardware.BootsFromNetwork(req.GetSpec().GetModel(), 0)
 	own := req.GetImage() != "" || installs && len(volumes) == 0
-	disks, places := len(volumes), hardware.Places(req.GetSpec().GetModel())
+	disks, places := len(volumes), hardware.MaxDisks(req.GetSpec().GetModel())
 	if own {
 		disks++
 	}
@@ -62,7 +62,7 @@ func CheckPorts(machine string, ports []*argonv1.PublishedPort) error {
 				return ops.Invalidf("machine %s: invalid port %d (want 1-65535)", machine, n)
 			}
 		}
-		port := record.PortWord(p.GetClusterPort(), p.GetUdp())
+		port := record.FormatPort(p.GetClusterPort(), p.GetUdp())
 		if seen[port] {
 			return ops.Invalidf("machine %s: port %s is published twice", machine, port)
 		}
@@ -76,9 +76,9 @@ func CheckPorts(machine string, ports []*argonv1.PublishedPort) error {
 func CheckPortsFree(st *catalog.State, machine string, ports []*argonv1.PublishedPort) error {
 	is := ops.Resource{Kind: "machine", Name: machine}
 	for _, p := range ports {
-		word := record.PortWord(p.GetClusterPort(), p.GetUdp())
+		word := record.FormatPort(p.GetClusterPort(), p.GetUdp())
 		for _, s := range ops.SortedRecords(&st.Servers) {
-			if what := ownPort(s, p); what != "" {
+			if what := reservedPortUse(s, p); what != "" {
 				return ops.Errorf(ops.ReasonInUse, "%s: port %s is used by server %s for %s: publish another port", is, word, s.GetMeta().GetName(), what)
 			}
 		}
@@ -96,7 +96,7 @@ func CheckPortsFree(st *catalog.State, machine string, ports []*argonv1.Publishe
 
 // reservedPortUse returns what the server itself uses the port for, or "" if it does not use the
 // port.
-func ownPort(s *argonv1.Server, p *argonv1.PublishedPort) string {
+func reservedPortUse(s *argonv1.Server, p *argonv1.PublishedPort) string {
 	if p.GetUdp() {
 		if port := p.GetClusterPort(); port >= layout.Port && port <= layout.InnerPort {
 			return "networks"

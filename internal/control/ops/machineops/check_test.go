@@ -24,7 +24,7 @@ func TestCheckMachine(t *testing.T) {
 	if req.GetSpec().GetCpus() != 1 || req.GetSpec().GetMemoryBytes() != 512*ops.MiB || req.GetSpec().GetAcceleration() != argonv1.Acceleration_ACCELERATION_UNSPECIFIED || req.GetSpec().GetStopTimeout().GetSeconds() != 60 {
 		t.Errorf("request with defaults = %v", req)
 	}
-	for says, change := range map[string]func(*argonv1.CreateMachineRequest){
+	for wantErr, change := range map[string]func(*argonv1.CreateMachineRequest){
 		"machine name":        func(r *argonv1.CreateMachineRequest) { r.Name = "Web" },
 		"CPUs":                func(r *argonv1.CreateMachineRequest) { r.Spec.Cpus = 1000 },
 		"multiple of 1 MiB":   func(r *argonv1.CreateMachineRequest) { r.Spec.MemoryBytes = 20*ops.MiB + 1 },
@@ -46,10 +46,10 @@ func TestCheckMachine(t *testing.T) {
 		"published twice":          func(r *argonv1.CreateMachineRequest) { r.Spec.Ports = append(ports(80, 80), ports(80, 81)...) },
 		"too many published ports": func(r *argonv1.CreateMachineRequest) { r.Spec.Ports = make([]*argonv1.PublishedPort, 65) },
 	} {
-		t.Run(says, func(t *testing.T) {
+		t.Run(wantErr, func(t *testing.T) {
 			r := good()
 			change(r)
-			opstest.WantError(t, checkMachine(r), connect.CodeInvalidArgument, says)
+			opstest.WantError(t, checkMachine(r), connect.CodeInvalidArgument, wantErr)
 		})
 	}
 }

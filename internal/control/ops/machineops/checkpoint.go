@@ -47,7 +47,7 @@ func (s Machines) CheckpointMachine(ctx context.Context, req *argonv1.Checkpoint
 			return nil, err
 		}
 	}
-	c, err := s.askForCheckpoint(ctx, req.GetName(), name, argonv1.CheckpointPurpose_CHECKPOINT_PURPOSE_MANUAL)
+	c, err := s.requestCheckpoint(ctx, req.GetName(), name, argonv1.CheckpointPurpose_CHECKPOINT_PURPOSE_MANUAL)
 	if err != nil {
 		return nil, err
 	}
@@ -59,14 +59,14 @@ func (s Machines) CheckpointMachine(ctx context.Context, req *argonv1.Checkpoint
 }
 
 // requestCheckpoint creates a pending checkpoint and the volume for its memory.
-func (s Machines) askForCheckpoint(ctx context.Context, machine, name string, purpose argonv1.CheckpointPurpose) (*argonv1.Checkpoint, error) {
+func (s Machines) requestCheckpoint(ctx context.Context, machine, name string, purpose argonv1.CheckpointPurpose) (*argonv1.Checkpoint, error) {
 	var c *argonv1.Checkpoint
 	err := s.Parts.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		m, err := virtualMachine(st, machine)
 		if err != nil {
 			return err
 		}
-		if err := savable(st, m); err != nil {
+		if err := checkCanCheckpoint(st, m); err != nil {
 			return err
 		}
 		if _, ok := ops.ByName(&st.Checkpoints, name); ok {
@@ -90,7 +90,7 @@ func (s Machines) askForCheckpoint(ctx context.Context, machine, name string, pu
 }
 
 // checkCanCheckpoint returns an error if the machine's memory cannot be saved now.
-func savable(st *catalog.State, m *argonv1.Machine) error {
+func checkCanCheckpoint(st *catalog.State, m *argonv1.Machine) error {
 	name := m.GetMeta().GetName()
 	switch {
 	case record.ToSuspend(m):
@@ -99,12 +99,12 @@ func savable(st *catalog.State, m *argonv1.Machine) error {
 		return ops.Errorf(ops.ReasonBusy, "%s is being migrated to server %s: wait until the migration finishes", ops.Resource{Kind: "machine", Name: name}, ops.ServerName(st, m.GetAssignment().GetMigration().GetToServerId()))
 	case !record.ToRun(m) || !record.Running(m):
 		return ops.Errorf(ops.ReasonNotRunning, "%s is %s: only a running machine's memory can be saved", ops.Resource{Kind: "machine", Name: name}, stateWord(m))
-	case !hardware.Moves(m.GetSpec().GetModel()):
+	case !hardware.Migratable(m.GetSpec().GetModel()):
 		return ops.Errorf(ops.ReasonUnsuitable, "%s: cannot save the memory of a machine with NVMe disks", ops.Resource{Kind: "machine", Name: name})
 	case !placement.Alive(st, m.GetAssignment().GetServerId()):
 		return ops.Errorf(ops.ReasonServerDown, "%s: its server %s is down", ops.Resource{Kind: "machine", Name: name}, ops.ServerName(st, m.GetAssignment().GetServerId()))
 	}
-	if c := machines.BeingSaved(st, m); c != nil {
+	if c := machines.PendingCheckpoint(st, m); c != nil {
 		return ops.Errorf(ops.ReasonBusy, "%s: checkpoint %s is already in progress: wait until it finishes", ops.Resource{Kind: "machine", Name: name}, c.GetMeta().GetName())
 	}
 	for _, id := range m.GetSpec().GetVolumeIds() {
@@ -117,7 +117,7 @@ func savable(st *catalog.State, m *argonv1.Machine) error {
 }
 
 func stateWord(m *argonv1.Machine) string {
-	return record.Word(m.GetStatus().GetState())
+	return record.FormatEnum(m.GetStatus().GetState())
 }
 
 // awaitCheckpoint waits until the checkpoint is ready and also returns true. It returns an error if
@@ -148,7 +148,7 @@ func (s Machines) awaitCheckpoint(ctx context.Context, c *argonv1.Checkpoint, al
 
 // SuspendMachine suspends a machine and returns once its memory is saved in the store.
 func (s Machines) SuspendMachine(ctx context.Context, req *argonv1.SuspendMachineRequest) (*argonv1.SuspendMachineResponse, error) {
-	c, err := s.askForCheckpoint(ctx, req.GetName(), "", argonv1.CheckpointPurpose_CHECKPOINT_PURPOSE_SUSPEND)
+	c, err := s.requestCheckpoint(ctx, req.GetName(), "", argonv1.CheckpointPurpose_CHECKPOINT_PURPOSE_SUSPEND)
 	if err != nil {
 		return nil, err
 	}
@@ -169,7 +169,7 @@ func (s Machines) SuspendMachine(ctx context.Context, req *argonv1.SuspendMachin
 
 // ResumeMachine resumes a machine. It returns once the checkpoint to resume from is recorded.
 func (s Machines) ResumeMachine(ctx context.Context, req *argonv1.ResumeMachineRequest) (*argonv1.ResumeMachineResponse, error) {
-	view, err := s.wantWith(ctx, req, func(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine) error {
+	view, err := s.updateMachineTxn(ctx, req, func(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine) error {
 		server, err := targetServer(st, req.GetServer())
 		if err != nil {
 			return err
@@ -183,7 +183,7 @@ func (s Machines) ResumeMachine(ctx context.Context, req *argonv1.ResumeMachineR
 			return err
 		}
 		m.Run.Resume.ServerId, m.Run.Desired, m.Run.ForceStop = server, argonv1.DesiredState_DESIRED_STATE_RUNNING, false
-		return resumable(st, m)
+		return checkCanResume(st, m)
 	})
 	if err != nil {
 		return nil, err
@@ -251,7 +251,7 @@ func resumeFrom(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, checkpo
 		v.Trust = argonv1.VolumeTrust_VOLUME_TRUST_UNTRUSTED // it may have been detached and trusted since the checkpoint
 		txn.Put(v)
 	}
-	asThen(m, c)
+	restoreCheckpointSpec(m, c)
 	m.Run.Resume = &argonv1.Resume{CheckpointId: c.GetMeta().GetId()}
 	// Put the checkpoint so that a concurrent removal conflicts.
 	txn.Put(proto.CloneOf(c))
@@ -260,7 +260,7 @@ func resumeFrom(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, checkpo
 
 // restoreCheckpointSpec gives a machine the configuration that the checkpoint's memory image
 // expects.
-func asThen(m *argonv1.Machine, c *argonv1.Checkpoint) {
+func restoreCheckpointSpec(m *argonv1.Machine, c *argonv1.Checkpoint) {
 	was := record.AsStarted(c.GetMachine())
 	m.Spec.Cpus, m.Spec.MemoryBytes, m.Spec.VolumeIds = was.GetSpec().GetCpus(), was.GetSpec().GetMemoryBytes(), was.GetSpec().GetVolumeIds()
 	m.Run.Detaching = nil
@@ -284,7 +284,7 @@ func usableCheckpoint(st *catalog.State, name string) (*argonv1.Checkpoint, erro
 }
 
 // checkCanResume returns an error if no server can currently resume the machine.
-func resumable(st *catalog.State, m *argonv1.Machine) error {
+func checkCanResume(st *catalog.State, m *argonv1.Machine) error {
 	if _, err := machines.Place(placement.NewLedger(st), m); err != nil {
 		return ops.Errorf(ops.ReasonNoCapacity, "%s: %w", ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}, err)
 	}
@@ -356,7 +356,7 @@ func planClone(p *ops.Parts, st *catalog.State, txn *catalog.Txn, req *argonv1.C
 		ClonedFrom: source.GetMeta().GetId(),
 		Status:     &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_PENDING, Since: timestamppb.New(p.Now())},
 	}
-	asThen(m, c)
+	restoreCheckpointSpec(m, c)
 	m.Spec.Networks = machines.Interfaces(m.GetMeta().GetId(), networkops.CloneInterfaces(m.GetSpec().GetNetworks()), nil)
 	if err := networkops.JoinNetworks(st, m); err != nil {
 		return nil, err
@@ -379,7 +379,7 @@ func planClone(p *ops.Parts, st *catalog.State, txn *catalog.Txn, req *argonv1.C
 		m.Spec.VolumeIds = append(m.Spec.VolumeIds, v.GetMeta().GetId())
 	}
 	txn.Create(m).Put(proto.CloneOf(c))
-	return m, resumable(st, m)
+	return m, checkCanResume(st, m)
 }
 
 // ListCheckpoints lists the checkpoints of machines. A suspended machine is reported in the

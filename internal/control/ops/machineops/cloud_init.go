@@ -20,14 +20,14 @@ import (
 // when cloud-init treats the machine as a new instance.
 func (s Machines) SetCloudInit(ctx context.Context, req *argonv1.SetCloudInitRequest) (*argonv1.SetCloudInitResponse, error) {
 	name := req.GetName()
-	if err := checkFirstBoot(name, req.GetCloudInit()); err != nil {
+	if err := checkCloudInit(name, req.GetCloudInit()); err != nil {
 		return nil, err
 	}
-	view, err := s.want(ctx, req, func(_ *catalog.State, m *argonv1.Machine) (err error) {
+	view, err := s.updateMachine(ctx, req, func(_ *catalog.State, m *argonv1.Machine) (err error) {
 		if m.GetSpec().GetContainer() != nil {
 			return ops.Errorf(ops.ReasonUnsuitable, "%s is a container and does not support cloud-init", ops.Resource{Kind: "machine", Name: name})
 		}
-		m.Spec.CloudInit, err = nextFirstBoot(m.GetSpec().GetCloudInit(), req.GetCloudInit())
+		m.Spec.CloudInit, err = nextCloudInit(m.GetSpec().GetCloudInit(), req.GetCloudInit())
 		return err
 	})
 	if err != nil {
@@ -38,18 +38,18 @@ func (s Machines) SetCloudInit(ctx context.Context, req *argonv1.SetCloudInitReq
 
 // nextCloudInit returns a machine's cloud-init configuration after an update. An unchanged
 // configuration keeps its revision, so that cloud-init does not run again.
-func nextFirstBoot(old, next *argonv1.CloudInit) (*argonv1.CloudInit, error) {
+func nextCloudInit(old, next *argonv1.CloudInit) (*argonv1.CloudInit, error) {
 	if next == nil {
 		return nil, nil
 	}
 	next = proto.CloneOf(next)
 	// The catalog, not the caller, decides which content is stored separately.
 	next.Revision, next.ContentId = old.GetRevision(), ""
-	was, err := catalog.Apart(old)
+	was, err := catalog.StripCloudInit(old)
 	if err != nil {
 		return nil, err
 	}
-	is, err := catalog.Apart(next)
+	is, err := catalog.StripCloudInit(next)
 	if err != nil {
 		return nil, err
 	}
@@ -63,7 +63,7 @@ func nextFirstBoot(old, next *argonv1.CloudInit) (*argonv1.CloudInit, error) {
 	return next, nil
 }
 
-func checkFirstBoot(machine string, b *argonv1.CloudInit) error {
+func checkCloudInit(machine string, b *argonv1.CloudInit) error {
 	if err := seed.Check(b); err != nil {
 		return ops.Invalidf("machine %s: %w", machine, err)
 	}
@@ -72,7 +72,7 @@ func checkFirstBoot(machine string, b *argonv1.CloudInit) error {
 
 // applyImageDefaults fills in the fields that the request leaves unset from the image's hints,
 // within the supported limits, and adds the default network.
-func takeHints(ctx context.Context, p *ops.Parts, req *argonv1.CreateMachineRequest) error {
+func applyImageDefaults(ctx context.Context, p *ops.Parts, req *argonv1.CreateMachineRequest) error {
 	st, err := p.CurrentState(ctx)
 	if err != nil {
 		return err
@@ -86,8 +86,8 @@ func takeHints(ctx context.Context, p *ops.Parts, req *argonv1.CreateMachineRequ
 		return nil
 	}
 	switch s := req.GetSpec(); {
-	case s.GetMemoryBytes() > 0 && s.GetMemoryBytes() < bootdisk.LeastMemory:
-		return ops.Invalidf("machine %s: %s of memory is too little: the app and its kernel need at least %s", req.GetName(), humanize.IBytes(s.GetMemoryBytes()), humanize.IBytes(bootdisk.LeastMemory))
+	case s.GetMemoryBytes() > 0 && s.GetMemoryBytes() < bootdisk.MinMemory:
+		return ops.Invalidf("machine %s: %s of memory is too little: the app and its kernel need at least %s", req.GetName(), humanize.IBytes(s.GetMemoryBytes()), humanize.IBytes(bootdisk.MinMemory))
 	case s.GetFirmware() == argonv1.Firmware_FIRMWARE_UEFI:
 		return ops.Invalidf("machine %s: image %s boots only with BIOS firmware", req.GetName(), req.GetImage())
 	}

@@ -13,7 +13,7 @@ import (
 )
 
 // consoleBufferSize is the size of a console read, in bytes.
-const consolePiece = 16 << 10
+const consoleBufferSize = 16 << 10
 
 type consoleStream = ops.Stream[argonv1.ConsoleRequest, argonv1.ConsoleResponse]
 
@@ -38,7 +38,7 @@ func (s Machines) Console(ctx context.Context, stream consoleStream) error {
 	if err != nil {
 		return s.Parts.GuestError(m, "console", err)
 	}
-	return Pipe(ctx, behind(console, first.GetShown()), first.GetData(), func() ([]byte, error) {
+	return Pipe(ctx, skipShownHistory(console, first.GetShown()), first.GetData(), func() ([]byte, error) {
 		msg, err := stream.Receive()
 		return msg.GetData(), err
 	}, func(data []byte) error {
@@ -54,7 +54,7 @@ func findGuest(ctx context.Context, p *ops.Parts, name string) (m *argonv1.Machi
 		return nil, false, err
 	}
 	m, ok := ops.ByName(&st.Machines, name)
-	if !ok && st.Of != "" { // The view is partial, and the machine may run on another server.
+	if !ok && st.ScopeServerID != "" { // The view is partial, and the machine may run on another server.
 		m, err = p.Store.Machines.ByName(ctx, name)
 		if err != nil && !errors.Is(err, catalog.ErrNotFound) {
 			return nil, false, ops.QuorumError(ctx, err)
@@ -64,7 +64,7 @@ func findGuest(ctx context.Context, p *ops.Parts, name string) (m *argonv1.Machi
 	if !ok {
 		return nil, false, ops.NotFound("machine", name)
 	}
-	if err := rejectCopy(m); err != nil {
+	if err := rejectInstance(m); err != nil {
 		return nil, false, err
 	}
 	switch at := m.GetAssignment().GetServerId(); {
@@ -80,16 +80,16 @@ func findGuest(ctx context.Context, p *ops.Parts, name string) (m *argonv1.Machi
 }
 
 // skipShownHistory wraps a console to omit the history that the caller has already seen.
-func behind(console io.ReadWriteCloser, shown []byte) io.ReadWriteCloser {
+func skipShownHistory(console io.ReadWriteCloser, shown []byte) io.ReadWriteCloser {
 	if len(shown) == 0 {
 		return console
 	}
-	return &resumed{ReadWriteCloser: console, shown: shown}
+	return &resumedConsole{ReadWriteCloser: console, shown: shown}
 }
 
 // resumedConsole drops output that was already shown from the first read, which contains the
 // history.
-type resumed struct {
+type resumedConsole struct {
 	io.ReadWriteCloser
 	shown, rest []byte
 }
@@ -97,7 +97,7 @@ type resumed struct {
 // historySize is the maximum size of a console's history, in bytes.
 const historySize = 64 << 10
 
-func (r *resumed) Read(p []byte) (int, error) {
+func (r *resumedConsole) Read(p []byte) (int, error) {
 	for r.shown != nil {
 		history := make([]byte, historySize)
 		n, err := r.ReadWriteCloser.Read(history)
@@ -139,7 +139,7 @@ func Pipe(ctx context.Context, guest io.ReadWriteCloser, first []byte, receive f
 		}
 	}()
 	defer guest.Close()
-	buf := make([]byte, consolePiece)
+	buf := make([]byte, consoleBufferSize)
 	for {
 		n, err := guest.Read(buf)
 		if n > 0 {

@@ -30,7 +30,7 @@ func (s Machines) ReadConsoleLog(ctx context.Context, req *argonv1.ReadConsoleLo
 		Suggest(ops.Remedy(ops.ActionStart, "machine", name))
 	switch at := m.GetAssignment().GetLastServerId(); {
 	case at == s.Parts.ServerID:
-		data, err := s.Parts.Consoles.Kept(m.GetMeta().GetId())
+		data, err := s.Parts.Consoles.LastOutput(m.GetMeta().GetId())
 		if errors.Is(err, fs.ErrNotExist) {
 			return nil, nothing
 		}

@@ -7,12 +7,12 @@ import (
 )
 
 // chunkReader returns at most one chunk per Read.
-type pieces struct {
+type chunkReader struct {
 	io.Writer
 	list []string
 }
 
-func (p *pieces) Read(b []byte) (int, error) {
+func (p *chunkReader) Read(b []byte) (int, error) {
 	if len(p.list) == 0 {
 		return 0, io.EOF
 	}
@@ -23,10 +23,10 @@ func (p *pieces) Read(b []byte) (int, error) {
 	return n, nil
 }
 
-func (p *pieces) Close() error { return nil }
+func (p *chunkReader) Close() error { return nil }
 
 // A client that reconnects receives exactly the output that it has not seen.
-func TestBehind(t *testing.T) {
+func TestConsoleSkipsSeenOutput(t *testing.T) {
 	for name, c := range map[string]struct {
 		shown string
 		list  []string
@@ -41,7 +41,7 @@ func TestBehind(t *testing.T) {
 		"console closed":                 {"x", nil, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
-			got, err := io.ReadAll(behind(&pieces{list: c.list}, []byte(c.shown)))
+			got, err := io.ReadAll(skipShownHistory(&chunkReader{list: c.list}, []byte(c.shown)))
 			if err != nil || string(got) != c.want {
 				t.Errorf("got %q, %v, want %q", got, err, c.want)
 			}
@@ -49,8 +49,8 @@ func TestBehind(t *testing.T) {
 	}
 }
 
-func TestBehindSmallReads(t *testing.T) {
-	r := behind(&pieces{list: []string{"abcdefgh"}}, []byte("ab"))
+func TestConsoleSkipsSeenOutputWithSmallReads(t *testing.T) {
+	r := skipShownHistory(&chunkReader{list: []string{"abcdefgh"}}, []byte("ab"))
 	var got strings.Builder
 	for b := make([]byte, 3); ; {
 		n, err := r.Read(b)

@@ -94,7 +94,7 @@ func (r *remoteDisplay) Close() error {
 }
 
 // screenshotChunkSize is the maximum number of screenshot bytes in one message.
-const screenPiece = 256 << 10
+const screenshotChunkSize = 256 << 10
 
 // Screenshot streams a PNG of a guest's display.
 func (s Machines) Screenshot(ctx context.Context, req *argonv1.ScreenshotRequest, stream ops.Sender[argonv1.ScreenshotResponse]) error {
@@ -113,7 +113,7 @@ func (s Machines) Screenshot(ctx context.Context, req *argonv1.ScreenshotRequest
 		return s.Parts.GuestError(m, "screen", err)
 	}
 	for len(picture) > 0 {
-		n := min(len(picture), screenPiece)
+		n := min(len(picture), screenshotChunkSize)
 		if err := stream.Send(&argonv1.ScreenshotResponse{Data: picture[:n]}); err != nil {
 			return err
 		}

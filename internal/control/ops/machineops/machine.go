@@ -35,7 +35,7 @@ func (s Machines) CreateMachine(ctx context.Context, req *argonv1.CreateMachineR
 // createMachine implements CreateMachine. If owns is true, the existing volumes were created for
 // the machine and are removed with it.
 func (s Machines) createMachine(ctx context.Context, m *argonv1.CreateMachineRequest, owns bool) (*argonv1.CreateMachineResponse, error) {
-	if err := takeHints(ctx, s.Parts, m); err != nil {
+	if err := applyImageDefaults(ctx, s.Parts, m); err != nil {
 		return nil, err
 	}
 	if err := checkMachine(m); err != nil {
@@ -89,7 +89,7 @@ func planMachine(p *ops.Parts, st *catalog.State, txn *catalog.Txn, req *argonv1
 	if err := ops.SetLabels("machine", m.GetMeta(), req.GetLabels(), nil); err != nil {
 		return nil, nil, err
 	}
-	if m.Spec.CloudInit, err = nextFirstBoot(nil, req.GetSpec().GetCloudInit()); err != nil {
+	if m.Spec.CloudInit, err = nextCloudInit(nil, req.GetSpec().GetCloudInit()); err != nil {
 		return nil, nil, err
 	}
 	m.Spec.VolumeIds = nil
@@ -101,13 +101,13 @@ func planMachine(p *ops.Parts, st *catalog.State, txn *catalog.Txn, req *argonv1
 		m.Run.Desired, m.Status.State = argonv1.DesiredState_DESIRED_STATE_STOPPED, argonv1.MachineState_MACHINE_STATE_STOPPED
 	}
 	for _, volume := range req.GetSpec().GetVolumeIds() {
-		id, err := takeVolume(st, txn, m, volume, owns)
+		id, err := claimVolume(st, txn, m, volume, owns)
 		if err != nil {
 			return nil, nil, err
 		}
 		m.Spec.VolumeIds = append(m.Spec.VolumeIds, id)
 	}
-	if err := planOwnApp(p, st, txn, m, req); err != nil {
+	if err := planMachineApp(p, st, txn, m, req); err != nil {
 		return nil, nil, err
 	}
 	if req.GetImage() != "" || len(m.GetSpec().GetVolumeIds()) == 0 { // without an image, an empty disk to install onto from a CD
@@ -116,7 +116,7 @@ func planMachine(p *ops.Parts, st *catalog.State, txn *catalog.Txn, req *argonv1
 		}
 		m.Spec.VolumeIds = slices.Insert(m.Spec.VolumeIds, 0, disk.GetMeta().GetId())
 	}
-	if err := addStores(p, st, txn, m, cmp.Or(disk, st.Volumes.Get(m.GetSpec().GetVolumeIds()[0]))); err != nil {
+	if err := addStateVolumes(p, st, txn, m, cmp.Or(disk, st.Volumes.Get(m.GetSpec().GetVolumeIds()[0]))); err != nil {
 		return nil, nil, err
 	}
 	if err := cmp.Or(setDrive(p, st, txn, m, cd, req.GetCd(), false), setDrive(p, st, txn, m, floppy, req.GetFloppy(), false), checkBoot(st, m)); err != nil {
@@ -126,7 +126,7 @@ func planMachine(p *ops.Parts, st *catalog.State, txn *catalog.Txn, req *argonv1
 		return nil, nil, err
 	}
 	if !req.GetStopped() {
-		if err := placeable(p.Ledgers.Of(st), m); err != nil {
+		if err := checkPlaceable(p.Ledgers.Of(st), m); err != nil {
 			return nil, nil, err
 		}
 	}
@@ -141,7 +141,7 @@ func planMachine(p *ops.Parts, st *catalog.State, txn *catalog.Txn, req *argonv1
 
 // claimVolume claims the named volume for a new machine and returns its ID. See createMachine for
 // owns.
-func takeVolume(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, volume string, owns bool) (id string, err error) {
+func claimVolume(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, volume string, owns bool) (id string, err error) {
 	v, ok := ops.ByName(&st.Volumes, volume)
 	if !ok {
 		return "", ops.NotFound("volume", volume)
@@ -160,7 +160,7 @@ func takeVolume(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, volume 
 }
 
 // checkPlaceable returns an error if no server can currently run the machine.
-func placeable(l *placement.Ledger, m *argonv1.Machine) error {
+func checkPlaceable(l *placement.Ledger, m *argonv1.Machine) error {
 	at, err := machines.Place(l, m)
 	if err != nil {
 		return ops.Errorf(ops.ReasonNoCapacity, "%s: %w", ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}, err)
@@ -206,7 +206,7 @@ func (s Machines) GetMachine(ctx context.Context, req *argonv1.GetMachineRequest
 // StartMachine returns once the desired state is recorded. It does not wait for the machine to
 // start.
 func (s Machines) StartMachine(ctx context.Context, req *argonv1.StartMachineRequest) (*argonv1.StartMachineResponse, error) {
-	view, err := s.want(ctx, req, func(st *catalog.State, m *argonv1.Machine) error {
+	view, err := s.updateMachine(ctx, req, func(st *catalog.State, m *argonv1.Machine) error {
 		if record.ToRun(m) && req.GetBootOnce() != argonv1.BootFrom_BOOT_FROM_UNSPECIFIED {
 			return ops.Errorf(ops.ReasonRunning, "%s is running or starting: stop it first", ops.Resource{Kind: "machine", Name: req.GetName()})
 		}
@@ -223,7 +223,7 @@ func (s Machines) StartMachine(ctx context.Context, req *argonv1.StartMachineReq
 			}
 		}
 		m.Run.Desired, m.Run.ForceStop, m.Run.BootOnce = argonv1.DesiredState_DESIRED_STATE_RUNNING, false, req.GetBootOnce()
-		return cmp.Or(checkBoot(st, m), placeable(s.Parts.Ledgers.Of(st), m))
+		return cmp.Or(checkBoot(st, m), checkPlaceable(s.Parts.Ledgers.Of(st), m))
 	})
 	if err != nil {
 		return nil, err
@@ -233,7 +233,7 @@ func (s Machines) StartMachine(ctx context.Context, req *argonv1.StartMachineReq
 
 // StopMachine returns once the desired state is recorded. It does not wait for the machine to stop.
 func (s Machines) StopMachine(ctx context.Context, req *argonv1.StopMachineRequest) (*argonv1.StopMachineResponse, error) {
-	view, err := s.want(ctx, req, func(st *catalog.State, m *argonv1.Machine) error {
+	view, err := s.updateMachine(ctx, req, func(st *catalog.State, m *argonv1.Machine) error {
 		// Stopping cancels any pending resume, which discards the saved memory of a suspended
 		// machine.
 		memory := record.ForSuspend(st.Checkpoints.Get(m.GetRun().GetResume().GetCheckpointId()))
@@ -252,13 +252,13 @@ func (s Machines) StopMachine(ctx context.Context, req *argonv1.StopMachineReque
 }
 
 // updateMachine changes a machine's record and returns the updated view.
-func (s Machines) want(ctx context.Context, req ops.RecordRequest, change func(*catalog.State, *argonv1.Machine) error) (*argonv1.MachineView, error) {
-	return s.wantWith(ctx, req, func(st *catalog.State, _ *catalog.Txn, m *argonv1.Machine) error { return change(st, m) })
+func (s Machines) updateMachine(ctx context.Context, req ops.RecordRequest, change func(*catalog.State, *argonv1.Machine) error) (*argonv1.MachineView, error) {
+	return s.updateMachineTxn(ctx, req, func(st *catalog.State, _ *catalog.Txn, m *argonv1.Machine) error { return change(st, m) })
 }
 
 // updateMachineTxn is like updateMachine, but change may add other records to the transaction and
 // may rename the machine.
-func (s Machines) wantWith(ctx context.Context, req ops.RecordRequest, change func(*catalog.State, *catalog.Txn, *argonv1.Machine) error) (*argonv1.MachineView, error) {
+func (s Machines) updateMachineTxn(ctx context.Context, req ops.RecordRequest, change func(*catalog.State, *catalog.Txn, *argonv1.Machine) error) (*argonv1.MachineView, error) {
 	var id string
 	name := req.GetName()
 	st, err := s.Parts.UpdateAndRead(ctx, func(st *catalog.State, txn *catalog.Txn) error {
@@ -269,7 +269,7 @@ func (s Machines) wantWith(ctx context.Context, req ops.RecordRequest, change fu
 		if old.GetRun().GetDesired() == argonv1.DesiredState_DESIRED_STATE_REMOVED {
 			return ops.Errorf(ops.ReasonBeingRemoved, "%s is being removed", ops.Resource{Kind: "machine", Name: name})
 		}
-		if err := rejectCopy(old); err != nil {
+		if err := rejectInstance(old); err != nil {
 			return err
 		}
 		if err := ops.CheckRevision("machine", old.GetMeta(), req); err != nil {
@@ -316,10 +316,10 @@ func (s Machines) RemoveMachine(ctx context.Context, req *argonv1.RemoveMachineR
 		if err := ops.CheckRevision("machine", m.GetMeta(), req); err != nil {
 			return err
 		}
-		if err := cmp.Or(ops.CheckUnprotected("machine", m.GetMeta()), removable(m, req.GetForce())); err != nil {
+		if err := cmp.Or(ops.CheckUnprotected("machine", m.GetMeta()), checkRemovable(m, req.GetForce())); err != nil {
 			return err
 		}
-		if err := networkops.CheckNoFloatingIPs(ops.Resource{Kind: "machine", Name: req.GetName()}, slices.Collect(st.AddressesTo(m.GetMeta().GetId()))); err != nil {
+		if err := networkops.CheckNoFloatingIPs(ops.Resource{Kind: "machine", Name: req.GetName()}, slices.Collect(st.FloatingIPsOf(m.GetMeta().GetId()))); err != nil {
 			return err
 		}
 		m = proto.CloneOf(m)
@@ -360,7 +360,7 @@ func (s Machines) RemoveMachine(ctx context.Context, req *argonv1.RemoveMachineR
 }
 
 // checkRemovable returns an error if the machine is running or starting and force is false.
-func removable(m *argonv1.Machine, force bool) error {
+func checkRemovable(m *argonv1.Machine, force bool) error {
 	if force || !record.ToRun(m) && record.AtRest(m) {
 		return nil
 	}

@@ -18,7 +18,7 @@ import (
 // way as an app instance.
 
 // planMachineApp completes the app configuration of a new machine and attaches the app's volumes.
-func planOwnApp(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, req *argonv1.CreateMachineRequest) error {
+func planMachineApp(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, req *argonv1.CreateMachineRequest) error {
 	c, is := m.GetSpec().GetContainer(), ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}
 	if c == nil && len(req.GetVolumes()) == 0 {
 		return nil
@@ -34,12 +34,12 @@ func planOwnApp(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Ma
 		return ops.Invalidf("%s: a machine that runs an app does not support cloud-init", is)
 	}
 	m.Spec.CloudInit = &argonv1.CloudInit{Revision: 1} // carries the app configuration to the guest
-	if err := cmp.Or(CheckMounts(is, req.GetVolumes()), checkOwnApp(st, txn, m, req.GetVolumes())); err != nil {
+	if err := cmp.Or(CheckMounts(is, req.GetVolumes()), checkMachineApp(st, txn, m, req.GetVolumes())); err != nil {
 		return err
 	}
 	c.Mounts = nil
 	for _, v := range req.GetVolumes() {
-		id, err := volumeAt(p, st, txn, m, v, req.GetStorage())
+		id, err := claimOrCreateVolume(p, st, txn, m, v, req.GetStorage())
 		if err != nil {
 			return err
 		}
@@ -50,9 +50,9 @@ func planOwnApp(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Ma
 }
 
 // claimOrCreateVolume claims a volume for a machine's app, creating it if it does not exist.
-func volumeAt(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, v *argonv1.AppVolume, storage *argonv1.Storage) (id string, err error) {
+func claimOrCreateVolume(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, v *argonv1.AppVolume, storage *argonv1.Storage) (id string, err error) {
 	if _, there := ops.ByName(&st.Volumes, v.GetName()); there {
-		return takeVolume(st, txn, m, v.GetName(), false)
+		return claimVolume(st, txn, m, v.GetName(), false)
 	}
 	if err := ops.CheckName("volume", v.GetName()); err != nil {
 		return "", err
@@ -68,7 +68,7 @@ func volumeAt(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Mach
 
 // checkMachineApp validates the configuration of a machine's app. It guards txn against concurrent
 // removal of the app's secrets.
-func checkOwnApp(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, volumes []*argonv1.AppVolume) error {
+func checkMachineApp(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, volumes []*argonv1.AppVolume) error {
 	c, is := m.GetSpec().GetContainer(), ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}
 	only := &argonv1.Container{
 		Command: c.GetCommand(), Arguments: c.GetArguments(), Environment: c.GetEnvironment(),
@@ -89,7 +89,7 @@ func checkOwnApp(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, volume
 
 // setMachineApp validates a change to the configuration of a machine's app. The change takes effect
 // at the next start.
-func setOwnApp(st *catalog.State, txn *catalog.Txn, old, m *argonv1.Machine) error {
+func setMachineApp(st *catalog.State, txn *catalog.Txn, old, m *argonv1.Machine) error {
 	was, is := old.GetSpec().GetContainer(), m.GetSpec().GetContainer()
 	if was == nil || is == nil || !slices.EqualFunc(was.GetMounts(), is.GetMounts(), func(a, b *argonv1.Mount) bool { return proto.Equal(a, b) }) {
 		return ops.Errorf(ops.ReasonUnsuitable, "%s: whether the machine runs an app, and the app's mounts, cannot be changed after creation", ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()})
@@ -98,5 +98,5 @@ func setOwnApp(st *catalog.State, txn *catalog.Txn, old, m *argonv1.Machine) err
 	for _, mount := range is.GetMounts() {
 		volumes = append(volumes, &argonv1.AppVolume{Path: mount.GetPath()})
 	}
-	return checkOwnApp(st, txn, m, volumes)
+	return checkMachineApp(st, txn, m, volumes)
 }

@@ -12,7 +12,7 @@ import (
 // operations and settings that require a virtual machine when they are applied to an instance.
 
 // rejectInstance returns an error if m is an app instance. It accepts a nil m.
-func rejectCopy(m *argonv1.Machine) error {
+func rejectInstance(m *argonv1.Machine) error {
 	if c := m.GetInstanceOf(); c != nil {
 		return ops.Errorf(ops.ReasonUnsuitable, "%s is an instance of app %s, not a virtual machine", ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}, c.GetApp()).
 			Suggest(ops.Remedy(ops.ActionReadHelp, "app", ""))
@@ -26,7 +26,7 @@ func virtualMachine(st *catalog.State, name string) (*argonv1.Machine, error) {
 	if !ok {
 		return nil, ops.NotFound("machine", name)
 	}
-	return m, rejectCopy(m)
+	return m, rejectInstance(m)
 }
 
 // RejectMachineSettings rejects the fields of a MachineSpec that a container cannot honour.

@@ -29,14 +29,14 @@ func onlyDisks(st *catalog.State, ids []string) []string {
 
 // addStateVolumes creates any firmware and TPM state volumes that the machine lacks. An older UEFI
 // machine without one starts with default firmware settings on every boot.
-func addStores(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, first *argonv1.Volume) error {
+func addStateVolumes(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, first *argonv1.Volume) error {
 	for _, medium := range hardware.Stores(m.GetSpec()) {
 		if mediumOf(st, m, medium) != nil {
 			continue
 		}
 		// The volume holds the keys to the first disk, so it gets the same replica count and
 		// storage.
-		want := volumeops.CreateOptions{Name: ownName(st, m, record.Word(medium)), Size: ops.MiB, Replicas: first.GetDesiredReplicas(), Storage: first.GetStorage(), Medium: medium}
+		want := volumeops.CreateOptions{Name: mediumName(st, m, record.FormatEnum(medium)), Size: ops.MiB, Replicas: first.GetDesiredReplicas(), Storage: first.GetStorage(), Medium: medium}
 		if err := addMedium(p, st, txn, m, want); err != nil {
 			return err
 		}
@@ -45,8 +45,8 @@ func addStores(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Mac
 }
 
 func addMedium(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, want volumeops.CreateOptions) error {
-	if len(record.WantedDisks(m)) >= hypervisor.MaxDisks {
-		return ops.Invalidf("machine %s: no volume slot left for %s (limit %d): detach a disk", m.GetMeta().GetName(), record.Word(want.Medium), hypervisor.MaxDisks)
+	if len(record.DesiredDisks(m)) >= hypervisor.MaxDisks {
+		return ops.Invalidf("machine %s: no volume slot left for %s (limit %d): detach a disk", m.GetMeta().GetName(), record.FormatEnum(want.Medium), hypervisor.MaxDisks)
 	}
 	want.Machine = m.GetMeta().GetId()
 	v, err := volumeops.PlanCreate(p, st, txn, want)
@@ -60,7 +60,7 @@ func addMedium(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Mac
 // mediumName derives a volume name from the machine's name and what. It adds a random suffix if the
 // name is taken, which happens if a renamed or removed machine left such a volume, or the guest has
 // not yet released its previous CD.
-func ownName(st *catalog.State, m *argonv1.Machine, what string) string {
+func mediumName(st *catalog.State, m *argonv1.Machine, what string) string {
 	name := strings.TrimRight(fmt.Sprintf("%.40s-%.15s", m.GetMeta().GetName(), what), "-")
 	if _, taken := ops.ByName(&st.Volumes, name); taken {
 		name += "-" + strings.ToLower(catalog.NewID()[20:])
@@ -71,7 +71,7 @@ func ownName(st *catalog.State, m *argonv1.Machine, what string) string {
 // mediumOf returns the machine's volume of the given medium, or nil if there is none or it is being
 // detached.
 func mediumOf(st *catalog.State, m *argonv1.Machine, is argonv1.Medium) *argonv1.Volume {
-	for _, id := range record.WantedDisks(m) {
+	for _, id := range record.DesiredDisks(m) {
 		if v := st.Volumes.Get(id); v.GetMedium() == is {
 			return v
 		}
@@ -86,7 +86,7 @@ func setDrive(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Mach
 	case image == "" && !eject:
 		return nil
 	case image == "" && old == nil:
-		return ops.Errorf(ops.ReasonUnsuitable, "%s: its %s drive is empty", ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}, record.Word(drive))
+		return ops.Errorf(ops.ReasonUnsuitable, "%s: its %s drive is empty", ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}, record.FormatEnum(drive))
 	}
 	if old != nil {
 		if err := ops.CheckUnprotected("volume", old.GetMeta()); err != nil {
@@ -105,7 +105,7 @@ func setDrive(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Mach
 	if image == "" {
 		return nil
 	}
-	return addMedium(p, st, txn, m, volumeops.CreateOptions{Name: ownName(st, m, image), Image: image, Medium: drive})
+	return addMedium(p, st, txn, m, volumeops.CreateOptions{Name: mediumName(st, m, image), Image: image, Medium: drive})
 }
 
 // checkBoot returns an error if the machine cannot boot from the network as configured, or if its
@@ -116,8 +116,8 @@ func checkBoot(st *catalog.State, m *argonv1.Machine) error {
 	case !ops.IsKnownEnum(once):
 		return ops.Invalidf("machine %s: invalid boot device %d", m.GetMeta().GetName(), once)
 	case once == argonv1.BootFrom_BOOT_FROM_CD && mediumOf(st, m, cd) == nil, once == argonv1.BootFrom_BOOT_FROM_FLOPPY && mediumOf(st, m, floppy) == nil:
-		return ops.Errorf(ops.ReasonUnsuitable, "%s: the %s drive is empty", about, record.Word(once)).
-			Suggest(ops.RemedyWith(ops.ActionInsertMedium, "machine", about.Name, record.Word(once)))
+		return ops.Errorf(ops.ReasonUnsuitable, "%s: the %s drive is empty", about, record.FormatEnum(once)).
+			Suggest(ops.RemedyWith(ops.ActionInsertMedium, "machine", about.Name, record.FormatEnum(once)))
 	case !hardware.BootsFromNetwork(s.GetModel(), once):
 		return nil
 	case len(s.GetNetworks()) == 0 || s.GetNetworks()[0].GetNetworkId() == "":

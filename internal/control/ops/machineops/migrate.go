@@ -22,13 +22,13 @@ func (s Machines) MigrateMachine(ctx context.Context, req *argonv1.MigrateMachin
 	if req.GetTimeout().AsDuration() < 0 {
 		return nil, ops.Invalidf("invalid migration timeout %v", req.GetTimeout().AsDuration())
 	}
-	timeout := cmp.Or(req.GetTimeout().AsDuration(), workload.MigrationTime)
-	view, err := s.wantWith(ctx, req, func(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine) error {
+	timeout := cmp.Or(req.GetTimeout().AsDuration(), workload.DefaultMigrationTimeout)
+	view, err := s.updateMachineTxn(ctx, req, func(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine) error {
 		to, err := migrationTarget(st, m, req.GetToServer())
 		if err != nil {
 			return err
 		}
-		workload.OrderMigration(m.Assignment, catalog.NewID(), to, s.Parts.Now(), timeout)
+		workload.RequestMigration(m.Assignment, catalog.NewID(), to, s.Parts.Now(), timeout)
 		// Write the destination's record so that concurrent migrations to it conflict, because it
 		// may have capacity for only one of them.
 		txn.Put(proto.CloneOf(st.Servers.Get(to)))
@@ -44,7 +44,7 @@ func (s Machines) MigrateMachine(ctx context.Context, req *argonv1.MigrateMachin
 // machine cannot migrate.
 func migrationTarget(st *catalog.State, m *argonv1.Machine, server string) (string, error) {
 	name := m.GetMeta().GetName()
-	if err := migratable(st, m); err != nil {
+	if err := checkMigratable(st, m); err != nil {
 		return "", err
 	}
 	if server == "" {
@@ -65,7 +65,7 @@ func migrationTarget(st *catalog.State, m *argonv1.Machine, server string) (stri
 }
 
 // checkMigratable returns an error if the machine cannot be live-migrated.
-func migratable(st *catalog.State, m *argonv1.Machine) error {
+func checkMigratable(st *catalog.State, m *argonv1.Machine) error {
 	name, status := m.GetMeta().GetName(), m.GetStatus()
 	switch mig := m.GetAssignment().GetMigration(); {
 	case mig != nil:
@@ -76,10 +76,10 @@ func migratable(st *catalog.State, m *argonv1.Machine) error {
 	case !record.ToRun(m):
 		return ops.Errorf(ops.ReasonNotRunning, "%s is not running: it is placed on a server when it starts", ops.Resource{Kind: "machine", Name: name})
 	case !record.Running(m):
-		return ops.Errorf(ops.ReasonNotRunning, "%s is %s, and can only be migrated while it is running", ops.Resource{Kind: "machine", Name: name}, record.Word(status.GetState()))
-	case !hardware.Moves(m.GetSpec().GetModel()):
+		return ops.Errorf(ops.ReasonNotRunning, "%s is %s, and can only be migrated while it is running", ops.Resource{Kind: "machine", Name: name}, record.FormatEnum(status.GetState()))
+	case !hardware.Migratable(m.GetSpec().GetModel()):
 		return ops.Errorf(ops.ReasonUnsuitable, "%s has NVMe disks and cannot be live-migrated: stop it to move it", ops.Resource{Kind: "machine", Name: name})
-	case machines.BeingSaved(st, m) != nil:
+	case machines.PendingCheckpoint(st, m) != nil:
 		return ops.Errorf(ops.ReasonBusy, "%s: a checkpoint is in progress: wait for it to finish", ops.Resource{Kind: "machine", Name: name})
 	case !placement.Alive(st, m.GetAssignment().GetServerId()):
 		return ops.Errorf(ops.ReasonServerDown, "%s: server %s is down", ops.Resource{Kind: "machine", Name: name}, ops.ServerName(st, m.GetAssignment().GetServerId()))
@@ -90,7 +90,7 @@ func migratable(st *catalog.State, m *argonv1.Machine) error {
 // CancelMigration returns once the cancellation is recorded. The migration may complete before the
 // cancellation takes effect, in which case the machine has moved.
 func (s Machines) CancelMigration(ctx context.Context, req *argonv1.CancelMigrationRequest) (*argonv1.CancelMigrationResponse, error) {
-	view, err := s.want(ctx, req, func(st *catalog.State, m *argonv1.Machine) error {
+	view, err := s.updateMachine(ctx, req, func(st *catalog.State, m *argonv1.Machine) error {
 		if m.GetAssignment().GetMigration() == nil {
 			return ops.Errorf(ops.ReasonUnsuitable, "%s is not being migrated: it is on server %s", ops.Resource{Kind: "machine", Name: req.GetName()}, ops.ServerName(st, m.GetAssignment().GetServerId()))
 		}

@@ -24,8 +24,8 @@ import (
 // that can change while the machine is running.
 func (s Machines) SetMachine(ctx context.Context, req *argonv1.SetMachineRequest) (*argonv1.SetMachineResponse, error) {
 	var later []string
-	view, err := s.wantWith(ctx, req, func(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine) (err error) {
-		later, err = alter(s.Parts, st, txn, m, req)
+	view, err := s.updateMachineTxn(ctx, req, func(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine) (err error) {
+		later, err = planUpdate(s.Parts, st, txn, m, req)
 		return err
 	})
 	if err != nil {
@@ -36,7 +36,7 @@ func (s Machines) SetMachine(ctx context.Context, req *argonv1.SetMachineRequest
 
 // planUpdate applies the requested changes to m and returns those that take effect only at the next
 // start.
-func alter(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, req *argonv1.SetMachineRequest) (later []string, err error) {
+func planUpdate(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, req *argonv1.SetMachineRequest) (later []string, err error) {
 	old, name := st.Machines.Get(m.GetMeta().GetId()), m.GetMeta().GetName()
 	if err := setSpec(name, m.GetSpec(), req.GetSpec(), req.GetUpdateMask()); err != nil {
 		return nil, err
@@ -45,7 +45,7 @@ func alter(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Machine
 		return nil, err
 	}
 	if !proto.Equal(old.GetSpec().GetContainer(), m.GetSpec().GetContainer()) {
-		if err := setOwnApp(st, txn, old, m); err != nil {
+		if err := setMachineApp(st, txn, old, m); err != nil {
 			return nil, err
 		}
 	}
@@ -81,7 +81,7 @@ func alter(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Machine
 	if !record.ToRun(m) || len(later) == 0 {
 		return later, nil
 	}
-	return later, placeable(p.Ledgers.Of(st), m)
+	return later, checkPlaceable(p.Ledgers.Of(st), m)
 }
 
 // checkResize returns an error if a running machine would grow beyond the free capacity of its
@@ -111,7 +111,7 @@ func setPorts(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, req *argo
 		for _, port := range closed[udp] {
 			kept := slices.DeleteFunc(slices.Clone(m.GetSpec().GetPorts()), func(p *argonv1.PublishedPort) bool { return p.GetClusterPort() == port && p.GetUdp() == udp })
 			if len(kept) == len(m.GetSpec().GetPorts()) {
-				return ops.Errorf(ops.ReasonUnsuitable, "%s: port %s is not published", ops.Resource{Kind: "machine", Name: name}, record.PortWord(port, udp)).
+				return ops.Errorf(ops.ReasonUnsuitable, "%s: port %s is not published", ops.Resource{Kind: "machine", Name: name}, record.FormatPort(port, udp)).
 					Suggest(ops.Remedy(ops.ActionShow, "machine", name))
 			}
 			m.Spec.Ports = kept
@@ -139,9 +139,9 @@ func setPorts(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, req *argo
 // device are hot-plugged or hot-unplugged.
 func setDevices(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, req *argonv1.SetMachineRequest) error {
 	old, name := st.Machines.Get(m.GetMeta().GetId()), m.GetMeta().GetName()
-	stopped := req.GetBoot() != "" || changes(req, "firmware") || changes(req, "acceleration") || changesBelow(req, "model")
+	stopped := req.GetBoot() != "" || updatesField(req, "firmware") || updatesField(req, "acceleration") || updatesFieldTree(req, "model")
 	drives := req.GetInsertCd()+req.GetInsertFloppy() != "" || req.GetEjectCd() || req.GetEjectFloppy()
-	nics, err := askNetworks(st, m, old, req)
+	nics, err := applyNetworkRequest(st, m, old, req)
 	if err != nil {
 		return err
 	}
@@ -162,10 +162,10 @@ func setDevices(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Ma
 	case m.GetAssignment().GetMigration() != nil || m.GetAssignment().GetMove() != nil:
 		return ops.Errorf(ops.ReasonBusy, "%s is being migrated or restarted: wait until it is running again", ops.Resource{Kind: "machine", Name: name})
 	case runs: // also covers a machine started by an older server that did not record this
-		m.Assignment.ActiveHardware = record.InForce(old)
+		m.Assignment.ActiveHardware = record.EffectiveHardware(old)
 	}
-	if changes(req, "firmware") || changesBelow(req, "model") {
-		if err := addStores(p, st, txn, m, st.Volumes.Get(m.GetSpec().GetVolumeIds()[0])); err != nil {
+	if updatesField(req, "firmware") || updatesFieldTree(req, "model") {
+		if err := addStateVolumes(p, st, txn, m, st.Volumes.Get(m.GetSpec().GetVolumeIds()[0])); err != nil {
 			return err
 		}
 	}
@@ -184,7 +184,7 @@ func setDevices(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Ma
 // setDisks detaches disks, attaches disks and selects the boot disk, in that order.
 func setDisks(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, req *argonv1.SetMachineRequest) error {
 	name := m.GetMeta().GetName()
-	if runs := m.GetAssignment().GetServerId() != ""; runs && changesDisks(req) && !hardware.Plugs(m.GetSpec().GetModel()) {
+	if runs := m.GetAssignment().GetServerId() != ""; runs && changesDisks(req) && !hardware.SupportsHotplug(m.GetSpec().GetModel()) {
 		return ops.Errorf(ops.ReasonRunning, "%s is running, and its hardware does not support disk hot-plug", ops.Resource{Kind: "machine", Name: name}).
 			Suggest(ops.Remedy(ops.ActionStop, "machine", name))
 	}
@@ -196,7 +196,7 @@ func setDisks(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Mach
 			return ops.Errorf(ops.ReasonUnsuitable, "%s: volume %s is not attached", ops.Resource{Kind: "machine", Name: name}, volume).
 				Suggest(ops.Remedy(ops.ActionShow, "machine", name))
 		case slices.Contains(hardware.Stores(m.GetSpec()), v.GetMedium()):
-			return ops.Errorf(ops.ReasonUnsuitable, "%s: volume %s holds the machine's %s state and cannot be detached", ops.Resource{Kind: "machine", Name: name}, volume, record.Word(v.GetMedium()))
+			return ops.Errorf(ops.ReasonUnsuitable, "%s: volume %s holds the machine's %s state and cannot be detached", ops.Resource{Kind: "machine", Name: name}, volume, record.FormatEnum(v.GetMedium()))
 		case runs && i == 0:
 			return ops.Errorf(ops.ReasonRunning, "%s is running from boot volume %s", ops.Resource{Kind: "machine", Name: name}, volume).
 				Suggest(ops.Remedy(ops.ActionStop, "machine", name))
@@ -253,7 +253,7 @@ func setDisks(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Mach
 	}
 	// A medium that this transaction inserts has no record yet.
 	known := slices.DeleteFunc(slices.Clone(m.GetSpec().GetVolumeIds()), func(id string) bool { return !st.Volumes.Has(id) })
-	n, places := len(onlyDisks(st, known))+len(req.GetCreateDisks()), hardware.Places(m.GetSpec().GetModel())
+	n, places := len(onlyDisks(st, known))+len(req.GetCreateDisks()), hardware.MaxDisks(m.GetSpec().GetModel())
 	switch {
 	case n == 0:
 		return ops.Errorf(ops.ReasonUnsuitable, "%s: cannot detach the last disk", ops.Resource{Kind: "machine", Name: name})
@@ -270,7 +270,7 @@ func changesDisks(req *argonv1.SetMachineRequest) bool {
 
 // createDisks adds empty volumes to txn and attaches them to m, which does not own them.
 func createDisks(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, disks []*argonv1.NewDisk) error {
-	if limit := hardware.Places(m.GetSpec().GetModel()); len(disks) > limit {
+	if limit := hardware.MaxDisks(m.GetSpec().GetModel()); len(disks) > limit {
 		return ops.Invalidf("machine %s: too many new disks: %d (limit %d)", m.GetMeta().GetName(), len(disks), limit)
 	}
 	for i, d := range disks {

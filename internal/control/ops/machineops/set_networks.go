@@ -20,9 +20,9 @@ import (
 
 // applyNetworkRequest sets the interfaces that req asks for on m, and reports whether req changes
 // the networks.
-func askNetworks(st *catalog.State, m, old *argonv1.Machine, req *argonv1.SetMachineRequest) (bool, error) {
+func applyNetworkRequest(st *catalog.State, m, old *argonv1.Machine, req *argonv1.SetMachineRequest) (bool, error) {
 	name := m.GetMeta().GetName()
-	switch whole := changes(req, "networks"); {
+	switch whole := updatesField(req, "networks"); {
 	case len(req.GetJoinNetworks())+len(req.GetLeaveNetworks()) == 0:
 		return whole, nil
 	case whole:
@@ -80,7 +80,7 @@ func setNetworks(st *catalog.State, m, old *argonv1.Machine) error {
 	}
 	if m.GetAssignment().GetServerId() == "" {
 		m.Spec.Networks = machines.Interfaces(m.GetMeta().GetId(), m.GetSpec().GetNetworks(), had)
-	} else if err := plugNetworks(st, m, old); err != nil {
+	} else if err := hotplugNetworks(st, m, old); err != nil {
 		return err
 	}
 	// Validate again, because a generated MAC address may duplicate that of another interface.
@@ -88,7 +88,7 @@ func setNetworks(st *catalog.State, m, old *argonv1.Machine) error {
 }
 
 // hotplugNetworks assigns each changed interface a MAC address that the guest does not have yet.
-func plugNetworks(st *catalog.State, m, old *argonv1.Machine) error {
+func hotplugNetworks(st *catalog.State, m, old *argonv1.Machine) error {
 	name, wanted, had := m.GetMeta().GetName(), m.GetSpec().GetNetworks(), old.GetSpec().GetNetworks()
 	is := ops.Resource{Kind: "machine", Name: name}
 	if len(had) == 0 { // QEMU chose the MAC address of the only NIC
@@ -96,11 +96,11 @@ func plugNetworks(st *catalog.State, m, old *argonv1.Machine) error {
 			Suggest(ops.Remedy(ops.ActionStop, "machine", name))
 	}
 	var busy []string
-	for _, d := range record.InForce(old).GetNetworks() {
+	for _, d := range record.EffectiveHardware(old).GetNetworks() {
 		busy = append(busy, d.GetId())
 	}
 	for i, n := range wanted {
-		before := asBefore(n, i, had)
+		before := matchInterface(n, i, had)
 		switch {
 		case i == 0 && before != had[0]:
 			return ops.Errorf(ops.ReasonRunning, "%s: published ports forward to the first NIC, which cannot change while the machine is running", is).
@@ -112,20 +112,20 @@ func plugNetworks(st *catalog.State, m, old *argonv1.Machine) error {
 		}
 	}
 	m.Spec.Networks = machines.Interfaces(m.GetMeta().GetId(), wanted, nil, busy...)
-	return reaches(st, m)
+	return checkNetworksReachable(st, m)
 }
 
 // matchInterface returns the existing interface that matches the requested one, or nil if a new NIC
 // is needed. An interface that is in no network is matched by position or by MAC address.
-func asBefore(asked *argonv1.NetworkInterface, place int, had []*argonv1.NetworkInterface) *argonv1.NetworkInterface {
+func matchInterface(requested *argonv1.NetworkInterface, place int, had []*argonv1.NetworkInterface) *argonv1.NetworkInterface {
 	is := func(h *argonv1.NetworkInterface) bool {
-		return asked.GetNetworkId() == h.GetNetworkId() && slices.Equal(asked.GetAddresses(), h.GetAddresses()) &&
-			(asked.GetMac() == "" || asked.GetMac() == h.GetMac())
+		return requested.GetNetworkId() == h.GetNetworkId() && slices.Equal(requested.GetAddresses(), h.GetAddresses()) &&
+			(requested.GetMac() == "" || requested.GetMac() == h.GetMac())
 	}
 	if place < len(had) && is(had[place]) {
 		return had[place]
 	}
-	if i := slices.IndexFunc(had, is); i >= 0 && asked.GetMac()+asked.GetNetworkId() != "" {
+	if i := slices.IndexFunc(had, is); i >= 0 && requested.GetMac()+requested.GetNetworkId() != "" {
 		return had[i]
 	}
 	return nil
@@ -133,15 +133,15 @@ func asBefore(asked *argonv1.NetworkInterface, place int, had []*argonv1.Network
 
 // checkNetworksReachable returns an error if the machine's server cannot reach one of the machine's
 // networks.
-func reaches(st *catalog.State, m *argonv1.Machine) error {
+func checkNetworksReachable(st *catalog.State, m *argonv1.Machine) error {
 	s := st.Servers.Get(m.GetAssignment().GetServerId())
 	is, on := ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}, s.GetMeta().GetName()
 	if record.InNetwork(m) && !record.HasCapability(s, record.CapNetworks) {
 		return ops.Errorf(ops.ReasonUnsuitable, "%s runs on server %s, which does not support networks: check that server's log, or migrate the machine first", is, on)
 	}
 	for _, n := range m.GetSpec().GetNetworks() {
-		if lan := st.Networks.Get(n.GetNetworkId()).GetSpec().GetBridged(); lan != nil && !record.Leads(s, lan) {
-			return ops.Errorf(ops.ReasonUnsuitable, "%s runs on server %s, which has no %s: migrate it first", is, on, record.WayTo(lan))
+		if lan := st.Networks.Get(n.GetNetworkId()).GetSpec().GetBridged(); lan != nil && !record.SupportsBridged(s, lan) {
+			return ops.Errorf(ops.ReasonUnsuitable, "%s runs on server %s, which has no %s: migrate it first", is, on, record.BridgedRequirement(lan))
 		}
 	}
 	return nil

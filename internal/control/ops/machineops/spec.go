@@ -63,7 +63,7 @@ func CompleteSpec(s *argonv1.MachineSpec) {
 }
 
 // maxAffinityLen is the maximum length of an affinity or anti-affinity group name.
-const maxWord = 63
+const maxAffinityLen = 63
 
 // checkSpec validates a machine spec and normalizes its MAC addresses to the catalog's format.
 func checkSpec(name string, s *argonv1.MachineSpec) error {
@@ -81,22 +81,22 @@ func checkSpec(name string, s *argonv1.MachineSpec) error {
 	case s.GetMemoryBytes() < minMemory || s.GetMemoryBytes() > MaxMemory:
 		return ops.Invalidf("machine %s: invalid memory size %s (want %s to %s)", name, humanize.IBytes(s.GetMemoryBytes()), humanize.IBytes(minMemory), humanize.IBytes(MaxMemory))
 	case !ops.IsKnownEnum(s.GetAcceleration()):
-		return ops.Invalidf("machine %s: invalid acceleration %s (want auto, kvm or tcg)", name, record.Word(s.GetAcceleration()))
+		return ops.Invalidf("machine %s: invalid acceleration %s (want auto, kvm or tcg)", name, record.FormatEnum(s.GetAcceleration()))
 	case !ops.IsKnownEnum(s.GetFirmware()):
-		return ops.Invalidf("machine %s: invalid firmware %s (want bios or uefi)", name, record.Word(s.GetFirmware()))
+		return ops.Invalidf("machine %s: invalid firmware %s (want bios or uefi)", name, record.FormatEnum(s.GetFirmware()))
 	case s.GetRebalance() != argonv1.RebalancePolicy_REBALANCE_POLICY_UNSPECIFIED && !ops.IsKnownEnum(s.GetRebalance()):
 		return ops.Invalidf("machine %s: invalid rebalance policy %d", name, s.GetRebalance())
 	case s.GetPriority() != argonv1.Priority_PRIORITY_UNSPECIFIED && !ops.IsKnownEnum(s.GetPriority()):
 		return ops.Invalidf("machine %s: invalid priority %d", name, s.GetPriority())
-	case len(s.GetAntiAffinity()) > maxWord || len(s.GetAffinity()) > maxWord:
-		return ops.Invalidf("machine %s: affinity or anti-affinity group name is too long (limit %d characters)", name, maxWord)
+	case len(s.GetAntiAffinity()) > maxAffinityLen || len(s.GetAffinity()) > maxAffinityLen:
+		return ops.Invalidf("machine %s: affinity or anti-affinity group name is too long (limit %d characters)", name, maxAffinityLen)
 	case !ops.IsKnownEnum(s.GetOnLoss()):
-		return ops.Invalidf("machine %s: invalid failover policy %s (want restart or resume)", name, record.Word(s.GetOnLoss()))
+		return ops.Invalidf("machine %s: invalid failover policy %s (want restart or resume)", name, record.FormatEnum(s.GetOnLoss()))
 	case stop < MinStopTimeout || stop > MaxStopTimeout:
 		return ops.Invalidf("machine %s: invalid stop timeout %v (want %v to %v)", name, stop, MinStopTimeout, MaxStopTimeout)
 	case every != 0 && every < minCheckpointEvery:
 		return ops.Invalidf("machine %s: invalid checkpoint interval %v (want at least %v)", name, every, minCheckpointEvery)
-	case every != 0 && !hardware.Moves(s.GetModel()):
+	case every != 0 && !hardware.Migratable(s.GetModel()):
 		return ops.Invalidf("machine %s: checkpoints are not supported with NVMe disks: disable periodic checkpoints, or use another --disk-bus", name)
 	case s.GetCheckpointsKept() > maxCheckpoints:
 		return ops.Invalidf("machine %s: too many checkpoints to keep: %d (limit %d)", name, s.GetCheckpointsKept(), maxCheckpoints)
@@ -105,7 +105,7 @@ func checkSpec(name string, s *argonv1.MachineSpec) error {
 		return ops.Invalidf("machine %s: %w", name, err)
 	}
 	return cmp.Or(CheckLimits(name, s.GetCpus(), s.GetLimits()), networkops.CheckNetworks(name, s.GetNetworks()),
-		checkFirstBoot(name, s.GetCloudInit()), CheckPorts(name, s.GetPorts()))
+		checkCloudInit(name, s.GetCloudInit()), CheckPorts(name, s.GetPorts()))
 }
 
 // maxBootURL is the maximum length of a DHCP option, in bytes.
@@ -133,7 +133,7 @@ func checkHardware(s *argonv1.MachineSpec) error {
 
 // unmaskableFields maps the spec fields that an update mask cannot change to the way to change
 // them.
-var setApart = map[string]string{
+var unmaskableFields = map[string]string{
 	"volume_ids": "attach, detach and boot", "ports": "publish and unpublish", "cloud_init": "SetCloudInit",
 }
 
@@ -146,7 +146,7 @@ func setSpec(name string, s, to *argonv1.MachineSpec, mask *fieldmaskpb.FieldMas
 	}
 	for _, path := range paths {
 		field, _, _ := strings.Cut(path, ".")
-		if how := setApart[field]; how != "" {
+		if how := unmaskableFields[field]; how != "" {
 			return ops.Invalidf("machine %s: %s cannot be set with an update mask: use %s", name, field, how)
 		}
 		if err := ops.SetField(s.ProtoReflect(), to.ProtoReflect(), path); err != nil {
@@ -160,17 +160,17 @@ func setSpec(name string, s, to *argonv1.MachineSpec, mask *fieldmaskpb.FieldMas
 }
 
 // updatesField reports whether req updates the given spec field.
-func changes(req *argonv1.SetMachineRequest, field string) bool {
-	return slices.Contains(changed(req), field)
+func updatesField(req *argonv1.SetMachineRequest, field string) bool {
+	return slices.Contains(updatedPaths(req), field)
 }
 
 // updatesFieldTree reports whether req updates the given spec field or any of its subfields.
-func changesBelow(req *argonv1.SetMachineRequest, field string) bool {
-	return slices.ContainsFunc(changed(req), func(path string) bool { return path == field || strings.HasPrefix(path, field+".") })
+func updatesFieldTree(req *argonv1.SetMachineRequest, field string) bool {
+	return slices.ContainsFunc(updatedPaths(req), func(path string) bool { return path == field || strings.HasPrefix(path, field+".") })
 }
 
 // updatedPaths returns the paths of the spec fields that req updates.
-func changed(req *argonv1.SetMachineRequest) []string {
+func updatedPaths(req *argonv1.SetMachineRequest) []string {
 	if req.UpdateMask == nil {
 		return ops.PopulatedPaths(req.GetSpec().ProtoReflect(), "")
 	}

@@ -38,13 +38,13 @@ func (s Machines) ImportMachine(ctx context.Context, stream machineImport) error
 	if req == nil || req.GetImage() != "" || len(req.GetSpec().GetVolumeIds()) > 0 {
 		return ops.Invalidf("the first message of an import must describe the machine, without an image or volumes")
 	}
-	if err := mayImport(ctx, s.Parts, req); err != nil {
+	if err := checkImport(ctx, s.Parts, req); err != nil {
 		return err
 	}
-	say := ops.ThrottleProgress(func(g image.Progress) error {
+	report := ops.ThrottleProgress(func(g image.Progress) error {
 		return stream.Send(&argonv1.ImportMachineResponse{Phase: g.Phase, DoneBytes: uint64(g.Done), TotalBytes: uint64(g.Total)})
 	})
-	given, err := receiveDisks(ctx, s.Parts, stream, req, say)
+	given, err := receiveDisks(ctx, s.Parts, stream, req, report)
 	defer func() {
 		for _, g := range given {
 			g.Close()
@@ -53,7 +53,7 @@ func (s Machines) ImportMachine(ctx context.Context, stream machineImport) error
 	if err != nil {
 		return fmt.Errorf("machine %s: %w", req.GetName(), err)
 	}
-	view, warnings, err := machineOf(ctx, s.Parts, s, req, given, say)
+	view, warnings, err := createImportedMachine(ctx, s.Parts, s, req, given, report)
 	if err != nil {
 		return err
 	}
@@ -62,7 +62,7 @@ func (s Machines) ImportMachine(ctx context.Context, stream machineImport) error
 }
 
 // checkImport rejects, before the upload, a request that would fail afterwards.
-func mayImport(ctx context.Context, p *ops.Parts, req *argonv1.CreateMachineRequest) error {
+func checkImport(ctx context.Context, p *ops.Parts, req *argonv1.CreateMachineRequest) error {
 	st, err := p.CurrentState(ctx)
 	if err != nil {
 		return err
@@ -88,9 +88,9 @@ func mayImport(ctx context.Context, p *ops.Parts, req *argonv1.CreateMachineRequ
 
 // receiveDisks receives all files. The caller must close the results, even on error. The machine
 // description in the first OVA fills in the fields that req leaves unset.
-func receiveDisks(ctx context.Context, p *ops.Parts, stream machineImport, req *argonv1.CreateMachineRequest, say func(image.Progress)) ([]*image.Given, error) {
+func receiveDisks(ctx context.Context, p *ops.Parts, stream machineImport, req *argonv1.CreateMachineRequest, report func(image.Progress)) ([]*image.Received, error) {
 	in := &filesReader{stream: stream}
-	var given []*image.Given
+	var given []*image.Received
 	disks := 0
 	for {
 		file, err := in.next()
@@ -105,7 +105,7 @@ func receiveDisks(ctx context.Context, p *ops.Parts, stream machineImport, req *
 		}
 		g, err := p.Images.Receive(ctx, image.Request{
 			Data: in, Format: image.Format(file.GetFormat()), SHA256: file.GetSha256(), Size: int64(min(file.GetSizeBytes(), image.MaxSize)),
-		}, say)
+		}, report)
 		if err != nil {
 			return given, fmt.Errorf("%s: %w", file.GetName(), err)
 		}
@@ -114,10 +114,10 @@ func receiveDisks(ctx context.Context, p *ops.Parts, stream machineImport, req *
 			return given, ops.Invalidf("too many disks: %d (limit %d)", disks, ops.MaxDisks)
 		}
 		applyHints(req, imageops.MachineHints(g.Hints))
-		takeNICs(p.View.State(), req.GetSpec(), g)
-		req.Spec.Model = hardware.Keep(g.Model, req.GetSpec().GetModel())
+		inheritNICs(p.View.State(), req.GetSpec(), g)
+		req.Spec.Model = hardware.Merge(g.Model, req.GetSpec().GetModel())
 	}
-	if model := req.GetSpec().GetModel(); disks > hardware.Places(model) {
+	if model := req.GetSpec().GetModel(); disks > hardware.MaxDisks(model) {
 		return given, ops.Invalidf("%d disks do not fit on %s: use another --disk-bus", disks, hardware.Bus(model))
 	}
 	if disks == 0 {
@@ -127,7 +127,7 @@ func receiveDisks(ctx context.Context, p *ops.Parts, stream machineImport, req *
 }
 
 // inheritNICs gives a machine the NICs of its source machine, unless the request specifies its own.
-func takeNICs(st *catalog.State, s *argonv1.MachineSpec, g *image.Given) {
+func inheritNICs(st *catalog.State, s *argonv1.MachineSpec, g *image.Received) {
 	if n := max(len(g.MACs), int(imageops.MachineHints(g.Hints).GetNetworks())); len(s.GetNetworks()) == 0 && n > 0 {
 		s.Networks = networkops.DefaultInterfaces(st, min(n, networkops.MaxNetworks))
 	}
@@ -141,10 +141,10 @@ func takeNICs(st *catalog.State, s *argonv1.MachineSpec, g *image.Given) {
 
 // filesReader reads successive files from an import stream.
 type filesReader struct {
-	stream machineImport
-	rest   []byte
-	after  *argonv1.ImportMachineRequest_File // header of the next file
-	begun  bool
+	stream  machineImport
+	rest    []byte
+	after   *argonv1.ImportMachineRequest_File // header of the next file
+	started bool
 }
 
 // next advances to the next file, skipping any unread data of the previous one. It returns io.EOF
@@ -157,7 +157,7 @@ func (r *filesReader) next() (*argonv1.ImportMachineRequest_File, error) {
 		return nil, io.EOF
 	}
 	file := r.after
-	r.after, r.begun = nil, true
+	r.after, r.started = nil, true
 	return file, nil
 }
 
@@ -174,7 +174,7 @@ func (r *filesReader) Read(p []byte) (int, error) {
 		switch {
 		case m.GetFile() != nil:
 			r.after = m.GetFile()
-		case m.GetMachine() != nil || !r.begun:
+		case m.GetMachine() != nil || !r.started:
 			return 0, ops.Invalidf("invalid import stream (want one machine, then files, each followed by its data)")
 		default:
 			r.rest = m.GetData()
@@ -186,7 +186,7 @@ func (r *filesReader) Read(p []byte) (int, error) {
 }
 
 // createImportedMachine creates and fills the volumes, and then creates the machine.
-func machineOf(ctx context.Context, p *ops.Parts, s Machines, req *argonv1.CreateMachineRequest, given []*image.Given, say func(image.Progress)) (*argonv1.MachineView, []string, error) {
+func createImportedMachine(ctx context.Context, p *ops.Parts, s Machines, req *argonv1.CreateMachineRequest, given []*image.Received, report func(image.Progress)) (*argonv1.MachineView, []string, error) {
 	st, err := p.CurrentState(ctx)
 	if err != nil {
 		return nil, nil, err
@@ -195,13 +195,13 @@ func machineOf(ctx context.Context, p *ops.Parts, s Machines, req *argonv1.Creat
 	if m := req.GetSpec().GetModel(); proto.Equal(m, given[0].Model) {
 		warnings = append(warnings, given[0].Notes...)
 	}
-	names, err := makeVolumes(ctx, p, req, given)
+	names, err := createVolumes(ctx, p, req, given)
 	if err == nil {
-		err = allAttachedHere(ctx, p, names, nil, func(ctx context.Context, uris []string) error {
-			if err := fillVolumes(ctx, uris, given, say); err != nil {
+		err = withAllAttached(ctx, p, names, nil, func(ctx context.Context, uris []string) error {
+			if err := fillVolumes(ctx, uris, given, report); err != nil {
 				return err
 			}
-			say(image.Progress{Phase: "checking"})
+			report(image.Progress{Phase: "checking"})
 			warnings = append(warnings, bootcheck.Check(ctx, req.GetName(), hardware.Bus(req.GetSpec().GetModel()), uris)...)
 			return nil
 		})
@@ -217,7 +217,7 @@ func machineOf(ctx context.Context, p *ops.Parts, s Machines, req *argonv1.Creat
 }
 
 // createVolumes creates one volume for each disk, named after the machine.
-func makeVolumes(ctx context.Context, p *ops.Parts, req *argonv1.CreateMachineRequest, given []*image.Given) ([]string, error) {
+func createVolumes(ctx context.Context, p *ops.Parts, req *argonv1.CreateMachineRequest, given []*image.Received) ([]string, error) {
 	run, err := volumeops.CurrentDaemonRun(ctx, p)
 	if err != nil {
 		return nil, err
@@ -256,11 +256,11 @@ func makeVolumes(ctx context.Context, p *ops.Parts, req *argonv1.CreateMachineRe
 	return names, err
 }
 
-func fillVolumes(ctx context.Context, uris []string, given []*image.Given, say func(image.Progress)) error {
+func fillVolumes(ctx context.Context, uris []string, given []*image.Received, report func(image.Progress)) error {
 	n := 0
 	for _, g := range given {
 		for i := range g.Disks() {
-			if err := g.WriteDisk(ctx, i, uris[n], copying(say)); err != nil {
+			if err := g.WriteDisk(ctx, i, uris[n], copying(report)); err != nil {
 				return fmt.Errorf("write disk %d: %w", n+1, err)
 			}
 			n++
@@ -270,13 +270,13 @@ func fillVolumes(ctx context.Context, uris []string, given []*image.Given, say f
 }
 
 // copying wraps a progress callback so that a conversion is reported as the "copying" phase.
-func copying(say func(image.Progress)) func(image.Progress) {
-	return func(x image.Progress) { say(image.Progress{Phase: "copying", Done: x.Done, Total: x.Total}) }
+func copying(report func(image.Progress)) func(image.Progress) {
+	return func(x image.Progress) { report(image.Progress{Phase: "copying", Done: x.Done, Total: x.Total}) }
 }
 
 // withAttached runs do while a volume is attached on this server. The context passed to do is
 // canceled if the attachment ends.
-func attachedHere(ctx context.Context, p *ops.Parts, volume string, do func(ctx context.Context, uri string) error) error {
+func withAttached(ctx context.Context, p *ops.Parts, volume string, do func(ctx context.Context, uri string) error) error {
 	st, err := p.CurrentState(ctx)
 	if err != nil {
 		return err
@@ -344,7 +344,7 @@ func (s Machines) ExportMachine(ctx context.Context, req *argonv1.ExportMachineR
 		return ops.Errorf(ops.ReasonRunning, "%s is running or starting", ops.Resource{Kind: "machine", Name: name}).
 			Suggest(ops.Remedy(ops.ActionStop, "machine", name), ops.Remedy(ops.ActionExportSnapshot, "volume", ""))
 	}
-	ids := onlyDisks(st, record.WantedDisks(m))
+	ids := onlyDisks(st, record.DesiredDisks(m))
 	if n := int(req.GetDisk()); n > len(ids) {
 		return ops.Invalidf("machine %s has %s, not %d", name, english.Plural(len(ids), "disk", ""), n)
 	} else if n > 0 {
@@ -365,10 +365,10 @@ func (s Machines) ExportMachine(ctx context.Context, req *argonv1.ExportMachineR
 		}
 	}
 	about := image.Description{Name: name, MACs: macs, Model: m.GetSpec().GetModel(), Hints: image.Hints{
-		CPUs: int(m.GetSpec().GetCpus()), MemoryBytes: int64(m.GetSpec().GetMemoryBytes()), Firmware: cmp.Or(record.Word(m.GetSpec().GetFirmware()), "bios"),
+		CPUs: int(m.GetSpec().GetCpus()), MemoryBytes: int64(m.GetSpec().GetMemoryBytes()), Firmware: cmp.Or(record.FormatEnum(m.GetSpec().GetFirmware()), "bios"),
 	}}
 	var packed *image.Packed
-	err = allAttachedHere(ctx, s.Parts, volumes, nil, func(ctx context.Context, uris []string) (err error) {
+	err = withAllAttached(ctx, s.Parts, volumes, nil, func(ctx context.Context, uris []string) (err error) {
 		var disks []image.Source
 		for i, uri := range uris {
 			disks = append(disks, image.Source{URI: uri, Size: int64(st.Volumes.Get(ids[i]).GetSizeBytes())})
@@ -385,12 +385,12 @@ func (s Machines) ExportMachine(ctx context.Context, req *argonv1.ExportMachineR
 }
 
 // withAllAttached is like withAttached, for several volumes.
-func allAttachedHere(ctx context.Context, p *ops.Parts, volumes, before []string, do func(ctx context.Context, uris []string) error) error {
+func withAllAttached(ctx context.Context, p *ops.Parts, volumes, before []string, do func(ctx context.Context, uris []string) error) error {
 	if len(volumes) == 0 {
 		return do(ctx, before)
 	}
-	return attachedHere(ctx, p, volumes[0], func(ctx context.Context, uri string) error {
-		return allAttachedHere(ctx, p, volumes[1:], append(before, uri), do)
+	return withAttached(ctx, p, volumes[0], func(ctx context.Context, uri string) error {
+		return withAllAttached(ctx, p, volumes[1:], append(before, uri), do)
 	})
 }
 

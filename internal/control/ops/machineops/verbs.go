@@ -46,7 +46,7 @@ func (s Machines) ResetMachine(ctx context.Context, req *argonv1.ResetMachineReq
 
 // RestartMachine restarts a machine. It returns once the request is recorded.
 func (s Machines) RestartMachine(ctx context.Context, req *argonv1.RestartMachineRequest) (*argonv1.RestartMachineResponse, error) {
-	view, err := s.want(ctx, req, func(st *catalog.State, m *argonv1.Machine) error {
+	view, err := s.updateMachine(ctx, req, func(st *catalog.State, m *argonv1.Machine) error {
 		name := m.GetMeta().GetName()
 		switch {
 		case record.KeepsMemory(m):
@@ -58,13 +58,13 @@ func (s Machines) RestartMachine(ctx context.Context, req *argonv1.RestartMachin
 		case m.GetAssignment().GetMigration() != nil:
 			return ops.Errorf(ops.ReasonBusy, "%s is being migrated to server %s; wait for the migration to finish", ops.Resource{Kind: "machine", Name: name}, ops.ServerName(st, m.GetAssignment().GetMigration().GetToServerId())).
 				Suggest(ops.Remedy(ops.ActionCancelMigration, "machine", name))
-		case machines.BeingSaved(st, m) != nil:
+		case machines.PendingCheckpoint(st, m) != nil:
 			return ops.Errorf(ops.ReasonBusy, "%s: a checkpoint is being taken: wait for it to finish", ops.Resource{Kind: "machine", Name: name})
 		case m.GetAssignment().GetMove() == nil:
-			if err := placeable(s.Parts.Ledgers.Of(st), m); err != nil {
+			if err := checkPlaceable(s.Parts.Ledgers.Of(st), m); err != nil {
 				return err // otherwise the machine would stop and stay stopped
 			}
-			workload.OrderRestart(m.Assignment, s.Parts.Now())
+			workload.RequestRestart(m.Assignment, s.Parts.Now())
 		case !m.GetAssignment().GetMove().GetRestart():
 			return ops.Errorf(ops.ReasonBusy, "%s is leaving its server and will restart on another one", ops.Resource{Kind: "machine", Name: name})
 		}
@@ -150,7 +150,7 @@ func planCopy(p *ops.Parts, st *catalog.State, txn *catalog.Txn, req *argonv1.Co
 	if err := networkops.JoinNetworks(st, m); err != nil {
 		return nil, err
 	}
-	for i, id := range record.WantedDisks(source) {
+	for i, id := range record.DesiredDisks(source) {
 		parent := st.Volumes.Get(id)
 		called := name
 		if i > 0 {
@@ -173,5 +173,5 @@ func planCopy(p *ops.Parts, st *catalog.State, txn *catalog.Txn, req *argonv1.Co
 	if req.GetStopped() {
 		return m, nil
 	}
-	return m, placeable(p.Ledgers.Of(st), m)
+	return m, checkPlaceable(p.Ledgers.Of(st), m)
 }

@@ -78,7 +78,7 @@ func alterNetwork(st *catalog.State, old *argonv1.Network, req *argonv1.SetNetwo
 		}
 	}
 	if to := req.GetNewName(); to != "" && to != is.Name {
-		if err := freeName(st, to); err != nil {
+		if err := checkNewName(st, to); err != nil {
 			return nil, err
 		}
 		n.Meta.Name = to
@@ -106,15 +106,15 @@ func checkChanged(st *catalog.State, is ops.Resource, old *argonv1.Network, lan 
 				Suggest(ops.RemedyWith(ops.ActionChangeAddress, "machine", m.GetMachine(), old.GetMeta().GetName()))
 		}
 	}
-	for a := range st.AddressesIn(old.GetMeta().GetId()) {
-		follows := ops.Resource{Kind: "floating-ip", Name: a.GetMeta().GetName()}
+	for a := range st.FloatingIPsIn(old.GetMeta().GetId()) {
+		floatingIP := ops.Resource{Kind: "floating-ip", Name: a.GetMeta().GetName()}
 		for _, text := range a.GetSpec().GetIps() {
 			ip, _ := netip.ParseAddr(text) // validated before it was stored
 			if text == lan.GetGateway() {
-				return ops.Errorf(ops.ReasonInUse, "%s: %s has address %s, so it cannot be the gateway", is, follows, ip)
+				return ops.Errorf(ops.ReasonInUse, "%s: %s has address %s, so it cannot be the gateway", is, floatingIP, ip)
 			}
-			if lan.GetBgpPeer() == nil && near(st, follows, ip) != nil {
-				return ops.Errorf(ops.ReasonInUse, "%s: %s (%s) is reachable only through a BGP peer: remove it first", is, follows, ip)
+			if lan.GetBgpPeer() == nil && checkOnLink(st, floatingIP, ip) != nil {
+				return ops.Errorf(ops.ReasonInUse, "%s: %s (%s) is reachable only through a BGP peer: remove it first", is, floatingIP, ip)
 			}
 		}
 	}

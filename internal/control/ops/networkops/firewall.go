@@ -146,25 +146,25 @@ func ruleView(st *catalog.State, r *argonv1.FirewallRule) *argonv1.FirewallRuleV
 	if r == nil {
 		return nil
 	}
-	v := &argonv1.FirewallRuleView{Rule: r, Network: networkOf(st, r), From: partyWords(st, r.GetSpec().GetFrom()), To: partyWords(st, r.GetSpec().GetTo())}
+	v := &argonv1.FirewallRuleView{Rule: r, Network: networkOf(st, r), From: formatPeers(st, r.GetSpec().GetFrom()), To: formatPeers(st, r.GetSpec().GetTo())}
 	machines, others := record.Sides(r.GetSpec())
 	in := ops.SortByName(st.MachinesIn(r.GetSpec().GetNetworkId()))
 	for _, m := range in {
-		if record.Among(machines, m) {
+		if record.MatchesPeers(machines, m) {
 			v.Machines = append(v.Machines, m.GetMeta().GetName())
 		}
 	}
 	if len(v.GetMachines()) == 0 {
 		v.InactiveReasons = append(v.InactiveReasons, "it applies to no machine in the network")
 	}
-	if !slices.ContainsFunc(in, func(m *argonv1.Machine) bool { return record.Among(others, m) }) && len(others) > 0 {
-		if outside := record.Outside(others); len(outside) == 0 {
-			v.InactiveReasons = append(v.InactiveReasons, "no machine in the network matches "+strings.Join(partyWords(st, others), ", "))
-		} else if why := apart(st, r, outside); why != "" {
+	if !slices.ContainsFunc(in, func(m *argonv1.Machine) bool { return record.MatchesPeers(others, m) }) && len(others) > 0 {
+		if outside := record.PeerSubnets(others); len(outside) == 0 {
+			v.InactiveReasons = append(v.InactiveReasons, "no machine in the network matches "+strings.Join(formatPeers(st, others), ", "))
+		} else if why := unreachableSubnetsReason(st, r, outside); why != "" {
 			v.InactiveReasons = append(v.InactiveReasons, why)
 		}
 	}
-	if by := hiddenBy(st, r); by != nil {
+	if by := shadowedBy(st, r); by != nil {
 		v.InactiveReasons = append(v.InactiveReasons, fmt.Sprintf("shadowed by rule %s, which is evaluated first", by.GetMeta().GetName()))
 	}
 	return v
@@ -172,26 +172,26 @@ func ruleView(st *catalog.State, r *argonv1.FirewallRule) *argonv1.FirewallRuleV
 
 // unreachableSubnetsReason explains why no traffic in a rule's network can involve the given
 // subnets, or returns "" if some can.
-func apart(st *catalog.State, r *argonv1.FirewallRule, outside []netip.Prefix) (why string) {
+func unreachableSubnetsReason(st *catalog.State, r *argonv1.FirewallRule, outside []netip.Prefix) (why string) {
 	n := st.Networks.Get(r.GetSpec().GetNetworkId())
 	if n.GetSpec().GetOverlay() == nil {
 		return "" // any address can reach a bridged network
 	}
-	led := false // traffic through a floating IP may keep its source address
+	hasFloatingIP := false // traffic through a floating IP may keep its source address
 	for m := range st.MachinesIn(n.GetMeta().GetId()) {
-		for range st.AddressesTo(m.GetMeta().GetId()) {
-			led = true
+		for range st.FloatingIPsOf(m.GetMeta().GetId()) {
+			hasFloatingIP = true
 		}
 	}
 	for _, p := range outside {
 		own := func(subnet netip.Prefix) bool { return subnet.Overlaps(p) }
-		other := overlayAround(st, p)
+		other := overlayContaining(st, p)
 		switch {
 		case slices.ContainsFunc(record.Subnets(n), own):
 			return ""
 		case n.GetSpec().GetOverlay().GetIsolated():
 			why = fmt.Sprintf("%s is outside the network, which is isolated", p)
-		case other != nil && !led:
+		case other != nil && !hasFloatingIP:
 			why = fmt.Sprintf("%s is in network %s: machines in different networks cannot reach each other", p, other.GetMeta().GetName())
 		default:
 			return ""
@@ -202,7 +202,7 @@ func apart(st *catalog.State, r *argonv1.FirewallRule, outside []netip.Prefix) (
 
 // overlayContaining returns the overlay network that contains the whole prefix, or nil if there is
 // none.
-func overlayAround(st *catalog.State, p netip.Prefix) *argonv1.Network {
+func overlayContaining(st *catalog.State, p netip.Prefix) *argonv1.Network {
 	for n := range st.Networks.Values() {
 		around := func(subnet netip.Prefix) bool { return subnet.Bits() <= p.Bits() && subnet.Contains(p.Addr()) }
 		if n.GetSpec().GetOverlay() != nil && slices.ContainsFunc(record.Subnets(n), around) {
@@ -213,7 +213,7 @@ func overlayAround(st *catalog.State, p netip.Prefix) *argonv1.Network {
 }
 
 // formatPeers formats one side of a rule in CLI syntax. A removed machine has no name.
-func partyWords(st *catalog.State, side []*argonv1.FirewallPeer) (list []string) {
+func formatPeers(st *catalog.State, side []*argonv1.FirewallPeer) (list []string) {
 	for _, p := range side {
 		switch id := p.GetMachineId(); {
 		case id != "":
@@ -229,7 +229,7 @@ func partyWords(st *catalog.State, side []*argonv1.FirewallPeer) (list []string)
 
 // shadowedBy returns a rule that is evaluated before r and matches everything that r matches, or
 // nil if it finds none. Peers and ports are compared only literally.
-func hiddenBy(st *catalog.State, r *argonv1.FirewallRule) *argonv1.FirewallRule {
+func shadowedBy(st *catalog.State, r *argonv1.FirewallRule) *argonv1.FirewallRule {
 	s := r.GetSpec()
 	covers := func(wide, narrow []*argonv1.FirewallPeer) bool {
 		return len(wide) == 0 || len(narrow) > 0 && !slices.ContainsFunc(narrow, func(n *argonv1.FirewallPeer) bool {

@@ -19,7 +19,7 @@ const (
 	maxPriority = 1_000_000
 	// priorityStep leaves gaps for inserting rules.
 	priorityStep = 10
-	maxParties   = 64
+	maxRulePeers = 64
 	maxRanges    = 32
 )
 
@@ -82,8 +82,8 @@ func checkRule(st *catalog.State, r *argonv1.FirewallRule, old *argonv1.Firewall
 		return ops.Invalidf("%s: ICMP has no ports", is)
 	case s.GetPriority() < 1 || s.GetPriority() > maxPriority:
 		return ops.Invalidf("%s: invalid priority %d (want 1-%d)", is, s.GetPriority(), maxPriority)
-	case len(s.GetFrom()) > maxParties || len(s.GetTo()) > maxParties:
-		return ops.Invalidf("%s: more than %d peers on one side: use a label to group machines", is, maxParties)
+	case len(s.GetFrom()) > maxRulePeers || len(s.GetTo()) > maxRulePeers:
+		return ops.Invalidf("%s: more than %d peers on one side: use a label to group machines", is, maxRulePeers)
 	case len(s.GetPorts()) > maxRanges:
 		return ops.Invalidf("%s: too many port ranges: %d (limit %d)", is, len(s.GetPorts()), maxRanges)
 	}
@@ -120,7 +120,7 @@ func checkSides(st *catalog.State, r *argonv1.FirewallRule, old *argonv1.Firewal
 		if slices.ContainsFunc(before, func(had *argonv1.FirewallPeer) bool { return proto.Equal(had, p) }) {
 			continue
 		}
-		if err := checkParty(st, is, n, p); err != nil {
+		if err := checkFirewallPeer(st, is, n, p); err != nil {
 			return err
 		}
 	}
@@ -128,7 +128,7 @@ func checkSides(st *catalog.State, r *argonv1.FirewallRule, old *argonv1.Firewal
 }
 
 // checkFirewallPeer validates a peer and converts it to the canonical form stored in the catalog.
-func checkParty(st *catalog.State, is ops.Resource, n *argonv1.Network, p *argonv1.FirewallPeer) error {
+func checkFirewallPeer(st *catalog.State, is ops.Resource, n *argonv1.Network, p *argonv1.FirewallPeer) error {
 	switch kind := p.GetKind().(type) {
 	case *argonv1.FirewallPeer_MachineId:
 		m := st.Machines.Get(kind.MachineId)

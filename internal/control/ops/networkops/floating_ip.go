@@ -33,7 +33,7 @@ func (s FloatingIPs) CreateFloatingIP(ctx context.Context, req *argonv1.CreateFl
 		return nil, err
 	}
 	view, err := s.change(ctx, func(_ *ops.Parts, st *catalog.State, txn *catalog.Txn) (*argonv1.FloatingIP, error) {
-		a, m, err := planAddress(st, req)
+		a, m, err := planFloatingIP(st, req)
 		if err != nil {
 			return nil, err
 		}
@@ -61,10 +61,10 @@ func (s FloatingIPs) change(ctx context.Context, plan func(*ops.Parts, *catalog.
 	if now := st.FloatingIPs.Get(a.GetMeta().GetId()); now != nil {
 		a = now
 	}
-	return addressView(st, a), nil
+	return floatingIPView(st, a), nil
 }
 
-func planAddress(st *catalog.State, req *argonv1.CreateFloatingIPRequest) (*argonv1.FloatingIP, *argonv1.Machine, error) {
+func planFloatingIP(st *catalog.State, req *argonv1.CreateFloatingIPRequest) (*argonv1.FloatingIP, *argonv1.Machine, error) {
 	name := req.GetName()
 	is := ops.Resource{Kind: "floating-ip", Name: name}
 	if _, ok := ops.ByName(&st.FloatingIPs, name); ok {
@@ -119,7 +119,7 @@ func freeIP(st *catalog.State, n *argonv1.Network, is ops.Resource, asked string
 	if i := slices.IndexFunc(taken, func(p netip.Prefix) bool { return p.Contains(ip) && !slices.Contains(own, p) }); i >= 0 {
 		return netip.Addr{}, ops.Errorf(ops.ReasonInUse, "%s: %s has %s: choose another", is, whose[i], ip)
 	}
-	return ip, freeInLAN(st, n, is, ip)
+	return ip, checkFreeInBridged(st, n, is, ip)
 }
 
 // planTarget assigns a floating IP to a machine. The caller must put the returned machine in the
@@ -147,8 +147,8 @@ func planTarget(st *catalog.State, a *argonv1.FloatingIP, asked *argonv1.Floatin
 	if err := checkAddressPorts(is, to.GetPorts()); err != nil {
 		return nil, err
 	}
-	for other := range st.AddressesTo(to.GetMachineId()) {
-		if other.GetMeta().GetId() != a.GetMeta().GetId() && other.GetSpec().GetNetworkId() == a.GetSpec().GetNetworkId() && sameKind(a, other) && record.Meet(to, other.GetSpec().GetTo()) {
+	for other := range st.FloatingIPsOf(to.GetMachineId()) {
+		if other.GetMeta().GetId() != a.GetMeta().GetId() && other.GetSpec().GetNetworkId() == a.GetSpec().GetNetworkId() && sameFamily(a, other) && record.TargetsOverlap(to, other.GetSpec().GetTo()) {
 			return nil, ops.Errorf(ops.ReasonInUse, "%s: floating-ip %s already forwards to these ports of the machine: choose other ports (--to %s:PORT), or reassign that floating IP", is, other.GetMeta().GetName(), name)
 		}
 	}
@@ -156,7 +156,7 @@ func planTarget(st *catalog.State, a *argonv1.FloatingIP, asked *argonv1.Floatin
 }
 
 // sameFamily reports whether two floating IPs have an address family in common.
-func sameKind(a, b *argonv1.FloatingIP) bool {
+func sameFamily(a, b *argonv1.FloatingIP) bool {
 	is6 := func(ip string) bool { return strings.Contains(ip, ":") }
 	return slices.ContainsFunc(a.GetSpec().GetIps(), func(one string) bool {
 		return slices.ContainsFunc(b.GetSpec().GetIps(), func(other string) bool { return is6(one) == is6(other) })
@@ -168,7 +168,7 @@ func sameKind(a, b *argonv1.FloatingIP) bool {
 func unreachable(st *catalog.State, a *argonv1.FloatingIP, m *argonv1.Machine) string {
 	for _, text := range a.GetSpec().GetIps() {
 		ip, _ := netip.ParseAddr(text)
-		i, _ := record.Behind(ip, m)
+		i, _ := record.FloatingIPBackend(ip, m)
 		n := st.Networks.Get(i.GetNetworkId())
 		switch {
 		case n == nil:
@@ -183,7 +183,7 @@ func unreachable(st *catalog.State, a *argonv1.FloatingIP, m *argonv1.Machine) s
 // CheckFloatingIPsRoutable rejects a change of a machine's networks that would make it unreachable
 // for one of its floating IPs.
 func CheckFloatingIPsRoutable(st *catalog.State, m *argonv1.Machine) error {
-	for a := range st.AddressesTo(m.GetMeta().GetId()) {
+	for a := range st.FloatingIPsOf(m.GetMeta().GetId()) {
 		if why := unreachable(st, a, m); why != "" {
 			return ops.Errorf(ops.ReasonInUse, "%s is the target of floating IP %s, which must be reassigned or removed first", ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}, a.GetMeta().GetName()).
 				Suggest(ops.Remedy(ops.ActionUpdate, "floating-ip", a.GetMeta().GetName()))
@@ -207,7 +207,7 @@ func checkAddressPorts(is ops.Resource, ports []*argonv1.FloatingIPPort) error {
 	return nil
 }
 
-func addressView(st *catalog.State, a *argonv1.FloatingIP) *argonv1.FloatingIPView {
+func floatingIPView(st *catalog.State, a *argonv1.FloatingIP) *argonv1.FloatingIPView {
 	n, m := st.Networks.Get(a.GetSpec().GetNetworkId()), st.Machines.Get(a.GetSpec().GetTo().GetMachineId())
 	v := &argonv1.FloatingIPView{FloatingIp: a, Network: n.GetMeta().GetName(), Machine: m.GetMeta().GetName(), UnavailableServers: serversWithout(st, n.GetSpec().GetBridged())}
 	on := m.GetAssignment().GetServerId()
@@ -237,7 +237,7 @@ func (s FloatingIPs) ListFloatingIPs(ctx context.Context, req *argonv1.ListFloat
 	if err != nil {
 		return nil, err
 	}
-	return &argonv1.ListFloatingIPsResponse{FloatingIps: ops.MapViews(st, list, addressView), NextPageToken: next}, nil
+	return &argonv1.ListFloatingIPsResponse{FloatingIps: ops.MapViews(st, list, floatingIPView), NextPageToken: next}, nil
 }
 
 func (s FloatingIPs) GetFloatingIP(ctx context.Context, req *argonv1.GetFloatingIPRequest) (*argonv1.GetFloatingIPResponse, error) {
@@ -249,7 +249,7 @@ func (s FloatingIPs) GetFloatingIP(ctx context.Context, req *argonv1.GetFloating
 	if !ok {
 		return nil, ops.NotFound("floating-ip", req.GetName())
 	}
-	return &argonv1.GetFloatingIPResponse{FloatingIp: addressView(st, a)}, nil
+	return &argonv1.GetFloatingIPResponse{FloatingIp: floatingIPView(st, a)}, nil
 }
 
 // SetFloatingIP reassigns a floating IP.

@@ -118,7 +118,7 @@ func JoinNetworks(st *catalog.State, m *argonv1.Machine) error {
 // a free one.
 func addresses(st *catalog.State, m *argonv1.Machine, n *argonv1.Network, asked []string) (list []string, err error) {
 	is, of := ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}, n.GetMeta().GetName()
-	primary := func(a netip.Addr) string {
+	owner := func(a netip.Addr) string {
 		for other := range st.MachinesWithAddress(n.GetMeta().GetId(), a.String()) {
 			if other.GetMeta().GetId() != m.GetMeta().GetId() {
 				return other.GetMeta().GetName()
@@ -148,7 +148,7 @@ func addresses(st *catalog.State, m *argonv1.Machine, n *argonv1.Network, asked 
 			if err := checkAddress(st, n, p, a); err != nil {
 				return nil, ops.Invalidf("%s: network %s: %w", is, of, err)
 			}
-			if other := primary(a); other != "" {
+			if other := owner(a); other != "" {
 				return nil, ops.Errorf(ops.ReasonInUse, "%s: machine %s has the address %s: choose another", is, other, a)
 			}
 		}

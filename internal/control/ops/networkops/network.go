@@ -16,7 +16,7 @@ import (
 )
 
 // maxVNI is the highest VXLAN network identifier, which has 24 bits (RFC 7348).
-const maxNumber = 1<<24 - 1
+const maxVNI = 1<<24 - 1
 
 // Pool is the range from which networks get their default subnets, each with a prefix length of
 // PoolBits.
@@ -53,7 +53,7 @@ func (s Networks) CreateNetwork(ctx context.Context, req *argonv1.CreateNetworkR
 
 func planNetwork(st *catalog.State, req *argonv1.CreateNetworkRequest) (*argonv1.Network, error) {
 	name := req.GetName()
-	if err := freeName(st, name); err != nil {
+	if err := checkNewName(st, name); err != nil {
 		return nil, err
 	}
 	// A server without network support would run machines without their networks. That includes a
@@ -66,19 +66,19 @@ func planNetwork(st *catalog.State, req *argonv1.CreateNetworkRequest) (*argonv1
 	n := &argonv1.Network{Meta: &argonv1.Meta{Id: catalog.NewID(), Name: name}}
 	var err error
 	if lan := req.GetSpec().GetBridged(); lan != nil {
-		n.Spec, err = planLAN(st, name, lan)
+		n.Spec, err = planBridged(st, name, lan)
 	} else {
 		n.Spec, err = planOverlay(st, n.GetMeta(), req.GetSpec().GetOverlay())
 	}
 	if err != nil {
 		return nil, err
 	}
-	n.Vni, err = freeNumber(st)
+	n.Vni, err = freeVNI(st)
 	return n, err
 }
 
 // checkNewName rejects a name that is invalid, reserved or taken.
-func freeName(st *catalog.State, name string) error {
+func checkNewName(st *catalog.State, name string) error {
 	if err := ops.CheckName("network", name); err != nil {
 		return err
 	}
@@ -164,12 +164,12 @@ func takenSubnets(st *catalog.State) (taken []netip.Prefix, whose []string) {
 }
 
 // freeVNI returns the lowest unused VNI.
-func freeNumber(st *catalog.State) (uint32, error) {
+func freeVNI(st *catalog.State) (uint32, error) {
 	taken := map[uint32]bool{}
 	for n := range st.Networks.Values() {
 		taken[n.GetVni()] = true
 	}
-	for n := uint32(1); n <= maxNumber; n++ {
+	for n := uint32(1); n <= maxVNI; n++ {
 		if !taken[n] {
 			return n, nil
 		}
@@ -262,10 +262,10 @@ func (s Networks) RemoveNetwork(ctx context.Context, req *argonv1.RemoveNetworkR
 			users = append(users, m.GetMachine())
 		}
 		if len(users) > 0 {
-			return ops.Errorf(ops.ReasonInUse, "%s: %s still attached and must be detached or removed first", ops.Resource{Kind: "network", Name: name}, areIn(users)).
+			return ops.Errorf(ops.ReasonInUse, "%s: %s still attached and must be detached or removed first", ops.Resource{Kind: "network", Name: name}, machinesSubject(users)).
 				Suggest(ops.RemedyWith(ops.ActionLeaveNetwork, "machine", users[0], name))
 		}
-		if err := CheckNoFloatingIPs(ops.Resource{Kind: "network", Name: name}, slices.Collect(st.AddressesIn(n.GetMeta().GetId()))); err != nil {
+		if err := CheckNoFloatingIPs(ops.Resource{Kind: "network", Name: name}, slices.Collect(st.FloatingIPsIn(n.GetMeta().GetId()))); err != nil {
 			return err
 		}
 		var rules []string
@@ -285,7 +285,7 @@ func (s Networks) RemoveNetwork(ctx context.Context, req *argonv1.RemoveNetworkR
 	return &argonv1.RemoveNetworkResponse{}, nil
 }
 
-func areIn(machines []string) string {
+func machinesSubject(machines []string) string {
 	if len(machines) == 1 {
 		return ops.SummarizeNames("machine", machines) + " is"
 	}

@@ -28,7 +28,7 @@ func (s Networks) TraceNetwork(ctx context.Context, req *argonv1.TraceNetworkReq
 		return nil, ops.Invalidf("invalid port %d (want 1 to 65535)", req.GetPort())
 	}
 	on := ops.ServerName(st, from.GetAssignment().GetServerId())
-	way := trace.Of(st, trace.Question{
+	way := trace.Of(st, trace.Query{
 		From: from, To: to, Port: uint16(req.GetPort()), UDP: req.GetUdp(),
 		Route: func(to netip.Addr) trace.Route { return s.route(ctx, on, to) },
 	})

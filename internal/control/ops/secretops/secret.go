@@ -206,7 +206,7 @@ func (s Secrets) RemoveSecret(ctx context.Context, req *argonv1.RemoveSecretRequ
 
 // FetchSecretKey returns one of this server's secret encryption keys to another server.
 func (s Secrets) FetchSecretKey(_ context.Context, req *argonv1.FetchSecretKeyRequest) (*argonv1.FetchSecretKeyResponse, error) {
-	key, err := s.Parts.Secrets.Own(req.GetId())
+	key, err := s.Parts.Secrets.Local(req.GetId())
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, ops.Errorf(ops.ReasonNotFound, "this server has no secret encryption key %.20q", req.GetId())
 	}

@@ -21,8 +21,8 @@ func (s Secrets) RotateSecretKey(ctx context.Context, req *argonv1.RotateSecretK
 	}
 	err = ops.Watch(ctx, s.Parts, func(st *catalog.State) (*argonv1.RotateSecretKeyResponse, error) {
 		r := secret.RotationOf(st.Cluster, st.Servers.Values(), st.Secrets.Values())
-		now := &argonv1.RotateSecretKeyResponse{SecretsLeft: uint32(len(r.Old)), Done: r.Step == secret.Rest, From: from}
-		for _, s := range r.Lack {
+		now := &argonv1.RotateSecretKeyResponse{SecretsLeft: uint32(len(r.Old)), Done: r.Step == secret.Idle, From: from}
+		for _, s := range r.Pending {
 			now.WaitsFor = append(now.WaitsFor, s.GetMeta().GetName())
 		}
 		return now, nil
@@ -59,7 +59,7 @@ func beginRotation(ctx context.Context, p *ops.Parts, was string) (from string, 
 		}
 		lost = next
 	}
-	made, err := p.Secrets.Make()
+	made, err := p.Secrets.Generate()
 	if err != nil {
 		return "", err
 	}
@@ -68,7 +68,7 @@ func beginRotation(ctx context.Context, p *ops.Parts, was string) (from string, 
 		return "", ops.QuorumError(ctx, err)
 	}
 	if c.GetNextSecretKeyId() != made {
-		return from, p.Secrets.Forget(made)
+		return from, p.Secrets.Delete(made)
 	}
 	p.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "cluster", "", c.GetName(), "secret-key-changed", "secret encryption key rotation started")
 	return from, nil

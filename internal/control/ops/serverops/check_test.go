@@ -78,7 +78,7 @@ func TestMayRemoveServer(t *testing.T) {
 			if c.says != "" {
 				code = connect.CodeFailedPrecondition
 			}
-			opstest.WantError(t, mayRemove(st.Relink(), st.Servers.Get("A"), c.force), code, c.says)
+			opstest.WantError(t, checkRemovable(st.Relink(), st.Servers.Get("A"), c.force), code, c.says)
 		})
 	}
 }

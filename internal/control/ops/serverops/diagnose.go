@@ -27,7 +27,7 @@ import (
 
 const (
 	// diagnoseChunkSize is the maximum number of file bytes in one message.
-	diagnosePiece = 256 << 10
+	diagnoseChunkSize = 256 << 10
 	// diagnosedEvents is the number of recent events to include, and eventsTimeout bounds the time
 	// to read them.
 	diagnosedEvents = 1000
@@ -35,7 +35,7 @@ const (
 )
 
 // diagnosticFile writes one file of a server's support bundle.
-type diagnosis struct {
+type diagnosticFile struct {
 	name  string
 	write func(context.Context, io.Writer) error
 }
@@ -43,14 +43,14 @@ type diagnosis struct {
 // Diagnose streams a server's diagnostic files. A failure to produce one file does not affect the
 // others.
 func (s Host) Diagnose(ctx context.Context, req *argonv1.DiagnoseRequest, stream ops.Sender[argonv1.DiagnoseResponse]) error {
-	there, err := s.elsewhere(ctx, req.GetServer())
+	remote, err := s.remoteServer(ctx, req.GetServer())
 	if err != nil {
 		return err
 	}
-	if there != nil {
-		return s.diagnoseThere(ctx, there, req, stream)
+	if remote != nil {
+		return s.diagnoseRemote(ctx, remote, req, stream)
 	}
-	files := []diagnosis{
+	files := []diagnosticFile{
 		{"about.json", s.writeAbout},
 		{"argon.log", s.writeLog},
 		{"metrics.txt", s.WriteMetrics},
@@ -77,14 +77,14 @@ func (s Host) Diagnose(ctx context.Context, req *argonv1.DiagnoseRequest, stream
 	return nil
 }
 
-func (s Host) diagnoseThere(ctx context.Context, there *argonv1.Server, m *argonv1.DiagnoseRequest, stream ops.Sender[argonv1.DiagnoseResponse]) error {
+func (s Host) diagnoseRemote(ctx context.Context, remote *argonv1.Server, m *argonv1.DiagnoseRequest, stream ops.Sender[argonv1.DiagnoseResponse]) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	p, err := ops.MemberParts(s.Local)
 	if err != nil {
 		return err
 	}
-	servers, err := p.Peers.Servers(there.GetMeta().GetId())
+	servers, err := p.Peers.Servers(remote.GetMeta().GetId())
 	if err != nil {
 		return err
 	}
@@ -102,8 +102,8 @@ type fileStream struct {
 
 // Write implements io.Writer.
 func (p *fileStream) Write(b []byte) (int, error) {
-	if p.rest = append(p.rest, b...); len(p.rest) >= diagnosePiece && p.failed == nil {
-		for piece := range slices.Chunk(p.rest, diagnosePiece) {
+	if p.rest = append(p.rest, b...); len(p.rest) >= diagnoseChunkSize && p.failed == nil {
+		for piece := range slices.Chunk(p.rest, diagnoseChunkSize) {
 			if p.failed = p.send(&argonv1.DiagnoseResponse{File: p.file, Data: piece}); p.failed != nil {
 				break
 			}
@@ -143,22 +143,22 @@ func (s Host) writeAbout(_ context.Context, w io.Writer) error {
 	if err != nil {
 		return err
 	}
-	_, err = w.Write(append(logfile.WithoutKeys(text), '\n'))
+	_, err = w.Write(append(logfile.Redact(text), '\n'))
 	return err
 }
 
 func (s Host) writeLog(ctx context.Context, w io.Writer) error {
 	return logfile.Read(ctx, s.Local.LogDir(), logfile.Query{}, func(line string) error {
-		_, err := fmt.Fprintf(w, "%s\n", logfile.WithoutKeys([]byte(line)))
+		_, err := fmt.Fprintf(w, "%s\n", logfile.Redact([]byte(line)))
 		return err
 	})
 }
 
 // recordFiles returns the cluster's records, one JSON object per line. It uses this server's view,
 // because a stale view may be the fault under investigation.
-func recordFiles(p *ops.Parts) []diagnosis {
+func recordFiles(p *ops.Parts) []diagnosticFile {
 	st := p.View.State()
-	return []diagnosis{
+	return []diagnosticFile{
 		{"records/cluster.json", func(_ context.Context, w io.Writer) error { return writeRecord(w, st.Cluster) }},
 		recordFile("servers", ops.SortedRecords(&st.Servers)),
 		recordFile("images", ops.SortedRecords(&st.Images)),
@@ -169,8 +169,8 @@ func recordFiles(p *ops.Parts) []diagnosis {
 	}
 }
 
-func recordFile[M proto.Message](kind string, records []M) diagnosis {
-	return diagnosis{"records/" + kind + ".json", func(_ context.Context, w io.Writer) error {
+func recordFile[M proto.Message](kind string, records []M) diagnosticFile {
+	return diagnosticFile{"records/" + kind + ".json", func(_ context.Context, w io.Writer) error {
 		for _, r := range records {
 			if err := writeRecord(w, r); err != nil {
 				return err

@@ -29,25 +29,25 @@ func (s Servers) AddDisk(ctx context.Context, req *argonv1.AddDiskRequest) (*arg
 	if req.GetServer() == "" {
 		return nil, ops.Invalidf("name the server that has the disk")
 	}
-	there, err := s.Parts.RemoteServer(ctx, req.GetServer())
+	remote, err := s.Parts.RemoteServer(ctx, req.GetServer())
 	if err != nil {
 		return nil, err
 	}
 	switch {
 	case !req.GetAttachOnly():
-		return addDisk(ctx, s.Parts, there, req)
+		return addDisk(ctx, s.Parts, remote, req)
 	case !ops.IsForwarded(ctx):
 		return nil, ops.Invalidf("attach_only is reserved for calls between servers")
 	}
-	return attachDisk(ctx, s.Parts, there, req)
+	return attachDisk(ctx, s.Parts, remote, req)
 }
 
 // addDisk inspects, attaches and adopts a disk of the given remote server, or of this server if
 // remote is nil.
-func addDisk(ctx context.Context, p *ops.Parts, there *argonv1.Server, m *argonv1.AddDiskRequest) (*argonv1.AddDiskResponse, error) {
-	serverID := cmp.Or(there.GetMeta().GetId(), p.ServerID)
+func addDisk(ctx context.Context, p *ops.Parts, remote *argonv1.Server, m *argonv1.AddDiskRequest) (*argonv1.AddDiskResponse, error) {
+	serverID := cmp.Or(remote.GetMeta().GetId(), p.ServerID)
 	step := &argonv1.AddDiskRequest{Server: m.GetServer(), Path: m.GetPath(), Class: m.GetClass(), AttachOnly: true, DryRun: true}
-	disk, err := attachDisk(ctx, p, there, step)
+	disk, err := attachDisk(ctx, p, remote, step)
 	if err != nil {
 		return nil, err
 	}
@@ -62,7 +62,7 @@ func addDisk(ctx context.Context, p *ops.Parts, there *argonv1.Server, m *argonv
 		return disk, nil
 	}
 	step.DryRun = false
-	if disk, err = attachDisk(ctx, p, there, step); err != nil {
+	if disk, err = attachDisk(ctx, p, remote, step); err != nil {
 		return nil, err
 	}
 	if disk.Adoptions, err = adoptReplicas(ctx, p, serverID, disk); err != nil {
@@ -72,9 +72,9 @@ func addDisk(ctx context.Context, p *ops.Parts, there *argonv1.Server, m *argonv
 }
 
 // attachDisk inspects a disk and, unless the request is a dry run, attaches it.
-func attachDisk(ctx context.Context, p *ops.Parts, there *argonv1.Server, m *argonv1.AddDiskRequest) (*argonv1.AddDiskResponse, error) {
-	if there != nil {
-		servers, err := p.Peers.Servers(there.GetMeta().GetId())
+func attachDisk(ctx context.Context, p *ops.Parts, remote *argonv1.Server, m *argonv1.AddDiskRequest) (*argonv1.AddDiskResponse, error) {
+	if remote != nil {
+		servers, err := p.Peers.Servers(remote.GetMeta().GetId())
 		if err != nil {
 			return nil, err
 		}
@@ -98,7 +98,7 @@ func attachDisk(ctx context.Context, p *ops.Parts, there *argonv1.Server, m *arg
 	missing := record.Disk(own, res.GetDisk()).GetProblem()
 	_, err = p.Await(ctx, func(st *catalog.State) bool {
 		d := record.Disk(st.Servers.Get(p.ServerID), res.GetDisk())
-		return d != nil && (record.Works(d) || d.GetProblem() != missing)
+		return d != nil && (record.DiskHealthy(d) || d.GetProblem() != missing)
 	})
 	return res, err
 }
@@ -168,7 +168,7 @@ func (a adoption) checkOwner(disk *argonv1.AddDiskResponse) error {
 	}
 	owner := a.st.Servers.Get(label.GetServerId())
 	for _, d := range owner.GetDisks() {
-		if d.GetId() == label.GetId() && record.Works(d) && placement.Alive(a.st, label.GetServerId()) {
+		if d.GetId() == label.GetId() && record.DiskHealthy(d) && placement.Alive(a.st, label.GetServerId()) {
 			return fmt.Errorf("server %s still uses it as disk %s: disconnect it there, or stop that server", owner.GetMeta().GetName(), d.GetName())
 		}
 	}

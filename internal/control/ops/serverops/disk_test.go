@@ -7,7 +7,7 @@ import (
 )
 
 // Three 10 GiB volumes are evacuated from disk d1 of server a. Each disk reserves 5 GiB.
-func TestVolumesLeaveADiskTogether(t *testing.T) {
+func TestDiskEvacuationAccountsForAllVolumes(t *testing.T) {
 	for name, c := range map[string]struct {
 		here, there []uint64
 		another     bool // d2 is also being evacuated and has one more volume

@@ -100,7 +100,7 @@ func mayDrain(st *catalog.State, next *argonv1.Server) error {
 		return ops.Errorf(ops.ReasonUnsuitable, "%s is a witness and has nothing to drain", ops.Resource{Kind: "server", Name: name})
 	}
 	others := slices.ContainsFunc(ops.SortedRecords(&st.Servers), func(o *argonv1.Server) bool {
-		return o.GetMeta().GetId() != id && record.Runs(o)
+		return o.GetMeta().GetId() != id && record.AcceptsWorkloads(o)
 	})
 	if !others {
 		return ops.Errorf(ops.ReasonUnsuitable, "%s is the last server that accepts machines and replicas: activate or add another first", ops.Resource{Kind: "server", Name: name})
@@ -116,7 +116,7 @@ func mayDrain(st *catalog.State, next *argonv1.Server) error {
 		case v.GetRemoving():
 		case !driver.Of(v).Replication:
 			local = append(local, v.GetMeta().GetName())
-		case apiview.HasOnlyInSyncReplica(st, v, id) && !copyFits(after, v):
+		case apiview.HasOnlyInSyncReplica(st, v, id) && !replicaFits(after, v):
 			stuck = append(stuck, v.GetMeta().GetName())
 		}
 	}
@@ -165,12 +165,12 @@ func isLocal(volumes []string) string {
 }
 
 // replicaFits reports whether another server has, or could get, a replica of a volume.
-func copyFits(st *catalog.State, v *argonv1.Volume) bool {
+func replicaFits(st *catalog.State, v *argonv1.Volume) bool {
 	for _, r := range v.GetReplicas() {
 		if s := st.Servers.Get(r.GetServerId()); s != nil && s.GetDrain() == nil && !record.BeingRemoved(r) && placement.Alive(st, r.GetServerId()) {
 			return true // This replica is being resynced.
 		}
 	}
-	found, _ := placement.PlaceReplicas(st, placement.More(st, v, 1))
+	found, _ := placement.PlaceReplicas(st, placement.AdditionalReplicas(st, v, 1))
 	return len(found) > 0
 }

@@ -12,12 +12,12 @@ import (
 
 // ReadLog streams a server's log, from local files or by forwarding the call.
 func (s Host) ReadLog(ctx context.Context, req *argonv1.ReadLogRequest, stream ops.Sender[argonv1.ReadLogResponse]) error {
-	there, err := s.elsewhere(ctx, req.GetServer())
+	remote, err := s.remoteServer(ctx, req.GetServer())
 	if err != nil {
 		return err
 	}
-	if there != nil {
-		return s.readThere(ctx, there, req, stream.Send)
+	if remote != nil {
+		return s.readRemoteLog(ctx, remote, req, stream.Send)
 	}
 	q := logfile.Query{Lines: int(req.GetLines()), Follow: req.GetFollow()}
 	if req.GetSince() != nil {
@@ -44,7 +44,7 @@ func (s Host) ReadLog(ctx context.Context, req *argonv1.ReadLogRequest, stream o
 }
 
 // remoteServer returns the named server, or nil if the name is empty or refers to this server.
-func (s Host) elsewhere(ctx context.Context, name string) (*argonv1.Server, error) {
+func (s Host) remoteServer(ctx context.Context, name string) (*argonv1.Server, error) {
 	if name == "" {
 		return nil, nil
 	}
@@ -56,14 +56,14 @@ func (s Host) elsewhere(ctx context.Context, name string) (*argonv1.Server, erro
 }
 
 // readRemoteLog relays another server's log.
-func (s Host) readThere(ctx context.Context, there *argonv1.Server, m *argonv1.ReadLogRequest, send func(*argonv1.ReadLogResponse) error) error {
+func (s Host) readRemoteLog(ctx context.Context, remote *argonv1.Server, m *argonv1.ReadLogRequest, send func(*argonv1.ReadLogResponse) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	p, err := ops.MemberParts(s.Local)
 	if err != nil {
 		return err
 	}
-	servers, err := p.Peers.Servers(there.GetMeta().GetId())
+	servers, err := p.Peers.Servers(remote.GetMeta().GetId())
 	if err == nil {
 		lines, opening := servers.ReadLog(ctx, m)
 		err = ops.CopyResponses(lines, opening, send)

@@ -84,7 +84,7 @@ func PlanServerRemoval(st *catalog.State, txn *catalog.Txn, req *argonv1.RemoveS
 	if err := ops.CheckRevision("server", server.GetMeta(), req); err != nil {
 		return err
 	}
-	if err := mayRemove(st, server, req.GetForce()); err != nil {
+	if err := checkRemovable(st, server, req.GetForce()); err != nil {
 		return err
 	}
 	// The removal is valid only if other servers remain. Concurrent removals conflict on the record
@@ -97,7 +97,7 @@ func PlanServerRemoval(st *catalog.State, txn *catalog.Txn, req *argonv1.RemoveS
 
 // checkRemovable returns an error if the server is still needed. With force, the workloads and data
 // of a server that is down are abandoned.
-func mayRemove(st *catalog.State, s *argonv1.Server, force bool) error {
+func checkRemovable(st *catalog.State, s *argonv1.Server, force bool) error {
 	id, name := s.GetMeta().GetId(), s.GetMeta().GetName()
 	alive := placement.Alive(st, id)
 	if st.Servers.Len() == 1 {

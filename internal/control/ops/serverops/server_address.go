@@ -36,7 +36,7 @@ func (s Servers) SetServer(ctx context.Context, req *argonv1.SetServerRequest) (
 	}
 	id := server.GetMeta().GetId()
 	if id == s.Parts.ServerID {
-		if err := s.readdress(ctx, req); err != nil {
+		if err := s.changeLocalAddress(ctx, req); err != nil {
 			return nil, ops.Errorf(ops.ReasonUnsuitable, "%s: %w", ops.Resource{Kind: "server", Name: name}, err)
 		}
 		return &argonv1.SetServerResponse{Server: apiview.Server(st, server)}, nil
@@ -59,7 +59,7 @@ func (s Servers) SetServer(ctx context.Context, req *argonv1.SetServerRequest) (
 }
 
 // changeLocalAddress changes the address or the data address of this server.
-func (s Servers) readdress(ctx context.Context, req *argonv1.SetServerRequest) error {
+func (s Servers) changeLocalAddress(ctx context.Context, req *argonv1.SetServerRequest) error {
 	switch data := req.GetDataAddress(); data {
 	case "":
 		return s.Local.Readdress(ctx, req.GetAddress())

@@ -22,16 +22,16 @@ func (s Servers) SetServerRoles(ctx context.Context, req *argonv1.SetServerRoles
 	}
 	for _, r := range roles {
 		if !ops.IsKnownEnum(r) {
-			return nil, ops.Invalidf("server %s: invalid role %s (want compute, store or vote)", name, record.Word(r))
+			return nil, ops.Invalidf("server %s: invalid role %s (want compute, store or vote)", name, record.FormatEnum(r))
 		}
-		words = append(words, record.Word(r))
+		words = append(words, record.FormatEnum(r))
 	}
 	view, err := s.changeServer(ctx, req, "server-roles", "roles set to "+strings.Join(words, ", "), func(st *catalog.State, server *argonv1.Server) error {
 		if server.GetWitness() {
 			return ops.Errorf(ops.ReasonUnsuitable, "%s is a witness and can only vote: remove it and rejoin it without --witness", ops.Resource{Kind: "server", Name: name})
 		}
 		record.SetRoles(server, roles)
-		return staysPossible(st, server)
+		return checkRolesCovered(st, server)
 	})
 	if err != nil {
 		return nil, err
@@ -42,15 +42,15 @@ func (s Servers) SetServerRoles(ctx context.Context, req *argonv1.SetServerRoles
 // checkRolesCovered returns an error if a role change would leave the cluster without a server for
 // some role, or take the store role from a server with local volumes. next is the server's record
 // after the change.
-func staysPossible(st *catalog.State, next *argonv1.Server) error {
+func checkRolesCovered(st *catalog.State, next *argonv1.Server) error {
 	after := st.Clone()
 	after.Servers.Put(next.GetMeta().GetId(), next)
 	for _, role := range []struct {
 		what string
 		has  func(*argonv1.Server) bool
 	}{
-		{"runs machines", record.Runs},
-		{"stores volumes", record.Keeps},
+		{"runs machines", record.AcceptsWorkloads},
+		{"stores volumes", record.AcceptsData},
 		{"votes", func(s *argonv1.Server) bool { return record.HasRole(s, record.RoleVote) }},
 	} {
 		if !slices.ContainsFunc(ops.SortedRecords(&after.Servers), role.has) {

@@ -56,7 +56,7 @@ func (b *Bundle) Add(name string, data []byte) error {
 
 // AddMissing lists an item as missing in the README, and returns the redacted entry.
 func (b *Bundle) AddMissing(item, reason string) string {
-	entry := item + ": " + string(logfile.WithoutKeys([]byte(strings.Join(strings.Fields(reason), " "))))
+	entry := item + ": " + string(logfile.Redact([]byte(strings.Join(strings.Fields(reason), " "))))
 	entry = strings.ToValidUTF8(entry, "?")
 	b.missing = append(b.missing, entry)
 	return entry

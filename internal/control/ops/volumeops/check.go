@@ -19,7 +19,7 @@ func RoundUpMiB(bytes uint64) uint64 { return (bytes + ops.MiB - 1) / ops.MiB * 
 
 // checkVolumeSize validates and returns the size of a volume. A size of zero defaults to the size
 // of the source, rounded up to 1 MiB.
-func checkVolumeSize(name string, size uint64, from origin) (uint64, error) {
+func checkVolumeSize(name string, size uint64, from cloneSource) (uint64, error) {
 	smallest := RoundUpMiB(from.size)
 	if size == 0 {
 		size = smallest
@@ -122,7 +122,7 @@ func DescribeOwner(m *argonv1.Machine) string {
 
 // replicaRank ranks the replicas of a volume on a server that has two of them. A replica with a
 // higher rank has more usable data.
-func promise(s *argonv1.Server, r *argonv1.Replica) uint64 {
+func replicaRank(s *argonv1.Server, r *argonv1.Replica) uint64 {
 	switch {
 	case r.GetState() == argonv1.ReplicaState_REPLICA_STATE_CREATING || record.BeingRemoved(r) || record.OnBadDisk(s, r):
 		return 0

@@ -15,10 +15,10 @@ import (
 )
 
 func TestCheckVolumeSize(t *testing.T) {
-	image := func(size uint64) origin { return origin{what: "image debian", size: size} }
+	image := func(size uint64) cloneSource { return cloneSource{what: "image debian", size: size} }
 	for name, c := range map[string]struct {
 		size  uint64
-		image origin
+		image cloneSource
 		want  uint64
 		says  string
 	}{
@@ -42,7 +42,7 @@ func TestCheckVolumeSize(t *testing.T) {
 	}
 }
 
-func TestPromotable(t *testing.T) {
+func TestFindPromotable(t *testing.T) {
 	base := func() (*catalog.State, *argonv1.PromoteReplicaRequest) {
 		st := catalog.NewState()
 		st.Servers.Put("A", &argonv1.Server{Meta: &argonv1.Meta{Id: "A", Name: "a"}, Roles: record.AllRoles()})
@@ -74,7 +74,7 @@ func TestPromotable(t *testing.T) {
 		t.Run(says, func(t *testing.T) {
 			st, req := base()
 			c.change(st, req)
-			v, r, err := promotable(st.Relink(), req)
+			v, r, err := findPromotable(st.Relink(), req)
 			opstest.WantError(t, err, c.code, says)
 			if err == nil && (v != st.Volumes.Get("V") || r.GetId() != 1) {
 				t.Errorf("got replica %v of volume %v", r, v)
@@ -83,22 +83,22 @@ func TestPromotable(t *testing.T) {
 	}
 }
 
-func TestWhatIsLost(t *testing.T) {
+func TestDescribeLoss(t *testing.T) {
 	v := &argonv1.Volume{Epoch: 5}
 	r := &argonv1.Replica{State: opstest.InSync, Incarnation: 7}
 	for says, c := range map[string]struct {
 		r     *argonv1.Replica
-		facts ops.ReplicaFacts
+		facts ops.ReplicaState
 	}{
-		"nothing":            {r, ops.ReplicaFacts{Incarnation: 7, Sealed: 5}},
-		"not flushed":        {r, ops.ReplicaFacts{Incarnation: 8, Sealed: 5}},
-		"everything written": {&argonv1.Replica{State: argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC, Reason: "its disk failed"}, ops.ReplicaFacts{Incarnation: 7, Sealed: 5}},
+		"nothing":            {r, ops.ReplicaState{Incarnation: 7, Sealed: 5}},
+		"not flushed":        {r, ops.ReplicaState{Incarnation: 8, Sealed: 5}},
+		"everything written": {&argonv1.Replica{State: argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC, Reason: "its disk failed"}, ops.ReplicaState{Incarnation: 7, Sealed: 5}},
 	} {
-		if got := whatIsLost(v, c.r, c.facts); !strings.Contains(got, says) {
+		if got := describeLoss(v, c.r, c.facts); !strings.Contains(got, says) {
 			t.Errorf("got %q, want %q", got, says)
 		}
 	}
-	if got := whatIsLost(v, proto.CloneOf(r), ops.ReplicaFacts{Incarnation: 7, Sealed: 9}); strings.Contains(got, "nothing") {
+	if got := describeLoss(v, proto.CloneOf(r), ops.ReplicaState{Incarnation: 7, Sealed: 9}); strings.Contains(got, "nothing") {
 		t.Errorf("with a stale catalog: got %q, want a data loss", got)
 	}
 }

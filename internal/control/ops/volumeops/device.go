@@ -9,7 +9,7 @@ import (
 )
 
 // importQueueDepth is the maximum number of in-flight requests of an import.
-const atOnce = 8
+const importQueueDepth = 8
 
 // deviceWriter writes the records of a stream to a volume. Records do not overlap, so several are
 // in flight at a time. It is not safe for concurrent use.
@@ -23,8 +23,8 @@ type deviceWriter struct {
 }
 
 func newDeviceWriter(d volume.Device) *deviceWriter {
-	w := &deviceWriter{device: d, slots: make(chan []byte, atOnce)}
-	for range atOnce {
+	w := &deviceWriter{device: d, slots: make(chan []byte, importQueueDepth)}
+	for range importQueueDepth {
 		w.slots <- nil
 	}
 	return w
@@ -43,7 +43,7 @@ func (w *deviceWriter) put(r stream.Record) error {
 		req.Op, req.Data = volume.OpWrite, buf
 	}
 	w.submit(req, func() {
-		if req.Kept {
+		if req.Retained {
 			buf = nil
 		}
 		w.slots <- buf

@@ -65,7 +65,7 @@ func (s Volumes) ExportVolume(ctx context.Context, req *argonv1.ExportVolumeRequ
 }
 
 // exportPlan describes the source and format of an export.
-type toExport struct {
+type exportPlan struct {
 	volume         *argonv1.Volume
 	snapshot, base *argonv1.Snapshot // base is nil for a full export
 	cluster        string
@@ -74,28 +74,28 @@ type toExport struct {
 	servers []string
 }
 
-func planExport(ctx context.Context, p *ops.Parts, m *argonv1.ExportVolumeRequest) (toExport, error) {
+func planExport(ctx context.Context, p *ops.Parts, m *argonv1.ExportVolumeRequest) (exportPlan, error) {
 	st, err := p.CurrentState(ctx)
 	if err != nil {
-		return toExport{}, err
+		return exportPlan{}, err
 	}
 	v, s, err := findSnapshot(st, m.GetVolume(), m.GetSnapshot())
 	if err != nil {
-		return toExport{}, err
+		return exportPlan{}, err
 	}
-	if err := usableSnapshot(v, s); err != nil {
-		return toExport{}, err
+	if err := checkSnapshotUsable(v, s); err != nil {
+		return exportPlan{}, err
 	}
-	what := toExport{volume: v, snapshot: s, cluster: st.Cluster.GetId(), format: m.GetFormat()}
+	what := exportPlan{volume: v, snapshot: s, cluster: st.Cluster.GetId(), format: m.GetFormat()}
 	if m.GetSince() != "" {
 		if _, what.base, err = findSnapshot(st, m.GetVolume(), m.GetSince()); err != nil {
-			return toExport{}, err
+			return exportPlan{}, err
 		}
-		if err := usableSnapshot(v, what.base); err != nil {
-			return toExport{}, err
+		if err := checkSnapshotUsable(v, what.base); err != nil {
+			return exportPlan{}, err
 		}
 		if what.base.GetId() >= s.GetId() {
-			return toExport{}, ops.Invalidf("volume %s: snapshot %s was not taken before snapshot %s", m.GetVolume(), m.GetSince(), s.GetName())
+			return exportPlan{}, ops.Invalidf("volume %s: snapshot %s was not taken before snapshot %s", m.GetVolume(), m.GetSince(), s.GetName())
 		}
 	}
 	var away []string
@@ -107,13 +107,13 @@ func planExport(ctx context.Context, p *ops.Parts, m *argonv1.ExportVolumeReques
 		}
 	}
 	if len(what.servers) == 0 {
-		return toExport{}, ops.Errorf(ops.ReasonUnavailable, "%s is only on server %s, which is down: start it", ops.Resource{Kind: "snapshot", Name: m.GetVolume() + "/" + s.GetName()}, strings.Join(away, ", "))
+		return exportPlan{}, ops.Errorf(ops.ReasonUnavailable, "%s is only on server %s, which is down: start it", ops.Resource{Kind: "snapshot", Name: m.GetVolume() + "/" + s.GetName()}, strings.Join(away, ", "))
 	}
 	return what, nil
 }
 
 // header returns the stream header for the export.
-func (e toExport) header() stream.Header {
+func (e exportPlan) header() stream.Header {
 	h := stream.Header{
 		ClusterID: e.cluster, VolumeID: e.volume.GetMeta().GetId(), VolumeName: e.volume.GetMeta().GetName(),
 		Size: int64(e.snapshot.GetSizeBytes()), Taken: e.snapshot.GetCreated().GetSeconds(), Snapshot: pointOf(e.snapshot),
@@ -129,9 +129,9 @@ func pointOf(s *argonv1.Snapshot) stream.Point {
 }
 
 // openSnapshot opens the snapshot on the best local replica that has it.
-func openSnapshot(p *ops.Parts, e toExport) (ops.SnapshotView, error) {
+func openSnapshot(p *ops.Parts, e exportPlan) (ops.SnapshotView, error) {
 	own := p.View.State().Servers.Get(p.ServerID)
-	better := func(a, b *argonv1.Replica) int { return cmp.Compare(promise(own, b), promise(own, a)) }
+	better := func(a, b *argonv1.Replica) int { return cmp.Compare(replicaRank(own, b), replicaRank(own, a)) }
 	for _, r := range slices.SortedFunc(slices.Values(e.volume.GetReplicas()), better) {
 		if r.GetServerId() == p.ServerID && slices.Contains(e.snapshot.GetReplicaIds(), r.GetId()) {
 			view, err := p.Volumes.OpenSnapshot(e.volume.GetMeta().GetId(), r.GetId(), e.snapshot.GetId())
@@ -145,7 +145,7 @@ func openSnapshot(p *ops.Parts, e toExport) (ops.SnapshotView, error) {
 }
 
 // export streams the snapshot from a local replica.
-func export(ctx context.Context, p *ops.Parts, e toExport, to exportStream) error {
+func export(ctx context.Context, p *ops.Parts, e exportPlan, to exportStream) error {
 	view, err := openSnapshot(p, e)
 	if err != nil {
 		return err
@@ -158,7 +158,7 @@ func export(ctx context.Context, p *ops.Parts, e toExport, to exportStream) erro
 	if err != nil {
 		return err
 	}
-	tell := &exportProgress{to: to}
+	progress := &exportProgress{to: to}
 	switch e.format {
 	case formatRaw:
 		out := &rawSink{to: to}
@@ -167,13 +167,13 @@ func export(ctx context.Context, p *ops.Parts, e toExport, to exportStream) erro
 		}
 		return out.skip(h.Size)
 	case formatQCOW2:
-		return exportQCOW2(ctx, p, view, h.Size, to, tell)
+		return exportQCOW2(ctx, p, view, h.Size, to, progress)
 	}
 	w, err := stream.NewWriter(dataWriter{to}, h)
 	if err != nil {
 		return err
 	}
-	err = stream.Walk(ctx, view, h.Size, h.Base.Generation, w, func(done int64) { tell.show("exporting", done, h.Size) })
+	err = stream.Walk(ctx, view, h.Size, h.Base.Generation, w, func(done int64) { progress.report("exporting", done, h.Size) })
 	if err != nil {
 		return err
 	}
@@ -182,11 +182,11 @@ func export(ctx context.Context, p *ops.Parts, e toExport, to exportStream) erro
 
 // exportQCOW2 builds the qcow2 file locally before sending it, because the format is not written
 // sequentially.
-func exportQCOW2(ctx context.Context, p *ops.Parts, view ops.SnapshotView, size int64, to exportStream, tell *exportProgress) error {
+func exportQCOW2(ctx context.Context, p *ops.Parts, view ops.SnapshotView, size int64, to exportStream, progress *exportProgress) error {
 	fill := func(f *os.File) error {
-		return stream.Walk(ctx, view, size, 0, fileSink{f}, func(done int64) { tell.show("reading", done, size) })
+		return stream.Walk(ctx, view, size, 0, fileSink{f}, func(done int64) { progress.report("reading", done, size) })
 	}
-	f, err := p.Images.QCOW2(ctx, size, fill, func(g image.Progress) { tell.show(g.Phase, g.Done, g.Total) })
+	f, err := p.Images.QCOW2(ctx, size, fill, func(g image.Progress) { progress.report(g.Phase, g.Done, g.Total) })
 	if err != nil {
 		return err
 	}
@@ -274,7 +274,7 @@ type exportProgress struct {
 	phase string
 }
 
-func (e *exportProgress) show(phase string, done, total int64) {
+func (e *exportProgress) report(phase string, done, total int64) {
 	if e.phase == phase && time.Since(e.last) < ops.ProgressInterval {
 		return
 	}
@@ -286,7 +286,7 @@ func (e *exportProgress) show(phase string, done, total int64) {
 
 // modifiedBetween reports whether a volume was written to between two snapshots. It asks another
 // server if this one does not have the data.
-func differs(ctx context.Context, p *ops.Parts, volume, since, until string) (bool, error) {
+func modifiedBetween(ctx context.Context, p *ops.Parts, volume, since, until string) (bool, error) {
 	m := &argonv1.ExportVolumeRequest{Volume: volume, Snapshot: until, Since: since, Format: formatStream}
 	what, err := planExport(ctx, p, m)
 	if err != nil {
@@ -299,8 +299,8 @@ func differs(ctx context.Context, p *ops.Parts, volume, since, until string) (bo
 		}
 		defer view.Close()
 		h := what.header()
-		err = stream.Walk(ctx, view, h.Size, h.Base.Generation, tripwire{}, func(int64) {})
-		return errors.Is(err, errTouched), ignore(err, errTouched)
+		err = stream.Walk(ctx, view, h.Size, h.Base.Generation, changeDetector{}, func(int64) {})
+		return errors.Is(err, errModified), ignoreError(err, errModified)
 	}
 	volumes, err := p.Peers.Volumes(what.servers[0])
 	if err != nil {
@@ -313,22 +313,22 @@ func differs(ctx context.Context, p *ops.Parts, volume, since, until string) (bo
 		return false, err
 	}
 	defer there.Close()
-	r, err := stream.NewReader(&exportReader{there: there})
+	r, err := stream.NewReader(&exportReader{responses: there})
 	if err == nil {
 		_, err = r.Next()
 	}
-	return err == nil, ignore(err, io.EOF)
+	return err == nil, ignoreError(err, io.EOF)
 }
 
-var errTouched = errors.New("volume was modified")
+var errModified = errors.New("volume was modified")
 
 // changeDetector is a sink that aborts a walk at the first changed extent.
-type tripwire struct{}
+type changeDetector struct{}
 
-func (tripwire) Data(int64, []byte) error { return errTouched }
-func (tripwire) Zeros(_, n int64) error   { return errTouched }
+func (changeDetector) Data(int64, []byte) error { return errModified }
+func (changeDetector) Zeros(_, n int64) error   { return errModified }
 
-func ignore(err, expected error) error {
+func ignoreError(err, expected error) error {
 	if errors.Is(err, expected) {
 		return nil
 	}
@@ -337,19 +337,19 @@ func ignore(err, expected error) error {
 
 // exportReader reads the data of another server's export.
 type exportReader struct {
-	there ops.PeerResponses[argonv1.ExportVolumeResponse]
-	rest  []byte
+	responses ops.PeerResponses[argonv1.ExportVolumeResponse]
+	rest      []byte
 }
 
 func (r *exportReader) Read(p []byte) (int, error) {
 	for len(r.rest) == 0 {
-		if !r.there.Receive() {
-			if err := r.there.Err(); err != nil {
+		if !r.responses.Receive() {
+			if err := r.responses.Err(); err != nil {
 				return 0, err
 			}
 			return 0, io.EOF
 		}
-		r.rest = r.there.Msg().GetData()
+		r.rest = r.responses.Msg().GetData()
 	}
 	n := copy(p, r.rest)
 	r.rest = r.rest[n:]

@@ -49,7 +49,7 @@ func (s Volumes) ImportVolume(ctx context.Context, from importVolumeStream) erro
 	if st.Servers.Get(s.Parts.ServerID).GetWitness() {
 		return ops.Errorf(ops.ReasonUnsuitable, "%s is a witness and stores no data: import on another server", ops.Resource{Kind: "server", Name: ops.ServerName(st, s.Parts.ServerID)})
 	}
-	i := &importing{Parts: s.Parts, freezer: s.Freezer, header: header, tell: ops.ThrottleProgress(func(g image.Progress) error {
+	i := &importer{Parts: s.Parts, freezer: s.Freezer, header: header, progress: ops.ThrottleProgress(func(g image.Progress) error {
 		return from.Send(&argonv1.ImportVolumeResponse{Progress: &argonv1.Progress{Phase: g.Phase, DoneBytes: uint64(g.Done), TotalBytes: uint64(g.Total)}})
 	})}
 	data := bufio.NewReaderSize(&ops.UploadReader[argonv1.ImportVolumeRequest_Header, *argonv1.ImportVolumeRequest]{Receive: from.Receive}, 64<<10)
@@ -58,13 +58,13 @@ func (s Volumes) ImportVolume(ctx context.Context, from importVolumeStream) erro
 		return err
 	}
 	var v *argonv1.Volume
-	if header.GetFormat() == formatStream || header.GetFormat() == "" && stream.Looks(head) {
-		v, err = i.stream(ctx, data)
+	if header.GetFormat() == formatStream || header.GetFormat() == "" && stream.HasMagic(head) {
+		v, err = i.importStream(ctx, data)
 	} else {
-		v, err = i.image(ctx, data)
+		v, err = i.importImage(ctx, data)
 	}
 	if err != nil {
-		return about("volume "+header.GetName(), err)
+		return prefixError("volume "+header.GetName(), err)
 	}
 	if st, err = s.Parts.CurrentState(ctx); err != nil {
 		return err
@@ -73,12 +73,12 @@ func (s Volumes) ImportVolume(ctx context.Context, from importVolumeStream) erro
 	if now := st.Volumes.Get(v.GetMeta().GetId()); now != nil {
 		res.Volume, res.Warnings = apiview.Volume(st, now), MissingReplicaWarnings(st, now)
 	}
-	s.Parts.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "volume", v.GetMeta().GetId(), header.GetName(), "volume-imported", i.said)
+	s.Parts.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "volume", v.GetMeta().GetId(), header.GetName(), "volume-imported", i.summary)
 	return from.Send(res)
 }
 
 // prefixError prefixes the message of err with its subject, preserving the reason code.
-func about(what string, err error) error {
+func prefixError(what string, err error) error {
 	var coded *ops.Error
 	if errors.As(err, &coded) {
 		return ops.WithMessage(coded, fmt.Sprintf("%s: %s", what, coded.Error()))
@@ -87,23 +87,23 @@ func about(what string, err error) error {
 }
 
 // importer holds the state of one import.
-type importing struct {
+type importer struct {
 	*ops.Parts
-	freezer *Freezer
-	header  *argonv1.ImportVolumeRequest_Header
-	tell    func(image.Progress)
+	freezer  *Freezer
+	header   *argonv1.ImportVolumeRequest_Header
+	progress func(image.Progress)
 	// summary describes the import for the event log.
-	said string
+	summary string
 }
 
 // importImage creates a volume from a disk image.
-func (i *importing) image(ctx context.Context, data io.Reader) (*argonv1.Volume, error) {
-	if err := i.nameIsFree(ctx); err != nil {
+func (i *importer) importImage(ctx context.Context, data io.Reader) (*argonv1.Volume, error) {
+	if err := i.checkNameAvailable(ctx); err != nil {
 		return nil, err
 	}
 	given, err := i.Images.Receive(ctx, image.Request{
 		Data: data, Format: image.Format(i.header.GetFormat()), Size: int64(i.header.GetSizeBytes()),
-	}, i.tell)
+	}, i.progress)
 	if err != nil {
 		return nil, err
 	}
@@ -112,12 +112,12 @@ func (i *importing) image(ctx context.Context, data io.Reader) (*argonv1.Volume,
 	if len(disks) != 1 {
 		return nil, ops.Invalidf("file contains %d disks (want exactly 1)", len(disks))
 	}
-	i.said = "imported from a " + string(given.Format) + " file"
+	i.summary = "imported from a " + string(given.Format) + " file"
 	size := RoundUpMiB(uint64(disks[0]))
-	return i.fill(ctx, size, func(ctx context.Context, c ops.Connection) error { return given.Fill(ctx, c.URI(), i.tell) })
+	return i.createAndFill(ctx, size, func(ctx context.Context, c ops.Connection) error { return given.Fill(ctx, c.URI(), i.progress) })
 }
 
-func (i *importing) nameIsFree(ctx context.Context) error {
+func (i *importer) checkNameAvailable(ctx context.Context) error {
 	st, err := i.CurrentState(ctx)
 	if err != nil {
 		return err
@@ -130,7 +130,7 @@ func (i *importing) nameIsFree(ctx context.Context) error {
 
 // createAndFill creates a volume and calls write to fill it. The volume is unavailable to other
 // users until then, and is removed on failure.
-func (i *importing) fill(ctx context.Context, size uint64, write func(context.Context, ops.Connection) error) (*argonv1.Volume, error) {
+func (i *importer) createAndFill(ctx context.Context, size uint64, write func(context.Context, ops.Connection) error) (*argonv1.Volume, error) {
 	run, err := CurrentDaemonRun(ctx, i.Parts)
 	if err != nil {
 		return nil, err
@@ -151,7 +151,7 @@ func (i *importing) fill(ctx context.Context, size uint64, write func(context.Co
 		return st.Volumes.Get(id) == nil || ReplicasSettled(st, st.Volumes.Get(id))
 	})
 	if err == nil {
-		err = i.connected(ctx, id, write)
+		err = i.withConnection(ctx, id, write)
 	}
 	if err == nil {
 		v, err = i.Store.Volumes.Update(ctx, id, func(v *argonv1.Volume) error {
@@ -164,13 +164,13 @@ func (i *importing) fill(ctx context.Context, size uint64, write func(context.Co
 		})
 	}
 	if err != nil {
-		return nil, errors.Join(err, i.giveUp(ctx, id))
+		return nil, errors.Join(err, i.removePartial(ctx, id))
 	}
 	return v, nil
 }
 
 // withConnection calls write while the volume is attached to this server.
-func (i *importing) connected(ctx context.Context, id string, write func(context.Context, ops.Connection) error) error {
+func (i *importer) withConnection(ctx context.Context, id string, write func(context.Context, ops.Connection) error) error {
 	c, err := i.Volumes.Connect(ctx, id)
 	if err != nil {
 		return ops.Errorf(ops.ReasonInUse, "connect volume: %w", err)
@@ -194,13 +194,13 @@ func (i *importing) connected(ctx context.Context, id string, write func(context
 		}
 	}()
 	if err := write(ctx, c); err != nil {
-		return errors.Join(err, ignore(context.Cause(ctx), context.Canceled))
+		return errors.Join(err, ignoreError(context.Cause(ctx), context.Canceled))
 	}
 	return nil
 }
 
 // removePartial removes a volume whose import failed.
-func (i *importing) giveUp(ctx context.Context, id string) error {
+func (i *importer) removePartial(ctx context.Context, id string) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*ops.CatalogTimeout)
 	defer cancel()
 	err := i.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
@@ -217,13 +217,13 @@ func (i *importing) giveUp(ctx context.Context, id string) error {
 }
 
 // importStream receives and verifies a whole stream, and then applies it.
-func (i *importing) stream(ctx context.Context, data io.Reader) (*argonv1.Volume, error) {
+func (i *importer) importStream(ctx context.Context, data io.Reader) (*argonv1.Volume, error) {
 	spool, err := i.Images.Spool()
 	if err != nil {
 		return nil, err
 	}
 	defer spool.Close()
-	h, err := stream.Verify(&spooling{ctx: ctx, from: data, to: spool, total: int64(i.header.GetSizeBytes()), tell: i.tell})
+	h, err := stream.Verify(&spoolReader{ctx: ctx, from: data, to: spool, total: int64(i.header.GetSizeBytes()), progress: i.progress})
 	if err != nil {
 		if errors.Is(err, stream.ErrDamaged) || errors.Is(err, stream.ErrUnknown) {
 			return nil, ops.Invalidf("%w; nothing was changed", err)
@@ -235,22 +235,22 @@ func (i *importing) stream(ctx context.Context, data io.Reader) (*argonv1.Volume
 	}
 	apply := func(ctx context.Context, c ops.Connection) error { return i.apply(ctx, spool, c) }
 	if !h.Whole() {
-		return i.advance(ctx, h, apply)
+		return i.applyIncremental(ctx, h, apply)
 	}
-	if err := i.nameIsFree(ctx); err != nil {
+	if err := i.checkNameAvailable(ctx); err != nil {
 		return nil, err
 	}
-	i.said = fmt.Sprintf("imported from a stream of snapshot %s/%s", h.VolumeName, h.Snapshot.Name)
-	v, err := i.fill(ctx, (uint64(h.Size)+ops.MiB-1)/ops.MiB*ops.MiB, apply)
+	i.summary = fmt.Sprintf("imported from a stream of snapshot %s/%s", h.VolumeName, h.Snapshot.Name)
+	v, err := i.createAndFill(ctx, (uint64(h.Size)+ops.MiB-1)/ops.MiB*ops.MiB, apply)
 	if err != nil {
 		return nil, err
 	}
-	return v, i.mark(ctx, h)
+	return v, i.createBaseSnapshot(ctx, h)
 }
 
 // createBaseSnapshot snapshots the imported data as the base for a later incremental stream.
-func (i *importing) mark(ctx context.Context, h stream.Header) error {
-	ids, err := askForSnapshots(ctx, i.Parts, &argonv1.CreateSnapshotRequest{
+func (i *importer) createBaseSnapshot(ctx context.Context, h stream.Header) error {
+	ids, err := requestSnapshots(ctx, i.Parts, &argonv1.CreateSnapshotRequest{
 		Volume: i.header.GetName(), Name: h.Snapshot.Name, Labels: map[string]string{labelOrigin: originLabel(h.VolumeID, h.Snapshot)},
 	}, nil)
 	if err == nil {
@@ -275,7 +275,7 @@ func isOrigin(v *argonv1.Volume, s *argonv1.Snapshot, volumeID string, p stream.
 
 // applyIncremental applies an incremental stream. The stream's base must be the volume's newest
 // snapshot, and the volume must be unmodified since then.
-func (i *importing) advance(ctx context.Context, h stream.Header, apply func(context.Context, ops.Connection) error) (*argonv1.Volume, error) {
+func (i *importer) applyIncremental(ctx context.Context, h stream.Header, apply func(context.Context, ops.Connection) error) (*argonv1.Volume, error) {
 	name := i.header.GetName()
 	st, err := i.CurrentState(ctx)
 	if err != nil {
@@ -285,45 +285,45 @@ func (i *importing) advance(ctx context.Context, h stream.Header, apply func(con
 	if !ok {
 		return nil, ops.Errorf(ops.ReasonUnsuitable, "incremental stream is based on %s: import that snapshot first", ops.Resource{Kind: "snapshot", Name: h.VolumeName + "/" + h.Base.Name})
 	}
-	base, err := advanceable(st, v, h)
+	base, err := incrementalBase(st, v, h)
 	if err != nil {
 		return nil, err
 	}
 	if want := RoundUpMiB(uint64(h.Size)); want > v.GetSizeBytes() {
-		i.tell(image.Progress{Phase: "growing"})
+		i.progress(image.Progress{Phase: "growing"})
 		if err := i.grow(ctx, v, want); err != nil {
 			return nil, err
 		}
 	}
 	id := v.GetMeta().GetId()
-	begun := false
-	err = i.connected(ctx, id, func(ctx context.Context, c ops.Connection) error {
-		if err := i.unwritten(ctx, base); err != nil {
+	started := false
+	err = i.withConnection(ctx, id, func(ctx context.Context, c ops.Connection) error {
+		if err := i.checkUnmodified(ctx, base); err != nil {
 			return err
 		}
-		begun = true
+		started = true
 		return apply(ctx, c)
 	})
 	if err != nil {
-		if begun {
-			err = errors.Join(err, i.takeBack(ctx, id, base))
+		if started {
+			err = errors.Join(err, i.rollBack(ctx, id, base))
 		}
 		return nil, err
 	}
-	i.said = fmt.Sprintf("updated from snapshot %s to %s by an incremental stream", base.GetName(), h.Snapshot.Name)
-	return v, i.mark(ctx, h)
+	i.summary = fmt.Sprintf("updated from snapshot %s to %s by an incremental stream", base.GetName(), h.Snapshot.Name)
+	return v, i.createBaseSnapshot(ctx, h)
 }
 
 // incrementalBase checks that an incremental stream can be applied to the volume, and returns its
 // base snapshot.
-func advanceable(st *catalog.State, v *argonv1.Volume, h stream.Header) (*argonv1.Snapshot, error) {
+func incrementalBase(st *catalog.State, v *argonv1.Volume, h stream.Header) (*argonv1.Snapshot, error) {
 	if err := CheckIdle(st, v, "importing"); err != nil {
 		return nil, err
 	}
 	if err := CheckImportComplete(v); err != nil {
 		return nil, err
 	}
-	if err := served(st, v, "importing"); err != nil {
+	if err := checkAttachable(st, v, "importing"); err != nil {
 		return nil, err
 	}
 	var newest *argonv1.Snapshot
@@ -349,7 +349,7 @@ func CheckImportComplete(v *argonv1.Volume) error {
 	return nil
 }
 
-func (i *importing) grow(ctx context.Context, v *argonv1.Volume, size uint64) error {
+func (i *importer) grow(ctx context.Context, v *argonv1.Volume, size uint64) error {
 	id, err := changeVolume(ctx, i.Parts, ops.AnyRevision(v.GetMeta().GetName()), func(_ *catalog.State, v *argonv1.Volume) error {
 		v.DesiredSizeBytes = max(v.GetDesiredSizeBytes(), size)
 		return nil
@@ -364,14 +364,14 @@ func (i *importing) grow(ctx context.Context, v *argonv1.Volume, size uint64) er
 }
 
 // checkUnmodified returns an error if the volume was written to after the snapshot base.
-func (i *importing) unwritten(ctx context.Context, base *argonv1.Snapshot) error {
+func (i *importer) checkUnmodified(ctx context.Context, base *argonv1.Snapshot) error {
 	name := i.header.GetName()
 	now, remove, err := TemporarySnapshot(ctx, i.Parts, i.freezer, name, "", "import")
 	if err != nil {
 		return err
 	}
 	defer remove()
-	differs, err := differs(ctx, i.Parts, name, base.GetName(), now)
+	differs, err := modifiedBetween(ctx, i.Parts, name, base.GetName(), now)
 	if err != nil {
 		return err
 	}
@@ -383,7 +383,7 @@ func (i *importing) unwritten(ctx context.Context, base *argonv1.Snapshot) error
 }
 
 // rollBack undoes a partially applied stream.
-func (i *importing) takeBack(ctx context.Context, id string, base *argonv1.Snapshot) error {
+func (i *importer) rollBack(ctx context.Context, id string, base *argonv1.Snapshot) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*ops.CatalogTimeout)
 	defer cancel()
 	err := i.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
@@ -401,7 +401,7 @@ func (i *importing) takeBack(ctx context.Context, id string, base *argonv1.Snaps
 }
 
 // apply writes a verified stream to the volume.
-func (i *importing) apply(ctx context.Context, spool *image.Spool, c ops.Connection) error {
+func (i *importer) apply(ctx context.Context, spool *image.Spool, c ops.Connection) error {
 	if _, err := spool.Seek(0, io.SeekStart); err != nil {
 		return fmt.Errorf("rewind spool file: %w", err)
 	}
@@ -424,21 +424,21 @@ func (i *importing) apply(ctx context.Context, spool *image.Spool, c ops.Connect
 		if err != nil {
 			return errors.Join(err, w.wait())
 		}
-		i.tell(image.Progress{Phase: "applying", Done: rec.Off + rec.Len, Total: r.Header().Size})
+		i.progress(image.Progress{Phase: "applying", Done: rec.Off + rec.Len, Total: r.Header().Size})
 	}
 }
 
 // spoolReader copies the data that it reads to a spool file and reports progress.
-type spooling struct {
-	ctx   context.Context
-	from  io.Reader
-	to    io.Writer
-	done  int64
-	total int64
-	tell  func(image.Progress)
+type spoolReader struct {
+	ctx      context.Context
+	from     io.Reader
+	to       io.Writer
+	done     int64
+	total    int64
+	progress func(image.Progress)
 }
 
-func (s *spooling) Read(p []byte) (int, error) {
+func (s *spoolReader) Read(p []byte) (int, error) {
 	if err := s.ctx.Err(); err != nil {
 		return 0, err
 	}
@@ -448,7 +448,7 @@ func (s *spooling) Read(p []byte) (int, error) {
 			return 0, fmt.Errorf("write spool file: %w", werr)
 		}
 		s.done += int64(n)
-		s.tell(image.Progress{Phase: "receiving", Done: s.done, Total: s.total})
+		s.progress(image.Progress{Phase: "receiving", Done: s.done, Total: s.total})
 	}
 	return n, err
 }

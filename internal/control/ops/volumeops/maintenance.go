@@ -30,7 +30,7 @@ func (s Volumes) ResizeVolume(ctx context.Context, req *argonv1.ResizeVolumeRequ
 				return err
 			}
 			v.DesiredSizeBytes = size
-			return served(st, v, "growing")
+			return checkAttachable(st, v, "growing")
 		}
 		return nil
 	})
@@ -64,7 +64,7 @@ func checkGrowth(v *argonv1.Volume, size uint64) error {
 	if size < v.GetDesiredSizeBytes() {
 		return ops.Errorf(ops.ReasonBusy, "%s is already being resized to %s: specify at least that size", ops.Resource{Kind: "volume", Name: name}, humanize.IBytes(v.GetDesiredSizeBytes()))
 	}
-	_, err := checkVolumeSize(name, size, origin{})
+	_, err := checkVolumeSize(name, size, cloneSource{})
 	return err
 }
 
@@ -82,7 +82,7 @@ func CheckFileSizeLimit(st *catalog.State, v *argonv1.Volume, size uint64) error
 // FlattenVolume starts copying the base's data into a volume. It returns immediately, and the copy
 // continues in the background.
 func (s Volumes) FlattenVolume(ctx context.Context, req *argonv1.FlattenVolumeRequest) (*argonv1.FlattenVolumeResponse, error) {
-	view, err := s.wish(ctx, req, func(_ *catalog.State, v *argonv1.Volume) error {
+	view, err := s.updateVolume(ctx, req, func(_ *catalog.State, v *argonv1.Volume) error {
 		if v.GetBase() == nil {
 			return ops.Errorf(ops.ReasonUnsuitable, "%s has no base: it does not depend on an image or another volume", ops.Resource{Kind: "volume", Name: req.GetName()})
 		}
@@ -99,11 +99,11 @@ func (s Volumes) FlattenVolume(ctx context.Context, req *argonv1.FlattenVolumeRe
 // returns the number of that scrub.
 func (s Volumes) ScrubVolume(ctx context.Context, req *argonv1.ScrubVolumeRequest) (*argonv1.ScrubVolumeResponse, error) {
 	var number uint64
-	view, err := s.wish(ctx, req, func(st *catalog.State, v *argonv1.Volume) error {
+	view, err := s.updateVolume(ctx, req, func(st *catalog.State, v *argonv1.Volume) error {
 		if err := requireCapability(v, driver.Of(v).Scrub, "scrub"); err != nil {
 			return err
 		}
-		if err := served(st, v, "scrub"); err != nil {
+		if err := checkAttachable(st, v, "scrub"); err != nil {
 			return err
 		}
 		if v.GetScrub() == nil {
@@ -122,7 +122,7 @@ func (s Volumes) ScrubVolume(ctx context.Context, req *argonv1.ScrubVolumeReques
 }
 
 // updateVolume changes a volume's record and returns the updated view.
-func (s Volumes) wish(ctx context.Context, req ops.RecordRequest, change func(*catalog.State, *argonv1.Volume) error) (*argonv1.VolumeView, error) {
+func (s Volumes) updateVolume(ctx context.Context, req ops.RecordRequest, change func(*catalog.State, *argonv1.Volume) error) (*argonv1.VolumeView, error) {
 	id, err := changeVolume(ctx, s.Parts, req, change)
 	if err != nil {
 		return nil, err

@@ -45,7 +45,7 @@ func recordReplicas(v *argonv1.Volume, replicas uint32) error {
 func replicaWarnings(st *catalog.State, v *argonv1.Volume) []string {
 	servers := 0
 	for s := range st.Servers.Values() {
-		if record.Keeps(s) {
+		if record.AcceptsData(s) {
 			servers++
 		}
 	}
@@ -115,7 +115,7 @@ func SetAppReplicas(st *catalog.State, txn *catalog.Txn, old, next *argonv1.App)
 // appVolumesOf returns the existing volumes that an app's instances have for one entry of its spec.
 func appVolumesOf(st *catalog.State, g *argonv1.App, entry *argonv1.AppVolume) (found []*argonv1.Volume) {
 	last := cmp.Or(g.GetSpec().GetInstances(), 1)
-	for m := range st.CopiesOf(g.GetMeta().GetId()) {
+	for m := range st.InstancesOf(g.GetMeta().GetId()) {
 		last = max(last, m.GetInstanceOf().GetNumber())
 	}
 	for n := range last {

@@ -30,7 +30,7 @@ const (
 	// snapshotTimeout bounds how long a call waits for its snapshot.
 	snapshotTimeout = 2 * time.Minute
 
-	beingTaken = argonv1.SnapshotState_SNAPSHOT_STATE_CREATING
+	snapshotCreating = argonv1.SnapshotState_SNAPSHOT_STATE_CREATING
 )
 
 // Snapshots implements the operations on snapshots.
@@ -64,7 +64,7 @@ func snapshotOf(v *argonv1.Volume, name string) *argonv1.Snapshot {
 }
 
 // checkSnapshotUsable returns an error if s cannot be cloned or rolled back to.
-func usableSnapshot(v *argonv1.Volume, s *argonv1.Snapshot) error {
+func checkSnapshotUsable(v *argonv1.Volume, s *argonv1.Snapshot) error {
 	name := v.GetMeta().GetName() + "/" + s.GetName()
 	switch {
 	case v.GetRemoving():
@@ -79,7 +79,7 @@ func usableSnapshot(v *argonv1.Volume, s *argonv1.Snapshot) error {
 
 // targetVolumes returns the named volume, or all volumes of the named machine. If txn is not nil,
 // the machine is added to it so that its disks cannot change before the commit.
-func subjects(st *catalog.State, txn *catalog.Txn, volume, machine string) ([]*argonv1.Volume, error) {
+func targetVolumes(st *catalog.State, txn *catalog.Txn, volume, machine string) ([]*argonv1.Volume, error) {
 	if (volume == "") == (machine == "") {
 		return nil, ops.Invalidf("specify either a volume or a machine")
 	}
@@ -150,11 +150,11 @@ func checkSnapshot(m *argonv1.CreateSnapshotRequest) error {
 
 // requestSnapshots atomically records a pending snapshot for each volume in the request. It returns
 // the snapshot IDs by volume ID. The snapshots are temporary unless run is nil.
-func askForSnapshots(ctx context.Context, p *ops.Parts, m *argonv1.CreateSnapshotRequest, run *argonv1.DaemonRun) (map[string]uint32, error) {
+func requestSnapshots(ctx context.Context, p *ops.Parts, m *argonv1.CreateSnapshotRequest, run *argonv1.DaemonRun) (map[string]uint32, error) {
 	ids := map[string]uint32{}
 	err := p.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		clear(ids)
-		volumes, err := subjects(st, txn, m.GetVolume(), m.GetMachine())
+		volumes, err := targetVolumes(st, txn, m.GetVolume(), m.GetMachine())
 		if err != nil {
 			return err
 		}
@@ -169,7 +169,7 @@ func askForSnapshots(ctx context.Context, p *ops.Parts, m *argonv1.CreateSnapsho
 			v = proto.CloneOf(v)
 			v.NextSnapshotId = max(v.GetNextSnapshotId(), 1)
 			snapshot := &argonv1.Snapshot{
-				Id: v.GetNextSnapshotId(), Name: m.GetName(), State: beingTaken, SizeBytes: v.GetSizeBytes(),
+				Id: v.GetNextSnapshotId(), Name: m.GetName(), State: snapshotCreating, SizeBytes: v.GetSizeBytes(),
 				Created: timestamppb.New(p.Now()), Labels: m.GetLabels(),
 				Consistency: argonv1.SnapshotConsistency_SNAPSHOT_CONSISTENCY_CRASH, TemporaryFor: run,
 			}
@@ -195,7 +195,7 @@ func CheckSnapshotPossible(st *catalog.State, v *argonv1.Volume, name string) er
 	if snapshotOf(v, name) != nil {
 		return ops.Errorf(ops.ReasonExists, "%s already has a snapshot named %s: choose another name", ops.Resource{Kind: "volume", Name: volume}, name)
 	}
-	if err := served(st, v, "snapshot "+name); err != nil {
+	if err := checkAttachable(st, v, "snapshot "+name); err != nil {
 		return err
 	}
 	switch {
@@ -209,13 +209,13 @@ func CheckSnapshotPossible(st *catalog.State, v *argonv1.Volume, name string) er
 }
 
 // checkAttachable returns an error if no server could attach the volume now.
-func served(st *catalog.State, v *argonv1.Volume, what string) error {
+func checkAttachable(st *catalog.State, v *argonv1.Volume, what string) error {
 	health, advice := apiview.VolumeHealth(st, v)
 	switch health {
 	case argonv1.VolumeHealth_VOLUME_HEALTH_REMOVING:
 		return ops.Errorf(ops.ReasonBeingRemoved, "%s: %s is being removed", what, ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()})
 	case argonv1.VolumeHealth_VOLUME_HEALTH_UNAVAILABLE, argonv1.VolumeHealth_VOLUME_HEALTH_CREATING:
-		return ops.Errorf(ops.ReasonUnsuitable, "%s: %s is %s: %s", what, ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()}, record.Word(health), advice)
+		return ops.Errorf(ops.ReasonUnsuitable, "%s: %s is %s: %s", what, ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()}, record.FormatEnum(health), advice)
 	}
 	if !ReplicasSettled(st, v) && v.GetEpoch() == 0 {
 		return ops.Errorf(ops.ReasonBusy, "%s: %s is still being created: try again", what, ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()})
@@ -230,7 +230,7 @@ func awaitSnapshots(ctx context.Context, p *ops.Parts, ids map[string]uint32, na
 	waits := ""
 	st, err := p.Await(bounded, func(st *catalog.State) bool {
 		for id, snapshot := range ids {
-			if record.Snapshot(st.Volumes.Get(id), snapshot).GetState() == beingTaken {
+			if record.Snapshot(st.Volumes.Get(id), snapshot).GetState() == snapshotCreating {
 				waits = st.Volumes.Get(id).GetMeta().GetName()
 				return false
 			}
@@ -251,20 +251,20 @@ func (s Snapshots) ListSnapshots(ctx context.Context, req *argonv1.ListSnapshots
 	}
 	volumes := ops.ByNames(&st.Volumes, "")
 	if m := req; m.GetVolume() != "" || m.GetMachine() != "" {
-		of, err := subjects(st, nil, m.GetVolume(), m.GetMachine())
+		of, err := targetVolumes(st, nil, m.GetVolume(), m.GetMachine())
 		if err != nil {
 			return nil, err
 		}
 		volumes = ops.FromSlice(of, func(v *argonv1.Volume) string { return v.GetMeta().GetName() })
 	}
-	list, next, err := ops.Page(req, snapshotsOf(volumes), func(s ofVolume) bool {
+	list, next, err := ops.Page(req, snapshotsOf(volumes), func(s volumeSnapshot) bool {
 		return strings.HasPrefix(s.GetName(), req.GetNamePrefix()) && ops.HasLabels(s.GetLabels(), req.GetLabels())
 	})
 	if err != nil {
 		return nil, err
 	}
 	return &argonv1.ListSnapshotsResponse{
-		Snapshots: ops.MapViews(st, list, func(st *catalog.State, s ofVolume) *argonv1.SnapshotView {
+		Snapshots: ops.MapViews(st, list, func(st *catalog.State, s volumeSnapshot) *argonv1.SnapshotView {
 			return snapshotView(st, s.volume, s.Snapshot)
 		}),
 		NextPageToken: next,
@@ -272,19 +272,19 @@ func (s Snapshots) ListSnapshots(ctx context.Context, req *argonv1.ListSnapshots
 }
 
 // volumeSnapshot pairs a snapshot with its volume.
-type ofVolume struct {
+type volumeSnapshot struct {
 	*argonv1.Snapshot
 	volume *argonv1.Volume
 }
 
 // snapshotsOf adapts a paged iterator over volumes to one over their snapshots.
-func snapshotsOf(volumes func(string) iter.Seq2[string, *argonv1.Volume]) func(string) iter.Seq2[string, ofVolume] {
-	return func(from string) iter.Seq2[string, ofVolume] {
+func snapshotsOf(volumes func(string) iter.Seq2[string, *argonv1.Volume]) func(string) iter.Seq2[string, volumeSnapshot] {
+	return func(from string) iter.Seq2[string, volumeSnapshot] {
 		first, _, _ := strings.Cut(from, "\x00")
-		return func(yield func(string, ofVolume) bool) {
+		return func(yield func(string, volumeSnapshot) bool) {
 			for name, v := range volumes(first) {
 				for _, s := range v.GetSnapshots() {
-					if !yield(fmt.Sprintf("%s\x00%010d", name, s.GetId()), ofVolume{s, v}) {
+					if !yield(fmt.Sprintf("%s\x00%010d", name, s.GetId()), volumeSnapshot{s, v}) {
 						return
 					}
 				}
@@ -322,7 +322,7 @@ func (s Snapshots) RemoveSnapshot(ctx context.Context, req *argonv1.RemoveSnapsh
 	res := &argonv1.RemoveSnapshotResponse{}
 	err := s.Parts.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		res.WaitsFor = nil
-		volumes, err := withSnapshot(st, txn, req.GetVolume(), req.GetMachine(), req.GetName())
+		volumes, err := volumesWithSnapshot(st, txn, req.GetVolume(), req.GetMachine(), req.GetName())
 		if err != nil {
 			return err
 		}
@@ -344,8 +344,8 @@ func (s Snapshots) RemoveSnapshot(ctx context.Context, req *argonv1.RemoveSnapsh
 
 // volumesWithSnapshot is like targetVolumes, but omits a machine's volumes that do not have the
 // snapshot.
-func withSnapshot(st *catalog.State, txn *catalog.Txn, volume, machine, name string) ([]*argonv1.Volume, error) {
-	volumes, err := subjects(st, txn, volume, machine)
+func volumesWithSnapshot(st *catalog.State, txn *catalog.Txn, volume, machine, name string) ([]*argonv1.Volume, error) {
+	volumes, err := targetVolumes(st, txn, volume, machine)
 	if err != nil {
 		return nil, err
 	}
@@ -412,7 +412,7 @@ func (s Snapshots) RollBack(ctx context.Context, req *argonv1.RollBackRequest) (
 	var ids []string
 	st, err := s.Parts.UpdateAndRead(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		ids = nil
-		volumes, err := subjects(st, txn, req.GetVolume(), req.GetMachine())
+		volumes, err := targetVolumes(st, txn, req.GetVolume(), req.GetMachine())
 		if err != nil {
 			return err
 		}
@@ -447,13 +447,13 @@ func planRollback(ctx context.Context, p *ops.Parts, st *catalog.State, txn *cat
 		return err
 	}
 	what := "roll back to snapshot " + name
-	if err := usableSnapshot(v, s); err != nil {
+	if err := checkSnapshotUsable(v, s); err != nil {
 		return err
 	}
 	if err := CheckIdle(st, v, what); err != nil {
 		return err
 	}
-	if err := served(st, v, what); err != nil {
+	if err := checkAttachable(st, v, what); err != nil {
 		return err
 	}
 	if to := v.GetRollbackTo(); to != 0 {

@@ -28,7 +28,7 @@ type snapshotSet struct {
 // to have outlasted it. An interruption therefore never overstates the consistency.
 func takeSnapshots(ctx context.Context, p *ops.Parts, freezer *Freezer, req *argonv1.CreateSnapshotRequest, run *argonv1.DaemonRun) (set snapshotSet, err error) {
 	take := func() (err error) {
-		if set.ids, err = askForSnapshots(ctx, p, req, run); err == nil {
+		if set.ids, err = requestSnapshots(ctx, p, req, run); err == nil {
 			set.state, err = awaitSnapshots(ctx, p, set.ids, req.GetName())
 		}
 		return err
@@ -42,16 +42,16 @@ func takeSnapshots(ctx context.Context, p *ops.Parts, freezer *Freezer, req *arg
 		err = take()
 		return set, err
 	}
-	notQuiet, err := freezer.WithFrozen(ctx, p, m, take)
+	freezeErr, err := freezer.WithFrozen(ctx, p, m, take)
 	switch {
 	case err != nil:
 		return set, err
-	case errors.Is(notQuiet, errFreezeEnded):
+	case errors.Is(freezeErr, errFreezeEnded):
 		set.warnings = append(set.warnings, fmt.Sprintf(
 			"snapshot %s is only crash-consistent: the guest was thawed before the snapshot was taken (a freeze lasts at most %v)", req.GetName(), freezer.Limit))
 		return set, nil
-	case notQuiet != nil:
-		p.Log.Debug("snapshot taken without a freeze", "machine", req.GetMachine(), "err", notQuiet)
+	case freezeErr != nil:
+		p.Log.Debug("snapshot taken without a freeze", "machine", req.GetMachine(), "err", freezeErr)
 		return set, nil
 	}
 	if st, err = markQuiesced(ctx, p, set.ids); err != nil {

@@ -60,7 +60,7 @@ func SetStorage(st *catalog.State, v *argonv1.Volume, want *argonv1.Storage) err
 		for _, d := range s.GetDisks() {
 			classes[d.GetClass()] = true
 		}
-		if record.HasRole(s, record.RoleStore) && record.MayHold(s, want) && record.AnyDisk(s, func(d *argonv1.Disk) bool { return record.Takes(d, want) }) {
+		if record.HasRole(s, record.RoleStore) && record.MayHold(s, want) && record.AnyDisk(s, func(d *argonv1.Disk) bool { return record.AcceptsReplicas(d, want) }) {
 			suit++
 		}
 	}
@@ -85,18 +85,18 @@ func planStorage(st *catalog.State, v *argonv1.Volume, want *argonv1.Storage, ot
 		return err
 	}
 	is, after := ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()}, st.Clone()
-	for _, heir := range heirs(st, v) {
-		next, own := inherited(heir.GetStorage(), was, want.GetServerLabels())
+	for _, descendant := range descendants(st, v) {
+		next, own := inheritStorage(descendant.GetStorage(), was, want.GetServerLabels())
 		if own != "" {
-			return ops.Errorf(ops.ReasonUnsuitable, "%s: volume %s shares its data and is constrained to %s: change that constraint first, or remove that volume", is, heir.GetMeta().GetName(), own)
+			return ops.Errorf(ops.ReasonUnsuitable, "%s: volume %s shares its data and is constrained to %s: change that constraint first, or remove that volume", is, descendant.GetMeta().GetName(), own)
 		}
-		if maps.Equal(next.GetServerLabels(), heir.GetStorage().GetServerLabels()) {
+		if maps.Equal(next.GetServerLabels(), descendant.GetStorage().GetServerLabels()) {
 			continue
 		}
-		if err := SetStorage(st, others.of(heir), next); err != nil {
+		if err := SetStorage(st, others.of(descendant), next); err != nil {
 			return fmt.Errorf("%s: volumes derived from it must move with it: %w", is, err)
 		}
-		after.Volumes.Put(heir.GetMeta().GetId(), others.of(heir))
+		after.Volumes.Put(descendant.GetMeta().GetId(), others.of(descendant))
 	}
 	if why := apiview.CloneBlocker(after, v); why != "" {
 		return ops.Errorf(ops.ReasonInUse, "%s: %s", is, why)
@@ -106,7 +106,7 @@ func planStorage(st *catalog.State, v *argonv1.Volume, want *argonv1.Storage, ot
 
 // descendants returns the volumes that contain v's data: its clones, their clones recursively, and
 // the memory volumes of their checkpoints.
-func heirs(st *catalog.State, v *argonv1.Volume) (found []*argonv1.Volume) {
+func descendants(st *catalog.State, v *argonv1.Volume) (found []*argonv1.Volume) {
 	id := v.GetMeta().GetId()
 	for c := range st.CheckpointsWith(id) {
 		if memory := st.Volumes.Get(c.GetMemoryVolumeId()); memory != nil && c.GetMemoryVolumeId() != id && !memory.GetRemoving() {
@@ -114,7 +114,7 @@ func heirs(st *catalog.State, v *argonv1.Volume) (found []*argonv1.Volume) {
 		}
 	}
 	for _, clone := range placement.Clones(st, id, 0) {
-		found = append(append(found, clone), heirs(st, clone)...)
+		found = append(append(found, clone), descendants(st, clone)...)
 	}
 	return found
 }
@@ -123,7 +123,7 @@ func heirs(st *catalog.State, v *argonv1.Volume) (found []*argonv1.Volume) {
 // change from was to now. No label is removed, because it may have been set on the descendant
 // explicitly. If one of the descendant's own labels conflicts with a new one, it is returned as
 // own.
-func inherited(has *argonv1.Storage, was, now map[string]string) (next *argonv1.Storage, own string) {
+func inheritStorage(has *argonv1.Storage, was, now map[string]string) (next *argonv1.Storage, own string) {
 	next = &argonv1.Storage{ServerLabels: map[string]string{}}
 	proto.Merge(next, has)
 	for _, key := range slices.Sorted(maps.Keys(now)) {

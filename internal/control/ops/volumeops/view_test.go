@@ -7,7 +7,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops/opstest"
 )
 
-func TestGone(t *testing.T) {
+func TestIsRemoved(t *testing.T) {
 	st := opstest.NewState("a")
 	st.Volumes.Put("half", &argonv1.Volume{Replicas: []*argonv1.Replica{{ServerId: "a", State: argonv1.ReplicaState_REPLICA_STATE_REMOVING}, {ServerId: "b", State: argonv1.ReplicaState_REPLICA_STATE_REMOVING}}})
 	st.Volumes.Put("rest", &argonv1.Volume{Replicas: []*argonv1.Replica{{ServerId: "b", State: argonv1.ReplicaState_REPLICA_STATE_REMOVING}}})

@@ -41,7 +41,7 @@ func (s Volumes) CreateVolume(ctx context.Context, req *argonv1.CreateVolumeRequ
 		_, err := PlanCreate(s.Parts, st, txn, CreateOptions{
 			Name: req.GetName(), Size: req.GetSizeBytes(), Replicas: req.GetReplicas(),
 			Image: req.GetImage(), Parent: req.GetSnapshotVolume(), Snapshot: req.GetSnapshot(), trust: req.GetTrust(),
-			Store: req.GetStore(), on: req.GetOn(), labels: meta.GetLabels(), Storage: req.GetStorage(),
+			Store: req.GetStore(), server: req.GetOn(), labels: meta.GetLabels(), Storage: req.GetStorage(),
 			protected: req.GetDeletionProtection(),
 		})
 		return err
@@ -85,7 +85,7 @@ type CreateOptions struct {
 	// Machine is the ID of the owning machine. The volume is created and removed with it.
 	Machine string
 	Store   argonv1.VolumeStore
-	on      string           // server for a local volume; empty means any
+	server  string           // server for a local volume; empty means any
 	Medium  argonv1.Medium   // a snapshot clone inherits its parent's medium
 	Storage *argonv1.Storage // a snapshot clone inherits unset constraints
 }
@@ -153,7 +153,7 @@ func PlanCreate(p *ops.Parts, st *catalog.State, txn *catalog.Txn, want CreateOp
 // placeVolume places a new volume's initial replicas. A clone's replicas start on servers that have
 // its snapshot and may move later.
 func placeVolume(p *ops.Parts, st *catalog.State, txn *catalog.Txn, v *argonv1.Volume, never []string) error {
-	want := placement.More(st, v, int(v.GetDesiredReplicas()))
+	want := placement.AdditionalReplicas(st, v, int(v.GetDesiredReplicas()))
 	if want.Never, want.OnlyMain = never, !driver.Of(v).DataDisks; record.OnlyInParent(v) {
 		want.OnlyNear, want.Storage = true, nil
 	}
@@ -178,7 +178,7 @@ func checkStore(st *catalog.State, want *CreateOptions) (never []string, err err
 	switch {
 	case !known:
 		return nil, ops.Invalidf("volume %s: unknown store %s", want.Name, want.Store)
-	case caps.Replication && want.on != "":
+	case caps.Replication && want.server != "":
 		return nil, ops.Invalidf("volume %s: a server can be specified only for a local volume; replicas are placed automatically", want.Name)
 	case !caps.Replication && want.Replicas > 1:
 		return nil, ops.Invalidf("volume %s: a local volume cannot be replicated: omit --replicas or --store local", want.Name)
@@ -188,15 +188,15 @@ func checkStore(st *catalog.State, want *CreateOptions) (never []string, err err
 		return nil, nil
 	}
 	want.Replicas = 1
-	if want.on == "" {
+	if want.server == "" {
 		return nil, nil
 	}
-	home, ok := ops.ByName(&st.Servers, want.on)
+	home, ok := ops.ByName(&st.Servers, want.server)
 	switch {
 	case !ok:
-		return nil, ops.NotFound("server", want.on)
+		return nil, ops.NotFound("server", want.server)
 	case !placement.Keeps(st, home.GetMeta().GetId()):
-		return nil, ops.Errorf(ops.ReasonUnsuitable, "volume %s: %s cannot store volumes because it is down, drained or a witness", want.Name, ops.Resource{Kind: "server", Name: want.on})
+		return nil, ops.Errorf(ops.ReasonUnsuitable, "volume %s: %s cannot store volumes because it is down, drained or a witness", want.Name, ops.Resource{Kind: "server", Name: want.server})
 	}
 	for id := range st.Servers.All() {
 		if id != home.GetMeta().GetId() {
@@ -226,7 +226,7 @@ func NameConflict(st *catalog.State, v *argonv1.Volume) error {
 }
 
 // cloneSource is the image or snapshot that a volume is cloned from.
-type origin struct {
+type cloneSource struct {
 	base *argonv1.Base
 	// what describes the source, and size is its size in bytes. Both are zero if there is no
 	// source.
@@ -236,54 +236,54 @@ type origin struct {
 
 // baseOf resolves the clone source of a new volume. It adds the source to txn so that the source
 // cannot be removed before the commit.
-func baseOf(st *catalog.State, txn *catalog.Txn, want CreateOptions) (origin, error) {
+func baseOf(st *catalog.State, txn *catalog.Txn, want CreateOptions) (cloneSource, error) {
 	switch {
 	case want.Image != "" && want.Snapshot != "":
-		return origin{}, ops.Invalidf("volume %s: specify an image or a snapshot, not both", want.Name)
+		return cloneSource{}, ops.Invalidf("volume %s: specify an image or a snapshot, not both", want.Name)
 	case (want.Parent == "") != (want.Snapshot == ""):
-		return origin{}, ops.Invalidf("volume %s: specify the snapshot as VOLUME/SNAPSHOT", want.Name)
+		return cloneSource{}, ops.Invalidf("volume %s: specify the snapshot as VOLUME/SNAPSHOT", want.Name)
 	case want.Image != "":
 		i, ok := ops.ByName(&st.Images, want.Image)
 		if !ok {
-			return origin{}, ops.NotFound("image", want.Image)
+			return cloneSource{}, ops.NotFound("image", want.Image)
 		}
 		if i.GetRemoving() {
-			return origin{}, ops.Errorf(ops.ReasonBeingRemoved, "%s: image %s is being removed", ops.Resource{Kind: "volume", Name: want.Name}, want.Image)
+			return cloneSource{}, ops.Errorf(ops.ReasonBeingRemoved, "%s: image %s is being removed", ops.Resource{Kind: "volume", Name: want.Name}, want.Image)
 		}
 		if i.GetSourceFormat() == string(image.App) {
-			return origin{}, ops.Errorf(ops.ReasonUnsuitable, "%s: image %s is an app image, not a disk image", ops.Resource{Kind: "volume", Name: want.Name}, want.Image).
+			return cloneSource{}, ops.Errorf(ops.ReasonUnsuitable, "%s: image %s is an app image, not a disk image", ops.Resource{Kind: "volume", Name: want.Name}, want.Image).
 				Suggest(ops.Remedy(ops.ActionRunAppImage, "app", ""), ops.Remedy(ops.ActionRunAppImage, "machine", ""))
 		}
 		if size := i.GetSizeBytes(); want.Medium == argonv1.Medium_MEDIUM_FLOPPY && (size > maxFloppy || size%512 != 0) {
-			return origin{}, ops.Errorf(ops.ReasonUnsuitable, "%s: image %s (%s) is not a floppy image (want whole sectors, at most 2,880 KiB)", ops.Resource{Kind: "volume", Name: want.Name}, want.Image, humanize.IBytes(size))
+			return cloneSource{}, ops.Errorf(ops.ReasonUnsuitable, "%s: image %s (%s) is not a floppy image (want whole sectors, at most 2,880 KiB)", ops.Resource{Kind: "volume", Name: want.Name}, want.Image, humanize.IBytes(size))
 		}
 		if isCD := i.GetSourceFormat() == string(image.ISO); isCD != (want.Medium == argonv1.Medium_MEDIUM_CD) {
 			if isCD {
-				return origin{}, ops.Errorf(ops.ReasonUnsuitable, "%s: image %s is a CD image, not a disk image: attach it with --cdrom %s", ops.Resource{Kind: "volume", Name: want.Name}, want.Image, want.Image)
+				return cloneSource{}, ops.Errorf(ops.ReasonUnsuitable, "%s: image %s is a CD image, not a disk image: attach it with --cdrom %s", ops.Resource{Kind: "volume", Name: want.Name}, want.Image, want.Image)
 			}
-			return origin{}, ops.Errorf(ops.ReasonUnsuitable, "%s: image %s is a disk image, not a CD image: use an image imported from an ISO file", ops.Resource{Kind: "volume", Name: want.Name}, want.Image)
+			return cloneSource{}, ops.Errorf(ops.ReasonUnsuitable, "%s: image %s is a disk image, not a CD image: use an image imported from an ISO file", ops.Resource{Kind: "volume", Name: want.Name}, want.Image)
 		}
 		txn.Put(proto.CloneOf(i))
-		return origin{&argonv1.Base{ImageId: i.GetMeta().GetId()}, "image " + want.Image, i.GetSizeBytes()}, nil
+		return cloneSource{&argonv1.Base{ImageId: i.GetMeta().GetId()}, "image " + want.Image, i.GetSizeBytes()}, nil
 	case want.Snapshot != "":
 		parent, s, err := findSnapshot(st, want.Parent, want.Snapshot)
 		if err != nil {
-			return origin{}, err
+			return cloneSource{}, err
 		}
-		if err := usableSnapshot(parent, s); err != nil {
-			return origin{}, err
+		if err := checkSnapshotUsable(parent, s); err != nil {
+			return cloneSource{}, err
 		}
 		txn.Put(proto.CloneOf(parent))
 		base := &argonv1.Base{VolumeId: parent.GetMeta().GetId(), SnapshotId: s.GetId()}
-		return origin{base, "snapshot " + want.Parent + "/" + want.Snapshot, s.GetSizeBytes()}, nil
+		return cloneSource{base, "snapshot " + want.Parent + "/" + want.Snapshot, s.GetSizeBytes()}, nil
 	}
-	return origin{}, nil
+	return cloneSource{}, nil
 }
 
 // ReplicasSettled reports whether replica creation has finished on all live servers.
 func ReplicasSettled(st *catalog.State, v *argonv1.Volume) bool {
 	for _, r := range v.GetReplicas() {
-		if record.BeingMade(r) && placement.Alive(st, r.GetServerId()) {
+		if record.BeingCreated(r) && placement.Alive(st, r.GetServerId()) {
 			return false
 		}
 	}
@@ -306,11 +306,11 @@ func MissingReplicaWarnings(st *catalog.State, v *argonv1.Volume) []string {
 	} else if have, want := len(v.GetReplicas()), int(v.GetDesiredReplicas()); have < want {
 		w = append(w, fmt.Sprintf("volume %s has %d of %d replicas: the rest will be created when servers with enough free space join", name, have, want))
 	}
-	return append(w, promisedTooMuch(st, v)...)
+	return append(w, overcommitWarnings(st, v)...)
 }
 
 // overcommitWarnings warns if a thin-provisioned volume would not fit when fully written.
-func promisedTooMuch(st *catalog.State, v *argonv1.Volume) []string {
+func overcommitWarnings(st *catalog.State, v *argonv1.Volume) []string {
 	for _, r := range v.GetReplicas() {
 		if st.Servers.Get(r.GetServerId()) == nil {
 			continue
@@ -427,7 +427,7 @@ func (s Volumes) ConnectVolume(ctx context.Context, req *argonv1.ConnectVolumeRe
 	if st := s.Parts.View.State(); record.Confined(st.Servers.Get(s.Parts.ServerID)) {
 		return ops.Errorf(ops.ReasonNotAllowed, "a server without the vote role cannot connect volumes: run the command on %s", ops.VoterNames(st))
 	}
-	release, err := include(ctx, s.Parts, req.GetName())
+	release, err := includeInView(ctx, s.Parts, req.GetName())
 	if err != nil {
 		return err
 	}
@@ -464,7 +464,7 @@ func (s Volumes) ConnectVolume(ctx context.Context, req *argonv1.ConnectVolumeRe
 
 // includeInView keeps a volume in this server's catalog view until release is called, even if the
 // volume is stored elsewhere.
-func include(ctx context.Context, p *ops.Parts, name string) (release func(), err error) {
+func includeInView(ctx context.Context, p *ops.Parts, name string) (release func(), err error) {
 	bounded, cancel := context.WithTimeout(ctx, ops.CatalogTimeout)
 	defer cancel()
 	v, err := p.Store.Volumes.ByName(bounded, name)
@@ -484,7 +484,7 @@ func (s Volumes) PromoteReplica(ctx context.Context, req *argonv1.PromoteReplica
 	var lost string
 	var promoted *argonv1.Volume
 	err := s.Parts.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
-		v, r, err := promotable(st, req)
+		v, r, err := findPromotable(st, req)
 		if err != nil {
 			return err
 		}
@@ -492,10 +492,10 @@ func (s Volumes) PromoteReplica(ctx context.Context, req *argonv1.PromoteReplica
 		if err != nil {
 			return ops.Errorf(ops.ReasonUnavailable, "inspect replica of %s on server %s: %w", ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()}, req.GetServer(), err)
 		}
-		if !facts.Whole {
+		if !facts.Complete {
 			return ops.Errorf(ops.ReasonUnsuitable, "the replica of %s on server %s is incomplete because a resync never finished or its disk failed: choose another replica", ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()}, req.GetServer())
 		}
-		lost = whatIsLost(v, r, facts)
+		lost = describeLoss(v, r, facts)
 		promoted = proto.CloneOf(v)
 		if err := mirror.Promote(promoted, mirror.Member{ID: r.GetId(), Incarnation: facts.Incarnation}, facts.Sealed, s.Parts.Now()); err != nil {
 			return err
@@ -522,7 +522,7 @@ func (s Volumes) PromoteReplica(ctx context.Context, req *argonv1.PromoteReplica
 
 // findPromotable returns the replica to promote. It fails if the request does not accept data loss
 // or if promotion is unnecessary.
-func promotable(st *catalog.State, req *argonv1.PromoteReplicaRequest) (*argonv1.Volume, *argonv1.Replica, error) {
+func findPromotable(st *catalog.State, req *argonv1.PromoteReplicaRequest) (*argonv1.Volume, *argonv1.Replica, error) {
 	name := req.GetVolume()
 	v, ok := ops.ByName(&st.Volumes, name)
 	if !ok {
@@ -534,7 +534,7 @@ func promotable(st *catalog.State, req *argonv1.PromoteReplicaRequest) (*argonv1
 	}
 	var found *argonv1.Replica
 	for _, r := range v.GetReplicas() {
-		if r.GetServerId() == server.GetMeta().GetId() && (found == nil || promise(server, r) > promise(server, found)) {
+		if r.GetServerId() == server.GetMeta().GetId() && (found == nil || replicaRank(server, r) > replicaRank(server, found)) {
 			found = r
 		}
 	}
@@ -556,7 +556,7 @@ func promotable(st *catalog.State, req *argonv1.PromoteReplicaRequest) (*argonv1
 }
 
 // describeLoss describes the writes that are lost by promoting r.
-func whatIsLost(v *argonv1.Volume, r *argonv1.Replica, facts ops.ReplicaFacts) string {
+func describeLoss(v *argonv1.Volume, r *argonv1.Replica, facts ops.ReplicaState) string {
 	since := r.GetSince().AsTime().UTC().Format(time.RFC3339)
 	switch {
 	case record.InSync(r) && r.GetIncarnation() == facts.Incarnation && facts.Sealed <= v.GetEpoch():

@@ -15,7 +15,7 @@ const untrusted = argonv1.VolumeTrust_VOLUME_TRUST_UNTRUSTED
 
 // TrustVolume records an operator's consent that servers mount the volume for containers.
 func (s Volumes) TrustVolume(ctx context.Context, req *argonv1.TrustVolumeRequest) (*argonv1.TrustVolumeResponse, error) {
-	view, err := s.wish(ctx, req, planTrust)
+	view, err := s.updateVolume(ctx, req, planTrust)
 	if err != nil {
 		return nil, err
 	}
@@ -73,7 +73,7 @@ func distrust(ctx context.Context, p *ops.Parts, id string) error {
 // CheckTrustedVolumes rejects an app whose instances would mount an untrusted volume. The agent
 // checks again at each start.
 func CheckTrustedVolumes(st *catalog.State, g *argonv1.App) error {
-	for _, place := range apps.Places(st, g) {
+	for _, place := range apps.Slots(st, g) {
 		for _, mount := range g.GetSpec().GetVolumes() {
 			if v, ok := ops.ByName(&st.Volumes, apps.VolumeName(mount, place.Number)); ok && !record.Trusted(v) {
 				return ops.Errorf(ops.ReasonUnsuitable, "%s: %w", ops.Resource{Kind: "app", Name: g.GetMeta().GetName()}, record.UntrustedError(v))

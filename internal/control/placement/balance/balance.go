@@ -11,9 +11,9 @@ import (
 const (
 	// MinWorth is the minimum worth of a move, as a fraction of a server. The source's utilization
 	// before the move must exceed the target's after it by more than this.
-	Least = 0.05
+	MinWorth = 0.05
 	// localityWorth is the worth of running a machine on a server that has its volumes.
-	distance = 0.1
+	localityWorth = 0.1
 )
 
 // Move is a proposed move of a machine, a volume replica or an image copy. The fields for the other
@@ -30,12 +30,12 @@ type Move struct {
 	Bytes uint64
 	// FixesRule is the placement rule that the move satisfies, regardless of its gain: "zones",
 	// "apart" or "together". It is empty for other moves.
-	Mends string
+	FixesRule string
 }
 
 // better reports whether m should be preferred to another move.
 func (m Move) better(than Move) bool {
-	if mends := m.Mends != ""; mends != (than.Mends != "") {
+	if mends := m.FixesRule != ""; mends != (than.FixesRule != "") {
 		return mends
 	}
 	return m.Worth > than.Worth
@@ -44,12 +44,12 @@ func (m Move) better(than Move) bool {
 // Options controls which moves are considered.
 type Options struct {
 	// MaxMoves is the maximum number of moves to find.
-	Most int
+	MaxMoves int
 	// Limits applies to moves that start together, and includes moves in progress. If it is set,
 	// nothing is moved twice.
 	Limits
 	// Throttled lists the servers that must not receive anything now. See Pace.
-	Resting []string
+	Throttled []string
 	// Stays returns a one-line reason why a machine cannot move now, or an empty string if it can.
 	// If Stays is nil, all machines can move.
 	Stays func(*argonv1.Machine) string
@@ -61,7 +61,7 @@ type Options struct {
 // most loaded server. It updates the ledger as if they had been made. It returns no moves if none
 // would improve the balance.
 func Find(l *placement.Ledger, o Options) []Move {
-	moves, _ := Forecast(l, o.Most, o)
+	moves, _ := Forecast(l, o.MaxMoves, o)
 	return moves[0]
 }
 
@@ -72,7 +72,7 @@ func Forecast(l *placement.Ledger, most int, rounds ...Options) (found [][]Move,
 	b := newBalance(l, Options{})
 	for _, o := range rounds {
 		b.Options, b.spent = o, 0
-		b.Most = most
+		b.MaxMoves = most
 		moves, _ := b.search(&Search{}, previewEffort/len(rounds))
 		found, scores, most = append(found, moves), append(scores, Score(b.loads)), most-len(moves)
 	}
@@ -85,8 +85,8 @@ type balance struct {
 	ledger *placement.Ledger
 	st     *catalog.State
 	// loads holds each server's load by index, assuming that all moves in progress have completed.
-	loads []placement.Load
-	place map[string]int
+	loads     []placement.Load
+	indexByID map[string]int
 	// recounted marks the servers that recount has processed.
 	recounted []bool
 	// work and usage cache the results of workOf and usageOf.
@@ -98,7 +98,7 @@ type balance struct {
 	// planned holds the objects for which a move was found, and the apps of those that are
 	// instances. It also holds the placement rules of migrating machines, whose new locations are
 	// not in the ledger yet.
-	begun map[string]bool
+	planned map[string]bool
 	// zones caches the result of openZones.
 	zones []string
 	// spent is the search effort used so far.
@@ -131,21 +131,21 @@ const (
 func newBalance(l *placement.Ledger, o Options) *balance {
 	loads := l.Loads()
 	b := &balance{
-		Options: o, ledger: l, st: l.State(), loads: loads, place: make(map[string]int, len(loads)), recounted: make([]bool, len(loads)),
+		Options: o, ledger: l, st: l.State(), loads: loads, indexByID: make(map[string]int, len(loads)), recounted: make([]bool, len(loads)),
 		work: map[string]float64{}, usage: map[string]*argonv1.WorkloadUsage{},
-		traffic: NewTraffic(l.State()), barred: map[string][]int{}, begun: map[string]bool{},
+		traffic: NewTraffic(l.State()), barred: map[string][]int{}, planned: map[string]bool{},
 	}
 	for i := range b.loads {
-		b.place[b.loads[i].Server.GetMeta().GetId()] = i
+		b.indexByID[b.loads[i].Server.GetMeta().GetId()] = i
 	}
-	b.arrive()
+	b.applyPendingMoves()
 	return b
 }
 
 // applyPendingMoves subtracts moves in progress from their source servers, because the ledger
 // counts them at both source and target.
-func (b *balance) arrive() {
-	for _, m := range UnderWay(b.st) {
+func (b *balance) applyPendingMoves() {
+	for _, m := range InFlight(b.st) {
 		b.traffic.Add(m)
 		switch {
 		case m.Machine != nil:
@@ -154,7 +154,7 @@ func (b *balance) arrive() {
 			comes[cpus], comes[memory] = 0, 0 // These are already allocated, but actual usage cannot be measured at the target yet.
 			b.add(m.To, comes, 1)
 			for _, key := range rulesOf(m.Machine) {
-				b.begun[key] = true
+				b.planned[key] = true
 			}
 		case m.Volume != nil:
 			b.add(m.From, b.ofReplica(m.Volume, m.Replica, m.From), -1)
@@ -165,7 +165,7 @@ func (b *balance) arrive() {
 }
 
 func (b *balance) add(serverID string, s share, sign float64) {
-	i, known := b.place[serverID]
+	i, known := b.indexByID[serverID]
 	if !known {
 		return
 	}
@@ -190,7 +190,7 @@ func (b *balance) workOf(m *argonv1.Machine) float64 {
 	if w, known := b.work[id]; known {
 		return w
 	}
-	i, known := b.place[m.GetAssignment().GetServerId()]
+	i, known := b.indexByID[m.GetAssignment().GetServerId()]
 	if !known {
 		return 0
 	}
@@ -242,26 +242,26 @@ func gain(from, to, leaves, comes share) (gain, size float64) {
 
 // upperBound returns a move's worth if the target had the lowest utilization of every resource. It
 // can be computed without choosing a target.
-func (b *balance) hope(from, leaves share) float64 {
+func (b *balance) upperBound(from, leaves share) float64 {
 	g, size := gain(from, b.lowest, leaves, leaves)
 	return g / max(size, 1e-9)
 }
 
 // applyMove updates the search state as if the move had been made.
-func (b *balance) carry(m Move) {
+func (b *balance) applyMove(m Move) {
 	b.traffic.Add(m)
 	clear(b.barred)
 	if b.Limits != (Limits{}) {
 		// The ledger is about to contain a hypothetical record, from which no further move may be
 		// derived.
-		b.begun[cmp.Or(unitOf(m.Machine), m.Volume.GetMeta().GetId(), m.Image.GetMeta().GetId())] = true
+		b.planned[cmp.Or(unitOf(m.Machine), m.Volume.GetMeta().GetId(), m.Image.GetMeta().GetId())] = true
 	}
 	switch {
 	case m.Machine != nil:
-		b.carryMachine(m)
+		b.applyMachineMove(m)
 	case m.Volume != nil:
-		b.carryReplica(m)
+		b.applyReplicaMove(m)
 	case m.Image != nil:
-		b.carryImage(m)
+		b.applyImageMove(m)
 	}
 }

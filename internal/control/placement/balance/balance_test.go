@@ -44,7 +44,7 @@ func (w world) machine(name, on string, memory uint64, volumes ...string) *argon
 }
 
 // reportUsage records a machine's usage in its server's usage report.
-func (w world) uses(m *argonv1.Machine, u *argonv1.WorkloadUsage) {
+func (w world) reportUsage(m *argonv1.Machine, u *argonv1.WorkloadUsage) {
 	on := m.GetAssignment().GetServerId()
 	u.MachineId = m.GetMeta().GetId()
 	w.Usage.Put(on, &argonv1.Usage{Workloads: append(w.Usage.Get(on).GetWorkloads(), u)})
@@ -81,7 +81,7 @@ func (w world) apply(m Move) {
 		w.Machines.Put(next.GetMeta().GetId(), next)
 		told := w.Usage.Get(m.From).GetWorkloads()
 		if i := slices.IndexFunc(told, func(u *argonv1.WorkloadUsage) bool { return u.GetMachineId() == next.GetMeta().GetId() }); i >= 0 {
-			w.uses(next, told[i])
+			w.reportUsage(next, told[i])
 			w.Usage.Put(m.From, &argonv1.Usage{Workloads: slices.Delete(told, i, i+1)})
 		}
 		return
@@ -111,7 +111,7 @@ func (w world) apply(m Move) {
 	w.Volumes.Put(next.GetMeta().GetId(), next)
 }
 
-func all(most int) Options { return Options{Most: most, Replicas: true} }
+func all(most int) Options { return Options{MaxMoves: most, Replicas: true} }
 
 // TestNewServersAreFilled checks that load moves to servers added to a full cluster, and that
 // rebalancing then stops.
@@ -235,7 +235,7 @@ func TestDataGoesToItsMachine(t *testing.T) {
 // TestBalanceTerminates checks on random clusters that every move fixes a rule, improves the
 // balance or improves data locality. No move may violate a placement rule or reduce a volume's
 // replicas, and rebalancing must terminate.
-func TestBalanceEnds(t *testing.T) {
+func TestBalanceTerminates(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := newWorld()
 		var names []string
@@ -276,7 +276,7 @@ func TestBalanceEnds(t *testing.T) {
 			case 5:
 				m.Spec.Affinity = "t"
 			}
-			w.uses(m, &argonv1.WorkloadUsage{
+			w.reportUsage(m, &argonv1.WorkloadUsage{
 				MemoryBytes:           rapid.Uint64Max(m.GetSpec().GetMemoryBytes()).Draw(t, "used"),
 				NetworkBytesPerSecond: rapid.Uint64Max(9).Draw(t, "network") * 1e8,
 				WrittenBytesPerSecond: rapid.Uint64Max(9).Draw(t, "written") * 1e8,
@@ -288,8 +288,8 @@ func TestBalanceEnds(t *testing.T) {
 		w.Cluster = &argonv1.Cluster{Settings: &argonv1.Settings{Balance: argonv1.Balance_BALANCE_AUTO}}
 		for n := 0; ; n++ {
 			o := all(rapid.IntRange(1, 4).Draw(t, "max moves"))
-			o.Limits = Limits{OfServer: rapid.IntRange(0, 2).Draw(t, "server limit"), OfLink: rapid.IntRange(0, 2).Draw(t, "link limit")}
-			o.Stays = func(m *argonv1.Machine) string { return Stays(w.State, m, time.Time{}) }
+			o.Limits = Limits{PerServer: rapid.IntRange(0, 2).Draw(t, "server limit"), PerLink: rapid.IntRange(0, 2).Draw(t, "link limit")}
+			o.Stays = func(m *argonv1.Machine) string { return HoldReason(w.State, m, time.Time{}) }
 			moves := Find(w.ledger(), o)
 			if len(moves) == 0 {
 				return
@@ -299,15 +299,15 @@ func TestBalanceEnds(t *testing.T) {
 			}
 			for _, m := range moves {
 				w.check(t, m)
-				was, broken := w.potential(), w.broken()
+				was, broken := w.potential(), w.violations()
 				w.apply(m)
 				if v := w.Volumes.Get(m.Volume.GetMeta().GetId()); len(record.InSyncSet(v)) < int(v.GetDesiredReplicas()) {
 					t.Fatalf("%+v leaves too few replicas", m)
 				}
-				if order := slices.Compare(w.broken(), broken); order > 0 || order == 0 && m.Mends != "" {
-					t.Fatalf("%+v does not reduce rule violations: %v, then %v", m, broken, w.broken())
+				if order := slices.Compare(w.violations(), broken); order > 0 || order == 0 && m.FixesRule != "" {
+					t.Fatalf("%+v does not reduce rule violations: %v, then %v", m, broken, w.violations())
 				}
-				if is := w.potential(); is >= was && m.Mends == "" {
+				if is := w.potential(); is >= was && m.FixesRule == "" {
 					t.Fatalf("%+v does not reduce the potential: %v, then %v", m, was, is)
 				}
 			}
@@ -326,7 +326,7 @@ func (w world) check(t *rapid.T, m Move) {
 		if free := placement.Free(st, m.To); free.GetMemoryBytes() < placement.NeedOf(m.Machine).MemoryOn(to) {
 			t.Fatalf("%+v exceeds the target's capacity", m)
 		}
-		w.checkWishes(t, m)
+		w.checkMachineRules(t, m)
 		return
 	}
 	homes := record.ReplicaServers(w.Volumes.Get(m.Volume.GetMeta().GetId()))
@@ -349,7 +349,7 @@ func (w world) check(t *rapid.T, m Move) {
 }
 
 // checkMachineRules fails the test if a move violates the machine's spec.
-func (w world) checkWishes(t *rapid.T, m Move) {
+func (w world) checkMachineRules(t *rapid.T, m Move) {
 	spec, others := m.Machine.GetSpec(), map[string]int{}
 	var zones []string
 	for id, o := range w.Machines.All() {
@@ -384,7 +384,7 @@ func (w world) zones(homes []string, from, to string, depth int) int {
 }
 
 // violations counts the pairs that violate each rule, in order of precedence.
-func (w world) broken() []uint64 {
+func (w world) violations() []uint64 {
 	var zones, beside, parted uint64
 	crowding := func(a, b string) uint64 {
 		return record.Crowding(w.Servers.Get(a).GetZone(), []string{w.Servers.Get(b).GetZone()})
@@ -426,7 +426,7 @@ func (w world) potential() (sum float64) {
 	for m := range w.Machines.Values() {
 		on := m.GetAssignment().GetServerId()
 		s := b.ofMachine(m, on)
-		sum += distance * b.away(m, on) * s.sum()
+		sum += localityWorth * b.remoteFraction(m, on) * s.sum()
 	}
 	return sum
 }
@@ -443,12 +443,12 @@ func TestHours(t *testing.T) {
 			t.Errorf("%q: %v", tt.hours, err)
 		}
 		for _, h := range tt.open {
-			if why := Waits(w.State, at(h), nil); why != "" {
+			if why := WaitReason(w.State, at(h), nil); why != "" {
 				t.Errorf("%s: blocked at %d:30: %s", tt.hours, h, why)
 			}
 		}
 		for _, h := range tt.not {
-			if Waits(w.State, at(h), nil) == "" {
+			if WaitReason(w.State, at(h), nil) == "" {
 				t.Errorf("%s: rebalancing is allowed at %d:30", tt.hours, h)
 			}
 		}

@@ -11,24 +11,24 @@ import (
 
 // images returns the candidate moves for a server's image copies. A copy that local replicas read
 // from does not move.
-func (b *balance) images(from string) (found []chance) {
-	here := sharesOf(&b.loads[b.place[from]])
+func (b *balance) images(from string) (found []moveCandidate) {
+	here := sharesOf(&b.loads[b.indexByID[from]])
 	for i := range b.st.ImagesOn(from) {
-		b.spent += thingEffort
+		b.spent += objectEffort
 		settled := !slices.ContainsFunc(i.GetCopies(), func(c *argonv1.ImageCopy) bool { return !c.GetReady() || c.GetMoving() })
-		if i.GetRemoving() || !settled || b.begun[i.GetMeta().GetId()] {
+		if i.GetRemoving() || !settled || b.planned[i.GetMeta().GetId()] {
 			continue
 		}
-		found = append(found, chance{b.hope(here, b.ofImage(i, from)), func() (Move, bool) { return b.anotherCopy(i, from) }})
+		found = append(found, moveCandidate{b.upperBound(here, b.ofImage(i, from)), func() (Move, bool) { return b.findImageMove(i, from) }})
 	}
 	return found
 }
 
-func (b *balance) anotherCopy(i *argonv1.Image, from string) (Move, bool) {
-	if placement.ImageRead(b.st, i.GetMeta().GetId(), from) {
+func (b *balance) findImageMove(i *argonv1.Image, from string) (Move, bool) {
+	if placement.ImageInUse(b.st, i.GetMeta().GetId(), from) {
 		return Move{}, false
 	}
-	defer b.ledger.Bar(b.barredFor(from))()
+	defer b.ledger.Exclude(b.barredFor(from))()
 	b.spent += 2 * len(b.loads)
 	var stay, never []string
 	for _, c := range i.GetCopies() {
@@ -44,9 +44,9 @@ func (b *balance) anotherCopy(i *argonv1.Image, from string) (Move, bool) {
 	if len(to) == 0 || b.crowded(to[0], from, stay) {
 		return Move{}, false
 	}
-	g, part := gain(sharesOf(&b.loads[b.place[from]]), sharesOf(&b.loads[b.place[to[0]]]), b.ofImage(i, from), b.ofImage(i, to[0]))
+	g, part := gain(sharesOf(&b.loads[b.indexByID[from]]), sharesOf(&b.loads[b.indexByID[to[0]]]), b.ofImage(i, from), b.ofImage(i, to[0]))
 	worth := g / max(part, 1e-9)
-	return Move{Image: i, From: from, To: to[0], Worth: worth, Bytes: size}, worth >= Least
+	return Move{Image: i, From: from, To: to[0], Worth: worth, Bytes: size}, worth >= MinWorth
 }
 
 func (b *balance) ofImage(i *argonv1.Image, serverID string) (s share) {
@@ -55,7 +55,7 @@ func (b *balance) ofImage(i *argonv1.Image, serverID string) (s share) {
 	return s
 }
 
-func (b *balance) carryImage(m Move) {
+func (b *balance) applyImageMove(m Move) {
 	b.add(m.From, b.ofImage(m.Image, m.From), -1)
 	b.add(m.To, b.ofImage(m.Image, m.To), 1)
 	next := proto.CloneOf(m.Image)

@@ -16,7 +16,7 @@ import (
 type Limits struct {
 	// PerServer limits the moves from and to one server. PerLink does the same for a zone, whose
 	// servers share an uplink.
-	OfServer, OfLink int
+	PerServer, PerLink int
 }
 
 // Traffic counts the moves in progress.
@@ -44,15 +44,15 @@ func (t *Traffic) Add(m Move) {
 
 // Allows reports whether one more move is within the limits.
 func (t *Traffic) Allows(m Move, l Limits) bool {
-	return !t.full(m.From, l) && !t.full(m.To, l) && !t.jammed(t.zone(m.sender()), t.zone(m.To), l)
+	return !t.full(m.From, l) && !t.full(m.To, l) && !t.linkFull(t.zone(m.sender()), t.zone(m.To), l)
 }
 
 func (t *Traffic) full(serverID string, l Limits) bool {
-	return l.OfServer > 0 && t.servers[serverID] >= l.OfServer
+	return l.PerServer > 0 && t.servers[serverID] >= l.PerServer
 }
 
-func (t *Traffic) jammed(from, to string, l Limits) bool {
-	return l.OfLink > 0 && slices.ContainsFunc(links(from, to), func(zone string) bool { return t.links[zone] >= l.OfLink })
+func (t *Traffic) linkFull(from, to string, l Limits) bool {
+	return l.PerLink > 0 && slices.ContainsFunc(links(from, to), func(zone string) bool { return t.links[zone] >= l.PerLink })
 }
 
 func (t *Traffic) zone(serverID string) string { return t.st.Servers.Get(serverID).GetZone() }
@@ -74,7 +74,7 @@ func links(from, to string) (zones []string) {
 // fullServers returns the indexes of the servers that have reached their limit of concurrent moves.
 func (b *balance) fullServers() (places []int) {
 	for id := range b.traffic.servers {
-		if i, known := b.place[id]; known && b.traffic.full(id, b.Limits) {
+		if i, known := b.indexByID[id]; known && b.traffic.full(id, b.Limits) {
 			places = append(places, i)
 		}
 	}
@@ -88,19 +88,19 @@ func (b *balance) barredFor(sender string) []int {
 		return places
 	}
 	places := b.fullServers()
-	for _, id := range b.Resting {
-		if i, known := b.place[id]; known {
+	for _, id := range b.Throttled {
+		if i, known := b.indexByID[id]; known {
 			places = append(places, i)
 		}
 	}
-	if b.OfLink > 0 && slices.ContainsFunc(slices.Collect(maps.Values(b.traffic.links)), func(n int) bool { return n >= b.OfLink }) {
+	if b.PerLink > 0 && slices.ContainsFunc(slices.Collect(maps.Values(b.traffic.links)), func(n int) bool { return n >= b.PerLink }) {
 		b.spent += len(b.loads)
 		jammed := map[string]bool{}
 		for i := range b.loads {
 			to := b.loads[i].Server.GetZone()
 			is, known := jammed[to]
 			if !known {
-				is = b.traffic.jammed(from, to, b.Limits)
+				is = b.traffic.linkFull(from, to, b.Limits)
 				jammed[to] = is
 			}
 			if is {
@@ -125,7 +125,7 @@ type Pace struct {
 
 // Throttled advances the time and returns the servers that are ahead of the rate. A rate of 0 means
 // unlimited.
-func (p *Pace) Resting(now time.Time, bytesPerSecond uint64) (serverIDs []string) {
+func (p *Pace) Throttled(now time.Time, bytesPerSecond uint64) (serverIDs []string) {
 	due := max(0, now.Sub(p.at).Seconds()) * float64(bytesPerSecond)
 	p.at = now
 	for id := range p.ahead {

@@ -31,7 +31,7 @@ func TestLinkLimit(t *testing.T) {
 	}
 	w.Machines.Get("old00").Assignment.Migration = &argonv1.Migration{ToServerId: "new0"}
 	o := all(100)
-	o.Limits = Limits{OfServer: 2, OfLink: 4}
+	o.Limits = Limits{PerServer: 2, PerLink: 4}
 	if moves := Find(w.ledger(), o); len(moves) != 3 {
 		t.Errorf("got %d moves in addition to the one in progress, want 3", len(moves))
 	}
@@ -39,7 +39,7 @@ func TestLinkLimit(t *testing.T) {
 
 // TestOneMovePerObject checks that a volume gets one move at a time. A second move would be planned
 // from a record that assumes that the first has completed.
-func TestOneMoveOfAThingAtATime(t *testing.T) {
+func TestOneMovePerObject(t *testing.T) {
 	w := newWorld()
 	for _, s := range []string{"a", "b", "c", "d"} {
 		w.server(s, "")
@@ -47,7 +47,7 @@ func TestOneMoveOfAThingAtATime(t *testing.T) {
 	w.volume("v", 100*gib, "a", "b")
 	w.volume("stays", 400*gib, "a", "b").Snapshots = []*argonv1.Snapshot{{ReplicaIds: []uint32{1, 2}}}
 	o := all(5)
-	o.OfServer = 2
+	o.PerServer = 2
 	if moves := Find(w.ledger(), o); len(moves) != 1 {
 		t.Errorf("got %d concurrent moves of one volume, want 1", len(moves))
 	}
@@ -57,14 +57,14 @@ func TestLeftAtASetRate(t *testing.T) {
 	w := newWorld()
 	w.Cluster = &argonv1.Cluster{Settings: &argonv1.Settings{BalanceBytesPerSecond: gib}}
 	moves := []Move{{To: "a", Bytes: 20 * gib}, {To: "b", Bytes: 50 * gib}, {To: "a", Bytes: 40 * gib}}
-	if left := Left(w.Relink(), moves, time.Time{}); left != time.Minute {
+	if left := TimeRemaining(w.Relink(), moves, time.Time{}); left != time.Minute {
 		t.Errorf("estimate for 60 GiB to one server = %v, want 1m", left)
 	}
 }
 
 // TestSearchResumes checks that each step examines only some servers and that the next step resumes
 // there, so that many full servers without movable workloads do not hide another.
-func TestSearchGoesOn(t *testing.T) {
+func TestSearchResumes(t *testing.T) {
 	w := newWorld()
 	const servers, each = 500, 10
 	for i := range servers {

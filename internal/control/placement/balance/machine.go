@@ -13,21 +13,21 @@ import (
 )
 
 // machines returns the candidate machine moves off a server.
-func (b *balance) machines(from string) (found []chance) {
+func (b *balance) machines(from string) (found []moveCandidate) {
 	here := b.recount(from)
 	for m := range b.st.MachinesOn(from) {
-		b.spent += thingEffort
+		b.spent += objectEffort
 		a := m.GetAssignment()
 		if a.GetServerId() != from || a.GetMigration() != nil || a.GetMove() != nil || !record.Running(m) || !record.ToRun(m) ||
-			m.GetInstanceOf().GetServerId() != "" || b.begun[unitOf(m)] || slices.ContainsFunc(rulesOf(m), func(key string) bool { return b.begun[key] }) {
+			m.GetInstanceOf().GetServerId() != "" || b.planned[unitOf(m)] || slices.ContainsFunc(rulesOf(m), func(key string) bool { return b.planned[key] }) {
 			continue
 		}
-		hope := b.hope(here, b.ofMachine(m, from)) + b.away(m, from)*distance
-		rule := b.astray(m)
+		hope := b.upperBound(here, b.ofMachine(m, from)) + b.remoteFraction(m, from)*localityWorth
+		rule := b.violatedRule(m)
 		if rule != "" {
-			hope += mendHope
+			hope += violationBonus
 		}
-		found = append(found, chance{hope, func() (Move, bool) { return b.elsewhere(m, from, rule) }})
+		found = append(found, moveCandidate{hope, func() (Move, bool) { return b.bestMachineMove(m, from, rule) }})
 	}
 	return found
 }
@@ -41,15 +41,15 @@ func unitOf(m *argonv1.Machine) string {
 // bestMachineMove returns the best move for one machine. It considers three targets: the server
 // that placement would choose, which is near the machine's volumes; the least allocated server; and
 // the least loaded server. rule is the result of violatedRule.
-func (b *balance) elsewhere(m *argonv1.Machine, from, rule string) (best Move, ok bool) {
+func (b *balance) bestMachineMove(m *argonv1.Machine, from, rule string) (best Move, ok bool) {
 	if b.Stays != nil && b.Stays(m) != "" {
 		return best, false
 	}
 	barred := b.barredFor(from)
-	defer b.ledger.Bar(barred)()
+	defer b.ledger.Exclude(barred)()
 	near := machines.ElsewhereDemand(b.st, m)
 	even := near
-	even.Even = true
+	even.IgnoreLocality = true
 	demands := []placement.Demand{near, even}
 	if b.usageOf(m) != nil {
 		even.First = b.idlest(m, from, barred)
@@ -61,14 +61,14 @@ func (b *balance) elsewhere(m *argonv1.Machine, from, rule string) (best Move, o
 		if err != nil {
 			return best, ok // the remaining demands would fail too
 		}
-		if to == best.To || b.ledger.Closer(d, to, cmp.Or(best.To, from)) {
+		if to == best.To || b.ledger.RanksWorse(d, to, cmp.Or(best.To, from)) {
 			continue
 		}
 		move := Move{Machine: m, From: from, To: to, Worth: b.worthOfMachine(m, from, to), Bytes: m.GetSpec().GetMemoryBytes()}
-		if rule != "" && b.ledger.Closer(d, from, to) && b.headway(m, from, to) > 0 {
-			move.Mends = rule
+		if rule != "" && b.ledger.RanksWorse(d, from, to) && b.convergence(m, from, to) > 0 {
+			move.FixesRule = rule
 		}
-		if (move.Mends != "" || move.Worth >= Least) && (!ok || move.better(best)) {
+		if (move.FixesRule != "" || move.Worth >= MinWorth) && (!ok || move.better(best)) {
 			best, ok = move, true
 		}
 	}
@@ -79,14 +79,14 @@ func (b *balance) worthOfMachine(m *argonv1.Machine, from, to string) float64 {
 	leaves, comes := b.ofMachine(m, from), b.ofMachine(m, to)
 	g, size := gain(b.recount(from), b.recount(to), leaves, comes)
 	if !record.IsContainer(m) { // an instance is restarted, so its write rate is irrelevant
-		size /= max(b.headway(m, from, to), 1e-9)
+		size /= max(b.convergence(m, from, to), 1e-9)
 	}
-	return (g + distance*(b.away(m, from)*leaves.sum()-b.away(m, to)*comes.sum())) / max(size, 1e-9)
+	return (g + localityWorth*(b.remoteFraction(m, from)*leaves.sum()-b.remoteFraction(m, to)*comes.sum())) / max(size, 1e-9)
 }
 
 // remoteFraction returns the fraction, from 0 to 1, of a machine's volume bytes that have no
 // in-sync replica on the server.
-func (b *balance) away(m *argonv1.Machine, serverID string) float64 {
+func (b *balance) remoteFraction(m *argonv1.Machine, serverID string) float64 {
 	all := b.volumeBytes(m)
 	if all == 0 {
 		return 0
@@ -110,7 +110,7 @@ func (b *balance) volumeBytes(m *argonv1.Machine) (sum uint64) {
 	return sum
 }
 
-func (b *balance) carryMachine(m Move) {
+func (b *balance) applyMachineMove(m Move) {
 	b.add(m.From, b.ofMachine(m.Machine, m.From), -1)
 	b.add(m.To, b.ofMachine(m.Machine, m.To), 1)
 	next := proto.CloneOf(m.Machine)

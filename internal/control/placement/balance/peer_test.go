@@ -35,7 +35,7 @@ func BenchmarkPeers(b *testing.B) {
 			their := peerWorld(c.servers, c.added, c.each)
 			moved := their.proxmox()
 			b.Logf("| … Proxmox | %.1f | %d machines | |", Score(their.ledger().Loads()), moved)
-			var own effort
+			var own moveCost
 			for {
 				found := Find(w.ledger(), all(10))
 				if len(found) == 0 {
@@ -103,12 +103,12 @@ func imbalance(loads map[string]float64) float64 {
 }
 
 // moveCost is the total cost of a set of moves.
-type effort struct {
+type moveCost struct {
 	machines, replicas int
 	bytes              uint64
 }
 
-func (e *effort) add(m Move) {
+func (e *moveCost) add(m Move) {
 	if m.Machine != nil {
 		e.machines++
 	} else {
@@ -137,7 +137,7 @@ func peerWorld(servers, added, each int) world {
 }
 
 // hbal balances the cluster with Ganeti's hbal and returns the result and its cost.
-func (w world) hbal(b *testing.B, path string) (after world, e effort) {
+func (w world) hbal(b *testing.B, path string) (after world, e moveCost) {
 	b.Helper()
 	const mib = 1 << 20
 	st := w.Relink()
@@ -189,7 +189,7 @@ func (w world) hbal(b *testing.B, path string) (after world, e effort) {
 
 // compare adds the cost of moving a machine and its disk from their original servers to primary and
 // secondary.
-func (e *effort) compare(m *argonv1.Machine, v *argonv1.Volume, primary, secondary string) {
+func (e *moveCost) compare(m *argonv1.Machine, v *argonv1.Volume, primary, secondary string) {
 	had := []string{v.GetReplicas()[0].GetServerId(), v.GetReplicas()[1].GetServerId()}
 	for _, id := range []string{primary, secondary} {
 		if !slices.Contains(had, id) {

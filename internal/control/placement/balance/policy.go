@@ -24,18 +24,18 @@ import (
 const (
 	// moveCooldown is how long a machine stays on a server after moving there. failureBackoff is
 	// how long it stays after a failed migration.
-	settledAfter = time.Hour
-	triedAgain   = 24 * time.Hour
+	moveCooldown   = time.Hour
+	failureBackoff = 24 * time.Hour
 	// resyncWait is how long rebalancing waits for an out-of-sync replica. It waits up to
 	// slowResyncWait if the resync has made progress within stallTimeout. A replica that cannot be
 	// repaired must not block rebalancing forever.
-	healing       = time.Hour
-	healingSlowly = 24 * time.Hour
-	stalled       = 10 * time.Minute
+	resyncWait     = time.Hour
+	slowResyncWait = 24 * time.Hour
+	stallTimeout   = 10 * time.Minute
 )
 
 // Enabled reports whether automatic rebalancing is on or a rebalance has been requested.
-func May(st *catalog.State) bool {
+func Enabled(st *catalog.State) bool {
 	switch st.Cluster.GetSettings().GetBalance() {
 	case argonv1.Balance_BALANCE_OFF, argonv1.Balance_BALANCE_PROPOSE:
 		return st.Cluster.GetRebalanceRequested() != nil
@@ -45,7 +45,7 @@ func May(st *catalog.State) bool {
 
 // WaitReason returns a one-line reason why rebalancing must wait, or "" if it may proceed. lost
 // maps each lost server to the time it was lost.
-func Waits(st *catalog.State, now time.Time, lost map[string]time.Time) string {
+func WaitReason(st *catalog.State, now time.Time, lost map[string]time.Time) string {
 	if from, to, err := ParseHours(st.Cluster.GetSettings().GetBalanceHours()); err == nil && from != to && st.Cluster.GetRebalanceRequested() == nil {
 		if h := now.UTC().Hour(); (h-from+24)%24 >= (to-from+24)%24 {
 			return fmt.Sprintf("the rebalancing window opens at %d:00 UTC", from)
@@ -62,7 +62,7 @@ func Waits(st *catalog.State, now time.Time, lost map[string]time.Time) string {
 	}
 	for v := range st.VolumesUnsettled() {
 		for _, r := range v.GetReplicas() {
-			if !record.InSync(r) && placement.Alive(st, r.GetServerId()) && heals(st, v, r, now) {
+			if !record.InSync(r) && placement.Alive(st, r.GetServerId()) && awaitingResync(st, v, r, now) {
 				return fmt.Sprintf("volume %s is being repaired", v.GetMeta().GetName())
 			}
 		}
@@ -71,10 +71,10 @@ func Waits(st *catalog.State, now time.Time, lost map[string]time.Time) string {
 }
 
 // awaitingResync reports whether rebalancing still waits for an out-of-sync replica.
-func heals(st *catalog.State, v *argonv1.Volume, r *argonv1.Replica, now time.Time) bool {
+func awaitingResync(st *catalog.State, v *argonv1.Volume, r *argonv1.Replica, now time.Time) bool {
 	status := st.VolumeStatus.Get(v.GetMeta().GetId())
 	copied := slices.ContainsFunc(status.GetResyncs(), func(c *argonv1.ResyncProgress) bool { return c.GetReplicaId() == r.GetId() })
-	return within(healing, r.GetSince(), now) || copied && within(stalled, status.GetUpdated(), now) && within(healingSlowly, r.GetSince(), now)
+	return within(resyncWait, r.GetSince(), now) || copied && within(stallTimeout, status.GetUpdated(), now) && within(slowResyncWait, r.GetSince(), now)
 }
 
 // within reports whether at is less than d from now. at may come from a clock that runs ahead.
@@ -84,7 +84,7 @@ func within(d time.Duration, at *timestamppb.Timestamp, now time.Time) bool {
 
 // InFlight returns the rebalancing moves in progress, including machines that are migrating for
 // other reasons.
-func UnderWay(st *catalog.State) (list []Move) {
+func InFlight(st *catalog.State) (list []Move) {
 	for m := range st.MachinesMigrating() {
 		a := m.GetAssignment()
 		list = append(list, Move{Machine: m, From: a.GetServerId(), To: a.GetMigration().GetToServerId(), Bytes: m.GetSpec().GetMemoryBytes()})
@@ -118,31 +118,31 @@ func UnderWay(st *catalog.State) (list []Move) {
 // or an image copy that never arrives counts against the limits of its two servers, but not against
 // the cluster-wide limit.
 func Advancing(st *catalog.State, now time.Time) int {
-	return len(slices.DeleteFunc(UnderWay(st), func(m Move) bool {
+	return len(slices.DeleteFunc(InFlight(st), func(m Move) bool {
 		return slices.ContainsFunc(m.Volume.GetReplicas(), func(r *argonv1.Replica) bool {
-			return !record.InSync(r) && !heals(st, m.Volume, r, now)
+			return !record.InSync(r) && !awaitingResync(st, m.Volume, r, now)
 		}) || slices.ContainsFunc(m.Image.GetCopies(), func(c *argonv1.ImageCopy) bool {
-			return !c.GetReady() && !within(healing, c.GetSince(), now)
+			return !c.GetReady() && !within(resyncWait, c.GetSince(), now)
 		})
 	}))
 }
 
 // HoldReason returns a one-line reason why a machine may not be moved automatically now, or "" if
 // it may.
-func Stays(st *catalog.State, m *argonv1.Machine, now time.Time) string {
+func HoldReason(st *catalog.State, m *argonv1.Machine, now time.Time) string {
 	last := m.GetAssignment().GetLastMigration()
 	switch {
 	case m.GetSpec().GetRebalance() == argonv1.RebalancePolicy_REBALANCE_POLICY_NEVER:
 		return "it is pinned"
-	case !hardware.Moves(m.GetSpec().GetModel()):
+	case !hardware.Migratable(m.GetSpec().GetModel()):
 		return "its NVMe disks prevent live migration"
 	case m.GetSpec().GetRebalance() != argonv1.RebalancePolicy_REBALANCE_POLICY_ALWAYS && st.Cluster.GetSettings().GetBalance() != argonv1.Balance_BALANCE_AUTO && st.Cluster.GetRebalanceRequested() == nil:
 		return "moves of running machines are only proposed: see `argon cluster set --balance auto`"
-	case last.GetFailure() == "" && within(settledAfter, last.GetEnded(), now), within(settledAfter, m.GetAssignment().GetLastBalanced(), now):
+	case last.GetFailure() == "" && within(moveCooldown, last.GetEnded(), now), within(moveCooldown, m.GetAssignment().GetLastBalanced(), now):
 		return "it moved less than an hour ago"
-	case last.GetFailure() != "" && within(triedAgain, last.GetEnded(), now):
+	case last.GetFailure() != "" && within(failureBackoff, last.GetEnded(), now):
 		return "its last migration failed: " + last.GetFailure()
-	case machines.BeingSaved(st, m) != nil:
+	case machines.PendingCheckpoint(st, m) != nil:
 		return "a checkpoint is in progress"
 	}
 	return ""
@@ -166,9 +166,9 @@ func NewHolds(st *catalog.State, now time.Time) *Holds {
 }
 
 // Reason is like HoldReason, but also holds an instance that its app cannot spare.
-func (h *Holds) Stays(m *argonv1.Machine) string {
+func (h *Holds) Reason(m *argonv1.Machine) string {
 	id := m.GetInstanceOf().GetAppId()
-	if why := Stays(h.st, m, h.now); why != "" || id == "" {
+	if why := HoldReason(h.st, m, h.now); why != "" || id == "" {
 		return why
 	}
 	if _, known := h.apps[id]; !known {
@@ -183,12 +183,12 @@ func (h *Holds) ofApp(g *argonv1.App) string {
 		return "it is a task of a job"
 	}
 	copies, down, moved := 0, 0, false
-	for m := range h.st.CopiesOf(g.GetMeta().GetId()) {
-		if copies++; !record.Well(m) || within(apps.Settled, m.GetStatus().GetSince(), h.now) {
-			down, moved = down+1, moved || within(stalled, m.GetAssignment().GetLastBalanced(), h.now)
+	for m := range h.st.InstancesOf(g.GetMeta().GetId()) {
+		if copies++; !record.Healthy(m) || within(apps.MinHealthyTime, m.GetStatus().GetSince(), h.now) {
+			down, moved = down+1, moved || within(stallTimeout, m.GetAssignment().GetLastBalanced(), h.now)
 		}
 	}
-	if down < apps.Spare(g, copies) {
+	if down < apps.MaxUnavailable(g, copies) {
 		return ""
 	}
 	h.Soon = h.Soon || moved
@@ -212,7 +212,7 @@ func ParseHours(text string) (from, to int, err error) {
 
 // TimeRemaining estimates how long the given moves and those in flight will take at the current
 // rate, bounded by the configured rate limit. It returns 0 if neither rate is known.
-func Left(st *catalog.State, moves []Move, now time.Time) time.Duration {
+func TimeRemaining(st *catalog.State, moves []Move, now time.Time) time.Duration {
 	var bytes, most uint64
 	to := map[string]uint64{}
 	for _, m := range moves {

@@ -16,7 +16,7 @@ var noon = time.Date(2026, 5, 1, 12, 0, 0, 0, time.UTC)
 func ago(d time.Duration) *timestamppb.Timestamp { return timestamppb.New(noon.Add(-d)) }
 
 // Rebalancing waits for a volume that is being repaired, but not for one that cannot be.
-func TestWaitsForHealing(t *testing.T) {
+func TestWaitsForResync(t *testing.T) {
 	for name, tt := range map[string]struct {
 		// since is how long ago the replica left the in-sync set. further is how long ago its
 		// resync last made progress, or 0 if there is no resync.
@@ -42,7 +42,7 @@ func TestWaitsForHealing(t *testing.T) {
 		if tt.down {
 			w.Leases.Delete("b")
 		}
-		if why := Waits(w.Relink(), noon, nil); why != "" != tt.waits {
+		if why := WaitReason(w.Relink(), noon, nil); why != "" != tt.waits {
 			t.Errorf("%s: %q", name, why)
 		}
 	}
@@ -51,10 +51,10 @@ func TestWaitsForHealing(t *testing.T) {
 func TestWaitsForALostServer(t *testing.T) {
 	w := newWorld()
 	lost := map[string]time.Time{"a": noon}
-	if why := Waits(w.State, noon.Add(record.DefaultReplicaGrace-time.Second), lost); !strings.Contains(why, "server a") {
+	if why := WaitReason(w.State, noon.Add(record.DefaultReplicaGrace-time.Second), lost); !strings.Contains(why, "server a") {
 		t.Errorf("during the grace period: %q", why)
 	}
-	if why := Waits(w.State, noon.Add(record.DefaultReplicaGrace), lost); why != "" {
+	if why := WaitReason(w.State, noon.Add(record.DefaultReplicaGrace), lost); why != "" {
 		t.Errorf("after the grace period: %q", why)
 	}
 }
@@ -74,17 +74,17 @@ func TestHoldTimes(t *testing.T) {
 		w := newWorld()
 		m := w.machine("m", "a", gib)
 		m.Spec.Rebalance, m.Assignment.LastMigration = argonv1.RebalancePolicy_REBALANCE_POLICY_ALWAYS, &argonv1.MigrationReport{Ended: ago(tt.ended), Failure: tt.failure}
-		if why := Stays(w.State, m, noon); why != "" != tt.stays {
+		if why := HoldReason(w.State, m, noon); why != "" != tt.stays {
 			t.Errorf("%+v: %q", tt, why)
 		}
 	}
 }
 
-func TestNVMeStays(t *testing.T) {
+func TestNVMeMachineIsHeld(t *testing.T) {
 	w := newWorld()
 	m := w.machine("m", "a", gib)
 	m.Spec.Rebalance, m.Spec.Model = argonv1.RebalancePolicy_REBALANCE_POLICY_ALWAYS, &argonv1.Model{DiskBus: argonv1.DiskBus_DISK_BUS_NVME}
-	if Stays(w.State, m, noon) == "" {
+	if HoldReason(w.State, m, noon) == "" {
 		t.Error("machine with NVMe disks is not held, but its migration would fail")
 	}
 }

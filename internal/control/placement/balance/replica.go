@@ -14,20 +14,20 @@ import (
 )
 
 // replicas returns the candidate replica moves off a server. It considers only healthy volumes.
-func (b *balance) replicas(from string) (found []chance) {
-	here := sharesOf(&b.loads[b.place[from]])
+func (b *balance) replicas(from string) (found []moveCandidate) {
+	here := sharesOf(&b.loads[b.indexByID[from]])
 	for v := range b.st.VolumesOn(from) {
-		b.spent += thingEffort
+		b.spent += objectEffort
 		i := slices.IndexFunc(v.GetReplicas(), func(r *argonv1.Replica) bool { return r.GetServerId() == from })
-		if i < 0 || !healthy(v) || !driver.Of(v).Replication || b.begun[v.GetMeta().GetId()] {
+		if i < 0 || !healthy(v) || !driver.Of(v).Replication || b.planned[v.GetMeta().GetId()] {
 			continue
 		}
 		r := v.GetReplicas()[i]
-		hope := b.hope(here, b.ofReplica(v, r, from)) + b.missed(v)
-		if b.huddled(v, from) {
-			hope += mendHope
+		hope := b.upperBound(here, b.ofReplica(v, r, from)) + b.localityGain(v)
+		if b.canSpread(v, from) {
+			hope += violationBonus
 		}
-		found = append(found, chance{hope, func() (Move, bool) { return b.another(v, r) }})
+		found = append(found, moveCandidate{hope, func() (Move, bool) { return b.bestReplicaMove(v, r) }})
 	}
 	return found
 }
@@ -42,21 +42,21 @@ func healthy(v *argonv1.Volume) bool {
 
 // immovable reports whether a replica must stay because clones on its disk read from it or a
 // snapshot is being taken. Existing snapshots move with the replica (docs/decisions/0013).
-func (b *balance) tied(v *argonv1.Volume, r *argonv1.Replica) bool {
+func (b *balance) immovable(v *argonv1.Volume, r *argonv1.Replica) bool {
 	return slices.ContainsFunc(v.GetSnapshots(), func(s *argonv1.Snapshot) bool { return !record.Taken(s) }) ||
 		placement.ParentNeeded(b.st, v.GetMeta().GetId(), r)
 }
 
 // bestReplicaMove returns the best move for one replica: to the server where a new replica would be
 // placed, or to the server that runs its machine, provided that zone diversity does not decrease.
-func (b *balance) another(v *argonv1.Volume, r *argonv1.Replica) (best Move, ok bool) {
-	if b.tied(v, r) {
+func (b *balance) bestReplicaMove(v *argonv1.Volume, r *argonv1.Replica) (best Move, ok bool) {
+	if b.immovable(v, r) {
 		return best, false
 	}
 	from := r.GetServerId()
 	best = Move{Volume: v, Replica: r, From: from, Bytes: bytesOf(b.st, v, r)}
-	defer b.ledger.Bar(b.barredFor(best.sender()))()
-	wishes := []placement.Replicas{placement.Another(b.st, v, from)}
+	defer b.ledger.Exclude(b.barredFor(best.sender()))()
+	wishes := []placement.Replicas{placement.ReplacementReplica(b.st, v, from)}
 	for m := range b.st.MachinesOf(v.GetMeta().GetId()) {
 		if want, on := wishes[0], m.GetAssignment().GetServerId(); on != "" && !slices.Contains(want.Never, on) && m.GetAssignment().GetMigration() == nil {
 			want.Near, want.OnlyNear = []string{on}, true
@@ -70,10 +70,10 @@ func (b *balance) another(v *argonv1.Volume, r *argonv1.Replica) (best Move, ok 
 			continue
 		}
 		move := Move{Volume: v, Replica: r, From: from, To: to[0], Worth: b.worthOfReplica(v, r, to[0]), Bytes: best.Bytes}
-		if b.crowded(from, to[0], want.Stay) && b.bears(v, r, to[0]) {
-			move.Mends = "zones"
+		if b.crowded(from, to[0], want.Stay) && b.fitsForSpread(v, r, to[0]) {
+			move.FixesRule = "zones"
 		}
-		if (move.Mends != "" || move.Worth >= Least) && (!ok || move.better(best)) {
+		if (move.FixesRule != "" || move.Worth >= MinWorth) && (!ok || move.better(best)) {
 			best, ok = move, true
 		}
 	}
@@ -82,10 +82,10 @@ func (b *balance) another(v *argonv1.Volume, r *argonv1.Replica) (best Move, ok 
 
 func (b *balance) worthOfReplica(v *argonv1.Volume, r *argonv1.Replica, to string) float64 {
 	from := r.GetServerId()
-	g, size := gain(sharesOf(&b.loads[b.place[from]]), sharesOf(&b.loads[b.place[to]]), b.ofReplica(v, r, from), b.ofReplica(v, r, to))
-	worth := (g + b.nearer(v, to) - b.nearer(v, from)) / max(size, 1e-9)
+	g, size := gain(sharesOf(&b.loads[b.indexByID[from]]), sharesOf(&b.loads[b.indexByID[to]]), b.ofReplica(v, r, from), b.ofReplica(v, r, to))
+	worth := (g + b.localityValue(v, to) - b.localityValue(v, from)) / max(size, 1e-9)
 	for m := range b.st.MachinesOf(v.GetMeta().GetId()) {
-		worth *= b.headway(m, m.GetAssignment().GetServerId(), to)
+		worth *= b.convergence(m, m.GetAssignment().GetServerId(), to)
 	}
 	return worth
 }
@@ -101,10 +101,10 @@ func (b *balance) crowded(to, from string, others []string) bool {
 
 // localityGain returns the benefit to a volume's machines of moving a replica to the servers that
 // run them, per unit of server capacity moved.
-func (b *balance) missed(v *argonv1.Volume) (worth float64) {
+func (b *balance) localityGain(v *argonv1.Volume) (worth float64) {
 	for m := range b.st.MachinesOf(v.GetMeta().GetId()) {
 		if on := m.GetAssignment().GetServerId(); on != "" && !slices.Contains(record.ReplicaServers(v), on) {
-			worth += b.nearer(v, on) / max(b.ofReplica(v, v.GetReplicas()[0], on).sum(), 1e-9)
+			worth += b.localityValue(v, on) / max(b.ofReplica(v, v.GetReplicas()[0], on).sum(), 1e-9)
 		}
 	}
 	return worth
@@ -112,10 +112,10 @@ func (b *balance) missed(v *argonv1.Volume) (worth float64) {
 
 // localityValue returns the value of a volume's replica on a server to the machines that use the
 // volume there.
-func (b *balance) nearer(v *argonv1.Volume, serverID string) (worth float64) {
+func (b *balance) localityValue(v *argonv1.Volume, serverID string) (worth float64) {
 	for m := range b.st.MachinesOf(v.GetMeta().GetId()) {
 		if m.GetAssignment().GetServerId() == serverID {
-			worth += distance * float64(v.GetSizeBytes()) / float64(max(1, b.volumeBytes(m))) * b.ofMachine(m, serverID).sum()
+			worth += localityWorth * float64(v.GetSizeBytes()) / float64(max(1, b.volumeBytes(m))) * b.ofMachine(m, serverID).sum()
 		}
 	}
 	return worth
@@ -123,7 +123,7 @@ func (b *balance) nearer(v *argonv1.Volume, serverID string) (worth float64) {
 
 func (b *balance) zone(serverID string) string { return b.traffic.zone(serverID) }
 
-func (b *balance) carryReplica(m Move) {
+func (b *balance) applyReplicaMove(m Move) {
 	b.add(m.From, b.ofReplica(m.Volume, m.Replica, m.From), -1)
 	b.add(m.To, b.ofReplica(m.Volume, m.Replica, m.To), 1)
 	next := proto.CloneOf(m.Volume)

@@ -18,7 +18,7 @@ import (
 // candidates are rejected.
 func BenchmarkStep(b *testing.B) {
 	const servers = 5000
-	st := sim.MadeUp(servers, 250).Relink()
+	st := sim.SyntheticState(servers, 250).Relink()
 	for id := range st.Servers.All() {
 		u := &argonv1.Usage{}
 		for m := range st.MachinesOn(id) {
@@ -38,19 +38,19 @@ func BenchmarkStep(b *testing.B) {
 			l := placement.NewLedger(grown)
 			l.Settle()
 			var s balance.Search
-			found, began := 0, worked(b)
+			found, began := 0, cpuMillis(b)
 			for b.Loop() {
-				moves, _ := s.Step(l.Fork(), balance.Options{Most: servers / 8, Replicas: true, Limits: balance.Limits{OfServer: 2, OfLink: c.link}})
+				moves, _ := s.Step(l.Fork(), balance.Options{MaxMoves: servers / 8, Replicas: true, Limits: balance.Limits{PerServer: 2, PerLink: c.link}})
 				found += len(moves)
 			}
-			b.ReportMetric((worked(b)-began)/float64(b.N), "cpu-ms/op")
+			b.ReportMetric((cpuMillis(b)-began)/float64(b.N), "cpu-ms/op")
 			b.ReportMetric(float64(found)/float64(b.N), "moves/op")
 		})
 	}
 }
 
 // cpuMillis returns the CPU time used by this process, in milliseconds.
-func worked(b *testing.B) float64 {
+func cpuMillis(b *testing.B) float64 {
 	b.Helper()
 	var u syscall.Rusage
 	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &u); err != nil {

@@ -14,7 +14,7 @@ import (
 // unit is the cost of comparing one server during placement.
 const (
 	// objectEffort is the cost of the initial evaluation of a machine, replica or image.
-	thingEffort = 100
+	objectEffort = 100
 	// betterEffort is the budget for improving on the first move found for a server.
 	betterEffort = 10_000
 	// stepEffort is the budget of one Search step, which may delay a failover. previewEffort is the
@@ -34,7 +34,7 @@ type Search struct {
 	tried int
 	// changed is set if anything has moved since the search began, so that skipped candidates may
 	// now be worthwhile.
-	stirred bool
+	changed bool
 }
 
 // Step is like Find, but stops when the budget of one step is spent. even reports that the search
@@ -42,8 +42,8 @@ type Search struct {
 func (s *Search) Step(l *placement.Ledger, o Options) (moves []Move, even bool) {
 	b := newBalance(l, o)
 	moves, through := b.search(s, stepEffort)
-	s.stirred = s.stirred || len(b.traffic.servers)+len(o.Resting) > 0
-	even = through && !s.stirred
+	s.changed = s.changed || len(b.traffic.servers)+len(o.Throttled) > 0
+	even = through && !s.changed
 	if through {
 		*s = Search{}
 	}
@@ -52,9 +52,9 @@ func (s *Search) Step(l *placement.Ledger, o Options) (moves []Move, even bool) 
 
 // moveCandidate is an object that might be better placed elsewhere, with an optimistic estimate of
 // the gain and a function that finds the actual move.
-type chance struct {
-	hope float64
-	try  func() (Move, bool)
+type moveCandidate struct {
+	estimate float64
+	try      func() (Move, bool)
 }
 
 // search repeatedly takes the best move off the fullest server that has one. through reports that
@@ -65,12 +65,12 @@ func (b *balance) search(s *Search, effort int) (moves []Move, through bool) {
 	}
 	passed := make([]bool, len(b.loads))
 	for id := range s.exhausted {
-		if i, known := b.place[id]; known {
+		if i, known := b.indexByID[id]; known {
 			passed[i] = true
 		}
 	}
 	fullness := b.fullness()
-	for len(moves) < b.Most && b.spent < effort {
+	for len(moves) < b.MaxMoves && b.spent < effort {
 		i := fullest(fullness, passed)
 		if i < 0 {
 			return moves, true
@@ -78,9 +78,9 @@ func (b *balance) search(s *Search, effort int) (moves []Move, through bool) {
 		from := b.loads[i].Server.GetMeta().GetId()
 		switch m, found := b.best(s, from, effort); {
 		case found:
-			b.carry(m)
+			b.applyMove(m)
 			moves = append(moves, m)
-			passed[b.place[m.To]] = false // moves off the target may now be worthwhile
+			passed[b.indexByID[m.To]] = false // moves off the target may now be worthwhile
 			delete(s.exhausted, m.To)
 			fullness = b.fullness()
 		case s.at == "":
@@ -96,13 +96,13 @@ func (b *balance) search(s *Search, effort int) (moves []Move, through bool) {
 // best returns the best move off a server. If the budget runs out before a move is found, it
 // records in s where to resume.
 func (b *balance) best(s *Search, from string, effort int) (best Move, found bool) {
-	b.spent += thingEffort
+	b.spent += objectEffort
 	chances := b.machines(from)
 	if b.Replicas {
 		chances = slices.Concat(chances, b.replicas(from), b.images(from))
 	}
-	chances = slices.DeleteFunc(chances, func(c chance) bool { return c.hope < Least })
-	slices.SortStableFunc(chances, func(x, y chance) int { return cmp.Compare(y.hope, x.hope) })
+	chances = slices.DeleteFunc(chances, func(c moveCandidate) bool { return c.estimate < MinWorth })
+	slices.SortStableFunc(chances, func(x, y moveCandidate) int { return cmp.Compare(y.estimate, x.estimate) })
 	if s.at != from {
 		s.tried = 0
 	}

@@ -30,12 +30,12 @@ func (b *balance) usageOf(m *argonv1.Machine) *argonv1.WorkloadUsage {
 // in its last report. Otherwise machines would keep leaving because of a load that left with the
 // first one. It is too expensive to run for all servers.
 func (b *balance) recount(serverID string) share {
-	i := b.place[serverID]
+	i := b.indexByID[serverID]
 	if l := &b.loads[i]; !b.recounted[i] {
 		b.recounted[i] = true
 		var here []*argonv1.WorkloadUsage
 		for m := range b.st.MachinesOn(serverID) {
-			if b.spent += thingEffort; m.GetAssignment().GetServerId() == serverID {
+			if b.spent += objectEffort; m.GetAssignment().GetServerId() == serverID {
 				here = append(here, b.usageOf(m))
 			}
 		}
@@ -52,7 +52,7 @@ func (b *balance) recount(serverID string) share {
 // It skips the machine's own server and the indexes in but, which must be sorted. Placement would
 // not find this server, because it uses allocations rather than usage.
 func (b *balance) idlest(m *argonv1.Machine, from string, but []int) (serverID string) {
-	takes, own, least := b.ofMachine(m, from), b.place[from], 0.0
+	takes, own, least := b.ofMachine(m, from), b.indexByID[from], 0.0
 	for i := range b.loads {
 		if len(but) > 0 && but[0] == i {
 			but = but[1:]
@@ -72,7 +72,7 @@ func (b *balance) idlest(m *argonv1.Machine, from string, but []int) (serverID s
 // convergence returns the fraction, from 0 to 1, of a move's traffic that makes progress. The rest
 // resends what the guest writes in the meantime. A move is assumed to get half the bandwidth of the
 // slower NIC.
-func (b *balance) headway(m *argonv1.Machine, from, to string) float64 {
+func (b *balance) convergence(m *argonv1.Machine, from, to string) float64 {
 	speed := min(placement.LinkSpeed(b.st, from), placement.LinkSpeed(b.st, to)) / 2
 	return max(0, 1-float64(b.usageOf(m).GetWrittenBytesPerSecond())/speed)
 }

@@ -10,7 +10,7 @@ import (
 )
 
 // Three servers have equal allocations, but the machines on one of them are idle.
-func TestWhatIsUsedCounts(t *testing.T) {
+func TestMeasuredUsageCounts(t *testing.T) {
 	for name, u := range map[string]*argonv1.WorkloadUsage{"memory": {MemoryBytes: 4 * gib}, "network": {NetworkBytesPerSecond: 2e8}} {
 		t.Run(name, func(t *testing.T) {
 			w := newWorld()
@@ -18,7 +18,7 @@ func TestWhatIsUsedCounts(t *testing.T) {
 				w.server(s, "")
 				for i := range 8 {
 					if m := w.machine(fmt.Sprint(s, i), s, 4*gib); s != "c" {
-						w.uses(m, proto.CloneOf(u))
+						w.reportUsage(m, proto.CloneOf(u))
 					}
 				}
 			}
@@ -47,11 +47,11 @@ func TestWritesCost(t *testing.T) {
 		for i, rate := range rates {
 			id := fmt.Sprint(i)
 			w.volume(id, 200*gib, "a")
-			w.uses(w.machine(id, "a", 12*gib, id), &argonv1.WorkloadUsage{WrittenBytesPerSecond: rate})
+			w.reportUsage(w.machine(id, "a", 12*gib, id), &argonv1.WorkloadUsage{WrittenBytesPerSecond: rate})
 		}
 		for what, o := range map[string]Options{
-			"machine": {Most: 1},
-			"replica": {Most: 1, Replicas: true, Stays: func(*argonv1.Machine) string { return "it is pinned" }},
+			"machine": {MaxMoves: 1},
+			"replica": {MaxMoves: 1, Replicas: true, Stays: func(*argonv1.Machine) string { return "it is pinned" }},
 		} {
 			got := ""
 			for _, m := range Find(w.ledger(), o) {

@@ -25,7 +25,7 @@ import (
 )
 
 // Slot identifies one desired instance.
-type Place struct {
+type Slot struct {
 	// Number is the instance number, starting at 1.
 	Number uint32
 	// ServerID, if set, is the only server on which the instance may run.
@@ -35,22 +35,22 @@ type Place struct {
 // Slots returns the slots of all desired instances, sorted by number. For an app that runs on every
 // server, each server's instance keeps its number, and a server gets back the number whose volumes
 // it holds.
-func Places(st *catalog.State, g *argonv1.App) []Place {
+func Slots(st *catalog.State, g *argonv1.App) []Slot {
 	if !g.GetSpec().GetEverywhere() {
-		list := make([]Place, max(g.GetSpec().GetInstances(), g.GetSpec().GetJob().GetTasks()))
+		list := make([]Slot, max(g.GetSpec().GetInstances(), g.GetSpec().GetJob().GetTasks()))
 		for i := range list {
 			list[i].Number = uint32(i + 1)
 		}
 		return list
 	}
 	at, taken := map[string]uint32{}, map[uint32]bool{0: true}
-	for m := range st.CopiesOf(g.GetMeta().GetId()) {
+	for m := range st.InstancesOf(g.GetMeta().GetId()) {
 		at[m.GetInstanceOf().GetServerId()], taken[m.GetInstanceOf().GetNumber()] = m.GetInstanceOf().GetNumber(), true
 	}
-	var list []Place
+	var list []Slot
 	free := uint32(0)
 	for id, s := range st.Servers.All() {
-		if !record.Runs(s) || !Suits(g, s) {
+		if !record.AcceptsWorkloads(s) || !MatchesServer(g, s) {
 			continue
 		}
 		n := at[id]
@@ -58,20 +58,20 @@ func Places(st *catalog.State, g *argonv1.App) []Place {
 			for taken[free] {
 				free++
 			}
-			for n = free; taken[n] || ofAnother(st, g, n, id); {
+			for n = free; taken[n] || hasVolumeElsewhere(st, g, n, id); {
 				n++
 			}
 			taken[n] = true
 		}
-		list = append(list, Place{Number: n, ServerID: id})
+		list = append(list, Slot{Number: n, ServerID: id})
 	}
-	slices.SortFunc(list, func(a, b Place) int { return cmp.Compare(a.Number, b.Number) })
+	slices.SortFunc(list, func(a, b Slot) int { return cmp.Compare(a.Number, b.Number) })
 	return list
 }
 
 // hasVolumeElsewhere reports whether the instance with this number needs a volume that is local to
 // another server.
-func ofAnother(st *catalog.State, g *argonv1.App, number uint32, serverID string) bool {
+func hasVolumeElsewhere(st *catalog.State, g *argonv1.App, number uint32, serverID string) bool {
 	return slices.ContainsFunc(g.GetSpec().GetVolumes(), func(v *argonv1.AppVolume) bool {
 		home := driver.Home(catalog.Named(&st.Volumes, VolumeName(v, number)))
 		return home != "" && home != serverID
@@ -79,7 +79,7 @@ func ofAnother(st *catalog.State, g *argonv1.App, number uint32, serverID string
 }
 
 // MatchesServer reports whether a server has the zone and labels that the app requires.
-func Suits(g *argonv1.App, s *argonv1.Server) bool {
+func MatchesServer(g *argonv1.App, s *argonv1.Server) bool {
 	if zone := g.GetSpec().GetZone(); zone != "" && !record.InZone(s, zone) {
 		return false
 	}
@@ -102,7 +102,7 @@ func Name(g *argonv1.App, number uint32) string {
 
 // VolumeName returns the name of a volume for the given instance number.
 func VolumeName(v *argonv1.AppVolume, number uint32) string {
-	return own(v.GetName(), number)
+	return expandInstance(v.GetName(), number)
 }
 
 // SecretsDir is the default directory for an instance's secret files.
@@ -125,19 +125,19 @@ func NewVolume(want *argonv1.AppVolume, number uint32) *argonv1.Volume {
 }
 
 // expandInstance replaces {instance} in text with the instance number.
-func own(text string, number uint32) string {
+func expandInstance(text string, number uint32) string {
 	return strings.ReplaceAll(text, "{instance}", strconv.FormatUint(uint64(number), 10))
 }
 
 // ApplySpec updates an instance's record to the app's current revision. The instance keeps its
 // addresses in the networks that it remains in. Its volumes must already exist. The error is a
 // single line that names the unavailable resource.
-func Become(st *catalog.State, g *argonv1.App, m *argonv1.Machine) error {
+func ApplySpec(st *catalog.State, g *argonv1.App, m *argonv1.Machine) error {
 	had, number := m.GetSpec().GetNetworks(), m.GetInstanceOf().GetNumber()
 	m.Spec = proto.CloneOf(g.GetSpec().GetTemplate())
 	for _, list := range [][]string{m.Spec.Container.GetCommand(), m.Spec.Container.GetArguments(), m.Spec.Container.GetEnvironment()} {
 		for i := range list {
-			list[i] = own(list[i], number)
+			list[i] = expandInstance(list[i], number)
 		}
 	}
 	m.Meta.Labels = g.GetMeta().GetLabels()
@@ -150,7 +150,7 @@ func Become(st *catalog.State, g *argonv1.App, m *argonv1.Machine) error {
 	}
 	m.Spec.Networks = machines.Interfaces(m.GetMeta().GetId(), m.GetSpec().GetNetworks(), had)
 	for _, n := range m.GetSpec().GetNetworks() {
-		if err := join(st, m, n); err != nil {
+		if err := assignAddresses(st, m, n); err != nil {
 			return err
 		}
 	}
@@ -179,7 +179,7 @@ func MountOf(v *argonv1.AppVolume) *argonv1.Mount {
 
 // assignAddresses gives an instance's interface an address in each of its network's subnets in
 // which it has none.
-func join(st *catalog.State, m *argonv1.Machine, i *argonv1.NetworkInterface) error {
+func assignAddresses(st *catalog.State, m *argonv1.Machine, i *argonv1.NetworkInterface) error {
 	n := st.Networks.Get(i.GetNetworkId())
 	if n == nil {
 		return fmt.Errorf("network %s does not exist", i.GetNetworkId())
@@ -221,20 +221,20 @@ func Accounts(st *catalog.State) (list []string) {
 }
 
 // MinHealthyTime is how long an instance must be healthy before the next one is replaced or moved.
-const Settled = 3 * time.Second
+const MinHealthyTime = 3 * time.Second
 
 // MaxUnavailable returns how many of an app's instances may be down at the same time, given their
 // total number.
-func Spare(g *argonv1.App, copies int) int {
+func MaxUnavailable(g *argonv1.App, instances int) int {
 	if least := int(g.GetSpec().GetMinAvailable()); least > 0 {
-		return max(1, copies-least)
+		return max(1, instances-least)
 	}
-	return max(1, copies/10)
+	return max(1, instances/10)
 }
 
 // CanReload reports whether an instance can be updated in place: the specs differ only in the
 // contents of secret files, and a reload signal is configured.
-func Hears(is, next *argonv1.MachineSpec) bool {
+func CanReload(is, next *argonv1.MachineSpec) bool {
 	if next.GetContainer().GetReloadSignal() == "" {
 		return false
 	}
@@ -246,12 +246,12 @@ func Hears(is, next *argonv1.MachineSpec) bool {
 			}
 		}
 	}
-	return Same(is, next)
+	return SameRuntime(is, next)
 }
 
 // SameRuntime reports whether two specs differ only in fields that the leader uses, so that a
 // running instance is unaffected by the change.
-func Same(is, next *argonv1.MachineSpec) bool {
+func SameRuntime(is, next *argonv1.MachineSpec) bool {
 	is = proto.CloneOf(is)
 	is.Rebalance, is.Priority = next.GetRebalance(), next.GetPriority()
 	return proto.Equal(is, next)
@@ -259,7 +259,7 @@ func Same(is, next *argonv1.MachineSpec) bool {
 
 // SameInstances reports whether two app specs produce identical instances, so that none has to be
 // replaced.
-func Alike(a, b *argonv1.AppSpec) bool {
+func SameInstances(a, b *argonv1.AppSpec) bool {
 	a, b = proto.CloneOf(a), proto.CloneOf(b)
 	for _, s := range []*argonv1.AppSpec{a, b} {
 		s.Instances, s.Everywhere, s.AllowMessaging = 0, false, nil

@@ -46,7 +46,7 @@ func testState(t *testing.T) *catalog.State {
 	return st.Relink()
 }
 
-func TestPlaces(t *testing.T) {
+func TestSlots(t *testing.T) {
 	for spec, want := range map[string]string{
 		`instances: 2`:                  "[{1 } {2 }]",
 		`job {tasks: 3}`:                "[{1 } {2 } {3 }]",
@@ -56,7 +56,7 @@ func TestPlaces(t *testing.T) {
 		`everywhere: true server_labels {key: "disk" value: "slow"}`: "[]",
 		`everywhere: true volumes {name: "data-{instance}"}`:         "[{1 b} {2 a}]",
 	} {
-		if got := fmt.Sprint(Places(testState(t), app(t, spec))); got != want {
+		if got := fmt.Sprint(Slots(testState(t), app(t, spec))); got != want {
 			t.Errorf("Slots(%s) = %s, want %s", spec, got, want)
 		}
 	}
@@ -83,16 +83,16 @@ func TestNewVolume(t *testing.T) {
 	}
 }
 
-func TestBecome(t *testing.T) {
+func TestApplySpec(t *testing.T) {
 	st := testState(t)
 	g := app(t, `template {networks {network_id: "n"} container {arguments: "id={instance}" environment: "N={instance}"}}
 		volumes {name: "data-{instance}" path: "/data" read_only: true}`)
 	before := proto.CloneOf(g)
-	newCopy := func(number int) *argonv1.Machine {
+	newInstance := func(number int) *argonv1.Machine {
 		return parse[argonv1.Machine](t, fmt.Sprintf(`meta {id: "c"} kind: WORKLOAD_KIND_CONTAINER instance_of {number: %d} spec {networks {network_id: "n" addresses: "10.7.0.77"}}`, number))
 	}
-	m := newCopy(1)
-	if err := Become(st, g, m); err != nil {
+	m := newInstance(1)
+	if err := ApplySpec(st, g, m); err != nil {
 		t.Fatal(err)
 	}
 	want := parse[argonv1.Container](t, `arguments: "id=1" environment: "N=1" mounts {path: "/data" read_only: true}`)
@@ -106,24 +106,24 @@ func TestBecome(t *testing.T) {
 		t.Errorf("ApplySpec changed the app to %v", g)
 	}
 	for number, want := range map[int]string{2: "volume data-2 belongs to other", 3: "volume data-3 does not exist"} {
-		if err := Become(st, g, newCopy(number)); err == nil || err.Error() != want {
+		if err := ApplySpec(st, g, newInstance(number)); err == nil || err.Error() != want {
 			t.Errorf("instance %d: error %v, want %q", number, err, want)
 		}
 	}
 }
 
-func TestSpare(t *testing.T) {
+func TestMaxUnavailable(t *testing.T) {
 	for _, tt := range []struct {
 		spec         string
 		copies, want int
 	}{{"", 1, 1}, {"", 19, 1}, {"", 50, 5}, {"min_available: 2", 5, 3}, {"min_available: 9", 5, 1}} {
-		if got := Spare(app(t, tt.spec), tt.copies); got != tt.want {
+		if got := MaxUnavailable(app(t, tt.spec), tt.copies); got != tt.want {
 			t.Errorf("MaxUnavailable(%q, %d) = %d, want %d", tt.spec, tt.copies, got, tt.want)
 		}
 	}
 }
 
-func TestSameAndHears(t *testing.T) {
+func TestSameRuntimeAndCanReload(t *testing.T) {
 	const current = `container {reload_signal: "SIGHUP" secrets {path: "/k" version: 1} secrets {variable: "K" version: 1}}`
 	for _, tt := range []struct {
 		name, next  string
@@ -135,13 +135,13 @@ func TestSameAndHears(t *testing.T) {
 		{"secret variable", strings.Replace(current, `"K" version: 1`, `"K" version: 2`, 1), false, false},
 	} {
 		is, next := parse[argonv1.MachineSpec](t, current), parse[argonv1.MachineSpec](t, tt.next)
-		if same, hears := Same(is, next), Hears(is, next); same != tt.same || hears != tt.hears {
+		if same, hears := SameRuntime(is, next), CanReload(is, next); same != tt.same || hears != tt.hears {
 			t.Errorf("%s: SameRuntime = %v, CanReload = %v, want %v and %v", tt.name, same, hears, tt.same, tt.hears)
 		}
 	}
 }
 
-func TestAlike(t *testing.T) {
+func TestSameInstances(t *testing.T) {
 	const volume = `volumes {name: "d" path: "/d"} `
 	for spec, want := range map[string]bool{
 		volume + `instances: 5 zone: "east" min_available: 2`:                              true,
@@ -150,7 +150,7 @@ func TestAlike(t *testing.T) {
 		`volumes {name: "d" path: "/d" read_only: true}`:                                   false,
 		volume + `template {memory_bytes: 1}`:                                              false,
 	} {
-		if got := Alike(app(t, volume).GetSpec(), app(t, spec).GetSpec()); got != want {
+		if got := SameInstances(app(t, volume).GetSpec(), app(t, spec).GetSpec()); got != want {
 			t.Errorf("SameInstances(%s) = %v, want %v", spec, got, want)
 		}
 	}
@@ -186,12 +186,12 @@ func TestRolledBack(t *testing.T) {
 func TestTaskState(t *testing.T) {
 	g := app(t, `job {retries: 1}`)
 	g.Run = 2
-	for task, want := range map[string]TaskStates{
-		`instance_of {run: 1 result {}}`:                            TaskWaits,
-		`instance_of {run: 2} run {desired: DESIRED_STATE_RUNNING}`: TaskRuns,
-		`instance_of {run: 2} run {desired: DESIRED_STATE_STOPPED}`: TaskWaits,
+	for task, want := range map[string]TaskPhase{
+		`instance_of {run: 1 result {}}`:                            TaskPending,
+		`instance_of {run: 2} run {desired: DESIRED_STATE_RUNNING}`: TaskRunning,
+		`instance_of {run: 2} run {desired: DESIRED_STATE_STOPPED}`: TaskPending,
 		`instance_of {run: 2 attempts: 1 result {}}`:                TaskDone,
-		`instance_of {run: 2 attempts: 1 result {code: 1}}`:         TaskWaits,
+		`instance_of {run: 2 attempts: 1 result {code: 1}}`:         TaskPending,
 		`instance_of {run: 2 attempts: 2 result {code: 1}}`:         TaskFailed,
 	} {
 		if got := TaskState(g, parse[argonv1.Machine](t, task)); got != want {
@@ -202,7 +202,7 @@ func TestTaskState(t *testing.T) {
 
 func TestSchedule(t *testing.T) {
 	for _, bad := range [][2]string{{"nightly", ""}, {"0 3 * * *", "Mars/Olympus"}, {"0 0 30 2 *", ""}} {
-		if CheckTime(bad[0], bad[1]) == nil {
+		if CheckSchedule(bad[0], bad[1]) == nil {
 			t.Errorf("CheckSchedule(%q, %q) accepts an invalid schedule", bad[0], bad[1])
 		}
 	}

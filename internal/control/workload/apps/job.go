@@ -12,38 +12,38 @@ import (
 )
 
 // TaskPhase is the state of a task in its job's current run.
-type TaskStates uint8
+type TaskPhase uint8
 
 const (
 	// TaskPending means that the task needs to be started or retried.
-	TaskWaits TaskStates = iota
+	TaskPending TaskPhase = iota
 	// TaskRunning means that the task is running or about to run.
-	TaskRuns
+	TaskRunning
 	TaskDone
 	// TaskFailed means that the task has used all its retries.
 	TaskFailed
 )
 
 // TaskState returns the state of a task. m is its instance, or nil if there is none yet.
-func TaskState(g *argonv1.App, m *argonv1.Machine) TaskStates {
+func TaskState(g *argonv1.App, m *argonv1.Machine) TaskPhase {
 	c := m.GetInstanceOf()
 	switch {
 	case m == nil || c.GetRun() != g.GetRun():
-		return TaskWaits
+		return TaskPending
 	case record.ToRun(m):
-		return TaskRuns
+		return TaskRunning
 	case c.GetResult() == nil:
-		return TaskWaits
+		return TaskPending
 	case c.GetResult().GetCode() == 0:
 		return TaskDone
 	case c.GetAttempts() > g.GetSpec().GetJob().GetRetries():
 		return TaskFailed
 	}
-	return TaskWaits
+	return TaskPending
 }
 
 // CheckSchedule validates a cron schedule and time zone.
-func CheckTime(at, zone string) error { return errOf(schedule(at, zone)) }
+func CheckSchedule(at, zone string) error { return errOf(schedule(at, zone)) }
 
 func errOf(_ cron.Schedule, err error) error { return err }
 
@@ -56,7 +56,7 @@ func schedule(at, zone string) (cron.Schedule, error) {
 	if err != nil {
 		return nil, fmt.Errorf("invalid cron schedule %q (want an expression such as 0 3 * * *): %w", at, err)
 	}
-	in := located{s, where}
+	in := zonedSchedule{s, where}
 	if in.Next(time.Date(2024, 1, 1, 0, 0, 0, 0, time.UTC)).IsZero() {
 		return nil, fmt.Errorf("schedule %q never fires", at)
 	}
@@ -65,12 +65,12 @@ func schedule(at, zone string) (cron.Schedule, error) {
 
 // zonedSchedule evaluates a schedule in a time zone. An hour skipped by daylight saving time is
 // skipped, and of a repeated hour the first occurrence counts.
-type located struct {
+type zonedSchedule struct {
 	cron.Schedule
-	where *time.Location
+	location *time.Location
 }
 
-func (l located) Next(t time.Time) time.Time { return l.Schedule.Next(t.In(l.where)) }
+func (l zonedSchedule) Next(t time.Time) time.Time { return l.Schedule.Next(t.In(l.location)) }
 
 // Due returns when a cron job should next start: the first scheduled time after its last start, or
 // after its creation if it has never run.

@@ -23,7 +23,7 @@ func GroupMembers(st *catalog.State, owner string) (names []string) {
 	joins := func(s *argonv1.MachineSpec) bool { return s.GetContainer().GetMessagingGroup() == owner }
 	for g := range st.Apps.Values() {
 		member := joins(g.GetSpec().GetTemplate()) || joins(rollbackTarget(g).GetTemplate())
-		for m := range st.CopiesOf(g.GetMeta().GetId()) {
+		for m := range st.InstancesOf(g.GetMeta().GetId()) {
 			member = member || joins(m.GetSpec())
 		}
 		if member && g.GetMeta().GetName() != owner {

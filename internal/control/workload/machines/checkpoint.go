@@ -22,7 +22,7 @@ import (
 
 // PendingCheckpoint returns the machine's checkpoint that is requested or in progress, or nil if
 // there is none. The machine cannot migrate in the meantime.
-func BeingSaved(st *catalog.State, m *argonv1.Machine) *argonv1.Checkpoint {
+func PendingCheckpoint(st *catalog.State, m *argonv1.Machine) *argonv1.Checkpoint {
 	for _, c := range CheckpointsOf(st, m.GetMeta().GetId()) {
 		if record.BeingTaken(c) {
 			return c
@@ -130,13 +130,13 @@ func LastCheckpoint(st *catalog.State, machineID string) *argonv1.Checkpoint {
 // none.
 func Unusable(st *catalog.State, c *argonv1.Checkpoint) string {
 	if c.GetState() != argonv1.CheckpointState_CHECKPOINT_STATE_READY {
-		return "it is " + record.Word(c.GetState())
+		return "it is " + record.FormatEnum(c.GetState())
 	}
 	memory := st.Volumes.Get(c.GetMemoryVolumeId())
 	if memory == nil || memory.GetRemoving() {
 		return "its memory volume no longer exists"
 	}
-	if why := unserved(st, memory); why != "" {
+	if why := unavailableReason(st, memory); why != "" {
 		return "its memory volume " + why
 	}
 	if record.ForSuspend(c) {
@@ -156,7 +156,7 @@ func Unusable(st *catalog.State, c *argonv1.Checkpoint) string {
 }
 
 // unavailableReason returns why no server can serve a volume now, or "" if one can.
-func unserved(st *catalog.State, v *argonv1.Volume) string {
+func unavailableReason(st *catalog.State, v *argonv1.Volume) string {
 	set := record.InSyncSet(v)
 	switch {
 	case len(set) == 0:

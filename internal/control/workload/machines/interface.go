@@ -31,7 +31,7 @@ func Interfaces(machineID string, wanted, has []*argonv1.NetworkInterface, busy 
 			mac = has[i].GetMac()
 		}
 		for place := i; mac == ""; place++ {
-			if own := ownMAC(machineID, place); !taken[own] {
+			if own := derivedMAC(machineID, place); !taken[own] {
 				mac = own
 			}
 		}
@@ -42,7 +42,7 @@ func Interfaces(machineID string, wanted, has []*argonv1.NetworkInterface, busy 
 }
 
 // derivedMAC returns the deterministic MAC address for a machine's interface.
-func ownMAC(machineID string, place int) string {
+func derivedMAC(machineID string, place int) string {
 	sum := sha256.Sum256(fmt.Appendf(nil, "%s/%d", machineID, place))
 	// 52:54:00 is QEMU's prefix.
 	return fmt.Sprintf("52:54:00:%02x:%02x:%02x", sum[0], sum[1], sum[2])

@@ -31,10 +31,10 @@ func Demand(st *catalog.State, m *argonv1.Machine) placement.Demand {
 	}
 	d := placement.Demand{
 		Need: placement.NeedOf(m), KVM: m.GetSpec().GetAcceleration() == argonv1.Acceleration_ACCELERATION_KVM,
-		Networks: record.InNetwork(m), LANs: lans(st, m), Outside: outside(st, m),
-		Apart: m.GetSpec().GetAntiAffinity(), Together: m.GetSpec().GetAffinity(), TPM: hardware.TPM(m.GetSpec().GetModel()),
+		Networks: record.InNetwork(m), LANs: bridgedNetworks(st, m), ExternalBridges: floatingIPBridges(st, m),
+		AntiAffinity: m.GetSpec().GetAntiAffinity(), Affinity: m.GetSpec().GetAffinity(), TPM: hardware.TPM(m.GetSpec().GetModel()),
 		Volumes: m.GetSpec().GetVolumeIds(), First: m.GetRun().GetStartOn(), At: at, Held: placement.NeedOf(recorded),
-		Level: level(st, m), Trusted: m.GetSpec().GetContainer().GetBus(),
+		Level: requiredCPULevel(st, m), Trusted: m.GetSpec().GetContainer().GetBus(),
 	}
 	if c := m.GetInstanceOf(); c != nil {
 		g := st.Apps.Get(c.GetAppId())
@@ -54,8 +54,8 @@ func Demand(st *catalog.State, m *argonv1.Machine) placement.Demand {
 // requiredCPULevel returns the CPU level that a machine is guaranteed if it boots now. On a server
 // with a lower level, the guest would see fewer features than its record states, and a different
 // CPU after a migration.
-func level(st *catalog.State, m *argonv1.Machine) argonv1.CpuLevel {
-	p := record.ProcessorSet(st.Cluster.GetSettings())
+func requiredCPULevel(st *catalog.State, m *argonv1.Machine) argonv1.CpuLevel {
+	p := record.ConfiguredCPULevel(st.Cluster.GetSettings())
 	if p == argonv1.CpuLevel_CPU_LEVEL_HOST || record.IsContainer(m) || m.GetRun().GetResume() != nil ||
 		m.GetSpec().GetAcceleration() == argonv1.Acceleration_ACCELERATION_TCG {
 		return argonv1.CpuLevel_CPU_LEVEL_UNSPECIFIED
@@ -64,7 +64,7 @@ func level(st *catalog.State, m *argonv1.Machine) argonv1.CpuLevel {
 }
 
 // bridgedNetworks returns the bridged networks that a machine is attached to.
-func lans(st *catalog.State, m *argonv1.Machine) (list []*argonv1.Bridged) {
+func bridgedNetworks(st *catalog.State, m *argonv1.Machine) (list []*argonv1.Bridged) {
 	for _, i := range m.GetSpec().GetNetworks() {
 		if lan := st.Networks.Get(i.GetNetworkId()).GetSpec().GetBridged(); lan != nil {
 			list = append(list, lan)
@@ -74,8 +74,8 @@ func lans(st *catalog.State, m *argonv1.Machine) (list []*argonv1.Bridged) {
 }
 
 // floatingIPBridges returns the bridges through which floating IPs reach a machine.
-func outside(st *catalog.State, m *argonv1.Machine) (names []string) {
-	for a := range st.AddressesTo(m.GetMeta().GetId()) {
+func floatingIPBridges(st *catalog.State, m *argonv1.Machine) (names []string) {
+	for a := range st.FloatingIPsOf(m.GetMeta().GetId()) {
 		names = append(names, st.Networks.Get(a.GetSpec().GetNetworkId()).GetSpec().GetBridged().GetBridge())
 	}
 	return names
@@ -115,11 +115,11 @@ func ElsewhereDemand(st *catalog.State, m *argonv1.Machine) placement.Demand {
 // CanReceive returns a one-line error that explains why a running machine cannot migrate to a
 // server, or nil if it can.
 func CanReceive(st *catalog.State, m *argonv1.Machine, serverID string) error {
-	away := placement.Reach(st, m.GetSpec().GetVolumeIds(), serverID) // This includes volumes that are about to be hot-plugged.
-	m = record.AsStarted(m)                                           // The destination guest must have identical hardware.
+	away := placement.CheckVolumeAccess(st, m.GetSpec().GetVolumeIds(), serverID) // This includes volumes that are about to be hot-plugged.
+	m = record.AsStarted(m)                                                       // The destination guest must have identical hardware.
 	s, free, need := st.Servers.Get(serverID), placement.Free(st, serverID), placement.NeedOf(m)
-	through, processor := lans(st, m), record.ProcessorFits(m.GetAssignment().GetActiveHardware(), s)
-	missing := slices.IndexFunc(through, func(lan *argonv1.Bridged) bool { return !record.Leads(s, lan) })
+	through, processor := bridgedNetworks(st, m), record.ProcessorFits(m.GetAssignment().GetActiveHardware(), s)
+	missing := slices.IndexFunc(through, func(lan *argonv1.Bridged) bool { return !record.SupportsBridged(s, lan) })
 	switch {
 	case serverID == m.GetAssignment().GetServerId():
 		return errors.New("the machine is already running there")
@@ -136,7 +136,7 @@ func CanReceive(st *catalog.State, m *argonv1.Machine, serverID string) error {
 	case record.InNetwork(m) && !record.HasCapability(s, record.CapNetworks):
 		return errors.New("the machine is in a network, and the server does not support networks")
 	case missing >= 0:
-		return fmt.Errorf("the server has no %s, which the machine's network requires", record.WayTo(through[missing]))
+		return fmt.Errorf("the server has no %s, which the machine's network requires", record.BridgedRequirement(through[missing]))
 	case m.GetStatus().GetAcceleration() == argonv1.Acceleration_ACCELERATION_KVM && s.GetAcceleration() != argonv1.Acceleration_ACCELERATION_KVM:
 		return errors.New("the machine runs on KVM, which the server does not support")
 	case hardware.TPM(m.GetSpec().GetModel()) && !record.HasCapability(s, record.CapTPM):

@@ -54,7 +54,7 @@ func refused(t *testing.T, err error, why string) {
 }
 
 // A machine with local volumes can run only on their server.
-func TestLocalVolumesTie(t *testing.T) {
+func TestLocalVolumesPinMachine(t *testing.T) {
 	f := newFixture("a", "b", "c")
 	f.local("scratch", "b")
 	f.local("other", "c")
@@ -77,7 +77,7 @@ func TestLocalVolumesTie(t *testing.T) {
 }
 
 // A machine that is attached to a network runs only on servers that support it.
-func TestNetworksAreHad(t *testing.T) {
+func TestPlaceRequiresNetworkSupport(t *testing.T) {
 	f := newFixture("a", "b")
 	m := f.machine("m", "", "")
 	m.Spec.VolumeIds, m.Spec.Networks = nil, []*argonv1.NetworkInterface{{NetworkId: "shop"}}
@@ -104,7 +104,7 @@ func TestNetworksAreHad(t *testing.T) {
 
 // A volume that is about to be hot-plugged already constrains placement. A volume that only the
 // previous guest had does not.
-func TestOnlyWantedVolumesTie(t *testing.T) {
+func TestOnlyDesiredVolumesPinMachine(t *testing.T) {
 	f := newFixture("a", "b")
 	f.local("scratch", "b")
 	before := f.machine("before", "b", "scratch")
@@ -167,7 +167,7 @@ func TestReserve(t *testing.T) {
 }
 
 // A machine with a TPM is never placed on a server that could not start it.
-func TestTPMTies(t *testing.T) {
+func TestPlaceRequiresTPM(t *testing.T) {
 	f := newFixture("a", "b")
 	m := f.machine("m", "")
 	m.Spec.Model = &argonv1.Model{Profile: "windows-11"}
@@ -182,7 +182,7 @@ func TestTPMTies(t *testing.T) {
 
 // A machine boots only on servers with the CPU level that the settings guarantee, and migrates only
 // to servers with the level at which it booted.
-func TestProcessorsTie(t *testing.T) {
+func TestPlaceRequiresCPULevel(t *testing.T) {
 	const kvm, v2, v3 = argonv1.Acceleration_ACCELERATION_KVM, argonv1.CpuLevel_CPU_LEVEL_V2, argonv1.CpuLevel_CPU_LEVEL_V3
 	for name, set := range map[string]*argonv1.Settings{"level": {CpuLevel: v3}, "model": {CpuModel: "EPYC-Rome"}} {
 		t.Run(name, func(t *testing.T) {

@@ -17,7 +17,7 @@ import (
 // This file computes which server and zone failures the cluster has the capacity to absorb.
 
 // maxFailures is the largest number of simultaneous server failures considered.
-const mostLost = 3
+const maxFailures = 3
 
 // Work is limited by an effort budget rather than by time, so that the same records give the same
 // result. Comparing one server costs 1.
@@ -25,7 +25,7 @@ const (
 	reserveEffort = 10_000_000
 	// demandEffort is the cost of computing a machine's demand, and moveEffort the cost of placing
 	// it elsewhere.
-	lookEffort, moveEffort = 200, 2000
+	demandEffort, moveEffort = 200, 2000
 	// marginEffort is the cost of one server in a margin check.
 	marginEffort = 5
 )
@@ -33,9 +33,9 @@ const (
 type verdict uint8
 
 const (
-	room verdict = iota
-	noRoom
-	unknown
+	verdictFits verdict = iota
+	verdictNoCapacity
+	verdictUnknown
 )
 
 // reserve holds the state of a failure simulation.
@@ -65,19 +65,19 @@ func reserveWithin(l *placement.Ledger, effort int) *argonv1.SpareCapacity {
 		servers, zones[zone] = append(servers, []string{id}), append(zones[zone], id)
 	}
 	t := &reserve{ledger: l, left: effort / 10} // With too many machines, the search can only find a failure that does not fit.
-	if looks := st.Machines.Len() * lookEffort; looks <= effort/2 {
-		t.margin, t.left = l.Margin(), effort-looks
+	if demandCost := st.Machines.Len() * demandEffort; demandCost <= effort/2 {
+		t.margin, t.left = l.Margin(), effort-demandCost
 		for _, ids := range servers {
-			for _, m := range homeless(st, ids) {
+			for _, m := range displaced(st, ids) {
 				t.margin.Add(Demand(st, m))
 			}
 		}
 	}
 	r := &argonv1.SpareCapacity{}
-	goesOn := t.oneMore(r, servers)
+	more := t.oneMore(r, servers)
 	t.zones(r, zones) // Zones matter more than a second server.
-	for goesOn && r.GetServers() < mostLost {
-		goesOn = t.oneMore(r, servers)
+	for more && r.GetServers() < maxFailures {
+		more = t.oneMore(r, servers)
 	}
 	return r
 }
@@ -90,8 +90,8 @@ func (t *reserve) oneMore(r *argonv1.SpareCapacity, servers [][]string) bool {
 		return false
 	}
 	if !t.covers(servers, n) {
-		if v := t.tryAll(nil, servers, n); v != room {
-			r.MoreUnknown = v == unknown
+		if v := t.tryAll(nil, servers, n); v != verdictFits {
+			r.MoreUnknown = v == verdictUnknown
 			return false
 		}
 	}
@@ -105,11 +105,11 @@ func (t *reserve) zones(r *argonv1.SpareCapacity, zones map[string][]string) {
 	}
 	for _, zone := range slices.Sorted(maps.Keys(zones)) {
 		switch t.try(zones[zone]) {
-		case noRoom:
+		case verdictNoCapacity:
 			r.CriticalZones = append(r.CriticalZones, cmp.Or(zone, "none"))
-		case unknown:
+		case verdictUnknown:
 			r.ZonesUnknown++
-		case room:
+		case verdictFits:
 		}
 	}
 }
@@ -134,23 +134,23 @@ func (t *reserve) tryAll(lost []string, others [][]string, n int) verdict {
 		return t.try(lost)
 	}
 	for i, ids := range others {
-		if v := t.tryAll(slices.Concat(lost, ids), others[i+1:], n-1); v != room {
+		if v := t.tryAll(slices.Concat(lost, ids), others[i+1:], n-1); v != verdictFits {
 			return v
 		}
 	}
-	return room
+	return verdictFits
 }
 
 // try places the workloads of the lost servers on the remaining ones, in failover order.
 func (t *reserve) try(lost []string) verdict {
 	st := t.ledger.State()
 	if !t.spend(moveEffort + st.Servers.Len()) {
-		return unknown
+		return verdictUnknown
 	}
-	list := homeless(st, lost)
+	list := displaced(st, lost)
 	if !t.spend(len(list) * (moveEffort + st.Servers.Len()*(1+len(lost)/8))) {
-		t.left = max(0, t.left-len(list)*lookEffort)
-		return unknown
+		t.left = max(0, t.left-len(list)*demandEffort)
+		return verdictUnknown
 	}
 	slices.SortFunc(list, func(a, b *argonv1.Machine) int {
 		return cmp.Or(cmp.Compare(record.Priority(b), record.Priority(a)), cmp.Compare(a.GetMeta().GetId(), b.GetMeta().GetId()))
@@ -161,21 +161,21 @@ func (t *reserve) try(lost []string) verdict {
 		d.Not = lost
 		to, err := l.Place(d)
 		if err != nil {
-			return noRoom
+			return verdictNoCapacity
 		}
 		next := proto.CloneOf(m)
 		next.Assignment.ServerId = to
 		l.PutMachine(next)
 	}
-	return room
+	return verdictFits
 }
 
 // displaced returns the machines that need another server if the given servers are lost. It omits
 // low-priority machines and those that cannot run elsewhere anyway.
-func homeless(st *catalog.State, lost []string) (list []*argonv1.Machine) {
+func displaced(st *catalog.State, lost []string) (list []*argonv1.Machine) {
 	for _, id := range lost {
 		for m := range st.MachinesOn(id) {
-			tied := m.GetInstanceOf().GetServerId() != "" || placement.Reach(st, m.GetSpec().GetVolumeIds(), "") != nil
+			tied := m.GetInstanceOf().GetServerId() != "" || placement.CheckVolumeAccess(st, m.GetSpec().GetVolumeIds(), "") != nil
 			if m.GetAssignment().GetServerId() == id && record.ToRun(m) && record.Priority(m) >= 0 && !tied {
 				list = append(list, m)
 			}

@@ -52,8 +52,8 @@ func TestReserveTriesEveryServer(t *testing.T) {
 	}
 }
 
-func TestReserveOfMany(t *testing.T) {
-	if r := Reserve(racks(100, 4, gib).ledger()); r.GetServers() != mostLost || r.GetMoreUnknown() || r.GetZonesUnknown() > 0 || len(r.GetCriticalZones()) > 0 {
+func TestReserveLargeCluster(t *testing.T) {
+	if r := Reserve(racks(100, 4, gib).ledger()); r.GetServers() != maxFailures || r.GetMoreUnknown() || r.GetZonesUnknown() > 0 || len(r.GetCriticalZones()) > 0 {
 		t.Errorf("capacity is ample, but got %v", r)
 	}
 	if r := Reserve(racks(20, 1, 12*gib).ledger()); len(r.GetCriticalZones()) != 20 {
@@ -72,7 +72,7 @@ func TestReserveOfMany(t *testing.T) {
 }
 
 // Every guarantee derived from a margin or a small budget holds under exhaustive simulation.
-func TestReservePromisesWhatIsSo(t *testing.T) {
+func TestReserveIsSound(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		f := racks(rapid.IntRange(2, 7).Draw(t, "servers"), 0, 0)
 		var servers [][]string
@@ -90,11 +90,11 @@ func TestReservePromisesWhatIsSo(t *testing.T) {
 		}
 		r := reserveWithin(f.ledger(), rapid.SampledFrom([]int{reserveEffort, 10_000, 50_000}).Draw(t, "effort"))
 		all := &reserve{ledger: f.ledger(), left: 1 << 40}
-		if n := int(r.GetServers()); all.tryAll(nil, servers, n) != room {
+		if n := int(r.GetServers()); all.tryAll(nil, servers, n) != verdictFits {
 			t.Fatalf("no capacity for the loss of %d servers", n)
 		}
 		for _, ids := range servers {
-			if r.GetZonesUnknown() == 0 && (all.try(ids) == noRoom) != slices.Contains(r.GetCriticalZones(), "of-"+ids[0]) {
+			if r.GetZonesUnknown() == 0 && (all.try(ids) == verdictNoCapacity) != slices.Contains(r.GetCriticalZones(), "of-"+ids[0]) {
 				t.Fatalf("%v is wrong about the zone of %s", r, ids[0])
 			}
 		}

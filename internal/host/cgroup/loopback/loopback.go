@@ -31,7 +31,7 @@ type Ports struct{ TCP, UDP []uint16 }
 //
 // If Block returns an error, nothing may be blocked: either cgroup v2 is unavailable or the kernel
 // denied the operation.
-func Close(d cgroup.Dirs, ports Ports) error {
+func Block(d cgroup.Dirs, ports Ports) error {
 	if d.V2 == "" {
 		return errors.New("guests are not in a v2 cgroup")
 	}
@@ -40,7 +40,7 @@ func Close(d cgroup.Dirs, ports Ports) error {
 		return fmt.Errorf("open parent cgroup: %w", err)
 	}
 	defer group.Close()
-	here, err := ownNetwork()
+	here, err := netnsCookie()
 	if err != nil {
 		return err
 	}
@@ -62,7 +62,7 @@ func Close(d cgroup.Dirs, ports Ports) error {
 
 // netnsCookie returns the cookie of this process's network namespace, or 0 on kernels before 5.14,
 // which do not expose it.
-func ownNetwork() (uint64, error) {
+func netnsCookie() (uint64, error) {
 	s, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return 0, fmt.Errorf("get network namespace cookie: %w", err)
@@ -104,11 +104,11 @@ func attach(group *os.File, at ebpf.AttachType, code asm.Instructions) error {
 
 // Offsets of fields in struct bpf_sock_addr (linux/bpf.h). The values are in network byte order.
 const (
-	atIPv4 = 4
-	atIPv6 = 8
-	atPort = 24
+	offsetIPv4 = 4
+	offsetIPv6 = 8
+	offsetPort = 24
 	// The protocol field is in host byte order.
-	atProtocol = 36
+	offsetProtocol = 36
 )
 
 // Program verdicts. The kernel passes the address in R1 and reads the verdict from R0.
@@ -116,16 +116,16 @@ const refuse, allow = 0, 1
 
 // refuseIPv4 rejects 127.0.0.0/8 except for DNS, and 0.0.0.0/8, which Linux also treats as local.
 func refuseIPv4(ports Ports) asm.Instructions {
-	return append(append(refusePorts(ports), asm.LoadMem(asm.R2, asm.R1, atIPv4, asm.Word).WithSymbol("address")), judgeIPv4()...)
+	return append(append(refusePorts(ports), asm.LoadMem(asm.R2, asm.R1, offsetIPv4, asm.Word).WithSymbol("address")), checkIPv4()...)
 }
 
 // refusePorts returns a program fragment that rejects the given ports and otherwise continues at
 // the label "address".
 func refusePorts(ports Ports) asm.Instructions {
 	code := asm.Instructions{
-		asm.LoadMem(asm.R2, asm.R1, atPort, asm.Word),
+		asm.LoadMem(asm.R2, asm.R1, offsetPort, asm.Word),
 		asm.HostTo(asm.BE, asm.R2, asm.Half),
-		asm.LoadMem(asm.R3, asm.R1, atProtocol, asm.Word),
+		asm.LoadMem(asm.R3, asm.R1, offsetProtocol, asm.Word),
 		asm.JEq.Imm(asm.R3, unix.IPPROTO_UDP, "udp"),
 	}
 	for _, port := range ports.TCP {
@@ -139,38 +139,38 @@ func refusePorts(ports Ports) asm.Instructions {
 }
 
 // checkIPv4 returns the final fragment of a program. It expects the address in R2.
-func judgeIPv4() asm.Instructions {
+func checkIPv4() asm.Instructions {
 	return append(asm.Instructions{
 		asm.HostTo(asm.BE, asm.R2, asm.Word).WithSymbol("ipv4"),
 		asm.RSh.Imm(asm.R2, 24),
 		asm.JEq.Imm(asm.R2, 0, "refuse"),
 		asm.JNE.Imm(asm.R2, 127, "allow"),
-	}, judgePort()...)
+	}, checkPort()...)
 }
 
 // refuseIPv6 rejects ::1 except for DNS, and the rest of ::/96, including ::, which Linux treats as
 // local. It applies the rules of refuseIPv4 to IPv4-mapped addresses.
 func refuseIPv6(ports Ports) asm.Instructions {
 	code := append(refusePorts(ports),
-		asm.LoadMem(asm.R2, asm.R1, atIPv6, asm.Word).WithSymbol("address"),
+		asm.LoadMem(asm.R2, asm.R1, offsetIPv6, asm.Word).WithSymbol("address"),
 		asm.JNE.Imm(asm.R2, 0, "allow"),
-		asm.LoadMem(asm.R2, asm.R1, atIPv6+4, asm.Word),
+		asm.LoadMem(asm.R2, asm.R1, offsetIPv6+4, asm.Word),
 		asm.JNE.Imm(asm.R2, 0, "allow"),
-		asm.LoadMem(asm.R3, asm.R1, atIPv6+8, asm.Word),
+		asm.LoadMem(asm.R3, asm.R1, offsetIPv6+8, asm.Word),
 		asm.HostTo(asm.BE, asm.R3, asm.Word),
-		asm.LoadMem(asm.R2, asm.R1, atIPv6+12, asm.Word),
+		asm.LoadMem(asm.R2, asm.R1, offsetIPv6+12, asm.Word),
 		asm.JEq.Imm(asm.R3, 0xffff, "ipv4"),
 		asm.JNE.Imm(asm.R3, 0, "allow"),
 		asm.HostTo(asm.BE, asm.R2, asm.Word),
 		asm.JEq.Imm(asm.R2, 1, "port"),
 		asm.Ja.Label("refuse"),
 	)
-	return append(code, judgeIPv4()...)
+	return append(code, checkIPv4()...)
 }
 
-func judgePort() asm.Instructions {
+func checkPort() asm.Instructions {
 	return asm.Instructions{
-		asm.LoadMem(asm.R2, asm.R1, atPort, asm.Word).WithSymbol("port"),
+		asm.LoadMem(asm.R2, asm.R1, offsetPort, asm.Word).WithSymbol("port"),
 		asm.HostTo(asm.BE, asm.R2, asm.Half),
 		asm.JEq.Imm(asm.R2, dnsPort, "allow"),
 		asm.Mov.Imm(asm.R0, refuse).WithSymbol("refuse"),

@@ -23,7 +23,7 @@ const timeout = 30 * time.Second // Detects hangs; not a performance bound.
 
 // dialsEnv is the environment variable that makes the test binary act as the dialing helper
 // process; see TestDials.
-const dialsName = "ARGON_TEST_DIALS"
+const dialsEnv = "ARGON_TEST_DIALS"
 
 // open creates a cgroup v2 tree.
 func open(t *testing.T) *cgroup.Tree {
@@ -52,7 +52,7 @@ func open(t *testing.T) *cgroup.Tree {
 // Processes in the cgroup cannot reach server ports or any loopback port except DNS, however the
 // address is written, but can reach everything else. This also holds for processes that were
 // already running, and for any user. Processes outside the cgroup are unaffected.
-func TestClose(t *testing.T) {
+func TestBlock(t *testing.T) {
 	tree := open(t)
 	if os.Geteuid() != 0 {
 		t.Skip("requires root to load eBPF programs")
@@ -61,11 +61,11 @@ func TestClose(t *testing.T) {
 	if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
 		t.Fatal(err)
 	}
-	g, err := tree.Make("a")
+	g, err := tree.Create("a")
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer g.End()
+	defer g.Destroy()
 	open := []string{
 		"tcp 127.0.0.1:8000", "tcp 127.1.2.3:8000", "tcp 0.0.0.0:8000", "tcp [::1]:8000", "tcp [::]:8000", "tcp [::ffff:127.0.0.1]:8000",
 		"udp 127.0.0.1:8000", "udp [::1]:8000", "sendto 127.0.0.1:8000", "sendto [::1]:8000", "sendto [::ffff:127.0.0.1]:8000",
@@ -82,7 +82,7 @@ func TestClose(t *testing.T) {
 		t.Fatalf("refused before Block: %q", got)
 	}
 	for range 2 { // The second call simulates a daemon restart.
-		if err := Close(tree.Dirs(), Ports{TCP: []uint16{7440, 7441}, UDP: []uint16{7444}}); err != nil {
+		if err := Block(tree.Dirs(), Ports{TCP: []uint16{7440, 7441}, UDP: []uint16{7444}}); err != nil {
 			t.Fatal(err)
 		}
 		if got := refused(t, g, 0, all); !slices.Equal(got, open) {
@@ -98,9 +98,9 @@ func TestClose(t *testing.T) {
 }
 
 // Block returns an error if it cannot install the filter.
-func TestLoopbackStaysOpen(t *testing.T) {
+func TestBlockFailsWithoutCgroupV2(t *testing.T) {
 	for _, d := range []cgroup.Dirs{{}, {V1: map[string]string{"memory": t.TempDir()}}, {V2: t.TempDir()}} {
-		if Close(d, Ports{}) == nil {
+		if Block(d, Ports{}) == nil {
 			t.Errorf("%+v: Block succeeded, want an error", d)
 		}
 	}
@@ -111,7 +111,7 @@ func TestLoopbackStaysOpen(t *testing.T) {
 func refused(t *testing.T, g *cgroup.Group, flags uintptr, dials []string) []string {
 	t.Helper()
 	cmd := exec.Command(os.Args[0], "-test.run=^TestDials$")
-	cmd.Env = append(os.Environ(), dialsName+"="+strings.Join(dials, ","))
+	cmd.Env = append(os.Environ(), dialsEnv+"="+strings.Join(dials, ","))
 	var out bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, os.Stderr
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: flags}
@@ -139,7 +139,7 @@ func refused(t *testing.T, g *cgroup.Group, flags uintptr, dials []string) []str
 
 // TestDials is the dialing helper process. It is skipped when run directly.
 func TestDials(t *testing.T) {
-	dials := os.Getenv(dialsName)
+	dials := os.Getenv(dialsEnv)
 	if dials == "" {
 		t.Skip("helper process for TestBlock")
 	}

@@ -24,9 +24,9 @@ import (
 // the disks and control sockets of other guests or any of the server's files. With the zero value,
 // guests run as the daemon's user.
 type Users struct {
-	on bool
+	enabled bool
 	// reason is a one-line explanation of why confinement is disabled.
-	why string
+	reason string
 	// groups are the supplementary groups needed to use /dev/kvm.
 	groups []uint32
 }
@@ -42,22 +42,22 @@ const (
 // Find determines whether guests can be confined. It makes the directories in parents traversable,
 // but not listable, for guest users. unable is the reason why the parent process cannot switch
 // users, or nil if it can. runDir contains the guests' directories.
-func Find(unable error, runDir string, ways ...string) (Users, error) {
+func Find(unable error, runDir string, parents ...string) (Users, error) {
 	switch {
 	case os.Geteuid() != 0:
-		return Users{why: "guests run as the daemon's user: argon is not running as root"}, nil
+		return Users{reason: "guests run as the daemon's user: argon is not running as root"}, nil
 	case unable != nil:
-		return Users{why: "guests run as root: " + unable.Error()}, nil
+		return Users{reason: "guests run as root: " + unable.Error()}, nil
 	}
-	for _, dir := range ways {
+	for _, dir := range parents {
 		if err := os.Chmod(dir, 0o711); err != nil {
 			return Users{}, fmt.Errorf("make guest directories traversable: %w", err)
 		}
 	}
-	if dir := closedTo(runDir); dir != "" {
-		return Users{why: fmt.Sprintf("guests run as root: %s is not accessible to other users; choose another directory with --run-dir", dir)}, nil
+	if dir := firstInaccessible(runDir); dir != "" {
+		return Users{reason: fmt.Sprintf("guests run as root: %s is not accessible to other users; choose another directory with --run-dir", dir)}, nil
 	}
-	return Users{on: true, groups: groupsOf(kvmDevice)}, nil
+	return Users{enabled: true, groups: groupsOf(kvmDevice)}, nil
 }
 
 // kvmDevice is the device whose group guest users need.
@@ -65,7 +65,7 @@ const kvmDevice = "/dev/kvm"
 
 // firstInaccessible walks up from path and returns the first directory that other users cannot
 // traverse, or "" if there is none.
-func closedTo(path string) string {
+func firstInaccessible(path string) string {
 	for dir := path; ; dir = filepath.Dir(dir) {
 		st, err := os.Stat(dir)
 		if err != nil || st.Mode().Perm()&0o001 == 0 {
@@ -92,8 +92,8 @@ func groupsOf(device string) []uint32 {
 
 // Describe returns a one-line description of the user that guests run as.
 func (u Users) Describe() string {
-	if !u.on {
-		return u.why
+	if !u.enabled {
+		return u.reason
 	}
 	return "each machine runs as its own user in a seccomp sandbox"
 }
@@ -102,7 +102,7 @@ func (u Users) Describe() string {
 // so it is stable across restarts. The chance that two given machines share a UID is one in
 // millions.
 func (u Users) Of(machineID string) uint32 {
-	if !u.on || machineID == "" {
+	if !u.enabled || machineID == "" {
 		return 0
 	}
 	h := fnv.New32a()
@@ -113,7 +113,7 @@ func (u Users) Of(machineID string) uint32 {
 // Credential returns the credentials for the probe, which has the same privileges as a machine's
 // user.
 func (u Users) Credential() *syscall.Credential {
-	if !u.on {
+	if !u.enabled {
 		return nil
 	}
 	id := u.Of("probe")
@@ -122,7 +122,7 @@ func (u Users) Credential() *syscall.Credential {
 
 // chownDir makes user the owner of a guest's directory and of the regular files in it. An earlier
 // guest may have left links or subdirectories there, so chownDir skips everything else.
-func (u Users) give(dir string, user uint32) error {
+func (u Users) chownDir(dir string, user uint32) error {
 	if user == 0 {
 		return nil
 	}
@@ -157,7 +157,7 @@ type runner struct {
 // Start implements proc.Runner.
 func (r runner) Start(ctx context.Context, p proc.Process) (int, error) {
 	p.User, p.Groups = r.users.Of(r.machineOf(p.ID)), r.users.groups
-	if err := r.users.give(p.Dir, p.User); err != nil {
+	if err := r.users.chownDir(p.Dir, p.User); err != nil {
 		return 0, err
 	}
 	return r.Runner.Start(ctx, p)
@@ -166,11 +166,11 @@ func (r runner) Start(ctx context.Context, p proc.Process) (int, error) {
 // BlockLoopback blocks guest access to the host's loopback addresses and to the given ports on all
 // servers. It returns "" on success and otherwise a one-line reason, in which case guests must get
 // no outbound network access.
-func CloseLoopback(groups cgroup.Dirs, servers loopback.Ports) string {
+func BlockLoopback(groups cgroup.Dirs, servers loopback.Ports) string {
 	if os.Geteuid() != 0 {
 		return "argon is not running as root"
 	}
-	if err := loopback.Close(groups, servers); err != nil {
+	if err := loopback.Block(groups, servers); err != nil {
 		return err.Error()
 	}
 	return ""

@@ -10,7 +10,7 @@ import (
 
 // Each machine has its own stable UID in the reserved range.
 func TestUser(t *testing.T) {
-	c := Users{on: true}
+	c := Users{enabled: true}
 	a, b := c.Of("01JDK6QZ3W5V8Y2N4M7P9R1T3A"), c.Of("01JDK6QZ3W5V8Y2N4M7P9R1T3B")
 	if a == b || a != c.Of("01JDK6QZ3W5V8Y2N4M7P9R1T3A") {
 		t.Errorf("got UIDs %d and %d, want distinct and stable UIDs", a, b)
@@ -23,12 +23,12 @@ func TestUser(t *testing.T) {
 	if u := c.Of(""); u != 0 {
 		t.Errorf("empty machine ID has UID %d, want 0", u)
 	}
-	if u := (Users{why: "not root"}).Of("a"); u != 0 {
+	if u := (Users{reason: "not root"}).Of("a"); u != 0 {
 		t.Errorf("UID without confinement = %d, want 0", u)
 	}
 }
 
-func TestClosedTo(t *testing.T) {
+func TestFirstInaccessible(t *testing.T) {
 	dir := t.TempDir()
 	way := filepath.Join(dir, "a", "b")
 	if err := os.MkdirAll(way, 0o711); err != nil {
@@ -39,19 +39,19 @@ func TestClosedTo(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if got := closedTo(way); got != "" && strings.HasPrefix(got, dir) {
+	if got := firstInaccessible(way); got != "" && strings.HasPrefix(got, dir) {
 		t.Errorf("%s is reported as inaccessible", got)
 	}
 	if err := os.Chmod(filepath.Join(dir, "a"), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	if got := closedTo(way); got != filepath.Join(dir, "a") {
+	if got := firstInaccessible(way); got != filepath.Join(dir, "a") {
 		t.Errorf("first inaccessible directory = %q", got)
 	}
 }
 
 // chownDir does not change the owner of the targets of links that a guest has planted.
-func TestGive(t *testing.T) {
+func TestChownDir(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("requires root to change file ownership")
 	}
@@ -66,7 +66,7 @@ func TestGive(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if err := (Users{on: true}).give(guest, firstUser); err != nil {
+	if err := (Users{enabled: true}).chownDir(guest, firstUser); err != nil {
 		t.Fatal(err)
 	}
 	for path, want := range map[string]uint32{secret: 0, guest: firstUser, filepath.Join(guest, "seed.iso"): firstUser} {

@@ -17,19 +17,19 @@ import (
 
 // Mount returns a path for each disk, and a function that unmounts them. Only the caller and, if
 // the caller is root, members of the group can reach the paths.
-func Mount(group uint32, disks []*io.SectionReader) (paths []string, hide func(), err error) {
-	closed, err := os.MkdirTemp("/tmp", "argon-disks-") // TMPDIR may be inaccessible to the sandbox.
+func Mount(group uint32, disks []*io.SectionReader) (paths []string, cleanup func(), err error) {
+	privateDir, err := os.MkdirTemp("/tmp", "argon-disks-") // TMPDIR may be inaccessible to the sandbox.
 	if err != nil {
 		return nil, nil, err
 	}
-	at, root, top := filepath.Join(closed, "disks"), os.Geteuid() == 0, &fs.Inode{}
-	remove := func() { _, _ = os.Remove(at), os.Remove(closed) }
-	if err = os.Mkdir(at, 0o700); err == nil && root {
-		err = errors.Join(os.Chown(closed, 0, int(group)), os.Chmod(closed, 0o710))
+	mountpoint, root, top := filepath.Join(privateDir, "disks"), os.Geteuid() == 0, &fs.Inode{}
+	remove := func() { _, _ = os.Remove(mountpoint), os.Remove(privateDir) }
+	if err = os.Mkdir(mountpoint, 0o700); err == nil && root {
+		err = errors.Join(os.Chown(privateDir, 0, int(group)), os.Chmod(privateDir, 0o710))
 	}
 	var server *fuse.Server
 	if err == nil {
-		server, err = fs.Mount(at, top, &fs.Options{MountOptions: fuse.MountOptions{DirectMountStrict: root, AllowOther: root}})
+		server, err = fs.Mount(mountpoint, top, &fs.Options{MountOptions: fuse.MountOptions{DirectMountStrict: root, AllowOther: root}})
 	}
 	if err != nil {
 		remove()
@@ -37,15 +37,15 @@ func Mount(group uint32, disks []*io.SectionReader) (paths []string, hide func()
 	}
 	for i, d := range disks {
 		top.AddChild(strconv.Itoa(i), top.NewPersistentInode(context.Background(), &file{disk: d}, fs.StableAttr{}), false)
-		paths = append(paths, filepath.Join(at, strconv.Itoa(i)))
+		paths = append(paths, filepath.Join(mountpoint, strconv.Itoa(i)))
 	}
-	return paths, func() { unmount(server, at); remove() }, nil
+	return paths, func() { unmount(server, mountpoint); remove() }, nil
 }
 
 // unmount forces the unmount if permitted. A container started in the meantime has a copy of the
 // mount, and a normal unmount would wait for it.
-func unmount(server *fuse.Server, at string) {
-	if syscall.Unmount(at, syscall.MNT_FORCE|syscall.MNT_DETACH) == nil {
+func unmount(server *fuse.Server, mountpoint string) {
+	if syscall.Unmount(mountpoint, syscall.MNT_FORCE|syscall.MNT_DETACH) == nil {
 		server.Wait()
 		return
 	}

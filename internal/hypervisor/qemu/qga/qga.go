@@ -21,16 +21,16 @@ import (
 const (
 	// maxResponse limits the size of one response, in bytes. A guest with hundreds of interfaces
 	// sends tens of kilobytes.
-	maxAnswer = 256 << 10
+	maxResponse = 256 << 10
 	// maxSkipBytes limits the data skipped during synchronization, such as responses to earlier
 	// clients.
-	maxNoise = 1 << 20
+	maxSkipBytes = 1 << 20
 	// delimiter precedes the response to guest-sync-delimited. It cannot occur in JSON.
 	delimiter = 0xff
 )
 
 // ErrProtocol indicates that the guest agent sent an invalid response.
-var ErrBabble = errors.New("invalid response from guest agent")
+var ErrProtocol = errors.New("invalid response from guest agent")
 
 // Error is an error response from the agent.
 type Error struct {
@@ -51,7 +51,7 @@ type Client struct {
 // or ctx is done.
 func New(ctx context.Context, conn net.Conn) (*Client, error) {
 	c := &Client{conn: conn, in: bufio.NewReader(conn)}
-	err := c.bounded(ctx, func() error { return c.sync(rand.Int64N(1 << 53)) })
+	err := c.withContext(ctx, func() error { return c.sync(rand.Int64N(1 << 53)) })
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("wait for guest agent: %w", err), conn.Close())
 	}
@@ -65,11 +65,11 @@ func (c *Client) Close() error { return c.conn.Close() }
 // nil. If the agent rejects the command, the error is an *Error. After any other error the
 // connection is unusable.
 func (c *Client) Execute(ctx context.Context, command string, args, result any) error {
-	err := c.bounded(ctx, func() error {
+	err := c.withContext(ctx, func() error {
 		if err := c.send(command, args); err != nil {
 			return err
 		}
-		line, err := c.line()
+		line, err := c.readLine()
 		if err != nil {
 			return err
 		}
@@ -82,7 +82,7 @@ func (c *Client) Execute(ctx context.Context, command string, args, result any) 
 }
 
 // withContext calls do and interrupts its I/O when ctx is done.
-func (c *Client) bounded(ctx context.Context, do func() error) error {
+func (c *Client) withContext(ctx context.Context, do func() error) error {
 	stop := context.AfterFunc(ctx, func() { _ = c.conn.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
 	if err := do(); err != nil {
@@ -103,7 +103,7 @@ func (c *Client) sync(id int64) error {
 	if err := c.send("guest-sync-delimited", map[string]int64{"id": id}); err != nil {
 		return err
 	}
-	for skipped := 0; skipped < maxNoise; {
+	for skipped := 0; skipped < maxSkipBytes; {
 		b, err := c.in.ReadByte()
 		if err != nil {
 			return err
@@ -111,7 +111,7 @@ func (c *Client) sync(id int64) error {
 		if skipped++; b != delimiter {
 			continue
 		}
-		line, err := c.line()
+		line, err := c.readLine()
 		if err != nil {
 			return err
 		}
@@ -121,7 +121,7 @@ func (c *Client) sync(id int64) error {
 			return nil
 		}
 	}
-	return ErrBabble
+	return ErrProtocol
 }
 
 func (c *Client) send(command string, args any) error {
@@ -137,14 +137,14 @@ func (c *Client) send(command string, args any) error {
 }
 
 // readLine reads one response and strips its leading delimiters.
-func (c *Client) line() ([]byte, error) {
+func (c *Client) readLine() ([]byte, error) {
 	var line []byte
 	for {
 		part, err := c.in.ReadSlice('\n')
 		line = append(line, part...)
 		switch {
-		case len(line) > maxAnswer:
-			return nil, ErrBabble
+		case len(line) > maxResponse:
+			return nil, ErrProtocol
 		case err == nil:
 			return bytes.TrimLeft(line, "\xff"), nil
 		case errors.Is(err, io.EOF):
@@ -163,14 +163,14 @@ func parse(line []byte, result any) error {
 	}
 	switch err := json.Unmarshal(line, &m); {
 	case err != nil || m.Error == nil && m.Return == nil:
-		return ErrBabble
+		return ErrProtocol
 	case m.Error != nil:
 		return m.Error
 	case result == nil:
 		return nil
 	}
 	if err := json.Unmarshal(m.Return, result); err != nil {
-		return fmt.Errorf("%w: %w", ErrBabble, err)
+		return fmt.Errorf("%w: %w", ErrProtocol, err)
 	}
 	return nil
 }

@@ -56,7 +56,7 @@ func agent(t *testing.T, before string, answer func(command string) string) net.
 	return ours
 }
 
-func TestTalk(t *testing.T) {
+func TestSyncAndExecute(t *testing.T) {
 	for name, before := range map[string]string{
 		"no stale data":          "",
 		"stale response":         `{"return": 7}` + "\n",
@@ -81,17 +81,17 @@ func TestTalk(t *testing.T) {
 	}
 }
 
-func TestBadAnswers(t *testing.T) {
+func TestBadResponses(t *testing.T) {
 	var refusal *Error
 	for name, c := range map[string]struct {
 		answer string
 		is     func(error) bool
 	}{
 		"error response": {`{"error": {"class": "CommandNotFound", "desc": "no"}}` + "\n", func(err error) bool { return errors.As(err, &refusal) && refusal.Desc == "no" }},
-		"not JSON":       {"hello\n", babble},
-		"empty object":   {"{}\n", babble},
-		"wrong type":     {`{"return": "text"}` + "\n", babble},
-		"oversized line": {strings.Repeat("x", maxAnswer+5000) + "\n", babble},
+		"not JSON":       {"hello\n", isProtocolError},
+		"empty object":   {"{}\n", isProtocolError},
+		"wrong type":     {`{"return": "text"}` + "\n", isProtocolError},
+		"oversized line": {strings.Repeat("x", maxResponse+5000) + "\n", isProtocolError},
 	} {
 		t.Run(name, func(t *testing.T) {
 			client, err := New(t.Context(), agent(t, "", func(string) string { return c.answer }))
@@ -107,10 +107,10 @@ func TestBadAnswers(t *testing.T) {
 	}
 }
 
-func babble(err error) bool { return errors.Is(err, ErrBabble) }
+func isProtocolError(err error) bool { return errors.Is(err, ErrProtocol) }
 
 // The client waits for an unresponsive agent only until the context is done.
-func TestSilence(t *testing.T) {
+func TestUnresponsiveAgent(t *testing.T) {
 	ours, theirs := net.Pipe()
 	defer theirs.Close()
 	asked := make(chan struct{})
@@ -144,7 +144,7 @@ func TestFlood(t *testing.T) {
 			}()
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
-			if _, err := New(ctx, ours); !errors.Is(err, ErrBabble) {
+			if _, err := New(ctx, ours); !errors.Is(err, ErrProtocol) {
 				t.Errorf("got %v", err)
 			}
 			_ = theirs.Close()
@@ -158,7 +158,7 @@ func FuzzAnswers(f *testing.F) {
 	f.Add([]byte("\xff\xff\n{\"error\": {\"desc\": \"no\"}}\n"))
 	f.Add([]byte("{"))
 	f.Fuzz(func(t *testing.T, b []byte) {
-		c := &Client{conn: deafConn{}, in: bufio.NewReader(bytes.NewReader(b))}
+		c := &Client{conn: discardConn{}, in: bufio.NewReader(bytes.NewReader(b))}
 		if c.sync(5) != nil {
 			return
 		}
@@ -168,13 +168,13 @@ func FuzzAnswers(f *testing.F) {
 }
 
 // discardConn discards all writes.
-type deafConn struct{ net.Conn }
+type discardConn struct{ net.Conn }
 
-func (deafConn) Write(p []byte) (int, error) { return len(p), nil }
-func (deafConn) SetDeadline(time.Time) error { return nil }
+func (discardConn) Write(p []byte) (int, error) { return len(p), nil }
+func (discardConn) SetDeadline(time.Time) error { return nil }
 
 func TestErrorTextIsLimited(t *testing.T) {
-	if text := (&Error{Desc: strings.Repeat("x", maxAnswer)}).Error(); len(text) > 1<<10 {
+	if text := (&Error{Desc: strings.Repeat("x", maxResponse)}).Error(); len(text) > 1<<10 {
 		t.Errorf("error text is too long: %d bytes", len(text))
 	}
 }

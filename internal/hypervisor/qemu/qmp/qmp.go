@@ -46,7 +46,7 @@ type Client struct {
 
 	mu      sync.Mutex
 	seq     uint64
-	waiting map[uint64]chan message
+	pending map[uint64]chan message
 	done    chan struct{}
 }
 
@@ -69,7 +69,7 @@ func New(ctx context.Context, conn io.ReadWriteCloser, onEvent func(Event)) (*Cl
 	if onEvent == nil {
 		onEvent = func(Event) {}
 	}
-	c := &Client{conn: conn, onEvent: onEvent, waiting: map[uint64]chan message{}, done: make(chan struct{})}
+	c := &Client{conn: conn, onEvent: onEvent, pending: map[uint64]chan message{}, done: make(chan struct{})}
 	greeted := make(chan struct{})
 	c.reading.Go(func() { c.read(greeted) })
 	err := c.negotiate(ctx, greeted)
@@ -131,12 +131,12 @@ func (c *Client) call(ctx context.Context, f *os.File, command string, args any)
 	c.mu.Lock()
 	c.seq++
 	id := c.seq
-	c.waiting[id] = reply
+	c.pending[id] = reply
 	c.mu.Unlock()
 	defer func() {
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		delete(c.waiting, id)
+		delete(c.pending, id)
 	}()
 	line, err := json.Marshal(struct {
 		Execute   string `json:"execute"`
@@ -215,18 +215,18 @@ func (c *Client) read(greeted chan<- struct{}) {
 			close(greeted)
 			greeted = nil
 		case m.ID != nil:
-			c.answer(*m.ID, m)
+			c.deliver(*m.ID, m)
 		case m.Name != "":
 			c.onEvent(m.Event)
 		}
 	}
 }
 
-func (c *Client) answer(id uint64, m message) {
+func (c *Client) deliver(id uint64, m message) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if reply := c.waiting[id]; reply != nil {
+	if reply := c.pending[id]; reply != nil {
 		reply <- m
-		delete(c.waiting, id)
+		delete(c.pending, id)
 	}
 }

@@ -112,7 +112,7 @@ func TestNoGreeting(t *testing.T) {
 }
 
 // A response sent just before QEMU closes the connection is still delivered.
-func TestLastWord(t *testing.T) {
+func TestResponseBeforeClose(t *testing.T) {
 	for range 200 { // select picks randomly when the response and the close are both ready
 		ours, theirs := net.Pipe()
 		var end sync.WaitGroup

@@ -18,7 +18,7 @@ import (
 )
 
 // chunkSize is the unit of writing, in bytes. A disk is blank if its first chunk is all zeros.
-const piece = 1 << 20
+const chunkSize = 1 << 20
 
 // A pack is a gzip-compressed sequence of chunks, each preceded by its index. The disk's first
 // chunk comes last, because the file system does not exist without it.
@@ -27,31 +27,31 @@ const piece = 1 << 20
 func Pack(f *os.File) ([]byte, error) {
 	var out bytes.Buffer
 	w := gzip.NewWriter(&out)
-	data, nothing := make([]byte, piece), make([]byte, piece)
+	data, zeros := make([]byte, chunkSize), make([]byte, chunkSize)
 	add := func(number int64) error {
 		clear(data)
-		if _, err := f.ReadAt(data, number*piece); err != nil && !errors.Is(err, io.EOF) {
+		if _, err := f.ReadAt(data, number*chunkSize); err != nil && !errors.Is(err, io.EOF) {
 			return err
 		}
-		if number > 0 && bytes.Equal(data, nothing) {
+		if number > 0 && bytes.Equal(data, zeros) {
 			return nil
 		}
 		_ = binary.Write(w, binary.BigEndian, number) // writes to a Buffer never fail
 		_, err := w.Write(data)
 		return err
 	}
-	for at := int64(piece); ; {
+	for at := int64(chunkSize); ; {
 		next, err := unix.Seek(int(f.Fd()), at, unix.SEEK_DATA)
 		if errors.Is(err, unix.ENXIO) {
 			break
 		}
 		if err == nil {
-			err = add(next / piece)
+			err = add(next / chunkSize)
 		}
 		if err != nil {
 			return nil, fmt.Errorf("pack file system: %w", err)
 		}
-		at = (next/piece + 1) * piece
+		at = (next/chunkSize + 1) * chunkSize
 	}
 	if err := errors.Join(add(0), w.Close()); err != nil {
 		return nil, fmt.Errorf("pack file system: %w", err)
@@ -65,7 +65,7 @@ func Unpack(pack []byte, disk *os.File) error {
 	if err != nil {
 		return err
 	}
-	data := make([]byte, piece)
+	data := make([]byte, chunkSize)
 	for {
 		var number int64
 		err := binary.Read(r, binary.BigEndian, &number)
@@ -79,7 +79,7 @@ func Unpack(pack []byte, disk *os.File) error {
 			err = disk.Sync()
 		}
 		if err == nil {
-			_, err = disk.WriteAt(data, number*piece)
+			_, err = disk.WriteAt(data, number*chunkSize)
 		}
 		if err != nil {
 			return err
@@ -89,7 +89,7 @@ func Unpack(pack []byte, disk *os.File) error {
 
 // Blank reports whether a disk's first chunk is all zeros. Any real content has data there.
 func Blank(disk io.ReaderAt) (bool, error) {
-	head := make([]byte, piece)
+	head := make([]byte, chunkSize)
 	_, err := disk.ReadAt(head, 0)
-	return bytes.Equal(head, make([]byte, piece)), err
+	return bytes.Equal(head, make([]byte, chunkSize)), err
 }

@@ -24,7 +24,7 @@ func TestPack(t *testing.T) {
 	}
 	const size = 1 << 40
 	made, disk := open("made", size), open("disk", size)
-	parts := map[int64]string{1080: "magic", 2*piece + 5: "table", size - 6: "end"}
+	parts := map[int64]string{1080: "magic", 2*chunkSize + 5: "table", size - 6: "end"}
 	for at, text := range parts {
 		if _, err := made.WriteAt([]byte(text), at); err != nil {
 			t.Fatal(err)

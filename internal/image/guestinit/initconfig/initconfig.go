@@ -15,7 +15,7 @@ import (
 )
 
 // Config describes how to run the app.
-type Order struct {
+type Config struct {
 	// Command is the entry point, and Arguments are appended to it.
 	Command   []string `json:"command,omitempty"`
 	Arguments []string `json:"arguments,omitempty"`
@@ -50,9 +50,9 @@ type File struct {
 // those for XFS. EmptyFilesystems has one subdirectory per file system type, with packed templates
 // (emptyfs) named by their size.
 const (
-	Drivers    = "drivers"
-	XFSDrivers = "xfs"
-	EmptyFiles = "empty"
+	Drivers          = "drivers"
+	XFSDrivers       = "xfs"
+	EmptyFilesystems = "empty"
 )
 
 // defaultPath is the PATH used if neither the image nor the user sets one.
@@ -60,7 +60,7 @@ const defaultPath = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbi
 
 // With returns the image's configuration with the user's overrides applied. The user's arguments
 // replace the image's arguments, and the user's command replaces both command and arguments.
-func (o Order) With(user Order) Order {
+func (o Config) With(user Config) Config {
 	switch {
 	case len(user.Command) > 0:
 		o.Command, o.Arguments = user.Command, user.Arguments
@@ -71,12 +71,12 @@ func (o Order) With(user Order) Order {
 	o.WorkDir = cmp.Or(user.WorkDir, o.WorkDir)
 	o.StopSignal = cmp.Or(user.StopSignal, o.StopSignal)
 	o.Mounts, o.Files = user.Mounts, user.Files
-	o.Env = variables([]string{defaultPath}, o.Env, user.Env)
+	o.Env = mergeEnv([]string{defaultPath}, o.Env, user.Env)
 	return o
 }
 
 // mergeEnv merges lists of environment variables, keeping the last value of each.
-func variables(lists ...[]string) []string {
+func mergeEnv(lists ...[]string) []string {
 	var all []string
 	for _, v := range slices.Concat(lists...) {
 		name, _, _ := strings.Cut(v, "=")
@@ -87,17 +87,17 @@ func variables(lists ...[]string) []string {
 }
 
 // userDataHeader starts user data that holds a Config. cloud-init ignores such data.
-const mark = "#argon-program\n"
+const userDataHeader = "#argon-program\n"
 
 // UserData encodes the configuration as cloud-init user data.
-func (o Order) UserData() ([]byte, error) {
+func (o Config) UserData() ([]byte, error) {
 	data, err := json.Marshal(o)
-	return append([]byte(mark), data...), err
+	return append([]byte(userDataHeader), data...), err
 }
 
 // FromUserData decodes the output of UserData. Any other user data yields an empty Config.
-func FromUserData(data []byte) (o Order, err error) {
-	text, ok := bytes.CutPrefix(data, []byte(mark))
+func FromUserData(data []byte) (o Config, err error) {
+	text, ok := bytes.CutPrefix(data, []byte(userDataHeader))
 	if !ok {
 		return o, nil
 	}
@@ -108,7 +108,7 @@ func FromUserData(data []byte) (o Order, err error) {
 }
 
 // Args returns the executable and its arguments.
-func (o Order) Args() ([]string, error) {
+func (o Config) Args() ([]string, error) {
 	args := slices.Concat(o.Command, o.Arguments)
 	if len(args) == 0 {
 		return nil, errors.New("the image specifies no command: pass one after --")

@@ -32,7 +32,7 @@ type File struct {
 	Path string
 	*io.SectionReader
 	// referencedAs is the path by which another file referenced this one.
-	meant string
+	referencedAs string
 }
 
 // Name returns the base name, for use in messages.
@@ -60,7 +60,7 @@ func (all Files) Find(name string, by *File) (*File, error) {
 		switch {
 		case f == by:
 		case f.Path == meant:
-			return f, f.standFor(meant)
+			return f, f.claim(meant)
 		case f.Name() == path.Base(meant):
 			named = append(named, f)
 		}
@@ -69,16 +69,16 @@ func (all Files) Find(name string, by *File) (*File, error) {
 	case 0:
 		return nil, fmt.Errorf("%s needs %.200q: add that file to the import", by.Name(), name)
 	case 1:
-		return named[0], named[0].standFor(meant)
+		return named[0], named[0].claim(meant)
 	}
 	return nil, fmt.Errorf("%s needs %.200q, but several files have that name: put the right one at that path", by.Name(), name)
 }
 
 // claim records the path that f stands for. It returns an error if f already stands for a different
 // path with the same base name.
-func (f *File) standFor(meant string) error {
-	if f.meant = cmp.Or(f.meant, meant); f.meant != meant {
-		return fmt.Errorf("two disks are named %s (%.200q and %.200q): supply both at those paths", f.Name(), f.meant, meant)
+func (f *File) claim(meant string) error {
+	if f.referencedAs = cmp.Or(f.referencedAs, meant); f.referencedAs != meant {
+		return fmt.Errorf("two disks are named %s (%.200q and %.200q): supply both at those paths", f.Name(), f.referencedAs, meant)
 	}
 	return nil
 }
@@ -93,17 +93,17 @@ type Disk struct {
 	parent *Disk
 	// extents holds the data files of a VMDK descriptor. ids holds the descriptor's CID and
 	// parentCID lines.
-	pieces []piece
-	ids    string
-	vhd    *vhd
+	extents []extent
+	ids     string
+	vhd     *vhd
 }
 
 // SelfContained reports whether a server can read the file as is.
-func (d *Disk) Whole() bool { return d.parent == nil && d.pieces == nil && d.vhd == nil }
+func (d *Disk) SelfContained() bool { return d.parent == nil && d.extents == nil && d.vhd == nil }
 
 // Uses reports whether f is part of the disk.
 func (d *Disk) Uses(f *File) bool {
-	return d != nil && (d.File == f || d.parent.Uses(f) || slices.ContainsFunc(d.pieces, func(p piece) bool { return p.file == f }))
+	return d != nil && (d.File == f || d.parent.Uses(f) || slices.ContainsFunc(d.extents, func(p extent) bool { return p.file == f }))
 }
 
 // Disks returns known followed by the disks formed by the remaining files, in order. Every file
@@ -128,7 +128,7 @@ func (all Files) Disks(known []*Disk) ([]*Disk, error) {
 	}
 	for _, f := range all {
 		if !anyUses(disks, f) {
-			return nil, errCircle(f)
+			return nil, errCycle(f)
 		}
 	}
 	return disks, nil
@@ -138,7 +138,7 @@ func anyUses(disks []*Disk, f *File) bool {
 	return slices.ContainsFunc(disks, func(d *Disk) bool { return d.Uses(f) })
 }
 
-func errCircle(f *File) error { return fmt.Errorf("%s has a circular backing chain", f.Name()) }
+func errCycle(f *File) error { return fmt.Errorf("%s has a circular backing chain", f.Name()) }
 
 // Disk returns the disk whose top layer is f. If raw is set, f is treated as raw regardless of what
 // the guest has written to it.
@@ -147,35 +147,35 @@ func (all Files) Disk(f *File, raw bool) (*Disk, error) { return all.open(f, raw
 // open implements Disk for a file at the given depth in the backing chain.
 func (all Files) open(f *File, raw bool, depth int) (*Disk, error) {
 	d := &Disk{File: f, driver: "raw", Raw: raw}
-	var on base
+	var backing backingRef
 	var err error
 	switch head := f.At(0, sector); {
 	case depth >= len(all):
-		return nil, errCircle(f)
+		return nil, errCycle(f)
 	case raw:
 	case bytes.HasPrefix(head, []byte("QFI\xfb")):
-		on, err = d.readQCOW2(all)
-	case bytes.HasPrefix(head, []byte(sparseMark)), bytes.HasPrefix(head, []byte(describedMark)):
-		on, err = d.readVMDK(all)
+		backing, err = d.readQCOW2(all)
+	case bytes.HasPrefix(head, []byte(sparseMagic)), bytes.HasPrefix(head, []byte(descriptorMagic)):
+		backing, err = d.readVMDK(all)
 	case bytes.HasPrefix(head, []byte("vhdxfile")):
 		d.driver = "vhdx"
-	case bytes.HasPrefix(head, []byte(vhdMark)), footerOf(f) != nil:
-		on, err = d.readVHD(all)
+	case bytes.HasPrefix(head, []byte(vhdMagic)), footerOf(f) != nil:
+		backing, err = d.readVHD(all)
 	}
-	if err == nil && on.file != nil {
-		d.parent, err = all.open(on.file, on.driver == "raw", depth+1)
+	if err == nil && backing.file != nil {
+		d.parent, err = all.open(backing.file, backing.driver == "raw", depth+1)
 	}
 	if err != nil {
 		return nil, err
 	}
-	if d.parent != nil && (on.driver != "" && on.driver != d.parent.driver || d.parent.vhd != nil && d.vhd == nil) {
-		return nil, fmt.Errorf("cannot read %s on top of %s: flatten them with `qemu-img convert`", f.Name(), on.file.Name())
+	if d.parent != nil && (backing.driver != "" && backing.driver != d.parent.driver || d.parent.vhd != nil && d.vhd == nil) {
+		return nil, fmt.Errorf("cannot read %s on top of %s: flatten them with `qemu-img convert`", f.Name(), backing.file.Name())
 	}
 	return d, nil
 }
 
 // backingRef is a file's reference to its backing file. driver may be empty.
-type base struct {
+type backingRef struct {
 	file   *File
 	driver string
 }

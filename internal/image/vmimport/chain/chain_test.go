@@ -48,7 +48,7 @@ func flatten(t *testing.T, dir, given string) error {
 	if err != nil {
 		return err
 	}
-	if len(disks) != 1 || disks[0].Whole() {
+	if len(disks) != 1 || disks[0].SelfContained() {
 		t.Fatalf("%s do not form one multi-file disk: %+v", given, disks)
 	}
 	to, err := os.Create(filepath.Join(dir, "got"))

@@ -52,7 +52,7 @@ func (d *Disk) Flatten(ctx context.Context, to *os.File) error {
 func (d *Disk) files() (list []*File) {
 	for ; d != nil; d = d.parent {
 		list = append(list, d.File)
-		for _, p := range d.pieces {
+		for _, p := range d.extents {
 			list = append(list, p.file)
 		}
 	}
@@ -133,7 +133,7 @@ func (c *converter) node(ctx context.Context, d *Disk) (n node, err error) {
 	var unreadable error
 	switch d.driver {
 	case "vmdk":
-		file["filename"], err = c.described(d)
+		file["filename"], err = c.vmdkPath(d)
 	case "qcow2":
 		if unreadable = image.CheckQCOW2Layer(d.File, d.Size()); unreadable == nil {
 			unreadable = c.qemuImg(ctx, "check", "-q", n.name())

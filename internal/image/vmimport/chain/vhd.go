@@ -14,7 +14,7 @@ import (
 // Microsoft's "Virtual Hard Disk Image Format Specification", 1.0.
 
 const (
-	vhdMark = "conectix"
+	vhdMagic = "conectix"
 	// Disk types.
 	vhdFixed, vhdDynamic, vhdDifferencing = 2, 3, 4
 	// vhdUnused is the block allocation table entry of an unallocated block.
@@ -28,7 +28,7 @@ type vhd struct{ size, block, table int64 }
 
 // footerOf returns a file's VHD footer, or nil if it has none.
 func footerOf(f *File) []byte {
-	if b := f.At(f.Size()-sector, sector); len(b) == sector && bytes.HasPrefix(b, []byte(vhdMark)) {
+	if b := f.At(f.Size()-sector, sector); len(b) == sector && bytes.HasPrefix(b, []byte(vhdMagic)) {
 		return b
 	}
 	return nil
@@ -45,37 +45,37 @@ func vhdSum(b []byte, at int) (sum uint32) {
 }
 
 // readVHD parses a VHD and finds its parent by UUID, because names change when files are copied.
-func (d *Disk) readVHD(all Files) (base, error) {
+func (d *Disk) readVHD(all Files) (backingRef, error) {
 	foot := footerOf(d.File)
 	if foot == nil || be.Uint32(foot[64:]) != vhdSum(foot, 64) || be.Uint64(foot[48:]) > volume.MaxSize {
-		return base{}, d.damaged()
+		return backingRef{}, d.damaged()
 	}
 	v, kind := &vhd{size: int64(be.Uint64(foot[48:])), block: vhdBlock}, be.Uint32(foot[60:])
 	d.driver, d.vhd = "vpc", v
 	if kind == vhdFixed && v.size <= d.Size()-sector {
-		return base{}, nil
+		return backingRef{}, nil
 	}
 	head := d.At(int64(be.Uint64(foot[16:])), 2*sector)
 	if kind != vhdDynamic && kind != vhdDifferencing || len(head) < 2*sector || be.Uint32(head[36:]) != vhdSum(head, 36) {
-		return base{}, d.damaged()
+		return backingRef{}, d.damaged()
 	}
 	v.table, v.block = int64(be.Uint64(head[16:])), int64(be.Uint32(head[32:]))
 	if v.table <= 0 || v.block%(8*sector) != 0 || v.block > 128*vhdBlock || int64(be.Uint32(head[28:]))*v.block < max(1, v.size) {
-		return base{}, d.damaged()
+		return backingRef{}, d.damaged()
 	}
 	if kind == vhdDynamic {
-		return base{}, nil
+		return backingRef{}, nil
 	}
 	for _, f := range all {
 		if other := footerOf(f); f != d.File && other != nil && bytes.Equal(other[68:84], head[40:56]) {
-			return base{f, d.driver}, nil
+			return backingRef{f, d.driver}, nil
 		}
 	}
 	var name []uint16
 	for b := head[64:576]; len(b) > 0 && be.Uint16(b) != 0; b = b[2:] {
 		name = append(name, be.Uint16(b))
 	}
-	return base{}, fmt.Errorf("%s needs its parent %.200q: add that file to the import", d.Name(), string(utf16.Decode(name)))
+	return backingRef{}, fmt.Errorf("%s needs its parent %.200q: add that file to the import", d.Name(), string(utf16.Decode(name)))
 }
 
 // writeVHD writes the parents' data and then overlays this file's sectors.

@@ -17,16 +17,16 @@ import (
 // This file parses VMDK descriptors. See VMware's "Virtual Disk Format 5.0", "The Descriptor File".
 
 const (
-	sparseMark    = "KDMV"
-	describedMark = "# Disk DescriptorFile"
+	sparseMagic     = "KDMV"
+	descriptorMagic = "# Disk DescriptorFile"
 	// maxDescriptor limits a descriptor's size in bytes. It is enough for the extents of the
 	// largest disk.
-	maxDescription = 4 << 20
+	maxDescriptor = 4 << 20
 )
 
 // extent is a VMDK extent. sectors is its length, and offset is where a flat extent starts in its
 // file, in sectors.
-type piece struct {
+type extent struct {
 	file            *File
 	kind            string
 	sectors, offset int64
@@ -40,15 +40,15 @@ var (
 )
 
 // readVMDK resolves a VMDK's parent and extents.
-func (d *Disk) readVMDK(all Files) (on base, err error) {
-	d.driver, on.driver = "vmdk", "vmdk"
-	text := d.At(0, maxDescription)
-	holdsData := bytes.HasPrefix(text, []byte(sparseMark))
+func (d *Disk) readVMDK(all Files) (backing backingRef, err error) {
+	d.driver, backing.driver = "vmdk", "vmdk"
+	text := d.At(0, maxDescriptor)
+	holdsData := bytes.HasPrefix(text, []byte(sparseMagic))
 	if holdsData {
 		if len(text) < sector {
-			return on, d.damaged()
+			return backing, d.damaged()
 		}
-		text = d.At(int64(binary.LittleEndian.Uint64(text[28:]))*sector, maxDescription)
+		text = d.At(int64(binary.LittleEndian.Uint64(text[28:]))*sector, maxDescriptor)
 	}
 	text, _, _ = bytes.Cut(text, []byte{0})
 	for line := range strings.Lines(string(text)) {
@@ -56,49 +56,49 @@ func (d *Disk) readVMDK(all Files) (on base, err error) {
 		case idLine.MatchString(line):
 			d.ids += line + "\n"
 		case parentLine.MatchString(line):
-			on.file, err = all.Find(parentLine.FindStringSubmatch(line)[1], d.File)
+			backing.file, err = all.Find(parentLine.FindStringSubmatch(line)[1], d.File)
 		case anyExtent.MatchString(line) && !holdsData:
-			err = d.addPiece(all, line)
+			err = d.addExtent(all, line)
 		}
 		if err != nil {
-			return on, err
+			return backing, err
 		}
 	}
-	if !holdsData && d.pieces == nil || len(text) == maxDescription {
-		return on, d.damaged()
+	if !holdsData && d.extents == nil || len(text) == maxDescriptor {
+		return backing, d.damaged()
 	}
-	if ids := strings.ToLower(d.ids); on.file == nil && strings.Contains(ids, "parentcid=") && !strings.Contains(ids, "parentcid=ffffffff") {
-		return on, fmt.Errorf("%s has a parent but does not name it", d.Name())
+	if ids := strings.ToLower(d.ids); backing.file == nil && strings.Contains(ids, "parentcid=") && !strings.Contains(ids, "parentcid=ffffffff") {
+		return backing, fmt.Errorf("%s has a parent but does not name it", d.Name())
 	}
-	return on, nil
+	return backing, nil
 }
 
-func (d *Disk) addPiece(all Files, line string) (err error) {
+func (d *Disk) addExtent(all Files, line string) (err error) {
 	found := extentLine.FindStringSubmatch(line)
 	if found == nil {
 		return fmt.Errorf("%s has an unsupported extent %.80q: export the machine as an OVA", d.Name(), line)
 	}
-	p := piece{kind: found[2]}
+	p := extent{kind: found[2]}
 	p.sectors, _ = strconv.ParseInt(found[1], 10, 64)
 	p.offset, _ = strconv.ParseInt(cmp.Or(found[4], "0"), 10, 64)
 	p.file, err = all.Find(found[3], d.File)
-	d.pieces = append(d.pieces, p)
+	d.extents = append(d.extents, p)
 	return err
 }
 
-func (p piece) flat() bool { return p.kind == "FLAT" || p.kind == "VMFS" }
+func (p extent) flat() bool { return p.kind == "FLAT" || p.kind == "VMFS" }
 
 // check rejects an extent that references other files or is truncated, which QEMU would pad with
 // zeros.
-func (p piece) check() error {
+func (p extent) check() error {
 	switch head := p.file.At(0, sector); {
 	case p.flat() && (p.offset+p.sectors)*sector > p.file.Size():
 		return p.file.damaged()
 	case p.flat():
 	case len(head) < sector, bytes.HasPrefix(head, []byte("COWD")) && int64(binary.LittleEndian.Uint32(head[28:]))*sector > p.file.Size():
 		return p.file.damaged() // ESXi's COWD header records the next free sector
-	case bytes.HasPrefix(head, []byte(sparseMark)):
-		if err := image.CheckVMDKPiece(p.file, p.file.Size()); err != nil {
+	case bytes.HasPrefix(head, []byte(sparseMagic)):
+		if err := image.CheckVMDKExtent(p.file, p.file.Size()); err != nil {
 			return fmt.Errorf("%s: %w", p.file.Name(), err)
 		}
 	}
@@ -107,16 +107,16 @@ func (p piece) check() error {
 
 // vmdkPath returns the file that QEMU should open for a VMDK. A descriptor is regenerated under
 // c.dir so that it references only the supplied files.
-func (c *converter) described(d *Disk) (string, error) {
-	if d.pieces == nil {
-		return c.paths[d.File], piece{file: d.File}.check()
+func (c *converter) vmdkPath(d *Disk) (string, error) {
+	if d.extents == nil {
+		return c.paths[d.File], extent{file: d.File}.check()
 	}
 	dir, err := publicDir(c.dir)
 	if err != nil {
 		return "", err
 	}
-	text := fmt.Appendf(nil, "%s\nversion=1\n%screateType=\"twoGbMaxExtentSparse\"\n", describedMark, d.ids)
-	for i, p := range d.pieces {
+	text := fmt.Appendf(nil, "%s\nversion=1\n%screateType=\"twoGbMaxExtentSparse\"\n", descriptorMagic, d.ids)
+	for i, p := range d.extents {
 		if err := cmp.Or(p.check(), os.Symlink(c.paths[p.file], filepath.Join(dir, strconv.Itoa(i)))); err != nil {
 			return "", err
 		}

@@ -18,14 +18,14 @@ import (
 )
 
 // Magic is the signature at the start of an archive.
-const Mark = "VMA\x00"
+const Magic = "VMA\x00"
 
 // Sizes and header offsets, in bytes.
 const (
-	block, cluster              = 4 << 10, 64 << 10
-	extentHead                  = 512
-	namesAt, textsAt, devicesAt = 2044, 3068, 4096
-	leastHead, mostHead         = 12 << 10, 32 << 20
+	block, cluster               = 4 << 10, 64 << 10
+	extentHead                   = 512
+	namesAt, textsAt, devicesAt  = 2044, 3068, 4096
+	minHeaderSize, maxHeaderSize = 12 << 10, 32 << 20
 )
 
 var (
@@ -60,19 +60,19 @@ type Device struct {
 
 // Open reads and validates the archive header.
 func Open(from io.Reader) (*Archive, error) {
-	head := make([]byte, leastHead)
-	if err := fill(from, head); err != nil {
+	head := make([]byte, minHeaderSize)
+	if err := readFull(from, head); err != nil {
 		return nil, err
 	}
 	at, size, end := int(be.Uint32(head[48:])), int(be.Uint32(head[52:])), int(be.Uint32(head[56:]))
-	if string(head[:4]) != Mark || be.Uint32(head[4:]) != 1 || end < leastHead || end > mostHead || at+size > end {
+	if string(head[:4]) != Magic || be.Uint32(head[4:]) != 1 || end < minHeaderSize || end > maxHeaderSize || at+size > end {
 		return nil, errDamaged
 	}
-	head = append(head, make([]byte, end-leastHead)...)
-	if err := fill(from, head[leastHead:]); err != nil {
+	head = append(head, make([]byte, end-minHeaderSize)...)
+	if err := readFull(from, head[minHeaderSize:]); err != nil {
 		return nil, err
 	}
-	if !sealed(head, 32) {
+	if !checksumValid(head, 32) {
 		return nil, errDamaged
 	}
 	a := &Archive{Configs: map[string]string{}, Devices: map[byte]*Device{}, from: from, id: head[8:24]}
@@ -81,11 +81,11 @@ func Open(from io.Reader) (*Archive, error) {
 		if name := blob(blobs, head[namesAt+4*i:]); name != "" {
 			a.Configs[name] = blob(blobs, head[textsAt+4*i:])
 		}
-		about := head[devicesAt+32*i:]
-		if size := be.Uint64(about[8:]); size > volume.MaxSize {
+		entry := head[devicesAt+32*i:]
+		if size := be.Uint64(entry[8:]); size > volume.MaxSize {
 			return nil, errors.New("a disk in the backup exceeds the maximum volume size")
 		} else if size > 0 {
-			a.Devices[byte(i)] = &Device{Name: blob(blobs, about), Size: int64(size), seen: map[int64]uint64{}, left: int64(size+cluster-1) / cluster}
+			a.Devices[byte(i)] = &Device{Name: blob(blobs, entry), Size: int64(size), seen: map[int64]uint64{}, left: int64(size+cluster-1) / cluster}
 		}
 	}
 	return a, nil
@@ -104,13 +104,13 @@ func blob(blobs, pointer []byte) string {
 
 // checksumValid reports whether a header matches the MD5 digest stored at offset at. It zeroes that
 // field.
-func sealed(head []byte, at int) bool {
-	said := [md5.Size]byte(head[at:])
+func checksumValid(head []byte, at int) bool {
+	want := [md5.Size]byte(head[at:])
 	clear(head[at : at+md5.Size])
-	return md5.Sum(head) == said
+	return md5.Sum(head) == want
 }
 
-func fill(from io.Reader, b []byte) error {
+func readFull(from io.Reader, b []byte) error {
 	_, err := io.ReadFull(from, b)
 	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
 		return errTruncated
@@ -128,14 +128,14 @@ func (a *Archive) Extract(ctx context.Context) error {
 		} else if err != nil {
 			return err
 		}
-		if err := fill(a.from, head[1:]); err != nil {
+		if err := readFull(a.from, head[1:]); err != nil {
 			return err
 		}
-		if string(head[:4]) != "VMAE" || !bytes.Equal(head[8:24], a.id) || !sealed(head, 24) {
+		if string(head[:4]) != "VMAE" || !bytes.Equal(head[8:24], a.id) || !checksumValid(head, 24) {
 			return errDamaged
 		}
-		for about := head[40:]; len(about) > 0; about = about[8:] {
-			if err := a.copyCluster(about, buffer); err != nil {
+		for entry := head[40:]; len(entry) > 0; entry = entry[8:] {
+			if err := a.copyCluster(entry, buffer); err != nil {
 				return err
 			}
 		}
@@ -144,11 +144,11 @@ func (a *Archive) Extract(ctx context.Context) error {
 }
 
 // copyCluster copies the blocks of the cluster described by an 8-byte entry of an extent header.
-func (a *Archive) copyCluster(about, buffer []byte) error {
-	if about[3] == 0 {
+func (a *Archive) copyCluster(entry, buffer []byte) error {
+	if entry[3] == 0 {
 		return nil
 	}
-	mask, d, n := be.Uint16(about), a.Devices[about[3]], int64(be.Uint32(about[4:]))
+	mask, d, n := be.Uint16(entry), a.Devices[entry[3]], int64(be.Uint32(entry[4:]))
 	if d == nil || n*cluster >= d.Size || d.seen[n/64]&(1<<(n%64)) != 0 {
 		return errDamaged
 	}
@@ -158,7 +158,7 @@ func (a *Archive) copyCluster(about, buffer []byte) error {
 		if mask&1 == 0 {
 			continue
 		}
-		if err := fill(a.from, buffer); err != nil {
+		if err := readFull(a.from, buffer); err != nil {
 			return err
 		}
 		if d.To != nil && off < d.Size {

@@ -34,7 +34,7 @@ func TestAttachment(t *testing.T) {
 	for seed := range uint64(*realSeeds) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Parallel()
-			if err := newRealWorld(t, seed, replica.Hooks{}).live(); err != nil {
+			if err := newRealWorld(t, seed, replica.Hooks{}).runWithFaults(); err != nil {
 				t.Error(err)
 			}
 		})
@@ -44,7 +44,7 @@ func TestAttachment(t *testing.T) {
 // TestAttachmentOnBrokenReplicas checks that the checker also detects violations in this setup.
 func TestAttachmentOnBrokenReplicas(t *testing.T) {
 	for seed := range uint64(20) {
-		if err := newRealWorld(t, seed, replica.Hooks{AckBeforeWrite: true}).live(); err != nil {
+		if err := newRealWorld(t, seed, replica.Hooks{AckBeforeWrite: true}).runWithFaults(); err != nil {
 			return
 		}
 	}
@@ -53,7 +53,7 @@ func TestAttachmentOnBrokenReplicas(t *testing.T) {
 
 // TestRollIntervalFollowsClusterSize checks that a volume that stays attached while its cluster
 // grows also rolls its generation less often.
-func TestRollsAreRarer(t *testing.T) {
+func TestRollIntervalFollowsClusterSize(t *testing.T) {
 	w := newRealWorld(t, 1, replica.Hooks{})
 	var every atomic.Int64
 	every.Store(int64(time.Millisecond))
@@ -84,15 +84,15 @@ func TestRollsAreRarer(t *testing.T) {
 // The sectors in use are grouped at the start of each region, because the wire protocol supports
 // only this region size.
 const (
-	together    = 4
-	regions     = 4
-	realSectors = regions * together
-	realSize    = regions * wire.Grain
+	sectorsPerRegion = 4
+	regions          = 4
+	realSectors      = regions * sectorsPerRegion
+	realSize         = regions * wire.Grain
 )
 
 // offset returns the byte offset of a sector.
 func offset(sector int) int64 {
-	return int64(sector/together)*wire.Grain + int64(sector%together)*volume.SectorSize
+	return int64(sector/sectorsPerRegion)*wire.Grain + int64(sector%sectorsPerRegion)*volume.SectorSize
 }
 
 // host is a server with one replica.
@@ -266,7 +266,7 @@ func (w *realWorld) use(a *mirror.Attachment, primary int, rng *rand.Rand, stop 
 // operate performs one random operation on the volume and records its result.
 func (w *realWorld) operate(a *mirror.Attachment, primary int, rng *rand.Rand) error {
 	first := rng.IntN(realSectors)
-	n := 1 + rng.IntN(together-first%together)
+	n := 1 + rng.IntN(sectorsPerRegion-first%sectorsPerRegion)
 	r := &volume.Request{Off: offset(first), Len: int64(n) * volume.SectorSize}
 	w.mu.Lock()
 	var id opID
@@ -304,7 +304,7 @@ func (w *realWorld) operate(a *mirror.Attachment, primary int, rng *rand.Rand) e
 }
 
 // runWithFaults uses the volume while hosts fail, and returns the checker's verdict.
-func (w *realWorld) live() error {
+func (w *realWorld) runWithFaults() error {
 	for range 4 {
 		at := w.hosts[w.rng.IntN(3)]
 		a := w.attach(at)
@@ -338,7 +338,7 @@ func (w *realWorld) live() error {
 // fail injects a fault on a host other than the primary. All replicas are in sync before and after
 // it, so that no two can lose an acknowledged write.
 func (w *realWorld) fail(primary *host) {
-	w.untilWhole()
+	w.waitForAllInSync()
 	time.Sleep(time.Duration(w.rng.IntN(int(200 * time.Millisecond))))
 	h := w.hosts[w.rng.IntN(3)]
 	switch {
@@ -348,12 +348,12 @@ func (w *realWorld) fail(primary *host) {
 	default:
 		h.crash(time.Duration(w.rng.IntN(int(time.Second))))
 	}
-	w.untilWhole()
+	w.waitForAllInSync()
 }
 
 // waitForAllInSync waits until every replica is in sync. That includes a replica whose crash the
 // primary has not noticed yet, which returns with a new incarnation.
-func (w *realWorld) untilWhole() {
+func (w *realWorld) waitForAllInSync() {
 	for range 1000 {
 		whole := true
 		for _, h := range w.hosts {

@@ -63,7 +63,7 @@ func (w *world) base() layer.BaseRef {
 
 // createLateReplica simulates the agent of a server that receives the image later than the others.
 // Its replica has the volume's contents from before the first write.
-func (w *world) makeLate() {
+func (w *world) createLateReplica() {
 	if w.late == 0 {
 		return
 	}
@@ -80,7 +80,7 @@ func (w *world) makeLate() {
 }
 
 // requestFlatten simulates an operator's request to make the volume independent of its image.
-func (w *world) wishFlattened() {
+func (w *world) requestFlatten() {
 	w.change("request flattening", func(v *argonv1.Volume) {
 		v.Base.Flattening = true
 	})

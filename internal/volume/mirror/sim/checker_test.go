@@ -9,7 +9,7 @@ import (
 
 // TestCheckerDetectsViolations checks a violating history for each guarantee, together with similar
 // valid histories.
-func TestCheckerSees(t *testing.T) {
+func TestCheckerDetectsViolations(t *testing.T) {
 	type step func(c *Checker)
 	var ids map[string]opID
 	write := func(name string, primary int, v value) step {

@@ -25,7 +25,7 @@ func withSnapshots(t *testing.T, o Options, replicas int, shared bool) *world {
 	if err := w.build(replicas); err != nil {
 		t.Fatal(err)
 	}
-	w.tend()
+	w.keepAttached()
 	w.move(w.servers[replicas]) // This server has no replica.
 	w.run(2*time.Second, never)
 	w.snapshot(t)
@@ -43,8 +43,8 @@ func withSnapshots(t *testing.T, o Options, replicas int, shared bool) *world {
 
 func (w *world) snapshot(t *testing.T) {
 	t.Helper()
-	w.wishSnapshot()
-	if w.run(w.now+20*time.Second, func() bool { return wished(w.catalog.volume) }); !wished(w.catalog.volume) || w.violation != nil {
+	w.requestSnapshot()
+	if w.run(w.now+20*time.Second, func() bool { return requestsDone(w.catalog.volume) }); !requestsDone(w.catalog.volume) || w.violation != nil {
 		t.Fatalf("a snapshot was not taken: %v", w.violation)
 	}
 }
@@ -57,7 +57,7 @@ func (w *world) scrub() *argonv1.Scrub {
 		}
 		v.Scrub.Requested++
 	})
-	w.run(w.now+20*time.Second, func() bool { return wished(w.catalog.volume) })
+	w.run(w.now+20*time.Second, func() bool { return requestsDone(w.catalog.volume) })
 	return w.catalog.volume.GetScrub()
 }
 
@@ -134,7 +134,7 @@ func TestScrubRepairsSnapshots(t *testing.T) {
 				if s := w.scrub(); s.GetRepaired()+s.GetUnresolved() != 0 {
 					t.Errorf("seed %d: scrub after the repair: %v", seed, s)
 				}
-				w.rest(t)
+				w.detachAndCompare(t)
 			}
 		})
 	}
@@ -154,7 +154,7 @@ func (w *world) contents(t *testing.T, id uint32) (list []string) {
 }
 
 // detachAndCompare detaches the volume and compares all replicas and snapshots.
-func (w *world) rest(t *testing.T) {
+func (w *world) detachAndCompare(t *testing.T) {
 	t.Helper()
 	w.detach()
 	w.run(w.now+10*time.Second, func() bool { return w.catalog.volume.GetAttachment() == nil })
@@ -201,7 +201,7 @@ func TestDamageDoesNotSpread(t *testing.T) {
 				if s := w.scrub(); s.GetRepaired() != 1 || s.GetUnresolved() != 0 {
 					t.Errorf("seed %d: scrub after the resync: %v", seed, s)
 				}
-				w.rest(t)
+				w.detachAndCompare(t)
 			}
 		})
 	}
@@ -210,7 +210,7 @@ func TestDamageDoesNotSpread(t *testing.T) {
 // TestRollbackToDamagedSnapshot rolls a volume back to a snapshot that is corrupted on one replica.
 // The volume must get the snapshot's original contents. If there is no other replica, the corrupted
 // data must not reach the volume.
-func TestRollbackToWhatIsDamaged(t *testing.T) {
+func TestRollbackToDamagedSnapshot(t *testing.T) {
 	for _, replicas := range []int{1, 2, 3} {
 		t.Run(fmt.Sprint(replicas), func(t *testing.T) {
 			lone := 0
@@ -236,7 +236,7 @@ func TestRollbackToWhatIsDamaged(t *testing.T) {
 					alone = alone || replicas > 1 && w.catalog.volume.GetRollbackTo() != 0 && !slices.ContainsFunc(w.catalog.volume.GetReplicas(), func(r *argonv1.Replica) bool {
 						return int(r.GetId()) != s.number && r.GetState() == argonv1.ReplicaState_REPLICA_STATE_IN_SYNC
 					})
-					return wished(w.catalog.volume) && !slices.ContainsFunc(w.catalog.volume.GetReplicas(), func(r *argonv1.Replica) bool {
+					return requestsDone(w.catalog.volume) && !slices.ContainsFunc(w.catalog.volume.GetReplicas(), func(r *argonv1.Replica) bool {
 						return r.GetState() != argonv1.ReplicaState_REPLICA_STATE_IN_SYNC
 					})
 				})
@@ -249,7 +249,7 @@ func TestRollbackToWhatIsDamaged(t *testing.T) {
 					continue
 				case replicas > 1:
 					w.scrub()
-					w.rest(t)
+					w.detachAndCompare(t)
 					continue
 				}
 				w.current.over = true

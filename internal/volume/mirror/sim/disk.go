@@ -22,7 +22,7 @@ func (s *server) twin() *server {
 // killDisk makes every read, write and sync fail for a while, provided that another in-sync replica
 // is intact. Unlike with breakDisk, the replica cannot persist its failure.
 func (s *server) killDisk() bool {
-	if s.twin() == nil || !s.up || s.dead || s.diskBroken || !s.w.spare(s) {
+	if s.twin() == nil || !s.up || s.dead || s.diskBroken || !s.w.hasOtherIntactReplica(s) {
 		return false
 	}
 	s.w.trace("disk %d of %s dies", s.number, s.name)
@@ -42,13 +42,13 @@ func (s *server) reviveDisk() {
 
 // countDiskOnlyFailures counts the replicas that left the in-sync set because of a dead disk while
 // another replica on the same server stayed in it.
-func (w *world) countAlone(before, after *argonv1.Volume) {
+func (w *world) countDiskOnlyFailures(before, after *argonv1.Volume) {
 	in := func(v *argonv1.Volume, s *server) bool {
 		return s.number <= len(v.GetReplicas()) && v.GetReplicas()[s.number-1].GetState() == argonv1.ReplicaState_REPLICA_STATE_IN_SYNC
 	}
 	for _, s := range w.servers {
 		if s.dead && s.up && in(before, s) && !in(after, s) && in(after, s.twin()) {
-			w.stats.DiedAlone++
+			w.stats.DiskOnlyFailures++
 		}
 	}
 }

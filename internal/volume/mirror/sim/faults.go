@@ -31,8 +31,8 @@ func (w *world) fault() {
 		w.cutLink(s)
 	case p < 0.52:
 		w.trace("catalog unavailable")
-		w.catalog.away = true
-		w.after(w.between(100*time.Millisecond, 4*time.Second), func() { w.catalog.away = false })
+		w.catalog.unavailable = true
+		w.after(w.between(100*time.Millisecond, 4*time.Second), func() { w.catalog.unavailable = false })
 	case p < 0.62:
 		w.pause()
 	case p < 0.72:
@@ -129,17 +129,17 @@ func (w *world) detach() {
 }
 
 // keepAttached reattaches the volume whenever it has no live primary.
-func (w *world) tend() {
+func (w *world) keepAttached() {
 	w.after(w.between(100*time.Millisecond, time.Second), func() {
 		if w.current == nil || !w.current.alive() {
 			w.move(w.servers[w.rng.IntN(len(w.servers))])
 		}
-		w.tend()
+		w.keepAttached()
 	})
 }
 
 // onServing is called when a primary starts serving.
-func (w *world) serves(h *primary) {
+func (w *world) onServing(h *primary) {
 	w.trace("primary %d is serving", h.number)
 	for _, other := range w.primaries {
 		if other.epoch < h.epoch {

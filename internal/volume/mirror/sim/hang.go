@@ -29,11 +29,11 @@ func (s *server) hangDisk() {
 			}
 		}
 	})
-	s.w.after(s.w.between(50*time.Millisecond, 10*time.Second), s.diskGoesOn)
+	s.w.after(s.w.between(50*time.Millisecond, 10*time.Second), s.resumeDisk)
 }
 
 // resumeDisk undoes hangDisk. All queued requests execute before any new session starts.
-func (s *server) diskGoesOn() {
+func (s *server) resumeDisk() {
 	if !s.hangs {
 		return
 	}
@@ -50,7 +50,7 @@ func (s *server) diskGoesOn() {
 // buffer, whereas a remote one's is a copy.
 func (c *conn) wait(e mirror.Effect) {
 	buf := e.Data
-	if !c.near() {
+	if !c.isLocal() {
 		buf = slices.Clone(buf)
 	}
 	if !e.Verb.Reads() {
@@ -62,18 +62,18 @@ func (c *conn) wait(e mirror.Effect) {
 		case c.open:
 			c.deliver(e)
 		case c.server.up && c.server.run == run:
-			_, _ = c.carryOut(e, buf)
+			_, _ = c.execute(e, buf)
 		}
 	})
 }
 
 // isLocal reports whether the primary and the replica are in the same process.
-func (c *conn) near() bool { return c.h.server.name == c.server.name }
+func (c *conn) isLocal() bool { return c.h.server.name == c.server.name }
 
 // reuse simulates a client reusing the buffer of a completed request. It overwrites the buffer and
 // later checks that nothing else has written to it.
 func (h *primary) reuse(r *volume.Request) {
-	if r.Data == nil || r.Op == volume.OpWrite && r.Kept {
+	if r.Data == nil || r.Op == volume.OpWrite && r.Retained {
 		return
 	}
 	other := fill(^value(0), len(r.Data)/volume.SectorSize)

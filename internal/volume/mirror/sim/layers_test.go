@@ -10,17 +10,17 @@ import (
 
 // Snapshots are created and deleted faster than their layers are compacted. The snapshot that hits
 // the layer limit waits, while the volume stays usable and loses no replica.
-func TestNoLayerIsLeft(t *testing.T) {
+func TestSnapshotWaitsAtLayerLimit(t *testing.T) {
 	w := newWorld(Options{Seed: 1})
 	w.quiet, w.uncompacted, w.think = true, true, 200*time.Millisecond
 	if err := w.build(2); err != nil {
 		t.Fatal(err)
 	}
 	w.move(w.servers[2])
-	done := func() bool { return wished(w.catalog.volume) }
+	done := func() bool { return requestsDone(w.catalog.volume) }
 	taken := 0
 	for taken < 200 {
-		w.wishSnapshot()
+		w.requestSnapshot()
 		if w.run(w.now+20*time.Second, done); !done() {
 			break
 		}

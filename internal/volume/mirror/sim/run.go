@@ -12,7 +12,7 @@ import (
 )
 
 // healTimeout is the simulated time within which a volume must fully recover after faults stop.
-const healWithin = 2 * time.Minute
+const healTimeout = 2 * time.Minute
 
 // Run runs one simulation.
 func Run(o Options) Result {
@@ -20,20 +20,20 @@ func Run(o Options) Result {
 		o.Length = 20 * time.Second
 	}
 	w := newWorld(o)
-	w.based, w.twins, w.touchy = o.Seed%3 == 0, o.Seed%5 == 4, o.Seed%7 >= 5
+	w.based, w.twins, w.eagerShedding = o.Seed%3 == 0, o.Seed%5 == 4, o.Seed%7 >= 5
 	if err := w.build(1 + w.rng.IntN(3)); err != nil {
 		w.fail("build simulation: %w", err)
 		return w.result()
 	}
 	w.move(w.servers[w.rng.IntN(len(w.servers))])
-	w.tend()
+	w.keepAttached()
 	if w.late != 0 {
-		w.after(w.between(0, o.Length), w.makeLate)
+		w.after(w.between(0, o.Length), w.createLateReplica)
 	}
 	w.after(w.between(time.Millisecond, time.Second), w.fault)
-	w.after(w.between(time.Millisecond, 4*time.Second), w.wish)
-	if w.fewer {
-		w.after(w.between(time.Millisecond, 4*time.Second), w.wishFewer)
+	w.after(w.between(time.Millisecond, 4*time.Second), w.randomRequest)
+	if w.retireReplicas {
+		w.after(w.between(time.Millisecond, 4*time.Second), w.requestRetirement)
 	}
 	w.run(o.Length, func() bool { return w.lost() })
 	if w.violation == nil && !w.lost() {
@@ -43,7 +43,7 @@ func Run(o Options) Result {
 }
 
 func newWorld(o Options) *world {
-	w := &world{opts: o, rng: rand.New(rand.NewPCG(o.Seed, 0)), cut: map[[2]int]bool{}, kept: map[uint32]*kept{}, checker: NewChecker(maxSectors), fewer: o.Seed%4 == 0}
+	w := &world{opts: o, rng: rand.New(rand.NewPCG(o.Seed, 0)), cut: map[[2]int]bool{}, kept: map[uint32]*savedSnapshot{}, checker: NewChecker(maxSectors), retireReplicas: o.Seed%4 == 0}
 	pauses := []time.Duration{20 * time.Millisecond, 200 * time.Millisecond, time.Second}
 	w.think = pauses[w.rng.IntN(len(pauses))]
 	return w
@@ -56,7 +56,7 @@ func (w *world) build(replicas int) error {
 	if w.based {
 		image = w.makeImage()
 		v.Base = &argonv1.Base{ImageId: imageID}
-		w.after(w.between(0, 2*w.opts.Length), w.wishFlattened)
+		w.after(w.between(0, 2*w.opts.Length), w.requestFlatten)
 	}
 	// There is one more server than replicas, because a primary need not have a local replica.
 	for n := 1; n <= replicas+1; n++ {
@@ -100,9 +100,9 @@ func (w *world) heal() {
 	w.trace("faults stop")
 	w.quiet = true
 	clear(w.cut)
-	w.catalog.away = false
-	w.makeLate()
-	if w.fewer {
+	w.catalog.unavailable = false
+	w.createLateReplica()
+	if w.retireReplicas {
 		w.change("cancel replica retirement", func(v *argonv1.Volume) {
 			v.DesiredReplicas = uint32(len(v.GetReplicas()))
 			for _, r := range v.GetReplicas() {
@@ -112,7 +112,7 @@ func (w *world) heal() {
 	}
 	for _, s := range w.servers {
 		s.fs.Full = false
-		s.diskGoesOn()
+		s.resumeDisk()
 		s.repairDisk()
 		s.startDisk()
 	}
@@ -121,14 +121,14 @@ func (w *world) heal() {
 		return w.lost() || v.GetAttachment() != nil && w.current != nil && w.current.alive() && w.current.served &&
 			!slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool {
 				return r.GetState() != argonv1.ReplicaState_REPLICA_STATE_IN_SYNC
-			}) && wished(v)
+			}) && requestsDone(v)
 	}
-	w.run(w.now+healWithin, whole)
+	w.run(w.now+healTimeout, whole)
 	if w.violation != nil || w.lost() {
 		return
 	}
 	if !whole() {
-		w.fail("volume did not recover within %s after faults stopped: epoch %d%s", healWithin, w.catalog.volume.GetEpoch(), replicaStates(w.catalog.volume))
+		w.fail("volume did not recover within %s after faults stopped: epoch %d%s", healTimeout, w.catalog.volume.GetEpoch(), replicaStates(w.catalog.volume))
 		return
 	}
 	w.run(w.now+3*time.Second, func() bool { return false })

@@ -175,7 +175,7 @@ func (s *server) fillDisk() {
 
 // breakDisk makes one write or sync fail, provided that another in-sync replica is intact.
 func (s *server) breakDisk() {
-	if s.diskBroken || !s.w.spare(s) {
+	if s.diskBroken || !s.w.hasOtherIntactReplica(s) {
 		return
 	}
 	s.diskBroken = true
@@ -189,7 +189,7 @@ func (s *server) breakDisk() {
 }
 
 // hasOtherIntactReplica reports whether an in-sync replica other than the server's is intact.
-func (w *world) spare(s *server) bool {
+func (w *world) hasOtherIntactReplica(s *server) bool {
 	return slices.ContainsFunc(w.catalog.volume.GetReplicas(), func(r *argonv1.Replica) bool {
 		other := w.servers[r.GetId()-1]
 		return other != s && r.GetState() == argonv1.ReplicaState_REPLICA_STATE_IN_SYNC &&
@@ -295,7 +295,7 @@ func (c *conn) close(clean bool) {
 	}
 	c.open = false
 	h, w := c.h, c.h.w
-	stuck := c.server.hangs && c.near()
+	stuck := c.server.hangs && c.isLocal()
 	if c.server.up && c.server.run == c.run && !c.server.hangs {
 		_ = c.sess.Close(clean) // the next open detects anything that Close failed to record
 	}
@@ -308,13 +308,13 @@ func (c *conn) close(clean bool) {
 // breakLater closes the connection after a random delay if it is still partitioned.
 func (c *conn) breakLater() {
 	c.h.w.after(c.h.w.between(100*time.Millisecond, 3*time.Second), func() {
-		if !c.through() {
+		if !c.connected() {
 			c.close(false)
 		}
 	})
 }
 
-func (c *conn) through() bool {
+func (c *conn) connected() bool {
 	a, b := c.h.server.number, c.server.number
 	return c.h.w.reachable(a, b) && c.h.w.reachable(b, a)
 }
@@ -346,16 +346,16 @@ func (c *conn) deliver(e mirror.Effect) {
 	if e.Verb.Reads() {
 		buf = make([]byte, len(e.Data))
 	}
-	info, err := c.carryOut(e, buf)
+	info, err := c.execute(e, buf)
 	if errors.Is(err, wire.ErrSessionOver) {
 		c.close(false)
 		return
 	}
-	w.after(w.delay(), func() { c.answer(e, buf, info, err) })
+	w.after(w.delay(), func() { c.respond(e, buf, info, err) })
 }
 
 // execute runs an effect's message on the replica, using buf as its data.
-func (c *conn) carryOut(e mirror.Effect, buf []byte) (info wire.Info, err error) {
+func (c *conn) execute(e mirror.Effect, buf []byte) (info wire.Info, err error) {
 	m := e.Message
 	m.Data = buf
 	info, err = c.sess.Do(&m)
@@ -370,14 +370,14 @@ func (c *conn) carryOut(e mirror.Effect, buf []byte) (info wire.Info, err error)
 	return info, err
 }
 
-func (c *conn) answer(e mirror.Effect, buf []byte, info wire.Info, err error) {
+func (c *conn) respond(e mirror.Effect, buf []byte, info wire.Info, err error) {
 	w := c.h.w
 	if !c.open {
 		return
 	}
 	if !w.reachable(c.server.number, c.h.server.number) {
 		c.breakLater()
-		w.after(50*time.Millisecond, func() { c.answer(e, buf, info, err) })
+		w.after(50*time.Millisecond, func() { c.respond(e, buf, info, err) })
 		return
 	}
 	if e.Verb.Reads() && err == nil {

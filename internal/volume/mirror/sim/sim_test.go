@@ -42,7 +42,7 @@ func TestSeeds(t *testing.T) {
 		retired.Add(int64(r.Retired))
 		flattened.Add(int64(r.Flattened))
 		shed.Add(int64(r.Shed))
-		alone.Add(int64(r.DiedAlone))
+		alone.Add(int64(r.DiskOnlyFailures))
 		late.Add(int64(r.Late))
 		if r.Violation != nil {
 			t.Error(r.Violation)
@@ -200,7 +200,7 @@ func TestRestoredCatalog(t *testing.T) {
 
 // After a replica's server loses power, or the primary's server crashes, resync copies only the
 // data written during and shortly before the outage, never the whole volume.
-func TestRebootCopiesLittle(t *testing.T) {
+func TestRebootResyncsIncrementally(t *testing.T) {
 	copied := uint64(0)
 	for seed := range uint64(20) {
 		w := newWorld(Options{Seed: seed})
@@ -208,7 +208,7 @@ func TestRebootCopiesLittle(t *testing.T) {
 		if err := w.build(3); err != nil {
 			t.Fatal(err)
 		}
-		w.tend()
+		w.keepAttached()
 		w.move(w.servers[3])
 		w.run(10*time.Second, never)
 		w.servers[0].crash(true)
@@ -252,7 +252,7 @@ func TestRetire(t *testing.T) {
 		if err := w.build(3); err != nil {
 			t.Fatal(err)
 		}
-		w.tend()
+		w.keepAttached()
 		w.move(w.servers[0])
 		w.run(2*time.Second, never)
 		for _, step := range []struct {
@@ -288,7 +288,7 @@ func TestScrubRepairs(t *testing.T) {
 		if err := w.build(2 + int(seed%2)); err != nil {
 			t.Fatal(err)
 		}
-		w.tend()
+		w.keepAttached()
 		w.move(w.servers[0])
 		w.run(3*time.Second, never)
 		w.think = 24 * time.Hour

@@ -42,7 +42,7 @@ type Result struct {
 	Shed int
 	// DiskOnlyFailures counts the replicas that left the set because their disk died while their
 	// server and its other disk kept working.
-	DiedAlone int
+	DiskOnlyFailures int
 }
 
 // world holds the entire simulation state. It uses one goroutine, one clock and one random source.
@@ -61,14 +61,14 @@ type world struct {
 	quiet     bool // fault injection has stopped
 	// kept holds the requested snapshots. rollback holds the checker's writes for the rollback in
 	// progress.
-	kept     map[uint32]*kept
+	kept     map[uint32]*savedSnapshot
 	rollback []opID
 	// retireReplicas enables occasional replica retirement.
-	fewer bool
+	retireReplicas bool
 	// twins puts the first two replicas on two disks of one server.
 	twins bool
 	// eagerShedding makes primaries treat a slightly delayed replica as slow.
-	touchy bool
+	eagerShedding bool
 	// based gives the volume a base image.
 	based bool
 	// late is the ID of the replica that is created from the image while the volume is already in
@@ -175,10 +175,10 @@ func (w *world) link(from, to int) [2]int {
 // catalog simulates the cluster's record of the volume. It is linearizable, but sometimes slow or
 // unavailable.
 type catalog struct {
-	w        *world
-	volume   *argonv1.Volume
-	revision int64
-	away     bool
+	w           *world
+	volume      *argonv1.Volume
+	revision    int64
+	unavailable bool
 }
 
 const catalogPause = 200 * time.Millisecond
@@ -192,7 +192,7 @@ func (c *catalog) update(alive func() bool, change func(*argonv1.Volume) error, 
 		if !alive() {
 			return
 		}
-		if c.away {
+		if c.unavailable {
 			w.after(catalogPause, func() { c.update(alive, change, then) })
 			return
 		}
@@ -234,8 +234,8 @@ func (c *catalog) commit(v *argonv1.Volume) {
 	c.revision++
 	v.Meta.Revision = c.revision
 	before := c.volume
-	c.w.settled(before, v)
-	c.w.countAlone(before, v)
+	c.w.noteRejoined(before, v)
+	c.w.countDiskOnlyFailures(before, v)
 	c.volume = v
 	c.w.follow(before, v)
 	for _, s := range c.w.servers {
@@ -248,7 +248,7 @@ func (c *catalog) commit(v *argonv1.Volume) {
 
 // noteRejoined records which replicas have rejoined the in-sync set. Their earlier data loss no
 // longer matters.
-func (w *world) settled(before, after *argonv1.Volume) {
+func (w *world) noteRejoined(before, after *argonv1.Volume) {
 	for _, r := range after.GetReplicas() {
 		was := before.GetReplicas()[r.GetId()-1]
 		if r.GetState() == argonv1.ReplicaState_REPLICA_STATE_IN_SYNC &&

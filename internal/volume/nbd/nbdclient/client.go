@@ -123,7 +123,7 @@ func DialURI(ctx context.Context, uri string) (*Client, error) {
 
 // DialFile performs the handshake and returns the connection as a file, for another user such as
 // the kernel to take over. It also returns the size and flags that the server announced.
-func Hand(ctx context.Context, path string, opts Options) (conn *os.File, size int64, flags uint16, err error) {
+func DialFile(ctx context.Context, path string, opts Options) (conn *os.File, size int64, flags uint16, err error) {
 	c, err := connect(ctx, path, opts)
 	if err != nil {
 		return nil, 0, 0, err
@@ -173,7 +173,7 @@ func (c *Client) Go(call *Call) {
 	}
 	if err := c.send(call, cookie); err != nil {
 		// The receiver fails the call.
-		c.refuse(fmt.Errorf("send NBD request: %w", err))
+		c.setErr(fmt.Errorf("send NBD request: %w", err))
 		_ = c.nc.Close()
 	}
 }
@@ -240,7 +240,7 @@ func (c *Client) Status(off, length int64) ([]Extent, error) {
 // Close sends a disconnect request, and waits until the server has replied to the pending calls and
 // closed the connection. Calls without a reply fail with ErrClosed.
 func (c *Client) Close() error {
-	c.refuse(ErrClosed)
+	c.setErr(ErrClosed)
 	if err := c.send(&Call{Command: proto.CmdDisc}, 0); err != nil {
 		_ = c.nc.Close()
 	}
@@ -250,13 +250,13 @@ func (c *Client) Close() error {
 
 // Abort closes the connection immediately. Pending calls fail with ErrClosed.
 func (c *Client) Abort() {
-	c.refuse(ErrClosed)
+	c.setErr(ErrClosed)
 	_ = c.nc.Close()
 	c.received.Wait()
 }
 
 // setErr makes all future calls fail. Only the first error is kept.
-func (c *Client) refuse(err error) {
+func (c *Client) setErr(err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.err == nil {
@@ -278,7 +278,7 @@ func (c *Client) receive() {
 		err = c.receiveReply()
 	}
 	_ = c.nc.Close()
-	c.refuse(fmt.Errorf("receive NBD reply: %w", err))
+	c.setErr(fmt.Errorf("receive NBD reply: %w", err))
 	c.mu.Lock()
 	err = c.err
 	calls := c.pending

@@ -1,0 +1,49 @@
+package client
+
+import (
+	"context"
+	"io"
+	"net/http"
+)
+
+// WithCancellation wraps a transport so that every call ends when its context is done. The HTTP/2
+// transport does not ensure that for a bidirectional stream: while it waits for more request data,
+// only closing the response body ends the call.
+func WithCancellation(t *http.Transport) http.RoundTripper { return cancelingTransport{t} }
+
+type cancelingTransport struct{ *http.Transport }
+
+// RoundTrip implements http.RoundTripper.
+func (t cancelingTransport) RoundTrip(req *http.Request) (*http.Response, error) {
+	res, err := t.Transport.RoundTrip(req)
+	if err != nil {
+		return nil, err
+	}
+	body := &cancelingBody{ReadCloser: res.Body, ctx: req.Context()}
+	body.stop = context.AfterFunc(req.Context(), func() { _ = body.ReadCloser.Close() })
+	res.Body = body
+	return res, nil
+}
+
+// cancelingBody is a response body that is closed when its context is done.
+type cancelingBody struct {
+	io.ReadCloser
+	ctx  context.Context
+	stop func() bool
+}
+
+// Read implements io.Reader. Once the context is done, Read returns the context's error, which is
+// more informative than that of a closed body.
+func (b *cancelingBody) Read(p []byte) (int, error) {
+	n, err := b.ReadCloser.Read(p)
+	if err != nil && err != io.EOF && b.ctx.Err() != nil {
+		err = b.ctx.Err()
+	}
+	return n, err
+}
+
+// Close implements io.Closer.
+func (b *cancelingBody) Close() error {
+	b.stop()
+	return b.ReadCloser.Close()
+}

@@ -1,0 +1,47 @@
+package machine
+
+import (
+	"slices"
+	"time"
+)
+
+// This file rate-limits guest starts, so that a server that takes over forty machines does not boot
+// them all in the same second.
+
+// BootTime is how long a starting guest counts against the start limit. A guest's firmware and
+// kernel use a full CPU during their first seconds.
+const BootTime = 2 * time.Second
+
+// admitStarts returns the waiting machines that may start now, oldest first, so that at most limit
+// guests start within BootTime. begun holds the last start times of the other machines. A limit of
+// zero means no limit.
+func admitStarts(waiting []string, begun []time.Time, limit int, now time.Time) []string {
+	waiting = slices.Sorted(slices.Values(waiting)) // IDs sort in creation order.
+	if limit == 0 {
+		return waiting
+	}
+	for _, at := range begun {
+		if now.Sub(at) < BootTime {
+			limit--
+		}
+	}
+	return waiting[:min(len(waiting), max(limit, 0))]
+}
+
+// planStarts adds the start jobs that the start limit admits.
+func (p *Pass) planStarts() {
+	var begun []time.Time
+	for id, local := range p.rc.table.machines {
+		if _, waits := p.starts[id]; !waits {
+			begun = append(begun, local.lastStart)
+		}
+	}
+	waiting := make([]string, 0, len(p.starts))
+	for id := range p.starts {
+		waiting = append(waiting, id)
+	}
+	for _, id := range admitStarts(waiting, begun, p.rc.startLimit, p.plan.Now) {
+		p.rc.table.machines[id].lastStart = p.plan.Now
+		p.plan.Add("machine/"+id, p.starts[id])
+	}
+}

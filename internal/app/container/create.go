@@ -1,0 +1,155 @@
+package container
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"sync"
+
+	"github.com/opencontainers/runtime-spec/specs-go"
+
+	"github.com/argon-cluster/argon/internal/app/container/link"
+	"github.com/argon-cluster/argon/internal/app/container/runc"
+)
+
+// The shim delegates container creation to the setup helper (package setup), which needs several
+// times as much memory as the shim. The helper keeps running only if there are volumes to serve.
+
+// SetupFD is the setup helper's file descriptor for its connection to the shim.
+const SetupFD = 3
+
+// CreateRequest asks the setup helper to create the container. The attached files are the
+// ShimConfig and the main process's stdout and stderr.
+type CreateRequest struct {
+	Dir   string     `json:"dir"`
+	Users runc.Users `json:"users"`
+}
+
+// SetupResponse is the setup helper's reply. After a CreateRequest, the attached files are the
+// directory with the Spec's Files and, if there is one, the main process's terminal.
+type SetupResponse struct {
+	// Error is the cause of a failure, or empty on success.
+	Error string `json:"error,omitempty"`
+	// PID identifies the main process, which is waiting to be started. User is the user that it
+	// runs as.
+	PID  int        `json:"pid,omitempty"`
+	User specs.User `json:"user,omitzero"`
+	// ServesVolumes is true if the helper keeps serving the container's volumes until the
+	// connection is closed.
+	ServesVolumes bool `json:"stays,omitempty"`
+}
+
+// GrowRequest asks a running setup helper to expand a Mount's Source to its new size. The reply is
+// a SetupResponse.
+type GrowRequest struct {
+	Volume string `json:"volume"`
+	Bytes  int64  `json:"bytes"`
+}
+
+// setupHelper is the shim's handle to the setup helper process.
+type setupHelper struct {
+	conn link.Conn
+	// servesVolumes is true if the container has volumes.
+	servesVolumes bool
+	exited        chan struct{}
+
+	mu sync.Mutex // serializes requests
+}
+
+// create runs the setup helper to create the container, without starting its main process.
+func (k *shimState) create(dir string, o ShimConfig) (*setupHelper, error) {
+	conn, theirs, err := link.Pair()
+	if err != nil {
+		return nil, err
+	}
+	cmd := exec.Command(o.SetupCommand[0], o.SetupCommand[1:]...)
+	cmd.Stderr, cmd.ExtraFiles = k.log, []*os.File{theirs} // SetupFD
+	err = cmd.Start()
+	_ = theirs.Close()
+	if err != nil {
+		return nil, errors.Join(fmt.Errorf("start setup helper: %w", err), conn.Close())
+	}
+	u := &setupHelper{conn: conn, exited: make(chan struct{})}
+	failed := make(chan error, 1)
+	go func() { // returns when the helper exits, which close ensures
+		failed <- cmd.Wait()
+		close(u.exited)
+	}()
+	made, err := k.requestCreate(u, dir, o)
+	if err != nil {
+		u.close()
+		if werr := <-failed; werr != nil {
+			err = fmt.Errorf("create container: %w", werr) // the log has the details
+		}
+		return nil, err
+	}
+	if u.servesVolumes = made.ServesVolumes; !u.servesVolumes {
+		<-u.exited
+	}
+	return u, nil
+}
+
+// requestCreate sends the CreateRequest to the setup helper and adopts the resulting container.
+func (k *shimState) requestCreate(u *setupHelper, dir string, o ShimConfig) (made SetupResponse, err error) {
+	told, err := link.File(o)
+	if err != nil {
+		return made, err
+	}
+	defer told.Close()
+	stdout, stderr, err := k.out.pipes()
+	if err != nil {
+		return made, err
+	}
+	err = u.conn.Send(CreateRequest{Dir: dir, Users: k.users}, told, stdout, stderr)
+	link.CloseAll([]*os.File{stdout, stderr})
+	if err != nil {
+		return made, err
+	}
+	files, err := u.conn.Receive(&made)
+	if err == nil && made.Error != "" {
+		err = errors.New(made.Error)
+	}
+	if err == nil && len(files) == 0 {
+		err = errNoTerminal
+	}
+	if err == nil {
+		k.main, err = os.FindProcess(made.PID)
+	}
+	if err != nil {
+		link.CloseAll(files)
+		return made, err
+	}
+	k.user, k.filesDir, k.files = made.User, files[0], placedFiles(o.Spec.Files)
+	if len(files) > 1 {
+		k.console, err = k.out.openConsole(files[1])
+	}
+	return made, err
+}
+
+// grow expands a volume to its new size.
+func (u *setupHelper) grow(g GrowRequest) error {
+	if !u.servesVolumes {
+		return errors.New("the container has no volumes")
+	}
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	if err := u.conn.Send(g); err != nil {
+		return err
+	}
+	var done SetupResponse
+	if _, err := u.conn.Receive(&done); err != nil {
+		return err
+	}
+	if done.Error != "" {
+		return errors.New(done.Error)
+	}
+	return nil
+}
+
+// close makes the helper flush and unmount the volumes, and waits for it. The container must have
+// exited.
+func (u *setupHelper) close() {
+	_ = u.conn.Close()
+	<-u.exited
+}

@@ -1,0 +1,64 @@
+package services
+
+import (
+	"sync"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+)
+
+// claimTable tracks the tasks that an instance has claimed, and their time limits. If this process
+// exits, the tasks are released when the instance's session expires.
+type claimTable struct {
+	mu  sync.Mutex
+	all map[taskClaim]claimTimer
+}
+
+// taskClaim is one worker's claim on one task.
+type taskClaim struct {
+	key    string
+	number int64
+}
+
+type claimTimer struct {
+	session *session
+	timer   *time.Timer
+}
+
+// startClaimTimer releases the task when the time limit expires.
+func (d *backend) startClaimTimer(l *session, t taskClaim, after time.Duration) {
+	d.claims.mu.Lock()
+	defer d.claims.mu.Unlock()
+	if d.claims.all == nil {
+		d.claims.all = map[taskClaim]claimTimer{}
+	}
+	d.claims.all[t] = claimTimer{session: l, timer: time.AfterFunc(after, func() {
+		if !d.requests.TryRLock() {
+			return // the instance has exited
+		}
+		defer d.requests.RUnlock()
+		d.claims.remove(t)
+		d.drop(l, t.key, clientv3.Compare(clientv3.ModRevision(t.key), "=", t.number))
+	})}
+}
+
+// extend resets a claim's timer, and reports whether the claim is still valid.
+func (a *claimTable) extend(t taskClaim, after time.Duration) bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	l, ok := a.all[t]
+	if !ok || l.session.expired() || !l.timer.Stop() {
+		return false
+	}
+	l.timer.Reset(after)
+	return true
+}
+
+func (a *claimTable) remove(t taskClaim) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if l, ok := a.all[t]; ok {
+		l.timer.Stop()
+		delete(a.all, t)
+	}
+}

@@ -1,0 +1,31 @@
+package record
+
+import (
+	"net/netip"
+	"slices"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+)
+
+// FloatingIPBackend returns the interface and private address of a machine to which a floating IP
+// is forwarded: the machine's first address of the same family. The interface is nil if there is no
+// such address, as in networks without address management.
+func FloatingIPBackend(outside netip.Addr, m *argonv1.Machine) (*argonv1.NetworkInterface, netip.Addr) {
+	for _, i := range m.GetSpec().GetNetworks() {
+		for _, text := range i.GetAddresses() {
+			if own, err := netip.ParseAddr(text); err == nil && own.Is4() == outside.Is4() {
+				return i, own
+			}
+		}
+	}
+	return nil, netip.Addr{}
+}
+
+// TargetsOverlap reports whether two floating IP targets include the same port of the same machine.
+// Traffic from that port could then be translated to either address.
+func TargetsOverlap(a, b *argonv1.FloatingIPTarget) bool {
+	same := func(p *argonv1.FloatingIPPort) bool {
+		return slices.ContainsFunc(b.GetPorts(), func(q *argonv1.FloatingIPPort) bool { return p.GetPort() == q.GetPort() && p.GetUdp() == q.GetUdp() })
+	}
+	return a.GetMachineId() == b.GetMachineId() && (len(a.GetPorts()) == 0 || len(b.GetPorts()) == 0 || slices.ContainsFunc(a.GetPorts(), same))
+}

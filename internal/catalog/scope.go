@@ -1,0 +1,485 @@
+package catalog
+
+import (
+	"iter"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+)
+
+// This file contains the pure functions that compute a server's scope: the records that are
+// relevant to it. A server that does not store the catalog receives these records and no others.
+//
+// Some small tables are in every scope: the cluster, the servers, the voters' leases, the client
+// certificates, the machines with published ports (because every server serves those ports), and
+// the networks for which servers must create bridges. The rest of a scope is whatever is stored or
+// runs on the server, the records that those depend on, and the leases of the other servers
+// involved. For a remote machine that shares a network with a local one, the server receives only
+// its identity and location, because there may be many such machines and most of their changes are
+// irrelevant to it.
+
+// serverScope is the set of records that are relevant to one server, excluding the global ones.
+type serverScope struct {
+	st       *State
+	serverID string
+	// version changes whenever the scope is recomputed.
+	version int
+	refs    map[Ref]struct{}
+	// followed is the subset of refs that pull in other records through more than their links.
+	followed map[Ref]struct{}
+	// links holds the links through which another record would enter the scope.
+	links map[string]struct{}
+	// networks holds the networks of the server's machines.
+	networks map[string]struct{}
+}
+
+// computeScope returns a server's scope. The cost is linear in the size of the result. volumeIDs
+// lists additional volumes that the server's clients need, wherever they are stored.
+func computeScope(st *State, serverID string, volumeIDs []string) serverScope {
+	c := serverScope{
+		st: st, serverID: serverID, refs: map[Ref]struct{}{{KindServer, serverID}: {}, {KindUsage, serverID}: {}, {KindLease, serverID}: {}}, followed: map[Ref]struct{}{},
+		links: map[string]struct{}{}, networks: map[string]struct{}{},
+	}
+	for _, link := range []string{toServer(serverID), toOrigin(serverID), toLast(serverID)} {
+		c.links[link] = struct{}{}
+		for m := range st.Machines.Linked(link) {
+			c.machine(m)
+		}
+	}
+	for v := range st.VolumesOn(serverID) {
+		c.volume(v.GetMeta().GetId())
+	}
+	for i := range st.ImagesOn(serverID) {
+		c.image(i.GetMeta().GetId())
+	}
+	for cp := range st.CheckpointsOn(serverID) {
+		c.checkpoint(cp)
+	}
+	for _, id := range volumeIDs {
+		c.volume(id)
+	}
+	return c
+}
+
+// add adds a record to the scope and reports whether it is new. The record need not exist yet.
+func (c serverScope) add(kind, id string) bool {
+	_, known := c.refs[Ref{kind, id}]
+	c.refs[Ref{kind, id}] = struct{}{}
+	return !known && id != ""
+}
+
+// addLeases adds the leases of servers that this server interacts with.
+func (c serverScope) addLeases(serverIDs ...string) {
+	for _, id := range serverIDs {
+		c.add(KindLease, id)
+	}
+}
+
+// image adds an image and the leases of the servers that it can be fetched from.
+func (c serverScope) image(id string) {
+	if c.add(KindImage, id) {
+		for _, from := range c.st.Images.Get(id).GetCopies() {
+			c.addLeases(from.GetServerId())
+		}
+	}
+}
+
+// machine adds a machine that is on this server or moving to it, with its disks and checkpoints.
+func (c serverScope) machine(m *argonv1.Machine) {
+	id := m.GetMeta().GetId()
+	c.add(KindMachine, id)
+	c.followed[Ref{KindMachine, id}] = struct{}{}
+	c.links[toMachine(id)] = struct{}{}
+	a := m.GetAssignment()
+	c.addLeases(a.GetServerId(), a.GetMigration().GetToServerId(), a.GetMove().GetFromServerId(), a.GetLastServerId())
+	for _, n := range m.GetSpec().GetNetworks() {
+		c.network(n.GetNetworkId())
+	}
+	for _, volumeID := range m.GetSpec().GetVolumeIds() {
+		c.volume(volumeID)
+	}
+	c.image(m.GetSpec().GetContainer().GetImageId())
+	if m.GetSpec().GetContainer().GetBus() { // a bus has an account for every app
+		c.links[anyApp] = struct{}{}
+		for id := range c.st.Apps.All() {
+			c.add(KindApp, id)
+		}
+	}
+	for _, use := range m.GetSpec().GetContainer().GetSecrets() {
+		if AssignedTo(m, c.serverID) {
+			c.add(KindSecret, Named(&c.st.Secrets, use.GetName()).GetMeta().GetId())
+		}
+	}
+	for _, d := range m.GetAssignment().GetActiveHardware().GetDisks() {
+		c.volume(d.GetId())
+	}
+	for cp := range c.st.CheckpointsOf(id) {
+		c.checkpoint(cp)
+	}
+	for a := range c.st.FloatingIPsOf(id) {
+		c.add(KindFloatingIP, a.GetMeta().GetId())
+		c.add(KindNetwork, a.GetSpec().GetNetworkId()) // without its members
+	}
+	if id := m.GetRun().GetResume().GetCheckpointId(); id != "" {
+		c.add(KindCheckpoint, id)
+		c.checkpoint(c.st.Checkpoints.Get(id))
+	}
+}
+
+// network adds a network of a local machine, with its firewall rules.
+func (c serverScope) network(id string) {
+	if id == "" {
+		return
+	}
+	c.add(KindNetwork, id)
+	c.links[toNetwork(id)], c.networks[id] = struct{}{}, struct{}{}
+	for r := range c.st.RulesFor(id) {
+		c.add(KindFirewallRule, r.GetMeta().GetId())
+	}
+}
+
+// checkpoint adds a checkpoint and the records that it consists of.
+func (c serverScope) checkpoint(cp *argonv1.Checkpoint) {
+	c.add(KindCheckpoint, cp.GetMeta().GetId())
+	c.followed[Ref{KindCheckpoint, cp.GetMeta().GetId()}] = struct{}{}
+	c.add(KindMachine, cp.GetMachineId())
+	c.addLeases(cp.GetServerId())
+	c.volume(cp.GetMemoryVolumeId())
+	for id := range cp.GetSnapshots() {
+		c.volume(id)
+	}
+}
+
+// volume adds a volume, its base, and the machines that use it.
+func (c serverScope) volume(id string) {
+	if !c.add(KindVolume, id) {
+		return
+	}
+	c.followed[Ref{KindVolume, id}] = struct{}{}
+	c.add(KindVolumeStatus, id)
+	c.links[toVolume(id)] = struct{}{}
+	for m := range c.st.MachinesOf(id) {
+		c.add(KindMachine, m.GetMeta().GetId())
+	}
+	v := c.st.Volumes.Get(id)
+	c.add(KindMachine, v.GetAttachment().GetMachineId())
+	c.addLeases(v.GetAttachment().GetServerId(), v.GetAttachment().GetRequestedBy())
+	for _, r := range v.GetReplicas() {
+		c.addLeases(r.GetServerId())
+	}
+	c.image(v.GetBase().GetImageId())
+	c.volume(v.GetBase().GetVolumeId())
+}
+
+// extent is how much of a record a server receives.
+type extent int
+
+const (
+	extentNone extent = iota
+	extentBrief
+	// extentRedacted is the record as State.Visible returns it.
+	extentRedacted
+	extentFull
+)
+
+// record returns a record from the scope's state, or nil if there is none.
+func (c serverScope) record(r Ref) proto.Message {
+	if k := kindOf(r); k != nil && c.st != nil {
+		return k.record(c.st, r.ID)
+	}
+	return nil
+}
+
+// extent returns how much of a record the server receives. record may be nil.
+func (c serverScope) extent(r Ref, record proto.Message) extent {
+	switch _, own := c.refs[r]; {
+	case record == nil:
+		return extentNone
+	case !own && r.Kind == KindServer:
+		return extentBrief
+	case own || isGlobalRecord(c.st, r, record):
+		if c.st.hides(c.serverID, record) {
+			return extentRedacted
+		}
+		return extentFull
+	}
+	if m, is := record.(*argonv1.Machine); is {
+		for _, n := range m.GetSpec().GetNetworks() {
+			if _, near := c.networks[n.GetNetworkId()]; near {
+				return extentBrief
+			}
+		}
+	}
+	return extentNone
+}
+
+// briefMachine returns the summary that a server receives of a remote machine that shares a network
+// with a local one.
+func briefMachine(m *argonv1.Machine) *argonv1.Machine {
+	return &argonv1.Machine{
+		Meta:       &argonv1.Meta{Id: m.GetMeta().GetId(), Name: m.GetMeta().GetName(), Labels: m.GetMeta().GetLabels()},
+		Spec:       &argonv1.MachineSpec{Networks: m.GetSpec().GetNetworks()},
+		Assignment: &argonv1.Assignment{ServerId: m.GetAssignment().GetServerId()},
+		InstanceOf: m.GetInstanceOf(),
+		Kind:       m.GetKind(),
+	}
+}
+
+// checkpoints returns the checkpoints in the scope. How much of a checkpoint the server may read
+// can change while the checkpoint does not.
+func (c serverScope) checkpoints() map[Ref]struct{} {
+	refs := map[Ref]struct{}{}
+	for r := range c.followed {
+		if r.Kind == KindCheckpoint {
+			refs[r] = struct{}{}
+		}
+	}
+	return refs
+}
+
+// changedNetworkMembers returns the machines in the networks that are in only one of the two
+// scopes, or in all of their networks if afresh is true.
+func changedNetworkMembers(before, now serverScope, afresh bool) map[Ref]struct{} {
+	refs := map[Ref]struct{}{}
+	for _, c := range []serverScope{before, now} {
+		for id := range c.networks {
+			_, had := before.networks[id]
+			if _, has := now.networks[id]; had && has && !afresh {
+				continue
+			}
+			for m := range c.st.MachinesIn(id) {
+				refs[Ref{KindMachine, m.GetMeta().GetId()}] = struct{}{}
+			}
+		}
+	}
+	return refs
+}
+
+// structuralChanges returns the changes that may alter the scope. It omits records whose references
+// are unchanged.
+func (c serverScope) structuralChanges(st *State, changes Changes) Changes {
+	rest := Changes{All: changes.All, Refs: map[Ref]struct{}{}}
+	for r := range changes.Refs {
+		if isLeaf(r) {
+			continue
+		}
+		k, follows := kindOf(r), false
+		if _, follows = c.followed[r]; follows {
+			follows = !sameReferences(k.record(c.st, r.ID), k.record(st, r.ID))
+		}
+		if follows || k == nil || k.record(c.st, r.ID) == nil || !slices.Equal(k.links(st, r.ID), k.links(c.st, r.ID)) {
+			rest.Refs[r] = struct{}{}
+		}
+	}
+	return rest
+}
+
+// isLeaf reports whether a record can never pull another record into a scope.
+func isLeaf(r Ref) bool {
+	k := kindOf(r)
+	return k != nil && k.properties().leaf
+}
+
+// sameReferences reports whether a followed record is certain to refer to the same records as
+// before. Most changes to such a record affect only its status.
+func sameReferences(was, is proto.Message) bool {
+	switch is := is.(type) {
+	case *argonv1.Machine:
+		was, ok := was.(*argonv1.Machine)
+		return ok && proto.Equal(was.GetAssignment(), is.GetAssignment()) && proto.Equal(was.GetRun(), is.GetRun()) && proto.Equal(was.GetSpec(), is.GetSpec())
+	case *argonv1.Volume:
+		was, ok := was.(*argonv1.Volume)
+		a, b := was.GetAttachment(), is.GetAttachment()
+		return ok && a.GetMachineId() == b.GetMachineId() && a.GetRequestedBy() == b.GetRequestedBy() && proto.Equal(was.GetBase(), is.GetBase())
+	}
+	return false
+}
+
+// changedBy reports whether a server's reconcilers may have work after the changes, because they
+// affect records that are in the scope or may now enter it.
+func (c serverScope) changedBy(st *State, changes Changes) bool {
+	for r := range changes.Refs {
+		k := kindOf(r)
+		if k == nil || isLeaf(r) {
+			continue
+		}
+		if _, own := c.refs[r]; own {
+			return true
+		}
+		for _, link := range k.links(st, r.ID) {
+			if _, near := c.links[link]; near {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// isGlobalRecord reports whether a record is in every server's scope. record may be nil.
+func isGlobalRecord(st *State, r Ref, record proto.Message) bool {
+	return record != nil && kindOf(r).inEveryView(st, r.ID, record)
+}
+
+func always[T any](*State, string, T) bool { return true }
+
+func isVoterLease(st *State, serverID string, _ *argonv1.Lease) bool {
+	return isEtcdMember(st.Servers.Get(serverID))
+}
+
+func publishesPorts(_ *State, _ string, m *argonv1.Machine) bool {
+	return len(m.GetSpec().GetPorts()) > 0
+}
+
+func needsBridge(_ *State, _ string, n *argonv1.Network) bool {
+	return n.GetSpec().GetBridged().GetNic()
+}
+
+// linkedIDs returns a function that lists the IDs of the records with an index entry.
+func linkedIDs[T interface{ GetMeta() *argonv1.Meta }](records func(*State) *Records[T], link string) func(*State) iter.Seq[string] {
+	return func(st *State) iter.Seq[string] {
+		return func(yield func(string) bool) {
+			records(st).Linked(link)(func(r T) bool { return yield(r.GetMeta().GetId()) })
+		}
+	}
+}
+
+func clientIDs(st *State) iter.Seq[string] {
+	return func(yield func(string) bool) {
+		st.Clients.All()(func(id string, _ *argonv1.ClientCertificate) bool { return yield(id) })
+	}
+}
+
+// refsDifference returns the refs in some that are not in others.
+func refsDifference(some, others map[Ref]struct{}) map[Ref]struct{} {
+	rest := map[Ref]struct{}{}
+	for r := range some {
+		if _, both := others[r]; !both {
+			rest[r] = struct{}{}
+		}
+	}
+	return rest
+}
+
+// globalRefs returns the records that are in every scope, except for the server records.
+func globalRefs(st *State) map[Ref]struct{} {
+	refs := map[Ref]struct{}{}
+	for _, k := range stateKinds {
+		k.addGlobal(st, refs)
+	}
+	return refs
+}
+
+// serversOf returns the servers that exist in any of the given states.
+func serversOf(states ...*State) map[Ref]struct{} {
+	refs := map[Ref]struct{}{}
+	for _, st := range states {
+		for id := range st.Servers.All() {
+			refs[Ref{KindServer, id}] = struct{}{}
+		}
+	}
+	return refs
+}
+
+// leasesOf returns the leases of the changed servers. A lease becomes global once its server is a
+// voter.
+func leasesOf(changes Changes) map[Ref]struct{} {
+	refs := map[Ref]struct{}{}
+	for r := range changes.Refs {
+		if r.Kind == KindServer {
+			refs[Ref{KindLease, r.ID}] = struct{}{}
+		}
+	}
+	return refs
+}
+
+// portion tracks the part of the catalog that has been sent to one server.
+type portion struct {
+	serverID string
+	// volumeIDs lists the volumes that the server's clients need.
+	volumeIDs []string
+	scope     serverScope
+	// kept describes the servers that this server already knew before the first update, or is nil.
+	kept   *argonv1.KnownServers
+	roster *roster
+}
+
+// advance returns the records to send to bring the server up to a newer state. changes must list
+// every difference from the previous state. The cost is linear in the number of changes and, if
+// they affect the scope, in the size of the scope.
+func (p *portion) advance(st *State, changes Changes, volumeIDs []string) (updates []*argonv1.CatalogRecord, err error) {
+	before := p.scope
+	now := before
+	now.st = st
+	candidates := []map[Ref]struct{}{changes.Refs}
+	if before.st == nil || changes.All || !slices.Equal(volumeIDs, p.volumeIDs) || before.changedBy(st, before.structuralChanges(st, changes)) {
+		now = computeScope(st, p.serverID, volumeIDs)
+		now.version = before.version + 1
+		candidates = append(candidates, refsDifference(before.refs, now.refs), refsDifference(now.refs, before.refs), changedNetworkMembers(before, now, changes.All), now.checkpoints())
+	}
+	switch {
+	case before.st == nil:
+		candidates = append(candidates, globalRefs(st))
+		if updates, err = p.otherServers(st); err != nil {
+			return nil, err
+		}
+	case changes.All:
+		candidates = append(candidates, now.refs, globalRefs(st), globalRefs(before.st), serversOf(st, before.st))
+	}
+	candidates = append(candidates, leasesOf(changes))
+	seen := map[Ref]struct{}{}
+	for _, refs := range candidates {
+		for r := range refs {
+			if _, again := seen[r]; again {
+				continue
+			}
+			seen[r] = struct{}{}
+			rec, err := diffRecord(before, now, r, p.roster)
+			if err != nil {
+				return nil, err
+			}
+			if rec != nil {
+				updates = append(updates, rec)
+			}
+		}
+	}
+	p.scope, p.volumeIDs = now, volumeIDs
+	return updates, nil
+}
+
+// diffRecord returns the update to send for one record, or nil if there is none.
+func diffRecord(before, now serverScope, r Ref, servers *roster) (*argonv1.CatalogRecord, error) {
+	old, record := before.record(r), now.record(r)
+	was, is := before.extent(r, old), now.extent(r, record)
+	if is == extentNone {
+		if was == extentNone {
+			return nil, nil
+		}
+		return &argonv1.CatalogRecord{Kind: r.Kind, Id: r.ID}, nil
+	}
+	if was == is && record == old {
+		return nil, nil
+	}
+	if s, server := record.(*argonv1.Server); server && is == extentBrief {
+		return servers.record(r.ID, s)
+	}
+	if is == extentRedacted {
+		record = redacted(record)
+	}
+	if is == extentBrief {
+		record = briefMachine(record.(*argonv1.Machine))
+		if was == extentBrief && proto.Equal(record, briefMachine(old.(*argonv1.Machine))) {
+			return nil, nil
+		}
+	}
+	return encodeRecord(r, record)
+}
+
+func encodeRecord(r Ref, record proto.Message) (*argonv1.CatalogRecord, error) {
+	value, err := proto.Marshal(record)
+	if value == nil {
+		value = []byte{} // the record exists but is empty
+	}
+	return &argonv1.CatalogRecord{Kind: r.Kind, Id: r.ID, Value: value}, err
+}

@@ -1,0 +1,202 @@
+package catalog
+
+import (
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+)
+
+// subscriberIndex tracks the servers to which a view streams the catalog, indexed by the records
+// that concern them. A change wakes only the affected subscribers, regardless of the total number.
+// It is guarded by View.mu.
+type subscriberIndex struct {
+	all map[*subscriber]struct{}
+	// unfiltered holds the subscribers whose interests are being recomputed. Any change may concern
+	// them.
+	unfiltered map[*subscriber]struct{}
+	// byRef indexes subscribers by the records that concern them, linked by the links that would
+	// make a record concern them, and members by the networks in which they have a machine.
+	byRef   map[Ref][]*subscriber
+	linked  map[string][]*subscriber
+	members map[string][]*subscriber
+}
+
+// subscriber is one server's subscription to a view.
+type subscriber struct {
+	pending   Changes
+	wake      chan struct{}
+	interests serverScope
+}
+
+func newSubscriberIndex() subscriberIndex {
+	return subscriberIndex{
+		all: map[*subscriber]struct{}{}, unfiltered: map[*subscriber]struct{}{}, byRef: map[Ref][]*subscriber{},
+		linked: map[string][]*subscriber{}, members: map[string][]*subscriber{},
+	}
+}
+
+// subscribe adds a subscriber for which every record is initially new.
+func (v *View) subscribe() *subscriber {
+	l := &subscriber{pending: Changes{All: true}, wake: make(chan struct{}, 1)}
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	v.subscribers.all[l] = struct{}{}
+	return l
+}
+
+func (v *View) unsubscribe(l *subscriber) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	v.subscribers.reindex(l, serverScope{})
+	delete(v.subscribers.all, l)
+	delete(v.subscribers.unfiltered, l)
+}
+
+// takeChanges returns the latest state and the changes that may be new to a subscriber. The
+// subscriber is then notified of every change until setInterests is called.
+func (v *View) takeChanges(l *subscriber) (*State, Changes) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	got := l.pending
+	l.pending, v.subscribers.unfiltered[l] = Changes{}, struct{}{}
+	return v.state, got
+}
+
+// stateIfUnchanged returns the latest state if the subscriber has no pending changes, and nil
+// otherwise.
+func (v *View) stateIfUnchanged(l *subscriber) *State {
+	v.mu.RLock()
+	defer v.mu.RUnlock()
+	if !l.pending.None() {
+		return nil
+	}
+	return v.state
+}
+
+// setInterests sets the records that concern a subscriber from now on.
+func (v *View) setInterests(l *subscriber, told serverScope) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	v.subscribers.reindex(l, told)
+	delete(v.subscribers.unfiltered, l)
+}
+
+// reindex updates the indexes for a subscriber's new interests. If they have changed, the cost is
+// linear in their size.
+func (a subscriberIndex) reindex(l *subscriber, told serverScope) {
+	was := l.interests
+	told.st = nil // An idle subscriber must not keep an old state from being garbage-collected.
+	if l.interests = told; told.version == was.version {
+		return
+	}
+	updateIndex(a.byRef, l, was.refs, told.refs)
+	updateIndex(a.linked, l, was.links, told.links)
+	updateIndex(a.members, l, was.networks, told.networks)
+}
+
+// updateIndex adds the subscriber under the keys in now and removes it from the keys that are only
+// in was.
+func updateIndex[K comparable](by map[K][]*subscriber, l *subscriber, was, now map[K]struct{}) {
+	for k := range was {
+		if _, still := now[k]; still {
+			continue
+		}
+		if rest := slices.DeleteFunc(by[k], func(o *subscriber) bool { return o == l }); len(rest) > 0 {
+			by[k] = rest
+		} else {
+			delete(by, k)
+		}
+	}
+	for k := range now {
+		if _, already := was[k]; !already {
+			by[k] = append(by[k], l)
+		}
+	}
+}
+
+// notify wakes the subscribers that the changes between two states may concern.
+func (a subscriberIndex) notify(was, is *State, changes Changes) {
+	if len(a.all) == 0 || changes.None() {
+		return
+	}
+	if changes.All {
+		for l := range a.all {
+			l.add(changes)
+		}
+		return
+	}
+	for l := range a.unfiltered {
+		l.add(changes)
+	}
+	for r := range changes.Refs {
+		one, waits := Changes{Refs: map[Ref]struct{}{r: {}}}, len(a.all) > lazyWakeThreshold && mayWait(was, is, r)
+		for l := range a.concerned(was, is, r) {
+			if waits && !slices.Contains(a.byRef[r], l) {
+				l.pending.Add(one)
+			} else {
+				l.add(one)
+			}
+		}
+	}
+}
+
+// lazyWakeThreshold is the number of subscribers above which non-urgent changes do not wake all of
+// them.
+const lazyWakeThreshold = 50
+
+// mayWait reports whether a change can be delivered with a server's next update, which is due
+// within seconds. A change to another server's record can, unless it revokes a certificate.
+func mayWait(was, is *State, r Ref) bool {
+	if r.Kind != KindServer {
+		return false
+	}
+	before, now := was.Servers.Get(r.ID), is.Servers.Get(r.ID)
+	return before == nil || now != nil && before.GetCertificateSerial() == now.GetCertificateSerial()
+}
+
+func (l *subscriber) add(c Changes) {
+	l.pending.Add(c)
+	select {
+	case l.wake <- struct{}{}:
+	default:
+	}
+}
+
+// isBroadcast reports whether a change is sent to every server.
+func isBroadcast(was, is *State, r Ref) bool {
+	if r.Kind == KindServer {
+		return !OnlyLoad(was.Servers.Get(r.ID), is.Servers.Get(r.ID))
+	}
+	k := kindOf(r)
+	return k == nil || isGlobalRecord(was, r, k.record(was, r.ID)) || isGlobalRecord(is, r, k.record(is, r.ID))
+}
+
+// concerned returns the subscribers that a change to one record may concern.
+func (a subscriberIndex) concerned(was, is *State, r Ref) map[*subscriber]struct{} {
+	if isBroadcast(was, is, r) {
+		return a.all
+	}
+	found := map[*subscriber]struct{}{}
+	add := func(some []*subscriber) {
+		for _, l := range some {
+			found[l] = struct{}{}
+		}
+	}
+	add(a.byRef[r])
+	if isLeaf(r) {
+		return found
+	}
+	for _, st := range []*State{was, is} {
+		for _, link := range kindOf(r).links(st, r.ID) {
+			add(a.linked[link])
+		}
+	}
+	if r.Kind == KindMachine && !proto.Equal(briefMachine(was.Machines.Get(r.ID)), briefMachine(is.Machines.Get(r.ID))) {
+		for _, st := range []*State{was, is} {
+			for _, n := range st.Machines.Get(r.ID).GetSpec().GetNetworks() {
+				add(a.members[n.GetNetworkId()])
+			}
+		}
+	}
+	return found
+}

@@ -1,0 +1,138 @@
+package cluster
+
+import (
+	"crypto/tls"
+	"errors"
+	"log/slog"
+	"net/http"
+	"net/http/httptest"
+	"slices"
+	"strings"
+	"testing"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/cluster/etcd"
+	"github.com/argon-cluster/argon/internal/cluster/identity"
+	"github.com/argon-cluster/argon/internal/cluster/pki"
+)
+
+// The leader introduces itself to every lost server, including a compromised one.
+func TestIntroductionLimitsTheResponse(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	voter := w.first()
+	hostile := w.joinConfined(voter)
+	body, err := proto.Marshal(&argonv1.IntroduceResponse{Self: &argonv1.ServerEndpoint{ServerId: hostile.member.ID(), Name: strings.Repeat("x", 2<<20)}})
+	mustSucceed(t, err)
+	api := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Content-Type", "application/proto")
+		_, _ = w.Write(body)
+	}))
+	api.TLS = hostile.member.ServerTLS(tls.NoClientCert, "http/1.1")
+	api.StartTLS()
+	defer api.Close()
+	if _, err := voter.member.Discovery.Meet(t.Context(), []string{api.Listener.Addr().String()}); connect.CodeOf(err) != connect.CodeResourceExhausted {
+		t.Errorf("got %v, want the response refused for its size", err)
+	}
+}
+
+// A compromised server must not make the leader send requests to the leader's loopback interface.
+func TestIntroductionFollowsNoRedirects(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	voter := w.first()
+	internal := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { t.Error("the redirect was followed") }))
+	defer internal.Close()
+	api := httptest.NewUnstartedServer(http.RedirectHandler(internal.URL, http.StatusSeeOther))
+	api.TLS = w.joinConfined(voter).member.ServerTLS(tls.NoClientCert, "http/1.1")
+	api.StartTLS()
+	defer api.Close()
+	if _, err := voter.member.Discovery.Meet(t.Context(), []string{api.Listener.Addr().String()}); err == nil {
+		t.Error("the introduction succeeded")
+	}
+}
+
+// A voter's other ports use the same certificate as its catalog, so an endpoint that a confined
+// server chooses could redirect catalog requests to them.
+func TestConfinedServerIsNotEtcdEndpoint(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	voter := w.first()
+	hostile := w.joinConfined(voter)
+	want := []string{identity.URL(voter.options.Address, voter.options.Ports.Etcd)}
+	check := func(after string) {
+		t.Helper()
+		if got := voter.member.currentIdentity().Endpoints; !slices.Equal(got, want) {
+			t.Errorf("after %s: got endpoints %v, want %v", after, got, want)
+		}
+	}
+	w.until("the voter to save both endpoints", func() error {
+		if len(voter.member.currentIdentity().Servers) < 2 {
+			return errNotYet
+		}
+		return nil
+	})
+	check("the join")
+	_, err := hostile.member.Discovery.Meet(t.Context(), []string{voter.options.Address})
+	mustSucceed(t, err)
+	check("the confined server's introduction")
+	_, err = voter.member.Discovery.Meet(t.Context(), []string{hostile.options.Address})
+	mustSucceed(t, err)
+	check("the voter's introduction")
+}
+
+// A server that has lost the vote role still has its earlier certificate.
+func TestDemotedServerIsNotEtcdEndpoint(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	voter := w.first()
+	hostile := w.joinConfined(voter)
+	w.until("the voter to save both endpoints", func() error {
+		if len(voter.member.currentIdentity().Servers) < 2 {
+			return errNotYet
+		}
+		return nil
+	})
+	voter.down()
+	stopped, err := Open(voter.options) // It has no view, like a server that is starting.
+	mustSucceed(t, err)
+	defer func() { _ = stopped.Stop() }()
+	forgetful := &Member{opts: voter.options, dir: identity.Dir(t.TempDir()), identity: &identity.Server{ServerID: voter.member.ID()}}
+	forgetful.buildComponents()
+	forgetful.confinement.View.Store(voter.view)
+
+	self := identity.Endpoint{ServerID: hostile.member.ID(), Address: voter.options.Address, Ports: identity.Ports{Etcd: etcd.AppPort}}
+	for name, m := range map[string]*Member{"known from server.json": stopped, "known from the view": forgetful} {
+		want := m.currentIdentity().Endpoints
+		_, err := m.Discovery.Introduce(pki.Identity{Kind: pki.KindServer, ID: self.ServerID}, &argonv1.IntroduceRequest{Self: self.Proto()})
+		mustSucceed(t, errors.Join(err, m.learnEndpoint(self, false)))
+		if got := m.currentIdentity().Endpoints; !slices.Equal(got, want) {
+			t.Errorf("%s: got endpoints %v, want %v", name, got, want)
+		}
+	}
+	// An operator can name a server that was given the vote role while this one was off.
+	mustSucceed(t, stopped.learnEndpoint(self, true))
+	if got, want := stopped.currentIdentity().Endpoints, identity.URL(self.Address, etcd.AppPort); !slices.Contains(got, want) {
+		t.Errorf("named by an operator: got endpoints %v, want also %s", got, want)
+	}
+}
+
+// Each change of server.json is synced to disk under the member's lock, and is passed on to other servers.
+func TestConfinedServerCannotRewriteIdentity(t *testing.T) {
+	t.Parallel()
+	m := &Member{opts: Options{Log: slog.New(slog.DiscardHandler)}, dir: identity.Dir(t.TempDir()), identity: &identity.Server{ServerID: "voter"}}
+	m.buildComponents()
+	self := identity.Endpoint{ServerID: "hostile", Name: "s4", Address: "192.0.2.4", Confined: true}
+	_, err := m.Discovery.Introduce(pki.Identity{Kind: pki.KindServer, ID: self.ServerID, Confined: true}, &argonv1.IntroduceRequest{Self: self.Proto()})
+	mustSucceed(t, err)
+	if got := m.currentIdentity().Servers; len(got) > 0 {
+		t.Errorf("its call was saved: %v", got)
+	}
+	self.Name = strings.Repeat("x", maxIntroducedName+1)
+	if m.learnEndpoint(self, false) == nil {
+		t.Error("a response with an oversized name was accepted")
+	}
+}

@@ -1,0 +1,94 @@
+package placement
+
+import (
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+)
+
+// affinityGroup is a set of workloads that must either be spread out, across zones first and then
+// servers, or be placed together.
+type affinityGroup struct {
+	spread
+	// on counts the group's workloads on each server, by candidate index.
+	on []int32
+}
+
+// A group's key is either an app ID or a prefixed affinity or anti-affinity name from a machine's
+// spec.
+func antiAffinityKey(word string) string { return prefixed("anti-affinity/", word) }
+func affinityKey(word string) string     { return prefixed("affinity/", word) }
+
+func prefixed(with, word string) string {
+	if word == "" {
+		return ""
+	}
+	return with + word
+}
+
+// keysOf returns the keys of the groups that a machine belongs to.
+func keysOf(m *argonv1.Machine) [3]string {
+	return [3]string{m.GetInstanceOf().GetAppId(), antiAffinityKey(m.GetSpec().GetAntiAffinity()), affinityKey(m.GetSpec().GetAffinity())}
+}
+
+// groupFor returns the current group for a key, or nil if the key is empty.
+func (l *Ledger) groupFor(key string) *affinityGroup {
+	if a := l.alike[key]; a != nil || key == "" {
+		return a
+	}
+	a := &affinityGroup{spread: spread{zones: l.zones}, on: make([]int32, len(l.all))}
+	l.alike[key] = a
+	for m := range l.st.MachinesInGroup(key) {
+		l.countIn(a, m.GetAssignment().GetServerId(), 1)
+	}
+	return a
+}
+
+// count updates the group counts for a machine that is added (n = 1) or removed (n = -1).
+func (l *Ledger) count(m *argonv1.Machine, n int32) {
+	if len(l.alike) == 0 {
+		return
+	}
+	for _, key := range keysOf(m) {
+		if a := l.alike[key]; a != nil {
+			l.countIn(a, m.GetAssignment().GetServerId(), n)
+		}
+	}
+}
+
+func (l *Ledger) countIn(a *affinityGroup, serverID string, n int32) {
+	if i := l.at(serverID); i >= 0 {
+		a.on[i] += n
+		a.add(l.all[i].zone, n)
+	}
+}
+
+// without removes a workload from its own groups, so that it is not compared with itself. The
+// returned function restores it.
+func (l *Ledger) without(t *chooser) (back func()) {
+	count := func(n int32) {
+		for _, a := range []*affinityGroup{t.alike, t.company} {
+			if a != nil && t.At != "" {
+				l.countIn(a, t.At, n)
+			}
+		}
+	}
+	count(-1)
+	return func() { count(1) }
+}
+
+// RanksWorse reports whether server there is worse for a workload than server here in terms of
+// anti-affinity, affinity or external bridges.
+func (l *Ledger) RanksWorse(d Demand, there, here string) bool {
+	_ = l.candidates()
+	d.Volumes = nil
+	t := l.chooser(&d)
+	defer l.without(t)()
+	i, j := l.at(there), l.at(here)
+	if i < 0 || j < 0 {
+		return true
+	}
+	var x, y rank
+	t.rank(&l.all[i], &x)
+	t.rank(&l.all[j], &y)
+	x.load, y.load = 0, 0
+	return y.less(&x)
+}

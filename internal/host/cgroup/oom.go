@@ -1,0 +1,60 @@
+package cgroup
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+)
+
+// OOMKills detects OOM kills in this process's cgroup. It keeps working after the cgroup file
+// system is hidden. The caller must close it.
+type OOMKills struct{ f *os.File }
+
+// OpenOOMKills opens the OOM kill counter of this process's cgroup. Without a memory controller,
+// the result never reports a kill.
+func OpenOOMKills() (*OOMKills, error) {
+	own, err := find(Options{})
+	if err != nil {
+		return nil, err
+	}
+	for _, path := range []string{filepath.Join(own.v1[memory], "memory.oom_control"), filepath.Join(own.v2, "memory.events")} {
+		f, err := os.Open(path)
+		if err == nil {
+			return &OOMKills{f}, nil
+		}
+		if !errors.Is(err, os.ErrNotExist) {
+			return nil, fmt.Errorf("open OOM kill counter: %w", err)
+		}
+	}
+	return &OOMKills{}, nil
+}
+
+// Any reports whether an OOM kill has occurred.
+func (k *OOMKills) Any() bool {
+	if k.f == nil {
+		return false
+	}
+	data, err := io.ReadAll(io.NewSectionReader(k.f, 0, 4096))
+	if err != nil {
+		return false
+	}
+	for line := range strings.Lines(string(data)) {
+		if count, ok := strings.CutPrefix(line, "oom_kill "); ok {
+			n, err := strconv.Atoi(strings.TrimSpace(count))
+			return err == nil && n > 0
+		}
+	}
+	return false
+}
+
+// Close closes the counter file.
+func (k *OOMKills) Close() error {
+	if k.f == nil {
+		return nil
+	}
+	return k.f.Close()
+}

@@ -1,0 +1,254 @@
+package fabric
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"math"
+	"math/bits"
+	"net"
+	"net/netip"
+	"slices"
+
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+
+	"github.com/argon-cluster/argon/internal/network/layout"
+)
+
+// This file makes the host answer for the floating IPs of its machines.
+//
+// Linux answers ARP for an address on any of its devices. A floating IP is therefore assigned to
+// its machine's tap device, so that it disappears with the guest, however the guest is stopped.
+// IPv6 also needs a proxy NDP entry on the bridge; see floatingip6.go.
+
+// announcements is the number of times that a newly acquired address is announced. A neighbour that
+// misses one announcement would keep using the old server for a while.
+const announcements = 3
+
+// tapAddress is a floating IP on a guest's tap device.
+type tapAddress struct {
+	device int
+	ip     netip.Addr
+}
+
+// ReleaseStaleIPs immediately stops answering for the floating IPs that are no longer assigned to
+// this host.
+func (f *Fabric) ReleaseStaleIPs() error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if err := f.lockHost(); err != nil {
+		return err
+	}
+	f.applied = nil // forces a full reapply, in case the machine stays after all
+	select {
+	case f.ipsReleased <- struct{}{}:
+	default:
+	}
+	networks, _ := f.opts.Networks()
+	_, _, err := f.kernel.removeStaleIPs(networks)
+	return err
+}
+
+// announce repeats the announcements of recently acquired addresses.
+func (f *Fabric) announce() {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.kernel != nil {
+		_ = f.kernel.announce() // a neighbour that missed it resolves the address again eventually
+	}
+}
+
+// syncFloatingIPs makes this host answer for exactly the networks' floating IPs. The caller holds
+// mu.
+func (f *Fabric) syncFloatingIPs(networks []layout.Network) error {
+	if f.opts.ForwardFloatingIPs == nil {
+		return nil
+	}
+	taps, has, err := f.kernel.removeStaleIPs(networks)
+	if err == nil {
+		err = f.opts.ForwardFloatingIPs(networks) // before adding addresses, or the host would reject their traffic
+	}
+	if err == nil {
+		err = f.kernel.addFloatingIPs(taps, has, networks)
+	}
+	return err
+}
+
+// removeStaleIPs removes the floating IPs that belong to no local machine. It returns the host's
+// devices, and the addresses that remain on the taps.
+func (k *kernel) removeStaleIPs(networks []layout.Network) (taps map[string]netlink.Link, has map[tapAddress]bool, err error) {
+	if taps, err = k.links(); err != nil {
+		return nil, nil, err
+	}
+	guests, wanted, here := map[int]netlink.Link{}, map[tapAddress]bool{}, map[netip.Addr]bool{}
+	for name, l := range taps {
+		if layout.IsTap(name) {
+			guests[l.Attrs().Index] = l
+		}
+	}
+	for _, a := range layout.ActiveFloatingIPs(networks) {
+		if tap := taps[a.Tap]; tap != nil {
+			wanted[tapAddress{tap.Attrs().Index, a.IP}], here[a.IP] = true, true
+		}
+	}
+	maps.DeleteFunc(k.announced, func(ip netip.Addr, _ announcement) bool { return !here[ip] })
+	list, err := retryDump(func() ([]netlink.Addr, error) { return k.handle.AddrList(nil, netlink.FAMILY_ALL) })
+	if err != nil {
+		return nil, nil, fmt.Errorf("list host addresses: %w", err)
+	}
+	told, err := k.removeStaleProxies(here)
+	has = map[tapAddress]bool{}
+	for _, one := range list {
+		ip, _ := netip.AddrFromSlice(one.IP)
+		a := tapAddress{one.LinkIndex, ip.Unmap()}
+		switch tap := guests[a.device]; {
+		case tap == nil || a.ip.IsLinkLocalUnicast():
+		case wanted[a]:
+			has[a] = a.ip.Is4() || told[a.ip]
+		default:
+			if failed := k.handle.AddrDel(tap, &one); failed != nil && !errors.Is(failed, unix.EADDRNOTAVAIL) && !errors.Is(failed, unix.ENODEV) { // those errors mean that the guest has exited
+				err = errors.Join(err, fmt.Errorf("remove floating IP %s: %w", a.ip, failed))
+			}
+		}
+	}
+	return taps, has, err
+}
+
+// addFloatingIPs adds the missing floating IPs to the guests' tap devices.
+func (k *kernel) addFloatingIPs(taps map[string]netlink.Link, has map[tapAddress]bool, networks []layout.Network) error {
+	var failed []error
+	for _, a := range layout.ActiveFloatingIPs(networks) {
+		tap := taps[a.Tap]
+		if tap == nil || has[tapAddress{tap.Attrs().Index, a.IP}] {
+			continue
+		}
+		bridge, err := k.bridgeFor(a)
+		if err == nil && a.IP.Is6() {
+			err = k.addProxy(bridge, tap, a.IP)
+		}
+		if err == nil {
+			err = k.handle.AddrReplace(tap, tapAddr(a.IP))
+		}
+		if err != nil {
+			failed = append(failed, fmt.Errorf("floating IP %s (%s): %w", a.Name, a.IP, err))
+			continue
+		}
+		k.announced[a.IP] = announcement{a.Bridge, announcements}
+	}
+	return errors.Join(append(failed, k.announce())...)
+}
+
+// tapAddr returns ip as configured on a tap device, in a form that the host never selects as the
+// source of its own connections.
+func tapAddr(ip netip.Addr) *netlink.Addr {
+	size := ip.BitLen()
+	a := &netlink.Addr{IPNet: &net.IPNet{IP: ip.AsSlice(), Mask: net.CIDRMask(size, size)}, Scope: unix.RT_SCOPE_HOST}
+	if ip.Is6() { // IPv6 source selection avoids only deprecated addresses
+		a.Flags, a.ValidLft, a.PreferedLft = unix.IFA_F_NODAD, math.MaxUint32, 0
+	}
+	return a
+}
+
+// bridgeFor returns the bridge on which a floating IP is answered, or an error if this host has no
+// return route for its traffic.
+func (k *kernel) bridgeFor(a layout.FloatingIP) (netlink.Link, error) {
+	bridge, err := k.handle.LinkByName(a.Bridge)
+	if err != nil {
+		return nil, fmt.Errorf("bridge %s not found on this host", a.Bridge)
+	}
+	list, err := retryDump(func() ([]netlink.Addr, error) { return k.handle.AddrList(bridge, netlink.FAMILY_ALL) })
+	if err != nil {
+		return nil, fmt.Errorf("list the addresses of %s: %w", a.Bridge, err)
+	}
+	near := slices.ContainsFunc(list, func(own netlink.Addr) bool { return own.Contains(a.IP.AsSlice()) })
+	if a.Router.IP.IsValid() { // a BGP router may route an address that is in none of the bridge's subnets
+		near = hopTo(list, a).IsValid()
+	}
+	if !near {
+		return nil, fmt.Errorf("this host has no address in the floating IP's subnet; add one to %s", a.Bridge)
+	}
+	return bridge, nil
+}
+
+// Hop returns the next hop through which a router reaches a floating IP on this host. It is a
+// bridge address of the same family, preferably in the router's subnet. Hop returns the zero value
+// if there is none.
+func Hop(a layout.FloatingIP) netip.Addr {
+	bridge, err := netlink.LinkByName(a.Bridge)
+	if err != nil {
+		return netip.Addr{}
+	}
+	list, err := retryDump(func() ([]netlink.Addr, error) { return netlink.AddrList(bridge, netlink.FAMILY_ALL) })
+	if err != nil {
+		return netip.Addr{}
+	}
+	return hopTo(list, a)
+}
+
+func hopTo(list []netlink.Addr, a layout.FloatingIP) (hop netip.Addr) {
+	for _, own := range list {
+		ip, _ := netip.AddrFromSlice(own.IP)
+		if ip = ip.Unmap(); ip.Is4() != a.IP.Is4() || !ip.IsGlobalUnicast() || own.Flags&(unix.IFA_F_TEMPORARY|unix.IFA_F_DEPRECATED) != 0 {
+			continue
+		}
+		if own.Contains(a.Router.IP.AsSlice()) {
+			return ip
+		}
+		if !hop.IsValid() {
+			hop = ip
+		}
+	}
+	return hop
+}
+
+// announcement counts the announcements that remain to be sent on a bridge.
+type announcement struct {
+	bridge string
+	left   int
+}
+
+// announce sends one round of pending announcements.
+func (k *kernel) announce() error {
+	var failed []error
+	for ip, a := range k.announced {
+		if a.left--; a.left > 0 {
+			k.announced[ip] = a
+		} else {
+			delete(k.announced, ip)
+		}
+		if err := announce(a.bridge, ip); err != nil {
+			failed = append(failed, fmt.Errorf("announce floating IP %s: %w", ip, err))
+		}
+	}
+	return errors.Join(failed...)
+}
+
+// announce sends a gratuitous ARP or unsolicited neighbour advertisement for ip on a bridge.
+func announce(bridge string, ip netip.Addr) error {
+	device, err := net.InterfaceByName(bridge)
+	if err != nil {
+		return err
+	}
+	told := announcement4
+	if ip.Is6() {
+		told = announcement6
+	}
+	to, packet, err := told(device.HardwareAddr, ip)
+	if err != nil {
+		return err
+	}
+	socket, err := unix.Socket(unix.AF_PACKET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return err
+	}
+	defer unix.Close(socket)
+	to.Ifindex, to.Halen = device.Index, 6
+	return unix.Sendto(socket, packet, 0, &to)
+}
+
+// announcement4 builds an ARP announcement (RFC 5227, section 3).
+func announcement4(mac net.HardwareAddr, ip netip.Addr) (unix.SockaddrLinklayer, []byte, error) {
+	packet := slices.Concat([]byte{0, 1, 8, 0, 6, 4, 0, 1}, mac, ip.AsSlice(), make([]byte, 6), ip.AsSlice())
+	return unix.SockaddrLinklayer{Protocol: bits.ReverseBytes16(unix.ETH_P_ARP), Addr: [8]byte{255, 255, 255, 255, 255, 255}}, packet, nil
+}

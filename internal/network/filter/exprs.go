@@ -1,0 +1,190 @@
+package filter
+
+import (
+	"encoding/binary"
+	"net"
+	"net/netip"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/binaryutil"
+	"github.com/google/nftables/expr"
+	"golang.org/x/sys/unix"
+
+	"github.com/argon-cluster/argon/internal/network/layout"
+)
+
+// exprs is a sequence of nftables expressions. This file builds them as nft(8) would. A rule is a
+// list of conditions, followed by the action to take if all of them match.
+
+type exprs = []expr.Any
+
+// rules adds rules to a chain.
+type rules struct {
+	conn  *nftables.Conn
+	table *nftables.Table
+	chain *nftables.Chain
+}
+
+func (r rules) add(list ...exprs) {
+	for _, one := range list {
+		r.conn.AddRule(&nftables.Rule{Table: r.table, Chain: r.chain, Exprs: one})
+	}
+}
+
+func join(parts ...exprs) (all exprs) {
+	for _, p := range parts {
+		all = append(all, p...)
+	}
+	return all
+}
+
+var (
+	accept = exprs{&expr.Verdict{Kind: expr.VerdictAccept}}
+	drop   = exprs{&expr.Verdict{Kind: expr.VerdictDrop}}
+)
+
+const (
+	icmp  = unix.IPPROTO_ICMP
+	icmp6 = unix.IPPROTO_ICMPV6
+	tcp   = unix.IPPROTO_TCP
+	udp   = unix.IPPROTO_UDP
+
+	linkHeader      = expr.PayloadBaseLLHeader
+	networkHeader   = expr.PayloadBaseNetworkHeader
+	transportHeader = expr.PayloadBaseTransportHeader
+
+	ip4 = unix.ETH_P_IP
+	ip6 = unix.ETH_P_IPV6
+)
+
+func equals(value []byte) *expr.Cmp { return &expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: value} }
+
+// not negates the last condition.
+func not(w exprs) exprs {
+	rest := w[: len(w)-1 : len(w)-1]
+	if l, ok := w[len(w)-1].(*expr.Lookup); ok {
+		other := *l
+		other.Invert = true
+		return append(rest, &other)
+	}
+	c := *w[len(w)-1].(*expr.Cmp)
+	c.Op = expr.CmpOpNeq
+	return append(rest, &c)
+}
+
+// from and to match a prefix of the input or output device's name. A trailing zero byte makes the
+// match exact.
+func from(name string) exprs {
+	return exprs{&expr.Meta{Key: expr.MetaKeyIIFNAME, Register: 1}, equals([]byte(name))}
+}
+
+func to(name string) exprs {
+	return exprs{&expr.Meta{Key: expr.MetaKeyOIFNAME, Register: 1}, equals([]byte(name))}
+}
+
+func etherType(t uint16) exprs {
+	return exprs{&expr.Meta{Key: expr.MetaKeyPROTOCOL, Register: 1}, equals(binary.BigEndian.AppendUint16(nil, t))}
+}
+
+func protocol(p byte) exprs {
+	return exprs{&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: 1}, equals([]byte{p})}
+}
+
+func family(f nftables.TableFamily) exprs {
+	return exprs{&expr.Meta{Key: expr.MetaKeyNFPROTO, Register: 1}, equals([]byte{byte(f)})}
+}
+
+// addressInSet matches if the address at the given network header offset is in the set.
+func addressInSet(of *nftables.Set, at, size uint32) exprs {
+	return exprs{
+		&expr.Payload{DestRegister: 1, Base: networkHeader, Offset: at, Len: size},
+		&expr.Lookup{SourceRegister: 1, SetName: of.Name, SetID: of.ID},
+	}
+}
+
+func sourcePort(p uint16) exprs {
+	return exprs{packetField{transportHeader, 0, 2}.load(1), equals(binary.BigEndian.AppendUint16(nil, p))}
+}
+
+func port(p uint16) exprs {
+	return exprs{&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Offset: 2, Len: 2}, equals(binary.BigEndian.AppendUint16(nil, p))}
+}
+
+// source matches a source address in a subnet.
+func source(p netip.Prefix) exprs {
+	if p.Addr().Is4() {
+		return join(etherType(ip4), inPrefix(p, packetField{networkHeader, 12, 4}))
+	}
+	return join(etherType(ip6), inPrefix(p, source6))
+}
+
+// destination matches a destination address.
+func destination(a netip.Addr) exprs {
+	this := netip.PrefixFrom(a, a.BitLen())
+	if a.Is4() {
+		return join(etherType(ip4), inPrefix(this, packetField{networkHeader, 16, 4}))
+	}
+	return join(etherType(ip6), inPrefix(this, packetField{networkHeader, 24, 16}))
+}
+
+// packetField is the location of a field in a packet.
+type packetField struct {
+	in       expr.PayloadBase
+	at, size uint32
+}
+
+func (p packetField) load(register uint32) *expr.Payload {
+	return &expr.Payload{DestRegister: register, Base: p.in, Offset: p.at, Len: p.size}
+}
+
+// inPrefix matches if the address in the given field is in a subnet.
+func inPrefix(p netip.Prefix, at packetField) exprs {
+	size := at.size
+	return exprs{
+		at.load(1),
+		&expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: size, Mask: net.CIDRMask(p.Bits(), p.Addr().BitLen()), Xor: make([]byte, size)},
+		equals(p.Addr().AsSlice()),
+	}
+}
+
+// established matches packets of established and related connections.
+func established() exprs {
+	return conntrackBits(expr.CtKeySTATE, expr.CtStateBitESTABLISHED|expr.CtStateBitRELATED)
+}
+
+// conntrackBits matches if any of the bits is set in the given conntrack field.
+func conntrackBits(what expr.CtKey, bits uint32) exprs {
+	return exprs{
+		&expr.Ct{Register: 1, Key: what},
+		&expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: 4, Mask: binaryutil.NativeEndian.PutUint32(bits), Xor: make([]byte, 4)},
+		&expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: make([]byte, 4)},
+	}
+}
+
+// overByteRate matches traffic above rate bytes per second. The unused part of the last second may
+// be sent as a burst. The rate is capped, because kernels reject values that overflow their
+// arithmetic.
+func overByteRate(rate uint64) exprs {
+	rate = min(rate, 16<<30)
+	return exprs{&expr.Limit{Type: expr.LimitTypePktBytes, Rate: rate, Over: true, Unit: expr.LimitTimeSecond, Burst: layout.Burst(rate)}}
+}
+
+// nicIn matches if the pair of input device and source MAC address is in the set.
+func nicIn(of *nftables.Set) exprs { return tupleIn(of, packetField{linkHeader, 6, 6}) }
+
+// ownsAddress matches if the input device, with the MAC and IP addresses at the given offsets, is
+// in the set.
+func ownsAddress(own *nftables.Set, macIn expr.PayloadBase, macAt, ipAt uint32) exprs {
+	return tupleIn(own, packetField{macIn, macAt, 6}, packetField{networkHeader, ipAt, 4})
+}
+
+// tupleIn matches if the concatenation of the input device and the given fields is in the set.
+func tupleIn(in *nftables.Set, places ...packetField) exprs {
+	const first = unix.NFT_REG32_00
+	all, next := exprs{&expr.Meta{Key: expr.MetaKeyIIFNAME, Register: first}}, uint32(first+4)
+	for _, p := range places {
+		all = append(all, p.load(next))
+		next += (p.size + 3) / 4 // each field starts in a new register
+	}
+	return append(all, &expr.Lookup{SourceRegister: first, SetName: in.Name, SetID: in.ID})
+}

@@ -1,0 +1,259 @@
+package filter
+
+import (
+	"encoding/binary"
+	"errors"
+	"net/netip"
+	"slices"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/binaryutil"
+	"github.com/google/nftables/expr"
+	"golang.org/x/sys/unix"
+
+	"github.com/argon-cluster/argon/internal/network/layout"
+)
+
+// This file translates floating IPs to machine addresses.
+//
+// The translation is stateless: each inbound packet's destination is rewritten to the machine's
+// address, and each reply's source to the floating IP. Connections therefore survive when the
+// machine and its floating IP move to another server.
+//
+// That applies to traffic through the bridge to the floating IP's network. Machines in Argon's
+// networks and the server itself can reach the address too. They use the kernel's stateful NAT,
+// which returns replies along the path that the requests took.
+
+// addNATChains adds the floating IP chains for one IP version.
+func addNATChains(c *nftables.Conn, t *nftables.Table, v ipVersion, networks []layout.Network) error {
+	list := v.floatingIPs(layout.FloatingIPs(networks))
+	if len(list) == 0 {
+		return nil // this host may have IPv6 disabled
+	}
+	m, err := newNATMaps(c, t, v, list)
+	if err != nil {
+		return err
+	}
+	chain := func(name string, kind nftables.ChainType, hook *nftables.ChainHook, priority *nftables.ChainPriority) rules {
+		return rules{c, t, c.AddChain(&nftables.Chain{Table: t, Name: name, Type: kind, Hooknum: hook, Priority: priority})}
+	}
+	const filter, nat = nftables.ChainTypeFilter, nftables.ChainTypeNAT
+	untrack, told := exprs{&expr.Notrack{}}, v.result()
+	receiver, speaks := v.key(v.destination), v.key(v.source)
+	arrives := chain("arrives", filter, nftables.ChainHookPrerouting, nftables.ChainPriorityRaw)
+	if v == ipv6 {
+		arrives.add(join(protocol(icmp6), icmp6Type(neighbourSolicitation), accept)) // this server answers solicitations for the address
+		chain("tells", filter, nftables.ChainHookOutput, nftables.ChainPriorityFilter).add(dropStaleAdvertisements(m.ours))
+	}
+	arrives.add(
+		join(loadInputDevice, receiver, mapLookup(m.arriving, keyDevice, told), untrack, v.write(told, v.destination), accept),
+		join(loadInputDevice, receiver, v.transport(2), mapLookup(m.arrivingPort, keyDevice, told), untrack, v.write(told, v.destination), accept),
+		join(loadRouteDevice, speaks, mapLookup(m.out, keyDevice, told), untrack, accept),
+		join(loadRouteDevice, speaks, v.transport(0), mapLookup(m.outPort, keyDevice, told), untrack, accept),
+	)
+	chain("leaves", filter, nftables.ChainHookPostrouting, nftables.ChainPriorityNATSource).add(
+		join(untracked(), loadOutputDevice, speaks, mapLookup(m.out, keyDevice, told), v.write(told, v.source), accept),
+		join(untracked(), loadOutputDevice, speaks, v.transport(0), mapLookup(m.outPort, keyDevice, told), v.write(told, v.source), accept),
+	)
+	for name, hook := range map[string]*nftables.ChainHook{"from_inside": nftables.ChainHookPrerouting, "from_host": nftables.ChainHookOutput} {
+		redirect := exprs{&expr.NAT{Type: expr.NATTypeDestNAT, Family: uint32(t.Family), RegAddrMin: keyAddress}}
+		chain(name, nat, hook, nftables.ChainPriorityNATDest).add(
+			join(receiver, mapLookup(m.in, keyAddress, keyAddress), redirect),
+			join(receiver, v.transport(2), mapLookup(m.inPort, keyAddress, keyAddress), redirect),
+		)
+	}
+	// Hairpin NAT: machines on the same network would otherwise reply directly, bypassing the
+	// translation.
+	back := chain("back_inside", nat, nftables.ChainHookPostrouting, nftables.ChainPriorityNATSource)
+	for _, n := range networks {
+		for _, p := range subnets(n, t) {
+			if len(n.FloatingIPs) > 0 {
+				back.add(join(source(p), to(n.Bridge()+"\x00"), redirected(), exprs{&expr.Masq{}}))
+			}
+		}
+	}
+	// The server has the addresses, but must expose none of its own services on them.
+	chain("host", filter, nftables.ChainHookInput, nftables.ChainPriorityFilter).add(
+		join(established(), accept),
+		join(protocol(icmp), accept),
+		join(protocol(icmp6), accept),
+		join(addressInSet(m.ours, v.destination, v.size), drop),
+	)
+	return nil
+}
+
+// dropStaleAdvertisements drops a neighbour advertisement for a floating IP that no tap device has
+// any more. The kernel answers for an IPv6 floating IP because of its proxy entry, not because of
+// the addresses on its other devices. A FIB lookup works only on a packet's destination, so the
+// rule temporarily writes the target address there.
+func dropStaleAdvertisements(ours *nftables.Set) exprs {
+	const receiver, address, kind = unix.NFT_REG32_00, unix.NFT_REG32_04, unix.NFT_REG32_08
+	have := func(from uint32) *expr.Payload {
+		return &expr.Payload{OperationType: expr.PayloadWrite, SourceRegister: from, Base: networkHeader, Offset: ipv6.destination, Len: ipv6.size}
+	}
+	return join(protocol(icmp6), icmp6Type(neighbourAdvertisement), ndpTargetIn(ours), exprs{
+		packetField{networkHeader, ipv6.destination, ipv6.size}.load(receiver), ndpTarget.load(address),
+		have(address), &expr.Fib{Register: kind, ResultADDRTYPE: true, FlagDADDR: true}, have(receiver),
+		&expr.Cmp{Op: expr.CmpOpNeq, Register: kind, Data: binaryutil.NativeEndian.PutUint32(unix.RTN_LOCAL)},
+	}, drop)
+}
+
+// ndpTargetIn matches a neighbour solicitation or advertisement whose target is in the set.
+func ndpTargetIn(these *nftables.Set) exprs {
+	return exprs{ndpTarget.load(1), &expr.Lookup{SourceRegister: 1, SetName: these.Name, SetID: these.ID}}
+}
+
+// floatingIPForwardRules returns rules that forward translated traffic to machines, from outside
+// and from other networks, and the replies to it.
+func floatingIPForwardRules(c *nftables.Conn, t *nftables.Table, networks []layout.Network) (ways []exprs, err error) {
+	v := ipv4
+	if t.Family == nftables.TableFamilyIPv6 {
+		v = ipv6
+	}
+	list := v.floatingIPs(layout.FloatingIPs(networks))
+	if len(list) == 0 {
+		return nil, nil
+	}
+	behind, err := setOf(c, t, v, "behind_addresses", list, machineIP)
+	return []exprs{
+		join(addressInSet(behind, v.destination, v.size), untracked(), accept),
+		join(addressInSet(behind, v.destination, v.size), redirected(), accept),
+		join(addressInSet(behind, v.source, v.size), redirected(), accept),
+	}, err
+}
+
+func externalIP(a layout.FloatingIP) netip.Addr { return a.IP }
+func machineIP(a layout.FloatingIP) netip.Addr  { return a.To }
+
+// floatingIPs returns the floating IPs of this IP version.
+func (v ipVersion) floatingIPs(list []layout.FloatingIP) (own []layout.FloatingIP) {
+	for _, a := range list {
+		if a.IP.Is4() == (v == ipv4) {
+			own = append(own, a)
+		}
+	}
+	return own
+}
+
+// setOf adds a set with the address that end selects from each floating IP.
+func setOf(c *nftables.Conn, t *nftables.Table, v ipVersion, name string, list []layout.FloatingIP, end func(layout.FloatingIP) netip.Addr) (*nftables.Set, error) {
+	set := &nftables.Set{Table: t, Name: name, KeyType: v.address}
+	var all []nftables.SetElement
+	for _, a := range v.floatingIPs(list) {
+		all = append(all, nftables.SetElement{Key: end(a).AsSlice()})
+	}
+	return set, c.AddSet(set, all)
+}
+
+// natMaps translate floating IPs to machine addresses, and machine addresses back to floating IPs
+// by outgoing bridge. Each direction has one map for all ports and one for listed ports. ours is
+// the set of all floating IPs.
+//
+// arriving and arrivingPort are in and inPort with the bridge in the key. Feeding the result of one
+// lookup into another would do the same, but nft 1.0.6 aborts when it lists such a rule.
+type natMaps struct{ in, inPort, arriving, arrivingPort, out, outPort, ours *nftables.Set }
+
+func newNATMaps(c *nftables.Conn, t *nftables.Table, v ipVersion, list []layout.FloatingIP) (natMaps, error) {
+	ours, err := setOf(c, t, v, "addresses", list, externalIP)
+	of := func(name string, key ...nftables.SetDatatype) *nftables.Set {
+		return &nftables.Set{Table: t, Name: name, IsMap: true, Concatenation: len(key) > 1, KeyType: nftables.MustConcatSetType(key...), DataType: v.address}
+	}
+	m := natMaps{
+		ours:         ours,
+		in:           of("in", v.address),
+		inPort:       of("in_port", v.address, nftables.TypeInetProto, nftables.TypeInetService),
+		arriving:     of("arriving", nftables.TypeIFName, v.address),
+		arrivingPort: of("arriving_port", nftables.TypeIFName, v.address, nftables.TypeInetProto, nftables.TypeInetService),
+		out:          of("out", nftables.TypeIFName, v.address),
+		outPort:      of("out_port", nftables.TypeIFName, v.address, nftables.TypeInetProto, nftables.TypeInetService),
+	}
+	has := map[*nftables.Set][]nftables.SetElement{}
+	put := func(s *nftables.Set, leadsTo netip.Addr, key ...[]byte) {
+		has[s] = append(has[s], nftables.SetElement{Key: slices.Concat(key...), Val: leadsTo.AsSlice()})
+	}
+	for _, a := range list {
+		bridge := make([]byte, 16)
+		copy(bridge, a.Bridge)
+		if len(a.Ports) == 0 {
+			put(m.in, a.To, a.IP.AsSlice())
+			put(m.arriving, a.To, bridge, a.IP.AsSlice())
+			put(m.out, a.IP, bridge, a.To.AsSlice())
+		}
+		for _, p := range a.Ports {
+			put(m.inPort, a.To, a.IP.AsSlice(), portKey(p))
+			put(m.arrivingPort, a.To, bridge, a.IP.AsSlice(), portKey(p))
+			put(m.outPort, a.IP, bridge, a.To.AsSlice(), portKey(p))
+		}
+	}
+	failed := []error{err}
+	for _, s := range []*nftables.Set{m.in, m.inPort, m.arriving, m.arrivingPort, m.out, m.outPort} {
+		failed = append(failed, c.AddSet(s, has[s]))
+	}
+	return m, errors.Join(failed...)
+}
+
+// portKey encodes a protocol and a port, each padded to a 4-byte register.
+func portKey(p layout.FloatingIPPort) []byte {
+	key := []byte{tcp, 0, 0, 0, 0, 0, 0, 0}
+	if p.UDP {
+		key[0] = udp
+	}
+	binary.BigEndian.PutUint16(key[4:], p.Number)
+	return key
+}
+
+// The registers in which lookup keys are assembled, in key order: the protocol and port follow the
+// address. The result of a map lookup goes to resultRegister.
+const (
+	keyDevice  = unix.NFT_REG32_00
+	keyAddress = keyDevice + 4
+)
+
+func (v ipVersion) keyProtocol() uint32 { return keyAddress + v.size/4 }
+func (v ipVersion) result() uint32      { return v.keyProtocol() + 2 }
+
+var (
+	loadInputDevice  = exprs{&expr.Meta{Key: expr.MetaKeyIIFNAME, Register: keyDevice}}
+	loadOutputDevice = exprs{&expr.Meta{Key: expr.MetaKeyOIFNAME, Register: keyDevice}}
+	// loadRouteDevice looks up the output device before routing, because a packet cannot be
+	// untracked once it is tracked.
+	loadRouteDevice = exprs{&expr.Fib{Register: keyDevice, ResultOIFNAME: true, FlagDADDR: true}}
+)
+
+// key loads the address at the given header offset into the key.
+func (v ipVersion) key(at uint32) exprs {
+	return exprs{packetField{networkHeader, at, v.size}.load(keyAddress)}
+}
+
+// transport loads the protocol, and the port at the given offset, into the key.
+func (v ipVersion) transport(at uint32) exprs {
+	return exprs{
+		&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: v.keyProtocol()},
+		packetField{transportHeader, at, 2}.load(v.keyProtocol() + 1),
+	}
+}
+
+// mapLookup looks up a key in a map. The rule ends if there is no match.
+func mapLookup(in *nftables.Set, key, answer uint32) exprs {
+	return exprs{&expr.Lookup{SourceRegister: key, DestRegister: answer, IsDestRegSet: true, SetName: in.Name, SetID: in.ID}}
+}
+
+// write writes an address into the header and updates the checksums.
+func (v ipVersion) write(from, at uint32) exprs {
+	sum := uint32(10)
+	if v == ipv6 {
+		// The IPv6 header has no checksum, but the library updates the transport checksum only
+		// together with one. The kernel writes the header checksum first, so point it at the
+		// address, which then overwrites it.
+		sum = at
+	}
+	return exprs{&expr.Payload{
+		OperationType: expr.PayloadWrite, SourceRegister: from, Base: networkHeader, Offset: at, Len: v.size,
+		CsumType: expr.CsumTypeInet, CsumOffset: sum, CsumFlags: unix.NFT_PAYLOAD_L4CSUM_PSEUDOHDR,
+	}}
+}
+
+func untracked() exprs { return conntrackBits(expr.CtKeySTATE, expr.CtStateBitUNTRACKED) }
+
+// redirected matches a connection with destination NAT (IPS_DST_NAT).
+func redirected() exprs { return conntrackBits(expr.CtKeySTATUS, 1<<5) }

@@ -1,0 +1,86 @@
+package layout
+
+import (
+	"net/netip"
+	"slices"
+
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+)
+
+// FloatingIP is an address in an external network that is forwarded to a machine on this server.
+// The server answers for it, or will once the machine has migrated here.
+type FloatingIP struct {
+	Name string
+	IP   netip.Addr
+	// Bridge is the host bridge that connects to the address's network.
+	Bridge string
+	// Machine is the machine's ID, To is its own address, and Tap is its device on this server.
+	Machine string
+	To      netip.Addr
+	Tap     string
+	// Router is the BGP peer to which the address is announced. Its IP is zero if there is none.
+	Router Router
+	// Ports lists the forwarded ports. Empty means all ports.
+	Ports []FloatingIPPort
+	// Incoming is true while the machine is migrating here and another server still answers. The
+	// translation is needed already, because the machine's packets must have the floating IP as
+	// their source from the moment it resumes, or its connections break.
+	Incoming bool
+	// OutgoingMigration is the ID of the migration that is moving the machine off this server, or
+	// empty.
+	OutgoingMigration string
+}
+
+// FloatingIPPort is a TCP or UDP port.
+type FloatingIPPort struct {
+	UDP    bool
+	Number uint16
+}
+
+// addFloatingIPs adds the floating IPs of this server's machines to the networks that hold the
+// machines' own addresses.
+func addFloatingIPs(st *catalog.State, serverID string, list []Network) {
+	for m := range st.MachinesOn(serverID) {
+		comes, leaves := m.GetAssignment().GetServerId() != serverID, m.GetAssignment().GetMigration().GetId()
+		if comes {
+			leaves = ""
+		}
+		for a := range st.FloatingIPsOf(m.GetMeta().GetId()) {
+			for _, text := range a.GetSpec().GetIps() {
+				ip, _ := netip.ParseAddr(text) // the catalog holds only valid addresses
+				i, own := record.FloatingIPBackend(ip, m)
+				at := slices.IndexFunc(list, func(n Network) bool { return n.ID == i.GetNetworkId() })
+				bridge := lanDevice(st.Networks.Get(a.GetSpec().GetNetworkId()))
+				if at < 0 || list[at].Isolated || bridge == "" {
+					continue
+				}
+				one := FloatingIP{
+					Name: a.GetMeta().GetName(), IP: ip, Bridge: bridge, Machine: m.GetMeta().GetId(), To: own, Tap: TapName(m.GetMeta().GetId(), i.GetMac()),
+					Incoming: comes, OutgoingMigration: leaves,
+					Router: routerOf(st.Networks.Get(a.GetSpec().GetNetworkId())),
+				}
+				for _, p := range a.GetSpec().GetTo().GetPorts() {
+					one.Ports = append(one.Ports, FloatingIPPort{UDP: p.GetUdp(), Number: uint16(p.GetPort())})
+				}
+				list[at].FloatingIPs = append(list[at].FloatingIPs, one)
+			}
+		}
+	}
+	for _, n := range list {
+		slices.SortFunc(n.FloatingIPs, func(a, b FloatingIP) int { return a.IP.Compare(b.IP) })
+	}
+}
+
+// ActiveFloatingIPs returns the floating IPs of all networks that this server answers for.
+func ActiveFloatingIPs(networks []Network) []FloatingIP {
+	return slices.DeleteFunc(FloatingIPs(networks), func(a FloatingIP) bool { return a.Incoming })
+}
+
+// FloatingIPs returns the floating IPs of all networks.
+func FloatingIPs(networks []Network) (all []FloatingIP) {
+	for _, n := range networks {
+		all = append(all, n.FloatingIPs...)
+	}
+	return all
+}

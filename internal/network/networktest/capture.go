@@ -1,0 +1,65 @@
+package networktest
+
+import (
+	"bytes"
+	"net"
+	"os"
+	"sync/atomic"
+	"testing"
+
+	"golang.org/x/sys/unix"
+)
+
+// Open opens an existing named network namespace, as created by ip-netns(8).
+func Open(t testing.TB, name string) *Host {
+	t.Helper()
+	f, err := os.Open("/run/netns/" + name)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = f.Close() })
+	return &Host{t: t, file: f}
+}
+
+// Capture searches all packets that pass through a device from now on for the given bytes. An empty
+// device name means all devices. The returned function reports whether they have been seen.
+func (h *Host) Capture(device string, what []byte) (heard func() bool) {
+	h.t.Helper()
+	const everything = unix.ETH_P_ALL<<8 | unix.ETH_P_ALL>>8 // in network byte order
+	var socket *os.File
+	h.Do(func() error {
+		fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, everything)
+		if err != nil {
+			return err
+		}
+		socket = os.NewFile(uintptr(fd), "packets")
+		if device == "" {
+			return nil
+		}
+		l, err := net.InterfaceByName(device)
+		if err != nil {
+			return err
+		}
+		return unix.Bind(fd, &unix.SockaddrLinklayer{Protocol: everything, Ifindex: l.Index})
+	})
+	var found atomic.Bool
+	ended := make(chan struct{})
+	go func() {
+		defer close(ended)
+		packet := make([]byte, 1<<17)
+		for {
+			n, err := socket.Read(packet)
+			if err != nil {
+				return
+			}
+			if bytes.Contains(packet[:n], what) {
+				found.Store(true)
+			}
+		}
+	}()
+	h.t.Cleanup(func() {
+		_ = socket.Close()
+		<-ended
+	})
+	return found.Load
+}

@@ -1,0 +1,184 @@
+package rpc
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
+)
+
+// A bridged network is available only on servers that have its bridge.
+func TestBridgedNetworks(t *testing.T) {
+	w := newWorld(t)
+	for id, bridges := range map[string][]string{"A": {"br0", "br1"}, "B": {"br1"}} {
+		_, err := w.store.Servers.Update(t.Context(), id, func(s *argonv1.Server) error {
+			record.SetCapability(s, record.CapNetworks, true)
+			s.Bridges = bridges
+			return nil
+		})
+		w.must(err)
+	}
+	create := func(name, bridge string) (*argonv1.NetworkView, error) {
+		res, err := call(t, w.networks.CreateNetwork, &argonv1.CreateNetworkRequest{Name: name, Spec: &argonv1.NetworkSpec{
+			Kind: &argonv1.NetworkSpec_Bridged{Bridged: &argonv1.Bridged{Bridge: bridge}},
+		}})
+		return res.GetNetwork(), err
+	}
+	office, err := create("office", "br0")
+	if w.must(err); len(office.GetUnavailableServers()) != 1 || office.GetUnavailableServers()[0] != "b" {
+		t.Errorf("network without a bridge on server b: %v", office)
+	}
+	for _, tc := range []struct {
+		bridge string
+		want   argonv1.ErrorReason
+		says   string
+	}{
+		{"br0", ops.ReasonInUse, "network office"},
+		{"br7", ops.ReasonUnsuitable, "available devices: br0, br1"},
+		{"", ops.ReasonInvalid, "specify the bridge"},
+	} {
+		if _, err := create("other", tc.bridge); reasonOf(err) != tc.want || !strings.Contains(err.Error(), tc.says) {
+			t.Errorf("bridge %q: %v, want %v", tc.bridge, err, tc.want)
+		}
+	}
+	_, err = w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*ops.MiB))
+	w.must(err)
+	if _, err := call(t, w.machines.CreateMachine, machineInNetworks("m", "office=192.0.2.7")); reasonOf(err) != ops.ReasonInvalid {
+		t.Errorf("static address in a network without address management: %v", err)
+	}
+	published := machineInNetworks("m", "office")
+	published.Spec.Ports = []*argonv1.PublishedPort{{ClusterPort: 8080, GuestPort: 80}}
+	if _, err := call(t, w.machines.CreateMachine, published); reasonOf(err) != ops.ReasonInvalid {
+		t.Errorf("creating a machine with a published port: %v", err)
+	}
+	for _, name := range []string{"m", "n"} { // Machines without addresses must not conflict.
+		_, err := call(t, w.machines.CreateMachine, machineInNetworks(name, "office"))
+		w.must(err)
+	}
+	w.testManagedAddresses()
+	_, err = call(t, w.machines.SetMachine, &argonv1.SetMachineRequest{Name: "m", Publish: published.GetSpec().GetPorts()})
+	if reasonOf(err) != ops.ReasonInvalid {
+		t.Errorf("publishing a port on an existing machine: %v", err)
+	}
+}
+
+// testManagedAddresses checks a bridged network whose addresses Argon assigns. Machines get
+// addresses from the range, but may request any address that is not known to be in use.
+func (w *world) testManagedAddresses() {
+	w.t.Helper()
+	servers := map[string]string{"A": "192.0.2.11", "B": "192.0.2.12"}
+	for id, at := range servers {
+		_, err := w.store.Servers.Update(w.t.Context(), id, func(s *argonv1.Server) error {
+			s.Address = at
+			return nil
+		})
+		w.must(err)
+	}
+	create := func(subnet, span, gateway string) error {
+		_, err := call(w.t, w.networks.CreateNetwork, &argonv1.CreateNetworkRequest{Name: "lab", Spec: &argonv1.NetworkSpec{
+			Kind: &argonv1.NetworkSpec_Bridged{Bridged: &argonv1.Bridged{Bridge: "br1", Subnets: strings.Fields(subnet), Range: span, Gateway: gateway}},
+		}})
+		return err
+	}
+	_, err := call(w.t, w.networks.CreateNetwork, &argonv1.CreateNetworkRequest{Name: "shop", Spec: overlay("10.7.0.0/16")})
+	w.must(err)
+	const subnet, span = "192.0.2.0/24", "192.0.2.100-192.0.2.101"
+	for _, tc := range []struct {
+		subnet, span, gateway string
+		want                  argonv1.ErrorReason
+		says                  string
+	}{
+		{"", span, "", ops.ReasonInvalid, "requires a subnet"},
+		{subnet, "", "", ops.ReasonInvalid, "--range"},
+		{"fd00::/64", "fd00::10-fd00::20", "", ops.ReasonInvalid, "IPv4"},
+		{subnet, "192.0.2.100", "", ops.ReasonInvalid, "invalid address range"},
+		{subnet, "192.0.2.100-192.0.3.1", "", ops.ReasonInvalid, "192.0.3.1 is not in"},
+		{subnet, "192.0.2.100-192.0.2.255", "", ops.ReasonInvalid, "192.0.2.255 is the network or broadcast address"},
+		{subnet, "192.0.2.10-192.0.2.20", "", ops.ReasonInUse, "which is in the range"},
+		{subnet, span, "192.0.3.1", ops.ReasonInvalid, "192.0.3.1 is not in"},
+		{subnet, span, "192.0.2.100", ops.ReasonInvalid, "gateway address 192.0.2.100 is in the range"},
+		{subnet, span, "router", ops.ReasonInvalid, "not an IP address"},
+		{"10.7.3.0/24", "10.7.3.4-10.7.3.9", "", ops.ReasonInUse, "of network shop"},
+		{subnet, span, "192.0.2.1", 0, ""},
+	} {
+		if err := create(tc.subnet, tc.span, tc.gateway); reasonOf(err) != tc.want || err != nil && !strings.Contains(err.Error(), tc.says) {
+			w.t.Errorf("%s, %s, %s: %v, want %v", tc.subnet, tc.span, tc.gateway, err, tc.want)
+		}
+	}
+	if _, err := call(w.t, w.networks.CreateNetwork, &argonv1.CreateNetworkRequest{Name: "more", Spec: overlay("192.0.0.0/16")}); reasonOf(err) != ops.ReasonInUse {
+		w.t.Errorf("overlay that overlaps the bridged network: %v", err)
+	}
+	for i, tc := range []struct {
+		address string
+		want    argonv1.ErrorReason
+	}{
+		{"", 0},
+		{"=192.0.2.20", 0},
+		{"=192.0.2.20", ops.ReasonInUse},
+		{"=192.0.2.12", ops.ReasonInvalid},
+		{"=192.0.2.1", ops.ReasonInvalid},
+		{"=192.0.3.4", ops.ReasonInvalid},
+		{"=192.0.2.255", ops.ReasonInvalid},
+		{"", 0},
+		{"", ops.ReasonTooMany},
+	} {
+		res, err := call(w.t, w.machines.CreateMachine, machineInNetworks(fmt.Sprint("lab", i), "lab"+tc.address))
+		if reasonOf(err) != tc.want {
+			w.t.Errorf("a machine at %q: %v, want %v", tc.address, err, tc.want)
+		}
+		if err == nil {
+			got := res.GetMachine().GetMachine().GetSpec().GetNetworks()[0].GetAddresses()[0]
+			if in := strings.HasPrefix(got, "192.0.2.10"); in != (tc.address == "") {
+				w.t.Errorf("requested %q, got %s", tc.address, got)
+			}
+		}
+	}
+}
+
+// Bridges are created for a NIC only on request, and each VLAN belongs to one network.
+func TestNICs(t *testing.T) {
+	w := newWorld(t)
+	for id, nics := range map[string][]*argonv1.HostNic{"A": {{Name: "eth0", Own: true}}, "B": {{Name: "eth0", Problem: "cut off"}}} {
+		_, err := w.store.Servers.Update(t.Context(), id, func(s *argonv1.Server) error {
+			record.SetCapability(s, record.CapNetworks, true)
+			record.SetCapability(s, record.CapVLANs, false)
+			s.Nics = nics
+			return nil
+		})
+		w.must(err)
+	}
+	create := func(name string, lan *argonv1.Bridged) (*argonv1.NetworkView, error) {
+		res, err := call(t, w.networks.CreateNetwork, &argonv1.CreateNetworkRequest{Name: name, Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Bridged{Bridged: lan}}})
+		return res.GetNetwork(), err
+	}
+	refused := func(lan *argonv1.Bridged, want argonv1.ErrorReason, says string) {
+		t.Helper()
+		if _, err := create("bad", lan); reasonOf(err) != want || !strings.Contains(err.Error(), says) {
+			t.Errorf("%v: %v, want %v", lan, err, want)
+		}
+	}
+	refused(&argonv1.Bridged{Bridge: "eth0"}, ops.ReasonUnsuitable, "is a NIC")
+	refused(&argonv1.Bridged{Bridge: "eth7", Nic: true}, ops.ReasonUnsuitable, "available devices: eth0")
+	refused(&argonv1.Bridged{Bridge: "eth0", Vlan: 20}, ops.ReasonUnsuitable, "module 8021q")
+	for says, peer := range map[string]*argonv1.BgpPeer{
+		"not a valid unicast IP address": {Address: "router", As: 64512, OwnAs: 64512}, "specify the AS numbers": {Address: "192.0.2.1", As: 64512},
+	} {
+		refused(&argonv1.Bridged{Bridge: "eth0", Nic: true, BgpPeer: peer}, ops.ReasonInvalid, says)
+	}
+	office, err := create("office", &argonv1.Bridged{Bridge: "eth0", Nic: true})
+	if w.must(err); strings.Join(office.GetUnavailableServers(), " ") != "a b" || strings.Join(office.GetProblems(), " ") != "b: cut off" {
+		t.Errorf("before the servers have created their bridges: %v", office)
+	}
+	_, err = w.store.Servers.Update(t.Context(), "A", func(s *argonv1.Server) error { record.SetCapability(s, record.CapVLANs, true); return nil })
+	w.must(err)
+	phones, err := create("phones", &argonv1.Bridged{Bridge: "eth0", Vlan: 20})
+	if w.must(err); strings.Join(phones.GetUnavailableServers(), " ") != "b" || !strings.Contains(strings.Join(phones.GetProblems(), " "), "b: its kernel does not support VLANs") {
+		t.Errorf("VLAN that server b does not support: %v", phones)
+	}
+	refused(&argonv1.Bridged{Bridge: "eth0", Vlan: 20}, ops.ReasonInUse, "network phones")
+	refused(&argonv1.Bridged{Bridge: "eth0", Vlan: 4095}, ops.ReasonInvalid, "1 to 4094")
+	refused(&argonv1.Bridged{Bridge: "eth0", Vlan: 21, Nic: true}, ops.ReasonInvalid, "gets its own bridge")
+}

@@ -1,0 +1,34 @@
+package replica
+
+import "sync/atomic"
+
+// stallTracker counts the unanswered requests of primaries in two buckets. This costs each request
+// only two atomic additions and still detects requests that have waited for long.
+type stallTracker struct {
+	current atomic.Uint32 // bucket for new requests
+	buckets [2]atomic.Int64
+}
+
+// begin counts a request and returns the bucket to pass to end.
+func (o *stallTracker) begin() (lot uint32) {
+	lot = o.current.Load()
+	o.buckets[lot].Add(1)
+	return lot
+}
+
+func (o *stallTracker) end(lot uint32) { o.buckets[lot].Add(-1) }
+
+// stalled reports whether a request that started before the previous call is still unanswered. Once
+// all such requests are answered, it switches to tracking the newer ones.
+func (o *stallTracker) stalled() bool {
+	now := o.current.Load()
+	if o.buckets[1-now].Load() > 0 {
+		return true
+	}
+	o.current.Store(1 - now)
+	return false
+}
+
+// Stalled reports whether a request that was unanswered at the previous call is still unanswered.
+// It supports only one caller.
+func (s *Store) Stalled() bool { return s.owed.stalled() }

@@ -1,0 +1,40 @@
+package harness
+
+import (
+	"time"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/cli/devcluster"
+)
+
+// Migration holds the timings of a live migration.
+type Migration struct {
+	// Took is the time from the request until the machine resumed on the destination.
+	Took time.Duration
+	// Downtime is how long the machine was paused according to the servers' clocks. QEMU is the
+	// downtime reported by QEMU, which covers only its own part.
+	Downtime, QEMU time.Duration
+	// Resumed is when the machine resumed.
+	Resumed time.Time
+}
+
+// Migrate live-migrates a machine and returns the timings from its record.
+func (c *Cluster) Migrate(s *devcluster.Server, machine string, to *devcluster.Server) Migration {
+	c.T.Helper()
+	c.Alive(s, to)
+	c.Argon(s, "machine", "migrate", machine, "--to", to.Name)
+	v, err := c.Machine(s, machine)
+	if err != nil {
+		c.T.Fatal(err)
+	}
+	m := v.GetMachine()
+	r := m.GetAssignment().GetLastMigration()
+	if v.GetServerName() != to.Name || r.GetFailure() != "" || m.GetStatus().GetState() != argonv1.MachineState_MACHINE_STATE_RUNNING {
+		c.T.Fatalf("machine %s is %v on %s after migrating to %s: %v", machine, m.GetStatus().GetState(), v.GetServerName(), to.Name, r)
+	}
+	resumed := r.GetResumed().AsTime()
+	return Migration{
+		Took: resumed.Sub(r.GetSince().AsTime()), Downtime: resumed.Sub(r.GetPaused().AsTime()),
+		QEMU: r.GetDowntime().AsDuration(), Resumed: resumed,
+	}
+}

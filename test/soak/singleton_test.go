@@ -1,0 +1,70 @@
+package soak
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/argon-cluster/argon/internal/cli/devcluster/counter"
+	"github.com/argon-cluster/argon/test/harness"
+)
+
+// singletonWorkload is a singleton app that increments a counter on its volume. Despite any faults,
+// a count that it reported after syncing must be present at its next start, and two instances must
+// never run at once.
+type singletonWorkload struct {
+	w  *world
+	id string
+	// reported is the highest count that the app has reported. starts is the number of observed
+	// starts.
+	reported atomic.Uint64
+	starts   int
+}
+
+func newSingletonWorkload(w *world) *singletonWorkload {
+	s := w.S(1)
+	w.Argon(s, "app", "run", "db", harness.Program(w.T), "--singleton", "--memory", "64MiB", "--publish", "8081:80", "--volume", "dbdata:/data,size=64MiB,replicas=3", "--", "count")
+	v, err := w.AppView(s, "db")
+	if err != nil {
+		w.T.Fatal(err)
+	}
+	return &singletonWorkload{w: w, id: v.GetInstances()[0].GetMachine().GetMeta().GetId()}
+}
+
+// run polls the app through each server in turn until ctx is done.
+func (r *singletonWorkload) run(ctx context.Context) {
+	boot := ""
+	for n := 0; sleep(ctx, 100*time.Millisecond); n++ {
+		now, err := counter.Parse([]byte(r.w.Get("http://" + r.w.S(n%servers+1).Address + ":8081/count")))
+		if err != nil {
+			continue // no response, or the app has only just started
+		}
+		if told := r.reported.Load(); now.Boot != boot {
+			if boot, r.starts = now.Boot, r.starts+1; now.Found < told {
+				r.w.T.Errorf("LOST: db reported %d, but found only %d in its volume", told, now.Found)
+			}
+		}
+		r.reported.Store(max(r.reported.Load(), now.Count))
+	}
+}
+
+// checkExclusive checks that the app still makes progress and that no two instances ever
+// overlapped.
+func (r *singletonWorkload) checkExclusive() {
+	before := r.reported.Load()
+	r.w.Eventually("db keeps counting", func() bool {
+		now, err := counter.Parse([]byte(r.w.Get("http://" + r.w.S(1).Address + ":8081/count")))
+		return err == nil && now.Count > before
+	})
+	runs := slices.SortedFunc(maps.Values(r.w.Runs(r.id)), func(a, b harness.Run) int { return a.Began.Compare(b.Began) })
+	var last harness.Run
+	for _, run := range runs {
+		if run.Began.Before(last.End) {
+			r.w.T.Errorf("db ran on %s and %s at the same time, for %v", last.Server, run.Server, last.End.Sub(run.Began))
+		}
+		last = slices.MaxFunc([]harness.Run{last, run}, func(a, b harness.Run) int { return a.End.Compare(b.End) })
+	}
+	r.w.logf("db: counted to %d in %d runs", r.reported.Load(), len(runs))
+}
