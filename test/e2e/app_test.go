@@ -71,9 +71,9 @@ func TestApp(t *testing.T) {
 	}
 }
 
-// TestOneCopy checks that a singleton never has more than one running instance and keeps its data,
+// TestSingleton checks that a singleton never has more than one running instance and keeps its data,
 // whatever fault hits its server.
-func TestOneCopy(t *testing.T) {
+func TestSingleton(t *testing.T) {
 	t.Parallel()
 	c := clusters.Get(t, harness.Namespaces)
 	s := c.S(1)

@@ -12,10 +12,10 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// TestVersion2Only runs the cgroup tests in a guest whose kernel has only cgroup v2, regardless of
+// TestCgroupV2Only runs the cgroup tests in a guest whose kernel has only cgroup v2, regardless of
 // the host's setup. They run both in the root cgroup and in a delegated one, as under a service
 // manager.
-func TestVersion2Only(t *testing.T) {
+func TestCgroupV2Only(t *testing.T) {
 	t.Parallel()
 	qemu, err := exec.LookPath("qemu-system-x86_64")
 	if err != nil {

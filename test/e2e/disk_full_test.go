@@ -16,10 +16,10 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// TestCatalogOutlivesAFullDisk completely fills the file system of a server's data directory. The
+// TestCatalogSurvivesFullDisk completely fills the file system of a server's data directory. The
 // catalog must keep working on its reserved space: new records are rejected, existing ones can be
 // removed, and the daemon can restart. Normal operation resumes once space is freed.
-func TestCatalogOutlivesAFullDisk(t *testing.T) {
+func TestCatalogSurvivesFullDisk(t *testing.T) {
 	t.Parallel()
 	harness.NeedRoot(t)
 	c := harness.Up(t, devcluster.Options{Servers: 1, Disk: 640 << 20})

@@ -19,11 +19,11 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// TestSeveralDisks adds disks to two servers and moves a machine's volume onto them by disk class.
+// TestMultipleDisks adds disks to two servers and moves a machine's volume onto them by disk class.
 // In turn, a disk becomes slow, hangs, fails and disappears, and each time the replica is rebuilt
 // on another disk of the same server. One disk is temporarily full. The guest and an app must keep
 // counting without losing data.
-func TestSeveralDisks(t *testing.T) {
+func TestMultipleDisks(t *testing.T) {
 	t.Parallel()
 	first, second, third, tiny := harness.NewDevice(t, 1<<30), harness.NewDevice(t, 1<<30), harness.NewDevice(t, 1<<30), harness.NewDevice(t, 8<<20)
 	dir := t.TempDir()

@@ -14,9 +14,9 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// TestSharesAndDrain changes the limits of a running machine and then drains its server. The
+// TestLimitsAndDrain changes the limits of a running machine and then drains its server. The
 // machine must keep running on another server.
-func TestSharesAndDrain(t *testing.T) {
+func TestLimitsAndDrain(t *testing.T) {
 	t.Parallel()
 	c := harness.Up(t, devcluster.Options{Servers: 3})
 	home := startCounter(t, c, "2")

@@ -194,9 +194,9 @@ func TestSectorsDuringRebuild(t *testing.T) {
 	checkReplicasIdentical(c, home, "data", l)
 }
 
-// TestRebootIsNoFullRebuild reboots a server, with and without a power cut. Its replica must then
+// TestRebootResyncsIncrementally reboots a server, with and without a power cut. Its replica must then
 // receive only the data written in the meantime, not the whole volume: longhorn/longhorn#1940.
-func TestRebootIsNoFullRebuild(t *testing.T) {
+func TestRebootResyncsIncrementally(t *testing.T) {
 	harness.NeedRoot(t)
 	const size, ledger, filled = 256 << 20, 8 << 20, 192 << 20
 	c := harness.Up(t, devcluster.Options{Servers: 3, Netns: true, Disk: 1 << 30})
@@ -235,10 +235,10 @@ func TestRebootIsNoFullRebuild(t *testing.T) {
 	checkReplicasIdentical(c, home, "data", l)
 }
 
-// TestPowerFailsEverywhere cuts the power to all servers at once, which discards unsynced writes,
+// TestClusterWidePowerLoss cuts the power to all servers at once, which discards unsynced writes,
 // including those to file system journals. Whatever the order in which the servers return, all
 // flushed data must be available without operator action: longhorn/longhorn#1035, #8403.
-func TestPowerFailsEverywhere(t *testing.T) {
+func TestClusterWidePowerLoss(t *testing.T) {
 	t.Parallel()
 	harness.NeedRoot(t)
 	c := harness.Up(t, devcluster.Options{Servers: 3, Netns: true, Disk: 1 << 30})
@@ -302,10 +302,10 @@ func startInOrder(t *testing.T, c *harness.Cluster, order []int) {
 	must(t, c.WaitReady(ctx))
 }
 
-// TestSnapshotHoldsAnInstant snapshots a volume under write load. On every server, the snapshot
+// TestSnapshotIsPointInTime snapshots a volume under write load. On every server, the snapshot
 // must match the volume at a single instant during the call, even after later writes, trims and
 // resizes.
-func TestSnapshotHoldsAnInstant(t *testing.T) {
+func TestSnapshotIsPointInTime(t *testing.T) {
 	t.Parallel()
 	c := clusters.Get(t, harness.Loopback)
 	c.Argon(c.S(1), "volume", "create", "data", "--size", "64MiB")

@@ -12,10 +12,10 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// TestDisksOfOneInstant checks that snapshots and checkpoints are consistent across disks. The
+// TestMultiDiskSnapshotConsistency checks that snapshots and checkpoints are consistent across disks. The
 // guest writes each number durably to its first disk and then to its second, so the second disk
 // must hold the same number as the first, or the previous one.
-func TestDisksOfOneInstant(t *testing.T) {
+func TestMultiDiskSnapshotConsistency(t *testing.T) {
 	t.Parallel()
 	enableLiveSave(t)
 	c := harness.Up(t, devcluster.Options{Servers: 2})

@@ -18,9 +18,9 @@ disk.test -test.v -test.run 'Mount|ConnectionLoss|Cut|Trim|Grow'`
 	t.Log(harness.OnDebian(t, script, tests, "mkfs.ext4", "e2fsck", "resize2fs"))
 }
 
-// TestKeepersOnDebian checks that a shim whose volumes are kernel NBD devices can be killed at any
+// TestShimOnDebian checks that a shim whose volumes are kernel NBD devices can be killed at any
 // time, and leaves nothing running or writing.
-func TestKeepersOnDebian(t *testing.T) {
+func TestShimOnDebian(t *testing.T) {
 	t.Parallel()
 	tests := harness.StaticTest(t, "container.test", "./internal/app/container")
 	script := `

@@ -13,10 +13,10 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// TestOldSystem installs a guest whose kernel has no paravirtualization support from a CD onto an
+// TestLegacyGuest installs a guest whose kernel has no paravirtualization support from a CD onto an
 // empty disk. The guest must then support migration, checkpoints, snapshots and failover like any
 // other.
-func TestOldSystem(t *testing.T) {
+func TestLegacyGuest(t *testing.T) {
 	t.Parallel()
 	c := clusters.Get(t, harness.Loopback)
 	s := c.S(1)

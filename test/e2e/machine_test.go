@@ -15,8 +15,8 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// TestMachineLife drives a machine's normal lifecycle through a server that does not run it.
-func TestMachineLife(t *testing.T) {
+// TestMachineLifecycle drives a machine's normal lifecycle through a server that does not run it.
+func TestMachineLifecycle(t *testing.T) {
 	t.Parallel()
 	c := harness.Up(t, devcluster.Options{Servers: 3})
 	home := startCounter(t, c, "2")

@@ -21,10 +21,10 @@ func awaitBridges(c *harness.Cluster, s *devcluster.Server, n int) {
 	})
 }
 
-// TestNetworkNIC adds each server's only NIC to a bridge. The cluster must keep working, and a
+// TestBridgeOnHostNIC adds each server's only NIC to a bridge. The cluster must keep working, and a
 // machine must be reachable in the servers' network. The NIC is restored when the network is
 // removed, and after a server's daemon is killed.
-func TestNetworkNIC(t *testing.T) {
+func TestBridgeOnHostNIC(t *testing.T) {
 	t.Parallel()
 	c := harness.Up(t, devcluster.Options{Servers: 3, Netns: true})
 	s := c.S(1)

@@ -11,9 +11,9 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// TestImportOfHost imports a host's disk as a machine. The host is the local one, and the disk is
+// TestP2VImport imports a host's disk as a machine. The host is the local one, and the disk is
 // the tiny guest's image.
-func TestImportOfHost(t *testing.T) {
+func TestP2VImport(t *testing.T) {
 	t.Parallel()
 	c := harness.Up(t, devcluster.Options{Servers: 2})
 	s := c.S(1)
@@ -37,11 +37,11 @@ func TestImportOfHost(t *testing.T) {
 	awaitCount(c, c.Watch(port, c.Servers()...), 3)
 }
 
-// TestOldHost runs a P2V import of a Debian guest without virtio drivers, which simulates an old
+// TestP2VLegacyHost runs a P2V import of a Debian guest without virtio drivers, which simulates an old
 // host in a separate cluster. The disk is copied twice while PostgreSQL commits, and once more
 // after PostgreSQL has stopped. The resulting machine must keep the MAC address and every confirmed
 // transaction, also after a live migration and a server failure.
-func TestOldHost(t *testing.T) {
+func TestP2VLegacyHost(t *testing.T) {
 	t.Parallel()
 	const mac = "00:25:90:12:34:56"
 	image, key := harness.OldDebianImage(t)

@@ -124,7 +124,7 @@ func serverStops(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 
 // When the only server stops, its guest is shut down gracefully instead of being killed, and the
 // machine starts again with the server.
-func TestOnlyServerStops(t *testing.T) {
+func TestSingleServerShutdown(t *testing.T) {
 	t.Parallel()
 	c := harness.Up(t, devcluster.Options{Servers: 1})
 	home := startCounter(t, c, "1")

@@ -15,7 +15,7 @@ import (
 // Two of three voters are lost, and the third has all written data. The survivor is recovered as
 // the only voter. The others are rejected when they return, until one rejoins with its replica.
 // Finally the catalog is restored from a backup.
-func TestMostVotersAreLost(t *testing.T) {
+func TestQuorumLossRecovery(t *testing.T) {
 	t.Parallel()
 	c := harness.Up(t, devcluster.Options{Servers: 3})
 	left, back, gone := c.S(3), c.S(1), c.S(2)

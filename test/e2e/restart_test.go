@@ -16,7 +16,7 @@ import (
 // Every daemon is restarted in turn while a guest writes, both gracefully, as in an upgrade, and
 // with SIGKILL. The guest keeps its process and uptime, and its console and published port
 // reconnect automatically.
-func TestEveryDaemonRestarts(t *testing.T) {
+func TestRollingDaemonRestart(t *testing.T) {
 	t.Parallel()
 	// A killed daemon must return within the lease, so use a long one for slow hosts.
 	c := harness.Up(t, devcluster.Options{Servers: 3, Settings: &argonv1.Settings{Lease: durationpb.New(30 * time.Second)}})

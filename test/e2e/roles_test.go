@@ -14,7 +14,7 @@ import (
 // A server without the vote role works like any other: machines and apps run there, migrate, fail
 // over and resume from checkpoints. The cluster cannot be changed from it, and no voter denies a
 // request that its work requires.
-func TestServerThatNeverVotes(t *testing.T) {
+func TestNonVotingServer(t *testing.T) {
 	t.Parallel()
 	c := harness.Up(t, devcluster.Options{Servers: 4, Netns: true})
 	s, worker := c.S(1), c.S(4)

@@ -17,24 +17,24 @@ var tier = flag.String("tier", "", "run one tier of tests: quick, ci or long (de
 // quickTier lists the tests that `make test` runs. Together they touch every
 // feature. A test that is in neither list belongs to the ci tier.
 var quickTier = []string{
-	"TestApply",                // apply, secrets
-	"TestBus",                  // messaging, JetStream
-	"TestCloneFromCheckpoint",  // checkpoints, clones
-	"TestConnect",              // volumes over NBD
-	"TestFirewall",             // overlay networks, DNS, firewall, live migration
-	"TestLinksCut",             // fencing, failover, resync
-	"TestMachineLife",          // images, machines, console, resize
-	"TestApp",                  // containers, rolling updates, cluster services
-	"TestServerThatNeverVotes", // joining, roles
-	"TestSnapshots",            // snapshots, export, import
+	"TestApply",               // apply, secrets
+	"TestBus",                 // messaging, JetStream
+	"TestCloneFromCheckpoint", // checkpoints, clones
+	"TestConnect",             // volumes over NBD
+	"TestFirewall",            // overlay networks, DNS, firewall, live migration
+	"TestNetworkPartition",    // fencing, failover, resync
+	"TestMachineLifecycle",    // images, machines, console, resize
+	"TestApp",                 // containers, rolling updates, cluster services
+	"TestNonVotingServer",     // joining, roles
+	"TestSnapshots",           // snapshots, export, import
 }
 
 // longTier lists the tests that only `make test-long` runs.
 var longTier = []string{
 	// Installers and whole operating systems.
-	"TestDebian", "TestDebianInstaller", "TestOldHost", "TestOldSystem", "TestPostgres",
+	"TestDebian", "TestDebianInstaller", "TestP2VLegacyHost", "TestLegacyGuest", "TestPostgres",
 	// Servers nested in an emulated machine.
-	"TestDisksOnDebian", "TestKeepersOnDebian", "TestVersion2Only",
+	"TestDisksOnDebian", "TestShimOnDebian", "TestCgroupV2Only",
 	// Variants of guest hardware, addressing and disk formats. They boot many emulated guests, which CI has no time for.
 	"TestHardwareChanges", "TestIPv6Only", "TestMachineTransfer", "TestUEFI",
 }

@@ -13,7 +13,7 @@ import (
 
 // Daemons built from this commit and the previous one run in one cluster. A machine keeps writing
 // and fails over between them while daemons are upgraded and downgraded.
-func TestOldAndNewDaemons(t *testing.T) {
+func TestMixedVersionCluster(t *testing.T) {
 	t.Parallel()
 	before, now := previousBinary(t), harness.Binary(t)
 	path := filepath.Join(t.TempDir(), "argon")

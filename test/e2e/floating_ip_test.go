@@ -13,12 +13,12 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-var addressMoves = flag.Int("address-moves", 3, "number of migrations in TestFollowingAddress")
+var addressMoves = flag.Int("address-moves", 3, "number of migrations in TestFloatingIP")
 
-// TestFollowingAddress assigns a floating IP to a machine. An external client keeps one connection
+// TestFloatingIP assigns a floating IP to a machine. An external client keeps one connection
 // open across migrations, and reaches the machine again after a server failure. Throughout, no two
 // servers may answer for the address.
-func TestFollowingAddress(t *testing.T) {
+func TestFloatingIP(t *testing.T) {
 	t.Parallel()
 	site := netip.MustParseAddr("10.91.0.50")
 	c := clusters.Get(t, harness.Namespaces)

@@ -9,8 +9,8 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// TestLinksCut injects network partitions around a machine's server.
-func TestLinksCut(t *testing.T) {
+// TestNetworkPartition injects network partitions around a machine's server.
+func TestNetworkPartition(t *testing.T) {
 	t.Parallel()
 	harness.NeedRoot(t)
 	runScenarios(t, devcluster.Options{Servers: 3, Netns: true}, "2",
