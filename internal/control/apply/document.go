@@ -86,7 +86,11 @@ func blank(part []byte) bool {
 }
 
 func readOne(text []byte, sizes Sizes) (*Document, error) {
-	data, err := yaml.YAMLToJSONStrict(text)
+	var data []byte
+	err := checkAliases(text)
+	if err == nil {
+		data, err = yaml.YAMLToJSONStrict(text)
+	}
 	if err != nil {
 		return nil, errors.New(strings.Join(strings.Fields(strings.TrimPrefix(err.Error(), "yaml: ")), " "))
 	}
