@@ -87,7 +87,7 @@ func (c Collector) addServer(ctx context.Context, b *Bundle, stream ops.Sender[r
 		if file == "" {
 			return nil
 		}
-		return b.Add(archivePath(server, file), data)
+		return b.Add(archivePath(server, file, req.GetRecords()), data)
 	}
 	for m, err := range c.diagnostics(ctx, req) {
 		if err != nil {
@@ -101,7 +101,7 @@ func (c Collector) addServer(ctx context.Context, b *Bundle, stream ops.Sender[r
 		}
 		data = append(data, m.GetData()...)
 		if m.GetProblem() != "" {
-			if err := stream.Send(&response{Missing: b.AddMissing(archivePath(server, file), m.GetProblem())}); err != nil {
+			if err := stream.Send(&response{Missing: b.AddMissing(archivePath(server, file, req.GetRecords()), m.GetProblem())}); err != nil {
 				return err
 			}
 		}
@@ -141,10 +141,12 @@ func (c Collector) diagnostics(ctx context.Context, req *argonv1.DiagnoseRequest
 }
 
 // archivePath returns the path of a server's file in the archive. The records belong to the
-// cluster. The file name is untrusted and cannot escape the directory.
-func archivePath(server, file string) string {
+// cluster, and are accepted only from the server that was asked for them. The file name is
+// untrusted and cannot escape the directory.
+func archivePath(server, file string, records bool) string {
+	file = strings.ReplaceAll(file, "\x00", "?") // tar cannot encode NUL
 	file = strings.TrimPrefix(path.Clean("/"+file), "/")
-	if strings.HasPrefix(file, "records/") {
+	if records && strings.HasPrefix(file, "records/") {
 		return file
 	}
 	return path.Join("servers", server, file)
