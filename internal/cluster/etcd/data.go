@@ -29,8 +29,8 @@ const dataLockTimeout = 5 * time.Second
 
 // ReaddressMembers rewrites the members' peer URLs in the data of a stopped etcd. urls is keyed by
 // server ID. etcd itself changes peer URLs only with quorum, which is impossible while the members
-// cannot find each other (docs/decisions/). The change affects only this member, and leaves the
-// membership and the committed data unchanged.
+// cannot find each other (docs/decisions/0024). The change affects only this member, and leaves
+// the membership and the committed data unchanged.
 func ReaddressMembers(data string, urls map[string]string) error {
 	path := datadir.ToBackendFileName(data)
 	if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) {

@@ -21,8 +21,8 @@ import (
 )
 
 // This file manages the app etcd, a second etcd that stores app data so that no app can fill or
-// overload the catalog (docs/decisions/). It is bootstrapped on first use. Its membership follows
-// the catalog's voters by the same rules, and changes only while those are stable.
+// overload the catalog (docs/decisions/0044). It is bootstrapped on first use. Its membership
+// follows the catalog's voters by the same rules, and changes only while those are stable.
 
 const (
 	// appEtcdPollInterval is the time between checks of whether the app etcd has started.
