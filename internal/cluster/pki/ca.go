@@ -307,8 +307,8 @@ func parseKey(b []byte) (crypto.Signer, error) {
 
 // SamePublicKey reports whether two public keys are equal.
 func SamePublicKey(a, b any) bool {
-	k, ok := a.(interface{ Reconcile(crypto.PublicKey) bool })
-	return ok && k.Reconcile(b)
+	k, ok := a.(interface{ Equal(crypto.PublicKey) bool })
+	return ok && k.Equal(b)
 }
 
 // CAIDs returns the IDs of the given CA certificates.
