@@ -97,10 +97,37 @@ func TestGetAndDiff(t *testing.T) {
 	a.expect("{kind: volume, name: data, bogus: 1}", "diff -f -", 2, "bogus")
 }
 
+func TestListResourcesByPages(t *testing.T) {
+	t.Parallel()
+	a := newApplyTester(t)
+	a.must(a.applyTwice("{kind: volume, name: more, sizeBytes: 8MiB}"))
+	list := func(size uint32) (names []string, pages int) {
+		counted := func(ctx context.Context, req *connect.Request[argonv1.ListResourcesRequest]) (*connect.Response[argonv1.ListResourcesResponse], error) {
+			pages++
+			return a.client.Resources.ListResources(ctx, req)
+		}
+		for r, err := range client.All(t.Context(), counted, &argonv1.ListResourcesRequest{PageSize: size}, (*argonv1.ListResourcesResponse).GetResources) {
+			a.must(err)
+			names = append(names, r.GetKind()+" "+r.GetName())
+		}
+		return names, pages
+	}
+	want, pages := list(1000)
+	if len(want) < 3 || pages != 1 {
+		t.Fatalf("got %v in %d pages, want at least 3 resources in one page", want, pages)
+	}
+	if got, pages := list(1); !slices.Equal(got, want) || pages != len(want) {
+		t.Errorf("got %v in %d pages, want %v with one page each", got, pages, want)
+	}
+	if _, err := client.Call(t.Context(), a.client.Resources.ListResources, &argonv1.ListResourcesRequest{PageToken: "%"}); connect.CodeOf(err) != connect.CodeInvalidArgument {
+		t.Errorf("invalid page token: got %v, want invalid_argument", err)
+	}
+}
+
 func TestWatchResources(t *testing.T) {
 	t.Parallel()
 	a := newApplyTester(t)
-	stream, err := a.client.Resources.WatchResources(t.Context(), connect.NewRequest(&argonv1.WatchResourcesRequest{Query: &argonv1.ListResourcesRequest{Kind: "volume"}}))
+	stream, err := a.client.Resources.WatchResources(t.Context(), connect.NewRequest(&argonv1.WatchResourcesRequest{Query: &argonv1.ListResourcesRequest{Kind: "volume", PageSize: 1}})) // a watch ignores the page size
 	a.must(err)
 	defer stream.Close()
 	for want := 1; want <= 2; want++ {

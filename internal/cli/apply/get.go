@@ -16,6 +16,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/completion"
 	"github.com/argon-cluster/argon/internal/cli/output"
+	"github.com/argon-cluster/argon/internal/cli/query"
 	"github.com/argon-cluster/argon/internal/cli/session"
 	"github.com/argon-cluster/argon/internal/cli/watch"
 	"github.com/argon-cluster/argon/internal/control/apply"
@@ -69,11 +70,11 @@ variables and command lines are.`,
 				Advance: func(*argonv1.WatchResourcesResponse) bool { return true },
 			}.Run(ctx)
 		}
-		res, err := client.Call(ctx, c.Resources.ListResources, req)
+		list, err := query.Collect(client.All(ctx, c.Resources.ListResources, req, (*argonv1.ListResourcesResponse).GetResources))
 		if err != nil {
 			return err
 		}
-		return printResources(sess.Out, *format, res.GetResources())
+		return printResources(sess.Out, *format, list)
 	})
 	return cmd
 }

@@ -3,6 +3,7 @@ package apply
 import (
 	"context"
 	"fmt"
+	"iter"
 	"slices"
 	"strings"
 
@@ -18,7 +19,7 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
-// ListResources exports resources as documents.
+// ListResources exports one page of resources as documents.
 func (c Service) ListResources(ctx context.Context, req *argonv1.ListResourcesRequest) (*argonv1.ListResourcesResponse, error) {
 	switch {
 	case req.GetKind() == "" && req.GetName() != "":
@@ -33,33 +34,57 @@ func (c Service) ListResources(ctx context.Context, req *argonv1.ListResourcesRe
 	if req.GetName() != "" && now.resources[req.GetKind()+" "+req.GetName()] == nil {
 		return nil, ops.NotFound(req.GetKind(), req.GetName())
 	}
-	res := &argonv1.ListResourcesResponse{}
-	for _, k := range kinds {
-		if req.GetKind() != "" && req.GetKind() != k.name {
-			continue
+	page, next, err := ops.Page(req, now.listEntries, func(e listEntry) bool {
+		if req.GetKind() != "" && req.GetKind() != e.kind.name {
+			return false
 		}
-		for _, name := range now.namesOf(k.name) {
-			labels := labelsOf(now.resources[k.name+" "+name])
-			listed := name == req.GetName() || req.GetName() == "" && (k.name != "volume" || !now.partOfMachine(name))
-			if !listed || !ops.HasLabels(labels, req.GetSelector()) {
-				continue
-			}
-			document, err := now.export(k, name)
-			if err != nil {
-				return nil, err
-			}
-			res.Resources = append(res.Resources, &argonv1.Resource{Kind: k.name, Name: name, Labels: labels, Document: document})
+		listed := e.name == req.GetName() || req.GetName() == "" && (e.kind.name != "volume" || !now.partOfMachine(e.name))
+		return listed && ops.HasLabels(e.labels, req.GetSelector())
+	})
+	if err != nil {
+		return nil, err
+	}
+	res := &argonv1.ListResourcesResponse{NextPageToken: next}
+	for _, e := range page {
+		document, err := now.export(e.kind, e.name)
+		if err != nil {
+			return nil, err
 		}
+		res.Resources = append(res.Resources, &argonv1.Resource{Kind: e.kind.name, Name: e.name, Labels: e.labels, Document: document})
 	}
 	return res, nil
 }
 
-// WatchResources sends the result of ListResources whenever it changes.
+// WatchResources sends the unpaginated result of ListResources whenever it changes.
 func (c Service) WatchResources(ctx context.Context, req *argonv1.WatchResourcesRequest, stream ops.Sender[argonv1.WatchResourcesResponse]) error {
+	query := &argonv1.ListResourcesRequest{}
+	proto.Merge(query, req.GetQuery())
+	query.PageSize, query.PageToken = 0, ""
 	return ops.Watch(ctx, c.Parts, func(*catalog.State) (*argonv1.WatchResourcesResponse, error) {
-		list, err := c.ListResources(ctx, req.GetQuery())
+		list, err := c.ListResources(ctx, query)
 		return &argonv1.WatchResourcesResponse{Resources: list.GetResources()}, err
 	}, stream.Send)
+}
+
+// listEntry is a resource that has not been exported yet.
+type listEntry struct {
+	kind   kind
+	name   string
+	labels map[string]string
+}
+
+// listEntries is a source for [ops.Page]. It yields all resources, ordered by kind in dependency
+// order and then by name.
+func (p *State) listEntries(string) iter.Seq2[string, listEntry] {
+	return func(yield func(string, listEntry) bool) {
+		for i, k := range kinds {
+			for _, name := range p.namesOf(k.name) {
+				if !yield(fmt.Sprintf("%02d/%s", i, name), listEntry{k, name, labelsOf(p.resources[k.name+" "+name])}) {
+					return
+				}
+			}
+		}
+	}
 }
 
 // namesOf returns the sorted names of the resources of a kind.
