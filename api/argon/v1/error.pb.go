@@ -44,7 +44,8 @@ const (
 	// Create an app or a machine from an app image.
 	RemedyAction_REMEDY_ACTION_RUN_APP_IMAGE RemedyAction = 7
 	// Change the object's settings. The argument, if any, names the setting:
-	// "replicas" or "roles".
+	// "replicas" of a volume, "roles" or "labels" of a server, or "cpu" or "max-unpacked-image" of
+	// the cluster.
 	RemedyAction_REMEDY_ACTION_UPDATE RemedyAction = 8
 	// Remove the object. For a snapshot, the argument is the volume.
 	RemedyAction_REMEDY_ACTION_REMOVE RemedyAction = 9
@@ -96,6 +97,16 @@ const (
 	RemedyAction_REMEDY_ACTION_JOIN RemedyAction = 32
 	// Recover the cluster after the permanent loss of its quorum.
 	RemedyAction_REMEDY_ACTION_RECOVER RemedyAction = 33
+	// Restore a lost cluster from a catalog backup.
+	RemedyAction_REMEDY_ACTION_RESTORE RemedyAction = 34
+	// Allow servers to mount the volume's file system.
+	RemedyAction_REMEDY_ACTION_TRUST RemedyAction = 35
+	// Add a destination to the import allow list. The argument, if any, is its host and port.
+	RemedyAction_REMEDY_ACTION_ALLOW_IMPORT RemedyAction = 36
+	// Import the file as a machine with all of its disks.
+	RemedyAction_REMEDY_ACTION_IMPORT_MACHINE RemedyAction = 37
+	// Declare a stale replica of the volume in sync, which can lose data.
+	RemedyAction_REMEDY_ACTION_PROMOTE RemedyAction = 38
 )
 
 // Enum value maps for RemedyAction.
@@ -135,6 +146,11 @@ var (
 		31: "REMEDY_ACTION_MEET",
 		32: "REMEDY_ACTION_JOIN",
 		33: "REMEDY_ACTION_RECOVER",
+		34: "REMEDY_ACTION_RESTORE",
+		35: "REMEDY_ACTION_TRUST",
+		36: "REMEDY_ACTION_ALLOW_IMPORT",
+		37: "REMEDY_ACTION_IMPORT_MACHINE",
+		38: "REMEDY_ACTION_PROMOTE",
 	}
 	RemedyAction_value = map[string]int32{
 		"REMEDY_ACTION_UNSPECIFIED":            0,
@@ -171,6 +187,11 @@ var (
 		"REMEDY_ACTION_MEET":                   31,
 		"REMEDY_ACTION_JOIN":                   32,
 		"REMEDY_ACTION_RECOVER":                33,
+		"REMEDY_ACTION_RESTORE":                34,
+		"REMEDY_ACTION_TRUST":                  35,
+		"REMEDY_ACTION_ALLOW_IMPORT":           36,
+		"REMEDY_ACTION_IMPORT_MACHINE":         37,
+		"REMEDY_ACTION_PROMOTE":                38,
 	}
 )
 
@@ -547,7 +568,7 @@ const file_argon_v1_error_proto_rawDesc = "" +
 	"\x06action\x18\x01 \x01(\x0e2\x16.argon.v1.RemedyActionR\x06action\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04name\x18\x03 \x01(\tR\x04name\x12\x1a\n" +
-	"\bargument\x18\x04 \x01(\tR\bargument*\x86\b\n" +
+	"\bargument\x18\x04 \x01(\tR\bargument*\x97\t\n" +
 	"\fRemedyAction\x12\x1d\n" +
 	"\x19REMEDY_ACTION_UNSPECIFIED\x10\x00\x12\x16\n" +
 	"\x12REMEDY_ACTION_LIST\x10\x01\x12 \n" +
@@ -583,7 +604,12 @@ const file_argon_v1_error_proto_rawDesc = "" +
 	"\x16REMEDY_ACTION_EVACUATE\x10\x1e\x12\x16\n" +
 	"\x12REMEDY_ACTION_MEET\x10\x1f\x12\x16\n" +
 	"\x12REMEDY_ACTION_JOIN\x10 \x12\x19\n" +
-	"\x15REMEDY_ACTION_RECOVER\x10!*\xa8\x06\n" +
+	"\x15REMEDY_ACTION_RECOVER\x10!\x12\x19\n" +
+	"\x15REMEDY_ACTION_RESTORE\x10\"\x12\x17\n" +
+	"\x13REMEDY_ACTION_TRUST\x10#\x12\x1e\n" +
+	"\x1aREMEDY_ACTION_ALLOW_IMPORT\x10$\x12 \n" +
+	"\x1cREMEDY_ACTION_IMPORT_MACHINE\x10%\x12\x19\n" +
+	"\x15REMEDY_ACTION_PROMOTE\x10&*\xa8\x06\n" +
 	"\vErrorReason\x12\x1c\n" +
 	"\x18ERROR_REASON_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14ERROR_REASON_INVALID\x10\x01\x12\x1f\n" +

@@ -46,6 +46,11 @@ var adviceByAction = map[argonv1.RemedyAction]advice{
 	argonv1.RemedyAction_REMEDY_ACTION_MEET:                   {"if the server already runs at the new address, use", "server meet {arg}"},
 	argonv1.RemedyAction_REMEDY_ACTION_JOIN:                   {"join an existing cluster with", "join ADDRESS TOKEN"},
 	argonv1.RemedyAction_REMEDY_ACTION_RECOVER:                {"if the voters are permanently lost, see", "help cluster recover"},
+	argonv1.RemedyAction_REMEDY_ACTION_RESTORE:                {"if that cluster is lost, see", "help cluster restore"},
+	argonv1.RemedyAction_REMEDY_ACTION_TRUST:                  {"let servers mount the volume with", "volume trust {name}"},
+	argonv1.RemedyAction_REMEDY_ACTION_ALLOW_IMPORT:           {"if you trust the destination, allow it with", "cluster set --add-import-allow {arg}"},
+	argonv1.RemedyAction_REMEDY_ACTION_IMPORT_MACHINE:         {"import all disks with", "machine import FILE"},
+	argonv1.RemedyAction_REMEDY_ACTION_PROMOTE:                {"if no replica can come back, see", "help volume promote"},
 }
 
 // adviceKey selects a template by action and by either the kind or the argument.
@@ -56,17 +61,21 @@ type adviceKey struct {
 
 // adviceExceptions has the templates of the commands that do not follow their action's default.
 var adviceExceptions = map[adviceKey]advice{
-	{action: argonv1.RemedyAction_REMEDY_ACTION_LIST_SNAPSHOTS, kind: "machine"}: {"see", "snapshot ls --machine {name}"},
-	{action: argonv1.RemedyAction_REMEDY_ACTION_SHOW, kind: "cluster"}:           {"see", "status"},
-	{action: argonv1.RemedyAction_REMEDY_ACTION_CREATE, kind: "cluster"}:         {"create a cluster with", "init"},
-	{action: argonv1.RemedyAction_REMEDY_ACTION_CREATE, kind: "secret"}:          {"create the secret with", "secret set {name}"},
-	{action: argonv1.RemedyAction_REMEDY_ACTION_CREATE, kind: "token"}:           {"create a token on that server with", "token create"},
-	{action: argonv1.RemedyAction_REMEDY_ACTION_CREATE, kind: "client"}:          {"create a certificate on a server with", "client create {name} DIR"},
-	{action: argonv1.RemedyAction_REMEDY_ACTION_CREATE, kind: "machine"}:         {"use", "machine create {name}"},
-	{action: argonv1.RemedyAction_REMEDY_ACTION_REMOVE, kind: "snapshot"}:        {"remove the snapshot with", "snapshot rm {arg} {name}"},
-	{action: argonv1.RemedyAction_REMEDY_ACTION_UPDATE, argument: "replicas"}:    {"use", "volume set {name} --replicas N"},
-	{action: argonv1.RemedyAction_REMEDY_ACTION_UPDATE, argument: "roles"}:       {"use", "server set {name} --roles ROLES"},
-	{action: argonv1.RemedyAction_REMEDY_ACTION_CREATE, argument: "range"}:       {"create a network with an address range with", "network create {name} --range RANGE"},
+	{action: argonv1.RemedyAction_REMEDY_ACTION_LIST_SNAPSHOTS, kind: "machine"}:        {"see", "snapshot ls --machine {name}"},
+	{action: argonv1.RemedyAction_REMEDY_ACTION_SHOW, kind: "cluster"}:                  {"see", "status"},
+	{action: argonv1.RemedyAction_REMEDY_ACTION_CREATE, kind: "cluster"}:                {"create a cluster with", "init"},
+	{action: argonv1.RemedyAction_REMEDY_ACTION_CREATE, kind: "secret"}:                 {"create the secret with", "secret set {name}"},
+	{action: argonv1.RemedyAction_REMEDY_ACTION_CREATE, kind: "token"}:                  {"create a token on that server with", "token create"},
+	{action: argonv1.RemedyAction_REMEDY_ACTION_CREATE, kind: "client"}:                 {"create a certificate on a server with", "client create {name} DIR"},
+	{action: argonv1.RemedyAction_REMEDY_ACTION_CREATE, kind: "machine"}:                {"use", "machine create {name}"},
+	{action: argonv1.RemedyAction_REMEDY_ACTION_REMOVE, kind: "snapshot"}:               {"remove the snapshot with", "snapshot rm {arg} {name}"},
+	{action: argonv1.RemedyAction_REMEDY_ACTION_UPDATE, argument: "replicas"}:           {"use", "volume set {name} --replicas N"},
+	{action: argonv1.RemedyAction_REMEDY_ACTION_UPDATE, argument: "roles"}:              {"use", "server set {name} --roles ROLES"},
+	{action: argonv1.RemedyAction_REMEDY_ACTION_CREATE, argument: "range"}:              {"create a network with an address range with", "network create {name} --range RANGE"},
+	{action: argonv1.RemedyAction_REMEDY_ACTION_UPDATE, argument: "labels"}:             {"set the labels after joining with", "server set {name} --label KEY=VALUE"},
+	{action: argonv1.RemedyAction_REMEDY_ACTION_UPDATE, argument: "cpu"}:                {"change the CPU level with", "cluster set --cpu LEVEL"},
+	{action: argonv1.RemedyAction_REMEDY_ACTION_UPDATE, argument: "max-unpacked-image"}: {"raise the limit with", "cluster set --max-unpacked-image SIZE"},
+	{action: argonv1.RemedyAction_REMEDY_ACTION_LIST, kind: "profile"}:                  {"see", "machine profile ls"},
 }
 
 // describeRemedies returns the text to append to an error message, or "" if this version knows
@@ -102,6 +111,9 @@ func RenderRemedy(r *argonv1.Remedy) (lead, line string) {
 		noun = "firewall"
 	case "snapshot":
 		argument = "VOLUME"
+	}
+	if r.GetAction() == argonv1.RemedyAction_REMEDY_ACTION_ALLOW_IMPORT {
+		argument = "HOST:PORT"
 	}
 	fill := strings.NewReplacer("{kind}", r.GetKind(), "{noun}", noun, "{name}", cmp.Or(r.GetName(), "NAME"), "{arg}", cmp.Or(r.GetArgument(), argument))
 	return fill.Replace(a.lead), "argon " + fill.Replace(a.command)

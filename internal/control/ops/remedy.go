@@ -44,6 +44,11 @@ const (
 	ActionMeet                 = argonv1.RemedyAction_REMEDY_ACTION_MEET
 	ActionJoin                 = argonv1.RemedyAction_REMEDY_ACTION_JOIN
 	ActionRecover              = argonv1.RemedyAction_REMEDY_ACTION_RECOVER
+	ActionRestore              = argonv1.RemedyAction_REMEDY_ACTION_RESTORE
+	ActionTrust                = argonv1.RemedyAction_REMEDY_ACTION_TRUST
+	ActionAllowImport          = argonv1.RemedyAction_REMEDY_ACTION_ALLOW_IMPORT
+	ActionImportMachine        = argonv1.RemedyAction_REMEDY_ACTION_IMPORT_MACHINE
+	ActionPromote              = argonv1.RemedyAction_REMEDY_ACTION_PROMOTE
 )
 
 // Remedy returns a suggestion to apply action to an object. The name is empty if the action needs
