@@ -469,11 +469,11 @@ func TestVolumes(t *testing.T) {
 	_, err = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: 10 * ops.MiB})
 	wantError(t, err, connect.CodeAlreadyExists, "data")
 	_, err = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "x", SizeBytes: 10 * ops.MiB, Replicas: 4})
-	wantError(t, err, connect.CodeInvalidArgument, "replicas")
+	wantError(t, err, connect.CodeInvalidArgument, "invalid replica count 4")
 	_, err = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "x", Image: "none"})
 	wantError(t, err, connect.CodeNotFound, "none")
 	thin, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "thin", SizeBytes: 1 << 40})
-	if err != nil || len(thin.GetWarnings()) != 1 || !strings.Contains(thin.GetWarnings()[0], "may grow to 1.0 TiB") {
+	if err != nil || len(thin.GetWarnings()) != 1 || !strings.Contains(thin.GetWarnings()[0], "can grow to 1.0 TiB") {
 		t.Errorf("volume larger than the disks: %v, %v", thin, err)
 	}
 	_, err = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "large", SizeBytes: 17 << 40})
@@ -542,7 +542,7 @@ func TestPromote(t *testing.T) {
 	}
 	fake.facts.Complete = false
 	_, err = call(t, w.volumes.PromoteReplica, &argonv1.PromoteReplicaRequest{Volume: "data", Server: "a", AcceptLoss: true})
-	wantError(t, err, connect.CodeFailedPrecondition, "not whole")
+	wantError(t, err, connect.CodeFailedPrecondition, "is incomplete")
 	fake.err = errors.New("connection refused")
 	_, err = call(t, w.volumes.PromoteReplica, &argonv1.PromoteReplicaRequest{Volume: "data", Server: "a", AcceptLoss: true})
 	wantError(t, err, connect.CodeUnavailable, "connection refused")

@@ -43,7 +43,7 @@ func TestInvalidBus(t *testing.T) {
 		"bus b: a bus has exactly one volume": func(s *argonv1.AppSpec) {
 			s.Volumes = []*argonv1.AppVolume{{Local: true}}
 		},
-		`share name "A b"`: func(s *argonv1.AppSpec) {
+		`messaging group name "A b"`: func(s *argonv1.AppSpec) {
 			s.Template.Container = &argonv1.Container{ImageId: "app", MessagingGroup: "A b"}
 		},
 	} {

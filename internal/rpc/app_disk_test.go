@@ -21,8 +21,8 @@ func TestAppDisk(t *testing.T) {
 		}))
 	}
 	for says, spec := range map[string]*argonv1.MachineSpec{
-		"both need 128 MiB": {MemoryBytes: 64 * ops.MiB},
-		"BIOS only":         {Firmware: argonv1.Firmware_FIRMWARE_UEFI},
+		"the app and its kernel need at least 128 MiB": {MemoryBytes: 64 * ops.MiB},
+		"boots only with BIOS":                         {Firmware: argonv1.Firmware_FIRMWARE_UEFI},
 	} {
 		_, err := call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "web", Image: "app-disk", Spec: spec})
 		wantError(t, err, connect.CodeInvalidArgument, says)
@@ -33,7 +33,7 @@ func TestAppDisk(t *testing.T) {
 	}{
 		"image://nothing": {connect.CodeNotFound, "nothing"},
 		"image://debian":  {connect.CodeFailedPrecondition, "not an app image"},
-		"image://app":     {connect.CodeFailedPrecondition, "no server that has"},
+		"image://app":     {connect.CodeFailedPrecondition, "no live server has a copy"},
 	} {
 		_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "new", Format: string(image.AppDisk), Url: url}, nil)
 		wantError(t, err, want.code, want.says)

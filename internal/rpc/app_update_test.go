@@ -151,7 +151,7 @@ func TestOnlineResizeResult(t *testing.T) {
 			return nil
 		})
 		w.must(err)
-		if err := <-result; (err == nil) != (failure == "") || err != nil && !strings.Contains(err.Error(), "online resize in program db failed: "+failure) {
+		if err := <-result; (err == nil) != (failure == "") || err != nil && !strings.Contains(err.Error(), "online resize in app db failed: "+failure) {
 			t.Errorf("ResizeVolume = %v, want the failure %q", err, failure)
 		}
 	}

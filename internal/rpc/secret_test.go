@@ -131,11 +131,11 @@ func TestInvalidSecretRefs(t *testing.T) {
 		want string
 	}{
 		{[]*argonv1.SecretRef{{Name: "none"}}, connect.CodeNotFound, `secret "none" does not exist [CREATE secret none]`},
-		{[]*argonv1.SecretRef{{Name: "key", Variable: "A", Path: "/a"}}, connect.CodeInvalidArgument, "give one"},
-		{[]*argonv1.SecretRef{{Name: "key", Variable: "A=B"}}, connect.CodeInvalidArgument, "no name of a variable"},
-		{[]*argonv1.SecretRef{{Name: "key", Variable: "MODE"}}, connect.CodeInvalidArgument, "MODE is given twice"},
-		{[]*argonv1.SecretRef{{Name: "key", Path: "etc/key"}}, connect.CodeInvalidArgument, "no path of a file"},
-		{[]*argonv1.SecretRef{{Name: "key"}, {Name: "key", Path: "/run/secrets/./key"}}, connect.CodeInvalidArgument, "/run/secrets/key is given twice"},
+		{[]*argonv1.SecretRef{{Name: "key", Variable: "A", Path: "/a"}}, connect.CodeInvalidArgument, "mutually exclusive"},
+		{[]*argonv1.SecretRef{{Name: "key", Variable: "A=B"}}, connect.CodeInvalidArgument, "invalid variable name"},
+		{[]*argonv1.SecretRef{{Name: "key", Variable: "MODE"}}, connect.CodeInvalidArgument, "MODE is already in use"},
+		{[]*argonv1.SecretRef{{Name: "key", Path: "etc/key"}}, connect.CodeInvalidArgument, "not an absolute file path"},
+		{[]*argonv1.SecretRef{{Name: "key"}, {Name: "key", Path: "/run/secrets/./key"}}, connect.CodeInvalidArgument, "/run/secrets/key is already in use"},
 	} {
 		_, err := call(t, w.apps.CreateApp, &argonv1.CreateAppRequest{Name: "app", Spec: specWithSecrets(tt.uses...)})
 		wantError(t, err, tt.code, tt.want)

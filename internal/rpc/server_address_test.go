@@ -25,7 +25,7 @@ func TestSetServer(t *testing.T) {
 	}{
 		{"a", "192.0.2.7", 0, ""},
 		{"a", "192.0.2.1", connect.CodeFailedPrecondition, "server a: not an address of this host"},
-		{"a", "", connect.CodeInvalidArgument, "give an address"},
+		{"a", "", connect.CodeInvalidArgument, "specify exactly one of address"},
 		{"b", "192.0.2.7", 0, ""},
 		{"b", "192.0.2.1", connect.CodeFailedPrecondition, "server b: not an address of this host"},
 		{"l", "192.0.2.7", connect.CodeFailedPrecondition, "start it with --address 192.0.2.7"},
@@ -41,7 +41,7 @@ func TestSetServer(t *testing.T) {
 	}{
 		{"b", "", "none", 0, ""},
 		{"b", "", "192.0.2.7", connect.CodeFailedPrecondition, "server b: it is not on another link"},
-		{"b", "192.0.2.7", "none", connect.CodeInvalidArgument, "one at a time"},
+		{"b", "192.0.2.7", "none", connect.CodeInvalidArgument, "specify exactly one of address"},
 		{"l", "", "none", connect.CodeFailedPrecondition, "start it first"},
 	} {
 		_, err := w.servers.SetServer(t.Context(), connect.NewRequest(&argonv1.SetServerRequest{Name: c.name, Address: c.address, DataAddress: c.data}))

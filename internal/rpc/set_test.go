@@ -42,17 +42,17 @@ func TestSetMachineFields(t *testing.T) {
 	refused(&argonv1.SetMachineRequest{Publish: onePort(8080, 81)}, connect.CodeInvalidArgument, "published twice")
 	refused(&argonv1.SetMachineRequest{Unpublish: []uint32{81}}, connect.CodeFailedPrecondition, "is not published")
 	refused(&argonv1.SetMachineRequest{Attach: []string{"data"}}, connect.CodeFailedPrecondition, "[DETACH_VOLUME machine other data]")
-	refused(&argonv1.SetMachineRequest{Attach: []string{"root"}}, connect.CodeInvalidArgument, "a disk of it already")
-	refused(&argonv1.SetMachineRequest{Detach: []string{"root"}}, connect.CodeFailedPrecondition, "no disk left")
+	refused(&argonv1.SetMachineRequest{Attach: []string{"root"}}, connect.CodeInvalidArgument, "is already attached")
+	refused(&argonv1.SetMachineRequest{Detach: []string{"root"}}, connect.CodeFailedPrecondition, "cannot detach the last disk")
 	refused(&argonv1.SetMachineRequest{Detach: []string{"nope"}}, connect.CodeFailedPrecondition, "is not attached")
-	refused(&argonv1.SetMachineRequest{Boot: "data"}, connect.CodeFailedPrecondition, "is no disk of it")
+	refused(&argonv1.SetMachineRequest{Boot: "data"}, connect.CodeFailedPrecondition, "is not attached")
 	refused(&argonv1.SetMachineRequest{UpdateMask: &fieldmaskpb.FieldMask{Paths: []string{"networks"}}}, connect.CodeInvalidArgument, "network interfaces")
 	refused(&argonv1.SetMachineRequest{Spec: &argonv1.MachineSpec{Firmware: 9}}, connect.CodeInvalidArgument, "bios or uefi")
 	for _, mask := range []*fieldmaskpb.FieldMask{nil, {Paths: []string{"cloud_init.user_data"}}} {
 		refused(&argonv1.SetMachineRequest{Spec: &argonv1.MachineSpec{CloudInit: &argonv1.CloudInit{UserData: []byte("x")}}, UpdateMask: mask}, connect.CodeInvalidArgument, "use SetCloudInit")
 	}
 	refused(&argonv1.SetMachineRequest{Spec: &argonv1.MachineSpec{StopTimeout: &durationpb.Duration{Seconds: 11, Nanos: -5}}}, connect.CodeInvalidArgument, "whole seconds")
-	refused(&argonv1.SetMachineRequest{NewName: "other"}, connect.CodeAlreadyExists, "exists already")
+	refused(&argonv1.SetMachineRequest{NewName: "other"}, connect.CodeAlreadyExists, "already exists")
 	refused(&argonv1.SetMachineRequest{NewName: "No!"}, connect.CodeInvalidArgument, "name")
 	refused(&argonv1.SetMachineRequest{Labels: map[string]string{"a=b": "c"}}, connect.CodeInvalidArgument, "KEY=VALUE")
 
@@ -77,7 +77,7 @@ func TestSetMachineFields(t *testing.T) {
 		t.Errorf("machine = %v", v)
 	}
 	_, err = set(&argonv1.SetMachineRequest{Name: "other", Detach: []string{"web-firmware"}})
-	if err == nil || !strings.Contains(err.Error(), "goes with it") {
+	if err == nil || !strings.Contains(err.Error(), "holds the machine's firmware state") {
 		t.Errorf("detaching the firmware volume: %v", err)
 	}
 	// The old name is available again.
@@ -148,7 +148,7 @@ func TestSetDevicesOfARunningMachine(t *testing.T) {
 	}
 	change(func(m *argonv1.Machine) { m.Assignment.Migration = &argonv1.Migration{Id: "x", ToServerId: "B"} })
 	_, err = set(&argonv1.SetMachineRequest{Detach: []string{"more"}})
-	wantError(t, err, connect.CodeFailedPrecondition, "on its way")
+	wantError(t, err, connect.CodeFailedPrecondition, "being migrated or restarted")
 	change(func(m *argonv1.Machine) { m.Assignment.Migration, m.Spec.Networks = nil, nil })
 	_, err = set(&argonv1.SetMachineRequest{Spec: &argonv1.MachineSpec{Networks: networkops.BlankInterfaces(2)}})
 	wantError(t, err, connect.CodeFailedPrecondition, "[STOP machine web]")

@@ -93,7 +93,7 @@ func TestClones(t *testing.T) {
 		"VOLUME/SNAPSHOT":        {connect.CodeInvalidArgument, func(r *argonv1.CreateVolumeRequest) { r.Name, r.SnapshotVolume = "x", "" }},
 		"an image or a snapshot": {connect.CodeInvalidArgument, func(r *argonv1.CreateVolumeRequest) { r.Name, r.Image = "x", "debian" }},
 		`no snapshot "friday"`:   {connect.CodeNotFound, func(r *argonv1.CreateVolumeRequest) { r.Name, r.Snapshot = "x", "friday" }},
-		"less than snapshot":     {connect.CodeInvalidArgument, func(r *argonv1.CreateVolumeRequest) { r.Name, r.SizeBytes = "x", ops.MiB }},
+		"too small for snapshot": {connect.CodeInvalidArgument, func(r *argonv1.CreateVolumeRequest) { r.Name, r.SizeBytes = "x", ops.MiB }},
 	} {
 		_, err := create(c.change)
 		wantError(t, err, c.code, substr)
@@ -145,7 +145,7 @@ func TestMachineSnapshot(t *testing.T) {
 		t.Fatalf("got %v", s)
 	}
 	_, err = call(t, w.snaps.CreateSnapshot, &argonv1.CreateSnapshotRequest{Machine: "web", Name: "taken-alone"})
-	wantError(t, err, connect.CodeAlreadyExists, "data has a snapshot taken-alone")
+	wantError(t, err, connect.CodeAlreadyExists, "data already has a snapshot named taken-alone")
 	_, err = call(t, w.snaps.RollBack, &argonv1.RollBackRequest{Machine: "web", Name: "taken-alone"})
 	wantError(t, err, connect.CodeNotFound, "root has no snapshot")
 	back, err := call(t, w.snaps.RollBack, &argonv1.RollBackRequest{Machine: "web", Name: "monday"})
@@ -154,7 +154,7 @@ func TestMachineSnapshot(t *testing.T) {
 		t.Errorf("rolled back %v", v)
 	}
 	_, err = call(t, w.snaps.RemoveSnapshot, &argonv1.RemoveSnapshotRequest{Machine: "web", Name: "monday"})
-	wantError(t, err, connect.CodeFailedPrecondition, "being rolled back to it")
+	wantError(t, err, connect.CodeFailedPrecondition, "target of a rollback in progress")
 	for _, name := range []string{"root", "data"} {
 		w.updateVolume(name, func(v *argonv1.Volume) { v.RollbackTo = 0 })
 	}
@@ -180,11 +180,11 @@ func TestRollbackIsRefused(t *testing.T) {
 	w.updateVolume("db", func(v *argonv1.Volume) { v.Attachment = nil })
 	_, err = call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "web", Spec: &argonv1.MachineSpec{VolumeIds: []string{"db"}}})
 	w.must(err)
-	wantError(t, roll(), connect.CodeFailedPrecondition, "machine web runs on volume db")
+	wantError(t, roll(), connect.CodeFailedPrecondition, "machine web uses volume db and is running")
 	_, err = call(t, w.machines.StopMachine, &argonv1.StopMachineRequest{Name: "web"})
 	w.must(err)
 	w.must(roll())
-	wantError(t, roll(), connect.CodeFailedPrecondition, "is being rolled back to snapshot monday already")
+	wantError(t, roll(), connect.CodeFailedPrecondition, "is already being rolled back to snapshot monday")
 	wantError(t, w.snapshot("db", "tuesday"), connect.CodeFailedPrecondition, "being rolled back")
 }
 
@@ -200,7 +200,7 @@ func TestResize(t *testing.T) {
 		}
 	}
 	_, err := resize(8 * ops.MiB)
-	wantError(t, err, connect.CodeInvalidArgument, "only grow")
+	wantError(t, err, connect.CodeInvalidArgument, "cannot shrink")
 	_, err = resize(17*ops.MiB + 1)
 	wantError(t, err, connect.CodeInvalidArgument, "multiple of 1 MiB")
 	_, err = call(t, w.volumes.ResizeVolume, &argonv1.ResizeVolumeRequest{Name: "none", SizeBytes: ops.MiB})

@@ -55,7 +55,7 @@ func TestParentStorageConstraints(t *testing.T) {
 	}
 
 	w.updateVolume("second", func(v *argonv1.Volume) { v.Storage = onlyOn("room", "2") })
-	wantError(t, set("db", onlyOn("room", "1")), connect.CodeFailedPrecondition, "volume second has its data, and is to stay on room=2")
+	wantError(t, set("db", onlyOn("room", "1")), connect.CodeFailedPrecondition, "volume second shares its data and is constrained to room=2")
 	w.updateVolume("second", func(v *argonv1.Volume) { v.Storage, v.DesiredReplicas = nil, 3 })
 	wantCode(t, set("db", onlyOn("room", "1")), errcode.FromReason(ops.ReasonNoCapacity), "volume second needs 3 servers")
 	bound(nil, "db", "copy")

@@ -119,10 +119,10 @@ func TestExport(t *testing.T) {
 		code connect.Code
 		req  *argonv1.ExportVolumeRequest
 	}{
-		"use raw, qcow2 or stream": {connect.CodeInvalidArgument, &argonv1.ExportVolumeRequest{Volume: "db", Snapshot: "monday", Format: "tar"}},
-		"only a stream":            {connect.CodeInvalidArgument, &argonv1.ExportVolumeRequest{Volume: "db", Snapshot: "tuesday", Since: "monday", Format: "raw"}},
-		"was not taken before":     {connect.CodeInvalidArgument, &argonv1.ExportVolumeRequest{Volume: "db", Snapshot: "monday", Since: "tuesday", Format: "stream"}},
-		`no snapshot "friday"`:     {connect.CodeNotFound, &argonv1.ExportVolumeRequest{Volume: "db", Snapshot: "friday", Format: "raw"}},
+		"want raw, qcow2 or stream":  {connect.CodeInvalidArgument, &argonv1.ExportVolumeRequest{Volume: "db", Snapshot: "monday", Format: "tar"}},
+		"requires the stream format": {connect.CodeInvalidArgument, &argonv1.ExportVolumeRequest{Volume: "db", Snapshot: "tuesday", Since: "monday", Format: "raw"}},
+		"was not taken before":       {connect.CodeInvalidArgument, &argonv1.ExportVolumeRequest{Volume: "db", Snapshot: "monday", Since: "tuesday", Format: "stream"}},
+		`no snapshot "friday"`:       {connect.CodeNotFound, &argonv1.ExportVolumeRequest{Volume: "db", Snapshot: "friday", Format: "raw"}},
 	} {
 		_, err := w.export(c.req)
 		wantError(t, err, c.code, substr)
@@ -149,13 +149,13 @@ func TestImportStreams(t *testing.T) {
 	copied := w.diskFor(fake, "copy", make([]byte, len(monday)))
 	for what, bad := range map[string][]byte{"cut": whole[:len(whole)-1], "flipped": flip(whole, len(whole)/2), "longer": append(slices.Clone(whole), 0)} {
 		_, err := w.importVolume("copy", bad)
-		wantError(t, err, connect.CodeInvalidArgument, "volume copy: the stream is damaged")
+		wantError(t, err, connect.CodeInvalidArgument, "volume copy: stream is damaged")
 		if _, err := w.store.Volumes.ByName(t.Context(), "copy"); !errors.Is(err, catalog.ErrNotFound) || !allZero(copied.data) {
 			t.Errorf("%s: damaged stream created a volume or wrote data: %v", what, err)
 		}
 	}
 	_, err = w.importVolume("copy", diff)
-	wantError(t, err, connect.CodeFailedPrecondition, "import that one first")
+	wantError(t, err, connect.CodeFailedPrecondition, "import that snapshot first")
 
 	v, err := w.importVolume("copy", whole)
 	w.must(err)
@@ -163,9 +163,9 @@ func TestImportStreams(t *testing.T) {
 		t.Fatalf("imported %v, equal: %v", v, bytes.Equal(copied.data, monday))
 	}
 	_, err = w.importVolume("copy", whole)
-	wantError(t, err, connect.CodeAlreadyExists, "exists already")
+	wantError(t, err, connect.CodeAlreadyExists, "already exists")
 	_, err = w.importVolume("db", diff)
-	wantError(t, err, connect.CodeFailedPrecondition, "not the newest snapshot here")
+	wantError(t, err, connect.CodeFailedPrecondition, "not the volume's newest snapshot")
 
 	// An incremental stream is rejected if it is damaged or if the volume has been written since
 	// its base, and is rolled back if it cannot be applied completely.
@@ -219,7 +219,7 @@ func TestImportInvalidInput(t *testing.T) {
 	s := w.volumes.ImportVolume(t.Context())
 	_ = s.CloseRequest()
 	_, err := s.Receive()
-	wantError(t, err, connect.CodeInvalidArgument, "begins with the volume's header")
+	wantError(t, err, connect.CodeInvalidArgument, "must start with the volume header")
 	_, err = w.importVolume("Bad Name", nil)
 	wantError(t, err, connect.CodeInvalidArgument, "volume name")
 	_, err = w.importVolume("empty", nil)

@@ -27,7 +27,7 @@ func TestTraceNetwork(t *testing.T) {
 		if reasonOf(err) != tt.want {
 			t.Errorf("%s: %v, want %v", what, err, tt.want)
 		}
-		if err == nil && !strings.Contains(res.GetDropReason(), "web does not run") {
+		if err == nil && !strings.Contains(res.GetDropReason(), "web is not running") {
 			t.Errorf("%s: drop reason = %q", what, res.GetDropReason())
 		}
 	}
@@ -46,7 +46,7 @@ func TestTraceQueriesServer(t *testing.T) {
 	b.serve(ForSocket(New(b.local, w.parts.Log).Handler()))
 	w.setPeers(onePeer{servers: b.servers})
 	w.parts.Route = route("203.0.113.1")
-	for on, want := range map[string]string{"A": "out of a, with its address 203.0.113.1", "B": "out of b, with its address 203.0.113.2"} {
+	for on, want := range map[string]string{"A": "egress from a with source 203.0.113.1", "B": "egress from b with source 203.0.113.2"} {
 		w.must(w.store.Machines.Create(t.Context(), &argonv1.Machine{
 			Meta: &argonv1.Meta{Name: "on" + on}, Assignment: &argonv1.Assignment{ServerId: on}, Status: &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_RUNNING},
 		}))
