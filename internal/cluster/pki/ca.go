@@ -32,10 +32,11 @@ const (
 	// CertificateLifetime is the lifetime of a server certificate. A server renews it when a third
 	// remains.
 	CertificateLifetime = 90 * 24 * time.Hour
-	// Backdate makes a new certificate valid for servers whose clock is behind.
+	// Backdate is how far in the past a new certificate's validity starts, so that servers whose
+	// clock is behind accept it.
 	Backdate = 24 * time.Hour
-	// CAKeySecret is the name of the CA's key in the catalog. It is also the prefix of the key
-	// names of CAs that were created by rotation.
+	// CAKeySecret is the name under which the catalog stores the first CA's key. The keys of CAs
+	// that were created by rotation have names with this prefix.
 	CAKeySecret = "ca-key"
 	// ServerHostname is in the certificate of every server that may vote, and etcd accepts only
 	// those servers as peers. ConfinedHostname is in the certificates of the other servers. Client
@@ -118,10 +119,11 @@ func FindCA(certPEM string, read func(name string) ([]byte, error)) (*CA, error)
 // CAKeySecretOf returns the secret name for the key of a CA that was created by rotation.
 func CAKeySecretOf(certPEM string) string { return CAKeySecret + "-" + record.CAID(certPEM) }
 
-// IssueServer signs the certificate of a server, for both ends of a connection. Its only DNS
-// name states the server's role: names grant trust, so no text that a server chooses may become
-// one. joined is the serial number of the certificate that the server joined with, or empty if it
-// joins with this one.
+// IssueServer signs a server's certificate, which is valid for both client and server
+// authentication. The certificate's only DNS name indicates whether the server is confined. Peers
+// grant trust based on that name, so no text that a server chooses may be used as a DNS name.
+// joined is the serial number of the certificate that the server joined with, or empty if it is
+// joining now.
 func (a *CA) IssueServer(request []byte, s *argonv1.Server, joined string, now time.Time) (*x509.Certificate, error) {
 	id := s.GetMeta().GetId()
 	template := &x509.Certificate{
